@@ -107,7 +107,7 @@ func Assemble(h *host.Host) *Instance {
 // from disk. New writes nothing.
 func New(cfg host.Config, log *slog.Logger) (*Instance, error) {
 	if err := errors.Join(cfg.Validate(), settings.FromConfig(cfg, settings.Desired{}).Validate()); err != nil {
-		return nil, fmt.Errorf("postgresql configuration: %w", err)
+		return nil, fmt.Errorf("invalid PostgreSQL configuration: %w", err)
 	}
 	h, err := host.New(cfg, log)
 	if err != nil {

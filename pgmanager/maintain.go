@@ -30,7 +30,7 @@ const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) F
 // reserveWALSender terminates one third-party walsender if max_wal_senders is reached and a cluster member is not
 // streaming, so that the member can connect.
 func (s *Server) reserveWALSender(ctx context.Context) error {
-	return s.sessions.WithConn(ctx, "keep a walsender for the members", func(c *pgx.Conn) error {
+	return s.sessions.WithConn(ctx, "free a walsender for a standby", func(c *pgx.Conn) error {
 		var ended string
 		var done bool
 		err := c.QueryRow(ctx, endNewestSenderSQL, pgconf.SlotPrefix).Scan(&ended, &done)
@@ -38,8 +38,9 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 			return nil
 		}
 		if err == nil {
-			s.host.Log.Warn("all walsenders were in use and a member had none: "+
-				"the newest link of another program was ended; raise max_wal_senders", "application", ended)
+			s.host.Log.Warn("a standby could not connect because all walsenders were in use: "+
+				"terminated the newest replication connection of another application; raise max_wal_senders",
+				"application", ended)
 		}
 		return err
 	})
@@ -51,7 +52,7 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 func (s *Server) Maintain(ctx context.Context, isPrimary bool) (condition fsm.Condition, err error) {
 	changed := false
 	err = errors.Join(settings.RestoreInclude(s.host),
-		s.sessions.WithConn(ctx, "check the settings", func(c *pgx.Conn) error {
+		s.sessions.WithConn(ctx, "check PostgreSQL's parameters", func(c *pgx.Conn) error {
 			removed, err := s.applier.ResetAlterSystem(ctx, c)
 			changed = len(removed) > 0
 			return err

@@ -194,7 +194,7 @@ func describeFailure(err error) string {
 		return fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return "no answer in time"
+		return "timed out waiting for a response"
 	}
 	return err.Error()
 }

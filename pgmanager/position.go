@@ -25,7 +25,7 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	}
 	switch {
 	case o.ReplayPaused:
-		o.ReplayWaits = "it is paused (pg_wal_replay_pause)"
+		o.ReplayWaits = "replay was paused with pg_wal_replay_pause()"
 	case event == "RecoveryApplyDelay":
 		o.ReplayWaits = "recovery_min_apply_delay is " + o.ReplayDelay
 	case kind == "Lock", strings.HasPrefix(kind, "Buffer"), strings.HasPrefix(event, "RecoveryConflict"):

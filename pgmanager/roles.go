@@ -37,7 +37,7 @@ func (r *Roles) Ensure(ctx context.Context) error {
 // server has refused all of these roles. The server must be stopped. Repair writes WAL that no standby receives, so it
 // may be used only on the group's most recent primary.
 func (r *Roles) Repair(ctx context.Context) (err error) {
-	defer errutil.WrapResult(&err, "repair the roles")
+	defer errutil.WrapResult(&err, "could not repair Matriarch's database roles")
 	if pid, ok := r.host.Postmaster.Running(); ok {
 		return fmt.Errorf("%w (pid %d)", host.ErrRunning, pid)
 	}
@@ -52,8 +52,8 @@ func (r *Roles) Repair(ctx context.Context) (err error) {
 			pgconf.QuoteLiteral(role), pgconf.QuoteIdent(role))
 	}
 	sql.WriteString("END $matriarch$;\n")
-	r.host.Log.Warn("the roles are repaired, as PostgreSQL has refused every login", "roles",
-		r.host.Superuser+", "+pgconf.ManagerRole)
+	r.host.Log.Warn("repairing Matriarch's database roles, because PostgreSQL refused every login",
+		"roles", r.host.Superuser+", "+pgconf.ManagerRole)
 	return r.files.RunSingleUserToEnd(ctx, sql.String())
 }
 
@@ -65,7 +65,7 @@ func (r *Roles) SetPasswords(ctx context.Context, superuserPassword, replication
 }
 
 func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOthers bool) error {
-	return r.sessions.WithConn(ctx, "ensure roles", func(c *pgx.Conn) error {
+	return r.sessions.WithConn(ctx, "create or update Matriarch's database roles", func(c *pgx.Conn) error {
 		for _, want := range []role{
 			{r.host.Superuser, "SUPERUSER LOGIN CONNECTION LIMIT -1", pw.Superuser, keepSuper},
 			{pgconf.ManagerRole, "SUPERUSER LOGIN CONNECTION LIMIT -1", pw.Superuser, keepOthers},
@@ -76,7 +76,7 @@ func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, k
 				return err
 			}
 			if was != "" {
-				r.host.Log.Info("role repaired", "role", want.name, "was", was)
+				r.host.Log.Info("repaired a database role that Matriarch needs", "role", want.name, "was", was)
 			}
 		}
 		if err := r.ensureMaintenanceDB(ctx, c); err != nil || !r.host.Citus {
@@ -99,10 +99,11 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 		return err
 	}
 	if _, err := c.Exec(ctx, sql); err != nil {
-		return fmt.Errorf("open database %s, which Matriarch needs: %w", host.MaintenanceDB, err)
+		return fmt.Errorf("database %s, which Matriarch needs, is missing or does not allow connections, "+
+			"and repairing it failed: %w", host.MaintenanceDB, err)
 	}
-	r.host.Log.Info("a database that Matriarch needs was closed or gone, and is open again", "database",
-		host.MaintenanceDB)
+	r.host.Log.Info("repaired a database that Matriarch needs: it was missing or did not allow connections",
+		"database", host.MaintenanceDB)
 	return nil
 }
 
@@ -140,7 +141,7 @@ func ensureRole(ctx context.Context, c *pgx.Conn, r role) (defects string, err e
 	case err != nil:
 		return "", err
 	case !r.keepsPassword && !host.VerifierMatches(stored, r.password):
-		defects = strings.TrimPrefix(defects+", another password", ", ")
+		defects = strings.TrimPrefix(defects+", wrong password", ", ")
 	case defects == "":
 		return "", nil
 	}
@@ -174,7 +175,7 @@ const (
 // EnsureDatabase creates a database if it is missing, and records the name in a table. A recorded database is never
 // created again, so a database that a user has dropped stays dropped.
 func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
-	return r.sessions.WithConn(ctx, "ensure database "+name, func(c *pgx.Conn) error {
+	return r.sessions.WithConn(ctx, "create or verify database "+name, func(c *pgx.Conn) error {
 		var made, there bool
 		err := c.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, name).Scan(&made)
 		if pgsql.State(err) == pgconf.UndefinedTable {

@@ -31,7 +31,7 @@ type Server struct {
 }
 
 // ErrNotConfirmed means that a commit is on the local disk, but was not confirmed by the synchronous standbys.
-var ErrNotConfirmed = errors.New("not confirmed by synchronous standbys")
+var ErrNotConfirmed = errors.New("the synchronous standbys have not acknowledged the commit")
 
 // AwaitPromotion waits until PostgreSQL removes standby.signal, which is one of the last steps of a promotion, or until
 // the timeout. It polls the file because SQL queries would slow the promotion down.
@@ -45,12 +45,12 @@ func (s *Server) AwaitPromotion(ctx context.Context, timeout time.Duration) {
 // two diverge. The parent is 0 if the server was never promoted. It returns an error unless o shows a reachable
 // primary.
 func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
-	defer errutil.WrapResult(&err, "read the promotion point")
+	defer errutil.WrapResult(&err, "could not determine the LSN at which PostgreSQL was promoted")
 	switch {
 	case !o.Reachable:
-		return 0, 0, 0, fmt.Errorf("the server does not answer: %s", o.Reason)
+		return 0, 0, 0, fmt.Errorf("PostgreSQL is not responding: %s", o.Reason)
 	case o.InRecovery:
-		return 0, 0, 0, errors.New("the server is still a standby")
+		return 0, 0, 0, errors.New("PostgreSQL is still a standby")
 	}
 	h, err := s.wal.ReadHistory(o.Timeline)
 	if err != nil {
@@ -58,7 +58,7 @@ func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fs
 	}
 	p, ok := h.Parent()
 	if !ok && o.Timeline > 1 {
-		return 0, 0, 0, fmt.Errorf("no history of timeline %d in pg_wal", o.Timeline)
+		return 0, 0, 0, fmt.Errorf("pg_wal has no history file for timeline %d", o.Timeline)
 	}
 	return o.Timeline, p.Timeline, p.End, nil
 }
@@ -70,7 +70,7 @@ func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fs
 // FirstCommit waits for the synchronous standbys until ctx ends. If the wait is interrupted after the local commit, the
 // error wraps ErrNotConfirmed.
 func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN, err error) {
-	defer errutil.WrapResult(&err, "first commit of epoch %s", epoch)
+	defer errutil.WrapResult(&err, "the first commit after the promotion (epoch %s) failed", epoch)
 	c, release, err := s.sessions.Borrow(ctx)
 	if err != nil {
 		return 0, err
@@ -110,7 +110,7 @@ const currentLSNSQL = "SELECT (pg_current_wal_lsn() - '0/0')::int8"
 // StartFreshSegment switches a primary to a new WAL segment unless the current segment is nearly empty. A standby that
 // reconnects streams its current segment again from the beginning, so an empty segment makes reconnecting faster.
 func (s *Server) StartFreshSegment(ctx context.Context) error {
-	return s.sessions.Exec(ctx, "begin a WAL segment", `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
+	return s.sessions.Exec(ctx, "start a new WAL segment", `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
 		WHEN (pg_current_wal_lsn() - '0/0') % (SELECT setting::int8 FROM pg_settings WHERE name = 'wal_segment_size')
 			> 65536 THEN pg_switch_wal() END`)
 }
@@ -130,7 +130,7 @@ func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 		defer pgsql.Close(c)
 		_, err = c.Exec(ctx, "CHECKPOINT")
 	}
-	return errutil.Wrap(err, "make commits wait for standbys")
+	return errutil.Wrap(err, "could not enable synchronous replication")
 }
 
 // pollInterval is how often the completion of a promotion step is checked. It is short because clients are waiting.
@@ -139,7 +139,7 @@ const pollInterval = 2 * time.Millisecond
 // MarkWAL commits a small WAL record on a primary without waiting for standbys, and returns an LSN at or after the
 // record. Standbys acknowledge new WAL at once, so a caller can promptly see which standbys have reached that LSN.
 func (s *Server) MarkWAL(ctx context.Context) (lsn fsm.LSN, err error) {
-	err = s.sessions.WithConn(ctx, "mark the WAL", func(c *pgx.Conn) error {
+	err = s.sessions.WithConn(ctx, "write a marker record to the WAL", func(c *pgx.Conn) error {
 		if err := writeMark(ctx, c); err != nil {
 			return err
 		}
@@ -179,7 +179,7 @@ const endBlockingSQL = `WITH replay AS (
 // sessions that currently block replay. It returns the number of terminated sessions. Other sessions may block replay
 // later.
 func (s *Server) UnblockReplay(ctx context.Context) (terminated int, err error) {
-	err = s.sessions.WithConn(ctx, "unblock replay", func(c *pgx.Conn) error {
+	err = s.sessions.WithConn(ctx, "unblock WAL replay", func(c *pgx.Conn) error {
 		const resume = "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery() AND pg_is_wal_replay_paused()"
 		if _, err := c.Exec(ctx, resume); err != nil {
 			return err
@@ -202,7 +202,7 @@ func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
 		return err
 	}
 	if err := settings.ResetParameters(ctx, s.host, c, names,
-		"they would hold up a promotion: set them again on the standby that should have them"); err != nil {
+		"these parameters would delay the promotion; set them again on the standby that needs them"); err != nil {
 		return err
 	}
 	_, err = c.Exec(ctx, "SELECT pg_reload_conf()")
@@ -229,7 +229,7 @@ func (s *Server) ReinstateUnlogged(ctx context.Context) error {
 	return s.unlogged.Reinstate(ctx, func() (bool, fsm.LSN, error) {
 		o := s.monitor.Observe(ctx)
 		if !o.Reachable {
-			return false, 0, fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
+			return false, 0, fmt.Errorf("PostgreSQL is not responding: %s", o.Reason)
 		}
 		return o.InRecovery, o.ReplayLSN, nil
 	})

@@ -35,10 +35,10 @@ func (s *Slots) EnsureMembers(ctx context.Context, wantedNames []string) (create
 	}
 	for _, n := range wantedNames {
 		if !strings.HasPrefix(n, pgconf.SlotPrefix) || len(n) > pgconf.MaxName {
-			return nil, fmt.Errorf("ensure slots: %q is not a Matriarch slot name", n)
+			return nil, fmt.Errorf("%q is not a valid name for a replication slot that Matriarch manages", n)
 		}
 	}
-	err = s.sessions.WithConn(ctx, "ensure slots", func(c *pgx.Conn) error {
+	err = s.sessions.WithConn(ctx, "update the standbys' replication slots", func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, `SELECT pg_terminate_backend(active_pid, 1000) FROM pg_replication_slots
 			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND active AND wal_status = 'lost'`,
 			pgconf.SlotPrefix)
@@ -63,7 +63,7 @@ func (s *Slots) EnsureMembers(ctx context.Context, wantedNames []string) (create
 // DropRelaySlots disconnects the cascading standbys whose slots belong to an epoch other than keptEpoch, and drops the
 // slots so that these standbys cannot reconnect. If pg_replslot has no such slot, the server is not queried.
 func (s *Slots) DropRelaySlots(ctx context.Context, keptEpoch fsm.Epoch) error {
-	const what = "drop the slots of cascading standbys"
+	const what = "drop the replication slots of cascading standbys"
 	entries, err := s.host.Account.ReadDir(s.host.DataPath("pg_replslot"))
 	if errutil.IgnoreNotExist(err) != nil {
 		return fmt.Errorf("%s: %w", what, err)
@@ -95,7 +95,7 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keptEpoch fsm.Epoch) error {
 // Create creates a replication slot that reserves WAL immediately. From PostgreSQL 17 on, a logical slot is created as
 // a failover slot.
 func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
-	what := "create slot " + slot.Name
+	what := "create replication slot " + slot.Name
 	if slot.Type == fsm.Physical {
 		return s.sessions.Exec(ctx, what, "SELECT pg_create_physical_replication_slot($1, true)", slot.Name)
 	}
@@ -114,7 +114,7 @@ const failoverSlotsSince = 17
 
 // Drop drops a slot unless it is active. A missing slot is not an error.
 func (s *Slots) Drop(ctx context.Context, name string) error {
-	return s.sessions.Exec(ctx, "drop slot "+name,
+	return s.sessions.Exec(ctx, "drop replication slot "+name,
 		"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active",
 		name)
 }
@@ -123,7 +123,7 @@ func (s *Slots) Drop(ctx context.Context, name string) error {
 // kept from the time when this server was the primary. Through hot_standby_feedback, that xmin would hold back VACUUM
 // on the current primary.
 func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, targetLSN fsm.LSN) error {
-	what := "advance slot " + slot.Name
+	what := "advance replication slot " + slot.Name
 	move := func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::pg_lsn)", slot.Name, targetLSN.String())
 		return err
@@ -170,29 +170,29 @@ func resetXmin(ctx context.Context, c *pgx.Conn, name string, consumerLSN fsm.LS
 // skipped. Both servers must have the same major version.
 func (s *Slots) CopyLogical(ctx context.Context, primary host.Upstream, names []string) error {
 	if err := s.host.Postmaster.RequireStopped(); err != nil {
-		return fmt.Errorf("copy slots: %w", err)
+		return fmt.Errorf("cannot copy replication slots: %w", err)
 	}
 	c, err := s.sessions.ConnectTo(ctx, primary)
 	if err != nil {
-		return fmt.Errorf("copy slots: %w", err)
+		return fmt.Errorf("could not copy replication slots: %w", err)
 	}
 	defer pgsql.Close(c)
 	// The state files are only as recent as the last checkpoint.
 	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
-		return fmt.Errorf("copy slots: checkpoint %s: %w", primary.Address(), err)
+		return fmt.Errorf("could not copy replication slots: CHECKPOINT on %s failed: %w", primary.Address(), err)
 	}
 	for _, name := range names {
 		if err := s.copySlot(ctx, c, name); err != nil {
-			return fmt.Errorf("copy slot %s from %s: %w", name, primary.Address(), err)
+			return fmt.Errorf("could not copy replication slot %s from %s: %w", name, primary.Address(), err)
 		}
-		s.host.Log.Info("logical slot copied", "slot", name, "from", primary.Address())
+		s.host.Log.Info("copied logical replication slot from the primary", "slot", name, "from", primary.Address())
 	}
 	return nil
 }
 
 func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
 	if !filepath.IsLocal(name) || name != filepath.Base(name) {
-		return errors.New("not a name of a slot")
+		return errors.New("invalid replication slot name")
 	}
 	dir := s.host.DataPath("pg_replslot", name)
 	if s.host.Exists(dir) {
@@ -230,7 +230,7 @@ func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
 func readRemoteFile(ctx context.Context, c *pgx.Conn, path string) (b []byte, err error) {
 	err = c.QueryRow(ctx, "SELECT pg_read_binary_file($1, 0, 16777216, true)", path).Scan(&b)
 	if err == nil && b == nil {
-		err = fmt.Errorf("%s is not there", path)
+		err = fmt.Errorf("file %s does not exist", path)
 	}
 	return b, err
 }
@@ -244,11 +244,11 @@ const (
 // parseSlotRestartLSN returns the restart_lsn in the contents of a slot's state file, after checking the slot's name.
 func parseSlotRestartLSN(state []byte, name string) (fsm.LSN, error) {
 	if len(state) < slotRestartOffset+8 {
-		return 0, fmt.Errorf("its state has %d bytes only", len(state))
+		return 0, fmt.Errorf("the slot's state file is truncated (size: %d)", len(state))
 	}
 	got, _, _ := bytes.Cut(state[slotNameOffset:slotNameOffset+pgconf.MaxName+1], []byte{0})
 	if string(got) != name {
-		return 0, fmt.Errorf("its state is that of %q", got)
+		return 0, fmt.Errorf("the state file belongs to another slot, %q", got)
 	}
 	return fsm.LSN(binary.NativeEndian.Uint64(state[slotRestartOffset:])), nil
 }

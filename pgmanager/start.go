@@ -45,7 +45,7 @@ type StartSpec struct {
 // If Matriarch's generated configuration files are missing, Prepare writes files that admit no clients and name no
 // upstream.
 func (s *Starter) Prepare(ctx context.Context) (_ StartSpec, err error) {
-	defer errutil.WrapResult(&err, "prepare the start")
+	defer errutil.WrapResult(&err, "could not prepare to start PostgreSQL")
 	if err := s.prepareStart(ctx); err != nil {
 		return StartSpec{}, err
 	}
@@ -73,8 +73,8 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 		return err
 	}
 	if l.IsBroken() && !s.rewinder.IsCatchingUp() {
-		return fmt.Errorf("%w (%s since %s): clone again", host.ErrUnfinished, l.Unfinished.Kind,
-			l.Unfinished.Since.Format(time.RFC3339))
+		return fmt.Errorf("%w (%s, started at %s): the node must be cloned again",
+			host.ErrUnfinished, l.Unfinished.Kind, l.Unfinished.Since.Format(time.RFC3339))
 	}
 	if pid, ok := s.host.Postmaster.Running(); ok {
 		return fmt.Errorf("%w already (pid %d)", host.ErrRunning, pid)

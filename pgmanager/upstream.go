@@ -26,7 +26,8 @@ func KeepsWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, star
 	}
 	defer pgsql.Close(c)
 	err = c.QueryRow(ctx, keepsWALSQL, startLSN.String()).Scan(&kept)
-	return kept, errutil.Wrap(err, "ask %s for its WAL from %s on", primary.Address(), startLSN)
+	return kept, errutil.Wrap(err, "could not check whether %s still has the WAL starting at LSN %s",
+		primary.Address(), startLSN)
 }
 
 // SwitchRemoteWAL runs pg_switch_wal on a remote primary unless the primary's WAL has already reached lsn. This
@@ -42,7 +43,7 @@ func SwitchRemoteWAL(ctx context.Context, s *host.Sessions, primary host.Upstrea
 	if err == nil {
 		err = writeMark(ctx, c) // The new segment begins only with the next record.
 	}
-	return errutil.Wrap(err, "have %s begin another segment of its WAL", primary.Address())
+	return errutil.Wrap(err, "could not switch to a new WAL segment on %s", primary.Address())
 }
 
 // replicationProbeName is the application_name of the connections of ProbeReplication.
@@ -82,7 +83,7 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 			pg_stat_file(replace(directory, '$libdir', build.setting) || '/' || $1 || '.so', true) AS file
 		WHERE build.name = 'PKGLIBDIR' AND NOT file.isdir)`
 	err = c.QueryRow(ctx, query, name).Scan(&found)
-	return found, errutil.Wrap(err, "look for library %s on %s", name, server.Address())
+	return found, errutil.Wrap(err, "could not check whether library %s is installed on %s", name, server.Address())
 }
 
 // UpstreamSlots describes the replication slots of a primary, which a standby needs to maintain its copies of the
@@ -114,5 +115,5 @@ func QuerySlots(
 			'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0))),
 		coalesce(bool_or(l.slot_name = $1 AND l.catalog_xmin IS NOT NULL), false)
 		FROM pg_replication_slots l`, memberSlot).Scan(&out.Slots, &out.HasCatalogXmin)
-	return out, errutil.Wrap(err, "ask %s for its slots", upstream.Address())
+	return out, errutil.Wrap(err, "could not list the replication slots on %s", upstream.Address())
 }

@@ -43,13 +43,14 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 		!isProvedCompleteBy(l, o):
 		return nil
 	case !l.IsOlderCopy && checkpoint < l.Checkpoint:
-		d.host.Log.Warn("the data directory is older than the one that ran here before", "checkpoint",
-			checkpoint.String(), "before", l.Checkpoint.String())
+		d.host.Log.Warn("the data directory was replaced by an older copy: "+
+			"its checkpoint is behind the last one recorded on this node",
+			"checkpoint", checkpoint.String(), "before", l.Checkpoint.String())
 		err := d.state.Update(func(l *host.LocalState) error {
 			l.IsOlderCopy, l.OlderCopyID = true, d.directoryIdentity()
 			return nil
 		})
-		return errutil.Wrap(err, "record that the data directory is an older copy")
+		return errutil.Wrap(err, "could not record that the data directory is an older copy")
 	}
 	select {
 	case d.checkpointWrite <- struct{}{}:
@@ -93,8 +94,8 @@ func (d *lossDetector) detectHotCopy(ctx context.Context, l host.LocalState) err
 	return d.state.Update(func(l *host.LocalState) error {
 		switch {
 		case isHotCopy:
-			d.host.Log.Warn("the data directory was copied from a server that was not shut down: " +
-				"this node does not count in elections until it has caught up with a primary")
+			d.host.Log.Warn("the data directory was copied from a running server: " +
+				"this node is excluded from failover elections until it has caught up with a primary")
 			l.IsOlderCopy, l.OlderCopyID = true, current
 		case !l.IsOlderCopy:
 			l.DirectoryID = current
@@ -132,7 +133,7 @@ func (d *lossDetector) detectShortenedPrimary(o Observation) error {
 	if o.Flushed.Timeline != l.Flushed.Timeline || o.Flushed.LSN >= l.Flushed.LSN {
 		return nil
 	}
-	d.host.Log.Warn("the primary was started with less WAL than it had before",
+	d.host.Log.Warn("the primary restarted with less WAL than it had flushed before",
 		"flushed", o.Flushed.LSN.String(), "before", l.Flushed.LSN.String())
 	return d.state.Update(func(l *host.LocalState) error {
 		l.IsOlderCopy, l.ShortenedEpoch, l.Flushed.LSN = true, l.Lineage[o.Flushed.Timeline], o.Flushed.LSN

@@ -51,7 +51,7 @@ func fromUser(u *user.User, err error) (Account, error) {
 	gid, err2 := strconv.ParseUint(u.Gid, 10, 32)
 	ids, err3 := u.GroupIds()
 	if err := errors.Join(err1, err2, err3); err != nil {
-		return Account{}, fmt.Errorf("read the account %s: %w", u.Username, err)
+		return Account{}, fmt.Errorf("could not read OS account %s: %w", u.Username, err)
 	}
 	a := Account{Name: u.Username, Home: u.HomeDir, UID: uint32(uid), GID: uint32(gid)}
 	for _, id := range ids {
@@ -98,7 +98,7 @@ func (a Account) Do(f func() error) error {
 	}
 	done := make(chan error, 1)
 	go func() {
-		err := errors.New("the work on files was cut off")
+		err := errors.New("the file operation was interrupted")
 		defer func() { done <- err }()
 		runtime.LockOSThread()
 		back, gerr := saveIdentity()
@@ -106,7 +106,7 @@ func (a Account) Do(f func() error) error {
 			gerr = setFileIdentity(a.UID, a.GID, a.Groups)
 		}
 		if gerr != nil {
-			err = fmt.Errorf("take the rights of uid %d: %w", a.UID, gerr)
+			err = fmt.Errorf("could not switch to the file permissions of uid %d: %w", a.UID, gerr)
 			return // the thread ends with the goroutine
 		}
 		err = f()

@@ -58,7 +58,7 @@ func Confine(allowed AllowedDirs) (hasLandlock bool, err error) {
 	}
 	rules, err := allowed.createRuleset()
 	if err != nil {
-		return false, fmt.Errorf("give up the rights on files: %w", err)
+		return false, fmt.Errorf("could not drop file access privileges: %w", err)
 	}
 	for _, call := range [][3]uintptr{
 		{syscall.SYS_SETGROUPS, 0, 0}, // comes first, because a container may refuse it
@@ -66,7 +66,7 @@ func Confine(allowed AllowedDirs) (hasLandlock bool, err error) {
 		{syscall.SYS_SETFSUID, nobody, 0},
 	} {
 		if _, _, errno := syscall.AllThreadsSyscall(call[0], call[1], call[2], 0); errno != 0 {
-			return false, fmt.Errorf("give up the rights on files: %w", errno)
+			return false, fmt.Errorf("could not drop file access privileges: %w", errno)
 		}
 	}
 	// The pointers must be converted within the call's arguments. A uintptr that is stored elsewhere becomes invalid
@@ -75,7 +75,7 @@ func Confine(allowed AllowedDirs) (hasLandlock bool, err error) {
 	_, _, errno := syscall.AllThreadsSyscall(
 		syscall.SYS_CAPSET, uintptr(unsafe.Pointer(&head)), uintptr(unsafe.Pointer(&data)), 0)
 	if errno != 0 {
-		return false, fmt.Errorf("give up the rights on files: %w", errno)
+		return false, fmt.Errorf("could not drop file access privileges: %w", errno)
 	}
 	confined.Store(&confinement{rules, allowed.Create})
 	return rules != noRuleset, nil
@@ -135,7 +135,7 @@ func (a Account) WithCreateRights(dir string, create func() error) error {
 func (w *confinement) run(f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		err := errors.New("the work on files was cut off")
+		err := errors.New("the file operation was interrupted")
 		defer func() { done <- err }()
 		runtime.LockOSThread() // Never unlocked: Landlock rules are permanent, so the thread must exit.
 		if err = w.enter(); err == nil {
@@ -147,16 +147,16 @@ func (w *confinement) run(f func() error) error {
 
 func (w *confinement) enter() error {
 	if err := setFileIdentity(0, 0, nil); err != nil {
-		return fmt.Errorf("take the rights of root: %w", err)
+		return fmt.Errorf("could not switch to root's file permissions: %w", err)
 	}
 	if w.rules == noRuleset {
 		return nil
 	}
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("take the rights of root: %w", err)
+		return fmt.Errorf("could not switch to root's file permissions: %w", err)
 	}
 	if _, _, errno := syscall.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, uintptr(w.rules), 0, 0); errno != 0 {
-		return fmt.Errorf("take the rights of root within their directories: %w", errno)
+		return fmt.Errorf("could not restrict root's file access with Landlock: %w", errno)
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrNotRegular means that a path refers to a pipe, a device or a directory where a regular file is expected.
-var ErrNotRegular = errors.New("this is not a regular file")
+var ErrNotRegular = errors.New("not a regular file")
 
 // ErrTooLarge means that a file exceeds the caller's size limit.
 var ErrTooLarge = errors.New("the file is too large")
@@ -189,8 +189,8 @@ func CheckOnlyRootCanChange(path string) error {
 	if w.uid != MultipleAccounts && !w.writableFile {
 		who = fmt.Sprintf("uid %d", w.uid)
 	}
-	return fmt.Errorf("%s can be changed by %s, who could become root by it: "+
-		"choose a path that belongs to root all the way and is not writable by others", path, who)
+	return fmt.Errorf("%s can be modified by %s, which would allow gaining root privileges: "+
+		"choose a path in which every component is owned by root and not writable by others", path, who)
 }
 
 // CheckOnlyRootCanChangeOnceCreated returns an error if an account other than root could redirect or modify a path that
@@ -264,14 +264,14 @@ func walkPath(path string) (pathWalk, error) {
 			if errors.Is(err, unix.ENOENT) {
 				return pathWalk{at: filepath.Join(at, rest)}, nil
 			}
-			return pathWalk{}, &fs.PathError{Op: "look at", Path: at, Err: err}
+			return pathWalk{}, &fs.PathError{Op: "stat", Path: at, Err: err}
 		}
 		switch kind := st.Mode & unix.S_IFMT; {
 		case st.Uid != 0:
 			return pathWalk{uid: st.Uid, at: at, link: kind == unix.S_IFLNK, rest: rest}, nil
 		case kind == unix.S_IFLNK:
 			if links++; links > maxLinks {
-				return pathWalk{}, &fs.PathError{Op: "look at", Path: path, Err: unix.ELOOP}
+				return pathWalk{}, &fs.PathError{Op: "stat", Path: path, Err: unix.ELOOP}
 			}
 			to, err := os.Readlink(at)
 			if err != nil {

@@ -21,7 +21,7 @@ func OfProcess(pid int) (Account, error) {
 			for word := range bytes.FieldsSeq(rest) {
 				id, err := strconv.ParseUint(string(word), 10, 32)
 				if err != nil {
-					return Account{}, fmt.Errorf("read the account of process %d: %w", pid, err)
+					return Account{}, fmt.Errorf("could not read the OS account of process %d: %w", pid, err)
 				}
 				ids[string(key)] = append(ids[string(key)], uint32(id))
 			}
@@ -29,7 +29,8 @@ func OfProcess(pid int) (Account, error) {
 	}
 	uid, gid := ids["Uid"], ids["Gid"]
 	if len(uid) != 4 || len(gid) != 4 || uid[0] != uid[1] {
-		return Account{}, fmt.Errorf("read the account of process %d: it has the rights of several", pid)
+		return Account{}, fmt.Errorf("could not determine the OS account of process %d: "+
+			"its real and effective uids differ or are missing", pid)
 	}
 	return Account{UID: uid[0], GID: gid[0], Groups: ids["Groups"]}, nil
 }

@@ -14,10 +14,11 @@ import (
 func ListenError(err error, key, addr string) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return fmt.Errorf("%s %s: the port is in use by another program (ss -ltnp shows which): stop it, "+
-			"or change %s in the configuration", key, addr, key)
+		return fmt.Errorf("%s %s: the port is in use by another program ('ss -ltnp' shows which): stop that program, "+
+			"or change %s in the configuration file", key, addr, key)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return fmt.Errorf("%s %s: this host does not have that address: change %s in the configuration", key, addr, key)
+		return fmt.Errorf("%s %s: this host does not have that address: change %s in the configuration file",
+			key, addr, key)
 	}
 	return err
 }

@@ -21,12 +21,13 @@ func Load(path string) (Config, error) {
 	data, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return Config{}, fmt.Errorf("read configuration: %w: make it with 'matriarch bootstrap' or "+
-			"'matriarch join', or name another with --config", err)
+		return Config{}, fmt.Errorf("could not read the configuration file: %w; "+
+			"create it with 'matriarch bootstrap' or 'matriarch join', or specify another file with --config", err)
 	case errors.Is(err, fs.ErrPermission):
-		return Config{}, fmt.Errorf("read configuration: %w: run as the owner of the file", err)
+		return Config{}, fmt.Errorf("could not read the configuration file: %w; run this command as the file's owner",
+			err)
 	case err != nil:
-		return Config{}, fmt.Errorf("read configuration: %w", err)
+		return Config{}, fmt.Errorf("could not read the configuration file: %w", err)
 	}
 	c, lines, err := parse(data, path)
 	if err != nil {
@@ -52,7 +53,7 @@ func IsUnconfigured(path string) (bool, error) {
 		return true, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("read configuration: %w", err)
+		return false, fmt.Errorf("could not read the configuration file: %w", err)
 	}
 	var doc yaml.Node
 	return errors.Is(yaml.NewDecoder(bytes.NewReader(data)).Decode(&doc), io.EOF), nil
@@ -62,18 +63,18 @@ func IsUnconfigured(path string) (bool, error) {
 // file or the new one. The directory must exist.
 func (c Config) Save(path string) error {
 	if err := c.Validate(); err != nil {
-		return fmt.Errorf("save configuration %s: %w", path, err)
+		return fmt.Errorf("could not save configuration file %s: %w", path, err)
 	}
 	var b bytes.Buffer
-	b.WriteString("# Matriarch's configuration of this node; every key is explained in docs/configuration.md.\n")
+	b.WriteString("# Matriarch configuration file for this node. See docs/configuration.md for all settings.\n")
 	enc := yaml.NewEncoder(&b)
 	enc.SetIndent(2)
 	if err := errors.Join(enc.Encode(c), enc.Close()); err != nil {
-		return fmt.Errorf("save configuration %s: %w", path, err)
+		return fmt.Errorf("could not save configuration file %s: %w", path, err)
 	}
 	if err := durable.WritePrivateFile(path, b.Bytes()); err != nil {
-		return fmt.Errorf("save configuration: %w: check that %s exists, is writable and has room",
-			err, filepath.Dir(path))
+		return fmt.Errorf("could not save the configuration file: %w; check that %s exists, "+
+			"is writable and has free space", err, filepath.Dir(path))
 	}
 	return nil
 }
@@ -88,8 +89,8 @@ func parse(data []byte, name string) (Config, lineNumbers, error) {
 		return c, nil, fmt.Errorf("%s: %w", name, err)
 	}
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
-		return c, nil, fmt.Errorf("%s: more than one YAML document: keep one and remove the line '---' "+
-			"with what follows it", name)
+		return c, nil, fmt.Errorf("%s contains more than one YAML document: remove the '---' line and "+
+			"everything after it", name)
 	}
 	ck := schemaChecker{file: name, lines: lineNumbers{}}
 	ck.checkMapping(doc.Content[0], reflect.TypeFor[Config](), "")

@@ -52,7 +52,7 @@ func (ck *schemaChecker) checkMapping(n *yaml.Node, t reflect.Type, path string)
 		key, value := n.Content[i], n.Content[i+1]
 		at := joinKeyPath(path, key.Value)
 		if first, twice := seen[key.Value]; twice {
-			ck.addError(key, "%s: given twice, first in line %d: remove one", at, first)
+			ck.addError(key, "%s: duplicate key, first defined on line %d: remove one of the two", at, first)
 			continue
 		}
 		seen[key.Value] = key.Line
@@ -129,7 +129,7 @@ func unknownKeyHint(key string, fields []field) string {
 	if near := closestMatch(key, keys); near != "" {
 		return fmt.Sprintf(": did you mean %s?", near)
 	}
-	return ": the keys here are " + strings.Join(keys, ", ")
+	return ": valid keys are " + strings.Join(keys, ", ")
 }
 
 // resolveAlias returns the node that a YAML alias refers to. It returns any other node unchanged.
@@ -157,18 +157,18 @@ var durationType = reflect.TypeFor[time.Duration]()
 
 func describeType(t reflect.Type) string {
 	if t == durationType {
-		return "a time with its unit, for instance 500ms or 10s"
+		return "a duration with a unit, for example 500ms or 10s"
 	}
 	switch t.Kind() {
 	case reflect.Bool:
 		return "true or false"
 	case reflect.Int:
-		return "a whole number"
+		return "an integer"
 	case reflect.Map:
-		return "names with a text each"
+		return "a map of strings"
 	case reflect.Slice:
-		return "a list of texts"
+		return "a list of strings"
 	default:
-		return "a text"
+		return "a string"
 	}
 }

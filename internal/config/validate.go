@@ -90,15 +90,15 @@ func (c Config) collectErrors() validationErrors {
 // checkArbiter rejects the settings that an arbiter cannot use, because it has no PostgreSQL and no server certificate.
 func (ps *validationErrors) checkArbiter(c Config) {
 	if c.Node.Group != 0 {
-		ps.add("node.group", "%d is for a node with a PostgreSQL, which an arbiter does not have: remove it",
-			c.Node.Group)
+		ps.add("node.group", "is set to %d, but an arbiter runs no PostgreSQL and belongs to no group: "+
+			"remove this setting", c.Node.Group)
 	}
 	for kind := range c.Proxy.Listeners() {
-		ps.add("proxy."+kind+".listen", "an arbiter has no proxy: remove it")
+		ps.add("proxy."+kind+".listen", "an arbiter cannot run a proxy: remove this setting")
 	}
 	if (c.API.TLS == "on" || c.API.Writes == "on") && c.API.CertFile == "" {
 		ps.add("api.cert_file",
-			"is missing: an arbiter has no server certificate of its own for api.tls and api.writes")
+			"is missing: api.tls and api.writes need a server certificate, and an arbiter has none of its own")
 	}
 }
 
@@ -111,10 +111,11 @@ func (ps *validationErrors) checkAPI(a API) {
 		{a.RateLimit < 0, "rate_limit", "must be 0 (no limit) or greater"},
 		{
 			(a.Writes == "on" || a.Reads == "closed") && !a.hasCredential(), "writes",
-			"and closed reads need a credential: set client_ca_file, token_file, or username and password_file",
+			"a credential is required if api.writes is on or api.reads is closed: set client_ca_file, token_file, " +
+				"or username and password_file",
 		},
-		{(a.CertFile == "") != (a.KeyFile == ""), "cert_file", "goes with key_file: set both or none"},
-		{(a.Username == "") != (a.PasswordFile == ""), "username", "goes with password_file: set both or none"},
+		{(a.CertFile == "") != (a.KeyFile == ""), "cert_file", "cert_file and key_file must be set together"},
+		{(a.Username == "") != (a.PasswordFile == ""), "username", "username and password_file must be set together"},
 	} {
 		if p.wrong {
 			ps.add("api."+p.path, "%s", p.text)
@@ -122,12 +123,13 @@ func (ps *validationErrors) checkAPI(a API) {
 	}
 	for i, s := range a.Allow {
 		if _, err := netip.ParsePrefix(s); err != nil && net.ParseIP(s) == nil {
-			ps.add(fmt.Sprintf("api.allow[%d]", i), "%q is not an address or network: write 10.0.0.7 or 10.0.0.0/8", s)
+			ps.add(fmt.Sprintf("api.allow[%d]", i), "%q is not an IP address or network, "+
+				"such as 10.0.0.7 or 10.0.0.0/8", s)
 		}
 	}
 	for i, n := range a.Names {
 		if !isValidHost(n) {
-			ps.add(fmt.Sprintf("api.names[%d]", i), "%q is neither an IP address nor a host name; it has no port", n)
+			ps.add(fmt.Sprintf("api.names[%d]", i), "%q must be an IP address or a host name, without a port", n)
 		}
 	}
 	for path, file := range map[string]string{
@@ -146,7 +148,8 @@ const minCertificateLifetime = 10 * time.Second
 
 func (ps *validationErrors) checkCertificates(c Certificates) {
 	if c.Lifetime < minCertificateLifetime {
-		ps.add("certificates.lifetime", "%s must be %s or longer; 8760h is a year", c.Lifetime, minCertificateLifetime)
+		ps.add("certificates.lifetime", "%s must be %s or longer (one year is 8760h)",
+			c.Lifetime, minCertificateLifetime)
 	}
 	for i, n := range c.Names {
 		if !isValidHost(n) {
@@ -154,7 +157,7 @@ func (ps *validationErrors) checkCertificates(c Certificates) {
 		}
 	}
 	if (c.CertFile == "") != (c.KeyFile == "") {
-		ps.add("certificates.cert_file", "goes with key_file: set both or none")
+		ps.add("certificates.cert_file", "cert_file and key_file must be set together")
 	}
 	for _, f := range []setting{{"cert_file", c.CertFile}, {"key_file", c.KeyFile}, {"ca_file", c.CAFile}} {
 		if f.value != "" && !filepath.IsAbs(f.value) {
@@ -165,14 +168,16 @@ func (ps *validationErrors) checkCertificates(c Certificates) {
 
 func (ps *validationErrors) checkNode(n Node) {
 	if id, err := uuid.Parse(n.ID); n.ID == "" {
-		ps.add("node.id", "is missing: let 'matriarch bootstrap' or 'matriarch join' write this file, they generate it")
+		ps.add("node.id", "is missing: create this file with 'matriarch bootstrap' or 'matriarch join', "+
+			"which generate the node ID")
 	} else if err != nil || id.String() != n.ID {
-		ps.add("node.id", "%q is not a UUID in lower case with hyphens: put back what bootstrap or join wrote", n.ID)
+		ps.add("node.id", "%q is not a UUID in lower case with hyphens: restore the value that bootstrap or join "+
+			"generated", n.ID)
 	}
 	if n.Name == "" {
-		ps.add("node.name", "is missing: give the node a name of 1 to 40 letters a-z, digits and hyphens")
+		ps.add("node.name", "is missing: set a node name of 1 to 40 characters (a-z, 0-9 and hyphen)")
 	} else if !fsm.NodeNamePattern.MatchString(n.Name) {
-		ps.add("node.name", "%q must be 1 to 40 of a-z, 0-9 and hyphen", n.Name)
+		ps.add("node.name", "%q must be 1 to 40 characters long and contain only a-z, 0-9 and hyphens", n.Name)
 	}
 	if n.Group < 0 {
 		ps.add("node.group", "%d must be 0 (the coordinator) or greater (a worker)", n.Group)
@@ -181,17 +186,18 @@ func (ps *validationErrors) checkNode(n Node) {
 		ps.add("node.zone", "%q must be at most 63 letters, digits, dots, hyphens and underscores", n.Zone)
 	}
 	if p := n.Tags.FailoverPriority; p < 0 || p > 1000 {
-		ps.add("node.tags.failover_priority", "%d must be 0 (never a primary) to 1000", p)
+		ps.add("node.tags.failover_priority", "%d must be between 0 (never promote this node) and 1000", p)
 	}
 	if p := n.Tags.SyncPriority; p < 0 || p > 1000 {
-		ps.add("node.tags.sync_priority", "%d must be 0 to 1000", p)
+		ps.add("node.tags.sync_priority", "%d must be between 0 and 1000", p)
 	}
 	switch from := n.Tags.ReplicateFrom; {
 	case from == "":
 	case !fsm.NodeNamePattern.MatchString(from) || from == n.Name:
 		ps.add("node.tags.replicatefrom", "%q must be the name of another member of the group", from)
 	case n.Tags.NoStream:
-		ps.add("node.tags.replicatefrom", "a node tagged nostream streams from no member: remove one of the two tags")
+		ps.add("node.tags.replicatefrom", "cannot be combined with the nostream tag, "+
+			"which disables streaming replication: remove one of the two tags")
 	}
 	ps.checkUserTags(n.Tags)
 }
@@ -211,7 +217,7 @@ func (ps *validationErrors) checkUserTags(t Tags) {
 		if !tagName.MatchString(name) {
 			ps.add(path, "a tag's name must be 1 to 63 letters, digits, dots, slashes, hyphens and underscores")
 		} else if near := closestMatch(name, known); near != "" {
-			ps.add(path, "did you mean %s? A tag of your own must not look like one of Matriarch's", near)
+			ps.add(path, "did you mean %s? A custom tag must not resemble a built-in tag", near)
 		}
 		if value := t.User[name]; len(value) > maxTagValue || strings.ContainsFunc(value, isForbiddenInText) {
 			ps.add(path, "a tag's value must be one line of at most %d bytes, without control characters", maxTagValue)
@@ -240,13 +246,13 @@ func (ps *validationErrors) checkAddresses(c Config) {
 		}
 		for _, other := range listens[:i] {
 			if addressesOverlap(l.value, other.value) {
-				ps.add(l.path, "%s is taken by %s already: choose another port", l.value, other.path)
+				ps.add(l.path, "%s is already used by %s: choose another port", l.value, other.path)
 			}
 		}
 	}
 	if c.Advertise == "" {
-		ps.add("advertise", "is missing, and %q is not an address others can dial: set host:port of this node",
-			c.Listen)
+		ps.add("advertise", "is missing, and other nodes cannot connect to the listen address %q: "+
+			"set this node's host:port", c.Listen)
 	} else {
 		ps.checkAddress("advertise", c.Advertise, false)
 	}
@@ -269,7 +275,7 @@ func (ps *validationErrors) checkAddress(path, value string, isListenAddress boo
 	before := len(*ps)
 	host, port, err := net.SplitHostPort(value)
 	if err != nil {
-		ps.add(path, "%q must be host:port, for instance 10.0.0.1:7400 or [2001:db8::1]:7400", value)
+		ps.add(path, "%q must be host:port, for example 10.0.0.1:7400 or [2001:db8::1]:7400", value)
 		return false
 	}
 	if !isValidPort(port) {
@@ -277,7 +283,8 @@ func (ps *validationErrors) checkAddress(path, value string, isListenAddress boo
 	}
 	switch {
 	case !isListenAddress && isWildcardAddress(value):
-		ps.add(path, "%q is not an address others can dial: set the host's own address or name", value)
+		ps.add(path, "%q is a wildcard address that other hosts cannot connect to: set this host's IP address or name",
+			value)
 	case host != "" && !isValidHost(host):
 		ps.add(path, "%q in %q is neither an IP address nor a host name", host, value)
 	}
@@ -303,15 +310,17 @@ func (ps *validationErrors) checkPaths(c Config) {
 			continue
 		}
 		if !isCleanAbsolutePath(p.value) {
-			ps.add(p.path, "%q must be an absolute path in its shortest form, for instance /var/lib/matriarch", p.value)
+			ps.add(p.path, "%q must be an absolute path without '..' or extra slashes, for example /var/lib/matriarch",
+				p.value)
 		}
 	}
 	if n := len(c.PostgreSQL.SocketDir); n > maxSocketPath-len(longestSocketName) {
-		ps.add("postgresql.socket_dir", "is %d bytes long, a Unix socket allows %d: set a shorter one", n,
-			maxSocketPath-len(longestSocketName))
+		ps.add("postgresql.socket_dir", "is %d bytes long, but the limit for a Unix socket directory is %d: "+
+			"choose a shorter path", n, maxSocketPath-len(longestSocketName))
 	}
 	if n := len(c.Sentinel.Socket); n > maxSocketPath {
-		ps.add("sentinel.socket", "is %d bytes long, a Unix socket allows %d: set a shorter one", n, maxSocketPath)
+		ps.add("sentinel.socket", "is %d bytes long, but the limit for a Unix socket is %d: choose a shorter path",
+			n, maxSocketPath)
 	}
 	ps.checkNesting(c)
 	ps.checkExtraDirectories(c)
@@ -333,8 +342,8 @@ func (ps *validationErrors) checkNesting(c Config) {
 		{"sentinel.socket", c.Sentinel.Socket},
 	} {
 		if isInside(other.value, data) {
-			ps.add(other.path, "%s is inside postgresql.data_dir (%s), which a clone replaces: move it out",
-				other.value, data)
+			ps.add(other.path, "%s is inside postgresql.data_dir (%s), which is replaced when the node is cloned: "+
+				"choose a path outside the data directory", other.value, data)
 		}
 	}
 	for _, own := range []setting{
@@ -344,18 +353,19 @@ func (ps *validationErrors) checkNesting(c Config) {
 		{"sentinel.socket", c.Sentinel.Socket},
 	} {
 		if isInside(own.value, c.RaftDir) {
-			ps.add(own.path, "%s is inside raft_dir (%s): move it out", own.value, c.RaftDir)
+			ps.add(own.path, "%s is inside raft_dir (%s): choose a path outside that directory", own.value, c.RaftDir)
 		}
 	}
 	for _, own := range []setting{
 		{"raft_dir", c.RaftDir}, {"postgresql.data_dir", data}, {"postgresql.socket_dir", c.PostgreSQL.SocketDir},
 	} {
 		if isInside(own.value, secrets) {
-			ps.add(own.path, "%s is inside %s, the place of the secrets: move it out", own.value, secrets)
+			ps.add(own.path, "%s is inside the secrets directory %s: choose a path outside that directory",
+				own.value, secrets)
 		}
 	}
 	if c.RaftDir != "" && isInside(c.StateDir, c.RaftDir) {
-		ps.add("raft_dir", "%s must be a directory of its own: state_dir is the same or inside it", c.RaftDir)
+		ps.add("raft_dir", "%s must be a separate directory: it must not be state_dir or contain state_dir", c.RaftDir)
 	}
 }
 
@@ -373,8 +383,8 @@ const (
 
 func (ps *validationErrors) checkProxy(p Proxy) {
 	if p.MaxConnections < 1 || p.MaxConnections > 100_000 {
-		ps.add("proxy.max_connections", "%d must be 1 to 100000; to close a listener, leave its listen empty",
-			p.MaxConnections)
+		ps.add("proxy.max_connections", "%d must be between 1 and 100000; to disable a proxy port, "+
+			"leave its listen setting empty", p.MaxConnections)
 	}
 	if p.MaxPerClient < 0 {
 		ps.add("proxy.max_per_client", "%d must be 0 (no limit) or greater", p.MaxPerClient)
@@ -387,7 +397,7 @@ func (ps *validationErrors) checkProxy(p Proxy) {
 		value time.Duration
 	}{{"proxy.wait_limit", p.WaitLimit}, {"proxy.connect_timeout", p.ConnectTimeout}} {
 		if d.value < minProxyTimeout || d.value > maxProxyTimeout {
-			ps.add(d.path, "%s must be %s to %s", d.value, minProxyTimeout, maxProxyTimeout)
+			ps.add(d.path, "%s must be between %s and %s", d.value, minProxyTimeout, maxProxyTimeout)
 		}
 	}
 }
@@ -396,11 +406,12 @@ func (ps *validationErrors) checkProxy(p Proxy) {
 func (ps *validationErrors) checkExtraDirectories(c Config) {
 	check := func(key, dir string) {
 		if !isCleanAbsolutePath(dir) {
-			ps.add(key, "%q must be an absolute path in its shortest form, for instance /srv/disk2/postgresql", dir)
+			ps.add(key, "%q must be an absolute path without '..' or extra slashes, for example /srv/disk2/postgresql",
+				dir)
 		}
 		for _, other := range []string{c.PostgreSQL.DataDir, c.RaftDir, c.SecretsDir()} {
 			if isInside(dir, other) {
-				ps.add(key, "%s is inside %s: choose a directory of its own", dir, other)
+				ps.add(key, "%s is inside %s: choose a separate directory", dir, other)
 			}
 		}
 	}
@@ -410,7 +421,7 @@ func (ps *validationErrors) checkExtraDirectories(c Config) {
 	for _, from := range slices.Sorted(maps.Keys(c.PostgreSQL.TablespaceMap)) {
 		if !isCleanAbsolutePath(from) {
 			ps.add("postgresql.tablespace_map",
-				"%q must be a tablespace's location, an absolute path in its shortest form", from)
+				"%q must be a tablespace location: an absolute path without '..' or extra slashes", from)
 		}
 		check("postgresql.tablespace_map", c.PostgreSQL.TablespaceMap[from])
 	}
@@ -439,18 +450,18 @@ func (ps *validationErrors) checkHooksAndLimits(c Config) {
 		{"hooks.patroni.on_role_change", p.OnRoleChange},
 	} {
 		if len(h.command) > 0 && !isCleanAbsolutePath(h.command[0]) {
-			ps.add(h.path, "%q must begin with the absolute path of a program", strings.Join(h.command, " "))
+			ps.add(h.path, "%q must start with the absolute path of a program", strings.Join(h.command, " "))
 		}
 	}
 	if d := c.Hooks.Timeout; d < minHookTimeout || d > maxHookTimeout {
-		ps.add("hooks.timeout", "%s must be %s to %s", d, minHookTimeout, maxHookTimeout)
+		ps.add("hooks.timeout", "%s must be between %s and %s", d, minHookTimeout, maxHookTimeout)
 	}
 	if !isCleanAbsolutePath(c.Sentinel.WatchdogDevice) {
-		ps.add("sentinel.watchdog_device", "%q must be an absolute path, for instance /dev/watchdog",
+		ps.add("sentinel.watchdog_device", "%q must be an absolute path, for example /dev/watchdog",
 			c.Sentinel.WatchdogDevice)
 	}
 	if d := c.Stop.HandoverTimeout; d < 0 || d > maxHandoverTimeout {
-		ps.add("stop.handover_timeout", "%s must be 0s (off) to %s", d, maxHandoverTimeout)
+		ps.add("stop.handover_timeout", "%s must be between 0s (off) and %s", d, maxHandoverTimeout)
 	}
 	if c.PostgreSQL.SetAsideLimit < 0 {
 		ps.add("postgresql.set_aside_limit", "%d must be 0 (no limit) or greater", c.PostgreSQL.SetAsideLimit)
@@ -459,25 +470,26 @@ func (ps *validationErrors) checkHooksAndLimits(c Config) {
 
 func (ps *validationErrors) checkPostgreSQL(p PostgreSQL) {
 	if p.User != "" && !osUser.MatchString(p.User) {
-		ps.add("postgresql.user", "%q is not a name of an operating system user", p.User)
+		ps.add("postgresql.user", "%q is not a valid operating system user name", p.User)
 	}
 	if p.User == "root" {
-		ps.add("postgresql.user", "PostgreSQL refuses to run as root: set postgres")
+		ps.add("postgresql.user", "PostgreSQL cannot run as root: set an unprivileged user such as postgres")
 	}
 	for _, r := range []setting{
 		{"postgresql.superuser", p.Superuser}, {"postgresql.replication_user", p.ReplicationUser},
 	} {
 		if !roleName.MatchString(r.value) || strings.HasPrefix(r.value, "pg_") {
-			ps.add(r.path, "%q must be 1 to 63 of a-z, 0-9 and underscore, not start with a digit or pg_", r.value)
+			ps.add(r.path, "%q must be 1 to 63 characters long, contain only a-z, 0-9 and underscores, "+
+				"and not start with a digit or pg_", r.value)
 		}
 	}
 	if p.Superuser == p.ReplicationUser {
-		ps.add("postgresql.replication_user", "must not be the superuser %q: standbys get a role of their own",
+		ps.add("postgresql.replication_user", "must not be the superuser %q: standbys need a separate replication role",
 			p.Superuser)
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Parameters)) {
 		if path := "postgresql.parameters." + name; !parameter.MatchString(name) {
-			ps.add(path, "is not a name of a PostgreSQL setting")
+			ps.add(path, "is not a valid PostgreSQL parameter name")
 		} else if strings.ContainsAny(p.Parameters[name], "\n\r\x00") {
 			ps.add(path, "must be one line")
 		}
@@ -485,7 +497,7 @@ func (ps *validationErrors) checkPostgreSQL(p PostgreSQL) {
 	for i, line := range p.HBA {
 		if strings.TrimSpace(line) == "" || strings.ContainsAny(line, "\n\r\x00") {
 			ps.add(fmt.Sprintf("postgresql.hba[%d]", i),
-				"must be one line of pg_hba.conf, for instance host all all 10.0.0.0/8 scram-sha-256")
+				"must be one line of pg_hba.conf, for example: host all all 10.0.0.0/8 scram-sha-256")
 		}
 	}
 }

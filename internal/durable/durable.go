@@ -15,11 +15,11 @@ import (
 func SyncDir(path string) error {
 	d, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("sync directory %s: %w", path, err)
+		return fmt.Errorf("could not sync directory %s: %w", path, err)
 	}
 	defer d.Close()
 	if err := d.Sync(); err != nil {
-		return fmt.Errorf("sync directory %s: %w", path, err)
+		return fmt.Errorf("could not sync directory %s: %w", path, err)
 	}
 	return nil
 }

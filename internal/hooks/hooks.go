@@ -79,7 +79,7 @@ func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) e
 func (h *Runner) BeforeStop(ctx context.Context, t agent.Topology, role fsm.ServerRole) {
 	env := append(baseEnv(t, t.Group.Epoch), "MATRIARCH_ROLE="+string(role))
 	if err := h.runHook(ctx, "before_stop", h.cfg.BeforeStop, env); err != nil {
-		h.log.Error("before_stop failed, PostgreSQL is stopped anyway", "error", err)
+		h.log.Error("before_stop hook failed, stopping PostgreSQL anyway", "error", err)
 	}
 }
 
@@ -111,7 +111,7 @@ func (h *Runner) enqueue(n queuedHook) {
 	select {
 	case h.queue <- n:
 	default:
-		h.log.Warn("hook skipped: earlier runs have not ended", "hook", n.name)
+		h.log.Warn("hook skipped: too many earlier hook runs are still pending", "hook", n.name)
 	}
 }
 
@@ -119,7 +119,7 @@ func (h *Runner) runQueue(ctx context.Context) {
 	defer close(h.drained)
 	for n := range h.queue {
 		if err := h.runHook(ctx, n.name, n.argv, n.env); err != nil {
-			h.log.Error("a hook failed", "hook", n.name, "error", err)
+			h.log.Error("hook failed", "hook", n.name, "error", err)
 		}
 	}
 }
@@ -133,7 +133,7 @@ func (h *Runner) Drain(ctx context.Context) {
 	select {
 	case <-h.drained:
 	case <-ctx.Done():
-		h.log.Warn("hooks are still running, and end with this program")
+		h.log.Warn("Matriarch is exiting while hooks are still running; the hooks will be terminated")
 	}
 }
 

@@ -55,7 +55,8 @@ func (cf *Configurator) PrepareStart(ctx context.Context, t agent.Topology, c de
 	}
 	if op := t.Group.Op; op != nil && op.Kind == fsm.Restart && op.To == t.Self {
 		if err := cf.pg.Settings.LowerLimits(ctx); err != nil {
-			cf.log.Warn("could not lower PostgreSQL's limits", "error", err)
+			cf.log.Warn("could not apply lowered values of parameters such as max_connections before starting "+
+				"PostgreSQL", "error", err)
 		}
 	}
 	if c.AsyncIfPromoted { // An operator will start the server, which needs the files that the starter prepares.

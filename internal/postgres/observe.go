@@ -107,7 +107,7 @@ func (ob *Observer) addStandbyFacts(
 	if o.ReplayPaused { // PostgreSQL pauses replay if a limit such as max_connections is lower than on the primary.
 		var err error
 		if pg.LimitsTooLow, err = ob.pg.Settings.LimitsTooLow(ctx); err != nil {
-			ob.log.Warn("could not find out why replay is paused", "error", err)
+			ob.log.Warn("could not determine why WAL replay is paused", "error", err)
 		}
 	}
 	pg.WALRemoved, pg.Stuck, pg.UpstreamRefusal = ob.stall.diagnose(ctx, t, out.Conf, o)
@@ -140,7 +140,7 @@ func (ob *Observer) findDelayedWALEnd(e fsm.Epoch, o pgmanager.Observation) (fsm
 	}
 	tl, lsn, err := ob.pg.WAL.FindEnd(o.WALProgress())
 	if err != nil {
-		ob.log.Warn("the end of the WAL of this delayed standby is not known", "error", err)
+		ob.log.Warn("could not determine the last WAL position received by this delayed standby", "error", err)
 		return 0, 0
 	}
 	ob.walEnd.Store(&cachedWALEnd{o.PostmasterStart, o.ReceiveLSN, e, tl, lsn})

@@ -86,7 +86,7 @@ type server struct {
 func (s server) observeReachable(ctx context.Context) (pgmanager.Observation, error) {
 	o := s.pg.Monitor.Observe(ctx)
 	if !o.Reachable {
-		return o, fmt.Errorf("PostgreSQL does not answer: %s", o.Reason)
+		return o, fmt.Errorf("PostgreSQL is not responding: %s", o.Reason)
 	}
 	return o, nil
 }
@@ -103,7 +103,7 @@ func splitAddress(address string) (host string, port int, err error) {
 		port, err = strconv.Atoi(portText)
 	}
 	if err != nil {
-		return "", 0, fmt.Errorf("address %q of PostgreSQL: %w", address, err)
+		return "", 0, fmt.Errorf("invalid PostgreSQL address %q: %w", address, err)
 	}
 	return host, port, nil
 }

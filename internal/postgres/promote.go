@@ -26,7 +26,7 @@ type Promoter struct {
 // stopped cleanly as a primary, it also restores the contents of the unlogged tables.
 func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error {
 	if err := p.slots.dropIncompleteSlotCopies(ctx, t); err != nil {
-		return fmt.Errorf("drop incomplete copies of slots: %w", err)
+		return fmt.Errorf("incomplete copies of logical replication slots were not dropped: %w", err)
 	}
 	return p.pg.Server.ReinstateUnlogged(ctx)
 }
@@ -44,10 +44,11 @@ func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline,
 			return p.pg.Server.PromotionPoint(o)
 		}
 		if !o.Running {
-			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log")
+			return 0, 0, 0, errors.New("PostgreSQL exited during the promotion: see the PostgreSQL log")
 		}
 		if !poll.Sleep(ctx, 2*time.Millisecond) {
-			return 0, 0, 0, fmt.Errorf("promotion still replays, at %s: %w", o.ReplayLSN, ctx.Err())
+			return 0, 0, 0, fmt.Errorf("promotion has not finished: PostgreSQL is still replaying WAL at LSN %s: %w",
+				o.ReplayLSN, ctx.Err())
 		}
 	}
 }
@@ -87,7 +88,7 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 			return err
 		}
 		if o.SyncNames != syncNames(c) {
-			return fmt.Errorf("synchronous_standby_names is %q, not %q", o.SyncNames, syncNames(c))
+			return fmt.Errorf("synchronous_standby_names is %q, expected %q", o.SyncNames, syncNames(c))
 		}
 		isReloaded = isReloaded || haveSendersReloaded(o.Senders, lastReply, replies)
 		if target != 0 && countFlushed(c.Sync.S, t.Group.Epoch, o, target) >= c.Sync.K {

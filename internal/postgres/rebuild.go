@@ -22,7 +22,7 @@ import (
 // repositoryTimeout is how long a clone waits for a backup repository that hangs.
 const repositoryTimeout = 10 * time.Minute
 
-var errServerExited = errors.New("PostgreSQL ended: see its log")
+var errServerExited = errors.New("PostgreSQL exited: see the PostgreSQL log")
 
 // Rebuilder creates, replaces and rewinds the local data directory. It implements agent.Rebuilder. Only one clone or
 // rewind may run at a time.
@@ -92,7 +92,7 @@ func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts ag
 		State: r.state(), Group: from.Node.Group, Requested: source.Method.RequestedSource,
 		FailedBackup: r.failedBackup,
 	})
-	r.log.Info("source of the clone chosen", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
+	r.log.Info("selected the source for cloning this node", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
 	if rule.Then == decide.SourceBackup {
 		err := r.cloneFromBackup(ctx, source, backup, opts.IsOldDataRedundant)
 		if err == nil {
@@ -101,7 +101,7 @@ func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts ag
 		if !errors.Is(err, rebuild.ErrFromBackup) || ctx.Err() != nil || r.group().Lease.Epoch != from.Epoch {
 			return err
 		}
-		r.log.Warn("the clone from a backup failed: cloning from a member",
+		r.log.Warn("could not restore this standby from a base backup; cloning from another node instead",
 			"backup", backup.Label, "from", from.Node.Name, "error", err)
 		r.failedBackup, source.Method.RequestedSource = backup.Label, decide.SourceMember
 		result.Fallback = "backup " + backup.Label + " failed: " + err.Error()
@@ -129,7 +129,7 @@ func (r *Rebuilder) cloneFromBackup(ctx context.Context, source rebuild.Source, 
 	archived := func() (fsm.Archived, error) {
 		g := r.group()
 		if g.Lease.Epoch != source.Epoch {
-			return fsm.Archived{}, errors.New("the group has another primary by now")
+			return fsm.Archived{}, errors.New("the primary has changed in the meantime")
 		}
 		if reason := r.state().Nodes[g.Lease.Holder].Report.ArchiveError(); reason != "" {
 			return fsm.Archived{}, errors.New(reason)
@@ -253,7 +253,7 @@ func (r *Rebuilder) checkSourceHasWAL(ctx context.Context, from host.Upstream) e
 	ctx, cancel := context.WithTimeout(ctx, sourceQueryTimeout)
 	defer cancel()
 	if hasWAL, err := pgmanager.KeepsWAL(ctx, r.pg.Sessions, from, control.MinRecoveryEnd); err == nil && !hasWAL {
-		return fmt.Errorf("the source has removed the WAL that PostgreSQL needs to replay, up to %s",
+		return fmt.Errorf("the source server has already removed WAL that this standby must replay (up to LSN %s)",
 			control.MinRecoveryEnd)
 	}
 	return nil

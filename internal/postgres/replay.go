@@ -31,7 +31,7 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 		case err != nil:
 			return agent.WALEnd{}, err
 		case !o.InRecovery:
-			return agent.WALEnd{}, errors.New("it is not a standby")
+			return agent.WALEnd{}, errors.New("PostgreSQL is not running as a standby")
 		case o.Receiver == nil:
 			tl, end, err := r.pg.WAL.FindEnd(o.WALProgress())
 			if err != nil {
@@ -47,7 +47,7 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 			}
 		}
 		if !poll.Sleep(ctx, pollInterval) {
-			return agent.WALEnd{}, fmt.Errorf("its walreceiver does not end: %w", ctx.Err())
+			return agent.WALEnd{}, fmt.Errorf("the walreceiver process has not exited: %w", ctx.Err())
 		}
 	}
 }
@@ -67,7 +67,7 @@ func (r *Replayer) FindTimelineFork(_ context.Context, tl fsm.Timeline) (fsm.Tim
 	}
 	parent, ok := history.Parent()
 	if !ok {
-		return 0, 0, fmt.Errorf("the data directory has no history of timeline %d", tl)
+		return 0, 0, fmt.Errorf("the data directory has no history file for timeline %d", tl)
 	}
 	return parent.Timeline, parent.End, nil
 }
@@ -76,7 +76,7 @@ func (r *Replayer) FindTimelineFork(_ context.Context, tl fsm.Timeline) (fsm.Tim
 func (r *Replayer) UnblockReplay(ctx context.Context) error {
 	terminated, err := r.pg.Server.UnblockReplay(ctx)
 	if terminated > 0 {
-		r.log.Warn("ended sessions that blocked replay before a promotion", "sessions", terminated)
+		r.log.Warn("terminated sessions that blocked WAL replay before a promotion", "sessions", terminated)
 	}
 	return err
 }

@@ -65,7 +65,7 @@ func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instanc
 		// The sentinel has died. If the postmaster has died too, some of its backends may still be running.
 		if _, running := pg.Host.Postmaster.Running(); !running {
 			if err := fence.KillAll(ctx, cfg.Account, cfg.DataDir); err != nil {
-				return nil, fmt.Errorf("end what an earlier PostgreSQL left: %w", err)
+				return nil, fmt.Errorf("leftover processes of an earlier PostgreSQL server are still running: %w", err)
 			}
 		}
 	}
@@ -73,7 +73,7 @@ func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instanc
 		return nil, err
 	}
 	if err := s.dial(ctx); err != nil {
-		return nil, fmt.Errorf("connect to the sentinel: %w", err)
+		return nil, fmt.Errorf("could not connect to the sentinel (PostgreSQL's supervisor process): %w", err)
 	}
 	return s, nil
 }
@@ -201,7 +201,7 @@ func (s *Sentinel) findExitReason(at time.Time, hasErrorCode bool) string {
 // timeout does not.
 func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.Status, error) {
 	if !s.dialing.TryLock() {
-		return fence.Status{}, errors.New("another connection to the sentinel is being made")
+		return fence.Status{}, errors.New("another attempt to connect to the sentinel is in progress")
 	}
 	defer s.dialing.Unlock()
 	if c := s.conn(); c != broken {
@@ -209,7 +209,7 @@ func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.S
 	}
 	select {
 	case <-s.superseded:
-		return fence.Status{}, errors.New("another agent has taken the sentinel over")
+		return fence.Status{}, errors.New("another Matriarch process has taken control of the sentinel")
 	default:
 	}
 	err := s.dial(ctx)
@@ -315,7 +315,7 @@ func (s *Sentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 	pid, ok := s.pg.Host.Postmaster.Running()
 	if !ok {
-		return errors.New("the server to adopt is not running any more")
+		return errors.New("the PostgreSQL server to adopt is no longer running")
 	}
 	r := fence.AdoptRequest{PID: pid, Dir: s.cfg.DataDir, GraceMS: 2000}
 	if !e.IsZero() {

@@ -222,7 +222,7 @@ func (m *SlotManager) executeSlotSteps(
 }
 
 func (m *SlotManager) logStep(s decide.SlotStep) {
-	m.log.Info("replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
+	m.log.Info("changing replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
 }
 
 // createLogicalSlot creates a logical slot in the background, without a timeout. The creation waits for all open
@@ -238,7 +238,7 @@ func (m *SlotManager) createLogicalSlot(ctx context.Context, s decide.SlotStep) 
 		if err := m.pg.Slots.Create(ctx, s.Slot); err == nil {
 			m.logStep(s)
 		} else if ctx.Err() == nil {
-			m.log.Warn("replication slots need work", "error", err)
+			m.log.Warn("could not create a logical replication slot", "error", err)
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -298,7 +298,7 @@ func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
 		err = m.pg.Slots.CopyLogical(ctx, up, names)
 	}
 	if err != nil {
-		m.log.Warn("logical slots are not copied, trying again later", "error", err)
+		m.log.Warn("could not copy logical replication slots from the primary; will retry", "error", err)
 	}
 }
 
@@ -324,8 +324,8 @@ func (m *SlotManager) dropIncompleteSlotCopies(ctx context.Context, t agent.Topo
 	v := newSlotView(t, o)
 	v.Ready = l.ReadySlots.NamesFor(served.Epoch)
 	for _, s := range decide.UnusableSlotCopies(v) {
-		m.log.Warn("a logical slot is dropped: the copy here was not complete at the promotion, "+
-			"so that its consumer would silently miss changes", "slot", s.Name)
+		m.log.Warn("dropping logical replication slot: this node's copy was incomplete at promotion, "+
+			"so its consumer would silently miss changes", "slot", s.Name)
 		if err := m.pg.Slots.Drop(ctx, s.Name); err != nil {
 			return err
 		}

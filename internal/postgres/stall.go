@@ -118,8 +118,8 @@ func (d *stallDetector) queryPrimary(ctx context.Context, primary fsm.Node, o pg
 	switch {
 	case err != nil:
 	case o.Torn:
-		refusal = fmt.Sprintf("the WAL here ends within a record of a server that died, and %s has yet to come to %s",
-			primary.Name, o.Receiver.StartLSN)
+		refusal = fmt.Sprintf("the local WAL ends in an incomplete record left by a crashed server, "+
+			"and primary %s has not yet reached LSN %s", primary.Name, o.Receiver.StartLSN)
 		err = pgmanager.SwitchRemoteWAL(ctx, d.pg.Sessions, up, o.Receiver.StartLSN)
 	default:
 		refusal = pgmanager.ProbeReplication(ctx, d.pg.Sessions, up)

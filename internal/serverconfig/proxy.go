@@ -68,7 +68,7 @@ func addInterfaceAddresses(
 	}
 	interfaces, err := listInterfaces()
 	if len(interfaces) > maxInterfaceAddresses {
-		return nil, errors.New("the host has too many addresses to record")
+		return nil, errors.New("this host has too many IP addresses to record in the cluster state")
 	}
 	for _, a := range interfaces {
 		if network, err := netip.ParsePrefix(a.String()); err == nil && network.Addr().IsGlobalUnicast() {

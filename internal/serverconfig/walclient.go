@@ -19,7 +19,7 @@ func WALSocket(cfg host.Config) string {
 func WALClientCommand(cfg host.Config) (string, error) {
 	exe, err := os.Executable()
 	if err != nil {
-		return "", fmt.Errorf("find our own program: %w", err)
+		return "", fmt.Errorf("could not find the path of the matriarch executable: %w", err)
 	}
 	return pgconf.QuoteCommandArg(exe) + " wal --socket " + pgconf.QuoteCommandArg(WALSocket(cfg)), nil
 }

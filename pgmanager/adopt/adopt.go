@@ -31,7 +31,7 @@ func (ad *Adopter) Adopt(ctx context.Context, a Adoption) error {
 	if err == nil {
 		err = ad.copyIdentFile(a)
 	}
-	return errutil.Wrap(err, "adopt %s", ad.Host.DataDir)
+	return errutil.Wrap(err, "could not adopt data directory %s", ad.Host.DataDir)
 }
 
 func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
@@ -47,14 +47,14 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	}
 	if _, err := settings.RunSingleUserIn(ctx, ad.Host, a.ConfigFile, host.MaintenanceDB,
 		sql); err != nil {
-		return fmt.Errorf("create Matriarch's roles in single-user mode: %w", err)
+		return fmt.Errorf("creating Matriarch's roles in single-user mode failed: %w", err)
 	}
 	a.HBAFile = "" // The first start already uses the generated file.
 	return ad.saveRecord(a)
 }
 
 // RoleComment is the COMMENT ON ROLE text that marks the roles which Matriarch created in an adopted server.
-const RoleComment = "made by Matriarch"
+const RoleComment = "created by Matriarch"
 
 // buildRoleSQL returns a transaction that creates the superuser and the replication role. Each statement is one line,
 // as single-user mode requires. loadVerifiers returns the SQL that inserts (role, SCRAM verifier) rows into the
@@ -75,8 +75,8 @@ func (ad *Adopter) buildRoleSQL(loadVerifiers func(rows [][2]string) string) (st
 		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(RoleComment)
 		here := "EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = " + name
 		fmt.Fprintf(&b, "IF %s AND pg_catalog.shobj_description(oid, 'pg_authid') IS DISTINCT FROM %s) THEN RAISE "+
-			"EXCEPTION 'role %% exists and was not made by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', %s; "+
-			"END IF; ", here, mark, name)
+			"EXCEPTION 'role %% exists and was not created by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', "+
+			"%s; END IF; ", here, mark, name)
 		fmt.Fprintf(&b, "IF NOT %s) THEN CREATE ROLE %s; COMMENT ON ROLE %s IS %s; END IF; ", here, ident, ident, mark)
 		fmt.Fprintf(&b, "ALTER ROLE %s %s VALID UNTIL 'infinity'; ", ident, r.attributes)
 	}
@@ -100,7 +100,7 @@ func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
 		sql += "CHECKPOINT;\n"
 	}
 	if _, err := ad.Psql(ctx, a, ad.Host.SessionSettings("psql"), sql); err != nil {
-		return fmt.Errorf("create Matriarch's roles: %w", err)
+		return fmt.Errorf("creating Matriarch's roles failed: %w", err)
 	}
 	if err := ad.saveRecord(a); err != nil {
 		return err
@@ -119,13 +119,13 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	defer cancel()
 	pid, ok := ad.Host.Postmaster.Running()
 	if !ok {
-		return errors.New("the running server has ended meanwhile: adopt it stopped")
+		return errors.New("PostgreSQL stopped during the adoption: run the command again to adopt the stopped server")
 	}
 	if _, err := ad.Files.WriteMemberRules(settings.Desired{}); err != nil {
 		return err
 	}
 	if err := ad.Host.Postmaster.SendSIGHUP(pid); err != nil {
-		return fmt.Errorf("have the running server read its pg_hba.conf: %w", err)
+		return fmt.Errorf("reloading pg_hba.conf on the running server failed: %w", err)
 	}
 	var err error
 	_ = poll.Until(ctx, 20*time.Millisecond, func() (bool, error) { // The last login's error says more than a timeout.
@@ -134,7 +134,8 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 		pgsql.Close(c)
 		return err == nil, nil
 	})
-	return errutil.Wrap(err, "log in as %s after a line for it was added to %s", ad.Host.Superuser, a.HBAFile)
+	return errutil.Wrap(err, "login as %s failed although an access rule for that role was added to %s",
+		ad.Host.Superuser, a.HBAFile)
 }
 
 func (ad *Adopter) saveRecord(a Adoption) error {
@@ -165,5 +166,5 @@ func (ad *Adopter) copyIdentFile(a Adoption) error {
 	if err == nil {
 		err = ad.Host.ReplaceFile(to, b)
 	}
-	return errutil.Wrap(err, "copy the identity maps for the other nodes")
+	return errutil.Wrap(err, "could not copy pg_ident.conf for the other nodes")
 }

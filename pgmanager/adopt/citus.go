@@ -25,7 +25,7 @@ func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (js
 			err = json.Unmarshal(list, &databases)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("list its databases: %w", err)
+			return nil, fmt.Errorf("could not list the databases of the server to adopt: %w", err)
 		}
 	}
 	all := map[string]json.RawMessage{}
@@ -35,7 +35,8 @@ func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (js
 			all[db], err = ad.queryValue(ctx, a, db, query)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read the Citus metadata of database %s as %s: %w", db, ad.Host.Account.Name, err)
+			return nil, fmt.Errorf("could not read the Citus metadata of database %s as user %s: %w",
+				db, ad.Host.Account.Name, err)
 		}
 	}
 	return json.Marshal(all)
@@ -70,7 +71,7 @@ var linkCredential = regexp.MustCompile(`\b(password|passfile|sslcert|sslkey)\s*
 // that setting, after which Citus could not log in to the other nodes.
 func (a Adoption) CheckCitusNodeConninfo() error {
 	if found := linkCredential.FindStringSubmatch(a.configured["citus.node_conninfo"]); found != nil {
-		return fmt.Errorf("citus.node_conninfo has %s, and Matriarch replaces this setting: "+
+		return fmt.Errorf("citus.node_conninfo contains %s, but Matriarch replaces this parameter: "+
 			"move the credentials to pg_dist_authinfo first", found[1])
 	}
 	return nil

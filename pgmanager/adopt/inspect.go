@@ -64,7 +64,8 @@ func (ad *Adopter) findTLSFiles(values map[string]string) (t TLSFiles, notes []s
 		}
 		*file = host.ResolvePath(ad.Host.DataDir, *file)
 		if err := ad.checkAdoptedFile(*file); err != nil {
-			return TLSFiles{}, []string{"its certificate is not taken over, matriarch makes another: " + err.Error()}
+			return TLSFiles{}, []string{"the server's TLS certificate cannot be reused, " +
+				"so Matriarch will issue a new one: " + err.Error()}
 		}
 	}
 	return t, nil
@@ -73,7 +74,7 @@ func (ad *Adopter) findTLSFiles(values map[string]string) (t TLSFiles, notes []s
 // Inspect examines an existing data directory, and its server if that is running, in preparation for Adopt. It changes
 // nothing. An error explains why the directory cannot be adopted, and how to fix that.
 func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
-	defer errutil.WrapResult(&err, "adopt %s", ad.Host.DataDir)
+	defer errutil.WrapResult(&err, "cannot adopt data directory %s", ad.Host.DataDir)
 	if err := ad.Host.CheckDataDir(); err != nil {
 		return Adoption{}, err
 	}
@@ -119,15 +120,16 @@ func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
 	case standby:
 		return errStandby
 	case ad.Host.SystemID != "" && ad.Host.SystemID != c.SystemID:
-		return fmt.Errorf("%w: it has system identifier %s, this group has %s", host.ErrForeignCluster, c.SystemID,
-			ad.Host.SystemID)
+		return fmt.Errorf("%w: its system identifier is %s, expected %s",
+			host.ErrForeignCluster, c.SystemID, ad.Host.SystemID)
 	case l.Unfinished != nil:
 		return fmt.Errorf("%w (%s)", host.ErrUnfinished, l.Unfinished.Kind)
 	}
 	return nil
 }
 
-var errStandby = errors.New("it is a standby: adopt its primary; this host then joins and clones it")
+var errStandby = errors.New("the server is a standby: adopt its primary instead, " +
+	"then run 'matriarch join' on this host to clone that primary")
 
 // inspectedSettings lists the PostgreSQL settings that Inspect reads to find the server's files and to check whether
 // standbys can connect. Inspect also reads the settings that adjustableSettings returns.
@@ -154,8 +156,8 @@ func (ad *Adopter) adjustableSettings() []string {
 // inspectStopped reads the settings that a stopped server would have at its next start, and fills in the Adoption.
 func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]string, error) {
 	if a.ConfigFile = ad.findConfigFile(); a.ConfigFile == "" {
-		return nil, fmt.Errorf("its postgresql.conf was not found: start it once, or link its configuration to %s",
-			ad.Host.DataPath("postgresql.conf"))
+		return nil, fmt.Errorf("postgresql.conf was not found: start PostgreSQL once, "+
+			"or create a symbolic link to the file at %s", ad.Host.DataPath("postgresql.conf"))
 	}
 	s, err := ad.readSettings(ctx, a.ConfigFile, append(ad.adjustableSettings(), inspectedSettings...))
 	if err != nil {
@@ -169,8 +171,8 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
 	if first = strings.Trim(strings.TrimSpace(first), `"`); first != "" {
 		if a.SocketDir, err = ad.adoptSocketDir(first); err != nil {
-			a.Notes = append(a.Notes, fmt.Sprintf("socket directory %s is not kept: %v; "+
-				"to choose another than the default, set postgresql.socket_dir", first, err))
+			a.Notes = append(a.Notes, fmt.Sprintf("the server's socket directory %s cannot be reused: %v; "+
+				"Matriarch uses its default unless you set postgresql.socket_dir", first, err))
 		}
 	}
 	return s, nil
@@ -184,7 +186,7 @@ func (ad *Adopter) readSettings(ctx context.Context, file string, names []string
 		args := append([]string{"-D", ad.Host.DataDir}, host.ConfigArgs(ad.Host.DataDir, file)...)
 		out, err := ad.Host.RunTool(ctx, "postgres", append(args, "-C", name)...)
 		if err != nil {
-			return nil, fmt.Errorf("read its setting %s: %w: correct %s", name, err, file)
+			return nil, fmt.Errorf("could not read parameter %s: %w; correct the file %s", name, err, file)
 		}
 		s[name] = strings.TrimSuffix(string(out), "\n")
 	}
@@ -230,8 +232,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, err
 	}
 	if a.Port != ad.Host.Port {
-		return nil, fmt.Errorf("the running server listens on port %d, not %d: give --pg-listen with port %d", a.Port,
-			ad.Host.Port, a.Port)
+		return nil, fmt.Errorf("the running server listens on port %d, not %d: specify port %d in --pg-listen",
+			a.Port, ad.Host.Port, a.Port)
 	}
 	var ans struct {
 		InRecovery bool              `json:"in_recovery"`
@@ -248,7 +250,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 	}
 	if super != "on" {
 		return nil, fmt.Errorf("role %s of the running server is not a superuser: "+
-			"as one run ALTER ROLE %s SUPERUSER, or stop the server and adopt it stopped",
+			"run ALTER ROLE %s SUPERUSER as a superuser, or stop the server before adopting it",
 			ad.Host.Account.Name, pgconf.QuoteIdent(ad.Host.Account.Name))
 	}
 	names := append(ad.adjustableSettings(), inspectedSettings...)
@@ -258,7 +260,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		err = json.Unmarshal([]byte(out), &ans)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("ask the running server: %w", err)
+		return nil, fmt.Errorf("could not query the running server: %w", err)
 	}
 	a.configured = ans.Own
 	a.ConfigFile, a.HBAFile = settings.ResolveUserConf(ad.Host, ans.Settings["config_file"]), ans.Settings["hba_file"]
@@ -266,7 +268,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, errStandby
 	}
 	if len(ans.BadLines) > 0 {
-		return nil, fmt.Errorf("%s has mistakes in lines %v, so that the server would not read it again: correct them",
+		return nil, fmt.Errorf("%s has errors in lines %v, so PostgreSQL cannot reload it: correct these lines",
 			a.HBAFile, ans.BadLines)
 	}
 	a.Timeline, a.timelineIsCurrent = ans.Timeline, a.Timeline == ans.Timeline
@@ -276,18 +278,18 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 func (ad *Adopter) findSocket(a *Adoption) error {
 	p, err := ad.Host.Postmaster.ReadPidFile(ad.Host.DataDir)
 	if err != nil {
-		return fmt.Errorf("look for the running server: %w", err)
+		return fmt.Errorf("could not check whether PostgreSQL is running: %w", err)
 	}
 	if p.Port == 0 {
-		return errors.New("the running server has not finished its start: wait until it answers, and try again")
+		return errors.New("PostgreSQL is still starting up: wait until it accepts connections, then try again")
 	}
 	if !filepath.IsAbs(p.SocketDir) {
-		return errors.New("the running server has no Unix socket: set unix_socket_directories and restart it, " +
-			"or stop it and adopt it stopped")
+		return errors.New("the running server has no Unix socket: set unix_socket_directories and restart the " +
+			"server, or stop the server before adopting it")
 	}
 	a.Port = p.Port
 	if a.SocketDir, err = ad.adoptSocketDir(p.SocketDir); err != nil {
-		return fmt.Errorf("postmaster.pid names an unusable socket directory: %w: stop the server and adopt it stopped",
+		return fmt.Errorf("postmaster.pid names an unusable socket directory: %w; stop the server before adopting it",
 			err)
 	}
 	return nil
@@ -295,9 +297,9 @@ func (ad *Adopter) findSocket(a *Adoption) error {
 
 func (ad *Adopter) loginError(a *Adoption, err error) error {
 	role := pgconf.QuoteIdent(ad.Host.Account.Name)
-	return fmt.Errorf("log in to the running server as its OS user: %w: nothing was changed; let that user in (as a "+
-		"superuser: CREATE ROLE %s SUPERUSER LOGIN; first in pg_hba.conf: local %s %s peer; "+
-		"then SELECT pg_reload_conf()), or stop the server and adopt it stopped",
+	return fmt.Errorf("could not log in to the running server as its OS user: %w; nothing was changed. Allow that "+
+		"user to log in (as a superuser, run CREATE ROLE %s SUPERUSER LOGIN; add 'local %s %s peer' at the top of "+
+		"pg_hba.conf; run SELECT pg_reload_conf()), or stop the server before adopting it",
 		err, role, host.MaintenanceDB, role)
 }
 

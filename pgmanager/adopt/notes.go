@@ -25,13 +25,16 @@ func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []stri
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	if a.Running {
 		if reasons := ad.findRestartReasons(values); len(reasons) > 0 {
-			add("before standbys can stream, the running server needs a restart: %s; once it is adopted, stop it: "+
-				"matriarch starts it again", strings.Join(reasons, "; "))
+			add("PostgreSQL needs a restart before standbys can stream from it (%s): after the adoption, "+
+				"start 'matriarch run', then run 'matriarch restart' for this node", strings.Join(reasons, "; "))
 		}
-		add("fencing is weak until the server's next start, which matriarch makes")
+		add("fencing is weak until PostgreSQL is restarted under Matriarch, because the sentinel (the process that " +
+			"stops a primary whose lease has expired) did not start this server; " +
+			"Matriarch does not restart it automatically: use 'matriarch restart' when convenient")
 	}
 	if names := values["synchronous_standby_names"]; names != "" {
-		add("synchronous_standby_names = %s is replaced by the group's own", pgconf.QuoteSetting(names))
+		add("Matriarch will replace synchronous_standby_names = %s and choose the synchronous standbys itself; "+
+			"commits will not wait for any standby until a standby has joined this cluster", pgconf.QuoteSetting(names))
 	}
 	if p, err := ad.Data.Locate(); err == nil {
 		if err := ad.Host.Account.Do(func() error { return datadir.CheckNoMounts(p.Path) }); err != nil {
@@ -40,11 +43,12 @@ func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []stri
 	}
 	if auto, err := ad.Host.ReadConfFile(ad.Host.DataPath(host.AutoConfName)); err == nil {
 		if _, removed := pgconf.StripManaged(auto); len(removed) > 0 {
-			add("postgresql.auto.conf: %s will be removed, matriarch manages them", strings.Join(removed, ", "))
+			add("Matriarch will remove the parameters that it manages from postgresql.auto.conf: %s",
+				strings.Join(removed, ", "))
 		}
 	}
-	add("whatever starts this PostgreSQL today must not do so any more (Debian: systemctl disable postgresql): " +
-		"matriarch run starts it")
+	add("disable the service that currently starts this PostgreSQL server (Debian: systemctl disable postgresql); " +
+		"from now on, 'matriarch run' starts the server")
 	return out
 }
 
@@ -63,13 +67,13 @@ func (ad *Adopter) findRestartReasons(values map[string]string) []string {
 	few("max_wal_senders", minWALSenders)
 	few("max_replication_slots", minReplicationSlots)
 	if !listensOn(values["listen_addresses"], ad.Host.Address) {
-		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s",
+		out = append(out, fmt.Sprintf("listen_addresses is %s, which does not include %s",
 			pgconf.QuoteSetting(values["listen_addresses"]),
 			ad.Host.Address))
 	}
 	if ad.Host.Citus && !slices.ContainsFunc(strings.Split(values["shared_preload_libraries"], ","),
 		func(l string) bool { return strings.Trim(l, `" `) == "citus" }) {
-		out = append(out, "shared_preload_libraries lacks citus")
+		out = append(out, "shared_preload_libraries does not include citus")
 	}
 	return out
 }
@@ -93,6 +97,6 @@ func (ad *Adopter) describeRewindLimits(c pgconf.ControlData) []string {
 	if c.Checksums || c.WALLogHints {
 		return nil
 	}
-	return []string{"neither data checksums nor wal_log_hints were on: " +
-		"until the next checkpoint after a restart a diverged copy has to be cloned again"}
+	return []string{"data checksums and wal_log_hints are both off, so pg_rewind cannot be used until the first " +
+		"checkpoint after a restart; until then, a diverged node must be cloned again"}
 }

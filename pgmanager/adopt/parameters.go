@@ -71,8 +71,8 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 		out = append(out, note)
 	}
 	if len(a.Parameters) > 0 {
-		out = append(out, "its other settings are in postgresql.parameters of the configuration now, "+
-			"and come to every node that joins: change them there")
+		out = append(out, "the server's other parameters are now in postgresql.parameters of Matriarch's "+
+			"configuration file, and are copied to every node that joins: change them in that file")
 	}
 	return out
 }

@@ -42,12 +42,12 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 // PostgreSQL's account could otherwise use a symbolic link to obtain a private file of the third account.
 func (ad *Adopter) checkAdoptedFile(path string) error {
 	if _, err := ad.Host.ReadConfFile(path); err != nil {
-		return fmt.Errorf("%s cannot read it: %w", ad.Host.Account.Name, err)
+		return fmt.Errorf("OS user %s cannot read the file: %w", ad.Host.Account.Name, err)
 	}
 	uid, err := account.ControllingUID(path)
 	if err == nil && uid != 0 && uid != ad.Host.Account.UID && os.Geteuid() == 0 {
-		err = fmt.Errorf("accounts other than root and %s can replace %s: "+
-			"to use the files anyway, name them under certificates in the configuration", ad.Host.Account.Name, path)
+		err = fmt.Errorf("accounts other than root and %s can replace %s: to use the TLS files anyway, "+
+			"list them under certificates in the configuration file", ad.Host.Account.Name, path)
 	}
 	return err
 }

@@ -29,7 +29,7 @@ const standaloneHBA = "pg_hba.plain.conf"
 // certificate, but no longer waits for synchronous standbys. On a primary, Release drops the replication slots of the
 // group's members, which would retain WAL forever. The call can be repeated.
 func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
-	defer errutil.WrapResult(&err, "let %s run without matriarch", ad.Host.DataDir)
+	defer errutil.WrapResult(&err, "could not prepare data directory %s to run without Matriarch", ad.Host.DataDir)
 	p := Standalone{
 		Standby: ad.Host.HasStandbySignal(), User: ad.Host.Account.Name,
 		Start:      []string{ad.Host.Tools.Path("pg_ctl"), "-D", ad.Host.DataDir, "-l", ad.Host.ServerLogFile},
@@ -47,7 +47,7 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 		return p, err
 	}
 	if l.IsBroken() {
-		return p, fmt.Errorf("%w (%s): there is nothing here to start", host.ErrUnfinished, l.Unfinished.Kind)
+		return p, fmt.Errorf("%w (%s): the data directory cannot be started", host.ErrUnfinished, l.Unfinished.Kind)
 	}
 	if err := ad.Host.Postmaster.RequireStopped(); err != nil {
 		return p, err
@@ -61,7 +61,7 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 			"'physical' AND starts_with(slot_name, %s);\n",
 			pgconf.QuoteLiteral(pgconf.SlotPrefix))
 		if err := ad.Files.RunSingleUser(ctx, sql); err != nil {
-			return p, fmt.Errorf("drop the slots of the group's standbys: %w", err)
+			return p, fmt.Errorf("dropping the standbys' replication slots failed: %w", err)
 		}
 	}
 	more, err := ad.copyCertificate()
@@ -130,7 +130,7 @@ func (ad *Adopter) copyCertificate() ([]pgconf.Setting, error) {
 	} {
 		b, err := ad.Host.ReadConfFile(f.from)
 		if err != nil {
-			return nil, fmt.Errorf("keep the server's certificate: %w", err)
+			return nil, fmt.Errorf("copying the server certificate failed: %w", err)
 		}
 		to := ad.Host.DataPath(f.name)
 		if err := ad.Host.ReplaceFile(to, b); err != nil {

@@ -32,8 +32,8 @@ func DataSystemID(osUser, dataDir string) (string, error) {
 		return "", err
 	}
 	if _, err := as.Stat(filepath.Join(dataDir, "PG_VERSION")); err != nil {
-		return "", fmt.Errorf("data directory %s is not empty and holds no database cluster: move it away, "+
-			"or name another with --data-dir", dataDir)
+		return "", fmt.Errorf("data directory %s is not empty and contains no database cluster: "+
+			"move its contents away, or specify another directory with --data-dir", dataDir)
 	}
 	return host.SystemIDOf(as, dataDir)
 }

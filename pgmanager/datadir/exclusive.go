@@ -13,7 +13,7 @@ import (
 // A restored backup needs its label. The label is therefore renamed only if a server crashed in this directory and the
 // file's ctime equals its mtime. The two differ in a restored file, because restore tools set the modification time.
 func (d *Dir) CancelExclusiveBackup() (err error) {
-	defer errutil.WrapResult(&err, "cancel an exclusive backup")
+	defer errutil.WrapResult(&err, "could not cancel the exclusive backup")
 	if method, _ := d.Host.ReadBackupLabel(d.Host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" ||
 		!d.hasCrashedInPlace() {
 		return nil
@@ -32,8 +32,8 @@ func (d *Dir) CancelExclusiveBackup() (err error) {
 			return err
 		}
 	}
-	d.Host.Log.Warn("the server crashed during an exclusive backup: backup_label is renamed to backup_label.old; " +
-		"that backup is invalid, make another")
+	d.Host.Log.Warn("PostgreSQL crashed during an exclusive backup: renamed backup_label to backup_label.old; " +
+		"that backup is invalid, so take a new one")
 	return nil
 }
 

@@ -77,7 +77,7 @@ func (d *Dir) ListExternalDirs(dir string) (out []ExternalDir, err error) {
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("look for what %s has elsewhere: %w", dir, err)
+		return nil, fmt.Errorf("could not list the tablespace and WAL directories of %s: %w", dir, err)
 	}
 	return out, nil
 }
@@ -88,7 +88,8 @@ func (d *Dir) ListExternalDirs(dir string) (out []ExternalDir, err error) {
 func (d *Dir) isolateExternalDirs(dir, stamp string) {
 	all, err := d.ListExternalDirs(dir)
 	if err != nil {
-		d.Host.Log.Warn("files outside the old data directory stay in place", "error", err)
+		d.Host.Log.Warn("could not set aside the tablespace and WAL directories of the old data directory; "+
+			"leaving them in place", "error", err)
 	}
 	major := d.Host.ReadMajorVersion(dir)
 	for _, p := range all {
@@ -108,8 +109,8 @@ func (d *Dir) isolateExternalDirs(dir, stamp string) {
 			})
 		}
 		if err != nil || used {
-			d.Host.Log.Warn("a part of the old data directory stays where it is", "path", p.Dir,
-				"used_by_another_server", used, "error", err)
+			d.Host.Log.Warn("a tablespace or WAL directory of the old data directory was not set aside and "+
+				"remains in place", "path", p.Dir, "used_by_another_server", used, "error", err)
 		}
 	}
 }
@@ -205,11 +206,11 @@ func (d *Dir) CheckExternalDirsNotShared() error {
 	for _, p := range all {
 		entries, err := d.Host.Account.ReadDir(p.Dir)
 		if errutil.IgnoreNotExist(err) != nil {
-			return fmt.Errorf("look for what else is in a tablespace's directory: %w", err)
+			return fmt.Errorf("could not list the contents of a tablespace directory: %w", err)
 		}
 		if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return IsManagedDir(e.Name()) }) {
-			return fmt.Errorf("%s also has directories of other copies of the data, which pg_rewind would delete: "+
-				"a clone gets a directory of its own", p.Dir)
+			return fmt.Errorf("%s also contains files of other data directories, which pg_rewind would delete: "+
+				"the node must be cloned instead, into a separate directory", p.Dir)
 		}
 	}
 	return nil

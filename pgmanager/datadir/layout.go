@@ -134,7 +134,8 @@ func (d *Dir) checkLayout(l Layout) error {
 	}
 	for _, dir := range l.Dirs()[1:] {
 		if err := d.Host.Account.Do(func() error { return probeWritable(filepath.Dir(dir)) }); err != nil {
-			return fmt.Errorf("make a directory for the clone in %s: %w: mount or make it, and let it belong to %s",
+			return fmt.Errorf("could not create a directory for the clone in %s: %w; "+
+				"create or mount the parent directory, and make %s its owner",
 				filepath.Dir(dir), err, d.Host.Account.Name)
 		}
 	}
@@ -185,7 +186,7 @@ func statDisk(dir string) (dev uint64, free int64, err error) {
 			err = unix.Statfs(dir, &fsys)
 		}
 		if err != nil {
-			return 0, 0, fmt.Errorf("look at the room in %s: %w", dir, err)
+			return 0, 0, fmt.Errorf("could not determine the free disk space in %s: %w", dir, err)
 		}
 		return st.Dev, int64(fsys.Bavail) * fsys.Bsize, nil
 	}
@@ -262,8 +263,8 @@ func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
 	disks, err := d.sumPerDisk(l.Needs)
 	for _, usage := range disks {
 		if usage.Free < usage.Need {
-			return l, fmt.Errorf("%w on the disk of %s: it takes %d MB there, %d MB are free: make room", ErrNoRoom,
-				usage.dir, usage.Need>>20, usage.Free>>20)
+			return l, fmt.Errorf("%w on the disk of %s: the restore needs %d MB, but only %d MB are free",
+				ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
 		}
 	}
 	return l, err

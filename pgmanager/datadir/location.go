@@ -30,7 +30,7 @@ func locate(as account.Account, dataDir string) (RealLocation, error) {
 		})
 	}
 	if err != nil {
-		return RealLocation{}, fmt.Errorf("find the data directory: %w", err)
+		return RealLocation{}, fmt.Errorf("could not resolve the path of the data directory: %w", err)
 	}
 	return RealLocation{dir, sure}, nil
 }
@@ -65,8 +65,9 @@ func (d *Dir) CheckReplaceable(p RealLocation) error {
 	}
 	err := d.withParentDirRights(p, func() error { return probeWritable(filepath.Dir(p.Path)) })
 	if err != nil {
-		return fmt.Errorf("make a directory beside %s: %w: the new data directory is built there; "+
-			"let %s write in %s, or set data_dir to %s, without a link that others than root can change",
+		return fmt.Errorf("could not create a directory next to %s, where the new data directory is built: %w; "+
+			"give user %s write access to %s, or set data_dir to %s, "+
+			"avoiding symbolic links that non-root users can change",
 			p.Path, err, d.Host.Account.Name, filepath.Dir(p.Path), p.Path)
 	}
 	return nil

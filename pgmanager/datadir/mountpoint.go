@@ -14,7 +14,7 @@ import (
 )
 
 // ErrMountPoint means that the data directory or its pg_wal is a mount point, which a rename cannot replace.
-var ErrMountPoint = errors.New("a mount point is where a clone has to put a directory")
+var ErrMountPoint = errors.New("a clone cannot replace a mount point")
 
 // CheckNotMountPoint returns ErrMountPoint if a data directory or its pg_wal is a mount point, which a clone could not
 // replace. osUser names PostgreSQL's OS account, or is empty for the default.
@@ -37,14 +37,14 @@ func CheckNotMountPoint(osUser, dataDir string) error {
 // renaming, which fails on a mount point.
 func CheckNoMounts(dir string) error {
 	if mounted, err := isMountPoint(dir); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: nothing can take the place of %s: set data_dir to a directory in it, "+
-			"for instance %s; what is there already is moved into that while PostgreSQL is stopped",
+		return cmp.Or(err, fmt.Errorf("%w: %s is a mount point; stop PostgreSQL, "+
+			"move the data into a subdirectory such as %s, and set data_dir to that subdirectory",
 			ErrMountPoint, dir, filepath.Join(dir, "data")))
 	}
 	wal := filepath.Join(dir, host.WALDirName)
 	if mounted, err := isMountPoint(wal); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: "+
-			"mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a directory in it",
+		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not be on the disk mounted at %s; "+
+			"stop PostgreSQL, mount the disk elsewhere, and make %s a symbolic link to a directory on that disk",
 			ErrMountPoint, wal, wal))
 	}
 	return nil
@@ -57,14 +57,14 @@ func isMountPoint(dir string) (bool, error) {
 		return false, nil
 	}
 	if err != nil {
-		return false, &fs.PathError{Op: "look at", Path: dir, Err: err}
+		return false, &fs.PathError{Op: "statx", Path: dir, Err: err}
 	}
 	if st.Attributes_mask&unix.STATX_ATTR_MOUNT_ROOT != 0 { // from Linux 5.8 on
 		return st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0, nil
 	}
 	var up unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, filepath.Dir(dir), 0, unix.STATX_INO, &up); err != nil {
-		return false, &fs.PathError{Op: "look at", Path: filepath.Dir(dir), Err: err}
+		return false, &fs.PathError{Op: "statx", Path: filepath.Dir(dir), Err: err}
 	}
 	return up.Dev_major != st.Dev_major || up.Dev_minor != st.Dev_minor, nil
 }
@@ -74,8 +74,8 @@ func isMountPoint(dir string) (bool, error) {
 func CheckNotOnlyLostAndFound(osAccount account.Account, dataDir string) error {
 	if entries, err := osAccount.ReadDir(dataDir); err == nil &&
 		len(entries) == 1 && entries[0].Name() == "lost+found" {
-		return fmt.Errorf("data directory %s holds only lost+found, so it is a mount point: use a subdirectory, "+
-			"as in --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
+		return fmt.Errorf("data directory %s contains only lost+found, so it is a mount point: use a subdirectory, "+
+			"for example --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
 	}
 	return nil
 }

@@ -14,11 +14,11 @@ import (
 )
 
 // ErrNoRoom means that there is not enough disk space for a clone, a restore, or the WAL that is saved before a rewind.
-var ErrNoRoom = errors.New("not enough room")
+var ErrNoRoom = errors.New("not enough free space")
 
 // ErrSetAsideLimit means that a clone cannot keep another old data directory, because postgresql.set_aside_limit is
 // reached. The directories that are already kept cannot be deleted, because they may hold the only copy of a commit.
-var ErrSetAsideLimit = errors.New("too many data directories are kept aside")
+var ErrSetAsideLimit = errors.New("too many old data directories are retained")
 
 // SetAsideDir is an old data directory that was renamed, not deleted, when a clone or a restore replaced it.
 type SetAsideDir struct {
@@ -34,7 +34,7 @@ const noteFile = "matriarch-set-aside.json"
 func (d *Dir) ListSetAside() ([]SetAsideDir, error) {
 	paths, err := d.findSetAsideDirs()
 	if err != nil {
-		return nil, fmt.Errorf("look for what is set aside: %w", err)
+		return nil, fmt.Errorf("could not list the old data directories that were set aside: %w", err)
 	}
 	var out []SetAsideDir
 	for _, path := range paths {
@@ -119,8 +119,8 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 			}
 		}
 		if len(deletable) < over {
-			return nil, fmt.Errorf("%w: %d beside %s, %d allowed, and they may hold writes that the group does not "+
-				"have: look at them, then delete or move them, or raise postgresql.set_aside_limit",
+			return nil, fmt.Errorf("%w: %d next to %s (limit: %d); they may contain writes that the primary does not "+
+				"have, so check them, then delete or move them, or raise postgresql.set_aside_limit",
 				ErrSetAsideLimit, len(all), d.Host.DataDir, d.Host.SetAsideLimit)
 		}
 	}
@@ -130,13 +130,13 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 	}
 	for _, usage := range disks {
 		if usage.Free < usage.Need && l.DeletesOld {
-			return nil, fmt.Errorf("%w on the disk of %s: even without the old data a clone needs %d MB more than is "+
-				"free: make room", ErrNoRoom, usage.dir, (usage.Need-usage.Free)>>20+1)
+			return nil, fmt.Errorf("%w on the disk of %s: even after deleting the old data, "+
+				"a clone needs %d MB more than is free", ErrNoRoom, usage.dir, (usage.Need-usage.Free)>>20+1)
 		}
 		if usage.Free < usage.Need && len(deletable) == 0 {
-			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB there, %d MB are free, "+
-				"and the old data stays until it is complete: make room, or see 'matriarch reinit --one-copy'",
-				ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
+			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB, but only %d MB are free, "+
+				"and the old data is retained until the clone completes; free some space, "+
+				"or see 'matriarch reinit --one-copy'", ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
 		}
 	}
 	return deletable, nil
@@ -154,9 +154,10 @@ func (d *Dir) MakeRoom(ctx context.Context, src Footprint, policy DeletePolicy) 
 		return l, err
 	}
 	for _, path := range deletable {
-		d.Host.Log.Info("deleting a data directory set aside: the group has all of its writes", "path", path)
+		d.Host.Log.Info("deleting an old data directory that was set aside: "+
+			"it contains only data replicated from a primary", "path", path)
 		if err := d.Discard(l.Location, path); err != nil {
-			return l, fmt.Errorf("delete what was set aside: %w", err)
+			return l, fmt.Errorf("could not delete an old data directory that was set aside: %w", err)
 		}
 	}
 	return d.MakeRoom(ctx, src, policy)

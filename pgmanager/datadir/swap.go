@@ -33,7 +33,7 @@ func (d *Dir) Replace(s host.Swap) error {
 }
 
 // errSwapLost means that a finished clone or restore was deleted before it could replace the data directory.
-var errSwapLost = errors.New("the finished clone is gone")
+var errSwapLost = errors.New("the completed clone is missing")
 
 // ResumeSwap completes a replacement of the data directory that a crash has interrupted, and reports whether there was
 // one. It contacts no other server. If no clone or rewind is unfinished, it removes leftover directories in the
@@ -50,20 +50,20 @@ func (d *Dir) ResumeSwap() (resumed bool, err error) {
 		return false, nil
 	}
 	if err := d.Host.Postmaster.RequireStopped(); err != nil {
-		return true, fmt.Errorf("put the finished clone in place: %w", err)
+		return true, fmt.Errorf("could not replace the data directory with the completed clone: %w", err)
 	}
 	err = d.swap(*l.Unfinished.Swap)
 	if errors.Is(err, errSwapLost) {
-		d.Host.Log.Warn("a clone has to be made again", "error", err)
+		d.Host.Log.Warn("the completed clone was lost; the node must be cloned again", "error", err)
 		return false, d.State.Update(func(l *host.LocalState) error {
 			l.Unfinished.Swap = nil
 			return nil
 		})
 	}
 	if err != nil {
-		return true, fmt.Errorf("put the finished clone in place: %w", err)
+		return true, fmt.Errorf("could not replace the data directory with the completed clone: %w", err)
 	}
-	d.Host.Log.Info("a finished clone has taken the data directory's place", "path", d.Host.DataDir)
+	d.Host.Log.Info("replaced the data directory with the completed clone", "path", d.Host.DataDir)
 	return true, nil
 }
 
@@ -122,14 +122,14 @@ func (d *Dir) moveAside(p RealLocation, s host.Swap) error {
 		return d.withParentDirRights(p, func() error { return os.Remove(p.Path) })
 	}
 	if err := d.writeNote(s.Note); err != nil { // Without a note the directory is never deleted.
-		d.Host.Log.Warn("could not write the note for the old data directory", "error", err)
+		d.Host.Log.Warn("could not record why the old data directory was set aside", "error", err)
 	}
 	d.isolateExternalDirs(p.Path, s.Stamp+"-old")
 	aside := p.Path + setAsideInfix + s.Stamp
 	if err := d.withParentDirRights(p, func() error { return host.RenameDurably(p.Path, aside) }); err != nil {
 		return err
 	}
-	d.Host.Log.Info("old data directory set aside", "path", aside)
+	d.Host.Log.Info("old data directory set aside (renamed, not deleted)", "path", aside)
 	return nil
 }
 
@@ -141,7 +141,7 @@ func (d *Dir) CreateSibling(path string) error {
 		return err
 	}
 	if err := d.RemoveSibling(p, path); err != nil {
-		return fmt.Errorf("remove the rest of an interrupted run: %w", err)
+		return fmt.Errorf("could not remove the files of an interrupted clone or restore: %w", err)
 	}
 	return d.Host.MakeDirWith(func(f func() error) error { return d.withParentDirRights(p, f) }, path, 0o700)
 }
@@ -193,7 +193,8 @@ func (d *Dir) RemoveIncompleteDirs(force bool) error {
 // because the removal may take long and must not delay the start of the server.
 func (d *Dir) cleanUpInBackground() {
 	if err := d.RemoveIncompleteDirs(false); err != nil {
-		d.Host.Log.Warn("could not remove the files of an interrupted clone: the next clone removes them", "error", err)
+		d.Host.Log.Warn("could not remove the files of an interrupted clone; the next clone will remove them",
+			"error", err)
 	}
 }
 
@@ -256,7 +257,7 @@ func (d *Dir) FinishDelete() error {
 	s := host.Swap{
 		Stamp: rec.Unfinished.DeletionStamp, Note: host.SetAsideNote{At: rec.Unfinished.Since, IsPrefix: true},
 	}
-	d.Host.Log.Warn("deleting the data directory to make room for its clone", "path", p.Path)
+	d.Host.Log.Warn("deleting the data directory to free disk space for a new clone", "path", p.Path)
 	there, err := d.inodeOf(p, p.Path)
 	if there != 0 {
 		err = d.moveAside(p, s)
@@ -265,7 +266,7 @@ func (d *Dir) FinishDelete() error {
 		err = d.Discard(p, p.Path+setAsideInfix+s.Stamp)
 	}
 	if err != nil {
-		return fmt.Errorf("delete the old data directory: %w", err)
+		return fmt.Errorf("could not delete the old data directory: %w", err)
 	}
 	return d.State.Update(func(rec *host.LocalState) error {
 		rec.Unfinished.DeletionStamp = ""

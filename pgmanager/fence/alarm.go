@@ -20,7 +20,7 @@ type alarm struct {
 func newAlarm() (*alarm, error) {
 	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	if err != nil {
-		return nil, fmt.Errorf("make an alarm: %w", err)
+		return nil, fmt.Errorf("could not create the lease timer: %w", err)
 	}
 	a := &alarm{fd: fd, file: os.NewFile(uintptr(fd), "alarm"), fired: make(chan struct{}, 1)}
 	go a.forwardExpiries()
@@ -48,7 +48,7 @@ func (a *alarm) set(at time.Duration) error {
 	}
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(max(at, 1).Nanoseconds())} // 0 would disarm the timer
 	if err := unix.TimerfdSettime(a.fd, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
-		return fmt.Errorf("set the alarm: %w", err)
+		return fmt.Errorf("could not set the lease timer: %w", err)
 	}
 	a.expiry = at
 	return nil
@@ -102,7 +102,7 @@ func (s *sentinel) setAlarm(now Stamp) {
 		return
 	}
 	if err := s.alarm.set(at.Boot); err != nil {
-		s.log.Error("polling the deadline from now on", "error", err)
+		s.log.Error("lease timer failed; checking for lease expiry by polling from now on", "error", err)
 		s.alarm.close()
 		s.alarm = nil
 	}

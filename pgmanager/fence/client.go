@@ -14,7 +14,7 @@ import (
 )
 
 // ErrClosed is returned by every call on a connection that has ended.
-var ErrClosed = errors.New("the connection to the sentinel has ended")
+var ErrClosed = errors.New("the connection to the sentinel is closed")
 
 // eventQueueSize is how many events are buffered for a slow reader. Beyond that, the oldest events are dropped.
 const eventQueueSize = 64
@@ -43,11 +43,11 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	}
 	r, err := c.call(ctx, Request{Op: OpHello})
 	if err == nil && r.Status == nil {
-		err = errors.New("its answer has no status")
+		err = errors.New("the sentinel's response contains no status")
 	}
 	if err != nil {
 		_ = c.Close()
-		return nil, fmt.Errorf("greet sentinel on %s: %w", socket, err)
+		return nil, fmt.Errorf("handshake with the sentinel on socket %s failed: %w", socket, err)
 	}
 	c.version, c.initialStatus = r.Version, *r.Status
 	return c, nil
@@ -71,7 +71,7 @@ func connect(ctx context.Context, socket string) (*Client, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("reach sentinel: %w", err)
+		return nil, fmt.Errorf("the sentinel is unreachable: %w", err)
 	}
 	c := &Client{
 		nc: nc, events: make(chan Event, eventQueueSize), done: make(chan struct{}),
@@ -175,7 +175,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 
 func (c *Client) callWithoutStatus(ctx context.Context, r Request) error {
 	if _, err := c.call(ctx, r); err != nil {
-		return fmt.Errorf("sentinel %s: %w", r.Op, err)
+		return fmt.Errorf("sentinel request %q failed: %w", r.Op, err)
 	}
 	return nil
 }
@@ -183,10 +183,10 @@ func (c *Client) callWithoutStatus(ctx context.Context, r Request) error {
 func (c *Client) callForStatus(ctx context.Context, r Request) (Status, error) {
 	resp, err := c.call(ctx, r)
 	if err == nil && resp.Status == nil {
-		err = errors.New("its answer has no status")
+		err = errors.New("the sentinel's response contains no status")
 	}
 	if err != nil {
-		return Status{}, fmt.Errorf("sentinel %s: %w", r.Op, err)
+		return Status{}, fmt.Errorf("sentinel request %q failed: %w", r.Op, err)
 	}
 	return *resp.Status, nil
 }

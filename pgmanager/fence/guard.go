@@ -23,14 +23,15 @@ type guard struct {
 func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 	switch {
 	case d.Instance != g.instance:
-		return refuse(ErrInstance, "the deadline is for sentinel instance %s, this is %s: ask for a new grant",
-			d.Instance, g.instance)
+		return refuse(ErrInstance, "the lease deadline was issued for sentinel instance %s, but this is instance %s: "+
+			"a new lease is required", d.Instance, g.instance)
 	case d.Epoch.IsZero():
-		return refuse(ErrInvalid, "the deadline has no epoch")
+		return refuse(ErrInvalid, "the lease deadline has no epoch")
 	case d.Epoch.Less(g.latest.Epoch):
-		return refuse(ErrStale, "the deadline is of epoch %s, epoch %s is known", d.Epoch, g.latest.Epoch)
+		return refuse(ErrStale, "the lease deadline is for epoch %s, but the newer epoch %s is already known",
+			d.Epoch, g.latest.Epoch)
 	case d.Epoch == g.latest.Epoch && (d.Raw < g.latest.Raw || d.Boot < g.latest.Boot):
-		return refuse(ErrStale, "the deadline of epoch %s is earlier than the one known", d.Epoch)
+		return refuse(ErrStale, "the new lease deadline for epoch %s is earlier than the current deadline", d.Epoch)
 	}
 	g.latest = d
 	switch {
@@ -47,19 +48,20 @@ func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 func (g *guard) bindToEpoch(e Epoch, now Stamp) (again bool, err error) {
 	switch {
 	case e.IsZero():
-		return false, refuse(ErrInvalid, "promote names no epoch")
+		return false, refuse(ErrInvalid, "the promotion request has no epoch")
 	case g.bound.Epoch == e:
 		return true, nil
 	case !g.bound.Epoch.IsZero() || g.primary:
-		return false, refuse(ErrEpoch, "the server runs under epoch %s: stop it, then start and promote it under %s",
-			g.bound.Epoch, e)
+		return false, refuse(ErrEpoch, "PostgreSQL is already a primary in epoch %s: "+
+			"it must be restarted before it can be promoted in epoch %s", g.bound.Epoch, e)
 	case g.latest.Epoch != e:
-		return false, refuse(ErrDeadline, "the current deadline is of epoch %s, not %s: send the deadline first",
-			g.latest.Epoch, e)
+		return false, refuse(ErrDeadline, "cannot promote: the current lease deadline is for epoch %s, not %s; "+
+			"the new deadline must be sent first", g.latest.Epoch, e)
 	case !g.promoted.Less(e):
-		return false, refuse(ErrEpoch, "epoch %s has promoted before: ask for a new grant", e)
+		return false, refuse(ErrEpoch, "epoch %s was already used for a promotion: a new lease is required", e)
 	case g.latest.Left(now) <= SoftStop:
-		return false, refuse(ErrDeadline, "the lease of epoch %s has %v left: renew it first", e, g.latest.Left(now))
+		return false, refuse(ErrDeadline, "cannot promote: the lease of epoch %s expires in %v and must be "+
+			"renewed first", e, g.latest.Left(now))
 	}
 	g.bound, g.promoted = g.latest, e
 	return false, nil
@@ -69,7 +71,7 @@ func (g *guard) bindToEpoch(e Epoch, now Stamp) (again bool, err error) {
 // if the server already runs under e.
 func (g *guard) retireEpoch(e Epoch) error {
 	if g.bound.Epoch == e && !e.IsZero() {
-		return refuse(ErrEpoch, "the server runs under epoch %s: stop it first", e)
+		return refuse(ErrEpoch, "PostgreSQL is still running as the primary of epoch %s: it must be stopped first", e)
 	}
 	if g.promoted.Less(e) {
 		g.promoted = e
@@ -94,7 +96,7 @@ func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) er
 		g.graceEnd = &end
 	default:
 		g.primary = false
-		return refuse(ErrDeadline, "the server to adopt is a primary and there is neither a deadline nor a grace")
+		return refuse(ErrDeadline, "cannot adopt a running primary without a lease deadline or a grace period")
 	}
 	return nil
 }
@@ -108,10 +110,10 @@ func (g *guard) resumeFencing(d *Deadline, now Stamp) error {
 	if d != nil {
 		switch {
 		case d.Passed(now):
-			return refuse(ErrDeadline, "hold: the deadline of epoch %s is over", d.Epoch)
+			return refuse(ErrDeadline, "cannot resume fencing: the lease of epoch %s has expired", d.Epoch)
 		case !g.bound.Epoch.IsZero() && g.bound.Epoch != d.Epoch:
-			return refuse(ErrEpoch, "hold: the server runs under epoch %s, not %s: stop it first", g.bound.Epoch,
-				d.Epoch)
+			return refuse(ErrEpoch, "cannot resume fencing: PostgreSQL is the primary of epoch %s, not %s, "+
+				"and must be stopped first", g.bound.Epoch, d.Epoch)
 		}
 		if err := g.acceptDeadline(*d, now); err != nil {
 			return err

@@ -16,14 +16,15 @@ func (s *sentinel) handleRequest(in incoming) {
 	if in.ended {
 		if s.agent == in.c {
 			s.agent = nil
-			s.log.Info("agent gone")
+			s.log.Info("agent disconnected from the sentinel")
 		}
 		return
 	}
 	r := in.req
 	open := r.Op == OpHello || r.Op == OpPing || r.Op == OpStatus
 	if !open && in.c != s.agent {
-		s.reply(in, nil, refuse(ErrHello, "%s: say hello first; another agent may have taken over", r.Op))
+		s.reply(in, nil, refuse(ErrHello, "request %q is not from the current agent: the handshake is missing, "+
+			"or another agent has taken over", r.Op))
 		return
 	}
 	switch r.Op {
@@ -58,7 +59,8 @@ func (s *sentinel) handleRequest(in incoming) {
 	case OpShutdown:
 		s.reply(in, nil, s.shutdown())
 	default:
-		s.reply(in, nil, refuse(ErrUnsupported, "this sentinel (version %s) does not know %q", s.cfg.Version, r.Op))
+		s.reply(in, nil, refuse(ErrUnsupported, "this sentinel (version %s) does not support request %q",
+			s.cfg.Version, r.Op))
 	}
 }
 
@@ -70,7 +72,8 @@ func (s *sentinel) reply(in incoming, st *Status, err error) {
 		if e, ok := errors.AsType[*Error](err); ok {
 			resp.Code = e.Code
 		}
-		s.log.Info("request refused", "op", string(in.req.Op), "code", string(resp.Code), "error", resp.Error)
+		s.log.Info("sentinel refused a request from the agent",
+			"op", string(in.req.Op), "code", string(resp.Code), "error", resp.Error)
 	}
 	in.c.send(resp)
 }
@@ -96,7 +99,7 @@ func (s *sentinel) handleHello(in incoming) {
 		s.agent.closeAfterFlush()
 	}
 	s.agent = in.c
-	s.log.Info("agent connected")
+	s.log.Info("agent connected to the sentinel")
 	st := s.status()
 	in.c.send(Response{ID: in.req.ID, Version: s.cfg.Version, Status: &st})
 }
@@ -142,17 +145,17 @@ func countChildren(pid int) int {
 
 func (s *sentinel) setDeadline(d *Deadline) error {
 	if d == nil {
-		return refuse(ErrInvalid, "deadline: nothing in it")
+		return refuse(ErrInvalid, "the request contains no lease deadline")
 	}
 	return s.guard.acceptDeadline(*d, Clock())
 }
 
 func (s *sentinel) start(r *StartRequest) error {
 	if r == nil {
-		return refuse(ErrInvalid, "start: nothing in it")
+		return refuse(ErrInvalid, "the start request has no arguments")
 	}
 	if s.phase != idle {
-		return refuse(ErrRunning, "postmaster %d is there already: stop it first", s.pm.pid)
+		return refuse(ErrRunning, "PostgreSQL is already running (pid %d): stop it first", s.pm.pid)
 	}
 	pm, err := spawn(*r)
 	if err != nil {
@@ -171,10 +174,10 @@ func (s *sentinel) beginSupervising(pm *postmaster) {
 
 func (s *sentinel) adopt(r *AdoptRequest) error {
 	if r == nil {
-		return refuse(ErrInvalid, "adopt: nothing in it")
+		return refuse(ErrInvalid, "the adopt request has no arguments")
 	}
 	if s.phase != idle {
-		return refuse(ErrRunning, "postmaster %d is under watch already", s.pm.pid)
+		return refuse(ErrRunning, "the sentinel already supervises a PostgreSQL server (pid %d)", s.pm.pid)
 	}
 	pm, err := adopt(*r)
 	if err != nil {
@@ -192,7 +195,8 @@ func (s *sentinel) adopt(r *AdoptRequest) error {
 	}
 	pm.watchForExit()
 	s.beginSupervising(pm)
-	s.log.Info("server adopted", "postmaster", pm.pid, "dir", pm.dir, "primary", s.guard.primary)
+	s.log.Info("sentinel now supervises an already running PostgreSQL server",
+		"postmaster", pm.pid, "dir", pm.dir, "primary", s.guard.primary)
 	return nil
 }
 
@@ -200,10 +204,10 @@ func (s *sentinel) adopt(r *AdoptRequest) error {
 // handle the signal. The event RoleChange reports the completion.
 func (s *sentinel) promote(e *Epoch) error {
 	if e == nil {
-		return refuse(ErrInvalid, "promote: no epoch in it")
+		return refuse(ErrInvalid, "the promotion request has no epoch")
 	}
 	if s.phase != running {
-		return refuse(ErrNotRunning, "promote: no server runs, or it is being stopped")
+		return refuse(ErrNotRunning, "cannot promote: PostgreSQL is not running or is shutting down")
 	}
 	if !s.guard.primary && !isStandby(s.pm.as, s.pm.dir) {
 		s.guard.primary = true // The server was promoted externally since the last check.
@@ -219,7 +223,7 @@ func (s *sentinel) promote(e *Epoch) error {
 		return err
 	}
 	if !again {
-		s.log.Info("promotion ordered", "postmaster", s.pm.pid, "epoch", e.String())
+		s.log.Info("promotion requested", "postmaster", s.pm.pid, "epoch", e.String())
 	}
 	s.promotionSignalled, s.nextRoleCheck = false, Clock()
 	return nil
@@ -238,7 +242,8 @@ func (s *sentinel) armWatchdog() error {
 func (s *sentinel) setWatchdog(r *WatchdogRequest) error {
 	if r == nil || !filepath.IsAbs(r.Device) ||
 		(r.Mode != WatchdogOff && r.Mode != WatchdogAutomatic && r.Mode != WatchdogRequired) {
-		return refuse(ErrInvalid, "watchdog needs mode off, automatic or required and the absolute path of the device")
+		return refuse(ErrInvalid, "the watchdog request needs a mode (off, automatic or required) and the absolute "+
+			"path of the device")
 	}
 	if s.watchdog.dev == nil {
 		s.watchdog.problem = "" // A new configuration clears the last failure.
@@ -249,14 +254,14 @@ func (s *sentinel) setWatchdog(r *WatchdogRequest) error {
 
 func (s *sentinel) retireEpoch(e *Epoch) error {
 	if e == nil {
-		return refuse(ErrInvalid, "renounce: no epoch in it")
+		return refuse(ErrInvalid, "the request to retire an epoch has no epoch")
 	}
 	return s.guard.retireEpoch(*e)
 }
 
 func (s *sentinel) suspendFencing() {
 	if !s.guard.suspended {
-		s.log.Info("the server is left alone from here on")
+		s.log.Info("fencing suspended: the sentinel will not stop PostgreSQL when the lease expires")
 	}
 	s.guard.suspendFencing()
 	s.watchdog.disarm(Clock())
@@ -270,7 +275,7 @@ func (s *sentinel) resumeFencing(d *Deadline) error {
 	if err := s.guard.resumeFencing(d, now); err != nil {
 		return err
 	}
-	s.log.Info("the server is held again")
+	s.log.Info("fencing resumed: the sentinel will stop PostgreSQL if the lease expires")
 	if d != nil && s.guard.primary {
 		_ = s.armWatchdog() // Status reports a failure. Stopping a running primary because of it would be worse.
 	}
@@ -279,7 +284,8 @@ func (s *sentinel) resumeFencing(d *Deadline) error {
 
 func (s *sentinel) requestStop(r *StopRequest) error {
 	if r == nil || r.TimeoutMS < 0 || (r.Mode != Fast && r.Mode != Immediate) {
-		return refuse(ErrInvalid, "stop needs mode fast or immediate and no negative timeout")
+		return refuse(ErrInvalid, "the stop request needs a mode (fast or immediate) and a timeout that is "+
+			"not negative")
 	}
 	if s.phase == idle || s.phase == killing {
 		return nil
@@ -314,7 +320,8 @@ func (s *sentinel) requestKill() error {
 
 func (s *sentinel) shutdown() error {
 	if s.phase != idle {
-		return refuse(ErrRunning, "shutdown: postmaster %d still runs: stop it first", s.pm.pid)
+		return refuse(ErrRunning, "cannot shut down the sentinel while PostgreSQL is running (pid %d): "+
+			"stop PostgreSQL first", s.pm.pid)
 	}
 	s.exiting = true
 	return nil

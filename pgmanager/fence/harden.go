@@ -29,7 +29,8 @@ func harden(log *slog.Logger) {
 	}
 	for _, s := range steps {
 		if err := s.do(); err != nil {
-			log.Info("hardening step skipped", "step", s.name, "error", err)
+			log.Info("optional protection of the sentinel process is unavailable; continuing without it",
+				"step", s.name, "error", err)
 		}
 	}
 }
@@ -39,13 +40,14 @@ func harden(log *slog.Logger) {
 func lockMemory() error {
 	var lim unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &lim); err != nil {
-		return fmt.Errorf("read the limit of locked memory: %w", err)
+		return fmt.Errorf("could not read the limit on locked memory: %w", err)
 	}
 	if lim.Cur != unix.RLIM_INFINITY && !hasCapability(capIPCLock) {
-		return fmt.Errorf("lock memory: limited to %d bytes; set LimitMEMLOCK=infinity", lim.Cur)
+		return fmt.Errorf("cannot lock memory: the limit is %d bytes; set LimitMEMLOCK=infinity in the systemd unit",
+			lim.Cur)
 	}
 	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT); err != nil {
-		return fmt.Errorf("lock memory: %w", err)
+		return fmt.Errorf("could not lock memory: %w", err)
 	}
 	return nil
 }
@@ -64,7 +66,7 @@ func setRealTimePriority() error {
 	for range 2 { // The second pass finds the threads that were created during the first.
 		tasks, err := os.ReadDir("/proc/self/task")
 		if err != nil {
-			return fmt.Errorf("list threads: %w", err)
+			return fmt.Errorf("could not list threads: %w", err)
 		}
 		for _, t := range tasks {
 			tid, err := strconv.Atoi(t.Name())
@@ -76,7 +78,7 @@ func setRealTimePriority() error {
 				attr.Flags = unix.SCHED_FLAG_RESET_ON_FORK
 			}
 			if err := unix.SchedSetAttr(tid, &attr, 0); err != nil && err != unix.ESRCH {
-				return fmt.Errorf("set SCHED_FIFO: %w", err)
+				return fmt.Errorf("could not set SCHED_FIFO: %w", err)
 			}
 		}
 	}
@@ -85,7 +87,7 @@ func setRealTimePriority() error {
 
 func setOOMScore(pid, score int) error {
 	if err := os.WriteFile(procPath(pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0); err != nil {
-		return fmt.Errorf("set the OOM score of %d: %w", pid, err)
+		return fmt.Errorf("could not set the OOM score of process %d: %w", pid, err)
 	}
 	return nil
 }

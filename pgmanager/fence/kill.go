@@ -44,8 +44,8 @@ func KillAll(ctx context.Context, as account.Account, dataDir string) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("kill PostgreSQL in %s: %d processes left: %w", dataDir, left,
-				errors.Join(ctx.Err(), err))
+			return fmt.Errorf("could not kill PostgreSQL in %s (remaining processes: %d): %w",
+				dataDir, left, errors.Join(ctx.Err(), err))
 		case <-time.After(nap):
 			nap = min(2*nap, maxBackoff)
 		}

@@ -48,7 +48,7 @@ func (p *postmaster) signal(sig unix.Signal) error {
 		err = unix.Kill(p.pid, sig)
 	}
 	if err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("signal postmaster %d: %w", p.pid, err)
+		return fmt.Errorf("could not send a signal to the postmaster (pid %d): %w", p.pid, err)
 	}
 	return nil
 }
@@ -71,12 +71,12 @@ func spawn(r StartRequest) (*postmaster, error) {
 	}
 	log, err := openLog(as, r.LogFile)
 	if err != nil {
-		return nil, refuse(ErrFailed, "open PostgreSQL's log: %v", err)
+		return nil, refuse(ErrFailed, "could not open the PostgreSQL log file: %v", err)
 	}
 	defer log.Close()
 	null, err := os.Open(os.DevNull)
 	if err != nil {
-		return nil, refuse(ErrFailed, "start PostgreSQL: %v", err)
+		return nil, refuse(ErrFailed, "could not start PostgreSQL: %v", err)
 	}
 	defer null.Close()
 	attr := &syscall.ProcAttr{
@@ -87,7 +87,7 @@ func spawn(r StartRequest) (*postmaster, error) {
 	}
 	pid, err := syscall.ForkExec(r.Argv[0], r.Argv, attr)
 	if err != nil {
-		return nil, refuse(ErrFailed, "start %s as uid %d: %v", r.Argv[0], r.UID, err)
+		return nil, refuse(ErrFailed, "could not start %s as uid %d: %v", r.Argv[0], r.UID, err)
 	}
 	p := &postmaster{proc: proc{pid: pid}, dir: r.Dir, as: as, pidfd: -1, started: time.Now()}
 	if seen, err := readProc(pid); err == nil {
@@ -102,15 +102,16 @@ func spawn(r StartRequest) (*postmaster, error) {
 
 func checkStartRequest(as account.Account, r StartRequest) error {
 	if len(r.Argv) == 0 || !filepath.IsAbs(r.Argv[0]) || !filepath.IsAbs(r.Dir) || !filepath.IsAbs(r.LogFile) {
-		return refuse(ErrInvalid, "start needs absolute paths of postgres, the data directory and the log file")
+		return refuse(ErrInvalid, "the start request needs absolute paths for the postgres executable, "+
+			"the data directory and the log file")
 	}
 	i := slices.Index(r.Argv, "-D")
 	if i < 0 || i+1 >= len(r.Argv) || filepath.Clean(r.Argv[i+1]) != filepath.Clean(r.Dir) {
-		return refuse(ErrInvalid, "start needs the arguments -D %s", r.Dir)
+		return refuse(ErrInvalid, "the start request must include the arguments -D %s", r.Dir)
 	}
 	if !isStandby(as, r.Dir) {
 		return refuse(ErrNotStandby,
-			"%s/standby.signal is missing: PostgreSQL is started as a standby only, create it first", r.Dir)
+			"%s/standby.signal is missing: the sentinel starts PostgreSQL only as a standby", r.Dir)
 	}
 	left, err := listProcessesInDir(as, r.Dir)
 	if err != nil {
@@ -118,7 +119,7 @@ func checkStartRequest(as account.Account, r StartRequest) error {
 	}
 	for _, p := range left {
 		if p.isPostgres() {
-			return refuse(ErrRunning, "process %d of PostgreSQL still runs in %s: stop it first", p.pid, r.Dir)
+			return refuse(ErrRunning, "PostgreSQL process %d is still running in %s: stop it first", p.pid, r.Dir)
 		}
 	}
 	return nil
@@ -161,7 +162,7 @@ func (p *postmaster) orderPromotion(leaseIsValid func() bool) (done bool, err er
 	}
 	trigger := filepath.Join(p.dir, "promote")
 	if err := p.createEmptyFile(trigger); err != nil {
-		return false, fmt.Errorf("order promotion: %w", err)
+		return false, fmt.Errorf("could not request the promotion: %w", err)
 	}
 	if !leaseIsValid() {
 		return false, p.as.Do(func() error { return os.Remove(trigger) })
@@ -205,12 +206,12 @@ func readPidFile(as account.Account, dir string) (pidFile, error) {
 func parsePidFile(s string) (pidFile, error) {
 	l := strings.Split(s, "\n")
 	if len(l) < 3 {
-		return pidFile{}, fmt.Errorf("read postmaster.pid: %d lines, at least 3 expected", len(l))
+		return pidFile{}, fmt.Errorf("postmaster.pid is incomplete: expected at least 3 lines, found %d", len(l))
 	}
 	pid, err1 := strconv.Atoi(l[0])
 	start, err2 := strconv.ParseInt(l[2], 10, 64)
 	if err := errors.Join(err1, err2); err != nil {
-		return pidFile{}, fmt.Errorf("read postmaster.pid: %w", err)
+		return pidFile{}, fmt.Errorf("could not parse postmaster.pid: %w", err)
 	}
 	f := pidFile{pid: pid, dir: l[1], start: time.Unix(start, 0)}
 	if len(l) > 7 {
@@ -224,15 +225,17 @@ func parsePidFile(s string) (pidFile, error) {
 func adopt(r AdoptRequest) (*postmaster, error) {
 	if r.PID < 2 || !filepath.IsAbs(r.Dir) || r.GraceMS < 0 {
 		return nil, refuse(ErrInvalid,
-			"adopt needs a pid, the absolute path of the data directory and no negative grace")
+			"the adopt request needs a pid, the absolute path of the data directory, "+
+				"and a grace period that is not negative")
 	}
 	fd, err := unix.PidfdOpen(r.PID, 0)
 	if err != nil {
-		return nil, refuse(ErrIdentity, "hold process %d (needs Linux 5.3): %v", r.PID, err)
+		return nil, refuse(ErrIdentity, "could not open a pidfd for process %d (requires Linux 5.3 or later): %v",
+			r.PID, err)
 	}
 	p, err := verifyPostmaster(r)
 	if err == nil && waitForExit(fd, 0) {
-		err = refuse(ErrIdentity, "process %d has ended", r.PID)
+		err = refuse(ErrIdentity, "process %d has exited", r.PID)
 	}
 	if err != nil {
 		_ = unix.Close(fd)
@@ -258,29 +261,30 @@ func (p *postmaster) watchForExit() {
 func verifyPostmaster(r AdoptRequest) (*postmaster, error) {
 	as, err := account.OfProcess(r.PID)
 	if err != nil {
-		return nil, refuse(ErrIdentity, "look at process %d: %v", r.PID, err)
+		return nil, refuse(ErrIdentity, "could not inspect process %d: %v", r.PID, err)
 	}
 	if as.UID == 0 {
-		return nil, refuse(ErrIdentity, "process %d runs as root, which PostgreSQL never does", r.PID)
+		return nil, refuse(ErrIdentity, "process %d runs as root, so it cannot be a PostgreSQL server", r.PID)
 	}
 	f, err := readPidFile(as, r.Dir)
 	if err != nil {
-		return nil, refuse(ErrIdentity, "no server runs in %s: %v", r.Dir, err)
+		return nil, refuse(ErrIdentity, "no PostgreSQL server is running in %s: %v", r.Dir, err)
 	}
 	seen, err := readProc(r.PID)
 	switch {
 	case err != nil:
-		return nil, refuse(ErrIdentity, "look at process %d: %v", r.PID, err)
+		return nil, refuse(ErrIdentity, "could not inspect process %d: %v", r.PID, err)
 	case f.pid != r.PID:
-		return nil, refuse(ErrIdentity, "the postmaster of %s is %d, not %d", r.Dir, f.pid, r.PID)
+		return nil, refuse(ErrIdentity, "the postmaster of data directory %s has pid %d, not %d", r.Dir, f.pid, r.PID)
 	case !seen.isPostgres():
 		return nil, refuse(ErrIdentity, "process %d is %s, not postgres: postmaster.pid is stale", r.PID, seen.comm)
 	case !newDirectory(as, r.Dir).isWorkingDirOf(r.PID):
-		return nil, refuse(ErrIdentity, "process %d does not work in %s: postmaster.pid is stale", r.PID, r.Dir)
+		return nil, refuse(ErrIdentity, "the working directory of process %d is not %s: postmaster.pid is stale",
+			r.PID, r.Dir)
 	case math.Abs(float64(seen.startedAt().Sub(f.start))) > float64(startTimeTolerance):
 		return nil,
-			refuse(ErrIdentity, "process %d began at %s, postmaster.pid says %s: "+
-				"it is stale or the clock was set; restart PostgreSQL instead",
+			refuse(ErrIdentity, "process %d started at %s, but postmaster.pid records %s: "+
+				"the file is stale or the system clock was changed; restart PostgreSQL",
 				r.PID, seen.startedAt().UTC().Format(time.RFC3339), f.start.UTC().Format(time.RFC3339))
 	}
 	return &postmaster{proc: seen, dir: r.Dir, as: as, started: f.start}, nil

@@ -93,18 +93,18 @@ func readProc(pid int) (proc, error) {
 func parseStat(b []byte) (proc, error) {
 	open, end := bytes.IndexByte(b, '('), bytes.LastIndexByte(b, ')')
 	if open < 1 || end < open {
-		return proc{}, fmt.Errorf("parse process status %q: no name in it", b)
+		return proc{}, fmt.Errorf("could not parse process status %q: the process name is missing", b)
 	}
 	f := strings.Fields(string(b[end+1:]))
 	if len(f) < 20 {
-		return proc{}, fmt.Errorf("parse process status %q: %d fields after the name", b, len(f))
+		return proc{}, fmt.Errorf("could not parse process status %q: too few fields after the name (%d)", b, len(f))
 	}
 	pid, err1 := strconv.Atoi(string(bytes.TrimSpace(b[:open])))
 	ppid, err2 := strconv.Atoi(f[1])
 	tty, err3 := strconv.Atoi(f[4])
 	start, err4 := strconv.ParseUint(f[19], 10, 64)
 	if err := errors.Join(err1, err2, err3, err4); err != nil {
-		return proc{}, fmt.Errorf("parse process status: %w", err)
+		return proc{}, fmt.Errorf("could not parse process status: %w", err)
 	}
 	return proc{pid: pid, ppid: ppid, comm: string(b[open+1 : end]), state: f[0][0], tty: tty, start: start}, nil
 }
@@ -113,12 +113,12 @@ func parseStat(b []byte) (proc, error) {
 func listPIDs() ([]int, error) {
 	d, err := os.Open("/proc")
 	if err != nil {
-		return nil, fmt.Errorf("list processes: %w", err)
+		return nil, fmt.Errorf("could not list processes: %w", err)
 	}
 	defer d.Close()
 	names, err := d.Readdirnames(-1)
 	if err != nil {
-		return nil, fmt.Errorf("list processes: %w", err)
+		return nil, fmt.Errorf("could not list processes: %w", err)
 	}
 	var out []int
 	for _, n := range names {
@@ -237,7 +237,7 @@ func (p proc) signal(sig unix.Signal) error {
 		err = unix.Kill(p.pid, sig)
 	}
 	if err != nil && err != unix.ESRCH {
-		return fmt.Errorf("signal %d (%s): %w", p.pid, p.comm, err)
+		return fmt.Errorf("could not send a signal to process %d (%s): %w", p.pid, p.comm, err)
 	}
 	return nil
 }

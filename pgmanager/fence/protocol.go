@@ -203,10 +203,10 @@ func refuse(c Code, format string, args ...any) error {
 func encode(m any) ([]byte, error) {
 	b, err := json.Marshal(m)
 	if err != nil {
-		return nil, fmt.Errorf("encode %T: %w", m, err)
+		return nil, fmt.Errorf("could not encode %T: %w", m, err)
 	}
 	if len(b) >= MaxLine {
-		return nil, fmt.Errorf("encode %T: %d bytes, the limit is %d", m, len(b), MaxLine)
+		return nil, fmt.Errorf("could not encode %T: %d bytes, the limit is %d", m, len(b), MaxLine)
 	}
 	return append(b, '\n'), nil
 }

@@ -15,11 +15,11 @@ import (
 func ReleaseStartupPages() (bytes uint64, err error) {
 	exe, err := os.Readlink("/proc/self/exe")
 	if err != nil {
-		return 0, fmt.Errorf("find our own program: %w", err)
+		return 0, fmt.Errorf("could not find the path of the matriarch executable: %w", err)
 	}
 	f, err := os.Open("/proc/self/maps")
 	if err != nil {
-		return 0, fmt.Errorf("read our own mappings: %w", err)
+		return 0, fmt.Errorf("could not read the memory mappings of this process: %w", err)
 	}
 	defer func() { _ = f.Close() }()
 	for sc := bufio.NewScanner(f); sc.Scan(); {
@@ -33,7 +33,7 @@ func ReleaseStartupPages() (bytes uint64, err error) {
 		}
 		_, _, errno := unix.Syscall(unix.SYS_MADVISE, uintptr(from), uintptr(to-from), unix.MADV_DONTNEED)
 		if errno != 0 {
-			return bytes, fmt.Errorf("give back start-up's pages: %w", errno)
+			return bytes, fmt.Errorf("could not release memory used during startup: %w", errno)
 		}
 		bytes += to - from
 	}

@@ -93,12 +93,12 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	defer srv.close()
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("become the reaper of PostgreSQL's processes: %w", err)
+		return fmt.Errorf("could not become the subreaper of PostgreSQL's processes: %w", err)
 	}
 	harden(log)
 	bell, err := newAlarm()
 	if err != nil {
-		log.Warn("no timer: polling the deadline instead", "error", err)
+		log.Warn("lease timer is unavailable; checking for lease expiry by polling instead", "error", err)
 	}
 	defer bell.close()
 	s := &sentinel{cfg: cfg, log: log, srv: srv, alarm: bell, childless: true}
@@ -110,7 +110,7 @@ func Run(ctx context.Context, cfg Config) error {
 	defer s.watchdog.close()
 	log.Info("sentinel started", "instance", s.guard.instance, "socket", cfg.Socket, "version", cfg.Version)
 	s.loop(ctx)
-	log.Info("sentinel ended")
+	log.Info("sentinel stopped")
 	return nil
 }
 
@@ -148,7 +148,7 @@ func (s *sentinel) loop(ctx context.Context) {
 
 func (s *sentinel) terminate(by string) {
 	if s.phase != idle {
-		s.log.Warn("end refused while PostgreSQL runs", "by", by, "postmaster", s.pm.pid)
+		s.log.Warn("sentinel refused to exit because PostgreSQL is still running", "by", by, "postmaster", s.pm.pid)
 		return
 	}
 	s.exiting = true
@@ -216,7 +216,7 @@ func exitOf(ws unix.WaitStatus, reason string) Exit {
 // onPostmasterExit records the postmaster's exit and starts to kill its remaining children.
 func (s *sentinel) onPostmasterExit(e Exit) {
 	if e.Reason == "" {
-		s.setReason("exited", "the postmaster ended by itself")
+		s.setReason("exited", "the postmaster exited without a stop request from Matriarch")
 		e.Reason = s.reason
 	}
 	e.At, e.Fenced, e.Cause = time.Now().UTC(), s.fenced, s.cause
@@ -240,7 +240,7 @@ func (s *sentinel) watchRole(now Stamp) {
 		return
 	}
 	s.guard.primary = true
-	s.log.Info("the server is a primary", "postmaster", s.pm.pid, "epoch", s.guard.bound.Epoch.String())
+	s.log.Info("PostgreSQL is now a primary", "postmaster", s.pm.pid, "epoch", s.guard.bound.Epoch.String())
 	s.sendEvent(RoleChange, "")
 }
 
@@ -250,7 +250,7 @@ func (s *sentinel) orderPromotion() {
 	}
 	done, err := s.pm.orderPromotion(func() bool { return s.guard.bound.Left(Clock()) > SoftStop })
 	if err != nil {
-		s.log.Warn("promotion not ordered yet", "error", err)
+		s.log.Warn("could not request the promotion yet; will retry", "error", err)
 	}
 	s.promotionSignalled = done
 }
@@ -289,16 +289,16 @@ func (s *sentinel) fence(now Stamp) {
 	s.fenced = true
 	switch {
 	case !s.guard.bound.Epoch.IsZero():
-		s.setReason("lease_ends", "the lease of epoch %s ends in %s", s.guard.bound.Epoch,
+		s.setReason("lease_ends", "the lease of epoch %s expires in %s", s.guard.bound.Epoch,
 			s.guard.bound.Left(now).Round(time.Millisecond))
 		if over := -s.guard.bound.Left(now); over > 0 { // this process was stopped, or the machine slept
-			s.setReason("lease_ended", "the lease of epoch %s ended %s ago", s.guard.bound.Epoch,
+			s.setReason("lease_ended", "the lease of epoch %s expired %s ago", s.guard.bound.Epoch,
 				over.Round(time.Millisecond))
 		}
 	case s.guard.graceEnd != nil:
-		s.setReason("no_deadline", "no deadline came for the adopted primary")
+		s.setReason("no_deadline", "the adopted primary did not receive a lease within the grace period")
 	default:
-		s.setReason("promoted_outside", "the server became writable without a promotion by the sentinel")
+		s.setReason("promoted_outside", "PostgreSQL was promoted outside Matriarch")
 	}
 	s.log.Warn("fencing", "postmaster", s.pm.pid, "reason", s.reason)
 	s.sendEvent(Fenced, s.reason)
@@ -317,7 +317,7 @@ func (s *sentinel) setReason(code, format string, args ...any) {
 func (s *sentinel) stop(sig unix.Signal, killAt *Stamp) {
 	s.phase = stopping
 	if err := s.pm.signal(sig); err != nil {
-		s.log.Error("stop postmaster", "error", err)
+		s.log.Error("could not send the shutdown signal to the postmaster", "error", err)
 	}
 	if now := Clock(); killAt != nil && (s.killAt == nil || killAt.Until(now) < s.killAt.Until(now)) {
 		s.killAt = killAt
@@ -331,7 +331,7 @@ func (s *sentinel) startKill(reason string) {
 	s.phase, s.reason, s.killBackoff, s.killSince, s.slowKillLogged = killing, reason, minBackoff, Clock(), false
 	if !s.pm.adopted() && s.exit == nil {
 		if err := s.pm.signal(unix.SIGKILL); err != nil {
-			s.log.Error("kill postmaster", "error", err)
+			s.log.Error("could not kill the postmaster", "error", err)
 		}
 	}
 }
@@ -349,14 +349,14 @@ func (s *sentinel) killPass(now Stamp) {
 	s.killBackoff = min(2*s.killBackoff, maxBackoff)
 	if !s.slowKillLogged && now.Until(s.killSince) > slowKillThreshold {
 		s.slowKillLogged = true
-		s.log.Error("processes do not end after SIGKILL", "left", left)
+		s.log.Error("PostgreSQL processes are still running after SIGKILL", "left", left)
 	}
 }
 
 // onAllProcessesGone resets the sentinel to idle, disarms the watchdog, notifies the agent and answers the waiting stop
 // and kill requests.
 func (s *sentinel) onAllProcessesGone() {
-	s.log.Info("server ended", "postmaster", s.pm.pid, "code", s.exit.Code, "signal", s.exit.Signal, "fenced",
+	s.log.Info("PostgreSQL exited", "postmaster", s.pm.pid, "code", s.exit.Code, "signal", s.exit.Signal, "fenced",
 		s.exit.Fenced, "reason", s.exit.Reason)
 	if s.pm.adopted() {
 		_ = unix.Close(s.pm.pidfd)

@@ -56,16 +56,16 @@ type conn struct {
 // that two sentinels never serve the same socket.
 func listen(path string, log *slog.Logger) (*server, error) {
 	if len(path) > maxSockPath {
-		return nil, fmt.Errorf("listen on %s: the path is longer than %d bytes, choose a shorter one", path,
-			maxSockPath)
+		return nil, fmt.Errorf("cannot listen on socket %s: the path is longer than %d bytes; choose a shorter path",
+			path, maxSockPath)
 	}
 	lock, err := os.OpenFile(path+".lock", os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("lock the sentinel's socket: %w", err)
+		return nil, fmt.Errorf("could not lock the sentinel's socket: %w", err)
 	}
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		_ = lock.Close()
-		return nil, fmt.Errorf("lock %s: another sentinel serves this socket: %w", lock.Name(), err)
+		return nil, fmt.Errorf("could not lock %s: another sentinel is already using this socket: %w", lock.Name(), err)
 	}
 	_ = os.Remove(path)
 	mask := unix.Umask(0o177)
@@ -73,7 +73,7 @@ func listen(path string, log *slog.Logger) (*server, error) {
 	unix.Umask(mask)
 	if err != nil {
 		_ = lock.Close()
-		return nil, fmt.Errorf("listen on %s: %w", path, err)
+		return nil, fmt.Errorf("could not listen on %s: %w", path, err)
 	}
 	s := &server{
 		log: log, ln: ln, lock: lock, requests: make(chan incoming), done: make(chan struct{}),
@@ -99,7 +99,7 @@ func (s *server) accept() {
 			continue
 		}
 		if err := checkPeer(nc); err != nil {
-			s.log.Warn("connection refused", "error", err)
+			s.log.Warn("sentinel rejected a connection", "error", err)
 			_ = nc.Close()
 			continue
 		}
@@ -111,20 +111,21 @@ func (s *server) accept() {
 func checkPeer(nc *net.UnixConn) error {
 	raw, err := nc.SyscallConn()
 	if err != nil {
-		return fmt.Errorf("look at the peer: %w", err)
+		return fmt.Errorf("could not read the credentials of the connecting process: %w", err)
 	}
 	var cred *unix.Ucred
 	var cerr error
 	if err := raw.Control(func(fd uintptr) {
 		cred, cerr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
 	}); err != nil {
-		return fmt.Errorf("look at the peer: %w", err)
+		return fmt.Errorf("could not read the credentials of the connecting process: %w", err)
 	}
 	if cerr != nil {
-		return fmt.Errorf("look at the peer: %w", cerr)
+		return fmt.Errorf("could not read the credentials of the connecting process: %w", cerr)
 	}
 	if cred.Uid != 0 && int(cred.Uid) != os.Geteuid() {
-		return fmt.Errorf("peer %d has uid %d, want %d or root", cred.Pid, cred.Uid, os.Geteuid())
+		return fmt.Errorf("connecting process %d has uid %d, but only uid %d and root are allowed",
+			cred.Pid, cred.Uid, os.Geteuid())
 	}
 	return nil
 }
@@ -139,7 +140,7 @@ func (s *server) open(nc *net.UnixConn) {
 	}
 	s.mu.Unlock()
 	if full {
-		s.log.Warn("connection refused", "error", "too many connections")
+		s.log.Warn("sentinel rejected a connection", "error", "too many connections")
 		_ = nc.Close()
 		return
 	}
@@ -161,7 +162,7 @@ func (s *server) read(c *conn) {
 		}
 		var r Request
 		if err := json.Unmarshal(sc.Bytes(), &r); err != nil {
-			c.send(Response{ID: r.ID, Code: ErrInvalid, Error: "read request: " + err.Error()})
+			c.send(Response{ID: r.ID, Code: ErrInvalid, Error: "could not parse the request: " + err.Error()})
 			break
 		}
 		hello = hello || r.Op == OpHello

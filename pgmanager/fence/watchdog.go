@@ -116,9 +116,9 @@ func (w *watchdog) arm(now, deadline Stamp) error {
 		return nil
 	}
 	w.problem, w.failedAt = err.Error(), now
-	w.log.Error("watchdog not armed", "device", w.Device, "error", err)
+	w.log.Error("could not arm the watchdog", "device", w.Device, "error", err)
 	if w.Mode == WatchdogRequired {
-		return refuse(ErrWatchdog, "watchdog is required: %v", err)
+		return refuse(ErrWatchdog, "sentinel.watchdog is set to required, but the watchdog is unusable: %v", err)
 	}
 	return nil
 }
@@ -127,22 +127,22 @@ func (w *watchdog) tryArm(now, deadline Stamp) error {
 	if w.dev == nil {
 		dev, err := w.open(w.Device)
 		if err != nil {
-			return fmt.Errorf("open watchdog: %w: load a driver (modprobe softdog), give this user the right to it, "+
-				"and see that no other program uses it (systemd: RuntimeWatchdogSec=0)",
-				err)
+			return fmt.Errorf("could not open the watchdog device: %w; load a driver (modprobe softdog), "+
+				"give this user write access to the device, and make sure that no other program uses it (systemd: "+
+				"RuntimeWatchdogSec=0)", err)
 		}
 		w.dev = dev
 	}
 	took, err := w.dev.setTimeout(watchdogTimeout)
 	switch {
 	case err != nil:
-		err = fmt.Errorf("set the watchdog's timeout: %w", err)
+		err = fmt.Errorf("could not set the watchdog's timeout: %w", err)
 	case took < time.Second:
-		err = fmt.Errorf("set the watchdog's timeout: it answers %v, at least 1s is needed", took)
+		err = fmt.Errorf("could not set the watchdog's timeout: the device reports %v, but at least 1s is required",
+			took)
 	case !mayPing(now, deadline, took):
-		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that ends in %v: "+
-			"raise the setting ttl",
-			took, deadline.Until(now).Round(time.Millisecond))
+		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that expires in %v: "+
+			"raise the ttl setting", took, deadline.Until(now).Round(time.Millisecond))
 	default:
 		w.timeout, w.unstoppable = took, false
 		err = w.dev.ping()
@@ -173,7 +173,7 @@ func (w *watchdog) pingIfDue(now, deadline Stamp) {
 		if w.problem == "" {
 			w.log.Error("could not ping the watchdog", "device", w.Device, "error", err)
 		}
-		w.problem = fmt.Sprintf("pat the watchdog: %v", err)
+		w.problem = fmt.Sprintf("could not ping the watchdog: %v", err)
 		return
 	}
 	w.problem, w.lastPing = "", now
@@ -237,7 +237,7 @@ func (w *watchdog) status(now Stamp) *WatchdogStatus {
 	default:
 		st.Problem = ""
 		if err := unix.Access(w.Device, unix.W_OK); err != nil {
-			st.State, st.Problem = WatchdogFailed, fmt.Sprintf("open watchdog %s: %v", w.Device, err)
+			st.State, st.Problem = WatchdogFailed, fmt.Sprintf("could not open watchdog device %s: %v", w.Device, err)
 		}
 	}
 	return &st
@@ -276,10 +276,10 @@ func (k kernelWatchdog) setTimeout(d time.Duration) (time.Duration, error) {
 func (k kernelWatchdog) disarm() error {
 	err := unix.IoctlSetPointerInt(int(k.f.Fd()), unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD)
 	if err == unix.EBUSY {
-		return fmt.Errorf("stop the watchdog: %w", err)
+		return fmt.Errorf("could not stop the watchdog: %w", err)
 	}
 	if _, err := k.f.Write([]byte("V")); err != nil {
-		return fmt.Errorf("stop the watchdog: %w", err)
+		return fmt.Errorf("could not stop the watchdog: %w", err)
 	}
 	return k.f.Close()
 }

@@ -57,26 +57,28 @@ func (c Config) Validate() error {
 		{"data_dir", c.DataDir}, {"run_dir", c.RunDir}, {"socket_dir", c.SocketDir}, {"log_file", c.ServerLogFile},
 	} {
 		if !filepath.IsAbs(p.path) {
-			errs = append(errs, fmt.Errorf("%s %q: want an absolute path", p.key, p.path))
+			errs = append(errs, fmt.Errorf("%s %q must be an absolute path", p.key, p.path))
 		}
 	}
 	if rel, err := filepath.Rel(c.DataDir, c.RunDir); err == nil && filepath.IsLocal(rel) {
-		errs = append(errs, fmt.Errorf("run_dir %s lies inside data_dir, where a clone would replace it: "+
+		errs = append(errs, fmt.Errorf("run_dir %s is inside data_dir, which is replaced when the node is cloned: "+
 			"choose another directory", c.RunDir))
 	}
 	if c.Port < 1 || c.Port > 65535 {
-		errs = append(errs, fmt.Errorf("port %d: want 1 to 65535", c.Port))
+		errs = append(errs, fmt.Errorf("port %d must be between 1 and 65535", c.Port))
 	}
 	if n := len(fmt.Sprintf("%s/.s.PGSQL.%d", c.SocketDir, c.Port)); n > maxSocketPath {
-		errs = append(errs, fmt.Errorf("socket_dir %s: the socket's path has %d bytes, %d are possible: "+
-			"choose a shorter one", c.SocketDir, n, maxSocketPath))
+		errs = append(errs, fmt.Errorf("socket_dir %s is too long: the socket path has %d bytes, "+
+			"and the limit is %d; choose a shorter path", c.SocketDir, n, maxSocketPath))
 	}
 	if c.Address == "" || c.Superuser == "" || c.ReplicationUser == "" || c.SuperuserPassword == "" ||
 		c.ReplicationPassword == "" {
-		errs = append(errs, errors.New("host, both roles and both passwords are needed"))
+		errs = append(errs, errors.New("the host address, and the names and passwords of the superuser and the "+
+			"replication user, are required"))
 	}
 	if c.Superuser == c.ReplicationUser {
-		errs = append(errs, fmt.Errorf("superuser and replication user are both %q: they need to differ", c.Superuser))
+		errs = append(errs, fmt.Errorf("the superuser and the replication user must be different roles, "+
+			"but both are %q", c.Superuser))
 	}
 	return errors.Join(errs...)
 }

@@ -33,7 +33,8 @@ func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security)
 		return "", err
 	}
 	if epoch.Less(l.Promise) {
-		return "", fmt.Errorf("write the credential of epoch %s: %w: %s", epoch, ErrPromised, l.Promise)
+		return "", fmt.Errorf("cannot write the replication credential for epoch %s: %w: %s",
+			epoch, ErrPromised, l.Promise)
 	}
 	if err := c.Host.MakeRunDirs(); err != nil {
 		return "", err
@@ -55,7 +56,7 @@ func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security)
 // DropCredentialsBelow durably removes the replication credentials of all epochs below the given epoch. A walreceiver
 // that starts later cannot log in to the primaries of those epochs, even after a restart.
 func (c *Credentials) DropCredentialsBelow(epoch fsm.Epoch) (err error) {
-	defer errutil.WrapResult(&err, "drop credentials below epoch %s", epoch)
+	defer errutil.WrapResult(&err, "could not remove replication credentials older than epoch %s", epoch)
 	c.State.writeMu.Lock()
 	defer c.State.writeMu.Unlock()
 	dir := c.Host.PassDir()
@@ -120,7 +121,7 @@ func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.Use
 // has changed. New outgoing connections use the files at once, but a running server needs a reload. The existing
 // replication credentials of each epoch are updated with the new certificate.
 func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
-	defer errutil.WrapResult(&err, "install certificates")
+	defer errutil.WrapResult(&err, "could not install the TLS certificates")
 	c.State.writeMu.Lock() // The lock prevents rewriting a credential that DropCredentialsBelow is deleting.
 	defer c.State.writeMu.Unlock()
 	if err := c.Host.MakeRunDirs(); err != nil {
@@ -152,7 +153,7 @@ func (c *Credentials) refreshCredentials() error {
 func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
 	for _, x := range f.withPaths(c.Host.TLSFilePaths()) {
 		if *x.pem, err = c.Host.ReadConfFile(x.path); errutil.IgnoreNotExist(err) != nil {
-			return f, fmt.Errorf("read the installed certificates: %w", err)
+			return f, fmt.Errorf("could not read the installed certificates: %w", err)
 		}
 	}
 	return f, nil
@@ -190,7 +191,7 @@ func (c *Credentials) copyReplicationKeyPair(passFile string) error {
 	for _, f := range []struct{ from, to string }{{from.Key, to.Key}, {from.Cert, to.Cert}} {
 		b, err := c.Host.ReadConfFile(f.from)
 		if err != nil {
-			return fmt.Errorf("read the replication certificate: %w", err)
+			return fmt.Errorf("could not read the replication certificate: %w", err)
 		}
 		if _, err := c.Host.UpdateRunFile(f.to, b, PostgresOwned); err != nil {
 			return err

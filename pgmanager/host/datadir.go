@@ -37,24 +37,23 @@ func (h *Host) CheckDataDirIfPresent() error {
 func (h *Host) CheckDataDir() error {
 	st, err := h.Account.Stat(h.DataDir)
 	if err != nil {
-		return fmt.Errorf("check the data directory: %w", err)
+		return fmt.Errorf("could not check the data directory: %w", err)
 	}
 	if uid := account.Owner(st); uid != h.Account.UID {
-		return fmt.Errorf("data directory %s belongs to uid %d, PostgreSQL runs as %s (uid %d): chown -R %s %s, "+
-			"or name its owner in postgresql.user",
+		return fmt.Errorf("data directory %s is owned by uid %d, but PostgreSQL runs as %s (uid %d): "+
+			"run 'chown -R %s %s', or set postgresql.user to the owner",
 			h.DataDir, uid, h.Account.Name, h.Account.UID, h.Account.Name, h.DataDir)
 	}
 	if perm := st.Mode().Perm(); perm&^0o750 != 0 {
-		return fmt.Errorf("data directory %s has mode %04o, PostgreSQL demands 0700 or 0750: chmod 0700 %s", h.DataDir,
-			perm, h.DataDir)
+		return fmt.Errorf("data directory %s has mode %04o, but PostgreSQL requires 0700 or 0750: run 'chmod 0700 %s'",
+			h.DataDir, perm, h.DataDir)
 	}
 	if _, err := h.Account.Stat(h.DataPath("PG_VERSION")); err != nil {
-		return fmt.Errorf("data directory %s holds no PostgreSQL cluster: %w", h.DataDir, err)
+		return fmt.Errorf("data directory %s contains no PostgreSQL cluster: %w", h.DataDir, err)
 	}
 	if major := h.ReadMajorVersion(h.DataDir); major != h.Tools.Version.Major() {
-		return fmt.Errorf("data directory %s is of PostgreSQL %d, the programs in %s are %s: "+
-			"name the right directory with --pg-bin",
-			h.DataDir, major, h.Tools.Dir, h.Tools.Version)
+		return fmt.Errorf("data directory %s was created by PostgreSQL %d, but the binaries in %s are version %s: "+
+			"specify the matching directory with --pg-bin", h.DataDir, major, h.Tools.Dir, h.Tools.Version)
 	}
 	return nil
 }
@@ -67,7 +66,7 @@ func (h *Host) WriteStandbySignal(dir string) error {
 	path := filepath.Join(dir, "standby.signal")
 	old, err := h.ReadConfFile(path)
 	if errutil.IgnoreNotExist(err) != nil || err == nil && len(old) == 0 {
-		return errutil.Wrap(err, "read %s", path)
+		return errutil.Wrap(err, "could not read %s", path)
 	}
 	return h.ReplaceFile(path, nil)
 }
@@ -87,13 +86,14 @@ func (h *Host) ReadSystemID() (string, error) { return SystemIDOf(h.Account, h.D
 
 // SystemIDOf reads the system identifier from the control file of the data directory dir.
 func SystemIDOf(osAccount account.Account, dir string) (_ string, err error) {
-	defer errutil.WrapResult(&err, "read the system identifier")
+	defer errutil.WrapResult(&err, "could not read the system identifier")
 	b, err := osAccount.ReadFile(filepath.Join(dir, "global", "pg_control"), MaxSmallFileSize)
 	if err != nil {
 		return "", err
 	}
 	if len(b) < 8 {
-		return "", fmt.Errorf("%s/global/pg_control has %d bytes: restore or clone this data directory", dir, len(b))
+		return "", fmt.Errorf("%s/global/pg_control is truncated (size: %d): restore or clone this data directory",
+			dir, len(b))
 	}
 	return strconv.FormatUint(binary.NativeEndian.Uint64(b), 10), nil
 }
@@ -134,7 +134,7 @@ func (h *Host) ControlDataOf(ctx context.Context, dir string) (pgconf.ControlDat
 func (h *Host) ReadShutdownState(ctx context.Context) (fsm.Timeline, fsm.LSN, bool, error) {
 	c, err := h.ControlData(ctx)
 	if err != nil {
-		return 0, 0, false, fmt.Errorf("read how the server ended: %w", err)
+		return 0, 0, false, fmt.Errorf("could not determine whether PostgreSQL shut down cleanly: %w", err)
 	}
 	return c.Timeline, c.Checkpoint, c.State == "shut down", nil
 }
@@ -148,7 +148,7 @@ func (h *Host) WritesShutdownCheckpoint(ctx context.Context) bool {
 
 // ReadBackupLabel returns one value from the backup_label of the data directory dir.
 func (h *Host) ReadBackupLabel(dir, key string) (_ string, err error) {
-	defer errutil.WrapResult(&err, "read backup_label")
+	defer errutil.WrapResult(&err, "could not read backup_label")
 	b, err := h.ReadSmallFile(filepath.Join(dir, "backup_label"))
 	if err != nil {
 		return "", err
@@ -158,7 +158,7 @@ func (h *Host) ReadBackupLabel(dir, key string) (_ string, err error) {
 			return strings.TrimSpace(v), nil
 		}
 	}
-	return "", fmt.Errorf("it does not name %s", key)
+	return "", fmt.Errorf("the file has no %s line", key)
 }
 
 // ReadReplicationOrigins returns the IDs of the replication origins in the last checkpoint of data directory dir. An
@@ -169,4 +169,4 @@ func (h *Host) ReadReplicationOrigins(dir string) []uint16 {
 }
 
 // ErrForeignCluster means that the data directory holds a cluster that Matriarch did not create.
-var ErrForeignCluster = errors.New("the data directory holds another cluster")
+var ErrForeignCluster = errors.New("the data directory belongs to a different PostgreSQL cluster")

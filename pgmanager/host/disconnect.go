@@ -25,7 +25,7 @@ func (pm *Postmaster) Disconnect(remoteAddrs []netip.AddrPort) (n int, err error
 		n, err = disconnect(postmaster, remoteAddrs)
 		return err
 	})
-	return n, errutil.Wrap(err, "close PostgreSQL's connections to %v", remoteAddrs)
+	return n, errutil.Wrap(err, "could not close PostgreSQL's connections to %v", remoteAddrs)
 }
 
 func disconnect(parent int, remoteAddrs []netip.AddrPort) (n int, err error) {

@@ -222,8 +222,8 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 	name := filepath.Base(argv[0])
 	if h.runningPrograms.Add(1) > maxPrograms {
 		h.runningPrograms.Add(-1)
-		return nil, fmt.Errorf("start %s: %d programs before it have not ended: find out what they wait for, "+
-			"for instance a network file system", name, maxPrograms)
+		return nil, fmt.Errorf("cannot start %s: %d programs started earlier are still running; "+
+			"check what blocks them, for example a network file system", name, maxPrograms)
 	}
 	path := argv[0]
 	if own := h.Tools.Path(path); !strings.Contains(path, "/") && isFile(own) {
@@ -266,8 +266,8 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 			mu.Lock()
 			left = true
 			mu.Unlock()
-			return nil, fmt.Errorf("%s: %w; it cannot be killed and is left behind: find out what it waits for, "+
-				"for instance a network file system", name, context.Cause(ctx))
+			return nil, fmt.Errorf("%s: %w; the process could not be killed and is still running: "+
+				"check what blocks it, for example a network file system", name, context.Cause(ctx))
 		}
 	}
 	if err := cmp.Or(context.Cause(ctx), r.err); err != nil {
@@ -304,7 +304,7 @@ func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) err
 		}
 		switch lines++; {
 		case lines <= maxHookLogLines:
-			h.Log.Info("hook says", "hook", name, "output", line)
+			h.Log.Info("hook output", "hook", name, "output", line)
 		case lines == maxHookLogLines+1:
 			h.Log.Warn("further output of the hook is not logged", "hook", name, "lines", maxHookLogLines)
 		}
@@ -322,7 +322,7 @@ func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) err
 	case bounded.Err() != nil:
 		return fmt.Errorf("%s: %w", what, bounded.Err())
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return fmt.Errorf("%s took longer than %s", what, time.Since(began).Round(100*time.Millisecond))
+		return fmt.Errorf("%s timed out after %s", what, time.Since(began).Round(100*time.Millisecond))
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
 	case err != nil:

@@ -46,7 +46,7 @@ func writeAtomically(path string, content []byte, mode fs.FileMode, setOwner fun
 	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)),
 		renameio.WithStaticPermissions(mode))
 	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
+		return fmt.Errorf("could not write %s: %w", path, err)
 	}
 	defer f.Cleanup() //nolint:errcheck // after success there is nothing to clean
 	if setOwner != nil {
@@ -59,7 +59,7 @@ func writeAtomically(path string, content []byte, mode fs.FileMode, setOwner fun
 		err = f.CloseAtomicallyReplace()
 	}
 	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
+		return fmt.Errorf("could not write %s: %w", path, err)
 	}
 	return durable.SyncDir(filepath.Dir(path))
 }
@@ -80,13 +80,13 @@ func (h *Host) MakeConfiguredDir(path string, mode fs.FileMode) error {
 // MakeDirWith creates a missing directory and its parents, and makes PostgreSQL's OS account the directory's owner. The
 // system calls run inside runWithRights, which chooses the privileges for them.
 func (h *Host) MakeDirWith(runWithRights func(func() error) error, path string, mode fs.FileMode) (err error) {
-	defer errutil.WrapResult(&err, "create directory %s", path)
+	defer errutil.WrapResult(&err, "could not create directory %s", path)
 	st, err := h.Account.Stat(path)
 	switch {
 	case err == nil && st.IsDir():
 		return nil
 	case err == nil:
-		return errors.New("a file is in its place")
+		return errors.New("the path exists and is not a directory")
 	case !errors.Is(err, fs.ErrNotExist):
 		return err
 	}
@@ -120,7 +120,7 @@ func (h *Host) Exists(path string) bool {
 func IsEmptyDir(osAccount account.Account, dir string) (bool, error) {
 	entries, err := osAccount.ReadDir(dir)
 	if errutil.IgnoreNotExist(err) != nil {
-		return false, fmt.Errorf("look into the data directory: %w", err)
+		return false, fmt.Errorf("could not list the data directory: %w", err)
 	}
 	return len(entries) == 0, nil
 }
@@ -130,7 +130,7 @@ func IsEmptyDir(osAccount account.Account, dir string) (bool, error) {
 func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, err error) {
 	old, err := h.ReadConfFile(path)
 	if err != nil {
-		return false, fmt.Errorf("edit %s: %w", path, err)
+		return false, fmt.Errorf("could not edit %s: %w", path, err)
 	}
 	text := change(old)
 	if bytes.Equal(text, old) {
@@ -151,7 +151,7 @@ func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, 
 		})
 	})
 	if err != nil {
-		return false, fmt.Errorf("edit %s as %s: %w", path, h.Account.Name, err)
+		return false, fmt.Errorf("could not edit %s as %s: %w", path, h.Account.Name, err)
 	}
 	return true, nil
 }

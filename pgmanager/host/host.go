@@ -33,8 +33,8 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 		return nil, err
 	}
 	if st, err := os.Lstat(cfg.RunDir); err == nil && os.Geteuid() == 0 && account.Owner(st) != 0 {
-		return nil, fmt.Errorf("directory %s belongs to uid %d, and root would trust its files: check them, then "+
-			"chown -R root %[1]s, or start matriarch as their owner", cfg.RunDir, account.Owner(st))
+		return nil, fmt.Errorf("directory %s is owned by uid %d, so it is unsafe for root to trust its files: "+
+			"check them and run 'chown -R root %[1]s', or start matriarch as the owner", cfg.RunDir, account.Owner(st))
 	}
 	record, err := ReadAdoptionRecord(cfg)
 	if err != nil {
@@ -67,14 +67,15 @@ func AccountFor(name, dataDir string) (a account.Account, err error) {
 		}
 	}
 	if err != nil {
-		return a, fmt.Errorf("find the OS user for PostgreSQL: %w; create it or name another in postgresql.user", err)
+		return a, fmt.Errorf("could not find the OS user for PostgreSQL: %w; create the user, "+
+			"or set postgresql.user to another one", err)
 	}
 	if a.UID == 0 {
-		return a, errors.New("run PostgreSQL as root: it refuses; name an ordinary one in postgresql.user")
+		return a, errors.New("PostgreSQL cannot run as root: set postgresql.user to an unprivileged user")
 	}
 	if me := os.Geteuid(); me != 0 && a.UID != uint32(me) {
-		return a, fmt.Errorf("run PostgreSQL as %s: we are uid %d; start matriarch as root or as %s", a.Name, me,
-			a.Name)
+		return a, fmt.Errorf("cannot run PostgreSQL as %s, because matriarch runs as uid %d: "+
+			"start matriarch as root or as %s", a.Name, me, a.Name)
 	}
 	return a, nil
 }

@@ -85,7 +85,7 @@ func NewVerifier(password string) (string, error) {
 func deriveVerifier(password string, salt []byte, iterations int) (string, error) {
 	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
 	if err != nil {
-		return "", fmt.Errorf("derive the SCRAM verifier: %w", err)
+		return "", fmt.Errorf("could not derive the SCRAM verifier: %w", err)
 	}
 	stored := sha256.Sum256(mac(salted, "Client Key"))
 	b64 := base64.StdEncoding.EncodeToString

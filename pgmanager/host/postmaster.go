@@ -88,7 +88,8 @@ func (pm *Postmaster) ReleaseStaleLocks() error {
 func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 	b, err := pm.host.ReadSmallFile(path)
 	if err != nil {
-		return errutil.Wrap(errutil.IgnoreNotExist(err), "read the lock file of the last start")
+		return errutil.Wrap(errutil.IgnoreNotExist(err), "could not read the lock file left by the previous "+
+			"PostgreSQL server")
 	}
 	p, err := pgconf.ParsePidFile(b)
 	if err == nil && (!pm.host.Account.OwnsProcess(p.PID) || pm.servesDataDir(p.PID, cmp.Or(dataDir, p.DataDir))) {
@@ -97,7 +98,7 @@ func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 	_, rest, _ := strings.Cut(string(b), "\n")
 	pm.host.Log.Info("releasing the stale lock file of an earlier server", "path", path, "pid", p.PID)
 	err = pm.host.ReplaceFile(path, []byte(strconv.Itoa(noProcess)+"\n"+rest))
-	return errutil.Wrap(err, "free the lock of the last start")
+	return errutil.Wrap(err, "could not release the lock file left by the previous PostgreSQL server")
 }
 
 // SendSIGHUP sends SIGHUP to the postmaster. It returns os.ErrProcessDone if pid is no longer the postmaster.
@@ -130,7 +131,7 @@ func (pm *Postmaster) TerminateWALSenders(ctx context.Context) error {
 // terminateChildren sends SIGTERM to the postmaster's children of one kind, such as "walsender", until none is left. It
 // repeats the signal, because a walsender with a full socket buffer blocks while sending its error message.
 func (pm *Postmaster) terminateChildren(ctx context.Context, kind string) (err error) {
-	defer errutil.WrapResult(&err, "end the %s", kind)
+	defer errutil.WrapResult(&err, "could not terminate the %s process", kind)
 	tick := time.NewTicker(terminatePollInterval)
 	defer tick.Stop()
 	for {
@@ -145,7 +146,7 @@ func (pm *Postmaster) terminateChildren(ctx context.Context, kind string) (err e
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("process %v is still there: %w", pids, context.Cause(ctx))
+			return fmt.Errorf("still running (pid %v): %w", pids, context.Cause(ctx))
 		case <-tick.C:
 		}
 	}

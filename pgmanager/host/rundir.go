@@ -128,7 +128,7 @@ func (h *Host) MakeRunDir(path string) error {
 		}
 		return errors.Join(giveDirToRoot(path), durable.SyncDir(filepath.Dir(path)))
 	})
-	return errutil.Wrap(err, "create directory %s", path)
+	return errutil.Wrap(err, "could not create directory %s", path)
 }
 
 // giveDirToRoot makes root the owner of a directory. It does nothing unless the agent runs as root.
@@ -154,7 +154,7 @@ func (h *Host) WriteSecretFile(text string) (path string, remove func(), err err
 	}
 	path = filepath.Join(h.PassDir(), "tool-"+rand.Text())
 	if err := h.WriteRunFile(path, []byte(text), PostgresOwned); err != nil {
-		return "", nil, fmt.Errorf("write a password file: %w", err)
+		return "", nil, fmt.Errorf("could not write a password file: %w", err)
 	}
 	return path, func() { _ = RemoveRunFile(path) }, nil
 }
@@ -173,7 +173,7 @@ func AdoptionRecordFile(c Config) string { return filepath.Join(c.RunDir, "adopt
 // is empty.
 func ReadAdoptionRecord(c Config) (a AdoptionRecord, err error) {
 	err = errutil.IgnoreNotExist(ReadRunJSON(AdoptionRecordFile(c), &a))
-	return a, errutil.Wrap(err, "read the record of the adopted server %s", AdoptionRecordFile(c))
+	return a, errutil.Wrap(err, "could not read the adoption record %s", AdoptionRecordFile(c))
 }
 
 // WriteAdoptionRecord durably saves the paths of an adopted server's configuration files in adopted.json.
@@ -203,5 +203,5 @@ func (h *Host) RecordLocation() error {
 // fs.ErrNotExist if no server has been started.
 func ReadLocation(runDir string) (at Location, err error) {
 	err = ReadRunJSON(locationFile(runDir), &at)
-	return at, errutil.Wrap(err, "read the location of the running server")
+	return at, errutil.Wrap(err, "could not read the recorded location of the running PostgreSQL server")
 }

@@ -78,7 +78,7 @@ func (s *Sessions) ConnectTo(ctx context.Context, server Upstream, edits ...func
 		edit(cfg)
 	}
 	c, err := s.login(ctx, cfg)
-	return c, errutil.Wrap(err, "connect to PostgreSQL at %s port %d", server.Host, server.Port)
+	return c, errutil.Wrap(err, "connection to PostgreSQL at %s port %d failed", server.Host, server.Port)
 }
 
 // ConnectToDatabase opens a superuser session in the given database of the local server. The caller closes the session.
@@ -178,7 +178,8 @@ func (s *Sessions) ConnConfigAs(
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("connect to PostgreSQL at %s port %d: %w", server.Host, server.Port, err)
+		return nil, fmt.Errorf("invalid connection parameters for PostgreSQL at %s port %d: %w",
+			server.Host, server.Port, err)
 	}
 	cfg.User, cfg.Password = role, ""
 	if !certificates || server.Security.AllowsPasswords() {

@@ -32,10 +32,10 @@ type StateStore struct {
 
 // ErrPromised means that the requested epoch is too old: this node has durably promised to follow only the primaries of
 // a higher epoch.
-var ErrPromised = errors.New("a newer epoch is promised")
+var ErrPromised = errors.New("this node has already accepted a newer epoch")
 
 // ErrUnfinished means that a clone or rewind did not finish, so the data directory may be neither started nor trusted.
-var ErrUnfinished = errors.New("an unfinished clone or rewind")
+var ErrUnfinished = errors.New("a clone or rewind did not finish")
 
 // Unfinished is the durable record of a clone or rewind that has begun and is not yet complete.
 type Unfinished struct {
@@ -131,8 +131,8 @@ func (s *StateStore) Read() (LocalState, error) {
 		err = json.Unmarshal(b, &l)
 	}
 	if err != nil {
-		return LocalState{}, fmt.Errorf("read the local record %s: %w; without it this node's data cannot be "+
-			"trusted: restore the file, or remove it together with the data directory", s.Path(), err)
+		return LocalState{}, fmt.Errorf("could not read the node's state file %s: %w; this node's data cannot be "+
+			"trusted without it: restore the file, or remove both the file and the data directory", s.Path(), err)
 	}
 	if l.Lineage == nil {
 		l.Lineage = map[fsm.Timeline]fsm.Epoch{}
@@ -181,7 +181,7 @@ func (s *StateStore) Update(f func(*LocalState) error) error {
 func (s *StateStore) Promise(epoch fsm.Epoch) error {
 	return s.Update(func(l *LocalState) error {
 		if epoch.Less(l.Promise) {
-			return fmt.Errorf("promise epoch %s: %w: %s", epoch, ErrPromised, l.Promise)
+			return fmt.Errorf("cannot accept epoch %s: %w: %s", epoch, ErrPromised, l.Promise)
 		}
 		l.Promise = epoch
 		return nil

@@ -18,7 +18,7 @@ import (
 )
 
 // ErrNoPostgres means that no usable PostgreSQL is installed.
-var ErrNoPostgres = errors.New("no PostgreSQL found")
+var ErrNoPostgres = errors.New("no usable PostgreSQL installation found")
 
 // Tools locates PostgreSQL's programs. All come from one directory, because client programs such as pg_rewind must have
 // the server's version.
@@ -78,8 +78,9 @@ func findToolsFor(osAccount account.Account, binDir string, major int) (Tools, e
 	if binDir != "" {
 		t, err := inspectTools(osAccount, binDir)
 		if err == nil && major != 0 && t.Version.Major() != major {
-			err = fmt.Errorf("the data directory is of PostgreSQL %d, the programs in %s are %s: "+
-				"name the directory of version %d with --pg-bin", major, binDir, t.Version, major)
+			err = fmt.Errorf("the data directory was created by PostgreSQL %d, "+
+				"but the binaries in %s are version %s: specify the binary directory of version %d with --pg-bin",
+				major, binDir, t.Version, major)
 		}
 		return t, err
 	}
@@ -104,7 +105,8 @@ func searchTools(as account.Account, places []string, path string, major int) (T
 		case err != nil:
 			reasons = append(reasons, err)
 		case major != 0 && t.Version.Major() != major:
-			reasons = append(reasons, fmt.Errorf("%s holds %s, the data directory needs %d", d, t.Version, major))
+			reasons = append(reasons, fmt.Errorf("%s contains version %s, but the data directory needs version %d",
+				d, t.Version, major))
 		case t.Version > best.Version:
 			best = t
 		}
@@ -117,9 +119,9 @@ func searchTools(as account.Account, places []string, path string, major int) (T
 	if major != 0 {
 		want, example = fmt.Sprint(major), major
 	}
-	err := fmt.Errorf("%w: looked for version %s in %s and PATH; install it (Debian, Ubuntu: apt-get install "+
-		"postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server) or name its directory with --pg-bin",
-		ErrNoPostgres, want, strings.Join(places, ", "), example, example)
+	err := fmt.Errorf("%w: searched for version %s in %s and PATH; install PostgreSQL (Debian, Ubuntu: "+
+		"apt-get install postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server) or specify its binary "+
+		"directory with --pg-bin", ErrNoPostgres, want, strings.Join(places, ", "), example, example)
 	return Tools{}, errors.Join(append([]error{err}, reasons...)...)
 }
 
@@ -131,9 +133,8 @@ func inspectTools(osAccount account.Account, dir string) (Tools, error) {
 		return err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0
 	})
 	if len(missing) > 0 {
-		return Tools{}, fmt.Errorf("%w: %s lacks %s: install the server package of the same version, "+
-			"or name another directory with --pg-bin",
-			ErrNoPostgres, dir, strings.Join(missing, ", "))
+		return Tools{}, fmt.Errorf("%w: %s does not contain %s; install the server package of the same version, "+
+			"or specify another directory with --pg-bin", ErrNoPostgres, dir, strings.Join(missing, ", "))
 	}
 	//nolint:forbidigo // The program only prints its version.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -142,15 +143,15 @@ func inspectTools(osAccount account.Account, dir string) (Tools, error) {
 	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", osAccount.Environment(), osAccount.ProcessAttributes()
 	out, err := limit.CommandOutput(cmd, 1)
 	if err != nil {
-		return Tools{}, fmt.Errorf("ask %s for its version: %w", filepath.Join(dir, "postgres"), err)
+		return Tools{}, fmt.Errorf("could not get the version of %s: %w", filepath.Join(dir, "postgres"), err)
 	}
 	v, err := pgconf.ParseVersion(strings.TrimSpace(string(out)))
 	if err != nil {
 		return Tools{}, err
 	}
 	if !v.Supported() {
-		return Tools{}, fmt.Errorf("%w: %s holds version %s; %d to %d work", ErrNoPostgres, dir, v, pgconf.OldestMajor,
-			pgconf.NewestMajor)
+		return Tools{}, fmt.Errorf("%w: %s contains version %s, but only versions %d to %d are supported",
+			ErrNoPostgres, dir, v, pgconf.OldestMajor, pgconf.NewestMajor)
 	}
 	return Tools{Dir: dir, Version: v}, nil
 }

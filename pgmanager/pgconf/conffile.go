@@ -9,7 +9,7 @@ import (
 
 // includeMark is the comment at the end of the include line that Matriarch appends to postgresql.conf. It identifies
 // that line even in a file that was cloned from another host, where the included path differs.
-const includeMark = "# managed by matriarch, keep this line last"
+const includeMark = "# managed by Matriarch; keep this line last"
 
 // Setting is one line of a configuration file.
 type Setting struct{ Name, Value string }
@@ -186,7 +186,7 @@ func WithoutManaged(content, managed []byte, extra ...Setting) (out []byte, chan
 			continue
 		}
 		changed = true
-		b.WriteString("\n# what this server had under matriarch\n")
+		b.WriteString("\n# Parameters that this server used while Matriarch managed it\n")
 		for _, s := range append(left, extra...) {
 			b.WriteString(s.Name + " = " + QuoteSetting(s.Value) + "\n")
 		}

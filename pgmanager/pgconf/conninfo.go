@@ -31,11 +31,11 @@ func ParseConninfo(s string) (Conninfo, error) {
 		key, after, ok := strings.Cut(rest, "=")
 		key = strings.TrimSpace(key)
 		if !ok || key == "" || strings.ContainsAny(key, " \t\n\r:'\\") {
-			return nil, fmt.Errorf("parse connection string %q: want keyword='value' pairs", Redact(s))
+			return nil, fmt.Errorf("invalid connection string %q: expected keyword='value' pairs", Redact(s))
 		}
 		value, tail, ok := cutValue(strings.TrimLeft(after, " \t\n\r"))
 		if !ok {
-			return nil, fmt.Errorf("parse connection string %q: unterminated value of %s", Redact(s), key)
+			return nil, fmt.Errorf("invalid connection string %q: unterminated value of %s", Redact(s), key)
 		}
 		c[key] = value
 		rest = strings.TrimLeft(tail, " \t\n\r")

@@ -73,7 +73,7 @@ func ParseControlData(out []byte) (ControlData, error) {
 		TrackCommitTimestamp: r.fields["track_commit_timestamp setting"] == "on",
 	}
 	if r.err == nil && !ValidSegmentSize(c.SegmentSize) {
-		r.err = fmt.Errorf("parse pg_controldata: segment size %d", c.SegmentSize)
+		r.err = fmt.Errorf("could not parse pg_controldata output: invalid WAL segment size %d", c.SegmentSize)
 	}
 	if r.err != nil {
 		return ControlData{}, r.err
@@ -90,7 +90,7 @@ type controlReader struct {
 func (r *controlReader) text(key string) string {
 	v := r.fields[key]
 	if v == "" && r.err == nil {
-		r.err = fmt.Errorf("parse pg_controldata: no line %q, or nothing on it", key)
+		r.err = fmt.Errorf("could not parse pg_controldata output: line %q is missing or empty", key)
 	}
 	return v
 }
@@ -99,7 +99,7 @@ func (r *controlReader) number(key string) uint64 {
 	v := r.text(key)
 	n, err := strconv.ParseUint(v, 10, 32)
 	if err != nil && r.err == nil {
-		r.err = fmt.Errorf("parse pg_controldata: %s: %q is not a number", key, v)
+		r.err = fmt.Errorf("could not parse pg_controldata output: %s: %q is not a number", key, v)
 	}
 	return n
 }
@@ -108,7 +108,7 @@ func (r *controlReader) lsn(key string) fsm.LSN {
 	v := r.text(key)
 	l, err := fsm.ParseLSN(v)
 	if err != nil && r.err == nil {
-		r.err = fmt.Errorf("parse pg_controldata: %s: %w", key, err)
+		r.err = fmt.Errorf("could not parse pg_controldata output: %s: %w", key, err)
 	}
 	return l
 }

@@ -17,8 +17,9 @@ func WarnIfLocalClientsExcluded(lines []string) []string {
 	if len(lines) == 0 || slices.ContainsFunc(lines, mayAdmitLocalClients) {
 		return nil
 	}
-	return []string{"postgresql.hba takes the place of the default lines, and none of its own lets clients of this " +
-		"host in: add the line " + DefaultLine + ", which stands for the default ones"}
+	return []string{"postgresql.hba replaces the default access rules, " +
+		"and none of its lines allows clients on this host to connect: " +
+		"add the line " + DefaultLine + " to include the default rules"}
 }
 
 // mayAdmitLocalClients reports whether a line of pg_hba.conf may admit clients on the server's own host.
@@ -66,10 +67,10 @@ func listHBAWeaknesses(f []string, method string, certificate bool) (found []str
 		applies bool
 		text    string
 	}{
-		{method == "trust" && !certificate, "asks for no password"},
-		{method == "md5", "takes passwords that are stored as MD5"},
-		{remote && f[0] != "hostssl" && f[0] != "hostgssenc", "works without TLS"},
-		{remote && f[2] == "all", "admits superusers"},
+		{method == "trust" && !certificate, "requires no password"},
+		{method == "md5", "accepts MD5 password hashes"},
+		{remote && f[0] != "hostssl" && f[0] != "hostgssenc", "allows connections without TLS"},
+		{remote && f[2] == "all", "allows remote superuser logins"},
 	} {
 		if w.applies && method != "reject" {
 			found = append(found, w.text)
@@ -115,7 +116,7 @@ func ValidateIdentLines(configKey string, lines []string) error {
 		case strings.Contains(text, `"`) || len(f) > 0 && strings.HasPrefix(f[0], "include"):
 		case len(f) != 3:
 			errs = append(errs,
-				fmt.Errorf("%s[%d]: %q: a line has three columns: map, system user, database user", configKey, i, line))
+				fmt.Errorf("%s[%d]: %q must have three columns: map, system user, database user", configKey, i, line))
 		case strings.HasPrefix(f[1], "/"):
 			if _, err := regexp.Compile(f[1][1:]); err != nil {
 				errs = append(errs, fmt.Errorf("%s[%d]: %q: %w", configKey, i, line, err))
@@ -138,17 +139,17 @@ func findHBALineError(line string) string {
 	method := hbaMethodColumn(f)
 	switch {
 	case !slices.Contains(HBATypes, f[0]):
-		return "a line begins with one of " + strings.Join(HBATypes, ", ")
+		return "the line must start with one of " + strings.Join(HBATypes, ", ")
 	case len(f) <= method:
-		return "it lacks a column: type, database, user, for hosts an address, method"
+		return "a column is missing: expected type, database, user, address (except for type local) and method"
 	}
 	if f[0] != "local" && strings.Contains(f[3], "/") {
 		if _, err := netip.ParsePrefix(f[3]); err != nil {
-			return fmt.Sprintf("%s is not a network", f[3])
+			return fmt.Sprintf("%s is not a valid network address", f[3])
 		}
 	}
 	if name, _, _ := strings.Cut(f[method], "="); !slices.Contains(fsm.AuthMethods, f[method]) {
-		return name + " is not a method of authentication"
+		return name + " is not an authentication method"
 	}
 	return ""
 }

@@ -48,11 +48,12 @@ func ParseHistory(tl fsm.Timeline, content []byte) (History, error) {
 		n, err := strconv.ParseUint(parent, 10, 32)
 		lsn, err2 := fsm.ParseLSN(end)
 		if err != nil || err2 != nil || n == 0 || lsn == 0 {
-			return History{}, fmt.Errorf("parse history of timeline %d: line %q: want timeline, tab, LSN", tl, line)
+			return History{}, fmt.Errorf("invalid history file for timeline %d: line %q must contain a timeline, "+
+				"a tab and an LSN", tl, line)
 		}
 		e := HistoryEntry{Timeline: fsm.Timeline(n), End: lsn, Reason: reason}
 		if e.Timeline <= newest || e.Timeline >= tl {
-			return History{}, fmt.Errorf("parse history of timeline %d: line %q is out of order", tl, line)
+			return History{}, fmt.Errorf("invalid history file for timeline %d: line %q is out of order", tl, line)
 		}
 		newest = e.Timeline
 		// If a recovery stops before its target timeline begins, PostgreSQL still records that timeline as the parent.

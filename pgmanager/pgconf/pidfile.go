@@ -30,7 +30,7 @@ func ParsePidFile(content []byte) (PidFile, error) {
 	var p PidFile
 	pid, err := strconv.ParseInt(at(0), 10, 32)
 	if err != nil || pid == 0 {
-		return PidFile{}, fmt.Errorf("parse postmaster.pid: first line %q is not a process id", at(0))
+		return PidFile{}, fmt.Errorf("could not parse postmaster.pid: first line %q is not a process id", at(0))
 	}
 	if pid < 0 { // A single-user server writes its PID negated.
 		pid = -pid
@@ -39,13 +39,13 @@ func ParsePidFile(content []byte) (PidFile, error) {
 	if s := at(2); s != "" {
 		sec, err := strconv.ParseInt(s, 10, 64)
 		if err != nil {
-			return PidFile{}, fmt.Errorf("parse postmaster.pid: start time %q is not a number", s)
+			return PidFile{}, fmt.Errorf("could not parse postmaster.pid: start time %q is not a number", s)
 		}
 		p.Started = time.Unix(sec, 0).UTC()
 	}
 	if s := at(3); s != "" {
 		if p.Port, err = strconv.Atoi(s); err != nil {
-			return PidFile{}, fmt.Errorf("parse postmaster.pid: port %q is not a number", s)
+			return PidFile{}, fmt.Errorf("could not parse postmaster.pid: port %q is not a number", s)
 		}
 	}
 	return p, nil

@@ -64,29 +64,30 @@ var forbidden = map[string]struct {
 	before int     // the first major version without the setting, or 0
 	from   int     // the first major version with the setting, or 0
 }{
-	"config_file":       {why: "it is chosen by the manager's config_file"},
-	"data_directory":    {why: "it is chosen by the manager's data_dir"},
-	"include":           {why: "put includes into postgresql.conf"},
-	"include_dir":       {why: "put includes into postgresql.conf"},
-	"include_if_exists": {why: "put includes into postgresql.conf"},
-	"fsync":             {why: "without it a crash loses acknowledged writes", safe: new("on")},
-	"full_page_writes":  {why: "without it a crash can tear pages, and pg_rewind refuses", safe: new("on")},
+	"config_file":       {why: "Matriarch chooses the location of postgresql.conf"},
+	"data_directory":    {why: "the data directory is set by postgresql.data_dir in Matriarch's configuration file"},
+	"include":           {why: "include directives belong in postgresql.conf"},
+	"include_dir":       {why: "include directives belong in postgresql.conf"},
+	"include_if_exists": {why: "include directives belong in postgresql.conf"},
+	"fsync":             {why: "with fsync off, a crash loses acknowledged writes", safe: new("on")},
+	"full_page_writes": {why: "with full_page_writes off, a crash can leave torn pages, and pg_rewind refuses to run",
+		safe: new("on")},
 	"data_sync_retry": {
-		why: "after a failed write to the disk PostgreSQL would go on without what was lost", safe: new("off"),
+		why: "after a failed fsync, PostgreSQL would keep running although data may have been lost", safe: new("off"),
 	},
 	"archive_library":            {why: "Matriarch archives WAL with archive_command", safe: new(""), from: 15},
-	"promote_trigger_file":       {why: "only the manager promotes", safe: new(""), before: 16},
-	"recovery_target":            {why: "a standby has to follow to the end", safe: new("")},
-	"recovery_target_action":     {why: "a standby has to follow to the end", safe: new("pause")},
-	"recovery_target_inclusive":  {why: "a standby has to follow to the end", safe: new("on")},
-	"recovery_target_lsn":        {why: "a standby has to follow to the end", safe: new("")},
-	"recovery_target_name":       {why: "a standby has to follow to the end", safe: new("")},
-	"recovery_target_time":       {why: "a standby has to follow to the end", safe: new("")},
-	"recovery_target_xid":        {why: "a standby has to follow to the end", safe: new("")},
-	"allow_in_place_tablespaces": {why: "clones would share them", safe: new("off"), from: 15},
-	"zero_damaged_pages":         {why: "it destroys data silently", safe: new("off")},
-	"ignore_checksum_failure":    {why: "it spreads damaged data", safe: new("off")},
-	"ignore_invalid_pages":       {why: "it hides that a standby lacks data", safe: new("off")},
+	"promote_trigger_file":       {why: "only Matriarch may promote a standby", safe: new(""), before: 16},
+	"recovery_target":            {why: "a standby must replay all WAL", safe: new("")},
+	"recovery_target_action":     {why: "a standby must replay all WAL", safe: new("pause")},
+	"recovery_target_inclusive":  {why: "a standby must replay all WAL", safe: new("on")},
+	"recovery_target_lsn":        {why: "a standby must replay all WAL", safe: new("")},
+	"recovery_target_name":       {why: "a standby must replay all WAL", safe: new("")},
+	"recovery_target_time":       {why: "a standby must replay all WAL", safe: new("")},
+	"recovery_target_xid":        {why: "a standby must replay all WAL", safe: new("")},
+	"allow_in_place_tablespaces": {why: "clones would share the in-place tablespaces", safe: new("off"), from: 15},
+	"zero_damaged_pages":         {why: "zeroing damaged pages destroys data silently", safe: new("off")},
+	"ignore_checksum_failure":    {why: "ignoring checksum failures spreads damaged data", safe: new("off")},
+	"ignore_invalid_pages":       {why: "ignoring invalid pages hides missing data on a standby", safe: new("off")},
 }
 
 // WhyForbidden says why a user may not set a parameter. It returns an empty string for any other parameter.
@@ -218,7 +219,7 @@ func (s Settings) Validate() error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(s.normalizedParameters())) {
 		if !namePattern.MatchString(name) {
-			errs = append(errs, fmt.Errorf("parameter %q: not the name of a PostgreSQL setting", name))
+			errs = append(errs, fmt.Errorf("%q is not a valid PostgreSQL parameter name", name))
 		} else if err := s.ValidateParameter(name); err != nil {
 			errs = append(errs, fmt.Errorf("parameter %s: %w", name, err))
 		}
@@ -234,16 +235,17 @@ func (s Settings) ValidateParameter(name string) error {
 	n, err := strconv.Atoi(value)
 	switch {
 	case strings.ContainsRune(value, 0):
-		return errors.New("its value contains a zero byte")
+		return errors.New("the value contains a zero byte")
 	case forbidden[name].why != "":
-		return fmt.Errorf("may not be set: %s; remove it", forbidden[name].why)
+		return fmt.Errorf("cannot be set: %s; omit this parameter", forbidden[name].why)
 	case isFixed && !SameValue(fixed, value) && !slices.Contains(AgentAppliedSettings, name):
 		// An equal value is accepted, because users bring it along from their former tools.
-		return errors.New("Matriarch sets it itself; remove it") //nolint:staticcheck // The text begins with a name.
+		return errors.New("cannot be changed, because Matriarch manages this " +
+			"parameter") //nolint:staticcheck // The text begins with a name.
 	case hasFloor && (err != nil || n < least):
-		return fmt.Errorf("%q is too low here; want a number from %d, or remove it", value, least)
+		return fmt.Errorf("%q is too low: use a number of at least %d, or omit this parameter", value, least)
 	case name == "max_connections" && value != "" && (err != nil || n < 20):
-		return fmt.Errorf("%q: want a number from 20", value)
+		return fmt.Errorf("%q must be a number of at least 20", value)
 	}
 	return nil
 }
@@ -324,7 +326,8 @@ func (s Settings) Minimum(name string) int { return s.minimums()[name] }
 // The settings are sorted by name.
 func RenderManaged(s Settings) []byte {
 	var b strings.Builder
-	b.WriteString("# Written by Matriarch; changes are overwritten. Set parameters in Matriarch's configuration.\n")
+	b.WriteString("# Generated by Matriarch. Manual changes will be overwritten.\n# Set parameters with 'matriarch " +
+		"config set', or in postgresql.parameters of Matriarch's configuration file.\n")
 	m := s.Managed()
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		if slices.Contains(commandLineOnly, k) && (k != "ident_file" || !s.UsesManagedIdent) {

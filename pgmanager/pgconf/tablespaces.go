@@ -48,7 +48,7 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedT
 	end := start + fsm.LSN(len(segment))
 	w := wal{read: func(at fsm.LSN, b []byte) bool { return at < end && copy(b, segment[at-start:]) == len(b) }}
 	if w.page = w.pageSize(start); w.page == 0 || fsm.LSN(len(segment))%w.page != 0 {
-		return nil, false, fmt.Errorf("read the WAL segment at %s: its header or its size is wrong", start)
+		return nil, false, fmt.Errorf("the WAL segment at %s has an invalid header or size", start)
 	}
 	// the bytes read so far; empty for a record that is too long to matter
 	record := slices.Clone(f.partialRecords[start])
@@ -81,8 +81,7 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedT
 			if left -= n; left == 0 && createsTablespace(record) {
 				t, ok := parseTablespace(record[recordHeader:])
 				if t.At = at; !ok {
-					return nil, changed, fmt.Errorf("read the CREATE TABLESPACE record at %s: its format is not known",
-						at)
+					return nil, changed, fmt.Errorf("the CREATE TABLESPACE record at %s has an unknown format", at)
 				}
 				found = append(found, t)
 			}

@@ -31,7 +31,7 @@ var versionPattern = regexp.MustCompile(
 func ParseVersion(s string) (Version, error) {
 	m := versionPattern.FindStringSubmatch(s)
 	if m == nil {
-		return 0, fmt.Errorf("parse PostgreSQL version %q: want for instance 15.18", s)
+		return 0, fmt.Errorf("invalid PostgreSQL version %q: expected a version such as 15.18", s)
 	}
 	major, _ := strconv.Atoi(m[1])
 	minor, _ := strconv.Atoi(m[2]) // A missing minor version counts as 0.

@@ -64,8 +64,8 @@ type accessReport struct {
 const maxReportedLines = 5
 
 var (
-	errRefusedLine = errors.New("PostgreSQL refuses it")
-	errRuleFailing = errors.New("a line of pg_hba.conf has stopped loading")
+	errRefusedLine = errors.New("PostgreSQL rejects the access rule")
+	errRuleFailing = errors.New("a pg_hba.conf line that was valid before can no longer be loaded")
 )
 
 // failurePolicy says what to do with a pg_hba.conf line that was valid and no longer loads.
@@ -127,7 +127,8 @@ func (a *AccessRules) publishReport(invalid fsm.Conditions, rules []pgconf.Rule)
 	}
 	old := a.report.Swap(&accessReport{Invalid: invalid, rules: rules})
 	if len(invalid) > 0 && (old == nil || !slices.Equal(old.Invalid, invalid)) {
-		a.host.Log.Error("access rules do not load", "reason", fmt.Sprint(invalid))
+		a.host.Log.Error("PostgreSQL could not load some access rules (pg_hba.conf lines)",
+			"reason", fmt.Sprint(invalid))
 	}
 	return old != nil && !reflect.DeepEqual(old.rules, rules)
 }
@@ -200,13 +201,13 @@ func (a *AccessRules) check(ctx context.Context, c *pgx.Conn, pid int, policy fa
 	a.mu.Unlock()
 	var hbaFile string
 	if err := c.QueryRow(ctx, "SELECT current_setting('hba_file')").Scan(&hbaFile); err != nil {
-		return fmt.Errorf("check the access rules: %w: %w", ErrUnverified, err)
+		return fmt.Errorf("could not verify the access rules: %w: %w", ErrUnverified, err)
 	}
 	rows, _ := c.Query(ctx, refusedRulesSQL)
 	refused, err := pgx.CollectRows(rows, pgx.RowToStructByPos[refusedRule])
 	patterns, patternErr := compilePatterns(ctx, c, newPatterns)
 	if err := errors.Join(err, patternErr); err != nil {
-		return fmt.Errorf("check the access rules: %w: %w", ErrUnverified, err)
+		return fmt.Errorf("could not verify the access rules: %w: %w", ErrUnverified, err)
 	}
 	if policy == keepFailing && len(refused) > 0 && hbaFile == a.host.HBAFile() {
 		return errRuleFailing
@@ -254,7 +255,8 @@ func (a *AccessRules) recordRefusedRules(hbaFile string, refused []refusedRule) 
 			a.refused[line] = true
 			// PostgreSQL's message may quote a file or an option.
 			if rule := fsm.ParseAuthLine(line); len(files) == 0 && rule.WithoutOptions() == rule.String() {
-				a.host.Log.Error("a line of pg_hba.conf does not load", "line", rule.String(), "error", row.Message)
+				a.host.Log.Error("PostgreSQL could not load a line of pg_hba.conf",
+					"line", rule.String(), "error", row.Message)
 			}
 		}
 	}

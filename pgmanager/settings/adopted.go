@@ -68,7 +68,7 @@ const rejectAll = "local all all reject"
 func ReadClientRules(as account.Account, path string) ([]string, error) {
 	b, err := as.ReadFile(path, host.MaxConfSize)
 	if err != nil {
-		return nil, fmt.Errorf("read its client access rules: %w", err)
+		return nil, fmt.Errorf("could not read the server's pg_hba.conf: %w", err)
 	}
 	lines := hbaLines(string(WithManagedBlock(b, nil)), filepath.Dir(path))
 	if len(lines) == 0 {

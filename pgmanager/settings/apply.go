@@ -32,12 +32,12 @@ type Applier struct {
 
 // ErrUnverified means that the query that verifies a reload has failed, so it is unknown whether the server uses the
 // new settings.
-var ErrUnverified = errors.New("the effective settings could not be read")
+var ErrUnverified = errors.New("the effective configuration is unknown")
 
 // Apply writes Matriarch's PostgreSQL settings, pg_hba.conf and pg_ident.conf for a desired state, and reports whether
 // any file has changed. Each file is replaced atomically. The server loads the files at the next Reload.
 func (a *Applier) Apply(w Desired) (changed bool, err error) {
-	defer errutil.WrapResult(&err, "apply settings")
+	defer errutil.WrapResult(&err, "could not apply the PostgreSQL configuration")
 	record, err := host.ReadAdoptionRecord(a.Host.Config)
 	if err != nil {
 		return false, err
@@ -82,7 +82,8 @@ func (a *Applier) Reload(ctx context.Context) error {
 		return nil
 	}
 	if err := RestoreInclude(a.Host); err != nil {
-		a.Host.Log.Warn("the managed settings may not be the last ones of postgresql.conf", "error", err)
+		a.Host.Log.Warn("could not restore Matriarch's include line at the end of postgresql.conf; "+
+			"other lines may override the managed parameters", "error", err)
 	}
 	c, giveBack, connErr := a.Sessions.Borrow(ctx)
 	var ended error
@@ -94,7 +95,7 @@ func (a *Applier) Reload(ctx context.Context) error {
 	if stripErr != nil {
 		removed, err := stripAutoConf(a.Host, a.Host.DataDir)
 		if err != nil {
-			return fmt.Errorf("reload: %w", err)
+			return fmt.Errorf("reload failed: %w", err)
 		}
 		a.countSyncReset(removed)
 	}
@@ -102,11 +103,11 @@ func (a *Applier) Reload(ctx context.Context) error {
 	now := time.Now()
 	a.reloadSignalledAt.Store(&now)
 	if err := a.Host.Postmaster.SendSIGHUP(pid); err != nil {
-		return fmt.Errorf("reload: %w", err)
+		return fmt.Errorf("reload failed: %w", err)
 	}
 	if loadErr != nil {
 		ended = loadErr
-		return fmt.Errorf("reload: %w: %w", ErrUnverified, loadErr)
+		return fmt.Errorf("reload not verified: %w: %w", ErrUnverified, loadErr)
 	}
 	ended = a.awaitReload(ctx, c, pid, before)
 	a.reloaded.Store(true)
@@ -128,7 +129,7 @@ func (a *Applier) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before 
 	for {
 		now, err := loadTime(ctx, c, nil)
 		if err != nil {
-			return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
+			return fmt.Errorf("reload not verified: %w: %w", ErrUnverified, err)
 		}
 		if now.After(before) {
 			return errors.Join(a.checkEffective(ctx, c), a.Access.check(ctx, c, pid, replaceFailing))
@@ -136,12 +137,12 @@ func (a *Applier) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before 
 		if time.Since(begun) > reloadSlowAfter {
 			begun = time.Now()
 			if err := a.Files.unblockReload(ctx, c, pid); err != nil {
-				return fmt.Errorf("reload: %w", err)
+				return fmt.Errorf("reload failed: %w", err)
 			}
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("reload: the server has not read its files: %w", context.Cause(ctx))
+			return fmt.Errorf("PostgreSQL has not reloaded its configuration files: %w", context.Cause(ctx))
 		case <-tick.C:
 		}
 	}
@@ -160,7 +161,7 @@ func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
+		return fmt.Errorf("reload not verified: %w: %w", ErrUnverified, err)
 	}
 	return errors.Join(errs...)
 }
@@ -175,7 +176,7 @@ func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	if err == nil {
 		err = errors.Join(a.Reload(ctx), a.Host.Postmaster.TerminateWALReceiver(ctx))
 	}
-	return errutil.Wrap(err, "clear the upstream")
+	return errutil.Wrap(err, "could not stop streaming replication on this standby")
 }
 
 // IsPasswordless reports whether, under the last applied configuration, no connection between nodes uses the
@@ -188,11 +189,12 @@ func (a *Applier) IsPasswordless() bool { return a.passwordless.Load() }
 func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []string, err error) {
 	b, err := a.Host.ReadConfFile(a.Host.DataPath(host.AutoConfName))
 	if err != nil {
-		return nil, fmt.Errorf("read the settings of ALTER SYSTEM: %w", err)
+		return nil, fmt.Errorf("could not read the parameters set with ALTER SYSTEM: %w", err)
 	}
 	_, removed = pgconf.StripManaged(b)
 	a.countSyncReset(removed)
-	return removed, ResetParameters(ctx, a.Host, c, removed, "they would override the managed ones")
+	return removed, ResetParameters(ctx, a.Host, c, removed, "these parameters would override the values that "+
+		"Matriarch manages")
 }
 
 // countSyncReset advances Findings.SyncResets if the removed settings include synchronous_standby_names.
@@ -207,10 +209,10 @@ func ResetParameters(ctx context.Context, h *host.Host, c *pgx.Conn, names []str
 	if len(names) == 0 {
 		return nil
 	}
-	h.Log.Warn("settings of ALTER SYSTEM are reset", "settings", names, "reason", why)
+	h.Log.Warn("resetting parameters that were set with ALTER SYSTEM", "settings", names, "reason", why)
 	for _, name := range names {
 		if _, err := c.Exec(ctx, "ALTER SYSTEM RESET "+name); err != nil {
-			return fmt.Errorf("reset the setting %s: %w", name, err)
+			return fmt.Errorf("could not reset parameter %s: %w", name, err)
 		}
 	}
 	return nil

@@ -80,7 +80,7 @@ func (r *authReader) expand(line fsm.AuthLine, dir string, depth int) ([]fsm.Aut
 			}
 			lines, err := r.readFile(host.ResolvePath(dir, token.File()), depth)
 			if err != nil && i >= len(fsm.ParseAuthLine(line.WithoutOptions())) { // The path may be part of a password.
-				return nil, errors.New("an option has a word that begins with @, and that file cannot be used")
+				return nil, errors.New("an authentication option refers to an @file that cannot be used")
 			}
 			if err != nil {
 				return nil, err
@@ -88,7 +88,7 @@ func (r *authReader) expand(line fsm.AuthLine, dir string, depth int) ([]fsm.Aut
 			expanded[i] = append(expanded[i], slices.Concat(slices.Concat(lines...)...)...)
 		}
 		if len(expanded[i]) == 0 { // PostgreSQL would take the next column for this one.
-			return nil, errors.New("a column is empty, because its file lists no name")
+			return nil, errors.New("a column is empty, because the @file that it refers to contains no names")
 		}
 	}
 	if !expanded.IsInclude() {
@@ -151,7 +151,7 @@ func (r *authReader) readFile(path string, depth int) ([]fsm.AuthLine, error) {
 	for _, l := range splitAuthFile(string(content)) {
 		lines, err := r.expand(fsm.ParseAuthLine(l.text), filepath.Dir(path), depth+1)
 		if err != nil { // The error would quote a path that is part of this file's contents.
-			return nil, fmt.Errorf("line %d of file %q names a file that cannot be used", l.number, path)
+			return nil, fmt.Errorf("line %d of file %q refers to a file that cannot be used", l.number, path)
 		}
 		all = append(all, lines...)
 	}
@@ -164,7 +164,7 @@ func readFailure(err error) error {
 		return errno
 	}
 	if errors.Is(err, account.ErrTooLarge) {
-		return fmt.Errorf("the files of all lines together may have %d MB", maxAuthBytes>>20)
+		return fmt.Errorf("the files that access rules refer to exceed the total limit of %d MB", maxAuthBytes>>20)
 	}
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		return pathErr.Err

@@ -37,7 +37,7 @@ func (s *Startup) describeNewSettings() string {
 	if waited == nil || len(*waited) == 0 {
 		return ""
 	}
-	return "; this start was the first with what is set for " + strings.Join(*waited, ", ")
+	return "; this was the first start with new values for " + strings.Join(*waited, ", ")
 }
 
 // parseExitReason returns the last crash message and the last FATAL message since the most recent "starting PostgreSQL"

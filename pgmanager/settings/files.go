@@ -270,13 +270,13 @@ func stripAutoConf(h *host.Host, dir string) (removed []string, err error) {
 	path := filepath.Join(dir, host.AutoConfName)
 	old, err := h.ReadConfFile(path)
 	if errutil.IgnoreNotExist(err) != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
+		return nil, fmt.Errorf("could not read %s: %w", path, err)
 	}
 	text, removed := pgconf.StripManaged(old)
 	if len(removed) == 0 {
 		return nil, nil
 	}
-	h.Log.Warn("settings in postgresql.auto.conf removed, they would override the managed ones", "path", path,
-		"settings", removed)
+	h.Log.Warn("removed parameters from postgresql.auto.conf, because they would override the values that "+
+		"Matriarch manages", "path", path, "settings", removed)
 	return removed, h.ReplaceFile(path, text)
 }

@@ -60,7 +60,8 @@ func expandMap(reader *authReader, text, dir string) ([]fsm.AuthLine, error) {
 	mappings, err := reader.expandLine(text, dir)
 	for _, l := range mappings {
 		if len(l) < 3 || len(l[0]) > 1 || len(l[1]) > 1 || len(l[2]) > 1 {
-			return nil, errors.New("a line has three columns with one name each: map, system user, database user")
+			return nil, errors.New("a pg_ident.conf line must have three columns with one name each: map, " +
+				"system user, database user")
 		}
 	}
 	return mappings, err

@@ -76,7 +76,7 @@ func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	err = f.Sessions.WithConn(ctx, "read the limits", func(c *pgx.Conn) error {
+	err = f.Sessions.WithConn(ctx, "read max_connections and related parameters", func(c *pgx.Conn) error {
 		have, err := queryLimits(ctx, c)
 		for _, l := range Limits {
 			low = low || err == nil && have[l.Name] < l.Required(control)
@@ -134,12 +134,13 @@ func (f *Files) LowerLimits(ctx context.Context) error {
 	}
 	prepared, err := f.Host.Account.ReadDir(f.Host.DataPath("pg_twophase"))
 	if err != nil {
-		return fmt.Errorf("lower the limits: %w", err)
+		return fmt.Errorf("could not lower max_connections or a related parameter: %w", err)
 	}
 	if n := next["max_prepared_transactions"]; len(prepared) > n {
-		return fmt.Errorf("lower the limits: %d prepared transactions exist, and max_prepared_transactions is %d: "+
-			"end them first (pg_prepared_xacts)", len(prepared), n)
+		return fmt.Errorf("cannot lower max_prepared_transactions: the number of prepared transactions (%d) exceeds "+
+			"the new value (%d); commit or roll them back first (see pg_prepared_xacts)", len(prepared), n)
 	}
-	f.Host.Log.Info("lowering limits of PostgreSQL", "path", f.Host.DataDir)
-	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "lower the limits")
+	f.Host.Log.Info("running PostgreSQL in single-user mode to apply lowered values of parameters such as "+
+		"max_connections", "path", f.Host.DataDir)
+	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "could not lower max_connections or a related parameter")
 }

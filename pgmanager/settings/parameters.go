@@ -31,7 +31,8 @@ type ClusterParameters struct {
 func readClusterParameters(cfg host.Config) (*ClusterParameters, error) {
 	var saved ClusterParameters
 	if err := host.ReadRunJSON(clusterParametersFile(cfg), &saved); err != nil {
-		return nil, errutil.Wrap(errutil.IgnoreNotExist(err), "read the operators' parameters")
+		return nil, errutil.Wrap(errutil.IgnoreNotExist(err), "could not read the saved cluster-wide PostgreSQL "+
+			"parameters")
 	}
 	return &saved, nil
 }

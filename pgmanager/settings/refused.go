@@ -61,7 +61,7 @@ func (f *Files) unblockReload(ctx context.Context, c *pgx.Conn, pid int) error {
 		return fmt.Errorf("%w: %w", ErrUnverified, err)
 	}
 	if !f.commentOutLines(found) {
-		return fmt.Errorf("PostgreSQL reads none of its settings because of these lines, correct them: %v", found)
+		return fmt.Errorf("PostgreSQL cannot reload its configuration until you correct these lines: %v", found)
 	}
 	return f.Host.Postmaster.SendSIGHUP(pid)
 }
@@ -82,13 +82,13 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 			changed, err = f.Host.EditFile(file, out)
 		}
 		if err != nil {
-			f.Host.Log.Error("lines that PostgreSQL refuses cannot be commented out: correct them", "file", file,
-				"lines", lines[file], "error", err)
+			f.Host.Log.Error("could not comment out configuration lines that PostgreSQL rejects: correct them manually",
+				"file", file, "lines", lines[file], "error", err)
 		}
 		done = done || changed
 	}
 	if done {
-		f.Host.Log.Error("lines that PostgreSQL refuses were commented out", "mistakes", fmt.Sprint(found))
+		f.Host.Log.Error("commented out configuration lines that PostgreSQL rejects", "mistakes", fmt.Sprint(found))
 	}
 	return done
 }
@@ -125,7 +125,7 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 	for part := range strings.SplitSeq(text, "; ") {
 		if match := refusedAtLine.FindStringSubmatch(part); match != nil {
 			n, _ := strconv.Atoi(match[3])
-			found = append(found, refusedConfLine{match[2], n, match[1], "is refused"})
+			found = append(found, refusedConfLine{match[2], n, match[1], "is rejected by PostgreSQL"})
 		} else if match := refusedParameter.FindStringSubmatch(part); match != nil {
 			if x, ok := f.findLastLine(match[1]); ok {
 				found = append(found, x)
@@ -133,7 +133,7 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 		} else if match := missingInclude.FindStringSubmatch(part); match != nil {
 			b, err := f.Host.ReadConfFile(f.Host.ConfigFile)
 			if n := pgconf.LineOfInclude(b, filepath.Dir(f.Host.ConfigFile), match[1]); err == nil && n > 0 {
-				found = append(found, refusedConfLine{f.Host.ConfigFile, n, "", "names a file that is not there"})
+				found = append(found, refusedConfLine{f.Host.ConfigFile, n, "", "includes a file that does not exist"})
 			}
 		}
 	}
@@ -144,7 +144,7 @@ func (f *Files) findLastLine(name string) (refusedConfLine, bool) {
 	for _, file := range []string{f.Host.DataPath(host.AutoConfName), f.Host.ManagedFile(), f.Host.ConfigFile} {
 		b, err := f.Host.ReadConfFile(file)
 		if n := pgconf.LineOf(b, name); err == nil && n > 0 {
-			return refusedConfLine{file, n, name, "has a value that is refused"}, true
+			return refusedConfLine{file, n, name, "has a value that PostgreSQL rejects"}, true
 		}
 	}
 	return refusedConfLine{}, false

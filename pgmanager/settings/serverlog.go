@@ -50,7 +50,7 @@ func (l *LogCollector) prepareStart() []string {
 		return nil
 	}
 	disabled = new(fsm.LogCollectorDisabled.With(l.Host.ServerLogFile, l.Host.Account.Name, readFailure(err)))
-	l.Host.Log.Error("logging collector disabled: it could not write", "error", err)
+	l.Host.Log.Error("disabled logging_collector, because PostgreSQL cannot write to the log directory", "error", err)
 	return []string{"-c", "logging_collector=off"}
 }
 

@@ -34,7 +34,7 @@ func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
 		return err
 	}
 	f.Host.Log.Info("raising wal_level from minimal", "path", f.Host.DataDir)
-	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "raise wal_level")
+	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "could not raise wal_level")
 }
 
 // RunSingleUserToEnd runs one line of SQL, or none, in single-user mode. It ignores the cancellation of ctx and uses

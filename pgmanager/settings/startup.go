@@ -75,7 +75,7 @@ func (s *Startup) LoadLastGoodStart() {
 	if err := host.ReadRunJSON(goodStartFile(s.Host.Config), &b); err == nil {
 		s.lastGood.Store(&b)
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		s.Host.Log.Warn("could not read the settings of PostgreSQL's last start", "error", err)
+		s.Host.Log.Warn("could not read the parameters of PostgreSQL's last successful start", "error", err)
 	}
 }
 
@@ -125,8 +125,8 @@ func (s *Startup) recordGoodStart(ctx context.Context, c *pgx.Conn, standby bool
 			b.Revision = g.Revision
 		}
 		if len(later) > 0 {
-			s.Host.Log.Error("new settings kept PostgreSQL from starting, it runs with the former values", "settings",
-				names, "error", r.message)
+			s.Host.Log.Error("PostgreSQL failed to start with the new parameter values and is running with the "+
+				"previous values", "settings", names, "error", r.message)
 		}
 	}
 	return s.saveGoodStart(b)

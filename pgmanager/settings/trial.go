@@ -47,7 +47,7 @@ func dropUnneededFallbacks(ctx context.Context, h *host.Host, fallback, files ma
 		delete(fallback, name)
 	}
 	if err != nil {
-		h.Log.Warn("settings of PostgreSQL could not be tried before its start", "error", err)
+		h.Log.Warn("could not test the new parameter values before starting PostgreSQL", "error", err)
 	}
 }
 

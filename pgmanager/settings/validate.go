@@ -39,9 +39,9 @@ func NewValidator(h *host.Host, sessions *host.Sessions, files *Files) *Validato
 
 // These values of Change.When say when a change takes effect.
 const (
-	AtOnce         = "at once"
+	AtOnce         = "immediately"
 	ForNewSessions = "for new sessions"
-	AtRestart      = "at a restart"
+	AtRestart      = "after a restart"
 )
 
 // Change describes the effect of one changed parameter on this server.
@@ -93,7 +93,7 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 	}
 	rules, err := validateRules(ctx, v.host, now.HBA, next.HBA)
 	if len(v.host.HBA) > 0 && len(rules) == 0 && !slices.Equal(now.HBA, next.HBA) {
-		rules = []Change{{Name: "pg_hba.conf", New: "other lines", When: AtOnce, NodeValue: "postgresql.hba"}}
+		rules = []Change{{Name: "pg_hba.conf", New: "changed rules", When: AtOnce, NodeValue: "postgresql.hba"}}
 	}
 	_, mappings := checkNamedFiles(v.host, "pg_ident.conf", now.Ident, next.Ident, expandMap)
 	return slices.Concat(out, rules, mappings), err
@@ -174,34 +174,36 @@ func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	value := next[name]
 	if value == "" && !slices.Contains(pgconf.AgentAppliedSettings, name) &&
 		v.files.Effective(Desired{}).IsReserved(name) {
-		return "Matriarch sets it itself"
+		return "Matriarch manages this parameter"
 	}
 	switch name {
 	case "default_transaction_read_only":
 		if pgconf.SameValue(value, "on") {
-			return "clients would find no server that takes writes: ALTER ROLE and ALTER DATABASE set it for some"
+			return "clients would find no server that accepts writes; " +
+				"set it for individual roles or databases with ALTER ROLE or ALTER DATABASE"
 		}
 	case "unix_socket_permissions":
 		if n, err := strconv.ParseUint(value, 8, 32); err == nil && n&0o777 != 0o777 {
-			return "Matriarch connects through the socket; lines of pg_hba.conf that begin with local say who else may"
+			return "Matriarch must be able to connect through the Unix socket; " +
+				"restrict other users with local lines in pg_hba.conf"
 		}
 	case "dynamic_library_path":
 		if !strings.Contains(value, "$libdir") {
-			return "without $libdir the server finds none of its own libraries, and does not start"
+			return "the value must include $libdir, or PostgreSQL cannot find its own libraries and does not start"
 		}
 	case "log_filename":
 		if value == "" || strings.Contains(value, "/") {
-			return "it names a file in log_directory: with another directory the logging collector keeps the server " +
-				"from starting"
+			return "the value must be a file name without a directory, " +
+				"or the logging collector prevents PostgreSQL from starting; set log_directory instead"
 		}
 	case "log_file_mode":
 		if n, err := strconv.ParseUint(value, 8, 32); err == nil && n&0o600 != 0o600 {
-			return "PostgreSQL itself has to read and write its log, or does not start with it again"
+			return "the mode must let the owner read and write the log files, or PostgreSQL cannot restart"
 		}
 	case "superuser_reserved_connections", "reserved_connections", "max_connections":
 		if kept, most := v.reservedConnections(next); kept >= most {
-			return fmt.Sprintf("%d connections would be reserved, and max_connections be %d: "+
-				"the server would not start", kept, most)
+			return fmt.Sprintf("reserved connections (%d) must be fewer than max_connections (%d), "+
+				"or PostgreSQL does not start", kept, most)
 		}
 	}
 	s := FromConfig(v.host.Config, Desired{})
@@ -285,7 +287,7 @@ func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Ch
 			return err
 		}
 		if other != why {
-			changes[i].Refused = "PostgreSQL would not start with it: " + why
+			changes[i].Refused = "PostgreSQL would not start with this value: " + why
 		}
 	}
 	return nil
@@ -305,14 +307,14 @@ type validationQueue struct {
 func (q *validationQueue) acquire(ctx context.Context) (release func(), err error) {
 	if q.callers.Add(1) > maxValidations {
 		q.callers.Add(-1)
-		return nil, errors.New("too many validations of parameters are waiting on this node: try again later")
+		return nil, errors.New("too many parameter validations are queued on this node: try again later")
 	}
 	select {
 	case q.Running <- struct{}{}:
 		return func() { <-q.Running; q.callers.Add(-1) }, nil
 	case <-ctx.Done():
 		q.callers.Add(-1)
-		return nil, fmt.Errorf("wait for another validation of parameters: %w", context.Cause(ctx))
+		return nil, fmt.Errorf("gave up waiting for another parameter validation to finish: %w", context.Cause(ctx))
 	}
 }
 
@@ -328,7 +330,7 @@ func checkInputFile(h *host.Host, name, value string) string {
 	}
 	_, err := h.ReadConfFile(host.ResolvePath(h.DataDir, strings.TrimPrefix(value, "FILE:")))
 	if errors.Is(err, account.ErrNotRegular) || errors.Is(err, account.ErrTooLarge) {
-		return fmt.Sprintf("it must name a regular file of at most %d MB", host.MaxConfSize>>20)
+		return fmt.Sprintf("the value must name a regular file of at most %d MB", host.MaxConfSize>>20)
 	}
 	return ""
 }

@@ -76,7 +76,7 @@ func findRefusedRules(ctx context.Context, h *host.Host, lines []string) ([]Chan
 		more, err := findRefusedRules(ctx, h, lines[len(lines)/2:])
 		return append(refused, more...), err
 	case fsm.ParseAuthLine(lines[0]).ReadsFiles():
-		reason = "PostgreSQL refuses the line; its message is not shown, because it may quote a file"
+		reason = "PostgreSQL rejects the line; its error message is hidden, because it may quote the contents of a file"
 	}
 	return []Change{{Name: "pg_hba.conf", New: lines[0], Refused: reason}}, nil
 }
@@ -91,7 +91,7 @@ func tryRules(ctx context.Context, h *host.Host, lines []string) (reason string,
 	for i, line := range lines {
 		rebased[i] = pgconf.RebaseAuthLine(line, h.RunDir)
 	}
-	message := "PostgreSQL refuses the line"
+	message := "PostgreSQL rejects the line"
 	err = runTrialServer(ctx, h, nil, rebased, func(text string) {
 		if logged, ok := strings.CutPrefix(text, "LOG:"); ok {
 			message = strings.TrimSpace(logged)
@@ -107,5 +107,5 @@ func tryRules(ctx context.Context, h *host.Host, lines []string) (reason string,
 	case slices.ContainsFunc(lines, func(l string) bool { return fsm.ParseAuthLine(l).ReadsFiles() }):
 		err = errors.New("the trial start of PostgreSQL failed") // The output may quote a file.
 	}
-	return "", fmt.Errorf("validate the lines of pg_hba.conf: %w", err)
+	return "", fmt.Errorf("could not validate the pg_hba.conf lines: %w", err)
 }

@@ -254,7 +254,7 @@ func rewritePages(path string, page []byte, edit func()) error {
 		if _, err := io.ReadFull(in, page); errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
-			return fmt.Errorf("read %s: %w", path, err)
+			return fmt.Errorf("could not read %s: %w", path, err)
 		}
 		edit()
 		if _, err := out.Write(page); err != nil {

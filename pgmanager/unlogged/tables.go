@@ -45,7 +45,7 @@ func (r *Relations) ListTables(ctx context.Context) ([]Table, error) {
 	select {
 	case r.listing <- struct{}{}:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for another listing of unlogged tables: %w", ctx.Err())
+		return nil, fmt.Errorf("gave up waiting for another listing of unlogged tables to finish: %w", ctx.Err())
 	}
 	var tables []Table
 	done := make(chan error, 1)
@@ -59,7 +59,7 @@ func (r *Relations) ListTables(ctx context.Context) ([]Table, error) {
 	case err := <-done:
 		return tables, err
 	case <-ctx.Done():
-		return nil, fmt.Errorf("list unlogged tables: %w", ctx.Err())
+		return nil, fmt.Errorf("could not list unlogged tables: %w", ctx.Err())
 	}
 }
 

@@ -37,7 +37,7 @@ func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
 //
 // The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
 func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err error) {
-	defer errutil.WrapResult(&err, "reinstate unlogged tables")
+	defer errutil.WrapResult(&err, "could not restore the contents of unlogged tables")
 	text, err := r.host.ReadSmallFile(r.shutdownRecordPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -63,7 +63,7 @@ func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err err
 		return err
 	}
 	if replayed != record.End || files != record.Files {
-		r.host.Log.Warn("unlogged tables are emptied: the server has changed since its clean shutdown",
+		r.host.Log.Warn("unlogged tables will be emptied, because the data has changed since the last clean shutdown",
 			"shutdown_lsn", record.End.String(), "replay_lsn", replayed.String(),
 			"missing_files", record.Files-files)
 		return r.DiscardContents()
@@ -72,7 +72,7 @@ func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err err
 	if err != nil {
 		return err
 	}
-	r.host.Log.Info("unlogged tables keep their contents", "files", files)
+	r.host.Log.Info("restored the contents of unlogged tables after a clean restart", "files", files)
 	return r.eachPreservedDatabase(func(d databaseDir) error { return d.reinstateForks(control.Checksums) })
 }
 
@@ -80,7 +80,7 @@ func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err err
 // before it replays another server's WAL. It costs one stat call if nothing is preserved.
 func (r *Relations) DiscardContents() error {
 	if err := r.eachPreservedDatabase(databaseDir.unlinkReinstatedForks); err != nil {
-		return fmt.Errorf("discard preserved unlogged tables: %w", err)
+		return fmt.Errorf("could not discard preserved unlogged tables: %w", err)
 	}
 	return r.RemovePreservedLinks()
 }
@@ -95,7 +95,7 @@ func (r *Relations) RemovePreservedLinks() error {
 	if err == nil {
 		err = r.host.RemoveFile(r.shutdownRecordPath())
 	}
-	return errutil.Wrap(err, "remove the preserved files of unlogged tables")
+	return errutil.Wrap(err, "could not remove the preserved files of unlogged tables")
 }
 
 // eachPreservedDatabase calls f for each database directory while holding r.mu. It does nothing unless files were
@@ -166,7 +166,7 @@ func (r *Relations) Preserve(ctx context.Context) error {
 	}
 	if err := r.linkForks(control); err != nil {
 		// A full disk or a file system without hard links must not keep the server from starting.
-		r.host.Log.Error("could not preserve unlogged tables: this start empties them", "error", err)
+		r.host.Log.Error("could not preserve unlogged tables; they will be empty after this start", "error", err)
 		return r.RemovePreservedLinks()
 	}
 	return nil
