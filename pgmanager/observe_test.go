@@ -46,7 +46,7 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	n.Must(syscall.Kill(session, syscall.SIGSTOP))
 	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if o := n.Monitor.Observe(short); !o.Running || o.Reachable || o.Reason != "no answer in time" {
+	if o := n.Monitor.Observe(short); !o.Running || o.Reachable || o.Reason != "timed out waiting for a response" {
 		t.Fatalf("slow: %+v", o)
 	}
 	n.Must(syscall.Kill(session, syscall.SIGCONT))

@@ -117,7 +117,7 @@ func (s *Server) StartFreshSegment(ctx context.Context) error {
 
 // Checkpoint runs a checkpoint, or a restartpoint on a standby, and waits for its end.
 func (s *Server) Checkpoint(ctx context.Context) error {
-	return s.sessions.Exec(ctx, "checkpoint", "CHECKPOINT")
+	return s.sessions.Exec(ctx, "run a checkpoint", "CHECKPOINT")
 }
 
 // ArmSynchronousCommit blocks until a reloaded synchronous_standby_names applies to every commit. Backends wait for

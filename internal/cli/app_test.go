@@ -233,7 +233,7 @@ func TestRootUsesNoReplaceableConfiguration(t *testing.T) {
 		return clitest.RunReal(t.Context(), args, nil, &out, &out), out.String()
 	}
 	for _, args := range [][]string{{"config", "validate"}, {"support-bundle"}, {"list"}, {"psql"}, {"run"}} {
-		if code, out := run(file, args...); code != 1 || !strings.Contains(out, file+" can be changed by") {
+		if code, out := run(file, args...); code != 1 || !strings.Contains(out, file+" can be modified by") {
 			t.Fatalf("%v: exit %d: %s", args, code, out)
 		}
 	}
@@ -247,7 +247,7 @@ func TestRootUsesNoReplaceableConfiguration(t *testing.T) {
 	}
 	file = filepath.Join(dir, "new.yml")
 	code, out := run(file, "bootstrap", "--state-dir", t.TempDir())
-	if code != 1 || !strings.Contains(out, file+" can be changed by") {
+	if code != 1 || !strings.Contains(out, file+" can be modified by") {
 		t.Errorf("bootstrap: exit %d: %s", code, out)
 	}
 }

@@ -139,28 +139,28 @@ func TestStrict(t *testing.T) {
 		"mistyped key":        {"\nadvertize: a:1", []string{"FILE:2: unknown key advertize: did you mean advertise?"}},
 		"mistyped nested key": {"postgresql:\n  data_dri: /x", []string{"FILE:2: unknown key postgresql.data_dri: did you mean data_dir?"}},
 		"wrong case":          {"Listen: a:1", []string{"FILE:1: unknown key Listen: did you mean listen?"}},
-		"foreign key":         {"citus: {database: app}", []string{"FILE:1: unknown key citus.database: the keys here are enabled"}},
+		"foreign key":         {"citus: {database: app}", []string{"FILE:1: unknown key citus.database: valid keys are enabled"}},
 		"key one level off":   {"name: n1", []string{"FILE:1: unknown key name: did you mean node?"}},
 		"several at once": {"ttl: 5\nnode:\n  group: one\n", []string{
-			"FILE:1: unknown key ttl: the keys here are node, listen, advertise, api, state_dir, raft_dir, postgresql, certificates, citus, proxy, log, sentinel, hooks, stop, peers",
-			`FILE:3: node.group: expected a whole number, found "one"`,
+			"FILE:1: unknown key ttl: valid keys are node, listen, advertise, api, state_dir, raft_dir, postgresql, certificates, citus, proxy, log, sentinel, hooks, stop, peers",
+			`FILE:3: node.group: expected an integer, found "one"`,
 		}},
-		"given twice":         {"listen: a:1\nlisten: b:1", []string{"FILE:2: listen: given twice, first in line 1: remove one"}},
+		"given twice":         {"listen: a:1\nlisten: b:1", []string{"FILE:2: listen: duplicate key, first defined on line 1: remove one of the two"}},
 		"text for boolean":    {"citus: {enabled: maybe}", []string{`FILE:1: citus.enabled: expected true or false, found "maybe"`}},
-		"fraction for number": {"node: {group: 1.5}", []string{`FILE:1: node.group: expected a whole number, found "1.5"`}},
-		"time without unit":   {"proxy: {wait_limit: 10}", []string{`FILE:1: proxy.wait_limit: expected a time with its unit, for instance 500ms or 10s, found "10"`}},
-		"no time":             {"proxy: {wait_limit: soon}", []string{`FILE:1: proxy.wait_limit: expected a time with its unit, for instance 500ms or 10s, found "soon"`}},
+		"fraction for number": {"node: {group: 1.5}", []string{`FILE:1: node.group: expected an integer, found "1.5"`}},
+		"time without unit":   {"proxy: {wait_limit: 10}", []string{`FILE:1: proxy.wait_limit: expected a duration with a unit, for example 500ms or 10s, found "10"`}},
+		"no time":             {"proxy: {wait_limit: soon}", []string{`FILE:1: proxy.wait_limit: expected a duration with a unit, for example 500ms or 10s, found "soon"`}},
 		"proxy's port a key":  {"proxy: {coordinator: 0.0.0.0:6433}", []string{`FILE:1: proxy.coordinator: expected keys and values, found "0.0.0.0:6433"`}},
 		"text for mapping":    {"node: n1", []string{`FILE:1: node: expected keys and values, found "n1"`}},
-		"list for text":       {"listen: [a]", []string{"FILE:1: listen: expected a text, found a list"}},
-		"mapping for text":    {"node: {name: {a: b}}", []string{"FILE:1: node.name: expected a text, found keys and values"}},
-		"text for list":       {"peers: a:1", []string{`FILE:1: peers: expected a list of texts, found "a:1"`}},
-		"list in list":        {"peers:\n  - a:1\n  - [b:1]", []string{"FILE:3: peers[1]: expected a text, found a list"}},
-		"text for parameters": {"postgresql: {parameters: x}", []string{`FILE:1: postgresql.parameters: expected names with a text each, found "x"`}},
-		"list in parameters":  {"postgresql: {parameters: {work_mem: [1]}}", []string{"FILE:1: postgresql.parameters.work_mem: expected a text, found a list"}},
-		"list in tags":        {"node: {tags: {rack: [1]}}", []string{"FILE:1: node.tags.rack: expected a text, found a list"}},
+		"list for text":       {"listen: [a]", []string{"FILE:1: listen: expected a string, found a list"}},
+		"mapping for text":    {"node: {name: {a: b}}", []string{"FILE:1: node.name: expected a string, found keys and values"}},
+		"text for list":       {"peers: a:1", []string{`FILE:1: peers: expected a list of strings, found "a:1"`}},
+		"list in list":        {"peers:\n  - a:1\n  - [b:1]", []string{"FILE:3: peers[1]: expected a string, found a list"}},
+		"text for parameters": {"postgresql: {parameters: x}", []string{`FILE:1: postgresql.parameters: expected a map of strings, found "x"`}},
+		"list in parameters":  {"postgresql: {parameters: {work_mem: [1]}}", []string{"FILE:1: postgresql.parameters.work_mem: expected a string, found a list"}},
+		"list in tags":        {"node: {tags: {rack: [1]}}", []string{"FILE:1: node.tags.rack: expected a string, found a list"}},
 		"list as the file":    {"- a", []string{"FILE:1: the file: expected keys and values, found a list"}},
-		"two documents":       {"listen: a:1\n---\nlisten: b:1", []string{"FILE: more than one YAML document: keep one and remove the line '---' with what follows it"}},
+		"two documents":       {"listen: a:1\n---\nlisten: b:1", []string{"FILE contains more than one YAML document: remove the '---' line and everything after it"}},
 		"not YAML":            {"listen: [", []string{"FILE: yaml: line 1: did not find expected node content"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -177,10 +177,10 @@ func TestLoadNamesLinesOfInvalidValues(t *testing.T) {
 	path := write(t, validYAML+"postgresql:\n  listen: 10.0.0.1\n  parameters:\n    good: 1\n    bad-name: 1\npeers:\n  - n2:7400\n  - n3\nstate_dir: relative\n")
 	_, err := Load(path)
 	want := []string{
-		`FILE:6: postgresql.listen: "10.0.0.1" must be host:port, for instance 10.0.0.1:7400 or [2001:db8::1]:7400`,
-		`FILE:12: peers[1]: "n3" must be host:port, for instance 10.0.0.1:7400 or [2001:db8::1]:7400`,
-		`FILE:13: state_dir: "relative" must be an absolute path in its shortest form, for instance /var/lib/matriarch`,
-		`FILE:9: postgresql.parameters.bad-name: is not a name of a PostgreSQL setting`,
+		`FILE:6: postgresql.listen: "10.0.0.1" must be host:port, for example 10.0.0.1:7400 or [2001:db8::1]:7400`,
+		`FILE:12: peers[1]: "n3" must be host:port, for example 10.0.0.1:7400 or [2001:db8::1]:7400`,
+		`FILE:13: state_dir: "relative" must be an absolute path without '..' or extra slashes, for example /var/lib/matriarch`,
+		`FILE:9: postgresql.parameters.bad-name: is not a valid PostgreSQL parameter name`,
 	}
 	if diff := cmp.Diff(want, lines(err, path)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// field describes one key of the configuration file. It is derived from a struct field and its tags.
+// field describes one key of the configuration file. It is derived from a struct field, its tags and help.go.
 type field struct {
 	path    string // dotted, for instance postgresql.data_dir
 	key     string // last part of path
@@ -24,12 +24,12 @@ func fieldsOf(t reflect.Type, prefix string) []field {
 		name, options, _ := strings.Cut(sf.Tag.Get("yaml"), ",")
 		f := field{
 			path: joinKeyPath(prefix, name), key: name, kind: sf.Type, index: sf.Index[0],
-			help: sf.Tag.Get("help"), derived: sf.Tag.Get("derived"), values: strings.Fields(sf.Tag.Get("values")),
-			inline: options == "inline",
+			values: strings.Fields(sf.Tag.Get("values")), inline: options == "inline",
 		}
 		if f.inline {
-			f.path = joinKeyPath(prefix, "<your own>")
+			f.path = joinKeyPath(prefix, "<custom>")
 		}
+		f.help, f.derived = helpTexts[f.path], derivedDefaults[f.path]
 		fields = append(fields, f)
 	}
 	return fields

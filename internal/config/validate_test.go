@@ -73,7 +73,7 @@ func TestValidateRefuses(t *testing.T) {
 		"advertise everywhere":      {func(c *Config) { c.Advertise = "0.0.0.0:7400"; c.advertiseRest() }, "advertise: "},
 		"advertise without host":    {func(c *Config) { c.Advertise = ":7400"; c.advertiseRest() }, "advertise: "},
 		"bad peer":                  {func(c *Config) { c.Peers = []string{"n2:7400", "n3"} }, "peers[1]: "},
-		"writes, no credential":     {func(c *Config) { c.API.Writes = "on" }, "api.writes: and closed reads need a credential"},
+		"writes, no credential":     {func(c *Config) { c.API.Writes = "on" }, "api.writes: a credential is required"},
 		"api on the peers' port":    {func(c *Config) { c.API.Listen = "127.0.0.1:7400" }, "api.listen: 127.0.0.1:7400 is taken by listen"},
 		"postgresql on api's port":  {func(c *Config) { c.PostgreSQL.Listen = c.API.Listen }, "postgresql.listen: "},
 		"proxy without port":        {func(c *Config) { c.Proxy.Worker.Listen = "10.0.0.1" }, "proxy.worker.listen: "},

@@ -222,7 +222,7 @@ func (m *SlotManager) executeSlotSteps(
 }
 
 func (m *SlotManager) logStep(s decide.SlotStep) {
-	m.log.Info("changing replication slot", "do", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
+	m.log.Info("changing replication slot", "action", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
 }
 
 // createLogicalSlot creates a logical slot in the background, without a timeout. The creation waits for all open

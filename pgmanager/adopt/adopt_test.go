@@ -166,7 +166,7 @@ func TestAdoptRunningLacks(t *testing.T) {
 	n.AsOwner(application)
 	a := n.Adopt()
 	notes := strings.Join(a.Notes, "\n")
-	for _, want := range []string{"wal_level is minimal", "max_wal_senders is 0", "listen_addresses is 'localhost', without " + n.Host.Address, "weak"} {
+	for _, want := range []string{"wal_level is minimal", "max_wal_senders is 0", "listen_addresses is 'localhost', which does not include " + n.Host.Address, "weak"} {
 		if !strings.Contains(notes, want) {
 			t.Errorf("notes do not say %q: %s", want, notes)
 		}
@@ -245,7 +245,7 @@ func TestAdoptRefusals(t *testing.T) {
 		pgtest.Contains(t, err, words...)
 		now, err := os.ReadFile(hba)
 		n.Must(err)
-		if strings.Contains(string(now), "matriarch") || pgtest.Exists(host.AdoptionRecordFile(n.Host.Config)) {
+		if strings.Contains(strings.ToLower(string(now)), "matriarch") || pgtest.Exists(host.AdoptionRecordFile(n.Host.Config)) {
 			t.Errorf("%s: something was changed", what)
 		}
 		if strings.Contains(n.AsOwner("SELECT string_agg(rolname, ' ') FROM pg_roles"), "repl ") {
@@ -267,7 +267,7 @@ func TestAdoptRefusals(t *testing.T) {
 	n.Host.Port = port
 
 	n.Host.SystemID = "42"
-	refused("another group", "this group has 42")
+	refused("another group", "expected 42")
 	n.Host.SystemID = ""
 
 	n.AsOwner("CREATE ROLE boss")
@@ -275,7 +275,7 @@ func TestAdoptRefusals(t *testing.T) {
 	n.AsOwner("DROP ROLE boss")
 
 	n.Must(os.WriteFile(hba, append(slices.Clone(before), "nonsense\n"...), 0o600))
-	refused("mistakes in pg_hba.conf", "mistakes in lines", hba)
+	refused("mistakes in pg_hba.conf", "errors in lines", hba)
 
 	n.Must(os.WriteFile(hba, append([]byte("local all "+n.Host.Account.Name+" reject\n"), before...), 0o600))
 	asOwnerReload(n)

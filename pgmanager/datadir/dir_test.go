@@ -18,5 +18,5 @@ func TestDataSystemID(t *testing.T) {
 		t.Fatalf("%q %v, want %q", id, err, want)
 	}
 	_, err = datadir.DataSystemID("", n.Dir)
-	pgtest.Contains(t, err, "not empty", "move it away")
+	pgtest.Contains(t, err, "not empty", "move its contents away")
 }

@@ -102,7 +102,7 @@ type Status struct {
 	Epoch       Epoch     `json:"epoch"` // the epoch of the promotion or the primary, or zero
 	Deadline    *Deadline `json:"deadline,omitempty"`
 	// Adopted is true if the server is not the sentinel's child. Fencing is then weaker: it relies on scanning /proc.
-	Adopted bool `json:"weak"`
+	Adopted bool `json:"adopted"`
 	// ProcessCount is the number of the server's processes. A count of 0 is exact. Other counts may miss grandchildren
 	// of the postmaster.
 	ProcessCount     int             `json:"left"`

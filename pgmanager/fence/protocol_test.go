@@ -59,7 +59,7 @@ var golden = []struct {
 	{
 		"greeting",
 		Response{ID: 1, Version: "1.0.0", Status: &Status{Instance: "ab12", SentinelPID: 7, Role: RoleNone}},
-		`{"id":1,"version":"1.0.0","status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"weak":false,"left":0}}`,
+		`{"id":1,"version":"1.0.0","status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"adopted":false,"left":0}}`,
 	},
 	{
 		"full status",
@@ -70,7 +70,7 @@ var golden = []struct {
 		}},
 		`{"id":3,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,"started_at":"2026-11-22T20:30:00Z","role":"primary",` +
 			`"epoch":{"inc":1,"n":17},"deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},"raw_ns":5000000001,"boot_ns":6000000002},` +
-			`"weak":true,"left":9,"last_exit":{"code":-1,"signal":9,"at":"2026-11-22T20:30:00Z","fenced":true,"reason":"why"}}}`,
+			`"adopted":true,"left":9,"last_exit":{"code":-1,"signal":9,"at":"2026-11-22T20:30:00Z","fenced":true,"reason":"why"}}}`,
 	},
 	{"watchdog", Request{ID: 12, Op: OpWatchdog, Watchdog: &WatchdogRequest{Mode: WatchdogRequired, Device: "/dev/watchdog"}}, `{"id":12,"op":"watchdog","watchdog":{"mode":"required","device":"/dev/watchdog"}}`},
 	{"renounce", Request{ID: 13, Op: OpRetireEpoch, Epoch: &Epoch{Inc: 1, N: 17}}, `{"id":13,"op":"renounce","epoch":{"inc":1,"n":17}}`},
@@ -79,7 +79,7 @@ var golden = []struct {
 	{
 		"status while let go",
 		Response{ID: 15, Status: &Status{Instance: "ab12", SentinelPID: 7, Role: RoleNone, FencingSuspended: true}},
-		`{"id":15,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"weak":false,"left":0,"free":true}}`,
+		`{"id":15,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"adopted":false,"left":0,"free":true}}`,
 	},
 	{
 		"status of the watchdog",
@@ -87,19 +87,19 @@ var golden = []struct {
 			Instance: "ab12", SentinelPID: 7, Role: RoleNone,
 			Watchdog: &WatchdogStatus{WatchdogRequest: WatchdogRequest{Mode: WatchdogAutomatic, Device: "/dev/w"}, State: WatchdogFailed, TimeoutMS: 2000, Problem: "why"},
 		}},
-		`{"id":14,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"weak":false,"left":0,` +
+		`{"id":14,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"adopted":false,"left":0,` +
 			`"watchdog":{"mode":"automatic","device":"/dev/w","state":"failed","timeout_ms":2000,"problem":"why"}}}`,
 	},
 	{"refusal", Response{ID: 4, Code: ErrNotStandby, Error: "why"}, `{"id":4,"code":"not_standby","error":"why"}`},
 	{
 		"exited",
 		Event{Kind: Exited, Reason: "why", Status: &Status{Instance: "ab12", SentinelPID: 7, Role: RoleNone}},
-		`{"event":"exited","reason":"why","status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"weak":false,"left":0}}`,
+		`{"event":"exited","reason":"why","status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"adopted":false,"left":0}}`,
 	},
 	{
 		"role",
 		Event{Kind: RoleChange, Status: &Status{Instance: "ab12", SentinelPID: 7, Postmaster: 42, Role: RoleStandby, ProcessCount: 1}},
-		`{"event":"role","status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,"role":"standby","epoch":{"inc":0,"n":0},"weak":false,"left":1}}`,
+		`{"event":"role","status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,"role":"standby","epoch":{"inc":0,"n":0},"adopted":false,"left":1}}`,
 	},
 	{"fenced", Event{Kind: Fenced, Reason: "why"}, `{"event":"fenced","reason":"why"}`},
 	{"superseded", Event{Kind: Superseded, Reason: "why"}, `{"event":"superseded","reason":"why"}`},

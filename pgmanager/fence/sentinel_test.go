@@ -315,7 +315,7 @@ func TestHandMadePromotionIsFenced(t *testing.T) {
 		}
 		e := r.event(Exited)
 		r.wantNone()
-		if x := e.Status.LastExit; !x.Fenced || !strings.Contains(x.Reason, "without a promotion") || x.Cause.Code != "promoted_outside" {
+		if x := e.Status.LastExit; !x.Fenced || !strings.Contains(x.Reason, "promoted outside") || x.Cause.Code != "promoted_outside" {
 			t.Errorf("leased %v: %+v", leased, x)
 		}
 	}

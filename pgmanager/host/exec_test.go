@@ -154,7 +154,7 @@ func TestRunProgramEndsWithItsContext(t *testing.T) {
 			release = trace(t, pids[0])
 		}
 		cancel(why)
-		if err := <-ended; !errors.Is(err, why) || strings.Contains(fmt.Sprint(err), "left behind") != hangs {
+		if err := <-ended; !errors.Is(err, why) || strings.Contains(fmt.Sprint(err), "could not be killed") != hangs {
 			t.Errorf("hangs %v: %v", hangs, err)
 		}
 		if left := n.Host.RunningPrograms().Load(); (left == 1) != hangs {
@@ -239,7 +239,7 @@ func TestRunHook(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	began := time.Now()
-	if err := s.Host.RunHook(ctx, "h", script("slow", "sleep 600 & sleep 600"), nil); err == nil || !strings.Contains(err.Error(), "took longer") || time.Since(began) > pgtest.Timeout {
+	if err := s.Host.RunHook(ctx, "h", script("slow", "sleep 600 & sleep 600"), nil); err == nil || !strings.Contains(err.Error(), "timed out after") || time.Since(began) > pgtest.Timeout {
 		t.Errorf("hanging hook, after %s: %v", time.Since(began), err)
 	}
 }

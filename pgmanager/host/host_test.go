@@ -50,7 +50,7 @@ func TestRootRefusesForeignRunDir(t *testing.T) {
 	if err := os.Chown(cfg.RunDir, 4711, 4711); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := New(cfg, nil); err == nil || !strings.Contains(err.Error(), "belongs to uid 4711") {
+	if _, err := New(cfg, nil); err == nil || !strings.Contains(err.Error(), "is owned by uid 4711") {
 		t.Errorf("got %v, want a refusal", err)
 	}
 }

@@ -217,11 +217,11 @@ func (s *Sessions) WithConn(ctx context.Context, action string, f func(*pgx.Conn
 		err = f(c)
 		release(err)
 	}
-	return errutil.Wrap(err, "%s", action)
+	return errutil.Wrap(err, "could not %s", action)
 }
 
 // Exec runs one SQL statement as superuser on the local server and discards its result. An error is prefixed with
-// action.
+// "could not" and action.
 func (s *Sessions) Exec(ctx context.Context, action, sql string, args ...any) error {
 	return s.WithConn(ctx, action, func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, sql, args...)
@@ -372,7 +372,7 @@ func (s *Sessions) InDatabase(ctx context.Context, action, database string, f fu
 		defer pgsql.Close(c)
 		err = f(c)
 	}
-	return errutil.Wrap(err, "%s", action)
+	return errutil.Wrap(err, "could not %s", action)
 }
 
 // SessionSettings returns the settings of Matriarch's sessions, which override those of the server and of its roles.

@@ -55,7 +55,7 @@ type Unfinished struct {
 	// that the directory gets before its removal.
 	DeletionStamp string `json:"delete,omitempty"`
 	// ExternalLocations maps "pg_wal" and each tablespace OID to its location in the deleted data directory.
-	ExternalLocations map[string]string `json:"places,omitempty"`
+	ExternalLocations map[string]string `json:"external_locations,omitempty"`
 	// Error is the error of a failed rewind. It is empty if the rewind was interrupted.
 	Error string `json:"error,omitempty"`
 }
@@ -74,7 +74,7 @@ type LocalState struct {
 	MaintenanceIndex uint64      `json:"maintenance_index,omitempty"`
 	ReadySlots       *ReadySlots `json:"ready_slots,omitempty"`
 	// IncompleteDirs lists the directories of a clone or restore that is not complete. They are removed if it fails.
-	IncompleteDirs []string `json:"scrap,omitempty"`
+	IncompleteDirs []string `json:"incomplete_dirs,omitempty"`
 	// Checkpoint is the latest checkpoint that was observed in the data directory.
 	Checkpoint fsm.LSN `json:"checkpoint,omitempty"`
 	// IsOlderCopy means that an older copy has replaced the data directory, so acknowledged commits may be missing.

@@ -69,7 +69,7 @@ func TestRunDirBelongsToRoot(t *testing.T) {
 	uid, gid := int(m.Host.Account.UID), int(m.Host.Account.GID)
 	n.Must(errors.Join(os.Symlink(target, link), os.Lchown(link, uid, gid), os.Chown(n.Host.RunDir, uid, gid)))
 	_, err = pgmanager.New(n.Host.Config, slog.New(slog.DiscardHandler))
-	if err == nil || !strings.Contains(err.Error(), "root would trust its files") {
+	if err == nil || !strings.Contains(err.Error(), "unsafe for root to trust its files") {
 		t.Errorf("a run directory of PostgreSQL's account: got %v, want a refusal", err)
 	}
 

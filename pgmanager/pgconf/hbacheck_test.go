@@ -28,14 +28,14 @@ func TestWarnIfLocalClientsExcluded(t *testing.T) {
 }
 
 func TestWarnOfWeakHBALines(t *testing.T) {
-	const remote = "works without TLS, admits superusers"
+	const remote = "allows connections without TLS, allows remote superuser logins"
 	for line, want := range map[string]string{
-		"host all all 0.0.0.0/0 trust":                          "asks for no password, " + remote,
-		"host all all 10.0.0.0 255.0.0.0 md5 # old":             "takes passwords that are stored as MD5, " + remote,
+		"host all all 0.0.0.0/0 trust":                          "requires no password, " + remote,
+		"host all all 10.0.0.0 255.0.0.0 md5 # old":             "accepts MD5 password hashes, " + remote,
 		"hostssl app app 10.0.0.0/8 scram-sha-256":              "",
-		"hostssl app,web all 10.0.0.0/8 scram-sha-256":          "admits superusers",
+		"hostssl app,web all 10.0.0.0/8 scram-sha-256":          "allows remote superuser logins",
 		"hostssl app app 10.0.0.0/8 trust clientcert=verify-ca": "",
-		"local all all trust":                                   "asks for no password",
+		"local all all trust":                                   "requires no password",
 		"local all postgres peer":                               "", "host all all 127.0.0.1/32 scram-sha-256": "",
 		"host all all all reject": "",
 		"default":                 "", "include more.conf": "", "host all": "",
@@ -54,9 +54,9 @@ func TestValidateHBALines(t *testing.T) {
 		"host all all 10.0.0.0 255.0.0.0 md5":                        "", `host "my app" all all trust`: "",
 		"host app, web all all trust":            "",
 		"include_dir hba.d":                      "",
-		"host all all 10.0.0.0/33 scram-sha-256": "not a network",
-		"host all all 10.0.0.0/8 scramsha":       "scramsha is not a method", "hots all all all trust": "begins with",
-		"host all all trust": "lacks a column",
+		"host all all 10.0.0.0/33 scram-sha-256": "not a valid network",
+		"host all all 10.0.0.0/8 scramsha":       "scramsha is not an authentication method", "hots all all all trust": "must start with",
+		"host all all trust": "a column is missing",
 	} {
 		if err := ValidateHBALines("postgresql.hba", []string{line}); want == "" && err != nil || want != "" &&
 			(err == nil || !strings.Contains(err.Error(), want)) {

@@ -241,7 +241,7 @@ func (s Settings) ValidateParameter(name string) error {
 	case isFixed && !SameValue(fixed, value) && !slices.Contains(AgentAppliedSettings, name):
 		// An equal value is accepted, because users bring it along from their former tools.
 		return errors.New("cannot be changed, because Matriarch manages this " +
-			"parameter") //nolint:staticcheck // The text begins with a name.
+			"parameter")
 	case hasFloor && (err != nil || n < least):
 		return fmt.Errorf("%q is too low: use a number of at least %d, or omit this parameter", value, least)
 	case name == "max_connections" && value != "" && (err != nil || n < 20):

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -156,7 +157,7 @@ func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
 	var name, value, source, file string
 	_, err := pgx.ForEachRow(rows, []any{&name, &value, &source, &file}, func() error {
 		if value != want[name] {
-			errs = append(errs, fmt.Errorf("reload: %s is overridden by %s %s: remove it there", name, source, file))
+			errs = append(errs, notEffectiveError(name, source, file))
 		}
 		return nil
 	})
@@ -164,6 +165,17 @@ func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
 		return fmt.Errorf("reload not verified: %w: %w", ErrUnverified, err)
 	}
 	return errors.Join(errs...)
+}
+
+// notEffectiveError reports that a managed parameter does not have Matriarch's value after a reload. The source and
+// file arguments are pg_settings.source and pg_settings.sourcefile. The value is omitted because it may be a secret.
+func notEffectiveError(name, source, file string) error {
+	if source == "default" {
+		return fmt.Errorf("parameter %s still has its default value after a reload, not the value that Matriarch set: "+
+			"check that the last line of postgresql.conf includes Matriarch's file", name)
+	}
+	return fmt.Errorf("parameter %s is overridden by %s, so the value that Matriarch set has no effect: "+
+		"remove the override", name, strings.TrimSpace(source+" "+file))
 }
 
 // ClearUpstream makes a standby stop streaming. It applies the desired configuration without primary_conninfo, verifies

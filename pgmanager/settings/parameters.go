@@ -16,7 +16,7 @@ type ClusterParameters struct {
 	Parameters map[string]string `json:"parameters,omitempty"` // names in lower case
 	HBA        []string          `json:"hba,omitempty"`        // lines of pg_hba.conf for clients
 	Ident      []string          `json:"ident,omitempty"`      // lines of pg_ident.conf, in addition to the node's
-	OnTrial    map[string]string `json:"tried,omitempty"`      // parameters on trial, which override the node's file
+	OnTrial    map[string]string `json:"on_trial,omitempty"`   // parameters on trial, which override the node's file
 	Revision   uint64            `json:"revision,omitempty"`   // the revision of these values
 
 	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgconf.HBA.ClosedByDefault

@@ -88,7 +88,7 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 		done = done || changed
 	}
 	if done {
-		f.Host.Log.Error("commented out configuration lines that PostgreSQL rejects", "mistakes", fmt.Sprint(found))
+		f.Host.Log.Error("commented out configuration lines that PostgreSQL rejects", "lines", fmt.Sprint(found))
 	}
 	return done
 }

@@ -47,13 +47,13 @@ const (
 // Change describes the effect of one changed parameter on this server.
 type Change struct {
 	Name             string `json:"name"`
-	Current          string `json:"now"`               // the effective value
-	New              string `json:"then"`              // the new value
-	Default          bool   `json:"default,omitempty"` // the parameter is reset, and New is empty
-	When             string `json:"when,omitempty"`    // AtOnce, ForNewSessions or AtRestart
-	Refused          string `json:"refused,omitempty"` // why it cannot be set here
-	NodeValue        string `json:"own,omitempty"`     // the value in the node's configuration, which takes precedence
-	AlterSystemValue string `json:"system,omitempty"`  // the value from ALTER SYSTEM, which takes precedence
+	Current          string `json:"current"`                // the effective value
+	New              string `json:"new"`                    // the new value
+	Default          bool   `json:"default,omitempty"`      // the parameter is reset, and New is empty
+	When             string `json:"when,omitempty"`         // AtOnce, ForNewSessions or AtRestart
+	Refused          string `json:"refused,omitempty"`      // why it cannot be set here
+	NodeValue        string `json:"node_value,omitempty"`   // the value in the node's file, which takes precedence
+	AlterSystemValue string `json:"alter_system,omitempty"` // the value from ALTER SYSTEM, which takes precedence
 }
 
 // ValidateParameters reports what the parameters would change on this server. It changes nothing. It returns an error

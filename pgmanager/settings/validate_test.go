@@ -40,9 +40,9 @@ func TestClusterParameters(t *testing.T) {
 	}})
 	p.Must(err)
 	want := []settings.Change{
-		{Name: "default_transaction_read_only", Refused: "no server that takes writes"},
-		{Name: "dynamic_library_path", Refused: "without $libdir"},
-		{Name: "fsync", Refused: "may not be set"},
+		{Name: "default_transaction_read_only", Refused: "no server that accepts writes"},
+		{Name: "dynamic_library_path", Refused: "must include $libdir"},
+		{Name: "fsync", Refused: "cannot be set"},
 		{Name: "geqo", When: settings.AtOnce},
 		{Name: "log_connections", When: settings.ForNewSessions},
 		{Name: "log_line_prefix", When: settings.AtOnce},
@@ -50,12 +50,12 @@ func TestClusterParameters(t *testing.T) {
 		{Name: "max_locks_per_transaction", When: settings.AtRestart},
 		{Name: "myapp.tenant", When: settings.AtOnce},
 		{Name: "no_such_parameter", Refused: "no such parameter"},
-		{Name: "primary_conninfo", Refused: "sets it itself"},
+		{Name: "primary_conninfo", Refused: "Matriarch manages this parameter"},
 		{Name: "random_page_cost", Refused: "outside the valid range"},
 		{Name: "shared_preload_libraries", Refused: "no_such_library is not installed"},
-		{Name: "superuser_reserved_connections", Refused: "50 connections would be reserved"},
-		{Name: "synchronous_standby_names", Refused: "sets it itself"},
-		{Name: "unix_socket_permissions", Refused: "connects through the socket"},
+		{Name: "superuser_reserved_connections", Refused: "reserved connections (50)"},
+		{Name: "synchronous_standby_names", Refused: "Matriarch manages this parameter"},
+		{Name: "unix_socket_permissions", Refused: "connect through the Unix socket"},
 		{Name: "work_mem", When: settings.AtOnce, NodeValue: "7MB"},
 	}
 	same := cmp.Comparer(func(a, b settings.Change) bool {

@@ -257,8 +257,8 @@ func TestMilestones(t *testing.T) {
 	const log = `{"time":"2026-01-01T00:00:00.5Z","rule":"C400"}
 {"time":"2026-01-01T00:00:01.9Z","event":"failover"}
 {"time":"2026-01-01T00:00:01.8Z","event":"failover"}
-time=2026-01-01T00:00:01.25Z msg="promotion ordered"
-time=2026-01-01T00:00:03Z msg="server ended"
+time=2026-01-01T00:00:01.25Z msg="promotion requested"
+time=2026-01-01T00:00:03Z msg="PostgreSQL exited"
 `
 	got := reached(log, time.Date(2026, 1, 1, 0, 0, 1, 0, time.UTC))
 	if want := []step{{"promotion ordered", 250}, {"open", 800}}; !slices.Equal(got, want) {

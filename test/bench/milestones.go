@@ -14,14 +14,14 @@ var milestones = []struct {
 	name string
 	line *regexp.Regexp
 }{
-	{"last process gone", regexp.MustCompile(`msg="server ended"`)},
+	{"last process gone", regexp.MustCompile(`msg="PostgreSQL exited"`)},
 	{"Raft leader elected", regexp.MustCompile(`"msg":"this node is the Raft leader"`)},
 	{"keepalive missed", regexp.MustCompile(`"rule":"C135"`)},
 	{"lease ended", regexp.MustCompile(`"rule":"C300"`)},
 	{"standbys recruited", regexp.MustCompile(`"rule":"C400"`)},
 	{"lease granted", regexp.MustCompile(`"rule":"R200"`)},
-	{"promotion ordered", regexp.MustCompile(`msg="promotion ordered"`)},
-	{"recovery ended", regexp.MustCompile(`msg="the server is a primary"`)},
+	{"promotion ordered", regexp.MustCompile(`msg="promotion requested"`)},
+	{"recovery ended", regexp.MustCompile(`msg="PostgreSQL is now a primary"`)},
 	{"timeline recorded", regexp.MustCompile(`"event":"promoted"`)},
 	{"standbys admitted", regexp.MustCompile(`"rule":"R220"`)},
 	{"open", regexp.MustCompile(`"event":"failover"`)},

@@ -177,7 +177,7 @@ func TestLegacyRefused(t *testing.T) {
 	l.change("postgresql.conf", func(s string) string { return strings.TrimSuffix(s, "port = 6499\n") })
 	signal := filepath.Join(l.DataDir(), "standby.signal")
 	l.must(os.WriteFile(signal, nil, 0o600))
-	l.refused("it is a standby", "adopt its primary")
+	l.refused("the server is a standby", "adopt its primary")
 	l.must(os.Remove(signal))
 	l.serve()
 	if got := l.psql("postgres", "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'matriarch%'"); got != "0" {
@@ -208,7 +208,7 @@ func TestLegacyRefused(t *testing.T) {
 	other.Group = 1
 	joined(other.Node, "group 1 has no data yet", "bootstrap --adopt")
 	l.must(os.Remove(filepath.Join(other.DataDir(), "PG_VERSION")))
-	joined(other.Node, "is not empty and holds no database cluster")
+	joined(other.Node, "is not empty and contains no database cluster")
 	if st := c.State(); len(st.Nodes) != 1 {
 		t.Errorf("%d nodes", len(st.Nodes))
 	}

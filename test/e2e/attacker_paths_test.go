@@ -60,7 +60,7 @@ func TestAttackerPaths(t *testing.T) {
 	t.Run("configuration file", func(t *testing.T) {
 		file := filepath.Join(a.own, "matriarch.yml")
 		k.must(cfg.Save(file))
-		if r := a.CLI("run", "--config", file); r.Code != 1 || !strings.Contains(r.Err, file+" can be changed by") {
+		if r := a.CLI("run", "--config", file); r.Code != 1 || !strings.Contains(r.Err, file+" can be modified by") {
 			t.Errorf("run with a file in a directory of PostgreSQL's account: exit %d\n%s", r.Code, r.Err)
 		}
 	})

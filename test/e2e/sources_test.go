@@ -236,7 +236,7 @@ func TestDiskForOneCopy(t *testing.T) {
 	outrun(c, p)
 	s.Start()
 	c.Eventually("the standby lacks room", func() error {
-		if st, err := s.Status(); err != nil || st.Self == nil || !strings.Contains(st.Self.LastFailure, "not enough room") {
+		if st, err := s.Status(); err != nil || st.Self == nil || !strings.Contains(st.Self.LastFailure, "not enough free space") {
 			return errors.Join(err, fmt.Errorf("%+v", st.Self))
 		}
 		return nil

@@ -149,7 +149,7 @@ func TestHiddenParameters(t *testing.T) {
 			t.Errorf("%+v", got)
 		}
 	}
-	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=2MB"); got.Code != 0 || strings.Contains(got.Out, "at once") || !strings.Contains(got.Out, "overridden by a more specific setting: work_mem for group 0") {
+	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=2MB"); got.Code != 0 || strings.Contains(got.Out, settings.AtOnce) || !strings.Contains(got.Out, "overridden by a more specific setting: work_mem for group 0") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -232,7 +232,7 @@ func (n *Node) PromotionPoint() (tl, parent fsm.Timeline, fork fsm.LSN) {
 	n.Eventually("answers", func(pgmanager.Observation) bool {
 		var err error
 		tl, parent, fork, err = n.Server.PromotionPoint(n.Monitor.Observe(n.Ctx()))
-		if err != nil && strings.Contains(err.Error(), "does not answer") {
+		if err != nil && strings.Contains(err.Error(), "is not responding") {
 			return false
 		}
 		n.Must(err)
