@@ -76,8 +76,8 @@ func checkCitus(f Facts, r *report) {
 	}
 	first, _, _ := strings.Cut(strings.TrimSpace(f.PostgreSQL.Preload), ",")
 	if f.PostgreSQL.DataVersion != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
-		r.fail("take shared_preload_libraries out of postgresql.auto.conf (ALTER SYSTEM RESET): "+
-			"Matriarch puts citus first",
+		r.fail("Matriarch puts citus first in its own file; check that the last line of postgresql.conf includes "+
+			"that file, and that ALTER SYSTEM does not override shared_preload_libraries",
 			"shared_preload_libraries is %q: citus must be first", f.PostgreSQL.Preload)
 	}
 	r.okIfEmpty("Citus %s, %s", c.Version, c.Library)

@@ -19,7 +19,7 @@ func TestFind(t *testing.T) {
 	}
 	pgtest.Contains(t, err, "install", "postgresql-17", "--pg-bin")
 	_, err = host.FindTools(empty)
-	pgtest.Contains(t, err, "lacks postgres, initdb", "--pg-bin")
+	pgtest.Contains(t, err, "does not contain postgres, initdb", "--pg-bin")
 
 	bins := pgtest.OpenDir(t)
 	fake := func(version string) string {
@@ -47,7 +47,7 @@ func TestFind(t *testing.T) {
 		}
 	}
 	_, err = host.SearchTools(as, []string{filepath.Join(bins, "*")}, "", 15)
-	pgtest.Contains(t, err, "version 15", "postgresql-15", "the data directory needs 15")
+	pgtest.Contains(t, err, "version 15", "postgresql-15", "the data directory needs version 15")
 	_, err = host.FindTools(filepath.Join(bins, "13.9"))
 	pgtest.Contains(t, err, "13.9", "14 to 18")
 }
