@@ -64,7 +64,7 @@ groups:
           runbook: matriarch runbook after-failover
           page: *group_page
       - alert: MatriarchPrimaryFlaps
-        expr: max by (scope, group, member) (matriarch_trouble{code="primary-flaps"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="primary-flaps"}) == 1
         labels: { severity: page, code: primary-flaps, grade: risk }
         annotations:
           summary: "Group {{ $labels.group }} of {{ $labels.scope }} loses its primary again and again"
@@ -73,7 +73,7 @@ groups:
           runbook: matriarch runbook after-failover
           page: *group_page
       - alert: MatriarchSlotUnsafe
-        expr: max by (scope, group, member) (matriarch_trouble{code="slot-unsafe"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="slot-unsafe"}) == 1
         labels: { severity: page, code: slot-unsafe, grade: risk }
         annotations:
           summary: "A logical slot of group {{ $labels.group }} of {{ $labels.scope }} is unsafe"
@@ -141,7 +141,7 @@ groups:
           runbook: matriarch runbook slow-disk
           page: *node_page
       - alert: MatriarchCitusMetadata
-        expr: matriarch_citus_metadata_right == 0
+        expr: matriarch_citus_metadata_synced == 0
         for: 1m
         labels: { severity: page, code: citus-metadata, grade: risk }
         annotations:
@@ -199,7 +199,7 @@ groups:
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchRepositoryUnusable
-        expr: max by (scope, group, member) (matriarch_trouble{code="repository-unusable"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="repository-unusable"}) == 1
         for: 5m
         labels: { severity: page, code: repository-unusable, grade: risk }
         annotations:
@@ -209,7 +209,7 @@ groups:
           runbook: matriarch runbook archive-behind
           page: *group_page
       - alert: MatriarchChecksumErrors
-        expr: max by (scope, group, member) (matriarch_trouble{code="checksum-errors"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="checksum-errors"}) == 1
         labels: { severity: page, code: checksum-errors, grade: risk }
         annotations:
           summary: "A backup of group {{ $labels.group }} of {{ $labels.scope }} found pages with wrong checksums"
@@ -256,7 +256,7 @@ groups:
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchSetAside
-        expr: matriarch_set_aside > 0
+        expr: matriarch_former_data_directories > 0
         for: 1d
         labels: { severity: ticket, code: set-aside, grade: note }
         annotations:
@@ -296,7 +296,7 @@ groups:
           runbook: matriarch runbook no-primary
           page: *node_page
       - alert: MatriarchPrimarySilent
-        expr: max by (scope, group, member) (matriarch_trouble{code="primary-silent"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="primary-silent"}) == 1
         for: 10s
         labels: { severity: page, code: primary-silent, grade: down }
         annotations:
@@ -306,7 +306,7 @@ groups:
           runbook: matriarch runbook node-down
           page: *group_page
       - alert: MatriarchPrimaryUnhealthy
-        expr: max by (scope, group, member) (matriarch_trouble{code="primary-unhealthy"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="primary-unhealthy"}) == 1
         for: 15s
         labels: { severity: page, code: primary-unhealthy, grade: down }
         annotations:
@@ -316,7 +316,7 @@ groups:
           runbook: matriarch runbook unhealthy-host
           page: *group_page
       - alert: MatriarchNodeUnhealthy
-        expr: max by (scope, group, member) (matriarch_trouble{code="node-unhealthy"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="node-unhealthy"}) == 1
         for: 1m
         labels: { severity: page, code: node-unhealthy, grade: risk }
         annotations:
@@ -326,7 +326,7 @@ groups:
           runbook: matriarch runbook unhealthy-host
           page: *group_page
       - alert: MatriarchPrimaryStopped
-        expr: max by (scope, group, member) (matriarch_trouble{code="primary-stopped"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="primary-stopped"}) == 1
         for: 5m
         labels: { severity: page, code: primary-stopped, grade: down }
         annotations:
@@ -336,7 +336,7 @@ groups:
           runbook: matriarch runbook maintenance
           page: *group_page
       - alert: MatriarchTwoPrimaries
-        expr: max by (scope, group, member) (matriarch_trouble{code="two-primaries"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="two-primaries"}) == 1
         for: 10s
         labels: { severity: page, code: two-primaries, grade: down }
         annotations:
@@ -346,7 +346,7 @@ groups:
           runbook: matriarch runbook maintenance
           page: *group_page
       - alert: MatriarchUnfenced
-        expr: max by (scope, group, member) (matriarch_trouble{code="unfenced"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="unfenced"}) == 1
         for: 10s
         labels: { severity: page, code: unfenced, grade: risk }
         annotations:
@@ -356,7 +356,7 @@ groups:
           runbook: matriarch runbook weak-fence
           page: *group_page
       - alert: MatriarchArbiterLeads
-        expr: max by (scope, group, member) (matriarch_trouble{code="arbiter-leads"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="arbiter-leads"}) == 1
         for: 1m
         labels: { severity: page, code: arbiter-leads, grade: risk }
         annotations:
@@ -366,7 +366,7 @@ groups:
           runbook: matriarch runbook lost-majority
           page: *group_page
       - alert: MatriarchSuperseded
-        expr: max by (scope, group, member) (matriarch_trouble{code="superseded"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="superseded"}) == 1
         for: 1m
         labels: { severity: page, code: superseded, grade: down }
         annotations:
@@ -376,7 +376,7 @@ groups:
           runbook: matriarch runbook lost-majority
           page: *group_page
       - alert: MatriarchSyncUnknown
-        expr: max by (scope, group, member) (matriarch_trouble{code="sync-unknown"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="sync-unknown"}) == 1
         for: 5m
         labels: { severity: page, code: sync-unknown, grade: risk }
         annotations:
@@ -386,7 +386,7 @@ groups:
           runbook: matriarch runbook lost-majority
           page: *group_page
       - alert: MatriarchSyncOverridden
-        expr: max by (scope, group, member) (matriarch_trouble{code="sync-overridden"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="sync-overridden"}) == 1
         for: 1m
         labels: { severity: page, code: sync-overridden, grade: risk }
         annotations:
@@ -396,7 +396,7 @@ groups:
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchProxyExposesTrust
-        expr: max by (scope, group, member) (matriarch_trouble{code="proxy-exposes-trust"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="proxy-exposes-trust"}) == 1
         labels: { severity: page, code: proxy-exposes-trust, grade: risk }
         annotations:
           summary: "A proxy exposes a trust line of {{ $labels.member }} in {{ $labels.scope }}"
@@ -405,7 +405,7 @@ groups:
           runbook: matriarch runbook access-rules
           page: *group_page
       - alert: MatriarchAccessRuleInvalid
-        expr: max by (scope, group, member) (matriarch_trouble{code="access-rule-invalid"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="access-rule-invalid"}) == 1
         labels: { severity: page, code: access-rule-invalid, grade: risk }
         annotations:
           summary: "An access rule of {{ $labels.member }} in {{ $labels.scope }} does not load"
@@ -414,7 +414,7 @@ groups:
           runbook: matriarch runbook access-rules
           page: *group_page
       - alert: MatriarchSyncChanging
-        expr: max by (scope, group, member) (matriarch_trouble{code="sync-changing"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="sync-changing"}) == 1
         for: 5m
         labels: { severity: page, code: sync-changing, grade: risk }
         annotations:
@@ -424,7 +424,7 @@ groups:
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchNotSynchronous
-        expr: max by (scope, group, member) (matriarch_trouble{code="not-synchronous"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="not-synchronous"}) == 1
         for: 30m
         labels: { severity: page, code: not-synchronous, grade: risk }
         annotations:
@@ -434,7 +434,7 @@ groups:
           runbook: matriarch runbook standby-lags
           page: *group_page
       - alert: MatriarchNoRestorePoint
-        expr: max by (scope, group, member) (matriarch_trouble{code="no-restore-point"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="no-restore-point"}) == 1
         for: 5m
         labels: { severity: ticket, code: no-restore-point, grade: note }
         annotations:
@@ -444,7 +444,7 @@ groups:
           runbook: matriarch runbook no-restore-point
           page: *group_page
       - alert: MatriarchReadOnly
-        expr: max by (scope, group, member) (matriarch_trouble{code="read-only"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="read-only"}) == 1
         for: 30s
         labels: { severity: page, code: read-only, grade: down }
         annotations:

@@ -53,7 +53,7 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 		if page := a.Annotations["page"]; !strings.Contains(page, "/ui/") || !strings.Contains(page, "group/") {
 			t.Errorf("%s has no link to its group's page", a.Name)
 		}
-		if strings.Contains(a.Expr, "matriarch_trouble") && !strings.Contains(a.Expr, `code="`+string(k.Code)+`"`) {
+		if strings.Contains(a.Expr, "matriarch_problem") && !strings.Contains(a.Expr, `code="`+string(k.Code)+`"`) {
 			t.Errorf("%s asks for another code than its own: %s", a.Name, a.Expr)
 		}
 	}

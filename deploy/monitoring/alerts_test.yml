@@ -183,8 +183,8 @@ tests:
       - { series: 'matriarch_raft_leader{scope="c",name="n2",instance="b:8008"}', values: '1x30' }
       - { series: 'matriarch_member_silent_seconds{scope="c",name="n2",instance="b:8008",member="n1",group="1"}', values: '0x30' }
       - { series: 'matriarch_member_silent_seconds{scope="c",name="n2",instance="b:8008",member="n3",group="2"}', values: '0+60x30' }
-      - { series: 'matriarch_trouble{scope="c",name="n2",instance="b:8008",code="node-unhealthy",grade="risk",member="n1",group="1"}', values: '1x30' }
-      - { series: 'matriarch_trouble{scope="c",name="n2",instance="b:8008",code="unfenced",grade="risk"}', values: '0x30' }
+      - { series: 'matriarch_problem{scope="c",name="n2",instance="b:8008",code="node-unhealthy",grade="risk",member="n1",group="1"}', values: '1x30' }
+      - { series: 'matriarch_problem{scope="c",name="n2",instance="b:8008",code="unfenced",grade="risk"}', values: '0x30' }
       - { series: 'patroni_postgres_running{scope="c",name="n1",instance="a:8008"}', values: '0x30' }
       - { series: 'matriarch_raft_term{scope="c",name="n3",instance="d:8008"}', values: '4 stale' }
       - { series: 'up{job="matriarch",instance="d:8008"}', values: '1 0x30' }
@@ -224,13 +224,13 @@ tests:
     interval: 1m
     input_series:
       - { series: 'matriarch_raft_leader{scope="c",name="n2",instance="b:8008"}', values: '1x20' }
-      - { series: 'matriarch_trouble{scope="c",code="slot-unsafe",group="1"}', values: '1x10 0x10' }
-      - { series: 'matriarch_trouble{scope="c",code="repository-unusable",group="1"}', values: '1x10 0x10' }
-      - { series: 'matriarch_trouble{scope="c",code="checksum-errors",group="1",member="n1"}', values: '1x10 0x10' }
-      - { series: 'matriarch_trouble{scope="c",code="superseded"}', values: '1x10 0x10' }
-      - { series: 'matriarch_trouble{scope="c",code="proxy-exposes-trust",group="1",member="n1"}', values: '1x10 0x10' }
-      - { series: 'matriarch_trouble{scope="c",code="access-rule-invalid",group="1",member="n1"}', values: '1x10 0x10' }
-      - { series: 'matriarch_trouble{scope="c",code="sync-overridden",group="1",member="n1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="slot-unsafe",group="1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="repository-unusable",group="1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="checksum-errors",group="1",member="n1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="superseded"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="proxy-exposes-trust",group="1",member="n1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="access-rule-invalid",group="1",member="n1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="sync-overridden",group="1",member="n1"}', values: '1x10 0x10' }
     alert_rule_test:
       - { eval_time: 30s, alertname: MatriarchRepositoryUnusable, exp_alerts: [] }
       - { eval_time: 30s, alertname: MatriarchSuperseded, exp_alerts: [] }

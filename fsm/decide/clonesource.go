@@ -36,37 +36,39 @@ type SourceRule struct {
 // SourceRules decide whether a standby is cloned from a backup or from a member. The first matching rule applies.
 var SourceRules = []SourceRule{
 	{
-		"B10", "a member was asked for", "by replica_sources or reinit --from",
+		"B10", "cloning from a member was requested", "replica_sources or reinit --from selects a member",
 		func(v SourceView, _ fsm.Backup) bool { return v.requestedSource() == SourceMember }, SourceMember,
 	},
 	{
-		"B20", "the group has no usable backup",
-		"a backup from before a gap in the archive, or of a history that a restore or a failover has left, " +
-			"does not lead to the primary",
+		"B20", "there is no usable backup",
+		"a backup cannot catch up with the primary if it precedes a gap in the WAL archive, or is on a timeline that " +
+			"a restore or a failover abandoned",
 		func(_ SourceView, b fsm.Backup) bool { return b.Label == "" }, SourceMember,
 	},
 	{
-		"B30", "the archive takes no WAL", "a clone from a member takes over the WAL that is not archived",
+		"B30", "WAL archiving is failing", "a clone from a member includes the WAL that is not archived",
 		func(v SourceView, _ fsm.Backup) bool {
 			return v.State.Nodes[v.State.Groups[v.Group].Lease.Holder].Report.ArchiveError() != ""
 		}, SourceMember,
 	},
 	{
-		"B40", "the newest backup has failed on this node", "it is tried again only when an operator asks",
+		"B40", "restoring the newest backup has already failed on this node",
+		"the backup is tried again only at an operator's request",
 		func(v SourceView, b fsm.Backup) bool { return v.Requested == "" && v.FailedBackup == b.Label }, SourceMember,
 	},
 	{
-		"B50", "a backup was asked for", "by replica_sources or reinit --from-backup",
+		"B50", "cloning from a backup was requested", "replica_sources or reinit --from-backup selects a backup",
 		func(v SourceView, _ fsm.Backup) bool { return v.requestedSource() == SourceBackup }, SourceBackup,
 	},
 	{
-		"B60", "the WAL since the backup is less than 30% of the data", "a restore spares the members",
+		"B60", "the WAL since the backup is less than 30% of the data",
+		"restoring a backup puts no load on the members",
 		func(v SourceView, b fsm.Backup) bool {
 			return int64(max(v.State.Groups[v.Group].Archived.LSN, b.Stop)-b.Start) < b.Size/100*maxWALPercent
 		}, SourceBackup,
 	},
 	{
-		"B70", "much WAL was written since the backup", "copying is quicker than replaying",
+		"B70", "too much WAL was written since the backup", "cloning a member is faster than replaying that WAL",
 		func(SourceView, fsm.Backup) bool { return true }, SourceMember,
 	},
 }

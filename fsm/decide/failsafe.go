@@ -38,35 +38,37 @@ type FailsafeRule struct {
 var FailsafeRules = []FailsafeRule{
 	{"F10", "failsafe is off", "", func(_ FailsafeView, g fsm.Group) bool { return !g.Failsafe }, false},
 	{
-		"F15", "under maintenance", "the lease does not end",
+		"F15", "in maintenance mode", "the lease does not expire",
 		func(_ FailsafeView, g fsm.Group) bool { return g.Maintenance != nil }, false,
 	},
 	{
-		"F20", "not an open primary", "only a primary with a valid lease can extend its deadline",
+		"F20", "not a primary that accepts clients", "only a primary with a valid lease can use failsafe mode",
 		FailsafeView.isNotOpenPrimary, false,
 	},
 	{
-		"F30", "its fence does not answer", "a server that cannot be fenced gets no extension",
+		"F30", "the sentinel is not responding",
+		"a primary may outlive its lease only if the sentinel can still stop it",
 		func(v FailsafeView, _ fsm.Group) bool {
 			return !v.Sentinel.Connected || v.Sentinel.SinceAnswer >= SentinelSilence
 		}, false,
 	},
 	{
-		"F40", "lease not confirmed since the start",
-		"the state may be older than what an earlier agent knew: there may be members that it lacks",
+		"F40", "the lease has not been renewed since the agent started",
+		"the local cluster state may be outdated, and may not list every member",
 		func(v FailsafeView, _ fsm.Group) bool { return !v.Confirmed }, false,
 	},
 	{
-		"F50", "newcomers could be elected",
-		"until the list of eligible members is in force, a member unknown to this node could get the lease",
+		"F50", "a new member could be elected",
+		"until the list of eligible members is recorded, a member that this node does not know could receive the lease",
 		func(v FailsafeView, g fsm.Group) bool { return g.Eligible == nil || !g.MayHoldLease(v.Self) }, false,
 	},
 	{
-		"F60", "the lease is long enough", "a change of the Raft leader takes a second or two",
+		"F60", "the lease is not about to expire", "electing a new Raft leader takes only a second or two",
 		func(v FailsafeView, g fsm.Group) bool { return v.LeaseLeft > pledgeThreshold(g.Lease.TTL) }, false,
 	},
 	{
-		"F90", "ask every member for a pledge", "a member does not become primary while its pledge lasts",
+		"F90", "ask every member to promise to remain a standby",
+		"a member does not become primary until its promise expires",
 		func(FailsafeView, fsm.Group) bool { return true }, true,
 	},
 }
@@ -141,7 +143,7 @@ const (
 // the last rule always matches.
 var PledgeRules = []PledgeRule{
 	{
-		"W10", "not its group", "",
+		"W10", "the request is not from this node's primary", "",
 		func(v PledgeView) bool {
 			return !v.State.IsMember(v.Self, v.Request.Group) || v.Request.Holder == v.Self
 		},
@@ -150,19 +152,19 @@ var PledgeRules = []PledgeRule{
 		}, false,
 	},
 	{
-		"W20", "invalid pledge duration", "",
+		"W20", "invalid duration of the promise", "",
 		func(v PledgeView) bool { return v.Request.Length <= 0 || v.Request.Length > MaxPledge },
 		func(v PledgeView) fsm.Reason {
 			return because("pledge_invalid", v.Request.Length)
 		}, false,
 	},
 	{
-		"W30", "a promotion is under way", "",
+		"W30", "a promotion is in progress", "",
 		func(v PledgeView) bool { return v.Promoting },
 		func(PledgeView) fsm.Reason { return because("pledge_promoting") }, false,
 	},
 	{
-		"W40", "primary itself", "writable, being promoted, or unmanaged",
+		"W40", "this node may be a primary", "its PostgreSQL is writable, is being promoted, or is unmanaged",
 		func(v PledgeView) bool {
 			return v.Sentinel.Primary || !v.Sentinel.Epoch.IsZero() || v.Local.Unmanaged
 		},
@@ -171,13 +173,13 @@ var PledgeRules = []PledgeRule{
 		}, false,
 	},
 	{
-		"W50", "a newer epoch", "by its own durable records: it promised to leave this primary, " +
-			"or has followed or been another",
+		"W50", "this node has seen a newer epoch",
+		"its records on disk show that it has taken part in a later election, or has followed or been a later primary",
 		func(v PledgeView) bool { return v.Request.Epoch.Less(v.newestKnownEpoch()) },
 		func(v PledgeView) fsm.Reason { return because("pledge_newer_epoch", v.newestKnownEpoch()) }, false,
 	},
 	{
-		"W60", "the lease is over", "the majority has ended it",
+		"W60", "the primary's lease has ended", "the Raft majority has ended the lease",
 		func(v PledgeView) bool {
 			g := v.State.Groups[v.Request.Group]
 			return g.Epoch == v.Request.Epoch && (g.Lease.Holder != v.Request.Holder || g.Lease.Revoked)
@@ -185,7 +187,8 @@ var PledgeRules = []PledgeRule{
 		func(v PledgeView) fsm.Reason { return because("pledge_epoch_over", v.Request.Epoch) }, false,
 	},
 	{
-		"W70", "a leader is heard", "there is a majority: the primary is cut off from it, and another may take over",
+		"W70", "this node has contact with a Raft leader",
+		"a Raft majority exists without the primary, and may elect another primary",
 		func(v PledgeView) bool {
 			return v.SinceLeaderContact >= 0 && v.SinceLeaderContact < recentLeaderContact
 		},
@@ -194,12 +197,12 @@ var PledgeRules = []PledgeRule{
 		}, false,
 	},
 	{
-		"W80", "its fence does not answer", "a promotion ordered earlier could be hidden there",
+		"W80", "the sentinel is not responding", "the sentinel could still carry out an earlier request to promote",
 		func(v PledgeView) bool { return !v.Sentinel.Connected || v.Sentinel.SinceAnswer > 0 },
 		func(PledgeView) fsm.Reason { return because("pledge_sentinel_silent") }, false,
 	},
 	{
-		"W90", "give the pledge", "", always[PledgeView],
+		"W90", "promise to remain a standby", "", always[PledgeView],
 		func(v PledgeView) fsm.Reason {
 			return because("pledge_given", v.Request.Length)
 		}, true,

@@ -50,7 +50,7 @@ func CheckMaintenanceEnd(
 	}
 	for _, n := range s.Members(g.ID) {
 		if err == nil && slices.Contains(g.Maintenance.PromotedByHand, n.ID) && summaries[n.ID].IsStandby {
-			err = fmt.Errorf("%s was promoted by hand and is a standby again, so its commits may be gone", n.Name)
+			err = fmt.Errorf("%s was promoted manually and is a standby again, so its commits may be lost", n.Name)
 		}
 		if n.ID != next && err == nil {
 			err = e.checkMember(n)
@@ -84,11 +84,12 @@ func (e maintenanceEnd) checkNextPrimary() error {
 	name, wal := e.state.Name(e.next), e.summaries[e.next]
 	switch {
 	case wal.SystemID != "" && wal.SystemID != e.group.SystemID:
-		return fmt.Errorf("the data directory of %s is of another database cluster: its system identifier is %s, and "+
-			"that of group %d is %s. Put the former directory back, or name another node with --primary",
+		return fmt.Errorf("the data directory of %s belongs to a different database cluster: its system identifier "+
+			"is %s, but group %d has %s. Restore the former directory, or choose another node with --primary",
 			name, wal.SystemID, e.group.ID, e.group.SystemID)
 	case wal.SystemID == "" && !e.keepsPrimary():
-		return errors.New(name + " does not answer or has no usable data directory. Name another node with --primary")
+		return errors.New(name + " is not responding or has no usable data directory. Choose another node with " +
+			"--primary")
 	}
 	return nil
 }
@@ -102,25 +103,25 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	wal, answered := e.summaries[n.ID]
 	switch {
 	case !answered && (!e.keepsPrimary() || tookPart):
-		return fmt.Errorf("the WAL of %s is unknown, and may have commits that %s does not have. "+
-			"Start the agent of %[1]s; its PostgreSQL can stay stopped", n.Name, next)
+		return fmt.Errorf("could not check the WAL of %s, which may have commits that %s does not have. Start the "+
+			"agent of %[1]s; its PostgreSQL can stay stopped", n.Name, next)
 	case wal.SystemID != e.group.SystemID && wasPrimary:
-		return fmt.Errorf("%s has been a primary, and no longer has the group's data directory, "+
-			"which may have had commits that %s does not have", n.Name, next)
+		return fmt.Errorf("%s was a primary and no longer has its data directory, which may have had commits that %s "+
+			"does not have", n.Name, next)
 	case wal.SystemID != e.group.SystemID:
 		return nil
 	case wal.IsWritable:
-		return fmt.Errorf("%s still takes writes, so it may have commits that %s does not have. "+
-			"Stop its PostgreSQL first", n.Name, next)
+		return fmt.Errorf("%s still accepts writes, so it may have commits that %s does not have. Stop its "+
+			"PostgreSQL first", n.Name, next)
 	case e.summaries[e.next].SystemID == "":
-		return fmt.Errorf("%s does not answer or has no usable data directory, so %s may have commits that %[1]s "+
+		return fmt.Errorf("%s is not responding or has no usable data directory, so %s may have commits that %[1]s "+
 			"does not have. Start the agent of %[1]s; its PostgreSQL can stay stopped", next, n.Name)
 	}
 	if loss := e.describeLoss(n.ID); !loss.IsZero() && (wasPrimary || !wal.IsStandby) {
 		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, e.describe(loss))
 	}
 	if !e.hasCommitsOf(wal) {
-		return fmt.Errorf("%s has commits that %s does not have, up to %s on timeline %d. Name %[1]s with --primary",
+		return fmt.Errorf("%s has commits that %s does not have, up to %s on timeline %d. Choose %[1]s with --primary",
 			n.Name, next, wal.LastCommit, wal.timelineAt(wal.LastCommit))
 	}
 	return nil

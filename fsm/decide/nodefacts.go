@@ -408,7 +408,25 @@ func (f Facts) explainConf(c Conf) fsm.Reason {
 	case c.NoStream:
 		up = because("via_archive", up)
 	}
-	return because("configuration", c.Phase, c.Sync.K, f.nameList(c.Sync.S), up)
+	access := because("admits_readers")
+	switch c.Phase {
+	case Members:
+		access = because("admits_members")
+	case Open:
+		access = because("admits_all")
+	case Closed:
+	}
+	if c.Upstream != "" && c.Sync.K == 0 { // A standby has no commits to describe.
+		return because("standby_configuration", up)
+	}
+	return because("configuration", access, f.explainSyncSet(c.Sync), up)
+}
+
+func (f Facts) explainSyncSet(set fsm.SyncSet) fsm.Reason {
+	if set.K == 0 {
+		return because("commits_do_not_wait")
+	}
+	return because("commits_wait", set.K, f.nameList(set.S))
 }
 
 func (f Facts) memberIDs() []fsm.NodeID { return f.State.MemberIDs(f.Group.ID) }

@@ -102,7 +102,7 @@ func evaluate[F, A any](rules []Rule[F, A], facts F) Decision[A] {
 			return Decision[A]{r.ID, i, r.Name, r.Class, r.Interval, reason, action}
 		}
 	}
-	return Decision[A]{Index: len(rules), Name: "nothing holds", Reason: because("no_rule")}
+	return Decision[A]{Index: len(rules), Name: "no rule matched", Reason: because("no_rule")}
 }
 
 // eventRules maps a kind of history event to the id of the rule that causes it. It lists only kinds that a single rule

@@ -118,20 +118,21 @@ func TestRulesAreDocumented(t *testing.T) {
 // rulesMarkdown renders the tables as markdown, in the order in which they are searched; docs/rules.md is its output.
 func rulesMarkdown() string {
 	var b strings.Builder
-	b.WriteString("# Rules\n\nGenerated from fsm/decide by `go test ./fsm/decide -update`. The first row that holds decides. `matriarch explain` prints which one that is.\n")
-	b.WriteString("\n## A node about its PostgreSQL\n\n| id | rule | why |\n|---|---|---|\n")
+	b.WriteString("# Rules\n\nGenerated from fsm/decide by `go test ./fsm/decide -update`. In each table, the first " +
+		"matching rule\napplies. `matriarch explain` shows the rules that apply now.\n")
+	b.WriteString("\n## What an agent does with its PostgreSQL\n\n| id | rule | why |\n|---|---|---|\n")
 	for _, r := range NodeRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
-	b.WriteString("\n## The leader about a group\n\n| id | rule | why |\n|---|---|---|\n")
+	b.WriteString("\n## What the Raft leader does for a group\n\n| id | rule | why |\n|---|---|---|\n")
 	for _, r := range ClusterRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
-	b.WriteString("\n## A primary without a majority, with failsafe\n\n| id | rule | why |\n|---|---|---|\n")
+	b.WriteString("\n## Whether a primary uses failsafe mode\n\n| id | rule | why |\n|---|---|---|\n")
 	for _, r := range FailsafeRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
-	b.WriteString("\n## A member that is asked for its pledge\n\n| id | rule | why |\n|---|---|---|\n")
+	b.WriteString("\n## Whether a member promises to remain a standby\n\n| id | rule | why |\n|---|---|---|\n")
 	for _, r := range PledgeRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}

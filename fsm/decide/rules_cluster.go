@@ -53,7 +53,8 @@ var ClusterRuleIndex = func() map[string]int {
 // yet initialised.
 var beginRules = []ClusterRule{
 	rule(
-		"C040", "cluster superseded", "only the incarnation that a recovery made may have primaries",
+		"C040", "cluster was replaced by a recovery",
+		"after 'matriarch recover', only the recovered cluster may have primaries",
 		func(f GroupFacts) bool { return f.State.Cluster.Superseded.Incarnation != 0 },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			newer := f.State.Cluster.Superseded.Incarnation
@@ -61,26 +62,26 @@ var beginRules = []ClusterRule{
 		},
 	),
 	rule(
-		"C050", "under maintenance", "operators work on the servers; the lease stays with its holder",
+		"C050", "in maintenance mode", "operators manage the servers, and the primary keeps its lease",
 		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, explainMaintenance(f.Group) },
 	).withClass(ClassMaintenance),
 	awaitCopyRule,
 	rule(
-		"C100", "let a node initialise the group", "one node, and only one, creates the first data directory",
+		"C100", "choose a node to run initdb", "exactly one node creates the first data directory",
 		func(f GroupFacts) bool {
 			return f.Group.SystemID == "" && f.chooseInitialiser() != "" && f.chooseInitialiser() != f.Group.ClaimedBy
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return ClaimGroup{f.chooseInitialiser()},
-				because("may_initialise", f.State.Name(f.chooseInitialiser()), f.Group.ID)
+				because("may_initialise", f.State.Name(f.chooseInitialiser()))
 		},
 	),
 	rule(
 		"C110", "waiting for the first data directory", "",
 		func(f GroupFacts) bool { return f.Group.SystemID == "" },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return nil, because("initialising", f.Group.ID,
+			return nil, because("initialising",
 				fsm.Quote(f.State.Name(f.Group.ClaimedBy)).Or(because("no_initialiser")))
 		},
 	),
@@ -89,8 +90,8 @@ var beginRules = []ClusterRule{
 // electionRules revoke the lease for a requested failover, and elect a primary once the lease may be granted again.
 var electionRules = []ClusterRule{
 	rule(
-		"C200", "revoke for a requested failover",
-		"renewals end; the holder stops and gives the lease back, or it expires",
+		"C200", "revoke the lease for a requested failover",
+		"the lease is no longer renewed: the primary stops and releases it, or it expires",
 		func(f GroupFacts) bool {
 			return f.Group.HasHolder() && f.Group.Op != nil && !f.Group.Op.BlocksClients() && !f.Group.Lease.Revoked
 		},
@@ -100,14 +101,14 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassFailoverRequested),
 	rule(
-		"C210", "revoked, not free yet", "",
+		"C210", "waiting for the revoked lease to end", "",
 		func(f GroupFacts) bool { return f.Group.HasHolder() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return nil, because("awaiting_release", f.Group.Epoch, f.holderName())
 		},
 	).withClass(ClassAwaitingLeaseEnd),
 	rule(
-		"C220", "held", "",
+		"C220", "primary holds the lease", "",
 		func(f GroupFacts) bool { return f.Group.HasHolder() && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			if _, seen := f.SinceKeepalive[f.Group.Lease.Holder]; !seen {
@@ -118,14 +119,15 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassHeld),
 	rule(
-		"C230", "automatic_failover off, and the last primary is away", "no automatic change of primary",
+		"C230", "automatic_failover is off and the last primary is down", "no other member is promoted automatically",
 		func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return nil, fsm.ReasonFailoverOff.With(f.Group.ID, f.lastHolderName(), f.Group.ID)
 		},
 	).withClass(ClassFailoverOff),
 	rule(
-		"C300", "recruit", "members promise to follow no older epoch, and report their WAL positions",
+		"C300", "start an election",
+		"each member promises not to follow a former primary, and reports its WAL position",
 		func(f GroupFacts) bool { return f.RecruitingFor == 0 },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonRecruiting.With(f.Group.ID, f.Group.Epoch, len(f.Members))
@@ -133,8 +135,8 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassRecruiting),
 	rule(
-		"C305", "planned work that became an outage",
-		"it would keep every other group from planned work, for as long as this one waits",
+		"C305", "abort a switchover or restart that cannot elect a primary",
+		"the operation would otherwise block every other switchover and restart in the cluster",
 		func(f GroupFacts) bool {
 			return f.Group.Op.BlocksClients() && !f.HasQuorum && f.RecruitingFor > f.outageLimit()
 		},
@@ -144,8 +146,8 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C310", "too few members to be sure of every acknowledged commit",
-		"an election among these members could lose a commit",
+		"C310", "too few members answered for a safe election",
+		"an election among these members could lose an acknowledged commit",
 		func(f GroupFacts) bool { return !f.HasQuorum },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("too_few_recruits", len(f.Recruits), len(f.Members), round(f.RecruitingFor),
@@ -153,7 +155,7 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassNoQuorum),
 	rule(
-		"C320", "short grace for further answers", "",
+		"C320", "waiting briefly for more members to answer", "",
 		func(f GroupFacts) bool {
 			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace &&
 				(!f.Group.Op.BlocksClients() || f.chooseWinner() == nil)
@@ -176,8 +178,8 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C325", "the holder comes back, as the group has just changed",
-		"at most one unplanned change in 30 s while the holder lives: this prevents flapping",
+		"C325", "waiting for a recently elected primary to return",
+		"to prevent flapping, a primary whose agent is running is replaced by at most one failover in 30s",
 		func(f GroupFacts) bool {
 			return f.inFailoverCooldown() && !f.isRecruited(f.Group.LastHolder) &&
 				(!f.lastPrimaryIsUnhealthy() || f.chooseWinner() == nil || f.isLastResort(*f.chooseWinner()))
@@ -188,8 +190,8 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C326", "the primary crashed, and comes back",
-		"by on_crash: the same host stays primary, unless it crashes again and again",
+		"C326", "waiting for the crashed primary to restart",
+		"with on_crash set to stay, the same node remains primary unless it crashes repeatedly",
 		func(f GroupFacts) bool { return f.awaitsCrashedPrimary() && !f.isRecruited(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("awaiting_crashed_primary", CrashRestartWait, f.lastHolderName(),
@@ -198,7 +200,7 @@ var electionRules = []ClusterRule{
 	).withClass(ClassElectionDelayed),
 	// This rule makes a clean stop and start of the primary a restart instead of a failover. See decision 85.
 	rule(
-		"C327", "the primary was shut down cleanly, and starts again",
+		"C327", "waiting for the primary to restart after a clean shutdown",
 		"only the last primary has the contents of the unlogged tables",
 		func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.isRecruited(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
@@ -207,7 +209,7 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C328", "waiting for the requested candidate", "a server that restarts on request gets time to start",
+		"C328", "waiting for the requested candidate", "a server that was asked to restart needs time to start",
 		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() && f.RecruitingFor <= f.candidateGrace() },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("awaiting_candidate", f.candidateGrace(), f.State.Name(f.opCandidate()),
@@ -227,14 +229,14 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C335", "automatic_failover off: the last primary comes back, and no other", "no automatic change of primary",
+		"C335", "automatic_failover is off: waiting for the last primary", "no other member is promoted automatically",
 		func(f GroupFacts) bool { return f.isFailoverOff() && f.chooseWinner() == nil },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("awaiting_last_primary", f.Group.ID, f.lastHolderName(), f.listRefusals())
+			return RecruitAll{}, because("awaiting_last_primary", f.lastHolderName(), f.listRefusals())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C340", "no candidate", "",
+		"C340", "no member can become primary", "",
 		func(f GroupFacts) bool { return f.chooseWinner() == nil },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("no_electable_recruit", len(f.Recruits), f.listRefusals(),
@@ -242,7 +244,7 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassNoCandidate),
 	rule(
-		"C400", "grant", "the recruits suffice and the best of them wins",
+		"C400", "elect a primary", "enough members have answered, and the best candidate receives the lease",
 		always,
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			w := *f.chooseWinner()

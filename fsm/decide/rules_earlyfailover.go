@@ -30,8 +30,8 @@ const (
 // complete a commit, even if it runs until its sentinel stops it.
 var earlyRules = []ClusterRule{
 	rule(
-		"C130", "holder gone, by its silence and by what its standbys see",
-		"evidence of both kinds; then the lease is not renewed, and the standbys decide",
+		"C130", "primary is down",
+		"it sends no heartbeats and its standbys cannot reach it, so its lease is revoked and an election starts early",
 		func(f GroupFacts) bool {
 			return f.earlyFailoverObstacle().IsZero() && f.knownHolderSilence() >= f.requiredSilence() &&
 				allProbesFoundDead(f.Probes)
@@ -42,7 +42,8 @@ var earlyRules = []ClusterRule{
 		},
 	).withClass(ClassHolderDead),
 	rule(
-		"C135", "probe the lease holder", "its standbys probe its port and report when they last heard from it",
+		"C135", "check whether the primary is reachable",
+		"its standbys connect to its port, and report when they last received a message from it",
 		func(f GroupFacts) bool {
 			return f.earlyFailoverObstacle().IsZero() && f.knownHolderSilence() >= ProbeAfter && !f.Probing
 		},

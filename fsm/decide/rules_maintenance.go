@@ -31,32 +31,34 @@ func onlyDuringMaintenance(rules []NodeRule) []NodeRule {
 // maintenanceRules apply while a node's server is in maintenance mode. They never stop, start or promote PostgreSQL.
 var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	rule(
-		"R010", "action under way, during maintenance", "one action at a time",
+		"R010", "action in progress during maintenance mode", "the agent runs one action at a time",
 		func(f Facts) bool { return f.Job != "" },
 		func(f Facts) (Action, fsm.Reason) { return nil, because("job_running", f.Job) },
 	),
 	rule(
-		"R015", "sentinel lost during maintenance",
-		"a PostgreSQL that the sentinel started has ended with it; one started by hand still runs",
+		"R015", "sentinel exited during maintenance mode",
+		"a server that the sentinel started has exited with it; a manually started server keeps running",
 		func(f Facts) bool { return !f.Sentinel.Connected },
 		fixedDecision(ReplaceSentinel{}, because("replacing_sentinel")),
 	),
 	rule(
-		"R020", "maintenance, the state is older",
-		"after a restart without a majority the Raft log does not say yet that it has begun",
+		"R020", "maintenance mode, local cluster state is outdated",
+		"after a restart without a Raft majority, the cluster state does not yet show that maintenance mode has "+
+			"started",
 		func(f Facts) bool { return f.Group.Maintenance == nil },
 		fixedDecision(nil, because("last_known_maintenance")),
 	),
 	rule(
-		"R025", "watch a server started by hand", "it is not stopped; health checks and proxies know it again",
+		"R025", "monitor a manually started server",
+		"the server keeps running, and health checks and proxies see it again",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Sentinel.InMaintenance },
 		func(f Facts) (Action, fsm.Reason) {
 			return WatchUnmanaged{f.heldEpoch()}, because("watching_manual_start")
 		},
 	),
 	rule(
-		"R028", "the maintenance ends with another database",
-		"the group's history does not cover this data, and standbys would be cloned from it",
+		"R028", "data directory was replaced during maintenance mode",
+		"it belongs to a different database cluster, and standbys would be cloned from it",
 		func(f Facts) bool {
 			return f.Group.Maintenance.Ending && f.NamedAsHolder && f.Local.SystemID != "" &&
 				f.Local.SystemID != f.Group.SystemID
@@ -66,35 +68,37 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 		},
 	),
 	rule(
-		"R030", "the maintenance ends", "the primary gets a deadline first: only then may its lease end",
+		"R030", "leave maintenance mode", "the primary's lease may expire only after the sentinel enforces it again",
 		func(f Facts) bool { return f.Group.Maintenance.Ending && f.NamedAsHolder },
 		func(f Facts) (Action, fsm.Reason) {
 			return EndMaintenanceAsHolder{f.Group.Maintenance.Number}, because("restoring_deadline")
 		},
 	),
 	rule(
-		"R035", "leave PostgreSQL alone", "no deadline, no watchdog: the Raft log keeps the lease",
+		"R035", "enter maintenance mode",
+		"the lease does not expire, and neither the sentinel nor the watchdog stops PostgreSQL",
 		func(f Facts) bool { return !f.Sentinel.InMaintenance },
 		func(f Facts) (Action, fsm.Reason) {
 			return BeginMaintenance{f.Group.Maintenance.Number}, explainMaintenance(f.Group)
 		},
 	),
 	rule(
-		"R040", "slots of the members, during maintenance", "a standby that was restarted goes on where it was",
+		"R040", "update replication slots during maintenance mode",
+		"a restarted standby must be able to resume streaming",
 		func(f Facts) bool { return f.runsGroupPrimary() && f.PG.SlotsOutdated },
 		fixedDecision(ReconcileSlots{}, because("reconciling_slots")),
 	),
 	rule(
-		"R045", "commits wait for standbys that are there",
-		"operators may stop standbys, even without a majority; a later election does not rely on any standby to have "+
-			"every commit",
+		"R045", "update the configuration during maintenance mode",
+		"commits wait only for running standbys, because operators may stop standbys even without a Raft majority; a "+
+			"later election does not assume that any standby has every commit",
 		func(f Facts) bool { return f.PG.Reachable && !f.Conf.Equal(f.maintenanceConf()) },
 		func(f Facts) (Action, fsm.Reason) {
 			return Configure{f.maintenanceConf()}, f.explainConf(f.maintenanceConf())
 		},
 	),
 	rule(
-		"R050", "under maintenance", "",
+		"R050", "in maintenance mode", "",
 		always,
 		func(f Facts) (Action, fsm.Reason) { return nil, explainMaintenance(f.Group) },
 	),
@@ -105,7 +109,7 @@ func explainMaintenance(g fsm.Group) fsm.Reason {
 	if g.Maintenance.Ending {
 		ending = fsm.ReasonMaintenanceEnding.With(g.ID)
 	}
-	return because("under_maintenance", g.ID, g.Maintenance.By, ending)
+	return because("under_maintenance", g.Maintenance.By, ending)
 }
 
 // heldEpoch returns the epoch of this node's lease, or zero.

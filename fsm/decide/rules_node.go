@@ -20,37 +20,40 @@ var NodeRules = slices.Concat(maintenanceRules, startingRules, promotionRules, p
 // startingRules fence an unsafe primary, prepare the data directory, and start PostgreSQL.
 var startingRules = []NodeRule{
 	rule(
-		"R100", "sentinel silent while primary, lease over", "a frozen sentinel cannot fence: the agent must",
+		"R100", "lease expired and the sentinel is not responding",
+		"a hung sentinel cannot stop the primary, so the agent must kill it",
 		func(f Facts) bool { return f.Running && f.isSentinelSilent() && f.LeaseLeft <= 0 && f.couldBePrimary() },
 		func(f Facts) (Action, fsm.Reason) {
 			return KillAll{}, because("killing_after_silence", round(f.Sentinel.SinceAnswer))
 		},
 	),
 	rule(
-		"R105", "sentinel lost", "PostgreSQL got SIGQUIT when its parent died; "+
-			"what is left is killed before another sentinel starts",
+		"R105", "sentinel exited",
+		"PostgreSQL received SIGQUIT when the sentinel exited; remaining processes are killed before a new sentinel "+
+			"starts",
 		func(f Facts) bool { return !f.Sentinel.Connected },
 		fixedDecision(KillAll{}, because("sentinel_gone")),
 	),
 	rule(
-		"R110", "primary without a lease", "a primary must not write once another node could be elected",
+		"R110", "primary's lease has expired", "a primary must not accept writes once another node could be elected",
 		func(f Facts) bool { return f.Primary && f.LeaseLeft <= 0 },
 		func(f Facts) (Action, fsm.Reason) {
 			return Fence{Late: true}, because("writable_without_lease", f.Sentinel.Epoch)
 		},
 	),
 	rule(
-		"R112", "primary under another epoch", "one promotion belongs to one epoch; a revoked one is never renewed",
+		"R112", "primary does not hold the current lease",
+		"a promotion is valid for one epoch only, and a revoked lease is never renewed",
 		func(f Facts) bool {
 			return f.Primary && !f.StateIsStale && (!f.HoldsValidLease || f.Sentinel.Epoch != f.Epoch)
 		},
 		func(f Facts) (Action, fsm.Reason) {
-			return Fence{}, because("writable_in_other_epoch", f.Sentinel.Epoch, f.Group.ID, f.explainLease())
+			return Fence{}, because("writable_in_other_epoch", f.Sentinel.Epoch, f.explainLease())
 		},
 	),
 	rule(
-		"R113", "primary, the state is older",
-		"after a restart of the agent the Raft log is read first; the sentinel keeps the deadline",
+		"R113", "primary waits for the current cluster state",
+		"a restarted agent first reads the Raft log; meanwhile the sentinel enforces the lease",
 		func(f Facts) bool {
 			return f.Primary && (f.StateIsStale || !f.StateIsFresh) && !f.Removed && !f.Superseded
 		},
@@ -62,14 +65,15 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R114", "maintenance over", "a server that an operator made writable, without being the group's primary, stops",
+		"R114", "maintenance mode has ended",
+		"a server that an operator promoted is stopped, unless it is now the recorded primary",
 		func(f Facts) bool { return (f.Sentinel.InMaintenance || f.Local.MaintenanceNumber != 0) && f.Job == "" },
 		fixedDecision(EndMaintenance{}, because("maintenance_over")),
 	),
 	rule(
-		"R115", "holder without PostgreSQL",
-		"a lease is given back at once when the last process is known to be gone; "+
-			"a lease from before a boot must expire, because this host may be a copy",
+		"R115", "release the lease after PostgreSQL has exited",
+		"the lease is released as soon as the last process has exited; a lease from before a reboot must expire "+
+			"instead, because this host may be a copy of the primary's host",
 		func(f Facts) bool {
 			return f.MayRelease && !f.Removed && !f.Running && !f.Local.Unmanaged && f.Sentinel.Connected &&
 				!f.isSentinelSilent()
@@ -79,8 +83,8 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R116", "node superseded",
-		"the cluster that a recovery replaced must not serve its successor's clients",
+		"R116", "cluster was replaced by a recovery",
+		"after 'matriarch recover', nodes of the old cluster must not serve clients",
 		func(f Facts) bool { return f.Superseded && (f.Primary || f.Job == "") },
 		func(f Facts) (Action, fsm.Reason) {
 			switch {
@@ -96,7 +100,7 @@ var startingRules = []NodeRule{
 	),
 	rule(
 		"R117", "stop for a switchover or restart",
-		"clients wait meanwhile; the standbys get everything up to the last record",
+		"a clean shutdown sends all WAL to the standbys; clients wait meanwhile",
 		func(f Facts) bool {
 			return f.Primary && f.HoldsValidLease && f.Group.Op.IsDemoting(f.Epoch) && f.Job == ""
 		},
@@ -105,7 +109,8 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R118", "holder must release the lease", "a revoked lease, or one of an earlier sentinel, cannot be renewed",
+		"R118", "stop PostgreSQL to release the lease",
+		"a lease cannot be renewed if it was revoked or belongs to a previous sentinel process",
 		func(f Facts) bool {
 			return f.MayRelease && !f.HoldsValidLease && !f.StateIsStale && f.Running && f.Job == ""
 		},
@@ -114,8 +119,8 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R119", "the grant is used up",
-		"one epoch, one timeline: PostgreSQL that stopped under a lease needs another Grant to be promoted again",
+		"R119", "already promoted once in this epoch",
+		"each epoch has one timeline, so a primary that has stopped must be elected again before its next promotion",
 		func(f Facts) bool {
 			return f.HoldsValidLease && !f.Primary && !f.StateIsStale && f.Running && f.epochAlreadyPromoted() &&
 				f.Job == ""
@@ -125,12 +130,12 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R120", "action under way", "one action at a time",
+		"R120", "action in progress", "the agent runs one action at a time",
 		func(f Facts) bool { return f.Job != "" },
 		func(f Facts) (Action, fsm.Reason) { return nil, because("job_running", f.Job) },
 	).withInterval(100 * time.Millisecond),
 	rule(
-		"R122", "node removed", "a node taken out permanently stops its PostgreSQL and itself",
+		"R122", "node was removed from the cluster", "a removed node stops PostgreSQL and then its agent",
 		func(f Facts) bool { return f.Removed },
 		func(f Facts) (Action, fsm.Reason) {
 			if f.Running {
@@ -140,25 +145,27 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R124", "not a member yet", "the Raft log has not reached this node",
+		"R124", "waiting for the cluster state", "this node has not received the Raft log yet",
 		func(f Facts) bool { return !f.IsMember },
 		fixedDecision(nil, because("awaiting_state")),
 	),
 	rule(
-		"R126", "backing off", "a failed action is not repeated at once",
+		"R126", "waiting to retry a failed action", "a failed action is retried after a delay",
 		func(f Facts) bool { return f.Backoff > 0 && !f.Primary }, // A primary's other rules must still apply.
 		func(f Facts) (Action, fsm.Reason) {
 			return nil, because("backing_off", round(f.Backoff), f.LastFailure)
 		},
 	),
 	rule(
-		"R128", "frozen unmanaged server",
-		"a kill freezes the postmaster first; an agent that dies in between leaves it so",
+		"R128", "kill a suspended unmanaged server",
+		"the agent suspends a postmaster before killing it; if the agent exits in between, the postmaster stays "+
+			"suspended",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasGrant },
 		fixedDecision(KillAll{}, because("killing_frozen")),
 	),
 	rule(
-		"R130", "foreign data directory", "another system identifier is another database",
+		"R130", "data directory belongs to a different database cluster",
+		"its system identifier differs from the recorded one",
 		func(f Facts) bool {
 			return f.Group.SystemID != "" && f.Local.SystemID != "" && f.Local.SystemID != f.Group.SystemID
 		},
@@ -167,11 +174,11 @@ var startingRules = []NodeRule{
 			if f.Running {
 				a = StopPG{}
 			}
-			return a, because("foreign_data", f.Local.SystemID, f.Group.ID, f.Group.SystemID)
+			return a, because("foreign_data", f.Local.SystemID, f.Group.SystemID)
 		},
 	).withClass(ClassNeedsOperator),
 	rule(
-		"R136", "failed rewind, waiting for an operator", "by the setting rewind_failure",
+		"R136", "rewind failed, waiting for an operator", "rewind_failure is set to stop",
 		func(f Facts) bool {
 			return f.Settings.RewindFailure == RewindStop && !f.Running && f.Local.RewindFailed
 		},
@@ -181,36 +188,35 @@ var startingRules = []NodeRule{
 	).withClass(ClassNeedsOperator),
 	installCopyRule,
 	rule(
-		"R140", "create the group's first data directory",
-		"the leader let this node, and only this one, initialise the group",
+		"R140", "create the first data directory", "the Raft leader chose this node, and no other, to run initdb",
 		func(f Facts) bool { return !f.Local.HasData && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self },
 		func(f Facts) (Action, fsm.Reason) {
-			return InitDB{}, because("creating_data", f.Group.ID)
+			return InitDB{}, because("creating_data")
 		},
 	),
 	rule(
-		"R142", "announce the data directory", "the system identifier decides who belongs to the group",
+		"R142", "record the system identifier", "every member's data directory must have this identifier",
 		func(f Facts) bool {
 			return f.Local.HasData && f.Local.Unfinished == "" && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self
 		},
 		func(f Facts) (Action, fsm.Reason) {
-			return RecordSystemID{}, because("recording_system_id", f.Local.SystemID, f.Group.ID)
+			return RecordSystemID{}, because("recording_system_id", f.Local.SystemID)
 		},
 	),
 	rule(
-		"R143", "writable server outside the lease",
-		"a server that something else started would take writes beside the group's primary",
+		"R143", "kill a writable server that has no lease",
+		"a server that another program started would accept writes alongside the primary",
 		func(f Facts) bool {
 			// A server that refuses the agent may still serve clients.
 			writable := f.Local.Writable || f.PG.Reachable && !f.PG.InRecovery
 			return f.Local.Unmanaged && writable && f.Group.HasHolder() && !f.NamedAsHolder && !f.StateIsStale
 		},
 		func(f Facts) (Action, fsm.Reason) {
-			return KillAll{}, because("killing_unmanaged", f.Group.ID, f.explainLease())
+			return KillAll{}, because("killing_unmanaged", f.explainLease())
 		},
 	),
 	rule(
-		"R144", "clone", "a node without usable data copies the primary's",
+		"R144", "clone", "a node without usable data needs a copy of the primary's data",
 		func(f Facts) bool {
 			return f.CanClone && (f.needsClone() || f.Local.CloneInterrupted) &&
 				(!f.Running || f.Local.Unfinished != "")
@@ -221,7 +227,7 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R145", "watch a standby started by hand", "it needs no lease",
+		"R145", "monitor a manually started standby", "a standby needs no lease",
 		func(f Facts) bool { return f.Local.Unmanaged && f.PG.Reachable && f.PG.InRecovery },
 		fixedDecision(WatchUnmanaged{}, because("watching_standby")),
 	),
@@ -229,26 +235,28 @@ var startingRules = []NodeRule{
 		"R146", "waiting for a primary to clone", "",
 		func(f Facts) bool { return f.needsClone() && !f.Running },
 		func(f Facts) (Action, fsm.Reason) {
-			return nil, because("awaiting_clone_source", f.explainMissingData(), f.Group.ID)
+			return nil, because("awaiting_clone_source", f.explainMissingData())
 		},
 	),
 	rule(
-		"R147", "adopt a running server", "it is watched from outside until its next restart",
+		"R147", "adopt a running server",
+		"the sentinel monitors the server without being its parent process until the next restart",
 		func(f Facts) bool { return f.Local.Unmanaged && f.HoldsValidLease && f.LeaseLeft > 0 },
 		func(f Facts) (Action, fsm.Reason) {
 			return Adopt{f.Epoch}, because("adopting", f.Epoch)
 		},
 	),
 	rule(
-		"R148", "waiting to adopt", "",
+		"R148", "waiting for the lease to adopt a running server", "",
 		func(f Facts) bool { return f.Local.Unmanaged },
 		func(f Facts) (Action, fsm.Reason) {
 			return nil, because("awaiting_adoption", f.explainLease())
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
-		"R149", "Matriarch cannot log in",
-		"only a primary can repair the roles; the last primary does so while stopped, if no standby has more WAL",
+		"R149", "repair Matriarch's database roles",
+		"only a primary can repair the roles; the last primary repairs them while it is stopped, if no standby has "+
+			"more WAL",
 		func(f Facts) bool {
 			return f.PG.RefusesLogins && !f.Group.HasHolder() && f.isLastWriter() && !f.Local.IsOlderCopy &&
 				!f.StateIsStale
@@ -258,15 +266,15 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R150", "start PostgreSQL", "always as a standby; it becomes writable by promotion only",
+		"R150", "start PostgreSQL", "PostgreSQL always starts as a standby, and becomes writable only by promotion",
 		func(f Facts) bool { return !f.Running },
 		func(f Facts) (Action, fsm.Reason) {
 			return StartPG{}, because("starting_standby", f.explainLastExit())
 		},
 	).withInterval(50 * time.Millisecond),
 	rule(
-		"R151", "follow without a login",
-		"the primary's WAL brings the repaired roles; where the primary may lack some of what is here, a rewind does",
+		"R151", "rejoin although Matriarch cannot log in",
+		"the primary's WAL contains the repaired roles; a node that may have diverged gets them by a rewind",
 		func(f Facts) bool { return f.PG.RefusesLogins && f.CanFollow },
 		func(f Facts) (Action, fsm.Reason) {
 			a, how := f.rejoinWithoutLogin()
@@ -274,8 +282,9 @@ var startingRules = []NodeRule{
 		},
 	),
 	rule(
-		"R152", "PostgreSQL does not answer yet",
-		"a former primary that stopped cleanly gets its upstream meanwhile: commits may wait for it",
+		"R152", "PostgreSQL is not responding yet",
+		"a former primary that shut down cleanly is configured to follow the new primary while it starts, because "+
+			"commits may be waiting for it",
 		func(f Facts) bool { return !f.PG.Reachable },
 		func(f Facts) (Action, fsm.Reason) {
 			if f.canFollowWhileStarting() {
@@ -285,8 +294,8 @@ var startingRules = []NodeRule{
 		},
 	).withInterval(10 * time.Millisecond),
 	rule(
-		"R155", "limits too low for the WAL",
-		"max_connections and others must be at least the primary's, or replay stops; the next start raises them",
+		"R155", "parameters are lower than on the primary",
+		"replay stops unless max_connections and similar parameters are at least the primary's; a restart raises them",
 		func(f Facts) bool { return f.PG.InRecovery && f.PG.LimitsTooLow },
 		func(f Facts) (Action, fsm.Reason) {
 			return StopPG{}, because("raising_limits", f.PG.LSN)
@@ -298,7 +307,7 @@ var startingRules = []NodeRule{
 // configuration, slots and roles.
 var primaryRules = []NodeRule{
 	rule(
-		"R210", "record the new timeline", "no standby follows a timeline before it is recorded",
+		"R210", "record the new timeline", "standbys follow a timeline only after it is recorded in the cluster state",
 		func(f Facts) bool { return f.Primary && f.LastGrant.Timeline == 0 },
 		func(f Facts) (Action, fsm.Reason) {
 			return RecordTimeline{f.Epoch}, because("recording_timeline", f.Epoch)
@@ -306,14 +315,15 @@ var primaryRules = []NodeRule{
 	),
 	rule(
 		"R212", "restore synchronous_standby_names",
-		"elections must not rely on a synchronous set that was not in force",
+		"an election must not rely on synchronous standbys for which commits did not wait",
 		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.hasAsyncSet() },
 		func(f Facts) (Action, fsm.Reason) {
 			return RestoreSync{f.Epoch, f.wantPrimaryConf()}, because("restoring_sync")
 		},
 	),
 	rule(
-		"R215", "change the synchronous set", "a missing standby leaves, a streaming one enters, one at a time",
+		"R215", "change the synchronous standbys",
+		"disconnected standbys are removed and streaming standbys are added, one at a time",
 		func(f Facts) bool { _, _, ok := f.nextSyncChange(); return f.Primary && ok },
 		func(f Facts) (Action, fsm.Reason) {
 			p, why, _ := f.nextSyncChange()
@@ -321,8 +331,9 @@ var primaryRules = []NodeRule{
 		},
 	),
 	rule(
-		"R218", "slots for synchronous standbys",
-		"without its slot a new member streams nothing, and a strict group would wait for ever",
+		"R218", "create slots for the synchronous standbys",
+		"a new member cannot stream without its slot, so strict synchronous replication would block commits "+
+			"indefinitely",
 		func(f Facts) bool {
 			t := f.Group.Sync.Target()
 			return f.Primary && f.PG.SlotsOutdated && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) &&
@@ -331,13 +342,14 @@ var primaryRules = []NodeRule{
 		fixedDecision(ReconcileSlots{}, because("slots_block_sync")),
 	),
 	rule(
-		"R220", "confirm the synchronous set",
-		"a change ends only after its barrier; after a failure clients connect after the first synchronous commit",
+		"R220", "wait for the synchronous standbys",
+		"a change is complete only when the new standbys have all earlier WAL; after a failover, clients can connect "+
+			"once the first commit is acknowledged",
 		func(f Facts) bool { return f.Primary && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) },
 		func(f Facts) (Action, fsm.Reason) {
 			t := f.Group.Sync.Target()
 			return ConfirmSync{f.Epoch, t, f.wantPrimaryConf(), f.commitsMayNotWait()},
-				because("confirming_sync", t.K, f.nameList(t.S))
+				because("confirming_sync", f.explainSyncSet(t))
 		},
 	),
 	rule(
@@ -349,31 +361,31 @@ var primaryRules = []NodeRule{
 	),
 	rule(
 		"R235", "make members eligible for failover",
-		"with failsafe, only members that the primary would ask for a pledge can be elected",
+		"with failsafe enabled, only members that the primary knows can be elected, because it needs their promise "+
+			"to remain standbys",
 		func(f Facts) bool { return f.Primary && f.LeaseConfirmed && f.hasUnlistedMember() },
 		func(f Facts) (Action, fsm.Reason) {
 			return MakeEligible{f.Epoch, f.memberIDs()}, because("making_eligible")
 		},
 	),
 	rule(
-		"R240", "slots of the members", "a member always streams through its own slot",
+		"R240", "update the members' replication slots", "each member streams through its own slot",
 		func(f Facts) bool { return f.Primary && f.PG.SlotsOutdated },
 		fixedDecision(ReconcileSlots{}, because("reconciling_slots")),
 	),
 	rule(
-		"R245", "roles and databases", "every group has the same roles and databases",
+		"R245", "create missing roles and databases", "every primary has the same managed roles and databases",
 		func(f Facts) bool { return f.Primary && f.RolesEnsuredEpoch != f.Epoch },
 		func(f Facts) (Action, fsm.Reason) {
 			return EnsureRolesAndDatabases{f.Epoch}, because("ensuring_roles")
 		},
 	),
 	rule(
-		"R250", "primary", "",
+		"R250", "running as primary", "",
 		func(f Facts) bool { return f.Primary },
 		func(f Facts) (Action, fsm.Reason) {
 			t := f.Group.Sync.Target()
-			return nil, because("primary_running", f.Group.ID, f.Epoch, f.PG.Timeline, round(f.LeaseLeft), t.K,
-				f.nameList(t.S))
+			return nil, because("primary_running", f.Epoch, f.PG.Timeline, round(f.LeaseLeft), f.explainSyncSet(t))
 		},
 	),
 }

@@ -10,8 +10,8 @@ import (
 // follow, they report why.
 var standbyRules = []NodeRule{
 	rule(
-		"R290", "a delayed standby has WAL that the primary lacks",
-		"once that is replayed only a rewind helps, which brings the data up to the present",
+		"R290", "delayed standby has WAL that the primary does not have",
+		"after replaying that WAL the standby would need a rewind, which would undo its delay",
 		func(f Facts) bool { return f.CanClone && f.Conf.Upstream == "" && f.unreplayedFork() != 0 },
 		func(f Facts) (Action, fsm.Reason) {
 			return TrimWAL{f.Epoch, f.PG.EndTimeline, f.unreplayedFork()},
@@ -19,17 +19,17 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R295", "a relay was promoted by hand",
-		"its cascading standbys have followed it onto a timeline that is not the group's",
+		"R295", "upstream standby was promoted manually",
+		"its cascading standbys have followed it onto a timeline that is not in the primary's history",
 		Facts.followedPromotedRelay,
 		func(f Facts) (Action, fsm.Reason) {
 			return Configure{f.Conf.Detached()}, because("leaving_promoted_relay", f.PG.Timeline, f.upstreamName())
 		},
 	),
 	rule(
-		"R297", "follows a primary that lacks some of its WAL",
-		"a server that was killed while it started can have WAL behind its shutdown record; "+
-			"PostgreSQL would try to follow for ever",
+		"R297", "standby has WAL that its primary does not have",
+		"a server that was killed during startup can have WAL after its shutdown record; PostgreSQL would retry "+
+			"streaming indefinitely",
 		func(f Facts) bool {
 			return f.CanFollow && f.Conf.Upstream != "" && !f.PG.Streaming && f.Relation == Diverged
 		},
@@ -39,9 +39,9 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R300", "detach from a former primary",
-		"its position is compared with the new one's once nothing more arrives, "+
-			"and that server may come back on another timeline",
+		"R300", "disconnect from the former primary",
+		"WAL positions can be compared only when no more WAL arrives, and the former primary may return on another "+
+			"timeline",
 		Facts.followsEndedEpoch,
 		func(f Facts) (Action, fsm.Reason) {
 			return Configure{f.Conf.Detached()},
@@ -49,8 +49,9 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R301", "a delayed standby replays what it has",
-		"PostgreSQL streams only after that; settings, a shorter delay among them, do not wait so long",
+		"R301", "delayed standby replays its local WAL",
+		"PostgreSQL starts streaming only afterwards; configuration changes, such as a shorter delay, apply "+
+			"immediately",
 		func(f Facts) bool { return f.CanFollow && f.Conf.Upstream == "" && f.isDelayedAndReplaying() },
 		func(f Facts) (Action, fsm.Reason) {
 			if c := f.delayedStandbyConf(); !f.Conf.Equal(c) {
@@ -60,7 +61,7 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R302", "waiting for the end of replay", "",
+		"R302", "waiting for replay to finish", "",
 		func(f Facts) bool { return f.CanFollow && f.Conf.Upstream == "" && !f.PG.ReplayComplete },
 		func(f Facts) (Action, fsm.Reason) {
 			if f.PG.ReplayObstacle != "" {
@@ -70,16 +71,20 @@ var standbyRules = []NodeRule{
 		},
 	).withInterval(50 * time.Millisecond),
 	rule(
-		"R310", "foreign timeline", "equal timeline numbers can hide different histories: only a clone is safe",
+		"R310", "timeline is not in the primary's history",
+		"two different histories can have the same timeline number, so only a clone is safe",
 		func(f Facts) bool { return f.CanClone && f.Conf.Upstream == "" && f.Relation == Foreign },
 		func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()
-			return Clone{from, f.Epoch},
-				because("cloning_foreign_timeline", f.PG.Timeline, f.Local.LineageOf(f.PG.Timeline), f.State.Name(from))
+			source, createdIn := f.State.Name(from), f.Local.LineageOf(f.PG.Timeline)
+			if createdIn.IsZero() {
+				return Clone{from, f.Epoch}, because("cloning_unrecorded_timeline", f.PG.Timeline, source)
+			}
+			return Clone{from, f.Epoch}, because("cloning_foreign_timeline", f.PG.Timeline, createdIn, source)
 		},
 	),
 	rule(
-		"R312", "diverged", "WAL that only this node has is set aside, then rewound",
+		"R312", "rewind a diverged standby", "the WAL that only this node has is saved before the rewind",
 		func(f Facts) bool { return f.CanClone && f.Conf.Upstream == "" && f.Relation == Diverged },
 		func(f Facts) (Action, fsm.Reason) {
 			return Rewind{f.Group.Lease.Holder, f.Epoch, f.Fork},
@@ -87,15 +92,16 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R314", "diverged, primary not open yet", "",
+		"R314", "diverged standby waits for the primary to accept connections", "",
 		func(f Facts) bool { return f.CanFollow && f.Conf.Upstream == "" && f.Relation != Follows },
 		func(f Facts) (Action, fsm.Reason) {
 			return nil, because("awaiting_open_primary", f.Relation, f.holderName())
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
-		"R320", "the primary no longer has the WAL needed",
-		"this node's WAL is a prefix of the primary's, so a clone loses nothing; the archive is asked first",
+		"R320", "primary has removed WAL that this standby needs",
+		"the WAL archive is tried first; a clone loses nothing, because the primary has every change that this node "+
+			"has",
 		func(f Facts) bool {
 			return f.CanClone && f.PG.WALRemoved && !f.PG.Streaming && !f.needsArchiveWAL() && f.activeRelay() == "" &&
 				!f.Group.IsArchiveOnly(f.Node)
@@ -106,7 +112,7 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R330", "follow", "",
+		"R330", "follow the primary", "",
 		func(f Facts) bool { return f.CanFollow && !f.Conf.Equal(f.wantStandbyConf()) },
 		func(f Facts) (Action, fsm.Reason) {
 			return Configure{f.wantStandbyConf()}, because("following", f.holderName(), f.Epoch,
@@ -114,8 +120,8 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R332", "waits for an abandoned timeline",
-		"a running standby that has seen a timeline's history file follows only descendants of that timeline",
+		"R332", "standby is stuck on an abandoned timeline",
+		"a running standby that has read a timeline's history file follows only descendants of that timeline",
 		func(f Facts) bool {
 			return f.CanFollow && f.Relation == Follows && f.PG.AbandonedTimeline != 0 &&
 				(f.PG.Stuck || f.Conf.NoStream && f.ReplayStalledFor >= stalledAfter)
@@ -126,34 +132,34 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R335", "slots on a standby",
-		"members that cascade from it need one; those of a former primary would keep WAL for ever",
+		"R335", "update replication slots on a standby",
+		"cascading standbys need a slot; slots left from the node's time as primary would retain WAL indefinitely",
 		func(f Facts) bool {
 			return f.CanFollow && f.PG.SlotsOutdated && (f.PG.Streaming || f.Conf.FetchFromArchive)
 		},
 		fixedDecision(ReconcileSlots{}, because("keeping_cascade_slots")),
 	),
 	rule(
-		"R337", "copy logical slots", "before PostgreSQL 17 a server reads slots at its start only",
+		"R337", "copy logical slots", "before PostgreSQL 17, a server loads copied slots only at startup",
 		func(f Facts) bool { return f.CanFollow && f.PG.Streaming && f.PG.CopySlots },
 		func(f Facts) (Action, fsm.Reason) {
 			return StopPG{}, because("copying_slots", f.holderName())
 		},
 	),
 	rule(
-		"R338", "the end of a trial", "some settings change by a restart only",
+		"R338", "restart after a trial of parameters", "some parameters can be reverted only by a restart",
 		func(f Facts) bool { return f.CanFollow && (f.PG.Streaming || f.Conf.NoStream) && f.RunsExpiredTrial },
 		fixedDecision(StopPG{}, because("ending_trial")),
 	),
 	rule(
-		"R340", "standby", "",
+		"R340", "running as standby", "",
 		func(f Facts) bool { return f.CanFollow && f.PG.Streaming },
 		func(f Facts) (Action, fsm.Reason) {
 			return nil, because("streaming", f.upstreamName(), f.Epoch, f.PG.Timeline, f.PG.LSN)
 		},
 	),
 	rule(
-		"R345", "archive-only standby", "by the tag nostream",
+		"R345", "running as archive-only standby", "the node is tagged nostream",
 		func(f Facts) bool { return f.CanFollow && f.Conf.NoStream },
 		func(f Facts) (Action, fsm.Reason) {
 			if failure := f.archiveFailure(); failure.Code != "" {
@@ -163,7 +169,7 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R350", "standby that does not stream", "",
+		"R350", "standby is not streaming", "",
 		func(f Facts) bool { return f.CanFollow },
 		func(f Facts) (Action, fsm.Reason) {
 			why := because("connecting", f.upstreamName(), f.Epoch, f.PG.LSN)
@@ -180,7 +186,7 @@ var standbyRules = []NodeRule{
 		"R900", "no primary", "",
 		always,
 		func(f Facts) (Action, fsm.Reason) {
-			why := because("no_primary_to_follow", f.PG.Timeline, f.PG.LSN, f.Group.ID, f.explainLease())
+			why := because("no_primary_to_follow", f.PG.Timeline, f.PG.LSN, f.explainLease())
 			if f.Local.IsOlderCopy {
 				why = because("data_is_older_copy", why)
 			}

@@ -42,7 +42,7 @@ const (
 // and Pause phases.
 var plannedRules = []ClusterRule{
 	rule(
-		"C145", "too late for planned work", "operators no longer expect it",
+		"C145", "scheduled switchover or restart is overdue", "operators no longer expect the operation",
 		func(f GroupFacts) bool { return f.Due && f.Group.Scheduled != nil && f.Overdue > MaxScheduleDelay },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonOverdue.With(f.Overdue.Round(time.Second))
@@ -50,7 +50,7 @@ var plannedRules = []ClusterRule{
 		},
 	),
 	rule(
-		"C150", "begin planned work", "one group after the other: only one at a time may make clients wait",
+		"C150", "start a scheduled switchover or restart", "only one such operation may pause clients at a time",
 		func(f GroupFacts) bool {
 			return f.Due && f.Group.Scheduled != nil && f.Group.Op == nil && isNextScheduled(f.State, f.Group)
 		},
@@ -60,7 +60,8 @@ var plannedRules = []ClusterRule{
 		},
 	),
 	rule(
-		"C160", "planned work refused", "nothing has changed yet: clients go on with the primary they have",
+		"C160", "switchover or restart was refused",
+		"nothing has changed yet, so clients keep using the current primary",
 		func(f GroupFacts) bool {
 			return f.canRollBack() && (!f.Work.Refusal.IsZero() || f.Work.Elapsed > phaseLimit(f.Group.Op))
 		},
@@ -71,8 +72,8 @@ var plannedRules = []ClusterRule{
 		},
 	),
 	rule(
-		"C162", "the candidate left the synchronous set",
-		"it may lack commits by now, and the primary has not stopped yet",
+		"C162", "candidate is no longer a synchronous standby",
+		"the candidate may be missing commits, and the primary has not stopped yet",
 		func(f GroupFacts) bool {
 			op := f.Group.Op
 			return f.canRollBack() && op.Kind == fsm.Switchover && op.Phase == fsm.Pause && f.Group.Mode != fsm.Off &&
@@ -84,12 +85,13 @@ var plannedRules = []ClusterRule{
 		},
 	),
 	rule(
-		"C165", "check or pause", "choose and check the candidate, and make clients wait instead of fail",
+		"C165", "check the candidate, or pause clients",
+		"the candidate is chosen and checked; then clients are paused so that they wait instead of failing",
 		func(f GroupFacts) bool { return f.canRollBack() && !f.Work.Ready },
 		GroupFacts.startPhaseWork,
 	),
 	rule(
-		"C170", "next phase", "",
+		"C170", "start the next phase of a switchover or restart", "",
 		GroupFacts.canRollBack,
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			op := f.Group.Op
@@ -99,7 +101,8 @@ var plannedRules = []ClusterRule{
 		},
 	),
 	rule(
-		"C180", "the holder does not stop", "it is too late to roll back: the group fails over",
+		"C180", "primary did not shut down in time",
+		"the operation can no longer be rolled back, so it becomes a failover",
 		func(f GroupFacts) bool {
 			return f.Group.HasHolder() && f.Group.Op.IsDemoting(f.Group.Epoch) &&
 				f.Work.Elapsed > demoteLimitFor(f.Group.Op)
@@ -110,7 +113,7 @@ var plannedRules = []ClusterRule{
 		},
 	),
 	rule(
-		"C190", "change of primary under way", "",
+		"C190", "switchover or restart in progress", "",
 		func(f GroupFacts) bool {
 			return f.Group.HasHolder() && f.Group.Op.BlocksClients() && f.Group.Op.Phase != fsm.Resume
 		},
@@ -125,7 +128,7 @@ var plannedRules = []ClusterRule{
 		GroupFacts.startPhaseWork,
 	),
 	rule(
-		"C198", "planned work done", "",
+		"C198", "switchover or restart completed", "",
 		func(f GroupFacts) bool { return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := f.explainSuccess()

@@ -11,8 +11,9 @@ import (
 // most one primary per unhealthy_cooldown, because the same fault may also affect the next host.
 var unhealthyRules = []ClusterRule{
 	rule(
-		"C136", "holder unhealthy, a healthy standby takes over",
-		"it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
+		"C136", "fail over from an unhealthy primary",
+		"the primary no longer accepts writes, so its lease is revoked, it is stopped immediately, and a standby is "+
+			"elected",
 		func(f GroupFacts) bool {
 			return f.holderIsUnhealthy() && !StillAcceptsWrites(f.holderFault()) &&
 				f.unhealthyFailoverObstacle().IsZero()
@@ -26,8 +27,9 @@ var unhealthyRules = []ClusterRule{
 		},
 	).withClass(ClassHolderUnhealthy),
 	rule(
-		"C137", "holder unhealthy, but can shut down cleanly",
-		"it still takes writes: a switchover is tried once, as a refusal would repeat",
+		"C137", "switch over from an unhealthy primary",
+		"the primary still accepts writes and can shut down cleanly; a refused switchover is not retried, because it "+
+			"would be refused again",
 		func(f GroupFacts) bool {
 			return f.holderIsUnhealthy() && StillAcceptsWrites(f.holderFault()) &&
 				f.unhealthyFailoverObstacle().IsZero() && f.Group.IsOpen() && !f.triedSwitchover() &&
@@ -36,13 +38,13 @@ var unhealthyRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
 			return BeginOperation{fsm.Operation{
-				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to,
+				ID: fmt.Sprintf("unhealthy-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to,
 				By: fsm.Author{Kind: fsm.AuthorHealthCheck}, FromUnhealthy: true,
 			}}, because("switching_from_unhealthy", f.explainFault(), f.State.Name(to))
 		},
 	),
 	rule(
-		"C138", "holder unhealthy, and stays", "",
+		"C138", "unhealthy primary cannot be replaced", "",
 		GroupFacts.holderIsUnhealthy,
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return nil, because("unhealthy_stays", f.explainFault(), f.explainStay())

@@ -94,7 +94,7 @@ type slotRule struct {
 var slotRules = []slotRule{
 	{
 		"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
-		SlotDrop, "it is no longer permanent", "",
+		SlotDrop, "the slot was removed from the permanent slots", "",
 	},
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", "", ""},
 	{
@@ -104,13 +104,13 @@ var slotRules = []slotRule{
 
 	{
 		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil },
-		SlotClearUnsafe, "the unsafe slot is dropped", "",
+		SlotClearUnsafe, "the unsafe slot has been dropped", "",
 	},
 	{
 		"S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
 		SlotReport, "", fsm.SlotResetBlocked,
 	},
-	{"S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "it is unsafe, and an operator has reset it", ""},
+	{"S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "the slot is unsafe, and an operator has reset it", ""},
 	{
 		"S210", func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
 		SlotReport, "", fsm.SlotDatabaseMissing,
@@ -129,13 +129,14 @@ var slotRules = []slotRule{
 	},
 	{
 		"S240", func(c slotCase) bool { return c.Primary && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
-		"the WAL that it needs is gone: it is made again", "",
+		"the WAL that the slot needs has been removed, so the slot will be recreated", "",
 	},
 	{
 		"S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
 		SlotReport, "", fsm.SlotCreationWaits,
 	},
-	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated, "it is there", ""},
+	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated,
+		"the slot exists on the primary", ""},
 	{
 		"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover },
 		SlotReport, "", fsm.SlotWithoutFailover,
@@ -152,26 +153,29 @@ var slotRules = []slotRule{
 		"S310", func(c slotCase) bool {
 			return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
 		}, SlotDrop,
-		"it is left from this node's time as primary, and blocks the copy of the new primary's slot", "",
+		"the slot is left from this node's time as primary, and blocks copying the new primary's slot", "",
 	},
 	{"S320", slotCase.isSyncedByPostgres, "", "", ""},
 	{
 		"S330", func(c slotCase) bool { return c.Local != nil && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
-		"the WAL that it needs is gone here: another copy follows", "",
+		"this standby has removed the WAL that the slot needs, so the slot will be copied again", "",
 	},
 	{
 		"S335", slotCase.copyIsAhead,
-		SlotDrop, "the copy is ahead of the primary's slot and would skip changes: another copy follows", "",
+		SlotDrop, "the standby's slot is ahead of the primary's slot and would skip changes, so it will be copied " +
+			"again", "",
 	},
 	{
 		"S337", func(c slotCase) bool { return c.Local != nil && !c.Local.Active && c.isMissingWALOf(*c.Local) },
-		SlotDrop, "this standby does not have the WAL that the copy needs: another copy follows", "",
+		SlotDrop, "this standby does not have the WAL that the slot needs, so the slot will be copied again", "",
 	},
 	// A copy of the slot is useless until its consumer has advanced to WAL that this standby has.
 	{"S338", func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }, "", "", ""},
-	{"S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate, "the primary has it", ""},
-	{"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy, "the primary has it", ""},
-	{"S360", slotCase.copyBecameUsable, SlotReady, "its catalog rows are kept", ""},
+	{"S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate,
+		"the slot exists on the primary but not on this standby", ""},
+	{"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy,
+		"the slot exists on the primary but not on this standby", ""},
+	{"S360", slotCase.copyBecameUsable, SlotReady, "the primary retains the catalog rows that the slot needs", ""},
 	{
 		"S370", func(c slotCase) bool { return !c.Local.Active && c.advanceTarget() > c.Local.position() }, SlotAdvance,
 		"the primary's slot has advanced", "",
@@ -208,8 +212,8 @@ func (v SlotView) orphanedSlots() (out []SlotStep) {
 		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && slotNamed(v.OnPrimary, s.Name) != nil {
 			out = append(out, SlotStep{
 				Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
-				Reason: "a failover slot left from this node's time as primary, " +
-					"which blocks the copy of the new primary's slot",
+				Reason: "the failover slot is left from this node's time as primary, and blocks copying the new " +
+					"primary's slot",
 			})
 		}
 	}

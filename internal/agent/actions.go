@@ -149,7 +149,7 @@ func (a *Agent) newConfigureStep(
 			}
 			// The whole lineage is recorded, because the standby may stop on any of its timelines.
 			if err := a.store.SetLineage(t.Group.TimelineEpochs()); err != nil {
-				return fmt.Errorf("record the timelines followed: %w", err)
+				return fmt.Errorf("could not record the timeline history of the primary: %w", err)
 			}
 		}
 		return apply(ctx, t, c)

@@ -17,8 +17,8 @@ import (
 )
 
 // ErrRemoved is returned by Run when the node was removed from the cluster permanently.
-var ErrRemoved = errors.New("this node was removed from the cluster permanently; its data directory is untouched: " +
-	"to join again, put its state directory and configuration file aside and use a new token")
+var ErrRemoved = errors.New("this node was removed from the cluster permanently, and its data directory is " +
+	"unchanged; to join again, move its state directory and configuration file away, and use a new join token")
 
 // Config holds the dependencies of an Agent.
 type Config struct {
@@ -180,7 +180,7 @@ func (a *Agent) awaitSentinel(ctx context.Context) {
 // takes longer than fastTimeout. Run must have returned.
 func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	if err := a.sentinel.refresh(ctx); err != nil {
-		return fmt.Errorf("ask the sentinel: %w", err)
+		return fmt.Errorf("could not get the sentinel's status: %w", err)
 	}
 	if a.sentinel.status().Postmaster != 0 {
 		fastCtx, cancel := context.WithTimeout(ctx, fastTimeout)

@@ -54,7 +54,7 @@ func (a *Arbiter) Run(ctx context.Context) error {
 		cancel()
 		switch {
 		case err != nil:
-			a.Log.Debug("keepalive not answered", "error", err)
+			a.Log.Debug("could not send a keepalive to the Raft leader", "error", err)
 		case answer.Removed:
 			a.MarkRemoved()
 		case answer.NextIn > 0 && answer.NextIn <= 2*interval:

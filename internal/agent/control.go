@@ -49,7 +49,7 @@ func (c *controlPlane) confirmDecision(
 ) error {
 	s, err := c.Read(ctx)
 	if err != nil {
-		return fmt.Errorf("read the newest state first: %w", err)
+		return fmt.Errorf("could not read the current cluster state: %w", err)
 	}
 	if !isValid(s, s.Groups[group]) {
 		return errRetry
@@ -61,10 +61,10 @@ func (c *controlPlane) confirmDecision(
 func (c *controlPlane) submit(ctx context.Context, cmd fsm.Command) error {
 	res, err := c.propose(ctx, cmd)
 	if err != nil {
-		return fmt.Errorf("propose %s: %w", cmd.Kind(), err)
+		return fmt.Errorf("could not commit %s to the cluster state: %w", cmd.Kind(), err)
 	}
 	if !res.OK {
-		return fmt.Errorf("propose %s: refused: %s", cmd.Kind(), wording.Refusal(res))
+		return fmt.Errorf("change %s to the cluster state was refused: %s", cmd.Kind(), wording.Refusal(res))
 	}
 	return nil
 }

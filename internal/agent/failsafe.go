@@ -34,7 +34,7 @@ type Failsafe struct {
 	// Refusals has the reason of each member that did not pledge when it was last asked.
 	Refusals map[fsm.NodeID]string `json:"without,omitzero"`
 	// PledgeLeft is for how long this node's own pledge to another primary is still in force.
-	PledgeLeft time.Duration `json:"word_left_ns"`
+	PledgeLeft time.Duration `json:"pledge_left_ns"`
 }
 
 // Failsafe returns the status of failsafe mode on this node. In that mode a primary stays up without a Raft leader.
@@ -134,17 +134,19 @@ func (k *failsafeKeeper) publish(s *fsm.State, f Failsafe) {
 	case f.Active == before.Active:
 	case f.Active:
 		f.Since = time.Now()
-		k.log.Warn("failsafe begins: no Raft leader answers, but every member of the group pledged not to become " +
-			"primary; the primary stays up")
+		k.log.Warn("entering failsafe mode: the Raft leader is unreachable, but every member promised not to become " +
+			"primary, so this primary keeps running")
 	case k.sentinel.status().Primary && refusals == "":
-		k.log.Warn("failsafe ends: the Raft leader answers again", "lasted", time.Since(before.Since).String())
+		k.log.Warn("leaving failsafe mode: the Raft leader is reachable again", "duration",
+			fsm.FormatDuration(time.Since(before.Since)))
 	default:
-		k.log.Warn("failsafe ends: not every member pledged; the primary stops with its lease",
-			"lasted", time.Since(before.Since).String(), "without", refusals)
+		k.log.Warn("leaving failsafe mode: not every member promised to remain a standby, so this primary stops when "+
+			"its lease expires",
+			"duration", fsm.FormatDuration(time.Since(before.Since)), "refusals", refusals)
 	}
 	if refusals != "" && !maps.Equal(f.Refusals, before.Refusals) {
-		k.log.Warn("failsafe: no Raft leader answers and not every member pledged: "+
-			"the primary stops at the end of its lease unless that changes", "without", refusals)
+		k.log.Warn("cannot use failsafe mode: the Raft leader is unreachable, and not every member promised to "+
+			"remain a standby; unless that changes, this primary stops when its lease expires", "refusals", refusals)
 	}
 	k.published.Store(&f)
 }

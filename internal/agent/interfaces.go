@@ -148,12 +148,12 @@ type ShutdownReader interface {
 // The methods of Sentinel return these errors.
 var (
 	// ErrSentinelGone means that the sentinel's process has exited, as opposed to being slow.
-	ErrSentinelGone = errors.New("the sentinel is gone")
+	ErrSentinelGone = errors.New("the sentinel process has exited")
 	// ErrIneligible means that this host must not run a primary, because a required watchdog is missing.
-	ErrIneligible = errors.New("this host must not have a primary")
+	ErrIneligible = errors.New("this host is not eligible to run the primary")
 	// ErrEpochRefused means that an earlier agent process asked the sentinel never to promote the server under this
 	// epoch.
-	ErrEpochRefused = errors.New("this epoch is used up")
+	ErrEpochRefused = errors.New("the sentinel refuses a promotion in this epoch")
 )
 
 // Sentinel is the parent process of PostgreSQL. It fences a primary whose deadline has passed.

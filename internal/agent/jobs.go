@@ -24,7 +24,7 @@ const (
 )
 
 // errRetry ends a job without counting as a failure. The agent then observes and decides again at once.
-var errRetry = errors.New("not yet")
+var errRetry = errors.New("the action cannot run yet")
 
 // priority orders jobs. A job cancels a running job of lower priority.
 type priority int
@@ -64,7 +64,7 @@ func (r *jobRunner) start(ctx context.Context, j job) {
 	go func() {
 		err := j.run(jobCtx)
 		if err != nil && ctx.Err() == nil && errors.Is(jobCtx.Err(), context.DeadlineExceeded) {
-			err = fmt.Errorf("%s took longer than %s: %w", wording.NodeState(j.name), j.timeout, err)
+			err = fmt.Errorf("%s timed out after %s: %w", wording.NodeState(j.name), fsm.FormatDuration(j.timeout), err)
 		}
 		cancel()
 		r.done <- err
@@ -93,7 +93,8 @@ func (r *jobRunner) finish(err error) {
 			limit = maxSafetyBackoff
 		}
 		r.retryAt = time.Now().Add(min(100*time.Millisecond<<min(r.failures, 10), limit))
-		r.log.Error("action failed", "action", j.name, "error", err, "again_in", time.Until(r.retryAt).String())
+		r.log.Error("agent action failed and will be retried", "action", j.name, "error", err, "retry_in",
+			fsm.FormatDuration(time.Until(r.retryAt)))
 	}
 	r.wakeLoop.Notify()
 }

@@ -94,7 +94,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	answer, err := r.control.Keepalive(sendCtx, k)
 	cancel()
 	if err != nil {
-		r.log.Debug("keepalive not answered", "error", err)
+		r.log.Debug("could not send a keepalive to the Raft leader", "error", err)
 		return interval / 5, false
 	}
 	if answer.Removed && r.isRemoved.CompareAndSwap(false, true) {

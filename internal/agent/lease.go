@@ -131,7 +131,7 @@ func (e *env) onLeaseExtended(ctx context.Context, epoch fsm.Epoch, until lease.
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 	if err := e.sentinel.SetDeadline(ctx, epoch, until); err != nil {
-		e.log.Warn("hand the deadline to the sentinel", "epoch", epoch.String(), "error", err)
+		e.log.Warn("could not send the lease deadline to the sentinel", "epoch", epoch.String(), "error", err)
 	}
 	if snap := e.snapshot.Load(); snap == nil || snap.View.LeaseLeft <= 0 {
 		e.wakeLoop.Notify()

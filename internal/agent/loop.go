@@ -33,6 +33,8 @@ type Snapshot struct {
 	Report    fsm.Report
 	Observed  Observation
 	Decisions []Decision // oldest first
+
+	isAlternating bool // The newest decision only repeats the one before the previous decision.
 }
 
 // Decision is an entry in the agent's decision history. An entry is added whenever a different rule starts to match.
@@ -97,13 +99,14 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	snap := &Snapshot{At: time.Now(), View: v, Plan: p, Report: a.report(v, p), Observed: a.observed}
 	old := a.snapshot.Load()
 	if old != nil {
-		snap.Decisions = old.Decisions
+		snap.Decisions, snap.isAlternating = old.Decisions, old.isAlternating
 	}
 	if old == nil || p.Index != old.Plan.Index {
-		reason := wording.Describe(p.Reason)
-		kept := snap.Decisions[max(0, len(snap.Decisions)-maxDecisions+1):]
-		snap.Decisions = append(slices.Clone(kept), Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: reason})
-		a.log.Info("decided", "rule", p.Rule, "name", p.Name, "reason", reason)
+		d := Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: wording.Describe(p.Reason)}
+		snap.Decisions, snap.isAlternating = appendDecision(snap.Decisions, d, snap.isAlternating)
+		if !snap.isAlternating {
+			a.log.Info("agent decision changed", "rule", d.Rule, "name", d.Name, "reason", d.Reason)
+		}
 		if a.cfg.OnDecision != nil {
 			a.cfg.OnDecision(p)
 		}
@@ -117,4 +120,19 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	default:
 		a.reportChanged.Notify()
 	}
+}
+
+// appendDecision returns a copy of the decision history that ends with d. Two decisions can alternate many times a
+// second, for example while an action is retried during a slow start of PostgreSQL. Such repetitions replace each
+// other, so that they do not displace older entries. The result isAlternating reports whether d is such a repetition,
+// and the caller passes it back with the next decision.
+func appendDecision(history []Decision, d Decision, wasAlternating bool) (_ []Decision, isAlternating bool) {
+	isSame := func(a, b Decision) bool { return a.Rule == b.Rule && a.Reason == b.Reason }
+	if n := len(history); n >= 2 && isSame(history[n-2], d) && d.At.Sub(history[n-2].At) < idleInterval {
+		isAlternating = wasAlternating
+		if n >= 3 && isSame(history[n-3], history[n-1]) {
+			history, isAlternating = history[:n-2], true
+		}
+	}
+	return append(slices.Clone(history[max(0, len(history)-maxDecisions+1):]), d), isAlternating
 }

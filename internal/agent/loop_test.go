@@ -86,3 +86,21 @@ func TestRestartedAgentWaitsForTheState(t *testing.T) {
 		}
 	})
 }
+
+func TestAlternatingDecisionsDoNotDisplaceOlderOnes(t *testing.T) {
+	now := time.Now()
+	history, isAlternating, logged := []Decision{{At: now, Rule: "R150"}}, false, 0
+	for i := range 3 * maxDecisions {
+		now = now.Add(10 * time.Millisecond)
+		d := Decision{At: now, Rule: []string{"R152", "R120"}[i%2]}
+		if history, isAlternating = appendDecision(history, d, isAlternating); !isAlternating {
+			logged++
+		}
+		if history[0].Rule != "R150" || len(history) > 4 || history[len(history)-1] != d || logged > 3 {
+			t.Fatalf("after %d decisions, %d were logged, and the history is %v", i+1, logged, history)
+		}
+	}
+	if _, isAlternating = appendDecision(history, Decision{At: now, Rule: "R340"}, isAlternating); isAlternating {
+		t.Error("a new decision counts as a repetition")
+	}
+}

@@ -35,17 +35,18 @@ func (m *maintenanceSwitch) begin(ctx context.Context, t Topology, number uint64
 		return errRetry
 	}
 	if err := m.store.SetMaintenanceIndex(number); err != nil {
-		return fmt.Errorf("record the maintenance: %w", err)
+		return fmt.Errorf("could not record the start of maintenance mode: %w", err)
 	}
 	local, err := m.store.Local()
 	isStopped := m.sentinel.status().Postmaster == 0 && !local.Unmanaged
 	if err == nil && g.Lease.Holder != m.self && isStopped && local.HasData && local.Unfinished == "" {
 		// If the operator starts a former primary, it must come up as a standby.
 		if err := m.pg.PrepareStart(ctx, t, decide.Conf{Phase: decide.Closed, AsyncIfPromoted: true}); err != nil {
-			return fmt.Errorf("prepare a start by hand: %w", err)
+			return fmt.Errorf("could not prepare the data directory for a manual start: %w", err)
 		}
 	}
-	return m.sentinel.finishCommand(ctx, "leave PostgreSQL alone", m.sentinel.SuspendFencing(ctx))
+	return m.sentinel.finishCommand(ctx, "could not suspend fencing for maintenance mode",
+		m.sentinel.SuspendFencing(ctx))
 }
 
 // endAsHolder ends the maintenance on the lease holder. It gives the sentinel a lease deadline first, and then proposes
@@ -68,7 +69,7 @@ func (m *maintenanceSwitch) endAsHolder(ctx context.Context, t Topology, number 
 	answer := lease.KeepaliveAnswer{Held: true, Lease: l, Index: t.Group.Maintenance.Number}
 	until, _ := m.lease.renew(asked, l.Instance, answer)
 	if err := m.sentinel.ResumeFencing(ctx, l.Epoch, until); err != nil {
-		return fmt.Errorf("give PostgreSQL its deadline back: %w", err)
+		return fmt.Errorf("could not resume fencing of the primary: %w", err)
 	}
 	over := fsm.MaintenanceOver{Group: g.ID, Number: number, Instance: l.Instance}
 	if err := m.control.submit(ctx, over); err != nil {
@@ -81,7 +82,7 @@ func (m *maintenanceSwitch) endAsHolder(ctx context.Context, t Topology, number 
 // endAsStandby ends the maintenance on a node without the lease.
 func (m *maintenanceSwitch) endAsStandby(ctx context.Context) error {
 	err := m.sentinel.ResumeFencing(ctx, fsm.Epoch{}, lease.Stamp{})
-	if err := m.sentinel.finishCommand(ctx, "manage PostgreSQL again", err); err != nil {
+	if err := m.sentinel.finishCommand(ctx, "could not resume managing PostgreSQL", err); err != nil {
 		return err
 	}
 	return m.store.SetMaintenanceIndex(0)
@@ -90,9 +91,10 @@ func (m *maintenanceSwitch) endAsStandby(ctx context.Context) error {
 // watchUnmanaged makes the sentinel monitor a server that the operator has started during maintenance. The sentinel
 // does not fence that server.
 func (m *maintenanceSwitch) watchUnmanaged(ctx context.Context, e fsm.Epoch) error {
-	return m.sentinel.finishCommand(ctx, "watch the PostgreSQL that was started by hand", m.sentinel.Adopt(ctx, e))
+	return m.sentinel.finishCommand(ctx, "could not monitor the manually started PostgreSQL server",
+		m.sentinel.Adopt(ctx, e))
 }
 
 func (m *maintenanceSwitch) replaceSentinel(ctx context.Context) error {
-	return m.sentinel.finishCommand(ctx, "start another sentinel", m.sentinel.Replace(ctx))
+	return m.sentinel.finishCommand(ctx, "could not start a new sentinel", m.sentinel.Replace(ctx))
 }

@@ -106,7 +106,7 @@ func (g *pledgeGuard) give(receivedAt lease.Stamp, length time.Duration, store p
 	}
 	if g.stored < length {
 		if err := store.SetPledge(length); err != nil {
-			return fmt.Errorf("record the pledge: %w", err)
+			return fmt.Errorf("could not record the promise to remain a standby: %w", err)
 		}
 		g.stored = length
 	}
@@ -118,7 +118,7 @@ func (g *pledgeGuard) giveInMemory(received lease.Stamp, length time.Duration) e
 	defer g.mu.Unlock()
 	switch {
 	case !g.isLoaded:
-		return errors.New("it has just started")
+		return errors.New("its agent has only just started")
 	case g.promotions > 0:
 		return errors.New("it is being promoted")
 	}

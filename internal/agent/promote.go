@@ -40,13 +40,13 @@ type provisioning struct {
 // promote makes PostgreSQL writable. The sentinel independently checks the lease deadline once more.
 func (p *promoter) promote(ctx context.Context, t Topology, x decide.Promote) error {
 	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
-		return fmt.Errorf("configure before promotion: %w", err)
+		return fmt.Errorf("could not configure PostgreSQL for promotion: %w", err)
 	}
 	if err := p.hooks.PrePromote(ctx, t, x.Epoch); err != nil {
 		return p.releaser.decline(ctx, t.Group.ID, x.Epoch, err)
 	}
 	if err := p.pg.PreparePromotion(ctx, t); err != nil {
-		return fmt.Errorf("prepare the promotion: %w", err)
+		return fmt.Errorf("could not prepare the promotion: %w", err)
 	}
 	if err := p.pledge.beginPromotion(p.clock()); err != nil {
 		return err
@@ -57,17 +57,17 @@ func (p *promoter) promote(ctx context.Context, t Topology, x decide.Promote) er
 		return errRetry
 	}
 	if err := p.claimNewTimelines(x.Epoch, x.From); err != nil {
-		return fmt.Errorf("record the promotion to come: %w", err)
+		return fmt.Errorf("could not record the pending promotion: %w", err)
 	}
 	if err := p.sentinel.SetDeadline(ctx, x.Epoch, until); err != nil {
-		return fmt.Errorf("hand over the deadline: %w", err)
+		return fmt.Errorf("could not send the lease deadline to the sentinel: %w", err)
 	}
 	err := p.sentinel.Promote(ctx, x.Epoch)
 	if errors.Is(err, ErrIneligible) || errors.Is(err, ErrEpochRefused) {
 		return p.releaser.decline(ctx, t.Group.ID, x.Epoch, err)
 	}
 	if err != nil {
-		return fmt.Errorf("promote under epoch %s: %w", x.Epoch, err)
+		return fmt.Errorf("could not promote PostgreSQL in epoch %s: %w", x.Epoch, err)
 	}
 	if err := p.recordPromotion(ctx, t, x); err != nil {
 		return err
@@ -102,14 +102,14 @@ func (p *promoter) claimNewTimelines(e fsm.Epoch, current fsm.Timeline) error {
 // timeline in the replicated state. Standbys may follow the new primary only after the timeline is recorded.
 func (p *promoter) recordPromotion(ctx context.Context, t Topology, x decide.Promote) error {
 	if err := p.slots.EnsureMemberSlots(ctx, t); err != nil {
-		return fmt.Errorf("make the members' slots: %w", err)
+		return fmt.Errorf("could not create the members' replication slots: %w", err)
 	}
 	tl, parent, fork, err := p.pg.AwaitPromotion(ctx)
 	if err != nil {
-		return fmt.Errorf("wait for the end of recovery: %w", err)
+		return fmt.Errorf("PostgreSQL did not finish recovery: %w", err)
 	}
 	if err := p.store.setTimelineEpoch(tl, x.Epoch); err != nil {
-		return fmt.Errorf("record the new timeline: %w", err)
+		return fmt.Errorf("could not record the new timeline: %w", err)
 	}
 	done := fsm.Promoted{Group: t.Group.ID, Epoch: x.Epoch, Timeline: tl, Parent: parent, Fork: fork, Armed: x.Armed}
 	return p.control.submit(ctx, done)
@@ -128,14 +128,15 @@ func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 		return errRetry
 	}
 	if err := p.store.setTimelineEpoch(last.Timeline, e); err != nil {
-		return fmt.Errorf("record the timeline that goes on: %w", err)
+		return fmt.Errorf("could not record the server's current timeline: %w", err)
 	}
 	// The deadline comes first. Without it, the sentinel would report a primary of another epoch, and the agent would
 	// fence that primary.
 	if err := p.sentinel.SetDeadline(ctx, e, until); err != nil {
-		return fmt.Errorf("hand over the deadline: %w", err)
+		return fmt.Errorf("could not send the lease deadline to the sentinel: %w", err)
 	}
-	if err := p.sentinel.finishCommand(ctx, "adopt the running server", p.sentinel.Adopt(ctx, e)); err != nil {
+	if err := p.sentinel.finishCommand(ctx, "could not adopt the running server",
+		p.sentinel.Adopt(ctx, e)); err != nil {
 		return err
 	}
 	return p.configurator.Configure(ctx, t, decide.Conf{Phase: decide.Members, Epoch: e})
@@ -146,7 +147,7 @@ func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 // makes its first synchronous commit, and then admits connections.
 func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.ConfirmSync) error {
 	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
-		return fmt.Errorf("set the synchronous standbys: %w", err)
+		return fmt.Errorf("could not set synchronous_standby_names: %w", err)
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
@@ -174,9 +175,9 @@ func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.C
 		err = p.pg.PassSyncBarrier(ctx, t, x.Conf)
 	}
 	if err != nil || t.Group.IsOpen() {
-		return wrapError("pass the barrier", err)
+		return wrapError("could not verify that the synchronous standbys have all WAL", err)
 	}
-	return wrapError("first synchronous commit", p.pg.MakeFirstCommit(ctx, x.Epoch))
+	return wrapError("could not complete the first commit after promotion", p.pg.MakeFirstCommit(ctx, x.Epoch))
 }
 
 // admitConnections opens pg_hba.conf as far as the replicated state allows: to cluster members only, or to all clients.
@@ -187,14 +188,15 @@ func (p *promoter) admitConnections(ctx context.Context, t Topology, current dec
 	if c.Phase == decide.Closed || c.Epoch != current.Epoch {
 		return nil
 	}
-	return wrapError("let in "+string(c.Phase), p.configurator.Configure(ctx, t, c))
+	return wrapError("could not change the client access level "+
+		"to "+string(c.Phase), p.configurator.Configure(ctx, t, c))
 }
 
 // provision creates the roles and databases that the group must have. It runs once per epoch, and again when the list
 // of databases changes.
 func (p *promoter) provision(ctx context.Context, t Topology, e fsm.Epoch) error {
 	if err := p.pg.EnsureRolesAndDatabases(ctx, t); err != nil {
-		return fmt.Errorf("make roles and databases: %w", err)
+		return fmt.Errorf("could not create roles and databases: %w", err)
 	}
 	p.provisioned.Store(&provisioning{e, t.Databases})
 	return nil
@@ -211,8 +213,9 @@ func (p *promoter) provisionedEpoch(databases []string) fsm.Epoch {
 
 // WaitOpen waits until PostgreSQL accepts clients as the primary of the given epoch or of a later one.
 func (a *Agent) WaitOpen(ctx context.Context, e fsm.Epoch) error {
-	return wrapError("wait until the primary accepts clients", poll.Until(ctx, openPollInterval, func() (bool, error) {
-		c := a.cfg.Configurator.AppliedConf()
-		return c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e), nil
-	}))
+	return wrapError("the primary did not start accepting clients",
+		poll.Until(ctx, openPollInterval, func() (bool, error) {
+			c := a.cfg.Configurator.AppliedConf()
+			return c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e), nil
+		}))
 }

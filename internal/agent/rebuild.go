@@ -52,10 +52,10 @@ func (r *rebuilder) announceSystemID(ctx context.Context, t Topology) error {
 	}
 	id, tl, err := r.pg.IdentifySystem(ctx)
 	if err != nil {
-		return fmt.Errorf("identify the data directory: %w", err)
+		return fmt.Errorf("could not read the system identifier of the data directory: %w", err)
 	}
 	if err := r.store.setTimelineEpoch(tl, fsm.Epoch{}); err != nil {
-		return fmt.Errorf("record the first timeline: %w", err)
+		return fmt.Errorf("could not record the first timeline: %w", err)
 	}
 	return r.control.submit(ctx, fsm.Initialised{Group: t.Group.ID, Node: r.self, SystemID: id, Timeline: tl})
 }

@@ -17,7 +17,7 @@ import (
 func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error) {
 	var recruit decide.Recruit // The job writes it before it sends the result.
 	result := make(chan error, 1)
-	if err := a.runInLoop(ctx, "recruit", func(loopCtx context.Context) {
+	if err := a.runInLoop(ctx, "taking part in an election", func(loopCtx context.Context) {
 		t, err := a.preparePromise(ctx, e)
 		if err != nil {
 			result <- err
@@ -41,7 +41,7 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 	case err := <-result:
 		return recruit, err
 	case <-ctx.Done():
-		return decide.Recruit{}, wrapError("recruit", ctx.Err())
+		return decide.Recruit{}, wrapError("taking part in an election", ctx.Err())
 	}
 }
 
@@ -79,7 +79,7 @@ func (r *recruiter) checkMayCancel(j *job) error {
 	case j.name == fsm.StateInitializing, j.name == fsm.StateRewinding,
 		j.name == fsm.StateCloning && !r.hasIntactData(),
 		j.priority > priorityRoutine: // Waiting for a fencing job would block the safety rules.
-		return fmt.Errorf("%s is under way", wording.NodeState(j.name))
+		return fmt.Errorf("another action is in progress: %s", wording.NodeState(j.name))
 	}
 	return nil
 }
@@ -107,26 +107,27 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 	ctx, cancel := context.WithTimeout(ctx, decide.SentinelSilence)
 	defer cancel()
 	if err := r.sentinel.refresh(ctx); err != nil {
-		return fmt.Errorf("its sentinel does not answer: %w", err)
+		return fmt.Errorf("its sentinel is not responding: %w", err)
 	}
 	switch status, pledgeLeft := r.sentinel.status(), r.pledge.timeLeft(r.clock()); {
 	case pledgeLeft > 0: // A promise would detach this standby from a primary that is still up.
-		return fmt.Errorf("it pledged to a primary without a majority to stay its standby for another %s",
-			pledgeLeft.Round(100*time.Millisecond))
+		return fmt.Errorf("it promised a primary in failsafe mode to remain a standby for another %s",
+			fsm.FormatDuration(pledgeLeft.Round(100*time.Millisecond)))
 	case e.N != g.Epoch.N+1:
-		return fmt.Errorf("its copy of the state, with epoch %s, is not the one this election rests on", g.Epoch)
+		return fmt.Errorf("its cluster state (epoch %s) differs from the state on which this election is based",
+			g.Epoch)
 	case !local.HasData:
 		return errors.New("no data directory")
 	case local.Unfinished != "":
 		return errors.New(local.Unfinished)
 	case local.SystemID != g.SystemID:
-		return errors.New("its data directory belongs to another database cluster")
+		return errors.New("its data directory belongs to a different database cluster")
 	case e.Less(local.Promise):
-		return fmt.Errorf("it has promised epoch %s already", local.Promise)
+		return fmt.Errorf("it has already taken part in the election for epoch %s", local.Promise)
 	case status.Primary:
-		return fmt.Errorf("it is still primary under epoch %s", status.Epoch)
+		return fmt.Errorf("it is still the primary of epoch %s", status.Epoch)
 	case g.HasHolder() && !g.Epoch.Less(e):
-		return fmt.Errorf("epoch %s is granted already", g.Epoch)
+		return fmt.Errorf("a primary has already been elected for epoch %s", g.Epoch)
 	case status.Postmaster == 0 && !local.Unmanaged:
 		return notRunningError(status)
 	}
@@ -148,11 +149,11 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 		return r.describeUnmanagedPrimary(ctx, t, rec)
 	}
 	if err := r.configurator.PromiseEpoch(ctx, t, e); err != nil {
-		return rec, fmt.Errorf("promise epoch %s: %w", e, err)
+		return rec, fmt.Errorf("could not record its participation in the election for epoch %s: %w", e, err)
 	}
 	end, err := r.replayer.FindWALEnd(ctx)
 	if err != nil {
-		return rec, fmt.Errorf("find the end of its WAL: %w", err)
+		return rec, fmt.Errorf("could not determine the end of its WAL: %w", err)
 	}
 	if local, err = r.store.Local(); err != nil { // IsOlderCopy is known only after the server was first observed.
 		return rec, err
@@ -173,10 +174,10 @@ func (r *recruiter) describeUnmanagedPrimary(
 ) (decide.Recruit, error) {
 	pg := r.observer.Observe(ctx, t).PG
 	if !pg.Reachable {
-		return rec, fmt.Errorf("the running server does not answer: %s", pg.UnreachableReason)
+		return rec, fmt.Errorf("the running server is not responding: %s", pg.UnreachableReason)
 	}
 	if pg.InRecovery {
-		return rec, errors.New("the running server is a standby: stop it, matriarch starts it itself")
+		return rec, errors.New("the running server is a standby; stop it, and Matriarch will start it again")
 	}
 	local, err := r.store.Local() // The observation may have found that the server has lost WAL.
 	if err != nil {
@@ -192,12 +193,12 @@ func (r *recruiter) describeUnmanagedPrimary(
 func (r *recruiter) recordInterruptedPromotion(ctx context.Context, t Topology, tl fsm.Timeline, e fsm.Epoch) error {
 	parent, fork, err := r.replayer.FindTimelineFork(ctx, tl)
 	if err != nil {
-		return fmt.Errorf("find where timeline %d began: %w", tl, err)
+		return fmt.Errorf("could not determine where timeline %d started: %w", tl, err)
 	}
 	// So far this timeline has its epoch only through the default entry for unlisted timelines, which the next
 	// promotion overwrites.
 	if err := r.store.setTimelineEpoch(tl, e); err != nil {
-		return fmt.Errorf("record the timeline found: %w", err)
+		return fmt.Errorf("could not record the server's timeline: %w", err)
 	}
 	return r.control.submit(ctx, fsm.Promoted{Group: t.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork})
 }
@@ -212,7 +213,7 @@ func (r *recruiter) recordInterruptedAdoption(t Topology, rec decide.Recruit) (d
 		return rec, nil
 	}
 	if err := r.store.setTimelineEpoch(rec.Timeline, last.Epoch); err != nil {
-		return rec, fmt.Errorf("record the timeline that goes on: %w", err)
+		return rec, fmt.Errorf("could not record the server's current timeline: %w", err)
 	}
 	rec.Lineage = last.Epoch
 	return rec, nil

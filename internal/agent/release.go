@@ -49,7 +49,7 @@ func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 		r.log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)
 	}
 	_, err := r.control.propose(ctx, cmd)
-	return wrapError("give the lease back", err)
+	return wrapError("could not release the lease", err)
 }
 
 // addCleanShutdown adds the position of the shutdown checkpoint to cmd, if the checkpoint is on a timeline of the epoch
@@ -74,7 +74,7 @@ func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 		return cause
 	}
 	if err := r.sentinel.RefuseEpoch(ctx, e); err != nil {
-		return fmt.Errorf("%w; renounce epoch %s: %w", cause, e, err)
+		return fmt.Errorf("%w; could not record that this node declines the lease of epoch %s: %w", cause, e, err)
 	}
 	if !errors.Is(cause, ErrEpochRefused) { // A refused epoch does not keep this node from winning the next one.
 		r.lastRefusal.Store(&refusedPromotion{cause.Error(), time.Now()})
@@ -82,7 +82,8 @@ func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 	if err := r.release(ctx, group, e, fsm.Quote(cause.Error())); err != nil {
 		return fmt.Errorf("%w; %w", cause, err)
 	}
-	r.log.Error("lease released so that another node can take it", "epoch", e.String(), "error", cause)
+	r.log.Error("could not become primary: released the lease so that another node can be elected", "epoch",
+		e.String(), "error", cause)
 	return errRetry
 }
 
@@ -91,7 +92,7 @@ func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 func (r *releaser) declineIfReplayIncomplete(ctx context.Context, t Topology, x decide.DeclineGrant) error {
 	end, err := r.replayer.FindWALEnd(ctx)
 	if err != nil {
-		return fmt.Errorf("find where replay ended: %w", err)
+		return fmt.Errorf("could not determine where replay ended: %w", err)
 	}
 	local, err := r.store.Local()
 	if err != nil {
@@ -100,6 +101,7 @@ func (r *releaser) declineIfReplayIncomplete(ctx context.Context, t Topology, x 
 	if end.LSN >= x.ElectedLSN && local.LineageOf(end.Timeline) == x.From {
 		return errRetry
 	}
-	return r.decline(ctx, t.Group.ID, x.Epoch, fmt.Errorf("its WAL was to reach %s, and replay ended at %s on "+
-		"timeline %d: damaged WAL, or another branch in the WAL archive", x.ElectedLSN, end.LSN, end.Timeline))
+	return r.decline(ctx, t.Group.ID, x.Epoch, fmt.Errorf("replay should have reached %s, but ended at %s on "+
+		"timeline %d: the WAL is damaged, or the WAL archive contains a different history",
+		x.ElectedLSN, end.LSN, end.Timeline))
 }

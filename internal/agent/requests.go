@@ -10,14 +10,15 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/poll"
+	"matriarch/internal/view/wording"
 )
 
 // busyRetryInterval is the time between two attempts of an operator's request while a job is running.
 const busyRetryInterval = 50 * time.Millisecond
 
 var (
-	errBusy          = errors.New("is under way here: try again later")
-	errInMaintenance = errors.New("its group is under maintenance: do it by hand, or end the maintenance first")
+	errBusy          = errors.New("is in progress on this node; try again later")
+	errInMaintenance = errors.New("maintenance mode is on; do this manually, or run 'matriarch maintenance end' first")
 )
 
 // runInLoop passes f to the goroutine of the agent's main loop, which calls f with its own context. runInLoop does not
@@ -60,7 +61,7 @@ func (a *Agent) checkAcceptsRequests() error {
 	case a.control.group(a.control.State()).Maintenance != nil || a.sentinel.status().InMaintenance:
 		return errInMaintenance
 	case a.jobs.current != nil:
-		return fmt.Errorf("%s %w", a.jobs.current.name, errBusy)
+		return fmt.Errorf("action %q %w", wording.NodeState(a.jobs.current.name), errBusy)
 	}
 	return nil
 }
@@ -73,9 +74,9 @@ func (a *Agent) Restart(ctx context.Context) error {
 		case err != nil:
 			return job{}, err
 		case status.Primary:
-			return job{}, errors.New("it is the primary: restart it with its group")
+			return job{}, errors.New("the node is the primary; restart it with 'matriarch restart' without --node")
 		case status.Postmaster == 0:
-			return job{}, errors.New("PostgreSQL is not running here")
+			return job{}, errors.New("PostgreSQL is not running on this node")
 		}
 		a.callbacks.isRestartRequested = true
 		return job{fsm.StateRestarting, priorityRoutine, slowActionTimeout, a.stopper.stopAfterHook}, nil
@@ -119,14 +120,15 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 		return job{}, err
 	}
 	if status.Primary {
-		return job{}, errors.New("it is a primary: switch over first")
+		return job{}, errors.New("the node is running as a primary; switch over first")
 	}
 	local, err := a.store.Local()
 	switch {
 	case err != nil:
 		return job{}, err
 	case local.Unmanaged:
-		return job{}, errors.New("a PostgreSQL runs here that matriarch did not start: stop it first")
+		return job{}, errors.New("the node runs a PostgreSQL server that Matriarch did not start; stop that server " +
+			"first")
 	}
 	// The standby's WAL is a prefix of the primary's WAL in two cases: the standby streams on the current epoch's
 	// timeline, or it follows the current primary and that primary has removed the next WAL that it needs.
@@ -134,8 +136,8 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 	opts.IsOldDataRedundant = conf.Epoch == g.Epoch &&
 		(pg.Streaming && local.LineageOf(pg.Timeline) == g.Epoch || pg.WALRemoved && conf.Upstream != "")
 	if opts.OneCopy && !opts.IsOldDataRedundant && local.HasData {
-		return job{}, errors.New("it does not follow the primary, so its data directory may have writes that no " +
-			"other node has: stop its agent, move or delete the directory yourself, and start the agent")
+		return job{}, errors.New("the node is not following the primary, so its data directory may have commits that " +
+			"no other node has; stop its agent, move or delete the directory manually, and start the agent again")
 	}
 	return job{fsm.StateCloning, priorityRoutine, copyTimeout, func(ctx context.Context) error {
 		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {
@@ -154,15 +156,16 @@ func ResolveCloneSource(s *fsm.State, targetID, sourceID fsm.NodeID) (fsm.Node, 
 	source, ok := s.Nodes[sourceID]
 	switch {
 	case g.Lease.Holder == targetID:
-		return source, errors.New("it is the primary of its group: switch over first")
+		return source, errors.New("the node is the primary; switch over first")
 	case !g.IsOpen():
-		return source, fmt.Errorf("group %d has no open primary: its data may be the last copy", group)
+		return source, fmt.Errorf("group %d has no primary that accepts clients, so this node may have the last copy "+
+			"of the data", group)
 	case !ok || source.Group != group:
-		return source, errors.New("the source is not a member of its group")
+		return source, errors.New("the source node is not a member of the same group")
 	case sourceID == targetID:
 		return source, errors.New("a node cannot be cloned from itself")
 	case sourceID != g.Lease.Holder && !source.Report.StreamsIn(g.Epoch):
-		return source, fmt.Errorf("%s does not stream from the primary: take another source", source.Name)
+		return source, fmt.Errorf("%s is not streaming from the primary; choose another source", source.Name)
 	}
 	return source, nil
 }

@@ -80,23 +80,24 @@ func (s *starter) start(ctx context.Context, t Topology) error {
 		}
 	}
 	if err := s.pg.PrepareStart(ctx, t, decide.Conf{Phase: decide.Closed}); err != nil {
-		return fmt.Errorf("prepare the start: %w", err)
+		return fmt.Errorf("could not prepare PostgreSQL for startup: %w", err)
 	}
 	s.cleanStart.Store(nil)
 	tl, last, wasClean, readErr := s.shutdown.ReadShutdownState(ctx)
 	if err := s.sentinel.Start(ctx); err != nil {
-		return fmt.Errorf("start PostgreSQL: %w", err)
+		return fmt.Errorf("could not start PostgreSQL: %w", err)
 	}
 	// A postmaster that exits at once must count as a failure, or it would be started again without a backoff.
 	if !poll.Sleep(ctx, startupGrace) {
 		return ctx.Err()
 	}
 	if err := s.sentinel.refresh(ctx); err != nil {
-		return fmt.Errorf("ask the sentinel after the start: %w", err)
+		return fmt.Errorf("could not get the sentinel's status after starting PostgreSQL: %w", err)
 	}
 	status := s.sentinel.status()
 	if status.Postmaster == 0 {
-		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", wording.Describe(status.Exit))
+		return fmt.Errorf("PostgreSQL exited immediately after startup (%s); see its log for the reason",
+			wording.Describe(status.Exit))
 	}
 	if readErr == nil && wasClean {
 		s.cleanStart.Store(&cleanStart{decide.Shutdown{Timeline: tl, LSN: last}, status.Postmaster})

@@ -41,7 +41,7 @@ type stopper struct {
 func (s *stopper) stop(ctx context.Context, immediate bool) error {
 	s.stopsInProgress.Add(1)
 	defer s.stopsInProgress.Add(-1)
-	return s.sentinel.finishCommand(ctx, "stop PostgreSQL", s.sentinel.Stop(ctx, immediate))
+	return s.sentinel.finishCommand(ctx, "could not stop PostgreSQL", s.sentinel.Stop(ctx, immediate))
 }
 
 // statusUnlessStopping returns the sentinel's status for the health check. While the agent stops PostgreSQL, the status
@@ -93,7 +93,8 @@ func (s *stopper) fenceAfterDeadline(ctx context.Context) error {
 }
 
 func (s *stopper) killAll(ctx context.Context) error {
-	return s.sentinel.finishCommand(ctx, "kill PostgreSQL and start another sentinel", s.sentinel.KillAndReplace(ctx))
+	return s.sentinel.finishCommand(ctx, "could not kill PostgreSQL and start a new sentinel",
+		s.sentinel.KillAndReplace(ctx))
 }
 
 // stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint.
@@ -143,7 +144,7 @@ func (s *stopper) terminateSlowSenders(ctx context.Context) {
 		return
 	}
 	if err := s.terminateWALSenders(ctx); err != nil && ctx.Err() == nil {
-		s.log.Warn("walsenders delay the shutdown", "error", err)
+		s.log.Warn("could not terminate the walsenders that delay the shutdown", "error", err)
 	}
 }
 

@@ -31,7 +31,8 @@ func (o *syncOverrideTracker) restoreSetting(ctx context.Context, t Topology, x 
 	defer cancel()
 	o.pending.Store(&x.Epoch)
 	recordErr := o.recordPending(recordCtx, t.Group.ID, x.Epoch)
-	return errors.Join(recordErr, wrapError("restore synchronous_standby_names", o.pg.Configure(ctx, t, x.Conf)))
+	return errors.Join(recordErr, wrapError("could not restore synchronous_standby_names",
+		o.pg.Configure(ctx, t, x.Conf)))
 }
 
 // noticeResets marks synchronous_standby_names as overridden if the counter resets has grown. The counter says how
@@ -55,7 +56,7 @@ func (o *syncOverrideTracker) recordPending(ctx context.Context, group fsm.Group
 		return nil
 	}
 	if _, err := o.control.propose(ctx, fsm.SyncOverridden{Group: group, Epoch: e}); err != nil {
-		return fmt.Errorf("record the override of synchronous_standby_names: %w", err)
+		return fmt.Errorf("could not record that synchronous_standby_names was overridden: %w", err)
 	}
 	o.pending.Store(nil)
 	return nil

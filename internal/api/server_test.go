@@ -252,7 +252,7 @@ func TestMetricsOfTheFormation(t *testing.T) {
 		`matriarch_group_primary{group="0",name="coord-1",scope="scope"} 1`, `matriarch_group_primary{group="1",name="coord-1",scope="scope"} 0`,
 		`matriarch_group_paused{group="1",name="coord-1",scope="scope"} 1`, `matriarch_member_silent_seconds{group="0",member="coord-3",name="coord-1",scope="scope"} 12`,
 		`matriarch_member_silent_seconds{group="1",member="work1-1",name="coord-1",scope="scope"} +Inf`,
-		`matriarch_member_lag_bytes{group="0",member="coord-2"`, `matriarch_citus_metadata_right{name="coord-1",scope="scope"} 0`, `matriarch_formation_healthy{name="coord-1",scope="scope"} 0`,
+		`matriarch_member_lag_bytes{group="0",member="coord-2"`, `matriarch_citus_metadata_synced{name="coord-1",scope="scope"} 0`, `matriarch_cluster_healthy{name="coord-1",scope="scope"} 0`,
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("no %s in\n%s", want, text)

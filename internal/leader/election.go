@@ -65,7 +65,7 @@ func (t *term) onRecruitAnswer(g fsm.Group, n fsm.Node, recruit decide.Recruit, 
 	delete(e.inFlight, n.ID)
 	if err != nil {
 		if e.refusals[n.ID] != err.Error() {
-			t.cfg.Log.Info("not recruited", "group", int(g.ID), "node", n.Name, "error", err)
+			t.cfg.Log.Info("member did not take part in the election", "group", int(g.ID), "node", n.Name, "error", err)
 		}
 		e.refusals[n.ID] = err.Error()
 		delay := recruitRetryDelay
@@ -81,6 +81,6 @@ func (t *term) onRecruitAnswer(g fsm.Group, n fsm.Node, recruit decide.Recruit, 
 		return
 	}
 	e.recruits[n.ID] = recruit
-	t.cfg.Log.Info("recruited", "group", int(g.ID), "node", n.Name,
-		"timeline", int(recruit.Timeline), "lsn", recruit.LSN.String(), "lineage", recruit.Lineage.String())
+	t.cfg.Log.Info("member reported its WAL position for the election", "group", int(g.ID), "node", n.Name,
+		"timeline", int(recruit.Timeline), "lsn", recruit.LSN.String(), "timeline_epoch", recruit.Lineage.String())
 }

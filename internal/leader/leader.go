@@ -244,7 +244,8 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			d.Reason = wording.Describe(p.Reason)
 			past = appendDecision(past, d)
 			t.stopwatch.onDecision(id, d.At, p)
-			t.cfg.Log.Info("decided", "group", int(id), "rule", p.Rule, "name", p.Name, "reason", d.Reason)
+			t.cfg.Log.Info("Raft leader decision changed", "group", int(id), "rule", p.Rule, "name", p.Name, "reason",
+				d.Reason)
 			if t.cfg.OnDecision != nil {
 				t.cfg.OnDecision(id, p)
 			}
@@ -408,9 +409,9 @@ func (t *term) commit(ctx context.Context, c fsm.Command) {
 	res, err := t.leadership.Submit(cctx, c)
 	switch {
 	case err != nil:
-		t.cfg.Log.Warn("proposal without an answer", "command", c.Kind(), "error", err)
+		t.cfg.Log.Warn("could not commit a change to the cluster state", "command", c.Kind(), "error", err)
 	case !res.OK:
-		t.cfg.Log.Warn("proposal refused", "command", c.Kind(), "reason", wording.Refusal(res))
+		t.cfg.Log.Warn("change to the cluster state was refused", "command", c.Kind(), "reason", wording.Refusal(res))
 	default:
 		t.wake.Notify()
 	}

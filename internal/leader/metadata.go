@@ -28,7 +28,7 @@ type MetadataReport struct {
 	Rows  []citus.Report `json:"rows,omitempty"`
 	// UnlistedDatabases lists the databases that were removed from the settings. Their metadata is no longer
 	// maintained.
-	UnlistedDatabases []string `json:"left,omitempty"`
+	UnlistedDatabases []string `json:"unlisted_databases,omitempty"`
 
 	// Prepared lists the prepared transactions, in all databases, that have held locks for a long time.
 	Prepared []plan.Prepared `json:"prepared,omitempty"`
@@ -95,7 +95,7 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 
 // errPrimaryChanging means that a check of the Citus metadata was canceled because a group is about to get a new
 // primary.
-var errPrimaryChanging = errors.New("a group gets another primary")
+var errPrimaryChanging = errors.New("the primary of a group is changing")
 
 // reconcileUntilPrimaryChanges checks and repairs the Citus metadata once. It returns errPrimaryChanging as soon as a
 // group is about to get a new primary, because the check may be waiting for the old primary.
@@ -131,7 +131,7 @@ func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.Sta
 		err = pause.TakeOver(ctx, l.cfg.Citus, term, ws, everyGroup)
 	}
 	if err != nil {
-		l.cfg.Log.Debug("could not end all sessions of earlier Raft leaders", "error", err)
+		l.cfg.Log.Debug("could not terminate all sessions of previous Raft leaders", "error", err)
 	}
 }
 
@@ -184,10 +184,10 @@ func (l *Leader) publishMetadataReport(rep MetadataReport) {
 	old := l.metadataReport.Load()
 	failures := citusview.DescribeFailures(rep.Error, rep.Problems)
 	if failures != "" && (old == nil || citusview.DescribeFailures(old.Error, old.Problems) != failures) {
-		l.cfg.Log.Warn("could not repair citus metadata", "error", failures)
+		l.cfg.Log.Warn("could not repair Citus metadata", "error", failures)
 	}
 	for _, d := range rep.Differences {
-		l.cfg.Log.Info("citus metadata repaired", "difference", citusview.Describe(d))
+		l.cfg.Log.Info("repaired Citus metadata", "difference", citusview.Describe(d))
 	}
 	l.metadataReport.Store(&rep)
 }
@@ -243,7 +243,7 @@ func (l *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 		select {
 		case err := <-done:
 			if err != nil {
-				l.cfg.Log.Debug("could not update pg_dist_node before the new primary opens",
+				l.cfg.Log.Debug("could not update pg_dist_node before the new primary accepts clients",
 					"group", int(g.ID), "error", err)
 			}
 			return

@@ -38,7 +38,7 @@ func (l *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 		why := ""
 		if _, err := WriteRestorePoint(ctx, lead, l.cfg.Citus, p); err != nil && ctx.Err() == nil {
 			why = err.Error()
-			l.cfg.Log.Warn("scheduled restore point skipped", "at", p.At, "error", err)
+			l.cfg.Log.Warn("could not create the scheduled restore point", "at", p.At, "error", err)
 		}
 		l.restorePointError.Store(&why)
 	}
@@ -108,7 +108,7 @@ func stableEpochs(s *fsm.State) (map[fsm.GroupID]fsm.Epoch, error) {
 	for _, id := range s.ActiveGroups() {
 		g := s.Groups[id]
 		if !g.IsOpen() || g.Lease.Revoked || g.Op.BlocksClients() {
-			return nil, fmt.Errorf("group %d has no primary, or is about to have another", id)
+			return nil, fmt.Errorf("group %d has no primary, or its primary is about to change", id)
 		}
 		epochs[id] = g.Epoch
 	}

@@ -85,8 +85,8 @@ func (t *term) trackOperation(g fsm.Group) *operationState {
 		w.Phase, w.phaseBegan, w.Busy, w.Ready, w.Refusal = g.Op.Phase, time.Now(), false, false, fsm.Reason{}
 	}
 	if w.pause != nil && (isPauseLost(w.pause) || time.Since(w.pausedAt) > maxPause) {
-		t.cfg.Log.Warn("the pause ended before the operation: clients may see errors",
-			"group", int(g.ID), "after", time.Since(w.pausedAt).String())
+		t.cfg.Log.Warn("paused clients were resumed before the switchover or restart finished, and may see errors",
+			"group", int(g.ID), "after", fsm.FormatDuration(time.Since(w.pausedAt)))
 		t.cancelPause(w)
 	}
 	return w

@@ -85,7 +85,8 @@ func (n *node) emitEvents(prev, next *fsm.State) {
 	for _, id := range next.GroupIDs() {
 		for _, h := range next.History[id] {
 			kind, ok := historyEvents[h.Kind]
-			if !ok || h.Index <= prev.Index || time.Since(h.At) > maxEventAge { // A starting node replays old entries.
+			// A starting or lagging node replays old entries, which would be logged with the present time.
+			if !ok || h.Index <= prev.Index || h.At.Before(n.startedAt) || time.Since(h.At) > maxEventAge {
 				continue
 			}
 			n.events.Emit(context.Background(), obs.Event{

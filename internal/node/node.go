@@ -61,6 +61,7 @@ type node struct {
 	systemd     process.Notifier
 	metrics     *obs.Metrics
 	events      obs.Events
+	startedAt   time.Time // History entries from before this time are not emitted as events.
 	member      *membership.Member
 	credentials *credentials.Manager
 	http        *httpport.Port
@@ -116,7 +117,7 @@ func newNode(
 		return n, err
 	}
 	n.metrics = obs.NewMetrics(obs.Scope(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
-	n.events = obs.Events{Log: log, Metrics: n.metrics}
+	n.events, n.startedAt = obs.Events{Log: log, Metrics: n.metrics}, time.Now()
 	base := localadmin.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
 		return n, n.wireArbiter(base)

@@ -12,13 +12,13 @@ type Kind string
 
 // These are the kinds of events.
 const (
-	Granted       Kind = "granted"        // A node got the lease of a group.
-	Promoted      Kind = "promoted"       // A standby was promoted.
-	Released      Kind = "released"       // The holder released its lease.
-	Expired       Kind = "expired"        // A lease expired.
-	SyncChanged   Kind = "sync_changed"   // The synchronous set changed.
-	FailoverDone  Kind = "failover"       // A new primary accepts clients.
-	OperatorAsked Kind = "operator_asked" // An operation was scheduled, has begun or has ended.
+	Granted       Kind = "granted"      // A node got the lease of a group.
+	Promoted      Kind = "promoted"     // A standby was promoted.
+	Released      Kind = "released"     // The holder released its lease.
+	Expired       Kind = "expired"      // A lease expired.
+	SyncChanged   Kind = "sync_changed" // The synchronous set changed.
+	FailoverDone  Kind = "failover"     // A new primary accepts clients.
+	OperatorAsked Kind = "operation"    // An operation was scheduled, has begun or has ended.
 )
 
 // Event is a notable change in a group, such as a promotion or the expiry of a lease, for the log and the metrics.

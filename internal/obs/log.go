@@ -20,13 +20,13 @@ func NewLogger(w io.Writer, level, format string) (*slog.Logger, error) {
 	options := &slog.HandlerOptions{Level: minimum, ReplaceAttr: lowercaseLevel}
 	switch {
 	case !known:
-		return nil, fmt.Errorf("set up log: level %q must be one of debug, info, warn, error", level)
+		return nil, fmt.Errorf("invalid log level %q: must be debug, info, warn or error", level)
 	case format == "json" || format == "auto" && tty.Of(w).Width == 0:
 		return slog.New(slog.NewJSONHandler(tty.Escaping(w), options)), nil
 	case format == "text" || format == "auto":
 		return slog.New(slog.NewTextHandler(w, options)), nil
 	}
-	return nil, fmt.Errorf("set up log: format %q must be one of auto, json, text", format)
+	return nil, fmt.Errorf("invalid log format %q: must be auto, json or text", format)
 }
 
 // lowercaseLevel is a slog ReplaceAttr function that writes log levels in lower case, as in the configuration file.

@@ -52,18 +52,20 @@ func NewMetrics(scope, name, version string) *Metrics {
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return m.factory.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
-	m.decisions = counter("matriarch_rule_decisions_total", "Decisions taken by each rule.", "rule")
-	m.events = counter("matriarch_events_total", "Events of each kind.", "kind")
+	m.decisions = counter("matriarch_rule_decisions_total",
+		"Number of decisions, by the rule that made them (see 'matriarch explain').", "rule")
+	m.events = counter("matriarch_events_total", "Number of events such as promotions and lease expiries, by kind.",
+		"kind")
 	m.failovers = counter("matriarch_failovers_total",
-		"Times that a primary of the group opened for clients under a new epoch, as this node saw it.", "group")
-	m.elections = counter("matriarch_elections_total", "Times this node became the leader of the control plane.").
+		"Number of times that this node saw a newly elected primary of the group start accepting clients.", "group")
+	m.elections = counter("matriarch_elections_total", "Number of times that this node became the Raft leader.").
 		WithLabelValues()
 	m.tick = m.factory.NewHistogram(prometheus.HistogramOpts{
 		Name: "matriarch_tick_duration_seconds", Buckets: tickBuckets,
-		Help: "From the proposal of a tick of leases to its commit, on the leader.",
+		Help: "Time that the Raft leader took to commit a periodic lease renewal.",
 	})
 	m.factory.NewGauge(prometheus.GaugeOpts{
-		Name: "matriarch_build_info", Help: "Always 1; the version is the label.",
+		Name: "matriarch_build_info", Help: "Always 1. The version label has Matriarch's version.",
 		ConstLabels: prometheus.Labels{"version": version},
 	}).Set(1)
 	return m
@@ -100,7 +102,7 @@ func (m *Metrics) SetStatus(st view.Status) { m.status.current.Store(&st) }
 func (m *Metrics) RegisterCertificate(name string, expires func() time.Time) {
 	m.factory.NewGaugeFunc(prometheus.GaugeOpts{
 		Name:        "matriarch_certificate_expiry_timestamp_seconds",
-		Help:        "Unix time at which a certificate of this node expires; 0: there is none.",
+		Help:        "Unix time at which a certificate of this node expires, or 0 if there is no such certificate.",
 		ConstLabels: prometheus.Labels{"certificate": name},
 	}, func() float64 { return unixSeconds(expires()) })
 }

@@ -75,7 +75,7 @@ func (s PostgresState) String() string {
 
 // collectPatroni sends Patroni's series with Patroni's types, in which WAL positions and the timeline are counters.
 func collectPatroni(e emitter, p Patroni) {
-	e.gauge("patroni_version", float64(p.Version), "Version of Patroni's interface that is followed.")
+	e.gauge("patroni_version", float64(p.Version), "Version of Patroni whose REST API and metrics Matriarch emulates.")
 	e.boolGauge("patroni_postgres_running", p.PostgresRunning, "1 if PostgreSQL is running, else 0.")
 	e.gauge("patroni_postmaster_start_time", unixSeconds(p.PostmasterStart), "Unix time at which PostgreSQL started.")
 	e.boolGauge("patroni_primary", p.Primary, "1 if this node is the primary and holds the lease, else 0.")
@@ -94,17 +94,18 @@ func collectPatroni(e emitter, p Patroni) {
 	e.boolGauge("patroni_xlog_paused", p.ReplayPaused, "1 if replay is paused, else 0.")
 	e.boolGauge("patroni_postgres_streaming", p.Streaming, "1 if PostgreSQL streams from another server, else 0.")
 	e.boolGauge("patroni_postgres_in_archive_recovery", p.InArchiveRecovery,
-		"1 if PostgreSQL replays from the archive or works off its delay without streaming, else 0.")
-	e.gauge("patroni_postgres_server_version", float64(p.ServerVersion), "Version of PostgreSQL, 0 if it does not run.")
+		"1 if PostgreSQL is replaying archived or delayed WAL without streaming, else 0.")
+	e.gauge("patroni_postgres_server_version", float64(p.ServerVersion),
+		"Version of PostgreSQL, 0 if it is not running.")
 	e.boolGauge("patroni_cluster_unlocked", p.ClusterUnlocked,
 		"1 if no member holds the lease of this node's group, else 0.")
 	e.boolGauge("patroni_failsafe_mode_is_active", p.FailsafeActive, "1 if failsafe mode is active, else 0.")
 	e.counter("patroni_postgres_timeline", uint64(p.Timeline),
 		"Timeline of this node's PostgreSQL, 0 if it is unknown.")
 	e.gauge("patroni_dcs_last_seen", unixSeconds(p.ConsensusSeen),
-		"Unix time of the control plane's last answer to this node.")
-	e.boolGauge("patroni_pending_restart", p.PendingRestart, "1 if a changed setting waits for a restart, else 0.")
+		"Unix time of this node's last contact with the Raft leader.")
+	e.boolGauge("patroni_pending_restart", p.PendingRestart, "1 if a changed parameter requires a restart, else 0.")
 	e.boolGauge("patroni_is_paused", p.Paused, "1 if automatic actions are suspended, else 0.")
 	e.gauge("patroni_postgres_state", float64(p.State),
-		"What PostgreSQL is doing, as a number: 5 is running, 6 starting, 12 stopped, 14 crashed.")
+		"State of PostgreSQL: 5 is running, 6 starting, 12 stopped, 14 crashed.")
 }

@@ -5,8 +5,8 @@ import (
 	"matriarch/internal/view"
 )
 
-const problemHelp = "1 for each trouble that status lists, 0 for a code without one. From the leader; no-leader from " +
-	"each node that has none."
+const problemHelp = "1 for each problem that 'matriarch status' lists, 0 for a problem code that does not occur. " +
+	"Only the Raft leader exports it, except that a node without a Raft leader exports the code no-leader."
 
 // collectProblems sends a gauge of 1 for each problem. The Raft leader also sends a 0 for each problem code that does
 // not occur. Any other node reports only the problem that it has no Raft leader.
@@ -22,16 +22,16 @@ func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 			continue
 		}
 		codes[p.Code], keys[p.Key()] = true, true
-		labelled(p).boolGauge("matriarch_trouble", true, problemHelp)
+		labelled(p).boolGauge("matriarch_problem", true, problemHelp)
 		if !p.Since.IsZero() {
-			labelled(p).gauge("matriarch_trouble_since_timestamp_seconds", unixSeconds(p.Since),
-				"Unix time at which the trouble began, where that is known.")
+			labelled(p).gauge("matriarch_problem_since_timestamp_seconds", unixSeconds(p.Since),
+				"Unix time at which the problem started, if known.")
 		}
 	}
 	for _, k := range view.ProblemKinds {
 		if isLeader && !codes[k.Code] {
 			absent := view.Problem{Code: k.Code, Grade: k.Grade, Group: fsm.NoGroup}
-			labelled(absent).boolGauge("matriarch_trouble", false, problemHelp)
+			labelled(absent).boolGauge("matriarch_problem", false, problemHelp)
 		}
 	}
 }

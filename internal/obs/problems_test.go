@@ -19,12 +19,13 @@ func TestProblemSeries(t *testing.T) {
 		`{code="bad-setting",grade="note",group="0",member="coord-2"`:               "1",
 		`{code="no-primary",grade="down",group="",member=""`:                        "0",
 	} {
-		if got := value(t, m, "matriarch_trouble"+series+`,name="n1",scope="c"}`); got != want {
+		if got := value(t, m, "matriarch_problem"+series+`,name="n1",scope="c"}`); got != want {
 			t.Errorf("%s: %q, want %q", series, got, want)
 		}
 	}
 	m.SetStatus(viewtest.NoLeader())
-	if got := scrape(t, m); strings.Count(got, "matriarch_trouble{") != 1 || !strings.Contains(got, `matriarch_trouble{code="no-leader"`) {
+	if got := scrape(t, m); strings.Count(got,
+		"matriarch_problem{") != 1 || !strings.Contains(got, `matriarch_problem{code="no-leader"`) {
 		t.Errorf("without a leader:\n%s", got)
 	}
 }

@@ -154,7 +154,7 @@ func (o *operator) sees(code string) (found view.Problem) {
 			return errors.Join(err, fmt.Errorf("listed are %q and %q", f.HealthProblems, f.Notes))
 		}
 		found = f.Problems[i]
-		return above(anybody(o.c.T, o.c, "matriarch_trouble", `code="`+code+`"`), 0)
+		return above(anybody(o.c.T, o.c, "matriarch_problem", `code="`+code+`"`), 0)
 	})
 	o.c.T.Log(found.Text)
 	if text, _ := runbooks.Text(found.Runbook); found.Runbook != o.runbook && !strings.Contains(text, "("+o.runbook+".md)") {

@@ -18,11 +18,11 @@ func Author(a fsm.Author) string {
 		}
 		return a.Name + " (web page, " + a.Host + ")"
 	case fsm.AuthorNodeStop:
-		return "the stop of " + a.Name
+		return "the shutdown of " + a.Name
 	case fsm.AuthorMatriarch:
 		return "matriarch"
 	case fsm.AuthorHealthCheck:
-		return "matriarch, as the primary is unhealthy"
+		return "matriarch (the primary is unhealthy)"
 	}
 	return a.Name
 }

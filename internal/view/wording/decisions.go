@@ -3,235 +3,249 @@ package wording
 import "matriarch/fsm"
 
 // decisionFormats holds the message formats for the reasons that package decide gives for its decisions. These reasons
-// are never stored in the replicated state. Each %s is replaced by the reason's next argument.
+// are never stored in the replicated state. The placeholders are the same as in reasonFormats.
 var decisionFormats = map[fsm.ReasonCode]string{
 	"no_rule": "no rule matched",
 
 	// These reasons are about a node's server.
-	"killing_after_silence": "the sentinel has not answered for %s and the lease is over: killing every process " +
-		"of PostgreSQL",
-	"sentinel_gone": "the sentinel is gone: killing what is left of PostgreSQL and starting " +
-		"another sentinel",
-	"writable_without_lease":  "PostgreSQL is writable under epoch %s, whose lease is over",
-	"writable_in_other_epoch": "PostgreSQL is writable under epoch %s, but the lease of group %s is %s",
-	"awaiting_leader_answer": "PostgreSQL is writable under epoch %s; nothing is changed before the leader has " +
-		"answered this agent and the state has caught up",
-	"awaiting_newer_state": "PostgreSQL is writable under epoch %s; waiting until the state, which has epoch %s, " +
-		"has caught up",
-	"maintenance_over":   "the maintenance is over: PostgreSQL is managed again",
-	"no_process_left":    "no process of PostgreSQL is left: %s",
-	"not_running":        "it is not running",
-	"superseded_primary": "a newer incarnation has replaced this cluster: stopping the primary",
-	"superseded_running": "a newer incarnation has replaced this cluster: stopping PostgreSQL",
-	"superseded_unmanaged": "a newer incarnation has replaced this cluster: killing the PostgreSQL that matriarch " +
-		"did not start",
-	"superseded_stopped": "a newer incarnation has replaced this cluster: PostgreSQL stays stopped until this " +
-		"node has joined again",
-	"stepping_down":       "a %s was asked for by %s: stopping cleanly",
-	"stopping_to_release": "epoch %s is %s: stopping so that it can be given back",
-	"grant_used_up": "epoch %s has made its timeline already: stopping so that the lease can " +
-		"be given back",
-	"job_running":      "%s is under way",
-	"removed_stopping": "this node was removed from the cluster: stopping PostgreSQL",
-	"removed":          "this node was removed from the cluster permanently",
-	"awaiting_state":   "waiting for the cluster's state",
-	"backing_off":      "trying again in %s after: %s",
-	"killing_frozen":   "an unmanaged PostgreSQL is stopped by a signal and cannot answer: killing it",
-	"foreign_data": "the data directory belongs to another database cluster: its system identifier is %s, that of " +
-		"group %s is %s; move it away, and this node clones",
-	"creating_data":       "group %s has no data yet and this node may create it",
-	"recording_system_id": "recording system identifier %s for group %s",
-	"killing_unmanaged": "a writable PostgreSQL that matriarch did not start runs here, while the lease of group " +
-		"%s is %s: killing it; disable whatever starts it",
+	"killing_after_silence": "the sentinel has not responded for %s and the lease has expired: killing all " +
+		"PostgreSQL processes",
+	"sentinel_gone": "the sentinel process has exited: killing any remaining PostgreSQL processes and " +
+		"starting a new sentinel",
+	"writable_without_lease":  "PostgreSQL is still writable, but its lease (epoch %s) has expired",
+	"writable_in_other_epoch": "PostgreSQL is writable in epoch %s, but the lease is %s",
+	"awaiting_leader_answer": "PostgreSQL is the primary of epoch %s; waiting for the Raft leader to respond and " +
+		"for the local cluster state to catch up",
+	"awaiting_newer_state": "PostgreSQL is the primary of epoch %s; waiting for the local cluster state, which is " +
+		"at epoch %s, to catch up",
+	"maintenance_over":   "maintenance mode has ended: Matriarch manages PostgreSQL again",
+	"no_process_left":    "releasing the lease because all PostgreSQL processes have exited: %s",
+	"not_running":        "PostgreSQL is not running",
+	"superseded_primary": "'matriarch recover' has replaced this cluster: stopping the primary",
+	"superseded_running": "'matriarch recover' has replaced this cluster: stopping PostgreSQL",
+	"superseded_unmanaged": "'matriarch recover' has replaced this cluster: killing a PostgreSQL server that " +
+		"Matriarch did not start",
+	"superseded_stopped": "'matriarch recover' has replaced this cluster: PostgreSQL stays stopped until this " +
+		"node joins the recovered cluster",
+	"stepping_down":       "a %s was requested by %s: shutting down PostgreSQL cleanly",
+	"stopping_to_release": "the lease of epoch %s is %s: stopping PostgreSQL to release the lease",
+	"grant_used_up":       "PostgreSQL was already promoted once in epoch %s: stopping it to release the lease",
+	"job_running":         "action in progress: %s",
+	"removed_stopping":    "this node was removed from the cluster: stopping PostgreSQL",
+	"removed":             "this node was removed from the cluster permanently",
+	"awaiting_state":      "waiting to receive the cluster state",
+	"backing_off":         "retrying in %s after this error: %s",
+	"killing_frozen": "a PostgreSQL server that Matriarch did not start is suspended by a signal and cannot " +
+		"respond: killing it",
+	"foreign_data": "the data directory belongs to a different database cluster: its system identifier is " +
+		"%s instead of %s; move the directory away, and this node will clone the primary",
+	"creating_data":       "no member has a data directory yet: running initdb on this node",
+	"recording_system_id": "recording system identifier %s in the cluster state",
+	"killing_unmanaged": "killing a writable PostgreSQL server that Matriarch did not start, because the lease " +
+		"is %s; disable the service that starts this server",
 	"cloning":               "%s: cloning from %s",
-	"watching_standby":      "a standby runs here that matriarch did not start: watching it",
-	"awaiting_clone_source": "no usable data here (%s); waiting for a primary of group %s to clone from",
-	"adopting":              "taking over the running server under epoch %s",
-	"awaiting_adoption": "a PostgreSQL that matriarch did not start runs here; waiting for a lease to take it " +
-		"over: group lease is %s",
-	"repairing_roles": "PostgreSQL refuses every login of Matriarch's, and no primary is there to repair that: " +
-		"starting again with the roles repaired",
+	"watching_standby":      "monitoring a standby that Matriarch did not start",
+	"awaiting_clone_source": "this node has no usable data (%s); waiting for a primary to clone from",
+	"adopting":              "adopting the running server as the primary of epoch %s",
+	"awaiting_adoption":     "waiting for the lease before adopting the running PostgreSQL server; the lease is %s",
+	"repairing_roles": "PostgreSQL rejects all of Matriarch's logins, and there is no primary to repair the " +
+		"roles: restarting PostgreSQL to repair them",
 	"starting_standby": "PostgreSQL is not running%s: starting it as a standby",
-	"rejoining_without_login": "PostgreSQL refuses Matriarch's logins (%s), which the primary has repaired " +
-		"there: %s %s",
+	"rejoining_without_login": "PostgreSQL rejects Matriarch's logins (%s), but the roles are intact on the primary: " +
+		"%s %s",
 	"following_while_starting": "PostgreSQL is starting after a clean shutdown: following %s, which " +
 		"has all its WAL",
-	"server_unreachable": "PostgreSQL does not answer: %s",
-	"raising_limits": "replay stopped at %s, as the WAL was written with higher limits than those here: starting " +
-		"again with those limits",
-	"recording_timeline": "recording the timeline of epoch %s",
-	"restoring_sync":     "synchronous_standby_names differs from the recorded set",
-	"slots_block_sync": "too few standbys stream to confirm commits, and the members' replication " +
-		"slots need work",
-	"confirming_sync":   "waiting until %s of %s have all WAL",
-	"making_eligible":   "failsafe: recording every member that this node knows as eligible for failover",
-	"reconciling_slots": "the members' replication slots need work",
+	"server_unreachable": "PostgreSQL is not responding: %s",
+	"raising_limits": "replay stopped at %s because a parameter such as max_connections is lower than on the " +
+		"primary: restarting with the primary's values",
+	"recording_timeline": "recording the new timeline of epoch %s in the cluster state",
+	"restoring_sync":     "synchronous_standby_names was changed outside Matriarch: restoring it",
+	"slots_block_sync": "too few standbys are streaming to acknowledge commits: updating the members' replication " +
+		"slots",
+	"confirming_sync":   "waiting until the new synchronous_standby_names is in effect: %s",
+	"making_eligible":   "failsafe mode is enabled: recording all known members as eligible for failover",
+	"reconciling_slots": "updating the members' replication slots",
 	"ensuring_roles":    "checking roles and databases",
-	"primary_running": "primary of group %s, epoch %s, timeline %s, lease valid for %s, %s of %s " +
-		"confirm commits",
+	"primary_running":   "running as primary in epoch %s on timeline %s; the lease is valid for %s; %s",
 
 	// These reasons are about a standby.
-	"trimming_wal": "timeline %s ends at %s here, but %s left it at %s: restarting to set the rest aside before " +
-		"it is replayed",
-	"leaving_promoted_relay": "timeline %s is not of the primary's history: leaving %s",
-	"leaving_to_rewind": "timeline %s stands at %s here, but the primary left it at %s: leaving %s, " +
-		"to be rewound",
-	"leaving_ended_epoch": "epoch %s ended: leaving %s",
-	"configuring_delayed": "applying the settings while replay is delayed",
-	"replaying_delayed": "replaying with recovery_min_apply_delay, at %s of %s; it follows the " +
-		"primary after that",
-	"replay_held_up": "replay stands at %s: %s; it streams again after that",
-	"replaying":      "replaying, at %s",
-	"cloning_foreign_timeline": "timeline %s here was made by epoch %s, another history than the primary's: " +
-		"cloning from %s, the old directory is set aside",
-	"rewinding": "timeline %s stands at %s here, but %s left it at %s and is on timeline %s: rewinding, the later " +
-		"WAL is set aside first",
-	"awaiting_open_primary":      "%s from %s; waiting until it is open",
+	"trimming_wal": "this node has WAL on timeline %s up to %s, but primary %s left that timeline at " +
+		"%s: restarting to move the diverged WAL out of pg_wal before it is replayed",
+	"leaving_promoted_relay": "timeline %s is not in the primary's history: disconnecting from %s",
+	"leaving_to_rewind": "this node is on timeline %s at LSN %s, but the primary left that timeline at %s: " +
+		"disconnecting from %s to rewind",
+	"leaving_ended_epoch": "epoch %s has ended: disconnecting from the former primary %s",
+	"configuring_delayed": "applying the configuration while replay is delayed",
+	"replaying_delayed": "replaying local WAL with recovery_min_apply_delay (at %s of %s) before following " +
+		"the primary",
+	"replay_held_up": "replay is blocked at %s: %s; streaming resumes when replay has finished",
+	"replaying":      "replaying local WAL, at LSN %s",
+	"cloning_foreign_timeline": "this node's timeline %s (created in epoch %s) is not in the primary's history: " +
+		"cloning from %s; the old data directory is renamed, not deleted",
+	"cloning_unrecorded_timeline": "Matriarch has no record of this node's timeline %s, and cannot verify that it is " +
+		"in the primary's history: cloning from %s; the old data directory is renamed, not deleted",
+	"rewinding": "this node is on timeline %s at LSN %s, but primary %s left that timeline at %s " +
+		"for timeline %s: saving a copy of the diverged WAL, then rewinding",
+	"awaiting_open_primary": "this node needs a rewind or a clone (its WAL history is %s); waiting for primary " +
+		"%s to accept connections",
 	"cloning_for_removed_wal":    "%s has removed the WAL this node needs: cloning from %s",
 	"following":                  "following %s, epoch %s: %s",
 	"leaving_abandoned_timeline": "timeline %s was abandoned: restarting to follow timeline %s of %s",
-	"keeping_cascade_slots":      "keeping slots only for the members that cascade from this node",
-	"copying_slots":              "restarting to take over logical slots of %s",
-	"ending_trial":               "restarting without the settings whose trial has ended",
+	"keeping_cascade_slots":      "updating replication slots: a standby needs slots only for its cascading standbys",
+	"copying_slots":              "restarting to load the logical slots copied from %s",
+	"ending_trial":               "the trial of new parameters has ended: restarting with the previous values",
 	"streaming":                  "streaming from %s, epoch %s, timeline %s, at %s",
 	"replaying_archive":          "replaying WAL from the archive, epoch %s, timeline %s, at %s",
 	"connecting":                 "connecting to %s, epoch %s, at %s",
-	"fetching_removed_wal":       "%s; getting the WAL it has removed from the archive",
-	"no_primary_to_follow":       "standing at timeline %s, %s; group %s has no primary to follow: %s",
-	"data_is_older_copy": "%s; the data directory here is an older copy than the one before: put that back, if it " +
-		"is there, as it may have commits that no other member has",
+	"fetching_removed_wal":       "%s; restoring WAL that the upstream server has removed from the archive",
+	"no_primary_to_follow": "there is no primary to follow: this node is on timeline %s at LSN %s, and the " +
+		"lease is %s",
+	"data_is_older_copy": "%s; the data directory was replaced by an older copy: restore the newer " +
+		"directory if it still exists, because it may have commits that no other member has",
 
 	// These reasons are about a group's lease and elections.
-	"cluster_superseded":          "incarnation %s has replaced this cluster: no primary is elected here",
-	"may_initialise":              "%s may create the data directory of group %s",
-	"initialising":                "group %s is being initialised by %s",
-	"no_initialiser":              "no member yet",
-	"awaiting_release":            "epoch %s of %s is revoked: waiting until it is given back or expires",
-	"holder_not_heard":            "%s holds epoch %s, not heard since this Raft leader took over %s ago",
-	"holder_heard":                "%s holds epoch %s, last heard %s ago",
-	"too_few_recruits":            "%s of %s members recruited after %s: %s%s%s",
-	"awaiting_more_recruits":      "%s recruited suffice; waiting %s for %s more",
-	"awaiting_healthy_recruit":    "%s could be elected, but is or was unhealthy: waiting up to %s for %s more",
-	"awaiting_recent_primary":     "%s took over %s ago and is up: waiting up to %s for it to come back%s",
-	"awaiting_crashed_primary":    "on_crash is stay: waiting up to %s for %s%s",
+	"cluster_superseded": "'matriarch recover' has replaced this cluster with incarnation %s: the old " +
+		"cluster elects no primary",
+	"may_initialise":   "%s was chosen to create the first data directory",
+	"initialising":     "waiting for %s to create the first data directory",
+	"no_initialiser":   "a member",
+	"awaiting_release": "the lease of epoch %s was revoked: waiting until %s releases it or it expires",
+	"holder_not_heard": "%s holds the lease of epoch %s; no heartbeat since this node became Raft leader " +
+		"%s ago",
+	"holder_heard":           "%s holds the lease of epoch %s; last heartbeat %s ago",
+	"too_few_recruits":       "cannot elect a primary safely: %s of %s member{s} answered after %s: %s%s%s",
+	"awaiting_more_recruits": "enough members have answered (%s); waiting up to %s for %s more",
+	"awaiting_healthy_recruit": "%s could be elected, but is or recently was unhealthy: waiting up to %s for %s " +
+		"more member{s}",
+	"awaiting_recent_primary": "%s became primary only %s ago and its agent is running: waiting up to %s for its " +
+		"PostgreSQL to return%s",
+	"awaiting_crashed_primary":    "on_crash is set to stay: waiting up to %s for %s to restart%s",
 	"awaiting_restarting_primary": "%s was shut down cleanly: waiting up to %s for it to start again%s",
-	"awaiting_candidate":          "waiting up to %s for %s%s",
-	"awaiting_last_primary": "group %s: automatic_failover is off: waiting until %s is back with every " +
-		"acknowledged commit; switch it on, or fail over by hand, and another takes over%s",
-	"no_electable_recruit": "%s members recruited, none may become primary (nofailover, a timeline that is not " +
-		"the recorded one, or behind a node that may not)%s%s",
+	"awaiting_candidate":          "waiting up to %s for the requested candidate %s%s",
+	"awaiting_last_primary": "automatic_failover is off: waiting until %s returns with every acknowledged " +
+		"commit; to promote another member, enable automatic_failover or fail over manually%s",
+	"no_electable_recruit": "%s member{s} answered, but none can become primary (each is tagged nofailover, " +
+		"is on an unrecorded timeline, or is behind a member that cannot be promoted)%s%s",
 
 	// These reasons are about early failover.
-	"asking_standbys":        "asking its standbys",
-	"probing":                "%s has been silent for %s; %s",
-	"no_primary":             "it has no primary",
-	"already_revoked":        "the lease is revoked already",
+	"asking_standbys":        "asking its standbys whether they can reach it",
+	"probing":                "primary %s has not responded for %s; %s",
+	"no_primary":             "there is no primary",
+	"already_revoked":        "the lease is already revoked",
 	"automatic_failover_off": "automatic_failover is off",
 	"early_failover_off":     "early_failover is off",
-	"asynchronous":           "it replicates asynchronously",
-	"single_member":          "it has one member",
-	"sync_unknown":           "the synchronous set is unknown",
-	"recent_early_failover":  "it failed over early %s ago",
-	"too_few_standbys_up":    "not enough of its standbys are up: %s",
+	"asynchronous":           "replication is asynchronous",
+	"single_member":          "there is only one member",
+	"sync_unknown":           "the synchronous standbys are unknown",
+	"recent_early_failover":  "the last early failover was only %s ago",
+	"too_few_standbys_up":    "too few standbys are up: %s",
 	"no_standby_confirms":    "no standby is synchronous",
 
 	// These reasons are about maintenance.
-	"replacing_sentinel": "the sentinel is gone: starting another, and leaving PostgreSQL alone",
-	"last_known_maintenance": "PostgreSQL is left alone: when this node last had contact with its group, the " +
-		"group was under maintenance",
-	"watching_manual_start": "PostgreSQL was started by hand: watching it",
-	"restoring_deadline":    "the maintenance ends: PostgreSQL gets its deadline back",
-	"under_maintenance":     "group %s is under maintenance, begun by %s: PostgreSQL is left alone%s",
+	"replacing_sentinel": "the sentinel process has exited: starting a new one without touching PostgreSQL",
+	"last_known_maintenance": "not managing PostgreSQL: maintenance mode was on when this node last had contact with " +
+		"the cluster",
+	"watching_manual_start": "monitoring a PostgreSQL server that was started manually",
+	"restoring_deadline":    "maintenance mode is ending: PostgreSQL will again be stopped if its lease expires",
+	"under_maintenance":     "maintenance mode was started by %s: Matriarch is not managing PostgreSQL%s",
 
 	// These reasons are about promotion.
-	"replaying_without_delay": "epoch %s is granted; replaying without delay, at %s of %s",
-	"unblocking_replay":       "epoch %s is granted; replay stands at %s of %s: %s; ending that",
-	"replaying_for_promotion": "epoch %s is granted; replaying, at %s",
-	"declining_grant": "epoch %s was granted for the WAL up to %s, but replay ended at %s on timeline %s: giving " +
-		"the lease back",
-	"bound_by_pledge": "epoch %s is granted, but this node pledged to a primary to stay a standby " +
-		"for another %s",
-	"promoting":                "epoch %s is ours for %s: promoting at %s",
-	"awaiting_first_keepalive": "epoch %s is granted, its first keepalive is not answered yet",
+	"replaying_without_delay": "elected primary for epoch %s: replaying WAL without delay before promotion, at %s " +
+		"of %s",
+	"unblocking_replay": "elected primary for epoch %s, but replay is blocked at %s of %s: %s; unblocking " +
+		"replay",
+	"replaying_for_promotion": "elected primary for epoch %s: replaying WAL before promotion, at %s",
+	"declining_grant": "elected primary for epoch %s with WAL up to %s, but replay ended at %s on timeline " +
+		"%s: releasing the lease",
+	"bound_by_pledge": "elected primary for epoch %s, but this node promised a primary in failsafe mode to " +
+		"remain a standby for another %s",
+	"promoting": "this node holds the lease of epoch %s (valid for %s): promoting at LSN %s",
+	"awaiting_first_keepalive": "elected primary for epoch %s: waiting for the Raft leader to acknowledge the first " +
+		"lease renewal",
 
 	// These reasons are about a restore.
-	"stopping_for_swap": "the restored copy is complete: stopping PostgreSQL to switch to it",
-	"awaiting_stopped_primaries": "the restored copy is complete; waiting until the primaries of all groups " +
-		"have stopped",
-	"installing_copy": "the restored copy takes the place of the data, which is set aside",
+	"stopping_for_swap":          "the restored data directory is ready: stopping PostgreSQL to switch to it",
+	"awaiting_stopped_primaries": "the restored data directory is ready; waiting until every primary has stopped",
+	"installing_copy":            "switching to the restored data directory; the former one is renamed, not deleted",
 
 	// These reasons are about switchovers and restarts.
-	"operation_due": "the time of the %s planned by %s has come",
-	"phase_done":    "%s: %s done after %s",
-	"phase_running": "%s: phase %s for %s",
+	"operation_due": "the %s scheduled by %s is due",
+	"phase_done":    "%s: phase %s completed after %s",
+	"phase_running": "%s: phase %s has been running for %s",
 
 	// These reasons are about an unhealthy primary.
 	"switching_from_unhealthy": "%s; switching over to %s",
-	"unhealthy_stays":          "%s; it stays primary: %s",
+	"unhealthy_stays":          "%s; it remains primary because %s",
 	"unhealthy_failover_off":   "failover_on_unhealthy is off",
-	"asynchronous_may_lose":    "it replicates asynchronously, so that a standby may lack commits",
-	"unhealthy_cooldown":       "the group was taken from an unhealthy primary %s ago, and is left alone for %s",
-	"no_healthy_candidate":     "no standby could take over%s",
-	"healthy_may_lack_commits": "the healthy standbys may lack commits: %s%s",
-	"other_switchover":         "a switchover of another group is under way",
+	"asynchronous_may_lose":    "replication is asynchronous, so a standby may be missing commits",
+	"unhealthy_cooldown":       "an unhealthy primary was already replaced %s ago, and unhealthy_cooldown is %s",
+	"no_healthy_candidate":     "no standby can take over%s",
+	"healthy_may_lack_commits": "the healthy standbys may be missing commits: %s%s",
+	"other_switchover":         "a switchover of another group is in progress",
 	"switchover_refused":       "the switchover was refused: %s",
-	"switchover_tried":         "a switchover was tried already",
+	"switchover_tried":         "a switchover was already attempted",
 	"recently_unhealthy":       "it was unhealthy %s ago",
 
 	// These reasons are about the candidates of a switchover.
-	"already_primary":         "it is the primary already",
-	"no_postgres":             "it has no PostgreSQL",
+	"already_primary":         "it is already the primary",
+	"no_postgres":             "it does not run PostgreSQL",
 	"tagged_nofailover":       "it is tagged nofailover",
-	"not_made_eligible":       "the primary has not made it eligible for failover yet",
+	"not_made_eligible":       "the primary has not yet recorded it as eligible for failover",
 	"not_promotable":          "it cannot be promoted",
 	"candidate_unhealthy":     "it is unhealthy: %s",
-	"agent_silent":            "its agent is silent",
-	"agent_silent_for":        "its agent has been silent for %s",
-	"candidate_delayed":       "it replays %s late: set its recovery_min_apply_delay to 0 first",
-	"tagged_nostream":         "it gets WAL from the archive only: remove its tag nostream first",
-	"tagged_replicatefrom":    "it streams from another standby: remove its tag replicatefrom first",
-	"candidate_not_streaming": "it does not stream from %s (last reported: %s)",
-	"nothing_reported":        "nothing",
-	"not_synchronous":         "it is not in the synchronous set, so it may lack commits",
-	"strict_would_wait": "the group is strict, and its commits would wait: %s standbys have to confirm them, %s " +
-		"would be there",
+	"agent_silent":            "its agent is not responding",
+	"agent_silent_for":        "its agent has not responded for %s",
+	"candidate_delayed":       "its replay is delayed by %s; set its recovery_min_apply_delay to 0 first",
+	"tagged_nostream":         "it receives WAL only from the archive; remove its nostream tag first",
+	"tagged_replicatefrom":    "it streams from another standby; remove its replicatefrom tag first",
+	"candidate_not_streaming": "it is not streaming from %s (last reported state: %s)",
+	"nothing_reported":        "none",
+	"not_synchronous":         "it is not a synchronous standby, so it may be missing commits",
+	"strict_would_wait": "commits would block afterwards: strict synchronous replication requires %s " +
+		"standby{s}, but %s would be available",
 
 	// These reasons are about failsafe mode, in which a standby promises the primary not to be promoted.
-	"pledge_other_group":     "it is not another member of group %s",
-	"pledge_invalid":         "%s is not a valid pledge duration",
+	"pledge_other_group":     "it is not a standby in group %s",
+	"pledge_invalid":         "%s is not a valid duration for a promise to remain a standby",
 	"pledge_promoting":       "it is being promoted",
-	"pledge_writable":        "its own PostgreSQL is writable, or about to be: epoch %s",
-	"pledge_newer_epoch":     "it knows epoch %s",
-	"pledge_epoch_over":      "epoch %s is over",
-	"pledge_leader_heard":    "it heard the Raft leader %s ago",
-	"pledge_sentinel_silent": "its sentinel does not answer",
-	"pledge_given":           "it stays a standby for %s",
+	"pledge_writable":        "its own PostgreSQL is writable or is being promoted (epoch %s)",
+	"pledge_newer_epoch":     "it has seen the newer epoch %s",
+	"pledge_epoch_over":      "epoch %s has ended",
+	"pledge_leader_heard":    "it had contact with the Raft leader %s ago",
+	"pledge_sentinel_silent": "its sentinel is not responding",
+	"pledge_given":           "it promises to remain a standby for %s",
 
 	// These reasons are about a manual failover.
-	"start_a_member": "; start a member that has the group's data",
+	"start_a_member": "; start a member that has a copy of the data",
 
 	// These reasons are about the state of a node.
 	"by_following":              "following",
 	"by_rewinding":              "rewinding to",
 	"clone_interrupted":         "a clone was interrupted",
 	"no_data_directory":         "no data directory",
-	"last_exit":                 ", it last ended with: %s",
-	"lease_free":                "free since epoch %s",
-	"lease_revoked":             "revoked (epoch %s of %s)",
-	"lease_of_earlier_sentinel": "of an earlier sentinel (epoch %s)",
-	"lease_held":                "with %s, epoch %s",
-	"no_upstream":               "follows no server",
-	"upstream":                  "follows %s",
+	"last_exit":                 " (it last exited with: %s)",
+	"lease_free":                "not held by any node (last epoch: %s)",
+	"lease_revoked":             "revoked (epoch %s, held by %s)",
+	"lease_of_earlier_sentinel": "held by a previous sentinel process of this node (epoch %s)",
+	"lease_held":                "held by %s (epoch %s)",
+	"admits_readers":            "only read-only clients can connect",
+	"admits_members":            "only read-only clients and other nodes can connect",
+	"admits_all":                "all clients can connect",
+	"commits_wait":              "commits wait for %s of the standbys %s",
+	"commits_do_not_wait":       "commits do not wait for a standby",
+	"standby_configuration":     "applying the standby configuration: %s",
+	"no_upstream":               "no upstream server",
+	"upstream":                  "replicating from %s",
 	"via_relay":                 "%s through %s",
-	"via_archive":               "%s through the archive",
-	"configuration":             "access %s, %s of %s confirm, %s",
+	"via_archive":               "%s through the WAL archive",
+	"configuration":             "applying the configuration: %s; %s; %s",
 
 	// These reasons are about the voters.
-	"voter_added":        "%s voters wanted, there are %s: %s gets a vote",
-	"voter_replaced":     "%s gets a vote in place of %s: %s",
+	"voter_added":        "the cluster should have %s Raft voter{s} but has %s: %s becomes a voter",
+	"voter_replaced":     "%s replaces %s as a Raft voter: %s",
 	"tagged_never_voter": "it is tagged never_voter",
-	"voter_silent":       "it has been silent for %s",
-	"arbiter_preferred":  "an arbiter votes where there is one",
-	"votes_spread":       "no group or zone shall have a majority of the votes",
-	"voter_demoted":      "%s voters wanted, there are %s: %s loses its vote",
+	"voter_silent":       "it has not responded for %s",
+	"arbiter_preferred":  "an arbiter is preferred as a voter",
+	"votes_spread":       "no single group or zone should have a majority of the voters",
+	"voter_demoted":      "the cluster should have %s Raft voter{s} but has %s: %s stops being a voter",
 }

@@ -9,11 +9,12 @@ func InconclusiveReason(t fsm.HealthCheck) string {
 	case !t.Failed:
 		return ""
 	case t.Code == "53300":
-		return "all connections are in use, those reserved for superusers too: the server counts as healthy, " +
-			"but raise max_connections or superuser_reserved_connections, or end some"
+		return "all connections are in use, including those reserved for superusers; the server still counts as " +
+			"healthy, but you should raise max_connections or superuser_reserved_connections, or terminate some " +
+			"sessions"
 	case t.Errno == "ENOENT":
-		return "its Unix socket was removed: the server counts as healthy, " +
-			"and the next start of PostgreSQL makes it again"
+		return "PostgreSQL's Unix socket was removed; the server still counts as healthy, and recreates the socket " +
+			"at its next start"
 	}
 	return t.Text
 }

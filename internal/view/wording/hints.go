@@ -10,32 +10,33 @@ import (
 // hintTexts holds the advice that is appended to the error message of a refused command. {} is the placeholder for the
 // hint's argument.
 var hintTexts = map[fsm.HintCode]string{
-	fsm.HintAbortOtherRestore: ": 'matriarch restore --abort' cancels it",
+	fsm.HintAbortOtherRestore: "; to cancel it, run 'matriarch restore --abort'",
 	fsm.HintAbortRestore:      " with 'matriarch restore --abort'",
-	fsm.HintAskForLogin:       ": ask an admin to create another with 'matriarch user add'",
-	fsm.HintBackUpForRestore:  ": 'matriarch backup create' makes one",
-	fsm.HintBackUpForTest:     ": matriarch backup create",
-	fsm.HintChangeTLSInSteps: "; set it to both, wait until 'matriarch list' " +
-		"shows all standbys streaming, then to {}",
+	fsm.HintAskForLogin:       "; ask an admin to create a new token with 'matriarch user add'",
+	fsm.HintBackUpForRestore:  "; create one with 'matriarch backup create'",
+	fsm.HintBackUpForTest:     "; create one with 'matriarch backup create'",
+	fsm.HintChangeTLSInSteps: "; first set it to both, wait until 'matriarch list' shows all standbys streaming, " +
+		"and then set it to {}",
 	fsm.HintChooseBackupTool:   " (matriarch config set backup=pgbackrest)",
-	fsm.HintCreateAnotherToken: ": make another with `matriarch token create`",
-	fsm.HintCreateToken:        "; make one with `matriarch token create`",
-	fsm.HintDeleteAside: ": 'matriarch status {}' shows where; delete those " +
-		"you do not need, then restore again",
-	fsm.HintDisableFailover: "; to keep Matriarch from choosing another: matriarch " +
-		"config set --group {} automatic_failover=false",
+	fsm.HintCreateAnotherToken: "; create a new token with 'matriarch token create'",
+	fsm.HintCreateToken:        "; create a token with 'matriarch token create'",
+	fsm.HintDeleteAside: "; 'matriarch status {}' lists the directories: delete those that you do not need, " +
+		"then run the restore again",
+	fsm.HintDisableFailover: "; to prevent an automatic failover, run 'matriarch config set --group {} " +
+		"automatic_failover=false'",
 	fsm.HintEditAgain:      "; see 'matriarch config history', then edit again",
 	fsm.HintEnableFailover: " (matriarch config set --group {} automatic_failover=true)",
 	fsm.HintEndMaintenance: " (matriarch maintenance end --group {})",
-	fsm.HintFailOver:       ": use `matriarch failover --group {}`",
-	fsm.HintFinishUpgrade:  ", then run `matriarch upgrade finish`",
-	fsm.HintListBackups:    ": see 'matriarch backup list'",
-	fsm.HintListDefects:    ": 'matriarch backup list' shows why",
-	fsm.HintListPoints:     ": 'matriarch backup list' shows them; a time is written as 2026-12-21 02:10:30",
-	fsm.HintListSlots:      ": see 'matriarch slots list'",
-	fsm.HintRemoveUsers:    ": remove some with 'matriarch user remove'",
-	fsm.HintRetireGroup:    " (matriarch citus remove-group {})",
-	fsm.HintRevokeTokens:   ": revoke some with 'matriarch token revoke'",
+	fsm.HintFailOver:       "; use 'matriarch failover --group {}' instead",
+	fsm.HintFinishUpgrade:  ", then run 'matriarch upgrade finish'",
+	fsm.HintListBackups:    "; see 'matriarch backup list'",
+	fsm.HintListDefects:    "; 'matriarch backup list' shows why",
+	fsm.HintListPoints: "; 'matriarch backup list' shows the restore points, and a time has the form " +
+		"2026-12-21 02:10:30",
+	fsm.HintListSlots:    "; see 'matriarch slots list'",
+	fsm.HintRemoveUsers:  "; remove unused ones with 'matriarch user remove'",
+	fsm.HintRetireGroup:  " (matriarch citus remove-group {})",
+	fsm.HintRevokeTokens: "; revoke unused ones with 'matriarch token revoke'",
 }
 
 // Hint returns the advice to append to the error message of a refused command, including the leading punctuation. It

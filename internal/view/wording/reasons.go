@@ -2,123 +2,132 @@ package wording
 
 import (
 	"cmp"
-	"fmt"
 	"strings"
 
 	"matriarch/fsm"
 )
 
-// reasonFormats holds the message format for each reason code. Each %s is replaced by the reason's next argument.
+// electedSyncSet is the end of the format for fsm.ReasonElected. Describe replaces it if no standby is synchronous.
+const electedSyncSet = "commits will wait for %s of %s standby{s}"
+
+// reasonFormats holds the message format for each reason code. Each %s is replaced by the reason's next argument. {s}
+// is a plural ending, which is left out if the preceding argument is 1.
 var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonRemark: " (%s)",
 	fsm.ReasonAbout:  "%s: %s",
 
-	fsm.ReasonRecruiting:   "the lease of group %s is free since epoch %s: recruiting %s members",
-	fsm.ReasonElected:      "%s stands at %s on timeline %s, %s of %s recruited; %s of %s will confirm",
-	fsm.ReasonBestRecruit:  "best",
-	fsm.ReasonLossAccepted: "named by %s, who accepts the loss of what it lacks%s, one",
-	fsm.ReasonBytesLost:    "%s bytes of what %s had reported",
-	fsm.ReasonSyncSetUnknown: "the synchronous set is unknown since the control plane was rebuilt: every member of " +
-		"the group must answer, or an operator must name the data directory to trust (matriarch failover --group G " +
-		"--candidate N --trust)",
-	fsm.ReasonVisibleWALMissing: "clients may have read all that the primary of epoch %s had when it stopped; the " +
-		"members that answered lack some of that WAL",
-	fsm.ReasonNoSyncStandby:        "only the last primary has every acknowledged commit: no standby was synchronous",
-	fsm.ReasonStandbysMissing:      "any %s of %s standbys could have acknowledged a commit; %s did not answer",
-	fsm.ReasonAwaitingAsyncPrimary: "asynchronous group: giving %s %s to come back",
-	fsm.ReasonNoCandidate:          "no candidate has answered",
-	fsm.ReasonCandidateLags: "asynchronous group: %s is %s bytes behind the last position known of %s, more than " +
-		"maximum_lag %s",
-	fsm.ReasonOldTimeline: "has not reached the newest timeline, which the setting check_timeline asks for: it is " +
-		"on timeline %s",
-	fsm.ReasonNotEligible: "joined without the last primary's knowledge, which may stay up by failsafe",
-	fsm.ReasonOlderCopy: "its data directory was replaced by an older copy, and may lack commits that it " +
-		"confirmed: put the newer one back, if it is there",
-	fsm.ReasonWALDamaged: "its WAL is damaged or missing: it is readable up to %s, but once reached %s",
-	fsm.ReasonWALBehindReport: "its WAL ends at %s on timeline %s, but it once reported %s on timeline %s: it is an " +
-		"older copy of the node, or its WAL is damaged or missing",
+	fsm.ReasonRecruiting: "group %s has no primary after epoch %s: starting an election among %s member{s}",
+	fsm.ReasonElected: "%s was elected at LSN %s on timeline %s: %s; %s member{s} " +
+		"answered; " + electedSyncSet,
+	fsm.ReasonBestRecruit:  "it is the best candidate",
+	fsm.ReasonLossAccepted: "%s chose it and accepts the loss of any commits that it is missing%s",
+	fsm.ReasonBytesLost:    "%s bytes of WAL that %s had reported",
+	fsm.ReasonSyncSetUnknown: "the synchronous standbys are unknown because the cluster state was rebuilt: " +
+		"every member must answer, or an operator must choose the node whose data to trust (matriarch failover " +
+		"--group G --candidate N --trust)",
+	fsm.ReasonVisibleWALMissing: "the members that answered are missing WAL from the primary of epoch %s, and " +
+		"clients may have read those changes",
+	fsm.ReasonNoSyncStandby: "only the last primary is known to have every acknowledged commit, because no " +
+		"standby was synchronous",
+	fsm.ReasonStandbysMissing: "a commit may exist on only %s of the %s synchronous standby{s}, and %s did not " +
+		"answer",
+	fsm.ReasonAwaitingAsyncPrimary: "replication is asynchronous: waiting for the last primary %s to return, for up " +
+		"to %s",
+	fsm.ReasonNoCandidate: "no candidate has answered",
+	fsm.ReasonCandidateLags: "replication is asynchronous, and %s is %s bytes behind the last known position " +
+		"of %s, which exceeds maximum_lag (%s)",
+	fsm.ReasonOldTimeline: "it is still on timeline %s, but the setting check_timeline requires the newest " +
+		"timeline",
+	fsm.ReasonNotEligible: "it joined without the knowledge of the last primary, which may still be running " +
+		"in failsafe mode",
+	fsm.ReasonOlderCopy: "its data directory was replaced by an older copy, and may be missing commits " +
+		"that it acknowledged; restore the newer directory if it still exists",
+	fsm.ReasonWALDamaged: "its WAL is damaged or missing: it is readable up to %s, but previously reached %s",
+	fsm.ReasonWALBehindReport: "its WAL ends at %s on timeline %s, but it previously reported %s on timeline " +
+		"%s: its data directory is an older copy, or its WAL is damaged or missing",
 
-	fsm.ReasonFailoverRequested: "%s to %s asked for by %s",
+	fsm.ReasonFailoverRequested: "%s to %s requested by %s",
 	fsm.ReasonBestStandby:       "the best standby",
-	fsm.ReasonHolderSilent:      "%s has been silent for %s, and %s",
+	fsm.ReasonHolderSilent:      "primary %s has not responded for %s, and its standbys cannot reach it (%s)",
 	fsm.ReasonHolderUnhealthy:   "%s is unhealthy: %s",
-	fsm.ReasonHolderNotStopping: "%s was asked to stop for a %s and has not for %s",
-	fsm.ReasonPortAnswers:       "its port answers",
-	fsm.ReasonPortTimeout:       "its port: no answer within %s ms",
-	fsm.ReasonPortError:         "its port: %s",
-	fsm.ReasonReceiverActive:    "heard from it %s ms ago",
+	fsm.ReasonHolderNotStopping: "%s was asked to shut down for a %s, but is still running after %s",
+	fsm.ReasonPortAnswers:       "the primary's port responds",
+	fsm.ReasonPortTimeout:       "the primary's port did not respond within %s ms",
+	fsm.ReasonPortError:         "could not connect to the primary's port: %s",
+	fsm.ReasonReceiverActive:    "received a message from the primary %s ms ago",
 	fsm.ReasonNodeStopping:      "the node is being stopped",
-	fsm.ReasonServerEnded:       "its PostgreSQL has ended",
+	fsm.ReasonServerEnded:       "PostgreSQL has exited",
 
-	fsm.ReasonExited:          "the postmaster ended by itself",
+	fsm.ReasonExited:          "the postmaster exited without a request from Matriarch",
 	fsm.ReasonShutDown:        "Matriarch stopped PostgreSQL (%s shutdown)",
 	fsm.ReasonKilled:          "Matriarch killed PostgreSQL",
-	fsm.ReasonLeaseEnds:       "the lease of epoch %s ends in %s",
-	fsm.ReasonLeaseEnded:      "the lease of epoch %s ended %s ago",
-	fsm.ReasonNoDeadline:      "no deadline came for the adopted primary",
-	fsm.ReasonPromotedOutside: "the server became writable without a promotion by the sentinel",
+	fsm.ReasonLeaseEnds:       "the lease of epoch %s expires in %s",
+	fsm.ReasonLeaseEnded:      "the lease of epoch %s expired %s ago",
+	fsm.ReasonNoDeadline:      "the adopted primary did not receive a lease in time",
+	fsm.ReasonPromotedOutside: "PostgreSQL became writable, but Matriarch did not promote it",
 
-	fsm.ReasonSyncStep:       "by way of %s of %s: %s",
-	fsm.ReasonSyncOff:        "commits wait for no standby any more, not for %s of %s: mode off",
-	fsm.ReasonSyncCount:      "commits wait for %s of %s, not %s: %s",
-	fsm.ReasonSyncJoin:       "%s joins the synchronous set: streams, %s bytes behind",
-	fsm.ReasonSyncLeave:      "%s leaves the synchronous set: %s",
+	fsm.ReasonSyncStep: "as an intermediate step, commits wait for %s of the standbys %s: %s",
+	fsm.ReasonSyncOff: "synchronous replication was turned off: commits no longer wait for %s of the standbys " +
+		"%s",
+	fsm.ReasonSyncCount:      "commits now wait for %s of the standbys %s instead of %s (replication: %s)",
+	fsm.ReasonSyncJoin:       "%s becomes a synchronous standby: it is streaming, and is %s byte{s} behind",
+	fsm.ReasonSyncLeave:      "%s is no longer a synchronous standby: %s",
 	fsm.ReasonNotMember:      "it is not a member",
-	fsm.ReasonStandbyMissing: "missing for %s",
-	fsm.ReasonStandbyLags:    "%s bytes behind, more than maximum_lag_on_syncnode %s",
-	fsm.ReasonNoSyncTag:      "it confirms no commits any more (nosync)",
-	fsm.ReasonCascades:       "it is to stream from %s (replicatefrom)",
-	fsm.ReasonDelayed:        "it is delayed, and enough other standbys confirm commits",
-	fsm.ReasonPrimaryZone:    "it is in the primary's zone, and enough standbys in other zones confirm commits",
+	fsm.ReasonStandbyMissing: "it has not been streaming for %s",
+	fsm.ReasonStandbyLags:    "it is %s bytes behind, which exceeds maximum_lag_on_syncnode (%s)",
+	fsm.ReasonNoSyncTag:      "it is tagged nosync",
+	fsm.ReasonCascades:       "it is configured to stream from %s (replicatefrom)",
+	fsm.ReasonDelayed:        "it is a delayed standby, and enough other standbys acknowledge commits",
+	fsm.ReasonPrimaryZone:    "it is in the primary's zone, and enough standbys in other zones acknowledge commits",
 
 	fsm.ReasonRestart:        "restart of %s",
 	fsm.ReasonSwitchover:     "switchover %s -> %s",
 	fsm.ReasonRestarted:      "restarted %s, primary of group %s%s",
 	fsm.ReasonSwitchedOver:   "switched over group %s: %s -> %s%s",
 	fsm.ReasonWritesPaused:   ", writes paused %s ms",
-	fsm.ReasonBlockersEnded:  "ended blocking transactions: %s",
+	fsm.ReasonBlockersEnded:  "terminated blocking transactions: %s",
 	fsm.ReasonPair:           "%s, %s",
 	fsm.ReasonAndMore:        "%s, and %s more",
 	fsm.ReasonSession:        "database %s of group %s at %s: %spid %s, user %s, application %s, %s for %s%s",
 	fsm.ReasonShardMove:      "shard move, ",
-	fsm.ReasonSlotsNotCopied: "%s: %s; it is copied once its consumer has moved on; --force goes without",
-	fsm.ReasonMetadataPending: "not all rows of pg_dist_node could be written in the pause, Matriarch writes them " +
-		"later: %s",
-	fsm.ReasonOverdue:          "its time was %s ago, and no leader was there to begin it",
-	fsm.ReasonPhaseTimeout:     "phase %s took longer than %s",
-	fsm.ReasonCandidateLeft:    "%s has left the synchronous set since the check",
-	fsm.ReasonCandidateBehind:  "%s does not have everything that %s has%s",
-	fsm.ReasonCandidateSilent:  "%s cannot be asked%s",
-	fsm.ReasonOutage:           "%s: no primary for %s: %s%s; the group waits on without it",
+	fsm.ReasonSlotsNotCopied: "%s: %s; retry later, or use --force to switch over without the slot",
+	fsm.ReasonMetadataPending: "could not update all rows of pg_dist_node while clients were paused (Matriarch will " +
+		"retry): %s",
+	fsm.ReasonOverdue:          "it was scheduled for %s ago, but there was no Raft leader to start it",
+	fsm.ReasonPhaseTimeout:     "phase %s timed out after %s",
+	fsm.ReasonCandidateLeft:    "candidate %s is no longer a synchronous standby",
+	fsm.ReasonCandidateBehind:  "%s is missing WAL that %s has%s",
+	fsm.ReasonCandidateSilent:  "%s did not take part in the election%s",
+	fsm.ReasonOutage:           "%s: there has been no primary for %s: %s%s; the election continues as a failover",
 	fsm.ReasonCancelled:        "cancelled by %s",
-	fsm.ReasonReplaced:         "a failover that %s asked for takes its place",
-	fsm.ReasonBackupsOff:       "the setting backup is off",
-	fsm.ReasonTesterSilent:     "%s, which was running it, does not answer",
-	fsm.ReasonRestoreAborted:   "given up by %s",
-	fsm.ReasonRestoreOvertaken: "group %s has elected a primary meanwhile; restore again",
+	fsm.ReasonReplaced:         "replaced by a failover that %s requested",
+	fsm.ReasonBackupsOff:       "backups are turned off (setting backup)",
+	fsm.ReasonTesterSilent:     "node %s, which was running the restore test, is not responding",
+	fsm.ReasonRestoreAborted:   "aborted by %s",
+	fsm.ReasonRestoreOvertaken: "group %s elected a primary during the restore; run the restore again",
 
-	fsm.ReasonAcceptLossByHand: "; only if the others never come back: " +
-		"'matriarch failover --group %s --candidate %s --accept-data-loss' goes on with what %s has",
-	fsm.ReasonTrustByHand: "; only if the others never come back: " +
-		"'matriarch failover --group %s --candidate %s --trust' goes on with what %s has",
-	fsm.ReasonRecoverByHand: "; only if the others never come back: 'matriarch recover', and then " +
-		"'matriarch failover --group %s --candidate %s --trust' goes on with what %s has",
-	fsm.ReasonCandidateReadOnly: "it would take no writes, as default_transaction_read_only is on there: " +
+	fsm.ReasonAcceptLossByHand: "; only if the other members are permanently lost, run 'matriarch failover --group " +
+		"%s --candidate %s --accept-data-loss' to continue with the data of %s",
+	fsm.ReasonTrustByHand: "; only if the other members are permanently lost, run 'matriarch failover --group " +
+		"%s --candidate %s --trust' to continue with the data of %s",
+	fsm.ReasonRecoverByHand: "; only if the other members are permanently lost, run 'matriarch recover' and then " +
+		"'matriarch failover --group %s --candidate %s --trust' to continue with the data of %s",
+	fsm.ReasonCandidateReadOnly: "it would not accept writes, because default_transaction_read_only is on; " +
 		"'matriarch status' shows the fix",
-	fsm.ReasonEndWithLoss: "To go on with the data of %s and lose such commits: " +
-		"'matriarch maintenance end --group %s --primary %s --accept-data-loss'",
-	fsm.ReasonOtherHistory: "its data has another history ('matriarch reinit' clones it) than that of",
-	fsm.ReasonFailoverOff: "group %s has no primary, and automatic_failover is off: bring %s back, " +
-		"switch it on (matriarch config set --group %s automatic_failover=true), or fail over by hand",
-	fsm.ReasonOtherSystemID: "the data directory here is of another database cluster (system identifier %s, " +
-		"that of group %s is %s), as after pg_upgrade or initdb: put the former one back, and the maintenance " +
-		"ends; or make a new cluster of this one with 'matriarch bootstrap --adopt'",
-	fsm.ReasonMaintenanceEnding: "; it ends once the primary's node answers. If that is lost, " +
-		"'matriarch maintenance end --group %s --primary NODE' goes on with another",
-	fsm.ReasonRewindStopped: "%s: the setting rewind_failure says stop; its data stays as it is until " +
-		"'matriarch reinit %s' clones it again",
-	fsm.ReasonAwaitingSwap: "waiting until %s has put the restored copy in the place of its data; " +
-		"'matriarch restore --abort' goes on with the former data",
+	fsm.ReasonEndWithLoss: "To continue with the data of %s and lose such commits, run 'matriarch maintenance " +
+		"end --group %s --primary %s --accept-data-loss'",
+	fsm.ReasonOtherHistory: "this node needs 'matriarch reinit', because its WAL history differs from that of",
+	fsm.ReasonFailoverOff: "group %s has no primary, and automatic_failover is off; bring %s back, enable " +
+		"automatic failover (matriarch config set --group %s automatic_failover=true), or fail over manually",
+	fsm.ReasonOtherSystemID: "the data directory belongs to a different database cluster (system identifier %s, " +
+		"but group %s has %s), for example after pg_upgrade or initdb; restore the former directory to end " +
+		"maintenance mode, or create a new cluster from this one with 'matriarch bootstrap --adopt'",
+	fsm.ReasonMaintenanceEnding: "; maintenance mode ends when the primary's agent responds. If that node is lost, " +
+		"choose another primary with 'matriarch maintenance end --group %s --primary NODE'",
+	fsm.ReasonRewindStopped: "%s; rewind_failure is set to stop, so the data directory stays unchanged until you " +
+		"run 'matriarch reinit %s'",
+	fsm.ReasonAwaitingSwap: "waiting for %s to replace its data directory with the restored one; run 'matriarch " +
+		"restore --abort' to keep the former data",
 }
 
 // Describe returns the English message for an fsm.Reason or an fsm.Condition. It returns "" for a zero value.
@@ -155,12 +164,27 @@ func Describe(value fsm.Describable) string {
 			fields[i] = r.Args[i].Value
 		}
 		return Condition(fsm.Condition{Code: fsm.ConditionCode(r.Code), Args: fields}).Sentence
+	case r.Code == fsm.ReasonElected && len(texts) > 5 && texts[5] == "0":
+		format = strings.TrimSuffix(format, electedSyncSet) + "commits will not wait for a standby"
 	}
-	args := make([]any, strings.Count(format, "%s")) // A compromised node may send the wrong number of arguments.
-	for i := range args {
-		if args[i] = ""; i < len(texts) {
-			args[i] = texts[i]
+	return expandFormat(format, texts)
+}
+
+// expandFormat replaces each %s in format with the next argument, and each {s} with a plural ending. It tolerates the
+// wrong number of arguments, which a compromised node may send.
+func expandFormat(format string, args []string) string {
+	parts := strings.Split(format, "%s")
+	var out strings.Builder
+	out.WriteString(parts[0])
+	for i, part := range parts[1:] {
+		arg, ending := "", "s"
+		if i < len(args) {
+			arg = args[i]
 		}
+		if arg == "1" {
+			ending = ""
+		}
+		out.WriteString(arg + strings.ReplaceAll(part, "{s}", ending))
 	}
-	return fmt.Sprintf(format, args...)
+	return out.String()
 }

@@ -9,10 +9,11 @@ import (
 
 // settingHints holds suffixes for the help texts of some settings. Each suffix names a related command.
 var settingHints = map[string]string{
-	"rewind_failure":      " and wait for 'matriarch reinit'",
-	"backup_at":           "; off: after the first only by 'matriarch backup create'",
-	"restore_point_every": "; off: only with 'matriarch backup point'",
-	"restore_test_every":  "; off: only with 'matriarch backup test'",
+	"rewind_failure": " and wait for 'matriarch reinit'",
+	"backup_at": "; if off, only the first backup is automatic, and 'matriarch backup create' takes " +
+		"further ones",
+	"restore_point_every": "; if off, only 'matriarch backup point' creates restore points",
+	"restore_test_every":  "; if off, only 'matriarch backup test' runs a restore test",
 }
 
 // SettingHelp returns the help text of a setting.
