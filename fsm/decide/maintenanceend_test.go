@@ -104,7 +104,7 @@ func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
 	s.Groups[0], s.Nodes["a"] = g, a
 	wal := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": wal}, wording.Describe)
-	if err == nil || !strings.Contains(err.Error(), "it once reported") {
+	if err == nil || !strings.Contains(err.Error(), "it previously reported") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -131,7 +131,7 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	s.Groups[0] = g
 	primary := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": primary, "b": {}}, wording.Describe)
-	if err == nil || !strings.Contains(err.Error(), "n-b has been a primary") {
+	if err == nil || !strings.Contains(err.Error(), "n-b was a primary") {
 		t.Errorf("got %v", err)
 	}
 	clone := primary
@@ -139,7 +139,7 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	for _, next := range []fsm.NodeID{"a", "b"} {
 		summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": clone}
 		err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{Primary: next}, summaries, wording.Describe)
-		if err == nil || !strings.Contains(err.Error(), "n-b was promoted by hand and is a standby again") {
+		if err == nil || !strings.Contains(err.Error(), "n-b was promoted manually and is a standby again") {
 			t.Errorf("after a clone by hand, with %s as primary: got %v", next, err)
 		}
 	}

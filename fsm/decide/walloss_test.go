@@ -46,11 +46,11 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 		{"damaged WAL", edits{recruits(damaged, c)}, "", "n-b: its WAL is damaged or missing"},
 		{"the advice names the most WAL", edits{recruits(damaged, c)}, "", "--candidate n-b --accept-data-loss"},
 		{"a damaged last primary", edits{recruits(withExtent(a, 0, 400), c)}, "", "n-a: its WAL is damaged"},
-		{"a copy of the machine", edits{recruits(b, c), reportedFlush("b", 208)}, "", "older copy of the node"},
+		{"a copy of the machine", edits{recruits(b, c), reportedFlush("b", 208)}, "", "data directory is an older copy"},
 		{"a copy on an earlier timeline", edits{
 			recruits(Recruit{Node: "b", Timeline: 1, LSN: 90}, c),
 			reportedFlush("b", 120),
-		}, "", "older copy of the node"},
+		}, "", "data directory is an older copy"},
 		{"the last primary returns", edits{recruits(a, damaged, c)}, "a", ""},
 		{"the operator accepts the loss", edits{recruits(damaged, c), accepts("b")}, "b", "accepts the loss"},
 		{"named at the end of a maintenance", edits{recruits(b, c), namedAtEnd(true)}, "b", ""},

@@ -54,9 +54,9 @@ func TestRecruitRefusals(t *testing.T) {
 			epochN(2), "creating replica is under way",
 		},
 		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "under way"},
-		{"promised more", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has promised"},
-		{"an old state here", func(*fixture) {}, epochN(7), "not the one this election rests on"},
-		{"granted already", func(*fixture) {}, epochN(1), "not the one this election rests on"},
+		{"promised more", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has already taken part"},
+		{"an old state here", func(*fixture) {}, epochN(7), "differs from the state on which this election is based"},
+		{"granted already", func(*fixture) {}, epochN(1), "differs from the state on which this election is based"},
 		{"a silent sentinel", func(b *fixture) { b.sentinelSilent = true }, epochN(2), "does not answer"},
 		{
 			"the promise fails",

@@ -111,7 +111,7 @@ func TestPatronisRequests(t *testing.T) {
 		{"POST /restart", `{"when":"now"}`, standby, 400, "Unknown filter for the scheduled restart: when"},
 		{"POST /restart", `{"timeout":7}`, hangs, 503, "postgres is still starting"},
 		{"POST /restart", ``, func(w *writer) { w.fails = "a session is in the way" }, 503, "restart failed: a session is in the way"},
-		{"POST /restart", ``, on(viewtest.Coord2, func(st *view.Status) { st.Self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("x")) }), 503, "restart failed: coord-2: PostgreSQL would not start again: shared_preload_libraries names x, which this host does not have: install it, or correct the setting; nothing was restarted"},
+		{"POST /restart", ``, on(viewtest.Coord2, func(st *view.Status) { st.Self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("x")) }), 503, "restart failed: coord-2: PostgreSQL would fail to restart: library x in shared_preload_libraries is not installed on this host; install it, or correct the parameter; nothing was restarted"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, nil, 202, "Restart scheduled"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, planned(fsm.Restart), 409, "Another restart is already scheduled"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, paused, 500, "Can't schedule restart in the paused state"},

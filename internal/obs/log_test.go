@@ -56,7 +56,7 @@ func TestLevelHidesLesserMessages(t *testing.T) {
 
 func TestNewLoggerRefuses(t *testing.T) {
 	for _, o := range []options{{"", "json"}, {"trace", "json"}, {"INFO", "json"}, {"info+1", "json"}, {"info", ""}, {"info", "xml"}} {
-		if _, err := NewLogger(os.Stderr, o.level, o.format); err == nil || !strings.HasPrefix(err.Error(), "set up log: ") {
+		if _, err := NewLogger(os.Stderr, o.level, o.format); err == nil || !strings.HasPrefix(err.Error(), "invalid log ") {
 			t.Errorf("%+v: %v", o, err)
 		}
 	}

@@ -36,7 +36,7 @@ func TestCheckLogin(t *testing.T) {
 			"no socket",
 			pgmanager.Observation{Running: true, Reachable: true},
 			&removed,
-			"its Unix socket /run/socket was removed",
+			"the Unix socket /run/socket was removed",
 		},
 		{"no server", pgmanager.Observation{}, &removed, ""},
 	} {

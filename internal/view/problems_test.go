@@ -123,8 +123,8 @@ var wordings = []struct {
 	}))},
 	{"primary-opening", "group 1: clients wait while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
 	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Shutdown = &fsm.CleanShutdown{} }))},
-	{"primary-unhealthy", "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }), func(st *view.Status) {
-		st.LeaderDecisions[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why"}
+	{"primary-unhealthy", "work1-2 is unhealthy: PostgreSQL refuses connections; see its log for the reason; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }), func(st *view.Status) {
+		st.LeaderDecisions[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "work1-2 is unhealthy: PostgreSQL refuses connections; see its log for the reason; it stays primary: why"}
 		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
 	})},
@@ -140,7 +140,7 @@ var wordings = []struct {
 	})},
 	{"node-silent", "work1-1 is silent", 12 * time.Second, viewtest.Degraded()},
 	{"node-silent", "work1-1 is silent", 0, edited(func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work1) })},
-	{"node-unhealthy", "work1-1 is unhealthy: it refuses sessions: its own log has the reason", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }))},
+	{"node-unhealthy", "work1-1 is unhealthy: PostgreSQL refuses connections; see its log for the reason", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }))},
 	{"not-streaming", "work1-1 does not stream: stopped: no pg_cron", 0, edited(standby(func(r *fsm.Report) {
 		r.State, r.Conditions = "stopped", fsm.Conditions{fsm.ActionFailed.With("no pg_cron")}
 	}))},
@@ -224,12 +224,12 @@ var wordings = []struct {
 	{"cannot-promote", "work1-1 cannot become primary: why", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.CannotPromote.With("why")) }))},
 	{"watchdog-failed", "work1-1 cannot use its watchdog: automatic, failed", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.WatchdogFailed.With("automatic", "failed")) }))},
 	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ActionFailed.With("why")) }))},
-	{"slots", "work1-2: slot x, which Matriarch does not manage, is not in use and keeps WAL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) }))},
-	{"login", "work1-2: its Unix socket /s was removed: programs on this host cannot log in through it until PostgreSQL is restarted", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) }))},
+	{"slots", "work1-2: slot x, which Matriarch does not manage, is not in use and retains WAL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) }))},
+	{"login", "work1-2: the Unix socket /s was removed: local programs cannot connect through it until PostgreSQL is restarted", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) }))},
 	{"prepared-transaction", citusview.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} })},
 	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} })},
 	{"proxy-exposes-trust", "work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) }))},
-	{"access-rule-invalid", "work1-1: 2 more lines do not load", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) }))},
+	{"access-rule-invalid", "work1-1: 2 more lines are invalid", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) }))},
 	{"bad-setting", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) }))},
 	{"settings-differ", "a failover from work1-2 to work1-1 would change these settings: jit", 0, edited(func(st *view.Status) {
 		for id := range st.State.Nodes {
@@ -238,7 +238,7 @@ var wordings = []struct {
 	})},
 	{"too-few-standbys", "group 1 has no standby, so it cannot fail over", 0, edited(func(st *view.Status) { delete(st.State.Nodes, viewtest.Work1) })},
 	{"restart-pending", "work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.RestartPending.With("port", 1, 2, true)) }))},
-	{"weak-fence", "work1-2 has a weak fence: Matriarch did not start its PostgreSQL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},
+	{"weak-fence", "work1-2 has a weak fence: PostgreSQL was not started by Matriarch", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},
 	{"set-aside", "work1-1 has set aside 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAsideCount = 2 }))},
 	{"trial", "work1-1 tries jit for another 5 min", 0, edited(func(st *view.Status) {
 		st.State.Cluster.Parameters.Scopes = map[fsm.Scope]fsm.Parameters{fsm.TrialScope(viewtest.Work1): {Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}}

@@ -328,7 +328,7 @@ func TestAdoptedRules(t *testing.T) {
 	}
 	n.Must(os.Remove(banned))
 	n.Maintain()
-	if report := strings.Join(view.AccessProblems(n.Answer().Conditions), ""); !strings.Contains(report, "keeps its former rules") {
+	if report := strings.Join(view.AccessProblems(n.Answer().Conditions), ""); !strings.Contains(report, "still uses its previous access rules") {
 		t.Errorf("the invalid line is reported as %q", report)
 	}
 	n.AwaitAdmitted("app")

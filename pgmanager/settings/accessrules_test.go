@@ -186,7 +186,7 @@ func TestReportsQuoteNoValues(t *testing.T) {
 		t.Errorf("the failed start is reported as %q", words)
 	}
 	p.Start()
-	check("did not start with")
+	check("failed to start with")
 }
 
 // The periodic check replaces a working line only if the line fails twice in a row.

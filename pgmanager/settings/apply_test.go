@@ -108,10 +108,10 @@ func TestAutoConfCannotBeatUs(t *testing.T) {
 			return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(all, w) })
 		})
 	}
-	told("postgresql.conf line 1: fsync = 'off' is not in force", "recovery_target_time")
+	told("postgresql.conf line 1: fsync = 'off' has no effect", "recovery_target_time")
 	p.Must(os.WriteFile(conf, append([]byte("maintenance_work_mem = 'much'\nwork_mem = = 1\n"), good...), 0o600))
 	p.Must(p.Applier.Reload(p.Ctx()))
-	told("line 1: maintenance_work_mem", "line 2 was turned into a comment")
+	told("line 1: maintenance_work_mem", "line 2 was commented out")
 }
 
 // TestRemovedSetting: PostgreSQL says of a setting that was taken out of its files, and waits for a restart, neither name nor file.

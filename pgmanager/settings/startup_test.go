@@ -43,7 +43,7 @@ func TestFallbackToPreviousValues(t *testing.T) {
 	if got := pgtest.Value[string](p, "SELECT concat_ws(' ', current_setting('shared_preload_libraries'), current_setting('max_files_per_process'), current_setting('work_mem'))"); got != " 1000 9MB" {
 		t.Errorf("it started with %q", got)
 	}
-	want := fmt.Sprintf("PostgreSQL did not start with max_files_per_process = '900', shared_preload_libraries = '%s' of revision 5 (could not load library", broken)
+	want := fmt.Sprintf("PostgreSQL failed to start with max_files_per_process = '900', shared_preload_libraries = '%s' of revision 5 (could not load library", broken)
 	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
 		t.Errorf("told: %s", wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}

@@ -170,7 +170,7 @@ func TestValidationTriesAStart(t *testing.T) {
 	if got := pgtest.Value[string](p, inForce); got != "on HIGH:MEDIUM:+3DES:!aNULL TLSv1.3" {
 		t.Errorf("it started with %s", got)
 	}
-	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), "PostgreSQL did not start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list") {
+	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), "PostgreSQL failed to start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list") {
 		t.Errorf("told: %s", wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 	reload(with(map[string]string{"ssl_ciphers": "HIGH"}))

@@ -79,6 +79,6 @@ func TestNextStart(t *testing.T) {
 	p.Eventually("tells who is shut out", func(o pgmanager.Observation) bool {
 		p.Auditor.AuditNext()
 		all := strings.Join(view.SettingWarnings(o.Conditions), "\n")
-		return strings.Contains(all, "names auto_explane, which this host does not have, by "+p.Host.DataDir) && strings.Contains(all, "names nolib, which this host does not have, by ALTER ROLE ALL:")
+		return strings.Contains(all, "auto_explane in session_preload_libraries is not installed on this host (set in "+p.Host.DataDir) && strings.Contains(all, "nolib in session_preload_libraries is not installed on this host (set by ALTER ROLE ALL)")
 	})
 }

@@ -132,7 +132,7 @@ func TestCitus(t *testing.T) {
 		c.Eventually("a log tells what was wrong", func() error {
 			for _, n := range c.Nodes {
 				for line := range strings.Lines(n.Log()) {
-					if strings.Contains(line, "citus metadata repaired") && strings.Contains(line, "led to "+wrong) {
+					if strings.Contains(line, "repaired Citus metadata") && strings.Contains(line, "led to "+wrong) {
 						return nil
 					}
 				}

@@ -44,7 +44,7 @@ func TestEarlyFailover(t *testing.T) {
 		tell(t, "failing over from "+old.Name, gap) // that it was early, the history tells
 		revoked := false
 		for _, h := range c.State().History[0] {
-			revoked = revoked || h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "silent for") && strings.Contains(wording.Describe(h.Reason), "its port")
+			revoked = revoked || h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "has not responded for") && strings.Contains(wording.Describe(h.Reason), "primary's port")
 		}
 		if !revoked {
 			t.Errorf("no revocation with evidence in the history: %+v", c.State().History[0])

@@ -97,7 +97,7 @@ func TestFailsafe(t *testing.T) {
 			apiSays(c, p, path, want)
 		}
 		apiSays(c, standby, "/failsafe", "word_remaining_ms")
-		if !strings.Contains(p.Log(), "failsafe begins") {
+		if !strings.Contains(p.Log(), "entering failsafe mode") {
 			t.Error("the log does not tell")
 		}
 	})
@@ -115,7 +115,7 @@ func TestFailsafe(t *testing.T) {
 			return nil
 		})
 		c.Eventually("the log tells", func() error {
-			if !strings.Contains(p.Log(), "failsafe ends") {
+			if !strings.Contains(p.Log(), "leaving failsafe mode") {
 				return errors.New("it does not")
 			}
 			return nil

@@ -112,7 +112,7 @@ func returned(c *cluster.Cluster, p *cluster.Node, epoch fsm.Epoch, away time.Ti
 // stoodStill: an epoch was revoked because a port gave no answer in half a second, which is right when the machine stood still.
 func stoodStill(s *fsm.State, e fsm.Epoch) bool {
 	return slices.ContainsFunc(s.History[0], func(h fsm.HistoryEntry) bool {
-		return h.Kind == "revoked" && h.Epoch == e && strings.Contains(wording.Describe(h.Reason), "no answer within")
+		return h.Kind == "revoked" && h.Epoch == e && strings.Contains(wording.Describe(h.Reason), "did not respond within")
 	})
 }
 

@@ -115,7 +115,7 @@ func TestMaintenance(t *testing.T) {
 		if r := p.CLI("maintenance", "end", "--yes"); r.Code == 0 || !strings.Contains(r.Err, s.Name+" was made writable by hand") {
 			t.Errorf("%s%s", r.Out, r.Err)
 		}
-		if r := p.CLI("maintenance", "end", "--yes", "--primary", s.Name); r.Code == 0 || !strings.Contains(r.Err, p.Name+" still takes writes") {
+		if r := p.CLI("maintenance", "end", "--yes", "--primary", s.Name); r.Code == 0 || !strings.Contains(r.Err, p.Name+" still accepts writes") {
 			t.Errorf("%s%s", r.Out, r.Err)
 		}
 		byHand(t, p, "stop")

@@ -124,7 +124,7 @@ func TestParameterStopsNoServer(t *testing.T) {
 	}
 	before := running()
 	r := p.CLI("restart", "--pending", "--yes")
-	if r.Code == 0 || !strings.Contains(r.Err, "runs again, but PostgreSQL did not start with shared_preload_libraries") || !strings.Contains(r.Err, "of revision 1") {
+	if r.Code == 0 || !strings.Contains(r.Err, "runs again, but PostgreSQL failed to start with shared_preload_libraries") || !strings.Contains(r.Err, "of revision 1") {
 		t.Errorf("restart: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	restarted := 0
@@ -139,12 +139,12 @@ func TestParameterStopsNoServer(t *testing.T) {
 	if r := nodes[0].CLI("restart", "--pending", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "nothing was restarted") {
 		t.Errorf("another restart: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	if err := listed(t, nodes[0], "did not start with shared_preload_libraries", true); err != nil {
+	if err := listed(t, nodes[0], "failed to start with shared_preload_libraries", true); err != nil {
 		t.Error(err)
 	}
 	told := 0
 	for _, n := range nodes {
-		told += strings.Count(n.CLI("explain", n.Name).Out, "did not start with shared_preload_libraries")
+		told += strings.Count(n.CLI("explain", n.Name).Out, "failed to start with shared_preload_libraries")
 	}
 	if told != 1 {
 		t.Errorf("explain tells it of %d nodes", told)

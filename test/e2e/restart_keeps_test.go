@@ -54,7 +54,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		}
 		mustRun(t, primary, "reinit", standby.Name, "--wait", "--yes")
 		c.WaitHealthy()
-		listSays(c, primary, "no complete copy of cdc")
+		listSays(c, primary, "no usable copy of replication slot cdc")
 		if r := primary.CLI("switchover", "--candidate", standby.Name, "--yes"); r.Code == 0 {
 			t.Fatalf("a switchover to the clone: %+v", r)
 		}

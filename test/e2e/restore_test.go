@@ -71,7 +71,7 @@ func TestRestore(t *testing.T) {
 	archivedInState(c)
 	mustRun(t, p, "backup", "verify")
 	p = c.WaitPrimary(0)
-	if r := p.CLI("restore", "--to", again, "--yes"); r.Code == 0 || !strings.Contains(r.Err, "delete those you do not need") {
+	if r := p.CLI("restore", "--to", again, "--yes"); r.Code == 0 || !strings.Contains(r.Err, "delete those that you do not need") {
 		t.Errorf("a third one, with two directories aside: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	if r := p.CLI("backup", "create"); r.Code != 0 {

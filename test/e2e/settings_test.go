@@ -92,7 +92,7 @@ func TestSettings(t *testing.T) {
 		waitSetting(c, p, "fsync", "on")
 		c.Eventually("list names them", func() error {
 			r := p.CLI("list")
-			for _, want := range []string{"line 1 was turned into a comment", "fsync = 'off' is not in force", "recovery_target_time"} {
+			for _, want := range []string{"line 1 was commented out", "fsync = 'off' has no effect", "recovery_target_time"} {
 				if !strings.Contains(r.Out, want) {
 					return fmt.Errorf("list does not say %q\n%s%s", want, r.Out, r.Err)
 				}

@@ -107,7 +107,7 @@ func TestSickPostmaster(t *testing.T) {
 		gap, _ := w.Gap(at)
 		tell(t, "the gap of the writer, whose session went on at first,", gap)
 		history := fmt.Sprint(view.History(c.State(), 0, nil))
-		if !strings.Contains(history, old.Name+" is unhealthy: its postmaster is stopped (SIGSTOP") {
+		if !strings.Contains(history, old.Name+" is unhealthy: the postmaster is stopped (by SIGSTOP") {
 			t.Errorf("the history does not say why: %s", history)
 		}
 		c.WaitHealthy() // fencing has killed it, and it began again as a standby
@@ -127,8 +127,8 @@ func TestSickPostmaster(t *testing.T) {
 		defer conn.Close(context.WithoutCancel(t.Context()))
 		second.Freeze(cluster.Postmaster)
 		waitSick(c, second, "stopped")
-		listSays(c, old, "it stays primary: the group was taken from an unhealthy primary")
-		if r := second.CLI("status", second.Name); !strings.Contains(r.Out, "SIGCONT lets it go on") {
+		listSays(c, old, "it remains primary because an unhealthy primary was already replaced")
+		if r := second.CLI("status", second.Name); !strings.Contains(r.Out, "send SIGCONT to resume it") {
 			t.Errorf("status says:\n%s%s", r.Out, r.Err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -148,7 +148,7 @@ func TestSickPostmaster(t *testing.T) {
 		sickSettings(t, c, "--group", "0", "failover_on_unhealthy=false")
 		sickSettings(t, c, "unhealthy_cooldown=10s", "unhealthy_after=2s")
 		second.Freeze(cluster.Postmaster)
-		listSays(c, old, "it stays primary: failover_on_unhealthy is off")
+		listSays(c, old, "it remains primary because failover_on_unhealthy is off")
 		second.Thaw(cluster.Postmaster)
 		waitSick(c, second, "")
 		if taken(c) != 1 {
@@ -301,7 +301,7 @@ func TestSickDisk(t *testing.T) {
 		d.fill(0)
 		go sick.SwitchWAL() // the next segment does not fit
 	}, func() { d.ease() })
-	chapter("hangs", "disk_hangs", "PostgreSQL processes do not exit: they wait for a disk that hangs", func() {
+	chapter("hangs", "disk_hangs", "PostgreSQL processes do not exit: they are blocked on a hung disk", func() {
 		// Also when this test is killed: what touches a frozen disk can never be killed.
 		d.sh(fmt.Sprintf("setsid bash -c 'sleep 120; fsfreeze -u %[1]s' >/dev/null 2>&1 </dev/null & fsfreeze -f %[1]s", d.at))
 	}, func() { d.sh("fsfreeze -u " + d.at) })

@@ -55,7 +55,7 @@ func TestSlots(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := p.CLI("slots", "add", "late", "--type", "logical", "--database", cluster.Database, "--plugin", "test_decoding", "--wait", "8s")
-		if r.Code != 1 || !strings.Contains(r.Err, "not there yet") || !strings.Contains(r.Err, "transactions that are open") {
+		if r.Code != 1 || !strings.Contains(r.Err, "not there yet") || !strings.Contains(r.Err, "waiting for open transactions") {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		if _, err := conn.Exec(t.Context(), "ROLLBACK"); err != nil {
@@ -115,7 +115,7 @@ func TestSlots(t *testing.T) {
 		}
 		c.Eventually("list tells of the slot that was lost, by its owner", func() error {
 			r := p.CLI("list")
-			if !strings.Contains(r.Out, "slot cdc: the WAL that it needs is gone") || !strings.Contains(r.Out, "slot stranger, which Matriarch does not manage, has lost") || strings.Contains(r.Out, "citus_shard") {
+			if !strings.Contains(r.Out, "slot cdc: the WAL that it needs has been removed") || !strings.Contains(r.Out, "slot stranger, which Matriarch does not manage, has lost") || strings.Contains(r.Out, "citus_shard") {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil

@@ -47,7 +47,7 @@ func TestSpentEpoch(t *testing.T) {
 	w.WaitAck()
 	told := false
 	for _, h := range c.State().History[0] {
-		told = told || h.Kind == "released" && h.Epoch == spent && strings.Contains(wording.Describe(h.Reason), "used up")
+		told = told || h.Kind == "released" && h.Epoch == spent && strings.Contains(wording.Describe(h.Reason), "refuses a promotion in this epoch")
 	}
 	if !told {
 		t.Errorf("the history does not tell why %s was given back: %+v", spent, c.State().History[0])

@@ -83,7 +83,7 @@ func TestSwitchover(t *testing.T) {
 		if r.Code != 1 || c.GroupState(0).Epoch != epoch && !stoodStill(c.State(), epoch) {
 			t.Errorf("exit %d, epoch %s after %s\n%s%s", r.Code, c.GroupState(0).Epoch, epoch, r.Out, r.Err)
 		}
-		if strings.Contains(r.Err, "took longer than") {
+		if strings.Contains(r.Err, "timed out after") || strings.Contains(r.Err, "took longer than") {
 			t.Errorf("it was waited for although it was silent: %s", r.Err)
 		}
 		w.WaitAck()
@@ -116,7 +116,7 @@ func TestSwitchover(t *testing.T) {
 		for _, tc := range []struct{ args, want string }{
 			{"--candidate " + old.Name, "is the primary of group 0 already"},
 			{"--candidate nobody", `there is no node "nobody"`},
-			{"--dry-run --candidate " + old.Name, "it is the primary already"},
+			{"--dry-run --candidate " + old.Name, "it is already the primary"},
 		} {
 			c.Eventually("it is refused: "+tc.args, func() error { // the leader may move in between
 				r := old.CLI(append([]string{"switchover", "--group", "0", "--force", "--yes"}, strings.Fields(tc.args)...)...)

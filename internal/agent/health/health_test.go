@@ -147,7 +147,7 @@ func TestLogWordsTheFault(t *testing.T) {
 	}
 	c.publish(fsm.Condition{}, fsm.FaultWALHangs.With())
 	c.publish(fsm.FaultWALHangs.With(), fsm.Condition{})
-	if strings.Count(log.String(), "a WAL write does not finish") != 2 {
+	if strings.Count(log.String(), "a WAL write is not completing") != 2 {
 		t.Error(log.String())
 	}
 }

@@ -36,15 +36,15 @@ func TestReinit(t *testing.T) {
 		}, "", "No other standby is streaming"},
 		{"a primary", "", []string{"coord-1", "--yes"}, nil, "", "switch over first"},
 		{"from itself", "", []string{"coord-2", "--from", "coord-2", "--yes"}, nil, "", "cannot be cloned from itself"},
-		{"from another group", "", []string{"coord-2", "--from", "work1-1", "--yes"}, nil, "", "not a member of its group"},
+		{"from another group", "", []string{"coord-2", "--from", "work1-1", "--yes"}, nil, "", "not a member of the same group"},
 		{"nobody", "", []string{"nobody", "--yes"}, nil, "", `there is no node "nobody": nodes are coord-1`},
 		{"from nobody", "", []string{"coord-2", "--from", "nobody", "--yes"}, nil, "", `there is no node "nobody"`},
 		{"from one that does not stream", "", []string{"coord-2", "--from", "coord-3", "--yes"}, func(f *clitest.Fake) {
 			f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "stopped" })
-		}, "", "take another source"},
+		}, "", "choose another source"},
 		{"the last copy", "", []string{"coord-2", "--yes"}, func(f *clitest.Fake) {
 			f.EditGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
-		}, "", "its data may be the last copy"},
+		}, "", "may have the last copy of the data"},
 		{"unreachable", "", []string{"coord-2", "--yes"}, func(f *clitest.Fake) { delete(f.Nodes, viewtest.Coord2) }, "", "connection refused"},
 		{"without a node", "", nil, nil, "", "NODE"},
 	} {

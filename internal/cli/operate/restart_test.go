@@ -125,7 +125,7 @@ func TestRestartEndsWithFormerValues(t *testing.T) {
 	f.OnRestart = func(n fsm.Node) {
 		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("huge_pages")) })
 	}
-	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0"); got.Code != 1 || !strings.Contains(got.Err, "runs again, but PostgreSQL did not start with huge_pages") || len(f.Actions) != 1 || len(f.Submitted) > 0 {
+	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0"); got.Code != 1 || !strings.Contains(got.Err, "runs again, but PostgreSQL failed to start with huge_pages") || len(f.Actions) != 1 || len(f.Submitted) > 0 {
 		t.Errorf("%+v, restarted %v", got, f.Actions)
 	}
 	f.OnRestart = nil

@@ -78,7 +78,7 @@ func TestSlotIsWaitedFor(t *testing.T) {
 	})
 	got := clitest.Invoke(t, f, "", "slots", "add", "cdc", "--wait", "1ms")
 	if got.Code != 1 || !strings.Contains(got.Err,
-		"permanent in group 0, but not there yet: slot cdc: it is created once all transactions") {
+		"permanent in group 0, but not there yet: slot cdc: creation is waiting for open transactions") {
 		t.Errorf("%+v", got)
 	}
 }

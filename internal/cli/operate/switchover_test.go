@@ -110,9 +110,9 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 }
 
 func TestSwitchoverGivenUp(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Ending = fsm.EndingOf(fsm.Quote("work1-1: its agent is silent")) })
+	f := switching(func(op *fsm.Operation) { op.Ending = fsm.EndingOf(fsm.Quote("work1-1: its agent is not responding")) })
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "given up: work1-1: its agent is silent") {
+	if got.Code != 1 || !strings.Contains(got.Err, "given up: work1-1: its agent is not responding") {
 		t.Errorf("%+v", got)
 	}
 }

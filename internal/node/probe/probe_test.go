@@ -28,15 +28,15 @@ func TestWitness(t *testing.T) {
 		says  string // of the answer, or of the error
 		took  time.Duration
 	}{
-		{"answers", func(context.Context) error { return nil }, nothing, false, "its port answers", 0},
-		{"answers, own server slow", func(context.Context) error { time.Sleep(probeTimeout - 1); return nil }, slowly(nothing), false, "its port answers", probeTimeout - 1},
-		{"refuses, but streams", refused, ago(maxReceiverSilence - 1), false, "heard from it 499 ms ago", 0},
+		{"answers", func(context.Context) error { return nil }, nothing, false, "the primary's port responds", 0},
+		{"answers, own server slow", func(context.Context) error { time.Sleep(probeTimeout - 1); return nil }, slowly(nothing), false, "the primary's port responds", probeTimeout - 1},
+		{"refuses, but streams", refused, ago(maxReceiverSilence - 1), false, "received a message from the primary 499 ms ago", 0},
 		{"refuses, heard of long ago", refused, ago(maxReceiverSilence), true, "its port: connection refused", 0},
 		{"refuses, streams nothing", refused, nothing, true, "its port: connection refused", 0},
 		{"refuses, own server slow", refused, slowly(ago(0)), true, "its port: connection refused", probeTimeout},
-		{"silent", silent, nothing, true, "its port: no answer within 500 ms", probeTimeout},
-		{"silent, but streams", silent, ago(0), false, "heard from it 0 ms ago", probeTimeout},
-		{"silent, own server slow", silent, slowly(ago(0)), true, "its port: no answer within 500 ms", probeTimeout},
+		{"silent", silent, nothing, true, "the primary's port did not respond within 500 ms", probeTimeout},
+		{"silent, but streams", silent, ago(0), false, "received a message from the primary 0 ms ago", probeTimeout},
+		{"silent, own server slow", silent, slowly(ago(0)), true, "the primary's port did not respond within 500 ms", probeTimeout},
 		{"this host stood still", stuck, nothing, false, "stood still for 200 ms", probeTimeout + 2*maxStall},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -15,9 +15,9 @@ func TestAuthor(t *testing.T) {
 		"http client ::1":                        {Kind: fsm.AuthorREST, Host: "::1"},
 		"anna (web page, ::1)":                   {Kind: fsm.AuthorPage, Name: "anna", Host: "::1"},
 		"anna (web page, ::1: why)":              {Kind: fsm.AuthorPage, Name: "anna", Host: "::1", Comment: "why"},
-		"the stop of db1":                        {Kind: fsm.AuthorNodeStop, Name: "db1"},
+		"the shutdown of db1":                        {Kind: fsm.AuthorNodeStop, Name: "db1"},
 		"matriarch":                              {Kind: fsm.AuthorMatriarch},
-		"matriarch, as the primary is unhealthy": {Kind: fsm.AuthorHealthCheck},
+		"matriarch (the primary is unhealthy)": {Kind: fsm.AuthorHealthCheck},
 	} {
 		if got := Author(by); got != want {
 			t.Errorf("%+v: got %q, want %q", by, got, want)
@@ -27,7 +27,7 @@ func TestAuthor(t *testing.T) {
 
 func TestRefusalNamesAuthor(t *testing.T) {
 	res := fsm.Result{Reason: "begun by {by}", By: fsm.Author{Kind: fsm.AuthorNodeStop, Name: "db1"}}
-	if got := Refusal(res); got != "begun by the stop of db1" {
+	if got := Refusal(res); got != "begun by the shutdown of db1" {
 		t.Error(got)
 	}
 }
