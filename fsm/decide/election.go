@@ -133,7 +133,7 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 		}
 	}
 	name := f.State.Name(best.Node)
-	return hint.With(f.Group.ID, name, name)
+	return hint.With(f.groupLabel(), name, name)
 }
 
 // explainWinner says why a member won the election: it was the best candidate, or an operator accepted data loss.

@@ -2,7 +2,6 @@ package decide
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -124,7 +123,7 @@ func chooseEligible(
 	}
 	if len(eligible) == 0 {
 		if len(obstacles) == 0 {
-			return "", fmt.Errorf("group %d has no standby", g.ID)
+			return "", s.Label(g.ID).Errorf("{group} has no standby")
 		}
 		return "", errors.New(describe(fsm.ReasonList.With(obstacles...)))
 	}

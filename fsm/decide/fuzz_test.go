@@ -270,7 +270,8 @@ func drawElection(t *rapid.T) GroupView {
 
 // TestThereIsAWayOut: where a group waits although some of its data is there, the reason names a command, and that leads to a primary.
 func TestThereIsAWayOut(t *testing.T) {
-	command := regexp.MustCompile(`'matriarch failover --group 0 --candidate (\S+) (--accept-data-loss|--trust)'`)
+	command := regexp.MustCompile(
+		`'matriarch failover(?: --group 0)? --candidate (\S+) (--accept-data-loss|--trust)'`)
 	rapid.Check(t, func(t *rapid.T) {
 		v := drawElection(t)
 		v.Group.Sync.Unknown = rapid.IntRange(0, 4).Draw(t, "unknown") == 0

@@ -130,3 +130,5 @@ func (f GroupFacts) dropOperation(op *fsm.Operation, why fsm.Reason) (ClusterAct
 func (f GroupFacts) nameCandidate() fsm.Reason {
 	return fsm.Quote(f.State.Name(f.Group.Op.To)).Or(fsm.ReasonBestStandby.With())
 }
+
+func (f GroupFacts) groupLabel() fsm.GroupLabel { return f.State.Label(f.Group.ID) }

@@ -60,7 +60,8 @@ func CheckMaintenanceEnd(
 		err = fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), describe(loss))
 	}
 	if err != nil {
-		return fmt.Errorf("%w. %s", err, describe(fsm.ReasonEndWithLoss.With(s.Name(next), g.ID, s.Name(next))))
+		return fmt.Errorf("%w. %s", err, describe(fsm.ReasonEndWithLoss.With(s.Name(next), s.Label(g.ID),
+			s.Name(next))))
 	}
 	return nil
 }
@@ -85,8 +86,8 @@ func (e maintenanceEnd) checkNextPrimary() error {
 	switch {
 	case wal.SystemID != "" && wal.SystemID != e.group.SystemID:
 		return fmt.Errorf("the data directory of %s belongs to a different database cluster: its system identifier "+
-			"is %s, but group %d has %s. Restore the former directory, or choose another node with --primary",
-			name, wal.SystemID, e.group.ID, e.group.SystemID)
+			"is %s instead of %s. Restore the former directory, or choose another node with --primary",
+			name, wal.SystemID, e.group.SystemID)
 	case wal.SystemID == "" && !e.keepsPrimary():
 		return errors.New(name + " is not responding or has no usable data directory. Choose another node with " +
 			"--primary")

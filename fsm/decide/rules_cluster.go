@@ -64,7 +64,7 @@ var beginRules = []ClusterRule{
 	rule(
 		"C050", "in maintenance mode", "operators manage the servers, and the primary keeps its lease",
 		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, explainMaintenance(f.Group) },
+		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, explainMaintenance(f.State, f.Group) },
 	).withClass(ClassMaintenance),
 	awaitCopyRule,
 	rule(
@@ -122,7 +122,7 @@ var electionRules = []ClusterRule{
 		"C230", "automatic_failover is off and the last primary is down", "no other member is promoted automatically",
 		func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return nil, fsm.ReasonFailoverOff.With(f.Group.ID, f.lastHolderName(), f.Group.ID)
+			return nil, fsm.ReasonFailoverOff.With(f.groupLabel(), f.lastHolderName(), f.groupLabel())
 		},
 	).withClass(ClassFailoverOff),
 	rule(
@@ -130,7 +130,7 @@ var electionRules = []ClusterRule{
 		"each member promises not to follow a former primary, and reports its WAL position",
 		func(f GroupFacts) bool { return f.RecruitingFor == 0 },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			why := fsm.ReasonRecruiting.With(f.Group.ID, f.Group.Epoch, len(f.Members))
+			why := fsm.ReasonRecruiting.With(f.groupLabel(), f.Group.Epoch, len(f.Members))
 			return RecruitAll{why}, why
 		},
 	).withClass(ClassRecruiting),

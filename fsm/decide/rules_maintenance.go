@@ -64,7 +64,7 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 				f.Local.SystemID != f.Group.SystemID
 		},
 		func(f Facts) (Action, fsm.Reason) {
-			return nil, fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.Group.ID, f.Group.SystemID)
+			return nil, fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.State.Label(f.Group.ID), f.Group.SystemID)
 		},
 	),
 	rule(
@@ -79,7 +79,7 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 		"the lease does not expire, and neither the sentinel nor the watchdog stops PostgreSQL",
 		func(f Facts) bool { return !f.Sentinel.InMaintenance },
 		func(f Facts) (Action, fsm.Reason) {
-			return BeginMaintenance{f.Group.Maintenance.Number}, explainMaintenance(f.Group)
+			return BeginMaintenance{f.Group.Maintenance.Number}, explainMaintenance(f.State, f.Group)
 		},
 	),
 	rule(
@@ -100,14 +100,14 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	rule(
 		"R050", "in maintenance mode", "",
 		always,
-		func(f Facts) (Action, fsm.Reason) { return nil, explainMaintenance(f.Group) },
+		func(f Facts) (Action, fsm.Reason) { return nil, explainMaintenance(f.State, f.Group) },
 	),
 })
 
-func explainMaintenance(g fsm.Group) fsm.Reason {
+func explainMaintenance(s *fsm.State, g fsm.Group) fsm.Reason {
 	var ending fsm.Reason
 	if g.Maintenance.Ending {
-		ending = fsm.ReasonMaintenanceEnding.With(g.ID)
+		ending = fsm.ReasonMaintenanceEnding.With(s.Label(g.ID))
 	}
 	return because("under_maintenance", g.Maintenance.By, ending)
 }

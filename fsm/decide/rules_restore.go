@@ -42,7 +42,7 @@ func AbortOvertakenRestores(s *fsm.State) (out []fsm.Command) {
 		if g := s.Groups[id]; g.Restore != nil && !g.Restore.Final && g.Restore.Epoch != g.Epoch {
 			out = append(out, fsm.RestoreMove{
 				Group: id, ID: g.Restore.ID,
-				Failed: fsm.ReasonRestoreOvertaken.With(id),
+				Failed: fsm.ReasonRestoreOvertaken.With(s.Label(id)),
 			})
 		}
 	}

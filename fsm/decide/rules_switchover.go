@@ -199,9 +199,9 @@ func (f GroupFacts) explainSuccess() fsm.Reason {
 		pause = fsm.ReasonWritesPaused.With(f.Work.Paused.Milliseconds())
 	}
 	from := f.State.Name(f.Group.Op.From)
-	parts := []any{fsm.ReasonSwitchedOver.With(f.Group.ID, from, f.nameCandidate(), pause)}
+	parts := []any{fsm.ReasonSwitchedOver.With(f.groupLabel(), from, f.nameCandidate(), pause)}
 	if f.Group.Op.Kind == fsm.Restart {
-		parts[0] = fsm.ReasonRestarted.With(from, f.Group.ID, pause)
+		parts[0] = fsm.ReasonRestarted.With(from, f.groupLabel(), pause)
 	}
 	if len(f.Work.Terminated) > 0 {
 		parts = append(parts, fsm.ReasonBlockersEnded.With(listTerminated(f.Work.Terminated)))

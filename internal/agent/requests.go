@@ -158,8 +158,8 @@ func ResolveCloneSource(s *fsm.State, targetID, sourceID fsm.NodeID) (fsm.Node, 
 	case g.Lease.Holder == targetID:
 		return source, errors.New("the node is the primary; switch over first")
 	case !g.IsOpen():
-		return source, fmt.Errorf("group %d has no primary that accepts clients, so this node may have the last copy "+
-			"of the data", group)
+		return source, errors.New("there is no primary that accepts clients, so this node may have the last copy of " +
+			"the data")
 	case !ok || source.Group != group:
 		return source, errors.New("the source node is not a member of the same group")
 	case sourceID == targetID:

@@ -117,13 +117,13 @@ func TestRulesExplainAFault(t *testing.T) {
 
 func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 	for want, c := range map[string]fsm.Condition{
-		"f line 3: fsync = 'off' has no effect: without it": fsm.SettingOverridden.With("f", 3, "fsync", "'off'"),
-		"by f line 3: correct":                                fsm.SessionLibraryMissing.With("x", "f", 3),
-		"by ALTER ROLE ALL: ":                                 fsm.RoleLibraryMissing.With("x"),
-		"by ALTER DATABASE d: ":                               fsm.RoleLibraryMissing.With("x", "", "d"),
-		"by ALTER ROLE r DATABASE d: ":                        fsm.RoleLibraryMissing.With("x", "r", "d"),
-		"the required watchdog has failed: the sentinel has":  fsm.CannotPromote.With("", true, true),
-		"automatic, armed: the watchdog cannot be disarmed":              fsm.WatchdogEnabled.With("automatic", "armed", "", true),
+		"f line 3: fsync = 'off' has no effect: without it":  fsm.SettingOverridden.With("f", 3, "fsync", "'off'"),
+		"by f line 3: correct":                               fsm.SessionLibraryMissing.With("x", "f", 3),
+		"by ALTER ROLE ALL: ":                                fsm.RoleLibraryMissing.With("x"),
+		"by ALTER DATABASE d: ":                              fsm.RoleLibraryMissing.With("x", "", "d"),
+		"by ALTER ROLE r DATABASE d: ":                       fsm.RoleLibraryMissing.With("x", "r", "d"),
+		"the required watchdog has failed: the sentinel has": fsm.CannotPromote.With("", true, true),
+		"automatic, armed: the watchdog cannot be disarmed":  fsm.WatchdogEnabled.With("automatic", "armed", "", true),
 	} {
 		if got := wording.Describe(c); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)

@@ -63,7 +63,8 @@ func TestSwitchover(t *testing.T) {
 
 	c.Run("to the best", func(t *testing.T) {
 		old := c.WaitPrimary(0)
-		if r, _ := switchOver(c, old, "--force", "--yes"); !strings.Contains(r.Out, "switched over group 0: "+old.Name+" -> ") {
+		if r, _ := switchOver(c, old, "--force", "--yes"); !strings.Contains(r.Out, "switched over ") ||
+			!strings.Contains(r.Out, ": "+old.Name+" -> ") {
 			t.Fatalf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		c.WaitPrimary(0, old)

@@ -24,7 +24,8 @@ func TestWayOut(t *testing.T) {
 	}
 }
 
-var command = regexp.MustCompile(`'matriarch failover --group 0 --candidate (\S+) (--accept-data-loss|--trust)'`)
+var command = regexp.MustCompile(
+	`'matriarch failover(?: --group 0)? --candidate (\S+) (--accept-data-loss|--trust)'`)
 
 // wayOut loses one or two of the members, the primary among them or not, while a standby is behind, or comes back with an older copy of its data.
 func (s *scene) wayOut() string {

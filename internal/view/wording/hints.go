@@ -8,7 +8,7 @@ import (
 )
 
 // hintTexts holds the advice that is appended to the error message of a refused command. {} is the placeholder for the
-// hint's argument.
+// hint's argument. { --group} takes the argument as an fsm.GroupLabel.
 var hintTexts = map[fsm.HintCode]string{
 	fsm.HintAbortOtherRestore: "; to cancel it, run 'matriarch restore --abort'",
 	fsm.HintAbortRestore:      " with 'matriarch restore --abort'",
@@ -22,12 +22,12 @@ var hintTexts = map[fsm.HintCode]string{
 	fsm.HintCreateToken:        "; create a token with 'matriarch token create'",
 	fsm.HintDeleteAside: "; 'matriarch status {}' lists the directories: delete those that you do not need, " +
 		"then run the restore again",
-	fsm.HintDisableFailover: "; to prevent an automatic failover, run 'matriarch config set --group {} " +
+	fsm.HintDisableFailover: "; to prevent an automatic failover, run 'matriarch config set{ --group} " +
 		"automatic_failover=false'",
 	fsm.HintEditAgain:      "; see 'matriarch config history', then edit again",
-	fsm.HintEnableFailover: " (matriarch config set --group {} automatic_failover=true)",
-	fsm.HintEndMaintenance: " (matriarch maintenance end --group {})",
-	fsm.HintFailOver:       "; use 'matriarch failover --group {}' instead",
+	fsm.HintEnableFailover: " (matriarch config set{ --group} automatic_failover=true)",
+	fsm.HintEndMaintenance: " (matriarch maintenance end{ --group})",
+	fsm.HintFailOver:       "; use 'matriarch failover{ --group}' instead",
 	fsm.HintFinishUpgrade:  ", then run 'matriarch upgrade finish'",
 	fsm.HintListBackups:    "; see 'matriarch backup list'",
 	fsm.HintListDefects:    "; 'matriarch backup list' shows why",
@@ -41,7 +41,9 @@ var hintTexts = map[fsm.HintCode]string{
 
 // Hint returns the advice to append to the error message of a refused command, including the leading punctuation. It
 // returns "" for an unknown code.
-func Hint(h fsm.Hint) string { return strings.ReplaceAll(hintTexts[h.Code], "{}", h.Arg) }
+func Hint(h fsm.Hint) string {
+	return strings.ReplaceAll(fsm.GroupLabel(h.Arg).Expand(hintTexts[h.Code]), "{}", h.Arg)
+}
 
 // Refusal says why a command was refused, and what the operator can do.
 func Refusal(res fsm.Result) string {

@@ -2,6 +2,7 @@ package wording
 
 import (
 	"cmp"
+	"regexp"
 	"strings"
 
 	"matriarch/fsm"
@@ -11,12 +12,13 @@ import (
 const electedSyncSet = "commits will wait for %s of %s standby{s}"
 
 // reasonFormats holds the message format for each reason code. Each %s is replaced by the reason's next argument. {s}
-// is a plural ending, which is left out if the preceding argument is 1.
+// is a plural ending, which is left out if the preceding argument is 1. A placeholder such as {group} takes the next
+// argument as an fsm.GroupLabel.
 var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonRemark: " (%s)",
 	fsm.ReasonAbout:  "%s: %s",
 
-	fsm.ReasonRecruiting: "group %s has no primary after epoch %s: starting an election among %s member{s}",
+	fsm.ReasonRecruiting: "{group} has no primary after epoch %s: starting an election among %s member{s}",
 	fsm.ReasonElected: "%s was elected at LSN %s on timeline %s: %s; %s member{s} " +
 		"answered; " + electedSyncSet,
 	fsm.ReasonBestRecruit:  "it is the best candidate",
@@ -82,8 +84,8 @@ var reasonFormats = map[fsm.ReasonCode]string{
 
 	fsm.ReasonRestart:        "restart of %s",
 	fsm.ReasonSwitchover:     "switchover %s -> %s",
-	fsm.ReasonRestarted:      "restarted %s, primary of group %s%s",
-	fsm.ReasonSwitchedOver:   "switched over group %s: %s -> %s%s",
+	fsm.ReasonRestarted:      "restarted %s, the primary{ of group}%s",
+	fsm.ReasonSwitchedOver:   "switched over {group}: %s -> %s%s",
 	fsm.ReasonWritesPaused:   ", writes paused %s ms",
 	fsm.ReasonBlockersEnded:  "terminated blocking transactions: %s",
 	fsm.ReasonPair:           "%s, %s",
@@ -104,26 +106,26 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonBackupsOff:       "backups are turned off (setting backup)",
 	fsm.ReasonTesterSilent:     "node %s, which was running the restore test, is not responding",
 	fsm.ReasonRestoreAborted:   "aborted by %s",
-	fsm.ReasonRestoreOvertaken: "group %s elected a primary during the restore; run the restore again",
+	fsm.ReasonRestoreOvertaken: "{group} elected a primary during the restore; run the restore again",
 
-	fsm.ReasonAcceptLossByHand: "; only if the other members are permanently lost, run 'matriarch failover --group " +
-		"%s --candidate %s --accept-data-loss' to continue with the data of %s",
-	fsm.ReasonTrustByHand: "; only if the other members are permanently lost, run 'matriarch failover --group " +
-		"%s --candidate %s --trust' to continue with the data of %s",
+	fsm.ReasonAcceptLossByHand: "; only if the other members are permanently lost, run 'matriarch failover{ --group} " +
+		"--candidate %s --accept-data-loss' to continue with the data of %s",
+	fsm.ReasonTrustByHand: "; only if the other members are permanently lost, run 'matriarch failover{ --group} " +
+		"--candidate %s --trust' to continue with the data of %s",
 	fsm.ReasonRecoverByHand: "; only if the other members are permanently lost, run 'matriarch recover' and then " +
-		"'matriarch failover --group %s --candidate %s --trust' to continue with the data of %s",
+		"'matriarch failover{ --group} --candidate %s --trust' to continue with the data of %s",
 	fsm.ReasonCandidateReadOnly: "it would not accept writes, because default_transaction_read_only is on; " +
 		"'matriarch status' shows the fix",
 	fsm.ReasonEndWithLoss: "To continue with the data of %s and lose such commits, run 'matriarch maintenance " +
-		"end --group %s --primary %s --accept-data-loss'",
+		"end{ --group} --primary %s --accept-data-loss'",
 	fsm.ReasonOtherHistory: "this node needs 'matriarch reinit', because its WAL history differs from that of",
-	fsm.ReasonFailoverOff: "group %s has no primary, and automatic_failover is off; bring %s back, enable " +
-		"automatic failover (matriarch config set --group %s automatic_failover=true), or fail over manually",
+	fsm.ReasonFailoverOff: "{group} has no primary, and automatic_failover is off; bring %s back, enable " +
+		"automatic failover (matriarch config set{ --group} automatic_failover=true), or fail over manually",
 	fsm.ReasonOtherSystemID: "the data directory belongs to a different database cluster (system identifier %s, " +
-		"but group %s has %s), for example after pg_upgrade or initdb; restore the former directory to end " +
+		"but {group} has %s), for example after pg_upgrade or initdb; restore the former directory to end " +
 		"maintenance mode, or create a new cluster from this one with 'matriarch bootstrap --adopt'",
 	fsm.ReasonMaintenanceEnding: "; maintenance mode ends when the primary's agent responds. If that node is lost, " +
-		"choose another primary with 'matriarch maintenance end --group %s --primary NODE'",
+		"choose another primary with 'matriarch maintenance end{ --group} --primary NODE'",
 	fsm.ReasonRewindStopped: "%s; rewind_failure is set to stop, so the data directory stays unchanged until you " +
 		"run 'matriarch reinit %s'",
 	fsm.ReasonAwaitingSwap: "waiting for %s to replace its data directory with the restored one; run 'matriarch " +
@@ -170,13 +172,16 @@ func Describe(value fsm.Describable) string {
 	return expandFormat(format, texts)
 }
 
-// expandFormat replaces each %s in format with the next argument, and each {s} with a plural ending. It tolerates the
-// wrong number of arguments, which a compromised node may send.
+// argumentPlaceholder matches a placeholder that consumes an argument: %s, or a placeholder of fsm.GroupLabel.
+var argumentPlaceholder = regexp.MustCompile(`%s|\{[a-z -]*group\}`)
+
+// expandFormat replaces the placeholders that reasonFormats describes. It tolerates the wrong number of arguments,
+// which a compromised node may send.
 func expandFormat(format string, args []string) string {
-	parts := strings.Split(format, "%s")
+	parts := argumentPlaceholder.Split(format, -1)
 	var out strings.Builder
 	out.WriteString(parts[0])
-	for i, part := range parts[1:] {
+	for i, placeholder := range argumentPlaceholder.FindAllString(format, -1) {
 		arg, ending := "", "s"
 		if i < len(args) {
 			arg = args[i]
@@ -184,7 +189,10 @@ func expandFormat(format string, args []string) string {
 		if arg == "1" {
 			ending = ""
 		}
-		out.WriteString(arg + strings.ReplaceAll(part, "{s}", ending))
+		if placeholder != "%s" {
+			arg = fsm.GroupLabel(arg).Expand(placeholder)
+		}
+		out.WriteString(arg + strings.ReplaceAll(parts[i+1], "{s}", ending))
 	}
 	return out.String()
 }

@@ -44,7 +44,7 @@ func TestDescribeNestedReasons(t *testing.T) {
 	for want, r := range map[string]fsm.Reason{
 		"": {},
 		"primary db1 has not responded for 1s, and its standbys cannot reach it (db2: the primary's port did not respond within 300 ms; db3: 100%s)": fsm.ReasonHolderSilent.With("db1", "1s", probes),
-		"cancelled by the shutdown of db1":                 fsm.ReasonCancelled.With(stop),
+		"cancelled by the shutdown of db1":             fsm.ReasonCancelled.With(stop),
 		"db1 is unhealthy: " + wording.Describe(fault): fsm.ReasonHolderUnhealthy.With("db1", fault),
 	} {
 		if got := wording.Describe(r); got != want {
