@@ -87,6 +87,7 @@ const (
 	ActionFailed      ConditionCode = "action_failed" // error
 	ServerExited      ConditionCode = "server_exited" // message
 	StartSlow         ConditionCode = "start_slow"
+	ReplayPaused      ConditionCode = "replay_paused"
 	TimelineAbandoned ConditionCode = "timeline_abandoned" // node
 	NoArchiveToRead   ConditionCode = "no_archive_to_read"
 	ArchiveMissesWAL  ConditionCode = "archive_misses_wal" // LSN, node

@@ -225,11 +225,11 @@ func (s *State) describeInvalidScope(scope Scope) string {
 
 // scopeCovers reports whether a scope includes a server of the group.
 func (s *State) scopeCovers(scope Scope, g GroupID) bool {
-	return slices.ContainsFunc(s.Members(g), func(n Node) bool { return slices.Contains(scopesOf(n), scope) })
+	return slices.ContainsFunc(s.Members(g), func(n Node) bool { return slices.Contains(ScopesOf(n), scope) })
 }
 
-// scopesOf returns the scopes that apply to a node, widest first.
-func scopesOf(n Node) []Scope {
+// ScopesOf returns the scopes that apply to a node, widest first.
+func ScopesOf(n Node) []Scope {
 	if n.IsArbiter() {
 		return nil
 	}
@@ -252,7 +252,7 @@ func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 		set = s.Cluster.Parameters.Scopes
 	}
 	out := Parameters{Revision: revision, Values: map[string]string{}}
-	for _, scope := range scopesOf(n) {
+	for _, scope := range ScopesOf(n) {
 		p := set[scope]
 		maps.Copy(out.Values, p.Values)
 		out.HBA = expandDefaultLine(out.HBA, p.HBA)
@@ -273,7 +273,7 @@ func (s *State) RevisionOf(id NodeID) (last uint64) {
 	if !ok || s.Cluster.Parameters.Revision == 0 {
 		return 0
 	}
-	for _, scope := range scopesOf(n) {
+	for _, scope := range ScopesOf(n) {
 		last = max(last, s.Cluster.Parameters.Scopes[scope].Revision)
 	}
 	return last

@@ -237,7 +237,7 @@ var startingRules = []NodeRule{
 		func(f Facts) (Action, fsm.Reason) {
 			return nil, because("awaiting_clone_source", f.explainMissingData())
 		},
-	),
+	).withClass(ClassNoData),
 	rule(
 		"R147", "adopt a running server",
 		"the sentinel monitors the server without being its parent process until the next restart",

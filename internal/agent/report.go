@@ -70,6 +70,9 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	if a.starter.attempts > 2 { // The second start uses the settings that last worked.
 		found.Add(fsm.StartFails.With())
 	}
+	if a.observed.Replay.Paused && v.PG.Reachable && v.PG.InRecovery && !v.PG.Streaming {
+		found.Add(fsm.ReplayPaused.With())
+	}
 	if v.Sentinel.Adopted && !v.Sentinel.InMaintenance {
 		found.Add(fsm.WeakFence.With())
 	}

@@ -34,11 +34,13 @@ var actions = map[string]func(*actionPlan, context.Context) error{
 // setTitle sets the title of the confirmation page, the label of its button, and the equivalent command line. The
 // arguments title and command are format strings with a %d for the group's number.
 func (a *actionPlan) setTitle(title, button, command string) {
-	a.Title, a.Button, a.Command = fmt.Sprintf(title, a.g.ID), button, fmt.Sprintf(command, a.g.ID)
+	a.Title, a.Button, a.Command = a.label().Expand(title), button, a.label().Expand(command)
 }
 
+func (a *actionPlan) label() fsm.GroupLabel { return a.state.Label(a.g.ID) }
+
 func (a *actionPlan) addEffect(format string, args ...any) {
-	a.Effects = append(a.Effects, fmt.Sprintf(format, args...))
+	a.Effects = append(a.Effects, a.label().Sprintf(format, args...))
 }
 
 // chooseStandby adds a form field for selecting one of the group's standbys. It returns the standby that the visitor
@@ -51,16 +53,16 @@ func (a *actionPlan) chooseStandby(label string) (chosen fsm.Node, err error) {
 		}
 	}
 	if len(f.Choices) == 0 {
-		return chosen, fmt.Errorf("group %d has no standby", a.g.ID)
+		return chosen, a.label().Errorf("{group} has no standby")
 	}
 	if a.Fields = append(a.Fields, f); f.Value != chosen.Name {
-		return chosen, fmt.Errorf("the node is not a standby of group %d", a.g.ID)
+		return chosen, a.label().Errorf("the chosen node is not a standby{ of group}")
 	}
 	return chosen, nil
 }
 
 func (a *actionPlan) switchover(ctx context.Context) error {
-	a.setTitle("Switch group %d over?", "Switch over", "matriarch switchover --group %d")
+	a.setTitle("Switch {group} over?", "Switch over", "matriarch switchover{ --group}")
 	to, err := a.chooseStandby("New primary")
 	if err != nil {
 		return err
@@ -74,11 +76,11 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 	if at != "" {
 		due, err := time.ParseInLocation("2006-01-02T15:04", at, time.Local)
 		if err != nil || !due.After(now) {
-			return errors.New("give a time in the future, as 2030-03-01T03:00")
+			return errors.New("enter a time in the future, such as 2030-03-01T03:00")
 		}
 		o.At = due.UTC()
 		a.Command += " --at " + o.At.Format(time.RFC3339)
-		a.addEffect("It begins at %s, after the same checks.", formatTime(due))
+		a.addEffect("The switchover starts at %s, after the same checks.", formatTime(due))
 	}
 	op, err := a.runner.PlanSwitchover(a.g, o)
 	if err != nil {
@@ -96,12 +98,13 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 	for _, c := range view.ChangesOf(a.state, a.g.ID) {
 		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
 	}
-	a.addEffect("Clients wait, %s. Sessions on %s end.", wait, from.Name)
+	a.addEffect("Writes are interrupted, %s. Sessions on %s are terminated, and their clients must reconnect.",
+		wait, from.Name)
 	if warning := a.runner.UnloggedWarning(ctx, a.st, a.g.ID); warning != "" {
 		a.addEffect("%s", warning)
 	}
 	if a.g.Backups.Run != nil {
-		a.addEffect("The running backup ends, and Matriarch repeats it after a minute.")
+		a.addEffect("The running backup is aborted, and Matriarch retries it after a minute.")
 	}
 	a.cmd = op.OperationPut
 	return nil
@@ -112,9 +115,9 @@ func (a *actionPlan) cancel(context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.setTitle("Cancel the "+string(op.Kind)+" of group %d?", "Cancel the "+string(op.Kind),
-		"matriarch "+string(op.Kind)+" --group %d --cancel")
-	a.addEffect("The %s that %s requested is dropped. The primary stays.", op.Kind, wording.Author(op.By))
+	a.setTitle("Cancel the "+string(op.Kind)+"{ of group}?", "Cancel the "+string(op.Kind),
+		"matriarch "+string(op.Kind)+"{ --group} --cancel")
+	a.addEffect("The %s that %s requested is cancelled. The primary is unchanged.", op.Kind, wording.Author(op.By))
 	a.subject, a.cmd = op.ID, drop
 	return nil
 }
@@ -127,35 +130,35 @@ func (a *actionPlan) setAutomaticFailover(on bool) error {
 }
 
 func (a *actionPlan) pause(context.Context) error {
-	a.setTitle("Pause automatic failover in group %d?", "Pause failover",
-		"matriarch config set --group %d automatic_failover=false")
-	a.addEffect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a " +
-		"person acts.")
+	a.setTitle("Pause automatic failover{ in group}?", "Pause failover",
+		"matriarch config set{ --group} automatic_failover=false")
+	a.addEffect("Clients are not affected now. If the primary fails, {group} accepts no writes until the primary " +
+		"is back or an operator fails over.")
 	return a.setAutomaticFailover(false)
 }
 
 func (a *actionPlan) resume(context.Context) error {
-	a.setTitle("Resume automatic failover in group %d?", "Resume failover",
-		"matriarch config set --group %d automatic_failover=true")
+	a.setTitle("Resume automatic failover{ in group}?", "Resume failover",
+		"matriarch config set{ --group} automatic_failover=true")
 	a.addEffect("%s", either(a.g.HasHolder(), "If the primary fails, a standby takes over.",
-		"The group has no primary: an election begins at once."))
+		"There is no primary: an election starts immediately."))
 	return a.setAutomaticFailover(true)
 }
 
 func (a *actionPlan) beginMaintenance(ctx context.Context) error {
-	a.setTitle("Begin maintenance of group %d?", "Begin maintenance", "matriarch maintenance begin --group %d")
+	a.setTitle("Begin maintenance{ of group}?", "Begin maintenance", "matriarch maintenance begin{ --group}")
 	text := cmp.Or(a.options.Get("for"), "4h")
 	a.Fields = []formField{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
-	d, _ := time.ParseDuration(text) // Malformed text gives 0, which is refused below.
+	d, _ := fsm.ParseDuration(text) // Malformed text gives 0, which is refused below.
 	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{
 		For: d, Timeout: actionTimeout,
 	})
 	if ops.IsError[ops.OptionError](err) {
-		return errors.New("give a duration, such as 2h")
+		return errors.New("enter a duration, such as 2h")
 	}
 	primary := a.state.Nodes[a.g.Lease.Holder]
 	a.Command, a.Confirm = a.Command+" --for "+text, primary.Name
-	a.addEffect("Matriarch leaves PostgreSQL alone on all members until you end the maintenance.")
+	a.addEffect("Matriarch does not manage PostgreSQL on any member until you end the maintenance.")
 	a.addEffect("If %s fails meanwhile, no other member takes over.", primary.Name)
 	if err == nil {
 		a.cmd, a.run = begin.MaintenanceSet, begin.Run
@@ -167,7 +170,7 @@ func (a *actionPlan) beginMaintenance(ctx context.Context) error {
 // former role. After a change of roles an operator may have to choose whose data to keep, which only the command line
 // supports.
 func (a *actionPlan) endMaintenance(ctx context.Context) error {
-	a.setTitle("End maintenance of group %d?", "End maintenance", "matriarch maintenance end --group %d")
+	a.setTitle("End maintenance{ of group}?", "End maintenance", "matriarch maintenance end{ --group}")
 	a.addEffect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))
 	end, err := a.runner.PlanMaintenanceEnd(ctx, a.state, a.g, ops.MaintenanceOptions{RequireUnchanged: true})
 	if err == nil {
@@ -177,7 +180,7 @@ func (a *actionPlan) endMaintenance(ctx context.Context) error {
 }
 
 func (a *actionPlan) restart(ctx context.Context) error {
-	a.setTitle("Restart a standby of group %d?", "Restart", "matriarch restart --group %d --role standby")
+	a.setTitle("Restart a standby{ of group}?", "Restart", "matriarch restart{ --group} --role standby")
 	n, err := a.chooseStandby("Standby")
 	switch {
 	case err != nil:
@@ -186,10 +189,10 @@ func (a *actionPlan) restart(ctx context.Context) error {
 		return errors.New("choose a standby")
 	}
 	a.Command, a.Confirm = "matriarch restart --node "+n.Name, n.Name
-	a.addEffect("PostgreSQL on %s shuts down cleanly and starts again. Its sessions end.", n.Name)
+	a.addEffect("PostgreSQL on %s shuts down cleanly and starts again. Its sessions are terminated.", n.Name)
 	if set := a.g.Sync.Target(); set.Has(n.ID) && len(set.S) <= set.K {
 		a.addEffect("Commits need this standby, and wait %s.", either(a.g.Strict, "until it is back",
-			"for up to "+a.state.Cluster.Settings.DegradeAfter.String()))
+			"for up to "+fsm.FormatDuration(a.state.Cluster.Settings.DegradeAfter)))
 	}
 	restart, err := a.runner.PlanRestart(ctx, a.state, ops.RestartOptions{
 		Groups: []fsm.GroupID{n.Group}, Node: n.ID, RequireHealthy: true, NoWait: true,

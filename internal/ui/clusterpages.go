@@ -45,11 +45,11 @@ func (p *pageData) fillCitus() {
 	var out []section
 	switch err := cmp.Or(p.citusMetadata.err, p.citusMoves.err); {
 	case !p.st.State.Cluster.Settings.Citus:
-		out = append(out, section{Title: "Citus is off", Hint: "Matriarch keeps no Citus metadata in this cluster."})
+		out = append(out, section{Title: "Citus is off", Hint: "This cluster does not use Citus."})
 	case err != nil:
 		out = append(out, section{
-			Title: "Not read from PostgreSQL", Faults: []string{err.Error()},
-			Hint: "The page keeps asking. On a node: `matriarch citus status`.",
+			Title: "Could not read the Citus metadata", Faults: []string{err.Error()},
+			Hint: "The page retries automatically. On a node: `matriarch citus status`.",
 		})
 	}
 	for _, a := range p.citusMetadata.value {
@@ -75,7 +75,7 @@ func metadataSection(d view.CitusStatus, age time.Duration) section {
 	for _, x := range d.Prepared {
 		s.Faults = append(s.Faults, citusview.DescribePrepared(x))
 	}
-	s.Table.Head = []string{"Group", "Role", "Address", "Copies that have this row", "Takes shards"}
+	s.Table.Head = []string{"Group", "Role", "Address", "Primaries that have this row", "Accepts shards"}
 	for _, want := range d.Wanted {
 		copies, shards := 0, ""
 		isWanted := func(r citus.NodeRow) bool {
@@ -130,18 +130,21 @@ func (p *pageData) fillBackups() {
 	p.Title = "Archive and backups"
 	if set.Tool == "" {
 		p.Body = []section{{
-			Title: "Unknown", Hint: "No backup tool is set: Matriarch makes no backups of this cluster, and does " +
-				"not know of yours. See `matriarch backup --help`.",
+			Title: "Backups are off",
+			Hint: "No backup tool is set: Matriarch takes no backups of this cluster, and does not know of backups " +
+				"that other tools take. See `matriarch backup --help`.",
 		}}
 		return
 	}
 	all := section{
 		Title: "Schedule",
-		Hint:  "To make a backup: `matriarch backup create --group G`. To restore: `matriarch restore --help`.",
+		Hint: "To take a backup: `matriarch backup create" + either(state.ShowsGroups(), " --group G", "") +
+			"`. To restore: `matriarch restore --help`.",
 	}
 	all.addFact("Tool", "%s", set.Tool)
 	when := either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC")
-	all.addFact("Backups", "%s; a full one every %s; %d full ones are kept", when, view.Span(set.FullEvery), set.Keep)
+	all.addFact("Backups", "%s; a full one every %s; full backups retained: %d", when,
+		fsm.FormatDuration(set.FullEvery), set.Keep)
 	if point, ok := state.PointBefore(p.st.At); ok {
 		all.addFact("Last restore point", "%s", p.formatWithAge(point.At))
 	}
@@ -153,7 +156,7 @@ func (p *pageData) fillBackups() {
 }
 
 func (p *pageData) backupsSection(g fsm.Group) section {
-	s, b := section{Title: fmt.Sprintf("Group %d", g.ID)}, g.Backups
+	s, b := section{Title: p.GroupTitle(g.ID, "Backups")}, g.Backups
 	if why := p.st.State.Nodes[g.Lease.Holder].Report.ArchiveError(); why != "" {
 		s.Faults = append(s.Faults, "WAL archiving fails: "+why)
 	}
@@ -171,21 +174,22 @@ func (p *pageData) backupsSection(g fsm.Group) section {
 	s.addFact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
 	switch from, to := p.st.State.RecoverableRange(g); {
 	case len(g.UsableBackups()) == 0:
-		s.Faults = append(s.Faults, "the group cannot be restored: it has no usable backup")
+		s.Faults = append(s.Faults, p.st.State.Label(g.ID).Expand("{group} cannot be restored: it has no usable backup"))
 	case from.IsZero():
-		s.addFact("Can be restored", "not yet: no restore point follows a backup of every group")
+		s.addFact("Can be restored", "%s", either(p.ShowsGroups(),
+			"not yet: no restore point follows a backup of every group", "not yet"))
 	default:
 		s.addFact("Can be restored", "from %s to %s", formatTime(from), formatTime(to))
 	}
 	if b.Run != nil {
-		s.addFact("Backup under way", "on %s since %s", p.st.State.Name(b.Run.Node), p.formatWithAge(b.Run.At))
+		s.addFact("Backup in progress", "on %s since %s", p.st.State.Name(b.Run.Node), p.formatWithAge(b.Run.At))
 	}
 	if r := g.Restore; r != nil {
-		s.addFact("Restore under way", "requested by %s", wording.Author(r.By))
+		s.addFact("Restore in progress", "requested by %s", wording.Author(r.By))
 	}
 	switch t := b.LastTest; {
 	case b.RunningTest != nil:
-		s.addFact("Restore test", "under way since %s", p.formatWithAge(b.RunningTest.At))
+		s.addFact("Restore test", "in progress since %s", p.formatWithAge(b.RunningTest.At))
 	case t == nil:
 		s.addFact("Restore test", "never run")
 	case view.RestoreTestFailure(b) != "":
@@ -216,7 +220,9 @@ func (p *pageData) fillSettings() {
 	head := []string{"Setting", "Value", "Default", "Changed by", "Meaning"}
 	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: `matriarch config set KEY=VALUE`."}
 	for _, x := range fsm.ClusterSettings(&state.Cluster.Settings) {
-		all.Table.add(x.Key, x.Get(), x.Default, author(x.Key), wording.SettingHelp(x))
+		if state.ShowsGroups() || !strings.HasPrefix(x.Key, "citus") && x.Key != "restore_point_every" {
+			all.Table.add(x.Key, x.Get(), x.Default, author(x.Key), wording.SettingHelp(x))
+		}
 	}
 	slices.SortStableFunc(all.Table.Rows, func(a, b []string) int { // Changed settings come first.
 		return either(a[1] == a[2], 1, 0) - either(b[1] == b[2], 1, 0)
@@ -226,8 +232,9 @@ func (p *pageData) fillSettings() {
 	for _, id := range state.GroupIDs() {
 		own := fsm.GroupSettings(new(state.Groups[id]))
 		s := section{
-			Title: fmt.Sprintf("Group %d", id), Table: table{Head: head[:4]}, Folded: maps.Equal(own.Values(), usual),
-			Hint: fmt.Sprintf("To change one: `matriarch config set --group %d KEY=VALUE`.", id),
+			Title: p.GroupTitle(id, "Replication and failover"), Table: table{Head: head[:4]},
+			Folded: maps.Equal(own.Values(), usual),
+			Hint:   state.Label(id).Expand("To change one: `matriarch config set{ --group} KEY=VALUE`."),
 		}
 		for _, x := range own {
 			s.Table.add(x.Key, x.Get(), usual[x.Key], author(fsm.GroupKey(id, x.Key)))
@@ -243,7 +250,8 @@ func parametersSection(state *fsm.State) section {
 	t := state.Cluster.Parameters
 	s := section{
 		Title: "PostgreSQL parameters",
-		Hint:  "To set one: `matriarch config set -p NAME=VALUE`. Those in the file of a node are not shown.",
+		Hint: "To set one: `matriarch config set -p NAME=VALUE`. A node's configuration file and ALTER SYSTEM take " +
+			"precedence, and their values are not shown. `matriarch config import` moves parameters out of those files.",
 	}
 	s.Table.Head = []string{"Parameter", "Value", "For", "Changed by"}
 	for _, scope := range slices.Sorted(maps.Keys(t.Scopes)) {
@@ -260,9 +268,24 @@ func parametersSection(state *fsm.State) section {
 		now := authz.RedactParameters(t.Scopes[scope])
 		lines := map[string][]string{"pg_hba.conf": now.HBA, "pg_ident.conf": now.Ident}
 		for _, name := range fsm.ChangedParameters(fsm.Parameters{}, now) {
-			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")),
-				wording.ScopeName(state, scope), authors[name])
+			value := cmp.Or(now.Values[name], strings.Join(lines[name], "\n"))
+			if nodes := overridingNodes(state, scope, name); len(nodes) > 0 {
+				value += " (overridden by the configuration file of " + strings.Join(nodes, ", ") + ")"
+			}
+			s.Table.add(name, value, wording.ScopeName(state, scope), authors[name])
 		}
 	}
 	return s
+}
+
+// overridingNodes returns the names of the nodes in a scope whose own configuration file sets the parameter. A trial
+// takes precedence over the file, so it is never overridden.
+func overridingNodes(state *fsm.State, scope fsm.Scope, parameter string) (names []string) {
+	for _, n := range state.Servers() {
+		_, isSet := n.Settings[strings.ToLower(parameter)]
+		if isSet && scope != fsm.TrialScope(n.ID) && slices.Contains(fsm.ScopesOf(n), scope) {
+			names = append(names, n.Name)
+		}
+	}
+	return names
 }

@@ -110,7 +110,7 @@ func (c *fetchCache[V]) invalidate() {
 
 func (s *Server) fetchStatus(ctx context.Context, n fsm.Node) (st view.Status, err error) {
 	if st, err = admin.Status.Send(ctx, s.cfg.Source, n, rpc.None{}); err == nil && st.State == nil {
-		err = errors.New("it has no copy of the cluster's state")
+		err = errors.New("the node has no copy of the cluster state")
 	}
 	return st, err
 }

@@ -40,8 +40,8 @@ type memberDetails struct {
 func (p *pageData) fillGroup() {
 	g := p.st.State.Groups[p.Group]
 	b := groupBody{
-		Lease: "No member holds it.", IfLost: view.DescribeTakeover(p.st, g), Work: describeOperation(g),
-		Changes: buildChangeCharts(view.ChangesOf(p.st.State, p.Group), 5),
+		Lease: "No member holds the primary's lease.", IfLost: view.DescribeTakeover(p.st, g), Work: describeOperation(g),
+		Changes: p.buildChangeCharts(view.ChangesOf(p.st.State, p.Group), 5),
 	}
 	for _, v := range p.cluster.Groups {
 		if v.ID == p.Group {
@@ -72,7 +72,7 @@ func (p *pageData) fillGroup() {
 		return t.Group != p.Group
 	})
 	b.Actions = p.offeredActions(g)
-	p.Title, p.Body = fmt.Sprintf("Group %d", p.Group), b
+	p.Title, p.Body = p.GroupTitle(p.Group, "Cluster"), b
 }
 
 // newMemberDetails builds a member's row on the group page. It prefers the lag in the primary's own status, because the
@@ -109,14 +109,14 @@ func (p *pageData) newMemberDetails(m view.Member, primary *view.Self) memberDet
 func describeOperation(g fsm.Group) string {
 	switch {
 	case g.Op != nil:
-		return fmt.Sprintf("A %s requested by %s is under way%s.", g.Op.Kind, wording.Author(g.Op.By),
+		return fmt.Sprintf("A %s requested by %s is in progress%s.", g.Op.Kind, wording.Author(g.Op.By),
 			either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
 	case g.Scheduled != nil:
 		return fmt.Sprintf("%s planned a %s for %s.", wording.Author(g.Scheduled.By), g.Scheduled.Kind,
 			formatTime(g.Scheduled.Due))
 	case g.LastOp != nil:
 		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, formatTime(g.LastOp.At),
-			either(g.LastOp.Succeeded(), "is done", "was given up"), view.EndingText(g.LastOp.Ending))
+			either(g.LastOp.Succeeded(), "is done", "was aborted"), view.EndingText(g.LastOp.Ending))
 	}
 	return ""
 }
@@ -156,8 +156,8 @@ func (p *pageData) fillExplanation() {
 	b.Members.Head = []string{"Member", "What it does", "Ready for a switchover", "Rule"}
 	b.Past.Head = []string{"Since", "Decision", "Rule"}
 	for _, n := range s.Members(p.Group) {
-		self := cmp.Or(p.nodeStates[n.ID], &view.Self{Reason: "it does not answer"})
-		ready := either(p.isStale(), "unknown", "no: the group has no primary")
+		self := cmp.Or(p.nodeStates[n.ID], &view.Self{Reason: "the node is not responding"})
+		ready := either(p.isStale(), "unknown", "no: there is no primary")
 		if g.HasHolder() && !p.isStale() {
 			obstacle := decide.TakeoverObstacle(s, g, n, p.st.SinceKeepalive)
 			ready = either(obstacle.IsZero(), "yes", "no: "+wording.Describe(obstacle))
@@ -167,15 +167,16 @@ func (p *pageData) fillExplanation() {
 	for _, d := range slices.Backward(p.st.LeaderDecisions[p.Group].Past) {
 		b.Past.add(formatTime(d.At), d.Reason, d.Rule)
 	}
-	p.Title, p.Body = fmt.Sprintf("Why does group %d not fail over?", p.Group), b
+	p.Title, p.Body = s.Label(p.Group).Expand("Failover decisions{ in group}"), b
 }
 
 // changeChart is the bar chart of one change of primary, with a bar for each step. Positions and widths are in
 // thousandths of the write outage.
 type changeChart struct {
 	view.Change
-	Open bool
-	Bars []stepBar
+	Label fsm.GroupLabel
+	Open  bool
+	Bars  []stepBar
 }
 
 type stepBar struct {
@@ -185,13 +186,13 @@ type stepBar struct {
 
 // buildChangeCharts returns the charts of the newest changes of primary, newest first, up to maxCharts. It skips the
 // election of a group's first primary.
-func buildChangeCharts(all []view.Change, maxCharts int) (out []changeChart) {
+func (p *pageData) buildChangeCharts(all []view.Change, maxCharts int) (out []changeChart) {
 	const thinnest = 6
 	for _, c := range slices.Backward(all) {
 		if c.Kind == view.FirstPrimary || len(out) == maxCharts {
 			continue
 		}
-		t := changeChart{Change: c, Open: len(out) == 0}
+		t := changeChart{Change: c, Label: p.st.State.Label(c.Group), Open: len(out) == 0}
 		for _, s := range c.Steps {
 			whole := max(c.GapMS, 1)
 			t.Bars = append(t.Bars, stepBar{s, min(1000*s.MS/whole, 1000-thinnest), max(1000*s.TookMS/whole, thinnest)})
@@ -202,7 +203,7 @@ func buildChangeCharts(all []view.Change, maxCharts int) (out []changeChart) {
 }
 
 func (p *pageData) fillFailovers() {
-	p.Title, p.Body = "Changes of primary", buildChangeCharts(view.Changes(p.st.State), 30)
+	p.Title, p.Body = "Changes of primary", p.buildChangeCharts(view.Changes(p.st.State), 30)
 }
 
 // maxHistoryLines limits the rows of the history page, and of the table of shard moves. The history of a single group
@@ -251,7 +252,14 @@ func (p *pageData) fillHistory() {
 	}
 	slices.SortStableFunc(lines, func(a, b line) int { return cmp.Compare(a.index, b.index) })
 	for _, l := range slices.Backward(lines[max(0, len(lines)-maxHistoryLines):]) {
-		b.Lines.add(formatTime(l.at), l.group, l.kind, l.text)
+		if s.ShowsGroups() {
+			b.Lines.add(formatTime(l.at), l.group, l.kind, l.text)
+		} else {
+			b.Lines.add(formatTime(l.at), l.kind, l.text)
+		}
+	}
+	if !s.ShowsGroups() {
+		b.Groups, b.Lines.Head = nil, slices.Delete(b.Lines.Head, 1, 2)
 	}
 	p.Title, p.Body = "History", b
 }

@@ -79,11 +79,25 @@ func (p *pageData) findGroup() bool {
 func (p *pageData) Nav() []link {
 	out := []link{{"Overview", "/ui/", p.Page == "overview"}}
 	for _, name := range menuPages {
-		if p.Who != nil {
+		if p.Who != nil && (name != "citus" || p.ShowsGroups()) {
 			out = append(out, link{capitalize(name), "/ui/" + name, p.Page == name})
 		}
 	}
 	return append(out, link{"Runbooks", "/ui/runbook", p.Page == "runbook"})
+}
+
+// ShowsGroups reports whether the page mentions groups and Citus.
+func (p *pageData) ShowsGroups() bool { return p.st.State != nil && p.st.State.ShowsGroups() }
+
+// GroupName returns "group N", or "the cluster" in a cluster without Citus.
+func (p *pageData) GroupName(g fsm.GroupID) string { return g.Label(p.ShowsGroups()).Expand("{group}") }
+
+// GroupFlag returns " --group N" for the page's group, or "" in a cluster without Citus.
+func (p *pageData) GroupFlag() string { return p.Group.Label(p.ShowsGroups()).Expand("{ --group}") }
+
+// GroupTitle returns the heading "Group N", or the given heading in a cluster without Citus.
+func (p *pageData) GroupTitle(g fsm.GroupID, withoutCitus string) string {
+	return either(p.ShowsGroups(), fmt.Sprintf("Group %d", g), withoutCitus)
 }
 
 // buildCluster derives the description of the cluster from the status, and sets the time and the age that the page
@@ -107,7 +121,7 @@ func (p *pageData) fillSummary() {
 	f := p.cluster
 	p.Summary, p.ReadOnly = &f.Summary, p.denyReason(p.st.State)
 	if p.ReadOnly == "" && p.isStale() {
-		p.ReadOnly = "Actions are off while no Raft leader answers."
+		p.ReadOnly = "Actions are disabled while no Raft leader responds."
 	}
 	automatic, voters := 0, 0
 	for _, g := range slices.Backward(f.Groups) {
@@ -115,7 +129,7 @@ func (p *pageData) fillSummary() {
 		if p.grade(g.ID) == view.Down {
 			p.DownGroup = g.ID
 		}
-		if !g.Paused && g.Maintenance == nil {
+		if !g.Paused && g.Maintenance == nil && !g.HasNoSuccessor {
 			automatic++
 		}
 	}
@@ -129,12 +143,15 @@ func (p *pageData) fillSummary() {
 		}
 	}
 	p.Facts = []string{fmt.Sprintf("Automatic failover on in %d of %d groups", automatic, len(f.Groups))}
+	if !f.ShowsGroups {
+		p.Facts = []string{"Automatic failover " + either(automatic > 0, "on", "unavailable")}
+	}
 	if p.isStale() {
-		p.Facts = append(p.Facts, "No Raft leader answers")
+		p.Facts = append(p.Facts, "No Raft leader responds")
 		return
 	}
 	p.Facts = append(p.Facts,
-		fmt.Sprintf("Raft leader %s hears %d of %d voters", f.Raft.Leader, voters, len(f.Raft.Voters)))
+		fmt.Sprintf("Raft leader %s reaches %d of %d voters", f.Raft.Leader, voters, len(f.Raft.Voters)))
 	if md := f.Metadata; md != nil && p.st.State.Cluster.Settings.Citus {
 		p.Facts = append(p.Facts, "Citus metadata "+either(md.Synced && md.Error == "", "in sync", "not in sync"))
 	}
@@ -185,7 +202,7 @@ func (p *pageData) newMemberRow(m view.Member) memberRow {
 const noWrites = "X no writes"
 
 func (p *pageData) newCard(g view.Group) groupCard {
-	c := groupCard{ID: g.ID, State: "takes writes", Tone: "fine"}
+	c := groupCard{ID: g.ID, State: "accepts writes", Tone: "fine"}
 	if p.st.State.Cluster.Settings.Citus {
 		c.Kind = either(g.ID == 0, "coordinator", "worker")
 	}
@@ -204,10 +221,10 @@ func (p *pageData) newCard(g view.Group) groupCard {
 		c.Marks = append(c.Marks, "= automatic failover is off")
 	}
 	if g.Maintenance != nil {
-		c.Marks = append(c.Marks, "= under maintenance")
+		c.Marks = append(c.Marks, "= in maintenance mode")
 	}
 	if op := g.Operation; op != nil {
-		c.Marks = append(c.Marks, string(op.Kind)+" under way")
+		c.Marks = append(c.Marks, string(op.Kind)+" in progress")
 	}
 	if op := g.Planned; op != nil {
 		c.Marks = append(c.Marks, string(op.Kind)+" planned for "+formatTime(op.Due))
@@ -246,7 +263,7 @@ func (p *pageData) buildOverview() (o overview) {
 
 func (p *pageData) fillOverview() {
 	o := p.buildOverview()
-	o.Problems, o.Last = p.cluster.Problems, buildChangeCharts(view.Changes(p.st.State), 1)
+	o.Problems, o.Last = p.cluster.Problems, p.buildChangeCharts(view.Changes(p.st.State), 1)
 	p.Title, p.Body = "Overview", o
 }
 
@@ -258,23 +275,23 @@ func (p *pageData) fillPublicOverview() {
 	var down []string
 	for _, c := range o.Cards {
 		if c.Tone == "down" {
-			down = append(down,
-				fmt.Sprintf("Group %d %s no writes", c.ID, either(c.State == noWrites, "takes", "may take")))
+			verb := either(c.State == noWrites, "is not", "may not be")
+			down = append(down, p.cluster.Label(c.ID).Sprintf("{Group} %s accepting writes", verb))
 		}
 	}
-	sum := view.Summary{Headline: "All groups take writes", Stale: p.isStale()}
+	sum := view.Summary{Headline: p.cluster.HealthyHeadline(), Stale: p.isStale()}
 	switch {
 	// The headline for a lost Raft majority reveals only node names.
 	case sum.Stale && p.cluster.Summary.Grade == view.Down:
 		sum.Grade, sum.Headline = view.Down, p.cluster.Summary.Headline
 	case sum.Stale:
-		sum.Sign, sum.Headline = "?", "Old picture: no Raft leader answers this node"
+		sum.Sign, sum.Headline = "?", "Stale status: this node cannot reach a Raft leader"
 	case len(down) > 0:
 		sum.Grade, sum.Headline = view.Down, strings.Join(down, ". ")
 	case p.cluster.DescribeMisrouting() != "":
 		sum.Grade, sum.Headline = view.Risk, p.cluster.DescribeMisrouting()
 	case !p.cluster.Healthy:
-		sum.Grade, sum.Headline = view.Risk, "All groups take writes, but the cluster needs attention"
+		sum.Grade, sum.Headline = view.Risk, sum.Headline+", but there is a problem"
 	}
 	sum.Sign = cmp.Or(sum.Sign, sum.Grade.Sign())
 	p.Title, p.Summary, p.Body = "Overview", &sum, o

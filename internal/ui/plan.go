@@ -64,11 +64,11 @@ type confirmationForm struct {
 func (p *pageData) denyReason(s *fsm.State) string {
 	switch {
 	case !p.s.cfg.Writes:
-		return "This page only reads: api.writes is off on this node."
+		return "This page is read-only: api.writes is off on this node."
 	case p.Who == nil:
-		return "Actions need a login."
+		return "Actions require a login."
 	case !p.Who.role(s, p.s.now()).Covers(fsm.Operator):
-		return "Actions need the role operator."
+		return "Actions require the operator role."
 	}
 	return ""
 }
@@ -83,7 +83,7 @@ func (s *Server) admitAction(w http.ResponseWriter, p *pageData) bool {
 		// A dry run is a GET request, which the protection against cross-origin requests allows. But it adds an entry
 		// to the Raft log, and a browser sends its client certificate even if another site triggered the request.
 		s.renderMessage(w, p, http.StatusForbidden, "Not allowed",
-			"Another site sent this request. Open the group, and choose the action there.")
+			"Another site sent this request. Choose the action on Matriarch's own page.")
 	case actions[p.r.PathValue("action")] == nil || p.st.State == nil || !p.findGroup():
 		s.notFound(w, p)
 	default:
@@ -98,7 +98,7 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 	a := &actionPlan{Title: "Not possible", s: p.s, options: options}
 	state, err := p.s.cfg.Source.Snapshot(ctx)
 	if err != nil {
-		return a, fmt.Errorf("no Raft leader answers this node: %w", err)
+		return a, fmt.Errorf("could not reach the Raft leader: %w", err)
 	}
 	if why := p.denyReason(state); why != "" {
 		return a, errors.New(why)
@@ -167,8 +167,8 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 	}
 	f, ok := s.forms.get(s.now(), r.PostFormValue("form"), true)
 	if !ok || f.who != p.Who.Name || f.path != p.Path {
-		s.renderMessage(w, p, http.StatusConflict, "Form already used", "This form was sent before, or is older "+
-			"than ten minutes. This request changed nothing. Look at the group before you try again.")
+		s.renderMessage(w, p, http.StatusConflict, "Form already used", "This form was submitted before, or is older "+
+			"than ten minutes. This request changed nothing. Check the current state before you try again.")
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), actionTimeout)
@@ -177,14 +177,14 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 	a, err := p.buildPlan(ctx, f.options, reason)
 	switch {
 	case a.state != nil && (a.g.Epoch != f.epoch || a.g.Lease != f.lease):
-		err = errors.New("the primary of the group has changed since the dry run")
+		err = errors.New("the primary has changed since the dry run")
 	case err != nil:
 	case a.Command != f.command || a.subject != f.subject:
-		err = errors.New("the group has changed since the dry run")
+		err = errors.New("the cluster state has changed since the dry run")
 	case strings.TrimSpace(r.PostFormValue("confirm")) != a.Confirm:
 		err = fmt.Errorf("the name that you typed is not %s", a.Confirm)
 	case a.Reason && reason == "", len([]rune(reason)) > maxReasonLength, ops.HasUnprintable(reason):
-		err = fmt.Errorf("give a reason of 1 to %d printable characters", maxReasonLength)
+		err = fmt.Errorf("enter a reason of 1 to %d printable characters", maxReasonLength)
 	}
 	if err != nil {
 		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
@@ -199,7 +199,7 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 	case err != nil:
 		s.renderMessage(w, p, http.StatusServiceUnavailable, "Not confirmed",
-			"Look at the group before you try again: "+err.Error())
+			"Check the current state before you try again: "+err.Error())
 	default:
 		http.Redirect(w, r, either(r.PathValue("action") == "rebalance-stop", "/ui/citus",
 			fmt.Sprintf("/ui/group/%d", p.Group)), http.StatusSeeOther)

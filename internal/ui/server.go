@@ -147,7 +147,7 @@ func (s *Server) livePageHandler(name string) http.HandlerFunc {
 			s.renderLoginForm(w, r, http.StatusForbidden, "")
 			return
 		case p.st.State == nil || p.st.State.Cluster.ID == "":
-			s.renderMessage(w, p, http.StatusOK, "No picture yet", "This node has not heard from a Raft leader "+
+			s.renderMessage(w, p, http.StatusOK, "No status yet", "This node has not reached a Raft leader "+
 				"since it started, and has no copy of the cluster's state. Open the page of another node, or see "+
 				"'matriarch runbook lost-majority'.")
 			return
@@ -227,5 +227,5 @@ func (s *Server) renderMessage(w http.ResponseWriter, p *pageData, status int, t
 
 func (s *Server) notFound(w http.ResponseWriter, p *pageData) {
 	p.Live = false
-	s.renderMessage(w, p, http.StatusNotFound, "Not found", "There is no such page, group or runbook.")
+	s.renderMessage(w, p, http.StatusNotFound, "Not found", "There is no such page.")
 }

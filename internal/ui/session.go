@@ -206,7 +206,8 @@ func (s *Server) renderLoginForm(w http.ResponseWriter, r *http.Request, status 
 
 func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 	if r.TLS == nil {
-		s.renderLoginForm(w, r, http.StatusForbidden, "A login needs HTTPS. Replace a password that was sent in clear.")
+		s.renderLoginForm(w, r, http.StatusForbidden, "Login requires HTTPS. "+
+			"If you sent a password without encryption, change it.")
 		return
 	}
 	v := visitor{Name: r.PostFormValue("user"), credentialsHash: s.hashCredentialsAndCAs()}
@@ -230,7 +231,8 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 	case status != http.StatusOK && v.Name != "":
 		s.renderLoginForm(w, r, status, "The user name or the password is wrong.")
 	case status != http.StatusOK:
-		s.renderLoginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
+		s.renderLoginForm(w, r, status, "The login code was already used, is older than 60 s, or is for another "+
+			"node. Run 'matriarch ui' to get a new code.")
 	default:
 		s.endSession(r) // The new cookie replaces the old one, so no logout could end the old session.
 		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", clientHost(r))

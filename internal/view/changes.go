@@ -16,6 +16,8 @@ const (
 	Unplanned    fsm.OperationKind = "unplanned"
 	Restored     fsm.OperationKind = "restore"
 	FirstPrimary fsm.OperationKind = "start" // The group got its first primary.
+	// CleanShutdown means that the former primary's node was stopped in an orderly way, and did not fail.
+	CleanShutdown fsm.OperationKind = "shutdown"
 )
 
 // Change describes one change of a group's primary, such as a failover or a switchover, as derived from the group's
@@ -54,7 +56,7 @@ type Step struct {
 func (c Change) Gap() string {
 	text := fmt.Sprintf("%d ms", c.GapMS)
 	if c.GapMS >= 100_000 {
-		text = (time.Duration(c.GapMS/1000) * time.Second).String()
+		text = fsm.FormatDuration(time.Duration(c.GapMS/1000) * time.Second)
 	}
 	switch {
 	case !c.Timed:
@@ -90,6 +92,7 @@ func Changes(s *fsm.State) []Change {
 // ChangesOf lists the changes of primary of one group, oldest first.
 func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	kind, by := Unplanned, "" // These two variables describe the next change of primary.
+	wasStopped := false       // Matriarch itself stopped the former primary.
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
@@ -114,6 +117,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		}
 		if len(out) == 0 || out[len(out)-1].Done {
 			out = append(out, newChange(s, g, h, kind, by))
+			wasStopped = h.Kind == fsm.EventReleased && isRequestedStop(h.Reason)
 		}
 		c := &out[len(out)-1]
 		c.Steps = append(c.Steps, newStep(s, g, h.Event))
@@ -123,12 +127,21 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		if c.Done {
 			if c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored) {
 				c.Then, c.By = kind, by
+			} else if c.Kind == Unplanned && wasStopped && h.Cause == fsm.CauseHasAllWAL {
+				c.Kind, c.Cause = CleanShutdown, ""
 			}
 			c.applyTiming(s, h.Timing)
 			kind, by = Unplanned, ""
 		}
 	}
 	return out
+}
+
+// isRequestedStop reports whether the reason for a lease's release says that Matriarch was asked to stop the server. It
+// is false for a crash and for fencing by the sentinel.
+func isRequestedStop(r fsm.Reason) bool {
+	return r.Code == fsm.ReasonNodeStopping || r.Code == fsm.ReasonShutDown ||
+		slices.ContainsFunc(r.Args, isRequestedStop)
 }
 
 // markAborted turns a switchover or a restart that failed halfway into an unplanned change.

@@ -25,11 +25,17 @@ type Cluster struct {
 	Metadata    *Metadata `json:"metadata,omitempty"`
 	Summary     Summary   `json:"summary"`
 	// Problems is sorted with the most severe problem first. Healthy, HealthProblems and Notes are derived from it.
-	Problems       []Problem `json:"findings"`
+	Problems       []Problem `json:"problems"`
 	Healthy        bool      `json:"healthy"`
-	HealthProblems []string  `json:"troubles,omitempty"` // the texts of the problems that affect health
-	Notes          []string  `json:"notes,omitempty"`    // the texts of the other problems
+	HealthProblems []string  `json:"health_problems,omitempty"` // the texts of problems that affect health
+	Notes          []string  `json:"notes,omitempty"`           // the texts of the other problems
+
+	// ShowsGroups is false for a cluster without Citus, whose messages and tables do not mention groups.
+	ShowsGroups bool `json:"-"`
 }
+
+// Label returns the label by which messages refer to a group of this cluster.
+func (c Cluster) Label(g fsm.GroupID) fsm.GroupLabel { return g.Label(c.ShowsGroups) }
 
 // Group describes a primary and its standbys, as 'matriarch list' and 'matriarch status' show them.
 type Group struct {
@@ -44,7 +50,7 @@ type Group struct {
 	SyncCount int         `json:"synchronous_node_count"`
 	SyncLag   int64       `json:"maximum_lag_on_syncnode,omitempty"` // bytes; 0: no limit
 	// CommitsBlocked means that the group is strict and has fewer streaming standbys than a commit needs.
-	CommitsBlocked bool `json:"waiting,omitempty"`
+	CommitsBlocked bool `json:"commits_blocked,omitempty"`
 	Paused         bool `json:"paused,omitempty"`
 
 	Archive     *Archive         `json:"archive,omitempty"`     // nil: its WAL is not archived
@@ -56,6 +62,9 @@ type Group struct {
 	// EarlyFailoverObstacle says why a failover would have to wait until the lease expires. It is empty if the failover
 	// would not wait, or if that is unknown.
 	EarlyFailoverObstacle string `json:"-"`
+	// HasNoSuccessor means that no standby could be promoted if the primary failed: the group has no standby, or it
+	// should have a synchronous standby and has none.
+	HasNoSuccessor bool `json:"no_successor,omitempty"`
 	// Failsafe describes the group's failsafe mode, which keeps the primary writable without a Raft majority. It is
 	// empty if the mode is off.
 	Failsafe string `json:"failsafe,omitempty"`
@@ -113,7 +122,7 @@ func NewCluster(st Status) Cluster {
 	s := st.State
 	c := Cluster{
 		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, AnsweredBy: st.Name, At: st.At, Index: s.Index,
-		Members: Members(st), Metadata: newMetadata(st.Metadata),
+		Members: Members(st), Metadata: newMetadata(st.Metadata), ShowsGroups: s.ShowsGroups(),
 		Raft: RaftView{
 			Leader: s.Name(st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.voters()),
 			SlowestTickMS: st.Raft.SlowestTick.Milliseconds(), LastContactMS: st.Raft.LastContact.Milliseconds(),
@@ -145,6 +154,8 @@ func newGroup(st Status, g fsm.Group) Group {
 			g.Sync.Target().K < min(g.RequiredStandbys(), countDirectStandbys(s, g)),
 		Strict: g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, CommitsBlocked: commitsWait(st, g),
 		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Scheduled),
+		HasNoSuccessor: len(s.Members(g.ID)) < 2 ||
+			g.Mode != fsm.Off && g.IsOpen() && !g.Sync.Unknown && g.Sync.Target().K == 0,
 	}
 	switch {
 	case g.Failsafe && g.Eligible == nil:
@@ -220,6 +231,9 @@ func sortedNames(s *fsm.State, ids []fsm.NodeID) []string {
 
 // GroupNames returns a text such as "groups are 0, 1, 2", for the error message about an unknown group.
 func GroupNames(cluster Cluster) string {
+	if !cluster.ShowsGroups {
+		return "this cluster does not use Citus, so omit --group"
+	}
 	var ids []string
 	for _, g := range cluster.Groups {
 		ids = append(ids, strconv.Itoa(int(g.ID)))

@@ -12,14 +12,14 @@ import (
 // problemPredicates holds, for some kinds of problems, the words that follow the node's name in the problem's text.
 var problemPredicates = map[ProblemCode]string{
 	"restart-pending":     " needs a restart of PostgreSQL",
-	"weak-fence":          " has a weak fence",
+	"weak-fence":          " may not be able to stop PostgreSQL in time during a failover (weak fencing)",
 	"cannot-promote":      " cannot become primary",
 	"watchdog-failed":     " cannot use its watchdog",
 	"certificate-expires": " has certificates that expire within 14 days",
 }
 
 // readOnlyEffect precedes the sentence of a read-only condition.
-const readOnlyEffect = "clients find no server that takes writes: "
+const readOnlyEffect = "clients cannot write: "
 
 // describeProblem returns the messages of those conditions that are listed under the given problem code, separated by
 // semicolons.
@@ -106,7 +106,7 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		case c.Code == fsm.ReadOnlyByDatabase || c.Code == fsm.ReadOnlyByRole:
 			continue // The catalog is the same on every member, and the primary reports it.
 		case problem == ProblemReadOnly:
-			problem, predicate = "bad-setting", " would take no writes as primary"
+			problem, predicate = "bad-setting", " would be read-only as primary"
 		case problem != "bad-setting":
 			isListed[problem], detail = true, describeProblem(r.Conditions, problem)
 		}

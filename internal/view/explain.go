@@ -50,14 +50,14 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 	ago, hasKeepalive := st.SinceKeepalive[holder.ID]
 	switch {
 	case class == decide.ClassMaintenance:
-		return "the group is not under maintenance"
+		return "maintenance mode is off"
 	case class == decide.ClassHolderDead && hasKeepalive && ago < decide.RevokeAfter:
-		return holder.Name + " sends its keepalives"
+		return holder.Name + " is sending keepalives"
 	case class == decide.ClassHolderDead:
 		if obstacle := earlyFailoverObstacle(st, g); obstacle != "" {
-			return "the group cannot fail over early: " + obstacle
+			return "a failover must wait until the lease expires: " + obstacle
 		}
-		return holder.Name + " is silent, but the standbys have not found its PostgreSQL gone"
+		return holder.Name + " is not responding, but the standbys have not confirmed that its PostgreSQL is down"
 	case class == decide.ClassHolderUnhealthy && g.HasHolder() && !holder.Report.IsUnhealthy():
 		return holder.Name + " reported no fault of PostgreSQL or its disks"
 	case class == decide.ClassFailoverRequested && g.Op == nil:
@@ -79,15 +79,15 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 	case !g.IsOpen() || !st.Raft.Leads:
 		return ""
 	case g.Maintenance != nil:
-		return "no node would take over: the group is under maintenance"
+		return "no node would take over: maintenance mode is on"
 	case g.AutoFailoverOff:
 		return "no node would take over: automatic failover is off"
 	case unfit != nil:
 		return "no standby is ready to take over: " + unfit.Error()
 	case isFailoverImpossible(st, g):
-		return "the group would wait: the standbys that answer may lack acknowledged commits"
+		return "no node would take over: the reachable standbys may be missing acknowledged commits"
 	case earlyFailoverObstacle(st, g) != "":
-		return st.State.Name(to) + " would take over when the lease ends, in about " + Span(g.Lease.TTL)
+		return st.State.Name(to) + " would take over when the lease expires, in about " + Span(g.Lease.TTL)
 	default:
 		return st.State.Name(to) + " would take over in about 2 s"
 	}

@@ -20,10 +20,10 @@ const (
 // eventWording holds, for each kind of history event, a one-word label and the template of its message. EventText fills
 // in the placeholders in braces.
 var eventWording = map[fsm.EventKind]struct{ label, text string }{
-	fsm.EventInitialised: {"initialised", "group initialised by {node}"},
-	fsm.EventGranted:     {"granted", "{node} may become primary: {reason}"},
-	fsm.EventPromoted:    {"promoted", "{node} left timeline {parent} at {lsn} for timeline {timeline}"},
-	fsm.EventOpened:      {"opened", "{node} is primary: {cause}, accepting connections"},
+	fsm.EventInitialised: {"initialised", "{node} created the first data directory"},
+	fsm.EventGranted:     {"granted", "{node} was elected primary: {reason}"},
+	fsm.EventPromoted:    {"promoted", "{node} was promoted at {lsn}, from timeline {parent} to {timeline}"},
+	fsm.EventOpened:      {"opened", "{node} is primary and accepting connections{cause}"},
 	fsm.EventRevoked:     {"revoked", "{reason}"},
 	fsm.EventReleased:    {"released", "{node} is no longer primary: {reason}"},
 	fsm.EventExpired:     {"expired", "{node} is no longer primary: its lease expired without a keepalive"},
@@ -31,9 +31,12 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventHealthy:     {"healthy", "{node} is healthy again; the fault was: {fault}"},
 	fsm.EventRecovered: {
 		"recovered",
-		"control plane rebuilt, incarnation {number}: the former synchronous set is unknown",
+		"the cluster state was rebuilt (incarnation {number}): the former synchronous standbys are unknown",
 	},
-	fsm.EventSuperseded: {"superseded", "incarnation {number} has replaced this cluster: no primary is elected here"},
+	fsm.EventSuperseded: {
+		"superseded",
+		"'matriarch recover' has replaced this cluster with incarnation {number}: no primary is elected here",
+	},
 
 	fsm.EventSyncProposed:   {syncLabel, "{reason}"},
 	fsm.EventSyncOverridden: {syncLabel, "synchronous_standby_names on {node} was changed outside Matriarch"},
@@ -41,17 +44,16 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventParameters:     {"parameters", "PostgreSQL's parameters changed (revision {number}): {subject}{, by}"},
 	fsm.EventFailsafeOn: {
 		"failsafe",
-		"failsafe is on: without a majority the primary stays up as long as every member pledges not to take over{, " +
-			"by}",
+		"failsafe mode is on: without a Raft majority, the primary keeps running while it reaches every member{, by}",
 	},
 	fsm.EventFailsafeOff: {
 		"failsafe",
-		"failsafe is off: without a majority the primary stops at the end of its lease{, by}",
+		"failsafe mode is off: without a Raft majority, the primary stops when its lease expires{, by}",
 	},
-	fsm.EventFailoverOn:  {"paused", "no longer paused{, by}"},
-	fsm.EventFailoverOff: {"paused", "paused: no automatic change of primary{, by}"},
-	fsm.EventRetired:     {"retired", "group retired: it leaves the Citus metadata{, by}"},
-	fsm.EventReinstated:  {"retired", "group returns to the Citus metadata{, by}"},
+	fsm.EventFailoverOn:  {"paused", "automatic failover was turned on{, by}"},
+	fsm.EventFailoverOff: {"paused", "automatic failover was turned off{, by}"},
+	fsm.EventRetired:     {"retired", "group retired: it will be removed from the Citus metadata{, by}"},
+	fsm.EventReinstated:  {"retired", "group will be added to the Citus metadata again{, by}"},
 	fsm.EventSlotAdded:   {"slot", "slot {slot} is permanent"},
 	fsm.EventSlotReset:   {"slot", "slot {slot} may be created again"},
 	fsm.EventSlotDropped: {"slot", "slot {slot} is no longer permanent"},
@@ -60,24 +62,24 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 
 	fsm.EventOperationPlanned:        {"operation", "{operation} planned for {rfc3339} by {by}"},
 	fsm.EventOperationUnplanned:      {"operation", "planned {operation} cancelled: {ending}"},
-	fsm.EventOperationRefused:        {"operation", "given up: the planned {operation} could not begin: {ending}"},
-	fsm.EventOperationBegun:          {"operation", "{operation}{ to node} asked for by {by}{cause}"},
+	fsm.EventOperationRefused:        {"operation", "aborted: the planned {operation} could not start: {ending}"},
+	fsm.EventOperationBegun:          {"operation", "{operation}{ to node} requested by {by}{cause}"},
 	fsm.EventOperationEnded:          {"operation", "{ending}"},
-	fsm.EventMaintenanceBegun:        {"maintenance", "maintenance begins: Matriarch leaves PostgreSQL alone{, by}"},
-	fsm.EventMaintenanceLossAccepted: {"maintenance", "the maintenance ends with the loss of data accepted{, by}"},
+	fsm.EventMaintenanceBegun:        {"maintenance", "maintenance mode is on: PostgreSQL is not managed{, by}"},
+	fsm.EventMaintenanceLossAccepted: {"maintenance", "maintenance is ending, and data loss was accepted{, by}"},
 	fsm.EventMaintenanceEnding:       {"maintenance", "maintenance is ending{, by}"},
 	fsm.EventMaintenanceFailover: {
 		"maintenance",
-		"maintenance over: {node} is no longer primary, and the group keeps the data of {subject}{, by}",
+		"maintenance ended: {node} is no longer primary, and {group} continues with the data of {subject}{, by}",
 	},
-	fsm.EventMaintenanceEnded: {"maintenance", "maintenance over: Matriarch manages PostgreSQL again"},
-	fsm.EventUserSet:          {"user", "user {subject} is {role}{ until}{, by}"},
+	fsm.EventMaintenanceEnded: {"maintenance", "maintenance ended: Matriarch manages PostgreSQL again"},
+	fsm.EventUserSet:          {"user", "user {subject} has the role {role}{ until}{, by}"},
 	fsm.EventUserLoggedIn:     {"user", "user {subject} logged in with a new key"},
 	fsm.EventUserRemoved:      {"user", "user {subject} removed{, by}"},
-	fsm.EventRequest:          {"asked", "{, by}"}, // appended to the text from auditWording
+	fsm.EventRequest:          {"request", "{, by}"}, // appended to the text from auditWording
 
 	fsm.EventBackupEnded:          {backupLabel, "backup done{, by}"},
-	fsm.EventBackupGone:           {backupLabel, "backup {subject} is gone from the repository"},
+	fsm.EventBackupGone:           {backupLabel, "backup {subject} is no longer in the repository"},
 	fsm.EventBackupDamaged:        {backupLabel, "backup {subject} is damaged"},
 	fsm.EventArchiveGap:           {backupLabel, "{repo: }{gap}"},
 	fsm.EventRepositoryUnreadable: {backupLabel, "{repo} cannot be read: {detail}"},
@@ -88,20 +90,20 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventRepositoryUsable:     {backupLabel, "{repo} can be used again"},
 	fsm.EventRestoreTestEnded:     {backupLabel, "{repo: }restore test passed in {duration}{, by}"},
 	fsm.EventRestoreTestPostponed: {backupLabel, "{repo: }restore test postponed: {ending}{, by}"},
-	fsm.EventRestoreBegun:         {"restore", "a copy of the data as of {time} is being made{, by}"},
+	fsm.EventRestoreBegun:         {"restore", "point-in-time restore to {time} started{, by}"},
 	fsm.EventRestoreFinal:         {"restore", "the restored copy is complete and replaces the data directory"},
 	fsm.EventRestoreEnded:         {"restore", "restored to {time}"},
 
 	fsm.EventLastKeepalive:     {"silent", "last keepalive of {node}"},
-	fsm.EventLastProbe:         {"silent", "a standby reaches {node} for the last time"},
+	fsm.EventLastProbe:         {"silent", "last contact of a standby with {node}"},
 	fsm.EventLastLeaderContact: {"silent", "last contact with the previous Raft leader; no keepalive of {node} since"},
 	fsm.EventLeaderElected:     {"leader", "a new Raft leader takes over"},
 	fsm.EventFenced:            {"fenced", "{node} stops: no Raft leader renews its lease"},
-	fsm.EventClientsPaused:     {"paused", "clients wait, and {node} shuts down"},
-	fsm.EventClientsResumed:    {"resumed", "waiting clients continue"},
-	fsm.EventRecruiting:        {"recruiting", "{reason}"},
+	fsm.EventClientsPaused:     {"paused", "writes are paused, and {node} shuts down"},
+	fsm.EventClientsResumed:    {"resumed", "writes are resumed"},
+	fsm.EventRecruiting:        {"election", "{reason}"},
 	fsm.EventElectionWaiting:   {"waiting", "{rule}"},
-	fsm.EventStandbysAttached:  {"attached", "the synchronous set confirms commits"},
+	fsm.EventStandbysAttached:  {"attached", "the synchronous standbys acknowledge commits"},
 }
 
 // auditWording holds the message template for each kind of audited user request.
@@ -109,26 +111,26 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditRestart:            "restart",
 	fsm.AuditReinit:             "reinit",
 	fsm.AuditReload:             "reload",
-	fsm.AuditLeaderTransfer:     "transfer of Raft's leadership",
+	fsm.AuditLeaderTransfer:     "transfer of the Raft leadership",
 	fsm.AuditRepositoryCheck:    "check of a backup tool",
 	fsm.AuditRepositoryCreation: "creation of the backup repository",
 	fsm.AuditRestoreTest:        "restore test",
-	fsm.AuditRestoreAbort:       "end of a restore",
+	fsm.AuditRestoreAbort:       "abort of a restore",
 	fsm.AuditCitusRebalance:     "citus rebalance",
 	fsm.AuditCitusStop:          "citus stop",
 	fsm.AuditCitusDrain:         "citus drain",
 	fsm.AuditCitusUndrain:       "citus undrain",
 	fsm.AuditCitusRemove:        "removal of a worker group",
 	fsm.AuditCertificateRenewal: "renewal of certificates",
-	fsm.AuditKeyRotation:        "work on certificates or passwords",
-	fsm.AuditSnapshot:           "snapshot of the control plane",
-	fsm.AuditSlotPut:            "permanent replication slot",
-	fsm.AuditSlotDrop:           "end of a permanent replication slot",
-	fsm.AuditSlotClearUnsafe:    "end of the report of an unsafe slot",
+	fsm.AuditKeyRotation:        "rotation of certificates or passwords",
+	fsm.AuditSnapshot:           "snapshot of the cluster state",
+	fsm.AuditSlotPut:            "creation of a permanent replication slot",
+	fsm.AuditSlotDrop:           "removal of a permanent replication slot",
+	fsm.AuditSlotClearUnsafe:    "dismissal of the warning about an unsafe slot",
 	fsm.AuditSettings:           "change of the cluster's settings",
-	fsm.AuditTokenPut:           "join token",
-	fsm.AuditTokenDrop:          "end of a join token",
-	fsm.AuditUpgradeFinish:      "end of the upgrade",
+	fsm.AuditTokenPut:           "creation of a join token",
+	fsm.AuditTokenDrop:          "revocation of a join token",
+	fsm.AuditUpgradeFinish:      "completion of the upgrade",
 	fsm.AuditNodeTags:           "change of the tags of {member}",
 	fsm.AuditNodeRemoval:        "removal of {member}",
 }
@@ -136,7 +138,7 @@ var auditWording = map[fsm.AuditKind]string{
 // failureWording holds the message templates for an operation, a backup, a restore or a restore test that did not
 // succeed.
 var failureWording = map[fsm.EventKind]string{
-	fsm.EventOperationEnded:   "given up: {ending}",
+	fsm.EventOperationEnded:   "aborted: {ending}",
 	fsm.EventBackupEnded:      "backup failed: {ending}{, by}",
 	fsm.EventRestoreTestEnded: "{repo: }restore test failed: {ending}{, by}",
 	fsm.EventRestoreEnded:     "{ending}: {cause}",
@@ -147,21 +149,21 @@ var causeWording = map[fsm.Cause]string{
 	fsm.CauseLeaseReleased: "{primary} lost the lease in phase {phase}: {reason}",
 	fsm.CauseLeaseExpired:  "{primary} lost the lease in phase {phase}: its lease expired without a keepalive",
 	fsm.CauseLeaseRevoked:  "the lease was revoked: {reason}",
-	fsm.CauseHasAllWAL:     "it has all WAL of the last primary",
-	fsm.CauseFirstCommit:   "first synchronous commit done",
-	fsm.CauseLossAccepted:  ", who accepts the loss of data",
-	fsm.CauseDataUnchanged: "the restore is given up, and the data stays as it is",
-	fsm.CauseMaybeSwapped: "the restore is given up, but a node may have swapped its data directory already: " +
-		"'matriarch status NODE' shows what it has set aside",
-	fsm.CausePartlyRestored: "the restore is given up, but some groups have gone back already and do not fit the " +
-		"others: restore all of them again, to the same target",
+	fsm.CauseHasAllWAL:     ", with all WAL of the previous primary",
+
+	fsm.CauseLossAccepted:  ", who accepted data loss",
+	fsm.CauseDataUnchanged: "the restore was aborted, and the data is unchanged",
+	fsm.CauseMaybeSwapped: "the restore was aborted, but a node may have replaced its data directory already: " +
+		"'matriarch status NODE' shows the path of the renamed directory",
+	fsm.CausePartlyRestored: "the restore was aborted, but some groups are already restored and are inconsistent " +
+		"with the others: restore all of them again, to the same target",
 }
 
 // EndingText explains how an operation, a backup, a restore or a restore test ended.
 func EndingText(e fsm.Ending) string {
 	switch {
 	case e.Outcome == fsm.Interrupted:
-		return "a change or restart of the primary interrupted it; Matriarch repeats it after a minute"
+		return "a change or restart of the primary interrupted it; Matriarch retries after a minute"
 	case e.Cause == "":
 		return wording.Describe(e.Reason) + wording.Hint(e.Hint)
 	}
@@ -192,17 +194,17 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	// A Replacer does not search the values that it inserts, so a value may contain braces.
 	return strings.NewReplacer(
 		"{node}", node, "{ to node}", when(e.Node != "" && e.Operation != fsm.Restart, " to "+node),
-		"{by}", by, "{, by}", when(by != "", ", asked for by "+by),
+		"{by}", by, "{, by}", when(by != "", ", requested by "+by),
 		"{repo}", repo, "{repo: }", when(len(s.Groups[g].Backups.Repositories) > 1, repo+": "),
 		"{rfc3339}", stamp, "{ until}", when(!e.Time.IsZero(), " until "+stamp),
-		"{time}", Time(e.Time, cmp.Or(zone, time.UTC)), "{duration}", e.Duration.Round(time.Second).String(),
+		"{time}", Time(e.Time, cmp.Or(zone, time.UTC)), "{duration}", fsm.FormatDuration(e.Duration.Round(time.Second)),
 		"{operation}", string(e.Operation), "{cause}", causeWording[e.Cause], "{ending}", EndingText(e.Ending),
 		"{subject}", e.Subject, "{detail}", e.Detail, "{role}", string(e.Role), "{number}", fmt.Sprint(e.Number),
 		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
 		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", gap,
 		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", wording.Describe(e.Fault),
 		"{reason}", wording.Describe(e.Reason), "{rule}", ruleName(e.Rule),
-	).Replace(template)
+	).Replace(s.Label(g).Expand(template))
 }
 
 // HistoryEntry is an entry of a group's history, together with its English message.

@@ -48,17 +48,17 @@ type Member struct {
 	Delay           string `json:"delay,omitempty"` // recovery_min_apply_delay of a standby
 	// Upstream is the standby from which this member streams. It is empty if the member streams from the primary.
 	Upstream        string   `json:"upstream,omitempty"`
-	Fallback        string   `json:"fallback,omitempty"` // why the tag replicatefrom is not followed
-	Slots           string   `json:"slots,omitempty"`    // the problems of its replication slots
-	Login           string   `json:"login,omitempty"`    // the problems that prevent logins
-	Copied          int64    `json:"copied,omitempty"`   // bytes of a clone under way
-	ToCopy          int64    `json:"to_copy,omitempty"`  // the total bytes of that clone
-	WhyIneligible   string   `json:"unfit,omitempty"`    // why it cannot be promoted now
-	Failure         string   `json:"why,omitempty"`      // why its agent's actions keep failing
-	SettingWarnings []string `json:"doubts,omitempty"`   // the problems of its PostgreSQL settings
-	Fault           string   `json:"sick,omitempty"`     // why it is unhealthy, with a hint
-	Watchdog        string   `json:"watchdog,omitempty"` // mode and state
-	Silent          bool     `json:"silent,omitempty"`   // Its keepalives are overdue.
+	Fallback        string   `json:"fallback,omitempty"`   // why the tag replicatefrom is not followed
+	Slots           string   `json:"slots,omitempty"`      // the problems of its replication slots
+	Login           string   `json:"login,omitempty"`      // the problems that prevent logins
+	Copied          int64    `json:"copied,omitempty"`     // bytes of a clone under way
+	ToCopy          int64    `json:"to_copy,omitempty"`    // the total bytes of that clone
+	WhyIneligible   string   `json:"ineligible,omitempty"` // why it cannot be promoted now
+	Failure         string   `json:"failure,omitempty"`    // why its agent's actions keep failing
+	SettingWarnings []string `json:"warnings,omitempty"`   // the problems of its PostgreSQL settings
+	Fault           string   `json:"fault,omitempty"`      // why it is unhealthy, with a hint
+	Watchdog        string   `json:"watchdog,omitempty"`   // mode and state
+	Silent          bool     `json:"silent,omitempty"`     // Its keepalives are overdue.
 	Suffrage        string   `json:"suffrage,omitempty"`
 
 	Progress progress.Stats `json:"progress,omitzero"` // of a clone, a rewind or a long replay
@@ -86,7 +86,7 @@ func newMember(st Status, n fsm.Node) Member {
 	r, isLeaderless := st.reportOf(n), st.hasNoRaftLeader()
 	m := Member{
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n),
-		State: fsm.NodeState(cmp.Or(wording.NodeState(r.State), "not heard of yet")), Timeline: r.Timeline,
+		State: fsm.NodeState(cmp.Or(wording.NodeState(r.State), "no report yet")), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		PendingRestart: r.PendingRestart, SetAside: r.SetAsideCount, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 
@@ -102,7 +102,7 @@ func newMember(st Status, n fsm.Node) Member {
 	if ago, known := st.Silence(n.ID); known {
 		m.Silent, m.State = true, "silent"
 		if ago > 0 {
-			m.State = fsm.NodeState("silent for " + ago.Round(time.Second).String())
+			m.State = fsm.NodeState("silent for " + fsm.FormatDuration(ago.Round(time.Second)))
 		}
 	}
 	if isLeaderless && n.ID != st.Node {

@@ -7,9 +7,10 @@ type ProblemCode string
 
 // These are the codes that the program refers to by name. The table ProblemKinds lists all codes.
 const (
-	ProblemNoLeader   ProblemCode = "no-leader"
-	ProblemStaleState ProblemCode = "old-picture"
-	ProblemReadOnly   ProblemCode = "read-only"
+	ProblemNoLeader       ProblemCode = "no-leader"
+	ProblemStaleState     ProblemCode = "stale-state"
+	ProblemReadOnly       ProblemCode = "read-only"
+	ProblemRestartPending ProblemCode = "restart-pending"
 
 	problemPrimaryChanged     ProblemCode = "primary-changed"
 	problemPrimarySilent      ProblemCode = "primary-silent"
@@ -20,6 +21,7 @@ const (
 	problemPrimaryFlaps       ProblemCode = "primary-flaps"
 	problemSyncOverridden     ProblemCode = "sync-overridden"
 	problemSlotUnsafe         ProblemCode = "slot-unsafe"
+	problemDurabilityDiffers  ProblemCode = "durability-differs"
 	problemNoBackup           ProblemCode = "no-backup"
 	problemPaused             ProblemCode = "paused"
 	problemMaintenance        ProblemCode = "maintenance"
@@ -27,8 +29,8 @@ const (
 )
 
 // ProblemKind holds the severity, the runbook and the default texts for all problems with one code. In Reaction and
-// Next, {group} and {node} are placeholders for the problem's group and node. In Next, {runbook} is a placeholder for
-// the command that shows the runbook.
+// Next, {node} and the placeholders of fsm.GroupLabel.Expand stand for the problem's node and group. In Next,
+// {runbook} is a placeholder for the command that shows the runbook.
 type ProblemKind struct {
 	Code     ProblemCode
 	Grade    Grade
@@ -63,38 +65,38 @@ var ProblemKinds = []ProblemKind{
 	},
 	{
 		problemTwoPrimaries, Down, "maintenance", "stops no server during maintenance",
-		NextStep{"stop one, and name the other", "matriarch maintenance end --group {group} --primary NODE"},
+		NextStep{"stop one server, and name the other", "matriarch maintenance end{ --group} --primary NODE"},
 	},
 	{
 		"not-initialised", Down, "no-primary", "lets one member create the first data directory",
-		NextStep{"if it lasts", "matriarch explain --group {group}"},
+		NextStep{"if this persists", "matriarch explain{ --group}"},
 	},
 	{
 		"no-primary", Down, "no-primary", "elects a member that has every acknowledged commit",
-		NextStep{"if it lasts", "matriarch explain --group {group}"},
+		NextStep{"if this persists", "matriarch explain{ --group}"},
 	},
 	{
-		problemPrimarySilent, Down, "node-down", "fails over, at the latest when the lease ends",
+		problemPrimarySilent, Down, "node-down", "fails over, at the latest when the primary's lease expires",
 		NextStep{Advice: "check the host of {node}"},
 	},
 	{
 		"primary-stopped", Down, "maintenance", "starts no server during maintenance",
-		NextStep{"start PostgreSQL, or", "matriarch maintenance end --group {group}"},
+		NextStep{"start PostgreSQL, or", "matriarch maintenance end{ --group}"},
 	},
 	{
-		"commits-wait", Down, "commits-wait", "lets commits wait until enough standbys confirm them",
-		NextStep{"bring a standby back, or", "matriarch config set --group {group} strict=false"},
+		"commits-wait", Down, "commits-wait", "blocks commits until enough standbys acknowledge them",
+		NextStep{"bring a standby back, or", "matriarch config set{ --group} strict=false"},
 	},
 	{
 		problemPrimaryOpening, Down, "no-primary", "promotes {node} and connects its standbys",
-		NextStep{"if it lasts", "matriarch explain {node}"},
+		NextStep{"if this persists", "matriarch explain {node}"},
 	},
 	{
-		ProblemReadOnly, Down, "settings", "leaves the correction to you, and does not fail over",
+		ProblemReadOnly, Down, "settings", "does not change the parameter, and does not fail over",
 		NextStep{"reset default_transaction_read_only with the command in", "matriarch status"},
 	},
 	{
-		problemPrimaryUnhealthy, Down, "unhealthy-host", "hands the group over to a healthy standby",
+		problemPrimaryUnhealthy, Down, "unhealthy-host", "switches over to a healthy standby",
 		NextStep{"repair the host", "matriarch status {node}"},
 	},
 
@@ -103,28 +105,28 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"on another host", "matriarch status"},
 	},
 	{
-		"arbiter-leads", Risk, "lost-majority", "hands leadership over once another voter has caught up",
+		"arbiter-leads", Risk, "lost-majority", "transfers the Raft leadership once another voter has caught up",
 		NextStep{Advice: "start the voters that have a database"},
 	},
 	{
-		"unfenced", Risk, "weak-fence", "stops that server as soon as the agent there runs",
+		"unfenced", Risk, "weak-fence", "stops PostgreSQL on {node} as soon as its agent runs",
 		NextStep{Advice: "start matriarch on {node}, or stop PostgreSQL there"},
 	},
 	{
 		"sync-unknown", Risk, "lost-majority", "records a new synchronous set",
-		NextStep{"if it lasts", "matriarch explain --group {group}"},
+		NextStep{"if this persists", "matriarch explain{ --group}"},
 	},
 	{
 		problemSyncOverridden, Risk, "node-does-not-stream",
-		"restores the setting, and elects no standby until they catch up",
-		NextStep{"if it lasts", "matriarch explain {node}"},
+		"restores the parameter, and promotes no standby until the standbys have caught up",
+		NextStep{"if this persists", "matriarch explain {node}"},
 	},
 	{
 		"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up",
-		NextStep{"bring the standbys back", "matriarch list --group {group}"},
+		NextStep{"bring the standbys back", "matriarch list{ --group}"},
 	},
 	{
-		"node-silent", Risk, "node-down", "takes {node} back when it returns",
+		"node-silent", Risk, "node-down", "rejoins {node} when it responds again",
 		NextStep{"on {node}", "systemctl status matriarch"},
 	},
 	{
@@ -136,8 +138,8 @@ var ProblemKinds = []ProblemKind{
 		NextStep{Command: "matriarch explain {node}"},
 	},
 	{
-		"proxy-exposes-trust", Risk, "access-rules", "keeps the line in force and the proxy open",
-		NextStep{"remove or narrow the line", "{runbook}"},
+		"proxy-exposes-trust", Risk, "access-rules", "does not change the access rule, and does not close the proxy",
+		NextStep{"remove or restrict the access rule", "{runbook}"},
 	},
 	{
 		"access-rule-invalid", Risk, "access-rules", "rejects those clients until the line loads again",
@@ -149,7 +151,7 @@ var ProblemKinds = []ProblemKind{
 	},
 	{
 		"repository-unusable", Risk, "archive-behind", "checks the repository every minute, and creates no new one",
-		NextStep{"repair the mount or the configuration, then", "matriarch backup verify --group {group}"},
+		NextStep{"repair the mount or the configuration, then", "matriarch backup verify{ --group}"},
 	},
 	{
 		"archive-failing", Risk, "archive-behind",
@@ -158,83 +160,87 @@ var ProblemKinds = []ProblemKind{
 	},
 	{
 		"archive-gap", Risk, "no-backup", "checks the archive every hour and after each backup",
-		NextStep{"put the WAL back, or", "matriarch backup create --group {group} --full"},
+		NextStep{"copy the missing WAL into the archive, or", "matriarch backup create{ --group} --full"},
 	},
 	{
 		problemSlotUnsafe, Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
 		NextStep{"resynchronize the consumer", "{runbook}"},
 	},
 	{
-		"checksum-errors", Risk, "no-backup", "keeps the usable backups, and tries again as backup_at says",
-		NextStep{"switch over from {node}, then", "matriarch backup create --group {group} --full"},
+		"checksum-errors", Risk, "no-backup", "retains the usable backups, and retries at the time in backup_at",
+		NextStep{"switch over from {node}, then", "matriarch backup create{ --group} --full"},
 	},
 	{
-		"lease-late", Risk, "slow-disk", "stops the primary if its lease ends",
+		problemDurabilityDiffers, Risk, "settings", "applies each node's own configuration file",
+		NextStep{Advice: "make these parameters equal in both configuration files"},
+	},
+	{
+		"lease-late", Risk, "slow-disk", "stops the primary if its lease expires",
 		NextStep{"on {node} and on each voter", "matriarch doctor"},
 	},
 	{
-		"sync-changing", Risk, "node-does-not-stream", "waits until the new set has confirmed a commit",
-		NextStep{"if it lasts", "matriarch explain {node}"},
+		"sync-changing", Risk, "node-does-not-stream", "waits until the new standbys have acknowledged a commit",
+		NextStep{"if this persists", "matriarch explain {node}"},
 	},
 	{
 		"not-synchronous", Risk, "standby-lags", "makes {node} synchronous once it has caught up",
-		NextStep{"if it lasts", "matriarch status {node}"},
+		NextStep{"if this persists", "matriarch status {node}"},
 	},
 	{
-		problemSlowRaft, Risk, "slow-disk", "stops the primaries if a commit outlasts their leases",
+		problemSlowRaft, Risk, "slow-disk", "stops a primary whose lease cannot be renewed in time",
 		NextStep{"on each voter", "matriarch doctor"},
 	},
 	{
 		problemPrimaryFlaps, Risk, "after-failover", "fails over each time the primary fails",
-		NextStep{"find the cause", "matriarch history --group {group}"},
+		NextStep{"find the cause", "matriarch history{ --group}"},
 	},
 
 	{
-		problemMaintenanceOverdue, Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
-		NextStep{"if the work is done", "matriarch maintenance end --group {group}"},
+		problemMaintenanceOverdue, Note, "maintenance", "does not manage PostgreSQL and does not fail over",
+		NextStep{"if the work is done", "matriarch maintenance end{ --group}"},
 	},
 	{
-		problemMaintenance, Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
-		NextStep{"when the work is done", "matriarch maintenance end --group {group}"},
+		problemMaintenance, Note, "maintenance", "does not manage PostgreSQL and does not fail over",
+		NextStep{"when the work is done", "matriarch maintenance end{ --group}"},
 	},
 	{
 		problemPaused, Note, "paused", "promotes no other member if the primary fails",
-		NextStep{Command: "matriarch config set --group {group} automatic_failover=true"},
+		NextStep{Command: "matriarch config set{ --group} automatic_failover=true"},
 	},
 	{
-		"restoring", Note, "unfinished-work", "restores a copy beside the data, then switches to it",
+		"restoring", Note, "unfinished-work", "restores into a new directory, then replaces the data directory",
 		NextStep{"wait, or cancel it", "matriarch restore --abort"},
 	},
 	{
-		problemPrimaryChanged, Note, "after-failover", "takes a former primary back as a standby",
-		NextStep{"find the cause", "matriarch history --group {group}"},
+		problemPrimaryChanged, Note, "after-failover", "rejoins the former primary as a standby",
+		NextStep{"find the cause", "matriarch history{ --group}"},
 	},
 	{
-		problemNoBackup, Note, "no-backup", "makes backups as backup_at says",
-		NextStep{Command: "matriarch backup create --group {group}"},
+		problemNoBackup, Note, "no-backup", "takes backups at the time in backup_at",
+		NextStep{Command: "matriarch backup create{ --group}"},
 	},
 	{
-		"backup-failed", Note, "no-backup", "repeats a scheduled backup after 15 minutes",
-		NextStep{"fix the cause, then", "matriarch backup create --group {group}"},
+		"backup-failed", Note, "no-backup", "retries a scheduled backup after 15 minutes",
+		NextStep{"fix the cause, then", "matriarch backup create{ --group}"},
 	},
 	{
-		"backup-damaged", Note, "no-backup", "does not count that backup for the range or for retention",
-		NextStep{Command: "matriarch backup create --group {group} --full"},
+		"backup-damaged", Note, "no-backup", "ignores that backup for restores and for retention",
+		NextStep{Command: "matriarch backup create{ --group} --full"},
 	},
 	{
-		"restore-test-failed", Note, "no-backup", "keeps the backups as they are",
-		NextStep{Command: "matriarch backup verify --group {group}"},
+		"restore-test-failed", Note, "no-backup", "does not change the backups",
+		NextStep{Command: "matriarch backup verify{ --group}"},
 	},
 	{
-		"no-restore-point", Note, "no-restore-point", "tries again in each period of restore_point_every",
+		"no-restore-point", Note, "no-restore-point", "retries at the interval in restore_point_every",
 		NextStep{"fix the cause, then", "matriarch backup point NAME"},
 	},
 	{
 		"old-archive-gap", Note, "no-backup", "lists the gap until the older backups expire",
-		NextStep{"see what can be restored", "matriarch backup list --group {group}"},
+		NextStep{"see what can be restored", "matriarch backup list{ --group}"},
 	},
 	{
-		"foreign-timeline", Note, "archive-behind", "follows no such timeline, and skips its number",
+		"foreign-timeline", Note, "archive-behind", "ignores that timeline, and skips its number",
 		NextStep{Advice: "find that server, and stop its archiving"},
 	},
 	{
@@ -242,16 +248,16 @@ var ProblemKinds = []ProblemKind{
 		NextStep{Command: "matriarch certificates show"},
 	},
 	{
-		"standby-lags", Note, "standby-lags", "keeps the WAL that {node} still needs",
+		"standby-lags", Note, "standby-lags", "retains the WAL that {node} still needs",
 		NextStep{"on {node}", "matriarch doctor"},
 	},
 	{
-		"upstream-unused", Note, "node-does-not-stream", "returns to that standby when it can",
+		"upstream-unused", Note, "node-does-not-stream", "returns to cascading replication when possible",
 		NextStep{Advice: "repair that standby, or correct the tag replicatefrom of {node}"},
 	},
 	{
-		"slow-failover", Note, "node-down", "fails over only after the lease has ended",
-		NextStep{Command: "matriarch explain --group {group}"},
+		"slow-failover", Note, "node-down", "fails over only after the primary's lease has expired",
+		NextStep{Command: "matriarch explain{ --group}"},
 	},
 	{
 		"zone-loss", Note, "settings", "would wait for that zone to return",
@@ -268,11 +274,11 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"on {node}", "matriarch doctor"},
 	},
 	{
-		"action-fails", Note, "node-warning", "tries again",
+		"action-fails", Note, "node-warning", "retries",
 		NextStep{Command: "matriarch explain {node}"},
 	},
 	{
-		"slots", Note, "node-warning", "leaves the decision to you",
+		"slots", Note, "node-warning", "does not repair this automatically",
 		NextStep{Command: "matriarch slots list"},
 	},
 	{
@@ -280,7 +286,7 @@ var ProblemKinds = []ProblemKind{
 		NextStep{Command: "matriarch status {node}"},
 	},
 	{
-		"prepared-transaction", Note, "citus-metadata", "ends only those that Citus began in a listed database",
+		"prepared-transaction", Note, "citus-metadata", "resolves only Citus's own, in the managed databases",
 		NextStep{Command: "matriarch citus status"},
 	},
 	{
@@ -288,27 +294,27 @@ var ProblemKinds = []ProblemKind{
 		NextStep{Advice: "drop the database, or add it to the setting databases"},
 	},
 	{
-		"bad-setting", Note, "settings", "leaves the correction to you",
+		"bad-setting", Note, "settings", "does not correct this automatically",
 		NextStep{"correct the setting where it was made", "{runbook}"},
 	},
 	{
-		"settings-differ", Note, "settings", "lets each node keep the settings of its own file",
-		NextStep{Advice: "make postgresql.parameters and postgresql.hba the same in both files"},
+		"settings-differ", Note, "settings", "applies each node's own configuration file",
+		NextStep{Advice: "make postgresql.parameters and postgresql.hba equal in both configuration files"},
 	},
 	{
-		"too-few-standbys", Note, "settings", "uses the standbys that exist, unless the group is strict",
+		"too-few-standbys", Note, "settings", "uses the standbys that exist, unless strict mode is on",
 		NextStep{Advice: "add a standby, or lower synchronous_node_count"},
 	},
 	{
-		"restart-pending", Note, "restart-pending", "restarts it only when you ask",
-		NextStep{Command: "matriarch restart --group {group} --pending"},
+		ProblemRestartPending, Note, "restart-pending", "restarts PostgreSQL only on request",
+		NextStep{Command: "matriarch restart{ --group} --pending"},
 	},
 	{
-		"weak-fence", Note, "weak-fence", "has to search for its processes to stop it",
+		"weak-fence", Note, "weak-fence", "has to search for PostgreSQL's processes in order to stop them",
 		NextStep{Command: "matriarch restart --node {node}"},
 	},
 	{
-		"set-aside", Note, "set-aside", "keeps whatever may be the only copy of a write",
+		"set-aside", Note, "set-aside", "never deletes data that may be the only copy of a commit",
 		NextStep{"inspect the data, then delete it", "matriarch status {node}"},
 	},
 	{
@@ -317,10 +323,10 @@ var ProblemKinds = []ProblemKind{
 	},
 	{
 		"retired", Note, "unfinished-work", "keeps its servers running",
-		NextStep{"remove its nodes, or", "matriarch citus add-group {group}"},
+		NextStep{"remove its nodes, or", "matriarch citus add-group {number}"},
 	},
 	{
-		"arbiter-idle", Note, "unfinished-work", "gives it a vote once there are three nodes",
+		"arbiter-idle", Note, "unfinished-work", "makes the arbiter a Raft voter once there are three nodes",
 		NextStep{Advice: "join a second host with a database"},
 	},
 	{
@@ -344,9 +350,11 @@ func problemKindIndex(code ProblemCode) int {
 
 // affectsHealth reports whether the problem makes the cluster count as unhealthy. Notes do not. Neither do slow Raft
 // commits and repeated failovers, which stay listed for a while after their cause is gone: a playbook that waits for a
-// healthy cluster would be delayed needlessly.
+// healthy cluster would be delayed needlessly. Differing parameters do not either, because a rolling change of the
+// configuration files causes them.
 func (p Problem) affectsHealth() bool {
-	return p.Grade != Note && p.Code != problemSlowRaft && p.Code != problemPrimaryFlaps
+	return p.Grade != Note && p.Code != problemSlowRaft && p.Code != problemPrimaryFlaps &&
+		p.Code != problemDurabilityDiffers
 }
 
 // FailsCheck reports whether the problem makes 'matriarch status --check' exit with status 1. That is the case if

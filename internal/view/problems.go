@@ -34,7 +34,7 @@ type Problem struct {
 	Node     string      `json:"node,omitempty"` // the node's name
 	Since    time.Time   `json:"since,omitzero"` // zero: unknown
 	Text     string      `json:"text"`           // names the group or the node
-	Reaction string      `json:"does"`           // what Matriarch does about it
+	Reaction string      `json:"reaction"`       // what Matriarch does about it
 	Next     string      `json:"next"`           // the operator's next step
 	Runbook  string      `json:"runbook"`        // a name for 'matriarch runbook'
 
@@ -64,10 +64,11 @@ func newProblem(code ProblemCode) Problem {
 	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Step: k.Next, Runbook: k.Runbook, Help: help}
 }
 
-// add records a problem. The caller may then set Since, and replace the defaults of Reaction and Step.
+// add records a problem. The format may contain the placeholders of fsm.GroupLabel.Expand.
+// The caller may then set Since, and replace the defaults of Reaction and Step.
 func (f *problemFinder) add(code ProblemCode, group fsm.GroupID, node, format string, args ...any) *Problem {
 	p := newProblem(code)
-	p.Group, p.Node, p.Text = group, node, fmt.Sprintf(format, args...)
+	p.Group, p.Node, p.Text = group, node, f.st.State.Label(group).Sprintf(format, args...)
 	p.Headline, f.found = p.Text, append(f.found, &p)
 	return &p
 }
@@ -80,14 +81,14 @@ func (f *problemFinder) addForCluster(code ProblemCode, format string, args ...a
 // addAboutGroup records a problem whose text has the group as its subject, as in "group 1 has no primary". The format
 // gives the words after the group's number.
 func (f *problemFinder) addAboutGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
-	return f.add(code, group, "", fmt.Sprintf("group %d %s", group, format), args...)
+	return f.add(code, group, "", "{group} "+format, args...)
 }
 
 // addForGroup records a problem in a group. The prefix "group N: " is added to the problem's text, but not to its
 // headline.
 func (f *problemFinder) addForGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
 	p := f.add(code, group, "", format, args...)
-	p.Text = fmt.Sprintf("group %d: %s", group, p.Text)
+	p.Text = f.st.State.Label(group).Expand("{group: }") + p.Text
 	return p
 }
 
@@ -132,12 +133,14 @@ func findProblems(st Status, c Cluster) []Problem {
 		if p.Code == problemPrimaryChanged && f.isDown(p.Group) { // The group has failed again since that recovery.
 			continue
 		}
-		fill := strings.NewReplacer("{group}", strconv.Itoa(int(p.Group)), "{node}", p.Node, "{runbook}", p.Help)
+		label := st.State.Label(p.Group)
+		values := strings.NewReplacer("{number}", strconv.Itoa(int(p.Group)), "{node}", p.Node, "{runbook}", p.Help)
+		fill := func(template string) string { return values.Replace(label.Expand(template)) }
 		if p.Step.Command == "{runbook}" {
 			p.Help = ""
 		}
-		p.Step = NextStep{fill.Replace(p.Step.Advice), fill.Replace(p.Step.Command)}
-		p.Reaction, p.Next = fill.Replace(p.Reaction), p.Step.String()
+		p.Step = NextStep{fill(p.Step.Advice), fill(p.Step.Command)}
+		p.Reaction, p.Next = fill(p.Reaction), p.Step.String()
 		if p.Since.IsZero() {
 			p.Since = st.ProblemStarts[p.Key()]
 		}
@@ -173,13 +176,13 @@ func (f *problemFinder) checkRaft() {
 	switch {
 	case r.Leader == "" && len(st.LogLoss) > 0:
 		p := f.addForCluster(ProblemNoLeader, "%s", st.DescribeLogLoss())
-		p.Reaction = "waits until a majority of intact voters has elected a leader, which then fills the log"
+		p.Reaction = "waits until a majority of intact voters has elected a leader, which then restores the Raft log"
 		p.Step = NextStep{
 			Advice: "start the other voters; where raft_dir is not mounted, mount it and restart matriarch",
 		}
 	case r.Leader == "":
 		p := f.addForCluster(ProblemNoLeader,
-			"%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name,
+			"%s cannot reach a Raft leader: a majority of the voters (%s) must be up and connected", st.Name,
 			strings.Join(r.Voters, ", "))
 		p.Since = f.timeAgo(st.Raft.LastContact)
 		others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name })
@@ -190,11 +193,11 @@ func (f *problemFinder) checkRaft() {
 			}
 		}
 		if st.failsafeActive() {
-			p.Reaction = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers",
+			p.Reaction = fmt.Sprintf("keeps the primary %s running in failsafe mode while all its standbys respond",
 				st.Name)
 		}
 	case !st.Raft.Leads:
-		f.addForCluster(ProblemStaleState, "the Raft leader %s did not answer, and %s may not know of every trouble",
+		f.addForCluster(ProblemStaleState, "the Raft leader %s did not respond, and %s may not know of every problem",
 			r.Leader, st.Name)
 	case st.Raft.SlowestTick > slowTick:
 		f.addForCluster(problemSlowRaft, "a Raft commit took %.1f s within the last minute",
@@ -217,7 +220,7 @@ func (f *problemFinder) checkCitus() {
 	case md == nil:
 		f.addForCluster("citus-metadata", "Citus metadata has not been checked yet")
 	case md.Error != "":
-		f.addForCluster("citus-metadata", "Citus metadata").withDetail(md.Error)
+		f.addForCluster("citus-metadata", "could not update the Citus metadata").withDetail(md.Error)
 	case !md.Synced:
 		f.addForCluster("citus-metadata", "Citus metadata is not in sync").
 			withDetail(strings.Join(slices.Concat(md.Differences, md.Waits), "; "))
@@ -230,6 +233,6 @@ func (f *problemFinder) checkCitus() {
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
 	for _, db := range md.UnlistedDatabases {
-		f.addForCluster("database-unlisted", "database %s is no longer in the setting databases", db)
+		f.addForCluster("database-unlisted", "database %s is no longer listed in the setting \"databases\"", db)
 	}
 }

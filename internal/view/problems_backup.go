@@ -43,6 +43,9 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	if f.st.State.Cluster.Settings.Backups.Tool == "" || g.SystemID == "" || g.Retired {
 		return
 	}
+	if f.hasNoUsableData(g) && len(g.UsableBackups()) > 0 { // A new backup is impossible; the next step is a restore.
+		return
+	}
 	var missing *Problem
 	if have := g.UsableBackups(); len(have) == 0 {
 		missing = f.addAboutGroup(problemNoBackup, g.ID, "has no backup that can be restored")
@@ -57,7 +60,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	}
 	if missing != nil && g.Backups.Run != nil {
 		missing.Reaction = "is creating a backup now"
-		missing.Step = NextStep{"to watch the progress", "matriarch backup list --group {group}"}
+		missing.Step = NextStep{"to watch the progress", "matriarch backup list{ --group}"}
 	}
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
@@ -72,7 +75,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	case g.Backups.Run == nil:
 		p := f.addForGroup("backup-failed", g.ID, "a change or restart of the primary interrupted the last backup")
 		p.Since, p.Reaction = b.Ended, "repeats the interrupted backup after a minute"
-		p.Step = NextStep{"wait; to watch the progress", "matriarch backup list --group {group}"}
+		p.Step = NextStep{"wait; to watch the progress", "matriarch backup list{ --group}"}
 		if missing != nil {
 			missing.Reaction, missing.Step = p.Reaction, p.Step
 		}

@@ -37,14 +37,14 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		f.explainElection(p, raw)
 	case g.CommitsBlocked && !g.Open:
 		p := f.addAboutGroup("commits-wait", g.ID,
-			"is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.Primary,
+			"is in strict mode and waiting for a standby: %s accepts clients once %s acknowledged its first commit", g.Primary,
 			pluralize(k, "standby has", "standbys have"))
 		p.Since = lost
 	case g.CommitsBlocked:
-		f.addAboutGroup("commits-wait", g.ID, "is strict and waiting for a standby: commits on %s need %s", g.Primary,
-			g.Sync)
+		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and waiting for a standby: commits on %s need %s",
+			g.Primary, g.Sync)
 	case !g.Open:
-		p := f.addForGroup(problemPrimaryOpening, g.ID, "clients wait while %s becomes primary", g.Primary)
+		p := f.addForGroup(problemPrimaryOpening, g.ID, "writes are unavailable while %s becomes primary", g.Primary)
 		p.Node, p.Since = g.Primary, lost
 	case !raw.Sync.Unknown && !raw.IsSyncEstablished() && k > 0:
 		p := f.addForGroup(problemPrimaryOpening, g.ID, "commits on %s wait for its first standby", g.Primary)
@@ -85,24 +85,50 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		return isSync || id == g.LastHolder || g.Sync.Unknown
 	})
 	switch {
+	case f.hasNoUsableData(g):
+		p.Reaction = "cannot elect a primary: every member has no data directory, or its PostgreSQL does not start"
+		p.Step = restoreStep
 	case g.AutoFailoverOff && g.Op == nil:
 		p.Reaction = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
-		p.Step = NextStep{"start " + s.Name(g.LastHolder) + ", or", "matriarch failover --group {group}"}
+		p.Step = NextStep{"start " + s.Name(g.LastHolder) + ", or", "matriarch failover{ --group}"}
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:
 		p.Reaction = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "),
 			plan.Rule)
 		p.Step = NextStep{Advice: "start " + strings.Join(missing, " and ")}
 	case plan.Class == decide.ClassNoQuorum:
-		p.Reaction = "waits until it is sure that a member has every commit (" + plan.Rule + ")"
+		p.Reaction = "promotes no member, because each may be missing acknowledged commits (" + plan.Rule + ")"
+		p.Step = NextStep{
+			"if the data or WAL of every member is lost, use 'matriarch restore'; for each member's state",
+			"matriarch explain{ --group}",
+		}
 	case plan.Class == decide.ClassNoCandidate:
-		p.Reaction = "finds no member that it may promote (" + plan.Rule + ")"
-		p.Step = NextStep{Command: "matriarch explain --group {group}"}
+		p.Reaction = "has found no member that is eligible for promotion (" + plan.Rule + ")"
+		p.Step = NextStep{Command: "matriarch explain{ --group}"}
 	case plan.Class == decide.ClassAwaitingLeaseEnd:
-		p.Reaction = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL),
+		p.Reaction = fmt.Sprintf("waits up to %s for the lease of %s to expire (%s)", Span(g.Lease.TTL),
 			s.Name(g.Lease.Holder), plan.Rule)
 	case g.Op != nil:
-		p.Reaction = describeOperation(g)
+		p.Reaction = describeOperation(s, g)
 	}
+}
+
+// restoreStep is the operator's next step if no member of a group has usable data.
+var restoreStep = NextStep{
+	"check PostgreSQL's log on each member; if the data or WAL is lost on all of them, restore a backup",
+	"matriarch restore --help",
+}
+
+// hasNoUsableData reports whether a group has no primary, and each member reports that it has no data directory or that
+// PostgreSQL fails to start. It is false if a member is silent, because that member may still have the data.
+func (f *problemFinder) hasNoUsableData(g fsm.Group) bool {
+	members := f.st.State.Members(g.ID)
+	mayHaveData := func(n fsm.Node) bool {
+		_, silent := f.st.Silence(n.ID)
+		r := f.st.reportOf(n)
+		return silent || r.RuleClass != decide.ClassNoData && !r.Conditions.Has(fsm.StartFails)
+	}
+	return g.SystemID != "" && !g.HasHolder() && g.Restore == nil && len(members) > 0 &&
+		!slices.ContainsFunc(members, mayHaveData)
 }
 
 // silentMembers returns the names of the group's members whose keepalives are overdue and for which isNeeded is true.
@@ -115,18 +141,18 @@ func (f *problemFinder) silentMembers(g fsm.GroupID, isNeeded func(fsm.NodeID) b
 	return names
 }
 
-func describeOperation(g fsm.Group) string {
+func describeOperation(s *fsm.State, g fsm.Group) string {
 	kind := g.Op.Kind
 	if r := g.LastRestore; r != nil && g.Op.ID == r.OperationID() {
 		kind = Restored
 	}
-	return fmt.Sprintf("runs a %s of group %d for %s", kind, g.ID, wording.Author(g.Op.By))
+	return s.Label(g.ID).Sprintf("runs a %s{ of group}, requested by %s", kind, wording.Author(g.Op.By))
 }
 
 func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 	switch k := raw.Sync.Target().K; {
 	case raw.Sync.Unknown:
-		p := f.addForGroup("sync-unknown", g.ID, "the synchronous set is unknown after 'matriarch recover'")
+		p := f.addForGroup("sync-unknown", g.ID, "the synchronous standbys are unknown after 'matriarch recover'")
 		p.Since = f.st.lastEvent(g.ID, fsm.EventRecovered, "").At
 	case raw.Sync.Overridden:
 		f.addForGroup(problemSyncOverridden, g.ID, "synchronous_standby_names on %s was changed outside "+
@@ -136,10 +162,10 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 			g.SyncCount)
 		p.Step = f.degradedHint(g.ID)
 	case g.Degraded:
-		p := f.addForGroup("degraded", g.ID, "commits stand on %s alone", g.Primary)
+		p := f.addForGroup("degraded", g.ID, "commits are not replicated: %s has no synchronous standby", g.Primary)
 		p.Since, p.Step = f.unreplicatedSince(raw), f.degradedHint(g.ID)
 	case len(g.Joint) > 0:
-		p := f.addForGroup("sync-changing", g.ID, "the synchronous set is changing from %s",
+		p := f.addForGroup("sync-changing", g.ID, "the synchronous standbys are changing from %s",
 			strings.Join(g.Joint, " to "))
 		p.Node = g.Primary
 	}
@@ -161,11 +187,11 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 			rebuilding = m.rebuildHint()
 		case m.State == fsm.StateStreaming:
 			lagging = NextStep{
-				m.Name + " is connected, but lags or hangs; if it lasts, check its walreceiver process, " +
+				m.Name + " is connected, but lags or hangs; if this persists, check its walreceiver process, " +
 					"disk and network", "matriarch status " + m.Name,
 			}
 		default:
-			stuck = NextStep{"if it lasts", "matriarch explain " + m.Name}
+			stuck = NextStep{"if this persists", "matriarch explain " + m.Name}
 		}
 	}
 	return cmp.Or(down, stuck, lagging, rebuilding, newProblem("degraded").Step)
@@ -187,25 +213,27 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 		p.Since = f.st.lastEvent(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
-		p := f.addForGroup("restoring", g.ID, "%s is restoring it to %s", wording.Author(r.By),
-			Time(r.To, cmp.Or(f.st.Zone, time.UTC)))
+		p := f.addForGroup("restoring", g.ID, "a restore to %s is in progress, requested by %s",
+			Time(r.To, cmp.Or(f.st.Zone, time.UTC)), wording.Author(r.By))
 		if p.Since = r.At; r.Final {
-			p.Step = NextStep{Advice: "wait: it can no longer be cancelled"}
+			p.Step = NextStep{Advice: "wait: the restore can no longer be cancelled"}
 		}
 	}
 	switch m := g.Maintenance; {
 	case m == nil:
 	case f.st.At.After(m.Until):
 		p := f.addAboutGroup(problemMaintenanceOverdue, g.ID,
-			"is under maintenance by %s, which should have ended %s ago",
+			"is in maintenance mode (started by %s), which should have ended %s ago",
 			wording.Author(m.By), Span(f.st.At.Sub(m.Until)))
 		p.Since = m.Until
 	default:
-		p := f.addAboutGroup(problemMaintenance, g.ID, "is under maintenance by %s, planned for another %s",
+		p := f.addAboutGroup(problemMaintenance, g.ID, "is in maintenance mode (started by %s), planned for another %s",
 			wording.Author(m.By), Span(m.Until.Sub(f.st.At)))
 		p.Since = m.At
 	}
-	if g.EarlyFailoverObstacle != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {
+	// During a change of primary, the former synchronous set still counts, and may include the new primary itself.
+	isSettled := g.Open && !raw.Lease.Revoked && raw.Shutdown == nil
+	if g.EarlyFailoverObstacle != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && isSettled {
 		f.addSlowFailover(raw, g.EarlyFailoverObstacle)
 	}
 	if g.Retired {
@@ -218,7 +246,7 @@ func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	if len(f.st.State.Members(g.ID)) < 2 {
 		p := f.addAboutGroup("too-few-standbys", g.ID, "has no standby, so it cannot fail over")
 		p.Reaction = "restarts the primary if it fails"
-		p.Step = NextStep{"join another host to the group", "matriarch token create"}
+		p.Step = NextStep{"join another host to {group}", "matriarch token create"}
 		return
 	}
 	if g.Sync.Target().K == 0 { // No standby could take over, even after the lease expires.
@@ -230,10 +258,11 @@ func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	if len(missing) >= g.Sync.Target().K { // The silent standbys alone may have confirmed a commit.
 		p := f.addForGroup("slow-failover", g.ID, "a failover would wait for %s to return",
 			strings.Join(missing, " or "))
-		p.Reaction = "promotes no standby that may lack commits"
+		p.Reaction = "promotes no standby that may be missing commits"
 		return
 	}
-	f.addForGroup("slow-failover", g.ID, "a failover would wait for the lease (%s): %s", Span(g.Lease.TTL), why)
+	f.addForGroup("slow-failover", g.ID, "a failover would wait until the primary's lease expires (%s): %s",
+		Span(g.Lease.TTL), why)
 }
 
 // A completed failover stays in the list of problems for recentChangeWindow. A group that loses its primary more than

@@ -44,33 +44,33 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 	switch {
 	case f.st.IsUnfenced(n):
 		p = f.addForMember(m, "unfenced",
-			"%s is silent, and the former primary may still run there and take writes that will be lost", m.Name)
+			"former primary %s is not responding, and may still accept writes that will be lost", m.Name)
 	case m.Role == RolePrimary && g.Maintenance == nil && !g.Lease.Revoked:
-		p = f.addForMember(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
+		p = f.addForMember(m, "primary-silent", "primary %s{ of group} is not responding", m.Name)
 		switch {
 		case isFailoverImpossible(f.st, g):
-			p.Reaction = "waits for {node}: no running standby is sure to have every commit"
+			p.Reaction = "waits for {node}: the running standbys may be missing acknowledged commits"
 			p.Step = NextStep{Advice: "start {node}"}
 		case g.AutoFailoverOff:
 			p.Reaction = "waits for {node} and promotes no other member"
-			p.Step = NextStep{"start {node}, or", "matriarch failover --group {group}"}
+			p.Step = NextStep{"start {node}, or", "matriarch failover{ --group}"}
 		case ago > 0:
-			p.Reaction = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
+			p.Reaction = "elects a new primary when the lease expires, within " + Span(g.Lease.TTL-ago)
 		}
 	default:
-		p = f.addForMember(m, "node-silent", "%s is silent", m.Name)
+		p = f.addForMember(m, "node-silent", "node %s is not responding", m.Name)
 	}
 	p.Since = f.timeAgo(ago)
 }
 
 func (f *problemFinder) checkPrimary(m Member, n fsm.Node, g fsm.Group) {
 	if m.State == fsm.StateStopped && g.Maintenance != nil {
-		f.addForMember(m, "primary-stopped", "PostgreSQL is stopped on %s, the primary of group %d", m.Name, m.Group)
+		f.addForMember(m, "primary-stopped", "PostgreSQL is stopped on %s, the primary{ of group}", m.Name)
 	}
 	mustRenew := g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive()
 	if self := f.st.Self; mustRenew && m.ID == f.st.Node && self != nil {
 		if left := self.LeaseLeft.Seconds(); left > 0 && left < lateRenewalFraction*g.Lease.TTL.Seconds() {
-			f.addForMember(m, "lease-late", "%s renews its lease late", m.Name).
+			f.addForMember(m, "lease-late", "primary %s is late in renewing its lease", m.Name).
 				withDetail(fmt.Sprintf("%.1f of %s are left", left, Span(g.Lease.TTL)))
 		}
 	}
@@ -85,22 +85,27 @@ func (f *problemFinder) checkPrimary(m Member, n fsm.Node, g fsm.Group) {
 func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	switch {
 	case n.Report.Role == fsm.RolePrimary && g.Maintenance != nil:
-		f.addForMember(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name,
-			m.Group)
-	// The standby is configured not to stream.
-	case m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying:
+		f.addForMember(m, "two-primaries", "%s was promoted manually, in addition to the primary{ of group}", m.Name)
+		// The standby is configured not to stream.
+	case (m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying) &&
+		!n.Report.Conditions.Has(fsm.ReplayPaused):
 	case m.State == fsm.StateRunning && m.Failure == "" && f.hasNoUpstream(g): // The primary has the problem.
+	case m.State == fsm.StateRunning && n.Report.Role == fsm.RolePrimary: // The report predates the failover.
+		f.addForMember(m, "not-streaming", "former primary %s has not rejoined as a standby yet", m.Name).
+			withDetail(m.Failure)
 	case m.State != fsm.StateStreaming:
 		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"
 		}
-		p := f.addForMember(m, "not-streaming", "%s does not stream", m.Name).
+		p := f.addForMember(m, "not-streaming", "node %s is not streaming", m.Name).
 			withDetail(string(m.State)).withDetail(m.Failure)
 		switch {
 		case g.Maintenance != nil:
 			p.Reaction = "starts no server during maintenance"
 		case n.Report.RuleClass == decide.ClassNeedsOperator:
-			p.Reaction = "leaves its data directory alone until you decide"
+			p.Reaction = "does not change its data directory until you decide"
+		case f.hasNoUsableData(g):
+			p.Reaction, p.Step = "cannot rebuild {node}, because there is no primary to clone", restoreStep
 		case m.isRebuilding():
 			p.Step = m.rebuildHint()
 		}
@@ -108,7 +113,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	// The standby is synchronous only if other zones have too few standbys.
 	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n):
 	case m.Role == RoleStandby && !n.Tags.NoSync && g.Mode != fsm.Off:
-		f.addForMember(m, "not-synchronous", "%s streams but is not synchronous yet", m.Name)
+		f.addForMember(m, "not-synchronous", "standby %s is streaming but is not synchronous yet", m.Name)
 	}
 	if m.Fallback != "" {
 		f.addForMember(m, "upstream-unused", "%s streams from the primary, not from %s: %s", m.Name,
@@ -138,8 +143,8 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	switch plan := f.st.LeaderDecisions[m.Group]; plan.Class {
 	case decide.ClassUnhealthyStays: // Only the Raft leader's decision has the reason.
 		p.Text = plan.Reason
-		p.Reaction = "leaves {node} primary (" + plan.Rule + ")"
-		p.Step = NextStep{"repair the host, or", "matriarch failover --group {group}"}
+		p.Reaction = "keeps {node} as the primary (" + plan.Rule + ")"
+		p.Step = NextStep{"repair the host, or", "matriarch failover{ --group}"}
 	case decide.ClassMaintenance:
 		p.Reaction = "does not fail over during maintenance"
 	}
@@ -152,11 +157,11 @@ func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 	}
 	f.checkConditions(m, r)
 	if p := f.st.State.Cluster.Parameters.Scopes[fsm.TrialScope(m.ID)]; !p.Until.IsZero() {
-		f.addForMember(m, "trial", "%s tries %s for another %s", m.Name,
+		f.addForMember(m, "trial", "%s is testing new values of %s for another %s", m.Name,
 			strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
 	}
 	if r.SetAsideCount > 0 {
-		f.addForMember(m, "set-aside", "%s has set aside %s of its former data", m.Name,
+		f.addForMember(m, "set-aside", "%s has set aside (renamed, not deleted) %s of its former data", m.Name,
 			pluralize(r.SetAsideCount, "copy", "copies"))
 	}
 }

@@ -26,10 +26,13 @@ type ZoneWarning struct {
 // ZoneWarnings returns a warning and a remedy for each failure zone whose loss would leave a group without a primary.
 func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 	for _, risk := range decide.ZoneRisks(st.State, st.Raft.voters()) {
-		who, why, hint := fmt.Sprintf("group %d", risk.Group), "", NextStep{}
+		label := st.State.Label(risk.Group)
+		who, why, hint := label.Expand("{group}"), "", NextStep{}
 		switch risk.Cause {
 		case decide.ZoneHasRaftQuorum:
-			who, why = "every group", "the Raft voters in other zones are no majority"
+			if why = "the Raft voters in other zones are not a majority"; st.State.ShowsGroups() {
+				who = "every group"
+			}
 			hint = NextStep{
 				"use three zones; an arbiter is enough for the third",
 				"matriarch join --arbiter --zone ZONE",
@@ -37,14 +40,14 @@ func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 		case decide.ZoneHasAllEligible:
 			why = "no member in another zone may be promoted"
 			hint = NextStep{
-				"join a host in another zone", fmt.Sprintf("matriarch join --group %d --zone ZONE", risk.Group),
+				"join a host in another zone", label.Expand("matriarch join{ --group} --zone ZONE"),
 			}
 		case decide.ZoneHasSyncStandbys:
 			why = "a commit may be acknowledged by standbys in that zone alone"
 			hint = NextStep{Command: "matriarch config set synchronous_zone_preference=other"}
 			if st.State.Cluster.Settings.SyncZone == decide.ZoneOther {
 				hint = NextStep{
-					"start or add standbys in other zones", fmt.Sprintf("matriarch list --group %d", risk.Group),
+					"start or add standbys in other zones", label.Expand("matriarch list{ --group}"),
 				}
 			}
 		}

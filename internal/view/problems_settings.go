@@ -17,6 +17,12 @@ var hostSizedSettings = []string{
 	"max_parallel_workers", "max_parallel_workers_per_gather", "max_parallel_maintenance_workers",
 }
 
+// durabilitySettings are the PostgreSQL parameters that decide whether commits and archived WAL are safe. A difference
+// between members is a risk, and not only a note.
+var durabilitySettings = []string{
+	"archive_command", "archive_library", "archive_mode", "fsync", "full_page_writes", "synchronous_commit",
+}
+
 // checkSettings adds a problem for each member whose settings differ from the primary's, and one if the group has too
 // few standbys. A node that has reported no settings is not compared.
 func (f *problemFinder) checkSettings(g fsm.Group) {
@@ -26,15 +32,19 @@ func (f *problemFinder) checkSettings(g fsm.Group) {
 		return
 	}
 	if have := countDirectStandbys(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
-		f.addForGroup("too-few-standbys", g.ID, "synchronous_node_count is %d, but %s can confirm commits", g.SyncCount,
-			pluralize(have, "standby", "standbys"))
+		f.addForGroup("too-few-standbys", g.ID, "synchronous_node_count is %d, but %s can acknowledge commits",
+			g.SyncCount, pluralize(have, "standby", "standbys"))
 	}
 	for _, n := range s.Members(g.ID) {
 		if len(n.Settings) == 0 || len(primary.Settings) == 0 || n.SettingsKey != primary.SettingsKey {
 			continue
 		}
 		if names := differingSettings(primary.Settings, n.Settings); len(names) > 0 {
-			f.add("settings-differ", g.ID, n.Name, "a failover from %s to %s would change these settings: %s",
+			code := ProblemCode("settings-differ")
+			if slices.ContainsFunc(names, func(name string) bool { return slices.Contains(durabilitySettings, name) }) {
+				code = problemDurabilityDiffers
+			}
+			f.add(code, g.ID, n.Name, "a failover from %s to %s would change these settings: %s",
 				primary.Name, n.Name, strings.Join(names, ", "))
 		}
 	}

@@ -25,23 +25,24 @@ func SlotKind(g fsm.Group, name string) string {
 
 // UnsafeSlotText returns the warning for an unsafe replication slot. A slot is unsafe if its consumer may have read WAL
 // from the former primary that the new primary does not have.
-func UnsafeSlotText(group fsm.GroupID, s fsm.Slot) string {
-	return fmt.Sprintf("slot %s of group %d is unsafe: its consumer has skipped changes if it had read beyond %s "+
-		"before the primary changed", s.Name, group, s.Unsafe.LSN)
+func UnsafeSlotText(group fsm.GroupLabel, s fsm.Slot) string {
+	return group.Sprintf("slot %s{ of group} is unsafe: its consumer has skipped changes if it had read beyond %s "+
+		"before the primary changed", s.Name, s.Unsafe.LSN)
 }
 
 // UnsafeSlotHint says how to resynchronize the consumer of a replication slot that may have skipped changes in a
 // failover.
-func UnsafeSlotHint(group fsm.GroupID, s fsm.Slot) string {
-	return fmt.Sprintf("stop the consumer, run 'matriarch slots reset %s --group %d', then copy its data again",
-		s.Name, group)
+func UnsafeSlotHint(group fsm.GroupLabel, s fsm.Slot) string {
+	return group.Sprintf("stop the consumer, run 'matriarch slots reset %s{ --group}', then copy its data again",
+		s.Name)
 }
 
 func (f *problemFinder) checkUnsafeSlots(g fsm.Group) {
 	for _, s := range g.Slots {
 		if s.IsUnsafe() {
-			p := f.add(problemSlotUnsafe, g.ID, "", "slot %s of group %d is unsafe", s.Name, g.ID)
-			p.Text, p.Step = UnsafeSlotText(g.ID, s), NextStep{Advice: UnsafeSlotHint(g.ID, s)}
+			p := f.add(problemSlotUnsafe, g.ID, "", "slot %s{ of group} is unsafe", s.Name)
+			label := f.st.State.Label(g.ID)
+			p.Text, p.Step = UnsafeSlotText(label, s), NextStep{Advice: UnsafeSlotHint(label, s)}
 		}
 	}
 }

@@ -22,28 +22,28 @@ type Status struct {
 	Node         fsm.NodeID `json:"node"`
 	Name         string     `json:"name"`
 	Version      string     `json:"version"`
-	At           time.Time  `json:"at"`             // the node's clock when it answered
-	AgentStarted time.Time  `json:"began,omitzero"` // when its agent started
+	At           time.Time  `json:"at"`                     // the node's clock when it answered
+	AgentStarted time.Time  `json:"agent_started,omitzero"` // when its agent started
 	State        *fsm.State `json:"state"`
 	Raft         Raft       `json:"raft"`
 	Self         *Self      `json:"self,omitempty"` // nil until the agent's loop has run once
 	// SinceKeepalive has the time since each node's last keepalive. Only the Raft leader sets it.
-	SinceKeepalive map[fsm.NodeID]time.Duration `json:"heard_ns,omitempty"`
+	SinceKeepalive map[fsm.NodeID]time.Duration `json:"since_keepalive_ns,omitempty"`
 	// RestorePointError says why the last scheduled restore point was skipped. Only the Raft leader sets it.
-	RestorePointError string `json:"no_point,omitempty"`
+	RestorePointError string `json:"restore_point_error,omitempty"`
 	// ProblemStarts has the start times of problems, by Problem.Key. Only voters set it.
-	ProblemStarts map[string]time.Time `json:"onsets,omitempty"`
+	ProblemStarts map[string]time.Time `json:"problem_starts,omitempty"`
 	// SilentMembers lists the members of this node's group whose keepalives are overdue, with the time since each
 	// member's last keepalive. It is used when the node is a Raft follower.
-	SilentMembers   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"`
-	LeaderDecisions map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`    // on the leader
-	Metadata        *leader.MetadataReport          `json:"metadata,omitempty"` // on the leader
+	SilentMembers   map[fsm.NodeID]time.Duration    `json:"silent_members_ns,omitempty"`
+	LeaderDecisions map[fsm.GroupID]leader.Decision `json:"leader_decisions,omitempty"` // on the leader
+	Metadata        *leader.MetadataReport          `json:"metadata,omitempty"`         // on the leader
 	// Proxy holds the statistics of each port of the node's proxy.
 	Proxy []proxy.ListenerStats `json:"proxy,omitempty"`
 	// Backup is the progress line of the backup or restore that the node is running.
 	Backup   string         `json:"backup,omitempty"`
 	Progress progress.Stats `json:"progress,omitzero"` // the progress of that backup or restore, as numbers
-	Backlog  ArchiveBacklog `json:"log,omitzero"`
+	Backlog  ArchiveBacklog `json:"archive_backlog,omitzero"`
 
 	// Superseded is set if 'matriarch recover' has replaced the node's cluster with a newer incarnation, and the node
 	// knows of the replacement.
@@ -96,10 +96,10 @@ type Self struct {
 	Rule          string             `json:"rule"`
 	Name          string             `json:"name"`
 	Reason        string             `json:"reason"`
-	Since         time.Time          `json:"since"`          // when the agent began to follow Rule
-	PastDecisions []agent.Decision   `json:"past,omitempty"` // newest last
-	Job           fsm.NodeState      `json:"job,omitempty"`  // the running action, such as a clone
-	LastFailure   string             `json:"failed,omitempty"`
+	Since         time.Time          `json:"since"`                    // when the agent began to follow Rule
+	PastDecisions []agent.Decision   `json:"past_decisions,omitempty"` // newest last
+	Job           fsm.NodeState      `json:"job,omitempty"`            // the running action, such as a clone
+	LastFailure   string             `json:"last_failure,omitempty"`
 	Instance      string             `json:"instance"`      // identifies the sentinel process
 	LeaseLeft     time.Duration      `json:"lease_left_ns"` // 0: none
 	Epoch         fsm.Epoch          `json:"epoch"`         // the epoch of PostgreSQL's promotion
@@ -129,7 +129,7 @@ type Processes struct {
 // Postgres is the state of the node's PostgreSQL server, as the agent last observed it.
 type Postgres struct {
 	Reachable         bool   `json:"reachable"`
-	UnreachableReason string `json:"why,omitempty"` // why the server is not reachable
+	UnreachableReason string `json:"unreachable_reason,omitempty"` // why the server is not reachable
 	InRecovery        bool   `json:"in_recovery"`
 	Streaming         bool   `json:"streaming"`
 	// Phase says how far the server has opened: "closed", "members" (other nodes may replicate), or "open" (clients may
@@ -218,15 +218,15 @@ func (st Status) Writable() (bool, string) {
 	g := st.State.Groups[n.Group]
 	switch self := st.Self; {
 	case g.Lease.Holder != n.ID:
-		return false, "the node does not hold the lease of its group"
+		return false, "the node does not hold the primary's lease"
 	case self == nil || self.LeaseLeft <= 0:
-		return false, "the lease is not confirmed, or over"
+		return false, "the primary's lease is not confirmed or has expired"
 	case g.Lease.Revoked:
-		return false, "the lease is revoked"
+		return false, "the primary's lease was revoked"
 	case !self.Writable || !self.Postgres.Reachable || self.Postgres.InRecovery:
 		return false, "PostgreSQL is not writable yet"
 	case self.Epoch != g.Epoch || !g.IsOpen():
-		return false, fmt.Sprintf("epoch %s has not made its first synchronous commit yet", g.Epoch)
+		return false, fmt.Sprintf("the new primary (epoch %s) has not completed its first synchronous commit yet", g.Epoch)
 	}
 	return true, ""
 }

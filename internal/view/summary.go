@@ -16,15 +16,15 @@ import (
 // Matriarch is doing, and what the operator should do. It gives ages rather than times, so that it does not depend on a
 // time zone.
 type Summary struct {
-	Grade      Grade         `json:"grade,omitempty"` // of the headline; empty: all is well
-	Sign       string        `json:"sign,omitempty"`  // X down, ! risk, = no automatic failover, ? stale state
-	Headline   string        `json:"headline"`        // whether clients can write
-	Reaction   string        `json:"now,omitempty"`   // what Matriarch does; empty: nothing is under way
-	Next       string        `json:"you,omitempty"`   // the operator's next step, if any
+	Grade      Grade         `json:"grade,omitempty"`    // of the headline; empty: all is well
+	Sign       string        `json:"sign,omitempty"`     // X down, ! risk, = no automatic failover, ? stale state
+	Headline   string        `json:"headline"`           // whether clients can write
+	Reaction   string        `json:"reaction,omitempty"` // what Matriarch does; empty: nothing is under way
+	Next       string        `json:"next,omitempty"`     // the operator's next step, if any
 	Runbook    string        `json:"runbook,omitempty"`
-	LastChange string        `json:"last,omitempty"` // the newest event in any group
-	Age        time.Duration `json:"age_ns"`         // the age of the state when the node answered
-	Stale      bool          `json:"old,omitempty"`  // The state may be stale.
+	LastChange string        `json:"last_change,omitempty"` // the newest event in any group
+	Age        time.Duration `json:"age_ns"`                // the age of the state when the node answered
+	Stale      bool          `json:"stale,omitempty"`       // The state may be stale.
 
 	Step NextStep `json:"-"` // Next, split into the advice and the command
 	Help string   `json:"-"` // the command that shows the runbook, unless Next has that command
@@ -32,9 +32,16 @@ type Summary struct {
 	Key string `json:"-"`
 }
 
-const healthyHeadline = "All groups take writes"
+// HealthyHeadline returns the headline for a cluster in which clients can write everywhere.
+func (c Cluster) HealthyHeadline() string {
+	if c.ShowsGroups {
+		return "All groups accept writes"
+	}
+	return "The cluster accepts writes"
+}
 
 func newSummary(st Status, c Cluster) Summary {
+	healthyHeadline := c.HealthyHeadline()
 	s := Summary{
 		Headline: healthyHeadline, LastChange: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0),
 		Stale: !st.Raft.Leads,
@@ -48,16 +55,18 @@ func newSummary(st Status, c Cluster) Summary {
 	})
 	switch {
 	case st.Superseded != nil:
-		s.Headline = fmt.Sprintf("Superseded: incarnation %d has replaced this cluster", st.Superseded.Incarnation)
+		s.Headline = fmt.Sprintf("Superseded: 'matriarch recover' has replaced this cluster with incarnation %d",
+			st.Superseded.Incarnation)
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
-		s.Headline = "No leader: " + st.DescribeLogLoss()
+		s.Headline = "No Raft leader: " + st.DescribeLogLoss()
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
 		s.Headline = noMajorityHeadline(st)
 	case s.Stale:
 		p = newProblem(ProblemStaleState)
-		s.Sign, s.Headline = "?", fmt.Sprintf("Old picture: %s heard the leader %s ago", st.Name, Span(s.Age))
+		s.Sign = "?"
+		s.Headline = fmt.Sprintf("Stale status: %s last reached the Raft leader %s ago", st.Name, Span(s.Age))
 		if st.Raft.LastContact < 0 {
-			s.Headline = fmt.Sprintf("Old picture: %s has heard no leader since it started", st.Name)
+			s.Headline = fmt.Sprintf("Stale status: %s has not reached a Raft leader since it started", st.Name)
 		} else {
 			s.Key = p.Key() + st.Name
 		}
@@ -67,14 +76,15 @@ func newSummary(st Status, c Cluster) Summary {
 		p = newProblem("citus-metadata")
 		s.Headline = c.DescribeMisrouting()
 	case p.Grade == Risk:
-		s.Headline, s.Key = healthyHeadline+". "+riskHeadline(p), p.Key()
+		s.Headline, s.Key = healthyHeadline+". "+riskHeadline(c, p), p.Key()
 	case p.Code == problemPaused || p.Code == problemMaintenance || p.Code == problemMaintenanceOverdue:
 		text, age := failoverOffHeadline(st, c)
 		s.Sign, s.Headline, s.Key = "=", healthyHeadline+". "+text+age, text
 	case unsaved >= 0: // The problem remains a note, so that playbooks do not wait for the first backup.
 		p = c.Problems[unsaved]
 		p.Grade = Risk
-		s.Headline = fmt.Sprintf("%s. Group %d at risk: it has no usable backup", healthyHeadline, p.Group)
+		p.Headline = "there is no usable backup"
+		s.Headline = healthyHeadline + ". " + riskHeadline(c, p)
 	default:
 		p = Problem{}
 	}
@@ -83,7 +93,7 @@ func newSummary(st Status, c Cluster) Summary {
 	s.Step = p.Step
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Reaction == "" {
-			s.Reaction = describeOperation(st.State.Groups[g.ID])
+			s.Reaction = describeOperation(st.State, st.State.Groups[g.ID])
 		}
 	}
 	return s
@@ -119,17 +129,17 @@ func noMajorityHeadline(st Status) string {
 	}
 	switch {
 	case st.failsafeActive():
-		return fmt.Sprintf("No majority: nothing can change, %s takes writes by failsafe", st.Name)
+		return fmt.Sprintf("No Raft majority: failover is impossible, but %s accepts writes in failsafe mode", st.Name)
 	case hasFailsafe:
-		return "No majority: writes go on only where failsafe keeps a primary up"
+		return "No Raft majority: writes continue only if failsafe mode keeps the primary running"
 	case hasMaintenance:
-		return "No majority: writes can go on only in groups under maintenance"
+		return "No Raft majority: writes can continue only on a primary in maintenance mode"
 	case age < 0:
-		return fmt.Sprintf("No majority: writes stop or have stopped, unless %s is only cut off", st.Name)
+		return fmt.Sprintf("No Raft majority: writes have stopped or will stop, unless only %s is cut off", st.Name)
 	case age >= ttl:
-		return fmt.Sprintf("No majority: no group takes writes, unless %s is only cut off", st.Name)
+		return fmt.Sprintf("No Raft majority: writes have stopped, unless only %s is cut off", st.Name)
 	}
-	return "No majority: writes have stopped, or stop within " + Span(ttl)
+	return "No Raft majority: writes have stopped, or will stop within " + Span(ttl)
 }
 
 // noWritesHeadline returns the headline for a write outage, based on the first problem in the list. The headline
@@ -137,23 +147,24 @@ func noMajorityHeadline(st Status) string {
 func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 	p := all[0]
 	g := st.State.Groups[p.Group]
-	text := fmt.Sprintf("Group %d takes no writes", p.Group)
+	label := st.State.Label(p.Group)
+	text := label.Expand("{Group} is not accepting writes")
 	switch p.Code {
 	case problemTwoPrimaries:
-		text = fmt.Sprintf("Group %d has two writable servers", p.Group)
+		text = label.Expand("{Group} has two writable servers")
 	case ProblemReadOnly:
-		text = fmt.Sprintf("Group %d takes no writes: %s is read-only", p.Group, p.Node)
+		text = label.Sprintf("{Group} is not accepting writes: %s is read-only", p.Node)
 	case problemPrimarySilent:
-		text = fmt.Sprintf("Group %d may take no writes: %s is silent", p.Group, p.Node)
+		text = label.Sprintf("{Group} may not be accepting writes: %s is not responding", p.Node)
 	case problemPrimaryUnhealthy:
-		text = fmt.Sprintf("Group %d may take no writes: %s is unhealthy", p.Group, p.Node)
+		text = label.Sprintf("{Group} may not be accepting writes: %s is unhealthy", p.Node)
 	}
 	if !since.IsZero() {
-		text += " for "
+		text += " (for "
 		if ago, silent := st.Silence(g.LastHolder); silent && ago == 0 { // The silence began before this term.
 			text += "at least "
 		}
-		text += Span(st.At.Sub(since))
+		text += Span(st.At.Sub(since)) + ")"
 	}
 	if g.Maintenance != nil || g.AutoFailoverOff && g.Op == nil && p.Code != problemPrimaryOpening {
 		text += ". Failover is off: you must act"
@@ -171,8 +182,8 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 }
 
 // riskHeadline returns the part of the summary's headline that names a risk.
-func riskHeadline(p Problem) string {
-	if p.Group == fsm.NoGroup {
+func riskHeadline(c Cluster, p Problem) string {
+	if p.Group == fsm.NoGroup || !c.ShowsGroups {
 		return "At risk: " + p.Headline
 	}
 	return fmt.Sprintf("Group %d at risk: %s", p.Group, p.Headline)
@@ -187,16 +198,17 @@ func failoverOffHeadline(st Status, c Cluster) (text, age string) {
 			ids = append(ids, g.ID)
 		}
 	}
-	text = "Automatic failover is off in " + groupList(ids)
 	if len(ids) > 1 {
-		return text, ""
+		return "Automatic failover is off in " + groupList(ids), ""
 	}
+	label := c.Label(ids[0])
+	text = label.Expand("Automatic failover is off{ in group}")
 	if m := st.State.Groups[ids[0]].Maintenance; m != nil {
-		return fmt.Sprintf("Group %d is under maintenance: %s", ids[0], wording.Author(m.By)),
+		return label.Sprintf("Maintenance mode is on{ in group}: started by %s", wording.Author(m.By)),
 			", " + Span(st.At.Sub(m.At)) + " ago"
 	}
 	if h := st.lastEvent(ids[0], fsm.EventFailoverOff, ""); h.By.Kind != "" {
-		return text + ": " + wording.Author(h.By), ", " + Span(st.At.Sub(h.At)) + " ago"
+		return text + ": turned off by " + wording.Author(h.By), ", " + Span(st.At.Sub(h.At)) + " ago"
 	}
 	return text, ""
 }
@@ -243,14 +255,14 @@ func lastChange(st Status, groups []Group) string {
 			}
 		}
 	}
-	return fmt.Sprintf("%s ago, group %d: %s", Span(st.At.Sub(last.At)), group, text)
+	return st.State.Label(group).Sprintf("%s ago{ in group}: %s", Span(st.At.Sub(last.At)), text)
 }
 
 func changeText(c Change) string {
 	why := c.Origin()
 	switch {
 	case !c.Done && c.From == "":
-		return "the election of a primary began"
+		return "the election of a primary started"
 	case !c.Done:
 		return fmt.Sprintf("%s stopped being primary (%s)", c.From, why)
 	case c.From == "":

@@ -4,8 +4,8 @@ import "matriarch/fsm"
 
 // Upgrade describes the progress of a rolling upgrade.
 type Upgrade struct {
-	ClusterVersion int           `json:"gate"`  // the version of the Raft commands that the cluster uses
-	CommonVersion  int           `json:"known"` // the newest version that every node supports
+	ClusterVersion int           `json:"active_protocol"` // the version of the Raft commands that the cluster uses
+	CommonVersion  int           `json:"common_protocol"` // the newest version that every node supports
 	Nodes          []UpgradeNode `json:"nodes"`
 }
 
@@ -36,7 +36,7 @@ func (u Upgrade) IsUnfinished() bool { return u.CommonVersion > u.ClusterVersion
 func (f *problemFinder) checkUpgrade() {
 	if u := NewUpgrade(f.st.State); u.IsUnfinished() {
 		f.addForCluster("upgrade-open",
-			"the upgrade is not finished: every node knows command version %d, the cluster uses %d",
+			"the upgrade is not finished: every node supports protocol version %d, but the cluster still uses %d",
 			u.CommonVersion, u.ClusterVersion)
 	}
 }

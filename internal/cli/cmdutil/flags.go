@@ -62,6 +62,15 @@ func Group(c *cli.Context) *fsm.GroupID {
 	return new(fsm.GroupID(c.Int("group")))
 }
 
+// GroupOrFirst returns the value of --group. Without the flag it returns the cluster's only group, or else 0, which is
+// the coordinator.
+func GroupOrFirst(c *cli.Context, s *fsm.State) fsm.GroupID {
+	if ids := s.GroupIDs(); !c.IsSet("group") && len(ids) == 1 {
+		return ids[0]
+	}
+	return fsm.GroupID(max(c.Int("group"), 0))
+}
+
 // ViewGroup converts a status into the form that commands display. If group is not nil, the result contains only that
 // group and its members. An unknown group is an error.
 func ViewGroup(st view.Status, group *fsm.GroupID) (view.Cluster, error) {

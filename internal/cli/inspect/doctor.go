@@ -23,16 +23,16 @@ import (
 
 func doctorCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "doctor", Usage: "examine this host, before it becomes a node and afterwards",
-		Description: "Looks at PostgreSQL, Citus, clocks, disks, ports, the other nodes, kernel settings, names, " +
-			"watchdog, rights and certificates, and says how to fix\n" +
-			"each problem. Changes nothing. Exit code 1: at least one line says fail.\n" +
+		Name: "doctor", Usage: "check this host for problems, before or after it joins a cluster",
+		Description: "Checks PostgreSQL, Citus, clocks, disks, ports, the other nodes, kernel settings, names, " +
+			"watchdog, permissions and certificates, and says how to fix\n" +
+			"each problem. Changes nothing. Exits with 1 if a check fails.\n" +
 			"Example:\n   matriarch doctor\n   matriarch doctor --peer 10.0.0.11:7400 --data-dir /data/pg",
 		Flags: []cli.Flag{
-			&cli.StringSliceFlag{Name: "peer", Usage: "`HOST:PORT` that must be reached; may be repeated"},
-			cmdutil.StringFlag("pg-bin", "`DIR` of PostgreSQL's programs, instead of the configuration's"),
-			cmdutil.StringFlag("state-dir", "`DIR` for everything of Matriarch's, instead of the configuration's"),
-			cmdutil.StringFlag("data-dir", "PostgreSQL's data `DIR`, instead of the configuration's"),
+			&cli.StringSliceFlag{Name: "peer", Usage: "`HOST:PORT` that must be reachable; may be repeated"},
+			cmdutil.StringFlag("pg-bin", "`DIR` of PostgreSQL's programs; overrides the configuration file"),
+			cmdutil.StringFlag("state-dir", "`DIR` for Matriarch's own files; overrides the configuration file"),
+			cmdutil.StringFlag("data-dir", "PostgreSQL's data `DIR`; overrides the configuration file"),
 		},
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(runDoctor),
@@ -82,7 +82,7 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	q.Config.PostgreSQL.BinDir = cmp.Or(opts.binDir, q.Config.PostgreSQL.BinDir)
 	q.Config.PostgreSQL.DataDir = cmp.Or(opts.dataDir, q.Config.PostgreSQL.DataDir)
 	for _, addr := range opts.peers {
-		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: addr, Service: "the port given", Addr: addr})
+		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: addr, Service: "the port given with --peer", Addr: addr})
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		addClusterFacts(ctx, f, &q)

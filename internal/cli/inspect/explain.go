@@ -21,19 +21,20 @@ import (
 
 func explainCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "explain", Usage: "say what a node or group does, and why", ArgsUsage: "[NODE]",
-		Description: "Every decision is the first matching rule of a table. This shows the current rule, its reason, " +
-			"and the rules before it.\n" +
-			"Without a node: this one.\nExample:\n   matriarch explain work1-2\n   matriarch explain --group 1",
+		Name: "explain", Usage: "show what Matriarch is doing on a node, and why", ArgsUsage: "[NODE]",
+		Description: "Every decision is the first matching rule of a table. Shows the current rule, its reason, " +
+			"and earlier decisions.\nWithout NODE, it explains failover and the choice of primary; with Citus, " +
+			"it explains this node unless --group is given.\n" +
+			"Example:\n   matriarch explain\n   matriarch explain work1-2\n   matriarch explain --group 1",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("explain what the leader does about group"), cmdutil.ColumnsFlag(recentColumns.Names()),
+			cmdutil.GroupFlag("explain failover and the choice of primary in Citus group"), cmdutil.ColumnsFlag(recentColumns.Names()),
 		},
 		Action: func(c *cli.Context) error {
 			switch {
 			case !c.IsSet("group"):
-				return f.ClusterAction(explainNode)(c)
+				return f.ClusterAction(explainNodeOrCluster)(c)
 			case c.Args().Present():
-				return cmdutil.Usagef("give a node or --group, not both")
+				return cmdutil.Usagef("cannot use both NODE and --group")
 			}
 			return f.ClusterAction(explainGroup)(c)
 		},
@@ -44,24 +45,29 @@ func explainCommand(f *cmdutil.Factory) *cli.Command {
 type explanation struct {
 	Subject          string              `json:"subject"`
 	Answer           string              `json:"answer"`
-	FailoverForecast string              `json:"if_lost,omitempty"` // what happens if the primary fails now
+	FailoverForecast string              `json:"failover_forecast,omitempty"` // what happens if the primary fails now
 	Rule             string              `json:"rule"`
 	Name             string              `json:"name"`
 	Reason           string              `json:"reason"`
-	RevertedSettings string              `json:"without,omitempty"` // parameters that PostgreSQL could not start with
+	RevertedSettings string              `json:"reverted_settings,omitempty"` // parameters that PostgreSQL could not start with
 	Since            time.Time           `json:"since,omitzero"`
 	Decisions        []agent.Decision    `json:"decisions,omitempty"` // oldest first
 	History          []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
 	Lease            *fsm.Lease          `json:"lease,omitempty"`
 	Sync             *fsm.SyncState      `json:"sync,omitempty"`
-	Problems         []view.Problem      `json:"findings,omitempty"` // the group's problems
+	Problems         []view.Problem      `json:"problems,omitempty"` // the group's problems
 }
 
 // explainNode explains the named node, or this host's node if none is named.
-func explainNode(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+// explainNodeOrCluster explains the node that the argument names. Without an argument it explains the whole cluster,
+// unless the cluster has Citus groups: then it explains the local node.
+func explainNodeOrCluster(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	if !c.Args().Present() && !st.State.ShowsGroups() && len(st.State.Groups) == 1 {
+		return explainGroup(c, f, st)
+	}
 	name := cmp.Or(c.Args().First(), string(f.Client.Self().NodeID))
 	if name == "" {
-		return cmdutil.Usagef("say which node, or --group")
+		return cmdutil.Usagef("specify a node or --group")
 	}
 	n, err := cmdutil.FindNode(st.State, name)
 	if err != nil {
@@ -69,7 +75,7 @@ func explainNode(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	own, err := f.Client.StatusOf(c.Context, n)
 	if err != nil {
-		return fmt.Errorf("explain %s: %w", n.Name, err)
+		return fmt.Errorf("could not get the status of node %s: %w", n.Name, err)
 	}
 	e, err := buildNodeExplanation(n, own)
 	if err != nil {
@@ -83,7 +89,7 @@ func explainNode(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 func buildNodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, error) {
 	self := nodeStatus.Self
 	if self == nil {
-		return explanation{}, fmt.Errorf("explain %s: it has decided nothing yet", n.Name)
+		return explanation{}, fmt.Errorf("the agent on node %s has just started and has made no decision yet", n.Name)
 	}
 	return explanation{
 		Subject: n.Name, Answer: describeNode(n, nodeStatus), Rule: self.Rule, Name: self.Name,
@@ -95,18 +101,21 @@ func buildNodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, erro
 const maxExplainedEvents = 15
 
 func describeNode(n fsm.Node, own view.Status) string {
-	r := own.Self.Report
+	r, label := own.Self.Report, fsm.GroupLabel("")
+	if own.State != nil {
+		label = own.State.Label(n.Group)
+	}
 	switch open, why := own.Writable(); {
 	case n.IsArbiter():
 		return n.Name + " is an arbiter: it only votes."
 	case open:
-		return fmt.Sprintf("%s is the primary of group %d.", n.Name, n.Group)
+		return label.Sprintf("%s is the primary{ of group}.", n.Name)
 	case r.Role == fsm.RolePrimary:
-		return fmt.Sprintf("%s takes no writes: %s.", n.Name, why)
+		return fmt.Sprintf("%s is not accepting writes: %s.", n.Name, why)
 	case r.State == fsm.StateStreaming:
-		return fmt.Sprintf("%s is a streaming standby of group %d.", n.Name, n.Group)
+		return label.Sprintf("%s is a streaming standby{ of group}.", n.Name)
 	}
-	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group,
+	return label.Sprintf("%s{ of group} is not streaming: %s.", n.Name,
 		cmp.Or(progress.OfReport(r).String(), wording.NodeState(r.State)))
 }
 
@@ -126,11 +135,12 @@ func buildGroupExplanation(st view.Status, cluster view.Cluster, v view.Group) e
 	plan, ok := st.LeaderDecisions[g.ID]
 	if !ok {
 		plan = leader.Decision{
-			Rule: "-", Name: "unknown", Reason: "no Raft leader answered, and only the leader decides about groups",
+			Rule: "-", Name: "unknown", Reason: "no Raft leader responded, and only the Raft leader elects primaries",
 		}
 	}
+	label := cluster.Label(g.ID)
 	e := explanation{
-		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason,
+		Subject: label.Expand("{group}"), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason,
 		History: past[max(0, len(past)-maxExplainedEvents):], Lease: &g.Lease, Sync: &g.Sync,
 		Problems: slices.DeleteFunc(slices.Clone(cluster.Problems), func(t view.Problem) bool {
 			return t.Group != g.ID && t.Code != view.ProblemNoLeader || t.Grade == view.Note
@@ -140,16 +150,16 @@ func buildGroupExplanation(st view.Status, cluster view.Cluster, v view.Group) e
 	case cluster.Summary.Stale && cluster.Summary.Grade == view.Down:
 		e.Answer = cluster.Summary.Sign + " " + cluster.Summary.Headline
 	case cluster.Summary.Stale:
-		e.Answer = fmt.Sprintf("Whether group %d takes writes is not known: this picture is old.", g.ID)
+		e.Answer = label.Expand("It is unknown whether {group} accepts writes: this status is stale.")
 	case render.ServesWrites(cluster, v):
-		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
+		e.Answer = label.Sprintf("{Group: }%s accepts writes.", v.Primary)
 		if st.Raft.Leads {
 			e.FailoverForecast = view.DescribeTakeover(st, g)
 		}
 	case render.AreWritesUncertain(cluster, v):
-		e.Answer = fmt.Sprintf("Group %d may take no writes.", g.ID)
+		e.Answer = label.Expand("{Group} may not be accepting writes.")
 	default:
-		e.Answer = fmt.Sprintf("Group %d takes no writes.", g.ID)
+		e.Answer = label.Expand("{Group} is not accepting writes.")
 	}
 	for _, text := range render.DescribeOperations(cluster, v) {
 		e.Answer += "\nOperation: " + text + "."
@@ -184,7 +194,7 @@ func (e explanation) renderReasons(w tty.Stream) {
 		earlier = append(earlier, newHistoryLine(h))
 	}
 	if n := len(earlier); w.Width > 0 && n > maxRecentLines {
-		w.Linef("\nEarlier (the last %d; a pipe gets %d):", maxRecentLines, n)
+		w.Linef("\nEarlier (the last %d; pipe the output to see all %d):", maxRecentLines, n)
 		earlier = earlier[n-maxRecentLines:]
 	} else if n > 0 {
 		w.Linef("\nEarlier:")

@@ -20,10 +20,10 @@ func historyCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "history", Usage: "show the changes of primary, or everything that happened",
 		Description: "Shows a line for each change of primary, oldest first. " +
-			"The cluster keeps the last 100 events of each group.\n" +
-			"JSON and YAML always have every event.\nExample:\n   matriarch history --group 1",
+			"The last 100 events are retained (with Citus, for each group).\n" +
+			"JSON and YAML output always includes every event.\nExample:\n   matriarch history --all",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("only this group"), historyColumnsFlag(),
+			cmdutil.GroupFlag("show only Citus group"), historyColumnsFlag(),
 			cmdutil.BoolFlag("all", "show every event: leases, promotions, the synchronous set, settings, requests"),
 		},
 		Action: f.Action(showHistory),
@@ -46,9 +46,9 @@ func showHistory(c *cli.Context, f *cmdutil.Factory) error {
 	return f.Print(lines, func(w tty.Stream) {
 		warnOfOldHistory(w, cluster)
 		if c.Bool("all") {
-			w.Table(eventColumns.For(w).Table(lines...))
+			w.Table(render.ColumnsFor(w, eventColumns, cluster.ShowsGroups).Table(lines...))
 		} else {
-			renderChanges(w, listChanges(st.State, cluster.Groups), cluster.At)
+			renderChanges(w, listChanges(st.State, cluster.Groups), cluster)
 		}
 	})
 }
@@ -73,7 +73,7 @@ func warnOfOldHistory(w tty.Stream, cluster view.Cluster) {
 	if s := cluster.Summary; cluster.Raft.Leader == "" {
 		w.Item(render.GradeStyle(s.Grade), s.Sign+" ", s.Headline)
 		render.NextStep(w, s.Next, s.Help)
-		w.Linef("This history lacks what happened since %s lost the Raft leader.\n", cluster.AnsweredBy)
+		w.Linef("This history omits the events since %s lost contact with the Raft leader.\n", cluster.AnsweredBy)
 	}
 }
 
@@ -149,7 +149,7 @@ var changeColumns = tty.Columns[view.Change]{
 func gapText(c view.Change) string {
 	switch {
 	case !c.Done:
-		return "not over"
+		return "ongoing"
 	case c.Kind == view.FirstPrimary:
 		return ""
 	}
@@ -173,16 +173,17 @@ func listChanges(s *fsm.State, groups []view.Group) []view.Change {
 	})
 }
 
-func renderChanges(w tty.Stream, changes []view.Change, now time.Time) {
+func renderChanges(w tty.Stream, changes []view.Change, cluster view.Cluster) {
 	if len(changes) == 0 {
 		w.Linef("The history has no change of primary. 'matriarch history --all' shows every event.")
 		return
 	}
 	last := changes[len(changes)-1]
-	w.Linef("Last change of primary: %s ago in group %d (%s).\n", render.Age(now, last.At), last.Group, last.Origin())
-	w.Table(changeColumns.For(w).Table(changes...))
+	w.Linef(cluster.Label(last.Group).Expand("Last change of primary: %s ago{ in group} (%s).\n"),
+		render.Age(cluster.At, last.At), last.Origin())
+	w.Table(render.ColumnsFor(w, changeColumns, cluster.ShowsGroups).Table(changes...))
 	if len(w.Columns) == 0 && slices.ContainsFunc(changes, func(c view.Change) bool { return c.AtLeast }) {
-		w.Linef(`"at least": the time until Matriarch detected the failure comes on top.`)
+		w.Linef(`"at least": does not include the time until Matriarch detected the failure.`)
 	}
 	caused := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Cause == "" })
 	if len(caused) > 0 && len(w.Columns) == 0 {

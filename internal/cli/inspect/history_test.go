@@ -12,6 +12,6 @@ import (
 
 func TestHistoryExplainsAtLeast(t *testing.T) {
 	var out strings.Builder
-	renderChanges(tty.Of(&out), []view.Change{{Done: true, Timed: true, AtLeast: true, GapMS: 563}}, viewtest.Now)
+	renderChanges(tty.Of(&out), []view.Change{{Done: true, Timed: true, AtLeast: true, GapMS: 563}}, view.Cluster{At: viewtest.Now, ShowsGroups: true})
 	clitest.WantPhrases(t, out.String(), "at least 563 ms", "detected the failure comes on top")
 }

@@ -14,24 +14,24 @@ import (
 func listCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "show all members with role, state and lag",
-		Description: "Shows the cluster as the Raft leader knows it, or as any node knows it when there is none.\n" +
-			"A terminal shows more columns from a width of 120, and of 200. A pipe gets the full table.\n" +
+		Description: "Shows the cluster as the Raft leader knows it, or as another node knows it if there is no leader.\n" +
+			"Terminals that are 120 or 200 characters wide show more columns. Piped output has the full table.\n" +
 			"Example:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("only this group"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
+			cmdutil.GroupFlag("show only Citus group"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
 			&cli.BoolFlag{
 				Name: "watch", Aliases: []string{"W"},
-				Usage: "keep it current on the whole screen, until q; in a pipe, print a line for each change",
+				Usage: "refresh full-screen until q is pressed; if piped, print a line for each change",
 			},
 			&cli.Float64Flag{
-				Name: "interval", Aliases: []string{"w"}, Usage: "watch, every so many `SECONDS`", Value: 2,
+				Name: "interval", Aliases: []string{"w"}, Usage: "like --watch, refreshing every `SECONDS`", Value: 2,
 			},
 		},
 		Action: func(c *cli.Context) error {
 			seconds := c.Float64("interval")
 			interval := time.Duration(seconds * float64(time.Second))
 			if interval < 100*time.Millisecond || interval > time.Hour {
-				return cmdutil.Usagef("interval %v must be 0.1 to 3600 seconds", seconds)
+				return cmdutil.Usagef("--interval must be between 0.1 and 3600 seconds, not %v", seconds)
 			}
 			if c.Bool("watch") || c.IsSet("interval") {
 				return watchCluster(c.Context, f, cmdutil.Group(c), interval)

@@ -26,17 +26,17 @@ import (
 
 func connectionFlags() []cli.Flag {
 	return []cli.Flag{
-		cmdutil.GroupFlag("of group"),
-		cmdutil.BoolFlag("standby", "to a standby, while there is one"),
-		cmdutil.StringFlag("node", "to the server of this `NODE`, whatever its role"),
+		cmdutil.GroupFlag("connect to Citus group"),
+		cmdutil.BoolFlag("standby", "connect to a standby, or to the primary if there is none"),
+		cmdutil.StringFlag("node", "connect to the server of this `NODE`, whatever its role"),
 	}
 }
 
 func dsnCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "dsn", Usage: "print the connection string of a group's primary", ArgsUsage: "[DATABASE]",
-		Description: "It names all servers of the group, so that it leads to the primary whichever of them that is. " +
-			"Programs that use libpq take it as it is.\n" +
+		Name: "dsn", Usage: "print the connection string of the primary", ArgsUsage: "[DATABASE]",
+		Description: "The string lists the primary and its standbys, so it stays valid after a failover. " +
+			"Any program that uses libpq accepts it.\n" +
 			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn --group 1 app) user=anna\"",
 		Flags:  connectionFlags(),
 		Action: f.Action(printDSN),
@@ -45,10 +45,10 @@ func dsnCommand(f *cmdutil.Factory) *cli.Command {
 
 func psqlCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "psql", Usage: "open psql on a group's primary", ArgsUsage: "[DATABASE] [-- PSQL'S OPTIONS]",
-		Description: "For root on a node: it connects as the superuser, or with --user as that role, " +
+		Name: "psql", Usage: "open psql on the primary", ArgsUsage: "[DATABASE] [-- PSQL'S OPTIONS]",
+		Description: "Run by root on a node, it connects as the superuser, or with --user as that role, " +
 			"with the role's own password. From elsewhere it connects as psql itself would, " +
-			"and has to reach PostgreSQL.\n" +
+			"and needs network access to PostgreSQL.\n" +
 			"Example:\n   matriarch psql\n" +
 			"   matriarch psql --group 1 --standby app -- -c 'SELECT count(*) FROM orders'",
 		Flags: append(connectionFlags(),
@@ -72,11 +72,11 @@ func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.
 	if err != nil {
 		return nil, err
 	}
-	id := fsm.GroupID(max(c.Int("group"), 0))
+	id := cmdutil.GroupOrFirst(c, st.State)
 	servers := slices.DeleteFunc(st.State.Members(id), st.IsUnfenced)
 	if name := c.String("node"); name != "" {
 		if c.IsSet("group") || c.Bool("standby") {
-			return nil, cmdutil.Usagef("--node excludes --group and --standby")
+			return nil, cmdutil.Usagef("cannot use --node with --group or --standby")
 		}
 		n, err := cmdutil.FindServer(st.State, name)
 		if err != nil {
@@ -134,7 +134,8 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	for _, arg := range args {
 		if strings.HasPrefix(arg, "-d") || strings.HasPrefix(arg, "--dbname") {
-			return cmdutil.Usagef("psql's -d would lead to another server: name the database before the --")
+			return cmdutil.Usagef("cannot pass -d to psql, as it would replace the connection string: " +
+				"name the database before --")
 		}
 	}
 	conninfo, err := buildConninfo(c, f, database)

@@ -19,8 +19,8 @@ type runbook struct {
 
 func runbookCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "runbook", Usage: "show what to do about a trouble", ArgsUsage: "[NAME]",
-		Description: "NAME is a runbook, or the code of a trouble or an alert. Without it, the\n" +
+		Name: "runbook", Usage: "show what to do about a problem", ArgsUsage: "[NAME]",
+		Description: "NAME is a runbook, or the code of a problem or an alert. Without NAME, the\n" +
 			"runbooks are listed. No cluster is needed.\nExample:\n   matriarch runbook no-primary",
 		Action: f.Action(showRunbook),
 	}

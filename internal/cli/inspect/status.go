@@ -24,13 +24,13 @@ import (
 
 func statusCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "status", Usage: "say whether clients can write and what to do, or show one node", ArgsUsage: "[NODE]",
-		Description: "Without a node: whether clients can write, and each trouble with its next step. With a node: " +
+		Name: "status", Usage: "show whether clients can write and what to do, or one node", ArgsUsage: "[NODE]",
+		Description: "Without a node: whether clients can write, and each problem with its next step. With a node: " +
 			"what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
 		Flags: []cli.Flag{
 			cmdutil.ColumnsFlag(groupColumns(view.Cluster{}).Names()),
 			cmdutil.BoolFlag("check",
-				"exit with 1 if a group takes no writes, if that is not known, or if commits may be missing"),
+				"exit with 1 if clients cannot write, if that is unknown, or if commits may be missing"),
 		},
 		Action: func(c *cli.Context) error {
 			if !c.Args().Present() {
@@ -38,7 +38,7 @@ func statusCommand(f *cmdutil.Factory) *cli.Command {
 			}
 			for _, flag := range []string{"check", "columns"} {
 				if c.IsSet(flag) {
-					return cmdutil.Usagef("--%s is about the cluster: leave the node out", flag)
+					return cmdutil.Usagef("cannot use --%s with NODE: the flag applies to the whole cluster", flag)
 				}
 			}
 			return f.ClusterAction(showNodeStatus)(c)
@@ -106,7 +106,7 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 		fmt.Fprintln(w)
 		render.Problems(w, cluster, true)
 	}
-	t := groupColumns(cluster).For(w).Table(cluster.Groups...)
+	t := render.ColumnsFor(w, groupColumns(cluster), cluster.ShowsGroups).Table(cluster.Groups...)
 	for i, g := range cluster.Groups {
 		_, t.Rows[i].Style = render.WritesText(cluster, g)
 	}
@@ -137,11 +137,16 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 	own := slices.DeleteFunc(cluster.Problems, func(t view.Problem) bool { return t.Node != m.Name })
 	render.Problems(w, view.Cluster{Problems: own}, true)
 	fmt.Fprintln(w)
+	group := ""
+	if cluster.ShowsGroups {
+		group = render.GroupNumber(m)
+	}
 	render.Pairs(w,
 		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
-		"group", render.GroupNumber(m),
+		"group", group,
 		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags),
-		"raft", m.Suffrage, "fence", m.Fence, "watchdog", m.Watchdog, "unfit", m.WhyIneligible, "unhealthy", m.Fault,
+		"raft", m.Suffrage, "fence", m.Fence, "watchdog", m.Watchdog, "ineligible", m.WhyIneligible,
+		"unhealthy", m.Fault,
 	)
 	if v.Self == nil {
 		return
@@ -164,9 +169,9 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 		"server", serverText(self),
 	)
 	for _, x := range self.Postgres.Senders {
-		state := fmt.Sprintf("streams, %s behind", progress.Size(x.Lag))
+		state := fmt.Sprintf("streaming, %s behind", progress.Size(x.Lag))
 		if !x.Streaming {
-			state = fmt.Sprintf("missing for %s", x.Missing.Round(time.Second))
+			state = fmt.Sprintf("not streaming for %s", fsm.FormatDuration(x.Missing.Round(time.Second)))
 		}
 		w.Linef("  standby %s: %s", s.Name(x.Node), state)
 	}
@@ -175,8 +180,8 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 		if x.Active {
 			use = "in use"
 		}
-		w.Linef("  slot %s (%s, %s): %s, WAL %s, keeps %s", x.Name, x.Type, view.SlotKind(s.Groups[m.Group], x.Name),
-			use, cmp.Or(x.WALStatus, "none"), progress.Size(x.Retained))
+		w.Linef("  slot %s (%s, %s): %s, WAL %s, retains %s", x.Name, x.Type,
+			view.SlotKind(s.Groups[m.Group], x.Name), use, cmp.Or(x.WALStatus, "none"), progress.Size(x.Retained))
 	}
 	render.Proxy(w, v.Proxy)
 }
@@ -199,15 +204,15 @@ func failsafeText(failsafe *agent.Failsafe, s *fsm.State) string {
 	switch {
 	case failsafe.Active:
 		parts = append(parts, "active since "+render.Time(failsafe.Since)+": "+
-			"the primary stays up on the members' pledges")
+			"the primary keeps running because every standby has promised not to take over")
 	case failsafe.On:
 		parts = append(parts, fmt.Sprintf("on, %s %s", failsafe.Rule, failsafe.Name))
 	}
 	for _, id := range slices.Sorted(maps.Keys(failsafe.Refusals)) {
-		parts = append(parts, fmt.Sprintf("%s did not pledge: %s", s.Name(id), failsafe.Refusals[id]))
+		parts = append(parts, fmt.Sprintf("%s did not promise to remain a standby: %s", s.Name(id), failsafe.Refusals[id]))
 	}
 	if failsafe.PledgeLeft > 0 {
-		parts = append(parts, fmt.Sprintf("pledged not to become primary for another %s",
+		parts = append(parts, fmt.Sprintf("promised not to become primary for another %s",
 			failsafe.PledgeLeft.Round(100*time.Millisecond)))
 	}
 	return strings.Join(parts, "\n")
@@ -223,9 +228,9 @@ func serverText(self *view.Self) string {
 	}
 	kind := "writable"
 	if pg.InRecovery {
-		kind = "standby, does not stream"
+		kind = "standby, not streaming"
 		if pg.Streaming {
-			kind = "standby, streams"
+			kind = "standby, streaming"
 		}
 	}
 	r, version := self.Report, "unknown"

@@ -31,11 +31,11 @@ func supportBundleCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "support-bundle", Usage: "gather state, logs and settings, without secrets, in one archive",
 		ArgsUsage: "[FILE]",
 		Description: "Gathers what remote support needs: the state, list, explain and history, " +
-			"and of every node that answers its status, doctor's answer, logs, metrics,\n" +
+			"and from every reachable node its status, the output of doctor, logs, metrics,\n" +
 			"PostgreSQL's settings and pg_controldata. Secrets and the string constants of logged SQL are removed;\n" +
-			"names, addresses and error messages remain: look before you send it.\n" +
+			"names, addresses and error messages remain: review the archive before you send it.\n" +
 			"Example:\n   matriarch support-bundle /tmp/support.tar.gz\n   matriarch support-bundle --local",
-		Flags:  []cli.Flag{cmdutil.BoolFlag("local", "only this host; ask no other")},
+		Flags:  []cli.Flag{cmdutil.BoolFlag("local", "collect files from this host only")},
 		Action: f.Action(writeSupportBundle),
 	}
 }
@@ -55,7 +55,7 @@ func writeSupportBundle(c *cli.Context, f *cmdutil.Factory) error {
 			return err
 		}
 	case localOnly:
-		return cmdutil.Usagef("--local is for a node")
+		return cmdutil.Usagef("--local can be used only on a node")
 	default:
 		origin = target.User.Name
 	}
@@ -134,12 +134,12 @@ func collectFiles(
 // addClusterFiles adds the files that describe the whole cluster.
 func addClusterFiles(st view.Status, files map[string]string) {
 	cluster := view.NewCluster(st)
-	files["formation/formation.json"] = indentedJSON(cluster)
-	files["formation/state.json"] = indentedJSON(st.State)
-	files["formation/history.json"] = indentedJSON(listEvents(st, cluster.Groups))
-	files["formation/list.txt"] = renderText(func(w tty.Stream) { render.List(w, cluster) })
+	files["cluster/cluster.json"] = indentedJSON(cluster)
+	files["cluster/state.json"] = indentedJSON(st.State)
+	files["cluster/history.json"] = indentedJSON(listEvents(st, cluster.Groups))
+	files["cluster/list.txt"] = renderText(func(w tty.Stream) { render.List(w, cluster) })
 	for _, g := range cluster.Groups {
-		name := fmt.Sprintf("formation/explain-group-%d.txt", g.ID)
+		name := fmt.Sprintf("cluster/explain-group-%d.txt", g.ID)
 		files[name] = renderText(buildGroupExplanation(st, cluster, g).render)
 	}
 }
@@ -151,7 +151,7 @@ func collectNodeFiles(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files
 	if n.ID != cl.Self().NodeID {
 		got, err := admin.Support.Send(ctx, cl, n, rpc.None{})
 		if invalid := bundle.CheckNodeFiles(got); invalid != nil {
-			got, err = nil, fmt.Errorf("the files of %s are left out: %w", n.Name, invalid)
+			got, err = nil, fmt.Errorf("skipped the files of node %s: %w", n.Name, invalid)
 		}
 		if err != nil {
 			errs = append(errs, err)

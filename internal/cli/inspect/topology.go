@@ -18,9 +18,9 @@ import (
 func topologyCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "topology", Usage: "show replication as a tree",
-		Description: "Shows groups, their primaries and the standbys that stream from them.\nExample:\n" +
-			"   matriarch topology --group 0",
-		Flags:  []cli.Flag{cmdutil.GroupFlag("only this group")},
+		Description: "Shows each primary and the standbys that stream from it.\nExample:\n" +
+			"   matriarch topology",
+		Flags:  []cli.Flag{cmdutil.GroupFlag("show only Citus group")},
 		Action: func(c *cli.Context) error { return printView(c, f, renderTopology) },
 	}
 }
@@ -35,10 +35,17 @@ func treeLines(isLast bool) (branch, trunk string) {
 }
 
 func renderTopology(w tty.Stream, cluster view.Cluster) {
-	fmt.Fprintf(w, "cluster %s\n", cluster.ClusterID)
+	if cluster.ShowsGroups {
+		fmt.Fprintf(w, "cluster %s\n", cluster.ClusterID)
+	}
 	for i, g := range cluster.Groups {
 		branch, indent := treeLines(i == len(cluster.Groups)-1)
-		fmt.Fprintf(w, "%s%s\n", branch, groupText(g))
+		if cluster.ShowsGroups {
+			fmt.Fprintf(w, "%sgroup %d (%s), %s\n", branch, g.ID, render.GroupKind(g), groupText(g))
+		} else {
+			indent = ""
+			fmt.Fprintf(w, "cluster %s, %s\n", cluster.ClusterID, groupText(g))
+		}
 		members := slices.DeleteFunc(slices.Clone(cluster.Members), func(m view.Member) bool { return m.Group != g.ID })
 		if len(members) > 0 && members[0].Role == view.RolePrimary {
 			fmt.Fprintf(w, "%s`-- %s\n", indent, memberText(members[0]))
@@ -81,7 +88,7 @@ func chooseParent(all []view.Member, m view.Member) string {
 }
 
 func groupText(g view.Group) string {
-	text := fmt.Sprintf("group %d (%s), epoch %s", g.ID, render.GroupKind(g), g.Epoch)
+	text := "epoch " + g.Epoch
 	if g.Mode == fsm.Off {
 		text += ", asynchronous"
 	} else {
@@ -97,7 +104,7 @@ func groupText(g view.Group) string {
 		text += ", automatic_failover off"
 	}
 	if g.Maintenance != nil {
-		text += ", under maintenance"
+		text += ", in maintenance mode"
 	}
 	if g.Primary == "" {
 		text += ", no primary"

@@ -38,7 +38,7 @@ func printLoginLink(c *cli.Context, f *cmdutil.Factory) error {
 		fmt.Fprintf(w, "Open this link within 60 s. It works once.\n\n  %s#%s\n\n", link.URL, link.Code)
 		fmt.Fprintf(w, "If the browser does not know the certificate, compare its SHA-256:\n  %s\n", link.Fingerprint)
 		if !link.Writes {
-			fmt.Fprintf(w, "The page only reads: api.writes is off on %s.\n", n.Name)
+			fmt.Fprintf(w, "The page is read-only: api.writes is off on %s.\n", n.Name)
 		}
 	})
 }

@@ -15,7 +15,7 @@ import (
 func versionCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "version", Usage: "print the version of this binary",
-		Description: "Prints the version and the newest log entry that it understands.\nExample:\n" +
+		Description: "Prints the version and the newest protocol version that it supports.\nExample:\n" +
 			"   matriarch version --output json",
 		Action: f.Action(showVersion),
 	}

@@ -36,15 +36,18 @@ type watch struct {
 // not wait for the request's error, because a request to a hung node takes longer than this to fail.
 const answerGracePeriod = 3 * time.Second
 
-const watchKeys = `0-9      only this group
-Tab      the next group
-a        all groups
-Enter    explain: what happens if the primary fails, and the rule in force
+const groupKeys = `0-9      show only this group
+Tab      show the next group
+a        show all groups
+`
+
+// watchKeys is the help for the keys that work in every cluster.
+const watchKeys = `Enter    explain: what happens if the primary fails, and the rule in force
 h        history: the changes of primary, newest first
 Esc      back to the list
 j k      scroll; also the arrows, PgUp and PgDn
-Space    freeze the picture, or let it go on
-q        quit, and print the last picture
+Space    freeze or unfreeze the display
+q        quit, and print the last status
 
 No key changes anything in the cluster.`
 
@@ -120,7 +123,7 @@ func (w *watch) Key(key string) bool {
 		}
 	default:
 		n, err := strconv.Atoi(key)
-		if err != nil {
+		if err != nil || w.status.State != nil && !w.status.State.ShowsGroups() {
 			return false
 		}
 		w.group = fsm.GroupID(n)
@@ -130,7 +133,6 @@ func (w *watch) Key(key string) bool {
 
 // Draw implements tty.Page.
 func (w *watch) Draw(head, body tty.Stream) string {
-	const foot = "q quit  ? keys  0-9/a group  Enter explain  h history  Space freeze"
 	if w.status.State == nil {
 		head.Item(tty.Yellow, "? ", "No node has answered yet")
 		w.drawError(head)
@@ -139,14 +141,14 @@ func (w *watch) Draw(head, body tty.Stream) string {
 	cluster := view.NewCluster(w.status)
 	switch age := w.now().Sub(w.answeredAt); {
 	case w.isFrozen:
-		head.Item(tty.Yellow, "? ", "Frozen: this picture is "+view.Span(age)+" old")
+		head.Item(tty.Yellow, "? ", "Frozen: this status is "+view.Span(age)+" old")
 		render.Summary(head, cluster)
 	case w.err != nil || age > w.interval+answerGracePeriod:
 		why := "No node answers"
 		if w.err == nil {
 			why = "Waiting for an answer"
 		}
-		head.Item(tty.Yellow, "? ", why+": this picture is "+view.Span(age)+" old")
+		head.Item(tty.Yellow, "? ", why+": this status is "+view.Span(age)+" old")
 		head.PlainItem("  Seen  ", render.Time(cluster.At)+" by "+cluster.AnsweredBy)
 		head.PlainItem("  Then  ", cluster.Summary.Headline)
 		w.drawError(head)
@@ -155,7 +157,10 @@ func (w *watch) Draw(head, body tty.Stream) string {
 		render.Summary(head, cluster)
 	}
 	w.drawPage(body, cluster)
-	return foot
+	if !cluster.ShowsGroups {
+		return "q quit  ? keys  Enter explain  h history  Space freeze"
+	}
+	return "q quit  ? keys  0-9/a group  Enter explain  h history  Space freeze"
 }
 
 func (w *watch) drawError(head tty.Stream) {
@@ -174,12 +179,17 @@ func (w *watch) drawPage(body tty.Stream, cluster view.Cluster) {
 	}
 	switch w.page {
 	case "?":
-		body.Linef("\n%s", watchKeys)
+		keys := watchKeys
+		if cluster.ShowsGroups {
+			keys = groupKeys + keys
+		}
+		body.Linef("\n%s", keys)
 	case "h":
 		changes := listChanges(w.status.State, cluster.Groups)
 		slices.Reverse(changes)
 		fmt.Fprintln(body)
-		body.Table(changeColumns.Pick(nil, body.Width).Table(changes...))
+		body.Columns = nil
+		body.Table(render.ColumnsFor(body, changeColumns, cluster.ShowsGroups).Table(changes...))
 	case "\r":
 		for _, g := range cluster.Groups {
 			fmt.Fprintln(body)
@@ -267,7 +277,7 @@ func listFacts(cluster view.Cluster) []fact {
 	for _, g := range cluster.Groups {
 		for _, op := range []*view.OperationView{g.Operation, g.Planned} {
 			if op != nil {
-				text := fmt.Sprintf("group %d: %s", g.ID, render.OperationText(*op, cluster.At))
+				text := cluster.Label(g.ID).Sprintf("{group: }%s", render.OperationText(*op, cluster.At))
 				out = append(out, fact{key: fmt.Sprint(g.ID, *op), onStart: text})
 			}
 		}
@@ -286,7 +296,7 @@ func listFacts(cluster view.Cluster) []fact {
 	}
 	for _, t := range cluster.Problems {
 		out = append(out, fact{
-			fmt.Sprint(t.Code, t.Grade, t.Group, t.Node), t.Grade.Sign() + " " + t.Text, "over: " + t.Text,
+			fmt.Sprint(t.Code, t.Grade, t.Group, t.Node), t.Grade.Sign() + " " + t.Text, "resolved: " + t.Text,
 			t.Code != view.ProblemNoLeader,
 		})
 	}

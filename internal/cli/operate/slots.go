@@ -177,9 +177,10 @@ func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView
 		}
 	}
 	for _, id := range st.State.GroupIDs() {
+		label := st.State.Label(id)
 		for _, s := range st.State.Groups[id].Slots {
 			if s.IsUnsafe() {
-				v.Notes = append(v.Notes, view.UnsafeSlotText(id, s)+"; "+view.UnsafeSlotHint(id, s))
+				v.Notes = append(v.Notes, view.UnsafeSlotText(label, s)+"; "+view.UnsafeSlotHint(label, s))
 			}
 		}
 	}

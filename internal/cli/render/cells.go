@@ -15,12 +15,13 @@ import (
 )
 
 func raftText(r view.RaftView) string {
-	out := fmt.Sprintf("leader %s, term %d, voters %s", cmp.Or(r.Leader, "none"), r.Term, strings.Join(r.Voters, " "))
+	out := fmt.Sprintf("leader %s (independent of the primary), term %d, voters %s", cmp.Or(r.Leader, "none"), r.Term,
+		strings.Join(r.Voters, " "))
 	if r.SlowestTickMS > 0 {
-		out += fmt.Sprintf(", slowest tick %d ms", r.SlowestTickMS)
+		out += fmt.Sprintf(", slowest commit %d ms", r.SlowestTickMS)
 	}
 	if r.LastContactMS > 2000 {
-		out += fmt.Sprintf(", last heard %d ms ago", r.LastContactMS)
+		out += fmt.Sprintf(", last contact %d ms ago", r.LastContactMS)
 	}
 	return out
 }
@@ -34,12 +35,12 @@ func OperationText(op view.OperationView, now time.Time) string {
 	if op.Phase == "" && !op.Due.IsZero() {
 		return fmt.Sprintf("%s planned for %s by %s", what, Time(op.Due), op.By)
 	}
-	out := fmt.Sprintf("%s asked for by %s %s ago", what, op.By, Age(now, op.At))
+	out := fmt.Sprintf("%s requested by %s %s ago", what, op.By, Age(now, op.At))
 	if op.Phase != "" {
 		out += ", phase " + string(op.Phase)
 	}
 	if op.Trust {
-		out += ", its data to be trusted"
+		out += ", trusting the candidate's data"
 	}
 	if op.AcceptLoss {
 		out += ", data loss accepted"

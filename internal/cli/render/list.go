@@ -64,7 +64,7 @@ func Members(w tty.Stream, cluster view.Cluster) {
 		renderMemberGrid(w, cluster)
 	} else {
 		fmt.Fprintln(w)
-		w.Table(memberTable(cluster, MemberColumns.For(w), w.Width))
+		w.Table(memberTable(cluster, ColumnsFor(w, MemberColumns, cluster.ShowsGroups), w.Width))
 		fmt.Fprintln(w)
 	}
 	Problems(w, cluster, false)
@@ -75,6 +75,9 @@ func renderMemberGrid(w tty.Stream, cluster view.Cluster) {
 	title, columns := "", w.Columns
 	if len(columns) == 0 {
 		title, columns = "Cluster: "+cluster.ClusterID, pipedColumns
+		if !cluster.ShowsGroups { // Like patronictl, which has the column only for Citus.
+			columns = columns[1:]
+		}
 	}
 	w.Grid(title, MemberColumns.Pick(columns, 0).Table(cluster.Members...), "Group")
 	Activity(w, cluster)
@@ -85,7 +88,7 @@ func renderMemberGrid(w tty.Stream, cluster view.Cluster) {
 func Activity(w tty.Stream, cluster view.Cluster) {
 	for _, g := range cluster.Groups {
 		for _, text := range append(describeArchive(cluster, g), DescribeOperations(cluster, g)...) {
-			w.PlainItem(fmt.Sprintf("Group %d: ", g.ID), text)
+			w.PlainItem(cluster.Label(g.ID).Expand("{Group: }"), text)
 		}
 	}
 	for _, m := range cluster.Members {
@@ -132,9 +135,9 @@ func DescribeRestoreTests(a *view.Archive) (lines []string) {
 			from = " from " + wording.RepositoryName(p.Repo)
 		}
 		if p.At.IsZero() {
-			lines = append(lines, "no restore"+from+" has been proved yet; 'matriarch backup test' tries one")
+			lines = append(lines, "no restore test"+from+" has passed yet; run 'matriarch backup test'")
 		} else {
-			lines = append(lines, "a restore"+from+" was last proved at "+Time(p.At))
+			lines = append(lines, "the last restore test"+from+" passed at "+Time(p.At))
 		}
 	}
 	return lines
@@ -165,14 +168,16 @@ func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width i
 		writes, style := WritesText(cluster, g)
 		lines := append([]string{writes + ", automatic failover " + AutoFailoverText(g)},
 			DescribeOperations(cluster, g)...)
-		t.Rows = append(t.Rows, tty.Row{
-			Sign: fmt.Sprintf("Group %d (%s): ", g.ID, GroupKind(g)), Text: strings.Join(lines, "\n"), Style: style,
-		})
+		heading := "Cluster: "
+		if cluster.ShowsGroups {
+			heading = fmt.Sprintf("Group %d (%s): ", g.ID, GroupKind(g))
+		}
+		t.Rows = append(t.Rows, tty.Row{Sign: heading, Text: strings.Join(lines, "\n"), Style: style})
 		members(g.ID)
 		t.Rows = append(t.Rows, tty.Row{Sign: "    ", Text: strings.Join(describeArchive(cluster, g), "\n")})
 	}
 	if slices.ContainsFunc(cluster.Members, func(m view.Member) bool { return m.Role == view.RoleArbiter }) {
-		t.Rows = append(t.Rows, tty.Row{Text: "No group:"})
+		t.Rows = append(t.Rows, tty.Row{Text: "Arbiters:"})
 		members(fsm.NoGroup)
 	}
 	return t

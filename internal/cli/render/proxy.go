@@ -17,7 +17,7 @@ func Proxy(w tty.Stream, listeners []proxy.ListenerStats) {
 		for _, s := range l.Servers {
 			draining := ""
 			if s.Draining {
-				draining = ", takes no new ones"
+				draining = ", accepts no new sessions"
 			}
 			w.Linef("    to %s at %s: %d sessions%s", s.Name, s.Addr, s.Sessions, draining)
 		}
@@ -35,7 +35,7 @@ func formatProxyCounters(l proxy.ListenerStats) []string {
 		out = append(out, fmt.Sprintf("%d cancel requests", l.Cancels))
 	}
 	if l.RoleLost > 0 {
-		out = append(out, fmt.Sprintf("%d ended with their server's role", l.RoleLost))
+		out = append(out, fmt.Sprintf("%d terminated because their server changed its role", l.RoleLost))
 	}
 	return out
 }

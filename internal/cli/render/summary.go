@@ -21,7 +21,7 @@ func Summary(w tty.Stream, cluster view.Cluster) {
 	w.Item(GradeStyle(s.Grade), strings.TrimLeft(s.Sign+" ", " "), s.Headline)
 	seen := Time(cluster.At) + " by " + cluster.AnsweredBy
 	if s.Age >= time.Second {
-		seen += ", which heard the Raft leader " + view.Span(s.Age) + " before"
+		seen += ", whose last contact with the Raft leader was " + view.Span(s.Age) + " earlier"
 	}
 	w.PlainItem("  Seen  ", seen)
 	w.PlainItem("  Now   ", s.Reaction)
@@ -39,7 +39,16 @@ func NextStep(w tty.Stream, next, help string) {
 // If verbose is true, each problem that is more than a note also gets its start time, Matriarch's reaction and its
 // runbook.
 func Problems(w tty.Stream, cluster view.Cluster, verbose bool) {
+	firstNode := map[string]string{} // maps a list of parameters that need a restart to the first node with that list
 	for _, t := range cluster.Problems {
+		if t.Code == view.ProblemRestartPending {
+			parameters := strings.TrimPrefix(t.Text, t.Headline)
+			if first := firstNode[parameters]; first == "" {
+				firstNode[parameters] = t.Node
+			} else if strings.Contains(parameters, "; ") {
+				t.Text = t.Headline + ": the same parameters as on " + first
+			}
+		}
 		w.Item(GradeStyle(t.Grade), t.Grade.Sign()+" ", t.Text)
 		verbose := verbose && t.Grade != view.Note
 		if verbose && !t.Since.IsZero() {
@@ -86,21 +95,23 @@ func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 	case cluster.Summary.Stale:
 		return "state unknown", tty.Yellow
 	case ServesWrites(cluster, g):
-		return "takes writes", tty.Plain
+		return "accepts writes", tty.Plain
 	case AreWritesUncertain(cluster, g):
 		return "WRITES IN DOUBT", tty.Red
 	}
 	return "NO WRITES", tty.Red
 }
 
-// AutoFailoverText returns "on" if a group's automatic failover is enabled, and otherwise a text that begins with
-// "OFF".
+// AutoFailoverText returns "on" if a group's automatic failover is enabled, "UNAVAILABLE" if it is enabled but no
+// standby could be promoted, and otherwise a text that begins with "OFF".
 func AutoFailoverText(g view.Group) string {
 	switch {
 	case g.Maintenance != nil:
 		return "OFF (maintenance)"
 	case g.Paused:
 		return "OFF"
+	case g.HasNoSuccessor:
+		return "UNAVAILABLE"
 	}
 	return "on"
 }

@@ -24,6 +24,15 @@ func GridTable(w tty.Stream, header []string, rows [][]string, rightAligned ...s
 	return all.Table(rows...)
 }
 
+// ColumnsFor returns the columns to print on a stream. If showsGroups is false, it omits the column "Group", unless the
+// user has selected columns.
+func ColumnsFor[T any](w tty.Stream, all tty.Columns[T], showsGroups bool) tty.Columns[T] {
+	if showsGroups || len(w.Columns) > 0 {
+		return all.For(w)
+	}
+	return slices.DeleteFunc(all.For(w), func(c tty.Column[T]) bool { return c.Header == "Group" })
+}
+
 // GridColumns returns the columns of a table whose rows are slices of strings.
 func GridColumns(header []string, rightAligned ...string) (all tty.Columns[[]string]) {
 	for i, h := range header {

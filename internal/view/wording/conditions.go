@@ -115,6 +115,7 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 			"for a standby; run ALTER SUBSCRIPTION ... SET (synchronous_commit = on)",
 	},
 	"action-fails": {
+		fsm.ReplayPaused: "WAL replay is paused: run SELECT pg_wal_replay_resume() on this standby",
 		fsm.ActionFailed: "{{$1}}",
 		fsm.ServerExited: "PostgreSQL last exited with: {{$1}}",
 		fsm.StartSlow: "PostgreSQL has been starting for more than a minute; if its log says that it is " +
