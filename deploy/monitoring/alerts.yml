@@ -41,7 +41,7 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} of {{ $labels.scope }} takes no writes"
           description: "It has no primary, or its primary has not opened yet."
-          next: "if it lasts: matriarch explain --group {{ $labels.group }}"
+          next: "if this persists: matriarch explain --group {{ $labels.group }}"
           runbook: matriarch runbook no-primary
           page: *group_page
       - alert: MatriarchCommitsWait
@@ -195,7 +195,7 @@ groups:
         annotations:
           summary: "WAL of group {{ $labels.group }} of {{ $labels.scope }} is missing from the archive"
           description: "No restore gets past the gap. matriarch backup list names the segments."
-          next: "put the WAL back, or: matriarch backup create --group {{ $labels.group }} --full"
+          next: "copy the missing WAL into the archive, or: matriarch backup create --group {{ $labels.group }} --full"
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchRepositoryUnusable
@@ -292,7 +292,7 @@ groups:
         annotations:
           summary: "{{ $value }} clients wait at the proxy of {{ $labels.name }}"
           description: "No server with the role that they need is open."
-          next: "if it lasts: matriarch explain --group G"
+          next: "if this persists: matriarch explain --group G"
           runbook: matriarch runbook no-primary
           page: *node_page
       - alert: MatriarchPrimarySilent
@@ -342,7 +342,7 @@ groups:
         annotations:
           summary: "{{ $labels.member }} was made writable by hand, beside the primary of group {{ $labels.group }} of {{ $labels.scope }}"
           description: "The writes of one of them will be lost."
-          next: "stop one, and name the other: matriarch maintenance end --group {{ $labels.group }} --primary NODE"
+          next: "stop one server, and name the other: matriarch maintenance end --group {{ $labels.group }} --primary NODE"
           runbook: matriarch runbook maintenance
           page: *group_page
       - alert: MatriarchUnfenced
@@ -382,7 +382,7 @@ groups:
         annotations:
           summary: "The synchronous set of group {{ $labels.group }} of {{ $labels.scope }} is unknown"
           description: "A failover would need every member."
-          next: "if it lasts: matriarch explain --group {{ $labels.group }}"
+          next: "if this persists: matriarch explain --group {{ $labels.group }}"
           runbook: matriarch runbook lost-majority
           page: *group_page
       - alert: MatriarchSyncOverridden
@@ -392,7 +392,7 @@ groups:
         annotations:
           summary: "synchronous_standby_names was overridden in group {{ $labels.group }} of {{ $labels.scope }}"
           description: "Standbys may be missing acknowledged commits, so the group cannot fail over."
-          next: "if it lasts: matriarch explain {{ $labels.member }}"
+          next: "if this persists: matriarch explain {{ $labels.member }}"
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchProxyExposesTrust
@@ -401,7 +401,7 @@ groups:
         annotations:
           summary: "A proxy exposes a trust line of {{ $labels.member }} in {{ $labels.scope }}"
           description: "Every client of the proxy can log in without a password."
-          next: "remove or narrow the line: matriarch runbook access-rules"
+          next: "remove or restrict the access rule: matriarch runbook access-rules"
           runbook: matriarch runbook access-rules
           page: *group_page
       - alert: MatriarchAccessRuleInvalid
@@ -420,7 +420,7 @@ groups:
         annotations:
           summary: "The synchronous set of group {{ $labels.group }} of {{ $labels.scope }} has been changing for five minutes"
           description: "A failover would need the members of both sets."
-          next: "if it lasts: matriarch explain {{ $labels.member }}"
+          next: "if this persists: matriarch explain {{ $labels.member }}"
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchNotSynchronous
@@ -430,7 +430,7 @@ groups:
         annotations:
           summary: "{{ $labels.member }} streams but is not synchronous"
           description: "It has not caught up in 30 minutes."
-          next: "if it lasts: matriarch status {{ $labels.member }}"
+          next: "if this persists: matriarch status {{ $labels.member }}"
           runbook: matriarch runbook standby-lags
           page: *group_page
       - alert: MatriarchNoRestorePoint

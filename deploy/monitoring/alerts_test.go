@@ -19,7 +19,7 @@ import (
 var update = flag.Bool("update", false, "write the table of docs/troubles.md")
 
 // pagedBy names the alert that fires for a problem without one of its own.
-var pagedBy = map[string]string{"not-initialised": "MatriarchNoPrimary", "primary-opening": "MatriarchNoPrimary", "old-picture": "MatriarchNodeDown"}
+var pagedBy = map[string]string{"not-initialised": "MatriarchNoPrimary", "primary-opening": "MatriarchNoPrimary", "stale-state": "MatriarchNodeDown"}
 
 func alertsFor(all []monitoring.Alert, code string) (names []string) {
 	for _, a := range all {
@@ -45,7 +45,7 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 		if k.Grade == view.Note {
 			severity = "ticket"
 		}
-		want := []string{string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(strings.ReplaceAll(k.Next.String(), "{runbook}", "matriarch runbook "+k.Runbook), "_")}
+		want := []string{string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(strings.ReplaceAll(nextStep(k), "{runbook}", "matriarch runbook "+k.Runbook), "_")}
 		got := []string{a.Labels["grade"], a.Labels["severity"], a.Annotations["runbook"], name.ReplaceAllString(a.Annotations["next"], "_")}
 		if !slices.Equal(got, want) {
 			t.Errorf("%s has %q, the table %q", a.Name, got, want)
@@ -62,6 +62,11 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 			t.Errorf("no alert pages for %s", k.Code)
 		}
 	}
+}
+
+// nextStep returns the next step for a kind of problem as it reads with Citus, with G for the group's number.
+func nextStep(k view.ProblemKind) string {
+return strings.ReplaceAll(fsm.GroupLabel("G").Expand(k.Next.String()), "{number}", "G")
 }
 
 func TestRunbooksNameTheirAlerts(t *testing.T) {

@@ -160,7 +160,7 @@ tests:
             exp_annotations:
               summary: WAL of group 0 of c is missing from the archive
               description: "No restore gets past the gap. matriarch backup list names the segments."
-              next: "put the WAL back, or: matriarch backup create --group 0 --full"
+              next: "copy the missing WAL into the archive, or: matriarch backup create --group 0 --full"
               runbook: matriarch runbook no-backup
               page: /ui/group/0
       - { eval_time: 11m, alertname: MatriarchArchiveGap, exp_alerts: [] }
@@ -286,7 +286,7 @@ tests:
             exp_annotations:
               summary: "synchronous_standby_names was overridden in group 1 of c"
               description: "Standbys may be missing acknowledged commits, so the group cannot fail over."
-              next: "if it lasts: matriarch explain n1"
+              next: "if this persists: matriarch explain n1"
               runbook: matriarch runbook node-does-not-stream
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchSyncOverridden, exp_alerts: [] }
@@ -297,7 +297,7 @@ tests:
             exp_annotations:
               summary: "A proxy exposes a trust line of n1 in c"
               description: "Every client of the proxy can log in without a password."
-              next: "remove or narrow the line: matriarch runbook access-rules"
+              next: "remove or restrict the access rule: matriarch runbook access-rules"
               runbook: matriarch runbook access-rules
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchProxyExposesTrust, exp_alerts: [] }

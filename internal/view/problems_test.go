@@ -129,7 +129,7 @@ var wordings = []struct {
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
 	})},
 	{"read-only", "work1-2: clients find no server that takes writes: default_transaction_read_only is on by /data/postgresql.auto.conf line 3", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) }))},
-	{"old-picture", "the Raft leader coord-1 did not answer, and coord-2 may not know of every trouble", 0, viewtest.Status(viewtest.Coord2)},
+	{"stale-state", "the Raft leader coord-1 did not answer, and coord-2 may not know of every trouble", 0, viewtest.Status(viewtest.Coord2)},
 	{"arbiter-leads", "the arbiter coord-1 is the Raft leader and cannot elect primaries", 0, edited(arbiterLeads)},
 	{"unfenced", "work1-1 is silent, and the former primary may still run there and take writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}} }))},
 	{"sync-unknown", "group 1: the synchronous set is unknown after 'matriarch recover'", 0, edited(group1(func(g *fsm.Group) { g.Sync.Unknown = true }))},
@@ -236,6 +236,16 @@ var wordings = []struct {
 			viewtest.ChangeNode(st, id, func(n *fsm.Node) { n.Settings = map[string]string{"jit": strings.Repeat(n.Name, int(n.Group))} })
 		}
 	})},
+	{
+		"durability-differs", "a failover from work1-2 to work1-1 would change these settings: archive_command", 0,
+		edited(func(st *view.Status) {
+			for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
+				viewtest.ChangeNode(st, id, func(n *fsm.Node) {
+					n.Settings = map[string]string{"archive_command": n.Name}
+				})
+			}
+		}),
+	},
 	{"too-few-standbys", "group 1 has no standby, so it cannot fail over", 0, edited(func(st *view.Status) { delete(st.State.Nodes, viewtest.Work1) })},
 	{"restart-pending", "work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.RestartPending.With("port", 1, 2, true)) }))},
 	{"weak-fence", "work1-2 has a weak fence: PostgreSQL was not started by Matriarch", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},

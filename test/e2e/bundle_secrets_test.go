@@ -83,7 +83,7 @@ func TestBundleHasNoSecrets(t *testing.T) {
 		for name, want := range map[string]string{
 			"nodes/n1/matriarch.yml": "work_mem: 5MB", "nodes/n1/postgresql/settings.tsv": "work_mem\t5120",
 			"nodes/n1/logs/postgresql.log": "a client sent", "nodes/n1/postgresql/hba.tsv": "radius_user",
-			"formation/state.json": "archive_cleanup_command", "nodes/n1/postgresql/pg_controldata.txt": "checkpoint",
+			"cluster/state.json": "archive_cleanup_command", "nodes/n1/postgresql/pg_controldata.txt": "checkpoint",
 		} {
 			if !strings.Contains(files[name], want) {
 				t.Errorf("the bundle of %s has no %q in %s", from.Name, want, name)

@@ -372,7 +372,7 @@ func leftAlone(c *cluster.Cluster, n *cluster.Node, others, db string) {
 		})
 		set(others)
 		c.WaitState("it is said to be left alone", func(st view.Status) error {
-			told = st.Metadata != nil && slices.Contains(st.Metadata.UnlistedDatabases, db) && strings.Contains(n.CLI("list").Out, "database "+db+" is no longer in the setting")
+			told = st.Metadata != nil && slices.Contains(st.Metadata.UnlistedDatabases, db) && strings.Contains(n.CLI("list").Out, "database "+db+" is no longer listed in the setting")
 			if !told && st.Raft.Term == term {
 				return errNotYet
 			}

@@ -85,7 +85,7 @@ func TestFailsafe(t *testing.T) {
 		for _, says := range []struct {
 			args []string
 			text string
-		}{{[]string{"status", p.Name}, "active since"}, {[]string{"status"}, p.Name + " takes writes by failsafe"}} {
+		}{{[]string{"status", p.Name}, "active since"}, {[]string{"status"}, p.Name + " accepts writes in failsafe mode"}} {
 			c.Eventually(fmt.Sprint(says.args, " says so"), func() error { // a standby may answer first
 				if r := p.CLI(says.args...); !strings.Contains(r.Out, says.text) {
 					return fmt.Errorf("no %q in:\n%s%s", says.text, r.Out, r.Err)

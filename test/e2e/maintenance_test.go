@@ -107,7 +107,7 @@ func TestMaintenance(t *testing.T) {
 		byHand(t, s, "promote")
 		s.Exec(cluster.Database, "INSERT INTO by_hand VALUES ('here')")
 		c.Eventually("the list names it", func() error {
-			if r := p.CLI("list"); !strings.Contains(r.Out, s.Name+" was made writable by hand") {
+			if r := p.CLI("list"); !strings.Contains(r.Out, s.Name+" was promoted manually") {
 				return errors.New(r.Out)
 			}
 			return nil

@@ -77,7 +77,7 @@ func TestModes(t *testing.T) {
 		gone := others(workers, p)
 		cluster.PowerOff(t, gone...)
 		tried := trio.Tried()
-		waitList(t, c, p, "group 1 is strict and waiting for a standby")
+		waitList(t, c, p, "group 1 is in strict mode and waiting for a standby")
 		if late := ackedBeyond(trio, tried); late > 0 {
 			t.Errorf("%d writes were acknowledged by %s alone", late, p.Name)
 		}

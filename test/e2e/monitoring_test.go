@@ -73,7 +73,7 @@ func TestMonitoring(t *testing.T) {
 				return err
 			}
 			for _, name := range []string{
-				"formation/list.txt", "nodes/n2/postgresql/settings.tsv", "nodes/n1/postgresql/pg_controldata.txt", "nodes/n1/logs/postgresql.log", "nodes/w1/metrics.txt", "nodes/n2/doctor.txt", "nodes/n1/explain.txt",
+				"cluster/list.txt", "nodes/n2/postgresql/settings.tsv", "nodes/n1/postgresql/pg_controldata.txt", "nodes/n1/logs/postgresql.log", "nodes/w1/metrics.txt", "nodes/n2/doctor.txt", "nodes/n1/explain.txt",
 			} {
 				if files[name] == "" {
 					return fmt.Errorf("no %s: %s", name, files["missing.txt"]+files["nodes/n1/errors.txt"])

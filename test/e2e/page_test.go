@@ -76,7 +76,7 @@ func TestPage(t *testing.T) {
 	b.Sees("no writes for " + timedChange(c, 0, epoch).Gap())
 
 	others(nodes, old, n)[0].PowerOff()
-	b.Sees("No majority")
+	b.Sees("No Raft majority")
 	b.Keys("Log out", "\r")
 	b.Sees("Log in with the code")
 	b.LogIn(pageLink(t, n).Code)
@@ -110,7 +110,7 @@ func TestPageActs(t *testing.T) {
 	old, epoch := c.WaitPrimary(1), c.GroupState(1).Epoch
 	old.PowerOff()
 	b.Sees("no writes for " + timedChange(c, 1, epoch).Gap())
-	b.Until("stale.hidden && /is silent/.test(headline.innerText)")
+	b.Until("stale.hidden && /is not responding/.test(headline.innerText)")
 	b.Check("readme")
 	old.Start()
 	c.WaitHealthy()

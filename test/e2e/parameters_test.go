@@ -184,7 +184,7 @@ func TestTrial(t *testing.T) {
 	run("config", "try", "-p", "max_files_per_process=900", "--node", s.Name, "--yes")
 	waitSetting(c, s, "max_files_per_process", "900")
 	waitSetting(c, other, "max_files_per_process", "1000")
-	if err := listed(t, p, "tries max_files_per_process for another", true); err != nil {
+	if err := listed(t, p, "testing new values of max_files_per_process for another", true); err != nil {
 		t.Error(err)
 	}
 	p.PowerOff()

@@ -89,7 +89,7 @@ func TestMissingRepository(t *testing.T) {
 	hideStanza(t, name)
 	mustRun(t, p, "config", "set", "backup=pgbackrest", "--yes")
 	waitProved(c, 1)
-	wantOutput(t, p.CLI("status"), true, "a restore was last proved at")
+	wantOutput(t, p.CLI("status"), true, "the last restore test passed at")
 }
 
 // TestTimelineHistoryInRepository checks a new name, and history files that are lost or damaged later.

@@ -97,7 +97,7 @@ func TestRunbooksOfNotes(t *testing.T) {
 		cloned.Interrupt()
 		walDisk{t: t}.sh("rm " + cloned.DataDir() + "/pg_wal/????????????????????????")
 		cloned.Start()
-		listSays(c, at, cloned.Name+" does not stream: starting")
+		listSays(c, at, cloned.Name+" is not streaming: starting")
 		o.sees("not-streaming")
 		o.with("NODE", cloned.Name).next(at)
 		o.next(cloned)
@@ -159,7 +159,7 @@ func TestRunbooksOfHosts(t *testing.T) {
 	})
 	followRunbook(c, "node-down", func(_ *testing.T, o *operator) {
 		small.PowerOff()
-		o.with("NODE", o.sees("node-silent").Node).next(at, small.Name+" is silent")
+		o.with("NODE", o.sees("node-silent").Node).next(at, small.Name+" is not responding")
 		o.next(small)
 		c.WaitHealthy()
 		o.next(small, "reach")

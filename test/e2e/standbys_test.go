@@ -106,7 +106,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	next := c.WaitPrimary(0, p)
 	w.WaitAck()
 	p.Start()
-	shows("n5 has set aside 1 copy")
+	shows("n5 has set aside (renamed, not deleted) 1 copy")
 	shows("replaying, delayed by 1h")
 	c.WaitState("the former primary confirms commits", func(st view.Status) error {
 		if sync := st.State.Groups[0].Sync; !sync.Target().Has(p.ID()) || sync.IsJoint() {

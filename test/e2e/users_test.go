@@ -107,7 +107,7 @@ func TestUsers(t *testing.T) {
 			refused(anna(args...), "requires the admin role")
 		}
 		r := n1.CLI("history", "--all")
-		for _, want := range []string{"switchover asked for by anna", "restart, asked for by anna", "revision 1): work_mem, asked for by anna", "no longer paused, asked for by anna", "reload, asked for by anna"} {
+		for _, want := range []string{"switchover requested by anna", "restart, requested by anna", "revision 1): work_mem, requested by anna", "automatic failover was turned on, requested by anna", "reload, requested by anna"} {
 			if !strings.Contains(r.Out, want) {
 				t.Errorf("the history does not say %q:\n%s", want, r.Out)
 			}

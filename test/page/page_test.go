@@ -98,7 +98,7 @@ func TestPageSaysWhenItIsOld(t *testing.T) {
 	s.Keys("On the command line", "\r")
 	s.Eval("getSelection().selectAllChildren(commands.querySelector('code'))")
 	s.change(func() { uitest.States["no-primary"](s.Cluster) })
-	s.Until("spoken.textContent == 'Group 1 takes no writes for 13 s'")
+	s.Until("spoken.textContent == 'Group 1 is not accepting writes (for 13 s)'")
 	if got := s.Eval("[commands.open, commands.contains(document.activeElement), getSelection(), summary.querySelector('dl').getBoundingClientRect().bottom + scrollY < innerHeight]"); got != "true,true,matriarch switchover --group 1,true" {
 		t.Errorf("after a refresh: open, focused, selected, five answers without scrolling: %s", got)
 	}
@@ -107,7 +107,7 @@ func TestPageSaysWhenItIsOld(t *testing.T) {
 	s.change(func() { s.Silent = []fsm.NodeID{}; s.Unheard = 2 * time.Second })
 	s.Until(`/Frozen for ([3-9]|\d\d+) s/.test(stale.innerText) && headline.innerText.startsWith('Group 1')`)
 	s.Keys("Freeze", " ")
-	s.Sees("No majority")
+	s.Sees("No Raft majority")
 	s.change(func() { uitest.States["cut-off"](s.Cluster) })
 	s.Sees("heard the leader 42 s ago")
 

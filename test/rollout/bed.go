@@ -76,7 +76,7 @@ func (b *bed) until(ctx context.Context, limit time.Duration, what string, look 
 // status is what `matriarch status` says, as far as it is needed here.
 type status struct {
 	Healthy  bool     `json:"healthy"`
-	Problems []string `json:"troubles"`
+	Problems []string `json:"health_problems"`
 	Members  []struct {
 		Name    string `json:"member"`
 		Version string `json:"version"`

@@ -1,6 +1,7 @@
 package viewtest
 
 import (
+	"regexp"
 	"time"
 
 	"matriarch/fsm"
@@ -88,7 +89,7 @@ func PausedNoPrimary() view.Status {
 	st := Paused()
 	ChangeNode(&st, Work1, func(n *fsm.Node) { n.Report.State = fsm.StateRunning })
 	return withoutPrimary(st, leader.Decision{
-		At: Now, Rule: "C230", Class: decide.ClassFailoverOff, Name: "automatic_failover off, and the last primary is away", Reason: "group 1 has no primary, and automatic_failover is off",
+		At: Now, Rule: "C230", Class: decide.ClassFailoverOff, Name: "automatic_failover off, and the last primary is away", Reason: "there is no primary, and automatic_failover is off",
 	})
 }
 
@@ -99,7 +100,7 @@ func Maintenance() view.Status {
 		g.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), At: Now.Add(-20 * time.Minute), Until: Now.Add(time.Hour)}
 	})
 	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventMaintenanceBegun, Node: Work2, By: fsm.UserAuthor("anna")})
-	st.LeaderDecisions[1] = leader.Decision{At: Now, Rule: "C050", Class: decide.ClassMaintenance, Name: "under maintenance", Reason: "group 1 is under maintenance"}
+	st.LeaderDecisions[1] = leader.Decision{At: Now, Rule: "C050", Class: decide.ClassMaintenance, Name: "under maintenance", Reason: "maintenance mode is on"}
 	return st
 }
 
@@ -122,3 +123,24 @@ func Failsafe() view.Status {
 
 // CutOff is the status of a node without a vote that no longer hears the leader.
 func CutOff() view.Status { return leaderless(Coord3, 42*time.Second) }
+
+// WithoutCitus turns a sample into a cluster without Citus. Only group 1 remains, and the other nodes become
+// asynchronous standbys in it.
+func WithoutCitus(st view.Status) view.Status {
+	plain := fsm.NewState()
+	plain.Index, plain.Cluster = st.State.Index, st.State.Cluster
+	plain.Cluster.Settings.Citus = false
+	plain.Groups[1], plain.History[1] = st.State.Groups[1], st.State.History[1]
+	for id, n := range st.State.Nodes {
+		if n.Group == 0 {
+			n.Group, n.Tags.NoSync = 1, true
+			n.Report.Role, n.Report.State = fsm.RoleStandby, fsm.StateStreaming
+		}
+		plain.Nodes[id] = n
+	}
+	st.State, st.Metadata = plain, nil
+	return st
+}
+
+// GroupWords matches the words that a cluster without Citus must not use, with some context.
+var GroupWords = regexp.MustCompile(`(?i).{0,60}\b(groups?|coordinators?)\b.{0,30}`)

@@ -1,0 +1,63 @@
+package inspect
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/render"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
+)
+
+func TestCommandsWithoutCitusDoNotMentionGroups(t *testing.T) {
+	commands := []string{
+		"status", "status work1-1", "list", "topology", "history", "history --all", "explain", "explain work1-2", "dsn",
+		"slots list", "slots add cdc --type physical --wait 0", "maintenance status", "maintenance begin",
+		"maintenance end", "switchover", "switchover --dry-run", "switchover --cancel", "failover", "restart",
+		"reinit work1-1", "remove work1-1", "remove work1-2",
+	}
+	for name, st := range viewtest.States() {
+		st = viewtest.WithoutCitus(st)
+		for _, command := range commands {
+			f := clitest.NewFake()
+			f.Leader = st
+			got := clitest.Invoke(t, f, "n\n", strings.Fields(command)...)
+			if found := viewtest.GroupWords.FindAllString(got.Out+got.Err, -1); found != nil {
+				t.Errorf("%s: matriarch %s: %q", name, command, found)
+			}
+		}
+		for _, page := range []string{"", "?", "h", "\r"} {
+			screen := renderText(func(out tty.Stream) {
+				out.Width = 200
+				w := &watch{now: st.At.UTC, status: st, answeredAt: st.At, group: fsm.NoGroup, page: page}
+				out.Linef("%s", w.Draw(out, out))
+			})
+			if found := viewtest.GroupWords.FindAllString(screen, -1); found != nil {
+				t.Errorf("%s: page %q of list --watch: %q", name, page, found)
+			}
+		}
+	}
+}
+
+func TestFailoverIsUnavailableWithoutSynchronousStandby(t *testing.T) {
+	groups := view.NewCluster(viewtest.Degraded()).Groups
+	if a, b := render.AutoFailoverText(groups[0]), render.AutoFailoverText(groups[1]); a != "on" || b != "UNAVAILABLE" {
+		t.Errorf("healthy group: %q, degraded group: %q", a, b)
+	}
+}
+
+func TestPendingParametersAreListedOnce(t *testing.T) {
+	st := viewtest.Healthy()
+	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
+		viewtest.ChangeNode(&st, id, func(n *fsm.Node) {
+			n.Report.Conditions.Add(fsm.RestartPending.With("wal_level"), fsm.RestartPending.With("huge_pages"))
+		})
+	}
+	got := renderText(func(w tty.Stream) { render.Problems(w, view.NewCluster(st), false) })
+	if strings.Count(got, "huge_pages") != 1 || !strings.Contains(got, "the same parameters as on work1-2") {
+		t.Error(got)
+	}
+}
