@@ -395,6 +395,16 @@ groups:
           next: "if this persists: matriarch explain {{ $labels.member }}"
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
+      - alert: MatriarchDurabilityDiffers
+        expr: max by (scope, group, member) (matriarch_trouble{code="durability-differs"}) == 1
+        for: 30m
+        labels: { severity: page, code: durability-differs, grade: risk }
+        annotations:
+          summary: "{{ $labels.member }} has other archiving or durability parameters than its primary"
+          description: "After a failover, WAL may go to another archive, or commits may be less durable."
+          next: "make these parameters equal in both configuration files"
+          runbook: matriarch runbook settings
+          page: *group_page
       - alert: MatriarchProxyExposesTrust
         expr: max by (scope, group, member) (matriarch_problem{code="proxy-exposes-trust"}) == 1
         labels: { severity: page, code: proxy-exposes-trust, grade: risk }

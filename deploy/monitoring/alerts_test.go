@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/docs/runbooks"
+	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/monitoring"
 )
@@ -66,7 +67,7 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 
 // nextStep returns the next step for a kind of problem as it reads with Citus, with G for the group's number.
 func nextStep(k view.ProblemKind) string {
-return strings.ReplaceAll(fsm.GroupLabel("G").Expand(k.Next.String()), "{number}", "G")
+	return strings.ReplaceAll(fsm.GroupLabel("G").Expand(k.Next.String()), "{number}", "G")
 }
 
 func TestRunbooksNameTheirAlerts(t *testing.T) {
@@ -95,8 +96,8 @@ func TestProblemKindsAreDocumented(t *testing.T) {
 	var want strings.Builder
 	alerts := mustAlerts(t)
 	for _, k := range view.ProblemKinds {
-		words := strings.NewReplacer("{group}", "G", "{node}", "NODE", "{runbook}", "matriarch runbook "+k.Runbook)
-		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Reaction), words.Replace(k.Next.String()), k.Runbook, strings.Join(alertsFor(alerts, string(k.Code)), ", "))
+		words := strings.NewReplacer("{node}", "NODE", "{runbook}", "matriarch runbook "+k.Runbook)
+		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Reaction), words.Replace(nextStep(k)), k.Runbook, strings.Join(alertsFor(alerts, string(k.Code)), ", "))
 	}
 	intro, got, _ := strings.Cut(string(page), header)
 	if *update {
