@@ -150,7 +150,7 @@ linters:
         citusview:
           list-mode: strict
           files: ["**/internal/view/citusview/*.go", "!$test"]
-          allow: [$gostd, matriarch/citus/plan$, matriarch/pgmanager/pgconf$]
+          allow: [$gostd, matriarch/citus/plan$, matriarch/fsm$, matriarch/pgmanager/pgconf$]
         transport:
           list-mode: strict
           files: ["**/transport/*.go", "**/transport/pki/*.go", "**/transport/transporttest/*.go", "!$test"]

@@ -18,14 +18,14 @@ import (
 // leader of a higher Raft term has written to the database.
 func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database string) error {
 	if err := p.createDatabase(ctx, addr, database); err != nil {
-		return fmt.Errorf("create database %s on %s: %w", database, addr, err)
+		return fmt.Errorf("could not create database %s on %s: %w", database, addr, err)
 	}
 	c, err := p.dial(ctx, addr, database)
 	if err != nil {
-		return fmt.Errorf("prepare database %s: %w", database, err)
+		return fmt.Errorf("could not prepare database %s for Citus: %w", database, err)
 	}
 	defer pgsql.Close(c)
-	return metadata.Wrap(p.prepareDatabase(ctx, c), "prepare database %s on %s", database, addr)
+	return metadata.Wrap(p.prepareDatabase(ctx, c), "could not prepare database %s on %s for Citus", database, addr)
 }
 
 // CloseUnlistedDatabases closes the pool's sessions in every database that the argument does not list, and returns the
@@ -83,7 +83,8 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 
 func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 	if _, err := c.Exec(ctx, "CREATE EXTENSION IF NOT EXISTS citus"); err != nil {
-		return fmt.Errorf("create extension citus (is it installed, and first in shared_preload_libraries?): %w", err)
+		return fmt.Errorf("CREATE EXTENSION citus failed (is Citus installed, and first in "+
+			"shared_preload_libraries?): %w", err)
 	}
 	return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		for _, sql := range []string{
@@ -97,7 +98,7 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 			createSequenceBlocks,
 		} {
 			if _, err := tx.Exec(ctx, sql); err != nil {
-				return fmt.Errorf("create the tables of schema matriarch: %w", err)
+				return fmt.Errorf("creating the tables of schema matriarch: %w", err)
 			}
 		}
 		if err := metadata.ClaimTerm(ctx, tx, p.term); err != nil {
@@ -123,5 +124,5 @@ func (p *Pool) writePassword(ctx context.Context, tx pgx.Tx) error {
 		table, columns := pgx.Identifier{"pg_catalog", "pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"}
 		_, err = tx.CopyFrom(ctx, table, columns, pgx.CopyFromRows([][]any{{0, tx.Conn().Config().User, info}}))
 	}
-	return metadata.Wrap(err, "store the password for other nodes")
+	return metadata.Wrap(err, "storing the superuser password in pg_dist_authinfo")
 }

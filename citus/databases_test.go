@@ -27,7 +27,8 @@ func TestDroppedDatabaseStaysAway(t *testing.T) {
 		if there() {
 			t.Fatal("an empty database is back")
 		}
-		if d := f.Pool.Admin.Status(t.Context(), f.Wants())[0]; d.InSync() || !strings.Contains(citusview.Join(d.Problems), "it was dropped") || len(d.Differences) > 0 {
+		if d := f.Pool.Admin.Status(t.Context(), f.Wants())[0]; d.InSync() ||
+			!strings.Contains(citusview.Join(d.Problems), "was dropped on group") || len(d.Differences) > 0 {
 			t.Errorf("status %+v", d)
 		}
 		if len(rep.Differences) > 0 || rep.Synced {
@@ -129,9 +130,10 @@ func TestTryPools(t *testing.T) {
 		servers map[string]plan.Addr
 		says    []string // empty: fine
 	}{
-		"works":                        {port, map[string]plan.Addr{"c1": c1.Addr}, nil},
-		"nothing listens":              {1, map[string]plan.Addr{"c1": c1.Addr}, []string{"c1: "}},
-		"another server":               {port, map[string]plan.Addr{"c2": c1.Addr}, []string{`leads to the PostgreSQL of "c1"`}},
+		"works":           {port, map[string]plan.Addr{"c1": c1.Addr}, nil},
+		"nothing listens": {1, map[string]plan.Addr{"c1": c1.Addr}, []string{"c1: "}},
+		"another " +
+			"server": {port, map[string]plan.Addr{"c2": c1.Addr}, []string{`connects to PostgreSQL on node "c1"`}},
 		"one of two nodes has no pool": {port, map[string]plan.Addr{"c1": c1.Addr, "c2": b.Addr}, []string{"c2: "}},
 	} {
 		err := f.Pool.Admin.CheckPoolers(t.Context(), c.port, c.servers, []string{citustest.AppDB})

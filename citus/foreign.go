@@ -44,9 +44,10 @@ func CheckNoForeignShards(
 			}
 			_, managed := s.Groups[h.Group]
 			if h.Addr == addr || !managed && overlap(resolveHost(h.Addr.Host), resolveHost(addr.Host)) {
-				return fmt.Errorf("%s is a member of group %d, but Citus keeps %d shards of database %s on it as "+
-					"group %d, possibly their only copy: move them away first, see 'matriarch runbook citus-metadata'",
-					n.Name, n.Group, h.Shards, h.Database, h.Group)
+				return fmt.Errorf("node %s is a member of group %d, but Citus stores %s of database %s on it as "+
+					"group %d, possibly the only copy: move the shards away first; see 'matriarch runbook "+
+					"citus-metadata'",
+					n.Name, n.Group, countShards(h.Shards), h.Database, h.Group)
 			}
 		}
 	}
@@ -62,8 +63,8 @@ func overlap(a, b []string) bool {
 func CheckGroupNumberFree(g fsm.GroupID, holders []ShardHolder) error {
 	for _, h := range holders {
 		if h.Group == g {
-			return fmt.Errorf("group number %d is in use: Citus keeps %d shards of database %s under it, on the "+
-				"unmanaged server %s; choose another number with --group", g, h.Shards, h.Database, h.Addr)
+			return fmt.Errorf("group number %d is in use: Citus stores %s of database %s under that number, on the "+
+				"unmanaged server %s; choose another number with --group", g, countShards(h.Shards), h.Database, h.Addr)
 		}
 	}
 	return nil
@@ -73,7 +74,7 @@ func CheckGroupNumberFree(g fsm.GroupID, holders []ShardHolder) error {
 // order and uses the first complete answer, because every primary has the whole metadata. If no server answers, the
 // error joins all failures. Any node may call ShardHolders, not only the Raft leader.
 func (adm *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databases []string) ([]ShardHolder, error) {
-	errs := []error{errors.New("no primary could be asked for pg_dist_placement")}
+	errs := []error{errors.New("could not read pg_dist_placement on any primary")}
 	for _, server := range servers {
 		var all []ShardHolder
 		var err error
@@ -111,4 +112,12 @@ func (adm *Admin) readShardHolders(
 		return nil, nil
 	}
 	return all, err
+}
+
+// countShards returns "1 shard" or "N shards".
+func countShards(n int) string {
+	if n == 1 {
+		return "1 shard"
+	}
+	return fmt.Sprintf("%d shards", n)
 }

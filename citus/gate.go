@@ -55,4 +55,4 @@ func (g *Gate) BeginPause() {
 }
 
 // ErrPaused means that the metadata cannot be used now, because a switchover is taking or holding locks on it.
-var ErrPaused = errors.New("a switchover holds the metadata")
+var ErrPaused = errors.New("the Citus metadata is locked by a switchover or restart")

@@ -60,7 +60,7 @@ func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.Group
 	const most = 5
 	rows, err := q.Query(ctx, sql, int(g))
 	if err != nil {
-		return nil, fmt.Errorf("look for shards: %w", err)
+		return nil, fmt.Errorf("listing shards: %w", err)
 	}
 	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (string, error) {
 		var table string
@@ -91,18 +91,24 @@ func (adm *Admin) Rebalance(
 		}
 		return err
 	})
-	return job, metadata.Wrap(err, "start rebalance of %s", want.Database)
+	return job, metadata.Wrap(err, "could not start a rebalance in database %s", want.Database)
 }
 
 // StopRebalance cancels the running rebalance job of one database. Shards that were already moved stay where they are.
-func (adm *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Wanted) error {
-	err := adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+// It returns the ID of the cancelled job, or 0 if no job was running.
+func (adm *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Wanted) (job int64, err error) {
+	const activeJob = `SELECT coalesce(max(job_id), 0) FROM pg_dist_background_job
+		WHERE job_type = 'rebalance' AND state IN ('scheduled', 'running', 'cancelling', 'failing')`
+	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		return adm.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
+			if err := tx.QueryRow(ctx, activeJob).Scan(&job); err != nil || job == 0 {
+				return err // Without a job, citus_rebalance_stop raises an error.
+			}
 			_, err := tx.Exec(ctx, "SELECT citus_rebalance_stop()")
 			return err
 		})
 	})
-	return metadata.Wrap(err, "stop rebalance of %s", want.Database)
+	return job, metadata.Wrap(err, "could not stop the rebalance in database %s", want.Database)
 }
 
 // Drain stops Citus from placing shards of one database on a group, and starts a job that moves the group's shards
@@ -120,7 +126,7 @@ func (adm *Admin) Drain(
 		}
 		return err
 	})
-	return job, metadata.Wrap(err, "drain group %d of %s", g, want.Database)
+	return job, metadata.Wrap(err, "could not drain group %d in database %s", g, want.Database)
 }
 
 // Undrain allows Citus to place shards of one database on group g again. No shard moves before the next rebalance.
@@ -128,7 +134,7 @@ func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g 
 	err := adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		return adm.setShouldHaveShards(ctx, s, g, true)
 	})
-	return metadata.Wrap(err, "undrain group %d of %s", g, want.Database)
+	return metadata.Wrap(err, "could not allow new shards on group %d in database %s", g, want.Database)
 }
 
 // CheckRegistered returns an error unless pg_dist_node has a row for the primary of group g in every database, which
@@ -160,7 +166,7 @@ func (adm *Admin) setShouldHaveShards(
 			return err
 		}
 		if _, ok := a.PrimaryRow(g); !ok {
-			return fmt.Errorf("group %d is not registered", g)
+			return fmt.Errorf("group %d is not registered in pg_dist_node", g)
 		}
 		for _, r := range a.Rows {
 			if r.Group != g || r.Clone || r.TakesShards == shouldHaveShards {
@@ -187,7 +193,7 @@ func (adm *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wan
 			return adm.removeRows(ctx, s, want.Database, g)
 		})
 		if err != nil {
-			return fmt.Errorf("remove group %d from %s: %w", g, want.Database, err)
+			return fmt.Errorf("could not remove group %d from pg_dist_node in database %s: %w", g, want.Database, err)
 		}
 	}
 	return nil
@@ -197,14 +203,15 @@ func (adm *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wan
 // placement of a shard (ErrHasShards). CheckRemovable changes nothing, so any node may call it.
 func (adm *Admin) CheckRemovable(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
 	if g == 0 {
-		return errors.New("remove group 0: the coordinator cannot be removed")
+		return errors.New("group 0 is the coordinator and cannot be removed")
 	}
 	held, err := adm.listInAllDatabases(ctx, wants, g, listSoleShards)
 	if err != nil {
-		return fmt.Errorf("remove group %d: %w", g, err)
+		return fmt.Errorf("could not check whether group %d has shards: %w", g, err)
 	}
 	if len(held) > 0 {
-		return fmt.Errorf("remove group %d: it %w: %s: drain it first", g, ErrHasShards, strings.Join(held, "; "))
+		return fmt.Errorf("group %d %w: %s; drain it first with 'matriarch citus drain %[1]d'",
+			g, ErrHasShards, strings.Join(held, "; "))
 	}
 	return nil
 }
@@ -262,7 +269,7 @@ func (adm *Admin) onCoordinator(
 ) error {
 	at := want.Primaries[0]
 	if at.Addr.IsZero() {
-		return errors.New("the coordinator has no primary now: try again after its failover")
+		return errors.New("the coordinator has no primary: try again after the failover")
 	}
 	ctx, cancel := context.WithTimeout(ctx, adminRequestTimeout)
 	defer cancel()
@@ -276,7 +283,8 @@ func (adm *Admin) onCoordinator(
 		return err
 	}
 	if a.Extension == "" || plan.IsWrongServer(at, a) {
-		return fmt.Errorf("the server at %s is not the coordinator's primary, or has no Citus in %s yet: try again",
+		return fmt.Errorf("the server at %s is not the coordinator's primary, or database %s does not have the citus "+
+			"extension yet: try again",
 			at.Addr, want.Database)
 	}
 	return f(ctx, &metadata.Session{Conn: c, Term: term})

@@ -206,3 +206,26 @@ func TestRebalanceSurvivesFailover(t *testing.T) {
 		f.Count(s, n)
 	}
 }
+
+func TestStopRebalanceReturnsCancelledJob(t *testing.T) {
+	t.Parallel()
+	f := citustest.NewCluster(t, 2)
+	f.Items(1)
+	ctx := t.Context()
+	if job, err := f.Pool.Admin.StopRebalance(ctx, f.Term, f.Want()); job != 0 || err != nil {
+		t.Errorf("without a job: cancelled job %d, error %v", job, err)
+	}
+	writer := f.Servers[0].Session(citustest.AppDB) // The moves wait for this session, so the job stays active.
+	for _, sql := range []string{"BEGIN", "UPDATE items SET v = 'held'"} {
+		if _, err := writer.Exec(ctx, sql); err != nil {
+			t.Fatal(err)
+		}
+	}
+	started, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{})
+	if started == 0 || err != nil {
+		t.Fatalf("started job %d, error %v", started, err)
+	}
+	if job, err := f.Pool.Admin.StopRebalance(ctx, f.Term, f.Want()); job != started || err != nil {
+		t.Errorf("cancelled job %d, error %v; want job %d", job, err, started)
+	}
+}

@@ -102,7 +102,7 @@ func (j *Job) parseDetails(details []byte) error {
 		Counts map[string]int `json:"task_state_counts"`
 	}
 	if err := json.Unmarshal(details, &d); err != nil {
-		return fmt.Errorf("read details of job %d: %w", j.ID, err)
+		return fmt.Errorf("invalid details of rebalance job %d: %w", j.ID, err)
 	}
 	j.Tasks = d.Counts
 	for _, t := range d.Tasks {
@@ -123,7 +123,7 @@ func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions
 		moves, err = metadata.Collect(ctx, s, moveColumns, sql, o.Strategy, false)
 		return err
 	})
-	return moves, metadata.Wrap(err, "plan rebalance of %s", want.Database)
+	return moves, metadata.Wrap(err, "could not plan a rebalance in database %s", want.Database)
 }
 
 // Progress returns the newest rebalance job of one database and the current shard moves. Any node may call it.
@@ -137,7 +137,7 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 		return err
 	})
 	if err != nil {
-		return Progress{}, fmt.Errorf("progress of %s: %w", want.Database, err)
+		return Progress{}, fmt.Errorf("could not read the rebalance progress in database %s: %w", want.Database, err)
 	}
 	return out, nil
 }

@@ -54,10 +54,11 @@ func (adm *Admin) checkPooler(ctx context.Context, name string, at plan.Addr, da
 	defer pgsql.Close(c)
 	var found string
 	if err := c.QueryRow(ctx, "SELECT current_setting('cluster_name')").Scan(&found); err != nil {
-		return fmt.Errorf("ask %s, database %s: %w", at, database, err)
+		return fmt.Errorf("test query through the connection pool at %s failed in database %s: %w", at, database, err)
 	}
 	if found != name {
-		return fmt.Errorf("%s leads to the PostgreSQL of %q, not to that of its own host", at, found)
+		return fmt.Errorf("the connection pool at %s connects to PostgreSQL on node %q instead of the local server",
+			at, found)
 	}
 	return nil
 }

@@ -237,7 +237,7 @@ func (r *round) applyInTransaction(ctx context.Context, g fsm.GroupID, durable b
 	err := r.write(ctx, g, durable, func(ctx context.Context, tx pgx.Tx) error {
 		return metadata.Apply(ctx, tx, true, steps...)
 	})
-	return metadata.Wrap(err, "write metadata on group %d", g)
+	return metadata.Wrap(err, "could not update the Citus metadata on group %d", g)
 }
 
 func (r *round) fillReport(ctx context.Context, steps []plan.Step) {

@@ -21,7 +21,6 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/soak"
 )
@@ -78,7 +77,9 @@ func TestWorkerFailover(t *testing.T) {
 	f.Servers[1] = b
 	rep, err := f.Round()
 	// Citus' daemon may bring workers their row before the round does.
-	moved := slices.ContainsFunc(citusview.DescribeEach(rep.Differences), func(d string) bool { return !strings.Contains(d, "in the copy of") })
+	moved := slices.ContainsFunc(rep.Differences, func(d plan.Finding) bool {
+		return d.Code != plan.CopyAddressWrong && d.Code != plan.CopyRowMissing && d.Code != plan.CopyRowSurplus
+	})
 	if err != nil || !moved || len(rep.Differences) > 3 {
 		t.Fatalf("first round: %+v, %v", rep, err)
 	}

@@ -17,7 +17,7 @@ import (
 
 // errUnproven means that a server may not have been the primary during the whole recovery of prepared transactions. The
 // recovery is then rolled back.
-var errUnproven = errors.New("a primary row may lead to a server in recovery")
+var errUnproven = errors.New("a primary's address in pg_dist_node may point to a server that is in recovery")
 
 // recoverPrepared makes the primary of group g finish the distributed transactions that it left prepared on other
 // nodes. It returns their number.
@@ -55,7 +55,7 @@ func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err 
 		return nil
 	})
 	if err != nil {
-		return 0, fmt.Errorf("recover prepared transactions of group %d: %w", g, err)
+		return 0, fmt.Errorf("could not recover the prepared transactions of group %d: %w", g, err)
 	}
 	return n, nil
 }
@@ -71,7 +71,7 @@ func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.G
 	}
 	if len(passedOver) > 0 {
 		if _, err := tx.Exec(ctx, active, passedOver, false); err != nil {
-			return 0, fmt.Errorf("skip groups without a proven primary: %w", err)
+			return 0, fmt.Errorf("temporarily deactivating the pg_dist_node rows of unverified primaries: %w", err)
 		}
 	}
 	if err := tx.QueryRow(ctx, "SELECT recover_prepared_transactions()").Scan(&n); err != nil {
@@ -79,7 +79,7 @@ func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.G
 	}
 	if len(passedOver) > 0 {
 		if _, err := tx.Exec(ctx, active, passedOver, true); err != nil {
-			return 0, fmt.Errorf("restore the rows of the skipped groups: %w", err)
+			return 0, fmt.Errorf("reactivating the pg_dist_node rows of unverified primaries: %w", err)
 		}
 	}
 	return n, nil

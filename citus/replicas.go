@@ -17,7 +17,7 @@ var ErrHasReplicas = errors.New("holds copies of replicated shards")
 
 // replicasHint is the remedy when Citus has no group to which it can move a replica.
 const replicasHint = "add a worker group and drain again, " +
-	"or give these copies up with 'matriarch citus remove-group %d --drop-copies'"
+	"or discard these copies with 'matriarch citus remove-group %d --drop-copies'"
 
 // listReplicas lists the shards of distributed tables that both group g and another group store, as one line of text
 // for each table.
@@ -37,7 +37,8 @@ func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID)
 	if err != nil || len(tables) == 0 {
 		return err
 	}
-	return fmt.Errorf("the group takes no new shards now, but %w that no other group can take: %s: "+replicasHint,
+	return fmt.Errorf("the group no longer receives new shards, but still %w that cannot move to any other group: "+
+		"%s; "+replicasHint,
 		ErrHasReplicas, strings.Join(tables, "; "), g)
 }
 
@@ -46,11 +47,11 @@ func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID)
 func (adm *Admin) CheckNoReplicas(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
 	found, err := adm.listInAllDatabases(ctx, wants, g, listReplicas)
 	if err != nil {
-		return fmt.Errorf("look for replicated shards in group %d: %w", g, err)
+		return fmt.Errorf("could not list the replicated shards of group %d: %w", g, err)
 	}
 	if len(found) == 0 {
 		return nil
 	}
 	return fmt.Errorf("group %d %w: %s: move them with 'matriarch citus drain %[1]d', "+
-		"or keep one copy fewer of each with --drop-copies", g, ErrHasReplicas, strings.Join(found, "; "))
+		"or discard this group's copies with --drop-copies", g, ErrHasReplicas, strings.Join(found, "; "))
 }

@@ -35,7 +35,7 @@ func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 		END LOOP;
 	END $$`
 	if _, err := c.Exec(ctx, sql); err != nil {
-		return fmt.Errorf("end interrupted shard moves: %w", err)
+		return fmt.Errorf("could not cancel the shard moves that the restore interrupted: %w", err)
 	}
 	return nil
 }
@@ -51,7 +51,7 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 	rows, _ := c.Query(ctx, "SELECT groupid FROM pg_dist_node WHERE noderole = 'primary'")
 	groups, err := pgx.CollectRows(rows, pgx.RowTo[fsm.GroupID])
 	if err != nil {
-		return fmt.Errorf("read pg_dist_node: %w", err)
+		return fmt.Errorf("could not read pg_dist_node: %w", err)
 	}
 	b := &pgx.Batch{}
 	b.Queue(`DELETE FROM pg_dist_poolinfo
@@ -61,12 +61,12 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 	for _, g := range groups {
 		to, ok := primaries[g]
 		if !ok {
-			return fmt.Errorf("group %d was part of the cluster at that time and has been removed since: "+
-				"choose a later target, or make a new cluster with 'matriarch bootstrap --from-backup'", g)
+			return fmt.Errorf("group %d existed at the restore target time but has since been removed: choose a "+
+				"later target, or create a new cluster with 'matriarch bootstrap --from-backup'", g)
 		}
 		b.Queue("UPDATE pg_dist_node SET nodename = $2, nodeport = $3 WHERE groupid = $1", int(g), to.Host, to.Port)
 	}
-	return metadata.Wrap(c.SendBatch(ctx, b).Close(), "write pg_dist_node")
+	return metadata.Wrap(c.SendBatch(ctx, b).Close(), "could not update pg_dist_node")
 }
 
 // DetachedHostPrefix begins the unreachable host names that replace the original cluster's addresses in a restored
@@ -83,7 +83,7 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err 
 		return nil, err
 	}
 	if err := c.QueryRow(ctx, LayoutSQL).Scan(&l); err != nil {
-		return nil, fmt.Errorf("read pg_dist_node: %w", err)
+		return nil, fmt.Errorf("could not read pg_dist_node: %w", err)
 	}
 	sql := `DO $$
 	DECLARE who name;
@@ -102,7 +102,8 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err 
 		END IF;
 	END $$`
 	if _, err := c.Exec(ctx, sql); err != nil {
-		return nil, fmt.Errorf("remove the credentials for the original's nodes: %w", err)
+		return nil, fmt.Errorf("could not remove the source cluster's credentials from the restored Citus metadata: %w",
+			err)
 	}
 	nowhere := map[fsm.GroupID]plan.Addr{}
 	for _, g := range append(Topology{"": *l}.Workers(), 0) {

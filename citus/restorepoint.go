@@ -109,7 +109,8 @@ func (p *Pool) withTablesLocked(ctx context.Context, remaining []participant, f 
 	}
 	return p.Dialer.Transaction(ctx, remaining[0].Session, false, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "LOCK TABLE pg_dist_partition IN EXCLUSIVE MODE"); err != nil {
-			return fmt.Errorf("group %d: wait for a transaction that distributes or drops a table: %w",
+			return fmt.Errorf("could not lock pg_dist_partition on group %d (a transaction may be distributing or "+
+				"dropping a table): %w",
 				remaining[0].group, err)
 		}
 		return p.withTablesLocked(ctx, remaining[1:], f)
@@ -167,6 +168,6 @@ func (p *Pool) waitForStandbys(ctx context.Context, all []participant) error {
 		err := x.execScript(ctx, `SELECT set_config('synchronous_commit', 'on', true),
 			pg_logical_emit_message(true, 'matriarch', 'restore point')`)
 		// A cancelled wait for standbys ends with a warning, not with an error.
-		return metadata.Wrap(errors.Join(err, ctx.Err()), "wait for the standbys")
+		return metadata.Wrap(errors.Join(err, ctx.Err()), "waiting for the standbys to acknowledge the restore point")
 	})
 }

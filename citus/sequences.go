@@ -61,7 +61,7 @@ func readRecordedBlocks(
 			LEFT JOIN pg_class c ON c.oid = sequence LEFT JOIN pg_namespace n ON n.oid = relnamespace
 		WHERE groupid = $1::int AND (sequence::oid = 0 OR relkind = 'S')`
 	err = coordinator.QueryRow(ctx, sql, int(g)).Scan(&blocks)
-	return blocks, metadata.Wrap(err, "read the used sequence blocks of group %d", g)
+	return blocks, metadata.Wrap(err, "reading the sequence ranges that group %d has used", g)
 }
 
 // readReachedBlocks returns, for each sequence on the worker, the block of values that contains the sequence's last
@@ -74,7 +74,7 @@ func readReachedBlocks(
 			least((last_value - min_value - 1) >> $2::int, $3::int))
 		FROM pg_sequences WHERE min_value = $1::bigint AND last_value > min_value`
 	err = worker.QueryRow(ctx, sql, sequenceRangeStart(g), sequenceBlockBits, lastSequenceBlock).Scan(&blocks)
-	return blocks, metadata.Wrap(err, "read the sequences of group %d", g)
+	return blocks, metadata.Wrap(err, "reading the sequences of group %d", g)
 }
 
 const dropSequenceTrigger = `SET LOCAL citus.enable_ddl_propagation = off; SET LOCAL client_min_messages = warning;
@@ -128,14 +128,14 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Step) error {
 	recorded, reached, err := r.readUsedBlocks(ctx, g)
 	if err == nil && recorded[allSequences] >= lastSequenceBlock {
-		err = errors.New("the group has used up its range of sequence values, and would repeat them: " +
-			"join its hosts under another group number")
+		err = errors.New("the group has used up its range of sequence values and would generate duplicates: join its " +
+			"hosts with a different group number")
 	}
 	if err == nil {
 		err = r.execOnPrimary(ctx, g, sequenceTriggerSQL(g, recorded, reached))
 	}
 	if err != nil {
-		return fmt.Errorf("prepare the sequences of group %d: %w", g, err)
+		return fmt.Errorf("could not prepare the sequences of group %d: %w", g, err)
 	}
 	record := plan.RecordSequenceBlocks{Group: g, Blocks: nextSequenceBlocks(recorded, reached)}
 	err = r.applyInTransaction(ctx, 0, true, record, step)

@@ -67,7 +67,7 @@ type NodeRow struct {
 	Active      bool        `json:"active"`
 	HasMetadata bool        `json:"has_metadata"`
 	Synced      bool        `json:"metadata_synced"` // meaningful only on the coordinator
-	TakesShards bool        `json:"takes_shards"`
+	TakesShards bool        `json:"should_have_shards"`
 	Pool        string      `json:"pool,omitempty"`
 }
 

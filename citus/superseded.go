@@ -38,7 +38,7 @@ func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keepGroups []fsm.G
 	})
 	const undefinedTable = "42P01"
 	if err != nil && pgsql.State(err) != undefinedTable {
-		return fmt.Errorf("invalidate the addresses in pg_dist_node: %w", err)
+		return fmt.Errorf("could not invalidate the addresses in pg_dist_node: %w", err)
 	}
 	return nil
 }

@@ -58,7 +58,7 @@ func (c Topology) Workers() (all []fsm.GroupID) {
 // Group returns the server's own group. Citus numbers groups separately in each database, and Group returns an error if
 // the numbers differ.
 func (c Topology) Group() (fsm.GroupID, error) {
-	const need = "Matriarch needs the same group number for a server in every database"
+	const need = "Matriarch requires a server to have the same Citus group number in every database"
 	dbs := c.Databases()
 	if len(dbs) == 0 {
 		return 0, nil
@@ -66,7 +66,7 @@ func (c Topology) Group() (fsm.GroupID, error) {
 	for i, db := range dbs {
 		for _, other := range dbs[:i] {
 			if c[db].Group != c[other].Group {
-				return 0, fmt.Errorf("it is group %d in database %s and group %d in database %s: %s",
+				return 0, fmt.Errorf("this server is group %d in database %s and group %d in database %s: %s",
 					c[other].Group, other, c[db].Group, db, need)
 			}
 			if g, h, ok := findRenumberedWorker(c[other], c[db]); ok {
@@ -113,12 +113,14 @@ func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 		have, ok := found[db].Workers[g]
 		switch {
 		case !ok || found[db].Group != g:
-			return fmt.Errorf("it is not group %d in database %s", g, db)
+			return fmt.Errorf("this server is not Citus group %d in database %s", g, db)
 		case have.NodeID != want.NodeID || have.Addr != want.Addr:
-			return fmt.Errorf("in database %s it is node %d at %s, and the coordinator's group %d is node %d at %s",
+			return fmt.Errorf("in database %s this server is Citus node %d at %s, but the coordinator lists group %d "+
+				"as node %d at %s",
 				db, have.NodeID, have.Addr, g, want.NodeID, want.Addr)
 		case have.Shards != want.Shards:
-			return fmt.Errorf("in database %s it has other shards than the coordinator places on group %d", db, g)
+			return fmt.Errorf("in database %s this server's shards differ from those that the coordinator lists for "+
+				"group %d", db, g)
 		}
 	}
 	return nil

@@ -132,7 +132,8 @@ func (b Blocker) Terminate(ctx context.Context) (bool, error) {
 	}
 	var ended bool
 	err := b.Session.QueryRow(ctx, sql, b.Pid, b.Began).Scan(&ended)
-	return ended, Wrap(err, "database %s of group %d at %s: end pid %d", b.Database, b.Group, b.Node, b.Pid)
+	return ended, Wrap(err, "could not terminate a blocking session in database %s of group %d at %s (pid %d)",
+		b.Database, b.Group, b.Node, b.Pid)
 }
 
 // UserBlockers returns the blockers that are neither Matriarch's sessions nor background processes.
@@ -165,7 +166,7 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	if len(list) == 0 {
 		return err
 	}
-	return fmt.Errorf("waited for %s: %w", strings.Join(list, "; "), err)
+	return fmt.Errorf("blocked by %s: %w", strings.Join(list, "; "), err)
 }
 
 // findBlockersOf lists the transactions that block c. It connects to the database postgres, because a lock on

@@ -146,7 +146,7 @@ func (d *Dialer) Dial(
 ) (*pgx.Conn, error) {
 	cfg, err := d.ConnConfig(addr, database)
 	if err != nil {
-		return nil, fmt.Errorf("connect to %s: %w", addr, err)
+		return nil, fmt.Errorf("connection to %s failed: %w", addr, err)
 	}
 	cfg.RuntimeParams = pgconf.Session(0, map[string]string{ // groups may have different versions of PostgreSQL
 		"application_name":                    fmt.Sprintf("%s%d", appName, term),
@@ -163,7 +163,7 @@ func (d *Dialer) Dial(
 	}
 	c, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {
-		return nil, fmt.Errorf("connect to %s: %w", addr, err)
+		return nil, fmt.Errorf("connection to %s failed: %w", addr, err)
 	}
 	return c, nil
 }

@@ -61,7 +61,7 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 	var a plan.Actual
 	var tl int64
 	if err := q.QueryRow(ctx, observeServer).Scan(&a.InRecovery, &tl, &a.Extension, &a.Ready, &a.Prepared); err != nil {
-		return plan.Actual{}, fmt.Errorf("observe server: %w", err)
+		return plan.Actual{}, fmt.Errorf("reading the server's recovery state and extensions: %w", err)
 	}
 	a.Timeline = fsm.Timeline(tl)
 	if a.Extension == "" {
@@ -76,19 +76,19 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		(SELECT last_value + is_called::int FROM pg_dist_groupid_seq)`
 	var digest string
 	if err := q.QueryRow(ctx, local).Scan(&a.LocalGroup, &a.AuthinfoHash, &digest, &a.NextGroup); err != nil {
-		return plan.Actual{}, fmt.Errorf("observe local group: %w", err)
+		return plan.Actual{}, fmt.Errorf("reading pg_dist_local_group: %w", err)
 	}
 	if digest != before.digest {
 		var err error
 		if before.rows, err = Collect(ctx, q, nodeColumns, observeNodes); err != nil {
-			return plan.Actual{}, fmt.Errorf("observe pg_dist_node: %w", err)
+			return plan.Actual{}, fmt.Errorf("reading pg_dist_node: %w", err)
 		}
 		before.digest = digest // The digest is older than the rows, so no change is missed.
 	}
 	a.Rows = slices.Clone(before.rows)
 	const pool = `SELECT coalesce(json_object_agg(nodeid, poolinfo), '{}') FROM pg_dist_poolinfo`
 	if err := q.QueryRow(ctx, pool).Scan(&a.Pool); err != nil {
-		return plan.Actual{}, fmt.Errorf("observe pg_dist_poolinfo: %w", err)
+		return plan.Actual{}, fmt.Errorf("reading pg_dist_poolinfo: %w", err)
 	}
 	return a, nil
 }
@@ -133,7 +133,7 @@ func (d *Dialer) ObserveAll(
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				failed[g] = fmt.Errorf("observe group %d at %s: %w", g, at.Addr, err)
+				failed[g] = fmt.Errorf("could not read the Citus metadata of group %d at %s: %w", g, at.Addr, err)
 				return
 			}
 			seen[g] = a

@@ -20,10 +20,10 @@ const appName = "matriarch conductor term="
 
 // ErrNewerTerm means that a leader of a higher Raft term has written to the database. That leader belongs to this
 // cluster, or to the cluster from whose backup the database was restored.
-var ErrNewerTerm = errors.New("a leader of a higher term is active")
+var ErrNewerTerm = errors.New("a newer Raft leader has taken over the Citus metadata")
 
 // ErrRowChanged means that a pg_dist_node row changed after it was read. The next reconciliation reads the row again.
-var ErrRowChanged = errors.New("row changed meanwhile")
+var ErrRowChanged = errors.New("the pg_dist_node row was changed concurrently")
 
 // EndOlderSessions terminates the sessions that leaders of lower Raft terms have left on a server, and returns the
 // number of these sessions.
@@ -33,7 +33,7 @@ func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) 
 		AND substr(application_name, length($1) + 1)::bigint < $2 AND pid <> pg_backend_pid()`
 	var n int
 	err := q.QueryRow(ctx, end, appName, int64(term)).Scan(&n)
-	return n, Wrap(err, "end sessions of older leaders")
+	return n, Wrap(err, "terminating the sessions of former Raft leaders")
 }
 
 // ClaimTerm fences off former Raft leaders by writing the caller's term into the one-row table matriarch.conductor. It
@@ -48,7 +48,7 @@ func ClaimTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
 func queueTermClaim(b *pgx.Batch, term uint64) {
 	const upsert = `INSERT INTO matriarch.conductor AS c (term) VALUES ($1)
 		ON CONFLICT (one) DO UPDATE SET term = excluded.term, at = now() WHERE c.term <= excluded.term`
-	queue(b, fmt.Sprintf("prove term %d", term), func(n int64) error {
+	queue(b, fmt.Sprintf("recording Raft term %d in the database", term), func(n int64) error {
 		if n == 0 {
 			return ErrNewerTerm
 		}
@@ -116,7 +116,7 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 	b := &pgx.Batch{}
 	force = force && slices.ContainsFunc(steps, func(s plan.Step) bool { _, ok := s.(plan.UpdateNode); return ok })
 	if force {
-		queue(b, "lock shards", nil, "SAVEPOINT shards")
+		queue(b, "locking shards", nil, "SAVEPOINT shards")
 		if err := queueShardLocks(ctx, tx, b, steps); err != nil {
 			return err
 		}
@@ -159,8 +159,8 @@ func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.
 	}
 	const pause = `SELECT citus_pause_node_within_txn(nodeid, true, $2::int) FROM pg_dist_node
 		WHERE nodeid = ANY($1::int[]) AND noderole = 'primary'`
-	queue(b, "lock shards", nil, "SET LOCAL lock_timeout = '2s'")
-	queue(b, "lock shards", nil, pause, nodes, lockCooldownMillis)
+	queue(b, "locking shards", nil, "SET LOCAL lock_timeout = '2s'")
+	queue(b, "locking shards", nil, pause, nodes, lockCooldownMillis)
 	return nil
 }
 
@@ -231,7 +231,7 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 	case plan.RemoveNode:
 		queue(b, what, nil, "SELECT citus_remove_node($1, $2::int)", s.Row.Addr.Host, s.Row.Addr.Port)
 	default:
-		return fmt.Errorf("%s: no way to run %T", what, step)
+		return fmt.Errorf("%s: internal error: unknown metadata step type %T", what, step)
 	}
 	return nil
 }
@@ -273,7 +273,7 @@ func (d *Dialer) Write(ctx context.Context, s *Session, durable bool, f func(pgx
 func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
-		return fmt.Errorf("begin: %w", err)
+		return fmt.Errorf("starting a transaction: %w", err)
 	}
 	defer func() { // Roll back even if ctx has ended, because the session is reused.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.Scale(CancelGrace))
@@ -289,7 +289,7 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 		}
 	}
 	if err := LockRows(ctx, tx); err != nil {
-		return fmt.Errorf("lock pg_dist_node: %w", err)
+		return fmt.Errorf("locking pg_dist_node: %w", err)
 	}
 	level := "local"
 	if durable {
@@ -297,7 +297,7 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 	}
 	b := &pgx.Batch{}
 	queueTermClaim(b, s.Term)
-	queue(b, "set synchronous_commit", nil, "SELECT set_config('synchronous_commit', $1, true)", level)
+	queue(b, "setting synchronous_commit", nil, "SELECT set_config('synchronous_commit', $1, true)", level)
 	if err := tx.SendBatch(ctx, b).Close(); err != nil {
 		return err
 	}
@@ -305,7 +305,7 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 		return err
 	}
 	if err := tx.Commit(ctx); err != nil {
-		return fmt.Errorf("commit: %w", err)
+		return fmt.Errorf("committing the metadata change: %w", err)
 	}
 	s.Fresh = false
 	return nil
@@ -332,7 +332,7 @@ func (d *Dialer) CorrectCoordinator(
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("settle coordinator: %w", err)
+		return nil, fmt.Errorf("updating pg_dist_node on the coordinator's new primary: %w", err)
 	}
 	return done, nil
 }

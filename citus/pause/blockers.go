@@ -39,7 +39,7 @@ func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		all = append(all, found...)
-		return metadata.Wrap(err, "find blocking sessions")
+		return metadata.Wrap(err, "searching for blocking sessions")
 	})
 	slices.SortFunc(all, func(a, b metadata.Blocker) int { return a.Began.Compare(b.Began) })
 	return all, errors.Join(errs...)
@@ -68,7 +68,7 @@ func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, g
 			end()
 			const undefinedTable, invalidSchema = "42P01", "3F000" // there is no extension yet
 			if code := pgsql.State(err); err != nil && code != undefinedTable && code != invalidSchema {
-				return fmt.Errorf("find blocking sessions at %s: %w", at.Addr, err)
+				return fmt.Errorf("could not search for blocking sessions at %s: %w", at.Addr, err)
 			}
 			for _, b := range metadata.UserBlockers(found) {
 				if b.Group, b.Node = g, at.Addr; b.Age >= time.Second {
@@ -95,7 +95,7 @@ func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.G
 		JOIN pg_dist_partition t USING (logicalrelid)
 		WHERE p.groupid = $1::int AND NOT (t.partmethod = 'n' AND t.repmodel = 't'))`
 	err = q.QueryRow(ctx, only, int(group)).Scan(&yes)
-	return yes, metadata.Wrap(err, "read the coordinator's locks")
+	return yes, metadata.Wrap(err, "checking whether the coordinator has only reference tables")
 }
 
 // conflictingLocksSQL returns an SQL condition on the pg_locks row l. It selects the locks that conflict with a pause
@@ -132,15 +132,17 @@ type Blocked struct {
 
 func (e *Blocked) Error() string {
 	if len(e.Blockers) == 0 {
-		return fmt.Sprintf("could not lock the metadata within %s: try again when there is less traffic", e.Waited)
+		return fmt.Sprintf("could not lock the Citus metadata within %s: try again when there is less traffic",
+			fsm.FormatDuration(e.Waited))
 	}
 	var list []string
-	remedy := "--force does not end prepared transactions"
+	remedy := "--force does not roll back prepared transactions"
 	for _, b := range e.Blockers {
 		list = append(list, citusview.DescribeHolder(b.LockHolder)+": "+citusview.DescribeRemedy(b.LockHolder))
 		if b.Pid != 0 {
-			remedy = "wait for them, end them, or use --force"
+			remedy = "wait for these transactions, terminate them, or use --force"
 		}
 	}
-	return fmt.Sprintf("blocking transactions for %s: %s; %s", e.Waited, strings.Join(list, "; "), remedy)
+	return fmt.Sprintf("open transactions have blocked the Citus metadata lock for %s: %s; %s",
+		fsm.FormatDuration(e.Waited), strings.Join(list, "; "), remedy)
 }

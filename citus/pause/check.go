@@ -53,7 +53,7 @@ func Check(
 		var failed map[fsm.GroupID]error
 		c.seen, failed = pool.Dialer.ObserveAll(ctx, w, observe)
 		if ctx.Err() != nil {
-			return nil, fmt.Errorf("check metadata of database %s: %w", w.Database, ctx.Err())
+			return nil, fmt.Errorf("could not check the Citus metadata of database %s: %w", w.Database, ctx.Err())
 		}
 		for _, g := range slices.Sorted(maps.Keys(failed)) {
 			if g != group || g == 0 { // A pause does not use the switching worker's own metadata.

@@ -21,7 +21,7 @@ const (
 )
 
 // errLockTimeout means that one attempt did not get a lock in time.
-var errLockTimeout = errors.New("lock not obtained in time")
+var errLockTimeout = errors.New("timed out waiting for a lock on the Citus metadata")
 
 // Hold pauses clients by taking the metadata locks on all nodes, or on none.
 //
@@ -33,7 +33,7 @@ func (p *Pause) Hold(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.phase != prepared {
-		return fmt.Errorf("hold pause of group %d: begun before, or cancelled", p.group)
+		return fmt.Errorf("cannot pause queries to group %d: the pause was already started or cancelled", p.group)
 	}
 	ctx, cancel := p.withLifetime(ctx)
 	defer cancel()
@@ -41,7 +41,7 @@ func (p *Pause) Hold(ctx context.Context) error {
 	p.pool.Gate.BeginPause()
 	if err := p.acquire(ctx); err != nil {
 		p.release()
-		return fmt.Errorf("hold pause of group %d: %w", p.group, err)
+		return fmt.Errorf("could not pause queries to group %d: %w", p.group, err)
 	}
 	p.phase = held
 	go p.keepAlive()
@@ -104,7 +104,7 @@ func (p *Pause) tryLockAll(ctx context.Context) error {
 func (p *Pause) begin(ctx context.Context, s *participant) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
-		return fmt.Errorf("begin: %w", err)
+		return fmt.Errorf("starting a transaction: %w", err)
 	}
 	s.tx = tx
 	const settings = `SELECT set_config('lock_timeout', $1, true),
@@ -113,7 +113,7 @@ func (p *Pause) begin(ctx context.Context, s *participant) error {
 	lockTimeout := fmt.Sprintf("%dms", attemptTimeout.Milliseconds())
 	idleTimeout := fmt.Sprintf("%dms", p.pool.Dialer.Scale(idleSessionTimeout).Milliseconds())
 	if _, err := tx.Exec(ctx, settings, lockTimeout, idleTimeout); err != nil {
-		return fmt.Errorf("set timeouts: %w", err)
+		return fmt.Errorf("setting the lock and idle timeouts: %w", err)
 	}
 	return markRetryable(metadata.ClaimTerm(ctx, tx, p.term))
 }
@@ -127,7 +127,7 @@ func (p *Pause) lock(ctx context.Context, s *participant) error {
 	} else {
 		_, err = s.tx.Exec(ctx, "LOCK TABLE pg_catalog.pg_dist_node IN ACCESS EXCLUSIVE MODE")
 	}
-	return metadata.Wrap(markRetryable(err), "lock")
+	return metadata.Wrap(markRetryable(err), "locking the Citus metadata")
 }
 
 // markRetryable wraps a lock timeout or a deadlock in errLockTimeout.

@@ -42,7 +42,7 @@ const (
 )
 
 // ErrNotHeld means that a Pause does not hold its locks yet, or no longer.
-var ErrNotHeld = errors.New("the pause is not held")
+var ErrNotHeld = errors.New("the locks that pause queries are not held")
 
 // Options configures how a Pause takes its locks.
 type Options struct {
@@ -114,7 +114,7 @@ func Prepare(
 ) (*Pause, error) {
 	opts.Mode = cmp.Or(opts.Mode, ModeFull)
 	if opts.Mode != ModeFull && opts.Mode != ModeGroup {
-		return nil, fmt.Errorf("prepare pause: unknown mode %q", opts.Mode)
+		return nil, fmt.Errorf("invalid value %q for setting citus_pause", opts.Mode)
 	}
 	if opts.LockTimeout <= 0 {
 		opts.LockTimeout = defaultLockTimeout
@@ -140,7 +140,7 @@ func Prepare(
 	}
 	if err != nil {
 		h.Cancel()
-		return nil, fmt.Errorf("prepare pause of group %d: %w", group, err)
+		return nil, fmt.Errorf("could not prepare to pause queries to group %d: %w", group, err)
 	}
 	h.participants = slices.DeleteFunc(h.participants, func(s *participant) bool { return s.Session == nil })
 	if !slices.ContainsFunc(h.participants, func(s *participant) bool { return !s.onlyReferenceTables }) {
@@ -201,7 +201,7 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 		to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL`
 	var ready, canGroup bool
 	if err := c.QueryRow(ctx, look).Scan(&ready, &canGroup); err != nil {
-		return fmt.Errorf("look for the extension: %w", err)
+		return fmt.Errorf("checking for the citus extension: %w", err)
 	}
 	if !ready {
 		pgsql.Close(c.Conn)
@@ -209,7 +209,7 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 		return nil
 	}
 	if p.opts.Mode == ModeGroup && !canGroup {
-		return errors.New("pause mode \"group\" needs Citus 12.1: choose \"full\"")
+		return errors.New("citus_pause=group requires Citus 12.1 or later: use citus_pause=full")
 	}
 	if canGroup {
 		if s.onlyReferenceTables, err = hasOnlyReferenceTables(ctx, c, p.group); err != nil {

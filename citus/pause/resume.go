@@ -76,7 +76,7 @@ func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.phase != held {
-		return p.timings, fmt.Errorf("resume group %d: %w", p.group, ErrNotHeld)
+		return p.timings, fmt.Errorf("could not resume queries to group %d: %w", p.group, ErrNotHeld)
 	}
 	ctx, cancel := p.withLifetime(ctx)
 	defer cancel()
@@ -88,13 +88,14 @@ func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error
 	for _, w := range wants {
 		newPrimary.Go(func() error {
 			err := p.updateNewPrimary(ctx, wantOf(wants, w.Database))
-			return metadata.Wrap(err, "new primary, database %s", w.Database)
+			return metadata.Wrap(err, "updating pg_dist_node on the new primary in database %s", w.Database)
 		})
 	}
 	errs := p.forEachParticipant(func(s *participant) error { return p.finish(ctx, s, wantOf(wants, s.Database)) })
 	p.timings.Write, p.timings.Held = time.Since(start), time.Since(p.lockedAt)
 	errs = append(errs, newPrimary.Wait()...)
-	return p.timings, metadata.Wrap(errors.Join(errs...), "resume group %d", p.group)
+	return p.timings, metadata.Wrap(errors.Join(errs...), "could not update pg_dist_node at the end of the query "+
+		"pause for group %d", p.group)
 }
 
 // planAddressSteps reads pg_dist_node through q, a session on the primary of onGroup. It returns the steps that write
@@ -114,7 +115,7 @@ func (p *Pause) planAddressSteps(
 		}
 	}
 	if want := w.Primaries[p.group].Addr; ok && row.Addr != want {
-		return nil, fmt.Errorf("row %d stays at %s, wanted %s", row.NodeID, row.Addr, want)
+		return nil, fmt.Errorf("pg_dist_node row %d would still point to %s instead of %s", row.NodeID, row.Addr, want)
 	}
 	return steps, nil
 }
@@ -133,7 +134,7 @@ func (p *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error
 	}
 	err := s.tx.Commit(ctx)
 	s.tx = nil
-	return metadata.Wrap(err, "commit")
+	return metadata.Wrap(err, "committing the metadata change")
 }
 
 // updateNewPrimary corrects pg_dist_node on the new primary itself. On a coordinator this must be the first statement

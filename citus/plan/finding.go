@@ -45,20 +45,20 @@ const (
 
 // These codes report problems of the metadata that need an operator.
 const (
-	WrongServer          FindingCode = "wrong_server"         // group, address, in recovery, timeline, wanted timeline
-	DatabaseDropped      FindingCode = "database_dropped"     // group, address, database
-	WrongLocalGroup      FindingCode = "wrong_local_group"    // group, the server's own group number
-	MetadataLost         FindingCode = "metadata_lost"        // group, nodeid
-	MemberIsClone        FindingCode = "member_is_clone"      // nodeid, member, its group, host, port
-	MemberHasShards      FindingCode = "member_has_shards"    // nodeid, member, its group, the row's group
-	ForeignClone         FindingCode = "foreign_clone"        // nodeid, address, group, host, port
-	ForeignPrimary       FindingCode = "foreign_primary"      // nodeid, address, group, host, port
-	ForeignSecondary     FindingCode = "foreign_secondary"    // nodeid, address, group, host, port
-	OwnerCannotLogIn     FindingCode = "owner_lacks_login"    // role, table, group, address, quoted role
-	OwnerWithoutLinkRole FindingCode = "owner_lacks_linkrole" // role, table, group, address, quoted role
-	OwnerWithoutPassword FindingCode = "owner_lacks_password" // role, table, group, address, quoted role
-	PoolsFail            FindingCode = "pools_fail"           // errors, one line for each node
-	TaskFailed           FindingCode = "task_failed"          // task, retries, message
+	WrongServer          FindingCode = "wrong_server"        // group, address, in recovery, timeline, wanted timeline
+	DatabaseDropped      FindingCode = "database_dropped"    // group, address, database
+	WrongLocalGroup      FindingCode = "wrong_local_group"   // group, the server's own group number
+	MetadataLost         FindingCode = "metadata_lost"       // group, nodeid
+	MemberIsClone        FindingCode = "member_is_clone"     // nodeid, member, its group, host, port
+	MemberHasShards      FindingCode = "member_has_shards"   // nodeid, member, its group, the row's group
+	ForeignClone         FindingCode = "foreign_clone"       // nodeid, address, group, host, port
+	ForeignPrimary       FindingCode = "foreign_primary"     // nodeid, address, group, host, port
+	ForeignSecondary     FindingCode = "foreign_secondary"   // nodeid, address, group, host, port
+	OwnerCannotLogIn     FindingCode = "owner_cannot_log_in" // role, table, group, address, quoted role
+	OwnerWithoutLinkRole FindingCode = "owner_no_link_role"  // role, table, group, address, quoted role
+	OwnerWithoutPassword FindingCode = "owner_no_password"   // role, table, group, address, quoted role
+	PoolsFail            FindingCode = "pools_fail"          // errors, one line for each node
+	TaskFailed           FindingCode = "task_failed"         // task, retries, message
 )
 
 // These codes say what must happen before Matriarch can bring the metadata in sync.

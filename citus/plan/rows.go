@@ -13,7 +13,7 @@ type Row struct {
 	Active      bool        `json:"active"`
 	HasMetadata bool        `json:"has_metadata"`
 	Synced      bool        `json:"synced"` // metadatasynced; meaningful only on the coordinator
-	TakesShards bool        `json:"takes_shards"`
+	TakesShards bool        `json:"should_have_shards"`
 	Clone       bool        `json:"clone"` // created by citus_add_clone_node; unmanaged
 }
 

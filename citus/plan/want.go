@@ -30,11 +30,11 @@ func (a Addr) String() string {
 func ParseAddr(s string) (Addr, error) {
 	host, port, err := net.SplitHostPort(s)
 	if err != nil {
-		return Addr{}, fmt.Errorf("parse address %q: want host:port: %w", s, err)
+		return Addr{}, fmt.Errorf("invalid address %q: expected host:port: %w", s, err)
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || host == "" {
-		return Addr{}, fmt.Errorf("parse address %q: want host:port with a port from 1 to 65535", s)
+		return Addr{}, fmt.Errorf("invalid address %q: expected host:port with a port from 1 to 65535", s)
 	}
 	return Addr{Host: host, Port: int(n)}, nil
 }

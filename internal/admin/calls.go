@@ -246,7 +246,7 @@ type CitusRequest struct {
 type CitusAnswer struct {
 	Database string                `json:"database"`
 	Error    string                `json:"error,omitempty"`
-	Job      int64                 `json:"job,omitempty"` // the job that was started; 0: no shard has to move
+	Job      int64                 `json:"job,omitempty"` // the job that was started or stopped; 0: none
 	Moves    []citus.Move          `json:"moves,omitempty"`
 	Progress *citus.Progress       `json:"progress,omitempty"`
 	Status   *citus.DatabaseStatus `json:"status,omitempty"`

@@ -99,7 +99,7 @@ func TestUsageErrors(t *testing.T) {
 		"citus drain":                   "GROUP is missing",
 		"citus drain two":               `GROUP "two" must be a number`,
 		"citus rebalance --mode x":      `mode "x" must be auto`,
-		"citus rebalance --plan --stop": "give one of them",
+		"citus rebalance --plan --stop": "cannot be used together",
 		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 48h0m0s must be",
 		"demo fly":              `unknown command "fly"`,
 		"demo kill":             "NODE is missing",
@@ -481,8 +481,8 @@ func TestColumnsAndCheck(t *testing.T) {
 		{down, "status", 0, "NO WRITES"},
 		{down, "status --check", 1, "NO WRITES"},
 		{blind, "status --check", 1, "state unknown"},
-		{clitest.Eventful(), "citus status", 0, "not right"},
-		{clitest.Eventful(), "citus status --check", 1, "not right"},
+		{clitest.Eventful(), "citus status", 0, "not in sync"},
+		{clitest.Eventful(), "citus status --check", 1, "not in sync"},
 	} {
 		if got := clitest.Invoke(t, c.f, "", strings.Fields(c.args)...); got.Code != c.code ||
 			!strings.Contains(got.Out+got.Err, c.want) {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net"
 	"time"
+
+	"matriarch/fsm"
 )
 
 const (
@@ -19,11 +21,12 @@ const (
 )
 
 var (
-	errNoServer   = errors.New("cannot connect now")       // no server accepted the client within WaitLimit
-	errClient     = errors.New("client side")              // the client disconnected or sent invalid data
-	errIsCancel   = errors.New("this is a cancel request") // the client sent it after encryption was declined
-	errStopping   = errors.New("it is stopping")
-	errClientGone = fmt.Errorf("%w: it closed its connection while it waited", errClient)
+	errNoServer = errors.New("cannot connect now")       // no server accepted the client within WaitLimit
+	errClient   = errors.New("client connection failed") // the client disconnected or sent invalid data
+	errIsCancel = errors.New("the client sent a cancel request instead of a startup " +
+		"packet") // the client sent it after encryption was declined
+	errStopping   = errors.New("the server is shutting down or being demoted")
+	errClientGone = fmt.Errorf("%w: the client disconnected while waiting for a server", errClient)
 )
 
 // attach finds a server that accepts the client's session, waiting for up to WaitLimit. On success, the startup packets
@@ -66,11 +69,11 @@ func (v *clientConn) attach() (*assignment, *net.TCPConn, error) {
 		case err != nil:
 			return nil, nil, err
 		case timedOut && last != nil:
-			return nil, nil, fmt.Errorf("%w: waited %s for %s; last answer: %w", errNoServer, v.l.WaitLimit,
-				v.l.Kind.describe(), last)
+			return nil, nil, fmt.Errorf("%w: the proxy waited %s for %s; last error: %w",
+				errNoServer, fsm.FormatDuration(v.l.WaitLimit), v.l.Kind.describe(), last)
 		case timedOut:
-			return nil, nil, fmt.Errorf("%w: waited %s for %s, there is none", errNoServer, v.l.WaitLimit,
-				v.l.Kind.describe())
+			return nil, nil, fmt.Errorf("%w: the proxy waited %s for %s, but none is available",
+				errNoServer, fsm.FormatDuration(v.l.WaitLimit), v.l.Kind.describe())
 		}
 		clear(tried)
 	}
@@ -137,7 +140,7 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 		}
 		setDeadline(s.ctx, server, v.attemptDeadline(waitDeadline))
 		if _, err := server.Write(v.packet.raw); err != nil {
-			return fmt.Errorf("send the startup packet: %w", err)
+			return fmt.Errorf("could not send the startup packet to the server: %w", err)
 		}
 		switch v.packet.packetKind {
 		case wantTLS:
@@ -155,7 +158,7 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 		case wantEncryption:
 			answer := make([]byte, 1)
 			if _, err := server.Read(answer); err != nil {
-				return fmt.Errorf("ask for encryption: %w", err)
+				return fmt.Errorf("could not read the server's response to the encryption request: %w", err)
 			}
 			if err := v.sendToClient(answer); err != nil || answer[0] != 'N' {
 				return err
@@ -184,7 +187,7 @@ func (l *listener) connect(ctx context.Context, addr string) (*net.TCPConn, erro
 	server, ok := c.(*net.TCPConn)
 	if !ok {
 		_ = c.Close()
-		return nil, fmt.Errorf("connect to %s: not a TCP connection but a %T", addr, c)
+		return nil, fmt.Errorf("connection to %s has type %T, expected a TCP connection", addr, c)
 	}
 	if err := l.setTCPOptions(server); err != nil {
 		_ = server.Close()

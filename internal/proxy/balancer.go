@@ -11,7 +11,7 @@ import (
 )
 
 // errRoleLost is the cause with which a session's context is cancelled when its server loses the listener's role.
-var errRoleLost = errors.New("the server is no longer listed for this role")
+var errRoleLost = errors.New("the server no longer has the role that this proxy port routes to")
 
 // targetKey identifies a server by node and lease epoch. The same node in a new epoch is a different target.
 type targetKey struct {

@@ -24,21 +24,21 @@ func readHeader(r io.Reader) (netip.AddrPort, error) {
 	var none netip.AddrPort
 	head := make([]byte, fixedHeaderLen)
 	if _, err := io.ReadFull(r, head); err != nil {
-		return none, fmt.Errorf("read the PROXY header: %w", err)
+		return none, fmt.Errorf("could not read the PROXY header: %w", err)
 	}
 	if string(head[:len(headerSignature)]) != headerSignature {
-		return none, fmt.Errorf("%w: it does not begin with the signature of version 2", errHeader)
+		return none, fmt.Errorf("%w: missing the signature of PROXY protocol version 2", errHeader)
 	}
 	command, family, n := head[12], head[13], int(binary.BigEndian.Uint16(head[14:]))
 	if command != 0x20 && command != 0x21 {
-		return none, fmt.Errorf("%w: version and command %#02x", errHeader, command)
+		return none, fmt.Errorf("%w: unsupported version and command byte %#02x", errHeader, command)
 	}
 	if n > maxHeaderLen {
-		return none, fmt.Errorf("%w: %d bytes, at most %d are taken", errHeader, n, maxHeaderLen)
+		return none, fmt.Errorf("%w: length %d exceeds the maximum of %d bytes", errHeader, n, maxHeaderLen)
 	}
 	body := make([]byte, n)
 	if _, err := io.ReadFull(r, body); err != nil {
-		return none, fmt.Errorf("read the PROXY header: %w", err)
+		return none, fmt.Errorf("could not read the PROXY header: %w", err)
 	}
 	if command == 0x20 {
 		return none, nil
@@ -46,7 +46,7 @@ func readHeader(r io.Reader) (netip.AddrPort, error) {
 	size := map[byte]int{0x00: 0, 0x11: 4, 0x21: 16, 0x31: 0} // unspecified, TCP over IPv4, over IPv6, Unix stream
 	ip, ok := size[family]
 	if !ok || (ip > 0 && n < 2*ip+4) {
-		return none, fmt.Errorf("%w: family %#02x with %d bytes of addresses", errHeader, family, n)
+		return none, fmt.Errorf("%w: invalid address family %#02x or address length %d", errHeader, family, n)
 	}
 	if ip == 0 {
 		return none, nil

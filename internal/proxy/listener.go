@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/limit"
 )
 
@@ -59,10 +60,11 @@ func (l *listener) run(ctx context.Context) error {
 			}
 			return nil
 		case errors.Is(err, net.ErrClosed):
-			return fmt.Errorf("accept on %s: %w", l.tcp.Addr(), err)
+			return fmt.Errorf("could not accept proxy connections on %s: %w", l.tcp.Addr(), err)
 		case err != nil: // Probably there is no free file descriptor. Connections that end will free some.
 			pause = min(max(2*pause, acceptPause), maxAcceptPause)
-			l.log.Warn("cannot accept connections for the moment", "error", err, "retry_in", pause)
+			l.log.Warn("could not accept a proxy connection, retrying", "error", err, "retry_in",
+				fsm.FormatDuration(pause))
 			select {
 			case <-time.After(pause):
 			case <-ctx.Done():
@@ -95,7 +97,7 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool)
 		stop()
 	}
 	if err != nil {
-		l.log.Debug("connection ended", "client", v.clientAddr.String(), "error", err)
+		l.log.Debug("proxy connection closed with an error", "client", v.clientAddr.String(), "error", err)
 	}
 	closeGracefully(conn)
 }
@@ -109,7 +111,7 @@ func (l *listener) setTCPOptions(conn *net.TCPConn) error {
 		err = setUserTimeout(conn, l.userTimeout)
 	}
 	if err != nil {
-		return fmt.Errorf("set TCP options: %w", err)
+		return fmt.Errorf("could not set TCP options: %w", err)
 	}
 	return nil
 }
@@ -162,13 +164,13 @@ func (v *clientConn) run(overLimit bool) error {
 		return v.forwardCancel()
 	case overLimit:
 		return v.refuse(RefusedLimit, stateTooManyConnections,
-			fmt.Sprintf("too many connections: the proxy takes %d here", v.l.MaxConns),
-			"Raise the listener's limit of connections, or use a connection pool.")
+			fmt.Sprintf("too many connections: the limit for this proxy port is %d", v.l.MaxConns),
+			"Increase proxy.max_connections, or use a connection pool.")
 	case excess > 0:
 		return v.refuse(RefusedClientLimit, stateTooManyConnections,
-			fmt.Sprintf("too many connections from %s: the proxy takes %d from one address",
+			fmt.Sprintf("too many connections from %s: the proxy's limit per client address is %d",
 				v.clientAddr.Addr(), v.l.MaxPerClient),
-			"Raise the listener's limit for one client, or use a connection pool.")
+			"Increase proxy.max_per_client, or use a connection pool.")
 	}
 	s, server, err := v.attach()
 	switch {
@@ -177,7 +179,7 @@ func (v *clientConn) run(overLimit bool) error {
 	case errors.Is(err, errNoServer):
 		return errors.Join(err,
 			v.refuse(RefusedNoServer, stateCannotConnectNow, err.Error(),
-				"Try again; the cluster's state says why there is none."))
+				"Try again. Run 'matriarch status' to see why no server is available."))
 	case errors.Is(err, errClient):
 		return v.countStartupFailure(err)
 	case err != nil:
@@ -260,7 +262,7 @@ func (v *clientConn) forwardCancel() error {
 				server, err = v.l.connect(ctx, t.Addr)
 			}
 			if err != nil {
-				v.l.log.Debug("cancel request not delivered", "node", t.Name, "error", err)
+				v.l.log.Debug("could not forward a cancel request", "node", t.Name, "error", err)
 				return
 			}
 			defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(expiredDeadline) })()

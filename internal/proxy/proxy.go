@@ -133,15 +133,18 @@ func (c Listener) withDefaults() Listener {
 func openListener(c Listener, cfg Config) (*listener, error) {
 	switch {
 	case c.Kind != Coordinator && c.Kind != Worker && c.Kind != Standby:
-		return nil, fmt.Errorf("open a proxy port: unknown kind %q; use %s, %s or %s", c.Kind, Coordinator, Worker,
+		return nil, fmt.Errorf("cannot open a proxy port: unknown kind %q; use %s, %s or %s",
+			c.Kind, Coordinator, Worker,
 			Standby)
 	case c.MaxConns < 0 || c.MaxPerClient < 0 || c.WaitLimit < 0 || c.ConnectTimeout < 0 || c.StartupTimeout < 0 ||
 		cfg.UserTimeout < 0:
-		return nil, fmt.Errorf("open the %s proxy port: a limit of %s is negative", c.Kind, c.Setting)
+		return nil, fmt.Errorf("cannot open the %s proxy port (%s): a connection limit or timeout is negative",
+			c.Kind, c.Setting)
 	}
 	l, err := net.Listen("tcp", c.Addr)
 	if err != nil {
-		return nil, fmt.Errorf("open the %s proxy port: %w; give %s another address, or stop what uses it", c.Kind, err,
+		return nil, fmt.Errorf("could not open the %s proxy port: %w; set %s to another address, or stop the program "+
+			"that uses the port", c.Kind, err,
 			c.Setting)
 	}
 	return &listener{
@@ -196,7 +199,8 @@ func (p *Proxy) watchSource(ctx context.Context) {
 func (p *Proxy) refreshTargets() {
 	for _, l := range p.listeners {
 		for t, n := range l.balancer.setTargets(p.cfg.Source.Targets(l.Kind)) {
-			l.log.Info("ended sessions of a server that lost its role", "node", t.Name, "epoch", t.Epoch.String(),
+			l.log.Info("closed the proxy sessions to a server whose role has changed", "node", t.Name, "epoch",
+				t.Epoch.String(),
 				"sessions", n)
 		}
 	}

@@ -235,8 +235,8 @@ func TestWaitLimit(t *testing.T) {
 		limit   time.Duration
 		says    string
 	}{
-		"nobody":              {nil, false, limit, "waited 50ms for the coordinator's primary, there is none"},
-		"nobody, SSL request": {nil, true, limit, "there is none"},
+		"nobody":              {nil, false, limit, "waited 50ms for the coordinator's primary, but none is available"},
+		"nobody, SSL request": {nil, true, limit, "but none is available"},
 		"does not listen":     {[]Target{stopped.target(1)}, false, unhurried, "connection refused"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -57,7 +57,7 @@ func relaySession(ctx context.Context, client, server *net.TCPConn, n *counters)
 		}
 	}
 	if cause != nil {
-		return fmt.Errorf("copy: %w", cause)
+		return fmt.Errorf("could not relay data between client and server: %w", cause)
 	}
 	return nil
 }

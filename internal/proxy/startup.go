@@ -41,7 +41,7 @@ var errMalformed = errors.New("not a PostgreSQL startup packet")
 func readPacket(r io.Reader) (packet, error) {
 	head := make([]byte, packetHeaderLen)
 	if _, err := io.ReadFull(r, head); err != nil {
-		return packet{}, fmt.Errorf("read the startup packet: %w", err)
+		return packet{}, fmt.Errorf("could not read the startup packet: %w", err)
 	}
 	if head[0] == tlsHandshake {
 		return packet{wantTLS, head}, nil
@@ -60,7 +60,7 @@ func readPacket(r io.Reader) (packet, error) {
 	}
 	p.raw = append(p.raw, make([]byte, n-packetHeaderLen)...)
 	if _, err := io.ReadFull(r, p.raw[packetHeaderLen:]); err != nil {
-		return packet{}, fmt.Errorf("read the startup packet: %w", err)
+		return packet{}, fmt.Errorf("could not read the startup packet: %w", err)
 	}
 	return p, nil
 }
@@ -104,7 +104,7 @@ type serverResponse struct {
 func readResponse(r io.Reader) (serverResponse, error) {
 	head := make([]byte, responseHeaderLen)
 	if _, err := io.ReadFull(r, head); err != nil {
-		return serverResponse{}, fmt.Errorf("read the server's answer: %w", err)
+		return serverResponse{}, fmt.Errorf("could not read the server's response: %w", err)
 	}
 	n := binary.BigEndian.Uint32(head[1:])
 	if head[0] != 'E' || n < 4 || n > maxErrorResponseLen {
@@ -112,7 +112,7 @@ func readResponse(r io.Reader) (serverResponse, error) {
 	}
 	a := serverResponse{raw: append(head, make([]byte, n-4)...)}
 	if _, err := io.ReadFull(r, a.raw[responseHeaderLen:]); err != nil {
-		return serverResponse{}, fmt.Errorf("read the server's answer: %w", err)
+		return serverResponse{}, fmt.Errorf("could not read the server's response: %w", err)
 	}
 	a.state, a.message = parseErrorFields(a.raw[responseHeaderLen:])
 	return a, nil

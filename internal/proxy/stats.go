@@ -28,7 +28,7 @@ type ListenerStats struct {
 	Waiting  int               `json:"waiting"`           // clients that wait for a server now
 	Refused  map[Reason]uint64 `json:"refused,omitempty"` // refused clients; unused reasons are absent
 	Cancels  uint64            `json:"cancels"`           // cancel requests forwarded
-	RoleLost uint64            `json:"deposed"`           // sessions ended because their server lost the role
+	RoleLost uint64            `json:"role_lost"`         // sessions ended because their server lost the role
 	ToServer uint64            `json:"bytes_to_server"`   // bytes relayed to servers, without startup packets
 	ToClient uint64            `json:"bytes_to_client"`   // bytes relayed to clients, without startup responses
 	Servers  []ServerStats     `json:"servers,omitempty"` // the servers that currently have the listener's role

@@ -210,6 +210,9 @@ func (a *actionPlan) stopRebalance(ctx context.Context) error {
 		a.subject += fmt.Sprintf("%q %d ", database, jobs[database])
 		a.addEffect("Job %d in %s is cancelled. Shards that have moved stay where they are.", jobs[database], database)
 	}
-	a.run = func(ctx context.Context) error { return citusops.StopRebalance(ctx, a.runner, citusops.MoveOptions{}) }
+	a.run = func(ctx context.Context) error {
+		_, err := citusops.StopRebalance(ctx, a.runner, citusops.MoveOptions{})
+		return err
+	}
 	return cmp.Or(err, either(len(a.Effects) == 0, errors.New("no rebalance is running"), nil))
 }

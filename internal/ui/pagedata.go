@@ -153,7 +153,7 @@ func (p *pageData) fillSummary() {
 	p.Facts = append(p.Facts,
 		fmt.Sprintf("Raft leader %s reaches %d of %d voters", f.Raft.Leader, voters, len(f.Raft.Voters)))
 	if md := f.Metadata; md != nil && p.st.State.Cluster.Settings.Citus {
-		p.Facts = append(p.Facts, "Citus metadata "+either(md.Synced && md.Error == "", "in sync", "not in sync"))
+		p.Facts = append(p.Facts, "Citus metadata "+md.Verdict())
 	}
 }
 

@@ -1,7 +1,12 @@
 package view
 
 import (
+	"fmt"
+	"slices"
+	"strings"
+
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/internal/leader"
 	"matriarch/internal/view/citusview"
 )
@@ -14,6 +19,27 @@ type Metadata struct {
 	Differences []string `json:"differences,omitempty"`
 	Error       string   `json:"error,omitempty"` // why the reconciliation failed
 	Waits       []string `json:"waits,omitempty"`
+}
+
+// Verdict returns "in sync" or "not in sync". The metadata of a group without a primary cannot be read, so if there is
+// such a group and all others are in sync, the result names the unchecked groups instead.
+func (m Metadata) Verdict() string {
+	if !m.Synced || m.Error != "" {
+		return "not in sync"
+	}
+	var unchecked []string
+	for _, database := range m.Rows {
+		for _, row := range database.Rows {
+			name := fmt.Sprint("group ", row.Group)
+			if row.Role == plan.RolePrimary && !row.Answered && !slices.Contains(unchecked, name) {
+				unchecked = append(unchecked, name)
+			}
+		}
+	}
+	if len(unchecked) > 0 {
+		return "unknown on " + strings.Join(unchecked, " and ") + " (no primary), in sync elsewhere"
+	}
+	return "in sync"
 }
 
 // newMetadata returns nil if there is no report.

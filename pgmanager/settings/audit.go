@@ -38,13 +38,15 @@ const (
 )
 
 // auditSQL lists the settings that need a restart, and the subscriptions that commit without waiting for standbys. It
-// skips changes that were reverted, for which pg_settings still shows pending_restart.
+// skips changes that were reverted, for which pg_settings still shows pending_restart. It also skips the
+// temporary subscriptions of Citus' shard moves and splits, which an operator cannot configure.
 const auditSQL = `SELECT
   (SELECT array_agg(name::text ORDER BY name) FROM pg_settings s WHERE pending_restart
     AND NOT (setting = boot_val AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)))),
   (SELECT array_agg(format('%s in database %s', u.subname, d.datname) ORDER BY u.subname)
 	FROM pg_subscription u JOIN pg_database d ON d.oid = u.subdbid
-    WHERE u.subenabled AND u.subsynccommit IN ('off', 'local') AND NOT pg_is_in_recovery())`
+    WHERE u.subenabled AND u.subsynccommit IN ('off', 'local') AND NOT pg_is_in_recovery()
+      AND u.subname !~ '^citus_shard_(move|split)_subscription_')`
 
 // isDue is called once per poll of the server, and reports whether the settings must be audited now. Audits run
 // periodically and after each reload. The audit after a reload is postponed until the server is open for writes, so

@@ -22,6 +22,9 @@ func TestWarnings(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE SUBSCRIPTION loose CONNECTION 'host=nowhere.invalid' PUBLICATION p WITH (connect = false, slot_name = 'loose')")
 	p.SQL("ALTER SUBSCRIPTION loose ENABLE")
+	p.SQL("CREATE SUBSCRIPTION citus_shard_move_subscription_10_6 CONNECTION 'host=nowhere.invalid' PUBLICATION p " +
+		"WITH (connect = false, slot_name = 'move')")
+	p.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 ENABLE")
 	p.SQL("ALTER DATABASE template1 SET default_transaction_read_only = t")
 	if p.Host.Tools.Version.Major() >= 15 {
 		p.SQL("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' LOCALE_PROVIDER icu ICU_LOCALE 'en'")
@@ -29,7 +32,7 @@ func TestWarnings(t *testing.T) {
 	}
 	for deadline := time.Now().Add(pgtest.Timeout); ; <-time.After(100 * time.Millisecond) {
 		o := p.Answer()
-		loose := slices.Contains(o.AsyncSubscriptions, "loose in database postgres")
+		loose := slices.Equal(o.AsyncSubscriptions, []string{"loose in database postgres"})
 		order := p.Host.Tools.Version.Major() < 15 || slices.ContainsFunc(view.SettingWarnings(o.Conditions), func(d string) bool { return strings.Contains(d, "sorted") && strings.Contains(d, "of another host") })
 		shut := slices.Contains(view.SettingWarnings(o.Conditions), "clients find no server that takes writes: default_transaction_read_only is on by ALTER DATABASE template1")
 		if loose && order && shut {

@@ -125,7 +125,9 @@ func TestCode(t *testing.T) {
 }
 
 func TestPauseLine(t *testing.T) {
-	line := `{"time":"2026-01-02T03:04:05.5Z","level":"info","msg":"pause over","lock":"12.5ms","rows":"3ms","write":"1.25ms","held":"1.2s"}`
+	line := `{"time":"2026-01-02T03:04:05.5Z","level":"info",` +
+		`"msg":"resumed the queries that were paused for a switchover or restart",` +
+		`"lock_time":"12.5ms","stage_time":"3ms","commit_time":"1.25ms","paused_for":"1.2s"}`
 	want := []step{{"lock", 12.5}, {"rows", 3}, {"write", 1.25}, {"held", 1200}}
 	if diff := cmp.Diff(want, pauseLine([]byte(line), zero)); diff != "" {
 		t.Error(diff)

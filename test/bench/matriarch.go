@@ -192,12 +192,15 @@ func (m *matriarch) pauseParts(since time.Time) ([]step, error) {
 }
 
 func pauseLine(line []byte, since time.Time) []step {
-	if !bytes.Contains(line, []byte(`"pause over"`)) {
+	if !bytes.Contains(line, []byte(`"resumed the queries that were paused for a switchover or restart"`)) {
 		return nil
 	}
 	var l struct {
-		Time                    time.Time `json:"time"`
-		Lock, Rows, Write, Held string
+		Time  time.Time `json:"time"`
+		Lock  string    `json:"lock_time"`
+		Rows  string    `json:"stage_time"`
+		Write string    `json:"commit_time"`
+		Held  string    `json:"paused_for"`
 	}
 	if err := json.Unmarshal(line, &l); err != nil || l.Time.Before(since) {
 		return nil

@@ -103,7 +103,8 @@ func TestAdoptCitus(t *testing.T) {
 	refusedWith(t, join(w3.Node, "--group", "3", "--data-dir", w7.DataDir()), w7.DataDir()+": it holds group 7, not group 3")
 	prints(c, "the coordinator reaches group 7 at "+w7.PG(), func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })
 	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid") // as a directory from before shards were moved
-	prints(c, "a1 does not belong to this coordinator: in database shop it has other shards", func() cluster.Result { return join(w3.Node) })
+	prints(c, "a1 does not belong to this coordinator: in database shop this server's shards differ",
+		func() cluster.Result { return join(w3.Node) })
 	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid")
 	if n := w3.psql("postgres", "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'matriarch%'"); n != "0" {
 		t.Errorf("a worker that was refused has %s roles of ours", n)

@@ -74,7 +74,8 @@ func work(c *cluster.Cluster, from *cluster.Node, args ...string) (r cluster.Res
 	c.T.Helper()
 	c.Eventually(strings.Join(args, " "), func() error {
 		r = from.CLI(args...)
-		if r.Code == 0 || strings.Contains(r.Err, "is not retired") || strings.Contains(r.Err, "there is no node") { // done by an earlier try
+		if r.Code == 0 || strings.Contains(r.Err, "was not removed") || strings.Contains(r.Err, "there is no "+
+			"node") { // done by an earlier try
 			return nil
 		}
 		return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
@@ -109,7 +110,8 @@ func TestCitus(t *testing.T) {
 			return nil
 		})
 		c.Eventually("it is said for people, too", func() error { // a round may be under way
-			if r := a1.CLI("citus", "status"); !strings.Contains(r.Out, "right on every node") || !strings.Contains(r.Out, "secondary") {
+			if r := a1.CLI("citus", "status"); !strings.Contains(r.Out, "in sync on every "+
+				"primary") || !strings.Contains(r.Out, "secondary") {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil
@@ -132,7 +134,7 @@ func TestCitus(t *testing.T) {
 		c.Eventually("a log tells what was wrong", func() error {
 			for _, n := range c.Nodes {
 				for line := range strings.Lines(n.Log()) {
-					if strings.Contains(line, "repaired Citus metadata") && strings.Contains(line, "led to "+wrong) {
+					if strings.Contains(line, "repaired Citus metadata") && strings.Contains(line, "points to "+wrong) {
 						return nil
 					}
 				}
@@ -265,7 +267,7 @@ func rebalance(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 		for {
 			r := from.CLI("citus", "rebalance", "--watch", "--interval", "0.2")
 			again := false
-			for _, says := range []string{"the Raft leader changed meanwhile", "57P01", metadata.ErrNewerTerm.Error()} {
+			for _, says := range []string{"because the Raft leader changed", "57P01", metadata.ErrNewerTerm.Error()} {
 				again = again || strings.Contains(r.Err, says)
 			}
 			if !again || t.Context().Err() != nil {

@@ -32,7 +32,7 @@ func TestOrderlyStop(t *testing.T) {
 		if p := c.WaitPrimary(0); p != to {
 			t.Fatalf("the primary is %s, not %s", p.Name, to.Name)
 		}
-		if log := old.Log(); strings.Contains(log, "stopping without a switchover") {
+		if log := old.Log(); strings.Contains(log, "could not switch over before shutdown") {
 			t.Log("no leader answered in time on this machine: that it was a switchover is not judged")
 		} else if op := c.GroupState(0).LastOp; op == nil || !op.Succeeded() || op.By != (fsm.Author{Kind: fsm.AuthorNodeStop, Name: old.Name}) {
 			t.Errorf("the last operation is no finished switchover of the stop: %+v", op)

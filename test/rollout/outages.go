@@ -41,7 +41,8 @@ func (s *scene) stopPrimary(ctx context.Context) (string, error) {
 	var took time.Duration
 	says, err := s.away(ctx, 0, func(h *host) error {
 		began := time.Now()
-		_, err := h.ssh(ctx, "systemctl stop matriarch && "+nothing+" && journalctl -u matriarch -o cat | grep -q 'handed over before the stop'")
+		_, err := h.ssh(ctx, "systemctl stop matriarch && "+nothing+" && journalctl -u matriarch -o cat | grep -q "+
+			"'switched over to another node before shutdown'")
 		took = time.Since(began)
 		return err
 	}, func(h *host) error {

@@ -16,60 +16,66 @@ import (
 
 func citusCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "citus", Usage: "show the Citus metadata, move shards, take worker groups out",
-		Description: "Matriarch maintains pg_dist_node by itself; these commands are for an operator's decisions.\n" +
+		Name: "citus", Usage: "show the Citus metadata, move shards, and remove worker groups",
+		Description: "Matriarch maintains pg_dist_node automatically. Use these commands to inspect it and to move " +
+			"shards.\n" +
 			"Example:\n   matriarch citus status",
 		Subcommands: []*cli.Command{
 			{
-				Name: "status", Usage: "compare the metadata of every node with what is wanted",
-				Description: "Says for each database whether pg_dist_node is right, and shows its rows.\nExample:\n" +
+				Name: "status", Usage: "check the Citus metadata on every primary",
+				Description: "Reports for each database whether pg_dist_node matches the cluster, and shows its " +
+					"rows.\nExample:\n" +
 					"   matriarch citus status --database app",
 				Flags: []cli.Flag{
 					databaseFlag(), cmdutil.ColumnsFlag(metadataColumns.Names()),
-					cmdutil.BoolFlag("check", "exit with 1 if a node does not answer or anything differs"),
+					cmdutil.BoolFlag("check", "exit with status 1 if a primary is unreachable or the metadata is not "+
+						"in sync"),
 				},
 				Action: f.Action(showStatus),
 			},
 			{
-				Name: "rebalance", Usage: "spread shards over the groups",
-				Description: "Shards move in the background, while clients read and write. " +
-					"With --watch it shows what moves until all is done; a job under way is joined, and a\n" +
-					"failover in between only makes it take longer.\n" +
+				Name: "rebalance", Usage: "distribute shards evenly across the worker groups",
+				Description: "Shards move in the background while clients read and write. A failover only delays the " +
+					"rebalance.\n--watch shows the progress until the rebalance finishes, or follows one that is " +
+					"already running.\n" +
 					"Example:\n   matriarch citus rebalance --plan\n   matriarch citus rebalance --watch\n" +
 					"   matriarch citus rebalance --stop",
 				Flags: append(moveFlags(), cmdutil.GridFlag(moveHeader),
 					cmdutil.StringFlag("strategy",
-						"`NAME` in pg_dist_rebalance_strategy: by_disk_size, by_shard_count; without: "+
-							"the database's default"),
+						"`NAME` of the rebalance strategy, such as by_disk_size or by_shard_count (default: the "+
+							"database's default strategy)"),
 					cmdutil.BoolFlag("plan", "show which shards would move, and change nothing; same as --dry-run"),
-					cmdutil.BoolFlag("stop", "cancel the running job; moved shards stay where they are"),
+					cmdutil.BoolFlag("stop",
+						"cancel the running rebalance or drain; completed shard moves are not undone"),
 				),
 				Action: f.Action(rebalance),
 			},
 			{
 				Name: "drain", Usage: "move all shards away from a worker group", ArgsUsage: "GROUP",
-				Description: "The group takes no new shards, either. It stays a part of the cluster.\nExample:\n" +
+				Description: "The group also stops receiving new shards. It remains part of the cluster.\nExample:\n" +
 					"   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
 				Flags: append(moveFlags(), cmdutil.BoolFlag("undo",
-					"let it take shards again; nothing moves before the next rebalance")),
+					"allow shards on the group again; no shards move until the next rebalance")),
 				Action: withGroupArgument(f, drainGroup),
 			},
 			{
-				Name: "remove-group", Usage: "take a drained worker group out of the metadata", ArgsUsage: "GROUP",
-				Description: "Refused while it has the only copy of a shard. " +
-					"Its nodes go on until 'matriarch remove' takes them out, the last one included; " +
-					"data directories stay.\n" +
+				Name: "remove-group", Usage: "remove a drained worker group from the Citus metadata",
+				ArgsUsage: "GROUP",
+				Description: "Fails if the group has the only copy of a shard. The group's nodes keep running until " +
+					"you remove\neach of them with 'matriarch remove'. Data directories are not deleted.\n" +
 					"Example:\n   matriarch citus remove-group 2",
 				Flags: []cli.Flag{cmdutil.BoolFlag("drop-copies",
-					"give up the group's copies of shards that other groups have, too")},
+					"discard this group's copies of shards that also exist on other groups")},
 				Action: withGroupArgument(f, removeGroup),
 			},
 			{
-				Name: "add-group", Usage: "take a retired worker group back", ArgsUsage: "GROUP",
-				Description: "A new group needs no command: it is registered when its first node joins.\nExample:\n" +
+				Name: "add-group", Usage: "add a removed worker group back to the Citus metadata", ArgsUsage: "GROUP",
+				Description: "Reverses 'matriarch citus remove-group'. A new group is registered automatically when " +
+					"its first node joins.\nExample:\n" +
 					"   matriarch citus add-group 2",
 				Flags: []cli.Flag{
-					cmdutil.DurationFlag("wait", "how long to wait until it is registered", time.Minute),
+					cmdutil.DurationFlag("wait", "how long to wait for the group to appear in pg_dist_node",
+						time.Minute),
 				},
 				Action: withGroupArgument(f, addGroup),
 			},
@@ -80,7 +86,7 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 func databaseFlag() cli.Flag {
 	return &cli.StringFlag{
 		Name: "database", Aliases: []string{"d"},
-		Usage: "only this `DATABASE`; without: all that are listed in the settings",
+		Usage: "limit the command to this `DATABASE` (default: every database in the setting \"databases\")",
 	}
 }
 
@@ -90,11 +96,12 @@ func moveFlags() []cli.Flag {
 		databaseFlag(),
 		&cli.StringFlag{
 			Name: "mode",
-			Usage: "how a shard is copied: auto (refuses tables without a primary key or replica identity), " +
+			Usage: "shard transfer mode: auto (refuses tables without a primary key or replica identity), " +
 				"force_logical or block_writes", Value: "auto",
 		},
-		&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "show the progress until it is done"},
-		&cli.Float64Flag{Name: "interval", Aliases: []string{"w"}, Usage: "watch, every so many `SECONDS`", Value: 1},
+		&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "show the progress until all shards have moved"},
+		&cli.Float64Flag{Name: "interval", Aliases: []string{"w"}, Usage: "refresh interval for --watch, in `SECONDS`",
+			Value: 1},
 	}
 }
 
@@ -113,10 +120,10 @@ func readMoveFlags(c *cli.Context) (opts moveOptions, err error) {
 		mode = ""
 	case "", "force_logical", "block_writes":
 	default:
-		return opts, cmdutil.Usagef("mode %q must be auto, force_logical or block_writes", mode)
+		return opts, cmdutil.Usagef("--mode %q must be auto, force_logical or block_writes", mode)
 	}
 	if seconds < 0.05 || seconds > 3600 {
-		return opts, cmdutil.Usagef("interval %v must be 0.05 to 3600 seconds", seconds)
+		return opts, cmdutil.Usagef("--interval %v must be between 0.05 and 3600 seconds", seconds)
 	}
 	transfer := citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}
 	request := citusops.MoveOptions{Database: c.String("database"), Transfer: transfer, AttachToActive: c.Bool("watch")}
@@ -129,7 +136,8 @@ func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Facto
 	return func(c *cli.Context) error {
 		group, err := strconv.Atoi(c.Args().First())
 		if err != nil || group < 0 {
-			return cmdutil.Usagef("GROUP %q must be a number, as 'matriarch list' shows it", c.Args().First())
+			return cmdutil.Usagef("GROUP %q must be a number: 'matriarch list' shows the group numbers",
+				c.Args().First())
 		}
 		return run(c, f, fsm.GroupID(group))
 	}
@@ -152,8 +160,8 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 	opts := citusops.RemoveOptions{Group: g, DropCopies: c.Bool("drop-copies")}
 	plan := citusops.PlanRemoveGroup(c.Context, f.Ops, st.State, opts)
 	warnOfUnreadSlots(f, plan.UnreadSlots)
-	question := fmt.Sprintf("Group %d leaves the Citus metadata of every database. "+
-		"Its data directories stay as they are.", g)
+	question := fmt.Sprintf("Group %d will be removed from the Citus metadata of every database. Its data "+
+		"directories are not changed.", g)
 	if opts.DropCopies {
 		question += " Each replicated shard that it holds will have one copy fewer."
 	}
@@ -168,8 +176,8 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 	if err := plan.Run(c.Context); err != nil {
 		return prefixError(f, err)
 	}
-	return f.Done("group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', "+
-		"or the group back with 'matriarch citus add-group %d'", g, g)
+	return f.Done("group %d was removed from the Citus metadata; remove its nodes with 'matriarch remove NODE', or "+
+		"add the group back with 'matriarch citus add-group %d'", g, g)
 }
 
 func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
@@ -186,5 +194,5 @@ func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
 	if err := plan.Run(c.Context); err != nil {
 		return prefixError(f, err)
 	}
-	return f.Done("group %d is registered again; 'matriarch citus rebalance' gives it shards", id)
+	return f.Done("group %d is registered again; run 'matriarch citus rebalance' to move shards to it", id)
 }

@@ -15,8 +15,8 @@ import (
 )
 
 func TestDrainAndRemove(t *testing.T) {
-	holds := errors.New("remove group 1: it holds the only copy of shards: database app: table facts shard 102008: " +
-		"drain it first")
+	holds := errors.New("group 1 holds the only copy of shards: database app: table facts shard 102008; " +
+		"drain it first with 'matriarch citus drain 1'")
 	for name, c := range map[string]struct {
 		args  string
 		typed string
@@ -25,8 +25,8 @@ func TestDrainAndRemove(t *testing.T) {
 		did   []string
 		says  string
 	}{
-		"drain":   {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: job 5 has begun"},
-		"undrain": {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "takes shards again"},
+		"drain":   {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: rebalance job 5 started"},
+		"undrain": {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "can receive shards again"},
 		"drain refused": {
 			"drain 9", "", errors.New("there is no group 9"), 1,
 			[]string{admin.CitusDrain.Name},
@@ -65,7 +65,7 @@ func TestAddGroup(t *testing.T) {
 		return statusAnswers(d), nil
 	}
 	if got := clitest.Invoke(t, f, "", "citus", "add-group", "1"); got.Code != 1 ||
-		!strings.Contains(got.Err, "is not retired") || len(f.Submitted) != 0 {
+		!strings.Contains(got.Err, "was not removed") || len(f.Submitted) != 0 {
 		t.Errorf("%+v", got)
 	}
 	f.EditGroup(1, func(g *fsm.Group) { g.Retired = true })

@@ -32,7 +32,7 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	if c.Bool("plan") && c.Bool("stop") {
-		return cmdutil.Usagef("--plan and --stop: give one of them")
+		return cmdutil.Usagef("--plan and --stop cannot be used together")
 	}
 	if err := f.Connect(); err != nil {
 		return err
@@ -41,10 +41,7 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 		if f.DryRun {
 			return dryRunStop(c.Context, f, opts)
 		}
-		if err := citusops.StopRebalance(c.Context, f.Ops, opts.MoveOptions); err != nil {
-			return prefixError(f, err)
-		}
-		return f.Done("the running job is cancelled; shards that were moved stay where they are")
+		return stopRebalance(c.Context, f, opts)
 	}
 	plan, err := citusops.PlanRebalance(c.Context, f.Ops, opts.MoveOptions)
 	if err != nil {
@@ -75,6 +72,17 @@ func dryRunStop(ctx context.Context, f *cmdutil.Factory, opts moveOptions) error
 	return f.StopIfDryRun(ctx, cmp.Or(strings.Join(lines, "\n"), "Nothing happens, because no shards are moving."))
 }
 
+func stopRebalance(ctx context.Context, f *cmdutil.Factory, opts moveOptions) error {
+	cancelled, err := citusops.StopRebalance(ctx, f.Ops, opts.MoveOptions)
+	switch {
+	case err != nil:
+		return prefixError(f, err)
+	case len(cancelled) == 0:
+		return f.Done("no rebalance is running")
+	}
+	return f.Done("the rebalance was cancelled; completed shard moves are not undone")
+}
+
 func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 	opts, err := readMoveFlags(c)
 	if err != nil {
@@ -96,7 +104,8 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 		if err := citusops.Undrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
 			return prefixError(f, err)
 		}
-		return f.Done("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'", group)
+		return f.Done("group %d can receive shards again; no shards move until the next 'matriarch citus rebalance'",
+			group)
 	}
 	plan := citusops.PlanDrain(c.Context, f.Ops, st.State, group, opts.MoveOptions)
 	warnOfUnreadSlots(f, plan.UnreadSlots)
@@ -123,14 +132,14 @@ func startMoves(
 		for _, a := range answers {
 			switch {
 			case a.Job != 0:
-				fmt.Fprintf(f.Out, "%s: job %d has begun\n", a.Database, a.Job)
+				fmt.Fprintf(f.Out, "%s: rebalance job %d started\n", a.Database, a.Job)
 			case a.Error == "":
-				fmt.Fprintf(f.Out, "%s: nothing has to move: %s\n", a.Database, idleReason)
+				fmt.Fprintf(f.Out, "%s: no shards need to move: %s\n", a.Database, idleReason)
 			}
 		}
 		if len(jobs) > 0 && !watch {
-			f.Stdout().Linef("watch it with 'matriarch citus rebalance --watch', " +
-				"cancel it with 'matriarch citus rebalance --stop'")
+			f.Stdout().Linef("follow the progress with 'matriarch citus rebalance --watch', or cancel with " +
+				"'matriarch citus rebalance --stop'")
 		}
 	} else if !watch {
 		if err := f.Print(answers, nil); err != nil {
@@ -156,7 +165,7 @@ func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs 
 				err = prefixError(f, err)
 			}
 			if err != nil {
-				show.Show(render.Step("progress unknown, asking again", err.Error()))
+				show.Show(render.Step("progress unknown, retrying", err.Error()))
 			} else {
 				show.Show(meters.progressLines(f.Now(), answers)...)
 			}
@@ -173,7 +182,7 @@ var moveHeader = []string{"Table", "Shard", "Size", "From", "To"}
 func renderPlan(w tty.Stream, answers []admin.CitusAnswer) {
 	for _, a := range answers {
 		if len(a.Moves) == 0 {
-			fmt.Fprintf(w, "%s: nothing has to move\n", a.Database)
+			fmt.Fprintf(w, "%s: no shards need to move\n", a.Database)
 			continue
 		}
 		var rows [][]string
@@ -184,7 +193,7 @@ func renderPlan(w tty.Stream, answers []admin.CitusAnswer) {
 				m.Table, fmt.Sprint(m.Shard), progress.Size(m.Bytes), m.From.String(), m.To.String(),
 			})
 		}
-		title := fmt.Sprintf("%s: %d to move, %s", a.Database, len(a.Moves), progress.Size(all))
+		title := fmt.Sprintf("%s: shards to move: %d (%s)", a.Database, len(a.Moves), progress.Size(all))
 		w.Grid(title, render.GridTable(w, moveHeader, rows, "Shard", "Size"), "")
 	}
 }
@@ -205,13 +214,14 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 	for _, a := range answers {
 		j := a.Progress.Job
 		if j == nil {
-			out = append(out, render.Step(a.Database, "nothing is under way"))
+			out = append(out, render.Step(a.Database, "no rebalance is running"))
 			continue
 		}
 		did, all := j.Done()
 		part, job := float64(did), len(out)
 		out = append(out, render.Step(a.Database,
 			fmt.Sprintf("job %d %s, %d of %d moves done", j.ID, j.State, did, all)))
+		isRetrying := len(j.Errors) > 0 // Citus repeats a failed move from the start, so no estimate is possible.
 		var copied, total int64
 		for _, m := range a.Progress.Moves {
 			if m.State != "moving" {
@@ -219,6 +229,9 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 			}
 			name := fmt.Sprintf("  %s %d", m.Table, m.Shard)
 			f := ms.measure(now, a.Database+name, m.Copied, m.Bytes)
+			if isRetrying && m.Copied >= m.Bytes { // The move may fail again after the copy, so do not show 100 %.
+				f = progress.Stats{}
+			}
 			f.Activity = strings.ToLower(cmp.Or(m.Detail, m.State)) + " to " + m.To.String()
 			out = append(out, progress.Task{Name: name, Stats: f})
 			copied, total = copied+m.Copied, total+m.Bytes
@@ -229,7 +242,7 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 		if total > 0 {
 			part += min(float64(copied)/float64(total), 1) * float64(max(j.Tasks[citus.TaskRunning], 1))
 		}
-		if j.Active() {
+		if j.Active() && !isRetrying {
 			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left
 		}
 		for _, e := range citusview.DescribeEach(j.Errors) {

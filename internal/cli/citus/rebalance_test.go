@@ -55,7 +55,7 @@ func TestRebalanceWatched(t *testing.T) {
 		case 3:
 			return nil, errors.New("no node of the cluster answered")
 		case 4:
-			return []admin.CitusAnswer{{Database: "app", Error: "progress of app: the coordinator has no primary now"}},
+			return []admin.CitusAnswer{{Database: "app", Error: "the coordinator has no primary"}},
 				nil
 		case 5:
 			return jobProgress("running", 1, 2, move("moving", 30<<20)), nil
@@ -81,24 +81,25 @@ func TestRebalance(t *testing.T) {
 		says     string
 	}{
 		"plan":          {"--plan", nil, 0, 0, nil, "102008"},
-		"started":       {"", nil, 5, 0, []string{admin.CitusRebalance.Name}, "app: job 5 has begun"},
-		"nothing to do": {"", nil, 0, 0, []string{admin.CitusRebalance.Name}, "nothing has to move"},
-		"stop":          {"--stop", nil, 0, 0, []string{admin.CitusStop.Name}, "cancelled"},
+		"started":       {"", nil, 5, 0, []string{admin.CitusRebalance.Name}, "app: rebalance job 5 started"},
+		"nothing to do": {"", nil, 0, 0, []string{admin.CitusRebalance.Name}, "no shards need to move"},
+		"stop":          {"--stop", nil, 5, 0, []string{admin.CitusStop.Name}, "cancelled"},
+		"stop, no job":  {"--stop", nil, 0, 0, []string{admin.CitusStop.Name}, "no rebalance is running"},
 		"joined": {
 			"--watch --interval 0.05", jobProgress("running", 1, 2), 0, 1, nil,
-			"job 5 is failed: task 3, tried again 30 times: no such host",
+			"job 5 ended in state failed: rebalance task 3 failed (retries: 30): no such host",
 		},
 		"in json": {"-o json", nil, 5, 0, []string{admin.CitusRebalance.Name}, `"job": 5`},
 		"watched, json": {
 			"--watch --interval 0.05 -o json", jobProgress("running", 1, 2), 0, 1, nil, `"state": "failed"`,
 		},
-		"other database": {"--database web", nil, 5, 1, nil, "there is no database"},
+		"other database": {"--database web", nil, 5, 1, nil, "is not managed"},
 	} {
 		f := clitest.NewFake()
 		looks := 0
 		f.OnCitus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 			if r.Database == "web" {
-				return nil, errors.New(`there is no database "web": there are app`)
+				return nil, errors.New(`database "web" is not managed by Matriarch (managed databases: app)`)
 			}
 			switch call {
 			case admin.CitusPlan.Name:
@@ -124,6 +125,17 @@ func TestMovesShowRateAndTimeLeft(t *testing.T) {
 	got := ms.progressLines(viewtest.Now.Add(10*time.Second), jobProgress("running", 0, 2, move("moving", 30<<20)))
 	if len(got) != 2 || got[0].Left == 0 ||
 		!strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left") {
+		t.Error(got)
+	}
+}
+
+func TestFailingMovesShowNoTimeLeft(t *testing.T) {
+	ms := moveMeters{}
+	ms.progressLines(viewtest.Now, jobProgress("running", 0, 2, move("moving", 10<<20)))
+	failing := jobProgress("running", 0, 2, move("moving", 40<<20))
+	failing[0].Progress.Job.Errors = []plan.Finding{plan.TaskFailed.With(3, 2, "no such host")}
+	got := ms.progressLines(viewtest.Now.Add(10*time.Second), failing)
+	if len(got) != 3 || got[0].Left != 0 || strings.Contains(got[1].String(), "100 %") {
 		t.Error(got)
 	}
 }

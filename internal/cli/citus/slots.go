@@ -11,7 +11,7 @@ import (
 // drained or removed.
 func warnOfUnreadSlots(f *cmdutil.Factory, slots []ops.UnreadSlot) {
 	for _, slot := range slots {
-		f.Warn(fmt.Sprintf("%s: they stay in group %d, so let the consumer read them there "+
-			"before you remove the group's last node", slot, slot.Group))
+		f.Warn(fmt.Sprintf("%s: the changes remain on group %d, so let the slot's consumer read them before you "+
+			"remove the group's last node", slot, slot.Group))
 	}
 }

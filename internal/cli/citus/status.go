@@ -42,9 +42,9 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 	err = f.Print(all, func(w tty.Stream) {
 		for _, d := range all {
 			if d.InSync() {
-				w.Linef("Database %s: the Citus metadata is right on every node", d.Database)
+				w.Linef("Database %s: the Citus metadata is in sync on every primary", d.Database)
 			} else {
-				w.Item(tty.Yellow, "! ", fmt.Sprintf("Database %s: the Citus metadata is not right", d.Database))
+				w.Item(tty.Yellow, "! ", fmt.Sprintf("Database %s: the Citus metadata is not in sync", d.Database))
 			}
 			renderDifferences(w, d)
 		}
@@ -55,8 +55,8 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 			renderDatabase(w, d)
 		}
 		if len(all) == 0 {
-			w.Linef("No database is listed: 'matriarch config set databases=...' names the databases whose metadata " +
-				"Matriarch maintains.")
+			w.Linef("Matriarch manages the Citus metadata of no database: add one with 'matriarch config set " +
+				"databases=...'.")
 		}
 	})
 	return cmp.Or(err, cmdutil.FailIf(!inSync && c.Bool("check")))
@@ -115,12 +115,15 @@ func renderDatabase(w tty.Stream, d view.CitusStatus) {
 
 func renderDifferences(w tty.Stream, d view.CitusStatus) {
 	for _, n := range d.Nodes {
-		if n.Error != "" {
+		if n.NodeStatus.Error.Code == plan.NoPrimary { // There is no address, and the message names the group.
+			w.Item(tty.Yellow, "  ! ", n.Error)
+		} else if n.Error != "" {
 			w.Item(tty.Yellow, "  ! ", fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))
 		}
 		for _, r := range n.Rows {
-			if n.Group == 0 && r.HasMetadata && !r.Synced {
-				w.PlainItem("  - ", fmt.Sprintf("group %d: Citus has not synced its metadata yet", r.Group))
+			pending := citusview.Describe(plan.SyncPending.With(r.Group))
+			if n.Group == 0 && r.HasMetadata && !r.Synced && !slices.Contains(d.Waits, pending) {
+				w.PlainItem("  - ", pending)
 			}
 		}
 	}
@@ -154,7 +157,7 @@ func metadataCells(d view.CitusStatus, want citus.WantedRow, have citus.NodeRow,
 	out := []string{strconv.Itoa(int(want.Group)), role, want.Addr, "", "no row", "", "", "", ""}
 	if !ok {
 		if want.Keep {
-			out[2], out[4] = "none while it is away", ""
+			out[2], out[4] = "none (down or lagging)", ""
 		}
 		return out
 	}
@@ -195,7 +198,7 @@ func compareWithWorkers(d view.CitusStatus, row citus.NodeRow) string {
 	case len(others) == 0 && same == 0:
 		return "none"
 	case len(others) == 0:
-		return fmt.Sprintf("same in %d", same)
+		return fmt.Sprintf("%d identical", same)
 	}
 	return strings.Join(others, ", ")
 }

@@ -95,3 +95,18 @@ func TestCitusStatus(t *testing.T) {
 		clitest.Golden(t, name, got.Out)
 	}
 }
+
+func TestCitusStatusReportsEachFactOnce(t *testing.T) {
+	d := databaseStatus()
+	d.Nodes[0].Rows[1].Synced = false
+	d.Waits = []plan.Finding{plan.SyncPending.With(1)}
+	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "none", Error: plan.NoPrimary.With(2)})
+	f := clitest.NewFake()
+	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		return statusAnswers(d), nil
+	}
+	got := clitest.Invoke(t, f, "", "citus", "status").Out
+	if strings.Count(got, "has not synced") != 1 || !strings.Contains(got, "! group 2 has no primary\n") {
+		t.Error(got)
+	}
+}

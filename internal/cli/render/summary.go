@@ -139,6 +139,6 @@ func DescribeOperations(cluster view.Cluster, g view.Group) (out []string) {
 func ControlPlane(w tty.Stream, cluster view.Cluster) {
 	w.PlainItem("Raft: ", raftText(cluster.Raft))
 	if cluster.Metadata != nil && cluster.Metadata.Synced && !cluster.Summary.Stale {
-		w.Linef("Citus metadata: in sync, checked %s ago", Age(cluster.At, cluster.Metadata.At))
+		w.Linef("Citus metadata: %s, checked %s ago", cluster.Metadata.Verdict(), Age(cluster.At, cluster.Metadata.At))
 	}
 }

@@ -62,7 +62,8 @@ func (adm *Admin) handleCall(
 ) ([]admin.CitusAnswer, error) {
 	state := adm.Env.State()
 	if adm.Citus == nil || !state.Cluster.Settings.Citus {
-		return nil, errors.New("this cluster has no Citus: see citus and citus.enabled in 'matriarch config show'")
+		return nil, errors.New("Citus is not enabled in this cluster: see the settings citus and citus.enabled in " +
+			"'matriarch config show'")
 	}
 	ws, err := selectDatabases(state, r.Database)
 	if err != nil {
@@ -98,7 +99,7 @@ func (adm *Admin) handleCall(
 		case admin.CitusRebalance:
 			a.Job, err = adm.Citus.Admin.Rebalance(ctx, l.Term(), w, r.Options)
 		case admin.CitusStop:
-			err = adm.Citus.Admin.StopRebalance(ctx, l.Term(), w)
+			a.Job, err = adm.Citus.Admin.StopRebalance(ctx, l.Term(), w)
 		case admin.CitusDrain:
 			a.Job, err = adm.Citus.Admin.Drain(ctx, l.Term(), w, r.Group, r.Options)
 		case admin.CitusUndrain:
@@ -115,8 +116,8 @@ const adminShutdown = "57P01"
 // changed. A new leader terminates the sessions of earlier leaders. Other errors are returned unchanged.
 func explainLeaderChange(err error) error {
 	if pgsql.State(err) == adminShutdown {
-		return rpc.RefuseWithHint("the Raft leader changed meanwhile, and the new one ended what this one had begun",
-			"look with 'matriarch citus status', then repeat it")
+		return rpc.RefuseWithHint("the command was interrupted because the Raft leader changed",
+			"check 'matriarch citus status', then run the command again")
 	}
 	return err
 }
@@ -129,7 +130,7 @@ func selectDatabases(s *fsm.State, database string) ([]plan.Wanted, error) {
 	}
 	i := slices.IndexFunc(ws, func(w plan.Wanted) bool { return w.Database == database })
 	if i < 0 {
-		return nil, fmt.Errorf("there is no database %q: there are %s",
+		return nil, fmt.Errorf("database %q is not managed by Matriarch (managed databases: %s)",
 			database, strings.Join(s.Cluster.Settings.Databases, ", "))
 	}
 	return ws[i : i+1], nil
@@ -171,7 +172,8 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 	case errors.Is(err, citus.ErrHasShards): // The group has received shards meanwhile.
 		return errors.Join(err, adm.setRetired(ctx, g, false))
 	}
-	return fmt.Errorf("%w: the group is retired, and its rows go as soon as that is over: see 'matriarch citus status'",
+	return fmt.Errorf("%w; the group is marked for removal, and Matriarch keeps trying to remove it from "+
+		"pg_dist_node: see 'matriarch citus status'",
 		err)
 }
 

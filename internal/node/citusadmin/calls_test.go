@@ -19,7 +19,7 @@ func TestAnswerExplainsLeaderChange(t *testing.T) {
 		}
 		return fmt.Errorf("drain: %w", &pgconn.PgError{Code: adminShutdown, Message: "terminating connection"})
 	})
-	if len(out) != 2 || !strings.Contains(out[0].Error, "the Raft leader changed meanwhile") || out[1].Error != "" {
+	if len(out) != 2 || !strings.Contains(out[0].Error, "because the Raft leader changed") || out[1].Error != "" {
 		t.Errorf("%+v", out)
 	}
 }

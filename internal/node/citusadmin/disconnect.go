@@ -77,12 +77,12 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
 	closed, err := dc.pg.Host.Postmaster.Disconnect(addrs)
 	if err != nil {
-		dc.Env.Log.Warn("sessions may wait for a former primary until its host answers: "+
-			"stop its PostgreSQL or restart that host", "error", err)
+		dc.Env.Log.Warn("could not close Citus connections to a former primary, so queries may hang: stop PostgreSQL "+
+			"on the former primary or restart its host", "error", err)
 		return disconnectPeriod
 	}
 	if closed > 0 {
-		dc.Env.Log.Info("closed connections to a former primary", "connections", closed, "addresses", addrs)
+		dc.Env.Log.Info("closed Citus connections to a former primary", "connections", closed, "addresses", addrs)
 	}
 	return disconnectInterval
 }

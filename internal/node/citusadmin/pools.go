@@ -27,10 +27,10 @@ func (adm *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 		return nil
 	}
 	return rpc.RefuseWithHint(
-		"citus_pool_port: nothing was changed, as Citus would not get through the pools: "+
+		"nothing was changed: the connection pools on the new citus_pool_port failed a test: "+
 			strings.ReplaceAll(err.Error(), "\n", "; "),
-		"every node needs a pool on this port that takes and shows the node's certificates and leads to its own "+
-			"PostgreSQL: see 'Connection pools' in docs/citus.md")
+		"every node needs a connection pool on this port that uses the node's TLS certificates and connects to the "+
+			"local PostgreSQL server: see 'Connection pools' in docs/citus.md")
 }
 
 func (adm *Admin) tryPools(ctx context.Context, s *fsm.State, port int, databases []string) error {

@@ -33,18 +33,20 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 		job, err := adm.requestRebalance(ctx)
 		switch {
 		case err == nil:
-			adm.Env.Log.Info("shards move to the new group", "group", adm.Env.Config.Node.Group, "jobs", job)
+			adm.Env.Log.Info("started a rebalance to move shards to the new group", "group",
+				adm.Env.Config.Node.Group, "jobs", job)
 		case time.Since(st.ModTime()) > registrationTimeout:
 			adm.Env.Log.Error(
-				"the rebalance asked for at the join was given up: start it with 'matriarch citus rebalance'",
+				"could not start the rebalance that was requested when this node joined: start it with 'matriarch "+
+					"citus rebalance'",
 				"error", err)
 		default:
-			adm.Env.Log.Debug("not rebalanced yet", "error", err)
+			adm.Env.Log.Debug("could not start the rebalance for the new group yet, retrying", "error", err)
 			continue
 		}
 		err = account.WithOwnRights(func() error { return os.Remove(file) })
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			adm.Env.Log.Warn("could not clear the rebalance request", "file", file, "error", err)
+			adm.Env.Log.Warn("could not remove the rebalance request file", "file", file, "error", err)
 		}
 		break
 	}
@@ -70,7 +72,7 @@ func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error
 	}
 	leader, ok := s.Nodes[adm.Env.Consensus.Status().Leader]
 	if !ok {
-		return nil, errors.New("there is no Raft leader just now")
+		return nil, errors.New("there is currently no Raft leader")
 	}
 	out, err := admin.CitusRebalance.Send(ctx, adm.Env.Router, leader, admin.CitusRequest{})
 	for _, a := range out {

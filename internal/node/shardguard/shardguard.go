@@ -72,7 +72,8 @@ func (n *Guard) checkMemberMayBeDiscarded(ctx context.Context, s *fsm.State, mem
 		if g := s.Groups[member.Group]; g.IsOpen() || !g.IsStrict() {
 			return fmt.Errorf("could not check whether this server has the only copy of shards: %w", err)
 		}
-		n.Log.Warn("could not check where shards are placed", "group", member.Group, "error", err)
+		n.Log.Warn("could not check the Citus shard placements, continuing without the check", "group",
+			member.Group, "error", err)
 	}
 	return citus.CheckNoForeignShards(s, []fsm.Node{member}, holders, hostResolver(ctx))
 }
@@ -135,7 +136,7 @@ func (n *Guard) CheckGroupNumberFree(ctx context.Context, s *fsm.State, g fsm.Gr
 func (n *Guard) shardHoldersOrWarn(ctx context.Context, s *fsm.State, g fsm.GroupID) []citus.ShardHolder {
 	holders, err := n.queryShardHolders(ctx, s, g)
 	if err != nil {
-		n.Log.Warn("could not check where shards are placed", "group", g, "error", err)
+		n.Log.Warn("could not check the Citus shard placements, continuing without the check", "group", g, "error", err)
 	}
 	return holders
 }

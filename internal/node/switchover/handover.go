@@ -41,15 +41,16 @@ func (h *Handover) Run(ctx context.Context) {
 		h.warnOfUnloggedTables(ctx)
 		began := time.Now()
 		if err := h.switchOver(ctx); err != nil {
-			e.Log.Warn("stopping without a switchover: another member takes over once PostgreSQL is down",
+			e.Log.Warn("could not switch over before shutdown: a failover follows once PostgreSQL has stopped",
 				"group", e.Config.Node.Group, "error", err)
 		} else {
-			e.Log.Info("handed over before the stop",
-				"group", e.Config.Node.Group, "took", time.Since(began).String())
+			e.Log.Info("switched over to another node before shutdown",
+				"group", e.Config.Node.Group, "duration", fsm.FormatDuration(time.Since(began)))
 		}
 	}
 	if err := h.leaveSyncStandbys(ctx); err != nil {
-		e.Log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing",
+		e.Log.Info("shutting down while still a synchronous standby: commits may wait until the cluster detects that "+
+			"this node is down",
 			"error", err)
 	}
 }
@@ -59,10 +60,10 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if tables, err := h.PG.Unlogged.ListTables(ctx); err != nil {
-		h.Env.Log.Warn("could not list the unlogged tables, which are emptied if another member takes over",
+		h.Env.Log.Warn("could not list the unlogged tables, which are emptied by a switchover or failover",
 			"error", err)
 	} else if len(tables) > 0 {
-		h.Env.Log.Warn("unlogged tables are emptied if another member takes over", "tables", fmt.Sprint(tables))
+		h.Env.Log.Warn("unlogged tables are emptied by a switchover or failover", "tables", fmt.Sprint(tables))
 	}
 }
 
@@ -85,7 +86,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		res, err := e.Consensus.Submit(actx, fsm.OperationPut{Group: e.Group(), Operation: op})
 		switch {
 		case err != nil:
-			return false, fmt.Errorf("ask for a switchover: %w", err)
+			return false, fmt.Errorf("could not request a switchover: %w", err)
 		case !res.OK && isPausing(e.State()):
 			return false, nil
 		case !res.OK:
@@ -106,7 +107,7 @@ func (h *Handover) newLeaderCheck() func() error {
 			seen = time.Now()
 		}
 		if time.Since(seen) > requestTimeout {
-			return errors.New("no Raft leader")
+			return errors.New("the cluster has no Raft leader")
 		}
 		return nil
 	}

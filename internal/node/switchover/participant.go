@@ -36,7 +36,7 @@ func (p participant) checkpoint(ctx context.Context) (at peer.Position, err erro
 	o := p.pg.Monitor.Observe(ctx)
 	switch {
 	case !o.Reachable:
-		return at, errors.New("PostgreSQL does not answer: " + o.Reason)
+		return at, errors.New("PostgreSQL is not responding: " + o.Reason)
 	case o.InRecovery:
 		at = peer.Position{LSN: o.ReceiveLSN, Standby: true, Streaming: o.Receiver != nil}
 		at.Replay, err = p.awaitReplay(ctx, o.ReceiveLSN)
@@ -60,13 +60,13 @@ func (p participant) awaitPosition(ctx context.Context, targetLSN fsm.LSN) (why 
 		return o.Position >= targetLSN || o.ReplayPaused, nil
 	}) != nil {
 		return fmt.Sprintf("has not received its primary's WAL up to %s within %s: "+
-			"check its walreceiver, its disk and the network", targetLSN, receiveTimeout), ctx.Err()
+			"check its walreceiver, its disk and the network", targetLSN, fsm.FormatDuration(receiveTimeout)), ctx.Err()
 	}
 	if why = o.ReplayWaits; !o.ReplayPaused {
 		why, err = p.awaitReplay(ctx, o.Position)
 	}
 	if why != "" {
-		why = "does not keep up with replay: " + why
+		why = "is behind in WAL replay: " + why
 	}
 	return why, err
 }
@@ -86,7 +86,8 @@ func (p participant) awaitReplay(ctx context.Context, targetLSN fsm.LSN) (why st
 			return false, nil
 		}
 		why = cmp.Or(o.ReplayWaits,
-			fmt.Sprintf("replay is at %s of %s; wait until it has caught up", o.ReplayLSN, targetLSN))
+			fmt.Sprintf("replay is at LSN %s and must reach %s; wait until the standby has caught up",
+				o.ReplayLSN, targetLSN))
 		return o.ReplayLSN >= targetLSN, nil
 	})
 	switch {

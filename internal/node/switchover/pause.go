@@ -89,18 +89,20 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 		err = h.Warm(ctx, next)
 	}
 	if err != nil {
-		pl.Env.Log.Debug("no session with the candidate before the pause", "error", err)
+		pl.Env.Log.Debug("could not connect to the switchover candidate before pausing queries", "error", err)
 	}
 	if err := h.Hold(ctx); err != nil {
 		h.Cancel()
 		return nil, err
 	}
 	for _, b := range h.Ended() {
-		pl.Env.Log.Warn("ended a transaction that blocked the pause", "blocker", citusview.DescribeHolder(b.LockHolder))
+		pl.Env.Log.Warn("terminated a transaction that blocked the switchover or restart", "blocker",
+			citusview.DescribeHolder(b.LockHolder))
 	}
 	go func() { // The goroutine ends with the pause.
 		if err := h.Stage(ws, next); err != nil {
-			pl.Env.Log.Info("pg_dist_node is updated after the promotion instead of before it", "error", err)
+			pl.Env.Log.Info("could not update pg_dist_node before the promotion, will update it afterwards", "error",
+				err)
 		}
 	}()
 	return clientPause{h, pl, g.ID}, nil
@@ -127,12 +129,13 @@ func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
 			"group", int(h.group), "error", err)
 	}
 	t, err := h.Pause.Resume(ctx, ws)
-	h.planner.Env.Log.Info("pause over",
-		"lock", t.Lock.String(), "rows", t.Rows.String(), "write", t.Write.String(), "held", t.Held.String())
+	h.planner.Env.Log.Info("resumed the queries that were paused for a switchover or restart",
+		"lock_time", fsm.FormatDuration(t.Lock), "stage_time", fsm.FormatDuration(t.Rows), "commit_time",
+		fsm.FormatDuration(t.Write), "paused_for", fsm.FormatDuration(t.Held))
 	return err
 }
 
-var errAbortedDuringMoves = errors.New("it was given up while shards moved")
+var errAbortedDuringMoves = errors.New("the operation was aborted while waiting for shard moves to finish")
 
 // movesInterval is how often awaitMoves checks for shard moves. Each check opens a session.
 const movesInterval = 500 * time.Millisecond
@@ -155,9 +158,11 @@ func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("whether shards move is not known after %s: %w", g.Op.ShardMoveWait, err)
+			return fmt.Errorf("could not determine within %s whether shards are moving: %w",
+				fsm.FormatDuration(g.Op.ShardMoveWait), err)
 		}
-		return fmt.Errorf("shards still move after %s: %s", g.Op.ShardMoveWait, citusview.Join(moving))
+		return fmt.Errorf("shards are still moving after %s: %s",
+			fsm.FormatDuration(g.Op.ShardMoveWait), citusview.Join(moving))
 	}
 }
 

@@ -113,8 +113,8 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 	g, gctx := errgroup.WithContext(ctx)
 	request := func(id fsm.NodeID, at *peer.Position) (err error) {
 		if *at, err = peer.Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{}); err != nil {
-			return fmt.Errorf("have %s write its dirty pages out: %w; "+
-				"if it is just restarting, try again in a few seconds", s.Nodes[id].Name, err)
+			return fmt.Errorf("could not run a checkpoint on node %s: %w; if the node is restarting, try again in a "+
+				"few seconds", s.Nodes[id].Name, err)
 		}
 		return nil
 	}
@@ -128,13 +128,14 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 	}
 	switch lag := int64(from.LSN) - int64(cand.LSN); {
 	case from.Standby:
-		return fmt.Errorf("%s is not writable", s.Name(holder))
+		return fmt.Errorf("primary %s does not accept writes: it is in recovery", s.Name(holder))
 	case holder != to && !cand.Streaming:
-		return fmt.Errorf("%s does not stream", s.Name(to))
+		return fmt.Errorf("node %s is not streaming", s.Name(to))
 	case cand.Replay != "":
-		return fmt.Errorf("%s has not replayed what it received: %s", s.Name(to), cand.Replay)
+		return fmt.Errorf("node %s has not replayed all the WAL that it received: %s", s.Name(to), cand.Replay)
 	case lag > decide.MaxPlannedLag:
-		return fmt.Errorf("%s is %d MB behind %s: wait until it has caught up", s.Name(to), lag>>20, s.Name(holder))
+		return fmt.Errorf("node %s is %d MB behind %s: wait until it has caught up",
+			s.Name(to), lag>>20, s.Name(holder))
 	case holder != to:
 		return pl.checkCandidateReplay(ctx, s.Nodes[to], from.LSN)
 	}
@@ -146,7 +147,7 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLSN fsm.LSN) error {
 	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
 	case err != nil:
-		return fmt.Errorf("%s does not answer: %w", n.Name, err)
+		return fmt.Errorf("node %s is not responding: %w", n.Name, err)
 	case why != "":
 		return fmt.Errorf("%s %s", n.Name, why)
 	}
@@ -157,7 +158,7 @@ func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLS
 // checkpoint may take minutes, but a live agent keeps sending keepalives.
 const maxSilence = 5 * decide.AliveWithin
 
-var errSilent = errors.New("has sent nothing")
+var errSilent = errors.New("has sent no keepalive to the Raft leader")
 
 // cancelOnSilence cancels ctx as soon as one of the nodes has sent no keepalive for maxSilence.
 func (pl Planner) cancelOnSilence(
@@ -167,7 +168,7 @@ func (pl Planner) cancelOnSilence(
 		lastSeen := pl.Env.LastSeen(s)
 		for _, id := range nodes {
 			if ago, known := lastSeen[id]; known && ago > maxSilence {
-				cancel(fmt.Errorf("%s %w for %s", s.Name(id), errSilent, maxSilence))
+				cancel(fmt.Errorf("node %s %w for %s", s.Name(id), errSilent, fsm.FormatDuration(maxSilence)))
 				return true, nil
 			}
 		}
@@ -180,7 +181,7 @@ func (pl Planner) cancelOnSilence(
 func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) error {
 	p, ok := s.Primary(g)
 	if !ok {
-		return fmt.Errorf("group %d has no open primary", g)
+		return fmt.Errorf("group %d has no primary that accepts connections", g)
 	}
 	_, err := peer.WaitOpen.Send(ctx, pl.Env.Router, p, s.Groups[g].Epoch)
 	return err
@@ -199,13 +200,13 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.Node
 	g, ok := s.Groups[q.Group]
 	switch {
 	case !ok:
-		return "", fmt.Errorf("group %d is not known", q.Group)
+		return "", fmt.Errorf("group %d does not exist", q.Group)
 	case !g.IsOpen():
-		return "", fmt.Errorf("group %d has no open primary", q.Group)
+		return "", fmt.Errorf("group %d has no primary that accepts connections", q.Group)
 	case g.Op != nil:
-		return "", fmt.Errorf("a %s asked for by %s is under way", g.Op.Kind, wording.Author(g.Op.By))
+		return "", fmt.Errorf("a %s requested by %s is in progress", g.Op.Kind, wording.Author(g.Op.By))
 	case g.Maintenance != nil:
-		return "", fmt.Errorf("group %d is under maintenance: end it first (matriarch maintenance end --group %[1]d)",
+		return "", fmt.Errorf("group %d is in maintenance mode: run 'matriarch maintenance end --group %[1]d' first",
 			q.Group)
 	}
 	to, err := pl.chooseCandidate(ctx, s, g, q.To)

@@ -71,10 +71,11 @@ func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan
 	var refusal string
 	switch g, ok := st.State.Groups[o.Group]; {
 	case !ok:
-		refusal = fmt.Sprintf("there is no group %d: %s; a new one begins with 'matriarch join --group %[1]d'",
+		refusal = fmt.Sprintf("there is no group %d: %s; to create it, run 'matriarch join --group %[1]d'",
 			o.Group, view.GroupNames(view.NewCluster(st)))
 	case !g.Retired:
-		refusal = fmt.Sprintf("group %d is not retired: it is registered by itself, see 'matriarch citus status'", g.ID)
+		refusal = fmt.Sprintf("group %d was not removed, so Matriarch registers it automatically: see 'matriarch "+
+			"citus status'", g.ID)
 	default:
 		return ReturnPlan{view.MissingSlotWarnings(st.State, o.Group), r, o}, nil
 	}
@@ -93,7 +94,8 @@ func (p ReturnPlan) Run(ctx context.Context) error {
 	})
 	if err != nil {
 		return &ops.UnfinishedError{Detail: fmt.Sprintf(
-			"group %d is taken back, but not registered after %s: see 'matriarch citus status'", id, p.o.Timeout)}
+			"group %d was added back, but is still not in pg_dist_node after %s: see 'matriarch citus status'",
+			id, fsm.FormatDuration(p.o.Timeout))}
 	}
 	return nil
 }

@@ -159,9 +159,10 @@ func FetchActiveJobs(ctx context.Context, r *ops.Runner, o MoveOptions) (Jobs, e
 }
 
 // StopRebalance cancels the Citus background jobs that are moving shards. Shards that were moved stay where they are.
-func StopRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) error {
-	_, err := callLeader(ctx, r, admin.CitusStop, admin.CitusRequest{Database: o.Database})
-	return err
+// It returns the cancelled jobs; it is not an error if there are none.
+func StopRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (Jobs, error) {
+	answers, err := callLeader(ctx, r, admin.CitusStop, admin.CitusRequest{Database: o.Database})
+	return answers.Jobs(), err
 }
 
 // WatchOptions are the options of WatchJobs.
@@ -180,8 +181,8 @@ func WatchJobs(ctx context.Context, r *ops.Runner, jobs Jobs, o WatchOptions) (A
 		all, err := admin.CitusProgress.Send(ctx, r.Client, rpc.Nearest, admin.CitusRequest{Database: o.Database})
 		if ctx.Err() != nil {
 			return nil, &ops.UnfinishedError{
-				Detail: "not finished; it continues in the background: " +
-					"'matriarch citus rebalance --watch' shows it again",
+				Detail: "the shard moves are not finished and continue in the background: follow them with " +
+					"'matriarch citus rebalance --watch'",
 			}
 		}
 		answers := slices.DeleteFunc(Answers(all), func(a admin.CitusAnswer) bool { return jobs[a.Database] == 0 })
@@ -208,7 +209,7 @@ func checkJobsFinished(answers Answers) error {
 	var failures DatabaseErrors
 	for _, a := range answers {
 		if j := a.Progress.Job; j.State != citus.JobFinished {
-			state := fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID, j.State)
+			state := fmt.Sprintf("database %s: rebalance job %d ended in state %s", a.Database, j.ID, j.State)
 			failures = append(failures, strings.Join(slices.Insert(citusview.DescribeEach(j.Errors), 0, state), ": "))
 		}
 	}

@@ -44,7 +44,8 @@ func TestFailedJobIsAnError(t *testing.T) {
 		t.Error(err)
 	}
 	err := checkJobsFinished(Answers{finished, progressOf("b", 2, "failed", plan.TaskFailed.With(3, 30, "no such host"))})
-	const want = "database b: job 2 is failed: task 3, tried again 30 times: no such host"
+	const want = "database b: rebalance job 2 ended in state failed: rebalance task 3 failed (retries: 30): no such " +
+		"host"
 	if _, ok := errors.AsType[DatabaseErrors](err); !ok || err.Error() != want {
 		t.Error(err)
 	}

@@ -15,58 +15,65 @@ import (
 
 // These fragments occur in several sentences.
 const (
-	foreignRow   = "row $1 at $2 belongs to group $3, which the cluster does not have: "
-	ownerRefused = "role $1 owns table $2, and Citus cannot log in as it to group $3 at $4: making, copying and " +
-		"moving tables fails for all roles; "
+	foreignRow   = "pg_dist_node row $1 at $2 belongs to group $3, which is not part of this cluster: "
+	ownerRefused = "role $1 owns table $2, but Citus cannot log in as that role to group $3 at $4, so creating, " +
+		"copying and moving shards fails for all roles; "
 )
 
 // sentences holds the message template for each kind of result of a Citus metadata check. $1 to $9 are placeholders for
 // the result's arguments.
 var sentences = map[plan.FindingCode]string{
-	plan.ExtensionMissing:      "group $1 lacks the database, the extension or table matriarch.conductor",
-	plan.CoordinatorRowMissing: "coordinator has no row; wanted $1",
-	plan.PrimaryRowMissing:     "group $1 has no row; wanted $2",
-	plan.StandbyRowMissing:     "standby $2 of group $1 has no row",
-	plan.GroupSequenceBehind:   "pg_dist_groupid_seq is not past group $1",
-	plan.RowInactive:           "row $1 of group $2 at $3 is inactive or without metadata",
-	plan.RowSurplus:            "row $1 of group $2 at $3 must be removed",
-	plan.RowDeleted:            "row $1 at $2 missing on the coordinator",
-	plan.RowWrong:              "row $1 was $rows",
-	plan.AddressWrong:          "row $1 of group $2 led to $3; wanted $4",
-	plan.CopyAddressWrong:      "row $1 led to $3 in the copy of group $2; wanted $4",
-	plan.CopyRowMissing:        "row $1 at $3 missing in the copy of group $2",
-	plan.CopyRowSurplus:        "row $1 at $3 left over in the copy of group $2",
-	plan.PoolEntryWrong:        "pool entry of row $1 missing or different on group $2; wanted $3",
-	plan.PoolEntrySurplus:      "pool entry of row $1 left over on group $2",
-	plan.RecoveryDue:           "prepared transactions of group $1 due for recovery",
-	plan.BlocksUnrecorded:      "record the used sequence blocks of group $1",
+	plan.ExtensionMissing: "the database, the citus extension or schema matriarch is missing or out of date on " +
+		"group $1",
+	plan.CoordinatorRowMissing: "the coordinator has no row in pg_dist_node; expected $1",
+	plan.PrimaryRowMissing:     "group $1 has no row in pg_dist_node; expected $2",
+	plan.StandbyRowMissing:     "standby $2 of group $1 has no row in pg_dist_node",
+	plan.GroupSequenceBehind:   "pg_dist_groupid_seq must be advanced past group number $1",
+	plan.RowInactive:           "pg_dist_node row $1 of group $2 at $3 is inactive or has hasmetadata = false",
+	plan.RowSurplus:            "pg_dist_node row $1 of group $2 at $3 must be removed",
+	plan.RowDeleted:            "pg_dist_node row $1 at $2 is missing on the coordinator",
+	plan.RowWrong:              "pg_dist_node row $1 has wrong attributes: $rows",
+	plan.AddressWrong:          "pg_dist_node row $1 of group $2 points to $3; expected $4",
+	plan.CopyAddressWrong:      "pg_dist_node row $1 points to $3 on group $2; expected $4",
+	plan.CopyRowMissing:        "pg_dist_node row $1 at $3 is missing on group $2",
+	plan.CopyRowSurplus:        "pg_dist_node row $1 at $3 on group $2 does not match the coordinator's metadata",
+	plan.PoolEntryWrong:        "pg_dist_poolinfo entry for node ID $1 is missing or wrong on group $2; expected $3",
+	plan.PoolEntrySurplus:      "pg_dist_poolinfo entry for node ID $1 is no longer needed on group $2",
+	plan.RecoveryDue:           "prepared transactions of group $1 are due for recovery",
+	plan.BlocksUnrecorded:      "the sequence ranges that group $1 has used must be recorded",
 
-	plan.WrongServer: "server of group $1 at $2 is not the wanted primary (in recovery $3, timeline $4, wanted $5)",
-	plan.DatabaseDropped: "group $1 at $2 has no database $3 any more: it was dropped, and Matriarch creates a " +
-		"database only once; create it there yourself, or take it off the list: 'matriarch config set databases=...'",
-	plan.WrongLocalGroup: "server of group $1 calls itself group $2: it was registered elsewhere before",
+	plan.WrongServer: "the server of group $1 at $2 is not the expected primary (in recovery: $3, timeline $4, " +
+		"expected timeline $5)",
+	plan.DatabaseDropped: "database $3 was dropped on group $1 at $2, and Matriarch does not recreate dropped " +
+		"databases: create it there manually, or stop managing it with 'matriarch config set databases=...'",
+	plan.WrongLocalGroup: "the primary of group $1 has group number $2 in pg_dist_local_group: it was previously " +
+		"registered as another group",
 	// Activating the node by hand would reset the worker's sequences to values that it has already used.
-	plan.MetadataLost: "server of group $1 is registered but holds no metadata: restore it, or have Matriarch " +
-		"activate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = $2 on the coordinator",
-	plan.MemberIsClone: "row $1 registers $2, a member of group $3, as a Citus clone: do not promote it; " +
+	plan.MetadataLost: "the primary of group $1 is registered in pg_dist_node but has no Citus metadata: restore it, " +
+		"or have Matriarch reactivate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = $2 on " +
+		"the coordinator",
+	plan.MemberIsClone: "pg_dist_node row $1 registers $2, a member of group $3, as a Citus clone: do not promote " +
+		"it; " +
 		"run SELECT citus_remove_clone_node('$4', $5) on the coordinator",
-	plan.MemberHasShards: "row $1 registers $2, a member of group $3, as the primary of group $4, so $2 may have " +
+	plan.MemberHasShards: "pg_dist_node row $1 registers $2, a member of group $3, as the primary of group $4, so $2 " +
+		"may have " +
 		"the only copy of shards: keep its data, and see 'matriarch runbook citus-metadata'",
 	plan.ForeignClone: foreignRow + "it is a Citus clone; remove it with citus_remove_clone_node('$4', $5)",
 	plan.ForeignPrimary: foreignRow + "move its shards away with citus_drain_node('$4', $5), then remove it with " +
 		"citus_remove_node('$4', $5)",
 	plan.ForeignSecondary:     foreignRow + "remove it with citus_remove_node('$4', $5)",
-	plan.OwnerCannotLogIn:     ownerRefused + "run ALTER ROLE $5 LOGIN there and on all other groups",
-	plan.OwnerWithoutLinkRole: ownerRefused + "run GRANT " + pgconf.LinkRole + " TO $5 there",
-	plan.OwnerWithoutPassword: ownerRefused + "put its password into pg_dist_authinfo on every node",
-	plan.PoolsFail:            "Citus does not get through the connection pool of $pools",
-	plan.TaskFailed:           "task $1, tried again $2 times: $3",
+	plan.OwnerCannotLogIn:     ownerRefused + "run ALTER ROLE $5 LOGIN on every group",
+	plan.OwnerWithoutLinkRole: ownerRefused + "run GRANT " + pgconf.LinkRole + " TO $5 on that group",
+	plan.OwnerWithoutPassword: ownerRefused + "add the role's password to pg_dist_authinfo on every node",
+	plan.PoolsFail:            "Citus cannot connect through the connection pool of $pools",
+	plan.TaskFailed:           "rebalance task $1 failed (retries: $2): $3",
 
-	plan.NoCoordinator: "the coordinator has no primary, so its rows cannot be compared",
-	plan.RowAwaitsPrimaries: "group $1 has no row: Citus adds one only when each group that is registered has a " +
-		"primary, and group $2 has none",
-	plan.RowAwaitsSync: "group $1 has no row yet: Citus adds one as soon as all others answer and are in sync",
-	plan.SyncPending:   "Citus has not synced the metadata of group $1 yet",
+	plan.NoCoordinator: "the coordinator has no primary, so pg_dist_node cannot be checked",
+	plan.RowAwaitsPrimaries: "group $1 is not in pg_dist_node yet: Citus can add a group only while every registered " +
+		"group has a primary (groups without a primary: $2)",
+	plan.RowAwaitsSync: "group $1 is not in pg_dist_node yet: Citus can add a group only when all other groups are " +
+		"reachable and in sync",
+	plan.SyncPending: "Citus has not synced the metadata of group $1 yet",
 	plan.AdoptionAwaited: "group $1 ($2) is not managed yet: run 'matriarch join --adopt' on the host of its " +
 		"primary, and start matriarch there",
 	plan.RestoreAwaited: "group $1 ($2) is not managed yet: run 'matriarch join --from-backup --group $1' on a new " +
@@ -74,16 +81,16 @@ var sentences = map[plan.FindingCode]string{
 	plan.RowsLocked: "pg_dist_node is locked in $holder",
 
 	plan.ReadFailed:      "$1",
-	plan.NoPrimary:       "group $1 has no primary now",
-	plan.DatabaseGone:    "the database was dropped there",
-	plan.DatabasePending: "the database does not exist there yet",
+	plan.NoPrimary:       "group $1 has no primary",
+	plan.DatabaseGone:    "the database was dropped on this server",
+	plan.DatabasePending: "the database does not exist on this server yet",
 
 	plan.UnexpectedPrimary: "the server of group $1 at $2 is not the expected primary",
-	plan.AddressStale:      "row $1 of group $2 leads to $3 in the copy of group $4, wanted $5",
-	plan.Unsynced:          "metadata of group $1 is not in sync",
-	plan.MovesUnknown:      "cannot tell whether shards move: $1",
+	plan.AddressStale:      "pg_dist_node row $1 of group $2 points to $3 on group $4; expected $5",
+	plan.Unsynced:          "the Citus metadata of group $1 is not in sync",
+	plan.MovesUnknown:      "cannot determine whether shards are moving: $1",
 	plan.JobActive:         "rebalance job $1 of database $2 is $3, $4 of $5 moves done",
-	plan.ShardMoving:       "shard $1 of $2 in database $3 moves from $4 to $5",
+	plan.ShardMoving:       "shard $1 of table $2 in database $3 is moving from $4 to $5",
 }
 
 // Describe returns the message for one result of a Citus metadata check, prefixed with the database's name if the
@@ -148,5 +155,5 @@ func describeRows(rows []plan.Row) string {
 		}
 		out = append(out, fmt.Sprintf("%s %s of group %d in cluster %s", state, r.Role, r.Group, r.Cluster))
 	}
-	return strings.Join(out, "; wanted ")
+	return strings.Join(out, "; expected ")
 }

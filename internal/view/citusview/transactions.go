@@ -5,31 +5,34 @@ import (
 	"time"
 
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 )
 
 // DescribePrepared describes a transaction that has stayed prepared for a long time, and says how it can be ended.
 func DescribePrepared(x plan.Prepared) string {
-	what := fmt.Sprintf("prepared transaction %s of user %s in database %s keeps its locks on group %d at %s for %s",
-		pgconf.QuoteLiteral(x.GID), x.User, x.Database, x.Group, x.Node, time.Duration(x.Seconds)*time.Second)
+	what := fmt.Sprintf("prepared transaction %s of user %s in database %s has held its locks on group %d at %s for %s",
+		pgconf.QuoteLiteral(x.GID), x.User, x.Database, x.Group, x.Node,
+		fsm.FormatDuration(time.Duration(x.Seconds)*time.Second))
 	switch initiator := plan.InitiatorOf(x.GID); {
 	case initiator == "":
-		return what + ": if its client does not end it, " + preparedRemedy(x.GID)
+		return what + ": if its client does not finish it, " + preparedRemedy(x.GID)
 	case x.Listed:
-		return what + ": it ends by itself when group " + initiator +
-			", which began it, and this group both have a primary that answers; do not end it by hand"
+		return what + ": it is resolved automatically when this group and group " + initiator +
+			", which started it, both have a reachable primary; do not commit or roll it back manually"
 	}
-	return what + ": Citus began it, and Matriarch does not resolve it because the database is not listed: " +
-		"'matriarch config set databases=...' with " + x.Database + " added resolves it"
+	return what + ": Citus started it, but Matriarch resolves it only in managed databases: add " + x.Database + " " +
+		"with 'matriarch config set databases=...'"
 }
 
 // preparedRemedy says how to end a prepared transaction. It advises against ending a transaction that Citus began,
 // because only the group that began a distributed transaction knows whether it committed.
 func preparedRemedy(gid string) string {
 	if initiator := plan.InitiatorOf(gid); initiator != "" {
-		return fmt.Sprintf("group %s began it and Matriarch resolves it there: do not end it by hand", initiator)
+		return fmt.Sprintf("group %s started this transaction and Matriarch resolves it automatically: do not commit "+
+			"or roll it back manually", initiator)
 	}
-	return fmt.Sprintf("ROLLBACK PREPARED %s there ends it, or COMMIT PREPARED %[1]s", pgconf.QuoteLiteral(gid))
+	return fmt.Sprintf("run ROLLBACK PREPARED %s or COMMIT PREPARED %[1]s on that server", pgconf.QuoteLiteral(gid))
 }
 
 // DescribeHolder describes a transaction that holds a blocking lock, including its server and its database.
@@ -39,7 +42,7 @@ func DescribeHolder(h plan.LockHolder) string {
 
 // DescribeTransaction describes a transaction that holds a blocking lock, without naming its server or its database.
 func DescribeTransaction(h plan.LockHolder) string {
-	age := h.Age.Round(time.Millisecond)
+	age := fsm.FormatDuration(h.Age.Round(time.Millisecond))
 	if h.GID != "" {
 		return fmt.Sprintf("prepared transaction %s, user %s, %s old", pgconf.QuoteLiteral(h.GID), h.User, age)
 	}
@@ -59,7 +62,7 @@ func DescribeRemedy(h plan.LockHolder) string {
 	case h.GID != "":
 		return preparedRemedy(h.GID)
 	case h.Move:
-		return "SELECT citus_rebalance_stop() on the coordinator ends it"
+		return "to cancel the move, run SELECT citus_rebalance_stop() on the coordinator"
 	}
-	return fmt.Sprintf("SELECT pg_terminate_backend(%d) there ends it", h.Pid)
+	return fmt.Sprintf("to terminate the session, run SELECT pg_terminate_backend(%d) on that server", h.Pid)
 }
