@@ -341,7 +341,7 @@ func (p Parameters) Validate() error {
 func validateAuthLines(key string, lines []string) error {
 	for i, line := range lines {
 		if err := validateAuthLine(line); err != nil {
-			return fmt.Errorf("invalid line %s[%d]: %w", key, i, err)
+			return fmt.Errorf("invalid pg_%s.conf line (number %d in the list): %w", key, i+1, err)
 		}
 	}
 	return nil

@@ -144,7 +144,7 @@ func fetchMetrics(ctx context.Context, apiAddr string) (string, error) {
 	defer resp.Body.Close()
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 4<<20))
 	if err == nil && resp.StatusCode != http.StatusOK {
-		err = fmt.Errorf("answered %s", resp.Status)
+		err = fmt.Errorf("the server returned HTTP status %s", resp.Status)
 	}
 	return string(b), err
 }

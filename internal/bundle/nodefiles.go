@@ -16,11 +16,11 @@ var validFileName = regexp.MustCompile(`^\w[\w.-]{0,63}(/\w[\w.-]{0,63}){0,3}$`)
 // too many files, or if a name is not a plain relative path that stays within that node's directory in the archive.
 func CheckNodeFiles(files map[string]string) error {
 	if len(files) > maxNodeFiles {
-		return fmt.Errorf("it sent %d files, and at most %d are allowed", len(files), maxNodeFiles)
+		return fmt.Errorf("the node sent %d files, but at most %d are allowed", len(files), maxNodeFiles)
 	}
 	for name := range files {
 		if !validFileName.MatchString(name) {
-			return fmt.Errorf("it sent a file with the invalid name %.80q", name)
+			return fmt.Errorf("the node sent a file with the invalid name %.80q", name)
 		}
 	}
 	return nil

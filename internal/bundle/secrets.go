@@ -36,8 +36,9 @@ type Secrets struct {
 func HostSecrets(cfg config.Config) (Secrets, error) {
 	credentials, err := readKeysAndPasswords(cfg)
 	if err != nil {
-		const hint = "run as the user that runs the node"
-		return Secrets{}, fmt.Errorf("read the secrets that must not get out: %w: %s", err, hint)
+		const hint = "run the command as the user that runs the node"
+		return Secrets{}, fmt.Errorf("could not read the secrets that must be redacted from the bundle: %w: %s",
+			err, hint)
 	}
 	for _, file := range []string{cfg.API.TokenFile, cfg.API.PasswordFile} {
 		if file != "" {

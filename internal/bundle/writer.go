@@ -39,7 +39,7 @@ func (w *Writer) Add(name, content string) error {
 		_, err = io.WriteString(w.tar, content)
 	}
 	if err != nil {
-		return fmt.Errorf("add %s to the archive: %w", name, err)
+		return fmt.Errorf("could not add %s to the support bundle: %w", name, err)
 	}
 	return nil
 }
@@ -47,7 +47,7 @@ func (w *Writer) Add(name, content string) error {
 // Close finishes the archive. It does not close the underlying io.Writer.
 func (w *Writer) Close() error {
 	if err := errors.Join(w.tar.Close(), w.gz.Close()); err != nil {
-		return fmt.Errorf("end the archive: %w", err)
+		return fmt.Errorf("could not finish writing the support bundle: %w", err)
 	}
 	return nil
 }

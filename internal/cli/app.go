@@ -26,10 +26,10 @@ const defaultConfigFile = "/etc/matriarch/matriarch.yml"
 
 const globalHelp = `
 GLOBAL OPTIONS:
-   --config FILE             the node's configuration (default: "` + defaultConfigFile + `") [$MATRIARCH_CONFIG]
-   --context NAME            work as a user on a cluster that 'matriarch login' saved
+   --config FILE             the node's configuration file (default: "` + defaultConfigFile + `") [$MATRIARCH_CONFIG]
+   --context NAME            connect with a login context that 'matriarch login' saved
    --output table|json|yaml  how to print the result (default: "table")
-   --color WHEN              colour troubles: auto, always or never (default: "auto")
+   --color WHEN              highlight problems in color: auto, always or never (default: "auto")
 `
 
 var (
@@ -63,10 +63,10 @@ func effectOf(name string) cmdutil.Effect {
 // replacementHints maps commands of other tools, such as patronictl, to a hint that names the equivalent matriarch
 // command.
 var replacementHints = map[string]string{
-	"pause": "'matriarch maintenance begin' leaves PostgreSQL alone, " +
-		"'matriarch config set --group N automatic_failover=false' only keeps the primary where it is",
-	"resume": "'matriarch maintenance end', or 'matriarch config set --group N automatic_failover=true'",
-	"query":  "'matriarch psql' opens psql on a group's primary",
+	"pause": "use 'matriarch maintenance begin' to stop managing PostgreSQL, or 'matriarch config set --group N " +
+		"automatic_failover=false' to turn off only automatic failover",
+	"resume": "use 'matriarch maintenance end', or 'matriarch config set --group N automatic_failover=true'",
+	"query":  "use 'matriarch psql' to run queries on the primary",
 
 	"maintenance start": "'matriarch maintenance begin'",
 	"maintenance on":    "'matriarch maintenance begin'",
@@ -104,18 +104,19 @@ func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 
 func newApp(f *cmdutil.Factory) *cli.App {
 	app := &cli.App{
-		Name: "matriarch", HelpName: "matriarch", Usage: "keeps a PostgreSQL and Citus cluster alive",
+		Name: "matriarch", HelpName: "matriarch", Usage: "high availability for PostgreSQL and Citus",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "config", Usage: "the node's configuration `FILE`", Value: defaultConfigFile,
 				EnvVars: []string{"MATRIARCH_CONFIG"},
 			},
-			cmdutil.StringFlag("context", "work as a user on the cluster that 'matriarch login' saved as `NAME`"),
+			cmdutil.StringFlag("context", "connect with the login context `NAME` that 'matriarch login' saved"),
 			&cli.StringFlag{
 				Name: "output", Aliases: []string{"o"}, Usage: "print in this `FORMAT`: table, json or yaml",
 				Value: "table",
 			},
-			&cli.StringFlag{Name: "color", Usage: "`WHEN` to colour troubles: auto, always or never", Value: "auto"},
+			&cli.StringFlag{Name: "color", Usage: "`WHEN` to highlight problems in color: auto, always or never",
+				Value: "auto"},
 		},
 		Commands: slices.Concat(
 			access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), host.Commands(f),
@@ -240,7 +241,7 @@ func requireSubcommand(c *cli.Context) error {
 	for _, sub := range c.Command.Subcommands {
 		names = append(names, sub.Name)
 	}
-	return cmdutil.Usagef("say which: %s", strings.Join(names, ", "))
+	return cmdutil.Usagef("a subcommand is required: %s", strings.Join(names, ", "))
 }
 
 // unknownCommandError returns the usage error for an unknown command or subcommand. The error suggests a similar

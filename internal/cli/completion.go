@@ -26,7 +26,7 @@ var completionScripts embed.FS
 func completionCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "completion", Usage: "print a shell completion script", ArgsUsage: "SHELL",
-		Description: "SHELL is bash, fish or zsh. The packages install the scripts already.\n" +
+		Description: "SHELL is bash, fish or zsh. The distribution packages already install these scripts.\n" +
 			"Example:\n   matriarch completion bash > /etc/bash_completion.d/matriarch",
 		Action: func(c *cli.Context) error {
 			script, err := completionScripts.ReadFile("shells/" + c.Args().First())

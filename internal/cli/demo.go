@@ -22,11 +22,10 @@ import (
 
 func demoCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "demo", Usage: "seven nodes on this machine: start, kill, count what survived",
-		Description: "Without a command: the whole show. It starts a cluster on loopback addresses, writes to it, " +
-			"kills the postmaster of a worker's primary and then\n" +
-			"a whole coordinator node, counts, and leaves nothing behind. " +
-			"Exit code 1 if a single acknowledged write is missing.\n" +
+		Name: "demo", Usage: "run a seven-node cluster on this machine, and demonstrate failovers",
+		Description: "Without a subcommand, runs the whole demo: starts a cluster on loopback addresses, writes to " +
+			"it, kills the postmaster of a worker's primary and then a whole coordinator node, counts the rows, " +
+			"and removes the cluster. The exit code is 1 if any acknowledged write is missing.\n" +
 			"Example:\n   matriarch demo\n   matriarch demo up && matriarch demo kill work1-1",
 		Flags:  demoFlags(cmdutil.BoolFlag("keep", "leave the nodes running at the end")),
 		Before: cmdutil.RefuseContext,
@@ -44,16 +43,16 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		{
 			Name: "up", Usage: "start all nodes and wait until they are healthy",
-			Description: "Makes the nodes by the same commands that real hosts use.\nExample:\n" +
-				"   matriarch demo up --dir /var/tmp/demo",
-			Flags: demoFlags(cmdutil.BoolFlag("keep", "start the nodes that are in the directory already")),
+			Description: "Creates the nodes with the same commands that you would use on real hosts.\n" +
+				"Example:\n   matriarch demo up --dir /var/tmp/demo",
+			Flags: demoFlags(cmdutil.BoolFlag("keep", "start the existing nodes of the demo directory")),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
 				return startDemo(c.Context, f, d, c.Bool("keep"))
 			}),
 		},
 		{
-			Name: "down", Usage: "end all nodes and remove their directory",
-			Description: "Kills whatever runs. With --keep it stops everything cleanly and leaves the files.\n" +
+			Name: "down", Usage: "kill all nodes and delete the demo directory",
+			Description: "Kills all processes of the demo. With --keep, stops them cleanly and keeps the files.\n" +
 				"Example:\n   matriarch demo down",
 			Flags: demoFlags(cmdutil.BoolFlag("keep", "stop cleanly and keep the files, for 'up --keep'")),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
@@ -68,19 +67,20 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 			}),
 		},
 		{
-			Name: "status", Usage: "show where everything is and what runs",
-			Description: "Shows per node its group, address, directories, log and the pids of agent, " +
-				"sentinel and postmaster (0: it does not run).\nExample:\n   matriarch demo status --output json",
+			Name: "status", Usage: "show the addresses, directories and processes of the nodes",
+			Description: "Shows each node's group, address, directories and log file, and the process IDs of its " +
+				"agent, sentinel and postmaster (0 or - if not running).\n" +
+				"Example:\n   matriarch demo status --output json",
 			Flags:  demoFlags(cmdutil.GridFlag(demoHeader)),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error { return showDemo(c.Context, f, d) }),
 		},
 		{
-			Name: "measure", Usage: "repeat the outages and print medians",
-			Description: "Each run starts a new cluster, watches it idle, " +
-				"kills the postmaster of a worker's primary, then that whole node, then the coordinator's\n" +
-				"primary node, all under writes. Takes about a minute a run.\nExample:\n" +
-				"   matriarch demo measure --runs 5 --output json",
-			Flags: demoFlags(&cli.IntFlag{Name: "runs", Usage: "how many", Value: 5}),
+			Name: "measure", Usage: "run the demo repeatedly, and print the median outage times",
+			Description: "Each run starts a new cluster and measures it while idle. Then, while a client writes, " +
+				"it kills the postmaster of a worker's primary, a whole worker node, and the coordinator's primary " +
+				"node. A run takes about a minute.\n" +
+				"Example:\n   matriarch demo measure --runs 5 --output json",
+			Flags: demoFlags(&cli.IntFlag{Name: "runs", Usage: "number of runs", Value: 5}),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
 				return measureDemo(c.Context, f, d, c.Int("runs"))
 			}),
@@ -92,8 +92,9 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		{
 			Name: "start", Usage: "start a node", ArgsUsage: "NODE", Flags: demoFlags(),
-			Description: "Starts the agent, which starts the rest.\nExample:\n   matriarch demo start work1-1",
-			Action:      withDemo(f, func(c *cli.Context, d *demo.Demo) error { return d.Start(c.Args().First()) }),
+			Description: "Starts the node's agent, which starts the sentinel and PostgreSQL.\n" +
+				"Example:\n   matriarch demo start work1-1",
+			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error { return d.Start(c.Args().First()) }),
 		},
 		{
 			Name: "stop", Usage: "stop a node cleanly", ArgsUsage: "NODE", Flags: demoFlags(),
@@ -107,8 +108,7 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 		},
 		{
 			Name: "kill", Usage: "kill a node with SIGKILL", ArgsUsage: "NODE",
-			Description: "Kills everything of the node in one go: " +
-				"agent, sentinel, postmaster and all its processes.\n" +
+			Description: "Kills all processes of the node at the same time: agent, sentinel and PostgreSQL.\n" +
 				"Example:\n   matriarch demo kill work1-1\n   matriarch demo kill work1-1 --only postmaster",
 			Flags: demoFlags(cmdutil.StringFlag("only", "kill one process: `agent`, sentinel or postmaster")),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
@@ -163,7 +163,7 @@ func startDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, keep bool)
 	case errors.Is(err, demo.ErrExists):
 		return err
 	case err != nil:
-		return fmt.Errorf("%w; 'matriarch demo down' ends what was started", err)
+		return fmt.Errorf("%w; run 'matriarch demo down' to remove the nodes that were started", err)
 	}
 	fmt.Fprintf(f.Err, "all nodes are healthy and registered after %.1f s\n", took.Seconds())
 	return nil
@@ -180,7 +180,7 @@ func showDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo) error {
 func demoFlags(more ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
 		&cli.StringFlag{
-			Name: "dir", Usage: "`DIR` for everything of the demo", Value: defaultDemoDir(),
+			Name: "dir", Usage: "`DIR` for all files of the demo", Value: defaultDemoDir(),
 			DefaultText: "matriarch-demo in $TMPDIR or /var/tmp",
 		},
 		&cli.StringFlag{
@@ -210,8 +210,8 @@ func renderDemo(w tty.Stream, nodes []demo.NodeStatus) {
 		})
 	}
 	render.Grid(w, demoHeader, rows, "Group", "Agent", "Sentinel", "Postmaster")
-	fmt.Fprintln(w, "On the address of every node: port 6433 leads clients to the coordinator's primary, "+
-		"6434 to any worker's, 6435 to the coordinator's standbys.")
+	fmt.Fprintln(w, "Proxy ports on every node: 6433 for the coordinator's primary, 6434 for any worker's primary, "+
+		"6435 for the coordinator's standbys.")
 }
 
 func formatPID(pid int) string {
@@ -223,7 +223,7 @@ func formatPID(pid int) string {
 
 func measureDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, runs int) error {
 	if runs < 1 || runs > 1000 {
-		return cmdutil.Usagef("runs %d must be 1 to 1000", runs)
+		return cmdutil.Usagef("--runs %d must be between 1 and 1000", runs)
 	}
 	m, err := d.Measure(ctx, runs)
 	if err != nil {
@@ -235,10 +235,10 @@ func measureDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, runs int
 			"write gap, worker postmaster killed", fmt.Sprintf("%d ms", m.WorkerPostmasterGapMS),
 			"write gap, worker node killed", fmt.Sprintf("%d ms", m.WorkerNodeGapMS),
 			"write gap, coordinator node killed", fmt.Sprintf("%d ms", m.CoordinatorNodeGapMS),
-			"up until healthy and registered", fmt.Sprintf("%.1f s", float64(m.UpMS)/1000),
+			"time until the cluster is healthy", fmt.Sprintf("%.1f s", float64(m.UpMS)/1000),
 			"memory of agent and sentinel",
-			fmt.Sprintf("%.1f MB, the greatest of the seven nodes", float64(m.RSSKB)/1024),
-			"idle CPU of all seven",
+			fmt.Sprintf("%.1f MB, maximum of the seven nodes", float64(m.RSSKB)/1024),
+			"idle CPU of all seven nodes",
 			fmt.Sprintf("%.1f %% of a core; with PostgreSQL %.1f %%", m.IdleCPU, m.IdleCPUWithServer),
 			"acknowledged writes", fmt.Sprintf("%d, lost %d", m.Acknowledged, m.Lost),
 		)

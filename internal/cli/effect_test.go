@@ -73,10 +73,10 @@ func newDryRunFake() *clitest.Fake {
 }
 
 func TestDryRunChangesNothing(t *testing.T) {
-	// These commands need files or a special state, and have their dry runs tested in their own packages or below.
+	// These commands need files or a special state, and have their dry runs tested in their own packages or end to end.
 	covered := []string{
-		"config apply", "config edit", "config import", "config rollback", "context remove", "demo down", "demo kill",
-		"demo stop", "recover", "restore", "snapshot restore", "uninstall",
+		"config apply", "config edit", "config import", "config rollback", "context remove",
+		"demo down", "demo kill", "demo stop", "recover", "restore", "snapshot restore", "uninstall",
 	}
 	inMaintenance := func(f *clitest.Fake) {
 		f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{At: viewtest.Now} })

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"matriarch/fsm"
 	"matriarch/internal/demo/process"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
@@ -71,7 +72,7 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 }
 
 // ErrExists means that the directory already contains a demo.
-var ErrExists = errors.New("there is a demo already")
+var ErrExists = errors.New("a demo already exists")
 
 // Up creates and starts all nodes, waits until the cluster is healthy, and returns the elapsed time. If the directory
 // already contains a demo, Up restarts its nodes if keep is true, and otherwise returns ErrExists.
@@ -79,7 +80,7 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	began := time.Now()
 	nodes := d.Nodes()
 	if d.Exists() && nodes[0].isConfigured() && !keep {
-		return 0, fmt.Errorf("%w in %s: end it with 'matriarch demo down', or start it again with --keep",
+		return 0, fmt.Errorf("%w in %s: remove it with 'matriarch demo down', or start it again with --keep",
 			ErrExists, d.cfg.Dir)
 	}
 	if err := d.createDirs(); err != nil {
@@ -125,7 +126,8 @@ func (d *Demo) Start(name string) error {
 		return err
 	}
 	if !n.isConfigured() {
-		return fmt.Errorf("start %s: there is no demo in %s: 'matriarch demo up' makes it", name, d.cfg.Dir)
+		return fmt.Errorf("cannot start %s: there is no demo in %s: create one with 'matriarch demo up'",
+			name, d.cfg.Dir)
 	}
 	if ids, err := n.currentPids(); err != nil || ids.Agent != 0 {
 		return err
@@ -159,8 +161,8 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 		if len(n.filterProcesses(all)) == 0 {
 			return nil
 		}
-		return fmt.Errorf("stop %s: its agent does not run, so its PostgreSQL cannot be stopped cleanly: "+
-			"start it first, or kill the node", n.Name)
+		return fmt.Errorf("cannot stop %s cleanly, because its agent is not running: start the node first, or kill "+
+			"it", n.Name)
 	}
 	if err := process.Signal(ids.Agent, syscall.SIGINT); err != nil {
 		return err
@@ -172,7 +174,7 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 		return len(left) == 0, err
 	})
 	if err != nil {
-		return fmt.Errorf("stop %s: it has not ended after %s: see %s", n.Name, wait, n.logFile())
+		return fmt.Errorf("node %s has not stopped after %s: see %s", n.Name, fsm.FormatDuration(wait), n.logFile())
 	}
 	return nil
 }
@@ -195,10 +197,10 @@ func (d *Demo) Kill(name, processName string) error {
 		"agent": ids.Agent, "sentinel": ids.Sentinel, "postmaster": ids.Postmaster,
 	}[processName]
 	if !known {
-		return fmt.Errorf("kill %s: --only %q must be agent, sentinel or postmaster", name, processName)
+		return fmt.Errorf("cannot kill %s: --only %q must be agent, sentinel or postmaster", name, processName)
 	}
 	if pid == 0 {
-		return fmt.Errorf("kill %s: its %s does not run", name, processName)
+		return fmt.Errorf("cannot kill %s: its %s is not running", name, processName)
 	}
 	return process.Signal(pid, syscall.SIGKILL)
 }
@@ -224,7 +226,7 @@ func (d *Demo) Down(ctx context.Context, keep bool) error {
 		return err
 	}
 	if err := os.RemoveAll(d.cfg.Dir); err != nil {
-		return fmt.Errorf("remove the demo: %w", err)
+		return fmt.Errorf("could not remove the demo: %w", err)
 	}
 	return nil
 }

@@ -130,18 +130,18 @@ func (d *Demo) Exists() bool {
 func (d *Demo) createDirs() error {
 	entries, err := os.ReadDir(d.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("demo directory: %w", err)
+		return fmt.Errorf("could not prepare the demo directory: %w", err)
 	}
 	if len(entries) > 0 && !d.Exists() {
-		return fmt.Errorf("demo directory %s is not empty and not of a demo: name another with --dir", d.cfg.Dir)
+		return fmt.Errorf("directory %s is not empty and does not contain a demo: choose another with --dir", d.cfg.Dir)
 	}
 	for _, n := range d.Nodes() {
 		if err := os.MkdirAll(n.dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's user must traverse it
-			return fmt.Errorf("demo directory: %w", err)
+			return fmt.Errorf("could not prepare the demo directory: %w", err)
 		}
 	}
 	if err := os.WriteFile(filepath.Join(d.cfg.Dir, markerFile), nil, 0o600); err != nil {
-		return fmt.Errorf("demo directory: %w", err)
+		return fmt.Errorf("could not prepare the demo directory: %w", err)
 	}
 	return nil
 }
@@ -150,14 +150,14 @@ func (d *Demo) createDirs() error {
 func (d *Demo) startAgent(n Node) error {
 	log, err := os.OpenFile(n.logFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644) //nolint:gosec // a log of a demo
 	if err != nil {
-		return fmt.Errorf("start %s: %w", n.Name, err)
+		return fmt.Errorf("could not start node %s: %w", n.Name, err)
 	}
 	defer log.Close()
 	cmd := exec.Command(d.cfg.Exe, "run", "--config", n.configFile()) //nolint:noctx // it outlives the caller
 	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("start %s: %w", n.Name, err)
+		return fmt.Errorf("could not start node %s: %w", n.Name, err)
 	}
 	go func() { _ = cmd.Wait() }() // Reap the process. Its log says why it ended.
 	return nil
@@ -173,7 +173,7 @@ func (d *Demo) bootstrap(ctx context.Context, n Node) (string, error) {
 		Token string `json:"token"`
 	}
 	if err := json.Unmarshal(out, &made); err != nil || made.Token == "" {
-		return "", fmt.Errorf("bootstrap %s: no token in its answer %q", n.Name, out)
+		return "", fmt.Errorf("bootstrap of node %s printed no join token: %q", n.Name, out)
 	}
 	return made.Token, nil
 }
@@ -200,7 +200,7 @@ func (d *Demo) openClient() (*admin.Client, error) {
 		}
 		return admin.Open(cfg)
 	}
-	return nil, errors.New("no node of the demo was made: start it with 'matriarch demo up'")
+	return nil, errors.New("the demo has no nodes: create them with 'matriarch demo up'")
 }
 
 // fetchCluster returns the cluster's current status.

@@ -114,7 +114,7 @@ func TestKillAll(t *testing.T) {
 		t.Error("a process elsewhere was killed")
 	default:
 	}
-	if err := d.Kill(n.Name, "postmaster"); err == nil || !strings.Contains(err.Error(), "does not run") {
+	if err := d.Kill(n.Name, "postmaster"); err == nil || !strings.Contains(err.Error(), "is not running") {
 		t.Error(err)
 	}
 }
@@ -156,7 +156,7 @@ func TestForeignDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := quiet(dir)
-	if _, err := d.Up(t.Context(), false); err == nil || !strings.Contains(err.Error(), "not empty and not of a demo") {
+	if _, err := d.Up(t.Context(), false); err == nil || !strings.Contains(err.Error(), "does not contain a demo") {
 		t.Errorf("up: %v", err)
 	}
 	if err := d.Down(t.Context(), false); err == nil {

@@ -25,7 +25,7 @@ type Measurements struct {
 	IdleCPUWithServer float64 `json:"idle_cpu_all_percent"` // all processes, including PostgreSQL
 	Lost              int     `json:"lost"`                 // of all runs together
 	Acknowledged      int     `json:"acknowledged"`         // of all runs together
-	RunResults        []Run   `json:"each"`
+	RunResults        []Run   `json:"run_results"`
 }
 
 // Run contains the measurements of one benchmark run: startup time, write gaps after failures, and idle resource usage.
@@ -48,7 +48,7 @@ const idleSampleTime = 10 * time.Second
 // write is missing.
 func (d *Demo) Measure(ctx context.Context, runs int) (Measurements, error) {
 	if d.Exists() {
-		return Measurements{}, fmt.Errorf("%w in %s: end it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
+		return Measurements{}, fmt.Errorf("%w in %s: remove it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
 	}
 	f := Measurements{Runs: runs}
 	for i := range runs {

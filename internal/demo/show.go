@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/demo/workload"
 	"matriarch/internal/poll"
 )
@@ -22,10 +23,10 @@ const (
 // Show runs the whole demo: it starts the cluster, causes two outages while a client writes, counts the rows, and
 // removes the cluster unless keep is set.
 func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
-	d.printf("Seven nodes start in %s: a coordinator group of three, two worker groups of two.", d.cfg.Dir)
+	d.printf("Starting seven nodes in %s: a coordinator group of three, and two worker groups of two.", d.cfg.Dir)
 	// Show removes its own cluster even after an interrupt, but never an existing one.
 	if d.Exists() {
-		return fmt.Errorf("%w in %s: end it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
+		return fmt.Errorf("%w in %s: remove it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
 	}
 	defer func() {
 		if !d.Exists() || (keep && err == nil) {
@@ -51,8 +52,8 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 		return err
 	}
 	if keep {
-		d.printf("The nodes keep running. Look at them with 'matriarch demo status --dir %[1]s', "+
-			"end them with 'matriarch demo down --dir %[1]s'.", d.cfg.Dir)
+		d.printf("The nodes keep running. Show them with 'matriarch demo status --dir %[1]s', and remove them with "+
+			"'matriarch demo down --dir %[1]s'.", d.cfg.Dir)
 	}
 	return nil
 }
@@ -79,7 +80,7 @@ func (d *Demo) runOutages(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.printf("Killing everything on %s, primary of the coordinator group, in one go.", coordinator.Name)
+	d.printf("Killing all processes of %s, primary of the coordinator group.", coordinator.Name)
 	gap2, err := d.causeOutage(ctx, w, coordinator, "")
 	if err != nil {
 		return err
@@ -97,11 +98,11 @@ func (d *Demo) runOutages(ctx context.Context) error {
 	d.printf("Write gap after the killed coordinator node:   %5d ms", gap2.Milliseconds())
 	d.printf("acknowledged %d, present %d, lost %d", t.Acknowledged, t.Present, t.Lost)
 	if t.Unknown > 0 {
-		d.printf("(%d further inserts ended without an answer; %d of them are there. Either outcome is correct.)",
+		d.printf("(Inserts that got no answer: %d, of which %d committed. Either outcome is correct.)",
 			t.Unknown, t.UnknownPresent)
 	}
 	if t.Lost > 0 || t.Unexpected > 0 {
-		return fmt.Errorf("%w: %d of %d are missing, %d rows are there that no client wrote",
+		return fmt.Errorf("%w: %d of %d are missing; rows that no client wrote: %d",
 			ErrLost, t.Lost, t.Acknowledged, t.Unexpected)
 	}
 	return nil
@@ -118,11 +119,11 @@ func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 		return nil, err
 	}
 	if strings.Contains(strings.ToLower(citus), "stand") {
-		d.printf("NOTE: this machine has no Citus. Its stand-in for tests is in use: %s", citus)
+		d.printf("NOTE: Citus is not installed, so a stand-in extension for tests is used: %s", citus)
 	} else {
-		d.printf("Citus is %s.", citus)
+		d.printf("Citus version: %s.", citus)
 	}
-	d.printf("A distributed table is there; a client inserts a row every %s through the coordinator.", writeInterval)
+	d.printf("Created a distributed table. A client inserts a row every %s through the coordinator.", writeInterval)
 	w := startWriter(ctx, dsn)
 	if err := waitWriting(ctx, w); err != nil {
 		w.Stop()
@@ -175,7 +176,7 @@ func (d *Demo) waitRecovered(ctx context.Context) error {
 		return f.Metadata != nil && f.Metadata.Synced, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the cluster has not recovered after %s: %s", healthyTimeout, last)
+		return fmt.Errorf("the cluster has not recovered after %s: %s", fsm.FormatDuration(healthyTimeout), last)
 	}
 	return err
 }

@@ -64,7 +64,7 @@ func retry(ctx context.Context, attempt func(context.Context) error) error {
 	var last error
 	err := poll.Until(wait, pollInterval, func() (bool, error) { last = attempt(wait); return last == nil, nil })
 	if err != nil {
-		return errors.Join(ctx.Err(), fmt.Errorf("asked for %s: %w", retryTimeout, last))
+		return errors.Join(ctx.Err(), fmt.Errorf("still failing after %s: %w", retryTimeout, last))
 	}
 	return nil
 }
@@ -73,7 +73,7 @@ func retry(ctx context.Context, attempt func(context.Context) error) error {
 func (d *Demo) waitFirstLeader(ctx context.Context, began time.Time) error {
 	p := newProgress(d.cfg.Out, began)
 	defer p.end()
-	p.show("first node starts")
+	p.show("starting the first node")
 	ctx, cancel := context.WithTimeout(ctx, retryTimeout)
 	defer cancel()
 	var last error
@@ -94,7 +94,7 @@ func (d *Demo) checkAgentRuns(n Node) error {
 	if ids, err := n.currentPids(); err != nil || ids.Agent != 0 {
 		return err
 	}
-	return fmt.Errorf("%s has ended: %s (all of it: %s)", n.Name, lastLine(n.logFile()), n.logFile())
+	return fmt.Errorf("node %s has exited: %s (full log: %s)", n.Name, lastLine(n.logFile()), n.logFile())
 }
 
 func lastLine(file string) string {
@@ -135,7 +135,7 @@ func (d *Demo) waitHealthy(ctx context.Context, start time.Time) (time.Duration,
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
 		return 0, fmt.Errorf("the cluster is not healthy after %s: %s; logs are in %s/*/matriarch.log",
-			healthyTimeout, last, d.cfg.Dir)
+			fsm.FormatDuration(healthyTimeout), last, d.cfg.Dir)
 	}
 	return time.Since(start), err
 }
@@ -157,7 +157,7 @@ func formatProgress(f view.Cluster, nodes int, healthy bool) string {
 			streaming++
 		}
 	}
-	text := fmt.Sprintf("%d of %d nodes, %d of 3 groups open, %d of %d standbys confirm commits",
+	text := fmt.Sprintf("%d of %d nodes, %d of 3 groups writable, %d of %d standbys synchronous",
 		len(f.Members)-silent, nodes, open, streaming, nodes-3)
 	if healthy {
 		return text + ", registered with Citus: healthy"

@@ -57,7 +57,7 @@ func (d *Demo) SuperuserParams() (url.Values, error) {
 			}, nil
 		}
 	}
-	return nil, errors.New("the superuser's certificate is in no node's state directory")
+	return nil, errors.New("could not find the superuser's certificate in any node's state directory")
 }
 
 // startWriter starts a client that inserts rows through the coordinator's primary. The client repeats a value of the
@@ -81,7 +81,7 @@ func waitWriting(ctx context.Context, w *workload.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, outageTimeout)
 	defer cancel()
 	if err := w.WaitAck(ctx, int(steadyWriteTime/writeInterval)); err != nil {
-		return fmt.Errorf("writes have not come back within %s: %w", outageTimeout, err)
+		return fmt.Errorf("writes did not resume within %s: %w", outageTimeout, err)
 	}
 	return nil
 }
@@ -99,13 +99,13 @@ func (d *Demo) tallyRows(ctx context.Context, w *workload.Writer) (workload.Tall
 	}
 	conn, err := connect(ctx, dsn)
 	if err != nil {
-		return workload.Tally{}, fmt.Errorf("count rows: %w", err)
+		return workload.Tally{}, fmt.Errorf("could not count the rows: %w", err)
 	}
 	defer pgsql.Close(conn)
 	rows, _ := conn.Query(ctx, "SELECT n FROM matriarch_demo")
 	present, err := pgx.CollectRows(rows, pgx.RowTo[int64])
 	if err != nil {
-		return workload.Tally{}, fmt.Errorf("count rows: %w", err)
+		return workload.Tally{}, fmt.Errorf("could not count the rows: %w", err)
 	}
 	return w.Tally(present), nil
 }
@@ -114,14 +114,14 @@ func (d *Demo) tallyRows(ctx context.Context, w *workload.Writer) (workload.Tall
 func createTable(ctx context.Context, dsn string) (string, error) {
 	conn, err := connect(ctx, dsn)
 	if err != nil {
-		return "", fmt.Errorf("create the table: %w", err)
+		return "", fmt.Errorf("could not create the demo table: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	defer pgsql.Close(conn)
 	var citus string
 	if err := conn.QueryRow(ctx, "SELECT citus_version()").Scan(&citus); err != nil {
-		return "", fmt.Errorf("create the table: %w", err)
+		return "", fmt.Errorf("could not create the demo table: %w", err)
 	}
 	for _, sql := range []string{
 		"SET citus.shard_count = 8",
@@ -129,7 +129,7 @@ func createTable(ctx context.Context, dsn string) (string, error) {
 		"SELECT create_distributed_table('matriarch_demo', 'slot')",
 	} {
 		if _, err := conn.Exec(ctx, sql); err != nil {
-			return "", fmt.Errorf("create the table: %w", err)
+			return "", fmt.Errorf("could not create the demo table: %w", err)
 		}
 	}
 	return citus, nil

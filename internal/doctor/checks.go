@@ -7,19 +7,20 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"matriarch/fsm"
 )
 
 func checkConfiguration(f Facts, r *report) {
 	switch {
 	case f.ConfigErr != "":
-		r.fail("correct the file, or run this as root if only root may read it; nothing else was examined", "%s",
+		r.fail("correct the file, or run as root if only root can read it; all other checks were skipped", "%s",
 			f.ConfigErr)
 	case !f.Configured:
-		r.ok("%s is not written yet: the defaults are examined", f.ConfigFile)
+		r.ok("%s does not exist yet: checking the default configuration", f.ConfigFile)
 	case !f.IsMember:
-		r.fail("'matriarch join' or 'matriarch bootstrap' makes this host a node and writes the file; "+
-			"move this one away first",
-			"%s is there, but %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
+		r.fail("move the file away, then run 'matriarch join' or 'matriarch bootstrap', which writes a new one",
+			"%s exists, but state directory %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
 	case f.Config.Node.Arbiter:
 		r.ok("%s is valid: node %s, an arbiter", f.ConfigFile, f.Config.Node.Name)
 	default:
@@ -30,7 +31,7 @@ func checkConfiguration(f Facts, r *report) {
 func checkPostgreSQL(f Facts, r *report) {
 	p := f.PostgreSQL
 	if p.Err != "" {
-		r.fail("install PostgreSQL 14 to 18 with its server programs, or name their directory in postgresql.bin_dir",
+		r.fail("install the PostgreSQL server (version 14 to 18), or set postgresql.bin_dir to its program directory",
 			"%s", p.Err)
 		return
 	}
@@ -38,20 +39,20 @@ func checkPostgreSQL(f Facts, r *report) {
 	for _, name := range slices.Sorted(maps.Keys(p.Versions)) {
 		if v := p.Versions[name]; v != server {
 			r.fail("install the programs of one version, from one package source",
-				"%s is of version %q, postgres of %q", name, v, server)
+				"%s has version %q, but postgres has version %q", name, v, server)
 		}
 	}
 	if major, _, _ := strings.Cut(server, "."); p.DataVersion != "" && p.DataVersion != major {
-		r.fail("name the directory of version "+p.DataVersion+" in postgresql.bin_dir",
-			"the data directory is of PostgreSQL %s, the programs are of %s", p.DataVersion, server)
+		r.fail("set postgresql.bin_dir to the programs of PostgreSQL "+p.DataVersion+" in postgresql.bin_dir",
+			"the data directory is from PostgreSQL %s, but the programs have version %s", p.DataVersion, server)
 	}
 	for _, problem := range f.AccessProblems {
-		r.warn("correct the line: matriarch runbook access-rules", "%s", problem)
+		r.warn("correct the line: see 'matriarch runbook access-rules'", "%s", problem)
 	}
 	for _, d := range f.SettingWarnings {
-		r.warn("correct the setting where it was made: matriarch runbook settings", "%s", d)
+		r.warn("correct the parameter where it was set: see 'matriarch runbook settings'", "%s", d)
 	}
-	r.okIfEmpty("PostgreSQL %s in %s, all programs of that version", server, p.Dir)
+	r.okIfEmpty("PostgreSQL %s in %s; all programs have that version", server, p.Dir)
 }
 
 func checkCitus(f Facts, r *report) {
@@ -61,17 +62,17 @@ func checkCitus(f Facts, r *report) {
 		return
 	}
 	if f.PostgreSQL.Err != "" {
-		r.warn("install PostgreSQL first", "not examined: there is no PostgreSQL")
+		r.warn("install PostgreSQL first", "skipped: PostgreSQL was not found")
 		return
 	}
 	install := "install the Citus package for the server's major version, or set citus.enabled: false"
 	switch {
 	case c.Library == "":
-		r.fail(install, "citus.so is not among the libraries of the server in %s", f.PostgreSQL.Dir)
+		r.fail(install, "citus.so is not installed for the PostgreSQL in %s", f.PostgreSQL.Dir)
 	case c.Control == "":
-		r.fail(install, "%s is there, citus.control is not", c.Library)
+		r.fail(install, "%s exists, but citus.control is missing", c.Library)
 	case c.IsStandIn:
-		r.warn("install the Citus project's package before there is data",
+		r.warn("install the real Citus package before you store data",
 			"Citus %s is the stand-in for tests, not the real extension", c.Version)
 	}
 	first, _, _ := strings.Cut(strings.TrimSpace(f.PostgreSQL.Preload), ",")
@@ -85,16 +86,17 @@ func checkCitus(f Facts, r *report) {
 
 func checkUnits(f Facts, r *report) {
 	if len(f.Units) == 0 {
-		r.ok("no systemd here: see that nothing else starts PostgreSQL")
+		r.ok("systemd was not found: make sure that nothing else starts PostgreSQL")
 		return
 	}
 	for _, u := range slices.Sorted(maps.Keys(f.Units)) {
 		switch state := f.Units[u]; {
 		case u == "matriarch" && f.IsMember && state != "enabled":
-			r.warn("systemctl enable matriarch", "the unit matriarch is %s: after a reboot the node stays down", state)
+			r.warn("systemctl enable matriarch", "systemd unit matriarch is %s: the node will not start after a "+
+				"reboot", state)
 		case u != "matriarch" && state == "enabled" && !f.Config.Node.Arbiter:
 			r.warn("systemctl disable "+u,
-				"the unit %s is enabled: it may start a PostgreSQL that Matriarch does not know", u)
+				"systemd unit %s is enabled: it may start a PostgreSQL that Matriarch does not manage", u)
 		}
 	}
 	r.okIfEmpty("nothing else starts PostgreSQL")
@@ -104,31 +106,35 @@ func checkClock(f Facts, r *report) {
 	c := f.Clock
 	switch {
 	case c.SyncErr != "":
-		r.warn("look with 'timedatectl' or 'chronyc tracking'", "could not check whether the clock is synchronised: %s",
+		r.warn("check with 'timedatectl' or 'chronyc tracking'",
+			"could not check whether the clock is synchronized: %s",
 			c.SyncErr)
 	case !c.Synced:
-		r.warn("install chrony or systemd-timesyncd and see that it reaches a time source",
-			"the kernel says that the clock is not synchronised")
+		r.warn("install chrony or systemd-timesyncd, and make sure that it reaches a time source",
+			"the kernel reports that the clock is not synchronized")
 	}
 	if jump := c.Jump.Abs(); jump > 50*time.Millisecond {
-		r.warn("let the time service slew instead of step; look for two of them",
+		r.warn("configure the time service to slew the clock instead of stepping it, and make sure that only one "+
+			"time service runs",
 			"the wall clock jumped by %s during the check", c.Jump.Round(time.Millisecond))
 	}
 	if c.Drift > 500 || c.Drift < -500 {
-		r.fail("look at the hypervisor's time settings and at the clocksource",
-			"the steady clock runs %.0f ppm off the raw one: leases count on less than 500", c.Drift)
+		r.fail("check the hypervisor's time settings and the kernel's clocksource",
+			"the monotonic clock drifts by %.0f ppm from the hardware clock: leases are safe only below 500 ppm",
+			c.Drift)
 	}
 	for _, p := range f.PeerClocks {
 		switch off := p.Offset.Abs() - p.Uncertainty; {
 		case off > 30*time.Second:
-			r.fail("synchronise both clocks", "the clock of %s is %s from this one: a host so far off may not join",
-				p.Name, p.Offset.Round(time.Second))
+			r.fail("synchronize both clocks", "the clock of %s differs from this host's by %s: a host with such a "+
+				"difference cannot join",
+				p.Name, fsm.FormatDuration(p.Offset.Round(time.Second)))
 		case off > time.Second:
-			r.warn("synchronise both clocks: times in logs and certificates suffer, leases do not",
-				"the clock of %s is %s from this one", p.Name, p.Offset.Round(100*time.Millisecond))
+			r.warn("synchronize both clocks: the difference affects log timestamps and certificates, but not leases",
+				"the clock of %s differs from this host's by %s", p.Name, fsm.FormatDuration(p.Offset.Round(100*time.Millisecond)))
 		}
 	}
-	r.okIfEmpty("synchronised, no jump, %d other nodes near", len(f.PeerClocks))
+	r.okIfEmpty("the clock is synchronized and stable; other nodes compared: %d", len(f.PeerClocks))
 }
 
 func checkClocksource(f Facts, r *report) {
@@ -144,12 +150,12 @@ func checkClocksource(f Facts, r *report) {
 		better := "look for a CPU or hypervisor setting that gives a stable TSC (dmesg | grep -i clocksource)"
 		for _, s := range c.Available {
 			if slices.Contains(good, s) {
-				better = "echo " + s + " > /sys/devices/system/clocksource/clocksource0/current_clocksource, " +
-					"and find out why the kernel gave it up (dmesg | grep -i clocksource)"
+				better = "echo " + s + " > /sys/devices/system/clocksource/clocksource0/current_clocksource, and " +
+					"find out why the kernel stopped using it (dmesg | grep -i clocksource)"
 				break
 			}
 		}
-		r.warn(better, "%s is slow to read, and the kernel may have had a reason to leave tsc", c.Source)
+		r.warn(better, "clocksource %s is slow; the kernel may have switched to it because tsc is unstable", c.Source)
 	}
 }
 
@@ -158,16 +164,16 @@ func checkPorts(f Facts, r *report) {
 		nodeOwnsPort := f.AgentPID != 0 || (p.Key == "postgresql.listen" && f.SentinelUp)
 		switch {
 		case p.Err != "":
-			r.fail("change "+p.Key+" in the configuration", "%s %s cannot be listened on: %s", p.Key, p.Addr, p.Err)
+			r.fail("change "+p.Key+" in the configuration", "could not listen on %s %s: %s", p.Key, p.Addr, p.Err)
 		case p.InUse && !nodeOwnsPort:
 			r.fail("'ss -ltnp' shows the process: stop it, or change "+p.Key, "%s %s is in use by another program",
 				p.Key, p.Addr)
 		case !p.InUse && nodeOwnsPort && p.Key != "postgresql.listen":
-			r.warn("restart the node: it was configured after it started",
-				"%s %s: the node runs, and nothing listens there", p.Key, p.Addr)
+			r.warn("restart the agent: the configuration has changed since it started",
+				"%s %s: the agent is running, but nothing listens on this port", p.Key, p.Addr)
 		}
 	}
-	r.okIfEmpty("%d ports free or this node's own", len(f.Ports))
+	r.okIfEmpty("all ports (%d) are free or in use by this node", len(f.Ports))
 }
 
 // checkSites warns if the loss of one host or zone would cost the Raft majority or leave a group without a primary.
@@ -185,17 +191,18 @@ func checkSites(f Facts, r *report) {
 	}
 	if len(servers) == 2 && len(arbiters) == 0 {
 		r.warn("add a small third host at a third site: 'matriarch join --arbiter'",
-			"%s and %s have one vote between them: when the host that has it is lost, the other stops, too",
+			"only one of %s and %s is a Raft voter: if that host fails, the other stops too",
 			servers[0].Name, servers[1].Name)
 	}
 	for _, a := range arbiters {
 		there := zones[a.Zone]
 		if i := slices.IndexFunc(servers, func(s NodeLocation) bool { return s.Host == a.Host }); i >= 0 {
 			r.warn("give the arbiter a host of its own, at a third site",
-				"the arbiter %s shares its host with %s: they are lost together", a.Name, servers[i].Name)
+				"the arbiter %s shares its host with %s: both would fail together", a.Name, servers[i].Name)
 		} else if zoned && len(zones) > 1 && there != "" {
 			r.warn("place the arbiter at a third site",
-				"the arbiter %s is in zone %s, as %s is: the loss of %s may stop the servers elsewhere, too", a.Name,
+				"the arbiter %s is in zone %s, like %s: the loss of zone %s may also stop the servers in other zones",
+				a.Name,
 				a.Zone, there, a.Zone)
 		}
 	}
@@ -208,10 +215,10 @@ func checkSites(f Facts, r *report) {
 		r.ok("no other node is known")
 	case len(arbiters) > 0 && !zoned:
 		r.warn("set node.zone on every node, and place the arbiter at a third site",
-			"cannot tell whether a majority survives the loss of one site: not every node has a zone")
+			"cannot check whether a Raft majority survives the loss of one site: not every node has a zone")
 	case f.Config.Node.Arbiter:
-		r.ok("while a server is lost, every lease waits for this host: its fsync has to take less than 1 s, " +
-			"the network path to the servers less than 100 ms, at any time of the day")
+		r.ok("while a database node is down, lease renewals depend on this arbiter: its fsync must always take " +
+			"less than 1s, and its network latency to the database nodes less than 100ms")
 	}
 	r.okIfEmpty("hosts with a database: %d, arbiters: %d", len(servers), len(arbiters))
 }
@@ -220,40 +227,41 @@ func checkReachability(f Facts, r *report) {
 	for _, x := range f.Endpoints {
 		switch {
 		case x.Err != "":
-			r.fail("start the node there, and let this port through every firewall between",
+			r.fail("start that node, and open this port in every firewall between the hosts",
 				"%s of %s, %s, cannot be reached: %s", x.Service, x.Node, x.Addr, x.Err)
 		case x.Took > 100*time.Millisecond:
-			r.warn("look at the network between: every commit waits for a standby's answer, "+
-				"every lease for the leader's",
+			r.warn("check the network between the hosts: every commit waits for a standby, and every lease renewal "+
+				"for the Raft leader",
 				"%s of %s, %s, took %s to answer", x.Service, x.Node, x.Addr, x.Took.Round(time.Millisecond))
 		}
 	}
 	if len(f.Endpoints) == 0 {
-		r.ok("no other node is known; --peer HOST:PORT names one")
+		r.ok("no other node is known; specify one with --peer HOST:PORT")
 	}
-	r.okIfEmpty("%d ports of other nodes answer", len(f.Endpoints))
+	r.okIfEmpty("all ports of other nodes (%d) are reachable", len(f.Endpoints))
 }
 
 func checkNameResolution(f Facts, r *report) {
 	for _, n := range f.Lookups {
 		switch {
 		case n.Err != "" && n.IsLocal:
-			r.warn("put it into /etc/hosts", "this host's own name %s is not found: %s", n.Name, n.Err)
+			r.warn("add the name to /etc/hosts", "could not resolve this host's own name %s: %s", n.Name, n.Err)
 		case n.Err != "":
-			r.fail("put it into /etc/hosts, or use addresses", "%s is not found: %s", n.Name, n.Err)
+			r.fail("add the name to /etc/hosts, or use IP addresses", "could not resolve host name %s: %s",
+				n.Name, n.Err)
 		case n.Took > time.Second:
-			r.fail("put it into /etc/hosts, or fix /etc/resolv.conf: a failover would wait for it",
+			r.fail("add the name to /etc/hosts, or fix /etc/resolv.conf: slow lookups delay a failover",
 				"%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
 		case n.Took > 100*time.Millisecond:
-			r.warn("put it into /etc/hosts", "%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
+			r.warn("add the name to /etc/hosts", "%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
 		}
 	}
-	r.okIfEmpty("%d names resolve quickly", len(f.Lookups))
+	r.okIfEmpty("all host names (%d) resolve quickly", len(f.Lookups))
 }
 
 // joinAgain is the remedy that explains how a node joins the cluster again without losing its data or identity.
-const joinAgain = "'matriarch token create --uses 1' on another node, here the join line that it prints, " +
-	"then restart the agent: data, configuration and identity stay"
+const joinAgain = "run 'matriarch token create --uses 1' on another node, run the printed join command here, then " +
+	"restart the agent; the data, configuration and identity are kept"
 
 // renewalRemedies explains, for each purpose of a certificate, how to replace an expiring certificate.
 var renewalRemedies = map[CertUse]string{
@@ -262,8 +270,8 @@ var renewalRemedies = map[CertUse]string{
 	CertCA: "matriarch ca rotate --keep-users",
 	CertPostgres: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', " +
 		"and see its log for why the renewal failed",
-	CertExternal: "replace the files that the configuration names; they are read within ten seconds, " +
-		"and 'matriarch certificates show' says what is wrong with them",
+	CertExternal: "replace the certificate files named in the configuration; they are reloaded within ten seconds, " +
+		"and 'matriarch certificates show' reports any error",
 }
 
 // renewalMargin returns how long before its expiry a certificate should have been renewed. The margin is a quarter of
@@ -278,8 +286,8 @@ func (c Cert) renewalMargin() time.Duration {
 
 func checkCertificates(f Facts, r *report) {
 	for _, name := range f.OtherCANodes {
-		r.fail("the CA was replaced while this node was away: join it again: "+joinAgain,
-			"%s shows a certificate of another CA than this node's", name)
+		r.fail("the CA was replaced while this node was down: join again: "+joinAgain,
+			"node %s has a certificate from a different CA than this node", name)
 	}
 	for _, c := range f.Certs {
 		left := c.NotAfter.Sub(f.Now)
@@ -287,20 +295,21 @@ func checkCertificates(f Facts, r *report) {
 		case c.Err != "" && c.Use == CertExternal:
 			r.fail(renewalRemedies[c.Use], "%s: %s", c.File, c.Err)
 		case c.Err != "":
-			r.fail("put it back from a backup, or join again: "+joinAgain, "%s: %s", c.File, c.Err)
+			r.fail("restore the file from a backup, or join again: "+joinAgain, "%s: %s", c.File, c.Err)
 		case left <= 0 && c.Use == CertNode && f.Config.Node.Arbiter:
-			r.fail("no node lets it in to renew it: join again: "+joinAgain, "%s has expired on %s", c.File,
+			r.fail("an arbiter cannot renew an expired certificate: join "+
+				"again: "+joinAgain, "%s expired on %s", c.File,
 				c.NotAfter.Format(time.DateOnly))
 		case left <= 0:
-			r.fail(renewalRemedies[c.Use], "%s has expired on %s", c.File, c.NotAfter.Format(time.DateOnly))
+			r.fail(renewalRemedies[c.Use], "%s expired on %s", c.File, c.NotAfter.Format(time.DateOnly))
 		case left < c.renewalMargin():
 			r.warn(renewalRemedies[c.Use], "%s expires on %s", c.File, c.NotAfter.Format(time.DateOnly))
 		}
 	}
 	if len(f.Certs) == 0 {
-		r.ok("none yet")
+		r.ok("no certificates yet")
 	}
-	r.okIfEmpty("%d certificates, none expires soon", len(f.Certs))
+	r.okIfEmpty("no certificate expires soon (%d checked)", len(f.Certs))
 }
 
 const (
@@ -315,22 +324,22 @@ func checkDiskSpace(f Facts, r *report) {
 		case d.Err != "":
 			r.fail("run as root, or choose another directory", "%s: %s", where, d.Err)
 		case d.ReadOnly:
-			r.fail("look at the kernel's log for errors of the disk, then remount", "%s is read-only", where)
+			r.fail("check the kernel log for disk errors, then remount the file system", "%s is read-only", where)
 		case d.Free < 256*mib || d.Free < d.Total/50:
-			r.fail("make room: see 'matriarch runbook disk-full'", "%s has %d MB left", where, d.Free/mib)
+			r.fail("free up disk space: see 'matriarch runbook disk-full'", "%s has %d MB left", where, d.Free/mib)
 		case d.Free < gib || d.Free < d.Total/10:
-			r.warn("make room before it is needed: a clone sets the old data directory aside",
-				"%s has %d MB left of %d", where, d.Free/mib, d.Total/mib)
+			r.warn("free up disk space: a new clone needs room beside the old data directory",
+				"%s has %d MB left of %d MB", where, d.Free/mib, d.Total/mib)
 		}
 		if d.Err == "" && d.Inodes < 10000 && d.Inodes > 0 {
-			r.warn("find what makes many small files there", "%s has %d inodes left", where, d.Inodes)
+			r.warn("find out what creates many small files there", "%s has %d inodes left", where, d.Inodes)
 		}
 		if d.FS == "nfs" || d.FS == "fuse" || d.FS == "tmpfs" || d.FS == "overlayfs" {
 			r.warn("use a local disk with ext4 or xfs",
-				"%s is on %s: what is synced there may not outlive a crash, or may hang", d.Key, d.FS)
+				"%s is on %s: fsync on this file system may hang, or may not survive a crash", d.Key, d.FS)
 		}
 	}
-	r.okIfEmpty("room on all of %d directories", len(f.Disks))
+	r.okIfEmpty("all directories (%d) have enough free space", len(f.Disks))
 }
 
 func checkFsyncLatency(f Facts, r *report) {
@@ -339,21 +348,21 @@ func checkFsyncLatency(f Facts, r *report) {
 		if d.Err != "" || d.ReadOnly || d.Syncs == 0 {
 			continue
 		}
-		took := fmt.Sprintf("%s: median %s, worst %s of %d",
+		took := fmt.Sprintf("%s: fsync median %s, worst %s of %d",
 			d.Key, roundLatency(d.Median), roundLatency(d.Worst), d.Syncs)
 		switch {
 		case d.Worst > 3*time.Second:
-			r.fail("find what else writes there; give raft_dir a disk of its own",
-				"%s: a stall on a majority of the nodes that is as long as a lease stops every primary", took)
+			r.fail("find out what else writes to this disk, or move raft_dir to a separate disk",
+				"%s: if a majority of the nodes stalls for longer than the lease (ttl), every primary stops", took)
 		case d.Worst > 500*time.Millisecond || d.Median > 10*time.Millisecond:
-			r.warn("find what else writes there; use disks with a protected write cache",
-				"%s: every commit waits for that", took)
+			r.warn("find out what else writes to this disk, or use disks with a protected write cache",
+				"%s: this delays every commit", took)
 		default:
 			parts = append(parts, took)
 		}
 	}
 	if len(parts) == 0 && len(r.findings) == 0 {
-		r.warn("see disk-space", "no directory could be written, so nothing was timed")
+		r.warn("see the result of the disk-space check", "could not measure fsync latency: no directory is writable")
 	}
 	r.okIfEmpty("%s", strings.Join(parts, "; "))
 }
@@ -372,11 +381,11 @@ func checkSharedDisk(f Facts, r *report) {
 	}
 	raft, data := by["raft_dir"], by["postgresql.data_dir"]
 	if raft.FS != "" && data.FS != "" && raft.Device == data.Device {
-		r.warn("put raft_dir on another disk when the data's is busy: a lease is only as steady as its fsync",
+		r.warn("if the data disk is busy, move raft_dir to another disk: slow fsync delays lease renewals",
 			"raft_dir and the data directory share a disk")
 		return
 	}
-	r.ok("raft_dir has another disk than the data directory")
+	r.ok("raft_dir and the data directory are on different disks")
 }
 
 func checkKernelSettings(f Facts, r *report) {
@@ -385,17 +394,18 @@ func checkKernelSettings(f Facts, r *report) {
 		return n, err == nil
 	}
 	if n, ok := get("vm/overcommit_memory"); ok && n != 2 {
-		r.warn("sysctl vm.overcommit_memory=2 (with vm.overcommit_ratio to suit)",
-			"vm.overcommit_memory is %d: short of memory, the kernel kills a backend, "+
-				"and PostgreSQL restarts all sessions",
+		r.warn("sysctl vm.overcommit_memory=2, with a suitable vm.overcommit_ratio",
+			"vm.overcommit_memory is %d: when memory runs out, the OOM killer may kill a backend, and PostgreSQL "+
+				"then terminates all sessions",
 			n)
 	}
 	if n, ok := get("vm/swappiness"); ok && n > 10 {
 		r.warn("sysctl vm.swappiness=1",
-			"vm.swappiness is %d: idle sessions are swapped out for the sake of the file cache", n)
+			"vm.swappiness is %d: the kernel may swap out idle sessions to enlarge the file cache", n)
 	}
 	if n, ok := get("vm/zone_reclaim_mode"); ok && n != 0 {
-		r.warn("sysctl vm.zone_reclaim_mode=0", "vm.zone_reclaim_mode is %d: memory of other sockets is left unused", n)
+		r.warn("sysctl vm.zone_reclaim_mode=0", "vm.zone_reclaim_mode is %d: memory of other NUMA nodes is left "+
+			"unused", n)
 	}
 	if strings.Contains(f.Kernel["transparent_hugepage"], "[always]") {
 		r.warn("echo madvise > /sys/kernel/mm/transparent_hugepage/enabled",
@@ -406,13 +416,13 @@ func checkKernelSettings(f Facts, r *report) {
 			"no huge pages on a host with %d GB of memory", f.MemoryBytes/gib)
 	}
 	if len(f.Kernel) == 0 {
-		r.warn("look at /proc/sys/vm by hand", "the kernel's settings could not be read")
+		r.warn("check /proc/sys/vm manually", "the kernel's settings could not be read")
 	}
 	r.okIfEmpty("memory settings suit a database")
 }
 
 func checkResourceLimits(f Facts, r *report) {
-	whose := "of this shell (the unit sets its own)"
+	whose := "of this shell (the systemd unit sets its own)"
 	if f.AgentPID != 0 {
 		whose = "of the running node"
 	}
@@ -424,7 +434,7 @@ func checkResourceLimits(f Facts, r *report) {
 		"Max open files": {4096, "LimitNOFILE=65536", "connections and files of PostgreSQL"},
 		"Max locked memory": {
 			64 * mib, "LimitMEMLOCK=infinity",
-			"the sentinel locks its memory, so that it can fence while the host swaps",
+			"the sentinel locks its memory, so that it can stop PostgreSQL even while the host swaps",
 		},
 		"Max processes": {4096, "TasksMax=infinity", "every session of PostgreSQL is a process"},
 	}
@@ -438,10 +448,11 @@ func checkResourceLimits(f Facts, r *report) {
 		if f.AgentPID == 0 && l.Hard >= w.least {
 			continue
 		}
-		r.warn("use the unit that comes with Matriarch: "+w.unit, "%s %s: %d, less than %d: %s", name, whose, l.Soft,
+		r.warn("use the systemd unit that comes with "+
+			"Matriarch: "+w.unit, "limit '%s' %s is %d, less than %d: %s", name, whose, l.Soft,
 			w.least, w.why)
 	}
-	r.okIfEmpty("%d limits %s suffice", len(want), whose)
+	r.okIfEmpty("all %d resource limits %s are sufficient", len(want), whose)
 }
 
 func checkWatchdog(f Facts, r *report) {
@@ -452,17 +463,17 @@ func checkWatchdog(f Facts, r *report) {
 	}
 	switch {
 	case mode == "off" && w.Exists:
-		r.ok("off: nothing stops a primary whose agent and sentinel both hang; "+
-			"%s is there and could be used (sentinel.watchdog)",
+		r.ok("the watchdog is off: nothing stops a primary whose agent and sentinel both hang; set "+
+			"sentinel.watchdog to use the existing device %s",
 			f.Config.Sentinel.WatchdogDevice)
 	case mode == "off":
-		r.ok("off: nothing stops a primary whose agent and sentinel both hang")
+		r.ok("the watchdog is off: nothing stops a primary whose agent and sentinel both hang")
 	case !w.Exists:
-		need("load a driver: 'modprobe softdog', or better the hardware's; or set sentinel.watchdog: off",
-			"sentinel.watchdog is %s, and there is no %s", mode, f.Config.Sentinel.WatchdogDevice)
+		need("load the hardware's watchdog driver or run 'modprobe softdog', or set sentinel.watchdog: off",
+			"sentinel.watchdog is %s, but device %s does not exist", mode, f.Config.Sentinel.WatchdogDevice)
 	case w.NoWayOut:
-		need("load the driver with nowayout=0: an orderly stop of PostgreSQL would reset the machine",
-			"the driver %s cannot be stopped (nowayout)", w.Identity)
+		need("load the driver with nowayout=0: otherwise a clean stop of PostgreSQL would reset the machine",
+			"the watchdog driver %s cannot be disarmed (nowayout)", w.Identity)
 	default:
 		r.ok("%s: %s, %s", mode, f.Config.Sentinel.WatchdogDevice, w.Identity)
 	}
@@ -470,29 +481,29 @@ func checkWatchdog(f Facts, r *report) {
 
 func checkPermissions(f Facts, r *report) {
 	if f.UserErr != "" {
-		r.fail("install PostgreSQL's package, which makes the user, or name another in postgresql.user",
+		r.fail("install the PostgreSQL package, which creates the user, or set postgresql.user to another user",
 			"PostgreSQL's user %s: %s", f.User, f.UserErr)
 	}
 	if f.UID != 0 {
 		r.warn("run the node as root: it still starts PostgreSQL as its own user",
-			"not root: no real-time priority, no locked memory, no protection from the OOM killer; "+
-				"and what root owns was not examined")
+			"not running as root: the node gets no real-time priority, locked memory or protection from the OOM "+
+				"killer, and files owned by root were not checked")
 	}
 	for _, x := range f.Permissions {
 		switch {
 		case x.Err != "":
 			r.fail("run as the user that runs the node, or repeat the join", "%s: %s", x.Path, x.Err)
 		case x.Mode&^x.AllowedMode != 0:
-			r.fail(fmt.Sprintf("chmod %04o %s; if others had access to this host, take it as leaked",
+			r.fail(fmt.Sprintf("chmod %04o %s; if other users had access to this host, treat the secret as leaked",
 				x.Mode&x.AllowedMode, x.Path),
-				"%s has mode %04o: others may read it", x.Path, x.Mode)
+				"%s has mode %04o: other users may be able to read it", x.Path, x.Mode)
 		case x.RequiredUID >= 0 && x.UID != x.RequiredUID:
 			r.fail(fmt.Sprintf("chown %d %s", x.RequiredUID, x.Path),
 				"%s belongs to user %d, not %d", x.Path, x.UID, x.RequiredUID)
 		}
 	}
 	if f.Config.Node.Arbiter {
-		r.okIfEmpty("root runs the node, its key is private")
+		r.okIfEmpty("the node runs as root, and its key is private")
 	}
-	r.okIfEmpty("root runs the node, %s runs PostgreSQL, secrets are private", f.User)
+	r.okIfEmpty("the node runs as root, PostgreSQL runs as %s, and secrets are private", f.User)
 }

@@ -19,8 +19,8 @@ const (
 type Finding struct {
 	Check   string `json:"check"`
 	Level   Level  `json:"level"`
-	Message string `json:"says"`
-	Remedy  string `json:"do,omitempty"` // empty only if Level is OK
+	Message string `json:"message"`
+	Remedy  string `json:"remedy,omitempty"` // empty only if Level is OK
 }
 
 // Check is one named test of a host, such as "disk-space" or "clock".
@@ -37,25 +37,25 @@ func Checks() []Check {
 	return []Check{
 		{"configuration", "the file can be read and is valid", checkConfiguration, false},
 		{
-			"postgresql", "version, programs that belong together, data directory of the same version",
+			"postgresql", "all programs and the data directory have the same version",
 			checkPostgreSQL, true,
 		},
-		{"citus", "library and control file for that server, loaded first", checkCitus, true},
+		{"citus", "Citus is installed for this PostgreSQL version, and is preloaded first", checkCitus, true},
 		{"units", "no other service starts PostgreSQL", checkUnits, false},
-		{"clock", "synchronised, steady, near the other nodes' clocks", checkClock, false},
-		{"clocksource", "cheap and steady", checkClocksource, false},
-		{"disk-space", "room and inodes", checkDiskSpace, false},
-		{"disk-fsync", "how long a write takes to be on disk", checkFsyncLatency, false},
-		{"disk-shared", "the replicated log has a disk of its own", checkSharedDisk, true},
-		{"ports", "free, or in use by this node", checkPorts, false},
-		{"sites", "a majority survives the loss of one site", checkSites, false},
-		{"reach", "the other nodes' ports can be reached", checkReachability, false},
-		{"kernel", "memory settings that suit a database", checkKernelSettings, true},
-		{"limits", "open files and locked memory", checkResourceLimits, true},
+		{"clock", "the clock is synchronized, stable and close to the other nodes' clocks", checkClock, false},
+		{"clocksource", "the kernel's clock source is fast and stable", checkClocksource, false},
+		{"disk-space", "enough free space and inodes", checkDiskSpace, false},
+		{"disk-fsync", "fsync latency", checkFsyncLatency, false},
+		{"disk-shared", "the Raft log is on a separate disk", checkSharedDisk, true},
+		{"ports", "the ports are free, or in use by this node", checkPorts, false},
+		{"sites", "a Raft majority survives the loss of one site", checkSites, false},
+		{"reachability", "the other nodes' ports can be reached", checkReachability, false},
+		{"kernel", "the kernel's memory settings suit a database", checkKernelSettings, true},
+		{"limits", "resource limits for open files, processes and locked memory", checkResourceLimits, true},
 		{"names", "host names resolve quickly", checkNameResolution, false},
-		{"watchdog", "the device fits the setting", checkWatchdog, true},
-		{"rights", "process owners and file permissions", checkPermissions, false},
-		{"certificates", "not expired or about to expire", checkCertificates, false},
+		{"watchdog", "the watchdog device matches the setting sentinel.watchdog", checkWatchdog, true},
+		{"permissions", "process owners and file permissions", checkPermissions, false},
+		{"certificates", "no certificate has expired or is about to expire", checkCertificates, false},
 	}
 }
 

@@ -579,7 +579,7 @@ func readCertificate(use CertUse, file string) Cert {
 	}
 	block, _ := pem.Decode(data)
 	if block == nil {
-		c.Err = "holds no certificate"
+		c.Err = "the file contains no certificate"
 		return c
 	}
 	x, err := x509.ParseCertificate(block.Bytes)

@@ -86,7 +86,7 @@ func TestGather(t *testing.T) {
 		t.Errorf("certificates %+v", f.Certs)
 	}
 	if !slices.ContainsFunc(Examine(f), func(x Finding) bool {
-		return x.Check == "rights" && strings.Contains(x.Message, "superuser has mode 0640")
+		return x.Check == "permissions" && strings.Contains(x.Message, "superuser has mode 0640")
 	}) {
 		t.Errorf("rights %+v", f.Permissions)
 	}

@@ -28,7 +28,7 @@ type ParameterOptions struct {
 type ParameterPatch struct {
 	Values     map[string]*string // A nil value removes the parameter.
 	HBA, Ident []string           // A list that is not nil replaces the present lines.
-	AddHBA     []string           // These lines are put before all others.
+	AddHBA     []string           // These lines are put before all others, in this order.
 	DropHBA    []string
 	// Replace removes all parameters and lines that the patch does not name. The patch is then refused after a
 	// concurrent change, instead of being merged.
@@ -52,7 +52,7 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 	if patch.Ident != nil {
 		next.Ident = patch.Ident
 	}
-	for _, line := range patch.AddHBA {
+	for _, line := range slices.Backward(patch.AddHBA) {
 		if len(next.HBA) == 0 {
 			next.HBA = []string{fsm.DefaultLine}
 		}

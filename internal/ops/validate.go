@@ -63,8 +63,8 @@ func (r *Runner) validateParameters(
 	s, old, next := st.State, st.State.Cluster.Parameters.Scopes[put.Scope], put.Parameters
 	newHBA := addedLines(old.HBA, next.HBA)
 	if err := errors.Join(
-		pgconf.ValidateHBALines("hba", newHBA),
-		pgconf.ValidateIdentLines("ident", addedLines(old.Ident, next.Ident)),
+		pgconf.ValidateHBALines("", newHBA),
+		pgconf.ValidateIdentLines("", addedLines(old.Ident, next.Ident)),
 	); err != nil {
 		return nil, &InvalidError{err}
 	}

@@ -10,7 +10,7 @@ import (
 
 // Stats describes the progress of one long-running task, such as a clone or a backup.
 type Stats struct {
-	Activity string        `json:"what"`              // cloning, replaying WAL, ...
+	Activity string        `json:"activity"`          // cloning, replaying WAL, ...
 	Done     int64         `json:"done,omitempty"`    // bytes
 	Total    int64         `json:"total,omitempty"`   // bytes; 0: unknown
 	Rate     int64         `json:"rate,omitempty"`    // bytes per second; 0: unknown or stalled

@@ -57,7 +57,7 @@ func (s *Screen) enter() (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.originalMode, err = term.MakeRaw(int(s.in.Fd())); err != nil {
-		return fmt.Errorf("set up the terminal: %w", err)
+		return fmt.Errorf("could not set up the terminal: %w", err)
 	}
 	s.drawn = nil
 	fmt.Fprint(s.out, enterScreen)

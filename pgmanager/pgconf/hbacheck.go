@@ -93,16 +93,25 @@ func hbaMethodColumn(f []string) int {
 }
 
 // ValidateHBALines returns an error for each line of pg_hba.conf that PostgreSQL would refuse. It skips lines with
-// quotes, lists with spaces, and includes. Each error identifies its line as configKey[index].
+// quotes, lists with spaces, and includes. Each error identifies its line as configKey[index]. configKey is
+// empty for lines that are not from the configuration file.
 func ValidateHBALines(configKey string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
 		if why := findHBALineError(line); why != "" {
-			errs = append(errs,
-				fmt.Errorf("%s[%d]: %q: %s", configKey, i, fsm.ParseAuthLine(line).WithoutOptions(), why))
+			where := locateLine("pg_hba.conf", configKey, i)
+			errs = append(errs, fmt.Errorf("%s %q: %s", where, fsm.ParseAuthLine(line).WithoutOptions(), why))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// locateLine returns the beginning of the error message for an invalid line of the given file.
+func locateLine(file, configKey string, index int) string {
+	if configKey == "" {
+		return "invalid " + file + " line"
+	}
+	return fmt.Sprintf("%s[%d]:", configKey, index)
 }
 
 // ValidateIdentLines returns an error for each line of pg_ident.conf that PostgreSQL would refuse. One such line makes
@@ -111,15 +120,15 @@ func ValidateIdentLines(configKey string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
 		text, _, _ := strings.Cut(line, "#")
-		f := strings.Fields(text)
+		f, where := strings.Fields(text), locateLine("pg_ident.conf", configKey, i)
 		switch {
 		case strings.Contains(text, `"`) || len(f) > 0 && strings.HasPrefix(f[0], "include"):
 		case len(f) != 3:
 			errs = append(errs,
-				fmt.Errorf("%s[%d]: %q must have three columns: map, system user, database user", configKey, i, line))
+				fmt.Errorf("%s %q must have three columns: map, system user, database user", where, line))
 		case strings.HasPrefix(f[1], "/"):
 			if _, err := regexp.Compile(f[1][1:]); err != nil {
-				errs = append(errs, fmt.Errorf("%s[%d]: %q: %w", configKey, i, line, err))
+				errs = append(errs, fmt.Errorf("%s %q: %w", where, line, err))
 			}
 		}
 	}

@@ -92,7 +92,7 @@ func TestAdoptCitus(t *testing.T) {
 	const rows = "SELECT string_agg(concat_ws(' ', nodeid, groupid, nodename, isactive), ', ' ORDER BY nodeid) FROM pg_dist_node"
 	before, running := coord.psql("shop", rows), w3.PID(cluster.Postmaster)
 
-	refusedWith(t, w3.BootstrapOnly("--adopt"), "it is a worker, group 3")
+	refusedWith(t, w3.BootstrapOnly("--adopt"), "the server is a worker, group 3")
 	c.Adopt(coord.Node)
 	c.WaitPrimary(0)
 	prints(c, "group 7 ("+w7.PG()+") is not managed yet", func() cluster.Result { return coord.CLI("citus", "status") })
@@ -100,7 +100,7 @@ func TestAdoptCitus(t *testing.T) {
 
 	standby := c.Lay("a2", 3)
 	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "join --adopt")
-	refusedWith(t, join(w3.Node, "--group", "3", "--data-dir", w7.DataDir()), w7.DataDir()+": it holds group 7, not group 3")
+	refusedWith(t, join(w3.Node, "--group", "3", "--data-dir", w7.DataDir()), w7.DataDir()+": the server belongs to group 7, not group 3")
 	prints(c, "the coordinator reaches group 7 at "+w7.PG(), func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })
 	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid") // as a directory from before shards were moved
 	prints(c, "a1 does not belong to this coordinator: in database shop this server's shards differ",

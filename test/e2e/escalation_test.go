@@ -50,7 +50,7 @@ func TestNoWayToAHigherRole(t *testing.T) {
 			return err
 		})
 		laptop := cluster.Laptop(t, t.TempDir())
-		wantOutput(t, laptop(args...), true, "may work on cluster")
+		wantOutput(t, laptop(args...), true, "logged in to cluster")
 		return laptop
 	}
 	viewer, operator := login("viewer"), login("operator")

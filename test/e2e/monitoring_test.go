@@ -57,7 +57,7 @@ func TestMonitoring(t *testing.T) {
 	c.Run("doctor and support bundle", func(t *testing.T) {
 		c.Eventually("the doctor is content", func() error { // a port that answers after 100 ms is a warning
 			r := w1.CLI("doctor")
-			for _, want := range []string{"ok    ports", "ok    reach", "ok    certificates", "ok    configuration"} {
+			for _, want := range []string{"ok    ports", "ok    reachability", "ok    certificates", "ok    configuration"} {
 				if !strings.Contains(r.Out, want) {
 					return fmt.Errorf("no %q in\n%s%s", want, r.Out, r.Err)
 				}

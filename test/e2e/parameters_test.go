@@ -27,7 +27,7 @@ func TestParameters(t *testing.T) {
 		}
 		return r.Out
 	}
-	if out := set(nodes[2], "-p", "work_mem=11MB", "-p", "max_connections=150", "-p", "logging_collector=on", "-p", "log_destination=csvlog", "--add-hba", "host all app 10.9.0.0/16 scram-sha-256"); strings.Contains(out, "not in force yet") {
+	if out := set(nodes[2], "-p", "work_mem=11MB", "-p", "max_connections=150", "-p", "logging_collector=on", "-p", "log_destination=csvlog", "--add-hba", "host all app 10.9.0.0/16 scram-sha-256"); strings.Contains(out, "not yet applied") {
 		t.Error(out)
 	}
 	for _, n := range nodes {

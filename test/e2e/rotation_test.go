@@ -182,7 +182,7 @@ func TestRotationInterrupted(t *testing.T) {
 			standby := others(nodes, p)[0]
 			standby.PowerOff()
 			r.step(x.step, others(nodes, standby)...)
-			if res := p.CLI("ca", "rotate", "--yes"); res.Code != 1 || !strings.Contains(res.Err, standby.Name) || !strings.Contains(res.Err, "bring it back or remove it") {
+			if res := p.CLI("ca", "rotate", "--yes"); res.Code != 1 || !strings.Contains(res.Err, standby.Name) || !strings.Contains(res.Err, "start or remove the missing nodes") {
 				t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)
 			}
 			standby.Start()
@@ -240,7 +240,7 @@ func TestRotationInterrupted(t *testing.T) {
 			t.Errorf("the newcomer trusts %v", all)
 		}
 		r.step(admin.KeysSign, n1)
-		if res := n3.CLI("ca", "rotate", "--abandon", "--yes"); res.Code != 1 || !strings.Contains(res.Err, "only forward") {
+		if res := n3.CLI("ca", "rotate", "--abandon", "--yes"); res.Code != 1 || !strings.Contains(res.Err, "cannot be abandoned") {
 			t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)
 		}
 		unharmed(t)
@@ -267,7 +267,7 @@ func TestRotationInterrupted(t *testing.T) {
 			}
 			return nil
 		})
-		if res := standby.CLI("doctor"); res.Code != 1 || !strings.Contains(res.Err+res.Out, "join it again") {
+		if res := standby.CLI("doctor"); res.Code != 1 || !strings.Contains(res.Err+res.Out, "was down: join again") {
 			t.Errorf("doctor: exit %d\n%s%s", res.Code, res.Out, res.Err)
 		}
 		c.Eventually("it is taken in again", func() error { // the leader may move meanwhile

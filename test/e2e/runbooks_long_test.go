@@ -162,7 +162,7 @@ func TestRunbooksOfHosts(t *testing.T) {
 		o.with("NODE", o.sees("node-silent").Node).next(at, small.Name+" is not responding")
 		o.next(small)
 		c.WaitHealthy()
-		o.next(small, "reach")
+		o.next(small, "reachability")
 		small.PowerOff()
 		o.sees("node-silent")
 		o.with("NODE", small.Name).next(at)

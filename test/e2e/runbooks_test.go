@@ -78,7 +78,7 @@ func TestRunbooks(t *testing.T) {
 			}
 			return nil
 		})
-		o.next(standby, "disk-fsync", "reach")
+		o.next(standby, "disk-fsync", "reachability")
 		signal(t, receiver, syscall.SIGCONT)
 		c.Eventually("its end", func() error { return above(-lag(), -1<<20) })
 		c.WaitHealthy()

@@ -91,6 +91,9 @@ func TestOrderlyStop(t *testing.T) {
 		if r := s.CLI("uninstall"); r.Code == 0 || !strings.Contains(r.Err, p.Name+" was the last primary") {
 			t.Errorf("on the standby: %+v", r)
 		}
+		if r := p.CLI("uninstall", "--yes", "--dry-run"); r.Code != 0 || !strings.Contains(r.Out, "Dry run") {
+			t.Fatalf("dry run: %+v", r)
+		}
 		if r := p.CLI("uninstall", "--yes"); r.Code != 0 || !strings.Contains(r.Out, "start it") {
 			t.Errorf("on the last primary: %+v", r)
 		}

@@ -96,7 +96,7 @@ func TestSnapshotRestore(t *testing.T) {
 	if r := primary.CLI("snapshot", "save", file); r.Code != 0 {
 		t.Fatalf("snapshot save: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	if r := primary.CLI("snapshot", "save", file); r.Code != 1 || !strings.Contains(r.Err, "it exists") {
+	if r := primary.CLI("snapshot", "save", file); r.Code != 1 || !strings.Contains(r.Err, "already exists") {
 		t.Errorf("snapshot save over a file: exit %d %s", r.Code, r.Err)
 	}
 	r := nodes[0].CLI("snapshot", "inspect", file, "--output", "json")

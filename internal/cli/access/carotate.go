@@ -19,19 +19,21 @@ import (
 
 func caCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "ca", Usage: "replace the cluster's CA",
-		Description: "Every database node has the CA's key. After a theft, follow " +
-			"docs/security.md#when-a-secret-leaks.\nExample:\n   matriarch ca rotate --keep-users",
+		Name: "ca", Usage: "replace the cluster's certificate authority (CA)",
+		Description: "Every database node has the CA's private key. If the key may have leaked, follow " +
+			"docs/security.md#when-a-secret-leaks.\n" +
+			"Example:\n   matriarch ca rotate --keep-users",
 		Subcommands: []*cli.Command{{
-			Name: "rotate", Usage: "replace the CA while everything runs, and revoke users and tokens",
+			Name: "rotate", Usage: "replace the CA without downtime, and revoke users and tokens",
 			Description: "Lists everything that grants access or runs code, revokes all tokens, and removes all " +
-				"users except the caller.\nThen all nodes trust a new CA too, use its certificates, and stop " +
-				"trusting the old CA.\nAfter an interruption, run it again on any database node: it finishes " +
-				"that rotation, and then makes another.\n" +
+				"users except the caller.\n" +
+				"Then all nodes trust a new CA, switch to its certificates, and stop trusting the old CA.\n" +
+				"If the command is interrupted, run it again on any database node: it finishes the interrupted " +
+				"rotation, and then performs a new one.\n" +
 				"Example:\n   matriarch ca rotate --dry-run\n   matriarch ca rotate --keep-users",
 			Flags: []cli.Flag{
 				cmdutil.BoolFlag("dry-run", "list everything that grants access or runs code, and change nothing"),
-				cmdutil.BoolFlag("keep-users", "remove no user, for a routine rotation"),
+				cmdutil.BoolFlag("keep-users", "keep all users, for a routine rotation"),
 				cmdutil.BoolFlag("force", "continue although a node is down; that node must join again"),
 				cmdutil.BoolFlag("abandon",
 					"abandon an unfinished rotation, if no node uses certificates "+
@@ -44,7 +46,7 @@ func caCommand(f *cmdutil.Factory) *cli.Command {
 
 func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	if c.Bool("force") && c.Bool("abandon") {
-		return cmdutil.Usagef("--abandon needs all nodes: not with --force")
+		return cmdutil.Usagef("--abandon cannot be used with --force, because it requires all nodes")
 	}
 	r, closeClient := f.NewRunner(nil), func() {}
 	defer func() { closeClient() }()
@@ -61,7 +63,7 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 		if target.User != nil {
 			key, err := transport.LoadUserKey([]byte(target.User.Key))
 			if err != nil {
-				return fmt.Errorf("context %s: %w: log in again", target.User.Name, err)
+				return fmt.Errorf("could not load the key of context %s: %w: log in again", target.User.Name, err)
 			}
 			o.CallerKey = key.Hash()
 		}
@@ -125,8 +127,9 @@ func describeRotation(rotation *credentials.CARotation) string {
 // confirmation, it runs the rotation.
 func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *credentials.CARotation) error {
 	if rotation.Missing != nil {
-		r.Notify(fmt.Sprintf("These nodes keep the old CA and are locked out: %v. After a theft the attacker can "+
-			"still control them: remove them instead of joining them again.", rotation.Missing))
+		r.Notify(fmt.Sprintf("These nodes did not answer, so they keep the old CA and will be locked out: %v. If "+
+			"the CA's key was stolen, the attacker can still control them: remove them instead of joining them "+
+			"again.", rotation.Missing))
 	}
 	unfinished, _, err := rotation.FindUnfinished()
 	if err != nil {
@@ -136,17 +139,19 @@ func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *
 	printAccess(f.Err, ops.ListAccess(s))
 	if unfinished != "" {
 		r.Notify("An unfinished rotation to the CA " + unfinished + " was found. It is finished first, and that CA " +
-			"is then replaced too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.")
+			"is then replaced too. If no operator started it, an attacker did: see " +
+			"docs/security.md#when-a-secret-leaks.")
 	}
 	question := describeRotation(rotation)
-	if err := r.Confirm(question + " The other items stay: stop here if you do not recognize one."); err != nil {
+	if err := r.Confirm(question + " The other listed items stay: do not continue if you do not recognize " +
+		"one."); err != nil {
 		return err
 	}
 	fingerprint, err := rotation.Run(f.CancelOnInterrupt(ctx))
 	if err != nil {
 		return err
 	}
-	return f.Done("the CA is %s", fingerprint)
+	return f.Done("the CA was replaced; the new fingerprint is %s", fingerprint)
 }
 
 func abandonRotation(ctx context.Context, f *cmdutil.Factory, rotation *credentials.CARotation) error {
@@ -156,7 +161,7 @@ func abandonRotation(ctx context.Context, f *cmdutil.Factory, rotation *credenti
 	case wasUnfinished:
 		return f.Done("the CA rotation is abandoned")
 	}
-	return f.Done("no CA rotation is under way")
+	return f.Done("no CA rotation is in progress")
 }
 
 // printAccess writes each item that grants access, followed by the command that removes the item. It neither wraps nor

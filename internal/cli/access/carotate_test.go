@@ -403,7 +403,7 @@ func TestCARotationFailsIfAccessChanges(t *testing.T) {
 			}
 			rules(k, admit)
 		}
-		clitest.WantPhrases(t, k.run(1, "ca", "rotate", "--yes").Err, "stopped before the first step", admit)
+		clitest.WantPhrases(t, k.run(1, "ca", "rotate", "--yes").Err, "the CA was not replaced", admit)
 	})
 }
 

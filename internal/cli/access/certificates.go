@@ -18,26 +18,27 @@ import (
 func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "certificates", Usage: "show and renew the nodes' certificates",
-		Description: "Certificates renew themselves after two thirds of their life.\nExample:\n" +
-			"   matriarch certificates show",
+		Description: "Certificates are renewed automatically after two thirds of their lifetime.\n" +
+			"Example:\n   matriarch certificates show",
 		Subcommands: []*cli.Command{
 			{
 				Name: "show", Usage: "show each node's certificates and when they expire",
-				Description: "Asks every node, and names those that do not answer.\nExample:\n" +
-					"   matriarch certificates show",
+				Description: "Queries every node, and reports the nodes that do not answer.\n" +
+					"Example:\n   matriarch certificates show",
 				Action: f.ClusterAction(showCertificates),
 				Flags:  []cli.Flag{cmdutil.GridFlag(certificateHeader)},
 			},
 			{
-				Name: "renew", Usage: "issue every certificate again, now",
-				Description: "Nothing is restarted and no connection ends.\nExample:\n   matriarch certificates renew",
-				Action:      f.ClusterAction(showCertificates),
+				Name: "renew", Usage: "renew all certificates now",
+				Description: "Nothing is restarted, and no connection is closed.\n" +
+					"Example:\n   matriarch certificates renew",
+				Action: f.ClusterAction(showCertificates),
 			},
 		},
 	}
 }
 
-var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewed at", "Names"}
+var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewal due", "Names"}
 
 // showCertificates implements "certificates show" and "certificates renew". It fails if a node does not answer, or if a
 // node has rejected the certificate files that the operator supplied.

@@ -15,10 +15,11 @@ import (
 
 func loginCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "login", Usage: "work on a cluster from this machine, which is not a node", ArgsUsage: "[ADDRESS]",
-		Description: "Makes a key, which never leaves this machine, and a context that other commands use from then " +
-			"on, unless another is in use. The token is from 'matriarch user add' and good once.\n" +
-			"With --context the context gets that name; without: default.\n" +
+		Name: "login", Usage: "log in to a cluster from a machine that is not a node", ArgsUsage: "[ADDRESS]",
+		Description: "Generates a private key, which never leaves this machine, and saves it in a login context. " +
+			"Later commands use that context, unless another one is already in use. The token comes from " +
+			"'matriarch user add' and works once.\n" +
+			"--context sets the name of the new context; the default name is 'default'.\n" +
 			"Example:\n   matriarch login 10.0.0.11:7400 --token mt1....\n" +
 			"   matriarch --context prod login 10.0.0.11:7400 --token-file -",
 		Flags:  cmdutil.TokenFlags("the `TOKEN` that 'matriarch user add' printed"),
@@ -34,12 +35,12 @@ func login(c *cli.Context, f *cmdutil.Factory) error {
 	addr := cmp.Or(c.Args().First(), token.Server)
 	saved := &cmdutil.UserContext{Name: cmp.Or(f.ContextName, "default"), ClusterID: token.ClusterID}
 	if !cmdutil.ValidContextName.MatchString(saved.Name) {
-		return cmdutil.Usagef("context %q: a name has 1 to 63 letters, digits, dots, dashes and underscores",
+		return cmdutil.Usagef("invalid context name %q: use 1 to 63 letters, digits, dots, dashes and underscores",
 			saved.Name)
 	}
 	if old, err := cmdutil.ReadContext(saved.Name); err == nil && old.ClusterID != saved.ClusterID {
-		return fmt.Errorf("login: context %s is for cluster %s, the token for %s: give this one a name, "+
-			"as in 'matriarch --context NAME login ...'", saved.Name, old.ClusterID, saved.ClusterID)
+		return fmt.Errorf("login: context %s is for cluster %s, but the token is for cluster %s: choose another "+
+			"context name with 'matriarch --context NAME login ...'", saved.Name, old.ClusterID, saved.ClusterID)
 	}
 	key, keyPEM, err := transport.NewUserKey()
 	if err != nil {
@@ -63,7 +64,7 @@ func login(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	return f.Done("%s may work on cluster %s from here, as %s: %s", saved.User, saved.ClusterID, res.Role, text)
+	return f.Done("user %s logged in to cluster %s with role %s: %s", saved.User, saved.ClusterID, res.Role, text)
 }
 
 // useIfNoneInUse makes a new login context the current context, unless another context is current already. Commands
@@ -72,33 +73,36 @@ func login(c *cli.Context, f *cmdutil.Factory) error {
 func useIfNoneInUse(name string) (text string, err error) {
 	current := cmdutil.CurrentContext()
 	if _, err := cmdutil.ReadContext(current); err == nil && current != name {
-		return fmt.Sprintf("context %s stays in use; 'matriarch context use %s' changes that, "+
-			"'matriarch --context %s' is for one command", current, name, name), nil
+		return fmt.Sprintf("context %s stays in use; switch with 'matriarch context use %s', or use 'matriarch "+
+			"--context %s' for a single command", current, name, name), nil
 	}
 	return fmt.Sprintf("context %s is in use", name), cmdutil.SetCurrentContext(name)
 }
 
 func contextCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "context", Usage: "choose among the clusters that this account has logged in to",
-		Description: "A context is a cluster and this account's key to it. " +
-			"'matriarch --context NAME' uses one for one command. On a node, without --context, " +
-			"commands are about that node's cluster.\nExample:\n   matriarch context use prod",
+		Name: "context", Usage: "list and select the clusters that you have logged in to",
+		Description: "A login context holds a cluster's addresses and your key for that cluster. 'matriarch " +
+			"--context NAME' selects a context for a single command. On a node, commands without --context work on " +
+			"that node's cluster.\n" +
+			"Example:\n   matriarch context use prod",
 		Subcommands: []*cli.Command{
 			{
-				Name: "list", Usage: "show the contexts",
-				Description: "Asks no node.\nExample:\n   matriarch context list", Action: f.Action(listContexts),
+				Name: "list", Usage: "list the saved login contexts",
+				Description: "Reads local files only.\n" +
+					"Example:\n   matriarch context list", Action: f.Action(listContexts),
 				Flags: []cli.Flag{cmdutil.GridFlag(contextHeader)},
 			},
 			{
-				Name: "use", Usage: "have commands use a context from now on", ArgsUsage: "NAME",
+				Name: "use", Usage: "select the default context", ArgsUsage: "NAME",
 				Description: "Example:\n   matriarch context use prod",
 				Action:      f.Action(useContext),
 			},
 			{
-				Name: "remove", Usage: "forget a context and its key", ArgsUsage: "NAME",
-				Description: "The cluster still knows the key: 'matriarch user remove' ends that.\nExample:\n" +
-					"   matriarch context remove prod",
+				Name: "remove", Usage: "delete a context and its private key", ArgsUsage: "NAME",
+				Description: "The user still exists in the cluster: revoke the access with 'matriarch user " +
+					"remove'.\n" +
+					"Example:\n   matriarch context remove prod",
 				Action: f.Action(removeContext),
 			},
 		},
@@ -122,7 +126,7 @@ func listContexts(_ *cli.Context, f *cmdutil.Factory) error {
 	}
 	files, err := filepath.Glob(pattern)
 	if err != nil {
-		return fmt.Errorf("list contexts: %w", err)
+		return fmt.Errorf("could not list the contexts: %w", err)
 	}
 	out := []contextView{}
 	var rows [][]string

@@ -38,12 +38,13 @@ func TestContexts(t *testing.T) {
 		{[]string{"context", "use", "prod"}, 0, "context prod is in use"},
 		{[]string{"context", "use", "test"}, 1, `there is no context "test"`},
 		{[]string{"context", "use", "../prod"}, 1, "there is no context"},
+		{[]string{"context", "remove", "prod", "--dry-run"}, 0, "prod.json is deleted"},
 		{[]string{"context", "list"}, 0, "anna"},
 		{[]string{"list"}, 0, "coord-1"}, // the node's own
 		{[]string{"--context", "prod", "list"}, 0, "asked as anna"},
 		{[]string{"--context", "prod", "remove", "coord-2"}, 1, "Context prod: "},
 		{[]string{"--context", "test", "list"}, 1, "there is no context"},
-		{[]string{"--context", "prod", "leave"}, 2, "is about the host that it runs on"},
+		{[]string{"--context", "prod", "leave"}, 2, "works only on the local host"},
 		{[]string{"--context", "prod", "explain"}, 2, "say which node"},
 	} {
 		if got := clitest.Invoke(t, clitest.NewFake(), "no\n", tt.args...); got.Code != tt.code ||

@@ -9,13 +9,15 @@ import (
 
 func passwordCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "password", Usage: "change the generated passwords",
-		Description: "Those of the superuser and of the replication user.\nExample:\n   matriarch password rotate",
+		Name: "password", Usage: "change the PostgreSQL passwords that Matriarch generated",
+		Description: "Matriarch generates the passwords of the superuser and of the replication user.\n" +
+			"Example:\n   matriarch password rotate",
 		Subcommands: []*cli.Command{{
 			Name: "rotate", Usage: "generate and apply new passwords without downtime",
-			Description: "Needs all database nodes, and postgresql_tls both or on: links that log in with the " +
-				"password would fail in between.\nAfter an interruption, run it again: it finishes that rotation, " +
-				"and then makes another.\n" +
+			Description: "All database nodes must be reachable, and postgresql_tls must be both or on. Otherwise " +
+				"the connections between nodes use the passwords, and would fail during the change.\n" +
+				"If the command is interrupted, run it again: it finishes the interrupted rotation, and then " +
+				"performs a new one.\n" +
 				"Example:\n   matriarch password rotate",
 			Action: f.Action(rotatePasswords),
 		}},
@@ -29,5 +31,5 @@ func rotatePasswords(c *cli.Context, f *cmdutil.Factory) error {
 	if err := credentials.RotatePasswords(c.Context, f.Ops); err != nil {
 		return f.PrefixError(err)
 	}
-	return f.Done("new passwords are in force")
+	return f.Done("the new passwords are in effect")
 }

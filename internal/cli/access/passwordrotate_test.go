@@ -20,5 +20,5 @@ func TestStagedPasswordsAreReplaced(t *testing.T) {
 			k.must(k.dirs[n.ID].StageSecrets(plantedPasswords))
 		}
 	}
-	clitest.WantPhrases(t, k.run(1, "password", "rotate", "--yes").Err, "has passwords of a concurrent rotation")
+	clitest.WantPhrases(t, k.run(1, "password", "rotate", "--yes").Err, "has different passwords, from a concurrent rotation")
 }

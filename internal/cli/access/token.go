@@ -18,30 +18,34 @@ import (
 
 func tokenCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "token", Usage: "list, make and revoke join tokens",
-		Description: "A token lets hosts join until it expires, is used up or is revoked.\nExample:\n" +
-			"   matriarch token create --ttl 2h --uses 3",
+		Name: "token", Usage: "list, create and revoke join tokens",
+		Description: "New hosts need a join token to join the cluster. A token is valid until it expires, is used " +
+			"up or is revoked.\n" +
+			"Example:\n   matriarch token create --ttl 2h --uses 3",
 		Subcommands: []*cli.Command{
 			{
-				Name: "list", Usage: "show the tokens",
-				Description: "Shows each token's remaining time and uses; secrets are not kept anywhere.\nExample:\n" +
-					"   matriarch token list",
+				Name: "list", Usage: "list the join tokens",
+				Description: "Shows each token's expiry and remaining uses. The secret itself is not stored, and " +
+					"cannot be shown.\n" +
+					"Example:\n   matriarch token list",
 				Action: f.Action(listTokens),
 				Flags:  []cli.Flag{cmdutil.GridFlag(tokenHeader)},
 			},
 			{
-				Name: "create", Usage: "make a token and print the whole join line",
-				Description: "Prints one line for the other hosts. It is shown once: the cluster keeps only a hash.\n" +
+				Name: "create", Usage: "create a join token, and print the join command",
+				Description: "Prints the command to run on new hosts. The token is shown only once, because the " +
+					"cluster stores only its hash.\n" +
 					"Example:\n   matriarch token create --ttl 24h --uses 20",
 				Flags: []cli.Flag{
-					cmdutil.DurationFlag("ttl", "how long the token is valid", 24*time.Hour),
-					&cli.IntFlag{Name: "uses", Usage: "how many hosts may join by it", Value: 20},
+					cmdutil.DurationFlag("ttl", "the token expires after this `TIME`", 24*time.Hour),
+					&cli.IntFlag{Name: "uses", Usage: "number of hosts that can join with the token", Value: 20},
 				},
 				Action: f.Action(createToken),
 			},
 			{
-				Name: "revoke", Usage: "revoke a token", ArgsUsage: "ID",
-				Description: "Hosts that have joined by it stay.\nExample:\n   matriarch token revoke a1b2c3d4",
+				Name: "revoke", Usage: "revoke a join token", ArgsUsage: "ID",
+				Description: "Nodes that have already joined with the token are not affected.\n" +
+					"Example:\n   matriarch token revoke a1b2c3d4",
 				Action: func(c *cli.Context) error {
 					id := c.Args().First()
 					effect := "Join token " + id + " is revoked. Nodes that have joined with it are not affected."
@@ -60,11 +64,11 @@ type tokenView struct {
 	ID      string    `json:"id"`
 	Expires time.Time `json:"expires"`
 	Uses    int       `json:"uses_left"`
-	Created time.Time `json:"made"`
-	State   string    `json:"state"` // good, expired, used up
+	Created time.Time `json:"created"`
+	State   string    `json:"state"` // valid, expired, used up
 }
 
-var tokenHeader = []string{"ID", "State", "Uses left", "Expires", "Made"}
+var tokenHeader = []string{"ID", "State", "Uses left", "Expires", "Created"}
 
 func listTokens(c *cli.Context, f *cmdutil.Factory) error {
 	st, err := f.NearestStatus(c.Context)
@@ -84,7 +88,7 @@ func listTokens(c *cli.Context, f *cmdutil.Factory) error {
 }
 
 func newTokenView(t fsm.Token, now time.Time) tokenView {
-	v := tokenView{ID: t.ID, Expires: t.Expires, Uses: t.Uses, Created: t.Created, State: "good"}
+	v := tokenView{ID: t.ID, Expires: t.Expires, Uses: t.Uses, Created: t.Created, State: "valid"}
 	switch {
 	case t.Uses <= 0:
 		v.State = "used up"
@@ -119,7 +123,8 @@ func createToken(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	made := createdToken{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
 	return f.Print(made, func(w tty.Stream) {
-		fmt.Fprintf(w, "%s\n\nRun this on the new host, with --name and --group. Good until %s for %d hosts; "+
-			"revoke it with: matriarch token revoke %s\n", made.Join, render.Time(made.Expires), uses, made.ID)
+		fmt.Fprintf(w, "%s\n\n"+
+			"Run this on the new host, with --name and --group. The token is valid until %s for %s; revoke it "+
+			"with: matriarch token revoke %s\n", made.Join, render.Time(made.Expires), cmdutil.Count(uses, "host"), made.ID)
 	})
 }

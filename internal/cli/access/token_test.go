@@ -1,15 +1,19 @@
 package access
 
 import (
+	"context"
 	"encoding/json"
 	"strings"
 	"testing"
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
+	"matriarch/transport"
 	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
 )
 
 func TestTokenCreate(t *testing.T) {
@@ -43,7 +47,28 @@ func TestTokenMadeWhileTheCAIsReplaced(t *testing.T) {
 	f := clitest.NewFake()
 	f.KeysAnswer.Report.Next = "aa"
 	if got := clitest.Invoke(t, f, "", "token", "create"); got.Code != 0 ||
-		!strings.Contains(got.Err, "revokes this token") {
+		!strings.Contains(got.Err, "This token will be revoked") {
 		t.Errorf("%+v", got)
+	}
+}
+
+func TestTokenCreateCountsOneHost(t *testing.T) {
+	got := clitest.Invoke(t, clitest.NewFake(), "", "token", "create", "--uses", "1")
+	clitest.WantPhrases(t, got.Out, "for 1 host;")
+}
+
+// operatorClient refuses every RPC, and names the RPC in the refusal.
+type operatorClient struct{ *clitest.Fake }
+
+func (operatorClient) Send(_ context.Context, _ fsm.Node, m *rpc.Method, _, _ any) error {
+	return &transport.Error{Code: transport.CodeRefused, Message: "permission denied for " + m.Name}
+}
+
+func TestTokenCreateReportsMissingRoleWithoutMentioningTheCA(t *testing.T) {
+	t.Setenv("MATRIARCH_CONFIG", clitest.NodeConfig(t))
+	got := clitest.Capture(t, operatorClient{clitest.NewFake()}, "", []string{"token", "create"})
+	want := "matriarch: token create: permission denied for " + admin.CheckPermission.Name + "\n"
+	if got.Code != 1 || got.Err != want {
+		t.Errorf("got %+v, want %q", got, want)
 	}
 }

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -21,43 +19,44 @@ import (
 
 func userCommand(f *cmdutil.Factory) *cli.Command {
 	role := &cli.StringFlag{
-		Name: "role", Usage: "what the user may do: the `ROLE` viewer, operator or admin", Required: true,
+		Name: "role", Usage: "the user's `ROLE`: viewer, operator or admin", Required: true,
 	}
 	return &cli.Command{
 		Name: "user", Usage: "manage remote access for users and programs",
-		Description: "Each has a key of its own, which gives no access to PostgreSQL or to the connections between " +
-			"nodes.\n" +
+		Description: "Each user has a private key, which gives no access to PostgreSQL or to the connections " +
+			"between nodes. The roles are:\n" +
 			"   viewer    reads the status, and the values of allow-listed parameters\n" +
 			"   operator  also switches over, fails over, restarts, clones, and sets allow-listed parameters\n" +
-			"   admin     everything that root on a node may\n" +
+			"   admin     has the same rights as root on a node\n" +
 			"Example:\n   matriarch user add anna --role operator",
 		Subcommands: []*cli.Command{
 			{
-				Name: "add", Usage: "print a login command for a user", ArgsUsage: "NAME",
-				Description: "The line is for the user's machine, and good once, within an hour. " +
-					"For a user that is known, the new key takes the place of the old one.\n" +
+				Name: "add", Usage: "add a user, and print the login command", ArgsUsage: "NAME",
+				Description: "Run the printed command on the user's machine. It works once, within an hour. For an " +
+					"existing user, the login replaces the old key.\n" +
 					"Example:\n   matriarch user add anna --role operator --for 90d",
 				Flags: []cli.Flag{
 					role, cmdutil.StringFlag("for",
-						"end the access after this `TIME`, as 90d, 12h or never; without: as before, "+
-							"and never for a new user"),
+						"the access expires after this `TIME`, such as 90d, 12h or never; by default, an existing "+
+							"user's expiry is unchanged, and a new user never expires"),
 				},
 				Action: f.Action(addUser),
 			},
 			{
-				Name: "list", Usage: "show the users", Description: "Example:\n   matriarch user list",
+				Name: "list", Usage: "list the users", Description: "Example:\n   matriarch user list",
 				Action: f.ClusterAction(listUsers), Flags: []cli.Flag{cmdutil.GridFlag(userHeader)},
 			},
 			{
-				Name: "set-role", Usage: "change what a user may do", ArgsUsage: "NAME ROLE",
-				Description: "From the next call on.\nExample:\n   matriarch user set-role anna viewer",
-				Action:      f.ClusterAction(setUserRole),
+				Name: "set-role", Usage: "change a user's role", ArgsUsage: "NAME ROLE",
+				Description: "The new role applies from the user's next request.\n" +
+					"Example:\n   matriarch user set-role anna viewer",
+				Action: f.ClusterAction(setUserRole),
 			},
 			{
 				Name: "remove", Usage: "revoke a user's access", ArgsUsage: "NAME",
-				Description: "At once, and what the user has under way is given up where that is possible. " +
-					"An admin may have kept the CA's key: see 'matriarch ca rotate'.\nExample:\n" +
-					"   matriarch user remove anna",
+				Description: "Takes effect immediately, and aborts the user's running operations where possible. " +
+					"An admin may have copied the CA's key: see 'matriarch ca rotate'.\n" +
+					"Example:\n   matriarch user remove anna",
 				Action: f.Action(removeUser),
 			},
 		},
@@ -97,28 +96,24 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	token, err := credentials.AddUser(c.Context, f.Ops, st, o)
 	if ended, ok := errors.AsType[credentials.AccessEndedError](err); ok {
-		return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, "+
-			"as 90d or %s", u.Name, render.Time(ended.At), noExpiry)
+		return cmdutil.Usagef("the access of user %s expired at %s: set a new lifetime with --for, such as 90d or %s",
+			u.Name, render.Time(ended.At), noExpiry)
 	} else if err != nil {
 		return f.PrefixError(err)
 	}
 	made := addedUser{u.Name, u.Role, token.Text, token.CommandLine("login"), token.Record.Expires}
 	return f.Print(made, func(w tty.Stream) {
-		fmt.Fprintf(w, "%s\n\nRun this on the machine of %s, who may then do what the role %s allows. "+
-			"Good once, until %s.\n", made.Login, u.Name, u.Role, render.Time(made.Expires))
+		fmt.Fprintf(w, "%s\n\n"+
+			"Run this on the machine of user %s to log in with role %s. The command works once, until %s.\n",
+			made.Login, u.Name, u.Role, render.Time(made.Expires))
 	})
 }
 
 // parseLifetime parses a number of days, such as 90d, or a Go duration.
 func parseLifetime(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(text)
-	if n, isDays := strings.CutSuffix(text, "d"); isDays {
-		var count uint64
-		count, err = strconv.ParseUint(n, 10, 16)
-		d = time.Duration(count) * 24 * time.Hour
-	}
+	d, err := fsm.ParseDuration(text)
 	if err != nil || d < time.Minute {
-		return 0, fmt.Errorf("%q is not a time of a minute or more: write 90d or 12h", text)
+		return 0, fmt.Errorf("%q is not a duration of at least 1m: use, for example, 90d or 12h", text)
 	}
 	return d, nil
 }
@@ -132,19 +127,19 @@ type userView struct {
 }
 
 func newUserView(u fsm.User, now time.Time) userView {
-	v := userView{Name: u.Name, Role: u.Role, Key: u.Key, Expires: u.Expires, State: "may log in"}
+	v := userView{Name: u.Name, Role: u.Role, Key: u.Key, Expires: u.Expires, State: "login pending"}
 	switch {
 	case !u.Expires.IsZero() && now.After(u.Expires):
 		v.State = "expired"
 	case u.Key != "":
-		v.State = "has a key"
+		v.State = "logged in"
 	case u.Token == nil || now.After(u.Token.Expires):
-		v.State = "has not logged in"
+		v.State = "never logged in"
 	}
 	return v
 }
 
-var userHeader = []string{"User", "Role", "State", "Ends"}
+var userHeader = []string{"User", "Role", "State", "Expires"}
 
 func listUsers(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	out := []userView{}
@@ -165,7 +160,7 @@ func setUserRole(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return f.PrefixError(err)
 	}
-	return f.Apply(c.Context, put, "user %s is %s", put.User.Name, put.User.Role)
+	return f.Apply(c.Context, put, "user %s now has role %s", put.User.Name, put.User.Role)
 }
 
 func removeUser(c *cli.Context, f *cmdutil.Factory) error {
@@ -177,5 +172,5 @@ func removeUser(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.ConfirmSubmit(c.Context, fmt.Sprintf("User %s loses access immediately.", name), drop); err != nil {
 		return f.PrefixError(err)
 	}
-	return f.Apply(c.Context, drop, "user %s has no access any more", name)
+	return f.Apply(c.Context, drop, "user %s was removed", name)
 }

@@ -49,7 +49,8 @@ func (f *Factory) Target() (Target, error) {
 			return Target{Node: cfg}, err
 		}
 		if name = CurrentContext(); name == "" {
-			return Target{}, fmt.Errorf("%w; 'matriarch login' makes a cluster known to a machine that is not a node",
+			return Target{}, fmt.Errorf("%w; if this machine is not a node, connect it to a cluster with "+
+				"'matriarch login'",
 				err)
 		}
 	}
@@ -185,8 +186,8 @@ func (w slowSubmitNotifier) Submit(ctx context.Context, cmd fsm.Command) (res fs
 	select {
 	case <-answered:
 	case <-time.After(SlowSubmitAfter):
-		fmt.Fprintf(w.f.Err, "%s: no answer from a Raft leader yet, and changes need one: "+
-			"'matriarch list' shows which nodes are silent\n", w.f.Command)
+		fmt.Fprintf(w.f.Err, "%s: still waiting: changes require a Raft leader, and none has answered yet; "+
+			"'matriarch list' shows which nodes are unreachable\n", w.f.Command)
 		<-answered
 	}
 	return res, err

@@ -35,7 +35,7 @@ var ValidContextName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 func ContextPath(file string) (string, error) {
 	dir, err := os.UserConfigDir()
 	if err != nil {
-		return "", fmt.Errorf("find the directory of contexts: %w", err)
+		return "", fmt.Errorf("could not find the directory for login contexts: %w", err)
 	}
 	return filepath.Join(dir, "matriarch", file), nil
 }
@@ -58,13 +58,14 @@ func SetCurrentContext(name string) error {
 		err = renameio.WriteFile(file, []byte(name+"\n"), 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("use context %s: %w", name, err)
+		return fmt.Errorf("could not switch to context %s: %w", name, err)
 	}
 	return nil
 }
 
 func unknownContextError(name string) error {
-	return fmt.Errorf("there is no context %q: 'matriarch context list' shows them, 'matriarch login' makes one", name)
+	return fmt.Errorf("there is no context %q: list contexts with 'matriarch context list', or create one with "+
+		"'matriarch login'", name)
 }
 
 // ReadContext loads the saved login context with the given name. It refuses a file that other accounts can read,
@@ -79,7 +80,8 @@ func ReadContext(name string) (*UserContext, error) {
 	case errors.Is(err, fs.ErrNotExist) || !ValidContextName.MatchString(name):
 		return nil, unknownContextError(name)
 	case err == nil && info.Mode().Perm()&0o077 != 0:
-		return nil, fmt.Errorf("read context %s: other accounts can read the key in it: chmod 600 %s", name, file)
+		return nil, fmt.Errorf("cannot use context %s: other accounts can read its private key: run 'chmod 600 %s'",
+			name, file)
 	}
 	u := &UserContext{Name: name}
 	b, err := os.ReadFile(file)
@@ -87,10 +89,10 @@ func ReadContext(name string) (*UserContext, error) {
 		err = json.Unmarshal(b, u)
 	}
 	if err == nil && (len(u.Nodes) == 0 || u.Key == "") {
-		err = errors.New("it is incomplete")
+		err = errors.New("the file has no node addresses or no key")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read context %s: %w: log in again", name, err)
+		return nil, fmt.Errorf("could not read context %s: %w: log in again", name, err)
 	}
 	return u, nil
 }
@@ -116,7 +118,7 @@ func RemoveContext(name string) error {
 		err = SetCurrentContext("")
 	}
 	if err != nil {
-		return fmt.Errorf("remove context %s: %w", name, err)
+		return fmt.Errorf("could not remove context %s: %w", name, err)
 	}
 	return nil
 }
@@ -132,7 +134,7 @@ func (u *UserContext) CreateFile() (pending *renameio.PendingFile, err error) {
 		pending, err = renameio.NewPendingFile(file, renameio.WithStaticPermissions(0o600))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("write context %s: %w", u.Name, err)
+		return nil, fmt.Errorf("could not save context %s: %w", u.Name, err)
 	}
 	return pending, nil
 }
@@ -142,7 +144,7 @@ func (u *UserContext) Commit(pending *renameio.PendingFile) error {
 	enc := json.NewEncoder(pending)
 	enc.SetIndent("", "  ")
 	if err := errors.Join(enc.Encode(u), pending.CloseAtomicallyReplace()); err != nil {
-		return fmt.Errorf("write context %s: %w", u.Name, err)
+		return fmt.Errorf("could not save context %s: %w", u.Name, err)
 	}
 	return nil
 }
@@ -160,7 +162,7 @@ func (u UserContext) SaveCAs(cas []byte) {
 func openAsUser(u *UserContext) (Client, error) {
 	key, err := transport.LoadUserKey([]byte(u.Key))
 	if err != nil {
-		return nil, fmt.Errorf("context %s: %w: log in again", u.Name, err)
+		return nil, fmt.Errorf("could not load the key of context %s: %w: log in again", u.Name, err)
 	}
 	dialer := &transport.UserDialer{
 		Network: transport.TCP{}, ClusterID: u.ClusterID, Key: key, CAs: []byte(u.CAs), OnNewCAs: u.SaveCAs,

@@ -143,8 +143,8 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 	if !cfg.Node.Arbiter {
 		return nil
 	}
-	return fmt.Errorf("%s refused: this host is an arbiter, without a database and without the cluster's secrets: "+
-		"run it on a host with a database", f.Command)
+	return fmt.Errorf("%s refused: this host is an arbiter, which has neither PostgreSQL nor the cluster's "+
+		"secrets: run the command on a database node", f.Command)
 }
 
 // Confirm prints a question, and returns an error unless the operator types expectedAnswer. With --yes it asks nothing
@@ -167,16 +167,16 @@ func (f *Factory) promptOperator(expectedAnswer, question string) error {
 		return nil
 	}
 	if in, ok := f.In.(*os.File); ok && !term.IsTerminal(int(in.Fd())) {
-		return errors.New("not confirmed: give --yes when there is no terminal to ask")
+		return errors.New("not confirmed: standard input is not a terminal; use --yes to skip the confirmation")
 	}
 	if f.usedContext != "" {
 		question = "Context " + f.usedContext + ": " + question
 	}
 	tty.Of(f.Err).Linef("%s", question)
-	fmt.Fprintf(f.Err, "Type %q to go on: ", expectedAnswer)
+	fmt.Fprintf(f.Err, "Type %q to continue: ", expectedAnswer)
 	line, err := bufio.NewReader(f.In).ReadString('\n')
 	if err != nil && err != io.EOF {
-		return fmt.Errorf("read the confirmation: %w", err)
+		return fmt.Errorf("could not read the confirmation: %w", err)
 	}
 	if strings.TrimSpace(line) != expectedAnswer {
 		return errors.New("not confirmed, nothing was changed")

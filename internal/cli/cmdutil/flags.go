@@ -17,7 +17,7 @@ import (
 // local host, and so cannot be directed at a remote cluster.
 func RefuseContext(c *cli.Context) error {
 	if c.IsSet("context") {
-		return Usagef("%s is about the host that it runs on, not about a context", commandName(c))
+		return Usagef("--context cannot be used with %s, which works only on the local host", commandName(c))
 	}
 	return nil
 }
@@ -142,11 +142,12 @@ func FindOptionalServer(s *fsm.State, name string) (fsm.Node, error) {
 func ColumnsFlag(names []string) *cli.StringFlag {
 	all := strings.Join(names, ", ")
 	return &cli.StringFlag{
-		Name: "columns", Usage: "show this comma-separated `LIST` of columns, whatever the width: " + all,
+		Name: "columns", Usage: "show this comma-separated `LIST` of columns, regardless of the terminal's " +
+			"width: " + all,
 		Action: func(c *cli.Context, _ string) error {
 			for _, name := range parseColumns(c) {
 				if !slices.Contains(names, name) {
-					return Usagef("unknown column %q (there are %s)", name, all)
+					return Usagef("unknown column %q (valid columns: %s)", name, all)
 				}
 			}
 			return nil

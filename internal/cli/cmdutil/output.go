@@ -121,9 +121,18 @@ func (f *Factory) WarnOfUnloggedTables(ctx context.Context, st view.Status, id f
 // PrintRestart prints the result of a standby's restart.
 func (f *Factory) PrintRestart(res ops.StandbyRestart) {
 	if n := res.Node; res.HeldBack == "" {
-		_ = f.Done("restarted %s, a standby of group %d, in %d ms", n.Name, n.Group, res.Duration.Milliseconds())
+		_ = f.Done("restarted standby %s in %d ms", n.Name, res.Duration.Milliseconds())
 	} else {
-		_ = f.Done("%s keeps its higher limits, as %s; once it has caught up, run 'matriarch restart --all --pending'",
+		_ = f.Done("standby %s still runs with the former, higher limits (such as max_connections): %s; once it "+
+			"has caught up, run 'matriarch restart --all --pending'",
 			n.Name, res.HeldBack)
 	}
+}
+
+// Count returns a number with a noun whose plural is regular, such as "1 host" or "2 hosts".
+func Count(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprintf("%d %s", n, noun)
 }

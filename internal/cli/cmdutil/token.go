@@ -18,7 +18,8 @@ const maxTokenSize = 16 << 10
 func TokenFlags(usage string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "token", Usage: usage, EnvVars: []string{"MATRIARCH_TOKEN"}},
-		StringFlag("token-file", "`FILE` with the token, so that it is on no command line; -: standard input"),
+		StringFlag("token-file", "read the token from `FILE` (- for standard input), to keep it out of the process "+
+			"list"),
 	}
 }
 
@@ -31,20 +32,20 @@ func ReadToken(c *cli.Context) (token pki.Token, err error) {
 	case file == "":
 		return pki.ParseToken(text)
 	case c.IsSet("token") && text != "":
-		return token, Usagef("--token and --token-file exclude each other: use one")
+		return token, Usagef("--token and --token-file cannot be used together")
 	}
 	in := c.App.Reader
 	if file != "-" {
 		opened, err := os.Open(file)
 		if err != nil {
-			return token, fmt.Errorf("read the join token: %w", err)
+			return token, fmt.Errorf("could not read the token: %w", err)
 		}
 		defer opened.Close()
 		in = opened
 	}
 	b, err := io.ReadAll(io.LimitReader(in, maxTokenSize))
 	if err != nil {
-		return token, fmt.Errorf("read the join token: %w", err)
+		return token, fmt.Errorf("could not read the token: %w", err)
 	}
 	return pki.ParseToken(strings.TrimSpace(string(b)))
 }

@@ -22,42 +22,44 @@ import (
 
 func configCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "config", Usage: "show and change the cluster's settings and PostgreSQL's parameters",
-		Description: "The cluster's settings and PostgreSQL's parameters change live, on all servers at once; a " +
-			"node's file has its identity, its paths and the settings of its host.\n" +
+		Name: "config", Usage: "show and change cluster settings and PostgreSQL parameters",
+		Description: "Cluster settings and PostgreSQL parameters are stored in the cluster state, and a change " +
+			"applies to all servers immediately. A node's configuration file has its identity, its paths and the " +
+			"settings that are specific to its host.\n" +
 			"Example:\n   matriarch config show\n   matriarch config set -p work_mem=64MB",
 		Subcommands: append(parameterCommands(f), []*cli.Command{
 			{
 				Name: "validate", Usage: "check a node's configuration file", ArgsUsage: "[FILE]",
-				Description: "Names every mistake with its line and the remedy.\nExample:\n" +
-					"   matriarch config validate /etc/matriarch/matriarch.yml",
+				Description: "Reports every error with its line number and a hint.\n" +
+					"Example:\n   matriarch config validate /etc/matriarch/matriarch.yml",
 				Action: f.Action(validateFile),
 			},
 			{
 				Name: "show", Usage: "show the cluster's settings and this node's configuration",
-				Description: "Shows both with everything filled in that follows from other values.\nExample:\n" +
-					"   matriarch config show --output yaml",
+				Description: "The output includes defaults and derived values.\n" +
+					"Example:\n   matriarch config show --output yaml",
 				Action: f.Action(showConfig),
 				Flags:  []cli.Flag{cmdutil.GridFlag(settingHeader)},
 			},
 			{
-				Name: "set", Usage: "change settings of the cluster, or PostgreSQL's parameters",
+				Name: "set", Usage: "change cluster settings, PostgreSQL parameters or access rules",
 				ArgsUsage: "[KEY=VALUE ...]",
-				Description: "With -p, PostgreSQL's parameters. Every server validates them before anything " +
-					"changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\n" +
-					"The keys:\n" + settingsHelp(fsm.ClusterSettings(&fsm.Settings{})) +
-					"With --group, the policy of one group:\n" + settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
+				Description: "Use -p for PostgreSQL parameters. Every server validates them before anything " +
+					"changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\nCluster " +
+					"settings:\n" + settingsHelp(fsm.ClusterSettings(&fsm.Settings{})) +
+					"Settings of one group, with --group:\n" + settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
 					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n" +
 					"   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on " +
 					"strict=true synchronous_node_count=2",
 				Flags: append(scopeFlags(),
 					parameterFlag(),
 					&cli.GenericFlag{
-						Name:  "add-hba",
-						Usage: "`LINE` of pg_hba.conf to put before all others; repeatable", Value: &repeatedFlag{},
+						Name: "add-hba",
+						Usage: "add this `LINE` at the top of pg_hba.conf; repeatable, and the lines keep their " +
+							"order", Value: &repeatedFlag{},
 					},
 					&cli.GenericFlag{
-						Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable",
+						Name: "drop-hba", Usage: "remove this `LINE` from pg_hba.conf; repeatable",
 						Value: &repeatedFlag{},
 					}, dryRunFlag(), forceFlag()),
 				Action: f.Action(runSet),
@@ -117,7 +119,7 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 			err = yaml.Unmarshal(text, &v.Node)
 		}
 		if err != nil {
-			return fmt.Errorf("show configuration: %w", err)
+			return fmt.Errorf("could not format the node's configuration: %w", err)
 		}
 	}
 	return f.Print(v, func(w tty.Stream) {
@@ -128,7 +130,7 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 		render.Grid(w, settingHeader, rows)
 		renderParameters(w, st.State)
 		if text != nil {
-			w.Linef("\nThis node, %s with everything filled in:", f.ConfigFile)
+			w.Linef("\nConfiguration of this node (%s), including defaults:", f.ConfigFile)
 			fmt.Fprintf(w, "%s", text)
 		}
 	})
@@ -153,7 +155,7 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	assign := func(s *fsm.Settings) error {
 		for _, a := range args {
 			if err := fsm.ClusterSettings(s).Assign(a); err != nil && new(fsm.GroupSet).Assign(a) == nil {
-				return cmdutil.Usagef("%s is for one group: name it with --group", a)
+				return cmdutil.Usagef("%s is a per-group setting: select the group with --group", a)
 			} else if err != nil {
 				return cmdutil.Usagef("%v", err)
 			}

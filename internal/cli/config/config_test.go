@@ -53,7 +53,7 @@ func TestConfigSetGroup(t *testing.T) {
 
 func TestConfigSetSaysWhatIsAGroups(t *testing.T) {
 	got := clitest.Invoke(t, clitest.NewFake(), "", "config", "set", "mode=off")
-	if got.Code != 2 || !strings.Contains(got.Err, "mode=off is for one group: name it with --group") {
+	if got.Code != 2 || !strings.Contains(got.Err, "mode=off is a per-group setting: select the group with --group") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -41,10 +41,10 @@ func readDocument(b []byte) (d parameterDocument, err error) {
 	dec := yaml.NewDecoder(bytes.NewReader(b))
 	dec.KnownFields(true)
 	if err := dec.Decode(&d); err != nil && !errors.Is(err, io.EOF) {
-		return d, fmt.Errorf("read the parameters: %w", err)
+		return d, fmt.Errorf("could not parse the parameters: %w", err)
 	}
 	if err := dec.Decode(&struct{}{}); !errors.Is(err, io.EOF) {
-		return d, errors.New("read the parameters: there is more than one document")
+		return d, errors.New("could not parse the parameters: the file has more than one YAML document")
 	}
 	for name, v := range d.Parameters {
 		if low := strings.ToLower(name); low != name {
@@ -55,10 +55,11 @@ func readDocument(b []byte) (d parameterDocument, err error) {
 	return d, nil
 }
 
-const documentHead = `# PostgreSQL's parameters for %s. An empty file changes nothing.
-# Under parameters stand names and values as in postgresql.conf, under hba lines of pg_hba.conf for clients,
-# where the line default stands for those that hold for more servers, or Matriarch's own,
-# and under ident lines of pg_ident.conf.
+const documentHead = `# PostgreSQL parameters for %s. An empty file changes nothing.
+# parameters: names and values, as in postgresql.conf.
+# hba: lines of pg_hba.conf for clients. The line "default" includes the rules of the next wider scope,
+#      or Matriarch's default rules.
+# ident: lines of pg_ident.conf.
 `
 
 // formatDocument returns the text that config edit opens.
@@ -92,7 +93,7 @@ func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		err = f.Ops.ChangeParameters(c.Context, st, scope, d.patch(true), readParameterOptions(c, f))
 	}
 	if err != nil {
-		return fmt.Errorf("%w; your text is in %s", err, file)
+		return fmt.Errorf("%w; your edits are saved in %s", err, file)
 	}
 	if f.DryRun {
 		f.Note("your edits are saved in " + file + ": apply them with 'matriarch config apply --replace FILE', " +
@@ -120,7 +121,8 @@ func runEditor(ctx context.Context, f *cmdutil.Factory, text []byte) (edited []b
 		if edited, _ := os.ReadFile(temp.Name()); bytes.Equal(edited, text) {
 			_ = os.Remove(temp.Name())
 		}
-		return nil, temp.Name(), fmt.Errorf("%s: %w: set EDITOR to another", with, err)
+		return nil, temp.Name(), fmt.Errorf("could not run editor %s: %w: set VISUAL or EDITOR to another editor",
+			with, err)
 	}
 	edited, err = os.ReadFile(temp.Name())
 	return edited, temp.Name(), err
@@ -139,7 +141,8 @@ func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
 	}
 	d, err := readDocument(text)
 	if err == nil && d.isEmpty() {
-		err = fmt.Errorf("%s is empty: nothing was changed; 'parameters: {}' takes all away with --replace", file)
+		err = fmt.Errorf("file %s is empty: nothing was changed; to remove all parameters, apply 'parameters: {}' "+
+			"with --replace", file)
 	}
 	if err != nil {
 		return f.PrefixError(err)

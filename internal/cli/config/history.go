@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-var revisionHeader = []string{"Revision", "Time", "By", "For", "Change"}
+var revisionHeader = []string{"Revision", "Time", "By", "Scope", "Change"}
 
 func showHistory(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	t := st.State.Cluster.Parameters
@@ -82,18 +82,19 @@ func formatValue(p fsm.Parameters, name string) string {
 // is missing, the result is the newest revision minus stepsBack.
 func parseRevision(c *cli.Context, t fsm.ClusterParameters, argIndex int, stepsBack uint64) (uint64, error) {
 	if t.Revision == 0 {
-		return 0, fmt.Errorf("PostgreSQL's parameters were never changed: 'matriarch config set -p NAME=VALUE' does")
+		return 0, fmt.Errorf("there is no history, because no PostgreSQL parameter has been set with 'matriarch " +
+			"config set -p NAME=VALUE' yet")
 	}
 	n := t.Revision - min(stepsBack, t.Revision)
 	if text := c.Args().Get(argIndex); text != "" {
 		v, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
-			return 0, cmdutil.Usagef("%q is not a revision", text)
+			return 0, cmdutil.Usagef("%q is not a revision number", text)
 		}
 		n = v
 	}
 	if _, ok := t.ScopesAt(n); !ok {
-		return 0, fmt.Errorf("revision %d is not known any more, or not yet: 'matriarch config history' lists them", n)
+		return 0, fmt.Errorf("revision %d is not in the history: see 'matriarch config history'", n)
 	}
 	return n, nil
 }
@@ -106,13 +107,13 @@ func rollBack(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	plan := f.Ops.PlanRollback(st, to)
 	if plan == nil {
-		return f.Done("nothing to change: revision %d has what is set now", to)
+		return f.Done("nothing to change: revision %d is identical to the current parameters", to)
 	}
 	if len(plan.Restored) > 0 {
 		fmt.Fprintf(f.Err, "The rollback restores items that can grant access or run code:%s\n",
 			ops.FormatItems("", plan.Restored))
 		if !c.Bool("dry-run") {
-			err = f.Ops.Confirm("Stop here if you do not recognize one of them.")
+			err = f.Ops.Confirm("Do not continue if you do not recognize one of these items.")
 		}
 	}
 	if err != nil {

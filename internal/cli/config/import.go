@@ -14,10 +14,11 @@ import (
 
 func importCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "import", Usage: "take over PostgreSQL's parameters from the nodes' files",
-		Description: "What the files of all nodes have in common is set for the cluster, and what those of a group " +
-			"have in common for the group. Then it says what may be taken out of the files. " +
-			"PostgreSQL goes on with the same values.\nExample:\n   matriarch config import --dry-run",
+		Name: "import", Usage: "move PostgreSQL parameters from the nodes' configuration files into the cluster state",
+		Description: "Parameters that are identical in the files of all nodes are set for the cluster. Parameters " +
+			"that are identical within a group are set for that group. The command then lists the keys that you " +
+			"can remove from the files. The values that PostgreSQL uses do not change.\n" +
+			"Example:\n   matriarch config import --dry-run",
 		Flags:  []cli.Flag{dryRunFlag(), forceFlag()},
 		Action: f.ProcedureAction(importParameters),
 	}
@@ -38,14 +39,15 @@ func renderImported(w tty.Stream, v ops.ImportResult) {
 		}
 	}
 	if len(v.Remove) == 0 {
-		fmt.Fprintln(w, "the nodes' files have no parameters in common")
+		fmt.Fprintln(w, "the nodes' configuration files have no parameters in common")
 	} else {
-		fmt.Fprintln(w, "\nA node's own file overrides what is set for the cluster. Once the import is made, take "+
-			"these keys out of the files, then run 'matriarch reload':")
+		fmt.Fprintln(w, "\n"+
+			"A node's configuration file overrides the cluster's values. After the import, remove these keys from "+
+			"the files, then run 'matriarch reload':")
 		list(v.Remove)
 	}
 	if len(v.Keep) > 0 {
-		fmt.Fprintln(w, "These differ between nodes, and stay in the files:")
+		fmt.Fprintln(w, "These keys differ between nodes, so keep them in the files:")
 		list(v.Keep)
 	}
 }

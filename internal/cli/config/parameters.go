@@ -17,39 +17,42 @@ func parameterCommands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		importCommand(f), tryCommand(f),
 		{
-			Name: "edit", Usage: "edit PostgreSQL's parameters in your editor",
-			Description: "Opens what is set for the cluster, or for the servers named, in $VISUAL or $EDITOR. Every " +
-				"server validates it before anything changes.\nExample:\n   matriarch config edit --workers",
+			Name: "edit", Usage: "edit PostgreSQL parameters and access rules in your editor",
+			Description: "Opens the parameters of the cluster, or of the selected servers, in $VISUAL or $EDITOR. " +
+				"Every server validates the result before anything changes.\n" +
+				"Example:\n   matriarch config edit --workers",
 			Flags:  append(scopeFlags(), forceFlag()),
 			Action: f.ProcedureAction(editParameters),
 		},
 		{
-			Name: "apply", Usage: "take PostgreSQL's parameters from a file", ArgsUsage: "FILE",
-			Description: "The file, - for standard input, has what 'config edit' shows. Parameters that it omits " +
-				"are unchanged, and null resets one. A list of lines replaces the current list; include the line " +
-				"default to keep the default rules.\nExample:\n   matriarch config apply parameters.yml --dry-run",
+			Name: "apply", Usage: "set PostgreSQL parameters and access rules from a file", ArgsUsage: "FILE",
+			Description: "FILE (- for standard input) has the format that 'config edit' shows. Parameters that it " +
+				"omits are unchanged, and null resets a parameter. An hba or ident list replaces the current list; " +
+				"include the line 'default' to keep the default rules.\n" +
+				"Example:\n   matriarch config apply parameters.yml --dry-run",
 			Flags: append(scopeFlags(), cmdutil.BoolFlag("replace",
 				"remove the parameters that the file does not name"), dryRunFlag(), forceFlag()),
 			Action: f.Action(applyFile),
 		},
 		{
-			Name: "history", Usage: "show who changed PostgreSQL's parameters, and when",
+			Name: "history", Usage: "show who changed PostgreSQL parameters, and when",
 			Action:      f.ClusterAction(showHistory),
 			Flags:       []cli.Flag{cmdutil.GridFlag(revisionHeader)},
-			Description: "The last 30 changes.\nExample:\n   matriarch config history",
+			Description: "Shows the last 30 changes.\nExample:\n   matriarch config history",
 		},
 		{
-			Name: "diff", Usage: "compare PostgreSQL's parameters with those of a former revision",
+			Name: "diff", Usage: "compare revisions of the PostgreSQL parameters",
 			ArgsUsage:   "[REVISION] [REVISION]",
 			Action:      f.ClusterAction(showDiff),
-			Description: "Without a revision it shows the last change.\nExample:\n   matriarch config diff 12",
+			Description: "Without a revision, shows the last change.\nExample:\n   matriarch config diff 12",
 		},
 		{
-			Name: "rollback", Usage: "roll back to PostgreSQL's parameters of a former revision",
+			Name: "rollback", Usage: "restore the PostgreSQL parameters of an earlier revision",
 			ArgsUsage: "[REVISION]",
 			Action:    f.ProcedureAction(rollBack),
-			Description: "Without a revision it takes the last change back, and once more the one before it. The " +
-				"old parameters become a new revision.\nExample:\n   matriarch config rollback 12",
+			Description: "Without a revision, reverts the last change; run it again to revert the change before " +
+				"that. The restored parameters become a new revision.\n" +
+				"Example:\n   matriarch config rollback 12",
 			Flags: []cli.Flag{dryRunFlag(), forceFlag()},
 		},
 	}
@@ -60,12 +63,12 @@ func dryRunFlag() cli.Flag {
 }
 
 func forceFlag() cli.Flag {
-	return cmdutil.BoolFlag("force", "go on without servers that cannot be asked")
+	return cmdutil.BoolFlag("force", "continue even if some servers cannot validate the change")
 }
 
 func parameterFlag() cli.Flag {
 	return &cli.GenericFlag{
-		Name: "p", Usage: "PostgreSQL's `NAME=VALUE`, or NAME=null to remove it; repeatable",
+		Name: "p", Usage: "set a PostgreSQL parameter as `NAME=VALUE`, or remove it with NAME=null; repeatable",
 		Value: &repeatedFlag{},
 	}
 }
@@ -73,9 +76,9 @@ func parameterFlag() cli.Flag {
 // scopeFlags returns the flags that select the servers for which parameters are set.
 func scopeFlags() []cli.Flag {
 	return []cli.Flag{
-		cmdutil.GroupFlag("only the servers of group"),
-		cmdutil.BoolFlag("workers", "only those of all workers"),
-		cmdutil.StringFlag("node", "only that of this `NODE`"),
+		cmdutil.GroupFlag("apply only to the servers of group"),
+		cmdutil.BoolFlag("workers", "apply only to the servers of the Citus worker groups"),
+		cmdutil.StringFlag("node", "apply only to this `NODE`"),
 	}
 }
 
@@ -106,7 +109,7 @@ func parseScope(c *cli.Context, s *fsm.State) (fsm.Scope, error) {
 	if name := c.String("node"); name != "" {
 		n, ok := s.NodeByName(name)
 		if !ok {
-			return "", fmt.Errorf("there is no node %s: 'matriarch list' shows them", name)
+			return "", fmt.Errorf("there is no node %s: see 'matriarch list'", name)
 		}
 		out = append(out, fsm.NodeScope(n.ID))
 	}
@@ -127,7 +130,8 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 		name, value, ok := strings.Cut(a, "=")
 		name = strings.ToLower(strings.TrimSpace(name))
 		if !ok || name == "" {
-			return nil, cmdutil.Usagef("-p %q: write NAME=VALUE, or NAME=null to remove it", a)
+			return nil, cmdutil.Usagef("invalid argument -p %q: use NAME=VALUE, or NAME=null to remove the parameter",
+				a)
 		}
 		set[name] = nil
 		if value = strings.TrimSpace(value); value != "null" {
@@ -160,8 +164,8 @@ func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) er
 // setParameters implements config set with -p, --add-hba or --drop-hba.
 func setParameters(c *cli.Context, f *cmdutil.Factory) error {
 	if c.NArg() > 0 {
-		return cmdutil.Usagef("%q is a setting of the cluster, and -p one of PostgreSQL: change them one after the "+
-			"other", c.Args().First())
+		return cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or access "+
+			"rules: use two commands", c.Args().First())
 	}
 	values, err := parseAssignments(c)
 	if err != nil {

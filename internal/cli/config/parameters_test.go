@@ -83,11 +83,11 @@ func TestSetParameters(t *testing.T) {
 		want string
 	}{
 		{[]string{"-p", "wrk_mem=1MB"}, "nothing was changed: wrk_mem = 1MB: PostgreSQL 15 has no such parameter"},
-		{[]string{"-p", "work_mem"}, "write NAME=VALUE"},
-		{[]string{"-p", "work_mem=1MB", "ttl=6s"}, "one after the other"},
+		{[]string{"-p", "work_mem"}, "use NAME=VALUE"},
+		{[]string{"-p", "work_mem=1MB", "ttl=6s"}, "use two commands"},
 		{[]string{"-p", "work_mem=1MB", "--workers", "--group", "1"}, "choose one of"},
 		{[]string{"-p", "work_mem=1MB", "--node", "nobody"}, "there is no node nobody"},
-		{[]string{"ttl=6s", "--workers"}, "are for PostgreSQL's parameters"},
+		{[]string{"ttl=6s", "--workers"}, "apply only to PostgreSQL parameters"},
 		{[]string{"--drop-hba", "host x"}, "no line"},
 	} {
 		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, c.args...)...); got.Code == 0 || !strings.Contains(got.Err, c.want) || f.Leader.State.Cluster.Parameters.Revision != 1 {
@@ -116,7 +116,7 @@ func TestParametersSilentNode(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", args...); got.Code == 0 || !strings.Contains(got.Err, "--force goes on without them: ask coord-2") || len(f.Submitted) != 0 {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", append(args, "--force", "--add-hba", "host app app 10.0.0.0/8 md5")...); got.Code != 0 || !strings.Contains(got.Out, "not in force yet on coord-2") {
+	if got := clitest.Invoke(t, f, "", append(args, "--force", "--add-hba", "host app app 10.0.0.0/8 md5")...); got.Code != 0 || !strings.Contains(got.Out, "not yet applied on coord-2") {
 		t.Errorf("%+v", got)
 	}
 	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba", "host app app 10.0.0.0/8 md5"); got.Code != 0 { // what only goes needs no judge
@@ -226,7 +226,7 @@ func TestParametersInAnEditor(t *testing.T) {
 	}
 	t.Setenv("EDITOR", `echo 'work_mem: 1MB' >`)
 	got := clitest.Invoke(t, f, "", "config", "edit")
-	_, file, _ := strings.Cut(strings.TrimSpace(got.Err), "your text is in ")
+	_, file, _ := strings.Cut(strings.TrimSpace(got.Err), "your edits are saved in ")
 	if text, err := os.ReadFile(file); got.Code == 0 || err != nil || string(text) != "work_mem: 1MB\n" {
 		t.Errorf("%+v: %q %v", got, text, err)
 	}
@@ -256,7 +256,7 @@ func TestParametersHistory(t *testing.T) {
 			t.Errorf("not back at %q: %+v", want, got)
 		}
 	}
-	if got := clitest.Invoke(t, f, "", "config", "rollback", "77"); got.Code == 0 || !strings.Contains(got.Err, "revision 77 is not known") {
+	if got := clitest.Invoke(t, f, "", "config", "rollback", "77"); got.Code == 0 || !strings.Contains(got.Err, "revision 77 is not in the history") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -279,6 +279,44 @@ func TestRollbackAsksBeforeRestoringAProgram(t *testing.T) {
 		got = clitest.Invoke(t, f, "", "config", "rollback", "--yes")
 		if clitest.WantPhrases(t, got.Err, name); !f.Leader.State.Cluster.Parameters.Scopes[fsm.WorkersScope].Equal(planted) {
 			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}
+
+func TestAddedAccessRulesKeepTheirOrder(t *testing.T) {
+	f := tuned(t)
+	first, second := "host app bob 10.0.0.0/8 reject", "host app all 10.0.0.0/8 scram-sha-256"
+	got := clitest.Invoke(t, f, "", "config", "set", "--add-hba", first, "--add-hba", second)
+	lines := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope].HBA
+	if got.Code != 0 || !slices.Equal(lines, []string{first, second, fsm.DefaultLine}) {
+		t.Errorf("lines %q after %+v", lines, got)
+	}
+}
+
+func TestInvalidAccessRuleIsQuotedWithoutIndex(t *testing.T) {
+	got := clitest.Invoke(t, tuned(t), "", "config", "set", "--add-hba", "host all all")
+	clitest.WantPhrases(t, got.Err, "matriarch: config set", `invalid pg_hba.conf line "host all all"`)
+}
+
+func TestSetWarnsOfOverrideInConfigurationFile(t *testing.T) {
+	f := tuned(t)
+	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]settings.Change, error) {
+		return []settings.Change{{Name: "work_mem", Current: "8MB", New: "32MB", NodeValue: "8MB"}}, nil
+	}
+	got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=32MB")
+	clitest.WantPhrases(t, got.Out, "warning: the new value is not in effect", "work_mem on coord-1",
+		"'matriarch config import'")
+}
+
+func TestDryRunOfEditAndRollbackSubmitsNothing(t *testing.T) {
+	f := tuned(t)
+	clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=32MB")
+	t.Setenv("TMPDIR", t.TempDir())
+	t.Setenv("VISUAL", "sed -i s/32MB/64MB/")
+	for _, command := range []string{"edit", "rollback"} {
+		got := clitest.Invoke(t, f, "", "config", command, "--dry-run", "--yes")
+		if got.Code != 0 || !strings.Contains(got.Out, "nothing was changed") || len(f.Submitted) != 1 {
+			t.Errorf("%s: %+v, submitted %v", command, got, f.Submitted)
 		}
 	}
 }

@@ -40,26 +40,46 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 			fmt.Fprintf(w, "set for %s, revision %d\n", p.Scope, p.Revision)
 		}
 		if behind := slices.Concat(p.Waiting, p.Unvalidated); len(behind) > 0 {
-			fmt.Fprintf(w, "not in force yet on %s: they read it as soon as they can\n", strings.Join(behind, ", "))
+			fmt.Fprintf(w, "not yet applied on %s: the change is applied there as soon as possible\n",
+				strings.Join(behind, ", "))
 		}
+		warnOfOverrides(w, p.Changes)
 		switch {
 		case isDryRun:
 			fmt.Fprintln(w, "nothing was changed")
 		case endsTrial && p.NeedsRestart():
-			fmt.Fprintln(w, "PostgreSQL restarts there to restore the former values")
+			fmt.Fprintln(w, "PostgreSQL restarts on that standby to restore the previous values")
 		case p.TrialNode != "" && !endsTrial:
-			fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", render.Time(p.TrialEnd),
+			fmt.Fprintf(w, "the trial ends at %s, or earlier with 'matriarch config try --end --node %s'\n",
+				render.Time(p.TrialEnd),
 				p.TrialNode)
 		case p.NeedsRestart():
-			fmt.Fprintln(w, "parameters that need a restart wait for 'matriarch restart --all --pending'")
+			fmt.Fprintln(w, "some parameters require a restart: run 'matriarch restart --all --pending'")
 		}
 	})
+}
+
+// warnOfOverrides names the changed parameters that keep their values on some nodes, because a node's configuration
+// file overrides them, and explains how to remove the override.
+func warnOfOverrides(w tty.Stream, changes []ops.ParameterChange) {
+	var items []string
+	for _, c := range changes {
+		if c.NodeValue != "" && c.NodeValue != c.New && c.AlterSystemValue == "" {
+			items = append(items, c.Name+" on "+strings.Join(c.Nodes, ", "))
+		}
+	}
+	if len(items) > 0 {
+		w.Linef("warning: the new value is not in effect where a node's configuration file sets the parameter: %s\n"+
+			"hint: remove the parameter from those files, then run 'matriarch reload'. 'matriarch config import' "+
+			"moves the files' current values into the cluster state, and replaces values set here.",
+			strings.Join(items, "; "))
+	}
 }
 
 // renderChanges prints a table of parameter changes, which must be sorted by name. The table has a column of node names
 // only if a parameter's change differs between nodes.
 func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
-	header, columns := []string{"Parameter", "Now", "Then", "Takes effect", "On"}, 4
+	header, columns := []string{"Parameter", "Current", "New", "Takes effect", "Nodes"}, 4
 	var rows [][]string
 	for i, c := range changes {
 		if i > 0 && c.Name == changes[i-1].Name {
@@ -71,12 +91,12 @@ func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
 		}
 		switch {
 		case c.AlterSystemValue != "" && c.AlterSystemValue != c.New:
-			when = "not here: ALTER SYSTEM has set " + truncateValue(c.AlterSystemValue)
+			when = "no: ALTER SYSTEM overrides it with " + truncateValue(c.AlterSystemValue)
 		case c.NodeValue == "" || c.AlterSystemValue != "":
 		case c.NodeValue == c.New:
-			when = "as the node's own file has it"
+			when = "same value in the node's configuration file"
 		default:
-			when = "not here: the node's own file says " + truncateValue(c.NodeValue)
+			when = "no: the node's configuration file overrides it with " + truncateValue(c.NodeValue)
 		}
 		rows = append(rows, []string{
 			c.Name, truncateValue(c.Current), truncateValue(next), when, strings.Join(c.Nodes, ", "),
@@ -105,8 +125,8 @@ func renderParameters(w tty.Stream, s *fsm.State) {
 		}
 	}
 	if len(rows) > 0 {
-		fmt.Fprintln(w, "\nPostgreSQL's parameters:")
-		w.Grid("", render.GridTable(w, []string{"For", "Parameter", "Value"}, rows), "For")
+		fmt.Fprintln(w, "\nPostgreSQL parameters:")
+		w.Grid("", render.GridTable(w, []string{"Scope", "Parameter", "Value"}, rows), "Scope")
 	}
 }
 

@@ -13,17 +13,17 @@ import (
 
 func tryCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "try", Usage: "try PostgreSQL's parameters on one standby for a while",
-		Description: "The standby restarts if a value needs it, and again when the time is over. Until then it " +
-			"takes over only after the others. 'config set' keeps a value permanently.\nExample:\n" +
-			"   matriarch config try -p shared_buffers=8GB --node work1-2 --for 2h\n" +
+		Name: "try", Usage: "try PostgreSQL parameters on one standby for a limited time",
+		Description: "If a parameter requires a restart, the standby restarts now and again when the trial ends. " +
+			"During the trial it is the last choice for promotion. To keep a value permanently, use 'config set'.\n" +
+			"Example:\n   matriarch config try -p shared_buffers=8GB --node work1-2 --for 2h\n" +
 			"   matriarch config try --end --node work1-2",
 		Flags: []cli.Flag{
 			parameterFlag(),
-			&cli.StringFlag{Name: "node", Usage: "the standby's `NODE`", Required: true},
-			cmdutil.DurationFlag("for", "for this `TIME`", 2*time.Hour),
+			&cli.StringFlag{Name: "node", Usage: "the standby `NODE` on which to try the parameters", Required: true},
+			cmdutil.DurationFlag("for", "end the trial after this `TIME`", 2*time.Hour),
 			cmdutil.BoolFlag("end", "end the trial now"),
-			cmdutil.DurationFlag("wait", "`TIME` that the restart may take", 3*time.Minute),
+			cmdutil.DurationFlag("wait", "maximum `TIME` to wait for the restart", 3*time.Minute),
 		},
 		Action: f.Action(runTry),
 	}
@@ -35,7 +35,7 @@ func runTry(c *cli.Context, f *cmdutil.Factory) error {
 	case err != nil:
 		return err
 	case c.Bool("end") == (len(set) > 0):
-		return cmdutil.Usagef("write -p NAME=VALUE, or --end")
+		return cmdutil.Usagef("specify either -p NAME=VALUE or --end")
 	}
 	o := readParameterOptions(c, f)
 	return f.RunProcedure(c.Context, func(st view.Status) error {
@@ -51,7 +51,7 @@ func runTry(c *cli.Context, f *cmdutil.Factory) error {
 			DryRun: o.DryRun, OnChange: o.OnChange, OnRestart: f.PrintRestart,
 		})
 		if errors.Is(err, ops.ErrEmptyTrial) {
-			return cmdutil.Usagef("%v: --end ends the trial", err)
+			return cmdutil.Usagef("%v: use --end to end the trial", err)
 		}
 		return err
 	})

@@ -103,7 +103,7 @@ func inspectAdoptedData(
 		err = adoptGroup(cfg, data.topology, wantGroup, isWorker)
 	}
 	if err != nil {
-		return data, fmt.Errorf("adopt %s: %w", pgcfg.DataDir, err)
+		return data, fmt.Errorf("could not adopt %s: %w", pgcfg.DataDir, err)
 	}
 	cfg.PostgreSQL.HBA, cfg.PostgreSQL.Parameters, cfg.PostgreSQL.SocketDir = a.HBA, a.Parameters, a.SocketDir
 	if a.TLS.CertFile != "" {
@@ -111,12 +111,13 @@ func inspectAdoptedData(
 		certs.CertFile, certs.KeyFile, certs.CAFile = a.TLS.CertFile, a.TLS.KeyFile, a.TLS.CAFile
 	}
 	if err := cfg.Validate(); err != nil {
-		return data, fmt.Errorf("the adopted server's settings make no valid configuration: %w", err)
+		return data, fmt.Errorf("the adopted server's settings are not valid in a Matriarch configuration file: %w",
+			err)
 	}
 	data.origin.Awaited, data.databases = data.topology.Workers(), data.topology.Databases()
 	if !isWorker && len(data.origin.Awaited) > 0 {
 		a.Notes = append(a.Notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+
-			"Citus' own recovery can undo half of a transaction while an adopted server starts")
+			"otherwise Citus may roll back part of a distributed transaction while an adopted server starts")
 	}
 	data.install = func(m *pgmanager.Instance) error {
 		err := m.Adopter.Adopt(ctx, a)
@@ -150,17 +151,19 @@ func adoptGroup(cfg *config.Config, topology citus.Topology, wantGroup *fsm.Grou
 	case err != nil:
 		return err
 	case hasNoWorkers && isWorker:
-		return errors.New("it has no Citus metadata that makes it a worker: if it is one, " +
-			"run SELECT start_metadata_sync_to_all_nodes() on its coordinator; else use 'matriarch bootstrap --adopt'")
+		return errors.New("the server has no Citus metadata that identifies it as a worker: if it is a worker, run " +
+			"SELECT start_metadata_sync_to_all_nodes() on its coordinator; otherwise use 'matriarch bootstrap " +
+			"--adopt'")
 	case hasNoWorkers:
 		return nil
 	case g == 0 && isWorker:
-		return errors.New("it is a coordinator: 'matriarch bootstrap --adopt' takes that over")
+		return errors.New("the server is a coordinator: use 'matriarch bootstrap --adopt' instead")
 	case g != 0 && !isWorker:
-		return fmt.Errorf("it is a worker, group %d: run 'matriarch bootstrap --adopt' on its coordinator, "+
+		return fmt.Errorf("the server is a worker, group %d: run 'matriarch bootstrap --adopt' on its coordinator, "+
 			"then 'matriarch join --adopt' here", g)
 	case wantGroup != nil && *wantGroup != g:
-		return fmt.Errorf("it holds group %d, not group %d: check --data-dir, or leave --group out", g, *wantGroup)
+		return fmt.Errorf("the server belongs to group %d, not group %d: check --data-dir, or omit --group",
+			g, *wantGroup)
 	}
 	cfg.Node.Group = int(g)
 	return nil

@@ -32,19 +32,21 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 	cfg := config.Default()
 	return &cli.Command{
 		Name:  "bootstrap",
-		Usage: "make this host the first node of a new cluster",
-		Description: "Makes the cluster's CA and passwords, writes the configuration file and prints one line that " +
-			"makes any other host join.\n" +
+		Usage: "create a new cluster with this host as its first node",
+		Description: "Generates the cluster's CA and passwords, writes the configuration file, and prints the " +
+			"command with which other hosts join.\n" +
 			"Example: matriarch bootstrap --name coord-1 --advertise 10.0.0.11:7400",
 		Flags: append(append(hostFlags(&cfg), fromBackupFlags()...),
 			&cli.StringSliceFlag{
-				Name: "database", Usage: "database that every group has; repeatable",
+				Name: "database", Usage: "`NAME` of a database to create in every group; repeatable",
 				Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...),
 			},
-			cmdutil.DurationFlag("ttl", "length of a primary's lease", fsm.DefaultSettings().TTL),
-			cmdutil.BoolFlag("adopt", "take over the PostgreSQL that is in the data directory, running or stopped"),
-			cmdutil.DurationFlag("token-ttl", "how long the printed join token is valid", 24*time.Hour),
-			&cli.IntFlag{Name: "token-uses", Usage: "how many hosts may use it", Value: 50}),
+			cmdutil.DurationFlag("ttl", "`TIME` after which a primary's lease expires unless it is renewed",
+				fsm.DefaultSettings().TTL),
+			cmdutil.BoolFlag("adopt", "take over the existing PostgreSQL server in the data directory, running or "+
+				"stopped"),
+			cmdutil.DurationFlag("token-ttl", "the printed join token expires after this `TIME`", 24*time.Hour),
+			&cli.IntFlag{Name: "token-uses", Usage: "number of hosts that can join with the printed token", Value: 50}),
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
 			opts, err := readBootstrapFlags(c, f, cfg)
@@ -99,15 +101,15 @@ func checkBootstrap(configFile string, opts bootstrapOptions) error {
 	if free, err := config.IsUnconfigured(configFile); err != nil {
 		return err
 	} else if !free {
-		return fmt.Errorf("%s exists: bootstrap writes this file; move it away, or name another with --config",
+		return fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
 			configFile)
 	}
 	if _, err := checkHost(opts.cfg, opts.adopt); err != nil {
 		return err
 	}
 	if ttl := opts.settings.TTL; ttl < fsm.MinTTL {
-		return fmt.Errorf("--ttl %s: at least %s, or one change of the Raft leader stops every primary", ttl,
-			fsm.MinTTL)
+		return fmt.Errorf("--ttl %s is too short: it must be at least %s, or a change of the Raft leader would "+
+			"stop every primary", fsm.FormatDuration(ttl), fsm.FormatDuration(fsm.MinTTL))
 	}
 	pg := opts.cfg.Complete().PostgreSQL
 	return checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt)
@@ -141,7 +143,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 		return errors.Join(err, m.remove(dir))
 	}
 	if err := saveConfig(cfg, f.ConfigFile); err != nil {
-		return errors.Join(fmt.Errorf("write the configuration: %w", err), m.remove(dir))
+		return errors.Join(fmt.Errorf("could not write the configuration file: %w", err), m.remove(dir))
 	}
 	for _, g := range data.origin.Awaited {
 		f.Note(fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g,
@@ -162,7 +164,7 @@ func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
 	entries, err := as.ReadDir(dataDir)
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("data directory: %w", err)
+		return fmt.Errorf("could not read the data directory: %w", err)
 	case !adopt && len(entries) > 0:
 		return fmt.Errorf("data directory %s is not empty: take it over with --adopt, or move it away", dataDir)
 	case adopt && len(entries) == 0:
@@ -191,14 +193,14 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 	}
 	ca, err := pki.NewCA(clusterID, f.Now())
 	if err != nil {
-		return m, fmt.Errorf("make the CA: %w", err)
+		return m, fmt.Errorf("could not generate the CA: %w", err)
 	}
 	if m.material, err = issueNodeMaterial(ca, node, f.Now()); err != nil {
 		return m, err
 	}
 	if m.token, err = credentials.NewToken(clusterID, ca.Fingerprint(), cfg.Advertise, f.Now(),
 		credentials.TokenOptions{TTL: opts.tokenTTL, Uses: opts.tokenUses}); err != nil {
-		return m, fmt.Errorf("make the join token: %w", err)
+		return m, fmt.Errorf("could not generate the join token: %w", err)
 	}
 	m.command = fsm.Bootstrap{
 		ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node, Token: &m.token.Record,
@@ -211,15 +213,15 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 func issueNodeMaterial(ca *pki.CA, n fsm.Node, now time.Time) (m identity.Material, err error) {
 	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
-		return m, fmt.Errorf("make the node's key: %w", err)
+		return m, fmt.Errorf("could not generate the node's key: %w", err)
 	}
 	cert, err := ca.SignCSR(csr, string(n.ID), n.Name, now)
 	if err != nil {
-		return m, fmt.Errorf("sign the node's certificate: %w", err)
+		return m, fmt.Errorf("could not sign the node's certificate: %w", err)
 	}
 	caKey, err := ca.KeyPEM()
 	if err != nil {
-		return m, fmt.Errorf("encode the CA's key: %w", err)
+		return m, fmt.Errorf("could not encode the CA's key: %w", err)
 	}
 	return identity.Material{Cert: cert, Key: key, CA: ca.CertPEM(), CAKey: caKey}, nil
 }
@@ -235,10 +237,10 @@ func (m firstNode) write(dir identity.Dir) error {
 	}
 	b, err := json.Marshal(m.command)
 	if err != nil {
-		return fmt.Errorf("encode the first command: %w", err)
+		return fmt.Errorf("could not encode the initial cluster state: %w", err)
 	}
 	if err := renameio.WriteFile(dir.BootstrapFile(), b, 0o600); err != nil {
-		return fmt.Errorf("write the first command: %w", err)
+		return fmt.Errorf("could not write the initial cluster state: %w", err)
 	}
 	return dir.Save(m.id)
 }
@@ -260,9 +262,13 @@ func (m firstNode) print(f *cmdutil.Factory, group int) error {
 		Join      string     `json:"join"`
 	}{m.id.ClusterID, m.id.NodeID, f.ConfigFile, m.token.Text, m.token.CommandLine("join")}
 	return f.Print(result, func(w tty.Stream) {
-		fmt.Fprintf(w, "cluster %s is ready to run; its first node is %s, group %d\n", m.id.ClusterID, m.id.Name, group)
+		node := m.id.Name
+		if m.command.Settings.Citus {
+			node += fmt.Sprintf(", group %d", group)
+		}
+		fmt.Fprintf(w, "cluster %s is ready to run; its first node is %s\n", m.id.ClusterID, node)
 		fmt.Fprintf(w, "configuration  %s\nstart it with  matriarch run --config %[1]s\n\n", f.ConfigFile)
-		fmt.Fprintf(w, "on every other host (%d uses, until %s; add --name and --group):\n  %s\n",
-			m.token.Record.Uses, render.Time(m.token.Record.Expires), result.Join)
+		fmt.Fprintf(w, "on every other host (%s, until %s; add --name and --group):\n  %s\n",
+			cmdutil.Count(m.token.Record.Uses, "use"), render.Time(m.token.Record.Expires), result.Join)
 	})
 }

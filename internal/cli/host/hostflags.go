@@ -29,12 +29,13 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 	pg, proxy := &cfg.PostgreSQL, &cfg.Proxy
 	return []cli.Flag{
 		setting(&cfg.Node.Name, "name", "name of this node, unique in the cluster", "the host's name"),
-		&cli.IntFlag{Name: "group", Usage: "group of this node: 0 is the coordinator, 1, 2, 3 ... are workers"},
-		setting(&cfg.Node.Zone, "zone", "failure zone: voters are spread over zones", ""),
-		setting(&cfg.Listen, "listen", "`HOST:PORT` for the other nodes", ""),
-		setting(&cfg.Advertise, "advertise", "`HOST:PORT` under which the other nodes reach it",
+		&cli.IntFlag{Name: "group", Usage: "Citus group of this node: 0 is the coordinator, and 1, 2, 3 ... are " +
+			"workers"},
+		setting(&cfg.Node.Zone, "zone", "failure zone of this node; Raft voters are spread across zones", ""),
+		setting(&cfg.Listen, "listen", "`HOST:PORT` on which to listen for the other nodes", ""),
+		setting(&cfg.Advertise, "advertise", "`HOST:PORT` at which the other nodes reach this node",
 			"listen, or this host's first address"),
-		setting(&cfg.API.Listen, "api", "`HOST:PORT` of the HTTP API", ""),
+		setting(&cfg.API.Listen, "api", "`HOST:PORT` of the REST API", ""),
 		setting(&pg.Listen, "pg-listen", "`HOST:PORT` of PostgreSQL", ""),
 		setting(&proxy.Coordinator.Listen, "proxy-coordinator",
 			"`HOST:PORT` through which clients reach the coordinator's primary", "off"),
@@ -43,12 +44,12 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 		setting(&proxy.Standby.Listen, "proxy-standby",
 			"`HOST:PORT` through which clients reach the coordinator's standbys", "off"),
 		setting(&pg.BinDir, "pg-bin", "`DIR` of PostgreSQL's programs", "the distribution's"),
-		setting(&cfg.StateDir, "state-dir", "`DIR` for everything of Matriarch's on this host", ""),
+		setting(&cfg.StateDir, "state-dir", "`DIR` for Matriarch's state on this host", ""),
 		setting(&pg.DataDir, "data-dir", "PostgreSQL's data `DIR`", "pgdata in the state directory"),
-		setting(&pg.WALDir, "wal-dir", "`DIR` on a disk for WAL", "in the data directory"),
+		setting(&pg.WALDir, "wal-dir", "separate `DIR` for pg_wal", "in the data directory"),
 		&cli.StringSliceFlag{
 			Name:  "tablespace-map",
-			Usage: "`OLD=NEW`: this host keeps the tablespace of location OLD in directory NEW; repeatable",
+			Usage: "`OLD=NEW`: store the tablespace whose location is OLD in directory NEW on this host; repeatable",
 		},
 		setting(&pg.User, "pg-user", "operating system `USER` that PostgreSQL runs as", "postgres when run as root"),
 		&cli.StringSliceFlag{
@@ -87,14 +88,14 @@ func completeConfig(c *cli.Context, cfg *config.Config) error {
 	if cfg.Node.Name == "" {
 		name, err := os.Hostname()
 		if err != nil {
-			return fmt.Errorf("find this host's name: %w: give one with --name", err)
+			return fmt.Errorf("could not determine this host's name: %w: specify --name", err)
 		}
 		cfg.Node.Name, _, _ = strings.Cut(strings.ToLower(name), ".")
 	}
 	for _, pair := range c.StringSlice("tablespace-map") {
 		from, to, ok := strings.Cut(pair, "=")
 		if !ok {
-			return fmt.Errorf("--tablespace-map %s: want OLD=NEW", pair)
+			return fmt.Errorf("invalid --tablespace-map %s: use OLD=NEW", pair)
 		}
 		if pg.TablespaceMap == nil {
 			pg.TablespaceMap = map[string]string{}
@@ -107,7 +108,7 @@ func completeConfig(c *cli.Context, cfg *config.Config) error {
 		}
 		abs, err := filepath.Abs(*path)
 		if err != nil {
-			return fmt.Errorf("path %s: %w", *path, err)
+			return fmt.Errorf("could not resolve path %s: %w", *path, err)
 		}
 		*path = abs
 	}
@@ -130,12 +131,12 @@ func applyTags(t *config.Tags, tags []string) error {
 	for _, tag := range tags {
 		key, value, ok := strings.Cut(tag, "=")
 		if !ok || key == "" {
-			return fmt.Errorf("tag %q: want KEY=VALUE", tag)
+			return fmt.Errorf("invalid tag %q: use KEY=VALUE", tag)
 		}
 		switch field := known[key].(type) {
 		case *bool:
 			if *field = value == "true"; !*field && value != "false" {
-				return fmt.Errorf("tag %s: want true or false, not %q", key, value)
+				return fmt.Errorf("tag %s must be true or false, not %q", key, value)
 			}
 		case *string:
 			*field = value
@@ -158,14 +159,14 @@ func applyTags(t *config.Tags, tags []string) error {
 func chooseAdvertise(cfg *config.Config) error {
 	host, port, err := net.SplitHostPort(cfg.Listen)
 	if err != nil {
-		return fmt.Errorf("--listen %s: want HOST:PORT", cfg.Listen)
+		return fmt.Errorf("invalid --listen %s: use HOST:PORT", cfg.Listen)
 	}
 	if cfg.Advertise != "" || host != "" && !net.ParseIP(host).IsUnspecified() {
 		return nil
 	}
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
-		return fmt.Errorf("find this host's address: %w: give one with --advertise", err)
+		return fmt.Errorf("could not determine this host's address: %w: specify --advertise", err)
 	}
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() {
@@ -173,7 +174,7 @@ func chooseAdvertise(cfg *config.Config) error {
 			return nil
 		}
 	}
-	return errors.New("this host has no address that others could reach: give one with --advertise HOST:PORT")
+	return errors.New("this host has no address that other nodes could reach: specify --advertise HOST:PORT")
 }
 
 // checkHost verifies that a node with the configuration cfg could run on this host, and returns PostgreSQL's programs.
@@ -221,15 +222,15 @@ func checkWritable(dir string) error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("state directory %s: %w", dir, err)
+			return fmt.Errorf("could not access state directory %s: %w", dir, err)
 		}
 		if !st.IsDir() {
 			return fmt.Errorf("state directory %s: %s is not a directory", dir, p)
 		}
 		probe, err := os.CreateTemp(p, ".matriarch-probe-")
 		if err != nil {
-			return fmt.Errorf("state directory %s: %s cannot be written: %w: run as root, "+
-				"or choose another with --state-dir", dir, p, err)
+			return fmt.Errorf("cannot use state directory %s: %s is not writable: %w: run as root, or choose "+
+				"another directory with --state-dir", dir, p, err)
 		}
 		return errors.Join(probe.Close(), os.Remove(probe.Name()))
 	}
@@ -244,14 +245,15 @@ func checkNotMember(dir identity.Dir) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("this host is node %s of cluster %s already (state directory %s): nothing was changed", id.Name,
+	return fmt.Errorf("this host is already node %s of cluster %s (state directory %s): nothing was changed; start "+
+		"it with 'matriarch run', or choose another --state-dir and --config for a new cluster", id.Name,
 		id.ClusterID, dir)
 }
 
 // saveConfig writes the node's configuration file, and creates its directory if necessary.
 func saveConfig(cfg config.Config, path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // the file itself is private
-		return fmt.Errorf("make the configuration's directory: %w", err)
+		return fmt.Errorf("could not create the directory of the configuration file: %w", err)
 	}
 	return cfg.Save(path)
 }

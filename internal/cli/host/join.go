@@ -35,24 +35,24 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 	cfg := config.Default()
 	return &cli.Command{
 		Name:      "join",
-		Usage:     "make this host a node of an existing cluster",
+		Usage:     "add this host to an existing cluster",
 		ArgsUsage: "[ADDRESS]",
-		Description: "Checks the cluster's CA by the token's fingerprint, " +
-			"gets a certificate and writes the configuration file. It may be repeated.\n" +
+		Description: "Verifies the cluster's CA against the fingerprint in the token, obtains a certificate, and " +
+			"writes the configuration file. It is safe to run the command again.\n" +
 			"Example: matriarch join 10.0.0.11:7400 --token mt1.... --name work1-1 --group 1\n" +
 			"         matriarch join 10.0.0.11:7400 --token mt1.... --arbiter --zone c",
 		Flags: slices.Concat([]cli.Flag{
 			cmdutil.BoolFlag("arbiter",
-				"only vote, without PostgreSQL and without the cluster's secrets: "+
-					"the third host beside two with a database"),
+				"join as an arbiter, which only votes in Raft and has neither PostgreSQL nor the cluster's "+
+					"secrets; use it as the third host beside two database hosts"),
 			cmdutil.BoolFlag("adopt",
-				"take over the Citus worker that is in the data directory, running or stopped; "+
-					"its group comes from the data"),
+				"take over the existing Citus worker in the data directory, running or stopped; its group is read "+
+					"from the Citus metadata"),
 			cmdutil.BoolFlag("from-backup",
-				"restore --group as the first node of that group, in a cluster that 'bootstrap --from-backup' made"),
+				"restore the first node of --group from a backup, in a cluster created with 'bootstrap --from-backup'"),
 			cmdutil.BoolFlag("rebalance",
-				"move shards to this host's group once it is registered with Citus; without: "+
-					"'matriarch citus rebalance' does, later"),
+				"move shards to this node's group once it is registered with Citus; otherwise run 'matriarch citus "+
+					"rebalance' later"),
 		}, cmdutil.TokenFlags("join token, the `TOKEN` that bootstrap or 'matriarch token create' printed"),
 			hostFlags(&cfg)),
 		Before: cmdutil.RefuseContext,
@@ -89,11 +89,13 @@ func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts 
 	opts = joinOptions{hasName: c.IsSet("name"), fromBackup: c.Bool("from-backup"), rebalance: c.Bool("rebalance")}
 	for _, name := range serverOnlyFlags {
 		if c.Bool("arbiter") && c.IsSet(name) {
-			return opts, cmdutil.Usagef("--%s is for a node with a PostgreSQL, which an arbiter does not have", name)
+			return opts, cmdutil.Usagef("--%s cannot be used with --arbiter, because an arbiter has no PostgreSQL",
+				name)
 		}
 	}
 	if c.Bool("adopt") && opts.fromBackup {
-		return opts, cmdutil.Usagef("--adopt takes existing data, --from-backup needs an empty data directory: use one")
+		return opts, cmdutil.Usagef("--adopt and --from-backup cannot be used together: --adopt takes existing " +
+			"data, and --from-backup needs an empty data directory")
 	}
 	if opts.token, err = cmdutil.ReadToken(c); err != nil {
 		return opts, err
@@ -134,7 +136,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
 		return err
 	}
 	if err := saveConfig(cfg, f.ConfigFile); err != nil {
-		return fmt.Errorf("write the configuration: %w", err)
+		return fmt.Errorf("could not write the configuration file: %w", err)
 	}
 	for _, lib := range tools.MissingLibraries(cfg.PostgreSQL.Parameters["shared_preload_libraries"]) {
 		f.Note("the cluster's PostgreSQL loads " + lib + ", which is not installed on this host: " +
@@ -143,8 +145,8 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
 	f.Warn(res.Warnings...)
 	if opts.rebalance {
 		if err := os.WriteFile(dir.RebalanceFile(), nil, 0o600); err != nil {
-			return fmt.Errorf("record the rebalance request (the node has joined; "+
-				"'matriarch citus rebalance' does it later): %w", err)
+			return fmt.Errorf("the node has joined, but the rebalance request could not be saved: %w; run "+
+				"'matriarch citus rebalance' later", err)
 		}
 	}
 	result := map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": f.ConfigFile}
@@ -225,8 +227,8 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 	if !dir.Exists() {
 		free, err := config.IsUnconfigured(f.ConfigFile)
 		if err == nil && !free {
-			err = fmt.Errorf("%s exists, but the state directory %s belongs to no cluster: move the file away, "+
-				"or name another with --config", f.ConfigFile, dir)
+			err = fmt.Errorf("configuration file %s exists, but the state directory %s belongs to no cluster: move "+
+				"the file away, or choose another path with --config", f.ConfigFile, dir)
 		}
 		return "", err
 	}
@@ -241,8 +243,8 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 	if old, err := f.LoadConfig(); err == nil { // Manual edits of the configuration since the first join are kept.
 		if opts.hasName && cfg.Node.Name != old.Node.Name || cfg.Node.Arbiter && !old.Node.Arbiter ||
 			opts.group != nil && (cfg.Node.Group != old.Node.Group || old.Node.Arbiter) {
-			return "", fmt.Errorf("this host is node %s already and cannot become %s: nothing was changed; "+
-				"take it out with `matriarch remove %s` first, then join with an empty state directory",
+			return "", fmt.Errorf("this host is already node %s and cannot become %s: nothing was changed; remove "+
+				"it with 'matriarch remove %s' first, then join with an empty state directory",
 				describeNode(old.Node), strings.TrimSuffix(describeNode(cfg.Node), ","), old.Node.Name)
 		}
 		*cfg = old
@@ -265,24 +267,25 @@ func openPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
 	switch {
 	case err == nil:
 		if err := json.Unmarshal(b, &pending); err != nil {
-			return pending, fmt.Errorf("read %s: %w: remove it and join again", pendingJoinFile(dir), err)
+			return pending, fmt.Errorf("could not parse %s: %w: remove the file and join again",
+				pendingJoinFile(dir), err)
 		}
 		return pending, nil
 	case !errors.Is(err, fs.ErrNotExist):
-		return pending, fmt.Errorf("read the unfinished join: %w", err)
+		return pending, fmt.Errorf("could not read the state of the previous join attempt: %w", err)
 	}
 	pending.NodeID = uuid.NewString()
 	if pending.Key, pending.CSR, err = pki.NewKeyAndCSR(); err != nil {
-		return pending, fmt.Errorf("make the node's key: %w", err)
+		return pending, fmt.Errorf("could not generate the node's key: %w", err)
 	}
 	if b, err = json.Marshal(pending); err != nil {
-		return pending, fmt.Errorf("encode the join: %w", err)
+		return pending, fmt.Errorf("could not encode the state of the join: %w", err)
 	}
 	if err := account.MkdirAllTraversable(string(dir)); err != nil {
-		return pending, fmt.Errorf("make the state directory: %w", err)
+		return pending, fmt.Errorf("could not create the state directory: %w", err)
 	}
 	if err := renameio.WriteFile(pendingJoinFile(dir), b, 0o600); err != nil {
-		return pending, fmt.Errorf("begin the join: %w", err)
+		return pending, fmt.Errorf("could not save the state of the join: %w", err)
 	}
 	return pending, nil
 }
@@ -314,7 +317,7 @@ func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) er
 	}
 	aside := fmt.Sprintf("%s.incarnation-%d-%s", raftDir, id.Incarnation, time.Now().UTC().Format("20060102T150405"))
 	if err := os.Rename(raftDir, aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("set the Raft log of incarnation %d aside: %w", id.Incarnation, err)
+		return fmt.Errorf("could not rename the Raft directory of incarnation %d: %w", id.Incarnation, err)
 	}
 	return nil
 }
@@ -360,7 +363,7 @@ func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin
 		return err
 	}
 	if err := os.Remove(pendingJoinFile(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("end the join: %w", err)
+		return fmt.Errorf("could not remove the temporary state of the join: %w", err)
 	}
 	return nil
 }

@@ -20,17 +20,18 @@ import (
 func recoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "recover",
-		Usage: "rebuild the control plane from this node after the Raft majority is lost permanently",
-		Description: "Stop matriarch on this host first, and make sure that the lost nodes stay off. " +
-			"This node becomes the only voter of a new incarnation; every other node must\n" +
-			"join again. What the synchronous sets were is unknown afterwards: " +
-			"a group gets a primary once all its members are back, or when an operator names\n" +
-			"the data directory to trust (matriarch failover --group G --candidate N --trust).\n" +
-			"Run it on the node with the highest term and index: `recover --dry-run` shows them.\n" +
+		Usage: "rebuild the cluster state from this node after the Raft majority is permanently lost",
+		Description: "Stop matriarch on this host first, and make sure that the lost nodes stay off. This node " +
+			"becomes the only Raft voter of a new incarnation of the cluster, and every other node must join " +
+			"again.\n" +
+			"Afterwards Matriarch does not know which standbys were synchronous. A group therefore gets a primary " +
+			"only when all its members are back, or when you name the node whose data to trust (matriarch failover " +
+			"--group G --candidate N --trust).\n" +
+			"Run the command on the node with the highest Raft term and index, which 'recover --dry-run' shows.\n" +
 			"Example: matriarch recover --config /etc/matriarch/matriarch.yml",
 		Flags: []cli.Flag{
-			cmdutil.BoolFlag("dry-run", "show what this node knows and change nothing"),
-			cmdutil.StringFlag("confirm", "`NAME` of this node, instead of typing it"),
+			cmdutil.BoolFlag("dry-run", "show this node's copy of the cluster state, and change nothing"),
+			cmdutil.StringFlag("confirm", "confirm with this node's `NAME`, instead of typing it at the prompt"),
 		},
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(recoverNode),
@@ -55,7 +56,7 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 		return fmt.Errorf("the Raft log in %s is empty: nothing was changed; run 'matriarch recover' on another node, "+
 			"or use 'matriarch snapshot restore'", cfg.RaftDir)
 	}
-	fmt.Fprintf(f.Out, "cluster %s as %s knows it: term %d, index %d, incarnation %d\n",
+	fmt.Fprintf(f.Out, "cluster %s as last seen by %s: Raft term %d, index %d, incarnation %d\n",
 		s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
 	printGroups(f.Out, summarizeGroups(s))
 	newest, err := findNewestIncarnation(f, dir, id, s)
@@ -77,7 +78,7 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	if _, err := consensus.Recover(cfg.RaftDir, id.NodeID); err != nil {
 		return err
 	}
-	fmt.Fprintf(f.Out, "control plane rebuilt: %s is the only voter, incarnation %d\n"+stepsAfterRecovery,
+	fmt.Fprintf(f.Out, "cluster state rebuilt: %s is the only voter, incarnation %d\n"+stepsAfterRecovery,
 		id.Name, id.Incarnation, f.ConfigFile)
 	return nil
 }
@@ -107,8 +108,8 @@ func findNewestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Ide
 		by = logged
 	}
 	if by.Incarnation > id.Incarnation {
-		fmt.Fprintf(f.Err, "warning: this cluster was already recovered, as incarnation %d with node %s. "+
-			"Going on replaces that cluster too.\nTo join it instead, %s\n",
+		fmt.Fprintf(f.Err, "warning: this cluster was already recovered, as incarnation %d with node %s. If you "+
+			"continue, you replace that recovered cluster too.\nTo join it instead, %s\n",
 			by.Incarnation, by.Node, view.RejoinHint(by))
 	}
 	return max(id.Incarnation, by.Incarnation), nil
@@ -116,9 +117,9 @@ func findNewestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Ide
 
 // stepsAfterRecovery lists what the operator must do after a recovery of the control plane. It is a format string that
 // takes the path of the configuration file.
-const stepsAfterRecovery = `1. start it: matriarch run --config %s
-2. make a token: matriarch token create
-3. on every other host: stop matriarch, run the join line it prints with the host's own flags, start matriarch
+const stepsAfterRecovery = `1. start this node: matriarch run --config %s
+2. create a join token: matriarch token create
+3. on every other host: stop matriarch, run the printed join command with that host's flags, start matriarch
 `
 
 // loadServerConfig reads the configuration file of a database node. It returns an error if this host is an arbiter.
@@ -164,17 +165,18 @@ func confirmName(f *cmdutil.Factory, name, typed string) error {
 		return nil
 	}
 	if typed == "" {
-		fmt.Fprintf(f.Out, "\nEntries that only lost nodes had are gone; "+
-			"entries that were never committed here become committed.\nType the name of this node (%s) to go on: ",
+		fmt.Fprintf(f.Out, "\n"+
+			"Changes of the cluster state that only the lost nodes had are lost, and this node's uncommitted Raft "+
+			"log entries become committed.\nType the name of this node (%s) to continue: ",
 			name)
 		line, err := bufio.NewReader(f.In).ReadString('\n')
 		if err != nil && line == "" {
-			return errors.New("recover: no confirmation: nothing was changed")
+			return f.AddCommandName(errors.New("no confirmation was given: nothing was changed"))
 		}
 		typed = strings.TrimSpace(line)
 	}
 	if typed != name {
-		return fmt.Errorf("recover: %q is not the name of this node (%s): nothing was changed", typed, name)
+		return fmt.Errorf("%s: %q is not the name of this node (%s): nothing was changed", f.Command, typed, name)
 	}
 	return nil
 }

@@ -11,12 +11,14 @@ import (
 func runCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "run",
-		Usage: "run this node",
-		Description: "Runs until it is stopped. SIGTERM ends matriarch and leaves PostgreSQL running under its " +
-			"sentinel: start matriarch again within the time of a lease (ttl) " +
-			"and clients notice nothing. SIGHUP does both, and so reads the configuration again, if that is valid. " +
-			"SIGINT ends the whole node cleanly: a primary is handed over first (stop.handover_timeout), " +
-			"then PostgreSQL is stopped.\nExample: matriarch run --config /etc/matriarch/matriarch.yml",
+		Usage: "run this node's agent in the foreground",
+		Description: "Runs until it receives a signal.\n" +
+			"SIGTERM stops the agent and leaves PostgreSQL running. If you start the agent again before the lease " +
+			"expires (setting ttl), clients notice nothing.\n" +
+			"SIGHUP restarts the agent with the current configuration file, if that file is valid.\n" +
+			"SIGINT shuts the whole node down cleanly: a primary first switches over (stop.handover_timeout), then " +
+			"PostgreSQL stops.\n" +
+			"Example: matriarch run --config /etc/matriarch/matriarch.yml",
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(runNode),
 	}

@@ -11,9 +11,10 @@ import (
 func sentinelCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "sentinel",
-		Usage: "be the parent of PostgreSQL (started by run, not by hand)",
-		Description: "A small process that survives restarts and upgrades of matriarch, " +
-			"starts PostgreSQL as a standby only, promotes under a valid lease and kills at its end.\n" +
+		Usage: "supervise PostgreSQL (internal: started by 'matriarch run')",
+		Description: "The sentinel is PostgreSQL's parent process, and keeps running while the agent restarts or " +
+			"is upgraded. It always starts PostgreSQL as a standby, promotes it only under a valid lease, and " +
+			"kills it when the lease expires.\n" +
 			"Example: matriarch sentinel --socket /var/lib/matriarch/sentinel.sock",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "socket", Usage: "Unix `SOCKET` that the agent connects to", Required: true},

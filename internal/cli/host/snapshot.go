@@ -23,36 +23,37 @@ import (
 
 func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "snapshot", Usage: "save the control plane to a file, look into one, rebuild from one",
-		Description: "The file holds the replicated state, the CA with its key and the generated passwords: " +
-			"keep it where you keep such things. It holds no data of PostgreSQL.\nExample:\n" +
-			"   matriarch snapshot save /root/matriarch.snapshot",
+		Name: "snapshot", Usage: "save the cluster state to a file, or restore it from one",
+		Description: "A snapshot file contains the cluster state, the CA with its private key, and the generated " +
+			"passwords, so store it securely. It contains no PostgreSQL data.\n" +
+			"Example:\n   matriarch snapshot save /root/matriarch.snapshot",
 		Subcommands: []*cli.Command{
 			{
-				Name: "save", Usage: "write the control plane to a new file", ArgsUsage: "FILE",
-				Description: "Reads the newest state through the leader. The file gets mode 0600.\nExample:\n" +
-					"   matriarch snapshot save /root/matriarch.snapshot",
+				Name: "save", Usage: "save the cluster state to a new file", ArgsUsage: "FILE",
+				Description: "Reads the current state through the Raft leader. The file is created with mode " +
+					"0600.\n" +
+					"Example:\n   matriarch snapshot save /root/matriarch.snapshot",
 				Action: f.Action(saveSnapshot),
 			},
 			{
-				Name: "inspect", Usage: "show what a file holds, without its secrets", ArgsUsage: "FILE",
-				Description: "Checks the file as well. Needs no running node.\nExample:\n" +
-					"   matriarch snapshot inspect /root/matriarch.snapshot",
+				Name: "inspect", Usage: "show the contents of a snapshot file, without its secrets", ArgsUsage: "FILE",
+				Description: "Also verifies the file's checksum. No node has to be running.\n" +
+					"Example:\n   matriarch snapshot inspect /root/matriarch.snapshot",
 				Action: f.Action(inspectSnapshot),
 			},
 			{
-				Name: "restore", Usage: "make this host the first node of a new incarnation of the control plane",
+				Name: "restore", Usage: "rebuild the cluster state on this host from a snapshot file",
 				ArgsUsage: "FILE",
-				Description: "For the day when all nodes have lost their Raft state; while one still has it, " +
-					"use `matriarch recover` there instead, which knows more. Stop matriarch on every\n" +
-					"host first. This host must be one of the nodes in the file, " +
-					"named by its configuration file (node: name). Its old Raft state is set aside, " +
-					"PostgreSQL's data is\n" +
-					"not touched. All other nodes join again. A group gets a primary once all its members are back, " +
-					"or when an operator names the data directory to trust\n" +
-					"(matriarch failover --group G --candidate N --trust).\nExample:\n" +
-					"   matriarch snapshot restore /root/matriarch.snapshot",
-				Flags:  []cli.Flag{cmdutil.StringFlag("confirm", "`NAME` of this node, instead of typing it")},
+				Description: "Use this command only if all nodes have lost their Raft state. If a node still has " +
+					"it, run 'matriarch recover' there instead, because its state is newer. Stop matriarch on " +
+					"every host first.\n" +
+					"The setting node.name of this host must name a node of the snapshot. The old Raft directory " +
+					"is renamed, and PostgreSQL's data is not changed. All other nodes must join again.\n" +
+					"A group gets a primary only when all its members are back, or when you name the node whose " +
+					"data to trust (matriarch failover --group G --candidate N --trust).\n" +
+					"Example:\n   matriarch snapshot restore /root/matriarch.snapshot",
+				Flags: []cli.Flag{cmdutil.StringFlag("confirm", "confirm with this node's `NAME`, instead of "+
+					"typing it at the prompt")},
 				Action: f.Action(restoreSnapshot),
 			},
 		},
@@ -62,12 +63,12 @@ func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 // snapshotView describes a snapshot file without its secrets.
 type snapshotView struct {
 	File           string         `json:"file"`
-	Created        time.Time      `json:"made"`
+	Created        time.Time      `json:"created"`
 	Version        string         `json:"version"`
 	ClusterID      string         `json:"cluster_id"`
 	Incarnation    uint64         `json:"incarnation"`
 	Index          uint64         `json:"index"`
-	CommandVersion int            `json:"gate"`
+	CommandVersion int            `json:"active_protocol"`
 	Nodes          []snapshotNode `json:"nodes"`
 	Groups         []groupSummary `json:"groups"`
 }
@@ -93,8 +94,8 @@ func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView 
 }
 
 func (v snapshotView) render(w tty.Stream) {
-	fmt.Fprintf(w, "%s, made %s by matriarch %s\ncluster %s: incarnation %d, index %d, %d nodes\n", v.File,
-		render.Time(v.Created), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
+	fmt.Fprintf(w, "%s, created %s by matriarch %s\ncluster %s: incarnation %d, Raft index %d, %s\n", v.File,
+		render.Time(v.Created), v.Version, v.ClusterID, v.Incarnation, v.Index, cmdutil.Count(len(v.Nodes), "node"))
 	printGroups(w, v.Groups)
 }
 
@@ -130,7 +131,7 @@ func saveSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	shown := newSnapshotView(file, snap, s)
 	return f.Print(shown, func(w tty.Stream) {
 		shown.render(w)
-		fmt.Fprintln(w, "It holds the CA's key and the passwords: keep it as safe as those.")
+		fmt.Fprintln(w, "The file contains the CA's private key and the passwords: store it securely.")
 	})
 }
 
@@ -186,9 +187,9 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	aside, asideText := cfg.RaftDir+".before-restore-"+f.Now().UTC().Format("20060102T150405"), ""
 	if err := os.Rename(cfg.RaftDir, aside); err == nil {
-		asideText = "the Raft state that was here is in " + aside + "\n"
+		asideText = "the previous Raft directory was renamed to " + aside + "\n"
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("set the old Raft state aside: %w", err)
+		return fmt.Errorf("could not rename the old Raft directory: %w", err)
 	}
 	if err := dir.DropWatermark(); err != nil {
 		return err
@@ -196,7 +197,7 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	if err := consensus.Restore(cfg.RaftDir, id.NodeID, s); err != nil {
 		return err
 	}
-	fmt.Fprintf(f.Out, "control plane rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+stepsAfterRecovery,
+	fmt.Fprintf(f.Out, "cluster state rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+stepsAfterRecovery,
 		render.Time(snap.Created), id.Name, id.Incarnation, asideText, f.ConfigFile)
 	return nil
 }
@@ -211,11 +212,12 @@ func findRestoredIdentity(
 		n, ok := s.NodeByName(cfg.Node.Name)
 		switch {
 		case !ok:
-			return id, false, fmt.Errorf("snapshot restore: no node of the snapshot is called %q (node: "+
-				"name in the configuration): nothing was changed", cfg.Node.Name)
+			return id, false, fmt.Errorf("snapshot restore: the snapshot has no node named %q (node.name in the "+
+				"configuration file): nothing was changed", cfg.Node.Name)
 		case string(n.ID) != cfg.Node.ID:
-			return id, false, fmt.Errorf("snapshot restore: %s has the id %s in the snapshot, not %s: "+
-				"write that as node: id into the configuration; nothing was changed", n.Name, n.ID, cfg.Node.ID)
+			return id, false, fmt.Errorf("snapshot restore: node %s has the id %s in the snapshot, not %s: set "+
+				"node.id in the configuration file to the snapshot's value; nothing was changed",
+				n.Name, n.ID, cfg.Node.ID)
 		}
 		return identity.Identity{ClusterID: snap.ClusterID, NodeID: n.ID, Name: n.Name}, false, nil
 	}
@@ -223,12 +225,12 @@ func findRestoredIdentity(
 		return id, false, err
 	}
 	if id.ClusterID != snap.ClusterID {
-		return id, false, fmt.Errorf("snapshot restore: this host belongs to cluster %s, the snapshot to %s: "+
-			"nothing was changed", id.ClusterID, snap.ClusterID)
+		return id, false, fmt.Errorf("snapshot restore: this host belongs to cluster %s, but the snapshot is of "+
+			"cluster %s: nothing was changed", id.ClusterID, snap.ClusterID)
 	}
 	if _, ok := s.Nodes[id.NodeID]; !ok {
-		return id, false, fmt.Errorf("snapshot restore: %s is not among the nodes of the snapshot: "+
-			"use a host that is; nothing was changed", id.Name)
+		return id, false, fmt.Errorf("snapshot restore: node %s is not in the snapshot: run the command on a node "+
+			"that 'matriarch snapshot inspect' lists; nothing was changed", id.Name)
 	}
 	return id, true, nil
 }
@@ -238,7 +240,7 @@ func findRestoredIdentity(
 func (snap snapshotFile) initStateDir(dir identity.Dir, n fsm.Node, now time.Time) error {
 	ca, err := pki.LoadCA([]byte(snap.CA), []byte(snap.CAKey))
 	if err != nil {
-		return fmt.Errorf("read the snapshot's CA: %w", err)
+		return fmt.Errorf("could not read the snapshot's CA: %w", err)
 	}
 	m, err := issueNodeMaterial(ca, n, now)
 	if err != nil {

@@ -121,7 +121,7 @@ func TestSnapshotInspectShowsNoSecrets(t *testing.T) {
 }
 
 // runRestore runs 'snapshot restore' as the given node, in the state directory state.
-func runRestore(t *testing.T, state, id, name, file, typed string) clitest.Result {
+func runRestore(t *testing.T, state, id, name, file, typed string, flags ...string) clitest.Result {
 	t.Helper()
 	cfg := config.Default()
 	cfg.Node.ID, cfg.Node.Name, cfg.StateDir = id, name, state
@@ -130,26 +130,30 @@ func runRestore(t *testing.T, state, id, name, file, typed string) clitest.Resul
 	if err := cfg.Save(path); err != nil {
 		t.Fatal(err)
 	}
-	return clitest.Capture(t, nil, typed, []string{"--config", path, "snapshot", "restore", file})
+	return clitest.Capture(t, nil, typed, append([]string{"--config", path, "snapshot", "restore", file}, flags...))
 }
 
 func TestSnapshotRestore(t *testing.T) {
 	uuids := []string{"0ccccccc-0000-4000-8000-000000000001", "0ccccccc-0000-4000-8000-000000000002"}
 	file, dir := writeSnapshot(t, viewtest.Coord2, fsm.NodeID(uuids[1])), filepath.Join(t.TempDir(), "state")
 	if got := runRestore(t, dir, uuids[0], "stranger", file, "stranger\n"); got.Code != 1 ||
-		!strings.Contains(got.Err, "no node of the snapshot is called") {
+		!strings.Contains(got.Err, "the snapshot has no node named") {
 		t.Errorf("exit %d %s", got.Code, got.Err)
 	}
 	if got := runRestore(t, dir, uuids[0], "coord-2", file, "coord-2\n"); got.Code != 1 ||
-		!strings.Contains(got.Err, "write that as node: id") {
+		!strings.Contains(got.Err, "set node.id") {
 		t.Errorf("exit %d %s", got.Code, got.Err)
 	}
 	if got := runRestore(t, dir, uuids[1], "coord-2", file, "yes\n"); got.Code != 1 ||
 		!strings.Contains(got.Err, "nothing was changed") {
 		t.Errorf("exit %d %s", got.Code, got.Err)
 	}
+	if got := runRestore(t, dir, uuids[1], "coord-2", file, "", "--yes", "--dry-run"); got.Code != 0 ||
+		!strings.Contains(got.Out, "in incarnation 2") {
+		t.Errorf("dry run: %+v", got)
+	}
 	if _, err := os.Stat(dir); err == nil {
-		t.Error("an unconfirmed restore wrote something")
+		t.Error("an unconfirmed restore or a dry run wrote something")
 	}
 	// The first round restores on an empty host, and the second on the result.
 	for round, wantInc := range []uint64{2, 3} {

@@ -25,7 +25,7 @@ const snapshotFormat = 1
 // the passwords, so anyone who has the file can act as a node.
 type snapshotFile struct {
 	Format      int               `json:"format"`
-	Created     time.Time         `json:"made"`
+	Created     time.Time         `json:"created"`
 	Version     string            `json:"version"` // of the binary that wrote it
 	ClusterID   string            `json:"cluster_id"`
 	Incarnation uint64            `json:"incarnation"`
@@ -41,7 +41,7 @@ func (snap snapshotFile) checksum() (string, error) {
 	snap.Sum = ""
 	text, err := json.Marshal(snap)
 	if err != nil {
-		return "", fmt.Errorf("checksum the snapshot: %w", err)
+		return "", fmt.Errorf("could not compute the snapshot's checksum: %w", err)
 	}
 	h := sha256.Sum256(text)
 	return hex.EncodeToString(h[:]), nil
@@ -64,7 +64,7 @@ func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.T
 		}
 		v.ca = ca.CertPEM()
 		if v.caKey, err = ca.KeyPEM(); err != nil {
-			return v, fmt.Errorf("read the CA key: %w", err)
+			return v, fmt.Errorf("could not read the CA key: %w", err)
 		}
 		v.passwords, err = dir.Secrets()
 		return v, err
@@ -99,14 +99,14 @@ func newSnapshotFile(state []byte, v clusterSecrets, now time.Time) (snapshotFil
 // write saves the snapshot in a new file that only its owner can read. It refuses to replace an existing file.
 func (snap snapshotFile) write(path string) error {
 	if _, err := os.Lstat(path); err == nil {
-		return fmt.Errorf("write %s: it exists: name another file", path)
+		return fmt.Errorf("file %s already exists: choose another name for the snapshot", path)
 	}
 	text, err := json.Marshal(snap)
 	if err == nil {
 		err = renameio.WriteFile(path, append(text, '\n'), 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("write the snapshot: %w", err)
+		return fmt.Errorf("could not write the snapshot: %w", err)
 	}
 	return nil
 }
@@ -115,18 +115,18 @@ func readSnapshotFile(path string) (snapshotFile, *fsm.State, error) {
 	var snap snapshotFile
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return snap, nil, fmt.Errorf("read the snapshot: %w", err)
+		return snap, nil, fmt.Errorf("could not read the snapshot: %w", err)
 	}
 	if err := json.Unmarshal(text, &snap); err != nil {
-		return snap, nil, fmt.Errorf("read the snapshot: %s is not a file of `matriarch snapshot save`: %w", path, err)
+		return snap, nil, fmt.Errorf("file %s is not a snapshot from 'matriarch snapshot save': %w", path, err)
 	}
 	if snap.Format > snapshotFormat {
-		return snap, nil, fmt.Errorf("read the snapshot: %s was written by matriarch %s in a form that this one does "+
-			"not know: install a newer one", path, snap.Version)
+		return snap, nil, fmt.Errorf("snapshot %s was written by matriarch %s in a newer format: install a newer "+
+			"version of matriarch", path, snap.Version)
 	}
 	if sum, err := snap.checksum(); err != nil || sum != snap.Sum {
-		return snap, nil, fmt.Errorf("read the snapshot: %s is damaged or was changed: its checksum does not match; "+
-			"take another copy", path)
+		return snap, nil, fmt.Errorf("snapshot %s is damaged or was modified: its checksum does not match; use "+
+			"another snapshot file", path)
 	}
 	s, err := fsm.ReadSnapshot(bytes.NewReader(snap.State))
 	return snap, s, err

@@ -19,15 +19,15 @@ import (
 func stopCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "stop",
-		Usage: "end a running node cleanly (started by systemd, not by hand)",
-		Description: "A primary is handed over, PostgreSQL is stopped, the lease is given back. " +
-			"While systemd restarts the unit it does nothing, so that PostgreSQL runs on.\n" +
-			"By hand use 'systemctl stop matriarch', or kill -INT where there is no systemd.\n" +
+		Usage: "shut down a running node cleanly (internal: run by systemd)",
+		Description: "Switches over if this node is a primary, stops PostgreSQL and releases the lease. During a " +
+			"restart of the unit it does nothing, so that PostgreSQL keeps running.\n" +
+			"To stop a node yourself, use 'systemctl stop matriarch', or kill -INT without systemd.\n" +
 			"Example: matriarch stop --unit matriarch.service --pid 4711",
 		Flags: []cli.Flag{
 			cmdutil.StringFlag("unit", "the `UNIT` that systemd stops"),
 			&cli.StringFlag{
-				Name: "pid", Usage: "`PID` of its main process; empty: it has ended already",
+				Name: "pid", Usage: "`PID` of the unit's main process; empty if it has already exited",
 				EnvVars: []string{"MAINPID"},
 			},
 		},
@@ -43,7 +43,7 @@ func stopNode(c *cli.Context) error {
 	}
 	var pid int
 	if _, err := fmt.Sscanf(mainPID, "%d", &pid); err != nil || pid < 2 {
-		return cmdutil.Usagef("--pid %q is not a process", mainPID)
+		return cmdutil.Usagef("--pid %q is not a valid process ID", mainPID)
 	}
 	if isUnitRestarting(c.Context, c.String("unit")) {
 		return nil
@@ -84,11 +84,11 @@ func interruptAndWait(pid int) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("stop process %d: %w", pid, err)
+		return fmt.Errorf("could not stop process %d: %w", pid, err)
 	}
 	defer func() { _ = unix.Close(fd) }()
 	if err := unix.PidfdSendSignal(fd, unix.SIGINT, nil, 0); err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("stop process %d: %w", pid, err)
+		return fmt.Errorf("could not stop process %d: %w", pid, err)
 	}
 	for {
 		_, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, -1)

@@ -23,13 +23,13 @@ import (
 func uninstallCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "uninstall",
-		Usage: "let this host's PostgreSQL run without Matriarch",
-		Description: "For the node that was the last primary of its group, once all nodes are stopped. " +
-			"PostgreSQL keeps its data, settings and access rules, and commits\n" +
-			"wait for no standby any more. Nothing is deleted; 'matriarch run' takes it back.\n" +
+		Usage: "convert this host's PostgreSQL to run without Matriarch",
+		Description: "Stop all nodes, then run this command on the node that was the last primary. PostgreSQL " +
+			"keeps its data, parameters and access rules, and commits no longer wait for a standby. Nothing is " +
+			"deleted: 'matriarch run' puts the server under Matriarch's control again.\n" +
 			"Example: matriarch uninstall",
 		Flags: []cli.Flag{
-			cmdutil.BoolFlag("force", "even if this host may lack writes that its group acknowledged"),
+			cmdutil.BoolFlag("force", "continue even if this host may be missing acknowledged writes"),
 		},
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(uninstall),
@@ -58,8 +58,9 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	defer m.Close()
-	question := fmt.Sprintf("PostgreSQL in %s is set up to run without Matriarch: commits wait for no standby, "+
-		"and the other members are cloned again if it comes back.", cfg.PostgreSQL.DataDir)
+	question := fmt.Sprintf("PostgreSQL in %s will be configured to run without Matriarch, and commits will not "+
+		"wait for any standby. If you return to Matriarch later, the other members are cloned again.",
+		cfg.PostgreSQL.DataDir)
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
@@ -68,18 +69,19 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	return f.Print(plain, func(w tty.Stream) {
-		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n",
+		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch, and is stopped.\nsettings  %s\naccess    %s\n",
 			cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
 		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, ops.JoinForShell(plain.Start))
 		if plain.Standby {
-			fmt.Fprintln(w, "it was a standby when it stopped, and starts as one: "+
-				"'pg_ctl promote' makes it take writes. Do that on one host of a group only")
+			fmt.Fprintln(w, "The server was a standby when it stopped, and will start as a standby. Use 'pg_ctl "+
+				"promote' to make it accept writes, on only one host of the group.")
 		}
-		fmt.Fprintln(w, "and keep matriarch from starting it, too, on every host of the group: "+
-			"systemctl disable matriarch")
-		fmt.Fprintln(w, "What is written from now on is on this host only. To go back, start matriarch here first, "+
-			"and on the others once 'matriarch list' has this host as primary:\n"+
-			"else one of them takes over without these writes, which are then set aside here")
+		fmt.Fprintln(w, "To prevent matriarch from starting PostgreSQL, run on every host of the group: systemctl "+
+			"disable matriarch")
+		fmt.Fprintln(w, "New writes exist only on this host. To return to Matriarch, start it here first, and on "+
+			"the other hosts only after 'matriarch list' shows this host as primary.\n"+
+			"Otherwise another host takes over without these writes, which then remain only in a renamed data "+
+			"directory here.")
 	})
 }
 
@@ -95,12 +97,12 @@ func checkHasAllWrites(ctx context.Context, cfg config.Config) error {
 		s, readErr = st.State, nil
 	}
 	if readErr != nil {
-		return fmt.Errorf("uninstall: whether this host has all writes of its group is not known: "+
-			"nothing was changed: %w; --force goes on anyway", readErr)
+		return fmt.Errorf("uninstall: could not verify that this host has all acknowledged writes: %w; nothing was "+
+			"changed; use --force to continue anyway", readErr)
 	}
 	if why := whyWritesMayBeMissing(s, cl.Self().NodeID); why != "" {
-		return fmt.Errorf("uninstall: this host may lack acknowledged writes: nothing was changed: %s; "+
-			"--force goes on anyway", why)
+		return fmt.Errorf("uninstall: this host may be missing acknowledged writes: %s; nothing was changed; use "+
+			"--force to continue anyway", why)
 	}
 	return nil
 }
@@ -112,22 +114,22 @@ func checkHasAllWrites(ctx context.Context, cfg config.Config) error {
 func whyWritesMayBeMissing(s *fsm.State, nodeID fsm.NodeID) string {
 	n, known := s.Nodes[nodeID]
 	if !known {
-		return "it was removed from the cluster"
+		return "this node was removed from the cluster"
 	}
 	g := s.Groups[n.Group]
 	alone := func(p fsm.SyncSet) bool { return p.K == 0 }
 	switch {
 	case g.LastHolder == "":
-		return "its group has had no primary yet"
+		return "its group has never had a primary"
 	case g.LastHolder != nodeID:
-		return fmt.Sprintf("%s was the last primary: run this there", s.Name(g.LastHolder))
+		return fmt.Sprintf("%s was the last primary: run the command there", s.Name(g.LastHolder))
 	case len(s.Members(g.ID)) == 1:
 		return ""
 	case g.Maintenance != nil:
-		return "its group is under maintenance, in which another server may have been promoted by hand"
+		return "its group is in maintenance mode, so another server may have been promoted manually"
 	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.Sync.Sets, alone):
-		return "it was the primary when it last had contact with the cluster, " +
-			"and another member may have taken over since. If none has, this is the right host"
+		return "this node was the primary when it last had contact with the cluster, but another member may have " +
+			"taken over since (if none has, this is the right host)"
 	}
 	return ""
 }

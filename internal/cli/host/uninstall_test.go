@@ -44,7 +44,7 @@ func TestMayLack(t *testing.T) {
 			"people worked on the servers", viewtest.Coord1, func(g *fsm.Group) {
 				alone(g)
 				g.Maintenance = &fsm.Maintenance{}
-			}, "promoted by hand",
+			}, "promoted manually",
 		},
 		{"removed", "id-gone", alone, "removed"},
 	} {

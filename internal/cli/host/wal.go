@@ -12,9 +12,9 @@ import (
 func walCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "wal",
-		Usage: "archive or fetch WAL through the agent (called by PostgreSQL, not by hand)",
-		Description: "PostgreSQL's archive_command and restore_command. The agent runs the backup tool, " +
-			"or the commands that operators have set.\n" +
+		Usage: "archive or fetch WAL through the agent (internal: run by PostgreSQL)",
+		Description: "Implements PostgreSQL's archive_command and restore_command. The agent runs the backup tool, " +
+			"or the commands that an operator has configured.\n" +
 			"Example: matriarch wal --socket /run/postgresql/.s.WAL.5432 push 000000010000000000000001",
 		ArgsUsage: "push FILE | get FILE PATH",
 		Flags:     []cli.Flag{&cli.StringFlag{Name: "socket", Usage: "Unix `SOCKET` of the agent", Required: true}},

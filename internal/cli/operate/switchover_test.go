@@ -61,7 +61,7 @@ func TestNoMajority(t *testing.T) {
 				return fsm.Result{}, errors.New("no leader")
 			}
 			got := clitest.Invoke(t, f, "", verb, "--group", "1", "--yes")
-			if got.Code != 1 || !strings.Contains(got.Err, verb+": no answer from a Raft leader yet") || !strings.Contains(got.Err, "no leader") {
+			if got.Code != 1 || !strings.Contains(got.Err, verb+": still waiting: changes require a Raft leader") || !strings.Contains(got.Err, "no leader") {
 				t.Errorf("%+v", got)
 			}
 		})

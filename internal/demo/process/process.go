@@ -29,7 +29,7 @@ func (p Process) String() string { return fmt.Sprintf("%d %s", p.PID, strings.Jo
 func List(match func(Process) bool) ([]Process, error) {
 	procs, err := procfs.AllProcs()
 	if err != nil {
-		return nil, fmt.Errorf("read processes: %w", err)
+		return nil, fmt.Errorf("could not list processes: %w", err)
 	}
 	var out []Process
 	for _, proc := range procs {
@@ -67,7 +67,7 @@ func KillAll(list func() ([]Process, error)) error {
 			return err
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%d processes do not end, the first is %s", len(left), left[0])
+			return fmt.Errorf("some processes have not exited (%d), including %s", len(left), left[0])
 		}
 		for _, s := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
 			for _, p := range left {
@@ -82,7 +82,7 @@ func KillAll(list func() ([]Process, error)) error {
 // Signal sends a signal. It is not an error if the process has already exited.
 func Signal(pid int, s syscall.Signal) error {
 	if err := syscall.Kill(pid, s); err != nil && !errors.Is(err, syscall.ESRCH) {
-		return fmt.Errorf("send %s to process %d: %w", s, pid, err)
+		return fmt.Errorf("could not send %s to process %d: %w", s, pid, err)
 	}
 	return nil
 }

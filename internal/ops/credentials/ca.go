@@ -79,8 +79,8 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 		}
 	}
 	if missing != nil && !o.Force {
-		return nil, ops.Refusef("every node has to take part: %v: bring it back or remove it, "+
-			"or use --force, after which it has to join again", missing)
+		return nil, ops.Refusef("all nodes must be reachable: %v: start or remove the missing nodes, or use "+
+			"--force, after which they must join again", missing)
 	}
 	return &CARotation{s, missing, r, o, answers}, nil
 }
@@ -107,14 +107,14 @@ func (c *CARotation) Run(ctx context.Context) (string, error) {
 			item.Kind == ops.AccessUser && !c.KeepsUser(c.State.Users[item.Name])
 	})
 	if err := c.revokeCredentials(ctx, c.State); err != nil {
-		return "", fmt.Errorf("stopped before the first step: %w: run it again", err)
+		return "", fmt.Errorf("the CA was not replaced: %w: run the command again", err)
 	}
 	s, err := ReadNewestState(ctx, c.r.Client)
 	if err == nil {
 		err = checkAccessUnchanged(s, expected)
 	}
 	if err != nil {
-		return "", fmt.Errorf("stopped before the first step: %w", err)
+		return "", fmt.Errorf("the CA was not replaced: %w", err)
 	}
 	if unfinished != "" {
 		if err := c.finishEarlierRotation(ctx, s, unfinished, holder); err != nil {
@@ -134,7 +134,7 @@ func (c *CARotation) Run(ctx context.Context) (string, error) {
 			c.revokeCredentials(ctx, s), checkAccessUnchanged(s, expected), c.checkRotated(ctx, s, ca.fingerprint))
 	}
 	if err != nil {
-		return "", fmt.Errorf("the CA is %s, but the final check failed: %w", ca.fingerprint, err)
+		return "", fmt.Errorf("the new CA is %s, but the final check failed: %w", ca.fingerprint, err)
 	}
 	return ca.fingerprint, nil
 }
@@ -165,7 +165,7 @@ func (c *CARotation) revokeCredentials(ctx context.Context, s *fsm.State) error 
 	}
 	for _, command := range commands {
 		if _, err := c.r.Client.Submit(ctx, command); err != nil {
-			return fmt.Errorf("revoke users and tokens: %w", err)
+			return fmt.Errorf("could not revoke users and tokens: %w", err)
 		}
 	}
 	return nil
@@ -239,7 +239,7 @@ func (c *CARotation) finishEarlierRotation(
 		if next := a.Report.Next; next != "" && next != ca.forNode(id).fingerprint {
 			forget := admin.KeysRequest{Do: admin.KeysForget, CA: next}
 			if _, err := admin.Keys.Send(ctx, c.r.Client, s.Nodes[id], forget); err != nil {
-				return fmt.Errorf("discard the CA %s: %w", next, err)
+				return fmt.Errorf("could not discard the CA %s: %w", next, err)
 			}
 		}
 	}
@@ -249,7 +249,7 @@ func (c *CARotation) finishEarlierRotation(
 func (c *CARotation) fetchCA(ctx context.Context, holder fsm.Node, fingerprint string) (caKeyPair, error) {
 	a, err := admin.Keys.Send(ctx, c.r.Client, holder, admin.KeysRequest{Do: admin.KeysExport, CA: fingerprint})
 	if err != nil {
-		return caKeyPair{}, fmt.Errorf("fetch the CA %s of the unfinished rotation: %w", fingerprint, err)
+		return caKeyPair{}, fmt.Errorf("could not fetch the CA %s of the unfinished rotation: %w", fingerprint, err)
 	}
 	return caKeyPair{fingerprint: fingerprint, cert: a.Cert, key: a.Key}, nil
 }
@@ -268,12 +268,12 @@ func generateCA(clusterID string) (caKeyPair, error) {
 func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) error {
 	for _, step := range []struct{ result, do string }{
 		{"trusts " + label + " too", admin.KeysTrust},
-		{"shows certificates of " + label, admin.KeysSign},
+		{"uses certificates of " + label, admin.KeysSign},
 		{"trusts " + label + " only", admin.KeysDrop},
 	} {
 		if err := c.runStep(ctx, ca, step.do, step.result); err != nil {
-			return fmt.Errorf("stopped before the next step, nothing is broken: %w: run it again when all nodes "+
-				"answer, or with --force, after which the missing nodes must join again", err)
+			return fmt.Errorf("the CA rotation was interrupted, and the cluster keeps working: %w: run it again "+
+				"when all nodes answer, or with --force, after which the missing nodes must join again", err)
 		}
 		if err := c.o.Reconnect(); err != nil {
 			return err
@@ -325,7 +325,7 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 	}
 	for _, n := range s.Servers() {
 		if a, ok := answers[n.ID]; ok && !isRotated(a.Report) {
-			errs = append(errs, fmt.Errorf("%s missed some steps: run it again", n.Name))
+			errs = append(errs, fmt.Errorf("node %s missed some steps of the CA rotation: run it again", n.Name))
 		}
 	}
 	for _, n := range s.Members(fsm.NoGroup) {
@@ -351,8 +351,8 @@ func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
 	}
 	for _, n := range c.State.Servers() {
 		if report := c.answers[n.ID].Report; report.Old != "" || staged[report.Signing] {
-			return false, ops.Refusef("%s shows certificates of the new CA, or did: "+
-				"only forward is possible, with 'matriarch ca rotate'", n.Name)
+			return false, ops.Refusef("node %s has already used certificates of the new CA, so the rotation cannot "+
+				"be abandoned: finish it with 'matriarch ca rotate'", n.Name)
 		}
 	}
 	if len(staged) == 0 {
@@ -365,7 +365,8 @@ func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
 	for fingerprint := range staged {
 		result := "does not trust the CA " + ShortFingerprint(fingerprint)
 		if err := c.runStep(ctx, caKeyPair{fingerprint: fingerprint}, admin.KeysForget, result); err != nil {
-			return false, fmt.Errorf("stopped, nothing is broken: %w: run it again", err)
+			return false, fmt.Errorf("the CA rotation is not fully abandoned yet, and the cluster keeps working: "+
+				"%w: run it again", err)
 		}
 	}
 	return true, nil

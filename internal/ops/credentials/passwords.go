@@ -22,17 +22,18 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	}
 	answers, missing := sendKeysRequest(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	if missing != nil {
-		return ops.Refusef("every database node has to take part: %v", missing)
+		return ops.Refusef("all database nodes must be reachable: %v", missing)
 	}
 	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
-		return ops.Refusef("with postgresql_tls off, links log in with the password and would fail in between: " +
-			"first 'matriarch config set postgresql_tls=both'")
+		return ops.Refusef("postgresql_tls is off, so connections between nodes use the passwords and would fail " +
+			"during the rotation: first run 'matriarch config set postgresql_tls=both'")
 	}
 	nodes := s.Servers()
 	staged := slices.IndexFunc(nodes, func(n fsm.Node) bool { return answers[n.ID].Staged })
 	if staged >= 0 {
-		r.Notifyf("An unfinished password rotation was found on %s. It is finished first, and its passwords are then "+
-			"replaced too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.",
+		r.Notifyf("An unfinished password rotation was found on %s. It is finished first, and its passwords are "+
+			"then replaced too. If no operator started it, an attacker did: see "+
+			"docs/security.md#when-a-secret-leaks.",
 			ops.EscapeUnprintable(nodes[staged].Name))
 	}
 	err = r.Confirmf("The passwords of the superuser and of the replication user are replaced in every group.")
@@ -51,7 +52,7 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 		})
 	}
 	if err != nil {
-		return fmt.Errorf("stopped: %w: run it again", err)
+		return fmt.Errorf("the rotation was interrupted: %w: run it again", err)
 	}
 	return nil
 }
@@ -73,21 +74,22 @@ func installPasswords(ctx context.Context, c ops.Client, passwords map[string]st
 		return nil
 	}
 	if err := ask(admin.KeysRequest{Do: admin.KeysStage, Secrets: passwords}); err != nil {
-		return fmt.Errorf("the old passwords are in force: %w", err)
+		return fmt.Errorf("the old passwords are still in effect: %w", err)
 	}
 	err := setPasswordsOnPrimaries(ctx, c, s)
 	if err == nil {
 		err = ask(admin.KeysRequest{Do: admin.KeysCommit})
 	}
 	if err != nil {
-		return fmt.Errorf("nodes know the old and the new passwords: %w", err)
+		return fmt.Errorf("the nodes now have both the old and the new passwords: %w", err)
 	}
 	if err := ask(admin.KeysRequest{Do: admin.KeysExport}); err != nil {
-		return fmt.Errorf("verify the new passwords: %w", err)
+		return fmt.Errorf("could not verify the new passwords: %w", err)
 	}
 	for _, n := range s.Servers() {
 		if a := answers[n.ID]; a.Staged || !maps.Equal(a.Secrets, passwords) {
-			return fmt.Errorf("%s has passwords of a concurrent rotation", ops.EscapeUnprintable(n.Name))
+			return fmt.Errorf("node %s has different passwords, from a concurrent rotation",
+				ops.EscapeUnprintable(n.Name))
 		}
 	}
 	return nil

@@ -2,6 +2,7 @@ package credentials
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
+	"matriarch/transport"
 	"matriarch/transport/pki"
 )
 
@@ -48,23 +50,35 @@ func NewToken(clusterID, fingerprint, addr string, now time.Time, o TokenOptions
 }
 
 // issueToken generates a token without storing it. The token's holder will contact the node that reported the status
-// st.
-func issueToken(ctx context.Context, r *ops.Runner, st view.Status, o TokenOptions) (IssuedToken, error) {
+// st. The argument put is a command of the kind that will store the token.
+func issueToken(
+	ctx context.Context, r *ops.Runner, st view.Status, o TokenOptions, put fsm.Command,
+) (IssuedToken, error) {
 	n, _ := st.OwnNode()
 	keys, err := admin.Keys.Send(ctx, r.Client, n, admin.KeysRequest{Do: admin.KeysShow})
+	if refusal, ok := errors.AsType[*transport.Error](err); ok && refusal.Code == transport.CodeRefused {
+		// If the caller's role is the cause, report the denial of the token, and not that of reading the CA.
+		if denial := admin.CheckMaySubmit(ctx, r.Client, put); denial != nil {
+			return IssuedToken{}, denial
+		}
+	}
 	if err != nil {
-		return IssuedToken{}, fmt.Errorf("learn the cluster's CA: %w", err)
+		return IssuedToken{}, fmt.Errorf("could not read the fingerprint of the cluster's CA: %w", err)
 	}
 	if keys.Report.Next != "" || keys.Report.Old != "" {
-		r.Notifyf("The cluster's CA is being replaced ('matriarch ca rotate'): the end of that revokes this token.")
+		r.Notifyf("Warning: a CA rotation is in progress ('matriarch ca rotate'). This token will be revoked when " +
+			"the rotation finishes.")
 	}
 	return NewToken(st.State.Cluster.ID, keys.Report.Signing, n.Peer, r.Now(), o)
 }
 
 // Validate returns an OptionError for options that no cluster would accept.
 func (o TokenOptions) Validate() error {
-	if o.TTL < time.Minute || o.TTL > 365*24*time.Hour || o.Uses < 1 || o.Uses > 10000 {
-		return ops.BadOptionf("ttl %s and uses %d: from 1m to a year, from 1 to 10000", o.TTL, o.Uses)
+	switch {
+	case o.TTL < time.Minute || o.TTL > 365*24*time.Hour:
+		return ops.BadOptionf("--ttl %s must be between 1m and 365d", fsm.FormatDuration(o.TTL))
+	case o.Uses < 1 || o.Uses > 10000:
+		return ops.BadOptionf("--uses %d must be between 1 and 10000", o.Uses)
 	}
 	return nil
 }
@@ -75,7 +89,7 @@ func CreateJoinToken(ctx context.Context, r *ops.Runner, st view.Status, o Token
 	if err := o.Validate(); err != nil {
 		return IssuedToken{}, err
 	}
-	token, err := issueToken(ctx, r, st, o)
+	token, err := issueToken(ctx, r, st, o, fsm.TokenPut{})
 	if err == nil {
 		err = r.Submit(ctx, fsm.TokenPut{Token: token.Record})
 	}
@@ -95,12 +109,12 @@ type UserOptions struct {
 // would keep that expiry.
 type AccessEndedError struct{ At time.Time }
 
-func (AccessEndedError) Error() string { return "the user's access has ended" }
+func (AccessEndedError) Error() string { return "the user's access has expired" }
 
 // Validate returns an OptionError for options that no cluster would accept.
 func (o UserOptions) Validate() error {
 	if !slices.Contains(fsm.Roles(), o.User.Role) {
-		return ops.BadOptionf("--role %q: use viewer, operator or admin", o.User.Role)
+		return ops.BadOptionf("invalid --role %q: use viewer, operator or admin", o.User.Role)
 	}
 	return nil
 }
@@ -121,7 +135,7 @@ func AddUser(ctx context.Context, r *ops.Runner, nodeStatus view.Status, o UserO
 			return IssuedToken{}, AccessEndedError{u.Expires}
 		}
 	}
-	token, err := issueToken(ctx, r, nodeStatus, TokenOptions{loginTokenTTL, 1})
+	token, err := issueToken(ctx, r, nodeStatus, TokenOptions{loginTokenTTL, 1}, fsm.UserPut{User: u, By: r.By})
 	if err == nil {
 		u.Token = &token.Record
 		err = r.Submit(ctx, fsm.UserPut{User: u, By: r.By})
@@ -133,7 +147,7 @@ func AddUser(ctx context.Context, r *ops.Runner, nodeStatus view.Status, o UserO
 func PlanRoleChange(r *ops.Runner, s *fsm.State, name string, role fsm.Role) (fsm.UserPut, error) {
 	u, isKnown := s.Users[name]
 	if !isKnown {
-		return fsm.UserPut{}, fmt.Errorf("there is no user %q: 'matriarch user list' shows them", name)
+		return fsm.UserPut{}, fmt.Errorf("there is no user %q: see 'matriarch user list'", name)
 	}
 	u.Role, u.Token = role, nil
 	return fsm.UserPut{User: u, By: r.By}, nil
