@@ -2,6 +2,8 @@ package cli
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -73,7 +75,7 @@ func newDryRunFake() *clitest.Fake {
 }
 
 func TestDryRunChangesNothing(t *testing.T) {
-	// These commands need files or a special state, and have their dry runs tested in their own packages or end to end.
+	// These commands need files or a special state, and have their dry runs tested elsewhere.
 	covered := []string{
 		"config apply", "config edit", "config import", "config rollback", "context remove",
 		"demo down", "demo kill", "demo stop", "recover", "restore", "snapshot restore", "uninstall",
@@ -168,5 +170,18 @@ func TestDurationFlagsAcceptDays(t *testing.T) {
 	got := clitest.Invoke(t, f, "", "token", "create", "--ttl", "7d")
 	if got.Code != 0 || !f.Submitted[0].(fsm.TokenPut).Token.Expires.Equal(viewtest.Now.Add(7*24*time.Hour)) {
 		t.Errorf("%+v, submitted %+v", got, f.Submitted)
+	}
+}
+
+func TestDemoDryRunKeepsTheDemo(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, ".matriarch-demo"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range []string{"demo down", "demo stop coord-1", "demo kill coord-1"} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", append(strings.Fields(line), "--dry-run", "--dir", dir)...)
+		if _, err := os.Stat(dir); err != nil || got.Code != 0 || !strings.Contains(got.Out, "Dry run") {
+			t.Errorf("%s: %+v, directory: %v", line, got, err)
+		}
 	}
 }
