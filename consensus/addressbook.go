@@ -101,7 +101,7 @@ func (b *addressBook) peers() []fsm.NodeID {
 	return slices.DeleteFunc(slices.Sorted(ids), func(id fsm.NodeID) bool { return id == b.self })
 }
 
-var errNoAddress = errors.New("no address of this node is known yet")
+var errNoAddress = errors.New("the address of the node is not known yet")
 
 // tryAddrs calls attempt with each address of a node until the node answers. The attempts share the time until ctx's
 // deadline equally.

@@ -82,7 +82,7 @@ func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	c.Logger = log.New(memberlistLog{newLibraryLogger(n.cfg.Log, "memberlist")}, "", 0)
 	var err error
 	if g.list, err = memberlist.Create(c); err != nil {
-		return nil, errors.Join(fmt.Errorf("start gossip: %w", err), g.net.Shutdown())
+		return nil, errors.Join(fmt.Errorf("could not start gossip: %w", err), g.net.Shutdown())
 	}
 	return g, nil
 }
@@ -118,7 +118,7 @@ func (g *gossip) run(ctx context.Context) error {
 		}
 		rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
 		if _, err := g.list.Join(missing[:min(len(missing), joinAtOnce)]); err != nil {
-			g.n.cfg.Log.Debug("gossip reaches no new node", "error", err)
+			g.n.cfg.Log.Debug("could not reach any new node through gossip", "error", err)
 		}
 		wait := joinEvery
 		if len(g.list.Members()) == 1 {
@@ -127,7 +127,7 @@ func (g *gossip) run(ctx context.Context) error {
 		poll.Sleep(ctx, wait)
 	}
 	if err := g.list.Shutdown(); err != nil {
-		return fmt.Errorf("stop gossip: %w", err)
+		return fmt.Errorf("could not stop gossip: %w", err)
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ func (n *Node) identifyContacts(ctx context.Context) {
 	for _, addr := range n.cfg.Contacts {
 		all.Go(func() {
 			if err := n.book.identify(ctx, addr); err != nil {
-				n.cfg.Log.Debug("no node met at a configured address", "address", addr, "error", err)
+				n.cfg.Log.Debug("could not identify a node at a configured peer address", "address", addr, "error", err)
 			}
 		})
 	}
@@ -303,7 +303,7 @@ func (t *gossipNet) WriteToAddress(b []byte, a memberlist.Address) (time.Time, e
 		return time.Time{}, errUnnamed
 	}
 	if len(b) > maxPacket {
-		return time.Time{}, fmt.Errorf("gossip packet of %d bytes, at most %d fit", len(b), maxPacket)
+		return time.Time{}, fmt.Errorf("gossip packet is too large: %d bytes, the maximum is %d", len(b), maxPacket)
 	}
 	id := fsm.NodeID(a.Name)
 	t.mu.Lock()

@@ -10,7 +10,7 @@ import (
 )
 
 // errWrongTerm is the result of an entry that was decided in one term and appended in another.
-var errWrongTerm = errors.New("leadership changed before the entry was appended")
+var errWrongTerm = errors.New("the Raft leader changed before the log entry was appended")
 
 // termGuard wraps the state machine. Every entry carries the term in which the leader decided it, and all nodes ignore
 // an entry that was appended in another term. Otherwise a leader that lost and regained leadership between deciding and

@@ -33,11 +33,11 @@ type Leadership struct {
 func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := l.t.n.encodeProposal(c, "")
 	if err != nil {
-		return fsm.Result{}, fmt.Errorf("propose %s: %w", c.Kind(), err)
+		return fsm.Result{}, fmt.Errorf("could not commit %s to the cluster state: %w", c.Kind(), err)
 	}
 	a, err := l.t.propose(ctx, data)
 	if err != nil {
-		return fsm.Result{}, fmt.Errorf("propose %s: %w", c.Kind(), wrapAsNoLeader(err))
+		return fsm.Result{}, fmt.Errorf("could not commit %s to the cluster state: %w", c.Kind(), wrapAsNoLeader(err))
 	}
 	return a.Result, nil
 }
@@ -47,7 +47,7 @@ func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, err
 func (l Leadership) Read(ctx context.Context) (*fsm.State, error) {
 	a, err := l.t.read(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("read the newest state: %w", wrapAsNoLeader(err))
+		return nil, fmt.Errorf("could not read the current cluster state: %w", wrapAsNoLeader(err))
 	}
 	return a.State, nil
 }
@@ -160,17 +160,20 @@ func (n *Node) lead(ctx context.Context, rf *raft.Raft, termNumber uint64) {
 func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() bool) *term {
 	if err := rf.Barrier(barrierTimeout).Error(); err != nil || !stillLeads() {
 		if err != nil {
-			n.cfg.Log.Debug("barrier not passed", "term", termNumber, "error", err)
+			n.cfg.Log.Debug("new Raft leader could not confirm that it has applied all earlier log entries",
+				"term", termNumber, "error", err)
 		}
 		return nil
 	}
 	if s, inc := n.State(), n.cfg.Dialer.Identity.Incarnation(); s.Cluster.ID != "" && s.Cluster.Incarnation < inc {
 		o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.Recovered{Incarnation: inc}), termNumber), barrierTimeout))
 		if o.err != nil || !o.OK {
-			n.cfg.Log.Warn("begin a new incarnation", "incarnation", inc, "reason", o.Reason, "error", o.err)
+			n.cfg.Log.Warn("could not record the recovery in the cluster state",
+				"incarnation", inc, "reason", o.Reason, "error", o.err)
 			return nil
 		}
-		n.cfg.Log.Warn("control plane rebuilt: a new incarnation begins", "incarnation", inc)
+		n.cfg.Log.Warn("cluster state was recovered: nodes from before the recovery must join again",
+			"incarnation", inc)
 	}
 	if !stillLeads() {
 		return nil
@@ -202,6 +205,6 @@ func (n *Node) transferAndWait(begin func() raft.Future) error {
 	case err := <-done:
 		return err
 	case <-time.After(transferTimeout):
-		return fmt.Errorf("not done within %s", transferTimeout)
+		return fmt.Errorf("timed out after %s", transferTimeout)
 	}
 }

@@ -35,7 +35,8 @@ var keyRequired = []byte("RequiredEntry")
 // is not enough, because an early part of the log may name this node as the only voter.
 const noElectionTimeout = 10 * 365 * 24 * time.Hour
 
-var errLogIncomplete = errors.New("this node's Raft log is incomplete: it waits for a leader to fill it")
+var errLogIncomplete = errors.New(
+	"this node's Raft log is incomplete: waiting for the Raft leader to send the missing entries")
 
 // entryID identifies a log entry.
 type entryID struct{ term, index uint64 }
@@ -95,11 +96,12 @@ func (n *Node) refillLog(ctx context.Context) error {
 	}
 	hadLog := n.watermark.index > 0
 	if hadLog {
-		n.cfg.Log.Warn("the Raft log is incomplete: this node does not vote until a leader has filled its log",
+		n.cfg.Log.Warn(
+			"the Raft log is incomplete: this node does not vote until the Raft leader has sent the missing entries",
 			"log", loss, "directory", n.cfg.Dir, "applied_before", n.watermark.index,
 			"hint", "start the other voters; if the directory is not mounted, mount it and restart matriarch")
 	} else {
-		n.cfg.Log.Info("the Raft log is empty: this node does not vote until a leader has filled its log")
+		n.cfg.Log.Info("the Raft log is empty: this node does not vote until the Raft leader has sent the log")
 	}
 	if n.logCheck.required.Load() == nil {
 		required, err := n.fetchRequiredEntry(ctx)
@@ -207,7 +209,7 @@ func refuseMessage(rpc raft.RPC, err error) {
 func (s *store) currentTerm() (uint64, error) {
 	term, err := s.GetUint64(keyCurrentTerm)
 	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
-		return 0, fmt.Errorf("read the current term: %w", err)
+		return 0, fmt.Errorf("could not read the current Raft term: %w", err)
 	}
 	return term, nil
 }
@@ -220,9 +222,10 @@ func (s *store) loadRequiredEntry() (entryID, error) {
 	case errors.Is(err, raftboltdb.ErrKeyNotFound):
 		return entryID{}, nil
 	case err != nil:
-		return entryID{}, fmt.Errorf("read the required log entry: %w", err)
+		return entryID{}, fmt.Errorf(
+			"could not read the Raft log position that this node must reach before it votes: %w", err)
 	case len(v) != 16:
-		return entryID{}, fmt.Errorf("the required log entry is damaged: it has %d bytes instead of 16", len(v))
+		return entryID{}, fmt.Errorf("the stored Raft log position is damaged: it has %d bytes instead of 16", len(v))
 	}
 	return entryID{term: binary.BigEndian.Uint64(v), index: binary.BigEndian.Uint64(v[8:])}, nil
 }
@@ -230,7 +233,7 @@ func (s *store) loadRequiredEntry() (entryID, error) {
 func (s *store) saveRequiredEntry(e entryID) error {
 	v := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, e.term), e.index)
 	if err := s.BoltStore.Set(keyRequired, v); err != nil {
-		return fmt.Errorf("save the required log entry: %w", err)
+		return fmt.Errorf("could not save the Raft log position that this node must reach before it votes: %w", err)
 	}
 	return nil
 }

@@ -16,7 +16,8 @@ import (
 )
 
 // errStalled is returned instead of sending AppendEntries while the leader's own log write hangs.
-var errStalled = errors.New("not sent: this node's Raft log write hangs, so another node must lead")
+var errStalled = errors.New("Raft message was not sent: a write to this node's Raft log is stalled, " +
+	"so another node must become the Raft leader")
 
 // network is Raft's transport. It embeds the concrete NetworkTransport, because embedding the interface would silently
 // disable pre-vote.
@@ -120,7 +121,7 @@ func (s *streams) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, 
 	defer cancel()
 	c, err := s.book.dial(ctx, s.kind, fsm.NodeID(to))
 	if err != nil {
-		return nil, fmt.Errorf("reach node %s: %w", to, err)
+		return nil, fmt.Errorf("could not reach node %s: %w", to, err)
 	}
 	return s.track(c, raft.ServerID(to))
 }

@@ -82,7 +82,7 @@ func (t Timing) withDefaults() Timing {
 }
 
 // ErrBootstrapped means that the directory already contains a cluster's state.
-var ErrBootstrapped = errors.New("bootstrap: this node belongs to a cluster already")
+var ErrBootstrapped = errors.New("cannot bootstrap: this node already belongs to a cluster")
 
 // Node is one Raft peer. Call Open, then Bootstrap for a new cluster, then Run once, and finally Close.
 type Node struct {
@@ -141,7 +141,7 @@ func Open(cfg Config) (*Node, error) {
 		err = n.checkLog(entryID{last.Term, last.Index})
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("read Raft log in %s: %w", cfg.Dir, err), st.Close())
+		return nil, errors.Join(fmt.Errorf("could not read Raft log in %s: %w", cfg.Dir, err), st.Close())
 	}
 	n.book.addSeeds(tail.State())
 	n.stateAtOpen = tail.State()
@@ -154,18 +154,18 @@ func Open(cfg Config) (*Node, error) {
 func (n *Node) Bootstrap(c fsm.Bootstrap) error {
 	last, err := n.store.LastIndex()
 	if err != nil {
-		return fmt.Errorf("bootstrap: %w", err)
+		return fmt.Errorf("could not bootstrap Raft: %w", err)
 	}
 	snaps, err := n.snaps.List()
 	if err != nil {
-		return fmt.Errorf("bootstrap: %w", err)
+		return fmt.Errorf("could not bootstrap Raft: %w", err)
 	}
 	if last > 0 || len(snaps) > 0 {
 		return ErrBootstrapped
 	}
 	data, err := fsm.Encode(c, "", time.Now())
 	if err != nil {
-		return fmt.Errorf("bootstrap: %w", err)
+		return fmt.Errorf("could not bootstrap Raft: %w", err)
 	}
 	if err := n.store.SetUint64(keyCurrentTerm, 1); err != nil {
 		return storeError(n.cfg.Dir, err)
@@ -255,7 +255,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	if n.cfg.Volatile {
 		logs = raft.NewInmemStore()
 	} else if logs, err = raft.NewLogCache(1024, n.store); err != nil {
-		return nil, fmt.Errorf("start Raft: %w", err)
+		return nil, fmt.Errorf("could not start Raft: %w", err)
 	}
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.cfg.ID)
@@ -268,14 +268,14 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	c.ShutdownOnRemove, c.NoLegacyTelemetry, c.Logger = false, true, log
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("start Raft in %s: %v", n.cfg.Dir, p)
+			err = fmt.Errorf("could not start Raft in %s: %v", n.cfg.Dir, p)
 		}
 		if err != nil {
 			err = errors.Join(err, n.net.Close())
 		}
 	}()
 	if rf, err = raft.NewRaft(c, termGuard{n.machine}, logs, n.store, n.snaps, n.net); err != nil {
-		return nil, fmt.Errorf("start Raft in %s: %w", n.cfg.Dir, err)
+		return nil, fmt.Errorf("could not start Raft in %s: %w", n.cfg.Dir, err)
 	}
 	rf.RegisterObserver(raft.NewObserver(nil, false, n.observeLeader))
 	fatal := n.fatal
@@ -286,7 +286,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 // Close closes the stores. Call it after Run has returned.
 func (n *Node) Close() error {
 	if err := n.store.Close(); err != nil {
-		return fmt.Errorf("close Raft store: %w", err)
+		return fmt.Errorf("could not close Raft store: %w", err)
 	}
 	return nil
 }
@@ -316,7 +316,7 @@ func (n *Node) fatal(err error) {
 	if !n.failure.CompareAndSwap(nil, &err) {
 		return
 	}
-	n.cfg.Log.Error("this node cannot go on", "error", err)
+	n.cfg.Log.Error("this node must stop because of a fatal Raft error", "error", err)
 	if n.cfg.OnFatal != nil {
 		n.cfg.OnFatal(err)
 	}

@@ -21,11 +21,13 @@ import (
 // fsm.Result.
 var (
 	// ErrNoLeader means that no leader was found in time. The command was not applied.
-	ErrNoLeader = errors.New("no leader: a majority of the voters must run and reach each other")
+	ErrNoLeader = errors.New(
+		"no Raft leader: a majority of the Raft voters must be running and able to reach each other")
 	// ErrUnknownOutcome means that the command may have been applied, or may still be.
-	ErrUnknownOutcome = errors.New("outcome unknown: look at the state before you repeat it")
+	ErrUnknownOutcome = errors.New(
+		"outcome unknown: the change may have been applied; check 'matriarch status' before you retry")
 	// errNotLeading means that the command was not applied, and that another node may be the leader.
-	errNotLeading = errors.New("this node does not lead")
+	errNotLeading = errors.New("this node is not the Raft leader")
 )
 
 const (
@@ -52,7 +54,7 @@ func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 		return err
 	})
 	if err != nil {
-		return fsm.Result{}, fmt.Errorf("propose %s: %w", c.Kind(), err)
+		return fsm.Result{}, fmt.Errorf("could not commit %s to the cluster state: %w", c.Kind(), err)
 	}
 	return res, nil
 }
@@ -117,12 +119,13 @@ func (n *Node) encodeProposal(c fsm.Command, id string) ([]byte, error) {
 func checkProposal(data []byte, clusterProtocol int) error {
 	var env fsm.Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
-		return &transport.Error{Code: transport.CodeBadRequest, Message: "decode proposal: " + err.Error()}
+		return &transport.Error{Code: transport.CodeBadRequest, Message: "could not decode the proposed " +
+			"command: " + err.Error()}
 	}
 	switch env.Type {
 	case fsm.Expire{}.Kind(), fsm.Tick{}.Kind(), fsm.Recovered{}.Kind(), fsm.Bootstrap{}.Kind():
 		return &transport.Error{
-			Code: transport.CodeRefused, Message: env.Type + " is proposed by the leader itself, never for others",
+			Code: transport.CodeRefused, Message: env.Type + " can be proposed only by the Raft leader itself",
 		}
 	case fsm.ProtocolSet{}.Kind():
 		return nil
@@ -172,7 +175,7 @@ func (n *Node) Read(ctx context.Context) (*fsm.State, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read the newest state: %w", err)
+		return nil, fmt.Errorf("could not read the current cluster state: %w", err)
 	}
 	return s, nil
 }
@@ -187,7 +190,8 @@ func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: entry %d has not arrived here: %w", errNotLeading, index, ctx.Err())
+			return nil, fmt.Errorf("%w: Raft log entry %d has not reached this node: %w",
+				errNotLeading, index, ctx.Err())
 		}
 	}
 }

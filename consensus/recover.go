@@ -23,7 +23,7 @@ func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
 	defer func() { err = errors.Join(err, b.Close()) }()
 	m, last, err := replay(b, snaps)
 	if err != nil {
-		return nil, 0, 0, fmt.Errorf("inspect %s: %w", dir, err)
+		return nil, 0, 0, fmt.Errorf("could not inspect the Raft state in %s: %w", dir, err)
 	}
 	return m.State(), last.Index, last.Term, nil
 }
@@ -49,7 +49,7 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 		err = markLogComplete(b, snaps)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("recover %s: %w", dir, err)
+		return nil, fmt.Errorf("could not recover the Raft state in %s: %w", dir, err)
 	}
 	return m.State(), nil
 }
@@ -73,8 +73,8 @@ func markLogComplete(b *store, snaps raft.SnapshotStore) error {
 
 func openStopped(dir string, readOnly bool) (*store, raft.SnapshotStore, error) {
 	if _, err := os.Stat(filepath.Join(dir, storeFile)); err != nil {
-		return nil, nil, fmt.Errorf("%w: there is no Raft state in %s: name the state directory of a node that has "+
-			"been in the cluster", err, dir)
+		return nil, nil, fmt.Errorf("%w: there is no Raft state in %s: specify the state directory of a node that "+
+			"was a member of the cluster", err, dir)
 	}
 	b, err := openBolt(dir, readOnly)
 	if err != nil {
@@ -94,7 +94,7 @@ func replay(logs raft.LogStore, snaps raft.SnapshotStore) (*fsm.Machine, raft.Lo
 	var last raft.Log
 	list, err := snaps.List()
 	if err != nil {
-		return nil, last, fmt.Errorf("list snapshots: %w", err)
+		return nil, last, fmt.Errorf("could not list Raft snapshots: %w", err)
 	}
 	for _, meta := range list {
 		_, r, err := snaps.Open(meta.ID)
@@ -108,16 +108,16 @@ func replay(logs raft.LogStore, snaps raft.SnapshotStore) (*fsm.Machine, raft.Lo
 	}
 	end, err := logs.LastIndex()
 	if err != nil {
-		return nil, last, fmt.Errorf("read the end of the log: %w", err)
+		return nil, last, fmt.Errorf("could not read the last index of the Raft log: %w", err)
 	}
 	first, err := logs.FirstIndex()
 	if err != nil {
-		return nil, last, fmt.Errorf("read the beginning of the log: %w", err)
+		return nil, last, fmt.Errorf("could not read the first index of the Raft log: %w", err)
 	}
 	for i := max(first, last.Index+1); i <= end && i > 0; i++ {
 		var l raft.Log
 		if err := logs.GetLog(i, &l); err != nil {
-			return nil, last, fmt.Errorf("read entry %d: %w", i, err)
+			return nil, last, fmt.Errorf("could not read Raft log entry %d: %w", i, err)
 		}
 		if l.Type == raft.LogCommand {
 			g.Apply(&l)

@@ -16,7 +16,7 @@ import (
 // again.
 func Restore(dir string, id fsm.NodeID, s *fsm.State) (err error) {
 	if entries, err := os.ReadDir(dir); err == nil && len(entries) > 0 {
-		return fmt.Errorf("restore into %s: it is not empty: move it away first", dir)
+		return fmt.Errorf("cannot restore into directory %s: it is not empty; move it away first", dir)
 	}
 	st, err := openStore(dir)
 	if err != nil {

@@ -20,10 +20,10 @@ var Propose = rpc.Declare(rpc.Call[ProposeRequest, fsm.Result]{
 // The Raft leader answers these RPCs. Send them with askLeader, which finds the leader.
 var (
 	keepaliveCall = rpc.Declare(rpc.Call[lease.Keepalive, lease.KeepaliveAnswer]{
-		Name: "keepalive", Purpose: "report on the caller itself, and renew its lease", Allowed: rpc.Members,
+		Name: "keepalive", Purpose: "report the caller's status and renew its lease", Allowed: rpc.Members,
 	})
 	readCall = rpc.Declare(rpc.Call[rpc.None, readAnswer]{
-		Name: "read", Purpose: "learn the leader's commit index", Allowed: rpc.Members,
+		Name: "read", Purpose: "read the Raft leader's commit index", Allowed: rpc.Members,
 	})
 )
 
@@ -62,7 +62,8 @@ func (n *Node) register() {
 		ctx context.Context, from transport.Peer, k lease.Keepalive,
 	) (lease.KeepaliveAnswer, error) {
 		if string(k.Node) != from.NodeID {
-			return lease.KeepaliveAnswer{}, rpc.Refusef("node %s sent a keepalive of node %s", from.NodeID, k.Node)
+			return lease.KeepaliveAnswer{}, rpc.Refusef("node %s cannot send a keepalive on behalf of node %s",
+				from.NodeID, k.Node)
 		}
 		t, err := n.currentLeaderTerm()
 		if err != nil {
@@ -91,7 +92,7 @@ func (n *Node) currentLeaderTerm() (*term, error) {
 	if t := n.term.Load(); t != nil {
 		return t, nil
 	}
-	e := &transport.Error{Code: transport.CodeNotLeader, Message: "this node does not lead"}
+	e := &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
 	switch id := n.leader(); id {
 	case "":
 		e.Message = ErrNoLeader.Error()

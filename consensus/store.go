@@ -27,7 +27,7 @@ const (
 )
 
 // ErrRunning means that another process has locked the directory.
-var ErrRunning = errors.New("another matriarch runs on this directory: stop it first")
+var ErrRunning = errors.New("another matriarch process is using this directory: stop it first")
 
 // These are the keys of the stable store.
 var (
@@ -88,16 +88,16 @@ func storeError(dir string, err error) error {
 	remedy := ""
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
-		return fmt.Errorf("open Raft store in %s: %w", dir, ErrRunning)
+		return fmt.Errorf("could not open Raft store in %s: %w", dir, ErrRunning)
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		remedy = ": free some space there"
+		remedy = ": free some space on that file system"
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
 		remedy = ": the directory must be writable for this user"
 	case errors.Is(err, berrors.ErrInvalid), errors.Is(err, berrors.ErrChecksum),
 		errors.Is(err, berrors.ErrVersionMismatch):
 		remedy = ": the file is damaged: remove this node, empty its state directory and join again"
 	}
-	return fmt.Errorf("open Raft store in %s: %w%s", dir, err, remedy)
+	return fmt.Errorf("could not open Raft store in %s: %w%s", dir, err, remedy)
 }
 
 // StoreLog implements raft.LogStore.
@@ -152,14 +152,14 @@ func (s *store) vote() (term uint64, candidate []byte, err error) {
 		return 0, nil, err // "not found" must reach the library as it is
 	}
 	if len(v) < 8 {
-		return 0, nil, errors.New("the stored vote is damaged")
+		return 0, nil, errors.New("the stored Raft vote is damaged")
 	}
 	return binary.BigEndian.Uint64(v), v[8:], nil
 }
 
 func (s *store) exitOnError(err error) error {
 	if fatal := s.fatal.Load(); err != nil && fatal != nil {
-		(*fatal)(fmt.Errorf("write Raft's term or vote: %w: a node that cannot write must not take part: "+
+		(*fatal)(fmt.Errorf("could not write the Raft term or vote: %w; the node cannot take part in Raft: "+
 			"check the disk of the state directory", err))
 		runtime.Goexit()
 	}

@@ -204,7 +204,7 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 	case error:
 		return outcome{err: fmt.Errorf("%w: %w", errNotLeading, r)}
 	}
-	return outcome{err: fmt.Errorf("%w: the entry has no answer", ErrUnknownOutcome)}
+	return outcome{err: fmt.Errorf("%w: applying the Raft log entry returned no result", ErrUnknownOutcome)}
 }
 
 // tick appends one log entry for all keepalives in the current batch. It extends their leases before the commit,
@@ -268,7 +268,8 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 			continue
 		}
 		t.expiring[e.Group] = time.Time{}
-		t.n.cfg.Log.Warn("lease expires: its holder sent no keepalive", "group", e.Group, "epoch", e.Epoch.String())
+		t.n.cfg.Log.Warn("expiring the primary's lease: the primary sent no keepalive in time",
+			"group", e.Group, "epoch", e.Epoch.String())
 		s := entryDone{nudge: true, changed: []fsm.GroupID{e.Group}, expire: &e.Group}
 		t.append(ctx, wg, encode(e), s, func(outcome) {})
 	}

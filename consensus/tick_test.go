@@ -241,7 +241,7 @@ func TestExpireDuringTransfer(t *testing.T) {
 	bubble(t, func(t *testing.T, h *harness) {
 		var tried atomic.Int32
 		h.log = slog.New(slog.NewTextHandler(writerFunc(func(line []byte) {
-			if bytes.Contains(line, []byte("lease expires")) && tried.Add(1) == 10000 {
+			if bytes.Contains(line, []byte("expiring the primary's lease")) && tried.Add(1) == 10000 {
 				panic("the leader proposes without end")
 			}
 		}), nil))

@@ -105,7 +105,8 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 // other voters have caught up by now.
 func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
 	if to, ok := decide.ChooseNextLeader(n.describePeers(t, s, t.servers())); ok {
-		n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
+		n.cfg.Log.Info("transferring Raft leadership",
+			"to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
 		n.tryTransfer(t.transferTo(to.ID))
 	}
 }
@@ -136,7 +137,7 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 			continue
 		}
 		added := t.rf.AddNonvoter(raft.ServerID(id), raft.ServerAddress(id), 0, changeTimeout)
-		if !n.awaitMembershipChange(t, "node joins Raft", id, "", added) {
+		if !n.awaitMembershipChange(t, "add node to Raft", id, "", added) {
 			return true
 		}
 		joined = true
@@ -154,7 +155,7 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 		}
 		if v.Suffrage != raft.Voter || decide.KeepsMajorityWithout(electors, fsm.NodeID(v.ID)) {
 			removed := t.rf.RemoveServer(v.ID, f.Index(), changeTimeout)
-			n.awaitMembershipChange(t, "node leaves Raft", fsm.NodeID(v.ID), "", removed)
+			n.awaitMembershipChange(t, "remove node from Raft", fsm.NodeID(v.ID), "", removed)
 			return true
 		}
 	}
@@ -164,13 +165,13 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 		n.net.voters.Store(nil) // A new voter must never be throttled.
 		n.net.wakeAll.fire()
 		added := t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout)
-		n.awaitMembershipChange(t, "node becomes a voter", c.Node, wording.Describe(c.Reason), added)
+		n.awaitMembershipChange(t, "make node a Raft voter", c.Node, wording.Describe(c.Reason), added)
 		return true
 	case c.Op == decide.DemoteVoter && c.Node == n.cfg.ID:
 		return n.transferToBest(t, electors, wording.Describe(c.Reason))
 	case c.Op == decide.DemoteVoter:
 		demoted := t.rf.DemoteVoter(id, f.Index(), changeTimeout)
-		n.awaitMembershipChange(t, "node is no longer a voter", c.Node, wording.Describe(c.Reason), demoted)
+		n.awaitMembershipChange(t, "make node a non-voter", c.Node, wording.Describe(c.Reason), demoted)
 		return true
 	}
 	return false
@@ -184,7 +185,7 @@ func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason
 		n.cfg.Log.Debug("could not change the Raft membership", "change", what, "node", id, "error", err)
 		return false // The caller must read the configuration again.
 	}
-	n.cfg.Log.Info("servers change", "what", what, "node", id, "name", n.State().Name(id), "reason", reason)
+	n.cfg.Log.Info("Raft membership changed", "change", what, "node", id, "name", n.State().Name(id), "reason", reason)
 	return true
 }
 
@@ -221,7 +222,7 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 	}
 	free := slices.DeleteFunc(n.describePeers(t, s, t.servers()),
 		func(e decide.RaftPeer) bool { return holdsLease(s, e.ID) })
-	n.transferToBest(t, free, "this host holds a lease, and the new leader's host does not")
+	n.transferToBest(t, free, "this host runs a primary, and the new Raft leader's host does not")
 }
 
 // isSafeToTransfer reports whether a change of the Raft leader is harmless now. A change is harmful while a switchover
@@ -247,7 +248,7 @@ func (n *Node) TransferLeader(targetID fsm.NodeID) (fsm.NodeID, error) {
 	}
 	s, f := n.State(), t.rf.GetConfiguration()
 	if err := f.Error(); err != nil {
-		return "", fmt.Errorf("transfer leadership: %w", err)
+		return "", fmt.Errorf("could not transfer Raft leadership: %w", err)
 	}
 	all := n.describePeers(t, s, f.Configuration().Servers)
 	best, ok := decide.ChooseNextLeader(slices.DeleteFunc(slices.Clone(all), func(e decide.RaftPeer) bool {
@@ -255,20 +256,22 @@ func (n *Node) TransferLeader(targetID fsm.NodeID) (fsm.NodeID, error) {
 	}))
 	switch {
 	case !ok && s.Nodes[targetID].IsArbiter():
-		return "", fmt.Errorf("transfer leadership: %s is an arbiter, which only votes: name another voter, or none",
+		return "", fmt.Errorf("cannot transfer Raft leadership: %s is an arbiter, which only votes; "+
+			"specify another voter, or omit the name",
 			s.Name(targetID))
 	case !ok && targetID != "":
-		return "", fmt.Errorf("transfer leadership: %s cannot lead now: it must be another voter that answers and has "+
-			"nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(targetID))
+		return "", fmt.Errorf("cannot transfer Raft leadership to %s: the target must be another Raft voter that is "+
+			"reachable and has nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(targetID))
 	case !ok:
 		if best, ok = decide.ChooseNextLeader(all); !ok {
-			return "", errors.New("transfer leadership: no other voter answers and has nearly all of the Raft log: " +
-				"'matriarch list' shows the voters")
+			return "", errors.New("cannot transfer Raft leadership: no other voter is reachable and has nearly all " +
+				"of the Raft log; 'matriarch list' shows the voters")
 		}
 	}
-	n.cfg.Log.Info("leadership moves", "to", best.ID, "name", best.Name, "reason", "an operator asked for it")
+	n.cfg.Log.Info("transferring Raft leadership",
+		"to", best.ID, "name", best.Name, "reason", "requested by an operator")
 	if err := n.transferAndWait(t.transferTo(best.ID)); err != nil {
-		return "", fmt.Errorf("transfer leadership to %s: %w", best.Name, err)
+		return "", fmt.Errorf("could not transfer Raft leadership to %s: %w", best.Name, err)
 	}
 	return best.ID, nil
 }
@@ -290,7 +293,7 @@ func (n *Node) transferToBest(t *term, electors []decide.RaftPeer, reason string
 		return false
 	}
 	n.lastTransfer = time.Now()
-	n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", reason)
+	n.cfg.Log.Info("transferring Raft leadership", "to", to.ID, "name", to.Name, "reason", reason)
 	n.tryTransfer(t.transferTo(to.ID))
 	return true
 }

@@ -36,7 +36,7 @@ func loadWatermark(path string, incarnation uint64) (*watermark, error) {
 		return err
 	})
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read the last applied Raft index: %w", err)
+		return nil, fmt.Errorf("could not read the last applied Raft index: %w", err)
 	}
 	if len(data) == 16 && binary.BigEndian.Uint64(data) == incarnation {
 		w.index = binary.BigEndian.Uint64(data[8:])

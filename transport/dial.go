@@ -43,14 +43,15 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 	c, err := dialTLS(ctx, d.Network, addr, cfg, d.Timeout)
 	if err == nil && c.ConnectionState().NegotiatedProtocol != want {
 		c.raw.Close()
-		err = fmt.Errorf("%w: it refused the incarnation without naming its own", ErrRefused)
+		err = fmt.Errorf("%w: the peer reported a different cluster incarnation (recovery count) but did not "+
+			"send its own", ErrRefused)
 	}
 	if other, ok := errors.AsType[*incarnationError](err); ok {
 		other.local = inc
 		other.notifyIfNewer(d.OnNewerIncarnation, peer)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("dial %s at %s: %w", kind, addr, m.explainHandshakeError(err))
+		return nil, fmt.Errorf("could not open a %s connection to %s: %w", kind, addr, m.explainHandshakeError(err))
 	}
 	c.peer, c.authenticated = peer, true
 	return c, nil
@@ -65,9 +66,9 @@ func (m *credentials) verifyServer(cs tls.ConnectionState, want, expectNodeID st
 	case cs.NegotiatedProtocol == alpnIncarnation:
 		return p, nil // The server has not yet proved that it has the key. It names its incarnation afterwards.
 	case cs.NegotiatedProtocol != want:
-		return Peer{}, fmt.Errorf("%w: it chose protocol %q", ErrRefused, cs.NegotiatedProtocol)
+		return Peer{}, fmt.Errorf("%w: the peer chose unexpected protocol %q", ErrRefused, cs.NegotiatedProtocol)
 	case expectNodeID != "" && p.NodeID != expectNodeID:
-		return Peer{}, fmt.Errorf("%w: want node %s, found %s", ErrOtherNode, expectNodeID, p.NodeID)
+		return Peer{}, fmt.Errorf("%w: expected node %s, found %s", ErrOtherNode, expectNodeID, p.NodeID)
 	}
 	return p, nil
 }
@@ -92,7 +93,7 @@ func dialTLS(ctx context.Context, network Network, addr string, cfg *tls.Config,
 		err = readWelcome(t)
 	}
 	if !stop() {
-		err = fmt.Errorf("handshake not finished in time: %w", ctx.Err())
+		err = fmt.Errorf("handshake timed out: %w", ctx.Err())
 	}
 	if err != nil {
 		raw.Close()

@@ -84,7 +84,7 @@ func readWelcome(r io.Reader) error {
 		}
 		return fmt.Errorf("%w: %s", ErrRefused, strings.ToValidUTF8(string(text), "?"))
 	}
-	return fmt.Errorf("%w: unexpected answer: is a matriarch node listening there?", ErrRefused)
+	return fmt.Errorf("%w: unexpected response; check that a matriarch node listens at this address", ErrRefused)
 }
 
 // admission holds the server's decisions during one handshake.
@@ -168,7 +168,8 @@ func refusalReason(offers []string, clusterID string, incarnation uint64) error 
 			continue
 		}
 		if part[2] != clusterID {
-			return fmt.Errorf("%w: it asks for cluster %q, ours is %s", ErrForeignCluster, part[2], clusterID)
+			return fmt.Errorf("%w: the peer requested cluster %q, but this is cluster %s",
+				ErrForeignCluster, part[2], clusterID)
 		}
 		if offered, err := strconv.ParseUint(part[3], 10, 64); err == nil && offered != incarnation {
 			return &incarnationError{local: incarnation, remote: offered}
@@ -179,7 +180,7 @@ func refusalReason(offers []string, clusterID string, incarnation uint64) error 
 
 var (
 	errNotMatriarch = errors.New("client does not speak a matriarch protocol")
-	errNoToken      = errors.New("a host wants to join without a token that is known here")
+	errNoToken      = errors.New("a host tried to join without a token that this node knows")
 )
 
 // isProtocolRefusal reports whether the server ended the handshake because it supports none of the ALPN offers. Package
@@ -189,28 +190,31 @@ func isProtocolRefusal(err error) bool {
 	return ok && op.Op == "remote error" && strings.Contains(op.Err.Error(), "no application protocol")
 }
 
-const needsPeerPort = "the address needs the peer port, 7400 unless 'listen' of that node names another"
+const needsPeerPort = "the address must use the peer port, which is 7400 unless that node's 'listen' setting " +
+	"specifies another"
 
 // explainHandshakeError adds the likely cause to the error of a dialer's handshake.
 func (m *credentials) explainHandshakeError(err error) error {
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
-		return fmt.Errorf("%w: no TLS is spoken there (%w): %s", ErrRefused, err, needsPeerPort)
+		return fmt.Errorf("%w: the server does not use TLS (%w): %s", ErrRefused, err, needsPeerPort)
 	}
 	var op *net.OpError
 	if !errors.As(err, &op) || op.Op != "remote error" {
 		for _, gone := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
 			if errors.Is(err, gone) {
-				return fmt.Errorf("%w: it closed the connection in the handshake (%w): its log says why",
+				return fmt.Errorf(
+					"%w: the connection was closed during the handshake (%w); see the peer's log for the reason",
 					ErrRefused, err)
 			}
 		}
 		return err
 	}
 	if isProtocolRefusal(err) {
-		return fmt.Errorf("%w, or is not a matriarch node: check the address (ours is %s)",
+		return fmt.Errorf("%w, or is not a matriarch node: check the address (this is cluster %s)",
 			ErrForeignCluster, m.self.ClusterID)
 	}
-	return fmt.Errorf("%w: %w: is this node's certificate expired, or from another cluster? its log says more",
+	return fmt.Errorf(
+		"%w: %w: this node's certificate may have expired or belong to another cluster; see the peer's log",
 		ErrRefused, op.Err)
 }
 

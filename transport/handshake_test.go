@@ -87,17 +87,17 @@ func TestHandshakeMatrix(t *testing.T) {
 		{
 			name:   "foreign cluster",
 			client: func(t *testing.T, _, _ *pki.CA) *NodeTLS { return identity(t, newCA(t, clusterB), nodeC, 7) },
-			want:   ErrForeignCluster, text: "ours is " + clusterB, log: clusterB,
+			want:   ErrForeignCluster, text: "this is cluster " + clusterB, log: clusterB,
 		},
 		{
 			name:   "older incarnation",
 			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 6) },
-			want:   ErrOtherIncarnation, text: "ours is 6", log: "ours is 7",
+			want:   ErrOtherIncarnation, text: "this node has 6", log: "this node has 7",
 		},
 		{
 			name:   "newer incarnation",
 			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 70) },
-			want:   ErrOtherIncarnation, text: "ours is 70", log: "ours is 7",
+			want:   ErrOtherIncarnation, text: "this node has 70", log: "this node has 7",
 		},
 		{
 			name:   "right cluster id, foreign CA",
@@ -192,13 +192,13 @@ func TestHandshakeRawClients(t *testing.T) {
 		}, "version"},
 		{"refusal taken as a protocol", func(certs []tls.Certificate) *tls.Config {
 			return &tls.Config{Certificates: certs, NextProtos: []string{alpn(KindRPC, clusterA, 2), alpnIncarnation}}
-		}, "ours is 1"},
+		}, "this node has 1"},
 		{"refusal asked for", func(certs []tls.Certificate) *tls.Config {
 			return &tls.Config{Certificates: certs, NextProtos: []string{alpnNone, alpnIncarnation}}
 		}, "does not speak"},
 		{"another incarnation, told by alert", func(certs []tls.Certificate) *tls.Config {
 			return &tls.Config{Certificates: certs, NextProtos: []string{alpn(KindRPC, clusterA, 2)}}
-		}, "ours is 1"},
+		}, "this node has 1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -285,7 +285,7 @@ func TestDialExplainsAlerts(t *testing.T) {
 			if addr == "n1:2" && !errors.Is(err, ErrRefused) {
 				t.Fatalf("closed at once: %v", err)
 			}
-			if addr == "n1:4" && (!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "chose protocol")) {
+			if addr == "n1:4" && (!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "chose unexpected protocol")) {
 				t.Fatalf("no ALPN: %v", err)
 			}
 			l.Close()

@@ -19,7 +19,7 @@ var (
 	ErrOtherIncarnation = errors.New("peer belongs to another incarnation of this cluster")
 	ErrOtherNode        = errors.New("another node answers at this address")
 	ErrUntrusted        = errors.New("certificate is not valid under this cluster's CA")
-	ErrOtherCA          = errors.New("another CA has signed it")
+	ErrOtherCA          = errors.New("the certificate was signed by another CA")
 	ErrRefused          = errors.New("peer refused the connection")
 	ErrArbiter          = errors.New("this node is an arbiter and has no PostgreSQL: use a database node")
 )
@@ -75,18 +75,19 @@ func NewNodeTLS(certPEM, keyPEM, caPEM []byte, incarnation uint64) (*NodeTLS, er
 func (n *NodeTLS) Swap(certPEM, keyPEM, caPEM []byte) error {
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
-		return fmt.Errorf("load node certificate: %w", err)
+		return fmt.Errorf("could not load node certificate: %w", err)
 	}
 	cas, err := pki.ParseCertificates(caPEM)
 	if err != nil {
-		return fmt.Errorf("load CA certificate: %w", err)
+		return fmt.Errorf("could not load CA certificate: %w", err)
 	}
 	self, err := peerOfCert(pair.Leaf)
 	if err != nil {
-		return fmt.Errorf("load node certificate: %w", err)
+		return fmt.Errorf("could not load node certificate: %w", err)
 	}
 	if old := n.cur.Load(); old != nil && old.self != self {
-		return fmt.Errorf("load node certificate: it names node %s of cluster %s, this is node %s of cluster %s",
+		return fmt.Errorf(
+			"could not load node certificate: it is for node %s of cluster %s, but this is node %s of cluster %s",
 			self.NodeID, self.ClusterID, old.self.NodeID, old.self.ClusterID)
 	}
 	m := &credentials{self: self, leaf: pair, full: pair, roots: x509.NewCertPool()}
@@ -101,7 +102,8 @@ func (n *NodeTLS) Swap(certPEM, keyPEM, caPEM []byte) error {
 		}
 	}
 	if m.chain.Certificate == nil {
-		return errors.New("load node certificate: it is not signed by the given CA: take both from one join")
+		return errors.New("could not load node certificate: it is not signed by the given CA; " +
+			"both files must come from the same join")
 	}
 	n.cur.Store(m)
 	return nil
@@ -132,7 +134,8 @@ func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 		return Peer{}, fmt.Errorf("%w: %w", ErrUntrusted, err)
 	}
 	if p.ClusterID != m.self.ClusterID {
-		return Peer{}, fmt.Errorf("%w: its certificate names cluster %s, ours is %s: check the address",
+		return Peer{}, fmt.Errorf(
+			"%w: the peer's certificate is for cluster %s, but this is cluster %s; check the address",
 			ErrForeignCluster, p.ClusterID, m.self.ClusterID)
 	}
 	return p, nil
@@ -142,12 +145,12 @@ func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 // server even from a client, because an arbiter's certificate has no other key usage.
 func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certificate, error) {
 	if len(certs) == 0 {
-		return nil, fmt.Errorf("%w: none was shown", ErrUntrusted)
+		return nil, fmt.Errorf("%w: the peer presented no certificate", ErrUntrusted)
 	}
 	_, err := certs[0].Verify(x509.VerifyOptions{Roots: roots, CurrentTime: time.Now()})
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return nil, fmt.Errorf("%w: %w: %w: check the address; if the CA was replaced while one of the two nodes was "+
-			"away, that one joins again (docs/operations.md, certificates)", ErrUntrusted, ErrOtherCA, err)
+			"down, that node must join again (docs/operations.md, certificates)", ErrUntrusted, ErrOtherCA, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w: check the address and both hosts' clocks", ErrUntrusted, err)
@@ -159,7 +162,7 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certifi
 // any other certificate.
 func peerOfCert(c *x509.Certificate) (Peer, error) {
 	if c.IsCA || len(c.URIs) != 1 || c.URIs[0].Scheme != "matriarch" {
-		return Peer{}, errors.New("certificate does not belong to a node: it carries no matriarch URI")
+		return Peer{}, errors.New("certificate does not belong to a node: it has no matriarch URI")
 	}
 	id, ok := strings.CutPrefix(c.URIs[0].Path, "/node/")
 	if !ok || id == "" || strings.Contains(id, "/") || c.URIs[0].Host == "" {

@@ -41,7 +41,7 @@ func TestNodeTLSRefusesWhatDoesNotFit(t *testing.T) {
 	}
 	for _, signer := range []*pki.CA{ca, foreign} { // another node, another cluster
 		c, k, p, _ := certOf(t, signer, nodeC, time.Now(), 1)
-		if err := id.Swap(c, k, p); err == nil || !strings.Contains(err.Error(), "it names node") {
+		if err := id.Swap(c, k, p); err == nil || !strings.Contains(err.Error(), "it is for node") {
 			t.Fatalf("got %v", err)
 		}
 	}

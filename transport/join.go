@@ -27,7 +27,7 @@ const (
 )
 
 // ErrFingerprint means that the server's CA does not have the fingerprint that the join token contains.
-var ErrFingerprint = errors.New("fingerprint mismatch")
+var ErrFingerprint = errors.New("CA fingerprint mismatch")
 
 // Addresses holds the addresses of a node's peer port, PostgreSQL server and HTTP API, each as host:port.
 type Addresses struct {
@@ -51,12 +51,12 @@ type JoinRequest struct {
 	Protocol  int               `json:"protocol"`
 	// Commands is the newest version of Raft log commands that the host understands. 0 means 1.
 	Commands      int             `json:"commands,omitempty"`
-	Now           time.Time       `json:"now"`                 // the host's clock
-	PGVersion     int             `json:"pg_version"`          // major, 0 without PostgreSQL
-	SystemID      string          `json:"system_id,omitempty"` // of an existing data directory
-	CitusTopology json.RawMessage `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
-	Point         string          `json:"point,omitempty"`     // the restore point to which the host restored a backup
-	From          string          `json:"-"`                   // remote address as the server sees it
+	Now           time.Time       `json:"now"`                      // the host's clock
+	PGVersion     int             `json:"pg_version"`               // major, 0 without PostgreSQL
+	SystemID      string          `json:"system_id,omitempty"`      // of an existing data directory
+	CitusTopology json.RawMessage `json:"citus_topology,omitempty"` // the Citus metadata of a worker that is to be adopted
+	Point         string          `json:"point,omitempty"`          // the restore point to which the host restored a backup
+	From          string          `json:"-"`                        // remote address as the server sees it
 }
 
 // String describes the request for logs, without the token's secret.
@@ -121,9 +121,10 @@ func NewJoinServer(log *slog.Logger, admitNode func(context.Context, JoinRequest
 	handleTokenCall(s, "join", func(ctx context.Context, c net.Conn, req JoinRequest) (any, error) {
 		if req.Protocol != JoinProtocol {
 			return nil, &Error{
-				Code:    CodeRefused,
-				Message: fmt.Sprintf("join protocol %d, this cluster speaks %d", req.Protocol, JoinProtocol),
-				Hint:    "install the cluster's version of matriarch on the new host",
+				Code: CodeRefused,
+				Message: fmt.Sprintf("the new host uses join protocol %d, but this cluster uses %d",
+					req.Protocol, JoinProtocol),
+				Hint: "install the cluster's version of matriarch on the new host",
 			}
 		}
 		if c != nil {
@@ -164,7 +165,7 @@ func (s *JoinServer) Close() error { return s.http.Close() }
 // error.
 func Join(ctx context.Context, network Network, addr string, token pki.Token, req JoinRequest) (JoinResponse, error) {
 	if err := checkNotExpired(token, "token create"); err != nil {
-		return JoinResponse{}, fmt.Errorf("join: %w", err)
+		return JoinResponse{}, fmt.Errorf("could not join: %w", err)
 	}
 	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
 	var res JoinResponse
@@ -173,7 +174,7 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 		err = checkMembership(res, token)
 	}
 	if err != nil {
-		return JoinResponse{}, fmt.Errorf("join at %s: %w", addr, err)
+		return JoinResponse{}, fmt.Errorf("could not join through %s: %w", addr, err)
 	}
 	return res, nil
 }
@@ -184,7 +185,8 @@ func checkNotExpired(t pki.Token, createCommand string) error {
 	if !t.Expired(time.Now()) {
 		return nil
 	}
-	return fmt.Errorf("%w at %s (this host's clock says %s): make a new one with 'matriarch %s', or set the clock",
+	return fmt.Errorf(
+		"%w at %s (this host's clock shows %s): create a new token with 'matriarch %s', or correct the clock",
 		pki.ErrTokenExpired, time.Unix(t.Expires, 0).UTC().Format(time.RFC3339),
 		time.Now().UTC().Format(time.RFC3339), createCommand)
 }
@@ -193,9 +195,9 @@ func checkMembership(res JoinResponse, token pki.Token) error {
 	fp, err := pki.Fingerprint(res.CAPEM)
 	switch {
 	case err != nil:
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("invalid response: %w", err)
 	case fp != token.CAFingerprint || res.ClusterID != token.ClusterID:
-		return fmt.Errorf("%w: the answer is of cluster %s with CA %s", ErrFingerprint, res.ClusterID, fp)
+		return fmt.Errorf("%w: the response came from cluster %s with CA %s", ErrFingerprint, res.ClusterID, fp)
 	}
 	return nil
 }
@@ -238,7 +240,7 @@ func sendToOneNode(
 func post(ctx context.Context, c net.Conn, path string, req, res any) error {
 	body, err := json.Marshal(req)
 	if err != nil {
-		return fmt.Errorf("encode request: %w", err)
+		return fmt.Errorf("could not encode request: %w", err)
 	}
 	tr := &http.Transport{
 		DisableKeepAlives: true,
@@ -246,7 +248,7 @@ func post(ctx context.Context, c net.Conn, path string, req, res any) error {
 	}
 	hr, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://join"+path, bytes.NewReader(body))
 	if err != nil {
-		return fmt.Errorf("make request: %w", err)
+		return fmt.Errorf("could not create request: %w", err)
 	}
 	r, err := tr.RoundTrip(hr)
 	if err != nil {
@@ -279,16 +281,16 @@ func dialJoin(ctx context.Context, network Network, addr string, token pki.Token
 		case !isProtocolRefusal(err):
 			// This host has presented no certificate that could be at fault.
 			if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
-				return nil, fmt.Errorf("%w: %w: is that the port of the HTTP API? %s",
+				return nil, fmt.Errorf("%w: %w: this may be the port of the HTTP API; %s",
 					ErrRefused, op.Err, needsPeerPort)
 			}
 			m := &credentials{self: Peer{ClusterID: token.ClusterID}}
 			return nil, m.explainHandshakeError(err)
 		case !time.Now().Before(until):
-			return nil, fmt.Errorf("%w: the token is not known there: it was used, revoked or copied wrongly, "+
-				"or this is not a node of its cluster (%s): check the address (the peer port, usually 7400), "+
-				"or make another token on a node (for a host 'matriarch token create', "+
-				"for a person 'matriarch user add')", ErrRefused, token.ClusterID)
+			return nil, fmt.Errorf("%w: the token is not known to the server: it was used, "+
+				"revoked or copied incorrectly, or the server is not a node of the token's cluster (%s); "+
+				"check the address (the peer port, usually 7400), or create another token on a node ('matriarch "+
+				"token create' for a host, 'matriarch user add' for a user)", ErrRefused, token.ClusterID)
 		}
 		select {
 		case <-time.After(tokenRetry):
@@ -318,8 +320,9 @@ func verifyJoinServer(t pki.Token, cs tls.ConnectionState) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: the token names CA %s, the server shows %s: wrong address, "+
-		"a token of another cluster or from before 'matriarch ca rotate', which has to be finished",
+	return fmt.Errorf("%w: the token expects CA %s, but the server presents %s; the address is wrong, "+
+		"the token belongs to another cluster, or the token was created before 'matriarch ca rotate' (finish the "+
+		"rotation first)",
 		ErrFingerprint, t.CAFingerprint, shown)
 }
 
@@ -338,7 +341,7 @@ func Origin(ctx context.Context, network Network, addr string, token pki.Token) 
 		addr, err = sendWithToken(ctx, network, addr, token, "/origin", request, &res)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("ask %s which backup to restore: %w", addr, err)
+		return nil, fmt.Errorf("could not ask %s which backup to restore: %w", addr, err)
 	}
 	return res, nil
 }

@@ -25,7 +25,7 @@ const (
 	CodeNoAccess   = "no_access" // the caller's access was revoked, so a retry is pointless
 )
 
-const seeLogHint = "see the log of the node that was asked"
+const seeLogHint = "see the log of the node that handled the request"
 
 // Error is an error that an RPC server sends to the caller. If a handler's error wraps an *Error, the caller receives
 // that *Error unchanged. Other errors arrive with CodeTimeout or CodeInternal.
@@ -106,7 +106,7 @@ func serve(name string, s *http.Server, l net.Listener) error {
 	if errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed) {
 		return nil
 	}
-	return fmt.Errorf("serve %s: %w", name, err)
+	return fmt.Errorf("could not serve %s: %w", name, err)
 }
 
 // endpoint is the HTTP handler of one RPC, whose request and response are JSON.
@@ -132,9 +132,9 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case err == nil:
 		out, err = e.run(r.Context(), body)
 	case tooLarge:
-		err = &Error{Code: CodeTooLarge, Message: fmt.Sprintf("request of more than %d bytes", e.limit)}
+		err = &Error{Code: CodeTooLarge, Message: fmt.Sprintf("request is larger than %d bytes", e.limit)}
 	default:
-		err = &Error{Code: CodeBadRequest, Message: "read request: " + err.Error()}
+		err = &Error{Code: CodeBadRequest, Message: "could not read request: " + err.Error()}
 	}
 	status, reply := http.StatusOK, out
 	if err != nil {
@@ -151,7 +151,7 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	buf, err := json.Marshal(reply)
 	if err != nil {
-		e.log.Error("answer cannot be encoded", "request", e.name, "error", err)
+		e.log.Error("could not encode the response", "request", e.name, "error", err)
 		status, buf = http.StatusInternalServerError, []byte(`{"code":"internal","message":"answer cannot be encoded"}`)
 	}
 	_ = rc.SetWriteDeadline(time.Now().Add(bodyTimeout))
@@ -175,8 +175,8 @@ func (e *endpoint) run(ctx context.Context, body []byte) (out any, err error) {
 func decodeRequest[T any](body []byte) (req T, err error) {
 	if err := json.Unmarshal(body, &req); err != nil {
 		return req, &Error{
-			Code: CodeBadRequest, Message: "decode request: " + err.Error(),
-			Hint: "do both nodes run compatible versions?",
+			Code: CodeBadRequest, Message: "could not decode request: " + err.Error(),
+			Hint: "check that both nodes run compatible versions of matriarch",
 		}
 	}
 	return req, nil
@@ -188,20 +188,20 @@ func readReply(res *http.Response, maxBytes int64, out any) error {
 	body, err := io.ReadAll(io.LimitReader(res.Body, maxBytes+1))
 	switch {
 	case err != nil:
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("could not read response: %w", err)
 	case int64(len(body)) > maxBytes:
-		return fmt.Errorf("read answer: more than %d bytes", maxBytes)
+		return fmt.Errorf("response is larger than %d bytes", maxBytes)
 	case res.StatusCode != http.StatusOK:
 		e := &Error{}
 		if json.Unmarshal(body, e) != nil || e.Code == "" {
-			return fmt.Errorf("read answer: unexpected status %s", res.Status)
+			return fmt.Errorf("unexpected response status %s", res.Status)
 		}
 		return e
 	case out == nil:
 		return nil
 	}
 	if err := json.Unmarshal(body, out); err != nil {
-		return fmt.Errorf("decode answer: %w", err)
+		return fmt.Errorf("could not decode response: %w", err)
 	}
 	return nil
 }

@@ -81,7 +81,7 @@ type Mux struct {
 // Listen opens the node's peer port at addr and begins to accept connections. The caller must close the returned Mux.
 func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	if cfg.Identity == nil {
-		return nil, errors.New("open peer port: no identity given")
+		return nil, errors.New("could not open peer port: no node identity was given")
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -90,7 +90,7 @@ func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	cfg.MaxHandshakes = cmp.Or(cfg.MaxHandshakes, defaultMaxHandshakes)
 	ln, err := network.Listen(addr)
 	if err != nil {
-		return nil, fmt.Errorf("open peer port %s: %w", addr, err)
+		return nil, fmt.Errorf("could not open peer port %s: %w", addr, err)
 	}
 	m := &Mux{
 		cfg: cfg, ln: ln, kinds: map[Kind]*kindListener{}, done: make(chan struct{}), live: map[*conn]struct{}{},
@@ -126,7 +126,7 @@ func (m *Mux) Close() error {
 	m.mu.Unlock()
 	m.wg.Wait()
 	if err != nil {
-		return fmt.Errorf("close peer port: %w", err)
+		return fmt.Errorf("could not close peer port: %w", err)
 	}
 	return nil
 }
@@ -149,7 +149,8 @@ func (m *Mux) Recheck() {
 			err = m.cfg.Allow(c.kind, c.peer)
 		}
 		if err != nil {
-			m.warn("recheck "+c.peer.String(), "open connection ended", err, "kind", c.kind, "peer", c.peer.String())
+			m.warn("recheck "+c.peer.String(), "closed a connection that is no longer authorized",
+				err, "kind", c.kind, "peer", c.peer.String())
 			c.raw.Close()
 		}
 	}
@@ -170,7 +171,7 @@ func (m *Mux) accept() {
 		}
 		// The error is temporary, such as a shortage of file descriptors.
 		wait = min(max(2*wait, 5*time.Millisecond), longest)
-		m.warn("accept", "accept failed", err)
+		m.warn("accept", "could not accept a connection on the peer port", err)
 		select {
 		case <-time.After(wait):
 		case <-m.done:
@@ -250,7 +251,7 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 var (
 	errTooManyJoins = errors.New("too many hosts are joining at once: try again in a minute")
 	errClosing      = errors.New("node is stopping")
-	errNoUsers      = errors.New("users are not admitted here")
+	errNoUsers      = errors.New("this node does not accept user connections")
 )
 
 // admit decides whether to keep a connection after its handshake. It returns an error if the peer is not allowed, too
@@ -296,7 +297,7 @@ func (m *Mux) deliver(c *conn, k Kind) {
 	case l.conns <- c:
 		return
 	case <-time.After(m.cfg.HandshakeTimeout):
-		m.warn(string(k), "connection dropped: no listener accepts this kind", nil, "kind", k)
+		m.warn(string(k), "dropped a peer connection: no listener accepted its connection type in time", nil, "kind", k)
 	case <-l.done:
 	case <-m.done:
 	}
@@ -307,10 +308,11 @@ func (m *Mux) deliver(c *conn, k Kind) {
 func (m *Mux) logHandshakeFailure(c net.Conn, k Kind, err error) {
 	from := c.RemoteAddr().String()
 	if errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) {
-		m.cfg.Log.Debug("handshake abandoned", "remote", from, "error", err)
+		m.cfg.Log.Debug("client closed the connection during the handshake", "remote", from, "error", err)
 		return
 	}
-	m.warn(limit.ClientKey(from)+knownReason(err), "handshake refused", err, "remote", remoteHost(c), "kind", k)
+	m.warn(limit.ClientKey(from)+knownReason(err), "refused a connection to the peer port during the handshake",
+		err, "remote", remoteHost(c), "kind", k)
 }
 
 func knownReason(err error) string {

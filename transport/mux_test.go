@@ -153,7 +153,7 @@ func TestMuxConnectionNobodyAcceptsIsDropped(t *testing.T) {
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || time.Since(start) != 5*time.Second {
 			t.Fatalf("%v after %v", err, time.Since(start))
 		}
-		if !strings.Contains(b.logs.String(), "no listener accepts this kind") {
+		if !strings.Contains(b.logs.String(), "no listener accepted its connection type") {
 			t.Fatalf("log %q", b.logs.String())
 		}
 		b.mux.Listener(KindGossip).Close() // then it is refused at once
@@ -239,7 +239,7 @@ func TestMuxLogsARefusalOnceAMinute(t *testing.T) {
 			_, _ = stranger.Dial(t.Context(), KindRaft, addrS, "")
 			time.Sleep(time.Second)
 		}
-		if n := strings.Count(b.logs.String(), "handshake refused"); n != 2 {
+		if n := strings.Count(b.logs.String(), "refused a connection to the peer port"); n != 2 {
 			t.Fatalf("%d lines in 100 s", n)
 		}
 		if !strings.Contains(b.logs.String(), "remote=n9") {

@@ -37,7 +37,7 @@ func (t TCP) Listen(addr string) (net.Listener, error) {
 	lc := net.ListenConfig{KeepAliveConfig: tcpKeepAlive, Control: tuneSocket}
 	l, err := lc.Listen(context.Background(), "tcp", addr) //nolint:forbidigo // Listen does not block
 	if err != nil {
-		return nil, fmt.Errorf("%w: is the port free and the address this host's?", err)
+		return nil, fmt.Errorf("%w: check that the port is free and that the address belongs to this host", err)
 	}
 	return l, nil
 }

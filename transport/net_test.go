@@ -96,7 +96,7 @@ func TestTCPListenErrorNamesTheRemedy(t *testing.T) {
 	defer l.Close()
 	ca := newCA(t, clusterA)
 	_, err = Listen(TCP{}, l.Addr().String(), ServerConfig{Identity: identity(t, ca, nodeS, 1)})
-	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), l.Addr().String()) || !strings.Contains(err.Error(), "is the port free") {
+	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), l.Addr().String()) || !strings.Contains(err.Error(), "check that the port is free") {
 		t.Fatalf("got %v", err)
 	}
 }

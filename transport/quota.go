@@ -38,7 +38,7 @@ func (s *RPCServer) LimitUsers(quotaOf func(Peer) Quota) {
 		if allowed := quotaOf(from).RequestBytes; r.ContentLength < 0 || r.ContentLength > allowed {
 			e := &Error{
 				Code:    CodeTooLarge,
-				Message: fmt.Sprintf("request is too large: this user's role may send %d bytes", allowed),
+				Message: fmt.Sprintf("request is too large: this user's role may send at most %d bytes", allowed),
 			}
 			w.WriteHeader(e.status())
 			_ = json.NewEncoder(w).Encode(e)

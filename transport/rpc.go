@@ -58,8 +58,8 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 		e := endpoint{name: "unknown", log: log, limit: MaxRequest}
 		e.call = func(context.Context, net.Conn, []byte) (any, error) {
 			return nil, &Error{
-				Code: CodeNotFound, Message: fmt.Sprintf("this node knows no call %q", name),
-				Hint: "upgrade it to the version of the caller",
+				Code: CodeNotFound, Message: fmt.Sprintf("this node does not support the RPC %q", name),
+				Hint: "upgrade the node to the caller's version of matriarch",
 			}
 		}
 		e.ServeHTTP(w, r)
@@ -77,7 +77,7 @@ func Register[Req, Resp any](
 	e.call = func(ctx context.Context, c net.Conn, body []byte) (any, error) {
 		from, ok := PeerOf(c)
 		if !ok {
-			return nil, &Error{Code: CodeRefused, Message: "calls need a node certificate"}
+			return nil, &Error{Code: CodeRefused, Message: "this RPC requires a node certificate"}
 		}
 		if s.guard != nil {
 			if err := s.guard(from, name, body); err != nil {
@@ -178,18 +178,18 @@ func wrapCallError(name, addr string, err error) error {
 	if err == nil || errors.Is(err, ErrArbiter) {
 		return err
 	}
-	return fmt.Errorf("call %s at %s: %w", name, addr, err)
+	return fmt.Errorf("request %s to %s failed: %w", name, addr, err)
 }
 
 func send(ctx context.Context, pool *http.Transport, addr, node, name string, req, resp any) error {
 	body, err := json.Marshal(req)
 	if err != nil {
-		return fmt.Errorf("encode request: %w", err)
+		return fmt.Errorf("could not encode request: %w", err)
 	}
 	if len(body) > MaxRequest {
 		return &Error{
 			Code:    CodeTooLarge,
-			Message: fmt.Sprintf("request of %d bytes, at most %d are allowed", len(body), MaxRequest),
+			Message: fmt.Sprintf("request is too large: %d bytes, the maximum is %d", len(body), MaxRequest),
 		}
 	}
 	if _, ok := ctx.Deadline(); !ok {
@@ -200,7 +200,7 @@ func send(ctx context.Context, pool *http.Transport, addr, node, name string, re
 	u := url.URL{Scheme: "http", Host: poolKey(addr, node), Path: "/rpc/" + name} // The dialer adds TLS.
 	hr, err := http.NewRequestWithContext(ctx, http.MethodPost, u.String(), bytes.NewReader(body))
 	if err != nil {
-		return fmt.Errorf("make request: %w", err)
+		return fmt.Errorf("could not create request: %w", err)
 	}
 	hr.Host = addr
 	hr.Header.Set("Content-Type", "application/json")
@@ -231,7 +231,7 @@ func parsePoolKey(key string) (addr, node string, err error) {
 	b, err := hex.DecodeString(strings.TrimSuffix(key, ":1"))
 	node, addr, ok := strings.Cut(string(b), " ")
 	if err != nil || !ok {
-		return "", "", errors.New("connection pool has lost its key")
+		return "", "", errors.New("internal error: invalid connection pool key")
 	}
 	return addr, node, nil
 }

@@ -151,7 +151,7 @@ func TestRPCRefusals(t *testing.T) {
 		if err := call("size", strings.Repeat("x", MaxRequest-1), &n); codeOf(err) != CodeTooLarge {
 			t.Fatalf("request above the limit: %v", err)
 		}
-		if err := call("big", MaxAnswer, nil); err == nil || !strings.Contains(err.Error(), "more than") {
+		if err := call("big", MaxAnswer, nil); err == nil || !strings.Contains(err.Error(), "larger than") {
 			t.Fatalf("answer above the limit: %v", err)
 		}
 		if err := call("size", 17, nil); codeOf(err) != CodeBadRequest {

@@ -46,11 +46,11 @@ func NewUserKey() (UserKey, []byte, error) {
 func LoadUserKey(keyPEM []byte) (UserKey, error) {
 	key, err := pki.ParseKey(keyPEM)
 	if err != nil {
-		return UserKey{}, fmt.Errorf("load the user's key: %w", err)
+		return UserKey{}, fmt.Errorf("could not load the user's key: %w", err)
 	}
 	leaf, err := selfSigned(key)
 	if err != nil {
-		return UserKey{}, fmt.Errorf("load the user's key: %w", err)
+		return UserKey{}, fmt.Errorf("could not load the user's key: %w", err)
 	}
 	return UserKey{tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: key, Leaf: leaf}}, nil
 }
@@ -91,7 +91,7 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	cas, err := pki.ParseCertificates(trusted)
 	if err != nil {
-		return nil, fmt.Errorf("dial %s: load CA certificate: %w", addr, err)
+		return nil, fmt.Errorf("could not load the CA certificate to connect to %s: %w", addr, err)
 	}
 	m := &credentials{self: Peer{ClusterID: d.ClusterID}, roots: x509.NewCertPool()}
 	for _, ca := range cas {
@@ -119,11 +119,12 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	c, err := dialTLS(ctx, d.Network, addr, cfg, 0)
 	switch {
 	case errors.Is(err, ErrOtherCA):
-		return nil, fmt.Errorf("dial %s: %w: the CA of cluster %s was replaced while this machine was away, "+
-			"or this is another cluster: check the address, then have a token made by 'matriarch user add' and log in "+
-			"with it", addr, ErrOtherCA, d.ClusterID)
+		return nil, fmt.Errorf("could not connect to %s: %w: the CA of cluster %s was replaced since this machine "+
+			"last connected, or this is another cluster; check the address, "+
+			"then ask an admin for a new token ('matriarch user add') and log in with it",
+			addr, ErrOtherCA, d.ClusterID)
 	case err != nil:
-		return nil, fmt.Errorf("dial %s: %w", addr, m.explainHandshakeError(err))
+		return nil, fmt.Errorf("could not connect to %s: %w", addr, m.explainHandshakeError(err))
 	}
 	if !bytes.Equal(shown, trusted) {
 		d.latestCAs.Store(&shown)
@@ -158,7 +159,7 @@ func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
 		e := &endpoint{name: call, log: s.log, limit: MaxRequest}
 		e.call = func(ctx context.Context, _ net.Conn, body []byte) (any, error) {
 			if !ok || !json.Valid(body) {
-				return nil, &Error{Code: CodeBadRequest, Message: "a call needs a user's key and a request in JSON"}
+				return nil, &Error{Code: CodeBadRequest, Message: "the request requires a user's key and a JSON body"}
 			}
 			return relay(ctx, from, node, call, body)
 		}
@@ -207,7 +208,7 @@ func Login(
 		addr, err = sendWithToken(ctx, network, addr, token, "/login", request, &res)
 	}
 	if err != nil {
-		return res, fmt.Errorf("log in at %s: %w", addr, err)
+		return res, fmt.Errorf("could not log in at %s: %w", addr, err)
 	}
 	return res, nil
 }

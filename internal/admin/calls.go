@@ -24,26 +24,27 @@ const (
 // Submit is the RPC that makes a node validate a command and propose it to the Raft leader.
 var Submit = rpc.Declare(rpc.Call[fsm.Envelope, fsm.Result]{
 	Name: "admin", Timeout: longTimeout, NoAnswerHint: "'matriarch list'",
-	Purpose: "have a command carried out, if the next table allows it", Allowed: rpc.ViewerLevel,
+	Purpose: "submit a command, if the next table allows it", Allowed: rpc.ViewerLevel,
 	Command: decodeCommand, SetAuthor: setCommandAuthor,
 })
 
 // CheckPermission is the RPC that succeeds if the caller may submit the given Raft command. It changes nothing.
 var CheckPermission = rpc.Declare(rpc.Call[fsm.Envelope, rpc.None]{
 	Name: "check_permission", Command: decodeCommand, SkipAudit: true,
-	Purpose: "ask whether a command is allowed", Allowed: rpc.ViewerLevel,
+	Purpose: "check whether a command is allowed", Allowed: rpc.ViewerLevel,
 })
 
 // Status is the RPC that returns a node's status, including its copy of the replicated state.
 var Status = rpc.Declare(rpc.Call[rpc.None, view.Status]{
-	Name: "status", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "ask %s: %w; is matriarch running there?",
-	Purpose: "read the state and the node's status", Allowed: rpc.ViewerLevel,
+	Name: "status", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not query node %s: %w; " +
+		"check that matriarch is running on that node",
+	Purpose: "read the cluster state and the node's status", Allowed: rpc.ViewerLevel,
 	Redact: authz.RedactStatus, Unredacted: rpc.OperatorLevel,
 })
 
 // Page is the RPC that returns a single-use code for logging in to the node's web page.
 var Page = rpc.Declare(rpc.Call[PageRequest, PageLink]{
-	Name: "page", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "ask %s for a login code: %w",
+	Name: "page", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not get a login code from %s: %w",
 	Purpose: "log in to the web page", Allowed: rpc.ViewerLevel &^ rpc.Arbiter,
 	SetAuthor: func(user string, _ PageRequest) (PageRequest, error) { return PageRequest{By: user, User: true}, nil },
 })
@@ -86,7 +87,7 @@ var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []unlogged.Table]{
 // name, without secrets.
 var Support = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
 	Name: "support", Timeout: 40 * time.Second, ToArbiter: true,
-	ErrorFormat: "ask %s for its files: %w; run 'matriarch support-bundle --local' there",
+	ErrorFormat: "could not collect files from %s: %w; run 'matriarch support-bundle --local' on that node",
 	Purpose:     "collect logs for a support bundle", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 })
 
@@ -104,8 +105,8 @@ var Reinit = rpc.Declare(rpc.Call[agent.ReinitRequest, rpc.None]{
 
 // Reload is the RPC that makes a node start to reload its configuration file, if the file is valid.
 var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
-	Name: "reload", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "reload %s: %w",
-	Purpose: "reload the node's file", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
+	Name: "reload", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not reload %s: %w",
+	Purpose: "reload the node's configuration file", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 	Audit: fsm.AuditReload, AuditNamesNode: true,
 	// A reload only reads the node's own file. It must work without a Raft leader, and on an arbiter, which may not
 	// write the history.
@@ -116,14 +117,14 @@ var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 // the leader chooses a voter. The answer is the new leader.
 var TransferLeader = rpc.Declare(rpc.Call[fsm.NodeID, fsm.NodeID]{
 	Name: "transfer_leader", Timeout: shortTimeout, ToArbiter: true,
-	Purpose: "transfer Raft's leadership", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
+	Purpose: "transfer Raft leadership", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 	Audit: fsm.AuditLeaderTransfer, AuditNamesNode: true,
 })
 
 // ValidateParameters is the RPC that validates PostgreSQL parameters on a node without applying them. The answer lists
 // the settings that would change.
 var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]{
-	Name: "validate_parameters", Timeout: longTimeout, ErrorFormat: "ask %s: %w",
+	Name: "validate_parameters", Timeout: longTimeout, ErrorFormat: "could not validate parameters on %s: %w",
 	Purpose: "validate other parameters or access rules", Allowed: rpc.AdminLevel,
 	Exceptions: []rpc.Exception[fsm.Parameters]{{
 		Purpose: "validate a change of allow-listed parameters", Allowed: rpc.OperatorLevel,
@@ -140,8 +141,8 @@ var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]
 // LocalParameters is the RPC that returns the PostgreSQL parameters in a node's configuration file, except the
 // parameters whose values are file names.
 var LocalParameters = rpc.Declare(rpc.Call[rpc.None, fsm.Parameters]{
-	Name: "local_parameters", Timeout: shortTimeout, ErrorFormat: "ask %s: %w",
-	Purpose: "read the parameters in the node's file", Allowed: rpc.AdminLevel,
+	Name: "local_parameters", Timeout: shortTimeout, ErrorFormat: "could not read parameters from %s: %w",
+	Purpose: "read the parameters in the node's configuration file", Allowed: rpc.AdminLevel,
 })
 
 // CheckRepository is the RPC that checks that a node can run the backup tool, and that the repositories are ready for
@@ -149,9 +150,9 @@ var LocalParameters = rpc.Declare(rpc.Call[rpc.None, fsm.Parameters]{
 // therefore records such a request in the history before it runs the program.
 var CheckRepository = rpc.Declare(rpc.Call[RepositoryCheck, rpc.None]{
 	Name: "backup_check", Timeout: longTimeout, ErrorFormat: "%s: %w",
-	Purpose: "run another backup program, or use other settings", Allowed: rpc.AdminLevel,
+	Purpose: "check a backup program or backup settings other than the configured ones", Allowed: rpc.AdminLevel,
 	Exceptions: []rpc.Exception[RepositoryCheck]{{
-		Purpose: "check the configured repository", Allowed: rpc.OperatorLevel,
+		Purpose: "check the configured backup repository", Allowed: rpc.OperatorLevel,
 		If: func(_ rpc.Request, c RepositoryCheck) bool { return c.Backups == fsm.Backups{} },
 	}},
 	SetAuthor: func(user string, c RepositoryCheck) (RepositoryCheck, error) {
@@ -170,7 +171,7 @@ type RepositoryCheck struct {
 // group. The request holds the backup settings to use; the zero value selects the current settings.
 var CreateRepository = rpc.Declare(rpc.Call[fsm.Backups, rpc.None]{
 	Name: "backup_prepare", Timeout: longTimeout, ErrorFormat: "%s: %w",
-	Purpose: "create a repository", Allowed: rpc.AdminLevel,
+	Purpose: "create a backup repository", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditRepositoryCreation, AuditNamesNode: true,
 })
 
@@ -216,7 +217,8 @@ var (
 		fsm.AuditCitusRebalance)
 	CitusStop    = declareCitusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
 	CitusDrain   = declareCitusChange("citus_drain", "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
-	CitusUndrain = declareCitusChange("citus_undrain", "let a worker group take shards again", rpc.OperatorLevel,
+	CitusUndrain = declareCitusChange("citus_undrain", "allow shards on a drained worker group again",
+		rpc.OperatorLevel,
 		fsm.AuditCitusUndrain)
 	CitusRemove = declareCitusChange("citus_remove_group", "remove a worker group", rpc.AdminLevel,
 		fsm.AuditCitusRemove)
@@ -281,7 +283,7 @@ var Keys = rpc.Declare(rpc.Call[KeysRequest, KeysAnswer]{
 // Snapshot is the RPC that returns the newest committed replicated state, including the hashes of secrets, in the
 // format of fsm.WriteSnapshot.
 var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{
-	Name: "snapshot", Timeout: longTimeout, ErrorFormat: "read the state from %s: %w",
-	Purpose: "save the whole state", Allowed: rpc.AdminLevel,
+	Name: "snapshot", Timeout: longTimeout, ErrorFormat: "could not read the cluster state from %s: %w",
+	Purpose: "save a snapshot of the cluster state", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditSnapshot, AuditNamesNode: true,
 })

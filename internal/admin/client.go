@@ -49,7 +49,7 @@ func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 	case err != nil && m.ErrorFormat != "":
 		return fmt.Errorf(m.ErrorFormat, to.Name, err)
 	case err != nil && !isAnswer && m.NoAnswerHint != "":
-		return fmt.Errorf("%w: whether it was done is not known, look with %s", err, m.NoAnswerHint)
+		return fmt.Errorf("%w: the request may or may not have been carried out; check with %s", err, m.NoAnswerHint)
 	}
 	return err
 }
@@ -196,19 +196,20 @@ func checkHasState(p identity.Peer, st view.Status) error {
 	case st.State != nil && (st.State.Cluster.ID != "" || st.Superseded != nil):
 		return nil
 	case len(st.LogLoss) > 0:
-		return fmt.Errorf("%s has no copy of the cluster's state yet: %s, and no leader has filled it; "+
-			"see: matriarch runbook lost-majority", p.Addr, st.DescribeLogLoss())
+		return fmt.Errorf("%s has no copy of the cluster state yet: %s, "+
+			"and no Raft leader has sent the missing entries; see: matriarch runbook lost-majority",
+			p.Addr, st.DescribeLogLoss())
 	}
-	return fmt.Errorf("%s has no copy of the cluster's state yet: it has not heard from a leader", p.Addr)
+	return fmt.Errorf("%s has no copy of the cluster state yet: it has had no contact with a Raft leader", p.Addr)
 }
 
 // explainNoAnswer returns the error for the case that no node returned a status.
 func (c *Client) explainNoAnswer(errs []error) error {
 	refusals := []error{transport.ErrOtherIncarnation, transport.ErrForeignCluster, transport.ErrUntrusted}
-	hint := "is matriarch running here? systemctl status matriarch"
+	hint := "check that matriarch is running on this host: systemctl status matriarch"
 	if c.isUser() {
 		refusals = append(refusals, transport.ErrRefused, transport.ErrOtherCA)
-		hint = "one of them must be reachable from here"
+		hint = "at least one of these nodes must be reachable from this host"
 	}
 	for _, err := range errs {
 		_, isAnswer := errors.AsType[*transport.Error](err) // For example, this node was removed.

@@ -210,7 +210,7 @@ func testSubmit(t *testing.T, c *admin.Client, n *node) {
 		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"automatic_failover": "false"}}, true},
 	} {
 		_, err := c.Submit(t.Context(), p.set)
-		if (err == nil) != p.ok || err != nil && !strings.Contains(err.Error(), "has 1 standbys that can confirm a commit, and each commit would wait for 2") {
+		if (err == nil) != p.ok || err != nil && !strings.Contains(err.Error(), "can acknowledge a commit: it has 1, and each commit would wait for 2") {
 			t.Errorf("%+v: %v", p.set, err)
 		}
 		if err == nil {

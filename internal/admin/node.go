@@ -28,7 +28,7 @@ func decodeCommand(env fsm.Envelope) (fsm.Command, error) {
 	cmd, err := env.Command()
 	if err != nil {
 		return nil, &transport.Error{
-			Code: transport.CodeBadRequest, Message: "decode request: " + err.Error(),
+			Code: transport.CodeBadRequest, Message: "could not decode request: " + err.Error(),
 			Hint: "use the same version of matriarch on the command line and on the nodes",
 		}
 	}
@@ -62,13 +62,13 @@ func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Res
 		cmd, err = restrictToTagChange(src.Status(ctx).State, c)
 	case fsm.SettingsPut:
 		if c.Base == nil {
-			err = rpc.Refusef("the settings name no base revision")
+			err = rpc.Refusef("the request to change settings does not specify the revision that it is based on")
 		}
 	case fsm.GroupSet:
 		err = checkEnoughStandbys(src.Status(ctx).State, c)
 	case fsm.RestoreMove:
 		if c.Done || c.Failed.IsZero() {
-			err = rpc.Refusef("an operator can only abort a restore")
+			err = rpc.Refusef("a user can abort a restore, but cannot advance or complete it")
 		}
 	}
 	if err != nil {
@@ -125,7 +125,8 @@ func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 		return nil
 	}
 	return rpc.RefuseWithHint(
-		fmt.Sprintf("group %d has %d standbys that can confirm a commit, and each commit would wait for %d",
+		fmt.Sprintf(
+			"group %d has too few standbys that can acknowledge a commit: it has %d, and each commit would wait for %d",
 			g.ID, standbys, g.RequiredStandbys()),
 		"add standbys first, or choose a smaller synchronous_node_count")
 }

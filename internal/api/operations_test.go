@@ -124,7 +124,7 @@ func TestPatronisRequests(t *testing.T) {
 				g.Maintenance = &fsm.Maintenance{By: fsm.Author{Kind: fsm.AuthorAccount, Name: "root", Host: "db1"}}
 			})
 		}, 409, "group 0 is under maintenance, begun by root@db1: end it with 'matriarch maintenance end --group 0'"},
-		{"PATCH /config", `{"synchronous_mode_strict":true,"synchronous_node_count":5,"ttl":30}`, nil, 409, "group 0 has 1 standbys that can confirm a commit, and each commit would wait for 5: add standbys first, or choose a smaller synchronous_node_count"},
+		{"PATCH /config", `{"synchronous_mode_strict":true,"synchronous_node_count":5,"ttl":30}`, nil, 409, "group 0 has too few standbys that can acknowledge a commit: it has 1, and each commit would wait for 5: add standbys first, or choose a smaller synchronous_node_count"},
 
 		{"POST /reinitialize", ``, standby, 200, "reinitialize started"},
 		{"POST /reinitialize", `{"force":true,"from_leader":true}`, standby, 200, "reinitialize started"},

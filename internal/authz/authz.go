@@ -31,7 +31,8 @@ func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, erro
 	if _, hasCode := errors.AsType[*transport.Error](err); hasCode {
 		return rpc.Rule{}, err
 	} else if err != nil {
-		return rpc.Rule{}, &transport.Error{Code: transport.CodeBadRequest, Message: "decode request: " + err.Error()}
+		return rpc.Rule{}, &transport.Error{Code: transport.CodeBadRequest, Message: "could not decode " +
+			"request: " + err.Error()}
 	}
 	// An RPC that is open to users may carry only the kinds of commands that an admin may submit, even if the caller is
 	// a node.
@@ -106,9 +107,9 @@ func permissionError(caller, allowed rpc.Caller, detail string) error {
 	case allowed&rpc.Admin != 0:
 		e.Message = "this command requires the admin role"
 	case allowed != 0:
-		e.Message = "only nodes may make this request"
+		e.Message = "only cluster nodes may make this request"
 	default:
-		e.Message = "this version of matriarch has no rule that allows the request"
+		e.Message = "this version of matriarch has no permission rule that allows the request"
 	}
 	e.Message = fmt.Sprintf("permission denied: %s (%s)", e.Message, detail)
 	return e

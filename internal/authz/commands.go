@@ -25,17 +25,18 @@ var commandRules = []rpc.Rule{
 	allow[fsm.GroupSet](rpc.AdminLevel, "change other settings of a group"),
 	allowIf(rpc.OperatorLevel, "change allow-listed parameters", changesOnlyAllowedParameters),
 	allow[fsm.ParametersPut](rpc.AdminLevel, "change other parameters or access rules"),
-	allowIf(rpc.OperatorLevel, "begin or end a maintenance", func(_ rpc.Request, c fsm.MaintenanceSet) bool {
+	allowIf(rpc.OperatorLevel, "start or end maintenance mode", func(_ rpc.Request, c fsm.MaintenanceSet) bool {
 		return c == fsm.MaintenanceSet{Group: c.Group, On: c.On, For: c.For, By: c.By, Number: c.Number}
 	}),
-	allow[fsm.MaintenanceSet](rpc.AdminLevel, "name the next primary, or accept data loss"),
-	allowIf(rpc.OperatorLevel, "add a physical slot, or one with an allow-listed plugin",
+	allow[fsm.MaintenanceSet](rpc.AdminLevel, "choose the primary when maintenance mode ends, or accept data loss"),
+	allowIf(rpc.OperatorLevel, "add a physical replication slot, or a logical slot with an allow-listed plugin",
 		func(_ rpc.Request, c fsm.SlotPut) bool {
 			return c.Slot.Plugin == "" || slices.Contains(operatorPlugins, c.Slot.Plugin)
 		}).AuditedAs(fsm.AuditSlotPut),
-	allow[fsm.SlotPut](rpc.AdminLevel, "add a slot with another plugin").AuditedAs(fsm.AuditSlotPut),
-	allow[fsm.SlotDrop](rpc.OperatorLevel, "drop a slot").AuditedAs(fsm.AuditSlotDrop),
-	allow[fsm.SlotClearUnsafe](rpc.OperatorLevel, "clear the report of an unsafe slot").
+	allow[fsm.SlotPut](rpc.AdminLevel, "add a logical replication slot with any "+
+		"other plugin").AuditedAs(fsm.AuditSlotPut),
+	allow[fsm.SlotDrop](rpc.OperatorLevel, "drop a replication slot").AuditedAs(fsm.AuditSlotDrop),
+	allow[fsm.SlotClearUnsafe](rpc.OperatorLevel, "clear the warning about an unsafe replication slot").
 		AuditedAs(fsm.AuditSlotClearUnsafe),
 	allow[fsm.BackupBegin](rpc.OperatorLevel, "create a backup"),
 	allow[fsm.RestoreTestBegin](rpc.OperatorLevel, "test a restore").AuditedAs(fsm.AuditRestoreTest),
@@ -48,19 +49,19 @@ var commandRules = []rpc.Rule{
 	allow[fsm.UserPut](rpc.AdminLevel, "add or change a user"),
 	allow[fsm.UserDrop](rpc.AdminLevel, "remove a user"),
 	allow[fsm.ProtocolSet](rpc.AdminLevel, "finish an upgrade").AuditedAs(fsm.AuditUpgradeFinish),
-	allowIf(rpc.AdminLevel|rpc.Arbiters, "update an arbiter's entry (an arbiter: only its own)",
+	allowIf(rpc.AdminLevel|rpc.Arbiters, "update an arbiter's node record (an arbiter: only its own)",
 		func(r rpc.Request, c fsm.NodePut) bool {
 			_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would confuse the name with that ID.
 			return c.Node.ID == r.From && !isNameAnID && c.Node.IsArbiter() && c.Node.Postgres == ""
 		}).AuditedAs(fsm.AuditNodeTags),
-	allow[fsm.NodePut](rpc.AdminLevel, "update any other entry").AuditedAs(fsm.AuditNodeTags),
+	allow[fsm.NodePut](rpc.AdminLevel, "update any other node record").AuditedAs(fsm.AuditNodeTags),
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "remove a node (an arbiter: only itself)",
 		func(r rpc.Request, c fsm.NodeRemove) bool { return c.Node == r.From }).
 		AuditedAs(fsm.AuditNodeRemoval),
 	allow[fsm.NodeRemove](rpc.AdminLevel, "remove any other node").AuditedAs(fsm.AuditNodeRemoval),
 
-	allowNodes[fsm.Join]("add a host that has shown a join token"),
-	allowNodes[fsm.UserLogin]("record the key of a user who has shown a token"),
+	allowNodes[fsm.Join]("add a host that has presented a join token"),
+	allowNodes[fsm.UserLogin]("record the key of a user who has presented a login token"),
 	allowNodes[fsm.RecordRequest]("record a user's request in the history"),
 	allowNodes[fsm.Claim]("claim the right to run initdb"),
 	allowNodes[fsm.Initialised]("record a group's system identifier"),
@@ -68,25 +69,25 @@ var commandRules = []rpc.Rule{
 	allowNodes[fsm.Release]("release a lease"),
 	allowNodes[fsm.Revoke]("revoke a lease"),
 	allowNodes[fsm.Promoted]("record a new timeline"),
-	allowNodes[fsm.SyncPropose]("begin a change of the synchronous standbys"),
+	allowNodes[fsm.SyncPropose]("start a change of the synchronous standbys"),
 	allowNodes[fsm.SyncConfirm]("complete a change of the synchronous standbys"),
 	allowNodes[fsm.SyncOverridden]("record an override of synchronous_standby_names"),
 	allowNodes[fsm.EligibleSet]("make members eligible in failsafe mode"),
 	allowNodes[fsm.OperationMove]("advance an operation"),
 	allowNodes[fsm.RecordTiming]("record how long a failover took"),
-	allowNodes[fsm.MaintenanceOver]("record that a maintenance has ended"),
-	allowNodes[fsm.SlotCreated]("record that a slot exists"),
+	allowNodes[fsm.MaintenanceOver]("record that maintenance mode has ended"),
+	allowNodes[fsm.SlotCreated]("record that a replication slot exists"),
 	allowNodes[fsm.BackupOver]("record the result of a backup"),
 	allowNodes[fsm.RestoreTestOver]("record the result of a restore test"),
-	allowNodes[fsm.ArchiveChecked]("record the contents of the repository"),
+	allowNodes[fsm.ArchiveChecked]("record the contents of the backup repository"),
 	allowNodes[fsm.RestorePointCreated]("record a restore point"),
-	allowNodes[fsm.Superseded]("stop this cluster after a recovery elsewhere"),
+	allowNodes[fsm.Superseded]("stop this cluster after 'matriarch recover' has replaced it"),
 
 	// Only the Raft leader itself appends these commands. No caller can propose them.
-	denyAll[fsm.Bootstrap]("begin the Raft log"),
-	denyAll[fsm.Recovered]("begin a new incarnation"),
-	denyAll[fsm.Tick]("renew leases and record reports"),
-	denyAll[fsm.Expire]("end a lease whose time is over"),
+	denyAll[fsm.Bootstrap]("initialize the Raft log"),
+	denyAll[fsm.Recovered]("record a recovery of the cluster state"),
+	denyAll[fsm.Tick]("renew leases and record status reports"),
+	denyAll[fsm.Expire]("expire a lease"),
 }
 
 // allow returns a permission rule that lets the given callers propose any Raft command of type C.

@@ -24,7 +24,7 @@ func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, force bool
 	have, err := pki.Describe(m.Cert, m.CA)
 	switch {
 	case err != nil:
-		return fmt.Errorf("read this node's certificate: %w", err)
+		return fmt.Errorf("could not read this node's certificate: %w", err)
 	case !force && now.Before(have.RenewAt()) && pki.CheckKeyPair(m.Cert, m.Key) == nil:
 		return k.swap(m)
 	}
@@ -35,15 +35,15 @@ func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, force bool
 	cert, cas, err := k.cfg.Issue(ctx, csr)
 	switch {
 	case err != nil && !now.Before(have.NotAfter):
-		return fmt.Errorf("this node's certificate expired on %s, and no node lets it in any more: "+
-			"join again, with a new token and the same state directory: %w",
+		return fmt.Errorf("this node's certificate expired on %s, so other nodes refuse its connections: "+
+			"run 'matriarch join' again with a new token and the same state directory: %w",
 			have.NotAfter.Format(time.DateOnly), err)
 	case err != nil:
-		return fmt.Errorf("have another node renew this node's certificate: %w", err)
+		return fmt.Errorf("could not renew this node's certificate through another node: %w", err)
 	}
 	if c, err := pki.Describe(cert, cas); err != nil || c.Issuer == "" || pki.CheckKeyPair(cert, key) != nil {
-		return errors.Join(errors.New("have another node renew this node's certificate: "+
-			"it answered with one that does not fit"),
+		return errors.Join(errors.New("could not renew this node's certificate: "+
+			"another node returned a certificate that is invalid or does not match the key"),
 			err)
 	}
 	// Save the CAs first, because the peers must be trusted whichever certificate this node presents.

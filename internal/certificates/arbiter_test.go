@@ -64,10 +64,10 @@ func TestIssuedByAnother(t *testing.T) {
 		t.Errorf("it has the CA's key: %v", err)
 	}
 	away = errors.New("no node answers")
-	if err := k.renewThroughPeer(t.Context(), time.Now().Add(300*24*time.Hour), false); err == nil || strings.Contains(err.Error(), "join again") {
+	if err := k.renewThroughPeer(t.Context(), time.Now().Add(300*24*time.Hour), false); err == nil || strings.Contains(err.Error(), "'matriarch join' again") {
 		t.Errorf("due: %v", err)
 	}
-	if err := k.renewThroughPeer(t.Context(), time.Now().Add(400*24*time.Hour), false); err == nil || !strings.Contains(err.Error(), "join again") {
+	if err := k.renewThroughPeer(t.Context(), time.Now().Add(400*24*time.Hour), false); err == nil || !strings.Contains(err.Error(), "'matriarch join' again") {
 		t.Errorf("expired: %v", err)
 	}
 	m, err := dir.Material()

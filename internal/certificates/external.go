@@ -29,7 +29,7 @@ func (k *Keeper) loadExternal(
 	before := externalFiles{installed.ServerCert, installed.ServerKey, pki.ExternalCAs(installed.CA)}
 	cas, caErr := k.loadExternalCAs(now)
 	if caErr != nil {
-		cas, caErr = before.cas, fmt.Errorf("certificates.ca_file: %w; the previous one stays in use", caErr)
+		cas, caErr = before.cas, fmt.Errorf("certificates.ca_file: %w; the previous CA certificate stays in use", caErr)
 	}
 	if k.cfg.OperatorFiles.CertFile == "" {
 		return externalFiles{cas: cas}, caErr
@@ -40,7 +40,7 @@ func (k *Keeper) loadExternal(
 		return externalFiles{cert, key, cas}, caErr
 	}
 	validationErr = errors.Join(caErr,
-		fmt.Errorf("certificates.cert_file and key_file: %w; the previous ones stay in use", err))
+		fmt.Errorf("certificates.cert_file and key_file: %w; the previous certificate and key stay in use", err))
 	if c, err := pki.Describe(before.cert, clusterCAs); err != nil || c.Issuer != "" {
 		return externalFiles{cas: cas}, validationErr
 	}

@@ -175,14 +175,14 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, force bool) error {
 	changed, err := k.ensurePostgresCertificates(ca, now, force)
 	if changed {
 		k.needsReload = true
-		k.cfg.Log.Info("certificates of the server written", "node", k.cfg.Self.Name)
+		k.cfg.Log.Info("wrote the TLS certificates for PostgreSQL", "node", k.cfg.Self.Name)
 	}
 	if err != nil || !k.needsReload {
 		return err
 	}
 	// A server that does not answer has still received the signal.
 	if err := k.cfg.Reload(ctx); err != nil && !errors.Is(err, settings.ErrUnverified) {
-		return fmt.Errorf("have PostgreSQL read its certificates: %w", err)
+		return fmt.Errorf("could not reload PostgreSQL to apply its certificates: %w", err)
 	}
 	k.needsReload = false
 	return nil
@@ -202,7 +202,7 @@ func (k *Keeper) ensureNodeCertificate(ca *pki.CA, now time.Time, force bool) er
 		return err
 	}
 	if m.Cert, err = ca.SignCSR(csr, string(k.cfg.Self.NodeID), k.cfg.Self.Name, now); err != nil {
-		return fmt.Errorf("renew this node's certificate: %w", err)
+		return fmt.Errorf("could not renew this node's certificate: %w", err)
 	}
 	m.Key = key
 	if err := k.cfg.Dir.SaveKeyPair(m.Cert, m.Key); err != nil {

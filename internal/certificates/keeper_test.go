@@ -335,16 +335,16 @@ func TestBrought(t *testing.T) {
 		serves, cas   []byte // afterwards; serves nil: a certificate of the cluster's
 	}
 	for _, r := range []row{
-		{"wrong from the beginning", expired, expiredKey, mine.pem(), "it expired at", nil, mine.pem()},
+		{"wrong from the beginning", expired, expiredKey, mine.pem(), "certificate expired at", nil, mine.pem()},
 		{"mended", good, goodKey, mine.pem(), "", good, mine.pem()},
 		{"the key of another", next, goodKey, mine.pem(), "key and certificate do not match", good, mine.pem()},
 		{"replaced", next, nextKey, mine.pem(), "", next, mine.pem()},
-		{"expired", expired, expiredKey, mine.pem(), "it expired at", next, mine.pem()},
-		{"not valid yet", early, earlyKey, mine.pem(), "valid from", next, mine.pem()},
-		{"of another CA", foreign, foreignKey, mine.pem(), "no CA that the nodes trust", next, mine.pem()},
-		{"with another name", misnamed, misnamedKey, mine.pem(), "does not name 10.0.0.1", next, mine.pem()},
+		{"expired", expired, expiredKey, mine.pem(), "certificate expired at", next, mine.pem()},
+		{"not valid yet", early, earlyKey, mine.pem(), "not valid before", next, mine.pem()},
+		{"of another CA", foreign, foreignKey, mine.pem(), "not signed by a CA that the nodes trust", next, mine.pem()},
+		{"with another name", misnamed, misnamedKey, mine.pem(), "is not valid for 10.0.0.1", next, mine.pem()},
 		{"no certificate at all", []byte("rubbish"), goodKey, mine.pem(), "key and certificate do not match", next, mine.pem()},
-		{"another CA, which did not sign it", next, nextKey, other.pem(), "no CA that the nodes trust", next, mine.pem()},
+		{"another CA, which did not sign it", next, nextKey, other.pem(), "not signed by a CA that the nodes trust", next, mine.pem()},
 		{"a CA file without a CA", good, goodKey, []byte("rubbish"), "certificates.ca_file", good, mine.pem()},
 		{"a certificate where the CA belongs", good, goodKey, good, "is not a CA certificate", good, mine.pem()},
 		{"a second CA", good, goodKey, both, "", good, both},

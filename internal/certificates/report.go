@@ -78,7 +78,7 @@ func (k *Keeper) show() (Report, error) {
 	for _, use := range Uses(k.cfg.Postgres != nil)[1:] { // The first use is the CA.
 		c, err := pki.Describe(pems[use], bundle)
 		if err != nil {
-			return out, fmt.Errorf("certificate of %s: %w", use, err)
+			return out, fmt.Errorf("could not read the %s certificate: %w", use, err)
 		}
 		out.Certs = append(out.Certs, InstalledCertificate{Use: use, Due: c.RenewAt(), Certificate: c})
 	}

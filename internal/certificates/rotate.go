@@ -16,7 +16,8 @@ func (k *Keeper) TrustNextCA(ctx context.Context, certPEM, keyPEM []byte) error 
 		return err
 	}
 	if ca.ClusterID() != k.cfg.Self.ClusterID {
-		return fmt.Errorf("the CA is of cluster %s, this node of %s", ca.ClusterID(), k.cfg.Self.ClusterID)
+		return fmt.Errorf("the CA belongs to cluster %s, but this node belongs to cluster %s",
+			ca.ClusterID(), k.cfg.Self.ClusterID)
 	}
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.StageCA(certPEM, keyPEM) })
 }
@@ -54,7 +55,7 @@ func (k *Keeper) ExportCA(fingerprint string) (certPEM, keyPEM []byte, err error
 			return ca.CertPEM(), keyPEM, err
 		}
 	}
-	return nil, nil, fmt.Errorf("%s does not have the CA %s", k.cfg.Self.Name, fingerprint)
+	return nil, nil, fmt.Errorf("node %s does not have the CA %s", k.cfg.Self.Name, fingerprint)
 }
 
 // changeCAs runs one step of a CA rotation while holding k.mu, and then updates the node's certificates to match the

@@ -52,9 +52,9 @@ type Material struct {
 // SaveMaterial writes each non-empty certificate and key in m to its file in the state directory.
 func (d Dir) SaveMaterial(m Material) error {
 	if err := ensurePrivateDir(d.tlsDir()); err != nil {
-		return fmt.Errorf("save certificates: %w", err)
+		return fmt.Errorf("could not save certificates: %w", err)
 	}
-	return wrap("save certificates", writePEMFiles([]pemFile{
+	return wrap("could not save certificates", writePEMFiles([]pemFile{
 		{d.CAFile(), m.CA}, {d.CAKeyFile(), m.CAKey}, {d.KeyFile(), m.Key}, {d.CertFile(), m.Cert},
 	}))
 }
@@ -63,12 +63,12 @@ func (d Dir) SaveMaterial(m Material) error {
 // Dir.TLS completes the replacement if a power cut interrupts it.
 func (d Dir) SaveKeyPair(cert, key []byte) error {
 	if err := writeFile(d.pendingFile(), append(bytes.Clone(cert), key...)); err != nil {
-		return fmt.Errorf("save certificate: %w", err)
+		return fmt.Errorf("could not save certificate: %w", err)
 	}
 	if err := d.SaveMaterial(Material{Cert: cert, Key: key}); err != nil {
 		return err
 	}
-	return wrap("save certificate", remove(d.pendingFile()))
+	return wrap("could not save certificate", remove(d.pendingFile()))
 }
 
 // finishKeyPair completes a replacement of the node's certificate and key that a crash interrupted, if there is one.
@@ -78,11 +78,11 @@ func (d Dir) finishKeyPair() error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("finish the renewal of the certificate: %w", err)
+		return fmt.Errorf("could not finish the certificate renewal: %w", err)
 	}
 	at := bytes.Index(both, []byte("-----BEGIN PRIVATE KEY-----"))
 	if at < 0 {
-		return fmt.Errorf("finish the renewal of the certificate: %s is damaged: remove it", d.pendingFile())
+		return fmt.Errorf("could not finish the certificate renewal: file %s is damaged; remove it", d.pendingFile())
 	}
 	return d.SaveKeyPair(both[:at], both[at:])
 }
@@ -108,7 +108,7 @@ func (d Dir) TLS() (*transport.NodeTLS, error) {
 // key.
 func (d Dir) Material() (m Material, err error) {
 	if m.Cert, m.Key, err = readPair(d.CertFile(), d.KeyFile()); err != nil {
-		return m, fmt.Errorf("load certificates: %w", err)
+		return m, fmt.Errorf("could not load certificates: %w", err)
 	}
 	m.CA, err = d.TrustedCAs()
 	return m, err
@@ -118,12 +118,12 @@ func (d Dir) Material() (m Material, err error) {
 func (d Dir) TrustedCAs() ([]byte, error) {
 	bundle, err := readFile(d.CAFile())
 	if err != nil {
-		return nil, fmt.Errorf("load CA: %w", err)
+		return nil, fmt.Errorf("could not load CA: %w", err)
 	}
 	for _, path := range []string{d.NextCAFile(), d.OldCAFile()} {
 		more, err := readFile(path)
 		if ignoreMissing(err) != nil {
-			return nil, fmt.Errorf("load CA: %w", err)
+			return nil, fmt.Errorf("could not load CA: %w", err)
 		}
 		bundle = append(bundle, more...)
 	}
@@ -167,7 +167,7 @@ func (d Dir) CAs() ([]*pki.CA, error) {
 func loadCA(certFile, keyFile string) (*pki.CA, error) {
 	cert, key, err := readPair(certFile, keyFile)
 	if err != nil {
-		return nil, fmt.Errorf("load CA: %w", err)
+		return nil, fmt.Errorf("could not load CA: %w", err)
 	}
 	return pki.LoadCA(cert, key)
 }
@@ -187,7 +187,7 @@ func readPair(certFile, keyFile string) (cert, key []byte, err error) {
 func (d Dir) CAFingerprint() (string, error) {
 	cert, err := readFile(d.CAFile())
 	if err != nil {
-		return "", fmt.Errorf("read CA certificate: %w", err)
+		return "", fmt.Errorf("could not read CA certificate: %w", err)
 	}
 	return pki.Fingerprint(cert)
 }

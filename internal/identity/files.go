@@ -18,7 +18,7 @@ func readFile(path string) (b []byte, err error) {
 		return err
 	})
 	if errors.Is(err, fs.ErrPermission) {
-		return nil, fmt.Errorf("%w: run as the user that runs the node (root, or with sudo)", err)
+		return nil, fmt.Errorf("%w: run the command as the user that runs the node (root, or with sudo)", err)
 	}
 	return b, err
 }
@@ -29,7 +29,7 @@ func readJSON(path string, into any) error {
 		return err
 	}
 	if err := json.Unmarshal(b, into); err != nil {
-		return fmt.Errorf("%s: %w: the file is damaged", path, err)
+		return fmt.Errorf("file %s is damaged: %w", path, err)
 	}
 	return nil
 }

@@ -14,8 +14,8 @@ import (
 
 // ErrNotMember means that the state directory has no identity, because the host has not bootstrapped or joined a
 // cluster yet.
-var ErrNotMember = errors.New("this host belongs to no cluster yet: " +
-	"start one with 'matriarch bootstrap' or join one with 'matriarch join'")
+var ErrNotMember = errors.New("this host does not belong to a cluster yet: " +
+	"create one with 'matriarch bootstrap' or join one with 'matriarch join'")
 
 // Identity names this node and its cluster. The node's certificate contains the same node ID and cluster ID.
 type Identity struct {
@@ -64,12 +64,12 @@ func (d Dir) Load() (Identity, error) {
 	err := readJSON(d.File(), &id)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return Identity{}, fmt.Errorf("read %s: %w", d.File(), ErrNotMember)
+		return Identity{}, fmt.Errorf("could not read %s: %w", d.File(), ErrNotMember)
 	case err != nil:
-		return Identity{}, fmt.Errorf("read identity: %w", err)
+		return Identity{}, fmt.Errorf("could not read the node identity: %w", err)
 	case id.ClusterID == "" || id.NodeID == "" || id.Name == "" || id.Incarnation == 0:
-		return Identity{}, fmt.Errorf("read identity: %s is incomplete: "+
-			"restore it from a backup, or empty %s and join again",
+		return Identity{}, fmt.Errorf(
+			"node identity file %s is incomplete: restore it from a backup, or empty %s and join again",
 			d.File(), d)
 	}
 	return id, nil
@@ -80,23 +80,23 @@ func (d Dir) Load() (Identity, error) {
 func (d Dir) Save(id Identity) error {
 	err := account.WithOwnRights(func() error { return account.MkdirAllTraversable(string(d)) })
 	if err != nil {
-		return fmt.Errorf("save identity: %w", err)
+		return fmt.Errorf("could not save the node identity: %w", err)
 	}
-	return wrap("save identity", writeJSON(d.File(), id))
+	return wrap("could not save the node identity", writeJSON(d.File(), id))
 }
 
 // Peers reads the last known addresses of the other nodes. A missing file gives an empty list.
 func (d Dir) Peers() ([]Peer, error) {
 	var out []Peer
 	if err := readJSON(d.PeersFile(), &out); ignoreMissing(err) != nil {
-		return nil, fmt.Errorf("read peers: %w", err)
+		return nil, fmt.Errorf("could not read the list of known peers: %w", err)
 	}
 	return out, nil
 }
 
 // SavePeers replaces the list of known peers.
 func (d Dir) SavePeers(peers []Peer) error {
-	return wrap("save peers", writeJSON(d.PeersFile(), peers))
+	return wrap("could not save the list of known peers", writeJSON(d.PeersFile(), peers))
 }
 
 func (d Dir) supersededFile() string { return d.path("superseded.json") }
@@ -107,7 +107,8 @@ func (d Dir) supersededFile() string { return d.path("superseded.json") }
 func (d Dir) Superseded() (fsm.Superseded, error) {
 	var by fsm.Superseded
 	if err := readJSON(d.supersededFile(), &by); ignoreMissing(err) != nil {
-		return fsm.Superseded{}, fmt.Errorf("read whether this node is superseded: %w", err)
+		return fsm.Superseded{}, fmt.Errorf("could not check whether a recovery has replaced this node's cluster: %w",
+			err)
 	}
 	return by, nil
 }
@@ -134,14 +135,15 @@ func (d Dir) LoadBootstrap() (first fsm.Bootstrap, pending bool, err error) {
 		err = json.Unmarshal(b, &first)
 	}
 	if err != nil {
-		return first, false, fmt.Errorf("read the first command: %w", err)
+		return first, false, fmt.Errorf("could not read the bootstrap file: %w", err)
 	}
 	return first, true, nil
 }
 
 // DropBootstrap deletes the saved command that creates a new cluster. Call it once the Raft log has the command.
 func (d Dir) DropBootstrap() error {
-	return wrap("forget the first command", account.WithOwnRights(func() error { return os.Remove(d.BootstrapFile()) }))
+	return wrap("could not remove the bootstrap file",
+		account.WithOwnRights(func() error { return os.Remove(d.BootstrapFile()) }))
 }
 
 // RebalanceFile returns the path of a marker file that requests a rebalance of shards. 'matriarch join --rebalance'

@@ -24,7 +24,7 @@ func EncodeJoinSettings(cfg config.Config) (json.RawMessage, error) {
 		cfg.PostgreSQL.Parameters,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("encode the access to PostgreSQL: %w", err)
+		return nil, fmt.Errorf("could not encode the cluster's PostgreSQL connection settings: %w", err)
 	}
 	return b, nil
 }
@@ -38,7 +38,7 @@ func ApplyJoinSettings(cfg *config.Config, settings json.RawMessage) error {
 	}
 	a := joinSettings{Citus: cfg.Citus.Enabled}
 	if err := json.Unmarshal(settings, &a); err != nil {
-		return fmt.Errorf("read the cluster's access to PostgreSQL: %w", err)
+		return fmt.Errorf("could not decode the cluster's PostgreSQL connection settings: %w", err)
 	}
 	if a.Superuser != "" && a.ReplicationUser != "" {
 		cfg.PostgreSQL.Superuser, cfg.PostgreSQL.ReplicationUser = a.Superuser, a.ReplicationUser

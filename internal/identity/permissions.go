@@ -34,7 +34,7 @@ func LoadConfig(file string) (config.Config, error) {
 		return config.Load(file)
 	}
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		return config.Config{}, fmt.Errorf("read configuration: %w", err)
+		return config.Config{}, fmt.Errorf("could not read configuration: %w", err)
 	}
 	return config.Config{}, refusal
 }

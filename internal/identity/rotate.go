@@ -32,7 +32,7 @@ func fingerprintOf(path string) (string, error) {
 		return "", nil
 	}
 	if err != nil {
-		return "", fmt.Errorf("read CA certificate: %w", err)
+		return "", fmt.Errorf("could not read CA certificate: %w", err)
 	}
 	return pki.Fingerprint(b)
 }
@@ -58,30 +58,30 @@ func (d Dir) StageCA(cert, key []byte) error {
 	case signing == want || next == want:
 		return nil
 	case next != "":
-		return fmt.Errorf("another rotation of the CA is under way here, to %s: "+
-			"finish that one with 'matriarch ca rotate', or if no node shows its certificates yet, "+
-			"forget it with 'matriarch ca rotate --abandon'",
+		return fmt.Errorf("another CA rotation, to %s, is in progress on this node: "+
+			"finish it with 'matriarch ca rotate', or, if no node uses certificates of that CA yet, "+
+			"cancel it with 'matriarch ca rotate --abandon'",
 			next)
 	}
 	if old, err := d.OldCA(); err != nil {
 		return err
 	} else if old != "" {
-		return fmt.Errorf("the last rotation of the CA is not finished here, %s is still trusted: "+
+		return fmt.Errorf("the last CA rotation is not finished on this node, which still trusts the old CA %s: "+
 			"finish it with 'matriarch ca rotate'",
 			old)
 	}
 	signingKey, err := readFile(d.CAKeyFile())
 	if err != nil {
-		return fmt.Errorf("stage CA: %w", err)
+		return fmt.Errorf("could not save the new CA: %w", err)
 	}
 	if _, err := pki.LoadCA(cert, signingKey); err == nil {
-		return fmt.Errorf("the CA %s has the key of the present CA: a rotation needs a new key", want)
+		return fmt.Errorf("the new CA %s has the same key as the current CA: a rotation needs a new key", want)
 	}
 	// The certificate marks the CA as staged, so it is written last.
 	if err := writeFile(d.NextCAKeyFile(), key); err != nil {
-		return fmt.Errorf("stage CA: %w", err)
+		return fmt.Errorf("could not save the new CA: %w", err)
 	}
-	return wrap("stage CA", writeFile(d.NextCAFile(), ca.CertPEM()))
+	return wrap("could not save the new CA", writeFile(d.NextCAFile(), ca.CertPEM()))
 }
 
 // AdvanceCA makes the staged CA, which must have the given fingerprint, the signing CA. The previous signing CA stays
@@ -99,13 +99,13 @@ func (d Dir) AdvanceCA(fingerprint string) error {
 		return err
 	}
 	if next != fingerprint {
-		return fmt.Errorf("the CA %s is not trusted here yet: run 'matriarch ca rotate' again", fingerprint)
+		return fmt.Errorf("this node does not trust the CA %s yet: run 'matriarch ca rotate' again", fingerprint)
 	}
 	for _, f := range [][2]string{
 		{d.CAKeyFile(), d.OldCAKeyFile()}, {d.CAFile(), d.OldCAFile()}, {d.NextCAKeyFile(), d.CAKeyFile()},
 	} {
 		if err := copyFile(f[0], f[1]); err != nil {
-			return fmt.Errorf("change the CA: %w", err)
+			return fmt.Errorf("could not switch to the new CA: %w", err)
 		}
 	}
 	return d.finishAdvance()
@@ -118,9 +118,9 @@ func (d Dir) finishAdvance() error {
 		return nil //nolint:nilerr // no staged CA, or the present one still has its key: there is nothing to finish
 	}
 	if err := copyFile(d.NextCAFile(), d.CAFile()); err != nil {
-		return fmt.Errorf("change the CA: %w", err)
+		return fmt.Errorf("could not switch to the new CA: %w", err)
 	}
-	return wrap("change the CA", d.removeNextCA())
+	return wrap("could not switch to the new CA", d.removeNextCA())
 }
 
 // DropOldCA ends a CA rotation by deleting every CA except the signing CA. It returns an error unless the signing CA
@@ -131,13 +131,14 @@ func (d Dir) DropOldCA(fingerprint string) error {
 		return err
 	}
 	if ca.Fingerprint() != fingerprint {
-		return fmt.Errorf("the CA %s does not sign here yet: run 'matriarch ca rotate' again", fingerprint)
+		return fmt.Errorf("this node does not sign certificates with the CA %s yet: run 'matriarch ca rotate' again",
+			fingerprint)
 	}
 	// If the node joined during the rotation, the file holds several CAs.
 	if err := writeFile(d.CAFile(), ca.CertPEM()); err != nil {
-		return fmt.Errorf("drop the old CA: %w", err)
+		return fmt.Errorf("could not remove the old CA: %w", err)
 	}
-	return wrap("drop the old CA", d.removeOldCA())
+	return wrap("could not remove the old CA", d.removeOldCA())
 }
 
 // ForgetCA deletes the staged CA of a rotation if it has the given fingerprint. It returns an error if that CA already
@@ -153,12 +154,13 @@ func (d Dir) ForgetCA(fingerprint string) error {
 	if signing, err := d.CAFingerprint(); err != nil {
 		return err
 	} else if signing == fingerprint {
-		return fmt.Errorf("the CA %s signs here already: go on with 'matriarch ca rotate'", fingerprint)
+		return fmt.Errorf("cannot abandon the rotation: this node already signs certificates with the CA %s; "+
+			"continue with 'matriarch ca rotate'", fingerprint)
 	}
 	if next != fingerprint {
 		return nil
 	}
-	return wrap("forget the staged CA", d.removeNextCA())
+	return wrap("could not remove the new CA", d.removeNextCA())
 }
 
 // removeNextCA deletes the files of the next CA of a rotation. It removes the certificate first, because a certificate
@@ -182,15 +184,15 @@ func (d Dir) Rotation() (r Rotation, err error) {
 	if ignoreMissing(err) == nil {
 		r.OldCert, r.OldKey, err = readPair(d.OldCAFile(), d.OldCAKeyFile())
 	}
-	return r, wrap("read the rotation of the CA", ignoreMissing(err))
+	return r, wrap("could not read the state of the CA rotation", ignoreMissing(err))
 }
 
 // SaveRotation replaces this node's next CA and replaced CA by those in r, which come from another node.
 func (d Dir) SaveRotation(r Rotation) error {
 	if err := errors.Join(d.removeNextCA(), d.removeOldCA()); err != nil {
-		return fmt.Errorf("save the rotation of the CA: %w", err)
+		return fmt.Errorf("could not save the state of the CA rotation: %w", err)
 	}
-	return wrap("save the rotation of the CA", writePEMFiles([]pemFile{
+	return wrap("could not save the state of the CA rotation", writePEMFiles([]pemFile{
 		{d.NextCAKeyFile(), r.NextKey},
 		{d.NextCAFile(), r.NextCert},
 		{d.OldCAKeyFile(), r.OldKey},

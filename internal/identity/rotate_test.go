@@ -117,7 +117,7 @@ func TestPowerCutInRotation(t *testing.T) {
 			d, was, next := prepare(t)
 			err := d.ForgetCA(next)
 			if cut >= signs {
-				if err == nil || !strings.Contains(err.Error(), "go on with 'matriarch ca rotate'") {
+				if err == nil || !strings.Contains(err.Error(), "continue with 'matriarch ca rotate'") {
 					t.Fatalf("forgot a CA that signs: %v", err)
 				}
 				return

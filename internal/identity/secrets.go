@@ -36,14 +36,14 @@ func (d Dir) secretsDir() string { return d.path("secrets") }
 // SaveSecrets writes the generated secrets, one file each.
 func (d Dir) SaveSecrets(secrets map[string]string) error {
 	if err := ensurePrivateDir(d.secretsDir()); err != nil {
-		return fmt.Errorf("save secrets: %w", err)
+		return fmt.Errorf("could not save secrets: %w", err)
 	}
 	for name, s := range secrets {
 		if name != filepath.Base(name) || name == "." || name == ".." {
-			return fmt.Errorf("save secrets: %q is not a name of a secret", name)
+			return fmt.Errorf("could not save secrets: invalid secret name %q", name)
 		}
 		if err := writeFile(d.SecretFile(name), []byte(s+"\n")); err != nil {
-			return fmt.Errorf("save secret %s: %w", name, err)
+			return fmt.Errorf("could not save secret %s: %w", name, err)
 		}
 	}
 	return nil
@@ -53,11 +53,12 @@ func (d Dir) SaveSecrets(secrets map[string]string) error {
 func (d Dir) Secret(name string) (string, error) {
 	b, err := readFile(d.SecretFile(name))
 	if err != nil {
-		return "", fmt.Errorf("read secret %s: %w", name, err)
+		return "", fmt.Errorf("could not read secret %s: %w", name, err)
 	}
 	s := strings.TrimSpace(string(b))
 	if s == "" {
-		return "", fmt.Errorf("read secret %s: %s is empty: copy it from another node", name, d.SecretFile(name))
+		return "", fmt.Errorf("could not read secret %s: file %s is empty; copy it from another node",
+			name, d.SecretFile(name))
 	}
 	return s, nil
 }
@@ -70,7 +71,7 @@ func (d Dir) Secrets() (map[string]string, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read secrets: %w", err)
+		return nil, fmt.Errorf("could not read secrets: %w", err)
 	}
 	out := map[string]string{}
 	for _, e := range entries {
@@ -108,7 +109,7 @@ func (d Dir) CommitSecrets(names ...string) error {
 			return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name))
 		})
 		if ignoreMissing(err) != nil {
-			return fmt.Errorf("put secret %s in force: %w", name, err)
+			return fmt.Errorf("could not activate secret %s: %w", name, err)
 		}
 	}
 	return nil

@@ -45,7 +45,7 @@ func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRe
 // must be the primary that the request names.
 func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (_ rpc.None, err error) {
 	if string(r.Holder) != from.NodeID {
-		err = rpc.Refusef("node %s asked for a pledge to node %s", from.NodeID, r.Holder)
+		err = rpc.Refusef("node %s cannot request failsafe support on behalf of node %s", from.NodeID, r.Holder)
 	} else if err = n.agent.Pledge(ctx, r); err != nil {
 		err = rpc.Refusef("%v", err)
 	}

@@ -132,7 +132,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 		return err
 	}
 	for _, w := range pendingRestart {
-		e.Log.Warn("the configuration is older than the file", "reason", w)
+		e.Log.Warn("a change in the configuration file is not applied yet", "reason", w)
 		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
@@ -241,7 +241,7 @@ func (n *node) openManager(cfg host.Config) (err error) {
 		n.pg.Sessions.StagePasswords(staged)
 	}
 	if _, err := n.pg.Data.ResumeSwap(); err != nil { // The agent will start another clone.
-		n.Env.Log.Error("an interrupted clone", "error", err)
+		n.Env.Log.Error("could not finish installing the data directory of an interrupted clone", "error", err)
 	}
 	return n.pg.Host.CheckDataDirIfPresent()
 }
@@ -299,7 +299,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	_ = os.Unsetenv(reloadedVariable) // Neither PostgreSQL nor a later start may inherit the variable.
 	exe, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find our own program: %w", err)
+		return fmt.Errorf("could not find the matriarch executable: %w", err)
 	}
 	cfg := e.Config.Sentinel
 	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
@@ -381,7 +381,7 @@ func (n *node) watchSentinelTakeover(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	case <-n.sentinel.Superseded():
-		return errors.New("another matriarch on this host has taken over the sentinel: this one ends")
+		return errors.New("another matriarch process on this host has taken over the sentinel: this process is exiting")
 	}
 }
 

@@ -57,20 +57,20 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err != nil {
 		return err
 	}
-	log.Info("node runs", "node", n.Env.Self.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter,
+	log.Info("node started", "node", n.Env.Self.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter,
 		"version", version.Number, "peer", cfg.Advertise, "api", cfg.API.Listen)
 	n.systemd.Ready()
 	go n.handleSignals(ctx, cancel, signals, file)
 	err = n.run(ctx)
 	cause, _ := errors.AsType[signalError](context.Cause(ctx))
 	if cause.Signal == syscall.SIGHUP {
-		log.Info("node restarts with its configuration; PostgreSQL stays under its sentinel")
+		log.Info("restarting the agent to reload the configuration; PostgreSQL keeps running")
 		return errors.Join(err, n.close(), reexec())
 	}
 	n.systemd.Stopping("ends")
 	switch {
 	case errors.Is(err, agent.ErrRemoved):
-		log.Warn("node ends", "reason", err.Error())
+		log.Warn("node is shutting down", "reason", err.Error())
 		if n.arbiter != nil {
 			return n.close()
 		}
@@ -78,11 +78,11 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	case errors.Is(err, membership.ErrDuplicate) && n.arbiter == nil:
 		err = errors.Join(err, n.stopDuplicate(ctx))
 	case n.arbiter != nil:
-		log.Info("arbiter ends", "signal", cause.String())
+		log.Info("arbiter is shutting down", "signal", cause.String())
 	case cause.Signal == syscall.SIGINT:
-		log.Info("node stops, and stops PostgreSQL")
+		log.Info("shutting down the node and PostgreSQL")
 	case cause.Signal != nil:
-		log.Info("node ends; PostgreSQL stays under its sentinel", "signal", cause.String())
+		log.Info("agent is exiting; PostgreSQL keeps running under the sentinel", "signal", cause.String())
 	}
 	return errors.Join(err, n.close())
 }
@@ -94,7 +94,7 @@ const reloadedVariable = "MATRIARCH_BEGUN_ANEW"
 // reexec executes this program again. The process id stays the same for systemd, and the sentinel keeps its lease.
 func reexec() error {
 	err := syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), reloadedVariable+"=1"))
-	return fmt.Errorf("begin again: %w", err)
+	return fmt.Errorf("could not restart the agent: %w", err)
 }
 
 // handleSignals waits for a signal, and cancels ctx with that signal as the cause. After SIGINT it first hands this
@@ -119,7 +119,7 @@ func (n *node) handleSignals(
 		}
 	}
 	if first == syscall.SIGINT {
-		n.systemd.Stopping("hands over")
+		n.systemd.Stopping("shutting down; a primary switches over first")
 		hctx, cancel := context.WithTimeout(ctx, n.Env.Config.Stop.HandoverTimeout)
 		go func() {
 			select {

@@ -41,7 +41,7 @@ type IssuedCertificate struct {
 // WasRemoved asks whether the caller was removed from the cluster.
 var WasRemoved = rpc.Declare(rpc.Call[rpc.None, bool]{
 	Name: "removed", Timeout: 2 * time.Second,
-	Purpose: "ask whether the caller was removed", Allowed: rpc.Members | rpc.RemovedNode,
+	Purpose: "check whether the caller was removed", Allowed: rpc.Members | rpc.RemovedNode,
 })
 
 // Recruit asks a member to stop streaming from the old primary and to report its WAL position. The Raft leader calls it
@@ -52,13 +52,13 @@ var Recruit = rpc.Declare(rpc.Call[fsm.Epoch, decide.Recruit]{
 
 // Probe asks a member whether it can reach the given primary.
 var Probe = rpc.Declare(rpc.Call[fsm.NodeID, decide.Probe]{
-	Name: "probe", Purpose: "ask whether the primary can be reached", Allowed: rpc.DatabaseNode,
+	Name: "probe", Purpose: "check whether the primary is reachable", Allowed: rpc.DatabaseNode,
 })
 
 // Pledge asks a member to promise that it will not become primary for a limited time. A primary calls it in order to
 // stay up while there is no Raft leader (failsafe mode).
 var Pledge = rpc.Declare(rpc.Call[decide.PledgeRequest, rpc.None]{
-	Name: "pledge", Purpose: "pledge support to a primary in failsafe mode", Allowed: rpc.DatabaseNode,
+	Name: "pledge", Purpose: "promise not to elect another primary in failsafe mode", Allowed: rpc.DatabaseNode,
 })
 
 // Checkpoint asks a member to run a checkpoint, or a restartpoint on a standby.
@@ -77,13 +77,13 @@ type Position struct {
 // WaitReplay waits until a standby has replayed the WAL up to the given position. The answer is empty on success, and
 // otherwise says why replay is behind.
 var WaitReplay = rpc.Declare(rpc.Call[fsm.LSN, string]{
-	Name: "wait_replay", Purpose: "wait until a WAL position is replayed", Allowed: rpc.DatabaseNode,
+	Name: "wait_replay", Purpose: "wait until an LSN is replayed", Allowed: rpc.DatabaseNode,
 })
 
 // WaitOpen waits until the primary of an epoch accepts clients. Paused clients wait meanwhile, so the timeout is short.
 var WaitOpen = rpc.Declare(rpc.Call[fsm.Epoch, rpc.None]{
 	Name: "wait_open", Timeout: 2 * time.Second,
-	Purpose: "wait until a new primary takes writes", Allowed: rpc.DatabaseNode,
+	Purpose: "wait until a new primary accepts writes", Allowed: rpc.DatabaseNode,
 })
 
 // SummarizeWAL asks a member which WAL it has.

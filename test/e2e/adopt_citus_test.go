@@ -101,7 +101,7 @@ func TestAdoptCitus(t *testing.T) {
 	standby := c.Lay("a2", 3)
 	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "join --adopt")
 	refusedWith(t, join(w3.Node, "--group", "3", "--data-dir", w7.DataDir()), w7.DataDir()+": the server belongs to group 7, not group 3")
-	prints(c, "the coordinator reaches group 7 at "+w7.PG(), func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })
+	prints(c, "pg_dist_node lists group 7 at "+w7.PG(), func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })
 	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid") // as a directory from before shards were moved
 	prints(c, "a1 does not belong to this coordinator: in database shop this server's shards differ",
 		func() cluster.Result { return join(w3.Node) })

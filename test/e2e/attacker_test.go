@@ -117,7 +117,7 @@ func (a *target) settles(t *testing.T) (works bool) {
 			return err
 		case st.Self == nil:
 			return errNotYet
-		case strings.Contains(st.Self.LastFailure, "no leader"): // as after every start
+		case strings.Contains(st.Self.LastFailure, "no Raft leader"): // as after every start
 			return errors.New(st.Self.LastFailure)
 		case st.Self.LastFailure != "":
 			said = st.Self.LastFailure

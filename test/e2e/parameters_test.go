@@ -86,7 +86,7 @@ func TestParameters(t *testing.T) {
 	if r := nodes[0].CLI("psql", "--standby", "--", "-Atc", "SELECT pg_is_in_recovery(), current_database()"); strings.TrimSpace(r.Out) != "t|app" {
 		t.Errorf("psql on a standby: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	if r := nodes[0].CLI("reload"); r.Code != 0 || !strings.Contains(r.Out, "read again by n1, n2, n3") {
+	if r := nodes[0].CLI("reload"); r.Code != 0 || !strings.Contains(r.Out, "configuration reloaded on n1, n2, n3") {
 		t.Errorf("reload: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	c.WaitHealthy()

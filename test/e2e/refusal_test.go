@@ -129,7 +129,7 @@ func TestRefusals(t *testing.T) {
 
 		other := c.Lay("other-data", 0)
 		initDB(t, other)
-		refused(t, other.JoinOnly(good, n1.Peer()), 1, "system identifier", "move it away")
+		refused(t, other.JoinOnly(good, n1.Peer()), 1, "system identifier", "move the directory away")
 		if _, err := os.Stat(other.Config()); err == nil {
 			t.Error("it has a configuration")
 		}

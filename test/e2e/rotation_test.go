@@ -262,7 +262,7 @@ func TestRotationInterrupted(t *testing.T) {
 		ok(t, p.CLI("ca", "rotate", "--force", "--yes"))
 		standby.Start()
 		c.Eventually("it says why it is shut out", func() error {
-			if !strings.Contains(standby.Log(), "that one joins again") {
+			if !strings.Contains(standby.Log(), "that node must join again") {
 				return fmt.Errorf("not in its log")
 			}
 			return nil

@@ -72,7 +72,7 @@ func TestOrderlyStop(t *testing.T) {
 		tell(t, "stopping everything", time.Since(began))
 		for _, n := range c.Nodes {
 			allGone(c, n)
-			if log := n.Log(); !strings.Contains(log, "node stops, and stops PostgreSQL") {
+			if log := n.Log(); !strings.Contains(log, "shutting down the node and PostgreSQL") {
 				t.Errorf("%s did not end in good order", n.Name)
 			}
 		}

@@ -178,7 +178,7 @@ func TestUsers(t *testing.T) {
 		did(dan(line...))
 		cluster.PowerOff(t, others(nodes, n3)...)
 		c.Eventually("it hears no leader, and takes no change", func() error {
-			if r := dan("reload", "n3"); r.Code == 0 || !strings.Contains(r.Err, "hears no Raft leader") {
+			if r := dan("reload", "n3"); r.Code == 0 || !strings.Contains(r.Err, "cannot reach a Raft leader") {
 				return fmt.Errorf("exit %d %s%s", r.Code, r.Out, r.Err)
 			}
 			return nil

@@ -44,11 +44,11 @@ type CA struct {
 // NewCA creates the CA of a new cluster.
 func NewCA(clusterID string, now time.Time) (*CA, error) {
 	if err := CheckID("cluster id", clusterID); err != nil {
-		return nil, fmt.Errorf("make CA: %w", err)
+		return nil, fmt.Errorf("could not create CA: %w", err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make CA key: %w", err)
+		return nil, fmt.Errorf("could not generate CA key: %w", err)
 	}
 	tmpl := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "Matriarch CA " + clusterID},
@@ -62,11 +62,11 @@ func NewCA(clusterID string, now time.Time) (*CA, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make CA certificate: %w", err)
+		return nil, fmt.Errorf("could not create CA certificate: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("make CA certificate: %w", err)
+		return nil, fmt.Errorf("could not create CA certificate: %w", err)
 	}
 	return &CA{clusterID: clusterID, cert: cert, key: key}, nil
 }
@@ -76,18 +76,18 @@ func NewCA(clusterID string, now time.Time) (*CA, error) {
 func LoadCA(certPEM, keyPEM []byte) (*CA, error) {
 	certs, err := ParseCertificates(certPEM)
 	if err != nil {
-		return nil, fmt.Errorf("load CA certificate: %w", err)
+		return nil, fmt.Errorf("could not load CA certificate: %w", err)
 	}
 	cert := certs[0]
 	if !cert.IsCA || len(cert.URIs) != 1 || cert.URIs[0].Scheme != "matriarch" || cert.URIs[0].Path != "/ca" {
-		return nil, errors.New("load CA certificate: this certificate is not a cluster's CA: check the file")
+		return nil, errors.New("the certificate is not the CA certificate of a Matriarch cluster: check the file")
 	}
 	key, err := ParseKey(keyPEM)
 	if err != nil {
-		return nil, fmt.Errorf("load CA key: %w", err)
+		return nil, fmt.Errorf("could not load CA key: %w", err)
 	}
 	if !key.PublicKey.Equal(cert.PublicKey) {
-		return nil, errors.New("load CA: key and certificate do not belong together: take both files from one node")
+		return nil, errors.New("the CA key does not match the CA certificate: copy both files from the same node")
 	}
 	return &CA{clusterID: cert.URIs[0].Host, cert: cert, key: key}, nil
 }
@@ -120,16 +120,16 @@ func (c *CA) SignArbiterCSR(csrPEM []byte, nodeID, name string, now time.Time) (
 func (c *CA) signNode(csrPEM []byte, nodeID, name string, now time.Time, usage ...x509.ExtKeyUsage) ([]byte, error) {
 	pub, err := csrKey(csrPEM)
 	if err != nil {
-		return nil, fmt.Errorf("sign certificate of node %s: %w", name, err)
+		return nil, fmt.Errorf("could not sign certificate of node %s: %w", name, err)
 	}
 	if err := errors.Join(CheckID("node id", nodeID), CheckID("node name", name)); err != nil {
-		return nil, fmt.Errorf("sign certificate: %w", err)
+		return nil, fmt.Errorf("could not sign certificate: %w", err)
 	}
 	tmpl := c.newTemplate(nodeID, "/node/", now)
 	tmpl.ExtKeyUsage = usage
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, c.cert, pub, c.key)
 	if err != nil {
-		return nil, fmt.Errorf("sign certificate of node %s: %w", name, err)
+		return nil, fmt.Errorf("could not sign certificate of node %s: %w", name, err)
 	}
 	return encodePEM(pemCert, der), nil
 }
@@ -155,11 +155,11 @@ func (c *CA) newTemplate(nodeID, uriPath string, now time.Time) *x509.Certificat
 func NewKeyAndCSR() (keyPEM, csrPEM []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make node key: %w", err)
+		return nil, nil, fmt.Errorf("could not generate node key: %w", err)
 	}
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make certificate request: %w", err)
+		return nil, nil, fmt.Errorf("could not create certificate request: %w", err)
 	}
 	keyPEM, err = encodeKey(key)
 	return keyPEM, encodePEM(pemCSR, der), err
@@ -169,7 +169,7 @@ func NewKeyAndCSR() (keyPEM, csrPEM []byte, err error) {
 func Fingerprint(certPEM []byte) (string, error) {
 	certs, err := ParseCertificates(certPEM)
 	if err != nil {
-		return "", fmt.Errorf("fingerprint: %w", err)
+		return "", fmt.Errorf("could not compute the CA fingerprint: %w", err)
 	}
 	return FingerprintDER(certs[0].Raw), nil
 }
@@ -192,14 +192,14 @@ func csrKey(csrPEM []byte) (*ecdsa.PublicKey, error) {
 	}
 	csr, err := x509.ParseCertificateRequest(block.Bytes)
 	if err != nil {
-		return nil, fmt.Errorf("parse certificate request: %w", err)
+		return nil, fmt.Errorf("could not parse certificate request: %w", err)
 	}
 	if err := csr.CheckSignature(); err != nil {
-		return nil, fmt.Errorf("check certificate request: %w", err)
+		return nil, fmt.Errorf("certificate request has an invalid signature: %w", err)
 	}
 	pub, ok := csr.PublicKey.(*ecdsa.PublicKey)
 	if !ok || pub.Curve != elliptic.P256() {
-		return nil, errors.New("certificate request holds another key than ECDSA P-256")
+		return nil, errors.New("the key in the certificate request is not ECDSA P-256")
 	}
 	return pub, nil
 }
@@ -208,7 +208,7 @@ func csrKey(csrPEM []byte) (*ecdsa.PublicKey, error) {
 // "node id", names the value in the error.
 func CheckID(label, s string) error {
 	if s == "" || len(s) > 64 {
-		return fmt.Errorf("%s %q: want 1 to 64 characters", label, s)
+		return fmt.Errorf("%s %q must have 1 to 64 characters", label, s)
 	}
 	for _, r := range s {
 		switch {
@@ -227,7 +227,7 @@ func encodePEM(kind string, der []byte) []byte {
 func encodeKey(key *ecdsa.PrivateKey) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nil, fmt.Errorf("encode private key: %w", err)
+		return nil, fmt.Errorf("could not encode private key: %w", err)
 	}
 	return encodePEM(pemKey, der), nil
 }
@@ -240,7 +240,7 @@ func ParseKey(keyPEM []byte) (*ecdsa.PrivateKey, error) {
 	}
 	k, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
-		return nil, fmt.Errorf("parse private key: %w", err)
+		return nil, fmt.Errorf("could not parse private key: %w", err)
 	}
 	key, ok := k.(*ecdsa.PrivateKey)
 	if !ok {
@@ -261,11 +261,11 @@ func ParseCertificates(certPEM []byte) ([]*x509.Certificate, error) {
 			return certs, nil
 		}
 		if block.Type != pemCert {
-			return nil, fmt.Errorf("PEM block %q where a certificate belongs", block.Type)
+			return nil, fmt.Errorf("expected a certificate, but found PEM block %q", block.Type)
 		}
 		c, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			return nil, fmt.Errorf("parse certificate: %w", err)
+			return nil, fmt.Errorf("could not parse certificate: %w", err)
 		}
 		certs = append(certs, c)
 	}

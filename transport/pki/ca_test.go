@@ -123,10 +123,10 @@ func TestCALoad(t *testing.T) {
 		cert, key []byte
 		text      string
 	}{
-		{"key of another CA", ca.CertPEM(), key(other), "do not belong together"},
-		{"node certificate", nodeCert, nodeKey, "not a cluster's CA"},
+		{"key of another CA", ca.CertPEM(), key(other), "does not match the CA certificate"},
+		{"node certificate", nodeCert, nodeKey, "not the CA certificate of a Matriarch cluster"},
 		{"no certificate", nil, key(ca), "no certificate"},
-		{"key as certificate", key(ca), key(ca), "where a certificate belongs"},
+		{"key as certificate", key(ca), key(ca), "expected a certificate"},
 		{"rubbish behind", append(ca.CertPEM(), "rubbish"...), key(ca), "extra data"},
 		{"no key", ca.CertPEM(), []byte("x"), "no private key"},
 		{"damaged key", ca.CertPEM(), encodePEM(pemKey, []byte("x")), "parse private key"},
@@ -163,7 +163,7 @@ func TestCARefusesRequests(t *testing.T) {
 		{"empty", nodeS, "n", nil, "no certificate request"},
 		{"certificate", nodeS, "n", ca.CertPEM(), "no certificate request"},
 		{"rubbish", nodeS, "n", encodePEM(pemCSR, []byte("x")), "parse certificate request"},
-		{"not signed by its key", nodeS, "n", forged, "check certificate request"},
+		{"not signed by its key", nodeS, "n", forged, "invalid signature"},
 		{"another kind of key", nodeS, "n", encodePEM(pemCSR, ed), "ECDSA P-256"},
 		{"no node", "", "n", good, "node id"},
 		{"path in node", "a/../b", "n", good, "node id"},

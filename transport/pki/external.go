@@ -35,11 +35,12 @@ func VerifyServerCertificate(certPEM, caPEM []byte, host string, now time.Time) 
 	// Verify requires the key usage of a TLS server by default.
 	_, err = leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now})
 	if err != nil {
-		return fmt.Errorf("no CA that the nodes trust has signed it (%w): name its CA in certificates.ca_file, "+
-			"on all nodes", err)
+		return fmt.Errorf("the certificate is not signed by a CA that the nodes trust (%w): "+
+			"add its CA to certificates.ca_file on all nodes", err)
 	}
 	if !matchesHost(leaf, host) {
-		return fmt.Errorf("it does not name %s, where the other nodes reach this server", host)
+		return fmt.Errorf("the certificate is not valid for %s, the address at which the other nodes reach this server",
+			host)
 	}
 	return nil
 }
@@ -55,9 +56,9 @@ func matchesHost(c *x509.Certificate, host string) bool {
 func CheckValidity(c *x509.Certificate, now time.Time) error {
 	switch {
 	case now.After(c.NotAfter):
-		return fmt.Errorf("it expired at %s", c.NotAfter.Format(time.RFC3339))
+		return fmt.Errorf("the certificate expired at %s", c.NotAfter.Format(time.RFC3339))
 	case now.Before(c.NotBefore):
-		return fmt.Errorf("it is valid from %s on only", c.NotBefore.Format(time.RFC3339))
+		return fmt.Errorf("the certificate is not valid before %s", c.NotBefore.Format(time.RFC3339))
 	}
 	return nil
 }

@@ -29,11 +29,11 @@ type PostgresCert struct {
 // certificate has the same lifetime as a node's certificate.
 func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byte, err error) {
 	if err := CheckID("node id", p.NodeID); err != nil {
-		return nil, nil, fmt.Errorf("issue a certificate for PostgreSQL: %w", err)
+		return nil, nil, fmt.Errorf("could not issue a certificate for PostgreSQL: %w", err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make a key for PostgreSQL: %w", err)
+		return nil, nil, fmt.Errorf("could not generate a key for PostgreSQL: %w", err)
 	}
 	tmpl := c.newTemplate(p.NodeID, "/postgres/", now)
 	if p.Role != "" {
@@ -50,7 +50,7 @@ func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byt
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, c.cert, key.Public(), c.key)
 	if err != nil {
-		return nil, nil, fmt.Errorf("issue a certificate for PostgreSQL: %w", err)
+		return nil, nil, fmt.Errorf("could not issue a certificate for PostgreSQL: %w", err)
 	}
 	keyPEM, err = encodeKey(key)
 	return encodePEM(pemCert, der), keyPEM, err
@@ -76,7 +76,7 @@ func (c *CA) RevokePostgres(nodeIDs []string, now time.Time) ([]byte, error) {
 	}
 	der, err := x509.CreateRevocationList(rand.Reader, list, c.cert, c.key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the revocation list: %w", err)
+		return nil, fmt.Errorf("could not sign the revocation list: %w", err)
 	}
 	return encodePEM(pemCRL, der), nil
 }

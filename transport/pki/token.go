@@ -15,7 +15,7 @@ import (
 )
 
 // ErrTokenDamaged means that a token was truncated or mistyped.
-var ErrTokenDamaged = errors.New("token damaged: copy it whole")
+var ErrTokenDamaged = errors.New("token is damaged: copy the complete token")
 
 // ErrTokenExpired means that a token has expired according to this host's clock.
 var ErrTokenExpired = errors.New("token expired")
@@ -84,18 +84,19 @@ func (t Token) Expired(now time.Time) bool { return t.Expires != 0 && now.Unix()
 // Encode returns the text that operators copy: "mt1." followed by URL-safe characters. It includes the secret.
 func (t Token) Encode() (string, error) {
 	if err := errors.Join(CheckID("cluster id", t.ClusterID), CheckID("token id", t.ID)); err != nil {
-		return "", fmt.Errorf("encode token: %w", err)
+		return "", fmt.Errorf("could not encode token: %w", err)
 	}
 	fp, err := ParseFingerprint(t.CAFingerprint)
 	if err != nil {
-		return "", fmt.Errorf("encode token: %w", err)
+		return "", fmt.Errorf("could not encode token: %w", err)
 	}
 	secret, err := tokenEncoding.DecodeString(t.Secret)
 	if err != nil || len(secret) != secretLen {
-		return "", errors.New("encode token: secret is not 32 bytes in base64")
+		return "", errors.New("could not encode token: the secret is not 32 bytes in base64")
 	}
 	if t.Expires < 0 || len(t.Server) > 255 {
-		return "", errors.New("encode token: negative expiry or server address above 255 characters")
+		return "", errors.New(
+			"could not encode token: the expiry is negative, or the server address is longer than 255 characters")
 	}
 	b := append(fp, secret...)
 	b = binary.AppendUvarint(b, uint64(t.Expires))
@@ -113,22 +114,22 @@ func ParseToken(s string) (Token, error) {
 	s = strings.TrimSpace(s)
 	body, ok := strings.CutPrefix(s, tokenPrefix)
 	if !ok {
-		return Token{}, fmt.Errorf("read token: it must begin with %s: %w", tokenPrefix, ErrTokenDamaged)
+		return Token{}, fmt.Errorf("token must begin with %s: %w", tokenPrefix, ErrTokenDamaged)
 	}
 	if len(s) > tokenMax {
-		return Token{}, fmt.Errorf("read token: %d characters are too many: %w", len(s), ErrTokenDamaged)
+		return Token{}, fmt.Errorf("token is too long (%d characters): %w", len(s), ErrTokenDamaged)
 	}
 	b, err := tokenEncoding.DecodeString(body)
 	if err != nil || len(b) < crc32.Size {
-		return Token{}, fmt.Errorf("read token: %w", ErrTokenDamaged)
+		return Token{}, fmt.Errorf("could not read token: %w", ErrTokenDamaged)
 	}
 	t, ok := decodeToken(b[:len(b)-crc32.Size])
 	if !ok {
-		return Token{}, fmt.Errorf("read token: %w", ErrTokenDamaged)
+		return Token{}, fmt.Errorf("could not read token: %w", ErrTokenDamaged)
 	}
 	// Encoding the token again verifies the checksum, and ensures that a token has only one spelling.
 	if again, err := t.Encode(); err != nil || again != s {
-		return Token{}, fmt.Errorf("read token: checksum: %w", ErrTokenDamaged)
+		return Token{}, fmt.Errorf("token checksum does not match: %w", ErrTokenDamaged)
 	}
 	return t, nil
 }
@@ -161,7 +162,7 @@ func ParseFingerprint(s string) ([]byte, error) {
 	h, ok := strings.CutPrefix(s, "sha256:")
 	b, err := hex.DecodeString(h)
 	if !ok || err != nil || len(b) != sha256.Size || h != hex.EncodeToString(b) {
-		return nil, fmt.Errorf("fingerprint %q: want sha256: and 64 hexadecimal digits", s)
+		return nil, fmt.Errorf("invalid fingerprint %q: expected sha256: and 64 hexadecimal digits", s)
 	}
 	return b, nil
 }

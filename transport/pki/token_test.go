@@ -81,7 +81,7 @@ func TestTokenDamageIsTold(t *testing.T) {
 		if !errors.Is(err, ErrTokenDamaged) {
 			t.Fatalf("%q was %q: %v, %v", bad, s, tok, err)
 		}
-		if !strings.Contains(err.Error(), "copy it whole") {
+		if !strings.Contains(err.Error(), "copy the complete token") {
 			t.Fatalf("%v names no remedy", err)
 		}
 	})

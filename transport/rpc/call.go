@@ -134,7 +134,7 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 func rewrite[T any](body json.RawMessage, change func(T) (T, error)) (json.RawMessage, error) {
 	var v T
 	if err := json.Unmarshal(body, &v); err != nil {
-		return nil, &transport.Error{Code: transport.CodeBadRequest, Message: "decode JSON: " + err.Error()}
+		return nil, &transport.Error{Code: transport.CodeBadRequest, Message: "could not decode JSON: " + err.Error()}
 	}
 	v, err := change(v)
 	if err != nil {

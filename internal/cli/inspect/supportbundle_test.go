@@ -95,7 +95,7 @@ func TestSupportBundle(t *testing.T) {
 	f.Journals = map[string]string{"coord-1": "a line\npassword=hunter22-journal\n", "work1-1": "b", "work1-2": "c"}
 	f.Leader.State.Tokens = map[string]fsm.Token{"t1": {Hash: "hunter22-hash"}}
 	got, files, file := bundleOf(t, f)
-	if got.Code != 0 || !strings.Contains(got.Err, "ask coord-3 for its files") || !strings.Contains(got.Out, file) {
+	if got.Code != 0 || !strings.Contains(got.Err, "could not collect files from coord-3") || !strings.Contains(got.Out, file) {
 		t.Errorf("%+v", got)
 	}
 	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {

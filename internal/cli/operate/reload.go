@@ -37,9 +37,9 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	reloaded, err := ops.Reload(c.Context, f.Ops, st.State, nodes)
 	if err != nil {
-		return fmt.Errorf("%w\nread again by %s", err, cmp.Or(strings.Join(reloaded, ", "), "no node"))
+		return fmt.Errorf("%w\nconfiguration reloaded on %s", err, cmp.Or(strings.Join(reloaded, ", "), "no node"))
 	}
-	return f.Done("read again by %s", strings.Join(reloaded, ", "))
+	return f.Done("configuration reloaded on %s", strings.Join(reloaded, ", "))
 }
 
 // dryRunReload checks that the nodes answer. An empty list means all nodes.

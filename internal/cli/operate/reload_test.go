@@ -10,7 +10,7 @@ import (
 func TestReload(t *testing.T) {
 	f := clitest.NewFake()
 	if got := clitest.Invoke(t, f, "", "reload", "coord-1", "work1-1"); got.Code != 0 ||
-		!strings.Contains(got.Out, "read again by coord-1, work1-1") || len(f.Actions) != 2 {
+		!strings.Contains(got.Out, "configuration reloaded on coord-1, work1-1") || len(f.Actions) != 2 {
 		t.Errorf("%+v %v", got, f.Actions)
 	}
 	if got := clitest.Invoke(t, f, "", "reload", "nobody"); got.Code == 0 || !strings.Contains(got.Err, "nobody") ||

@@ -43,7 +43,7 @@ func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
 func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	switch {
 	case k == transport.KindUser && g.Env.Config.Node.Arbiter:
-		return errors.New("an arbiter does not serve users: connect to a node with a database")
+		return errors.New("an arbiter does not accept user connections: connect to a database node")
 	case k == transport.KindUser && !g.Env.IsRaftOpen.Load():
 		return errors.New("the node is starting: try again in a moment")
 	case k == transport.KindUser:

@@ -38,7 +38,7 @@ func (g *Guard) NewUserServer() *transport.RPCServer {
 		if g.isViewerOrUnknown(from.Key) {
 			release, err := calls.Acquire(ctx, from.Key, callsPerViewer)
 			if err != nil {
-				return nil, rpc.Refusef("the call has timed out behind other calls of the same user")
+				return nil, rpc.Refusef("the request timed out while waiting for other requests of the same user")
 			}
 			defer release()
 			if call == admin.CitusStatus.Name || call == admin.CitusProgress.Name {

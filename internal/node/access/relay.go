@@ -24,10 +24,10 @@ func findUser(s *fsm.State, key string) (fsm.User, error) {
 	u, known := s.UserOf(key)
 	switch {
 	case !known:
-		return u, noAccess("no user has this key: the user was removed, or logged in on another machine; " +
-			"'matriarch user add' on a node makes a new token")
+		return u, noAccess("no user has this key: the user was removed, or has logged in on another machine; " +
+			"create a new login token with 'matriarch user add' on a node")
 	case !u.Expires.IsZero() && time.Now().After(u.Expires):
-		return u, noAccess("the access of user %s ended at %s: 'matriarch user add' on a node renews it",
+		return u, noAccess("the access of user %s expired at %s: renew it with 'matriarch user add' on a node",
 			u.Name, u.Expires.Format(time.RFC3339))
 	}
 	return u, nil
@@ -49,7 +49,7 @@ func (g *Guard) relay(
 	if other, known := g.Env.State().Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
 		dest = other
 	} else if !known && to != "" {
-		return nil, rpc.Refusef("there is no such node in this cluster")
+		return nil, rpc.Refusef("the requested node is not a member of this cluster")
 	}
 	u, rule, err := g.authorizeUser(ctx, from.Key, dest.ID, call, body)
 	if err != nil {
@@ -61,7 +61,7 @@ func (g *Guard) relay(
 			entry.Node = dest.ID
 		}
 		if _, err := g.Env.Consensus.Submit(ctx, entry); err != nil {
-			return nil, fmt.Errorf("nothing was done: write the history: %w", err)
+			return nil, fmt.Errorf("nothing was done: could not record the request in the history: %w", err)
 		}
 	}
 	method := rpc.Lookup(call) // The call is declared, because a rule has allowed it.
@@ -95,8 +95,9 @@ func (g *Guard) authorizeUser(
 		ctx, cancel := context.WithTimeout(ctx, stateReadTimeout)
 		defer cancel()
 		if r.State, err = g.Env.Consensus.Read(ctx); err != nil {
-			return u, rule, rpc.Refusef("nothing was done: %s hears no Raft leader, and changes nothing for users "+
-				"meanwhile (%v): ask another node, or work on a node itself", g.Env.Self.Name, err)
+			return u, rule, rpc.Refusef("nothing was done: node %s cannot reach a Raft leader, "+
+				"so it refuses changes by remote users (%v); connect to another node, or run the command on a node",
+				g.Env.Self.Name, err)
 		}
 	}
 	if u, err = findUser(r.State, key); err != nil {

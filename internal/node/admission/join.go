@@ -83,7 +83,7 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 	}
 	res, err := adm.Env.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
 	if err != nil {
-		return none, fmt.Errorf("record the new node: %w", err)
+		return none, fmt.Errorf("could not record the new node in the cluster state: %w", err)
 	}
 	if !res.OK {
 		return none, rpc.Refusef("%s", wording.Refusal(res))
@@ -130,16 +130,15 @@ func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now
 	t, known := s.Tokens[r.TokenID]
 	switch {
 	case !known || !pki.SecretMatches(r.Secret, t.Hash):
-		return rpc.Refusef("the join token is not known to this cluster: " +
-			"it was revoked or copied wrongly, or is a user's, for 'matriarch login'; " +
-			"make one with `matriarch token create` on a node")
+		return rpc.Refusef("the join token is not known to this cluster: it was revoked or copied incorrectly, " +
+			"or it is a token for 'matriarch login'; create a join token with `matriarch token create` on a node")
 	case !raft.Leading:
 		return notLeaderError(s, raft)
 	case now.After(t.Expires):
-		return rpc.Refusef("the join token expired at %s: make another with `matriarch token create` on a node",
+		return rpc.Refusef("the join token expired at %s: create another with `matriarch token create` on a node",
 			t.Expires.Format(time.RFC3339))
 	case t.Uses <= 0 && !isRepeated:
-		return rpc.Refusef("the join token is used up: make another with `matriarch token create` on a node")
+		return rpc.Refusef("the join token is used up: create another with `matriarch token create` on a node")
 	}
 	return checkHost(s, r, now)
 }
@@ -149,30 +148,31 @@ func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now
 func notLeaderError(s *fsm.State, raft consensus.Status) error {
 	if raft.LeaderAddr == "" || s.Nodes[raft.Leader].IsArbiter() {
 		return &transport.Error{
-			Code: transport.CodeNotLeader, Message: "the cluster has no Raft leader just now",
+			Code: transport.CodeNotLeader, Message: "the cluster currently has no Raft leader",
 			Hint: "try again in a few seconds; `matriarch list` on a node shows the leader",
 		}
 	}
-	return &transport.Error{Code: transport.CodeNotLeader, Message: "another node leads", Leader: raft.LeaderAddr}
+	return &transport.Error{Code: transport.CodeNotLeader, Message: "another node is the Raft leader",
+		Leader: raft.LeaderAddr}
 }
 
 // checkHost refuses a host whose clock, Matriarch version or PostgreSQL version does not fit the cluster.
 func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	skew := now.Sub(r.Now).Abs()
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
-		return rpc.Refusef("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: "+
-			"correct it (chrony, systemd-timesyncd) and join again",
+		return rpc.Refusef("the clock of the new host is off by %s (cluster: %s, new host: %s); "+
+			"at most %s is allowed: correct the clock (chrony, systemd-timesyncd) and join again",
 			skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
 	}
 	local, joining := majorVersion(version.Number), majorVersion(r.Version)
 	if local != joining && local != "" && joining != "" {
-		return rpc.Refusef("the new host runs matriarch %s, the cluster %s: install a version of the same major number",
+		return rpc.Refusef("the new host runs matriarch %s, but the cluster runs %s: install the same major version",
 			r.Version, version.Number)
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
 		if have := m.Report.PGVersion / 10000; have != 0 && r.PGVersion != 0 && have != r.PGVersion {
-			return rpc.Refusef("the new host has PostgreSQL %d, group %d runs %d (%s): "+
-				"a group needs one major version; name the right one with --pg-bin", r.PGVersion, r.Group, have, m.Name)
+			return rpc.Refusef("the new host has PostgreSQL %d, but group %d runs %d (on %s): "+
+				"all members need the same major version; select it with --pg-bin", r.PGVersion, r.Group, have, m.Name)
 		}
 	}
 	return checkDataDir(s, r)
@@ -188,19 +188,21 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
 	case (r.CitusTopology != nil || r.Point != "") && id != "":
-		return rpc.Refusef("group %d has its data already: further hosts join with an empty data directory and "+
-			"--group %[1]d, and clone", g)
+		return rpc.Refusef("group %d already has data: join additional hosts with an empty data directory and "+
+			"--group %[1]d, and they will clone it", g)
 	case r.CitusTopology != nil:
 		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted "+
 			"coordinator: it belongs to another Citus cluster", r.Name, g)
 	case r.SystemID == "" || r.SystemID == id:
 		return nil
 	case id != "":
-		return rpc.Refusef("the new host's data directory has system identifier %s, group %d has %s: "+
-			"it belongs to another database cluster; move it away, and this host clones", r.SystemID, g, id)
+		return rpc.Refusef("the new host's data directory has system identifier %s, but group %d has %s: "+
+			"the directory belongs to another database cluster; move the directory away, "+
+			"and this host will clone the group's data", r.SystemID, g, id)
 	case !known:
-		return rpc.Refusef("group %d has no data yet and the new host's data directory holds a database cluster "+
-			"(system identifier %s): move it away, or take it over as a new cluster with `matriarch bootstrap --adopt`",
+		return rpc.Refusef("group %d has no data yet, but the new host's data directory holds a database cluster "+
+			"(system identifier %s): move the directory away, or adopt it as a new cluster with `matriarch bootstrap "+
+			"--adopt`",
 			g, r.SystemID)
 	}
 	return nil
@@ -245,7 +247,7 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 		return out, err
 	}
 	if out.CertPEM, err = ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now()); err != nil {
-		return out, rpc.Refusef("certificate request: %v", err)
+		return out, rpc.Refusef("could not sign the certificate request: %v", err)
 	}
 	out.CAPEM = ca.CertPEM()
 	if out.CAKeyPEM, err = ca.KeyPEM(); err != nil {

@@ -44,7 +44,7 @@ func TestWhoMayJoin(t *testing.T) {
 		"clock behind":             {func(r *transport.JoinRequest) { r.Now = now.Add(-31 * time.Second) }, "clock"},
 		"clock ahead":              {func(r *transport.JoinRequest) { r.Now = now.Add(31 * time.Second) }, "clock"},
 		"clock just right":         {func(r *transport.JoinRequest) { r.Now = now.Add(30 * time.Second) }, ""},
-		"another major version":    {func(r *transport.JoinRequest) { r.Version = "2.0.0" }, "version of the same major"},
+		"another major version":    {func(r *transport.JoinRequest) { r.Version = "2.0.0" }, "install the same major version"},
 		"another PostgreSQL":       {func(r *transport.JoinRequest) { r.PGVersion = 16 }, "PostgreSQL 16"},
 		"another database cluster": {func(r *transport.JoinRequest) { r.SystemID = "222" }, "another database cluster"},
 		"data for an empty group":  {func(r *transport.JoinRequest) { r.Group, r.SystemID = 2, "222" }, "--adopt"},
@@ -66,7 +66,7 @@ func TestTheLeaderIsToldToTokensOnly(t *testing.T) {
 	now := time.Now()
 	s := fsm.NewState()
 	s.Tokens["good"] = fsm.Token{ID: "good", Hash: pki.HashSecret("s"), Expires: now.Add(time.Hour), Uses: 1}
-	for leader, want := range map[string]string{"": "no Raft leader", "10.0.0.1:7400": "another node leads"} {
+	for leader, want := range map[string]string{"": "no Raft leader", "10.0.0.1:7400": "another node is the Raft leader"} {
 		raft := consensus.Status{LeaderAddr: leader}
 		err := checkJoin(s, raft, transport.JoinRequest{TokenID: "good", Secret: "s"}, now, false)
 		if e, ok := errors.AsType[*transport.Error](err); !ok || e.Leader != leader || !strings.Contains(e.Message, want) {

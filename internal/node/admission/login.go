@@ -20,12 +20,12 @@ func (adm *Admitter) login(ctx context.Context, r transport.LoginRequest) (res t
 			continue
 		}
 		if time.Now().After(u.Token.Expires) {
-			return res, rpc.Refusef("the token expired at %s: make another with 'matriarch user add' on a node",
+			return res, rpc.Refusef("the login token expired at %s: create another with 'matriarch user add' on a node",
 				u.Token.Expires.Format(time.RFC3339))
 		}
 		done, err := adm.Env.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
 		if err != nil {
-			return res, fmt.Errorf("record the user's key: %w", err)
+			return res, fmt.Errorf("could not record the user's key: %w", err)
 		}
 		if !done.OK {
 			return res, rpc.Refusef("%s", wording.Refusal(done))
@@ -36,5 +36,5 @@ func (adm *Admitter) login(ctx context.Context, r transport.LoginRequest) (res t
 		}
 		return res, nil
 	}
-	return res, rpc.Refusef("this token is not a user's: one for hosts is used by 'matriarch join'")
+	return res, rpc.Refusef("this is not a login token: use a host's join token with 'matriarch join'")
 }

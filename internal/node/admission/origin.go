@@ -22,7 +22,7 @@ func (adm *Admitter) describeOrigin(r transport.JoinRequest) (any, error) {
 	s := adm.Env.State()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
 		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: " +
-			"make one with `matriarch token create` on a node")
+			"create one with `matriarch token create` on a node")
 	}
 	return s.Cluster.Origin, nil
 }
@@ -51,24 +51,24 @@ func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r tra
 	}
 	var worker citus.Topology
 	if err := json.Unmarshal(r.CitusTopology, &worker); err != nil {
-		return rpc.Refusef("read the Citus metadata of %s: %v", r.Name, err)
+		return rpc.Refusef("could not read the Citus metadata of %s: %v", r.Name, err)
 	}
 	wants, err := plan.WantAll(s)
 	if err != nil {
 		return err
 	}
 	if adm.Citus == nil {
-		return rpc.Refusef("this cluster runs without Citus, so it adopts no worker")
+		return rpc.Refusef("cannot adopt a Citus worker: this cluster runs without Citus")
 	}
 	coordinator, err := adm.Citus.Admin.Topology(ctx, wants)
 	if err != nil {
-		return rpc.Refusef("compare %s with the coordinator: %v; "+
+		return rpc.Refusef("could not compare the Citus metadata of %s with the coordinator's: %v; "+
 			"try again when 'matriarch list' shows a primary of group 0", r.Name, err)
 	}
 	g := fsm.GroupID(r.Group)
 	if err := coordinator.CheckWorker(worker, g); err != nil {
 		return rpc.Refusef("the data directory of %s does not belong to this coordinator: %v; "+
-			"it is of another cluster or another time, or shards are being moved", r.Name, err)
+			"it comes from another cluster or another point in time, or shards are being moved", r.Name, err)
 	}
 	at, err := plan.ParseAddr(r.Addresses.PG)
 	if err != nil {
@@ -76,9 +76,10 @@ func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r tra
 	}
 	for _, l := range coordinator.RestrictTo(g) {
 		if row := l.Workers[g].Addr; isServedElsewhere(ctx, row, at) {
-			return rpc.Refusef("the coordinator reaches group %d at %s, where a server answers, and %s is at %s: "+
-				"adopt that server; if it is the same one, give that address with --pg-listen, or change the row with "+
-				"citus_update_node", g, row, r.Name, at)
+			return rpc.Refusef("the coordinator's pg_dist_node lists group %d at %s, where a server is running, "+
+				"but %s is at %s: adopt the listed server; if both are the same server, "+
+				"specify the listed address with --pg-listen, or change the row with citus_update_node",
+				g, row, r.Name, at)
 		}
 	}
 	return nil

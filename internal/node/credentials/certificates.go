@@ -60,8 +60,8 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	if server.TLS {
 		cfg.Postgres, cfg.Reload = pg.Credentials, pg.Applier.Reload
 	} else {
-		e.Log.Warn("the server keeps the certificates that postgresql.parameters names: " +
-			"this server is no part of postgresql_tls until they are removed there")
+		e.Log.Warn("postgresql_tls does not apply to this server, because postgresql.parameters specifies its own " +
+			"certificates: remove those parameters to use the managed certificates")
 	}
 	m.Keeper = certificates.New(cfg)
 	admin.Certificates.Handle(e.Router, m.describeCertificates)
@@ -129,7 +129,7 @@ func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCe
 		}
 		ca.NodeLifetime = m.Env.Config.Certificates.Lifetime
 		if out.Cert, err = ca.SignArbiterCSR(csr, id, name, time.Now()); err != nil {
-			return rpc.Refusef("certificate request: %v", err)
+			return rpc.Refusef("could not sign the certificate request: %v", err)
 		}
 		out.CAs, err = m.Env.Dir.TrustedCAs()
 		return err
@@ -140,7 +140,7 @@ func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCe
 // requestCertificate asks the database nodes, one after another, to sign this arbiter's certificate request. It returns
 // the certificate and the trusted CAs.
 func (m *Manager) requestCertificate(ctx context.Context, csr []byte) (cert, cas []byte, err error) {
-	errs := []error{errors.New("no node with the CA's key answers")}
+	errs := []error{errors.New("could not reach any node that has the CA's key")}
 	for _, to := range m.Env.State().Servers() {
 		out, err := peer.IssueCertificate.Send(ctx, m.Env.Router, to, csr)
 		if err == nil {
@@ -162,7 +162,7 @@ func CheckNoSecrets(dir identity.Dir) error {
 			"remove node.arbiter from the configuration, or 'matriarch remove' the node, empty %s and join with "+
 			"--arbiter", dir.CAKeyFile(), dir)
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("look for the cluster's secrets, which an arbiter must not have: %w", err)
+		return fmt.Errorf("could not check that this arbiter has none of the cluster's secrets: %w", err)
 	}
 	return nil
 }

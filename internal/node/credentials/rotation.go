@@ -52,7 +52,7 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 	case admin.KeysCommit:
 		err = m.commitPasswords()
 	default:
-		err = fmt.Errorf("this version does not know how to %q keys: upgrade it", r.Do)
+		err = fmt.Errorf("this version of matriarch does not support the key operation %q: upgrade this node", r.Do)
 	}
 	if err != nil {
 		return admin.KeysAnswer{}, err
@@ -75,7 +75,8 @@ var validPassword = regexp.MustCompile(`^[!-~]{1,256}$`)
 func (m *Manager) stagePasswords(secrets map[string]string) error {
 	super, repl := secrets[identity.Superuser], secrets[identity.Replication]
 	if !validPassword.MatchString(super) || !validPassword.MatchString(repl) || len(secrets) != 2 {
-		return errors.New("exactly two passwords are needed, each of 1 to 256 visible ASCII characters")
+		return errors.New(
+			"exactly two passwords are required (superuser and replication), each of 1 to 256 visible ASCII characters")
 	}
 	if err := m.Env.Dir.StageSecrets(secrets); err != nil {
 		return err

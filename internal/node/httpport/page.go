@@ -32,7 +32,7 @@ func (p *Port) mountPage(s admin.Node) {
 func (p *Port) loginOnlyTLSConfig() *tls.Config {
 	getConfig := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !p.page.MayHaveLogins() {
-			return nil, errors.New("no login to the web page is expected")
+			return nil, errors.New("no login to the web page is pending or active")
 		}
 		return p.https.GetConfigForClient(hello)
 	}
@@ -44,12 +44,12 @@ func (p *Port) issueLoginLink(
 	ctx context.Context, from transport.Peer, r admin.PageRequest,
 ) (link admin.PageLink, err error) {
 	if p.page == nil {
-		return link, rpc.Refusef("api.ui is off on this node: name another node, or set it to on")
+		return link, rpc.Refusef("the web page is disabled on this node: choose another node, or set api.ui to on")
 	}
 	cfg, err := p.https.GetConfigForClient(nil)
 	if err != nil {
-		return link, rpc.Refusef("a login needs HTTPS, and this node has no certificate for it: "+
-			"name another node, or set api.cert_file (%v)", err)
+		return link, rpc.Refusef("logging in requires HTTPS, but this node has no certificate for HTTPS: "+
+			"choose another node, or set api.cert_file (%v)", err)
 	}
 	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
 	return admin.PageLink{

@@ -129,7 +129,8 @@ func apiCredentials(a config.API) (c api.Credentials, err error) {
 			return c, fmt.Errorf("api.token_file: %w", err)
 		}
 		if len(c.Token) < minTokenLength {
-			return c, fmt.Errorf("api.token_file: the token has %d characters, at least %d are needed",
+			return c, fmt.Errorf(
+				"api.token_file: the token is too short: its length is %d, the minimum is %d characters",
 				len(c.Token), minTokenLength)
 		}
 	}

@@ -73,7 +73,7 @@ func TestAPICredentials(t *testing.T) {
 	}{
 		{"both", token + "\n", "s3cret\n", api.Credentials{Token: token, User: "admin", Password: "s3cret"}, ""},
 		{"replaced", next, "other", api.Credentials{Token: next, User: "admin", Password: "other"}, ""},
-		{"a short token", "short", "other", api.Credentials{}, "at least 20"},
+		{"a short token", "short", "other", api.Credentials{}, "the minimum is 20"},
 		{"an empty token", "\n", "other", api.Credentials{}, "api.token_file: the file is empty"},
 		{"an empty password", token, "", api.Credentials{}, "api.password_file: the file is empty"},
 	} {

@@ -56,7 +56,8 @@ func (f *tlsFiles) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	cfg, expired, err := f.load()
 	bad := errors.Join(err, expired)
 	if bad != nil && (!f.isRefused || now != f.modTimes) {
-		f.log.Warn("certificate of the HTTP port refused, the previous one stays in use", "error", bad)
+		f.log.Warn("could not load the new certificate of the HTTP port; the previous certificate stays in use",
+			"error", bad)
 	}
 	f.modTimes, f.isRefused = now, bad != nil
 	switch {
@@ -75,10 +76,10 @@ func (f *tlsFiles) load() (cfg *tls.Config, expired, err error) {
 	key, err2 := account.ReadConfigured(f.pair.Key, maxSecretBytes)
 	pair, err := tls.X509KeyPair(cert, key)
 	if err = cmp.Or(err1, err2, err); err != nil {
-		return nil, nil, fmt.Errorf("load the certificate of the HTTP port: %w", err)
+		return nil, nil, fmt.Errorf("could not load the certificate of the HTTP port: %w", err)
 	}
 	if err := pki.CheckValidity(pair.Leaf, time.Now()); err != nil {
-		expired = fmt.Errorf("load the certificate of the HTTP port from %s: %w", f.pair.Cert, err)
+		expired = fmt.Errorf("could not load the certificate of the HTTP port from %s: %w", f.pair.Cert, err)
 	}
 	cfg = &tls.Config{
 		MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{pair},
@@ -88,11 +89,11 @@ func (f *tlsFiles) load() (cfg *tls.Config, expired, err error) {
 	}
 	b, err := account.ReadConfigured(f.ca, maxSecretBytes)
 	if err != nil {
-		return nil, nil, fmt.Errorf("load api.client_ca_file: %w", err)
+		return nil, nil, fmt.Errorf("could not load api.client_ca_file: %w", err)
 	}
 	cfg.ClientCAs, cfg.ClientAuth = x509.NewCertPool(), tls.VerifyClientCertIfGiven
 	if !cfg.ClientCAs.AppendCertsFromPEM(b) {
-		return nil, nil, errors.New("load api.client_ca_file: no certificate in it")
+		return nil, nil, errors.New("api.client_ca_file contains no certificate")
 	}
 	return cfg, expired, nil
 }

@@ -25,7 +25,7 @@ func (n *Arbiter) Status(context.Context) view.Status {
 	st := n.baseStatus()
 	st.Self = &view.Self{
 		Age: n.Agent.SinceLastRound(st.At), Rule: "-", Name: "arbiter", Since: startedAt,
-		Reason: "it votes for the Raft leader, and has no PostgreSQL",
+		Reason: "this node is an arbiter: it votes for the Raft leader and runs no PostgreSQL",
 		Report: agent.ArbiterReport, Processes: view.Processes{Agent: os.Getpid()},
 	}
 	return st

@@ -150,7 +150,7 @@ func (n *DatabaseNode) reinit(ctx context.Context, r agent.ReinitRequest) error 
 	}
 	if last := n.Env.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
 		return fmt.Errorf("--one-copy would delete data that may be the only intact copy: "+
-			"the last backup, of the source %s, failed: %s", src.Name, wording.Describe(last.Reason))
+			"the last backup of the source node %s failed: %s", src.Name, wording.Describe(last.Reason))
 	}
 	if err := n.Postgres.Rebuilder.CheckCloneSpace(ctx, src, r.Options()); err != nil {
 		return err

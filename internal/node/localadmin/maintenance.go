@@ -18,11 +18,11 @@ import (
 func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSet) (fsm.Result, error) {
 	s, err := n.Env.Consensus.Read(ctx)
 	if err != nil {
-		return fsm.Result{}, fmt.Errorf("read the newest state: %w", err)
+		return fsm.Result{}, fmt.Errorf("could not read the current cluster state: %w", err)
 	}
 	g := s.Groups[end.Group]
 	if g.Maintenance == nil {
-		return fsm.Result{Reason: fmt.Sprintf("group %d is not under maintenance", end.Group)}, nil
+		return fsm.Result{Reason: fmt.Sprintf("group %d is not in maintenance mode", end.Group)}, nil
 	}
 	var mu sync.Mutex
 	summaries := map[fsm.NodeID]decide.WALSummary{}

@@ -20,7 +20,8 @@ func (n *DatabaseNode) checkSlotPlugin(ctx context.Context, c fsm.Command) error
 	}
 	switch installed, err := n.Postgres.Slots.HasLibrary(ctx, primary, put.Slot.Plugin); {
 	case err != nil:
-		return rpc.Refusef("nothing was changed: could not look for output plugin %q: %v", put.Slot.Plugin, err)
+		return rpc.Refusef("nothing was changed: could not check whether output plugin %q is installed: %v",
+			put.Slot.Plugin, err)
 	case !installed:
 		return rpc.Refusef("nothing was changed: output plugin %q is not installed on %s: install its package on all "+
 			"members of group %d, or use pgoutput", put.Slot.Plugin, primary.Name, put.Group)

@@ -38,7 +38,7 @@ func (m *Member) Supersede(by fsm.Superseded) {
 		return
 	}
 	if err := by.Validate(m.Env.Self.Incarnation); err != nil {
-		m.Env.Log.Warn("ignoring an invalid claim of a newer incarnation", "error", err)
+		m.Env.Log.Warn("ignoring an invalid notice that a recovery has replaced this cluster", "error", err)
 	} else if m.superseded.CompareAndSwap(nil, &by) {
 		close(m.supersededSet)
 	}
@@ -64,7 +64,7 @@ func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 	}
 	by := *m.superseded.Load()
 	if err := e.Dir.SaveSuperseded(by); err != nil {
-		e.Log.Error("could not record that this node is superseded", "error", err)
+		e.Log.Error("could not record that a recovery has replaced this node's cluster", "error", err)
 	}
 	e.Log.Error(
 		"'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",

@@ -41,7 +41,7 @@ const (
 func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, error) {
 	p, known := pr.State().Nodes[primary]
 	if !known {
-		return decide.Probe{}, errors.New("probe the primary: it is not a node of this cluster")
+		return decide.Probe{}, errors.New("could not probe the primary: it is not a node of this cluster")
 	}
 	port := func(ctx context.Context) error { return sendSSLRequest(ctx, pr.Listen, p.Postgres) }
 	return checkPrimary(ctx, port, func(ctx context.Context) (ago time.Duration, streams bool) {
@@ -88,7 +88,8 @@ func checkPrimary(
 		return decide.Probe{Finding: finding}, nil
 	}
 	if late := time.Since(began) - probeTimeout; late > maxStall {
-		return decide.Probe{}, fmt.Errorf("probe the primary: this host stood still for %d ms and cannot tell",
+		return decide.Probe{}, fmt.Errorf(
+			"could not probe the primary: this host stalled for %d ms, so the result is unreliable",
 			late.Milliseconds())
 	}
 	isClosed := errors.Is(err, syscall.ECONNREFUSED)

@@ -37,7 +37,7 @@ func TestWitness(t *testing.T) {
 		{"silent", silent, nothing, true, "the primary's port did not respond within 500 ms", probeTimeout},
 		{"silent, but streams", silent, ago(0), false, "received a message from the primary 0 ms ago", probeTimeout},
 		{"silent, own server slow", silent, slowly(ago(0)), true, "the primary's port did not respond within 500 ms", probeTimeout},
-		{"this host stood still", stuck, nothing, false, "stood still for 200 ms", probeTimeout + 2*maxStall},
+		{"this host stood still", stuck, nothing, false, "stalled for 200 ms", probeTimeout + 2*maxStall},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

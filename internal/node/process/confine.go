@@ -17,14 +17,15 @@ import (
 // because the confinement is only a second line of defense.
 func Confine(cfg config.Config, file string, log *slog.Logger) error {
 	if err := os.MkdirAll(cfg.RaftDir, 0o700); err != nil { // Landlock rules need existing directories.
-		return fmt.Errorf("make raft_dir: %w", err)
+		return fmt.Errorf("could not create raft_dir: %w", err)
 	}
 	hasLandlock, err := account.Confine(rootPlaces(cfg, file))
 	switch {
 	case err != nil: // This happens with cgo, as under the race detector, and in restricted containers.
-		log.Warn("root's rights on files are kept", "error", err)
+		log.Warn("could not drop root's file access privileges", "error", err)
 	case !hasLandlock && os.Geteuid() == 0:
-		log.Info("this kernel has no Landlock: work on the node's own files is not restricted to their directories")
+		log.Info("this kernel does not support Landlock: the agent's file access is not restricted to the node's " +
+			"directories")
 	}
 	return nil
 }

@@ -30,8 +30,8 @@ func CheckReloadable(current config.Config, file string) error {
 func PendingRestart(current, next config.Config) (errs []error) {
 	compare := func(key string, was, is any) {
 		if was != is {
-			errs = append(errs, fmt.Errorf("%s is %v, and %v in the file: "+
-				"it changes with a stop and start of the whole node (systemctl stop matriarch)", key, was, is))
+			errs = append(errs, fmt.Errorf("cannot change %s from %v to %v by a reload: "+
+				"stop the whole node (systemctl stop matriarch) and start it again", key, was, is))
 		}
 	}
 	compare("node.arbiter", current.Node.Arbiter, next.Node.Arbiter)

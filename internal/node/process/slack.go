@@ -21,12 +21,12 @@ func SetTimerSlack() error {
 	for range 2 { // The second pass finds the threads that were created during the first.
 		tasks, err := os.ReadDir("/proc/self/task")
 		if err != nil {
-			return fmt.Errorf("list threads: %w", err)
+			return fmt.Errorf("could not list threads: %w", err)
 		}
 		for _, t := range tasks {
 			err := os.WriteFile(filepath.Join("/proc", t.Name(), "timerslack_ns"), nanoseconds, 0)
 			if err != nil && !errors.Is(err, fs.ErrNotExist) { // The thread may have exited.
-				return fmt.Errorf("set the slack of timers: %w", err)
+				return fmt.Errorf("could not set the timer slack: %w", err)
 			}
 		}
 	}

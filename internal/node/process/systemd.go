@@ -48,6 +48,6 @@ func (n Notifier) ResetWatchdog() {
 
 func (n Notifier) notify(what string) {
 	if _, err := daemon.SdNotify(false, what); err != nil {
-		n.log.Debug("could not notify systemd", "what", what, "error", err)
+		n.log.Debug("could not notify systemd", "state", what, "error", err)
 	}
 }

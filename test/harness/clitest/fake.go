@@ -201,7 +201,7 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		if text, ok := f.Journals[n.Name]; ok {
 			return rpctest.Answer(resp, map[string]string{"logs/journal.txt": text}, nil)
 		}
-		return errors.New("ask " + n.Name + " for its files: connection refused")
+		return errors.New("could not collect files from " + n.Name + ": connection refused")
 	}
 	panic("unexpected call " + m.Name)
 }
