@@ -1,5 +1,6 @@
 #!/bin/bash
-# Installs what `make rollout` needs besides the dependencies of the build: container hosts, Ansible and its linters. Debian only, as root.
+# Installs what `make rollout` needs in addition to the build dependencies: container tools, Ansible and its linters.
+# Requires Debian and root.
 set -euo pipefail
 
 packages=()

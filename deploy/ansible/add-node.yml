@@ -1,7 +1,8 @@
 ---
-# Adds hosts that are new in the inventory: ansible-playbook add-node.yml -e matriarch_new=work1-3 (several: with commas).
-# The members are only read; one of them makes the join token.
-- name: Find which host is a member
+# Adds hosts that are new in the inventory. Separate several names with commas:
+#   ansible-playbook add-node.yml -e matriarch_new=work1-3
+# Existing members are only read. One of them creates the join token.
+- name: Find the existing members
   hosts: matriarch
   become: true
   tasks:
@@ -10,28 +11,30 @@
         name: matriarch
         tasks_from: check
 
-    - name: Check the request
+    - name: Check that matriarch_new lists hosts of the inventory
       ansible.builtin.assert:
         that:
           - matriarch_new is defined
           - matriarch_new.split(',') | difference(groups['matriarch']) | length == 0
-        fail_msg: "Name hosts of the inventory with -e matriarch_new=NAME: {{ matriarch_new | default('an empty name') }} is not one."
+        fail_msg: "Specify hosts of the inventory with -e matriarch_new=NAME: {{ matriarch_new
+          | default('an empty name') }} is not in the inventory."
         quiet: true
 
-    - name: Gather the new hosts and the first member
+    - name: Group the hosts into new hosts and members
       ansible.builtin.group_by:
-        key: "matriarch_add_{{ 'new' if inventory_hostname in matriarch_new.split(',') else 'member' if matriarch_member else 'other' }}"
+        key: "matriarch_add_{{ 'new' if inventory_hostname in matriarch_new.split(',') else 'member' if matriarch_member
+          else 'other' }}"
       changed_when: false
 
-- name: Check that there is a cluster
+- name: Check that the cluster exists
   hosts: matriarch_add_new
   become: true
   gather_facts: false
   tasks:
-    - name: Check that a member was reached
+    - name: Check that a member is reachable
       ansible.builtin.assert:
         that: groups['matriarch_add_member'] | default([]) | length > 0
-        fail_msg: No member was reached. To create a cluster use site.yml.
+        fail_msg: No member of the cluster is reachable. To create a cluster, use site.yml.
         quiet: true
 
 - name: Add the new hosts

@@ -1,10 +1,11 @@
 ---
-# Three coordinators and two worker groups of two. The names are the hosts' own names: the first task of each playbook checks it.
+# Three coordinator nodes and two worker groups of two nodes each. Each inventory name must be the machine's host name;
+# every playbook checks this.
 matriarch:
   vars:
     ansible_user: admin
     ansible_become: true
-    matriarch_binary: /root/matriarch # on the machine that runs Ansible
+    matriarch_binary: /root/matriarch # on the Ansible control node
     matriarch_postgresql_version: 17
     matriarch_citus_version: "13.0"
   children:

@@ -1,6 +1,7 @@
 ---
-# New certificates for all nodes; with -e matriarch_rotate_ca=true a new CA, which signs them. Nothing is restarted. Matriarch's nodes do it
-# themselves, asked by one of them; it fails if a node does not answer, and may then be repeated.
+# Renews the certificates of all nodes. With -e matriarch_rotate_ca=true, it also replaces the CA that signs them.
+# Nothing is restarted. The command runs on one node, which contacts the others. It fails if a node is unreachable, and
+# can then be run again.
 - name: Rotate the certificates
   hosts: matriarch
   become: true
@@ -10,7 +11,7 @@
         name: matriarch
         tasks_from: check
 
-    - name: Rotate
+    - name: Renew the certificates or replace the CA
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: rotate

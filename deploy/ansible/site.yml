@@ -1,12 +1,12 @@
 ---
-# Makes every host of the inventory a node. It may be repeated: what is done stays as it is.
-- name: Make the hosts nodes of one cluster
+# Sets up every host of the inventory as a node of one cluster. The playbook is idempotent.
+- name: Set up the hosts as nodes of one cluster
   hosts: matriarch
   become: true
   roles:
     - role: matriarch
 
-- name: Restart agents whose configuration changed, one after the other
+- name: Restart the agents whose configuration changed, one at a time
   hosts: matriarch
   become: true
   gather_facts: false
@@ -17,7 +17,7 @@
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: restart
-      when: matriarch_stale | default(false)
+      when: matriarch_needs_restart | default(false)
 
 - name: Apply the cluster's settings
   hosts: matriarch

@@ -1,18 +1,19 @@
 ---
-# Ends the cluster and removes Matriarch from the hosts. Data directories, configuration and secrets stay where they are.
-- name: Ask once more
+# Stops the cluster and removes Matriarch from the hosts. Data directories, configuration files and secrets are kept.
+- name: Ask for confirmation
   hosts: matriarch
   become: true
   any_errors_fatal: true
   vars_prompt:
     - name: matriarch_confirm
-      prompt: "PostgreSQL stops on ALL hosts of this inventory and is no longer managed. Type 'uninstall' to go on"
+      prompt: "This stops PostgreSQL on ALL hosts of this inventory and leaves it unmanaged.
+        Type 'uninstall' to continue"
       private: false
   tasks:
     - name: Check the confirmation
       ansible.builtin.assert:
         that: matriarch_confirm == 'uninstall'
-        fail_msg: "Nothing was changed: type 'uninstall' to go on."
+        fail_msg: "Nothing was changed: type 'uninstall' to continue."
         quiet: true
 
     - name: Check the host

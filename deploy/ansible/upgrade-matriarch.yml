@@ -1,7 +1,8 @@
 ---
-# Replaces Matriarch on one node after the other, the Raft leader last. PostgreSQL keeps running, with the same process and the same lease.
-# It ends at the first node that does not get well; put right what is wrong and run it again: nodes that are done are passed over.
-- name: Find which host leads
+# Upgrades Matriarch on one node at a time, the Raft leader last. PostgreSQL keeps running, with the same process and
+# the same lease. The playbook stops at the first node that does not become healthy. Fix the problem and run it again:
+# upgraded nodes are skipped.
+- name: Find the Raft leader
   hosts: matriarch
   become: true
   any_errors_fatal: true
@@ -16,12 +17,13 @@
         name: matriarch
         tasks_from: healthy
 
-    - name: Sort the leader out
+    - name: Group the hosts into the Raft leader and its followers
       ansible.builtin.group_by:
-        key: "matriarch_upgrade_{{ 'leader' if (matriarch_formation.stdout | from_json).raft.leader == inventory_hostname else 'follower' }}"
+        key: "matriarch_upgrade_{{ 'leader' if (matriarch_cluster_status.stdout
+          | from_json).raft.leader == inventory_hostname else 'follower' }}"
       changed_when: false
 
-- name: Upgrade the followers, one by one
+- name: Upgrade the Raft followers, one at a time
   hosts: matriarch_upgrade_follower
   become: true
   gather_facts: false
@@ -33,7 +35,7 @@
         name: matriarch
         tasks_from: upgrade
 
-- name: Upgrade the leader
+- name: Upgrade the Raft leader
   hosts: matriarch_upgrade_leader
   become: true
   gather_facts: false

@@ -1,7 +1,7 @@
 ---
-# Installs PostgreSQL's (and Citus') newest minor version: the standbys one by one, then each primary after it has handed over. Nothing is
-# restarted that runs the newest already.
-- name: Find which host is primary
+# Installs the latest minor versions of PostgreSQL and Citus: first on the standbys, one at a time, then on each
+# primary, which is switched over before it restarts. A server that already runs the latest version is not restarted.
+- name: Find the primaries
   hosts: matriarch
   become: true
   any_errors_fatal: true
@@ -16,13 +16,13 @@
         name: matriarch
         tasks_from: healthy
 
-    - name: Sort primaries and standbys
+    - name: Group the hosts into primaries and standbys
       ansible.builtin.group_by:
         key: "matriarch_minor_{{ 'none' if not matriarch_server else 'primary' if inventory_hostname in
-          ((matriarch_formation.stdout | from_json).groups | map(attribute='primary') | list) else 'standby' }}"
+          ((matriarch_cluster_status.stdout | from_json).groups | map(attribute='primary') | list) else 'standby' }}"
       changed_when: false
 
-- name: Upgrade the standbys, one by one
+- name: Upgrade the standbys, one at a time
   hosts: matriarch_minor_standby
   become: true
   gather_facts: false
@@ -34,7 +34,7 @@
         name: matriarch
         tasks_from: minor
 
-- name: Hand over, then upgrade the former primaries, one by one
+- name: Switch over and upgrade the primaries, one at a time
   hosts: matriarch_minor_primary
   become: true
   gather_facts: false

@@ -1,44 +1,49 @@
 #!/bin/bash
-# Keeps WAL and base backups by Barman (https://pgbarman.org), on a host of its own. Needs barman-cli and jq here. All backups are full ones.
-# Tried with Barman 3.4 of Debian 12 and backup_method = postgres.
+# Stores WAL and base backups with Barman (https://pgbarman.org) on a separate host. All backups are full backups. The
+# database hosts need barman-cli and jq. Tested with Barman 3.4 on Debian 12 and backup_method = postgres.
 #
-# On Barman's host each group is a server with the name that Matriarch gives it, with
+# On the Barman host, configure each group as a server with the name that Matriarch gives the group, and with:
 #   archiver = on
-#   conninfo = host=db-1,db-2 target_session_attrs=read-write ...    the primary, wherever it is; streaming_conninfo alike
-# PostgreSQL's account here and Barman's account there log in to each other by ssh, without a password.
+#   conninfo = host=db-1,db-2 target_session_attrs=read-write ...
+# This conninfo finds the current primary. Set streaming_conninfo in the same way. The postgres account on the database
+# hosts and the barman account on the Barman host need passwordless SSH access to each other.
 set -euo pipefail
 
-readonly host=${BARMAN_HOST:-backup} # of Barman
-readonly here=${BARMAN_CLIENT:-$(hostname -f)} # as Barman reaches it
+readonly host=${BARMAN_HOST:-backup} # the Barman host
+readonly client=${BARMAN_CLIENT:-$(hostname -f)} # the name by which Barman reaches this host
 readonly name=$MATRIARCH_NAME
 readonly missing=44 differs=45 checksums=46
 
-fault() { echo "$*" >&2; exit 1; }
+die() { echo "$*" >&2; exit 1; }
 
 remote() { ssh -o BatchMode=yes "barman@$host" "$@"; }
 
-# Prints what Barman knows of each whole backup, a line each.
-described() {
-  remote "ids=\$(barman list-backups --minimal $name) || exit; for id in \$ids; do barman -f json show-backup $name \$id && echo || exit; done" |
+# Prints Barman's description of each complete backup, one JSON object per line.
+describe_backups() {
+  remote "ids=\$(barman list-backups --minimal $name) || exit;" \
+    "for id in \$ids; do barman -f json show-backup $name \$id && echo || exit; done" |
     jq -c '.[] | select(.status == "DONE" or .status == "WAITING_FOR_WALS")' | sort
 }
 
-# Prints a setting of the group on Barman's host, quoted for the shell there.
+# Prints one of the group's Barman settings, quoted for the remote shell.
 setting() { remote barman -f json show-servers "$name" | jq -er ".[].$1 | @sh"; }
 
-# Barman takes a disk that is not mounted for one without files, so prepare leaves a mark there.
+# Barman cannot distinguish an unmounted disk from an empty one, so prepare creates a marker file.
 prepare() {
   local dir
   dir=$(setting backup_directory)
   remote "mkdir -p $dir && touch $dir/matriarch"
 }
 
-ready() { remote "test -e $(setting backup_directory)/matriarch" || fault "Barman's folder of $name is not the one that was prepared: is it mounted?"; }
+check_repository() {
+  remote "test -e $(setting backup_directory)/matriarch" ||
+    die "could not find the marker file in Barman's directory for $name: check that the directory is mounted"
+}
 
 push() { # NAME PATH
   local status=0
-  [ "${2##*/}" = "$1" ] || fault "Barman stores a file under the name that it has: $2"
-  # Barman takes what has other content, too, and puts it aside later.
+  [ "${2##*/}" = "$1" ] || die "cannot archive $2 as $1: Barman stores a file under its own name"
+  # Barman accepts a duplicate with different content and only later moves it away, so compare the files first.
   stored=$(mktemp)
   trap 'rm -f "$stored"' EXIT
   (get "$1" "$stored") || status=$?
@@ -50,86 +55,92 @@ push() { # NAME PATH
 }
 
 get() { # NAME PATH
-  local why
-  if why=$(remote barman get-wal "$name" "$1" 2>&1 >"$2"); then return; fi
-  [[ $why == *'not found in server'* ]] || fault "$why"
-  ready
+  local message
+  if message=$(remote barman get-wal "$name" "$1" 2>&1 >"$2"); then return; fi
+  [[ $message == *'not found in server'* ]] || die "$message"
+  check_repository
   exit $missing
 }
 
 create() { # full|incremental
-  remote barman switch-wal --force --archive "$name" >&2 # without one WAL file it makes no first backup
+  remote barman switch-wal --force --archive "$name" >&2 # Barman needs one archived WAL file before the first backup.
   output=$(mktemp)
   trap 'rm -f "$output"' EXIT
   # Only backup_method = postgres verifies checksums: Barman then repeats the messages of pg_basebackup.
   if ! remote LC_ALL=C barman backup --wait --immediate-checkpoint "$name" 2>&1 | tee "$output" >&2; then
     grep -q 'checksum error occurred' "$output" || exit 1
-    grep -m 5 'WARNING: .*checksum' "$output" >&2 || true # Matriarch shows the last lines, and these name the files.
+    grep -m 5 'WARNING: .*checksum' "$output" >&2 || true # Matriarch shows the last lines, so list the files last.
     exit $checksums
   fi
 }
 
 # Barman's own retention_policy must be unset: it would count backups that cannot be restored.
 expire() { # LABEL
-  ready
+  check_repository
   remote barman delete "$name" "$1" >&2
 }
 
 list() {
-  ready
-  described | jq -c '.base_backup_information as $b | {label: .backup_id, full: true, began: ($b.begin_time | sub(" "; "T")), ended: ($b.end_time | sub(" "; "T")),
-    start: $b.begin_lsn, stop: $b.end_lsn, timeline: $b.timeline, size: $b.disk_usage_bytes, stored: $b.disk_usage_bytes}'
+  check_repository
+  describe_backups | jq -c '.base_backup_information as $b | {label: .backup_id, full: true,
+    began: ($b.begin_time | sub(" "; "T")), ended: ($b.end_time | sub(" "; "T")),
+    start: $b.begin_lsn, stop: $b.end_lsn, timeline: $b.timeline,
+    size: $b.disk_usage_bytes, stored: $b.disk_usage_bytes}'
 }
 
-# By the files: Barman's catalog lacks those that have just come, and still has those that were deleted. They move from the first folder to the second.
+# Lists the files, because Barman's catalog omits segments that have just arrived and still includes deleted ones.
+# Segments move from the first directory to the second, so the directories are read in that order.
 segments() {
-  ready
-  remote "find $(setting incoming_wals_directory) $(setting wals_directory) -ignore_readdir_race -type f" | sed -n 's/.*\/\([0-9A-F]\{24\}\)$/\1/p'
+  check_repository
+  remote "find $(setting incoming_wals_directory) $(setting wals_directory) -ignore_readdir_race -type f" |
+    sed -n 's/.*\/\([0-9A-F]\{24\}\)$/\1/p'
 }
 
 verify() {
-  local id why wals
-  ready
-  # Barman keeps no checksums of WAL, but its catalog has the sizes.
+  local id message wals
+  check_repository
+  # Barman stores no checksums of WAL files, but its catalog has their sizes.
   wals=$(setting wals_directory)
   remote "cat $wals/xlog.db && find $wals -type f -printf '%f %s\n'" |
-    awk 'NF > 2 { size[$1] = $2 } NF == 2 && $1 in size && size[$1] != $2 { print $1 " has " $2 " bytes instead of " size[$1] }'
+    awk 'NF > 2 { size[$1] = $2 }
+      NF == 2 && $1 in size && size[$1] != $2 { print $1 " has " $2 " bytes instead of " size[$1] }'
   while read -r id; do
-    why=$(remote barman verify-backup "$name" "$id" 2>&1) || echo "backup $id: $(grep ERROR <<<"$why" | tr '\n' ' ')"
-  done < <(described | jq -r .backup_id)
+    message=$(remote barman verify-backup "$name" "$id" 2>&1) || echo "backup $id: $(grep ERROR <<<"$message" | tr '\n' ' ')"
+  done < <(describe_backups | jq -r .backup_id)
 }
 
-empty() { # DIR: makes it; it has to have nothing in it
+create_empty_dir() { # DIR
   mkdir -p "$1"
   chmod 700 "$1"
-  [ -z "$(ls -A "$1")" ] || fault "$1 is not empty"
+  [ -z "$(ls -A "$1")" ] || die "$1 is not empty"
 }
 
 tablespaces() { # LABEL
   local backup
-  backup=$(described | jq -c --arg id "$1" 'select(.backup_id == $id)')
-  [ -n "$backup" ] || fault "there is no backup $1"
+  backup=$(describe_backups | jq -c --arg id "$1" 'select(.backup_id == $id)')
+  [ -n "$backup" ] || die "backup $1 does not exist"
   jq -r '.tablespaces[]? | "\(.oid)=\(.location)"' <<<"$backup"
 }
 
 restore() { # LABEL DIR
   local backup spaces=() oid space path file
-  backup=$(described | jq -c --arg id "$1" 'select(.backup_id == $id)')
-  [ -n "$backup" ] || fault "there is no backup $1"
-  empty "$2"
+  backup=$(describe_backups | jq -c --arg id "$1" 'select(.backup_id == $id)')
+  [ -n "$backup" ] || die "backup $1 does not exist"
+  create_empty_dir "$2"
   while IFS=$'\t' read -r oid space path; do
     path=$(sed -n "s/^$oid=//p" <<<"$MATRIARCH_TABLESPACES" | grep . || echo "$path")
-    empty "$path"
+    create_empty_dir "$path"
     spaces+=(--tablespace "$(printf %q "$space:$path")")
   done < <(jq -r '.tablespaces[]? | [.oid, .name, .location] | @tsv' <<<"$backup")
-  remote barman recover --remote-ssh-command "'ssh postgres@$here'" "${spaces[@]}" "$name" "$1" "$(printf %q "$2")" >&2
-  # Matriarch has its own settings, and fetches the WAL that it needs.
+  remote barman recover --remote-ssh-command "'ssh postgres@$client'" "${spaces[@]}" \
+    "$name" "$1" "$(printf %q "$2")" >&2
+  # Undo Barman's configuration changes and remove the WAL. Matriarch writes its own settings and fetches WAL itself.
   for file in "$2"/*.origin; do
     [ ! -e "$file" ] || mv "$file" "${file%.origin}"
   done
   find "$2/pg_wal" -type f -delete
   if [ -n "$MATRIARCH_WAL_DIR" ]; then
-    empty "$MATRIARCH_WAL_DIR"
+    create_empty_dir "$MATRIARCH_WAL_DIR"
     rm -r "$2/pg_wal"
     ln -s "$MATRIARCH_WAL_DIR" "$2/pg_wal"
   fi
@@ -137,6 +148,6 @@ restore() { # LABEL DIR
 
 case ${1:-} in
   prepare | push | get | create | expire | list | segments | verify | tablespaces | restore) "$@" ;;
-  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | expire LABEL |" \
+  *) die "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | expire LABEL |" \
     "list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
 esac

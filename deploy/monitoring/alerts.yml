@@ -1,6 +1,8 @@
-# Alerts of Matriarch for Prometheus. The job that scrapes the nodes' /metrics is called "matriarch". README.md tells how to use this file.
-# Code, grade, next step and runbook are those that 'matriarch status' shows. The grades down and risk page; a note makes a ticket.
-# The links lead to the Raft leader, since the node that an alert is about may be down.
+# Prometheus alerting rules for Matriarch. The job that scrapes the nodes' /metrics must be named "matriarch". See
+# README.md for how to use this file.
+# The code, grade, next step and runbook of each alert match those in 'matriarch status'. The grades "down" and "risk"
+# have the severity "page", and the grade "note" has the severity "ticket".
+# The links point to the Raft leader, because the affected node may be down.
 groups:
   - name: matriarch
     rules:
@@ -9,28 +11,34 @@ groups:
         for: 1m
         labels: { severity: page, code: node-silent, grade: risk }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Its HTTP port has not answered for a minute. The host, the agent or the network is down."
+          summary: "{{ $labels.instance }} is not responding"
+          description: "The node's HTTP port has not responded for a minute. The host,
+            the agent or the network is down."
           next: "on {{ $labels.instance }}: systemctl status matriarch"
           runbook: matriarch runbook node-down
-          page: '{{ with printf `matriarch_member_silent_seconds and on (scope, member) label_replace(last_over_time(matriarch_raft_term{instance=%q}[1d]), "member", "$1", "name", "(.*)")` $labels.instance | query }}http://{{ first . | label "instance" }}/ui/{{ with first . | label "group" }}group/{{ . }}{{ end }}{{ else }}/ui/{{ end }}'
+          page: '{{ with printf `matriarch_member_silent_seconds and on (scope,
+            member) label_replace(last_over_time(matriarch_raft_term{instance=%q}[1d]), "member", "$1", "name",
+            "(.*)")` $labels.instance | query }}http://{{ first . | label "instance" }}/ui/{{ with first .
+            | label "group" }}group/{{ . }}{{ end }}{{ else }}/ui/{{ end }}'
       - alert: MatriarchNodeSilent
         expr: matriarch_member_silent_seconds > 10
         for: 10s
         labels: { severity: page, code: node-silent, grade: risk }
         annotations:
-          summary: "{{ $labels.member }} is silent"
-          description: "Its keepalives do not reach the Raft leader."
+          summary: "Node {{ $labels.member }} is not sending keepalives"
+          description: "The Raft leader has received no keepalive from the node for more than 10 seconds."
           next: "on {{ $labels.member }}: systemctl status matriarch"
           runbook: matriarch runbook node-down
-          page: &group_page '{{ with printf "topk(1, matriarch_raft_leader{scope=%q})" $labels.scope | query }}http://{{ first . | label "instance" }}{{ end }}/ui/{{ with $labels.group }}group/{{ . }}{{ end }}'
+          page: &group_page '{{ with printf "topk(1, matriarch_raft_leader{scope=%q})" $labels.scope
+            | query }}http://{{ first . | label "instance" }}{{ end }}/ui/{{ with $labels.group }}group/{{ .
+            }}{{ end }}'
       - alert: MatriarchNoLeader
         expr: sum by (scope) (matriarch_raft_leader) == 0
         for: 15s
         labels: { severity: page, code: no-leader, grade: down }
         annotations:
           summary: "{{ $labels.scope }} has no Raft leader"
-          description: "Nothing can change, and primaries stop at the end of their leases."
+          description: "The cluster state cannot change, and primaries stop when their leases expire."
           next: "start the voters that are down, or repair the network between them"
           runbook: matriarch runbook lost-majority
           page: *group_page
@@ -39,8 +47,8 @@ groups:
         for: 30s
         labels: { severity: page, code: no-primary, grade: down }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} takes no writes"
-          description: "It has no primary, or its primary has not opened yet."
+          summary: "Group {{ $labels.group }} of {{ $labels.scope }} is not accepting writes"
+          description: "The group has no primary, or its primary is not accepting clients yet."
           next: "if this persists: matriarch explain --group {{ $labels.group }}"
           runbook: matriarch runbook no-primary
           page: *group_page
@@ -49,8 +57,8 @@ groups:
         for: 15s
         labels: { severity: page, code: commits-wait, grade: down }
         annotations:
-          summary: "Commits of group {{ $labels.group }} wait for a standby"
-          description: "The group is strict, and too few of its standbys stream."
+          summary: "Commits in group {{ $labels.group }} are waiting for a synchronous standby"
+          description: "The group is in strict synchronous mode, and too few of its standbys are streaming."
           next: "bring a standby back, or: matriarch config set --group {{ $labels.group }} strict=false"
           runbook: matriarch runbook commits-wait
           page: *group_page
@@ -59,7 +67,7 @@ groups:
         labels: { severity: ticket, code: primary-changed, grade: note }
         annotations:
           summary: "Group {{ $labels.group }} of {{ $labels.scope }} has a new primary"
-          description: "A switchover, a failover or a restart: the history says which."
+          description: "A switchover, a failover or a restart took place. 'matriarch history' shows which."
           next: "find the cause: matriarch history --group {{ $labels.group }}"
           runbook: matriarch runbook after-failover
           page: *group_page
@@ -67,8 +75,8 @@ groups:
         expr: max by (scope, group, member) (matriarch_problem{code="primary-flaps"}) == 1
         labels: { severity: page, code: primary-flaps, grade: risk }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} loses its primary again and again"
-          description: "It did so more than four times in the last hour."
+          summary: "Group {{ $labels.group }} of {{ $labels.scope }} repeatedly loses its primary"
+          description: "The group lost its primary more than four times in the last hour."
           next: "find the cause: matriarch history --group {{ $labels.group }}"
           runbook: matriarch runbook after-failover
           page: *group_page
@@ -76,8 +84,9 @@ groups:
         expr: max by (scope, group, member) (matriarch_problem{code="slot-unsafe"}) == 1
         labels: { severity: page, code: slot-unsafe, grade: risk }
         annotations:
-          summary: "A logical slot of group {{ $labels.group }} of {{ $labels.scope }} is unsafe"
-          description: "Its consumer may have skipped changes after a failover. matriarch slots list names the slot."
+          summary: "A logical replication slot of group {{ $labels.group }} of {{ $labels.scope }} is unsafe"
+          description: "The slot's consumer may have skipped changes after a failover.
+            'matriarch slots list' shows the slot."
           next: "resynchronize the consumer: matriarch runbook unsafe-slot"
           runbook: matriarch runbook unsafe-slot
           page: *group_page
@@ -86,28 +95,33 @@ groups:
         for: 1m
         labels: { severity: page, code: degraded, grade: risk }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} is degraded"
-          description: "Commits wait for fewer standbys than they should: the loss of the primary's disk may lose them."
+          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has too few synchronous standbys"
+          description: "Commits wait for fewer standbys than configured. If the primary's disk fails,
+            commits may be lost."
           next: "bring the standbys back: matriarch list --group {{ $labels.group }}"
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchNotStreaming
-        expr: patroni_replica == 1 and on (scope, name) patroni_postgres_streaming == 0 unless on (scope, name) patroni_postgres_in_archive_recovery == 1
+        expr: patroni_replica == 1 and on (scope, name) patroni_postgres_streaming == 0 unless on (scope,
+          name) patroni_postgres_in_archive_recovery == 1
         for: 2m
         labels: { severity: page, code: not-streaming, grade: risk }
         annotations:
-          summary: "{{ $labels.name }} does not stream"
-          description: "The standby runs, but receives no WAL."
+          summary: "Standby {{ $labels.name }} is not streaming"
+          description: "The standby is running but is not receiving WAL."
           next: "matriarch explain {{ $labels.name }}"
           runbook: matriarch runbook node-does-not-stream
-          page: &node_page '{{ with printf "matriarch_member_silent_seconds{scope=%q,member=%q}" $labels.scope $labels.name | query }}http://{{ first . | label "instance" }}/ui/{{ with first . | label "group" }}group/{{ . }}{{ end }}{{ else }}{{ with $labels.instance }}http://{{ . }}{{ end }}/ui/{{ end }}'
+          page: &node_page '{{ with printf "matriarch_member_silent_seconds{scope=%q,member=%q}" $labels.scope
+            $labels.name | query }}http://{{ first . | label "instance" }}/ui/{{ with first .
+            | label "group" }}group/{{ . }}{{ end }}{{ else }}{{ with $labels.instance }}http://{{ .
+            }}{{ end }}/ui/{{ end }}'
       - alert: MatriarchServerDown
         expr: patroni_postgres_running == 0
         for: 2m
         labels: { severity: page, code: not-streaming, grade: risk }
         annotations:
-          summary: "PostgreSQL does not run on {{ $labels.name }}"
-          description: "The agent answers, but its server is stopped or refuses connections."
+          summary: "PostgreSQL is not running on {{ $labels.name }}"
+          description: "The agent is responding, but PostgreSQL is stopped or refuses connections."
           next: "matriarch explain {{ $labels.name }}"
           runbook: matriarch runbook node-does-not-stream
           page: *node_page
@@ -116,8 +130,8 @@ groups:
         for: 5m
         labels: { severity: ticket, code: standby-lags, grade: note }
         annotations:
-          summary: "{{ $labels.member }} is {{ $value | humanize1024 }}B behind"
-          description: "If the other standbys fail, commits wait for it or exist only on the primary."
+          summary: "Standby {{ $labels.member }} lags by {{ $value | humanize1024 }}B of WAL"
+          description: "If the other standbys fail, commits will wait for this standby or exist only on the primary."
           next: "on {{ $labels.member }}: matriarch doctor"
           runbook: matriarch runbook standby-lags
           page: *group_page
@@ -127,16 +141,18 @@ groups:
         labels: { severity: page, code: slow-raft, grade: risk }
         annotations:
           summary: "Raft commits take {{ $value | humanizeDuration }}"
-          description: "When they take as long as a lease, every primary stops."
+          description: "If Raft commits take as long as the lease TTL, leases expire and every primary stops."
           next: "on each voter: matriarch doctor"
           runbook: matriarch runbook slow-disk
           page: *group_page
       - alert: MatriarchLeaseShort
-        expr: patroni_primary == 1 and on (scope, name) min_over_time((matriarch_lease_remaining_seconds > 0)[1m:5s]) < 0.45 * max_over_time(matriarch_lease_remaining_seconds[1m])
+        expr: patroni_primary == 1 and on (scope, name) min_over_time((matriarch_lease_remaining_seconds > 0)[1m:5s])
+          < 0.45 * max_over_time(matriarch_lease_remaining_seconds[1m])
         labels: { severity: page, code: lease-late, grade: risk }
         annotations:
-          summary: "The lease of {{ $labels.name }} is renewed late"
-          description: "In the last minute more than half of it went by without a renewal: at its end the primary is stopped."
+          summary: "The lease of primary {{ $labels.name }} is being renewed late"
+          description: "In the last minute, more than half of the lease TTL passed without a renewal.
+            The primary is stopped if its lease expires."
           next: "on {{ $labels.name }} and on each voter: matriarch doctor"
           runbook: matriarch runbook slow-disk
           page: *node_page
@@ -155,8 +171,9 @@ groups:
         for: 1h
         labels: { severity: ticket, code: certificate-expires, grade: note }
         annotations:
-          summary: "The certificate {{ $labels.certificate }} of {{ $labels.name }} expires in {{ $value | humanizeDuration }}"
-          description: "When it expires, the other nodes refuse it."
+          summary: "The certificate {{ $labels.certificate }} of {{ $labels.name }} expires in
+            {{ $value | humanizeDuration }}"
+          description: "After the certificate expires, the other nodes will reject it."
           next: "matriarch certificates show"
           runbook: matriarch runbook certificate-expires
           page: *node_page
@@ -166,17 +183,18 @@ groups:
         labels: { severity: ticket, code: paused, grade: note }
         annotations:
           summary: "automatic_failover of group {{ $labels.group }} of {{ $labels.scope }} has been off for an hour"
-          description: "If the primary fails, Matriarch promotes no other member."
+          description: "If the primary fails, Matriarch will not promote a standby."
           next: "matriarch config set --group {{ $labels.group }} automatic_failover=true"
           runbook: matriarch runbook paused
           page: *group_page
       - alert: MatriarchMaintenanceForgotten
-        expr: matriarch_group_maintenance_until_timestamp_seconds > 0 and matriarch_group_maintenance_until_timestamp_seconds < time()
+        expr: matriarch_group_maintenance_until_timestamp_seconds > 0
+          and matriarch_group_maintenance_until_timestamp_seconds < time()
         for: 1m
         labels: { severity: ticket, code: maintenance-overdue, grade: note }
         annotations:
-          summary: "The maintenance of group {{ $labels.group }} of {{ $labels.scope }} should have ended"
-          description: "Matriarch leaves PostgreSQL alone and does not fail over."
+          summary: "Group {{ $labels.group }} of {{ $labels.scope }} is still in maintenance mode after the planned end"
+          description: "In maintenance mode, Matriarch does not manage PostgreSQL and does not fail over."
           next: "if the work is done: matriarch maintenance end --group {{ $labels.group }}"
           runbook: matriarch runbook maintenance
           page: *group_page
@@ -194,7 +212,7 @@ groups:
         labels: { severity: page, code: archive-gap, grade: risk }
         annotations:
           summary: "WAL of group {{ $labels.group }} of {{ $labels.scope }} is missing from the archive"
-          description: "No restore gets past the gap. matriarch backup list names the segments."
+          description: "A restore cannot replay WAL past the gap. 'matriarch backup list' shows the missing segments."
           next: "copy the missing WAL into the archive, or: matriarch backup create --group {{ $labels.group }} --full"
           runbook: matriarch runbook no-backup
           page: *group_page
@@ -204,7 +222,7 @@ groups:
         labels: { severity: page, code: repository-unusable, grade: risk }
         annotations:
           summary: "A backup repository of group {{ $labels.group }} of {{ $labels.scope }} cannot be used"
-          description: "No backup in that repository can be restored. matriarch backup list shows why."
+          description: "No backup in that repository can be restored. 'matriarch backup list' shows why."
           next: "repair the mount or the configuration, then: matriarch backup verify --group {{ $labels.group }}"
           runbook: matriarch runbook archive-behind
           page: *group_page
@@ -213,8 +231,10 @@ groups:
         labels: { severity: page, code: checksum-errors, grade: risk }
         annotations:
           summary: "A backup of group {{ $labels.group }} of {{ $labels.scope }} found pages with wrong checksums"
-          description: "The data of the node that made the backup is damaged. matriarch status names the files."
-          next: "switch over from {{ $labels.member }}, then: matriarch backup create --group {{ $labels.group }} --full"
+          description: "Data is damaged on the node from which the backup was taken.
+            'matriarch status' lists the files."
+          next: "switch over from {{ $labels.member }}, then:
+            matriarch backup create --group {{ $labels.group }} --full"
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchNoBackup
@@ -223,7 +243,7 @@ groups:
         labels: { severity: ticket, code: no-backup, grade: note }
         annotations:
           summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no usable backup"
-          description: "There has never been one, or WAL is missing since the last. See matriarch backup list."
+          description: "No backup was ever taken, or WAL is missing since the last backup. See 'matriarch backup list'."
           next: "matriarch backup create --group {{ $labels.group }}"
           runbook: matriarch runbook no-backup
           page: *group_page
@@ -232,8 +252,8 @@ groups:
         for: 1h
         labels: { severity: ticket, code: no-backup, grade: note }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no backup of the last 36 hours"
-          description: "A restore would take long. See matriarch backup list."
+          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no backup from the last 36 hours"
+          description: "A restore would have more WAL to replay and take longer. See 'matriarch backup list'."
           next: "matriarch backup create --group {{ $labels.group }}"
           runbook: matriarch runbook no-backup
           page: *group_page
@@ -242,7 +262,7 @@ groups:
         labels: { severity: ticket, code: backup-failed, grade: note }
         annotations:
           summary: "The last backup of group {{ $labels.group }} of {{ $labels.scope }} failed"
-          description: "Another one begins a quarter of an hour later. matriarch backup list says why it failed."
+          description: "The backup is retried after 15 minutes. 'matriarch backup list' shows why it failed."
           next: "fix the cause, then: matriarch backup create --group {{ $labels.group }}"
           runbook: matriarch runbook no-backup
           page: *group_page
@@ -251,7 +271,7 @@ groups:
         labels: { severity: ticket, code: restore-test-failed, grade: note }
         annotations:
           summary: "The last restore test of group {{ $labels.group }} of {{ $labels.scope }} failed"
-          description: "Its backups may be of no use. matriarch backup list says why it failed."
+          description: "The group's backups may not be restorable. 'matriarch backup list' shows why the test failed."
           next: "matriarch backup verify --group {{ $labels.group }}"
           runbook: matriarch runbook no-backup
           page: *group_page
@@ -260,8 +280,8 @@ groups:
         for: 1d
         labels: { severity: ticket, code: set-aside, grade: note }
         annotations:
-          summary: "{{ $labels.name }} has set data aside"
-          description: "It takes disk space, and may hold commits that the group does not have."
+          summary: "{{ $labels.name }} still stores old data that was set aside instead of deleted"
+          description: "The old data uses disk space, and may contain commits that the current primary does not have."
           next: "inspect the data, then delete it: matriarch status {{ $labels.name }}"
           runbook: matriarch runbook set-aside
           page: *node_page
@@ -270,8 +290,9 @@ groups:
         for: 1d
         labels: { severity: ticket, code: weak-fence, grade: note }
         annotations:
-          summary: "{{ $labels.name }} has a weak fence"
-          description: "Matriarch did not start its PostgreSQL."
+          summary: "Fencing of PostgreSQL on {{ $labels.name }} is weaker than normal"
+          description: "Matriarch did not start this PostgreSQL server.
+            Full fencing applies after Matriarch restarts it."
           next: "matriarch restart --node {{ $labels.name }}"
           runbook: matriarch runbook weak-fence
           page: *node_page
@@ -281,7 +302,7 @@ groups:
         labels: { severity: ticket, code: restart-pending, grade: note }
         annotations:
           summary: "{{ $labels.name }} needs a restart of PostgreSQL"
-          description: "A changed setting is not in force."
+          description: "A changed parameter takes effect only after a restart."
           next: "matriarch restart --group G --pending"
           runbook: matriarch runbook restart-pending
           page: *node_page
@@ -290,8 +311,8 @@ groups:
         for: 30s
         labels: { severity: page, code: no-primary, grade: down }
         annotations:
-          summary: "{{ $value }} clients wait at the proxy of {{ $labels.name }}"
-          description: "No server with the role that they need is open."
+          summary: "Clients waiting at the proxy of {{ $labels.name }}: {{ $value }}"
+          description: "No server with the requested role (primary or standby) is accepting connections."
           next: "if this persists: matriarch explain --group G"
           runbook: matriarch runbook no-primary
           page: *node_page
@@ -300,8 +321,9 @@ groups:
         for: 10s
         labels: { severity: page, code: primary-silent, grade: down }
         annotations:
-          summary: "{{ $labels.member }} is silent, and it is the primary of group {{ $labels.group }} of {{ $labels.scope }}"
-          description: "The group may take no writes."
+          summary: "{{ $labels.member }}, the primary of group {{ $labels.group }} of {{ $labels.scope }},
+            is not sending keepalives"
+          description: "The group may not be accepting writes."
           next: "check the host of {{ $labels.member }}"
           runbook: matriarch runbook node-down
           page: *group_page
@@ -310,8 +332,8 @@ groups:
         for: 15s
         labels: { severity: page, code: primary-unhealthy, grade: down }
         annotations:
-          summary: "{{ $labels.member }} is unhealthy, and it is the primary of group {{ $labels.group }} of {{ $labels.scope }}"
-          description: "The group may take no writes, and no standby has taken over."
+          summary: "{{ $labels.member }}, the primary of group {{ $labels.group }} of {{ $labels.scope }}, is unhealthy"
+          description: "The group may not be accepting writes, and no standby has been promoted."
           next: "repair the host: matriarch status {{ $labels.member }}"
           runbook: matriarch runbook unhealthy-host
           page: *group_page
@@ -321,7 +343,7 @@ groups:
         labels: { severity: page, code: node-unhealthy, grade: risk }
         annotations:
           summary: "{{ $labels.member }} is unhealthy"
-          description: "PostgreSQL or its disk does not work."
+          description: "PostgreSQL or its disk is not working on this node."
           next: "repair the host: matriarch status {{ $labels.member }}"
           runbook: matriarch runbook unhealthy-host
           page: *group_page
@@ -330,8 +352,9 @@ groups:
         for: 5m
         labels: { severity: page, code: primary-stopped, grade: down }
         annotations:
-          summary: "PostgreSQL is stopped on {{ $labels.member }}, the primary of group {{ $labels.group }} of {{ $labels.scope }}"
-          description: "The group is under maintenance, so Matriarch does not start it."
+          summary: "PostgreSQL is stopped on {{ $labels.member }},
+            the primary of group {{ $labels.group }} of {{ $labels.scope }}"
+          description: "The group is in maintenance mode, so Matriarch does not start PostgreSQL."
           next: "start PostgreSQL, or: matriarch maintenance end --group {{ $labels.group }}"
           runbook: matriarch runbook maintenance
           page: *group_page
@@ -340,9 +363,11 @@ groups:
         for: 10s
         labels: { severity: page, code: two-primaries, grade: down }
         annotations:
-          summary: "{{ $labels.member }} was made writable by hand, beside the primary of group {{ $labels.group }} of {{ $labels.scope }}"
-          description: "The writes of one of them will be lost."
-          next: "stop one server, and name the other: matriarch maintenance end --group {{ $labels.group }} --primary NODE"
+          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has two primaries: {{ $labels.member }} was
+            manually made writable"
+          description: "The writes on one of the two servers will be lost."
+          next: "stop one server, and name the other:
+            matriarch maintenance end --group {{ $labels.group }} --primary NODE"
           runbook: matriarch runbook maintenance
           page: *group_page
       - alert: MatriarchUnfenced
@@ -350,8 +375,8 @@ groups:
         for: 10s
         labels: { severity: page, code: unfenced, grade: risk }
         annotations:
-          summary: "The former primary may still run on {{ $labels.member }}"
-          description: "It may take writes that will be lost."
+          summary: "The former primary may still be running on {{ $labels.member }}"
+          description: "The former primary may accept writes that will be lost."
           next: "start matriarch on {{ $labels.member }}, or stop PostgreSQL there"
           runbook: matriarch runbook weak-fence
           page: *group_page
@@ -361,7 +386,7 @@ groups:
         labels: { severity: page, code: arbiter-leads, grade: risk }
         annotations:
           summary: "The arbiter {{ $labels.member }} is the Raft leader"
-          description: "No group can elect a primary."
+          description: "No group can elect a primary while an arbiter is the Raft leader."
           next: "start the voters that have a database"
           runbook: matriarch runbook lost-majority
           page: *group_page
@@ -371,7 +396,7 @@ groups:
         labels: { severity: page, code: superseded, grade: down }
         annotations:
           summary: "Nodes of {{ $labels.scope }} belong to a cluster that a recovery has replaced"
-          description: "They run no PostgreSQL until they have joined again."
+          description: "These nodes do not run PostgreSQL until they have joined again."
           next: "join the node to the new cluster with the command in: matriarch status"
           runbook: matriarch runbook lost-majority
           page: *group_page
@@ -380,8 +405,8 @@ groups:
         for: 5m
         labels: { severity: page, code: sync-unknown, grade: risk }
         annotations:
-          summary: "The synchronous set of group {{ $labels.group }} of {{ $labels.scope }} is unknown"
-          description: "A failover would need every member."
+          summary: "The synchronous standbys of group {{ $labels.group }} of {{ $labels.scope }} are unknown"
+          description: "A failover would require every member of the group to be reachable."
           next: "if this persists: matriarch explain --group {{ $labels.group }}"
           runbook: matriarch runbook lost-majority
           page: *group_page
@@ -409,7 +434,7 @@ groups:
         expr: max by (scope, group, member) (matriarch_problem{code="proxy-exposes-trust"}) == 1
         labels: { severity: page, code: proxy-exposes-trust, grade: risk }
         annotations:
-          summary: "A proxy exposes a trust line of {{ $labels.member }} in {{ $labels.scope }}"
+          summary: "A proxy exposes a pg_hba.conf trust rule of {{ $labels.member }} in {{ $labels.scope }}"
           description: "Every client of the proxy can log in without a password."
           next: "remove or restrict the access rule: matriarch runbook access-rules"
           runbook: matriarch runbook access-rules
@@ -418,8 +443,8 @@ groups:
         expr: max by (scope, group, member) (matriarch_problem{code="access-rule-invalid"}) == 1
         labels: { severity: page, code: access-rule-invalid, grade: risk }
         annotations:
-          summary: "An access rule of {{ $labels.member }} in {{ $labels.scope }} does not load"
-          description: "The clients that the line may match are rejected."
+          summary: "An access rule of {{ $labels.member }} in {{ $labels.scope }} cannot be loaded"
+          description: "Clients that the pg_hba.conf line may match are rejected."
           next: "correct the line or its file: matriarch runbook access-rules"
           runbook: matriarch runbook access-rules
           page: *group_page
@@ -428,8 +453,9 @@ groups:
         for: 5m
         labels: { severity: page, code: sync-changing, grade: risk }
         annotations:
-          summary: "The synchronous set of group {{ $labels.group }} of {{ $labels.scope }} has been changing for five minutes"
-          description: "A failover would need the members of both sets."
+          summary: "The synchronous standbys of group {{ $labels.group }} of {{ $labels.scope }} have been changing for
+            five minutes"
+          description: "A failover would require members of both the old and the new synchronous set."
           next: "if this persists: matriarch explain {{ $labels.member }}"
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
@@ -438,8 +464,8 @@ groups:
         for: 30m
         labels: { severity: page, code: not-synchronous, grade: risk }
         annotations:
-          summary: "{{ $labels.member }} streams but is not synchronous"
-          description: "It has not caught up in 30 minutes."
+          summary: "Standby {{ $labels.member }} is streaming but is not synchronous"
+          description: "The standby has not caught up with the primary in 30 minutes."
           next: "if this persists: matriarch status {{ $labels.member }}"
           runbook: matriarch runbook standby-lags
           page: *group_page
@@ -448,8 +474,8 @@ groups:
         for: 5m
         labels: { severity: ticket, code: no-restore-point, grade: note }
         annotations:
-          summary: "{{ $labels.scope }} gets no restore points"
-          description: "Commits since the last point cannot be restored."
+          summary: "No restore points are being created in {{ $labels.scope }}"
+          description: "Commits since the last restore point cannot be restored."
           next: "fix the cause, then: matriarch backup point NAME"
           runbook: matriarch runbook no-restore-point
           page: *group_page
@@ -459,7 +485,7 @@ groups:
         labels: { severity: page, code: read-only, grade: down }
         annotations:
           summary: "The primary {{ $labels.member }} is read-only"
-          description: "default_transaction_read_only is on, so clients find no server that takes writes."
+          description: "default_transaction_read_only is on, so clients find no server that accepts writes."
           next: "reset default_transaction_read_only with the command in: matriarch status"
           runbook: matriarch runbook settings
           page: *group_page

@@ -1,8 +1,8 @@
-# What `promtool test rules` plays: each series is there for a while, and then who must be alarmed.
+# Unit tests for `promtool test rules`. Each test defines input series and the alerts that they must raise.
 rule_files: [alerts.yml]
 evaluation_interval: 5s
 tests:
-  - name: quiet
+  - name: a healthy cluster raises no alerts
     interval: 5s
     input_series:
       - { series: 'up{job="matriarch",instance="a:8008"}', values: '1x200' }
@@ -27,11 +27,11 @@ tests:
           - exp_labels: { severity: page, code: no-leader, grade: down, scope: c }
             exp_annotations:
               summary: c has no Raft leader
-              description: Nothing can change, and primaries stop at the end of their leases.
+              description: "The cluster state cannot change, and primaries stop when their leases expire."
               next: "start the voters that are down, or repair the network between them"
               runbook: matriarch runbook lost-majority
               page: http://a:8008/ui/
-  - name: the leader moves, and the primary changes
+  - name: the Raft leader and the primary change
     interval: 5s
     input_series:
       - { series: 'matriarch_group_open{scope="c",name="n1",group="1"}', values: '1x5 stale' }
@@ -46,11 +46,11 @@ tests:
           - exp_labels: { severity: ticket, code: primary-changed, grade: note, scope: c, group: "1" }
             exp_annotations:
               summary: Group 1 of c has a new primary
-              description: "A switchover, a failover or a restart: the history says which."
+              description: "A switchover, a failover or a restart took place. 'matriarch history' shows which."
               next: "find the cause: matriarch history --group 1"
               runbook: matriarch runbook after-failover
               page: /ui/group/1
-  - name: a standby that runs and does not stream
+  - name: a running standby is not streaming
     interval: 5s
     input_series:
       - { series: 'patroni_replica{scope="c",name="n3"}', values: '1x100' }
@@ -64,12 +64,12 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: not-streaming, grade: risk, scope: c, name: n3 }
             exp_annotations:
-              summary: n3 does not stream
-              description: The standby runs, but receives no WAL.
+              summary: "Standby n3 is not streaming"
+              description: "The standby is running but is not receiving WAL."
               next: "matriarch explain n3"
               runbook: matriarch runbook node-does-not-stream
               page: /ui/
-  - name: a lease that gets short at one scrape, and one that has just begun
+  - name: a lease is short at one scrape, and another lease has just started
     interval: 5s
     input_series:
       - { series: 'patroni_primary{scope="c",name="n1"}', values: '1x100' }
@@ -83,13 +83,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: lease-late, grade: risk, scope: c, name: n1 }
             exp_annotations:
-              summary: The lease of n1 is renewed late
-              description: "In the last minute more than half of it went by without a renewal: at its end the primary is stopped."
+              summary: "The lease of primary n1 is being renewed late"
+              description: "In the last minute, more than half of the lease TTL passed without a renewal.
+                The primary is stopped if its lease expires."
               next: "on n1 and on each voter: matriarch doctor"
               runbook: matriarch runbook slow-disk
               page: /ui/
       - { eval_time: 6m, alertname: MatriarchLeaseShort, exp_alerts: [] }
-  - name: the archive takes nothing, and a group has no backup
+  - name: archiving fails, and a group has no recent backup
     interval: 1m
     input_series:
       - { series: 'patroni_primary{scope="c",name="n1"}', values: '1x200' }
@@ -109,7 +110,7 @@ tests:
           - exp_labels: { severity: ticket, code: backup-failed, grade: note, scope: c, name: n1, group: "0" }
             exp_annotations:
               summary: The last backup of group 0 of c failed
-              description: "Another one begins a quarter of an hour later. matriarch backup list says why it failed."
+              description: "The backup is retried after 15 minutes. 'matriarch backup list' shows why it failed."
               next: "fix the cause, then: matriarch backup create --group 0"
               runbook: matriarch runbook no-backup
               page: /ui/group/0
@@ -119,7 +120,8 @@ tests:
           - exp_labels: { severity: ticket, code: restore-test-failed, grade: note, scope: c, name: n1, group: "1" }
             exp_annotations:
               summary: The last restore test of group 1 of c failed
-              description: "Its backups may be of no use. matriarch backup list says why it failed."
+              description: "The group's backups may not be restorable.
+                'matriarch backup list' shows why the test failed."
               next: "matriarch backup verify --group 1"
               runbook: matriarch runbook no-backup
               page: /ui/group/1
@@ -141,17 +143,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, code: no-backup, grade: note, scope: c, name: n1, group: "1" }
             exp_annotations:
-              summary: Group 1 of c has no backup of the last 36 hours
-              description: "A restore would take long. See matriarch backup list."
+              summary: "Group 1 of c has no backup from the last 36 hours"
+              description: "A restore would have more WAL to replay and take longer. See 'matriarch backup list'."
               next: "matriarch backup create --group 1"
               runbook: matriarch runbook no-backup
               page: /ui/group/1
-  - name: a segment is deleted and put back, and a group has never had a backup
+  - name: a segment is deleted and restored, and a group has never had a backup
     interval: 5m
     input_series:
       - { series: 'matriarch_group_archive_missing_segments{scope="c",name="n1",group="0"}', values: '0 1 0' }
       - { series: 'matriarch_group_backup_age_seconds{scope="c",name="n1",group="0"}', values: '60x13' }
-      - { series: 'matriarch_group_backup_age_seconds{scope="c",name="n1",group="1"}', values: 'Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf' }
+      - { series: 'matriarch_group_backup_age_seconds{scope="c",name="n1",group="1"}',
+          values: 'Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf' }
     alert_rule_test:
       - eval_time: 6m
         alertname: MatriarchArchiveGap
@@ -159,7 +162,8 @@ tests:
           - exp_labels: { severity: page, code: archive-gap, grade: risk, scope: c, name: n1, group: "0" }
             exp_annotations:
               summary: WAL of group 0 of c is missing from the archive
-              description: "No restore gets past the gap. matriarch backup list names the segments."
+              description: "A restore cannot replay WAL past the gap.
+                'matriarch backup list' shows the missing segments."
               next: "copy the missing WAL into the archive, or: matriarch backup create --group 0 --full"
               runbook: matriarch runbook no-backup
               page: /ui/group/0
@@ -172,7 +176,8 @@ tests:
           - exp_labels: { severity: ticket, code: no-backup, grade: note, scope: c, name: n1, group: "1" }
             exp_annotations:
               summary: Group 1 of c has no usable backup
-              description: "There has never been one, or WAL is missing since the last. See matriarch backup list."
+              description: "No backup was ever taken, or WAL is missing since the last backup.
+                See 'matriarch backup list'."
               next: "matriarch backup create --group 1"
               runbook: matriarch runbook no-backup
               page: /ui/group/1
@@ -181,10 +186,14 @@ tests:
     input_series:
       - { series: 'matriarch_raft_leader{scope="c",name="n1",instance="a:8008"}', values: '0x30' }
       - { series: 'matriarch_raft_leader{scope="c",name="n2",instance="b:8008"}', values: '1x30' }
-      - { series: 'matriarch_member_silent_seconds{scope="c",name="n2",instance="b:8008",member="n1",group="1"}', values: '0x30' }
-      - { series: 'matriarch_member_silent_seconds{scope="c",name="n2",instance="b:8008",member="n3",group="2"}', values: '0+60x30' }
-      - { series: 'matriarch_problem{scope="c",name="n2",instance="b:8008",code="node-unhealthy",grade="risk",member="n1",group="1"}', values: '1x30' }
-      - { series: 'matriarch_problem{scope="c",name="n2",instance="b:8008",code="unfenced",grade="risk"}', values: '0x30' }
+      - { series: 'matriarch_member_silent_seconds{scope="c",name="n2",instance="b:8008",member="n1",group="1"}',
+          values: '0x30' }
+      - { series: 'matriarch_member_silent_seconds{scope="c",name="n2",instance="b:8008",member="n3",group="2"}',
+          values: '0+60x30' }
+      - { series: 'matriarch_problem{scope="c",name="n2",instance="b:8008",code="node-unhealthy",grade="risk",
+            member="n1",group="1"}', values: '1x30' }
+      - { series: 'matriarch_problem{scope="c",name="n2",instance="b:8008",code="unfenced",grade="risk"}',
+          values: '0x30' }
       - { series: 'patroni_postgres_running{scope="c",name="n1",instance="a:8008"}', values: '0x30' }
       - { series: 'matriarch_raft_term{scope="c",name="n3",instance="d:8008"}', values: '4 stale' }
       - { series: 'up{job="matriarch",instance="d:8008"}', values: '1 0x30' }
@@ -196,7 +205,7 @@ tests:
           - exp_labels: { severity: page, code: node-unhealthy, grade: risk, scope: "c", member: "n1", group: "1" }
             exp_annotations:
               summary: n1 is unhealthy
-              description: PostgreSQL or its disk does not work.
+              description: "PostgreSQL or its disk is not working on this node."
               next: "repair the host: matriarch status n1"
               runbook: matriarch runbook unhealthy-host
               page: http://b:8008/ui/group/1
@@ -205,8 +214,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: not-streaming, grade: risk, scope: "c", name: "n1", instance: "a:8008" }
             exp_annotations:
-              summary: PostgreSQL does not run on n1
-              description: The agent answers, but its server is stopped or refuses connections.
+              summary: "PostgreSQL is not running on n1"
+              description: "The agent is responding, but PostgreSQL is stopped or refuses connections."
               next: "matriarch explain n1"
               runbook: matriarch runbook node-does-not-stream
               page: http://b:8008/ui/group/1
@@ -215,12 +224,13 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: node-silent, grade: risk, job: "matriarch", instance: "d:8008" }
             exp_annotations:
-              summary: d:8008 does not answer
-              description: Its HTTP port has not answered for a minute. The host, the agent or the network is down.
+              summary: "d:8008 is not responding"
+              description: "The node's HTTP port has not responded for a minute. The host,
+                the agent or the network is down."
               next: "on d:8008: systemctl status matriarch"
               runbook: matriarch runbook node-down
               page: http://b:8008/ui/group/2
-  - name: problems that put data at risk begin and end
+  - name: problems that put data at risk start and end
     interval: 1m
     input_series:
       - { series: 'matriarch_raft_leader{scope="c",name="n2",instance="b:8008"}', values: '1x20' }
@@ -240,8 +250,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: slot-unsafe, grade: risk, scope: c, group: "1" }
             exp_annotations:
-              summary: "A logical slot of group 1 of c is unsafe"
-              description: "Its consumer may have skipped changes after a failover. matriarch slots list names the slot."
+              summary: "A logical replication slot of group 1 of c is unsafe"
+              description: "The slot's consumer may have skipped changes after a failover.
+                'matriarch slots list' shows the slot."
               next: "resynchronize the consumer: matriarch runbook unsafe-slot"
               runbook: matriarch runbook unsafe-slot
               page: http://b:8008/ui/group/1
@@ -252,7 +263,7 @@ tests:
           - exp_labels: { severity: page, code: repository-unusable, grade: risk, scope: c, group: "1" }
             exp_annotations:
               summary: "A backup repository of group 1 of c cannot be used"
-              description: "No backup in that repository can be restored. matriarch backup list shows why."
+              description: "No backup in that repository can be restored. 'matriarch backup list' shows why."
               next: "repair the mount or the configuration, then: matriarch backup verify --group 1"
               runbook: matriarch runbook archive-behind
               page: http://b:8008/ui/group/1
@@ -263,7 +274,8 @@ tests:
           - exp_labels: { severity: page, code: checksum-errors, grade: risk, scope: c, group: "1", member: n1 }
             exp_annotations:
               summary: "A backup of group 1 of c found pages with wrong checksums"
-              description: "The data of the node that made the backup is damaged. matriarch status names the files."
+              description: "Data is damaged on the node from which the backup was taken.
+                'matriarch status' lists the files."
               next: "switch over from n1, then: matriarch backup create --group 1 --full"
               runbook: matriarch runbook no-backup
               page: http://b:8008/ui/group/1
@@ -274,7 +286,7 @@ tests:
           - exp_labels: { severity: page, code: superseded, grade: down, scope: c }
             exp_annotations:
               summary: "Nodes of c belong to a cluster that a recovery has replaced"
-              description: "They run no PostgreSQL until they have joined again."
+              description: "These nodes do not run PostgreSQL until they have joined again."
               next: "join the node to the new cluster with the command in: matriarch status"
               runbook: matriarch runbook lost-majority
               page: http://b:8008/ui/
@@ -295,7 +307,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: proxy-exposes-trust, grade: risk, scope: c, group: "1", member: n1 }
             exp_annotations:
-              summary: "A proxy exposes a trust line of n1 in c"
+              summary: "A proxy exposes a pg_hba.conf trust rule of n1 in c"
               description: "Every client of the proxy can log in without a password."
               next: "remove or restrict the access rule: matriarch runbook access-rules"
               runbook: matriarch runbook access-rules
@@ -306,8 +318,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: access-rule-invalid, grade: risk, scope: c, group: "1", member: n1 }
             exp_annotations:
-              summary: "An access rule of n1 in c does not load"
-              description: "The clients that the line may match are rejected."
+              summary: "An access rule of n1 in c cannot be loaded"
+              description: "Clients that the pg_hba.conf line may match are rejected."
               next: "correct the line or its file: matriarch runbook access-rules"
               runbook: matriarch runbook access-rules
               page: http://b:8008/ui/group/1

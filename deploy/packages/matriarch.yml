@@ -1,2 +1,2 @@
-# The configuration of this node is written here by `matriarch bootstrap` (first host) or `matriarch join` (every other).
-# All keys: /usr/share/doc/matriarch/matriarch.example.yml
+# `matriarch bootstrap` (on the first host) or `matriarch join` (on other hosts) writes this node's configuration here.
+# For all settings, see /usr/share/doc/matriarch/matriarch.example.yml

@@ -1,4 +1,4 @@
-# One description of both packages; build.sh fills in the variables.
+# Describes both the deb and the rpm package. build.sh expands the variables.
 name: matriarch
 arch: ${ARCH}
 platform: linux
@@ -10,12 +10,12 @@ priority: optional
 maintainer: Matriarch <matriarch@localhost>
 description: |
   High availability for PostgreSQL and Citus
-  One binary on every host elects one primary per group, fails over, switches
-  over and keeps the Citus metadata right.
+  Matriarch runs as one binary on every host. It elects primaries, performs
+  failovers and switchovers, and keeps the Citus metadata up to date.
 license: ${LICENSE}
 mtime: ${MTIME}
 umask: 0o022
-# Not recommends: the package of PostgreSQL would make and start a server of its own on the port that Matriarch wants.
+# PostgreSQL is suggested, not recommended: its package would create and start a server on the port that Matriarch uses.
 suggests: [postgresql]
 
 scripts:
@@ -29,7 +29,10 @@ contents:
   - { src: "${STAGE}/matriarch.service", dst: /lib/systemd/system/matriarch.service, packager: deb }
   - { src: deploy/packages/sysusers-deb.conf, dst: /usr/lib/sysusers.d/matriarch.conf, packager: deb }
   - { src: deploy/packages/sysusers-rpm.conf, dst: /usr/lib/sysusers.d/matriarch.conf, packager: rpm }
-  - { src: deploy/packages/matriarch.yml, dst: /etc/matriarch/matriarch.yml, type: config|noreplace, file_info: { mode: 0600 } }
+  - src: deploy/packages/matriarch.yml
+    dst: /etc/matriarch/matriarch.yml
+    type: config|noreplace
+    file_info: { mode: 0600 }
   - { src: internal/config/sample.yaml, dst: /usr/share/doc/matriarch/matriarch.example.yml }
   - { src: LICENSE, dst: /usr/share/doc/matriarch/copyright }
   - { src: CHANGELOG.md, dst: /usr/share/doc/matriarch/CHANGELOG.md }
@@ -43,4 +46,4 @@ contents:
 
 rpm:
   summary: High availability for PostgreSQL and Citus
-  buildhost: matriarch # not the machine's name: the same sources give the same bytes
+  buildhost: matriarch # A fixed name keeps the build reproducible.

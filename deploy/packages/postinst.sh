@@ -1,24 +1,27 @@
 #!/bin/sh
-# After the files are in place. Starts and stops nothing: this host may hold a primary.
+# Runs after the files are installed. It starts and stops nothing, because this host may run a primary.
 set -e
 
 upgrade=
 case "$1" in
-  configure) [ -z "$2" ] || upgrade=yes ;; # dpkg: the version before
+  configure) [ -z "$2" ] || upgrade=yes ;; # dpkg passes the previous version.
   abort-*) exit 0 ;;
   1) ;;
-  *) upgrade=yes ;; # rpm: how many will be installed
+  *) upgrade=yes ;; # rpm passes the number of installed versions.
 esac
 
 if command -v systemd-sysusers >/dev/null; then
-  systemd-sysusers matriarch.conf || echo "matriarch: the user postgres could not be made: the package of PostgreSQL will make it" >&2
+  systemd-sysusers matriarch.conf ||
+    echo "matriarch: could not create the user postgres; the PostgreSQL package will create it" >&2
 fi
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload || :
 fi
 
 if [ -n "$upgrade" ]; then
-  echo "matriarch: the running node goes on with the old program until 'systemctl restart matriarch'; PostgreSQL stays up meanwhile"
+  echo "matriarch: a running node keeps using the old version until you run 'systemctl restart matriarch'."
+  echo "PostgreSQL stays up during that restart."
 else
-  echo "matriarch: next 'matriarch doctor', then 'matriarch bootstrap' or 'matriarch join', then 'systemctl enable --now matriarch'"
+  echo "matriarch: to set up this host, run 'matriarch doctor', then 'matriarch bootstrap' or 'matriarch join',"
+  echo "then 'systemctl enable --now matriarch'."
 fi

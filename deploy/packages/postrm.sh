@@ -1,5 +1,6 @@
 #!/bin/sh
-# After the files are gone. State, data directories and configuration stay, whatever is asked: they may hold the only copy of a write.
+# Runs after the files are removed. The state directory and the data directories are kept, even on purge, because they
+# may hold the only copy of a write.
 set -e
 
 if [ -d /run/systemd/system ]; then
@@ -8,7 +9,7 @@ fi
 case "$1" in
   remove | purge | 0)
     if [ -d /var/lib/matriarch ]; then
-      echo "matriarch: /var/lib/matriarch stays, with what is in it: the data of PostgreSQL and this node's keys" >&2
+      echo "matriarch: /var/lib/matriarch was not removed: it contains PostgreSQL's data and this node's keys" >&2
     fi
     ;;
 esac

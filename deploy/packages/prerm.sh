@@ -1,5 +1,6 @@
 #!/bin/sh
-# Before the files go. A running node would be left without its program, and its PostgreSQL without a manager at the next start.
+# Runs before the files are removed. It refuses to remove the package from a running node, which would lose its
+# executable and leave PostgreSQL unmanaged at the next start.
 set -e
 
 case "$1" in
@@ -8,6 +9,7 @@ case "$1" in
 esac
 
 if [ -d /run/systemd/system ] && systemctl is-active --quiet matriarch; then
-  echo "matriarch: this node runs: take it out first ('matriarch leave' or 'systemctl disable --now matriarch'), then remove the package. Nothing was changed" >&2
+  echo "matriarch: cannot remove the package while this node is running. Nothing was changed." >&2
+  echo "First run 'matriarch leave' or 'systemctl disable --now matriarch'." >&2
   exit 1
 fi

@@ -64,7 +64,7 @@ var kinds = []kind{
 	{name: "pgBackRest on S3", tool: "pgbackrest", needs: []string{"pgbackrest", "weed"}, long: true, env: objectStore, skips: map[string]string{
 		"a push is killed": notFiles, "a repository that cannot be used": notFiles, "no room": notFiles, "damage is found": notFiles,
 	}},
-	{name: "folder.sh", tool: shipped("folder.sh"), env: func(_ *site, repository string) []string { return []string{"BACKUP_FOLDER=" + repository} }},
+	{name: "directory.sh", tool: shipped("directory.sh"), env: func(_ *site, repository string) []string { return []string{"BACKUP_DIR=" + repository} }},
 	{name: "barman.sh", tool: shipped("barman.sh"), needs: []string{"barman", "barman-wal-archive", "jq", "rsync"}, long: true, env: barman},
 	{name: "wal-g.sh", tool: shipped("wal-g.sh"), needs: []string{"wal-g", "jq"}, long: true, env: func(s *site, repository string) []string {
 		write(s.t, repository+".env", "WALG_FILE_PREFIX="+repository+"\nWALG_DELTA_MAX_STEPS=3\nWALG_PG_WAL_SIZE=1\n")

@@ -79,7 +79,7 @@ func TestHostileTablespacesAreRefused(t *testing.T) {
 	}
 }
 
-// folder.sh puts the start positions in the repository's backup.json files into a superuser's query.
+// directory.sh puts the start positions in the repository's backup.json files into a superuser's query.
 func TestFolderScriptRunsNoSQLFromRepository(t *testing.T) {
 	dir := t.TempDir()
 	backups, ran := filepath.Join(dir, "group", "backups"), filepath.Join(dir, "ran")
@@ -93,9 +93,9 @@ func TestFolderScriptRunsNoSQLFromRepository(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "bash", "../../deploy/backup/folder.sh", "expire", "1")
+	cmd := exec.CommandContext(t.Context(), "bash", "../../deploy/backup/directory.sh", "expire", "1")
 	cmd.Env = []string{
-		"PATH=" + dir + ":/usr/bin:/bin", "BACKUP_FOLDER=" + dir, "MATRIARCH_NAME=group",
+		"PATH=" + dir + ":/usr/bin:/bin", "BACKUP_DIR=" + dir, "MATRIARCH_NAME=group",
 		"MATRIARCH_SOCKET_DIR=/", "MATRIARCH_PORT=1", "MATRIARCH_USER=a",
 	}
 	out, _ := cmd.CombinedOutput()

@@ -84,7 +84,7 @@ func outrun(c *cluster.Cluster, p *cluster.Node) {
 	})
 }
 
-// steered is folder.sh with a way to hold or fail each verb.
+// steered is directory.sh with a way to hold or fail each verb.
 type steered struct {
 	c   *cluster.Cluster
 	dir string
@@ -92,10 +92,10 @@ type steered struct {
 
 func newSteered(c *cluster.Cluster) steered {
 	s := steered{c, postgresFolder(c, "repository")}
-	script, err := os.ReadFile("../../deploy/backup/folder.sh")
-	head := "#!/bin/bash\nBACKUP_FOLDER=" + s.dir + `
-hold() { touch "$BACKUP_FOLDER/held"; while [ -e "$BACKUP_FOLDER/$1" ]; do sleep 0.1; done; }
-eval "$(cat "$BACKUP_FOLDER/$1" 2>/dev/null)"
+	script, err := os.ReadFile("../../deploy/backup/directory.sh")
+	head := "#!/bin/bash\nBACKUP_DIR=" + s.dir + `
+hold() { touch "$BACKUP_DIR/held"; while [ -e "$BACKUP_DIR/$1" ]; do sleep 0.1; done; }
+eval "$(cat "$BACKUP_DIR/$1" 2>/dev/null)"
 `
 	if err := errors.Join(err, os.WriteFile(s.dir+".sh", append([]byte(head), script...), 0o755)); err != nil {
 		c.T.Fatal(err)
@@ -136,7 +136,7 @@ func TestStandbyFromBackup(t *testing.T) {
 	c.WaitHealthy()
 	p.Exec("postgres", "ALTER SYSTEM SET geqo_effort = 7")
 
-	release := repo.before("get", `case $2 in *.history) ;; *) mkdir "$BACKUP_FOLDER/first" || hold get ;; esac`) // at the second segment
+	release := repo.before("get", `case $2 in *.history) ;; *) mkdir "$BACKUP_DIR/first" || hold get ;; esac`) // at the second segment
 	succeeds(c, s, "reinit", s.Name, "--from-backup", "--yes", "--one-copy")
 	c.Eventually("list shows the replay", func() error {
 		if out := p.CLI("list").Out; !strings.Contains(out, s.Name+": replaying WAL [") {
@@ -184,7 +184,7 @@ func TestBackupFailsAClone(t *testing.T) {
 		{"restore", "echo damaged >&2; exit 1", "damaged"},
 		{"get", "[ $2 != " + lost + " ] || exit 44", "the archived WAL ends at"},
 		{"get", "echo unreachable >&2; exit 1", "unreachable"},
-		{"restore", "echo 'echo disk full >&2; exit 1' >$BACKUP_FOLDER/push", "disk full"},
+		{"restore", "echo 'echo disk full >&2; exit 1' >$BACKUP_DIR/push", "disk full"},
 	} {
 		undo := repo.before(tc.verb, tc.command)
 		if out := succeeds(c, p, "reinit", s.Name, "--from-backup", "--wait", "--yes"); !strings.Contains(out, "was cloned from "+p.Name) || !strings.Contains(out, tc.says) {

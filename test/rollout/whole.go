@@ -90,7 +90,7 @@ func (s *scene) primariesFirst(ctx context.Context) ([]*host, error) {
 
 // restore saves the control plane, loses it on every node, and rebuilds it from the file; the data stays where it is.
 func (s *scene) restore(ctx context.Context) (string, error) {
-	if _, err := s.plain(ctx, s.inv, "backup-control-plane", "-e", "matriarch_backup_dir="+s.dir+"/backups"); err != nil {
+	if _, err := s.plain(ctx, s.inv, "backup-cluster-state", "-e", "matriarch_backup_dir="+s.dir+"/backups"); err != nil {
 		return "", err
 	}
 	files, err := filepath.Glob(filepath.Join(s.dir, "backups", "*.snapshot"))
@@ -107,7 +107,7 @@ func (s *scene) restore(ctx context.Context) (string, error) {
 		return "", err
 	}
 	began := time.Now()
-	if _, err := s.plain(ctx, s.inv, "restore-control-plane", "-e", "matriarch_backup="+files[0], "-e", "matriarch_confirm=restore"); err != nil {
+	if _, err := s.plain(ctx, s.inv, "restore-cluster-state", "-e", "matriarch_backup="+files[0], "-e", "matriarch_confirm=restore"); err != nil {
 		return "", err
 	}
 	if err := s.healthy(ctx, s.nodes[0]); err != nil {

@@ -3,7 +3,7 @@ galaxy_info:
   role_name: matriarch
   namespace: matriarch
   author: Matriarch
-  description: Makes a host a node of a Matriarch cluster
+  description: Sets up a host as a node of a Matriarch cluster
   company: none
   license: see LICENSE
   min_ansible_version: "2.14"

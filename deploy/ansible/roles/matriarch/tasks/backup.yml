@@ -1,17 +1,18 @@
 ---
-- name: Save it on one member
-  when: inventory_hostname == (ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_member') | selectattr('matriarch_server')
+- name: Save a snapshot on one member
+  when: inventory_hostname == (ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_member')
+    | selectattr('matriarch_server')
     | map(attribute='inventory_hostname') | first)
   vars:
     matriarch_backup_file: "{{ matriarch_cluster }}-{{ ansible_facts.date_time.iso8601_basic_short }}.snapshot"
-    matriarch_backup_there: "{{ matriarch_state_dir }}/secrets/{{ matriarch_backup_file }}"
+    matriarch_remote_snapshot: "{{ matriarch_state_dir }}/secrets/{{ matriarch_backup_file }}"
   block:
-    - name: Save the control plane
+    - name: Save the cluster state
       ansible.builtin.command:
-        argv: [matriarch, --config, "{{ matriarch_config_file }}", snapshot, save, "{{ matriarch_backup_there }}"]
-        creates: "{{ matriarch_backup_there }}"
+        argv: [matriarch, --config, "{{ matriarch_config_file }}", snapshot, save, "{{ matriarch_remote_snapshot }}"]
+        creates: "{{ matriarch_remote_snapshot }}"
 
-    - name: Make the folder for it
+    - name: Create the backup directory on the control node
       ansible.builtin.file:
         path: "{{ matriarch_backup_dir }}"
         state: directory
@@ -19,9 +20,9 @@
       delegate_to: localhost
       become: false
 
-    - name: Fetch it
+    - name: Fetch the snapshot
       ansible.builtin.fetch:
-        src: "{{ matriarch_backup_there }}"
+        src: "{{ matriarch_remote_snapshot }}"
         dest: "{{ matriarch_backup_dir }}/"
         flat: true
       no_log: true
@@ -34,7 +35,7 @@
       become: false
 
   always:
-    - name: Leave no copy on the host
+    - name: Remove the snapshot from the host
       ansible.builtin.file:
-        path: "{{ matriarch_backup_there }}"
+        path: "{{ matriarch_remote_snapshot }}"
         state: absent

@@ -2,23 +2,25 @@
 - name: Read the configuration
   ansible.builtin.slurp:
     src: "{{ matriarch_config_file }}"
-  register: matriarch_config_now
+  register: matriarch_current_config
   failed_when: false
   check_mode: false
 
 - name: Write the configuration
   ansible.builtin.copy:
-    content: "# Changes of these keys belong into Ansible's variables: it merges them over this file.\n\
-      {{ matriarch_config_now.content | b64decode | from_yaml | combine(matriarch_config_wanted, recursive=true) | to_nice_yaml(indent=2) }}"
+    content: "# Ansible merges its variables into this file. Change the keys that it manages in those variables.\n\
+      {{ matriarch_current_config.content | b64decode | from_yaml | combine(matriarch_config_wanted, recursive=true)
+      | to_nice_yaml(indent=2) }}"
     dest: "{{ matriarch_config_file }}"
     owner: root
     group: root
     mode: "0600"
     validate: matriarch config validate %s
   register: matriarch_config_written
-  when: matriarch_config_now.content is defined and (matriarch_member or not ansible_check_mode)
+  when: matriarch_current_config.content is defined and (matriarch_member or not ansible_check_mode)
 
-# A node that ran before needs a restart of its agent, one node after the other: see the playbook site.
-- name: Remember that a running node has another configuration
+# If the node was already running, its agent must restart. site.yml restarts the agents one at a time.
+- name: Record whether the agent needs a restart
   ansible.builtin.set_fact:
-    matriarch_stale: "{{ matriarch_member and (matriarch_config_written is changed or matriarch_unit_drop_in_file is changed) }}"
+    matriarch_needs_restart:
+      "{{ matriarch_member and (matriarch_config_written is changed or matriarch_unit_drop_in_file is changed) }}"

@@ -1,6 +1,6 @@
 ---
-# Makes the hosts of a play nodes of one cluster. Members stay what they are; a host that fails leaves the play, the others go on, and the
-# play can be run again.
+# Sets up the hosts of a play as nodes of one cluster. Existing members keep their identity. If a host fails, the other
+# hosts continue, and the play can be run again.
 - name: Check the inventory
   ansible.builtin.import_tasks: check.yml
 

@@ -1,6 +1,6 @@
 ---
-# Debian's package makes a cluster of its own and starts it, unless it is told not to before it is installed.
-- name: Make the folder of the package's settings
+# By default, Debian's package creates and starts a database cluster. This must be disabled before the installation.
+- name: Create the configuration directory of postgresql-common
   ansible.builtin.file:
     path: /etc/postgresql-common/createcluster.d
     state: directory
@@ -8,7 +8,7 @@
     group: root
     mode: "0755"
 
-- name: Keep the package from making a cluster
+- name: Prevent the package from creating a database cluster
   ansible.builtin.copy:
     content: "create_main_cluster = false\n"
     dest: /etc/postgresql-common/createcluster.d/matriarch.conf
@@ -19,12 +19,14 @@
 - name: Add the repositories
   when: matriarch_postgresql_source == 'pgdg' or matriarch_citus_source == 'citus'
   vars:
-    matriarch_apt_repositories: "{{ [{'name': 'pgdg', 'wanted': matriarch_postgresql_source == 'pgdg', 'key': matriarch_pgdg_apt_key, 'url': matriarch_pgdg_apt_url,
+    matriarch_apt_repositories: "{{ [{'name': 'pgdg', 'wanted': matriarch_postgresql_source == 'pgdg',
+      'key': matriarch_pgdg_apt_key, 'url': matriarch_pgdg_apt_url,
       'suite': ansible_facts.distribution_release + '-pgdg'},
-      {'name': 'citus', 'wanted': matriarch_citus_source == 'citus', 'key': matriarch_citus_apt_key, 'url': matriarch_citus_apt_url,
+      {'name': 'citus', 'wanted': matriarch_citus_source == 'citus', 'key': matriarch_citus_apt_key,
+      'url': matriarch_citus_apt_url,
       'suite': ansible_facts.distribution_release}] | selectattr('wanted') | list }}"
   block:
-    - name: Make the folder of keys
+    - name: Create the APT keyring directory
       ansible.builtin.file:
         path: /etc/apt/keyrings
         state: directory
@@ -32,7 +34,7 @@
         group: root
         mode: "0755"
 
-    - name: Get the repositories' keys
+    - name: Download the repository keys
       ansible.builtin.get_url:
         url: "{{ item.key }}"
         dest: "/etc/apt/keyrings/{{ item.name }}.asc"
@@ -43,7 +45,7 @@
       loop_control:
         label: "{{ item.name }}"
 
-    - name: Name the repositories
+    - name: Add the APT sources
       ansible.builtin.apt_repository:
         repo: "deb [signed-by=/etc/apt/keyrings/{{ item.name }}.asc] {{ item.url }} {{ item.suite }} main"
         filename: "{{ item.name }}"
@@ -53,8 +55,10 @@
 
 - name: Install the packages
   ansible.builtin.apt:
-    name: "{{ ([['postgresql-%s' % matriarch_postgresql_version], []][(matriarch_postgresql_source == 'installed') | int])
-      + ([[], ['postgresql-%s-citus-%s' % (matriarch_postgresql_version, matriarch_citus_version)]][(matriarch_citus_source == 'citus') | int]) }}"
+    name: "{{ ([['postgresql-%s' % matriarch_postgresql_version], []][(matriarch_postgresql_source == 'installed')
+      | int])
+      + ([[], ['postgresql-%s-citus-%s' % (matriarch_postgresql_version,
+      matriarch_citus_version)]][(matriarch_citus_source == 'citus') | int]) }}"
     state: "{{ matriarch_packages_state | default('present') }}"
     update_cache: true
     cache_valid_time: "{{ 0 if matriarch_packages_state | default('present') == 'latest' else 3600 }}"

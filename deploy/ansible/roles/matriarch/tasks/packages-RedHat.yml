@@ -1,5 +1,5 @@
 ---
-- name: Name PostgreSQL's repository
+- name: Add the PostgreSQL repository
   ansible.builtin.yum_repository:
     name: "pgdg{{ matriarch_postgresql_version }}"
     description: "PostgreSQL {{ matriarch_postgresql_version }}"
@@ -9,7 +9,7 @@
     module_hotfixes: true
   when: matriarch_postgresql_source == 'pgdg'
 
-- name: Name Citus' repository
+- name: Add the Citus repository
   ansible.builtin.yum_repository:
     name: citus
     description: Citus
@@ -21,8 +21,10 @@
 
 - name: Install the packages
   ansible.builtin.dnf:
-    name: "{{ ([['postgresql%s-server' % matriarch_postgresql_version, 'postgresql%s-contrib' % matriarch_postgresql_version],
+    name: "{{ ([['postgresql%s-server' % matriarch_postgresql_version,
+      'postgresql%s-contrib' % matriarch_postgresql_version],
       []][(matriarch_postgresql_source == 'installed') | int])
-      + ([[], ['citus%s_%s' % (matriarch_citus_version | replace('.', ''), matriarch_postgresql_version)]][(matriarch_citus_source == 'citus') | int]) }}"
+      + ([[], ['citus%s_%s' % (matriarch_citus_version | replace('.', ''),
+      matriarch_postgresql_version)]][(matriarch_citus_source == 'citus') | int]) }}"
     state: "{{ matriarch_packages_state | default('present') }}"
   when: matriarch_postgresql_source != 'installed' or matriarch_citus_source == 'citus'

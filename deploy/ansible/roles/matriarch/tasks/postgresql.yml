@@ -3,22 +3,23 @@
   ansible.builtin.include_tasks: "packages-{{ ansible_facts.os_family }}.yml"
   when: matriarch_postgresql_source != 'installed' or matriarch_citus_source == 'citus'
 
-- name: Find PostgreSQL's programs
+- name: Find the postgres executable
   ansible.builtin.stat:
     path: "{{ matriarch_postgresql_bin_dir }}/postgres"
   register: matriarch_postgres_program
 
-- name: Check that PostgreSQL is there
+- name: Check that PostgreSQL is installed
   ansible.builtin.assert:
     that: matriarch_postgres_program.stat.exists
-    fail_msg: "There is no {{ matriarch_postgresql_bin_dir }}/postgres: set matriarch_postgresql_version, _source or _bin_dir."
+    fail_msg: "{{ matriarch_postgresql_bin_dir }}/postgres does not exist. Set matriarch_postgresql_version,
+      matriarch_postgresql_source or matriarch_postgresql_bin_dir."
     quiet: true
   when: not ansible_check_mode
 
-# Matriarch starts PostgreSQL by itself. The distribution's units would take its port.
-- name: Look for the distribution's units of PostgreSQL
+# Matriarch starts PostgreSQL itself. A server that the distribution's units start would occupy the port.
+- name: Find the distribution's PostgreSQL units
   ansible.builtin.service_facts:
-  no_log: true # long
+  no_log: true # The output is long.
 
 - name: Stop the distribution's PostgreSQL
   ansible.builtin.systemd:

@@ -1,6 +1,6 @@
 ---
-# What is there stays as it is: replacing it is the work of the playbook upgrade-matriarch, one node at a time.
-- name: Look for the program
+# An installed version is not replaced here unless upgrade-matriarch.yml requests it, one node at a time.
+- name: Check whether Matriarch is installed
   ansible.builtin.stat:
     path: /usr/bin/matriarch
     get_checksum: false
@@ -19,12 +19,12 @@
         group: root
         mode: "0644"
 
-    - name: Install it (deb)
+    - name: Install the deb package
       ansible.builtin.apt:
         deb: "/var/cache/{{ matriarch_package | basename }}"
       when: ansible_facts.os_family == 'Debian'
 
-    - name: Install it (rpm)
+    - name: Install the rpm package
       ansible.builtin.dnf:
         name: "/var/cache/{{ matriarch_package | basename }}"
         state: present
@@ -38,12 +38,13 @@
     owner: root
     group: root
     mode: "0755"
-    validate: sh -c 'chmod u+x "$0" && exec "$0" version' %s # one that does not run here must not take the place of one that does
+    # A binary that does not run on this host must not replace a working binary.
+    validate: sh -c 'chmod u+x "$0" && exec "$0" version' %s
   when:
     - matriarch_package | length == 0
     - not matriarch_program.stat.exists or matriarch_replace | default(false)
 
-- name: Install the unit
+- name: Install the systemd unit
   ansible.builtin.copy:
     src: "{{ matriarch_unit }}"
     dest: /etc/systemd/system/matriarch.service
@@ -55,7 +56,7 @@
     - matriarch_package | length == 0
     - not matriarch_program.stat.exists or matriarch_replace | default(false)
 
-- name: Make the folder of the unit's drop-in
+- name: Create the unit's drop-in directory
   ansible.builtin.file:
     path: /etc/systemd/system/matriarch.service.d
     state: directory
@@ -74,7 +75,7 @@
   register: matriarch_unit_drop_in_file
   when: matriarch_unit_drop_in | length > 0
 
-- name: Make systemd read the unit
+- name: Reload systemd
   ansible.builtin.systemd:
     daemon_reload: true
   when: (matriarch_unit_file is changed or matriarch_unit_drop_in_file is changed) and not ansible_check_mode

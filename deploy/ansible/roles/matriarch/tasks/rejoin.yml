@@ -1,5 +1,5 @@
 ---
-- name: Join
+- name: Join the restored cluster
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", join, --token-file, "-"]
     stdin: "{{ (hostvars[matriarch_restored].matriarch_token.stdout | from_json).token }}"

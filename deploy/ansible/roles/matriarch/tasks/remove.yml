@@ -1,35 +1,37 @@
 ---
-- name: Choose a member that does it
+- name: Choose the member that runs the commands
   ansible.builtin.set_fact:
-    matriarch_actor: "{{ ansible_play_hosts | reject('eq', matriarch_node) | map('extract', hostvars) | selectattr('matriarch_member')
+    matriarch_command_host: "{{ ansible_play_hosts | reject('eq', matriarch_node) | map('extract', hostvars)
+      | selectattr('matriarch_member')
       | selectattr('matriarch_server') | map(attribute='inventory_hostname') | first }}"
 
-- name: Read the cluster
+- name: Read the cluster status
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status]
-  register: matriarch_formation
+  register: matriarch_cluster_status
   changed_when: false
   check_mode: false
-  when: inventory_hostname == matriarch_actor
+  when: inventory_hostname == matriarch_command_host
 
-- name: Hand over, if it is a primary
+- name: Switch over if the node is a primary
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", switchover, --group, "{{ item.group }}", --yes]
-  loop: "{{ (matriarch_formation.stdout | from_json).groups | selectattr('primary', 'eq', matriarch_node) | list }}"
+  loop: "{{ (matriarch_cluster_status.stdout | from_json).groups | selectattr('primary', 'eq', matriarch_node)
+    | list }}"
   loop_control:
     label: "group {{ item.group }}"
   changed_when: true
-  when: inventory_hostname == matriarch_actor
+  when: inventory_hostname == matriarch_command_host
 
 - name: Remove the node
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", remove, "{{ matriarch_node }}", --yes]
   changed_when: true
   when:
-    - inventory_hostname == matriarch_actor
-    - matriarch_node in ((matriarch_formation.stdout | from_json).members | map(attribute='member') | list)
+    - inventory_hostname == matriarch_command_host
+    - matriarch_node in ((matriarch_cluster_status.stdout | from_json).members | map(attribute='member') | list)
 
-- name: Keep it from starting again
+- name: Stop and disable Matriarch on the removed node
   ansible.builtin.systemd:
     name: matriarch.service
     enabled: false

@@ -1,9 +1,9 @@
 ---
-# Restarts the agent of one node. PostgreSQL and its lease have to be what they were; with anything else the play ends here, before the next.
-- name: Begin from a healthy cluster
+# Restarts the agent of one node. If the PostgreSQL process or its lease changes, the play fails before the next node.
+- name: Check that the cluster is healthy
   ansible.builtin.include_tasks: healthy.yml
 
-- name: See what runs
+- name: Read the node's status before the restart
   ansible.builtin.command: &self
     argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status, "{{ inventory_hostname }}"]
   register: matriarch_before
@@ -16,7 +16,7 @@
     state: restarted
     daemon_reload: true
 
-- name: Wait until the node answers
+- name: Wait until the node responds
   ansible.builtin.command: *self
   register: matriarch_after
   until:
@@ -30,14 +30,16 @@
 - name: Wait until the cluster is healthy again
   ansible.builtin.include_tasks: healthy.yml
 
-- name: Check that PostgreSQL did not notice
+- name: Check that the restart did not affect PostgreSQL
   ansible.builtin.assert:
     that:
       - now.postmaster == was.postmaster
       - now.epoch == was.epoch
       - now.writable == was.writable
-    fail_msg: "PostgreSQL or its lease are not what they were: process {{ was.postmaster }} is {{ now.postmaster }}, epoch {{ was.epoch }} is {{ now.epoch }}.
-      The cluster is healthy; see 'matriarch history' and the log of {{ inventory_hostname }} before you go on."
+    fail_msg: "The restart of the agent affected PostgreSQL or its lease.
+      Postmaster PID: {{ was.postmaster }} before, {{ now.postmaster }} now.
+      Epoch: {{ was.epoch }} before, {{ now.epoch }} now.
+      The cluster is healthy. Check 'matriarch history' and the log of {{ inventory_hostname }} before you continue."
     quiet: true
   vars:
     was: "{{ (matriarch_before.stdout | from_json).self }}"

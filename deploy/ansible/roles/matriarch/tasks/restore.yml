@@ -1,25 +1,26 @@
 ---
-- name: Restore
+- name: Restore the snapshot
   vars:
-    matriarch_backup_there: "{{ matriarch_state_dir }}/secrets/restore.snapshot"
+    matriarch_remote_snapshot: "{{ matriarch_state_dir }}/secrets/restore.snapshot"
   block:
-    - name: Bring the file
+    - name: Copy the snapshot to the host
       ansible.builtin.copy:
         src: "{{ matriarch_backup }}"
-        dest: "{{ matriarch_backup_there }}"
+        dest: "{{ matriarch_remote_snapshot }}"
         owner: root
         group: root
         mode: "0600"
       no_log: true
 
-    - name: Rebuild the control plane
+    - name: Restore the cluster state
       ansible.builtin.command:
-        argv: [matriarch, --config, "{{ matriarch_config_file }}", snapshot, restore, --confirm, "{{ inventory_hostname }}", "{{ matriarch_backup_there }}"]
+        argv: [matriarch, --config, "{{ matriarch_config_file }}", snapshot, restore, --confirm,
+          "{{ inventory_hostname }}", "{{ matriarch_remote_snapshot }}"]
       changed_when: true
   always:
-    - name: Leave no copy on the host
+    - name: Remove the snapshot from the host
       ansible.builtin.file:
-        path: "{{ matriarch_backup_there }}"
+        path: "{{ matriarch_remote_snapshot }}"
         state: absent
 
 - name: Start the first node
@@ -27,7 +28,7 @@
     name: matriarch.service
     state: started
 
-- name: Make a join token
+- name: Create a join token
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, token, create, --ttl, 15m]
   register: matriarch_token

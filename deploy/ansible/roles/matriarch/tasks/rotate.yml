@@ -1,9 +1,10 @@
 ---
-- name: Rotate from one member
-  when: inventory_hostname == (ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_member') | selectattr('matriarch_server')
+- name: Run the rotation on one member
+  when: inventory_hostname == (ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_member')
+    | selectattr('matriarch_server')
     | map(attribute='inventory_hostname') | first)
   block:
-    - name: Begin from a healthy cluster
+    - name: Check that the cluster is healthy
       ansible.builtin.include_tasks: healthy.yml
 
     - name: Renew the certificates of all nodes

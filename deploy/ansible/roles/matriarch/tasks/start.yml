@@ -6,7 +6,7 @@
     state: started
   when: matriarch_member or not ansible_check_mode
 
-- name: Wait until this node serves
+- name: Wait until this node is ready
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status, "{{ inventory_hostname }}"]
   register: matriarch_status

@@ -1,16 +1,16 @@
 ---
-- name: Look for the unit
+- name: Check whether the systemd unit is installed
   ansible.builtin.stat:
     path: /etc/systemd/system/matriarch.service
     get_checksum: false
-  register: matriarch_unit_there
+  register: matriarch_installed_unit
 
 - name: Stop and disable Matriarch
   ansible.builtin.systemd:
     name: matriarch.service
     state: stopped
     enabled: false
-  when: matriarch_unit_there.stat.exists or matriarch_package | length > 0
+  when: matriarch_installed_unit.stat.exists or matriarch_package | length > 0
 
 - name: Remove the package (deb)
   ansible.builtin.apt:
@@ -24,7 +24,7 @@
     state: absent
   when: matriarch_package | length > 0 and ansible_facts.os_family == 'RedHat'
 
-- name: Remove program, unit and kernel settings
+- name: Remove the binary, the systemd unit and the kernel settings
   ansible.builtin.file:
     path: "{{ item }}"
     state: absent
@@ -35,10 +35,10 @@
     - /etc/sysctl.d/60-matriarch.conf
     - /etc/postgresql-common/createcluster.d/matriarch.conf
 
-- name: Make systemd forget the unit
+- name: Reload systemd
   ansible.builtin.systemd:
     daemon_reload: true
 
-- name: Say what is left
+- name: Report the files that were kept
   ansible.builtin.debug:
-    msg: "{{ matriarch_data_dir }}, {{ matriarch_state_dir }} and {{ matriarch_config_file }} are where they were."
+    msg: "{{ matriarch_data_dir }}, {{ matriarch_state_dir }} and {{ matriarch_config_file }} were not removed."

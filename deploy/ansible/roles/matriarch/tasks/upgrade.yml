@@ -1,11 +1,11 @@
 ---
-- name: Replace the program
+- name: Install the new version
   ansible.builtin.include_tasks: program.yml
   vars:
     matriarch_replace: true
 
-# Not whether the file was just replaced: a run that was broken off between file and restart is to be finished.
-- name: Compare the program on disk with the running one
+# Comparing the files also completes an earlier run that was interrupted after the installation and before the restart.
+- name: Compare the installed binary with the running binary
   ansible.builtin.shell: |
     set -eu
     pid=$(systemctl show -p MainPID --value matriarch.service)
@@ -14,6 +14,6 @@
   changed_when: false
   check_mode: false
 
-- name: Restart the agent under the new program
+- name: Restart the agent with the new binary
   ansible.builtin.include_tasks: restart.yml
   when: matriarch_versions.stdout == 'other'

@@ -1,32 +1,32 @@
 #!/bin/bash
-# Keeps WAL and base backups in a plain folder, which every host of the group has mounted at the same place. All of them are full backups.
-# Tried with PostgreSQL 15 and the tools of Debian 12. README.md says what Matriarch asks for.
+# Stores WAL and base backups in a directory that every host of the group has mounted at the same path. All backups are
+# full backups. Tested with PostgreSQL 15 on Debian 12. README.md describes the interface that Matriarch expects.
 set -euo pipefail
 
-readonly top=${BACKUP_FOLDER:-/mnt/backup}
-readonly folder=$top/$MATRIARCH_NAME
-readonly wal=$folder/wal backups=$folder/backups
+readonly top=${BACKUP_DIR:-/mnt/backup}
+readonly repository=$top/$MATRIARCH_NAME
+readonly wal=$repository/wal backups=$repository/backups
 readonly missing=44 differs=45 checksums=46
 
-fault() { echo "$*" >&2; exit 1; }
+die() { echo "$*" >&2; exit 1; }
 
-# A folder that is not mounted must not look like one that has nothing.
-ready() { [ -d "$wal" ] || fault "$folder is not there: is $top mounted?"; }
+# An unmounted repository must not be mistaken for an empty one.
+check_repository() { [ -d "$wal" ] || die "directory $wal does not exist: check that $top is mounted"; }
 
 prepare() {
-  [ -d "$top" ] || fault "$top is not there: make it, and mount the shared file system"
+  [ -d "$top" ] || die "directory $top does not exist: create it, and mount the shared file system"
   mkdir -p "$backups" "$wal"
 }
 
 push() { # NAME PATH
   local file=$wal/$1.gz new=$wal/.$1.$HOSTNAME
-  ready
+  check_repository
   if [ ! -e "$file" ]; then
-    rm -f "$new".* # of a run that was killed
+    rm -f "$new".* # left by a run that was killed
     new+=.$$
     gzip -c <"$2" >"$new"
     sync "$new"
-    # Unlike mv, ln never replaces a file: another host may have been quicker.
+    # Unlike mv, ln never replaces a file that another host has stored in the meantime.
     if ln "$new" "$file"; then
       rm "$new"
       sync "$wal"
@@ -38,40 +38,45 @@ push() { # NAME PATH
   local status=0
   gzip -dc "$file" | cmp -s - "$2" || status=${PIPESTATUS[1]}
   case $status in
-    0) sync "$wal" ;; # the run that stored it may have been killed before it did
+    0) sync "$wal" ;; # The run that stored the file may have been killed before its sync.
     1) exit $differs ;;
-    *) fault "cannot compare $2 with $file" ;;
+    *) die "could not compare $2 with $file" ;;
   esac
 }
 
 get() { # NAME PATH
-  local why
-  why=$(LC_ALL=C stat "$wal/$1.gz" 2>&1) || case $why in
-    *'No such file or directory') ready; exit $missing ;;
-    *) fault "$why" ;;
+  local message
+  message=$(LC_ALL=C stat "$wal/$1.gz" 2>&1) || case $message in
+    *'No such file or directory') check_repository; exit $missing ;;
+    *) die "$message" ;;
   esac
   gzip -dc "$wal/$1.gz" >"$2"
 }
 
 create() { # full|incremental
   local began label new timeline start stop
-  ready
+  check_repository
   began=$(date -u +%FT%TZ) label=$(date -u +%Y%m%dT%H%M%SZ)
   new=$backups/.$label
-  rm -rf "$backups"/.[0-9]* # of a run that was killed
-  # Without WAL of its own a backup ends when the server has archived what it needs.
+  rm -rf "$backups"/.[0-9]* # left by a run that was killed
+  # With --wal-method=none, pg_basebackup waits until the server has archived the WAL that the backup needs.
   if ! LC_ALL=C pg_basebackup -h "$MATRIARCH_SOCKET_DIR" -p "$MATRIARCH_PORT" -U "$MATRIARCH_USER" --no-password \
     -D "$new" --format=tar --gzip --wal-method=none --checkpoint=fast --progress 2>&1 | tee "$new.log" >&2; then
     rm -rf "$new"
     grep -q 'checksum error occurred' "$new.log" || exit 1
-    grep -m 5 WARNING "$new.log" >&2 || true # Matriarch shows the last lines, and these name the files.
+    grep -m 5 WARNING "$new.log" >&2 || true # Matriarch shows the last lines, so list the files last.
     exit $checksums
   fi
   rm "$new.log"
-  read -r timeline start stop < <(sed -n 's|.*"Timeline": \([0-9]*\), "Start-LSN": "\(.*\)", "End-LSN": "\(.*\)".*|\1 \2 \3|p' "$new/backup_manifest")
-  printf '{"label":"%s","full":true,"began":"%s","ended":"%s","start":"%s","stop":"%s","timeline":%d,"size":%s,"stored":%s}\n' \
-    "$label" "$began" "$(date -u +%FT%TZ)" "$start" "$stop" "$timeline" \
-    "$(grep -o '"Size": [0-9]*' "$new/backup_manifest" | awk '{ s += $2 } END { printf "%.0f", s }')" "$(du -sb "$new" | cut -f 1)" >"$new/backup.json"
+  read -r timeline start stop < <(
+    sed -n 's|.*"Timeline": \([0-9]*\), "Start-LSN": "\(.*\)", "End-LSN": "\(.*\)".*|\1 \2 \3|p' "$new/backup_manifest"
+  )
+  {
+    printf '{"label":"%s","full":true,"began":"%s","ended":"%s",' "$label" "$began" "$(date -u +%FT%TZ)"
+    printf '"start":"%s","stop":"%s","timeline":%d,"size":%s,"stored":%s}\n' "$start" "$stop" "$timeline" \
+      "$(grep -o '"Size": [0-9]*' "$new/backup_manifest" | awk '{ s += $2 } END { printf "%.0f", s }')" \
+      "$(du -sb "$new" | cut -f 1)"
+  } >"$new/backup.json"
   sync "$new/backup.json" "$new"
   mv -T "$new" "$backups/$label"
   sync "$backups"
@@ -79,14 +84,15 @@ create() { # full|incremental
 
 expire() { # LABEL
   local starts oldest
-  ready
-  [ -e "$backups/$1/backup.json" ] || fault "there is no backup $1"
-  mv -T "$backups/$1" "$backups/.$1" # half a backup must not be listed
+  check_repository
+  [ -e "$backups/$1/backup.json" ] || die "backup $1 does not exist"
+  mv -T "$backups/$1" "$backups/.$1" # A partly deleted backup must not be listed.
   rm -rf "$backups/.$1"
-  # After a restore the oldest backup need not have the lowest LSN.
+  # After a point-in-time restore, the oldest backup may not have the lowest LSN.
   starts=$(list | sed 's/.*"start":"\([^"]*\)".*/\1/' | paste -sd ,)
   [ -n "$starts" ] || return 0
-  [[ $starts =~ ^[0-9A-F/,]+$ ]] || fault "a backup.json in $backups has an invalid start" # it becomes part of SQL
+  # The LSNs become part of an SQL statement, so validate them.
+  [[ $starts =~ ^[0-9A-F/,]+$ ]] || die "a backup.json in $backups has an invalid start LSN"
   oldest=$(psql -h "$MATRIARCH_SOCKET_DIR" -p "$MATRIARCH_PORT" -U "$MATRIARCH_USER" -w -d postgres -XAt \
     -c "SELECT pg_walfile_name(min(lsn)) FROM unnest('{$starts}'::pg_lsn[]) lsn")
   pg_archivecleanup -x .gz "$wal" "$oldest"
@@ -94,21 +100,21 @@ expire() { # LABEL
 
 list() {
   local file
-  ready
+  check_repository
   for file in "$backups"/[0-9]*/backup.json; do
     [ ! -e "$file" ] || cat "$file"
   done
 }
 
 segments() {
-  ready
+  check_repository
   find "$wal" -name '*.gz' -printf '%f\n' | sed -n 's/^\([0-9A-F]\{24\}\)\.gz$/\1/p'
 }
 
 verify() {
   local dir tar
-  ready
-  # One by one: gzip ends at the first file that is cut off.
+  check_repository
+  # Test one file at a time, because gzip exits at the first truncated file.
   find "$backups" "$wal" -name '.?*' -prune -o -name '*.gz' -print0 | { xargs -0r -n 1 gzip -t 2>&1 || true; }
   for dir in "$backups"/[0-9]*; do
     [ -e "$dir" ] || continue
@@ -118,27 +124,27 @@ verify() {
   done
 }
 
-empty() { # DIR: makes it; it has to have nothing in it
+create_empty_dir() { # DIR
   mkdir -p "$1"
   chmod 700 "$1"
-  [ -z "$(ls -A "$1")" ] || fault "$1 is not empty"
+  [ -z "$(ls -A "$1")" ] || die "$1 is not empty"
 }
 
 tablespaces() { # LABEL
-  ready
-  [ -e "$backups/$1/backup.json" ] || fault "there is no backup $1"
+  check_repository
+  [ -e "$backups/$1/backup.json" ] || die "backup $1 does not exist"
   compgen -G "$backups/$1/[0-9]*.tar.gz" >/dev/null || return 0
   tar -xzOf "$backups/$1/base.tar.gz" --occurrence tablespace_map | sed 's/ /=/'
 }
 
 restore() { # LABEL DIR
   local backup=$backups/$1 oid path
-  ready
-  [ -e "$backup/backup.json" ] || fault "there is no backup $1"
-  empty "$2"
+  check_repository
+  [ -e "$backup/backup.json" ] || die "backup $1 does not exist"
+  create_empty_dir "$2"
   tar -xzf "$backup/base.tar.gz" -C "$2"
   if [ -n "$MATRIARCH_WAL_DIR" ]; then
-    empty "$MATRIARCH_WAL_DIR"
+    create_empty_dir "$MATRIARCH_WAL_DIR"
     mv "$2/pg_wal"/* "$MATRIARCH_WAL_DIR"
     rmdir "$2/pg_wal"
     ln -s "$MATRIARCH_WAL_DIR" "$2/pg_wal"
@@ -146,15 +152,15 @@ restore() { # LABEL DIR
   [ -e "$2/tablespace_map" ] || return 0
   while read -r oid path; do
     path=$(sed -n "s/^$oid=//p" <<<"$MATRIARCH_TABLESPACES" | grep . || echo "$path")
-    empty "$path"
+    create_empty_dir "$path"
     tar -xzf "$backup/$oid.tar.gz" -C "$path"
     ln -s "$path" "$2/pg_tblspc/$oid"
   done <"$2/tablespace_map"
-  rm "$2/tablespace_map" # with it PostgreSQL would lay the links anew, to where they were
+  rm "$2/tablespace_map" # Otherwise PostgreSQL would recreate the links with their original targets.
 }
 
 case ${1:-} in
   prepare | push | get | create | expire | list | segments | verify | tablespaces | restore) "$@" ;;
-  *) fault "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | expire LABEL |" \
+  *) die "usage: $0 prepare | push NAME PATH | get NAME PATH | create full|incremental | expire LABEL |" \
     "list | segments | verify | tablespaces LABEL | restore LABEL DIR" ;;
 esac

@@ -1,14 +1,16 @@
 ---
-# Rebuilds the control plane from a file, for the day when all nodes have lost theirs. While one node still has it, use `matriarch recover`.
-#   ansible-playbook restore-control-plane.yml -e matriarch_backup=FILE [-e matriarch_restore_on=NAME]
-# PostgreSQL's data is not touched. A group gets a primary once all its members are back.
-- name: Ask once more
+# Restores the cluster state from a file after all nodes have lost it. If any node still has the cluster state, use
+# `matriarch recover` instead.
+#   ansible-playbook restore-cluster-state.yml -e matriarch_backup=FILE [-e matriarch_restore_on=NAME]
+# PostgreSQL's data is not changed. A group gets a primary when all its members have joined again.
+- name: Ask for confirmation and stop all nodes
   hosts: matriarch
   become: true
   any_errors_fatal: true
   vars_prompt:
     - name: matriarch_confirm
-      prompt: "The control plane of ALL nodes is replaced, PostgreSQL stops until it is back. Type 'restore' to go on"
+      prompt: "This replaces the cluster state on ALL nodes and stops PostgreSQL until the restore is complete.
+        Type 'restore' to continue"
       private: false
   tasks:
     - name: Check the confirmation
@@ -16,7 +18,7 @@
         that:
           - matriarch_confirm == 'restore'
           - matriarch_backup is defined
-        fail_msg: "Nothing was changed: type 'restore', and name the file with -e matriarch_backup=FILE."
+        fail_msg: "Nothing was changed: type 'restore', and specify the file with -e matriarch_backup=FILE."
         quiet: true
 
     - name: Check the host
@@ -29,25 +31,25 @@
         name: matriarch.service
         state: stopped
 
-- name: Restore on one node
+- name: Restore the cluster state on one node
   hosts: "{{ matriarch_restore_on | default('matriarch[0]') }}"
   become: true
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: Restore
+    - name: Restore the snapshot
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: restore
 
-- name: Have all others join again
+- name: Join all other nodes again
   hosts: matriarch
   become: true
   gather_facts: false
   vars:
     matriarch_restored: "{{ matriarch_restore_on | default(groups['matriarch'][0]) }}"
   tasks:
-    - name: Join again
+    - name: Join the restored cluster
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: rejoin

@@ -1,6 +1,7 @@
 ---
-# Saves the control plane to a file on the machine that runs Ansible. It holds the CA's key and the passwords: keep it as safe as those.
-- name: Save the control plane
+# Saves the cluster state to a file on the Ansible control node. The file contains the CA's key and the passwords, so
+# protect it accordingly.
+- name: Save the cluster state
   hosts: matriarch
   become: true
   tasks:
@@ -9,7 +10,7 @@
         name: matriarch
         tasks_from: check
 
-    - name: Save it on one member
+    - name: Save a snapshot on one member
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: backup
