@@ -54,7 +54,7 @@ type JoinRequest struct {
 	Now           time.Time       `json:"now"`                      // the host's clock
 	PGVersion     int             `json:"pg_version"`               // major, 0 without PostgreSQL
 	SystemID      string          `json:"system_id,omitempty"`      // of an existing data directory
-	CitusTopology json.RawMessage `json:"citus_topology,omitempty"` // the Citus metadata of a worker that is to be adopted
+	CitusTopology json.RawMessage `json:"citus_topology,omitempty"` // the Citus metadata of a worker to adopt
 	Point         string          `json:"point,omitempty"`          // the restore point to which the host restored a backup
 	From          string          `json:"-"`                        // remote address as the server sees it
 }

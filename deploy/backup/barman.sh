@@ -105,7 +105,8 @@ verify() {
     awk 'NF > 2 { size[$1] = $2 }
       NF == 2 && $1 in size && size[$1] != $2 { print $1 " has " $2 " bytes instead of " size[$1] }'
   while read -r id; do
-    message=$(remote barman verify-backup "$name" "$id" 2>&1) || echo "backup $id: $(grep ERROR <<<"$message" | tr '\n' ' ')"
+    message=$(remote barman verify-backup "$name" "$id" 2>&1) ||
+      echo "backup $id: $(grep ERROR <<<"$message" | tr '\n' ' ')"
   done < <(describe_backups | jq -r .backup_id)
 }
 

@@ -16,10 +16,10 @@ groups:
             the agent or the network is down."
           next: "on {{ $labels.instance }}: systemctl status matriarch"
           runbook: matriarch runbook node-down
-          page: '{{ with printf `matriarch_member_silent_seconds and on (scope,
-            member) label_replace(last_over_time(matriarch_raft_term{instance=%q}[1d]), "member", "$1", "name",
-            "(.*)")` $labels.instance | query }}http://{{ first . | label "instance" }}/ui/{{ with first .
-            | label "group" }}group/{{ . }}{{ end }}{{ else }}/ui/{{ end }}'
+          page: '{{ with printf `matriarch_member_silent_seconds and on (scope, member)
+            label_replace(last_over_time(matriarch_raft_term{instance=%q}[1d]), "member", "$1", "name", "(.*)")`
+            $labels.instance | query }}http://{{ first . | label "instance" }}/ui/{{ with
+            first . | label "group" }}group/{{ . }}{{ end }}{{ else }}/ui/{{ end }}'
       - alert: MatriarchNodeSilent
         expr: matriarch_member_silent_seconds > 10
         for: 10s
@@ -30,8 +30,8 @@ groups:
           next: "on {{ $labels.member }}: systemctl status matriarch"
           runbook: matriarch runbook node-down
           page: &group_page '{{ with printf "topk(1, matriarch_raft_leader{scope=%q})" $labels.scope
-            | query }}http://{{ first . | label "instance" }}{{ end }}/ui/{{ with $labels.group }}group/{{ .
-            }}{{ end }}'
+            | query }}http://{{ first . | label "instance" }}{{ end }}/ui/{{ with
+            $labels.group }}group/{{ . }}{{ end }}'
       - alert: MatriarchNoLeader
         expr: sum by (scope) (matriarch_raft_leader) == 0
         for: 15s
@@ -111,10 +111,10 @@ groups:
           description: "The standby is running but is not receiving WAL."
           next: "matriarch explain {{ $labels.name }}"
           runbook: matriarch runbook node-does-not-stream
-          page: &node_page '{{ with printf "matriarch_member_silent_seconds{scope=%q,member=%q}" $labels.scope
-            $labels.name | query }}http://{{ first . | label "instance" }}/ui/{{ with first .
-            | label "group" }}group/{{ . }}{{ end }}{{ else }}{{ with $labels.instance }}http://{{ .
-            }}{{ end }}/ui/{{ end }}'
+          page: &node_page '{{ with printf "matriarch_member_silent_seconds{scope=%q,member=%q}"
+            $labels.scope $labels.name | query }}http://{{ first . | label "instance" }}/ui/{{ with
+            first . | label "group" }}group/{{ . }}{{ end }}{{ else }}{{ with
+            $labels.instance }}http://{{ . }}{{ end }}/ui/{{ end }}'
       - alert: MatriarchServerDown
         expr: patroni_postgres_running == 0
         for: 2m

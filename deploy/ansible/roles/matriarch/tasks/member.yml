@@ -20,8 +20,8 @@
 - name: Check that the members belong to one cluster
   ansible.builtin.assert:
     that: (matriarch_members | map('extract', hostvars, 'matriarch_cluster') | unique | length) <= 1
-    fail_msg: "The members belong to different clusters: {{ matriarch_members | map('extract', hostvars,
-      'matriarch_cluster') | list }}"
+    fail_msg: "The members belong to different clusters:
+      {{ matriarch_members | map('extract', hostvars, 'matriarch_cluster') | list }}"
     quiet: true
 
 - name: Check that all hosts were reached before creating a cluster
@@ -29,8 +29,8 @@
     that:
       - groups['matriarch'] | difference(ansible_play_hosts) | length == 0
       - matriarch_seed != ''
-    fail_msg: "No reachable host is a member, and these hosts were not checked: {{ groups['matriarch']
-      | difference(ansible_play_hosts) }}.
+    fail_msg: "No reachable host is a member, and these hosts were not checked:
+      {{ groups['matriarch'] | difference(ansible_play_hosts) }}.
       A new cluster is created only when all hosts are reached, without --limit, and one has matriarch_group 0."
     quiet: true
   when: matriarch_members | length == 0
@@ -38,8 +38,8 @@
 - name: Create the cluster
   ansible.builtin.command:
     argv: "{{ ['matriarch', '--config', matriarch_config_file, '--output', 'json', 'bootstrap'] + matriarch_host_flags
-      + ['--ttl', matriarch_ttl] + (['--database'] | product(matriarch_databases) | flatten) + ['--token-ttl', '1m',
-      '--token-uses', '1'] }}"
+      + ['--ttl', matriarch_ttl] + (['--database'] | product(matriarch_databases) | flatten)
+      + ['--token-ttl', '1m', '--token-uses', '1'] }}"
     creates: "{{ matriarch_state_dir }}/identity.json"
   register: matriarch_bootstrap
   failed_when: false # The output contains a token, so the next task reports the error.
@@ -64,8 +64,8 @@
 
 - name: Create a join token
   ansible.builtin.command:
-    argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, token, create, --ttl, 15m, --uses,
-      "{{ matriarch_joining_hosts | length }}"]
+    argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, token, create, --ttl, 15m,
+           --uses, "{{ matriarch_joining_hosts | length }}"]
   register: matriarch_token
   until: matriarch_token.rc == 0
   retries: 20
@@ -77,8 +77,7 @@
     - matriarch_joining_hosts | length > 0
   vars:
     matriarch_joining_hosts: "{{ ansible_play_hosts | map('extract', hostvars) | rejectattr('matriarch_member')
-      | map(attribute='inventory_hostname')
-      | reject('eq', matriarch_seed) | list }}"
+      | map(attribute='inventory_hostname') | reject('eq', matriarch_seed) | list }}"
 
 # The token is passed on standard input, because every user of the host can read command lines.
 - name: Join the cluster
@@ -102,8 +101,8 @@
 
 - name: Revoke the join token
   ansible.builtin.command:
-    argv: [matriarch, --config, "{{ matriarch_config_file }}", token, revoke, "{{ (matriarch_token.stdout
-      | from_json).id }}"]
+    argv: [matriarch, --config, "{{ matriarch_config_file }}", token, revoke,
+           "{{ (matriarch_token.stdout | from_json).id }}"]
   register: matriarch_revoked
   changed_when: matriarch_revoked.rc == 0
   failed_when: false

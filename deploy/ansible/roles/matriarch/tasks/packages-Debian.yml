@@ -55,9 +55,10 @@
 
 - name: Install the packages
   ansible.builtin.apt:
-    name: "{{ ([['postgresql-%s' % matriarch_postgresql_version], []][(matriarch_postgresql_source == 'installed')
-      | int])
-      + ([[], ['postgresql-%s-citus-%s' % (matriarch_postgresql_version,
+    name: "{{ ([['postgresql-%s' % matriarch_postgresql_version],
+      []][(matriarch_postgresql_source == 'installed') | int])
+      + ([[],
+      ['postgresql-%s-citus-%s' % (matriarch_postgresql_version,
       matriarch_citus_version)]][(matriarch_citus_source == 'citus') | int]) }}"
     state: "{{ matriarch_packages_state | default('present') }}"
     update_cache: true

@@ -1,0 +1,21 @@
+package host
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/internal/identity"
+)
+
+func TestBootstrapOnMemberSuggestsNextStep(t *testing.T) {
+	dir := identity.Dir(t.TempDir())
+	if err := dir.Save(identity.Identity{ClusterID: "c", NodeID: "n", Name: "db1", Incarnation: 1}); err != nil {
+		t.Fatal(err)
+	}
+	err := checkNotMember(dir)
+	for _, want := range []string{"already node db1 of cluster c", "matriarch run", "for a new cluster"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("checkNotMember() = %v, want an error that contains %q", err, want)
+		}
+	}
+}
