@@ -421,7 +421,7 @@ groups:
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchDurabilityDiffers
-        expr: max by (scope, group, member) (matriarch_trouble{code="durability-differs"}) == 1
+        expr: max by (scope, group, member) (matriarch_problem{code="durability-differs"}) == 1
         for: 30m
         labels: { severity: page, code: durability-differs, grade: risk }
         annotations:

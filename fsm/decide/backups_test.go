@@ -131,7 +131,7 @@ func TestRestoreTestsDue(t *testing.T) {
 		{name: "maintenance", every: week, now: "3 12:00", have: fsm.GroupBackups{Catalog: copies("3 01:30 full")}, edit: func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
 		{name: "one is under way", every: week, now: "3 12:00", have: running},
 		{name: "its node is lost", now: "3 12:00", have: running, silent: "b", want: "node n-b, which was running the restore test, is not responding"},
-		{name: "its node has left", now: "3 12:00", have: fsm.GroupBackups{RunningTest: &fsm.RestoreTest{ID: "k", Node: "gone"}}, want: "gone"},
+		{name: "its node has left", now: "3 12:00", have: fsm.GroupBackups{RunningTest: &fsm.RestoreTest{ID: "k", Node: "gone"}}, want: "node gone"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := world(func(g *fsm.Group) {

@@ -43,14 +43,14 @@ func TestChooseCandidate(t *testing.T) {
 		{"asynchronous groups have no set", "b", func(_ nodes, g *fsm.Group, _ ago) { g.Mode, g.Sync.Sets = fsm.Off, []fsm.SyncSet{{}} }, "b", ""},
 		{"one with all slots", "", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.Conditions.Add(fsm.SlotCopiesMissing.With("cdc")) }, "c", ""},
 		{"the one asked for, without all slots", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.Conditions.Add(fsm.SlotCopiesMissing.With("cdc")) }, "b", ""},
-		{"the primary", "a", func(nodes, *fsm.Group, ago) {}, "", "the primary already"},
+		{"the primary", "a", func(nodes, *fsm.Group, ago) {}, "", "already the primary"},
 		{"archive only", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Tags.NoStream = true }, "", "nostream"},
 		{"cascading", "b", func(n nodes, g *fsm.Group, _ ago) { g.Mode, n["b"].Report.Via = fsm.Off, "c" }, "", "replicatefrom"},
 		{"tagged", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Tags.NoFailover = true }, "", "nofailover"},
-		{"silent", "b", func(_ nodes, _ *fsm.Group, h ago) { h["b"] = time.Minute }, "", "silent for 1m"},
-		{"never heard of", "b", func(_ nodes, _ *fsm.Group, h ago) { delete(h, "b") }, "", "silent"},
+		{"silent", "b", func(_ nodes, _ *fsm.Group, h ago) { h["b"] = time.Minute }, "", "has not responded for 1m"},
+		{"never heard of", "b", func(_ nodes, _ *fsm.Group, h ago) { delete(h, "b") }, "", "is not responding"},
 		{"not streaming", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.State = "starting" }, "", "is not streaming from n-a (last reported state: starting)"},
-		{"streaming from an older primary", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.Epoch = ep(0) }, "", "does not stream"},
+		{"streaming from an older primary", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Report.Epoch = ep(0) }, "", "is not streaming"},
 		{"not synchronous", "b", func(_ nodes, g *fsm.Group, _ ago) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} }, "", "not a synchronous standby"},
 		{"strict, with enough to confirm", "b", func(_ nodes, g *fsm.Group, _ ago) { g.Strict, g.SyncCount = true, 2 }, "b", ""},
 		{"strict, with too few", "b", func(_ nodes, g *fsm.Group, _ ago) { g.Strict, g.SyncCount = true, 3 }, "", "requires 3 standbys, but 2 would be available"},
@@ -60,7 +60,7 @@ func TestChooseCandidate(t *testing.T) {
 		},
 		{"strict, and the third is gone", "b", func(_ nodes, g *fsm.Group, h ago) { g.Strict, g.SyncCount, h["c"] = true, 2, time.Minute }, "", "1 would be available"},
 		{"too few, but commits do not wait", "b", func(_ nodes, g *fsm.Group, _ ago) { g.SyncCount = 3 }, "b", ""},
-		{"nobody", "", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Tags.NoFailover, n["c"].Report.State = true, "stopped" }, "", "n-b: it is tagged nofailover; n-c: it does not stream"},
+		{"nobody", "", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Tags.NoFailover, n["c"].Report.State = true, "stopped" }, "", "n-b: it is tagged nofailover; n-c: it is not streaming"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, g, heard := scene(tc.edit)

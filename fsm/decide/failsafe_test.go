@@ -132,7 +132,7 @@ func TestNewcomersAreNotElected(t *testing.T) {
 	s := world()
 	g := s.Groups[0]
 	g.Eligible = []fsm.NodeID{"a", "b"}
-	if why := wording.Describe(TakeoverObstacle(s, g, s.Nodes["c"], nil)); !strings.Contains(why, "made it eligible") {
+	if why := wording.Describe(TakeoverObstacle(s, g, s.Nodes["c"], nil)); !strings.Contains(why, "recorded it as eligible") {
 		t.Errorf("fit for a switchover: %q", why)
 	}
 }

@@ -41,7 +41,7 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		{"a standby has been silent from the start", "", summaries{"a": server(200, 200), "b": same}, ""},
 		{"the primary stays, and a member awaits its rewind", "", summaries{"a": server(200, 200), "b": diverged}, ""},
 		{"the primary stays with less than a standby", "", summaries{"a": server(150, 150), "b": same}, "n-b has"},
-		{"the primary has another database", "", summaries{"a": server(0, 9, foreign)}, "another database cluster"},
+		{"the primary has another database", "", summaries{"a": server(0, 9, foreign)}, "different database cluster"},
 		{"the primary stays with damaged WAL", "", summaries{"a": server(200, 200, damaged)}, "n-a may no longer"},
 		{"the primary stays as an older copy", "", summaries{"a": server(200, 200, older), "b": same}, "older copy"},
 		{
@@ -49,14 +49,14 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 			summaries{"a": server(200, 200), "b": server(200, 200, standby, older), "c": same},
 			"n-b may no longer",
 		},
-		{"the primary stays, and is silent", "", summaries{"b": same}, "n-a does not answer"},
+		{"the primary stays, and is silent", "", summaries{"b": same}, "n-a is not responding"},
 		{"the primary stays without data", "", summaries{"a": {}, "b": same}, "n-b may have commits"},
 		{"a promoted server has commits", "", summaries{"a": server(200, 300), "b": byHand}, "n-b has commits"},
 		{"a promoted server has none", "", summaries{"a": server(200, 300), "b": server(200, 260, promoted)}, ""},
-		{"a promoted server runs", "", summaries{"a": same, "b": server(200, 260, promoted, writable)}, "still takes"},
-		{"the primary is silent", "b", summaries{"b": same, "c": same}, "the WAL of n-a is unknown"},
-		{"a standby is silent", "b", summaries{"a": server(200, 200), "b": same}, "the WAL of n-c is unknown"},
-		{"the named node is silent", "b", summaries{"a": server(200, 200), "c": same}, "n-b does not answer"},
+		{"a promoted server runs", "", summaries{"a": same, "b": server(200, 260, promoted, writable)}, "still accepts"},
+		{"the primary is silent", "b", summaries{"b": same, "c": same}, "could not check the WAL of n-a"},
+		{"a standby is silent", "b", summaries{"a": server(200, 200), "b": same}, "could not check the WAL of n-c"},
+		{"the named node is silent", "b", summaries{"a": server(200, 200), "c": same}, "n-b is not responding"},
 		{
 			"the stopped primary has more", "b",
 			summaries{"a": server(208, 300), "b": same, "c": same},
@@ -115,7 +115,7 @@ func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{InMaintenance: true, Role: "standby", Timeline: 2}
 	s.Groups[0], s.Nodes["b"] = g, b
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil, wording.Describe)
-	if err == nil || !strings.Contains(err.Error(), "the WAL of n-b is unknown") {
+	if err == nil || !strings.Contains(err.Error(), "could not check the WAL of n-b") {
 		t.Errorf("got %v", err)
 	}
 	g.Maintenance.At = b.Report.At.Add(time.Hour)

@@ -145,7 +145,7 @@ var clusterExamples = []struct {
 	{"silent", "C135", election(held, silent(700*time.Millisecond)), "ProbeHolder{Witnesses:[b c]}"},
 	{"silent, asked already", "C220", election(held, silent(700*time.Millisecond), func(v *GroupView) { v.Probing = true }), ""},
 	{"silent, but its standbys see it", "C135", election(held, silent(2*time.Second), probes(true, false)), "ProbeHolder"},
-	{"gone", "C130", election(held, silent(time.Second), probes(true, true)), "RevokeLease{Epoch:1.1 Reason:n-a has been silent for 1s, and n-b: its port: no answer; n-c: its port: no answer Early:true Unhealthy:false}"},
+	{"gone", "C130", election(held, silent(time.Second), probes(true, true)), "RevokeLease{Epoch:1.1 Reason:primary n-a has not responded for 1s, and its standbys cannot reach it (n-b: could not connect to the primary's port: no answer; n-c: could not connect to the primary's port: no answer) Early:true Unhealthy:false}"},
 	{"its port is closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
 	{"its port is only slow", "C135", election(held, silent(ProbeAfter), probes(true, true)), "ProbeHolder"},
 	{"its port is closed, one standby has not said", "C135", election(held, silent(ProbeAfter), probes(true), closedPort), "ProbeHolder"},
@@ -161,8 +161,8 @@ var clusterExamples = []struct {
 	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "RevokeLease"},
 	{"it was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "ProbeHolder"},
 	{"gone before this leader came", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = 2 * time.Second }), "RevokeLease"},
-	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write does not finish: the disk of pg_wal hangs or is overloaded Early:true Unhealthy:true}"},
-	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write does not finish: the disk of pg_wal hangs or is overloaded Early:false Unhealthy:true}"},
+	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: the disk of pg_wal is hung or overloaded Early:true Unhealthy:true}"},
+	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: the disk of pg_wal is hung or overloaded Early:false Unhealthy:true}"},
 	{"sick, and silent", "C220", election(held, sick("a", fsm.FaultWALHangs), silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
 	{"sick, and a failover asked for", "C200", election(held, sick("a", fsm.FaultWALHangs), op("b", false)), "RevokeLease{Epoch:1.1"},
 	{"sick, but planned work begins", "C150", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
@@ -178,8 +178,8 @@ var clusterExamples = []struct {
 	{"sick, a standby is no candidate, but proves", "C136", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover)), "RevokeLease"},
 	{"sick, all standbys are no candidates", "C138", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover), tag("c", noFailover)), ""},
 	{"sick, a standby does not stream", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { n := v.State.Nodes["b"]; n.Report.State = "starting"; v.State.Nodes["b"] = n }), ""},
-	{"sick, but writes", "C137", election(held, sick("a", fsm.FaultDiskFull)), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:b"},
-	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", fsm.FaultDiskFull), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:c"},
+	{"sick, but writes", "C137", election(held, sick("a", fsm.FaultDiskFull)), "BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:b"},
+	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", fsm.FaultDiskFull), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:c"},
 	{"sick, but writes, tried already", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }), ""},
 	{"sick, but writes, another group pauses", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) {
 		v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
@@ -209,13 +209,13 @@ var clusterExamples = []struct {
 	{"a restart took the only copy away", "C305", election(work(fsm.Promote, Work{}), alone, silent(time.Hour), asked, recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "DropOperation{ID:o"},
 	{"a restart takes long where the only copy is", "C310", election(work(fsm.Promote, Work{}), alone, asked, recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "RecruitAll"},
 	{"a switchover of a group that has no majority", "C305", election(work(fsm.Promote, Work{}), asked, recruits(), func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["b"] = time.Minute, time.Minute }), "DropOperation{ID:o"},
-	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: it is shutting down, takes no new session, and waits for the present ones to end, as 'pg_ctl stop -m smart' or SIGTERM asks it to Early:true Unhealthy:false}"},
+	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: PostgreSQL is in a smart shutdown ('pg_ctl stop -m smart' or SIGTERM): it accepts no new connections, and is waiting for existing sessions to end Early:true Unhealthy:false}"},
 	{"told to shut down, the others were sick lately", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthy["b"], v.SinceUnhealthy["c"] = time.Minute, time.Minute }), "RevokeLease"},
 	{"told to shut down, the others are sick", "C138", election(held, sick("a", fsm.FaultShuttingDown), sick("b", fsm.FaultIOError), sick("c", fsm.FaultIOError)), ""},
 	{"planned, its time has come", "C150", election(held, func(v *GroupView) { v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation{ID:p From: To:check"},
 	{"planned, its time is long past", "C145", election(held, func(v *GroupView) {
 		v.Due, v.Overdue, v.Group.Scheduled = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
-	}), "DropOperation{ID:p Reason:its time was 1h0m0s ago"},
+	}), "DropOperation{ID:p Reason:it was scheduled for 1h ago"},
 	{"planned, another group's turn comes first", "C220", election(held, func(v *GroupView) {
 		v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Restart, Due: time.Unix(9, 0)}
 		s := *v.State
@@ -252,8 +252,8 @@ var clusterExamples = []struct {
 	{"promoting", "C190", election(held, work(fsm.Promote, Work{})), ""},
 	{"open again", "C195", election(held, work(fsm.Resume, Work{})), "StartWork{Phase:resume}"},
 	{"resumed", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 142 ms}"},
-	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Terminated: []fsm.Reason{fsm.Quote("pid 7 of app")}})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
-	{"resumed, many sessions ended", "C198", election(held, work(fsm.Resume, Work{Ready: true, Terminated: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; ended blocking transactions: s, s, s, s, s, s, s, s, and 2 more}"},
+	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Terminated: []fsm.Reason{fsm.Quote("pid 7 of app")}})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; terminated blocking transactions: pid 7 of app}"},
+	{"resumed, many sessions ended", "C198", election(held, work(fsm.Resume, Work{Ready: true, Terminated: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; terminated blocking transactions: s, s, s, s, s, s, s, s, and 2 more}"},
 	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refusal: fsm.Quote("no answer")})), "MoveOperation{ID:o From:resume To:"},
 	{"free", "C300", election(nobody), "RecruitAll"},
 	{"shut down cleanly", "C327", election(ended(199), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},

@@ -128,7 +128,7 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 // and the caller passes it back with the next decision.
 func appendDecision(history []Decision, d Decision, wasAlternating bool) (_ []Decision, isAlternating bool) {
 	isSame := func(a, b Decision) bool { return a.Rule == b.Rule && a.Reason == b.Reason }
-	if n := len(history); n >= 2 && isSame(history[n-2], d) && d.At.Sub(history[n-2].At) < idleInterval {
+	if n := len(history); n >= 2 && isSame(history[n-2], d) && d.At.Sub(history[n-1].At) < idleInterval {
 		isAlternating = wasAlternating
 		if n >= 3 && isSame(history[n-3], history[n-1]) {
 			history, isAlternating = history[:n-2], true

@@ -34,7 +34,7 @@ func TestPledge(t *testing.T) {
 			}
 			b.assertOrder("set-pledge 5s")
 			if _, err := b.agent.Recruit(context.Background(), epochN(2)); err == nil ||
-				!strings.Contains(err.Error(), "pledged") {
+				!strings.Contains(err.Error(), "promised a primary") {
 				b.t.Errorf("recruited: %v", err)
 			}
 			at := time.Since(b.began)

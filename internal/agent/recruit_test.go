@@ -47,13 +47,13 @@ func TestRecruitRefusals(t *testing.T) {
 		{"primary", func(b *fixture) {
 			b.sentinel.Primary, b.sentinel.Epoch = true, epochN(1)
 			b.hooks["stop"], b.hooks["reset"] = hang, hang
-		}, epochN(2), "under way"},
+		}, epochN(2), "in progress"},
 		{"stopped", func(b *fixture) { b.sentinel.Postmaster = 0; b.hooks["start"] = hang }, epochN(2), "not running"},
 		{
 			"no data", func(b *fixture) { b.local, b.sentinel.Postmaster = decide.Local{}, 0; b.hooks["clone"] = hang },
 			epochN(2), "creating replica is under way",
 		},
-		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "under way"},
+		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "in progress"},
 		{"promised more", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has already taken part"},
 		{"an old state here", func(*fixture) {}, epochN(7), "differs from the state on which this election is based"},
 		{"granted already", func(*fixture) {}, epochN(1), "differs from the state on which this election is based"},

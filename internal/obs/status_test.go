@@ -18,11 +18,11 @@ func TestProxySeries(t *testing.T) {
 		{Kind: "standby", Active: 1},
 	}})
 	for series, want := range map[string]string{
-		"active" + coordinator:         "3",
-		"waiting" + coordinator:        "2",
-		"accepted_total" + coordinator: "17",
-		"cancels_total" + coordinator:  "4",
-		"deposed_total" + coordinator:  "5",
+		"active" + coordinator:                        "3",
+		"waiting" + coordinator:                       "2",
+		"accepted_total" + coordinator:                "17",
+		"cancels_total" + coordinator:                 "4",
+		"role_change_disconnects_total" + coordinator: "5",
 		`bytes_total{direction="to_server",listener="coordinator",name="n1",scope="c"}`: "600",
 		`bytes_total{direction="to_client",listener="coordinator",name="n1",scope="c"}`: "700",
 		`refused_total{listener="coordinator",name="n1",reason="no_server",scope="c"}`:  "8",

@@ -45,7 +45,7 @@ func TestEveryConditionHasARow(t *testing.T) {
 		for _, c := range []fsm.Condition{code.With("a", "b", "c", "d"), code.With()} {
 			// An unknown code and a template that fails both show the code.
 			text := wording.Describe(c)
-			if text == c.String() || strings.Contains(text, "does not know") {
+			if text == c.String() || strings.Contains(text, "unknown to this version") {
 				t.Errorf("%s has no valid sentence in conditionSentences: %q", code, text)
 			}
 			add := func(r *fsm.Report) { r.Conditions.Add(c) }
@@ -84,7 +84,7 @@ func TestReadOnly(t *testing.T) {
 	}{
 		{alterSystem, "read-only", "psql --node work1-2 -- -c 'ALTER SYSTEM RESET", true},
 		{fsm.ReadOnlyByFile.With("/etc/my.conf", 3), "read-only", "remove /etc/my.conf line 3", true},
-		{fsm.ReadOnlyByParameter.With(false), "read-only", "correct it", true},
+		{fsm.ReadOnlyByParameter.With(false), "read-only", "correct the parameter", true},
 		{fsm.ReadOnlyByRole.With(), "read-only", "READ WRITE; ALTER ROLE ALL RESET", false},
 		{fsm.ReadOnlyByDatabase.With("app"), "read-only", `DATABASE "app" RESET`, false},
 		{fsm.ReadOnlyByDatabase.With(`o'l"d`), "bad-setting", `"o'\''l""d"`, false},
@@ -117,13 +117,13 @@ func TestRulesExplainAFault(t *testing.T) {
 
 func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 	for want, c := range map[string]fsm.Condition{
-		"f line 3: fsync = 'off' has no effect: without it":  fsm.SettingOverridden.With("f", 3, "fsync", "'off'"),
-		"by f line 3: correct":                               fsm.SessionLibraryMissing.With("x", "f", 3),
-		"by ALTER ROLE ALL: ":                                fsm.RoleLibraryMissing.With("x"),
-		"by ALTER DATABASE d: ":                              fsm.RoleLibraryMissing.With("x", "", "d"),
-		"by ALTER ROLE r DATABASE d: ":                       fsm.RoleLibraryMissing.With("x", "r", "d"),
-		"the required watchdog has failed: the sentinel has": fsm.CannotPromote.With("", true, true),
-		"automatic, armed: the watchdog cannot be disarmed":  fsm.WatchdogEnabled.With("automatic", "armed", "", true),
+		"f line 3: fsync = 'off' has no effect: with fsync off": fsm.SettingOverridden.With("f", 3, "fsync", "'off'"),
+		"(set in f line 3); install":                            fsm.SessionLibraryMissing.With("x", "f", 3),
+		"by ALTER ROLE ALL); ":                                  fsm.RoleLibraryMissing.With("x"),
+		"by ALTER DATABASE d); ":                                fsm.RoleLibraryMissing.With("x", "", "d"),
+		"by ALTER ROLE r DATABASE d); ":                         fsm.RoleLibraryMissing.With("x", "r", "d"),
+		"the required watchdog has failed: the sentinel has":    fsm.CannotPromote.With("", true, true),
+		"automatic, armed: the watchdog cannot be disarmed":     fsm.WatchdogEnabled.With("automatic", "armed", "", true),
 	} {
 		if got := wording.Describe(c); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)

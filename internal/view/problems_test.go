@@ -128,7 +128,7 @@ var wordings = []struct {
 		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
 	})},
-	{"read-only", "work1-2: clients find no server that takes writes: default_transaction_read_only is on by /data/postgresql.auto.conf line 3", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) }))},
+	{"read-only", "work1-2: clients find no server that takes writes: default_transaction_read_only is on (set in /data/postgresql.auto.conf line 3)", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) }))},
 	{"stale-state", "the Raft leader coord-1 did not answer, and coord-2 may not know of every trouble", 0, viewtest.Status(viewtest.Coord2)},
 	{"arbiter-leads", "the arbiter coord-1 is the Raft leader and cannot elect primaries", 0, edited(arbiterLeads)},
 	{"unfenced", "work1-1 is silent, and the former primary may still run there and take writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}} }))},
@@ -216,7 +216,7 @@ var wordings = []struct {
 	{"slow-failover", "group 1: a failover would wait for work1-1 to return", 0, edited(silent(viewtest.Work1))},
 	{"slow-failover", "group 1: a failover would wait for the lease (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.EarlyFailoverOff = true }))},
 	{"slow-failover", "group 1 cannot fail over while it has no synchronous standby", 0, viewtest.Degraded()},
-	{"upstream-unused", "work1-1 streams from the primary, not from relay: relay is silent", 0, edited(func(st *view.Status) {
+	{"upstream-unused", "work1-1 streams from the primary, not from relay: relay is not responding", 0, edited(func(st *view.Status) {
 		viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) {
 			n.Tags.ReplicateFrom, n.Report.Conditions = "relay", fsm.Conditions{fsm.RelaySilent.With("relay")}
 		})

@@ -77,7 +77,7 @@ func TestAdviceFitsTheCause(t *testing.T) {
 
 func TestUnheardPrimaryHasNoAge(t *testing.T) {
 	s := viewtest.State()
-	if p := decide.Cluster(decide.GroupView{State: s, Group: s.Groups[1], LeadingFor: 8 * time.Second}); !strings.Contains(wording.Describe(p.Reason), "not heard since this Raft leader took over 8s ago") {
+	if p := decide.Cluster(decide.GroupView{State: s, Group: s.Groups[1], LeadingFor: 8 * time.Second}); !strings.Contains(wording.Describe(p.Reason), "no heartbeat since this node became Raft leader 8s ago") {
 		t.Error(p)
 	}
 }

@@ -23,7 +23,7 @@ func TestEveryHintHasAText(t *testing.T) {
 
 func TestRefusal(t *testing.T) {
 	for want, hint := range map[string]fsm.Hint{
-		"no primary: use `matriarch failover --group 2`": {Code: fsm.HintFailOver, Arg: "2"},
+		"no primary; use 'matriarch failover --group 2' instead": {Code: fsm.HintFailOver, Arg: "2"},
 		"no primary": {Code: "from a newer node", Arg: "2"},
 	} {
 		if got := Refusal(fsm.Result{Reason: "no primary", Hint: hint}); got != want {

@@ -60,13 +60,13 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonNodeStopping:      "the node is being stopped",
 	fsm.ReasonServerEnded:       "PostgreSQL has exited",
 
-	fsm.ReasonExited:          "the postmaster exited without a request from Matriarch",
+	fsm.ReasonExited:          "the postmaster exited without a stop request from Matriarch",
 	fsm.ReasonShutDown:        "Matriarch stopped PostgreSQL (%s shutdown)",
 	fsm.ReasonKilled:          "Matriarch killed PostgreSQL",
 	fsm.ReasonLeaseEnds:       "the lease of epoch %s expires in %s",
 	fsm.ReasonLeaseEnded:      "the lease of epoch %s expired %s ago",
-	fsm.ReasonNoDeadline:      "the adopted primary did not receive a lease in time",
-	fsm.ReasonPromotedOutside: "PostgreSQL became writable, but Matriarch did not promote it",
+	fsm.ReasonNoDeadline:      "the adopted primary did not receive a lease within the grace period",
+	fsm.ReasonPromotedOutside: "PostgreSQL was promoted outside Matriarch",
 
 	fsm.ReasonSyncStep: "as an intermediate step, commits wait for %s of the standbys %s: %s",
 	fsm.ReasonSyncOff: "synchronous replication was turned off: commits no longer wait for %s of the standbys " +
