@@ -174,7 +174,7 @@ func (p *pageData) backupsSection(g fsm.Group) section {
 	s.addFact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
 	switch from, to := p.st.State.RecoverableRange(g); {
 	case len(g.UsableBackups()) == 0:
-		s.Faults = append(s.Faults, p.st.State.Label(g.ID).Expand("{group} cannot be restored: it has no usable backup"))
+		s.Faults = append(s.Faults, p.st.State.Label(g.ID).Expand("{group} has no usable backup to restore"))
 	case from.IsZero():
 		s.addFact("Can be restored", "%s", either(p.ShowsGroups(),
 			"not yet: no restore point follows a backup of every group", "not yet"))
@@ -251,7 +251,8 @@ func parametersSection(state *fsm.State) section {
 	s := section{
 		Title: "PostgreSQL parameters",
 		Hint: "To set one: `matriarch config set -p NAME=VALUE`. A node's configuration file and ALTER SYSTEM take " +
-			"precedence, and their values are not shown. `matriarch config import` moves parameters out of those files.",
+			"precedence, and their values are not shown. To manage a node's parameters here, see " +
+			"`matriarch config import`.",
 	}
 	s.Table.Head = []string{"Parameter", "Value", "For", "Changed by"}
 	for _, scope := range slices.Sorted(maps.Keys(t.Scopes)) {

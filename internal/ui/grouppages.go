@@ -40,7 +40,8 @@ type memberDetails struct {
 func (p *pageData) fillGroup() {
 	g := p.st.State.Groups[p.Group]
 	b := groupBody{
-		Lease: "No member holds the primary's lease.", IfLost: view.DescribeTakeover(p.st, g), Work: describeOperation(g),
+		Lease: "No member holds the primary's lease.", IfLost: view.DescribeTakeover(p.st, g),
+		Work:    describeOperation(g),
 		Changes: p.buildChangeCharts(view.ChangesOf(p.st.State, p.Group), 5),
 	}
 	for _, v := range p.cluster.Groups {

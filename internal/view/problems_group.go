@@ -37,8 +37,8 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		f.explainElection(p, raw)
 	case g.CommitsBlocked && !g.Open:
 		p := f.addAboutGroup("commits-wait", g.ID,
-			"is in strict mode and waiting for a standby: %s accepts clients once %s acknowledged its first commit", g.Primary,
-			pluralize(k, "standby has", "standbys have"))
+			"is in strict mode and waiting for a standby: %s accepts clients once %s acknowledged its first commit",
+			g.Primary, pluralize(k, "standby has", "standbys have"))
 		p.Since = lost
 	case g.CommitsBlocked:
 		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and waiting for a standby: commits on %s need %s",

@@ -226,7 +226,7 @@ func (st Status) Writable() (bool, string) {
 	case !self.Writable || !self.Postgres.Reachable || self.Postgres.InRecovery:
 		return false, "PostgreSQL is not writable yet"
 	case self.Epoch != g.Epoch || !g.IsOpen():
-		return false, fmt.Sprintf("the new primary (epoch %s) has not completed its first synchronous commit yet", g.Epoch)
+		return false, fmt.Sprintf("the first synchronous commit of epoch %s is not complete yet", g.Epoch)
 	}
 	return true, ""
 }

@@ -82,7 +82,7 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	q.Config.PostgreSQL.BinDir = cmp.Or(opts.binDir, q.Config.PostgreSQL.BinDir)
 	q.Config.PostgreSQL.DataDir = cmp.Or(opts.dataDir, q.Config.PostgreSQL.DataDir)
 	for _, addr := range opts.peers {
-		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: addr, Service: "the port given with --peer", Addr: addr})
+		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: addr, Service: "the --peer port", Addr: addr})
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		addClusterFacts(ctx, f, &q)

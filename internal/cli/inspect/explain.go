@@ -27,7 +27,8 @@ func explainCommand(f *cmdutil.Factory) *cli.Command {
 			"it explains this node unless --group is given.\n" +
 			"Example:\n   matriarch explain\n   matriarch explain work1-2\n   matriarch explain --group 1",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("explain failover and the choice of primary in Citus group"), cmdutil.ColumnsFlag(recentColumns.Names()),
+			cmdutil.GroupFlag("explain failover and the choice of primary in Citus group"),
+			cmdutil.ColumnsFlag(recentColumns.Names()),
 		},
 		Action: func(c *cli.Context) error {
 			switch {
@@ -49,7 +50,7 @@ type explanation struct {
 	Rule             string              `json:"rule"`
 	Name             string              `json:"name"`
 	Reason           string              `json:"reason"`
-	RevertedSettings string              `json:"reverted_settings,omitempty"` // parameters that PostgreSQL could not start with
+	RevertedSettings string              `json:"reverted_settings,omitempty"` // PostgreSQL did not start with these
 	Since            time.Time           `json:"since,omitzero"`
 	Decisions        []agent.Decision    `json:"decisions,omitempty"` // oldest first
 	History          []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first

@@ -14,7 +14,7 @@ import (
 func listCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "show all members with role, state and lag",
-		Description: "Shows the cluster as the Raft leader knows it, or as another node knows it if there is no leader.\n" +
+		Description: "Shows the cluster as the Raft leader knows it, or as another node does if there is no leader.\n" +
 			"Terminals that are 120 or 200 characters wide show more columns. Piped output has the full table.\n" +
 			"Example:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
 		Flags: []cli.Flag{
