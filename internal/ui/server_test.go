@@ -144,7 +144,7 @@ func answers(t *testing.T) {
 		{"paused", "/ui/settings", `>false</td><td data-label="Default">true</td><td data-label="Changed by">anna, `},
 		{"paused-no-primary", "/ui/group/1/why", "/ui/group/1/resume"},
 		{"cut-off", "/ui/", "was primary"},
-		{"no-leader", "/ui/group/1", "Actions are off"},
+		{"no-leader", "/ui/group/1", "Actions are disabled"},
 	} {
 		v := root(t, x[0])
 		v.want(v.get(x[1]), 200, x[2])
@@ -172,9 +172,9 @@ func strangersAreToldLittle(t *testing.T) {
 		}
 	}
 	v := stranger(t, "no-primary", api.Access{})
-	v.want(v.get("/ui/group/1"), 200, "Group 1 takes no writes")
+	v.want(v.get("/ui/group/1"), 200, "Group 1 is not accepting writes")
 	v = stranger(t, "no-leader", api.Access{})
-	v.want(v.get("/ui/"), 200, "No majority: ")
+	v.want(v.get("/ui/"), 200, "No Raft majority: ")
 }
 
 func TestRunbooksRender(t *testing.T) {

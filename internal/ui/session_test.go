@@ -40,8 +40,8 @@ func TestArbiterOpensOnlyViewerSessions(t *testing.T) {
 			v := stranger(t, "healthy", api.Access{Writes: true})
 			v.want(v.post("/ui/login", v.loginForm(ui.Requester{Node: "third", IsArbiter: true}, who)), 303, "")
 			v.want(v.get("/ui/history"), 200, "as "+who.By)
-			v.want(v.get("/ui/group/1/pause"), 403, "role operator")
-			v.want(v.post("/ui/group/1/pause", nil), 403, "role operator")
+			v.want(v.get("/ui/group/1/pause"), 403, "operator role")
+			v.want(v.post("/ui/group/1/pause", nil), 403, "operator role")
 		})
 	}
 }

@@ -36,7 +36,7 @@ func TestSwitchoverThatFailsHalfway(t *testing.T) {
 		fsm.OperationMove{ID: "a", From: fsm.Check, To: fsm.Demote}, fsm.Release{Epoch: c.State.Groups[0].Epoch, Reason: fsm.Quote("it crashed")})
 	c.Elect("coord-1")
 	all := view.ChangesOf(c.State, 0)
-	if got := all[len(all)-1]; got.Origin() != "unplanned" || got.Cause != "the switchover by anna was given up: coord-1 lost the lease in phase demote: it crashed" {
+	if got := all[len(all)-1]; got.Origin() != "unplanned" || got.Cause != "the switchover by anna was aborted: coord-1 lost the lease in phase demote: it crashed" {
 		t.Errorf("%+v", got)
 	}
 }

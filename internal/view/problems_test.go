@@ -92,7 +92,7 @@ var wordings = []struct {
 	age        time.Duration
 	st         view.Status
 }{
-	{"no-leader", "coord-2 hears no Raft leader: a majority of the voters (coord-1, coord-2, work1-2) must run and reach each other", 4 * time.Second, viewtest.NoLeader()},
+	{"no-leader", "coord-2 cannot reach a Raft leader: a majority of the voters (coord-1, coord-2, work1-2) must be up and connected", 4 * time.Second, viewtest.NoLeader()},
 	{
 		"no-leader", "coord-1 does not vote, because its Raft log is missing", 0,
 		edited(from(viewtest.NoLeader), func(st *view.Status) { st.LogLoss = map[string]string{"coord-1": "missing"} }),
@@ -106,7 +106,7 @@ var wordings = []struct {
 			"no member in another zone may be promoted", 0,
 		edited(inZone("a", viewtest.Coord1), inZone("c", viewtest.Coord2), inZone("b", viewtest.Work1, viewtest.Work2)),
 	},
-	{"two-primaries", "work1-1 was made writable by hand, beside the primary of group 1", 0, edited(from(viewtest.Maintenance), standby(func(r *fsm.Report) { r.Role = "primary" }))},
+	{"two-primaries", "work1-1 was promoted manually, in addition to the primary of group 1", 0, edited(from(viewtest.Maintenance), standby(func(r *fsm.Report) { r.Role = "primary" }))},
 	{"not-initialised", "group 1 is not initialised", 0, edited(group1(func(g *fsm.Group) { g.SystemID = "" }))},
 	{"no-primary", "group 1 has no primary", 12 * time.Second, viewtest.NoPrimary()},
 	{"no-primary", "group 1 has no primary", 0, edited(group1(func(g *fsm.Group) { g.Lease.Revoked = true }))},
@@ -115,33 +115,33 @@ var wordings = []struct {
 		viewtest.Happened(st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work2})
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2})
 	})},
-	{"primary-silent", "work1-2 is silent, and it is the primary of group 1", 4 * time.Second, edited(silent(viewtest.Work2))},
+	{"primary-silent", "primary work1-2 of group 1 is not responding", 4 * time.Second, edited(silent(viewtest.Work2))},
 	{"primary-stopped", "PostgreSQL is stopped on work1-2, the primary of group 1", 0, edited(from(viewtest.Maintenance), primary(func(r *fsm.Report) { r.State = "stopped" }))},
-	{"commits-wait", "group 1 is strict and waiting for a standby: commits on work1-2 need any 1 of (work1-1)", 0, edited(silent(viewtest.Work1), group1(func(g *fsm.Group) { g.Strict = true }))},
-	{"commits-wait", "group 1 is strict and waiting for a standby: work1-2 opens once 2 standbys have confirmed its first commit", 0, edited(group1(func(g *fsm.Group) {
+	{"commits-wait", "group 1 is in strict mode and waiting for a standby: commits on work1-2 need any 1 of (work1-1)", 0, edited(silent(viewtest.Work1), group1(func(g *fsm.Group) { g.Strict = true }))},
+	{"commits-wait", "group 1 is in strict mode and waiting for a standby: work1-2 accepts clients once 2 standbys have acknowledged its first commit", 0, edited(group1(func(g *fsm.Group) {
 		g.Strict, g.SyncCount, g.Sync.Sets[0].K, g.Sync.Confirmed = true, 2, 2, fsm.Epoch{}
 	}))},
-	{"primary-opening", "group 1: clients wait while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
+	{"primary-opening", "group 1: writes are unavailable while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
 	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Shutdown = &fsm.CleanShutdown{} }))},
 	{"primary-unhealthy", "work1-2 is unhealthy: PostgreSQL refuses connections; see its log for the reason; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }), func(st *view.Status) {
 		st.LeaderDecisions[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "work1-2 is unhealthy: PostgreSQL refuses connections; see its log for the reason; it stays primary: why"}
 		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
 	})},
-	{"read-only", "work1-2: clients find no server that takes writes: default_transaction_read_only is on (set in /data/postgresql.auto.conf line 3)", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) }))},
-	{"stale-state", "the Raft leader coord-1 did not answer, and coord-2 may not know of every trouble", 0, viewtest.Status(viewtest.Coord2)},
+	{"read-only", "work1-2: clients cannot write: default_transaction_read_only is on (set in /data/postgresql.auto.conf line 3)", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) }))},
+	{"stale-state", "the Raft leader coord-1 did not respond, and coord-2 may not know of every problem", 0, viewtest.Status(viewtest.Coord2)},
 	{"arbiter-leads", "the arbiter coord-1 is the Raft leader and cannot elect primaries", 0, edited(arbiterLeads)},
-	{"unfenced", "work1-1 is silent, and the former primary may still run there and take writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}} }))},
-	{"sync-unknown", "group 1: the synchronous set is unknown after 'matriarch recover'", 0, edited(group1(func(g *fsm.Group) { g.Sync.Unknown = true }))},
-	{"degraded", "group 1: commits stand on work1-2 alone", 10 * time.Second, viewtest.Degraded()},
+	{"unfenced", "former primary work1-1 is not responding, and may still accept writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}} }))},
+	{"sync-unknown", "group 1: the synchronous standbys are unknown after 'matriarch recover'", 0, edited(group1(func(g *fsm.Group) { g.Sync.Unknown = true }))},
+	{"degraded", "group 1: commits are not replicated: work1-2 has no synchronous standby", 10 * time.Second, viewtest.Degraded()},
 	{"degraded", "group 0: commits wait for 1 standby instead of 2", 0, edited(func(st *view.Status) {
 		viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoSync = false })
 		viewtest.ChangeGroup(st, 0, func(g *fsm.Group) { g.SyncCount = 2 })
 	})},
-	{"node-silent", "work1-1 is silent", 12 * time.Second, viewtest.Degraded()},
-	{"node-silent", "work1-1 is silent", 0, edited(func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work1) })},
+	{"node-silent", "node work1-1 is not responding", 12 * time.Second, viewtest.Degraded()},
+	{"node-silent", "node work1-1 is not responding", 0, edited(func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work1) })},
 	{"node-unhealthy", "work1-1 is unhealthy: PostgreSQL refuses connections; see its log for the reason", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }))},
-	{"not-streaming", "work1-1 does not stream: stopped: no pg_cron", 0, edited(standby(func(r *fsm.Report) {
+	{"not-streaming", "node work1-1 is not streaming: stopped: no pg_cron", 0, edited(standby(func(r *fsm.Report) {
 		r.State, r.Conditions = "stopped", fsm.Conditions{fsm.ActionFailed.With("no pg_cron")}
 	}))},
 	{"citus-metadata", "Citus metadata has not been checked yet", 0, edited(func(st *view.Status) { st.Metadata = nil })},
@@ -161,21 +161,21 @@ var wordings = []struct {
 			g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Created: true, Unsafe: &fsm.SlotFork{LSN: 16}}}
 		})),
 	},
-	{"lease-late", "coord-1 renews its lease late: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
+	{"lease-late", "primary coord-1 is late in renewing its lease: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
 	{
 		"sync-overridden",
 		"group 1: synchronous_standby_names on work1-2 was changed outside Matriarch, " +
 			"so its standbys may be missing commits",
 		0, edited(group1(func(g *fsm.Group) { g.Sync.Overridden = true })),
 	},
-	{"sync-changing", "group 1: the synchronous set is changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Sets = fsm.On, append([]fsm.SyncSet{{}}, g.Sync.Sets...) }))},
-	{"not-synchronous", "work1-1 streams but is not synchronous yet", 0, edited(group1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} }))},
+	{"sync-changing", "group 1: the synchronous standbys are changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Sets = fsm.On, append([]fsm.SyncSet{{}}, g.Sync.Sets...) }))},
+	{"not-synchronous", "standby work1-1 is streaming but is not synchronous yet", 0, edited(group1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} }))},
 	{"slow-raft", "a Raft commit took 2.0 s within the last minute", 0, edited(func(st *view.Status) { st.Raft.SlowestTick = 2 * time.Second })},
 	{"primary-flaps", "group 1 lost its primary 5 times in the last hour", 5 * time.Minute, edited(changedPrimary(5, false))},
-	{"maintenance-overdue", "group 1 is under maintenance by anna, which should have ended 5 min ago", 5 * time.Minute, edited(from(viewtest.Maintenance), group1(func(g *fsm.Group) { g.Maintenance.Until = ago(5 * time.Minute) }))},
-	{"maintenance", "group 1 is under maintenance by anna, planned for another 60 min", 20 * time.Minute, viewtest.Maintenance()},
+	{"maintenance-overdue", "group 1 is in maintenance mode (started by anna), which should have ended 5 min ago", 5 * time.Minute, edited(from(viewtest.Maintenance), group1(func(g *fsm.Group) { g.Maintenance.Until = ago(5 * time.Minute) }))},
+	{"maintenance", "group 1 is in maintenance mode (started by anna), planned for another 60 min", 20 * time.Minute, viewtest.Maintenance()},
 	{"paused", "group 1: automatic_failover is off", 20 * time.Minute, viewtest.Paused()},
-	{"restoring", "group 1: anna is restoring it to 2026-03-01 11:00:00 UTC", time.Minute, edited(group1(func(g *fsm.Group) {
+	{"restoring", "group 1: a restore to 2026-03-01 11:00:00 UTC is in progress, requested by anna", time.Minute, edited(group1(func(g *fsm.Group) {
 		g.Restore = &fsm.Restore{By: fsm.UserAuthor("anna"), To: ago(time.Hour), At: ago(time.Minute)}
 	}))},
 	{"primary-changed", "group 1 has recovered from the loss of its primary", time.Minute, edited(changedPrimary(4, false))},
@@ -214,7 +214,7 @@ var wordings = []struct {
 	{"certificate-expires", "work1-1 has certificates that expire within 14 days: node", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.CertificatesExpire.With("node")) }))},
 	{"standby-lags", "work1-1 is 300 MB behind its primary", 0, edited(primary(func(r *fsm.Report) { r.Replay += 300 << 20 }))},
 	{"slow-failover", "group 1: a failover would wait for work1-1 to return", 0, edited(silent(viewtest.Work1))},
-	{"slow-failover", "group 1: a failover would wait for the lease (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.EarlyFailoverOff = true }))},
+	{"slow-failover", "group 1: a failover would wait until the primary's lease expires (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.EarlyFailoverOff = true }))},
 	{"slow-failover", "group 1 cannot fail over while it has no synchronous standby", 0, viewtest.Degraded()},
 	{"upstream-unused", "work1-1 streams from the primary, not from relay: relay is not responding", 0, edited(func(st *view.Status) {
 		viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) {
@@ -227,7 +227,7 @@ var wordings = []struct {
 	{"slots", "work1-2: slot x, which Matriarch does not manage, is not in use and retains WAL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) }))},
 	{"login", "work1-2: the Unix socket /s was removed: local programs cannot connect through it until PostgreSQL is restarted", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) }))},
 	{"prepared-transaction", citusview.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} })},
-	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} })},
+	{"database-unlisted", "database old is no longer listed in the setting \"databases\"", 0, edited(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} })},
 	{"proxy-exposes-trust", "work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) }))},
 	{"access-rule-invalid", "work1-1: 2 more lines are invalid", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) }))},
 	{"bad-setting", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) }))},
@@ -248,9 +248,9 @@ var wordings = []struct {
 	},
 	{"too-few-standbys", "group 1 has no standby, so it cannot fail over", 0, edited(func(st *view.Status) { delete(st.State.Nodes, viewtest.Work1) })},
 	{"restart-pending", "work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.RestartPending.With("port", 1, 2, true)) }))},
-	{"weak-fence", "work1-2 has a weak fence: PostgreSQL was not started by Matriarch", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},
-	{"set-aside", "work1-1 has set aside 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAsideCount = 2 }))},
-	{"trial", "work1-1 tries jit for another 5 min", 0, edited(func(st *view.Status) {
+	{"weak-fence", "work1-2 may not be able to stop PostgreSQL in time during a failover (weak fencing): PostgreSQL was not started by Matriarch", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},
+	{"set-aside", "work1-1 has set aside (renamed, not deleted) 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAsideCount = 2 }))},
+	{"trial", "work1-1 is testing new values of jit for another 5 min", 0, edited(func(st *view.Status) {
 		st.State.Cluster.Parameters.Scopes = map[fsm.Scope]fsm.Parameters{fsm.TrialScope(viewtest.Work1): {Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}}
 	})},
 	{"retired", "group 1 is retired: Citus no longer uses it", 0, edited(group1(func(g *fsm.Group) { g.Retired = true }))},
@@ -259,7 +259,7 @@ var wordings = []struct {
 			delete(st.State.Nodes, id)
 		}
 	})},
-	{"upgrade-open", "the upgrade is not finished: every node knows command version 1, the cluster uses 0", 0, edited(func(st *view.Status) { st.State.Cluster.ActiveProtocol = 0 })},
+	{"upgrade-open", "the upgrade is not finished: every node supports protocol version 1, but the cluster still uses 0", 0, edited(func(st *view.Status) { st.State.Cluster.ActiveProtocol = 0 })},
 }
 
 func problemOf(st view.Status, code string) view.Problem {
@@ -361,20 +361,20 @@ func TestHeadlines(t *testing.T) {
 	states["a stuck row"], states["a repaired row"] = edited(from(viewtest.Degraded), wrongRow("lock timeout")), edited(wrongRow(""))
 	want := map[string]string{
 		"a stuck row":       "! Queries may not reach group 1: pg_dist_node has a wrong address",
-		"a repaired row":    "! All groups take writes. At risk: Citus metadata is not in sync",
-		"healthy":           " All groups take writes",
-		"a note":            " All groups take writes",
-		"degraded":          "! All groups take writes. Group 1 at risk: commits stand on work1-2 alone",
-		"no-primary":        "X Group 1 takes no writes for 12 s",
-		"a new leader":      "X Group 1 takes no writes for at least 12 s",
-		"two down":          "X Group 1 takes no writes for 12 s. Also down: group 0",
-		"paused":            "= All groups take writes. Automatic failover is off in group 1: anna, 20 min ago",
-		"paused-no-primary": "X Group 1 takes no writes for 12 s. Failover is off: you must act",
-		"maintenance":       "= All groups take writes. Group 1 is under maintenance: anna, 20 min ago",
-		"no-leader":         "X No majority: writes have stopped, or stop within 5 s",
-		"a voter alone":     "X No majority: no group takes writes, unless coord-2 is only cut off",
-		"failsafe":          "X No majority: nothing can change, work1-2 takes writes by failsafe",
-		"cut-off":           "? Old picture: coord-3 heard the leader 42 s ago",
+		"a repaired row":    "! All groups accept writes. At risk: Citus metadata is not in sync",
+		"healthy":           " All groups accept writes",
+		"a note":            " All groups accept writes",
+		"degraded":          "! All groups accept writes. Group 1 at risk: commits are not replicated: work1-2 has no synchronous standby",
+		"no-primary":        "X Group 1 is not accepting writes (for 12 s)",
+		"a new leader":      "X Group 1 is not accepting writes (for at least 12 s)",
+		"two down":          "X Group 1 is not accepting writes (for 12 s). Also down: group 0",
+		"paused":            "= All groups accept writes. Automatic failover is off in group 1: turned off by anna, 20 min ago",
+		"paused-no-primary": "X Group 1 is not accepting writes (for 12 s). Failover is off: you must act",
+		"maintenance":       "= All groups accept writes. Maintenance mode is on in group 1: started by anna, 20 min ago",
+		"no-leader":         "X No Raft majority: writes have stopped, or will stop within 5 s",
+		"a voter alone":     "X No Raft majority: writes have stopped, unless only coord-2 is cut off",
+		"failsafe":          "X No Raft majority: failover is impossible, but work1-2 accepts writes in failsafe mode",
+		"cut-off":           "? Stale status: coord-3 last reached the Raft leader 42 s ago",
 	}
 	for name, st := range states {
 		s := view.NewCluster(st).Summary
@@ -386,9 +386,9 @@ func TestHeadlines(t *testing.T) {
 
 func TestFiveAnswers(t *testing.T) {
 	want := view.Summary{
-		Grade: view.Down, Sign: "X", Headline: "Group 1 takes no writes for 12 s", Reaction: "waits for work1-1 or work1-2, which may have newer commits (C310)",
-		Next: "start work1-1 and work1-2", Runbook: "no-primary", LastChange: "7 s ago, group 1: work1-2 stopped being primary (unplanned)",
-		Help: "matriarch runbook no-primary", Key: "Group 1 takes no writes",
+		Grade: view.Down, Sign: "X", Headline: "Group 1 is not accepting writes (for 12 s)", Reaction: "waits for work1-1 or work1-2, which may have newer commits (C310)",
+		Next: "start work1-1 and work1-2", Runbook: "no-primary", LastChange: "7 s ago in group 1: work1-2 stopped being primary (unplanned)",
+		Help: "matriarch runbook no-primary", Key: "Group 1 is not accepting writes",
 		Step: view.NextStep{Advice: "start work1-1 and work1-2"},
 	}
 	if got := view.NewCluster(viewtest.NoPrimary()).Summary; got != want {
@@ -396,7 +396,7 @@ func TestFiveAnswers(t *testing.T) {
 	}
 	st := edited(changedPrimary(1, true))
 	viewtest.Happened(&st, 1, 55*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Reason: fsm.Quote("work1-1 is back")})
-	if got := view.NewCluster(st).Summary.LastChange; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
+	if got := view.NewCluster(st).Summary.LastChange; got != "60 s ago in group 1: work1-2 took over from work1-1 (switchover by anna)" {
 		t.Error(got)
 	}
 }

@@ -19,8 +19,8 @@ func TestLast(t *testing.T) {
 	alone := edited(from(viewtest.Degraded), changedPrimary(1, true))
 	viewtest.Happened(&alone, 1, 30*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Reason: fsm.Quote("work1-1 leaves")})
 	for want, st := range map[string]view.Status{
-		"3 s ago, group 1: work1-1 took over from work1-2 (unplanned, then failover by anna)": asked,
-		"30 s ago, group 1: work1-1 leaves":                                                   alone,
+		"3 s ago in group 1: work1-1 took over from work1-2 (unplanned, then failover by anna)": asked,
+		"30 s ago in group 1: work1-1 leaves":                                                   alone,
 	} {
 		if got := view.NewCluster(st).Summary.LastChange; got != want {
 			t.Errorf("%q, want %q", got, want)

@@ -35,12 +35,12 @@ func TestAnswersInAnOutage(t *testing.T) {
 		st               view.Status
 		args, first, has string
 	}{
-		{viewtest.NoLeader(), "status", "X No majority: writes", start},
-		{viewtest.NoLeader(), "explain --group 0", "X No majority", start},
-		{viewtest.NoLeader(), "history", "X No majority", "This history lacks"},
+		{viewtest.NoLeader(), "status", "X No Raft majority: writes", start},
+		{viewtest.NoLeader(), "explain --group 0", "X No Raft majority", start},
+		{viewtest.NoLeader(), "history", "X No Raft majority", "This history omits"},
 		{viewtest.Status(viewtest.Coord2), "history", "Last change", ""},
 		{viewtest.NoPrimary(), "history", "Last change", "its lease expired"},
-		{silent, "status", "X Group 1 may take no writes", "WRITES IN DOUBT"},
+		{silent, "status", "X Group 1 may not be accepting writes", "WRITES IN DOUBT"},
 		{silent, "dsn --node work1-1", "", "host='10.0.0.4' port='5432' target_session_attrs='any'"},
 	} {
 		f := clitest.NewFake()

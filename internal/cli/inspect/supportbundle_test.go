@@ -109,8 +109,8 @@ func TestSupportBundle(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{
-		"formation/list.txt": "coord-1", "formation/state.json": `"cluster"`, "formation/formation.json": `"members"`,
-		"formation/history.json": "{", "formation/explain-group-1.txt": "Group 1",
+		"cluster/list.txt": "coord-1", "cluster/state.json": `"cluster"`, "cluster/cluster.json": `"members"`,
+		"cluster/history.json": "{", "cluster/explain-group-1.txt": "Group 1",
 		"nodes/coord-2/doctor.txt": "fail", "nodes/coord-2/matriarch.yml": "work_mem: 4MB",
 		"nodes/coord-2/version.txt": version.Number, "nodes/coord-2/logs/postgresql.log": "checkpoint complete",
 		"nodes/coord-2/logs/sentinel.log": "[removed]", "nodes/coord-2/errors.txt": "metrics.txt: ",
@@ -164,7 +164,7 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 		many[fmt.Sprint(i)] = "forged"
 	}
 	for _, sent := range []map[string]string{
-		{"../../formation/list.txt": "forged"},
+		{"../../cluster/list.txt": "forged"},
 		{"../coord-3/doctor.txt": "forged"},
 		{"../../.bashrc": "forged"},
 		{"a\x1b[2J": "forged"},
@@ -191,7 +191,7 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 func TestSupportBundleOutlastsANodeThatDeniesAccess(t *testing.T) {
 	f := clitest.NewFake()
 	f.StatusOfErr = &transport.Error{Code: transport.CodeNoAccess}
-	if got, files, _ := bundleOf(t, f); got.Code != 0 || files["formation/list.txt"] == "" {
+	if got, files, _ := bundleOf(t, f); got.Code != 0 || files["cluster/list.txt"] == "" {
 		t.Errorf("%+v", got)
 	}
 }

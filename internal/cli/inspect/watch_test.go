@@ -177,7 +177,7 @@ func TestWatch(t *testing.T) {
 	}
 	s.press(" ")
 	s.cluster("silent")
-	for _, want := range []string{"No node answers: this picture is", "connection refused", "work1-2  was Primary"} {
+	for _, want := range []string{"No node answers: this status is", "connection refused", "work1-2  was Primary"} {
 		s.shows(want)
 	}
 	s.cluster("troubled")
@@ -253,13 +253,13 @@ func TestWatchOfANodeThatHangs(t *testing.T) {
 	}
 	var b strings.Builder
 	out := tty.Stream{Writer: &b, Width: 80}
-	if w.Draw(out, out); !strings.Contains(b.String(), "7 s old") || strings.Contains(b.String(), "): takes writes") {
+	if w.Draw(out, out); !strings.Contains(b.String(), "7 s old") || strings.Contains(b.String(), "): accepts writes") {
 		t.Error(b.String())
 	}
 }
 
 func TestWatchEndsNoProblemWithoutALeader(t *testing.T) {
-	const over = "over: work1-1 is silent"
+	const over = "resolved: node work1-1 is not responding"
 	before := listFacts(view.NewCluster(viewtest.Degraded()))
 	blind := updateFacts(before, view.NewCluster(viewtest.NoLeader()))
 	if got := describeFactChanges(before, blind); slices.Contains(got, over) {
