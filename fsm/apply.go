@@ -66,10 +66,11 @@ func (e transition) store(g Group, events ...Event) Result {
 func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	var env Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
-		return s.withIndex(index), refuse("entry %d is not a command: %v", index, err)
+		return s.withIndex(index), refuse("could not decode Raft log entry %d: %v", index, err)
 	}
 	if len(env.ID) > maxRequestID {
-		return s.withIndex(index), refuse("entry %d has a request id of more than %d bytes", index, maxRequestID)
+		return s.withIndex(index), refuse("Raft log entry %d has a request ID of more than %d bytes",
+			index, maxRequestID)
 	}
 	if env.ID != "" {
 		for _, r := range slices.Backward(s.Requests) {
@@ -83,10 +84,10 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	case unknown && env.Ignore:
 		return s.withIndex(index), done
 	case unknown:
-		return s, Result{Fatal: true, Reason: fmt.Sprintf("entry %d is a %q command (version %d), "+
-			"which this version of matriarch does not know: install a newer one", index, env.Type, env.V)}
+		return s, Result{Fatal: true, Reason: fmt.Sprintf("Raft log entry %d is a %q command (version %d), which "+
+			"this version of matriarch does not support: install a newer version", index, env.Type, env.V)}
 	case err != nil:
-		return s.withIndex(index), refuse("entry %d: decode %s: %v", index, env.Type, err)
+		return s.withIndex(index), refuse("could not decode Raft log entry %d as command %s: %v", index, env.Type, err)
 	}
 	// The name of a decoded time's zone depends on the host. UTC keeps the text of a refusal the same on all nodes.
 	next, res := s.execute(cmd, index, env.At.UTC())

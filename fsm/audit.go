@@ -50,7 +50,7 @@ type RecordRequest struct {
 }
 
 // Kind implements Command.
-func (RecordRequest) Kind() string { return "asked" }
+func (RecordRequest) Kind() string { return "record_request" }
 
 // apply skips a request that repeats the last history entry within a minute, because one CLI command may call every
 // node.

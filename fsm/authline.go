@@ -151,7 +151,7 @@ func (l AuthLine) WithoutOptions() string {
 func CheckOneAuthLine(text string) error {
 	switch {
 	case strings.TrimSpace(text) == "" || strings.ContainsAny(text, "\n\r\x00"):
-		return errors.New("one line is needed")
+		return errors.New("the rule must be a single, non-empty line")
 	case strings.HasSuffix(strings.TrimRight(text, authBlanks), `\`),
 		strings.HasSuffix(ParseAuthLine(text).String(), `\`):
 		return errors.New("a line must not end in a backslash, which would join it to the next line")

@@ -81,7 +81,7 @@ func TestUsableBackups(t *testing.T) {
 		{"two", seq(run("", a), run("", a, b)...), "a b", "a b"},
 		{"one is damaged", seq(run("", a), run("", a, torn, c)...), "a b c", "a c"},
 		{"one failed", seq(run("", a), run("why", a)...), "a", "a"},
-		{"what is there is not known", seq(run("", a), run("")...), "a", "a"},
+		{"what is there does not exist", seq(run("", a), run("")...), "a", "a"},
 		{"the repository was emptied", seq(run("", a), BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: Quote("why"), Catalog: []Backup{}}), "", ""},
 		{"the first since the tool was chosen; others were there", run("", a, b), "a b", "b"},
 		{"nobody kept the log for a while", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b"},

@@ -28,7 +28,7 @@ func (Bootstrap) Kind() string { return "bootstrap" }
 
 func (c Bootstrap) apply(e transition) Result {
 	if e.Cluster.ID != "" {
-		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
+		return refuse("cluster %s is already bootstrapped", e.Cluster.ID)
 	}
 	e.Cluster = Cluster{
 		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol,
@@ -55,9 +55,9 @@ func (c Claim) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	switch {
 	case !ok || !e.IsMember(c.Node, c.Group):
-		return refuse("claim group %d: node %s is not a member", c.Group, c.Node)
+		return refuse("cannot initialize group %d: node %s is not a member", c.Group, c.Node)
 	case g.SystemID != "":
-		return refuse("group %d is initialised already", c.Group)
+		return refuse("group %d is already initialized", c.Group)
 	}
 	g.ClaimedBy = c.Node
 	return e.store(g)
@@ -79,14 +79,14 @@ func (c Initialised) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	switch {
 	case !ok:
-		return refuse("group %d is not known", c.Group)
+		return refuse("group %d does not exist", c.Group)
 	case g.SystemID == c.SystemID && g.SystemID != "":
 		return done
 	case g.SystemID != "":
 		return refuse("group %d has system identifier %s; the data directory of %s has %s and belongs to another "+
 			"database cluster", c.Group, g.SystemID, e.Name(c.Node), c.SystemID)
 	case g.ClaimedBy != c.Node:
-		return refuse("group %d may be initialised by %s only", c.Group, e.Name(g.ClaimedBy))
+		return refuse("group %d can only be initialized by node %s", c.Group, e.Name(g.ClaimedBy))
 	}
 	g.SystemID, g.LastHolder = c.SystemID, c.Node
 	stopAwaitingGroup(e, c.Group)
@@ -136,8 +136,8 @@ func (o Origin) AwaitsGroup(g GroupID) bool { return slices.Contains(o.Awaited, 
 // accept this cluster's WAL and expire the other cluster's backups.
 func (o Origin) CheckBackupName(settings Backups) error {
 	if o.Source != nil && settings.Name == o.Source.Name {
-		return fmt.Errorf("backup_name %s belongs to the cluster that this one was copied from: choose another, or "+
-			"leave it empty", settings.Name)
+		return fmt.Errorf("backup_name %s is used by the cluster that this one was restored from: choose another "+
+			"name, or leave it empty", settings.Name)
 	}
 	return nil
 }
@@ -161,8 +161,8 @@ func checkAwaitedGroup(e transition, n Node) Result {
 	}
 	for _, first := range e.Members(n.Group) {
 		if first.ID != n.ID {
-			return refuse("group %d waits for the data of %s: start matriarch there, then join this host with an "+
-				"empty data directory", n.Group, first.Name)
+			return refuse("group %d is waiting for the data of node %s: start matriarch there, then join this host "+
+				"with an empty data directory", n.Group, first.Name)
 		}
 	}
 	return done

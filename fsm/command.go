@@ -69,7 +69,7 @@ func CommandKinds() []string { return slices.Sorted(maps.Keys(registry)) }
 func Wrap(c Command) (Envelope, error) {
 	body, err := json.Marshal(c)
 	if err != nil {
-		return Envelope{}, fmt.Errorf("encode %s: %w", c.Kind(), err)
+		return Envelope{}, fmt.Errorf("could not encode command %s: %w", c.Kind(), err)
 	}
 	_, ignore := c.(ignorable)
 	return Envelope{V: RequiredProtocol(c), Type: c.Kind(), Ignore: ignore, Body: body}, nil

@@ -42,7 +42,7 @@ func ParseDuration(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// formatArgument returns the text under which an argument of a reason or a condition is stored.
+// formatArgument returns the text of a setting's value, or of an argument of a reason or a condition.
 func formatArgument(arg any) string {
 	if d, ok := arg.(time.Duration); ok {
 		return FormatDuration(d)

@@ -24,18 +24,18 @@ func (c EligibleSet) apply(e transition) Result {
 		return res
 	}
 	if !g.IsOpen() {
-		return refuse("group %d: epoch %s has not made its first synchronous commit yet", c.Group, c.Epoch)
+		return refuse("the primary of group %d (epoch %s) is not accepting writes yet", c.Group, c.Epoch)
 	}
 	if !g.Failsafe && g.Eligible == nil {
-		return refuse("group %d: failsafe is off", c.Group)
+		return refuse("failsafe mode is off in group %d", c.Group)
 	}
 	nodes := NewSyncSet(0, append(slices.Clone(c.Nodes), g.Eligible...)...).S
 	if !slices.Contains(nodes, g.Lease.Holder) {
-		return refuse("group %d: the primary itself must be among those that may take over", c.Group)
+		return refuse("the failover candidates of group %d must include its primary", c.Group)
 	}
 	for _, id := range nodes {
 		if !e.IsMember(id, c.Group) {
-			return refuse("group %d: %s is not a member", c.Group, e.Name(id))
+			return refuse("node %s is not a member of group %d", e.Name(id), c.Group)
 		}
 	}
 	g.Eligible = nodes

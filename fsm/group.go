@@ -53,11 +53,11 @@ type Group struct {
 	Grants     []Grant   `json:"grants"` // oldest first
 	// Shutdown is where the last primary shut down cleanly. It is cleared when a later primary's synchronous set is
 	// confirmed.
-	Shutdown  *CleanShutdown `json:"ended,omitempty"`
+	Shutdown  *CleanShutdown `json:"shutdown,omitempty"`
 	Op        *Operation     `json:"op,omitempty"`
-	Scheduled *Operation     `json:"planned,omitempty"` // Scheduled is the operation that waits for its scheduled time.
-	LastOp    *Operation     `json:"last_op,omitempty"` // LastOp is the operation that ended last.
-	Slots     []Slot         `json:"slots,omitempty"`   // Slots are the permanent replication slots.
+	Scheduled *Operation     `json:"scheduled,omitempty"` // Scheduled is the operation that waits for its scheduled time.
+	LastOp    *Operation     `json:"last_op,omitempty"`   // LastOp is the operation that ended last.
+	Slots     []Slot         `json:"slots,omitempty"`     // Slots are the permanent replication slots.
 
 	Maintenance *Maintenance `json:"maintenance,omitempty"` // Maintenance is nil while Matriarch manages the servers.
 	Archived    Archived     `json:"archived,omitzero"`

@@ -54,14 +54,14 @@ func (c GroupSet) SetValues(g *Group) error {
 func (c GroupSet) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok {
-		return refuse("group %d is not known", c.Group)
+		return refuse("group %d does not exist", c.Group)
 	}
 	before := g
 	if err := c.SetValues(&g); err != nil {
 		return refuse("%v", err)
 	}
 	if c.Retired != nil && *c.Retired && c.Group == 0 {
-		return refuse("group 0 is the coordinator: it cannot be retired")
+		return refuse("cannot retire group 0, because it is the coordinator")
 	}
 	for key := range c.Values {
 		e.recordAuthor(GroupKey(c.Group, key), c.By)

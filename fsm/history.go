@@ -194,7 +194,7 @@ type RecordTiming struct {
 }
 
 // Kind implements Command.
-func (RecordTiming) Kind() string { return "timed" }
+func (RecordTiming) Kind() string { return "record_timing" }
 
 // apply keeps a timing that is already recorded, because a later Raft leader has seen fewer of the steps.
 func (c RecordTiming) apply(e transition) Result {

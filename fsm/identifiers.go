@@ -52,7 +52,7 @@ func ParseLSN(s string) (LSN, error) {
 	h, err1 := strconv.ParseUint(hi, 16, 32)
 	l, err2 := strconv.ParseUint(lo, 16, 32)
 	if !ok || err1 != nil || err2 != nil {
-		return 0, fmt.Errorf("parse LSN %q: want two hexadecimal halves, for instance 0/3000060", s)
+		return 0, fmt.Errorf("invalid LSN %q: use two hexadecimal numbers with a slash, such as 0/3000060", s)
 	}
 	return LSN(h<<32 | l), nil
 }

@@ -18,7 +18,8 @@ func (Recovered) Kind() string { return "recovered" }
 
 func (c Recovered) apply(e transition) Result {
 	if c.Incarnation <= e.Cluster.Incarnation {
-		return refuse("incarnation %d is not newer than %d", c.Incarnation, e.Cluster.Incarnation)
+		return refuse("cluster incarnation %d is not newer than the current incarnation %d",
+			c.Incarnation, e.Cluster.Incarnation)
 	}
 	e.Cluster.Incarnation, e.Cluster.Superseded = c.Incarnation, Superseded{}
 	for _, id := range e.GroupIDs() {
@@ -59,7 +60,8 @@ func (c Superseded) apply(e transition) Result {
 	}
 	// The proposer may not know yet that the node has been removed.
 	if n, isMember := e.Nodes[c.ID]; !isMember || n.IsArbiter() {
-		return refuse("%s claims a newer incarnation, but is not a database node of this cluster", c.Node)
+		return refuse("node %s reports that the cluster was recovered, but is not a database node of this cluster",
+			c.Node)
 	}
 	if c.Incarnation <= e.Cluster.Superseded.Incarnation {
 		return done
@@ -77,9 +79,10 @@ func (c Superseded) apply(e transition) Result {
 func (c Superseded) Validate(current uint64) error {
 	switch {
 	case c.Incarnation <= current:
-		return fmt.Errorf("incarnation %d is not newer than %d", c.Incarnation, current)
+		return fmt.Errorf("cluster incarnation %d is not newer than the current incarnation %d", c.Incarnation, current)
 	case c.Incarnation-current > maxIncarnationStep:
-		return fmt.Errorf("incarnation %d is more than %d ahead of %d", c.Incarnation, maxIncarnationStep, current)
+		return fmt.Errorf("cluster incarnation %d is more than %d ahead of the current incarnation %d",
+			c.Incarnation, maxIncarnationStep, current)
 	case !NodeNamePattern.MatchString(c.Node):
 		return fmt.Errorf("invalid node name %q", c.Node)
 	case !hostPort.MatchString(c.Address):
@@ -99,7 +102,8 @@ func withLeaseRevoked(g Group) Group {
 // checkNotSuperseded returns a refusal if 'matriarch recover' has replaced this cluster with a newer incarnation.
 func (s *State) checkNotSuperseded() Result {
 	if by := s.Cluster.Superseded; by.Incarnation != 0 {
-		return refuse("this cluster was replaced by incarnation %d, in which %s is at %s",
+		return refuse("this cluster was replaced by a recovered cluster (incarnation %d), in which node %s has the "+
+			"address %s",
 			by.Incarnation, by.Node, by.Address)
 	}
 	return done

@@ -46,7 +46,7 @@ func TestNoPrimaryFromBeforeRecovery(t *testing.T) {
 func TestSupersededClusterRefuses(t *testing.T) {
 	superseded, _ := play(t, NewState(), append(slices.Clip(freed), Superseded{2, "n-a", "a:7400", "a"})...)
 	for _, c := range []Command{grantTo("b", 1), Join{node("d", 0), "t"}} {
-		if _, res := play(t, superseded, c); res.OK || !strings.Contains(res.Reason, "replaced by incarnation 2") {
+		if _, res := play(t, superseded, c); res.OK || !strings.Contains(res.Reason, "(incarnation 2)") {
 			t.Errorf("%s: %+v", c.Kind(), res)
 		}
 	}

@@ -19,13 +19,13 @@ func CheckInvariants(prev, next *State) error {
 		}
 		switch {
 		case g.Epoch.Less(p.Epoch):
-			return fmt.Errorf("group %d: epoch fell from %s to %s", id, p.Epoch, g.Epoch)
+			return fmt.Errorf("the epoch of group %d decreased from %s to %s", id, p.Epoch, g.Epoch)
 		case p.HasHolder() && g.HasHolder() && p.Lease.Epoch != g.Lease.Epoch && !p.Lease.Early:
-			return fmt.Errorf("group %d: lease went from epoch %s to %s without being free",
+			return fmt.Errorf("the lease of group %d moved from epoch %s to %s without being released or expiring",
 				id, p.Lease.Epoch, g.Lease.Epoch)
 		case p.HasHolder() && g.HasHolder() && p.Lease.Epoch == g.Lease.Epoch &&
 			(p.Lease.Holder != g.Lease.Holder || p.Lease.Instance != g.Lease.Instance && p.Maintenance == nil):
-			return fmt.Errorf("group %d: epoch %s changed hands", id, g.Lease.Epoch)
+			return fmt.Errorf("the primary of group %d changed within epoch %s", id, g.Lease.Epoch)
 		case p.Maintenance != nil && g.Maintenance != nil && p.Lease != g.Lease:
 			return fmt.Errorf("group %d: the lease changed during maintenance", id)
 		case p.SystemID != "" && p.SystemID != g.SystemID:
@@ -33,7 +33,7 @@ func CheckInvariants(prev, next *State) error {
 		}
 	}
 	if pausing > 1 {
-		return fmt.Errorf("%d operations may pause the cluster, not one", pausing)
+		return fmt.Errorf("%d switchovers or restarts are in progress, but only one is allowed", pausing)
 	}
 	return nil
 }
@@ -41,31 +41,32 @@ func CheckInvariants(prev, next *State) error {
 func checkGroupInvariants(s *State, g Group) error {
 	if g.HasHolder() {
 		if n, ok := s.Nodes[g.Lease.Holder]; !ok || n.Group != g.ID {
-			return fmt.Errorf("holder %s is not a member", g.Lease.Holder)
+			return fmt.Errorf("lease holder %s is not a member of the group", g.Lease.Holder)
 		}
 		if g.Lease.Epoch != g.Epoch {
-			return fmt.Errorf("lease has epoch %s, group %s", g.Lease.Epoch, g.Epoch)
+			return fmt.Errorf("the lease has epoch %s, but the group has epoch %s", g.Lease.Epoch, g.Epoch)
 		}
 		if g.Lease.Early && !g.Lease.Revoked {
-			return fmt.Errorf("epoch %s may be followed early, but is not revoked", g.Lease.Epoch)
+			return fmt.Errorf("the lease of epoch %s allows an early failover, but is not revoked", g.Lease.Epoch)
 		}
 		if g.Sync.Target().Has(g.Lease.Holder) {
-			return fmt.Errorf("holder %s is in its own synchronous set", g.Lease.Holder)
+			return fmt.Errorf("primary %s is its own synchronous standby", g.Lease.Holder)
 		}
 	}
 	if g.Op.BlocksClients() && g.Op.Epoch != g.Epoch {
-		return fmt.Errorf("a %s of epoch %s is left in epoch %s", g.Op.Kind, g.Op.Epoch, g.Epoch)
+		return fmt.Errorf("a %s that started in epoch %s is still in progress in epoch %s",
+			g.Op.Kind, g.Op.Epoch, g.Epoch)
 	}
 	if g.Eligible != nil && !g.MayHoldLease(g.LastHolder) {
-		return fmt.Errorf("%s was granted the lease, but is not eligible", g.LastHolder)
+		return fmt.Errorf("node %s was granted the lease, but is not a failover candidate", g.LastHolder)
 	}
 	for i, gr := range g.Grants {
 		if i > 0 && !g.Grants[i-1].Epoch.Less(gr.Epoch) {
-			return fmt.Errorf("grants out of order at epoch %s", gr.Epoch)
+			return fmt.Errorf("the lease history is out of order at epoch %s", gr.Epoch)
 		}
 	}
 	if g.SystemID != "" && len(g.Sync.Sets) == 0 {
-		return fmt.Errorf("initialised without a synchronous pair")
+		return fmt.Errorf("the group is initialized, but has no synchronous set")
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ type GrantLease struct {
 	Holder   NodeID        `json:"holder"`
 	Instance string        `json:"instance"`
 	TTL      time.Duration `json:"ttl"`
-	SyncSet  SyncSet       `json:"pair"`
+	SyncSet  SyncSet       `json:"sync_set"`
 	LSN      LSN           `json:"lsn"` // LSN is the end of the winner's WAL.
 	Reason   Reason        `json:"reason,omitzero"`
 	Adopt    Timeline      `json:"adopt,omitempty"` // Adopt is the winner's timeline if it is writable already.
@@ -53,18 +53,19 @@ func (c GrantLease) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	switch {
 	case !e.IsMember(c.Holder, c.Group):
-		return refuse("grant group %d: node %s is not a member", c.Group, c.Holder)
+		return refuse("cannot grant the lease of group %d: node %s is not a member", c.Group, c.Holder)
 	case g.SystemID == "":
-		return refuse("grant group %d: it is not initialised", c.Group)
+		return refuse("cannot grant the lease of group %d: the group is not initialized", c.Group)
 	case g.HasHolder() && !g.Lease.Early:
-		return refuse("grant group %d: %s holds epoch %s", c.Group, e.Name(g.Lease.Holder), g.Lease.Epoch)
+		return refuse("cannot grant the lease of group %d: node %s still holds it (epoch %s)",
+			c.Group, e.Name(g.Lease.Holder), g.Lease.Epoch)
 	case !g.MayHoldLease(c.Holder):
-		return refuse("grant group %d: %s joined without the last primary's knowledge, which may stay up by "+
-			"failsafe: only %s may take over", c.Group, e.Name(c.Holder), e.JoinNames(g.Eligible))
+		return refuse("cannot grant the lease of group %d: the last primary may still be running in failsafe mode "+
+			"and does not know node %s, so only %s can be promoted", c.Group, e.Name(c.Holder), e.JoinNames(g.Eligible))
 	case g.Epoch != c.Prev:
-		return refuse("grant group %d: the epoch is %s, not %s", c.Group, g.Epoch, c.Prev)
+		return refuse("cannot grant the lease of group %d: the current epoch is %s, not %s", c.Group, g.Epoch, c.Prev)
 	case c.Instance == "" || c.TTL <= 0:
-		return refuse("grant group %d: instance or ttl missing", c.Group)
+		return refuse("cannot grant the lease of group %d: the request has no agent instance or no ttl", c.Group)
 	}
 	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
 	if res := checkSyncSet(e, g, c.SyncSet, c.Holder, g.RequiredStandbys()); !res.OK {
@@ -190,7 +191,7 @@ type Revoke struct {
 	Class RuleClass `json:"class,omitempty"`
 	Rule  string    `json:"rule,omitempty"` // Rule is the id of the deciding rule, for display.
 	// SinceKeepalive is the age of the holder's last keepalive, for display.
-	SinceKeepalive time.Duration `json:"silent,omitempty"`
+	SinceKeepalive time.Duration `json:"since_keepalive,omitempty"`
 }
 
 // Kind implements Command.
@@ -203,7 +204,7 @@ func (c Revoke) apply(e transition) Result {
 	}
 	switch {
 	case c.Early && (g.Mode == Off || g.EarlyFailoverOff):
-		return refuse("group %d fails over at the end of a lease only", c.Group)
+		return refuse("group %d cannot fail over before the primary's lease expires", c.Group)
 	case g.Lease.Revoked:
 		g.Lease.Early = g.Lease.Early || c.Early
 		return e.store(g)
@@ -226,18 +227,18 @@ func (c Revoke) apply(e transition) Result {
 func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 	g := e.Groups[id]
 	if !g.HasHolder() || g.Lease.Epoch != epoch {
-		return refuse("group %d: epoch %s does not hold the lease", id, epoch)
+		return refuse("group %d has no lease of epoch %s", id, epoch)
 	}
-	return g.checkNotInMaintenance()
+	return g.checkNotInMaintenance(e.State)
 }
 
 // checkLeaseHolder returns a refusal unless the group's lease has the given epoch and is not revoked.
 func checkLeaseHolder(g Group, epoch Epoch) Result {
 	switch {
 	case !g.HasHolder() || g.Lease.Epoch != epoch:
-		return refuse("group %d: epoch %s does not hold the lease", g.ID, epoch)
+		return refuse("group %d has no lease of epoch %s", g.ID, epoch)
 	case g.Lease.Revoked:
-		return refuse("group %d: epoch %s is revoked", g.ID, epoch)
+		return refuse("the lease of group %d (epoch %s) is revoked", g.ID, epoch)
 	}
 	return done
 }
@@ -250,11 +251,11 @@ type CleanShutdown struct {
 	LSN      LSN      `json:"lsn"`
 	// SyncSets were in force at the shutdown. An election must satisfy them if the candidate does not have the shutdown
 	// checkpoint.
-	SyncSets []SyncSet `json:"pairs"`
+	SyncSets []SyncSet `json:"sync_sets"`
 	// VisibleSince is not zero if clients may have read all WAL up to the shutdown, including commits that were never
 	// acknowledged. No election may then lose any of that WAL. If VisibleSince is newer than Epoch, it is the first
 	// epoch in which clients could read that WAL.
-	VisibleSince Epoch `json:"seen,omitzero"`
+	VisibleSince Epoch `json:"visible_since,omitzero"`
 }
 
 // IsContainedIn reports whether a member has all WAL up to the shutdown. The member's WAL ends at endLSN on timeline

@@ -60,7 +60,7 @@ func (m *Machine) Apply(l *raft.Log) any {
 // Snapshot implements raft.FSM. The state is immutable, so it need not be copied.
 func (m *Machine) Snapshot() (raft.FSMSnapshot, error) {
 	if m.fatalErr != nil {
-		return nil, fmt.Errorf("snapshot: %w", m.fatalErr)
+		return nil, fmt.Errorf("could not create a Raft snapshot: %w", m.fatalErr)
 	}
 	return snapshot{m.State()}, nil
 }

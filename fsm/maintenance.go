@@ -67,11 +67,12 @@ func (c MaintenanceSet) apply(e transition) Result {
 	m := g.Maintenance
 	switch {
 	case !ok:
-		return refuse("group %d is not known", c.Group)
+		return refuse("group %d does not exist", c.Group)
 	case !c.On && m == nil:
-		return refuse("group %d is not under maintenance", c.Group)
+		return e.refuseIn(c.Group, "{group} is not in maintenance mode")
 	case !c.On && c.Number != 0 && c.Number != m.Number:
-		return refuse("group %d: another maintenance has begun in the meantime: repeat the command", c.Group)
+		return e.refuseIn(c.Group, "maintenance mode{ of group} was ended and started again in the meantime: repeat "+
+			"the command")
 	case !c.On:
 		return endMaintenance(e, g, c)
 	case m != nil && !m.Ending:
@@ -79,9 +80,11 @@ func (c MaintenanceSet) apply(e transition) Result {
 		longer.Until, g.Maintenance = e.at.Add(c.For), &longer
 		return e.store(g)
 	case !g.IsOpen() || g.Lease.Revoked:
-		return refuse("group %d has no open primary to leave alone", c.Group).withHint(HintDisableFailover, c.Group)
+		return e.refuseIn(c.Group, "cannot start maintenance mode: {group} has no primary that "+
+			"accepts writes").withHint(HintDisableFailover, c.Group)
 	case g.Op != nil:
-		return refuse("group %d: a %s asked for by {by} is under way: wait for its end", c.Group, g.Op.Kind).
+		return e.refuseIn(c.Group, "{group} has a %s in progress, requested by {by}: wait until it finishes",
+			g.Op.Kind).
 			withAuthor(g.Op.By)
 	}
 	next := Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at.Add(c.For)}
@@ -111,7 +114,8 @@ func (MaintenanceOver) Kind() string { return "maintenance_over" }
 func (c MaintenanceOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if m := g.Maintenance; m == nil || m.Number != c.Number || !m.Ending {
-		return refuse("group %d: maintenance %d is not ending", c.Group, c.Number)
+		return refuse("the end of maintenance mode was not requested for group %d (maintenance number %d)",
+			c.Group, c.Number)
 	}
 	g.Maintenance = nil
 	// A server that was restarted or reconfigured by hand may have acknowledged commits without a standby.
@@ -123,9 +127,9 @@ func (c MaintenanceOver) apply(e transition) Result {
 }
 
 // checkNotInMaintenance refuses a command while the group is under maintenance.
-func (g Group) checkNotInMaintenance() Result {
+func (g Group) checkNotInMaintenance(s *State) Result {
 	if m := g.Maintenance; m != nil {
-		return refuse("group %d is under maintenance, begun by {by}: end it first", g.ID).
+		return s.refuseIn(g.ID, "{group} is in maintenance mode, started by {by}: end it first").
 			withAuthor(m.By).withHint(HintEndMaintenance, g.ID)
 	}
 	return done
@@ -143,7 +147,7 @@ func endMaintenance(e transition, g Group, c MaintenanceSet) Result {
 		return e.store(g, Event{Kind: EventMaintenanceEnding, Node: g.Lease.Holder, By: c.By})
 	}
 	if !e.IsMember(c.Primary, g.ID) {
-		return refuse("%s is not a member of group %d", e.Name(c.Primary), g.ID)
+		return refuse("node %s is not a member of group %d", e.Name(c.Primary), g.ID)
 	}
 	was := g.Lease.Holder
 	g.Maintenance, g.Lease, g.Eligible, g.Sync.Unknown = nil, Lease{}, nil, true

@@ -87,10 +87,10 @@ func TestMaintenanceRefusals(t *testing.T) {
 		cmd   MaintenanceSet
 		why   string
 	}{
-		{"no such group", quorate, MaintenanceSet{Group: 7, On: true}, "not known"},
-		{"ended twice", quorate, MaintenanceSet{Group: 0}, "not under maintenance"},
-		{"without a primary", freed, begin, "no open primary"},
-		{"in the middle of a switchover", seq(quorate, ask(Switchover, "b")), begin, "under way"},
+		{"no such group", quorate, MaintenanceSet{Group: 7, On: true}, "does not exist"},
+		{"ended twice", quorate, MaintenanceSet{Group: 0}, "not in maintenance mode"},
+		{"without a primary", freed, begin, "no primary that accepts writes"},
+		{"in the middle of a switchover", seq(quorate, ask(Switchover, "b")), begin, "in progress"},
 		{"for a stranger", maintained, MaintenanceSet{Group: 0, Primary: "w"}, "not a member"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -97,7 +97,7 @@ func (c Join) apply(e transition) Result {
 	_, known := e.Nodes[c.Node.ID]
 	switch {
 	case !ok:
-		return refuse("join token %s is not known here: it was revoked, or belongs to another cluster", c.Token).
+		return refuse("join token %s does not exist: it was revoked, or belongs to another cluster", c.Token).
 			withHint(HintCreateToken, "")
 	case !known && t.Uses <= 0:
 		return refuse("join token %s is used up", c.Token).withHint(HintCreateAnotherToken, "")
@@ -139,28 +139,29 @@ func (c NodePut) apply(e transition) Result {
 // if the group does not exist.
 func putNode(e transition, n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
-		return refuse("node %s was removed from this cluster permanently: put its state directory and its "+
-			"configuration file aside, and join again as a new node", n.Name)
+		return refuse("node %s was permanently removed from this cluster: move its state directory and its "+
+			"configuration file away, and join again as a new node", n.Name)
 	}
 	if data, err := json.Marshal(n); err != nil || len(data) > maxNode {
-		return refuse("node %s has too many tags or parameters: its record may have %d kB", n.Name, maxNode>>10)
+		return refuse("node %s has too many tags or parameters: the limit is %d kB in total", n.Name, maxNode>>10)
 	}
 	if n.Protocol < e.Cluster.ActiveProtocol {
-		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with "+
-			"version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.ActiveProtocol)
+		return refuse("node %s runs matriarch %s, which supports protocol version %d, but this cluster uses version "+
+			"%d: install the release that the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.ActiveProtocol)
 	}
 	if n.Group < 0 && !n.IsArbiter() {
-		return refuse("group %d: groups are numbered from 0 (the coordinator)", n.Group)
+		return refuse("invalid group number %d: groups are numbered from 0 (the coordinator)", n.Group)
 	}
 	for _, id := range e.NodeIDs() {
 		o := e.Nodes[id]
 		switch {
 		case id == n.ID:
 		case o.Name == n.Name:
-			return refuse("the name %s is taken by another node (%s at %s): choose another with --name, or remove "+
-				"that node first", n.Name, o.ID, o.Peer)
+			return refuse("node name %s is already used by another node (%s at %s): choose another with --name, or "+
+				"remove that node first", n.Name, o.ID, o.Peer)
 		case o.Peer == n.Peer || (n.Postgres != "" && o.Postgres == n.Postgres):
-			return refuse("address %s / %s is taken by node %s", n.Peer, n.Postgres, o.Name)
+			return refuse("peer address %s or PostgreSQL address %s is already used by node %s",
+				n.Peer, n.Postgres, o.Name)
 		}
 	}
 	if old, ok := e.Nodes[n.ID]; ok {
@@ -206,15 +207,15 @@ func (c NodeRemove) apply(e transition) Result {
 		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first",
 			n.Name, n.Group).withHint(HintRetireGroup, n.Group)
 	case only && g.SystemID != "":
-		return refuse("node %s is the only node of the coordinator's group, whose data would be lost", n.Name)
+		return e.refuseIn(n.Group, "node %s is the only database node{ of group}, whose data would be lost", n.Name)
 	case g.Lease.Holder == c.Node:
-		return refuse("node %s holds the lease of group %d: fail over to another node first", n.Name, n.Group)
+		return e.refuseIn(n.Group, "node %s is the primary{ of group}: switch over to another node first", n.Name)
 	case slices.ContainsFunc(g.allSyncSets(), func(p SyncSet) bool { return p.Has(c.Node) }):
-		return refuse("node %s is in the synchronous set of group %d: stop it and wait until the primary has removed "+
-			"it from the set", n.Name, n.Group)
+		return e.refuseIn(n.Group, "node %s is a synchronous standby{ of group}: stop it and wait until the primary "+
+			"has removed it from synchronous_standby_names", n.Name)
 	case g.LastHolder == c.Node && !g.HasHolder() && g.SystemID != "":
-		return refuse("node %s was the last primary of group %d and no member has taken over: its data may be the "+
-			"only copy", n.Name, n.Group)
+		return e.refuseIn(n.Group, "node %s was the last primary{ of group} and no standby has been promoted: its "+
+			"data may be the only copy", n.Name)
 	}
 	e.Nodes, e.nodeIndex = cloneWithout(e.Nodes, c.Node), &nodeIndex{}
 	e.Cluster.Parameters.Scopes = cloneWithout(e.Cluster.Parameters.Scopes, NodeScope(c.Node))

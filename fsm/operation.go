@@ -35,7 +35,7 @@ type Operation struct {
 
 	// WALCompared is set if Trust rests on a comparison of the members' WAL instead of an operator's assertion. Trust
 	// is then ignored if To turns out to have lost WAL.
-	WALCompared bool `json:"compared,omitempty"`
+	WALCompared bool `json:"wal_compared,omitempty"`
 
 	// OverridesFailoverOff lets the operation run although automatic_failover is false.
 	OverridesFailoverOff bool `json:"overrides_failover_off,omitempty"`
@@ -125,14 +125,14 @@ func (c OperationPut) apply(e transition) Result {
 	op := c.Operation
 	switch {
 	case !ok:
-		return refuse("group %d is not known", c.Group)
+		return refuse("group %d does not exist", c.Group)
 	case !slices.Contains([]OperationKind{Failover, Switchover, Restart}, op.Kind):
-		return refuse("operation %q: use failover, switchover or restart", op.Kind)
+		return refuse("invalid operation %q: use failover, switchover or restart", op.Kind)
 	case g.Op != nil && g.Op.ID == op.ID || g.Scheduled != nil && g.Scheduled.ID == op.ID:
 		return done
 	case g.Restore != nil && op.BlocksClients() && op.Due.IsZero():
-		return refuse("group %d: a restore that {by} asked for is under way, and this would end it: wait, or cancel it",
-			c.Group).withAuthor(g.Restore.By).withHint(HintAbortRestore, "")
+		return e.refuseIn(c.Group, "{group} has a restore in progress, requested by {by}, which this operation would "+
+			"abort: wait, or cancel the restore").withAuthor(g.Restore.By).withHint(HintAbortRestore, "")
 	case op.BlocksClients() && !op.Due.IsZero():
 		return scheduleOperation(e, g, op)
 	}
@@ -142,8 +142,8 @@ func (c OperationPut) apply(e transition) Result {
 // scheduleOperation stores an operation until it is due.
 func scheduleOperation(e transition, g Group, op Operation) Result {
 	if g.Scheduled != nil {
-		return refuse("group %d: a %s is planned for %s already: cancel it first",
-			g.ID, g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339))
+		return e.refuseIn(g.ID, "{group} already has a %s scheduled for %s: cancel it first",
+			g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339))
 	}
 	if res := checkCandidate(e, g, op); !res.OK {
 		return res
@@ -159,16 +159,16 @@ func checkCandidate(e transition, g Group, op Operation) Result {
 	switch n := e.Nodes[op.To]; {
 	case op.To == "":
 	case !e.IsMember(op.To, g.ID):
-		return refuse("%s is not a member of group %d", e.Name(op.To), g.ID)
+		return refuse("node %s is not a member of group %d", e.Name(op.To), g.ID)
 	case op.Kind == Switchover && n.Tags.ForbidPromotion():
-		return refuse("%s is tagged nofailover: it may not become primary", n.Name)
+		return refuse("node %s cannot become primary, because it is tagged nofailover", n.Name)
 	}
 	return done
 }
 
 // beginOperation validates an operation and stores it as the group's running operation.
 func beginOperation(e transition, g Group, op Operation) Result {
-	if res := g.checkNotInMaintenance(); !res.OK {
+	if res := g.checkNotInMaintenance(e.State); !res.OK {
 		return res
 	}
 	if res := checkCandidate(e, g, op); !res.OK {
@@ -176,14 +176,15 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	}
 	switch {
 	case op.Trust && (!g.Sync.Unknown || op.To == ""):
-		return refuse("group %d: a data directory to trust is named only after the control plane was rebuilt, "+
-			"together with the node", g.ID)
+		return e.refuseIn(g.ID, "--trust requires a candidate, and applies only if 'matriarch recover' has left the "+
+			"synchronous standbys{ of group} unknown")
 	case op.AcceptLoss && (op.Kind != Failover || op.To == ""):
-		return refuse("group %d: the loss of data is accepted only for a failover to a node that is named", g.ID)
+		return refuse("data loss can be accepted only for a failover to a named candidate")
 	case g.Op != nil:
-		return refuse("group %d: a %s asked for by {by} is under way", g.ID, g.Op.Kind).withAuthor(g.Op.By)
+		return e.refuseIn(g.ID, "{group} already has a %s in progress, requested by {by}",
+			g.Op.Kind).withAuthor(g.Op.By)
 	case g.HasHolder() && g.Lease.Holder == op.To && op.Kind != Restart:
-		return refuse("%s is the primary of group %d already", e.Name(op.To), g.ID)
+		return e.refuseIn(g.ID, "node %s is already the primary{ of group}", e.Name(op.To))
 	}
 	if op.BlocksClients() {
 		if res := checkMayPauseClients(e, g, op); !res.OK {
@@ -209,16 +210,17 @@ func beginOperation(e transition, g Group, op Operation) Result {
 func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
-		return refuse("group %d: automatic_failover is off", g.ID).withHint(HintEnableFailover, g.ID)
+		return e.refuseIn(g.ID, "automatic_failover is off{ in group}").withHint(HintEnableFailover, g.ID)
 	case !g.IsOpen():
-		return refuse("group %d has no open primary to take over from", g.ID).withHint(HintFailOver, g.ID)
+		return e.refuseIn(g.ID, "{group} has no primary that accepts writes").withHint(HintFailOver, g.ID)
 	case g.Lease.Revoked:
-		return refuse("group %d: the lease of %s is revoked, a failover is under way", g.ID, e.Name(g.Lease.Holder))
+		return e.refuseIn(g.ID, "{group} has a failover in progress: the lease of node %s is revoked",
+			e.Name(g.Lease.Holder))
 	}
 	for _, id := range e.GroupIDs() {
 		if o := e.Groups[id].Op; o.BlocksClients() {
-			return refuse("group %d: a %s of group %d is under way, and one at a time may pause the cluster",
-				g.ID, o.Kind, id)
+			return refuse("a %s of group %d is in progress, and only one switchover or restart can run in the "+
+				"cluster at a time", o.Kind, id)
 		}
 	}
 	return done
@@ -247,18 +249,18 @@ func (c OperationMove) apply(e transition) Result {
 	}
 	switch {
 	case g.Op == nil || g.Op.ID != c.ID:
-		return refuse("group %d has no such operation", c.Group)
+		return refuse("the operation is not in progress in group %d", c.Group)
 	case !g.Op.BlocksClients() || g.Op.Phase != c.From:
-		return refuse("group %d: the %s is in phase %s, not %s", c.Group, g.Op.Kind, g.Op.Phase, c.From)
+		return refuse("the %s of group %d is in phase %s, not %s", g.Op.Kind, c.Group, g.Op.Phase, c.From)
 	case g.Op.Epoch != g.Epoch:
-		return refuse("group %d: the %s belongs to epoch %s, which has ended", c.Group, g.Op.Kind, g.Op.Epoch)
+		return refuse("the %s of group %d started under a previous primary (epoch %s)", g.Op.Kind, c.Group, g.Op.Epoch)
 	}
 	op := *g.Op
 	if op.To == "" {
 		op.To = c.Node
 	}
 	if !e.IsMember(op.To, g.ID) {
-		return refuse("group %d: the candidate is not a member", c.Group)
+		return refuse("the candidate is not a member of group %d", c.Group)
 	}
 	op.Steps = append(slices.Clone(op.Steps), c.Steps...)
 	op.PausedMS = max(op.PausedMS, c.PausedMS)
@@ -277,7 +279,7 @@ func (c OperationMove) apply(e transition) Result {
 // failed.
 func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	if g.Scheduled == nil || g.Scheduled.ID != c.ID {
-		return refuse("group %d has no such operation planned", c.Group)
+		return refuse("the operation is not scheduled in group %d", c.Group)
 	}
 	op := *g.Scheduled
 	g.Scheduled = nil
@@ -312,9 +314,10 @@ func (c OperationDrop) apply(e transition) Result {
 		recordOperationEnd(e, &g, *g.Scheduled, EventOperationUnplanned, end)
 		g.Scheduled = nil
 	case g.Op == nil || g.Op.ID != c.ID:
-		return refuse("group %d has no such operation", c.Group)
+		return refuse("the operation is not in progress in group %d", c.Group)
 	case c.Cancel && g.Op.IsIrreversible():
-		return refuse("group %d: the %s is in phase %s, and can no longer be cancelled", c.Group, g.Op.Kind, g.Op.Phase)
+		return e.refuseIn(c.Group, "the %s{ of group} is in phase %s, and can no longer be cancelled",
+			g.Op.Kind, g.Op.Phase)
 	default:
 		endOperation(e, &g, end)
 	}

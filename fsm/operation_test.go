@@ -112,17 +112,17 @@ func TestOperationRefusals(t *testing.T) {
 		why   string
 	}{
 		{"an unknown kind", quorate, ask("dance", "b"), "use failover, switchover or restart"},
-		{"to the primary", quorate, ask(Switchover, "a"), "primary of group 0 already"},
+		{"to the primary", quorate, ask(Switchover, "a"), "already the primary of group 0"},
 		{"to a stranger", quorate, ask(Switchover, "w"), "not a member"},
 		{"to one tagged nofailover", append(slices.Clip(quorate), NodePut{shy}), ask(Switchover, "b"), "nofailover"},
 		{"while paused", append(slices.Clip(quorate), GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}}), ask(Switchover, "b"), "automatic_failover is off"},
-		{"without a primary", freed, ask(Switchover, "b"), "no open primary"},
+		{"without a primary", freed, ask(Switchover, "b"), "no primary that accepts writes"},
 		{"while a failover is under way", append(slices.Clip(quorate), Revoke{Group: 0, Epoch: ep(1)}), ask(Restart, ""), "revoked"},
-		{"while another is under way", running, other, "under way"},
+		{"while another is under way", running, other, "in progress"},
 		{"out of order", running, move(Pause, Demote), "is in phase check, not pause"},
 		{"cancelled too late", forward, OperationDrop{Group: 0, ID: "op", Cancel: true}, "can no longer be cancelled"},
-		{"planned twice", append(slices.Clip(quorate), later(ask(Switchover, "b"))), later(other), "planned for"},
-		{"begun before it is planned", quorate, OperationMove{Group: 0, ID: "op", To: Check}, "no such operation planned"},
+		{"planned twice", append(slices.Clip(quorate), later(ask(Switchover, "b"))), later(other), "scheduled for"},
+		{"begun before it is planned", quorate, OperationMove{Group: 0, ID: "op", To: Check}, "is not scheduled"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if _, res := play(t, NewState(), append(slices.Clip(tc.setup), tc.cmd)...); res.OK || !strings.Contains(res.Reason, tc.why) {
@@ -140,7 +140,7 @@ func TestOnePauseInTheFormation(t *testing.T) {
 		ask(Switchover, "b"))...)
 	put := ask(Restart, "")
 	put.Group, put.Operation.ID = 1, "second"
-	if _, res := play(t, s, put); res.OK || !strings.Contains(res.Reason, "one at a time") {
+	if _, res := play(t, s, put); res.OK || !strings.Contains(res.Reason, "only one switchover or restart") {
 		t.Errorf("%+v", res)
 	}
 	fail := put
@@ -166,7 +166,7 @@ func TestPlannedOperation(t *testing.T) {
 		t.Errorf("planned %+v, last %+v", g.Scheduled, g.LastOp)
 	}
 	late, res := play(t, s, Expire{0, ep(1)}, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Scheduled != nil || !strings.Contains(g.LastOp.Reason.Args[0].Value, "no open primary") {
+	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Scheduled != nil || !strings.Contains(g.LastOp.Reason.Args[0].Value, "no primary that accepts writes") {
 		t.Errorf("%+v: op %+v, planned %+v, last %+v", res, g.Op, g.Scheduled, g.LastOp)
 	}
 }

@@ -56,7 +56,7 @@ type Parameters struct {
 	Until    time.Time `json:"until,omitzero"`     // Until is the end of a trial, by the leader's clock.
 	// OnTrial is set only by State.ParametersOf. It has the Values that come from the trial scope, which override the
 	// node's own configuration file.
-	OnTrial map[string]string `json:"tried,omitempty"`
+	OnTrial map[string]string `json:"on_trial,omitempty"`
 }
 
 // DefaultLine is a placeholder in a list of pg_hba.conf lines. It expands to the lines of the next wider scope, or to
@@ -93,7 +93,7 @@ func (p Parameters) Equal(o Parameters) bool {
 type ClusterParameters struct {
 	Revision uint64               `json:"revision,omitempty"`
 	Scopes   map[Scope]Parameters `json:"scopes,omitempty"`
-	Changes  []ParametersChange   `json:"past,omitempty"` // oldest first
+	Changes  []ParametersChange   `json:"changes,omitempty"` // oldest first
 }
 
 // ParametersChange records one change of the cluster's PostgreSQL parameters, with the previous parameters of the
@@ -103,7 +103,7 @@ type ParametersChange struct {
 	At       time.Time  `json:"at"`
 	By       Author     `json:"by"`
 	Scope    Scope      `json:"scope"`
-	Previous Parameters `json:"was"`
+	Previous Parameters `json:"previous"`
 	Undoes   uint64     `json:"undoes,omitempty"` // Undoes is the oldest revision that this change reverts, or 0.
 }
 
@@ -135,9 +135,10 @@ func (c ParametersPut) apply(e transition) Result {
 	}
 	switch beginsTrial, n := c.Scope.IsTrial() && len(c.Parameters.Values) > 0, e.Nodes[c.Scope.Node()]; {
 	case beginsTrial == c.Parameters.Until.IsZero():
-		return refuse("a trial needs an end time, and only a trial may have one")
+		return refuse("an end time is required for a parameter trial, and not allowed for other parameter changes")
 	case beginsTrial && e.Groups[n.Group].Lease.Holder == n.ID:
-		return refuse("%s is the primary of group %d: only a standby tries parameters", n.Name, n.Group)
+		return e.refuseIn(n.Group, "node %s is the primary{ of group}: parameters can be tried only on a standby",
+			n.Name)
 	}
 	if was.Revision > c.Base {
 		who, by := "an unknown user", Author{}
@@ -146,15 +147,16 @@ func (c ParametersPut) apply(e transition) Result {
 				who, by = "{by}", change.By
 			}
 		}
-		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and yours began "+
-			"with revision %d", who, was.Revision, c.Base).
+		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and your change "+
+			"is based on revision %d", who, was.Revision, c.Base).
 			withAuthor(by).withHint(HintEditAgain, "")
 	}
 	if err := c.Parameters.Validate(); err != nil {
 		return refuse("%s", err)
 	}
 	if b, err := json.Marshal(c.Parameters); err != nil || len(b) > maxParameters {
-		return refuse("the parameters of one scope may have %d kB", maxParameters>>10)
+		return refuse("the parameters and access rules are too large: the limit is %d kB each for the cluster, a "+
+			"group or a node", maxParameters>>10)
 	}
 	if was.Equal(c.Parameters) {
 		return done
@@ -211,16 +213,16 @@ func (s *State) describeInvalidScope(scope Scope) string {
 		if g := GroupID(n); scope == GroupScope(g) && s.Groups[g].ID == g && len(s.Members(g)) > 0 {
 			return ""
 		}
-		return fmt.Sprintf("group %s is not known", name)
+		return fmt.Sprintf("group %s does not exist", name)
 	case kind == "node" || kind == "trial":
 		if n, ok := s.Nodes[NodeID(name)]; ok && n.IsArbiter() {
-			return fmt.Sprintf("%s is an arbiter: it has no PostgreSQL", n.Name)
+			return fmt.Sprintf("node %s is an arbiter: it has no PostgreSQL", n.Name)
 		} else if ok {
 			return ""
 		}
 		return fmt.Sprintf("node %s is not a member of this cluster", name)
 	}
-	return fmt.Sprintf("%q names no servers", scope)
+	return fmt.Sprintf("invalid parameter scope %q", scope)
 }
 
 // scopeCovers reports whether a scope includes a server of the group.
@@ -330,7 +332,8 @@ func (p Parameters) Validate() error {
 	for _, values := range []map[string]string{p.Values, p.OnTrial} {
 		for _, name := range slices.Sorted(maps.Keys(values)) {
 			if !parameterName.MatchString(name) || strings.ContainsAny(values[name], "\n\r\x00") {
-				return fmt.Errorf("invalid parameter %q: a parameter has a name in lower case and a value of one line",
+				return fmt.Errorf("invalid parameter %q: the name must be in lower case, and the value must be a "+
+					"single line",
 					leadingWord.FindString(name))
 			}
 		}
@@ -357,7 +360,8 @@ func validateAuthLine(text string) error {
 	}
 	for _, t := range line[0] { // A file in the first column could supply the word include.
 		if t.File() != "" || strings.HasPrefix(strings.ToLower(t.Text), "include") {
-			return errors.New("the first column may contain no include and no @file, which name files of one host")
+			return errors.New("the first column must not be an include directive or an @file, because they refer to " +
+				"files on one host")
 		}
 	}
 	return nil

@@ -65,13 +65,13 @@ func TestParametersRefused(t *testing.T) {
 		want string
 	}{
 		{"somebody was quicker", ParametersPut{Scope: ClusterScope, Parameters: values("jit", "off")}, "anna made a concurrent change"},
-		{"no such group", ParametersPut{Scope: GroupScope(7), Base: 1}, "group 7 is not known"},
+		{"no such group", ParametersPut{Scope: GroupScope(7), Base: 1}, "group 7 does not exist"},
 		{"no such node", ParametersPut{Scope: NodeScope("x"), Base: 1}, "node x is not a member"},
-		{"a scope of another version", ParametersPut{Scope: "zone/a", Base: 1}, "names no servers"},
+		{"a scope of another version", ParametersPut{Scope: "zone/a", Base: 1}, "invalid parameter scope"},
 		{"two lines", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("work_mem", "1MB\nfsync = off")}, "one line"},
-		{"an include", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}}, "no include"},
-		{"an empty line", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{" "}}}, "one line is needed"},
-		{"a name with a value", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("fsync = off #", "1")}, "one line"},
+		{"an include", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}}, "not be an include"},
+		{"an empty line", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{" "}}}, "single, non-empty line"},
+		{"a name with a value", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("fsync = off #", "1")}, "single line"},
 		{"too much", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("a.b", strings.Repeat("x", maxParameters))}, "64 kB"},
 	} {
 		next, res := play(t, s, c.put)
@@ -111,10 +111,10 @@ func TestTrial(t *testing.T) {
 	g.Lease.Holder = "a"
 	s.Groups[0] = g
 	for want, put := range map[string]ParametersPut{
-		"is the primary":            {Scope: TrialScope("a"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
-		"a trial needs an end time": {Scope: TrialScope("a"), Base: 3, Parameters: values("work_mem", "2MB")},
-		"only a trial may have one": {Scope: ClusterScope, Base: 3, Parameters: until(values("work_mem", "2MB"))},
-		"node x is not a memb":      {Scope: TrialScope("x"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"is the primary":          {Scope: TrialScope("a"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"an end time is required": {Scope: TrialScope("a"), Base: 3, Parameters: values("work_mem", "2MB")},
+		"not allowed for other":   {Scope: ClusterScope, Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"node x is not a memb":    {Scope: TrialScope("x"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
 	} {
 		if _, res := play(t, s, put); res.OK || !strings.Contains(res.Reason, want) {
 			t.Errorf("%s: %+v", want, res)

@@ -53,8 +53,8 @@ type ProtocolError struct {
 
 // Error implements error.
 func (n *ProtocolError) Error() string {
-	return fmt.Sprintf("this needs command version %d (%s), and the cluster still works with version %d, "+
-		"so that older binaries can take part: upgrade every node", n.Required, n.Kind, n.Active)
+	return fmt.Sprintf("this request requires protocol version %d (%s), but the cluster still uses version %d so "+
+		"that older binaries can take part: upgrade every node", n.Required, n.Kind, n.Active)
 }
 
 // Refusal converts the error to the Result of a refused command, with the hint to finish the upgrade.
@@ -138,15 +138,15 @@ func sinceTag(f reflect.StructField) int {
 // ProtocolSet is the command that finishes a rolling upgrade by raising Cluster.ActiveProtocol. It is refused while any
 // node's binary does not know the version. An older binary that is started afterwards stops at this entry.
 type ProtocolSet struct {
-	Version int `json:"gate"`
+	Version int `json:"version"`
 }
 
 // Kind implements Command.
-func (ProtocolSet) Kind() string { return "gate_set" }
+func (ProtocolSet) Kind() string { return "protocol_set" }
 
 func (c ProtocolSet) apply(e transition) Result {
 	if old := e.OutdatedNodes(c.Version); len(old) > 0 {
-		return refuse("version %d of the commands is not known to every node: upgrade matriarch on %s first",
+		return refuse("protocol version %d is not supported by every node: upgrade matriarch on %s first",
 			c.Version, strings.Join(old, ", "))
 	}
 	e.Cluster.ActiveProtocol = max(e.Cluster.ActiveProtocol, c.Version)

@@ -126,7 +126,7 @@ func TestSnapshotNeedsTheGate(t *testing.T) {
 	if err := WriteSnapshot(&b, s); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ReadSnapshot(&b); err == nil || !strings.Contains(err.Error(), "install a newer one") {
+	if _, err := ReadSnapshot(&b); err == nil || !strings.Contains(err.Error(), "install a newer") {
 		t.Errorf("error %v", err)
 	}
 }
@@ -176,7 +176,7 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 	}
 	for _, c := range []Command{Join{node("c", 0), "t"}, NodePut{node("b", 0)}} {
-		if _, res := play(t, s, c); res.OK || !strings.Contains(res.Reason, "install what the other nodes run") {
+		if _, res := play(t, s, c); res.OK || !strings.Contains(res.Reason, "release that the other nodes run") {
 			t.Errorf("%s of an old binary: %+v", c.Kind(), res)
 		}
 	}

@@ -112,7 +112,7 @@ type Report struct {
 	Replayed int64         `json:"replayed,omitempty"`  // bytes of WAL replayed since the standby fell far behind
 	ToReplay int64         `json:"to_replay,omitempty"` // bytes from that position to the end of WAL
 	Rate     int64         `json:"rate,omitempty"`      // the speed of the clone, rewind or replay, in bytes per second
-	TimeLeft time.Duration `json:"left,omitempty"`      // the estimated remaining time of that work; 0 if unknown
+	TimeLeft time.Duration `json:"time_left,omitempty"` // the estimated remaining time of that work; 0 if unknown
 
 	// Archived is how far a primary has archived its WAL.
 	Archived Archived `json:"archived,omitzero"`

@@ -197,7 +197,7 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 				x.Op.Kind).
 				withAuthor(x.Op.By)
 		case x.Maintenance != nil:
-			return x.checkNotInMaintenance()
+			return x.checkNotInMaintenance(e.State)
 		}
 	}
 	for _, id := range all {

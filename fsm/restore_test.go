@@ -39,7 +39,7 @@ func TestRestore(t *testing.T) {
 		{"twice", seq(alone, begin), begin, "{abort_"},
 		{"no primary", seq(alone, stop), begin, "no running primary"},
 		{"no room for one more aside", seq(alone, Tick{map[NodeID]Report{"a": {Conditions: Conditions{AsideLimitReached.With()}}}}), begin, "{delete_aside n-a}"},
-		{"under maintenance", seq(alone, MaintenanceSet{Group: 0, On: true, For: time.Hour}), begin, "under maintenance"},
+		{"under maintenance", seq(alone, MaintenanceSet{Group: 0, On: true, For: time.Hour}), begin, "in maintenance mode"},
 		{"ready", seq(alone, begin), ready, ""},
 		{"another one is ready", seq(alone, begin), RestoreMove{Group: 0, ID: "q"}, "not in progress"},
 		{"ready after a failover", seq(alone, begin, stop, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}), ready, "switched to a new timeline"},

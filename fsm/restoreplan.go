@@ -118,7 +118,7 @@ func (s restorePlanner) checkMayRestore(g Group, r Restore, requestedTime time.T
 		return s.refuseIn(g.ID, "a restore{ of group}, requested by {by}, is already in progress").
 			withAuthor(g.Restore.By).withHint(HintAbortOtherRestore, "")
 	case g.Maintenance != nil:
-		return g.checkNotInMaintenance()
+		return g.checkNotInMaintenance(s.State)
 	case r.Node == "":
 		return s.refuseIn(g.ID, "{group} has no running node that may become primary: start or join a node")
 	case !s.checkNotUndone(g, requestedTime).OK:

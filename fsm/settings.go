@@ -97,36 +97,36 @@ func ClusterSettings(s *Settings) SettingTable {
 	return SettingTable{
 		{
 			"ttl", "20s", durationValue(&s.TTL, MinTTL, time.Minute),
-			"length of a lease; a running lease keeps its own",
+			"duration of the primary's lease; a change applies from the next lease",
 		},
 		{
 			"dead_voter_after", "1m", durationValue(&s.DeadVoterAfter, 5*time.Second, day),
-			"a voter unreachable for this long is replaced",
+			"a Raft voter that is unreachable for this long is replaced by another node",
 		},
 		{
 			"degrade_after", "2s", durationValue(&s.DegradeAfter, 500*time.Millisecond, time.Hour),
-			"a synchronous standby missing this long leaves the set",
+			"commits stop waiting for a synchronous standby that is disconnected for this long",
 		},
 		{
 			"maximum_lag", "1MB", sizeValue(&s.MaximumLag),
-			"bytes that a candidate of an asynchronous group may lack",
+			"with asynchronous replication, the most WAL that a standby may be behind and still be promoted",
 		},
 		{
 			"restart_wait", "30s", durationValue(&s.RestartWait, 0, time.Hour),
-			"time for a crashed primary of an asynchronous group to come back",
+			"with asynchronous replication, how long a failover waits for a crashed primary to return",
 		},
 		{
 			"leader_avoid", "true", boolValue(&s.LeaderAvoid),
-			"keep Raft leadership off hosts of primaries",
+			"move Raft leadership away from nodes that run a primary",
 		},
 		{
 			"citus", "true", boolValue(&s.Citus),
-			"create the extension and keep pg_dist_node right",
+			"create the Citus extension and keep pg_dist_node up to date",
 		},
 		{
 			"databases", "app", databasesValue(&s.Databases),
-			"databases that every group has, separated by commas; each is made once, and left alone when it is " +
-				"removed from the list",
+			"databases to create, separated by commas; each is created once, and is not dropped when it is removed " +
+				"from the list",
 		},
 		{
 			"default_mode", "quorum", choiceValue(&s.DefaultMode, Quorum, On, Off),
@@ -134,7 +134,8 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"failover_zone_preference", "none", choiceValue(&s.FailoverZone, "same", "other", "none"),
-			"among equal candidates, prefer the old primary's zone: same, other or none",
+			"among equally good failover candidates, prefer this zone relative to the old primary's: same, other or " +
+				"none",
 		},
 		{
 			"synchronous_zone_preference", "none", choiceValue(&s.SyncZone, "other", "none"),
@@ -146,24 +147,25 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"member_slots_ttl", "30m", durationValue(&s.MemberSlotsTTL, 0, 30*day),
-			"a member that is silent for this long loses its replication slot; 0s: never",
+			"the replication slot of a standby that is unreachable for this long is dropped; 0s: never",
 		},
 		{
 			"rewind_failure", "clone", choiceValue(&s.RewindFailure, "clone", "stop"),
-			"after a rewind that failed: clone, or stop",
+			"what a node does when pg_rewind fails: clone or stop",
 		},
 		{
 			"maximum_clock_skew", "30s", durationValue(&s.MaximumClockSkew, time.Second, time.Hour),
-			"how far the clock of a joining host may be off",
+			"largest clock difference that is accepted from a host that joins",
 		},
 		{
 			"unhealthy_after", "5s", durationValue(&s.UnhealthyAfter, time.Second, 10*time.Minute),
-			"how long PostgreSQL must look unhealthy, or healthy again, to count as such",
+			"how long health checks must fail before PostgreSQL counts as unhealthy, or pass before it counts as " +
+				"healthy again",
 		},
 		{
 			"unhealthy_cooldown", "10m", durationValue(&s.UnhealthyCooldown, time.Second, day),
-			"least time between failovers from an unhealthy primary; a node that was unhealthy within it does not " +
-				"take over",
+			"minimum time between failovers from an unhealthy primary; a node that was unhealthy within this time is " +
+				"not promoted",
 		},
 		{
 			"postgresql_tls", "on", choiceValue(&s.PostgresTLS, LinksOn, LinksBoth, LinksOff),
@@ -172,7 +174,7 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"closed_by_default", "true", boolValue(&s.ClosedByDefault),
-			"clients need TLS, and the superuser a line of its own, unless lines of pg_hba.conf say otherwise",
+			"the default access rules require TLS and reject the superuser; your own pg_hba.conf lines can allow more",
 		},
 
 		{
@@ -183,41 +185,42 @@ func ClusterSettings(s *Settings) SettingTable {
 		{
 			"backup_name", "", textValue(&s.Backups.Name, repositoryName.MatchString,
 				"letters, digits, hyphens, underscores and dots, with %g once for the group's number"),
-			"what a group is called in the repository; %g is its number. Empty: a name that no other cluster has",
+			"name of a group in the backup repository, where %g is the group's number; empty: a name unique to this " +
+				"cluster",
 		},
 		{
 			"backup_at", "01:00", textValue(&s.Backups.At, isBackupTime, "a time of day such as 01:30, or off"),
-			"when backups are made every day, in UTC: 01:30",
+			"time of the daily backup in UTC, such as 01:30, or off",
 		},
 		{
 			"backup_full_every", "7d", durationValue(&s.Backups.FullEvery, time.Hour, 366*day),
-			"a full backup is made once the newest is this old; those between have only what changed",
+			"take a full backup when the newest is this old; the backups in between contain only changes",
 		},
 		{
 			"backup_keep", "2", intValue(&s.Backups.Keep, 1, 1000),
-			"full backups that are kept; older ones expire, and with them the WAL from before the oldest",
+			"number of full backups to retain; older backups expire, together with their archived WAL",
 		},
 		{
 			"restore_point_every", "1m", orOff(&s.Backups.PointEvery, wholeSecondsValue(&s.Backups.PointEvery, day)),
-			"how often a Citus cluster writes a restore point; it can be restored to these only",
+			"how often a Citus cluster creates a restore point; it can be restored only to a restore point",
 		},
 		{
 			"restore_test_every", "once", restoreTestValue(&s.Backups),
-			"how often a restore is tested beside a member's data; once: after the first backup in each repository",
+			"how often a test restore runs in a separate directory; once: after the first backup in each repository",
 		},
 
 		{
 			"replica_sources", "auto", choiceValue(&s.ReplicaSources, "auto", "backup", "member"),
-			"where new standbys come from: auto (a backup if that is cheaper), backup (whenever there is one) or " +
-				"member",
+			"source of a new standby's data: auto (a backup if that is cheaper), backup (whenever there is one) or " +
+				"member (a running server)",
 		},
 		{
 			"replica_max_rate", off, orOff(&s.ReplicaMaxRate, rateValue(&s.ReplicaMaxRate)),
-			"bytes a second that a clone may read from a member, or off",
+			"maximum bytes per second that a clone reads from a running server, or off",
 		},
 		{
 			"replica_one_copy", "false", boolValue(&s.ReplicaOneCopy),
-			"a standby that fell too far behind deletes its data first if its clone does not fit beside it",
+			"let a standby that fell too far behind delete its data before cloning, if the disk has no room for both",
 		},
 
 		{
@@ -226,20 +229,21 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"citus_secondary_lag", "16MB", sizeValue(&s.CitusSecondaryLag),
-			"bytes that a registered standby may have left to replay",
+			"maximum replay lag, in bytes, of a standby that is registered in pg_dist_node",
 		},
 		{
 			"citus_pause", "full", choiceValue(&s.CitusPause, "full", "group", off),
-			"what waits during a switchover: full (everything, no errors), group (writes to its shards) or off",
+			"which Citus queries wait during a switchover: full (all, so none fails), group (writes to the group's " +
+				"shards) or off",
 		},
 		{
 			"pause_lock_timeout", "5s", durationValue(&s.PauseLockTimeout, 500*time.Millisecond, time.Minute),
-			"how long a switchover waits for transactions in its way",
+			"how long a switchover waits for transactions that block it",
 		},
 		{
 			"citus_pool_port", "0", intValue(&s.CitusPoolPort, 0, 65535),
-			"port of a connection pool on every node, for Citus' connections between nodes; tried before it is set; " +
-				"0: none",
+			"port of a connection pooler on every node, for Citus connections between nodes; it is tested before " +
+				"use; 0: none",
 		},
 	}
 }
@@ -251,8 +255,8 @@ func GroupSettings(g *Group) SettingTable {
 	return SettingTable{
 		{
 			"mode", "quorum", choiceValue(&g.Mode, Quorum, On, Off),
-			"quorum: a commit waits for any of the standbys; on: for the first by tag sync_priority; off: for none, " +
-				"and a failover may lose it",
+			"replication mode; quorum: commits wait for any standbys; on: for those with the highest sync_priority " +
+				"tag; off: asynchronous, so a failover may lose commits",
 		},
 		{
 			"strict", "false", boolValue(&g.Strict),
@@ -260,34 +264,35 @@ func GroupSettings(g *Group) SettingTable {
 		},
 		{
 			"synchronous_node_count", "1", intValue(&g.SyncCount, 1, MaxSyncCount),
-			"how many standbys confirm a commit",
+			"number of standbys that must acknowledge a commit",
 		},
 		{
 			"maximum_lag_on_syncnode", "0", sizeValue(&g.SyncLag),
-			"bytes that a synchronous standby may lack before it leaves the set; 0: any",
+			"a standby that lags by more bytes than this stops being synchronous; 0: no limit",
 		},
 		{
 			AutomaticFailover, "true", switchValue(&g.AutoFailoverOff, "false", "true"),
-			"false: the primary stays where it is, also when it fails; all else is managed (see also: matriarch " +
-				"maintenance)",
+			"false: no standby is promoted when the primary fails; everything else is still managed (see also: " +
+				"matriarch maintenance)",
 		},
 		{
 			"early_failover", "true", switchValue(&g.EarlyFailoverOff, "false", "true"),
-			"false: a failover always waits for the end of the lease",
+			"false: a failover always waits until the old primary's lease has expired",
 		},
 		{
 			"failover_on_unhealthy", "true", switchValue(&g.KeepUnhealthy, "false", "true"),
-			"false: a primary that is unhealthy (full, hung or read-only disk, hung server) stays primary while it " +
-				"lives",
+			"false: an unhealthy primary (full, hung or read-only disk, hung server) is not replaced as long as it " +
+				"runs",
 		},
 		{
 			"failsafe", "false", boolValue(&g.Failsafe),
-			"true: without a Raft majority the primary stays up as long as every member of the group answers it",
+			"true: without a Raft majority, the primary keeps running as long as it can reach every member of its " +
+				"group",
 		},
 		{
 			"on_crash", "failover", switchValue(&g.StayOnCrash, "stay", "failover"),
-			"stay: a primary whose PostgreSQL crashed gets 10 s to be primary again; failover: the best standby " +
-				"takes over at once",
+			"when PostgreSQL crashes on the primary; stay: it has 10s to recover as primary; failover: the best " +
+				"standby is promoted immediately",
 		},
 	}
 }
@@ -332,11 +337,11 @@ func (c SettingsPut) apply(e transition) Result {
 		return refuseConflict("the settings were changed concurrently (revision %d, not %d); repeat the change",
 			e.Cluster.SettingsRevision, *c.Base)
 	case c.Settings.TTL < MinTTL:
-		return refuse("ttl %s: at least %s, or one change of the Raft leader stops every primary",
+		return refuse("ttl %s is too short: with less than %s, a Raft leader election would stop every primary",
 			c.Settings.TTL, MinTTL)
 	case from != to && from != LinksBoth && to != LinksBoth:
-		return refuse("postgresql_tls goes from %s to %s by way of both: otherwise the nodes that change first could "+
-			"not connect to the others", from, to).withHint(HintChangeTLSInSteps, to)
+		return refuse("cannot change postgresql_tls directly from %s to %s: set it to both first, or the nodes that "+
+			"change first could not connect to the others", from, to).withHint(HintChangeTLSInSteps, to)
 	}
 	if err := e.Cluster.Origin.CheckBackupName(c.Settings.Backups); err != nil {
 		return refuse("%v", err)

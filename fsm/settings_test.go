@@ -183,7 +183,7 @@ func TestSettingsPutValidatesChangedValues(t *testing.T) {
 		"default_mode":       func(s *Settings) { s.DefaultMode = "" },
 	} {
 		next, res := play(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, change), UserAuthor("anna")))
-		if res.OK || !strings.HasPrefix(res.Reason, key) || !cmp.Equal(next.Cluster, s.Cluster) {
+		if res.OK || !strings.HasPrefix(res.Reason, "invalid value for "+key) || !cmp.Equal(next.Cluster, s.Cluster) {
 			t.Errorf("%s: %+v", key, res)
 		}
 	}

@@ -42,18 +42,18 @@ func (t SettingTable) Set(key, value string) error {
 			continue
 		}
 		if err := s.set(value); err != nil {
-			return fmt.Errorf("%s: %w", key, err)
+			return fmt.Errorf("invalid value for %s: %w", key, err)
 		}
 		return nil
 	}
-	return fmt.Errorf("unknown setting %q: there are %s", key, strings.Join(keys, ", "))
+	return fmt.Errorf("unknown setting %q: the settings are %s", key, strings.Join(keys, ", "))
 }
 
 // Assign parses an assignment of the form KEY=VALUE, validates the value, and stores it in the setting's field.
 func (t SettingTable) Assign(assignment string) error {
 	key, value, ok := strings.Cut(assignment, "=")
 	if !ok {
-		return fmt.Errorf("%q: write KEY=VALUE, for instance %s=%s", assignment, t[0].Key, t[0].Default)
+		return fmt.Errorf("invalid setting %q: use KEY=VALUE, such as %s=%s", assignment, t[0].Key, t[0].Default)
 	}
 	return t.Set(strings.TrimSpace(key), strings.TrimSpace(value))
 }
@@ -92,7 +92,7 @@ func (v settingValue) addedIn(protocol int) settingValue {
 // newValue returns a settingValue that parses text into the field with parse, and formats the field with fmt.Sprint.
 func newValue[T any](field *T, parse func(string) (T, error)) settingValue {
 	return settingValue{
-		Get: func() string { return fmt.Sprint(*field) },
+		Get: func() string { return formatArgument(*field) },
 		set: func(text string) error {
 			v, err := parse(text)
 			if err == nil {
@@ -159,9 +159,10 @@ func durationValue(field *time.Duration, shortest, longest time.Duration) settin
 		d, err := ParseDuration(text)
 		switch {
 		case err != nil:
-			err = fmt.Errorf("%q is not a duration: write 5s, 500ms or 1m", text)
+			err = fmt.Errorf("%q is not a duration: use a number and a unit, such as 500ms, 5s, 1m or 7d", text)
 		case d < shortest || d > longest:
-			err = fmt.Errorf("%s must be %s to %s", FormatDuration(d), FormatDuration(shortest), FormatDuration(longest))
+			err = fmt.Errorf("%s must be between %s and %s",
+				FormatDuration(d), FormatDuration(shortest), FormatDuration(longest))
 		}
 		return d, err
 	})
@@ -264,11 +265,12 @@ func parseDatabases(v string) ([]string, error) {
 		name = strings.TrimSpace(name)
 		switch {
 		case !databaseName.MatchString(name):
-			return nil, fmt.Errorf("%q must be 1 to 63 of a-z, 0-9 and underscore, not beginning with a digit", name)
+			return nil, fmt.Errorf("database name %q must have 1 to 63 lower-case letters, digits and underscores, "+
+				"and not start with a digit", name)
 		case name == "postgres" || name == "template0" || name == "template1":
-			return nil, fmt.Errorf("%s is PostgreSQL's own: choose another", name)
+			return nil, fmt.Errorf("database %s is reserved by PostgreSQL: choose another name", name)
 		case slices.Contains(out, name):
-			return nil, fmt.Errorf("%s is listed twice", name)
+			return nil, fmt.Errorf("database %s is listed twice", name)
 		}
 		out = append(out, name)
 	}
@@ -293,7 +295,7 @@ func ParseBytes(v string) (int64, error) {
 		}
 		return n * u.size, nil
 	}
-	return 0, fmt.Errorf("%q is not a size: write bytes, or 100kB, 16MB, 1GB", v)
+	return 0, fmt.Errorf("%q is not a size: use a number of bytes, or a unit as in 100kB, 16MB or 1GB", v)
 }
 
 // FormatBytes formats a size with the largest unit that divides it exactly, so that ParseBytes returns the same number.

@@ -21,7 +21,7 @@ type Slot struct {
 	Plugin   string   `json:"plugin,omitempty"`
 	// Created means that a primary has created the slot. If a logical slot is lost afterwards, it is created again only
 	// on an operator's request, because its consumer would silently miss changes.
-	Created bool `json:"made,omitempty"`
+	Created bool `json:"created,omitempty"`
 	Dropped bool `json:"dropped,omitempty"` // Every member drops the slot once it is inactive.
 
 	// Unsafe is set while the consumer of a logical slot may have skipped changes after a failover.
@@ -53,7 +53,7 @@ func (SlotPut) Kind() string { return "slot_put" }
 func (c SlotPut) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok {
-		return refuse("group %d is not known", c.Group)
+		return refuse("group %d does not exist", c.Group)
 	}
 	if err := c.Slot.Check(); err != nil {
 		return refuse("%v", err)
@@ -63,11 +63,11 @@ func (c SlotPut) apply(e transition) Result {
 	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
 	switch {
 	case i >= 0 && !slots[i].Dropped && !slots[i].hasSameDefinition(c.Slot):
-		return refuse("slot %s is a permanent one already: drop it first", slots[i])
+		return refuse("permanent slot %s already exists with a different definition: drop it first", slots[i])
 	case i >= 0 && !slots[i].Dropped && !c.Reset:
-		return refuse("slot %s is permanent already", slots[i])
+		return refuse("permanent slot %s already exists", slots[i])
 	case i < 0 && c.Reset:
-		return refuse("slot %s is not a permanent slot of group %d", c.Slot.Name, c.Group)
+		return e.refuseIn(c.Group, "slot %s is not a permanent slot{ of group}", c.Slot.Name)
 	case i >= 0:
 		if slots[i].hasSameDefinition(c.Slot) { // The slot stays marked as unsafe until the primary has dropped it.
 			c.Slot.Unsafe = slots[i].Unsafe
@@ -75,7 +75,8 @@ func (c SlotPut) apply(e transition) Result {
 		slots[i] = c.Slot
 	default:
 		if slots = makeRoomForSlot(slots); len(slots) >= MaxSlots {
-			return refuse("group %d has %d permanent slots already: drop one first", c.Group, MaxSlots)
+			return e.refuseIn(c.Group, "{group} already has the maximum of %d permanent slots: drop one first",
+				MaxSlots)
 		}
 		slots = append(slots, c.Slot)
 	}
@@ -110,7 +111,7 @@ type SlotCreated struct {
 }
 
 // Kind implements Command.
-func (SlotCreated) Kind() string { return "slot_made" }
+func (SlotCreated) Kind() string { return "slot_created" }
 
 func (c SlotCreated) apply(e transition) Result {
 	return changeSlot(e, c.Group, c.Name, func(s *Slot) { s.Created = true })
@@ -127,24 +128,25 @@ const maxDatabaseName = 63
 
 // reservedSlots maps the reserved prefixes of slot names to their owners.
 var reservedSlots = map[string]string{
-	"m_": "the members' own", "citus_": "Citus'", "pg_conflict_detection": "PostgreSQL's own",
+	"m_": "the slots of standbys", "citus_": "Citus", "pg_conflict_detection": "PostgreSQL",
 }
 
 // Check returns an error unless an operator may add the slot.
 func (s Slot) Check() error {
 	if !slotName.MatchString(s.Name) {
-		return fmt.Errorf("slot %q: a name is 1 to 63 of a-z, 0-9 and underscore", s.Name)
+		return fmt.Errorf("invalid slot name %q: use 1 to 63 lower-case letters, digits and underscores", s.Name)
 	}
 	for prefix, whose := range reservedSlots {
 		if strings.HasPrefix(s.Name, prefix) {
-			return fmt.Errorf("slot %s: names that begin with %s are %s", s.Name, prefix, whose)
+			return fmt.Errorf("invalid slot name %s: names that start with %s are reserved for %s",
+				s.Name, prefix, whose)
 		}
 	}
 	switch {
 	case s.Type != Physical && s.Type != Logical:
 		return fmt.Errorf("slot %s: type %q must be physical or logical", s.Name, s.Type)
 	case s.Type == Physical && (s.Database != "" || s.Plugin != ""):
-		return fmt.Errorf("slot %s: a physical slot has neither database nor plugin", s.Name)
+		return fmt.Errorf("slot %s: a physical slot cannot have a database or a plugin", s.Name)
 	case s.Type == Logical && (s.Database == "" || s.Plugin == ""):
 		return fmt.Errorf("slot %s: a logical slot needs a database and a plugin, for instance pgoutput", s.Name)
 	case s.Type == Logical && !pluginName.MatchString(s.Plugin):
@@ -186,7 +188,7 @@ func makeRoomForSlot(slots []Slot) []Slot {
 func changeSlot(e transition, id GroupID, name string, change func(*Slot)) Result {
 	g, ok := e.Groups[id]
 	if !ok {
-		return refuse("group %d is not known", id)
+		return refuse("group %d does not exist", id)
 	}
 	i := slices.IndexFunc(g.Slots, func(s Slot) bool { return s.Name == name && !s.Dropped })
 	if i < 0 {
@@ -228,7 +230,8 @@ func (SlotClearUnsafe) Kind() string { return "slot_safe" }
 func (c SlotClearUnsafe) apply(e transition) Result {
 	for _, s := range e.Groups[c.Group].Slots {
 		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
-			return refuse("slot %s became unsafe again in epoch %s", c.Name, s.Unsafe.Epoch).withHint(HintListSlots, "")
+			return refuse("slot %s was reported as unsafe again after another failover (epoch %s)",
+				c.Name, s.Unsafe.Epoch).withHint(HintListSlots, "")
 		}
 	}
 	return changeSlot(e, c.Group, c.Name, func(s *Slot) {

@@ -18,7 +18,7 @@ type snapshotFile struct {
 // WriteSnapshot writes the whole state as JSON.
 func WriteSnapshot(w io.Writer, s *State) error {
 	if err := json.NewEncoder(w).Encode(snapshotFile{snapshotFormat, s.Cluster.ActiveProtocol, s}); err != nil {
-		return fmt.Errorf("write snapshot: %w", err)
+		return fmt.Errorf("could not write the Raft snapshot: %w", err)
 	}
 	return nil
 }
@@ -28,11 +28,11 @@ func WriteSnapshot(w io.Writer, s *State) error {
 func ReadSnapshot(r io.Reader) (*State, error) {
 	f := snapshotFile{State: NewState()}
 	if err := json.NewDecoder(r).Decode(&f); err != nil {
-		return nil, fmt.Errorf("read snapshot: %w", err)
+		return nil, fmt.Errorf("could not read the Raft snapshot: %w", err)
 	}
 	if f.MinReader > Protocol || f.State == nil {
-		return nil, fmt.Errorf("read snapshot: it needs a matriarch that knows command version %d, this one knows "+
-			"%d: install a newer one", f.MinReader, Protocol)
+		return nil, fmt.Errorf("cannot read the Raft snapshot: it requires protocol version %d, and this binary "+
+			"supports version %d: install a newer matriarch", f.MinReader, Protocol)
 	}
 	f.State.lastChange, f.State.nodeIndex = f.State.Index, &nodeIndex{}
 	return f.State, nil

@@ -29,7 +29,7 @@ type Cluster struct {
 	// Incarnation is raised by 'matriarch recover'. It is part of every epoch and of the TLS handshake.
 	Incarnation uint64 `json:"incarnation"`
 	// ActiveProtocol is the newest protocol version that entries of the Raft log may use.
-	ActiveProtocol int               `json:"gate"`
+	ActiveProtocol int               `json:"active_protocol"`
 	Settings       Settings          `json:"settings"`
 	Parameters     ClusterParameters `json:"parameters,omitzero"` // Parameters has the PostgreSQL parameters.
 	Origin         Origin            `json:"origin,omitzero"`

@@ -31,12 +31,12 @@ func (p SyncSet) Has(n NodeID) bool { return slices.Contains(p.S, n) }
 // During a change, the old and the new sets are in force together, as in Raft's joint consensus, and an election must
 // satisfy all of them.
 type SyncState struct {
-	Sets      []SyncSet `json:"pairs"`     // Sets are the sets in force, oldest first.
+	Sets      []SyncSet `json:"sets"`      // Sets are the sets in force, oldest first.
 	Confirmed Epoch     `json:"confirmed"` // Confirmed is the newest epoch that was opened to clients.
 	// Unknown means that Sets do not say which members have the acknowledged commits, as after 'matriarch recover'.
 	Unknown bool `json:"unknown,omitempty"`
 	// ProposalIndex is the index of the Raft log entry that proposed the newest set.
-	ProposalIndex uint64 `json:"asked,omitempty"`
+	ProposalIndex uint64 `json:"proposal_index,omitempty"`
 	// Overridden is true from a SyncOverridden command until the next SyncConfirm.
 	Overridden bool `json:"overridden,omitempty"`
 }
@@ -78,17 +78,19 @@ func appendSyncSet(pairs []SyncSet, p SyncSet) []SyncSet {
 func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, minK int) Result {
 	waits := g.IsStrict() && p.K >= minK
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
-		return refuse("group %d: %d of %d synchronous standbys is not a set that can confirm", g.ID, p.K, len(p.S))
+		return refuse("invalid synchronous set for group %d: commits cannot wait for %d of %d standbys",
+			g.ID, p.K, len(p.S))
 	}
 	switch {
 	case g.Mode == Off && p.K > 0:
-		return refuse("group %d replicates asynchronously: it has no synchronous set", g.ID)
+		return refuse("group %d replicates asynchronously, so it cannot have synchronous standbys", g.ID)
 	case g.IsStrict() && p.K < minK:
-		return refuse("group %d is strict: %d standbys confirm every commit, not %d", g.ID, minK, p.K)
+		return refuse("group %d is in strict mode: the number of standbys that acknowledge a commit must be at least "+
+			"%d, not %d", g.ID, minK, p.K)
 	}
 	for _, id := range p.S {
 		if !e.IsMember(id, g.ID) || id == holder {
-			return refuse("group %d: %s cannot be in the synchronous set of %s", g.ID, e.Name(id), e.Name(holder))
+			return refuse("node %s cannot be a synchronous standby of %s in group %d", e.Name(id), e.Name(holder), g.ID)
 		}
 	}
 	return done
@@ -99,7 +101,7 @@ func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, minK int) Res
 type SyncPropose struct {
 	Group   GroupID `json:"group"`
 	Epoch   Epoch   `json:"epoch"`
-	SyncSet SyncSet `json:"pair"`
+	SyncSet SyncSet `json:"sync_set"`
 	Reason  Reason  `json:"reason,omitzero"`
 }
 
@@ -126,8 +128,9 @@ func (c SyncPropose) apply(e transition) Result {
 	}
 	isStandby := func(id NodeID) bool { return e.IsMember(id, g.ID) && id != g.Lease.Holder }
 	if p := g.NextSyncSetTowards(c.SyncSet, isStandby); !p.Equal(c.SyncSet) {
-		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged "+
-			"meanwhile", c.Group, c.SyncSet.K, len(c.SyncSet.S), p.K, len(p.S))
+		return refuse("cannot change the synchronous set of group %d directly to %d of %d standbys: it must be %d of "+
+			"%d first, so that no acknowledged commit can be lost",
+			c.Group, c.SyncSet.K, len(c.SyncSet.S), p.K, len(p.S))
 	}
 	g.Sync.Sets, g.Sync.ProposalIndex = appendSyncSet(g.Sync.Sets, c.SyncSet), e.index
 	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Reason: c.Reason})
@@ -173,10 +176,10 @@ func (p SyncSet) isCoveredBy(q SyncSet) bool {
 type SyncConfirm struct {
 	Group   GroupID `json:"group"`
 	Epoch   Epoch   `json:"epoch"`
-	SyncSet SyncSet `json:"pair"`
+	SyncSet SyncSet `json:"sync_set"`
 	// ProposalIndex identifies the proposal that is confirmed, because the same set may have been proposed again since.
 	// It must equal SyncState.ProposalIndex; 0 skips that check.
-	ProposalIndex uint64 `json:"asked,omitempty"`
+	ProposalIndex uint64 `json:"proposal_index,omitempty"`
 }
 
 // Kind implements Command.
@@ -189,13 +192,14 @@ func (c SyncConfirm) apply(e transition) Result {
 	}
 	switch {
 	case !g.Sync.Target().Equal(NewSyncSet(c.SyncSet.K, c.SyncSet.S...)):
-		return refuse("group %d: the synchronous set to confirm is not the proposed one", c.Group)
+		return refuse("cannot activate a synchronous set for group %d that differs from the proposed set", c.Group)
 	case c.ProposalIndex != 0 && c.ProposalIndex != g.Sync.ProposalIndex:
-		return refuse("group %d: the synchronous set to confirm was proposed again meanwhile", c.Group)
+		return refuse("cannot activate the synchronous set of group %d: it was proposed again in the meantime", c.Group)
 	case c.SyncSet.K > len(c.SyncSet.S):
-		return refuse("group %d: nothing can be confirmed by %d of %d standbys", c.Group, c.SyncSet.K, len(c.SyncSet.S))
+		return refuse("cannot activate the synchronous set of group %d: commits cannot wait for %d of %d standbys",
+			c.Group, c.SyncSet.K, len(c.SyncSet.S))
 	case !g.IsPromotedIn(c.Epoch):
-		return refuse("group %d: epoch %s has not recorded its promotion", c.Group, c.Epoch)
+		return refuse("the primary of group %d (epoch %s) has not recorded its promotion yet", c.Group, c.Epoch)
 	}
 	opened := g.IsOpen()
 	g.Sync = SyncState{Sets: []SyncSet{g.Sync.Target()}, Confirmed: c.Epoch, ProposalIndex: g.Sync.ProposalIndex}
@@ -221,7 +225,7 @@ func (SyncOverridden) Kind() string { return "sync_overridden" }
 func (c SyncOverridden) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok || c.Epoch.IsZero() || g.Epoch != c.Epoch {
-		return refuse("group %d: epoch %s is not the newest grant", c.Group, c.Epoch)
+		return refuse("the current epoch of group %d is not %s", c.Group, c.Epoch)
 	}
 	if g.Sync.Target().K == 0 {
 		return done

@@ -45,7 +45,7 @@ func TestThrough(t *testing.T) {
 // TestChangesLeadThroughACover: Apply refuses the short way.
 func TestChangesLeadThroughACover(t *testing.T) {
 	s, _ := play(t, NewState(), append(slices.Clip(opened), SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")})...)
-	if _, res := play(t, s, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b", "c")}); res.OK || !strings.Contains(res.Reason, "leads through 1 of 2") {
+	if _, res := play(t, s, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b", "c")}); res.OK || !strings.Contains(res.Reason, "must be 1 of 2 first") {
 		t.Errorf("%+v", res)
 	}
 }

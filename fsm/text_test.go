@@ -141,8 +141,8 @@ func TestHostileNamesAreRefused(t *testing.T) {
 		{OperationPut{Operation: Operation{ID: "o\x1b[2J", Kind: Switchover}}, "control character"},
 		{OperationPut{Operation: Operation{ID: strings.Repeat("o", 2000), Kind: Switchover}}, "2000 bytes"},
 		{NodePut{manyTags}, "64 kB"},
-		{ParametersPut{Scope: "group/00", Parameters: workMem}, "not known"},
-		{ParametersPut{Scope: "group/+0", Parameters: workMem}, "not known"},
+		{ParametersPut{Scope: "group/00", Parameters: workMem}, "does not exist"},
+		{ParametersPut{Scope: "group/+0", Parameters: workMem}, "does not exist"},
 	} {
 		if _, res := play(t, s, c.command); res.OK || !strings.Contains(res.Reason, c.reason) {
 			t.Errorf("%.100v: %+v, want a refusal with %q", fmt.Sprint(c.command), res, c.reason)
@@ -191,10 +191,10 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 		must(t, err)
 		next, first := Apply(s, s.Index+1, data)
 		_, repeated := Apply(next, next.Index+1, data)
-		if want := "join token " + strings.Repeat(filler, 600) + " is not known"; first.Reason != want {
+		if want := "join token " + strings.Repeat(filler, 600) + " does not exist"; first.Reason != want {
 			t.Errorf("%s: the first answer is %q", filler, first.Reason)
 		}
-		if size := encodedSize(t, repeated.Reason); size > 520 || !strings.HasSuffix(repeated.Reason, "is not known") {
+		if size := encodedSize(t, repeated.Reason); size > 520 || !strings.HasSuffix(repeated.Reason, "does not exist") {
 			t.Errorf("%s: the remembered reason has %d bytes: %.40q", filler, size, repeated.Reason)
 		}
 	}

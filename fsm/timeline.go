@@ -120,13 +120,14 @@ func (c Promoted) apply(e transition) Result {
 	last, _ := g.LastGrant()
 	switch {
 	case last.Epoch != c.Epoch || c.Epoch.IsZero():
-		return refuse("group %d: epoch %s is not the newest grant", c.Group, c.Epoch)
+		return refuse("the current epoch of group %d is not %s", c.Group, c.Epoch)
 	case c.Timeline == 0:
-		return refuse("group %d: no timeline given", c.Group)
+		return refuse("the promotion record of group %d has no timeline", c.Group)
 	case last.Timeline == c.Timeline:
 		return done
 	case last.Timeline != 0:
-		return refuse("group %d: epoch %s made timeline %d, not %d", c.Group, c.Epoch, last.Timeline, c.Timeline)
+		return refuse("the promotion in group %d (epoch %s) created timeline %d, not %d",
+			c.Group, c.Epoch, last.Timeline, c.Timeline)
 	}
 	g.Grants = slices.Clone(g.Grants)
 	last.Timeline, last.Parent, last.Fork = c.Timeline, c.Parent, c.Fork

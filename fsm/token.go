@@ -16,7 +16,7 @@ type Token struct {
 	Hash    string    `json:"hash"`
 	Expires time.Time `json:"expires"`
 	Uses    int       `json:"uses"` // Uses is the number of remaining uses.
-	Created time.Time `json:"made"`
+	Created time.Time `json:"created"`
 }
 
 // These limits keep the whole state small enough for one RPC response, which 'matriarch ca rotate' depends on.
@@ -67,7 +67,7 @@ func (TokenDrop) Kind() string { return "token_drop" }
 
 func (c TokenDrop) apply(e transition) Result {
 	if _, ok := e.Tokens[c.ID]; !ok {
-		return refuse("join token %s is not known", c.ID)
+		return refuse("join token %s does not exist", c.ID)
 	}
 	e.Tokens = cloneWithout(e.Tokens, c.ID)
 	return done

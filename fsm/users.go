@@ -57,13 +57,13 @@ func (c UserPut) apply(e transition) Result {
 	old, known := e.Users[u.Name]
 	switch {
 	case !userName.MatchString(u.Name):
-		return refuse("user %q: a name has 1 to 63 letters, digits, dots, dashes and underscores", u.Name)
+		return refuse("invalid user name %q: use 1 to 63 letters, digits, dots, hyphens and underscores", u.Name)
 	case !slices.Contains(Roles(), u.Role):
-		return refuse("role %q: use viewer, operator or admin", u.Role)
+		return refuse("invalid role %q: use viewer, operator or admin", u.Role)
 	case !known && u.Token == nil:
-		return refuse("user %s is not known", u.Name)
+		return refuse("user %s does not exist", u.Name)
 	case !known && len(e.Users) >= maxUsers:
-		return refuse("the cluster has %d users already", len(e.Users)).withHint(HintRemoveUsers, "")
+		return refuse("the cluster already has the maximum of %d users", len(e.Users)).withHint(HintRemoveUsers, "")
 	case u.Token != nil:
 		if res := u.Token.checkIdentifiers(); !res.OK {
 			return res
@@ -89,10 +89,10 @@ func (UserLogin) Kind() string { return "user_login" }
 
 func (c UserLogin) apply(e transition) Result {
 	if !plainIdentifier.MatchString(c.Key) {
-		return refuse("the key's hash %.40q is invalid: %s", c.Key, plainIdentifierHint)
+		return refuse("invalid key hash %.40q: %s", c.Key, plainIdentifierHint)
 	}
 	if u, taken := e.UserOf(c.Key); taken {
-		return refuse("the key is that of user %s: log in with a new one", u.Name)
+		return refuse("this key already belongs to user %s: log in with a new key", u.Name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.Users)) { // Nothing keeps two users from having the same token.
 		if u := e.Users[name]; u.Token != nil && u.Token.ID == c.Token {
@@ -101,7 +101,7 @@ func (c UserLogin) apply(e transition) Result {
 			return e.recordForCluster(Event{Kind: EventUserLoggedIn, Subject: u.Name})
 		}
 	}
-	return refuse("token %s was used or revoked", c.Token).withHint(HintAskForLogin, "")
+	return refuse("login token %s was already used or was revoked", c.Token).withHint(HintAskForLogin, "")
 }
 
 // UserDrop is the command that removes a user.
@@ -116,7 +116,7 @@ func (UserDrop) Kind() string { return "user_drop" }
 func (c UserDrop) apply(e transition) Result {
 	switch _, ok := e.Users[c.Name]; {
 	case !ok:
-		return refuse("user %s is not known", c.Name)
+		return refuse("user %s does not exist", c.Name)
 	case c.By == UserAuthor(c.Name): // The user could not receive the answer.
 		return refuse("users cannot remove themselves: ask another admin, or root on a node")
 	}

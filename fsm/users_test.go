@@ -16,12 +16,12 @@ func TestUsers(t *testing.T) {
 		c       Command
 		refusal string // empty: done
 	}{
-		"a token is good once":    {UserLogin{"t1", "key-b"}, "was used or revoked"},
-		"a key belongs to one":    {UserLogin{"t2", "key-a"}, "that of user ann"},
-		"a node's account":        {invited("root@h1", Admin, "t3"), "a name has"},
+		"a token is good once":    {UserLogin{"t1", "key-b"}, "already used or was revoked"},
+		"a key belongs to one":    {UserLogin{"t2", "key-a"}, "belongs to user ann"},
+		"a node's account":        {invited("root@h1", Admin, "t3"), "invalid user name"},
 		"no role":                 {invited("eve", "", "t3"), "use viewer, operator or admin"},
-		"another role of nobody":  {UserPut{User: User{Name: "eve", Role: Admin}, By: UserAuthor("me")}, "not known"},
-		"removed, but never made": {UserDrop{"eve", UserAuthor("me")}, "not known"},
+		"another role of nobody":  {UserPut{User: User{Name: "eve", Role: Admin}, By: UserAuthor("me")}, "does not exist"},
+		"removed, but never made": {UserDrop{"eve", UserAuthor("me")}, "does not exist"},
 		"itself":                  {UserDrop{"ann", UserAuthor("ann")}, "cannot remove themselves"},
 		"another role":            {UserPut{User: User{Name: "ann", Role: Admin}, By: UserAuthor("me")}, ""},
 		"logs in anew":            {invited("ann", Operator, "t3"), ""},

@@ -84,12 +84,12 @@ func (s *Server) checkClient(next http.Handler) http.Handler {
 			writeError(w, http.StatusTooManyRequests, "too_many", "too many requests from this address",
 				"send fewer requests, or raise api.rate_limit")
 		case a.TLSOnly && r.TLS == nil:
-			writeError(w, http.StatusBadRequest, "plain_http", "this port speaks HTTPS only",
+			writeError(w, http.StatusBadRequest, "plain_http", "this port accepts only HTTPS",
 				"use https://, or set api.tls: off in the node's configuration")
 		case !a.isOwnHost(r):
 			writeError(w, http.StatusMisdirectedRequest, "misdirected",
 				fmt.Sprintf("%q is not a name or address of this node", r.Host),
-				"ask for the node's own name or address, or add this one to api.names in the node's configuration")
+				"use the node's own name or address, or add this name to api.names in the node's configuration")
 		default:
 			next.ServeHTTP(w, r)
 		}
@@ -102,13 +102,13 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
 	switch c, err := s.cfg.Access.readCredentials(); {
 	case err != nil:
 		writeError(w, http.StatusServiceUnavailable, "no_credentials",
-			"the files with this node's credentials cannot be read", "see the node's log")
+			"could not read this node's API credential files", "see the node's log")
 		return false
 	case r.TLS == nil: // After a 401, the client would send its secret in clear text.
 		writeError(w, http.StatusForbidden, "plain_http",
-			"this needs a credential, and credentials count over HTTPS only",
-			"set one (api in docs/configuration.md), then ask by https://; "+
-				"replace a secret that has been sent in clear")
+			"this request requires authentication, which is accepted only over HTTPS",
+			"configure a credential (see api in docs/configuration.md) and use https://; replace any secret that was "+
+				"sent unencrypted")
 		return false
 	case s.cfg.Access.hasCertificate(r):
 		return true
@@ -118,14 +118,15 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
 			return true
 		case http.StatusTooManyRequests:
 			w.Header().Set("Retry-After", "60")
-			writeError(w, http.StatusTooManyRequests, "too_many", "too many wrong credentials from this address",
+			writeError(w, http.StatusTooManyRequests, "too_many", "too many failed authentication attempts from this "+
+				"address",
 				"wait a minute")
 			return false
 		}
 	}
 	w.Header().Set("WWW-Authenticate", `Basic realm="matriarch"`)
 	writeError(w, http.StatusUnauthorized, "unauthorized",
-		"this needs a client certificate, a bearer token or a user name with password",
+		"this request requires a client certificate, a bearer token, or a user name and password",
 		"see api in docs/configuration.md; on a node, the command line shows the same without a credential")
 	return false
 }
@@ -144,7 +145,7 @@ func ParseAllow(list []string) (networks []netip.Prefix, _ error) {
 		if addr, addrErr := netip.ParseAddr(s); addrErr == nil {
 			p = netip.PrefixFrom(addr, addr.BitLen())
 		} else if err != nil {
-			return nil, fmt.Errorf("%q is not an address or network: write 10.0.0.7 or 10.0.0.0/8", s)
+			return nil, fmt.Errorf("%q is not an IP address or network, such as 10.0.0.7 or 10.0.0.0/8", s)
 		}
 		networks = append(networks, p.Masked())
 	}

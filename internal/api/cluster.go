@@ -44,7 +44,7 @@ type cluster struct {
 	Switchover  *scheduledSwitchover `json:"scheduled_switchover,omitempty"`
 	Incarnation uint64               `json:"incarnation"`
 	Raft        raftStatus           `json:"raft"`
-	Problems    []string             `json:"troubles,omitempty"` // of all groups; only from the Raft leader
+	Problems    []string             `json:"problems,omitempty"` // of all groups; only from the Raft leader
 }
 
 type scheduledSwitchover struct {

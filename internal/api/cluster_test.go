@@ -36,7 +36,7 @@ func TestClusterBody(t *testing.T) {
 	if diff := cmp.Diff(want, rows["coord-3"]); diff != "" {
 		t.Error(diff)
 	}
-	if got := body(t, viewtest.Status(viewtest.Coord2), "/cluster").(map[string]any)["troubles"]; got != nil {
+	if got := body(t, viewtest.Status(viewtest.Coord2), "/cluster").(map[string]any)["problems"]; got != nil {
 		t.Errorf("a node that does not lead knows of %v", got)
 	}
 	if rows["coord-2"]["role"] != "sync_standby" {

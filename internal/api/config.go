@@ -110,7 +110,7 @@ func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 		return answer{}, err
 	}
 	if len(doc) == 0 {
-		return answer{}, badRequestf("no setting is named")
+		return answer{}, badRequestf("the request contains no settings")
 	}
 	if _, _, err := s.localGroup(ctx); err != nil {
 		return answer{}, err
@@ -177,8 +177,10 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 		var more []fsm.Command
 		switch key, isPatroniKey := keys[name]; {
 		case name == "pause" && g.Maintenance != nil && v != true:
-			err = statusErrorf(http.StatusConflict, "group %d is under maintenance, begun by %s: end it with "+
-				"'matriarch maintenance end --group %[1]d'", g.ID, wording.Author(g.Maintenance.By))
+			const inMaintenance = "{group} is in maintenance mode, started by %s: " +
+				"end it with 'matriarch maintenance end{ --group}'"
+			err = statusErrorf(http.StatusConflict, "%s",
+				s.Label(g.ID).Sprintf(inMaintenance, wording.Author(g.Maintenance.By)))
 		case isPatroniKey:
 			err = key.setValue(&set, &groupSet, name, cmp.Or(v, defaults[name].value))
 		case slices.Contains(ignoredKeys, name):
@@ -189,8 +191,8 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 		case name == "matriarch":
 			err = applyMatriarchSection(&set, v)
 		default:
-			err = badRequestf("unknown setting %q: GET /config shows all there are, those that Patroni does not "+
-				"have under matriarch", name)
+			err = badRequestf("unknown setting %q: GET /config lists all settings, with those that Patroni does not "+
+				"have under \"matriarch\"", name)
 		}
 		if err != nil {
 			return nil, err
@@ -258,7 +260,7 @@ func applyMatriarchSection(set *fsm.Settings, v any) error {
 func parseScalar(name string, v any) (string, error) {
 	switch v.(type) {
 	case map[string]any, []any, nil:
-		return "", badRequestf("%s: a text, a number, true or false is needed", name)
+		return "", badRequestf("%s must be a string, a number or a boolean", name)
 	}
 	return fmt.Sprint(v), nil
 }
@@ -268,7 +270,7 @@ func parseScalar(name string, v any) (string, error) {
 func parseObject(name string, v any) (map[string]any, error) {
 	section, ok := v.(map[string]any)
 	if !ok && v != nil {
-		return nil, badRequestf("%s: an object is needed", name)
+		return nil, badRequestf("%s must be a JSON object", name)
 	}
 	return section, nil
 }

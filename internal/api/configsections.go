@@ -85,7 +85,7 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 		case k == "pg_ident":
 			next.Ident, err = parseLines(k, section[k], old.Ident, effective.Ident)
 		default:
-			err = badRequestf("postgresql.%s: there are parameters, pg_hba and pg_ident", k)
+			err = badRequestf("unknown key postgresql.%s: use parameters, pg_hba or pg_ident", k)
 		}
 		if err != nil {
 			return nil, err
@@ -112,8 +112,9 @@ func mergeParameters(values, effective map[string]string, v any) error {
 		current, isSet := effective[name]
 		switch text, err := parseScalar(key, value); {
 		case value == nil && isSet && !isInScope:
-			return badRequestf("%s is set, but not for this group: 'matriarch config show' shows for which "+
-				"servers, 'matriarch config set -p %[1]s=null' resets it", name)
+			return badRequestf("cannot remove parameter %s, because it is set at another level (cluster, workers, "+
+				"group or node): 'matriarch config show' shows where, and 'matriarch config set -p %[1]s=null' "+
+				"removes it", name)
 		case value == nil:
 			delete(values, name)
 		case err != nil:
@@ -135,7 +136,7 @@ func parseLines(name string, v any, old, effective []string) (lines []string, _ 
 		}
 	}
 	if !isList && v != nil || len(lines) < len(items) {
-		return nil, badRequestf("postgresql.%s: a list of lines is needed", name)
+		return nil, badRequestf("postgresql.%s must be an array of strings", name)
 	}
 	if slices.Equal(lines, effective) {
 		return old, nil

@@ -46,10 +46,10 @@ func TestBothOnOnePort(t *testing.T) {
 		{"a health check by HTTPS", false, true, "GET /primary HTTP/1.1\r\nHost: x\r\n", "200", "", 0},
 		{"HAProxy's, without a name", false, false, "OPTIONS /primary HTTP/1.1\r\n", "200", "", 0},
 		{"the same by HTTPS", true, true, "OPTIONS /primary HTTP/1.1\r\n", "200", "", 0},
-		{"a health check where all is HTTPS", true, false, "GET /primary HTTP/1.1\r\nHost: x\r\n", "400", "HTTPS only", 0},
+		{"a health check where all is HTTPS", true, false, "GET /primary HTTP/1.1\r\nHost: x\r\n", "400", "only HTTPS", 0},
 		{"a write", false, true, "DELETE /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "200", "deleted", 1},
-		{"a write in clear", false, false, "DELETE /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "403", "over HTTPS only", 0},
-		{"a read in clear", false, false, "GET /config HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "403", "over HTTPS only", 0},
+		{"a write in clear", false, false, "DELETE /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "403", "only over HTTPS", 0},
+		{"a read in clear", false, false, "GET /config HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "403", "only over HTTPS", 0},
 		{"no credential", false, true, "DELETE /switchover HTTP/1.1\r\nHost: x\r\n", "401", "", 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -16,9 +16,9 @@ type failsafe struct {
 	LeaseRemaining int64      `json:"lease_remaining_ms"`
 	Reason         string     `json:"reason,omitempty"`
 	// Refusals says, by member name, why a member did not give its promise when the primary last asked.
-	Refusals map[string]string `json:"without,omitempty"`
+	Refusals map[string]string `json:"refusals,omitempty"`
 	// PledgeRemaining is how many more milliseconds this node has promised a primary to remain a standby.
-	PledgeRemaining int64 `json:"word_remaining_ms,omitempty"`
+	PledgeRemaining int64 `json:"pledge_remaining_ms,omitempty"`
 }
 
 func failsafeView(st view.Status) any {

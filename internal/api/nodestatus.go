@@ -46,8 +46,8 @@ type nodeStatus struct {
 	Epoch          string      `json:"epoch,omitempty"` // of the group's lease
 	LeaseRemaining int64       `json:"lease_remaining_ms"`
 	Fence          string      `json:"fence,omitempty"`
-	FaultCode      string      `json:"sick,omitempty"`      // the code of the node's fault
-	FaultText      string      `json:"sick_text,omitempty"` // the fault in English
+	FaultCode      string      `json:"fault,omitempty"`      // the code of the node's fault
+	FaultText      string      `json:"fault_text,omitempty"` // the fault in English
 	Rule           string      `json:"rule,omitempty"`
 	Reason         string      `json:"reason,omitempty"`
 	Raft           raftStatus  `json:"raft"`

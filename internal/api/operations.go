@@ -32,9 +32,9 @@ func (s *Server) localGroup(ctx context.Context) (_ view.Status, _ fsm.Group, er
 	n, ok := st.OwnNode()
 	switch {
 	case !ok:
-		err = fmt.Errorf("%s has no copy of the cluster's state yet: ask another node", st.Name)
+		err = fmt.Errorf("node %s has not received the cluster state yet: send the request to another node", st.Name)
 	case n.IsArbiter():
-		err = fmt.Errorf("%s is an arbiter and belongs to no group: ask another node", st.Name)
+		err = fmt.Errorf("node %s is an arbiter and runs no PostgreSQL: send the request to another node", st.Name)
 	}
 	return st, ownGroup(st), err
 }
@@ -178,8 +178,8 @@ func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound strin
 			return answer{}, err
 		}
 		runner := s.newRunner(r, false)
-		op, drop, err := runner.PlanCancel(g)
-		if err != nil || op != g.Scheduled || op.Kind != kind {
+		op, drop, err := runner.PlanCancel(g, kind)
+		if err != nil || op != g.Scheduled {
 			return answer{}, statusErrorf(http.StatusNotFound, "%s", notFound)
 		}
 		return answer{http.StatusOK, success}, withRefusalStatus(runner.Submit(ctx, drop), http.StatusConflict)

@@ -48,7 +48,7 @@ func TestPatronisRequests(t *testing.T) {
 	hangs := func(w *writer) { w.hangs = true }
 	standby := on(viewtest.Coord2, nil)
 	unlogged := func(w *writer) { w.unlogged = []unlogged.Table{{Database: "app", Name: "public.cache"}} }
-	const emptied = "\nWarning: These unlogged tables will lose the rows that group 0 holds: " +
+	const emptied = "\nWarning: These unlogged tables will be emptied in group 0: " +
 		"public.cache (database app). To keep a table's rows, first run ALTER TABLE ... SET LOGGED."
 	for _, tc := range []struct {
 		request, body string
@@ -76,14 +76,14 @@ func TestPatronisRequests(t *testing.T) {
 		{"POST /switchover", `{"leader":"coord-1","scheduled_at":"1999-01-01T00:00:00Z"}`, nil, 422, "Cannot schedule switchover in the past"},
 		{"POST /switchover", `{"leader":"coord-1","scheduled_at":"tomorrow"}`, nil, 422, "Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601"},
 		{"POST /switchover", `{"leader":"coord-1","scheduled_at":"2030-01-01T03:00:00Z"}`, paused, 400, "Can't schedule switchover in the paused state"},
-		{"POST /switchover", `{"leader":"coord-1","scheduled_at":"2030-01-01T03:00:00Z"}`, planned(fsm.Restart), 412, "group 0: a restart is planned for 2026-03-01T12:00:00Z already: cancel it first"},
+		{"POST /switchover", `{"leader":"coord-1","scheduled_at":"2030-01-01T03:00:00Z"}`, planned(fsm.Restart), 412, "group 0 already has a restart scheduled for 2026-03-01T12:00:00Z: cancel it first"},
 		{"POST /switchover", `{"candidate":"coord-2"}`, nil, 400, "Switchover could be performed only from a specific leader"},
 		{"POST /switchover", `{"leader":"coord-1","candidate":"coord-1"}`, nil, 400, "Switchover target and source are the same"},
 		{"POST /switchover", `{"leader":"coord-2"}`, nil, 412, "leader name does not match"},
 		{"POST /switchover", `{"leader":"work1-2"}`, nil, 412, "leader name does not match"},
 		{"POST /switchover", `{"leader":"coord-1","candidate":"nobody"}`, nil, 412, "candidate does not exists"},
 		{"POST /switchover", `{"leader":"coord-1","candidate":"work1-1"}`, nil, 412, "candidate does not exists"},
-		{"POST /switchover", ``, nil, 411, "a JSON document is needed"},
+		{"POST /switchover", ``, nil, 411, "the request body must be a JSON document"},
 
 		{"POST /failover", `{"candidate":"coord-2"}`, nil, 200, `Successfully failed over to "coord-2"`},
 		{"POST /failover", `{"leader":"coord-1","member":"coord-2"}`, nil, 200, `Successfully switched over to "coord-2"`},
@@ -115,7 +115,7 @@ func TestPatronisRequests(t *testing.T) {
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, nil, 202, "Restart scheduled"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, planned(fsm.Restart), 409, "Another restart is already scheduled"},
 		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, paused, 500, "Can't schedule restart in the paused state"},
-		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, standby, 400, "a restart can be scheduled for the primary only, whose clients wait: restart a standby now"},
+		{"POST /restart", `{"schedule":"2030-01-01T03:00:00Z"}`, standby, 400, "a restart can be scheduled only for the primary: restart a standby without a schedule"},
 
 		{"POST /reload", ``, nil, 202, "reload scheduled"},
 
@@ -123,7 +123,7 @@ func TestPatronisRequests(t *testing.T) {
 			group(&w.st, 0, func(g *fsm.Group) {
 				g.Maintenance = &fsm.Maintenance{By: fsm.Author{Kind: fsm.AuthorAccount, Name: "root", Host: "db1"}}
 			})
-		}, 409, "group 0 is under maintenance, begun by root@db1: end it with 'matriarch maintenance end --group 0'"},
+		}, 409, "group 0 is in maintenance mode, started by root@db1: end it with 'matriarch maintenance end --group 0'"},
 		{"PATCH /config", `{"synchronous_mode_strict":true,"synchronous_node_count":5,"ttl":30}`, nil, 409, "group 0 has too few standbys that can acknowledge a commit: it has 1, and each commit would wait for 5: add standbys first, or choose a smaller synchronous_node_count"},
 
 		{"POST /reinitialize", ``, standby, 200, "reinitialize started"},
@@ -208,19 +208,19 @@ func TestRequestsHaveTheChecksOfTheCommandLine(t *testing.T) {
 			"POST /failover", `{"candidate":"coord-3"}`, func(w *writer) {
 				standby(w)
 				setOther(w, viewtest.Coord1, func(st *view.Status) { st.SinceKeepalive[viewtest.Coord3] = time.Minute })
-			}, 412, "coord-3 does not answer, and coord-1 is a healthy primary",
+			}, 412, "candidate coord-3 is unreachable, and the primary coord-1 is healthy",
 		},
 		"restart under maintenance": {
 			"POST /restart", ``, func(w *writer) {
 				standby(w)
 				group(&w.st, 0, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} })
-			}, 503, "group 0 is under maintenance",
+			}, 503, "group 0 is in maintenance mode",
 		},
 		"restart of a standby during a switchover": {
 			"POST /restart", ``, func(w *writer) {
 				standby(w)
 				group(&w.st, 0, func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover} })
-			}, 503, "a switchover of group 0 is under way",
+			}, 503, "a switchover of group 0 is in progress",
 		},
 		"restart of the last server that runs": {
 			"POST /restart", ``, func(w *writer) {

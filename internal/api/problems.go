@@ -13,7 +13,7 @@ type problemList struct {
 	Complete bool           `json:"complete"`         // Only the Raft leader knows all problems.
 	Leader   string         `json:"leader,omitempty"` // the address of the leader's API
 	Summary  *view.Summary  `json:"summary,omitempty"`
-	Problems []view.Problem `json:"troubles"`
+	Problems []view.Problem `json:"problems"`
 }
 
 // problemsView lists the cluster's problems from this node's status alone. On a Raft follower it omits the summary and

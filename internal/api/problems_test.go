@@ -14,7 +14,7 @@ import (
 
 func TestProblemsAreThoseOfTheList(t *testing.T) {
 	read := func(st view.Status) (out problemList) {
-		if err := json.Unmarshal(get(t, st, http.MethodGet, "/troubles").Body.Bytes(), &out); err != nil {
+		if err := json.Unmarshal(get(t, st, http.MethodGet, "/problems").Body.Bytes(), &out); err != nil {
 			t.Fatal(err)
 		}
 		return out

@@ -22,7 +22,7 @@ var resources = map[string]resource{
 	"/patroni":  {view: func(st view.Status) any { return buildNodeStatus(st) }, public: publicNodeFields},
 	"/failsafe": {view: failsafeView, public: publicFailsafeFields},
 	"/cluster":  {view: clusterView, needsState: true, public: publicClusterFields},
-	"/troubles": {view: problemsView, needsState: true},
+	"/problems": {view: problemsView, needsState: true},
 	"/history":  {view: historyView, needsState: true},
 	"/config":   {view: configView, needsState: true},
 }
@@ -35,12 +35,12 @@ var publicNodeFields = []string{
 	"xlog.replayed_timestamp", "xlog.paused", "replication_state", "sync_standby", "quorum_standby",
 	"replication.application_name", "replication.state", "replication.sync_state", "replication.sync_priority",
 	"replication.lag", "pause", "cluster_unlocked", "dcs_last_seen", "failsafe_mode_is_active", "watchdog_failed",
-	"patroni.version", "patroni.scope", "patroni.name", "group", "lease_remaining_ms", "sick", "raft.leader",
+	"patroni.version", "patroni.scope", "patroni.name", "group", "lease_remaining_ms", "fault", "raft.leader",
 	"raft.term", "raft.state", "raft.applied",
 }
 
 var publicFailsafeFields = []string{
-	"failsafe", "failsafe_active", "since", "lease_remaining_ms", "word_remaining_ms",
+	"failsafe", "failsafe_active", "since", "lease_remaining_ms", "pledge_remaining_ms",
 }
 
 var publicClusterFields = []string{

@@ -39,15 +39,15 @@ func fieldsOf(t reflect.Type, under string) []string {
 // privateFields lists the fields that need a credential, for each resource that has public fields.
 var privateFields = map[string][]string{
 	"/patroni": {
-		"pending_restart_reason", "tags", "database_system_identifier", "epoch", "fence", "sick_text", "rule",
+		"pending_restart_reason", "tags", "database_system_identifier", "epoch", "fence", "fault_text", "rule",
 		"reason",
 	},
 	"/failsafe": {
-		"reason", "without",
+		"reason", "refusals",
 	},
 	"/cluster": {
 		"members.api_url", "members.host", "members.port", "members.tags", "members.pending_restart_reason",
-		"members.epoch", "members.fence", "incarnation", "troubles",
+		"members.epoch", "members.fence", "incarnation", "problems",
 	},
 }
 

@@ -61,7 +61,7 @@ func New(cfg Config) *Server {
 func (s *Server) Serve(l net.Listener) error {
 	l = sniffListener{&limitListener{Listener: l}, s.cfg.TLS}
 	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serve HTTP on %s: %w", l.Addr(), err)
+		return fmt.Errorf("could not serve HTTP on %s: %w", l.Addr(), err)
 	}
 	return nil
 }
@@ -92,8 +92,8 @@ func (s *Server) Handler() http.Handler {
 		mux.HandleFunc(pattern, s.guardWrite(do))
 	}
 	mux.HandleFunc("/", s.guardRead(func(w http.ResponseWriter, r *http.Request) {
-		writeError(w, http.StatusNotFound, "not_found", fmt.Sprintf("there is no %s here", r.URL.Path),
-			"see docs for the paths; /cluster shows the cluster")
+		writeError(w, http.StatusNotFound, "not_found", fmt.Sprintf("path %s does not exist", r.URL.Path),
+			"see docs/clients.md for the supported paths; /cluster lists the members")
 	}))
 	return withTLSState(s.checkClient(withCleanPath(http.MaxBytesHandler(mux, maxBody))))
 }
@@ -146,8 +146,8 @@ func (s *Server) serveResource(v resource) http.HandlerFunc {
 		}
 		st := s.cfg.Source.Status(r.Context())
 		if v.needsState && (st.State == nil || st.State.Cluster.ID == "") { // The node has just started.
-			writeError(w, http.StatusServiceUnavailable, "no_state", "this node has no copy of the cluster's state yet",
-				"ask another node, or wait until it has heard from a Raft leader")
+			writeError(w, http.StatusServiceUnavailable, "no_state", "this node has not received the cluster state yet",
+				"send the request to another node, or wait until this node has contact with the Raft leader")
 			return
 		}
 		out := v.view(st)
@@ -161,7 +161,7 @@ func (s *Server) serveResource(v resource) http.HandlerFunc {
 func writeJSON(w http.ResponseWriter, code int, v any) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		writeError(w, http.StatusInternalServerError, "internal", "encode the answer: "+err.Error(), "")
+		writeError(w, http.StatusInternalServerError, "internal", "could not encode the response: "+err.Error(), "")
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")

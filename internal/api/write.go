@@ -81,18 +81,20 @@ func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 			return
 		}
 		if err := crossOrigin.Check(r); err != nil {
-			writeError(w, http.StatusForbidden, "cross_origin", "a web page of another site sent this", "")
+			writeError(w, http.StatusForbidden, "cross_origin", "cross-origin requests from a browser are not allowed",
+				"")
 			return
 		}
 		if contentType := r.Header.Get("Content-Type"); !mayBeJSON(contentType) {
 			writeError(w, http.StatusUnsupportedMediaType, "content_type",
-				fmt.Sprintf("the body is %q, and only application/json is understood", contentType), "")
+				fmt.Sprintf("Content-Type %q is not supported: use application/json", contentType), "")
 			return
 		}
 		var a answer
 		body, err := io.ReadAll(r.Body)
 		if ops.IsError[*http.MaxBytesError](err) {
-			err = statusErrorf(http.StatusRequestEntityTooLarge, "a request may have %d bytes", maxBody)
+			err = statusErrorf(http.StatusRequestEntityTooLarge, "the request body is larger than the limit of %d "+
+				"bytes", maxBody)
 		}
 		if err == nil {
 			conn := http.NewResponseController(w) // A test's recorder supports no deadlines.
@@ -136,8 +138,8 @@ func mayBeJSON(contentType string) bool {
 // refuseMethod answers 405 with the methods that the path supports.
 func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 	allow := []string{"GET", "HEAD", "OPTIONS"}
-	code, why, hint := "read_only", ": this interface only reads",
-		"use the command line: matriarch --help; or set api.writes"
+	code, why, hint := "read_only", ": the REST API of this node is read-only",
+		"use the command line (matriarch --help), or set api.writes in the node's configuration"
 	if s.cfg.Access.Writes {
 		code, why, hint = "method_not_allowed", " for "+r.URL.Path, "see docs/clients.md for the supported requests"
 		for pattern := range s.writeHandlers() {
@@ -148,7 +150,7 @@ func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 		slices.Sort(allow)
 	}
 	w.Header().Set("Allow", strings.Join(allow, ", "))
-	writeError(w, http.StatusMethodNotAllowed, code, r.Method+" is not offered"+why, hint)
+	writeError(w, http.StatusMethodNotAllowed, code, r.Method+" is not allowed"+why, hint)
 }
 
 // decodeBody decodes a JSON request body. It rejects unknown keys, so that a misspelled key cannot change the request's
@@ -158,18 +160,33 @@ func decodeBody(body []byte, into any) error {
 	d.DisallowUnknownFields()
 	d.UseNumber() // A float would print as 1.048576e+06, and cannot hold a WAL position.
 	if err := d.Decode(into); err != nil && !errors.Is(err, io.EOF) {
-		return badRequestf("read the request: %w", err)
+		return explainJSONError(err)
 	}
 	if d.More() {
-		return badRequestf("read the request: there is more than one document")
+		return badRequestf("the request body contains more than one JSON document")
 	}
 	return nil
+}
+
+// explainJSONError turns an error of the JSON decoder into a 400 response that names no Go types.
+func explainJSONError(err error) error {
+	mismatch, isMismatch := errors.AsType[*json.UnmarshalTypeError](err)
+	key, isUnknownKey := strings.CutPrefix(err.Error(), "json: unknown field ")
+	switch {
+	case isUnknownKey:
+		return badRequestf("unknown key %s", key)
+	case !isMismatch:
+		return badRequestf("the request body is not valid JSON: %w", err)
+	case mismatch.Field == "":
+		return badRequestf("expected a JSON object, but found a JSON %s", mismatch.Value)
+	}
+	return badRequestf("key %q must be a JSON %s, not a JSON %s", mismatch.Field, mismatch.Type.Kind(), mismatch.Value)
 }
 
 // decodeRequiredBody decodes a JSON request body. It rejects an empty body and unknown keys.
 func decodeRequiredBody(body []byte, into any) error {
 	if len(bytes.TrimSpace(body)) == 0 {
-		return statusErrorf(http.StatusLengthRequired, "a JSON document is needed")
+		return statusErrorf(http.StatusLengthRequired, "the request body must be a JSON document")
 	}
 	return decodeBody(body, into)
 }
@@ -195,7 +212,7 @@ func (s *Server) authorizeCall(ctx context.Context, to fsm.Node, m *rpc.Method, 
 			return nil
 		}
 	}
-	return fmt.Errorf("the REST API may not make the call %s on %s", m.Name, to.Name)
+	return fmt.Errorf("permission denied: the REST API may not call %s on node %s", m.Name, to.Name)
 }
 
 // withRefusalStatus attaches the given HTTP status to err if err means that the cluster refused a command. It returns

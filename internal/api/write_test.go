@@ -31,11 +31,11 @@ func TestBadWritesChangeNothing(t *testing.T) {
 		{"text/plain", "POST /switchover", `{"leader":"coord-1"}`, []string{"Content-Type", plain}, 415, "application/json"},
 		{"multipart", "POST /switchover", `{"leader":"coord-1"}`, []string{"Content-Type", "multipart/form-data; boundary=x"}, 415, "application/json"},
 		{"no content type at all", "POST /switchover", `{"leader":"coord-1"}`, []string{"Content-Type", "/;;"}, 415, "application/json"},
-		{"a page of another site", "POST /switchover", `{"leader":"coord-1"}`, []string{"Content-Type", form, "Sec-Fetch-Site", "cross-site"}, 403, "another site"},
-		{"an older browser's page", "POST /switchover", `{"leader":"coord-1"}`, []string{"Origin", "https://mallory.example"}, 403, "another site"},
-		{"another method", "PUT /switchover", `{"leader":"coord-1"}`, nil, 405, "PUT is not offered"},
+		{"a page of another site", "POST /switchover", `{"leader":"coord-1"}`, []string{"Content-Type", form, "Sec-Fetch-Site", "cross-site"}, 403, "cross-origin"},
+		{"an older browser's page", "POST /switchover", `{"leader":"coord-1"}`, []string{"Origin", "https://mallory.example"}, 403, "cross-origin"},
+		{"another method", "PUT /switchover", `{"leader":"coord-1"}`, nil, 405, "PUT is not allowed"},
 		{"an unknown key", "POST /failover", `{"candidate":"coord-2","trust":true}`, nil, 400, `"trust"`},
-		{"failover deleted", "DELETE /failover", ``, nil, 405, "DELETE is not offered"},
+		{"failover deleted", "DELETE /failover", ``, nil, 405, "DELETE is not allowed"},
 
 		{"no setting", "PATCH /config", `{}`, nil, 400, "no setting"},
 		{"no body", "PATCH /config", ``, nil, 411, "a JSON document"},
@@ -43,8 +43,8 @@ func TestBadWritesChangeNothing(t *testing.T) {
 		{"an unknown setting", "PATCH /config", `{"tttl":"6s"}`, nil, 400, "unknown setting"},
 		{"an unknown one of Matriarch's", "PATCH /config", `{"matriarch":{"tttl":"6s"}}`, nil, 400, "unknown setting"},
 		{"null for an unknown one", "PATCH /config", `{"matriarch":{"tttl":null}}`, nil, 400, "matriarch.tttl"},
-		{"a list for a setting", "PATCH /config", `{"matriarch":{"databases":["a","b"]}}`, nil, 400, "databases: a text"},
-		{"an object for a setting", "PATCH /config", `{"ttl":{"a":1}}`, nil, 400, "ttl: a text"},
+		{"a list for a setting", "PATCH /config", `{"matriarch":{"databases":["a","b"]}}`, nil, 400, "databases must be a string"},
+		{"an object for a setting", "PATCH /config", `{"ttl":{"a":1}}`, nil, 400, "ttl must be a string"},
 		{"a number without a unit", "PATCH /config", `{"matriarch":{"degrade_after":6}}`, nil, 400, "degrade_after"},
 		{"a text for a switch", "PATCH /config", `{"pause":"maybe"}`, nil, 400, "pause"},
 		{"a mode that is none", "PATCH /config", `{"synchronous_mode":"perhaps"}`, nil, 400, "synchronous_mode"},
@@ -62,8 +62,8 @@ func TestBadWritesChangeNothing(t *testing.T) {
 		{"a clone by a text", "POST /reinitialize", `{"force":"yes"}`, nil, 400, "force"},
 		{"too large a clone", "POST /reinitialize", strings.Repeat(" ", maxBody+1), nil, 413, "16384 bytes"},
 
-		{"a write to a health check", "POST /primary", `{}`, nil, 405, "POST is not offered"},
-		{"a write to nowhere", "POST /nowhere", `{}`, nil, 405, "POST is not offered"},
+		{"a write to a health check", "POST /primary", `{}`, nil, 405, "POST is not allowed"},
+		{"a write to nowhere", "POST /nowhere", `{}`, nil, 405, "POST is not allowed"},
 		{"a join token for a credential", "POST /reinitialize", ``, []string{"Authorization", "Bearer mt1.AAAA"}, 401, "bearer token"},
 	} {
 		t.Run(tc.request+" "+tc.name, func(t *testing.T) {

@@ -94,7 +94,7 @@ func listCredentials(s *fsm.State) (items []AccessItem) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
-		value := fmt.Sprintf("%d uses left, until %s", s.Tokens[id].Uses, view.Time(s.Tokens[id].Expires, nil))
+		value := fmt.Sprintf("uses left: %d, until %s", s.Tokens[id].Uses, view.Time(s.Tokens[id].Expires, nil))
 		items = append(items, AccessItem{AccessJoinToken, id, value, FormatCommand(id, "token", "revoke")})
 	}
 	return items
@@ -183,7 +183,7 @@ func listGroupItems(g fsm.Group) (items []AccessItem) {
 		}
 	}
 	if op := g.Scheduled; op != nil {
-		add(AccessOperation, string(op.Kind), "scheduled for "+view.Time(op.Due, nil), "switchover", "--cancel")
+		add(AccessOperation, string(op.Kind), "scheduled for "+view.Time(op.Due, nil), string(op.Kind), "--cancel")
 	}
 	if r := g.Restore; r != nil {
 		add(AccessOperation, "restore", "to "+view.Time(r.To, nil), "restore", "--abort")

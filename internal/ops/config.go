@@ -109,7 +109,8 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		case fsm.SettingsPut:
 			err = r.awaitDatabases(ctx, st.State, c.Settings.Databases)
 		case fsm.SlotPut:
-			unfinished := fmt.Sprintf("slot %s is permanent in group %d, but not there yet", c.Slot, c.Group)
+			unfinished := fmt.Sprintf("slot %s was added to the configuration, but does not exist on the primary yet",
+				c.Slot)
 			err = r.awaitSlot(ctx, c, o.SlotTimeout, unfinished)
 		}
 		if err != nil {
@@ -197,7 +198,8 @@ func (r *Runner) awaitDatabases(ctx context.Context, oldState *fsm.State, databa
 			return slices.Equal(self.Databases, databases), nil
 		}); err != nil {
 			return orUnfinished(err,
-				"the databases are set, but %s has not made them yet: see 'matriarch explain %[1]s'", n.Name)
+				"the setting databases was changed, but node %s has not created the databases yet: see 'matriarch "+
+					"explain %[1]s'", n.Name)
 		}
 	}
 	return nil
@@ -215,7 +217,7 @@ func (r *Runner) ChangeGroupSettings(ctx context.Context, st view.Status, set fs
 // command to ChangeGroupSettings. A request that would change nothing is refused.
 func PlanAutomaticFailover(r *Runner, g fsm.Group, on bool) (set fsm.GroupSet, err error) {
 	if isOn := !g.AutoFailoverOff; isOn == on {
-		err = Refusef("automatic failover is %s already", map[bool]string{true: "on", false: "off"}[on])
+		err = Refusef("automatic failover is already %s", map[bool]string{true: "on", false: "off"}[on])
 	}
 	return fsm.GroupSet{Group: g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: fmt.Sprint(on)}, By: r.By}, err
 }

@@ -34,7 +34,7 @@ func BadOptionf(format string, args ...any) error { return OptionError{fmt.Error
 
 // ErrPaused is returned if the option RequireUnpaused is set and the group is under maintenance or has automatic
 // failover off.
-var ErrPaused = errors.New("the group is under maintenance, or its automatic failover is off")
+var ErrPaused = errors.New("maintenance mode is on, or automatic failover is off")
 
 // IsError reports whether err wraps an error of the type E.
 func IsError[E error](err error) bool {
@@ -80,19 +80,19 @@ func (e NodeErrors) HasRefusal() bool {
 
 // AbortedError reports that the cluster accepted a switchover, failover or restart, and aborted it later.
 type AbortedError struct {
-	Group     fsm.GroupID
+	Group     fsm.GroupLabel
 	Operation fsm.Operation
 }
 
 func (e *AbortedError) Error() string {
 	op, reason := e.Operation, view.EndingText(e.Operation.Ending)
 	if op.Kind == fsm.Failover {
-		return "failover was given up: " + reason
+		return "failover was aborted: " + reason
 	}
 	if op.IsIrreversible() {
-		reason += ". The primary had been told to stop, so clients may have had errors: see 'matriarch status'"
+		reason += ". The primary was already shutting down, so clients may have seen errors: see 'matriarch status'"
 	}
-	return fmt.Sprintf("%s of group %d was given up: %s", op.Kind, e.Group, reason)
+	return e.Group.Sprintf("%s{ of group} was aborted: %s", op.Kind, reason)
 }
 
 // AsError combines the two results of submitting a Raft command into one error. It returns a RefusedError if the state
@@ -102,4 +102,9 @@ func AsError(res fsm.Result, err error) error {
 		return &RefusedError{wording.Refusal(res), res.Conflict}
 	}
 	return err
+}
+
+// refuseIn is like Refusef, but the format may also contain the placeholders of fsm.GroupLabel.Expand.
+func refuseIn(group fsm.GroupLabel, format string, args ...any) error {
+	return &RefusedError{Reason: group.Sprintf(format, args...)}
 }

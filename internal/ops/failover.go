@@ -28,9 +28,9 @@ type FailoverOptions struct {
 func (o FailoverOptions) Validate() error {
 	switch {
 	case o.Trust && o.Candidate == "":
-		return BadOptionf("--trust needs --candidate: name the node whose data to trust")
+		return BadOptionf("--trust requires --candidate: name the node whose data to trust")
 	case o.AcceptLoss && (o.Candidate == "" || o.Trust):
-		return BadOptionf("--accept-data-loss needs --candidate, and excludes --trust")
+		return BadOptionf("--accept-data-loss requires --candidate, and cannot be combined with --trust")
 	}
 	return nil
 }
@@ -49,7 +49,7 @@ func (r *Runner) PlanFailover(
 	default:
 		err = r.checkWithRetries(ctx, st, func(st view.Status) error {
 			if !isSilent(st, g.Lease.Holder) && isSilent(st, o.Candidate) {
-				return fmt.Errorf("%s does not answer, and %s is a healthy primary: nothing was changed",
+				return fmt.Errorf("candidate %s is unreachable, and the primary %s is healthy: nothing was changed",
 					st.State.Name(o.Candidate), st.State.Name(g.Lease.Holder))
 			}
 			return nil
@@ -57,6 +57,12 @@ func (r *Runner) PlanFailover(
 	}
 	if err != nil {
 		return nil, err
+	}
+	if n, ok := st.State.Nodes[o.Candidate]; ok && !isSilent(st, n.ID) {
+		if self := r.fetchSelf(ctx, n); self != nil && self.NeedsClone {
+			return nil, Refusef("cannot fail over to node %s, because it has no complete data directory: choose "+
+				"another candidate, or recover from a backup with 'matriarch restore'", n.Name)
+		}
 	}
 	p = r.planOperation(g, fsm.Failover, o.Timeout)
 	p.Operation.To, p.Operation.Trust, p.Operation.AcceptLoss = o.Candidate, o.Trust, o.AcceptLoss
@@ -85,12 +91,12 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 	})
 	switch {
 	case last.State == nil:
-		return "", fmt.Errorf("read the cluster's status: %w", pollErr)
+		return "", fmt.Errorf("could not read the cluster status: %w", pollErr)
 	case err == nil:
 		return to, nil
 	case isSilent(last, g.Lease.Holder):
 		return "", nil
 	}
-	return "", fmt.Errorf("no standby of group %d can take over from %s: %w; nothing was changed",
-		g.ID, last.State.Name(g.Lease.Holder), err)
+	return "", last.State.Label(g.ID).Errorf("no standby{ of group} can take over from %s: %w; nothing was changed",
+		last.State.Name(g.Lease.Holder), err)
 }

@@ -39,8 +39,8 @@ func (r *Runner) ImportParameters(ctx context.Context, st view.Status, o Paramet
 		}
 	}
 	if missing != nil && !o.Force {
-		return res, fmt.Errorf("nothing was changed, as not every node reported its file; "+
-			"--force goes on without them: %w", missing)
+		return res, fmt.Errorf("nothing was changed, because the configuration file of some nodes could not be read "+
+			"(--force skips them): %w", missing)
 	}
 	scopes := []fsm.Scope{fsm.ClusterScope, fsm.WorkersScope}
 	for _, g := range s.GroupIDs() {

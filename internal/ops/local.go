@@ -54,7 +54,7 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 			if !m.ProceedIfAuditFails {
 				return err
 			}
-			l.Log.Warn("carrying out a request that is not recorded in the history",
+			l.Log.Warn("executing a request that is not recorded in the history",
 				"call", m.Name, "by", wording.Author(l.By), "error", errors.Unwrap(err))
 		}
 	}
@@ -113,7 +113,7 @@ func (l Local) record(ctx context.Context, entry fsm.RecordRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 	if err := AsError(l.Node.Submit(ctx, entry)); err != nil {
-		return fmt.Errorf("nothing was done: write the history: %w", err)
+		return fmt.Errorf("nothing was done, because the request could not be recorded in the history: %w", err)
 	}
 	return nil
 }

@@ -53,7 +53,7 @@ func (all Servers) String() string {
 			line += fmt.Sprintf(", timeline %d at %s", s.Timeline, s.LSN)
 		}
 		if s.Primary {
-			line += " (the primary before)"
+			line += " (primary when maintenance mode started)"
 		}
 		lines = append(lines, line)
 	}
@@ -128,16 +128,16 @@ func (r *Runner) PlanMaintenanceBegin(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
 	if o.For <= 0 {
-		return nil, BadOptionf("--for %s: a time from now, such as 2h", o.For)
+		return nil, BadOptionf("--for %s must be a positive duration, such as 2h", o.For)
 	}
 	servers := r.InspectServers(ctx, s, g)
 	for _, server := range servers {
 		switch {
 		case server.Primary && server.isAgentSilent():
-			return nil, fmt.Errorf("the agent of %s, the primary, does not answer: nothing was changed; "+
-				"start it first, or the primary stops and no other takes over", server.Node)
+			return nil, fmt.Errorf("the agent on the primary %s is unreachable: nothing was changed; start the agent "+
+				"first, or the primary would stop without a failover", server.Node)
 		case server.job != "":
-			return nil, fmt.Errorf("%s: %s is under way: nothing was changed; wait for its end",
+			return nil, fmt.Errorf("node %s is busy (%s): nothing was changed; wait until it has finished",
 				server.Node, server.job)
 		}
 	}
@@ -154,9 +154,9 @@ func (r *Runner) PlanMaintenanceEnd(
 	next := s.Nodes[cmp.Or(o.Primary.ID, g.Lease.Holder)]
 	switch {
 	case g.Maintenance == nil:
-		return nil, fmt.Errorf("group %d is not under maintenance: nothing was changed", g.ID)
+		return nil, s.Label(g.ID).Errorf("{group} is not in maintenance mode: nothing was changed")
 	case o.Primary.ID != "" && next.Group != g.ID:
-		return nil, fmt.Errorf("%s belongs to group %d: nothing was changed", next.Name, next.Group)
+		return nil, fmt.Errorf("node %s belongs to group %d: nothing was changed", next.Name, next.Group)
 	}
 	servers := r.InspectServers(ctx, s, g)
 	if o.RequireUnchanged {
@@ -179,9 +179,11 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 	for _, s := range all {
 		switch {
 		case s.State != ServerWritable && s.State != ServerStandby:
-			return fmt.Errorf("%s or its PostgreSQL does not answer: start it, or use the command", s.Node)
+			return fmt.Errorf("node %s or its PostgreSQL is not responding: start it, or run 'matriarch maintenance "+
+				"end' on the command line", s.Node)
 		case s.Primary != (s.State == ServerWritable) || s.Timeline > last.Timeline:
-			return fmt.Errorf("the role of %s was changed by hand: use the command, which asks whose data to keep",
+			return fmt.Errorf("the role of node %s was changed manually: run 'matriarch maintenance end' on the "+
+				"command line, where you can choose whose data to keep",
 				s.Node)
 		}
 	}
@@ -192,20 +194,20 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 // argument isChosen is true if an operator has selected that server explicitly.
 func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 	if !slices.ContainsFunc(all, func(s Server) bool { return s.Node == name && !s.isAgentSilent() }) {
-		return fmt.Errorf("the agent of %s, the primary, does not answer. Start it; if the host is lost, "+
-			"name the node whose data counts with --primary", name)
+		return fmt.Errorf("the agent on the primary %s is unreachable. Start it; if the host is lost, choose the new "+
+			"primary with --primary", name)
 	}
 	for _, s := range all {
 		switch {
 		case s.Node == name:
 		case s.State == ServerWritable && !isChosen:
-			return fmt.Errorf("%s was made writable by hand. Name the node whose data to keep with --primary; "+
-				"what the others wrote since is set aside there", s.Node)
+			return fmt.Errorf("node %s was promoted manually. Choose the node whose data to keep with --primary; "+
+				"writes that exist only on the other nodes will be set aside there, outside the database", s.Node)
 		case s.Primary && s.State == ServerWritable:
-			return fmt.Errorf("%s still takes writes. Stop its PostgreSQL first", s.Node)
+			return fmt.Errorf("node %s still accepts writes. Stop its PostgreSQL first", s.Node)
 		case s.Primary && s.State == ServerUnmanaged:
-			return fmt.Errorf("PostgreSQL of %s runs, and Matriarch cannot stop it, as its agent does not answer. "+
-				"Stop it first, or it takes writes beside %s", s.Node, name)
+			return fmt.Errorf("PostgreSQL is running on %s, and Matriarch cannot stop it because its agent is "+
+				"unreachable. Stop it first, or it would accept writes at the same time as %s", s.Node, name)
 		}
 	}
 	return nil
@@ -225,15 +227,16 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 	if err := p.r.Submit(ctx, p.MaintenanceSet); err != nil {
 		return err
 	}
+	group := p.state.Label(p.Group)
 	if p.On {
 		err := p.r.awaitNode(ctx, p.Holder, p.o.Timeout, func(self *view.Self) (bool, error) {
 			return self.Report.InMaintenance, nil
 		})
-		return orUnfinished(err, "%s, the primary, still stops PostgreSQL when its lease ends, although the "+
-			"maintenance has begun: 'matriarch maintenance end --group %d' takes it back; "+
-			"see 'matriarch explain %[1]s'", p.Holder.Name, p.Group)
+		return orUnfinished(err, "maintenance mode is on, but the primary %s has not entered it yet and would still "+
+			"stop PostgreSQL if its lease expired: see 'matriarch explain %[1]s', or undo with '%s'",
+			p.Holder.Name, group.Expand("matriarch maintenance end{ --group}"))
 	}
-	state := "its state is not known"
+	state := "its state is unknown"
 	err := p.r.awaitCluster(ctx, p.o.Timeout, func(st view.Status) (isWritable bool) {
 		// If all servers were stopped, a different server may start first and become the primary.
 		if n, isOpen := st.State.Primary(p.Group); isOpen {
@@ -246,5 +249,6 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		}
 		return isWritable
 	})
-	return orUnfinished(err, "asked for, but group %d has no open primary yet: %s: %s", p.Group, p.Holder.Name, state)
+	return orUnfinished(err, "the end of maintenance mode was requested, but %s has no primary that accepts writes "+
+		"yet: %s: %s", group.Expand("{group}"), p.Holder.Name, state)
 }

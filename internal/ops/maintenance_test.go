@@ -25,13 +25,13 @@ func TestCheckNextPrimary(t *testing.T) {
 			"its agent is dead",
 			Servers{server("a", ServerUnmanaged, 0), server("b", "standby", 9)},
 			"a", false,
-			"does not answer",
+			"is unreachable",
 		},
 		{
 			"its host is dead",
 			Servers{server("a", ServerUnreachable, 0), server("b", "standby", 9)},
 			"a", false,
-			"does not answer",
+			"is unreachable",
 		},
 		{
 			"another one takes over from a dead host",
@@ -41,18 +41,18 @@ func TestCheckNextPrimary(t *testing.T) {
 		{
 			"another one, and nobody would stop the first",
 			Servers{server("a", ServerUnmanaged, 0), server("b", "standby", 9)},
-			"b", true, "beside b",
+			"b", true, "at the same time as b",
 		},
 		{
 			"another one, and the first takes writes",
 			Servers{server("a", ServerWritable, 9), server("b", ServerWritable, 9)},
-			"b", true, "a still takes writes",
+			"b", true, "a still accepts writes",
 		},
 		{
 			"another one was promoted",
 			Servers{server("a", "stopped", 0), server("b", ServerWritable, 9)},
 			"a",
-			false, "b was made writable",
+			false, "b was promoted manually",
 		},
 		{
 			"another one was promoted, and is chosen",

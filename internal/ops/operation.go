@@ -102,7 +102,8 @@ type OperationResult struct {
 func AwaitOperation(
 	ctx context.Context, read func() (view.Status, error), before fsm.Group, op fsm.Operation, onStep func(fsm.Step),
 ) (OperationResult, error) {
-	res, reason, reported := OperationResult{Operation: op}, "no node answers", 0
+	res, reason, reported := OperationResult{Operation: op}, "no node is reachable", 0
+	group := before.ID.Label(true)
 	err := poll.Until(ctx, poll.Interval, func() (bool, error) {
 		st, err := read()
 		if err != nil || st.State == nil {
@@ -110,9 +111,10 @@ func AwaitOperation(
 		}
 		g, ok := st.State.Groups[before.ID]
 		if !ok {
-			return false, fmt.Errorf("group %d is gone", before.ID)
+			return false, fmt.Errorf("group %d no longer exists", before.ID)
 		}
 		res.Group, res.State, reason = g, st.State, cmp.Or(st.LeaderDecisions[g.ID].Reason, reason)
+		group = st.State.Label(g.ID)
 		hasEnded := g.LastOp != nil && g.LastOp.ID == op.ID
 		isRunning := g.Op != nil && g.Op.ID == op.ID
 		if hasEnded {
@@ -129,25 +131,34 @@ func AwaitOperation(
 		case op.Kind == fsm.Failover && before.Epoch.Less(g.Epoch):
 			return g.IsOpen(), nil
 		case hasEnded && !res.Operation.Succeeded():
-			return false, &AbortedError{g.ID, res.Operation}
+			return false, &AbortedError{st.State.Label(g.ID), res.Operation}
 		}
 		return hasEnded, nil
 	})
 	if op.Kind == fsm.Failover {
 		return res, orUnfinished(err,
-			"not finished, and still asked for: %s: watch it with 'matriarch list --watch'", reason)
+			"stopped waiting, but the failover is still pending: %s: watch it with 'matriarch list --watch'", reason)
 	}
-	return res, orUnfinished(err, "not finished, in phase %s, and it goes on: 'matriarch list' shows it, "+
-		"'matriarch %s --group %d --cancel' gives it up while the primary runs",
-		cmp.Or(res.Operation.Phase, fsm.Check), op.Kind, before.ID)
+	return res, orUnfinished(err, "stopped waiting, but the %s is still in progress (phase %s): 'matriarch list' "+
+		"shows it, and 'matriarch %[1]s%[3]s --cancel' aborts it until the primary stops",
+		op.Kind, cmp.Or(res.Operation.Phase, fsm.Check), group.Expand("{ --group}"))
 }
 
-// PlanCancel returns the group's scheduled switchover or restart, and the command that cancels it. If none is
-// scheduled, PlanCancel does the same for the running switchover or restart.
-func (r *Runner) PlanCancel(g fsm.Group) (*fsm.Operation, fsm.OperationDrop, error) {
-	op := cmp.Or(g.Scheduled, g.Op)
-	if !op.BlocksClients() {
-		return nil, fsm.OperationDrop{}, fmt.Errorf("group %d has nothing planned", g.ID)
+// PlanCancel returns the group's scheduled operation of the given kind, and the command that cancels it. If none is
+// scheduled, PlanCancel does the same for the running operation. The kind is fsm.Switchover or fsm.Restart, or empty
+// for either.
+func (r *Runner) PlanCancel(g fsm.Group, kind fsm.OperationKind) (*fsm.Operation, fsm.OperationDrop, error) {
+	hint := ""
+	for _, op := range []*fsm.Operation{g.Scheduled, g.Op} {
+		switch {
+		case !op.BlocksClients():
+		case kind == "" || op.Kind == kind:
+			drop := fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: fsm.ReasonCancelled.With(r.By), Cancel: true}
+			return op, drop, nil
+		default:
+			hint = fmt.Sprintf(", but a %s is: cancel it with 'matriarch %[1]s --cancel'", op.Kind)
+		}
 	}
-	return op, fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: fsm.ReasonCancelled.With(r.By), Cancel: true}, nil
+	return nil, fsm.OperationDrop{},
+		fmt.Errorf("no %s is scheduled or in progress%s", cmp.Or(kind, "switchover or restart"), hint)
 }

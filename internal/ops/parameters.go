@@ -62,7 +62,7 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 	}
 	for _, line := range patch.DropHBA {
 		if !slices.Contains(next.HBA, line) {
-			return next, fmt.Errorf("no line %q is set: 'matriarch config show' lists them", line)
+			return next, fmt.Errorf("access rule %q does not exist: 'matriarch config show' lists the rules", line)
 		}
 		next.HBA = Subtract(next.HBA, []string{line})
 	}
@@ -142,8 +142,8 @@ func (r *Runner) awaitParameters(
 	if report.Revision != 0 {
 		return nil
 	}
-	return orUnfinished(err, "the change is committed, and no node has reported yet whether it is in force: "+
-		"see 'matriarch config history'")
+	return orUnfinished(err, "the change was saved, but no node has reported applying it yet: see 'matriarch config "+
+		"history'")
 }
 
 // applyEdits commits several edits of parameters one after the other. Each edit starts from the state that the previous
@@ -210,7 +210,7 @@ type TrialOptions struct {
 }
 
 // ErrEmptyTrial is returned if a trial of PostgreSQL parameters would set no parameter.
-var ErrEmptyTrial = errors.New("no value is left to try")
+var ErrEmptyTrial = errors.New("the trial would have no parameters left")
 
 // BeginTrial sets PostgreSQL parameters on the standby n for a limited time, and restarts the standby if a parameter
 // requires it. If the restart fails, the parameters are removed at once.
@@ -221,7 +221,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	case o.For <= 0:
 		return BadOptionf("--for %s must be positive", o.For)
 	case st.State.Groups[n.Group].Lease.Holder == n.ID:
-		return fmt.Errorf("%s is the primary of group %d: name one of its standbys", n.Name, n.Group)
+		return fmt.Errorf("node %s is a primary: parameters can be tried only on a standby", n.Name)
 	case len(next.Values) == 0:
 		return ErrEmptyTrial
 	}
@@ -232,12 +232,12 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	switch {
 	case err != nil:
 	case len(report.Unvalidated) > 0:
-		err = fmt.Errorf("%s does not answer: nothing was changed", n.Name)
+		err = fmt.Errorf("node %s is unreachable: nothing was changed", n.Name)
 	case o.DryRun:
 		o.OnChange(report)
 		return nil
 	case report.NeedsRestart():
-		err = r.Confirmf("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)
+		err = r.Confirmf("PostgreSQL will restart on %s now, and again when the trial ends.", n.Name)
 	}
 	if err == nil {
 		err = r.putParameters(ctx, st, newReplacingEdit(scope, next), ParameterOptions{OnChange: o.OnChange})
@@ -254,7 +254,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Parameters.Revision, By: r.By})
 	}
 	if err != nil {
-		return fmt.Errorf("%w\nend the trial: %w", restartErr, err)
+		return fmt.Errorf("%w\ncould not end the trial: %w", restartErr, err)
 	}
 	return fmt.Errorf("%w\nthe trial has ended", restartErr)
 }

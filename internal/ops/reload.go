@@ -47,7 +47,7 @@ func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (rel
 func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 	before, err := r.fetchStatus(ctx, n)
 	if err != nil {
-		return fmt.Errorf("reload: %w", err)
+		return fmt.Errorf("could not reload the configuration: %w", err)
 	}
 	if err := r.BeginReload(ctx, n); err != nil {
 		return err
@@ -56,5 +56,6 @@ func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 		st, err := r.fetchStatus(ctx, n)
 		return err == nil && st.AgentStarted.After(before.AgentStarted), nil
 	})
-	return orUnfinished(err, "reload %s: its agent has not restarted: see 'journalctl -u matriarch' there", n.Name)
+	return orUnfinished(err, "the agent on %s has not restarted to reload its configuration: see 'journalctl -u "+
+		"matriarch' there", n.Name)
 }

@@ -85,8 +85,8 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 			return nil
 		}
 		slices.Sort(absent)
-		return Refusef("%s votes, and without it no majority of the %d voters runs, so that primaries would stop: "+
-			"first bring back %s, or take it out with 'matriarch remove'",
+		return Refusef("removing node %s would leave no running majority of the %d Raft voters, so primaries would "+
+			"stop: first start %s, or remove it with 'matriarch remove'",
 			n.Name, len(voters), strings.Join(absent, ", "))
 	})
 }
@@ -135,7 +135,7 @@ func hasRaftLeader(ctx context.Context, r *Runner, voter fsm.Node) bool {
 // checkGroupWithout returns an error if the group of the database node n cannot do without n. For example, n may be the
 // primary, have the only copy of the data, or be needed as a synchronous standby.
 func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node) error {
-	g := s.Groups[n.Group]
+	g, group := s.Groups[n.Group], s.Label(n.Group)
 	switch isLast := len(s.Members(g.ID)) == 1; {
 	case isLast && g.Retired:
 		if err := r.checkSlotsRead(ctx, s, n); err != nil {
@@ -144,20 +144,22 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	case isLast && g.SystemID != "":
 		remedy := ""
 		if g.ID != 0 && s.Cluster.Settings.Citus {
-			remedy = fmt.Sprintf(": first 'matriarch citus drain %d' and 'matriarch citus remove-group %[1]d'", g.ID)
+			remedy = fmt.Sprintf(": first run 'matriarch citus drain %d' and 'matriarch citus remove-group %[1]d'",
+				g.ID)
 		}
-		return Refusef("%s is the only node of group %d, its data would go with it%s", n.Name, g.ID, remedy)
+		return refuseIn(group, "node %s is the only database node{ of group}, whose data would be lost%s",
+			n.Name, remedy)
 	case g.Lease.Holder == n.ID:
-		return Refusef("%s is the primary of group %d: first 'matriarch switchover --group %[2]d'", n.Name, g.ID)
+		return refuseIn(group, "node %s is the primary{ of group}: first run 'matriarch switchover{ --group}'", n.Name)
 	}
 	switch left := countSyncCandidates(s, g, n.ID); {
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
-		return Refusef("commits of group %d may wait for %s, which cannot be changed under maintenance: "+
-			"first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
+		return refuseIn(group, "node %s is a synchronous standby, and cannot be removed in maintenance mode: first "+
+			"run 'matriarch maintenance end{ --group}'", n.Name)
 	case g.IsStrict() && left < g.RequiredStandbys() && left < countSyncCandidates(s, g, ""):
-		return Refusef("group %d is strict and its commits need %d standbys: %s would leave %d, and they would wait "+
-			"for ever; first add a standby, or 'matriarch config set --group %[1]d strict=false', "+
-			"or a lower synchronous_node_count", g.ID, g.RequiredStandbys(), n.Name, left)
+		return refuseIn(group, "{group} is in strict mode with synchronous_node_count %d: removing node %s would "+
+			"leave %d, so commits would wait forever; first add a standby, lower synchronous_node_count, or run "+
+			"'matriarch config set{ --group} strict=false'", g.RequiredStandbys(), n.Name, left)
 	}
 	return nil
 }
@@ -201,13 +203,13 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	}
 	hasLeft := func(st view.Status) bool { return !st.State.Groups[g.ID].Sync.Has(n.ID) }
 	if mustLeaveSyncSet && r.awaitCluster(ctx, drainTimeout, hasLeft) != nil {
-		return fmt.Errorf("%s is still in the synchronous set of group %d after %s: "+
-			"see 'matriarch explain --group %[2]d'", n.Name, g.ID, drainTimeout)
+		return st.State.Label(g.ID).Errorf("node %s is still a synchronous standby after %s: see 'matriarch explain{ "+
+			"--group}'", n.Name, fsm.FormatDuration(drainTimeout))
 	}
 	hasGivenUpVote := func(st view.Status) bool { return st.Raft.Leader != "" && !isEssentialVoter(st, n.ID) }
 	if mustGiveUpVote && r.awaitCluster(ctx, voteTimeout, hasGivenUpVote) != nil {
-		return fmt.Errorf("%s is still needed as a Raft voter after %s, because no other node has taken over its "+
-			"vote: see 'matriarch status'", n.Name, voteTimeout)
+		return fmt.Errorf("node %s is still needed as a Raft voter after %s, because no other node has taken over "+
+			"its vote: see 'matriarch status'", n.Name, fsm.FormatDuration(voteTimeout))
 	}
 	if st, err = p.recheckMajority(ctx); err != nil {
 		return err

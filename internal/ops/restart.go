@@ -58,8 +58,8 @@ type StandbyRestart struct {
 
 // ErrStandbyScheduled is returned for a scheduled restart that includes a standby. Only the restart of a primary can be
 // scheduled.
-var ErrStandbyScheduled = errors.New("a restart can be scheduled for the primary only, whose clients wait: " +
-	"restart a standby now")
+var ErrStandbyScheduled = errors.New("a restart can be scheduled only for the primary: restart a standby without a " +
+	"schedule")
 
 // ErrAlreadyScheduled is returned if RestartOptions.RequireUnscheduled is set and a group already has a scheduled
 // restart.
@@ -74,14 +74,14 @@ type RestartPlan struct {
 
 	r            *Runner
 	o            RestartOptions
-	groups       map[fsm.GroupID]fsm.Group
+	state        *fsm.State
 	lateStandbys []fsm.Node // the standbys that restart after their primary
 }
 
 // PlanRestart selects and orders the servers for a rolling restart. It refuses a restart that would stop halfway, or
 // after which a server would not start. The plan has no servers if no server matches the options.
 func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions) (*RestartPlan, error) {
-	p := &RestartPlan{r: r, o: o, groups: s.Groups}
+	p := &RestartPlan{r: r, o: o, state: s}
 	var members, primaries []fsm.Node
 	for _, id := range o.Groups {
 		switch g := s.Groups[id]; {
@@ -90,7 +90,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		case o.RequireUnscheduled && g.Scheduled != nil && g.Scheduled.Kind == fsm.Restart:
 			return nil, ErrAlreadyScheduled
 		case o.RequireHealthy && (!g.IsOpen() || g.Op != nil):
-			return nil, Refusef("the group has no primary, or other work is under way")
+			return nil, Refusef("there is no primary, or a switchover, failover or restart is in progress")
 		}
 		members = append(members, s.Members(id)...)
 	}
@@ -103,7 +103,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		switch version := pgconf.Version(n.Report.PGVersion); {
 		case o.Node != "" && n.ID != o.Node:
 		case n.Postgres == "" && o.RequireHealthy:
-			return nil, Refusef("%s or its PostgreSQL does not answer", n.Name)
+			return nil, Refusef("node %s or its PostgreSQL is not responding", n.Name)
 		case n.Postgres == "":
 		case o.OnlyPending && !n.Report.PendingRestart && !lowersLimits:
 		case o.OlderThan != 0 && (version == 0 || version >= o.OlderThan):
@@ -125,7 +125,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	for _, n := range p.Servers {
 		if o.RequireHealthy {
 			if self := r.fetchSelf(ctx, n); self == nil || !self.Postgres.Reachable {
-				return nil, Refusef("%s or its PostgreSQL does not answer", n.Name)
+				return nil, Refusef("node %s or its PostgreSQL is not responding", n.Name)
 			}
 		}
 		group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
@@ -136,26 +136,27 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	return p, nil
 }
 
-func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.groups[n.Group].Lease.Holder == n.ID }
+func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.state.Groups[n.Group].Lease.Holder == n.ID }
 
 // checkServer returns an error if the server n must not be restarted now. The argument members lists all nodes of n's
 // group, including n.
 func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
-	g := p.groups[n.Group]
+	g := p.state.Groups[n.Group]
 	switch {
 	case g.Maintenance != nil:
-		return fmt.Errorf("group %d is under maintenance, and Matriarch leaves its servers alone: nothing was "+
-			"restarted; restart %s by hand, or first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
+		return p.state.Label(g.ID).Errorf("{group} is in maintenance mode: nothing was restarted; restart PostgreSQL "+
+			"on %s manually, or first run 'matriarch maintenance end{ --group}'", n.Name)
 	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():
-		return fmt.Errorf("group %d has no primary that its standbys could follow afterwards: nothing was "+
-			"restarted; see 'matriarch explain --group %[1]d', or name a standby with --node", g.ID)
+		return p.state.Label(g.ID).Errorf("{group} has no primary for restarted standbys to follow: nothing was " +
+			"restarted; see 'matriarch explain{ --group}', or name a standby with --node")
 	case n.Report.Conditions.Has(fsm.StartBlockers...):
 		return fmt.Errorf("%s: %s; nothing was restarted", n.Name,
 			wording.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
 	case p.o.Force:
 		return nil
 	case !p.isPrimary(n) && g.Op.BlocksClients() && g.Op.Phase != fsm.Resume:
-		return fmt.Errorf("a %s of group %d is under way: nothing was restarted; wait for its end", g.Op.Kind, g.ID)
+		return p.state.Label(g.ID).Errorf("a %s{ of group} is in progress: nothing was restarted; wait until it "+
+			"finishes", g.Op.Kind)
 	}
 	hasStreamingStandby := slices.ContainsFunc(members, func(m fsm.Node) bool {
 		return m.ID != n.ID && m.Report.State == fsm.StateStreaming
@@ -164,11 +165,11 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 		switch c := m.Report.Conditions; {
 		// The primary may fail to start for the same reason as this standby.
 		case p.isPrimary(n) && m.ID != n.ID && c.Has(fsm.StartFails) && !hasStreamingStandby:
-			return fmt.Errorf("no other server of group %d streams from %s, and %s does not start (%s): "+
-				"nothing was restarted; correct its settings first, or use --force",
-				g.ID, n.Name, m.Name, describeStartFailure(m.Report))
+			return fmt.Errorf("no standby is streaming from the primary %s, and PostgreSQL on %s does not start "+
+				"(%s): nothing was restarted; correct the cause first, or use --force",
+				n.Name, m.Name, describeStartFailure(m.Report))
 		case p.o.Node == "" && c.Has(fsm.SettingsReverted):
-			return fmt.Errorf("%s: %s; nothing was restarted, --force does it anyway", m.Name,
+			return fmt.Errorf("%s: %s; nothing was restarted; use --force to restart anyway", m.Name,
 				wording.Describe(c.Find(fsm.SettingsReverted)))
 		}
 	}
@@ -176,7 +177,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 }
 
 func describeStartFailure(r fsm.Report) string {
-	return cmp.Or(view.DescribeFailure(r), "its log has the reason")
+	return cmp.Or(view.DescribeFailure(r), "see the node's log for the cause")
 }
 
 // ServerNames returns the names of the servers in the order of the restart.
@@ -209,7 +210,7 @@ func (p *RestartPlan) Run(ctx context.Context) (err error) {
 }
 
 func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
-	op := p.r.planOperation(p.groups[n.Group], fsm.Restart, p.o.Timeout)
+	op := p.r.planOperation(p.state.Groups[n.Group], fsm.Restart, p.o.Timeout)
 	op.Operation.Force, op.Operation.Due, op.OnStep = p.o.Force, p.o.At, p.o.OnStep
 	res, err := op.Run(ctx)
 	if err != nil {
@@ -222,7 +223,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 	case !p.o.At.IsZero():
 		return nil
 	case res.PrimaryAfter != SamePrimary:
-		return errors.New("another node became primary")
+		return errors.New("another node became primary during the restart")
 	}
 	st, err := p.r.fetchStatus(ctx, n)
 	if err != nil || st.Self == nil {
@@ -235,7 +236,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 // the previous parameters instead.
 func checkParametersApplied(n fsm.Node, self *view.Self) error {
 	if c := self.Report.Conditions; c.Has(fsm.SettingsReverted) {
-		return fmt.Errorf("%s runs again, but %s", n.Name, wording.Describe(c.Find(fsm.SettingsReverted)))
+		return fmt.Errorf("%s is running again, but %s", n.Name, wording.Describe(c.Find(fsm.SettingsReverted)))
 	}
 	return nil
 }
@@ -268,8 +269,8 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 		return heldBack != "", nil
 	})
 	if err != nil {
-		return fmt.Errorf("%s: it has not caught up with the restarted primary: %w: see 'matriarch explain %[1]s'; "+
-			"then run 'matriarch restart --all --pending'", n.Name, err)
+		return fmt.Errorf("standby %s has not caught up with the restarted primary: see 'matriarch explain %[1]s', "+
+			"then run 'matriarch restart --all --pending'", n.Name)
 	}
 	if heldBack == "" || n.Report.PendingRestart || !p.o.OnlyPending {
 		err = p.restartStandby(ctx, n)
@@ -284,7 +285,7 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 	res, err := p.r.restartStandby(ctx, n, p.o.Timeout)
 	switch {
 	case err != nil && len(p.Servers) > 1:
-		err = fmt.Errorf("%w; the restart stopped at this server; the order was: %s",
+		err = fmt.Errorf("%w; the servers after it were not restarted (order: %s)",
 			err, strings.Join(p.ServerNames(), ", "))
 	case err == nil && p.o.OnStandby != nil:
 		p.o.OnStandby(res)
@@ -309,21 +310,21 @@ func (r *Runner) restartStandby(ctx context.Context, n fsm.Node, timeout time.Du
 	if err != nil {
 		return StandbyRestart{}, err
 	}
-	state := "it does not answer"
+	state := "the node is unreachable"
 	err = r.awaitNode(ctx, n, timeout, func(self *view.Self) (bool, error) {
 		switch {
 		case before.Self != nil && self.Postmaster == before.Self.Postmaster:
-			state = "it has not stopped"
+			state = "PostgreSQL has not stopped"
 		case self.Report.Conditions.Has(fsm.StartFails):
-			return false, fmt.Errorf("%s does not start any more: %s; correct its settings, and have its agent read "+
-				"them (systemctl reload matriarch)", n.Name, describeStartFailure(self.Report))
+			return false, fmt.Errorf("PostgreSQL on %s no longer starts: %s; correct the cause, and if you edit the "+
+				"configuration file, run 'systemctl reload matriarch' there", n.Name, describeStartFailure(self.Report))
 		case self.Report.IsFollowing():
 			return true, checkParametersApplied(n, self)
 		default:
-			state = "it does not stream yet: " + self.Reason
+			state = "the standby is not streaming yet: " + self.Reason
 		}
 		return false, nil
 	})
 	return StandbyRestart{Node: n, Duration: time.Since(began)},
-		orUnfinished(err, "%s: %s: see 'matriarch explain %[1]s'", n.Name, state)
+		orUnfinished(err, "stopped waiting for the restart of %s: %s: see 'matriarch explain %[1]s'", n.Name, state)
 }

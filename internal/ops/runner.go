@@ -63,7 +63,8 @@ func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 		return err == nil && (r.minStateIndex == 0 || st.State != nil && st.State.Index >= r.minStateIndex), err
 	})
 	if err != nil && st.State != nil {
-		return view.Status{}, fmt.Errorf("%s has not applied the last change yet: %w", st.Name, err)
+		return view.Status{}, fmt.Errorf("node %s has not applied the last change to the cluster state yet: %w",
+			st.Name, err)
 	}
 	return st, err
 }
@@ -176,7 +177,7 @@ const (
 	keepaliveTimeout = 3 * time.Second
 )
 
-var errNoLeader = errors.New("there is no Raft leader just now: see 'matriarch list'")
+var errNoLeader = errors.New("there is currently no Raft leader: see 'matriarch list'")
 
 // CallLeader sends an RPC to the Raft leader, and waits for an election if there is no leader. It repeats the RPC only
 // if the receiver answers that it is no longer the leader, because the receiver has then done nothing.

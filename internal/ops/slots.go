@@ -56,7 +56,7 @@ func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions)
 	if err != nil || !isReset || !slot.IsUnsafe() {
 		return err
 	}
-	unfinished := fmt.Sprintf("slot %s of group %d is not created again yet", slot.Name, g)
+	unfinished := s.Label(g).Sprintf("slot %s{ of group} has not been recreated yet", slot.Name)
 	return r.awaitSlot(ctx, reset, o.Timeout, unfinished)
 }
 
@@ -66,7 +66,7 @@ func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOpti
 	reset := fsm.SlotPut{Group: g, Slot: slot, Reset: true}
 	switch {
 	case o.Keep && !slot.IsUnsafe():
-		return nil, fmt.Errorf("slot %s of group %d is not reported as unsafe: nothing was changed", slot.Name, g)
+		return nil, s.Label(g).Errorf("slot %s{ of group} is not reported as unsafe: nothing was changed", slot.Name)
 	case o.Keep:
 		return fsm.SlotClearUnsafe{Group: g, Name: slot.Name, Epoch: slot.Unsafe.Epoch}, nil
 	case !slot.IsUnsafe():
@@ -74,7 +74,7 @@ func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOpti
 	}
 	primary, ok := s.Primary(g)
 	if !ok {
-		return nil, fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", g)
+		return nil, s.Label(g).Errorf("{group} has no primary: nothing was changed; see 'matriarch status'")
 	}
 	var isInUse bool
 	err := r.awaitNode(ctx, primary, slotReleaseTimeout, func(self *view.Self) (bool, error) {
@@ -88,7 +88,7 @@ func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOpti
 		return nil, fmt.Errorf("slot %s is in use on %s: nothing was changed; stop its consumer first",
 			slot.Name, primary.Name)
 	case err != nil:
-		return nil, fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
+		return nil, fmt.Errorf("node %s is unreachable: nothing was changed", primary.Name)
 	}
 	return reset, nil
 }
@@ -96,7 +96,7 @@ func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOpti
 // awaitSlot waits until the primary has created the replication slot of a submitted SlotPut command. After a timeout it
 // returns an UnfinishedError that consists of timeoutText and the reason why the slot is missing.
 func (r *Runner) awaitSlot(ctx context.Context, put fsm.SlotPut, timeout time.Duration, timeoutText string) error {
-	cause := "its group has no primary that could make it"
+	cause := "there is no primary to create it"
 	err := r.awaitCluster(ctx, timeout, func(st view.Status) bool {
 		if p, ok := st.State.Primary(put.Group); ok {
 			cause = cmp.Or(view.DescribeSlot(p.Report, put.Slot.Name), "see 'matriarch slots list'")

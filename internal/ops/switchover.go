@@ -34,7 +34,8 @@ const maxWaitMoves = 24 * time.Hour
 func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPlan, error) {
 	switch {
 	case o.WaitMoves < 0 || o.WaitMoves > maxWaitMoves:
-		return nil, BadOptionf("--wait-moves %s must be 0s to %s", o.WaitMoves, maxWaitMoves)
+		return nil, BadOptionf("--wait-moves %s must be between 0s and %s",
+			fsm.FormatDuration(o.WaitMoves), fsm.FormatDuration(maxWaitMoves))
 	case o.RequireUnpaused && g.IsPaused():
 		return nil, ErrPaused
 	}

@@ -2,7 +2,6 @@ package ops
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -48,11 +47,11 @@ func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.Gro
 	for _, answer := range answers {
 		switch names, ok := <-answer; {
 		case len(names) > 0:
-			return fmt.Sprintf("These unlogged tables will lose the rows that group %d holds: %s. "+
-				"To keep a table's rows, first run ALTER TABLE ... SET LOGGED.", id, strings.Join(names, ", "))
+			return st.State.Label(id).Sprintf("These unlogged tables will be emptied{ in group}: %s. To keep a "+
+				"table's rows, first run ALTER TABLE ... SET LOGGED.", strings.Join(names, ", "))
 		case ok:
 			return ""
 		}
 	}
-	return fmt.Sprintf("If group %d has unlogged tables, they will be emptied: they could not be listed.", id)
+	return st.State.Label(id).Expand("If {group} has unlogged tables, they will be emptied: they could not be listed.")
 }

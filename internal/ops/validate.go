@@ -28,11 +28,11 @@ type ParameterReport struct {
 	TrialEnd  time.Time         `json:"until,omitzero"`     // when that trial ends; zero if it has ended
 	Changes   []ParameterChange `json:"changes"`
 	// AccessRuleChanges describes the lines that are added to or removed from pg_hba.conf and pg_ident.conf.
-	AccessRuleChanges []string `json:"lines,omitempty"`
-	Warnings          []string `json:"weak,omitempty"`    // about new lines of pg_hba.conf
-	Overridden        []string `json:"above,omitempty"`   // changed parameters that a narrower scope sets too
-	Unvalidated       []string `json:"silent,omitempty"`  // the nodes that could not validate the change
-	Waiting           []string `json:"waiting,omitempty"` // the nodes that have not applied the change yet
+	AccessRuleChanges []string `json:"access_rule_changes,omitempty"`
+	Warnings          []string `json:"warnings,omitempty"`    // about new lines of pg_hba.conf
+	Overridden        []string `json:"overridden,omitempty"`  // changed parameters that a narrower scope sets too
+	Unvalidated       []string `json:"unvalidated,omitempty"` // the nodes that could not validate the change
+	Waiting           []string `json:"waiting,omitempty"`     // the nodes that have not applied the change yet
 
 	IsEmpty bool `json:"-"` // The scope has the requested parameters already.
 }
@@ -111,13 +111,14 @@ func (r *Runner) validateParameters(
 	case refusals != nil:
 		return nil, &InvalidError{refusals}
 	case unvalidated != nil && !o.Force:
-		return nil, fmt.Errorf("nothing was changed, as not every server could validate it; "+
-			"--force goes on without them: %w", unvalidated)
+		return nil, fmt.Errorf("nothing was changed, because some servers could not validate the change (--force "+
+			"skips them): %w", unvalidated)
 	case o.DryRun || o.skipQuestions:
 		return report, nil
 	case hasDefaultRules(old.HBA) && !hasDefaultRules(next.HBA):
-		if err := r.Confirmf("The current lines of pg_hba.conf for %s are replaced. Clients that match no new line "+
-			"are locked out; a line 'default' among them keeps the others.", report.Scope); err != nil {
+		if err := r.Confirmf("The current pg_hba.conf lines for %s will be replaced, and clients that match no new "+
+			"line will be locked out. To keep the default rules, include the line 'default'.",
+			report.Scope); err != nil {
 			return nil, err
 		}
 	}
@@ -147,7 +148,7 @@ func (p *ParameterReport) addChanges(node string, changes []settings.Change) {
 func (p *ParameterReport) collectRefusals() (refusals NodeErrors) {
 	for _, c := range p.Changes {
 		if c.Refused != "" {
-			refusals = append(refusals, fmt.Errorf("%s = %s: %s (%s)", c.Name, c.New, c.Refused,
+			refusals = append(refusals, fmt.Errorf("cannot set %s = %s: %s (on %s)", c.Name, c.New, c.Refused,
 				strings.Join(c.Nodes, ", ")))
 		}
 	}

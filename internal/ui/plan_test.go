@@ -55,9 +55,9 @@ func TestActions(t *testing.T) {
 		}
 	}
 	v.want(v.get("/ui/history"), 200, "root@h1 (web page, 192.0.2.1: new disks)")
-	v.want(v.get(switchover), 200, "not possible: group 1 is under maintenance")
+	v.want(v.get(switchover), 200, "not possible: group 1 is in maintenance mode")
 	v.Writable = "work1-3"
-	v.want(v.get("/ui/group/1/maintenance-end"), 200, "not possible: the role of work1-3 was changed by hand")
+	v.want(v.get("/ui/group/1/maintenance-end"), 200, "not possible: the role of node work1-3 was changed manually")
 }
 
 func TestRefusalsChangeNothing(t *testing.T) {

@@ -61,7 +61,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventSlotSafe:    {"slot", "slot {subject} is no longer reported as unsafe"},
 
 	fsm.EventOperationPlanned:        {"operation", "{operation} planned for {rfc3339} by {by}"},
-	fsm.EventOperationUnplanned:      {"operation", "planned {operation} cancelled: {ending}"},
+	fsm.EventOperationUnplanned:      {"operation", "scheduled {operation} will not run: {ending}"},
 	fsm.EventOperationRefused:        {"operation", "aborted: the planned {operation} could not start: {ending}"},
 	fsm.EventOperationBegun:          {"operation", "{operation}{ to node} requested by {by}{cause}"},
 	fsm.EventOperationEnded:          {"operation", "{ending}"},

@@ -111,6 +111,8 @@ type Self struct {
 	SetAside      []string           `json:"set_aside,omitempty"` // the data that was renamed instead of deleted
 	Cloned        *agent.CloneResult `json:"cloned,omitempty"`    // the last clone since the agent started
 	Postgres      Postgres           `json:"postgres"`
+	// NeedsClone is set if the node has no data directory, or an incomplete one.
+	NeedsClone bool `json:"needs_clone,omitempty"`
 	// Failsafe is nil if failsafe mode is off and the node has no valid promise to a primary to remain a standby.
 	Failsafe *agent.Failsafe `json:"failsafe,omitempty"`
 
@@ -172,7 +174,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 		Job: v.Job, LastFailure: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
 		Writable: v.Sentinel.Primary, Processes: p,
 		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.Observed.SetAsidePaths,
-		Slots: snap.Observed.Slots,
+		Slots: snap.Observed.Slots, NeedsClone: !v.Local.HasData || v.Local.Unfinished != "",
 	}
 	s.LeaseLeft = max(v.LeaseLeft-s.Age, 0)
 	if v.State != nil && !v.RolesEnsuredEpoch.IsZero() && v.RolesEnsuredEpoch == v.Sentinel.Epoch {

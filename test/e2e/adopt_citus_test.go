@@ -113,7 +113,7 @@ func TestAdoptCitus(t *testing.T) {
 	for range 2 {
 		prints(c, "a1 of group 3 has joined", func() cluster.Result { return join(w3.Node) })
 	}
-	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "waits for the data of a1")
+	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "waiting for the data of node a1")
 	w3.Start()
 	becomes(c, c.WaitPrimary(3), "shop", "SELECT count(*) FROM orders", 2)
 	serves()

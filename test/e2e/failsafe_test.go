@@ -96,7 +96,7 @@ func TestFailsafe(t *testing.T) {
 		for path, want := range map[string]string{"/failsafe": `"failsafe_active":true`, "/metrics": "matriarch_failsafe_active{", "/primary": `"failsafe_mode_is_active":true`} {
 			apiSays(c, p, path, want)
 		}
-		apiSays(c, standby, "/failsafe", "word_remaining_ms")
+		apiSays(c, standby, "/failsafe", "pledge_remaining_ms")
 		if !strings.Contains(p.Log(), "entering failsafe mode") {
 			t.Error("the log does not tell")
 		}

@@ -91,7 +91,7 @@ func TestFromBackup(t *testing.T) {
 			t.Errorf("%s: %s, want %s", sql, got, want)
 		}
 	}
-	refusedWith(t, s.CLI("config", "set", "backup=pgbackrest", "backup_name="+strings.TrimSuffix(name, "0")+"%g"), "was copied from")
+	refusedWith(t, s.CLI("config", "set", "backup=pgbackrest", "backup_name="+strings.TrimSuffix(name, "0")+"%g"), "was restored from")
 	work(c, s, "config", "set", "backup=pgbackrest")
 	c.Join(0, "s1")
 	c.WaitHealthy()

@@ -113,7 +113,7 @@ func TestGroups(t *testing.T) {
 func remove(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *cluster.Node) {
 	p := c.WaitPrimary(0)
 	s := others(group0, p)[0]
-	for _, bad := range []struct{ node, says string }{{p.Name, "switchover --group 0"}, {"nobody", "nobody"}, {"b1", "only node"}} {
+	for _, bad := range []struct{ node, says string }{{p.Name, "switchover --group 0"}, {"nobody", "nobody"}, {"b1", "only database node"}} {
 		if r := from.CLI("remove", bad.node, "--yes"); r.Code != 1 || !strings.Contains(r.Err, bad.says) {
 			t.Errorf("remove %s: exit %d, %q should name %q", bad.node, r.Code, r.Err, bad.says)
 		}

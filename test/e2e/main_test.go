@@ -138,7 +138,7 @@ func switchOver(c *cluster.Cluster, via *cluster.Node, args ...string) (r cluste
 	c.Eventually("a switchover is carried out", func() error {
 		at = time.Now()
 		r = via.CLI(append([]string{"switchover", "--group", "0"}, args...)...)
-		if r.Code != 0 && !strings.Contains(r.Err, "is the primary of group 0 already") { // as an earlier try made it
+		if r.Code != 0 && !strings.Contains(r.Err, "is already the primary") { // as an earlier try made it
 			return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		return nil

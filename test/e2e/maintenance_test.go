@@ -55,7 +55,7 @@ func TestMaintenance(t *testing.T) {
 			s.Start()
 		}
 		c.Eventually("a switchover is refused", func() error {
-			if r := p.CLI("switchover", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "under maintenance") {
+			if r := p.CLI("switchover", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "in maintenance mode") {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
@@ -112,7 +112,7 @@ func TestMaintenance(t *testing.T) {
 			}
 			return nil
 		})
-		if r := p.CLI("maintenance", "end", "--yes"); r.Code == 0 || !strings.Contains(r.Err, s.Name+" was made writable by hand") {
+		if r := p.CLI("maintenance", "end", "--yes"); r.Code == 0 || !strings.Contains(r.Err, s.Name+" was promoted manually") {
 			t.Errorf("%s%s", r.Out, r.Err)
 		}
 		if r := p.CLI("maintenance", "end", "--yes", "--primary", s.Name); r.Code == 0 || !strings.Contains(r.Err, p.Name+" still accepts writes") {

@@ -124,7 +124,7 @@ func TestParameterStopsNoServer(t *testing.T) {
 	}
 	before := running()
 	r := p.CLI("restart", "--pending", "--yes")
-	if r.Code == 0 || !strings.Contains(r.Err, "runs again, but PostgreSQL failed to start with shared_preload_libraries") || !strings.Contains(r.Err, "of revision 1") {
+	if r.Code == 0 || !strings.Contains(r.Err, "is running again, but PostgreSQL failed to start with shared_preload_libraries") || !strings.Contains(r.Err, "of revision 1") {
 		t.Errorf("restart: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	restarted := 0
@@ -178,7 +178,7 @@ func TestTrial(t *testing.T) {
 			t.Fatalf("%v: exit %d %s%s", args, r.Code, r.Out, r.Err)
 		}
 	}
-	if r := p.CLI("config", "try", "-p", "work_mem=9MB", "--node", p.Name); r.Code == 0 || !strings.Contains(r.Err, "is the primary") {
+	if r := p.CLI("config", "try", "-p", "work_mem=9MB", "--node", p.Name); r.Code == 0 || !strings.Contains(r.Err, "only on a standby") {
 		t.Errorf("a trial on the primary: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	run("config", "try", "-p", "max_files_per_process=900", "--node", s.Name, "--yes")

@@ -40,7 +40,7 @@ func TestSlots(t *testing.T) {
 			}
 			return nil
 		})
-		if r := p.CLI("slots", "add", "m_mine"); r.Code != 2 || !strings.Contains(r.Err, "members' own") {
+		if r := p.CLI("slots", "add", "m_mine"); r.Code != 2 || !strings.Contains(r.Err, "slots of standbys") {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 	})
@@ -55,7 +55,7 @@ func TestSlots(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := p.CLI("slots", "add", "late", "--type", "logical", "--database", cluster.Database, "--plugin", "test_decoding", "--wait", "8s")
-		if r.Code != 1 || !strings.Contains(r.Err, "not there yet") || !strings.Contains(r.Err, "waiting for open transactions") {
+		if r.Code != 1 || !strings.Contains(r.Err, "does not exist on the primary yet") || !strings.Contains(r.Err, "waiting for open transactions") {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		if _, err := conn.Exec(t.Context(), "ROLLBACK"); err != nil {

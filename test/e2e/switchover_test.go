@@ -115,7 +115,7 @@ func TestSwitchover(t *testing.T) {
 	c.Run("refused", func(t *testing.T) {
 		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
 		for _, tc := range []struct{ args, want string }{
-			{"--candidate " + old.Name, "is the primary of group 0 already"},
+			{"--candidate " + old.Name, "is already the primary"},
 			{"--candidate nobody", `there is no node "nobody"`},
 			{"--dry-run --candidate " + old.Name, "it is already the primary"},
 		} {

@@ -76,7 +76,7 @@ func TestMixedVersions(t *testing.T) {
 		standby.Stop()
 		standby.Use(older)
 		standby.Start()
-		if code := standby.WaitExit(); code == 0 || !strings.Contains(standby.Log(), "install a newer one") {
+		if code := standby.WaitExit(); code == 0 || !strings.Contains(standby.Log(), "install a newer version") {
 			t.Errorf("the older program ended with exit code %d:\n%s", code, standby.Log())
 		}
 		run(standby, newer)

@@ -88,7 +88,7 @@ func TestSetParameters(t *testing.T) {
 		{[]string{"-p", "work_mem=1MB", "--workers", "--group", "1"}, "choose one of"},
 		{[]string{"-p", "work_mem=1MB", "--node", "nobody"}, "there is no node nobody"},
 		{[]string{"ttl=6s", "--workers"}, "apply only to PostgreSQL parameters"},
-		{[]string{"--drop-hba", "host x"}, "no line"},
+		{[]string{"--drop-hba", "host x"}, "does not exist"},
 	} {
 		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, c.args...)...); got.Code == 0 || !strings.Contains(got.Err, c.want) || f.Leader.State.Cluster.Parameters.Revision != 1 {
 			t.Errorf("%v: %+v", c.args, got)
@@ -113,7 +113,7 @@ func TestParametersSilentNode(t *testing.T) {
 		return judge(n, p)
 	}
 	args := []string{"config", "set", "-p", "work_mem=1MB"}
-	if got := clitest.Invoke(t, f, "", args...); got.Code == 0 || !strings.Contains(got.Err, "--force goes on without them: ask coord-2") || len(f.Submitted) != 0 {
+	if got := clitest.Invoke(t, f, "", args...); got.Code == 0 || !strings.Contains(got.Err, "(--force skips them): ask coord-2") || len(f.Submitted) != 0 {
 		t.Errorf("%+v", got)
 	}
 	if got := clitest.Invoke(t, f, "", append(args, "--force", "--add-hba", "host app app 10.0.0.0/8 md5")...); got.Code != 0 || !strings.Contains(got.Out, "not yet applied on coord-2") {

@@ -25,7 +25,7 @@ func TestTryParameters(t *testing.T) {
 		{[]string{"config", "try", "--node", "coord-2"}, "or --end"},
 		{append(args, "--end"), "or --end"},
 		{append(args, "--for", "0s"), "must be positive"},
-		{[]string{"config", "try", "-p", "max_connections=null", "--node", "coord-2"}, "no value is left"},
+		{[]string{"config", "try", "-p", "max_connections=null", "--node", "coord-2"}, "no parameters left"},
 		{[]string{"config", "try", "-p", "work_mem=1MB", "--node", "coord-1"}, "is the primary of group 0"},
 		{[]string{"config", "try", "-p", "wrk_mem=1MB", "--node", "coord-2"}, "no such parameter"},
 	} {

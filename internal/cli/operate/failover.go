@@ -15,20 +15,19 @@ import (
 
 func failoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "failover", Usage: "give a group another primary",
-		Description: "Takes the lease from the present primary, if there is one, and elects another that has every " +
-			"acknowledged commit. Clients see a short break.\n" +
-			"--trust is for a group whose synchronous set is unknown after 'matriarch recover': the candidate's " +
-			"data counts, whatever others have.\n" +
-			"--accept-data-loss is for a candidate that lacks acknowledged commits, when the nodes that have them " +
-			"are gone: it says how many bytes are given up.\n" +
-			"Example:\n   matriarch failover --group 1 --candidate work1-2",
+		Name: "failover", Usage: "promote a standby without waiting for the primary to shut down",
+		Description: "Revokes the lease of the current primary, if there is one, and promotes a standby that has " +
+			"every acknowledged commit. Clients see a short outage.\n--trust is for use after 'matriarch recover', " +
+			"when the synchronous standbys are unknown: the candidate's data is kept, even if other nodes have " +
+			"more.\n--accept-data-loss promotes a candidate that is missing acknowledged commits, when the nodes " +
+			"that have them are lost. The prompt estimates how many bytes are lost.\nExample:\n   matriarch failover " +
+			"--group 1 --candidate work1-2",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
-			cmdutil.StringFlag("candidate", "the `NODE` that becomes primary; without: the best standby"),
+			cmdutil.StringFlag("candidate", "the `NODE` to promote (default: the best standby)"),
 			cmdutil.BoolFlag("trust", "accept the candidate's data as authoritative"),
-			cmdutil.BoolFlag("accept-data-loss", "the candidate wins even if it lacks acknowledged commits"),
-			cmdutil.DurationFlag("wait", "how long to follow what happens", time.Minute),
+			cmdutil.BoolFlag("accept-data-loss", "promote the candidate even if it is missing acknowledged commits"),
+			cmdutil.DurationFlag("wait", "how long to wait for the result", time.Minute),
 		},
 		Before: func(c *cli.Context) error {
 			return f.PrefixError(readFailoverFlags(c, fsm.NodeID(c.String("candidate"))).Validate())
@@ -77,11 +76,11 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) e
 func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	text := "Clients can write again as soon as the new primary has replayed its WAL."
 	if g.HasHolder() {
-		text = fmt.Sprintf("Open transactions end with an error. Clients wait about 2 s, or up to %s more if %s does "+
-			"not answer.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
+		text = fmt.Sprintf("Open transactions will be aborted. Clients wait about 2s, or up to %s longer if %s is "+
+			"unreachable.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
 	}
 	if op.Trust {
-		text += fmt.Sprintf(" Commits that %s does not have are given up.", st.State.Name(op.To))
+		text += fmt.Sprintf(" Commits that %s does not have will be lost.", st.State.Name(op.To))
 	}
 	if op.AcceptLoss {
 		text += " " + describeDataLoss(st.State, g, op.To)
@@ -102,17 +101,18 @@ func describeDataLoss(s *fsm.State, g fsm.Group, candidateID fsm.NodeID) string 
 	}
 	switch ahead, have := reportedLSN(most.Report), reportedLSN(c.Report); {
 	case have == 0 || ahead == 0:
-		return fmt.Sprintf("How much %s lacks is not known: every commit that it does not have is lost.", c.Name)
+		return fmt.Sprintf("The WAL position of %s or of the other nodes is unknown: every commit that it does not "+
+			"have will be lost.", c.Name)
 	case most.Report.Timeline != c.Report.Timeline:
 		return fmt.Sprintf("%s is on timeline %d at %s and %s on timeline %d at %s: everything since they diverged "+
-			"is lost, %d bytes or more.", c.Name, c.Report.Timeline, have, most.Name, most.Report.Timeline, ahead,
+			"will be lost, %d bytes or more.", c.Name, c.Report.Timeline, have, most.Name, most.Report.Timeline, ahead,
 			max(int64(ahead)-int64(have), 0))
 	case ahead > have:
-		return fmt.Sprintf("By the last reports %s lacks %d bytes that %s has: commits in them are LOST, though "+
-			"acknowledged, as are later ones that were not reported.", c.Name, ahead-have, most.Name)
+		return fmt.Sprintf("By the last reports, %s is missing %d bytes of WAL that %s has. The acknowledged commits "+
+			"in that WAL will be LOST, and so will any later ones.", c.Name, ahead-have, most.Name)
 	}
-	return fmt.Sprintf("By the last reports %s lacks 0 bytes; commits after them that it does not have are LOST, "+
-		"though acknowledged.", c.Name)
+	return fmt.Sprintf("By the last reports, %s is missing 0 bytes of WAL, but later acknowledged commits that it "+
+		"does not have will be LOST.", c.Name)
 }
 
 func reportedLSN(r fsm.Report) fsm.LSN { return max(r.Receive, r.Replay) }
@@ -132,15 +132,16 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResul
 		v.From = s.Name(before.Lease.Holder)
 	}
 	err := f.Print(v, func(w tty.Stream) {
-		fmt.Fprintf(w, "group %d: %s is primary, epoch %s, timeline %d, after %d ms", v.Group, v.Primary, v.Epoch,
-			v.Timeline, v.TookMS)
+		fmt.Fprintf(w, "%s%s is now the primary (epoch %s, timeline %d); the failover took %d ms",
+			s.Label(g.ID).Expand("{group: }"), v.Primary, v.Epoch, v.Timeline, v.TookMS)
 		if v.From != "" {
-			fmt.Fprintf(w, "; it was %s", v.From)
+			fmt.Fprintf(w, "; the previous primary was %s", v.From)
 		}
 		fmt.Fprintln(w)
 	})
 	if err == nil && res.PrimaryAfter == ops.SamePrimary {
-		return fmt.Errorf("%s was elected again: see 'matriarch explain --group %d'", v.Primary, g.ID)
+		return s.Label(g.ID).Errorf("the previous primary %s was elected again: see 'matriarch explain{ --group}'",
+			v.Primary)
 	}
 	return err
 }

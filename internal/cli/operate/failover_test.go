@@ -73,7 +73,7 @@ func TestFailoverGivenUp(t *testing.T) {
 		viewtest.ChangeGroup(st, 1, func(g *fsm.Group) { g.Op, g.LastOp = nil, &op })
 	})
 	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "failover was given up: work1-1 lacks commits") {
+	if got.Code != 1 || !strings.Contains(got.Err, "failover was aborted: work1-1 lacks commits") {
 		t.Error(got)
 	}
 }
@@ -85,7 +85,7 @@ func TestFailoverTakesTooLong(t *testing.T) {
 		st.State.Groups[1] = g
 	})
 	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--yes", "--wait", "250ms")
-	if got.Code != 1 || !strings.Contains(got.Err, "still asked for: work1-2 holds epoch 1.2") {
+	if got.Code != 1 || !strings.Contains(got.Err, "still pending: work1-2 holds epoch 1.2") {
 		t.Error(got)
 	}
 }
@@ -131,7 +131,7 @@ func TestFailoverSaysWhatIsLost(t *testing.T) {
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report.Receive, n.Report.Replay = 1000, 900 })
 	f.EditNode(viewtest.Work2, func(n *fsm.Node) { n.Report.Receive, n.Report.Replay = 1500, 1500 })
 	got := clitest.Invoke(t, f, "no\n", "failover", "--group", "1", "--candidate", "work1-1", "--accept-data-loss")
-	if got.Code == 0 || len(f.Submitted) != 0 || !strings.Contains(got.Out+got.Err, "work1-1 lacks 500 bytes that work1-2 has") {
+	if got.Code == 0 || len(f.Submitted) != 0 || !strings.Contains(got.Out+got.Err, "work1-1 is missing 500 bytes of WAL that work1-2 has") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
 	for _, args := range [][]string{{"--accept-data-loss"}, {"--accept-data-loss", "--trust", "--candidate", "work1-1"}} {
@@ -147,10 +147,10 @@ func TestLossText(t *testing.T) {
 		candidate, other fsm.Report
 		want             string
 	}{
-		"behind":           {at(2, 100), at(2, 160), "lacks 60 bytes"},
-		"level":            {at(2, 100), at(2, 100), "lacks 0 bytes"},
+		"behind":           {at(2, 100), at(2, 160), "missing 60 bytes"},
+		"level":            {at(2, 100), at(2, 100), "missing 0 bytes"},
 		"another timeline": {at(2, 100), at(3, 160), "60 bytes or more"},
-		"nothing reported": {at(0, 0), at(2, 160), "is not known"},
+		"nothing reported": {at(0, 0), at(2, 160), "is unknown"},
 	} {
 		s := fsm.NewState()
 		s.Nodes["b"], s.Nodes["c"] = fsm.Node{ID: "b", Name: "b", Report: tc.other}, fsm.Node{ID: "c", Name: "c", Report: tc.candidate}
@@ -163,7 +163,16 @@ func TestLossText(t *testing.T) {
 func TestFailoverToADeadNode(t *testing.T) {
 	f := clitest.NewFake()
 	f.Leader.SinceKeepalive[viewtest.Work1] = time.Minute
-	if got := clitest.Invoke(t, f, "", "failover", "--yes", "--group", "1", "--candidate", "work1-1"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "work1-1 does not answer") {
+	if got := clitest.Invoke(t, f, "", "failover", "--yes", "--group", "1", "--candidate", "work1-1"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "work1-1 is unreachable") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
+	}
+}
+
+func TestFailoverRefusesCandidateWithoutData(t *testing.T) {
+	f := clitest.NewFake()
+	f.Nodes[viewtest.Work1].Self.NeedsClone = true
+	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--accept-data-loss", "--yes")
+	if got.Code != 1 || !strings.Contains(got.Err, "no complete data directory") || len(f.Submitted) > 0 {
+		t.Errorf("%+v, submitted %v", got, f.Submitted)
 	}
 }

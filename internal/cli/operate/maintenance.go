@@ -3,6 +3,7 @@ package operate
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -17,44 +18,44 @@ import (
 )
 
 func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
-	wait := cmdutil.DurationFlag("wait", "how long to wait for the group's nodes", 30*time.Second)
+	wait := cmdutil.DurationFlag("wait", "how long to wait for the nodes", 30*time.Second)
 	return &cli.Command{
-		Name: "maintenance", Usage: "work on PostgreSQL by hand while Matriarch leaves it alone",
-		Description: "Between begin and end PostgreSQL may be stopped, started and restarted by hand, agents " +
-			"restarted and upgraded, and the majority lost: Matriarch stops, starts, promotes and\n" +
-			"clones nothing in the group, and no other node becomes primary. To keep only the primary where it is, " +
-			"and everything else managed: matriarch config set --group N automatic_failover=false\n" +
-			"Example:\n   matriarch maintenance begin --group 1 --for 2h\n   matriarch maintenance end --group 1",
+		Name: "maintenance", Usage: "start or end maintenance mode, in which Matriarch does not manage PostgreSQL",
+		Description: "In maintenance mode, Matriarch does not stop, start, promote or clone any server, and there is " +
+			"no failover. You may stop and start PostgreSQL manually, restart and upgrade agents, and lose the Raft " +
+			"majority.\nTo disable only failover, run: matriarch config set automatic_failover=false\nExample:\n   " +
+			"matriarch maintenance begin --group 1 --for 2h\n   matriarch maintenance end --group 1",
 		Subcommands: []*cli.Command{
 			{
-				Name: "begin", Usage: "leave the PostgreSQL servers of a group alone",
+				Name: "begin", Usage: "start maintenance mode: stop managing the PostgreSQL servers",
 				Description: "Returns when the primary's node has stopped managing its PostgreSQL.\nExample:\n" +
 					"   matriarch maintenance begin --group 1 --for 2h",
 				Flags: []cli.Flag{
 					cmdutil.GroupFlag("the group"), wait,
 					cmdutil.DurationFlag("for",
-						"after this `TIME` an alert reports the maintenance as "+
-							"overdue; it ends by 'maintenance end' only", 4*time.Hour),
+						"raise an alert if maintenance mode lasts longer than this `TIME`; only 'maintenance end' "+
+							"ends it", 4*time.Hour),
 				},
 				Action: groupAction(f, beginMaintenance),
 			},
 			{
-				Name: "end", Usage: "manage the PostgreSQL servers of a group again",
-				Description: "Shows each server's role first. A running primary stays primary; stopped servers are " +
-					"started.\nExample:\n   matriarch maintenance end --group 1\n" +
-					"   matriarch maintenance end --group 1 --primary work1-2",
+				Name: "end", Usage: "end maintenance mode: manage the PostgreSQL servers again",
+				Description: "Shows each server's role first. A running primary stays primary, and stopped servers " +
+					"are started. If the primary is stopped, a standby may be promoted in its place: to prevent " +
+					"that, start the primary first.\nExample:\n   matriarch maintenance end --group 1\n   matriarch " +
+					"maintenance end --group 1 --primary work1-2",
 				Flags: []cli.Flag{
 					cmdutil.GroupFlag("the group"), wait,
 					cmdutil.BoolFlag("accept-data-loss",
-						"also if another server has, or may have, commits that the next primary does not have"),
+						"continue even if another server may have commits that the next primary does not have"),
 					cmdutil.StringFlag("primary",
-						"the `NODE` whose data to keep, if another server was "+
-							"promoted by hand or the primary's host is lost"),
+						"the `NODE` whose data to keep, if another server was promoted manually or the primary's "+
+							"host is lost"),
 				},
 				Action: groupAction(f, endMaintenance),
 			},
 			{
-				Name: "status", Usage: "show the groups under maintenance, and what runs there",
+				Name: "status", Usage: "show whether maintenance mode is on, and which servers are running",
 				Description: "Example:\n   matriarch maintenance status",
 				Action:      f.ClusterAction(showMaintenance),
 			},
@@ -68,17 +69,17 @@ func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.
 	if err != nil {
 		return err
 	}
-	question := fmt.Sprintf("Group %d: Matriarch leaves PostgreSQL alone until "+
-		"'matriarch maintenance end --group %[1]d'. If %s fails meanwhile, no other node takes over.",
-		g.ID, cmp.Or(plan.Holder.Name, "the primary"))
+	question := st.State.Label(g.ID).Sprintf("{Group: }Matriarch will not manage PostgreSQL until you run 'matriarch "+
+		"maintenance end{ --group}'. If %s fails in that time, there is no failover.",
+		cmp.Or(plan.Holder.Name, "the primary"))
 	if err = f.ConfirmSubmit(c.Context, question, plan.MaintenanceSet); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {
 		return err
 	}
-	return f.Done("group %d is under maintenance: PostgreSQL on %s and its standbys is left alone; "+
-		"end it with 'matriarch maintenance end --group %[1]d'", g.ID, plan.Holder.Name)
+	return f.Done("%s", st.State.Label(g.ID).Sprintf("{group} is in maintenance mode: PostgreSQL on %s and its "+
+		"standbys is not managed until you run 'matriarch maintenance end{ --group}'", plan.Holder.Name))
 }
 
 func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
@@ -96,26 +97,34 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Gr
 	if plan.Primary != "" {
 		f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	}
-	if err = f.ConfirmSubmit(c.Context, endQuestion(plan), plan.MaintenanceSet); err == nil {
+	if err = f.ConfirmSubmit(c.Context, endQuestion(st.State.Label(g.ID), plan), plan.MaintenanceSet); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {
 		return err
 	}
-	return f.Done("the maintenance of group %d is over: %s is its primary", g.ID, plan.Holder.Name)
+	return f.Done("maintenance mode%s has ended: %s is the primary",
+		st.State.Label(g.ID).Expand("{ of group}"), plan.Holder.Name)
 }
 
-func endQuestion(plan *ops.MaintenancePlan) string {
-	text := fmt.Sprintf("Group %d:\n%s\n%s is the primary from now on.", plan.Group, plan.Servers, plan.Holder.Name)
+func endQuestion(group fsm.GroupLabel, plan *ops.MaintenancePlan) string {
+	isStoppedPrimary := func(s ops.Server) bool { return s.Primary && s.State == ops.ServerStopped }
+	if plan.Primary == "" && slices.ContainsFunc(plan.Servers, isStoppedPrimary) {
+		return group.Sprintf("Servers{ of group}:\n%s\nPostgreSQL is stopped on the primary %s, so a standby may be "+
+			"promoted in its place. To keep %[2]s as the primary, start it first. Stopped servers will be started.",
+			plan.Servers, plan.Holder.Name)
+	}
+	text := group.Sprintf("Servers{ of group}:\n%s\n%s will be the primary.", plan.Servers, plan.Holder.Name)
 	if plan.Primary == "" {
-		return text + " Servers that are stopped are started."
+		return text + " Stopped servers will be started."
 	}
 	for _, s := range plan.Servers {
 		if s.Primary && s.State == ops.ServerUnreachable {
-			text += fmt.Sprintf(" %s does not answer: make sure that its PostgreSQL is stopped.", s.Node)
+			text += fmt.Sprintf(" %s is unreachable: make sure that its PostgreSQL is stopped.", s.Node)
 		}
 	}
-	return text + " Writes that exist only on the other servers are set aside there."
+	return text + " Writes that exist only on the other servers will be removed from the database, and set aside in " +
+		"a directory on those hosts."
 }
 
 // maintenanceView describes a group that is under maintenance.
@@ -138,11 +147,11 @@ func showMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	return f.Print(views, func(w tty.Stream) {
 		if len(views) == 0 {
-			fmt.Fprintln(w, "no group is under maintenance")
+			fmt.Fprintln(w, "maintenance mode is off")
 		}
 		for _, m := range views {
-			w.Linef("group %d is under maintenance since %s, begun by %s, until %s\n%s",
-				m.Group, render.Time(m.Since), m.By, render.Time(m.Until), m.Servers)
+			w.Linef("%s is in maintenance mode since %s, started by %s, expected to end by %s\n%s",
+				st.State.Label(m.Group).Expand("{group}"), render.Time(m.Since), m.By, render.Time(m.Until), m.Servers)
 		}
 	})
 }

@@ -29,10 +29,10 @@ func groupAction(
 	})
 }
 
-// cancelOperation cancels the group's scheduled or running switchover or restart. It implements the flag --cancel of
-// both commands.
-func cancelOperation(c *cli.Context, f *cmdutil.Factory, g fsm.Group) error {
-	op, drop, err := f.Ops.PlanCancel(g)
+// cancelOperation cancels the group's scheduled or running operation of the kind that the command is named after. It
+// implements the flag --cancel of switchover and restart.
+func cancelOperation(c *cli.Context, f *cmdutil.Factory, s *fsm.State, g fsm.Group) error {
+	op, drop, err := f.Ops.PlanCancel(g, fsm.OperationKind(c.Command.Name))
 	if err == nil {
 		err = f.StopIfDryRun(c.Context, fmt.Sprintf("The %s is cancelled.", op.Kind), drop)
 	}
@@ -42,11 +42,14 @@ func cancelOperation(c *cli.Context, f *cmdutil.Factory, g fsm.Group) error {
 	if err != nil {
 		return err
 	}
-	return f.Done("the %s of group %d is cancelled", op.Kind, g.ID)
+	return f.Done("cancelled the %s%s", op.Kind, s.Label(g.ID).Expand("{ of group}"))
 }
 
 // operationPrinter prints the progress of a switchover or of a primary's restart.
-type operationPrinter struct{ f *cmdutil.Factory }
+type operationPrinter struct {
+	f     *cmdutil.Factory
+	state *fsm.State
+}
 
 func (p operationPrinter) printStep(step fsm.Step) {
 	if p.f.IsTable() {
@@ -64,13 +67,14 @@ func (p operationPrinter) printOperation(g fsm.GroupID, op fsm.Operation) {
 		_ = p.f.Print(worded, func(w tty.Stream) { fmt.Fprintln(w, view.EndingText(op.Ending)) })
 		return
 	}
-	_ = p.f.Done("%s of group %d planned for %s; 'matriarch list' shows it, "+
-		"'matriarch %[1]s --group %[2]d --cancel' drops it", op.Kind, g, render.Time(op.Due))
+	group := p.state.Label(g)
+	_ = p.f.Done("%s%s scheduled for %s; 'matriarch list' shows it, and 'matriarch %[1]s%[4]s --cancel' cancels it",
+		op.Kind, group.Expand("{ of group}"), render.Time(op.Due), group.Expand("{ --group}"))
 }
 
 // describePrimaryChange names the old and the new primary, with the new primary's lag.
 func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {
-	text := fmt.Sprintf("Group %d: %s -> %s", g.ID,
+	text := st.State.Label(g.ID).Sprintf("Primary{ of group}: %s -> %s",
 		nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, candidateID, "the best standby"))
 	for _, m := range view.Members(st) {
 		if lag := render.GreaterLag(m); m.ID == candidateID && lag != nil {
@@ -83,9 +87,9 @@ func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) 
 // describeClientPause explains to the operator how a switchover or a primary's restart affects clients. It estimates
 // how long clients wait from the group's last operation of the same kind.
 func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, force bool) string {
-	text := "Clients usually wait less than 1 s"
+	text := "Writes usually pause for less than 1s"
 	if kind == fsm.Restart {
-		text = "Clients wait while a primary restarts, usually about 1 s"
+		text = "Writes pause while a primary restarts, usually for about 1s"
 	}
 	var ms int64
 	for _, c := range view.ChangesOf(s, g.ID) {
@@ -97,16 +101,17 @@ func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, forc
 		ms = max(ms, last.PausedMS)
 	}
 	if ms > 0 {
-		text = fmt.Sprintf("Clients wait about %.2f s, as in the last %s of group %d", float64(ms)/1000, kind, g.ID)
+		text = s.Label(g.ID).Sprintf("Writes paused for about %.2fs in the last %s{ of group}", float64(ms)/1000, kind)
 	}
-	text += "; sessions on the primary end."
+	text += ". Sessions on the primary are terminated and must reconnect; new connections wait if they use " +
+		"Matriarch's proxy, and fail otherwise."
 	if limit := s.Cluster.Settings.PauseLockTimeout; force {
-		text += " --force ends blocking transactions."
+		text += " --force terminates blocking transactions."
 	} else if s.Cluster.Settings.Citus && limit > 0 {
 		text += " Open transactions can add up to " + view.Span(limit) + "."
 	}
 	if g.Backups.Run != nil {
-		text += " The running backup ends, and Matriarch repeats it after a minute."
+		text += " The running backup is aborted, and Matriarch repeats it after a minute."
 	}
 	return text
 }
@@ -129,7 +134,7 @@ func parseSchedule(at string, now time.Time) (time.Time, error) {
 	}
 	if t, err := time.Parse(time.RFC3339, at); err == nil {
 		if !t.After(now) {
-			return t, fmt.Errorf("--at %s is in the past; it is %s", at, render.Time(now))
+			return t, fmt.Errorf("--at %s is in the past: the current time is %s", at, render.Time(now))
 		}
 		return t.UTC(), nil
 	}

@@ -16,9 +16,9 @@ import (
 func reloadCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "reload", Usage: "reload the nodes' configuration files", ArgsUsage: "[NODE ...]",
-		Description: "One after the other; without a name all of them. PostgreSQL runs on; " +
-			"clients of that node's proxy have to connect again. A file that 'config validate' refuses changes " +
-			"nothing.\nExample:\n   matriarch reload work1-1",
+		Description: "Reloads the named nodes, or all nodes, one at a time. PostgreSQL keeps running, but clients of " +
+			"the node's proxy must reconnect. A file that fails 'config validate' is not applied.\nExample:\n   " +
+			"matriarch reload work1-1",
 		Action: f.ClusterAction(reloadNodes),
 	}
 }

@@ -14,9 +14,9 @@ import (
 
 func leaveCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "leave", Usage: "take this node out of the cluster permanently",
-		Description: "The node stops PostgreSQL and itself; its data directory stays as it is. A primary is " +
-			"refused: fail over first.\nExample:\n   matriarch leave",
+		Name: "leave", Usage: "remove this node from the cluster permanently",
+		Description: "Stops PostgreSQL and the agent on this node, and keeps the data directory. A primary cannot " +
+			"leave: switch over first.\nExample:\n   matriarch leave",
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(leave),
 	}
@@ -24,11 +24,10 @@ func leaveCommand(f *cmdutil.Factory) *cli.Command {
 
 func removeCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "remove", Usage: "take a node out of the cluster permanently", ArgsUsage: "NODE",
-		Description: "For a node that will not come back, or that should go. Its identity can never be used again; " +
-			"the host may join again with an empty state\n" +
-			"directory. A primary is refused: fail over first. The last node of a group goes only after 'matriarch " +
-			"citus remove-group'.\nExample:\n   matriarch remove work1-2",
+		Name: "remove", Usage: "remove a node from the cluster permanently", ArgsUsage: "NODE",
+		Description: "The node's identity can never be used again, but its host may join again with an empty state " +
+			"directory.\nA primary cannot be removed: switch over first. To remove the last node of a Citus group, " +
+			"first run 'matriarch citus remove-group'.\nExample:\n   matriarch remove work1-2",
 		Action: func(c *cli.Context) error { return removeNode(c.Context, f, c.Args().First()) },
 	}
 }
@@ -39,7 +38,7 @@ func leave(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	self := f.Client.Self().NodeID
 	if self == "" {
-		return cmdutil.Usagef("this machine is not a node: 'matriarch remove NODE' takes another one out")
+		return cmdutil.Usagef("this host is not a node of the cluster: use 'matriarch remove NODE' to remove a node")
 	}
 	return removeNode(c.Context, f, string(self))
 }
@@ -61,22 +60,23 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 			return err
 		}
 		if n.IsArbiter() {
-			return f.Done("%s is removed", n.Name)
+			return f.Done("removed node %s", n.Name)
 		}
-		return f.Done("%s is removed; its data directory is untouched", n.Name)
+		return f.Done("removed node %s; its data directory is untouched", n.Name)
 	})
 }
 
 func removalQuestion(s *fsm.State, n fsm.Node) string {
-	kind, effect := fmt.Sprintf("group %d", n.Group), ""
+	kind, effect := s.Label(n.Group).Expand("a database node{ of group}"), ""
 	if n.IsArbiter() {
 		kind = "an arbiter"
 		if left := s.Servers(); len(left) == 2 {
-			effect = fmt.Sprintf(" Then one of %s and %s has the only vote: when that host is lost, the other "+
-				"stops, too.", left[0].Name, left[1].Name)
+			effect = fmt.Sprintf(" Afterwards, only one of %s and %s is a Raft voter: if that host is lost, the "+
+				"other stops too.", left[0].Name, left[1].Name)
 		}
 	} else if s.Groups[n.Group].Retired && len(s.Members(n.Group)) == 1 {
 		effect = fmt.Sprintf(" It is the last node of group %d.", n.Group)
 	}
-	return fmt.Sprintf("%s (%s, %s) leaves cluster %s permanently.%s", n.Name, kind, n.Peer, s.Cluster.ID, effect)
+	return fmt.Sprintf("Node %s (%s, %s) will be removed from cluster %s permanently.%s",
+		n.Name, kind, n.Peer, s.Cluster.ID, effect)
 }

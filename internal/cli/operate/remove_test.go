@@ -24,7 +24,7 @@ func TestRemoveAsksAndDrains(t *testing.T) {
 		return fsm.Result{OK: true}, nil
 	}
 	got := clitest.Invoke(t, f, "coord-2\n", "remove", "coord-2")
-	if got.Code != 0 || !strings.Contains(got.Out, "coord-2 is removed") {
+	if got.Code != 0 || !strings.Contains(got.Out, "removed node coord-2") {
 		t.Fatal(got)
 	}
 	if len(f.Submitted) != 2 || !clitest.Is[fsm.NodePut](f.Submitted[0]) || !clitest.Is[fsm.NodeRemove](f.Submitted[1]) || f.Submitted[1].(fsm.NodeRemove).Node != viewtest.Coord2 {
@@ -80,7 +80,7 @@ func TestRemoveLeavesAMajority(t *testing.T) {
 	f := clitest.NewFake()
 	f.Leader.Raft.Suffrage = map[fsm.NodeID]string{viewtest.Coord1: "voter", viewtest.Coord2: "voter", viewtest.Work1: "voter"}
 	f.Leader.SinceKeepalive[viewtest.Work1] = time.Minute
-	if got := clitest.Invoke(t, f, "", "remove", "--yes", "coord-2"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "first bring back work1-1") {
+	if got := clitest.Invoke(t, f, "", "remove", "--yes", "coord-2"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "first start work1-1") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
 }

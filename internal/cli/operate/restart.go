@@ -18,31 +18,32 @@ import (
 
 func restartCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "restart", Usage: "restart PostgreSQL; sessions on a restarted server end",
-		Description: "Standbys restart one by one, each only after the one before streams again; then the primary, " +
-			"while clients wait as in a switchover.\n" +
-			"Example:\n   matriarch restart --group 1\n   matriarch restart --group 1 --node work1-2\n" +
-			"   matriarch restart --all --pending\n   matriarch restart --group 1 --role primary --at 03:00",
+		Name: "restart", Usage: "restart PostgreSQL, which terminates its sessions",
+		Description: "Standbys restart one at a time, each after the previous one is streaming again. Then the " +
+			"primary restarts, and writes pause as in a switchover.\nExample:\n   matriarch restart --group 1\n   " +
+			"matriarch restart --group 1 --node work1-2\n   matriarch restart --all --pending\n   matriarch restart " +
+			"--group 1 --role primary --at 03:00",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
-			cmdutil.StringFlag("node", "only this `NODE`"),
-			cmdutil.BoolFlag("all", "the whole cluster, standbys first"),
-			cmdutil.BoolFlag("pending", "only where a setting waits for a restart"),
-			cmdutil.StringFlag("role", "only servers that are `primary` or standby"),
+			cmdutil.StringFlag("node", "restart only this `NODE`"),
+			cmdutil.BoolFlag("all", "restart the whole cluster, standbys first"),
+			cmdutil.BoolFlag("pending", "restart only servers with a parameter change that is pending a restart"),
+			cmdutil.StringFlag("role", "restart only servers with this `ROLE`: primary or standby"),
 			cmdutil.StringFlag("older-than",
-				"only servers that run a `VERSION` of PostgreSQL before this one, as after an upgrade of its package"),
+				"restart only servers that run a PostgreSQL older than this `VERSION`, as after a package upgrade"),
 			cmdutil.StringFlag("at",
 				"restart the primary at this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"),
-			cmdutil.BoolFlag("cancel", "drop a restart that is planned"),
-			cmdutil.BoolFlag("force", "end blocking transactions, and continue although another server did not start"),
-			cmdutil.DurationFlag("wait", "how long one server may take", 3*time.Minute),
+			cmdutil.BoolFlag("cancel", "cancel a scheduled restart"),
+			cmdutil.BoolFlag("force", "terminate blocking transactions, and continue even if another server failed "+
+				"to start"),
+			cmdutil.DurationFlag("wait", "how long to wait for each server", 3*time.Minute),
 		},
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {
 				return cmdutil.Usagef("to restart one node use --node %s", c.Args().First())
 			}
 			if c.Bool("all") && (c.IsSet("group") || c.IsSet("node")) {
-				return cmdutil.Usagef("--all means every group: leave --group and --node out")
+				return cmdutil.Usagef("--all cannot be combined with --group or --node")
 			}
 			return nil
 		},
@@ -56,7 +57,7 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if err != nil {
 			return err
 		}
-		return cancelOperation(c, f, g)
+		return cancelOperation(c, f, st.State, g)
 	}
 	o, err := parseRestart(c, f, st)
 	if err != nil {
@@ -65,14 +66,15 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	plan, err := f.Ops.PlanRestart(c.Context, st.State, o)
 	switch {
 	case errors.Is(err, ops.ErrStandbyScheduled):
-		return cmdutil.Usagef("--at is for primaries, whose clients wait: restart the standbys now (--role standby), "+
-			"and then --role primary --at %s", c.String("at"))
+		return cmdutil.Usagef("--at applies only to primaries: restart the standbys now with --role standby, then "+
+			"use --role primary --at %s", c.String("at"))
 	case err != nil:
 		return err
 	case len(plan.Servers) == 0:
 		return f.Done("nothing to restart")
 	}
-	when, effect := "", "Sessions on a standby end. Commits wait while no other synchronous standby runs."
+	when, effect := "", "Sessions on a standby are terminated. Commits wait while no other synchronous standby is "+
+		"running."
 	if !o.At.IsZero() {
 		when = ", at " + render.Time(o.At)
 	}
@@ -82,7 +84,7 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 	}
 	order := strings.Join(plan.ServerNames(), ", then ")
-	if err := f.Ops.Confirm(fmt.Sprintf("PostgreSQL restarts on %s%s.\n%s", order, when, effect)); err != nil {
+	if err := f.Ops.Confirm(fmt.Sprintf("PostgreSQL will restart on %s%s.\n%s", order, when, effect)); err != nil {
 		return err
 	}
 	return plan.Run(f.CancelOnInterrupt(c.Context))
@@ -91,18 +93,19 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.RestartOptions, error) {
 	role, group := c.String("role"), cmdutil.Group(c)
 	n, err := cmdutil.FindOptionalServer(st.State, c.String("node"))
+	printer := operationPrinter{f, st.State}
 	o := ops.RestartOptions{
 		Groups: st.State.GroupIDs(), Node: n.ID, SkipPrimaries: role == "standby", SkipStandbys: role == "primary",
 		OnlyPending: c.Bool("pending"), Force: c.Bool("force"), Timeout: c.Duration("wait"),
-		OnStep: operationPrinter{f}.printStep, OnPrimary: operationPrinter{f}.printOperation, OnStandby: f.PrintRestart,
+		OnStep: printer.printStep, OnPrimary: printer.printOperation, OnStandby: f.PrintRestart,
 	}
 	switch {
 	case err != nil:
 		return o, err
 	case role != "" && !o.SkipPrimaries && !o.SkipStandbys:
-		return o, cmdutil.Usagef("--role %s: primary or standby", role)
+		return o, cmdutil.Usagef("invalid --role %s: use primary or standby", role)
 	case n.ID != "" && group != nil && n.Group != *group:
-		return o, fmt.Errorf("%s belongs to group %d", n.Name, n.Group)
+		return o, fmt.Errorf("node %s belongs to group %d", n.Name, n.Group)
 	case n.ID != "":
 		o.Groups = []fsm.GroupID{n.Group}
 	case !c.Bool("all"):
@@ -114,7 +117,7 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 	}
 	if v := c.String("older-than"); v != "" {
 		if o.OlderThan, err = pgconf.ParseVersion(v); err != nil {
-			return o, cmdutil.Usagef("--older-than %q is not a version: write for instance 15.18", v)
+			return o, cmdutil.Usagef("--older-than %q is not a PostgreSQL version, such as 15.18", v)
 		}
 	}
 	o.At, err = parseSchedule(c.String("at"), f.Now())

@@ -81,7 +81,7 @@ func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 		f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Replay, n.Report.Delay = 100, "1h" })
 		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 4999 })
 		got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
-		if got.Code != 1 || !strings.Contains(got.Err, "coord-3: it has not caught up") || len(f.Actions) > 0 {
+		if got.Code != 1 || !strings.Contains(got.Err, "coord-3 has not caught up") || len(f.Actions) > 0 {
 			t.Errorf("%+v, restarted %v", got, f.Actions)
 		}
 		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 5000 })
@@ -125,7 +125,7 @@ func TestRestartEndsWithFormerValues(t *testing.T) {
 	f.OnRestart = func(n fsm.Node) {
 		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("huge_pages")) })
 	}
-	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0"); got.Code != 1 || !strings.Contains(got.Err, "runs again, but PostgreSQL failed to start with huge_pages") || len(f.Actions) != 1 || len(f.Submitted) > 0 {
+	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0"); got.Code != 1 || !strings.Contains(got.Err, "is running again, but PostgreSQL failed to start with huge_pages") || len(f.Actions) != 1 || len(f.Submitted) > 0 {
 		t.Errorf("%+v, restarted %v", got, f.Actions)
 	}
 	f.OnRestart = nil
@@ -180,7 +180,7 @@ func TestNoStandbyRestartsDuringASwitchover(t *testing.T) {
 	f.EditGroup(1, func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover} })
 	args := []string{"restart", "--yes", "--node", "work1-1"}
 	got := clitest.Invoke(t, f, "", args...)
-	if got.Code != 1 || !strings.Contains(got.Err, "a switchover of group 1 is under way") || len(f.Actions) > 0 {
+	if got.Code != 1 || !strings.Contains(got.Err, "a switchover of group 1 is in progress") || len(f.Actions) > 0 {
 		t.Errorf("%+v, restarted %v", got, f.Actions)
 	}
 	if got := clitest.Invoke(t, f, "", append(args, "--force")...); got.Code != 0 || len(f.Actions) != 1 {

@@ -21,33 +21,34 @@ import (
 
 func slotsCommand(f *cmdutil.Factory) *cli.Command {
 	group := &cli.IntFlag{
-		Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: 0, the coordinator",
+		Name: "group", Aliases: []string{"g"}, Usage: "the Citus `GROUP` of the slot (default: 0, the coordinator)",
 	}
 	owningGroup := &cli.IntFlag{
-		Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: the only one that has it",
+		Name: "group", Aliases: []string{"g"}, Usage: "the Citus `GROUP` of the slot (default: the only group that " +
+			"has the slot)",
 	}
 	return &cli.Command{
 		Name: "slots", Usage: "show and change replication slots that survive a failover",
-		Description: "A permanent slot is made on the current primary of its group and kept on the standbys. " +
-			"Slots of the members and of Citus are none of these; any other\n" +
-			"slot is left alone.\nExample:\n" +
-			"   matriarch slots add cdc --type logical --database app --plugin pgoutput\n   matriarch slots list",
+		Description: "A permanent slot is created on the primary and copied to the standbys. Matriarch manages the " +
+			"slots of standbys separately, and does not touch any other slot.\nExample:\n   matriarch slots add cdc " +
+			"--type logical --database app --plugin pgoutput\n   matriarch slots list",
 		Subcommands: []*cli.Command{
 			{
-				Name: "list", Usage: "show all slots of every primary and standby that answers",
+				Name: "list", Usage: "show the replication slots of all reachable servers",
 				Description: "Example:\n   matriarch slots list --output json",
 				Action:      f.ClusterAction(listSlots),
 				Flags:       []cli.Flag{cmdutil.GridFlag(slotHeader)},
 			},
 			{
-				Name: "add", Usage: "make a slot permanent", ArgsUsage: "NAME",
+				Name: "add", Usage: "create a permanent slot, or make an existing slot permanent", ArgsUsage: "NAME",
 				Description: "Example:\n   matriarch slots add archive --type physical --group 1",
 				Flags: []cli.Flag{
 					group,
 					&cli.StringFlag{Name: "type", Usage: "physical or logical", Value: string(fsm.Physical)},
 					cmdutil.StringFlag("database", "`DATABASE` of a logical slot"),
 					cmdutil.StringFlag("plugin", "output `PLUGIN` of a logical slot, for instance pgoutput"),
-					cmdutil.DurationFlag("wait", "how long to wait until it is there", 15*time.Second),
+					cmdutil.DurationFlag("wait", "how long to wait until the slot exists on the primary",
+						15*time.Second),
 				},
 				Action: f.Action(addSlot),
 			},
@@ -74,10 +75,18 @@ func addSlot(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.Connect(); err != nil {
 		return err
 	}
-	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
+	st, err := f.Client.Cluster(c.Context)
+	if err == nil {
+		err = f.Ops.AddSlot(c.Context, g, s, c.Duration("wait"))
+	}
+	if err != nil {
 		return f.PrefixError(err)
 	}
-	return f.Done("slot %s is permanent in group %d", s, g)
+	if p, _ := st.State.Primary(g); s.Type == fsm.Logical && p.Report.PGVersion < fsm.FailoverSlotsVersion {
+		f.Ops.Notifyf("before PostgreSQL 17, each standby restarts to copy a logical slot, at most once a minute: " +
+			"'matriarch slots list' shows which standbys have it")
+	}
+	return f.Done("slot %s is now permanent%s", s, st.State.Label(g).Expand("{ in group}"))
 }
 
 func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
@@ -91,7 +100,8 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err := f.StopIfDryRun(c.Context, effect, drop); err != nil {
 		return f.PrefixError(err)
 	}
-	return f.Apply(c.Context, drop, "slot %s of group %d is dropped once no client uses it", s.Name, id)
+	return f.Apply(c.Context, drop, "slot %s%s will be dropped once no client uses it",
+		s.Name, st.State.Label(id).Expand("{ of group}"))
 }
 
 // findSlot returns the permanent replication slot that the command's first argument names, and the slot's group.
@@ -108,10 +118,9 @@ func findSlot(c *cli.Context, s *fsm.State) (g fsm.GroupID, slot fsm.Slot, err e
 	}
 	switch {
 	case found > 1:
-		return g, slot, cmdutil.Usagef("%s is a slot of %d groups: say which with --group", name, found)
+		return g, slot, cmdutil.Usagef("slot %s exists in %d groups: choose one with --group", name, found)
 	case found == 0:
-		return g, slot, fmt.Errorf("slots %s: %s is not a permanent slot here: "+
-			"'matriarch slots list' shows which there are", c.Command.Name, name)
+		return g, slot, fmt.Errorf("permanent slot %s does not exist: see 'matriarch slots list'", name)
 	}
 	return g, slot, nil
 }
@@ -142,6 +151,8 @@ func newSlotRow(g fsm.Group, m view.Member, kind string, s decide.ObservedSlot) 
 type slotView struct {
 	Slots []slotRow `json:"slots"`
 	Notes []string  `json:"notes,omitempty"`
+
+	showsGroups bool
 }
 
 func listSlots(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
@@ -150,12 +161,12 @@ func listSlots(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 }
 
 func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView {
-	v := slotView{Slots: []slotRow{}}
+	v := slotView{Slots: []slotRow{}, showsGroups: st.State.ShowsGroups()}
 	for _, m := range view.Members(st) {
 		g := st.State.Groups[m.Group]
 		own, err := cl.StatusOf(ctx, st.State.Nodes[m.ID])
 		if err == nil && own.Self == nil {
-			err = errors.New("it has decided nothing yet")
+			err = errors.New("the agent is still starting")
 		}
 		if err != nil {
 			v.Notes = append(v.Notes, fmt.Sprintf("%s: %v", m.Name, err))
@@ -187,7 +198,10 @@ func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView
 	return v
 }
 
-var slotHeader = []string{"Group", "Member", "Slot", "Kind", "Type", "Database", "Plugin", "In use", "WAL", "Kept"}
+var slotHeader = []string{"Group", "Member", "Slot", "Kind", "Type", "Database", "Plugin", "In use", "WAL", "Retained"}
+
+// slotColumnMinWidths has the terminal width below which a column is hidden, so that each slot fits on one line.
+var slotColumnMinWidths = map[string]int{"Database": 130, "Plugin": 130, "Type": 110, "WAL": 95}
 
 func (v slotView) render(w tty.Stream) {
 	var rows [][]string
@@ -200,7 +214,14 @@ func (v slotView) render(w tty.Stream) {
 			render.YesNo(s.Active), s.WALStatus, progress.Size(s.Retained),
 		})
 	}
-	render.Grid(w, slotHeader, rows, "Group", "Kept")
+	columns := render.GridColumns(slotHeader, "Group", "Retained")
+	for i, c := range columns {
+		columns[i].MinWidth = slotColumnMinWidths[c.Header]
+	}
+	if !v.showsGroups && len(w.Columns) == 0 {
+		columns = columns[1:]
+	}
+	w.Grid("", columns.For(w).Table(rows...), "Group")
 	for _, n := range v.Notes {
 		fmt.Fprintf(w, "- %s\n", n)
 	}
@@ -209,14 +230,15 @@ func (v slotView) render(w tty.Stream) {
 func slotResetCommand(f *cmdutil.Factory, group cli.Flag) *cli.Command {
 	return &cli.Command{
 		Name: "reset", ArgsUsage: "NAME",
-		Usage: "create a lost or unsafe logical slot again; its consumer has to copy the data again",
+		Usage: "recreate a lost or unsafe logical slot; its consumer must then resynchronize its data",
 		Description: "Matriarch does not create a logical slot again by itself, because its consumer would silently " +
 			"miss changes.\nAn unsafe slot is dropped first, so stop its consumer. " +
 			"See 'matriarch runbook unsafe-slot'.\n" +
 			"Example:\n   matriarch slots reset cdc",
 		Flags: []cli.Flag{
 			group,
-			cmdutil.BoolFlag("keep", "only clear the report: the consumer of the unsafe slot was not ahead"),
+			cmdutil.BoolFlag("keep", "keep the unsafe slot and only clear the warning, if its consumer was not ahead "+
+				"of the new primary"),
 			cmdutil.DurationFlag("wait", "how long to wait for the new slot", 30*time.Second),
 		},
 		Action: f.ClusterAction(resetSlot),
@@ -232,15 +254,16 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if f.DryRun {
 		return f.PrefixError(dryRunSlotReset(c.Context, f, st.State, o))
 	}
+	ofGroup := st.State.Label(id).Expand("{ of group}")
 	switch err := ops.ResetSlot(c.Context, f.Ops, st.State, o); {
 	case err != nil:
 		return f.PrefixError(err)
 	case o.Keep:
-		return f.Done("slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
+		return f.Done("slot %s%s is kept, and is no longer reported as unsafe", s.Name, ofGroup)
 	case !s.IsUnsafe():
-		return f.Done("slot %s of group %d is made again where it is lost", s.Name, id)
+		return f.Done("slot %s%s will be recreated if it is missing or invalidated", s.Name, ofGroup)
 	}
-	return f.Done("slot %s of group %d was created again: now copy the consumer's data again", s.Name, id)
+	return f.Done("slot %s%s was recreated: now copy the consumer's data again", s.Name, ofGroup)
 }
 
 func dryRunSlotReset(ctx context.Context, f *cmdutil.Factory, s *fsm.State, o ops.SlotResetOptions) error {

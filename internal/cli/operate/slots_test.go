@@ -22,26 +22,26 @@ func TestSlotsChange(t *testing.T) {
 		{
 			"add archive --group 1",
 			fsm.SlotPut{Group: 1, Slot: fsm.Slot{Name: "archive", Type: fsm.Physical}},
-			"slot archive (physical) is permanent in group 1",
+			"slot archive (physical) is now permanent in group 1",
 		},
 		{
 			"add cdc --type logical --database app --plugin pgoutput",
 			fsm.SlotPut{Slot: logical},
-			"slot cdc (logical, database app, plugin pgoutput) is permanent in group 0",
+			"slot cdc (logical, database app, plugin pgoutput) is now permanent in group 0",
 		},
 		{"add cdc --type logical", nil, "needs a database and a plugin"},
-		{"add m_x", nil, "the members' own"},
+		{"add m_x", nil, "slots of standbys"},
 		{"add", nil, "NAME"},
 		{"drop archive --group 1", fsm.SlotDrop{Group: 1, Name: "archive"}, "dropped once no client uses it"},
 		{
 			"reset cdc", fsm.SlotPut{Slot: fsm.Slot{
 				Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput",
 				Created: true,
-			}, Reset: true}, "made again",
+			}, Reset: true}, "will be recreated",
 		},
-		{"drop archive", fsm.SlotDrop{Group: 1, Name: "archive"}, "slot archive of group 1 is dropped"},
-		{"drop archive --group 0", nil, "not a permanent slot here"},
-		{"reset other", nil, "not a permanent slot here"},
+		{"drop archive", fsm.SlotDrop{Group: 1, Name: "archive"}, "slot archive of group 1 will be dropped"},
+		{"drop archive --group 0", nil, "does not exist"},
+		{"reset other", nil, "does not exist"},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
 			f := clitest.NewFake()
@@ -78,7 +78,7 @@ func TestSlotIsWaitedFor(t *testing.T) {
 	})
 	got := clitest.Invoke(t, f, "", "slots", "add", "cdc", "--wait", "1ms")
 	if got.Code != 1 || !strings.Contains(got.Err,
-		"permanent in group 0, but not there yet: slot cdc: creation is waiting for open transactions") {
+		"does not exist on the primary yet: slot cdc: creation is waiting for open transactions") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -18,26 +18,28 @@ import (
 
 func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "switchover", Usage: "hand a group over to a standby; sessions on the old primary end",
-		Description: "Clients of the whole cluster wait for a moment, mostly less than a second, while the primary " +
-			"stops cleanly and the standby takes over. Nothing has\n" +
-			"changed when it is refused or gives up before the primary stops.\n" +
-			"Sessions on the old primary end (SQLSTATE 57P01) and must reconnect. In a worker's switchover, " +
-			"sessions on the coordinator only wait.\n" +
-			"Example:\n   matriarch switchover --group 1\n   matriarch switchover --group 1 --candidate work1-2 " +
-			"--at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
+		Name: "switchover", Usage: "shut down the primary cleanly and promote a standby",
+		Description: "Writes pause, usually for less than a second, while the primary shuts down cleanly and a " +
+			"standby is promoted. If the switchover is refused or aborted before the primary stops, nothing " +
+			"changes.\nSessions on the old primary are terminated (SQLSTATE 57P01) and must reconnect. With Citus, " +
+			"clients of the whole cluster wait; in a worker's switchover, sessions on the coordinator stay " +
+			"connected.\nExample:\n   matriarch switchover --group 1\n   matriarch switchover --group 1 --candidate " +
+			"work1-2 --at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
-			cmdutil.StringFlag("candidate", "the `NODE` that becomes primary; without: the best standby"),
+			cmdutil.StringFlag("candidate", "the `NODE` to promote (default: the best standby)"),
 			cmdutil.StringFlag("at",
-				"wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"),
-			cmdutil.BoolFlag("cancel", "cancel a planned switchover, or roll one back before its point of no return"),
+				"schedule the switchover for this `TIME`, such as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, "+
+					"local time)"),
+			cmdutil.BoolFlag("cancel", "cancel a scheduled switchover, or abort a running one before the primary "+
+				"stops"),
 			cmdutil.BoolFlag("dry-run", "show which standby would take over, or why none can, and change nothing"),
 			cmdutil.BoolFlag("force",
-				"end blocking transactions, and give up permanent slots that are not copied yet"),
+				"terminate blocking transactions, and continue even if permanent slots not yet copied to the "+
+					"candidate would be lost"),
 			cmdutil.DurationFlag("wait-moves",
-				"wait up to this `TIME` for shard moves to finish; with 0s, refuse while shards move", 0),
-			cmdutil.DurationFlag("wait", "how long to follow what happens", 3*time.Minute),
+				"wait up to this `TIME` for shard moves to finish (default: refuse while shards are moving)", 0),
+			cmdutil.DurationFlag("wait", "how long to wait for the result", 3*time.Minute),
 		},
 		Action: groupAction(f, switchover),
 	}
@@ -45,7 +47,7 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 
 func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
 	if c.Bool("cancel") {
-		return cancelOperation(c, f, g)
+		return cancelOperation(c, f, st.State, g)
 	}
 	to, err := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
 	if err != nil {
@@ -62,22 +64,31 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group)
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
+	if c.Bool("dry-run") && !o.At.IsZero() { // The leader checks a scheduled switchover only when it is due.
+		if err := f.Ops.CheckCommands(c.Context, st, plan.OperationPut); err != nil {
+			return fmt.Errorf("the switchover would be refused: %w", err)
+		}
+		if _, err := plan.FetchCandidate(c.Context); err != nil {
+			f.Ops.Notifyf("if the switchover were due now, it would be refused: %v", err)
+		}
+		return f.Done("the switchover would be scheduled; nothing was changed\n%s",
+			switchoverQuestion(st, g, plan.Operation))
+	}
 	if c.Bool("dry-run") {
 		to, err := plan.FetchCandidate(c.Context)
 		if err != nil {
-			return fmt.Errorf("it would be refused: %w", err)
+			return fmt.Errorf("the switchover would be refused: %w", err)
 		}
-		return f.Done("group %d would switch over from %s to %s; nothing was changed\n%s", g.ID,
-			nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
-			describeClientPause(st.State, g, fsm.Switchover, o.Force))
+		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
+			st.State.Label(g.ID).Expand("{group}"), nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to), describeClientPause(st.State, g, fsm.Switchover, o.Force))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
 	}
-	plan.OnStep = operationPrinter{f}.printStep
+	plan.OnStep = operationPrinter{f, st.State}.printStep
 	res, err := plan.Run(f.CancelOnInterrupt(c.Context))
 	if err == nil {
-		operationPrinter{f}.printOperation(g.ID, res.Operation)
+		operationPrinter{f, st.State}.printOperation(g.ID, res.Operation)
 	}
 	return err
 }
@@ -87,16 +98,16 @@ func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	text := describePrimaryChange(st, g, cmp.Or(to, op.To))
 	switch {
 	case !op.Due.IsZero():
-		text += " It begins at " + render.Time(op.Due) + "."
+		text += " The switchover starts at " + render.Time(op.Due) + "."
 	case err != nil && st.Raft.Leads:
-		text += " As things are, it will be refused: " + err.Error() + "."
+		text += " In the current state, the switchover will be refused: " + err.Error() + "."
 	}
 	if op.To == "" && len(st.State.Members(g.ID)) > 2 {
-		text += " Without --candidate, the standby that is best by then takes over."
+		text += " Without --candidate, the best standby at that moment is promoted."
 	}
 	text += "\n" + describeClientPause(st.State, g, op.Kind, op.Force)
 	if op.Force {
-		text += " It also gives up permanent slots that are not copied yet."
+		text += " Permanent slots that are not yet copied to the candidate will be lost."
 	}
 	return text
 }

@@ -46,7 +46,7 @@ func TestSwitchover(t *testing.T) {
 	if diff := cmp.Diff(want, put.Operation); diff != "" || put.Group != 1 {
 		t.Error(diff)
 	}
-	if !strings.Contains(got.Err, "Group 1: work1-2 -> work1-1") {
+	if !strings.Contains(got.Err, "Primary of group 1: work1-2 -> work1-1") {
 		t.Errorf("asked %q", got.Err)
 	}
 }
@@ -75,7 +75,7 @@ func TestInterrupted(t *testing.T) {
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "it goes on: 'matriarch list' shows it, 'matriarch switchover --group 1 --cancel' gives it up") {
+	if got.Code != 1 || !strings.Contains(got.Err, "'matriarch list' shows it, and 'matriarch switchover --group 1 --cancel' aborts it") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -96,7 +96,7 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 		{"a strange node", []string{"--group", "1", "--candidate", "x", "--force"}, "", 1, `there is no node "x"`, false},
 		{"a time that is over", []string{"--group", "1", "--at", "2020-01-01T00:00:00Z", "--force"}, "", 1, "is in the past", false},
 		{"no time", []string{"--group", "1", "--at", "soon", "--force"}, "", 2, "is not a time", false},
-		{"nothing to cancel", []string{"--group", "1", "--cancel"}, "", 1, "nothing planned", false},
+		{"nothing to cancel", []string{"--group", "1", "--cancel"}, "", 1, "no switchover is scheduled", false},
 		{"an extra word", []string{"--group", "1", "now"}, "", 2, "now", false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -112,14 +112,14 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 func TestSwitchoverGivenUp(t *testing.T) {
 	f := switching(func(op *fsm.Operation) { op.Ending = fsm.EndingOf(fsm.Quote("work1-1: its agent is not responding")) })
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "given up: work1-1: its agent is not responding") {
+	if got.Code != 1 || !strings.Contains(got.Err, "aborted: work1-1: its agent is not responding") {
 		t.Errorf("%+v", got)
 	}
 }
 
 func TestSwitchoverPlanned(t *testing.T) {
 	f := clitest.NewFake()
-	if got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--at", "12:30", "--yes"); got.Code != 0 || !strings.Contains(got.Out, "planned for 2026-03-02 12:30:00 CET") {
+	if got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--at", "12:30", "--yes"); got.Code != 0 || !strings.Contains(got.Out, "scheduled for 2026-03-02 12:30:00 CET") {
 		t.Fatal(got)
 	}
 	op := f.Submitted[0].(fsm.OperationPut).Operation
@@ -153,7 +153,7 @@ func TestSwitchoverDry(t *testing.T) {
 
 func TestDryRunSaysWhatEnds(t *testing.T) {
 	got := clitest.Invoke(t, clitest.BackedUp(), "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
-	clitest.WantPhrases(t, got.Out, "sessions on the primary end", "The running backup ends")
+	clitest.WantPhrases(t, got.Out, "Sessions on the primary are terminated", "The running backup is aborted")
 }
 
 func TestSwitchoverWaitsForMoves(t *testing.T) {
@@ -179,5 +179,26 @@ func TestTheOnlyGroup(t *testing.T) {
 	f.Leader.State.Groups = map[fsm.GroupID]fsm.Group{0: f.Leader.State.Groups[0]}
 	if got := clitest.Invoke(t, f, "", "switchover", "--dry-run", "--candidate", "coord-2"); got.Code != 0 || !strings.Contains(got.Out, f.Leader.State.Name(viewtest.Coord2)) {
 		t.Errorf("%+v", got)
+	}
+}
+
+func TestCancelAppliesOnlyToTheNamedOperation(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditGroup(1, func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "r", Kind: fsm.Restart, Due: viewtest.Now} })
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--cancel")
+	if got.Code != 1 || !strings.Contains(got.Err, "'matriarch restart --cancel'") || len(f.Submitted) > 0 {
+		t.Errorf("switchover --cancel: %+v, submitted %v", got, f.Submitted)
+	}
+	if got := clitest.Invoke(t, f, "", "restart", "--group", "1", "--cancel"); got.Code != 0 || len(f.Submitted) != 1 {
+		t.Errorf("restart --cancel: %+v, submitted %v", got, f.Submitted)
+	}
+}
+
+func TestDryRunOfScheduledSwitchoverPassesInMaintenanceMode(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} })
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--at", "03:00", "--dry-run")
+	if got.Code != 0 || !strings.Contains(got.Out, "would be scheduled") || len(f.Submitted) > 0 {
+		t.Errorf("%+v, submitted %v", got, f.Submitted)
 	}
 }

@@ -15,10 +15,10 @@ import (
 func transferLeaderCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "transfer-leader", Usage: "transfer Raft leadership to another node", ArgsUsage: "[NODE]",
-		Description: "No primary changes and no client notices. Without NODE a voter is chosen whose host holds no " +
-			"lease. With the setting leader_avoid on, leadership leaves\n" +
-			"a host that holds a lease again while another voter is free.\n" +
-			"Example:\n   matriarch transfer-leader\n   matriarch transfer-leader work1-2",
+		Description: "This does not change any PostgreSQL primary, and does not affect clients. Without NODE, a Raft " +
+			"voter that runs no primary is chosen.\nIf leader_avoid is on, leadership moves away from a primary's " +
+			"node again when another voter is available.\nExample:\n   matriarch transfer-leader\n   matriarch " +
+			"transfer-leader work1-2",
 		Action: f.ClusterAction(transferLeader),
 	}
 }
@@ -43,7 +43,7 @@ func transferLeader(c *cli.Context, f *cmdutil.Factory, st view.Status) (err err
 	case err != nil:
 		return f.PrefixError(err)
 	case to.ID == st.Raft.Leader:
-		return f.Done("%s leads already", to.Name)
+		return f.Done("node %s is already the Raft leader", to.Name)
 	}
-	return f.Done("%s hands leadership to %s", st.State.Name(st.Raft.Leader), st.State.Name(newLeader))
+	return f.Done("transferring Raft leadership from %s to %s", st.State.Name(st.Raft.Leader), st.State.Name(newLeader))
 }

@@ -18,28 +18,28 @@ import (
 
 func upgradeCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "upgrade", Usage: "see and finish the upgrade of matriarch itself",
-		Description: "Nodes may run two versions side by side, and go back, until the upgrade is finished.\n" +
-			"Example:\n   matriarch upgrade status",
+		Name: "upgrade", Usage: "show or finish an upgrade of Matriarch itself",
+		Description: "Until the upgrade is finished, nodes may run different versions of Matriarch, and may be " +
+			"downgraded.\nExample:\n   matriarch upgrade status",
 		Subcommands: []*cli.Command{
 			{
 				Name: "status", Usage: "show each node's version",
-				Description: "Shows each node's binary, the command version that it knows, " +
-					"and the one the cluster works with.\nExample:\n   matriarch upgrade status --output json",
+				Description: "Shows each node's Matriarch version, the protocol version that it supports, and the " +
+					"protocol version that the cluster uses.\nExample:\n   matriarch upgrade status --output json",
 				Action: f.ClusterAction(showUpgrade),
 				Flags:  []cli.Flag{cmdutil.GridFlag(versionHeader)},
 			},
 			{
 				Name: "finish", Usage: "enable the features that every node's binary supports",
-				Description: "From then on older binaries cannot take part any more: they stop and say so. " +
-					"Refused while a node's binary is older.\nExample:\n   matriarch upgrade finish",
+				Description: "Afterwards, older binaries can no longer run in the cluster: they exit with an error. " +
+					"The command is refused while a node runs an older binary.\nExample:\n   matriarch upgrade finish",
 				Action: f.ProcedureAction(finishUpgrade),
 			},
 		},
 	}
 }
 
-var versionHeader = []string{"Member", "Version", "Knows commands"}
+var versionHeader = []string{"Member", "Version", "Protocol"}
 
 func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	u := view.NewUpgrade(st.State)
@@ -49,13 +49,13 @@ func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 			rows = append(rows, []string{n.Name, n.Version, strconv.Itoa(n.Protocol)})
 		}
 		slices.SortFunc(rows, func(a, b []string) int { return strings.Compare(a[0], b[0]) })
-		render.Grid(w, versionHeader, rows, "Knows commands")
+		render.Grid(w, versionHeader, rows, "Protocol")
 		if u.IsUnfinished() {
-			fmt.Fprintf(w, "The cluster works with command version %d; every node knows %d.\n"+
-				"Each node may still go back to its older binary. To end that: matriarch upgrade finish\n",
+			fmt.Fprintf(w, "The cluster uses protocol version %d, and every node supports version %d.\nNodes can "+
+				"still be downgraded. To finish the upgrade, run: matriarch upgrade finish\n",
 				u.ClusterVersion, u.CommonVersion)
 		} else {
-			fmt.Fprintf(w, "The cluster works with command version %d: nothing to finish.\n", u.ClusterVersion)
+			fmt.Fprintf(w, "The cluster uses protocol version %d: nothing to finish.\n", u.ClusterVersion)
 		}
 	})
 }
@@ -73,9 +73,9 @@ func finishUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	case err != nil:
 		return err
 	case !isRaised:
-		return f.Done("nothing to finish: the cluster works with command version %d, the newest that all nodes know",
+		return f.Done("nothing to finish: the cluster uses protocol version %d, the newest that all nodes support",
 			version)
 	}
-	return f.Done("the cluster works with command version %d from now on; binaries that do not know it cannot take "+
-		"part", version)
+	return f.Done("the cluster now uses protocol version %d; binaries that do not support it can no longer run in "+
+		"the cluster", version)
 }
