@@ -50,7 +50,7 @@ func TestBackupCreate(t *testing.T) {
 		code               int
 		says               string
 	}{
-		{name: "all groups", args: "backup create", want: []string{"0", "1 full"}, says: "group 1: backup done in 2m0s"},
+		{name: "all groups", args: "backup create", want: []string{"0", "1 full"}, says: "group 1: backup done in 2m"},
 		{name: "one, full", args: "backup create --group 1 --full", want: []string{"1 full"}, says: "group 1: backup done"},
 		{name: "it fails", args: "backup create -g 0", failed: "no space", want: []string{"0"}, code: 1, says: "backup of group 0 failed: no space"},
 		{name: "it is gone", args: "backup create -g 0", gone: true, want: []string{"0"}, code: 1, says: "no longer running"},

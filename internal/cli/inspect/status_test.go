@@ -55,6 +55,7 @@ func TestAnswersInAnOutage(t *testing.T) {
 func TestStatusPrintsArchiveStateOnce(t *testing.T) {
 	f := clitest.NewFake()
 	f.Leader.State.Cluster.Settings.Backups.Tool = fsm.PgBackRest
+	f.Leader.State.Cluster.Settings.Citus = false
 	for id := range f.Leader.State.Groups {
 		f.EditGroup(id, func(g *fsm.Group) {
 			last, _ := g.LastGrant()
