@@ -120,7 +120,7 @@ func TestLoginWithoutLeader(t *testing.T) {
 	}
 	v.want(v.get("/ui/history"), 200, "as viewer")
 	v.want(v.get("/history"), 401, "")
-	v.want(v.post("/ui/login", first), 403, "The code is used")
+	v.want(v.post("/ui/login", first), 403, "code was already used")
 	v.pass(61 * time.Second)
 	v.want(v.post("/ui/login", late), 403, "older than 60 s")
 
@@ -132,7 +132,7 @@ func TestLoginWithoutLeader(t *testing.T) {
 	right := url.Values{"user": {"admin"}, "password": {uitest.Secret}}
 	v.want(v.post("/ui/login", right), 303, "")
 	v.base = "http://coord-1"
-	v.want(v.post("/ui/login", right), 403, "needs HTTPS")
+	v.want(v.post("/ui/login", right), 403, "requires HTTPS")
 	v.base = "https://coord-1"
 	for guesses := 0; v.post("/ui/login", url.Values{"user": {"admin"}}).Code != 429; guesses++ {
 		if guesses > 100 {

@@ -151,7 +151,7 @@ func answers(t *testing.T) {
 	}
 	v := root(t, "healthy")
 	v.Silent = append(v.Silent, "work1-3") // still in the synchronous set
-	v.want(v.get("/ui/group/1"), 200, "the group would wait")
+	v.want(v.get("/ui/group/1"), 200, "no node would take over")
 }
 
 func TestStrangersAreToldLittle(t *testing.T) { synctest.Test(t, strangersAreToldLittle) }

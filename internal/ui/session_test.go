@@ -27,7 +27,7 @@ func TestCodesAndSessionsEndWithTheirNodeOrCA(t *testing.T) {
 				unused := v.loginForm(from, who)
 				happen(v)
 				v.want(v.get("/ui/history"), 403, "Log in")
-				v.want(v.post("/ui/login", unused), 403, "Get a new one")
+				v.want(v.post("/ui/login", unused), 403, "get a new code")
 				v.as(who).want(v.get("/ui/history"), 200, "as "+who.By)
 			})
 		}

@@ -80,7 +80,7 @@ func TestMaintenance(t *testing.T) {
 		}
 		now := c.WaitPrimary(0, p)
 		c.Eventually("the list names it", func() error {
-			if r := now.CLI("list"); !strings.Contains(r.Out, "may still run there") {
+			if r := now.CLI("list"); !strings.Contains(r.Out, "may still accept writes") {
 				return errors.New(r.Out)
 			}
 			return nil

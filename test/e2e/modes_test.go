@@ -100,7 +100,7 @@ func TestModes(t *testing.T) {
 		old.PowerOff()
 		next := others(c.Nodes[:2], old)[0]
 		tried := pair.Tried()
-		waitList(t, c, others(workers)[0], "opens once 1 standby has confirmed its first commit")
+		waitList(t, c, others(workers)[0], "accepts clients once 1 standby has acknowledged its first commit")
 		if late := ackedBeyond(pair, tried); late > 0 {
 			t.Errorf("%d writes were acknowledged by %s alone", late, next.Name)
 		}

@@ -13,5 +13,5 @@ import (
 func TestHistoryExplainsAtLeast(t *testing.T) {
 	var out strings.Builder
 	renderChanges(tty.Of(&out), []view.Change{{Done: true, Timed: true, AtLeast: true, GapMS: 563}}, view.Cluster{At: viewtest.Now, ShowsGroups: true})
-	clitest.WantPhrases(t, out.String(), "at least 563 ms", "detected the failure comes on top")
+	clitest.WantPhrases(t, out.String(), "at least 563 ms", "does not include the time until Matriarch detected the failure")
 }

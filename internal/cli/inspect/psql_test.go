@@ -42,7 +42,7 @@ func TestPsqlRefusesDbname(t *testing.T) {
 	t.Setenv("PATH", "") // psql would take the place of the test
 	for _, args := range []string{"-- -d x", "app -- -At -dx", "-- --dbname=x"} {
 		if got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("psql "+args)...); got.Code != 2 ||
-			!strings.Contains(got.Err, "psql's -d") {
+			!strings.Contains(got.Err, "cannot pass -d") {
 			t.Errorf("%s: %+v", args, got)
 		}
 	}

@@ -177,7 +177,7 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 		args := []string{"--config", configFile, "support-bundle", file}
 		code := clitest.Capture(t, hostileNode{clitest.NewFake(), sent}, "", args).Code
 		files, err := harness.Unpack(file)
-		if code != 0 || err != nil || !strings.Contains(files["missing.txt"], "files of coord-1 are left out") {
+		if code != 0 || err != nil || !strings.Contains(files["missing.txt"], "skipped the files of node coord-1") {
 			t.Fatalf("exit %d, %v: %s", code, err, files["missing.txt"])
 		}
 		for name, text := range files {
