@@ -127,14 +127,14 @@ func TestPageActs(t *testing.T) {
 		b.Sees("Synchronous set")
 	}
 	act("maintenance-begin", "Type", c.WaitPrimary(1).Name)
-	b.Sees("= under maintenance")
+	b.Sees("= in maintenance mode")
 	act("maintenance-end", "End maintenance", "")
 	b.Sees("Begin maintenance…")
 	c.WaitHealthy()
 	act("switchover?node="+old.Name, "Type", c.WaitPrimary(1).Name)
 	b.Sees("→ " + old.Name)
 	c.WaitHealthy()
-	for path, text := range map[string]string{"citus": "in sync on every primary", "group/1": "peak", "group/1/why": "sends its keepalives"} {
+	for path, text := range map[string]string{"citus": "in sync on every primary", "group/1": "peak", "group/1/why": "is sending keepalives"} {
 		b.Go("/ui/" + path)
 		b.Sees(text)
 		b.Check("real/" + path)

@@ -86,7 +86,7 @@ func TestSwitchoverByKeyboard(t *testing.T) {
 	s.Keys("Repeat the dry run", "\r")
 	s.Sees("matriarch switchover --group 1 --candidate work1-3")
 	s.Keys("Type work1-2", "work1-2\r")
-	s.Sees("A switchover requested by root@h1 (web page, 127.0.0.1) is under way")
+	s.Sees("A switchover requested by root@h1 (web page, 127.0.0.1) is in progress")
 }
 
 // The browser's wall clock is an hour ahead throughout.
@@ -109,7 +109,7 @@ func TestPageSaysWhenItIsOld(t *testing.T) {
 	s.Keys("Freeze", " ")
 	s.Sees("No Raft majority")
 	s.change(func() { uitest.States["cut-off"](s.Cluster) })
-	s.Sees("heard the leader 42 s ago")
+	s.Sees("last reached the Raft leader 42 s ago")
 
 	const lost = `!stale.hidden && /coord-1 has not answered for \d{1,3} s/.test(stale.innerText) && stale.querySelector('a[href="https://10.0.0.2:8008/ui/"]')`
 	s.hung.Store(true)
