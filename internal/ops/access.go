@@ -60,7 +60,7 @@ func ListAccess(s *fsm.State) []AccessItem {
 		items = append(items, AccessItem{AccessSetting, "backup program of the original cluster", source.Tool, advice})
 	}
 	for _, id := range s.GroupIDs() {
-		items = append(items, listGroupItems(s.Groups[id])...)
+		items = append(items, listGroupItems(s.Groups[id], s.Label(id))...)
 	}
 	return items
 }
@@ -68,7 +68,10 @@ func ListAccess(s *fsm.State) []AccessItem {
 func listNodes(s *fsm.State) (items []AccessItem) {
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
-		value := fmt.Sprintf("group %d, peer %s, PostgreSQL %s, HTTP %s", n.Group, n.Peer, n.Postgres, n.API)
+		value := fmt.Sprintf("peer %s, PostgreSQL %s, HTTP %s", n.Peer, n.Postgres, n.API)
+		if s.ShowsGroups() {
+			value = fmt.Sprintf("group %d, %s", n.Group, value)
+		}
 		if n.IsArbiter() {
 			value = fmt.Sprintf("arbiter, peer %s, HTTP %s", n.Peer, n.API)
 		}
@@ -170,11 +173,10 @@ func listSettings(set fsm.Settings) (items []AccessItem) {
 // listGroupItems returns an AccessItem for each logical slot of a group, because such a slot loads a plugin, and for
 // each pending operation. A maintenance counts as an operation, because the servers of a group under maintenance are
 // not restarted.
-func listGroupItems(g fsm.Group) (items []AccessItem) {
-	group := strconv.Itoa(int(g.ID))
+func listGroupItems(g fsm.Group, label fsm.GroupLabel) (items []AccessItem) {
 	add := func(kind AccessKind, name, value string, args ...string) {
-		removal := commandLine(append(args, "--group", group)...)
-		items = append(items, AccessItem{kind, name + " in group " + group, value, removal})
+		removal := commandLine(args...) + label.Expand("{ --group}")
+		items = append(items, AccessItem{kind, name + label.Expand("{ in group}"), value, removal})
 	}
 	for _, slot := range g.Slots {
 		if slot.Plugin != "" && !slot.Dropped {

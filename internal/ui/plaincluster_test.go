@@ -13,7 +13,8 @@ import (
 )
 
 func TestPagesWithoutCitusDoNotMentionGroups(t *testing.T) {
-	tags := regexp.MustCompile(`<[^>]*>`)
+	// The description of a setting is the same in every cluster, and may say what the setting does with Citus.
+	tags := regexp.MustCompile(`<td data-label="Meaning">[^<]*|<[^>]*>`)
 	for state := range uitest.States {
 		if state == "no-state" {
 			continue

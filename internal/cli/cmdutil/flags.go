@@ -65,10 +65,13 @@ func Group(c *cli.Context) *fsm.GroupID {
 // GroupOrFirst returns the value of --group. Without the flag it returns the cluster's only group, or else 0, which is
 // the coordinator.
 func GroupOrFirst(c *cli.Context, s *fsm.State) fsm.GroupID {
-	if ids := s.GroupIDs(); !c.IsSet("group") && len(ids) == 1 {
+	if c.IsSet("group") {
+		return fsm.GroupID(c.Int("group"))
+	}
+	if ids := s.GroupIDs(); len(ids) == 1 {
 		return ids[0]
 	}
-	return fsm.GroupID(max(c.Int("group"), 0))
+	return 0
 }
 
 // ViewGroup converts a status into the form that commands display. If group is not nil, the result contains only that

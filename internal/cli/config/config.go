@@ -47,7 +47,7 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Use -p for PostgreSQL parameters. Every server validates them before anything " +
 					"changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\nCluster " +
 					"settings:\n" + settingsHelp(fsm.ClusterSettings(&fsm.Settings{})) +
-					"Settings of one group, with --group:\n" + settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
+					"Replication and failover settings (with Citus, add --group):\n" + settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
 					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n" +
 					"   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on " +
 					"strict=true synchronous_node_count=2",
@@ -148,15 +148,15 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	if c.IsSet("workers") || c.IsSet("node") {
 		return cmdutil.Usagef("--workers and --node apply only to PostgreSQL parameters (-p) and access rules")
 	}
-	if c.IsSet("group") {
+	if c.IsSet("group") || isGroupSetting(c.Args().First()) {
 		return setGroupSettings(c, f)
 	}
 	args := c.Args().Slice()
 	assign := func(s *fsm.Settings) error {
 		for _, a := range args {
-			if err := fsm.ClusterSettings(s).Assign(a); err != nil && new(fsm.GroupSet).Assign(a) == nil {
-				return cmdutil.Usagef("%s is a per-group setting: select the group with --group", a)
-			} else if err != nil {
+			if isGroupSetting(a) {
+				return cmdutil.Usagef("cannot combine %s with %s: set them in separate commands", a, args[0])
+			} else if err := fsm.ClusterSettings(s).Assign(a); err != nil {
 				return cmdutil.Usagef("%v", err)
 			}
 		}
@@ -184,7 +184,13 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	})
 }
 
-// setGroupSettings implements config set with --group.
+// isGroupSetting reports whether a KEY=VALUE argument is valid for a group, but not for the whole cluster.
+func isGroupSetting(assignment string) bool {
+	return fsm.ClusterSettings(new(fsm.DefaultSettings())).Assign(assignment) != nil &&
+		new(fsm.GroupSet).Assign(assignment) == nil
+}
+
+// setGroupSettings implements config set for the settings of a group. --group is optional if there is only one group.
 func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 	set := fsm.GroupSet{Group: fsm.GroupID(c.Int("group"))}
 	for _, a := range c.Args().Slice() {
@@ -193,12 +199,22 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 		}
 	}
 	return f.RunProcedure(c.Context, func(st view.Status) error {
-		effect := fmt.Sprintf("These settings of group %d change: %s", set.Group, strings.Join(c.Args().Slice(), " "))
+		if !c.IsSet("group") && len(st.State.Groups) > 1 {
+			return cmdutil.Usagef("%s is a per-group setting: select the group with --group", c.Args().First())
+		}
+		if !c.IsSet("group") {
+			set.Group = cmdutil.GroupOrFirst(c, st.State)
+		}
+		label := st.State.Label(set.Group)
+		effect := label.Sprintf("These settings{ of group} change: %s", strings.Join(c.Args().Slice(), " "))
 		if err := f.StopIfDryRun(c.Context, effect, set); err != nil {
 			return err
 		}
 		if err := f.Ops.ChangeGroupSettings(c.Context, st, set); err != nil {
 			return err
+		}
+		if label == "" {
+			return f.Done("set %s", strings.Join(c.Args().Slice(), " "))
 		}
 		return f.Done("set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
 	})

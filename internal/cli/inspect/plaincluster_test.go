@@ -17,7 +17,7 @@ func TestCommandsWithoutCitusDoNotMentionGroups(t *testing.T) {
 		"status", "status work1-1", "list", "topology", "history", "history --all", "explain", "explain work1-2", "dsn",
 		"slots list", "slots add cdc --type physical --wait 0", "maintenance status", "maintenance begin",
 		"maintenance end", "switchover", "switchover --dry-run", "switchover --cancel", "failover", "restart",
-		"reinit work1-1", "remove work1-1", "remove work1-2",
+		"reinit work1-1", "remove work1-1", "remove work1-2", "config set automatic_failover=false",
 	}
 	for name, st := range viewtest.States() {
 		st = viewtest.WithoutCitus(st)

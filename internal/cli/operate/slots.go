@@ -64,7 +64,6 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 }
 
 func addSlot(c *cli.Context, f *cmdutil.Factory) error {
-	g := fsm.GroupID(c.Int("group"))
 	s := fsm.Slot{
 		Name: c.Args().First(), Type: fsm.SlotType(c.String("type")), Database: c.String("database"),
 		Plugin: c.String("plugin"),
@@ -76,10 +75,11 @@ func addSlot(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	st, err := f.Client.Cluster(c.Context)
-	if err == nil {
-		err = f.Ops.AddSlot(c.Context, g, s, c.Duration("wait"))
-	}
 	if err != nil {
+		return f.PrefixError(err)
+	}
+	g := cmdutil.GroupOrFirst(c, st.State)
+	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
 		return f.PrefixError(err)
 	}
 	if p, _ := st.State.Primary(g); s.Type == fsm.Logical && p.Report.PGVersion < fsm.FailoverSlotsVersion {

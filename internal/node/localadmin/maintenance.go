@@ -22,7 +22,7 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 	}
 	g := s.Groups[end.Group]
 	if g.Maintenance == nil {
-		return fsm.Result{Reason: fmt.Sprintf("group %d is not in maintenance mode", end.Group)}, nil
+		return fsm.Result{Reason: s.Label(end.Group).Expand("{group} is not in maintenance mode")}, nil
 	}
 	var mu sync.Mutex
 	summaries := map[fsm.NodeID]decide.WALSummary{}

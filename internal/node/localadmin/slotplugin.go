@@ -24,7 +24,8 @@ func (n *DatabaseNode) checkSlotPlugin(ctx context.Context, c fsm.Command) error
 			put.Slot.Plugin, err)
 	case !installed:
 		return rpc.Refusef("nothing was changed: output plugin %q is not installed on %s: install its package on all "+
-			"members of group %d, or use pgoutput", put.Slot.Plugin, primary.Name, put.Group)
+			"members of %s, or use pgoutput", put.Slot.Plugin, primary.Name,
+			n.Env.State().Label(put.Group).Expand("{group}"))
 	}
 	return nil
 }

@@ -181,7 +181,7 @@ func (pl Planner) cancelOnSilence(
 func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) error {
 	p, ok := s.Primary(g)
 	if !ok {
-		return fmt.Errorf("group %d has no primary that accepts connections", g)
+		return s.Label(g).Errorf("{group} has no primary that accepts connections")
 	}
 	_, err := peer.WaitOpen.Send(ctx, pl.Env.Router, p, s.Groups[g].Epoch)
 	return err
@@ -202,12 +202,12 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.Node
 	case !ok:
 		return "", fmt.Errorf("group %d does not exist", q.Group)
 	case !g.IsOpen():
-		return "", fmt.Errorf("group %d has no primary that accepts connections", q.Group)
+		return "", s.Label(g.ID).Errorf("{group} has no primary that accepts connections")
 	case g.Op != nil:
 		return "", fmt.Errorf("a %s requested by %s is in progress", g.Op.Kind, wording.Author(g.Op.By))
 	case g.Maintenance != nil:
-		return "", fmt.Errorf("group %d is in maintenance mode: run 'matriarch maintenance end --group %[1]d' first",
-			q.Group)
+		return "", s.Label(g.ID).Errorf("{group} is in maintenance mode: " +
+			"run 'matriarch maintenance end{ --group}' first")
 	}
 	to, err := pl.chooseCandidate(ctx, s, g, q.To)
 	switch {

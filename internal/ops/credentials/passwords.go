@@ -36,7 +36,7 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 			"docs/security.md#when-a-secret-leaks.",
 			ops.EscapeUnprintable(nodes[staged].Name))
 	}
-	err = r.Confirmf("The passwords of the superuser and of the replication user are replaced in every group.")
+	err = r.Confirmf("The passwords of the superuser and of the replication user are replaced on every server.")
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func setPasswordsOnPrimaries(ctx context.Context, c ops.Client, s *fsm.State) er
 	for _, id := range s.GroupIDs() {
 		n, ok := s.Primary(id)
 		if !ok {
-			return fmt.Errorf("group %d has no primary", id)
+			return s.Label(id).Errorf("{group} has no primary")
 		}
 		if _, err := admin.Keys.Send(ctx, c, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
 			return err

@@ -246,6 +246,6 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"tagged_never_voter": "it is tagged never_voter",
 	"voter_silent":       "it has not responded for %s",
 	"arbiter_preferred":  "an arbiter is preferred as a voter",
-	"votes_spread":       "no single group or zone should have a majority of the voters",
+	"votes_spread":       "the voters should be spread, so that one failure cannot take their majority",
 	"voter_demoted":      "the cluster should have %s Raft voter{s} but has %s: %s stops being a voter",
 }

@@ -26,7 +26,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonBytesLost:    "%s bytes of WAL that %s had reported",
 	fsm.ReasonSyncSetUnknown: "the synchronous standbys are unknown because the cluster state was rebuilt: " +
 		"every member must answer, or an operator must choose the node whose data to trust (matriarch failover " +
-		"--group G --candidate N --trust)",
+		"--candidate NODE --trust)",
 	fsm.ReasonVisibleWALMissing: "the members that answered are missing WAL from the primary of epoch %s, and " +
 		"clients may have read those changes",
 	fsm.ReasonNoSyncStandby: "only the last primary is known to have every acknowledged commit, because no " +
