@@ -51,7 +51,7 @@ func TestRecruitRefusals(t *testing.T) {
 		{"stopped", func(b *fixture) { b.sentinel.Postmaster = 0; b.hooks["start"] = hang }, epochN(2), "not running"},
 		{
 			"no data", func(b *fixture) { b.local, b.sentinel.Postmaster = decide.Local{}, 0; b.hooks["clone"] = hang },
-			epochN(2), "creating replica is under way",
+			epochN(2), "in progress: creating replica",
 		},
 		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "in progress"},
 		{"promised more", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has already taken part"},
