@@ -27,8 +27,8 @@ func TestSettingsDiffer(t *testing.T) {
 	st.State.Groups[0] = g
 	f := view.NewCluster(st)
 	want := []string{
-		"coord-2: one thing", "coord-2: and another",
 		"a failover from coord-1 to coord-2 would change these settings: archive_command, archive_mode, wal_compression",
+		"coord-2: one thing", "coord-2: and another",
 		"group 0: synchronous_node_count is 3, but 1 standby can acknowledge commits",
 	}
 	if diff := cmp.Diff(want, f.Notes); diff != "" || !f.Healthy {
