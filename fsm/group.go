@@ -55,7 +55,7 @@ type Group struct {
 	// confirmed.
 	Shutdown  *CleanShutdown `json:"shutdown,omitempty"`
 	Op        *Operation     `json:"op,omitempty"`
-	Scheduled *Operation     `json:"scheduled,omitempty"` // Scheduled is the operation that waits for its scheduled time.
+	Scheduled *Operation     `json:"scheduled,omitempty"` // Scheduled is the operation that waits until it is due.
 	LastOp    *Operation     `json:"last_op,omitempty"`   // LastOp is the operation that ended last.
 	Slots     []Slot         `json:"slots,omitempty"`     // Slots are the permanent replication slots.
 

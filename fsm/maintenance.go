@@ -81,7 +81,7 @@ func (c MaintenanceSet) apply(e transition) Result {
 		return e.store(g)
 	case !g.IsOpen() || g.Lease.Revoked:
 		return e.refuseIn(c.Group, "cannot start maintenance mode: {group} has no primary that "+
-			"accepts writes").withHint(HintDisableFailover, c.Group)
+			"accepts writes").withHint(HintDisableFailover, e.Label(c.Group))
 	case g.Op != nil:
 		return e.refuseIn(c.Group, "{group} has a %s in progress, requested by {by}: wait until it finishes",
 			g.Op.Kind).
@@ -130,7 +130,7 @@ func (c MaintenanceOver) apply(e transition) Result {
 func (g Group) checkNotInMaintenance(s *State) Result {
 	if m := g.Maintenance; m != nil {
 		return s.refuseIn(g.ID, "{group} is in maintenance mode, started by {by}: end it first").
-			withAuthor(m.By).withHint(HintEndMaintenance, g.ID)
+			withAuthor(m.By).withHint(HintEndMaintenance, s.Label(g.ID))
 	}
 	return done
 }

@@ -210,9 +210,9 @@ func beginOperation(e transition, g Group, op Operation) Result {
 func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
-		return e.refuseIn(g.ID, "automatic_failover is off{ in group}").withHint(HintEnableFailover, g.ID)
+		return e.refuseIn(g.ID, "automatic_failover is off{ in group}").withHint(HintEnableFailover, e.Label(g.ID))
 	case !g.IsOpen():
-		return e.refuseIn(g.ID, "{group} has no primary that accepts writes").withHint(HintFailOver, g.ID)
+		return e.refuseIn(g.ID, "{group} has no primary that accepts writes").withHint(HintFailOver, e.Label(g.ID))
 	case g.Lease.Revoked:
 		return e.refuseIn(g.ID, "{group} has a failover in progress: the lease of node %s is revoked",
 			e.Name(g.Lease.Holder))

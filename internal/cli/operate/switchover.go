@@ -80,7 +80,8 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group)
 			return fmt.Errorf("the switchover would be refused: %w", err)
 		}
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
-			st.State.Label(g.ID).Expand("{group}"), nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to), describeClientPause(st.State, g, fsm.Switchover, o.Force))
+			st.State.Label(g.ID).Expand("{group}"), nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
+			describeClientPause(st.State, g, fsm.Switchover, o.Force))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
