@@ -57,7 +57,7 @@ func TestRecruitRefusals(t *testing.T) {
 		{"promised more", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has already taken part"},
 		{"an old state here", func(*fixture) {}, epochN(7), "differs from the state on which this election is based"},
 		{"granted already", func(*fixture) {}, epochN(1), "differs from the state on which this election is based"},
-		{"a silent sentinel", func(b *fixture) { b.sentinelSilent = true }, epochN(2), "does not answer"},
+		{"a silent sentinel", func(b *fixture) { b.sentinelSilent = true }, epochN(2), "is not responding"},
 		{
 			"the promise fails",
 			func(b *fixture) { b.hooks["promise"] = func(context.Context) error { return errors.New("disk full") } },

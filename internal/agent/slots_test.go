@@ -62,6 +62,6 @@ func TestCreatedSlotIsRecorded(t *testing.T) {
 	}, func(b *fixture) {
 		time.Sleep(slotInterval + time.Second)
 		synctest.Wait()
-		b.assertOrder("keep-slots", "submit-slot_made {Group:0 Name:archive}")
+		b.assertOrder("keep-slots", "submit-slot_created {Group:0 Name:archive}")
 	})
 }

@@ -115,7 +115,7 @@ func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 	}
 	f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
 	got := clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes")
-	want := "coord-2: it is unhealthy: " + wording.Describe(fsm.FaultDiskFull.With("/data", 32)) + "; coord-3: it does not stream"
+	want := "coord-2: it is unhealthy: " + wording.Describe(fsm.FaultDiskFull.With("/data", 32)) + "; coord-3: it is not streaming"
 	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, want) {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
