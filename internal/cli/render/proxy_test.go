@@ -24,10 +24,10 @@ func TestRenderProxy(t *testing.T) {
 			},
 		},
 	})
-	want := `  proxy coordinator at 10.0.0.1:6433: 3 sessions, 1 waiting, 20 accepted, 1 refused (limit), 4 refused (no_server), 5 cancel requests, 2 ended with their server's role
+	want := `  proxy coordinator at 10.0.0.1:6433: 3 sessions, 1 waiting, 20 accepted, 1 refused (limit), 4 refused (no_server), 5 cancel requests, 2 terminated because their server changed its role
     to c1 at 10.0.0.1:5432: 3 sessions
   proxy standby at 10.0.0.1:6435: 0 sessions, 0 waiting, 0 accepted
-    to c2 at 10.0.0.2:5432: 0 sessions, takes no new ones
+    to c2 at 10.0.0.2:5432: 0 sessions, accepts no new sessions
 `
 	if diff := cmp.Diff(want, b.String()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
