@@ -131,7 +131,8 @@ func checkClock(f Facts, r *report) {
 				p.Name, fsm.FormatDuration(p.Offset.Round(time.Second)))
 		case off > time.Second:
 			r.warn("synchronize both clocks: the difference affects log timestamps and certificates, but not leases",
-				"the clock of %s differs from this host's by %s", p.Name, fsm.FormatDuration(p.Offset.Round(100*time.Millisecond)))
+				"the clock of %s differs from this host's by %s", p.Name,
+				fsm.FormatDuration(p.Offset.Round(100*time.Millisecond)))
 		}
 	}
 	r.okIfEmpty("the clock is synchronized and stable; other nodes compared: %d", len(f.PeerClocks))

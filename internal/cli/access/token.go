@@ -125,6 +125,7 @@ func createToken(c *cli.Context, f *cmdutil.Factory) error {
 	return f.Print(made, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s\n\n"+
 			"Run this on the new host, with --name and --group. The token is valid until %s for %s; revoke it "+
-			"with: matriarch token revoke %s\n", made.Join, render.Time(made.Expires), cmdutil.Count(uses, "host"), made.ID)
+			"with: matriarch token revoke %s\n",
+			made.Join, render.Time(made.Expires), cmdutil.Count(uses, "host"), made.ID)
 	})
 }

@@ -148,8 +148,8 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 }
 
 // Confirm prints a question, and returns an error unless the operator types expectedAnswer. With --yes it asks nothing
-// and succeeds. Without --yes it fails if standard input is not a terminal. With --dry-run it prints the question as the
-// result and ends the command, like StopIfDryRun.
+// and succeeds. Without --yes it fails if standard input is not a terminal. With --dry-run it prints the question as
+// the result and ends the command, like StopIfDryRun.
 func (f *Factory) Confirm(expectedAnswer, question string) error {
 	if f.DryRun {
 		return f.endDryRun(question)
