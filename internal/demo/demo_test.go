@@ -131,7 +131,7 @@ func TestMedian(t *testing.T) {
 
 func TestSummary(t *testing.T) {
 	f := view.NewCluster(viewtest.Status(viewtest.Coord1))
-	if got := formatProgress(f, 7, false); got != "5 of 7 nodes, 2 of 3 groups open, 2 of 4 standbys confirm commits" {
+	if got := formatProgress(f, 7, false); got != "5 of 7 nodes, 2 of 3 groups writable, 2 of 4 standbys synchronous" {
 		t.Error(got)
 	}
 }

@@ -316,7 +316,9 @@ func retire(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.Node) {
 	groups := func() int {
 		return query[int](t, c.WaitPrimary(0), "SELECT count(DISTINCT groupid)::int FROM pg_dist_node")
 	}
+	run("citus", "drain", "2", "--dry-run")
 	run("citus", "drain", "2", "--watch", "--interval", "0.2")
+	run("citus", "remove-group", "2", "--dry-run")
 	run("citus", "remove-group", "2", "--yes")
 	if n := groups(); n != 2 {
 		t.Errorf("%d groups are registered", n)
