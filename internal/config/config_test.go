@@ -192,7 +192,8 @@ func TestLoadUnreadable(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "none.yaml") || !strings.Contains(err.Error(), "matriarch bootstrap") {
 		t.Errorf("missing file: %v", err)
 	}
-	if _, err := Load(t.TempDir()); err == nil || !strings.HasPrefix(err.Error(), "read configuration: ") {
+	_, err = Load(t.TempDir())
+	if err == nil || !strings.HasPrefix(err.Error(), "could not read the configuration file: ") {
 		t.Errorf("directory: %v", err)
 	}
 }
@@ -302,5 +303,19 @@ func TestFree(t *testing.T) {
 	}
 	if got, err := IsUnconfigured(filepath.Join(dir, "absent.yml")); err != nil || !got {
 		t.Errorf("absent: %v, %v", got, err)
+	}
+}
+
+func TestDurationsAreReadAndSavedWithDays(t *testing.T) {
+	path := write(t, validYAML+"certificates: {lifetime: 90d}\n")
+	c, err := Load(path)
+	if err != nil || c.Certificates.Lifetime != 90*24*time.Hour {
+		t.Fatalf("lifetime = %s, error %v; want 90 days", c.Certificates.Lifetime, err)
+	}
+	if err := c.Save(path); err != nil {
+		t.Fatal(err)
+	}
+	if saved, err := os.ReadFile(path); err != nil || !strings.Contains(string(saved), "lifetime: 90d\n") {
+		t.Errorf("saved file does not contain lifetime: 90d (error %v):\n%s", err, saved)
 	}
 }

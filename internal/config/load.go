@@ -9,9 +9,11 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 
+	"matriarch/fsm"
 	"matriarch/internal/durable"
 )
 
@@ -67,9 +69,14 @@ func (c Config) Save(path string) error {
 	}
 	var b bytes.Buffer
 	b.WriteString("# Matriarch configuration file for this node. See docs/configuration.md for all settings.\n")
+	var doc yaml.Node
+	if err := doc.Encode(c); err != nil {
+		return fmt.Errorf("could not save configuration file %s: %w", path, err)
+	}
+	shortenDurations(&doc, reflect.ValueOf(c))
 	enc := yaml.NewEncoder(&b)
 	enc.SetIndent(2)
-	if err := errors.Join(enc.Encode(c), enc.Close()); err != nil {
+	if err := errors.Join(enc.Encode(&doc), enc.Close()); err != nil {
 		return fmt.Errorf("could not save configuration file %s: %w", path, err)
 	}
 	if err := durable.WritePrivateFile(path, b.Bytes()); err != nil {
@@ -77,6 +84,22 @@ func (c Config) Save(path string) error {
 			"is writable and has free space", err, filepath.Dir(path))
 	}
 	return nil
+}
+
+// shortenDurations rewrites the durations in n, the YAML encoding of v, from forms such as 8760h0m0s to 365d.
+func shortenDurations(n *yaml.Node, v reflect.Value) {
+	if v.Type() == durationType {
+		n.Value = fsm.FormatDuration(time.Duration(v.Int()))
+	}
+	if v.Kind() != reflect.Struct {
+		return
+	}
+	fields := fieldsOf(v.Type(), "")
+	for i := 0; i+1 < len(n.Content); i += 2 {
+		if f, ok := findField(fields, n.Content[i].Value); ok {
+			shortenDurations(n.Content[i+1], v.Field(f.index))
+		}
+	}
 }
 
 func parse(data []byte, name string) (Config, lineNumbers, error) {
@@ -96,6 +119,12 @@ func parse(data []byte, name string) (Config, lineNumbers, error) {
 	ck.checkMapping(doc.Content[0], reflect.TypeFor[Config](), "")
 	if len(ck.errs) > 0 {
 		return c, nil, errors.Join(ck.errs...)
+	}
+	if ck.convertedDays {
+		var err error
+		if data, err = yaml.Marshal(&doc); err != nil {
+			return c, nil, fmt.Errorf("%s: %w", name, err)
+		}
 	}
 	// The schemaChecker gives better messages. The strict decoder guarantees that no key is silently ignored if the
 	// schemaChecker misses it.

@@ -119,7 +119,7 @@ postgresql:
   log_file: /var/lib/matriarch/postgresql.log
 certificates:
   # Validity period of this node's new certificates. A certificate is renewed after two thirds of this period.
-  lifetime: 8760h0m0s
+  lifetime: 365d
   # Additional host names and addresses for PostgreSQL's server certificate.
   names: []
   # Your own server certificate for PostgreSQL, including its chain. It must be valid for the host of

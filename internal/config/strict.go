@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+
+	"matriarch/fsm"
 )
 
 // lineNumbers maps the dotted path of each YAML key to its line in the configuration file.
@@ -31,6 +33,8 @@ type schemaChecker struct {
 	file  string
 	lines lineNumbers
 	errs  []error
+
+	convertedDays bool // A duration with days, which the YAML decoder cannot read, was rewritten in the document.
 }
 
 func (ck *schemaChecker) addError(n *yaml.Node, format string, args ...any) {
@@ -75,6 +79,11 @@ func (ck *schemaChecker) checkValue(n *yaml.Node, t reflect.Type, path string) {
 	n = resolveAlias(n)
 	if isNull(n) {
 		return
+	}
+	if t == durationType && strings.Contains(n.Value, "d") {
+		if d, err := fsm.ParseDuration(n.Value); err == nil {
+			n.Value, ck.convertedDays = d.String(), true
+		}
 	}
 	switch {
 	case !hasType(n, t):

@@ -148,8 +148,8 @@ const minCertificateLifetime = 10 * time.Second
 
 func (ps *validationErrors) checkCertificates(c Certificates) {
 	if c.Lifetime < minCertificateLifetime {
-		ps.add("certificates.lifetime", "%s must be %s or longer (one year is 8760h)",
-			c.Lifetime, minCertificateLifetime)
+		ps.add("certificates.lifetime", "%s must be %s or longer, for example 365d",
+			fsm.FormatDuration(c.Lifetime), minCertificateLifetime)
 	}
 	for i, n := range c.Names {
 		if !isValidHost(n) {
@@ -397,7 +397,8 @@ func (ps *validationErrors) checkProxy(p Proxy) {
 		value time.Duration
 	}{{"proxy.wait_limit", p.WaitLimit}, {"proxy.connect_timeout", p.ConnectTimeout}} {
 		if d.value < minProxyTimeout || d.value > maxProxyTimeout {
-			ps.add(d.path, "%s must be between %s and %s", d.value, minProxyTimeout, maxProxyTimeout)
+			ps.add(d.path, "%s must be between %s and %s",
+				fsm.FormatDuration(d.value), minProxyTimeout, fsm.FormatDuration(maxProxyTimeout))
 		}
 	}
 }
@@ -454,14 +455,15 @@ func (ps *validationErrors) checkHooksAndLimits(c Config) {
 		}
 	}
 	if d := c.Hooks.Timeout; d < minHookTimeout || d > maxHookTimeout {
-		ps.add("hooks.timeout", "%s must be between %s and %s", d, minHookTimeout, maxHookTimeout)
+		ps.add("hooks.timeout", "%s must be between %s and %s", fsm.FormatDuration(d), minHookTimeout, maxHookTimeout)
 	}
 	if !isCleanAbsolutePath(c.Sentinel.WatchdogDevice) {
 		ps.add("sentinel.watchdog_device", "%q must be an absolute path, for example /dev/watchdog",
 			c.Sentinel.WatchdogDevice)
 	}
 	if d := c.Stop.HandoverTimeout; d < 0 || d > maxHandoverTimeout {
-		ps.add("stop.handover_timeout", "%s must be between 0s (off) and %s", d, maxHandoverTimeout)
+		ps.add("stop.handover_timeout", "%s must be between 0s (off) and %s",
+			fsm.FormatDuration(d), fsm.FormatDuration(maxHandoverTimeout))
 	}
 	if c.PostgreSQL.SetAsideLimit < 0 {
 		ps.add("postgresql.set_aside_limit", "%d must be 0 (no limit) or greater", c.PostgreSQL.SetAsideLimit)

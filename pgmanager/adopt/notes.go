@@ -26,11 +26,11 @@ func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []stri
 	if a.Running {
 		if reasons := ad.findRestartReasons(values); len(reasons) > 0 {
 			add("PostgreSQL needs a restart before standbys can stream from it (%s): after the adoption, "+
-				"start 'matriarch run', then run 'matriarch restart' for this node", strings.Join(reasons, "; "))
+				"start 'matriarch run', then run 'matriarch restart --node NODE'", strings.Join(reasons, "; "))
 		}
 		add("fencing is weak until PostgreSQL is restarted under Matriarch, because the sentinel (the process that " +
 			"stops a primary whose lease has expired) did not start this server; " +
-			"Matriarch does not restart it automatically: use 'matriarch restart' when convenient")
+			"Matriarch does not restart it automatically: use 'matriarch restart --node NODE' when convenient")
 	}
 	if names := values["synchronous_standby_names"]; names != "" {
 		add("Matriarch will replace synchronous_standby_names = %s and choose the synchronous standbys itself; "+

@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/limit"
 	"matriarch/pgmanager/pgconf"
 )
@@ -322,7 +323,8 @@ func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) err
 	case bounded.Err() != nil:
 		return fmt.Errorf("%s: %w", what, bounded.Err())
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return fmt.Errorf("%s timed out after %s", what, time.Since(began).Round(100*time.Millisecond))
+		return fmt.Errorf("%s timed out after %s", what,
+			fsm.FormatDuration(time.Since(began).Round(100*time.Millisecond)))
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
 	case err != nil:

@@ -12,7 +12,7 @@ func TestWithoutManaged(t *testing.T) {
 	})
 	const want = `work_mem = '5MB'
 
-# what this server had under matriarch
+# Parameters that this server used while Matriarch managed it
 cluster_name = 'n1'
 fsync = 'on'
 full_page_writes = 'on'
