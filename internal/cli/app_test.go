@@ -100,7 +100,7 @@ func TestUsageErrors(t *testing.T) {
 		"citus drain two":               `GROUP "two" must be a number`,
 		"citus rebalance --mode x":      `mode "x" must be auto`,
 		"citus rebalance --plan --stop": "cannot be used together",
-		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 48h0m0s must be",
+		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 2d must be",
 		"demo fly":              `unknown command "fly"`,
 		"demo kill":             "NODE is missing",
 		"demo measure --runs 0": "runs 0",
@@ -337,7 +337,7 @@ func TestAdviceNamesCommandsThatExist(t *testing.T) {
 		texts["runbook "+name], _ = runbooks.Text(name)
 	}
 	for _, k := range view.ProblemKinds {
-		texts["trouble "+string(k.Code)] = k.Next.String()
+		texts["trouble "+string(k.Code)] = strings.ReplaceAll(k.Next.String(), "{ --group}", " --group 1")
 	}
 	for name, st := range viewtest.States() {
 		texts["state "+name] = view.NewCluster(st).Summary.Next
@@ -471,7 +471,7 @@ func TestColumnsAndCheck(t *testing.T) {
 		{clitest.NewFake(), "list --columns version,member", 0, "\n| 0.1.0   | coord-1 |\n"},
 		{clitest.NewFake(), "list --columns member,weight", 2, `unknown column "weight"`},
 		{clitest.NewFake(), "status --columns primary,group", 0, "\nPrimary  Group\ncoord-1      0\n"},
-		{clitest.NewFake(), "status --columns group coord-1", 2, "leave the node out"},
+		{clitest.NewFake(), "status --columns group coord-1", 2, "cannot use --columns with NODE"},
 		{clitest.NewFake(), "explain --group 1 --columns lsn,event", 0, "\n0/2000000  granted\n"},
 		{clitest.NewFake(), "history --all --columns lsn,event", 0, "\n0/2000000  granted\n"},
 		{clitest.NewFake(), "history --columns event", 2, `unknown column "event"`},

@@ -83,10 +83,12 @@ func TestDryRunChangesNothing(t *testing.T) {
 	inMaintenance := func(f *clitest.Fake) {
 		f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{At: viewtest.Now} })
 	}
-	scheduled := func(f *clitest.Fake) {
-		f.EditGroup(1, func(g *fsm.Group) {
-			g.Scheduled = &fsm.Operation{ID: "op", Kind: fsm.Restart, Due: viewtest.Now.Add(time.Hour)}
-		})
+	scheduled := func(kind fsm.OperationKind) func(*clitest.Fake) {
+		return func(f *clitest.Fake) {
+			f.EditGroup(1, func(g *fsm.Group) {
+				g.Scheduled = &fsm.Operation{ID: "op", Kind: kind, Due: viewtest.Now.Add(time.Hour)}
+			})
+		}
 	}
 	for _, c := range []struct {
 		command, args, want string
@@ -111,11 +113,11 @@ func TestDryRunChangesNothing(t *testing.T) {
 		{"reload", "", "coord-3", nil},
 		{"remove", "coord-3", "coord-3", nil},
 		{"restart", "--group 1", "work1-1", nil},
-		{"restart", "--group 1 --cancel", "The restart is cancelled", scheduled},
+		{"restart", "--group 1 --cancel", "The restart is cancelled", scheduled(fsm.Restart)},
 		{"slots drop", "cdc", "cdc is dropped", nil},
 		{"slots reset", "cdc", "cdc is created again", nil},
 		{"switchover", "--group 1 --candidate work1-1", "work1-1", nil},
-		{"switchover", "--group 1 --cancel", "is cancelled", scheduled},
+		{"switchover", "--group 1 --cancel", "is cancelled", scheduled(fsm.Switchover)},
 		{"token revoke", "abc", "abc is revoked", nil},
 		{"transfer-leader", "", "becomes the Raft leader", nil},
 		{"upgrade finish", "", "", nil},
@@ -159,7 +161,7 @@ func TestDryRunReportsRefusals(t *testing.T) {
 			return nil, errors.New("could not drain group 1")
 		}
 		got := clitest.Invoke(t, f, "", strings.Fields(line+" --dry-run")...)
-		if got.Code != 1 || !strings.Contains(got.Err, want) || got.Out != "" {
+		if got.Code != 1 || !strings.Contains(got.Err, want) || strings.Contains(got.Out, "Dry run") {
 			t.Errorf("%s: want %q, got %+v", line, want, got)
 		}
 	}

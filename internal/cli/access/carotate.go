@@ -102,10 +102,7 @@ func dryRunRotation(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, o cr
 	if err := f.Print(items, func(w tty.Stream) { printAccess(w, items) }); err != nil {
 		return err
 	}
-	rotation, err := credentials.PlanCARotation(ctx, r, o)
-	if err == nil {
-		_, _, err = rotation.FindUnfinished()
-	}
+	rotation, err := credentials.CheckCARotation(ctx, r, s, o)
 	if err != nil {
 		r.Notifyf("Dry run: nothing was changed. Warning: the rotation would be refused: %v", err)
 	} else {

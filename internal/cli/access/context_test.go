@@ -45,7 +45,7 @@ func TestContexts(t *testing.T) {
 		{[]string{"--context", "prod", "remove", "coord-2"}, 1, "Context prod: "},
 		{[]string{"--context", "test", "list"}, 1, "there is no context"},
 		{[]string{"--context", "prod", "leave"}, 2, "works only on the local host"},
-		{[]string{"--context", "prod", "explain"}, 2, "say which node"},
+		{[]string{"--context", "prod", "explain"}, 2, "specify a node"},
 	} {
 		if got := clitest.Invoke(t, clitest.NewFake(), "no\n", tt.args...); got.Code != tt.code ||
 			!strings.Contains(got.Out+got.Err, tt.want) {

@@ -173,7 +173,7 @@ func (f *Factory) promptOperator(expectedAnswer, question string) error {
 		question = "Context " + f.usedContext + ": " + question
 	}
 	tty.Of(f.Err).Linef("%s", question)
-	fmt.Fprintf(f.Err, "Type %q to continue: ", expectedAnswer)
+	fmt.Fprintf(f.Err, "Type %q to confirm: ", expectedAnswer)
 	line, err := bufio.NewReader(f.In).ReadString('\n')
 	if err != nil && err != io.EOF {
 		return fmt.Errorf("could not read the confirmation: %w", err)

@@ -82,7 +82,7 @@ func TestSetParameters(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"-p", "wrk_mem=1MB"}, "nothing was changed: wrk_mem = 1MB: PostgreSQL 15 has no such parameter"},
+		{[]string{"-p", "wrk_mem=1MB"}, "nothing was changed: cannot set wrk_mem = 1MB: PostgreSQL 15 has no such parameter"},
 		{[]string{"-p", "work_mem"}, "use NAME=VALUE"},
 		{[]string{"-p", "work_mem=1MB", "ttl=6s"}, "use two commands"},
 		{[]string{"-p", "work_mem=1MB", "--workers", "--group", "1"}, "choose one of"},

@@ -26,7 +26,7 @@ func TestTryParameters(t *testing.T) {
 		{append(args, "--end"), "or --end"},
 		{append(args, "--for", "0s"), "must be positive"},
 		{[]string{"config", "try", "-p", "max_connections=null", "--node", "coord-2"}, "no parameters left"},
-		{[]string{"config", "try", "-p", "work_mem=1MB", "--node", "coord-1"}, "is the primary of group 0"},
+		{[]string{"config", "try", "-p", "work_mem=1MB", "--node", "coord-1"}, "coord-1 is a primary"},
 		{[]string{"config", "try", "-p", "wrk_mem=1MB", "--node", "coord-2"}, "no such parameter"},
 	} {
 		if got := clitest.Invoke(t, f, "", c.args...); got.Code == 0 || !strings.Contains(got.Err, c.want) || len(f.Actions) > 0 || f.Leader.State.Cluster.Parameters.Revision != 0 {
@@ -38,7 +38,7 @@ func TestTryParameters(t *testing.T) {
 	if got.Code != 0 || now.Values["max_connections"] != "300" || !now.Until.Equal(viewtest.Now.Add(2*time.Hour).Truncate(time.Second)) || !slices.Equal(f.Actions, []string{"coord-2"}) {
 		t.Errorf("%+v: %+v, restarted %v", got, now, f.Actions)
 	}
-	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out, "tries max_connections for another") {
+	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out, "is testing new values of max_connections for another") {
 		t.Errorf("%+v", got)
 	}
 	if got := clitest.Invoke(t, f, "", "config", "try", "--end", "--node", "coord-2"); got.Code != 0 || f.Leader.State.HasTrial(viewtest.Coord2) {

@@ -17,7 +17,7 @@ import (
 // Bootstrap refuses invalid names of databases before it writes anything.
 func TestBootstrapRefusesDatabases(t *testing.T) {
 	for name, want := range map[string]string{
-		"My-App": "must be 1 to 63 of a-z", "postgres": "reserved by PostgreSQL",
+		"My-App": "must have 1 to 63 lower-case letters", "postgres": "reserved by PostgreSQL",
 		"a,a": "is listed twice",
 	} {
 		dir := t.TempDir()

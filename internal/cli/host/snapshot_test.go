@@ -93,11 +93,11 @@ func TestSnapshotFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, f := range map[string]string{
-		"no such file":           "/nonexistent",
-		"is not a file of":       write([]byte("hello")),
-		"is damaged":             write(bytes.Replace(text, []byte("s3cret"), []byte("s3cre7"), 1)),
-		"install a newer one":    write(newer),
-		"unexpected end of JSON": write(text[:len(text)/2]),
+		"no such file":            "/nonexistent",
+		"is not a snapshot":       write([]byte("hello")),
+		"is damaged":              write(bytes.Replace(text, []byte("s3cret"), []byte("s3cre7"), 1)),
+		"install a newer version": write(newer),
+		"unexpected end of JSON":  write(text[:len(text)/2]),
 	} {
 		if _, _, err := readSnapshotFile(f); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %q", err, want)

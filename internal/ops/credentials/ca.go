@@ -85,6 +85,21 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 	return &CARotation{s, missing, r, o, answers}, nil
 }
 
+// CheckCARotation is the dry run of PlanCARotation in the state s. It reads only the nodes' certificates, because a
+// request for their keys is recorded in the cluster's history.
+func CheckCARotation(ctx context.Context, r *ops.Runner, s *fsm.State, o CARotationOptions) (*CARotation, error) {
+	reports, missing := FetchCertificates(ctx, r.Client, s, admin.CertificatesRequest{})
+	if missing != nil && !o.Force {
+		return nil, ops.Refusef("all nodes must be reachable: %q", missing.Error())
+	}
+	c := &CARotation{s, missing, r, o, keysAnswers{}}
+	for _, n := range s.Servers() {
+		c.answers[n.ID] = admin.KeysAnswer{Report: reports[n.ID]}
+	}
+	_, _, err := c.FindUnfinished()
+	return c, err
+}
+
 // fetchArbiterCertificates returns an arbiter's certificates. If renew is true, the arbiter first renews them. The text
 // of an error is quoted, because a compromised arbiter may have chosen it.
 func fetchArbiterCertificates(ctx context.Context, r *ops.Runner, n fsm.Node, renew bool) (certificates.Report, error) {
