@@ -86,7 +86,7 @@ func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 		}
 		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 5000 })
 		got = clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
-		if got.Code != 0 || !slices.Equal(f.Actions, []string{"coord-3"}) || !strings.Contains(got.Out, "coord-2 keeps its higher limits, as it replays 1h late") {
+		if got.Code != 0 || !slices.Equal(f.Actions, []string{"coord-3"}) || !strings.Contains(got.Out, "standby coord-2 still runs with the former, higher limits (such as max_connections): it replays 1h late") {
 			t.Errorf("%+v, restarted %v", got, f.Actions)
 		}
 	})
