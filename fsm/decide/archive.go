@@ -86,7 +86,7 @@ func (v ArchiveView) group() fsm.Group { return v.State.Groups[v.State.Nodes[v.S
 
 func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().InHistory(v.File); return all }
 
-// isRecordedPrimary reports whether this node holds the lease and its timeline is recorded.
+// isRecordedPrimary reports whether this node holds the lease, and the cluster state has the timeline of its promotion.
 func (v ArchiveView) isRecordedPrimary() bool {
 	g := v.group()
 	return g.Lease.Holder == v.Self && g.IsPromotedIn(g.Lease.Epoch)
@@ -104,19 +104,20 @@ func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promisedEpoch fsm.Epoch,
 		!g.Lease.Epoch.Less(promisedEpoch)
 }
 
-// IsTimelineUnrecorded reports whether a standby that is tagged nostream requests WAL of a timeline too early. The
-// standby's agent must first record in lineage which epoch created the timeline. Otherwise the standby would replay the
-// WAL, because its restore_command is always set, and its data would then look like a foreign history.
+// IsTimelineUnrecorded reports whether a standby that is tagged nostream must wait before it restores the WAL file f
+// from the archive. The standby waits until its agent has noted which epoch created the file's timeline. The map
+// lineage holds these notes. A standby that replayed the timeline without the note would appear to have an unrelated
+// history.
 func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.WALFile) bool {
 	n := s.Nodes[self]
 	epoch, known := s.Groups[n.Group].TimelineEpochs()[f.Timeline]
 	return n.Tags.NoStream && known && lineage[f.Timeline] != epoch
 }
 
-// ReservedTimelines returns, in ascending order, the timeline numbers that the next promotion must not use. PostgreSQL
-// chooses the first number for which it finds no history file, and two timelines with the same number would collide in
-// the archive. A number is reserved if an earlier promotion used it but no standby followed, or if a foreign server has
-// archived that timeline to the same repository.
+// ReservedTimelines returns, in ascending order, the timeline numbers that the next promotion must skip. They are
+// numbers that an abandoned promotion has used, or that an unmanaged server has archived to the same repository.
+// PostgreSQL chooses the first number for which it finds no history file, so it could reuse such a number. The two
+// timelines would then collide in the archive.
 func ReservedTimelines(g fsm.Group) (reserved []fsm.Timeline) {
 	last, _ := g.LastGrant()
 	if last.Timeline != 0 || last.From.IsZero() {

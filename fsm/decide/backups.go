@@ -84,7 +84,7 @@ func findUntestedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
 	return 0, false
 }
 
-// hasNewEmptyRepository reports whether a repository without backups has appeared since a time.
+// hasNewEmptyRepository reports whether a backup repository was added after the given time and has no backups yet.
 func hasNewEmptyRepository(g fsm.Group, since time.Time) bool {
 	return slices.ContainsFunc(g.Backups.Repositories, func(r fsm.Repository) bool {
 		return r.IsUsable() && r.Since.After(since) && len(fsm.BackupsIn(g.Backups.Catalog, r.ID)) == 0

@@ -7,7 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// opCandidate returns the node that the running operation names as the next primary. It is empty if there is none.
+// opCandidate returns the node that the running switchover, restart or manual failover names as the next primary. The
+// result is empty if no node is named.
 func (f GroupFacts) opCandidate() fsm.NodeID {
 	if f.Group.Op == nil {
 		return ""
@@ -15,14 +16,14 @@ func (f GroupFacts) opCandidate() fsm.NodeID {
 	return f.Group.Op.To
 }
 
-// awaitsRequestedCandidate reports whether the running operation names a candidate that cannot be elected yet, while
-// the election has at least one eligible candidate.
+// awaitsRequestedCandidate reports whether the election is waiting for the node that an operator has requested as
+// primary. That is so if the requested node cannot be elected yet, but the election has at least one candidate.
 func (f GroupFacts) awaitsRequestedCandidate() bool {
 	return f.opCandidate() != "" && f.chooseWinner() == nil && len(f.Ranked) > 0
 }
 
-// candidateGrace returns how long the election waits for the candidate that the running operation names. A primary that
-// is being restarted gets more time.
+// candidateGrace returns how long the election waits for the node that an operator has requested as primary. The wait
+// is longer during a restart of the primary.
 func (f GroupFacts) candidateGrace() time.Duration {
 	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.isAlive(to) &&
 		!f.failsToStart(to) {
@@ -31,10 +32,11 @@ func (f GroupFacts) candidateGrace() time.Duration {
 	return AliveWithin
 }
 
-// chooseWinner returns the member to elect: the candidate that an operator named, or else the best candidate. It
-// returns nil if no member qualifies. The winner must certainly have every acknowledged commit, unless the operator
-// trusts its data or accepts data loss. Even the best candidate may not qualify, because a member that may not be
-// promoted can have more WAL.
+// chooseWinner returns the member to elect as primary: the candidate that an operator named, or else the best
+// candidate. The winner must be known to have every acknowledged commit, unless the operator has waived that check.
+//
+// The result is nil if no member qualifies. That can happen although there are candidates, for example if a member
+// tagged nofailover has more WAL than all of them.
 func (f GroupFacts) chooseWinner() *Recruit {
 	to := f.opCandidate()
 	if f.Group.Op != nil && f.Group.Op.Trust {
@@ -69,16 +71,16 @@ func (f GroupFacts) chooseWinner() *Recruit {
 	return nil
 }
 
-// namedPrimaryHasLostWAL reports whether the member that an operator named as primary at the end of a maintenance has
-// since turned out to have lost WAL. Replay reads every record, so it can find damage that the earlier comparison of
-// the members' WAL missed.
+// namedPrimaryHasLostWAL reports whether WAL is missing on the member that an operator chose as primary when ending
+// maintenance mode. The members' WAL was already compared at that time. But replay reads every record, so it can find
+// damage that the comparison missed.
 func (f GroupFacts) namedPrimaryHasLostWAL() bool {
 	r := f.recruitOf(f.opCandidate())
 	return r != nil && f.Group.Op.WALCompared && r.HasLostWAL(f.State, f.Group)
 }
 
-// unpromotedHolder returns the last lease holder if its lease has ended without a recorded promotion. Otherwise the
-// result is empty.
+// unpromotedHolder returns the last lease holder if that node lost the lease before it completed its promotion.
+// Otherwise the result is empty.
 func unpromotedHolder(g fsm.Group) fsm.NodeID {
 	if last, _ := g.LastGrant(); last.Timeline == 0 && !g.HasHolder() {
 		return last.Holder
@@ -86,8 +88,8 @@ func unpromotedHolder(g fsm.Group) fsm.NodeID {
 	return ""
 }
 
-// acceptsLoss reports whether an operator has requested a failover with --accept-data-loss, and the named candidate has
-// answered in the election from a timeline that the group has recorded.
+// acceptsLoss reports whether an operator has requested a failover with --accept-data-loss. The named candidate must
+// also have answered in the election, and its timeline must be known to the cluster state.
 func (f GroupFacts) acceptsLoss() bool {
 	op := f.Group.Op
 	return op != nil && op.AcceptLoss &&
@@ -149,9 +151,9 @@ func (f GroupFacts) explainWinner(w Recruit) fsm.Reason {
 	return fsm.ReasonLossAccepted.With(op.By, "")
 }
 
-// recruitsHaveAllCommits reports whether the members that have answered in the election together have every
-// acknowledged commit. Only members with intact WAL on a recorded timeline count. If the result is false, the reason
-// says what is missing.
+// recruitsHaveAllCommits reports whether every acknowledged commit is on at least one of the members that have answered
+// in the election. A member counts only if its WAL is intact and its timeline is known to the cluster state. If the
+// result is false, the reason says what is missing.
 func (f GroupFacts) recruitsHaveAllCommits() (bool, fsm.Reason) {
 	hasLastRecord := slices.ContainsFunc(f.QuorumRecruits,
 		func(r Recruit) bool { return hasShutdownRecord(f.Group, r) })
@@ -186,8 +188,8 @@ func (f GroupFacts) lastPrimaryCanReturn() bool {
 	return f.Group.Op == nil && unpromotedHolder(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
 }
 
-// inFailoverCooldown reports whether the group has failed over within FailoverCooldown, and its last lease holder can
-// become primary again. The election then prefers that node, to prevent flapping.
+// inFailoverCooldown reports whether the election should prefer the node that was primary last, to prevent flapping.
+// That is so if the group has failed over within FailoverCooldown and that node can become primary again.
 func (f GroupFacts) inFailoverCooldown() bool {
 	return f.changedPrimaryRecently() && f.lastPrimaryCanReturn()
 }
@@ -242,9 +244,10 @@ func (f GroupFacts) changedPrimaryRecently() bool {
 // isRecruited reports whether a member has answered in the current election.
 func (f GroupFacts) isRecruited(id fsm.NodeID) bool { return slices.Contains(nodesOf(f.Recruits), id) }
 
-// hasAllCommits reports whether the candidate certainly has every acknowledged commit. That is so if the answering
-// members that have no more WAL than the candidate form an election quorum by themselves. Any further WAL on other
-// members was then never acknowledged. The result is always true in an asynchronous group.
+// hasAllCommits reports whether the candidate is known to have every acknowledged commit. It considers the members that
+// have answered in the election and have no more WAL than the candidate. If these members form a quorum, every
+// acknowledged commit is on one of them, and therefore also on the candidate. The result is always true in an
+// asynchronous group.
 func (f GroupFacts) hasAllCommits(candidate Recruit) bool {
 	var behind []fsm.NodeID
 	for _, r := range f.QuorumRecruits {

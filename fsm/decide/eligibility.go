@@ -10,8 +10,8 @@ import (
 // MaxPlannedLag is the most replication lag, in bytes, that a switchover candidate may have when clients are paused.
 const MaxPlannedLag = 16 << 20
 
-// Describer formats a reason as a sentence for an error message. Callers pass wording.Describe, which this pure package
-// does not import.
+// Describer formats a reason as a sentence for an error message. Callers pass the function wording.Describe, so that
+// this package does not depend on the message texts.
 type Describer func(fsm.Describable) string
 
 // TakeoverObstacle says why a member cannot be the candidate of a switchover. The result is zero if nothing prevents
@@ -89,9 +89,9 @@ func ChooseCandidate(
 	})
 }
 
-// ChooseSwitchoverCandidate returns the candidate of a switchover: the requested member, or the best eligible standby
-// if requested is empty. Unlike ChooseCandidate, it also rejects a standby whose own configuration makes sessions
-// read-only. A failover accepts such a standby, because it may have no alternative.
+// ChooseSwitchoverCandidate returns the next primary for a switchover: the requested member, or the best eligible
+// standby if no member is requested. It rejects a standby whose own configuration makes sessions read-only. Only a
+// failover accepts such a standby, because a failover may have no alternative.
 func ChooseSwitchoverCandidate(
 	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
@@ -104,8 +104,9 @@ func ChooseSwitchoverCandidate(
 	})
 }
 
-// chooseEligible returns the best standby for which obstacleOf returns the zero Reason. If requested is set, it
-// considers only that member. If no member qualifies, the error lists each member's obstacle.
+// chooseEligible returns the best standby that has no obstacle to becoming primary, according to the function
+// obstacleOf. If a member is requested, only that member is considered. If no member qualifies, the error lists each
+// member's obstacle.
 func chooseEligible(
 	s *fsm.State, g fsm.Group, requested fsm.NodeID, describe Describer, obstacleOf func(fsm.Node) fsm.Reason,
 ) (fsm.NodeID, error) {

@@ -73,12 +73,12 @@ var FailsafeRules = []FailsafeRule{
 	},
 }
 
-// pledgeThreshold returns the remaining lease time at which a primary in failsafe mode requests the members' promises
-// not to become primary. The members must answer before the sentinel shuts PostgreSQL down, one second before the lease
-// ends.
+// pledgeThreshold returns the remaining lease time at which a primary that cannot renew its lease turns to failsafe
+// mode. The primary then asks all members to promise not to become primary. The threshold leaves them time to answer
+// before the sentinel shuts PostgreSQL down, one second before the lease ends.
 func pledgeThreshold(ttl time.Duration) time.Duration { return ttl * 6 / 10 }
 
-// isNotOpenPrimary reports whether this node is anything other than a running, open primary with a valid lease.
+// isNotOpenPrimary returns false only if this node runs a primary that accepts clients and holds a valid lease.
 func (v FailsafeView) isNotOpenPrimary(g fsm.Group) bool {
 	l := g.Lease
 	return l.Holder != v.Self || l.Instance != v.Instance || l.Revoked || !g.IsOpen() || v.Sentinel.Postmaster == 0 ||

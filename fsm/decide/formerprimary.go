@@ -2,8 +2,8 @@ package decide
 
 import "matriarch/fsm"
 
-// ReplacedPrimaries returns the former primaries of other Citus groups whose last report still says that they are
-// primary. Sessions on the node self may still be waiting for an answer from these servers.
+// ReplacedPrimaries returns the former primaries of other Citus groups that have been replaced but have not reported a
+// new role. Such a server may be hung, so sessions on the given node may still be waiting for its answer.
 func ReplacedPrimaries(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
 	if !s.Cluster.Settings.Citus {
 		return nil

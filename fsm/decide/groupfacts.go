@@ -125,8 +125,8 @@ func (f GroupFacts) dropOperation(op *fsm.Operation, why fsm.Reason) (ClusterAct
 	return DropOperation{op.ID, why}, why
 }
 
-// nameCandidate returns the name of the running operation's candidate for display. If the operator named none, the
-// result stands for "the best standby".
+// nameCandidate returns, for display, the name of the node that an operator has requested as the next primary. If no
+// node was requested, the result is displayed as "the best standby".
 func (f GroupFacts) nameCandidate() fsm.Reason {
 	return fsm.Quote(f.State.Name(f.Group.Op.To)).Or(fsm.ReasonBestStandby.With())
 }

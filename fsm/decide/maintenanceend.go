@@ -78,9 +78,10 @@ type maintenanceEnd struct {
 // keepsPrimary reports whether the lease holder stays primary after the maintenance.
 func (e maintenanceEnd) keepsPrimary() bool { return e.next == e.group.Lease.Holder }
 
-// checkNextPrimary returns an error if the next primary's data directory belongs to another database cluster, or if a
-// newly named primary has not reported its WAL. A lease holder that has not reported its WAL passes this check.
-// checkMember then rejects it if any other member has the group's data.
+// checkNextPrimary checks the node that will be primary after maintenance mode. It returns an error if the node's data
+// directory belongs to another database cluster. It also returns an error if the node is a new primary and has not
+// reported its WAL. If the node is already the primary, a missing report is left to checkMember, which rejects it if
+// any other member has the group's data.
 func (e maintenanceEnd) checkNextPrimary() error {
 	name, wal := e.state.Name(e.next), e.summaries[e.next]
 	switch {
@@ -162,7 +163,7 @@ func (e maintenanceEnd) hasCommitsOf(other WALSummary) bool {
 		other.LastCommit <= path[i].LSN
 }
 
-// timelineAt returns the timeline of the record that ends at lsn.
+// timelineAt returns the timeline of the WAL record that ends at lsn.
 func (w WALSummary) timelineAt(lsn fsm.LSN) fsm.Timeline {
 	for _, f := range w.Forks {
 		if lsn <= f.LSN {

@@ -5,8 +5,8 @@ import "matriarch/fsm"
 // Action is an action that the agent takes on its node. Only the types in this file implement it.
 type Action interface{ action() }
 
-// These are the actions. Dangerous actions carry the epoch for which they were decided, and the agent checks it again
-// before it runs them.
+// These are the actions that an agent can take on its node. A dangerous action carries the epoch for which it was
+// chosen. The agent runs such an action only if that epoch is still current.
 type (
 	// Exit stops the agent, because the node was removed from the cluster.
 	Exit struct{}

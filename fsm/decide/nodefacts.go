@@ -74,8 +74,8 @@ func (f Facts) newestKnownEpoch() fsm.Epoch {
 	return f.Local.newestEpoch(e)
 }
 
-// hasOnlyPrimaryWAL reports whether this node received its newest WAL from the node that is primary now. That may have
-// happened under the current lease, or under the lease that created the parent timeline.
+// hasOnlyPrimaryWAL reports whether this node's newest WAL came from the node that is primary now. That node may have
+// sent the WAL in the current epoch, or in an earlier epoch in which it was primary on the parent timeline.
 func (f Facts) hasOnlyPrimaryWAL() bool {
 	before, ok := f.Group.GrantOf(f.LastGrant.Parent)
 	newest := f.newestKnownEpoch()
@@ -89,9 +89,10 @@ func (f Facts) isLastWriter() bool {
 	return last.Timeline != 0 && last.Holder == f.Self && f.Local.LineageOf(last.Timeline) == last.Epoch
 }
 
-// rejoinWithoutLogin chooses how a standby rejoins its primary when it refuses the agent's logins, so that the end of
-// its WAL is unknown. A node that only received its WAL simply follows, and PostgreSQL checks the timelines itself. A
-// node that wrote diverged WAL as a primary is rewound. Otherwise the action is nil.
+// rejoinWithoutLogin chooses how a standby rejoins its primary when the standby's PostgreSQL refuses the agent's
+// logins. The agent then cannot query where the standby's WAL ends. A standby that has only received WAL is configured
+// to follow, because PostgreSQL checks the timelines itself. A former primary with diverged WAL is rewound. In any
+// other case the action is nil.
 func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 	newest, on := f.newestKnownEpoch(), fsm.Timeline(0)
 	for tl, made := range f.Local.Lineage {
@@ -110,8 +111,9 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 	return nil, fsm.ReasonOtherHistory.With()
 }
 
-// canFollowWhileStarting reports whether this former primary shut down cleanly, and the current primary has its
-// shutdown checkpoint. The server can then be configured to follow before it accepts connections.
+// canFollowWhileStarting reports whether this former primary can be configured to follow the new primary while it is
+// still starting. That is so if it shut down cleanly and the new primary has its shutdown checkpoint, because its WAL
+// then cannot have diverged.
 func (f Facts) canFollowWhileStarting() bool {
 	end := f.Shutdown
 	if !f.CanFollow || end.LSN == 0 || f.Group.IsArchiveOnly(f.Node) {
@@ -177,8 +179,8 @@ func isRewindable(localHistory, primaryHistory []fsm.Grant) bool {
 	return false
 }
 
-// hasUnlistedMember reports whether the group's open primary must add a member to fsm.Group.Eligible, the list of
-// possible lease holders in failsafe mode.
+// hasUnlistedMember reports whether the primary must add a member to the list of nodes that may become primary. Only a
+// group that uses failsafe mode has this list (fsm.Group.Eligible).
 func (f Facts) hasUnlistedMember() bool {
 	if !f.Group.IsOpen() || !f.Group.Failsafe && f.Group.Eligible == nil {
 		return false
@@ -213,8 +215,9 @@ func (f Facts) cloneSource() fsm.NodeID {
 	return f.Group.Lease.Holder
 }
 
-// PrimaryConf returns the PostgreSQL configuration of the lease holder self. It copies ReconnectGeneration and Revision
-// from the previous configuration, because the agent delays changes of these two values.
+// PrimaryConf returns the PostgreSQL configuration for the given node as its group's primary. The fields
+// ReconnectGeneration and Revision are copied from the previous configuration, because the agent changes these two
+// fields separately, after a delay.
 func PrimaryConf(s *fsm.State, self fsm.NodeID, previous Conf) Conf {
 	return nodeFacts(View{
 		State: s, Self: self, ReconnectGeneration: previous.ReconnectGeneration,
@@ -238,9 +241,9 @@ func (f Facts) wantPrimaryConf() Conf {
 	return c
 }
 
-// wantStandbyConf returns the configuration that this node should have as a standby. The standby opens to clients only
-// after it has streamed from the current primary, because a former primary may have commits that were never
-// acknowledged.
+// wantStandbyConf returns the configuration that this node should have as a standby. The standby accepts clients only
+// after it has streamed from the current primary. Until then it could be a former primary that shows commits which were
+// never acknowledged.
 func (f Facts) wantStandbyConf() Conf {
 	c := f.withClusterSettings(Conf{
 		Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
@@ -281,13 +284,15 @@ func LinkSecurity(s *fsm.State) string {
 	return ""
 }
 
-// ReconnectGeneration returns a counter that changes after every change of primary in a Citus cluster. A new value
-// makes sessions drop their cached connections to other groups. Otherwise a session would keep a connection to a
-// stopped server, and COPY would fail once that server is primary again at the same address.
+// ReconnectGeneration returns a counter that changes with every change of primary in a Citus cluster. A new value makes
+// sessions drop their cached connections to other groups. Otherwise a session could keep a dead connection to a stopped
+// server, and its COPY would fail once that server is primary again.
 //
-// After a change of primary, the agent applies the new value with a delay (see ShouldReconnect). A restart leaves no
-// time for a delay, so the counter changes while the server is down. A group's first primary does not change the
-// counter, because reconnecting can fail a session's next DDL statement, and tables are usually created just then.
+// The agent normally applies a new value a few seconds after the change of primary. A restarted primary is back too
+// soon for that, so in a restart the counter changes while the server is down.
+//
+// A group's first primary does not change the counter. Reconnecting can fail a session's next DDL statement, and users
+// usually create their tables just then.
 func ReconnectGeneration(s *fsm.State) uint64 {
 	if !s.Cluster.Settings.Citus {
 		return 0
@@ -307,20 +312,20 @@ func ReconnectGeneration(s *fsm.State) uint64 {
 }
 
 // ShouldReconnect reports whether Citus sessions should now drop their connections to other groups after a change of
-// primary. The argument stableFor is how long ReconnectGeneration has had its new value.
+// primary. The argument stableFor is the time since the change.
 //
-// Reconnecting every session is too expensive right after a change of primary, so it is delayed by five seconds. Only a
-// switchover or restart makes a stopped server primary again that soon, so the delay is skipped while such an operation
-// runs.
+// Reconnecting every session is expensive, so it normally waits five seconds. But the old connections must be gone
+// before a stopped server is primary again. A switchover or restart can make that happen within five seconds, so there
+// is no wait while either is running.
 func ShouldReconnect(s *fsm.State, stableFor time.Duration) bool {
 	const delay = 5 * time.Second
 	return anyGroupPausesClients(s) || stableFor >= delay
 }
 
-// WantedRevision returns the revision of the cluster's PostgreSQL parameters that the node self should apply. The node
-// uses the revision current, and a newer revision has existed for the duration pendingFor. A primary waits up to ten
-// seconds for a streaming standby to apply the newer revision first, so that a bad value fails on a server without
-// writing clients.
+// WantedRevision returns the revision of the cluster's PostgreSQL parameters that the given node should apply. The
+// argument current is the revision that the node uses now, and pendingFor says how long a newer revision has existed. A
+// primary waits up to ten seconds for a streaming standby to apply the newer revision first, so that a bad value fails
+// on a server that no client writes to.
 func WantedRevision(s *fsm.State, self fsm.NodeID, current uint64, pendingFor time.Duration) uint64 {
 	const timeout = 10 * time.Second
 	next, g := s.RevisionOf(self), s.Groups[s.Nodes[self].Group]
@@ -343,7 +348,8 @@ func WantedRevision(s *fsm.State, self fsm.NodeID, current uint64, pendingFor ti
 	return next
 }
 
-// epochAlreadyPromoted reports whether PostgreSQL was promoted under the present lease and is a standby again.
+// epochAlreadyPromoted reports whether PostgreSQL was already promoted in the current epoch and has since restarted as
+// a standby.
 func (f Facts) epochAlreadyPromoted() bool {
 	return f.PG.Reachable && f.PG.InRecovery && f.LastGrant.Epoch == f.Epoch &&
 		(f.LastGrant.Timeline != 0 || f.Local.LineageOf(f.PG.Timeline) == f.Epoch)
@@ -362,7 +368,8 @@ func (f Facts) isReplayingForPromotion() bool {
 	return f.HoldsValidLease && !f.Primary && f.StateIsFresh && !f.PG.ReplayComplete
 }
 
-// replayMissedElectedLSN reports whether replay has ended without reaching the WAL for which this node was elected.
+// replayMissedElectedLSN reports whether replay has ended before the LSN that this node reported when it was elected
+// primary.
 func (f Facts) replayMissedElectedLSN() bool {
 	return f.LastGrant.Epoch == f.Epoch && f.LastGrant.Timeline == 0 && f.LastGrant.ElectedLSN != 0 &&
 		(f.PG.LSN < f.LastGrant.ElectedLSN || f.Local.LineageOf(f.PG.Timeline) != f.LastGrant.From)
@@ -374,9 +381,8 @@ func (f Facts) isSentinelSilent() bool { return f.Sentinel.SinceAnswer >= Sentin
 // last role that an unresponsive sentinel reported may be out of date.
 func (f Facts) couldBePrimary() bool { return f.Primary || f.NamedAsHolder }
 
-// followsEndedEpoch reports whether the standby is configured to follow the primary of an epoch that has ended. The
-// result is false for the candidate of a switchover while the lease is free, because the candidate stops following when
-// it answers in the election.
+// followsEndedEpoch reports whether the standby must be detached from a primary whose epoch has ended. The next primary
+// of a switchover is exempt while no node holds the lease, because the election is about to detach it anyway.
 func (f Facts) followsEndedEpoch() bool {
 	if !f.IsMember || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
 		return false

@@ -149,9 +149,9 @@ type Local struct {
 	StoppedAsPrimary bool
 }
 
-// LineageOf returns the epoch that created one of this node's timelines. Before each promotion, the agent stores the
-// promotion's epoch under the key 0. An unlisted timeline gets that epoch, because it stems from a promotion whose
-// result the agent could not record.
+// LineageOf returns the epoch in which one of this node's timelines was created. If the timeline has no record, the
+// result is the epoch of the node's last attempted promotion, which the agent stores beforehand under timeline 0. Such
+// a timeline was created by a promotion whose result the agent could not record.
 func (l Local) LineageOf(tl fsm.Timeline) fsm.Epoch {
 	if e, ok := l.Lineage[tl]; ok {
 		return e
@@ -165,7 +165,8 @@ func (l Local) newestEpoch(others ...fsm.Epoch) fsm.Epoch {
 	return slices.MaxFunc(slices.AppendSeq(others, maps.Values(l.Lineage)), compareEpoch)
 }
 
-// Phase says which connections pg_hba.conf admits. Readers are admitted in every phase.
+// Phase says which connections pg_hba.conf admits: a new primary admits the other members before it admits clients.
+// Read-only clients are admitted in every phase.
 type Phase string
 
 // These are the phases.
@@ -210,7 +211,7 @@ func (c Conf) Equal(o Conf) bool {
 }
 
 // Detached returns the configuration with the replication settings cleared, for a standby that stops following its
-// primary. It keeps the other fields, because a change to them would make Citus sessions reconnect.
+// primary. The other fields stay the same, because changing them would make Citus sessions reconnect.
 func (c Conf) Detached() Conf {
 	c.Upstream, c.Epoch, c.Sync, c.Order, c.FetchFromArchive = "", fsm.Epoch{}, fsm.SyncSet{}, nil, false
 	c.Via, c.NoStream, c.FetchHistory = "", false, false

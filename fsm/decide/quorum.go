@@ -6,10 +6,10 @@ import (
 	"matriarch/fsm"
 )
 
-// intersectsEveryQuorum reports whether the nodes include a standby from every combination that can acknowledge a
-// commit under the synchronous standby set. That requires at least |S| - K + 1 of the set's standbys. The result is
-// false if K is 0, because the primary alone may then have a commit. It is true if K exceeds |S|, because such a set
-// acknowledges nothing.
+// intersectsEveryQuorum reports whether every commit that a synchronous standby set has acknowledged is on at least one
+// of the given nodes. If commits wait for K of the set's N standbys, the nodes must include N - K + 1 of these
+// standbys. The result is false if K is 0, because a commit may then be on the primary alone. The result is true if K
+// exceeds N, because such a set acknowledges nothing.
 func intersectsEveryQuorum(set fsm.SyncSet, nodes []fsm.NodeID) bool {
 	if set.K == 0 {
 		return false
@@ -23,15 +23,16 @@ func intersectsEveryQuorum(set fsm.SyncSet, nodes []fsm.NodeID) bool {
 	return have >= len(set.S)-set.K+1
 }
 
-// CheckElectionQuorum reports whether the recruited nodes, which have answered in an election, together certainly have
-// every acknowledged commit. If not, the reason says which nodes are missing.
+// CheckElectionQuorum reports whether every acknowledged commit is on at least one of the nodes that have answered in
+// an election (the argument recruited). If not, the reason says which nodes are missing. The state is used only for
+// their names.
 //
 // The nodes suffice if they include the last lease holder or the last promoted node, with intact data. They also
-// suffice if they intersect every quorum of every synchronous standby set in force. If these sets are unknown, all
-// members must have answered.
+// suffice if they overlap with every combination of synchronous standbys that could have acknowledged a commit. If the
+// synchronous standbys are unknown, all members must have answered.
 //
-// The argument hasShutdownCheckpoint says that a recruited node has the last primary's shutdown checkpoint. The sets
-// that were in force at that shutdown are then satisfied. The state supplies only the names of the nodes.
+// The argument hasShutdownCheckpoint says that one of the nodes has the last primary's shutdown checkpoint. That node
+// has every commit up to the shutdown, so only later synchronous standby sets are checked.
 func CheckElectionQuorum(
 	s *fsm.State, g fsm.Group, members, recruited []fsm.NodeID, hasShutdownCheckpoint bool,
 ) (bool, fsm.Reason) {
@@ -61,9 +62,9 @@ func CheckElectionQuorum(
 	return hasShutdownCheckpoint || len(sets) > 0, fsm.Reason{}
 }
 
-// lastWriter returns the last promoted node, if no later lease holder can have acknowledged a commit. Later holders
-// recorded no promotion, so no standby followed them, and their synchronous commits could not complete. The result is
-// empty if a synchronous standby set in force requires no standby.
+// lastWriter returns the last node that was promoted, which has every acknowledged commit. A later lease holder has not
+// completed its promotion, so it had no standbys and could not acknowledge a synchronous commit. This argument fails if
+// commits may have needed no standby, and the result is then empty.
 func lastWriter(g fsm.Group) fsm.NodeID {
 	if slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool { return p.K == 0 }) {
 		return ""

@@ -24,8 +24,8 @@ type Recruit struct {
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // See Local.StoppedAsPrimary.
 }
 
-// hasGroupHistory reports whether the member's timeline is recorded in the group's lease grants. Any timeline is
-// accepted while the synchronous standby set is unknown, as after 'matriarch recover'.
+// hasGroupHistory reports whether the member is on a timeline that the cluster state knows for the group. Any timeline
+// is accepted after 'matriarch recover', which is the case while the synchronous standby set is unknown.
 func (r Recruit) hasGroupHistory(g fsm.Group) bool {
 	return g.Sync.Unknown || isRecordedLineage(g, r.Timeline, r.Lineage)
 }
@@ -36,9 +36,10 @@ func (r Recruit) countsForQuorum(s *fsm.State, g fsm.Group) bool {
 	return r.hasGroupHistory(g) && !r.HasLostWAL(s, g)
 }
 
-// isRecordedLineage reports whether the group has recorded timelineEpoch as the epoch that created timeline tl. Two
-// promotions can both create a timeline with the same number. A node on the unrecorded timeline must not be elected or
-// rewound, and must neither follow nor be followed.
+// isRecordedLineage reports whether the cluster state agrees that timeline tl was created in the given epoch. The
+// number alone does not identify a timeline, because two promotions can choose the same number. If the result is false,
+// a node on that timeline has an unknown history. It must not be elected or rewound, and must not replicate in either
+// direction.
 func isRecordedLineage(g fsm.Group, tl fsm.Timeline, timelineEpoch fsm.Epoch) bool {
 	gr, ok := g.GrantOf(tl)
 	return ok && gr.Epoch == timelineEpoch

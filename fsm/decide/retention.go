@@ -51,9 +51,10 @@ func IsExpirySuspended(g fsm.Group, repo int) bool {
 	return g.Backups.Repository(repo).Unrestorable
 }
 
-// isRedundantChecksumFailure reports whether backups[i] has checksum errors and is not worth keeping even for a manual
-// restore. That is so if usable backups precede and follow it, or if at least keepFull newer full backups also have
-// checksum errors. Without this rule, a corrupt page would add a full backup to the repository every day.
+// isRedundantChecksumFailure reports whether backups[i] has checksum errors and can be deleted. Such a backup is
+// normally retained for a manual restore. It is not needed if usable backups precede and follow it, or if at least
+// keepFull newer full backups also have checksum errors. Without this rule, a corrupt page would add a full backup to
+// the repository every day.
 func isRedundantChecksumFailure(g fsm.Group, backups []fsm.Backup, i, keepFull int) bool {
 	if g.CheckBackup(backups[i]) != fsm.BackupChecksumErrors || i+1 < len(backups) && !backups[i+1].Full {
 		return false

@@ -53,9 +53,9 @@ func rule[F, A any](id, name, why string, when func(F) bool, then func(F) (A, fs
 	return Rule[F, A]{ID: id, Name: name, Why: why, When: when, Then: then}
 }
 
-// because returns a Reason that is only logged or displayed, and never stored in the replicated state. Package wording
-// has the message for each code. The code must be a string literal, so that a test can check that the message exists
-// and takes these arguments.
+// because returns the explanation of a decision, for the log and for display. Such a Reason is never stored in the
+// replicated state. The code selects a message in package wording. Callers must pass the code as a string literal, so
+// that a test can check that the message exists and takes these arguments.
 func because(code fsm.ReasonCode, args ...any) fsm.Reason { return code.With(args...) }
 
 // always is a Rule.When function that always matches. The last rule of a rule table uses it.

@@ -259,9 +259,9 @@ var electionRules = []ClusterRule{
 	),
 }
 
-// chooseInitialiser returns the node that should create the group's first data directory. The node that was chosen
-// earlier keeps that right until it has been silent for reclaimAfter. Then the oldest live member is chosen. The result
-// is empty if no member qualifies yet.
+// chooseInitialiser returns the node that should run initdb for a new group. A node that was chosen earlier stays
+// chosen until it has been unreachable for reclaimAfter. Then the oldest live member is chosen. The result is empty if
+// no member qualifies yet.
 func (f GroupFacts) chooseInitialiser() fsm.NodeID {
 	silent, seen := f.SinceKeepalive[f.Group.ClaimedBy]
 	if !seen {

@@ -58,7 +58,7 @@ var earlyRules = []ClusterRule{
 	).withClass(ClassProbing),
 }
 
-// knownHolderSilence returns how long the holder is known to have sent no keepalive.
+// knownHolderSilence returns how long the lease holder is known to have sent no keepalive.
 func (f GroupFacts) knownHolderSilence() time.Duration {
 	if ago, ok := f.SinceKeepalive[f.Group.Lease.Holder]; ok {
 		return ago
@@ -66,9 +66,9 @@ func (f GroupFacts) knownHolderSilence() time.Duration {
 	return max(f.LeadingFor, f.HolderSilence)
 }
 
-// requiredSilence returns how long the lease holder's keepalives must be missing before an early failover. The time is
-// shorter if every standby finds the port closed, because that rules out a server that is merely slow. It is not
-// shorter if PostgreSQL is expected to start again.
+// requiredSilence returns how long the primary's keepalives must be missing before the group fails over without waiting
+// for the lease to expire. The time is shorter if every standby finds the primary's port closed, because the server is
+// then down and not merely slow. The shorter time does not apply if the primary is expected to restart.
 func (f GroupFacts) requiredSilence() time.Duration {
 	for _, p := range f.Probes {
 		if !p.Closed {

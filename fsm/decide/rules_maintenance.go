@@ -6,15 +6,16 @@ import (
 	"matriarch/fsm"
 )
 
-// underMaintenance reports whether the group is under maintenance. The node's durable record of a maintenance also
-// counts, until the node's copy of the replicated state has reached the entry that began the maintenance.
+// underMaintenance reports whether the group is in maintenance mode. After a restart, the node's copy of the replicated
+// state may predate the start of the maintenance. Until that copy has caught up, the node relies on a record on its own
+// disk.
 func (f Facts) underMaintenance() bool {
 	return f.Group.Maintenance != nil || f.Local.MaintenanceNumber > f.State.Index
 }
 
-// isInMaintenanceMode reports whether this server is unmanaged because its group is under maintenance. The result is
-// false for a server that was already writable without the lease when the maintenance began, because that server must
-// still be fenced.
+// isInMaintenanceMode reports whether the agent leaves this server to the operator because the group is in maintenance
+// mode. The result is false for a server that was already writable without the lease when the maintenance began,
+// because that server must still be fenced.
 func (f Facts) isInMaintenanceMode() bool {
 	return f.underMaintenance() && !f.Removed && !f.Superseded &&
 		(f.Sentinel.InMaintenance || !f.Primary || f.HoldsValidLease && f.Sentinel.Epoch == f.Epoch)

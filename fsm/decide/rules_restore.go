@@ -34,9 +34,9 @@ var (
 	)
 )
 
-// AbortOvertakenRestores returns the commands that abort each point-in-time restore whose group has elected a primary
-// since the restore began. The Raft leader must abort such a restore, because the node that builds the restored copy
-// may be gone.
+// AbortOvertakenRestores returns the commands that abort each point-in-time restore whose group has elected a new
+// primary since the restore began. The Raft leader aborts these restores itself, because the node that was running the
+// restore may be down.
 func AbortOvertakenRestores(s *fsm.State) (out []fsm.Command) {
 	for _, id := range s.GroupIDs() {
 		if g := s.Groups[id]; g.Restore != nil && !g.Restore.Final && g.Restore.Epoch != g.Epoch {

@@ -137,8 +137,8 @@ var plannedRules = []ClusterRule{
 	),
 }
 
-// isNextScheduled reports whether a group's scheduled operation may begin next. It must be the earliest scheduled
-// operation in the cluster, and no operation may be pausing clients. The lower group number wins a tie.
+// isNextScheduled reports whether a group's scheduled switchover or restart is the next to begin. That is so if no
+// group has an earlier one, and no operation is pausing clients. The lower group number wins a tie.
 func isNextScheduled(s *fsm.State, g fsm.Group) bool {
 	for id, o := range s.Groups {
 		p, scheduled := o.Scheduled, g.Scheduled
@@ -153,8 +153,8 @@ func (f GroupFacts) canRollBack() bool {
 	return f.Group.Op.BlocksClients() && !f.Group.Op.IsIrreversible()
 }
 
-// phaseLimit returns the timeout of an operation's Check or Pause phase. The Check phase also gets the time that the
-// operator has allowed for Citus shard moves to finish.
+// phaseLimit returns the timeout for the first two phases of a switchover or restart: checking the preconditions, and
+// pausing clients. The check also gets the time that the operator has allowed for Citus shard moves to finish.
 func phaseLimit(op *fsm.Operation) time.Duration {
 	if op.Phase == fsm.Check {
 		return checkLimit + op.ShardMoveWait

@@ -52,12 +52,14 @@ var unhealthyRules = []ClusterRule{
 	).withClass(ClassUnhealthyStays),
 }
 
-// holderFault returns the fault that the holder reports. It is empty if the holder is healthy.
+// holderFault returns the fault that the lease holder reports, such as a full disk. It is empty if the holder is
+// healthy.
 func (f GroupFacts) holderFault() fsm.ConditionCode {
 	return f.State.Nodes[f.Group.Lease.Holder].Report.Fault().Code
 }
 
-// holderIsUnhealthy reports whether a live holder reports a fault while no operation is running or due.
+// holderIsUnhealthy reports whether the primary's agent is alive and reports a fault. The result is false while a
+// switchover, restart or manual failover is running or due.
 func (f GroupFacts) holderIsUnhealthy() bool {
 	return f.Group.HasHolder() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Scheduled == nil) &&
 		f.isAlive(f.Group.Lease.Holder) && f.holderFault() != ""
@@ -108,7 +110,7 @@ func (f GroupFacts) healthyStandbys() (out []fsm.NodeID) {
 	return out
 }
 
-// explainStay says why an unhealthy holder remains primary.
+// explainStay says why an unhealthy primary is not replaced.
 func (f GroupFacts) explainStay() fsm.Reason {
 	switch why := f.unhealthyFailoverObstacle(); {
 	case !why.IsZero():
@@ -131,8 +133,8 @@ func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	return out
 }
 
-// holderIsShuttingDown reports whether the primary's PostgreSQL has received a shutdown request. Unlike other faults,
-// this fault will not clear, and it does not mean that the host is unhealthy.
+// holderIsShuttingDown reports whether the primary's PostgreSQL has received a shutdown request. A shutdown is treated
+// differently from other faults, because the server will not recover, and its host is not unhealthy.
 func (f GroupFacts) holderIsShuttingDown() bool {
 	return f.Group.HasHolder() && f.holderFault() == fsm.FaultShuttingDown
 }

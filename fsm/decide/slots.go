@@ -241,7 +241,7 @@ func (c slotCase) isSyncedByPostgres() bool {
 func (c slotCase) mustReplaceUnsafeSlot() bool { return c.Primary && c.Slot.AwaitsReplacement() }
 
 // copyIsAhead reports whether a standby's copy of a logical slot is ahead of both the primary's slot and the standby's
-// replay position. Such a position stems from an abandoned timeline.
+// replay position. The copy can only have reached that position on a timeline that was since abandoned.
 func (c slotCase) copyIsAhead() bool {
 	return c.Local != nil && c.isLogical() && !c.Local.Active &&
 		c.Local.Confirmed > max(c.OnPrimary.Confirmed, c.Replayed)
@@ -286,9 +286,9 @@ func (c slotCase) advanceTarget() fsm.LSN {
 	return min(c.OnPrimary.position(), c.Replayed)
 }
 
-// copyBecameUsable reports whether a standby's copy of a logical slot is not marked as ready yet, but would now work
-// after a promotion. Decoding needs old catalog rows. The primary must now keep these rows through
-// hot_standby_feedback, and the primary's own slot must have kept them until the feedback began.
+// copyBecameUsable reports whether a standby's copy of a logical slot can now be marked as ready for use after a
+// promotion. Logical decoding needs old catalog rows, so the primary must not have vacuumed them. That is certain if
+// hot_standby_feedback protects the rows now, and the primary's own slot protected them until the feedback began.
 func (c slotCase) copyBecameUsable() bool {
 	bound, known := c.CatalogXmins[c.Slot.Name]
 	return c.isLogical() && c.Feedback && known && !slices.Contains(c.Ready, c.Slot.Name) &&
@@ -307,9 +307,9 @@ func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
 	return out
 }
 
-// LastServedGrant returns the newest lease grant under which a node was the primary or followed the primary. The
-// argument lineage maps the node's timelines to the epochs that created them. If the node itself is the returned
-// grant's holder, its replication slots are the originals and not copies.
+// LastServedGrant returns the record of the newest lease under which a node was the primary or one of its standbys. The
+// argument lineage maps the node's timelines to the epochs that created them. If the node itself held that lease, its
+// replication slots are originals. Otherwise they are copies of the primary's slots.
 func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant {
 	for _, grant := range slices.Backward(g.Grants) {
 		if grant.Timeline != 0 && (Local{Lineage: lineage}).LineageOf(grant.Timeline) == grant.Epoch {

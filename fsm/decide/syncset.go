@@ -15,9 +15,9 @@ const (
 	maxSyncLag = 16 << 20
 )
 
-// InitialSyncSet returns the first synchronous standby set of a new primary. It normally consists of the followers,
-// which can stream from the new primary at once. If a strict group has too few followers, the set consists of all
-// candidates instead, and commits wait until enough of them have connected.
+// InitialSyncSet returns the first synchronous standby set of a new primary. The set normally consists of the
+// followers, which are the standbys that can stream from the new primary immediately. If strict synchronous mode needs
+// more standbys, the set consists of all candidates instead, and commits wait until enough of them have connected.
 func InitialSyncSet(g fsm.Group, followers, candidates []fsm.NodeID) fsm.SyncSet {
 	switch k := g.RequiredStandbys(); {
 	case g.Mode == fsm.Off:
@@ -32,8 +32,8 @@ func InitialSyncSet(g fsm.Group, followers, candidates []fsm.NodeID) fsm.SyncSet
 }
 
 // nextSyncChange returns the synchronous standby set that the primary should propose next, and the reason. The boolean
-// is false if no change is needed. The result may be an intermediate set, because K and the list of standbys cannot
-// safely change in one step.
+// is false if no change is needed. The result may be an intermediate set, because it is unsafe to change the list of
+// standbys and the number of required acknowledgments in one step.
 func (f Facts) nextSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	p, why, ok := f.targetSyncChange()
 	if !ok {
@@ -49,8 +49,8 @@ func (f Facts) nextSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 }
 
 // targetSyncChange returns the synchronous standby set after the most urgent change, and the reason. The boolean is
-// false if no change is needed. Removing a standby comes first, then adjusting K to the settings, then adding a
-// streaming standby.
+// false if no change is needed. Removing a standby comes first, then adjusting the number of required acknowledgments,
+// then adding a streaming standby.
 func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
@@ -104,14 +104,13 @@ func (f Facts) commitsMayNotWait() bool {
 		f.hasAsyncSet() && f.hadEarlierGrant()
 }
 
-// hasAsyncSet reports whether a synchronous standby set in force has K = 0, so that commits may not wait for any
-// standby.
+// hasAsyncSet reports whether commits may return without waiting for a standby, because one of the synchronous standby
+// sets in force requires no acknowledgment.
 func (f Facts) hasAsyncSet() bool {
 	return slices.ContainsFunc(f.Group.Sync.Sets, func(p fsm.SyncSet) bool { return p.K == 0 })
 }
 
-// hadEarlierGrant reports whether this node was granted the lease before the current lease, but after the group's last
-// recorded promotion.
+// hadEarlierGrant reports whether this node has held an earlier lease since the group's last completed promotion.
 func (f Facts) hadEarlierGrant() bool {
 	before := f.Group.Grants[:max(len(f.Group.Grants)-1, 0)]
 	for _, gr := range slices.Backward(before) {
@@ -125,8 +124,8 @@ func (f Facts) hadEarlierGrant() bool {
 	return false
 }
 
-// syncSetOf returns the synchronous standby set with the given standbys. K is synchronous_node_count. Unless the group
-// is strict, K is at most the number of standbys.
+// syncSetOf returns the synchronous standby set with the given standbys. The set requires synchronous_node_count
+// acknowledgments. Unless the group uses strict mode, that number is capped at the number of standbys.
 func (f Facts) syncSetOf(standbys []fsm.NodeID) fsm.SyncSet {
 	k := f.Group.RequiredStandbys()
 	if !f.Group.IsStrict() {
@@ -161,8 +160,9 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 }
 
 // exclusionReason says why a member should not be a synchronous standby, even if it streams. The result is zero if
-// there is no such reason. A delayed standby is synchronous only if too few other standbys are available. If it alone
-// had the last commits, it would have to be promoted and would lose its delay.
+// there is no such reason. A standby with recovery_min_apply_delay is excluded if enough other standbys are available.
+// Otherwise it could be the only standby with the last commits, and a failover would have to promote it despite its
+// delay.
 func (f Facts) exclusionReason(n fsm.Node) fsm.Reason {
 	switch {
 	case n.Tags.NoSync:
@@ -190,8 +190,9 @@ func (f Facts) hasEnoughBetterRankedStandbys(n fsm.Node) bool {
 	return f.countUsableStandbys(preferred) >= f.Group.RequiredStandbys()
 }
 
-// syncRank rates a standby for the synchronous standby set; a lower rank is preferred. A standby with
-// recovery_min_apply_delay ranks behind a standby in the primary's zone (decision 84).
+// syncRank rates a standby for the synchronous standby set. The lowest rank is best. A standby in the primary's zone
+// gets a penalty if other zones are preferred, and a standby with recovery_min_apply_delay gets a larger penalty
+// (decision 84).
 func (f Facts) syncRank(n fsm.Node) (rank int) {
 	if n.Report.Delay != "" {
 		rank += 2
@@ -202,8 +203,8 @@ func (f Facts) syncRank(n fsm.Node) (rank int) {
 	return rank
 }
 
-// mayRemoveStandby reports whether a standby may be removed from the synchronous standby set. A strict group allows the
-// removal only if enough other standbys in the set are streaming.
+// mayRemoveStandby reports whether a standby may be removed from the synchronous standby set. In strict synchronous
+// mode, that requires enough other streaming standbys in the set.
 func (f Facts) mayRemoveStandby(target fsm.SyncSet, id fsm.NodeID) bool {
 	return !f.Group.IsStrict() || f.countUsableStandbys(without(target.S, id)) >= f.Group.RequiredStandbys()
 }

@@ -42,9 +42,9 @@ func RouteOf(v View) Route {
 	return r
 }
 
-// chooseRelay returns the standby that this node's tag replicatefrom names, if this node can cascade from that standby.
-// Otherwise the condition fallback says why the node streams from the primary. Both results are empty if the tag is not
-// set or names the primary.
+// chooseRelay returns the standby from which this node can cascade, as named by the node's replicatefrom tag. If that
+// standby is unusable, the second result says why the node streams from the primary instead. Both results are empty if
+// the tag is not set or names the primary.
 func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 	name := f.Node.Tags.ReplicateFrom
 	if name == "" {
@@ -127,8 +127,8 @@ func (f Facts) countOtherSyncStandbys() (count int) {
 	return count
 }
 
-// followedPromotedRelay reports whether this cascading standby has followed its upstream standby onto a foreign
-// timeline, after an operator promoted that upstream by hand.
+// followedPromotedRelay reports whether an operator has manually promoted the upstream of this cascading standby, and
+// this standby has followed it onto a timeline that the group does not know.
 func (f Facts) followedPromotedRelay() bool {
 	return f.CanFollow && f.Conf.Upstream != "" && f.Node.Tags.ReplicateFrom != "" &&
 		f.PG.Timeline > f.LastGrant.Timeline && f.Relation == Foreign
@@ -159,15 +159,16 @@ func (f Facts) archiveFailure() fsm.Condition {
 	return fsm.Condition{}
 }
 
-// isDelayedAndReplaying reports whether a delayed standby has no walreceiver because it still has WAL to replay.
+// isDelayedAndReplaying reports whether a standby with recovery_min_apply_delay is not streaming because it still has
+// local WAL to replay.
 func (f Facts) isDelayedAndReplaying() bool {
 	return f.PG.Delayed && !f.PG.Streaming &&
 		(f.PG.ReplayObstacle != "" || f.Conf.Upstream == "" && !f.PG.ReplayComplete)
 }
 
 // delayedStandbyConf returns the configuration of a standby with recovery_min_apply_delay that is still replaying its
-// local WAL and has no upstream server. If the primary has all of that WAL, the standby opens to clients without having
-// streamed.
+// local WAL and is not streaming yet. The standby accepts clients if the primary also has all of that WAL, because
+// clients then cannot see diverged data.
 func (f Facts) delayedStandbyConf() Conf {
 	c := Conf{Phase: cmp.Or(f.Conf.Phase, Closed)}
 	if relation, _ := f.compareWALEnd(); relation == Follows {

@@ -200,8 +200,9 @@ func compareForDemotion(a, b RaftPeer) int {
 	return cmp.Or(compareBool(!a.Leader, !b.Leader), cmp.Compare(b.SinceContact, a.SinceContact))
 }
 
-// mayAddVoter reports whether there is a candidate, and the voters together with that candidate would have a healthy
-// majority to commit the change. All candidates are healthy, so any candidate gives the same result.
+// mayAddVoter reports whether a node can be added to the Raft voters. There must be a candidate, and the enlarged set
+// of voters must have a healthy majority to commit the change. All candidates are healthy, so it does not matter which
+// candidate is added.
 func (e voterPlanner) mayAddVoter() bool {
 	return len(e.candidates) > 0 && hasHealthyMajority(withPeer(e.voters, e.candidates[0]))
 }
@@ -216,8 +217,9 @@ func hasHealthyMajority(voters []RaftPeer) bool {
 	return healthy > len(voters)/2
 }
 
-// flaws rates a set of Raft voters. The fields are ordered by severity, and lower values are better. The first five
-// fields are serious and justify a change of voters. The other fields only break ties.
+// flaws counts the weaknesses of a set of Raft voters, such as dead voters. The fields are ordered by severity, and
+// lower values are better. The first five fields are serious and justify a change of voters. The other fields only
+// break ties.
 type flaws struct {
 	arbiters     int // arbiters is the number of arbiters' votes beyond a minority.
 	ineligible   int // ineligible counts the voters that are dead or tagged never_voter.

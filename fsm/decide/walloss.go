@@ -30,12 +30,12 @@ func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) fsm.Reason {
 // was replaced by an older copy, damaged WAL, and WAL that ends before the member's reported flush position.
 func (r Recruit) HasLostWAL(s *fsm.State, g fsm.Group) bool { return !r.describeLoss(s, g).IsZero() }
 
-// checkQuorum reports whether the recruited members together certainly have every acknowledged commit, and otherwise
-// says which members are missing. The argument hasShutdownCheckpoint says that one of them has the last primary's
-// shutdown checkpoint.
+// checkQuorum reports whether every acknowledged commit is on at least one of the members that have answered in the
+// election. If not, the reason says which members are missing. The argument hasShutdownCheckpoint says that one of the
+// members has the last primary's shutdown checkpoint.
 //
 // An elected member may discover damage to its WAL only during replay, and then releases the lease without a promotion.
-// Such a holder accepted no writes, so the previous holder counts as the last primary.
+// Such a member has accepted no writes, so the previous lease holder counts as the last primary.
 func (f GroupFacts) checkQuorum(recruited []fsm.NodeID, hasShutdownCheckpoint bool) (bool, fsm.Reason) {
 	g := f.Group
 	for i := len(g.Grants) - 1; i > 0 && g.Grants[i].Timeline == 0; i-- {

@@ -6,8 +6,9 @@ import (
 	"matriarch/fsm"
 )
 
-// InPrimaryZone reports whether a standby is in the primary's zone while synchronous_zone_preference prefers other
-// zones. A standby without a zone is not known to be elsewhere, so it counts as being in the primary's zone.
+// InPrimaryZone reports whether a standby is a second choice as synchronous standby because it is in the primary's
+// zone. The result is false unless synchronous_zone_preference prefers other zones. A standby without a zone counts as
+// being in the primary's zone.
 func InPrimaryZone(s *fsm.State, primary fsm.NodeID, standby fsm.Node) bool {
 	zone := s.Nodes[primary].Zone
 	return s.Cluster.Settings.SyncZone == ZoneOther && zone != "" && (standby.Zone == zone || standby.Zone == "")

@@ -8,7 +8,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// act starts an action as a job, unless the action has to wait or a job of at least the same priority is running.
+// act starts an action in the background. It does nothing if the action is backing off after a failure, or if a job of
+// at least the same priority is running.
 func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
 	if action == nil {
 		return
@@ -29,7 +30,8 @@ func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
 	a.jobs.start(ctx, j)
 }
 
-// jobFor returns the job that carries out an action. Every job that can do harm checks its epoch again when it runs.
+// jobFor returns the background job that carries out an action. A job that can do harm first checks that the epoch for
+// which the action was chosen is still current.
 //
 //nolint:revive // The function is one switch over all actions.
 func (a *Agent) jobFor(v decide.View, action decide.Action) job {
@@ -121,18 +123,19 @@ func newShortJob(name fsm.NodeState, run func(context.Context) error) job {
 	return job{name, priorityRoutine, actionTimeout, run}
 }
 
-// bind fixes all arguments of f except for the context.
+// bind returns a function that calls f with a context and the arguments a and b.
 func bind[A, B any](f func(context.Context, A, B) error, a A, b B) func(context.Context) error {
 	return func(ctx context.Context) error { return f(ctx, a, b) }
 }
 
-// bind1 fixes the one argument that f has besides the context.
+// bind1 returns a function that calls f with a context and the argument a.
 func bind1[A any](f func(context.Context, A) error, a A) func(context.Context) error {
 	return func(ctx context.Context) error { return f(ctx, a) }
 }
 
-// newConfigureStep returns a function that calls apply with the configuration c. If c makes the standby follow a
-// primary, the function first stores the epoch of each of that primary's timelines, before any of their WAL can arrive.
+// newConfigureStep returns a function that applies the configuration c. If c makes the standby follow a primary, the
+// function first stores on disk which epoch created each of the primary's timelines. The node thus knows the origin of
+// all WAL that it receives.
 func (a *Agent) newConfigureStep(
 	t Topology, c decide.Conf, apply func(context.Context, Topology, decide.Conf) error,
 ) func(context.Context) error {

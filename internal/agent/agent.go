@@ -164,8 +164,8 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 // awaitSentinel waits for the sentinel's first answer, because until then the agent cannot know whether PostgreSQL is
-// running. The wait also ends if the sentinel has exited, or if no lease from an earlier agent process is valid any
-// more.
+// running. It stops waiting if the sentinel has exited, or if the node has no unexpired lease from before the agent's
+// restart.
 func (a *Agent) awaitSentinel(ctx context.Context) {
 	e, _, _ := a.sentinel.RememberedDeadline()
 	for ctx.Err() == nil {
@@ -215,8 +215,8 @@ func (a *Agent) StateChanged(prev, next *fsm.State) {
 	}
 }
 
-// MarkRemoved notifies the agent that its node was removed permanently. The node's own copy of the state may never
-// show the removal.
+// MarkRemoved notifies the agent that its node was removed from the cluster. The agent cannot rely on the replicated
+// state for this, because a removed node may receive no further Raft entries.
 func (a *Agent) MarkRemoved() {
 	a.renewer.isRemoved.Store(true)
 	a.wakeLoop.Notify()

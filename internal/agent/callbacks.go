@@ -98,8 +98,8 @@ func (a *Agent) notifyHooks(s *fsm.State, now serverState, e fsm.Epoch) {
 	}
 }
 
-// callbackRevision returns the revision of the PostgreSQL parameters in effect plus one, or 0 if the revision is
-// unknown.
+// callbackRevision returns a number that changes whenever the server applies new PostgreSQL parameters. It is their
+// revision plus one, so that 0 can stand for an unknown revision.
 func callbackRevision(v decide.View) uint64 {
 	switch {
 	case v.Conf.Phase == "":

@@ -151,8 +151,8 @@ func (k *failsafeKeeper) publish(s *fsm.State, f Failsafe) {
 	k.published.Store(&f)
 }
 
-// makeEligible records in the Raft log which members may become primary in a group with failsafe mode. From then on,
-// the lease is extended without a Raft leader only if each of those members promises not to become primary.
+// makeEligible records in the Raft log which members may become primary in a group with failsafe mode. While there is
+// no Raft leader, the primary can then extend its lease only if each of those members promises not to take over.
 func (k *failsafeKeeper) makeEligible(ctx context.Context, t Topology, x decide.MakeEligible) error {
 	if !k.lease.requirePledges(k.sentinel.Instance(), x.Epoch, x.Nodes) {
 		return errRetry

@@ -68,8 +68,8 @@ func (l *leaseTracker) timeLeft(instance string, e fsm.Epoch, now lease.Stamp) t
 	return l.holder.Left(e, now)
 }
 
-// isConfirmed reports whether the Raft leader has answered a keepalive of this process for epoch e, and the given Raft
-// index is at least the index in the first such answer.
+// isConfirmed reports whether the Raft leader has confirmed this agent's lease for epoch e, and the node's replicated
+// state is at least as new as that confirmation. The argument index is the Raft index of the node's state.
 func (l *leaseTracker) isConfirmed(instance string, e fsm.Epoch, index uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,8 +80,9 @@ func (l *leaseTracker) isAnsweredLocked(instance string, e fsm.Epoch) bool {
 	return l.holder != nil && l.instance == instance && l.confirmedEpoch == e && !e.IsZero()
 }
 
-// isRenewedByLeader reports whether the current deadline comes from a keepalive that the Raft leader answered, rather
-// than from failsafe mode. The given Raft index must be at least the index in the epoch's first answer.
+// isRenewedByLeader reports whether the lease was last renewed by the Raft leader, and not extended by failsafe mode.
+// The result is false while the node's replicated state, at the given Raft index, is older than the leader's first
+// renewal in the epoch.
 func (l *leaseTracker) isRenewedByLeader(instance string, e fsm.Epoch, index uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -113,8 +114,9 @@ func (l *leaseTracker) extend(
 	return until, true
 }
 
-// requirePledges records the members that must promise not to become primary before the lease is extended without a
-// Raft leader. It returns false while such an extension is in force, because that extension may rest on fewer members.
+// requirePledges sets the members whose consent the primary needs to extend its lease in failsafe mode. It changes
+// nothing and returns false while the lease is already extended in that mode, because some of these members may not
+// have consented to that extension.
 func (l *leaseTracker) requirePledges(instance string, e fsm.Epoch, members []fsm.NodeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

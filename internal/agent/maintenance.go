@@ -49,12 +49,12 @@ func (m *maintenanceSwitch) begin(ctx context.Context, t Topology, number uint64
 		m.sentinel.SuspendFencing(ctx))
 }
 
-// endAsHolder ends the maintenance on the lease holder. It gives the sentinel a lease deadline first, and then proposes
-// the end of the maintenance.
+// endAsHolder ends maintenance mode on the lease holder. It first gives the sentinel the time at which to fence the
+// primary, and then proposes the end of the maintenance.
 //
-// The deadline needs no keepalive, because the lease cannot expire until a full TTL after the maintenance ends.
-// endAsHolder reads the clock and then confirms that the maintenance is still in progress, so the lease is valid for a
-// TTL from that clock reading.
+// That time is safe without a keepalive, because the lease cannot expire until a full TTL after the maintenance ends.
+// endAsHolder reads the clock and then confirms that the maintenance is still in progress. The lease is therefore valid
+// for a TTL from that clock reading.
 func (m *maintenanceSwitch) endAsHolder(ctx context.Context, t Topology, number uint64) error {
 	asked := m.clock()
 	g, err := m.confirmInProgress(ctx, t, number)

@@ -69,8 +69,9 @@ type pledgeStore interface {
 	SetPledge(length time.Duration) error
 }
 
-// syncWithStore loads the promise not to become primary that an earlier agent process stored, and counts its full
-// length from now. It also deletes a stored promise that has expired.
+// syncWithStore loads this node's promise not to become primary, if an earlier agent process stored one. The elapsed
+// time is unknown, so the promise runs for its full length from now. syncWithStore also deletes a stored promise that
+// has expired.
 func (g *pledgeGuard) syncWithStore(clock lease.Clock, store pledgeStore) {
 	g.storeLock <- struct{}{}
 	defer func() { <-g.storeLock }()

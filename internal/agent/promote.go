@@ -31,7 +31,8 @@ type promoter struct {
 	provisioned  atomic.Pointer[provisioning]
 }
 
-// provisioning records the epoch in which the roles and the listed databases were last ensured.
+// provisioning records the epoch in which the primary last created any missing roles and databases, and lists the
+// databases.
 type provisioning struct {
 	epoch     fsm.Epoch
 	databases []string
@@ -79,8 +80,9 @@ func (p *promoter) promote(ctx context.Context, t Topology, x decide.Promote) er
 	return nil
 }
 
-// claimNewTimelines stores on disk, before a promotion, that every timeline above the current one belongs to epoch e.
-// It overwrites such entries of earlier epochs, which never led to a promotion.
+// claimNewTimelines stores on disk, before a promotion, that any timeline above the current one is created in epoch e.
+// The node then knows the origin of its new timeline even if the agent crashes during the promotion. Records of earlier
+// attempts that created no timeline are overwritten.
 func (p *promoter) claimNewTimelines(e fsm.Epoch, current fsm.Timeline) error {
 	local, err := p.store.Local()
 	if err != nil {
@@ -180,9 +182,8 @@ func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.C
 	return wrapError("could not complete the first commit after promotion", p.pg.MakeFirstCommit(ctx, x.Epoch))
 }
 
-// admitConnections opens pg_hba.conf as far as the replicated state allows: to cluster members only, or to all clients.
-// It does not wait for the next iteration of the agent's main loop. The sessions that Citus has just opened stay
-// connected.
+// admitConnections updates pg_hba.conf to admit cluster members or all clients, as the replicated state allows. It acts
+// immediately instead of waiting for the agent's main loop. Existing Citus sessions stay connected.
 func (p *promoter) admitConnections(ctx context.Context, t Topology, current decide.Conf) error {
 	c := decide.PrimaryConf(p.control.State(), p.self, current)
 	if c.Phase == decide.Closed || c.Epoch != current.Epoch {
@@ -202,8 +203,8 @@ func (p *promoter) provision(ctx context.Context, t Topology, e fsm.Epoch) error
 	return nil
 }
 
-// provisionedEpoch returns the epoch in which the roles and exactly these databases were last ensured, or the zero
-// epoch.
+// provisionedEpoch returns the epoch in which the primary last created any missing roles and databases. It returns the
+// zero epoch if the list of databases has changed since then.
 func (p *promoter) provisionedEpoch(databases []string) fsm.Epoch {
 	if last := p.provisioned.Load(); last != nil && slices.Equal(last.databases, databases) {
 		return last.epoch

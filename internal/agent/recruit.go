@@ -45,8 +45,8 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 	}
 }
 
-// preparePromise cancels the running job, and checks that this node can take part in the election for epoch e. It
-// returns the topology that the check was based on. Only the agent's main loop may call it.
+// preparePromise cancels the running job, and checks that this node can take part in the election of a primary for
+// epoch e. It returns the part of the cluster state that it checked. Only the agent's main loop may call it.
 func (a *Agent) preparePromise(ctx context.Context, e fsm.Epoch) (Topology, error) {
 	if j := a.jobs.current; j != nil {
 		if err := a.recruiter.checkMayCancel(j); err != nil {
@@ -84,8 +84,8 @@ func (r *recruiter) checkMayCancel(j *job) error {
 	return nil
 }
 
-// hasIntactData reports whether the data directory is complete. An election cancels a clone that has not changed the
-// directory yet, because the directory may be the only copy of the data.
+// hasIntactData reports whether the data directory is complete, because a running clone has not changed it yet. An
+// election cancels such a clone, because the directory may be the only copy of the data.
 func (r *recruiter) hasIntactData() bool {
 	local, err := r.store.Local()
 	return err == nil && local.HasData && local.Unfinished == ""
@@ -188,8 +188,9 @@ func (r *recruiter) describeUnmanagedPrimary(
 	return r.recordInterruptedAdoption(t, rec)
 }
 
-// recordInterruptedPromotion records the timeline of an earlier promotion, after which this node failed before it could
-// record that timeline. The data on the timeline is valid, and may be the only copy.
+// recordInterruptedPromotion adds a timeline to the cluster state. This node created the timeline in an earlier
+// promotion, but failed before it could record the timeline. The data on the timeline is valid, and may be the only
+// copy.
 func (r *recruiter) recordInterruptedPromotion(ctx context.Context, t Topology, tl fsm.Timeline, e fsm.Epoch) error {
 	parent, fork, err := r.replayer.FindTimelineFork(ctx, tl)
 	if err != nil {
@@ -203,9 +204,9 @@ func (r *recruiter) recordInterruptedPromotion(ctx context.Context, t Topology, 
 	return r.control.submit(ctx, fsm.Promoted{Group: t.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork})
 }
 
-// recordInterruptedAdoption assigns the current timeline to the latest epoch, if this node got the lease to adopt a
-// running primary but failed before it stored that assignment. An adoption creates no timeline, so this node's data
-// directory has all WAL of the epoch.
+// recordInterruptedAdoption completes the takeover of a running primary that the agent did not finish. It stores on
+// disk that the server's timeline belongs to the epoch of that takeover, and returns the updated election answer. This
+// is safe because a takeover creates no timeline, so this data directory has all WAL of the epoch.
 func (r *recruiter) recordInterruptedAdoption(t Topology, rec decide.Recruit) (decide.Recruit, error) {
 	last, ok := t.Group.LastGrant()
 	wasAdopted := ok && last.Holder == r.self && last.Timeline == rec.Timeline && last.Parent == last.Timeline

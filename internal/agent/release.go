@@ -52,8 +52,8 @@ func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 	return wrapError("could not release the lease", err)
 }
 
-// addCleanShutdown adds the position of the shutdown checkpoint to cmd, if the checkpoint is on a timeline of the epoch
-// that cmd releases.
+// addCleanShutdown adds the position of PostgreSQL's shutdown checkpoint to the command that releases the lease. It
+// does so only if the server wrote that checkpoint as primary under this lease.
 func (r *releaser) addCleanShutdown(ctx context.Context, cmd *fsm.Release) error {
 	local, err := r.store.Local()
 	if err != nil || !local.HasData || local.Unfinished != "" || local.Unmanaged {
@@ -66,9 +66,9 @@ func (r *releaser) addCleanShutdown(ctx context.Context, cmd *fsm.Release) error
 	return err
 }
 
-// decline releases a lease under which the server was not promoted, so that another node can try. It first makes the
-// sentinel refuse the epoch. Without that, a later agent process with a stale copy of the state could still promote the
-// server.
+// decline releases the lease without promoting the server, so that another node can be elected. It first makes the
+// sentinel refuse any promotion in epoch e. Otherwise a restarted agent with a stale copy of the state could still
+// promote the server.
 func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, cause error) error {
 	if ctx.Err() != nil {
 		return cause

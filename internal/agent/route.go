@@ -81,8 +81,8 @@ func (a *Agent) addRouteFacts(v decide.View) decide.View {
 	return v
 }
 
-// addRouteToReport adds the argument failure to a status report and, for a standby, also the source of its WAL. If
-// failure is zero, a failure of that source is reported instead.
+// addRouteToReport adds a failure to a status report. For a standby, it also adds where the standby gets its WAL. If no
+// failure is given, any problem with that WAL source is reported instead.
 func addRouteToReport(r fsm.Report, v decide.View, failure fsm.Condition) fsm.Report {
 	if r.Role != fsm.RoleStandby {
 		r.Conditions.Add(failure)

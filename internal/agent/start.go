@@ -38,7 +38,8 @@ type starter struct {
 	cleanStart   atomic.Pointer[cleanStart] // nil once the server has answered or was configured
 }
 
-// cleanStart links a running postmaster to the clean shutdown of the primary that last used its data directory.
+// cleanStart records that a postmaster was started on the data directory of a primary that had shut down cleanly, and
+// where that primary's WAL ended.
 type cleanStart struct {
 	shutdown   decide.Shutdown
 	postmaster int

@@ -37,7 +37,7 @@ type stopper struct {
 	stopsInProgress     atomic.Int32
 }
 
-// stop returns when the sentinel has seen the last process of PostgreSQL exit.
+// stop shuts PostgreSQL down, and returns when the sentinel has seen its last process exit.
 func (s *stopper) stop(ctx context.Context, immediate bool) error {
 	s.stopsInProgress.Add(1)
 	defer s.stopsInProgress.Add(-1)
@@ -148,9 +148,9 @@ func (s *stopper) terminateSlowSenders(ctx context.Context) {
 	}
 }
 
-// repairRoles stops the group's last primary, and restores the login of Matriarch's superuser roles there. It first
-// confirms that no other node has become primary since lastEpoch, because the WAL of a newer primary must take
-// precedence.
+// repairRoles restores the login of Matriarch's superuser roles on the group's last primary, and stops the server to do
+// so. The repair writes WAL. repairRoles therefore first confirms that no other node has become primary since
+// lastEpoch.
 func (s *stopper) repairRoles(ctx context.Context, t Topology, lastEpoch fsm.Epoch) error {
 	if err := s.control.confirmDecision(ctx, t.Group.ID, func(_ *fsm.State, g fsm.Group) bool {
 		last, _ := g.LastGrant()

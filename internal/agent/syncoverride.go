@@ -35,9 +35,9 @@ func (o *syncOverrideTracker) restoreSetting(ctx context.Context, t Topology, x 
 		o.pg.Configure(ctx, t, x.Conf)))
 }
 
-// noticeResets marks synchronous_standby_names as overridden if the counter resets has grown. The counter says how
-// often an ALTER SYSTEM of that setting was undone. Routine checks and reloads can undo it between two observations,
-// and commits may have returned without a standby until then.
+// noticeResets detects an override of synchronous_standby_names that was undone before the agent observed it. The
+// argument resets counts how often an ALTER SYSTEM of that parameter was undone. If the count has grown, the override
+// is noted, because commits may have returned without a standby in the meantime.
 func (o *syncOverrideTracker) noticeResets(resets uint64, status decide.Sentinel) {
 	if resets <= o.seenResets {
 		return

@@ -319,7 +319,7 @@ func fillElapsedTimes(s *fsm.State, g fsm.Group, v *decide.GroupView) {
 	}
 }
 
-// timeSince returns 0 for the zero time, and a positive duration for any other time.
+// timeSince returns the time elapsed since at. The result is 0 only if at is the zero time, so that 0 can mean "never".
 func timeSince(at time.Time) time.Duration {
 	if at.IsZero() {
 		return 0

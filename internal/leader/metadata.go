@@ -193,8 +193,8 @@ func (l *Leader) publishMetadataReport(rep MetadataReport) {
 }
 
 // primaryFingerprint returns a value that changes whenever pg_dist_node must change. It lists the databases, and the
-// address and epoch of each group's primary. A group whose primary does not accept clients keeps its element from the
-// argument previous, because there is no new address to write yet.
+// address and epoch of each group's primary. If a group's primary does not accept clients yet, there is no new address
+// to write, so the group's entry is copied from the previous fingerprint.
 func primaryFingerprint(s *fsm.State, previous []string) []string {
 	out := []string{strings.Join(s.Cluster.Settings.Databases, ",")}
 	for i, id := range s.GroupIDs() {
@@ -265,8 +265,8 @@ func (l *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 	}
 }
 
-// openingGroup returns the worker group that has a new lease holder which does not accept clients yet. It returns false
-// unless there is exactly one such group, or if that group is in a switchover or restart.
+// openingGroup returns the Citus worker group whose newly elected primary does not accept clients yet. It returns false
+// if there is no such group or more than one, or if the group is in a switchover or restart.
 func openingGroup(s *fsm.State) (found fsm.Group, ok bool) {
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]

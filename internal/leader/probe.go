@@ -36,7 +36,7 @@ type timedProbe struct {
 	at time.Time
 }
 
-// remainingProbeCapacity returns for how many more groups a probe of the primary may start now.
+// remainingProbeCapacity returns how many more primaries may be probed now. The number of concurrent probes is limited.
 func (t *term) remainingProbeCapacity() int {
 	room := maxProbedGroups
 	for _, p := range t.probes {

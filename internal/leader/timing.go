@@ -126,8 +126,8 @@ func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *f
 	}
 }
 
-// addFirstSteps estimates when the old primary stopped accepting writes, and adds the events from that time to change.
-// The argument h is the event that ended the lease.
+// addFirstSteps starts the record of a change of primary. It estimates when the old primary stopped accepting writes,
+// and adds the events since that time. The argument h is the event that ended the lease.
 func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.Group, h fsm.Event) {
 	s, leads := w.signsOfLife[was.ID], !w.leadingSince.IsZero()
 	silent := h.Kind == fsm.EventExpired || h.Class == decide.ClassHolderDead
@@ -165,9 +165,9 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	}
 }
 
-// onTermBegin records that this node has become the Raft leader. It assumes that the Raft election took place in the
-// longest recent gap between entries. The last gap may be a different one, because a new leader first applies the
-// entries that its predecessor left.
+// onTermBegin records that this node has become the Raft leader, and estimates when the previous leader failed. The
+// estimate is the start of the longest recent pause between applied Raft entries. The most recent pause would be wrong,
+// because a new leader first applies the entries that its predecessor left.
 func (w *stopwatch) onTermBegin(now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
