@@ -110,7 +110,7 @@ func TestProcessesFindsByDirectory(t *testing.T) {
 		}
 	}
 	for _, path := range []string{data, link, data + "/"} {
-		got, err := Processes(account.Account{}, path)
+		got, err := Processes(ownAccount, path)
 		must(t, err)
 		if diff := cmp.Diff([]int{want}, got); diff != "" {
 			t.Errorf("%s: %s", path, diff)
@@ -144,17 +144,17 @@ func TestProcessesOfOtherContainers(t *testing.T) {
 	const stay = `cd "$1"; echo ready; exec sleep 600`
 	same := stands(unix.CLONE_NEWNS, `mount --make-rprivate /; mount -t tmpfs none "$1"; `+stay) // the same path, another directory
 	host := stands(unix.CLONE_NEWPID, stay)                                                      // the same directory, of another container
-	left, err := listProcessesInDir(account.Account{}, data)
+	left, err := listProcessesInDir(ownAccount, data)
 	must(t, err)
 	if len(left) != 1 || left[0].pid != host {
 		t.Errorf("in the directory: %v, not %d alone", left, host)
 	}
-	mine, err := Processes(account.Account{}, data)
+	mine, err := Processes(ownAccount, data)
 	must(t, err)
 	if len(mine) != 0 {
 		t.Errorf("taken for this node's: %v", mine)
 	}
-	must(t, KillAll(t.Context(), account.Account{}, data))
+	must(t, KillAll(t.Context(), ownAccount, data))
 	for _, pid := range []int{same, host} {
 		if p, err := readProc(pid); err != nil || p.state == 'Z' {
 			t.Errorf("another container's process was killed: %v", err)
@@ -175,7 +175,7 @@ func TestProcessesOutliveTheirDirectory(t *testing.T) {
 	}()
 	must(t, os.Remove(data))
 	for range 2 {
-		got, err := Processes(account.Account{}, data)
+		got, err := Processes(ownAccount, data)
 		must(t, err)
 		if diff := cmp.Diff([]int{cmd.Process.Pid}, got); diff != "" {
 			t.Error(diff)
@@ -191,3 +191,6 @@ func TestRoots(t *testing.T) {
 		t.Error(diff)
 	}
 }
+
+// ownAccount is the account that runs the tests, and so owns the processes that they start.
+var ownAccount = account.Account{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}

@@ -12,7 +12,10 @@ import (
 )
 
 func TestFind(t *testing.T) {
-	empty, as := pgtest.OpenDir(t), account.Account{Name: "nobody", UID: 65534, GID: 65534}
+	empty, as := pgtest.OpenDir(t), account.Nobody()
+	if os.Geteuid() != 0 { // Only root can run a program as another account.
+		as = account.Account{UID: uint32(os.Geteuid())}
+	}
 	_, err := host.SearchTools(as, []string{filepath.Join(empty, "*")}, empty, 0)
 	if !errors.Is(err, host.ErrNoPostgres) {
 		t.Fatal(err)
