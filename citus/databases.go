@@ -13,9 +13,10 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// ensureDatabase creates the following on one primary, if missing: the database (unless a user has dropped it), the
-// Citus extension, the schema matriarch, and the password for connections between nodes. It returns ErrNewerTerm if a
-// leader of a higher Raft term has written to the database.
+// ensureDatabase prepares one database on one primary for Citus. It creates whichever of these is missing: the
+// database, the Citus extension, the schema matriarch, and the stored password for connections between nodes. A
+// database that a user has dropped is not created again. The error is ErrNewerTerm if a Raft leader of a higher term
+// has written to the database.
 func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database string) error {
 	if err := p.createDatabase(ctx, addr, database); err != nil {
 		return fmt.Errorf("could not create database %s on %s: %w", database, addr, err)
@@ -28,8 +29,9 @@ func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database stri
 	return metadata.Wrap(p.prepareDatabase(ctx, c), "could not prepare database %s on %s for Citus", database, addr)
 }
 
-// CloseUnlistedDatabases closes the pool's sessions in every database that the argument does not list, and returns the
-// names of the affected databases. Such a database is not dropped, but its metadata is no longer maintained.
+// CloseUnlistedDatabases closes the pool's sessions in all databases except the given ones, and returns the names of
+// the databases in which it closed sessions. Matriarch no longer maintains the Citus metadata of those databases, but
+// does not drop them.
 func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 	p.Gate.mu.Lock()
 	defer p.Gate.mu.Unlock()

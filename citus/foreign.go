@@ -26,10 +26,12 @@ type ShardHolder struct {
 	Shards   int // The number of placements, including those of reference tables.
 }
 
-// CheckNoForeignShards returns an error if Citus keeps shards on one of the nodes under another group number than that
-// node's own. Rewinding, cloning or removing the node could discard the only copy of these shards. The argument
-// resolveHost returns the IP addresses of a host name. It is called only for shard holders whose group the cluster does
-// not have.
+// CheckNoForeignShards returns an error if one of the nodes stores shards that Citus has assigned to a different group
+// than the node's own. That happens when a user turns a standby into a new worker with Citus' clone functions.
+// Rewinding, cloning or removing such a node could discard the only copy of these shards.
+//
+// The function resolveHost must return the IP addresses of a host name. It is used to recognize a node that an
+// unmanaged pg_dist_node row lists under another host name.
 func CheckNoForeignShards(
 	s *fsm.State, nodes []fsm.Node, holders []ShardHolder, resolveHost func(string) []string,
 ) error {

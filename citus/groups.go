@@ -155,8 +155,8 @@ func (adm *Admin) CheckRegistered(ctx context.Context, wants []plan.Wanted, g fs
 	return nil
 }
 
-// setShouldHaveShards sets shouldhaveshards in the pg_dist_node rows of group g. It also sets the rows of standbys,
-// because a row can change between the roles primary and secondary.
+// setShouldHaveShards sets the column shouldhaveshards in all pg_dist_node rows of group g. It includes the rows of
+// standbys, because the noderole of such a row can later change to primary.
 func (adm *Admin) setShouldHaveShards(
 	ctx context.Context, s *metadata.Session, g fsm.GroupID, shouldHaveShards bool,
 ) error {
@@ -182,8 +182,9 @@ func (adm *Admin) setShouldHaveShards(
 }
 
 // RemoveGroup deletes a group's pg_dist_node rows in every database. If the group has the only placement of any shard,
-// it deletes nothing and returns an ErrHasShards that names the shards. The caller must also retire the group or remove
-// it from the cluster. Otherwise the next reconciliation registers the group again.
+// it deletes nothing and returns an ErrHasShards that names the shards. The caller must also mark the group as retired
+// in the cluster state, or remove the group from that state. Otherwise the Raft leader registers the group with Citus
+// again.
 func (adm *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wanted, g fsm.GroupID) error {
 	if err := adm.CheckRemovable(ctx, wants, g); err != nil {
 		return err
@@ -262,8 +263,9 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 	})
 }
 
-// onCoordinator calls f with a new session on the coordinator, after verifying that the server is the expected primary.
-// A separate session keeps slow work from delaying the reconciliation of the metadata.
+// onCoordinator opens a new session on the coordinator, verifies that the server is the expected primary, and calls f
+// with the session. It does not share the sessions that reconcile the Citus metadata, so a slow f cannot delay that
+// work.
 func (adm *Admin) onCoordinator(
 	ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error,
 ) error {

@@ -49,7 +49,7 @@ func (j Job) Active() bool {
 	return slices.Contains([]string{"scheduled", "running", "cancelling", "failing"}, j.State)
 }
 
-// Done returns the number of finished tasks and of all tasks.
+// Done returns how many of the rebalance job's tasks have finished, and the total number of its tasks.
 func (j Job) Done() (done, all int) {
 	for _, n := range j.Tasks {
 		all += n
@@ -142,8 +142,9 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 	return out, nil
 }
 
-// MovesRunning lists the unfinished shard moves and the active rebalance job of one database. Both would keep a
-// switchover from getting its locks. Any node may call MovesRunning.
+// MovesRunning returns one diagnostic for each unfinished shard move in a database, and one for an active rebalance
+// job. Such work holds locks that would keep a switchover from pausing clients. Any node may call MovesRunning, not
+// only the Raft leader.
 func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]plan.Finding, error) {
 	g, err := adm.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background

@@ -16,8 +16,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// tableOwner is a role that owns distributed tables, but that Matriarch's rules in pg_hba.conf do not allow to connect
-// from other nodes.
+// tableOwner is a PostgreSQL role that owns distributed tables, and that may be unable to connect between nodes because
+// Matriarch's rules in pg_hba.conf do not admit the role.
 type tableOwner struct {
 	group    fsm.GroupID // the group whose primary was queried
 	name     string
@@ -25,7 +25,7 @@ type tableOwner struct {
 	canLogin bool
 }
 
-// problem describes why the server at addr has refused the table owner's login.
+// problem returns the diagnostic that explains why the server at addr has refused the table owner's login.
 func (o tableOwner) problem(addr plan.Addr, usesCertificates bool) plan.Finding {
 	code := plan.OwnerWithoutPassword
 	switch {

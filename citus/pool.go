@@ -33,7 +33,8 @@ type Pool struct {
 	BeforeRecovery func(context.Context)
 }
 
-// lastRecovery records when prepared transactions were last recovered, and which primaries took part.
+// lastRecovery records when Matriarch last resolved the prepared transactions that Citus had left behind, and which
+// primaries took part.
 type lastRecovery struct {
 	at          time.Time
 	fingerprint string
@@ -72,8 +73,9 @@ func (p *Pool) setTerm(term uint64) {
 	}
 }
 
-// beginRound locks p.Gate.mu for metadata work in the given Raft term, and the caller must unlock it. While a
-// switchover pauses clients, beginRound returns ErrPaused and holds no lock.
+// beginRound starts a round of work on the Citus metadata in the given Raft term. It locks p.Gate.mu, so that only one
+// round runs at a time, and the caller must unlock that mutex. While a switchover pauses clients, beginRound returns
+// ErrPaused and holds no lock.
 func (p *Pool) beginRound(term uint64) error {
 	p.Gate.mu.Lock()
 	if p.Gate.IsPaused() {

@@ -11,13 +11,14 @@ import (
 	"matriarch/fsm"
 )
 
-// PrewriteAddress writes the address of a group's next primary into pg_dist_node on all other primaries, and commits
-// when the channel primaryReady is closed. The argument wants must already name the next primary. Clients thus find the
-// new primary as soon as it accepts connections. Until then, clients that need the group's shards wait as they would
-// during a switchover.
+// PrewriteAddress prepares the Citus metadata for a promotion. It writes the address of a group's next primary into
+// pg_dist_node on the primaries of all other groups, and commits when the channel primaryReady is closed. Clients thus
+// find the new primary as soon as it accepts connections. Until then, the open transactions block the clients that need
+// the group's shards. The caller must pass desired metadata (wants) that already names the next primary.
 //
-// If ctx ends or a switchover pauses clients first, the changes are rolled back. A coordinator on which the pool has
-// not yet run a transaction is left to the next reconciliation.
+// If ctx ends or a switchover pauses clients before the commit, the changes are rolled back. PrewriteAddress skips the
+// coordinator if the pool has not yet run a transaction there, because the first transaction on a coordinator must
+// correct all of its rows. The next reconciliation does that.
 func (p *Pool) PrewriteAddress(
 	ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID, primaryReady <-chan struct{},
 ) error {

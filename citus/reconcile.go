@@ -89,10 +89,10 @@ type round struct {
 	errs       []error    // may contain nil
 }
 
-// publishAddresses is the fast path after a change of primary. On each server with an open session, it corrects the
-// addresses in pg_dist_node at once, without regard to other servers. Clients are waiting, so no update waits for the
-// connection to the new primary or for a server that does not answer. The full comparison that follows finds any other
-// differences.
+// publishAddresses corrects the addresses in pg_dist_node as quickly as possible after a change of primary, because
+// clients are waiting. It updates each server with which the pool already has a session. The updates are independent of
+// each other, so an unreachable server or a slow connection to the new primary delays no other update. Other
+// differences in the metadata are left to the full comparison that follows.
 func (r *round) publishAddresses(ctx context.Context) {
 	var wg sync.WaitGroup
 	for g, at := range r.want.PrimaryEndpoints() {
@@ -135,8 +135,9 @@ func (r *round) publishTo(ctx context.Context, g fsm.GroupID, at plan.Endpoint) 
 	return nil
 }
 
-// observeAll reads the metadata of all primaries concurrently. If the session with the coordinator is new, it first
-// corrects the addresses in the coordinator's pg_dist_node.
+// observeAll reads the Citus metadata of all primaries concurrently. A new session with the coordinator may mean that
+// the coordinator was just promoted and has outdated rows. In that case, observeAll first corrects the addresses in the
+// coordinator's pg_dist_node, before Citus can copy them to the workers.
 func (r *round) observeAll(ctx context.Context) {
 	r.closeUnwantedSessions(r.want)
 	observe := func(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
@@ -171,9 +172,10 @@ func (r *round) correctNewCoordinator(ctx context.Context, at plan.Endpoint) err
 	return err
 }
 
-// apply executes the planned steps. It creates extensions and changes metadata rows on all nodes concurrently. Then it
-// adds and removes nodes and recovers prepared transactions, one step at a time. If a switchover begins to pause
-// clients, all steps except the row changes are cancelled, and apply returns false.
+// apply executes the planned changes of the Citus metadata. It first creates extensions and changes metadata rows, on
+// all nodes concurrently. Then it adds and removes nodes and recovers prepared transactions, one step at a time. If a
+// switchover begins to pause clients meanwhile, the quick row changes still finish, the other steps are cancelled, and
+// apply returns false.
 func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 	slowCtx, done := r.Gate.yieldToPause(ctx)
 	defer done()
@@ -274,7 +276,8 @@ func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 	}
 }
 
-// reportSecondaries extends the report by each standby of group g that should get or keep a pg_dist_node row.
+// reportSecondaries adds an entry to the reconciliation report for each standby of group g that should be registered in
+// pg_dist_node.
 func (r *round) reportSecondaries(g fsm.GroupID) {
 	for _, s := range r.want.Secondaries[g] {
 		row, has := r.seen[0].RowAt(s.Addr)

@@ -19,13 +19,14 @@ import (
 // recovery is then rolled back.
 var errUnproven = errors.New("a primary's address in pg_dist_node may point to a server that is in recovery")
 
-// recoverPrepared makes the primary of group g finish the distributed transactions that it left prepared on other
-// nodes. It returns their number.
+// recoverPrepared makes the primary of group g commit or roll back the distributed transactions that it left prepared
+// on other nodes. It returns the number of these transactions.
 //
-// If a server does not list a prepared transaction, Citus considers the transaction finished and deletes its commit
-// record. Querying a server that is in recovery could therefore lose acknowledged rows. Citus queries only active
-// nodes, so servers that are not verified as primaries are marked inactive within this transaction, and their commit
-// records remain. The transaction commits only if every queried primary is afterwards still on the same timeline.
+// Citus asks each node for its prepared transactions. If a node does not list a transaction, Citus assumes that the
+// transaction has finished, and deletes its commit record. A standby may not have replayed the PREPARE yet, so asking a
+// standby could lose an acknowledged commit. To prevent that, recoverPrepared temporarily marks every server that is
+// not a verified primary as inactive, which makes Citus skip the server. It commits only if every server that Citus
+// asked is afterwards still a primary on the same timeline.
 func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err error) {
 	err = r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)

@@ -30,8 +30,8 @@ func listReplicas(ctx context.Context, q metadata.Querier, g fsm.GroupID) ([]str
 	return listShards(ctx, q, sql, g)
 }
 
-// checkNoReplicasLeft returns an ErrHasReplicas if group g still stores shard replicas. It is called when a drain finds
-// no shard that Citus can move.
+// checkNoReplicasLeft returns an ErrHasReplicas if group g stores a replica of a shard that another group also stores.
+// A drain calls it when Citus finds nothing to move, because such replicas may have no other group to move to.
 func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID) error {
 	tables, err := listReplicas(ctx, q, g)
 	if err != nil || len(tables) == 0 {

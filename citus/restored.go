@@ -73,10 +73,12 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 // pg_dist_node. libpq takes such a name for a socket directory, so a connection fails at once and without a DNS query.
 const DetachedHostPrefix = "/detached/"
 
-// Detach makes a restored database unable to reach the cluster that was backed up, by replacing the addresses and
-// deleting the credentials in the Citus metadata. It returns the database's groups as they were before, or nil if Citus
-// is not installed. The leader writes real addresses as groups join. Roles that had a password for connections between
-// nodes use the new cluster's certificates instead.
+// Detach isolates a restored database from the cluster that was backed up, so that Citus cannot connect to that
+// cluster's servers. It replaces the addresses in pg_dist_node with unreachable names, and deletes the stored
+// passwords. Roles that had such a password are allowed to use the new cluster's certificates instead. The Raft leader
+// writes real addresses later, as groups join the new cluster.
+//
+// Detach returns the groups that the metadata listed before the change, or nil if Citus is not installed.
 func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err error) {
 	var installed bool
 	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {

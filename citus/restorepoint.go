@@ -117,9 +117,12 @@ func (p *Pool) withTablesLocked(ctx context.Context, remaining []participant, f 
 	})
 }
 
-// writePoint creates the restore point on all primaries while distributed commits are blocked, which takes four round
-// trips. It returns errUndecided if it finds a prepared transaction of Citus. Citus locks pg_dist_transaction from
-// before PREPARE until after COMMIT PREPARED, so such a transaction must have been left by a failure.
+// writePoint blocks distributed commits by locking pg_dist_transaction, creates the restore point on all primaries, and
+// releases the lock. Commits are blocked for four round trips.
+//
+// It returns errUndecided if it finds a transaction that Citus has prepared. A running commit holds a lock on
+// pg_dist_transaction from before PREPARE until after COMMIT PREPARED, so the transaction must have been left behind by
+// a failure.
 func writePoint(ctx context.Context, all []participant, name string) error {
 	for _, step := range []func(participant) error{
 		func(x participant) error {
@@ -156,8 +159,8 @@ func (x participant) createRestorePoint(ctx context.Context, name string) (err e
 	return err
 }
 
-// waitForStandbys commits a synchronous transaction in every group after the restore point, so that no failover can
-// lose the restore point.
+// waitForStandbys waits until the synchronous standbys of every group have the restore point, so that no failover can
+// lose it. It does so by committing a synchronous transaction, whose WAL follows the restore point.
 func (p *Pool) waitForStandbys(ctx context.Context, all []participant) error {
 	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(standbyConfirmTimeout))
 	defer cancel()

@@ -35,10 +35,13 @@ const allSequences = ""
 // sequenceRangeStart returns the MINVALUE that Citus gives the bigint sequences of a worker group.
 func sequenceRangeStart(g fsm.GroupID) int64 { return int64(g)<<sequenceRangeBits + 1 }
 
-// nextSequenceBlocks returns, for each sequence of a worker group, the first block of values that is certainly unused.
-// That block is above both recordedBlocks, which the coordinator stores, and reachedBlocks, which the worker's
-// sequences show. Block 0 is never returned, because the group number may have been in use before Matriarch adopted the
-// cluster. A sequence that has used up its range gets the block after the last, in which nextval fails.
+// nextSequenceBlocks returns the block at which each sequence of a worker group can restart without repeating a value.
+// A block is one of the 256 equal parts of the group's range of sequence values. The returned block is higher than the
+// blocks that the coordinator has recorded as used (recordedBlocks), and than the blocks that the worker's sequences
+// are in now (reachedBlocks).
+//
+// Block 0 is never returned, because its values may have been used before Matriarch adopted the cluster. A sequence
+// that has used all blocks gets block 256, in which nextval fails.
 func nextSequenceBlocks(recordedBlocks, reachedBlocks plan.SequenceBlocks) plan.SequenceBlocks {
 	next := plan.SequenceBlocks{allSequences: recordedBlocks[allSequences] + 1}
 	for _, used := range []plan.SequenceBlocks{recordedBlocks, reachedBlocks} {
@@ -51,8 +54,8 @@ func nextSequenceBlocks(recordedBlocks, reachedBlocks plan.SequenceBlocks) plan.
 	return next
 }
 
-// readRecordedBlocks returns the highest blocks of sequence values that the coordinator has recorded as used by group
-// g.
+// readRecordedBlocks reads from the coordinator how much of its range of sequence values worker group g has used. The
+// range is divided into 256 blocks, and the result gives the highest used block of each sequence.
 func readRecordedBlocks(
 	ctx context.Context, coordinator metadata.Querier, g fsm.GroupID,
 ) (blocks plan.SequenceBlocks, err error) {
@@ -64,9 +67,10 @@ func readRecordedBlocks(
 	return blocks, metadata.Wrap(err, "reading the sequence ranges that group %d has used", g)
 }
 
-// readReachedBlocks returns, for each sequence on the worker, the block of values that contains the sequence's last
-// value. A sequence at the first value of a block has not used that block yet: Matriarch's event trigger sets that
-// value, and nextval returns the next one.
+// readReachedBlocks reads from worker group g how far each of its sequences has advanced. The group's range of values
+// is divided into 256 blocks, and the result gives the block of each sequence's last value. The very first value of a
+// block counts for the previous block, because Matriarch only positions a sequence there with setval, and no client
+// receives that value.
 func readReachedBlocks(
 	ctx context.Context, worker metadata.Querier, g fsm.GroupID,
 ) (blocks plan.SequenceBlocks, err error) {
@@ -80,12 +84,14 @@ func readReachedBlocks(
 const dropSequenceTrigger = `SET LOCAL citus.enable_ddl_propagation = off; SET LOCAL client_min_messages = warning;
 	DROP FUNCTION IF EXISTS matriarch.skip_used_sequence_values() CASCADE;`
 
-// sequenceTriggerSQL returns the statements that create an event trigger on a worker. As soon as Citus has set a
-// sequence's range, the trigger advances the sequence to an unused block of values. The trigger runs inside the
-// transaction that activates the worker, so no client can draw a value in between.
+// sequenceTriggerSQL returns the statements that create an event trigger which keeps a worker from repeating sequence
+// values. When Citus activates a worker, it may restart each sequence at the beginning of the group's range. The
+// trigger then advances the sequence to an unused block (a 256th of that range). It runs inside the activating
+// transaction, so no client can draw a value in between.
 //
-// A sequence that Citus did not restart moves only past recordedBlocks, and not past reachedBlocks. Its setval survives
-// a rollback, so each failed activation would otherwise use up one block.
+// A restarted sequence moves past the blocks that the coordinator has recorded as used (recordedBlocks), and past the
+// block that the sequence had reached (reachedBlocks). Any other sequence moves only past recordedBlocks. A rollback
+// does not undo setval on such a sequence, so each failed activation would otherwise waste one block.
 func sequenceTriggerSQL(g fsm.GroupID, recordedBlocks, reachedBlocks plan.SequenceBlocks) string {
 	const create = `CREATE FUNCTION matriarch.skip_used_sequence_values() RETURNS event_trigger
 		LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -123,8 +129,9 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 	return r.applyInTransaction(ctx, step.RunsOn(), true, step)
 }
 
-// activateWorker runs a step that adds or activates the primary of worker group g. Citus creates the sequences on the
-// worker during that step, and activateWorker makes them start at values that the group has never used.
+// activateWorker executes a step that registers or activates the primary of worker group g in Citus. During that step,
+// Citus creates the worker's sequences and would restart them at values that the group may have used before.
+// activateWorker makes them start at unused values instead.
 func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Step) error {
 	recorded, reached, err := r.readUsedBlocks(ctx, g)
 	if err == nil && recorded[allSequences] >= lastSequenceBlock {
@@ -171,9 +178,10 @@ func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements str
 	})
 }
 
-// stepsToRecordReachedBlocks returns the step that records which sequence values a worker has used, before its
-// pg_dist_node row is removed. It returns no step for a standby's row or if the worker does not answer. The values
-// recorded at the worker's registration then remain in force.
+// stepsToRecordReachedBlocks is called before a worker is removed from pg_dist_node. It reads how far the worker's
+// sequences have advanced, and returns a step that stores this on the coordinator, so that the group repeats no value
+// if it is added again. It returns no step if the row is a standby's or if the worker does not answer. The coordinator
+// then keeps the positions that it stored when the worker was registered.
 func stepsToRecordReachedBlocks(ctx context.Context, d *metadata.Dialer, database string, row plan.Row) []plan.Step {
 	if !row.IsPrimary() {
 		return nil

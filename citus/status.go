@@ -137,7 +137,8 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	return d
 }
 
-// observeWithRetry observes a server through a new session, and tries once more if a switchover terminates the session.
+// observeWithRetry reads a server's state and Citus metadata through a new session. It tries a second time if the
+// session is terminated, because a switchover terminates read-only sessions that block it.
 func (adm *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
 	a, err := adm.Dialer.ObserveOnce(ctx, 0, at)
 	const ended = "57P01"
@@ -147,7 +148,8 @@ func (adm *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.E
 	return a, err
 }
 
-// listOldPrepared lists the prepared transactions that are older than two recovery intervals.
+// listOldPrepared lists the prepared transactions that appear to be stuck. Matriarch resolves Citus' prepared
+// transactions periodically, and these are older than two such periods.
 func (adm *Admin) listOldPrepared(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []plan.Prepared {
 	var out []plan.Prepared
 	for _, g := range want.Groups() {

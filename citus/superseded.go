@@ -15,12 +15,13 @@ import (
 // plane. libpq takes such a name for a socket directory, so a connection fails at once and without a DNS query.
 const supersededPrefix = "/superseded/"
 
-// InvalidateAddresses makes every address in pg_dist_node of the connected database unreachable, except in the rows of
-// keepGroups. A group's first primary after a recovery of the control plane does this before it accepts clients,
-// because its rows may name servers of the replaced cluster (decision record 83). The leader then writes the current
-// addresses.
+// InvalidateAddresses replaces the host names in pg_dist_node of the connected database with unreachable names, except
+// in the rows of keepGroups. After a disaster recovery ("matriarch recover"), the rows may still name servers of the
+// old cluster, to which Citus must not send queries (decision record 83). The first primary of each group therefore
+// calls InvalidateAddresses before it accepts clients. The Raft leader then writes the current addresses.
 //
-// The former host stays readable in the new name, /superseded/NODEID/HOST. A database without Citus is not changed.
+// The new name has the form /superseded/NODEID/HOST, where HOST is the old name. A database without Citus is not
+// changed.
 func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keepGroups []fsm.GroupID) error {
 	const update = `UPDATE pg_catalog.pg_dist_node SET nodename = $1::text || nodeid || '/' || nodename
 		WHERE NOT starts_with(nodename, $1) AND groupid <> ALL($2::int[])`

@@ -17,7 +17,8 @@ import (
 // entry for each database with the Citus extension.
 type Topology map[string]Layout
 
-// Layout is the server's own group and the worker groups, as one database's Citus metadata records them.
+// Layout describes the Citus metadata of one database on one server: which group the server belongs to, and which
+// worker groups exist.
 type Layout struct {
 	Group   fsm.GroupID            `json:"group"` // of this server
 	Workers map[fsm.GroupID]Worker `json:"workers,omitempty"`
@@ -100,9 +101,9 @@ func (c Topology) RestrictTo(g fsm.GroupID) Topology {
 	return own
 }
 
-// CheckWorker returns an error unless a worker's data belongs to group g of the coordinator. The receiver is the
-// coordinator's topology. Citus has no cluster identifier, so the check requires both servers to record the same
-// nodeid, address and shards for the group.
+// CheckWorker verifies that a worker server is group g of the same Citus cluster as a coordinator. The receiver is the
+// coordinator's topology. Citus has no cluster identifier to compare, so CheckWorker returns an error unless both
+// servers record the same nodeid, address and shards for the group.
 func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 	expected, found := c.RestrictTo(g), worker.RestrictTo(g)
 	if len(expected) == 0 {

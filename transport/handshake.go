@@ -87,7 +87,8 @@ func readWelcome(r io.Reader) error {
 	return fmt.Errorf("%w: unexpected response; check that a matriarch node listens at this address", ErrRefused)
 }
 
-// admission holds the server's decisions during one handshake.
+// admission is the server's state for one incoming TLS handshake. It records what the server has decided about the
+// client.
 type admission struct {
 	id      *NodeTLS
 	tokens  func() []string // returns the hashes of the known join tokens

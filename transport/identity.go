@@ -141,8 +141,9 @@ func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 	return p, nil
 }
 
-// verifyChain verifies the first certificate in certs against roots, and returns it. It requires the key usage of a TLS
-// server even from a client, because an arbiter's certificate has no other key usage.
+// verifyChain verifies the first certificate in certs against roots, and returns it. It checks for the extended key
+// usage serverAuth even if the peer is the TLS client. Every node's certificate has that usage, whereas an arbiter's
+// certificate deliberately omits clientAuth.
 func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certificate, error) {
 	if len(certs) == 0 {
 		return nil, fmt.Errorf("%w: the peer presented no certificate", ErrUntrusted)

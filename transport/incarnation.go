@@ -23,16 +23,17 @@ func (e *incarnationError) Error() string {
 
 func (e *incarnationError) Unwrap() error { return ErrOtherIncarnation }
 
-// notifyIfNewer calls callback if the peer's incarnation is higher than this node's. The peer must have been
-// authenticated. The callback may be nil.
+// notifyIfNewer calls callback if the peer has a higher incarnation (count of disaster recoveries), which means that
+// this node has missed a recovery. The caller must have authenticated the peer. The callback may be nil.
 func (e *incarnationError) notifyIfNewer(callback func(Peer, uint64), peer Peer) {
 	if callback != nil && e.remote > e.local {
 		callback(peer, e.remote)
 	}
 }
 
-// answerIncarnation waits until the dialer asks for this node's incarnation, and sends it. Errors are ignored, because
-// the connection is closed afterwards in any case.
+// answerIncarnation runs on the server after a handshake has shown that the two nodes differ in their incarnation
+// (count of disaster recoveries). It waits until the client asks for the server's incarnation, and sends the number.
+// Errors are ignored, because the connection is closed afterwards in any case.
 func answerIncarnation(conn io.ReadWriter, incarnation uint64) {
 	var question [1]byte
 	if _, err := io.ReadFull(conn, question[:]); err != nil || question[0] != otherIncarnation {
@@ -41,8 +42,9 @@ func answerIncarnation(conn io.ReadWriter, incarnation uint64) {
 	_, _ = conn.Write(binary.BigEndian.AppendUint64([]byte{otherIncarnation}, incarnation))
 }
 
-// readIncarnation reads the server's incarnation and returns it as an *incarnationError, in which the caller must set
-// the local incarnation. If the read fails, it returns that error instead.
+// readIncarnation reads the incarnation (count of disaster recoveries) that a server sends when it differs from the
+// client's. The connection has failed in either case, so the result is always an error: the read error, or an
+// *incarnationError with the server's number. The caller must fill in the local number.
 func readIncarnation(r io.Reader) error {
 	var b [8]byte
 	if _, err := io.ReadFull(r, b[:]); err != nil {

@@ -55,7 +55,7 @@ type JoinRequest struct {
 	PGVersion     int             `json:"pg_version"`               // major, 0 without PostgreSQL
 	SystemID      string          `json:"system_id,omitempty"`      // of an existing data directory
 	CitusTopology json.RawMessage `json:"citus_topology,omitempty"` // the Citus metadata of a worker to adopt
-	Point         string          `json:"point,omitempty"`          // the restore point to which the host restored a backup
+	Point         string          `json:"point,omitempty"`          // the restore point of the host's restored backup
 	From          string          `json:"-"`                        // remote address as the server sees it
 }
 
@@ -157,9 +157,9 @@ func (s *JoinServer) Serve(l net.Listener) error { return serve("join", s.http, 
 // Close ends the server and its connections at once.
 func (s *JoinServer) Close() error { return s.http.Close() }
 
-// Join asks the node at addr to admit this host to the cluster, and follows redirections to the leader. It sends the
-// token's secret only to a server whose CA has the fingerprint in the token. It may be repeated with the same NodeID if
-// the server handles joins idempotently.
+// Join asks the node at addr to admit this host to the cluster, and follows redirections to the Raft leader. It sends
+// the token's secret only to a server whose CA has the fingerprint in the token. Join itself does not detect a repeated
+// request, so a retry with the same NodeID relies on the server's handler being idempotent.
 //
 // The error wraps pki.ErrTokenExpired, ErrFingerprint, ErrRefused, the cluster's refusal as an *Error, or a network
 // error.
@@ -179,8 +179,8 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 	return res, nil
 }
 
-// checkNotExpired returns an error if the token has expired. The error recommends the matriarch subcommand
-// createCommand for getting a new token.
+// checkNotExpired returns an error if the token has expired. The argument createCommand is the matriarch subcommand
+// that creates a new token, which the error recommends.
 func checkNotExpired(t pki.Token, createCommand string) error {
 	if !t.Expired(time.Now()) {
 		return nil
@@ -219,9 +219,9 @@ func sendWithToken(
 	}
 }
 
-// sendToOneNode sends a request that contains the token's secret to the node at addr. If that node is an arbiter,
-// sendToOneNode only asks it for the leader's address, because an arbiter could use the secret to join as a database
-// node.
+// sendToOneNode sends a request that contains the token's secret to the node at addr. It never reveals the secret to an
+// arbiter, which is less trusted and could use the secret to join as a database node. An arbiter gets an empty request
+// instead, to which it replies with the Raft leader's address.
 func sendToOneNode(
 	ctx context.Context, network Network, addr string, token pki.Token, path string, req, res any,
 ) error {

@@ -74,9 +74,10 @@ const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND 
 // blockerCheckInterval is how often a slow session is checked for blockers. It must be shorter than lockTimeout.
 const blockerCheckInterval = 500 * time.Millisecond
 
-// FindMetadataLockers lists the user transactions whose locks block changes of pg_dist_node, on each primary in
-// observed. Citus' metadata sync daemon waits for such transactions without logging. The argument openSession returns a
-// session and a function that releases the session.
+// FindMetadataLockers lists the user transactions whose locks block changes of pg_dist_node. It checks each primary in
+// the map observed. The list explains a stalled metadata sync, because Citus' daemon waits for such transactions
+// without logging anything. The callback openSession must return a session on a primary, and a function that releases
+// the session.
 func FindMetadataLockers(
 	ctx context.Context, want plan.Wanted, observed map[fsm.GroupID]plan.Actual,
 	openSession func(context.Context, plan.Endpoint) (Querier, func(), error),
@@ -103,9 +104,9 @@ func FindMetadataLockers(
 	return out
 }
 
-// IsBackground reports whether the blocker may be terminated without the operator's consent, because its work restarts
-// by itself. That applies to autovacuum workers, Citus' metadata sync daemon, and Matriarch's own read-only sessions
-// (those with Raft term 0).
+// IsBackground reports whether the blocking session does background work that restarts by itself, so that Matriarch may
+// terminate the session without the operator's consent. That applies to autovacuum workers, Citus' metadata sync
+// daemon, and Matriarch's own read-only sessions.
 func (b Blocker) IsBackground() bool {
 	return b.backend == "autovacuum worker" ||
 		b.backend != "client backend" && b.App == "Citus Metadata Sync Daemon" ||

@@ -99,8 +99,8 @@ type Dialer struct {
 	LockWait time.Duration
 }
 
-// DialOnce opens a short-lived session for reading, which belongs to no Raft term. It also returns a function that
-// closes the session.
+// DialOnce opens a short-lived session for reading. Unlike the Raft leader's sessions, it is not labeled with a Raft
+// term. DialOnce also returns a function that closes the session.
 func (d *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(), error) {
 	c, err := d.Dial(ctx, 0, at.Addr, at.Database, CloseTimeout)
 	if err != nil {

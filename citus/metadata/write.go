@@ -69,9 +69,9 @@ func queue(b *pgx.Batch, description string, checkRows func(rows int64) error, s
 	}
 }
 
-// LockRows locks pg_dist_node against changes. While Citus' metadata sync daemon waits for an unreachable node, it
-// holds a lock on the table for 5 s of every 5.5 s. If the lock is not granted quickly, LockRows therefore terminates
-// the daemon, which restarts after the commit.
+// LockRows locks pg_dist_node against changes by other transactions. If the lock is not granted quickly, LockRows
+// terminates Citus' metadata sync daemon, which restarts after the commit. That is necessary because the daemon holds a
+// conflicting lock almost continuously (5 s of every 5.5 s) while it retries an unreachable node.
 func LockRows(ctx context.Context, tx pgx.Tx) error {
 	const endDaemon = `SELECT pg_cancel_backend(pid), pg_terminate_backend(pid) FROM pg_locks
 		JOIN pg_stat_activity USING (pid)
@@ -103,12 +103,13 @@ func tryLock(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// Apply executes metadata changes in the transaction tx, as one batch. It returns an error for the step types
-// CreateExtension and RecoverPrepared.
+// Apply executes changes of the Citus metadata in the transaction tx, as one batch. It does not support the steps
+// CreateExtension and RecoverPrepared, and returns an error for them.
 //
-// If force is set and a node's address changes, Citus terminates the sessions that lock the node's shards after one
-// second, because they are waiting for a server that is gone. While a switchover pauses all clients, no session has
-// such locks, and omitting force saves starting a background worker.
+// The argument force matters when a node's address changes. If force is true, Citus waits one second and then
+// terminates the sessions that hold locks on the node's shards, which are typically stuck waiting for the old server.
+// Pass false while a switchover pauses all clients: no session has such locks then, and Citus need not start a
+// background worker.
 func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error {
 	if len(steps) == 0 {
 		return nil
@@ -142,9 +143,9 @@ const lockNotAvailable = "55P03"
 // lockCooldownMillis is how long Citus waits before it terminates the sessions that block a forced change.
 const lockCooldownMillis = 1000
 
-// queueShardLocks locks the shards of the primaries whose address changes, with Citus 12.1 or later. citus_update_node
-// locks pg_dist_node before the shards, and a write to a reference table locks them in the opposite order. Without this
-// step, all clients would wait for deadlock_timeout.
+// queueShardLocks adds statements to the batch that lock the shards of each primary whose address is about to change.
+// This avoids a deadlock that would stall all clients for deadlock_timeout: citus_update_node locks pg_dist_node first
+// and the shards second, but a write to a reference table uses the opposite order. It does nothing before Citus 12.1.
 func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.Step) error {
 	var nodes []int
 	for _, s := range steps {
@@ -312,8 +313,9 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 }
 
 // CorrectCoordinator corrects outdated addresses in the pg_dist_node of a newly promoted coordinator, and returns the
-// steps that it applied. It must be the first transaction in the database, so that no client reads the old addresses.
-// It does nothing if the Citus extension or Matriarch's tables are missing, or if the server is read-only.
+// steps that it applied. The caller must run no other transaction in the database before this one, so that the old
+// addresses are replaced before Citus uses them. CorrectCoordinator does nothing if the Citus extension or Matriarch's
+// tables are missing, or if the server is read-only.
 func (d *Dialer) CorrectCoordinator(
 	ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences,
 ) ([]plan.Step, error) {

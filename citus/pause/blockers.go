@@ -29,8 +29,9 @@ const (
 	groupPauseLocks = conflictingLocksPrefix + `l.locktype = 'advisory' AND l.objsubid IN (4, 5, 8))`
 )
 
-// findBlockers lists the transactions whose locks conflict with the pause, on all nodes, oldest first. It terminates
-// conflicting background processes, but lists them until they have exited.
+// findBlockers lists the transactions on all nodes that hold locks which are needed to pause clients, oldest first. As
+// a side effect it terminates the background processes among them, such as autovacuum. These stay in the list until
+// they have exited.
 func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 	var mu sync.Mutex
 	var all []metadata.Blocker
@@ -84,8 +85,9 @@ func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, g
 	return blocked
 }
 
-// hasOnlyReferenceTables reports whether group is a coordinator that stores only reference tables. While such a group
-// has no primary, only writes to reference tables must wait, so other statements need not be paused.
+// hasOnlyReferenceTables reports whether the given group is the coordinator and stores no shards except those of
+// reference tables. A switchover of such a group has to pause only the writes to reference tables, because no other
+// statement on a worker needs the coordinator's data.
 func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.GroupID) (yes bool, err error) {
 	if group != 0 {
 		return false, nil

@@ -92,8 +92,8 @@ func (c *checker) checkServers() {
 	}
 }
 
-// checkRows compares pg_dist_node on every primary with the wanted addresses, and finds the workers that the
-// coordinator has not yet synchronized.
+// checkRows records the reasons to refuse a switchover that pg_dist_node shows: a row with a wrong address on any
+// primary, or a worker to which the coordinator has not yet copied the metadata.
 func (c *checker) checkRows() {
 	for _, on := range c.want.Groups() {
 		a := c.seen[on]

@@ -23,12 +23,13 @@ const (
 // errLockTimeout means that one attempt did not get a lock in time.
 var errLockTimeout = errors.New("timed out waiting for a lock on the Citus metadata")
 
-// Hold pauses clients by taking the metadata locks on all nodes, or on none.
+// Hold pauses clients by taking the Citus metadata locks on all nodes. If it cannot get all of the locks, it keeps
+// none.
 //
-// A waiting lock request blocks all new statements, so Hold requests the locks only while no older transaction holds a
-// conflicting lock, and waits 2 s after a failed attempt. After Options.LockTimeout it returns a *Blocked error or,
-// with Options.Force, terminates the blocking sessions. After an error, all locks are released and the Pause cannot be
-// used again.
+// In PostgreSQL, a waiting lock request blocks all later requests, and would stall clients. Hold therefore requests the
+// locks only when no long-running transaction holds a conflicting lock, and waits 2 s after a failed attempt. When
+// Options.LockTimeout has passed, it returns a *Blocked error, or terminates the blocking sessions if Options.Force is
+// set. After an error, all locks are released and the Pause cannot be used again.
 func (p *Pause) Hold(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -98,9 +99,10 @@ func (p *Pause) tryLockAll(ctx context.Context) error {
 	return cmp.Or(errors.Join(permanent...), errors.Join(errs...))
 }
 
-// begin opens the pause's transaction on one node and checks the Raft term, before any client has to wait. The commit
-// will not wait for standbys, because one slow standby would delay all clients. That is safe because the pg_dist_node
-// rows can always be derived from the replicated state again.
+// begin opens the transaction that will hold the pause's lock on one node, and checks that no Raft leader of a higher
+// term has written there. No client has to wait yet. The transaction will commit asynchronously, because one slow
+// standby would otherwise delay all clients. Losing that commit is harmless, because the leader can always derive the
+// pg_dist_node rows from the cluster state again.
 func (p *Pause) begin(ctx context.Context, s *participant) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
@@ -130,7 +132,8 @@ func (p *Pause) lock(ctx context.Context, s *participant) error {
 	return metadata.Wrap(markRetryable(err), "locking the Citus metadata")
 }
 
-// markRetryable wraps a lock timeout or a deadlock in errLockTimeout.
+// markRetryable wraps err in errLockTimeout if err is a lock timeout or a deadlock. That error tells the caller to
+// request the locks again.
 func markRetryable(err error) error {
 	const lockNotAvailable, deadlock = "55P03", "40P01"
 	switch pgsql.State(err) {

@@ -104,11 +104,12 @@ type participant struct {
 }
 
 // Prepare opens the sessions that are needed to pause clients for a switchover of the group, and terminates the
-// sessions of former Raft leaders. It locks nothing. The argument wants must cover all databases. Prepare skips the
-// group's own primary, whose clients are disconnected anyway, groups without a primary, and databases that are not set
-// up yet. It fails if a primary does not answer.
+// sessions of former Raft leaders. It locks nothing, and fails if a primary does not answer. It opens no session on the
+// group's own primary, because the switchover disconnects that server's clients anyway. It also skips groups without a
+// primary, and databases that are not set up for Citus yet.
 //
-// Check should have passed, and Pool.Reconcile should have reached the coordinator in this Raft term.
+// The caller must pass the desired metadata of all databases in wants. It should first have called Check successfully,
+// and have reconciled the coordinator's metadata (Pool.Reconcile) in this Raft term.
 func Prepare(
 	ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID, opts Options,
 ) (*Pause, error) {
@@ -149,9 +150,9 @@ func Prepare(
 	return h, nil
 }
 
-// TakeOver terminates the sessions of leaders of lower Raft terms, which releases any locks with which they paused
-// clients. It does so on the primaries of all groups but skipGroup. It connects to the database postgres, because such
-// locks block the first statement of every session in a Citus database.
+// TakeOver lets a new Raft leader release the clients that a former leader has left paused. It terminates the sessions
+// of lower Raft terms, and thereby their locks, on the primaries of all groups except skipGroup. It connects to the
+// database postgres, because those locks would block its own first statement in a Citus database.
 func TakeOver(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, skipGroup fsm.GroupID) error {
 	at := map[plan.Addr]fsm.GroupID{}
 	for _, w := range wants {
@@ -228,9 +229,10 @@ func (p *Pause) dial(ctx context.Context, at plan.Endpoint) (*metadata.Session, 
 	return &metadata.Session{Conn: c, Term: p.term, Fresh: true}, nil
 }
 
-// Warm opens sessions in advance with the standby at addr, which is about to be promoted. It runs no statement on a
-// future coordinator, whose first statement must be the correction of pg_dist_node by Resume. Calling Warm is optional:
-// Resume connects by itself if it finds no working session.
+// Warm opens sessions with the standby at addr before that standby is promoted, so that paused clients need not wait
+// for the connections later. On a future coordinator Warm runs no statement, because a statement could start Citus'
+// daemon before pg_dist_node is corrected. Calling Warm is optional: Resume opens its own sessions if it finds none
+// that work.
 func (p *Pause) Warm(ctx context.Context, addr plan.Addr) error {
 	var all metadata.Parallel
 	for _, database := range p.databases() {
@@ -264,8 +266,8 @@ func (p *Pause) databases() []string {
 	return slices.Compact(out)
 }
 
-// Lost returns a channel that is closed if a session breaks while the locks are held. All locks have been released by
-// then.
+// Lost returns a channel that is closed if the pause ends prematurely because one of its PostgreSQL sessions broke. By
+// then the locks on all nodes have been released, and clients are running again.
 func (p *Pause) Lost() <-chan struct{} { return p.lost }
 
 // Ended lists the blocking transactions that Hold terminated because Options.Force was set.

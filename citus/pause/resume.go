@@ -66,12 +66,12 @@ func wantOf(wants []plan.Wanted, database string) plan.Wanted {
 	return plan.Wanted{Database: database, Primaries: map[fsm.GroupID]plan.Primary{}}
 }
 
-// Resume commits the new primary's address in pg_dist_node on every node, and lets the waiting clients continue. The
-// argument wants must name the new primary and cover all databases of the Pause.
+// Resume commits the new primary's address in pg_dist_node on every node, and lets the paused clients continue. The
+// caller must pass the desired metadata of all paused databases in wants, with the new primary's address.
 //
-// A node that fails does not delay the others. The error names that node, and the next reconciliation corrects its
-// rows. Nothing is undone, even if the coordinator fails. ErrNotHeld means that the clients were released earlier, with
-// the old address.
+// If the update fails on some nodes, even on the coordinator, the other nodes still commit. The error names the failed
+// nodes, and the next reconciliation corrects their rows. ErrNotHeld means that the pause had already ended, so clients
+// have continued with the old address.
 func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -120,8 +120,9 @@ func (p *Pause) planAddressSteps(
 	return steps, nil
 }
 
-// finish commits the pause's transaction on one node, which releases the node's clients. It first writes the new
-// primary's address, unless Stage has already done so.
+// finish commits the pause's transaction on one node, which releases the locks and lets the node's clients continue.
+// Before the commit it writes the new primary's address into pg_dist_node, unless the transaction already contains that
+// change.
 func (p *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error {
 	if s.staged.IsZero() || s.staged != w.Primaries[p.group].Addr {
 		steps, err := p.planAddressSteps(ctx, s.tx, w, s.group)
@@ -137,8 +138,9 @@ func (p *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error
 	return metadata.Wrap(err, "committing the metadata change")
 }
 
-// updateNewPrimary corrects pg_dist_node on the new primary itself. On a coordinator this must be the first statement
-// after the promotion.
+// updateNewPrimary corrects the addresses in pg_dist_node on the newly promoted primary itself. If that primary is the
+// coordinator, the caller must run no statement there beforehand, because Citus' daemon could start and copy the old
+// addresses to the workers.
 func (p *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error) {
 	at, ok := w.PrimaryEndpoints()[p.group]
 	if !ok {

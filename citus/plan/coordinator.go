@@ -32,9 +32,10 @@ func (d *differ) index(id int) int {
 	return slices.IndexFunc(d.coordinatorRows, func(r Row) bool { return r.NodeID == id })
 }
 
-// restoreDeletedRows plans to restore each primary's row that was deleted from the coordinator's pg_dist_node. It takes
-// the row from another worker, because registering the node again would assign another nodeid. It ignores the row on
-// the group's own primary, which survives a deliberate removal.
+// restoreDeletedRows plans to put back each primary's row that a user has deleted from the coordinator's pg_dist_node.
+// It copies the row from a worker's pg_dist_node, because registering the node again would assign a different nodeid.
+// The worker must belong to another group than the row: a deliberately removed node keeps its own row, so that copy
+// does not show that the deletion was an accident.
 func (d *differ) restoreDeletedRows() {
 	if len(d.coordinatorRows) == 0 {
 		return
@@ -57,8 +58,9 @@ func (d *differ) restoreDeletedRows() {
 	}
 }
 
-// restoreRow plans to put r back into the coordinator's pg_dist_node, and reports whether that is possible. A worker is
-// restored as inactive, because it has missed metadata changes. Its later activation copies these changes.
+// restoreRow plans to put the deleted row r back into the coordinator's pg_dist_node. It returns false if another row
+// has taken the nodeid or the address. A worker's row is restored as inactive, because the worker has missed metadata
+// changes in the meantime. Citus sends these changes when a later step activates the worker.
 func (d *differ) restoreRow(r Row) bool {
 	r.Active, r.Synced = r.Group == 0, r.Group == 0
 	if i := d.index(r.NodeID); i >= 0 {
@@ -79,8 +81,9 @@ func (d *differ) restoreRow(r Row) bool {
 	return true
 }
 
-// repairRoles plans to correct the role and state in the coordinator's pg_dist_node rows of managed groups. It notes
-// inactive worker primaries for activation, because they may have missed metadata changes.
+// repairRoles plans to correct the columns noderole, nodecluster and isactive in the coordinator's pg_dist_node, for
+// the groups that Matriarch manages. An inactive worker primary may have missed metadata changes, so repairRoles does
+// not simply set its flag. It adds the row to d.inactive, for a full activation by Citus.
 func (d *differ) repairRoles() {
 	was := slices.Clone(d.coordinatorRows)
 	for i := range d.coordinatorRows {
@@ -184,8 +187,8 @@ func (d *differ) wantedAddresses() map[int]Addr {
 	return t
 }
 
-// isSurplus reports whether r is a secondary row of pg_dist_node for which no standby is left. It returns false in a
-// group without a primary.
+// isSurplus reports whether r is a standby's row in pg_dist_node that should be removed, because its group has more
+// such rows than usable standbys. While the group has no primary, its rows are left alone and the result is false.
 func (d *differ) isSurplus(r Row) bool {
 	p, known := d.want.Primaries[r.Group]
 	_, assigned := d.assignAllSecondaries()[r.NodeID]

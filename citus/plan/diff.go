@@ -98,8 +98,9 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 	return out
 }
 
-// findAwaitedGroups reports the worker groups that have a row in the coordinator's pg_dist_node, but have not yet been
-// adopted or restored into the cluster.
+// findAwaitedGroups returns a diagnostic for each worker group that the coordinator's pg_dist_node lists, but that has
+// not joined the Matriarch cluster yet. Such groups exist while an existing Citus cluster is being adopted, or restored
+// from a backup, one group at a time.
 func findAwaitedGroups(want Wanted, coordinator Actual) (out []Finding) {
 	code := AdoptionAwaited
 	if want.Origin.Source != nil {
@@ -192,9 +193,10 @@ func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 	}
 }
 
-// isSameRow reports whether a worker's pg_dist_node row matches the coordinator's row. It ignores the address,
-// metadatasynced, and shouldhaveshards, which belongs to the operator. For an inactive node it also ignores the flags
-// that the activation will copy to all nodes.
+// isSameRow reports whether a row in a worker's pg_dist_node matches the corresponding row on the coordinator. It
+// ignores the address, which is corrected separately, and metadatasynced, which matters only on the coordinator. It
+// also ignores shouldhaveshards, which the operator controls. For a node that awaits activation it ignores isactive and
+// hasmetadata too, because the activation will set them on all nodes.
 func (d *differ) isSameRow(coordinatorRow, workerRow Row) bool {
 	workerRow.Addr, workerRow.Synced = coordinatorRow.Addr, coordinatorRow.Synced
 	workerRow.TakesShards = coordinatorRow.TakesShards
@@ -244,7 +246,8 @@ func PoolInfo(port int) string { return fmt.Sprintf("port='%d'", port) }
 var managedPoolInfo = regexp.MustCompile(`^port='\d+'$`)
 
 // diffMembers plans to add nodes to Citus and to remove nodes. It plans nothing unless every node with metadata is
-// reachable and in sync, as Citus requires. Additions come first, so that a group always has a standby to read from.
+// reachable and in sync, as Citus requires. Additions come before removals, so that replacing a standby never leaves
+// its group without a standby for reads.
 func (d *differ) diffMembers() {
 	if d.coordinatorRows == nil || d.changed || !d.allCopiesInSync() {
 		return

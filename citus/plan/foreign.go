@@ -8,7 +8,8 @@ type Member struct {
 	Group fsm.GroupID
 }
 
-// standbysByAddr returns the nodes with a PostgreSQL server that hold no lease, or nil if there are none.
+// standbysByAddr returns the cluster's standbys, keyed by PostgreSQL address, or nil if there are none. Every database
+// node that does not hold its group's lease counts as a standby.
 func standbysByAddr(s *fsm.State) map[Addr]Member {
 	holders := map[fsm.NodeID]bool{}
 	for _, g := range s.Groups {

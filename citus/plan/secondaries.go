@@ -71,8 +71,10 @@ func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, 
 	return out, nil
 }
 
-// availabilityByLag classifies a streaming standby by its lag in bytes. If the standby's report is older than the
-// primary's, the difference of their positions does not prove a lag.
+// availabilityByLag decides whether a streaming standby may serve reads, by comparing the WAL positions in the status
+// reports of the standby and its primary. The standby is Serving if it lags by at most limit bytes. A larger lag makes
+// it Unavailable, unless the standby's report is a few seconds older than the primary's. The standby may have caught up
+// since, so the result is then Uncertain.
 func availabilityByLag(primary, standby fsm.Report, limit int64) Availability {
 	early := primary.At.Sub(standby.At)
 	switch {
@@ -91,9 +93,10 @@ const graceTime = 10 * time.Second
 // address.
 type Absences map[string]map[Addr]time.Time
 
-// ApplyGrace returns a copy of want in which a registered standby keeps its pg_dist_node row during its first ten
-// seconds of unavailability. The argument rows is the coordinator's pg_dist_node. ApplyGrace also records in the
-// receiver when each absence began. It does nothing if want.Secondaries is nil.
+// ApplyGrace keeps a briefly unavailable standby registered in pg_dist_node, so that a quick restart changes no
+// metadata. It returns a copy of want in which such a standby keeps its row for the first ten seconds, and it records
+// in the receiver when each standby became unavailable. The argument rows is the coordinator's pg_dist_node. If want
+// registers no standbys, it is returned unchanged.
 func (a Absences) ApplyGrace(want Wanted, rows []Row, now time.Time) Wanted {
 	if want.Secondaries == nil {
 		return want
@@ -130,9 +133,10 @@ func (a Absences) ApplyGrace(want Wanted, rows []Row, now time.Time) Wanted {
 	return want
 }
 
-// assignSecondaries returns, by nodeid, the standby that each of a group's secondary rows in pg_dist_node should name.
-// A row keeps its standby unless that standby is unavailable. The other rows are reused for serving standbys that have
-// no row, which avoids adding and removing Citus nodes. Rows that are left over are omitted.
+// assignSecondaries distributes a group's standbys over the group's existing secondary rows in pg_dist_node, and
+// returns the standby for each nodeid. A row keeps its current standby unless that standby is unavailable. Freed rows
+// are given to available standbys that have no row yet, which avoids removing and adding Citus nodes. Rows that get no
+// standby are missing from the result.
 func assignSecondaries(rows []Row, standbys []Secondary) map[int]Secondary {
 	out := map[int]Secondary{}
 	assigned := map[Addr]bool{}

@@ -59,8 +59,9 @@ type UpdateNode struct {
 }
 
 // UpdateRow is the step that changes an address with a plain UPDATE of pg_dist_node, which blocks no client statement.
-// It is used on workers, and for the coordinator's own row. The coordinator needs no address to reach its own shards,
-// and citus_update_node would wait for all writers to reference tables.
+// It is used for all rows on workers. On the coordinator it is used only for the coordinator's own row. That is safe
+// because the coordinator reaches its own shards without an address, and it avoids citus_update_node, which would wait
+// for all writers to reference tables.
 type UpdateRow struct {
 	Node     fsm.GroupID // the group on whose primary the row is changed
 	NodeID   int
@@ -199,9 +200,10 @@ func (s SetPool) Difference() Finding { return PoolEntryWrong.With(s.NodeID, s.N
 // Difference describes the metadata mismatch that the step corrects.
 func (s DropPool) Difference() Finding { return PoolEntrySurplus.With(s.NodeID, s.Node) }
 
-// AsRowUpdates replaces each citus_update_node step by a plain UPDATE of pg_dist_node, in place, and returns steps. A
-// switchover that has paused clients uses it, because it already holds the needed locks and updates every node itself.
-// After citus_update_node, Citus' daemon would repeat that work while clients reconnect.
+// AsRowUpdates replaces each step that calls citus_update_node with a plain UPDATE of pg_dist_node. It modifies the
+// slice and returns it. A switchover uses plain updates while clients are paused, because it already holds the needed
+// locks and updates every node itself. citus_update_node would make Citus' daemon update the nodes a second time, just
+// when clients resume.
 func AsRowUpdates(steps []Step) []Step {
 	for i, step := range steps {
 		if u, ok := step.(UpdateNode); ok {
@@ -211,9 +213,10 @@ func AsRowUpdates(steps []Step) []Step {
 	return steps
 }
 
-// RecordSequenceBlocks is the step that records on the coordinator which sequence values a worker group has used, so
-// that the group never repeats them. Blocks gives the highest used block of values for each sequence. The step skips
-// sequences that exist only on the worker, because Citus never restarts them.
+// RecordSequenceBlocks is the step that stores on the coordinator how far a worker group's sequences have advanced, so
+// that the group repeats no value after Citus restarts them. The group's range of values is divided into 256 blocks,
+// and the field Blocks gives the highest used block of each sequence. Sequences that exist only on the worker are
+// skipped, because Citus never restarts them.
 type RecordSequenceBlocks struct {
 	Group  fsm.GroupID
 	Blocks SequenceBlocks
@@ -225,7 +228,8 @@ func (RecordSequenceBlocks) RunsOn() fsm.GroupID { return 0 }
 // Difference describes the metadata mismatch that the step corrects.
 func (s RecordSequenceBlocks) Difference() Finding { return BlocksUnrecorded.With(s.Group) }
 
-// SequenceBlocks maps the quoted, schema-qualified name of a sequence to a block number. A block is one of the 256
-// equal parts of a worker group's range of sequence values. The key "" applies to all sequences. A sequence that has
-// run ahead of the others has its own entry, so that a user's setval uses up the values of that sequence only.
+// SequenceBlocks says how far the sequences of a worker group have advanced. The group's range of sequence values is
+// divided into 256 equal blocks, and the map gives a block number for each quoted, schema-qualified sequence name. The
+// key "" gives the default for all sequences. A sequence that is further ahead, for example after a user's setval, has
+// its own entry, so that the other sequences need not skip values too.
 type SequenceBlocks map[string]int

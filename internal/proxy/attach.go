@@ -79,9 +79,9 @@ func (v *clientConn) attach() (*assignment, *net.TCPConn, error) {
 	}
 }
 
-// waitForRetry blocks until the targets change or one of the two timers fires. It returns true if the timer for the
-// whole wait has expired. It returns an error at once if the client disconnects, so that the client stops counting
-// against MaxConns.
+// waitForRetry makes a client wait for a usable server. It blocks until the list of servers changes, the timer for the
+// next attempt fires, or the client's total waiting time expires. It returns true only in the last case. If the client
+// disconnects, it returns an error immediately, which frees the client's connection slot.
 func (v *clientConn) waitForRetry(changed <-chan struct{}, retry, expired <-chan time.Time) (bool, error) {
 	gone, stop := watchHangup(v.ctx, v.client)
 	defer stop()
@@ -98,8 +98,9 @@ func (v *clientConn) waitForRetry(changed <-chan struct{}, retry, expired <-chan
 	return false, nil
 }
 
-// tryServer connects to the assigned server and forwards the startup packets, until the session can no longer move to
-// another server. After an error other than errClient, v.packet is the packet to send to the next server.
+// tryServer connects to the assigned server and forwards the client's startup packets, until the server has accepted
+// encryption or answered the StartupMessage. Before that point, the caller can still retry with another server: unless
+// the error is errClient (the client's connection failed), v.packet holds the packet to send there.
 func (v *clientConn) tryServer(s *assignment, waitDeadline time.Time) (*net.TCPConn, error) {
 	ctx, cancel := context.WithDeadline(s.ctx, v.attemptDeadline(waitDeadline))
 	defer cancel()

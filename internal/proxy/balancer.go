@@ -31,8 +31,8 @@ type balancer struct {
 	nextIndex   int           // where the next search begins, so that equally loaded targets alternate
 }
 
-// assignment records that one client session uses a target. It exists from before the proxy connects to the target. Its
-// context is cancelled with errRoleLost when the target is no longer listed.
+// assignment binds one client session to the PostgreSQL server that was chosen for it. It is created before the proxy
+// connects to the server. If the server loses its role, the assignment's context is cancelled with errRoleLost.
 type assignment struct {
 	Target
 
@@ -85,8 +85,9 @@ func (r *balancer) setTargets(targets []Target) map[Target]int {
 	return ended
 }
 
-// assign assigns a session to the target with the fewest sessions. It skips draining targets and the targets in the
-// argument avoid. If no target remains, assign returns nil and a channel that is closed when the targets change.
+// assign chooses a server for a new session: the one with the fewest sessions. It skips the servers in the map avoid,
+// and draining servers, which keep their sessions but get no new ones. If no server remains, assign returns nil and a
+// channel that is closed when the list of servers changes.
 func (r *balancer) assign(ctx context.Context, avoid map[targetKey]bool) (*assignment, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -105,7 +105,8 @@ func (c *CA) KeyPEM() ([]byte, error) { return encodeKey(c.key) }
 func (c *CA) Fingerprint() string { return FingerprintDER(c.cert.Raw) }
 
 // SignCSR signs the certificate of a database node. It takes only the public key from the request. The certificate
-// names the node only by its id, because any client that knows the cluster's id can see it.
+// contains the node's ID but not its name, because the node shows the certificate to any client that knows the
+// cluster's ID. The argument name is only validated and used in errors.
 func (c *CA) SignCSR(csrPEM []byte, nodeID, name string, now time.Time) (certPEM []byte, err error) {
 	return c.signNode(csrPEM, nodeID, name, now, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
 }

@@ -154,9 +154,9 @@ func Lookup(name string) *Method {
 	return nil
 }
 
-// AllowsAdmin reports whether a user with the admin role may make this call. That role includes the rights of all other
-// roles, so the result also says whether the call is meant for users, and not only for nodes. The errors of such calls
-// are written for operators.
+// AllowsAdmin reports whether a user with the admin role may make this RPC. An admin has the rights of every other
+// role, so false means that the RPC is only for nodes. If the result is true, operators may see the RPC's errors, which
+// are worded for them.
 func (m *Method) AllowsAdmin() bool {
 	return slices.ContainsFunc(m.Rules, func(r Rule) bool { return r.Allowed&Admin != 0 })
 }

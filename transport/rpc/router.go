@@ -62,8 +62,8 @@ func (r *Router) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any
 	return transport.ErrArbiter // Only an arbiter has calls without a handler.
 }
 
-// RefuseUnhandled registers a refusal for each users' RPC that has no handler yet. An arbiter calls it, so that a user
-// learns that the RPC needs a database node.
+// RefuseUnhandled registers a handler that returns an error for each RPC that users may call and that has no handler
+// yet. An arbiter, which implements few RPCs, calls it so that the user is told to contact a database node.
 func (r *Router) RefuseUnhandled() {
 	for _, m := range methods {
 		if r.local[m.Name] == nil && m.AllowsAdmin() {

@@ -63,7 +63,8 @@ type Rule struct {
 	Covers func(r Request, content any) bool
 }
 
-// AuditedAs returns a copy of the rule under which a user's request is recorded in the history with the given kind.
+// AuditedAs returns a copy of the rule with auditing enabled: each request by a user that the rule covers is recorded
+// in the cluster's history, as an entry of the given kind.
 func (r Rule) AuditedAs(kind fsm.AuditKind) Rule {
 	r.Audit = kind
 	return r
