@@ -17,7 +17,7 @@ import (
 	"matriarch/test/harness/monitoring"
 )
 
-var update = flag.Bool("update", false, "write the table of docs/troubles.md")
+var update = flag.Bool("update", false, "write the table of docs/problems.md")
 
 // pagedBy names the alert that fires for a problem without one of its own.
 var pagedBy = map[string]string{"not-initialised": "MatriarchNoPrimary", "primary-opening": "MatriarchNoPrimary", "stale-state": "MatriarchNodeDown"}
@@ -88,7 +88,7 @@ func TestRunbooksNameTheirAlerts(t *testing.T) {
 }
 
 func TestProblemKindsAreDocumented(t *testing.T) {
-	const file, header = "../../docs/troubles.md", "| code | grade | Matriarch | you | runbook | alerts |\n|---|---|---|---|---|---|\n"
+	const file, header = "../../docs/problems.md", "| code | grade | Matriarch | you | runbook | alerts |\n|---|---|---|---|---|---|\n"
 	page, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
