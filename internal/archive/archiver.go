@@ -38,7 +38,7 @@ type WALDir interface {
 	TrimSegment(path string, keep fsm.LSN) error
 }
 
-// Staging gives access to the backup that a restore or a clone is recovering next to the data directory.
+// Staging gives access to the temporary directory in which a point-in-time restore or a clone replays WAL on a backup.
 // *rebuild.Staging implements it.
 type Staging interface {
 	SegmentSize(ctx context.Context) (uint64, error)
@@ -157,8 +157,9 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 	}
 }
 
-// push handles a request from archive_command. Depending on the replicated state, it uploads the file, reports success
-// without an upload, or waits for the state to change. After a success PostgreSQL may recycle the file.
+// push handles a request from archive_command. The cluster state determines what happens: push uploads the file, or
+// reports success without an upload if this node need not archive the file, or waits until a change of the state
+// settles the question. After a success PostgreSQL may recycle the file.
 func (a *Archiver) push(ctx context.Context, r request) response {
 	f, err := a.parseFileName(ctx, r.Name)
 	if err != nil {
@@ -250,9 +251,11 @@ func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name s
 	return response{}
 }
 
-// requeueEarlierTimelines marks the unarchived segments of earlier timelines as .ready, so that PostgreSQL archives
-// them. Until they are marked, the archiver cannot know up to which LSN the archive is complete. The method also
-// uploads the history files of earlier timelines, which may predate archiving, because a restore requests them.
+// requeueEarlierTimelines marks the unarchived WAL segments of earlier timelines as .ready, so that PostgreSQL archives
+// them. The archiver derives the archived position from the .ready files, so it would overlook an unmarked segment.
+//
+// The method also uploads the history files of earlier timelines. A restore needs these files, and they may have been
+// created before archiving was turned on.
 func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, store Store) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	a.mu.Lock()
@@ -292,8 +295,12 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, st
 }
 
 // handleConflict handles an upload that failed because the archive has a different file of the same name. The archived
-// file is never replaced. A conflict on the current timeline is returned as an error, which a restart resolves by
-// beginning a new timeline. A conflict on an earlier timeline is only logged, and recorded as a gap if needed.
+// file is never replaced.
+//
+// If the file belongs to the current timeline, handleConflict returns an error. The operator can resolve it by
+// restarting the primary, which always starts a new timeline and so changes the file names. If the file belongs to an
+// earlier timeline, the conflict is only logged. It is also recorded as a gap in the archive if a restore would need
+// the file.
 func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err error) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	last, _ := g.LastGrant()
@@ -315,8 +322,9 @@ func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err 
 	return nil
 }
 
-// failUpload records a failed upload, logs it if it is the first failure in a row, and returns the response for the
-// client. A client that has disconnected does not count as a failure, because its server is stopping.
+// failUpload records a failed upload, and returns the response for archive_command. It logs only the first of
+// consecutive failures. An upload does not count as failed if archive_command has disconnected, because that means that
+// PostgreSQL is shutting down.
 func (a *Archiver) failUpload(ctx context.Context, name string, err error) response {
 	if ctx.Err() != nil {
 		return response{Code: exitAbort}

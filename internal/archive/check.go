@@ -14,9 +14,10 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// FindGaps returns the ranges of WAL that are missing or damaged in one repository. It checks the group's WAL from the
-// oldest backup that is not permanently unusable up to the group's archived position. The argument segments names the
-// repository's WAL segments. A segment from outside the group's timeline history does not fill a gap.
+// FindGaps returns the ranges of WAL that are missing or damaged in one backup repository. The argument segments lists
+// the names of the repository's WAL segments. The check begins at the oldest backup, skipping backups that can never be
+// restored, and ends at the position up to which the group has archived its WAL. Segments on timelines outside the
+// group's history are ignored.
 func FindGaps(
 	g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, segmentSize uint64,
 ) (gaps []fsm.WALGap) {
@@ -72,9 +73,10 @@ func ParseDamagedNames(problems []string, backups []fsm.Backup) (names []string)
 // maxForeignTimelines limits the search for other servers' timelines, in case an archive returns a file for every name.
 const maxForeignTimelines = 64
 
-// FindForeignTimelines returns the timelines that other servers have created in a group's archive. It looks for the
-// history files of the foreign timelines that are already known. It also tries the numbers after the group's highest
-// timeline, because PostgreSQL assigns numbers consecutively. fetch must return backup.ErrMissing for a missing file.
+// FindForeignTimelines returns the timelines that servers outside the group have created in the group's WAL archive. It
+// detects a timeline by fetching its history file. It tries the foreign timelines that g already records, and the
+// numbers after the group's highest timeline, because PostgreSQL assigns timeline numbers consecutively. The function
+// fetch must return backup.ErrMissing for a missing file.
 func FindForeignTimelines(
 	ctx context.Context, g fsm.Group, fetch func(ctx context.Context, name string) error,
 ) (found []fsm.Timeline, err error) {

@@ -139,8 +139,9 @@ func (a *Archiver) FetchError() (err error) {
 	return err
 }
 
-// TakeMissedSegment returns the name of a segment that is recorded as archived but that a restore did not find, or ""
-// if there is none. It clears the name.
+// TakeMissedSegment returns the name of a WAL segment that a restore could not find in the archive, although the
+// cluster state records the segment as archived. It returns "" if there is no such segment. The call clears the stored
+// name, so each miss is reported once.
 func (a *Archiver) TakeMissedSegment() (name string) {
 	a.withLock(func() { name, a.missed = a.missed.name, missingSegment{} })
 	return name

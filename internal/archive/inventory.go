@@ -26,9 +26,10 @@ type Inspector struct {
 	Fetch func(ctx context.Context, from Store, name string) (matches bool, err error)
 }
 
-// Inspect returns the backups and the WAL gaps of every repository, and uploads the timeline history files that a
-// repository is missing. A repository's error is recorded in the result. The argument newLabels lists the backups that
-// were just created. g must have been read before the call, so that the listing includes all WAL up to g.Archived.
+// Inspect returns the backups and the WAL gaps of every repository. It also uploads any timeline history files that a
+// repository is missing. If a repository fails, its error is recorded in the result. The argument newLabels lists the
+// backups that were just created. The caller must read g before the call: WAL that is archived after the listing but
+// counted in g.Archived would look like a gap.
 func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string) fsm.Inventory {
 	inv := fsm.Inventory{Created: newLabels}
 	segments := map[int][]string{}
@@ -72,9 +73,11 @@ func (in Inspector) listRepositories(ctx context.Context, g fsm.Group) []backup.
 	return repos
 }
 
-// ensureHistory uploads the timeline history files that one repository is missing. If the repository still has no
-// intact history file for the newest archived timeline, it returns that timeline, because recovery cannot begin without
-// the file. It skips timelines before the oldest backup, because retention removes their history files.
+// ensureHistory uploads the timeline history files that one repository is missing. It skips the timelines before the
+// oldest backup, because the backup tool deletes their history files when it expires backups.
+//
+// Recovery cannot start without the history file of the newest archived timeline. If that file is still missing or
+// damaged afterwards, ensureHistory returns that timeline.
 func (in Inspector) ensureHistory(
 	ctx context.Context, tool backup.Tool, g fsm.Group, backups []fsm.Backup,
 ) (missing fsm.Timeline, err error) {
@@ -104,9 +107,9 @@ func (in Inspector) ensureHistory(
 	return missing, nil
 }
 
-// ownTimelines returns, in ascending order, the timelines in the group's history and the timelines that its past
-// restores created. The archive needs the history files of both, because PostgreSQL's search for the latest timeline
-// stops at the first missing number.
+// ownTimelines returns, in ascending order, the timelines that the group itself has created: the timelines in its
+// current history, and those that earlier point-in-time restores created. The archive needs a history file for each of
+// them, because PostgreSQL's search for the latest timeline stops at the first missing number.
 func ownTimelines(g fsm.Group) []fsm.Timeline {
 	timelines := g.UpToLastPromotion().TimelineEpochs()
 	for _, r := range g.PastRestores {

@@ -54,8 +54,8 @@ func readFile(ctx context.Context, run Runner, path string) ([]byte, error) {
 }
 
 // finishRestore removes recovery.signal and standby.signal from a restored backup, because the caller decides how to
-// start the server. It fails if backup_label is missing, because PostgreSQL would then wrongly treat the files as a
-// consistent snapshot.
+// start the server. It returns an error if backup_label is missing. Without that file PostgreSQL would start recovery
+// at the wrong checkpoint, and would corrupt the data.
 func finishRestore(ctx context.Context, run Runner, dir string) error {
 	if _, err := readFile(ctx, run, filepath.Join(dir, "backup_label")); err != nil {
 		return fmt.Errorf("the backup tool restored an incomplete backup without backup_label: %w", err)

@@ -16,9 +16,9 @@ import (
 	"strings"
 )
 
-// pgBackRest is the Tool that runs the program pgbackrest. The operator's pgBackRest configuration file defines the
-// repositories. Options that describe the server, or that the guarantees of Tool depend on, are passed on the command
-// line, which overrides that file.
+// pgBackRest implements Tool by running the program pgbackrest. The repositories are defined in the operator's
+// pgBackRest configuration file. Matriarch overrides that file on the command line for two kinds of options: those that
+// describe the local server, and those that Matriarch needs for correct backups.
 type pgBackRest struct {
 	Server
 	run  Runner
@@ -242,9 +242,9 @@ var loginRefused = regexp.MustCompile(`no password supplied|authentication faile
 var fileDonePattern = regexp.MustCompile(`([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
 
 // convertProgressLines returns a callback that converts pgBackRest's per-file log lines into the format of
-// pg_basebackup's progress lines, and passes them to progress. pgBackRest does not report the total size, so the total
-// is estimated from file sizes and percentages. Both are rounded, so the estimate changes only if it is off by more
-// than 2%.
+// pg_basebackup's progress lines, and passes them to progress. pgBackRest does not report the total size, so the
+// callback estimates the total from the logged file sizes and percentages. Those numbers are rounded. To keep the total
+// from jittering, the callback changes its estimate only if the estimate is off by more than 2%.
 func convertProgressLines(progress func(string)) func(string) {
 	var sum, total float64 // kB
 	return func(line string) {
@@ -270,8 +270,9 @@ func convertProgressLines(progress func(string)) func(string) {
 // keepAll is the largest value that pgBackRest's retention options accept. It effectively turns retention off.
 const keepAll = 9999999
 
-// Expire removes the given backups one by one. It overrides the retention options in pgBackRest's configuration,
-// because pgBackRest would count unusable backups among those that it keeps.
+// Expire removes the given backups one by one. It overrides the retention options in pgBackRest's configuration file,
+// so that pgBackRest does not remove other backups as well. pgBackRest does not know which backups are unusable, so it
+// might retain those and remove the usable ones.
 func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept string) error {
 	i, err := p.readStanzaInfo(ctx)
 	if err != nil {

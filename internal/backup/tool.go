@@ -127,9 +127,9 @@ func (s checkedTool) Push(ctx context.Context, name, path string) error {
 	return s.Tool.Push(ctx, name, path)
 }
 
-// List returns the validated backups, with each end time rounded up to the next second. Tools truncate that time to
-// seconds, so the real end may be later. Recovery cannot stop before the real end, so a target within that second must
-// not select the backup.
+// List returns the backups that the tool lists, after validating them. It rounds each backup's end time up to the next
+// second, because backup tools truncate that time to whole seconds. Recovery cannot stop before a backup's real end.
+// Without the rounding, a restore could choose a backup that ended just after the recovery target.
 func (s checkedTool) List(ctx context.Context) ([]Backup, error) {
 	backups, err := s.Tool.List(ctx)
 	if err := checkBackups(backups); err != nil {
@@ -150,9 +150,10 @@ type Reader interface {
 	Restore(ctx context.Context, label string, dirs RestoreDirs) error
 }
 
-// NewReader returns read-only access to the backups of a group in another cluster. For pgBackRest it also returns the
-// group's system identifier, and otherwise 0. pgBackRest locates the archive by that identifier, so s.DataDir must
-// contain a pg_control file with the identifier before Get is called.
+// NewReader returns read-only access to the backups of a group in another cluster. The result systemID is the group's
+// PostgreSQL system identifier if the tool is pgBackRest, and 0 otherwise. pgBackRest reads that identifier from
+// pg_control to locate the archive. Before calling Get, the caller must therefore put a pg_control file with that
+// identifier into s.DataDir.
 func NewReader(ctx context.Context, kind string, s Server, run Runner) (r Reader, systemID uint64, err error) {
 	if r, err = New(kind, s, run); err != nil || kind != fsm.PgBackRest {
 		return r, 0, err

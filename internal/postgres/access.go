@@ -20,8 +20,8 @@ const (
 	accessCheckTimeout  = 10 * time.Second
 )
 
-// AccessKeeper periodically checks that the agent can log in to PostgreSQL, and repairs its access. It runs in the
-// background, so it delays no decision.
+// AccessKeeper periodically checks that the agent can still log in to PostgreSQL, and restores the agent's access if
+// necessary. It runs in its own goroutine, so a slow check never delays the agent's main loop.
 type AccessKeeper struct {
 	server
 	conf      *Configurator

@@ -28,15 +28,16 @@ type Configurator struct {
 	activation *syncActivation // nil if commits may have stopped waiting since the last activation
 }
 
-// syncActivation tracks a checkpoint that is run to activate synchronous commit. Backends wait for standbys only after
-// the checkpointer has seen a nonempty synchronous_standby_names.
+// syncActivation tracks a CHECKPOINT command that the agent runs to activate synchronous commit. Backends wait for
+// standbys only after the checkpointer process has seen a nonempty synchronous_standby_names, and a completed
+// checkpoint proves that it has.
 type syncActivation struct {
 	done chan struct{}
 	err  error // valid once done is closed
 }
 
-// PrepareStart writes the configuration for a start as a standby. If c names an upstream server, PostgreSQL is already
-// starting, and is signaled to reload.
+// PrepareStart writes the configuration files with which PostgreSQL starts as a standby. If c names an upstream server,
+// the start is already in progress, so PrepareStart also signals the postmaster to reload the files.
 func (cf *Configurator) PrepareStart(ctx context.Context, t agent.Topology, c decide.Conf) error {
 	isStarting := c.Upstream != ""
 	if !isStarting {
@@ -98,9 +99,11 @@ func (cf *Configurator) Configure(ctx context.Context, t agent.Topology, c decid
 	return nil
 }
 
-// stopRelayingOtherEpochs drops the slots of cascading standbys that follow an epoch other than e, so that they cannot
-// receive the WAL of e through this server. A failure is ignored if the server refuses the agent's login, because only
-// the WAL from the primary can repair that login.
+// stopRelayingOtherEpochs drops the replication slots of the cascading standbys that follow an epoch other than e. This
+// keeps those standbys from receiving the WAL of epoch e through this server.
+//
+// A failure is ignored if this server rejects the agent's login. A standby is read-only, so the login can only be
+// repaired by WAL from the primary, and an error here would keep that WAL from arriving.
 func (cf *Configurator) stopRelayingOtherEpochs(ctx context.Context, e fsm.Epoch) error {
 	if e.IsZero() || e == cf.AppliedConf().Epoch {
 		return nil
@@ -111,7 +114,8 @@ func (cf *Configurator) stopRelayingOtherEpochs(ctx context.Context, e fsm.Epoch
 	return nil
 }
 
-// AppliedConf returns the last written configuration if the server was seen to use it, and otherwise the zero Conf.
+// AppliedConf returns the configuration that was last written, provided that the running server has been observed to
+// use it. Otherwise it returns the zero Conf.
 func (cf *Configurator) AppliedConf() decide.Conf {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
@@ -155,9 +159,10 @@ func (cf *Configurator) effectiveConf(t agent.Topology, o pgmanager.Observation)
 	return observed
 }
 
-// PromiseEpoch ensures that the standby never again follows a primary of an epoch below e. The order matters: it stores
-// e on disk, deletes the replication credentials of older epochs, clears primary_conninfo, and then terminates the
-// walreceiver.
+// PromiseEpoch ensures that this standby never again follows a primary of an epoch below e, much like a vote in Raft.
+// It performs these steps in order: it stores e on disk, deletes the replication credentials of older epochs, clears
+// primary_conninfo, and terminates the walreceiver. The order keeps a new walreceiver from reconnecting to the old
+// primary.
 func (cf *Configurator) PromiseEpoch(ctx context.Context, t agent.Topology, e fsm.Epoch) error {
 	if err := cf.pg.State.Promise(e); err != nil {
 		return err
@@ -185,8 +190,9 @@ func (cf *Configurator) PromiseEpoch(ctx context.Context, t agent.Topology, e fs
 	return nil
 }
 
-// ActivateSyncCommit runs a checkpoint, after which every commit waits for the configured synchronous standbys. On a
-// busy server the checkpoint outlasts the caller's timeout, so all calls share one checkpoint.
+// ActivateSyncCommit makes every later commit wait for the configured synchronous standbys. It runs a checkpoint,
+// because backends wait only after the checkpointer has seen the new synchronous_standby_names. On a busy server the
+// checkpoint can take longer than the caller's timeout, so a repeated call waits for the checkpoint in progress.
 func (cf *Configurator) ActivateSyncCommit(ctx context.Context) error {
 	cf.mu.Lock()
 	a := cf.activation

@@ -12,8 +12,9 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// EnsureMemberSlots creates and drops physical slots, so that the primary has one for each member that streams. A
-// standby without the lease keeps slots only for the cascading standbys below it.
+// EnsureMemberSlots creates and drops physical replication slots on the local server. A primary, or a standby that
+// holds the lease and is about to be promoted, gets one slot for each member that streams. Any other standby gets slots
+// only for the cascading standbys that stream from it.
 func (m *SlotManager) EnsureMemberSlots(ctx context.Context, t agent.Topology) error {
 	names := memberSlots(t)
 	if t.Group.Lease.Holder != t.Self && m.pg.Monitor.Observe(ctx).InRecovery {

@@ -121,8 +121,8 @@ func isStreaming(o pgmanager.Observation) bool {
 	return o.Receiver != nil && o.Receiver.Status == "streaming" && !o.Torn
 }
 
-// cachedWALEnd caches where the WAL of a standby without an upstream ends. It is valid until the server restarts or
-// streams again, or the epoch changes.
+// cachedWALEnd is the cached end position of the WAL on a standby that has no upstream server. The entry is valid until
+// the server restarts, the server receives more WAL, or the epoch changes.
 type cachedWALEnd struct {
 	started  time.Time
 	received fsm.LSN
@@ -131,8 +131,9 @@ type cachedWALEnd struct {
 	lsn      fsm.LSN
 }
 
-// findDelayedWALEnd returns where the WAL on disk ends, for a standby that has recovery_min_apply_delay set and no
-// upstream. It returns zeros if the end is unknown.
+// findDelayedWALEnd reads pg_wal, and returns the timeline and the LSN at which the WAL on disk ends. It is meant for a
+// delayed standby (recovery_min_apply_delay) without an upstream server, whose replay position may be far behind that
+// end. It returns zeros if the end cannot be determined.
 func (ob *Observer) findDelayedWALEnd(e fsm.Epoch, o pgmanager.Observation) (fsm.Timeline, fsm.LSN) {
 	c := ob.walEnd.Load()
 	if c != nil && c.started.Equal(o.PostmasterStart) && c.received == o.ReceiveLSN && c.epoch == e {
@@ -148,7 +149,8 @@ func (ob *Observer) findDelayedWALEnd(e fsm.Epoch, o pgmanager.Observation) (fsm
 }
 
 // checkSubscriptions returns a condition if the apply workers of logical subscriptions commit without waiting for
-// standbys, which is PostgreSQL's default. The publisher then discards changes that a failover may lose.
+// synchronous standbys, which is PostgreSQL's default. Such a worker acknowledges changes that exist only on this
+// server. The publisher then discards the changes, so a failover can lose them.
 func checkSubscriptions(t agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if t.Group.Mode == fsm.Off || len(o.AsyncSubscriptions) == 0 {
 		return fsm.Condition{}
@@ -184,8 +186,8 @@ func findSender(id fsm.NodeID, e fsm.Epoch, o pgmanager.Observation) (pgmanager.
 	return pgmanager.Sender{}, false
 }
 
-// SummarizeWAL describes this node's timeline history and the end of its WAL. The members' summaries are compared
-// before a maintenance ends. The server may be running or stopped.
+// SummarizeWAL returns this node's timeline history and the end position of its WAL. Before maintenance mode is turned
+// off, the summaries of all members are compared with each other. The server may be running or stopped.
 func (ob *Observer) SummarizeWAL(ctx context.Context) (decide.WALSummary, error) {
 	local, err := ob.Local()
 	if err != nil || !local.HasData || local.Unfinished != "" {

@@ -22,8 +22,10 @@ type Promoter struct {
 	slots *SlotManager
 }
 
-// PreparePromotion drops the logical slots that were not completely synchronized to this standby. If the server last
-// stopped cleanly as a primary, it also restores the contents of the unlogged tables.
+// PreparePromotion prepares this standby for its promotion. It drops the logical slots that were not completely
+// synchronized from the primary, because their consumers would miss changes. If this server was itself the primary and
+// was shut down cleanly, PreparePromotion also restores the contents of its unlogged tables, which recovery would
+// reset.
 func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error {
 	if err := p.slots.dropIncompleteSlotCopies(ctx, t); err != nil {
 		return fmt.Errorf("incomplete copies of logical replication slots were not dropped: %w", err)
@@ -53,11 +55,12 @@ func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline,
 	}
 }
 
-// PassSyncBarrier waits until a change of synchronous_standby_names is fully in effect, in two steps.
+// PassSyncBarrier waits until a change of synchronous_standby_names is fully in effect. It works in two steps.
 //
-// First, every walsender that can release waiting commits must use the new value. A walsender qualifies if it has
-// exited, has started since the reload, or has processed two standby replies since the reload. Second, enough
-// synchronous standbys must have flushed a WAL position that was read after the first step.
+// First, it waits until no walsender can acknowledge commits under the old value. That is certain once each walsender
+// has exited, was started after the reload, or has processed two replies from its standby since the reload. Second, it
+// reads the current WAL position, and waits until the required number of synchronous standbys have flushed the WAL up
+// to that position.
 func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c decide.Conf) error {
 	if c.Sync.K == 0 {
 		return nil
@@ -100,10 +103,11 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 	}
 }
 
-// mayReleaseCommits reports whether a walsender may release waiting commits under an old or a new
-// synchronous_standby_names. It may if its standby is in one of the group's synchronous standby sets, or if its
-// sync_state is not "async", as on a server that was just adopted. Base backups, pg_receivewal and subscribers release
-// no commits, and must be ignored because they may never reply.
+// mayReleaseCommits reports whether a walsender could wake backends that wait for a synchronous standby, under either
+// the old or the new synchronous_standby_names. This is the case if the cluster state lists the walsender's standby as
+// synchronous. It is also the case if sync_state is not "async", which covers a server that still runs with its
+// configuration from before Matriarch. The result is false for base backups, pg_receivewal and subscribers. The caller
+// must not wait for those clients, because they may never reply.
 func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
 	return s.SyncState != "async" || slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
 		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool {
@@ -112,9 +116,10 @@ func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
 	})
 }
 
-// haveSendersReloaded reports whether every tracked walsender has exited or has received two replies from its standby,
-// which proves that it has reloaded the configuration. The maps hold each tracked PID's last reply time and reply
-// count, and the function updates both.
+// haveSendersReloaded reports whether every walsender in lastReply has reloaded the configuration or has exited. A
+// walsender checks for SIGHUP in each iteration of its loop, so it has reloaded once it has processed two replies from
+// its standby. Both maps are keyed by PID: lastReply holds the time of the last reply, and replies holds the number of
+// replies so far. The function updates both maps.
 func haveSendersReloaded(senders []pgmanager.Sender, lastReply map[int]time.Time, replies map[int]int) bool {
 	ok := true
 	for _, s := range senders {
@@ -141,13 +146,15 @@ func countFlushed(standbys []fsm.NodeID, e fsm.Epoch, o pgmanager.Observation, t
 	return n
 }
 
-// MakeFirstCommit commits the first transaction of epoch e, and waits for the synchronous standbys to confirm it.
+// MakeFirstCommit commits a first transaction on the newly promoted primary of epoch e, and waits until the synchronous
+// standbys have acknowledged the commit.
 func (p *Promoter) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	_, err := p.pg.Server.FirstCommit(ctx, e)
 	return err
 }
 
-// EnsureRolesAndDatabases creates Matriarch's roles and the databases in t, unless they exist.
+// EnsureRolesAndDatabases creates Matriarch's database roles, and the databases that the topology t lists. It skips the
+// roles and databases that already exist.
 func (p *Promoter) EnsureRolesAndDatabases(ctx context.Context, t agent.Topology) error {
 	if err := p.pg.Roles.Ensure(ctx); err != nil {
 		return err

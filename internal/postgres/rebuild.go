@@ -50,14 +50,15 @@ func (r *Rebuilder) IdentifySystem(ctx context.Context) (string, fsm.Timeline, e
 	return control.SystemID, control.LastTimeline(), err
 }
 
-// InstallRestoredCopy replaces the stopped server's data directory with the directory that the given restore has built.
-// It is idempotent.
+// InstallRestoredCopy replaces the stopped server's data directory with the directory that a point-in-time restore has
+// built. restoreID identifies that restore. The call is idempotent.
 func (r *Rebuilder) InstallRestoredCopy(_ context.Context, restoreID string) error {
 	return r.pg.Restorer.InstallCopy(restoreID)
 }
 
-// TrimWAL moves the WAL of timeline tl from the position fork onward out of pg_wal. The standby must be stopped, and
-// must not have replayed any of that WAL.
+// TrimWAL moves all WAL of timeline tl at or after the LSN fork out of pg_wal. The caller must have stopped the
+// standby. If the standby has already replayed some of that WAL, TrimWAL changes nothing, and a rewind is needed
+// instead.
 func (r *Rebuilder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
 	return r.pg.Rewinder.TrimWAL(ctx, tl, fork)
 }
@@ -184,8 +185,9 @@ func (r *Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork f
 	return r.pg.Rewinder.Rewind(ctx, up, fork, catchUp, r.setProgress)
 }
 
-// catchUpAfterRewind starts a rewound server and waits until it is consistent. The server streams under an application
-// name that is never in synchronous_standby_names. After a failure the server is stopped, because its data is unusable.
+// catchUpAfterRewind starts a rewound server, and waits until it has replayed enough WAL to be consistent. Meanwhile
+// the server streams under a special application name, so that it never counts as a synchronous standby. If this step
+// fails, catchUpAfterRewind stops the server, because its data is unusable.
 func (r *Rebuilder) catchUpAfterRewind(ctx context.Context, from fsm.NodeID, up host.Upstream) (err error) {
 	up.AppName = "matriarch_rewound"
 	if up.PassFile, err = r.pg.Credentials.WriteCredential(up.Epoch, up.Security); err != nil {

@@ -20,8 +20,8 @@ const replayStableAfter = 150 * time.Millisecond
 type Replayer struct{ server }
 
 // FindWALEnd waits until the walreceiver has exited, and returns the end of the WAL on the standby's disk. It does not
-// wait for replay, because that WAL will be replayed. If the startup process has already rejected some of the WAL,
-// FindWALEnd returns the replay position instead.
+// wait for replay to reach that position, because a promotion replays all WAL on disk anyway. The exception is WAL that
+// the startup process has found invalid and will never replay. In that case FindWALEnd returns the replay position.
 func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	var replayed fsm.LSN
 	var replayedSince time.Time
@@ -52,7 +52,8 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	}
 }
 
-// addExtent sets end.Extent, which holds any evidence that the WAL once reached beyond its last readable record.
+// addExtent returns the argument end with its field Extent filled in. Extent records any evidence that the WAL once
+// continued beyond the last readable record, which would mean that WAL was lost or damaged.
 func (r *Replayer) addExtent(o pgmanager.Observation, end agent.WALEnd) (_ agent.WALEnd, err error) {
 	end.Extent, err = r.pg.WAL.FindExtent(o.WALProgress(), end.LSN)
 	return end, err

@@ -125,10 +125,11 @@ func (s *Sentinel) Close() error { return s.conn().Close() }
 // Shutdown makes the sentinel exit. PostgreSQL must have stopped.
 func (s *Sentinel) Shutdown(ctx context.Context) error { return s.conn().Shutdown(ctx) }
 
-// Instance returns the ID of the sentinel's process. A lease is granted to one such ID.
+// Instance returns the unique ID of the running sentinel process. A lease is tied to this ID, so a restarted sentinel
+// cannot use the lease of its predecessor.
 func (s *Sentinel) Instance() string { return s.Status().Instance }
 
-// Status returns the sentinel's last answer.
+// Status returns the status that the sentinel last reported.
 func (s *Sentinel) Status() fence.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,8 +142,9 @@ func (s *Sentinel) IsPostmasterFrozen() bool { return isFrozen(s.Status().Postma
 // Events returns a channel that receives a value when the sentinel's status has changed.
 func (s *Sentinel) Events() <-chan struct{} { return s.events }
 
-// RememberedDeadline returns the epoch and the lease deadline in the sentinel's last answer. An earlier agent process
-// may have set them. The boolean is false if the sentinel has no deadline.
+// RememberedDeadline returns the lease that the sentinel last reported: its epoch, and the time at which the sentinel
+// will stop the primary unless the lease is renewed. The sentinel outlives the agent, so an earlier agent process may
+// have set these values. The boolean is false if the sentinel enforces no lease.
 func (s *Sentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	st := s.Status()
 	d := st.Deadline
@@ -237,8 +239,9 @@ func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	return d
 }
 
-// checkWatchdog converts the watchdog's status into a condition for the node's report. The result obstacle is set if a
-// watchdog is required but has failed, which forbids a promotion.
+// checkWatchdog converts the status of the host's watchdog device into two conditions for the node's report. The first
+// describes the watchdog's state. The second is set only if a watchdog is required but has failed, in which case this
+// node must not be promoted.
 func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found, obstacle fsm.Condition) {
 	if mode == "" || mode == fence.WatchdogOff {
 		return found, obstacle
@@ -289,8 +292,9 @@ func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
 	return err
 }
 
-// Promote makes the sentinel promote the standby under epoch e. It returns agent.ErrIneligible if a required watchdog
-// is missing, and agent.ErrEpochRefused if the sentinel will never promote under e.
+// Promote makes the sentinel promote the standby to be the primary of epoch e. It returns agent.ErrIneligible if a
+// watchdog device is required but not available. It returns agent.ErrEpochRefused if the sentinel has permanently ruled
+// out a promotion in that epoch.
 func (s *Sentinel) Promote(ctx context.Context, e fsm.Epoch) error {
 	_, err := s.conn().Promote(ctx, fence.Epoch(e))
 	if errors.Is(err, fence.ErrWatchdog) {
@@ -310,8 +314,8 @@ func (s *Sentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 	return s.conn().RetireEpoch(ctx, fence.Epoch(e))
 }
 
-// Adopt makes the sentinel supervise a running server that it did not start. Unless e is zero, a primary runs under
-// epoch e.
+// Adopt makes the sentinel supervise a running server that the sentinel did not start. If the server is a primary, e is
+// the epoch of its lease. Otherwise e is zero.
 func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 	pid, ok := s.pg.Host.Postmaster.Running()
 	if !ok {
@@ -331,8 +335,9 @@ func (s *Sentinel) SuspendFencing(ctx context.Context) error {
 	return err
 }
 
-// ResumeFencing makes the sentinel enforce the lease again: a primary of epoch e may run up to the given deadline. If e
-// is zero, a writable server is stopped at once.
+// ResumeFencing makes the sentinel enforce the lease again. The sentinel lets the server run as the primary of epoch e,
+// and stops it when the time in the argument until has passed. If e is zero, this node has no lease, and the sentinel
+// immediately stops a server that accepts writes.
 func (s *Sentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	var d *fence.Deadline
 	if !e.IsZero() {
@@ -342,8 +347,9 @@ func (s *Sentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.S
 	return err
 }
 
-// SetDeadline sets the time at which the sentinel fences a primary of epoch e. It does nothing if the sentinel already
-// has a later deadline.
+// SetDeadline passes a renewed lease to the sentinel. The argument until is the time at which the sentinel will stop
+// the primary of epoch e, unless the lease is renewed again. The call does nothing if the sentinel already has a later
+// time.
 func (s *Sentinel) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	err := s.conn().SetDeadline(ctx, s.deadline(e, until))
 	if errors.Is(err, fence.ErrStale) { // The sentinel already has this deadline or a later one.

@@ -127,9 +127,10 @@ func confFromConninfo(t agent.Topology, conninfo string) decide.Conf {
 	return decide.Conf{Upstream: fsm.NodeID(net.JoinHostPort(values["host"], values["port"]))}
 }
 
-// syncNames returns the value of synchronous_standby_names for c. A standby gets a placeholder name, so that commits
-// wait from the moment of its promotion. Setting the value only then would be too late: backends wait only after the
-// checkpointer has seen a nonempty value, and a long checkpoint delays that.
+// syncNames returns the value of synchronous_standby_names for c. On a standby the value is a placeholder that matches
+// no server, so that commits block from the moment of a promotion. Setting the value at the promotion would be too
+// late. Backends wait for standbys only after the checkpointer has seen a nonempty value, and a long checkpoint can
+// delay that.
 func syncNames(c decide.Conf) string {
 	if c.AsyncIfPromoted {
 		return ""
@@ -156,8 +157,9 @@ func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
 	return names
 }
 
-// matchesSyncSet reports whether a value of synchronous_standby_names matches a set of synchronous standbys that the
-// replicated state has for the group. During a change, the old and the new set both match.
+// matchesSyncSet reports whether a value of synchronous_standby_names agrees with the synchronous standbys that the
+// cluster state records for group g. While the set of synchronous standbys is being changed, both the old and the new
+// set are accepted.
 func matchesSyncSet(value string, g fsm.Group) bool {
 	return slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
 		return pgconf.SyncNamesMatch(value, p.K, standbyNames(p.S, g.Epoch))

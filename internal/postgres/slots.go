@@ -41,8 +41,9 @@ type SlotManager struct {
 	lostOnPrimary []string        // the logical slots that the primary has lost
 }
 
-// ReconcileSlots creates, advances and drops the group's permanent slots, on the primary or on a standby. It returns
-// the Raft commands that record the results.
+// ReconcileSlots creates, advances and drops the group's permanent slots, which are the replication slots that must
+// survive a failover. It runs on the primary and on standbys. It returns the Raft commands that record the results in
+// the cluster state.
 func (m *SlotManager) ReconcileSlots(
 	agentCtx context.Context, t agent.Topology, primary fsm.Node,
 ) (commands []fsm.Command, err error) {
@@ -85,8 +86,9 @@ func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	}
 }
 
-// slotViewForReport returns the observed slots together with the databases and lost slots that ReconcileSlots found
-// last. Those may be stale, so the result serves only status reports.
+// slotViewForReport returns the state of the local replication slots for the node's status report. It combines the
+// slots in the observation o with two values that the last ReconcileSlots call has cached: the databases, and the slots
+// that the primary has lost. The cached values may be stale, so the caller must not base decisions on the result.
 func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	v := newSlotView(t, o)
 	m.mu.Lock()
@@ -95,8 +97,8 @@ func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observatio
 	return v
 }
 
-// checkSlotCopies returns a condition if this standby has no usable copy of a permanent slot, so that its promotion
-// would lose the slot.
+// checkSlotCopies returns a condition if a replication slot that must survive a failover has no usable copy on this
+// standby. Promoting this standby would lose that slot.
 func (m *SlotManager) checkSlotCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if len(t.Group.Slots) == 0 {
 		return fsm.Condition{}
@@ -157,8 +159,9 @@ func (m *SlotManager) addPrimarySlots(
 	return nil
 }
 
-// isFeedbackRelayed reports whether this cascading standby's hot_standby_feedback reaches the primary. Every server in
-// the chain must retain catalog rows for the standby that streams from it.
+// isFeedbackRelayed reports whether the hot_standby_feedback of this cascading standby reaches the primary. It walks up
+// the replication chain, beginning at the upstream standby that the argument relay names. On each server it checks that
+// the slot of the next standby downstream has a catalog_xmin.
 func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, relay fsm.NodeID) (bool, error) {
 	below := t.Self
 	for range t.Members {
@@ -180,9 +183,9 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 	return false, nil
 }
 
-// executeSlotSteps computes and runs the slot operations that v calls for, and returns the Raft commands that record
-// them. A failure on one slot does not stop the work on other slots. The creation of a logical slot outlives ctx, and
-// ends with agentCtx.
+// executeSlotSteps plans the operations that bring the replication slots in v to their desired state, and runs them. It
+// returns the Raft commands that record the results. A failure on one slot does not stop the work on other slots.
+// Creating a logical slot can take long, so it runs in the background under agentCtx instead of ctx.
 func (m *SlotManager) executeSlotSteps(
 	ctx, agentCtx context.Context, g fsm.Group, v decide.SlotView,
 ) (commands []fsm.Command, _ error) {
@@ -222,7 +225,8 @@ func (m *SlotManager) executeSlotSteps(
 }
 
 func (m *SlotManager) logStep(s decide.SlotStep) {
-	m.log.Info("changing replication slot", "action", string(s.Do), "slot", s.Slot.Name, "rule", s.Rule, "reason", s.Reason)
+	m.log.Info("changing replication slot", "action", string(s.Do), "slot", s.Slot.Name,
+		"rule", s.Rule, "reason", s.Reason)
 }
 
 // createLogicalSlot creates a logical slot in the background, without a timeout. The creation waits for all open
@@ -259,8 +263,9 @@ func (m *SlotManager) setMissing(names []string) {
 	}
 }
 
-// needsRestart reports whether this standby should restart now to copy missing logical slots from the primary. The
-// standbys of a group restart one after another.
+// needsRestart reports whether this standby should restart now in order to copy missing logical slots from the primary.
+// PostgreSQL loads slot files only at startup. Each standby of a group waits for a different time, so that the standbys
+// do not all restart together.
 func (m *SlotManager) needsRestart(t agent.Topology) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -303,8 +308,8 @@ func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
 }
 
 // dropIncompleteSlotCopies runs before a promotion, and drops the logical slots that were not completely synchronized
-// from the primary. Their consumers would silently miss changes. A node that was the last primary has the original
-// slots, and keeps them.
+// from the primary. The consumer of such a slot would silently miss changes. Nothing is dropped if this node was the
+// most recent primary, because its slots are the originals.
 func (m *SlotManager) dropIncompleteSlotCopies(ctx context.Context, t agent.Topology) error {
 	if !t.Group.HasLogicalSlots() {
 		return nil

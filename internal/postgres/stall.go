@@ -22,8 +22,8 @@ const (
 	stuckAfterAnswers = 5
 )
 
-// stall records the WAL position at which a standby stopped receiving WAL, and what its upstream server has answered
-// about the cause.
+// stall describes a standby that has stopped receiving WAL. It holds the standby's WAL position, and the cause as far
+// as a query to the upstream server has revealed it.
 type stall struct {
 	upstream     fsm.NodeID
 	lsn          fsm.LSN // the end of the standby's WAL
@@ -71,10 +71,11 @@ type stallDetector struct {
 	postmasterStart time.Time
 }
 
-// findAbandonedTimeline returns a timeline that the standby may be trying to follow, although the primary's timeline
-// does not descend from it. It returns 0 if there is no such timeline. It also returns 0 if the postmaster started
-// after the primary's history file arrived, so one agent process restarts the standby at most once for each timeline of
-// the primary.
+// findAbandonedTimeline detects a standby that needs a restart because it tries to follow an abandoned timeline, which
+// is a timeline that is not an ancestor of the primary's. It returns the abandoned timeline, or 0 if there is none.
+//
+// To avoid a restart loop, it also returns 0 if the standby has already been restarted since the problem was first
+// detected for the primary's current timeline.
 func (d *stallDetector) findAbandonedTimeline(primaryTimeline fsm.Timeline, o pgmanager.Observation) fsm.Timeline {
 	abandoned := d.pg.WAL.FindAbandonedTimeline(o.Timeline, primaryTimeline)
 	d.mu.Lock()
@@ -89,8 +90,9 @@ func (d *stallDetector) findAbandonedTimeline(primaryTimeline fsm.Timeline, o pg
 }
 
 // diagnose returns the last known reason why a standby receives no WAL, and starts another query to the primary if one
-// is due. isWALRemoved means that the primary no longer has the WAL that the standby needs. refusal says why the
-// primary refuses to stream. isStuck means that the primary has repeatedly shown neither problem.
+// is due. isWALRemoved means that the primary no longer has the WAL that the standby needs. The string refusal is the
+// primary's reason for rejecting the replication connection. isStuck means that several queries have found neither of
+// these causes, and the standby still receives nothing.
 func (d *stallDetector) diagnose(
 	ctx context.Context, t agent.Topology, c decide.Conf, o pgmanager.Observation,
 ) (isWALRemoved, isStuck bool, refusal string) {

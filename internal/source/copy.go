@@ -22,8 +22,9 @@ import (
 	"matriarch/pgmanager/rebuild"
 )
 
-// Copier restores one group of another cluster from that cluster's backups, next to an empty data directory.
-// Restorer.InstallOtherClusterCopy then makes the result the data directory.
+// Copier restores one group of another cluster from that cluster's backups. It builds the restored copy in a directory
+// next to the local data directory, which is empty. The caller then moves the copy into place with
+// Restorer.InstallOtherClusterCopy.
 type Copier struct {
 	PG           *pgmanager.Instance // must use pgconf.ManagerRole as its superuser, which every cluster has
 	Socket       string              // the Unix socket that PG's restore_command connects to
@@ -35,9 +36,12 @@ type Copier struct {
 	control []byte
 }
 
-// CopyCoordinator restores group 0, the Citus coordinator, and records in c.From the restore point and the backups that
-// the workers must use. Only the restored metadata shows which workers existed, and only the workers' archives show
-// which restore point all groups share. The restore is therefore repeated if a newly found worker changes that point.
+// CopyCoordinator restores group 0, which is the Citus coordinator. It records in c.From the restore point and the
+// backups that the workers must use.
+//
+// All groups must be restored to a restore point that is in every group's archive. The list of workers, however, is
+// known only after the coordinator's metadata has been restored. CopyCoordinator therefore repeats the restore with an
+// older restore point if a worker's archive turns out not to have the chosen one.
 func (c *Copier) CopyCoordinator(
 	ctx context.Context, target Target, timelines map[fsm.GroupID]fsm.Timeline,
 ) (result CopyResult, err error) {

@@ -51,8 +51,8 @@ const (
 		`WHERE NOT EXISTS (SELECT FROM unnest(srvoptions) o WHERE starts_with(o, 'host=' || $1))`
 )
 
-// detach disconnects one restored database from the servers that the original was connected to: Citus nodes, the
-// publishers of subscriptions, and foreign servers.
+// detach edits one restored database, so that it no longer connects to the servers that the original database used:
+// Citus nodes, the publishers of subscriptions, and foreign servers.
 func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 	db := c.Config().Database
 	if err := c.QueryRow(ctx, superuserSQL, adopt.RoleComment).Scan(&x.Superuser); err != nil {

@@ -37,8 +37,9 @@ type groupArchive struct {
 	points   map[string]fsm.Backup // maps each restore point found to the backup that precedes it
 }
 
-// chooseHistory selects the timeline history to recover along, and the usable backups in that history that ended before
-// the target. If timeline is 0, the archive must not contain diverging histories.
+// chooseHistory selects the timeline history that recovery will follow. It also selects the candidate backups: the
+// usable backups in that history that ended before the target. If the argument timeline is 0, the history is chosen
+// automatically, and chooseHistory returns an error if the archive contains diverging histories.
 func (g *groupArchive) chooseHistory(ctx context.Context, timeline fsm.Timeline, target Target) error {
 	all, err := g.List(ctx)
 	if err != nil {
@@ -138,8 +139,9 @@ func (g *groupArchive) checkNoGapFrom(n uint64) error {
 	return nil
 }
 
-// searchOlderBackup takes the newest backup that has not been searched yet, and scans the WAL from its end to the end
-// of the following backup. It adds the restore points that match the target to g.points.
+// searchOlderBackup extends the search for restore points one backup further into the past. It scans the archived WAL
+// from the end of the newest backup that has not been searched yet to the end of the next newer backup. It adds the
+// restore points that match the target to g.points.
 func (g *groupArchive) searchOlderBackup(ctx context.Context, target Target) error {
 	g.searched++
 	from, until := g.backups[len(g.backups)-g.searched], ^fsm.LSN(0)
@@ -180,8 +182,9 @@ func (t Target) acceptsPoint(point string, at time.Time) bool {
 	return t.Time.IsZero() || !at.After(t.Time)
 }
 
-// parsePointTime returns an upper bound for the commit times before a restore point, from the timestamp in the point's
-// name (see fsm.RestorePoint.WALName). isManaged is false if Matriarch did not create the restore point.
+// parsePointTime parses the timestamp in the name of a restore point that Matriarch created (see
+// fsm.RestorePoint.WALName). It returns a time that is no earlier than any commit before the restore point. isManaged
+// is false if the name has no such timestamp, which means that Matriarch did not create the restore point.
 func parsePointTime(name string) (at time.Time, isManaged bool) {
 	_, stamp, _ := strings.Cut(name, " ")
 	at, err := time.Parse(time.RFC3339, stamp)

@@ -27,9 +27,9 @@ func (g *groupArchive) readHistory(ctx context.Context, tl fsm.Timeline) (pgconf
 	return pgconf.ParseHistory(tl, file)
 }
 
-// listHistories returns the timeline histories that the original cluster may have followed, oldest first. The search
-// starts at the highest timeline that has a backup, because the cluster itself created the backups and never returns to
-// a lower timeline.
+// listHistories reads the archive's history files, and returns the timeline histories that the original cluster may
+// have followed, oldest first. It ignores the timelines below the highest timeline that has a backup. The backup proves
+// that the cluster reached that timeline, and a cluster never returns to a lower one.
 func (g *groupArchive) listHistories(ctx context.Context, backups []fsm.Backup) (all []pgconf.History, err error) {
 	first := fsm.Timeline(1)
 	for _, b := range backups {
@@ -51,8 +51,9 @@ func (g *groupArchive) listHistories(ctx context.Context, backups []fsm.Backup) 
 }
 
 // findSoleHistory returns the timeline history that contains all other histories in the archive. If the histories
-// diverge, it returns an error that lists the choices. Only the operator can choose, because a restore of the original
-// cluster looks the same as a separate server that archives to the same repository.
+// diverge, it returns an error that lists the choices for the operator. Matriarch cannot choose by itself. A branch may
+// come from a point-in-time restore of the original cluster, or from an unrelated server that archives to the same
+// repository, and both cases look the same in the archive.
 func (g *groupArchive) findSoleHistory(ctx context.Context, backups []fsm.Backup) (only pgconf.History, err error) {
 	all, err := g.listHistories(ctx, backups)
 	if err != nil {

@@ -71,9 +71,12 @@ func EnsureInclude(content []byte, path string) (out []byte, changed bool) {
 // refusedMark is the prefix with which CommentOutLines disables a line.
 const refusedMark = "# refused by PostgreSQL: "
 
-// CommentOutLines comments out the lines with the given numbers, which start at 1. If the content does not end with a
-// newline, it only appends the newline. PostgreSQL reports too low a number for an error in an unterminated last line,
-// so the given numbers could be wrong.
+// CommentOutLines comments out the lines with the given numbers, which start at 1. The numbers come from PostgreSQL's
+// error messages.
+//
+// If the content does not end with a newline, the function only appends the newline, and comments out nothing.
+// PostgreSQL reports the wrong line number for an error in an unterminated last line, so the caller has to obtain the
+// numbers again.
 func CommentOutLines(content []byte, lines []int) []byte {
 	if len(content) > 0 && content[len(content)-1] != '\n' {
 		return append(bytes.Clone(content), '\n')
@@ -169,10 +172,10 @@ var keptAfterUnmanaging = []string{
 	"password_encryption", "citus.local_hostname",
 }
 
-// WithoutManaged returns the content of postgresql.conf for a server that Matriarch stops managing. It replaces
-// Matriarch's include line by the settings of the included file, whose content is the argument managed, followed by
-// extra. Settings for replication and cluster membership are left out. changed is false if there is no such include
-// line.
+// WithoutManaged rewrites the content of postgresql.conf for a server that Matriarch stops managing. The argument
+// managed is the content of the settings file that Matriarch generates. The line that includes this file is replaced by
+// the file's settings, followed by the settings in extra. Settings for replication and cluster membership are left out.
+// changed is false if postgresql.conf has no such include line.
 func WithoutManaged(content, managed []byte, extra ...Setting) (out []byte, changed bool) {
 	reserved := Settings{TLS: &TLS{}, Citus: true}.fixed()
 	left := slices.DeleteFunc(ParseFile(managed), func(s Setting) bool {

@@ -43,7 +43,8 @@ func ParseConninfo(s string) (Conninfo, error) {
 	return c, nil
 }
 
-// cutValue splits a value off the front of s, quoted or plain.
+// cutValue parses the quoted or unquoted value at the start of the connection string s, and returns the value and the
+// rest of s.
 func cutValue(s string) (value, rest string, ok bool) {
 	quoted := strings.HasPrefix(s, "'")
 	if quoted {

@@ -24,8 +24,8 @@ func ParseRules(lines []string) []Rule {
 	return rules
 }
 
-// TrustsAddress reports whether the rule admits TCP clients without a credential: its method is trust or ident, and it
-// requires no client certificate.
+// TrustsAddress reports whether the rule admits TCP clients solely because of their address. That is the case if its
+// method is trust or ident, and it requires no client certificate.
 func (r Rule) TrustsAddress() bool {
 	column := r.Line.MethodColumn()
 	if method := r.Line.Word(column); r.Line.Word(typeColumn) == "local" || method != "trust" && method != "ident" {
@@ -36,12 +36,12 @@ func (r Rule) TrustsAddress() bool {
 	})
 }
 
-// FindExposure looks for a pg_hba.conf rule that would admit the clients of Matriarch's proxy without a credential.
-// This can happen because PostgreSQL sees those clients at the proxy's address. It returns a condition for the first
-// such rule, or the zero Condition.
+// FindExposure looks for a pg_hba.conf rule that would let any client of Matriarch's proxy log in without a password or
+// certificate. PostgreSQL sees the proxy's address instead of the client's, so a rule that trusts the proxy's host
+// trusts all of the proxy's clients. The result is a condition for the first such rule, or the zero Condition.
 //
-// The rules must be in file order. The argument server is the node that uses the rules, and proxies lists the nodes
-// that run a proxy. A rule with a host name or with samenet is assumed to match every proxy.
+// The caller must pass the rules in file order. The argument server is the node that uses the rules, and proxies lists
+// the nodes that run a proxy. A rule with a host name or with samenet is assumed to match every proxy.
 func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condition {
 	for i, rule := range rules {
 		if !rule.TrustsAddress() {
@@ -83,8 +83,8 @@ func matchedSources(line fsm.AuthLine, source string, sameHost bool) (netip.Pref
 	return sources, true
 }
 
-// shadows reports whether an earlier pg_hba.conf line matches every client that a later line matches, among the clients
-// from the network sources.
+// shadows reports whether an earlier pg_hba.conf line matches every client that a later line matches, so that the later
+// line is never used. It considers only clients whose address is in the prefix sources.
 func shadows(earlier, later fsm.AuthLine, sources netip.Prefix) bool {
 	kind := earlier.Word(typeColumn)
 	if len(earlier) <= addressColumn || kind != "host" && kind != later.Word(typeColumn) {

@@ -28,9 +28,10 @@ func GiSTPageSize(data []byte) int {
 	return size
 }
 
-// ResetGiSTPage gives a page of a GiST index the LSN and the split sequence number (NSN) that it has after CREATE
-// INDEX. block is the page's number within its fork. With checksums, the checksum is updated too. A page that was
-// never initialized stays as it is, and so does a page with a wrong checksum, so that PostgreSQL reports the damage.
+// ResetGiSTPage resets the LSN and the split sequence number (NSN) of a GiST index page to the values that they have
+// after CREATE INDEX. The argument block is the page's number within its fork. If checksums is true, the page's
+// checksum is updated too. A page that was never initialized is left unchanged. A page with a wrong checksum is also
+// left unchanged, so that PostgreSQL still reports the damage.
 func ResetGiSTPage(page []byte, block uint32, checksums bool) {
 	order := binary.NativeEndian
 	if order.Uint16(page[pageUpperAt:]) == 0 ||

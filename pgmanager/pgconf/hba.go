@@ -9,8 +9,8 @@ import (
 	"matriarch/fsm"
 )
 
-// Phase is the stage of opening a server to connections. It determines the generated pg_hba.conf, and whether
-// transactions are read-only by default.
+// Phase says how far a server has been opened to connections: to read-only clients, also to other nodes, or also to
+// clients that write. It determines the generated pg_hba.conf, and whether transactions are read-only by default.
 type Phase int
 
 // A server passes through these phases in order. The user's pg_hba.conf lines admit clients in every phase, because a
@@ -89,7 +89,8 @@ func (h HBA) defaultLines() []string {
 	})
 }
 
-// admitsLinkRole reports whether pg_hba.conf admits members of LinkRole by a node's certificate.
+// admitsLinkRole reports whether pg_hba.conf lets Citus connect from other nodes as any member of the role LinkRole,
+// with only the node's client certificate as authentication.
 func (h HBA) admitsLinkRole() bool {
 	return h.Phase >= Open && h.CitusLinks && h.Security.UsesCertificates()
 }
@@ -102,8 +103,9 @@ func rejectRole(databases, role string) []string {
 	return []string{"local " + databases + " " + role + " reject", "host " + databases + " " + role + " all reject"}
 }
 
-// reservedRoleLines returns the rules for the superuser and the replication user when they connect from outside the
-// cluster. A line of the user's admits these roles only if it names them explicitly.
+// reservedRoleLines returns the pg_hba.conf rules for clients outside the cluster that log in as Matriarch's superuser
+// or replication role. The rules reject these clients, unless one of the operator's lines lists the role by name. A
+// line for "all" users is not enough.
 func (h HBA) reservedRoleLines() []string {
 	out := rulesForRole(h.Lines, h.Superuser)
 	if len(out) > 0 && h.admitsMembersFromAnywhere() {
@@ -113,8 +115,9 @@ func (h HBA) reservedRoleLines() []string {
 		rulesForRole(h.Lines, h.ReplicationUser), rejectRole(everyDatabase, h.ReplicationUser))
 }
 
-// admitsMembersFromAnywhere reports whether the superuser's client certificate is accepted from any address, and not
-// only from the nodes' advertised addresses. The user's lines may still match first.
+// admitsMembersFromAnywhere reports whether pg_hba.conf accepts the superuser's client certificate from any address,
+// and not only from the addresses that the nodes advertise. The operator's own rules for the superuser come first, and
+// so take precedence.
 func (h HBA) admitsMembersFromAnywhere() bool {
 	return h.Phase >= Open && h.Security.UsesCertificates()
 }
@@ -212,8 +215,9 @@ func RenderHBA(h HBA) []byte {
 	return []byte(b.String())
 }
 
-// replicationRejectLines returns lines that reject the user's replication clients before the phase Open. Until then the
-// server's timeline may still be abandoned, and another node may reuse its number.
+// replicationRejectLines returns pg_hba.conf lines that reject replication clients from outside the cluster until the
+// server accepts writes (the phase Open). Until then, a promotion may still be aborted, and another node may reuse the
+// timeline's number. A client that had already streamed from that timeline would have the wrong WAL.
 func (h HBA) replicationRejectLines() []string {
 	if h.Phase >= Open || len(h.Lines) == 0 {
 		return nil

@@ -44,9 +44,10 @@ func RejectInstead(text string) (rules []string, selector string) {
 	return []string{selector + " reject"}, selector
 }
 
-// rejectedAddress returns the address column for a reject rule that replaces an invalid line. The address covers at
-// least the line's address, and is empty for a local line. ok is false if the line may be missing columns, so that its
-// type, database and user are unreliable too.
+// rejectedAddress returns the address column for the reject rule that replaces an invalid pg_hba.conf line. The result
+// covers at least the addresses of the invalid line, and is empty for a line of type local. ok is false if the line may
+// be missing a column. The remaining columns may then be shifted, so the caller cannot rely on the line's type,
+// database or user either.
 func rejectedAddress(line fsm.AuthLine) (address string, ok bool) {
 	method := line.MethodColumn()
 	if len(line) <= method || len(line[typeColumn]) > 1 || !slices.Contains(HBATypes, line.Word(typeColumn)) ||
@@ -114,9 +115,10 @@ func mayReject(line fsm.AuthLine) bool {
 	})
 }
 
-// rulesForRole returns the pg_hba.conf lines that name a role, each rewritten to match only that role. The caller
-// places the result before the user's lines. The result therefore also repeats each earlier reject line that may match
-// the role. It stops at an include directive, because the included file may reject the role too.
+// rulesForRole extracts the pg_hba.conf lines that list a role by name, and rewrites each to match only that role. The
+// caller places the result above the original lines. To preserve their meaning, the result also contains each earlier
+// reject line that may match the role. The extraction stops at an include directive, because the included file may
+// contain such a reject line too.
 func rulesForRole(lines []string, role string) []string {
 	var rules []string
 	named := 0

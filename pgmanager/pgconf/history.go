@@ -89,8 +89,9 @@ func (h History) TimelinesBefore(lsn fsm.LSN) []fsm.Timeline {
 	return append(out, tl)
 }
 
-// TimelineAt returns the timeline of the last WAL byte before lsn. At the LSN of a fork that is the parent timeline: a
-// server whose WAL ends there has no WAL of the child, even if its walreceiver reports the child.
+// TimelineAt returns the timeline of the last WAL byte before lsn. If lsn is exactly a timeline switch point, the
+// result is the parent timeline. A server whose WAL ends at that point has no WAL of the child timeline, even if its
+// walreceiver already reports the child.
 func (h History) TimelineAt(lsn fsm.LSN) fsm.Timeline {
 	for _, e := range h.Entries {
 		if lsn <= e.End {
@@ -106,9 +107,10 @@ func (h History) SegmentAt(start fsm.LSN, size uint64) string {
 	return SegmentName(h.TimelinesBefore(start + fsm.LSN(size))[0], start, size)
 }
 
-// ArchiveEnd returns the end LSN of the last segment that belongs to this history, given the names of archived files.
-// It returns 0 if there is none. It ignores partial segments, and an ancestor's segments from the fork on. size is the
-// segment size in bytes.
+// ArchiveEnd takes the names of archived files, and returns the end LSN of the last WAL segment among them that belongs
+// to this history. It returns 0 if there is none. It ignores partial segments. It also ignores the segments of an
+// ancestor timeline that reach beyond the point where this history left that timeline. size is the segment size in
+// bytes.
 func (h History) ArchiveEnd(names iter.Seq[string], size uint64) (end fsm.LSN) {
 	for name := range names {
 		if _, start, ok := ParseSegmentName(name, size); ok && name == h.SegmentAt(start, size) {

@@ -182,7 +182,8 @@ func conflictsWithManaged(name string) bool {
 	return ok || name == "shared_preload_libraries"
 }
 
-// minimums returns the defaults that the user may raise but not lower.
+// minimums returns, by parameter name, the lowest values that Matriarch accepts. Each value is also the parameter's
+// default.
 func (s Settings) minimums() map[string]int {
 	m := map[string]int{
 		"max_wal_senders": minSenders, "max_replication_slots": minSlots, "max_worker_processes": minWorkers,
@@ -213,8 +214,8 @@ func (s Settings) normalizedParameters() map[string]string {
 
 var namePattern = regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)?$`)
 
-// Validate refuses the user's parameters that Matriarch sets itself or that would break one of its guarantees. It
-// returns one error for each such parameter.
+// Validate returns an error for each of the user's parameters that is not allowed, either because Matriarch sets the
+// parameter itself or because the value would break one of Matriarch's guarantees.
 func (s Settings) Validate() error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(s.normalizedParameters())) {

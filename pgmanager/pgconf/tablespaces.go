@@ -104,8 +104,8 @@ func (f *TablespaceFilter) HasChangesIn(start, end fsm.LSN) bool {
 	return false
 }
 
-// Reveal restores, in place, the CREATE TABLESPACE records that Hide turned into no-ops in a segment. It also works on
-// the copy of that segment with which a new timeline begins.
+// Reveal restores, in place, the CREATE TABLESPACE records that Hide turned into no-ops in a WAL segment. A promotion
+// copies the current segment to the new timeline, and Reveal works on that copy too.
 func (f *TablespaceFilter) Reveal(start fsm.LSN, segment []byte) {
 	for at, kind := range f.hidden {
 		if start <= at && at < start+fsm.LSN(len(segment)) && bytes.HasPrefix(segment[at-start:], kind[:]) {
@@ -118,9 +118,9 @@ func createsTablespace(record []byte) bool {
 	return len(record) >= recordHeader && record[kindAt]&0xF0 == 0 && record[kindAt+1] == rmTablespace
 }
 
-// toggleNoop turns a CREATE TABLESPACE record into a no-op record, or back. The argument begins at the record's
-// xl_info. The CRC is linear and covers these header bytes last, so it can be updated without the rest of the record. A
-// wrong CRC stays wrong.
+// toggleNoop turns a CREATE TABLESPACE record into a no-op record, or back, and adjusts the record's CRC. The argument
+// is the record's header from the field xl_info on. The rest of the record is not needed: a CRC is linear, so the
+// change of the CRC follows from the changed bytes alone. If the CRC was wrong before, it is still wrong afterwards.
 func toggleNoop(kind []byte) {
 	sum := binary.NativeEndian.Uint32(kind[4:]) ^ crc32.Checksum(kind[:4], castagnoli)
 	kind[0] ^= infoNoop

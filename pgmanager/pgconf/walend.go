@@ -139,7 +139,8 @@ func (w wal) firstRecord(start fsm.LSN) (fsm.LSN, bool) {
 	return 0, false
 }
 
-// findReplayedRecord returns the start of a record that begins less than one segment before the LSN replayed.
+// findReplayedRecord returns the start of some WAL record that has already been replayed. It searches backwards from
+// the replay position, which is the argument replayed, for at most the length of one segment.
 func (w wal) findReplayedRecord(replayed fsm.LSN) (fsm.LSN, bool) {
 	for page := (replayed - 1) / w.page * w.page; page+w.segment > replayed; page -= w.page {
 		if at, ok := w.firstRecordOnPage(page); !ok || at != 0 && at < replayed {
@@ -168,9 +169,10 @@ func aligned(n fsm.LSN) fsm.LSN { return (n + 7) &^ 7 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// record reads the WAL record at an LSN and validates it as PostgreSQL does. prevStart is the expected xl_prev, or 0 if
-// it is unknown. For a record that a crash cut off and PostgreSQL overwrote, start is 0 and the WAL continues at end.
-// For an invalid record, ok is false and end is the start of the page on which the validation failed.
+// record reads the WAL record at an LSN, validates it as PostgreSQL does, and returns its start and end. prevStart is
+// the expected xl_prev, or 0 if that is unknown. There are two special cases. If a crash cut the record off and
+// PostgreSQL later overwrote its continuation, start is 0, and end is the LSN at which the WAL continues. If the record
+// is invalid, ok is false, and end is the start of the page on which the validation failed.
 func (w wal) record(at, prevStart fsm.LSN) (start, end fsm.LSN, ok bool) {
 	page := at - at%w.page
 	if at == page {
@@ -233,7 +235,7 @@ func (w wal) record(at, prevStart fsm.LSN) (start, end fsm.LSN, ok bool) {
 }
 
 // linksTo reports whether a record's xl_prev equals prevStart. If prevStart is 0, any LSN before the record's start is
-// accepted. The old records in a recycled segment are valid except for xl_prev.
+// accepted. This check detects leftover records in a recycled segment, which have valid checksums.
 func linksTo(header [recordHeader]byte, start, prevStart fsm.LSN) bool {
 	prev := fsm.LSN(binary.NativeEndian.Uint64(header[8:]))
 	return prev == prevStart || prevStart == 0 && prev < start

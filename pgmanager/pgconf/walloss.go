@@ -24,8 +24,8 @@ func NewWALScanner(end fsm.LSN, segSize uint64, read ReadWAL) WALScanner {
 	return WALScanner{w, end}
 }
 
-// FindExtent returns how far an incomplete record reaches beyond the last complete record. It does not set the result's
-// field Expected.
+// FindExtent looks for an incomplete record after the last complete WAL record. If there is one, the result's field
+// Partial is the LSN up to which that record exists. The field Expected is left for the caller to set.
 func (s WALScanner) FindExtent() fsm.WALExtent {
 	extent := fsm.WALExtent{PageSize: s.page}
 	if _, failedPage, ok := s.record(s.end, 0); !ok && failedPage > s.end {
@@ -59,8 +59,8 @@ func (s WALScanner) FindRecordsBehindGap(history History, from, to fsm.LSN) fsm.
 }
 
 // FindLastCommit searches the WAL backwards for the last commit or PREPARE TRANSACTION of a client, and returns the end
-// of that record. If the search first reaches maxBytes or missing WAL, it returns the LSN at which it stopped. In both
-// cases no client's commit lies after the result.
+// of that record. The search gives up after maxBytes or at missing WAL, and then returns the LSN that it has reached.
+// Either way, no client has committed after the returned LSN.
 func (s WALScanner) FindLastCommit(maxBytes fsm.LSN) fsm.LSN {
 	searched := s.end
 	for segment := (s.end - 1) / s.segment * s.segment; s.isSegmentUsed(segment); segment -= s.segment {

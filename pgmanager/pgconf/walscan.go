@@ -53,9 +53,9 @@ type WALScan struct {
 // deletion of the catalog row. Only a WAL flush lies between the two.
 const inplaceWindow = time.Second
 
-// CatalogChangeInProgress reports whether the recovery would end in the middle of a command that deletes a row of a
-// shared catalog, such as DROP DATABASE. xmax is the xmax of that row. The result before is an earlier recovery target
-// that excludes the whole command.
+// CatalogChangeInProgress reports whether recovery would stop in the middle of a command such as DROP DATABASE, which
+// deletes a row of a shared catalog. The argument xmax is the xmax of that row. If ok is true, the returned time is an
+// earlier recovery target, at which the command had not yet started.
 func (s WALScan) CatalogChangeInProgress(xmax uint32) (before time.Time, ok bool) {
 	since := s.catalogChanges[xmax]
 	if since.IsZero() || xmax == 0 && s.LastTime.Sub(since) > inplaceWindow {
@@ -64,11 +64,13 @@ func (s WALScan) CatalogChangeInProgress(xmax uint32) (before time.Time, ok bool
 	return since.Add(-inplaceWindow).Truncate(time.Second), true
 }
 
-// ScanWAL reads the WAL from the start of a backup to the target or, if the WAL ends earlier, to its last valid record.
+// ScanWAL reads the WAL from the start of a backup up to the recovery target, or up to the last valid record if the WAL
+// ends earlier. The result says where recovery has to stop.
 //
-// For a time, recovery ends after the last transaction record or restore point at or before that time, but not before
-// the end of the backup. PostgreSQL's recovery_target_time would continue up to the next commit, and would replay the
-// parts of that transaction which cannot be rolled back, such as the removal of a database's files.
+// If the target is a time, recovery stops after the last transaction record or restore point at or before that time,
+// but never before the end of the backup. This is earlier than with PostgreSQL's recovery_target_time, which replays
+// everything up to the next commit. That could include actions that cannot be rolled back, such as the removal of a
+// database's files.
 func ScanWAL(backup BackupState, target RecoveryTarget, read ReadWAL) (WALScan, error) {
 	s := walScanner{
 		WALScan: WALScan{Control: backup.Control, catalogChanges: map[uint32]time.Time{}},

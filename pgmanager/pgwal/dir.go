@@ -47,7 +47,7 @@ func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
 	return pgconf.ParseHistory(tl, b)
 }
 
-// NewestTimeline returns the highest timeline that has a segment at or before pos.
+// NewestTimeline returns the highest timeline among the segment files in pg_wal that begin at or before the LSN pos.
 func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 	var newest fsm.Timeline
 	entries, _ := d.listFiles()

@@ -50,9 +50,9 @@ func (d *Dir) CheckpointEnd(control pgconf.ControlData) (fsm.LSN, error) {
 	return end, nil
 }
 
-// FindExtent determines how far a standby's WAL should reach, so that the caller can detect damaged or missing WAL. The
-// argument end is the end LSN of the last complete record. The walreceiver must have exited before the progress p was
-// read.
+// FindExtent collects evidence of how far a standby's WAL once reached, such as its flush position. The argument end is
+// the end LSN of the last complete record. If the evidence points beyond that LSN, WAL is damaged or missing. The
+// caller must wait for the walreceiver to exit before it reads the positions in p.
 func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 	l, err := d.State.Read()
 	if err != nil {
@@ -77,13 +77,13 @@ func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 	return extent, nil
 }
 
-// findRecordsAfterGap looks for valid WAL records beyond the LSN intact, which prove that the WAL in between is
-// damaged. It returns their end LSN, or 0.
+// findRecordsAfterGap looks for valid WAL records beyond the point where the readable WAL ends, which is the argument
+// intact. Such records show that the WAL in between is damaged. The result is their end LSN, or 0.
 //
-// PostgreSQL syncs a segment before it writes the next, so a record in a later segment proves damage. A gap within one
-// segment counts only if the host has not rebooted, because a power cut can leave such a gap in WAL that was never
-// flushed or acknowledged. Nothing counts before the server has caught up once, because pg_rewind copies segments while
-// the source writes them.
+// Records in a later segment prove damage, because PostgreSQL syncs a segment before it writes the next. Records in the
+// same segment prove damage only if the host has not rebooted, because a power failure can leave a harmless gap in WAL
+// that was never flushed or acknowledged. The search is skipped if the standby has never caught up with its primary,
+// because pg_rewind can leave gaps when it copies a segment that the source is still writing.
 func (f *timelineReader) findRecordsAfterGap(
 	scanner pgconf.WALScanner, intact fsm.LSN, record host.FlushRecord,
 ) fsm.LSN {

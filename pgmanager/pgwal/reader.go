@@ -86,8 +86,8 @@ type timelineReader struct {
 	history pgconf.History
 }
 
-// openReader returns a reader that follows the history of the newest timeline: the argument known, or a higher timeline
-// that has a segment in pg_wal.
+// openReader returns a WAL reader that follows the history of the newest timeline. The argument known is the newest
+// timeline that the caller knows of. If pg_wal has a segment of a higher timeline, that timeline is used instead.
 func (d *Dir) openReader(known fsm.Timeline, segmentSize uint64) (*timelineReader, error) {
 	return d.openTimeline(max(known, d.NewestTimeline(math.MaxUint64, segmentSize)), segmentSize)
 }

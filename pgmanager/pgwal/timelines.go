@@ -16,9 +16,10 @@ import (
 // standby follows that timeline.
 const placeholderHistory = "# not a timeline of this server: its number is in use elsewhere\n"
 
-// ReserveTimelines keeps the next promotion from choosing any of the given timeline numbers, which must be in ascending
-// order. It writes a placeholder history file for each missing one, because standbys of the promoted server request all
-// of these files.
+// ReserveTimelines keeps the next promotion from choosing any of the given timeline numbers, which the caller must pass
+// in ascending order. PostgreSQL skips a number whose history file exists, so ReserveTimelines writes a placeholder
+// history file for each timeline that has no file. Standbys of the promoted server will also request each of these
+// files.
 func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 	for _, tl := range timelines {
 		path := d.Host.WALPath(pgconf.HistoryName(tl))
@@ -56,12 +57,13 @@ func (d *Dir) RemoveReservations() error {
 	return nil
 }
 
-// FindAbandonedTimeline returns an abandoned timeline that may block a standby until it is restarted, or 0. Such a
-// timeline has a history file in pg_wal, lies between the standby's timeline and the primary's, and is no ancestor of
-// the primary's.
+// FindAbandonedTimeline returns an abandoned timeline that may block a standby until the standby is restarted, or 0. A
+// timeline is abandoned if it has a history file in pg_wal, its number lies between the standby's timeline and the
+// primary's, and it is not an ancestor of the primary's timeline.
 //
-// A running standby that has chosen the abandoned timeline as its recovery target accepts only its descendants. A
-// restart chooses the newest history file, so the result is 0 unless that file is the primary's.
+// Once a running standby has chosen such a timeline as its recovery target, it cannot switch to the primary's. After a
+// restart it chooses the timeline with the newest history file. A restart therefore helps only if that file is the
+// primary's, and otherwise the result is 0.
 func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 	ancestors := func(tl fsm.Timeline) []pgconf.HistoryEntry {
 		h, _ := d.ReadHistory(tl) // An unreadable file is no reason for a restart.
@@ -90,12 +92,12 @@ func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 	return 0
 }
 
-// RecreateShortTimelineSegments recreates, on a primary, the WAL segment of each timeline that began and ended within
-// one segment. A walsender needs that file, but with archive_mode a promotion renames it to .partial. A standby that
-// has missed two promotions would then wait forever.
+// RecreateShortTimelineSegments runs on a primary, and recreates the WAL segment file of each timeline that began and
+// ended within a single segment. With archive_mode on, a promotion renames that file to .partial, but a walsender needs
+// it under its original name. Without the file, a standby that has missed two promotions would wait forever.
 //
-// The content is copied from the newest timeline's segment, which begins with the same bytes. A hard link is unsafe,
-// because PostgreSQL would recycle the same file under both names.
+// The content is copied from the newest timeline's segment, which begins with the same bytes. A hard link would be
+// unsafe, because PostgreSQL would recycle the same file under both names.
 func (d *Dir) RecreateShortTimelineSegments(ctx context.Context) error {
 	var size uint64
 	err := d.Sessions.WithConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {

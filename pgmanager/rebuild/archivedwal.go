@@ -52,9 +52,9 @@ func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) er
 	return err
 }
 
-// endsAtFork reports whether the target history switches to a newer timeline than that of the last opened segment at or
-// before endLSN. Such a segment substitutes for the missing first segment of the next timeline, and was truncated at
-// the switch point.
+// endsAtFork reports whether the last opened WAL segment ends early because of a timeline switch. That is the case if
+// the history switches from the segment's timeline to a newer one at or before endLSN. It happens when the archive is
+// missing the newer timeline's first segment, so that the parent timeline's segment was read in its place.
 func (w *archivedWAL) endsAtFork(endLSN fsm.LSN) bool {
 	return slices.ContainsFunc(w.history.TimelinesBefore(endLSN+1), func(t fsm.Timeline) bool { return t > w.timeline })
 }

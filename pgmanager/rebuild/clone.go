@@ -43,12 +43,14 @@ type CloneMethod struct {
 // names one. The new directory is built next to the data directory. An external pg_wal and the tablespaces get new
 // subdirectories in their old locations. progress may be nil, and counts bytes.
 //
-// Unless source.Method asks to delete it first, the old directory stays unchanged until the backup is complete, and
-// starting the server abandons the clone. The old directory is then renamed to <DataDir>.set-aside-<UTC time>.
+// The old directory stays unchanged until the backup is complete, unless source.Method asks to delete it first.
+// Starting the server in the meantime aborts the clone. At the end, the old directory is renamed to
+// <DataDir>.set-aside-<UTC time>.
 //
-// isPrefix means that all WAL of the old directory came from the current primary. Only such directories are ever
-// deleted, oldest first, when more than Config.SetAsideLimit are kept. The errors ErrSetAsideLimit, ErrNoRoom and
-// ErrMountPoint of package datadir are returned before anything is changed.
+// isPrefix says that the current primary has all the WAL of the old directory, so that the old directory holds no
+// unique data. Only such renamed directories are ever deleted, oldest first, when there are more than
+// Config.SetAsideLimit. The errors ErrSetAsideLimit, ErrNoRoom and ErrMountPoint of package datadir are returned before
+// anything is changed.
 func (c *Cloner) Clone(ctx context.Context, source Source, isPrefix bool, progress ProgressFunc) error {
 	c.Staging.mu.Lock() // A running restore releases the lock soon, because the local server is stopped.
 	defer c.Staging.mu.Unlock()

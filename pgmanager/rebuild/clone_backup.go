@@ -32,9 +32,10 @@ type CloneBackup struct {
 	StallTimeout time.Duration // the clone fails after so long without progress
 }
 
-// fillFromBackup restores a backup into the layout's directories. It then has the primary write a checkpoint, and
-// replays archived WAL up to that checkpoint. The new directory therefore has every commit that this node has ever
-// acknowledged, and no WAL that is missing from the archive.
+// fillFromBackup restores a backup into the directories in l. It then makes the primary write a checkpoint, waits until
+// that WAL is archived, and replays the archived WAL up to that point. Replaying so far ensures that the clone has
+// every commit that this node acknowledged as a synchronous standby before it was cloned. All WAL in the clone is also
+// in the archive.
 func (c *Cloner) fillFromBackup(
 	ctx context.Context, primary host.Upstream, b CloneBackup, l datadir.Layout, progress ProgressFunc,
 ) error {

@@ -64,8 +64,9 @@ func (c *Cloner) deleteOldDataDir(
 	return c.Data.FinishDelete()
 }
 
-// checkSourceReadable takes a base backup of the source and discards it, as a trial before the local data is deleted.
-// It fails where the clone would fail: on a page with a wrong checksum, or on a file that the source cannot read.
+// checkSourceReadable tests that the source can be cloned, before the local data is deleted to make room for the clone.
+// It takes a base backup of the source and discards it. This fails wherever the real clone would fail: on a page with a
+// wrong checksum, or on a file that the source cannot read.
 func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceInfo) error {
 	// With -X none, the source would wait until its WAL is archived, possibly forever.
 	cmd, done, err := c.baseBackupCommand(up, "-X", "fetch", "--no-manifest")
@@ -94,7 +95,8 @@ func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceI
 	return nil
 }
 
-// checkOutput classifies the error messages of a trial pg_basebackup, whose exit code is the same for all failures.
+// checkOutput collects and classifies the error messages of the pg_basebackup run that tests a clone's source. The
+// messages are needed because pg_basebackup uses the same exit code for all failures.
 type checkOutput struct {
 	last                       string
 	walRemoved, checksumErrors bool

@@ -20,12 +20,13 @@ import (
 // maxHeldSegments limits the WAL segments that are kept open during a rewind. They take 16 GB at the default size.
 const maxHeldSegments = 1024
 
-// heldWAL is a list of open WAL segments from before the point of divergence, which are kept so that they can be
-// written back after pg_rewind.
+// heldWAL holds open file handles for the WAL segments from before the point of divergence. The handles keep the
+// content readable if pg_rewind deletes the files, so that the segments can be written back afterwards.
 //
-// pg_rewind deletes the segments that its source has recycled. Older minor versions delete all of them. Newer versions
-// keep the segments from the last common checkpoint's record on, but replay starts earlier, at that checkpoint's redo
-// point. An open file keeps its disk space, so writing it back needs no more space than was in use before.
+// pg_rewind deletes the segments that its source has already recycled, although replay may need them. Older minor
+// versions delete all such segments. Newer versions keep the segments from the last common checkpoint record on, but
+// replay starts earlier, at that checkpoint's redo point. A deleted file occupies disk space while it is open, so
+// writing it back needs no more space than was in use before.
 type heldWAL []*os.File
 
 func (h heldWAL) close() {

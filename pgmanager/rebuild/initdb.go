@@ -110,9 +110,10 @@ func (i *Initializer) initdb(ctx context.Context, dir string) error {
 	return run("C")
 }
 
-// CreateCluster runs initdb in the empty directory dir. It then starts the cluster once in single-user mode, so that
-// pg_control records this node's values of max_connections and similar limits. PostgreSQL is always started as a
-// standby, and a standby cannot start with lower limits than those in pg_control.
+// CreateCluster runs initdb in the empty directory dir. It then starts the new cluster once in single-user mode, so
+// that pg_control records this node's values of max_connections and similar parameters instead of initdb's. This
+// matters because Matriarch always starts PostgreSQL as a standby, and a standby refuses to start with lower values
+// than those in pg_control.
 func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
 	if err := i.initdb(ctx, dir); err != nil {
 		return err

@@ -32,7 +32,7 @@ type recoveryPlan struct {
 	settings map[string]string
 }
 
-// walSource is the operation name with which the restore_command of a recovering backup requests WAL from the agent.
+// walSource is the subcommand that the restore_command of a recovering backup uses to request WAL from the agent.
 type walSource string
 
 const (
@@ -191,9 +191,10 @@ func controlFileSettings(control pgconf.ControlData) map[string]string {
 	return settings
 }
 
-// findResourceManagerLibraries returns the paths of the libraries that call RegisterCustomRmgr. Recovery preloads all
-// of these, because the WAL does not say which library owns a custom resource manager. No other library may be loaded,
-// because its background workers might connect to production systems.
+// findResourceManagerLibraries returns the paths of the shared libraries that register a custom WAL resource manager
+// (they call RegisterCustomRmgr). Recovery preloads all of these, because the WAL does not say which library a custom
+// record belongs to. Recovery preloads no other library, because a library's background workers might connect to
+// production systems.
 //
 // The search begins with the libraries that the backup or this node preloads. If none of them matches, as may happen
 // after the loss of a whole cluster, all installed libraries are searched.
@@ -258,9 +259,10 @@ func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, sou
 
 const recoveryHBA = "matriarch-restore.hba"
 
-// prepareRecovery sets up the data directory dir for archive recovery, with authMethod for all connections on the Unix
-// socket. It also removes postgresql.auto.conf, which PostgreSQL reads regardless of config_file. The caller runs undo
-// after the server has stopped.
+// prepareRecovery sets up the data directory dir for archive recovery, with authMethod as the authentication method for
+// all connections on the Unix socket. It also removes postgresql.auto.conf temporarily, because PostgreSQL would apply
+// that file's settings even with another config_file. The caller must call the returned function after the server has
+// stopped, to undo these changes.
 func (s *Staging) prepareRecovery(dir, authMethod string) (undo func() error, err error) {
 	hba, signal := filepath.Join(dir, recoveryHBA), filepath.Join(dir, "recovery.signal")
 	auto := filepath.Join(dir, host.AutoConfName)

@@ -241,8 +241,8 @@ func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.Cont
 	return dir, now, fsm.Fork{Timeline: now.Timeline, Parent: from.Timeline, At: from.End}, err
 }
 
-// InstallCopy sets the data directory aside and replaces it with the finished result of the given point-in-time
-// restore. The server must be stopped. The call is idempotent.
+// InstallCopy replaces the data directory with the finished result of the given point-in-time restore. The old
+// directory is renamed, not deleted. The caller must have stopped the server. The call is idempotent.
 func (r *Restorer) InstallCopy(restoreID string) error {
 	if err := r.Host.Postmaster.RequireStopped(); err != nil {
 		return fmt.Errorf("could not replace the data directory with the restored copy: %w", err)
@@ -366,10 +366,11 @@ const halfDroppedSQL = `
 	SELECT 'tablespace', spcname::text, xmax::text::int8 FROM pg_tablespace
 	WHERE oid >= 16384 AND NOT EXISTS (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false))`
 
-// checkDroppedObjects returns an error if the recovery target falls within a DROP DATABASE or a DROP TABLESPACE. These
-// commands cannot be rolled back, so the restored copy would have the object without its files. The function only warns
-// if the DROP had failed earlier, or was still running at the end of the archive, because the object was then unusable
-// on the original server too.
+// checkDroppedObjects returns an error if the recovery target falls in the middle of a DROP DATABASE or a DROP
+// TABLESPACE. These commands cannot be rolled back, so the restored copy would have the object without its files.
+//
+// In two cases the function only logs a warning: if the DROP had failed earlier, and if the DROP was still running at
+// the end of the archive. In both cases the object was unusable on the original server too.
 func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan pgconf.WALScan) error {
 	return r.withCopyConn(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
 		var kind, name string

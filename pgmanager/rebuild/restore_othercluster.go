@@ -77,10 +77,11 @@ func (r *Restorer) InstallOtherClusterCopy(ctx context.Context) error {
 	return r.Data.MoveIntoPlace(dir)
 }
 
-// runSingleInCopy runs SQL in single-user mode in the restored copy, with the settings that its data requires. It then
-// prepends the permanently required settings to postgresql.conf, where any later line overrides them. The backup may be
-// missing these settings, because the original cluster may have kept them in its replicated state or in a file outside
-// the data directory.
+// runSingleInCopy runs SQL in single-user mode on the restored copy in dir.
+//
+// It then adds the parameters that this data always requires, such as track_commit_timestamp, at the top of
+// postgresql.conf, where any later line overrides them. The backup's own files may be missing these parameters, because
+// the original cluster may have stored them in Raft or in a file outside the data directory.
 func (r *Restorer) runSingleInCopy(ctx context.Context, dir, sql string) error {
 	control, err := r.Host.ControlDataOf(ctx, dir)
 	if err != nil {

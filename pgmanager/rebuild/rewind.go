@@ -175,9 +175,9 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 	return restore, nil
 }
 
-// recoverSingleUser completes crash recovery in single-user mode, because pg_rewind needs a clean shutdown. pg_rewind
-// would do this itself, but fails if standby.signal exists. wal_keep_size is set to its maximum, so that the final
-// checkpoint does not remove WAL that pg_rewind reads.
+// recoverSingleUser completes crash recovery in single-user mode, because pg_rewind needs a cleanly stopped server.
+// pg_rewind can run this step itself, but its attempt fails if standby.signal exists. recoverSingleUser sets
+// wal_keep_size to its maximum, so that the shutdown checkpoint does not remove WAL that pg_rewind has to read.
 func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	c, err := r.Host.ControlData(ctx)
 	if err != nil || c.Clean() {

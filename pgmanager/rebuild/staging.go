@@ -170,9 +170,10 @@ func (u *unpackedBackup) isLocationUsed(location string) bool {
 	})
 }
 
-// replay calls run, and allows the backup to fetch archived WAL meanwhile. The function run must start PostgreSQL on
-// the backup, stop it, and return the LSN at which recovery ended. Afterwards replay restores the hidden CREATE
-// TABLESPACE records and removes unused tablespace directories.
+// replay calls the function run, which must start PostgreSQL on the unpacked backup, stop it, and return the LSN at
+// which recovery ended. While run executes, that server may fetch archived WAL. CREATE TABLESPACE records in the
+// fetched WAL are turned into no-ops, so that they cannot touch another server's directories. Afterwards replay
+// restores these records, and removes unused tablespace directories.
 func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	u.staging.replaying.Store(u)
 	end, err := run()
@@ -188,10 +189,10 @@ func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	return errors.Join(u.eachSegment(u.unhideRecords), u.removeUnusedTablespaces(end))
 }
 
-// RedirectTablespaces must be called for each WAL segment that was fetched to path, before a recovering backup replays
-// it. It hides the segment's CREATE TABLESPACE records, and creates these tablespaces in new directories instead.
-// Otherwise replay would write to the original locations, which another server may use. After an error, recovery must
-// be aborted.
+// RedirectTablespaces edits a fetched WAL segment at path. It turns the segment's CREATE TABLESPACE records into
+// no-ops, and creates those tablespaces in new directories instead. Otherwise replay would write to the original
+// locations, which another server may be using. The caller must call it for each segment before a recovering backup
+// replays the segment, and must abort the recovery after an error.
 func (s *Staging) RedirectTablespaces(segmentStart fsm.LSN, path string) error {
 	u := s.replaying.Load()
 	if u == nil {
@@ -267,8 +268,8 @@ func (u *unpackedBackup) createTablespace(t pgconf.CreatedTablespace) error {
 	})
 }
 
-// unhideRecords restores the CREATE TABLESPACE records that were hidden in a segment during replay, because standbys
-// and the archive receive the segment later.
+// unhideRecords restores the CREATE TABLESPACE records that were turned into no-ops in a WAL segment for the duration
+// of replay. Standbys and the archive receive the segment later, and need the original records.
 func (u *unpackedBackup) unhideRecords(start fsm.LSN, path string) error {
 	if !u.filter.HasChangesIn(start, start+fsm.LSN(u.size)) {
 		return nil

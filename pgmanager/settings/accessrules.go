@@ -42,7 +42,8 @@ type AccessRules struct {
 	failedLastCheck atomic.Bool // the last periodic check left a failing line in place
 }
 
-// NewAccessRules returns the AccessRules of a server. A server must have only one.
+// NewAccessRules returns the generator of a server's pg_hba.conf and pg_ident.conf. The caller must create only one for
+// each server.
 func NewAccessRules(h *host.Host, sessions *host.Sessions, files *Files, startup *Startup) *AccessRules {
 	return &AccessRules{
 		host: h, sessions: sessions, files: files, startup: startup,
@@ -118,9 +119,9 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	return hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
 }
 
-// publishReport stores the invalid lines and the current rules for the node's report, and returns whether the rules
-// have changed. The caller must then reload the server, because the change may come from an included file that
-// PostgreSQL has not reread. The caller holds a.mu.
+// publishReport stores the invalid lines and the current pg_hba.conf rules for the node's status report. It returns
+// true if the rules have changed. The caller must then reload the server even if the generated file is unchanged,
+// because the change may come from an included file. The caller must hold a.mu.
 func (a *AccessRules) publishReport(invalid fsm.Conditions, rules []pgconf.Rule) (rulesChanged bool) {
 	if a.adoptedError.Code != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
 		rules = a.loadedRules
@@ -157,9 +158,10 @@ func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]
 	return lines, files, problems
 }
 
-// readRulesOnDisk returns the rules of the server's pg_hba.conf, with @file references and includes expanded. It
-// returns nil unless a rule admits TCP clients without a credential. adoptedHBA is the path of the original file that
-// an adopted server still reads, and is empty otherwise.
+// readRulesOnDisk returns the rules of the server's pg_hba.conf, with @file references and includes expanded. The rules
+// are needed only to warn about unauthenticated access, so the result is nil unless some rule admits TCP clients
+// without a password or certificate. adoptedHBA is normally empty. If Matriarch has taken over a running server that
+// still reads its original pg_hba.conf, adoptedHBA is the path of that file.
 func (a *AccessRules) readRulesOnDisk(adoptedHBA string) []pgconf.Rule {
 	lines, dir := a.written, a.host.RunDir
 	if adoptedHBA != "" {
@@ -262,9 +264,10 @@ func (a *AccessRules) recordRefusedRules(hbaFile string, refused []refusedRule) 
 	}
 }
 
-// Maintain rechecks the user's pg_hba.conf lines, and is called periodically. It restores lines that have become valid,
-// and replaces invalid lines by reject rules. A line is replaced only if the previous call failed too, because a DNS
-// lookup may fail once or a file may be half written. Meanwhile PostgreSQL keeps the rules that it has loaded.
+// Maintain rechecks the user's pg_hba.conf lines, and is called periodically. It replaces invalid lines by reject
+// rules, and restores lines that have become valid again. A line is replaced only if it fails in two consecutive calls,
+// because a DNS lookup may fail once or a file may be half written. Between the two calls, PostgreSQL keeps the rules
+// that it has already loaded.
 func (a *AccessRules) Maintain(ctx context.Context) error {
 	pid, running := a.host.Postmaster.Running()
 	if !running {
@@ -293,8 +296,9 @@ func (a *AccessRules) Maintain(ctx context.Context) error {
 	}))
 }
 
-// retryRefusedRules tests each refused pg_hba.conf line in a temporary server, and clears the refusal if the line now
-// loads. A file may have been corrected, or the name of a RADIUS server may resolve again.
+// retryRefusedRules retests each pg_hba.conf line that PostgreSQL has refused, by starting a temporary server with the
+// line. A line that now loads is no longer marked as refused. This can happen if a file that the line refers to was
+// corrected, or if the name of a RADIUS server resolves again.
 func (a *AccessRules) retryRefusedRules(ctx context.Context) error {
 	a.mu.Lock()
 	lines := slices.Sorted(maps.Keys(a.refused))

@@ -34,8 +34,9 @@ func WithManagedBlock(content, block []byte) []byte {
 	return bytes.Join([][]byte{[]byte(blockBegin), block, []byte(blockEnd), content}, nil)
 }
 
-// WriteMemberRules writes the rules for cluster members into the original pg_hba.conf, which an adopted server reads
-// until its first restart. It adds no rules for clients, because that file has its own. It does nothing for any other
+// WriteMemberRules adds the access rules for cluster members to the original pg_hba.conf of an adopted server. An
+// adopted server was already running when Matriarch took it over, and reads its original file until its first restart.
+// No rules for clients are added, because the original file already has them. The method does nothing for any other
 // server.
 func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
 	a, err := host.ReadAdoptionRecord(f.Host.Config)

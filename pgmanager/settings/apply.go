@@ -74,9 +74,10 @@ const (
 	reloadSlowAfter = 100 * time.Millisecond // after this time the files are searched for refused lines
 )
 
-// Reload makes the running server load the files that Apply wrote, and waits until the effective values agree. Lines
-// that block the reload are commented out. An error names the source that overrides a value, or wraps ErrUnverified if
-// the server does not answer. Without a running server Reload does nothing.
+// Reload makes the running server load the configuration files that Apply wrote, and waits until the new values are in
+// effect. If invalid lines make PostgreSQL reject the whole reload, Reload comments them out and tries again. If
+// another source overrides one of Matriarch's values, the error names that source. If the server does not answer, the
+// error wraps ErrUnverified. Reload does nothing if the server is not running.
 func (a *Applier) Reload(ctx context.Context) error {
 	pid, ok := a.Host.Postmaster.Running()
 	if !ok {
@@ -209,7 +210,8 @@ func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []
 		"Matriarch manages")
 }
 
-// countSyncReset advances Findings.SyncResets if the removed settings include synchronous_standby_names.
+// countSyncReset counts how often Matriarch has undone an ALTER SYSTEM SET synchronous_standby_names. The argument
+// lists the parameters that were just removed from postgresql.auto.conf. The count is reported in Findings.SyncResets.
 func (a *Applier) countSyncReset(removed []string) {
 	if slices.Contains(removed, "synchronous_standby_names") {
 		a.syncResets.Add(1)

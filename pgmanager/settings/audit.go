@@ -48,9 +48,10 @@ const auditSQL = `SELECT
     WHERE u.subenabled AND u.subsynccommit IN ('off', 'local') AND NOT pg_is_in_recovery()
       AND u.subname !~ '^citus_shard_(move|split)_subscription_')`
 
-// isDue is called once per poll of the server, and reports whether the settings must be audited now. Audits run
-// periodically and after each reload. The audit after a reload is postponed until the server is open for writes, so
-// that it does not delay clients.
+// isDue reports whether the server's settings should be checked now. It is called once for each poll of the server. A
+// check is due periodically, and after each reload. The check after a reload is postponed until the server accepts
+// writes, so that it does not prolong a failover. For the same reason, no check is due just after a standby has lost
+// its upstream.
 func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 	if a.hadUpstream && !hasUpstream {
 		a.detachedAt = now
@@ -79,8 +80,8 @@ type Findings struct {
 	Rules      []pgconf.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
 }
 
-// Audit returns the latest findings about the server's settings, and recomputes them if an audit is due. The agent
-// calls it at each poll of the server, with its monitoring session.
+// Audit returns the results of the latest check of the server's settings, and first repeats the check if one is due.
+// The agent calls it at each poll of the server, and passes its monitoring session as conn.
 func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpstream bool) (Findings, error) {
 	if a.Startup.startUnconfirmed.Swap(false) || a.Startup.lastGood.Load() == nil {
 		if err := a.Startup.recordGoodStart(ctx, conn, inRecovery); err != nil {
@@ -103,11 +104,12 @@ func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpst
 	return found, nil
 }
 
-// OnNewSession must be called when the monitoring session reconnects. It resets the tracking of whether the standby has
-// just lost its upstream.
+// OnNewSession clears the auditor's record of when the standby lost its upstream, which postpones checks for a short
+// time. The caller must call it whenever the agent's monitoring session reconnects.
 func (a *Auditor) OnNewSession() { a.hadUpstream, a.detachedAt = false, time.Time{} }
 
-// refresh audits the settings. This parses all configuration files several times.
+// refresh checks the server's settings, and stores the results. It is expensive, because PostgreSQL parses all
+// configuration files several times for it.
 func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) error {
 	// Each session reloads by itself, and this one may not have yet.
 	if signalledAt := a.Applier.reloadSignalledAt.Load(); signalledAt != nil {
@@ -139,9 +141,10 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	return nil
 }
 
-// filterPending corrects PostgreSQL's list of settings with a pending restart. It removes the settings that Matriarch
-// overrides anyway. It adds ident_file if the server does not use the generated file yet, and changed settings that the
-// command line pins until a restart.
+// filterPending corrects PostgreSQL's list of the parameters that wait for a restart. It removes the parameters that
+// Matriarch overrides, because a restart would not change them. It adds ident_file if the server does not use the
+// generated pg_ident.conf yet. It also adds the parameters that have changed in the files but are overridden on the
+// running server's command line.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
 	safe := pgconf.SafeOverrides(a.Host.Tools.Version.Major())
 	pending = slices.DeleteFunc(pending,

@@ -222,8 +222,8 @@ func ResolveUserConf(h *host.Host, configFile string) string {
 	return h.ConfigFile
 }
 
-// MakeStandby prepares the data directory dir for a start as a standby. It writes standby.signal first, so that the
-// server cannot start writable from then on.
+// MakeStandby prepares the data directory dir for a start as a standby. It writes standby.signal before it does
+// anything else, so that the server cannot start as a primary even if a later step fails.
 func MakeStandby(h *host.Host, dir string) error {
 	if err := h.WriteStandbySignal(dir); err != nil {
 		return err
@@ -253,9 +253,9 @@ func ensureInclude(h *host.Host, dir string) error {
 	return err
 }
 
-// RestoreInclude ensures that the last line of postgresql.conf includes Matriarch's settings file. A server that was
-// adopted or started by hand reads those settings only through that line. It does nothing while that file does not
-// exist, as before an adoption.
+// RestoreInclude ensures that the last line of postgresql.conf includes the settings file that Matriarch generates. A
+// server that Matriarch did not start reads those settings only through that line. RestoreInclude does nothing if the
+// generated file does not exist yet.
 func RestoreInclude(h *host.Host) error {
 	if !h.Exists(h.ManagedFile()) {
 		return nil

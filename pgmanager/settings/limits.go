@@ -38,9 +38,10 @@ const (
 	OriginLimitSince = 18
 )
 
-// nextLimits returns max_connections and the similar limits for the next start. Each comes from the fallback values or
-// else from the configuration files. It is then raised to Matriarch's minimum and to the value that the control file
-// requires. The caller passes the limits on the command line, which overrides every file.
+// nextLimits returns the values of max_connections and similar capacity parameters for the next start. Each value comes
+// from the map fallback, which holds the last working values after a failed start, or else from the configuration
+// files. The value is then raised to Matriarch's minimum, and to the value that pg_control requires. The caller passes
+// the results on the command line, which overrides every file.
 func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]string) map[string]int {
 	file, least, next := f.ReadNextStartValues(), f.Effective(Desired{}), map[string]int{}
 	maps.Copy(file, fallback)
@@ -86,9 +87,10 @@ func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
 	return low, err
 }
 
-// dropUnchangedLimits filters the names of settings with a pending restart. It removes each limit, such as
-// max_connections, that a restart would not change, because the limit has a minimum or a standby needs its primary's
-// value. lowers is true if the server is a primary whose restart would lower some limits and raise none.
+// dropUnchangedLimits takes the names of the parameters that wait for a restart, and removes each capacity parameter,
+// such as max_connections, that a restart would not change. A lowered value has no effect if it is below Matriarch's
+// minimum or, on a standby, below the primary's value. The result lowers is true if the server is a primary, and a
+// restart would lower some capacity parameters and raise none.
 func (f *Files) dropUnchangedLimits(
 	ctx context.Context, c *pgx.Conn, standby bool, pending []string,
 ) (names []string, lowers bool, err error) {
@@ -117,9 +119,9 @@ func (f *Files) dropUnchangedLimits(
 	return names, lowers && !raises && !standby, nil
 }
 
-// LowerLimits prepares a cleanly stopped primary for a restart with lower limits, such as max_connections. Every server
-// starts as a standby, which refuses limits below those recorded in its WAL. So LowerLimits first runs the server in
-// single-user mode, which writes the new limits to the WAL.
+// LowerLimits prepares a cleanly stopped primary for a restart with lower values of capacity parameters, such as
+// max_connections. Matriarch starts every server as a standby, and a standby refuses values below those that its WAL
+// records. LowerLimits therefore first runs the server in single-user mode, which writes the new values to the WAL.
 func (f *Files) LowerLimits(ctx context.Context) error {
 	control, err := f.Host.ControlData(ctx)
 	if err != nil || control.State != "shut down" || f.Host.HasStandbySignal() {

@@ -10,8 +10,9 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// ClusterParameters holds the PostgreSQL parameters and access rules that operators have stored in the Raft state for
-// this node, at cluster, group or node scope. The node's configuration file takes precedence, except over OnTrial.
+// ClusterParameters holds the PostgreSQL parameters and access rules that operators have stored in the cluster state
+// for this node, at cluster, group or node scope. The node's configuration file takes precedence over them. The
+// exception is the field OnTrial, whose values are being tested and override that file.
 type ClusterParameters struct {
 	Parameters map[string]string `json:"parameters,omitempty"` // names in lower case
 	HBA        []string          `json:"hba,omitempty"`        // lines of pg_hba.conf for clients
@@ -37,7 +38,8 @@ func readClusterParameters(cfg host.Config) (*ClusterParameters, error) {
 	return &saved, nil
 }
 
-// olderThan reports whether g comes from an older state than o, or from no state at all.
+// olderThan reports whether g was read from an older version of the cluster state than o. Parameters that were not read
+// from the cluster state at all also count as older.
 func (g ClusterParameters) olderThan(o ClusterParameters) bool {
 	switch {
 	case g.Node != "" && g.Node != o.Node:
@@ -69,8 +71,9 @@ func (f *Files) ClusterParameters() ClusterParameters {
 // storeClusterParameters saves the parameters to disk, so that a restarted agent applies the same values. After a
 // change, the parameters that PostgreSQL has refused are tried again.
 //
-// It ignores parameters that are older than the stored ones, because their access rules may admit more clients. Such
-// calls occur when a restarted agent begins with an old Raft snapshot, and during a rewind, which passes no parameters.
+// It ignores parameters that are older than the stored ones, because outdated access rules may admit clients that have
+// since been locked out. Older parameters are passed when a restarted agent begins with an old Raft snapshot. The empty
+// parameters that a rewind passes are ignored in the same way.
 func (f *Files) storeClusterParameters(next ClusterParameters) error {
 	old := f.cluster.Load()
 	if old != nil && next.olderThan(*old) {

@@ -31,9 +31,9 @@ func (x refusedConfLine) String() string {
 	return strings.TrimSpace(fmt.Sprintf("%s line %d: %s %s", x.file, x.line, x.name, x.text))
 }
 
-// queryRefusedLines returns the configuration lines that have an error in pg_file_settings. It ignores settings that
-// only need a restart, and removed lines, for which PostgreSQL names no file. The managed file is included twice, but
-// each line is returned once.
+// queryRefusedLines returns the configuration lines that have an error in pg_file_settings. It ignores parameters that
+// only need a restart. It also ignores errors about lines that were removed, because these errors name no file. Each
+// line is returned once, although PostgreSQL reads Matriarch's generated file through two includes.
 func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, error) {
 	rows, _ := c.Query(ctx, `SELECT sourcefile, coalesce(sourceline, 0), coalesce(name, ''), error
 		FROM pg_file_settings f
@@ -46,7 +46,8 @@ func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, err
 }
 
 // unblockReload comments out the invalid lines that make PostgreSQL reject a whole reload, and sends SIGHUP again. It
-// does nothing if pg_file_settings shows any applicable setting, because the reload is then only slow.
+// does nothing if pg_file_settings.applied is true in any row. In that case PostgreSQL has not rejected the reload, and
+// has merely not finished it yet.
 func (f *Files) unblockReload(ctx context.Context, c *pgx.Conn, pid int) error {
 	var takes bool
 	err := c.QueryRow(ctx, "SELECT coalesce(bool_or(applied), false) FROM pg_file_settings").Scan(&takes)
@@ -93,8 +94,9 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 	return done
 }
 
-// dropRefusedParameters rewrites the managed file with the function edit, and records the refused parameters of that
-// file. They stay omitted until the cluster's parameters change.
+// dropRefusedParameters removes the parameters that PostgreSQL has refused from the settings file that Matriarch
+// generates. The function edit performs the change on the file's content. The parameters are also remembered, so that
+// they are left out of the file until the cluster's parameters change.
 func (f *Files) dropRefusedParameters(found []refusedConfLine, edit func([]byte) []byte) (changed bool, err error) {
 	f.refusedMu.Lock()
 	defer f.refusedMu.Unlock()

@@ -14,8 +14,9 @@ import (
 // singleUserTimeout bounds a run in single-user mode, including its crash recovery.
 const singleUserTimeout = 5 * time.Minute
 
-// RunSingleUser runs one line of SQL, or none, in single-user mode. The server first recovers from a crash. It writes
-// WAL that a standby can replay, loads no libraries and does not wait for standbys.
+// RunSingleUser runs PostgreSQL in single-user mode, and executes one line of SQL, which may be empty. PostgreSQL first
+// performs crash recovery if necessary. The server writes WAL that a standby can replay, preloads no libraries, and
+// does not wait for synchronous standbys.
 func (f *Files) RunSingleUser(ctx context.Context, sql string) error {
 	var args []string
 	origins := len(f.Host.ReadReplicationOrigins(f.Host.DataDir))
@@ -26,8 +27,9 @@ func (f *Files) RunSingleUser(ctx context.Context, sql string) error {
 	return err
 }
 
-// RaiseMinimalWALLevel prepares a server that ran with wal_level=minimal for a start as a standby. No standby can have
-// followed such a server, so the added WAL cannot diverge from another copy.
+// RaiseMinimalWALLevel prepares a server that ran with wal_level=minimal for a start as a standby, which requires a
+// higher level. It runs the server once in single-user mode to record the higher level. That run writes WAL, but the
+// WAL cannot diverge from another node's, because a server with wal_level=minimal has no standbys.
 func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
 	c, err := f.Host.ControlData(ctx)
 	if err != nil || c.WALLevel != "minimal" || f.Host.HasStandbySignal() {
@@ -45,9 +47,10 @@ func (f *Files) RunSingleUserToEnd(ctx context.Context, sql string) error {
 	return f.RunSingleUser(ctx, sql)
 }
 
-// RunSingleUserIn runs SQL in single-user mode before the data directory has Matriarch's settings, and returns the
-// output. It takes max_prepared_transactions from the control file, because recovery must restore the prepared
-// transactions. Citus would raise that setting by itself, but is not loaded in this mode.
+// RunSingleUserIn runs SQL in the given database in single-user mode, and returns the output. It is meant for a data
+// directory that does not have Matriarch's settings yet. It sets max_prepared_transactions to the value in pg_control,
+// because recovery fails if the prepared transactions do not fit. The configuration file may have too low a value:
+// Citus raises it automatically, but is not loaded in this mode.
 func RunSingleUserIn(ctx context.Context, h *host.Host, configFile, database, sql string) (string, error) {
 	control, err := h.ControlDataOf(ctx, h.DataDir)
 	if err != nil {

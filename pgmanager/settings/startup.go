@@ -50,8 +50,8 @@ type goodStart struct {
 	Revision uint64 `json:"revision,omitempty"`
 }
 
-// revertedSettings returns a condition that lists the new settings with which PostgreSQL failed to start, so that it
-// runs with their previous values. It returns the zero Condition if there are none.
+// revertedSettings returns a condition if PostgreSQL failed to start with changed parameters, and now runs with their
+// previous values. The condition lists the values that failed. Otherwise the result is the zero Condition.
 func (b *goodStart) revertedSettings(cfg host.Config) fsm.Condition {
 	if b == nil || len(b.Rejected) == 0 {
 		return fsm.Condition{}
@@ -63,7 +63,8 @@ func (b *goodStart) revertedSettings(cfg host.Config) fsm.Condition {
 	return fsm.SettingsReverted.With(strings.Join(names, ", "), b.Revision, host.OmitQuoted(b.Error))
 }
 
-// fallbackStart is a start with the values of the last successful start.
+// fallbackStart describes an attempt to start PostgreSQL with the last parameter values that worked, after a start with
+// new values has failed.
 type fallbackStart struct {
 	values  map[string]string
 	message string // PostgreSQL's error message for the failed start
@@ -227,9 +228,10 @@ func (s *Startup) fingerprintFiles() (out string) {
 // maxCheckRounds limits how often the files are parsed before one start. PostgreSQL reports only some errors each time.
 const maxCheckRounds = 20
 
-// heldByCommandLine returns the reloadable settings that a start with fallback values has pinned on the command line,
-// and that have another value in the configuration files. It maps each name to the value in the files. A reload cannot
-// apply these values.
+// heldByCommandLine returns the parameters that a reload cannot change because the running server has them on its
+// command line. This happens after a failed start, when Matriarch passes the last working values there. The result has
+// only the reloadable parameters whose value in the configuration files differs, and maps each name to the value in the
+// files.
 func heldByCommandLine(ctx context.Context, c *pgx.Conn) (map[string]string, error) {
 	rows, _ := c.Query(ctx, `SELECT lower(name), setting, coalesce(CASE WHEN unit = 'MB'
 		AND f.value ~* '^\s*\d+\s*[kmgt]b\s*$' THEN (pg_size_bytes(f.value) / 1048576)::text

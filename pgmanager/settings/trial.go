@@ -25,9 +25,10 @@ var isReloadable = regexp.MustCompile(reloadable)
 // passedConfiguration matches the errors of a trial start that has accepted its configuration and then finds no data.
 var passedConfiguration = regexp.MustCompile(`"pg_wal"|startup process`)
 
-// dropUnneededFallbacks removes reloadable settings from the map fallback, unless a trial start shows that their values
-// in the files prevent a start. Fallback values are passed on the command line, where they would block later reloads of
-// those settings.
+// dropUnneededFallbacks shrinks the map fallback, which holds the last working parameter values for a retry after a
+// failed start. These values go on the command line, where they would block later reloads. The function therefore
+// deletes each reloadable parameter from the map, unless a test start shows that the parameter's value in the
+// configuration files is a cause of the failure.
 func dropUnneededFallbacks(ctx context.Context, h *host.Host, fallback, files map[string]string) {
 	conf := maps.Clone(files)
 	maps.DeleteFunc(conf, func(name, _ string) bool { return !isReloadable.MatchString(name) })
@@ -51,8 +52,8 @@ func dropUnneededFallbacks(ctx context.Context, h *host.Host, fallback, files ma
 	}
 }
 
-// trialStart starts PostgreSQL with the given settings in a directory without data. It returns PostgreSQL's message if
-// the settings stop the start, and "" otherwise.
+// trialStart tests parameter values by starting a temporary PostgreSQL server that has no data. It returns PostgreSQL's
+// error message if the values prevent the start, and "" otherwise.
 func trialStart(ctx context.Context, h *host.Host, settings map[string]string) (why string, err error) {
 	err = runTrialServer(ctx, h, settings, nil, nil)
 	if err == nil || ctx.Err() != nil || passedConfiguration.MatchString(err.Error()) {
@@ -67,8 +68,9 @@ func trialStart(ctx context.Context, h *host.Host, settings map[string]string) (
 
 var fatalMessage = regexp.MustCompile(`FATAL: +([^;]+)`)
 
-// runTrialServer starts PostgreSQL with its own configuration in a temporary data directory that has no data. The start
-// always ends with an error.
+// runTrialServer starts a temporary PostgreSQL server with the given parameters and pg_hba.conf lines. The server's
+// data directory has no data or WAL, so the start always fails. The returned error shows whether the server failed on
+// its configuration or only later.
 func runTrialServer(
 	ctx context.Context, h *host.Host, settings map[string]string, hba []string, onLine func(string),
 ) (err error) {

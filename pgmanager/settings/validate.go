@@ -30,7 +30,7 @@ type Validator struct {
 	queue validationQueue
 }
 
-// NewValidator returns the Validator of a server. A server must have only one.
+// NewValidator returns the Validator of a server. The caller must create only one for each server.
 func NewValidator(h *host.Host, sessions *host.Sessions, files *Files) *Validator {
 	return &Validator{
 		host: h, sessions: sessions, files: files, queue: validationQueue{Running: make(chan struct{}, 1)},
@@ -246,8 +246,8 @@ func validateInSession(ctx context.Context, c *pgx.Conn, name, value string) str
 	return ""
 }
 
-// validateStart tests the changes in trial starts of a temporary server, and sets Refused on each change that prevents
-// a start. A change is not blamed for an error that also occurs without it.
+// validateStart tests changed parameters by starting a temporary server with them. It sets the field Refused of each
+// change that prevents the start. A change is not refused for an error that also occurs without that change.
 func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Change, next ClusterParameters) error {
 	const runsIt = "ssl_passphrase_command" // A validation must not run this command.
 	names, conf := []string{}, map[string]string{}

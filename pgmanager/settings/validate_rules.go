@@ -17,9 +17,10 @@ import (
 // are resolved against dir.
 type lineExpander func(reader *authReader, text, dir string) ([]fsm.AuthLine, error)
 
-// checkNamedFiles checks the files that the new lines of pg_hba.conf or pg_ident.conf refer to. All lines share one
-// size limit, as they do when the file is generated. passed lists the added lines whose files are readable. refused
-// lists the failing lines, except lines that already failed among oldLines.
+// checkNamedFiles checks that PostgreSQL can safely read the files that new lines of pg_hba.conf or pg_ident.conf refer
+// to. The limit on the files' size applies to all lines together. The result passed lists the lines that are not in
+// oldLines and pass the check. The result refused lists the lines that fail it, except those that already failed as
+// part of oldLines.
 func checkNamedFiles(
 	h *host.Host, file string, oldLines, newLines []string, expand lineExpander,
 ) (passed []string, refused []Change) {

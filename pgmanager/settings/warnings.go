@@ -79,8 +79,8 @@ func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Con
 	return out, err
 }
 
-// checkSessionLibraries returns a condition for each session_preload_libraries setting that names a missing library.
-// Such a setting makes the logins of clients fail. The agent's own sessions override it.
+// checkSessionLibraries returns a condition for each value of session_preload_libraries that names a missing library.
+// Such a value makes client logins fail. The agent can still log in, because its sessions override the parameter.
 func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	rows, _ := c.Query(ctx, `SELECT * FROM (
 		(SELECT setting, sourcefile, sourceline, '' AS rolname, '' AS datname FROM pg_file_settings
