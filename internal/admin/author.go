@@ -30,8 +30,9 @@ func setCommandAuthor(user string, env fsm.Envelope) (fsm.Envelope, error) {
 	return fsm.Wrap(settable.Interface().(fsm.Command))
 }
 
-// replaceAuthors sets every fsm.Author field within v to the given author, recursively. It is the only protection
-// against forged authors. TestNoCommandKeepsForgedAuthor checks that it reaches the author fields of all commands.
+// replaceAuthors sets every fsm.Author field within v, at any depth, to the given author. Nothing else prevents a
+// client from submitting a command under another user's name. TestNoCommandKeepsForgedAuthor therefore checks that
+// replaceAuthors reaches the author fields of all commands.
 func replaceAuthors(v reflect.Value, by fsm.Author) {
 	switch v.Kind() {
 	case reflect.Pointer:

@@ -34,7 +34,8 @@ type Client struct {
 	relayAddr atomic.Pointer[string]
 }
 
-// Send implements rpc.Sender. Its errors are written for the command line.
+// Send makes an RPC to the given node, and decodes the answer into resp. It implements rpc.Sender. Its errors are
+// worded for users of the command line.
 func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
 	if to.ID == rpc.Nearest.ID {
 		r, err := c.queryFirstResponder(ctx)
@@ -54,7 +55,8 @@ func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 	return err
 }
 
-// send makes one RPC to the address to.Peer. The node on this host may answer any RPC, even if it is an arbiter.
+// send makes one RPC to the address to.Peer. Arbiters are generally not trusted to answer, but the node on this host is
+// trusted even if it is an arbiter.
 func (c *Client) send(ctx context.Context, to fsm.Node, m rpc.Method, req, resp any) error {
 	m.ToArbiter = m.ToArbiter || to.ID != "" && to.ID == c.self.NodeID
 	return rpc.Client{Client: c.conn}.Send(ctx, to, &m, req, resp)
@@ -135,8 +137,8 @@ type reply struct {
 }
 
 // Status returns the status of the first node that answers. It queries this host's node first, and one more node after
-// each failure or after 300 ms without an answer. Arbiters on other hosts are not trusted to answer, because commands
-// derive their changes from the status.
+// each failure or after 300 ms without an answer. Answers from arbiters on other hosts are not accepted. Commands
+// compute their changes from the status, so a compromised arbiter could otherwise influence those changes.
 func (c *Client) Status(ctx context.Context) (view.Status, error) {
 	r, err := c.queryFirstResponder(ctx)
 	return r.st, err
@@ -189,8 +191,9 @@ func (c *Client) queryFirstResponder(ctx context.Context) (reply, error) {
 	return reply{}, c.explainNoAnswer(errs)
 }
 
-// checkHasState returns an error if a node's status has no copy of the replicated state. A node whose cluster was
-// replaced by 'matriarch recover' passes even with an empty state, because no other node would answer in its place.
+// checkHasState returns an error if a node's status contains no copy of the cluster state, so that the caller can try
+// another node. It accepts an empty state from a node that 'matriarch recover' has left out of the recovered cluster,
+// because no other node would answer in that node's place.
 func checkHasState(p identity.Peer, st view.Status) error {
 	switch {
 	case st.State != nil && (st.State.Cluster.ID != "" || st.Superseded != nil):

@@ -11,7 +11,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Node is the running node as its REST API and its web page use it. Its methods are safe for concurrent use.
+// Node is the interface through which the REST API and the web UI access the running node. Its methods are safe for
+// concurrent use.
 type Node interface {
 	rpc.Sender
 	// Status returns the node's status. It does no I/O, because health checks call it every second.
@@ -105,8 +106,8 @@ func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, re
 	return src.Submit(ctx, put)
 }
 
-// checkEnoughStandbys returns an error if the new settings would make a group strict with fewer standbys than each
-// commit needs. No commit would ever be acknowledged. Standbys that are currently down still count.
+// checkEnoughStandbys returns an error if the new settings would enforce strict synchronous replication in a group with
+// too few standbys. No commit would then ever be acknowledged. Standbys that are currently down count as available.
 func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 	if s == nil || c.Values["mode"]+c.Values["strict"]+c.Values["synchronous_node_count"] == "" {
 		return nil
@@ -131,8 +132,8 @@ func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 		"add standbys first, or choose a smaller synchronous_node_count")
 }
 
-// restrictToTagChange returns a command that takes only the node's tags from put. All other fields keep their values
-// from the state s.
+// restrictToTagChange returns a copy of the command put that changes only the node's tags. All other fields of the node
+// get their current values from the cluster state s.
 func restrictToTagChange(s *fsm.State, put fsm.NodePut) (fsm.Command, error) {
 	if s != nil {
 		if n, ok := s.Nodes[put.Node.ID]; ok {

@@ -27,14 +27,15 @@ type Access struct {
 	Revoked func(*x509.Certificate) bool
 }
 
-// Credentials are the secrets that a client may present instead of a certificate. An empty secret admits no client.
+// Credentials are the token and the user name and password with which an HTTP client can authenticate instead of with a
+// certificate. An empty token or password never matches.
 type Credentials struct {
 	Token    string // for bearer authentication
 	User     string // for basic authentication, which Patroni's clients use
 	Password string //nolint:gosec // a field, not a secret
 }
 
-// readCredentials returns empty credentials if none are configured.
+// readCredentials returns the API's current token, user name and password. They are empty if none are configured.
 func (a Access) readCredentials() (Credentials, error) {
 	if a.Credentials == nil {
 		return Credentials{}, nil
@@ -61,7 +62,7 @@ func (c Credentials) matchesPassword(user, password string) bool {
 	return c.User != "" && c.Password != "" && equalSecrets(user+"\x00"+password, c.User+"\x00"+c.Password)
 }
 
-// equalSecrets compares in constant time, without revealing the lengths.
+// equalSecrets reports whether a and b are equal. It compares them in constant time, without revealing their lengths.
 func equalSecrets(a, b string) bool {
 	x, y := sha256.Sum256([]byte(a)), sha256.Sum256([]byte(b))
 	return subtle.ConstantTimeCompare(x[:], y[:]) == 1

@@ -138,7 +138,7 @@ func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 	return answer{http.StatusOK, configView(ops.AwaitApplied(ctx, s.cfg.Source, res.Index))}, nil
 }
 
-// explainConfigError gives an error of ops.Runner.Configure its HTTP status.
+// explainConfigError attaches the appropriate HTTP status to an error from changing the cluster's configuration.
 func explainConfigError(err error) error {
 	invalid, isInvalid := errors.AsType[*ops.InvalidError](err)
 	switch unvalidated, isUnvalidated := errors.AsType[ops.NodeErrors](err); {
@@ -208,8 +208,9 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 	return commands, nil
 }
 
-// setValue assigns v to the Matriarch setting behind Patroni's key, unless the setting has that value already. A
-// cluster setting is changed in the argument set, and a group setting is added to the command groupSet.
+// setValue assigns v to the Matriarch setting that corresponds to the Patroni key k, unless the setting has that value
+// already. A cluster-wide setting is changed directly in *set. A setting of one group is added to the command
+// *groupSet.
 func (k patroniKey) setValue(set *fsm.Settings, groupSet *fsm.GroupSet, name string, v any) error {
 	text, err := parseScalar(name, v)
 	if err != nil || text == fmt.Sprint(k.value) {

@@ -29,8 +29,9 @@ func slotsView(g fsm.Group) map[string]any {
 }
 
 // parameterScope returns the set of servers whose PostgreSQL parameters a request to /config changes. That is normally
-// the node's group. In a cluster with a single group it is the whole cluster, as for 'matriarch config set', unless the
-// group has its own parameters, which would override the cluster's.
+// the node's group. If the cluster has only one group, the scope is the whole cluster, as with 'matriarch config set'.
+// But if that group has parameters of its own, the scope stays the group, because they would override a cluster-wide
+// change.
 func parameterScope(s *fsm.State, n fsm.Node) fsm.Scope {
 	group := fsm.GroupScope(n.Group)
 	if len(s.Groups) == 1 && s.Cluster.Parameters.Scopes[group].Equal(fsm.Parameters{}) {
@@ -99,8 +100,9 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 	}, nil
 }
 
-// mergeParameters applies v, the section "postgresql.parameters" of a request, to the map values. It skips a parameter
-// whose requested value is already in the map effective, for example because it is set for the whole cluster.
+// mergeParameters copies the parameters from v, the section "postgresql.parameters" of a request, into the first map.
+// The second map holds the values that are currently in effect, including those set for the whole cluster. A parameter
+// that already has the requested value there is skipped.
 func mergeParameters(values, effective map[string]string, v any) error {
 	section, err := parseObject("postgresql.parameters", v)
 	if v == nil {
@@ -126,8 +128,8 @@ func mergeParameters(values, effective map[string]string, v any) error {
 	return err
 }
 
-// parseLines converts the JSON list v to lines of pg_hba.conf or pg_ident.conf. If the lines equal the argument
-// effective, nothing has to change, and parseLines returns the argument old.
+// parseLines converts the JSON list v to lines of pg_hba.conf or pg_ident.conf. If these lines are already in effect
+// (they equal the list effective), parseLines returns the list old, so that the request changes nothing.
 func parseLines(name string, v any, old, effective []string) (lines []string, _ error) {
 	items, isList := v.([]any)
 	for _, item := range items {

@@ -85,7 +85,8 @@ func isStandbyLeader(view.Status) bool { return false }
 
 func isRunning(st view.Status) bool { return st.Self != nil && st.Self.Postgres.Reachable }
 
-// checkStandby passes for a running standby whose tags and lag match the query.
+// checkStandby is the health check that passes on a running standby whose tags and replication lag match the URL's
+// query parameters.
 func checkStandby(st view.Status, q url.Values) (bool, error) {
 	n, ok := st.OwnNode()
 	switch wantedState := q.Get("replication_state"); {
@@ -132,7 +133,8 @@ func isInQuorum(st view.Status) bool { return ownGroup(st).Sync.Target().Has(st.
 
 func isAsynchronous(st view.Status) bool { return !isInQuorum(st) }
 
-// hasEveryCommit reports whether every acknowledged commit has waited for this standby.
+// hasEveryCommit reports whether this node is a synchronous standby whose acknowledgement every commit needs. It is
+// false if a quorum of other standbys would be enough, or while the set of synchronous standbys is changing.
 func hasEveryCommit(st view.Status) bool {
 	sync := ownGroup(st).Sync
 	target := sync.Target()
@@ -151,9 +153,9 @@ func isAlive(st view.Status) bool {
 	return ownGroup(st).IsPaused() || st.Self.Age <= ttl
 }
 
-// checkStandbyReady passes for a streaming standby whose lag is within the query parameter "lag", or else within the
-// setting maximum_lag. The query parameter "mode" selects the replayed position ("apply", the default) or the received
-// position ("write").
+// checkStandbyReady is the health check that passes on a streaming standby with a small enough replication lag. The
+// limit is the query parameter "lag" or, without it, the setting maximum_lag. The query parameter "mode" selects
+// whether the lag is measured at the replayed position ("apply", the default) or at the received position ("write").
 func checkStandbyReady(st view.Status, q url.Values) (bool, error) {
 	if _, ok := st.OwnNode(); !ok || !isRunning(st) || !st.Self.Postgres.Streaming {
 		return false, nil

@@ -95,7 +95,7 @@ type scheduledRestart struct {
 	At string `json:"schedule"`
 }
 
-// scheduledRestartOf returns a node's scheduled restart, or nil. Only a primary can have one.
+// scheduledRestartOf returns a node's scheduled restart, or nil. Restarts can be scheduled only for a primary.
 func scheduledRestartOf(g fsm.Group, id fsm.NodeID) *scheduledRestart {
 	if g.Scheduled == nil || g.Scheduled.Kind != fsm.Restart || g.Lease.Holder != id {
 		return nil

@@ -48,9 +48,9 @@ type primaryChange struct {
 	Force       bool   `json:"force"` // Ends blocking transactions. Patroni has no such key.
 }
 
-// check returns the error with which Patroni would refuse the request, or nil. planErr is the result of validating the
-// request as a switchover, which is done for a failover too. It is passed in so that errors are reported in the same
-// order as in Patroni.
+// check returns the error with which Patroni would refuse this switchover or failover request, or nil. The argument
+// planErr is the error from validating the request as a switchover, which the caller does for a failover too. The
+// caller passes planErr in instead of returning it, so that check can report errors in the same order as Patroni.
 func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr error) error {
 	to, isKnown := s.NodeByName(c.Candidate)
 	switch {

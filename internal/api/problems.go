@@ -16,8 +16,9 @@ type problemList struct {
 	Problems []view.Problem `json:"problems"`
 }
 
-// problemsView lists the cluster's problems from this node's status alone. On a Raft follower it omits the summary and
-// the warning that the leader did not answer, because the leader was never queried.
+// problemsView returns the response that lists the cluster's problems. It uses only this node's status, and never
+// queries the Raft leader. On a follower, it therefore omits the summary, and omits the warning that the leader did not
+// answer.
 func problemsView(st view.Status) any {
 	c := view.NewCluster(st)
 	out := problemList{At: st.At, Complete: st.Raft.Leads, Leader: st.State.Nodes[st.Raft.Leader].API}

@@ -113,8 +113,8 @@ func (s *Server) guardRead(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// serveCheck returns the handler of a health check, which answers 200 or 503 with the public fields of the node's
-// status. The handler ignores credentials.
+// serveCheck returns the handler of a health check, which answers 200 or 503. The body contains only the public fields
+// of the node's status, even if the client has authenticated.
 func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		st := s.cfg.Source.Status(r.Context())

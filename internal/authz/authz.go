@@ -16,8 +16,8 @@ import (
 func CommandRules() []rpc.Rule { return slices.Clone(commandRules) }
 
 // CheckCall checks whether the caller may make the named RPC with the given body, and returns the permission rule that
-// allows it. If the RPC carries a Raft command, the command must be allowed too, and the command's rule is returned.
-// Every error is a *transport.Error.
+// allows it. If the RPC carries a Raft command, CheckCall also checks the permission for that command, and returns the
+// command's rule. Every error is a *transport.Error.
 func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, error) {
 	m := rpc.Lookup(call)
 	if m == nil {

@@ -127,19 +127,25 @@ func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {
 	})
 }
 
-// changesOnlyAllowedParameters reports whether the command changes only PostgreSQL parameters that an operator may set.
-// It compares the command with this node's state. The comparison cannot become stale, because the state machine refuses
-// the command if the parameters have changed since the revision c.Base. A c.Base newer than this node's revision would
-// defeat that check, so it is rejected.
+// changesOnlyAllowedParameters reports whether the command changes only PostgreSQL parameters that the operator role
+// may set.
+//
+// It compares the command with this node's copy of the cluster state, which may be stale. That is safe, because the
+// state machine refuses the command if the parameters have changed since c.Base, the revision on which the command is
+// based. That protection does not cover a c.Base that this node has not seen yet, so the result is false for such a
+// command.
 func changesOnlyAllowedParameters(r rpc.Request, c fsm.ParametersPut) bool {
 	params := r.State.Cluster.Parameters
 	return c.Base <= params.Revision && len(privilegedChanges(params.Scopes[c.Scope], c.Parameters)) == 0 &&
 		(c.Undoes == 0 || hasOnlyAllowedChangesSince(params, c.Undoes-1))
 }
 
-// hasOnlyAllowedChangesSince reports whether the current parameters differ from the given revision only in values that
-// an operator may set. It verifies the revisions that an operator's rollback claims to undo. A later rollback skips
-// undone revisions, so a false claim could make an admin restore old privileged values unknowingly.
+// hasOnlyAllowedChangesSince reports whether the current PostgreSQL parameters differ from the given revision only in
+// values that the operator role may set.
+//
+// It is used to verify a rollback by an operator, which marks the later revisions as undone. Later rollbacks skip the
+// revisions that are marked as undone. An operator who could mark an admin's revision could therefore trick the admin
+// into restoring old values of privileged parameters.
 func hasOnlyAllowedChangesSince(params fsm.ClusterParameters, revision uint64) bool {
 	earlier, isKnown := params.ScopesAt(revision)
 	for scope, current := range params.Scopes {

@@ -58,7 +58,8 @@ var viewerParameters = strings.Fields(`
 // a library.
 var operatorPlugins = []string{"pgoutput", "test_decoding", "wal2json"}
 
-// MayOperatorSet reports whether the operator role may set a PostgreSQL parameter. The name must be in lower case.
+// MayOperatorSet reports whether the operator role may set a PostgreSQL parameter. The caller must pass the name in
+// lower case.
 func MayOperatorSet(name string) bool { return slices.Contains(operatorParameters, name) }
 
 // IsParameterVisible reports whether the viewer role may see the value of a PostgreSQL parameter. The name is
@@ -90,8 +91,8 @@ func normalizeHBA(lines []string) []string {
 	return lines
 }
 
-// DiffersOnlyInAllowedParameters reports whether the argument next differs from the current PostgreSQL parameters of
-// the node r.To only in parameters that the operator role may set.
+// DiffersOnlyInAllowedParameters reports whether the operator role may replace the PostgreSQL parameters of the node
+// r.To with the set next. That is so if the role may set every parameter that would change.
 func DiffersOnlyInAllowedParameters(r rpc.Request, next fsm.Parameters) bool {
 	current := r.State.ParametersOf(r.To, r.State.RevisionOf(r.To))
 	trialChanges := privilegedChanges(fsm.Parameters{Values: current.OnTrial}, fsm.Parameters{Values: next.OnTrial})

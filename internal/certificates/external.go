@@ -20,9 +20,9 @@ const maxPEMSize = 4 << 20
 type externalFiles struct{ cert, key, cas []byte }
 
 // loadExternal reads and validates the certificate files that the operator supplies, and returns the data to install.
-// If a file is invalid, the result keeps the corresponding installed data, and validationErr says why. The files are
-// validated together with the cluster's CA bundle, so that a server never presents a certificate that its own node
-// would not trust.
+// For a file that is invalid, it returns the currently installed data instead, and validationErr says what is wrong.
+// The server certificate is also validated against the CAs that this node trusts, including the cluster's CA, so that
+// PostgreSQL never presents a certificate that its own node would reject.
 func (k *Keeper) loadExternal(
 	installed pghost.TLSFiles, clusterCAs []byte, now time.Time,
 ) (use externalFiles, validationErr error) {

@@ -277,8 +277,9 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	return k.cfg.Postgres.InstallTLS(f)
 }
 
-// revocationLists returns one certificate revocation list for each trusted CA, which revokes the certificates of
-// removed nodes. It returns the argument installed if those lists are still correct, and signs new lists otherwise.
+// revocationLists returns one certificate revocation list for each trusted CA. The lists revoke the certificates of
+// removed nodes. If the currently installed lists are still correct, they are returned unchanged. Otherwise new lists
+// are signed.
 func (k *Keeper) revocationLists(installed []byte, now time.Time) ([]byte, error) {
 	cas, err := k.cfg.Dir.CAs()
 	if err != nil {

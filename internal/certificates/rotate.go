@@ -23,19 +23,20 @@ func (k *Keeper) TrustNextCA(ctx context.Context, certPEM, keyPEM []byte) error 
 }
 
 // ActivateNextCA is the second step of a CA rotation. The CA with the given fingerprint becomes the signing CA, and
-// reissues this node's certificates. All nodes must already trust that CA.
+// reissues this node's certificates. The caller must first make sure that all nodes trust that CA.
 func (k *Keeper) ActivateNextCA(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.AdvanceCA(fingerprint) })
 }
 
 // AbandonNextCA cancels a CA rotation after its first step: the node stops trusting the next CA, which has the given
-// fingerprint. It returns an error if that CA already signs on this node.
+// fingerprint. It returns an error if that CA has already become this node's signing CA.
 func (k *Keeper) AbandonNextCA(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.ForgetCA(fingerprint) })
 }
 
-// DropOldCA is the last step of a CA rotation. The node stops trusting the replaced CA, and trusts only the signing CA,
-// which must have the given fingerprint. All nodes must already present certificates from the signing CA.
+// DropOldCA is the last step of a CA rotation. The node stops trusting the replaced CA, and trusts only the signing CA.
+// DropOldCA returns an error unless the signing CA has the given fingerprint. The caller must first make sure that all
+// nodes present certificates from the signing CA.
 func (k *Keeper) DropOldCA(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.DropOldCA(fingerprint) })
 }

@@ -78,8 +78,8 @@ func (a API) hasCredential() bool {
 	return a.ClientCAFile != "" || a.TokenFile != "" || a.Username != ""
 }
 
-// HTTPS reports whether the API's port accepts HTTPS, which it does if TLS is required or a credential is configured.
-// Otherwise HTTPS stays off, so that unauthenticated clients cannot read the node's certificate.
+// HTTPS reports whether the API's port accepts HTTPS. It does so if TLS is required or if the API is configured to
+// authenticate clients. Otherwise HTTPS stays off, so that unauthenticated clients cannot read the node's certificate.
 func (a API) HTTPS() bool { return a.TLS == "on" || a.hasCredential() }
 
 // PostgreSQL configures the PostgreSQL server that this node manages.

@@ -330,8 +330,9 @@ func isCleanAbsolutePath(path string) bool {
 	return filepath.IsAbs(path) && filepath.Clean(path) == path && path != "/" && !strings.ContainsAny(path, "\n\x00")
 }
 
-// checkNesting rejects paths that lie inside data_dir, raft_dir or the directory of the secrets. A clone replaces
-// data_dir as a whole, and removing one directory must never remove unrelated files.
+// checkNesting rejects configured paths that lie inside data_dir, raft_dir or the directory of the secrets. Matriarch
+// may replace or remove each of these directories as a whole, as a clone does with data_dir. Unrelated files inside
+// them would be lost.
 func (ps *validationErrors) checkNesting(c Config) {
 	data, secrets := c.PostgreSQL.DataDir, c.SecretsDir()
 	for _, other := range []setting{

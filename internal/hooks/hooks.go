@@ -49,8 +49,8 @@ func New(ctx context.Context, cfg config.Hooks, scope string, run executor, log 
 }
 
 // PrePromote runs the hooks that precede a promotion: fence_command if the former primary needs fencing, and then
-// pre_promote. An error means that this node must not be promoted. A failure of fence_command is only logged if
-// fence_failure is "ignore".
+// pre_promote. If it returns an error, the caller must not promote this node. If the setting fence_failure is "ignore",
+// a failure of fence_command is logged and causes no error.
 func (h *Runner) PrePromote(ctx context.Context, t agent.Topology, e fsm.Epoch) error {
 	env := baseEnv(t, e)
 	if old := formerPrimaryEnv(t); old != nil && len(h.cfg.FenceCommand) > 0 {

@@ -59,8 +59,8 @@ func (d Dir) SaveMaterial(m Material) error {
 	}))
 }
 
-// SaveKeyPair replaces the node's certificate and private key. It first saves both in one temporary file, from which
-// Dir.TLS completes the replacement if a power cut interrupts it.
+// SaveKeyPair replaces the node's certificate and private key. It first saves both together in one temporary file. If a
+// crash interrupts the replacement, Dir.TLS completes it from that file at the next start.
 func (d Dir) SaveKeyPair(cert, key []byte) error {
 	if err := writeFile(d.pendingFile(), append(bytes.Clone(cert), key...)); err != nil {
 		return fmt.Errorf("could not save certificate: %w", err)

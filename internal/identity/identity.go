@@ -25,7 +25,8 @@ type Identity struct {
 	Name        string     `json:"name"`
 }
 
-// Peer is another node with its last known address, which serves only for the first contact after a start.
+// Peer is another node and its last known address. A starting node uses that address only for its first contact with
+// the cluster.
 type Peer struct {
 	ID   fsm.NodeID `json:"id"`
 	Name string     `json:"name"`
@@ -75,8 +76,8 @@ func (d Dir) Load() (Identity, error) {
 	return id, nil
 }
 
-// Save writes the node's identity. The keys and secrets must be saved first, because the identity file marks the state
-// directory as complete.
+// Save writes the node's identity file. The caller must save the keys and secrets first, because the existence of the
+// identity file marks the state directory as complete.
 func (d Dir) Save(id Identity) error {
 	err := account.WithOwnRights(func() error { return account.MkdirAllTraversable(string(d)) })
 	if err != nil {
@@ -101,9 +102,10 @@ func (d Dir) SavePeers(peers []Peer) error {
 
 func (d Dir) supersededFile() string { return d.path("superseded.json") }
 
-// Superseded returns the saved record that the cluster was recovered without this node, or the zero value if there is
-// none. The record names the cluster's newer incarnation, the counter that each disaster recovery raises. It has no
-// effect once the node has joined that incarnation with 'matriarch join'.
+// Superseded returns the saved record that a disaster recovery has rebuilt the cluster without this node. It returns
+// the zero value if there is no such record. The record contains the recovered cluster's incarnation number, a counter
+// that each disaster recovery increments. The record has no effect once the node has joined the recovered cluster with
+// 'matriarch join'.
 func (d Dir) Superseded() (fsm.Superseded, error) {
 	var by fsm.Superseded
 	if err := readJSON(d.supersededFile(), &by); ignoreMissing(err) != nil {
@@ -113,7 +115,7 @@ func (d Dir) Superseded() (fsm.Superseded, error) {
 	return by, nil
 }
 
-// SaveSuperseded durably records that the cluster was recovered without this node, and so has a newer incarnation.
+// SaveSuperseded durably records that a disaster recovery has rebuilt the cluster without this node.
 func (d Dir) SaveSuperseded(by fsm.Superseded) error { return writeJSON(d.supersededFile(), by) }
 
 // BootstrapFile returns the path of the file in which 'matriarch bootstrap' leaves the command that creates the

@@ -36,9 +36,9 @@ func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 const HBASetting = "postgresql.hba"
 
 // DigestSettings returns a short HMAC of each configured PostgreSQL parameter and of the pg_hba.conf lines, so that
-// nodes can compare their settings without revealing the values. The result keyID identifies the secret. All database
-// nodes must use the same secret. Without a secret, a viewer or an arbiter could test guesses of a password against a
-// digest.
+// nodes can compare their settings without revealing the values. The argument secret is the HMAC key, and the result
+// keyID identifies that key. Digests are comparable only if all database nodes pass the same secret. A plain hash would
+// not do, because a read-only user or an arbiter could test guesses of a password against it.
 func DigestSettings(p config.PostgreSQL, secret string) (digests map[string]string, keyID string) {
 	digest := func(text string) string {
 		mac := hmac.New(sha256.New, []byte(secret))

@@ -25,9 +25,10 @@ func CheckDirectories(cfg config.Config) error {
 	return errors.Join(errs...)
 }
 
-// LoadConfig reads the configuration file, and must be used by every caller that acts on the configuration. When
-// running as root, it refuses a file that another account can change, because the file names the programs that root
-// runs and the paths that root works on. The error for a missing file wraps fs.ErrNotExist.
+// LoadConfig reads the configuration file after checking its permissions. Code that acts on the configuration must use
+// LoadConfig rather than config.Load. When running as root, LoadConfig refuses a file that another account can change,
+// because the file names the programs that root runs and the paths that root works on. The error for a missing file
+// wraps fs.ErrNotExist.
 func LoadConfig(file string) (config.Config, error) {
 	refusal := checkConfigFile(file, account.CheckOnlyRootCanChange)
 	if refusal == nil {

@@ -37,10 +37,12 @@ func fingerprintOf(path string) (string, error) {
 	return pki.Fingerprint(b)
 }
 
-// StageCA saves the next CA of a rotation, so that the node trusts it in addition to the signing CA. Repeating the call
-// does nothing, even if that CA signs by now. Only the first certificate in cert is stored. StageCA refuses a CA with
-// the same key as the signing CA, because crash recovery would conclude from the key that the rotation had already
-// advanced.
+// StageCA saves the next CA of a CA rotation, so that the node trusts it in addition to the current signing CA. Only
+// the first certificate in cert is stored. Repeating the call does nothing, even if the next CA has become the signing
+// CA in the meantime.
+//
+// StageCA refuses a CA with the same key as the signing CA. After a crash, the node compares these keys to find out
+// whether the next CA has already become the signing CA.
 func (d Dir) StageCA(cert, key []byte) error {
 	ca, err := pki.LoadCA(cert, key)
 	if err != nil {
@@ -84,8 +86,8 @@ func (d Dir) StageCA(cert, key []byte) error {
 	return wrap("could not save the new CA", writeFile(d.NextCAFile(), ca.CertPEM()))
 }
 
-// AdvanceCA makes the staged CA, which must have the given fingerprint, the signing CA. The previous signing CA stays
-// trusted. Repeating the call does nothing.
+// AdvanceCA makes the next CA of a rotation the signing CA. It returns an error unless that CA has the given
+// fingerprint. The previous signing CA stays trusted. Repeating the call does nothing.
 func (d Dir) AdvanceCA(fingerprint string) error {
 	if err := d.finishAdvance(); err != nil {
 		return err
@@ -111,8 +113,8 @@ func (d Dir) AdvanceCA(fingerprint string) error {
 	return d.finishAdvance()
 }
 
-// finishAdvance completes a change of the signing CA, also after a crash. Replacing the CA's key file is the commit
-// point; before that, finishAdvance does nothing.
+// finishAdvance completes a change of the signing CA, including a change that a crash interrupted. A change counts as
+// committed once the CA's key file contains the next CA's key. If the file does not, finishAdvance does nothing.
 func (d Dir) finishAdvance() error {
 	if _, err := loadCA(d.NextCAFile(), d.CAKeyFile()); err != nil {
 		return nil //nolint:nilerr // no staged CA, or the present one still has its key: there is nothing to finish
@@ -141,8 +143,8 @@ func (d Dir) DropOldCA(fingerprint string) error {
 	return wrap("could not remove the old CA", d.removeOldCA())
 }
 
-// ForgetCA deletes the staged CA of a rotation if it has the given fingerprint. It returns an error if that CA already
-// signs.
+// ForgetCA cancels a CA rotation on this node by deleting the next CA, if that CA has the given fingerprint. It returns
+// an error if the CA has already become the signing CA.
 func (d Dir) ForgetCA(fingerprint string) error {
 	if err := d.finishAdvance(); err != nil {
 		return err
@@ -163,12 +165,12 @@ func (d Dir) ForgetCA(fingerprint string) error {
 	return wrap("could not remove the new CA", d.removeNextCA())
 }
 
-// removeNextCA deletes the files of the next CA of a rotation. It removes the certificate first, because a certificate
-// that a crash left without its key would be trusted and could never sign.
+// removeNextCA deletes the files of the next CA of a rotation. It removes the certificate before the key. In the
+// opposite order, a crash could leave the node trusting a CA with which it cannot sign.
 func (d Dir) removeNextCA() error { return remove(d.NextCAFile(), d.NextCAKeyFile()) }
 
-// removeOldCA deletes the files of the CA that a rotation has replaced. It removes the certificate last, because the
-// certificate shows that an interrupted rotation must be resumed.
+// removeOldCA deletes the files of the CA that a rotation has replaced. It removes the certificate last, because after
+// a crash the existence of that file shows that the rotation is unfinished.
 func (d Dir) removeOldCA() error { return remove(d.OldCAKeyFile(), d.OldCAFile()) }
 
 // Rotation holds the additional CAs of a CA rotation in progress: the next CA and the replaced CA. Each has a

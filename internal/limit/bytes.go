@@ -64,8 +64,8 @@ func (o *OutputWriter) Err() error {
 	return fmt.Errorf("program was stopped because it wrote more than %d MB to %s", o.MaxMB, o.Name)
 }
 
-// CommandOutput is like cmd.Output, but kills a program that writes more than maxMB megabytes, and discards standard
-// error.
+// CommandOutput runs cmd and returns its standard output. It kills a program that writes more than maxMB megabytes, and
+// then returns an error. Standard error is discarded.
 func CommandOutput(cmd *exec.Cmd, maxMB int64) ([]byte, error) {
 	var out bytes.Buffer
 	stdout := &OutputWriter{To: &out, Name: "standard output", MaxMB: maxMB, Stop: func() { _ = cmd.Process.Kill() }}

@@ -64,8 +64,9 @@ func (s *Conns) Add(key string, conn io.Closer, perKey, total int) {
 }
 
 // TryAdd adds a connection if possible, and reports whether it did. The argument total limits the size of the set. If
-// the set is full, TryAdd closes the oldest connection of the key with the most connections, but only if that key has
-// at least two more connections than the given key.
+// the set is full, TryAdd makes room by closing the oldest connection of the key with the most connections. It does so
+// only if that key has at least two more connections than the given key, so that two keys cannot keep displacing each
+// other.
 func (s *Conns) TryAdd(key string, conn io.Closer, total int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

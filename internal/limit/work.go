@@ -66,9 +66,9 @@ type batch[V any] struct {
 	value V
 }
 
-// Do returns the result of a query for the key that began after Do was called. Other callers may share the result, so
-// the query's context is not cancelled with ctx, and the query must have its own timeout. Do fails only if ctx ends
-// while it waits for another caller's query.
+// Do returns the result of a query for the key. The query is guaranteed to have started after the call of Do. Other
+// callers may share the result, so cancelling ctx does not cancel the query, and the query function must apply its own
+// timeout. Do returns an error only if ctx ends while Do is waiting for another caller's query.
 func (c *Coalescer[V]) Do(ctx context.Context, key string, query func(context.Context) V) (value V, err error) {
 	c.mu.Lock()
 	if c.next == nil {

@@ -31,8 +31,9 @@ func clock() lease.Stamp {
 // leader.Recruiter.
 type peers struct{ rpc.Sender }
 
-// RequestPledge asks a member to promise that it will not become primary for a limited time. It returns an error if the
-// member refuses or does not answer.
+// RequestPledge asks a member to promise that it will not become primary for a limited time. In failsafe mode, these
+// promises let the primary keep accepting writes without a Raft majority. It returns an error if the member refuses or
+// does not answer.
 func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	_, err := peer.Pledge.Send(ctx, p, to, r)
 	if e, ok := errors.AsType[*transport.Error](err); ok {
@@ -41,8 +42,9 @@ func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRe
 	return err
 }
 
-// answerPledge handles a primary's request that this node promise not to become primary (failsafe mode). The caller
-// must be the primary that the request names.
+// answerPledge handles a primary's request that this node promise not to become primary for a limited time. In failsafe
+// mode, such promises let the primary keep accepting writes without a Raft majority. The request is refused unless it
+// comes from the primary that it names.
 func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (_ rpc.None, err error) {
 	if string(r.Holder) != from.NodeID {
 		err = rpc.Refusef("node %s cannot request failsafe support on behalf of node %s", from.NodeID, r.Holder)
@@ -52,8 +54,8 @@ func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.P
 	return rpc.None{}, err
 }
 
-// Recruit asks a member to detach from the old primary and to report its WAL position, for the election of the primary
-// of epoch e.
+// Recruit asks a member to take part in the election of the primary for epoch e. The member stops replicating from the
+// old primary, and reports its WAL position.
 func (p peers) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (decide.Recruit, error) {
 	return peer.Recruit.Send(ctx, p, to, e)
 }

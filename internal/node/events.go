@@ -14,8 +14,8 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// onStateChange notifies the node's components after every applied Raft entry. It must not block. Entries are already
-// applied while the components are being created, so a component may be nil.
+// onStateChange notifies the node's components after every applied Raft entry. It must not block. Raft already applies
+// entries while the node is starting, so onStateChange skips the components that do not exist yet.
 func (n *node) onStateChange(prev, next *fsm.State) {
 	n.member.Supersede(next.Cluster.Superseded)
 	if n.agent != nil {

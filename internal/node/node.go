@@ -252,7 +252,7 @@ func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
 	return errors.Join(err, n.openPeerPort())
 }
 
-// openPeerPort opens the peer port and the control plane.
+// openPeerPort opens the port for connections between nodes, and starts this node's Raft instance.
 func (n *node) openPeerPort() (err error) {
 	e := n.Env
 	guard := &access.Guard{Env: e}
@@ -375,7 +375,8 @@ func (n *node) run(ctx context.Context) error {
 	return ignoreError(g.Wait(), context.Canceled)
 }
 
-// watchSentinelTakeover returns an error as soon as another agent has connected to the sentinel.
+// watchSentinelTakeover waits until another agent process takes over this node's sentinel, and then returns an error so
+// that this agent exits.
 func (n *node) watchSentinelTakeover(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -433,7 +434,7 @@ func ignoreError(err, expected error) error {
 	return err
 }
 
-// closeServers makes the goroutines that serve the ports return.
+// closeServers closes the servers on the node's ports, so that their goroutines return.
 func (n *node) closeServers() {
 	for _, server := range []io.Closer{n.http, n.join, n.users, n.rpc, n.Env.Mux} {
 		_ = server.Close()

@@ -28,12 +28,13 @@ var commonWords = []string{
 	"postgres", "postgresql", "matriarch", "primary", "standby", "replica", "coordinator", "worker", "localhost",
 }
 
-// Fragments returns the substrings of a confidential value that should be removed from logs; pass them to New. The
-// value is a parameter's value or an argument of a command.
+// Fragments splits a confidential value into the substrings that should be removed from logs. Pass the result to New.
+// The value is a parameter's value or an argument of a command.
 //
-// Searching for the whole value is not enough. A log may show the value with its placeholders expanded and its quotes
-// escaped, and a program may print a single argument. A lower-case word or a number inside a command is returned only
-// if it is the value of an option or an environment variable.
+// Searching a log for the whole value is not enough. The log may show the value with its placeholders expanded and its
+// quotes escaped, and a program may print just one of its arguments. Lower-case words and numbers are too common to be
+// removed everywhere. Inside a command, they are returned only if they are the value of an option or of an environment
+// variable.
 func Fragments(value string) []string {
 	fragments := []string{value}
 	for _, segment := range placeholder.Split(value, -1) {

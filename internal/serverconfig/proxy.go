@@ -19,9 +19,9 @@ const resolveTimeout = 2 * time.Second
 // maxInterfaceAddresses limits the number of a proxy's source addresses, because they are stored in the Raft state.
 const maxInterfaceAddresses = 256
 
-// DescribeProxy returns the kinds of groups to which a node's proxy forwards, and the source addresses of its
-// connections to PostgreSQL. The sources are the node's advertised addresses. If a host name does not resolve, every
-// address counts as a source.
+// DescribeProxy describes a node's proxy for the cluster state. The result says whether the proxy forwards to the
+// coordinator or to workers, and from which addresses it connects to PostgreSQL. These source addresses are the node's
+// advertised addresses. If a host name does not resolve, the result says that the proxy may connect from any address.
 func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	cfg = cfg.Complete()
 	standby, groups := cfg.Proxy.Standby.Listen != "", cfg.Proxy.Standby.Groups
@@ -78,9 +78,10 @@ func addInterfaceAddresses(
 	return resolved, err
 }
 
-// FindOwnExposure returns a condition if a pg_hba.conf line in the node's configuration file admits the clients of the
-// node's own proxy without a credential. It does not check the cluster's lines or other nodes' proxies, which only a
-// running node knows.
+// FindOwnExposure returns a condition (a problem to report) if clients of the node's own proxy could log in to
+// PostgreSQL without authenticating. That happens if a pg_hba.conf line trusts the proxy's address, because PostgreSQL
+// sees all these clients at that address. Only the lines in the node's configuration file are checked. The cluster-wide
+// lines and other nodes' proxies are known only to a running node.
 func FindOwnExposure(ctx context.Context, cfg config.Config) fsm.Condition {
 	self := fsm.Node{Name: cfg.Node.Name, Proxy: DescribeProxy(ctx, cfg)}
 	if !self.Proxy.RoutesTo(fsm.GroupID(cfg.Node.Group)) {
@@ -89,8 +90,8 @@ func FindOwnExposure(ctx context.Context, cfg config.Config) fsm.Condition {
 	return pgconf.FindExposure(pgconf.ParseRules(cfg.PostgreSQL.HBA), self.ID, []fsm.Node{self})
 }
 
-// FindClusterExposure returns a condition if the cluster's lines of pg_hba.conf for a node admit the clients of a
-// proxy without a credential.
+// FindClusterExposure returns a condition (a problem to report) if clients of any node's proxy could log in to
+// PostgreSQL on node n without authenticating. It checks the pg_hba.conf lines that the cluster state sets for n.
 func FindClusterExposure(s *fsm.State, n fsm.Node) fsm.Condition {
 	rules := pgconf.ParseRules(s.ParametersOf(n.ID, s.RevisionOf(n.ID)).HBA)
 	if !slices.ContainsFunc(rules, pgconf.Rule.TrustsAddress) {

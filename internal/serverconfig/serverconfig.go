@@ -71,7 +71,8 @@ func hasManualSSL(parameters map[string]string) bool {
 	return false
 }
 
-// ClusterParameters converts the parameters that operators have set for a node into pgmanager's type.
+// ClusterParameters converts a node's PostgreSQL parameters from their type in the cluster state to the type that
+// package settings uses.
 func ClusterParameters(p fsm.Parameters) settings.ClusterParameters {
 	return settings.ClusterParameters{
 		Parameters: p.Values, HBA: p.HBA, Ident: p.Ident, OnTrial: p.OnTrial, Revision: p.Revision,

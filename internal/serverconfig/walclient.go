@@ -9,8 +9,9 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// WALSocket returns the path of the socket through which PostgreSQL archives and fetches WAL. PostgreSQL's account can
-// reach the directory, and the name is no longer than that of PostgreSQL's own socket.
+// WALSocket returns the path of the agent's Unix socket through which PostgreSQL archives and fetches WAL. The socket
+// is in a directory that PostgreSQL's account can access. Its name is no longer than that of PostgreSQL's own socket,
+// so that it also fits the length limit for socket paths.
 func WALSocket(cfg host.Config) string {
 	return filepath.Join(cfg.SocketDir, fmt.Sprintf(".s.WAL.%d", cfg.Port))
 }

@@ -38,8 +38,9 @@ func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
 	return rpc.Arbiter
 }
 
-// AuthorizeConnection returns an error for a user with an unknown key, and keeps removed nodes out of Raft and gossip.
-// A removed node may still connect for RPCs, because an RPC is how it learns of its removal.
+// AuthorizeConnection decides whether to accept an incoming connection of kind k. It refuses a user whose key is
+// unknown, and it refuses Raft and gossip connections from nodes that were removed from the cluster. A removed node may
+// still connect for RPCs, because an RPC is how it learns of its removal.
 func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	switch {
 	case k == transport.KindUser && g.Env.Config.Node.Arbiter:

@@ -21,8 +21,8 @@ var (
 // callsPerViewer is how many RPCs of one user with the role viewer a node handles at once. Further RPCs wait.
 const callsPerViewer = 2
 
-// isViewerOrUnknown reports whether a user key is unknown or belongs to a viewer, according to this node's copy of the
-// state.
+// isViewerOrUnknown reports whether a user's key is unknown or belongs to a user with the read-only role viewer. It
+// consults this node's copy of the cluster state.
 func (g *Guard) isViewerOrUnknown(key string) bool {
 	u, _ := g.Env.State().UserOf(key)
 	return !u.Role.Covers(fsm.Operator)
@@ -56,9 +56,9 @@ func (g *Guard) NewUserServer() *transport.RPCServer {
 	return server
 }
 
-// citusReader returns the node that queries the Citus status on behalf of viewers. That is the Raft leader, or this
-// node if the leader is unknown or an arbiter. If viewers could choose the node, they could make every node connect to
-// the same primary.
+// citusReader returns the node that queries the Citus status on behalf of viewers (users with read-only access). That
+// node is the Raft leader, or this node if the leader is unknown or an arbiter. Viewers cannot choose the node, because
+// they could then make every node open connections to the same primary and overload it.
 func (g *Guard) citusReader() fsm.NodeID {
 	if leader, ok := g.Env.State().Nodes[g.Env.Consensus.Status().Leader]; ok && !leader.IsArbiter() {
 		return leader.ID

@@ -19,7 +19,8 @@ import (
 // node knows whether the user still has access. The client's own timeout is 5 seconds.
 const stateReadTimeout = 3 * time.Second
 
-// findUser returns the user who has the key, or an error if there is none or the access has expired.
+// findUser returns the user to whom the key belongs. It returns an error if there is no such user, or if the user's
+// access has expired.
 func findUser(s *fsm.State, key string) (fsm.User, error) {
 	u, known := s.UserOf(key)
 	switch {
@@ -82,11 +83,12 @@ func (g *Guard) relay(
 	return authz.RedactAnswer(rpc.CallerWithRole(u.Role), call, answer)
 }
 
-// authorizeUser returns the user who has the key, and the permission rule that allows the call.
+// authorizeUser returns the user to whom the key belongs, and the permission rule that allows the call.
 //
-// A call that viewers may make is checked against this node's copy of the state. Any other call needs the latest
-// committed state, because a partitioned node may not know that the user was removed or demoted. Reading that state
-// costs a Raft entry, so a viewer's forbidden call is refused without the read.
+// A call that is open to the read-only role viewer is checked against this node's copy of the cluster state. Any other
+// call is checked against the latest committed state, because a partitioned node may not know that the user was removed
+// or given a lower role. Reading the latest state appends an entry to the Raft log. To keep viewers from causing such
+// entries, their forbidden calls are refused before that read.
 func (g *Guard) authorizeUser(
 	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
 ) (u fsm.User, rule rpc.Rule, err error) {

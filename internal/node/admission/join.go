@@ -23,8 +23,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Admitter handles the requests of hosts that join the cluster and of users who log in. Both present a token. On an
-// arbiter only Env is set.
+// Admitter handles the requests of hosts that join the cluster and of users who log in. Both kinds of client
+// authenticate with a token. An arbiter admits no client, so its Admitter needs only the field Env.
 type Admitter struct {
 	Env         *env.Env
 	Credentials *credentials.Manager
@@ -46,8 +46,9 @@ func (adm *Admitter) NewServer() *transport.JoinServer {
 	return server
 }
 
-// TokenHashes returns the hashes of all join and login tokens. A connecting client must prove that it knows one of
-// these tokens. Expired and used-up tokens are included, so that a client with such a token gets a precise error.
+// TokenHashes returns the hashes of all join and login tokens. The server for join and login requests accepts only a
+// client that proves that it knows one of these tokens. Expired and used-up tokens are included, so that a client with
+// such a token can connect and gets a precise error.
 func TokenHashes(e *env.Env) []string {
 	if !e.IsRaftOpen.Load() {
 		return nil
@@ -64,7 +65,8 @@ func TokenHashes(e *env.Env) []string {
 	return out
 }
 
-// admit checks a host's request to join, records the new node, and returns its credentials.
+// admit checks a host's request to join, and records the new node in the cluster state. The response contains the
+// node's signed certificate and, for a database node, the cluster's secrets.
 func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
 	isAdmitted := adm.admitted.contains(r)
 	if err := checkJoin(adm.Env.State(), adm.Env.Consensus.Status(), r, time.Now(), isAdmitted); err != nil {
@@ -121,11 +123,12 @@ func (a *admittedRequests) contains(r transport.JoinRequest) bool {
 	return ok && was == sha256.Sum256(r.CSR)
 }
 
-// checkJoin returns an error if the token, this node's Raft role or the joining host rules out the join. isRepeated is
-// true if the same request was accepted before.
+// checkJoin returns an error if a host cannot join, because its token is invalid, this node is not the Raft leader, or
+// the host does not fit the cluster. isRepeated is true if the same request was accepted before.
 //
-// The token's secret is checked first, even if another node is the leader. The caller may be an unauthenticated client
-// that overheard another client's proof of the token.
+// The token's secret is checked first, even if another node is the leader, so that no other error reveals anything to
+// an unauthenticated client. Such a client can get this far by replaying the proof of the token that another client
+// sent when it connected.
 func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
 	t, known := s.Tokens[r.TokenID]
 	switch {
@@ -178,8 +181,9 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	return checkDataDir(s, r)
 }
 
-// checkDataDir returns an error if the joining host has a data directory that does not belong to its group. A known
-// node may repeat its join with the data directory that it has created itself.
+// checkDataDir returns an error if the joining host already has a data directory, and that directory does not belong to
+// the group that the host joins. A node that has joined before is not refused for the data directory that it has
+// created since.
 func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	g := fsm.GroupID(r.Group)
@@ -267,8 +271,8 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	return out, nil
 }
 
-// redirectToLeader is an arbiter's answer to every join request: an error with the Raft leader's address. A client
-// never sends its token's secret to an arbiter.
+// redirectToLeader is an arbiter's answer to every join request: an error with the Raft leader's address. The arbiter
+// cannot check the request itself, because clients never send a token's secret to an arbiter.
 func (adm *Admitter) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
 	return transport.JoinResponse{}, notLeaderError(adm.Env.State(), adm.Env.Consensus.Status())
 }

@@ -12,8 +12,9 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// login registers a user's key in exchange for a login token. It checks the token's secret first, because the caller
-// may be an unauthenticated client that overheard another client's proof of the token.
+// login registers a user's key in exchange for a login token. It checks the token's secret before anything else. An
+// established connection does not authenticate the client, which may have replayed the proof of the token that another
+// client sent when it connected.
 func (adm *Admitter) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
 	for _, u := range adm.Env.State().Users {
 		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {

@@ -17,7 +17,7 @@ import (
 )
 
 // describeOrigin returns the backups from which this cluster was created. A joining host needs them in order to restore
-// its group's data. The request must carry a valid join token.
+// its group's data. A request without a valid join token is refused.
 func (adm *Admitter) describeOrigin(r transport.JoinRequest) (any, error) {
 	s := adm.Env.State()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
@@ -27,8 +27,9 @@ func (adm *Admitter) describeOrigin(r transport.JoinRequest) (any, error) {
 	return s.Cluster.Origin, nil
 }
 
-// checkBringsGroupData checks a host that joins a group whose existing data has yet to be adopted or restored. It
-// returns an error if the host would be the group's first node but does not bring that data.
+// checkBringsGroupData checks a host that joins a Citus group whose data exists only outside the cluster, on a server
+// to be adopted or in a backup to be restored. The group's first node has to supply that data. The function returns an
+// error if the host would be the first node and does not have the data.
 func checkBringsGroupData(s *fsm.State, r transport.JoinRequest) error {
 	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
@@ -85,9 +86,9 @@ func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r tra
 	return nil
 }
 
-// isServedElsewhere reports whether a server other than the joining host answers at the worker's address in
-// pg_dist_node. The joining host would then have only a copy of that server, and adopting the copy would lose newer
-// writes.
+// isServedElsewhere reports whether a server other than the joining host accepts connections at workerAddr, the
+// worker's address in pg_dist_node. In that case the real worker is still running, and the joining host has only a copy
+// of its data. Adopting the copy would lose the worker's newer writes.
 func isServedElsewhere(ctx context.Context, workerAddr, joiningAddr plan.Addr) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

@@ -23,8 +23,9 @@ const (
 	archiveCheckTimeout  = 10 * time.Minute
 )
 
-// WatchArchive checks the WAL archive for gaps and for timelines of other servers, while this node is the primary. It
-// checks periodically, after a promotion and after each backup, until ctx ends.
+// WatchArchive checks the WAL archive while this node is the primary, until ctx ends. It looks for missing WAL
+// segments, and for timelines that servers outside the cluster have archived. The check runs periodically, after a
+// promotion and after each backup.
 func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	var checked, listed time.Time
 	var epoch fsm.Epoch
@@ -58,9 +59,10 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	})
 }
 
-// readArchiveState returns the latest committed state and this node's group. The group's archived WAL position is
-// updated from the local archiver. Call it before listing a repository, so that the listing must contain all WAL up to
-// that position.
+// readArchiveState returns the latest committed cluster state and this node's group. In the returned group, the
+// position up to which WAL is archived comes from the local archiver. Call readArchiveState before listing a backup
+// repository. WAL up to that position was then archived before the listing, so any segment missing from the listing is
+// a real gap.
 func (jobs *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group, error) {
 	s, err := jobs.Env.Consensus.Read(ctx)
 	if err != nil {
@@ -73,11 +75,12 @@ func (jobs *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group
 	return s, g, nil
 }
 
-// checkArchive looks for timelines that other servers have written to the WAL archive, and records new results in the
-// replicated state. It also lists the repositories if mustList is set or there is any sign of a fault.
+// checkArchive looks for timelines that servers outside the cluster have written to the WAL archive, and records new
+// results in the cluster state. It also lists the contents of the backup repositories if mustList is set, if archiving
+// is failing, or if a repository is unusable.
 //
-// The argument damaged maps a repository's ID to what a verification found damaged there. Repositories without an entry
-// keep their earlier result.
+// The argument damaged maps a repository's ID to the names of the damaged parts that a verification found there. A
+// repository without an entry keeps its earlier verification result.
 func (jobs *Runner) checkArchive(ctx context.Context, mustList bool, damaged map[int][]string) error {
 	jobs.tools.checking.Lock()
 	defer jobs.tools.checking.Unlock()
@@ -155,8 +158,9 @@ func (c *toolCache) findForeignTimelines(ctx context.Context, s *fsm.State, g fs
 	})
 }
 
-// fetchHistory fetches a timeline history file from the archive into a scratch file. It returns matches as false if the
-// local file of that name differs. The caller must hold c.checking, which guards the scratch file.
+// fetchHistory fetches a timeline history file from the WAL archive, and reports whether it equals the file of the same
+// name in pg_wal. The result is also true if pg_wal has no such file. The caller must hold c.checking, because all
+// calls share one temporary file.
 func (c *toolCache) fetchHistory(ctx context.Context, from archive.Store, name string) (matches bool, err error) {
 	const scratch = "matriarch-probe.tmp" // PostgreSQL must never find a foreign history file under its real name.
 	path, _ := c.pg.WAL.FilePath(scratch)
@@ -175,8 +179,9 @@ func (c *toolCache) fetchHistory(ctx context.Context, from archive.Store, name s
 	return matches, cmp.Or(removed, err)
 }
 
-// inspect lists the backups and the WAL in the group's repositories. The caller must hold c.checking. A repository that
-// fails or hangs is reported in the inventory. An error means a fault of this node.
+// inspect lists the backups and the WAL in the group's backup repositories. The caller must hold c.checking. If a
+// repository fails or hangs, the returned inventory says so and the error is nil. The error is only for failures on
+// this node, such as a cancelled ctx.
 func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, newLabels []string) (fsm.Inventory, error) {
 	t, err := c.Tool(s)
 	if err != nil || t == nil {
@@ -196,8 +201,8 @@ func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, newL
 	return inspector.Inspect(limited, g, newLabels), context.Cause(ctx)
 }
 
-// verifyBackups makes the backup tool verify each repository. It records the results in the replicated state, and
-// returns all problems as sentences.
+// verifyBackups makes the backup tool verify each repository. It records the results in the cluster state, and returns
+// a message for each problem that it found.
 func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err error) {
 	s, t, err := jobs.openTool(fsm.Backups{})
 	if err != nil {

@@ -69,8 +69,8 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	}
 }
 
-// createBackups creates a backup in each repository. It creates none unless all repositories are readable, because no
-// WAL is archived while a repository is missing.
+// createBackups creates a backup in each repository. It creates no backup unless all repositories are readable. WAL
+// archiving stops while any repository is unavailable, and a backup is unusable without its WAL.
 func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	s := j.runner.Env.State()
 	if j.tool, err = j.runner.tools.requireTool(s); err != nil {
@@ -192,8 +192,8 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 	return errors.Join(append(failures, err)...)
 }
 
-// mayExpire reports whether old backups may be deleted from a repository now. It reads the latest committed state,
-// because a restore or a restore test may have begun while the repository was listed.
+// mayExpire reports whether old backups may be deleted from a repository now. It reads the latest committed cluster
+// state, because a restore or a restore test that needs those backups may have begun during this backup job.
 func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
 	s, err := j.runner.Env.Consensus.Read(ctx)
 	if err != nil {
@@ -202,8 +202,8 @@ func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
 	return !decide.IsExpirySuspended(s.Groups[j.runner.Env.Group()], repo), nil
 }
 
-// inspect lists the repositories. It returns the latest state, and the group as it will be once the listing is
-// recorded.
+// inspect lists the contents of the backup repositories. It returns the latest cluster state, and a copy of this node's
+// group that includes the new listing. It does not record the listing in the cluster state.
 func (j *backupJob) inspect(ctx context.Context) (*fsm.State, fsm.Group, error) {
 	s, g, err := j.runner.readArchiveState(ctx)
 	if err != nil {
@@ -237,8 +237,11 @@ func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repositor
 }
 
 // mayCreateStanza reports whether the first backup of this node's group may create the group's stanza (its directory)
-// in the repository. That is allowed if this host can read another group's stanza, which rules out a missing mount.
-// While no group has a backup, only the first attempt after the backup tool was configured may create the stanza.
+// in the backup repository. The risk is that the stanza is missing only because the repository is not mounted.
+//
+// If another group has backups, creation is allowed if this host can read that group's stanza, which proves that the
+// repository is mounted. If no group has backups, creation is allowed only in the first backup attempt after the backup
+// tool was configured.
 func (jobs *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 	own := s.Groups[jobs.Env.Group()].Backups
 	if own.HasInventory() {

@@ -8,9 +8,10 @@ import (
 	"matriarch/pgmanager/rebuild"
 )
 
-// trackRestoreProgress changes p so that the restore reports its progress: first the bytes unpacked from the backup,
-// then the bytes of WAL fetched. The position of the recovery target is not known in advance, so the WAL total is
-// measured up to archiveEnd. Call stop when the restore has ended.
+// trackRestoreProgress adds progress reporting to the restore specification p. The restore then reports the bytes
+// unpacked from the backup, and afterwards the bytes of WAL fetched. The LSN of the recovery target is not known in
+// advance, so the total amount of WAL is estimated from archiveEnd, the end of the archived WAL. Call the returned
+// function when the restore has ended.
 func (jobs *Runner) trackRestoreProgress(
 	p *rebuild.RestoreSpec, source fsm.Backup, archiveEnd fsm.LSN, stepPrefix string,
 ) (stop func()) {

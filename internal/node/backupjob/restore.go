@@ -84,8 +84,9 @@ func (jobs *Runner) assignedRestore() *fsm.Restore {
 	return r
 }
 
-// isRestoreCurrent reports whether a restore is still assigned to this node and can still succeed. A change of primary
-// ends the restore, because the former primary may have to be cloned.
+// isRestoreCurrent reports whether the point-in-time restore r is still assigned to this node and can still succeed. It
+// returns false if the group's primary has changed since r began, because this node may then have to be cloned from the
+// new primary.
 func (jobs *Runner) isRestoreCurrent(r *fsm.Restore) bool {
 	now, s := jobs.assignedRestore(), jobs.Env.State()
 	return now != nil && now.ID == r.ID && s.Groups[jobs.Env.Group()].Epoch == r.Epoch &&
@@ -160,7 +161,7 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Re
 	return leader.WriteRestorePoint(ctx, l, pool, point)
 }
 
-// waitUntilArchived waits until the archive has all WAL that the primary has written so far.
+// waitUntilArchived waits until the WAL archive contains all WAL that the primary has written so far.
 func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 	const step = "waiting for the current WAL to be archived"
 	jobs.reportStep(step)
@@ -181,9 +182,10 @@ func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 	return nil
 }
 
-// archiveBackupEnd archives a commit whose timestamp is later than the end time of the backup that has just finished.
-// Without such a commit, recovery could not reach the earliest target time of that backup. A failure is only logged,
-// because the next archived segment has the same effect.
+// archiveBackupEnd commits a transaction just after a backup has finished, and waits until the commit is archived.
+// Recovery to a target time succeeds only if the archive contains a commit later than that time. Without this commit, a
+// restore to the backup's end time could fail. A failure is only logged, because the next archived WAL segment has the
+// same effect.
 func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
 	const timeout = 30 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -197,7 +199,8 @@ func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
 
 func (jobs *Runner) reportStep(line string) { jobs.progress.Store(&progress.Stats{Activity: line}) }
 
-// newProgressMeter returns a function that reports the progress of one step in bytes. Its calls must not overlap.
+// newProgressMeter returns a function that reports how many bytes one step of a backup or restore has processed. The
+// returned function is not safe for concurrent use.
 func (jobs *Runner) newProgressMeter(what string) func(done, total int64) {
 	var m progress.Meter
 	return func(done, total int64) {
@@ -206,8 +209,9 @@ func (jobs *Runner) newProgressMeter(what string) func(done, total int64) {
 	}
 }
 
-// restoreFromBackup builds a new data directory from the newest backup that ended before the given time, following the
-// group's own timelines. A restore test ignores the time, because the replicated state names the backup to test.
+// restoreFromBackup builds a new data directory from a backup, and recovers it along the group's own timeline history.
+// A point-in-time restore uses the newest backup that ended before the given time. A restore test ignores the time, and
+// uses the backup that the cluster state names for the test.
 func (jobs *Runner) restoreFromBackup(
 	ctx context.Context, p rebuild.RestoreSpec, before time.Time, stepPrefix string,
 ) error {
@@ -271,7 +275,8 @@ func (jobs *Runner) OpenBackup(ctx context.Context, b fsm.Backup) (p rebuild.Res
 	return p, err
 }
 
-// setSource makes p restore the backup b, and follow the newest timeline of g.
+// setSource fills in the restore specification p so that it restores the backup b, and then recovers to the newest
+// timeline of the group g.
 func setSource(ctx context.Context, p *rebuild.RestoreSpec, t backup.Tool, b fsm.Backup, g fsm.Group) (err error) {
 	last, _ := g.LastGrant()
 	p.Timeline, p.Size = last.Timeline, b.Size

@@ -20,7 +20,8 @@ func (jobs *Runner) assignedRestoreTest() *fsm.RestoreTest {
 	return t
 }
 
-// runRestoreTest runs a restore test, and records the result. The caller deletes the restored directory.
+// runRestoreTest checks that a backup can be restored, and records the result in the cluster state. The caller must
+// delete the restored data directory afterwards.
 func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 	isCurrent := func() bool { now := jobs.assignedRestoreTest(); return now != nil && now.ID == t.ID }
 	var stopped atomic.Bool

@@ -62,9 +62,9 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 	admin.CreateRestorePoint.Handle(r, jobs.createRestorePoint)
 }
 
-// auditCheck records in the history that a caller is testing backup settings of its own choice. The test runs the
-// program that those settings name, which must be on record even if the settings are then refused. The state machine
-// merges the records from all nodes into one entry.
+// auditCheck adds an audit record to the cluster's history when a user tests proposed backup settings. The test runs a
+// program that the user has named in those settings, so it is recorded even if the settings are never applied. Every
+// node that runs the test submits a record, and the state machine merges them into one history entry.
 func auditCheck(
 	ctx context.Context, submit func(context.Context, fsm.Command) (fsm.Result, error), c admin.RepositoryCheck,
 ) error {
@@ -77,8 +77,8 @@ func auditCheck(
 	return nil
 }
 
-// openTool returns the backup tool for the given settings, and a copy of the state that has these settings. Zero
-// settings stand for the cluster's current settings.
+// openTool returns the backup tool for the given settings, and a copy of the cluster state in which these settings are
+// applied. If settings is the zero value, the cluster's current settings are used.
 func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error) {
 	state := *jobs.Env.State()
 	if settings != (fsm.Backups{}) {
@@ -95,9 +95,9 @@ func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, err
 	return &state, tool, err
 }
 
-// prepareRepositories sets up each backup repository for this node's group, unless it is set up already. If the cluster
-// already uses the given settings, the repositories are recorded in the replicated state at once, so that their first
-// backup begins.
+// prepareRepositories initializes each backup repository for this node's group, unless it is initialized already. If
+// the given settings are the cluster's current backup settings, it also records the repositories in the cluster state
+// immediately, which triggers their first backup.
 func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backups) error {
 	s, t, err := jobs.openTool(settings)
 	if err != nil {

@@ -67,8 +67,9 @@ func (c *toolCache) describeServer(name string) backup.Server {
 	return backup.Server{Name: name, DataDir: h.DataDir, SocketDir: h.SocketDir, Port: h.Port, User: h.Superuser}
 }
 
-// Store returns the WAL archive, which is accessed through the cluster's backup tool or else through the operator's own
-// archive_command. It returns nil if there is neither. The boolean is true if WAL can also be fetched from the archive.
+// Store returns the WAL archive. The archive is accessed through the cluster's backup tool or, if there is no such
+// tool, through the operator's own archive_command. Store returns nil if neither is configured. The boolean result is
+// true if WAL can also be fetched from the archive.
 func (c *toolCache) Store(s *fsm.State) (archive.Store, bool, error) {
 	if s.Cluster.Settings.Backups.Tool != "" {
 		t, err := c.Tool(s)

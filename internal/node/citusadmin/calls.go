@@ -122,7 +122,8 @@ func explainLeaderChange(err error) error {
 	return err
 }
 
-// selectDatabases returns the desired Citus metadata for the named database, or for all databases if the name is empty.
+// selectDatabases returns the Citus metadata that the named database should have according to the cluster state. If the
+// name is empty, it returns that metadata for every database.
 func selectDatabases(s *fsm.State, database string) ([]plan.Wanted, error) {
 	ws, err := plan.WantAll(s)
 	if err != nil || database == "" {
@@ -136,8 +137,8 @@ func selectDatabases(s *fsm.State, database string) ([]plan.Wanted, error) {
 	return ws[i : i+1], nil
 }
 
-// inEachDatabase calls do for each database, and collects the answers. A failure in one database does not stop the
-// others.
+// inEachDatabase calls the function do for each database in ws, and collects the answers. A failure in one database
+// does not prevent the calls for the other databases.
 func inEachDatabase(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) error) []admin.CitusAnswer {
 	var out []admin.CitusAnswer
 	for _, w := range ws {
@@ -185,7 +186,7 @@ func (adm *Admin) checkRemoval(ctx context.Context, ws []plan.Wanted, g fsm.Grou
 	return err
 }
 
-// dryRun runs the checks of a group's removal or drain, and changes nothing.
+// dryRun checks whether the requested removal or drain of a Citus worker group would be allowed. It changes nothing.
 func (adm *Admin) dryRun(ctx context.Context, ws []plan.Wanted, r admin.CitusRequest) error {
 	if _, ok := adm.Env.State().Groups[r.Group]; !ok {
 		return fmt.Errorf("there is no group %d", r.Group)

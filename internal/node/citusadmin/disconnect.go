@@ -58,7 +58,7 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 			}
 			wake, retry = nil, time.After(disconnectInterval)
 			if age >= disconnectInterval { // A node that catches up passes quickly through old failovers.
-				addrs = append(addrs, linkAddresses(ctx, d.Postgres, s.Cluster.Settings.CitusPoolPort)...)
+				addrs = append(addrs, resolveCitusAddresses(ctx, d.Postgres, s.Cluster.Settings.CitusPoolPort)...)
 			}
 		}
 		if since = next; len(addrs) > 0 {
@@ -73,7 +73,8 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 	}
 }
 
-// disconnect closes the connections to the addresses, and returns the delay before the next attempt.
+// disconnect closes the local server's connections to the given addresses of former primaries. It returns how long the
+// caller should wait before calling it again.
 func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
 	closed, err := dc.pg.Host.Postmaster.Disconnect(addrs)
 	if err != nil {
@@ -87,9 +88,9 @@ func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
 	return disconnectInterval
 }
 
-// linkAddresses returns the addresses at which Citus reaches a server or its connection pool. It returns none if the
-// name does not resolve.
-func linkAddresses(ctx context.Context, server string, pool int) (out []netip.AddrPort) {
+// resolveCitusAddresses returns the IP addresses and ports at which Citus reaches a server, directly or through its connection
+// pooler on the port pool. It returns no address if the server's host name does not resolve.
+func resolveCitusAddresses(ctx context.Context, server string, pool int) (out []netip.AddrPort) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	host, text, _ := net.SplitHostPort(server)

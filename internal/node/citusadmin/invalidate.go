@@ -13,9 +13,10 @@ import (
 	"matriarch/pgmanager"
 )
 
-// AddressInvalidator wraps an agent.Promoter. After a recovery of the cluster, it invalidates the old addresses in
-// pg_dist_node before a group's first primary accepts clients. The Raft leader could do that only after clients have
-// connected.
+// AddressInvalidator is an agent.Promoter that also invalidates outdated addresses in pg_dist_node. After a disaster
+// recovery of the cluster, those addresses may belong to servers that are no longer part of it. The invalidation
+// happens before a group's first primary accepts clients. The Raft leader, which normally maintains pg_dist_node, could
+// act only after clients have connected.
 type AddressInvalidator struct {
 	agent.Promoter
 	Self  fsm.NodeID
@@ -25,8 +26,9 @@ type AddressInvalidator struct {
 	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
 }
 
-// AwaitPromotion waits for the end of the promotion, and then invalidates the addresses in pg_dist_node if the cluster
-// was just recovered. This happens so early because the Raft leader would otherwise copy the old rows to the workers.
+// AwaitPromotion waits until the promotion has finished. If the cluster has just been through a disaster recovery, it
+// then invalidates the outdated addresses in pg_dist_node. It does so immediately, because the Raft leader would
+// otherwise copy the outdated rows to the workers.
 func (p *AddressInvalidator) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	if tl, parent, fork, err = p.Promoter.AwaitPromotion(ctx); err == nil {
 		err = p.invalidateAddresses(ctx)
@@ -34,8 +36,9 @@ func (p *AddressInvalidator) AwaitPromotion(ctx context.Context) (tl, parent fsm
 	return tl, parent, fork, err
 }
 
-// MakeFirstCommit invalidates the addresses in pg_dist_node if the cluster was just recovered, and then makes the
-// epoch's first commit. This covers an adopted primary, which accepts clients without a promotion.
+// MakeFirstCommit commits the first transaction of the new primary in epoch e. If the cluster has just been through a
+// disaster recovery, it first invalidates the outdated addresses in pg_dist_node. Invalidating them at promotion is not
+// enough, because a server that was adopted as a primary is never promoted.
 func (p *AddressInvalidator) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	if err := p.invalidateAddresses(ctx); err != nil {
 		return err

@@ -9,9 +9,9 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// CheckPoolPort returns an error if the command sets citus_pool_port to a port at which Citus cannot connect. Every
-// distributed query would otherwise fail at once. The connection poolers of all nodes are tested, because any node may
-// become a primary.
+// CheckPoolPort returns an error if the command sets citus_pool_port to a port at which Citus cannot connect to a
+// connection pooler. With such a setting, every distributed query would fail. The poolers of all nodes are tested,
+// because any node may become a primary.
 func (adm *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 	put, ok := c.(fsm.SettingsPut)
 	if !ok || adm.Citus == nil {

@@ -13,9 +13,9 @@ import (
 // readTimeout limits one query of the Citus status or the rebalance progress in one database.
 const readTimeout = 15 * time.Second
 
-// readShared calls read for each database, to get the Citus status or the rebalance progress. Concurrent callers with
-// the same kind share one call per database, because even viewers may make these requests, and each call opens
-// superuser connections.
+// readShared calls the function read for each database, to get the Citus status or the progress of a rebalance.
+// Concurrent requests of the same kind share one call per database. This limits the load, because each call opens
+// superuser connections and even read-only users can make these requests.
 func (adm *Admin) readShared(
 	ctx context.Context, ws []plan.Wanted, kind string, read func(context.Context, plan.Wanted) admin.CitusAnswer,
 ) ([]admin.CitusAnswer, error) {

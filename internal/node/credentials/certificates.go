@@ -47,7 +47,8 @@ func NewForArbiter(e *env.Env) *Manager {
 	return m
 }
 
-// New returns the Manager of a database node, and registers its handlers. Call Keeper.Ensure before PostgreSQL starts.
+// New returns the Manager of a database node, and registers its RPC handlers. Before PostgreSQL starts, the caller must
+// call Ensure on the Manager's Keeper, which installs PostgreSQL's certificates.
 func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	m := &Manager{Env: e, pg: pg, onPasswordChange: onPasswordChange}
 	c, server := e.Config.Certificates, pg.Host
@@ -74,8 +75,8 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 // uses the same threshold.
 const expiryWarningPeriod = 14 * 24 * time.Hour
 
-// CheckExpiry returns a condition that lists the node's certificates which expire within 14 days, or the zero Condition
-// if there are none.
+// CheckExpiry returns a condition (a problem to report) if any of the node's certificates expire within 14 days. The
+// condition lists those certificates. Otherwise CheckExpiry returns the zero Condition.
 func (m *Manager) CheckExpiry() fsm.Condition {
 	var soon []string
 	for _, use := range certificates.Uses(true) {

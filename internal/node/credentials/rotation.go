@@ -70,8 +70,8 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 // later rotation fail.
 var validPassword = regexp.MustCompile(`^[!-~]{1,256}$`)
 
-// stagePasswords stores the new passwords next to the current ones, which is the first step of a password rotation.
-// From then on, this node tries both when it logs in.
+// stagePasswords is the first step of a password rotation. It stores the new passwords next to the current ones. From
+// then on, this node tries both the current and the new password when it connects to PostgreSQL.
 func (m *Manager) stagePasswords(secrets map[string]string) error {
 	super, repl := secrets[identity.Superuser], secrets[identity.Replication]
 	if !validPassword.MatchString(super) || !validPassword.MatchString(repl) || len(secrets) != 2 {
@@ -85,8 +85,8 @@ func (m *Manager) stagePasswords(secrets map[string]string) error {
 	return nil
 }
 
-// setPasswords assigns the staged passwords to the roles on this primary, which is the second step of a password
-// rotation. The standbys replay the change.
+// setPasswords is the second step of a password rotation. On this primary, it gives the PostgreSQL roles the new
+// passwords that the first step has stored. The standbys replay the change.
 func (m *Manager) setPasswords(ctx context.Context) error {
 	super, repl, err := m.stagedPasswords()
 	if err != nil {
@@ -95,8 +95,9 @@ func (m *Manager) setPasswords(ctx context.Context) error {
 	return m.pg.Roles.SetPasswords(ctx, super, repl)
 }
 
-// commitPasswords makes the staged passwords the current ones. It is the last step of a password rotation, after every
-// primary has set them. It is idempotent.
+// commitPasswords is the last step of a password rotation, which runs after every primary has changed its roles'
+// passwords. It replaces this node's current passwords with the new ones that the first step has stored. It is
+// idempotent.
 func (m *Manager) commitPasswords() error {
 	super, repl, err := m.stagedPasswords()
 	if err != nil {
@@ -110,7 +111,8 @@ func (m *Manager) commitPasswords() error {
 	return nil
 }
 
-// stagedPasswords returns the staged passwords, or the current ones if they were committed already.
+// stagedPasswords returns the new superuser and replication passwords of a password rotation in progress. If the
+// rotation has already finished on this node, it returns the current passwords.
 func (m *Manager) stagedPasswords() (super, repl string, err error) {
 	for name, into := range map[string]*string{identity.Superuser: &super, identity.Replication: &repl} {
 		if *into, err = m.Env.Dir.StagedSecret(name); err == nil && *into == "" {

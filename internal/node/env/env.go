@@ -53,7 +53,8 @@ func (e *Env) Group() fsm.GroupID { return fsm.GroupID(e.Config.Node.Group) }
 // GroupState returns this node's group from the local copy of the replicated state.
 func (e *Env) GroupState() fsm.Group { return e.State().Groups[e.Group()] }
 
-// IsPrimary reports whether, according to s, this node is its group's primary and accepts clients.
+// IsPrimary reports whether, according to the cluster state s, this node is its group's primary and accepts client
+// connections.
 func (e *Env) IsPrimary(s *fsm.State) bool {
 	g := s.Groups[e.Group()]
 	return g.IsOpen() && g.Lease.Holder == e.Self.NodeID

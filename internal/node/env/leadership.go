@@ -10,8 +10,9 @@ import (
 // Leadership is one term of this node as the Raft leader, with the methods that internal/leader needs.
 type Leadership struct{ consensus.Leadership }
 
-// Term returns the fencing token with which the leader marks its work in the databases. It equals the Raft term until
-// the control plane is first recovered. A recovery restarts Raft's terms, but the token keeps increasing.
+// Term returns the fencing token of this Raft leader, a number that is higher than that of every earlier leader. The
+// leader marks its work in the databases with the token. The token equals the Raft term until the cluster's first
+// disaster recovery. A recovery restarts the Raft terms, but the token keeps increasing.
 func (l Leadership) Term() uint64 {
 	return fencingTerm(l.State().Cluster.Incarnation, l.Leadership.Term)
 }

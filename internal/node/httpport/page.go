@@ -26,9 +26,9 @@ func (p *Port) mountPage(s admin.Node) {
 	p.api.Mount(p.page)
 }
 
-// loginOnlyTLSConfig returns the TLS configuration for an HTTP port that needs HTTPS only for logins to the web UI.
-// Handshakes succeed only for 12 hours after 'matriarch ui', so unauthenticated clients see no certificate at other
-// times.
+// loginOnlyTLSConfig returns the TLS configuration for an HTTP port that needs HTTPS only for logins to the web UI. TLS
+// handshakes succeed only during the 12 hours after a user has run 'matriarch ui'. At all other times they fail, so
+// that unauthenticated clients cannot read the node's certificate.
 func (p *Port) loginOnlyTLSConfig() *tls.Config {
 	getConfig := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !p.page.MayHaveLogins() {

@@ -67,7 +67,8 @@ func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, nodeCert pgconf.KeyPai
 // HandleCalls registers the handler of the RPC that issues login links for the web UI.
 func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Env.Router, p.issueLoginLink) }
 
-// Start serves the port in goroutines of g until Close is called and ctx has ended.
+// Start serves the port in goroutines that it adds to g. To make all of them return, the caller must both call Close
+// and cancel ctx.
 func (p *Port) Start(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return p.api.Serve(p.listener) })
 	if p.page != nil {
@@ -84,7 +85,7 @@ func (p *Port) Close() error {
 	return err
 }
 
-// apiAccess returns the access rules that the configuration sets for the port.
+// apiAccess returns which clients may use the HTTP port, according to the configuration file.
 func apiAccess(cfg config.Config) (api.Access, error) {
 	a := cfg.API
 	allow, err := api.ParseAllow(a.Allow)
@@ -98,8 +99,9 @@ func apiAccess(cfg config.Config) (api.Access, error) {
 	}, nil
 }
 
-// apiNames returns the host names that a request may address: the configured names, and the host's short and full name.
-// The full name is looked up only in /etc/hosts, because DNS may be unavailable when a node starts.
+// apiNames returns the host names that are accepted in a request's Host header: the configured names, and this host's
+// short and fully qualified name. The fully qualified name is looked up only in /etc/hosts, because DNS may be
+// unavailable when a node starts.
 func apiNames(cfg config.Config) []string {
 	names := append(credentials.ServerNames(cfg), cfg.API.Names...)
 	if host, _, err := net.SplitHostPort(cfg.API.Advertise); err == nil {
@@ -158,9 +160,10 @@ func readSecret(path string) (string, error) {
 	return s, nil
 }
 
-// isRevoked reports whether a client certificate must not grant access to the API. That applies to the certificates of
-// removed nodes, and to PostgreSQL's certificates, because PostgreSQL's account is not an operator. Without this check,
-// both would be accepted if api.client_ca_file is the cluster's own CA.
+// isRevoked reports whether the REST API refuses a client certificate although its signature is valid. It refuses the
+// certificates of removed nodes. It also refuses the certificates issued to PostgreSQL, whose operating system account
+// must not gain an operator's rights. The check matters if api.client_ca_file is the cluster's own CA, which signs both
+// kinds.
 func (p *Port) isRevoked(c *x509.Certificate) bool {
 	if pki.IsPostgresCertificate(c) {
 		return true

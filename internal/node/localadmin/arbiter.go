@@ -31,8 +31,9 @@ func (n *Arbiter) Status(context.Context) view.Status {
 	return st
 }
 
-// Submit checks that an arbiter may propose the command, and then proposes it. The Raft leader normally makes that
-// check. It is repeated here because the arbiter itself may be the leader, and the HTTP API calls this method directly.
+// Submit proposes a Raft command, after checking that an arbiter is permitted to propose it. The Raft leader makes the
+// same check for commands that arrive over the network. That is not enough, because the arbiter itself may be the
+// leader, and its REST API then submits commands without any RPC.
 func (n *Arbiter) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	self := n.Env.Self.NodeID
 	r := rpc.Request{Caller: rpc.LocalArbiter, From: self, To: self, State: n.Env.State()}

@@ -12,9 +12,9 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// endMaintenance asks the group's members where their WAL ends, and proposes the end of the maintenance unless that
-// might discard commits. Every request to end a maintenance without AcceptLoss passes this check, whichever client sent
-// it.
+// endMaintenance takes a group out of maintenance mode. It first asks the group's members where their WAL ends, and
+// refuses if resuming with the chosen primary might discard commits. Every request to leave maintenance mode goes
+// through this check, whichever client sent it, unless the request has AcceptLoss set.
 func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSet) (fsm.Result, error) {
 	s, err := n.Env.Consensus.Read(ctx)
 	if err != nil {

@@ -24,15 +24,15 @@ func (m *Member) identify(_ context.Context, from transport.Peer, _ rpc.None) (p
 	return peer.Identity{Process: processID, CallerAddress: m.Env.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
 }
 
-// askIdentity asks the node at addr for its process ID. It bypasses the RPC router, which would answer locally if id is
-// this node's own ID.
+// askIdentity asks the node at addr which process it is. It always connects to addr. The node's RPC router cannot be
+// used, because it would answer a call for this node's own ID locally.
 func (m *Member) askIdentity(ctx context.Context, id fsm.NodeID, addr string) (peer.Identity, error) {
 	return peer.Identify.Send(ctx, rpc.Client{Client: m.Env.Client}, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 }
 
-// CheckNotDuplicate returns ErrDuplicate if another process with this node's identity answers at addr. The argument
-// addr is the address that the cluster has recorded for this node. If no process answers there, the node has only
-// moved.
+// CheckNotDuplicate returns ErrDuplicate if another process with this node's identity answers at addr, as happens when
+// a host is copied. The argument addr is the address that the cluster has recorded for this node. If no process answers
+// there, this node has merely changed its address, and the result is nil.
 func (m *Member) CheckNotDuplicate(ctx context.Context, addr string) error {
 	if addr == "" || addr == m.Env.Config.Listen { // The advertised address proves nothing: a copy has the same one.
 		return nil
@@ -47,9 +47,11 @@ func (m *Member) CheckNotDuplicate(ctx context.Context, addr string) error {
 }
 
 // WatchForDuplicate periodically checks whether another process with this node's identity runs at the address that the
-// cluster has recorded, and returns ErrDuplicate if so. The check at startup misses a process that was unreachable
-// then, or has moved since. The Raft leader replicates to only one of the two processes, so a process without leader
-// contact asks the other nodes for the recorded address.
+// cluster has recorded for this node. It returns ErrDuplicate if so. A single check at startup would miss a process
+// that was unreachable then, or that has moved since.
+//
+// The Raft leader replicates to only one of two such processes, so the other one has a stale cluster state. A process
+// without contact with the leader therefore asks the other nodes for the recorded address.
 func (m *Member) WatchForDuplicate(ctx context.Context) error {
 	for poll.Sleep(ctx, askInterval) {
 		addr := m.Env.State().Nodes[m.Env.Self.NodeID].Peer
@@ -63,7 +65,8 @@ func (m *Member) WatchForDuplicate(ctx context.Context) error {
 	return nil
 }
 
-// askOwnAddress returns the address of this node according to the first peer that answers, or an empty string.
+// askOwnAddress asks the other nodes which address the cluster has recorded for this node. It returns the first answer,
+// or "" if no node answers.
 func (m *Member) askOwnAddress(ctx context.Context) string {
 	for id, addr := range m.Env.KnownPeers() {
 		if id == m.Env.Self.NodeID {

@@ -8,12 +8,13 @@ import (
 	"matriarch/transport"
 )
 
-// Superseded describes the recovered cluster that has replaced this node's cluster. It returns nil if there is none.
+// Superseded returns nil unless a disaster recovery has rebuilt the cluster without this node. In that case the result
+// describes the recovered cluster.
 func (m *Member) Superseded() *fsm.Superseded { return m.superseded.Load() }
 
-// OnNewerIncarnation handles a TLS handshake with a peer that has a higher incarnation number, which means that the
-// cluster was recovered without this node. If the peer is a known database node, this node goes out of service. The
-// method does not block.
+// OnNewerIncarnation is called when a TLS handshake shows that a peer has a higher incarnation number than this node.
+// That number counts the cluster's disaster recoveries, so the cluster was recovered without this node. If the peer is
+// a known database node, this node goes out of service. The method does not block.
 func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
 	if !m.Env.IsRaftOpen.Load() {
 		return // Both sides keep dialing, so another handshake follows.
@@ -23,16 +24,17 @@ func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
 	}
 }
 
-// maySupersede reports whether to trust the node id when it claims that the cluster was recovered. Only current
-// database nodes are trusted. The claim stops every primary, so a valid certificate is not enough: removed nodes and
-// arbiters have one too.
+// maySupersede reports whether to believe the node with the given ID when it claims that a disaster recovery has
+// replaced this cluster. Only current database nodes are believed. The claim stops every primary, so a valid
+// certificate is not enough: removed nodes and arbiters have one too.
 func maySupersede(s *fsm.State, id fsm.NodeID) (fsm.Node, bool) {
 	member, ok := s.Nodes[id]
 	return member, ok && !member.IsArbiter()
 }
 
-// Supersede takes this node out of service, because a recovered cluster has replaced its cluster. It does nothing
-// unless the recovered cluster has a higher incarnation number than this node. It does not block.
+// Supersede takes this node out of service, because a disaster recovery has rebuilt the cluster without it. It does
+// nothing unless the recovered cluster has a higher incarnation number (count of disaster recoveries) than this node.
+// It does not block.
 func (m *Member) Supersede(by fsm.Superseded) {
 	if by.Incarnation <= m.Env.Self.Incarnation {
 		return
@@ -44,17 +46,17 @@ func (m *Member) Supersede(by fsm.Superseded) {
 	}
 }
 
-// LoadSuperseded reads from disk whether a recovered cluster has replaced this node's cluster. The agent must know that
-// before its first decision.
+// LoadSuperseded reads from disk whether a disaster recovery has rebuilt the cluster without this node. Call it before
+// the agent starts, so that the agent does not run PostgreSQL for the replaced cluster.
 func (m *Member) LoadSuperseded() error {
 	by, err := m.Env.Dir.Superseded()
 	m.Supersede(by)
 	return err
 }
 
-// RetireWhenSuperseded waits until a recovered cluster has replaced this node's cluster. It then records the
-// replacement on disk and in the old cluster's Raft log, which informs the nodes that cannot reach the recovered
-// cluster. The agent stops PostgreSQL by itself.
+// RetireWhenSuperseded waits until this node learns that a disaster recovery has rebuilt the cluster without it. It
+// then records that fact on disk. It also records the fact in the old cluster's Raft log, to inform the old nodes that
+// cannot reach the recovered cluster. It does not stop PostgreSQL; the agent does that.
 func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 	e := m.Env
 	select {

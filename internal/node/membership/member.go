@@ -46,8 +46,8 @@ func (m *Member) AnnounceLeaving() {
 	m.Refresh()
 }
 
-// Refresh requests that the peers' addresses be saved and this node's configuration be announced again. It does not
-// block.
+// Refresh wakes the background loop that saves the other nodes' addresses to disk and updates this node's entry in the
+// cluster state. It does not block.
 func (m *Member) Refresh() {
 	select {
 	case m.changed <- struct{}{}:
@@ -74,9 +74,9 @@ func (m *Member) MaintainRecords(ctx context.Context) error {
 	}
 }
 
-// AnnounceStart updates this node's entry in the replicated state from its configuration, as soon as the latest
-// committed state can be read. A stale state is not enough for the comparison, because the node's previous process may
-// have changed the entry while it stopped.
+// AnnounceStart updates this node's entry in the cluster state if the entry differs from the configuration file. It
+// waits until it can read the latest committed state. The local copy of the state is not enough, because it may be
+// missing a change that the node's previous process made to the entry while shutting down.
 func (m *Member) AnnounceStart(ctx context.Context) error {
 	for isDone := false; !isDone; {
 		s, err := m.Env.Consensus.Read(ctx)

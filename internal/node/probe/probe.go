@@ -54,9 +54,9 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 	})
 }
 
-// checkPrimary combines two tests of whether a primary is alive: tryPort connects to the primary, and receiverSilence
-// returns the age of the local walreceiver's last message. The tests run concurrently, so that a slow local server
-// cannot use up the time for the connection.
+// checkPrimary combines two tests of whether a primary is alive. The function tryPort connects to the primary. The
+// function receiverSilence asks the local standby for the age of its walreceiver's last message. The tests run
+// concurrently, so that a slow local standby cannot use up the timeout of the connection attempt.
 func checkPrimary(
 	ctx context.Context, tryPort func(context.Context) error,
 	receiverSilence func(context.Context) (time.Duration, bool),

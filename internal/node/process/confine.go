@@ -19,7 +19,7 @@ func Confine(cfg config.Config, file string, log *slog.Logger) error {
 	if err := os.MkdirAll(cfg.RaftDir, 0o700); err != nil { // Landlock rules need existing directories.
 		return fmt.Errorf("could not create raft_dir: %w", err)
 	}
-	hasLandlock, err := account.Confine(rootPlaces(cfg, file))
+	hasLandlock, err := account.Confine(rootAccessibleDirs(cfg, file))
 	switch {
 	case err != nil: // This happens with cgo, as under the race detector, and in restricted containers.
 		log.Warn("could not drop root's file access privileges", "error", err)
@@ -30,10 +30,10 @@ func Confine(cfg config.Config, file string, log *slog.Logger) error {
 	return nil
 }
 
-// rootPlaces returns the directories in which the agent keeps root's file access after it is confined. It omits a path
-// that another account can change. The agent does not work there as root, and a symbolic link could redirect the access
-// to any directory.
-func rootPlaces(cfg config.Config, configFile string) account.AllowedDirs {
+// rootAccessibleDirs returns the directories that the agent can still access as root after it has dropped its other privileges.
+// A configured path is omitted if an account other than root can change it, because that account could use a symbolic
+// link to redirect root's access to any directory. The agent does not need root's access to such paths.
+func rootAccessibleDirs(cfg config.Config, configFile string) account.AllowedDirs {
 	if abs, err := filepath.Abs(configFile); err == nil {
 		configFile = abs
 	}
@@ -64,7 +64,8 @@ func rootPlaces(cfg config.Config, configFile string) account.AllowedDirs {
 	return p
 }
 
-// resolveTrusted resolves the symbolic links of a path if root alone controls them, and otherwise returns the path.
+// resolveTrusted returns the path with its symbolic links resolved, if only root can change those links. Otherwise it
+// returns the path unchanged.
 func resolveTrusted(path string) string {
 	if real, sure, err := account.ResolveRootOwnedLinks(path); err == nil && sure {
 		return real

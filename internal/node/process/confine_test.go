@@ -29,7 +29,7 @@ func TestRootPlacesAreNarrow(t *testing.T) {
 	cfg.Certificates.KeyFile = filepath.Join(home, "server.key")
 	cfg = cfg.Complete()
 	etc := filepath.Join(dir, "etc")
-	p := rootPlaces(cfg, filepath.Join(etc, "matriarch.yml"))
+	p := rootAccessibleDirs(cfg, filepath.Join(etc, "matriarch.yml"))
 	rules := slices.Compact(slices.Concat(p.Own, p.Entries, p.Read))
 	if want := []string{cfg.StateDir, cfg.RaftDir, etc}; !slices.Equal(rules, want) {
 		t.Errorf("Landlock allows %v, want %v", rules, want)

@@ -10,7 +10,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// CheckReloadable returns an error if the file cannot replace the current configuration while PostgreSQL runs.
+// CheckReloadable returns an error if the configuration file is invalid, or if it changes a setting that cannot be
+// reloaded while PostgreSQL runs.
 func CheckReloadable(current config.Config, file string) error {
 	var next config.Config
 	err := account.WithOwnRights(func() (err error) {
@@ -24,9 +25,10 @@ func CheckReloadable(current config.Config, file string) error {
 		pgconf.ValidateHBALines("postgresql.hba", next.PostgreSQL.HBA), identity.CheckDirectories(next))
 }
 
-// PendingRestart returns an error for each configuration change that takes effect only after a restart of the whole
-// node. PostgreSQL and its sentinel were started with these settings, and both keep running during a reload. After such
-// a reload, the agent would use a stale data directory, or a port on which no server listens.
+// PendingRestart compares two configurations, and returns an error for each change that takes effect only after a
+// restart of the whole node. These are the settings with which PostgreSQL and its sentinel were started. Both keep
+// running during a reload, so an agent that applied such a change would look for PostgreSQL in the wrong data directory
+// or on the wrong port.
 func PendingRestart(current, next config.Config) (errs []error) {
 	compare := func(key string, was, is any) {
 		if was != is {

@@ -31,13 +31,15 @@ const (
 	maxReportSkew = 15 * time.Second
 )
 
-// targets computes from the replicated state which servers the proxy routes to. It implements proxy.Source.
+// targets computes from the cluster state which servers the proxy routes to. It implements proxy.Source.
 //
-// A node that has had no contact with a Raft leader for a lease TTL may have missed a change of primary. That is safe,
-// because a replaced primary has been fenced by then. The proxy therefore keeps existing sessions, and new sessions
-// wait until the node has a leader again. Standbys keep accepting readers, which were never promised current data. In
-// failsafe mode, the primary's own node and the members that have promised not to take over know that the primary is
-// up, and keep routing clients to it.
+// A node that has had no contact with a Raft leader for a lease TTL may have missed a change of primary. The proxy
+// still keeps its existing sessions, which is safe because a replaced primary has been fenced by then. New sessions to
+// the primary wait until the node has a leader again. New sessions to standbys are still accepted, because their
+// clients do not expect current data.
+//
+// In failsafe mode, a primary stays up without a Raft majority because the other members promise not to take over. The
+// primary's own node and those members know that the primary is up, so they keep routing clients to it.
 type targets struct {
 	state            func() *fsm.State
 	read             func(context.Context) (*fsm.State, error) // reads the newest state from the Raft leader
@@ -97,9 +99,9 @@ func (ts *targets) Changed() <-chan struct{} {
 	return ts.changed
 }
 
-// Stopping reports whether the primary t is being stopped or has lost its lease. During a switchover or restart it
-// reads the latest committed state first. The primary may stop before this node has applied the Raft entry that says
-// so, and its clients reconnect at once.
+// Stopping reports whether the primary t is being stopped or has lost its lease. During a switchover or restart, it
+// first waits for the latest committed cluster state. The reason is that the primary may stop, and its clients may
+// reconnect, before this node has applied the Raft entry that orders the stop.
 func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
 	if t.Epoch.IsZero() { // The target serves readers.
 		return false
@@ -153,7 +155,8 @@ func (ts *targets) publish(lists map[proxy.Kind][]proxy.Target) {
 	ts.changed = make(chan struct{})
 }
 
-// isStale reports whether the state may be out of date, and returns the delay before the next check.
+// isStale reports whether this node's copy of the cluster state may be out of date, because the node has not caught up
+// with the Raft leader or has had no contact with it for a lease TTL. It also returns the delay before the next check.
 func (ts *targets) isStale(s *fsm.State, st consensus.Status) (bool, time.Duration) {
 	ttl := s.Cluster.Settings.TTL
 	if ttl == 0 { // The state is empty until the Raft log has been read.
@@ -166,8 +169,8 @@ func (ts *targets) isStale(s *fsm.State, st consensus.Status) (bool, time.Durati
 	return false, ttl - st.LastContact
 }
 
-// computeTargets returns the targets of each kind of listener, and the time after which they change even if the state
-// does not.
+// computeTargets returns the servers to which each kind of proxy listener routes its clients. It also returns how long
+// the result stays valid if the cluster state does not change.
 func (ts *targets) computeTargets(
 	s *fsm.State, stale bool, now time.Time,
 ) (map[proxy.Kind][]proxy.Target, time.Duration) {
@@ -219,8 +222,8 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 }
 
 // isLagging reports whether a standby is more than maxLagBytes behind its primary. A limit of 0 disables the check. If
-// the standby's report is slightly older than the primary's, a difference proves no lag, and isLagging returns
-// wasLagging.
+// the standby's report is slightly older than the primary's, the standby may only appear to be behind. In that case
+// isLagging returns the previous result, wasLagging.
 func isLagging(primary, standby fsm.Report, maxLagBytes int, wasLagging bool) bool {
 	early := primary.At.Sub(standby.At)
 	switch {

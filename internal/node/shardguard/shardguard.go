@@ -21,7 +21,8 @@ const (
 	resolveTimeout     = 2 * time.Second
 )
 
-// Guard prevents the loss of a server on which Citus keeps the shards of another group.
+// Guard refuses operations that would discard a server's data while Citus has shards of a different group on that
+// server.
 type Guard struct {
 	Self     fsm.NodeID
 	State    func() *fsm.State
@@ -30,8 +31,8 @@ type Guard struct {
 	Postgres agent.LocalReader
 }
 
-// Rebuilder wraps an agent.Rebuilder. It refuses to rewind or replace a data directory that has the shards of another
-// group.
+// Rebuilder is an agent.Rebuilder that refuses to rewind or replace a data directory in which Citus stores shards of a
+// different group. Those shards would be lost.
 type Rebuilder struct {
 	agent.Rebuilder
 	Guard *Guard
@@ -63,9 +64,11 @@ func (n *Guard) CheckLocalData(ctx context.Context) error {
 	return n.checkMemberMayBeDiscarded(ctx, s, s.Nodes[n.Self])
 }
 
-// checkMemberMayBeDiscarded returns an error if the member has the shards of another group, or if no primary can be
-// queried for the shard placements. A failed query is tolerated in a group with strict synchronous replication that
-// does not accept clients yet, because its primary may be waiting for this very member.
+// checkMemberMayBeDiscarded returns an error if discarding the member's data could lose Citus shards of a different
+// group. It also returns an error if no primary can be queried for the shard placements.
+//
+// A failed query is tolerated if the group requires synchronous replication and does not accept clients yet. Its
+// primary may be waiting for this member to become a standby, so a refusal could block the group permanently.
 func (n *Guard) checkMemberMayBeDiscarded(ctx context.Context, s *fsm.State, member fsm.Node) error {
 	holders, err := n.queryShardHolders(ctx, s, member.Group)
 	if err != nil {
@@ -92,8 +95,8 @@ func (n *Guard) CheckCommand(ctx context.Context, cmd fsm.Command) error {
 	return nil
 }
 
-// nodesAtRisk lists the nodes whose data a command may discard. The end of a maintenance puts every member of the group
-// at risk, because all members but the new primary may be rewound.
+// nodesAtRisk lists the nodes whose data a command may discard. For a command that ends maintenance mode, it lists
+// every member of the group, because all members except the new primary may be rewound.
 func nodesAtRisk(s *fsm.State, cmd fsm.Command) []fsm.Node {
 	switch c := cmd.(type) {
 	case fsm.MaintenanceSet:
@@ -131,8 +134,8 @@ func (n *Guard) CheckGroupNumberFree(ctx context.Context, s *fsm.State, g fsm.Gr
 }
 
 // shardHoldersOrWarn returns the servers on which Citus has placed shards. If no primary answers, it logs a warning and
-// returns nil, so that a cluster whose servers are all stopped can leave maintenance. That is safe, because a rewind or
-// clone needs a running primary and checks again.
+// returns nil, so that a cluster whose servers are all stopped can leave maintenance mode. No shard is lost that way,
+// because the shard placements are checked again before any rewind or clone, when a primary is running.
 func (n *Guard) shardHoldersOrWarn(ctx context.Context, s *fsm.State, g fsm.GroupID) []citus.ShardHolder {
 	holders, err := n.queryShardHolders(ctx, s, g)
 	if err != nil {

@@ -32,9 +32,9 @@ const (
 	requestTimeout = 3 * time.Second
 )
 
-// Run prepares this node for its stop, and returns early if ctx ends. A primary requests a switchover. A standby leaves
-// the synchronous standbys, so that no commit waits for it. A step that fails is logged and skipped, because the stop
-// loses no data either way.
+// Run hands over this node's role before the node stops. On a primary, it requests a switchover. On a standby, it has
+// the node removed from the synchronous standbys, so that no commit waits for it. A step that fails is logged and
+// skipped, because the stop loses no data either way. Run returns early if ctx ends.
 func (h *Handover) Run(ctx context.Context) {
 	e := h.Env
 	if s := e.State(); e.IsPrimary(s) && len(s.Members(e.Group())) > 1 {
@@ -99,7 +99,8 @@ func (h *Handover) switchOver(ctx context.Context) error {
 	})
 }
 
-// newLeaderCheck returns a function that fails once there has been no Raft leader for requestTimeout.
+// newLeaderCheck returns a function to be called repeatedly while waiting. That function returns an error once the
+// cluster has had no Raft leader for longer than requestTimeout.
 func (h *Handover) newLeaderCheck() func() error {
 	seen := time.Now()
 	return func() error {

@@ -67,8 +67,9 @@ func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) 
 	return pause.CheckBlockers(ctx, pl.Citus, ws, g.ID, mode)
 }
 
-// Pause makes the cluster's clients wait by taking a lock on pg_dist_node. It returns nil without Citus, or if the
-// setting citus_pause is off.
+// Pause blocks the distributed queries of Citus clients for a switchover or restart, by taking a lock on pg_dist_node.
+// The result releases the lock. The result is nil if the cluster does not use Citus, or if the setting citus_pause is
+// off.
 func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (leader.Pause, error) {
 	mode := pause.Mode(s.Cluster.Settings.CitusPause)
 	if !pl.usesCitus(s) || mode == pause.ModeOff {
@@ -140,8 +141,8 @@ var errAbortedDuringMoves = errors.New("the operation was aborted while waiting 
 // movesInterval is how often awaitMoves checks for shard moves. Each check opens a session.
 const movesInterval = 500 * time.Millisecond
 
-// awaitMoves waits until no Citus shard move is running in any database. It returns an error if the time ShardMoveWait
-// passes first, or if the switchover or restart has ended.
+// awaitMoves waits until no Citus shard move is running in any database. It returns an error if that takes longer than
+// ShardMoveWait, or if the group's switchover or restart is no longer in progress.
 func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 	ctx, cancel := context.WithTimeout(ctx, g.Op.ShardMoveWait)
 	defer cancel()

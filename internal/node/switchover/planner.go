@@ -61,7 +61,8 @@ type refusal struct{ fsm.Reason }
 
 func (r refusal) Error() string { return wording.Describe(r.Reason) }
 
-// checkSlotsCopied refuses a candidate that does not have all logical slots yet.
+// checkSlotsCopied returns an error if a switchover candidate does not yet have a copy of each of the primary's logical
+// replication slots.
 func checkSlotsCopied(candidate fsm.Node) error {
 	if decide.MissesSlotCopies(candidate) {
 		return refusal{fsm.ReasonSlotsNotCopied.With(candidate.Name,
@@ -176,8 +177,8 @@ func (pl Planner) cancelOnSilence(
 	})
 }
 
-// WaitOpen waits until the group's primary accepts clients. It asks the primary's node, because the replicated state
-// shows that slightly too early.
+// WaitOpen waits until the group's primary accepts client connections. It asks the primary's node directly, because the
+// cluster state marks the primary as ready shortly before PostgreSQL really accepts connections.
 func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) error {
 	p, ok := s.Primary(g)
 	if !ok {
