@@ -46,9 +46,9 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 	})
 }
 
-// Maintain reverts changes by users that would take the running server out of Matriarch's control: overridden settings
-// and, on a primary, altered roles. If the server's Unix socket has been deleted, which only an operator can repair,
-// Maintain returns a condition that reports the problem.
+// Maintain reverts user changes that would take the running server out of Matriarch's control. It removes overrides of
+// the parameters that Matriarch manages. On a primary it also repairs Matriarch's roles. If the server's Unix socket
+// has been deleted, which only an operator can repair, Maintain returns a condition that reports the problem.
 func (s *Server) Maintain(ctx context.Context, isPrimary bool) (condition fsm.Condition, err error) {
 	changed := false
 	err = errors.Join(settings.RestoreInclude(s.host),
@@ -63,7 +63,8 @@ func (s *Server) Maintain(ctx context.Context, isPrimary bool) (condition fsm.Co
 	if isPrimary {
 		err = errors.Join(err, s.roles.Ensure(ctx), s.reserveWALSender(ctx))
 	}
-	// A standby that missed two promotions needs these segments, and the primary may need that standby to open.
+	// A standby that missed two promotions needs these segments, and the primary may be unable to accept writes until
+	// that standby streams.
 	if !s.host.HasStandbySignal() {
 		err = errors.Join(err, s.wal.RecreateShortTimelineSegments(ctx))
 	}

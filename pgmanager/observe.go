@@ -254,8 +254,8 @@ func (o Observation) WALProgress() pgwal.Progress {
 	}
 }
 
-// hasAllWAL reports whether the server has all WAL of its group. That is true of a primary, and of a streaming standby
-// that has flushed WAL up to the end position in its upstream's last message.
+// hasAllWAL reports whether the server has all WAL that its group has written. That is always true of a primary. It is
+// true of a streaming standby once the standby has flushed WAL up to the end position that its upstream last reported.
 func (o Observation) hasAllWAL() bool {
 	r := o.Receiver
 	return !o.InRecovery || r != nil && r.Status == "streaming" && r.LatestLSN > 0 && r.FlushedLSN >= r.LatestLSN &&

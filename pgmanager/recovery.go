@@ -43,7 +43,8 @@ func (m *Monitor) RecoveryProgress() (replayLSN, endLSN fsm.LSN) {
 }
 
 // followRecovery updates the replay position of a starting server, at most once per second. It reads in the background,
-// because the disk that holds pg_wal may hang. The first reading is delayed, so a quick start needs none.
+// because the disk that holds pg_wal may hang. The first read is delayed by a second, so a server that starts quickly
+// causes no read at all.
 func (m *Monitor) followRecovery(ctx context.Context, postmasterPID int) {
 	w, now := &m.recovery, time.Now()
 	w.starting.Store(&now)

@@ -24,18 +24,19 @@ type Roles struct {
 }
 
 // Ensure creates or repairs Matriarch's roles with their attributes and passwords, and makes sure that the maintenance
-// database accepts connections. With Citus it also creates the role for connections between nodes. A user may change
-// the superuser's password if no connection between nodes needs that password.
+// database accepts connections. With Citus it also creates the role for connections between nodes. If no connection
+// between nodes needs the superuser's password, Ensure does not revert a user's change of that password.
 //
-// Passwords must be ASCII. PostgreSQL receives only their SCRAM verifiers, and never as part of a statement.
+// The configured passwords must be ASCII. PostgreSQL receives only their SCRAM verifiers. The verifiers are never part
+// of a statement's text, which the server might log.
 func (r *Roles) Ensure(ctx context.Context) error {
 	pw := r.sessions.Passwords()
 	return r.ensureRoles(ctx, pw, r.applier.IsPasswordless() || pw.IsStaged, pw.IsStaged)
 }
 
-// Repair restores the LOGIN and SUPERUSER attributes of Matriarch's superuser roles in single-user mode, after the
-// server has refused all of these roles. The server must be stopped. Repair writes WAL that no standby receives, so it
-// may be used only on the group's most recent primary.
+// Repair restores the LOGIN and SUPERUSER attributes of Matriarch's superuser roles. It is the last resort when none of
+// these roles can log in, and uses single-user mode, so the server must be stopped. Repair writes WAL, which would make
+// any server diverge from a newer primary. The caller must therefore use it only on the group's most recent primary.
 func (r *Roles) Repair(ctx context.Context) (err error) {
 	defer errutil.WrapResult(&err, "could not repair Matriarch's database roles")
 	if pid, ok := r.host.Postmaster.Running(); ok {

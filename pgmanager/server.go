@@ -63,9 +63,9 @@ func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fs
 	return o.Timeline, p.Timeline, p.End, nil
 }
 
-// FirstCommit makes a new primary's first synchronous commit in its epoch, and returns an LSN at or after the commit.
-// Before the commit it records that the current timeline belongs to the epoch, because an adopted server gets no new
-// timeline by promotion.
+// FirstCommit runs the first synchronous commit of a new primary, and returns an LSN at or after the commit. Before the
+// commit, it records in the node's local state that the current timeline belongs to the given epoch. Recording this at
+// promotion would not be enough, because a primary that Matriarch took over while it was running is never promoted.
 //
 // FirstCommit waits for the synchronous standbys until ctx ends. If the wait is interrupted after the local commit, the
 // error wraps ErrNotConfirmed.
@@ -121,9 +121,9 @@ func (s *Server) Checkpoint(ctx context.Context) error {
 }
 
 // ArmSynchronousCommit blocks until a reloaded synchronous_standby_names applies to every commit. Backends wait for
-// standbys only after the checkpointer has seen the setting. The method therefore runs CHECKPOINT, before which the
-// checkpointer reloads its configuration. It uses a new session, because accepting a connection proves that the
-// postmaster has already forwarded SIGHUP to all its children.
+// standbys only after the checkpointer process has seen the new value. The method therefore runs CHECKPOINT, because
+// the checkpointer handles a pending reload before each checkpoint. The command runs in a new session: once the
+// postmaster accepts a new connection, it has already forwarded the reload signal to the checkpointer.
 func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 	c, err := s.sessions.Connect(ctx)
 	if err == nil {

@@ -60,8 +60,9 @@ func (s *Slots) EnsureMembers(ctx context.Context, wantedNames []string) (create
 	return created, err
 }
 
-// DropRelaySlots disconnects the cascading standbys whose slots belong to an epoch other than keptEpoch, and drops the
-// slots so that these standbys cannot reconnect. If pg_replslot has no such slot, the server is not queried.
+// DropRelaySlots disconnects the cascading standbys that stream from this server for an epoch other than keptEpoch. It
+// also drops their replication slots, whose names contain the epoch, so that these standbys cannot reconnect. It first
+// lists pg_replslot on disk, and runs no SQL if there is no such slot.
 func (s *Slots) DropRelaySlots(ctx context.Context, keptEpoch fsm.Epoch) error {
 	const what = "drop the replication slots of cascading standbys"
 	entries, err := s.host.Account.ReadDir(s.host.DataPath("pg_replslot"))
@@ -136,8 +137,9 @@ func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, targetLSN fsm.LSN) e
 	return s.sessions.InDatabase(ctx, what, slot.Database, move)
 }
 
-// resetXmin clears the xmin of an inactive physical slot by creating the slot again at consumerLSN. A new slot retains
-// WAL only from the last checkpoint on, so resetXmin does nothing while consumerLSN is before that checkpoint.
+// resetXmin clears the xmin of an inactive physical slot by dropping the slot and creating it again. consumerLSN is the
+// position from which the slot's standby still needs WAL. A new slot retains WAL only from the last checkpoint on, so
+// resetXmin does nothing while consumerLSN is before that checkpoint.
 func resetXmin(ctx context.Context, c *pgx.Conn, name string, consumerLSN fsm.LSN) error {
 	var hasXmin bool
 	err := c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots

@@ -30,9 +30,10 @@ func KeepsWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, star
 		primary.Address(), startLSN)
 }
 
-// SwitchRemoteWAL runs pg_switch_wal on a remote primary unless the primary's WAL has already reached lsn. This
-// unblocks a standby whose WAL ends in the middle of a record that the primary never had. Such a standby waits until
-// the primary's WAL passes the standby's position.
+// SwitchRemoteWAL advances the WAL of a remote primary with pg_switch_wal, unless that WAL has already reached lsn.
+// This unblocks a standby that received an incomplete last record from the former primary, and so has more WAL bytes
+// than the new primary. Such a standby does not resume streaming until the new primary's WAL passes the standby's
+// position.
 func SwitchRemoteWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, lsn fsm.LSN) error {
 	c, err := s.ConnectTo(ctx, primary)
 	if err != nil {
@@ -86,8 +87,8 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 	return found, errutil.Wrap(err, "could not check whether library %s is installed on %s", name, server.Address())
 }
 
-// UpstreamSlots describes the replication slots of a primary, which a standby needs to maintain its copies of the
-// slots.
+// UpstreamSlots describes the replication slots of a primary. A standby uses this information to keep its own copies of
+// the slots up to date.
 type UpstreamSlots struct {
 	Slots []Slot
 	// HasCatalogXmin means that the standby's own physical slot on the primary has a catalog_xmin. The primary then
@@ -95,8 +96,8 @@ type UpstreamSlots struct {
 	HasCatalogXmin bool
 }
 
-// QuerySlots returns the replication slots of a remote server, and whether the physical slot named memberSlot has a
-// catalog_xmin.
+// QuerySlots returns the replication slots of a remote server. The result also says whether the physical slot named
+// memberSlot has a catalog_xmin, which keeps VACUUM from removing catalog rows that a standby's logical slots need.
 func QuerySlots(
 	ctx context.Context, s *host.Sessions, upstream host.Upstream, memberSlot string,
 ) (UpstreamSlots, error) {

@@ -24,10 +24,11 @@ type lossDetector struct {
 	flushedAt       time.Time     // when recordFlushed last began to write
 }
 
-// trackCheckpoint records the latest checkpoint. If the checkpoint has moved backwards, it marks the data directory as
-// an older copy, such as a restored file system snapshot or a former data_dir. Only a clone or a rewind legitimately
-// moves the checkpoint back. An older copy may be missing commits that this node has acknowledged. The mark is cleared
-// when the server has caught up with a primary, or when the original directory is put back.
+// trackCheckpoint records the LSN of the latest checkpoint in the node's local state. Only a clone or a rewind
+// legitimately moves that LSN backwards. If it has moved backwards otherwise, the data directory was replaced by an
+// older copy, such as a file system snapshot. That copy may be missing commits that this node has acknowledged, so
+// trackCheckpoint flags it. The flag is cleared when the server has caught up with a primary, or when the original
+// directory is put back.
 func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error {
 	l, err := d.state.Read()
 	if err != nil {
@@ -40,7 +41,7 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 	}
 	switch {
 	case !l.IsOlderCopy && checkpoint == l.Checkpoint, l.IsOlderCopy && !isOriginalRestored &&
-		!isProvedCompleteBy(l, o):
+		!observationProvesCompleteWAL(l, o):
 		return nil
 	case !l.IsOlderCopy && checkpoint < l.Checkpoint:
 		d.host.Log.Warn("the data directory was replaced by an older copy: "+
@@ -73,9 +74,10 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 	return nil
 }
 
-// detectHotCopy marks the data directory as an older copy if it was copied from a server that was not shut down. The
-// original may have confirmed commits after the copy was made, even if both have the same latest checkpoint. A copy of
-// a server that was shut down is an ordinary move to another disk or host.
+// detectHotCopy flags the data directory as possibly missing commits if it was copied from a server that was not shut
+// down. The original server may have acknowledged commits after the copy was taken, even if both directories have the
+// same latest checkpoint. A copy of a cleanly stopped server is not flagged: it is an ordinary move to another disk or
+// host.
 func (d *lossDetector) detectHotCopy(ctx context.Context, l host.LocalState) error {
 	current := d.directoryIdentity()
 	if current == "" || current == l.DirectoryID {
@@ -122,9 +124,9 @@ func (d *lossDetector) directoryIdentity() (id string) {
 // flushRecordInterval is the minimum time between two writes of the WAL flush position to the local state.
 const flushRecordInterval = 900 * time.Millisecond
 
-// detectShortenedPrimary marks the data directory as an older copy if a primary has less WAL than it once flushed on
-// the same timeline. The mark is written synchronously, because the server is about to write different records at the
-// same positions, which would hide the loss.
+// detectShortenedPrimary flags the data directory as missing commits if the primary now has less WAL than it once
+// flushed on the same timeline. The flag is saved before the method returns. The server is about to write different
+// records at the lost positions, and after that the loss could no longer be detected.
 func (d *lossDetector) detectShortenedPrimary(o Observation) error {
 	l, err := d.state.Read()
 	if err != nil || o.InRecovery || o.Flushed.LSN == 0 {
@@ -153,7 +155,7 @@ func (d *lossDetector) recordFlushed(o Observation) {
 		next.BootID = pgwal.BootID()
 	}
 	isLater := o.Flushed.Timeline > old.Timeline || o.Flushed.Timeline == old.Timeline && o.Flushed.LSN > old.LSN
-	if isLater || isProvedCompleteBy(l, o) {
+	if isLater || observationProvesCompleteWAL(l, o) {
 		next.Timeline, next.LSN = o.Flushed.Timeline, o.Flushed.LSN
 	}
 	select {
@@ -189,9 +191,10 @@ func (d *lossDetector) awaitWrites() {
 	}
 }
 
-// isProvedCompleteBy reports whether the observation proves that the data directory has all WAL of its group. A standby
-// that has caught up has all WAL, and so has an elected primary. A primary that was started by hand proves nothing,
-// because it was not elected and may have been started from any data.
-func isProvedCompleteBy(l host.LocalState, o Observation) bool {
+// observationProvesCompleteWAL reports whether the observation proves that the data directory has all WAL of its group.
+// A standby that has caught up has all WAL, and so has an elected primary. A primary in maintenance mode proves
+// nothing, because an operator may have started it from any data. Neither does a primary that is known to have lost
+// WAL.
+func observationProvesCompleteWAL(l host.LocalState, o Observation) bool {
 	return o.hasAllWAL() && (o.InRecovery || l.MaintenanceIndex == 0 && !l.WasShortenedOn(o.Flushed.Timeline))
 }

@@ -86,9 +86,9 @@ func (a Account) Environment() []string {
 	}
 }
 
-// Do runs f with the account's file permissions. f runs on its own thread, whose file system identity is the account's.
-// Other threads are not affected, and the account cannot signal or trace the thread. f must start no process and no
-// goroutine.
+// Do runs f with the account's file permissions. The function runs on its own thread, whose file system UID and GID are
+// the account's. Other threads are not affected, and the account cannot signal or trace the thread. The function must
+// not start a process or a goroutine, because those would not have the account's identity.
 func (a Account) Do(f func() error) error {
 	switch {
 	case os.Geteuid() != 0: // An unprivileged process cannot switch accounts.
@@ -151,8 +151,8 @@ func setGroups(groups []uint32) error {
 	return nil
 }
 
-// setID calls setfsuid or setfsgid. These return the previous ID even on failure, so a second call with an invalid ID
-// checks the result.
+// setID calls setfsuid or setfsgid. These system calls never report a failure: they always return the previous ID.
+// setID therefore reads the current ID back with a second call, which passes an invalid ID and so changes nothing.
 func setID(call uintptr, id uint32) error {
 	_, _, _ = syscall.RawSyscall(call, uintptr(id), 0, 0)
 	if now, _, _ := syscall.RawSyscall(call, ^uintptr(0), 0, 0); uint32(now) != id {

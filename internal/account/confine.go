@@ -113,12 +113,13 @@ func WithOwnRights(f func() error) error {
 	return w.run(f)
 }
 
-// WithCreateRights runs the callback create, which must create dir and its parents for the account. The callback has
-// root's file permissions if only root can change the parent of dir, and otherwise the account's. dir must come from
-// the node's configuration file.
+// WithCreateRights runs the callback create, which is expected to create dir and its parents for the account. The
+// callback has root's file permissions if only root can change the parent of dir, and otherwise the account's. The
+// caller must take dir from the node's configuration file, never from untrusted input.
 //
-// After Confine, root's permissions are granted only for the directories in AllowedDirs.Create. That list replaces
-// Landlock here, because a Landlock rule for the parent of /run/postgresql would open all of /run.
+// Once the process has dropped root's file permissions (Confine), they are restored only if dir is listed in
+// AllowedDirs.Create. Landlock cannot enforce this, because a rule that allows creating /run/postgresql would open all
+// of /run.
 func (a Account) WithCreateRights(dir string, create func() error) error {
 	w := confined.Load()
 	switch {

@@ -115,8 +115,9 @@ func (a Account) ReadDir(path string) (entries []fs.DirEntry, err error) {
 	return entries, err
 }
 
-// WithDirRights runs f, which creates, renames or removes entries of dir. f has this process's own file permissions if
-// only root can change dir, and otherwise the account's. dir must come from the node's configuration.
+// WithDirRights runs f, which creates, renames or removes entries of dir. If only root can change dir, f has this
+// process's own file permissions. Otherwise it has the account's. The caller must take dir from the node's
+// configuration, never from untrusted input.
 func (a Account) WithDirRights(dir string, f func() error) error {
 	if decides, err := ControllingUID(dir); err == nil && decides == 0 {
 		return WithOwnRights(f)
@@ -211,9 +212,9 @@ func CheckOnlyRootCanChangeOnceCreated(path string) error {
 const maxLinks = 40
 
 // ControllingUID returns the UID of the account that can redirect an absolute path, or change the entries of the
-// directory there. That is the owner of the first path component, including symbolic links, that root does not own. The
-// result is 0 if root owns all existing components, and MultipleAccounts if a directory on the path is writable by
-// other accounts.
+// directory at that path. It follows the path from the root, including symbolic links, and returns the first owner that
+// is not root. The result is 0 if root owns all existing components, and MultipleAccounts if a directory on the path is
+// writable by other accounts.
 func ControllingUID(path string) (uid uint32, err error) {
 	w, err := resolvePath(path)
 	return w.uid, err

@@ -50,9 +50,10 @@ type Adoption struct {
 // TLSFiles holds the paths of the certificate, key and CA file that a server used before it was adopted.
 type TLSFiles struct{ CertFile, KeyFile, CAFile string }
 
-// findTLSFiles returns the certificate files that the server's settings name, with relative paths resolved against the
-// data directory. If PostgreSQL's OS account cannot read a file, the result is empty and a note gives the reason: the
-// server is not using that file, and the agent must not read it on the account's behalf.
+// findTLSFiles returns the paths of the certificate files in the server's parameters, resolved against the data
+// directory. If PostgreSQL's OS account cannot read one of the files, it returns no paths and a note for the operator.
+// The server cannot be using such a file, and the agent must not use root's permissions to reveal the file to that
+// account.
 func (ad *Adopter) findTLSFiles(values map[string]string) (t TLSFiles, notes []string) {
 	if values["ssl"] != "on" {
 		return t, nil

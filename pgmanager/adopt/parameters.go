@@ -77,9 +77,9 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 	return out
 }
 
-// selectKeptParameters returns the adopted server's settings that go into postgresql.parameters of Matriarch's
-// configuration. Without that, Matriarch's defaults would override some settings, and new nodes would be missing the
-// others.
+// selectKeptParameters chooses which parameters of an existing server are copied into Matriarch's configuration file
+// (postgresql.parameters) when Matriarch takes the server over. If they were not copied, Matriarch's defaults would
+// override some of them, and new nodes would not get the others.
 func (ad *Adopter) selectKeptParameters(values, configured map[string]string) map[string]string {
 	// Validate for this many databases, so that a value stays valid when databases are added.
 	const assumedDatabases = 16

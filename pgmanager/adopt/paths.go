@@ -12,9 +12,10 @@ import (
 // controls the former, but root trusts the latter. The functions in this file therefore accept a path only if it gives
 // PostgreSQL's OS account no new privileges.
 
-// adoptSocketDir returns the value of postgresql.socket_dir for a server whose socket is in dir. It returns an error
-// unless PostgreSQL's OS account can already write to dir, because root recreates the directory after a reboot and
-// makes that account its owner. Symbolic links are resolved if an account other than root could change them.
+// adoptSocketDir returns the value of postgresql.socket_dir for an existing server whose socket is in dir. After a
+// reboot, root recreates that directory and gives it to PostgreSQL's OS account. So that the account cannot gain a
+// directory this way, it is an error if the account cannot already write to dir. Symbolic links are resolved if an
+// account other than root could change them.
 func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 	if !filepath.IsAbs(dir) {
 		return "", fmt.Errorf("%q is not an absolute path", dir)
@@ -36,10 +37,10 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 	return dir, nil
 }
 
-// checkAdoptedFile returns an error if it is unsafe to put the path of an adopted server's certificate or key into the
-// node's configuration file. PostgreSQL's OS account must be able to read the file, and no third account may control
-// the path. The agent reads such a file as the account that controls the path, and passes the content to PostgreSQL.
-// PostgreSQL's account could otherwise use a symbolic link to obtain a private file of the third account.
+// checkAdoptedFile checks the path of an existing server's certificate or key before the path goes into the node's
+// configuration file. It returns an error if PostgreSQL's OS account cannot read the file, or if an account other than
+// root and PostgreSQL's controls the path. The agent would read the file with that other account's permissions and pass
+// the content to PostgreSQL, which could expose that account's private files.
 func (ad *Adopter) checkAdoptedFile(path string) error {
 	if _, err := ad.Host.ReadConfFile(path); err != nil {
 		return fmt.Errorf("OS user %s cannot read the file: %w", ad.Host.Account.Name, err)

@@ -8,8 +8,8 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// Dir manages the server's data directory and its sibling directories: new clones and restores under construction, and
-// old data directories that were set aside.
+// Dir manages the server's data directory and the directories next to it: clones and restores that are being built, and
+// old data directories that were renamed instead of deleted.
 type Dir struct {
 	Host  *host.Host
 	State *host.StateStore

@@ -7,11 +7,12 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// CancelExclusiveBackup renames the backup_label that a crash during an exclusive backup has left, as PostgreSQL 14
-// does when it is stopped during such a backup. With that file the server would wait forever for the end of the backup.
+// CancelExclusiveBackup renames the backup_label file that remains if a server crashes during an exclusive backup
+// (PostgreSQL 14 only). With that file in place, recovery would wait forever for the end of the backup.
 //
-// A restored backup needs its label. The label is therefore renamed only if a server crashed in this directory and the
-// file's ctime equals its mtime. The two differ in a restored file, because restore tools set the modification time.
+// A restored backup also has a backup_label, and needs it. The file is therefore renamed only if a server crashed in
+// this very directory and the file's ctime equals its mtime. The two times differ in a restored file, because restore
+// tools set the mtime.
 func (d *Dir) CancelExclusiveBackup() (err error) {
 	defer errutil.WrapResult(&err, "could not cancel the exclusive backup")
 	if method, _ := d.Host.ReadBackupLabel(d.Host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" ||

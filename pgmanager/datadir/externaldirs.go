@@ -36,8 +36,9 @@ var managedPattern = regexp.MustCompile(`^` + managedPrefix + `(wal|\d+)-\d{8}T\
 // IsManagedDir reports whether dir has the name of a WAL or tablespace directory that Matriarch has created.
 func IsManagedDir(dir string) bool { return managedPattern.MatchString(filepath.Base(dir)) }
 
-// ConfiguredLocation returns the location that the operator has configured for the WAL or tablespace directory dir.
-// That is the parent of a directory that Matriarch has created, and otherwise dir itself.
+// ConfiguredLocation returns the location that the operator chose for a WAL or tablespace directory. Matriarch puts the
+// files of each clone into a new subdirectory of that location. If dir is such a subdirectory, the result is its
+// parent. Otherwise the result is dir itself.
 func ConfiguredLocation(dir string) string {
 	if IsManagedDir(dir) {
 		return filepath.Dir(dir)
@@ -82,9 +83,10 @@ func (d *Dir) ListExternalDirs(dir string) (out []ExternalDir, err error) {
 	return out, nil
 }
 
-// isolateExternalDirs moves the external WAL and tablespace files of a stopped data directory into new subdirectories
-// of their locations. A tablespace that is later created in the same location then finds no old files. Files stay in
-// place if another server uses their directory, or if they cannot be moved. The call can be repeated after a crash.
+// isolateExternalDirs handles the WAL and tablespace directories to which the stopped data directory dir has symbolic
+// links. It moves the files in each such directory into a new subdirectory, so that a later clone or tablespace can use
+// the same location without finding old files. Files stay in place if another server uses their directory, or if they
+// cannot be moved. The call can be repeated after a crash.
 func (d *Dir) isolateExternalDirs(dir, stamp string) {
 	all, err := d.ListExternalDirs(dir)
 	if err != nil {

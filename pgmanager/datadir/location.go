@@ -85,8 +85,9 @@ func probeWritable(dir string) error {
 	return os.Remove(made)
 }
 
-// Discard deletes an old data directory that was set aside. It also deletes the WAL and tablespace directories that
-// Matriarch created for it, unless the current data directory uses them.
+// Discard deletes an old data directory that was renamed to setAsidePath when a clone or a restore replaced it. It also
+// deletes the WAL and tablespace directories that Matriarch created for it, unless the current data directory uses
+// them.
 func (d *Dir) Discard(p RealLocation, setAsidePath string) error {
 	old, err := d.ListExternalDirs(setAsidePath)
 	if err != nil {

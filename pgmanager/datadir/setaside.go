@@ -30,7 +30,8 @@ type SetAsideDir struct {
 const noteFile = "matriarch-set-aside.json"
 
 // ListSetAside lists the old data directories that were renamed when a clone or a restore replaced them, oldest first.
-// A directory without a readable note gets an empty note, so it is assumed to hold unique commits.
+// Each directory has a JSON file that describes it. If that file is unreadable, the directory is assumed to hold
+// commits that exist nowhere else.
 func (d *Dir) ListSetAside() ([]SetAsideDir, error) {
 	paths, err := d.findSetAsideDirs()
 	if err != nil {
@@ -48,7 +49,8 @@ func (d *Dir) ListSetAside() ([]SetAsideDir, error) {
 	return out, nil
 }
 
-// findSetAsideDirs returns the paths of the set-aside data directories, ordered by the timestamp in their names.
+// findSetAsideDirs returns the paths of the old data directories that were renamed when a clone or a restore replaced
+// them, ordered by the timestamp in their names.
 func (d *Dir) findSetAsideDirs() (out []string, err error) {
 	p, err := d.Locate()
 	if err != nil {
@@ -84,8 +86,9 @@ func (d *Dir) ListSetAsidePaths() []string {
 	return out
 }
 
-// IsSetAsideLimitReached reports whether the number of old data directories that may hold unique commits has reached
-// postgresql.set_aside_limit. A clone that would replace existing data is then refused.
+// IsSetAsideLimitReached reports whether too many old data directories are being retained for another clone to replace
+// the existing data. It counts the directories that may hold commits that exist nowhere else, and compares that number
+// with postgresql.set_aside_limit.
 func (d *Dir) IsSetAsideLimitReached() bool {
 	all, err := d.ListSetAside()
 	kept := 0
@@ -98,8 +101,9 @@ func (d *Dir) IsSetAsideLimitReached() bool {
 }
 
 // CheckFits checks whether a clone with the given layout can be built now, and changes nothing. It returns ErrNoRoom,
-// ErrSetAsideLimit or ErrMountPoint if not. Otherwise it returns the old data directories that must be deleted first to
-// stay within postgresql.set_aside_limit.
+// ErrSetAsideLimit or ErrMountPoint if not. A clone retains the data directory that it replaces, and
+// postgresql.set_aside_limit limits the number of such old directories. On success, the result lists the old
+// directories that the caller must delete first to stay within that limit.
 func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 	if err := d.checkLayout(l); err != nil {
 		return nil, err
@@ -142,8 +146,9 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 	return deletable, nil
 }
 
-// MakeRoom returns the layout for a clone, after checking that the clone fits. If the limit of set-aside data
-// directories is reached, it first deletes the oldest directories that hold no unique commits.
+// MakeRoom chooses the directories for a clone, after checking that the clone fits on the disks. If the number of
+// retained old data directories has reached postgresql.set_aside_limit, it first deletes the oldest directories whose
+// commits the primary also has.
 func (d *Dir) MakeRoom(ctx context.Context, src Footprint, policy DeletePolicy) (Layout, error) {
 	l, err := d.PlanClone(ctx, src, policy)
 	if err != nil {
@@ -163,7 +168,8 @@ func (d *Dir) MakeRoom(ctx context.Context, src Footprint, policy DeletePolicy) 
 	return d.MakeRoom(ctx, src, policy)
 }
 
-// writeNote writes the descriptive JSON file into the data directory that is about to be set aside.
+// writeNote writes a descriptive JSON file into the data directory, before a clone or a restore renames and replaces
+// that directory.
 func (d *Dir) writeNote(n host.SetAsideNote) error {
 	b, err := json.MarshalIndent(n, "", "  ")
 	if err != nil {

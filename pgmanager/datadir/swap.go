@@ -12,8 +12,9 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// Replace sets the data directory aside and renames a finished clone or restore to take its place. It first records the
-// swap durably. From then on the swap cannot be undone, and ResumeSwap completes it after a crash.
+// Replace renames the current data directory to a backup name, and renames a finished clone or restore to take its
+// place. It first records this swap durably. From then on the swap cannot be undone, and ResumeSwap completes it after
+// a crash.
 func (d *Dir) Replace(s host.Swap) error {
 	st, err := d.Host.Account.Stat(s.From)
 	if err != nil {
@@ -35,9 +36,9 @@ func (d *Dir) Replace(s host.Swap) error {
 // errSwapLost means that a finished clone or restore was deleted before it could replace the data directory.
 var errSwapLost = errors.New("the completed clone is missing")
 
-// ResumeSwap completes a replacement of the data directory that a crash has interrupted, and reports whether there was
-// one. It contacts no other server. If no clone or rewind is unfinished, it removes leftover directories in the
-// background.
+// ResumeSwap completes the renames that replace the data directory with a finished clone, if a crash interrupted them.
+// It reports whether there was such a replacement, and contacts no other server. If no clone or rewind is pending at
+// all, it removes the directories of abandoned clones in the background.
 func (d *Dir) ResumeSwap() (resumed bool, err error) {
 	l, err := d.State.Read()
 	if err != nil {
@@ -67,8 +68,8 @@ func (d *Dir) ResumeSwap() (resumed bool, err error) {
 	return true, nil
 }
 
-// swap sets the old data directory aside and renames the new directory into its place. It compares inodes to find out
-// which steps are already done, so it can be repeated after a crash.
+// swap renames the old data directory to a backup name, and renames the new directory into its place. It compares
+// inodes to find out which steps are already done, so it can be repeated after a crash.
 func (d *Dir) swap(s host.Swap) error {
 	p, err := d.Locate()
 	if err != nil {
@@ -217,10 +218,11 @@ func (d *Dir) AbandonClone() error {
 }
 
 // BeginClone durably records that a clone has begun, which directories it creates, and whether the old data directory
-// is still intact. It returns the note that will describe the old directory.
+// is still intact. It returns the description that will be stored in the old directory when the clone replaces it.
 //
-// isPrefix means that the old directory holds no WAL that the primary is missing. After an interrupted clone or rewind,
-// isPrefix is ignored: it is then true only if an earlier clone from the primary of the same epoch recorded it.
+// The caller sets isPrefix if the primary has all WAL of the old directory, which is then safe to delete later. After
+// an interrupted clone or rewind, the argument is ignored. The old directory then counts as safe to delete only if the
+// interrupted operation was a clone in the same epoch that had already recorded this.
 func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool, l Layout) (host.SetAsideNote, error) {
 	now := time.Now().UTC()
 	n := host.SetAsideNote{At: now, ReplacedBy: up.Address(), IsPrefix: isPrefix}

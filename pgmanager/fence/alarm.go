@@ -82,8 +82,8 @@ func (s *sentinel) nextStopTime(now Stamp) (at Stamp, ok bool) {
 	return at, ok
 }
 
-// nextWakeup returns how long to sleep, given the time that is left until an event. NTP slews the clock of Go's timers,
-// so one long sleep could end late. Sleeping repeatedly for half of the remaining time keeps that error small.
+// nextWakeup returns how long to sleep, given the time that is left until an event. NTP can slow down the clock of Go's
+// timers, so one long sleep could end late. Sleeping repeatedly for half of the remaining time keeps that error small.
 func (s *sentinel) nextWakeup(left time.Duration) time.Duration {
 	if s.alarm == nil {
 		return min(left, deadlinePoll)
@@ -91,8 +91,9 @@ func (s *sentinel) nextWakeup(left time.Duration) time.Duration {
 	return min(left, max(left/2, deadlinePoll))
 }
 
-// setAlarm sets the alarm that fires when the machine resumes from a suspend that outlasted a deadline. Go's timers
-// stand still during a suspend.
+// setAlarm sets a timerfd to the time at which the server must next be stopped. Go's timers stand still while the
+// machine is suspended. If that time passes during a suspend, the timerfd wakes the event loop as soon as the machine
+// resumes.
 func (s *sentinel) setAlarm(now Stamp) {
 	if s.alarm == nil || s.phase == idle || s.phase == killing {
 		return

@@ -149,8 +149,8 @@ func (c *Client) SetWatchdog(ctx context.Context, r WatchdogRequest) (Status, er
 	return c.callForStatus(ctx, Request{Op: OpWatchdog, Watchdog: &r})
 }
 
-// RetireEpoch makes the sentinel refuse any future promotion under epoch e. The agent can then safely release that
-// epoch's lease while its standby keeps running.
+// RetireEpoch makes the sentinel refuse any future promotion under epoch e. Because the local standby can then no
+// longer become primary under that epoch's lease, the agent can safely release the lease without stopping the standby.
 func (c *Client) RetireEpoch(ctx context.Context, e Epoch) error {
 	_, err := c.callForStatus(ctx, Request{Op: OpRetireEpoch, Epoch: &e})
 	return err
@@ -162,8 +162,9 @@ func (c *Client) SuspendFencing(ctx context.Context) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpSuspendFencing})
 }
 
-// ResumeFencing enforces the lease deadline again after SuspendFencing. A primary keeps running until the deadline d.
-// If d is nil, a primary without a valid deadline is killed at once.
+// ResumeFencing makes the sentinel enforce the lease deadline again, after fencing was suspended. A running primary may
+// continue until the given deadline. If the argument is nil and the primary has no unexpired deadline, the primary is
+// killed immediately.
 func (c *Client) ResumeFencing(ctx context.Context, d *Deadline) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpResumeFencing, Deadline: d})
 }

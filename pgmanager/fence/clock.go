@@ -36,8 +36,8 @@ func (s Stamp) Add(d time.Duration) Stamp { return Stamp{Raw: s.Raw + d, Boot: s
 // less means that s has been reached.
 func (s Stamp) Until(now Stamp) time.Duration { return min(s.Raw-now.Raw, s.Boot-now.Boot) }
 
-// Epoch identifies one lease of a group. Epochs are ordered by Inc, the incarnation of the Raft cluster, and then by
-// the counter N. The zero Epoch is older than all others.
+// Epoch identifies one lease of a group. Epochs are ordered first by Inc, a generation number that grows when the Raft
+// cluster is rebuilt, and then by the counter N. The zero Epoch is older than all others.
 type Epoch struct {
 	Inc uint64 `json:"inc"`
 	N   uint64 `json:"n"`
@@ -49,7 +49,7 @@ func (e Epoch) Less(o Epoch) bool { return e.Inc < o.Inc || (e.Inc == o.Inc && e
 // IsZero reports whether e is the zero Epoch, which no lease has.
 func (e Epoch) IsZero() bool { return e == Epoch{} }
 
-// String renders the epoch as incarnation.counter.
+// String formats the epoch as Inc.N, for example "1.7".
 func (e Epoch) String() string { return fmt.Sprintf("%d.%d", e.Inc, e.N) }
 
 // Deadline is the expiry time of a lease. By then, every process of the primary must have exited.
@@ -60,7 +60,8 @@ type Deadline struct {
 	Boot     time.Duration `json:"boot_ns"`
 }
 
-// NewDeadline returns the deadline of a lease that was granted to a sentinel instance and expires at the time s.
+// NewDeadline returns the deadline of the lease of epoch e, which expires at the time s. The argument instance is the
+// random ID of the sentinel process to which the lease was granted.
 func NewDeadline(instance string, e Epoch, s Stamp) Deadline {
 	return Deadline{Instance: instance, Epoch: e, Raw: s.Raw, Boot: s.Boot}
 }

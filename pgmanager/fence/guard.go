@@ -18,8 +18,8 @@ type guard struct {
 	suspended bool   // fencing is suspended for maintenance
 }
 
-// acceptDeadline records a lease deadline. It refuses a deadline that is for another sentinel instance, or older than
-// the last accepted deadline.
+// acceptDeadline records the expiry time of a new or renewed lease. It refuses a deadline that was issued to a
+// different sentinel process, or that is older than the last accepted deadline.
 func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 	switch {
 	case d.Instance != g.instance:
@@ -43,8 +43,8 @@ func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 	return nil
 }
 
-// bindToEpoch binds the running standby to epoch e before its promotion, so that the server is stopped when that
-// epoch's lease expires. again is true if the server was already bound to e.
+// bindToEpoch ties the running standby to the lease of epoch e before its promotion, so that the server is stopped when
+// that lease expires. The boolean result is true if an earlier call has already done this for the same epoch.
 func (g *guard) bindToEpoch(e Epoch, now Stamp) (again bool, err error) {
 	switch {
 	case e.IsZero():
@@ -79,8 +79,9 @@ func (g *guard) retireEpoch(e Epoch) error {
 	return nil
 }
 
-// adopt registers a server that is already running. A primary needs a valid deadline, or must get one within the grace
-// period. While fencing is suspended, no deadline is needed.
+// adopt registers a server that was already running before the sentinel began to supervise it. If the server is a
+// primary without an unexpired lease deadline, it may run only for the grace period, unless a deadline arrives in that
+// time. With no grace period, such a primary is refused. While fencing is suspended, no deadline is needed.
 func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) error {
 	g.primary = primary
 	switch {
@@ -104,8 +105,8 @@ func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) er
 // suspendFencing lets the server run without a deadline until resumeFencing.
 func (g *guard) suspendFencing() { g.suspended, g.graceEnd = true, nil }
 
-// resumeFencing enforces deadlines again. A primary keeps running until the deadline d. If d is nil, a primary without
-// a valid deadline must stop at once.
+// resumeFencing enforces lease deadlines again after they were suspended. A running primary may continue until the
+// given deadline. If d is nil and the primary has no unexpired deadline, the primary is due to be stopped immediately.
 func (g *guard) resumeFencing(d *Deadline, now Stamp) error {
 	if d != nil {
 		switch {
@@ -129,7 +130,8 @@ func (g *guard) resumeFencing(d *Deadline, now Stamp) error {
 	return nil
 }
 
-// forgetServer clears the state of a server that has exited. The epochs that it used still cannot be promoted again.
+// forgetServer clears the state of a server that has exited. The guard still remembers the last epoch that was used for
+// a promotion, so that no epoch is used twice.
 func (g *guard) forgetServer() { g.bound, g.primary, g.graceEnd = Deadline{}, false, nil }
 
 // stopDeadline returns the time by which the server must have exited. armed is false if there is no such time: the
@@ -147,8 +149,9 @@ func (g *guard) stopDeadline(now Stamp) (end Stamp, armed bool) {
 	return Stamp{}, false
 }
 
-// reportedDeadline returns the deadline that Status shows: the deadline of the server's epoch, or else the newest
-// accepted deadline. It returns nil if there is neither.
+// reportedDeadline returns the lease deadline for status reports. That is the deadline of the lease under which the
+// server was promoted or, for a standby, the newest deadline that the agent has sent. It returns nil if there is
+// neither.
 func (g *guard) reportedDeadline() *Deadline {
 	d := g.latest
 	if !g.bound.Epoch.IsZero() {

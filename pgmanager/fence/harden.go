@@ -58,9 +58,9 @@ func hasCapability(c uint) bool {
 	return unix.Capget(&hdr, &data[0]) == nil && data[c/32].Effective&(1<<(c%32)) != 0
 }
 
-// setRealTimePriority switches every thread to SCHED_FIFO, because a timer may wake any thread. Threads that are
-// created later inherit the policy. The calling thread gets SCHED_FLAG_RESET_ON_FORK, because it forks the postmaster,
-// which must run at normal priority.
+// setRealTimePriority switches every thread to SCHED_FIFO, because the Go runtime may handle a timer on any thread.
+// Threads that are created later inherit the policy. The calling thread later forks the postmaster, which must run at
+// normal priority, so that thread also gets SCHED_FLAG_RESET_ON_FORK.
 func setRealTimePriority() error {
 	self := unix.Gettid()
 	for range 2 { // The second pass finds the threads that were created during the first.

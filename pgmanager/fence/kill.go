@@ -18,9 +18,9 @@ const (
 	maxBackoff = 50 * time.Millisecond
 )
 
-// Processes returns the PIDs of an account's processes whose working directory is dataDir, as that of every PostgreSQL
-// process is. The caller must run as root or as that account. The agent uses this scan only if the sentinel, whose
-// answer is more exact, does not respond.
+// Processes returns the PIDs of the OS account's processes whose working directory is dataDir. Every PostgreSQL process
+// has the data directory as its working directory. The caller must run as root or as that account. The agent normally
+// asks the sentinel, whose answer is more exact, and uses this scan only if the sentinel does not respond.
 func Processes(as account.Account, dataDir string) ([]int, error) {
 	ps, err := listProcessesInDir(as, dataDir)
 	if err != nil {
@@ -100,15 +100,17 @@ func findRoots(ps []proc) map[int]proc {
 // collectorGrace is how long a kill spares PostgreSQL's logging collector, so that it can write the last log lines.
 const collectorGrace = 500 * time.Millisecond
 
-// maySpareCollector reports whether a kill may still spare the logging collector. The collector exits by itself once
-// all other processes have closed its pipe.
+// maySpareCollector reports whether there is still time to let PostgreSQL's logging collector exit by itself, instead
+// of killing it with the other processes. The collector then writes the last log lines, and exits once the others have
+// closed its pipe. There is no time if the lease has expired or is about to expire.
 func (s *sentinel) maySpareCollector(now Stamp) bool {
 	end, armed := s.killDeadline(now)
 	return !s.fenced && now.Until(s.killSince) < collectorGrace && (!armed || end.Until(now) > SoftStop)
 }
 
 // killOnce sends SIGKILL to the server's remaining processes, and returns how many may still exist. A result of 0
-// proves that none exists. With spareCollector, it skips the logging collector of a server that the sentinel started.
+// proves that none exists. If spareCollector is set and the sentinel itself started the server, PostgreSQL's logging
+// collector is not killed, so that it can write the last log lines.
 func (s *sentinel) killOnce(spareCollector bool) (int, error) {
 	switch {
 	// While fencing is suspended, an operator may have started a new postmaster, which must survive.

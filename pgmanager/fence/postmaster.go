@@ -53,8 +53,8 @@ func (p *postmaster) signal(sig unix.Signal) error {
 	return nil
 }
 
-// isStandby reports whether dir has standby.signal. An error counts as no, because a server without the file may be
-// writable.
+// isStandby reports whether dir contains standby.signal. After any error it returns false, which is the safe answer:
+// the server is then treated as writable and is subject to fencing.
 func isStandby(as account.Account, dir string) bool {
 	return as.Do(func() error {
 		_, err := os.Lstat(filepath.Join(dir, "standby.signal"))
@@ -125,8 +125,8 @@ func checkStartRequest(as account.Account, r StartRequest) error {
 	return nil
 }
 
-// openLog opens the server's log, which belongs to the server's account. A missing log is created with the permissions
-// of the account that controls its directory.
+// openLog opens the server's log file for appending. A missing file is created and given to the server's OS account.
+// Root's permissions are used for that only if no other account can change the directory.
 func openLog(as account.Account, path string) (log *os.File, err error) {
 	// O_NONBLOCK keeps a FIFO without a reader from blocking the sentinel.
 	const flags = os.O_WRONLY | os.O_APPEND | unix.O_NOFOLLOW | unix.O_NONBLOCK
@@ -152,9 +152,10 @@ func openLog(as account.Account, path string) (log *os.File, err error) {
 	return log, nil
 }
 
-// orderPromotion creates the file "promote" and sends SIGUSR1, as pg_ctl promote does. done is false if the postmaster
-// has not begun recovery: the signal would kill it before it has handlers, and it would remove the file. The callback
-// leaseIsValid is checked just before the signal, because the file system calls may be slow.
+// orderPromotion creates the file "promote" and sends SIGUSR1 to the postmaster, as pg_ctl promote does. It does
+// nothing and returns false if the postmaster is still initializing. At that stage SIGUSR1 would kill the postmaster,
+// and its start-up code would delete the file. Creating the file may be slow, so the callback leaseIsValid is checked
+// just before the signal is sent.
 func (p *postmaster) orderPromotion(leaseIsValid func() bool) (done bool, err error) {
 	f, err := readPidFile(p.as, p.dir)
 	if err != nil || f.pid != p.pid || f.state == "" {

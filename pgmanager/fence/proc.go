@@ -148,9 +148,9 @@ func listDescendants(root int) ([]proc, error) {
 	return out, nil
 }
 
-// listProcessesInDir returns an account's processes whose working directory is dir. These are PostgreSQL's processes
-// and the programs that they started. It omits the caller and zombies. It also omits a program other than postgres if
-// the program has a terminal, like an operator's shell, or hangs in the kernel after SIGKILL.
+// listProcessesInDir returns an OS account's processes whose working directory is dir. These are PostgreSQL's processes
+// and the programs that they started. The calling process and zombies are omitted. A program other than postgres is
+// also omitted in two cases: it has a terminal, like an operator's shell, or it hangs in the kernel after SIGKILL.
 func listProcessesInDir(as account.Account, dir string) ([]proc, error) {
 	all, err := listPIDs()
 	if err != nil {
@@ -170,8 +170,9 @@ func listProcessesInDir(as account.Account, dir string) ([]proc, error) {
 	return out, nil
 }
 
-// withoutOtherContainers removes the processes of other PID namespaces from the list. A node that runs in the host's
-// PID namespace sees them, but only the node in their container may kill them.
+// withoutOtherContainers removes the processes of other PID namespaces from the list. A Matriarch node that runs
+// directly on the host can see the processes of containers, but must not kill them: they belong to the node in that
+// container.
 func withoutOtherContainers(ps []proc) []proc {
 	return slices.DeleteFunc(ps,
 		func(p proc) bool { return !isSameFile(procPath(os.Getpid(), "ns/pid"), procPath(p.pid, "ns/pid")) })

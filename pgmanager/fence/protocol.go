@@ -111,8 +111,8 @@ type Status struct {
 	FencingSuspended bool            `json:"free,omitempty"` // see OpSuspendFencing
 }
 
-// Exit describes how the last server ended. Code 0 does not imply a clean shutdown: PostgreSQL also returns it after an
-// immediate one.
+// Exit describes how the most recent PostgreSQL server ended. Exit code 0 does not imply a clean shutdown, because the
+// postmaster also returns 0 after an immediate shutdown.
 type Exit struct {
 	Code   int       `json:"code"`   // exit code, -1: ended by a signal, or unknown
 	Signal int       `json:"signal"` // 0: none, or unknown
@@ -122,8 +122,8 @@ type Exit struct {
 	Cause  Cause     `json:"cause,omitzero"`
 }
 
-// Cause is the machine-readable reason for a server's exit, which the cluster's event history stores. Code is an
-// fsm.ReasonCode, and Args are the values that its message mentions.
+// Cause is the machine-readable reason why a PostgreSQL server exited. It is stored in the cluster's event history.
+// Code selects the message (it is an fsm.ReasonCode), and Args are the values to insert into that message.
 type Cause struct {
 	Code string    `json:"code"`
 	Args [2]string `json:"args"`

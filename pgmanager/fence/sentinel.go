@@ -177,8 +177,8 @@ func (s *sentinel) step(now Stamp) {
 	s.maintainWatchdog(now)
 }
 
-// maintainWatchdog pings the kernel watchdog while the lease has at least one watchdog timeout left, or if the watchdog
-// cannot be disarmed.
+// maintainWatchdog pings the kernel watchdog as long as the resulting reset time is not later than the lease deadline.
+// If the driver cannot be stopped (nowayout), it also keeps pinging when no primary runs, to avoid a needless reset.
 func (s *sentinel) maintainWatchdog(now Stamp) {
 	end, armed := s.guard.stopDeadline(now)
 	if armed || s.watchdog.unstoppable {
@@ -224,8 +224,9 @@ func (s *sentinel) onPostmasterExit(e Exit) {
 	s.startKill(e.Reason)
 }
 
-// watchRole signals a scheduled promotion, and polls standby.signal to detect any promotion, including an external one.
-// A promoted server counts as a primary until it exits.
+// watchRole sends the promotion signal to the postmaster if the agent has requested a promotion. It also polls
+// standby.signal to detect that the server was promoted, whether by the sentinel or by an operator. A promoted server
+// counts as a primary until it exits.
 func (s *sentinel) watchRole(now Stamp) {
 	if s.guard.primary || s.nextRoleCheck.Until(now) > 0 {
 		return
@@ -272,8 +273,9 @@ func (s *sentinel) watchDeadline(now Stamp) {
 	}
 }
 
-// killDeadline returns when all of the server's processes get SIGKILL, and false if the server has no deadline. With an
-// armed watchdog this is slightly before the lease deadline, so that the kill can prevent the reset.
+// killDeadline returns the time at which all of the server's processes get SIGKILL, and false if the server has no
+// lease deadline. The kernel watchdog, if armed, resets the machine by the lease deadline. The kill is then scheduled
+// slightly earlier, so that the sentinel can disarm the watchdog in time.
 func (s *sentinel) killDeadline(now Stamp) (Stamp, bool) {
 	end, armed := s.guard.stopDeadline(now)
 	if armed && s.watchdog.armed() {
@@ -304,7 +306,8 @@ func (s *sentinel) fence(now Stamp) {
 	s.sendEvent(Fenced, s.reason)
 }
 
-// setReason records why the server ends: as a sentence for the sentinel's own log, and as a code for the agent.
+// setReason records why the server is being stopped or has exited. The formatted sentence is for the sentinel's own
+// log, and the code is reported to the agent.
 func (s *sentinel) setReason(code, format string, args ...any) {
 	s.reason, s.cause = fmt.Sprintf(format, args...), Cause{Code: code}
 	for i, arg := range args {

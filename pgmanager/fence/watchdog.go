@@ -271,8 +271,9 @@ func (k kernelWatchdog) setTimeout(d time.Duration) (time.Duration, error) {
 	return time.Duration(int32(took)) * time.Second, nil
 }
 
-// disarm stops the watchdog and closes the device. It first tries WDIOS_DISABLECARD, to which a driver with nowayout
-// answers EBUSY. The device then stays open, because closing it would end the pings and reset the machine.
+// disarm stops the watchdog and closes the device. A driver that was built with nowayout cannot be stopped, and answers
+// the WDIOS_DISABLECARD ioctl with EBUSY. The device then stays open so that the sentinel can keep pinging it.
+// Otherwise the machine would be reset.
 func (k kernelWatchdog) disarm() error {
 	err := unix.IoctlSetPointerInt(int(k.f.Fd()), unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD)
 	if err == unix.EBUSY {

@@ -111,7 +111,8 @@ func (c Config) HBAFile() string { return filepath.Join(c.RunDir, "hba.conf") }
 // IdentFile returns the path of the generated pg_ident.conf.
 func (c Config) IdentFile() string { return filepath.Join(c.RunDir, "ident.conf") }
 
-// PassDir returns the directory of the password files and of the replication credentials, which exist for each epoch.
+// PassDir returns the directory that holds password files. It also holds the files with which the standby logs in to
+// its upstream, one set for each epoch.
 func (c Config) PassDir() string { return filepath.Join(c.RunDir, "pass") }
 
 // SetAsideWALDir returns the directory to which WAL is copied before a rewind discards it.
@@ -160,9 +161,10 @@ type Upstream struct {
 // Address returns host:port.
 func (u Upstream) Address() string { return net.JoinHostPort(u.Host, fmt.Sprint(u.Port)) }
 
-// PrimaryConninfo returns the primary_conninfo for streaming from u. Unless u is a cascading standby (u.Relay), the
-// connection insists on a primary. A standby with a diverged history may have a timeline with the same number, and the
-// replication protocol would not notice (ADR 5).
+// PrimaryConninfo returns the primary_conninfo for streaming from the given upstream. Unless cascading is intended
+// (u.Relay), the connection string requires the upstream to be a primary. Otherwise the standby could stream from a
+// former primary whose WAL has diverged on a timeline with the same number, which the replication protocol would not
+// detect (ADR 5).
 func (c Config) PrimaryConninfo(u Upstream) string {
 	ci := pgconf.Conninfo{
 		"host": u.Host, "port": fmt.Sprint(u.Port), "user": c.ReplicationUser, "application_name": u.AppName,

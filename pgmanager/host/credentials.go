@@ -22,9 +22,9 @@ type Credentials struct {
 	Sessions *Sessions
 }
 
-// WriteCredential writes the password file, the certificate or both, with which the local standby logs in to the
-// primary of an epoch. It returns the path for Upstream.PassFile. It returns ErrPromised if the node has promised to
-// follow only higher epochs.
+// WriteCredential writes the files with which the local standby logs in to the primary of an epoch: a password file, a
+// client certificate, or both. It returns the path of the password file. It returns ErrPromised if the node has already
+// agreed, like in a Raft vote, to follow only the primaries of higher epochs.
 func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security) (string, error) {
 	c.State.writeMu.Lock() // A concurrent promise of a higher epoch must find this file and delete it.
 	defer c.State.writeMu.Unlock()
@@ -53,8 +53,9 @@ func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security)
 	return path, err
 }
 
-// DropCredentialsBelow durably removes the replication credentials of all epochs below the given epoch. A walreceiver
-// that starts later cannot log in to the primaries of those epochs, even after a restart.
+// DropCredentialsBelow durably removes the password files and client certificates with which the standby logs in to the
+// primaries of epochs below the given epoch. A walreceiver that starts later cannot log in to those primaries, even
+// after a restart.
 func (c *Credentials) DropCredentialsBelow(epoch fsm.Epoch) (err error) {
 	defer errutil.WrapResult(&err, "could not remove replication credentials older than epoch %s", epoch)
 	c.State.writeMu.Lock()
@@ -75,7 +76,7 @@ func (c *Credentials) DropCredentialsBelow(epoch fsm.Epoch) (err error) {
 	return account.WithOwnRights(func() error { return durable.SyncDir(dir) })
 }
 
-// parseEpochSuffix parses a file name of the form e<incarnation>_<number>, as fsm.Epoch.Suffix writes it.
+// parseEpochSuffix parses the epoch in a file name, such as "e1_7" for epoch 1.7.
 func parseEpochSuffix(name string) (e fsm.Epoch, ok bool) {
 	n, _ := fmt.Sscanf(name, "e%d_%d", &e.Inc, &e.N)
 	return e, n == 2 && name == e.Suffix()
@@ -118,8 +119,8 @@ func (c Config) SuperuserTLSOptions() pgconf.Conninfo {
 func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.UsesCertificates() }
 
 // InstallTLS writes the certificates and keys, readable only by PostgreSQL's OS account, and reports whether any file
-// has changed. New outgoing connections use the files at once, but a running server needs a reload. The existing
-// replication credentials of each epoch are updated with the new certificate.
+// has changed. New outgoing connections use the files immediately, but a running server needs a reload. The standby
+// keeps a separate copy of its replication client certificate for each epoch, and these copies are updated too.
 func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 	defer errutil.WrapResult(&err, "could not install the TLS certificates")
 	c.State.writeMu.Lock() // The lock prevents rewriting a credential that DropCredentialsBelow is deleting.
@@ -137,7 +138,8 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 	return changed, c.refreshCredentials()
 }
 
-// refreshCredentials copies the installed replication certificate over every epoch's existing copy of it.
+// refreshCredentials updates the per-epoch copies of the standby's replication client certificate after the certificate
+// was renewed.
 func (c *Credentials) refreshCredentials() error {
 	entries, err := os.ReadDir(c.Host.PassDir())
 	for _, e := range entries {
@@ -180,7 +182,7 @@ func (f *TLSFiles) withPaths(t *pgconf.TLS) []tlsFile {
 	}, func(x tlsFile) bool { return x.path == "" })
 }
 
-// keyPairAt returns the paths base+".crt" and base+".key". For an epoch's credential, base is the password file.
+// keyPairAt returns the paths of a certificate and its key: base+".crt" and base+".key".
 func keyPairAt(base string) pgconf.KeyPair {
 	return pgconf.KeyPair{Cert: base + certSuffix, Key: base + keySuffix}
 }

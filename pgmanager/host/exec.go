@@ -78,8 +78,8 @@ func (h *Host) RunTool(ctx context.Context, name string, args ...string) ([]byte
 }
 
 // Execute runs the program at path as PostgreSQL's OS account and returns its standard output. The program is killed if
-// the agent dies, so that it never modifies a data directory that a restarted agent uses. When ctx ends, the program is
-// signalled, and is killed after the grace period.
+// the agent dies. Otherwise it could still be modifying the data directory when a restarted agent begins to use it.
+// When ctx ends, the program is signalled, and is killed after the grace period.
 func (h *Host) Execute(
 	ctx context.Context, path string, t Command, grace time.Duration, stderr io.Writer,
 ) ([]byte, error) {

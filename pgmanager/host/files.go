@@ -70,8 +70,8 @@ func (h *Host) MakeDir(path string, mode fs.FileMode) error {
 }
 
 // MakeConfiguredDir creates a directory that is named in the node's configuration file, and makes PostgreSQL's OS
-// account its owner. It may use root's privileges, so path must not come from a PostgreSQL parameter or from a file
-// that the account can write.
+// account its owner. It may use root's privileges. The caller must therefore never pass a path that this account can
+// influence, such as a PostgreSQL parameter.
 func (h *Host) MakeConfiguredDir(path string, mode fs.FileMode) error {
 	return h.MakeDirWith(func(create func() error) error { return h.Account.WithCreateRights(path, create) }, path,
 		mode)

@@ -20,8 +20,9 @@ type flushFile struct {
 	file   *os.File // nil before the first write
 }
 
-// FlushUpdate is the content of flushed.json. Its Record overrides the WAL flush position in the main state file,
-// local.json, but only while both files have the same Revision. Every write of local.json therefore invalidates it.
+// FlushUpdate is the content of flushed.json, a small file that is updated often with the WAL flush position. That
+// position overrides the older position in the main state file, local.json, but only while both files have the same
+// Revision. Every write of local.json changes the Revision, and so invalidates flushed.json.
 type FlushUpdate struct {
 	Revision string      `json:"revision"`
 	Record   FlushRecord `json:"record"`
@@ -47,8 +48,8 @@ func (s *StateStore) applyFlushUpdate(l *LocalState) {
 	}
 }
 
-// SaveFlushUpdate writes a new WAL flush position to flushed.json. Only the first write is synced. Calls must not
-// overlap.
+// SaveFlushUpdate writes a new WAL flush position to flushed.json. Only the write that creates the file is synced: if a
+// later update is lost, the older position is still a valid lower bound. The caller must not call it concurrently.
 func (s *StateStore) SaveFlushUpdate(u FlushUpdate) error {
 	text, err := json.Marshal(u)
 	if err != nil {

@@ -50,8 +50,9 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	return h, nil
 }
 
-// AccountFor returns the OS account that PostgreSQL runs as. If name is empty, an unprivileged process uses its own
-// account. Root then uses the account that controls the path of dataDir, or else the account "postgres".
+// AccountFor returns the OS account that PostgreSQL runs as, which is the named account if name is not empty. Otherwise
+// an unprivileged process gets its own account. A root process gets the non-root account that owns dataDir or one of
+// its parents, or else the account "postgres".
 func AccountFor(name, dataDir string) (a account.Account, err error) {
 	switch {
 	case name != "":

@@ -14,8 +14,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Passwords holds the current passwords of the superuser and the replication role. Around a password rotation, a server
-// may expect the previous or the next superuser password instead, which the field alternate holds.
+// Passwords holds the current passwords of the superuser and the replication role. It also holds an alternate superuser
+// password, because during a password rotation a server may still expect the previous password, or already the next.
 type Passwords struct {
 	Superuser, Replication, alternate string
 	IsStaged                          bool // a rotation is under way, so the roles may already have the next passwords

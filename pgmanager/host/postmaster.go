@@ -39,9 +39,9 @@ func (pm *Postmaster) Running() (pid int, ok bool) {
 	return p.PID, ok
 }
 
-// Read returns the contents of postmaster.pid, and whether a postmaster is running on the data directory. A server
-// keeps running for up to a minute after that file was removed or overwritten. For such a server the result holds only
-// the PID that an earlier call has seen.
+// Read returns the contents of postmaster.pid, and whether a postmaster is running on the data directory. If that file
+// is removed or overwritten, PostgreSQL takes up to a minute to notice and shut down. During that time Read still
+// reports a running server, but returns only the PID, which it remembers from an earlier call.
 func (pm *Postmaster) Read() (p pgconf.PidFile, ok bool) {
 	p, err := pm.ReadPidFile(pm.host.DataDir)
 	if err == nil && pm.servesDataDir(p.PID, pm.host.DataDir) {
@@ -117,13 +117,15 @@ func (pm *Postmaster) SendSIGHUP(pid int) error {
 // terminatePollInterval is how often terminateChildren checks whether the signalled processes have exited.
 const terminatePollInterval = 2 * time.Millisecond
 
-// TerminateWALReceiver terminates the walreceiver and waits until it has exited. PostgreSQL starts a new one that could
-// acknowledge commits, unless the caller has first cleared primary_conninfo and dropped the replication credentials.
+// TerminateWALReceiver terminates the walreceiver and waits until it has exited. PostgreSQL restarts the walreceiver
+// automatically. To stop the standby from acknowledging commits, the caller must therefore first clear primary_conninfo
+// and remove the files with which the standby logs in.
 func (pm *Postmaster) TerminateWALReceiver(ctx context.Context) error {
 	return pm.terminateChildren(ctx, "walreceiver")
 }
 
-// TerminateWALSenders terminates all walsenders with signals, without using SQL. A fast shutdown would wait for them.
+// TerminateWALSenders terminates all walsenders with signals, without using SQL. This speeds up a fast shutdown, which
+// otherwise waits until the walsenders have sent all WAL.
 func (pm *Postmaster) TerminateWALSenders(ctx context.Context) error {
 	return pm.terminateChildren(ctx, "walsender")
 }

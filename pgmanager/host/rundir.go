@@ -181,9 +181,10 @@ func (h *Host) WriteAdoptionRecord(a AdoptionRecord) error {
 	return h.writeRecord(AdoptionRecordFile(h.Config), a)
 }
 
-// Location holds the directories and the address with which the server was started. A restarted agent reads these
-// values from a file that only root can write. It does not trust the postmaster's command line: PostgreSQL's OS account
-// can overwrite that line, and could thereby make root create arbitrary directories.
+// Location holds the directories and the address with which the server was started. The agent saves these values in a
+// file that only root can write, and reads them back after its own restart. It cannot take them from the postmaster's
+// command line: PostgreSQL's OS account can overwrite that command line, and could thereby make root create arbitrary
+// directories.
 type Location struct {
 	DataDir         string `json:"data_dir"`
 	SocketDir       string `json:"socket_dir"`

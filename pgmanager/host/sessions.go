@@ -105,10 +105,10 @@ const fallbackDB = "template1"
 // ReplicationParam is the startup parameter that makes a session a walsender.
 const ReplicationParam = "replication"
 
-// login connects with cfg, and falls back to other roles, passwords and databases until the server accepts the login.
-// Fallbacks are needed because a user can alter Matriarch's roles or database until the primary repairs them, and
-// because a standby may have either password during a rotation. If all connections are in use, including the reserved
-// ones, login connects as a walsender.
+// login connects with cfg. If the server refuses the login, it tries other roles, passwords and databases. A user may
+// have altered Matriarch's roles or its database, and during a password rotation a standby may expect either password.
+// If all connection slots are in use, including the reserved ones, login opens a replication connection, which can also
+// run SQL and does not count against max_connections.
 func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	pw, usualMode := s.passwords.Load(), cfg.DefaultQueryExecMode
 	type attempt struct{ role, password string }
@@ -297,9 +297,9 @@ func (s *Sessions) IsUsualLogin(c *pgx.Conn) bool {
 	return cfg.User == s.Host.Superuser && cfg.Database == MaintenanceDB && cfg.RuntimeParams[ReplicationParam] == ""
 }
 
-// KeepOnCancel configures a connection to send a cancel request when a statement's context ends, instead of closing.
-// This matters because the server may not accept a new session. The connection still closes if the server does not
-// react to the cancel request.
+// KeepOnCancel configures a connection to send a cancel request when a statement's context ends. By default pgx would
+// close the connection, and a server in difficulty might not accept a new one. The connection still closes if the
+// server does not react to the cancel request.
 func KeepOnCancel(cfg *pgx.ConnConfig) {
 	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: 200 * time.Millisecond}

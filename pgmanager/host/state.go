@@ -102,14 +102,15 @@ type LocalState struct {
 func (l LocalState) IsBroken() bool { return l.Unfinished != nil && !l.Unfinished.OldDataIntact }
 
 // ReadySlots lists the standby's copies of logical replication slots that are safe to keep if the standby is promoted.
-// The list is valid only if Epoch is the epoch that the node followed last.
+// The list was checked against the primary of Epoch, so it becomes invalid when the node follows a later primary.
 type ReadySlots struct {
 	Epoch fsm.Epoch `json:"epoch"`
 	Names []string  `json:"names"`
 }
 
-// NamesFor returns the slot names if they were recorded for followedEpoch, the epoch that the node followed last.
-// Otherwise, or if r is nil, it returns nil.
+// NamesFor returns the names of the logical slots that are safe to keep after a promotion. followedEpoch is the epoch
+// of the primary that this standby followed last. The result is nil if the list was recorded for another epoch, or if r
+// is nil.
 func (r *ReadySlots) NamesFor(followedEpoch fsm.Epoch) []string {
 	if r == nil || r.Epoch != followedEpoch {
 		return nil
@@ -176,8 +177,8 @@ func (s *StateStore) Update(f func(*LocalState) error) error {
 	return s.Host.writeRecord(s.Path(), l)
 }
 
-// Promise durably records that this node will never again follow the primary of an epoch below the given one. It is
-// idempotent, and returns ErrPromised if a higher epoch has been promised before.
+// Promise durably records that this node will never again follow the primary of an epoch below the given epoch, much as
+// a Raft node persists its vote. It is idempotent, and returns ErrPromised if a higher epoch is already recorded.
 func (s *StateStore) Promise(epoch fsm.Epoch) error {
 	return s.Update(func(l *LocalState) error {
 		if epoch.Less(l.Promise) {
@@ -188,8 +189,9 @@ func (s *StateStore) Promise(epoch fsm.Epoch) error {
 	})
 }
 
-// SetLineage durably records which epoch created each of the given timelines. It must be called before the server
-// writes or streams WAL on these timelines.
+// SetLineage durably records, for each of the given timelines, the epoch whose primary created it. Two primaries can
+// choose the same timeline number, so only the epoch identifies a timeline. The caller must record this before the
+// server writes or streams WAL on these timelines.
 func (s *StateStore) SetLineage(epochs map[fsm.Timeline]fsm.Epoch) error {
 	l, err := s.Read()
 	if err != nil {
@@ -206,8 +208,9 @@ func (s *StateStore) SetLineage(epochs map[fsm.Timeline]fsm.Epoch) error {
 	})
 }
 
-// SetPledge durably records for how long this node has guaranteed a primary in failsafe mode that it will not become
-// primary itself. A length of 0 means that no such guarantee is binding.
+// SetPledge durably records the length of this node's failsafe guarantee. In failsafe mode, a primary keeps running
+// without a Raft majority, because the other members guarantee not to become primary for that long. The record lets a
+// restarted agent honour the guarantee. A length of 0 means that no guarantee is in force.
 func (s *StateStore) SetPledge(length time.Duration) error {
 	return s.Update(func(l *LocalState) error {
 		l.Pledge = length
@@ -281,8 +284,8 @@ type SetAsideNote struct {
 	Lineage  map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // the epoch that created each timeline
 }
 
-// FlushRecord records how far the server has flushed its WAL, so that a later loss of WAL can be detected. A clone, a
-// rewind, a restore and Rewinder.TrimWAL clear the record.
+// FlushRecord records how far the server has flushed its WAL, so that a later loss of WAL can be detected. Operations
+// that discard WAL on purpose, such as a clone, a rewind or a restore, clear the record.
 type FlushRecord struct {
 	// Timeline and LSN are the highest flush position that was observed.
 	Timeline fsm.Timeline `json:"timeline,omitempty"`
@@ -293,8 +296,8 @@ type FlushRecord struct {
 	BootID string `json:"boot,omitempty"`
 }
 
-// LimitTo returns how much of the recorded WAL belongs to the timeline history h. The result is the recorded LSN, or
-// the LSN at which h branched off the recorded timeline, whichever is lower.
+// LimitTo returns the LSN up to which the recorded WAL is part of the timeline history h. That is the recorded flush
+// LSN, or the LSN at which the history branched off the recorded timeline, whichever is lower.
 func (r FlushRecord) LimitTo(h pgconf.History) fsm.LSN {
 	for _, e := range h.Entries {
 		if e.Timeline >= r.Timeline {
@@ -304,8 +307,9 @@ func (r FlushRecord) LimitTo(h pgconf.History) fsm.LSN {
 	return r.LSN
 }
 
-// WasShortenedOn reports whether this node was started as a primary on the timeline with less WAL than it had flushed
-// before. The primary and a standby may then each hold commits that the other is missing, so neither is complete.
+// WasShortenedOn reports whether this node lost WAL of the given timeline and then ran as a primary on that same
+// timeline. It has then written new commits at LSNs where a standby may still hold the lost commits, so neither server
+// is known to have all commits.
 func (l LocalState) WasShortenedOn(timeline fsm.Timeline) bool {
 	return !l.ShortenedEpoch.IsZero() && l.ShortenedEpoch == l.Lineage[timeline]
 }

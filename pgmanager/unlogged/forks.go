@@ -112,8 +112,9 @@ func relationOf(name string) string {
 	return ""
 }
 
-// listPreserved returns the file names of the preserved data forks. reinstated is the set of relations whose init fork
-// has been moved into the directory of preserved files.
+// listPreserved returns the names of the data forks of unlogged relations that were hard-linked into a side directory
+// to protect them from recovery. The result reinstated holds the relations whose init fork is in that directory too,
+// because their data is being put back for a promotion.
 func (d databaseDir) listPreserved() (forks []string, reinstated map[string]bool, err error) {
 	names, err := listNames(d.preservedPath(""))
 	reinstated = map[string]bool{}
@@ -166,7 +167,8 @@ func (d databaseDir) reinstateForks(checksums bool) error {
 	return nil
 }
 
-// unlinkReinstatedForks removes the links that reinstateForks has made.
+// unlinkReinstatedForks removes the saved data forks of unlogged relations from the database directory again, after
+// they were linked back for a promotion.
 func (d databaseDir) unlinkReinstatedForks() error {
 	forks, reinstated, err := d.listPreserved()
 	for _, name := range forks {
@@ -204,9 +206,9 @@ func (d databaseDir) removePreserved() error {
 	return durable.SyncDir(string(d))
 }
 
-// resetGiSTIndex resets the LSNs in the preserved main fork of a relation, if the relation is a GiST index. An unlogged
-// GiST index orders its page splits by a fake LSN counter, which recovery resets. With values of the old counter in its
-// pages, scans would return rows twice and inserts would loop forever.
+// resetGiSTIndex resets the page LSNs in the saved main fork of an unlogged relation, if the relation is a GiST index.
+// An unlogged GiST index orders its page splits by a fake LSN counter, and recovery restarts that counter. If the pages
+// kept the higher values from before, scans would return rows twice and inserts would loop forever.
 func (d databaseDir) resetGiSTIndex(relation string, checksums bool) error {
 	const largestPage = 32 << 10
 	initFork, err := os.Open(d.path(relation + initForkSuffix))

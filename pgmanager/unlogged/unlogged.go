@@ -30,10 +30,10 @@ func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
 	return &Relations{host: h, sessions: sessions, wal: wal, listing: make(chan struct{}, 1)}
 }
 
-// Reinstate restores the contents of unlogged relations just before the running standby is promoted. It does so only if
-// the standby has replayed no WAL since its own clean shutdown as a primary. It also moves the init forks away, so that
-// the promotion does not empty the relations. If the standby has replayed WAL, the preserved contents are stale and are
-// discarded.
+// Reinstate puts the saved contents of unlogged relations back, just before a former primary that was restarted as a
+// standby is promoted again. It also moves the init forks away, so that the promotion does not empty the relations. If
+// the standby has replayed any WAL since its clean shutdown as a primary, the saved contents are stale and are
+// discarded instead.
 //
 // The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
 func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err error) {
@@ -76,8 +76,9 @@ func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err err
 	return r.eachPreservedDatabase(func(d databaseDir) error { return d.reinstateForks(control.Checksums) })
 }
 
-// DiscardContents deletes the preserved contents of unlogged relations, and undoes Reinstate. A standby must call it
-// before it replays another server's WAL. It costs one stat call if nothing is preserved.
+// DiscardContents deletes the contents of unlogged relations that were saved when this server stopped as a primary,
+// even if they have already been put back for a promotion. The caller must do this before the server replays another
+// server's WAL, which makes the contents stale. It costs one stat call if nothing was saved.
 func (r *Relations) DiscardContents() error {
 	if err := r.eachPreservedDatabase(databaseDir.unlinkReinstatedForks); err != nil {
 		return fmt.Errorf("could not discard preserved unlogged tables: %w", err)
@@ -85,8 +86,9 @@ func (r *Relations) DiscardContents() error {
 	return r.RemovePreservedLinks()
 }
 
-// RemovePreservedLinks moves the init forks back, and removes the hard links that Preserve created. The unlogged
-// relations keep their current contents. It costs one stat call if nothing is preserved.
+// RemovePreservedLinks removes the hard links that protected the contents of unlogged relations from recovery, and
+// moves the relations' init forks back into place. The relations keep their current contents. It costs one stat call if
+// there are no such links.
 func (r *Relations) RemovePreservedLinks() error {
 	if !r.StoppedAsPrimary() {
 		return nil
@@ -145,13 +147,14 @@ type shutdownRecord struct {
 
 func (r *Relations) shutdownRecordPath() string { return r.host.DataPath(preservedName) }
 
-// StoppedAsPrimary reports whether the server has neither followed another server nor been promoted since it was shut
-// down cleanly as a primary. Only this server has the contents of the unlogged relations.
+// StoppedAsPrimary reports whether the server was shut down cleanly as a primary, and has since neither followed
+// another server nor been promoted. Such a server still has the contents of its unlogged relations, which no standby
+// has.
 func (r *Relations) StoppedAsPrimary() bool { return r.host.Exists(r.shutdownRecordPath()) }
 
-// Preserve saves the contents of unlogged relations from the recovery that would empty them, and must be called before
-// every start. After a clean shutdown of a primary, it hard-links the relations' forks into directories that recovery
-// ignores.
+// Preserve protects the contents of unlogged relations. Matriarch starts every server as a standby, and recovery would
+// empty these relations. If the server was shut down cleanly as a primary, Preserve therefore hard-links the relations'
+// forks into directories that recovery ignores. The caller must call it before every start.
 func (r *Relations) Preserve(ctx context.Context) error {
 	control, err := r.host.ControlData(ctx)
 	if err != nil {
