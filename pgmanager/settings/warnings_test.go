@@ -34,7 +34,7 @@ func TestWarnings(t *testing.T) {
 		o := p.Answer()
 		loose := slices.Equal(o.AsyncSubscriptions, []string{"loose in database postgres"})
 		order := p.Host.Tools.Version.Major() < 15 || slices.ContainsFunc(view.SettingWarnings(o.Conditions), func(d string) bool { return strings.Contains(d, "sorted") && strings.Contains(d, "of another host") })
-		shut := slices.Contains(view.SettingWarnings(o.Conditions), "clients find no server that takes writes: default_transaction_read_only is on by ALTER DATABASE template1")
+		shut := slices.Contains(view.SettingWarnings(o.Conditions), "clients cannot write: default_transaction_read_only is on (set by ALTER DATABASE template1)")
 		if loose && order && shut {
 			break
 		}

@@ -24,6 +24,10 @@ func TestCommandsWithoutCitusDoNotMentionGroups(t *testing.T) {
 		for _, command := range commands {
 			f := clitest.NewFake()
 			f.Leader = st
+			for id, own := range f.Nodes {
+				own.State = st.State
+				f.Nodes[id] = own
+			}
 			got := clitest.Invoke(t, f, "n\n", strings.Fields(command)...)
 			if found := viewtest.GroupWords.FindAllString(got.Out+got.Err, -1); found != nil {
 				t.Errorf("%s: matriarch %s: %q", name, command, found)

@@ -230,7 +230,7 @@ func TestWatchPrintsALineForEachChange(t *testing.T) {
 	for _, step := range [][2]string{
 		{"silent", "CET  ? connection refused"},
 		{"troubled", "CET  work1-1: Standby, creating replica"},
-		{"", "CET  over: "},
+		{"", "CET  resolved: "},
 	} {
 		s.cluster(step[0])
 		s.shows(step[1])
