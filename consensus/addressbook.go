@@ -37,7 +37,8 @@ func newAddressBook(cfg Config, state func() *fsm.State) *addressBook {
 	return b
 }
 
-// addSeeds records the peer address of every node in s. The state may be uncommitted, because addresses are only hints.
+// addSeeds records the peer address of every node in the state s. It is safe to pass an uncommitted state, because
+// every connection verifies that the expected node answers.
 func (b *addressBook) addSeeds(s *fsm.State) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

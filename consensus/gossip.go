@@ -65,7 +65,7 @@ type nodeMeta struct {
 
 func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	if len(n.book.peers()) >= maxGossipNodes {
-		// Closing the listener makes gossip connections from other nodes fail at once.
+		// Closing the listener makes gossip connections from other nodes fail immediately.
 		return &gossip{n: n}, n.cfg.Mux.Listener(transport.KindGossip).Close()
 	}
 	ln := newStreams(ctx, n.cfg.Mux.Listener(transport.KindGossip), transport.KindGossip, n.cfg.ID, n.book)

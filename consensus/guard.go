@@ -12,9 +12,10 @@ import (
 // errWrongTerm is the result of an entry that was decided in one term and appended in another.
 var errWrongTerm = errors.New("the Raft leader changed before the log entry was appended")
 
-// termGuard wraps the state machine. Every entry carries the term in which the leader decided it, and all nodes ignore
-// an entry that was appended in another term. Otherwise a leader that lost and regained leadership between deciding and
-// appending could expire a lease that was renewed in between.
+// termGuard wraps the Raft state machine and makes it ignore stale decisions. Each log entry carries the term in which
+// the leader made the decision, and is ignored if Raft appended it in another term. Without this check, a leader could
+// decide to expire a lease, lose and regain leadership, and then expire the lease although another leader had renewed
+// it.
 type termGuard struct{ *fsm.Machine }
 
 // Apply implements raft.FSM.

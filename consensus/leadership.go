@@ -65,8 +65,8 @@ func (l Leadership) State() *fsm.State { return l.t.n.State() }
 // SinceKeepalive returns the time since a node's last keepalive.
 //
 // If no keepalive has arrived in this Raft term, ok is false. The time then counts from the start of the term, because
-// an earlier leader may have received keepalives. For the previous leader, if it has not answered in this term, the
-// time counts from its last Raft message.
+// the node may have sent keepalives to the previous leader until then. The previous leader itself is an exception:
+// while it has not answered in this term, its time counts from the last Raft message that it sent to this node.
 func (l Leadership) SinceKeepalive(id fsm.NodeID) (ago time.Duration, ok bool) {
 	if h, ok := l.LastKeepalive(id); ok {
 		return time.Since(h.At), true
@@ -99,9 +99,9 @@ func (n *Node) observeLeader(o *raft.Observation) bool {
 	return false
 }
 
-// leadWhenElected does the leader's work whenever this node is elected, until ctx ends. Raft's LeaderCh keeps only its
-// last value, so it can hide a loss of leadership that a re-election follows. The channel is therefore only a prompt to
-// check Raft's state and term.
+// leadWhenElected does the leader's work whenever this node is elected, until ctx ends. After each value from Raft's
+// LeaderCh, it checks Raft's state and term itself. The channel alone is not enough: it keeps only its last value, so a
+// quick loss and regain of leadership could go unnoticed.
 func (n *Node) leadWhenElected(ctx context.Context, rf *raft.Raft) {
 	for {
 		again := time.Hour

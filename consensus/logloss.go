@@ -87,8 +87,8 @@ func (n *Node) checkLog(lastEntry entryID) error {
 	return nil
 }
 
-// refillLog waits until a leader has refilled an incomplete Raft log. It returns at once if the log is complete, and
-// with an error if ctx ends or the store fails.
+// refillLog waits until a Raft leader has sent this node the log entries that it has lost. It returns immediately if
+// the log is complete. It returns an error if ctx ends or the store fails.
 func (n *Node) refillLog(ctx context.Context) error {
 	loss := n.logCheck.currentLoss()
 	if loss == "" {
@@ -124,9 +124,10 @@ func (n *Node) refillLog(ctx context.Context) error {
 	return nil
 }
 
-// fetchRequiredEntry makes the leader commit a new entry and returns that entry, which this node's incomplete log must
-// then reach. It retries until ctx ends. This node refuses all Raft messages meanwhile, so only a current leader with a
-// majority of intact voters can succeed.
+// fetchRequiredEntry asks the Raft leader to commit a new entry, and returns the entry's term and index. A node that
+// has lost log entries counts as complete again once its log reaches this entry. The function retries until ctx ends.
+// This node refuses all Raft messages meanwhile, so only a current leader that has a majority without this node can
+// commit the entry.
 func (n *Node) fetchRequiredEntry(ctx context.Context) (entryID, error) {
 	var ans readAnswer
 	err := n.retry(ctx, func(ctx context.Context) (err error) {
@@ -143,8 +144,9 @@ func (n *Node) fetchRequiredEntry(ctx context.Context) (entryID, error) {
 	return entryID{term: ans.Term, index: ans.Index}, err
 }
 
-// admitMessage returns an error if this node must refuse an incoming Raft message because its log is incomplete. The
-// node refuses every message that its lost term, vote or entries might have made it reject.
+// admitMessage returns an error if this node has lost part of its Raft log and cannot safely handle an incoming Raft
+// message. A message is unsafe if the node might have rejected it, had the node still known its former term, vote and
+// entries.
 func (c *logCheck) admitMessage(message any) error {
 	required, allowed := c.required.Load(), true
 	if required == nil {
@@ -214,8 +216,8 @@ func (s *store) currentTerm() (uint64, error) {
 	return term, nil
 }
 
-// loadRequiredEntry returns the entry that the log must reach to count as complete, or the zero entry if none was
-// saved.
+// loadRequiredEntry returns the saved term and index that the local Raft log has to reach, after a loss of entries,
+// before this node may vote again. It returns the zero entry if none was saved.
 func (s *store) loadRequiredEntry() (entryID, error) {
 	v, err := s.Get(keyRequired)
 	switch {

@@ -19,8 +19,8 @@ import (
 var errStalled = errors.New("Raft message was not sent: a write to this node's Raft log is stalled, " +
 	"so another node must become the Raft leader")
 
-// network is Raft's transport. It embeds the concrete NetworkTransport, because embedding the interface would silently
-// disable pre-vote.
+// network is Raft's transport. It embeds the concrete type NetworkTransport instead of the interface raft.Transport.
+// The interface has no pre-vote method, so embedding it would silently disable pre-vote.
 type network struct {
 	*raft.NetworkTransport
 	writes       *writeTimer
@@ -51,8 +51,9 @@ func (*network) SetHeartbeatHandler(func(raft.RPC)) {}
 // stores its votes under this value.
 func (*network) EncodePeer(id raft.ServerID, _ raft.ServerAddress) []byte { return []byte(id) }
 
-// AppendEntries implements raft.Transport. It sends nothing while a local log write hangs. The library's heartbeats do
-// not depend on the disk, so such a leader would otherwise lead forever without committing.
+// AppendEntries implements raft.Transport. It sends nothing while a write to the local Raft log hangs, so that the
+// followers elect another leader. The library's heartbeats do not depend on the disk, so a leader with a hung disk
+// would otherwise remain leader without ever committing.
 func (t *network) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {

@@ -10,8 +10,9 @@ import (
 	"matriarch/fsm"
 )
 
-// groupOfCommand returns the group that an encoded command affects, or 0 if the command names no group. Group 0 is also
-// the Citus coordinator's group; in both cases the command concerns all nodes.
+// groupOfCommand returns the group that an encoded command affects, or 0 if the command names no group. The result 0
+// can also mean the Citus coordinator's group. The two cases need not be distinguished, because in both the command
+// concerns all nodes.
 func groupOfCommand(data []byte) fsm.GroupID {
 	var env struct{ Body struct{ Group fsm.GroupID } }
 	if err := json.Unmarshal(data, &env); err != nil {
@@ -20,9 +21,10 @@ func groupOfCommand(data []byte) fsm.GroupID {
 	return env.Body.Group
 }
 
-// announce lifts the usual delay of messages to non-voters for the log entry that produced the state s. The argument
-// groups lists the groups that the entry changed. In a large cluster, a change of a worker group is sent at once only
-// to that group's members. Otherwise the number of messages would grow with the square of the cluster's size.
+// announce makes the leader send a log entry to non-voters immediately, instead of with their next periodic message.
+// The state s is the result of the entry, and groups lists the groups that the entry changed. In a large cluster, a
+// change of a worker group is sent immediately only to that group's members. Otherwise the number of messages would
+// grow with the square of the cluster's size.
 func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 	c := t.contacts
 	for _, g := range groups {
@@ -43,9 +45,9 @@ func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 	}
 }
 
-// throttle delays an AppendEntries request to a non-voter until an urgent entry exists or the node's next regular
-// message is due. It returns true if the request should be dropped instead. That applies to a request that carries only
-// the commit index, which would hold up later entries while it waits.
+// throttle delays an AppendEntries request to a non-voter until there is an urgent entry or the node's next periodic
+// message is due. It returns true if the caller should drop the request instead. A request is dropped if it carries
+// only a new commit index, because delaying it would also delay the entries that follow.
 func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) bool {
 	for {
 		wakeAll := t.wakeAll.wait()
@@ -79,7 +81,7 @@ func (t *network) hasVote(id raft.ServerID) bool {
 type contacts struct {
 	mu               sync.Mutex
 	lastChange       uint64 // the newest entry that all peers need with their next regular message
-	lastUrgentChange uint64 // the newest entry that all peers should get at once
+	lastUrgentChange uint64 // the newest entry that all peers should get immediately
 	term             uint64
 	peers            map[fsm.NodeID]*contact
 }
@@ -138,8 +140,9 @@ func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 	return len(req.Entries) == 0 && req.PrevLogEntry == 0 && req.LeaderCommitIndex == 0
 }
 
-// allowedDelay returns how long the leader may delay req to a non-voter that needs one message per interval. A result
-// of 0 or less means no delay. The channel expedited is closed when the peer urgently needs an entry.
+// allowedDelay returns how long the leader may delay the request req to a non-voter, which should get one message in
+// each interval. A result of 0 or less means no delay. The returned channel is closed if the non-voter urgently needs
+// an entry before the delay is over.
 func (c *contacts) allowedDelay(
 	id raft.ServerID, req *raft.AppendEntriesRequest, interval time.Duration,
 ) (delay time.Duration, expedited <-chan struct{}) {

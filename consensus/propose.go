@@ -139,8 +139,9 @@ func checkProposal(data []byte, clusterProtocol int) error {
 	return nil
 }
 
-// Keepalive sends one keepalive to the leader. It never retries, because the sender's timestamp is valid for one
-// attempt only. After any error the lease is not renewed. It stops waiting when a new leader is elected.
+// Keepalive sends one keepalive to the Raft leader. It never retries, because the caller computes its lease deadline
+// from the time of this one attempt. After any error, the caller must treat the lease as not renewed. Keepalive stops
+// waiting when a new leader is elected.
 func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	if t := n.term.Load(); t != nil {
 		return t.keepalive(ctx, k)
@@ -196,9 +197,9 @@ func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 	}
 }
 
-// askLeader sends an RPC to the Raft leader. If this node knows no leader, it calls a random peer, because no leader
-// ever contacts a node that was removed while offline. An arbiter (a node that only votes) is called only if Raft names
-// it as the leader, because a false answer could extend a lease.
+// askLeader sends an RPC to the Raft leader. If this node knows no leader, it asks a random peer, which may redirect
+// it. A node that was removed while offline depends on this, because no leader will contact it. The random peer is
+// never an arbiter: arbiters are less trusted, and a false answer could extend a lease.
 func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, Resp], req Req) (resp Resp, err error) {
 	id, send := n.leader(), n.cfg.Client.Call
 	if id == "" || id == n.cfg.ID {

@@ -54,8 +54,8 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 	return m.State(), nil
 }
 
-// markLogComplete marks the Raft log of a recovered node as complete, so that the node may vote. It does so even if a
-// leader was still refilling the log, or if only snapshots were left.
+// markLogComplete clears the record that a node has lost Raft log entries, so that the node may vote after 'matriarch
+// recover'. It does so even if entries are really missing, because the recovery makes this node's log authoritative.
 func markLogComplete(b *store, snaps raft.SnapshotStore) error {
 	list, err := snaps.List()
 	if err != nil {

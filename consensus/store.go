@@ -175,7 +175,7 @@ func (b *writeTimer) begin() (end func()) {
 	return func() { b.since.Store(nil) }
 }
 
-// exceeds reports whether a write has been under way for more than d.
+// exceeds reports whether a write has been in progress for more than d.
 func (b *writeTimer) exceeds(d time.Duration) bool {
 	t := b.since.Load()
 	return t != nil && time.Since(*t) > d

@@ -25,8 +25,9 @@ const (
 	expireRetryDelay  = 50 * time.Millisecond // while an Expire is pending, and after a failed one
 )
 
-// term is the leader's state for one Raft term, from the initial barrier on. Its event loop (run) is the only goroutine
-// that appends commands to the log, and owns the lease deadlines.
+// term is the Raft leader's state for one term. It is created once the new leader has applied all earlier log entries.
+// Its event loop (the method run) is the only goroutine that appends commands to the log and tracks the lease
+// deadlines.
 type term struct {
 	n           *Node
 	number      uint64
@@ -83,7 +84,7 @@ type outcome struct {
 type entryDone struct {
 	seq     uint64
 	changed []fsm.GroupID // the groups that the entry changed, for announce
-	nudge   bool          // the voters should learn at once that the entry is committed
+	nudge   bool          // the voters should learn immediately that the entry is committed
 	expire  *fsm.GroupID  // set if the entry was the expiry of this group's lease
 	failed  bool
 }
@@ -131,7 +132,7 @@ func (t *term) run(ctx context.Context) {
 			t.append(ctx, &wg, p.data, entryDone{nudge: true, changed: p.changed}, func(o outcome) { p.reply <- o })
 		case s := <-t.entriesDone:
 			switch {
-			case s.expire != nil && s.failed: // Raft refuses everything at once while leadership is being handed over
+			case s.expire != nil && s.failed: // Raft refuses every entry during a leadership transfer.
 				t.expiring[*s.expire] = time.Now().Add(expireRetryDelay)
 			case s.expire != nil:
 				delete(t.expiring, *s.expire)
@@ -148,7 +149,8 @@ func (t *term) run(ctx context.Context) {
 }
 
 // isFirstKeepalive reports whether b is the first keepalive that this leader has received for a newly granted lease.
-// The new primary needs the answer before it accepts writes. The function returns true only once for each epoch.
+// Such a keepalive is urgent, because the new primary cannot accept writes until it has the answer. The function
+// returns true only once for each epoch.
 func (t *term) isFirstKeepalive(b pendingKeepalive) bool {
 	g, ok := t.n.State().Groups[b.Group]
 	if !ok || g.IsOpen() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node ||
@@ -159,8 +161,8 @@ func (t *term) isFirstKeepalive(b pendingKeepalive) bool {
 	return true
 }
 
-// append submits an entry to Raft without waiting for the commit. Another goroutine calls onOutcome with the result,
-// and then sends s to the leader's event loop.
+// append submits an entry to Raft without waiting for the commit. When the entry is committed or has failed, another
+// goroutine calls onOutcome, and then sends the notification s to the leader's event loop.
 func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s entryDone, onOutcome func(outcome)) {
 	t.seq++
 	s.seq = t.seq
@@ -207,9 +209,9 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 	return outcome{err: fmt.Errorf("%w: applying the Raft log entry returned no result", ErrUnknownOutcome)}
 }
 
-// tick appends one log entry for all keepalives in the current batch. It extends their leases before the commit,
-// because a late deadline is always safe. The argument changed lists the groups whose lease holders are waiting for the
-// entry.
+// tick appends one Raft log entry for all keepalives in the current batch. It extends their leases without waiting for
+// the commit, because expiring a lease too late is always safe. The last argument lists the groups whose members should
+// receive the entry without delay.
 func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.GroupID) {
 	s, batch := t.n.State(), t.batch
 	t.batch = nil
@@ -236,7 +238,8 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 }
 
 // shouldReplicate reports whether the node's status report in a keepalive is written to the Raft log. A changed report
-// is written at once. If only progress values such as WAL positions have changed, the report is written periodically.
+// is written immediately. If only progress values such as WAL positions have changed, the report is written
+// periodically.
 func (t *term) shouldReplicate(s *fsm.State, b pendingKeepalive) bool {
 	n, known := s.Nodes[b.Node]
 	switch r := n.Report; {
@@ -306,15 +309,15 @@ func (t *term) answer(b pendingKeepalive, s *fsm.State) lease.KeepaliveAnswer {
 	return lease.KeepaliveAnswer{
 		Held: held, Lease: l, Index: s.Index, NextIn: t.nextIn(s, b.Group), Removed: removed,
 		Unknown: !known && !removed,
-		Term:    t.number, Time: time.Now(), Present: t.present(s, b.Group),
+		Term:    t.number, Time: time.Now(), Present: t.recentlySeenMembers(s, b.Group),
 	}
 }
 
 // presentWithin is how long after its last keepalive a node is still reported to its group as alive.
 const presentWithin = 10 * time.Second
 
-// present lists the members of a group that have sent a keepalive recently.
-func (t *term) present(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
+// recentlySeenMembers lists the members of a group that have sent a keepalive recently.
+func (t *term) recentlySeenMembers(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, n := range s.Members(g) {
@@ -326,9 +329,9 @@ func (t *term) present(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
 	return out
 }
 
-// nextIn returns the time until a group's next keepalive. It aligns all nodes to a common schedule, so that their
-// keepalives share an entry. The groups of a large cluster are staggered, because the last nodes of a single burst
-// would seem unreachable.
+// nextIn returns how long the members of a group should wait before their next keepalive. It aligns all nodes to a
+// common schedule, so that one Raft log entry serves many keepalives. In a large cluster, the groups get staggered
+// times. A single burst would take so long to process that the last nodes would seem unreachable.
 func (t *term) nextIn(s *fsm.State, g fsm.GroupID) time.Duration {
 	every := lease.Interval(s.Cluster.Settings.TTL)
 	if every <= 0 {

@@ -100,9 +100,9 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 	}
 }
 
-// transferFromArbiter transfers leadership from this arbiter (a node that only votes) to a database node, because only
-// database nodes elect PostgreSQL primaries. The arbiter won the Raft election because its log was the newest, and the
-// other voters have caught up by now.
+// transferFromArbiter transfers Raft leadership from this arbiter to a database node, because only a database node runs
+// the elections of PostgreSQL primaries. An arbiter can become Raft leader if it has the newest log. It hands over
+// after the other voters have caught up.
 func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
 	if to, ok := decide.ChooseNextLeader(n.describePeers(t, s, t.servers())); ok {
 		n.cfg.Log.Info("transferring Raft leadership",
@@ -177,9 +177,10 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	return false
 }
 
-// awaitMembershipChange waits for a Raft membership change, and reports whether it succeeded. It appends a barrier at
-// once. If a new voter has received the change before the leader begins to count that voter, hashicorp/raft counts the
-// voter's log only from the next entry on. An idle cluster might never append such an entry.
+// awaitMembershipChange waits for a Raft membership change, and reports whether it succeeded. It first appends a
+// barrier entry, to work around a race in hashicorp/raft: if a new voter receives the change before the leader starts
+// to count that voter, its acknowledgement counts only when the next entry is replicated. An idle cluster might never
+// append another entry.
 func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason string, f raft.IndexFuture) bool {
 	if err := errors.Join(t.rf.Barrier(changeTimeout).Error(), f.Error()); err != nil {
 		n.cfg.Log.Debug("could not change the Raft membership", "change", what, "node", id, "error", err)
@@ -225,9 +226,9 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 	n.transferToBest(t, free, "this host runs a primary, and the new Raft leader's host does not")
 }
 
-// isSafeToTransfer reports whether a change of the Raft leader is harmless now. A change is harmful while a switchover
-// pauses clients, because it ends the pause. It is also harmful while a lease holder is unreachable, because the new
-// leader would give the lease a full TTL again.
+// isSafeToTransfer reports whether a change of the Raft leader is harmless now. A change is harmful during a
+// switchover, because it would end the pause of the clients. It is also harmful while a primary is unreachable: the new
+// leader would give the lease a full TTL again, which delays the failover.
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	for _, g := range s.Groups {
 		ago, _ := Leadership{Term: t.number, t: t}.SinceKeepalive(g.Lease.Holder)

@@ -23,8 +23,9 @@ type watermark struct {
 	index       uint64
 }
 
-// loadWatermark reads the last applied log index from the file at path. The index is 0 if the file is missing or empty,
-// or was written in another incarnation of the cluster, that is, before a disaster recovery.
+// loadWatermark reads the last applied Raft log index from the file at path. The index is 0 if the file is missing or
+// empty. It is also 0 if the file was written before the last disaster recovery, which shows in a different incarnation
+// number.
 func loadWatermark(path string, incarnation uint64) (*watermark, error) {
 	w := &watermark{path: path, incarnation: incarnation}
 	if path == "" {

@@ -41,17 +41,17 @@ func refuseConflict(format string, args ...any) Result {
 // done is the Result of a successful command.
 var done = Result{OK: true}
 
-// transition is the working copy of the state while one Raft log entry is applied. The copy is shallow. Only the map
-// History and, except for a Tick command, the map Groups are already cloned. Any other map or slice must be cloned
-// before it is changed.
+// transition is the working copy of the state while one Raft log entry is applied. The copy is shallow, so a command
+// must clone a map or slice before changing it. There are two exceptions. The map History is always cloned in advance,
+// and the map Groups is cloned in advance for every command except Tick.
 type transition struct {
 	*State
 	index uint64
 	at    time.Time
 }
 
-// store saves a changed group, appends the events to the group's history, and returns a successful Result. Tick.apply
-// must not call store, because the Groups map is not cloned for a Tick.
+// store saves a changed group, appends the events to the group's history, and returns a successful Result. The Tick
+// command must not call store. The Groups map is not cloned for a Tick, so the write would change the previous state.
 func (e transition) store(g Group, events ...Event) Result {
 	e.Groups[g.ID] = g
 	for _, event := range events {

@@ -15,8 +15,8 @@ type Archived struct {
 	Gap      LSN       `json:"gap,omitempty"` // WAL before Gap may be missing, so only later backups are usable.
 }
 
-// Has reports whether the WAL file that ends at endLSN on timeline tl is archived. The file must belong to the group's
-// timeline history.
+// Has reports whether the WAL file that ends at endLSN on timeline tl is archived. The caller must have checked that
+// the file belongs to the group's timeline history.
 func (a Archived) Has(tl Timeline, endLSN LSN) bool {
 	return tl < a.Timeline || tl == a.Timeline && endLSN <= a.LSN
 }
@@ -42,9 +42,9 @@ func updateArchived(e transition, n Node, r Report) {
 	e.Groups = cloneWith(e.Groups, g.ID, g)
 }
 
-// advanceArchivedTime returns the new time of the last archived transaction, given the current and the reported time.
-// An earlier report is ignored, because the newest segments may contain no transaction. A report from the future is
-// ignored, because it would offer restore targets that are not archived.
+// advanceArchivedTime chooses between the stored and a newly reported time of the last archived transaction. It keeps
+// the stored time if the reported time is earlier, which can happen when the newest WAL segments contain no
+// transaction. It also ignores a reported time in the future, which would offer restore targets that are not archived.
 func advanceArchivedTime(e transition, current, reported time.Time) time.Time {
 	if reported.Before(current) || reported.After(e.at.Add(e.Cluster.Settings.MaximumClockSkew)) {
 		return current
@@ -73,9 +73,9 @@ const (
 	BackupHistory   WALFileKind = "label" // A backup history file says where a base backup began and ended.
 )
 
-// InHistory compares a WAL file with the history of the group's newest timeline. The result begins is true if the file
-// starts within that history, and the result all is true if the whole file lies within it. Both are false while the
-// newest lease holder has not recorded its promotion.
+// InHistory reports whether a WAL file belongs to the history of the group's newest timeline. The first result is true
+// if the start of the file belongs to that history, and the second if the whole file does. They differ for the segment
+// in which a timeline was forked. Both are false until the newest primary has recorded its timeline.
 func (g Group) InHistory(f WALFile) (begins, all bool) {
 	last, _ := g.LastGrant()
 	if last.Timeline == 0 {
@@ -150,8 +150,9 @@ func (g Group) IsDamaged(b Backup) bool {
 	return dependsOnAny(g.Backups.Catalog, b, g.Backups.Repository(b.Repo).Damaged)
 }
 
-// TimelineOf returns the timeline from which recovery reads the WAL segment that ends at endLSN, if recovery follows
-// the group's newest timeline. It returns 0 while the newest lease holder has not recorded its promotion.
+// TimelineOf returns the timeline from which PostgreSQL reads the WAL segment that ends at endLSN, when it recovers to
+// the group's newest timeline. It returns 0 until the newest primary has recorded the timeline that its promotion
+// created.
 func (g Group) TimelineOf(endLSN LSN) (tl Timeline) {
 	last, _ := g.LastGrant()
 	if last.Timeline == 0 {

@@ -52,8 +52,8 @@ type RecordRequest struct {
 // Kind implements Command.
 func (RecordRequest) Kind() string { return "record_request" }
 
-// apply skips a request that repeats the last history entry within a minute, because one CLI command may call every
-// node.
+// apply adds the user's request to the history, unless the last history entry records the same request and is less than
+// a minute old. One CLI command may send the request to every node, but should appear only once.
 func (c RecordRequest) apply(e transition) Result {
 	all := e.GroupIDs()
 	if len(all) == 0 {

@@ -113,7 +113,8 @@ func (l AuthLine) ReadsFiles() bool {
 // 0xff000000. It matches no authentication method.
 var netmask = regexp.MustCompile(`^([0-9]|[[:xdigit:]]*:)`)
 
-// MethodColumn returns the index of the column in which a line of pg_hba.conf must have its authentication method.
+// MethodColumn returns the index of the column in which PostgreSQL expects the authentication method of this
+// pg_hba.conf line.
 func (l AuthLine) MethodColumn() int {
 	if l.Word(0) == "local" {
 		return 3

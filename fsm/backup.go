@@ -95,8 +95,8 @@ func (g Group) RecoverableRange() (from, to time.Time) {
 }
 
 // RecoverableRange returns the earliest and latest time to which a group can be restored. Both are zero if there is no
-// such time. The groups of a Citus cluster must be restored together, so their range begins at the first common restore
-// point that follows a backup of every group.
+// such time. The groups of a Citus cluster can only be restored together, to a restore point that exists in all of
+// them. Their range therefore begins at the first such point at which every group has a completed backup.
 func (s *State) RecoverableRange(g Group) (from, to time.Time) {
 	if from, to = g.RecoverableRange(); !s.NeedsCommonRestorePoint() || g.Retired || from.IsZero() {
 		return from, to

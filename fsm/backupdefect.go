@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// BackupDefect says why a backup is not usable. A usable backup can be restored to any time after its end (decision
-// 87).
+// BackupDefect says why a base backup is not usable. A backup is usable if it allows a point-in-time restore to any
+// time after the backup ended (decision record 87).
 type BackupDefect string
 
 // The defects, in the order in which BackupFacts.Check looks for them.
@@ -27,9 +27,9 @@ func (d BackupDefect) IsPermanent() bool {
 	return d == BackupChecksumErrors || d == BackupAbandoned || d == BackupBeforeArchiving
 }
 
-// BackupFacts holds the facts that decide whether one backup is usable, apart from the backup tool's own listing. A
-// running cluster takes the facts from its replicated state (Group.CheckBackup). A program without that state reads
-// them from the repository.
+// BackupFacts holds the information that is needed to decide whether one base backup can be restored, in addition to
+// what the backup tool lists about the backup. A running cluster takes this information from its replicated state. A
+// program that runs without a cluster reads it from the backup repository.
 type BackupFacts struct {
 	Abandoned      bool // The backup is not in the history of the target timeline.
 	Unreachable    bool // The backup's repository cannot be found or read.
@@ -123,9 +123,9 @@ func dependsOnAny(catalog []Backup, backup Backup, labels []string) bool {
 	})
 }
 
-// BackupFor chooses from the catalog the backup for a restore to the target time: the newest usable backup that ended
-// by that time. If there is none, it falls back on a backup whose defect may not affect this restore, such as a failed
-// restore test. ok is false if no backup qualifies.
+// BackupFor chooses the base backup for a point-in-time restore to the target time. It returns the newest usable backup
+// in the catalog that ended by that time. If there is none, it returns a backup whose defect need not affect this
+// restore, such as a backup that has failed a restore test. The boolean is false if no backup qualifies.
 func (g Group) BackupFor(catalog []Backup, target time.Time) (from Backup, ok bool) {
 	best := 0
 	for _, b := range catalog {
@@ -142,7 +142,7 @@ func (g Group) rankForRestore(b Backup) int {
 	switch g.CheckBackup(b) {
 	case BackupUsable:
 		return 3
-	// The WAL gap may lie after the target. A test may fail because of its host.
+	// The WAL gap may lie after the target, and a restore test can fail because of a problem on its host.
 	case BackupWALMissing, BackupTestFailed:
 		return 2
 	case BackupDamaged: // The files may have been repaired.

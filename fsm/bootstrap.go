@@ -114,8 +114,8 @@ type Source struct {
 	Parts map[GroupID]SourcePart `json:"parts,omitempty"`
 }
 
-// SourcePart names the backup and the recovery target timeline with which one group is restored from another cluster's
-// backups.
+// SourcePart describes how one group of a new cluster is restored from another cluster's backups. It names the base
+// backup and the recovery target timeline.
 type SourcePart struct {
 	Backup   string   `json:"backup"`
 	Size     int64    `json:"size,omitempty"` // Size is in bytes.
@@ -127,13 +127,14 @@ func (s Source) NameOf(g GroupID) string {
 	return strings.ReplaceAll(s.Name, "%g", strconv.Itoa(int(g)))
 }
 
-// AwaitsGroup reports whether the cluster still waits for a worker group's existing data. The group's first node must
-// then join with that data.
+// AwaitsGroup reports whether a worker group belongs to the adopted or restored cluster, but has not brought its data
+// yet. The first node that joins such a group has to bring the existing data instead of running initdb.
 func (o Origin) AwaitsGroup(g GroupID) bool { return slices.Contains(o.Awaited, g) }
 
-// CheckBackupName returns an error if this cluster was created from another cluster's backups, and the settings use
-// that cluster's name in the repository. Both clusters have the same system identifiers, so the backup tool would
-// accept this cluster's WAL and expire the other cluster's backups.
+// CheckBackupName returns an error if this cluster was created from another cluster's backups, and the settings would
+// store new backups under that cluster's name in the repository. The backup tool cannot distinguish the two clusters,
+// because they have the same system identifiers. It would accept this cluster's WAL and expire the other cluster's
+// backups.
 func (o Origin) CheckBackupName(settings Backups) error {
 	if o.Source != nil && settings.Name == o.Source.Name {
 		return fmt.Errorf("backup_name %s is used by the cluster that this one was restored from: choose another "+
@@ -142,7 +143,7 @@ func (o Origin) CheckBackupName(settings Backups) error {
 	return nil
 }
 
-// stopAwaitingGroup removes a group from Origin.Awaited.
+// stopAwaitingGroup removes a group from the list of worker groups that still have to join with their existing data.
 func stopAwaitingGroup(e transition, g GroupID) {
 	var left []GroupID
 	for _, id := range e.Cluster.Origin.Awaited {
@@ -153,8 +154,8 @@ func stopAwaitingGroup(e transition, g GroupID) {
 	e.Cluster.Origin.Awaited = left
 }
 
-// checkAwaitedGroup refuses a second node in a group whose existing data the cluster still waits for. The leader could
-// otherwise choose the second node to run initdb.
+// checkAwaitedGroup refuses to add a second node to a worker group while the group's first node has not yet registered
+// its existing data. The Raft leader could otherwise choose the second node to initialize the group with initdb.
 func checkAwaitedGroup(e transition, n Node) Result {
 	if !e.Cluster.Origin.AwaitsGroup(n.Group) {
 		return done

@@ -77,8 +77,9 @@ func Wrap(c Command) (Envelope, error) {
 
 var errUnknownCommand = errors.New("unknown command")
 
-// Command decodes the command in the envelope. It returns an error if the command's type is unknown or its protocol
-// version is newer than this binary's, because a newer version of a known command may mean something else.
+// Command decodes the command in the envelope. It returns an error if the command's type is unknown. It also returns an
+// error if the command has a newer protocol version than this binary, because the meaning of the command may have
+// changed in that version.
 func (env Envelope) Command() (Command, error) {
 	r, known := registry[env.Type]
 	if !known || env.V > Protocol {

@@ -164,8 +164,8 @@ func (c Condition) String() string {
 	return strings.TrimSpace(string(c.Code) + " " + strings.Join(c.Args[:], " "))
 }
 
-// Conditions is a list of conditions. The same facts must always produce the same order, because a different order
-// counts as a changed report.
+// Conditions is a list of the facts, usually problems, that a node reports about itself. The node must always list them
+// in the same order. A different order would count as a changed report, and cause a write to the Raft log.
 type Conditions []Condition
 
 // Add appends conditions to the list. It skips the zero Condition, which means that there is nothing to report.
@@ -190,9 +190,9 @@ func (cs Conditions) Find(codes ...ConditionCode) Condition {
 // Has reports whether any condition in the list has one of the codes.
 func (cs Conditions) Has(codes ...ConditionCode) bool { return cs.Find(codes...).Code != "" }
 
-// truncate returns the list within the limits maxConditions and maxConditionBytes. The first condition of each code
-// gets an equal share of the bytes, and further conditions with the same code get the remaining bytes. Many warnings of
-// one kind therefore cannot displace a condition that an election depends on.
+// truncate shortens the list to at most maxConditions entries and maxConditionBytes bytes. It first keeps one condition
+// for each distinct code, and divides the bytes equally among them. Conditions that repeat a code get only the space
+// that remains. Many warnings of one kind therefore cannot displace a condition that affects an election.
 func (cs Conditions) truncate() Conditions {
 	if cs.countWithinLimits() == len(cs) {
 		return cs

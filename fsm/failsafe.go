@@ -4,9 +4,9 @@ import "slices"
 
 func init() { register(sanitizeText, EligibleSet{}) }
 
-// EligibleSet is the command that adds members to Group.Eligible, the nodes that may be granted the lease in failsafe
-// mode. The lease holder proposes it once it knows of the new members. To stay primary without a Raft majority, the
-// holder then also needs each new member's promise not to promote (a pledge).
+// EligibleSet is the command that adds members to Group.Eligible, the list of nodes that may become primary while
+// failsafe mode is on. In failsafe mode, a primary continues without a Raft majority as long as every listed node
+// promises not to promote itself. Only the primary proposes this command, so it knows every node that it has to ask.
 type EligibleSet struct {
 	Group GroupID  `json:"group"`
 	Epoch Epoch    `json:"epoch"`
@@ -16,8 +16,9 @@ type EligibleSet struct {
 // Kind implements Command.
 func (EligibleSet) Kind() string { return "eligible_set" }
 
-// apply never removes a member, so an outdated copy of the list never names a node that is not eligible. It requires an
-// open primary, because by then all failsafe pledges to former primaries have expired.
+// apply adds the members to the list of nodes that may become primary in failsafe mode. It never removes a member, so
+// every node in an outdated copy of the list is still allowed. It refuses the command until the current primary is open
+// to clients, because only then have the members' promises to earlier primaries certainly expired.
 func (c EligibleSet) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
@@ -42,8 +43,8 @@ func (c EligibleSet) apply(e transition) Result {
 	return e.store(g)
 }
 
-// MayHoldLease reports whether a member may be granted the lease. Only failsafe mode restricts the members, through
-// Group.Eligible.
+// MayHoldLease reports whether a member may be granted the lease. Normally every member may. In failsafe mode, only the
+// members in Group.Eligible may, because an isolated primary asks only those members not to promote themselves.
 func (g Group) MayHoldLease(n NodeID) bool {
 	return g.Eligible == nil || slices.Contains(g.Eligible, n)
 }

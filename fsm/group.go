@@ -72,8 +72,8 @@ type Group struct {
 // standbys are available. The result is at least 1.
 func (g Group) RequiredStandbys() int { return max(g.SyncCount, 1) }
 
-// IsStrict reports whether commits block while too few synchronous standbys are connected. Other groups continue with
-// fewer standbys.
+// IsStrict reports whether the group blocks commits while too few synchronous standbys are connected. A group that is
+// not strict lowers the number of required standbys instead.
 func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off }
 
 // IsPaused reports whether the group is under maintenance or has automatic failover off. Patroni calls both a pause.
@@ -86,13 +86,13 @@ func (g Group) HasHolder() bool { return g.Lease.Holder != "" }
 // connections.
 func (g Group) IsOpen() bool { return g.HasHolder() && g.Sync.Confirmed == g.Epoch }
 
-// IsSyncEstablished reports whether the group is open to clients and the primary's first synchronous standby set is
-// confirmed. After a clean shutdown the next primary opens before that confirmation, and its commits wait for the first
-// standby to connect.
+// IsSyncEstablished reports whether the primary is open to clients and its first synchronous standbys have caught up.
+// Usually both happen together. After a clean shutdown, however, the next primary admits clients earlier, and their
+// commits wait until a standby connects.
 func (g Group) IsSyncEstablished() bool { return g.IsOpen() && g.Shutdown == nil }
 
-// IsArchiveOnly reports whether a standby gets its WAL only from the archive. A standby that is tagged nostream keeps
-// streaming while commits may wait for it.
+// IsArchiveOnly reports whether a standby gets its WAL only from the archive, because it has the tag nostream. The tag
+// has no effect while the node is still a synchronous standby, because commits may be waiting for that node.
 func (g Group) IsArchiveOnly(n Node) bool {
 	return n.Tags.NoStream && g.Lease.Holder != n.ID && !g.Sync.Has(n.ID)
 }
@@ -100,7 +100,8 @@ func (g Group) IsArchiveOnly(n Node) bool {
 // GroupIDs returns the ids of all groups in ascending order.
 func (s *State) GroupIDs() []GroupID { return slices.Sorted(maps.Keys(s.Groups)) }
 
-// WithGroupOpen returns a copy of the state in which the group's current primary is already open to clients.
+// WithGroupOpen returns a copy of the state in which the group's current primary is marked as open to clients. The
+// original state is unchanged.
 func (s *State) WithGroupOpen(id GroupID) *State {
 	next, g := *s, s.Groups[id]
 	g.Sync.Confirmed = g.Epoch

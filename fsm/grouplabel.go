@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// GroupLabel is the number by which messages refer to a group. It is empty in a cluster without Citus, whose messages
-// speak of the cluster instead. A Reason or a Hint takes a GroupLabel as an argument, so that it can be described
-// without the state.
+// GroupLabel is a group's number as it appears in messages. It is empty in a cluster without Citus, where messages say
+// "the cluster" instead of "group 0". Stored messages carry the label, so that they can be displayed without access to
+// the cluster state.
 type GroupLabel string
 
 // ShowsGroups reports whether messages name groups. They do if the cluster uses Citus, or has several groups.
@@ -51,17 +51,20 @@ func (l GroupLabel) Expand(template string) string {
 		"{ --group}", " --group "+n).Replace(template)
 }
 
-// Sprintf is like fmt.Sprintf, but the format may also contain the placeholders of Expand.
+// Sprintf formats a message about a group. It replaces placeholders such as {group} with "group 1" or "the cluster"
+// (see Expand), and then calls fmt.Sprintf.
 func (l GroupLabel) Sprintf(format string, args ...any) string {
 	return fmt.Sprintf(l.Expand(format), args...)
 }
 
-// Errorf is like fmt.Errorf, but the format may also contain the placeholders of Expand.
+// Errorf returns an error about a group. It replaces placeholders such as {group} with "group 1" or "the cluster" (see
+// Expand), and then calls fmt.Errorf.
 func (l GroupLabel) Errorf(format string, args ...any) error {
 	return fmt.Errorf(l.Expand(format), args...)
 }
 
-// refuseIn is like refuse, but the format may also contain the placeholders of GroupLabel.Expand for the group g.
+// refuseIn returns the Result of a refused command, with a formatted reason. Placeholders such as {group} in the format
+// are replaced with the name of the group g (see GroupLabel.Expand).
 func (s *State) refuseIn(g GroupID, format string, args ...any) Result {
 	return refuse("%s", s.Label(g).Sprintf(format, args...))
 }

@@ -105,8 +105,8 @@ func (k EventKind) ChangesPrimary() bool {
 	return k.EndsLease() || k == EventGranted || k == EventPromoted || k == EventOpened
 }
 
-// RuleClass is the category of a decision rule, such as "no_quorum". Code outside package decide depends on a rule's
-// class instead of its id. Package decide defines the classes.
+// RuleClass is the category of a rule in the decision tables of package decide, such as "no_quorum". Other packages
+// check a rule's class instead of its id, so that they do not depend on individual rules.
 type RuleClass string
 
 // Event is something that happened in a group. Each kind uses only a few of the fields.
@@ -154,8 +154,9 @@ type HistoryEntry struct {
 	Timing *Timing `json:"timing,omitempty"` // Only an EventOpened has a timing.
 }
 
-// record sanitizes an event's strings and appends the event to a group's history. The strings are changed in place, so
-// the event must not contain pointers into the state.
+// record appends an event to a group's history, after truncating the event's strings and replacing their control
+// characters. The strings are changed in place, so the caller must not pass an event that points into the immutable
+// state.
 func (e transition) record(g Group, event Event) {
 	sanitizeStrings(reflect.ValueOf(&event).Elem())
 	entry := HistoryEntry{Index: e.index, At: e.at, Epoch: g.Epoch, Event: event}
@@ -196,7 +197,8 @@ type RecordTiming struct {
 // Kind implements Command.
 func (RecordTiming) Kind() string { return "record_timing" }
 
-// apply keeps a timing that is already recorded, because a later Raft leader has seen fewer of the steps.
+// apply stores how long a change of primary took. If a timing is already stored, apply keeps it: a second timing comes
+// from a later Raft leader, which has observed fewer of the steps.
 func (c RecordTiming) apply(e transition) Result {
 	past := slices.Clone(e.History[c.Group])
 	for i, h := range past {

@@ -15,8 +15,9 @@ type GroupID int
 // NoGroup is the group of an arbiter.
 const NoGroup GroupID = -1
 
-// Epoch numbers the leases of one group, like a Raft term, and only rises. Each lease grant raises N, and 'matriarch
-// recover' raises Inc. The zero Epoch precedes every lease grant.
+// Epoch numbers the leases of one group, like a Raft term, and only increases. The counter N increases each time the
+// lease is granted. The incarnation Inc increases with each disaster recovery ('matriarch recover'). The zero Epoch is
+// older than every lease.
 type Epoch struct {
 	Inc uint64 `json:"inc"` // incarnation of the control plane
 	N   uint64 `json:"n"`   // counter within the group
@@ -28,7 +29,7 @@ func (e Epoch) Less(o Epoch) bool { return e.Inc < o.Inc || (e.Inc == o.Inc && e
 // IsZero reports whether e is the zero Epoch, which precedes every lease grant.
 func (e Epoch) IsZero() bool { return e == Epoch{} }
 
-// String formats the epoch as incarnation.counter.
+// String formats the epoch as Inc.N, for example "1.5".
 func (e Epoch) String() string { return fmt.Sprintf("%d.%d", e.Inc, e.N) }
 
 // Suffix formats the epoch, as in e1_5, for use in names that allow only letters, digits and underscores.

@@ -7,8 +7,9 @@ import (
 
 func init() { register(sanitizeText, Recovered{}, Superseded{}) }
 
-// Recovered is the command that begins a new incarnation of the cluster, after 'matriarch recover' has rebuilt the Raft
-// cluster from one node. It revokes every lease and marks every synchronous standby set as unknown.
+// Recovered is the command that records a disaster recovery, in which 'matriarch recover' has rebuilt the Raft cluster
+// from one node. It increases the cluster's incarnation number, which counts such recoveries. The recovered state may
+// be outdated, so the command revokes every lease and marks every synchronous standby set as unknown.
 type Recovered struct {
 	Incarnation uint64 `json:"incarnation"`
 }
@@ -41,9 +42,9 @@ var (
 	hostPort = regexp.MustCompile(`^(\w[\w.-]{0,253}|\[[\w:][\w:.%-]{0,253}\]):[0-9]{1,5}$`)
 )
 
-// Superseded records that 'matriarch recover' has replaced this Raft cluster with a newer incarnation (decision 83). It
-// is both a command and a part of the state. The command revokes every lease, and the state machine then refuses lease
-// grants and joins.
+// Superseded records that an operator has rebuilt the cluster elsewhere with 'matriarch recover', so that this Raft
+// cluster is obsolete (decision record 83). It is both a command and a part of the state. The command revokes every
+// lease. From then on, the state machine refuses to grant leases or to add nodes.
 type Superseded struct {
 	Incarnation uint64 `json:"incarnation"`  // Incarnation is the newer incarnation.
 	Node        string `json:"node"`         // Node names a member of the newer incarnation.
@@ -74,8 +75,9 @@ func (c Superseded) apply(e transition) Result {
 	return done
 }
 
-// Validate returns an error unless c describes a valid successor of the current incarnation. Node must be a node name
-// and Address a host:port, because both appear in a shell command that an operator runs as root.
+// Validate returns an error unless c has a plausible incarnation number (the count of disaster recoveries) that is
+// higher than current. It also checks that c.Node is a valid node name and c.Address a host:port, because both appear
+// in a shell command that an operator runs as root.
 func (c Superseded) Validate(current uint64) error {
 	switch {
 	case c.Incarnation <= current:
@@ -99,7 +101,8 @@ func withLeaseRevoked(g Group) Group {
 	return g
 }
 
-// checkNotSuperseded returns a refusal if 'matriarch recover' has replaced this cluster with a newer incarnation.
+// checkNotSuperseded returns a refusal if this cluster is obsolete, because an operator has rebuilt it elsewhere with
+// 'matriarch recover'.
 func (s *State) checkNotSuperseded() Result {
 	if by := s.Cluster.Superseded; by.Incarnation != 0 {
 		return refuse("this cluster was replaced by a recovered cluster (incarnation %d), in which node %s has the "+
@@ -109,8 +112,8 @@ func (s *State) checkNotSuperseded() Result {
 	return done
 }
 
-// heldInEarlierIncarnation reports whether the group's lease was granted before the last 'matriarch recover'. The
-// server at the holder's address may then be a primary of the replaced cluster.
+// heldInEarlierIncarnation reports whether the group's lease was granted before the last disaster recovery ('matriarch
+// recover'). Its holder may then still be running as a primary of the old cluster that the recovery replaced.
 func (s *State) heldInEarlierIncarnation(g Group) bool {
 	return g.Lease.Revoked && g.Lease.Epoch.Inc < s.Cluster.Incarnation
 }

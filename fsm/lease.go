@@ -28,8 +28,8 @@ func SameBoot(a, b string) bool {
 	return ok && also && boot == other
 }
 
-// GrantLease is the command that gives a group's lease to the winner of an election, and begins a new epoch. The
-// previous lease must have ended, or must be revoked with Lease.Early set.
+// GrantLease is the command that gives a group's lease to the winner of an election, and begins a new epoch. It is
+// refused while the previous lease exists, unless that lease was revoked for an early failover (see Lease.Early).
 type GrantLease struct {
 	Group    GroupID       `json:"group"`
 	Prev     Epoch         `json:"prev"` // Prev must be the group's current epoch.
@@ -94,7 +94,7 @@ func (c GrantLease) apply(e transition) Result {
 	}
 	g.Grants = append(makeRoomForGrant(g.Grants), gr)
 	if c.Adopt != 0 && g.Sync.Unknown {
-		markUnsafeSlots(e, &g) // The server may have been promoted by hand, and no Promoted command follows.
+		markUnsafeSlots(e, &g) // The server may have been promoted manually, and no Promoted command follows.
 	}
 	switch {
 	case g.Op.isPromoting(c.Holder):
@@ -109,8 +109,8 @@ func (c GrantLease) apply(e transition) Result {
 	return Result{OK: true, Epoch: g.Epoch}
 }
 
-// Release is the command with which a holder gives up its lease. No process of the holder's PostgreSQL may still be
-// running.
+// Release is the command with which a primary returns its lease voluntarily. The node must propose it only after all of
+// its PostgreSQL processes have exited.
 type Release struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
@@ -150,8 +150,9 @@ func (c Expire) apply(e transition) Result {
 	return endLease(e, c.Group, c.Epoch, EventExpired, Reason{}, nil)
 }
 
-// endLease frees a released or expired lease, and advances or fails a running switchover or restart. The argument
-// shutdown is nil unless the holder shut down cleanly.
+// endLease frees a lease that was released or has expired. A running switchover or restart that was waiting for a clean
+// shutdown then proceeds to the promotion. Any other running switchover or restart fails. The argument shutdown is nil
+// unless the primary shut down cleanly.
 func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why Reason, shutdown *CleanShutdown) Result {
 	g := e.Groups[id]
 	if res := checkMayEndLease(e, id, epoch); !res.OK {
@@ -243,8 +244,9 @@ func checkLeaseHolder(g Group, epoch Epoch) Result {
 	return done
 }
 
-// CleanShutdown locates the shutdown checkpoint of a primary that stopped cleanly. The record begins at LSN. A member
-// that has this record has every commit that was acknowledged up to Epoch, whichever standbys were synchronous.
+// CleanShutdown records the position of the shutdown checkpoint of a primary that stopped cleanly. The checkpoint
+// record begins at LSN, and is the last WAL that the primary wrote. Any member that has this record therefore has every
+// commit that was acknowledged up to Epoch, even if that member was not a synchronous standby.
 type CleanShutdown struct {
 	Epoch    Epoch    `json:"epoch"`
 	Timeline Timeline `json:"timeline"`
@@ -258,16 +260,18 @@ type CleanShutdown struct {
 	VisibleSince Epoch `json:"visible_since,omitzero"`
 }
 
-// IsContainedIn reports whether a member has all WAL up to the shutdown. The member's WAL ends at endLSN on timeline
-// tl, and timelineEpoch is the epoch that created this timeline. The result is false for a nil receiver.
+// IsContainedIn reports whether a member has all WAL of a cleanly stopped primary, including its shutdown checkpoint.
+// The member's WAL ends at endLSN on timeline tl, which was created in the epoch timelineEpoch. The result is false for
+// a nil receiver.
 func (e *CleanShutdown) IsContainedIn(tl Timeline, timelineEpoch Epoch, endLSN LSN) bool {
 	// A timeline from the epoch VisibleSince or later began with all of that WAL.
 	return e != nil && e.Epoch.Less(e.VisibleSince) && !timelineEpoch.Less(e.VisibleSince) ||
 		e.isContainedOnSameTimeline(tl, timelineEpoch, endLSN)
 }
 
-// isContainedOnSameTimeline reports whether a member is still on the timeline of the shutdown and has the shutdown
-// checkpoint. The member's WAL ends at endLSN on timeline tl, which timelineEpoch created.
+// isContainedOnSameTimeline reports whether a member has the shutdown checkpoint of a cleanly stopped primary, and is
+// still on that primary's timeline. The member's WAL ends at endLSN on timeline tl, which was created in the epoch
+// timelineEpoch.
 func (e *CleanShutdown) isContainedOnSameTimeline(tl Timeline, timelineEpoch Epoch, endLSN LSN) bool {
 	return e != nil && tl == e.Timeline && timelineEpoch == e.Epoch && endLSN > e.LSN
 }

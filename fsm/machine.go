@@ -10,7 +10,8 @@ import (
 )
 
 // Applied is the response of Machine.Apply: the command's result, and the state directly after the entry. The Raft
-// leader must answer a lease keepalive from exactly this state.
+// leader answers a lease keepalive from exactly this state, because the commit of the entry proves that this state was
+// current.
 type Applied struct {
 	Result
 	State *State

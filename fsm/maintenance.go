@@ -13,8 +13,8 @@ func init() {
 }
 
 // Maintenance is a period in which operators work on a group's servers and Matriarch does not manage them. During that
-// period, the state machine refuses every command that would end the lease. No other member can get the lease, so the
-// primary needs no fencing deadline.
+// period, the state machine refuses every command that would end the primary's lease. No other member can therefore be
+// granted the lease, and the primary does not have to be fenced when it loses contact with the cluster.
 type Maintenance struct {
 	Number uint64    `json:"number"` // Number is the index of the Raft log entry that began the maintenance.
 	By     Author    `json:"by"`
@@ -28,9 +28,10 @@ type Maintenance struct {
 	PromotedByHand []NodeID `json:"promoted_by_hand,omitempty"`
 }
 
-// recordPromotionByHand adds a member to Maintenance.PromotedByHand if it reports being a primary without the lease.
-// The state must record the promotion, because the member may be a standby again in its later reports.
-func recordPromotionByHand(e transition, n Node, r Report) {
+// recordManualPromotion records that an operator has promoted a member during maintenance. It does so if the member
+// reports being a primary, but does not hold the lease. The fact is stored in the state, because later reports may show
+// the member as a standby again.
+func recordManualPromotion(e transition, n Node, r Report) {
 	g := e.Groups[n.Group]
 	if g.Maintenance == nil || !r.InMaintenance || r.Role != RolePrimary || n.ID == g.Lease.Holder {
 		return
@@ -41,8 +42,9 @@ func recordPromotionByHand(e transition, n Node, r Report) {
 	}
 }
 
-// MaintenanceSet is the command that begins or extends the maintenance of a group if On is true, and otherwise requests
-// its end. Primary, AcceptLoss and Number apply only to the end.
+// MaintenanceSet is the command that turns a group's maintenance mode on or off. If On is true, it starts or extends
+// the maintenance. Otherwise it requests the end of the maintenance, and only then are the fields Primary, AcceptLoss
+// and Number used.
 type MaintenanceSet struct {
 	Group GroupID       `json:"group"`
 	On    bool          `json:"on,omitempty"`
@@ -99,8 +101,9 @@ func (c MaintenanceSet) apply(e transition) Result {
 // names, or else the lease holder.
 func (c MaintenanceSet) NextPrimary(g Group) NodeID { return cmp.Or(c.Primary, g.Lease.Holder) }
 
-// MaintenanceOver is the command that completes the end of a maintenance. The lease holder proposes it once its server
-// has a fencing deadline again, or is stopped.
+// MaintenanceOver is the command that completes the end of maintenance mode. The primary's node proposes it once
+// fencing is active again, so that PostgreSQL is killed if the lease expires. The node also proposes it if PostgreSQL
+// is stopped.
 type MaintenanceOver struct {
 	Group  GroupID `json:"group"`
 	Number uint64  `json:"number"`
@@ -118,7 +121,7 @@ func (c MaintenanceOver) apply(e transition) Result {
 			c.Group, c.Number)
 	}
 	g.Maintenance = nil
-	// A server that was restarted or reconfigured by hand may have acknowledged commits without a standby.
+	// A server that was restarted or reconfigured manually may have acknowledged commits without a standby.
 	distrustStandbys(e, &g)
 	if g.HasHolder() && c.Instance != "" {
 		g.Lease.Instance = c.Instance

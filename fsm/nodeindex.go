@@ -37,8 +37,8 @@ func (s *State) Servers() []Node {
 	return out
 }
 
-// IsLarge reports whether the cluster has at least 50 nodes. In such a cluster, a change of the state may reach the
-// nodes that it does not affect up to a second late (decision 75).
+// IsLarge reports whether the cluster has at least 50 nodes. To save messages, the Raft leader of such a cluster may
+// delay a state change by up to a second for the nodes that the change does not affect (decision record 75).
 func (s *State) IsLarge() bool { return len(s.Nodes) >= 50 }
 
 // Addresses returns the addresses of all PostgreSQL servers, each followed by a space. The result is cached.

@@ -46,7 +46,8 @@ type Operation struct {
 	ShardMoveWait time.Duration `json:"wait_moves,omitempty"`
 }
 
-// Step is a completed phase of an operation. DurationMS is 0 if the Raft leader changed during the phase.
+// Step records how long one phase of a switchover or restart took. DurationMS is 0 (unknown) if the Raft leader changed
+// during the phase.
 type Step struct {
 	Phase      OperationPhase `json:"phase"`
 	DurationMS int64          `json:"ms"`
@@ -204,9 +205,9 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	return e.store(g, event)
 }
 
-// checkMayPauseClients returns a refusal if a switchover or restart cannot begin now. The group needs an open primary
-// with an unrevoked lease, and no other operation may be pausing the cluster's clients. The setting automatic_failover
-// must be on, unless the operation overrides it.
+// checkMayPauseClients returns a refusal if a switchover or restart cannot begin now. It checks that the group's
+// primary accepts writes and that its lease is not revoked. It also checks that no other switchover or restart is
+// running in the cluster, and that the setting automatic_failover is on or is overridden by the operation.
 func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
@@ -226,8 +227,8 @@ func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	return done
 }
 
-// OperationMove is the command that advances an operation from the phase From to the phase To. An empty From begins a
-// scheduled operation, and an empty To ends the operation successfully.
+// OperationMove is the command that advances a switchover or restart from the phase c.From to the phase c.To. If From
+// is empty, the command starts an operation that was scheduled. If To is empty, it ends the operation successfully.
 type OperationMove struct {
 	Group    GroupID        `json:"group"`
 	ID       string         `json:"id"`

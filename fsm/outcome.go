@@ -1,6 +1,7 @@
 package fsm
 
-// Outcome says how an operation, a backup, a restore or a restore test ended. It is empty while the work is under way.
+// Outcome says how an operation, a backup, a restore or a restore test ended. It is empty while the work is in
+// progress.
 type Outcome string
 
 // These are the outcomes.

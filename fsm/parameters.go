@@ -44,8 +44,9 @@ func (x Scope) Node() NodeID {
 	return NodeID(id)
 }
 
-// Parameters holds the PostgreSQL parameters, pg_hba.conf lines and pg_ident.conf lines of one scope. A node's own
-// configuration file overrides every scope except a trial scope.
+// Parameters holds the PostgreSQL parameters, pg_hba.conf lines and pg_ident.conf lines of one scope, such as the
+// cluster, a group or a node. A node's own configuration file overrides them, except for parameters that a standby is
+// testing for a limited time (see TrialScope).
 type Parameters struct {
 	Values map[string]string `json:"values,omitempty"` // Values are for postgresql.conf. Names are in lower case.
 	// HBA has the lines of pg_hba.conf for clients. An empty list, or the line "default", inherits the lines of the
@@ -63,11 +64,13 @@ type Parameters struct {
 // Matriarch's default lines if no wider scope has any.
 const DefaultLine = "default"
 
-// IsDefaultLine reports whether a line is DefaultLine, in any case and with any blanks around it.
+// IsDefaultLine reports whether a line is the placeholder "default", which stands for the inherited pg_hba.conf lines.
+// It ignores case and surrounding blanks.
 func IsDefaultLine(line string) bool { return strings.EqualFold(strings.TrimSpace(line), DefaultLine) }
 
-// expandDefaultLine returns lines with each DefaultLine placeholder replaced by the wider scope's lines. An empty list
-// inherits all of the wider scope's lines.
+// expandDefaultLine merges two lists of pg_hba.conf lines. The argument lines belongs to a narrow scope, such as one
+// node, and the argument wider to an enclosing scope, such as the cluster. Each placeholder line "default" in the
+// narrow list is replaced by the wider list. If the narrow list is empty, the result is the wider list.
 func expandDefaultLine(wider, lines []string) []string {
 	if len(lines) == 0 {
 		return wider
@@ -83,7 +86,8 @@ func expandDefaultLine(wider, lines []string) []string {
 	return out
 }
 
-// Equal reports whether p and o have the same values, pg_hba.conf and pg_ident.conf lines, and trial end time.
+// Equal reports whether p and o have the same parameter values, the same pg_hba.conf and pg_ident.conf lines, and the
+// same expiry time.
 func (p Parameters) Equal(o Parameters) bool {
 	return maps.Equal(p.Values, o.Values) && slices.Equal(p.HBA, o.HBA) && slices.Equal(p.Ident, o.Ident) &&
 		p.Until.Equal(o.Until)
@@ -225,12 +229,13 @@ func (s *State) describeInvalidScope(scope Scope) string {
 	return fmt.Sprintf("invalid parameter scope %q", scope)
 }
 
-// scopeCovers reports whether a scope includes a server of the group.
+// scopeCovers reports whether the PostgreSQL parameters of the given scope apply to any server of the group.
 func (s *State) scopeCovers(scope Scope, g GroupID) bool {
 	return slices.ContainsFunc(s.Members(g), func(n Node) bool { return slices.Contains(ScopesOf(n), scope) })
 }
 
-// ScopesOf returns the scopes that apply to a node, widest first.
+// ScopesOf returns the scopes whose PostgreSQL parameters apply to a node, from the widest (the cluster) to the
+// narrowest.
 func ScopesOf(n Node) []Scope {
 	if n.IsArbiter() {
 		return nil
@@ -308,8 +313,8 @@ func (t ClusterParameters) ScopesAt(revision uint64) (scopes map[Scope]Parameter
 	return scopes, true
 }
 
-// UndoTarget returns the revision that an undo restores. That revision precedes the newest change which is neither an
-// undo nor already undone.
+// UndoTarget returns the revision of the PostgreSQL parameters that the next undo restores. That is the revision before
+// the last change that is still in effect. Earlier undos, and the changes that they reverted, are skipped.
 func (t ClusterParameters) UndoTarget() uint64 {
 	last := t.Revision
 	for _, c := range slices.Backward(t.Changes) {
@@ -367,8 +372,8 @@ func validateAuthLine(text string) error {
 	return nil
 }
 
-// AddsTo reports whether p adds or changes a parameter value or an authentication line, compared with old. Every
-// running server must validate such a change. A change that only removes entries needs no validation.
+// AddsTo reports whether p adds or changes a parameter value or an authentication line, compared with old. The caller
+// then has to have every running server validate p. A change that only removes entries needs no validation.
 func (p Parameters) AddsTo(old Parameters) bool {
 	for name, value := range p.Values {
 		if was, had := old.Values[name]; !had || was != value {
@@ -378,8 +383,8 @@ func (p Parameters) AddsTo(old Parameters) bool {
 	return addsLine(old.HBA, p.HBA) || addsLine(old.Ident, p.Ident)
 }
 
-// addsLine reports whether the list next has a line that the list old does not have. The placeholder DefaultLine is
-// ignored, because it is not an authentication rule.
+// addsLine reports whether the second list of pg_hba.conf or pg_ident.conf lines contains a line that is missing from
+// the first list. It ignores the placeholder line "default", which is not an authentication rule.
 func addsLine(old, next []string) bool {
 	return slices.ContainsFunc(next, func(l string) bool { return !IsDefaultLine(l) && !slices.Contains(old, l) })
 }

@@ -30,7 +30,8 @@ type versioned interface{ since() int }
 // command.
 type ignorable interface{ ignorable() }
 
-// since returns the new protocol version, so that an older binary stops at the entry that activates the version.
+// since returns the protocol version that this command activates. A binary that does not know this version therefore
+// stops at this Raft log entry, before it can misread later entries.
 func (c ProtocolSet) since() int { return c.Version }
 
 // since returns the protocol version of the first node, with which the cluster begins.
@@ -60,10 +61,10 @@ func (n *ProtocolError) Error() string {
 // Refusal converts the error to the Result of a refused command, with the hint to finish the upgrade.
 func (n *ProtocolError) Refusal() Result { return refuse("%v", n).withHint(HintFinishUpgrade, "") }
 
-// AdaptToProtocol returns the command in a form that the cluster's active protocol version allows. It clears the newer
-// fields of a Join or a NodePut, in which a node describes itself. It returns *ProtocolError for any other command that
-// is too new, except ProtocolSet. An activeVersion of 0 means that the cluster is not bootstrapped yet, and allows
-// every command.
+// AdaptToProtocol returns the command in a form that the cluster's active protocol version allows. From a Join or
+// NodePut command it removes the fields that are too new, because these commands only describe a node. For any other
+// command that is too new, it returns a *ProtocolError. ProtocolSet is exempt, because it raises the version. If
+// activeVersion is 0, the cluster is not bootstrapped yet, and every command is allowed.
 func AdaptToProtocol(c Command, activeVersion int) (Command, error) {
 	if activeVersion == 0 || RequiredProtocol(c) <= activeVersion {
 		return c, nil

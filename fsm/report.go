@@ -74,8 +74,9 @@ const (
 	RoleStandby ServerRole = "standby"
 )
 
-// Report is a node's latest status report about its PostgreSQL. Elections use reports only to rank candidates that are
-// already known to be safe, and to exclude a member whose WAL no longer reaches its reported flush position.
+// Report is a node's latest status report about its PostgreSQL. A report may be outdated, so an election never relies
+// on one to prove that a candidate has all commits. An election uses reports only to rank the safe candidates, and to
+// exclude a member that now has less WAL than it once reported as flushed.
 type Report struct {
 	At            time.Time  `json:"at,omitzero"` // by the leader's clock, for display
 	State         NodeState  `json:"state"`
@@ -107,7 +108,7 @@ type Report struct {
 	// Cascades means that the node streams from a standby, or will do so once it is no longer synchronous.
 	Cascades bool `json:"cascades,omitempty"`
 
-	Copied   int64         `json:"copied,omitempty"`    // bytes of the clone or rewind under way
+	Copied   int64         `json:"copied,omitempty"`    // bytes of the clone or rewind in progress
 	ToCopy   int64         `json:"to_copy,omitempty"`   // the size of that clone or rewind
 	Replayed int64         `json:"replayed,omitempty"`  // bytes of WAL replayed since the standby fell far behind
 	ToReplay int64         `json:"to_replay,omitempty"` // bytes from that position to the end of WAL
@@ -136,7 +137,7 @@ func (r Report) EqualIgnoringProgress(o Report) bool {
 // Fault returns the condition that makes the node unhealthy, or the zero Condition.
 func (r Report) Fault() Condition { return r.Conditions.Find(Faults...) }
 
-// IsUnhealthy reports whether the node has a fault.
+// IsUnhealthy reports whether the node reports a fault, such as a full disk or hanging WAL writes.
 func (r Report) IsUnhealthy() bool { return r.Conditions.Has(Faults...) }
 
 // IsReadOnly reports whether default_transaction_read_only is on for some of the server's sessions.

@@ -11,7 +11,7 @@ func init() {
 }
 
 // Restore is a running point-in-time restore of a group. One node builds a restored copy of the data in a separate
-// directory. Clients are not affected until Final is set.
+// directory. Clients are not affected until the field Final is set, which revokes the primary's lease.
 type Restore struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"`  // Node builds the restored copy.
@@ -73,7 +73,8 @@ func (c RestoreBegin) apply(e transition) Result {
 }
 
 // RestoreMove is the command that advances a point-in-time restore. If Failed is set, it aborts the restore. If Done is
-// set, the restored copy has replaced the data directory. Otherwise the restored copy is complete.
+// set, it records that the restored copy has replaced the data directory. If neither is set, it records that the
+// restored copy is ready to be installed.
 type RestoreMove struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
@@ -141,8 +142,8 @@ func (s *State) groupsInRestore(restoreID string) (out []GroupID) {
 }
 
 // MayInstallCopy reports whether the restored copy of a point-in-time restore may now replace a group's data directory.
-// The restore must be final, and no group in the restore may have a lease holder, so that no client can still write to
-// the old data.
+// That is so once the copies of all groups in the restore are complete, and the leases of all these groups have ended.
+// No client can then still write to the old data.
 func (s *State) MayInstallCopy(g GroupID) bool {
 	r := s.Groups[g].Restore
 	isHeld := func(id GroupID) bool { return s.Groups[id].HasHolder() }
@@ -176,8 +177,9 @@ func endRestore(e transition, id GroupID, end Ending, abortEffect Cause) {
 	e.store(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: abortEffect})
 }
 
-// markRestoreReady records that a group's restored copy is complete. Once the copies of all groups are complete, it
-// marks the restore as final and revokes the leases of all these groups in the same Raft log entry.
+// markRestoreReady records that a group's restored copy is complete. When the last group of the restore reaches this
+// point, it revokes the leases of all these groups in one Raft log entry, so that their data directories can be
+// replaced.
 func markRestoreReady(e transition, g Group, f *Fork) Result {
 	if g.Restore.Final {
 		return done
@@ -222,8 +224,8 @@ type Fork struct {
 	LastTime time.Time `json:"last_time,omitzero"`
 }
 
-// PastRestore records a completed point-in-time restore. The restore has discarded every commit between the times To
-// and From.
+// PastRestore records a completed point-in-time restore, which took the data from the time From back to the earlier
+// time To. All commits between these two times were discarded.
 type PastRestore struct {
 	From  time.Time `json:"from"` // From is when the restore ended.
 	To    time.Time `json:"to"`

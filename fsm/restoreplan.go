@@ -135,8 +135,9 @@ func (s restorePlanner) checkMayRestore(g Group, r Restore, requestedTime time.T
 	return done
 }
 
-// checkSetAsideLimit returns a refusal that names every member of the groups which cannot retain another old data
-// directory. A restore renames the data directory of every member.
+// checkSetAsideLimit refuses a restore if any member of the groups has reached its limit on retained old data
+// directories. A restore would exceed the limit, because every member renames and retains its current data directory.
+// The refusal names these members.
 func (s restorePlanner) checkSetAsideLimit(groups []GroupID) Result {
 	var names []string
 	for _, id := range groups {
@@ -153,8 +154,9 @@ func (s restorePlanner) checkSetAsideLimit(groups []GroupID) Result {
 	return done
 }
 
-// archiveCoversUntil returns the time up to which the WAL archive has every commit of the group. After a restore, that
-// time is at least the restore's target time, even if the last transaction is older.
+// archiveCoversUntil returns the time up to which the WAL archive has every commit of the group. Usually that is the
+// time of the last archived transaction. After a point-in-time restore, it is at least the restore's target time,
+// because the restore has replayed every commit up to that time.
 func (g Group) archiveCoversUntil() time.Time {
 	if n := len(g.PastRestores); n > 0 && g.PastRestores[n-1].To.After(g.Archived.To) {
 		return g.PastRestores[n-1].To
@@ -205,7 +207,7 @@ func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
 		withHint(HintListBackups, "")
 }
 
-// checkNotUndone returns a refusal if the target time lies in a period whose commits an earlier restore has discarded.
+// checkNotUndone refuses a restore target that lies in a period which an earlier point-in-time restore has discarded.
 func (s restorePlanner) checkNotUndone(g Group, target time.Time) Result {
 	for _, r := range slices.Backward(g.PastRestores) {
 		if target.After(r.To) && target.Before(r.From) {

@@ -28,8 +28,9 @@ type RestorePointRun struct {
 // RestorePointTimeout limits how long the creation of a restore point may take. Commits are blocked during that time.
 const RestorePointTimeout = 3 * time.Second
 
-// ScheduledPoint returns the restore point that is scheduled for the given time, in a schedule with the given interval.
-// The point is written just before its time, so that it contains no later commit.
+// ScheduledPoint returns the description of a periodic restore point. The first argument is the point's scheduled time,
+// and the second is the interval of the schedule. The point's WAL record is written just before the scheduled time, so
+// a restore to the point contains no later commit.
 func ScheduledPoint(at time.Time, every time.Duration) RestorePoint {
 	return RestorePoint{From: at.Add(-min(every, RestorePointTimeout)).UTC(), At: at.UTC()}
 }
@@ -88,8 +89,9 @@ func (s *State) PointBefore(to time.Time) (last RestorePoint, ok bool) {
 	return last, !last.At.IsZero()
 }
 
-// firstUsablePoint returns the time of the first restore point that follows a backup of every active group, or the zero
-// time. The function firstBackupEnd returns the end time of a group's first backup.
+// firstUsablePoint returns the time of the earliest restore point at which every active group has a completed base
+// backup. It returns the zero time if there is none. The callback firstBackupEnd returns the time at which a group's
+// first backup ended.
 func (s *State) firstUsablePoint(firstBackupEnd func(Group) time.Time) (first time.Time) {
 	var from time.Time
 	for _, id := range s.ActiveGroups() {
@@ -146,8 +148,8 @@ func dropAbandonedPoints(e transition, r Restore) {
 	})
 }
 
-// RestorePointCreated is the command that records a restore point. It is refused if any group has begun another epoch
-// since the point was requested, because the promoted standby may not have the point's WAL record.
+// RestorePointCreated is the command that records a restore point. It is refused if any group has elected a primary
+// since the point was requested, because the new primary may not have received the point's WAL record.
 type RestorePointCreated struct {
 	At     time.Time         `json:"at"`
 	Epochs map[GroupID]Epoch `json:"epochs"`

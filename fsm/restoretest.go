@@ -158,14 +158,15 @@ const (
 	retestAfterFailure      = 24 * time.Hour
 )
 
-// listedFailedBackups returns a copy of a repository's FailedBackups, without the backups that have expired.
+// listedFailedBackups returns the labels of the backups in a repository that have failed a restore test and still
+// exist. The caller may modify the result.
 func (g Group) listedFailedBackups(repo int) []string {
 	labels := slices.Clone(g.Backups.Repository(repo).FailedBackups)
 	return slices.DeleteFunc(labels, func(label string) bool { return !hasLabel(g.Backups.Catalog, label) })
 }
 
-// failedBackupsAfterPass returns the labels that remain in Repository.FailedBackups after a restore test has passed.
-// The test clears only the tested backup and the backups that it depends on.
+// failedBackupsAfterPass returns the labels of the backups that still count as failed after the given restore test has
+// passed. A passed test clears the failure only of the tested backup and of the backups that it depends on.
 func (g Group) failedBackupsAfterPass(test RestoreTest) (labels []string) {
 	proved := backupChain(g.Backups.Catalog, Backup{Repo: test.Repo, Label: test.Backup})
 	for _, label := range g.listedFailedBackups(test.Repo) {

@@ -82,8 +82,8 @@ type settingValue struct {
 	since int
 }
 
-// addedIn returns v marked with the protocol version that added the setting. Only group settings use this mark. A new
-// cluster setting needs only a `since` tag on its field, as protocol.go describes.
+// addedIn returns v, marked with the protocol version that introduced the setting. Only per-group settings need this
+// mark. A cluster-wide setting gets its version from the `since` tag on its struct field instead (see protocol.go).
 func (v settingValue) addedIn(protocol int) settingValue {
 	v.since = protocol
 	return v
@@ -103,7 +103,8 @@ func newValue[T any](field *T, parse func(string) (T, error)) settingValue {
 	}
 }
 
-// mustBe returns an error that describes the valid values, unless isValid is true.
+// mustBe returns nil if isValid is true. Otherwise it returns an error for the invalid text, with the given description
+// of the valid values.
 func mustBe(isValid bool, text, description string) error {
 	if isValid {
 		return nil
@@ -216,8 +217,9 @@ func orOff[T comparable](field *T, v settingValue) settingValue {
 	}
 }
 
-// restoreTestValue returns the settingValue of restore_test_every, which is "once", "off" or an interval. Both "once"
-// and an interval enable the test after a repository's first backup.
+// restoreTestValue returns the parser and formatter of the setting restore_test_every. With "once", only a repository's
+// first backup is tested. With an interval, the first backup is tested and the test is then repeated. With "off", no
+// test is scheduled.
 func restoreTestValue(b *Backups) settingValue {
 	const once = "once"
 	return settingValue{

@@ -214,9 +214,9 @@ type SlotFork struct {
 	LSN LSN `json:"lsn"`
 }
 
-// SlotClearUnsafe is the command that clears Slot.Unsafe, the warning that a logical slot's consumer may have skipped
-// changes. The primary proposes it after dropping the slot for a reset. An operator proposes it after checking that the
-// consumer had not read beyond the timeline's fork point.
+// SlotClearUnsafe is the command that clears the warning that a logical slot's consumer may have skipped changes after
+// a failover. The primary proposes it when an operator has reset the slot and the old slot is dropped. An operator can
+// also propose it, after checking that the consumer had not read beyond the point at which the new timeline forked.
 type SlotClearUnsafe struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
@@ -246,8 +246,8 @@ func (c SlotClearUnsafe) apply(e transition) Result {
 // that the consumer had received.
 func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
 
-// AwaitsReplacement reports whether an operator has reset a slot that is marked as unsafe, and the primary has not yet
-// dropped the old slot.
+// AwaitsReplacement reports whether the primary still has to drop and re-create a logical slot. That is so if the
+// slot's consumer may have skipped changes after a failover, and an operator has then reset the slot.
 func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Created }
 
 // markUnsafeSlots sets Slot.Unsafe on the group's logical slots if the newest promotion may have discarded WAL that a

@@ -27,9 +27,9 @@ func (p SyncSet) Equal(o SyncSet) bool { return p.K == o.K && slices.Equal(p.S, 
 // Has reports whether the node is one of the set's standbys.
 func (p SyncSet) Has(n NodeID) bool { return slices.Contains(p.S, n) }
 
-// SyncState records a group's synchronous standby sets, which say which members must have an acknowledged commit.
-// During a change, the old and the new sets are in force together, as in Raft's joint consensus, and an election must
-// satisfy all of them.
+// SyncState records a group's synchronous standby sets. An election uses them to determine which members are certain to
+// have every acknowledged commit. During a change, the old and the new set both apply, as in Raft's joint consensus,
+// and an election has to satisfy each of them.
 type SyncState struct {
 	Sets      []SyncSet `json:"sets"`      // Sets are the sets in force, oldest first.
 	Confirmed Epoch     `json:"confirmed"` // Confirmed is the newest epoch that was opened to clients.
@@ -50,7 +50,8 @@ func (s SyncState) Target() SyncSet {
 	return s.Sets[len(s.Sets)-1]
 }
 
-// IsJoint reports whether a change of the synchronous standby set is under way, so that several sets are in force.
+// IsJoint reports whether a change of the synchronous standby set is in progress. The old and the new set then both
+// apply, as in Raft's joint consensus.
 func (s SyncState) IsJoint() bool { return len(s.Sets) > 1 }
 
 // Has reports whether a member is in any synchronous standby set in force, so that commits may wait for the member.
@@ -74,7 +75,8 @@ func appendSyncSet(pairs []SyncSet, p SyncSet) []SyncSet {
 }
 
 // checkSyncSet returns a refusal unless p is a valid synchronous standby set for the group and its lease holder. The
-// set must have no duplicates. The argument minK is the lowest K that a group in strict mode accepts.
+// caller must have removed duplicates from the set. In strict mode, the set has to require at least minK
+// acknowledgements.
 func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, minK int) Result {
 	waits := g.IsStrict() && p.K >= minK
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
@@ -137,13 +139,14 @@ func (c SyncPropose) apply(e transition) Result {
 }
 
 // NextSyncSetTowards returns the synchronous standby set that the primary must propose next in order to reach the
-// target set. The result is the target itself, or an intermediate set that covers every commit which may be
-// acknowledged during the change. An intermediate set contains only nodes for which isStandby is true.
+// target set. The result is either the target or an intermediate set. An intermediate set contains only nodes for which
+// isStandby is true.
 //
-// Each walsender reloads synchronous_standby_names at its own time. It releases commits by the K that it has read, but
-// counts every standby that is listed in the value which that standby's walsender has read (SyncRepGetSyncRecPtr).
-// During the change from 1 of (a) to 2 of (a, b), a commit may therefore be acknowledged by b alone. Elections must
-// allow for such a commit, so one set in force must have the lowest K and all standbys of the old and new sets.
+// The intermediate set is needed because each walsender reloads synchronous_standby_names at its own time. A walsender
+// releases commits using the number of standbys (K) from its own copy of the parameter. But it counts every standby
+// whose walsender finds that standby listed, possibly in a newer copy (SyncRepGetSyncRecPtr). During a change from 1 of
+// (a) to 2 of (a, b), a commit may therefore be acknowledged by b alone. So that an election finds such a commit, one
+// recorded set must have the lowest K and all standbys of the old and new sets.
 func (g Group) NextSyncSetTowards(target SyncSet, isStandby func(NodeID) bool) SyncSet {
 	all := append(slices.Clone(g.Sync.Sets), target)
 	k, ids := target.K, []NodeID{}
@@ -165,8 +168,9 @@ func (g Group) NextSyncSetTowards(target SyncSet, isStandby func(NodeID) bool) S
 	return cover
 }
 
-// isCoveredBy reports whether every election that satisfies the synchronous standby set q also satisfies p. That is so
-// if q contains all standbys of p and requires no more acknowledgements.
+// isCoveredBy reports whether an election that finds every commit acknowledged under the synchronous standby set q also
+// finds every commit acknowledged under p. That is so if q contains all standbys of p, and q requires at most as many
+// acknowledgements as p.
 func (p SyncSet) isCoveredBy(q SyncSet) bool {
 	return q.K <= p.K && !slices.ContainsFunc(p.S, func(id NodeID) bool { return !q.Has(id) })
 }
@@ -210,9 +214,9 @@ func (c SyncConfirm) apply(e transition) Result {
 	return e.store(g)
 }
 
-// SyncOverridden is the command that records that the primary's effective synchronous_standby_names matched none of the
-// recorded synchronous standby sets. Commits may then have been acknowledged without the recorded standbys (decision
-// 79).
+// SyncOverridden is the command that reports that the primary ran with a value of synchronous_standby_names that
+// Matriarch had not set. Commits may then have been acknowledged without reaching the recorded synchronous standbys
+// (decision record 79).
 type SyncOverridden struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"` // the epoch under which the primary ran
@@ -221,7 +225,8 @@ type SyncOverridden struct {
 // Kind implements Command.
 func (SyncOverridden) Kind() string { return "sync_overridden" }
 
-// apply also accepts a lease that is revoked or has ended, because the command only makes elections stricter.
+// apply records that synchronous_standby_names was overridden on the primary. It accepts the command even if the
+// primary's lease is revoked or has ended, because the record can only make elections stricter.
 func (c SyncOverridden) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok || c.Epoch.IsZero() || g.Epoch != c.Epoch {
@@ -238,9 +243,9 @@ func (c SyncOverridden) apply(e transition) Result {
 	return e.store(g)
 }
 
-// distrustStandbys adds the empty synchronous standby set to the sets in force. Only the primary satisfies that set, so
-// no standby counts as having every acknowledged commit. This lasts until a SyncConfirm whose wait for the standbys
-// began after this entry.
+// distrustStandbys records that no standby is known to have every acknowledged commit, so that only the last primary
+// can be elected safely. It does so by adding an empty synchronous standby set. The next SyncConfirm removes that set,
+// provided that the primary began to wait for its standbys after this Raft log entry.
 func distrustStandbys(e transition, g *Group) {
 	if g.Sync.Target().Equal(SyncSet{}) {
 		return

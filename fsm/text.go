@@ -27,8 +27,9 @@ const (
 // maxConditions is the number of conditions that a report may have.
 const maxConditions = 256
 
-// checkOrSanitizeText refuses or repairs the command's invalid strings, as its registered textPolicy requires. It may
-// change the command in place, so the command must be freshly decoded.
+// checkOrSanitizeText checks a command for strings that are too long or contain control characters. Depending on the
+// kind of command, it refuses the command or repairs the strings. It may change the command in place, so the caller
+// must pass a freshly decoded command.
 func checkOrSanitizeText(c Command) (Command, Result) {
 	v := reflect.New(reflect.TypeOf(c)).Elem()
 	v.Set(reflect.ValueOf(c))

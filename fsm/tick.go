@@ -30,7 +30,7 @@ func (c Tick) apply(e transition) Result {
 				e.lastChange = e.index
 			}
 			recordHealthChange(e, n, r)
-			recordPromotionByHand(e, n, r)
+			recordManualPromotion(e, n, r)
 			updateArchived(e, n, r)
 			n.Report = r
 			e.Nodes[id] = n

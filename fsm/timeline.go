@@ -55,8 +55,9 @@ func (g Group) GrantOf(tl Timeline) (Grant, bool) {
 	return Grant{}, false
 }
 
-// Ancestry returns the given lease grant, followed by the grants that created its timeline's ancestors, newest first.
-// It stops at the first ancestor that is not recorded.
+// Ancestry traces a timeline back through its ancestors. It returns the record gr of the promotion that created the
+// timeline, followed by the records for its parent timeline, its grandparent and so on. It stops at the first ancestor
+// that is not recorded.
 func (g Group) Ancestry(gr Grant) []Grant {
 	ancestry := []Grant{gr}
 	i := len(g.Grants) - 1 // A parent precedes its child.
@@ -84,13 +85,15 @@ func (g Group) TimelineEpochs() map[Timeline]Epoch {
 	return epochs
 }
 
-// isParentOf reports whether the timeline of the lease grant child may have forked from the timeline of gr.
+// isParentOf reports whether the timeline recorded in child may have forked directly from the timeline recorded in gr.
+// Each of the two records describes one primary's lease and the timeline that its promotion created.
 func (gr Grant) isParentOf(child Grant) bool {
 	return gr.Timeline == child.Parent && gr.Epoch.Less(child.Epoch) && (child.From.IsZero() || child.From == gr.Epoch)
 }
 
-// makeRoomForGrant returns a copy of a group's lease grants with fewer than maxGrants entries. If the list is full, it
-// prefers to drop the oldest grant without a promotion, because the other grants record the timeline history.
+// makeRoomForGrant returns a copy of a group's list of past leases, with room for one more entry. If the list is full,
+// it prefers to drop the oldest lease whose holder was never promoted, because the other entries record the timeline
+// history.
 func makeRoomForGrant(all []Grant) []Grant {
 	all = slices.Clone(all)
 	if len(all) < maxGrants {
@@ -171,8 +174,9 @@ func (g Group) IsCurrentTimeline(tl Timeline) bool {
 	return last.Fork == nil || tl >= last.Fork.Timeline
 }
 
-// ancestryAcrossRestores returns the given lease grant, followed by the grants that created its timeline's ancestors,
-// newest first. A timeline that a point-in-time restore created has no grant, and appears as a Grant without an epoch.
+// ancestryAcrossRestores returns the record of the given timeline, followed by the records of its ancestor timelines,
+// newest first. It includes timelines that were created by a point-in-time restore instead of a promotion. Their
+// records have no epoch.
 func (g Group) ancestryAcrossRestores(last Grant) []Grant {
 	ancestry := g.Ancestry(last)
 	for {
@@ -194,9 +198,9 @@ func (g Group) ancestryAcrossRestores(last Grant) []Grant {
 	}
 }
 
-// UpToLastPromotion returns a copy of the group without the lease grants after the last recorded promotion. The holders
-// of those grants recorded no timeline and may be lost, so a restore follows the timeline history of the returned
-// group.
+// UpToLastPromotion returns a copy of the group that omits the leases granted after the last recorded promotion. The
+// holders of those leases never recorded a timeline, and may never return. A point-in-time restore therefore uses the
+// copy, whose newest timeline is known.
 func (g Group) UpToLastPromotion() Group {
 	for last, ok := g.LastGrant(); ok && last.Timeline == 0; last, ok = g.LastGrant() {
 		g.Grants = g.Grants[:len(g.Grants)-1]

@@ -1,7 +1,7 @@
 package fsm
 
-// WALPosition is a position in the WAL of one timeline. Epoch is the epoch whose promotion created the timeline,
-// because two promotions can choose the same timeline number.
+// WALPosition is a position in the WAL of one timeline. Two promotions can choose the same timeline number, so the
+// position also has the epoch in which the timeline was created.
 type WALPosition struct {
 	Timeline Timeline `json:"timeline"`
 	Epoch    Epoch    `json:"epoch"`
@@ -14,8 +14,8 @@ func (p WALPosition) Before(o WALPosition) bool {
 }
 
 // highestFlushed returns the later of a member's stored and newly reported WAL flush positions. The stored position
-// never moves back, so a member that has lost WAL cannot erase the evidence. A reported position is ignored if its
-// timeline and epoch are not recorded in the group's lease grants.
+// never moves back, so that an election can detect a member that has lost WAL since. A reported position is ignored if
+// no recorded promotion has created its timeline in its epoch.
 func (g Group) highestFlushed(stored, reported WALPosition) WALPosition {
 	grant, known := g.GrantOf(reported.Timeline)
 	if reported.LSN != 0 && known && grant.Epoch == reported.Epoch && stored.Before(reported) {
@@ -36,9 +36,10 @@ type WALExtent struct {
 	Expected LSN `json:"expected,omitempty"`
 }
 
-// Reaches reports whether a member still has all WAL up to flushLSN, given that its last complete record ends at
-// endLSN. A flush position can lie inside an incomplete record only at a page boundary, because PostgreSQL flushes and
-// sends WAL only up to the end of a record or a page (XLogSendPhysical in walsender.c).
+// Reaches reports whether a member still has all WAL up to flushLSN, a position that it once reported as flushed. The
+// member's last complete WAL record ends at endLSN. A flushLSN inside the incomplete record after endLSN is accepted
+// only if it is at a page boundary, because PostgreSQL flushes and sends WAL only up to the end of a record or a page
+// (XLogSendPhysical in walsender.c).
 func (e WALExtent) Reaches(endLSN, flushLSN LSN) bool {
 	return flushLSN <= endLSN || flushLSN <= e.Partial && e.PageSize != 0 && flushLSN%e.PageSize == 0
 }

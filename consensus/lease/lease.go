@@ -72,10 +72,10 @@ func (h *Holder) Renew(sentAt Stamp, instance string, epoch fsm.Epoch, ttl time.
 	return h.advanceDeadline(until)
 }
 
-// Extend extends the lease in failsafe mode, in which the Raft leader is unreachable. All members of the group must
-// have promised not to become primary for pledgeDuration, in answer to a request sent at askedAt. The lease must still
-// be valid at the time now, because another primary could have existed during a gap. Extend reports whether the
-// deadline moved.
+// Extend extends the lease without the Raft leader (failsafe mode), and reports whether the deadline moved. The caller
+// must have sent a request to the group's members at the time askedAt, and each member must have promised not to become
+// primary for pledgeDuration. Extend does nothing if the lease has already expired, because another primary could have
+// existed in the meantime.
 func (h *Holder) Extend(askedAt, now Stamp, epoch fsm.Epoch, pledgeDuration time.Duration) bool {
 	return h.Left(epoch, now) > 0 && h.advanceDeadline(askedAt.Add(UsableDuration(pledgeDuration)))
 }
@@ -124,8 +124,9 @@ type deadline struct {
 	at    Stamp // expires when both clocks are past it
 }
 
-// NewLessor returns the Lessor of a newly elected leader, in which every held lease expires a full TTL after now. The
-// state s must include all entries of earlier Raft terms.
+// NewLessor returns the lease tracker of a newly elected Raft leader. Every held lease gets a full TTL from the current
+// time, because the previous leader may just have renewed it. The caller must pass a state that includes all entries of
+// earlier Raft terms.
 func NewLessor(now Stamp, s *fsm.State) *Lessor {
 	l := &Lessor{deadlines: map[fsm.GroupID]deadline{}}
 	l.SyncWithState(now, s)
@@ -152,8 +153,8 @@ func (l *Lessor) SyncWithState(now Stamp, s *fsm.State) {
 }
 
 // Renew moves a lease's deadline to one TTL after receivedAt, the arrival time of the holder's keepalive. The caller
-// need not wait until the keepalive's log entry commits, because a late deadline is always safe. Renew does nothing if
-// the lease is revoked or belongs to another epoch or sentinel instance.
+// need not wait until the keepalive's log entry commits, because expiring a lease too late is always safe. Renew does
+// nothing if the lease is revoked or belongs to another epoch or sentinel instance.
 func (l *Lessor) Renew(receivedAt Stamp, g fsm.Group, epoch fsm.Epoch, instance string) {
 	d, ok := l.deadlines[g.ID]
 	if !ok || d.epoch != epoch || g.Lease.Epoch != epoch || g.Lease.Instance != instance || g.Lease.Revoked {
