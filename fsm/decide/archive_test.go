@@ -11,7 +11,7 @@ func segment(tl fsm.Timeline, start fsm.LSN) fsm.WALFile {
 	return fsm.WALFile{Kind: fsm.Segment, Timeline: tl, Start: start, End: start + 20}
 }
 
-// forgets is the question of a node of world() about a file of the log, which an archive that can be compared keeps.
+// forgets returns a node's view of a WAL file, with an archive whose contents can be compared with local WAL.
 func forgets(self fsm.NodeID, f fsm.WALFile, edit ...func(*fsm.Group)) ArchiveView {
 	return ArchiveView{State: world(edit...), Self: self, File: f, Enabled: true, CanCompare: true}
 }
@@ -22,28 +22,28 @@ func archived(tl fsm.Timeline, at fsm.LSN) func(*fsm.Group) {
 
 func blind(v ArchiveView) ArchiveView { v.CanCompare = false; return v }
 
-// b is primary on timeline 3, which left 2 at 180 (openB).
+// In the examples with openB, b is primary on timeline 3, which forks from timeline 2 at LSN 180.
 var archiveExamples = []struct {
 	name, rule string
 	view       ArchiveView
 	want       Verdict
 }{
 	{"no archive", "A10", ArchiveView{State: world(), Self: "b", File: segment(2, 140)}, Discard},
-	{"a standby's, archived", "A20", forgets("b", segment(2, 140), archived(2, 160)), Discard},
-	{"a primary's, archived before it was restarted", "A20", forgets("a", segment(2, 140), archived(2, 160)), Discard},
-	{"the primary's", "A30", forgets("a", segment(2, 140), archived(2, 140)), Upload},
-	{"of the timeline before, which a new primary received", "A30", forgets("b", segment(2, 140), openB, archived(2, 140)), Upload},
-	{"the history of its own timeline", "A30", forgets("b", fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: 3}, openB), Upload},
-	{"the end of the timeline before", "A30", forgets("b", fsm.WALFile{Kind: fsm.Partial, Timeline: 2, Start: 170, End: 190}, openB), Upload},
-	{"a primary's, of a branch that was left", "A40", forgets("b", segment(2, 180), openB), Discard},
-	{"the segment in which it was left, which a standby took for whole", "A40", forgets("b", segment(2, 170), openB), Discard},
-	{"what a former primary had alone", "A40", forgets("a", segment(2, 180), openB), Discard},
-	{"the same, before the new one is open", "A60", forgets("a", segment(2, 180), promotedB), Keep},
-	{"a standby's that cannot be compared", "A50", blind(forgets("b", segment(2, 140))), Discard},
-	{"the primary's that cannot be compared", "A30", blind(forgets("a", segment(2, 140))), Upload},
-	{"a standby's", "A60", forgets("b", segment(2, 140), archived(2, 140)), Keep},
+	{"archived segment on a standby", "A20", forgets("b", segment(2, 140), archived(2, 160)), Discard},
+	{"segment that the primary archived before a restart", "A20", forgets("a", segment(2, 140), archived(2, 160)), Discard},
+	{"new segment on the primary", "A30", forgets("a", segment(2, 140), archived(2, 140)), Upload},
+	{"parent timeline's segment on a new primary", "A30", forgets("b", segment(2, 140), openB, archived(2, 140)), Upload},
+	{"history file of the primary's timeline", "A30", forgets("b", fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: 3}, openB), Upload},
+	{"partial segment of the parent timeline", "A30", forgets("b", fsm.WALFile{Kind: fsm.Partial, Timeline: 2, Start: 170, End: 190}, openB), Upload},
+	{"abandoned WAL on the primary", "A40", forgets("b", segment(2, 180), openB), Discard},
+	{"segment that contains the fork point", "A40", forgets("b", segment(2, 170), openB), Discard},
+	{"diverged WAL on a former primary", "A40", forgets("a", segment(2, 180), openB), Discard},
+	{"diverged WAL before the new primary accepts clients", "A60", forgets("a", segment(2, 180), promotedB), Keep},
+	{"standby that cannot compare with the archive", "A50", blind(forgets("b", segment(2, 140))), Discard},
+	{"primary that cannot compare with the archive", "A30", blind(forgets("a", segment(2, 140))), Upload},
+	{"unarchived segment on a standby", "A60", forgets("b", segment(2, 140), archived(2, 140)), Keep},
 	{"without a primary", "A60", forgets("b", segment(2, 140), free), Keep},
-	{"of a promotion that the state does not know yet", "A60", forgets("b", segment(3, 180), fresh), Keep},
+	{"segment of an unrecorded promotion", "A60", forgets("b", segment(3, 180), fresh), Keep},
 }
 
 func TestArchive(t *testing.T) {
@@ -57,12 +57,12 @@ func TestArchive(t *testing.T) {
 	}
 	for _, r := range ArchiveRules {
 		if !won[r.ID] {
-			t.Errorf("no example is won by %s (%s)", r.ID, r.Name)
+			t.Errorf("no example matches rule %s (%s)", r.ID, r.Name)
 		}
 	}
 }
 
-// TestMayFetchFromArchive: a standby gets from the archive only what the primary that it follows has, too.
+// TestMayFetchFromArchive checks that a standby restores only WAL that its primary also has.
 func TestMayFetchFromArchive(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
@@ -74,14 +74,14 @@ func TestMayFetchFromArchive(t *testing.T) {
 	}{
 		{"a standby", "b", segment(2, 140), 1, archived(2, 160), true},
 		{"after a failover", "c", segment(3, 180), 2, openB, true},
-		{"the parent's log", "c", segment(2, 140), 2, openB, true},
-		{"where that was left", "c", segment(2, 170), 2, openB, false},
-		{"what the old primary had alone", "c", segment(2, 180), 2, openB, false},
-		{"another server's", "c", segment(7, 180), 2, openB, false},
+		{"WAL of the parent timeline", "c", segment(2, 140), 2, openB, true},
+		{"segment that contains the fork point", "c", segment(2, 170), 2, openB, false},
+		{"diverged WAL of the former primary", "c", segment(2, 180), 2, openB, false},
+		{"timeline of an unmanaged server", "c", segment(7, 180), 2, openB, false},
 		{"a primary", "a", segment(2, 140), 1, archived(2, 160), false},
 		{"without a primary", "b", segment(2, 140), 1, free, false},
 		{"before the promotion", "c", segment(2, 140), 1, fresh, false},
-		{"promised to a later primary", "b", segment(2, 140), 2, archived(2, 160), false},
+		{"standby has agreed to a later epoch", "b", segment(2, 140), 2, archived(2, 160), false},
 	} {
 		if got := MayFetchFromArchive(world(tc.edit), tc.self, ep(tc.promised), tc.file); got != tc.want {
 			t.Errorf("%s: %v", tc.name, got)
@@ -89,11 +89,14 @@ func TestMayFetchFromArchive(t *testing.T) {
 	}
 }
 
-// TestReservedTimelines: numbers of timelines that a promotion has to skip.
+// TestReservedTimelines checks which timeline numbers a promotion must skip.
 func TestReservedTimelines(t *testing.T) {
-	branch := func(tl fsm.Timeline) func(*fsm.Group) { // a promoted once more, and nobody followed
+	// branch records a promotion of node a that no standby followed.
+branch := func(tl fsm.Timeline) func(*fsm.Group) {
 		return func(g *fsm.Group) {
-			g.Grants = append(slices.Clone(g.Grants), fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: tl, Parent: tl - 1, Fork: 150, From: ep(1)})
+			g.Grants = append(slices.Clone(g.Grants), fsm.Grant{
+Epoch: ep(2), Holder: "a", Timeline: tl, Parent: tl - 1, Fork: 150, From: ep(1),
+})
 		}
 	}
 	elected := func(from uint64) func(*fsm.Group) {
@@ -101,18 +104,20 @@ func TestReservedTimelines(t *testing.T) {
 			g.Grants = append(slices.Clone(g.Grants), fsm.Grant{Epoch: ep(4), Holder: "b", From: ep(from)})
 		}
 	}
+	foreign := func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{3, 4} }
+type edits = []func(*fsm.Group)
 	for _, tc := range []struct {
 		name string
-		edit []func(*fsm.Group)
+		edit edits
 		want []fsm.Timeline
 	}{
-		{"at rest", nil, nil},
-		{"the next number is free", []func(*fsm.Group){elected(1)}, nil},
-		{"one is taken", []func(*fsm.Group){branch(3), elected(1)}, []fsm.Timeline{3}},
-		{"two are, the first by a branch of no group's", []func(*fsm.Group){branch(4), elected(1)}, []fsm.Timeline{3, 4}},
-		{"another server has begun two", []func(*fsm.Group){func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{3, 4} }, elected(1)}, []fsm.Timeline{3, 4}},
-		{"it stands on that branch itself", []func(*fsm.Group){branch(3), elected(2)}, nil},
-		{"nobody knows where it stands", []func(*fsm.Group){branch(3), elected(0)}, nil},
+		{"no promotion is pending", nil, nil},
+		{"the next number is free", edits{elected(1)}, nil},
+		{"one number is in use", edits{branch(3), elected(1)}, []fsm.Timeline{3}},
+		{"an unrecorded timeline precedes the used number", edits{branch(4), elected(1)}, []fsm.Timeline{3, 4}},
+		{"an unmanaged server has created two timelines", edits{foreign, elected(1)}, []fsm.Timeline{3, 4}},
+		{"the winner is on the newest timeline", edits{branch(3), elected(2)}, nil},
+		{"the winner's timeline is unknown", edits{branch(3), elected(0)}, nil},
 	} {
 		if got := ReservedTimelines(world(tc.edit...).Groups[0]); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)

@@ -9,7 +9,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// trusting is a group whose failsafe is in force.
+// trusting turns failsafe mode on, with all three members eligible to become primary.
 func trusting(g *fsm.Group) { g.Failsafe, g.Eligible = true, []fsm.NodeID{"a", "b", "c"} }
 
 func TestHold(t *testing.T) {
@@ -32,32 +32,32 @@ func TestHold(t *testing.T) {
 		edit func(*FailsafeView, *fsm.Group)
 	}{
 		{"no node answers", "F90", func(*FailsafeView, *fsm.Group) {}},
-		{"just in time", "F90", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 3 * time.Second }},
+		{"at the threshold", "F90", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 3 * time.Second }},
 		{"off", "F10", func(_ *FailsafeView, g *fsm.Group) { g.Failsafe = false }},
 		{"under maintenance", "F15", func(_ *FailsafeView, g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
 		{"another holds the lease", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Holder = "b" }},
-		{"another sentinel of ours holds it", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Instance = "old" }},
+		{"another sentinel of this node holds the lease", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Instance = "old" }},
 		{"revoked", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Revoked = true }},
 		{"not open yet", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }},
 		{"PostgreSQL is a standby", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Primary = false }},
 		{"no PostgreSQL", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Postmaster = 0 }},
 		{"promoted under another epoch", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Epoch = ep(9) }},
-		{"too late", "F20", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 0 }},
+		{"the lease has expired", "F20", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 0 }},
 		{"sentinel silent", "F30", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.SinceAnswer = SentinelSilence }},
 		{"sentinel gone", "F30", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Connected = false }},
 		{"agent started since the last answer", "F40", func(v *FailsafeView, _ *fsm.Group) { v.Confirmed = false }},
 		{"the list is not in force", "F50", func(_ *FailsafeView, g *fsm.Group) { g.Eligible = nil }},
-		{"answered a moment ago", "F60", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 4 * time.Second }},
+		{"the lease was just renewed", "F60", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 4 * time.Second }},
 	} {
 		r := ShouldRequestPledges(view(tc.edit))
 		won[r.ID] = true
 		if r.ID != tc.rule || r.RequestsPledges != (tc.rule == "F90") {
-			t.Errorf("%s: %s %s, asks %v; want %s", tc.name, r.ID, r.Name, r.RequestsPledges, tc.rule)
+			t.Errorf("%s: rule %s (%s) requests pledges: %v; want %s", tc.name, r.ID, r.Name, r.RequestsPledges, tc.rule)
 		}
 	}
 	for _, r := range FailsafeRules {
 		if !won[r.ID] {
-			t.Errorf("no example is won by %s (%s)", r.ID, r.Name)
+			t.Errorf("no example matches rule %s (%s)", r.ID, r.Name)
 		}
 	}
 }
@@ -80,26 +80,26 @@ func TestGiveWord(t *testing.T) {
 		name, rule, text string
 		edit             func(*PledgeView)
 	}{
-		{"a standby at rest", "W90", "5s", func(*PledgeView) {}},
+		{"an idle standby", "W90", "5s", func(*PledgeView) {}},
 		{"without data", "W90", "", func(v *PledgeView) { v.Local, v.Sentinel.Postmaster = Local{}, 0 }},
 		{"its copy of the state is old", "W90", "", func(v *PledgeView) { v.Request.Epoch = ep(7) }},
-		{"a leader was heard long ago", "W90", "", func(v *PledgeView) { v.SinceLeaderContact = time.Minute }},
+		{"the last contact with a leader is old", "W90", "", func(v *PledgeView) { v.SinceLeaderContact = time.Minute }},
 		{"another group", "W10", "group 3", func(v *PledgeView) { v.Request.Group = 3 }},
 		{"not a member", "W10", "group 0", func(v *PledgeView) { v.Self = "x" }},
-		{"asked by itself", "W10", "", func(v *PledgeView) { v.Request.Holder = "b" }},
+		{"requested by the member itself", "W10", "", func(v *PledgeView) { v.Request.Holder = "b" }},
 		{"no length", "W20", "0s", func(v *PledgeView) { v.Request.Length = 0 }},
-		{"for ever", "W20", "", func(v *PledgeView) { v.Request.Length = time.Hour }},
+		{"excessive length", "W20", "", func(v *PledgeView) { v.Request.Length = time.Hour }},
 		{"promoting", "W30", "being promoted", func(v *PledgeView) { v.Promoting = true }},
 		{"primary", "W40", "writable", func(v *PledgeView) { v.Sentinel.Primary, v.Sentinel.Epoch = true, ep(1) }},
-		{"a promotion ordered", "W40", "1.2", func(v *PledgeView) { v.Sentinel.Epoch = ep(2) }},
-		{"a server that is not ours", "W40", "", func(v *PledgeView) { v.Local.Unmanaged = true }},
+		{"a promotion was requested", "W40", "1.2", func(v *PledgeView) { v.Sentinel.Epoch = ep(2) }},
+		{"an unmanaged server", "W40", "", func(v *PledgeView) { v.Local.Unmanaged = true }},
 		{"promised a newer epoch", "W50", "1.2", func(v *PledgeView) { v.Local.Promise = ep(2) }},
 		{"was primary under a newer epoch", "W50", "1.3", func(v *PledgeView) { v.Local.Lineage[0] = ep(3) }},
 		{"the state has a newer epoch", "W50", "1.2", func(v *PledgeView) { group(v, func(g *fsm.Group) { g.Epoch = ep(2) }) }},
 		{"expired", "W60", "has ended", func(v *PledgeView) { group(v, free) }},
 		{"revoked", "W60", "has ended", func(v *PledgeView) { group(v, func(g *fsm.Group) { g.Lease.Revoked = true }) }},
-		{"a leader is heard", "W70", "300ms", func(v *PledgeView) { v.SinceLeaderContact = 300 * time.Millisecond }},
-		{"it leads", "W70", "", func(v *PledgeView) { v.SinceLeaderContact = 0 }},
+		{"recent contact with a leader", "W70", "300ms", func(v *PledgeView) { v.SinceLeaderContact = 300 * time.Millisecond }},
+		{"the member is the leader", "W70", "", func(v *PledgeView) { v.SinceLeaderContact = 0 }},
 		{"its sentinel is silent", "W80", "sentinel", func(v *PledgeView) { v.Sentinel.Connected = false }},
 	} {
 		v := base()
@@ -108,31 +108,34 @@ func TestGiveWord(t *testing.T) {
 		text := wording.Describe(why)
 		won[r.ID] = true
 		if r.ID != tc.rule || r.GivesPledge != (tc.rule == "W90") || !strings.Contains(text, tc.text) || text == "" {
-			t.Errorf("%s: %s, gives %v: %q; want %s", tc.name, r.ID, r.GivesPledge, text, tc.rule)
+			t.Errorf("%s: rule %s gives a pledge: %v (%q); want %s", tc.name, r.ID, r.GivesPledge, text, tc.rule)
 		}
 	}
 	for _, r := range PledgeRules {
 		if !won[r.ID] {
-			t.Errorf("no example is won by %s (%s)", r.ID, r.Name)
+			t.Errorf("no example matches rule %s (%s)", r.ID, r.Name)
 		}
 	}
 }
 
-// TestNewcomersAreNotElected: a member that the last primary did not take in is no candidate, however good, and by no way.
+// TestNewcomersAreNotElected checks that a member cannot become primary by any method until a primary has recorded it as eligible.
 func TestNewcomersAreNotElected(t *testing.T) {
 	listed := edit(func(g *fsm.Group) { g.Eligible = []fsm.NodeID{"a", "b"} })
 	newcomer := func(v *GroupView) { v.Recruits = []Recruit{rec("b", 200), rec("c", 300)} }
-	if p := Cluster(election(listed, newcomer, edit(func(g *fsm.Group) { g.Mode = fsm.Off }))); p.Rule != "C340" && !strings.Contains(wording.Describe(p.Reason), "n-b") {
+	p := Cluster(election(listed, newcomer, edit(func(g *fsm.Group) { g.Mode = fsm.Off })))
+if p.Rule != "C340" && !strings.Contains(wording.Describe(p.Reason), "n-b") {
 		t.Errorf("%s: %s", p.Rule, wording.Describe(p.Reason))
 	}
 	trusted := election(listed, func(v *GroupView) { v.Recruits = []Recruit{rec("c", 300)} }, op("c", true))
-	if p := Cluster(trusted); p.Rule != "C340" && p.Rule != "C330" || !strings.Contains(wording.Describe(p.Reason), "failsafe") {
+	p = Cluster(trusted)
+if p.Rule != "C340" && p.Rule != "C330" || !strings.Contains(wording.Describe(p.Reason), "failsafe") {
 		t.Errorf("trusted by an operator: %s: %s", p.Rule, wording.Describe(p.Reason))
 	}
 	s := world()
 	g := s.Groups[0]
 	g.Eligible = []fsm.NodeID{"a", "b"}
-	if why := wording.Describe(TakeoverObstacle(s, g, s.Nodes["c"], nil)); !strings.Contains(why, "recorded it as eligible") {
-		t.Errorf("fit for a switchover: %q", why)
+	why := wording.Describe(TakeoverObstacle(s, g, s.Nodes["c"], nil))
+if !strings.Contains(why, "recorded it as eligible") {
+		t.Errorf("unexpected obstacle to a switchover: %q", why)
 	}
 }

@@ -37,16 +37,15 @@ func meet(a, b []fsm.NodeID) bool {
 	return false
 }
 
-// TestSufficientSetsMeetEveryAcknowledgement: exhaustively, for one pair of up to six nodes and for two of up to four: a commit
-// that any pair in force could acknowledge is on some member of every sufficient set, and no set is refused that would do.
+// TestSufficientSetsMeetEveryAcknowledgement checks that nodes form an election quorum exactly if every acknowledged commit is on one of them. It tries every synchronous set of up to six nodes, and every two sets of up to four nodes.
 func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 	const holder = "h"
-	check := func(n int, pairs []fsm.SyncSet) {
-		g := fsm.Group{LastHolder: holder, Sync: fsm.SyncState{Sets: pairs}}
+	check := func(n int, sets []fsm.SyncSet) {
+		g := fsm.Group{LastHolder: holder, Sync: fsm.SyncState{Sets: sets}}
 		for _, r := range subsets(n) {
 			got, why := CheckElectionQuorum(new(fsm.State), g, nil, r, false)
 			want := true
-			for _, p := range pairs {
+			for _, p := range sets {
 				for _, acked := range subsets(n) {
 					in := 0
 					for _, x := range acked {
@@ -60,10 +59,10 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 				}
 			}
 			if got != want || got == (!why.IsZero()) {
-				t.Fatalf("pairs %v, recruited %v: sufficient %v (%q), want %v", pairs, r, got, why, want)
+				t.Fatalf("synchronous sets %v, recruited %v: quorum is %v (%q), want %v", sets, r, got, why, want)
 			}
 			if ok, _ := CheckElectionQuorum(new(fsm.State), g, nil, append(r, holder), false); !ok {
-				t.Fatalf("pairs %v: the last holder does not suffice", pairs)
+				t.Fatalf("synchronous sets %v: the last lease holder is not a quorum", sets)
 			}
 		}
 	}
@@ -88,32 +87,34 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 		}
 	}
 	if ok, _ := CheckElectionQuorum(new(fsm.State), fsm.Group{}, nil, nil, false); ok {
-		t.Error("a group without any pair has a sufficient set")
+		t.Error("a group without a synchronous set has a quorum")
 	}
 	unknown := fsm.Group{LastHolder: holder, Sync: fsm.SyncState{Unknown: true, Sets: []fsm.SyncSet{{}}}}
-	if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder}, false); ok {
-		t.Error("with an unknown set the last holder alone suffices")
+	members := []fsm.NodeID{"a", holder}
+if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, members, []fsm.NodeID{holder}, false); ok {
+		t.Error("the last lease holder alone is a quorum although the synchronous set is unknown")
 	}
-	if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder, "a"}, false); !ok {
-		t.Error("with an unknown set all members do not suffice")
+	if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, members, []fsm.NodeID{holder, "a"}, false); !ok {
+		t.Error("all members together are not a quorum when the synchronous set is unknown")
 	}
 }
 
-// TestTheLastWriterHasEverything: b got the lease after a and never promoted.
+// TestTheLastWriterHasEverything checks that the last promoted node is a quorum by itself. Node b got the lease after node a, but was never promoted.
 func TestTheLastWriterHasEverything(t *testing.T) {
 	g := fsm.Group{
-		LastHolder: "b", Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c"), fsm.NewSyncSet(1, "c")}},
+		LastHolder: "b",
+Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c"), fsm.NewSyncSet(1, "c")}},
 		Grants: []fsm.Grant{{Epoch: ep(1), Holder: "a", Timeline: 2}, {Epoch: ep(2), Holder: "b"}},
 	}
 	if ok, _ := CheckElectionQuorum(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); !ok {
-		t.Error("the last writer does not suffice")
+		t.Error("the last promoted node is not a quorum")
 	}
 	alone, newer := g, g
 	alone.Sync.Sets = append(slices.Clone(g.Sync.Sets), fsm.SyncSet{})
 	newer.Grants = []fsm.Grant{g.Grants[0], {Epoch: ep(2), Holder: "b", Timeline: 3}}
-	for name, g := range map[string]fsm.Group{"commits of b might have waited for nobody": alone, "b did promote": newer} {
+	for name, g := range map[string]fsm.Group{"b's commits needed no standby": alone, "b was promoted": newer} {
 		if ok, _ := CheckElectionQuorum(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); ok {
-			t.Errorf("%s, and a suffices", name)
+			t.Errorf("%s, but a alone is a quorum", name)
 		}
 	}
 }
@@ -125,14 +126,21 @@ func drawState(t *rapid.T) *fsm.State {
 	g := s.Groups[0]
 	g.Epoch = drawEpoch(t)
 	if rapid.Bool().Draw(t, "held") {
-		g.Lease = fsm.Lease{Holder: rapid.SampledFrom([]fsm.NodeID{"a", "b", "c"}).Draw(t, "holder"), Instance: rapid.SampledFrom([]string{"h-ia", "h-ib", "o-ia"}).Draw(t, "instance"), Epoch: g.Epoch, TTL: time.Second, Revoked: rapid.Bool().Draw(t, "revoked")}
+		g.Lease = fsm.Lease{
+Holder: rapid.SampledFrom([]fsm.NodeID{"a", "b", "c"}).Draw(t, "holder"),
+Instance: rapid.SampledFrom([]string{"h-ia", "h-ib", "o-ia"}).Draw(t, "instance"),
+Epoch: g.Epoch,
+TTL: time.Second,
+Revoked: rapid.Bool().Draw(t, "revoked"),
+}
 	} else {
 		g.Lease = fsm.Lease{}
 	}
-	g.Grants = append(g.Grants, fsm.Grant{Epoch: g.Epoch, Holder: g.Lease.Holder, Timeline: fsm.Timeline(rapid.IntRange(0, 4).Draw(t, "tl")), Parent: 2, Fork: 150})
+	tl := fsm.Timeline(rapid.IntRange(0, 4).Draw(t, "tl"))
+g.Grants = append(g.Grants, fsm.Grant{Epoch: g.Epoch, Holder: g.Lease.Holder, Timeline: tl, Parent: 2, Fork: 150})
 	g.Sync.Confirmed = drawEpoch(t)
 	if g.Sync.Confirmed == g.Epoch && g.Grants[len(g.Grants)-1].Timeline == 0 {
-		g.Sync.Confirmed = fsm.Epoch{} // only a recorded promotion is confirmed
+		g.Sync.Confirmed = fsm.Epoch{} // Only a recorded promotion can be confirmed.
 		if g.Epoch.IsZero() {
 			g.Grants[len(g.Grants)-1].Timeline = 2
 		}
@@ -154,19 +162,28 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 		Self: self, State: s, Instance: rapid.SampledFrom([]string{"h-ia", "h-ib", "o-ia"}).Draw(t, "my instance"),
 		LeaseLeft: time.Duration(rapid.IntRange(-1, 2).Draw(t, "left")) * time.Second,
 		Sentinel: Sentinel{
-			Connected: b("connected"), SinceAnswer: time.Duration(rapid.IntRange(0, 1).Draw(t, "silent")) * time.Second,
+			Connected: b("connected"),
+SinceAnswer: time.Duration(rapid.IntRange(0, 1).Draw(t, "silent")) * time.Second,
 			Postmaster: rapid.IntRange(0, 1).Draw(t, "pid"), Primary: b("primary"), Epoch: drawEpoch(t),
 		},
 		PG: Postgres{
-			Reachable: b("reachable"), InRecovery: b("recovery"), Timeline: fsm.Timeline(rapid.IntRange(1, 4).Draw(t, "my tl")),
-			LSN: fsm.LSN(rapid.IntRange(90, 210).Draw(t, "lsn")), ReplayComplete: b("settled"), Streaming: b("streaming"), WALRemoved: b("removed wal"), SlotsOutdated: b("slots"),
-			HasArchive: b("archive"), ArchiveMissesWAL: b("archive lacks it"),
+			Reachable: b("reachable"), InRecovery: b("recovery"),
+Timeline: fsm.Timeline(rapid.IntRange(1, 4).Draw(t, "my tl")),
+LSN: fsm.LSN(rapid.IntRange(90, 210).Draw(t, "lsn")),
+ReplayComplete: b("replay complete"), Streaming: b("streaming"), WALRemoved: b("removed wal"),
+SlotsOutdated: b("slots"), HasArchive: b("archive"), ArchiveMissesWAL: b("archive misses wal"),
 		},
 		Local: Local{
-			HasData: b("data"), Promise: drawEpoch(t), SystemID: rapid.SampledFrom([]string{"sys", "other", ""}).Draw(t, "sys"), Unmanaged: b("stray"),
+			HasData: b("data"), Promise: drawEpoch(t),
+SystemID: rapid.SampledFrom([]string{"sys", "other", ""}).Draw(t, "sys"),
+Unmanaged: b("unmanaged"),
 			Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: drawEpoch(t), 3: drawEpoch(t)},
 		},
-		Conf: Conf{Phase: Open, Epoch: drawEpoch(t), Upstream: rapid.SampledFrom([]fsm.NodeID{"", "a", "b"}).Draw(t, "upstream"), FetchFromArchive: b("fetch")},
+		Conf: Conf{
+Phase: Open, Epoch: drawEpoch(t),
+Upstream: rapid.SampledFrom([]fsm.NodeID{"", "a", "b"}).Draw(t, "upstream"),
+FetchFromArchive: b("fetch"),
+},
 	}
 	v.StateIsFresh = b("fresh")
 	if b("job") {
@@ -180,7 +197,7 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 	return v
 }
 
-// TestNodeIsSafe: whatever the view.
+// TestNodeIsSafe checks that the node rules choose no unsafe action for a random view.
 func TestNodeIsSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawState(t)
@@ -193,10 +210,10 @@ func TestNodeIsSafe(t *testing.T) {
 			case Promote:
 				promoted++
 				if !f.HoldsValidLease || v.LeaseLeft <= 0 || a.Epoch != s.Groups[0].Lease.Epoch || f.Primary || !f.Running {
-					t.Fatalf("%s promotes without the right to: %+v", p.Rule, v)
+					t.Fatalf("%s promotes without a valid lease or a running standby: %+v", p.Rule, v)
 				}
 				if a.Conf.Phase != Closed && s.Groups[0].Grants[len(s.Groups[0].Grants)-1].Timeline == 0 {
-					t.Fatalf("%s lets somebody in before the promotion is recorded: %+v", p.Rule, a)
+					t.Fatalf("%s admits connections before the promotion is recorded: %+v", p.Rule, a)
 				}
 			case StartPG, Clone, Rewind, InitDB:
 				if f.Primary {
@@ -204,46 +221,46 @@ func TestNodeIsSafe(t *testing.T) {
 				}
 			case Configure:
 				if a.Conf.Upstream != "" && (f.Primary || a.Conf.Epoch.Less(v.Local.Promise) || a.Conf.Upstream == self) {
-					t.Fatalf("%s follows against its promise or while primary: %+v", p.Rule, v)
+					t.Fatalf("%s follows an old epoch, follows itself, or follows while primary: %+v", p.Rule, v)
 				}
 				if a.Conf.Phase == Open && f.Primary && !s.Groups[0].IsOpen() {
-					t.Fatalf("%s opens too early", p.Rule)
+					t.Fatalf("%s admits clients too early", p.Rule)
 				}
 				if a.Conf.FetchFromArchive && a.Conf.Upstream == "" {
 					t.Fatalf("%s reads the archive without following: %+v", p.Rule, v)
 				}
 			case Release:
 				if f.Running || f.Local.Unmanaged {
-					t.Fatalf("%s gives the lease back while PostgreSQL runs", p.Rule)
+					t.Fatalf("%s releases the lease while PostgreSQL is running", p.Rule)
 				}
 				if l := s.Groups[0].Lease.Instance; l != v.Instance && (l[0] != 'h' || v.Instance[0] != 'h') {
-					t.Fatalf("%s: sentinel %s gives the lease of %s back", p.Rule, v.Instance, l)
+					t.Fatalf("%s: sentinel %s releases the lease of %s", p.Rule, v.Instance, l)
 				}
 			}
 			if f.Primary && v.LeaseLeft <= 0 {
 				switch p.Action.(type) {
 				case Fence, KillAll:
 				default:
-					t.Fatalf("%s leaves a primary without a lease: %+v", p.Rule, v)
+					t.Fatalf("%s does not fence a primary without a lease: %+v", p.Rule, v)
 				}
 			}
 			if again := Node(v); again.Rule != p.Rule {
-				t.Fatalf("%s then %s", p.Rule, again.Rule)
+				t.Fatalf("the same view matched %s and then %s", p.Rule, again.Rule)
 			}
 		}
 		if promoted > 1 {
-			t.Fatal("two nodes promote by one state")
+			t.Fatal("two nodes promote in the same state")
 		}
 	})
 }
 
-// drawElection is a group without a primary whose members have answered, or not, for a minute.
+// drawElection returns a group whose election has run for a minute, with answers from random members.
 func drawElection(t *rapid.T) GroupView {
 	s := world(free)
 	g := s.Groups[0]
 	g.LastHolder = rapid.SampledFrom(s.NodeIDs()).Draw(t, "last")
 	g.Sync.Sets = nil
-	for range rapid.IntRange(1, 3).Draw(t, "pairs") {
+	for range rapid.IntRange(1, 3).Draw(t, "sets") {
 		m := rapid.SampledFrom(subsets(3)).Draw(t, "S")
 		p := fsm.SyncSet{}
 		if len(m) > 0 {
@@ -251,7 +268,10 @@ func drawElection(t *rapid.T) GroupView {
 		}
 		g.Sync.Sets = append(g.Sync.Sets, p)
 	}
-	v := GroupView{State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, RecruitingFor: time.Minute, QuorumFor: time.Minute, Refusals: map[fsm.NodeID]string{}}
+	v := GroupView{
+State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{},
+RecruitingFor: time.Minute, QuorumFor: time.Minute, Refusals: map[fsm.NodeID]string{},
+}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		n.Tags.NoFailover = rapid.IntRange(0, 3).Draw(t, "nofailover") == 0
@@ -268,7 +288,7 @@ func drawElection(t *rapid.T) GroupView {
 	return v
 }
 
-// TestThereIsAWayOut: where a group waits although some of its data is there, the reason names a command, and that leads to a primary.
+// TestThereIsAWayOut checks that a stuck election with at least one answer suggests a command, and that the command results in a primary.
 func TestThereIsAWayOut(t *testing.T) {
 	command := regexp.MustCompile(
 		`'matriarch failover(?: --group 0)? --candidate (\S+) (--accept-data-loss|--trust)'`)
@@ -281,24 +301,25 @@ func TestThereIsAWayOut(t *testing.T) {
 		}
 		m := command.FindStringSubmatch(wording.Describe(p.Reason))
 		if m == nil {
-			t.Fatalf("%s names no way out: %s", p.Rule, wording.Describe(p.Reason))
+			t.Fatalf("%s suggests no command: %s", p.Rule, wording.Describe(p.Reason))
 		}
 		if strings.Contains(wording.Describe(p.Reason), "'matriarch recover'") {
 			v.Group.Sync.Unknown = true
 		} else if trusts := m[2] == "--trust"; trusts != v.Group.Sync.Unknown {
-			t.Fatalf("%s, which is refused", wording.Describe(p.Reason))
+			t.Fatalf("the suggested command would be refused: %s", wording.Describe(p.Reason))
 		}
 		i := slices.IndexFunc(v.State.NodeIDs(), func(id fsm.NodeID) bool { return v.State.Name(id) == m[1] })
 		to := v.State.NodeIDs()[i]
-		v.Group.Op = &fsm.Operation{ID: "o", Kind: fsm.Failover, To: to, AcceptLoss: m[2] == "--accept-data-loss", Trust: m[2] == "--trust"}
+		v.Group.Op = &fsm.Operation{
+ID: "o", Kind: fsm.Failover, To: to, AcceptLoss: m[2] == "--accept-data-loss", Trust: m[2] == "--trust",
+}
 		if grant, ok := Cluster(v).Action.(GrantLease); !ok || grant.To.Node != to {
 			t.Fatalf("%s, and then %+v", wording.Describe(p.Reason), Cluster(v))
 		}
 	})
 }
 
-// TestGrantIsSafe: whoever wins has every commit that some pair in force could have acknowledged, as far as the recruits' true
-// positions tell, and its followers can follow.
+// TestGrantIsSafe checks that the winner of an election has every commit that may have been acknowledged, and that its synchronous standbys can follow it.
 func TestGrantIsSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := drawElection(t)
@@ -310,7 +331,8 @@ func TestGrantIsSafe(t *testing.T) {
 		if s.Nodes[grant.To.Node].Tags.NoFailover || grant.To.Lineage != ep(1) {
 			t.Fatalf("%s may not win", grant.To.Node)
 		}
-		var behind, proven []fsm.NodeID // recruits whose log the winner contains, and those of them that say where all they confirmed ends
+		// The winner has all WAL of the members in behind. The members in proven have also lost no WAL.
+var behind, proven []fsm.NodeID
 		for _, r := range v.Recruits {
 			if r.Lineage == ep(1) && r.LSN <= grant.To.LSN {
 				behind = append(behind, r.Node)
@@ -323,11 +345,12 @@ func TestGrantIsSafe(t *testing.T) {
 			t.Fatalf("%s wins with an older copy of its data", grant.To.Node)
 		}
 		if ok, why := CheckElectionQuorum(new(fsm.State), g, all, proven, hasShutdownRecord(g, grant.To)); !ok {
-			t.Fatalf("%s wins at %v, but what it has proves nothing: %s; recruits %+v, pairs %v, last %s", grant.To.Node, grant.To.LSN, why, v.Recruits, g.Sync.Sets, g.LastHolder)
+			t.Fatalf("%s wins at %v without a quorum: %s; recruits %+v, synchronous sets %v, last holder %s",
+grant.To.Node, grant.To.LSN, why, v.Recruits, g.Sync.Sets, g.LastHolder)
 		}
 		for _, id := range grant.SyncSet.S {
 			if id == grant.To.Node || !meet([]fsm.NodeID{id}, behind) {
-				t.Fatalf("%s cannot follow %s at once", id, grant.To.Node)
+				t.Fatalf("%s cannot follow %s without a rewind", id, grant.To.Node)
 			}
 		}
 	})

@@ -12,7 +12,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// sick lets a node report a sickness; the standbys stream.
+// sick makes a node report a fault. Nodes that have reported no state yet are streaming.
 func sick(id fsm.NodeID, fault fsm.ConditionCode) func(*GroupView) {
 	return func(v *GroupView) {
 		for _, s := range []fsm.NodeID{"a", "b", "c"} {
@@ -28,7 +28,7 @@ func sick(id fsm.NodeID, fault fsm.ConditionCode) func(*GroupView) {
 	}
 }
 
-// ill is a recruit that says of itself that it is unhealthy.
+// ill returns the election answer of an unhealthy member.
 func ill(id fsm.NodeID, lsn fsm.LSN) Recruit {
 	r := rec(id, lsn)
 	r.Fault = fsm.FaultDiskFull
@@ -55,50 +55,50 @@ func TestDiagnose(t *testing.T) {
 	down := func(s *HealthSigns) { s.Running = false }
 	hangs := func(s *HealthSigns) { s.Hangs = true }
 	connected := func(s *HealthSigns) { s.Check.Connected = true }
-	trial := func(x fsm.HealthCheck) func(*HealthSigns) { return func(s *HealthSigns) { s.Check = x } }
+	checked := func(x fsm.HealthCheck) func(*HealthSigns) { return func(s *HealthSigns) { s.Check = x } }
 	disks := func(d ...fsm.Disk) func(*HealthSigns) { return func(s *HealthSigns) { s.Disks = d } }
 	for _, tc := range []struct {
 		name      string
 		s         HealthSigns
 		was, want fsm.ConditionCode
 	}{
-		{"well", up(), "", ""},
-		{"well on a standby", up(standby), "", ""},
+		{"healthy primary", up(), "", ""},
+		{"healthy standby", up(standby), "", ""},
 		{"not running", up(down), "", ""},
-		{"not running, and what it said last", up(down, hangs, trial(failedWith("53100", "", ""))), "", ""},
+		{"not running, with a stale check result", up(down, hangs, checked(failedWith("53100", "", ""))), "", ""},
 		{"no answer from the disk", up(func(s *HealthSigns) { s.DisksHang = true }, hangs), "", fsm.FaultDiskHangs},
-		{"killed, and still there", up(func(s *HealthSigns) { s.ChildrenRemain = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs},
-		{"stopped", up(hangs, func(s *HealthSigns) { s.Stopped = true }), "", fsm.FaultStopped},
-		{"stopped, but sessions come", up(func(s *HealthSigns) { s.Stopped = true }), "", ""},
+		{"processes remain after a kill", up(func(s *HealthSigns) { s.ChildrenRemain = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs},
+		{"suspended", up(hangs, func(s *HealthSigns) { s.Stopped = true }), "", fsm.FaultStopped},
+		{"suspended, but sessions succeed", up(func(s *HealthSigns) { s.Stopped = true }), "", ""},
 		{"no new session", up(hangs), "", fsm.FaultSessionsHang},
-		{"no new session, the backlog is full", up(trial(failedWith("", "EAGAIN", "resource temporarily unavailable"))), "", fsm.FaultSessionsHang},
+		{"no new session, the backlog is full", up(checked(failedWith("", "EAGAIN", "resource temporarily unavailable"))), "", fsm.FaultSessionsHang},
 		{"no new session on a standby", up(standby, hangs), "", fsm.FaultSessionsHang},
 		{"no answer on a standby", up(standby, hangs, connected), "", fsm.FaultSessionsHang},
 		{"no write", up(hangs, connected), "", fsm.FaultWALHangs},
-		{"no space, as PostgreSQL says", up(trial(failedWith("53100", "", "could not extend file"))), "", fsm.FaultNoSpace},
-		{"no space, in a panic's words", up(trial(failedWith("XX000", "", "could not write to file: No space left on device"))), "", fsm.FaultNoSpace},
+		{"no space, by SQLSTATE", up(checked(failedWith("53100", "", "could not extend file"))), "", fsm.FaultNoSpace},
+		{"no space, by the message of a panic", up(checked(failedWith("XX000", "", "could not write to file: No space left on device"))), "", fsm.FaultNoSpace},
 		{"read-only, by the mount", up(disks(fsm.Disk{Path: "/d", Free: plenty, Inodes: 9, ReadOnly: true})), "", fsm.FaultReadOnly},
 		{"read-only, after an error", up(down, disks(fsm.Disk{Path: "/d", Free: plenty, Inodes: 9, Errno: "EROFS"})), "", fsm.FaultReadOnly},
-		{"read-only, as PostgreSQL says", up(trial(failedWith("42501", "", "could not open file: Read-only file system"))), "", fsm.FaultReadOnly},
-		{"not allowed, which is no disk's fault", up(trial(failedWith("42501", "", "permission denied"))), "", ""},
-		{"errors of the disk", up(disks(fsm.Disk{Path: "/d", Errno: "EIO"})), "", fsm.FaultIOError},
-		{"errors of the disk, as PostgreSQL says", up(trial(failedWith("58030", "", "could not read block"))), "", fsm.FaultIOError},
-		{"out of memory", up(trial(failedWith("53200", "", "out of memory"))), "", fsm.FaultOutOfMemory},
-		{"out of processes", up(trial(failedWith("", "", "could not fork new process for connection"))), "", fsm.FaultOutOfMemory},
-		{"refuses", up(trial(failedWith("57P03", "", "the database system is shutting down"))), "", fsm.FaultShuttingDown},
-		{"nobody listens", up(trial(failedWith("", "ECONNREFUSED", ""))), "", fsm.FaultRefuses},
-		{"the socket is gone", up(trial(failedWith("", "ENOENT", ""))), "", ""},
-		{"a standby that starts", up(standby, trial(failedWith("57P03", "", "the database system is starting up"))), "", ""},
-		{"all connections in use", up(trial(failedWith("53300", "", "sorry, too many clients already"))), "", ""},
-		{"a wrong password", up(trial(failedWith("28P01", "", "password authentication failed"))), "", ""},
-		{"little room", up(disks(disk(DiskLow-1, -1))), "", fsm.FaultDiskFull},
-		{"just enough room", up(disks(disk(DiskLow, -1))), "", ""},
-		{"just enough room, and there was not", up(disks(disk(DiskLow, -1))), fsm.FaultDiskFull, fsm.FaultDiskFull},
-		{"room again", up(disks(disk(2*DiskLow, -1))), fsm.FaultDiskFull, ""},
-		{"no files left", up(disks(disk(plenty, 0))), "", fsm.FaultDiskFull},
-		{"little room for the log", up(disks(disk(plenty, -1), disk(1, -1))), "", fsm.FaultDiskFull},
-		{"little room, not running", up(down, disks(disk(1, -1))), "", fsm.FaultDiskFull},
-		{"little room, and it shows", up(disks(disk(1, -1)), trial(failedWith("53100", "", ""))), "", fsm.FaultNoSpace},
+		{"read-only, by PostgreSQL's message", up(checked(failedWith("42501", "", "could not open file: Read-only file system"))), "", fsm.FaultReadOnly},
+		{"permission denied is not a disk fault", up(checked(failedWith("42501", "", "permission denied"))), "", ""},
+		{"I/O error, by errno", up(disks(fsm.Disk{Path: "/d", Errno: "EIO"})), "", fsm.FaultIOError},
+		{"I/O error, by SQLSTATE", up(checked(failedWith("58030", "", "could not read block"))), "", fsm.FaultIOError},
+		{"out of memory", up(checked(failedWith("53200", "", "out of memory"))), "", fsm.FaultOutOfMemory},
+		{"out of processes", up(checked(failedWith("", "", "could not fork new process for connection"))), "", fsm.FaultOutOfMemory},
+		{"shutting down", up(checked(failedWith("57P03", "", "the database system is shutting down"))), "", fsm.FaultShuttingDown},
+		{"connection refused", up(checked(failedWith("", "ECONNREFUSED", ""))), "", fsm.FaultRefuses},
+		{"the socket is gone", up(checked(failedWith("", "ENOENT", ""))), "", ""},
+		{"a standby that starts", up(standby, checked(failedWith("57P03", "", "the database system is starting up"))), "", ""},
+		{"all connections in use", up(checked(failedWith("53300", "", "sorry, too many clients already"))), "", ""},
+		{"a wrong password", up(checked(failedWith("28P01", "", "password authentication failed"))), "", ""},
+		{"low disk space", up(disks(disk(DiskLow-1, -1))), "", fsm.FaultDiskFull},
+		{"just enough space", up(disks(disk(DiskLow, -1))), "", ""},
+		{"just enough space after a full disk", up(disks(disk(DiskLow, -1))), fsm.FaultDiskFull, fsm.FaultDiskFull},
+		{"enough space after a full disk", up(disks(disk(2*DiskLow, -1))), fsm.FaultDiskFull, ""},
+		{"no free inodes", up(disks(disk(plenty, 0))), "", fsm.FaultDiskFull},
+		{"low space for WAL", up(disks(disk(plenty, -1), disk(1, -1))), "", fsm.FaultDiskFull},
+		{"low space, not running", up(down, disks(disk(1, -1))), "", fsm.FaultDiskFull},
+		{"low space, and writes fail", up(disks(disk(1, -1)), checked(failedWith("53100", "", ""))), "", fsm.FaultNoSpace},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got := Diagnose(tc.s, tc.was)
@@ -106,33 +106,41 @@ func TestDiagnose(t *testing.T) {
 				t.Errorf("%q, want %q", got, tc.want)
 			}
 			if tc.want != "" && !slices.Contains(fsm.Faults, tc.want) {
-				t.Errorf("%s is not among the reasons", tc.want)
+				t.Errorf("%s is not in fsm.Faults", tc.want)
 			}
 		})
 	}
 }
 
-// TestHealthTracker: neither one bad moment nor one good one changes what is told.
+// TestHealthTracker checks that a single observation neither reports nor clears a fault.
 func TestHealthTracker(t *testing.T) {
-	const patience = 5 * time.Second
-	full, well := fsm.FaultDiskFull.With(), fsm.Condition{}
+	const delay = 5 * time.Second
+	const fault = fsm.FaultDiskFull
+	full, healthy := fsm.FaultDiskFull.With(), fsm.Condition{}
 	at := func(s float64) time.Time { return time.Unix(1000, int64(s*1e9)) }
-	type look struct {
+	type check struct {
 		at, began float64
 		found     fsm.Condition
-		told      fsm.ConditionCode
+		want      fsm.ConditionCode
 	}
-	for name, looks := range map[string][]look{
-		"a bad moment":         {{0, 0, full, ""}, {4, 4, full, ""}, {4.5, 4.5, well, ""}, {5.5, 5.5, full, ""}, {10, 10, full, ""}},
-		"sick":                 {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, fsm.FaultDiskFull}},
-		"one slow look":        {{9, 0, full, ""}, {9.1, 9.1, full, fsm.FaultDiskFull}},
-		"a slow cure":          {{0, 0, full, ""}, {5, 5, full, fsm.FaultDiskFull}, {60, 0, well, fsm.FaultDiskFull}, {61, 61, well, fsm.FaultDiskFull}, {65, 65, well, ""}},
-		"a cure takes as long": {{0, 0, full, ""}, {5, 5, full, fsm.FaultDiskFull}, {6, 6, well, fsm.FaultDiskFull}, {8, 8, full, fsm.FaultDiskFull}, {9, 9, well, fsm.FaultDiskFull}, {13, 13, well, fsm.FaultDiskFull}, {14, 14, well, ""}},
+	for name, checks := range map[string][]check{
+		"brief faults": {
+{0, 0, full, ""}, {4, 4, full, ""}, {4.5, 4.5, healthy, ""}, {5.5, 5.5, full, ""}, {10, 10, full, ""},
+},
+		"lasting fault":                 {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, fsm.FaultDiskFull}},
+		"one slow check":        {{9, 0, full, ""}, {9.1, 9.1, full, fsm.FaultDiskFull}},
+		"slow recovery": {
+{0, 0, full, ""}, {5, 5, full, fault}, {60, 0, healthy, fault}, {61, 61, healthy, fault}, {65, 65, healthy, ""},
+},
+		"recovery has the same delay": {
+{0, 0, full, ""}, {5, 5, full, fault}, {6, 6, healthy, fault}, {8, 8, full, fault},
+{9, 9, healthy, fault}, {13, 13, healthy, fault}, {14, 14, healthy, ""},
+},
 	} {
 		var c HealthTracker
-		for i, l := range looks {
-			if c = c.Observe(l.found, at(l.began), at(l.at), patience); c.Fault.Code != l.told {
-				t.Errorf("%s: look %d tells %q, want %q", name, i, c.Fault.Code, l.told)
+		for i, l := range checks {
+			if c = c.Observe(l.found, at(l.began), at(l.at), delay); c.Fault.Code != l.want {
+				t.Errorf("%s: after check %d the fault is %q, want %q", name, i, c.Fault.Code, l.want)
 			}
 		}
 	}
@@ -148,7 +156,8 @@ func (w *ward) ago(at time.Time) time.Duration {
 func (w *ward) view(recruits []Recruit) GroupView {
 	g := w.group()
 	v := GroupView{
-		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits, SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
+		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits,
+SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
 		SinceUnhealthy: map[fsm.NodeID]time.Duration{}, SinceFailover: time.Hour,
 	}
 	if g.LastOp != nil && g.LastOp.FromUnhealthy {
@@ -166,7 +175,7 @@ func (w *ward) view(recruits []Recruit) GroupView {
 	return v
 }
 
-// at applies a command at the ward's time.
+// at applies a command at the model's current time.
 func (w *ward) at(c fsm.Command) {
 	w.t.Helper()
 	b, err := fsm.Encode(c, "", w.now)
@@ -180,12 +189,12 @@ func (w *ward) at(c fsm.Command) {
 	w.s = next
 }
 
-// report has every node say how it is.
-func (w *ward) report(sick map[fsm.NodeID]fsm.ConditionCode) {
+// report records every node's status report, with the given faults.
+func (w *ward) report(faults map[fsm.NodeID]fsm.ConditionCode) {
 	tick := fsm.Tick{Reports: map[fsm.NodeID]fsm.Report{}}
 	for _, id := range w.ids {
 		r := fsm.Report{State: "streaming", Epoch: w.group().Epoch}
-		r.Conditions.Add(sick[id].With())
+		r.Conditions.Add(faults[id].With())
 		if w.streams[id] || id == w.holder() {
 			tick.Reports[id] = r
 			continue
@@ -196,7 +205,7 @@ func (w *ward) report(sick map[fsm.NodeID]fsm.ConditionCode) {
 	w.at(tick)
 }
 
-// settle makes the synchronous set that of the standbys that stream, as the holder would.
+// settle changes the synchronous set to the streaming standbys, as the primary would.
 func (w *ward) settle() {
 	for range 2 * len(w.ids) {
 		target := w.group().Sync.Target()
@@ -224,40 +233,43 @@ func (w *ward) ailedIn(id fsm.NodeID, d time.Duration) bool {
 	return !at.IsZero() && w.now.Sub(at) < d
 }
 
-// taken judges a handover that is about to begin.
-func (w *ward) taken(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]fsm.ConditionCode, p ClusterPlan) {
+// taken checks that the group may replace its unhealthy primary now, and records the time.
+func (w *ward) taken(t *rapid.T, cooldown time.Duration, faults map[fsm.NodeID]fsm.ConditionCode, p ClusterPlan) {
 	g := w.group()
-	if n := len(w.moves); n > 0 && w.now.Sub(w.moves[n-1]) < cool {
+	if n := len(w.moves); n > 0 && w.now.Sub(w.moves[n-1]) < cooldown {
 		t.Fatalf("%s again after %s", p.Rule, w.now.Sub(w.moves[n-1]))
 	}
 	w.moves = append(w.moves, w.now)
 	if !slices.ContainsFunc(w.ids, func(id fsm.NodeID) bool {
-		return g.Sync.Target().Has(id) && w.streams[id] && sick[id] == "" && !w.ailedIn(id, cool)
+		return g.Sync.Target().Has(id) && w.streams[id] && faults[id] == "" && !w.ailedIn(id, cooldown)
 	}) {
-		t.Fatalf("%s without a synchronous standby that is well: %s", p.Rule, wording.Describe(p.Reason))
+		t.Fatalf("%s without a healthy synchronous standby: %s", p.Rule, wording.Describe(p.Reason))
 	}
 }
 
-// elect holds the election after a revocation: everybody answers, in any order of positions among the standbys.
-func (w *ward) elect(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]fsm.ConditionCode) {
+// elect runs the election after a lease was revoked. Every streaming standby answers with a random LSN.
+func (w *ward) elect(t *rapid.T, cooldown time.Duration, faults map[fsm.NodeID]fsm.ConditionCode) {
 	var rs []Recruit
 	for _, id := range w.ids {
 		if !w.streams[id] {
 			continue
 		}
-		r := Recruit{Node: id, Instance: "i", Timeline: fsm.Timeline(10 + w.group().Epoch.N), Lineage: w.group().Epoch, LSN: fsm.LSN(rapid.IntRange(100, 102).Draw(t, "lsn"))}
-		if sick[id] != "" {
-			r.Fault = "sick"
+		r := Recruit{
+Node: id, Instance: "i", Timeline: fsm.Timeline(10 + w.group().Epoch.N), Lineage: w.group().Epoch,
+LSN: fsm.LSN(rapid.IntRange(100, 102).Draw(t, "lsn")),
+}
+		if faults[id] != "" {
+			r.Fault = "unhealthy"
 		}
 		rs = append(rs, r)
 	}
 	p := Cluster(w.view(rs))
 	grant, ok := p.Action.(GrantLease)
 	if !ok {
-		t.Fatalf("nobody is elected: %s %s", p.Rule, wording.Describe(p.Reason))
+		t.Fatalf("no member is elected: %s %s", p.Rule, wording.Describe(p.Reason))
 	}
-	if to := grant.To.Node; sick[to] != "" || w.ailedIn(to, cool) {
-		t.Fatalf("%s is elected, and is or was sick: %s", to, fmt.Sprint(rs))
+	if to := grant.To.Node; faults[to] != "" || w.ailedIn(to, cooldown) {
+		t.Fatalf("%s is elected although it is or was unhealthy: %s", to, fmt.Sprint(rs))
 	}
 	w.grantTo(grant.To.Node)
 }
@@ -276,8 +288,9 @@ func takesNoWrites(id fsm.NodeID) func(*GroupView) {
 }
 
 func TestHandOverPrefersWritable(t *testing.T) {
-	fit := []fsm.Node{{Name: "a", Report: fsm.Report{Receive: 2, Conditions: fsm.Conditions{{Code: fsm.ReadOnlyByFile}}}}, {Name: "b"}}
-	if got := bestCandidate(fsm.NewState(), fsm.Group{}, fit); got.Name != "b" {
-		t.Errorf("it chose %s", got.Name)
+	readOnly := fsm.Report{Receive: 2, Conditions: fsm.Conditions{{Code: fsm.ReadOnlyByFile}}}
+eligible := []fsm.Node{{Name: "a", Report: readOnly}, {Name: "b"}}
+	if got := bestCandidate(fsm.NewState(), fsm.Group{}, eligible); got.Name != "b" {
+		t.Errorf("chose %s, want b", got.Name)
 	}
 }

@@ -29,7 +29,7 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 	older := func(w *WALSummary) { w.IsOlderCopy = true }
 	foreign := func(w *WALSummary) { w.SystemID = "another" }
 	promoted := func(w *WALSummary) { w.Timeline, w.Forks = 3, append(w.Forks, TimelineEnd{2, 200}) }
-	same, byHand := server(200, 200, standby), server(250, 260, promoted)
+	same, manual := server(200, 200, standby), server(250, 260, promoted)
 	diverged := WALSummary{SystemID: systemID, Timeline: 1, End: 150, LastCommit: 150, IsStandby: true}
 	for _, tc := range []struct {
 		name    string
@@ -51,18 +51,18 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		},
 		{"the primary stays, and is silent", "", summaries{"b": same}, "n-a is not responding"},
 		{"the primary stays without data", "", summaries{"a": {}, "b": same}, "n-b may have commits"},
-		{"a promoted server has commits", "", summaries{"a": server(200, 300), "b": byHand}, "n-b has commits"},
-		{"a promoted server has none", "", summaries{"a": server(200, 300), "b": server(200, 260, promoted)}, ""},
-		{"a promoted server runs", "", summaries{"a": same, "b": server(200, 260, promoted, writable)}, "still accepts"},
+		{"a promoted server has commits", "", summaries{"a": server(200, 300), "b": manual}, "n-b has commits"},
+		{"a promoted server has no commits", "", summaries{"a": server(200, 300), "b": server(200, 260, promoted)}, ""},
+		{"a promoted server is running", "", summaries{"a": same, "b": server(200, 260, promoted, writable)}, "still accepts"},
 		{"the primary is silent", "b", summaries{"b": same, "c": same}, "could not check the WAL of n-a"},
 		{"a standby is silent", "b", summaries{"a": server(200, 200), "b": same}, "could not check the WAL of n-c"},
 		{"the named node is silent", "b", summaries{"a": server(200, 200), "c": same}, "n-b is not responding"},
 		{
-			"the stopped primary has more", "b",
+			"the stopped primary has more commits", "b",
 			summaries{"a": server(208, 300), "b": same, "c": same},
 			"n-a has commits",
 		},
-		{"the stopped primary has no more", "b", summaries{"a": server(200, 300), "b": same, "c": same}, ""},
+		{"the stopped primary has no more commits", "b", summaries{"a": server(200, 300), "b": same, "c": same}, ""},
 		{
 			"the primary's WAL is damaged", "b",
 			summaries{"a": server(200, 200, damaged), "b": same, "c": same},
@@ -70,12 +70,12 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		},
 		{"the primary's data is gone", "b", summaries{"a": {}, "b": same, "c": same}, "no longer has"},
 		{"a standby has no data", "b", summaries{"a": server(200, 200), "b": same, "c": {}}, ""},
-		{"commits behind the fork", "b", summaries{"a": server(208, 210), "b": byHand, "c": same}, "n-a has commits"},
-		{"no commits behind the fork", "b", summaries{"a": server(200, 900), "b": byHand, "c": same}, ""},
-		{"two promotions to one number", "b", summaries{"a": same, "b": byHand, "c": byHand}, "n-c has commits"},
+		{"commits after the fork", "b", summaries{"a": server(208, 210), "b": manual, "c": same}, "n-a has commits"},
+		{"no commits after the fork", "b", summaries{"a": server(200, 900), "b": manual, "c": same}, ""},
+		{"two promotions to the same timeline number", "b", summaries{"a": same, "b": manual, "c": manual}, "n-c has commits"},
 		{
 			"a follower of the promoted server", "b",
-			summaries{"a": same, "b": byHand, "c": server(250, 260, promoted, standby)},
+			summaries{"a": same, "b": manual, "c": server(250, 260, promoted, standby)},
 			"",
 		},
 	} {
@@ -130,7 +130,8 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	g.Maintenance = &fsm.Maintenance{PromotedByHand: []fsm.NodeID{"b"}}
 	s.Groups[0] = g
 	primary := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
-	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": primary, "b": {}}, wording.Describe)
+	summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": {}}
+err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, summaries, wording.Describe)
 	if err == nil || !strings.Contains(err.Error(), "n-b was a primary") {
 		t.Errorf("got %v", err)
 	}
@@ -140,7 +141,7 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 		summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": clone}
 		err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{Primary: next}, summaries, wording.Describe)
 		if err == nil || !strings.Contains(err.Error(), "n-b was promoted manually and is a standby again") {
-			t.Errorf("after a clone by hand, with %s as primary: got %v", next, err)
+			t.Errorf("after a manual clone, with %s as primary: got %v", next, err)
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-// TestEndExpiredTrials: a trial ends with its time, or when its node is primary; until then the node takes over after the others.
+// TestEndExpiredTrials checks that a parameter trial ends when it expires or when its node becomes primary. Until then, other nodes are preferred as primary.
 func TestEndExpiredTrials(t *testing.T) {
 	end := time.Date(2026, 3, 1, 3, 0, 0, 0, time.UTC)
 	s := fsm.NewState()
@@ -16,7 +16,8 @@ func TestEndExpiredTrials(t *testing.T) {
 	if got := EndExpiredTrials(s, end.Add(-time.Second)); len(got) != 0 {
 		t.Errorf("before its end: %+v", got)
 	}
-	if got := EndExpiredTrials(s, end); len(got) != 1 || got[0].Scope != fsm.TrialScope("b") || !got[0].Parameters.Until.IsZero() {
+	got := EndExpiredTrials(s, end)
+if len(got) != 1 || got[0].Scope != fsm.TrialScope("b") || !got[0].Parameters.Until.IsZero() {
 		t.Errorf("at its end: %+v", got)
 	}
 	e := fsm.Epoch{N: 1}

@@ -11,20 +11,20 @@ import (
 	"matriarch/fsm"
 )
 
-// lab is a group of up to six nodes whose PostgreSQL servers are lists of commits. The state and the decisions are the real ones.
+// lab models a group of up to six nodes, in which each PostgreSQL server is a list of commits. It uses the real state machine and the real rules.
 type lab struct {
 	t       *rapid.T
 	s       *fsm.State
 	ids     []fsm.NodeID
-	logs    map[fsm.NodeID][]int // commits on disk, in order
+	logs    map[fsm.NodeID][]int // The commits on each node's disk, in order.
 	lineage map[fsm.NodeID]fsm.Epoch
 	streams map[fsm.NodeID]bool
 	missing map[fsm.NodeID]time.Duration
 	lag     map[fsm.NodeID]int64
 	acked   []int
 	next    int
-	conf    Conf          // as PostgreSQL is set
-	acting  []fsm.SyncSet // some backend or walsender may still go by each of these
+	conf    Conf          // The primary's current configuration.
+	acting  []fsm.SyncSet // The sets that a backend or walsender may still be using.
 }
 
 func newLab(t *rapid.T) *lab {
@@ -36,7 +36,10 @@ func newLab(t *rapid.T) *lab {
 	for i := range rapid.IntRange(1, 6).Draw(t, "nodes") {
 		id := fsm.NodeID(rune('a' + i))
 		l.ids = append(l.ids, id)
-		l.s.Nodes[id] = fsm.Node{ID: id, Name: "n-" + string(id), Peer: string(id) + ":1", Postgres: string(id) + ":2", Joined: uint64(i + 1), Tags: fsm.Tags{SyncPriority: i % 3}}
+		l.s.Nodes[id] = fsm.Node{
+ID: id, Name: "n-" + string(id), Peer: string(id) + ":1", Postgres: string(id) + ":2",
+Joined: uint64(i + 1), Tags: fsm.Tags{SyncPriority: i % 3},
+}
 	}
 	l.s.Groups[0] = fsm.Group{
 		Mode: fsm.Quorum, ClaimedBy: "a", SystemID: "sys", LastHolder: "a", Sync: fsm.SyncState{Sets: []fsm.SyncSet{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
@@ -62,18 +65,20 @@ func (l *lab) apply(c fsm.Command) fsm.Result {
 	return res
 }
 
-// grant gives the free lease away and promotes at once.
+// grant grants the free lease to a node, and promotes that node immediately.
 func (l *lab) grant(to fsm.NodeID, p fsm.SyncSet) {
 	g := l.group()
-	if res := l.apply(fsm.GrantLease{Prev: g.Epoch, Holder: to, Instance: "i", TTL: time.Second, SyncSet: p}); !res.OK {
+	grant := fsm.GrantLease{Prev: g.Epoch, Holder: to, Instance: "i", TTL: time.Second, SyncSet: p}
+if res := l.apply(grant); !res.OK {
 		l.t.Fatal(res.Reason)
 	}
 	l.conf, l.acting = Conf{}, nil
 	l.configure(Conf{Sync: l.group().Sync.Target(), Epoch: l.group().Epoch})
-	l.acting = l.acting[len(l.acting)-1:] // nobody was connected before
+	l.acting = l.acting[len(l.acting)-1:] // No session predates this configuration.
 	l.lineage[to] = l.group().Epoch
 	l.streams = map[fsm.NodeID]bool{}
-	if res := l.apply(fsm.Promoted{Epoch: l.group().Epoch, Timeline: fsm.Timeline(10 + l.group().Epoch.N), Parent: 1, Fork: 1}); !res.OK {
+	epoch := l.group().Epoch
+if res := l.apply(fsm.Promoted{Epoch: epoch, Timeline: fsm.Timeline(10 + epoch.N), Parent: 1, Fork: 1}); !res.OK {
 		l.t.Fatal(res.Reason)
 	}
 }
@@ -83,17 +88,19 @@ func (l *lab) configure(c Conf) {
 	l.acting = append(l.acting, c.Sync)
 }
 
-// pass is the barrier: all walsenders go by the newest setting. Backends that wait for nobody hear of it from the checkpointer only.
+// pass makes all walsenders use the newest synchronous set. Backends that wait for no standby learn of the new set only from the checkpointer.
 func (l *lab) pass(a ConfirmSync) {
-	l.acting = slices.DeleteFunc(l.acting, func(p fsm.SyncSet) bool { return !p.Equal(a.Conf.Sync) && (p.K > 0 || a.Arm) })
+	l.acting = slices.DeleteFunc(l.acting, func(p fsm.SyncSet) bool {
+return !p.Equal(a.Conf.Sync) && (p.K > 0 || a.Arm)
+})
 }
 
-// copyTo lets a standby catch up with the primary; what it had besides is taken back.
+// copyTo makes a standby catch up with the primary, and discards its diverged commits.
 func (l *lab) copyTo(id fsm.NodeID) {
 	l.logs[id], l.lineage[id] = slices.Clone(l.logs[l.holder()]), l.lineage[l.holder()]
 }
 
-// commit writes on the primary and reaches some standbys that stream. It is acknowledged when any setting still acting says so.
+// commit writes a commit on the primary and on random streaming standbys. The commit is acknowledged if it satisfies any synchronous set that is still in use.
 func (l *lab) commit() {
 	h := l.holder()
 	l.next++
@@ -105,14 +112,14 @@ func (l *lab) commit() {
 			reached = append(reached, id)
 		}
 	}
-	// A walsender reads the settings when it comes to it. It releases commits by its own k, and counts whoever votes by his own list.
+	// Each walsender reloads the configuration at its own time. A walsender releases commits by its own K, but counts every standby that is synchronous in the configuration of that standby's walsender.
 	votes := func(id fsm.NodeID) bool {
 		return slices.ContainsFunc(l.acting, func(p fsm.SyncSet) bool { return p.Has(id) })
 	}
 	for _, p := range l.acting {
 		n, own := 0, p.K == 0
 		for _, id := range l.ids {
-			own = own || l.streams[id] && p.Has(id) // any reply of a standby will do
+			own = own || l.streams[id] && p.Has(id) // A reply from any such standby can release the commit.
 		}
 		for _, id := range reached {
 			if votes(id) {
@@ -123,8 +130,10 @@ func (l *lab) commit() {
 			l.acked = append(l.acked, l.logs[h]...)
 			slices.Sort(l.acked)
 			l.acked = slices.Compact(l.acked)
-			if g := l.group(); g.IsStrict() && p.Equal(g.Sync.Target()) && n < g.RequiredStandbys() && !g.Sync.IsJoint() && p.K >= g.RequiredStandbys() {
-				l.t.Fatalf("strict group acknowledged with %d", n)
+			g := l.group()
+required := g.RequiredStandbys()
+if g.IsStrict() && p.Equal(g.Sync.Target()) && n < required && !g.Sync.IsJoint() && p.K >= required {
+				l.t.Fatalf("a strict group acknowledged a commit with %d standbys", n)
 			}
 			return
 		}
@@ -137,7 +146,9 @@ func (l *lab) view() View {
 		v.Sentinel.Epoch, v.RolesEnsuredEpoch, v.PG.Senders = l.group().Epoch, l.group().Epoch, nil
 		for _, id := range l.ids {
 			if id != l.holder() {
-				v.PG.Senders = append(v.PG.Senders, Sender{Node: id, Streaming: l.streams[id], MissingFor: l.missing[id], Lag: l.lag[id]})
+				v.PG.Senders = append(v.PG.Senders, Sender{
+Node: id, Streaming: l.streams[id], MissingFor: l.missing[id], Lag: l.lag[id],
+})
 			}
 		}
 	})
@@ -145,7 +156,7 @@ func (l *lab) view() View {
 	return v
 }
 
-// step does what the primary decides; the agent may end after each part of it.
+// step runs the primary's next action. The agent may exit after each part of the action.
 func (l *lab) step() {
 	switch a := Node(l.view()).Action.(type) {
 	case ProposeSync:
@@ -184,7 +195,8 @@ func (l *lab) policy() {
 	c := fsm.GroupSet{}
 	switch rapid.IntRange(0, 3).Draw(l.t, "what") {
 	case 0:
-		c.Values = fsm.SettingValues{"mode": fmt.Sprint(rapid.SampledFrom([]fsm.Mode{fsm.Quorum, fsm.On, fsm.Off}).Draw(l.t, "mode"))}
+		mode := rapid.SampledFrom([]fsm.Mode{fsm.Quorum, fsm.On, fsm.Off}).Draw(l.t, "mode")
+c.Values = fsm.SettingValues{"mode": fmt.Sprint(mode)}
 	case 1:
 		c.Values = fsm.SettingValues{"strict": fmt.Sprint(l.bool("strict"))}
 	case 2:
@@ -215,7 +227,7 @@ func (l *lab) world() {
 	}
 }
 
-// best is whom a set would elect: the newest timeline, then the longest log.
+// best returns the node that the given nodes would elect: the node with the newest timeline, then the most WAL.
 func (l *lab) best(r []fsm.NodeID) fsm.NodeID {
 	return slices.MaxFunc(r, func(a, b fsm.NodeID) int {
 		if c := compareEpoch(l.lineage[a], l.lineage[b]); c != 0 {
@@ -225,7 +237,7 @@ func (l *lab) best(r []fsm.NodeID) fsm.NodeID {
 	})
 }
 
-// check: whatever set could elect now has every acknowledged commit.
+// check fails the test if any election quorum would elect a node that is missing an acknowledged commit.
 func (l *lab) check() {
 	for _, r := range subsets(len(l.ids)) {
 		if ok, _ := CheckElectionQuorum(new(fsm.State), l.group(), l.ids, r, false); !ok || len(r) == 0 {
@@ -234,13 +246,14 @@ func (l *lab) check() {
 		w := l.best(r)
 		for _, c := range l.acked {
 			if !slices.Contains(l.logs[w], c) {
-				l.t.Fatalf("%v suffices and elects %s, which lacks the acknowledged commit %d: %v; pairs %+v, acting %+v", r, w, c, l.logs, l.group().Sync, l.acting)
+				l.t.Fatalf("quorum %v elects %s, which is missing the acknowledged commit %d: %v; sets %+v, in use %+v",
+r, w, c, l.logs, l.group().Sync, l.acting)
 			}
 		}
 	}
 }
 
-// failover ends the lease and elects by some set that suffices.
+// failover ends the lease and elects a new primary, if a random set of nodes is a quorum.
 func (l *lab) failover() {
 	var r []fsm.NodeID
 	for _, id := range l.ids {
@@ -266,8 +279,7 @@ func (l *lab) failover() {
 	l.grant(w, InitialSyncSet(l.group(), followers, all))
 }
 
-// TestModesKeepEveryAcknowledgedCommit: over all modes, strict or not, any k, standbys that come and go, settings that change in
-// the middle of a change, and an agent that may end between any two steps.
+// TestModesKeepEveryAcknowledgedCommit checks that no failover loses an acknowledged commit in any replication mode. Standbys connect and disconnect, settings change at any time, and the agent may exit between any two steps.
 func TestModesKeepEveryAcknowledgedCommit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := newLab(t)
@@ -289,7 +301,7 @@ func TestModesKeepEveryAcknowledgedCommit(t *testing.T) {
 	})
 }
 
-// TestModesSettle: once nothing changes any more the primary comes to rest with the pair that the settings ask for.
+// TestModesSettle checks that the synchronous set converges to what the settings require once nothing else changes.
 func TestModesSettle(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := newLab(t)
@@ -323,17 +335,19 @@ func TestModesSettle(t *testing.T) {
 			want = 0
 		case g.IsStrict() && want < g.RequiredStandbys():
 			if p.K != g.RequiredStandbys() {
-				t.Fatalf("strict: %+v", p)
+				t.Fatalf("a strict group has the synchronous set %+v", p)
 			}
 			return
 		}
-		if len(p.S) != want || p.K != min(g.RequiredStandbys(), want) || l.group().Sync.IsJoint() || !l.group().IsOpen() || stale {
-			t.Fatalf("settled at %+v with %d standbys, k %d, mode %s, strict %v; acting %+v, rule %+v", l.group().Sync, want, g.RequiredStandbys(), g.Mode, g.Strict, l.acting, Node(l.view()))
+		isStable := !l.group().Sync.IsJoint() && l.group().IsOpen() && !stale
+if len(p.S) != want || p.K != min(g.RequiredStandbys(), want) || !isStable {
+			t.Fatalf("settled at %+v with %d standbys, k %d, mode %s, strict %v; acting %+v, rule %+v",
+l.group().Sync, want, g.RequiredStandbys(), g.Mode, g.Strict, l.acting, Node(l.view()))
 		}
 	})
 }
 
-// settle is a step that nothing interrupts.
+// settle runs the primary's next action without interruption.
 func (l *lab) settle() {
 	switch a := Node(l.view()).Action.(type) {
 	case ConfirmSync:

@@ -15,7 +15,9 @@ func TestCandidatesOrder(t *testing.T) {
 	}
 	s.Nodes["d"] = fsm.Node{ID: "d", Name: "n-d"}
 	g := s.Groups[0]
-	g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "b", Timeline: 7, Parent: 2, Fork: 150}, fsm.Grant{Epoch: ep(3), Holder: "c", Timeline: 3, Parent: 2, Fork: 150})
+	g.Grants = append(g.Grants,
+fsm.Grant{Epoch: ep(2), Holder: "b", Timeline: 7, Parent: 2, Fork: 150},
+fsm.Grant{Epoch: ep(3), Holder: "c", Timeline: 3, Parent: 2, Fork: 150})
 	at := func(id fsm.NodeID, tl fsm.Timeline, e uint64, lsn fsm.LSN) Recruit {
 		return Recruit{Node: id, Timeline: tl, Lineage: ep(e), LSN: lsn}
 	}
@@ -29,10 +31,10 @@ func TestCandidatesOrder(t *testing.T) {
 		{"newest epoch before LSN", []Recruit{at("a", 2, 1, 900), at("c", 3, 3, 160)}, "ca"},
 		{"priority at equal LSN", []Recruit{at("a", 2, 1, 10), at("b", 2, 1, 10)}, "ba"},
 		{"synchronous at equal priority", []Recruit{at("a", 2, 1, 10), at("c", 2, 1, 10)}, "ca"},
-		{"name at last", []Recruit{at("d", 2, 1, 10), at("a", 2, 1, 10)}, "ad"},
-		{"a timeline made by another epoch is out", []Recruit{at("a", 3, 2, 900), at("c", 2, 1, 10)}, "c"},
-		{"an unrecorded timeline is out", []Recruit{at("a", 9, 2, 900), at("c", 2, 1, 10)}, "c"},
-		{"no member", []Recruit{at("x", 2, 1, 900), at("c", 2, 1, 10)}, "c"},
+		{"name breaks a tie", []Recruit{at("d", 2, 1, 10), at("a", 2, 1, 10)}, "ad"},
+		{"a timeline of another epoch is excluded", []Recruit{at("a", 3, 2, 900), at("c", 2, 1, 10)}, "c"},
+		{"an unrecorded timeline is excluded", []Recruit{at("a", 9, 2, 900), at("c", 2, 1, 10)}, "c"},
+		{"a non-member is excluded", []Recruit{at("x", 2, 1, 900), at("c", 2, 1, 10)}, "c"},
 	} {
 		for _, in := range [][]Recruit{tc.in, {tc.in[len(tc.in)-1], tc.in[0]}} {
 			if len(in) != len(tc.in) {

@@ -82,9 +82,9 @@ func TestFirstRestoreTestOfEachRepository(t *testing.T) {
 		off    bool
 		want   int // want is the repository under test, or 0.
 	}{
-		"not proved":  {second: fsm.Repository{ID: 2}, want: 2},
+		"untested":  {second: fsm.Repository{ID: 2}, want: 2},
 		"turned off":  {second: fsm.Repository{ID: 2}, off: true},
-		"proved":      {second: fsm.Repository{ID: 2, TestPassedAt: now}},
+		"tested":      {second: fsm.Repository{ID: 2, TestPassedAt: now}},
 		"postponed":   {second: fsm.Repository{ID: 2, NextTest: at("3 12:01")}},
 		"unavailable": {second: fsm.Repository{ID: 2, Unavailable: "why"}},
 	} {
@@ -103,17 +103,18 @@ func TestFirstRestoreTestOfEachRepository(t *testing.T) {
 	}
 }
 
-// A repeat every 15 minutes would fill the repository with damaged backups, or expire the range of a good repository.
+// TestStoredBackupIsNotRepeatedAtOnce checks that a backup that failed but was stored is not retried. A retry every 15 minutes would fill the repository with damaged backups, or expire the older backups of a good repository.
 func TestStoredBackupIsNotRepeatedAtOnce(t *testing.T) {
 	last := over("4 01:00", "4 01:10", "wrong checksums")
 	last.Stored = true
 	g := fsm.Group{Backups: fsm.GroupBackups{Catalog: copies("3 01:00 full"), Last: last}}
-	if isBackupDue(fsm.DefaultSettings().Backups, g, at("4 12:00")) || !isBackupDue(fsm.DefaultSettings().Backups, g, at("5 01:00")) {
-		t.Error("the next backup is not the one of the next day")
+	settings := fsm.DefaultSettings().Backups
+if isBackupDue(settings, g, at("4 12:00")) || !isBackupDue(settings, g, at("5 01:00")) {
+		t.Error("the next backup is not due exactly on the next day")
 	}
 	g.Backups.Repositories = []fsm.Repository{{}, {ID: 2, Since: at("4 01:11")}}
-	if !isBackupDue(fsm.DefaultSettings().Backups, g, at("4 01:12")) {
-		t.Error("a new repository gets no backup at once")
+	if !isBackupDue(settings, g, at("4 01:12")) {
+		t.Error("a new repository does not get a backup immediately")
 	}
 }
 

@@ -58,7 +58,7 @@ func TestTablesAreWellFormed(t *testing.T) {
 		last = r.ID
 	}
 	if !NodeRules[len(NodeRules)-1].When(Facts{}) {
-		t.Error("the last node rule does not always hold")
+		t.Error("the last node rule does not always match")
 	}
 	for _, r := range FailsafeRules {
 		if r.ID <= last && last[0] == 'F' || r.Name == "" {
@@ -87,7 +87,7 @@ func TestTablesAreWellFormed(t *testing.T) {
 		last = r.ID
 	}
 	if !ClusterRules[len(ClusterRules)-1].When(GroupFacts{}) {
-		t.Error("the last cluster rule does not always hold")
+		t.Error("the last cluster rule does not always match")
 	}
 }
 
@@ -115,7 +115,7 @@ func TestRulesAreDocumented(t *testing.T) {
 	}
 }
 
-// rulesMarkdown renders the tables as markdown, in the order in which they are searched; docs/rules.md is its output.
+// rulesMarkdown renders the rule tables in their order of evaluation. Its output is docs/rules.md.
 func rulesMarkdown() string {
 	var b strings.Builder
 	b.WriteString("# Rules\n\nGenerated from fsm/decide by `go test ./fsm/decide -update`. In each table, the first " +
@@ -148,8 +148,7 @@ func rulesMarkdown() string {
 	return b.String()
 }
 
-// isWorded reports whether a reason and the reasons among its arguments have sentences that show every argument, and
-// need no further one.
+// isWorded reports whether a reason and all nested reasons have messages that use exactly their arguments.
 func isWorded(r fsm.Reason) bool {
 	const mark = "<argument>"
 	probe := r.Code.With(slices.Repeat([]any{mark}, len(r.Args)+1)...)

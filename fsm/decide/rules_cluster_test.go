@@ -13,12 +13,14 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// election is a free group with all three recruited and equal.
+// election returns a group without a lease holder, in which all three members have answered with the same LSN.
 func election(edit ...func(*GroupView)) GroupView {
 	s := world(free)
 	v := GroupView{
-		State: s, Group: s.Groups[0], SinceKeepalive: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0}, RecruitingFor: time.Second, QuorumFor: time.Second,
-		Recruits: []Recruit{rec("a", 200), rec("b", 200), rec("c", 200)}, Refusals: map[fsm.NodeID]string{}, SinceUnhealthy: map[fsm.NodeID]time.Duration{},
+		State: s, Group: s.Groups[0], SinceKeepalive: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0},
+RecruitingFor: time.Second, QuorumFor: time.Second,
+		Recruits: []Recruit{rec("a", 200), rec("b", 200), rec("c", 200)},
+Refusals: map[fsm.NodeID]string{}, SinceUnhealthy: map[fsm.NodeID]time.Duration{},
 	}
 	for _, f := range edit {
 		f(&v)
@@ -42,7 +44,7 @@ func tag(id fsm.NodeID, f func(*fsm.Tags)) func(*GroupView) {
 	}
 }
 
-// fails: its PostgreSQL does not start.
+// fails makes a node report that its PostgreSQL does not start.
 func fails(id fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		n := v.State.Nodes[id]
@@ -51,6 +53,7 @@ func fails(id fsm.NodeID) func(*GroupView) {
 	}
 }
 
+// held gives the lease to node a, so that no election is running.
 func held(v *GroupView) {
 	v.State = world()
 	v.Group = v.State.Groups[0]
@@ -63,23 +66,29 @@ func op(to fsm.NodeID, trust bool) func(*GroupView) {
 	})
 }
 
-// work is a switchover from a to b, in one of its phases.
+// work starts a switchover from a to b, in the given phase.
 func work(phase fsm.OperationPhase, w Work) func(*GroupView) {
 	return func(v *GroupView) {
 		w.Phase = phase
-		v.Work, v.Group.Op = w, &fsm.Operation{ID: "o", Kind: fsm.Switchover, From: "a", To: "b", Phase: phase, Epoch: v.Group.Epoch, By: fsm.UserAuthor("me")}
+		v.Work = w
+v.Group.Op = &fsm.Operation{
+ID: "o", Kind: fsm.Switchover, From: "a", To: "b", Phase: phase, Epoch: v.Group.Epoch,
+By: fsm.UserAuthor("me"),
+}
 	}
 }
 
-// ended: the holder stopped cleanly, its last record beginning there.
+// ended records that the primary shut down cleanly, with its shutdown checkpoint at the given LSN.
 func ended(at fsm.LSN) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
-		g.Shutdown = &fsm.CleanShutdown{Epoch: ep(1), Timeline: 2, LSN: at, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")}}
+		g.Shutdown = &fsm.CleanShutdown{
+Epoch: ep(1), Timeline: 2, LSN: at, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")},
+}
 		g.Sync.Sets = g.Shutdown.SyncSets
 	})
 }
 
-// silent: the holder's keepalives have been missing.
+// silent sets the time since node a's last keepalive.
 func silent(ago time.Duration) func(*GroupView) {
 	return func(v *GroupView) { v.SinceKeepalive["a"] = ago }
 }
@@ -103,9 +112,11 @@ func early(g *fsm.Group) { g.Lease.Revoked, g.Lease.Early = true, true }
 
 func asked(v *GroupView) { v.RecruitingFor, v.QuorumFor = time.Minute, time.Minute }
 
-// afterEnd: after the clean end another was granted the lease, and failed; a may have confirmed commits for it.
+// afterEnd records that c got the lease after a's clean shutdown, and failed. Node a may have acknowledged commits of c.
 func afterEnd(g *fsm.Group) {
-	g.Shutdown = &fsm.CleanShutdown{Epoch: ep(1), Timeline: 2, LSN: 199, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")}}
+	g.Shutdown = &fsm.CleanShutdown{
+Epoch: ep(1), Timeline: 2, LSN: 199, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")},
+}
 	g.Epoch, g.LastHolder = ep(2), "c"
 	g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "c"})
 	g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "a")}
@@ -115,12 +126,12 @@ func changed(ago time.Duration) func(*GroupView) { return func(v *GroupView) { v
 
 func nobody(v *GroupView) { v.Recruits, v.RecruitingFor, v.QuorumFor = nil, 0, 0 }
 
-// stay: on_crash is stay.
+// stay sets on_crash=stay.
 func stay(v *GroupView) { v.Group.StayOnCrash = true }
 
 func pausedGroup(v *GroupView) { v.Group.AutoFailoverOff, v.Group.LastHolder = true, "a" }
 
-// alone: a restarts on request, and has the only copy of what was acknowledged last.
+// alone turns the operation into a restart of node a, which has the only copy of the last acknowledged commits.
 func alone(v *GroupView) {
 	v.Group.Op.Kind, v.Group.Op.To, v.Group.LastHolder = fsm.Restart, "a", "a"
 	v.Group.Sync.Sets = []fsm.SyncSet{{}}
@@ -129,145 +140,179 @@ func alone(v *GroupView) {
 var clusterExamples = []struct {
 	name, rule string
 	view       GroupView
-	want       string // of the action
+	want       string // want is a prefix of the formatted action.
 }{
 	{"superseded", "C040", election(func(v *GroupView) { v.State.Cluster.Superseded.Incarnation = 2 }), ""},
-	{"under maintenance, and the holder is silent", "C050", election(held, silent(time.Hour), probes(true, true), edit(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), Ending: true} })), ""},
+	{"maintenance mode, and the primary is silent", "C050", election(held, silent(time.Hour), probes(true, true), maintenanceEnding), ""},
 	{"a restore", "C060", election(edit(restored)), ""},
 	{"a new group", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{} })), "ClaimGroup{Node:a}"},
-	{"the beginner died", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { v.SinceKeepalive["a"] = time.Hour }), "ClaimGroup{Node:b}"},
-	{"the beginner died before this leader came", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = time.Hour }), "ClaimGroup{Node:b}"},
-	{"the beginner may still come", "C110", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = time.Second }), ""},
-	{"initialising", "C110", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} })), ""},
-	{"asked for", "C200", election(held, op("b", false)), "RevokeLease{Epoch:1.1"},
+	{"the node chosen for initdb died", "C100", election(claimedByA, silent(time.Hour)), "ClaimGroup{Node:b}"},
+	{"the node chosen for initdb died before this Raft term", "C100", election(claimedByA, unseenInTerm(time.Hour)), "ClaimGroup{Node:b}"},
+	{"the node chosen for initdb may still respond", "C110", election(claimedByA, unseenInTerm(time.Second)), ""},
+	{"initialising", "C110", election(claimedByA), ""},
+	{"failover requested", "C200", election(held, op("b", false)), "RevokeLease{Epoch:1.1"},
 	{"revoked", "C210", election(held, edit(func(g *fsm.Group) { g.Lease.Revoked = true })), ""},
 	{"held", "C220", election(held), ""},
 	{"silent", "C135", election(held, silent(700*time.Millisecond)), "ProbeHolder{Witnesses:[b c]}"},
-	{"silent, asked already", "C220", election(held, silent(700*time.Millisecond), func(v *GroupView) { v.Probing = true }), ""},
+	{"silent, and a probe is running", "C220", election(held, silent(700*time.Millisecond), func(v *GroupView) { v.Probing = true }), ""},
 	{"silent, but its standbys see it", "C135", election(held, silent(2*time.Second), probes(true, false)), "ProbeHolder"},
-	{"gone", "C130", election(held, silent(time.Second), probes(true, true)), "RevokeLease{Epoch:1.1 Reason:primary n-a has not responded for 1s, and its standbys cannot reach it (n-b: could not connect to the primary's port: no answer; n-c: could not connect to the primary's port: no answer) Early:true Unhealthy:false}"},
-	{"its port is closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
-	{"its port is only slow", "C135", election(held, silent(ProbeAfter), probes(true, true)), "ProbeHolder"},
-	{"its port is closed, one standby has not said", "C135", election(held, silent(ProbeAfter), probes(true), closedPort), "ProbeHolder"},
-	{"its port is closed, it may start again", "C135", election(held, silent(ProbeAfter), probes(true, true), closedPort, stay), "ProbeHolder"},
-	{"its port is closed, its agent lives", "C220", election(held, probes(true, true), closedPort), ""},
-	{"gone, one standby is away", "C220", election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }), ""},
-	{"gone, but early failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), ""},
-	{"gone, but the group is paused", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
-	{"gone, but commits did not wait", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })), ""},
-	{"gone, but a pair in force needs nobody", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Sets = append(g.Sync.Sets, fsm.SyncSet{}) })), ""},
-	{"gone, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }), ""},
-	{"gone, the group has just changed otherwise", "C130", election(held, silent(3*time.Second), probes(true, true), changed(5*time.Second)), "RevokeLease"},
-	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "RevokeLease"},
-	{"it was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "ProbeHolder"},
-	{"gone before this leader came", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = 2 * time.Second }), "RevokeLease"},
-	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: the disk of pg_wal is hung or overloaded Early:true Unhealthy:true}"},
-	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: the disk of pg_wal is hung or overloaded Early:false Unhealthy:true}"},
-	{"sick, and silent", "C220", election(held, sick("a", fsm.FaultWALHangs), silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
-	{"sick, and a failover asked for", "C200", election(held, sick("a", fsm.FaultWALHangs), op("b", false)), "RevokeLease{Epoch:1.1"},
-	{"sick, but planned work begins", "C150", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
-	{"sick, but switched off", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.KeepUnhealthy = true })), ""},
-	{"sick, but paused", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
-	{"sick, but asynchronous", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Mode = fsm.Off })), ""},
-	{"sick, but after a recovery", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Unknown = true })), ""},
-	{"sick, as another was", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthyFailover = 9 * time.Minute }), ""},
-	{"sick, as another was long ago", "C136", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthyFailover = 11 * time.Minute }), "RevokeLease"},
-	{"sick, a standby is sick, too", "C138", election(held, sick("a", fsm.FaultWALHangs), sick("b", fsm.FaultDiskFull)), ""},
-	{"sick, a standby was so lately and may alone have commits", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), ""},
-	{"sick, a standby was so lately and confirms nothing", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "RevokeLease"},
-	{"sick, a standby is no candidate, but proves", "C136", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover)), "RevokeLease"},
-	{"sick, all standbys are no candidates", "C138", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover), tag("c", noFailover)), ""},
-	{"sick, a standby does not stream", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { n := v.State.Nodes["b"]; n.Report.State = "starting"; v.State.Nodes["b"] = n }), ""},
-	{"sick, but writes", "C137", election(held, sick("a", fsm.FaultDiskFull)), "BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:b"},
-	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", fsm.FaultDiskFull), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:c"},
-	{"sick, but writes, tried already", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }), ""},
-	{"sick, but writes, another group pauses", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) {
+	{
+"dead", "C130", election(held, silent(time.Second), probes(true, true)),
+"RevokeLease{Epoch:1.1 Reason:primary n-a has not responded for 1s, and its standbys cannot reach it " +
+"(n-b: could not connect to the primary's port: no answer; " +
+"n-c: could not connect to the primary's port: no answer) Early:true Unhealthy:false}",
+},
+	{"port closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
+	{"port only slow", "C135", election(held, silent(ProbeAfter), probes(true, true)), "ProbeHolder"},
+	{"port closed, one standby has not answered", "C135", election(held, silent(ProbeAfter), probes(true), closedPort), "ProbeHolder"},
+	{"port closed, but the primary may restart", "C135", election(held, silent(ProbeAfter), probes(true, true), closedPort, stay), "ProbeHolder"},
+	{"port closed, but the agent is alive", "C220", election(held, probes(true, true), closedPort), ""},
+	{"dead, one standby is unreachable", "C220", election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }), ""},
+	{"dead, but early failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), ""},
+	{"dead, but automatic failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
+	{"dead, but commits did not wait", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })), ""},
+	{"dead, but one synchronous set requires no standby", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Sets = append(g.Sync.Sets, fsm.SyncSet{}) })), ""},
+	{"dead, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }), ""},
+	{"dead, after a recent ordinary failover", "C130", election(held, silent(3*time.Second), probes(true, true), changed(5*time.Second)), "RevokeLease"},
+	{"the primary was the Raft leader, and its failure caused the Raft election", "C130", election(held, probes(true, true), wasRaftLeader), "RevokeLease"},
+	{"the primary was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), wasRaftLeader), "ProbeHolder"},
+	{"dead before this Raft term", "C130", election(held, probes(true, true), unseenInTerm(2 * time.Second)), "RevokeLease"},
+	{
+"unhealthy", "C136", election(held, walHangs),
+"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
+"the disk of pg_wal is hung or overloaded Early:true Unhealthy:true}",
+},
+	{
+"unhealthy, early failover is off", "C136",
+election(held, walHangs, edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })),
+"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
+"the disk of pg_wal is hung or overloaded Early:false Unhealthy:true}",
+},
+	{"unhealthy and silent", "C220", election(held, walHangs, silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
+	{"unhealthy, and a failover is requested", "C200", election(held, walHangs, op("b", false)), "RevokeLease{Epoch:1.1"},
+	{"unhealthy, but a scheduled switchover is due", "C150", election(held, walHangs, switchoverDue), "MoveOperation"},
+	{"unhealthy, but failover_on_unhealthy is off", "C138", election(held, walHangs, edit(func(g *fsm.Group) { g.KeepUnhealthy = true })), ""},
+	{"unhealthy, but automatic failover is off", "C138", election(held, walHangs, edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
+	{"unhealthy, but asynchronous", "C138", election(held, walHangs, asynchronous), ""},
+	{"unhealthy, but the synchronous set is unknown", "C138", election(held, walHangs, edit(func(g *fsm.Group) { g.Sync.Unknown = true })), ""},
+	{"unhealthy during the cooldown", "C138", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 9 * time.Minute }), ""},
+	{"unhealthy after the cooldown", "C136", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 11 * time.Minute }), "RevokeLease"},
+	{"unhealthy, and so is a standby", "C138", election(held, walHangs, sick("b", fsm.FaultDiskFull)), ""},
+	{"unhealthy, and a synchronous standby recently was", "C138", election(held, walHangs, recentlyUnhealthy("b")), ""},
+	{"unhealthy, and an asynchronous standby recently was", "C136", election(held, walHangs, syncSet(1, "c"), recentlyUnhealthy("b")), "RevokeLease"},
+	{"unhealthy, and a nofailover standby counts for the quorum", "C136", election(held, walHangs, tag("b", noFailover)), "RevokeLease"},
+	{"unhealthy, and all standbys are tagged nofailover", "C138", election(held, walHangs, tag("b", noFailover), tag("c", noFailover)), ""},
+	{"unhealthy, and a standby is not streaming", "C138", election(held, walHangs, starting("b")), ""},
+	{"disk full", "C137", election(held, sick("a", fsm.FaultDiskFull)), "BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:b"},
+	{"disk full, and the best candidate was recently unhealthy", "C137", election(held, sick("a", fsm.FaultDiskFull), syncSet(2, "b", "c"), recentlyUnhealthy("b")), "BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:c"},
+	{"disk full, and a switchover was already tried", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }), ""},
+	{"disk full, and another group is in a switchover", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) {
 		v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
 	}), ""},
-	{"the first is read-only", "C400", election(takesNoWrites("b"), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
-	{"read-only, ahead by what was not acknowledged", "C400", election(takesNoWrites("a"), recruits(rec("a", 400), rec("b", 300), rec("c", 300))), "GrantLease{To:b"},
-	{"read-only, alone with every commit", "C400", election(takesNoWrites("b"), recruits(rec("b", 300), rec("c", 200))), "GrantLease{To:b"},
-	{"read-only, asynchronous, level", "C400", election(takesNoWrites("b"), edit(func(g *fsm.Group) { g.Mode = fsm.Off }), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
-	{"read-only, asynchronous, ahead", "C400", election(takesNoWrites("b"), edit(func(g *fsm.Group) { g.Mode = fsm.Off }), recruits(rec("a", 200), rec("b", 301), rec("c", 300))), "GrantLease{To:b"},
-	{"the best is sick", "C400", election(recruits(rec("a", 200), ill("b", 300), rec("c", 300))), "GrantLease{To:c"},
-	{"the best was sick lately", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 300)), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "GrantLease{To:c"},
-	{"only a sick one has everything", "C400", election(recruits(ill("b", 300), rec("c", 200)), silent(time.Hour)), "GrantLease{To:b"},
-	{"only a sick one has everything yet", "C322", election(recruits(ill("b", 300), rec("c", 200)), func(v *GroupView) { v.QuorumFor = time.Second }), "RecruitAll"},
-	{"all are sick", "C400", election(recruits(ill("a", 300), ill("b", 300), ill("c", 300))), "GrantLease{To:b"},
-	{"just changed, its holder lives and is sick", "C400", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"just changed, its holder lives and is sick as the others", "C325", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(ill("b", 200), ill("c", 200)), func(v *GroupView) { v.QuorumFor = time.Minute }), "RecruitAll"},
-	{"just changed, its holder has come back sick", "C400", election(changed(5*time.Second), recruits(ill("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
+	{"the best candidate is read-only", "C400", election(takesNoWrites("b"), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
+	{"read-only, ahead only by unacknowledged WAL", "C400", election(takesNoWrites("a"), recruits(rec("a", 400), rec("b", 300), rec("c", 300))), "GrantLease{To:b"},
+	{"read-only, but the only member with every commit", "C400", election(takesNoWrites("b"), recruits(rec("b", 300), rec("c", 200))), "GrantLease{To:b"},
+	{"read-only, asynchronous, same LSN", "C400", election(takesNoWrites("b"), asynchronous, recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
+	{"read-only, asynchronous, ahead", "C400", election(takesNoWrites("b"), asynchronous, recruits(rec("a", 200), rec("b", 301), rec("c", 300))), "GrantLease{To:b"},
+	{"the best candidate is unhealthy", "C400", election(recruits(rec("a", 200), ill("b", 300), rec("c", 300))), "GrantLease{To:c"},
+	{"the best candidate was recently unhealthy", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 300)), recentlyUnhealthy("b")), "GrantLease{To:c"},
+	{"only an unhealthy member has every commit", "C400", election(recruits(ill("b", 300), rec("c", 200)), silent(time.Hour)), "GrantLease{To:b"},
+	{"so far only an unhealthy member has every commit", "C322", election(recruits(ill("b", 300), rec("c", 200)), func(v *GroupView) { v.QuorumFor = time.Second }), "RecruitAll"},
+	{"all members are unhealthy", "C400", election(recruits(ill("a", 300), ill("b", 300), ill("c", 300))), "GrantLease{To:b"},
+	{"cooldown, the last primary is alive but unhealthy", "C400", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), equalStandbys), "GrantLease{To:b"},
+	{"cooldown, the last primary is alive and all members are unhealthy", "C325", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(ill("b", 200), ill("c", 200)), func(v *GroupView) { v.QuorumFor = time.Minute }), "RecruitAll"},
+	{"cooldown, the last primary has returned unhealthy", "C400", election(changed(5*time.Second), recruits(ill("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
 	{"revoked early", "C300", election(held, edit(early), nobody), "RecruitAll"},
-	{"revoked early, not enough", "C310", election(held, edit(early), asked, recruits(rec("b", 200))), "RecruitAll"},
-	{"revoked early, enough", "C400", election(held, edit(early), asked, recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b {1 [c]}}"},
-	{"paused, its primary is away", "C230", election(pausedGroup, recruits(rec("b", 200), rec("c", 200)), silent(time.Hour)), ""},
-	{"paused, its primary was restarted by hand", "C300", election(pausedGroup, nobody), "RecruitAll"},
-	{"paused, its primary is not back yet", "C335", election(pausedGroup, asked, recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
-	{"paused, its primary is back", "C400", election(pausedGroup, asked, recruits(rec("a", 200), rec("b", 200), rec("c", 200)), tag("b", func(t *fsm.Tags) { t.FailoverPriority = 9 })), "GrantLease{To:a"},
-	{"paused, its primary is back with other data", "C335", election(pausedGroup, asked, recruits(Recruit{Node: "a", Instance: "ia", Timeline: 9, Lineage: ep(2), LSN: 300}, rec("b", 200), rec("c", 200))), "RecruitAll"},
-	{"paused, and a failover asked for", "C400", election(pausedGroup, asked, op("b", false), recruits(rec("a", 200), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"a restart took the only copy away", "C305", election(work(fsm.Promote, Work{}), alone, silent(time.Hour), asked, recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "DropOperation{ID:o"},
-	{"a restart takes long where the only copy is", "C310", election(work(fsm.Promote, Work{}), alone, asked, recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "RecruitAll"},
-	{"a switchover of a group that has no majority", "C305", election(work(fsm.Promote, Work{}), asked, recruits(), func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["b"] = time.Minute, time.Minute }), "DropOperation{ID:o"},
-	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: PostgreSQL is in a smart shutdown ('pg_ctl stop -m smart' or SIGTERM): it accepts no new connections, and is waiting for existing sessions to end Early:true Unhealthy:false}"},
-	{"told to shut down, the others were sick lately", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthy["b"], v.SinceUnhealthy["c"] = time.Minute, time.Minute }), "RevokeLease"},
-	{"told to shut down, the others are sick", "C138", election(held, sick("a", fsm.FaultShuttingDown), sick("b", fsm.FaultIOError), sick("c", fsm.FaultIOError)), ""},
-	{"planned, its time has come", "C150", election(held, func(v *GroupView) { v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation{ID:p From: To:check"},
-	{"planned, its time is long past", "C145", election(held, func(v *GroupView) {
+	{"revoked early, no quorum", "C310", election(held, edit(early), asked, recruits(rec("b", 200))), "RecruitAll"},
+	{"revoked early, quorum", "C400", election(held, edit(early), asked, equalStandbys), "GrantLease{To:b {1 [c]}}"},
+	{"failover off, the primary is down", "C230", election(pausedGroup, equalStandbys, silent(time.Hour)), ""},
+	{"failover off, the primary was restarted manually", "C300", election(pausedGroup, nobody), "RecruitAll"},
+	{"failover off, the primary is not back yet", "C335", election(pausedGroup, asked, equalStandbys), "RecruitAll"},
+	{"failover off, the primary is back", "C400", election(pausedGroup, asked, recruits(rec("a", 200), rec("b", 200), rec("c", 200)), tag("b", highPriority)), "GrantLease{To:a"},
+	{"failover off, the primary is back with other data", "C335", election(pausedGroup, asked, recruits(
+Recruit{Node: "a", Instance: "ia", Timeline: 9, Lineage: ep(2), LSN: 300}, rec("b", 200), rec("c", 200),
+)), "RecruitAll"},
+	{"failover off, but a failover is requested", "C400", election(pausedGroup, asked, op("b", false), recruits(rec("a", 200), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
+	{"the only member with every commit died during its restart", "C305", election(work(fsm.Promote, Work{}), alone, silent(time.Hour), asked, recruits(rec("b", 200)), recruitingFor(16 * time.Second)), "DropOperation{ID:o"},
+	{"the only member with every commit restarts slowly", "C310", election(work(fsm.Promote, Work{}), alone, asked, recruits(rec("b", 200)), recruitingFor(16 * time.Second)), "RecruitAll"},
+	{"switchover without a quorum", "C305", election(work(fsm.Promote, Work{}), asked, recruits(), func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["b"] = time.Minute, time.Minute }), "DropOperation{ID:o"},
+	{
+"shutting down during the cooldown", "C136",
+election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }),
+"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: PostgreSQL is in a smart shutdown " +
+"('pg_ctl stop -m smart' or SIGTERM): it accepts no new connections, " +
+"and is waiting for existing sessions to end Early:true Unhealthy:false}",
+},
+	{"shutting down, the standbys were recently unhealthy", "C136", election(held, sick("a", fsm.FaultShuttingDown), recentlyUnhealthy("b"), recentlyUnhealthy("c")), "RevokeLease"},
+	{"shutting down, the standbys are unhealthy", "C138", election(held, sick("a", fsm.FaultShuttingDown), sick("b", fsm.FaultIOError), sick("c", fsm.FaultIOError)), ""},
+	{"scheduled and due", "C150", election(held, switchoverDue), "MoveOperation{ID:p From: To:check"},
+	{"scheduled and long overdue", "C145", election(held, func(v *GroupView) {
 		v.Due, v.Overdue, v.Group.Scheduled = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
 	}), "DropOperation{ID:p Reason:it was scheduled for 1h ago"},
-	{"planned, another group's turn comes first", "C220", election(held, func(v *GroupView) {
+	{"scheduled after another group's operation", "C220", election(held, func(v *GroupView) {
 		v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Restart, Due: time.Unix(9, 0)}
 		s := *v.State
 		s.Groups = maps.Clone(s.Groups)
 		s.Groups[7] = fsm.Group{ID: 7, Scheduled: &fsm.Operation{ID: "q", Kind: fsm.Restart, Due: time.Unix(8, 0)}}
 		v.State = &s
 	}), ""},
-	{"planned, its time has not come", "C220", election(held, edit(func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "p", Kind: fsm.Switchover} })), ""},
+	{"scheduled and not due", "C220", election(held, edit(func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "p", Kind: fsm.Switchover} })), ""},
 	{"check", "C165", election(held, work(fsm.Check, Work{})), "StartWork{Phase:check}"},
 	{"checking", "C165", election(held, work(fsm.Check, Work{Busy: true})), ""},
 	{"checked", "C170", election(held, work(fsm.Check, Work{Ready: true, Candidate: "b"})), "MoveOperation{ID:o From:check To:pause Node:b"},
 	{"refused", "C160", election(held, work(fsm.Check, Work{Ready: true, Refusal: fsm.Quote("lag")})), "DropOperation{ID:o Reason:lag}"},
-	{"check takes for ever", "C160", election(held, work(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "DropOperation"},
-	{"paused", "C170", election(held, work(fsm.Pause, Work{Ready: true})), "MoveOperation{ID:o From:pause To:demote"},
-	{"the candidate fell out during the pause", "C162", election(held, work(fsm.Pause, Work{Ready: true}), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} })), "DropOperation"},
+	{"the check times out", "C160", election(held, work(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "DropOperation"},
+	{"clients are paused", "C170", election(held, work(fsm.Pause, Work{Ready: true})), "MoveOperation{ID:o From:pause To:demote"},
+	{"the candidate left the synchronous set during the pause", "C162", election(held, work(fsm.Pause, Work{Ready: true}), syncSet(1, "c")), "DropOperation"},
 	{"stopping", "C190", election(held, work(fsm.Demote, Work{Elapsed: time.Second})), ""},
 	{"does not stop", "C180", election(held, work(fsm.Demote, Work{Elapsed: time.Minute})), "RevokeLease{Epoch:1.1"},
-	{"stopped in good order", "C300", election(work(fsm.Promote, Work{}), nobody), "RecruitAll"},
-	{"the candidate has the end", "C400", election(work(fsm.Promote, Work{}), ended(199), recruits(rec("b", 200))), "GrantLease{To:b {1 [a c]}}"},
-	{"the candidate lacks the end", "C310", election(work(fsm.Promote, Work{}), ended(200), recruits(rec("b", 200))), "RecruitAll"},
-	{"the candidate lacks the end, the former holder is back", "C330", election(work(fsm.Promote, Work{}), ended(210), recruits(rec("a", 211), rec("b", 200)), func(v *GroupView) { v.RecruitingFor = time.Minute }), "DropOperation{ID:o"},
+	{"stopped cleanly", "C300", election(work(fsm.Promote, Work{}), nobody), "RecruitAll"},
+	{"the candidate has the shutdown checkpoint", "C400", election(work(fsm.Promote, Work{}), ended(199), recruits(rec("b", 200))), "GrantLease{To:b {1 [a c]}}"},
+	{"the candidate is missing the shutdown checkpoint", "C310", election(work(fsm.Promote, Work{}), ended(200), recruits(rec("b", 200))), "RecruitAll"},
+	{"the candidate is missing the shutdown checkpoint, and the former primary is back", "C330", election(work(fsm.Promote, Work{}), ended(210), recruits(rec("a", 211), rec("b", 200)), recruitingFor(time.Minute)), "DropOperation{ID:o"},
 	{
-		"nobody asked, somebody has the end", "C400",
-		election(ended(199), recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = RestartGrace }),
+		"no operation, a standby has the shutdown checkpoint", "C400",
+		election(ended(199), recruits(rec("b", 200)), recruitingFor(RestartGrace)),
 		"GrantLease{To:b",
 	},
-	{"the end is no proof for what came after it", "C310", election(edit(afterEnd), recruits(rec("b", 200))), "RecruitAll"},
-	{"the end, and who confirms what came after it", "C400", election(edit(afterEnd), asked, recruits(rec("a", 200), rec("b", 200))), "GrantLease{To:"},
-	{"a restart takes its time", "C328", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecruitingFor = 10 * time.Second }), "RecruitAll"},
-	{"a restart does not come back", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "DropOperation"},
-	{"a restart fails", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), fails("a"), func(v *GroupView) { v.RecruitingFor = 3 * time.Second }), "DropOperation"},
-	{"who was to restart has died", "C330", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["a"] = 10*time.Second, time.Minute }), "DropOperation"},
-	{"a restart comes back", "C400", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("a", 200))), "GrantLease{To:a {1 [b c]}}"},
+	{"the shutdown checkpoint does not cover a later lease", "C310", election(edit(afterEnd), recruits(rec("b", 200))), "RecruitAll"},
+	{"the shutdown checkpoint, and the later lease's synchronous standby", "C400", election(edit(afterEnd), asked, recruits(rec("a", 200), rec("b", 200))), "GrantLease{To:"},
+	{"a restart is slow", "C328", election(restartOfA, ended(199), equalStandbys, recruitingFor(10 * time.Second)), "RecruitAll"},
+	{"a restart times out", "C330", election(restartOfA, ended(199), equalStandbys, recruitingFor(16 * time.Second)), "DropOperation"},
+	{"a restart fails", "C330", election(restartOfA, ended(199), equalStandbys, fails("a"), recruitingFor(3 * time.Second)), "DropOperation"},
+	{"the node died during its restart", "C330", election(restartOfA, ended(199), equalStandbys, func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["a"] = 10*time.Second, time.Minute }), "DropOperation"},
+	{"a restart succeeds", "C400", election(restartOfA, ended(199), recruits(rec("a", 200))), "GrantLease{To:a {1 [b c]}}"},
 	{"promoting", "C190", election(held, work(fsm.Promote, Work{})), ""},
-	{"open again", "C195", election(held, work(fsm.Resume, Work{})), "StartWork{Phase:resume}"},
+	{"the new primary accepts clients", "C195", election(held, work(fsm.Resume, Work{})), "StartWork{Phase:resume}"},
 	{"resumed", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 142 ms}"},
-	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Terminated: []fsm.Reason{fsm.Quote("pid 7 of app")}})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; terminated blocking transactions: pid 7 of app}"},
-	{"resumed, many sessions ended", "C198", election(held, work(fsm.Resume, Work{Ready: true, Terminated: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; terminated blocking transactions: s, s, s, s, s, s, s, s, and 2 more}"},
-	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refusal: fsm.Quote("no answer")})), "MoveOperation{ID:o From:resume To:"},
-	{"free", "C300", election(nobody), "RecruitAll"},
-	{"shut down cleanly", "C327", election(ended(199), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
+	{
+"resumed, one session terminated", "C198",
+election(held, work(fsm.Resume, Work{
+Ready: true, Paused: time.Millisecond, Terminated: []fsm.Reason{fsm.Quote("pid 7 of app")},
+})),
+"MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; " +
+"terminated blocking transactions: pid 7 of app}",
+},
+	{
+"resumed, many sessions terminated", "C198",
+election(held, work(fsm.Resume, Work{Ready: true, Terminated: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})),
+"MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; " +
+"terminated blocking transactions: s, s, s, s, s, s, s, s, and 2 more}",
+},
+	{"resumed, but the metadata update failed", "C198", election(held, work(fsm.Resume, Work{Refusal: fsm.Quote("no answer")})), "MoveOperation{ID:o From:resume To:"},
+	{"no lease holder", "C300", election(nobody), "RecruitAll"},
+	{"shut down cleanly", "C327", election(ended(199), equalStandbys), "RecruitAll"},
 	{
 		"shut down cleanly, and is back", "C400",
 		election(ended(199), recruits(rec("b", 200), rec("a", 200), rec("c", 200))), "GrantLease{To:a",
 	},
 	{
 		"shut down cleanly, and its node is gone", "C400",
-		election(ended(199), recruits(rec("b", 200), rec("c", 200)), silent(time.Minute)), "GrantLease{To:b",
+		election(ended(199), equalStandbys, silent(time.Minute)), "GrantLease{To:b",
 	},
 	{
 		"shut down cleanly, and does not start", "C400",
-		election(ended(199), recruits(rec("b", 200), rec("c", 200)), fails("a")), "GrantLease{To:b",
+		election(ended(199), equalStandbys, fails("a")), "GrantLease{To:b",
 	},
 	{
 		"shut down cleanly for a reboot, and is back", "C400",
@@ -275,30 +320,30 @@ var clusterExamples = []struct {
 			v.Recruits[1].StoppedAsPrimary = true
 		}), "GrantLease{To:a",
 	},
-	{"crashed, and stays", "C326", election(stay, recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
-	{"crashed, stays, and is back", "C400", election(stay, recruits(rec("b", 200), rec("a", 200), rec("c", 200)), tag("b", func(t *fsm.Tags) { t.FailoverPriority = 9 })), "GrantLease{To:a"},
-	{"crashed, and does not come back", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecruitingFor = CrashRestartWait }), "GrantLease{To:b"},
-	{"crashed again and again", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.RecentLeaseEnds = 3 }), "GrantLease{To:b"},
-	{"crashed with its host", "C400", election(stay, recruits(rec("b", 200), rec("c", 200)), silent(time.Minute)), "GrantLease{To:b"},
-	{"crashed, as its disk is sick", "C400", election(stay, sick("a", fsm.FaultDiskFull), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"just changed, its holder lives", "C325", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
-	{"just changed, its holder does not start", "C400", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200)), fails("a")), "GrantLease{To:b"},
-	{"just changed, its holder has come back behind the best", "C400", election(changed(5*time.Second), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:a"},
-	{"just changed, its holder is dead", "C400", election(changed(5*time.Second), recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.SinceKeepalive["a"] = time.Minute }), "GrantLease{To:b"},
-	{"just changed, asked for", "C400", election(changed(5*time.Second), op("c", false), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:c"},
-	{"changed long ago", "C400", election(changed(time.Minute), recruits(rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"one of two", "C310", election(recruits(rec("b", 200))), "RecruitAll"},
-	{"nobody", "C310", election(recruits()), "RecruitAll"},
-	{"a foreign timeline proves nothing", "C310", election(recruits(rec("b", 200), Recruit{Node: "a", Timeline: 2, Lineage: ep(0), LSN: 900})), "RecruitAll"},
-	{"more may come", "C320", election(recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.QuorumFor = 50 * time.Millisecond }), ""},
-	{"the wanted one is behind", "C330", election(op("c", false), recruits(rec("a", 300), rec("b", 300), rec("c", 100)), func(v *GroupView) { v.RecruitingFor = time.Minute }, edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")} })), "DropOperation"},
-	{"all tagged", "C340", election(tag("a", noFailover), tag("b", noFailover), tag("c", noFailover)), "RecruitAll"},
-	{"only a node that may not be primary has everything", "C340", election(tag("a", noFailover), recruits(rec("a", 300), rec("b", 200))), "RecruitAll"},
-	{"the best", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 250))), "GrantLease{To:b"},
+	{"on_crash=stay waits for the primary", "C326", election(stay, equalStandbys), "RecruitAll"},
+	{"on_crash=stay, and the primary is back", "C400", election(stay, recruits(rec("b", 200), rec("a", 200), rec("c", 200)), tag("b", highPriority)), "GrantLease{To:a"},
+	{"crashed, and does not come back", "C400", election(stay, equalStandbys, recruitingFor(CrashRestartWait)), "GrantLease{To:b"},
+	{"crashed repeatedly", "C400", election(stay, equalStandbys, func(v *GroupView) { v.RecentLeaseEnds = 3 }), "GrantLease{To:b"},
+	{"crashed with its host", "C400", election(stay, equalStandbys, silent(time.Minute)), "GrantLease{To:b"},
+	{"crashed because its disk is full", "C400", election(stay, sick("a", fsm.FaultDiskFull), equalStandbys), "GrantLease{To:b"},
+	{"cooldown, the last primary is alive", "C325", election(changed(5*time.Second), equalStandbys), "RecruitAll"},
+	{"cooldown, the last primary does not start", "C400", election(changed(5*time.Second), equalStandbys, fails("a")), "GrantLease{To:b"},
+	{"cooldown, the last primary is back with less WAL", "C400", election(changed(5*time.Second), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:a"},
+	{"cooldown, the last primary is dead", "C400", election(changed(5*time.Second), equalStandbys, silent(time.Minute)), "GrantLease{To:b"},
+	{"cooldown, but a failover is requested", "C400", election(changed(5*time.Second), op("c", false), equalStandbys), "GrantLease{To:c"},
+	{"the cooldown has ended", "C400", election(changed(time.Minute), equalStandbys), "GrantLease{To:b"},
+	{"one of two standbys has answered", "C310", election(recruits(rec("b", 200))), "RecruitAll"},
+	{"no member has answered", "C310", election(recruits()), "RecruitAll"},
+	{"a foreign timeline does not count for the quorum", "C310", election(recruits(rec("b", 200), Recruit{Node: "a", Timeline: 2, Lineage: ep(0), LSN: 900})), "RecruitAll"},
+	{"more members may answer", "C320", election(equalStandbys, func(v *GroupView) { v.QuorumFor = 50 * time.Millisecond }), ""},
+	{"the requested candidate is behind", "C330", election(op("c", false), recruits(rec("a", 300), rec("b", 300), rec("c", 100)), recruitingFor(time.Minute), syncSet(1, "b", "c")), "DropOperation"},
+	{"all members are tagged nofailover", "C340", election(tag("a", noFailover), tag("b", noFailover), tag("c", noFailover)), "RecruitAll"},
+	{"only a nofailover member has every commit", "C340", election(tag("a", noFailover), recruits(rec("a", 300), rec("b", 200))), "RecruitAll"},
+	{"the member with the most WAL wins", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 250))), "GrantLease{To:b"},
 	{"the last holder alone", "C400", election(recruits(rec("a", 200))), "GrantLease{To:a"},
-	{"the standbys without it", "C400", election(recruits(rec("b", 200), rec("c", 210))), "GrantLease{To:c"},
+	{"both standbys without the last holder", "C400", election(recruits(rec("b", 200), rec("c", 210))), "GrantLease{To:c"},
 	{"trusted", "C400", election(op("b", true), recruits(rec("b", 1)), edit(func(g *fsm.Group) { g.Sync.Unknown = true })), "GrantLease{To:b"},
-	{"the wanted one has enough", "C400", election(op("c", false), recruits(rec("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:c"},
+	{"the requested candidate has every commit", "C400", election(op("c", false), recruits(rec("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:c"},
 }
 
 func noFailover(t *fsm.Tags) { t.NoFailover = true }
@@ -310,7 +355,7 @@ func TestClusterExamples(t *testing.T) {
 			p := Cluster(e.view)
 			won[p.Rule] = true
 			if p.Rule != e.rule {
-				t.Fatalf("%s won (%s), want %s", p.Rule, wording.Describe(p.Reason), e.rule)
+				t.Fatalf("rule %s matched (%s), want %s", p.Rule, wording.Describe(p.Reason), e.rule)
 			}
 			got := ""
 			switch a := p.Action.(type) {
@@ -333,7 +378,67 @@ func TestClusterExamples(t *testing.T) {
 	}
 	for _, r := range ClusterRules {
 		if !won[r.ID] {
-			t.Errorf("no example is won by %s (%s)", r.ID, r.Name)
+			t.Errorf("no example matches rule %s (%s)", r.ID, r.Name)
 		}
 	}
+}
+
+func highPriority(t *fsm.Tags) { t.FailoverPriority = 9 }
+
+func asynchronous(v *GroupView) { v.Group.Mode = fsm.Off }
+
+func walHangs(v *GroupView) { sick("a", fsm.FaultWALHangs)(v) }
+
+// claimedByA makes the group a new one, with node a chosen to run initdb.
+func claimedByA(v *GroupView) { v.Group = fsm.Group{ClaimedBy: "a"} }
+
+// equalStandbys makes only b and c answer in the election, with the same LSN.
+func equalStandbys(v *GroupView) { v.Recruits = []Recruit{rec("b", 200), rec("c", 200)} }
+
+func recruitingFor(d time.Duration) func(*GroupView) {
+return func(v *GroupView) { v.RecruitingFor = d }
+}
+
+func recentlyUnhealthy(id fsm.NodeID) func(*GroupView) {
+return func(v *GroupView) { v.SinceUnhealthy[id] = time.Minute }
+}
+
+func syncSet(k int, ids ...fsm.NodeID) func(*GroupView) {
+return edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(k, ids...)} })
+}
+
+func starting(id fsm.NodeID) func(*GroupView) {
+return func(v *GroupView) {
+n := v.State.Nodes[id]
+n.Report.State = "starting"
+v.State.Nodes[id] = n
+}
+}
+
+// restartOfA puts the group in a restart of node a, at the phase in which a must be promoted again.
+func restartOfA(v *GroupView) {
+work(fsm.Promote, Work{})(v)
+v.Group.Op.Kind, v.Group.Op.To = fsm.Restart, "a"
+}
+
+// unseenInTerm says that node a has sent no keepalive in a Raft term of the given length.
+func unseenInTerm(length time.Duration) func(*GroupView) {
+return func(v *GroupView) {
+delete(v.SinceKeepalive, "a")
+v.LeadingFor = length
+}
+}
+
+// wasRaftLeader says that node a was the Raft leader until a second ago, and that the new term has just begun.
+func wasRaftLeader(v *GroupView) {
+delete(v.SinceKeepalive, "a")
+v.LeadingFor, v.HolderSilence = 0, time.Second
+}
+
+func switchoverDue(v *GroupView) {
+v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
+}
+
+func maintenanceEnding(v *GroupView) {
+v.Group.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), Ending: true}
 }

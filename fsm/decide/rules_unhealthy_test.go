@@ -9,39 +9,38 @@ import (
 	"matriarch/fsm"
 )
 
-// TestUnhealthyFailoverNeverFlaps: whoever falls sick whenever, a group is taken from sick primaries at most once in the cool-down, only while a
-// standby that is well streams synchronously, and never goes to a node that is unhealthy or was in the cool-down.
+// TestUnhealthyFailoverNeverFlaps checks that an unhealthy primary is replaced at most once per cooldown, and only while a healthy synchronous standby is streaming. The new primary has not been unhealthy within the cooldown.
 func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 	handovers := 0
 	rapid.Check(t, func(t *rapid.T) {
 		w := &ward{lab: newLab(t), now: time.Unix(1e9, 0)}
-		sick := map[fsm.NodeID]fsm.ConditionCode{}
-		cool := w.s.Cluster.Settings.UnhealthyCooldown
+		faults := map[fsm.NodeID]fsm.ConditionCode{}
+		cooldown := w.s.Cluster.Settings.UnhealthyCooldown
 		for range 60 {
 			w.now = w.now.Add(time.Duration(rapid.IntRange(1, 240).Draw(t, "seconds")) * time.Second)
 			id := rapid.SampledFrom(w.ids).Draw(t, "node")
 			switch rapid.IntRange(0, 3).Draw(t, "what") {
 			case 0:
-				sick[id] = rapid.SampledFrom([]fsm.ConditionCode{fsm.FaultWALHangs, fsm.FaultDiskFull}).Draw(t, "reason")
+				faults[id] = rapid.SampledFrom([]fsm.ConditionCode{fsm.FaultWALHangs, fsm.FaultDiskFull}).Draw(t, "reason")
 			case 1:
-				delete(sick, id)
+				delete(faults, id)
 			case 2:
 				w.streams[id] = id != w.holder()
 			default:
 				delete(w.streams, id)
 			}
 			w.settle()
-			w.report(sick)
+			w.report(faults)
 			if !w.group().IsOpen() {
 				w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: w.group().Sync.Target()})
 			}
 			p := Cluster(w.view(nil))
 			switch a := p.Action.(type) {
 			case RevokeLease:
-				w.taken(t, cool, sick, p)
+				w.taken(t, cooldown, faults, p)
 				w.at(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy})
 				w.at(fsm.Release{Epoch: a.Epoch})
-				w.elect(t, cool, sick)
+				w.elect(t, cooldown, faults)
 				handovers++
 			case BeginOperation:
 				a.Operation.At = w.now
@@ -50,8 +49,9 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 					w.at(fsm.OperationDrop{ID: a.Operation.ID, Reason: fsm.Quote("refused")})
 					break
 				}
-				w.taken(t, cool, sick, p)
-				if why := TakeoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive); !why.IsZero() || w.ailedIn(a.Operation.To, cool) {
+				w.taken(t, cooldown, faults, p)
+				why := TakeoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive)
+if !why.IsZero() || w.ailedIn(a.Operation.To, cooldown) {
 					t.Fatalf("switches over to %s: %s", a.Operation.To, why)
 				}
 				w.at(fsm.OperationPut{Operation: a.Operation})
@@ -65,13 +65,13 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 		}
 	})
 	if handovers == 0 {
-		t.Error("no group was ever handed over: nothing was tested")
+		t.Error("no primary was ever replaced, so nothing was tested")
 	}
 }
 
-// ward is a group whose nodes fall sick and are cured, under the real state and the real decisions. Its clock is virtual.
+// ward models a group whose nodes become unhealthy and recover. It uses the real state machine and rules, and a virtual clock.
 type ward struct {
 	*lab
 	now   time.Time
-	moves []time.Time // when it was taken from an unhealthy primary
+	moves []time.Time // The times at which an unhealthy primary was replaced.
 }

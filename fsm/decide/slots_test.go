@@ -20,7 +20,10 @@ func made(s fsm.Slot) fsm.Slot    { s.Created = true; return s }
 func dropped(s fsm.Slot) fsm.Slot { s.Dropped = true; return s }
 
 func slot(w fsm.Slot, at fsm.LSN, edit ...func(*ObservedSlot)) ObservedSlot {
-	s := ObservedSlot{Name: w.Name, Type: w.Type, Database: w.Database, Plugin: w.Plugin, WALStatus: "reserved", Restart: at, CatalogXmin: 10}
+	s := ObservedSlot{
+Name: w.Name, Type: w.Type, Database: w.Database, Plugin: w.Plugin,
+WALStatus: "reserved", Restart: at, CatalogXmin: 10,
+}
 	if w.Type == fsm.Logical {
 		s.Confirmed = at
 	}
@@ -40,20 +43,30 @@ func wants(s ...fsm.Slot) []fsm.Slot             { return s }
 
 func TestPlanSlots(t *testing.T) {
 	const pg15, pg17 = 150004, 170002
+	// caughtUp returns the view of a PostgreSQL 15 standby whose copy of cdc is at the primary's position.
+caughtUp := func(catalogXmin uint32, feedback bool, ready ...string) SlotView {
+return SlotView{
+Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)),
+Replayed: 20, CatalogXmins: map[string]uint32{"cdc": catalogXmin}, Feedback: feedback, Ready: ready,
+}
+}
 	for _, tc := range []struct {
 		name string
 		view SlotView
 		want string
 	}{
-		{"nothing wanted", SlotView{Primary: true, Local: seenSlots(slot(fsm.Slot{Name: "theirs", Type: fsm.Physical}, 1), slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1))}, ""},
+		{"nothing wanted", SlotView{Primary: true, Local: seenSlots(
+slot(fsm.Slot{Name: "unmanaged", Type: fsm.Physical}, 1),
+slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1),
+)}, ""},
 		{"primary, physical", SlotView{Primary: true, Wanted: wants(archive)}, "S220 create archive"},
 		{"primary, physical, again", SlotView{Primary: true, Wanted: wants(made(archive))}, "S220 create archive"},
 		{"primary, logical", SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"app"}}, "S220 create cdc"},
 		{"primary, logical, no database yet", SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"postgres"}}, "S210 tell cdc"},
-		{"primary, logical, never behind its consumer's back", SlotView{Primary: true, Wanted: wants(made(cdc)), Databases: []string{"app"}}, "S200 tell cdc"},
-		{"primary, just made", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5))}, "S250 made cdc"},
-		{"primary, transactions run", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 0, active))}, "S245 tell cdc"},
-		{"primary, at rest", SlotView{Primary: true, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, ""},
+		{"primary, a missing logical slot is not recreated", SlotView{Primary: true, Wanted: wants(made(cdc)), Databases: []string{"app"}}, "S200 tell cdc"},
+		{"primary, just created", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5))}, "S250 made cdc"},
+		{"primary, creation waits for transactions", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 0, active))}, "S245 tell cdc"},
+		{"primary, nothing to do", SlotView{Primary: true, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, ""},
 		{"primary, physical lost", SlotView{Primary: true, Wanted: wants(made(archive)), Local: seenSlots(slot(archive, 5, lost))}, "S240 drop archive"},
 		{"primary, logical lost", SlotView{Primary: true, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, lost))}, "S230 tell cdc"},
 		{"primary, logical lost and reset", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, lost))}, "S240 drop cdc"},
@@ -63,25 +76,25 @@ func TestPlanSlots(t *testing.T) {
 		{"primary 17, no failover slot", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, "S260 tell cdc"},
 		{"primary 17", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, failover))}, ""},
 
-		{"standby, primary lacks it", SlotView{Wanted: wants(cdc, archive)}, ""},
-		{"standby, lost there", SlotView{Wanted: wants(cdc), OnPrimary: seenSlots(slot(cdc, 5, lost))}, ""},
+		{"standby, missing on the primary", SlotView{Wanted: wants(cdc, archive)}, ""},
+		{"standby, lost on the primary", SlotView{Wanted: wants(cdc), OnPrimary: seenSlots(slot(cdc, 5, lost))}, ""},
 		{"standby, physical", SlotView{Wanted: wants(archive), OnPrimary: seenSlots(slot(archive, 5))}, "S340 create archive"},
 		{"standby, physical behind", SlotView{Wanted: wants(archive), Local: seenSlots(slot(archive, 5)), OnPrimary: seenSlots(slot(archive, 9)), Replayed: 7}, "S370 advance archive to 0/7"},
 		{"standby, physical ahead", SlotView{Wanted: wants(archive), Local: seenSlots(slot(archive, 10)), OnPrimary: seenSlots(slot(archive, 9)), Replayed: 12}, ""},
 		{"standby 15, logical", SlotView{Version: pg15, Wanted: wants(cdc), OnPrimary: seenSlots(slot(cdc, 5))}, "S350 copy cdc"},
 		{"standby 15, logical behind", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20}, "S370 advance cdc to 0/9"},
 		{"standby 15, logical lost", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, lost)), OnPrimary: seenSlots(slot(cdc, 9))}, "S330 drop cdc"},
-		{"standby 15, rows not kept yet", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 10}}, ""},
-		{"standby 15, rows may be gone", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 11}, Feedback: true}, ""},
-		{"standby 15, whole", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 10}, Feedback: true}, "S360 ready cdc to 0/9"},
-		{"standby 15, whole, around the end of the numbers", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 1<<32 - 5}, Feedback: true}, "S360 ready cdc to 0/9"},
-		{"standby 15, known to be whole", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 10}, Feedback: true, Ready: []string{"cdc"}}, ""},
+		{"standby 15, no feedback yet", caughtUp(10, false), ""},
+		{"standby 15, catalog rows may be gone", caughtUp(11, true), ""},
+		{"standby 15, usable", caughtUp(10, true), "S360 ready cdc to 0/9"},
+		{"standby 15, usable across xid wraparound", caughtUp(1<<32-5, true), "S360 ready cdc to 0/9"},
+		{"standby 15, already marked as ready", caughtUp(10, true, "cdc"), ""},
 		{"standby 17, copied", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, synced)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, ""},
-		{"standby 17, its own from before", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, "S310 drop cdc to 0/9"},
-		{"standby 17, its own is the only one", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover))}, ""},
+		{"standby 17, own slot from its time as primary", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, "S310 drop cdc to 0/9"},
+		{"standby 17, own slot that the primary does not have", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover))}, ""},
 		{"standby 17, not wanted any more", SlotView{Version: pg17, Wanted: wants(dropped(cdc)), Local: seenSlots(slot(cdc, 5, synced))}, ""},
-		{"standby 17, somebody's failover slot from before", SlotView{Version: pg17, Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover))}, "S400 drop cdc"},
-		{"standby, somebody's slot", SlotView{Version: pg17, Local: seenSlots(slot(cdc, 5)), OnPrimary: seenSlots(slot(cdc, 9))}, ""},
+		{"standby 17, unmanaged failover slot from its time as primary", SlotView{Version: pg17, Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover))}, "S400 drop cdc"},
+		{"standby, unmanaged slot", SlotView{Version: pg17, Local: seenSlots(slot(cdc, 5)), OnPrimary: seenSlots(slot(cdc, 9))}, ""},
 	} {
 		var got []string
 		for _, s := range PlanSlots(tc.view) {
@@ -101,25 +114,31 @@ func TestPlanSlots(t *testing.T) {
 }
 
 func TestUnusableSlotCopies(t *testing.T) {
-	v := SlotView{Primary: true, Version: 150000, Wanted: wants(made(cdc), made(archive)), Local: seenSlots(slot(cdc, 5), slot(archive, 5), slot(fsm.Slot{Name: "theirs", Type: fsm.Logical}, 5))}
+	v := SlotView{
+Primary: true, Version: 150000, Wanted: wants(made(cdc), made(archive)),
+Local: seenSlots(slot(cdc, 5), slot(archive, 5), slot(fsm.Slot{Name: "unmanaged", Type: fsm.Logical}, 5)),
+}
 	if got := UnusableSlotCopies(v); len(got) != 1 || got[0].Name != "cdc" {
-		t.Errorf("%v", got)
+		t.Errorf("got %v, want only cdc", got)
 	}
 	v.Ready = []string{"cdc"}
 	if got := UnusableSlotCopies(v); len(got) != 0 {
-		t.Errorf("%v", got)
+		t.Errorf("a ready copy is unusable: %v", got)
 	}
 	v.Ready, v.Version = nil, 170000
 	if got := UnusableSlotCopies(v); len(got) != 0 {
-		t.Errorf("PostgreSQL 17 sees to that itself: %v", got)
+		t.Errorf("PostgreSQL 17 manages its own copies, but got %v", got)
 	}
 }
 
 func TestSlotConditions(t *testing.T) {
 	v := SlotView{Primary: true, Wanted: wants(made(cdc), made(archive)), Local: seenSlots(
-		slot(archive, 1, func(s *ObservedSlot) { s.WALStatus = "unreserved" }), slot(fsm.Slot{Name: "m_a", Type: fsm.Physical}, 1),
-		slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1), slot(fsm.Slot{Name: "used", Type: fsm.Physical}, 1, active),
-		slot(fsm.Slot{Name: "left", Type: fsm.Physical}, 1), slot(fsm.Slot{Name: "gone", Type: fsm.Physical}, 1, lost),
+		slot(archive, 1, func(s *ObservedSlot) { s.WALStatus = "unreserved" }),
+slot(fsm.Slot{Name: "m_a", Type: fsm.Physical}, 1),
+		slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1),
+slot(fsm.Slot{Name: "used", Type: fsm.Physical}, 1, active),
+		slot(fsm.Slot{Name: "left", Type: fsm.Physical}, 1),
+slot(fsm.Slot{Name: "gone", Type: fsm.Physical}, 1, lost),
 	)}
 	want := fsm.Conditions{
 		fsm.SlotMissing.With("cdc"), fsm.SlotUnreserved.With("archive"), fsm.UnmanagedSlotIdle.With("left"),
@@ -130,18 +149,24 @@ func TestSlotConditions(t *testing.T) {
 	}
 }
 
-// TestPlanSlotsIsSafe: no plan touches a slot in use or one that nobody spoke of, moves one beyond the primary's or what is replayed,
-// or makes a logical slot again that has been there.
+// TestPlanSlotsIsSafe checks that no plan changes an active or unmanaged slot, advances a slot beyond the primary's slot or the replay position, or recreates a logical slot.
 func TestPlanSlotsIsSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		lsn := rapid.Map(rapid.Uint64Range(1, 20), func(n uint64) fsm.LSN { return fsm.LSN(n) })
-		pool := []fsm.Slot{cdc, archive, {Name: "theirs", Type: fsm.Physical}, {Name: "citus_shard_move_slot_1", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"}}
+		pool := []fsm.Slot{
+cdc,
+archive,
+{Name: "unmanaged", Type: fsm.Physical},
+{Name: "citus_shard_move_slot_1", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"},
+}
 		version := rapid.SampledFrom([]int{150000, 170000}).Draw(t, "version")
 		some := func(label string) (out []ObservedSlot) {
 			for _, s := range pool {
 				if rapid.Bool().Draw(t, label+s.Name) {
 					x := slot(s, lsn.Draw(t, "at"))
-					x.Active, x.Failover = rapid.Bool().Draw(t, "active"), s.Type == fsm.Logical && version >= fsm.FailoverSlotsVersion && rapid.Bool().Draw(t, "failover")
+					x.Active = rapid.Bool().Draw(t, "active")
+x.Failover = s.Type == fsm.Logical && version >= fsm.FailoverSlotsVersion &&
+rapid.Bool().Draw(t, "failover")
 					x.Synced = x.Failover && rapid.Bool().Draw(t, "synced")
 					x.WALStatus = rapid.SampledFrom([]string{"reserved", "lost", "unreserved"}).Draw(t, "wal")
 					x.CatalogXmin = rapid.Uint32().Draw(t, "xmin")
@@ -188,7 +213,7 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 	})
 }
 
-// TestLackingSlots: what a standby's promotion would cost is known before.
+// TestLackingSlots checks that a standby reports the slots that its promotion would lose.
 func TestLackingSlots(t *testing.T) {
 	const pg15, pg17 = 150004, 170002
 	for _, tc := range []struct {
@@ -197,14 +222,14 @@ func TestLackingSlots(t *testing.T) {
 		want string
 	}{
 		{"no copy", SlotView{Version: pg15, Wanted: wants(made(cdc))}, "cdc"},
-		{"a copy that is not whole", SlotView{Version: pg15, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, "cdc"},
-		{"a whole copy", SlotView{Version: pg15, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5)), Ready: []string{"cdc"}}, ""},
-		{"one that was whole and is gone", SlotView{Version: pg15, Wanted: wants(made(cdc)), Ready: []string{"cdc"}}, "cdc"},
+		{"a copy that is not ready", SlotView{Version: pg15, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, "cdc"},
+		{"a ready copy", SlotView{Version: pg15, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5)), Ready: []string{"cdc"}}, ""},
+		{"a ready copy that is gone", SlotView{Version: pg15, Wanted: wants(made(cdc)), Ready: []string{"cdc"}}, "cdc"},
 		{"PostgreSQL copies it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced))}, ""},
 		{"PostgreSQL is about to copy it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced, func(s *ObservedSlot) { s.Temporary = true }))}, "cdc"},
-		{"a copy that has lost its log", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced, lost))}, "cdc"},
-		{"its own from before", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, failover))}, "cdc"},
-		{"not made, not wanted, physical", SlotView{Version: pg15, Wanted: wants(cdc, made(dropped(cdc)), made(archive))}, ""},
+		{"a copy that has lost its WAL", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced, lost))}, "cdc"},
+		{"own slot from its time as primary", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, failover))}, "cdc"},
+		{"not created, dropped, or physical", SlotView{Version: pg15, Wanted: wants(cdc, made(dropped(cdc)), made(archive))}, ""},
 	} {
 		if got := CheckSlotCopies(tc.view); (got.Code == "") != (tc.want == "") || got.Args[0] != tc.want {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)

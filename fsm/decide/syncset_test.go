@@ -41,29 +41,32 @@ func TestSyncOrder(t *testing.T) {
 	}
 }
 
-// TestSyncChangeFor: the rows that the property does not name.
+// TestSyncChangeFor checks specific changes of the synchronous set that the property tests do not assert.
 func TestSyncChangeFor(t *testing.T) {
+	maxLag := group(func(g *fsm.Group) { g.SyncLag = 100 })
+onlyB := group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b")} })
+strict := group(func(g *fsm.Group) { g.Strict = true })
 	for _, tc := range []struct {
 		name string
 		edit func(*View)
-		want string // the pair, or ""
+		want string // want is the next synchronous set, or empty for no change.
 	}{
-		{"lagging member leaves", both(group(func(g *fsm.Group) { g.SyncLag = 100 }), lags("c", 101)), "1 [b]"},
-		{"at the limit it stays", both(group(func(g *fsm.Group) { g.SyncLag = 100 }), lags("c", 100)), ""},
-		{"strict and enough others", both(group(func(g *fsm.Group) { g.SyncLag, g.Strict = 100, true }), lags("c", 101)), "1 [b]"},
-		{"strict and too few others", both(group(func(g *fsm.Group) { g.SyncLag, g.Strict, g.SyncCount = 100, true, 2; g.Sync.Sets[0].K = 2 }), lags("c", 101)), ""},
+		{"a lagging standby is removed", both(maxLag, lags("c", 101)), "1 [b]"},
+		{"a standby at the lag limit stays", both(maxLag, lags("c", 100)), ""},
+		{"strict and enough others", both(maxLag, strict, lags("c", 101)), "1 [b]"},
+		{"strict and too few others", both(maxLag, strict, withPair(2, "b", "c"), lags("c", 101)), ""},
 		{"k rises", group(func(g *fsm.Group) { g.SyncCount = 2 }), "2 [b c]"},
 		{"k rises as far as it can", group(func(g *fsm.Group) { g.SyncCount = 3 }), "2 [b c]"},
-		{"strict k rises beyond", group(func(g *fsm.Group) { g.SyncCount, g.Strict = 3, true }), "3 [b c]"},
-		{"back only well below the limit", both(group(func(g *fsm.Group) { g.SyncLag, g.Sync.Sets = 100, []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }), lags("c", 51)), ""},
-		{"back", both(group(func(g *fsm.Group) { g.SyncLag, g.Sync.Sets = 100, []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }), lags("c", 50)), "1 [b c]"},
+		{"strict k rises above the number of standbys", group(func(g *fsm.Group) { g.SyncCount, g.Strict = 3, true }), "3 [b c]"},
+		{"no rejoin above half the lag limit", both(maxLag, onlyB, lags("c", 51)), ""},
+		{"rejoin at half the lag limit", both(maxLag, onlyB, lags("c", 50)), "1 [b c]"},
 		{"a member joins, then k rises", group(func(g *fsm.Group) { g.SyncCount, g.Sync.Sets = 2, []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }), "1 [b c]"},
-		{"k falls, then the member leaves", both(group(func(g *fsm.Group) { g.SyncCount, g.SyncLag = 2, 100; g.Sync.Sets[0].K = 2 }), lags("c", 101)), "1 [b c]"},
-		{"now it leaves", both(group(func(g *fsm.Group) {
+		{"k falls before the standby is removed", both(maxLag, withPair(2, "b", "c"), lags("c", 101)), "1 [b c]"},
+		{"the standby is removed after k has fallen", both(group(func(g *fsm.Group) {
 			g.SyncCount, g.SyncLag = 2, 100
 			g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c"), fsm.NewSyncSet(1, "b", "c")}
 		}), lags("c", 101)), "1 [b]"},
-		{"off lets everybody go", group(func(g *fsm.Group) { g.Mode = fsm.Off }), "0 []"},
+		{"mode off removes all standbys", group(func(g *fsm.Group) { g.Mode = fsm.Off }), "0 []"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			p, _, ok := nodeFacts(primary(tc.edit)).nextSyncChange()

@@ -15,8 +15,9 @@ import (
 
 const deadAfter = time.Minute
 
-// electors reads "a0 b0* c1! d_ ...": name, group, _ for an arbiter; * has a vote, L leads (and has one), ! is dead, ? is silent for 5 s,
-// - is not caught up, t is tagged never_voter, and /z is the zone.
+// electors parses a list of peers such as "a0 b0* c1! d_". Each peer has a name and a group, or _ for an arbiter.
+// Flags follow: * is a voter, L is the leader, ! is dead, ? is silent for 5 s, - is not caught up, and t is tagged
+// never_voter. A suffix such as /z gives the zone.
 func electors(spec string) []RaftPeer {
 	var out []RaftPeer
 	for f := range strings.FieldsSeq(spec) {
@@ -54,10 +55,10 @@ func TestVoters(t *testing.T) {
 		{"two nodes have one voter", "a0L b0", ""},
 		{"three nodes want three: first addition", "a0L b0 c0", "+b"},
 		{"three nodes want three: second addition", "a0L b0* c0", "+c"},
-		{"two voters stand less than one", "a0L b0 c0!", ""},
+		{"no second voter without a third", "a0L b0 c0!", ""},
 		{"four nodes have three voters", "a0L b0* c0* d0", ""},
 		{"five nodes have five voters", "a0L b0* c0* d0 e0", "+d"},
-		{"not to four", "a0L b0* c0* d0 e0-", ""},
+		{"no fourth voter without a fifth", "a0L b0* c0* d0 e0-", ""},
 		{"other groups first", "a0L b0 c0 d1 f2", "+d"},
 		{"other zones first", "a0L/x b0/x c0/y", "+c"},
 		{"dead voter: replacement is added first", "a0L b0* c0*! d0", "+d"},
@@ -69,54 +70,56 @@ func TestVoters(t *testing.T) {
 		{"rest would have no healthy majority", "a0L b0*? c0*! d0*?", ""},
 		{"tagged voter is replaced", "a0L b0*t c0* d0 e0", "+d"},
 		{"tagged node is no candidate", "a0L b0t c0t d0t", ""},
-		{"voter too many after nodes left: not the leader", "a0L b0*", "-b"},
+		{"surplus voter is demoted, but not the leader", "a0L b0*", "-b"},
 		{"group with a majority is broken up", "a0L b0* c1* d2 e2", "+d"},
 		{"group with a majority of five", "a0L b0* c0* d1* e1* f2", "+f"},
-		{"then one of that group goes", "a0L b0* c0* d1* e1* f2*", "-b"},
+		{"then a voter of that group is demoted", "a0L b0* c0* d1* e1* f2*", "-b"},
 		{"two groups: majority allowed", "a0L b0* c0* d1*", "-b"},
-		{"sitting voters stay, a new group comes in", "a0L b1* c2* d0 e1 f2 g3", "+g"},
+		{"a new group gets a voter", "a0L b1* c2* d0 e1 f2 g3", "+g"},
 		{"one server and an arbiter: the server alone", "a0L z_", ""},
 		{"one server and two arbiters: the server alone", "a0L y_ z_", ""},
 		{"two servers and an arbiter: all three", "a0L b0* z_", "+z"},
-		{"two servers and two arbiters: one of these", "a0L b0* y_* z_", ""},
-		{"no second arbiter while a server is away", "a0L b0! y_ z_", ""},
+		{"two servers and two arbiters: one arbiter votes", "a0L b0* y_* z_", ""},
+		{"no second arbiter while a server is down", "a0L b0! y_ z_", ""},
 		{"three servers: the arbiter is the third voter", "a0L b0* c0* z_", "+z"},
-		{"then one of the servers goes", "a0L b0* c0* z_*", "-b"},
+		{"then one of the servers is demoted", "a0L b0* c0* z_*", "-b"},
 		{"dead arbiter: a server takes its place", "a0L b0* c0 z_*!", "+c"},
 		{"dead server: no second arbiter takes its place", "a0L b0*! y_* z_", ""},
 		{"a server is gone: the arbiter loses its vote", "a0L z_*", "-z"},
 		{"a server is gone, the arbiter leads: it loses its vote", "a0* z_L", "-z"},
 		{"four servers and an arbiter: all five", "a0L b0* c0* d0 z_", "+z"},
-		{"sitting five stay though zones could be more even", "a0L/x b0*/x c1*/y d1*/y e2*/z f2/w", ""},
+		{"five voters stay although zones could be more balanced", "a0L/x b0*/x c1*/y d1*/y e2*/z f2/w", ""},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			c := NextVoterChange(electors(tt.peers), deadAfter)
 			got := map[VoterOp]string{KeepVoters: "", AddVoter: "+", DemoteVoter: "-"}[c.Op] + string(c.Node)
 			if got != tt.want {
-				t.Errorf("Voters(%s) = %s (%s), want %q", tt.peers, got, wording.Describe(c.Reason), tt.want)
+				t.Errorf("NextVoterChange(%s) = %s (%s), want %q", tt.peers, got, wording.Describe(c.Reason), tt.want)
 			}
 		})
 	}
 }
 
-// The decisions, carried out one by one, come to rest; on the way no change is made that the voters could not commit.
+// TestVotersConverge checks that the voter changes converge, and that the voters can commit each change.
 func TestVotersConverge(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
+		silences := []time.Duration{0, 0, 0, 5 * time.Second, 2 * deadAfter}
 		peers := make([]RaftPeer, n)
 		for i := range peers {
 			peers[i] = RaftPeer{
 				ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: fsm.GroupID(rapid.IntRange(-1, 4).Draw(t, "group")),
-				Zone: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "zone"), NeverVoter: rapid.IntRange(0, 9).Draw(t, "tag") == 0,
+				Zone: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "zone"),
+NeverVoter: rapid.IntRange(0, 9).Draw(t, "tag") == 0,
 				CaughtUp: rapid.IntRange(0, 9).Draw(t, "caught up") > 0, Voter: rapid.Bool().Draw(t, "voter"),
-				SinceContact: rapid.SampledFrom([]time.Duration{0, 0, 0, 5 * time.Second, 2 * deadAfter}).Draw(t, "heard"),
+				SinceContact: rapid.SampledFrom(silences).Draw(t, "since contact"),
 			}
 		}
 		peers[0].Leader, peers[0].Voter = true, true
 		for step := 0; ; step++ {
 			if step > 3*n+5 {
-				t.Fatalf("no rest after %d changes", step)
+				t.Fatalf("no convergence after %d changes", step)
 			}
 			c := NextVoterChange(peers, deadAfter)
 			if c.Op == KeepVoters {
@@ -128,7 +131,7 @@ func TestVotersConverge(t *testing.T) {
 				t.Fatalf("change without effect: %+v", c)
 			}
 			if c.Op == AddVoter && (p.NeverVoter || !p.CaughtUp || !p.isHealthy()) {
-				t.Fatalf("vote for an unfit node: %+v", *p)
+				t.Fatalf("an ineligible node becomes a voter: %+v", *p)
 			}
 			p.Voter = c.Op == AddVoter
 			var voters []RaftPeer
@@ -144,14 +147,15 @@ func TestVotersConverge(t *testing.T) {
 	})
 }
 
-// In a healthy cluster of three groups or more the outcome is odd, and no group has a majority if the nodes allow it.
+// TestVotersHealthyOutcome checks that a healthy cluster ends with an odd number of voters. With three or more groups, no group has a majority if that can be avoided.
 func TestVotersHealthyOutcome(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
 		peers := make([]RaftPeer, n)
 		groups := map[fsm.GroupID]int{}
 		for i := range peers {
-			peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: fsm.GroupID(rapid.IntRange(0, 4).Draw(t, "group")), CaughtUp: true}
+			group := fsm.GroupID(rapid.IntRange(0, 4).Draw(t, "group"))
+peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: group, CaughtUp: true}
 			groups[peers[i].Group]++
 		}
 		peers[0].Leader, peers[0].Voter = true, true
@@ -181,7 +185,7 @@ func TestVotersHealthyOutcome(t *testing.T) {
 		if total != want {
 			t.Fatalf("%d voters of %d nodes, want %d", total, n, want)
 		}
-		others := 0 // nodes that could sit beside the largest group
+		others := 0 // others counts the nodes outside the group with the majority.
 		for g, size := range groups {
 			if got[g] > want/2 && len(groups) >= 3 {
 				for og, k := range groups {
@@ -190,20 +194,21 @@ func TestVotersHealthyOutcome(t *testing.T) {
 					}
 				}
 				if others > want/2 {
-					t.Fatalf("group %d of %d nodes has %d of %d votes, %d others stood by", g, size, got[g], want, others)
+					t.Fatalf("group %d of %d nodes has %d of %d votes, although other groups have %d nodes", g, size, got[g], want, others)
 				}
 			}
 		}
 	})
 }
 
-// In a healthy cluster an arbiter votes where one can, and the servers have the majority of the votes at every step: whoever leads, one of them can take over.
+// TestArbitersVote checks that an arbiter votes if possible, and that arbiters never outnumber the voting servers. A server can therefore always take over the Raft leadership.
 func TestArbitersVote(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		servers, arbiters := rapid.IntRange(1, 6).Draw(t, "servers"), rapid.IntRange(1, 3).Draw(t, "arbiters")
 		peers := make([]RaftPeer, servers+arbiters)
 		for i := range peers {
-			peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), CaughtUp: true, Zone: rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "zone")}
+			zone := rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "zone")
+peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), CaughtUp: true, Zone: zone}
 			if i >= servers {
 				peers[i].Group = fsm.NoGroup
 			}

@@ -44,7 +44,7 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 		reason string
 	}{
 		{"damaged WAL", edits{recruits(damaged, c)}, "", "n-b: its WAL is damaged or missing"},
-		{"the advice names the most WAL", edits{recruits(damaged, c)}, "", "--candidate n-b --accept-data-loss"},
+		{"the hint names the member with the most WAL", edits{recruits(damaged, c)}, "", "--candidate n-b --accept-data-loss"},
 		{"a damaged last primary", edits{recruits(withExtent(a, 0, 400), c)}, "", "n-a: its WAL is damaged"},
 		{"a copy of the machine", edits{recruits(b, c), reportedFlush("b", 208)}, "", "data directory is an older copy"},
 		{"a copy on an earlier timeline", edits{
@@ -60,21 +60,23 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 			"",
 			"damaged",
 		},
-		{"the same with the loss accepted", edits{recruits(a, damaged, c), namedAtEnd(false)}, "b", ""},
-		{"damage found after the Grant", edits{recruits(damaged, c), releasedAlone}, "", "damaged"},
-		{"the last primary returns after that Grant", edits{recruits(a, damaged), releasedAlone}, "a", ""},
-		{"the holder of that Grant is silent", edits{recruits(a, c), releasedAlone}, "", ""},
+		{"damage after a maintenance with the loss accepted", edits{recruits(a, damaged, c), namedAtEnd(false)}, "b", ""},
+		{"damage found after the lease was granted", edits{recruits(damaged, c), releasedAlone}, "", "damaged"},
+		{"the last primary returns after that lease", edits{recruits(a, damaged), releasedAlone}, "a", ""},
+		{"the holder of that lease is silent", edits{recruits(a, c), releasedAlone}, "", ""},
 		{"the reported position is reached", edits{recruits(b, c), reportedFlush("b", 200)}, "b", ""},
 		{"a record was received in part", edits{recruits(partial, c), reportedFlush("b", 256)}, "b", ""},
 		{"a damaged record only seems partial", edits{recruits(partial, c), reportedFlush("b", 248)}, "", "damaged"},
-		{"WAL behind a fork was set aside", edits{recruits(b, c), reportedFlush("b", 900), forked}, "b", ""},
+		{"WAL after a fork was discarded", edits{recruits(b, c), reportedFlush("b", 900), forked}, "b", ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v := election(tc.edits...)
 			v.RecruitingFor = time.Hour
 			p := Cluster(v)
-			if grant, _ := p.Action.(GrantLease); grant.To.Node != tc.winner || !strings.Contains(wording.Describe(p.Reason), tc.reason) {
-				t.Errorf("%s elects %q: %s; want %q and %q", p.Rule, grant.To.Node, wording.Describe(p.Reason), tc.winner, tc.reason)
+			grant, _ := p.Action.(GrantLease)
+reason := wording.Describe(p.Reason)
+if grant.To.Node != tc.winner || !strings.Contains(reason, tc.reason) {
+				t.Errorf("%s elects %q: %s; want %q and %q", p.Rule, grant.To.Node, reason, tc.winner, tc.reason)
 			}
 		})
 	}

@@ -18,13 +18,6 @@ func placeInZones(a, b, c string) func(*View) {
 	}
 }
 
-func editNode(id fsm.NodeID, edit func(*fsm.Node)) func(*View) {
-	return func(v *View) {
-		n := v.State.Nodes[id]
-		edit(&n)
-		v.State.Nodes[id] = n
-	}
-}
 
 func withPair(k int, members ...fsm.NodeID) func(*View) {
 	return group(func(g *fsm.Group) { g.SyncCount, g.Sync.Sets = k, []fsm.SyncSet{fsm.NewSyncSet(k, members...)} })
@@ -32,18 +25,18 @@ func withPair(k int, members ...fsm.NodeID) func(*View) {
 
 func TestSynchronousZonePreference(t *testing.T) {
 	split := placeInZones("x", "x", "y")
-	delayC := editNode("c", func(n *fsm.Node) { n.Report.Delay = "1h" })
+	delayC := withNode("c", func(n *fsm.Node) { n.Report.Delay = "1h" })
 	disconnectC := func(v *View) { v.PG.Senders[1].Streaming = false }
 	for _, tc := range []struct {
 		name string
 		edit func(*View)
-		want string // the next pair; empty: no change
+		want string // want is the next synchronous set, or empty for no change.
 	}{
 		{"a standby in the primary's zone leaves", split, "1 [c]"},
 		{"it stays out", both(split, withPair(1, "c")), ""},
 		{"it joins as soon as the other disconnects", both(split, withPair(1, "c"), disconnectC), "1 [b c]"},
 		{"it stays until the other has joined", both(split, withPair(1, "b")), "1 [b c]"},
-		{"it stays when two must confirm", both(split, withPair(2, "b", "c")), ""},
+		{"it stays when two standbys are required", both(split, withPair(2, "b", "c")), ""},
 		{"it leaves a strict group", both(split, group(func(g *fsm.Group) { g.Strict = true })), "1 [c]"},
 		{"it is preferred to a delayed standby", both(split, delayC), "1 [b]"},
 		{"a standby without a zone leaves", placeInZones("x", "", "y"), "1 [c]"},
@@ -63,7 +56,7 @@ func TestSynchronousZonePreference(t *testing.T) {
 
 func TestZoneRisks(t *testing.T) {
 	split := placeInZones("x", "x", "y")
-	noFailoverC := editNode("c", func(n *fsm.Node) { n.Tags.NoFailover = true })
+	noFailoverC := withNode("c", func(n *fsm.Node) { n.Tags.NoFailover = true })
 	all := []fsm.NodeID{"a", "b", "c"}
 	for _, tc := range []struct {
 		name   string
@@ -77,7 +70,7 @@ func TestZoneRisks(t *testing.T) {
 		{"two voters in one zone", placeInZones("x", "y", "y"), all, []ZoneRisk{{"y", fsm.NoGroup, ZoneHasRaftQuorum}}},
 		{"a synchronous standby beside the primary", split, nil, []ZoneRisk{{"x", 0, ZoneHasSyncStandbys}}},
 		{"that standby has left the set", both(split, withPair(1, "c")), nil, nil},
-		{"both standbys confirm", both(split, withPair(2, "b", "c")), nil, nil},
+		{"both standbys are required", both(split, withPair(2, "b", "c")), nil, nil},
 		{"the survivor is nofailover", both(split, noFailoverC), nil, []ZoneRisk{{"x", 0, ZoneHasAllEligible}}},
 	} {
 		if got := ZoneRisks(primary(tc.edit).State, tc.voters); !slices.Equal(got, tc.want) {

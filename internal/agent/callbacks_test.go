@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// Each change of the server causes one callback, in order.
+// TestCallbackTracker checks that each change of the server causes one callback, in order.
 func TestCallbackTracker(t *testing.T) {
 	up := func(pid int, role fsm.ServerRole) serverState {
 		return serverState{postmaster: pid, role: role, revision: 1}
@@ -22,16 +22,16 @@ func TestCallbackTracker(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
 		reloaded bool
-		looks    []serverState
+		states    []serverState
 		want     string
 	}{
 		{
-			"the agent comes back to a server that runs", false,
+			"the agent restarts while the server is running", false,
 			[]serverState{up(7, ""), up(7, "primary"), up(7, "primary")},
 			"",
 		},
 		{
-			"and may have been told to read its configuration again", true,
+			"the agent restarts to reload its configuration", true,
 			[]serverState{up(7, ""), up(7, "primary"), up(7, "primary")},
 			"on_reload primary",
 		},
@@ -56,7 +56,7 @@ func TestCallbackTracker(t *testing.T) {
 			"on_role_change standby",
 		},
 		{
-			"a crash that no round has seen", false,
+			"a crash between two observations", false,
 			[]serverState{up(7, "standby"), up(8, ""), up(8, "standby")},
 			"on_stop standby, on_start standby",
 		},
@@ -66,7 +66,7 @@ func TestCallbackTracker(t *testing.T) {
 			"on_stop standby, on_start standby",
 		},
 		{
-			"other parameters", false,
+			"new parameters", false,
 			[]serverState{
 				up(7, "standby"), revision(up(7, "standby"), 0), revision(up(7, "standby"), 2),
 				revision(up(7, "standby"), 2),
@@ -82,19 +82,19 @@ func TestCallbackTracker(t *testing.T) {
 			"on_start standby",
 		},
 		{
-			"other parameters by a restart", false,
+			"new parameters through a restart", false,
 			[]serverState{up(7, "standby"), restart, revision(up(8, "standby"), 2)},
 			"on_restart standby",
 		},
 	} {
 		c, got := callbackTracker{afterReload: tt.reloaded}, []string{}
-		for _, g := range tt.looks {
+		for _, g := range tt.states {
 			for _, due := range c.update(g) {
 				got = append(got, fmt.Sprintf("%s %s", due.name, due.role))
 			}
 		}
 		if s := strings.Join(got, ", "); s != tt.want {
-			t.Errorf("%s: told %q, want %q", tt.name, s, tt.want)
+			t.Errorf("%s: got callbacks %q, want %q", tt.name, s, tt.want)
 		}
 	}
 }

@@ -27,31 +27,31 @@ func (b *fixture) setPledgeAnswer(f func(fsm.Node, decide.PledgeRequest) error) 
 	b.answerPledge = f
 }
 
-func (b *fixture) setLeaderSilent(deaf bool) {
+func (b *fixture) setLeaderSilent(isSilent bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.leaderSilent = deaf
+	b.leaderSilent = isSilent
 }
 
 func givePledge(fsm.Node, decide.PledgeRequest) error { return nil }
 
-// Pledges keep the primary up long after its lease would have ended. It stops soon after a member refuses.
+// TestFailsafeKeepsThePrimary checks that the primary outlives its lease while all members promise not to take over (a pledge), and stops soon after a member refuses.
 func TestFailsafeKeepsThePrimary(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) { asPrimary(b); enableFailsafe(b) }, func(b *fixture) {
 		b.setPledgeAnswer(givePledge)
 		time.Sleep(2 * time.Second)
 		if b.count("pledge") != 0 || b.agent.Failsafe().Active {
-			b.t.Fatal("asked for pledges although the leader answers")
+			b.t.Fatal("the primary requested pledges although the leader answers")
 		}
 		b.setLeaderSilent(true)
 		time.Sleep(30 * time.Second)
 		if f := b.agent.Failsafe(); b.count("stop") != 0 || !f.Active || !f.On || len(f.Refusals) != 0 {
-			b.t.Fatalf("not upheld: %+v", f)
+			b.t.Fatalf("failsafe mode did not keep the primary running: %+v", f)
 		}
 		b.setLeaderSilent(false)
 		time.Sleep(2 * time.Second) // One keepalive may still time out before the next is answered.
 		if f := b.agent.Failsafe(); f.Active {
-			b.t.Fatalf("the leader answers: %+v", f)
+			b.t.Fatalf("failsafe mode is active although the leader answers: %+v", f)
 		}
 		b.setLeaderSilent(true)
 		time.Sleep(10 * time.Second)
@@ -69,7 +69,7 @@ func TestFailsafeKeepsThePrimary(t *testing.T) {
 	})
 }
 
-// An agent that starts without a leader may not know all members, so it must not ask for pledges.
+// TestFailsafeNeedsAnAnswerSinceTheStart checks that an agent requests no pledges until a Raft leader has answered it. Until then the agent may not know all members.
 func TestFailsafeNeedsAnAnswerSinceTheStart(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
@@ -83,7 +83,7 @@ func TestFailsafeNeedsAnAnswerSinceTheStart(t *testing.T) {
 	})
 }
 
-// Pledges that were collected before a member was known do not cover that member.
+// TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease checks that a new member cannot become eligible as primary while failsafe mode extends the lease. That member took no part in the extension.
 func TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
@@ -102,12 +102,12 @@ func TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		b.assertOrder("pledge c")
 		if b.count("submit-eligible_set") != 0 {
-			b.t.Fatal("took a member in while pledges kept the lease")
+			b.t.Fatal("a member became eligible while failsafe mode extended the lease")
 		}
 		b.setLeaderSilent(false)
 		time.Sleep(3 * time.Second)
 		if b.count("submit-eligible_set") == 0 {
-			b.t.Fatal("a member is never taken in")
+			b.t.Fatal("the new member never became eligible")
 		}
 		asked := time.Since(b.began)
 		b.update(func() { // An old copy of the state does not have c.
@@ -126,30 +126,29 @@ func TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease(t *testing.T) {
 	})
 }
 
-// This file models the protocol of docs/adr/0027-failsafe.md. The model has a group of three, a fourth node that joins,
-// an intermittent Raft leader, drifting clocks, lost and late messages, and agents that restart with an older state.
-// The leader grants a free lease to a random node, without an election. The parts under test are the real ones:
-// fsm.Apply, lease.Lessor, leaseTracker, pledgeGuard, decide.ShouldRequestPledges and decide.MayPledge.
-
-// At no time may two servers accept writes.
+// TestFailsafeModel checks that two servers never accept writes at the same time, in a model of the protocol in
+// docs/adr/0027-failsafe.md. The model has a group of three, a fourth node that joins, an intermittent Raft leader,
+// drifting clocks, lost and late messages, and agents that restart with an older state. The leader grants a free lease
+// to a random node, without an election. The model uses the real fsm.Apply, lease.Lessor, leaseTracker, pledgeGuard,
+// decide.ShouldRequestPledges and decide.MayPledge.
 func TestFailsafeModel(t *testing.T) {
-	runs, upheld, successions := 0, 0, 0
+	runs, extensions, promotions := 0, 0, 0
 	rapid.Check(t, func(t *rapid.T) {
 		m := newProtocol(rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 3)))
 		for range rapid.IntRange(300, 1500).Draw(t, "steps") {
 			m.step()
 			if open := m.writers(); len(open) > 1 {
-				t.Fatalf("at %s %v may write at once", m.now, open)
+				t.Fatalf("at %s, %v accept writes at the same time", m.now, open)
 			}
 		}
-		runs, upheld, successions = runs+1, upheld+m.extensions, successions+m.promotions
+		runs, extensions, promotions = runs+1, extensions+m.extensions, promotions+m.promotions
 	})
-	if 5*upheld < runs || successions < runs {
-		t.Errorf("%d times upheld, %d promotions in %d runs: the model shows nothing", upheld, successions, runs)
+	if 5*extensions < runs || promotions < runs {
+		t.Errorf("only %d lease extensions and %d promotions in %d runs, so the model tests too little", extensions, promotions, runs)
 	}
 }
 
-// Each rule has a schedule that produces two writers without the rule, and none with all rules.
+// TestFailsafeModelNeedsEveryRule checks that each safety rule is necessary. Each rule has a schedule that produces two writable servers without the rule, but not with it.
 func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
@@ -157,7 +156,7 @@ func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 		breaks   func(*protocol)
 	}{
 		{
-			"anybody may be granted the lease", (*protocol).newcomerUnknown,
+			"any member may be granted the lease", (*protocol).newcomerUnknown,
 			func(m *protocol) { m.grantIneligible = true },
 		},
 		{
@@ -169,7 +168,7 @@ func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 			func(m *protocol) { m.forgetPledges = true },
 		},
 		{
-			"a restarted agent asks those it knows", (*protocol).holderRestarts,
+			"a restarted agent asks only the members that it knows", (*protocol).holderRestarts,
 			func(m *protocol) { m.askUnconfirmed = true },
 		},
 		{
@@ -189,12 +188,12 @@ func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 					return
 				}
 			}
-			t.Error("never noticed")
+			t.Error("no seed produced two writers without the rule")
 		})
 	}
 }
 
-// play runs a schedule after a quiet period, and returns the time at which there were two writers.
+// play runs a schedule after a quiet period. It returns the time at which two servers were writable, or 0.
 func play(seed uint64, schedule, breaks func(*protocol)) time.Duration {
 	m := newProtocol(rand.New(rand.NewPCG(seed, 4)))
 	m.calm = true
@@ -204,8 +203,8 @@ func play(seed uint64, schedule, breaks func(*protocol)) time.Duration {
 	return m.run(15 * time.Second)
 }
 
-func (m *protocol) run(long time.Duration) time.Duration {
-	for end := m.now + long; m.now < end; {
+func (m *protocol) run(length time.Duration) time.Duration {
+	for end := m.now + length; m.now < end; {
 		m.step()
 		if len(m.writers()) > 1 {
 			return m.now
@@ -230,7 +229,7 @@ func (m *protocol) holderCutOff() { _, h := m.holder(); h.reachesLeader = false 
 
 func (m *protocol) slowAnswers() { m.holderCutOff(); m.late = 0.4 }
 
-// membersRestart is holderCutOff with occasional restarts of the members' agents.
+// membersRestart separates the holder from the leader, and occasionally restarts the other members' agents.
 func (m *protocol) membersRestart() {
 	m.holderCutOff()
 	for i := range 20 {
@@ -328,9 +327,9 @@ type protocol struct {
 
 	promotions int
 
-	calm      bool    // nothing breaks by itself
-	preferred int     // granted first, when a member; 0: drawn
-	late      float64 // how many messages take seconds
+	calm      bool    // calm disables random faults.
+	preferred int     // preferred is the index of the node that gets the lease, or 0 for a random node.
+	late      float64 // late is the fraction of messages that take seconds.
 
 	grantIneligible, ignorePledges, forgetPledges, askUnconfirmed bool
 	makeEligibleAnytime, countFromArrival, earlierClock           bool
@@ -708,7 +707,7 @@ func (m *protocol) injectFault() {
 		m.apply(fsm.GroupSet{Values: fsm.SettingValues{"failsafe": fmt.Sprint(m.chance(0.7))}})
 	case dice < 66 && !n.bound.IsZero():
 		e := n.bound
-		n.bound = fsm.Epoch{} // PostgreSQL ends
+		n.bound = fsm.Epoch{} // PostgreSQL exits.
 		m.propose(n, fsm.Release{Epoch: e})
 	}
 }

@@ -47,7 +47,7 @@ type fixture struct {
 	probe              func(ctx context.Context, primary bool, connected func()) fsm.HealthCheck // optional
 	disks              []fsm.Disk
 	diskBlocked        chan struct{} // If not nil, Local blocks until it is closed.
-	createdSlots       []string      // slots that ReconcileSlots has made
+	createdSlots       []string      // The slots that ReconcileSlots reports as created.
 
 	checkpointing bool         // the answer of WritesShutdownCheckpoint
 	present       []fsm.NodeID // the members that the leader sees
@@ -107,7 +107,8 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 		pg := fakePostgres{b}
 		b.agent = New(Config{
 			Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
-			Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
+			Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
+Probe: pg.Probe, CheckDisks: pg.Disks,
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} },
 			Log:   slog.New(slog.DiscardHandler), Hooks: noHooks{},
@@ -146,9 +147,9 @@ func (b *fixture) call(ctx context.Context, format string, args ...any) error {
 	name := fmt.Sprintf(format, args...)
 	b.mu.Lock()
 	b.calls = append(b.calls, name)
-	verb, _, _ := strings.Cut(name, " ")
-	b.callTimes[verb] = append(b.callTimes[verb], time.Since(b.began))
-	hook := b.hooks[verb]
+	action, _, _ := strings.Cut(name, " ")
+	b.callTimes[action] = append(b.callTimes[action], time.Since(b.began))
+	hook := b.hooks[action]
 	b.mu.Unlock()
 	if hook != nil {
 		return hook(ctx)
@@ -156,10 +157,10 @@ func (b *fixture) call(ctx context.Context, format string, args ...any) error {
 	return ctx.Err()
 }
 
-func (b *fixture) count(verb string) int {
+func (b *fixture) count(action string) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.callTimes[verb])
+	return len(b.callTimes[action])
 }
 
 // assertOrder checks that the wanted calls were made in this order. Other calls may come between them.
@@ -220,9 +221,9 @@ func (p fakePeers) RequestPledge(ctx context.Context, to fsm.Node, r decide.Pled
 func (c fakeControl) Keepalive(ctx context.Context, b lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	c.mu.Lock()
 	c.keepalives = append(c.keepalives, b)
-	l, deaf, present := c.state.Groups[0].Lease, c.leaderSilent, c.present
+	l, isSilent, present := c.state.Groups[0].Lease, c.leaderSilent, c.present
 	c.mu.Unlock()
-	if deaf {
+	if isSilent {
 		return lease.KeepaliveAnswer{}, hang(ctx)
 	}
 	return lease.KeepaliveAnswer{
@@ -263,7 +264,7 @@ func (p fakePostgres) Clone(ctx context.Context, from RebuildSource, how CloneOp
 }
 
 func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node, _ CloneOptions) error {
-	return p.call(ctx, "room %s", n.ID)
+	return p.call(ctx, "check-space %s", n.ID)
 }
 
 func (p fakePostgres) ReconcileSlots(ctx context.Context, r Topology, primary fsm.Node) ([]fsm.Command, error) {
@@ -317,16 +318,16 @@ func (p fakePostgres) FindWALEnd(ctx context.Context) (WALEnd, error) {
 	return end, p.call(ctx, "flushed")
 }
 
-func (p fakePostgres) UnblockReplay(ctx context.Context) error { return p.call(ctx, "free replay") }
+func (p fakePostgres) UnblockReplay(ctx context.Context) error { return p.call(ctx, "unblock-replay") }
 
-func (p fakePostgres) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {
+func (p fakePostgres) SetLineage(epochs map[fsm.Timeline]fsm.Epoch) error {
 	p.mu.Lock()
 	p.local.Lineage = maps.Clone(p.local.Lineage)
-	maps.Copy(p.local.Lineage, made)
+	maps.Copy(p.local.Lineage, epochs)
 	p.mu.Unlock()
 	var text []string
-	for _, tl := range slices.Sorted(maps.Keys(made)) {
-		text = append(text, fmt.Sprintf("%d=%s", tl, made[tl]))
+	for _, tl := range slices.Sorted(maps.Keys(epochs)) {
+		text = append(text, fmt.Sprintf("%d=%s", tl, epochs[tl]))
 	}
 	return p.call(context.Background(), "lineage %s", strings.Join(text, " "))
 }
@@ -341,14 +342,14 @@ func (p fakePostgres) SetPledge(length time.Duration) error {
 func (fakePostgres) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error { return nil }
 
 func (p fakePostgres) InstallRestoredCopy(context.Context, string) error {
-	return p.call(context.Background(), "put-restored")
+	return p.call(context.Background(), "install-restored")
 }
 
 func (p fakePostgres) SetMaintenanceIndex(maintenance uint64) error {
 	p.mu.Lock()
 	p.local.MaintenanceNumber = maintenance
 	p.mu.Unlock()
-	return p.call(context.Background(), "set-free %d", maintenance)
+	return p.call(context.Background(), "set-maintenance %d", maintenance)
 }
 
 func (p fakePostgres) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
@@ -467,7 +468,7 @@ func (s *fakeSentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 }
 
 func (s *fakeSentinel) SuspendFencing(ctx context.Context) error {
-	err := s.call(ctx, "let go")
+	err := s.call(ctx, "suspend-fencing")
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sentinel.InMaintenance = err == nil
@@ -475,7 +476,7 @@ func (s *fakeSentinel) SuspendFencing(ctx context.Context) error {
 }
 
 func (s *fakeSentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, _ lease.Stamp) error {
-	err := s.call(ctx, "hold %s", e)
+	err := s.call(ctx, "resume-fencing %s", e)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sentinel.InMaintenance = s.sentinel.InMaintenance && err != nil
@@ -485,7 +486,7 @@ func (s *fakeSentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, _ lease.S
 func (s *fakeSentinel) Replace(ctx context.Context) error { return s.call(ctx, "replace") }
 
 func (s *fakeSentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
-	return s.call(ctx, "renounce %s", e)
+	return s.call(ctx, "refuse-epoch %s", e)
 }
 
 func (s *fakeSentinel) SetDeadline(ctx context.Context, e fsm.Epoch, _ lease.Stamp) error {

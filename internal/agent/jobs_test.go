@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The lease ends while a job hangs.
+// TestFencingCancelsRoutineJob checks that a hung job does not delay fencing when the lease ends.
 func TestFencingCancelsRoutineJob(t *testing.T) {
 	cancelled := time.Duration(0)
 	withAgent(t, "a", func(b *fixture) {
@@ -25,7 +25,7 @@ func TestFencingCancelsRoutineJob(t *testing.T) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if at := b.callTimes["stop"][0]; at < 4400*time.Millisecond || at > 4800*time.Millisecond || cancelled > at {
-			b.t.Errorf("work cancelled at %s, stopped at %s; the lease ended at 4.49s", cancelled, at)
+			b.t.Errorf("job canceled at %s, server stopped at %s; the lease ended at 4.49s", cancelled, at)
 		}
 	})
 }

@@ -68,7 +68,7 @@ func TestChangesDoNotStarveKeepalives(t *testing.T) {
 	})
 }
 
-// Clients may be waiting for the report that PostgreSQL is open, so it must not wait for the next regular keepalive.
+// TestOpenIsReportedAtOnce checks that the agent sends an extra keepalive when PostgreSQL begins to accept clients. Clients may be waiting for that report.
 func TestOpenIsReportedAtOnce(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
@@ -80,11 +80,11 @@ func TestOpenIsReportedAtOnce(t *testing.T) {
 		defer b.mu.Unlock()
 		i := slices.IndexFunc(b.keepalives, func(x lease.Keepalive) bool { return x.Report.Open })
 		if i < 1 {
-			b.t.Fatalf("beat %d of %d is the first that says open", i, len(b.keepalives))
+			b.t.Fatalf("keepalive %d of %d is the first to report that clients are accepted", i, len(b.keepalives))
 		}
 		opened := b.callTimes["configure"][0] + 900*time.Millisecond
 		if late := b.callTimes["keepalive"][i] - opened; late > 10*time.Millisecond {
-			b.t.Errorf("said %s late", late)
+			b.t.Errorf("the report was sent %s late", late)
 		}
 	})
 }

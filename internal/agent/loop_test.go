@@ -25,7 +25,7 @@ func TestIdleAgentOnlyRenewsItsLease(t *testing.T) {
 			defer b.mu.Unlock()
 			for _, c := range b.calls {
 				if c != "keepalive" && !strings.HasPrefix(c, "deadline") {
-					b.t.Errorf("node %s at rest: %s", tc.self, c)
+					b.t.Errorf("idle node %s made the call %s", tc.self, c)
 				}
 			}
 			if n := len(b.callTimes["keepalive"]); n < 10 || n > 30 {
@@ -35,7 +35,7 @@ func TestIdleAgentOnlyRenewsItsLease(t *testing.T) {
 	}
 }
 
-// A restarted agent replays the Raft log from the beginning, and sees old states.
+// TestStaleStateDoesNotStopPrimary checks that a restarted agent does not act on the old states that it sees while it replays the Raft log.
 func TestStaleStateDoesNotStopPrimary(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) { asPrimary(b); b.state = fsm.NewState() }, func(b *fixture) {
 		time.Sleep(time.Second)
@@ -47,13 +47,12 @@ func TestStaleStateDoesNotStopPrimary(t *testing.T) {
 		b.update(func() { b.state = startState() })
 		time.Sleep(10 * time.Second)
 		if b.count("stop")+b.count("reset")+b.count("submit-release") > 0 {
-			b.t.Fatalf("an upgrade cost the primary: %v", b.calls)
+			b.t.Fatalf("the agent's restart stopped the primary: %v", b.calls)
 		}
 	})
 }
 
-// A restarted agent's state may have an old synchronous set. The agent changes nothing until the leader has answered
-// and the state is as new as that answer.
+// TestRestartedAgentWaitsForTheState checks that a restarted agent changes nothing until the Raft leader has answered and the agent's state is as new as that answer. An older state may have an outdated synchronous set.
 func TestRestartedAgentWaitsForTheState(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
@@ -82,7 +81,7 @@ func TestRestartedAgentWaitsForTheState(t *testing.T) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if !b.obs.Conf.Sync.Has("b") {
-			b.t.Errorf("a synchronous set of the past: %+v", b.obs.Conf)
+			b.t.Errorf("an outdated synchronous set was applied: %+v", b.obs.Conf)
 		}
 	})
 }

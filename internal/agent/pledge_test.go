@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
+// TestPledge checks a standby's promise to a primary in failsafe mode that it will not become primary.
 func TestPledge(t *testing.T) {
 	req := decide.PledgeRequest{Group: 0, Holder: "a", Epoch: epochN(1), Length: 5 * time.Second}
 	granted := func(b *fixture) {
@@ -24,10 +25,10 @@ func TestPledge(t *testing.T) {
 			b.obs.PG.Streaming, b.obs.PG.ReplayComplete, b.obs.Conf.Upstream = false, true, ""
 		})
 	}
-	scene := func(b *fixture) { asStandby(b); enableFailsafe(b); b.sinceLeaderContact = time.Minute }
+	prepare := func(b *fixture) { asStandby(b); enableFailsafe(b); b.sinceLeaderContact = time.Minute }
 
-	t.Run("binds", func(t *testing.T) {
-		withAgent(t, "b", scene, func(b *fixture) {
+	t.Run("delays promotion", func(t *testing.T) {
+		withAgent(t, "b", prepare, func(b *fixture) {
 			time.Sleep(time.Second)
 			if err := b.agent.Pledge(context.Background(), req); err != nil {
 				b.t.Fatal(err)
@@ -54,8 +55,8 @@ func TestPledge(t *testing.T) {
 		})
 	})
 
-	t.Run("binds after a restart", func(t *testing.T) {
-		withAgent(t, "b", func(b *fixture) { scene(b); b.local.Pledge = 5 * time.Second }, func(b *fixture) {
+	t.Run("delays promotion after a restart", func(t *testing.T) {
+		withAgent(t, "b", func(b *fixture) { prepare(b); b.local.Pledge = 5 * time.Second }, func(b *fixture) {
 			granted(b)
 			time.Sleep(4900 * time.Millisecond)
 			if n := b.count("promote"); n != 0 {
@@ -66,8 +67,8 @@ func TestPledge(t *testing.T) {
 		})
 	})
 
-	t.Run("is not given in a promotion", func(t *testing.T) {
-		withAgent(t, "b", func(b *fixture) { scene(b); b.hooks["promote"] = hang }, func(b *fixture) {
+	t.Run("is refused during a promotion", func(t *testing.T) {
+		withAgent(t, "b", func(b *fixture) { prepare(b); b.hooks["promote"] = hang }, func(b *fixture) {
 			time.Sleep(time.Second)
 			granted(b)
 			time.Sleep(time.Second)
@@ -75,29 +76,29 @@ func TestPledge(t *testing.T) {
 			if err := b.agent.Pledge(context.Background(), decide.PledgeRequest{
 				Group: 0, Holder: "a", Epoch: epochN(2), Length: time.Second,
 			}); err == nil || !strings.Contains(err.Error(), "promoted") {
-				b.t.Errorf("given: %v", err)
+				b.t.Errorf("got %v, want a refusal", err)
 			}
 		})
 	})
 
-	t.Run("is not given before it is durable", func(t *testing.T) {
+	t.Run("is refused unless it can be stored", func(t *testing.T) {
 		withAgent(t, "b", func(b *fixture) {
-			scene(b)
+			prepare(b)
 			b.hooks["set-pledge"] = func(context.Context) error { return errors.New("disk full") }
 		}, func(b *fixture) {
 			time.Sleep(time.Second)
 			if err := b.agent.Pledge(context.Background(), req); err == nil ||
 				!strings.Contains(err.Error(), "disk full") {
-				b.t.Errorf("given: %v", err)
+				b.t.Errorf("got %v, want a refusal", err)
 			}
 		})
 	})
 
-	t.Run("is not given while a leader is heard", func(t *testing.T) {
-		withAgent(t, "b", func(b *fixture) { scene(b); b.sinceLeaderContact = 0 }, func(b *fixture) {
+	t.Run("is refused while a leader is reachable", func(t *testing.T) {
+		withAgent(t, "b", func(b *fixture) { prepare(b); b.sinceLeaderContact = 0 }, func(b *fixture) {
 			time.Sleep(time.Second)
 			if err := b.agent.Pledge(context.Background(), req); err == nil || b.count("set-pledge") != 0 {
-				b.t.Errorf("given: %v", err)
+				b.t.Errorf("got %v, want a refusal", err)
 			}
 		})
 	})

@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 )
 
-// A member is absent only if the leader has left it out for the slots' whole TTL while this agent was running.
+// TestAbsentMembersLoseTheirSlots checks that a member counts as absent only if the Raft leader has not seen it for the slots' whole TTL while this agent was running.
 func TestAbsentMembersLoseTheirSlots(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
@@ -24,7 +24,7 @@ func TestAbsentMembersLoseTheirSlots(t *testing.T) {
 		}
 		time.Sleep(2 * ttl)
 		if got := absent(); len(got) != 0 {
-			t.Fatalf("%v are absent, whom the leader hears of", got)
+			t.Fatalf("%v are absent although the leader sees them", got)
 		}
 		b.update(func() { b.present = []fsm.NodeID{"a"} })
 		time.Sleep(ttl - time.Minute)
@@ -36,20 +36,20 @@ func TestAbsentMembersLoseTheirSlots(t *testing.T) {
 			t.Fatalf("%s are absent, want b", got)
 		}
 		if got := b.agent.MissingMembers(); len(got) != 1 || got["b"] < ttl {
-			t.Fatalf("the leader misses %v, want b", got)
+			t.Fatalf("missing members are %v, want b", got)
 		}
 		b.update(func() { b.present = []fsm.NodeID{"a", "b"} })
 		time.Sleep(time.Second)
 		if got := absent(); len(got) != 0 {
-			t.Fatalf("%v are absent, who are back", got)
+			t.Fatalf("%v are absent although they have returned", got)
 		}
 		if got := b.agent.MissingMembers(); len(got) != 0 {
-			t.Fatalf("the leader misses %v, who are back", got)
+			t.Fatalf("%v are missing although they have returned", got)
 		}
-		b.update(func() { b.present = nil }) // a leader that lists no members
+		b.update(func() { b.present = nil }) // The leader lists no members.
 		time.Sleep(2 * ttl)
 		if got := absent(); len(got) != 0 {
-			t.Fatalf("%v are absent, of whom the leader says nothing", got)
+			t.Fatalf("%v are absent although the leader lists no members", got)
 		}
 	})
 }
@@ -63,12 +63,12 @@ func TestNewLeaderReportsNoMissingMembers(t *testing.T) {
 		p.update([]fsm.NodeID{"a"}) // The new leader has had no keepalive from b yet.
 		time.Sleep(time.Second)
 		if len(p.missing(members)) > 0 {
-			t.Error("b is missed after one answer")
+			t.Error("b counts as missing after one answer")
 		}
 		time.Sleep(time.Second)
 		p.update([]fsm.NodeID{"a"})
 		if len(p.missing(members)) == 0 {
-			t.Error("b is never missed")
+			t.Error("b never counts as missing")
 		}
 	})
 }

@@ -37,7 +37,7 @@ func TestPromotionOrder(t *testing.T) {
 	})
 }
 
-// The current timeline is covered only by an older claim, which the new claim replaces.
+// TestClaimKeepsEpochOfCurrentTimeline checks that a promotion stores the epoch of the current timeline, if that epoch is known only from the record of an earlier promotion attempt. The new attempt overwrites that record.
 func TestClaimKeepsEpochOfCurrentTimeline(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)
@@ -51,13 +51,13 @@ func TestClaimKeepsEpochOfCurrentTimeline(t *testing.T) {
 	})
 }
 
-// The primary had no synchronous standby. A restarted agent must not assume that commits wait now.
+// TestConfirmWaitsUntilCommitsAreSynchronous checks that a primary's first synchronous standby is confirmed only after commits wait for it. A restarted agent must not assume that they do.
 func TestConfirmWaitsUntilCommitsAreSynchronous(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
 		b.obs.PG.Senders = []decide.Sender{{Node: "b", Streaming: true}}
 		b.updateGroup(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}, fsm.NewSyncSet(1, "b")} })
-		b.hooks["arm"] = func(ctx context.Context) error { // a long checkpoint
+		b.hooks["arm"] = func(ctx context.Context) error { // This simulates a long checkpoint.
 			if time.Since(b.began) > 5*time.Second {
 				return nil
 			}

@@ -11,8 +11,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// A strict group may need a member in order to open, so its members clone before it is open. Other groups' members
-// wait.
+// TestCloneBeforeStrictGroupOpens checks that a member is cloned before the primary accepts clients only in strict synchronous mode, where the primary may be waiting for that member.
 func TestCloneBeforeStrictGroupOpens(t *testing.T) {
 	for _, strict := range []bool{true, false} {
 		withAgent(t, "b", func(b *fixture) {
@@ -30,7 +29,7 @@ func TestCloneBeforeStrictGroupOpens(t *testing.T) {
 	}
 }
 
-// A strict group cannot open without the former primary, which has to be rewound first.
+// TestRewindBeforeStrictGroupOpens checks that a former primary is rewound before the new primary accepts clients only in strict synchronous mode, where the new primary may be waiting for it.
 func TestRewindBeforeStrictGroupOpens(t *testing.T) {
 	for _, strict := range []bool{true, false} {
 		withAgent(t, "b", func(b *fixture) {
@@ -57,19 +56,19 @@ func TestAStandbyIsNotStoppedForACloneThatDoesNotFit(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
 		b.obs.PG.Streaming, b.obs.PG.WALRemoved = false, true
-		b.hooks["room"] = func(context.Context) error { return errors.New("not enough room") }
+		b.hooks["check-space"] = func(context.Context) error { return errors.New("not enough space") }
 	}, func(b *fixture) {
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
-		if b.count("room") == 0 || b.count("stop") > 0 || b.count("clone") > 0 {
-			t.Errorf("%v", b.calls)
+		if b.count("check-space") == 0 || b.count("stop") > 0 || b.count("clone") > 0 {
+			t.Errorf("want a check of the free space, and no stop or clone: %v", b.calls)
 		}
 		if p := b.agent.Snapshot().Plan; p.Rule != "R126" || p.Reason.IsZero() {
 			t.Errorf("explain shows %+v", p)
 		}
-		b.update(func() { delete(b.hooks, "room") })
+		b.update(func() { delete(b.hooks, "check-space") })
 		time.Sleep(15 * time.Second)
 		synctest.Wait()
-		b.assertOrder("room a", "stop", "clone a") // asked again
+		b.assertOrder("check-space a", "stop", "clone a") // The free space is checked again.
 	})
 }

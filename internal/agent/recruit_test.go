@@ -14,7 +14,7 @@ import (
 func TestRecruitCancelsRoutineJob(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
-		b.obs.Conf.Phase = decide.Closed // there is something to configure
+		b.obs.Conf.Phase = decide.Closed // This gives the agent something to configure.
 		b.hooks["configure"] = hang
 	}, func(b *fixture) {
 		time.Sleep(time.Second)
@@ -32,7 +32,7 @@ func TestRecruitCancelsRoutineJob(t *testing.T) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if n := len(b.callTimes["configure"]); n != 1 {
-			b.t.Errorf("followed a promised-away epoch again (%d times): %v", n, b.calls)
+			b.t.Errorf("followed the old epoch again after answering in the election (%d times): %v", n, b.calls)
 		}
 	})
 }
@@ -40,7 +40,7 @@ func TestRecruitCancelsRoutineJob(t *testing.T) {
 func TestRecruitRefusals(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
-		scene func(*fixture)
+		prepare func(*fixture)
 		e     fsm.Epoch
 		why   string
 	}{
@@ -54,9 +54,9 @@ func TestRecruitRefusals(t *testing.T) {
 			epochN(2), "in progress: creating replica",
 		},
 		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "in progress"},
-		{"promised more", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has already taken part"},
-		{"an old state here", func(*fixture) {}, epochN(7), "differs from the state on which this election is based"},
-		{"granted already", func(*fixture) {}, epochN(1), "differs from the state on which this election is based"},
+		{"already answered for a later epoch", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has already taken part"},
+		{"stale local state", func(*fixture) {}, epochN(7), "differs from the state on which this election is based"},
+		{"the epoch already has a lease", func(*fixture) {}, epochN(1), "differs from the state on which this election is based"},
 		{"a silent sentinel", func(b *fixture) { b.sentinelSilent = true }, epochN(2), "is not responding"},
 		{
 			"the promise fails",
@@ -67,7 +67,7 @@ func TestRecruitRefusals(t *testing.T) {
 	} {
 		withAgent(t, "b", asStandby, func(b *fixture) {
 			time.Sleep(time.Second)
-			b.update(func() { tc.scene(b) })
+			b.update(func() { tc.prepare(b) })
 			time.Sleep(1500 * time.Millisecond)
 			ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 			defer cancel()
@@ -76,13 +76,13 @@ func TestRecruitRefusals(t *testing.T) {
 				b.t.Errorf("%s: %v, want %q", tc.name, err, tc.why)
 			}
 			if tc.why != "disk full" && tc.why != "replay" && b.count("promise") != 0 {
-				b.t.Errorf("%s: promised all the same", tc.name)
+				b.t.Errorf("%s: the node promised the epoch despite the refusal", tc.name)
 			}
 		})
 	}
 }
 
-// The node died after its promotion, before it could record the new timeline.
+// TestRecruitRecordsInterruptedPromotion checks that an election records the timeline of a node that died right after its promotion.
 func TestRecruitRecordsInterruptedPromotion(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
@@ -103,7 +103,7 @@ func TestRecruitRecordsInterruptedPromotion(t *testing.T) {
 	})
 }
 
-// The primary and its disk are lost while a standby is being cloned. The standby's old data may be the only copy.
+// TestElectionCancelsClone checks that an election cancels a clone that has not changed the data directory yet. If the primary's disk is lost, the standby's old data may be the only copy.
 func TestElectionCancelsClone(t *testing.T) {
 	for _, broken := range []bool{false, true} {
 		withAgent(t, "b", func(b *fixture) {

@@ -2,7 +2,8 @@ package agent
 
 import (
 	"context"
-	"fmt"
+	"errors"
+"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -11,17 +12,16 @@ import (
 	"matriarch/fsm"
 )
 
-// The winner of an election gets a primary's settings, unblocks its replay, and is promoted. If replay ends before the
-// position that won, the node releases the lease.
+// TestWinnerFinishesReplayOrReleasesLease checks that the winner of an election is configured as primary, unblocks its replay, and is promoted. If replay ends before the LSN that won the election, the node releases the lease.
 func TestWinnerFinishesReplayOrReleasesLease(t *testing.T) {
-	for name, ends := range map[string]fsm.LSN{"all of it": 100, "damaged": 70} {
+	for name, ends := range map[string]fsm.LSN{"intact": 100, "damaged": 70} {
 		t.Run(name, func(t *testing.T) {
 			withAgent(t, "b", asStandby, func(b *fixture) {
 				time.Sleep(time.Second)
 				b.update(func() {
 					grantLeaseToB(b)
 					b.obs.PG.ReplayComplete, b.obs.PG.LSN, b.obs.PG.ReplayObstacle = false, 50, "a session reads"
-					b.hooks["free"] = func(context.Context) error {
+					b.hooks["unblock-replay"] = func(context.Context) error {
 						b.mu.Lock()
 						defer b.mu.Unlock()
 						b.obs.PG.ReplayComplete, b.obs.PG.LSN, b.obs.PG.ReplayObstacle = true, ends, ""
@@ -30,9 +30,9 @@ func TestWinnerFinishesReplayOrReleasesLease(t *testing.T) {
 					b.updateGroup(func(g *fsm.Group) { g.Grants[2].ElectedLSN, g.Grants[2].From = 100, epochN(1) })
 				})
 				time.Sleep(500 * time.Millisecond)
-				want := []string{"configure closed", "free replay", "promote 1.2"}
+				want := []string{"configure closed", "unblock-replay", "promote 1.2"}
 				if ends < 100 {
-					want = []string{"configure closed", "free replay", "flushed", "renounce 1.2", "submit-release"}
+					want = []string{"configure closed", "unblock-replay", "flushed", "refuse-epoch 1.2", "submit-release"}
 				}
 				b.assertOrder(want...)
 				if promoted := slices.Contains(b.calls, "promote 1.2"); promoted != (ends == 100) {
@@ -43,8 +43,7 @@ func TestWinnerFinishesReplayOrReleasesLease(t *testing.T) {
 	}
 }
 
-// A node whose promotion is refused makes its sentinel refuse the epoch, and then releases the lease. The node becomes
-// ineligible, unless the cause was an epoch that an earlier agent had refused.
+// TestRefusedPromotionReleasesLease checks that a node whose promotion is refused makes its sentinel refuse the epoch, and then releases the lease. The node becomes ineligible, unless an earlier agent had already refused the epoch.
 func TestRefusedPromotionReleasesLease(t *testing.T) {
 	refuse := func(err error) func(*fixture) {
 		return func(b *fixture) {
@@ -55,11 +54,11 @@ func TestRefusedPromotionReleasesLease(t *testing.T) {
 		name     string
 		prepare  func(*fixture)
 		promotes bool
-		unfit    string
+		obstacle    string
 	}{
 		{"hook", func(b *fixture) { b.agent.promoter.hooks = refusingHooks{} }, false, "exit status 1"},
 		{"watchdog", refuse(ErrIneligible), true, "exit status 1"},
-		{"spent", refuse(ErrEpochRefused), true, ""},
+		{"epoch already refused", refuse(ErrEpochRefused), true, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			withAgent(t, "b", asStandby, func(b *fixture) {
@@ -67,14 +66,14 @@ func TestRefusedPromotionReleasesLease(t *testing.T) {
 				b.update(func() { tc.prepare(b) })
 				b.update(func() { grantLeaseToB(b) })
 				time.Sleep(50 * time.Millisecond)
-				b.assertOrder("renounce 1.2", "submit-release")
+				b.assertOrder("refuse-epoch 1.2", "submit-release")
 				if got := b.count("promote") != 0; got != tc.promotes {
 					b.t.Errorf("promoted: %t", got)
 				}
 				time.Sleep(time.Second)
-				if why := b.agent.Snapshot().Report.Conditions.Find(fsm.CannotPromote).Args[0]; tc.unfit == "" &&
-					why != "" || !strings.Contains(why, tc.unfit) {
-					b.t.Errorf("unfit: %q", why)
+				why := b.agent.Snapshot().Report.Conditions.Find(fsm.CannotPromote).Args[0]
+if tc.obstacle == "" && why != "" || !strings.Contains(why, tc.obstacle) {
+b.t.Errorf("the obstacle to promotion is %q, want %q", why, tc.obstacle)
 				}
 			})
 		})
@@ -83,3 +82,7 @@ func TestRefusedPromotionReleasesLease(t *testing.T) {
 
 // refusingHooks refuses every promotion.
 type refusingHooks struct{ noHooks }
+
+func (refusingHooks) PrePromote(context.Context, Topology, fsm.Epoch) error {
+return errors.New("hook pre_promote: exit status 1")
+}

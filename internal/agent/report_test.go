@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// A promoted standby is read-only until its first synchronous commit, and must not be reported as open until then.
+// TestPromotingIsNotOpen checks that a promoted server is not reported as accepting clients before its first synchronous commit. Until then the server is read-only.
 func TestPromotingIsNotOpen(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
@@ -42,14 +42,14 @@ func (b *fixture) awaitFault(reason fsm.ConditionCode) time.Duration {
 	began := time.Now()
 	for b.reportedFault() != reason {
 		if time.Since(began) > time.Minute {
-			b.t.Fatalf("keepalives say %q, want %q", b.reportedFault(), reason)
+			b.t.Fatalf("keepalives report %q, want %q", b.reportedFault(), reason)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
 	return time.Since(began)
 }
 
-// The keepalives and the loop report a fault of the server, and its end.
+// TestFaultIsReported checks that the keepalives and the main loop report a fault of the server, and the recovery from it.
 func TestFaultIsReported(t *testing.T) {
 	for self, prepare := range map[fsm.NodeID]func(*fixture){"a": asPrimary, "b": asStandby} {
 		withAgent(t, self, prepare, func(b *fixture) {
@@ -73,7 +73,7 @@ func failingProbe(sqlState string) func(context.Context, bool, func()) fsm.Healt
 	}
 }
 
-// A server that refuses sessions because the agent is stopping it has no fault.
+// TestSlowShutdownIsNoFault checks that no fault is reported for a server that refuses sessions because the agent is stopping it.
 func TestSlowShutdownIsNoFault(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
@@ -89,7 +89,7 @@ func TestSlowShutdownIsNoFault(t *testing.T) {
 		for range 90 {
 			time.Sleep(100 * time.Millisecond)
 			if r := b.reportedFault(); r != "" {
-				b.t.Fatalf("keepalives say %q", r)
+				b.t.Fatalf("keepalives report %q", r)
 			}
 		}
 		if b.count("stop") == 0 {
@@ -98,7 +98,7 @@ func TestSlowShutdownIsNoFault(t *testing.T) {
 	})
 }
 
-// A disk that hangs blocks the loop, but not the keepalives.
+// TestFaultIsReportedWhileLoopHangs checks that keepalives report a fault while a hung disk blocks the main loop.
 func TestFaultIsReportedWhileLoopHangs(t *testing.T) {
 	withAgent(t, "a", asPrimary, func(b *fixture) {
 		time.Sleep(2 * time.Second)
@@ -108,7 +108,7 @@ func TestFaultIsReportedWhileLoopHangs(t *testing.T) {
 		b.update(func() { b.disks = []fsm.Disk{{Path: "/d", Errno: "EIO", Inodes: -1}} })
 		b.awaitFault(fsm.FaultIOError)
 		if b.agent.Snapshot().Report.IsUnhealthy() {
-			t.Error("the loop goes on: nothing was tested")
+			t.Error("the main loop was not blocked, so nothing was tested")
 		}
 		close(block)
 		b.update(func() { b.diskBlocked = nil })

@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 )
 
-// Restart stops a standby, and the rules start it again. A primary refuses.
+// TestRestartOfAStandby checks that Restart stops a standby, which the agent then starts again, and that a primary refuses the request.
 func TestRestartOfAStandby(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
@@ -57,7 +57,7 @@ func TestReinit(t *testing.T) {
 		time.Sleep(time.Second)
 		if err := b.agent.Reinit(context.Background(), ReinitRequest{OneCopy: true}); err == nil ||
 			!strings.Contains(err.Error(), "no other node has") {
-			b.t.Errorf("one copy of a standby that does not stream: %v", err)
+			b.t.Errorf("reinit of a standby that is not streaming, without retaining its data: %v", err)
 		}
 	})
 	withAgent(t, "a", asPrimary, func(b *fixture) {
@@ -79,12 +79,12 @@ func TestResolveCloneSource(t *testing.T) {
 	}{
 		{"b", "", "a"},
 		{"b", "c", "c"},
-		{"c", "b", ""}, // does not stream
+		{"c", "b", ""}, // b is not streaming.
 		{"b", "b", ""},
 		{"b", "w", ""},
-		{"b", "nobody", ""},
-		{"a", "", ""}, // the primary
-		{"w", "", ""}, // its group has none
+		{"b", "unknown", ""},
+		{"a", "", ""}, // a is the primary.
+		{"w", "", ""}, // The group of w has no primary.
 	} {
 		if got, err := ResolveCloneSource(s, c.self, c.from); (err == nil) != (c.want != "") ||
 			(err == nil && got.ID != c.want) {

@@ -7,26 +7,25 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// Each character is one observation per second: s streams, - receives no WAL, w waits in replay, p follows the primary.
-// In the result, F means that the relay counts as failed.
+// TestRelayFailed checks when a cascading standby avoids its upstream standby. Each character is one observation per second: s streams, - receives no WAL, w waits in replay, and p follows the primary. In the result, F means that the upstream counts as failed.
 func TestRelayFailed(t *testing.T) {
 	for name, tc := range map[string][2]string{
 		"short breaks":          {"ss----ss----ss", ".............."},
-		"refused at once":       {"--s-s-p", ".....FF"},
+		"refused immediately":       {"--s-s-p", ".....FF"},
 		"replay waits":          {"wwwwwwww--", ".........."},
 		"dead, and tried again": {"------pppppppppppppppp", ".....FFFFFFFFFFFFFFF.."},
 	} {
 		var w routeTracker
-		for i, look := range tc[0] {
-			v := decide.View{PG: decide.Postgres{Reachable: true, Streaming: look == 's'}}
-			if look != 'p' {
+		for i, observed := range tc[0] {
+			v := decide.View{PG: decide.Postgres{Reachable: true, Streaming: observed == 's'}}
+			if observed != 'p' {
 				v.Conf.Via = "b"
 			}
-			if look == 'w' {
+			if observed == 'w' {
 				v.PG.ReplayObstacle = "a delay"
 			}
 			if got := w.hasRelayFailed(v, time.Unix(int64(i), 0)); got != (tc[1][i] == 'F') {
-				t.Errorf("%s: look %d says %t", name, i, got)
+				t.Errorf("%s: after observation %d, failed is %t", name, i, got)
 			}
 		}
 	}

@@ -18,7 +18,7 @@ func TestPermanentSlotsAreKept(t *testing.T) {
 		name    string
 		self    fsm.NodeID
 		prepare func(*fixture)
-		want    string // empty: nothing
+		want    string // want is the expected call, or empty.
 	}{
 		{"on the primary", "a", func(b *fixture) { asPrimary(b); withSlot(b) }, "keep-slots a of a"},
 		{"on a standby", "b", func(b *fixture) { asStandby(b); withSlot(b) }, "keep-slots b of a"},
@@ -27,10 +27,10 @@ func TestPermanentSlotsAreKept(t *testing.T) {
 			asStandby(b)
 			b.obs.Slots = []decide.ObservedSlot{{Name: "foreign", Failover: true}}
 		}, "keep-slots b of a"},
-		{
-			"a user's slot", "b", func(b *fixture) { asStandby(b); b.obs.Slots = []decide.ObservedSlot{{Name: "foreign"}} },
-			"",
-		},
+		{"a user's slot", "b", func(b *fixture) {
+asStandby(b)
+b.obs.Slots = []decide.ObservedSlot{{Name: "foreign"}}
+}, ""},
 		{"not streaming", "b", func(b *fixture) { asStandby(b); withSlot(b); b.obs.PG.Streaming = false }, ""},
 		{"not open yet", "a", func(b *fixture) {
 			asPrimary(b)
@@ -44,7 +44,7 @@ func TestPermanentSlotsAreKept(t *testing.T) {
 				time.Sleep(2*slotInterval + time.Second)
 				synctest.Wait()
 				if n := b.count("keep-slots"); (n > 0) != (tc.want != "") || n > 3 {
-					t.Errorf("looked %d times: %v", n, b.calls)
+					t.Errorf("reconciled the slots %d times: %v", n, b.calls)
 				}
 				if tc.want != "" {
 					b.assertOrder(tc.want)

@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm"
 )
 
-// A recruitment cancels the job that would notice that PostgreSQL has exited at once.
+// TestRecruitmentsDoNotShortenStartDelay checks that election requests do not speed up the retries of a failing start. Each request cancels the job that would notice that PostgreSQL has exited immediately.
 func TestRecruitmentsDoNotShortenStartDelay(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
@@ -24,7 +24,7 @@ func TestRecruitmentsDoNotShortenStartDelay(t *testing.T) {
 	})
 }
 
-// PostgreSQL exits each time just after startupGrace. The failure is reported until the server answers.
+// TestFailedStartsAreDelayedAndReported checks that failing starts back off and are reported until the server answers. PostgreSQL exits each time just after startupGrace.
 func TestFailedStartsAreDelayedAndReported(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
@@ -46,11 +46,11 @@ func TestFailedStartsAreDelayedAndReported(t *testing.T) {
 	}, func(b *fixture) {
 		time.Sleep(10 * time.Second)
 		if n := b.count("start"); n < 4 || n > 8 || !b.agent.Snapshot().Report.Conditions.Has(fsm.StartFails) {
-			b.t.Errorf("%d starts in 10 s, told %+v", n, b.agent.Snapshot().Report)
+			b.t.Errorf("%d starts in 10 s, reported %+v", n, b.agent.Snapshot().Report)
 		}
 		time.Sleep(time.Minute)
 		if n := b.count("start"); n != 10 || b.agent.Snapshot().Report.Conditions.Has(fsm.StartFails) {
-			b.t.Errorf("%d starts, told %+v", n, b.agent.Snapshot().Report)
+			b.t.Errorf("%d starts, reported %+v", n, b.agent.Snapshot().Report)
 		}
 	})
 }

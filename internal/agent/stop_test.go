@@ -12,11 +12,10 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// The sentinel freezes so shortly before the deadline that its silence is not noticed yet. PostgreSQL must be killed
-// within the lease's margin anyway.
+// TestSentinelFreezesAtEndOfLease checks that PostgreSQL is killed within the lease's margin even if the sentinel freezes just before the lease ends, too late for the agent to notice.
 func TestSentinelFreezesAtEndOfLease(t *testing.T) {
 	restarted := func(b *fixture) { asPrimary(b); b.rememberedEpoch, b.leaderSilent = epochN(1), true }
-	for name, prepare := range map[string]func(*fixture){"all along": asPrimary, "restarted agent": restarted} {
+	for name, prepare := range map[string]func(*fixture){"running agent": asPrimary, "restarted agent": restarted} {
 		for before := 10 * time.Millisecond; before < decide.SentinelSilence; before += 70 * time.Millisecond {
 			withAgent(t, "a", prepare, func(b *fixture) {
 				began := time.Now()
@@ -42,28 +41,28 @@ func TestSentinelFreezesAtEndOfLease(t *testing.T) {
 	}
 }
 
-// A node repairs the roles only after the latest state has confirmed that it was the last primary.
+// TestOnlyLastPrimaryRepairsRoles checks that a node repairs the roles only after the latest state has confirmed that it was the last primary.
 func TestOnlyLastPrimaryRepairsRoles(t *testing.T) {
-	for _, knows := range []bool{true, false} {
+	for _, hasLeader := range []bool{true, false} {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)
 			b.sentinel = decide.Sentinel{Postmaster: 1}
 			b.obs.PG = decide.Postgres{RefusesLogins: true, UnreachableReason: "no"}
 			b.updateGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
-			if !knows {
+			if !hasLeader {
 				b.hooks["read"] = func(context.Context) error { return errors.New("no leader") }
 			}
 		}, func(b *fixture) {
 			time.Sleep(time.Second)
 			stops, repairs := b.count("stop"), b.count("repair")
-			if done := stops > 0 && repairs > 0; done != knows || stops+repairs > 0 && !knows {
-				b.t.Errorf("knows %t: %v", knows, b.calls)
+			if done := stops > 0 && repairs > 0; done != hasLeader || stops+repairs > 0 && !hasLeader {
+				b.t.Errorf("leader reachable %t: %v", hasLeader, b.calls)
 			}
 		})
 	}
 }
 
-// A planned shutdown is clean, walsenders cannot delay it for long, and the release reports the shutdown checkpoint.
+// TestStepDown checks that a planned shutdown is clean, that walsenders cannot delay it for long, and that the lease release reports the shutdown checkpoint.
 func TestStepDown(t *testing.T) {
 	demote := func(b *fixture) {
 		b.update(func() {
@@ -72,7 +71,7 @@ func TestStepDown(t *testing.T) {
 			})
 		})
 	}
-	t.Run("in good order", func(t *testing.T) {
+	t.Run("clean shutdown", func(t *testing.T) {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)
 			b.stoppedCleanly = true
@@ -96,10 +95,11 @@ func TestStepDown(t *testing.T) {
 			b.local.Lineage = map[fsm.Timeline]fsm.Epoch{2: epochN(0)}
 			b.mu.Unlock()
 			time.Sleep(200 * time.Millisecond)
-			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} Timeline:0 LSN:0/0}")
+			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} " +
+"Timeline:0 LSN:0/0}")
 		})
 	})
-	t.Run("held up by a standby that does not confirm the last record", func(t *testing.T) {
+	t.Run("delayed by a standby that does not acknowledge the last record", func(t *testing.T) {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)
 			b.stoppedCleanly = true
@@ -108,7 +108,7 @@ func TestStepDown(t *testing.T) {
 			demote(b)
 			time.Sleep(senderGrace)
 			if b.count("end") != 0 {
-				b.t.Errorf("walsenders had no time to send it: %v", b.calls)
+				b.t.Errorf("walsenders were terminated before they could send the last record: %v", b.calls)
 			}
 			time.Sleep(2 * shutdownPollInterval)
 			if b.count("end") != 1 {
@@ -116,7 +116,7 @@ func TestStepDown(t *testing.T) {
 			}
 		})
 	})
-	t.Run("held up", func(t *testing.T) {
+	t.Run("delayed until the timeout", func(t *testing.T) {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)
 			b.hooks["stop"] = func(ctx context.Context) error {
@@ -129,7 +129,7 @@ func TestStepDown(t *testing.T) {
 			demote(b)
 			time.Sleep(senderTimeout - shutdownPollInterval)
 			if b.count("end") != 0 {
-				b.t.Errorf("walsenders were ended before the last record was written: %v", b.calls)
+				b.t.Errorf("walsenders were terminated before the last record was written: %v", b.calls)
 			}
 			time.Sleep(fastShutdownTimeout - senderTimeout)
 			if b.count("end") != 1 || b.count("stop") != 1 {
@@ -142,7 +142,7 @@ func TestStepDown(t *testing.T) {
 	})
 }
 
-// An immediate shutdown empties the unlogged tables, so a restart avoids it while the checkpoint is being written.
+// TestSlowShutdownBecomesImmediate checks that a slow fast shutdown becomes immediate, except during a restart that is writing its checkpoint. An immediate shutdown empties the unlogged tables.
 func TestSlowShutdownBecomesImmediate(t *testing.T) {
 	for _, tc := range []struct {
 		kind          fsm.OperationKind

@@ -33,7 +33,7 @@ func (b *fakeCluster) Submit(_ context.Context, c fsm.Command) (fsm.Result, erro
 	if g, ok := c.(fsm.GrantLease); ok && g.Holder == "a" && b.grantedAt.IsZero() {
 		b.grantedAt = time.Now()
 	}
-	return fsm.Result{Reason: "this is a bench"}, nil
+	return fsm.Result{Reason: "refused by the fake cluster"}, nil
 }
 
 func (b *fakeCluster) Probe(context.Context, fsm.Node, fsm.Node) (decide.Probe, error) {
@@ -54,13 +54,15 @@ func (b *fakeCluster) Recruit(_ context.Context, n fsm.Node, e fsm.Epoch) (decid
 	return r, nil
 }
 
-// The only member with all commits is ineligible at first. The election must not rely on that first answer forever.
+// TestIneligibleCandidateIsAskedAgain checks that an election asks an ineligible member again. That member is the only one with all commits, and becomes eligible later.
 func TestIneligibleCandidateIsAskedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fsm.NewState()
 		s.Cluster.Settings = fsm.DefaultSettings()
 		for _, id := range []fsm.NodeID{"a", "b"} {
-			s.Nodes[id] = fsm.Node{ID: id, Name: string(id), Postgres: string(id) + ":1", Tags: fsm.Tags{NoFailover: id == "b"}}
+			s.Nodes[id] = fsm.Node{
+ID: id, Name: string(id), Postgres: string(id) + ":1", Tags: fsm.Tags{NoFailover: id == "b"},
+}
 		}
 		s.Groups[0] = fsm.Group{
 			Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Sync: fsm.SyncState{Sets: []fsm.SyncSet{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
@@ -71,7 +73,7 @@ func TestIneligibleCandidateIsAskedAgain(t *testing.T) {
 		began := time.Now()
 		New(Config{Recruiter: b, Log: slog.New(slog.DiscardHandler)}).Run(ctx, b)
 		if took := b.grantedAt.Sub(began); b.grantedAt.IsZero() || took < 10*time.Second || took > 12*time.Second {
-			t.Errorf("granted after %s, and it was fit after 10s", took)
+			t.Errorf("the lease was granted after %s, but the member was eligible after 10s", took)
 		}
 		if b.asked > 15 {
 			t.Errorf("asked %d times in 10 s", b.asked)

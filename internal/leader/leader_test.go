@@ -18,25 +18,28 @@ func (s silentFor) SinceKeepalive(fsm.NodeID) (time.Duration, bool) { return s.a
 
 func TestIdleGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		open := fsm.Group{Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)}, Sync: fsm.SyncState{Confirmed: epoch(1)}}
+		open := fsm.Group{
+Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)}, Sync: fsm.SyncState{Confirmed: epoch(1)},
+}
 		released, revoked, planned := open, open, open
 		released.Lease.Holder, revoked.Lease.Revoked, planned.Op = "", true, &fsm.Operation{}
 		for _, c := range []struct {
 			name           string
 			group          fsm.Group
-			silent, looked time.Duration
+			silent, decided time.Duration
 			want           bool
 		}{
 			{"a keepalive is a little late", open, decide.ProbeAfter, 0, true},
 			{"silent", open, decide.RevokeAfter, 0, false},
-			{"its turn", open, 0, time.Second, false},
+			{"the last decision is old", open, 0, time.Second, false},
 			{"released", released, 0, 0, false},
 			{"revoked", revoked, 0, 0, false},
-			{"work begins", planned, 0, 0, false},
+			{"an operation begins", planned, 0, 0, false},
 		} {
 			leader := &term{leadership: silentFor{ago: c.silent}}
-			if got := leader.isIdle(c.group, Decision{Rule: "C220", Class: decide.ClassHeld, At: time.Now().Add(-c.looked)}); got != c.want {
-				t.Errorf("%s: quiet is %v", c.name, got)
+			last := Decision{Rule: "C220", Class: decide.ClassHeld, At: time.Now().Add(-c.decided)}
+if got := leader.isIdle(c.group, last); got != c.want {
+				t.Errorf("%s: isIdle returned %v", c.name, got)
 			}
 		}
 	})

@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// lateLeader hears standbys, and no primary: that of group g has been silent for g seconds. No probe is answered.
+// lateLeader is a cluster in which only the standbys send keepalives. The primary of group g has been silent for g seconds. No probe is answered.
 type lateLeader struct {
 	fakeCluster
 	probed chan fsm.GroupID
@@ -40,7 +40,8 @@ func TestLongestSilenceIsProbedFirst(t *testing.T) {
 				s.Nodes[id] = fsm.Node{ID: id, Group: g, Postgres: "host:1"}
 			}
 			s.Groups[g] = fsm.Group{
-				ID: g, Mode: fsm.Quorum, SystemID: "sys", Epoch: epoch(1), Lease: fsm.Lease{Holder: primary, Epoch: epoch(1)},
+				ID: g, Mode: fsm.Quorum, SystemID: "sys", Epoch: epoch(1),
+Lease: fsm.Lease{Holder: primary, Epoch: epoch(1)},
 				Sync: fsm.SyncState{Confirmed: epoch(1), Sets: []fsm.SyncSet{fsm.NewSyncSet(1, primary+"b")}},
 			}
 		}
@@ -50,11 +51,11 @@ func TestLongestSilenceIsProbedFirst(t *testing.T) {
 		New(Config{Recruiter: l, Log: slog.New(slog.DiscardHandler)}).Run(ctx, l)
 		close(l.probed)
 		if len(l.probed) != maxProbedGroups {
-			t.Fatalf("%d probes at once", len(l.probed))
+			t.Fatalf("%d concurrent probes", len(l.probed))
 		}
 		for g := range l.probed {
 			if g < groups-maxProbedGroups {
-				t.Errorf("group %d came before one with a longer silence", g)
+				t.Errorf("group %d was probed before a group with a longer silence", g)
 			}
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// timedNode is a node that applies the log of a group of a and b. The clocks of the proposers are 20 s apart.
+// timedNode is a node that applies the Raft log of a group with the members a and b. The clocks of the proposers are 20 s apart.
 type timedNode struct {
 	stopwatch
 	t   *testing.T
@@ -54,10 +54,13 @@ func (w *timedNode) leadLong() {
 }
 
 func TestStopwatch(t *testing.T) {
-	revoke, release := fsm.Revoke{Epoch: epoch(1), Early: true, Rule: "C130", Class: decide.ClassHolderDead, SinceKeepalive: time.Second}, fsm.Release{Epoch: epoch(1)}
+	revoke := fsm.Revoke{
+Epoch: epoch(1), Early: true, Rule: "C130", Class: decide.ClassHolderDead, SinceKeepalive: time.Second,
+}
+release := fsm.Release{Epoch: epoch(1)}
 	for name, x := range map[string]struct {
 		lose func(*timedNode)
-		want string // before the election, which takes 300 ms
+		want string // want lists the events before the election, which takes 300 ms.
 		gap  int64
 	}{
 		"host lost": {func(w *timedNode) {
@@ -65,8 +68,8 @@ func TestStopwatch(t *testing.T) {
 			w.apply(1000, revoke)
 			w.onDecision(0, w.now, decide.ClusterPlan{Rule: "C310", Class: decide.ClassNoQuorum})
 		}, "0 last_keepalive, 1000 revoked C130, 1000 election_waiting C310", 1300},
-		"with the Raft leader": {func(w *timedNode) {
-			w.apply(900, fsm.Tick{}) // its last entry, which the winner commits
+		"host lost with the Raft leader": {func(w *timedNode) {
+			w.apply(900, fsm.Tick{}) // The new leader commits the old leader's last entry.
 			w.onTermBegin(w.now)
 			w.apply(1000, revoke)
 		}, "0 last_leader_contact, 900 leader_elected, 1900 revoked C130", 2200},
@@ -87,7 +90,7 @@ func TestStopwatch(t *testing.T) {
 			w.onTermBegin(w.now)
 			w.apply(100, release)
 		}, "at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
-		"stopped by hand during maintenance": {func(w *timedNode) {
+		"stopped manually during maintenance": {func(w *timedNode) {
 			w.leadLong()
 			during, g := fsm.NewState(), w.s.Groups[0]
 			g.Maintenance = &fsm.Maintenance{}
@@ -110,8 +113,14 @@ func TestStopwatch(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := &timedNode{t: t, s: fsm.NewState(), now: time.Now()}
-			w.apply(1, fsm.Bootstrap{ClusterID: "c", Incarnation: 1, Settings: fsm.DefaultSettings(), Node: fsm.Node{ID: "a", Name: "a", Protocol: fsm.Protocol}, Token: &fsm.Token{ID: "t", Uses: 1}},
-				fsm.Join{Node: fsm.Node{ID: "b", Name: "b", Peer: "b", Protocol: fsm.Protocol}, Token: "t"}, fsm.Claim{Node: "a"}, fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
+			w.apply(1,
+fsm.Bootstrap{
+ClusterID: "c", Incarnation: 1, Settings: fsm.DefaultSettings(),
+Node: fsm.Node{ID: "a", Name: "a", Protocol: fsm.Protocol}, Token: &fsm.Token{ID: "t", Uses: 1},
+},
+fsm.Join{Node: fsm.Node{ID: "b", Name: "b", Peer: "b", Protocol: fsm.Protocol}, Token: "t"},
+fsm.Claim{Node: "a"},
+fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
 			w.elect("a", 1)
 			w.ticks(10)
 			x.lose(w)
@@ -122,16 +131,19 @@ func TestStopwatch(t *testing.T) {
 			} else if !ok {
 				return
 			}
-			w.apply(1, c, fsm.RecordTiming{Epoch: c.Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{{Event: fsm.Event{Kind: "of a later leader"}}}}})
-			kept := w.s.History[0][len(w.s.History[0])-1].Timing
+			later := fsm.Timing{Steps: []fsm.TimedEvent{{Event: fsm.Event{Kind: "of a later leader"}}}}
+w.apply(1, c, fsm.RecordTiming{Epoch: c.Epoch, Timing: later})
+			recorded := w.s.History[0][len(w.s.History[0])-1].Timing
 			var got []string
-			if kept.AtLeast {
+			if recorded.AtLeast {
 				got = append(got, "at least")
 			}
-			for _, m := range kept.Steps {
+			for _, m := range recorded.Steps {
 				got = append(got, strings.TrimSpace(fmt.Sprint(m.MS, " ", m.Kind, " ", decide.RuleForEvent(m.Event))))
 			}
-			if want := fmt.Sprintf("%s, %d granted C400, %d promoted R210, %d opened R220", x.want, x.gap-200, x.gap-100, x.gap); strings.Join(got, ", ") != want {
+			want := fmt.Sprintf("%s, %d granted C400, %d promoted R210, %d opened R220",
+x.want, x.gap-200, x.gap-100, x.gap)
+if strings.Join(got, ", ") != want {
 				t.Errorf("got  %s\nwant %s", strings.Join(got, ", "), want)
 			}
 		})

@@ -75,7 +75,7 @@ func (f *fixture) expectNoFaultFor(d time.Duration) {
 	}
 }
 
-// A fault and the recovery from it are each reported only after unhealthy_after. At most two probes hang.
+// TestHangingProbesAreAFault checks that a fault and the recovery from it are each reported only after unhealthy_after, and that at most two probes hang.
 func TestHangingProbesAreAFault(t *testing.T) {
 	for name, tc := range map[string]struct {
 		isPrimary, connects bool
