@@ -11,16 +11,16 @@ func segment(tl fsm.Timeline, start fsm.LSN) fsm.WALFile {
 	return fsm.WALFile{Kind: fsm.Segment, Timeline: tl, Start: start, End: start + 20}
 }
 
-// forgets returns a node's view of a WAL file, with an archive whose contents can be compared with local WAL.
-func forgets(self fsm.NodeID, f fsm.WALFile, edit ...func(*fsm.Group)) ArchiveView {
-	return ArchiveView{State: world(edit...), Self: self, File: f, Enabled: true, CanCompare: true}
+// archiveView returns a node's view of a WAL file, with an archive whose contents can be compared with local WAL.
+func archiveView(self fsm.NodeID, f fsm.WALFile, edit ...func(*fsm.Group)) ArchiveView {
+	return ArchiveView{State: newState(edit...), Self: self, File: f, Enabled: true, CanCompare: true}
 }
 
 func archived(tl fsm.Timeline, at fsm.LSN) func(*fsm.Group) {
 	return func(g *fsm.Group) { g.Archived = fsm.Archived{Timeline: tl, LSN: at} }
 }
 
-func blind(v ArchiveView) ArchiveView { v.CanCompare = false; return v }
+func withoutComparison(v ArchiveView) ArchiveView { v.CanCompare = false; return v }
 
 // In the examples with openB, b is primary on timeline 3, which forks from timeline 2 at LSN 180.
 var archiveExamples = []struct {
@@ -28,22 +28,40 @@ var archiveExamples = []struct {
 	view       ArchiveView
 	want       Verdict
 }{
-	{"no archive", "A10", ArchiveView{State: world(), Self: "b", File: segment(2, 140)}, Discard},
-	{"archived segment on a standby", "A20", forgets("b", segment(2, 140), archived(2, 160)), Discard},
-	{"segment that the primary archived before a restart", "A20", forgets("a", segment(2, 140), archived(2, 160)), Discard},
-	{"new segment on the primary", "A30", forgets("a", segment(2, 140), archived(2, 140)), Upload},
-	{"parent timeline's segment on a new primary", "A30", forgets("b", segment(2, 140), openB, archived(2, 140)), Upload},
-	{"history file of the primary's timeline", "A30", forgets("b", fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: 3}, openB), Upload},
-	{"partial segment of the parent timeline", "A30", forgets("b", fsm.WALFile{Kind: fsm.Partial, Timeline: 2, Start: 170, End: 190}, openB), Upload},
-	{"abandoned WAL on the primary", "A40", forgets("b", segment(2, 180), openB), Discard},
-	{"segment that contains the fork point", "A40", forgets("b", segment(2, 170), openB), Discard},
-	{"diverged WAL on a former primary", "A40", forgets("a", segment(2, 180), openB), Discard},
-	{"diverged WAL before the new primary accepts clients", "A60", forgets("a", segment(2, 180), promotedB), Keep},
-	{"standby that cannot compare with the archive", "A50", blind(forgets("b", segment(2, 140))), Discard},
-	{"primary that cannot compare with the archive", "A30", blind(forgets("a", segment(2, 140))), Upload},
-	{"unarchived segment on a standby", "A60", forgets("b", segment(2, 140), archived(2, 140)), Keep},
-	{"without a primary", "A60", forgets("b", segment(2, 140), free), Keep},
-	{"segment of an unrecorded promotion", "A60", forgets("b", segment(3, 180), fresh), Keep},
+	{"no archive", "A10", ArchiveView{State: newState(), Self: "b", File: segment(2, 140)}, Discard},
+	{"archived segment on a standby", "A20", archiveView("b", segment(2, 140), archived(2, 160)), Discard},
+	{
+		"segment that the primary archived before a restart",
+		"A20", archiveView("a", segment(2, 140), archived(2, 160)), Discard,
+	},
+	{"new segment on the primary", "A30", archiveView("a", segment(2, 140), archived(2, 140)), Upload},
+	{
+		"parent timeline's segment on a new primary",
+		"A30", archiveView("b", segment(2, 140), openB, archived(2, 140)), Upload,
+	},
+	{
+		"history file of the primary's timeline",
+		"A30", archiveView("b", fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: 3}, openB), Upload,
+	},
+	{
+		"partial segment of the parent timeline",
+		"A30", archiveView("b", fsm.WALFile{Kind: fsm.Partial, Timeline: 2, Start: 170, End: 190}, openB), Upload,
+	},
+	{"abandoned WAL on the primary", "A40", archiveView("b", segment(2, 180), openB), Discard},
+	{"segment that contains the fork point", "A40", archiveView("b", segment(2, 170), openB), Discard},
+	{"diverged WAL on a former primary", "A40", archiveView("a", segment(2, 180), openB), Discard},
+	{"diverged WAL before the new primary accepts clients", "A60", archiveView("a", segment(2, 180), promotedB), Keep},
+	{
+		"standby that cannot compare with the archive",
+		"A50", withoutComparison(archiveView("b", segment(2, 140))), Discard,
+	},
+	{
+		"primary that cannot compare with the archive",
+		"A30", withoutComparison(archiveView("a", segment(2, 140))), Upload,
+	},
+	{"unarchived segment on a standby", "A60", archiveView("b", segment(2, 140), archived(2, 140)), Keep},
+	{"without a primary", "A60", archiveView("b", segment(2, 140), freeLease), Keep},
+	{"segment of an unrecorded promotion", "A60", archiveView("b", segment(3, 180), grantedB), Keep},
 }
 
 func TestArchive(t *testing.T) {
@@ -79,11 +97,11 @@ func TestMayFetchFromArchive(t *testing.T) {
 		{"diverged WAL of the former primary", "c", segment(2, 180), 2, openB, false},
 		{"timeline of an unmanaged server", "c", segment(7, 180), 2, openB, false},
 		{"a primary", "a", segment(2, 140), 1, archived(2, 160), false},
-		{"without a primary", "b", segment(2, 140), 1, free, false},
-		{"before the promotion", "c", segment(2, 140), 1, fresh, false},
+		{"without a primary", "b", segment(2, 140), 1, freeLease, false},
+		{"before the promotion", "c", segment(2, 140), 1, grantedB, false},
 		{"standby has agreed to a later epoch", "b", segment(2, 140), 2, archived(2, 160), false},
 	} {
-		if got := MayFetchFromArchive(world(tc.edit), tc.self, ep(tc.promised), tc.file); got != tc.want {
+		if got := MayFetchFromArchive(newState(tc.edit), tc.self, ep(tc.promised), tc.file); got != tc.want {
 			t.Errorf("%s: %v", tc.name, got)
 		}
 	}
@@ -92,11 +110,11 @@ func TestMayFetchFromArchive(t *testing.T) {
 // TestReservedTimelines checks which timeline numbers a promotion must skip.
 func TestReservedTimelines(t *testing.T) {
 	// branch records a promotion of node a that no standby followed.
-branch := func(tl fsm.Timeline) func(*fsm.Group) {
+	branch := func(tl fsm.Timeline) func(*fsm.Group) {
 		return func(g *fsm.Group) {
 			g.Grants = append(slices.Clone(g.Grants), fsm.Grant{
-Epoch: ep(2), Holder: "a", Timeline: tl, Parent: tl - 1, Fork: 150, From: ep(1),
-})
+				Epoch: ep(2), Holder: "a", Timeline: tl, Parent: tl - 1, Fork: 150, From: ep(1),
+			})
 		}
 	}
 	elected := func(from uint64) func(*fsm.Group) {
@@ -105,7 +123,7 @@ Epoch: ep(2), Holder: "a", Timeline: tl, Parent: tl - 1, Fork: 150, From: ep(1),
 		}
 	}
 	foreign := func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{3, 4} }
-type edits = []func(*fsm.Group)
+	type edits = []func(*fsm.Group)
 	for _, tc := range []struct {
 		name string
 		edit edits
@@ -119,7 +137,7 @@ type edits = []func(*fsm.Group)
 		{"the winner is on the newest timeline", edits{branch(3), elected(2)}, nil},
 		{"the winner's timeline is unknown", edits{branch(3), elected(0)}, nil},
 	} {
-		if got := ReservedTimelines(world(tc.edit...).Groups[0]); !slices.Equal(got, tc.want) {
+		if got := ReservedTimelines(newState(tc.edit...).Groups[0]); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)
 		}
 	}

@@ -17,8 +17,8 @@ func at(text string) time.Time {
 	return t.AddDate(2026, 2, 0)
 }
 
-// copies returns a catalog of backups with the given start times, such as "3 01:30 full".
-func copies(all ...string) (out []fsm.Backup) {
+// catalogOf returns a catalog of backups with the given start times, such as "3 01:30 full".
+func catalogOf(all ...string) (out []fsm.Backup) {
 	for _, text := range all {
 		when, full := strings.CutSuffix(text, " full")
 		out = append(out, fsm.Backup{Label: text, Full: full, Began: at(when)})
@@ -31,16 +31,16 @@ var interrupted = &fsm.BackupResult{
 	BackupRun: fsm.BackupRun{At: at("4 01:30")}, Ended: at("4 01:40"), Ending: fsm.Ending{Outcome: fsm.Interrupted},
 }
 
-// over returns the result of a finished backup. The argument failed is its error message, if any.
-func over(began, end, failed string) *fsm.BackupResult {
+// backupResult returns the result of a finished backup. The argument failed is its error message, if any.
+func backupResult(began, end, failed string) *fsm.BackupResult {
 	return &fsm.BackupResult{
-BackupRun: fsm.BackupRun{At: at(began)}, Ended: at(end), Ending: fsm.EndingOf(fsm.Quote(failed)),
-}
+		BackupRun: fsm.BackupRun{At: at(began)}, Ended: at(end), Ending: fsm.EndingOf(fsm.Quote(failed)),
+	}
 }
 
 func TestBackupsDue(t *testing.T) {
 	running := &fsm.BackupRun{ID: "k", Node: "a", Epoch: ep(1)}
-	failed, succeeded := over("4 01:30", "4 01:40", "why"), over("4 01:30", "4 01:40", "")
+	failed, succeeded := backupResult("4 01:30", "4 01:40", "why"), backupResult("4 01:30", "4 01:40", "")
 	for _, tc := range []struct {
 		name string
 		at   string // at is the setting backup_at.
@@ -51,35 +51,74 @@ func TestBackupsDue(t *testing.T) {
 	}{
 		{name: "the first backup starts immediately", now: "3 12:00", want: "full"},
 		{name: "the first backup starts without a schedule", at: fsm.Never, now: "3 12:00", want: "full"},
-		{name: "no later backup starts without a schedule", at: fsm.Never, now: "9 12:00", have: withBackups("3 12:00 full")},
+		{
+			name: "no later backup starts without a schedule", at: fsm.Never, now: "9 12:00",
+			have: withBackups("3 12:00 full"),
+		},
 		{name: "before the time of day", at: "01:30", now: "4 01:29", have: withBackups("3 01:30 full")},
 		{name: "at the time of day", at: "01:30", now: "4 01:30", have: withBackups("3 01:30 full"), want: "changes"},
 		{name: "at the default time of day", now: "4 01:00", have: withBackups("3 01:00 full"), want: "changes"},
 		{name: "only once a day", at: "01:30", now: "4 01:31", have: withBackups("3 01:30 full", "4 01:30")},
 		{name: "before midnight", at: "23:30", now: "4 23:29", have: withBackups("3 23:30 full")},
-		{name: "missed before midnight", at: "23:30", now: "5 00:10", have: withBackups("3 23:30 full"), want: "changes"},
+		{
+			name: "missed before midnight", at: "23:30", now: "5 00:10", have: withBackups("3 23:30 full"),
+			want: "changes",
+		},
 		{name: "started before midnight", at: "23:30", now: "5 00:10", have: withBackups("3 23:30 full", "4 23:30")},
 		{name: "at midnight", at: "00:00", now: "5 00:00", have: withBackups("4 00:00 full"), want: "changes"},
-		{name: "a manual backup does not replace the scheduled one", at: "01:30", now: "4 01:30", have: withBackups("3 01:30 full", "3 18:00"), want: "changes"},
-		{name: "a week after the last full backup", at: "01:30", now: "10 01:30", have: withBackups("3 01:30 full", "9 01:30"), want: "full"},
-		{name: "a few minutes less than a week after it", at: "01:30", now: "10 01:30", have: withBackups("3 01:39 full", "9 01:30"), want: "full"},
-		{name: "six days after the last full backup", at: "01:30", now: "9 01:30", have: withBackups("3 01:30 full", "8 01:30"), want: "changes"},
-		{name: "a backup has just failed", at: "01:30", now: "4 01:50", have: fsm.GroupBackups{Catalog: copies("3 01:30 full"), Last: failed}},
-		{name: "a backup failed 15 minutes ago", at: "01:30", now: "4 01:55", have: fsm.GroupBackups{Catalog: copies("3 01:30 full"), Last: failed}, want: "changes"},
+		{
+			name: "a manual backup does not replace the scheduled one", at: "01:30", now: "4 01:30",
+			have: withBackups("3 01:30 full", "3 18:00"), want: "changes",
+		},
+		{
+			name: "a week after the last full backup", at: "01:30", now: "10 01:30",
+			have: withBackups("3 01:30 full", "9 01:30"), want: "full",
+		},
+		{
+			name: "a few minutes less than a week after it", at: "01:30", now: "10 01:30",
+			have: withBackups("3 01:39 full", "9 01:30"), want: "full",
+		},
+		{
+			name: "six days after the last full backup", at: "01:30", now: "9 01:30",
+			have: withBackups("3 01:30 full", "8 01:30"), want: "changes",
+		},
+		{
+			name: "a backup has just failed", at: "01:30", now: "4 01:50",
+			have: fsm.GroupBackups{Catalog: catalogOf("3 01:30 full"), Last: failed},
+		},
+		{
+			name: "a backup failed 15 minutes ago", at: "01:30", now: "4 01:55",
+			have: fsm.GroupBackups{Catalog: catalogOf("3 01:30 full"), Last: failed}, want: "changes",
+		},
 		{name: "interrupted just now", now: "4 01:40", have: fsm.GroupBackups{Last: interrupted}},
-		{name: "interrupted a minute ago", at: fsm.Never, now: "4 01:41", have: fsm.GroupBackups{Catalog: copies("3 01:30 full"), Last: interrupted}, want: "changes"},
+		{
+			name: "interrupted a minute ago", at: fsm.Never, now: "4 01:41",
+			have: fsm.GroupBackups{Catalog: catalogOf("3 01:30 full"), Last: interrupted}, want: "changes",
+		},
 		{name: "the first backup failed", now: "4 01:55", have: fsm.GroupBackups{Last: failed}, want: "full"},
-		{name: "the last backup is not in the catalog yet", at: "01:30", now: "4 02:30", have: fsm.GroupBackups{Catalog: copies("3 01:30 full"), Last: succeeded}},
-		{name: "the existing backup is unusable", at: "01:30", now: "4 02:30", have: withBackups("3 01:30 full"), edit: func(g *fsm.Group) { g.Archived.Gap = 1 }, want: "full"},
-		{name: "no primary", now: "3 12:00", edit: free},
+		{
+			name: "the last backup is not in the catalog yet", at: "01:30", now: "4 02:30",
+			have: fsm.GroupBackups{Catalog: catalogOf("3 01:30 full"), Last: succeeded},
+		},
+		{
+			name: "the existing backup is unusable", at: "01:30", now: "4 02:30", have: withBackups("3 01:30 full"),
+			edit: func(g *fsm.Group) { g.Archived.Gap = 1 }, want: "full",
+		},
+		{name: "no primary", now: "3 12:00", edit: freeLease},
 		{name: "during a switchover", now: "3 12:00", edit: func(g *fsm.Group) { g.Op = &fsm.Operation{} }},
 		{name: "maintenance", now: "3 12:00", edit: func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
 		{name: "a backup is running", now: "3 12:00", have: fsm.GroupBackups{Run: running}},
-		{name: "the backup's node is no longer primary", now: "3 12:00", have: fsm.GroupBackups{Run: running}, edit: openB, want: "interrupted"},
-		{name: "the backup's primary was restarted", now: "3 12:00", have: fsm.GroupBackups{Run: &fsm.BackupRun{ID: "k", Node: "a"}}, want: "interrupted"},
+		{
+			name: "the backup's node is no longer primary", now: "3 12:00", have: fsm.GroupBackups{Run: running},
+			edit: openB, want: "interrupted",
+		},
+		{
+			name: "the backup's primary was restarted", now: "3 12:00",
+			have: fsm.GroupBackups{Run: &fsm.BackupRun{ID: "k", Node: "a"}}, want: "interrupted",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := world(func(g *fsm.Group) {
+			s := newState(func(g *fsm.Group) {
 				g.Backups = tc.have
 				if tc.edit != nil {
 					tc.edit(g)
@@ -113,9 +152,9 @@ func TestRestoreTestsDue(t *testing.T) {
 	const week = 7 * 24 * time.Hour
 	tested := func(began, failed string) fsm.GroupBackups {
 		test := &fsm.RestoreTest{At: at(began), Ended: at(began), Ending: fsm.EndingOf(fsm.Quote(failed))}
-return fsm.GroupBackups{Catalog: copies("3 01:30 full"), LastTest: test}
+		return fsm.GroupBackups{Catalog: catalogOf("3 01:30 full"), LastTest: test}
 	}
-	running := fsm.GroupBackups{Catalog: copies("3 01:30 full"), RunningTest: &fsm.RestoreTest{ID: "k", Node: "b"}}
+	running := fsm.GroupBackups{Catalog: catalogOf("3 01:30 full"), RunningTest: &fsm.RestoreTest{ID: "k", Node: "b"}}
 	for _, tc := range []struct {
 		name   string
 		every  time.Duration
@@ -132,14 +171,26 @@ return fsm.GroupBackups{Catalog: copies("3 01:30 full"), LastTest: test}
 		{name: "a week later", every: week, now: "10 12:00", have: tested("3 12:00", ""), want: "begin"},
 		{name: "after a failure", every: week, now: "3 13:00", have: tested("3 12:00", "why")},
 		{name: "a day after a failure", every: week, now: "4 12:00", have: tested("3 12:00", "why"), want: "begin"},
-		{name: "a backup is running", every: week, now: "3 12:00", have: fsm.GroupBackups{Catalog: copies("3 01:30 full"), Run: &fsm.BackupRun{}}},
-		{name: "maintenance", every: week, now: "3 12:00", have: withBackups("3 01:30 full"), edit: func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
+		{
+			name: "a backup is running", every: week, now: "3 12:00",
+			have: fsm.GroupBackups{Catalog: catalogOf("3 01:30 full"), Run: &fsm.BackupRun{}},
+		},
+		{
+			name: "maintenance", every: week, now: "3 12:00", have: withBackups("3 01:30 full"),
+			edit: func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} },
+		},
 		{name: "a test is running", every: week, now: "3 12:00", have: running},
-		{name: "the test's node is unreachable", now: "3 12:00", have: running, silent: "b", want: "node n-b, which was running the restore test, is not responding"},
-		{name: "the test's node was removed", now: "3 12:00", have: fsm.GroupBackups{RunningTest: &fsm.RestoreTest{ID: "k", Node: "gone"}}, want: "node gone"},
+		{
+			name: "the test's node is unreachable", now: "3 12:00", have: running, silent: "b",
+			want: "node n-b, which was running the restore test, is not responding",
+		},
+		{
+			name: "the test's node was removed", now: "3 12:00",
+			have: fsm.GroupBackups{RunningTest: &fsm.RestoreTest{ID: "k", Node: "gone"}}, want: "node gone",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := world(func(g *fsm.Group) {
+			s := newState(func(g *fsm.Group) {
 				g.Backups = tc.have
 				if tc.edit != nil {
 					tc.edit(g)
@@ -162,4 +213,4 @@ return fsm.GroupBackups{Catalog: copies("3 01:30 full"), LastTest: test}
 	}
 }
 
-func withBackups(all ...string) fsm.GroupBackups { return fsm.GroupBackups{Catalog: copies(all...)} }
+func withBackups(all ...string) fsm.GroupBackups { return fsm.GroupBackups{Catalog: catalogOf(all...)} }

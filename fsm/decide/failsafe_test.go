@@ -9,16 +9,16 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// trusting turns failsafe mode on, with all three members eligible to become primary.
-func trusting(g *fsm.Group) { g.Failsafe, g.Eligible = true, []fsm.NodeID{"a", "b", "c"} }
+// withFailsafe turns failsafe mode on, with all three members eligible to become primary.
+func withFailsafe(g *fsm.Group) { g.Failsafe, g.Eligible = true, []fsm.NodeID{"a", "b", "c"} }
 
-func TestHold(t *testing.T) {
+func TestShouldRequestPledges(t *testing.T) {
 	view := func(edit ...func(*FailsafeView, *fsm.Group)) FailsafeView {
 		v := FailsafeView{
 			Self: "a", Instance: "h-ia", LeaseLeft: 2 * time.Second, Confirmed: true,
 			Sentinel: Sentinel{Connected: true, Postmaster: 7, Primary: true, Epoch: ep(1)},
 		}
-		v.State = world(append([]func(*fsm.Group){trusting}, func(g *fsm.Group) {
+		v.State = newState(append([]func(*fsm.Group){withFailsafe}, func(g *fsm.Group) {
 			for _, f := range edit {
 				f(&v, g)
 			}
@@ -36,7 +36,10 @@ func TestHold(t *testing.T) {
 		{"off", "F10", func(_ *FailsafeView, g *fsm.Group) { g.Failsafe = false }},
 		{"under maintenance", "F15", func(_ *FailsafeView, g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
 		{"another holds the lease", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Holder = "b" }},
-		{"another sentinel of this node holds the lease", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Instance = "old" }},
+		{
+			"another sentinel of this node holds the lease",
+			"F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Instance = "old" },
+		},
 		{"revoked", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Revoked = true }},
 		{"not open yet", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }},
 		{"PostgreSQL is a standby", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Primary = false }},
@@ -52,7 +55,8 @@ func TestHold(t *testing.T) {
 		r := ShouldRequestPledges(view(tc.edit))
 		won[r.ID] = true
 		if r.ID != tc.rule || r.RequestsPledges != (tc.rule == "F90") {
-			t.Errorf("%s: rule %s (%s) requests pledges: %v; want %s", tc.name, r.ID, r.Name, r.RequestsPledges, tc.rule)
+			t.Errorf("%s: rule %s (%s) requests pledges: %v; want %s", tc.name, r.ID, r.Name, r.RequestsPledges,
+				tc.rule)
 		}
 	}
 	for _, r := range FailsafeRules {
@@ -62,12 +66,13 @@ func TestHold(t *testing.T) {
 	}
 }
 
-func TestGiveWord(t *testing.T) {
+func TestMayPledge(t *testing.T) {
 	base := func() PledgeView {
 		return PledgeView{
-			Self: "b", State: world(trusting), SinceLeaderContact: -1, Sentinel: Sentinel{Connected: true, Postmaster: 8},
-			Local:   Local{Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{2: ep(1)}},
-			Request: PledgeRequest{Group: 0, Holder: "a", Epoch: ep(1), Length: 5 * time.Second},
+			Self: "b", State: newState(withFailsafe), SinceLeaderContact: -1,
+			Sentinel: Sentinel{Connected: true, Postmaster: 8},
+			Local:    Local{Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{2: ep(1)}},
+			Request:  PledgeRequest{Group: 0, Holder: "a", Epoch: ep(1), Length: 5 * time.Second},
 		}
 	}
 	group := func(v *PledgeView, f func(*fsm.Group)) {
@@ -83,7 +88,10 @@ func TestGiveWord(t *testing.T) {
 		{"an idle standby", "W90", "5s", func(*PledgeView) {}},
 		{"without data", "W90", "", func(v *PledgeView) { v.Local, v.Sentinel.Postmaster = Local{}, 0 }},
 		{"its copy of the state is old", "W90", "", func(v *PledgeView) { v.Request.Epoch = ep(7) }},
-		{"the last contact with a leader is old", "W90", "", func(v *PledgeView) { v.SinceLeaderContact = time.Minute }},
+		{
+			"the last contact with a leader is old",
+			"W90", "", func(v *PledgeView) { v.SinceLeaderContact = time.Minute },
+		},
 		{"another group", "W10", "group 3", func(v *PledgeView) { v.Request.Group = 3 }},
 		{"not a member", "W10", "group 0", func(v *PledgeView) { v.Self = "x" }},
 		{"requested by the member itself", "W10", "", func(v *PledgeView) { v.Request.Holder = "b" }},
@@ -95,10 +103,19 @@ func TestGiveWord(t *testing.T) {
 		{"an unmanaged server", "W40", "", func(v *PledgeView) { v.Local.Unmanaged = true }},
 		{"promised a newer epoch", "W50", "1.2", func(v *PledgeView) { v.Local.Promise = ep(2) }},
 		{"was primary under a newer epoch", "W50", "1.3", func(v *PledgeView) { v.Local.Lineage[0] = ep(3) }},
-		{"the state has a newer epoch", "W50", "1.2", func(v *PledgeView) { group(v, func(g *fsm.Group) { g.Epoch = ep(2) }) }},
-		{"expired", "W60", "has ended", func(v *PledgeView) { group(v, free) }},
-		{"revoked", "W60", "has ended", func(v *PledgeView) { group(v, func(g *fsm.Group) { g.Lease.Revoked = true }) }},
-		{"recent contact with a leader", "W70", "300ms", func(v *PledgeView) { v.SinceLeaderContact = 300 * time.Millisecond }},
+		{
+			"the state has a newer epoch",
+			"W50", "1.2", func(v *PledgeView) { group(v, func(g *fsm.Group) { g.Epoch = ep(2) }) },
+		},
+		{"expired", "W60", "has ended", func(v *PledgeView) { group(v, freeLease) }},
+		{
+			"revoked",
+			"W60", "has ended", func(v *PledgeView) { group(v, func(g *fsm.Group) { g.Lease.Revoked = true }) },
+		},
+		{
+			"recent contact with a leader",
+			"W70", "300ms", func(v *PledgeView) { v.SinceLeaderContact = 300 * time.Millisecond },
+		},
 		{"the member is the leader", "W70", "", func(v *PledgeView) { v.SinceLeaderContact = 0 }},
 		{"its sentinel is silent", "W80", "sentinel", func(v *PledgeView) { v.Sentinel.Connected = false }},
 	} {
@@ -118,24 +135,25 @@ func TestGiveWord(t *testing.T) {
 	}
 }
 
-// TestNewcomersAreNotElected checks that a member cannot become primary by any method until a primary has recorded it as eligible.
-func TestNewcomersAreNotElected(t *testing.T) {
+// TestIneligibleNewMemberIsNotElected checks that a member cannot become primary by any method until a primary has
+// recorded it as eligible.
+func TestIneligibleNewMemberIsNotElected(t *testing.T) {
 	listed := edit(func(g *fsm.Group) { g.Eligible = []fsm.NodeID{"a", "b"} })
 	newcomer := func(v *GroupView) { v.Recruits = []Recruit{rec("b", 200), rec("c", 300)} }
 	p := Cluster(election(listed, newcomer, edit(func(g *fsm.Group) { g.Mode = fsm.Off })))
-if p.Rule != "C340" && !strings.Contains(wording.Describe(p.Reason), "n-b") {
+	if p.Rule != "C340" && !strings.Contains(wording.Describe(p.Reason), "n-b") {
 		t.Errorf("%s: %s", p.Rule, wording.Describe(p.Reason))
 	}
-	trusted := election(listed, func(v *GroupView) { v.Recruits = []Recruit{rec("c", 300)} }, op("c", true))
+	trusted := election(listed, func(v *GroupView) { v.Recruits = []Recruit{rec("c", 300)} }, manualFailover("c", true))
 	p = Cluster(trusted)
-if p.Rule != "C340" && p.Rule != "C330" || !strings.Contains(wording.Describe(p.Reason), "failsafe") {
+	if p.Rule != "C340" && p.Rule != "C330" || !strings.Contains(wording.Describe(p.Reason), "failsafe") {
 		t.Errorf("trusted by an operator: %s: %s", p.Rule, wording.Describe(p.Reason))
 	}
-	s := world()
+	s := newState()
 	g := s.Groups[0]
 	g.Eligible = []fsm.NodeID{"a", "b"}
 	why := wording.Describe(TakeoverObstacle(s, g, s.Nodes["c"], nil))
-if !strings.Contains(why, "recorded it as eligible") {
+	if !strings.Contains(why, "recorded it as eligible") {
 		t.Errorf("unexpected obstacle to a switchover: %q", why)
 	}
 }

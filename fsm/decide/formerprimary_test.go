@@ -21,9 +21,9 @@ func TestReplacedPrimaries(t *testing.T) {
 		{"stopped for a switchover", "a", "y", "primary", &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Promote}, 0},
 		{"of the same group", "y", "y", "primary", nil, 0},
 	} {
-		s := world()
+		s := newState()
 		s.Nodes["x"] = fsm.Node{ID: "x", Group: 1, Report: fsm.Report{Role: c.role}}
-s.Nodes["y"] = fsm.Node{ID: "y", Group: 1}
+		s.Nodes["y"] = fsm.Node{ID: "y", Group: 1}
 		s.Groups[1] = fsm.Group{ID: 1, Lease: fsm.Lease{Holder: c.holder}, Op: c.op}
 		if got := ReplacedPrimaries(s, c.self); len(got) != c.want {
 			t.Errorf("%s: %v", c.name, got)

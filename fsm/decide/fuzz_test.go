@@ -28,7 +28,7 @@ func subsets(n int) [][]fsm.NodeID {
 	return out
 }
 
-func meet(a, b []fsm.NodeID) bool {
+func intersect(a, b []fsm.NodeID) bool {
 	for _, x := range a {
 		if slices.Contains(b, x) {
 			return true
@@ -37,8 +37,9 @@ func meet(a, b []fsm.NodeID) bool {
 	return false
 }
 
-// TestSufficientSetsMeetEveryAcknowledgement checks that nodes form an election quorum exactly if every acknowledged commit is on one of them. It tries every synchronous set of up to six nodes, and every two sets of up to four nodes.
-func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
+// TestElectionQuorumHasEveryAcknowledgedCommit checks that nodes form an election quorum exactly if every acknowledged
+// commit is on one of them. It tries every synchronous set of up to six nodes, and every two sets of up to four nodes.
+func TestElectionQuorumHasEveryAcknowledgedCommit(t *testing.T) {
 	const holder = "h"
 	check := func(n int, sets []fsm.SyncSet) {
 		g := fsm.Group{LastHolder: holder, Sync: fsm.SyncState{Sets: sets}}
@@ -53,7 +54,7 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 							in++
 						}
 					}
-					if len(acked) == p.K && in == p.K && !meet(acked, r) {
+					if len(acked) == p.K && in == p.K && !intersect(acked, r) {
 						want = false
 					}
 				}
@@ -91,7 +92,7 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 	}
 	unknown := fsm.Group{LastHolder: holder, Sync: fsm.SyncState{Unknown: true, Sets: []fsm.SyncSet{{}}}}
 	members := []fsm.NodeID{"a", holder}
-if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, members, []fsm.NodeID{holder}, false); ok {
+	if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, members, []fsm.NodeID{holder}, false); ok {
 		t.Error("the last lease holder alone is a quorum although the synchronous set is unknown")
 	}
 	if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, members, []fsm.NodeID{holder, "a"}, false); !ok {
@@ -99,12 +100,13 @@ if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, members, []fsm.NodeID{h
 	}
 }
 
-// TestTheLastWriterHasEverything checks that the last promoted node is a quorum by itself. Node b got the lease after node a, but was never promoted.
-func TestTheLastWriterHasEverything(t *testing.T) {
+// TestLastPromotedNodeIsAQuorum checks that the last promoted node is a quorum by itself. Node b got the lease after
+// node a, but was never promoted.
+func TestLastPromotedNodeIsAQuorum(t *testing.T) {
 	g := fsm.Group{
 		LastHolder: "b",
-Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c"), fsm.NewSyncSet(1, "c")}},
-		Grants: []fsm.Grant{{Epoch: ep(1), Holder: "a", Timeline: 2}, {Epoch: ep(2), Holder: "b"}},
+		Sync:       fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c"), fsm.NewSyncSet(1, "c")}},
+		Grants:     []fsm.Grant{{Epoch: ep(1), Holder: "a", Timeline: 2}, {Epoch: ep(2), Holder: "b"}},
 	}
 	if ok, _ := CheckElectionQuorum(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); !ok {
 		t.Error("the last promoted node is not a quorum")
@@ -122,22 +124,22 @@ Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c"), fsm.NewSync
 func drawEpoch(t *rapid.T) fsm.Epoch { return ep(rapid.Uint64Range(0, 3).Draw(t, "epoch")) }
 
 func drawState(t *rapid.T) *fsm.State {
-	s := world()
+	s := newState()
 	g := s.Groups[0]
 	g.Epoch = drawEpoch(t)
 	if rapid.Bool().Draw(t, "held") {
 		g.Lease = fsm.Lease{
-Holder: rapid.SampledFrom([]fsm.NodeID{"a", "b", "c"}).Draw(t, "holder"),
-Instance: rapid.SampledFrom([]string{"h-ia", "h-ib", "o-ia"}).Draw(t, "instance"),
-Epoch: g.Epoch,
-TTL: time.Second,
-Revoked: rapid.Bool().Draw(t, "revoked"),
-}
+			Holder:   rapid.SampledFrom([]fsm.NodeID{"a", "b", "c"}).Draw(t, "holder"),
+			Instance: rapid.SampledFrom([]string{"h-ia", "h-ib", "o-ia"}).Draw(t, "instance"),
+			Epoch:    g.Epoch,
+			TTL:      time.Second,
+			Revoked:  rapid.Bool().Draw(t, "revoked"),
+		}
 	} else {
 		g.Lease = fsm.Lease{}
 	}
 	tl := fsm.Timeline(rapid.IntRange(0, 4).Draw(t, "tl"))
-g.Grants = append(g.Grants, fsm.Grant{Epoch: g.Epoch, Holder: g.Lease.Holder, Timeline: tl, Parent: 2, Fork: 150})
+	g.Grants = append(g.Grants, fsm.Grant{Epoch: g.Epoch, Holder: g.Lease.Holder, Timeline: tl, Parent: 2, Fork: 150})
 	g.Sync.Confirmed = drawEpoch(t)
 	if g.Sync.Confirmed == g.Epoch && g.Grants[len(g.Grants)-1].Timeline == 0 {
 		g.Sync.Confirmed = fsm.Epoch{} // Only a recorded promotion can be confirmed.
@@ -162,28 +164,28 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 		Self: self, State: s, Instance: rapid.SampledFrom([]string{"h-ia", "h-ib", "o-ia"}).Draw(t, "my instance"),
 		LeaseLeft: time.Duration(rapid.IntRange(-1, 2).Draw(t, "left")) * time.Second,
 		Sentinel: Sentinel{
-			Connected: b("connected"),
-SinceAnswer: time.Duration(rapid.IntRange(0, 1).Draw(t, "silent")) * time.Second,
-			Postmaster: rapid.IntRange(0, 1).Draw(t, "pid"), Primary: b("primary"), Epoch: drawEpoch(t),
+			Connected:   b("connected"),
+			SinceAnswer: time.Duration(rapid.IntRange(0, 1).Draw(t, "silent")) * time.Second,
+			Postmaster:  rapid.IntRange(0, 1).Draw(t, "pid"), Primary: b("primary"), Epoch: drawEpoch(t),
 		},
 		PG: Postgres{
 			Reachable: b("reachable"), InRecovery: b("recovery"),
-Timeline: fsm.Timeline(rapid.IntRange(1, 4).Draw(t, "my tl")),
-LSN: fsm.LSN(rapid.IntRange(90, 210).Draw(t, "lsn")),
-ReplayComplete: b("replay complete"), Streaming: b("streaming"), WALRemoved: b("removed wal"),
-SlotsOutdated: b("slots"), HasArchive: b("archive"), ArchiveMissesWAL: b("archive misses wal"),
+			Timeline:       fsm.Timeline(rapid.IntRange(1, 4).Draw(t, "my tl")),
+			LSN:            fsm.LSN(rapid.IntRange(90, 210).Draw(t, "lsn")),
+			ReplayComplete: b("replay complete"), Streaming: b("streaming"), WALRemoved: b("removed wal"),
+			SlotsOutdated: b("slots"), HasArchive: b("archive"), ArchiveMissesWAL: b("archive misses wal"),
 		},
 		Local: Local{
 			HasData: b("data"), Promise: drawEpoch(t),
-SystemID: rapid.SampledFrom([]string{"sys", "other", ""}).Draw(t, "sys"),
-Unmanaged: b("unmanaged"),
-			Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: drawEpoch(t), 3: drawEpoch(t)},
+			SystemID:  rapid.SampledFrom([]string{"sys", "other", ""}).Draw(t, "sys"),
+			Unmanaged: b("unmanaged"),
+			Lineage:   map[fsm.Timeline]fsm.Epoch{1: {}, 2: drawEpoch(t), 3: drawEpoch(t)},
 		},
 		Conf: Conf{
-Phase: Open, Epoch: drawEpoch(t),
-Upstream: rapid.SampledFrom([]fsm.NodeID{"", "a", "b"}).Draw(t, "upstream"),
-FetchFromArchive: b("fetch"),
-},
+			Phase: Open, Epoch: drawEpoch(t),
+			Upstream:         rapid.SampledFrom([]fsm.NodeID{"", "a", "b"}).Draw(t, "upstream"),
+			FetchFromArchive: b("fetch"),
+		},
 	}
 	v.StateIsFresh = b("fresh")
 	if b("job") {
@@ -209,7 +211,8 @@ func TestNodeIsSafe(t *testing.T) {
 			switch a := p.Action.(type) {
 			case Promote:
 				promoted++
-				if !f.HoldsValidLease || v.LeaseLeft <= 0 || a.Epoch != s.Groups[0].Lease.Epoch || f.Primary || !f.Running {
+				if !f.HoldsValidLease || v.LeaseLeft <= 0 || a.Epoch != s.Groups[0].Lease.Epoch || f.Primary ||
+					!f.Running {
 					t.Fatalf("%s promotes without a valid lease or a running standby: %+v", p.Rule, v)
 				}
 				if a.Conf.Phase != Closed && s.Groups[0].Grants[len(s.Groups[0].Grants)-1].Timeline == 0 {
@@ -220,7 +223,8 @@ func TestNodeIsSafe(t *testing.T) {
 					t.Fatalf("%s: %T over a primary", p.Rule, a)
 				}
 			case Configure:
-				if a.Conf.Upstream != "" && (f.Primary || a.Conf.Epoch.Less(v.Local.Promise) || a.Conf.Upstream == self) {
+				if a.Conf.Upstream != "" &&
+					(f.Primary || a.Conf.Epoch.Less(v.Local.Promise) || a.Conf.Upstream == self) {
 					t.Fatalf("%s follows an old epoch, follows itself, or follows while primary: %+v", p.Rule, v)
 				}
 				if a.Conf.Phase == Open && f.Primary && !s.Groups[0].IsOpen() {
@@ -256,7 +260,7 @@ func TestNodeIsSafe(t *testing.T) {
 
 // drawElection returns a group whose election has run for a minute, with answers from random members.
 func drawElection(t *rapid.T) GroupView {
-	s := world(free)
+	s := newState(freeLease)
 	g := s.Groups[0]
 	g.LastHolder = rapid.SampledFrom(s.NodeIDs()).Draw(t, "last")
 	g.Sync.Sets = nil
@@ -269,9 +273,9 @@ func drawElection(t *rapid.T) GroupView {
 		g.Sync.Sets = append(g.Sync.Sets, p)
 	}
 	v := GroupView{
-State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{},
-RecruitingFor: time.Minute, QuorumFor: time.Minute, Refusals: map[fsm.NodeID]string{},
-}
+		State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{},
+		RecruitingFor: time.Minute, QuorumFor: time.Minute, Refusals: map[fsm.NodeID]string{},
+	}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		n.Tags.NoFailover = rapid.IntRange(0, 3).Draw(t, "nofailover") == 0
@@ -288,8 +292,9 @@ RecruitingFor: time.Minute, QuorumFor: time.Minute, Refusals: map[fsm.NodeID]str
 	return v
 }
 
-// TestThereIsAWayOut checks that a stuck election with at least one answer suggests a command, and that the command results in a primary.
-func TestThereIsAWayOut(t *testing.T) {
+// TestStuckElectionSuggestsWorkingCommand checks that a stuck election with at least one answer suggests a command, and
+// that the command results in a primary.
+func TestStuckElectionSuggestsWorkingCommand(t *testing.T) {
 	command := regexp.MustCompile(
 		`'matriarch failover(?: --group 0)? --candidate (\S+) (--accept-data-loss|--trust)'`)
 	rapid.Check(t, func(t *rapid.T) {
@@ -311,15 +316,16 @@ func TestThereIsAWayOut(t *testing.T) {
 		i := slices.IndexFunc(v.State.NodeIDs(), func(id fsm.NodeID) bool { return v.State.Name(id) == m[1] })
 		to := v.State.NodeIDs()[i]
 		v.Group.Op = &fsm.Operation{
-ID: "o", Kind: fsm.Failover, To: to, AcceptLoss: m[2] == "--accept-data-loss", Trust: m[2] == "--trust",
-}
+			ID: "o", Kind: fsm.Failover, To: to, AcceptLoss: m[2] == "--accept-data-loss", Trust: m[2] == "--trust",
+		}
 		if grant, ok := Cluster(v).Action.(GrantLease); !ok || grant.To.Node != to {
 			t.Fatalf("%s, and then %+v", wording.Describe(p.Reason), Cluster(v))
 		}
 	})
 }
 
-// TestGrantIsSafe checks that the winner of an election has every commit that may have been acknowledged, and that its synchronous standbys can follow it.
+// TestGrantIsSafe checks that the winner of an election has every commit that may have been acknowledged, and that its
+// synchronous standbys can follow it.
 func TestGrantIsSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := drawElection(t)
@@ -332,7 +338,7 @@ func TestGrantIsSafe(t *testing.T) {
 			t.Fatalf("%s may not win", grant.To.Node)
 		}
 		// The winner has all WAL of the members in behind. The members in proven have also lost no WAL.
-var behind, proven []fsm.NodeID
+		var behind, proven []fsm.NodeID
 		for _, r := range v.Recruits {
 			if r.Lineage == ep(1) && r.LSN <= grant.To.LSN {
 				behind = append(behind, r.Node)
@@ -346,10 +352,10 @@ var behind, proven []fsm.NodeID
 		}
 		if ok, why := CheckElectionQuorum(new(fsm.State), g, all, proven, hasShutdownRecord(g, grant.To)); !ok {
 			t.Fatalf("%s wins at %v without a quorum: %s; recruits %+v, synchronous sets %v, last holder %s",
-grant.To.Node, grant.To.LSN, why, v.Recruits, g.Sync.Sets, g.LastHolder)
+				grant.To.Node, grant.To.LSN, why, v.Recruits, g.Sync.Sets, g.LastHolder)
 		}
 		for _, id := range grant.SyncSet.S {
-			if id == grant.To.Node || !meet([]fsm.NodeID{id}, behind) {
+			if id == grant.To.Node || !intersect([]fsm.NodeID{id}, behind) {
 				t.Fatalf("%s cannot follow %s without a rewind", id, grant.To.Node)
 			}
 		}

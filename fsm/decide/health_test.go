@@ -12,8 +12,8 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// sick makes a node report a fault. Nodes that have reported no state yet are streaming.
-func sick(id fsm.NodeID, fault fsm.ConditionCode) func(*GroupView) {
+// withFault makes a node report a fault. Nodes that have reported no state yet are streaming.
+func withFault(id fsm.NodeID, fault fsm.ConditionCode) func(*GroupView) {
 	return func(v *GroupView) {
 		for _, s := range []fsm.NodeID{"a", "b", "c"} {
 			n := v.State.Nodes[s]
@@ -28,8 +28,8 @@ func sick(id fsm.NodeID, fault fsm.ConditionCode) func(*GroupView) {
 	}
 }
 
-// ill returns the election answer of an unhealthy member.
-func ill(id fsm.NodeID, lsn fsm.LSN) Recruit {
+// unhealthyRecruit returns the election answer of an unhealthy member.
+func unhealthyRecruit(id fsm.NodeID, lsn fsm.LSN) Recruit {
 	r := rec(id, lsn)
 	r.Fault = fsm.FaultDiskFull
 	return r
@@ -41,11 +41,11 @@ func failedWith(code, errno, text string) fsm.HealthCheck {
 
 func disk(free, inodes int64) fsm.Disk { return fsm.Disk{Path: "/d", Free: free, Inodes: inodes} }
 
-const plenty = 1 << 30
+const ampleSpace = 1 << 30
 
 func TestDiagnose(t *testing.T) {
 	up := func(edit ...func(*HealthSigns)) HealthSigns {
-		s := HealthSigns{Running: true, Primary: true, Disks: []fsm.Disk{disk(plenty, 100)}}
+		s := HealthSigns{Running: true, Primary: true, Disks: []fsm.Disk{disk(ampleSpace, 100)}}
 		for _, f := range edit {
 			f(&s)
 		}
@@ -67,38 +67,69 @@ func TestDiagnose(t *testing.T) {
 		{"not running", up(down), "", ""},
 		{"not running, with a stale check result", up(down, hangs, checked(failedWith("53100", "", ""))), "", ""},
 		{"no answer from the disk", up(func(s *HealthSigns) { s.DisksHang = true }, hangs), "", fsm.FaultDiskHangs},
-		{"processes remain after a kill", up(func(s *HealthSigns) { s.ChildrenRemain = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs},
+		{
+			"processes remain after a kill",
+			up(func(s *HealthSigns) { s.ChildrenRemain = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs,
+		},
 		{"suspended", up(hangs, func(s *HealthSigns) { s.Stopped = true }), "", fsm.FaultStopped},
 		{"suspended, but sessions succeed", up(func(s *HealthSigns) { s.Stopped = true }), "", ""},
 		{"no new session", up(hangs), "", fsm.FaultSessionsHang},
-		{"no new session, the backlog is full", up(checked(failedWith("", "EAGAIN", "resource temporarily unavailable"))), "", fsm.FaultSessionsHang},
+		{
+			"no new session, the backlog is full",
+			up(checked(failedWith("", "EAGAIN", "resource temporarily unavailable"))), "", fsm.FaultSessionsHang,
+		},
 		{"no new session on a standby", up(standby, hangs), "", fsm.FaultSessionsHang},
 		{"no answer on a standby", up(standby, hangs, connected), "", fsm.FaultSessionsHang},
 		{"no write", up(hangs, connected), "", fsm.FaultWALHangs},
 		{"no space, by SQLSTATE", up(checked(failedWith("53100", "", "could not extend file"))), "", fsm.FaultNoSpace},
-		{"no space, by the message of a panic", up(checked(failedWith("XX000", "", "could not write to file: No space left on device"))), "", fsm.FaultNoSpace},
-		{"read-only, by the mount", up(disks(fsm.Disk{Path: "/d", Free: plenty, Inodes: 9, ReadOnly: true})), "", fsm.FaultReadOnly},
-		{"read-only, after an error", up(down, disks(fsm.Disk{Path: "/d", Free: plenty, Inodes: 9, Errno: "EROFS"})), "", fsm.FaultReadOnly},
-		{"read-only, by PostgreSQL's message", up(checked(failedWith("42501", "", "could not open file: Read-only file system"))), "", fsm.FaultReadOnly},
+		{
+			"no space, by the message of a panic",
+			up(checked(failedWith("XX000", "", "could not write to file: No space left on device"))), "",
+			fsm.FaultNoSpace,
+		},
+		{
+			"read-only, by the mount",
+			up(disks(fsm.Disk{Path: "/d", Free: ampleSpace, Inodes: 9, ReadOnly: true})), "", fsm.FaultReadOnly,
+		},
+		{
+			"read-only, after an error",
+			up(down, disks(fsm.Disk{Path: "/d", Free: ampleSpace, Inodes: 9, Errno: "EROFS"})), "", fsm.FaultReadOnly,
+		},
+		{
+			"read-only, by PostgreSQL's message",
+			up(checked(failedWith("42501", "", "could not open file: Read-only file system"))), "", fsm.FaultReadOnly,
+		},
 		{"permission denied is not a disk fault", up(checked(failedWith("42501", "", "permission denied"))), "", ""},
 		{"I/O error, by errno", up(disks(fsm.Disk{Path: "/d", Errno: "EIO"})), "", fsm.FaultIOError},
 		{"I/O error, by SQLSTATE", up(checked(failedWith("58030", "", "could not read block"))), "", fsm.FaultIOError},
 		{"out of memory", up(checked(failedWith("53200", "", "out of memory"))), "", fsm.FaultOutOfMemory},
-		{"out of processes", up(checked(failedWith("", "", "could not fork new process for connection"))), "", fsm.FaultOutOfMemory},
-		{"shutting down", up(checked(failedWith("57P03", "", "the database system is shutting down"))), "", fsm.FaultShuttingDown},
+		{
+			"out of processes",
+			up(checked(failedWith("", "", "could not fork new process for connection"))), "", fsm.FaultOutOfMemory,
+		},
+		{
+			"shutting down",
+			up(checked(failedWith("57P03", "", "the database system is shutting down"))), "", fsm.FaultShuttingDown,
+		},
 		{"connection refused", up(checked(failedWith("", "ECONNREFUSED", ""))), "", fsm.FaultRefuses},
 		{"the socket is gone", up(checked(failedWith("", "ENOENT", ""))), "", ""},
-		{"a standby that starts", up(standby, checked(failedWith("57P03", "", "the database system is starting up"))), "", ""},
+		{
+			"a standby that starts",
+			up(standby, checked(failedWith("57P03", "", "the database system is starting up"))), "", "",
+		},
 		{"all connections in use", up(checked(failedWith("53300", "", "sorry, too many clients already"))), "", ""},
 		{"a wrong password", up(checked(failedWith("28P01", "", "password authentication failed"))), "", ""},
 		{"low disk space", up(disks(disk(DiskLow-1, -1))), "", fsm.FaultDiskFull},
 		{"just enough space", up(disks(disk(DiskLow, -1))), "", ""},
 		{"just enough space after a full disk", up(disks(disk(DiskLow, -1))), fsm.FaultDiskFull, fsm.FaultDiskFull},
 		{"enough space after a full disk", up(disks(disk(2*DiskLow, -1))), fsm.FaultDiskFull, ""},
-		{"no free inodes", up(disks(disk(plenty, 0))), "", fsm.FaultDiskFull},
-		{"low space for WAL", up(disks(disk(plenty, -1), disk(1, -1))), "", fsm.FaultDiskFull},
+		{"no free inodes", up(disks(disk(ampleSpace, 0))), "", fsm.FaultDiskFull},
+		{"low space for WAL", up(disks(disk(ampleSpace, -1), disk(1, -1))), "", fsm.FaultDiskFull},
 		{"low space, not running", up(down, disks(disk(1, -1))), "", fsm.FaultDiskFull},
-		{"low space, and writes fail", up(disks(disk(1, -1)), checked(failedWith("53100", "", ""))), "", fsm.FaultNoSpace},
+		{
+			"low space, and writes fail",
+			up(disks(disk(1, -1)), checked(failedWith("53100", "", ""))), "", fsm.FaultNoSpace,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got := Diagnose(tc.s, tc.was)
@@ -125,17 +156,26 @@ func TestHealthTracker(t *testing.T) {
 	}
 	for name, checks := range map[string][]check{
 		"brief faults": {
-{0, 0, full, ""}, {4, 4, full, ""}, {4.5, 4.5, healthy, ""}, {5.5, 5.5, full, ""}, {10, 10, full, ""},
-},
-		"lasting fault":                 {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, fsm.FaultDiskFull}},
-		"one slow check":        {{9, 0, full, ""}, {9.1, 9.1, full, fsm.FaultDiskFull}},
+			{0, 0, full, ""}, {4, 4, full, ""}, {4.5, 4.5, healthy, ""}, {5.5, 5.5, full, ""}, {10, 10, full, ""},
+		},
+		"lasting fault":  {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, fsm.FaultDiskFull}},
+		"one slow check": {{9, 0, full, ""}, {9.1, 9.1, full, fsm.FaultDiskFull}},
 		"slow recovery": {
-{0, 0, full, ""}, {5, 5, full, fault}, {60, 0, healthy, fault}, {61, 61, healthy, fault}, {65, 65, healthy, ""},
-},
+			{0, 0, full, ""},
+			{5, 5, full, fault},
+			{60, 0, healthy, fault},
+			{61, 61, healthy, fault},
+			{65, 65, healthy, ""},
+		},
 		"recovery has the same delay": {
-{0, 0, full, ""}, {5, 5, full, fault}, {6, 6, healthy, fault}, {8, 8, full, fault},
-{9, 9, healthy, fault}, {13, 13, healthy, fault}, {14, 14, healthy, ""},
-},
+			{0, 0, full, ""},
+			{5, 5, full, fault},
+			{6, 6, healthy, fault},
+			{8, 8, full, fault},
+			{9, 9, healthy, fault},
+			{13, 13, healthy, fault},
+			{14, 14, healthy, ""},
+		},
 	} {
 		var c HealthTracker
 		for i, l := range checks {
@@ -146,19 +186,19 @@ func TestHealthTracker(t *testing.T) {
 	}
 }
 
-func (w *ward) ago(at time.Time) time.Duration {
+func (w *healthModel) ago(at time.Time) time.Duration {
 	if at.IsZero() {
 		return 0
 	}
 	return max(w.now.Sub(at), 1)
 }
 
-func (w *ward) view(recruits []Recruit) GroupView {
+func (w *healthModel) view(recruits []Recruit) GroupView {
 	g := w.group()
 	v := GroupView{
 		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits,
-SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
-		SinceUnhealthy: map[fsm.NodeID]time.Duration{}, SinceFailover: time.Hour,
+		SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
+		SinceUnhealthy:         map[fsm.NodeID]time.Duration{}, SinceFailover: time.Hour,
 	}
 	if g.LastOp != nil && g.LastOp.FromUnhealthy {
 		v.SinceUnhealthySwitchover = w.ago(g.LastOp.At)
@@ -175,8 +215,8 @@ SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
 	return v
 }
 
-// at applies a command at the model's current time.
-func (w *ward) at(c fsm.Command) {
+// applyNow applies a command at the model's current time.
+func (w *healthModel) applyNow(c fsm.Command) {
 	w.t.Helper()
 	b, err := fsm.Encode(c, "", w.now)
 	if err != nil {
@@ -190,7 +230,7 @@ func (w *ward) at(c fsm.Command) {
 }
 
 // report records every node's status report, with the given faults.
-func (w *ward) report(faults map[fsm.NodeID]fsm.ConditionCode) {
+func (w *healthModel) report(faults map[fsm.NodeID]fsm.ConditionCode) {
 	tick := fsm.Tick{Reports: map[fsm.NodeID]fsm.Report{}}
 	for _, id := range w.ids {
 		r := fsm.Report{State: "streaming", Epoch: w.group().Epoch}
@@ -202,11 +242,11 @@ func (w *ward) report(faults map[fsm.NodeID]fsm.ConditionCode) {
 		r.State = "starting"
 		tick.Reports[id] = r
 	}
-	w.at(tick)
+	w.applyNow(tick)
 }
 
-// settle changes the synchronous set to the streaming standbys, as the primary would.
-func (w *ward) settle() {
+// convergeSyncSet changes the synchronous set to the streaming standbys, as the primary would.
+func (w *healthModel) convergeSyncSet() {
 	for range 2 * len(w.ids) {
 		target := w.group().Sync.Target()
 		next := slices.Clone(target.S)
@@ -222,42 +262,44 @@ func (w *ward) settle() {
 			break
 		}
 		if p := fsm.NewSyncSet(min(1, len(next)), next...); !p.Equal(target) {
-			w.at(fsm.SyncPropose{Epoch: w.group().Epoch, SyncSet: p})
-			w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: p})
+			w.applyNow(fsm.SyncPropose{Epoch: w.group().Epoch, SyncSet: p})
+			w.applyNow(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: p})
 		}
 	}
 }
 
-func (w *ward) ailedIn(id fsm.NodeID, d time.Duration) bool {
+func (w *healthModel) wasUnhealthyWithin(id fsm.NodeID, d time.Duration) bool {
 	at := w.s.Nodes[id].Report.UnhealthyAt
 	return !at.IsZero() && w.now.Sub(at) < d
 }
 
-// taken checks that the group may replace its unhealthy primary now, and records the time.
-func (w *ward) taken(t *rapid.T, cooldown time.Duration, faults map[fsm.NodeID]fsm.ConditionCode, p ClusterPlan) {
+// checkFailover checks that the group may replace its unhealthy primary now, and records the time.
+func (w *healthModel) checkFailover(t *rapid.T, cooldown time.Duration, faults map[fsm.NodeID]fsm.ConditionCode,
+	p ClusterPlan,
+) {
 	g := w.group()
-	if n := len(w.moves); n > 0 && w.now.Sub(w.moves[n-1]) < cooldown {
-		t.Fatalf("%s again after %s", p.Rule, w.now.Sub(w.moves[n-1]))
+	if n := len(w.failovers); n > 0 && w.now.Sub(w.failovers[n-1]) < cooldown {
+		t.Fatalf("%s again after %s", p.Rule, w.now.Sub(w.failovers[n-1]))
 	}
-	w.moves = append(w.moves, w.now)
+	w.failovers = append(w.failovers, w.now)
 	if !slices.ContainsFunc(w.ids, func(id fsm.NodeID) bool {
-		return g.Sync.Target().Has(id) && w.streams[id] && faults[id] == "" && !w.ailedIn(id, cooldown)
+		return g.Sync.Target().Has(id) && w.streams[id] && faults[id] == "" && !w.wasUnhealthyWithin(id, cooldown)
 	}) {
 		t.Fatalf("%s without a healthy synchronous standby: %s", p.Rule, wording.Describe(p.Reason))
 	}
 }
 
 // elect runs the election after a lease was revoked. Every streaming standby answers with a random LSN.
-func (w *ward) elect(t *rapid.T, cooldown time.Duration, faults map[fsm.NodeID]fsm.ConditionCode) {
+func (w *healthModel) elect(t *rapid.T, cooldown time.Duration, faults map[fsm.NodeID]fsm.ConditionCode) {
 	var rs []Recruit
 	for _, id := range w.ids {
 		if !w.streams[id] {
 			continue
 		}
 		r := Recruit{
-Node: id, Instance: "i", Timeline: fsm.Timeline(10 + w.group().Epoch.N), Lineage: w.group().Epoch,
-LSN: fsm.LSN(rapid.IntRange(100, 102).Draw(t, "lsn")),
-}
+			Node: id, Instance: "i", Timeline: fsm.Timeline(10 + w.group().Epoch.N), Lineage: w.group().Epoch,
+			LSN: fsm.LSN(rapid.IntRange(100, 102).Draw(t, "lsn")),
+		}
 		if faults[id] != "" {
 			r.Fault = "unhealthy"
 		}
@@ -268,18 +310,18 @@ LSN: fsm.LSN(rapid.IntRange(100, 102).Draw(t, "lsn")),
 	if !ok {
 		t.Fatalf("no member is elected: %s %s", p.Rule, wording.Describe(p.Reason))
 	}
-	if to := grant.To.Node; faults[to] != "" || w.ailedIn(to, cooldown) {
+	if to := grant.To.Node; faults[to] != "" || w.wasUnhealthyWithin(to, cooldown) {
 		t.Fatalf("%s is elected although it is or was unhealthy: %s", to, fmt.Sprint(rs))
 	}
 	w.grantTo(grant.To.Node)
 }
 
-func (w *ward) grantTo(to fsm.NodeID) {
+func (w *healthModel) grantTo(to fsm.NodeID) {
 	w.grant(to, fsm.SyncSet{})
-	w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: w.group().Sync.Target()})
+	w.applyNow(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: w.group().Sync.Target()})
 }
 
-func takesNoWrites(id fsm.NodeID) func(*GroupView) {
+func readOnlyNode(id fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		n := v.State.Nodes[id]
 		n.Report.Conditions.Add(fsm.ReadOnlyByParameter.With())
@@ -287,9 +329,9 @@ func takesNoWrites(id fsm.NodeID) func(*GroupView) {
 	}
 }
 
-func TestHandOverPrefersWritable(t *testing.T) {
+func TestSwitchoverPrefersWritableStandby(t *testing.T) {
 	readOnly := fsm.Report{Receive: 2, Conditions: fsm.Conditions{{Code: fsm.ReadOnlyByFile}}}
-eligible := []fsm.Node{{Name: "a", Report: readOnly}, {Name: "b"}}
+	eligible := []fsm.Node{{Name: "a", Report: readOnly}, {Name: "b"}}
 	if got := bestCandidate(fsm.NewState(), fsm.Group{}, eligible); got.Name != "b" {
 		t.Errorf("chose %s, want b", got.Name)
 	}

@@ -11,7 +11,7 @@ import (
 
 func TestCheckMaintenanceEnd(t *testing.T) {
 	type summaries = map[fsm.NodeID]WALSummary
-	systemID := world().Groups[0].SystemID
+	systemID := newState().Groups[0].SystemID
 	// A server on timeline 2 has its last commit at lastCommit, and other records up to end.
 	server := func(lastCommit, end fsm.LSN, edits ...func(*WALSummary)) WALSummary {
 		w := WALSummary{
@@ -53,7 +53,12 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		{"the primary stays without data", "", summaries{"a": {}, "b": same}, "n-b may have commits"},
 		{"a promoted server has commits", "", summaries{"a": server(200, 300), "b": manual}, "n-b has commits"},
 		{"a promoted server has no commits", "", summaries{"a": server(200, 300), "b": server(200, 260, promoted)}, ""},
-		{"a promoted server is running", "", summaries{"a": same, "b": server(200, 260, promoted, writable)}, "still accepts"},
+		{
+			"a promoted server is running",
+			"",
+			summaries{"a": same, "b": server(200, 260, promoted, writable)},
+			"still accepts",
+		},
 		{"the primary is silent", "b", summaries{"b": same, "c": same}, "could not check the WAL of n-a"},
 		{"a standby is silent", "b", summaries{"a": server(200, 200), "b": same}, "could not check the WAL of n-c"},
 		{"the named node is silent", "b", summaries{"a": server(200, 200), "c": same}, "n-b is not responding"},
@@ -72,7 +77,12 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		{"a standby has no data", "b", summaries{"a": server(200, 200), "b": same, "c": {}}, ""},
 		{"commits after the fork", "b", summaries{"a": server(208, 210), "b": manual, "c": same}, "n-a has commits"},
 		{"no commits after the fork", "b", summaries{"a": server(200, 900), "b": manual, "c": same}, ""},
-		{"two promotions to the same timeline number", "b", summaries{"a": same, "b": manual, "c": manual}, "n-c has commits"},
+		{
+			"two promotions to the same timeline number",
+			"b",
+			summaries{"a": same, "b": manual, "c": manual},
+			"n-c has commits",
+		},
 		{
 			"a follower of the promoted server", "b",
 			summaries{"a": same, "b": manual, "c": server(250, 260, promoted, standby)},
@@ -80,7 +90,7 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := world()
+			s := newState()
 			g := s.Groups[0]
 			g.Maintenance = &fsm.Maintenance{}
 			s.Groups[0] = g
@@ -98,7 +108,7 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 }
 
 func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
-	s := world()
+	s := newState()
 	g, a := s.Groups[0], s.Nodes["a"]
 	g.Maintenance, a.Report.Flushed = &fsm.Maintenance{}, fsm.WALPosition{Timeline: 2, Epoch: ep(1), LSN: 300}
 	s.Groups[0], s.Nodes["a"] = g, a
@@ -110,7 +120,7 @@ func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
 }
 
 func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
-	s := world()
+	s := newState()
 	g, b := s.Groups[0], s.Nodes["b"]
 	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{InMaintenance: true, Role: "standby", Timeline: 2}
 	s.Groups[0], s.Nodes["b"] = g, b
@@ -125,13 +135,13 @@ func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 }
 
 func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
-	s := world()
+	s := newState()
 	g := s.Groups[0]
 	g.Maintenance = &fsm.Maintenance{PromotedByHand: []fsm.NodeID{"b"}}
 	s.Groups[0] = g
 	primary := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
 	summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": {}}
-err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, summaries, wording.Describe)
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, summaries, wording.Describe)
 	if err == nil || !strings.Contains(err.Error(), "n-b was a primary") {
 		t.Errorf("got %v", err)
 	}

@@ -11,12 +11,12 @@ import (
 func TestWantedRevision(t *testing.T) {
 	const old, next = 3, 4
 	for _, c := range []struct {
-		name    string
-		state   fsm.NodeState
-		read    uint64
-		waited  time.Duration
-		self    fsm.NodeID
-		want uint64
+		name   string
+		state  fsm.NodeState
+		read   uint64
+		waited time.Duration
+		self   fsm.NodeID
+		want   uint64
 	}{
 		{"the standby has not applied the revision", "streaming", old, 0, "a", old},
 		{"the standby has applied the revision", "streaming", next, 0, "a", next},
@@ -26,10 +26,10 @@ func TestWantedRevision(t *testing.T) {
 	} {
 		s := fsm.NewState()
 		s.Cluster.Parameters = fsm.ClusterParameters{
-Revision: next, Scopes: map[fsm.Scope]fsm.Parameters{fsm.ClusterScope: {Revision: next}},
-}
+			Revision: next, Scopes: map[fsm.Scope]fsm.Parameters{fsm.ClusterScope: {Revision: next}},
+		}
 		s.Nodes["a"] = fsm.Node{ID: "a"}
-s.Nodes["b"] = fsm.Node{ID: "b", Report: fsm.Report{State: c.state, Parameters: c.read}}
+		s.Nodes["b"] = fsm.Node{ID: "b", Report: fsm.Report{State: c.state, Parameters: c.read}}
 		s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "a"}}
 		if got := WantedRevision(s, c.self, old, c.waited); got != c.want {
 			t.Errorf("%s: revision %d, want %d", c.name, got, c.want)
@@ -37,16 +37,17 @@ s.Nodes["b"] = fsm.Node{ID: "b", Report: fsm.Report{State: c.state, Parameters: 
 	}
 }
 
-// TestDetached checks that detaching a standby changes only its replication settings. Any other change would make Citus sessions reconnect.
+// TestDetached checks that detaching a standby changes only its replication settings. Any other change would make Citus
+// sessions reconnect.
 func TestDetached(t *testing.T) {
 	c := Conf{
-Phase: Open, Sync: fsm.NewSyncSet(1, "b"), Order: []fsm.NodeID{"b"}, Epoch: fsm.Epoch{N: 3}, Upstream: "b",
-Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, HasLogicalSlots: true, Security: "on", Revision: 9,
-}
-want := Conf{
-Phase: Open,
-Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, HasLogicalSlots: true, Security: "on", Revision: 9,
-}
+		Phase: Open, Sync: fsm.NewSyncSet(1, "b"), Order: []fsm.NodeID{"b"}, Epoch: fsm.Epoch{N: 3}, Upstream: "b",
+		Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, HasLogicalSlots: true, Security: "on", Revision: 9,
+	}
+	want := Conf{
+		Phase:  Open,
+		Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, HasLogicalSlots: true, Security: "on", Revision: 9,
+	}
 	if got := c.Detached(); !got.Equal(want) {
 		t.Errorf("%+v", got)
 	}
@@ -72,11 +73,11 @@ func TestStandbyFollowsPrimaryThatWasAdoptedAgain(t *testing.T) {
 		lineage fsm.Epoch
 		want    Relation
 	}{
-		"the same server":           {[]fsm.Grant{promoted, adopted(2, true)}, 300, ep(1), Follows},
-		"adopted twice":             {[]fsm.Grant{promoted, adopted(2, true), adopted(3, true)}, 300, ep(1), Follows},
-		"more WAL than the primary": {[]fsm.Grant{promoted, adopted(2, true)}, 308, ep(1), Foreign},
-		"another timeline 2":        {[]fsm.Grant{promoted, adopted(2, true)}, 200, ep(0), Foreign},
-		"a server of unknown history":  {[]fsm.Grant{promoted, adopted(2, false)}, 200, ep(1), Foreign},
+		"the same server":             {[]fsm.Grant{promoted, adopted(2, true)}, 300, ep(1), Follows},
+		"adopted twice":               {[]fsm.Grant{promoted, adopted(2, true), adopted(3, true)}, 300, ep(1), Follows},
+		"more WAL than the primary":   {[]fsm.Grant{promoted, adopted(2, true)}, 308, ep(1), Foreign},
+		"another timeline 2":          {[]fsm.Grant{promoted, adopted(2, true)}, 200, ep(0), Foreign},
+		"a server of unknown history": {[]fsm.Grant{promoted, adopted(2, false)}, 200, ep(1), Foreign},
 	} {
 		if got, _ := CompareHistory(fsm.Group{Grants: tc.grants}, 2, tc.lsn, tc.lineage); got != tc.want {
 			t.Errorf("%s: %s, want %s", name, got, tc.want)
@@ -84,13 +85,14 @@ func TestStandbyFollowsPrimaryThatWasAdoptedAgain(t *testing.T) {
 	}
 }
 
-// TestReconnectGeneration checks that the generation changes with every change of primary, but not while a switchover pauses clients.
+// TestReconnectGeneration checks that the generation changes with every change of primary, but not while a switchover
+// pauses clients.
 func TestReconnectGeneration(t *testing.T) {
 	op := func(kind fsm.OperationKind, phase fsm.OperationPhase) *fsm.Operation {
 		return &fsm.Operation{Kind: kind, Phase: phase}
 	}
 	generation := func(confirmed uint64, op *fsm.Operation) uint64 {
-		s := world(func(g *fsm.Group) { g.Sync.Confirmed, g.Op = ep(confirmed), op })
+		s := newState(func(g *fsm.Group) { g.Sync.Confirmed, g.Op = ep(confirmed), op })
 		s.Groups[1] = fsm.Group{Sync: fsm.SyncState{Confirmed: ep(12)}}
 		return ReconnectGeneration(s)
 	}
@@ -100,10 +102,22 @@ func TestReconnectGeneration(t *testing.T) {
 		want      uint64
 	}
 	for name, steps := range map[string][]step{
-		"a new group":  {{0, nil, 11}, {1, nil, 11}, {2, nil, 12}},
-		"a failover":   {{3, nil, 13}, {3, op(fsm.Failover, ""), 13}, {4, nil, 14}},
-		"a switchover": {{3, op(fsm.Switchover, fsm.Check), 13}, {3, op(fsm.Switchover, fsm.Demote), 13}, {3, op(fsm.Switchover, fsm.Promote), 13}, {4, op(fsm.Switchover, fsm.Resume), 13}, {4, nil, 14}},
-		"a restart":    {{3, op(fsm.Restart, fsm.Pause), 13}, {3, op(fsm.Restart, fsm.Demote), 14}, {3, op(fsm.Restart, fsm.Promote), 14}, {4, op(fsm.Restart, fsm.Resume), 14}, {4, nil, 14}},
+		"a new group": {{0, nil, 11}, {1, nil, 11}, {2, nil, 12}},
+		"a failover":  {{3, nil, 13}, {3, op(fsm.Failover, ""), 13}, {4, nil, 14}},
+		"a switchover": {
+			{3, op(fsm.Switchover, fsm.Check), 13},
+			{3, op(fsm.Switchover, fsm.Demote), 13},
+			{3, op(fsm.Switchover, fsm.Promote), 13},
+			{4, op(fsm.Switchover, fsm.Resume), 13},
+			{4, nil, 14},
+		},
+		"a restart": {
+			{3, op(fsm.Restart, fsm.Pause), 13},
+			{3, op(fsm.Restart, fsm.Demote), 14},
+			{3, op(fsm.Restart, fsm.Promote), 14},
+			{4, op(fsm.Restart, fsm.Resume), 14},
+			{4, nil, 14},
+		},
 	} {
 		for i, m := range steps {
 			if got := generation(m.confirmed, m.op); got != m.want {
@@ -111,11 +125,11 @@ func TestReconnectGeneration(t *testing.T) {
 			}
 		}
 	}
-	s := world()
+	s := newState()
 	if ShouldReconnect(s, time.Second) || !ShouldReconnect(s, 5*time.Second) {
 		t.Error("sessions reconnect immediately after a failover, or never")
 	}
-	if !ShouldReconnect(world(func(g *fsm.Group) { g.Op = op(fsm.Switchover, fsm.Check) }), 0) {
+	if !ShouldReconnect(newState(func(g *fsm.Group) { g.Op = op(fsm.Switchover, fsm.Check) }), 0) {
 		t.Error("sessions do not reconnect immediately during a switchover")
 	}
 	s.Cluster.Settings.Citus = false
@@ -124,7 +138,7 @@ func TestReconnectGeneration(t *testing.T) {
 	}
 }
 
-func TestRelate(t *testing.T) {
+func TestCompareHistory(t *testing.T) {
 	// Each grant creates a timeline that forks from its parent at the LSN Fork. Timeline 5 was abandoned.
 	g := fsm.Group{Grants: []fsm.Grant{
 		{Timeline: 1},
@@ -135,8 +149,8 @@ func TestRelate(t *testing.T) {
 	}}
 	again := g
 	again.Grants = append(g.Grants[:2:2],
-fsm.Grant{Epoch: ep(2), Timeline: 3, Parent: 2, Fork: 120},
-fsm.Grant{Epoch: ep(3), Timeline: 3, Parent: 2, Fork: 150})
+		fsm.Grant{Epoch: ep(2), Timeline: 3, Parent: 2, Fork: 120},
+		fsm.Grant{Epoch: ep(3), Timeline: 3, Parent: 2, Fork: 150})
 	// Timelines 4 and 6 of epochs 3 and 4 were abandoned. The primary of epoch 5 knew neither, and reused the number 4.
 	twice := fsm.Group{Grants: []fsm.Grant{
 		{Timeline: 2},
@@ -166,7 +180,7 @@ fsm.Grant{Epoch: ep(3), Timeline: 3, Parent: 2, Fork: 150})
 		{Epoch: ep(4), Timeline: 5, Parent: 3, Fork: 150},
 	}}
 	restored := fsm.Group{Grants: append(twice.Grants[:3:3],
-fsm.Grant{Epoch: fsm.Epoch{Inc: 2, N: 4}, Timeline: 5, Parent: 4, Fork: 400, From: ep(5)})}
+		fsm.Grant{Epoch: fsm.Epoch{Inc: 2, N: 4}, Timeline: 5, Parent: 4, Fork: 400, From: ep(5)})}
 	lost := twice // The state was restored from an older snapshot, so the origin of timeline 9 is unknown.
 	lost.Grants = append(twice.Grants[:3:3], fsm.Grant{Epoch: ep(7), Timeline: 10, Parent: 9, Fork: 500})
 	unrecorded := g

@@ -7,7 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// TestEndExpiredTrials checks that a parameter trial ends when it expires or when its node becomes primary. Until then, other nodes are preferred as primary.
+// TestEndExpiredTrials checks that a parameter trial ends when it expires or when its node becomes primary. Until then,
+// other nodes are preferred as primary.
 func TestEndExpiredTrials(t *testing.T) {
 	end := time.Date(2026, 3, 1, 3, 0, 0, 0, time.UTC)
 	s := fsm.NewState()
@@ -17,7 +18,7 @@ func TestEndExpiredTrials(t *testing.T) {
 		t.Errorf("before its end: %+v", got)
 	}
 	got := EndExpiredTrials(s, end)
-if len(got) != 1 || got[0].Scope != fsm.TrialScope("b") || !got[0].Parameters.Until.IsZero() {
+	if len(got) != 1 || got[0].Scope != fsm.TrialScope("b") || !got[0].Parameters.Until.IsZero() {
 		t.Errorf("at its end: %+v", got)
 	}
 	e := fsm.Epoch{N: 1}

@@ -11,25 +11,27 @@ import (
 	"matriarch/fsm"
 )
 
-// lab models a group of up to six nodes, in which each PostgreSQL server is a list of commits. It uses the real state machine and the real rules.
-type lab struct {
-	t       *rapid.T
-	s       *fsm.State
-	ids     []fsm.NodeID
-	logs    map[fsm.NodeID][]int // The commits on each node's disk, in order.
-	lineage map[fsm.NodeID]fsm.Epoch
-	streams map[fsm.NodeID]bool
-	missing map[fsm.NodeID]time.Duration
-	lag     map[fsm.NodeID]int64
-	acked   []int
-	next    int
-	conf    Conf          // The primary's current configuration.
-	acting  []fsm.SyncSet // The sets that a backend or walsender may still be using.
+// groupModel models a group of up to six nodes, in which each PostgreSQL server is a list of commits. It uses the real
+// state machine and the real rules.
+type groupModel struct {
+	t         *rapid.T
+	s         *fsm.State
+	ids       []fsm.NodeID
+	logs      map[fsm.NodeID][]int // The commits on each node's disk, in order.
+	lineage   map[fsm.NodeID]fsm.Epoch
+	streams   map[fsm.NodeID]bool
+	missing   map[fsm.NodeID]time.Duration
+	lag       map[fsm.NodeID]int64
+	acked     []int
+	next      int
+	conf      Conf          // The primary's current configuration.
+	setsInUse []fsm.SyncSet // The sets that a backend or walsender may still be using.
 }
 
-func newLab(t *rapid.T) *lab {
-	l := &lab{
-		t: t, s: fsm.NewState(), logs: map[fsm.NodeID][]int{}, lineage: map[fsm.NodeID]fsm.Epoch{}, streams: map[fsm.NodeID]bool{},
+func newGroupModel(t *rapid.T) *groupModel {
+	l := &groupModel{
+		t: t, s: fsm.NewState(), logs: map[fsm.NodeID][]int{}, lineage: map[fsm.NodeID]fsm.Epoch{},
+		streams: map[fsm.NodeID]bool{},
 		missing: map[fsm.NodeID]time.Duration{}, lag: map[fsm.NodeID]int64{},
 	}
 	l.s.Cluster = fsm.Cluster{ID: "x", Incarnation: 1, ActiveProtocol: fsm.Protocol, Settings: fsm.DefaultSettings()}
@@ -37,22 +39,23 @@ func newLab(t *rapid.T) *lab {
 		id := fsm.NodeID(rune('a' + i))
 		l.ids = append(l.ids, id)
 		l.s.Nodes[id] = fsm.Node{
-ID: id, Name: "n-" + string(id), Peer: string(id) + ":1", Postgres: string(id) + ":2",
-Joined: uint64(i + 1), Tags: fsm.Tags{SyncPriority: i % 3},
-}
+			ID: id, Name: "n-" + string(id), Peer: string(id) + ":1", Postgres: string(id) + ":2",
+			Joined: uint64(i + 1), Tags: fsm.Tags{SyncPriority: i % 3},
+		}
 	}
 	l.s.Groups[0] = fsm.Group{
-		Mode: fsm.Quorum, ClaimedBy: "a", SystemID: "sys", LastHolder: "a", Sync: fsm.SyncState{Sets: []fsm.SyncSet{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
+		Mode: fsm.Quorum, ClaimedBy: "a", SystemID: "sys", LastHolder: "a",
+		Sync: fsm.SyncState{Sets: []fsm.SyncSet{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
 	}
 	l.grant("a", fsm.SyncSet{})
 	return l
 }
 
-func (l *lab) group() fsm.Group      { return l.s.Groups[0] }
-func (l *lab) holder() fsm.NodeID    { return l.group().Lease.Holder }
-func (l *lab) bool(name string) bool { return rapid.Bool().Draw(l.t, name) }
+func (l *groupModel) group() fsm.Group      { return l.s.Groups[0] }
+func (l *groupModel) holder() fsm.NodeID    { return l.group().Lease.Holder }
+func (l *groupModel) bool(name string) bool { return rapid.Bool().Draw(l.t, name) }
 
-func (l *lab) apply(c fsm.Command) fsm.Result {
+func (l *groupModel) apply(c fsm.Command) fsm.Result {
 	b, err := fsm.Encode(c, "", time.Unix(0, 0))
 	if err != nil {
 		l.t.Fatal(err)
@@ -66,42 +69,44 @@ func (l *lab) apply(c fsm.Command) fsm.Result {
 }
 
 // grant grants the free lease to a node, and promotes that node immediately.
-func (l *lab) grant(to fsm.NodeID, p fsm.SyncSet) {
+func (l *groupModel) grant(to fsm.NodeID, p fsm.SyncSet) {
 	g := l.group()
 	grant := fsm.GrantLease{Prev: g.Epoch, Holder: to, Instance: "i", TTL: time.Second, SyncSet: p}
-if res := l.apply(grant); !res.OK {
+	if res := l.apply(grant); !res.OK {
 		l.t.Fatal(res.Reason)
 	}
-	l.conf, l.acting = Conf{}, nil
+	l.conf, l.setsInUse = Conf{}, nil
 	l.configure(Conf{Sync: l.group().Sync.Target(), Epoch: l.group().Epoch})
-	l.acting = l.acting[len(l.acting)-1:] // No session predates this configuration.
+	l.setsInUse = l.setsInUse[len(l.setsInUse)-1:] // No session predates this configuration.
 	l.lineage[to] = l.group().Epoch
 	l.streams = map[fsm.NodeID]bool{}
 	epoch := l.group().Epoch
-if res := l.apply(fsm.Promoted{Epoch: epoch, Timeline: fsm.Timeline(10 + epoch.N), Parent: 1, Fork: 1}); !res.OK {
+	if res := l.apply(fsm.Promoted{Epoch: epoch, Timeline: fsm.Timeline(10 + epoch.N), Parent: 1, Fork: 1}); !res.OK {
 		l.t.Fatal(res.Reason)
 	}
 }
 
-func (l *lab) configure(c Conf) {
+func (l *groupModel) configure(c Conf) {
 	l.conf = c
-	l.acting = append(l.acting, c.Sync)
+	l.setsInUse = append(l.setsInUse, c.Sync)
 }
 
-// pass makes all walsenders use the newest synchronous set. Backends that wait for no standby learn of the new set only from the checkpointer.
-func (l *lab) pass(a ConfirmSync) {
-	l.acting = slices.DeleteFunc(l.acting, func(p fsm.SyncSet) bool {
-return !p.Equal(a.Conf.Sync) && (p.K > 0 || a.Arm)
-})
+// passBarrier makes all walsenders use the newest synchronous set. Backends that wait for no standby learn of the new
+// set only from the checkpointer.
+func (l *groupModel) passBarrier(a ConfirmSync) {
+	l.setsInUse = slices.DeleteFunc(l.setsInUse, func(p fsm.SyncSet) bool {
+		return !p.Equal(a.Conf.Sync) && (p.K > 0 || a.Arm)
+	})
 }
 
 // copyTo makes a standby catch up with the primary, and discards its diverged commits.
-func (l *lab) copyTo(id fsm.NodeID) {
+func (l *groupModel) copyTo(id fsm.NodeID) {
 	l.logs[id], l.lineage[id] = slices.Clone(l.logs[l.holder()]), l.lineage[l.holder()]
 }
 
-// commit writes a commit on the primary and on random streaming standbys. The commit is acknowledged if it satisfies any synchronous set that is still in use.
-func (l *lab) commit() {
+// commit writes a commit on the primary and on random streaming standbys. The commit is acknowledged if it satisfies
+// any synchronous set that is still in use.
+func (l *groupModel) commit() {
 	h := l.holder()
 	l.next++
 	l.logs[h] = append(l.logs[h], l.next)
@@ -112,11 +117,12 @@ func (l *lab) commit() {
 			reached = append(reached, id)
 		}
 	}
-	// Each walsender reloads the configuration at its own time. A walsender releases commits by its own K, but counts every standby that is synchronous in the configuration of that standby's walsender.
+	// Each walsender reloads the configuration at its own time. A walsender releases commits by its own K, but counts
+	// every standby that is synchronous in the configuration of that standby's walsender.
 	votes := func(id fsm.NodeID) bool {
-		return slices.ContainsFunc(l.acting, func(p fsm.SyncSet) bool { return p.Has(id) })
+		return slices.ContainsFunc(l.setsInUse, func(p fsm.SyncSet) bool { return p.Has(id) })
 	}
-	for _, p := range l.acting {
+	for _, p := range l.setsInUse {
 		n, own := 0, p.K == 0
 		for _, id := range l.ids {
 			own = own || l.streams[id] && p.Has(id) // A reply from any such standby can release the commit.
@@ -131,8 +137,8 @@ func (l *lab) commit() {
 			slices.Sort(l.acked)
 			l.acked = slices.Compact(l.acked)
 			g := l.group()
-required := g.RequiredStandbys()
-if g.IsStrict() && p.Equal(g.Sync.Target()) && n < required && !g.Sync.IsJoint() && p.K >= required {
+			required := g.RequiredStandbys()
+			if g.IsStrict() && p.Equal(g.Sync.Target()) && n < required && !g.Sync.IsJoint() && p.K >= required {
 				l.t.Fatalf("a strict group acknowledged a commit with %d standbys", n)
 			}
 			return
@@ -140,15 +146,15 @@ if g.IsStrict() && p.Equal(g.Sync.Target()) && n < required && !g.Sync.IsJoint()
 	}
 }
 
-func (l *lab) view() View {
+func (l *groupModel) view() View {
 	v := primary(func(v *View) {
 		v.Self, v.State, v.Instance, v.Conf = l.holder(), l.s, "i", l.conf
 		v.Sentinel.Epoch, v.RolesEnsuredEpoch, v.PG.Senders = l.group().Epoch, l.group().Epoch, nil
 		for _, id := range l.ids {
 			if id != l.holder() {
 				v.PG.Senders = append(v.PG.Senders, Sender{
-Node: id, Streaming: l.streams[id], MissingFor: l.missing[id], Lag: l.lag[id],
-})
+					Node: id, Streaming: l.streams[id], MissingFor: l.missing[id], Lag: l.lag[id],
+				})
 			}
 		}
 	})
@@ -157,7 +163,7 @@ Node: id, Streaming: l.streams[id], MissingFor: l.missing[id], Lag: l.lag[id],
 }
 
 // step runs the primary's next action. The agent may exit after each part of the action.
-func (l *lab) step() {
+func (l *groupModel) step() {
 	switch a := Node(l.view()).Action.(type) {
 	case ProposeSync:
 		if res := l.apply(fsm.SyncPropose{Epoch: a.Epoch, SyncSet: a.SyncSet, Reason: a.Reason}); !res.OK {
@@ -180,23 +186,23 @@ func (l *lab) step() {
 		if n < a.SyncSet.K {
 			return
 		}
-		l.pass(a)
+		l.passBarrier(a)
 		if l.bool("ends before the entry") {
 			return
 		}
 		if l.bool("another change in between") {
-			l.policy()
+			l.changeSetting()
 		}
 		l.apply(fsm.SyncConfirm{Epoch: a.Epoch, SyncSet: a.SyncSet})
 	}
 }
 
-func (l *lab) policy() {
+func (l *groupModel) changeSetting() {
 	c := fsm.GroupSet{}
 	switch rapid.IntRange(0, 3).Draw(l.t, "what") {
 	case 0:
 		mode := rapid.SampledFrom([]fsm.Mode{fsm.Quorum, fsm.On, fsm.Off}).Draw(l.t, "mode")
-c.Values = fsm.SettingValues{"mode": fmt.Sprint(mode)}
+		c.Values = fsm.SettingValues{"mode": fmt.Sprint(mode)}
 	case 1:
 		c.Values = fsm.SettingValues{"strict": fmt.Sprint(l.bool("strict"))}
 	case 2:
@@ -207,7 +213,7 @@ c.Values = fsm.SettingValues{"mode": fmt.Sprint(mode)}
 	l.apply(c)
 }
 
-func (l *lab) world() {
+func (l *groupModel) changeStandby() {
 	id := rapid.SampledFrom(l.ids).Draw(l.t, "node")
 	if id == l.holder() {
 		return
@@ -228,7 +234,7 @@ func (l *lab) world() {
 }
 
 // best returns the node that the given nodes would elect: the node with the newest timeline, then the most WAL.
-func (l *lab) best(r []fsm.NodeID) fsm.NodeID {
+func (l *groupModel) best(r []fsm.NodeID) fsm.NodeID {
 	return slices.MaxFunc(r, func(a, b fsm.NodeID) int {
 		if c := compareEpoch(l.lineage[a], l.lineage[b]); c != 0 {
 			return c
@@ -238,7 +244,7 @@ func (l *lab) best(r []fsm.NodeID) fsm.NodeID {
 }
 
 // check fails the test if any election quorum would elect a node that is missing an acknowledged commit.
-func (l *lab) check() {
+func (l *groupModel) check() {
 	for _, r := range subsets(len(l.ids)) {
 		if ok, _ := CheckElectionQuorum(new(fsm.State), l.group(), l.ids, r, false); !ok || len(r) == 0 {
 			continue
@@ -247,14 +253,14 @@ func (l *lab) check() {
 		for _, c := range l.acked {
 			if !slices.Contains(l.logs[w], c) {
 				l.t.Fatalf("quorum %v elects %s, which is missing the acknowledged commit %d: %v; sets %+v, in use %+v",
-r, w, c, l.logs, l.group().Sync, l.acting)
+					r, w, c, l.logs, l.group().Sync, l.setsInUse)
 			}
 		}
 	}
 }
 
 // failover ends the lease and elects a new primary, if a random set of nodes is a quorum.
-func (l *lab) failover() {
+func (l *groupModel) failover() {
 	var r []fsm.NodeID
 	for _, id := range l.ids {
 		if l.bool("recruited") {
@@ -279,10 +285,11 @@ func (l *lab) failover() {
 	l.grant(w, InitialSyncSet(l.group(), followers, all))
 }
 
-// TestModesKeepEveryAcknowledgedCommit checks that no failover loses an acknowledged commit in any replication mode. Standbys connect and disconnect, settings change at any time, and the agent may exit between any two steps.
+// TestModesKeepEveryAcknowledgedCommit checks that no failover loses an acknowledged commit in any replication mode.
+// Standbys connect and disconnect, settings change at any time, and the agent may exit between any two steps.
 func TestModesKeepEveryAcknowledgedCommit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		l := newLab(t)
+		l := newGroupModel(t)
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			switch k := rapid.IntRange(0, 15).Draw(t, "step"); {
 			case k < 6:
@@ -290,9 +297,9 @@ func TestModesKeepEveryAcknowledgedCommit(t *testing.T) {
 			case k < 10:
 				l.commit()
 			case k < 13:
-				l.world()
+				l.changeStandby()
 			case k < 15:
-				l.policy()
+				l.changeSetting()
 			default:
 				l.failover()
 			}
@@ -301,15 +308,16 @@ func TestModesKeepEveryAcknowledgedCommit(t *testing.T) {
 	})
 }
 
-// TestModesSettle checks that the synchronous set converges to what the settings require once nothing else changes.
-func TestModesSettle(t *testing.T) {
+// TestSyncSetConverges checks that the synchronous set converges to what the settings require once nothing else
+// changes.
+func TestSyncSetConverges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		l := newLab(t)
+		l := newGroupModel(t)
 		for range rapid.IntRange(0, 20).Draw(t, "steps") {
 			if l.bool("policy") {
-				l.policy()
+				l.changeSetting()
 			} else {
-				l.world()
+				l.changeStandby()
 			}
 			l.step()
 		}
@@ -326,10 +334,10 @@ func TestModesSettle(t *testing.T) {
 		}
 		g := l.group()
 		for range 60 {
-			l.settle()
+			l.stepUninterrupted()
 		}
 		p := l.group().Sync.Target()
-		stale := slices.ContainsFunc(l.acting, func(a fsm.SyncSet) bool { return !a.Equal(p) })
+		stale := slices.ContainsFunc(l.setsInUse, func(a fsm.SyncSet) bool { return !a.Equal(p) })
 		switch {
 		case g.Mode == fsm.Off:
 			want = 0
@@ -340,15 +348,15 @@ func TestModesSettle(t *testing.T) {
 			return
 		}
 		isStable := !l.group().Sync.IsJoint() && l.group().IsOpen() && !stale
-if len(p.S) != want || p.K != min(g.RequiredStandbys(), want) || !isStable {
+		if len(p.S) != want || p.K != min(g.RequiredStandbys(), want) || !isStable {
 			t.Fatalf("settled at %+v with %d standbys, k %d, mode %s, strict %v; acting %+v, rule %+v",
-l.group().Sync, want, g.RequiredStandbys(), g.Mode, g.Strict, l.acting, Node(l.view()))
+				l.group().Sync, want, g.RequiredStandbys(), g.Mode, g.Strict, l.setsInUse, Node(l.view()))
 		}
 	})
 }
 
-// settle runs the primary's next action without interruption.
-func (l *lab) settle() {
+// stepUninterrupted runs the primary's next action without interruption.
+func (l *groupModel) stepUninterrupted() {
 	switch a := Node(l.view()).Action.(type) {
 	case ConfirmSync:
 		l.configure(a.Conf)
@@ -359,7 +367,7 @@ func (l *lab) settle() {
 			}
 		}
 		if n >= a.SyncSet.K {
-			l.pass(a)
+			l.passBarrier(a)
 			l.apply(fsm.SyncConfirm{Epoch: a.Epoch, SyncSet: a.SyncSet})
 		}
 	case ProposeSync:
@@ -368,6 +376,6 @@ func (l *lab) settle() {
 		}
 	case Configure:
 		l.configure(a.Conf)
-		l.acting = l.acting[len(l.acting)-1:]
+		l.setsInUse = l.setsInUse[len(l.setsInUse)-1:]
 	}
 }

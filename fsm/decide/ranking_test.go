@@ -6,8 +6,8 @@ import (
 	"matriarch/fsm"
 )
 
-func TestCandidatesOrder(t *testing.T) {
-	s := world(free)
+func TestRankCandidates(t *testing.T) {
+	s := newState(freeLease)
 	for id, f := range map[fsm.NodeID]func(*fsm.Tags){"b": func(t *fsm.Tags) { t.FailoverPriority = 5 }} {
 		n := s.Nodes[id]
 		f(&n.Tags)
@@ -16,8 +16,8 @@ func TestCandidatesOrder(t *testing.T) {
 	s.Nodes["d"] = fsm.Node{ID: "d", Name: "n-d"}
 	g := s.Groups[0]
 	g.Grants = append(g.Grants,
-fsm.Grant{Epoch: ep(2), Holder: "b", Timeline: 7, Parent: 2, Fork: 150},
-fsm.Grant{Epoch: ep(3), Holder: "c", Timeline: 3, Parent: 2, Fork: 150})
+		fsm.Grant{Epoch: ep(2), Holder: "b", Timeline: 7, Parent: 2, Fork: 150},
+		fsm.Grant{Epoch: ep(3), Holder: "c", Timeline: 3, Parent: 2, Fork: 150})
 	at := func(id fsm.NodeID, tl fsm.Timeline, e uint64, lsn fsm.LSN) Recruit {
 		return Recruit{Node: id, Timeline: tl, Lineage: ep(e), LSN: lsn}
 	}

@@ -82,13 +82,13 @@ func TestFirstRestoreTestOfEachRepository(t *testing.T) {
 		off    bool
 		want   int // want is the repository under test, or 0.
 	}{
-		"untested":  {second: fsm.Repository{ID: 2}, want: 2},
+		"untested":    {second: fsm.Repository{ID: 2}, want: 2},
 		"turned off":  {second: fsm.Repository{ID: 2}, off: true},
 		"tested":      {second: fsm.Repository{ID: 2, TestPassedAt: now}},
 		"postponed":   {second: fsm.Repository{ID: 2, NextTest: at("3 12:01")}},
 		"unavailable": {second: fsm.Repository{ID: 2, Unavailable: "why"}},
 	} {
-		s := world(func(g *fsm.Group) {
+		s := newState(func(g *fsm.Group) {
 			g.Backups.Catalog = []fsm.Backup{{Label: "a", Repo: 1}, {Label: "b", Repo: 2}}
 			g.Backups.Repositories = []fsm.Repository{{ID: 1, TestPassedAt: now}, tc.second}
 		})
@@ -103,13 +103,14 @@ func TestFirstRestoreTestOfEachRepository(t *testing.T) {
 	}
 }
 
-// TestStoredBackupIsNotRepeatedAtOnce checks that a backup that failed but was stored is not retried. A retry every 15 minutes would fill the repository with damaged backups, or expire the older backups of a good repository.
-func TestStoredBackupIsNotRepeatedAtOnce(t *testing.T) {
-	last := over("4 01:00", "4 01:10", "wrong checksums")
+// TestStoredBackupIsNotRetried checks that a backup that failed but was stored is not retried. A retry every 15 minutes
+// would fill the repository with damaged backups, or expire the older backups of a good repository.
+func TestStoredBackupIsNotRetried(t *testing.T) {
+	last := backupResult("4 01:00", "4 01:10", "wrong checksums")
 	last.Stored = true
-	g := fsm.Group{Backups: fsm.GroupBackups{Catalog: copies("3 01:00 full"), Last: last}}
+	g := fsm.Group{Backups: fsm.GroupBackups{Catalog: catalogOf("3 01:00 full"), Last: last}}
 	settings := fsm.DefaultSettings().Backups
-if isBackupDue(settings, g, at("4 12:00")) || !isBackupDue(settings, g, at("5 01:00")) {
+	if isBackupDue(settings, g, at("4 12:00")) || !isBackupDue(settings, g, at("5 01:00")) {
 		t.Error("the next backup is not due exactly on the next day")
 	}
 	g.Backups.Repositories = []fsm.Repository{{}, {ID: 2, Since: at("4 01:11")}}

@@ -15,12 +15,12 @@ import (
 
 // election returns a group without a lease holder, in which all three members have answered with the same LSN.
 func election(edit ...func(*GroupView)) GroupView {
-	s := world(free)
+	s := newState(freeLease)
 	v := GroupView{
 		State: s, Group: s.Groups[0], SinceKeepalive: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0},
-RecruitingFor: time.Second, QuorumFor: time.Second,
+		RecruitingFor: time.Second, QuorumFor: time.Second,
 		Recruits: []Recruit{rec("a", 200), rec("b", 200), rec("c", 200)},
-Refusals: map[fsm.NodeID]string{}, SinceUnhealthy: map[fsm.NodeID]time.Duration{},
+		Refusals: map[fsm.NodeID]string{}, SinceUnhealthy: map[fsm.NodeID]time.Duration{},
 	}
 	for _, f := range edit {
 		f(&v)
@@ -44,8 +44,8 @@ func tag(id fsm.NodeID, f func(*fsm.Tags)) func(*GroupView) {
 	}
 }
 
-// fails makes a node report that its PostgreSQL does not start.
-func fails(id fsm.NodeID) func(*GroupView) {
+// failingStart makes a node report that its PostgreSQL does not start.
+func failingStart(id fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		n := v.State.Nodes[id]
 		n.Report.Conditions.Add(fsm.StartFails.With())
@@ -55,35 +55,35 @@ func fails(id fsm.NodeID) func(*GroupView) {
 
 // held gives the lease to node a, so that no election is running.
 func held(v *GroupView) {
-	v.State = world()
+	v.State = newState()
 	v.Group = v.State.Groups[0]
 	v.Recruits, v.RecruitingFor = nil, 0
 }
 
-func op(to fsm.NodeID, trust bool) func(*GroupView) {
+func manualFailover(to fsm.NodeID, trust bool) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
 		g.Op = &fsm.Operation{ID: "o", Kind: "failover", To: to, Trust: trust, By: fsm.UserAuthor("me")}
 	})
 }
 
-// work starts a switchover from a to b, in the given phase.
-func work(phase fsm.OperationPhase, w Work) func(*GroupView) {
+// switchover starts a switchover from a to b, in the given phase.
+func switchover(phase fsm.OperationPhase, w Work) func(*GroupView) {
 	return func(v *GroupView) {
 		w.Phase = phase
 		v.Work = w
-v.Group.Op = &fsm.Operation{
-ID: "o", Kind: fsm.Switchover, From: "a", To: "b", Phase: phase, Epoch: v.Group.Epoch,
-By: fsm.UserAuthor("me"),
-}
+		v.Group.Op = &fsm.Operation{
+			ID: "o", Kind: fsm.Switchover, From: "a", To: "b", Phase: phase, Epoch: v.Group.Epoch,
+			By: fsm.UserAuthor("me"),
+		}
 	}
 }
 
-// ended records that the primary shut down cleanly, with its shutdown checkpoint at the given LSN.
-func ended(at fsm.LSN) func(*GroupView) {
+// shutDownAt records that the primary shut down cleanly, with its shutdown checkpoint at the given LSN.
+func shutDownAt(at fsm.LSN) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
 		g.Shutdown = &fsm.CleanShutdown{
-Epoch: ep(1), Timeline: 2, LSN: at, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")},
-}
+			Epoch: ep(1), Timeline: 2, LSN: at, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")},
+		}
 		g.Sync.Sets = g.Shutdown.SyncSets
 	})
 }
@@ -108,31 +108,35 @@ func closedPort(v *GroupView) {
 	}
 }
 
-func early(g *fsm.Group) { g.Lease.Revoked, g.Lease.Early = true, true }
+func revokedEarly(g *fsm.Group) { g.Lease.Revoked, g.Lease.Early = true, true }
 
-func asked(v *GroupView) { v.RecruitingFor, v.QuorumFor = time.Minute, time.Minute }
+func afterAMinute(v *GroupView) { v.RecruitingFor, v.QuorumFor = time.Minute, time.Minute }
 
-// afterEnd records that c got the lease after a's clean shutdown, and failed. Node a may have acknowledged commits of c.
-func afterEnd(g *fsm.Group) {
+// leaseAfterShutdown records that c got the lease after a's clean shutdown, and failed. Node a may have acknowledged
+// commits of c.
+func leaseAfterShutdown(g *fsm.Group) {
 	g.Shutdown = &fsm.CleanShutdown{
-Epoch: ep(1), Timeline: 2, LSN: 199, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")},
-}
+		Epoch: ep(1), Timeline: 2, LSN: 199, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")},
+	}
 	g.Epoch, g.LastHolder = ep(2), "c"
 	g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "c"})
 	g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "a")}
 }
 
-func changed(ago time.Duration) func(*GroupView) { return func(v *GroupView) { v.SinceFailover = ago } }
+func sinceFailover(ago time.Duration) func(*GroupView) {
+	return func(v *GroupView) { v.SinceFailover = ago }
+}
 
-func nobody(v *GroupView) { v.Recruits, v.RecruitingFor, v.QuorumFor = nil, 0, 0 }
+func noAnswers(v *GroupView) { v.Recruits, v.RecruitingFor, v.QuorumFor = nil, 0, 0 }
 
-// stay sets on_crash=stay.
-func stay(v *GroupView) { v.Group.StayOnCrash = true }
+// stayOnCrash sets on_crash=stay.
+func stayOnCrash(v *GroupView) { v.Group.StayOnCrash = true }
 
-func pausedGroup(v *GroupView) { v.Group.AutoFailoverOff, v.Group.LastHolder = true, "a" }
+func failoverOff(v *GroupView) { v.Group.AutoFailoverOff, v.Group.LastHolder = true, "a" }
 
-// alone turns the operation into a restart of node a, which has the only copy of the last acknowledged commits.
-func alone(v *GroupView) {
+// restartOfOnlyCopy turns the operation into a restart of node a, which has the only copy of the last acknowledged
+// commits.
+func restartOfOnlyCopy(v *GroupView) {
 	v.Group.Op.Kind, v.Group.Op.To, v.Group.LastHolder = fsm.Restart, "a", "a"
 	v.Group.Sync.Sets = []fsm.SyncSet{{}}
 }
@@ -143,108 +147,322 @@ var clusterExamples = []struct {
 	want       string // want is a prefix of the formatted action.
 }{
 	{"superseded", "C040", election(func(v *GroupView) { v.State.Cluster.Superseded.Incarnation = 2 }), ""},
-	{"maintenance mode, and the primary is silent", "C050", election(held, silent(time.Hour), probes(true, true), maintenanceEnding), ""},
+	{
+		"maintenance mode, and the primary is silent",
+		"C050", election(held, silent(time.Hour), probes(true, true), maintenanceEnding), "",
+	},
 	{"a restore", "C060", election(edit(restored)), ""},
 	{"a new group", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{} })), "ClaimGroup{Node:a}"},
 	{"the node chosen for initdb died", "C100", election(claimedByA, silent(time.Hour)), "ClaimGroup{Node:b}"},
-	{"the node chosen for initdb died before this Raft term", "C100", election(claimedByA, unseenInTerm(time.Hour)), "ClaimGroup{Node:b}"},
+	{
+		"the node chosen for initdb died before this Raft term",
+		"C100", election(claimedByA, unseenInTerm(time.Hour)), "ClaimGroup{Node:b}",
+	},
 	{"the node chosen for initdb may still respond", "C110", election(claimedByA, unseenInTerm(time.Second)), ""},
 	{"initialising", "C110", election(claimedByA), ""},
-	{"failover requested", "C200", election(held, op("b", false)), "RevokeLease{Epoch:1.1"},
+	{"failover requested", "C200", election(held, manualFailover("b", false)), "RevokeLease{Epoch:1.1"},
 	{"revoked", "C210", election(held, edit(func(g *fsm.Group) { g.Lease.Revoked = true })), ""},
 	{"held", "C220", election(held), ""},
 	{"silent", "C135", election(held, silent(700*time.Millisecond)), "ProbeHolder{Witnesses:[b c]}"},
-	{"silent, and a probe is running", "C220", election(held, silent(700*time.Millisecond), func(v *GroupView) { v.Probing = true }), ""},
-	{"silent, but its standbys see it", "C135", election(held, silent(2*time.Second), probes(true, false)), "ProbeHolder"},
 	{
-"dead", "C130", election(held, silent(time.Second), probes(true, true)),
-"RevokeLease{Epoch:1.1 Reason:primary n-a has not responded for 1s, and its standbys cannot reach it " +
-"(n-b: could not connect to the primary's port: no answer; " +
-"n-c: could not connect to the primary's port: no answer) Early:true Unhealthy:false}",
-},
+		"silent, and a probe is running",
+		"C220", election(held, silent(700*time.Millisecond), func(v *GroupView) { v.Probing = true }), "",
+	},
+	{
+		"silent, but its standbys see it",
+		"C135", election(held, silent(2*time.Second), probes(true, false)), "ProbeHolder",
+	},
+	{
+		"dead", "C130", election(held, silent(time.Second), probes(true, true)),
+		"RevokeLease{Epoch:1.1 Reason:primary n-a has not responded for 1s, and its standbys cannot reach it " +
+			"(n-b: could not connect to the primary's port: no answer; " +
+			"n-c: could not connect to the primary's port: no answer) Early:true Unhealthy:false}",
+	},
 	{"port closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
 	{"port only slow", "C135", election(held, silent(ProbeAfter), probes(true, true)), "ProbeHolder"},
-	{"port closed, one standby has not answered", "C135", election(held, silent(ProbeAfter), probes(true), closedPort), "ProbeHolder"},
-	{"port closed, but the primary may restart", "C135", election(held, silent(ProbeAfter), probes(true, true), closedPort, stay), "ProbeHolder"},
+	{
+		"port closed, one standby has not answered",
+		"C135", election(held, silent(ProbeAfter), probes(true), closedPort), "ProbeHolder",
+	},
+	{
+		"port closed, but the primary may restart",
+		"C135", election(held, silent(ProbeAfter), probes(true, true), closedPort, stayOnCrash), "ProbeHolder",
+	},
 	{"port closed, but the agent is alive", "C220", election(held, probes(true, true), closedPort), ""},
-	{"dead, one standby is unreachable", "C220", election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }), ""},
-	{"dead, but early failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), ""},
-	{"dead, but automatic failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
-	{"dead, but commits did not wait", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })), ""},
-	{"dead, but one synchronous set requires no standby", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Sets = append(g.Sync.Sets, fsm.SyncSet{}) })), ""},
-	{"dead, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }), ""},
-	{"dead, after a recent ordinary failover", "C130", election(held, silent(3*time.Second), probes(true, true), changed(5*time.Second)), "RevokeLease"},
-	{"the primary was the Raft leader, and its failure caused the Raft election", "C130", election(held, probes(true, true), wasRaftLeader), "RevokeLease"},
-	{"the primary was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), wasRaftLeader), "ProbeHolder"},
-	{"dead before this Raft term", "C130", election(held, probes(true, true), unseenInTerm(2 * time.Second)), "RevokeLease"},
 	{
-"unhealthy", "C136", election(held, walHangs),
-"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
-"the disk of pg_wal is hung or overloaded Early:true Unhealthy:true}",
-},
+		"dead, one standby is unreachable",
+		"C220",
+		election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }),
+		"",
+	},
 	{
-"unhealthy, early failover is off", "C136",
-election(held, walHangs, edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })),
-"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
-"the disk of pg_wal is hung or overloaded Early:false Unhealthy:true}",
-},
-	{"unhealthy and silent", "C220", election(held, walHangs, silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
-	{"unhealthy, and a failover is requested", "C200", election(held, walHangs, op("b", false)), "RevokeLease{Epoch:1.1"},
+		"dead, but early failover is off",
+		"C220",
+		election(held, silent(3*time.Second), probes(true, true),
+			edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })),
+		"",
+	},
+	{
+		"dead, but automatic failover is off",
+		"C220",
+		election(held, silent(3*time.Second), probes(true, true),
+			edit(func(g *fsm.Group) { g.AutoFailoverOff = true })),
+		"",
+	},
+	{
+		"dead, but commits did not wait",
+		"C220",
+		election(held, silent(3*time.Second), probes(true, true),
+			edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })),
+		"",
+	},
+	{
+		"dead, but one synchronous set requires no standby",
+		"C220",
+		election(held, silent(3*time.Second), probes(true, true),
+			edit(func(g *fsm.Group) { g.Sync.Sets = append(g.Sync.Sets, fsm.SyncSet{}) })),
+		"",
+	},
+	{
+		"dead, but the group has just failed over early",
+		"C220",
+		election(held, silent(3*time.Second), probes(true, true),
+			func(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }),
+		"",
+	},
+	{
+		"dead, after a recent ordinary failover",
+		"C130", election(held, silent(3*time.Second), probes(true, true), sinceFailover(5*time.Second)), "RevokeLease",
+	},
+	{
+		"the primary was the Raft leader, and its failure caused the Raft election",
+		"C130", election(held, probes(true, true), wasRaftLeader), "RevokeLease",
+	},
+	{
+		"the primary was the Raft leader, and a standby reaches it",
+		"C135", election(held, probes(true, false), wasRaftLeader), "ProbeHolder",
+	},
+	{
+		"dead before this Raft term",
+		"C130", election(held, probes(true, true), unseenInTerm(2*time.Second)), "RevokeLease",
+	},
+	{
+		"unhealthy", "C136", election(held, walHangs),
+		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
+			"the disk of pg_wal is hung or overloaded Early:true Unhealthy:true}",
+	},
+	{
+		"unhealthy, early failover is off", "C136",
+		election(held, walHangs, edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })),
+		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
+			"the disk of pg_wal is hung or overloaded Early:false Unhealthy:true}",
+	},
+	{
+		"unhealthy and silent",
+		"C220", election(held, walHangs, silent(time.Hour), func(v *GroupView) { v.Probing = true }), "",
+	},
+	{
+		"unhealthy, and a failover is requested",
+		"C200", election(held, walHangs, manualFailover("b", false)), "RevokeLease{Epoch:1.1",
+	},
 	{"unhealthy, but a scheduled switchover is due", "C150", election(held, walHangs, switchoverDue), "MoveOperation"},
-	{"unhealthy, but failover_on_unhealthy is off", "C138", election(held, walHangs, edit(func(g *fsm.Group) { g.KeepUnhealthy = true })), ""},
-	{"unhealthy, but automatic failover is off", "C138", election(held, walHangs, edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
-	{"unhealthy, but asynchronous", "C138", election(held, walHangs, asynchronous), ""},
-	{"unhealthy, but the synchronous set is unknown", "C138", election(held, walHangs, edit(func(g *fsm.Group) { g.Sync.Unknown = true })), ""},
-	{"unhealthy during the cooldown", "C138", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 9 * time.Minute }), ""},
-	{"unhealthy after the cooldown", "C136", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 11 * time.Minute }), "RevokeLease"},
-	{"unhealthy, and so is a standby", "C138", election(held, walHangs, sick("b", fsm.FaultDiskFull)), ""},
-	{"unhealthy, and a synchronous standby recently was", "C138", election(held, walHangs, recentlyUnhealthy("b")), ""},
-	{"unhealthy, and an asynchronous standby recently was", "C136", election(held, walHangs, syncSet(1, "c"), recentlyUnhealthy("b")), "RevokeLease"},
-	{"unhealthy, and a nofailover standby counts for the quorum", "C136", election(held, walHangs, tag("b", noFailover)), "RevokeLease"},
-	{"unhealthy, and all standbys are tagged nofailover", "C138", election(held, walHangs, tag("b", noFailover), tag("c", noFailover)), ""},
-	{"unhealthy, and a standby is not streaming", "C138", election(held, walHangs, starting("b")), ""},
-	{"disk full", "C137", election(held, sick("a", fsm.FaultDiskFull)), "BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:b"},
-	{"disk full, and the best candidate was recently unhealthy", "C137", election(held, sick("a", fsm.FaultDiskFull), syncSet(2, "b", "c"), recentlyUnhealthy("b")), "BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:c"},
-	{"disk full, and a switchover was already tried", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }), ""},
-	{"disk full, and another group is in a switchover", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) {
-		v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
-	}), ""},
-	{"the best candidate is read-only", "C400", election(takesNoWrites("b"), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
-	{"read-only, ahead only by unacknowledged WAL", "C400", election(takesNoWrites("a"), recruits(rec("a", 400), rec("b", 300), rec("c", 300))), "GrantLease{To:b"},
-	{"read-only, but the only member with every commit", "C400", election(takesNoWrites("b"), recruits(rec("b", 300), rec("c", 200))), "GrantLease{To:b"},
-	{"read-only, asynchronous, same LSN", "C400", election(takesNoWrites("b"), asynchronous, recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c"},
-	{"read-only, asynchronous, ahead", "C400", election(takesNoWrites("b"), asynchronous, recruits(rec("a", 200), rec("b", 301), rec("c", 300))), "GrantLease{To:b"},
-	{"the best candidate is unhealthy", "C400", election(recruits(rec("a", 200), ill("b", 300), rec("c", 300))), "GrantLease{To:c"},
-	{"the best candidate was recently unhealthy", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 300)), recentlyUnhealthy("b")), "GrantLease{To:c"},
-	{"only an unhealthy member has every commit", "C400", election(recruits(ill("b", 300), rec("c", 200)), silent(time.Hour)), "GrantLease{To:b"},
-	{"so far only an unhealthy member has every commit", "C322", election(recruits(ill("b", 300), rec("c", 200)), func(v *GroupView) { v.QuorumFor = time.Second }), "RecruitAll"},
-	{"all members are unhealthy", "C400", election(recruits(ill("a", 300), ill("b", 300), ill("c", 300))), "GrantLease{To:b"},
-	{"cooldown, the last primary is alive but unhealthy", "C400", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), equalStandbys), "GrantLease{To:b"},
-	{"cooldown, the last primary is alive and all members are unhealthy", "C325", election(changed(5*time.Second), sick("a", fsm.FaultReadOnly), recruits(ill("b", 200), ill("c", 200)), func(v *GroupView) { v.QuorumFor = time.Minute }), "RecruitAll"},
-	{"cooldown, the last primary has returned unhealthy", "C400", election(changed(5*time.Second), recruits(ill("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"revoked early", "C300", election(held, edit(early), nobody), "RecruitAll"},
-	{"revoked early, no quorum", "C310", election(held, edit(early), asked, recruits(rec("b", 200))), "RecruitAll"},
-	{"revoked early, quorum", "C400", election(held, edit(early), asked, equalStandbys), "GrantLease{To:b {1 [c]}}"},
-	{"failover off, the primary is down", "C230", election(pausedGroup, equalStandbys, silent(time.Hour)), ""},
-	{"failover off, the primary was restarted manually", "C300", election(pausedGroup, nobody), "RecruitAll"},
-	{"failover off, the primary is not back yet", "C335", election(pausedGroup, asked, equalStandbys), "RecruitAll"},
-	{"failover off, the primary is back", "C400", election(pausedGroup, asked, recruits(rec("a", 200), rec("b", 200), rec("c", 200)), tag("b", highPriority)), "GrantLease{To:a"},
-	{"failover off, the primary is back with other data", "C335", election(pausedGroup, asked, recruits(
-Recruit{Node: "a", Instance: "ia", Timeline: 9, Lineage: ep(2), LSN: 300}, rec("b", 200), rec("c", 200),
-)), "RecruitAll"},
-	{"failover off, but a failover is requested", "C400", election(pausedGroup, asked, op("b", false), recruits(rec("a", 200), rec("b", 200), rec("c", 200))), "GrantLease{To:b"},
-	{"the only member with every commit died during its restart", "C305", election(work(fsm.Promote, Work{}), alone, silent(time.Hour), asked, recruits(rec("b", 200)), recruitingFor(16 * time.Second)), "DropOperation{ID:o"},
-	{"the only member with every commit restarts slowly", "C310", election(work(fsm.Promote, Work{}), alone, asked, recruits(rec("b", 200)), recruitingFor(16 * time.Second)), "RecruitAll"},
-	{"switchover without a quorum", "C305", election(work(fsm.Promote, Work{}), asked, recruits(), func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["b"] = time.Minute, time.Minute }), "DropOperation{ID:o"},
 	{
-"shutting down during the cooldown", "C136",
-election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }),
-"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: PostgreSQL is in a smart shutdown " +
-"('pg_ctl stop -m smart' or SIGTERM): it accepts no new connections, " +
-"and is waiting for existing sessions to end Early:true Unhealthy:false}",
-},
-	{"shutting down, the standbys were recently unhealthy", "C136", election(held, sick("a", fsm.FaultShuttingDown), recentlyUnhealthy("b"), recentlyUnhealthy("c")), "RevokeLease"},
-	{"shutting down, the standbys are unhealthy", "C138", election(held, sick("a", fsm.FaultShuttingDown), sick("b", fsm.FaultIOError), sick("c", fsm.FaultIOError)), ""},
+		"unhealthy, but failover_on_unhealthy is off",
+		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.KeepUnhealthy = true })), "",
+	},
+	{
+		"unhealthy, but automatic failover is off",
+		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), "",
+	},
+	{"unhealthy, but asynchronous", "C138", election(held, walHangs, asynchronous), ""},
+	{
+		"unhealthy, but the synchronous set is unknown",
+		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.Sync.Unknown = true })), "",
+	},
+	{
+		"unhealthy during the cooldown",
+		"C138", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 9 * time.Minute }), "",
+	},
+	{
+		"unhealthy after the cooldown",
+		"C136", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 11 * time.Minute }),
+		"RevokeLease",
+	},
+	{"unhealthy, and so is a standby", "C138", election(held, walHangs, withFault("b", fsm.FaultDiskFull)), ""},
+	{"unhealthy, and a synchronous standby recently was", "C138", election(held, walHangs, recentlyUnhealthy("b")), ""},
+	{
+		"unhealthy, and an asynchronous standby recently was",
+		"C136", election(held, walHangs, syncSet(1, "c"), recentlyUnhealthy("b")), "RevokeLease",
+	},
+	{
+		"unhealthy, and a nofailover standby counts for the quorum",
+		"C136", election(held, walHangs, tag("b", noFailover)), "RevokeLease",
+	},
+	{
+		"unhealthy, and all standbys are tagged nofailover",
+		"C138", election(held, walHangs, tag("b", noFailover), tag("c", noFailover)), "",
+	},
+	{"unhealthy, and a standby is not streaming", "C138", election(held, walHangs, starting("b")), ""},
+	{
+		"disk full",
+		"C137", election(held, withFault("a", fsm.FaultDiskFull)),
+		"BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:b",
+	},
+	{
+		"disk full, and the best candidate was recently unhealthy",
+		"C137", election(held, withFault("a", fsm.FaultDiskFull), syncSet(2, "b", "c"), recentlyUnhealthy("b")),
+		"BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:c",
+	},
+	{
+		"disk full, and a switchover was already tried",
+		"C138",
+		election(held, withFault("a", fsm.FaultDiskFull),
+			func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }),
+		"",
+	},
+	{
+		"disk full, and another group is in a switchover", "C138",
+		election(held, withFault("a", fsm.FaultDiskFull), func(v *GroupView) {
+			v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
+		}), "",
+	},
+	{
+		"the best candidate is read-only",
+		"C400", election(readOnlyNode("b"), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:c",
+	},
+	{
+		"read-only, ahead only by unacknowledged WAL",
+		"C400", election(readOnlyNode("a"), recruits(rec("a", 400), rec("b", 300), rec("c", 300))), "GrantLease{To:b",
+	},
+	{
+		"read-only, but the only member with every commit",
+		"C400", election(readOnlyNode("b"), recruits(rec("b", 300), rec("c", 200))), "GrantLease{To:b",
+	},
+	{
+		"read-only, asynchronous, same LSN",
+		"C400", election(readOnlyNode("b"), asynchronous, recruits(rec("a", 200), rec("b", 300), rec("c", 300))),
+		"GrantLease{To:c",
+	},
+	{
+		"read-only, asynchronous, ahead",
+		"C400", election(readOnlyNode("b"), asynchronous, recruits(rec("a", 200), rec("b", 301), rec("c", 300))),
+		"GrantLease{To:b",
+	},
+	{
+		"the best candidate is unhealthy",
+		"C400", election(recruits(rec("a", 200), unhealthyRecruit("b", 300), rec("c", 300))), "GrantLease{To:c",
+	},
+	{
+		"the best candidate was recently unhealthy",
+		"C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 300)), recentlyUnhealthy("b")),
+		"GrantLease{To:c",
+	},
+	{
+		"only an unhealthy member has every commit",
+		"C400", election(recruits(unhealthyRecruit("b", 300), rec("c", 200)), silent(time.Hour)), "GrantLease{To:b",
+	},
+	{
+		"so far only an unhealthy member has every commit",
+		"C322",
+		election(recruits(unhealthyRecruit("b", 300), rec("c", 200)), func(v *GroupView) { v.QuorumFor = time.Second }),
+		"RecruitAll",
+	},
+	{
+		"all members are unhealthy",
+		"C400", election(recruits(unhealthyRecruit("a", 300), unhealthyRecruit("b", 300), unhealthyRecruit("c", 300))),
+		"GrantLease{To:b",
+	},
+	{
+		"cooldown, the last primary is alive but unhealthy",
+		"C400", election(sinceFailover(5*time.Second), withFault("a", fsm.FaultReadOnly), equalStandbys),
+		"GrantLease{To:b",
+	},
+	{
+		"cooldown, the last primary is alive and all members are unhealthy",
+		"C325",
+		election(sinceFailover(5*time.Second), withFault("a", fsm.FaultReadOnly), recruits(unhealthyRecruit("b", 200),
+			unhealthyRecruit("c", 200)), func(v *GroupView) { v.QuorumFor = time.Minute }),
+		"RecruitAll",
+	},
+	{
+		"cooldown, the last primary has returned unhealthy",
+		"C400",
+		election(sinceFailover(5*time.Second), recruits(unhealthyRecruit("a", 300), rec("b", 200), rec("c", 200))),
+		"GrantLease{To:b",
+	},
+	{"revoked early", "C300", election(held, edit(revokedEarly), noAnswers), "RecruitAll"},
+	{
+		"revoked early, no quorum",
+		"C310", election(held, edit(revokedEarly), afterAMinute, recruits(rec("b", 200))), "RecruitAll",
+	},
+	{
+		"revoked early, quorum",
+		"C400", election(held, edit(revokedEarly), afterAMinute, equalStandbys), "GrantLease{To:b {1 [c]}}",
+	},
+	{"failover off, the primary is down", "C230", election(failoverOff, equalStandbys, silent(time.Hour)), ""},
+	{"failover off, the primary was restarted manually", "C300", election(failoverOff, noAnswers), "RecruitAll"},
+	{
+		"failover off, the primary is not back yet",
+		"C335", election(failoverOff, afterAMinute, equalStandbys), "RecruitAll",
+	},
+	{
+		"failover off, the primary is back",
+		"C400",
+		election(failoverOff, afterAMinute, recruits(rec("a", 200), rec("b", 200), rec("c", 200)),
+			tag("b", highPriority)),
+		"GrantLease{To:a",
+	},
+	{"failover off, the primary is back with other data", "C335", election(failoverOff, afterAMinute, recruits(
+		Recruit{Node: "a", Instance: "ia", Timeline: 9, Lineage: ep(2), LSN: 300}, rec("b", 200), rec("c", 200),
+	)), "RecruitAll"},
+	{
+		"failover off, but a failover is requested",
+		"C400",
+		election(failoverOff, afterAMinute, manualFailover("b", false),
+			recruits(rec("a", 200), rec("b", 200), rec("c", 200))),
+		"GrantLease{To:b",
+	},
+	{
+		"the only member with every commit died during its restart",
+		"C305",
+		election(switchover(fsm.Promote, Work{}), restartOfOnlyCopy, silent(time.Hour), afterAMinute,
+			recruits(rec("b", 200)), recruitingFor(16*time.Second)),
+		"DropOperation{ID:o",
+	},
+	{
+		"the only member with every commit restarts slowly",
+		"C310",
+		election(switchover(fsm.Promote, Work{}), restartOfOnlyCopy, afterAMinute, recruits(rec("b", 200)),
+			recruitingFor(16*time.Second)),
+		"RecruitAll",
+	},
+	{
+		"switchover without a quorum",
+		"C305",
+		election(switchover(fsm.Promote, Work{}), afterAMinute, recruits(),
+			func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["b"] = time.Minute, time.Minute }),
+		"DropOperation{ID:o",
+	},
+	{
+		"shutting down during the cooldown", "C136",
+		election(held, withFault("a", fsm.FaultShuttingDown),
+			func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }),
+		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: PostgreSQL is in a smart shutdown " +
+			"('pg_ctl stop -m smart' or SIGTERM): it accepts no new connections, " +
+			"and is waiting for existing sessions to end Early:true Unhealthy:false}",
+	},
+	{
+		"shutting down, the standbys were recently unhealthy",
+		"C136", election(held, withFault("a", fsm.FaultShuttingDown), recentlyUnhealthy("b"), recentlyUnhealthy("c")),
+		"RevokeLease",
+	},
+	{
+		"shutting down, the standbys are unhealthy",
+		"C138",
+		election(held, withFault("a", fsm.FaultShuttingDown), withFault("b", fsm.FaultIOError),
+			withFault("c", fsm.FaultIOError)),
+		"",
+	},
 	{"scheduled and due", "C150", election(held, switchoverDue), "MoveOperation{ID:p From: To:check"},
 	{"scheduled and long overdue", "C145", election(held, func(v *GroupView) {
 		v.Due, v.Overdue, v.Group.Scheduled = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
@@ -256,63 +474,138 @@ election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnh
 		s.Groups[7] = fsm.Group{ID: 7, Scheduled: &fsm.Operation{ID: "q", Kind: fsm.Restart, Due: time.Unix(8, 0)}}
 		v.State = &s
 	}), ""},
-	{"scheduled and not due", "C220", election(held, edit(func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "p", Kind: fsm.Switchover} })), ""},
-	{"check", "C165", election(held, work(fsm.Check, Work{})), "StartWork{Phase:check}"},
-	{"checking", "C165", election(held, work(fsm.Check, Work{Busy: true})), ""},
-	{"checked", "C170", election(held, work(fsm.Check, Work{Ready: true, Candidate: "b"})), "MoveOperation{ID:o From:check To:pause Node:b"},
-	{"refused", "C160", election(held, work(fsm.Check, Work{Ready: true, Refusal: fsm.Quote("lag")})), "DropOperation{ID:o Reason:lag}"},
-	{"the check times out", "C160", election(held, work(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "DropOperation"},
-	{"clients are paused", "C170", election(held, work(fsm.Pause, Work{Ready: true})), "MoveOperation{ID:o From:pause To:demote"},
-	{"the candidate left the synchronous set during the pause", "C162", election(held, work(fsm.Pause, Work{Ready: true}), syncSet(1, "c")), "DropOperation"},
-	{"stopping", "C190", election(held, work(fsm.Demote, Work{Elapsed: time.Second})), ""},
-	{"does not stop", "C180", election(held, work(fsm.Demote, Work{Elapsed: time.Minute})), "RevokeLease{Epoch:1.1"},
-	{"stopped cleanly", "C300", election(work(fsm.Promote, Work{}), nobody), "RecruitAll"},
-	{"the candidate has the shutdown checkpoint", "C400", election(work(fsm.Promote, Work{}), ended(199), recruits(rec("b", 200))), "GrantLease{To:b {1 [a c]}}"},
-	{"the candidate is missing the shutdown checkpoint", "C310", election(work(fsm.Promote, Work{}), ended(200), recruits(rec("b", 200))), "RecruitAll"},
-	{"the candidate is missing the shutdown checkpoint, and the former primary is back", "C330", election(work(fsm.Promote, Work{}), ended(210), recruits(rec("a", 211), rec("b", 200)), recruitingFor(time.Minute)), "DropOperation{ID:o"},
+	{
+		"scheduled and not due",
+		"C220",
+		election(held, edit(func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "p", Kind: fsm.Switchover} })), "",
+	},
+	{"check", "C165", election(held, switchover(fsm.Check, Work{})), "StartWork{Phase:check}"},
+	{"checking", "C165", election(held, switchover(fsm.Check, Work{Busy: true})), ""},
+	{
+		"checked",
+		"C170", election(held, switchover(fsm.Check, Work{Ready: true, Candidate: "b"})),
+		"MoveOperation{ID:o From:check To:pause Node:b",
+	},
+	{
+		"refused",
+		"C160", election(held, switchover(fsm.Check, Work{Ready: true, Refusal: fsm.Quote("lag")})),
+		"DropOperation{ID:o Reason:lag}",
+	},
+	{
+		"the check times out",
+		"C160", election(held, switchover(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "DropOperation",
+	},
+	{
+		"clients are paused",
+		"C170", election(held, switchover(fsm.Pause, Work{Ready: true})), "MoveOperation{ID:o From:pause To:demote",
+	},
+	{
+		"the candidate left the synchronous set during the pause",
+		"C162", election(held, switchover(fsm.Pause, Work{Ready: true}), syncSet(1, "c")), "DropOperation",
+	},
+	{"stopping", "C190", election(held, switchover(fsm.Demote, Work{Elapsed: time.Second})), ""},
+	{
+		"does not stop",
+		"C180", election(held, switchover(fsm.Demote, Work{Elapsed: time.Minute})), "RevokeLease{Epoch:1.1",
+	},
+	{"stopped cleanly", "C300", election(switchover(fsm.Promote, Work{}), noAnswers), "RecruitAll"},
+	{
+		"the candidate has the shutdown checkpoint",
+		"C400", election(switchover(fsm.Promote, Work{}), shutDownAt(199), recruits(rec("b", 200))),
+		"GrantLease{To:b {1 [a c]}}",
+	},
+	{
+		"the candidate is missing the shutdown checkpoint",
+		"C310", election(switchover(fsm.Promote, Work{}), shutDownAt(200), recruits(rec("b", 200))), "RecruitAll",
+	},
+	{
+		"the candidate is missing the shutdown checkpoint, and the former primary is back",
+		"C330",
+		election(switchover(fsm.Promote, Work{}), shutDownAt(210), recruits(rec("a", 211), rec("b", 200)),
+			recruitingFor(time.Minute)),
+		"DropOperation{ID:o",
+	},
 	{
 		"no operation, a standby has the shutdown checkpoint", "C400",
-		election(ended(199), recruits(rec("b", 200)), recruitingFor(RestartGrace)),
+		election(shutDownAt(199), recruits(rec("b", 200)), recruitingFor(RestartGrace)),
 		"GrantLease{To:b",
 	},
-	{"the shutdown checkpoint does not cover a later lease", "C310", election(edit(afterEnd), recruits(rec("b", 200))), "RecruitAll"},
-	{"the shutdown checkpoint, and the later lease's synchronous standby", "C400", election(edit(afterEnd), asked, recruits(rec("a", 200), rec("b", 200))), "GrantLease{To:"},
-	{"a restart is slow", "C328", election(restartOfA, ended(199), equalStandbys, recruitingFor(10 * time.Second)), "RecruitAll"},
-	{"a restart times out", "C330", election(restartOfA, ended(199), equalStandbys, recruitingFor(16 * time.Second)), "DropOperation"},
-	{"a restart fails", "C330", election(restartOfA, ended(199), equalStandbys, fails("a"), recruitingFor(3 * time.Second)), "DropOperation"},
-	{"the node died during its restart", "C330", election(restartOfA, ended(199), equalStandbys, func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["a"] = 10*time.Second, time.Minute }), "DropOperation"},
-	{"a restart succeeds", "C400", election(restartOfA, ended(199), recruits(rec("a", 200))), "GrantLease{To:a {1 [b c]}}"},
-	{"promoting", "C190", election(held, work(fsm.Promote, Work{})), ""},
-	{"the new primary accepts clients", "C195", election(held, work(fsm.Resume, Work{})), "StartWork{Phase:resume}"},
-	{"resumed", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 142 ms}"},
 	{
-"resumed, one session terminated", "C198",
-election(held, work(fsm.Resume, Work{
-Ready: true, Paused: time.Millisecond, Terminated: []fsm.Reason{fsm.Quote("pid 7 of app")},
-})),
-"MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; " +
-"terminated blocking transactions: pid 7 of app}",
-},
+		"the shutdown checkpoint does not cover a later lease",
+		"C310", election(edit(leaseAfterShutdown), recruits(rec("b", 200))), "RecruitAll",
+	},
 	{
-"resumed, many sessions terminated", "C198",
-election(held, work(fsm.Resume, Work{Ready: true, Terminated: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})),
-"MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; " +
-"terminated blocking transactions: s, s, s, s, s, s, s, s, and 2 more}",
-},
-	{"resumed, but the metadata update failed", "C198", election(held, work(fsm.Resume, Work{Refusal: fsm.Quote("no answer")})), "MoveOperation{ID:o From:resume To:"},
-	{"no lease holder", "C300", election(nobody), "RecruitAll"},
-	{"shut down cleanly", "C327", election(ended(199), equalStandbys), "RecruitAll"},
+		"the shutdown checkpoint, and the later lease's synchronous standby",
+		"C400", election(edit(leaseAfterShutdown), afterAMinute, recruits(rec("a", 200), rec("b", 200))),
+		"GrantLease{To:",
+	},
+	{
+		"a restart is slow",
+		"C328", election(restartOfA, shutDownAt(199), equalStandbys, recruitingFor(10*time.Second)), "RecruitAll",
+	},
+	{
+		"a restart times out",
+		"C330", election(restartOfA, shutDownAt(199), equalStandbys, recruitingFor(16*time.Second)), "DropOperation",
+	},
+	{
+		"a restart fails",
+		"C330", election(restartOfA, shutDownAt(199), equalStandbys, failingStart("a"), recruitingFor(3*time.Second)),
+		"DropOperation",
+	},
+	{
+		"the node died during its restart",
+		"C330",
+		election(restartOfA, shutDownAt(199), equalStandbys,
+			func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["a"] = 10*time.Second, time.Minute }),
+		"DropOperation",
+	},
+	{
+		"a restart succeeds",
+		"C400", election(restartOfA, shutDownAt(199), recruits(rec("a", 200))), "GrantLease{To:a {1 [b c]}}",
+	},
+	{"promoting", "C190", election(held, switchover(fsm.Promote, Work{})), ""},
+	{
+		"the new primary accepts clients",
+		"C195", election(held, switchover(fsm.Resume, Work{})), "StartWork{Phase:resume}",
+	},
+	{
+		"resumed",
+		"C198", election(held, switchover(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})),
+		"MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 142 ms}",
+	},
+	{
+		"resumed, one session terminated", "C198",
+		election(held, switchover(fsm.Resume, Work{
+			Ready: true, Paused: time.Millisecond, Terminated: []fsm.Reason{fsm.Quote("pid 7 of app")},
+		})),
+		"MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; " +
+			"terminated blocking transactions: pid 7 of app}",
+	},
+	{
+		"resumed, many sessions terminated", "C198",
+		election(held,
+			switchover(fsm.Resume, Work{Ready: true, Terminated: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})),
+		"MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; " +
+			"terminated blocking transactions: s, s, s, s, s, s, s, s, and 2 more}",
+	},
+	{
+		"resumed, but the metadata update failed",
+		"C198", election(held, switchover(fsm.Resume, Work{Refusal: fsm.Quote("no answer")})),
+		"MoveOperation{ID:o From:resume To:",
+	},
+	{"no lease holder", "C300", election(noAnswers), "RecruitAll"},
+	{"shut down cleanly", "C327", election(shutDownAt(199), equalStandbys), "RecruitAll"},
 	{
 		"shut down cleanly, and is back", "C400",
-		election(ended(199), recruits(rec("b", 200), rec("a", 200), rec("c", 200))), "GrantLease{To:a",
+		election(shutDownAt(199), recruits(rec("b", 200), rec("a", 200), rec("c", 200))), "GrantLease{To:a",
 	},
 	{
 		"shut down cleanly, and its node is gone", "C400",
-		election(ended(199), equalStandbys, silent(time.Minute)), "GrantLease{To:b",
+		election(shutDownAt(199), equalStandbys, silent(time.Minute)), "GrantLease{To:b",
 	},
 	{
 		"shut down cleanly, and does not start", "C400",
-		election(ended(199), equalStandbys, fails("a")), "GrantLease{To:b",
+		election(shutDownAt(199), equalStandbys, failingStart("a")), "GrantLease{To:b",
 	},
 	{
 		"shut down cleanly for a reboot, and is back", "C400",
@@ -320,30 +613,93 @@ election(held, work(fsm.Resume, Work{Ready: true, Terminated: slices.Repeat([]fs
 			v.Recruits[1].StoppedAsPrimary = true
 		}), "GrantLease{To:a",
 	},
-	{"on_crash=stay waits for the primary", "C326", election(stay, equalStandbys), "RecruitAll"},
-	{"on_crash=stay, and the primary is back", "C400", election(stay, recruits(rec("b", 200), rec("a", 200), rec("c", 200)), tag("b", highPriority)), "GrantLease{To:a"},
-	{"crashed, and does not come back", "C400", election(stay, equalStandbys, recruitingFor(CrashRestartWait)), "GrantLease{To:b"},
-	{"crashed repeatedly", "C400", election(stay, equalStandbys, func(v *GroupView) { v.RecentLeaseEnds = 3 }), "GrantLease{To:b"},
-	{"crashed with its host", "C400", election(stay, equalStandbys, silent(time.Minute)), "GrantLease{To:b"},
-	{"crashed because its disk is full", "C400", election(stay, sick("a", fsm.FaultDiskFull), equalStandbys), "GrantLease{To:b"},
-	{"cooldown, the last primary is alive", "C325", election(changed(5*time.Second), equalStandbys), "RecruitAll"},
-	{"cooldown, the last primary does not start", "C400", election(changed(5*time.Second), equalStandbys, fails("a")), "GrantLease{To:b"},
-	{"cooldown, the last primary is back with less WAL", "C400", election(changed(5*time.Second), recruits(rec("a", 200), rec("b", 300), rec("c", 300))), "GrantLease{To:a"},
-	{"cooldown, the last primary is dead", "C400", election(changed(5*time.Second), equalStandbys, silent(time.Minute)), "GrantLease{To:b"},
-	{"cooldown, but a failover is requested", "C400", election(changed(5*time.Second), op("c", false), equalStandbys), "GrantLease{To:c"},
-	{"the cooldown has ended", "C400", election(changed(time.Minute), equalStandbys), "GrantLease{To:b"},
+	{"on_crash=stay waits for the primary", "C326", election(stayOnCrash, equalStandbys), "RecruitAll"},
+	{
+		"on_crash=stay, and the primary is back",
+		"C400", election(stayOnCrash, recruits(rec("b", 200), rec("a", 200), rec("c", 200)), tag("b", highPriority)),
+		"GrantLease{To:a",
+	},
+	{
+		"crashed, and does not come back",
+		"C400", election(stayOnCrash, equalStandbys, recruitingFor(CrashRestartWait)), "GrantLease{To:b",
+	},
+	{
+		"crashed repeatedly",
+		"C400", election(stayOnCrash, equalStandbys, func(v *GroupView) { v.RecentLeaseEnds = 3 }), "GrantLease{To:b",
+	},
+	{"crashed with its host", "C400", election(stayOnCrash, equalStandbys, silent(time.Minute)), "GrantLease{To:b"},
+	{
+		"crashed because its disk is full",
+		"C400", election(stayOnCrash, withFault("a", fsm.FaultDiskFull), equalStandbys), "GrantLease{To:b",
+	},
+	{
+		"cooldown, the last primary is alive",
+		"C325", election(sinceFailover(5*time.Second), equalStandbys), "RecruitAll",
+	},
+	{
+		"cooldown, the last primary does not start",
+		"C400", election(sinceFailover(5*time.Second), equalStandbys, failingStart("a")), "GrantLease{To:b",
+	},
+	{
+		"cooldown, the last primary is back with less WAL",
+		"C400", election(sinceFailover(5*time.Second), recruits(rec("a", 200), rec("b", 300), rec("c", 300))),
+		"GrantLease{To:a",
+	},
+	{
+		"cooldown, the last primary is dead",
+		"C400", election(sinceFailover(5*time.Second), equalStandbys, silent(time.Minute)), "GrantLease{To:b",
+	},
+	{
+		"cooldown, but a failover is requested",
+		"C400", election(sinceFailover(5*time.Second), manualFailover("c", false), equalStandbys), "GrantLease{To:c",
+	},
+	{"the cooldown has ended", "C400", election(sinceFailover(time.Minute), equalStandbys), "GrantLease{To:b"},
 	{"one of two standbys has answered", "C310", election(recruits(rec("b", 200))), "RecruitAll"},
 	{"no member has answered", "C310", election(recruits()), "RecruitAll"},
-	{"a foreign timeline does not count for the quorum", "C310", election(recruits(rec("b", 200), Recruit{Node: "a", Timeline: 2, Lineage: ep(0), LSN: 900})), "RecruitAll"},
-	{"more members may answer", "C320", election(equalStandbys, func(v *GroupView) { v.QuorumFor = 50 * time.Millisecond }), ""},
-	{"the requested candidate is behind", "C330", election(op("c", false), recruits(rec("a", 300), rec("b", 300), rec("c", 100)), recruitingFor(time.Minute), syncSet(1, "b", "c")), "DropOperation"},
-	{"all members are tagged nofailover", "C340", election(tag("a", noFailover), tag("b", noFailover), tag("c", noFailover)), "RecruitAll"},
-	{"only a nofailover member has every commit", "C340", election(tag("a", noFailover), recruits(rec("a", 300), rec("b", 200))), "RecruitAll"},
-	{"the member with the most WAL wins", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 250))), "GrantLease{To:b"},
+	{
+		"a foreign timeline does not count for the quorum",
+		"C310", election(recruits(rec("b", 200), Recruit{Node: "a", Timeline: 2, Lineage: ep(0), LSN: 900})),
+		"RecruitAll",
+	},
+	{
+		"more members may answer",
+		"C320", election(equalStandbys, func(v *GroupView) { v.QuorumFor = 50 * time.Millisecond }), "",
+	},
+	{
+		"the requested candidate is behind",
+		"C330",
+		election(manualFailover("c", false), recruits(rec("a", 300), rec("b", 300), rec("c", 100)),
+			recruitingFor(time.Minute), syncSet(1, "b", "c")),
+		"DropOperation",
+	},
+	{
+		"all members are tagged nofailover",
+		"C340", election(tag("a", noFailover), tag("b", noFailover), tag("c", noFailover)), "RecruitAll",
+	},
+	{
+		"only a nofailover member has every commit",
+		"C340", election(tag("a", noFailover), recruits(rec("a", 300), rec("b", 200))), "RecruitAll",
+	},
+	{
+		"the member with the most WAL wins",
+		"C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 250))), "GrantLease{To:b",
+	},
 	{"the last holder alone", "C400", election(recruits(rec("a", 200))), "GrantLease{To:a"},
-	{"both standbys without the last holder", "C400", election(recruits(rec("b", 200), rec("c", 210))), "GrantLease{To:c"},
-	{"trusted", "C400", election(op("b", true), recruits(rec("b", 1)), edit(func(g *fsm.Group) { g.Sync.Unknown = true })), "GrantLease{To:b"},
-	{"the requested candidate has every commit", "C400", election(op("c", false), recruits(rec("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:c"},
+	{
+		"both standbys without the last holder",
+		"C400", election(recruits(rec("b", 200), rec("c", 210))), "GrantLease{To:c",
+	},
+	{
+		"trusted",
+		"C400",
+		election(manualFailover("b", true), recruits(rec("b", 1)), edit(func(g *fsm.Group) { g.Sync.Unknown = true })),
+		"GrantLease{To:b",
+	},
+	{
+		"the requested candidate has every commit",
+		"C400", election(manualFailover("c", false), recruits(rec("a", 300), rec("b", 200), rec("c", 200))),
+		"GrantLease{To:c",
+	},
 }
 
 func noFailover(t *fsm.Tags) { t.NoFailover = true }
@@ -365,7 +721,8 @@ func TestClusterExamples(t *testing.T) {
 			default:
 				got = strings.TrimPrefix(fmt.Sprintf("%T%+v", a, a), "decide.")
 				if why := reflect.ValueOf(a).FieldByName("Reason"); why.IsValid() {
-					got = strings.Replace(got, fmt.Sprintf("%+v", why), wording.Describe(why.Interface().(fsm.Reason)), 1)
+					got = strings.Replace(got, fmt.Sprintf("%+v", why), wording.Describe(why.Interface().(fsm.Reason)),
+						1)
 				}
 			}
 			if (e.want == "") != (got == "") || !strings.HasPrefix(got, e.want) {
@@ -387,7 +744,7 @@ func highPriority(t *fsm.Tags) { t.FailoverPriority = 9 }
 
 func asynchronous(v *GroupView) { v.Group.Mode = fsm.Off }
 
-func walHangs(v *GroupView) { sick("a", fsm.FaultWALHangs)(v) }
+func walHangs(v *GroupView) { withFault("a", fsm.FaultWALHangs)(v) }
 
 // claimedByA makes the group a new one, with node a chosen to run initdb.
 func claimedByA(v *GroupView) { v.Group = fsm.Group{ClaimedBy: "a"} }
@@ -396,49 +753,49 @@ func claimedByA(v *GroupView) { v.Group = fsm.Group{ClaimedBy: "a"} }
 func equalStandbys(v *GroupView) { v.Recruits = []Recruit{rec("b", 200), rec("c", 200)} }
 
 func recruitingFor(d time.Duration) func(*GroupView) {
-return func(v *GroupView) { v.RecruitingFor = d }
+	return func(v *GroupView) { v.RecruitingFor = d }
 }
 
 func recentlyUnhealthy(id fsm.NodeID) func(*GroupView) {
-return func(v *GroupView) { v.SinceUnhealthy[id] = time.Minute }
+	return func(v *GroupView) { v.SinceUnhealthy[id] = time.Minute }
 }
 
 func syncSet(k int, ids ...fsm.NodeID) func(*GroupView) {
-return edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(k, ids...)} })
+	return edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(k, ids...)} })
 }
 
 func starting(id fsm.NodeID) func(*GroupView) {
-return func(v *GroupView) {
-n := v.State.Nodes[id]
-n.Report.State = "starting"
-v.State.Nodes[id] = n
-}
+	return func(v *GroupView) {
+		n := v.State.Nodes[id]
+		n.Report.State = "starting"
+		v.State.Nodes[id] = n
+	}
 }
 
 // restartOfA puts the group in a restart of node a, at the phase in which a must be promoted again.
 func restartOfA(v *GroupView) {
-work(fsm.Promote, Work{})(v)
-v.Group.Op.Kind, v.Group.Op.To = fsm.Restart, "a"
+	switchover(fsm.Promote, Work{})(v)
+	v.Group.Op.Kind, v.Group.Op.To = fsm.Restart, "a"
 }
 
 // unseenInTerm says that node a has sent no keepalive in a Raft term of the given length.
 func unseenInTerm(length time.Duration) func(*GroupView) {
-return func(v *GroupView) {
-delete(v.SinceKeepalive, "a")
-v.LeadingFor = length
-}
+	return func(v *GroupView) {
+		delete(v.SinceKeepalive, "a")
+		v.LeadingFor = length
+	}
 }
 
 // wasRaftLeader says that node a was the Raft leader until a second ago, and that the new term has just begun.
 func wasRaftLeader(v *GroupView) {
-delete(v.SinceKeepalive, "a")
-v.LeadingFor, v.HolderSilence = 0, time.Second
+	delete(v.SinceKeepalive, "a")
+	v.LeadingFor, v.HolderSilence = 0, time.Second
 }
 
 func switchoverDue(v *GroupView) {
-v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
+	v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
 }
 
 func maintenanceEnding(v *GroupView) {
-v.Group.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), Ending: true}
+	v.Group.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), Ending: true}
 }

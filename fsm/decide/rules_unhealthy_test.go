@@ -9,11 +9,12 @@ import (
 	"matriarch/fsm"
 )
 
-// TestUnhealthyFailoverNeverFlaps checks that an unhealthy primary is replaced at most once per cooldown, and only while a healthy synchronous standby is streaming. The new primary has not been unhealthy within the cooldown.
+// TestUnhealthyFailoverNeverFlaps checks that an unhealthy primary is replaced at most once per cooldown, and only
+// while a healthy synchronous standby is streaming. The new primary has not been unhealthy within the cooldown.
 func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 	handovers := 0
 	rapid.Check(t, func(t *rapid.T) {
-		w := &ward{lab: newLab(t), now: time.Unix(1e9, 0)}
+		w := &healthModel{groupModel: newGroupModel(t), now: time.Unix(1e9, 0)}
 		faults := map[fsm.NodeID]fsm.ConditionCode{}
 		cooldown := w.s.Cluster.Settings.UnhealthyCooldown
 		for range 60 {
@@ -21,7 +22,8 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 			id := rapid.SampledFrom(w.ids).Draw(t, "node")
 			switch rapid.IntRange(0, 3).Draw(t, "what") {
 			case 0:
-				faults[id] = rapid.SampledFrom([]fsm.ConditionCode{fsm.FaultWALHangs, fsm.FaultDiskFull}).Draw(t, "reason")
+				faults[id] = rapid.SampledFrom([]fsm.ConditionCode{fsm.FaultWALHangs, fsm.FaultDiskFull}).Draw(t,
+					"reason")
 			case 1:
 				delete(faults, id)
 			case 2:
@@ -29,36 +31,36 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 			default:
 				delete(w.streams, id)
 			}
-			w.settle()
+			w.convergeSyncSet()
 			w.report(faults)
 			if !w.group().IsOpen() {
-				w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: w.group().Sync.Target()})
+				w.applyNow(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: w.group().Sync.Target()})
 			}
 			p := Cluster(w.view(nil))
 			switch a := p.Action.(type) {
 			case RevokeLease:
-				w.taken(t, cooldown, faults, p)
-				w.at(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy})
-				w.at(fsm.Release{Epoch: a.Epoch})
+				w.checkFailover(t, cooldown, faults, p)
+				w.applyNow(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy})
+				w.applyNow(fsm.Release{Epoch: a.Epoch})
 				w.elect(t, cooldown, faults)
 				handovers++
 			case BeginOperation:
 				a.Operation.At = w.now
 				if w.bool("refused") {
-					w.at(fsm.OperationPut{Operation: a.Operation})
-					w.at(fsm.OperationDrop{ID: a.Operation.ID, Reason: fsm.Quote("refused")})
+					w.applyNow(fsm.OperationPut{Operation: a.Operation})
+					w.applyNow(fsm.OperationDrop{ID: a.Operation.ID, Reason: fsm.Quote("refused")})
 					break
 				}
-				w.taken(t, cooldown, faults, p)
+				w.checkFailover(t, cooldown, faults, p)
 				why := TakeoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive)
-if !why.IsZero() || w.ailedIn(a.Operation.To, cooldown) {
+				if !why.IsZero() || w.wasUnhealthyWithin(a.Operation.To, cooldown) {
 					t.Fatalf("switches over to %s: %s", a.Operation.To, why)
 				}
-				w.at(fsm.OperationPut{Operation: a.Operation})
+				w.applyNow(fsm.OperationPut{Operation: a.Operation})
 				for _, phase := range [][2]fsm.OperationPhase{{fsm.Check, fsm.Pause}, {fsm.Pause, fsm.Demote}} {
-					w.at(fsm.OperationMove{ID: a.Operation.ID, From: phase[0], To: phase[1]})
+					w.applyNow(fsm.OperationMove{ID: a.Operation.ID, From: phase[0], To: phase[1]})
 				}
-				w.at(fsm.Release{Epoch: w.group().Epoch})
+				w.applyNow(fsm.Release{Epoch: w.group().Epoch})
 				w.grantTo(a.Operation.To)
 				handovers++
 			}
@@ -69,9 +71,10 @@ if !why.IsZero() || w.ailedIn(a.Operation.To, cooldown) {
 	}
 }
 
-// ward models a group whose nodes become unhealthy and recover. It uses the real state machine and rules, and a virtual clock.
-type ward struct {
-	*lab
-	now   time.Time
-	moves []time.Time // The times at which an unhealthy primary was replaced.
+// healthModel models a group whose nodes become unhealthy and recover. It uses the real state machine and rules, and a
+// virtual clock.
+type healthModel struct {
+	*groupModel
+	now       time.Time
+	failovers []time.Time // The times at which an unhealthy primary was replaced.
 }

@@ -16,14 +16,14 @@ var (
 	archive = fsm.Slot{Name: "archive", Type: fsm.Physical}
 )
 
-func made(s fsm.Slot) fsm.Slot    { s.Created = true; return s }
+func created(s fsm.Slot) fsm.Slot { s.Created = true; return s }
 func dropped(s fsm.Slot) fsm.Slot { s.Dropped = true; return s }
 
 func slot(w fsm.Slot, at fsm.LSN, edit ...func(*ObservedSlot)) ObservedSlot {
 	s := ObservedSlot{
-Name: w.Name, Type: w.Type, Database: w.Database, Plugin: w.Plugin,
-WALStatus: "reserved", Restart: at, CatalogXmin: 10,
-}
+		Name: w.Name, Type: w.Type, Database: w.Database, Plugin: w.Plugin,
+		WALStatus: "reserved", Restart: at, CatalogXmin: 10,
+	}
 	if w.Type == fsm.Logical {
 		s.Confirmed = at
 	}
@@ -38,63 +38,192 @@ func active(s *ObservedSlot)   { s.Active = true }
 func failover(s *ObservedSlot) { s.Failover = true }
 func synced(s *ObservedSlot)   { s.Failover, s.Synced = true, true }
 
-func seenSlots(s ...ObservedSlot) []ObservedSlot { return s }
-func wants(s ...fsm.Slot) []fsm.Slot             { return s }
+func observed(s ...ObservedSlot) []ObservedSlot { return s }
+func wants(s ...fsm.Slot) []fsm.Slot            { return s }
 
 func TestPlanSlots(t *testing.T) {
 	const pg15, pg17 = 150004, 170002
 	// caughtUp returns the view of a PostgreSQL 15 standby whose copy of cdc is at the primary's position.
-caughtUp := func(catalogXmin uint32, feedback bool, ready ...string) SlotView {
-return SlotView{
-Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)),
-Replayed: 20, CatalogXmins: map[string]uint32{"cdc": catalogXmin}, Feedback: feedback, Ready: ready,
-}
-}
+	caughtUp := func(catalogXmin uint32, feedback bool, ready ...string) SlotView {
+		return SlotView{
+			Version: pg15, Wanted: wants(cdc), Local: observed(slot(cdc, 9)), OnPrimary: observed(slot(cdc, 9)),
+			Replayed: 20, CatalogXmins: map[string]uint32{"cdc": catalogXmin}, Feedback: feedback, Ready: ready,
+		}
+	}
 	for _, tc := range []struct {
 		name string
 		view SlotView
 		want string
 	}{
-		{"nothing wanted", SlotView{Primary: true, Local: seenSlots(
-slot(fsm.Slot{Name: "unmanaged", Type: fsm.Physical}, 1),
-slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1),
-)}, ""},
+		{"nothing wanted", SlotView{Primary: true, Local: observed(
+			slot(fsm.Slot{Name: "unmanaged", Type: fsm.Physical}, 1),
+			slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1),
+		)}, ""},
 		{"primary, physical", SlotView{Primary: true, Wanted: wants(archive)}, "S220 create archive"},
-		{"primary, physical, again", SlotView{Primary: true, Wanted: wants(made(archive))}, "S220 create archive"},
-		{"primary, logical", SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"app"}}, "S220 create cdc"},
-		{"primary, logical, no database yet", SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"postgres"}}, "S210 tell cdc"},
-		{"primary, a missing logical slot is not recreated", SlotView{Primary: true, Wanted: wants(made(cdc)), Databases: []string{"app"}}, "S200 tell cdc"},
-		{"primary, just created", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5))}, "S250 made cdc"},
-		{"primary, creation waits for transactions", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 0, active))}, "S245 tell cdc"},
-		{"primary, nothing to do", SlotView{Primary: true, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, ""},
-		{"primary, physical lost", SlotView{Primary: true, Wanted: wants(made(archive)), Local: seenSlots(slot(archive, 5, lost))}, "S240 drop archive"},
-		{"primary, logical lost", SlotView{Primary: true, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, lost))}, "S230 tell cdc"},
-		{"primary, logical lost and reset", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, lost))}, "S240 drop cdc"},
-		{"primary, other plugin", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, func(s *ObservedSlot) { s.Plugin = "test_decoding" }))}, "S120 tell cdc"},
-		{"primary, not wanted any more", SlotView{Primary: true, Wanted: wants(dropped(cdc)), Local: seenSlots(slot(cdc, 5))}, "S100 drop cdc"},
-		{"primary, not wanted but in use", SlotView{Primary: true, Wanted: wants(dropped(cdc)), Local: seenSlots(slot(cdc, 5, active))}, ""},
-		{"primary 17, no failover slot", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, "S260 tell cdc"},
-		{"primary 17", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, failover))}, ""},
+		{"primary, physical, again", SlotView{Primary: true, Wanted: wants(created(archive))}, "S220 create archive"},
+		{
+			"primary, logical",
+			SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"app"}},
+			"S220 create cdc",
+		},
+		{
+			"primary, logical, no database yet",
+			SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"postgres"}},
+			"S210 tell cdc",
+		},
+		{
+			"primary, a missing logical slot is not recreated",
+			SlotView{Primary: true, Wanted: wants(created(cdc)), Databases: []string{"app"}},
+			"S200 tell cdc",
+		},
+		{
+			"primary, just created",
+			SlotView{Primary: true, Wanted: wants(cdc), Local: observed(slot(cdc, 5))},
+			"S250 made cdc",
+		},
+		{
+			"primary, creation waits for transactions",
+			SlotView{Primary: true, Wanted: wants(cdc), Local: observed(slot(cdc, 0, active))},
+			"S245 tell cdc",
+		},
+		{
+			"primary, nothing to do",
+			SlotView{Primary: true, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5))},
+			"",
+		},
+		{
+			"primary, physical lost",
+			SlotView{Primary: true, Wanted: wants(created(archive)), Local: observed(slot(archive, 5, lost))},
+			"S240 drop archive",
+		},
+		{
+			"primary, logical lost",
+			SlotView{Primary: true, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5, lost))},
+			"S230 tell cdc",
+		},
+		{
+			"primary, logical lost and reset",
+			SlotView{Primary: true, Wanted: wants(cdc), Local: observed(slot(cdc, 5, lost))},
+			"S240 drop cdc",
+		},
+		{
+			"primary, other plugin",
+			SlotView{
+				Primary: true, Wanted: wants(cdc),
+				Local: observed(slot(cdc, 5, func(s *ObservedSlot) { s.Plugin = "test_decoding" })),
+			},
+			"S120 tell cdc",
+		},
+		{
+			"primary, not wanted any more",
+			SlotView{Primary: true, Wanted: wants(dropped(cdc)), Local: observed(slot(cdc, 5))},
+			"S100 drop cdc",
+		},
+		{
+			"primary, not wanted but in use",
+			SlotView{Primary: true, Wanted: wants(dropped(cdc)), Local: observed(slot(cdc, 5, active))},
+			"",
+		},
+		{
+			"primary 17, no failover slot",
+			SlotView{Primary: true, Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5))},
+			"S260 tell cdc",
+		},
+		{
+			"primary 17",
+			SlotView{
+				Primary: true, Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5, failover)),
+			},
+			"",
+		},
 
 		{"standby, missing on the primary", SlotView{Wanted: wants(cdc, archive)}, ""},
-		{"standby, lost on the primary", SlotView{Wanted: wants(cdc), OnPrimary: seenSlots(slot(cdc, 5, lost))}, ""},
-		{"standby, physical", SlotView{Wanted: wants(archive), OnPrimary: seenSlots(slot(archive, 5))}, "S340 create archive"},
-		{"standby, physical behind", SlotView{Wanted: wants(archive), Local: seenSlots(slot(archive, 5)), OnPrimary: seenSlots(slot(archive, 9)), Replayed: 7}, "S370 advance archive to 0/7"},
-		{"standby, physical ahead", SlotView{Wanted: wants(archive), Local: seenSlots(slot(archive, 10)), OnPrimary: seenSlots(slot(archive, 9)), Replayed: 12}, ""},
-		{"standby 15, logical", SlotView{Version: pg15, Wanted: wants(cdc), OnPrimary: seenSlots(slot(cdc, 5))}, "S350 copy cdc"},
-		{"standby 15, logical behind", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20}, "S370 advance cdc to 0/9"},
-		{"standby 15, logical lost", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, lost)), OnPrimary: seenSlots(slot(cdc, 9))}, "S330 drop cdc"},
+		{"standby, lost on the primary", SlotView{Wanted: wants(cdc), OnPrimary: observed(slot(cdc, 5, lost))}, ""},
+		{
+			"standby, physical",
+			SlotView{Wanted: wants(archive), OnPrimary: observed(slot(archive, 5))},
+			"S340 create archive",
+		},
+		{
+			"standby, physical behind",
+			SlotView{
+				Wanted: wants(archive), Local: observed(slot(archive, 5)), OnPrimary: observed(slot(archive, 9)),
+				Replayed: 7,
+			},
+			"S370 advance archive to 0/7",
+		},
+		{
+			"standby, physical ahead",
+			SlotView{
+				Wanted: wants(archive), Local: observed(slot(archive, 10)), OnPrimary: observed(slot(archive, 9)),
+				Replayed: 12,
+			},
+			"",
+		},
+		{
+			"standby 15, logical",
+			SlotView{Version: pg15, Wanted: wants(cdc), OnPrimary: observed(slot(cdc, 5))},
+			"S350 copy cdc",
+		},
+		{
+			"standby 15, logical behind",
+			SlotView{
+				Version: pg15, Wanted: wants(cdc), Local: observed(slot(cdc, 5)), OnPrimary: observed(slot(cdc, 9)),
+				Replayed: 20,
+			},
+			"S370 advance cdc to 0/9",
+		},
+		{
+			"standby 15, logical lost",
+			SlotView{
+				Version: pg15, Wanted: wants(cdc), Local: observed(slot(cdc, 5, lost)),
+				OnPrimary: observed(slot(cdc, 9)),
+			},
+			"S330 drop cdc",
+		},
 		{"standby 15, no feedback yet", caughtUp(10, false), ""},
 		{"standby 15, catalog rows may be gone", caughtUp(11, true), ""},
 		{"standby 15, usable", caughtUp(10, true), "S360 ready cdc to 0/9"},
 		{"standby 15, usable across xid wraparound", caughtUp(1<<32-5, true), "S360 ready cdc to 0/9"},
 		{"standby 15, already marked as ready", caughtUp(10, true, "cdc"), ""},
-		{"standby 17, copied", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, synced)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, ""},
-		{"standby 17, own slot from its time as primary", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, "S310 drop cdc to 0/9"},
-		{"standby 17, own slot that the primary does not have", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover))}, ""},
-		{"standby 17, not wanted any more", SlotView{Version: pg17, Wanted: wants(dropped(cdc)), Local: seenSlots(slot(cdc, 5, synced))}, ""},
-		{"standby 17, unmanaged failover slot from its time as primary", SlotView{Version: pg17, Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover))}, "S400 drop cdc"},
-		{"standby, unmanaged slot", SlotView{Version: pg17, Local: seenSlots(slot(cdc, 5)), OnPrimary: seenSlots(slot(cdc, 9))}, ""},
+		{
+			"standby 17, copied",
+			SlotView{
+				Version: pg17, Wanted: wants(cdc), Local: observed(slot(cdc, 5, synced)),
+				OnPrimary: observed(slot(cdc, 9, failover)), Replayed: 20,
+			},
+			"",
+		},
+		{
+			"standby 17, own slot from its time as primary",
+			SlotView{
+				Version: pg17, Wanted: wants(cdc), Local: observed(slot(cdc, 5, failover)),
+				OnPrimary: observed(slot(cdc, 9, failover)), Replayed: 20,
+			},
+			"S310 drop cdc to 0/9",
+		},
+		{
+			"standby 17, own slot that the primary does not have",
+			SlotView{Version: pg17, Wanted: wants(cdc), Local: observed(slot(cdc, 5, failover))},
+			"",
+		},
+		{
+			"standby 17, not wanted any more",
+			SlotView{Version: pg17, Wanted: wants(dropped(cdc)), Local: observed(slot(cdc, 5, synced))},
+			"",
+		},
+		{
+			"standby 17, unmanaged failover slot from its time as primary",
+			SlotView{
+				Version: pg17, Local: observed(slot(cdc, 5, failover)), OnPrimary: observed(slot(cdc, 9, failover)),
+			},
+			"S400 drop cdc",
+		},
+		{
+			"standby, unmanaged slot",
+			SlotView{Version: pg17, Local: observed(slot(cdc, 5)), OnPrimary: observed(slot(cdc, 9))},
+			"",
+		},
 	} {
 		var got []string
 		for _, s := range PlanSlots(tc.view) {
@@ -115,9 +244,9 @@ slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1),
 
 func TestUnusableSlotCopies(t *testing.T) {
 	v := SlotView{
-Primary: true, Version: 150000, Wanted: wants(made(cdc), made(archive)),
-Local: seenSlots(slot(cdc, 5), slot(archive, 5), slot(fsm.Slot{Name: "unmanaged", Type: fsm.Logical}, 5)),
-}
+		Primary: true, Version: 150000, Wanted: wants(created(cdc), created(archive)),
+		Local: observed(slot(cdc, 5), slot(archive, 5), slot(fsm.Slot{Name: "unmanaged", Type: fsm.Logical}, 5)),
+	}
 	if got := UnusableSlotCopies(v); len(got) != 1 || got[0].Name != "cdc" {
 		t.Errorf("got %v, want only cdc", got)
 	}
@@ -132,13 +261,13 @@ Local: seenSlots(slot(cdc, 5), slot(archive, 5), slot(fsm.Slot{Name: "unmanaged"
 }
 
 func TestSlotConditions(t *testing.T) {
-	v := SlotView{Primary: true, Wanted: wants(made(cdc), made(archive)), Local: seenSlots(
+	v := SlotView{Primary: true, Wanted: wants(created(cdc), created(archive)), Local: observed(
 		slot(archive, 1, func(s *ObservedSlot) { s.WALStatus = "unreserved" }),
-slot(fsm.Slot{Name: "m_a", Type: fsm.Physical}, 1),
+		slot(fsm.Slot{Name: "m_a", Type: fsm.Physical}, 1),
 		slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1),
-slot(fsm.Slot{Name: "used", Type: fsm.Physical}, 1, active),
+		slot(fsm.Slot{Name: "used", Type: fsm.Physical}, 1, active),
 		slot(fsm.Slot{Name: "left", Type: fsm.Physical}, 1),
-slot(fsm.Slot{Name: "gone", Type: fsm.Physical}, 1, lost),
+		slot(fsm.Slot{Name: "gone", Type: fsm.Physical}, 1, lost),
 	)}
 	want := fsm.Conditions{
 		fsm.SlotMissing.With("cdc"), fsm.SlotUnreserved.With("archive"), fsm.UnmanagedSlotIdle.With("left"),
@@ -149,24 +278,25 @@ slot(fsm.Slot{Name: "gone", Type: fsm.Physical}, 1, lost),
 	}
 }
 
-// TestPlanSlotsIsSafe checks that no plan changes an active or unmanaged slot, advances a slot beyond the primary's slot or the replay position, or recreates a logical slot.
+// TestPlanSlotsIsSafe checks that no plan changes an active or unmanaged slot, advances a slot beyond the primary's
+// slot or the replay position, or recreates a logical slot.
 func TestPlanSlotsIsSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		lsn := rapid.Map(rapid.Uint64Range(1, 20), func(n uint64) fsm.LSN { return fsm.LSN(n) })
 		pool := []fsm.Slot{
-cdc,
-archive,
-{Name: "unmanaged", Type: fsm.Physical},
-{Name: "citus_shard_move_slot_1", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"},
-}
+			cdc,
+			archive,
+			{Name: "unmanaged", Type: fsm.Physical},
+			{Name: "citus_shard_move_slot_1", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"},
+		}
 		version := rapid.SampledFrom([]int{150000, 170000}).Draw(t, "version")
 		some := func(label string) (out []ObservedSlot) {
 			for _, s := range pool {
 				if rapid.Bool().Draw(t, label+s.Name) {
 					x := slot(s, lsn.Draw(t, "at"))
 					x.Active = rapid.Bool().Draw(t, "active")
-x.Failover = s.Type == fsm.Logical && version >= fsm.FailoverSlotsVersion &&
-rapid.Bool().Draw(t, "failover")
+					x.Failover = s.Type == fsm.Logical && version >= fsm.FailoverSlotsVersion &&
+						rapid.Bool().Draw(t, "failover")
 					x.Synced = x.Failover && rapid.Bool().Draw(t, "synced")
 					x.WALStatus = rapid.SampledFrom([]string{"reserved", "lost", "unreserved"}).Draw(t, "wal")
 					x.CatalogXmin = rapid.Uint32().Draw(t, "xmin")
@@ -193,7 +323,8 @@ rapid.Bool().Draw(t, "failover")
 			wanted := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Slot.Name })
 			switch s.Do {
 			case SlotDrop:
-				if here.Active || here.Synced && !v.Primary || !wanted && (v.Primary || !here.Failover || there == nil) {
+				if here.Active || here.Synced && !v.Primary ||
+					!wanted && (v.Primary || !here.Failover || there == nil) {
 					t.Fatalf("%+v of %+v", s, here)
 				}
 			case SlotAdvance:
@@ -213,23 +344,58 @@ rapid.Bool().Draw(t, "failover")
 	})
 }
 
-// TestLackingSlots checks that a standby reports the slots that its promotion would lose.
-func TestLackingSlots(t *testing.T) {
+// TestCheckSlotCopies checks that a standby reports the slots that its promotion would lose.
+func TestCheckSlotCopies(t *testing.T) {
 	const pg15, pg17 = 150004, 170002
 	for _, tc := range []struct {
 		name string
 		view SlotView
 		want string
 	}{
-		{"no copy", SlotView{Version: pg15, Wanted: wants(made(cdc))}, "cdc"},
-		{"a copy that is not ready", SlotView{Version: pg15, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, "cdc"},
-		{"a ready copy", SlotView{Version: pg15, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5)), Ready: []string{"cdc"}}, ""},
-		{"a ready copy that is gone", SlotView{Version: pg15, Wanted: wants(made(cdc)), Ready: []string{"cdc"}}, "cdc"},
-		{"PostgreSQL copies it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced))}, ""},
-		{"PostgreSQL is about to copy it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced, func(s *ObservedSlot) { s.Temporary = true }))}, "cdc"},
-		{"a copy that has lost its WAL", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced, lost))}, "cdc"},
-		{"own slot from its time as primary", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, failover))}, "cdc"},
-		{"not created, dropped, or physical", SlotView{Version: pg15, Wanted: wants(cdc, made(dropped(cdc)), made(archive))}, ""},
+		{"no copy", SlotView{Version: pg15, Wanted: wants(created(cdc))}, "cdc"},
+		{
+			"a copy that is not ready",
+			SlotView{Version: pg15, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5))},
+			"cdc",
+		},
+		{
+			"a ready copy",
+			SlotView{Version: pg15, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5)), Ready: []string{"cdc"}},
+			"",
+		},
+		{
+			"a ready copy that is gone",
+			SlotView{Version: pg15, Wanted: wants(created(cdc)), Ready: []string{"cdc"}},
+			"cdc",
+		},
+		{
+			"PostgreSQL copies it",
+			SlotView{Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5, synced))},
+			"",
+		},
+		{
+			"PostgreSQL is about to copy it",
+			SlotView{
+				Version: pg17, Wanted: wants(created(cdc)),
+				Local: observed(slot(cdc, 5, synced, func(s *ObservedSlot) { s.Temporary = true })),
+			},
+			"cdc",
+		},
+		{
+			"a copy that has lost its WAL",
+			SlotView{Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5, synced, lost))},
+			"cdc",
+		},
+		{
+			"own slot from its time as primary",
+			SlotView{Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5, failover))},
+			"cdc",
+		},
+		{
+			"not created, dropped, or physical",
+			SlotView{Version: pg15, Wanted: wants(cdc, created(dropped(cdc)), created(archive))},
+			"",
+		},
 	} {
 		if got := CheckSlotCopies(tc.view); (got.Code == "") != (tc.want == "") || got.Args[0] != tc.want {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)
@@ -245,17 +411,18 @@ func TestPlanSlotsAfterFailover(t *testing.T) {
 	}
 	standby := func(at fsm.LSN) SlotView {
 		return SlotView{
-			Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, at)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20,
+			Wanted: wants(created(cdc)), Local: observed(slot(cdc, at)), OnPrimary: observed(slot(cdc, 9)),
+			Replayed: 20,
 		}
 	}
-	withoutDatabase := primary(made(cdc))
+	withoutDatabase := primary(created(cdc))
 	withoutDatabase.Databases = []string{"postgres"}
 	for _, tc := range []struct {
 		name string
 		view SlotView
 		want string
 	}{
-		{"an unsafe slot is kept", primary(made(reset), slot(cdc, 5)), ""},
+		{"an unsafe slot is kept", primary(created(reset), slot(cdc, 5)), ""},
 		{"a reset drops it", primary(reset, slot(cdc, 5)), "S190"},
 		{"a reset waits for the consumer", primary(reset, slot(cdc, 5, active)), "S185"},
 		{"the report ends when the slot is gone", primary(reset), "S180"},
@@ -274,11 +441,11 @@ func TestPlanSlotsAfterFailover(t *testing.T) {
 }
 
 func TestStandbyExpectsNoCopyOfALostSlot(t *testing.T) {
-	v := SlotView{Version: 150004, Wanted: wants(made(cdc))}
+	v := SlotView{Version: 150004, Wanted: wants(created(cdc))}
 	if v.LostOnPrimary = SlotsLostOnPrimary(v); CheckSlotCopies(v).Code != "" {
 		t.Error(CheckSlotCopies(v))
 	}
-	v.OnPrimary = seenSlots(slot(cdc, 5))
+	v.OnPrimary = observed(slot(cdc, 5))
 	if v.LostOnPrimary = SlotsLostOnPrimary(v); CheckSlotCopies(v).Code == "" {
 		t.Error("the missing copy is not reported")
 	}
@@ -312,7 +479,7 @@ func TestSlotIsNotCopiedWithoutItsWAL(t *testing.T) {
 	at := func(restart fsm.LSN) []ObservedSlot {
 		s := slot(cdc, 50)
 		s.Restart = restart
-		return seenSlots(s)
+		return observed(s)
 	}
 	for name, tc := range map[string]struct {
 		here, there []ObservedSlot
@@ -323,7 +490,7 @@ func TestSlotIsNotCopiedWithoutItsWAL(t *testing.T) {
 		"a copy begins before the standby's WAL":   {at(15), at(40), SlotDrop},
 		"a copy has its WAL":                       {at(16), at(40), ""},
 	} {
-		view := SlotView{Wanted: wants(made(cdc)), Local: tc.here, OnPrimary: tc.there, Replayed: 60, OldestWAL: 16}
+		view := SlotView{Wanted: wants(created(cdc)), Local: tc.here, OnPrimary: tc.there, Replayed: 60, OldestWAL: 16}
 		var got SlotAction
 		for _, step := range PlanSlots(view) {
 			got = step.Do

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-func TestPairFor(t *testing.T) {
+func TestInitialSyncSet(t *testing.T) {
 	bc, abcd := []fsm.NodeID{"b", "c"}, []fsm.NodeID{"a", "b", "c", "d"}
 	for _, tc := range []struct {
 		g         fsm.Group
@@ -29,7 +29,7 @@ func TestPairFor(t *testing.T) {
 }
 
 func TestSyncOrder(t *testing.T) {
-	s := world()
+	s := newState()
 	n := s.Nodes["c"]
 	n.Tags.SyncPriority = 5
 	s.Nodes["c"] = n
@@ -41,28 +41,35 @@ func TestSyncOrder(t *testing.T) {
 	}
 }
 
-// TestSyncChangeFor checks specific changes of the synchronous set that the property tests do not assert.
-func TestSyncChangeFor(t *testing.T) {
+// TestNextSyncChange checks specific changes of the synchronous set that the property tests do not assert.
+func TestNextSyncChange(t *testing.T) {
 	maxLag := group(func(g *fsm.Group) { g.SyncLag = 100 })
-onlyB := group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b")} })
-strict := group(func(g *fsm.Group) { g.Strict = true })
+	onlyB := group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b")} })
+	strict := group(func(g *fsm.Group) { g.Strict = true })
 	for _, tc := range []struct {
 		name string
 		edit func(*View)
 		want string // want is the next synchronous set, or empty for no change.
 	}{
-		{"a lagging standby is removed", both(maxLag, lags("c", 101)), "1 [b]"},
-		{"a standby at the lag limit stays", both(maxLag, lags("c", 100)), ""},
-		{"strict and enough others", both(maxLag, strict, lags("c", 101)), "1 [b]"},
-		{"strict and too few others", both(maxLag, strict, withPair(2, "b", "c"), lags("c", 101)), ""},
+		{"a lagging standby is removed", combine(maxLag, lags("c", 101)), "1 [b]"},
+		{"a standby at the lag limit stays", combine(maxLag, lags("c", 100)), ""},
+		{"strict and enough others", combine(maxLag, strict, lags("c", 101)), "1 [b]"},
+		{"strict and too few others", combine(maxLag, strict, withSyncSet(2, "b", "c"), lags("c", 101)), ""},
 		{"k rises", group(func(g *fsm.Group) { g.SyncCount = 2 }), "2 [b c]"},
 		{"k rises as far as it can", group(func(g *fsm.Group) { g.SyncCount = 3 }), "2 [b c]"},
-		{"strict k rises above the number of standbys", group(func(g *fsm.Group) { g.SyncCount, g.Strict = 3, true }), "3 [b c]"},
-		{"no rejoin above half the lag limit", both(maxLag, onlyB, lags("c", 51)), ""},
-		{"rejoin at half the lag limit", both(maxLag, onlyB, lags("c", 50)), "1 [b c]"},
-		{"a member joins, then k rises", group(func(g *fsm.Group) { g.SyncCount, g.Sync.Sets = 2, []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }), "1 [b c]"},
-		{"k falls before the standby is removed", both(maxLag, withPair(2, "b", "c"), lags("c", 101)), "1 [b c]"},
-		{"the standby is removed after k has fallen", both(group(func(g *fsm.Group) {
+		{
+			"strict k rises above the number of standbys",
+			group(func(g *fsm.Group) { g.SyncCount, g.Strict = 3, true }), "3 [b c]",
+		},
+		{"no rejoin above half the lag limit", combine(maxLag, onlyB, lags("c", 51)), ""},
+		{"rejoin at half the lag limit", combine(maxLag, onlyB, lags("c", 50)), "1 [b c]"},
+		{
+			"a member joins, then k rises",
+			group(func(g *fsm.Group) { g.SyncCount, g.Sync.Sets = 2, []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }),
+			"1 [b c]",
+		},
+		{"k falls before the standby is removed", combine(maxLag, withSyncSet(2, "b", "c"), lags("c", 101)), "1 [b c]"},
+		{"the standby is removed after k has fallen", combine(group(func(g *fsm.Group) {
 			g.SyncCount, g.SyncLag = 2, 100
 			g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c"), fsm.NewSyncSet(1, "b", "c")}
 		}), lags("c", 101)), "1 [b]"},
@@ -72,7 +79,7 @@ strict := group(func(g *fsm.Group) { g.Strict = true })
 			p, _, ok := nodeFacts(primary(tc.edit)).nextSyncChange()
 			got := ""
 			if ok {
-				got = pairString(p)
+				got = formatSyncSet(p)
 			}
 			if got != tc.want {
 				t.Errorf("got %q, want %q", got, tc.want)
@@ -81,7 +88,7 @@ strict := group(func(g *fsm.Group) { g.Strict = true })
 	}
 }
 
-func both(fs ...func(*View)) func(*View) {
+func combine(fs ...func(*View)) func(*View) {
 	return func(v *View) {
 		for _, f := range fs {
 			f(v)
@@ -99,4 +106,4 @@ func lags(id fsm.NodeID, n int64) func(*View) {
 	}
 }
 
-func pairString(p fsm.SyncSet) string { return fmt.Sprintf("%d %v", p.K, p.S) }
+func formatSyncSet(p fsm.SyncSet) string { return fmt.Sprintf("%d %v", p.K, p.S) }

@@ -15,10 +15,10 @@ import (
 
 const deadAfter = time.Minute
 
-// electors parses a list of peers such as "a0 b0* c1! d_". Each peer has a name and a group, or _ for an arbiter.
+// parsePeers parses a list of peers such as "a0 b0* c1! d_". Each peer has a name and a group, or _ for an arbiter.
 // Flags follow: * is a voter, L is the leader, ! is dead, ? is silent for 5 s, - is not caught up, and t is tagged
 // never_voter. A suffix such as /z gives the zone.
-func electors(spec string) []RaftPeer {
+func parsePeers(spec string) []RaftPeer {
 	var out []RaftPeer
 	for f := range strings.FieldsSeq(spec) {
 		f, zone, _ := strings.Cut(f, "/")
@@ -92,7 +92,7 @@ func TestVoters(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			c := NextVoterChange(electors(tt.peers), deadAfter)
+			c := NextVoterChange(parsePeers(tt.peers), deadAfter)
 			got := map[VoterOp]string{KeepVoters: "", AddVoter: "+", DemoteVoter: "-"}[c.Op] + string(c.Node)
 			if got != tt.want {
 				t.Errorf("NextVoterChange(%s) = %s (%s), want %q", tt.peers, got, wording.Describe(c.Reason), tt.want)
@@ -110,9 +110,9 @@ func TestVotersConverge(t *testing.T) {
 		for i := range peers {
 			peers[i] = RaftPeer{
 				ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: fsm.GroupID(rapid.IntRange(-1, 4).Draw(t, "group")),
-				Zone: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "zone"),
-NeverVoter: rapid.IntRange(0, 9).Draw(t, "tag") == 0,
-				CaughtUp: rapid.IntRange(0, 9).Draw(t, "caught up") > 0, Voter: rapid.Bool().Draw(t, "voter"),
+				Zone:       rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "zone"),
+				NeverVoter: rapid.IntRange(0, 9).Draw(t, "tag") == 0,
+				CaughtUp:   rapid.IntRange(0, 9).Draw(t, "caught up") > 0, Voter: rapid.Bool().Draw(t, "voter"),
 				SinceContact: rapid.SampledFrom(silences).Draw(t, "since contact"),
 			}
 		}
@@ -147,7 +147,8 @@ NeverVoter: rapid.IntRange(0, 9).Draw(t, "tag") == 0,
 	})
 }
 
-// TestVotersHealthyOutcome checks that a healthy cluster ends with an odd number of voters. With three or more groups, no group has a majority if that can be avoided.
+// TestVotersHealthyOutcome checks that a healthy cluster ends with an odd number of voters. With three or more groups,
+// no group has a majority if that can be avoided.
 func TestVotersHealthyOutcome(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
@@ -155,7 +156,7 @@ func TestVotersHealthyOutcome(t *testing.T) {
 		groups := map[fsm.GroupID]int{}
 		for i := range peers {
 			group := fsm.GroupID(rapid.IntRange(0, 4).Draw(t, "group"))
-peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: group, CaughtUp: true}
+			peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: group, CaughtUp: true}
 			groups[peers[i].Group]++
 		}
 		peers[0].Leader, peers[0].Voter = true, true
@@ -194,21 +195,23 @@ peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: group, Caugh
 					}
 				}
 				if others > want/2 {
-					t.Fatalf("group %d of %d nodes has %d of %d votes, although other groups have %d nodes", g, size, got[g], want, others)
+					t.Fatalf("group %d of %d nodes has %d of %d votes, although other groups have %d nodes", g, size,
+						got[g], want, others)
 				}
 			}
 		}
 	})
 }
 
-// TestArbitersVote checks that an arbiter votes if possible, and that arbiters never outnumber the voting servers. A server can therefore always take over the Raft leadership.
+// TestArbitersVote checks that an arbiter votes if possible, and that arbiters never outnumber the voting servers. A
+// server can therefore always take over the Raft leadership.
 func TestArbitersVote(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		servers, arbiters := rapid.IntRange(1, 6).Draw(t, "servers"), rapid.IntRange(1, 3).Draw(t, "arbiters")
 		peers := make([]RaftPeer, servers+arbiters)
 		for i := range peers {
 			zone := rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "zone")
-peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), CaughtUp: true, Zone: zone}
+			peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), CaughtUp: true, Zone: zone}
 			if i >= servers {
 				peers[i].Group = fsm.NoGroup
 			}
@@ -236,9 +239,9 @@ peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), CaughtUp: true, Zon
 	})
 }
 
-func TestSuccessorIsNoArbiter(t *testing.T) {
+func TestNextLeaderIsNotAnArbiter(t *testing.T) {
 	for spec, want := range map[string]fsm.NodeID{"a0L z_*": "", "a0L b0* z_*": "b", "a0* z_L": "a", "a0*! z_L": ""} {
-		if got, _ := ChooseNextLeader(electors(spec)); got.ID != want {
+		if got, _ := ChooseNextLeader(parsePeers(spec)); got.ID != want {
 			t.Errorf("%s: %q, want %q", spec, got.ID, want)
 		}
 	}

@@ -18,7 +18,7 @@ func reportedFlush(id fsm.NodeID, lsn fsm.LSN) func(*GroupView) {
 	}
 }
 
-func TestMemberThatLostWALProvesNothing(t *testing.T) {
+func TestMemberThatLostWALDoesNotCountForQuorum(t *testing.T) {
 	withExtent := func(r Recruit, partial, expected fsm.LSN) Recruit {
 		r.Extent = fsm.WALExtent{Partial: partial, PageSize: 128, Expected: expected}
 		return r
@@ -44,15 +44,23 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 		reason string
 	}{
 		{"damaged WAL", edits{recruits(damaged, c)}, "", "n-b: its WAL is damaged or missing"},
-		{"the hint names the member with the most WAL", edits{recruits(damaged, c)}, "", "--candidate n-b --accept-data-loss"},
+		{
+			"the hint names the member with the most WAL",
+			edits{recruits(damaged, c)},
+			"", "--candidate n-b --accept-data-loss",
+		},
 		{"a damaged last primary", edits{recruits(withExtent(a, 0, 400), c)}, "", "n-a: its WAL is damaged"},
-		{"a copy of the machine", edits{recruits(b, c), reportedFlush("b", 208)}, "", "data directory is an older copy"},
+		{
+			"a copy of the machine",
+			edits{recruits(b, c), reportedFlush("b", 208)},
+			"", "data directory is an older copy",
+		},
 		{"a copy on an earlier timeline", edits{
 			recruits(Recruit{Node: "b", Timeline: 1, LSN: 90}, c),
 			reportedFlush("b", 120),
 		}, "", "data directory is an older copy"},
 		{"the last primary returns", edits{recruits(a, damaged, c)}, "a", ""},
-		{"the operator accepts the loss", edits{recruits(damaged, c), accepts("b")}, "b", "accepts the loss"},
+		{"the operator accepts the loss", edits{recruits(damaged, c), acceptingLoss("b")}, "b", "accepts the loss"},
 		{"named at the end of a maintenance", edits{recruits(b, c), namedAtEnd(true)}, "b", ""},
 		{
 			"damage found after the end of a maintenance",
@@ -60,7 +68,11 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 			"",
 			"damaged",
 		},
-		{"damage after a maintenance with the loss accepted", edits{recruits(a, damaged, c), namedAtEnd(false)}, "b", ""},
+		{
+			"damage after a maintenance with the loss accepted",
+			edits{recruits(a, damaged, c), namedAtEnd(false)},
+			"b", "",
+		},
 		{"damage found after the lease was granted", edits{recruits(damaged, c), releasedAlone}, "", "damaged"},
 		{"the last primary returns after that lease", edits{recruits(a, damaged), releasedAlone}, "a", ""},
 		{"the holder of that lease is silent", edits{recruits(a, c), releasedAlone}, "", ""},
@@ -74,8 +86,8 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 			v.RecruitingFor = time.Hour
 			p := Cluster(v)
 			grant, _ := p.Action.(GrantLease)
-reason := wording.Describe(p.Reason)
-if grant.To.Node != tc.winner || !strings.Contains(reason, tc.reason) {
+			reason := wording.Describe(p.Reason)
+			if grant.To.Node != tc.winner || !strings.Contains(reason, tc.reason) {
 				t.Errorf("%s elects %q: %s; want %q and %q", p.Rule, grant.To.Node, reason, tc.winner, tc.reason)
 			}
 		})

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-func TestLineageIsWrittenBeforeFollowing(t *testing.T) {
+func TestTimelineEpochsAreStoredBeforeFollowing(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)
 		b.update(func() {

@@ -4,8 +4,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"matriarch/fsm"
 )
 
 // TestStartWaitsForTheSentinel checks that a new agent takes no action before the sentinel's first answer.
@@ -29,8 +27,8 @@ func TestStartWaitsForTheSentinel(t *testing.T) {
 	})
 }
 
-
-// TestStoppedBeforeTheFirstAnswer checks that PostgreSQL keeps running if the agent stops before the sentinel has answered.
+// TestStoppedBeforeTheFirstAnswer checks that PostgreSQL keeps running if the agent stops before the sentinel has
+// answered.
 func TestStoppedBeforeTheFirstAnswer(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) { asPrimary(b); b.sentinelSilent = true }, func(b *fixture) {
 		synctest.Wait()

@@ -22,7 +22,7 @@ func TestCallbackTracker(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
 		reloaded bool
-		states    []serverState
+		states   []serverState
 		want     string
 	}{
 		{

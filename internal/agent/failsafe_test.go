@@ -35,7 +35,8 @@ func (b *fixture) setLeaderSilent(isSilent bool) {
 
 func givePledge(fsm.Node, decide.PledgeRequest) error { return nil }
 
-// TestFailsafeKeepsThePrimary checks that the primary outlives its lease while all members promise not to take over (a pledge), and stops soon after a member refuses.
+// TestFailsafeKeepsThePrimary checks that the primary outlives its lease while all members promise not to take over (a
+// pledge), and stops soon after a member refuses.
 func TestFailsafeKeepsThePrimary(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) { asPrimary(b); enableFailsafe(b) }, func(b *fixture) {
 		b.setPledgeAnswer(givePledge)
@@ -69,7 +70,8 @@ func TestFailsafeKeepsThePrimary(t *testing.T) {
 	})
 }
 
-// TestFailsafeNeedsAnAnswerSinceTheStart checks that an agent requests no pledges until a Raft leader has answered it. Until then the agent may not know all members.
+// TestFailsafeNeedsAnAnswerSinceTheStart checks that an agent requests no pledges until a Raft leader has answered it.
+// Until then the agent may not know all members.
 func TestFailsafeNeedsAnAnswerSinceTheStart(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
@@ -83,7 +85,8 @@ func TestFailsafeNeedsAnAnswerSinceTheStart(t *testing.T) {
 	})
 }
 
-// TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease checks that a new member cannot become eligible as primary while failsafe mode extends the lease. That member took no part in the extension.
+// TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease checks that a new member cannot become eligible as primary while
+// failsafe mode extends the lease. That member took no part in the extension.
 func TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
@@ -144,11 +147,13 @@ func TestFailsafeModel(t *testing.T) {
 		runs, extensions, promotions = runs+1, extensions+m.extensions, promotions+m.promotions
 	})
 	if 5*extensions < runs || promotions < runs {
-		t.Errorf("only %d lease extensions and %d promotions in %d runs, so the model tests too little", extensions, promotions, runs)
+		t.Errorf("only %d lease extensions and %d promotions in %d runs, so the model tests too little", extensions,
+			promotions, runs)
 	}
 }
 
-// TestFailsafeModelNeedsEveryRule checks that each safety rule is necessary. Each rule has a schedule that produces two writable servers without the rule, but not with it.
+// TestFailsafeModelNeedsEveryRule checks that each safety rule is necessary. Each rule has a schedule that produces two
+// writable servers without the rule, but not with it.
 func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
@@ -172,7 +177,7 @@ func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 			func(m *protocol) { m.askUnconfirmed = true },
 		},
 		{
-			"members become eligible while pledges are in force", (*protocol).newcomerMeanwhile,
+			"members become eligible while pledges are in force", (*protocol).joinDuringFailsafe,
 			func(m *protocol) { m.makeEligibleAnytime = true },
 		},
 		{"pledges count from their arrival", (*protocol).slowAnswers, func(m *protocol) { m.countFromArrival = true }},
@@ -180,10 +185,10 @@ func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			for seed := range uint64(2000) {
-				if at := play(seed, tc.schedule, func(*protocol) {}); at != 0 {
+				if at := runSchedule(seed, tc.schedule, func(*protocol) {}); at != 0 {
 					t.Fatalf("seed %d: two writers at %s with all rules", seed, at)
 				}
-				if play(seed, tc.schedule, tc.breaks) != 0 {
+				if runSchedule(seed, tc.schedule, tc.breaks) != 0 {
 					t.Logf("seed %d", seed)
 					return
 				}
@@ -193,8 +198,8 @@ func TestFailsafeModelNeedsEveryRule(t *testing.T) {
 	}
 }
 
-// play runs a schedule after a quiet period. It returns the time at which two servers were writable, or 0.
-func play(seed uint64, schedule, breaks func(*protocol)) time.Duration {
+// runSchedule runs a schedule after a quiet period. It returns the time at which two servers were writable, or 0.
+func runSchedule(seed uint64, schedule, breaks func(*protocol)) time.Duration {
 	m := newProtocol(rand.New(rand.NewPCG(seed, 4)))
 	m.calm = true
 	m.run(3 * time.Second)
@@ -233,8 +238,8 @@ func (m *protocol) slowAnswers() { m.holderCutOff(); m.late = 0.4 }
 func (m *protocol) membersRestart() {
 	m.holderCutOff()
 	for i := range 20 {
-		m.mail = append(m.mail, message{m.now + time.Duration(i)*600*time.Millisecond, func() {
-			if n := m.nodes[m.any()]; n.id != m.state().Groups[0].LastHolder {
+		m.messages = append(m.messages, message{m.now + time.Duration(i)*600*time.Millisecond, func() {
+			if n := m.nodes[m.randomIndex()]; n.id != m.state().Groups[0].LastHolder {
 				m.restart(n)
 			}
 		}})
@@ -261,13 +266,13 @@ func (m *protocol) newcomerKnown(before int) {
 	m.cut[[2]int{min(i, m.preferred), max(i, m.preferred)}] = true
 }
 
-// newcomerMeanwhile lets a holder that receives the Raft log, but no answers to keepalives, learn of an unreachable new
-// member while pledges are in force.
-func (m *protocol) newcomerMeanwhile() {
+// joinDuringFailsafe lets a holder that receives the Raft log, but no answers to keepalives, learn of an unreachable
+// new member while pledges are in force.
+func (m *protocol) joinDuringFailsafe() {
 	i, h := m.holder()
 	h.losesKeepalives, m.preferred = true, protoNodes-1
 	m.cut[[2]int{min(i, m.preferred), max(i, m.preferred)}] = true
-	m.mail = append(m.mail, message{
+	m.messages = append(m.messages, message{
 		m.now + 1500*time.Millisecond + time.Duration(m.rng.Int64N(int64(time.Second))), m.join,
 	})
 }
@@ -320,7 +325,7 @@ type protocol struct {
 	log        []*fsm.State
 	lessor     *lease.Lessor // nil: no leader
 	leader     int           // the member whose clock the leader uses
-	mail       []message
+	messages   []message
 	cut        map[[2]int]bool
 	extensions int // how often pledges extended a lease
 	reqs       int
@@ -382,7 +387,7 @@ func (m *protocol) clock(n *member) lease.Clock {
 func (m *protocol) read(n *member) lease.Stamp { return m.clock(n)() }
 func (m *protocol) state() *fsm.State          { return m.log[len(m.log)-1] }
 func (m *protocol) chance(p float64) bool      { return m.rng.Float64() < p }
-func (m *protocol) any() int                   { return m.rng.IntN(protoNodes) }
+func (m *protocol) randomIndex() int           { return m.rng.IntN(protoNodes) }
 
 // apply appends an entry to the Raft log. Only a leader calls it.
 func (m *protocol) apply(c fsm.Command) fsm.Result {
@@ -421,12 +426,12 @@ func (m *protocol) post(do func()) {
 	if m.chance(m.late) {
 		wait = time.Duration(m.rng.Int64N(int64(7 * time.Second)))
 	}
-	m.mail = append(m.mail, message{m.now + wait, do})
+	m.messages = append(m.messages, message{m.now + wait, do})
 }
 
 // step advances the time a little, and makes one random event happen.
 func (m *protocol) step() {
-	m.pass(time.Duration(m.rng.Int64N(int64(80 * time.Millisecond))))
+	m.advanceTime(time.Duration(m.rng.Int64N(int64(80 * time.Millisecond))))
 	for i, n := range m.nodes {
 		if m.chance(0.25) {
 			m.sendKeepalive(n)
@@ -449,11 +454,11 @@ func (m *protocol) step() {
 	}
 }
 
-// pass advances the time from message to message, and lets the sentinels fence.
-func (m *protocol) pass(d time.Duration) {
+// advanceTime advances the time from message to message, and lets the sentinels fence.
+func (m *protocol) advanceTime(d time.Duration) {
 	for end := m.now + d; ; {
 		next, at := -1, end
-		for i, x := range m.mail {
+		for i, x := range m.messages {
 			if x.at <= at {
 				next, at = i, x.at
 			}
@@ -467,8 +472,8 @@ func (m *protocol) pass(d time.Duration) {
 		if next < 0 {
 			return
 		}
-		do := m.mail[next].do
-		m.mail = append(m.mail[:next:next], m.mail[next+1:]...)
+		do := m.messages[next].do
+		m.messages = append(m.messages[:next:next], m.messages[next+1:]...)
 		do()
 	}
 }
@@ -550,13 +555,13 @@ func (m *protocol) requestPledges(i int, n *member) {
 				!m.answerPledge(o, decide.PledgeRequest{Holder: n.id, Epoch: q.epoch, Length: protoTTL}) {
 				return
 			}
-			m.post(func() { m.answered(n, o, q) })
+			m.post(func() { m.onPledgeAnswer(n, o, q) })
 		})
 	}
 	m.complete(n, q)
 }
 
-func (m *protocol) answered(n, o *member, q *pledgeRound) {
+func (m *protocol) onPledgeAnswer(n, o *member, q *pledgeRound) {
 	if n.asking == q {
 		delete(q.open, o.id)
 		m.complete(n, q)
@@ -669,7 +674,7 @@ func (m *protocol) lead() {
 	if g.HasHolder() || !m.chance(0.3) {
 		return
 	}
-	n := m.nodes[m.any()]
+	n := m.nodes[m.randomIndex()]
 	if m.preferred > 0 {
 		n = m.nodes[m.preferred]
 	}
@@ -680,14 +685,14 @@ func (m *protocol) lead() {
 
 // injectFault causes or repairs one random fault.
 func (m *protocol) injectFault() {
-	n := m.nodes[m.any()]
+	n := m.nodes[m.randomIndex()]
 	switch dice := m.rng.IntN(1000); {
 	case dice < 4:
 		m.lessor = nil
 	case dice < 6:
 		m.holderCutOff()
 	case dice < 20 && m.lessor == nil:
-		m.elect(m.any())
+		m.elect(m.randomIndex())
 	case dice < 28:
 		n.reachesLeader = !n.reachesLeader
 	case dice < 30:
@@ -697,7 +702,7 @@ func (m *protocol) injectFault() {
 			o.reachesLeader = m.chance(0.5)
 		}
 	case dice < 40:
-		i, j := m.any(), m.any()
+		i, j := m.randomIndex(), m.randomIndex()
 		m.cut[[2]int{min(i, j), max(i, j)}] = m.chance(0.3)
 	case dice < 55:
 		m.restart(n)

@@ -51,7 +51,7 @@ func TestFailuresBackOff(t *testing.T) {
 	})
 }
 
-func TestFailingSafetyIsRetriedSoonButDoesNotSpin(t *testing.T) {
+func TestFailedFencingIsRetriedWithShortDelay(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
 		b.sentinelGone = true

@@ -68,8 +68,9 @@ func TestChangesDoNotStarveKeepalives(t *testing.T) {
 	})
 }
 
-// TestOpenIsReportedAtOnce checks that the agent sends an extra keepalive when PostgreSQL begins to accept clients. Clients may be waiting for that report.
-func TestOpenIsReportedAtOnce(t *testing.T) {
+// TestAcceptingClientsIsReportedImmediately checks that the agent sends an extra keepalive when PostgreSQL begins to
+// accept clients. Clients may be waiting for that report.
+func TestAcceptingClientsIsReportedImmediately(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
 		b.obs.Conf.Phase = decide.Members

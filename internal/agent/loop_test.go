@@ -35,7 +35,8 @@ func TestIdleAgentOnlyRenewsItsLease(t *testing.T) {
 	}
 }
 
-// TestStaleStateDoesNotStopPrimary checks that a restarted agent does not act on the old states that it sees while it replays the Raft log.
+// TestStaleStateDoesNotStopPrimary checks that a restarted agent does not act on the old states that it sees while it
+// replays the Raft log.
 func TestStaleStateDoesNotStopPrimary(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) { asPrimary(b); b.state = fsm.NewState() }, func(b *fixture) {
 		time.Sleep(time.Second)
@@ -52,7 +53,8 @@ func TestStaleStateDoesNotStopPrimary(t *testing.T) {
 	})
 }
 
-// TestRestartedAgentWaitsForTheState checks that a restarted agent changes nothing until the Raft leader has answered and the agent's state is as new as that answer. An older state may have an outdated synchronous set.
+// TestRestartedAgentWaitsForTheState checks that a restarted agent changes nothing until the Raft leader has answered
+// and the agent's state is as new as that answer. An older state may have an outdated synchronous set.
 func TestRestartedAgentWaitsForTheState(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)

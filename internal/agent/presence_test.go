@@ -9,7 +9,8 @@ import (
 	"matriarch/fsm"
 )
 
-// TestAbsentMembersLoseTheirSlots checks that a member counts as absent only if the Raft leader has not seen it for the slots' whole TTL while this agent was running.
+// TestAbsentMembersLoseTheirSlots checks that a member counts as absent only if the Raft leader has not seen it for the
+// slots' whole TTL while this agent was running.
 func TestAbsentMembersLoseTheirSlots(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)

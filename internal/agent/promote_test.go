@@ -37,7 +37,8 @@ func TestPromotionOrder(t *testing.T) {
 	})
 }
 
-// TestClaimKeepsEpochOfCurrentTimeline checks that a promotion stores the epoch of the current timeline, if that epoch is known only from the record of an earlier promotion attempt. The new attempt overwrites that record.
+// TestClaimKeepsEpochOfCurrentTimeline checks that a promotion stores the epoch of the current timeline, if that epoch
+// is known only from the record of an earlier promotion attempt. The new attempt overwrites that record.
 func TestClaimKeepsEpochOfCurrentTimeline(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)
@@ -51,7 +52,8 @@ func TestClaimKeepsEpochOfCurrentTimeline(t *testing.T) {
 	})
 }
 
-// TestConfirmWaitsUntilCommitsAreSynchronous checks that a primary's first synchronous standby is confirmed only after commits wait for it. A restarted agent must not assume that they do.
+// TestConfirmWaitsUntilCommitsAreSynchronous checks that a primary's first synchronous standby is confirmed only after
+// commits wait for it. A restarted agent must not assume that they do.
 func TestConfirmWaitsUntilCommitsAreSynchronous(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)

@@ -11,7 +11,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// TestCloneBeforeStrictGroupOpens checks that a member is cloned before the primary accepts clients only in strict synchronous mode, where the primary may be waiting for that member.
+// TestCloneBeforeStrictGroupOpens checks that a member is cloned before the primary accepts clients only in strict
+// synchronous mode, where the primary may be waiting for that member.
 func TestCloneBeforeStrictGroupOpens(t *testing.T) {
 	for _, strict := range []bool{true, false} {
 		withAgent(t, "b", func(b *fixture) {
@@ -29,7 +30,8 @@ func TestCloneBeforeStrictGroupOpens(t *testing.T) {
 	}
 }
 
-// TestRewindBeforeStrictGroupOpens checks that a former primary is rewound before the new primary accepts clients only in strict synchronous mode, where the new primary may be waiting for it.
+// TestRewindBeforeStrictGroupOpens checks that a former primary is rewound before the new primary accepts clients only
+// in strict synchronous mode, where the new primary may be waiting for it.
 func TestRewindBeforeStrictGroupOpens(t *testing.T) {
 	for _, strict := range []bool{true, false} {
 		withAgent(t, "b", func(b *fixture) {

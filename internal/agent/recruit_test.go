@@ -39,10 +39,10 @@ func TestRecruitCancelsRoutineJob(t *testing.T) {
 
 func TestRecruitRefusals(t *testing.T) {
 	for _, tc := range []struct {
-		name  string
+		name    string
 		prepare func(*fixture)
-		e     fsm.Epoch
-		why   string
+		e       fsm.Epoch
+		why     string
 	}{
 		{"primary", func(b *fixture) {
 			b.sentinel.Primary, b.sentinel.Epoch = true, epochN(1)
@@ -54,9 +54,15 @@ func TestRecruitRefusals(t *testing.T) {
 			epochN(2), "in progress: creating replica",
 		},
 		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "in progress"},
-		{"already answered for a later epoch", func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has already taken part"},
+		{
+			"already answered for a later epoch",
+			func(b *fixture) { b.local.Promise = epochN(9) }, epochN(2), "has already taken part",
+		},
 		{"stale local state", func(*fixture) {}, epochN(7), "differs from the state on which this election is based"},
-		{"the epoch already has a lease", func(*fixture) {}, epochN(1), "differs from the state on which this election is based"},
+		{
+			"the epoch already has a lease",
+			func(*fixture) {}, epochN(1), "differs from the state on which this election is based",
+		},
 		{"a silent sentinel", func(b *fixture) { b.sentinelSilent = true }, epochN(2), "is not responding"},
 		{
 			"the promise fails",
@@ -82,7 +88,8 @@ func TestRecruitRefusals(t *testing.T) {
 	}
 }
 
-// TestRecruitRecordsInterruptedPromotion checks that an election records the timeline of a node that died right after its promotion.
+// TestRecruitRecordsInterruptedPromotion checks that an election records the timeline of a node that died right after
+// its promotion.
 func TestRecruitRecordsInterruptedPromotion(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
@@ -103,7 +110,8 @@ func TestRecruitRecordsInterruptedPromotion(t *testing.T) {
 	})
 }
 
-// TestElectionCancelsClone checks that an election cancels a clone that has not changed the data directory yet. If the primary's disk is lost, the standby's old data may be the only copy.
+// TestElectionCancelsClone checks that an election cancels a clone that has not changed the data directory yet. If the
+// primary's disk is lost, the standby's old data may be the only copy.
 func TestElectionCancelsClone(t *testing.T) {
 	for _, broken := range []bool{false, true} {
 		withAgent(t, "b", func(b *fixture) {

@@ -3,7 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
-"fmt"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -12,7 +12,8 @@ import (
 	"matriarch/fsm"
 )
 
-// TestWinnerFinishesReplayOrReleasesLease checks that the winner of an election is configured as primary, unblocks its replay, and is promoted. If replay ends before the LSN that won the election, the node releases the lease.
+// TestWinnerFinishesReplayOrReleasesLease checks that the winner of an election is configured as primary, unblocks its
+// replay, and is promoted. If replay ends before the LSN that won the election, the node releases the lease.
 func TestWinnerFinishesReplayOrReleasesLease(t *testing.T) {
 	for name, ends := range map[string]fsm.LSN{"intact": 100, "damaged": 70} {
 		t.Run(name, func(t *testing.T) {
@@ -32,7 +33,10 @@ func TestWinnerFinishesReplayOrReleasesLease(t *testing.T) {
 				time.Sleep(500 * time.Millisecond)
 				want := []string{"configure closed", "unblock-replay", "promote 1.2"}
 				if ends < 100 {
-					want = []string{"configure closed", "unblock-replay", "flushed", "refuse-epoch 1.2", "submit-release"}
+					want = []string{
+						"configure closed", "unblock-replay", "flushed", "refuse-epoch 1.2",
+						"submit-release",
+					}
 				}
 				b.assertOrder(want...)
 				if promoted := slices.Contains(b.calls, "promote 1.2"); promoted != (ends == 100) {
@@ -43,7 +47,8 @@ func TestWinnerFinishesReplayOrReleasesLease(t *testing.T) {
 	}
 }
 
-// TestRefusedPromotionReleasesLease checks that a node whose promotion is refused makes its sentinel refuse the epoch, and then releases the lease. The node becomes ineligible, unless an earlier agent had already refused the epoch.
+// TestRefusedPromotionReleasesLease checks that a node whose promotion is refused makes its sentinel refuse the epoch,
+// and then releases the lease. The node becomes ineligible, unless an earlier agent had already refused the epoch.
 func TestRefusedPromotionReleasesLease(t *testing.T) {
 	refuse := func(err error) func(*fixture) {
 		return func(b *fixture) {
@@ -54,7 +59,7 @@ func TestRefusedPromotionReleasesLease(t *testing.T) {
 		name     string
 		prepare  func(*fixture)
 		promotes bool
-		obstacle    string
+		obstacle string
 	}{
 		{"hook", func(b *fixture) { b.agent.promoter.hooks = refusingHooks{} }, false, "exit status 1"},
 		{"watchdog", refuse(ErrIneligible), true, "exit status 1"},
@@ -72,8 +77,8 @@ func TestRefusedPromotionReleasesLease(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 				why := b.agent.Snapshot().Report.Conditions.Find(fsm.CannotPromote).Args[0]
-if tc.obstacle == "" && why != "" || !strings.Contains(why, tc.obstacle) {
-b.t.Errorf("the obstacle to promotion is %q, want %q", why, tc.obstacle)
+				if tc.obstacle == "" && why != "" || !strings.Contains(why, tc.obstacle) {
+					b.t.Errorf("the obstacle to promotion is %q, want %q", why, tc.obstacle)
 				}
 			})
 		})
@@ -84,5 +89,5 @@ b.t.Errorf("the obstacle to promotion is %q, want %q", why, tc.obstacle)
 type refusingHooks struct{ noHooks }
 
 func (refusingHooks) PrePromote(context.Context, Topology, fsm.Epoch) error {
-return errors.New("hook pre_promote: exit status 1")
+	return errors.New("hook pre_promote: exit status 1")
 }

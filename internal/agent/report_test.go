@@ -9,7 +9,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// TestPromotingIsNotOpen checks that a promoted server is not reported as accepting clients before its first synchronous commit. Until then the server is read-only.
+// TestPromotingIsNotOpen checks that a promoted server is not reported as accepting clients before its first
+// synchronous commit. Until then the server is read-only.
 func TestPromotingIsNotOpen(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
@@ -49,7 +50,8 @@ func (b *fixture) awaitFault(reason fsm.ConditionCode) time.Duration {
 	return time.Since(began)
 }
 
-// TestFaultIsReported checks that the keepalives and the main loop report a fault of the server, and the recovery from it.
+// TestFaultIsReported checks that the keepalives and the main loop report a fault of the server, and the recovery from
+// it.
 func TestFaultIsReported(t *testing.T) {
 	for self, prepare := range map[fsm.NodeID]func(*fixture){"a": asPrimary, "b": asStandby} {
 		withAgent(t, self, prepare, func(b *fixture) {
@@ -73,7 +75,8 @@ func failingProbe(sqlState string) func(context.Context, bool, func()) fsm.Healt
 	}
 }
 
-// TestSlowShutdownIsNoFault checks that no fault is reported for a server that refuses sessions because the agent is stopping it.
+// TestSlowShutdownIsNoFault checks that no fault is reported for a server that refuses sessions because the agent is
+// stopping it.
 func TestSlowShutdownIsNoFault(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)

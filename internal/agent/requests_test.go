@@ -9,7 +9,8 @@ import (
 	"matriarch/fsm"
 )
 
-// TestRestartOfAStandby checks that Restart stops a standby, which the agent then starts again, and that a primary refuses the request.
+// TestRestartOfAStandby checks that Restart stops a standby, which the agent then starts again, and that a primary
+// refuses the request.
 func TestRestartOfAStandby(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)

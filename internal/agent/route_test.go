@@ -7,11 +7,13 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// TestRelayFailed checks when a cascading standby avoids its upstream standby. Each character is one observation per second: s streams, - receives no WAL, w waits in replay, and p follows the primary. In the result, F means that the upstream counts as failed.
+// TestRelayFailed checks when a cascading standby avoids its upstream standby. Each character is one observation per
+// second: s streams, - receives no WAL, w waits in replay, and p follows the primary. In the result, F means that the
+// upstream counts as failed.
 func TestRelayFailed(t *testing.T) {
 	for name, tc := range map[string][2]string{
 		"short breaks":          {"ss----ss----ss", ".............."},
-		"refused immediately":       {"--s-s-p", ".....FF"},
+		"refused immediately":   {"--s-s-p", ".....FF"},
 		"replay waits":          {"wwwwwwww--", ".........."},
 		"dead, and tried again": {"------pppppppppppppppp", ".....FFFFFFFFFFFFFFF.."},
 	} {

@@ -28,9 +28,9 @@ func TestPermanentSlotsAreKept(t *testing.T) {
 			b.obs.Slots = []decide.ObservedSlot{{Name: "foreign", Failover: true}}
 		}, "keep-slots b of a"},
 		{"a user's slot", "b", func(b *fixture) {
-asStandby(b)
-b.obs.Slots = []decide.ObservedSlot{{Name: "foreign"}}
-}, ""},
+			asStandby(b)
+			b.obs.Slots = []decide.ObservedSlot{{Name: "foreign"}}
+		}, ""},
 		{"not streaming", "b", func(b *fixture) { asStandby(b); withSlot(b); b.obs.PG.Streaming = false }, ""},
 		{"not open yet", "a", func(b *fixture) {
 			asPrimary(b)

@@ -8,8 +8,9 @@ import (
 	"matriarch/fsm"
 )
 
-// TestRecruitmentsDoNotShortenStartDelay checks that election requests do not speed up the retries of a failing start. Each request cancels the job that would notice that PostgreSQL has exited immediately.
-func TestRecruitmentsDoNotShortenStartDelay(t *testing.T) {
+// TestElectionsDoNotShortenStartDelay checks that election requests do not speed up the retries of a failing start.
+// Each request cancels the job that would notice that PostgreSQL has exited immediately.
+func TestElectionsDoNotShortenStartDelay(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)
 		b.sentinel.Postmaster = 0
@@ -24,7 +25,8 @@ func TestRecruitmentsDoNotShortenStartDelay(t *testing.T) {
 	})
 }
 
-// TestFailedStartsAreDelayedAndReported checks that failing starts back off and are reported until the server answers. PostgreSQL exits each time just after startupGrace.
+// TestFailedStartsAreDelayedAndReported checks that failing starts back off and are reported until the server answers.
+// PostgreSQL exits each time just after startupGrace.
 func TestFailedStartsAreDelayedAndReported(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)

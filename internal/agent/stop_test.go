@@ -12,7 +12,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// TestSentinelFreezesAtEndOfLease checks that PostgreSQL is killed within the lease's margin even if the sentinel freezes just before the lease ends, too late for the agent to notice.
+// TestSentinelFreezesAtEndOfLease checks that PostgreSQL is killed within the lease's margin even if the sentinel
+// freezes just before the lease ends, too late for the agent to notice.
 func TestSentinelFreezesAtEndOfLease(t *testing.T) {
 	restarted := func(b *fixture) { asPrimary(b); b.rememberedEpoch, b.leaderSilent = epochN(1), true }
 	for name, prepare := range map[string]func(*fixture){"running agent": asPrimary, "restarted agent": restarted} {
@@ -41,7 +42,8 @@ func TestSentinelFreezesAtEndOfLease(t *testing.T) {
 	}
 }
 
-// TestOnlyLastPrimaryRepairsRoles checks that a node repairs the roles only after the latest state has confirmed that it was the last primary.
+// TestOnlyLastPrimaryRepairsRoles checks that a node repairs the roles only after the latest state has confirmed that
+// it was the last primary.
 func TestOnlyLastPrimaryRepairsRoles(t *testing.T) {
 	for _, hasLeader := range []bool{true, false} {
 		withAgent(t, "a", func(b *fixture) {
@@ -62,7 +64,8 @@ func TestOnlyLastPrimaryRepairsRoles(t *testing.T) {
 	}
 }
 
-// TestStepDown checks that a planned shutdown is clean, that walsenders cannot delay it for long, and that the lease release reports the shutdown checkpoint.
+// TestStepDown checks that a planned shutdown is clean, that walsenders cannot delay it for long, and that the lease
+// release reports the shutdown checkpoint.
 func TestStepDown(t *testing.T) {
 	demote := func(b *fixture) {
 		b.update(func() {
@@ -96,7 +99,7 @@ func TestStepDown(t *testing.T) {
 			b.mu.Unlock()
 			time.Sleep(200 * time.Millisecond)
 			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} " +
-"Timeline:0 LSN:0/0}")
+				"Timeline:0 LSN:0/0}")
 		})
 	})
 	t.Run("delayed by a standby that does not acknowledge the last record", func(t *testing.T) {
@@ -142,7 +145,8 @@ func TestStepDown(t *testing.T) {
 	})
 }
 
-// TestSlowShutdownBecomesImmediate checks that a slow fast shutdown becomes immediate, except during a restart that is writing its checkpoint. An immediate shutdown empties the unlogged tables.
+// TestSlowShutdownBecomesImmediate checks that a slow fast shutdown becomes immediate, except during a restart that is
+// writing its checkpoint. An immediate shutdown empties the unlogged tables.
 func TestSlowShutdownBecomesImmediate(t *testing.T) {
 	for _, tc := range []struct {
 		kind          fsm.OperationKind

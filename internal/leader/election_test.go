@@ -54,18 +54,20 @@ func (b *fakeCluster) Recruit(_ context.Context, n fsm.Node, e fsm.Epoch) (decid
 	return r, nil
 }
 
-// TestIneligibleCandidateIsAskedAgain checks that an election asks an ineligible member again. That member is the only one with all commits, and becomes eligible later.
+// TestIneligibleCandidateIsAskedAgain checks that an election asks an ineligible member again. That member is the only
+// one with all commits, and becomes eligible later.
 func TestIneligibleCandidateIsAskedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fsm.NewState()
 		s.Cluster.Settings = fsm.DefaultSettings()
 		for _, id := range []fsm.NodeID{"a", "b"} {
 			s.Nodes[id] = fsm.Node{
-ID: id, Name: string(id), Postgres: string(id) + ":1", Tags: fsm.Tags{NoFailover: id == "b"},
-}
+				ID: id, Name: string(id), Postgres: string(id) + ":1", Tags: fsm.Tags{NoFailover: id == "b"},
+			}
 		}
 		s.Groups[0] = fsm.Group{
-			Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Sync: fsm.SyncState{Sets: []fsm.SyncSet{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
+			Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Sync: fsm.SyncState{Sets: []fsm.SyncSet{{}}},
+			Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
 		}
 		b := &fakeCluster{state: s, eligibleAt: time.Now().Add(10 * time.Second)}
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)

@@ -7,8 +7,10 @@ import (
 	"matriarch/fsm"
 )
 
-// TestWhenRowsMove checks when pg_dist_node is updated. The loss of a primary triggers no update, because the update would wait for that primary. A new primary's address is written in advance once it has the lease, and an update follows when it accepts clients.
-func TestWhenRowsMove(t *testing.T) {
+// TestMetadataUpdateTriggers checks when pg_dist_node is updated. The loss of a primary triggers no update, because the
+// update would wait for that primary. A new primary's address is written in advance once it has the lease, and an
+// update follows when it accepts clients.
+func TestMetadataUpdateTriggers(t *testing.T) {
 	epoch := func(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 	state := func(edit func(*fsm.Group)) *fsm.State {
 		s := fsm.NewState()
@@ -16,9 +18,9 @@ func TestWhenRowsMove(t *testing.T) {
 			s.Nodes[id] = fsm.Node{ID: id, Group: 1, Postgres: string(id) + ":5432"}
 		}
 		g := fsm.Group{
-ID: 1, Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)},
-Sync: fsm.SyncState{Confirmed: epoch(1)},
-}
+			ID: 1, Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)},
+			Sync: fsm.SyncState{Confirmed: epoch(1)},
+		}
 		edit(&g)
 		s.Groups[1] = g
 		return s
@@ -34,10 +36,13 @@ Sync: fsm.SyncState{Confirmed: epoch(1)},
 		{"primary lost", func(g *fsm.Group) { g.Lease = fsm.Lease{} }, false, false},
 		{"another node has the lease", granted, false, true},
 		{"in a switchover, which has its own pause", func(g *fsm.Group) {
-granted(g)
-g.Op = &fsm.Operation{Kind: fsm.Switchover}
-}, false, false},
-		{"another primary accepts clients", func(g *fsm.Group) { granted(g); g.Sync.Confirmed = epoch(2) }, true, false},
+			granted(g)
+			g.Op = &fsm.Operation{Kind: fsm.Switchover}
+		}, false, false},
+		{
+			"another primary accepts clients",
+			func(g *fsm.Group) { granted(g); g.Sync.Confirmed = epoch(2) }, true, false,
+		},
 		{"retired", func(g *fsm.Group) { g.Retired = true }, true, false},
 	} {
 		s := state(c.edit)

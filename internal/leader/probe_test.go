@@ -12,18 +12,19 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// lateLeader is a cluster in which only the standbys send keepalives. The primary of group g has been silent for g seconds. No probe is answered.
-type lateLeader struct {
+// silentPrimaries is a cluster in which only the standbys send keepalives. The primary of group g has been silent for g
+// seconds. No probe is answered.
+type silentPrimaries struct {
 	fakeCluster
 	probed chan fsm.GroupID
 }
 
-func (l *lateLeader) SinceKeepalive(n fsm.NodeID) (time.Duration, bool) {
+func (l *silentPrimaries) SinceKeepalive(n fsm.NodeID) (time.Duration, bool) {
 	g, _ := strconv.Atoi(string(n))
 	return time.Duration(g) * time.Second, true
 }
 
-func (l *lateLeader) Probe(ctx context.Context, standby, _ fsm.Node) (decide.Probe, error) {
+func (l *silentPrimaries) Probe(ctx context.Context, standby, _ fsm.Node) (decide.Probe, error) {
 	l.probed <- standby.Group
 	<-ctx.Done()
 	return decide.Probe{}, ctx.Err()
@@ -41,11 +42,11 @@ func TestLongestSilenceIsProbedFirst(t *testing.T) {
 			}
 			s.Groups[g] = fsm.Group{
 				ID: g, Mode: fsm.Quorum, SystemID: "sys", Epoch: epoch(1),
-Lease: fsm.Lease{Holder: primary, Epoch: epoch(1)},
-				Sync: fsm.SyncState{Confirmed: epoch(1), Sets: []fsm.SyncSet{fsm.NewSyncSet(1, primary+"b")}},
+				Lease: fsm.Lease{Holder: primary, Epoch: epoch(1)},
+				Sync:  fsm.SyncState{Confirmed: epoch(1), Sets: []fsm.SyncSet{fsm.NewSyncSet(1, primary+"b")}},
 			}
 		}
-		l := &lateLeader{fakeCluster{state: s}, make(chan fsm.GroupID, groups)}
+		l := &silentPrimaries{fakeCluster{state: s}, make(chan fsm.GroupID, groups)}
 		ctx, cancel := context.WithTimeout(t.Context(), probeTimeout/2)
 		defer cancel()
 		New(Config{Recruiter: l, Log: slog.New(slog.DiscardHandler)}).Run(ctx, l)

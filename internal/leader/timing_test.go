@@ -10,7 +10,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// timedNode is a node that applies the Raft log of a group with the members a and b. The clocks of the proposers are 20 s apart.
+// timedNode is a node that applies the Raft log of a group with the members a and b. The clocks of the proposers are 20
+// s apart.
 type timedNode struct {
 	stopwatch
 	t   *testing.T
@@ -47,7 +48,7 @@ func (w *timedNode) elect(to fsm.NodeID, n uint64) {
 		fsm.Promoted{Epoch: epoch(n), Timeline: fsm.Timeline(n + 1)}, fsm.SyncConfirm{Epoch: epoch(n)})
 }
 
-func (w *timedNode) leadLong() {
+func (w *timedNode) becomeEstablishedLeader() {
 	w.onTermBegin(w.now)
 	w.ticks(10)
 	w.setSignsOfLife(0, signsOfLife{keepalive: w.now})
@@ -55,16 +56,16 @@ func (w *timedNode) leadLong() {
 
 func TestStopwatch(t *testing.T) {
 	revoke := fsm.Revoke{
-Epoch: epoch(1), Early: true, Rule: "C130", Class: decide.ClassHolderDead, SinceKeepalive: time.Second,
-}
-release := fsm.Release{Epoch: epoch(1)}
+		Epoch: epoch(1), Early: true, Rule: "C130", Class: decide.ClassHolderDead, SinceKeepalive: time.Second,
+	}
+	release := fsm.Release{Epoch: epoch(1)}
 	for name, x := range map[string]struct {
 		lose func(*timedNode)
 		want string // want lists the events before the election, which takes 300 ms.
 		gap  int64
 	}{
 		"host lost": {func(w *timedNode) {
-			w.leadLong()
+			w.becomeEstablishedLeader()
 			w.apply(1000, revoke)
 			w.onDecision(0, w.now, decide.ClusterPlan{Rule: "C310", Class: decide.ClassNoQuorum})
 		}, "0 last_keepalive, 1000 revoked C130, 1000 election_waiting C310", 1300},
@@ -79,19 +80,21 @@ release := fsm.Release{Epoch: epoch(1)}
 			w.onTermBegin(w.now)
 		}, "0 last_keepalive, 1000 revoked C130, 1800 leader_elected", 2100},
 		"only the agent lost": {func(w *timedNode) {
-			w.leadLong()
+			w.becomeEstablishedLeader()
 			w.setSignsOfLife(0, signsOfLife{w.now, w.now.Add(18500 * time.Millisecond)})
 			w.ticks(40)
 			w.apply(0, fsm.Expire{Epoch: epoch(1)})
 		}, "0 last_probe C135, 1500 expired", 1800},
-		"PostgreSQL crashed": {func(w *timedNode) { w.leadLong(); w.apply(200, release) }, "0 released R115", 300},
+		"PostgreSQL crashed": {
+			func(w *timedNode) { w.becomeEstablishedLeader(); w.apply(200, release) }, "0 released R115", 300,
+		},
 		"no majority for a minute": {func(w *timedNode) {
 			w.apply(60_000, fsm.Tick{})
 			w.onTermBegin(w.now)
 			w.apply(100, release)
 		}, "at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
 		"stopped manually during maintenance": {func(w *timedNode) {
-			w.leadLong()
+			w.becomeEstablishedLeader()
 			during, g := fsm.NewState(), w.s.Groups[0]
 			g.Maintenance = &fsm.Maintenance{}
 			during.Groups = map[fsm.GroupID]fsm.Group{0: g}
@@ -114,13 +117,13 @@ release := fsm.Release{Epoch: epoch(1)}
 		t.Run(name, func(t *testing.T) {
 			w := &timedNode{t: t, s: fsm.NewState(), now: time.Now()}
 			w.apply(1,
-fsm.Bootstrap{
-ClusterID: "c", Incarnation: 1, Settings: fsm.DefaultSettings(),
-Node: fsm.Node{ID: "a", Name: "a", Protocol: fsm.Protocol}, Token: &fsm.Token{ID: "t", Uses: 1},
-},
-fsm.Join{Node: fsm.Node{ID: "b", Name: "b", Peer: "b", Protocol: fsm.Protocol}, Token: "t"},
-fsm.Claim{Node: "a"},
-fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
+				fsm.Bootstrap{
+					ClusterID: "c", Incarnation: 1, Settings: fsm.DefaultSettings(),
+					Node: fsm.Node{ID: "a", Name: "a", Protocol: fsm.Protocol}, Token: &fsm.Token{ID: "t", Uses: 1},
+				},
+				fsm.Join{Node: fsm.Node{ID: "b", Name: "b", Peer: "b", Protocol: fsm.Protocol}, Token: "t"},
+				fsm.Claim{Node: "a"},
+				fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
 			w.elect("a", 1)
 			w.ticks(10)
 			x.lose(w)
@@ -132,7 +135,7 @@ fsm.Initialised{Node: "a", SystemID: "1", Timeline: 1})
 				return
 			}
 			later := fsm.Timing{Steps: []fsm.TimedEvent{{Event: fsm.Event{Kind: "of a later leader"}}}}
-w.apply(1, c, fsm.RecordTiming{Epoch: c.Epoch, Timing: later})
+			w.apply(1, c, fsm.RecordTiming{Epoch: c.Epoch, Timing: later})
 			recorded := w.s.History[0][len(w.s.History[0])-1].Timing
 			var got []string
 			if recorded.AtLeast {
@@ -142,8 +145,8 @@ w.apply(1, c, fsm.RecordTiming{Epoch: c.Epoch, Timing: later})
 				got = append(got, strings.TrimSpace(fmt.Sprint(m.MS, " ", m.Kind, " ", decide.RuleForEvent(m.Event))))
 			}
 			want := fmt.Sprintf("%s, %d granted C400, %d promoted R210, %d opened R220",
-x.want, x.gap-200, x.gap-100, x.gap)
-if strings.Join(got, ", ") != want {
+				x.want, x.gap-200, x.gap-100, x.gap)
+			if strings.Join(got, ", ") != want {
 				t.Errorf("got  %s\nwant %s", strings.Join(got, ", "), want)
 			}
 		})

@@ -75,7 +75,8 @@ func (f *fixture) expectNoFaultFor(d time.Duration) {
 	}
 }
 
-// TestHangingProbesAreAFault checks that a fault and the recovery from it are each reported only after unhealthy_after, and that at most two probes hang.
+// TestHangingProbesAreAFault checks that a fault and the recovery from it are each reported only after unhealthy_after,
+// and that at most two probes hang.
 func TestHangingProbesAreAFault(t *testing.T) {
 	for name, tc := range map[string]struct {
 		isPrimary, connects bool
@@ -140,7 +141,7 @@ func TestHealthyPrimaryIsProbedEveryTwoSeconds(t *testing.T) {
 	})
 }
 
-func TestLogWordsTheFault(t *testing.T) {
+func TestLogDescribesTheFault(t *testing.T) {
 	var log strings.Builder
 	c := &Checker{
 		OnChange: func() {}, Log: slog.New(slog.NewTextHandler(&log, nil)),
