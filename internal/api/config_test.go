@@ -129,17 +129,17 @@ func TestConfigOfPatroni(t *testing.T) {
 		{"PATCH", `{"synchronous_mode":true,"synchronous_mode_strict":true}`, nil, map[string]any{"synchronous_mode": true, "synchronous_mode_strict": true}, "group_set"},
 		{"PATCH", `{"synchronous_mode":"off"}`, nil, map[string]any{"synchronous_mode": false}, "group_set"},
 		{"PATCH", `{"maximum_lag_on_syncnode":-1,"failsafe_mode":true}`, nil, map[string]any{"maximum_lag_on_syncnode": 0.0, "failsafe_mode": true}, "group_set"},
-		{"PATCH", `{"ttl":30,"loop_wait":10,"retry_timeout":10,"maximum_lag_on_failover":1048576}`, nil, map[string]any{"ttl": 30.0, "maximum_lag_on_failover": 1048576.0}, "asked settings_put"},
-		{"PATCH", `{"primary_start_timeout":"30s","matriarch":{"degrade_after":"3s"}}`, nil, map[string]any{"primary_start_timeout": 30.0, "matriarch.degrade_after": "3s"}, "asked settings_put"},
+		{"PATCH", `{"ttl":30,"loop_wait":10,"retry_timeout":10,"maximum_lag_on_failover":1048576}`, nil, map[string]any{"ttl": 30.0, "maximum_lag_on_failover": 1048576.0}, "record_request settings_put"},
+		{"PATCH", `{"primary_start_timeout":"30s","matriarch":{"degrade_after":"3s"}}`, nil, map[string]any{"primary_start_timeout": 30.0, "matriarch.degrade_after": "3s"}, "record_request settings_put"},
 		{"PATCH", `{"postgresql":{"use_pg_rewind":true,"parameters":{"work_mem":"64MB","Max_Connections":300}}}`, nil, map[string]any{"postgresql.parameters.work_mem": "64MB", "postgresql.parameters.max_connections": "300"}, "parameters_put"},
 		{"PATCH", `{"postgresql":{"pg_hba":["host all all 10.0.0.0/8 scram-sha-256"]}}`, nil, map[string]any{"postgresql.pg_hba": []any{"host all all 10.0.0.0/8 scram-sha-256"}}, "parameters_put"},
 		{"PATCH", `{"postgresql":{"parameters":{}}}`, nil, nil, ""},
-		{"PATCH", `{"slots":{"x":{"type":"physical"}}}`, nil, map[string]any{"slots.x.type": "physical"}, "asked slot_put"},
+		{"PATCH", `{"slots":{"x":{"type":"physical"}}}`, nil, map[string]any{"slots.x.type": "physical"}, "record_request slot_put"},
 		{"PATCH", `{"slots":{"cdc":{"type":"logical","database":"app","plugin":"pgoutput"}}}`, logical, map[string]any{"slots.cdc.plugin": "pgoutput"}, ""},
-		{"PATCH", `{"slots":{"cdc":null}}`, logical, map[string]any{"slots": nil}, "asked slot_drop"},
+		{"PATCH", `{"slots":{"cdc":null}}`, logical, map[string]any{"slots": nil}, "record_request slot_drop"},
 		{"PATCH", `{"slots":{"x":null}}`, nil, nil, ""},
-		{"PUT", `{"ttl":5}`, func(w *writer) { paused(w); logical(w) }, map[string]any{"ttl": 5.0, "pause": false, "slots": nil, "synchronous_mode": "quorum"}, "group_set asked slot_drop"},
-		{"PUT", `{"ttl":30,"loop_wait":10,"postgresql":{"use_pg_rewind":true,"parameters":{"work_mem":"1MB"}}}`, nil, map[string]any{"ttl": 30.0, "postgresql.parameters.work_mem": "1MB"}, "parameters_put asked settings_put"},
+		{"PUT", `{"ttl":5}`, func(w *writer) { paused(w); logical(w) }, map[string]any{"ttl": 5.0, "pause": false, "slots": nil, "synchronous_mode": "quorum"}, "group_set record_request slot_drop"},
+		{"PUT", `{"ttl":30,"loop_wait":10,"postgresql":{"use_pg_rewind":true,"parameters":{"work_mem":"1MB"}}}`, nil, map[string]any{"ttl": 30.0, "postgresql.parameters.work_mem": "1MB"}, "parameters_put record_request settings_put"},
 	} {
 		t.Run(tc.method+" "+tc.body, func(t *testing.T) {
 			s, w := strangers(Access{Writes: true})
