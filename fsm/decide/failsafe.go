@@ -107,7 +107,7 @@ type PledgeView struct {
 	SinceLeaderContact time.Duration
 	Local              Local
 	Sentinel           Sentinel // Sentinel must be freshly queried, so that it shows an earlier promotion.
-	Promoting          bool     // A promotion is under way.
+	Promoting          bool     // A promotion is in progress.
 	Request            PledgeRequest
 }
 

@@ -151,7 +151,7 @@ func (e maintenanceEnd) hasCommitsOf(other WALSummary) bool {
 		other.LastCommit = min(other.LastCommit, fork) // An earlier election has discarded the rest.
 	}
 	if !isRecorded && !other.IsStandby {
-		return false // The member was promoted by hand. Another promotion may have chosen the same timeline number.
+		return false // The member was promoted manually. Another promotion may have chosen the same timeline number.
 	}
 	// Both servers must have reached that timeline through the same forks.
 	ancestors := slices.DeleteFunc(slices.Clone(other.Forks), func(f TimelineEnd) bool {

@@ -111,7 +111,7 @@ type (
 	EndMaintenanceAsHolder struct{ Maintenance uint64 }
 	// EndMaintenance resumes managing a server that does not hold the lease, and stops it if it is writable.
 	EndMaintenance struct{}
-	// WatchUnmanaged makes the sentinel monitor, but not manage, a server that was started by hand. For a primary,
+	// WatchUnmanaged makes the sentinel monitor, but not manage, a server that was started manually. For a primary,
 	// Epoch is the epoch of the node's lease.
 	WatchUnmanaged struct{ Epoch fsm.Epoch }
 	// ReplaceSentinel starts a new sentinel without stopping or starting PostgreSQL.

@@ -56,8 +56,8 @@ func nodeFacts(v View) Facts {
 	f.StateIsStale = f.Group.Epoch.Less(f.newestKnownEpoch())
 	f.CanFollow = f.IsMember && !f.StateIsStale && f.Group.HasHolder() && !f.NamedAsHolder &&
 		f.Group.IsPromotedIn(l.Epoch) && !l.Epoch.Less(v.Local.Promise)
-	// The primary of a strict group may need this node in order to open. It has every acknowledged commit even before
-	// it opens.
+	// In strict synchronous mode, the primary may need this node before it can accept clients. The primary already has
+	// every acknowledged commit at that point.
 	f.CanClone = f.CanFollow && (f.Group.IsOpen() || f.Group.IsStrict())
 	if f.CanFollow {
 		f.Relation, f.Fork = CompareHistory(f.Group, f.PG.Timeline, f.PG.LSN, v.Local.LineageOf(f.PG.Timeline))
@@ -241,9 +241,9 @@ func (f Facts) wantPrimaryConf() Conf {
 	return c
 }
 
-// wantStandbyConf returns the configuration that this node should have as a standby. The standby accepts clients only
-// after it has streamed from the current primary. Until then it could be a former primary that shows commits which were
-// never acknowledged.
+// wantStandbyConf returns the configuration that this node should have as a standby. The standby admits all
+// connections, such as those of Citus, only after it has streamed from the current primary. Until then it could be a
+// former primary that has commits which were never acknowledged.
 func (f Facts) wantStandbyConf() Conf {
 	c := f.withClusterSettings(Conf{
 		Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,

@@ -15,7 +15,7 @@ type View struct {
 	Self       fsm.NodeID
 	State      *fsm.State
 	Removed    bool   // The Raft leader says that this node was removed.
-	Superseded bool   // A newer incarnation has replaced this node's cluster.
+	Superseded bool   // An operator has rebuilt this node's cluster elsewhere with 'matriarch recover'.
 	Instance   string // Instance identifies the present sentinel.
 	// LeaseLeft is the remaining lease time, according to the last answered keepalive. On a primary it refers to the
 	// lease of Sentinel.Epoch, and on a standby to this node's lease in State.
@@ -142,7 +142,7 @@ type Local struct {
 	// MaintenanceNumber identifies the maintenance during which the server is unmanaged. It is 0 for a managed server.
 	MaintenanceNumber uint64
 	// IsOlderCopy means that the data directory was replaced by an older copy, which may be missing commits that this
-	// node has confirmed.
+	// node has acknowledged.
 	IsOlderCopy bool
 
 	// StoppedAsPrimary is set if the server has followed no other server since its clean shutdown as a primary.
@@ -165,8 +165,8 @@ func (l Local) newestEpoch(others ...fsm.Epoch) fsm.Epoch {
 	return slices.MaxFunc(slices.AppendSeq(others, maps.Values(l.Lineage)), compareEpoch)
 }
 
-// Phase says which connections pg_hba.conf admits: a new primary admits the other members before it admits clients.
-// Read-only clients are admitted in every phase.
+// Phase says which connections pg_hba.conf admits: a new primary admits the cluster's nodes before it admits writing
+// clients. Read-only clients are admitted in every phase.
 type Phase string
 
 // These are the phases.
@@ -190,7 +190,7 @@ type Conf struct {
 	HasLogicalSlots     bool       // The group has logical slots, which standbys keep too.
 	Security            string     // Security is the setting postgresql_tls, or empty for passwords.
 	Revision            uint64     // Revision is the revision of the cluster's parameters.
-	AsyncIfPromoted     bool       // Commits wait for no standby if an operator promotes this server by hand.
+	AsyncIfPromoted     bool       // Commits wait for no standby if an operator promotes this server manually.
 	Archive             string     // Archive is the backup tool that archives the WAL, if there is one.
 	FetchFromArchive    bool       // The standby fetches WAL that its upstream has removed.
 

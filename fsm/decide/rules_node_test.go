@@ -383,8 +383,8 @@ var nodeExamples = []nodeExample{
 		Fence{},
 	},
 	{"a stopped standby with a stale state", "R150", standby(func(v *View) {
-		v.State, v.Sentinel.Postmaster, v.Local.Lineage[3] = newState(func(g *fsm.Group) { g.Lease.Holder = "b" }), 0,
-			ep(9)
+		v.State = newState(func(g *fsm.Group) { g.Lease.Holder = "b" })
+		v.Sentinel.Postmaster, v.Local.Lineage[3] = 0, ep(9)
 		group(freeLease)(v)
 	}), StartPG{}},
 	{

@@ -167,8 +167,8 @@ func (f Facts) isDelayedAndReplaying() bool {
 }
 
 // delayedStandbyConf returns the configuration of a standby with recovery_min_apply_delay that is still replaying its
-// local WAL and is not streaming yet. The standby accepts clients if the primary also has all of that WAL, because
-// clients then cannot see diverged data.
+// local WAL and is not streaming yet. The standby admits all connections if the primary also has all of that WAL,
+// because its data then cannot have diverged.
 func (f Facts) delayedStandbyConf() Conf {
 	c := Conf{Phase: cmp.Or(f.Conf.Phase, Closed)}
 	if relation, _ := f.compareWALEnd(); relation == Follows {
