@@ -17,7 +17,7 @@ const supersededPrefix = "/superseded/"
 
 // InvalidateAddresses replaces the host names in pg_dist_node of the connected database with unreachable names, except
 // in the rows of keepGroups. After a disaster recovery ("matriarch recover"), the rows may still name servers of the
-// old cluster, to which Citus must not send queries (decision record 83). The first primary of each group therefore
+// old cluster, to which Citus must not send queries (decision record 11). The first primary of each group therefore
 // calls InvalidateAddresses before it accepts clients. The Raft leader then writes the current addresses.
 //
 // The new name has the form /superseded/NODEID/HOST, where HOST is the old name. A database without Citus is not

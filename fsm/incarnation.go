@@ -43,7 +43,7 @@ var (
 )
 
 // Superseded records that an operator has rebuilt the cluster elsewhere with 'matriarch recover', so that this Raft
-// cluster is obsolete (decision record 83). It is both a command and a part of the state. The command revokes every
+// cluster is obsolete (decision record 11). It is both a command and a part of the state. The command revokes every
 // lease. From then on, the state machine refuses to grant leases or to add nodes.
 type Superseded struct {
 	Incarnation uint64 `json:"incarnation"`  // Incarnation is the newer incarnation.

@@ -14,7 +14,7 @@ func init() { register(sanitizeText, ProtocolSet{}) }
 // log and their fields.
 const Protocol = 1
 
-// This file lets binaries of two releases apply one Raft log during a rolling upgrade (decisions 31 and 96).
+// This file lets binaries of two releases apply one Raft log during a rolling upgrade (decision 31).
 //
 // A release that adds a command or a field raises Protocol and marks the addition. A new field gets a tag such as
 // `since:"2"`, and a new command implements the interface versioned. The zero value of a new field must mean what

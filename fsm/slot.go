@@ -205,7 +205,7 @@ const FailoverSlotsVersion = 170000
 
 // SlotFork records that a promotion may have discarded WAL which the consumer of a logical slot had already received.
 // If the consumer resumes from a position beyond LSN, it skips every commit of the new timeline before that position,
-// and PostgreSQL reports no error (decision 86).
+// and PostgreSQL reports no error (decision 28).
 type SlotFork struct {
 	// Epoch is the epoch of the newest such promotion.
 	Epoch Epoch `json:"epoch"`

@@ -216,7 +216,7 @@ func (c SyncConfirm) apply(e transition) Result {
 
 // SyncOverridden is the command that reports that the primary ran with a value of synchronous_standby_names that
 // Matriarch had not set. Commits may then have been acknowledged without reaching the recorded synchronous standbys
-// (decision record 79).
+// (decision record 4).
 type SyncOverridden struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"` // the epoch under which the primary ran

@@ -16,7 +16,7 @@ type Expiry struct {
 }
 
 // PlanExpiry returns the backups to remove from one repository of a group, so that keepFull full backups remain
-// (decision 87). Only usable full backups are counted, so an unusable backup never displaces a usable backup.
+// (decision 64). Only usable full backups are counted, so an unusable backup never displaces a usable backup.
 func PlanExpiry(g fsm.Group, repo, keepFull int) (plan Expiry) {
 	if !g.Backups.Repository(repo).IsUsable() || IsExpirySuspended(g, repo) {
 		return plan

@@ -198,7 +198,7 @@ var electionRules = []ClusterRule{
 				f.listRefusals())
 		},
 	).withClass(ClassElectionDelayed),
-	// This rule makes a clean stop and start of the primary a restart instead of a failover. See decision 85.
+	// This rule makes a clean stop and start of the primary a restart instead of a failover. See decision 3.
 	rule(
 		"C327", "waiting for the primary to restart after a clean shutdown",
 		"only the last primary has the contents of the unlogged tables",

@@ -85,7 +85,7 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 // commitsMayNotWait reports whether commits may still return without waiting, although the newest synchronous standby
 // set requires standbys. Backends wait only after the checkpointer has seen a non-empty synchronous_standby_names, and
 // a long checkpoint delays the checkpointer's reload. Matriarch starts every server with a non-empty value (decision
-// 20), so the value can have been empty only:
+// 4), so the value can have been empty only:
 //
 //   - while the server was open with a set that requires no standby, which stays in force until another is confirmed;
 //   - while the setting was overridden;
@@ -192,7 +192,7 @@ func (f Facts) hasEnoughBetterRankedStandbys(n fsm.Node) bool {
 
 // syncRank rates a standby for the synchronous standby set. The lowest rank is best. A standby in the primary's zone
 // gets a penalty if other zones are preferred, and a standby with recovery_min_apply_delay gets a larger penalty
-// (decision 84).
+// (decision 19).
 func (f Facts) syncRank(n fsm.Node) (rank int) {
 	if n.Report.Delay != "" {
 		rank += 2

@@ -7,7 +7,7 @@ import (
 )
 
 // describeLoss explains why a member may have lost WAL that it once acknowledged. The result is zero if there is no
-// sign of a loss. A member with such a loss does not count towards an election's quorum (decision 80).
+// sign of a loss. A member with such a loss does not count towards an election's quorum (decision 51).
 func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) fsm.Reason {
 	reported := s.Nodes[r.Node].Report.Flushed
 	if fork := g.UpToLastPromotion().ForkPoint(reported.Timeline); fork != 0 {

@@ -24,7 +24,7 @@ const (
 
 // stopwatch measures how long each change of primary takes. It runs on every node, because any voter may be the Raft
 // leader by the time the change ends. It reads only the local monotonic clock, because wall clocks differ between
-// hosts. See ADR 74.
+// hosts. See ADR 72.
 type stopwatch struct {
 	mu           sync.Mutex
 	applied      []time.Time // applied holds when the last Raft entries were applied, oldest first.

@@ -48,7 +48,7 @@ func (i AccessItem) String() string {
 	return fmt.Sprintf("%s %s: %s", i.Kind, EscapeUnprintable(i.Name), EscapeUnprintable(i.Value))
 }
 
-// ListAccess returns everything in s that grants access or runs code, in a fixed order (decision 94).
+// ListAccess returns everything in s that grants access or runs code, in a fixed order (decision 10).
 func ListAccess(s *fsm.State) []AccessItem {
 	items := slices.Concat(listNodes(s), listCredentials(s))
 	for _, scope := range slices.Sorted(maps.Keys(s.Cluster.Parameters.Scopes)) {

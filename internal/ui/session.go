@@ -147,7 +147,7 @@ func (s *Server) isValid(v visitor, state *fsm.State) bool {
 
 // IssueLoginCode returns a single-use code for logging in to the web page, which expires after a minute. The code and
 // the resulting session become invalid when the requesting node is removed, or when the trusted CAs change (decision
-// record 94).
+// record 10).
 func (s *Server) IssueLoginCode(ctx context.Context, from Requester, r admin.PageRequest) string {
 	v := visitor{Name: r.By, isUser: r.User, requester: from, credentialsHash: s.hashCredentialsAndCAs()}
 	if r.User {

@@ -23,7 +23,7 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// This file computes the recovery target and the settings for every server that recovers a base backup. See ADR 88.
+// This file computes the recovery target and the settings for every server that recovers a base backup. See ADR 65.
 
 // recoveryPlan says where the recovery of an unpacked backup ends and which settings the recovery needs.
 type recoveryPlan struct {

@@ -31,7 +31,7 @@ type CARotationOptions struct {
 }
 
 // CARotation is a prepared replacement of the cluster's CA. All nodes have answered, unless the option Force is set.
-// Decision 94 gives the reasons for the steps of the rotation.
+// Decision 10 gives the reasons for the steps of the rotation.
 type CARotation struct {
 	State   *fsm.State     // State is the state whose users, tokens and access rules the operator reviews before Run.
 	Missing ops.NodeErrors // the nodes that do not answer; nil without Force
