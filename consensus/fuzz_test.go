@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 )
 
-// FuzzGossipMeta: what another node says of itself changes the address of that node at most, and never ours.
+// FuzzGossipMeta checks that a node's gossip metadata can change only that node's address, and never the local one.
 func FuzzGossipMeta(f *testing.F) {
 	ok, err := json.Marshal(nodeMeta{"b", "b:7400"})
 	if err != nil {
@@ -20,20 +20,21 @@ func FuzzGossipMeta(f *testing.F) {
 	f.Add("b", ok)
 	f.Add("a", []byte(`{"id":"a","addr":"evil:1"}`))
 	f.Add("b", []byte(`{"id":"a"}`))
-	f.Fuzz(func(t *testing.T, name string, said []byte) {
+	f.Fuzz(func(t *testing.T, name string, data []byte) {
 		cfg := Config{ID: "a"}
 		n := &Node{cfg: cfg, book: newAddressBook(cfg, fsm.NewState)}
 		g := &gossip{n: n}
-		g.NotifyUpdate(&memberlist.Node{Name: name, Meta: said})
+		g.NotifyUpdate(&memberlist.Node{Name: name, Meta: data})
 		for id := range n.book.gossip {
 			if id == cfg.ID || string(id) != name {
-				t.Fatalf("%q from %s: %v", said, name, n.book.gossip)
+				t.Fatalf("%q from %s: %v", data, name, n.book.gossip)
 			}
 		}
 	})
 }
 
-// FuzzCalls: what a member asks the leader for is refused in words or understood, and what is understood says itself the same again.
+// FuzzCalls checks that the leader accepts no malformed or reserved proposal, and that every keepalive which can be
+// decoded survives a JSON round trip.
 func FuzzCalls(f *testing.F) {
 	for _, v := range []any{
 		lease.Keepalive{Node: "a", Instance: "i", Group: 1, Epoch: fsm.Epoch{Inc: 1, N: 2}, Report: fsm.Report{State: "running"}},
@@ -58,11 +59,11 @@ func FuzzCalls(f *testing.F) {
 		if json.Unmarshal(body, &k) != nil {
 			return
 		}
-		said, err := json.Marshal(k)
+		data, err := json.Marshal(k)
 		if err != nil {
-			return // a time of the year 10000
+			return // JSON cannot encode a time after the year 9999.
 		}
-		if err := json.Unmarshal(said, &again); err != nil || !cmp.Equal(k, again) {
+		if err := json.Unmarshal(data, &again); err != nil || !cmp.Equal(k, again) {
 			t.Fatalf("%+v, then %+v: %v", k, again, err)
 		}
 	})

@@ -10,9 +10,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The library's news stay at debug level; the same complaint is a warning once a minute.
+// TestLibraryLog checks that the library's informational messages are logged at debug level, and that a repeated
+// error is logged once a minute.
 func TestLibraryLog(t *testing.T) {
-	bubble(t, func(t *testing.T, _ *harness) {
+	runInBubble(t, func(t *testing.T, _ *harness) {
 		var out bytes.Buffer
 		var l hclog.Logger = newLibraryLogger(slog.New(slog.NewTextHandler(&out, nil)), "raft")
 		l.Info("entering follower state")

@@ -25,19 +25,19 @@ import (
 
 const clusterID = "0c0c0c0c-0000-4000-8000-000000000001"
 
-// harness runs nodes over one network, which is a FakeNet in bubbles.
+// harness runs nodes over one network. In a synctest bubble, that network is a FakeNet.
 type harness struct {
-	t       *testing.T
-	fake    *transporttest.FakeNet // nil: real TCP
-	ca      *pki.CA
-	inc     uint64
-	started time.Time
-	timing  Timing
-	nodes   map[fsm.NodeID]*peer
-	moved   []string // nodes are opened with these contacts, and with no seeds
-	avoid   bool     // LeaderAvoid: off unless a test is about it
-	lead    func(ctx context.Context, l Leadership)
-	log     *slog.Logger
+	t           *testing.T
+	fake        *transporttest.FakeNet // nil for real TCP
+	ca          *pki.CA
+	incarnation uint64
+	started     time.Time
+	timing      Timing
+	nodes       map[fsm.NodeID]*peer
+	contacts    []string // If set, nodes are opened with these contacts and without seeds.
+	leaderAvoid bool     // the setting LeaderAvoid, which is off by default
+	lead        func(ctx context.Context, l Leadership)
+	log         *slog.Logger
 }
 
 type peer struct {
@@ -51,11 +51,12 @@ type peer struct {
 	cancel context.CancelFunc
 	done   chan error
 	skew   atomic.Int64                  // nanoseconds added to the lease clock
-	hang   atomic.Pointer[chan struct{}] // log writes wait for it
+	hang   atomic.Pointer[chan struct{}] // If set, log writes block until the channel is closed.
 	fatal  error
 }
 
-func bubble(t *testing.T, f func(t *testing.T, h *harness)) {
+// runInBubble runs f in a synctest bubble, with a harness on a simulated network.
+func runInBubble(t *testing.T, f func(t *testing.T, h *harness)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHarness(t)
@@ -70,7 +71,7 @@ func newHarness(t *testing.T) *harness {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := &harness{t: t, ca: ca, inc: 1, started: time.Now(), nodes: map[fsm.NodeID]*peer{}, log: slog.New(slog.DiscardHandler)}
+	h := &harness{t: t, ca: ca, incarnation: 1, started: time.Now(), nodes: map[fsm.NodeID]*peer{}, log: slog.New(slog.DiscardHandler)}
 	if os.Getenv("CONSENSUS_LOG") != "" {
 		h.log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
@@ -87,7 +88,7 @@ func (h *harness) identity(id fsm.NodeID) *transport.NodeTLS {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	tls, err := transport.NewNodeTLS(cert, key, h.ca.CertPEM(), h.inc)
+	tls, err := transport.NewNodeTLS(cert, key, h.ca.CertPEM(), h.incarnation)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -102,7 +103,7 @@ func (h *harness) network(addr string) transport.Network {
 	return transport.TCP{Source: net.ParseIP(host)}
 }
 
-// open makes a node, perhaps again; addr may differ from the last time.
+// open creates or reopens a node. The address may differ from the node's previous address.
 func (h *harness) open(id fsm.NodeID, addr string) *peer {
 	h.t.Helper()
 	p := h.nodes[id]
@@ -120,12 +121,12 @@ func (h *harness) open(id fsm.NodeID, addr string) *peer {
 	p.mux, p.rpc, p.client = mux, transport.NewRPCServer(h.log), transport.NewClient(d)
 	seeds := map[fsm.NodeID]string{}
 	for _, o := range h.nodes {
-		if o.Node != nil && h.moved == nil {
+		if o.Node != nil && h.contacts == nil {
 			seeds[o.id] = o.addr
 		}
 	}
 	p.Node, err = Open(Config{
-		ID: id, Name: "name-" + string(id), Advertise: addr, Dir: p.dir, Seeds: seeds, Contacts: h.moved, Mux: mux, Dialer: d, RPC: p.rpc, Client: p.client,
+		ID: id, Name: "name-" + string(id), Advertise: addr, Dir: p.dir, Seeds: seeds, Contacts: h.contacts, Mux: mux, Dialer: d, RPC: p.rpc, Client: p.client,
 		Clock: func() lease.Stamp {
 			e := time.Since(h.started) + time.Duration(p.skew.Load())
 			return lease.Stamp{Raw: e, Boot: e}
@@ -160,12 +161,12 @@ func (p *peer) run() {
 	}()
 }
 
-// bootstrap makes a cluster of one.
+// bootstrap creates a cluster with a single node.
 func (h *harness) bootstrap(id fsm.NodeID, addr string, settings fsm.Settings) *peer {
 	h.t.Helper()
 	p := h.open(id, addr)
 	err := p.Bootstrap(fsm.Bootstrap{
-		ClusterID: clusterID, Incarnation: h.inc, Settings: settings, Node: node(id, addr, 0),
+		ClusterID: clusterID, Incarnation: h.incarnation, Settings: settings, Node: node(id, addr, 0),
 		Token: &fsm.Token{ID: "tok", Uses: 100},
 	})
 	if err != nil {
@@ -188,7 +189,7 @@ func (h *harness) join(by *peer, id fsm.NodeID, addr string, g fsm.GroupID) *pee
 	return p
 }
 
-// stop ends a node cleanly.
+// stop shuts a node down cleanly.
 func (h *harness) stop(p *peer) {
 	h.t.Helper()
 	if p.cancel == nil {
@@ -201,7 +202,7 @@ func (h *harness) stop(p *peer) {
 	}
 }
 
-// kill cuts a node's power.
+// kill simulates a power failure of a node.
 func (h *harness) kill(p *peer) {
 	h.t.Helper()
 	h.fake.Isolate(p.addr)
@@ -221,12 +222,13 @@ func (h *harness) close() {
 		h.stop(p)
 	}
 	if h.fake != nil {
-		time.Sleep(2 * probeEvery) // for what net/http dials in the background, and memberlist's last probes
+		time.Sleep(2 * probeEvery) // Let net/http's background dials and memberlist's last probes finish.
 	}
 }
 
-// cluster makes n nodes named a, b, c ... in the given groups and waits until votes and logs are as they will stay.
-func (h *harness) cluster(groups ...fsm.GroupID) []*peer {
+// startCluster creates one node in each of the given groups, named a, b, c and so on. It waits until the voters are chosen
+// and every node knows the leader and all members.
+func (h *harness) startCluster(groups ...fsm.GroupID) []*peer {
 	h.t.Helper()
 	var out []*peer
 	for i, g := range groups {
@@ -234,7 +236,7 @@ func (h *harness) cluster(groups ...fsm.GroupID) []*peer {
 		addr := h.addr(id, i)
 		if i == 0 {
 			settings := fsm.DefaultSettings()
-			settings.LeaderAvoid, settings.TTL = h.avoid, 5*time.Second
+			settings.LeaderAvoid, settings.TTL = h.leaderAvoid, 5*time.Second
 			out = append(out, h.bootstrap(id, addr, settings))
 			continue
 		}
@@ -247,8 +249,8 @@ func (h *harness) cluster(groups ...fsm.GroupID) []*peer {
 	if len(groups) >= 5 {
 		want = 5
 	}
-	h.eventually(30*time.Second, "voters chosen", func() bool { return h.voters(out[0]) == want })
-	h.eventually(30*time.Second, "everybody knows the leader", func() bool {
+	h.eventually(30*time.Second, "voters chosen", func() bool { return h.countVoters(out[0]) == want })
+	h.eventually(30*time.Second, "every node knows the leader", func() bool {
 		return !slices.ContainsFunc(out, func(p *peer) bool { return p.leader() == "" || len(p.State().Nodes) != len(groups) })
 	})
 	return out
@@ -266,7 +268,7 @@ func (h *harness) addr(id fsm.NodeID, i int) string {
 	return l.Addr().String()
 }
 
-func (h *harness) voters(p *peer) int {
+func (h *harness) countVoters(p *peer) int {
 	n := 0
 	for _, s := range p.Status().Suffrage {
 		if s == "voter" {
@@ -282,7 +284,7 @@ func (h *harness) leader() *peer {
 	var l *peer
 	h.eventually(15*time.Second, "a leader is ready", func() bool {
 		for _, p := range h.nodes {
-			if t := p.term.Load(); p.cancel != nil && t != nil && h.reaches(p) {
+			if t := p.term.Load(); p.cancel != nil && t != nil && h.canCommit(p) {
 				l = p
 				return true
 			}
@@ -292,8 +294,8 @@ func (h *harness) leader() *peer {
 	return l
 }
 
-// reaches tells whether a node's leadership is real: it can commit.
-func (h *harness) reaches(p *peer) bool {
+// canCommit reports whether a node is the leader and can commit an entry.
+func (h *harness) canCommit(p *peer) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	t := p.term.Load()
@@ -321,7 +323,7 @@ func (h *harness) eventually(within time.Duration, what string, ok func() bool) 
 	}
 }
 
-// submit proposes and demands success.
+// submit proposes a command and fails the test unless the command is accepted.
 func (h *harness) submit(p *peer, c fsm.Command) fsm.Result {
 	h.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
@@ -333,6 +335,16 @@ func (h *harness) submit(p *peer, c fsm.Command) fsm.Result {
 	return r
 }
 
+// hasToken reports whether the node's state contains the join token.
+func (p *peer) hasToken(id string) bool {
+	_, ok := p.State().Tokens[id]
+	return ok
+}
+
+// isLeading reports whether the node considers itself the Raft leader.
+func (p *peer) isLeading() bool { return p.term.Load() != nil }
+
+// others returns all nodes except the given ones.
 func others(all []*peer, not ...*peer) []*peer {
 	return slices.DeleteFunc(slices.Clone(all), func(p *peer) bool { return slices.Contains(not, p) })
 }

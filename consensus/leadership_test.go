@@ -13,9 +13,9 @@ import (
 	"matriarch/fsm"
 )
 
-func TestSilenceOfTheFormerLeader(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+func TestSinceKeepaliveOfFormerLeader(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		former := h.leader()
 		h.kill(former)
 		next := h.leader()
@@ -24,35 +24,37 @@ func TestSilenceOfTheFormerLeader(t *testing.T) {
 			ago, _ := Leadership{Term: term.number, t: term}.SinceKeepalive(p.id)
 			return ago - time.Since(term.ready)
 		}
-		if got, other := beforeTerm(former), beforeTerm(others(all, former, next)[0]); got < 500*time.Millisecond || other != 0 {
+		got, other := beforeTerm(former), beforeTerm(others(all, former, next)[0])
+		if got < 500*time.Millisecond || other != 0 {
 			t.Errorf("before this term the former leader was silent for %s, another node for %s", got, other)
 		}
 		h.restart(former)
-		h.eventually(time.Minute, "an answer ends that", func() bool { return beforeTerm(former) == 0 })
+		h.eventually(time.Minute, "the former leader answers again", func() bool { return beforeTerm(former) == 0 })
 	})
 }
 
-func TestElectionEndsAKeepalive(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+func TestElectionAbortsPendingKeepalive(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		l := h.leader()
 		p := others(all, l)[0]
-		if _, err := p.beat(0, "i", fsm.Epoch{}); err != nil { // opens the connection
+		if _, err := p.sendKeepalive(0, "i", fsm.Epoch{}); err != nil { // opens the connection
 			t.Fatal(err)
 		}
 		h.fake.Isolate(l.addr)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		if _, err := p.Keepalive(ctx, lease.Keepalive{Node: p.id}); err == nil || ctx.Err() != nil {
-			t.Errorf("it waited for the lost leader: %v", err)
+			t.Errorf("the keepalive waited for the lost leader: %v", err)
 		}
 	})
 }
 
-// Every primary's keepalive is a first one to a new leader. An entry for each, sent to all nodes, grows with the square of the size.
+// TestOpenPrimariesShareAnEntry checks that the first keepalives which a leader gets from running primaries share one
+// log entry. With one entry each, the number of messages would grow with the square of the cluster's size.
 func TestOpenPrimariesShareAnEntry(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		l := h.leader()
 		for i, p := range all {
 			g := fsm.GroupID(i)
@@ -65,7 +67,8 @@ func TestOpenPrimariesShareAnEntry(t *testing.T) {
 		var wg sync.WaitGroup
 		for id, g := range s.Groups {
 			wg.Go(func() {
-				if a, err := l.Keepalive(t.Context(), lease.Keepalive{Node: g.Lease.Holder, Instance: "i", Group: id, Epoch: g.Epoch}); !a.Held || a.Index != s.Index+1 {
+				k := lease.Keepalive{Node: g.Lease.Holder, Instance: "i", Group: id, Epoch: g.Epoch}
+				if a, err := l.Keepalive(t.Context(), k); !a.Held || a.Index != s.Index+1 {
 					t.Errorf("group %d after entry %d: %+v, %v", id, s.Index, a, err)
 				}
 			})
@@ -75,8 +78,8 @@ func TestOpenPrimariesShareAnEntry(t *testing.T) {
 }
 
 func TestSlowNodeKeepsItsOneConnection(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0)
 		l, slow := all[0], all[1]
 		for i := 0; !l.State().IsLarge(); i++ {
 			token := fmt.Sprint("absent", i)
@@ -84,25 +87,27 @@ func TestSlowNodeKeepsItsOneConnection(t *testing.T) {
 			h.submit(l, fsm.Join{Node: node(fsm.NodeID(token), token+":7400", fsm.GroupID(i+1)), Token: token})
 		}
 		time.Sleep(2 * time.Second)
-		h.fake.SetDelay(slow.addr, l.addr, 3*time.Second) // longer than a voter may take, and than a new handshake
+		// The delay exceeds both the timeout for a voter and the timeout for a new handshake.
+		h.fake.SetDelay(slow.addr, l.addr, 3*time.Second)
 		for range 3 {
 			req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
-			if err := l.net.AppendEntries(raft.ServerID(slow.id), raft.ServerAddress(slow.id), req, &raft.AppendEntriesResponse{}); err != nil {
+			var resp raft.AppendEntriesResponse
+			if err := l.net.AppendEntries(raft.ServerID(slow.id), raft.ServerAddress(slow.id), req, &resp); err != nil {
 				t.Error(err)
 			}
 		}
 	})
 }
 
-func TestLeaderStaysWhileItIsNeeded(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		h.avoid = true
-		all := h.cluster(0, 1, 2)
+func TestNoTransferDuringLeaseExpiryOrSwitchover(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.leaderAvoid = true
+		all := h.startCluster(0, 1, 2)
 		time.Sleep(time.Minute)
 		l := h.leader()
 		hold := func(p *peer) (stop func()) {
 			g := l.State().Nodes[p.id].Group
-			return p.beats(g, "i", h.grant(p, g, "i"))
+			return p.startKeepalives(g, "i", h.grant(p, g, "i"))
 		}
 		defer hold(l)()
 		silence := hold(others(all, l)[0])
@@ -112,7 +117,8 @@ func TestLeaderStaysWhileItIsNeeded(t *testing.T) {
 		if h.leader() != l {
 			t.Fatal("leadership moved while a lease was running out")
 		}
-		if l.term.Load().isSafeToTransfer(&fsm.State{Groups: map[fsm.GroupID]fsm.Group{1: {Op: &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote}}}}) {
+		op := &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote}
+		if l.term.Load().isSafeToTransfer(&fsm.State{Groups: map[fsm.GroupID]fsm.Group{1: {Op: op}}}) {
 			t.Error("leadership may move during a switchover")
 		}
 	})

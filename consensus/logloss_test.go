@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 )
 
-// logDamage takes entries from a stopped node. older is its raft.db at an earlier time.
+// logDamage removes log entries from a stopped node. The argument older is an earlier copy of its raft.db.
 type logDamage struct {
 	name  string
 	want  LogLoss
@@ -64,8 +64,8 @@ func TestVoterWithLostLogAbstains(t *testing.T) {
 	for _, damage := range logDamages {
 		for name, i := range victims {
 			t.Run(damage.name+"/"+name, func(t *testing.T) {
-				bubble(t, func(t *testing.T, h *harness) {
-					all := h.cluster(0, 0, fsm.NoGroup)
+				runInBubble(t, func(t *testing.T, h *harness) {
+					all := h.startCluster(0, 0, fsm.NoGroup)
 					victim, rest := all[i], others(all, all[i])
 					intact, behind := rest[0], rest[1]
 					h.eventually(10*time.Second, "a snapshot is taken", func() bool {
@@ -110,11 +110,11 @@ func TestVoterWithLostLogAbstains(t *testing.T) {
 
 // TestOutdatedSoleVoterDoesNotElectItself restores a log from the time when the first node was the only voter.
 func TestOutdatedSoleVoterDoesNotElectItself(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		first := h.cluster(0)[0]
+	runInBubble(t, func(t *testing.T, h *harness) {
+		first := h.startCluster(0)[0]
 		older := h.copyStore(first)
 		b, c := h.join(first, "b", h.addr("b", 1), 0), h.join(first, "c", h.addr("c", 2), 0)
-		h.eventually(30*time.Second, "three voters", func() bool { return h.voters(b) == 3 && h.voters(c) == 3 })
+		h.eventually(30*time.Second, "three voters", func() bool { return h.countVoters(b) == 3 && h.countVoters(c) == 3 })
 		for _, p := range []*peer{first, b, c} {
 			h.kill(p)
 		}
@@ -124,20 +124,20 @@ func TestOutdatedSoleVoterDoesNotElectItself(t *testing.T) {
 		h.restart(first)
 		h.expectNoLeader(first)
 
-		h.stop(first) // 'matriarch recover' is the way out.
+		h.stop(first) // 'matriarch recover' is the only remedy.
 		if _, err := Recover(first.dir, first.id); err != nil {
 			t.Fatal(err)
 		}
-		h.inc++
+		h.incarnation++
 		h.restart(first)
 		h.leader()
 	})
 }
 
-// TestLostLogDoesNotCountForACommit takes the log of the only follower that the leader can reach.
+// TestLostLogDoesNotCountForACommit deletes the log of the only follower that the leader can reach.
 func TestLostLogDoesNotCountForACommit(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0, 0)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, 0)
 		leader := h.leader()
 		followers := others(all, leader)
 		h.kill(followers[0])
@@ -147,7 +147,7 @@ func TestLostLogDoesNotCountForACommit(t *testing.T) {
 		}
 		h.restart(followers[1])
 		for range 20 {
-			if h.reaches(leader) {
+			if h.canCommit(leader) {
 				t.Fatal("an entry was committed by the leader and a voter that has lost its log")
 			}
 			time.Sleep(time.Second)
@@ -155,10 +155,10 @@ func TestLostLogDoesNotCountForACommit(t *testing.T) {
 	})
 }
 
-// TestRecoverFromSnapshotsAlone loses the store of the only voter.
+// TestRecoverFromSnapshotsAlone truncates the store of the only voter.
 func TestRecoverFromSnapshotsAlone(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		only := h.cluster(0)[0]
+	runInBubble(t, func(t *testing.T, h *harness) {
+		only := h.startCluster(0)[0]
 		if err := only.raft.Load().Snapshot().Error(); err != nil {
 			t.Fatal(err)
 		}
@@ -172,7 +172,7 @@ func TestRecoverFromSnapshotsAlone(t *testing.T) {
 		if _, err := Recover(only.dir, only.id); err != nil {
 			t.Fatal(err)
 		}
-		h.inc++
+		h.incarnation++
 		h.restart(only)
 		h.leader()
 	})

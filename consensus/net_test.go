@@ -12,7 +12,7 @@ import (
 	"matriarch/transport"
 )
 
-// Pre-vote is a property of the transport's concrete type: lost, it is lost silently.
+// TestPreVoteIsOn checks that the transport supports pre-vote. Raft silently disables pre-vote otherwise.
 func TestPreVoteIsOn(t *testing.T) {
 	var tr raft.Transport = &network{}
 	if _, ok := tr.(raft.WithPreVote); !ok {
@@ -23,9 +23,9 @@ func TestPreVoteIsOn(t *testing.T) {
 	}
 }
 
-// H1: heartbeats go through Raft's main goroutine; the fast path that the library installs is not installed.
-func TestHeartbeatsTakeTheMainLoop(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
+// TestHeartbeatsUseTheMainLoop checks that heartbeats go through Raft's main goroutine, and not the library's fast path.
+func TestHeartbeatsUseTheMainLoop(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
 		p := h.open("a", "host-a:7400")
 		p.book.setGossipAddr("a", p.addr)
 		peers := newStreams(t.Context(), p.mux.Listener(transport.KindRaft), transport.KindRaft, "a", p.book)
@@ -53,37 +53,37 @@ func TestHeartbeatsTakeTheMainLoop(t *testing.T) {
 	})
 }
 
-// What a peer answered counts in its term only, and a refusal takes back how far its log agrees.
+// TestContacts checks that a peer's answer counts only in its own term, and that a refusal resets the match index.
 func TestContacts(t *testing.T) {
-	bubble(t, func(t *testing.T, _ *harness) {
+	runInBubble(t, func(t *testing.T, _ *harness) {
 		c := newContacts()
 		full := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 8, Entries: make([]*raft.Log, 2), LeaderCommitIndex: 9}
 		c.recordAnswer("a", full, &raft.AppendEntriesResponse{Term: 3, Success: true})
 		time.Sleep(time.Second)
-		if heard, match := c.lastAnswer("a", 3); match != 10 || time.Since(heard) != time.Second {
-			t.Errorf("match %d, heard %s ago", match, time.Since(heard))
+		if answeredAt, match := c.lastAnswer("a", 3); match != 10 || time.Since(answeredAt) != time.Second {
+			t.Errorf("match %d, answered %s ago", match, time.Since(answeredAt))
 		}
-		if heard, match := c.lastAnswer("a", 4); match != 0 || !heard.IsZero() {
-			t.Error("knowledge of another term")
+		if answeredAt, match := c.lastAnswer("a", 4); match != 0 || !answeredAt.IsZero() {
+			t.Error("an answer from another term counts")
 		}
 		c.recordAnswer("a", full, &raft.AppendEntriesResponse{Term: 3})
-		if heard, match := c.lastAnswer("a", 3); match != 0 || time.Since(heard) != 0 {
-			t.Errorf("after a refusal: match %d, heard %s ago", match, time.Since(heard))
+		if answeredAt, match := c.lastAnswer("a", 3); match != 0 || time.Since(answeredAt) != 0 {
+			t.Errorf("after a refusal: match %d, answered %s ago", match, time.Since(answeredAt))
 		}
 	})
 }
 
-// A node that comes back elsewhere is found by what it says itself, before any entry of the log says so.
+// TestGossipFindsNewAddress checks that gossip spreads a node's new address before the Raft log contains it.
 func TestGossipFindsNewAddress(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		moved := all[2]
 		if l := h.leader(); l == moved {
 			moved = all[1]
 		}
 		h.stop(moved)
 		h.open(moved.id, "elsewhere:7500").run()
-		h.eventually(20*time.Second, "everybody knows the new address", func() bool {
+		h.eventually(20*time.Second, "every node knows the new address", func() bool {
 			for _, p := range others(all, moved) {
 				if p.book.addr(moved.id) != "elsewhere:7500" {
 					return false
@@ -92,47 +92,48 @@ func TestGossipFindsNewAddress(t *testing.T) {
 			return true
 		})
 		h.submit(all[0], fsm.TokenPut{Token: fsm.Token{ID: "after", Uses: 1}})
-		h.eventually(10*time.Second, "it follows at its new address", func() bool { _, ok := moved.State().Tokens["after"]; return ok })
+		h.eventually(10*time.Second, "the node follows at its new address", func() bool { return moved.hasToken("after") })
 		s := moved.State().Nodes[moved.id]
 		if s.Peer == "elsewhere:7500" {
-			t.Error("the log told the address: the test shows nothing")
+			t.Error("the Raft log has the new address, so the test proves nothing")
 		}
 		n := s
 		n.Peer = "elsewhere:7500"
-		h.submit(moved, fsm.NodePut{Node: n}) // which works from there
+		h.submit(moved, fsm.NodePut{Node: n}) // The node can propose from its new address.
 	})
 }
 
-// After a start of all nodes at new addresses every address in the log is wrong, and who lives at the configured ones is not known.
-func TestAllMoved(t *testing.T) {
+// TestAllNodesChangeAddress restarts all nodes at new addresses. Every address in the Raft log is then wrong, and no node knows
+// which peer is at which of the configured addresses.
+func TestAllNodesChangeAddress(t *testing.T) {
 	for name, tc := range map[string]struct{ contacts, at []string }{
-		"each lists all":              {[]string{"new-a:1", "new-b:1", "new-c:1"}, []string{"new-a:1", "new-b:1", "new-c:1"}},
-		"one of them lives":           {[]string{"nowhere:1", "new-b:1"}, []string{"new-a:1", "new-b:1", "new-c:1"}},
-		"they have changed addresses": {[]string{"host-a:7400", "host-b:7400", "host-c:7400"}, []string{"host-b:7400", "host-c:7400", "host-a:7400"}},
+		"all addresses are configured":        {[]string{"new-a:1", "new-b:1", "new-c:1"}, []string{"new-a:1", "new-b:1", "new-c:1"}},
+		"only one configured address answers": {[]string{"nowhere:1", "new-b:1"}, []string{"new-a:1", "new-b:1", "new-c:1"}},
+		"the nodes have swapped addresses":    {[]string{"host-a:7400", "host-b:7400", "host-c:7400"}, []string{"host-b:7400", "host-c:7400", "host-a:7400"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(t *testing.T, h *harness) {
-				all := h.cluster(0, 1, 2)
+			runInBubble(t, func(t *testing.T, h *harness) {
+				all := h.startCluster(0, 1, 2)
 				for _, p := range all {
 					h.stop(p)
 				}
-				h.moved = tc.contacts
+				h.contacts = tc.contacts
 				for i, p := range all {
 					h.open(p.id, tc.at[i]).run()
 				}
 				h.submit(all[2], fsm.TokenPut{Token: fsm.Token{ID: "after", Uses: 1}})
 				for _, p := range all {
-					h.eventually(30*time.Second, "all have found each other", func() bool { _, ok := p.State().Tokens["after"]; return ok })
+					h.eventually(30*time.Second, "all have found each other", func() bool { return p.hasToken("after") })
 				}
 			})
 		})
 	}
 }
 
-// Gossip's hints: who came, who went.
-func TestGossipHints(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+// TestGossipTracksAddresses checks that gossip adds the address of a running node, and removes the address of a failed node.
+func TestGossipTracksAddresses(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		gone := others(all, h.leader())[0]
 		b := h.leader().book
 		knows := func() bool {
@@ -140,15 +141,15 @@ func TestGossipHints(t *testing.T) {
 			defer b.mu.Unlock()
 			return b.gossip[gone.id] != ""
 		}
-		h.eventually(30*time.Second, "gossip knows it", knows)
+		h.eventually(30*time.Second, "gossip knows the node", knows)
 		h.kill(gone)
-		h.eventually(2*time.Minute, "gossip misses it", func() bool { return !knows() })
+		h.eventually(2*time.Minute, "gossip forgets the node", func() bool { return !knows() })
 	})
 }
 
-// A node that starts in a large cluster does not gossip, and keeps nobody waiting who does.
+// TestLargeClustersDoNotGossip checks that a node that starts in a large cluster promptly refuses gossip connections.
 func TestLargeClustersDoNotGossip(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
+	runInBubble(t, func(t *testing.T, h *harness) {
 		a, b := h.open("a", "host-a:7400"), h.open("b", "host-b:7400")
 		many := fsm.NewState()
 		for i := range maxGossipNodes {

@@ -16,8 +16,8 @@ import (
 )
 
 func TestElectProposeForward(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0, 0, 1)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, 0, 1)
 		for _, p := range all {
 			h.submit(p, fsm.TokenPut{Token: fsm.Token{ID: "by-" + string(p.id), Uses: 1}})
 		}
@@ -33,12 +33,13 @@ func TestElectProposeForward(t *testing.T) {
 	})
 }
 
-// A refusal of the state is a result, not an error, and reserved commands are nobody's to propose.
+// TestSubmitRefusals checks that a refusal by the state machine is a result and not an error, and that no node can
+// submit a command that is reserved for the leader.
 func TestSubmitRefusals(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0)
 		for _, p := range all {
-			r, err := p.Submit(t.Context(), fsm.TokenDrop{ID: "nobody knows"})
+			r, err := p.Submit(t.Context(), fsm.TokenDrop{ID: "unknown"})
 			if err != nil || r.OK || r.Reason == "" {
 				t.Errorf("%s: %+v, %v", p.id, r, err)
 			}
@@ -57,27 +58,27 @@ func TestSubmitRefusals(t *testing.T) {
 }
 
 func TestPartitionAndHeal(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		old := h.leader()
 		h.fake.Isolate(old.addr)
 		rest := others(all, old)
-		h.eventually(5*time.Second, "another leader", func() bool { return slices.ContainsFunc(rest, func(p *peer) bool { return p.term.Load() != nil }) })
+		h.eventually(5*time.Second, "another leader", func() bool { return slices.ContainsFunc(rest, (*peer).isLeading) })
 		h.submit(rest[0], fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
 
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		if r, err := old.Submit(ctx, fsm.TokenPut{Token: fsm.Token{ID: "lost", Uses: 1}}); err == nil {
-			t.Errorf("a cut-off leader answered %+v", r)
+			t.Errorf("an isolated leader answered %+v", r)
 		}
 		h.fake.Rejoin(old.addr)
-		h.eventually(10*time.Second, "the old leader follows", func() bool { _, ok := old.State().Tokens["new"]; return ok })
+		h.eventually(10*time.Second, "the old leader follows", func() bool { return old.hasToken("new") })
 	})
 }
 
-func TestNoLeaderIsTold(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+func TestRequestsFailWithoutMajority(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		h.kill(all[1])
 		h.kill(all[2])
 		time.Sleep(3 * time.Second)
@@ -92,15 +93,16 @@ func TestNoLeaderIsTold(t *testing.T) {
 	})
 }
 
-// The same request id is carried out once, though the leader that took it dies before its answer arrives.
+// TestRequestOnceAcrossLeaders checks that a request is applied once, although the leader fails before its answer arrives.
 func TestRequestOnceAcrossLeaders(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		old := h.leader()
 		follower := others(all, old)[0]
-		h.submit(follower, fsm.TokenPut{Token: fsm.Token{ID: "warm", Uses: 1}}) // the connection stands
+		h.submit(follower, fsm.TokenPut{Token: fsm.Token{ID: "warm", Uses: 1}}) // opens the connection
 		before := old.State().Tokens["tok"].Uses
-		h.fake.Cut(old.addr, follower.addr) // the request arrives and is committed with the third node's help, the answer is lost
+		// The request arrives and is committed with the third node, but the answer is lost.
+		h.fake.Cut(old.addr, follower.addr)
 		got := make(chan error, 1)
 		go func() {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -128,9 +130,9 @@ func TestRequestOnceAcrossLeaders(t *testing.T) {
 }
 
 func TestColdStartAnyOrder(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
+	runInBubble(t, func(t *testing.T, h *harness) {
 		h.timing.SnapshotThreshold, h.timing.TrailingLogs = 20, 10
-		all := h.cluster(0, 0, 0, 1, 1, 2, 2)
+		all := h.startCluster(0, 0, 0, 1, 1, 2, 2)
 		for i := range 30 {
 			h.submit(all[i%7], fsm.TokenPut{Token: fsm.Token{ID: "last", Uses: i + 1}})
 		}
@@ -155,43 +157,44 @@ func TestColdStartAnyOrder(t *testing.T) {
 }
 
 func TestUnknownCommandStopsNode(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.startCluster(0, 1, 2)
 		l := h.leader()
 		_, err := l.term.Load().propose(t.Context(), []byte(`{"v":9,"type":"from the future","body":{}}`))
 		if err == nil {
-			t.Error("the entry has an answer")
+			t.Error("the unknown command succeeded")
 		}
-		err = <-l.done // the others may never learn that it is committed
+		err = <-l.done // The other nodes may never learn that the entry is committed.
 		l.cancel = nil
 		if err == nil || !strings.Contains(err.Error(), "install a newer one") || l.fatal == nil {
-			t.Errorf("%s ended with %v, was told %v", l.id, err, l.fatal)
+			t.Errorf("%s stopped with %v, and OnFatal received %v", l.id, err, l.fatal)
 		}
 	})
 }
 
-// Lead runs on one node at a time as far as that node knows, begins after the Barrier, and has returned before it runs again.
+// TestLeadBeginsAndEnds checks that Config.Lead starts after the Raft barrier, and returns before it runs again on the
+// same node.
 func TestLeadBeginsAndEnds(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
+	runInBubble(t, func(t *testing.T, h *harness) {
 		var runs, ended atomic.Int32
 		running := map[*Node]*atomic.Bool{}
 		h.lead = func(ctx context.Context, l Leadership) {
 			b := running[l.t.n]
 			if b != nil && !b.CompareAndSwap(false, true) {
-				t.Error("two leaderships of one node at once")
+				t.Error("Lead runs twice concurrently on one node")
 			}
 			runs.Add(1)
 			if _, err := l.Read(ctx); err != nil && ctx.Err() == nil {
 				t.Errorf("read in term %d: %v", l.Term, err)
 			}
 			<-ctx.Done()
-			time.Sleep(500 * time.Millisecond) // slow to end
+			time.Sleep(500 * time.Millisecond) // Simulate a slow shutdown.
 			if b != nil {
 				b.Store(false)
 			}
 			ended.Add(1)
 		}
-		all := h.cluster(0, 1, 2)
+		all := h.startCluster(0, 1, 2)
 		for _, p := range all {
 			running[p.Node] = &atomic.Bool{}
 		}
@@ -211,24 +214,24 @@ func TestLeadBeginsAndEnds(t *testing.T) {
 	})
 }
 
-// A clean stop hands leadership over: nobody has to wait for an election timeout.
-func TestCleanStopHandsOver(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+// TestCleanStopTransfersLeadership checks that a leader that stops cleanly spares the other nodes an election timeout.
+func TestCleanStopTransfersLeadership(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		l := h.leader()
 		rest := others(all, l)
 		began := time.Now()
 		l.cancel()
-		h.eventually(time.Second, "a new leader", func() bool { return slices.ContainsFunc(rest, func(p *peer) bool { return p.term.Load() != nil }) })
+		h.eventually(time.Second, "a new leader", func() bool { return slices.ContainsFunc(rest, (*peer).isLeading) })
 		if took := time.Since(began); took > 400*time.Millisecond {
-			t.Errorf("the next leader came after %s, as if the last had died", took)
+			t.Errorf("the next leader was elected after %s, as slowly as after a crash", took)
 		}
 	})
 }
 
 func TestStatus(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2, 2)
 		l := h.leader()
 		for _, p := range all {
 			st := p.Status()
@@ -239,46 +242,46 @@ func TestStatus(t *testing.T) {
 	})
 }
 
-// The real network, mutual TLS and files: three nodes elect, commit, lose their leader and go on.
+// TestRealNetwork runs three nodes over TCP and mutual TLS. They elect a leader, commit, lose the leader and continue.
 func TestRealNetwork(t *testing.T) {
 	h := newHarness(t)
 	defer h.close()
-	all := h.cluster(0, 1, 2)
+	all := h.startCluster(0, 1, 2)
 	holder := all[1]
 	e := h.grant(holder, 1, "i")
-	h.eventually(10*time.Second, "a keepalive is answered", func() bool { a, err := holder.beat(1, "i", e); return err == nil && a.Held })
+	h.eventually(10*time.Second, "a keepalive is answered", func() bool { a, err := holder.sendKeepalive(1, "i", e); return err == nil && a.Held })
 	old := h.leader()
 	h.stop(old)
 	rest := others(all, old)
 	h.submit(rest[0], fsm.TokenPut{Token: fsm.Token{ID: "after", Uses: 1}})
 	h.restart(old)
-	h.eventually(10*time.Second, "it follows again", func() bool { _, ok := old.State().Tokens["after"]; return ok })
+	h.eventually(10*time.Second, "the old leader follows", func() bool { return old.hasToken("after") })
 }
 
-// With CONSENSUS_IDLE=1: what seven idle nodes cost, in percent of a core.
+// TestIdleCost measures the CPU usage of seven idle nodes. It runs only with CONSENSUS_IDLE=1.
 func TestIdleCost(t *testing.T) {
 	if os.Getenv("CONSENSUS_IDLE") == "" {
 		t.Skip("a measurement: set CONSENSUS_IDLE=1")
 	}
 	h := newHarness(t)
 	defer h.close()
-	all := h.cluster(0, 0, 0, 1, 1, 2, 2)
+	all := h.startCluster(0, 0, 0, 1, 1, 2, 2)
 	for g, p := range map[fsm.GroupID]*peer{0: all[0], 1: all[3], 2: all[5]} {
 		e := h.grant(p, g, "i")
-		defer p.beats(g, "i", e)()
+		defer p.startKeepalives(g, "i", e)()
 	}
 	for _, p := range []*peer{all[1], all[2], all[4], all[6]} {
-		defer p.beats(p.State().Nodes[p.id].Group, "i", fsm.Epoch{})()
+		defer p.startKeepalives(p.State().Nodes[p.id].Group, "i", fsm.Epoch{})()
 	}
 	time.Sleep(3 * time.Second)
-	before, index, began := cpu(t), all[0].State().Index, time.Now()
+	before, index, began := cpuTime(t), all[0].State().Index, time.Now()
 	time.Sleep(20 * time.Second)
 	took := time.Since(began)
 	t.Logf("%.1f %% of a core for all seven, %.1f entries a second, slowest tick %s",
-		100*float64(cpu(t)-before)/float64(took), float64(all[0].State().Index-index)/took.Seconds(), h.leader().Status().SlowestTick)
+		100*float64(cpuTime(t)-before)/float64(took), float64(all[0].State().Index-index)/took.Seconds(), h.leader().Status().SlowestTick)
 }
 
-func cpu(t *testing.T) time.Duration {
+func cpuTime(t *testing.T) time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		t.Fatal(err)

@@ -11,17 +11,17 @@ import (
 	"matriarch/fsm"
 )
 
-func TestWhoHearsNewsAtOnce(t *testing.T) {
+func TestAffectedNonVotersGetChangesImmediately(t *testing.T) {
 	for _, c := range []struct {
-		name             string
-		nodes            int
-		cmd              fsm.Command
-		member, stranger time.Duration
+		name              string
+		nodes             int
+		cmd               fsm.Command
+		member, otherNode time.Duration
 	}{
 		{"a small cluster", 49, fsm.Release{Group: 1}, 0, 0},
-		{"a worker of a large one", 50, fsm.Release{Group: 1}, 0, time.Second},
-		{"its coordinator", 50, fsm.Release{}, 0, 0},
-		{"its settings", 50, fsm.SettingsPut{}, 0, 0},
+		{"a worker of a large cluster", 50, fsm.Release{Group: 1}, 0, time.Second},
+		{"the coordinator of a large cluster", 50, fsm.Release{}, 0, 0},
+		{"the settings of a large cluster", 50, fsm.SettingsPut{}, 0, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &fsm.State{Index: 11, Nodes: map[fsm.NodeID]fsm.Node{}}
@@ -37,11 +37,11 @@ func TestWhoHearsNewsAtOnce(t *testing.T) {
 				n.contacts.recordAnswer(id, req, &raft.AppendEntriesResponse{Term: 1, Success: true})
 			}
 			began := time.Now()
-			for id, want := range map[raft.ServerID]time.Duration{"1": c.member, "2": c.stranger} {
+			for id, want := range map[raft.ServerID]time.Duration{"1": c.member, "2": c.otherNode} {
 				go func() {
 					send(id, 9)
-					send(id, 10) // has the entry
-					send(id, 11) // says that it is committed
+					send(id, 10) // carries the entry
+					send(id, 11) // carries the entry's commit index
 					if took := time.Since(began); took != want {
 						t.Errorf("%s: node %s knows after %s, want %s", c.name, id, took, want)
 					}

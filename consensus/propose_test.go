@@ -12,13 +12,13 @@ import (
 	"matriarch/transport/pki"
 )
 
-// TestArbiterCannotRenewLeaseUnlessItLeads has a node that knows no leader ask its only peer, an arbiter that lies.
+// TestArbiterCannotRenewLeaseUnlessItLeads checks that a node without a leader ignores an arbiter's false answer.
 func TestArbiterCannotRenewLeaseUnlessItLeads(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
+	runInBubble(t, func(t *testing.T, h *harness) {
 		const addr = "arbiter:7400"
 		key, csr, errKey := pki.NewKeyAndCSR()
 		cert, errCert := h.ca.SignArbiterCSR(csr, "arbiter", "arbiter", time.Now())
-		identity, errIdentity := transport.NewNodeTLS(cert, key, h.ca.CertPEM(), h.inc)
+		identity, errIdentity := transport.NewNodeTLS(cert, key, h.ca.CertPEM(), h.incarnation)
 		mux, errListen := transport.Listen(h.network(addr), addr, transport.ServerConfig{Identity: identity})
 		if err := errors.Join(errKey, errCert, errIdentity, errListen); err != nil {
 			t.Fatal(err)

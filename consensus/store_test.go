@@ -38,8 +38,8 @@ func readVote(t interface{ Fatal(...any) }, s *store) (uint64, string) {
 	return term, string(cand)
 }
 
-// A crash at any point of any sequence of votes leaves the last whole vote.
-func TestVoteIsWrittenWhole(t *testing.T) {
+// TestVoteIsWrittenAtomically checks that a crash at any point in a series of votes leaves the last complete vote.
+func TestVoteIsWrittenAtomically(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "")
 		if err != nil {
@@ -69,7 +69,7 @@ func TestVoteIsWrittenWhole(t *testing.T) {
 	})
 }
 
-// Term and candidate are one key of one transaction: the file has nothing else of the vote.
+// TestVoteIsOneKey checks that a vote's term and candidate are stored together under one key, and nowhere else.
 func TestVoteIsOneKey(t *testing.T) {
 	s := reopen(t, nil, t.TempDir())
 	defer s.Close()
@@ -105,7 +105,7 @@ func TestOpenStoreErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := openStore(file + "/sub"); err == nil || !strings.Contains(err.Error(), file) {
-		t.Errorf("folder below a file: %v", err)
+		t.Errorf("directory below a file: %v", err)
 	}
 	for err, remedy := range map[error]string{
 		&os.PathError{Op: "open", Path: "x", Err: syscall.ENOSPC}: "free some space",
@@ -117,13 +117,14 @@ func TestOpenStoreErrors(t *testing.T) {
 	}
 }
 
-func TestGuardVoidsOtherTerms(t *testing.T) {
+func TestGuardIgnoresEntriesOfOtherTerms(t *testing.T) {
 	e := newEntry([]byte("x"), 5)
 	e.Term = 6
-	if got, _ := (termGuard{}).Apply(&e).(error); !errors.Is(got, errWrongTerm) { // a nil machine would panic: it is not reached
+	// The state machine is nil, so the call panics if the entry reaches it.
+	if got, _ := (termGuard{}).Apply(&e).(error); !errors.Is(got, errWrongTerm) {
 		t.Errorf("entry decided in term 5, appended in term 6: %v", got)
 	}
-	l := raft.Log{Data: []byte("x"), Extensions: []byte("of somebody else")}
+	l := raft.Log{Data: []byte("x"), Extensions: []byte("of another writer")}
 	defer func() {
 		if recover() == nil {
 			t.Error("an entry without a term must reach the machine")

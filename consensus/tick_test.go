@@ -22,7 +22,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// grant makes the node's group ready and gives it the lease.
+// grant initializes the group if necessary, and grants its lease to the node.
 func (h *harness) grant(p *peer, g fsm.GroupID, instance string) fsm.Epoch {
 	h.t.Helper()
 	l := h.leader()
@@ -36,15 +36,15 @@ func (h *harness) grant(p *peer, g fsm.GroupID, instance string) fsm.Epoch {
 	}).Epoch
 }
 
-// beat sends one keepalive, with a short patience.
-func (p *peer) beat(g fsm.GroupID, instance string, e fsm.Epoch) (lease.KeepaliveAnswer, error) {
+// sendKeepalive sends one keepalive, with a short timeout.
+func (p *peer) sendKeepalive(g fsm.GroupID, instance string, e fsm.Epoch) (lease.KeepaliveAnswer, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 900*time.Millisecond)
 	defer cancel()
 	return p.Keepalive(ctx, lease.Keepalive{Node: p.id, Instance: instance, Group: g, Epoch: e, Report: fsm.Report{State: "running"}})
 }
 
-// beats sends keepalives like an agent, until stop.
-func (p *peer) beats(g fsm.GroupID, instance string, e fsm.Epoch) (stop func()) {
+// startKeepalives sends keepalives as an agent does, until stop is called.
+func (p *peer) startKeepalives(g fsm.GroupID, instance string, e fsm.Epoch) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
@@ -56,7 +56,7 @@ func (p *peer) beats(g fsm.GroupID, instance string, e fsm.Epoch) (stop func()) 
 			case <-time.After(wait):
 			}
 			wait = 100 * time.Millisecond
-			if a, err := p.beat(g, instance, e); err == nil {
+			if a, err := p.sendKeepalive(g, instance, e); err == nil {
 				wait = a.NextIn
 			}
 		}
@@ -65,8 +65,8 @@ func (p *peer) beats(g fsm.GroupID, instance string, e fsm.Epoch) (stop func()) 
 }
 
 func TestKeepaliveAnswers(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		holder := all[1]
 		e := h.grant(holder, 1, "i1")
 		tests := []struct {
@@ -79,10 +79,10 @@ func TestKeepaliveAnswers(t *testing.T) {
 			{"another instance", "i2", e, false},
 			{"an older epoch", "i1", fsm.Epoch{Inc: e.Inc, N: e.N - 1}, false},
 			{"a later epoch", "i1", fsm.Epoch{Inc: e.Inc, N: e.N + 1}, false},
-			{"no lease asked for", "i1", fsm.Epoch{}, false},
+			{"no lease claimed", "i1", fsm.Epoch{}, false},
 		}
 		for _, tt := range tests {
-			a, err := holder.beat(1, tt.instance, tt.epoch)
+			a, err := holder.sendKeepalive(1, tt.instance, tt.epoch)
 			if err != nil || a.Held != tt.held || a.Lease.Epoch != e || a.Removed || a.Unknown {
 				t.Errorf("%s: %+v, %v", tt.name, a, err)
 			}
@@ -90,51 +90,52 @@ func TestKeepaliveAnswers(t *testing.T) {
 				t.Errorf("%s: next in %s", tt.name, a.NextIn)
 			}
 		}
-		if a, err := all[2].beat(1, "i1", e); err != nil || a.Held {
+		if a, err := all[2].sendKeepalive(1, "i1", e); err != nil || a.Held {
 			t.Errorf("another node with the holder's instance: %+v, %v", a, err)
 		}
 		h.submit(all[0], fsm.Revoke{Group: 1, Epoch: e, Reason: fsm.Quote("test")})
-		if a, err := holder.beat(1, "i1", e); err != nil || a.Held || !a.Lease.Revoked {
+		if a, err := holder.sendKeepalive(1, "i1", e); err != nil || a.Held || !a.Lease.Revoked {
 			t.Errorf("revoked: %+v, %v", a, err)
 		}
 	})
 }
 
-// A node cannot speak for another.
+// TestKeepaliveOfAnotherNode checks that a node cannot send a keepalive in another node's name.
 func TestKeepaliveOfAnotherNode(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1)
 		_, err := all[1].Keepalive(t.Context(), lease.Keepalive{Node: all[0].id})
 		if err == nil {
-			t.Error("b spoke for a")
+			t.Error("b sent a keepalive for a")
 		}
 	})
 }
 
 func TestKeepaliveRemovedAndUnknown(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
-		stranger := h.open("s", "host-s:7400") // has a certificate, but never joined
-		stranger.run()
-		if a, err := stranger.beat(0, "i", fsm.Epoch{}); err != nil || !a.Unknown || a.Removed {
-			t.Errorf("stranger: %+v, %v", a, err)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		nonMember := h.open("s", "host-s:7400") // has a certificate, but never joined
+		nonMember.run()
+		if a, err := nonMember.sendKeepalive(0, "i", fsm.Epoch{}); err != nil || !a.Unknown || a.Removed {
+			t.Errorf("non-member: %+v, %v", a, err)
 		}
 		gone := all[2]
-		h.kill(gone) // it does not see its own removal
+		h.kill(gone) // The node does not see its own removal.
 		h.submit(all[0], fsm.NodeRemove{Node: gone.id})
 		h.eventually(10*time.Second, "the server is gone", func() bool { _, ok := h.leader().Status().Suffrage[gone.id]; return !ok })
 		h.restart(gone)
-		h.eventually(10*time.Second, "a removed node hears it", func() bool {
-			a, err := gone.beat(2, "i", fsm.Epoch{})
+		h.eventually(10*time.Second, "the node learns that it was removed", func() bool {
+			a, err := gone.sendKeepalive(2, "i", fsm.Epoch{})
 			return err == nil && a.Removed && !a.Unknown
 		})
 	})
 }
 
-// V1, V2: a leader that reaches every non-voter but no other voter confirms nothing. VerifyLeader would.
-func TestNonVotersProveNothing(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0, 0, 1, 1, 1, 2, 2, 2)
+// TestNonVotersCannotConfirmLeadership checks that a leader that reaches every non-voter but no other voter renews no lease.
+// Raft's VerifyLeader succeeds in that situation, so it cannot be used.
+func TestNonVotersCannotConfirmLeadership(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, 0, 1, 1, 1, 2, 2, 2)
 		l := h.leader()
 		holder := l
 		for _, p := range all {
@@ -144,7 +145,7 @@ func TestNonVotersProveNothing(t *testing.T) {
 		}
 		g := l.State().Nodes[holder.id].Group
 		e := h.grant(holder, g, "i")
-		if a, err := holder.beat(g, "i", e); err != nil || !a.Held {
+		if a, err := holder.sendKeepalive(g, "i", e); err != nil || !a.Held {
 			t.Fatalf("before the cut: %+v, %v", a, err)
 		}
 		rf := l.raft.Load()
@@ -168,20 +169,21 @@ func TestNonVotersProveNothing(t *testing.T) {
 				t.Errorf("%s after the cut: %+v", time.Since(cut), a)
 			}
 			if time.Since(cut) > 5*time.Second {
-				t.Fatal("the cut-off leader does not step down")
+				t.Fatal("the isolated leader does not step down")
 			}
 		}
 		if verified == 0 {
-			t.Log("the library has learned to count voters only: the trap is closed there, too")
+			t.Log("VerifyLeader never succeeded: the library may now count only voters")
 		}
 	})
 }
 
-// No answer without a commit: while commits are impossible the keepalive waits, and gets its answer once they are possible.
+// TestKeepaliveWaitsForCommit checks that a keepalive is answered only after its log entry has been committed.
 func TestKeepaliveWaitsForCommit(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		h.timing.Lease, h.timing.Heartbeat, h.timing.Election = 4*time.Second, 4*time.Second, 4*time.Second // nobody steps down meanwhile
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		// Long timeouts keep the leader from stepping down during the test.
+		h.timing.Lease, h.timing.Heartbeat, h.timing.Election = 4*time.Second, 4*time.Second, 4*time.Second
+		all := h.startCluster(0, 1, 2)
 		l := h.leader()
 		g := l.State().Nodes[l.id].Group
 		e := h.grant(l, g, "i")
@@ -211,15 +213,15 @@ func TestKeepaliveWaitsForCommit(t *testing.T) {
 	})
 }
 
-// An Expire comes no earlier than a TTL after the last keepalive, and not much later.
+// TestExpireAfterTTL checks that a lease expires no earlier than one TTL after the last keepalive, and not much later.
 func TestExpireAfterTTL(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		e := h.grant(all[1], 1, "i")
 		var last time.Time
 		for range 30 {
 			last = time.Now()
-			if a, err := all[1].beat(1, "i", e); err != nil || !a.Held {
+			if a, err := all[1].sendKeepalive(1, "i", e); err != nil || !a.Held {
 				t.Fatalf("%+v, %v", a, err)
 			}
 			time.Sleep(500 * time.Millisecond)
@@ -235,17 +237,17 @@ type writerFunc func([]byte)
 
 func (f writerFunc) Write(b []byte) (int, error) { f(b); return len(b), nil }
 
-// Raft refuses every entry at once while it hands leadership over. The end of a lease is then proposed again now and then, not as fast as the
-// processor can.
+// TestExpireDuringTransfer checks that the leader does not retry the expiry of a lease in a busy loop. During a
+// leadership transfer, Raft refuses every entry immediately.
 func TestExpireDuringTransfer(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
+	runInBubble(t, func(t *testing.T, h *harness) {
 		var tried atomic.Int32
 		h.log = slog.New(slog.NewTextHandler(writerFunc(func(line []byte) {
 			if bytes.Contains(line, []byte("expiring the primary's lease")) && tried.Add(1) == 10000 {
-				panic("the leader proposes without end")
+				panic("the leader retries in a busy loop")
 			}
 		}), nil))
-		all := h.cluster(0, 1, 2)
+		all := h.startCluster(0, 1, 2)
 		l := h.leader()
 		var others []*peer
 		for _, p := range all {
@@ -259,17 +261,17 @@ func TestExpireDuringTransfer(t *testing.T) {
 		id := others[1].id
 		err := l.term.Load().rf.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id)).Error()
 		if n := tried.Load(); err == nil || n == 0 || n > 40 {
-			t.Errorf("the transfer to a node that cannot be reached ended with %v, and the end of the lease was proposed %d times meanwhile", err, n)
+			t.Errorf("the transfer to an unreachable node ended with %v, after %d attempts to expire the lease", err, n)
 		}
 		h.fake.Heal(l.addr, others[1].addr)
 		h.eventually(time.Minute, "the lease is free", func() bool { return !h.leader().State().Groups[1].HasHolder() })
 	})
 }
 
-// A new leader gives every lease a full TTL from its own beginning, however long the holder has been silent.
+// TestNewLeaderGivesFullTTL checks that a new leader gives every lease a full TTL, however long its holder was silent.
 func TestNewLeaderGivesFullTTL(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		holder := all[1]
 		h.grant(holder, 1, "i")
 		time.Sleep(3 * time.Second)
@@ -283,10 +285,10 @@ func TestNewLeaderGivesFullTTL(t *testing.T) {
 	})
 }
 
-// The TTL is the Grant's, whatever the setting has become, and the answer tells it.
-func TestTTLOfTheGrant(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+// TestLeaseKeepsItsGrantedTTL checks that a lease keeps the TTL with which it was granted, even if the setting changes.
+func TestLeaseKeepsItsGrantedTTL(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		settings := all[0].State().Cluster.Settings
 		settings.TTL = 8 * time.Second
 		h.submit(all[0], fsm.SettingsPut{Settings: settings})
@@ -294,7 +296,7 @@ func TestTTLOfTheGrant(t *testing.T) {
 		settings.TTL = 4 * time.Second
 		h.submit(all[0], fsm.SettingsPut{Settings: settings})
 		sent := time.Now()
-		if a, err := all[1].beat(1, "i", e); err != nil || a.Lease.TTL != 8*time.Second {
+		if a, err := all[1].sendKeepalive(1, "i", e); err != nil || a.Lease.TTL != 8*time.Second {
 			t.Errorf("%+v, %v", a, err)
 		}
 		h.eventually(time.Minute, "the lease is free", func() bool { return !all[0].State().Groups[1].HasHolder() })
@@ -304,34 +306,34 @@ func TestTTLOfTheGrant(t *testing.T) {
 	})
 }
 
-// The leases go by their own clock: one that runs behind delays the end, time's own course does not bring it forward.
+// TestLeaseClock checks that leases expire by Config.Clock, and not by Go's own clock.
 func TestLeaseClock(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		p := h.cluster(0)[0]
+	runInBubble(t, func(t *testing.T, h *harness) {
+		p := h.startCluster(0)[0]
 		h.grant(p, 0, "i")
 		stop := time.Now().Add(20 * time.Second)
-		for time.Now().Before(stop) { // the host's clocks stand still
+		for time.Now().Before(stop) { // Stop the lease clock.
 			p.skew.Add(-int64(100 * time.Millisecond))
 			time.Sleep(100 * time.Millisecond)
 		}
 		if !p.State().Groups[0].HasHolder() {
-			t.Error("expired though the lease clock stood still")
+			t.Error("expired though the lease clock was stopped")
 		}
 		h.eventually(6*time.Second, "expired by the lease clock", func() bool { return !p.State().Groups[0].HasHolder() })
 	})
 }
 
-// Seven idle nodes share ticks: about two entries a second, nothing else.
+// TestIdleTicks checks that seven idle nodes share their log entries, and produce about two entries a second.
 func TestIdleTicks(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0, 0, 1, 1, 2, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, 0, 1, 1, 2, 2)
 		for g, p := range map[fsm.GroupID]*peer{0: all[0], 1: all[3], 2: all[5]} {
 			e := h.grant(p, g, "i")
-			defer p.beats(g, "i", e)()
+			defer p.startKeepalives(g, "i", e)()
 		}
 		for _, p := range []*peer{all[1], all[2], all[4], all[6]} {
-			time.Sleep(70 * time.Millisecond) // off the grid
-			defer p.beats(p.State().Nodes[p.id].Group, "i", fsm.Epoch{})()
+			time.Sleep(70 * time.Millisecond) // Start outside the common schedule.
+			defer p.startKeepalives(p.State().Nodes[p.id].Group, "i", fsm.Epoch{})()
 		}
 		time.Sleep(5 * time.Second)
 		l := h.leader()
@@ -348,10 +350,10 @@ func TestIdleTicks(t *testing.T) {
 	})
 }
 
-// What changed in a report is replicated at once, mere positions every 5 s, the same again never.
+// TestReports checks that a changed report is replicated immediately, and a change of WAL positions only every 5 s.
 func TestReports(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		p := h.cluster(0)[0]
+	runInBubble(t, func(t *testing.T, h *harness) {
+		p := h.startCluster(0)[0]
 		send := func(r fsm.Report) fsm.Report {
 			t.Helper()
 			if _, err := p.Keepalive(t.Context(), lease.Keepalive{Node: p.id, Report: r}); err != nil {
@@ -384,16 +386,16 @@ func TestReports(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if ago, ok := l.SinceKeepalive(p.id); !ok || ago < time.Second || ago > 2*time.Second {
-			t.Errorf("heard %s ago, %v", ago, ok)
+			t.Errorf("the last keepalive was %s ago, %v", ago, ok)
 		}
-		if ago, ok := l.SinceKeepalive("nobody"); ok || ago > time.Since(l.t.ready) {
-			t.Errorf("nobody was heard %s ago", ago)
+		if ago, ok := l.SinceKeepalive("unknown"); ok || ago > time.Since(l.t.ready) {
+			t.Errorf("an unknown node was last seen %s ago", ago)
 		}
 	})
 }
 
-func TestSlowest(t *testing.T) {
-	bubble(t, func(t *testing.T, _ *harness) {
+func TestMaxCommitTime(t *testing.T) {
+	runInBubble(t, func(t *testing.T, _ *harness) {
 		var s maxCommitTime
 		for _, d := range []time.Duration{3, 9, 2, 5, 1} {
 			s.record(d * time.Second)
@@ -402,45 +404,45 @@ func TestSlowest(t *testing.T) {
 		if got := s.get(); got != 9*time.Second {
 			t.Errorf("slowest %s", got)
 		}
-		time.Sleep(58 * time.Second) // the 9 is more than a minute ago, the 5 is not
+		time.Sleep(58 * time.Second) // The 9 s sample is now older than a minute, but the 5 s sample is not.
 		if got := s.get(); got != 5*time.Second {
 			t.Errorf("slowest after a while %s", got)
 		}
 		time.Sleep(2 * time.Minute)
 		if got := s.get(); got != 0 {
-			t.Errorf("slowest of nothing %s", got)
+			t.Errorf("slowest without samples %s", got)
 		}
 	})
 }
 
-// A disk that hangs on the leader costs the leader its office, though its heartbeats could go on for ever.
+// TestHungLogWriteChangesLeader checks that a leader with a hung disk is replaced, although it could send heartbeats.
 func TestHungLogWriteChangesLeader(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		l := h.leader()
 		holder := others(all, l)[0]
 		g := l.State().Nodes[holder.id].Group
 		e := h.grant(holder, g, "i")
 		release := make(chan struct{})
 		l.hang.Store(&release)
-		defer holder.beats(g, "i", e)()
+		defer holder.startKeepalives(g, "i", e)()
 		rest := others(all, l)
 		began := time.Now()
-		h.eventually(10*time.Second, "another leader", func() bool { return rest[0].term.Load() != nil || rest[1].term.Load() != nil })
+		h.eventually(10*time.Second, "another leader", func() bool { return rest[0].isLeading() || rest[1].isLeading() })
 		if took := time.Since(began); took > 5*time.Second {
 			t.Errorf("another leader after %s", took)
 		}
 		h.submit(rest[0], fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
 		close(release)
-		h.eventually(10*time.Second, "the old leader follows", func() bool { _, ok := l.State().Tokens["new"]; return ok && l.term.Load() == nil })
+		h.eventually(10*time.Second, "the old leader follows", func() bool { return l.hasToken("new") && !l.isLeading() })
 		if !l.State().Groups[g].HasHolder() {
 			t.Error("a healthy holder lost its lease")
 		}
 	})
 }
 
-// A node that is cloned has no position in WAL that could move.
-func TestProgressIsReplicatedNowAndThen(t *testing.T) {
+// TestCloneProgressIsReplicatedPeriodically checks that the progress of a clone is replicated, although no WAL position moves.
+func TestCloneProgressIsReplicatedPeriodically(t *testing.T) {
 	s := fsm.NewState()
 	s.Nodes["a"] = fsm.Node{Report: fsm.Report{State: "creating replica", Copied: 1, ToCopy: 9}}
 	var b pendingKeepalive
@@ -456,8 +458,8 @@ func TestProgressIsReplicatedNowAndThen(t *testing.T) {
 }
 
 func TestUnprintableReportIsReplicatedOnce(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0, 0)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, 0)
 		leader := h.leader()
 		sender := others(all, leader)[0]
 		send := func() fsm.Report {
@@ -477,34 +479,34 @@ func TestUnprintableReportIsReplicatedOnce(t *testing.T) {
 	})
 }
 
-// believers watches that never two nodes believe in a lease of one group at the same time.
-type believers struct {
-	t  *testing.T
-	mu sync.Mutex
-	of map[fsm.GroupID]map[fsm.NodeID]belief
+// leaseChecker checks that no two nodes consider their lease of one group valid at the same time.
+type leaseChecker struct {
+	t      *testing.T
+	mu     sync.Mutex
+	claims map[fsm.GroupID]map[fsm.NodeID]leaseClaim
 }
 
-type belief struct {
+type leaseClaim struct {
 	epoch fsm.Epoch
 	until time.Time
 }
 
-func (b *believers) extend(g fsm.GroupID, n fsm.NodeID, e fsm.Epoch, until time.Time) {
+func (b *leaseChecker) extend(g fsm.GroupID, n fsm.NodeID, e fsm.Epoch, until time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.of[g] == nil {
-		b.of[g] = map[fsm.NodeID]belief{}
+	if b.claims[g] == nil {
+		b.claims[g] = map[fsm.NodeID]leaseClaim{}
 	}
-	for other, o := range b.of[g] {
+	for other, o := range b.claims[g] {
 		if other != n && time.Now().Before(o.until) && time.Now().Before(until) {
 			b.t.Errorf("group %d: %s holds %s until %s while %s holds %s until %s", g, n, e, until, other, o.epoch, o.until)
 		}
 	}
-	b.of[g][n] = belief{e, until}
+	b.claims[g][n] = leaseClaim{e, until}
 }
 
-// agent holds whatever lease the state gives it, by the rules of a holder.
-func (p *peer) agent(ctx context.Context, g fsm.GroupID, b *believers, started time.Time, rng *rand.Rand) {
+// runAgent renews any lease that the state grants to the node, as a real agent does, and reports each deadline to b.
+func (p *peer) runAgent(ctx context.Context, g fsm.GroupID, b *leaseChecker, started time.Time, rng *rand.Rand) {
 	instance := fmt.Sprint("i", p.id, rng.Int())
 	holder := lease.NewHolder(instance)
 	wait := time.Duration(0)
@@ -520,7 +522,7 @@ func (p *peer) agent(ctx context.Context, g fsm.GroupID, b *believers, started t
 		}
 		now := time.Since(started)
 		sent := lease.Stamp{Raw: now, Boot: now}
-		a, err := p.beat(g, instance, e)
+		a, err := p.sendKeepalive(g, instance, e)
 		wait = 100 * time.Millisecond
 		if err != nil {
 			continue
@@ -533,8 +535,8 @@ func (p *peer) agent(ctx context.Context, g fsm.GroupID, b *believers, started t
 	}
 }
 
-// conduct grants every free lease to a random node that was heard of.
-func conduct(rng func(int) int) func(context.Context, Leadership) {
+// grantFreeLeases returns a Config.Lead function that grants every free lease to a random node with a recent keepalive.
+func grantFreeLeases(rng func(int) int) func(context.Context, Leadership) {
 	return func(ctx context.Context, l Leadership) {
 		for {
 			select {
@@ -557,8 +559,9 @@ func conduct(rng func(int) int) func(context.Context, Leadership) {
 	}
 }
 
-// Under cuts, freezes, crashes and hung disks no two nodes ever hold one lease at the same time, and when all is well again
-// every group has a holder. CONSENSUS_SEED replays one seed, CONSENSUS_SEEDS runs so many.
+// TestNeverTwoHolders checks that no two nodes hold a group's lease at the same time under partitions, freezes,
+// crashes and hung disks, and that every group has a holder after the faults end. CONSENSUS_SEED replays one seed, and
+// CONSENSUS_SEEDS sets the number of seeds.
 func TestNeverTwoHolders(t *testing.T) {
 	seeds := soak.Limit(t, 1, []uint64{1, 2, 3})
 	if n, err := strconv.ParseUint(os.Getenv("CONSENSUS_SEEDS"), 10, 64); err == nil {
@@ -571,11 +574,11 @@ func TestNeverTwoHolders(t *testing.T) {
 		seeds = []uint64{n}
 	}
 	for _, seed := range seeds {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { bubble(t, func(t *testing.T, h *harness) { chaos(t, h, seed) }) })
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { runInBubble(t, func(t *testing.T, h *harness) { injectRandomFaults(t, h, seed) }) })
 	}
 }
 
-func chaos(t *testing.T, h *harness, seed uint64) {
+func injectRandomFaults(t *testing.T, h *harness, seed uint64) {
 	var mu sync.Mutex
 	rng := rand.New(rand.NewPCG(seed, seed))
 	pick := func(n int) int {
@@ -583,8 +586,8 @@ func chaos(t *testing.T, h *harness, seed uint64) {
 		defer mu.Unlock()
 		return rng.IntN(n)
 	}
-	h.lead, h.avoid = conduct(pick), true
-	all := h.cluster(0, 0, 1, 1, 2)
+	h.lead, h.leaderAvoid = grantFreeLeases(pick), true
+	all := h.startCluster(0, 0, 1, 1, 2)
 	h.fake.Seed(seed)
 	h.fake.SetDefaultDelay(time.Millisecond, 3*time.Millisecond)
 	for i, g := range []fsm.GroupID{0, 1} {
@@ -592,7 +595,7 @@ func chaos(t *testing.T, h *harness, seed uint64) {
 		h.submit(all[0], fsm.Claim{Group: g, Node: p.id})
 		h.submit(all[0], fsm.Initialised{Group: g, Node: p.id, SystemID: "sys", Timeline: 1})
 	}
-	b := &believers{t: t, of: map[fsm.GroupID]map[fsm.NodeID]belief{}}
+	b := &leaseChecker{t: t, claims: map[fsm.GroupID]map[fsm.NodeID]leaseClaim{}}
 	stops, groups := map[*peer]func(){}, map[*peer]fsm.GroupID{}
 	for _, p := range all {
 		groups[p] = p.State().Nodes[p.id].Group
@@ -601,7 +604,7 @@ func chaos(t *testing.T, h *harness, seed uint64) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		r := rand.New(rand.NewPCG(seed, uint64(pick(1<<30))))
-		go func() { defer close(done); p.agent(ctx, groups[p], b, h.started, r) }()
+		go func() { defer close(done); p.runAgent(ctx, groups[p], b, h.started, r) }()
 		stops[p] = func() { cancel(); <-done }
 	}
 	for _, p := range all {
@@ -642,12 +645,12 @@ func chaos(t *testing.T, h *harness, seed uint64) {
 		}
 	}
 	h.fake.HealAll()
-	h.eventually(time.Minute, "every group has a holder that believes it", func() bool {
+	h.eventually(time.Minute, "every group has a valid lease", func() bool {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		for _, g := range []fsm.GroupID{0, 1} {
 			ok := false
-			for _, o := range b.of[g] {
+			for _, o := range b.claims[g] {
 				ok = ok || time.Now().Before(o.until)
 			}
 			if !ok {

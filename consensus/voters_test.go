@@ -11,10 +11,11 @@ import (
 	"matriarch/fsm"
 )
 
-// A node without a vote hears from a quiet leader seldom, of what is new at once, and all of it once it has a vote.
-func TestNodesWithoutAVote(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2, 3, 4, 5)
+// TestMessagesToNonVotersAreThrottled checks that an idle leader contacts a non-voter rarely, but sends it changes immediately. After
+// its promotion to voter, the node gets regular heartbeats.
+func TestMessagesToNonVotersAreThrottled(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2, 3, 4, 5)
 		l := h.leader()
 		var spare, voter *peer
 		for _, p := range others(all, l) {
@@ -36,22 +37,22 @@ func TestNodesWithoutAVote(t *testing.T) {
 			t.Errorf("silence of up to %s towards a voter, %s towards another", v, s)
 		}
 		res := h.submit(l, fsm.GroupSet{Group: 5, Values: fsm.SettingValues{"mode": "on"}})
-		h.eventually(100*time.Millisecond, "it hears of a change at once", func() bool { return spare.State().Index >= res.Index })
+		h.eventually(100*time.Millisecond, "the non-voter gets a change immediately", func() bool { return spare.State().Index >= res.Index })
 		h.kill(l)
 		next := h.leader()
-		h.eventually(3*time.Second, "it finds the new leader", func() bool { return spare.leader() == next.id })
-		h.eventually(2*time.Minute, "it has a vote", func() bool { return next.Status().Suffrage[spare.id] == "voter" })
+		h.eventually(3*time.Second, "the non-voter finds the new leader", func() bool { return spare.leader() == next.id })
+		h.eventually(2*time.Minute, "the non-voter becomes a voter", func() bool { return next.Status().Suffrage[spare.id] == "voter" })
 		time.Sleep(2 * time.Second)
 		if got := spare.raft.Load().ReloadableConfig().HeartbeatTimeout; got != 500*time.Millisecond || silence(spare) > 200*time.Millisecond {
-			t.Errorf("a voter that misses its leader after %s only", got)
+			t.Errorf("the new voter gets too few heartbeats, or has the wrong heartbeat timeout %s", got)
 		}
 	})
 }
 
-// A voter that is silent for longer than the setting is replaced; the other one gets its vote first.
+// TestDeadVoterIsReplacedAddFirst checks that an unreachable voter is demoted only after its replacement has a vote.
 func TestDeadVoterIsReplacedAddFirst(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2, 2)
 		l := h.leader()
 		suffrage := func(p *peer) string { return l.Status().Suffrage[p.id] }
 		var dead, spare *peer
@@ -66,14 +67,14 @@ func TestDeadVoterIsReplacedAddFirst(t *testing.T) {
 		died := time.Now()
 		most := 0
 		h.eventually(2*time.Minute, "the spare has a vote", func() bool {
-			most = max(most, h.voters(l))
+			most = max(most, h.countVoters(l))
 			return suffrage(spare) == "voter"
 		})
 		if took := time.Since(died); took < 59*time.Second || took > 70*time.Second {
 			t.Errorf("replaced after %s, the setting is a minute", took)
 		}
-		h.eventually(10*time.Second, "the dead one has none", func() bool {
-			most = max(most, h.voters(l))
+		h.eventually(10*time.Second, "the dead node has no vote", func() bool {
+			most = max(most, h.countVoters(l))
 			return suffrage(dead) == "nonvoter"
 		})
 		if most != 4 {
@@ -81,15 +82,15 @@ func TestDeadVoterIsReplacedAddFirst(t *testing.T) {
 		}
 		h.restart(dead)
 		time.Sleep(20 * time.Second)
-		if h.leader() != l || suffrage(dead) != "nonvoter" || h.voters(l) != 3 {
-			t.Error("a vote went back: sitting voters stay")
+		if h.leader() != l || suffrage(dead) != "nonvoter" || h.countVoters(l) != 3 {
+			t.Error("the voters or the leader changed when the dead node returned")
 		}
 	})
 }
 
 func TestNoGroupHasAMajority(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0, 0, 1, 1, 2, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, 0, 1, 1, 2, 2)
 		h.eventually(30*time.Second, "five voters, at most two of a group", func() bool {
 			l := h.leader()
 			count := map[fsm.GroupID]int{}
@@ -98,42 +99,43 @@ func TestNoGroupHasAMajority(t *testing.T) {
 					count[l.State().Nodes[p.id].Group]++
 				}
 			}
-			return h.voters(l) == 5 && max(count[0], count[1], count[2]) <= 2
+			return h.countVoters(l) == 5 && max(count[0], count[1], count[2]) <= 2
 		})
 	})
 }
 
-// The leader's own removal: it hands leadership over, and the next one takes it out.
+// TestRemovedLeaderLeaves checks that a removed leader transfers leadership, and that its successor removes it from Raft.
 func TestRemovedLeaderLeaves(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		old := h.leader()
 		h.submit(old, fsm.NodeRemove{Node: old.id})
-		h.eventually(30*time.Second, "another leader without it", func() bool {
+		h.eventually(30*time.Second, "another leader has removed the old leader", func() bool {
 			l := h.leader()
 			_, in := l.Status().Suffrage[old.id]
 			return l != old && !in
 		})
-		if n := h.voters(others(all, old)[0]); n > 2 {
+		if n := h.countVoters(others(all, old)[0]); n > 2 {
 			t.Errorf("%d voters", n)
 		}
-		h.eventually(10*time.Second, "it hears that it was removed", func() bool {
-			a, err := old.beat(0, "i", fsm.Epoch{})
+		h.eventually(10*time.Second, "the old leader learns that it was removed", func() bool {
+			a, err := old.sendKeepalive(0, "i", fsm.Epoch{})
 			return err == nil && a.Removed
 		})
 	})
 }
 
-// Leadership leaves a host with a lease, but not within 10 s of a change of a lease, and stays where it is free.
+// TestLeaderAvoidsLeases checks that leadership moves away from a lease holder, but not within 10 s of a lease change,
+// and that it stays on a node without a lease.
 func TestLeaderAvoidsLeases(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		h.avoid = true
-		h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.leaderAvoid = true
+		h.startCluster(0, 1, 2)
 		time.Sleep(time.Minute)
 		old := h.leader()
 		g := old.State().Nodes[old.id].Group
 		e := h.grant(old, g, "i")
-		defer old.beats(g, "i", e)()
+		defer old.startKeepalives(g, "i", e)()
 		granted := time.Now()
 		h.eventually(time.Minute, "another leader", func() bool { return old.term.Load() == nil })
 		if took := time.Since(granted); took < leaseSettle || took > 2*leaseSettle {
@@ -145,17 +147,18 @@ func TestLeaderAvoidsLeases(t *testing.T) {
 			t.Error("leadership moved again without a reason")
 		}
 		if !now.State().Groups[g].HasHolder() {
-			t.Error("the lease was lost on the way")
+			t.Error("the lease was lost during the transfer")
 		}
 	})
 }
 
-// The arbiter alone has the newest log and so has to lead: it hands on within seconds, and nothing is lost. While a server can lead, it does.
-func TestArbiterHandsOn(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 0, fsm.NoGroup)
+// TestArbiterTransfersLeadership lets the arbiter win an election, because only the arbiter has the newest log. It must transfer
+// leadership to a database node within seconds, and no entry may be lost.
+func TestArbiterTransfersLeadership(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, fsm.NoGroup)
 		arbiter := all[2]
-		led := func() uint64 { return arbiter.raft.Load().CurrentTerm() }
+		arbiterTerm := func() uint64 { return arbiter.raft.Load().CurrentTerm() }
 		for range 5 {
 			l := h.leader()
 			if l == arbiter {
@@ -168,16 +171,16 @@ func TestArbiterHandsOn(t *testing.T) {
 			h.kill(rest)
 			res := h.submit(l, fsm.GroupSet{Group: 0, Values: fsm.SettingValues{"mode": "on"}})
 			h.eventually(time.Second, "the arbiter has the entry", func() bool { return arbiter.State().Index >= res.Index })
-			before := led()
+			before := arbiterTerm()
 			h.kill(l)
 			h.restart(rest)
 			began := time.Now()
-			h.eventually(10*time.Second, "the server that was away leads", func() bool { return rest.term.Load() != nil })
+			h.eventually(10*time.Second, "the restarted server leads", func() bool { return rest.term.Load() != nil })
 			if rest.State().Index < res.Index {
-				t.Error("it leads without what was committed")
+				t.Error("the new leader is missing a committed entry")
 			}
-			if led() < before+2 {
-				t.Errorf("from term %d to %d: the arbiter has not led", before, led())
+			if arbiterTerm() < before+2 {
+				t.Errorf("from term %d to %d: the arbiter has not led", before, arbiterTerm())
 			}
 			t.Logf("a server leads after %s", time.Since(began))
 			h.restart(l)
@@ -186,10 +189,11 @@ func TestArbiterHandsOn(t *testing.T) {
 	})
 }
 
-// An operator moves leadership: to whom he names, else to a voter without a lease. Nobody is elected for it that cannot lead.
+// TestTransferLeader checks that leadership moves to the named node, or else to a voter without a lease. It never
+// moves to a node that is down.
 func TestTransferLeader(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.startCluster(0, 1, 2)
 		time.Sleep(time.Minute)
 		first := h.leader()
 		var others []*peer
@@ -203,8 +207,8 @@ func TestTransferLeader(t *testing.T) {
 		}
 		busy, free := others[0], others[1]
 		g := busy.State().Nodes[busy.id].Group
-		defer busy.beats(g, "i", h.grant(busy, g, "i"))()
-		// Raft may give a transfer up: then whoever leads is asked again.
+		defer busy.startKeepalives(g, "i", h.grant(busy, g, "i"))()
+		// Raft may abort a transfer, so the request is repeated with the current leader.
 		move := func(from *peer, to fsm.NodeID, want *peer) {
 			t.Helper()
 			h.eventually(15*time.Second, string(want.id)+" leads", func() bool {
@@ -215,7 +219,7 @@ func TestTransferLeader(t *testing.T) {
 				got, err := by.TransferLeader(to)
 				switch {
 				case err != nil:
-					t.Logf("asked again: %v", err)
+					t.Logf("retrying: %v", err)
 				case by == from && got != want.id:
 					t.Fatalf("leadership goes to %s, not to %s", got, want.id)
 				}
@@ -232,14 +236,15 @@ func TestTransferLeader(t *testing.T) {
 	})
 }
 
-// A single survivor becomes a cluster of one: everything is there, in a new incarnation, leases with a full TTL.
+// TestRecover checks that a single survivor becomes a one-node cluster with the whole state and a new incarnation. The
+// old leases get a full TTL.
 func TestRecover(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1, 2)
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
 		h.grant(all[1], 1, "i")
 		h.submit(all[1], fsm.TokenPut{Token: fsm.Token{ID: "kept", Uses: 3}})
 		survivor := all[2]
-		h.eventually(time.Second, "the survivor has it", func() bool { return survivor.State().Tokens["kept"].Uses == 3 })
+		h.eventually(time.Second, "the survivor has the token", func() bool { return survivor.State().Tokens["kept"].Uses == 3 })
 		for _, p := range all {
 			h.kill(p)
 		}
@@ -251,13 +256,13 @@ func TestRecover(t *testing.T) {
 		if err != nil || s.Tokens["kept"].Uses != 3 || s.Cluster.Incarnation != 1 {
 			t.Fatalf("recover: %+v, %v", s, err)
 		}
-		h.inc = 2
+		h.incarnation = 2
 		h.restart(survivor)
 		l := h.leader()
 		ready := l.term.Load().ready
 		s = l.State()
-		if s.Cluster.Incarnation != 2 || !s.Groups[1].Sync.Unknown || s.Tokens["kept"].Uses != 3 || h.voters(l) != 1 {
-			t.Errorf("recovered: incarnation %d, sync %+v, %d voters", s.Cluster.Incarnation, s.Groups[1].Sync, h.voters(l))
+		if s.Cluster.Incarnation != 2 || !s.Groups[1].Sync.Unknown || s.Tokens["kept"].Uses != 3 || h.countVoters(l) != 1 {
+			t.Errorf("recovered: incarnation %d, sync %+v, %d voters", s.Cluster.Incarnation, s.Groups[1].Sync, h.countVoters(l))
 		}
 		h.eventually(time.Minute, "the old lease ends", func() bool { return !l.State().Groups[1].HasHolder() })
 		if took := time.Since(ready); took < 5*time.Second {
@@ -267,8 +272,8 @@ func TestRecover(t *testing.T) {
 			t.Errorf("first epoch of the new incarnation is %s", e)
 		}
 
-		// One of the old incarnation comes back: it finds no entrance, and does no harm.
-		h.inc = 1
+		// A node of the old incarnation returns. It is refused and has no effect.
+		h.incarnation = 1
 		h.restart(all[0])
 		time.Sleep(10 * time.Second)
 		if h.leader() != l {
@@ -284,16 +289,16 @@ func TestRecover(t *testing.T) {
 
 func TestRecoverNeedsAState(t *testing.T) {
 	if _, err := Recover(t.TempDir(), "a"); err == nil {
-		t.Error("recovered an empty folder")
+		t.Error("recovered an empty directory")
 	}
 	if _, _, _, err := Inspect(t.TempDir()); err == nil {
-		t.Error("inspected an empty folder")
+		t.Error("inspected an empty directory")
 	}
 }
 
 func TestBootstrapOnce(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		p := h.cluster(0)[0]
+	runInBubble(t, func(t *testing.T, h *harness) {
+		p := h.startCluster(0)[0]
 		h.stop(p)
 		h.open(p.id, p.addr)
 		if err := p.Bootstrap(fsm.Bootstrap{ClusterID: "another"}); err == nil {
@@ -301,15 +306,15 @@ func TestBootstrapOnce(t *testing.T) {
 		}
 		p.run()
 		if h.leader().State().Cluster.ID != clusterID {
-			t.Error("another cluster")
+			t.Error("the cluster id has changed")
 		}
 	})
 }
 
-// A state that was saved becomes a cluster again, in a new incarnation, and takes members.
+// TestRestore checks that a saved state becomes a cluster with a new incarnation, which other nodes can join.
 func TestRestore(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		p := h.cluster(0)[0]
+	runInBubble(t, func(t *testing.T, h *harness) {
+		p := h.startCluster(0)[0]
 		h.submit(p, fsm.TokenPut{Token: fsm.Token{ID: "kept", Uses: 3}})
 		s := p.State()
 		h.stop(p)
@@ -320,7 +325,7 @@ func TestRestore(t *testing.T) {
 		if err := Restore(p.dir, p.id, s); err != nil {
 			t.Fatal(err)
 		}
-		h.inc = 2
+		h.incarnation = 2
 		h.restart(p)
 		l := h.leader()
 		if got := l.State(); got.Cluster.Incarnation != 2 || got.Tokens["kept"].Uses != 3 || got.Index <= s.Index {
@@ -332,10 +337,10 @@ func TestRestore(t *testing.T) {
 	})
 }
 
-// What some node's binary may not know does not get into the log, whoever proposes it.
-func TestGateHolds(t *testing.T) {
-	bubble(t, func(t *testing.T, h *harness) {
-		all := h.cluster(0, 1)
+// TestNewerCommandIsRefused checks that a command that is newer than the active protocol does not enter the Raft log.
+func TestNewerCommandIsRefused(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1)
 		data, err := fsm.Encode(fsm.TokenDrop{ID: "x"}, "id", time.Now())
 		if err != nil {
 			t.Fatal(err)
@@ -351,7 +356,7 @@ func TestGateHolds(t *testing.T) {
 			}
 		}
 		if err := checkProposal(newer, 1); err == nil || checkProposal(newer, 9) != nil || checkProposal(data, 1) != nil {
-			t.Errorf("submittable: %v", err)
+			t.Errorf("checkProposal: %v", err)
 		}
 	})
 }

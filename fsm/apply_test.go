@@ -13,18 +13,20 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 )
 
-var epochZero = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+// testTime is the time at which the tests apply their commands.
+var testTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
 func node(id string, g GroupID) Node {
 	return Node{ID: NodeID(id), Name: "n-" + id, Group: g, Peer: id + ":7400", Postgres: id + ":5432", Protocol: Protocol}
 }
 
-// play applies commands one after the other and fails when one that is not last is refused.
-func play(t testing.TB, s *State, cmds ...Command) (*State, Result) {
+// applyAll applies the commands in order, checks the invariants after each, and returns the last command's result. It
+// fails the test if any other command is refused.
+func applyAll(t testing.TB, s *State, cmds ...Command) (*State, Result) {
 	t.Helper()
 	var res Result
 	for i, c := range cmds {
-		data, err := Encode(c, fmt.Sprintf("r%d-%d", s.Index, i), epochZero)
+		data, err := Encode(c, fmt.Sprintf("r%d-%d", s.Index, i), testTime)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -34,7 +36,7 @@ func play(t testing.TB, s *State, cmds ...Command) (*State, Result) {
 		groups, nodes, tokens := maps.Clone(s.Groups), maps.Clone(s.Nodes), maps.Clone(s.Tokens)
 		next, r := Apply(s, s.Index+1, data)
 		if !reflect.DeepEqual([]any{groups, nodes, tokens}, []any{s.Groups, s.Nodes, s.Tokens}) {
-			t.Fatalf("%s wrote to the state before it", c.Kind())
+			t.Fatalf("%s modified the previous state", c.Kind())
 		}
 		if err := CheckInvariants(s, next); err != nil {
 			t.Fatalf("after %s %+v: %v", c.Kind(), c, err)
@@ -44,28 +46,32 @@ func play(t testing.TB, s *State, cmds ...Command) (*State, Result) {
 	return s, res
 }
 
+// ep returns epoch n of the first incarnation.
 func ep(n uint64) Epoch { return Epoch{Inc: 1, N: n} }
 
+// These command sequences build the states from which most tests start. Group 0 has the members a, b and c, and its
+// primary is a. Group 1 has the member w.
 var (
-	boot    = Bootstrap{ClusterID: "c", Incarnation: 1, Settings: recorded(), Node: node("a", 0), Token: &Token{ID: "t", Uses: 3}}
-	members = []Command{boot, Join{node("b", 0), "t"}, Join{node("c", 0), "t"}, Join{node("w", 1), "t"}}
-	initial = append(slices.Clip(members), Claim{0, "a"}, Initialised{0, "a", "sys", 1})
-	granted = append(slices.Clip(initial), grantTo("a", 0))
-	opened  = append(slices.Clip(granted), Promoted{0, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}})
-	quorate = append(slices.Clip(opened),
-		SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")},
-		SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b", "c")}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b", "c")})
-	opened1 = append(slices.Clip(members), TokenPut{Token{ID: "t2", Uses: 1}}, Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
+	boot        = Bootstrap{ClusterID: "c", Incarnation: 1, Settings: goldenSettings(), Node: node("a", 0), Token: &Token{ID: "t", Uses: 3}}
+	members     = []Command{boot, Join{node("b", 0), "t"}, Join{node("c", 0), "t"}, Join{node("w", 1), "t"}}
+	initialized = seq(members, Claim{0, "a"}, Initialised{0, "a", "sys", 1})
+	granted     = seq(initialized, grantTo("a", 0))
+	opened      = seq(granted, Promoted{0, ep(1), 2, 1, 100, false}, confirmSync(1, SyncSet{}))
+	withSyncSet = seq(opened,
+		proposeSync(1, NewSyncSet(1, "b")), confirmSync(1, NewSyncSet(1, "b")),
+		proposeSync(1, NewSyncSet(1, "b", "c")), confirmSync(1, NewSyncSet(1, "b", "c")))
+	workerOpened = seq(members, TokenPut{Token{ID: "t2", Uses: 1}}, Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
 		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
-	freed = append(slices.Clip(quorate), Expire{0, ep(1)})
+	leaseExpired = seq(withSyncSet, Expire{0, ep(1)})
 )
 
-// trusted has failsafe on; in untaken c was not taken in before the lease ended.
+// These sequences turn failsafe mode on. In the second, the lease ends before c is eligible to become primary.
 var (
-	trusted = append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}})
-	untaken = append(slices.Clip(trusted), EligibleSet{0, ep(1), []NodeID{"a", "b"}}, Expire{0, ep(1)})
+	failsafeOn       = seq(opened, setGroup("failsafe", "true"))
+	failsafeWithoutC = seq(failsafeOn, EligibleSet{0, ep(1), []NodeID{"a", "b"}}, Expire{0, ep(1)})
 )
 
+// grantTo grants the lease of group 0 that follows epoch prev. The nodes s become the synchronous standbys.
 func grantTo(id NodeID, prev uint64, s ...NodeID) GrantLease {
 	p := NewSyncSet(0)
 	if len(s) > 0 {
@@ -78,24 +84,39 @@ func grantTo(id NodeID, prev uint64, s ...NodeID) GrantLease {
 	return GrantLease{Group: 0, Prev: e, Holder: id, Instance: "i-" + string(id), TTL: 5 * time.Second, SyncSet: p}
 }
 
-func seq(base []Command, more ...Command) []Command { return append(slices.Clip(base), more...) }
+// seq returns base followed by more commands, without modifying base.
+func seq(base []Command, more ...Command) []Command { return seq(base, more...) }
 
+// with returns a copy of v that f has changed.
 func with[T any](v T, f func(*T)) T { f(&v); return v }
 
-//go:fix inline
+func proposeSync(epoch uint64, set SyncSet) SyncPropose {
+	return SyncPropose{Epoch: ep(epoch), SyncSet: set}
+}
 
-func opTo(id NodeID, trust bool) OperationPut {
+func confirmSync(epoch uint64, set SyncSet) SyncConfirm {
+	return SyncConfirm{Epoch: ep(epoch), SyncSet: set}
+}
+
+// setGroup changes settings of group 0. The arguments are alternating keys and values.
+func setGroup(kv ...string) GroupSet { return GroupSet{Values: values(kv...).Values} }
+
+func failoverTo(id NodeID, trust bool) OperationPut {
 	return OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: "failover", To: id, Trust: trust, By: UserAuthor("me")}}
 }
 
-func weak() Settings {
+func shortTTLSettings() Settings {
 	s := DefaultSettings()
 	s.TTL = time.Second
 	return s
 }
 
-// TestApplyRefusals: every refusal names its reason and changes nothing.
+// TestApplyRefusals checks that every refused command gives its reason and changes nothing.
 func TestApplyRefusals(t *testing.T) {
+	grantWithSet := func(set SyncSet) GrantLease {
+		return GrantLease{Holder: "a", Instance: "i", TTL: time.Second, SyncSet: set}
+	}
+	requireTwo := setGroup("strict", "true", "synchronous_node_count", "2")
 	for _, tc := range []struct {
 		name  string
 		setup []Command
@@ -103,107 +124,107 @@ func TestApplyRefusals(t *testing.T) {
 		why   string
 	}{
 		{"bootstrap twice", members, boot, "already bootstrapped"},
-		{"join by an unknown token", members, Join{node("x", 0), "nope"}, "does not exist"},
-		{"join by a used-up token", members, Join{node("x", 0), "t"}, "used up"},
+		{"join with an unknown token", members, Join{node("x", 0), "nope"}, "does not exist"},
+		{"join with a used-up token", members, Join{node("x", 0), "t"}, "used up"},
 		{"join under a taken name", []Command{boot}, Join{with(node("x", 0), func(n *Node) { n.Name = "n-a" }), "t"}, "name n-a is already used"},
 		{"join at a taken address", []Command{boot}, Join{with(node("x", 0), func(n *Node) { n.Peer = "a:7400" }), "t"}, "is already used by node n-a"},
 		{"join at a taken PostgreSQL address", []Command{boot}, Join{with(node("x", 0), func(n *Node) { n.Postgres = "a:5432" }), "t"}, "is already used by node n-a"},
 		{"join a negative group", []Command{boot}, Join{node("x", -2), "t"}, "numbered from 0"},
 		{"join another group", members, Join{node("b", 1), "t"}, "belongs to group 0"},
 		{"join after removal", append(members[:3:3], NodeRemove{Node: "c"}), Join{node("c", 0), "t"}, "permanently removed"},
-		{"put of a stranger", members, NodePut{node("x", 0)}, "not a member"},
-		{"put into another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
-		{"remove a stranger", members, NodeRemove{Node: "x"}, "not a member"},
+		{"update a non-member", members, NodePut{node("x", 0)}, "not a member"},
+		{"move a node to another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
+		{"remove a non-member", members, NodeRemove{Node: "x"}, "not a member"},
 		{
 			"concurrent removals", seq(members, NodeRemove{Node: "c", ExpectedRemovedCount: new(0)}),
 			NodeRemove{Node: "b", ExpectedRemovedCount: new(0)},
 			"another node was removed",
 		},
-		{"remove the holder", granted, NodeRemove{Node: "a"}, "is the primary of group"},
-		{"remove the only node of a group", opened1, NodeRemove{Node: "w"}, "retire the group first {retire_group 1}"},
-		{"remove the only node of the coordinator", append(slices.Clip(opened), NodeRemove{Node: "b"}, NodeRemove{Node: "c"}), NodeRemove{Node: "a"}, "only database node of group 0"},
-		{"remove the only node of a group taken back", append(slices.Clip(opened1), GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}), NodeRemove{Node: "w"}, "only node of group 1"},
-		{"remove the holder of a retired group of two", append(slices.Clip(opened1), Join{node("w2", 1), "t2"}, GroupSet{Group: 1, Retired: new(true)}), NodeRemove{Node: "w"}, "is the primary of group"},
+		{"remove the primary", granted, NodeRemove{Node: "a"}, "is the primary of group"},
+		{"remove the only node of a group", workerOpened, NodeRemove{Node: "w"}, "retire the group first {retire_group 1}"},
+		{"remove the only node of the coordinator", seq(opened, NodeRemove{Node: "b"}, NodeRemove{Node: "c"}), NodeRemove{Node: "a"}, "only database node of group 0"},
+		{"remove the only node of a reinstated group", seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}), NodeRemove{Node: "w"}, "only node of group 1"},
+		{"remove the primary of a retired group of two", seq(workerOpened, Join{node("w2", 1), "t2"}, GroupSet{Group: 1, Retired: new(true)}), NodeRemove{Node: "w"}, "is the primary of group"},
 		{"retire the coordinator", opened, GroupSet{Group: 0, Retired: new(true)}, "cannot retire group 0"},
-		{"remove a synchronous standby", quorate, NodeRemove{Node: "b"}, "is a synchronous standby"},
-		{"remove the last primary", freed, NodeRemove{Node: "a"}, "may be the only copy"},
-		{"drop a strange token", members, TokenDrop{"x"}, "does not exist"},
-		{"settings with a short ttl", members, SettingsPut{Settings: weak()}, "less than 4s"},
+		{"remove a synchronous standby", withSyncSet, NodeRemove{Node: "b"}, "is a synchronous standby"},
+		{"remove the last primary", leaseExpired, NodeRemove{Node: "a"}, "may be the only copy"},
+		{"drop an unknown token", members, TokenDrop{"x"}, "does not exist"},
+		{"settings with a short ttl", members, SettingsPut{Settings: shortTTLSettings()}, "less than 4s"},
 		{"recover into the same incarnation", members, Recovered{1}, "not newer"},
-		{"claim for a stranger", members, Claim{0, "x"}, "not a member"},
+		{"claim for a non-member", members, Claim{0, "x"}, "not a member"},
 		{"claim for another group's node", members, Claim{0, "w"}, "not a member"},
 		{"claim an unknown group", members, Claim{9, "a"}, "not a member"},
-		{"claim an initialised group", initial, Claim{0, "b"}, "already initialized"},
+		{"claim an initialised group", initialized, Claim{0, "b"}, "already initialized"},
 		{"initialise an unknown group", members, Initialised{9, "a", "s", 1}, "does not exist"},
 		{"initialise without the claim", members, Initialised{0, "b", "s", 1}, "can only be initialized by"},
-		{"initialise another database", initial, Initialised{0, "b", "other", 1}, "belongs to another database cluster"},
-		{"grant to a stranger", initial, grantTo("x", 0), "not a member"},
-		{"grant to another group's node", initial, grantTo("w", 0), "not a member"},
+		{"initialise another database", initialized, Initialised{0, "b", "other", 1}, "belongs to another database cluster"},
+		{"grant to a non-member", initialized, grantTo("x", 0), "not a member"},
+		{"grant to another group's node", initialized, grantTo("w", 0), "not a member"},
 		{"grant before initialisation", members, grantTo("a", 0), "not initialized"},
 		{"grant of a held lease", granted, grantTo("b", 1), "n-a still holds it (epoch 1.1)"},
-		{"grant to a newcomer nobody would ask for its word", untaken, grantTo("c", 1), "does not know node n-c"},
-		{"grant to a newcomer after another's Grant", append(slices.Clip(untaken), grantTo("b", 1), Release{Group: 0, Epoch: ep(2)}), grantTo("c", 2), "only n-a, n-b can be promoted"},
-		{"grant to a newcomer after failsafe was switched off", append(slices.Clip(untaken), GroupSet{Group: 0, Values: SettingValues{"failsafe": "false"}}), grantTo("c", 1), "running in failsafe mode"},
-		{"grant to a newcomer after a recovery", append(slices.Clip(untaken), Recovered{2}), grantTo("c", 1), "running in failsafe mode"},
-		{"take in without failsafe", opened, EligibleSet{0, ep(1), []NodeID{"a"}}, "failsafe mode is off"},
-		{"take in before the first commit", append(slices.Clip(granted), GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}}), EligibleSet{0, ep(1), []NodeID{"a"}}, "not accepting writes yet"},
-		{"take in under an old epoch", untaken, EligibleSet{0, ep(1), []NodeID{"a", "c"}}, "has no lease of epoch"},
-		{"take in without the primary", trusted, EligibleSet{0, ep(1), []NodeID{"b"}}, "must include its primary"},
-		{"take in a stranger", trusted, EligibleSet{0, ep(1), []NodeID{"a", "w"}}, "n-w is not a member"},
-		{"grant on an old epoch", freed, grantTo("b", 0), "current epoch is 1.1"},
-		{"grant without instance", initial, GrantLease{Group: 0, Holder: "a", TTL: time.Second}, "no agent instance or no ttl"},
-		{"grant without ttl", initial, GrantLease{Group: 0, Holder: "a", Instance: "i"}, "no agent instance or no ttl"},
-		{"grant with the holder in its set", initial, grantTo("a", 0, "a", "b"), "cannot be a synchronous standby"},
-		{"grant with a stranger in the set", initial, grantTo("a", 0, "x"), "cannot be a synchronous standby"},
-		{"grant with another group's node in the set", initial, grantTo("a", 0, "w"), "cannot be a synchronous standby"},
-		{"grant that nobody confirms", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, SyncSet: SyncSet{0, []NodeID{"b"}}}, "invalid synchronous set"},
-		{"grant with too many to confirm", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, SyncSet: SyncSet{2, []NodeID{"b"}}}, "invalid synchronous set"},
-		{"grant counting one twice", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, SyncSet: SyncSet{2, []NodeID{"b", "b"}}}, "invalid synchronous set"},
-		{"grant with a negative count", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, SyncSet: SyncSet{-1, nil}}, "invalid synchronous set"},
-		{"synchronous grant of an asynchronous group", append(slices.Clip(initial), GroupSet{Group: 0, Values: SettingValues{"mode": "off"}}), grantTo("a", 0, "b"), "asynchronously"},
-		{"release of a free lease", freed, Release{Group: 0, Epoch: ep(1)}, "has no lease of epoch"},
+		{"grant to a node that the failsafe primary does not know", failsafeWithoutC, grantTo("c", 1), "does not know node n-c"},
+		{"grant to that node after another lease", seq(failsafeWithoutC, grantTo("b", 1), Release{Group: 0, Epoch: ep(2)}), grantTo("c", 2), "only n-a, n-b can be promoted"},
+		{"grant to that node after failsafe was switched off", seq(failsafeWithoutC, setGroup("failsafe", "false")), grantTo("c", 1), "running in failsafe mode"},
+		{"grant to that node after a recovery", seq(failsafeWithoutC, Recovered{2}), grantTo("c", 1), "running in failsafe mode"},
+		{"add eligible nodes without failsafe mode", opened, EligibleSet{0, ep(1), []NodeID{"a"}}, "failsafe mode is off"},
+		{"add eligible nodes before the first commit", seq(granted, setGroup("failsafe", "true")), EligibleSet{0, ep(1), []NodeID{"a"}}, "not accepting writes yet"},
+		{"add eligible nodes in an old epoch", failsafeWithoutC, EligibleSet{0, ep(1), []NodeID{"a", "c"}}, "has no lease of epoch"},
+		{"add eligible nodes without the primary", failsafeOn, EligibleSet{0, ep(1), []NodeID{"b"}}, "must include its primary"},
+		{"make a non-member eligible", failsafeOn, EligibleSet{0, ep(1), []NodeID{"a", "w"}}, "n-w is not a member"},
+		{"grant on an old epoch", leaseExpired, grantTo("b", 0), "current epoch is 1.1"},
+		{"grant without instance", initialized, GrantLease{Group: 0, Holder: "a", TTL: time.Second}, "no agent instance or no ttl"},
+		{"grant without ttl", initialized, GrantLease{Group: 0, Holder: "a", Instance: "i"}, "no agent instance or no ttl"},
+		{"grant with the holder in its set", initialized, grantTo("a", 0, "a", "b"), "cannot be a synchronous standby"},
+		{"grant with a non-member in the set", initialized, grantTo("a", 0, "x"), "cannot be a synchronous standby"},
+		{"grant with another group's node in the set", initialized, grantTo("a", 0, "w"), "cannot be a synchronous standby"},
+		{"grant with a standby but K = 0", initialized, grantWithSet(SyncSet{0, []NodeID{"b"}}), "invalid synchronous set"},
+		{"grant with K above the set's size", initialized, grantWithSet(SyncSet{2, []NodeID{"b"}}), "invalid synchronous set"},
+		{"grant with a duplicate standby", initialized, grantWithSet(SyncSet{2, []NodeID{"b", "b"}}), "invalid synchronous set"},
+		{"grant with a negative count", initialized, grantWithSet(SyncSet{-1, nil}), "invalid synchronous set"},
+		{"synchronous grant of an asynchronous group", seq(initialized, setGroup("mode", "off")), grantTo("a", 0, "b"), "asynchronously"},
+		{"release of a free lease", leaseExpired, Release{Group: 0, Epoch: ep(1)}, "has no lease of epoch"},
 		{"release of another epoch", granted, Release{Group: 0, Epoch: ep(2)}, "has no lease of epoch"},
 		{"release in an unknown group", granted, Release{Group: 9, Epoch: ep(1)}, "has no lease of epoch"},
 		{"expire of another epoch", granted, Expire{0, ep(2)}, "has no lease of epoch"},
 		{"revoke of another epoch", granted, Revoke{Group: 0, Epoch: ep(2)}, "has no lease of epoch"},
 		{"promotion of another epoch", granted, Promoted{0, ep(2), 2, 1, 1, false}, "the current epoch of group"},
-		{"promotion of the zero epoch", initial, Promoted{0, Epoch{}, 2, 1, 1, false}, "the current epoch of group"},
+		{"promotion of the zero epoch", initialized, Promoted{0, Epoch{}, 2, 1, 1, false}, "the current epoch of group"},
 		{"promotion in an unknown group", granted, Promoted{9, ep(1), 2, 1, 1, false}, "the current epoch of group"},
 		{"second timeline of one epoch", opened, Promoted{0, ep(1), 3, 2, 1, false}, "created timeline 2, not 3"},
 		{"promotion without timeline", granted, Promoted{0, ep(1), 0, 1, 1, false}, "has no timeline"},
-		{"sync change by another epoch", opened, SyncPropose{Group: 0, Epoch: ep(2), SyncSet: NewSyncSet(1, "b")}, "has no lease of epoch"},
-		{"sync change without a lease", freed, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, "has no lease of epoch"},
-		{"sync change under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, "is revoked"},
-		{"sync change to the holder", opened, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "a")}, "cannot be a synchronous standby"},
-		{"confirm another pair", append(slices.Clip(opened), SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}}, "differs from the proposed set"},
-		{"confirm before the promotion is recorded", granted, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}}, "has not recorded its promotion"},
-		{"confirm under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}}, "is revoked"},
-		{"confirm by another epoch", opened, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: SyncSet{}}, "has no lease of epoch"},
-		{"policy of an unknown group", members, GroupSet{Group: 9, Values: SettingValues{"mode": "off"}}, "does not exist"},
-		{"unknown mode", members, GroupSet{Group: 0, Values: SettingValues{"mode": "some"}}, "must be quorum, on or off"},
-		{"no standby to confirm", members, GroupSet{Group: 0, Values: SettingValues{"synchronous_node_count": "0"}}, "1 to 64"},
-		{"more than anybody has", members, GroupSet{Group: 0, Values: SettingValues{"synchronous_node_count": "65"}}, "1 to 64"},
-		{"negative lag", members, GroupSet{Group: 0, Values: SettingValues{"maximum_lag_on_syncnode": "-1"}}, "is not a size"},
-		{"more than there are", opened, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b")}, "invalid synchronous set"},
-		{"strict and fewer", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, "must be at least 2"},
-		{"strict and a holder with fewer", append(slices.Clip(freed), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), GrantLease{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, SyncSet: NewSyncSet(1, "a")}, "is in strict mode"},
-		{"confirm what nobody can", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b")}, "cannot wait for 2 of 1"},
-		{"loss without a name", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Failover, AcceptLoss: true}}, "a named candidate"},
-		{"loss in a switchover", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Switchover, To: "b", AcceptLoss: true}}, "a named candidate"},
+		{"sync change by another epoch", opened, proposeSync(2, NewSyncSet(1, "b")), "has no lease of epoch"},
+		{"sync change without a lease", leaseExpired, proposeSync(1, NewSyncSet(1, "b")), "has no lease of epoch"},
+		{"sync change under a revoked lease", seq(opened, Revoke{Group: 0, Epoch: ep(1)}), proposeSync(1, NewSyncSet(1, "b")), "is revoked"},
+		{"sync change to the holder", opened, proposeSync(1, NewSyncSet(1, "a")), "cannot be a synchronous standby"},
+		{"confirm a set that was not proposed", seq(opened, proposeSync(1, NewSyncSet(1, "b"))), confirmSync(1, SyncSet{}), "differs from the proposed set"},
+		{"confirm before the promotion is recorded", granted, confirmSync(1, SyncSet{}), "has not recorded its promotion"},
+		{"confirm under a revoked lease", seq(opened, Revoke{Group: 0, Epoch: ep(1)}), confirmSync(1, SyncSet{}), "is revoked"},
+		{"confirm by another epoch", opened, confirmSync(2, SyncSet{}), "has no lease of epoch"},
+		{"settings of an unknown group", members, GroupSet{Group: 9, Values: SettingValues{"mode": "off"}}, "does not exist"},
+		{"unknown mode", members, setGroup("mode", "some"), "must be quorum, on or off"},
+		{"synchronous_node_count too low", members, setGroup("synchronous_node_count", "0"), "1 to 64"},
+		{"synchronous_node_count too high", members, setGroup("synchronous_node_count", "65"), "1 to 64"},
+		{"negative lag", members, setGroup("maximum_lag_on_syncnode", "-1"), "is not a size"},
+		{"sync change with K above the set's size", opened, proposeSync(1, NewSyncSet(2, "b")), "invalid synchronous set"},
+		{"sync change with too few standbys in strict mode", seq(opened, requireTwo), proposeSync(1, NewSyncSet(1, "b")), "must be at least 2"},
+		{"grant with too few standbys in strict mode", seq(leaseExpired, requireTwo), GrantLease{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, SyncSet: NewSyncSet(1, "a")}, "is in strict mode"},
+		{"confirm a set with too few standbys", seq(opened, requireTwo, proposeSync(1, NewSyncSet(2, "b"))), confirmSync(1, NewSyncSet(2, "b")), "cannot wait for 2 of 1"},
+		{"accept loss without a candidate", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Failover, AcceptLoss: true}}, "a named candidate"},
+		{"accept loss in a switchover", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Switchover, To: "b", AcceptLoss: true}}, "a named candidate"},
 		{"operation on an unknown group", members, OperationPut{Group: 9}, "does not exist"},
-		{"operation to a stranger", opened, opTo("x", false), "not a member"},
-		{"operation to another group's node", opened, opTo("w", false), "not a member"},
-		{"operation to the primary", opened, opTo("a", false), "already the primary of group 0"},
-		{"trust without need", freed, opTo("b", true), "only if 'matriarch recover'"},
-		{"second operation", append(slices.Clip(opened), opTo("b", false)), OperationPut{Group: 0, Operation: Operation{ID: "other", Kind: Failover, To: "c"}}, "in progress"},
-		{"drop of no operation", opened, OperationDrop{Group: 0, ID: "op"}, "is not in progress"},
+		{"operation to a non-member", opened, failoverTo("x", false), "not a member"},
+		{"operation to another group's node", opened, failoverTo("w", false), "not a member"},
+		{"operation to the primary", opened, failoverTo("a", false), "already the primary of group 0"},
+		{"trust a candidate while the synchronous set is known", leaseExpired, failoverTo("b", true), "only if 'matriarch recover'"},
+		{"second operation", seq(opened, failoverTo("b", false)), OperationPut{Group: 0, Operation: Operation{ID: "other", Kind: Failover, To: "c"}}, "in progress"},
+		{"abort an unknown operation", opened, OperationDrop{Group: 0, ID: "op"}, "is not in progress"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			before, res := play(t, NewState(), tc.setup...)
+			before, res := applyAll(t, NewState(), tc.setup...)
 			if !res.OK {
 				t.Fatalf("setup refused: %s", res.Reason)
 			}
-			data, _ := Encode(tc.cmd, "", epochZero)
+			data, _ := Encode(tc.cmd, "", testTime)
 			after, res := Apply(before, before.Index+1, data)
 			if res.OK || !strings.Contains(fmt.Sprint(res.Reason, " ", res.Hint), tc.why) {
 				t.Fatalf("got %+v, want a refusal with %q", res, tc.why)
@@ -217,108 +238,118 @@ func TestApplyRefusals(t *testing.T) {
 	}
 }
 
-// TestApplyEffects: what each accepted command leaves behind.
+// TestApplyEffects checks the state that each accepted command produces.
 func TestApplyEffects(t *testing.T) {
 	g0 := func(s *State) Group { return s.Groups[0] }
+	tokenUses := func(s *State) any { return s.Tokens["t"].Uses }
+	ann := Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}
+	bob := Author{Kind: AuthorAccount, Name: "bob", Host: "pg2"}
+	eve := Author{Kind: AuthorAccount, Name: "eve", Host: "pg3"}
+	setFailover := func(value string, by Author) GroupSet {
+		return GroupSet{Values: SettingValues{"automatic_failover": value}, By: by}
+	}
 	for _, tc := range []struct {
 		name string
 		cmds []Command
 		get  func(*State) any
 		want any
 	}{
-		{"bootstrap makes node, group and token", []Command{boot}, func(s *State) any {
+		{"bootstrap creates node, group and token", []Command{boot}, func(s *State) any {
 			return []any{s.NodeIDs(), s.GroupIDs(), s.Tokens["t"].Uses, s.Cluster.ActiveProtocol}
 		}, []any{[]NodeID{"a"}, []GroupID{0}, 3, 1}},
-		{"a join costs a use", members, func(s *State) any { return s.Tokens["t"].Uses }, 0},
-		{"a repeated join costs none", seq(members[:2], Join{node("b", 0), "t"}), func(s *State) any { return s.Tokens["t"].Uses }, 2},
-		{"a known node may join by a used-up token", seq(members, Join{node("b", 0), "t"}), func(s *State) any { return s.Tokens["t"].Uses }, 0},
-		{"groups come with their nodes", members, func(s *State) any { return []any{s.GroupIDs(), s.Groups[1].Mode} }, []any{[]GroupID{0, 1}, Quorum}},
+		{"a join uses the token once", members, tokenUses, 0},
+		{"a repeated join does not use the token", seq(members[:2], Join{node("b", 0), "t"}), tokenUses, 2},
+		{"a known node may join with a used-up token", seq(members, Join{node("b", 0), "t"}), tokenUses, 0},
+		{"a group is created with its first node", members, func(s *State) any { return []any{s.GroupIDs(), s.Groups[1].Mode} }, []any{[]GroupID{0, 1}, Quorum}},
 		{
-			"a put keeps report and seniority", seq(members, Tick{map[NodeID]Report{"b": {State: "running"}}}, NodePut{with(node("b", 0), func(n *Node) { n.Zone = "z" })}),
+			"an update keeps the node's report and join index", seq(members, Tick{map[NodeID]Report{"b": {State: "running"}}}, NodePut{with(node("b", 0), func(n *Node) { n.Zone = "z" })}),
 			func(s *State) any { return []any{s.Nodes["b"].Zone, s.Nodes["b"].Joined, s.Nodes["b"].Report.State} },
 			[]any{"z", uint64(2), NodeState("running")},
 		},
-		{"a report gets the leader's time", seq(members, Tick{map[NodeID]Report{"b": {}, "x": {}}}), func(s *State) any { return []any{s.Nodes["b"].Report.At, len(s.Nodes)} }, []any{epochZero, 4}},
+		{"a report gets the leader's time", seq(members, Tick{map[NodeID]Report{"b": {}, "x": {}}}), func(s *State) any { return []any{s.Nodes["b"].Report.At, len(s.Nodes)} }, []any{testTime, 4}},
 		{"a removed node is remembered", seq(members, NodeRemove{Node: "c"}), func(s *State) any { return []any{s.Removed, s.NodeIDs()} }, []any{map[NodeID]string{"c": "n-c"}, []NodeID{"a", "b", "w"}}},
-		{"a claim falls with its node", seq(members, Claim{0, "c"}, NodeRemove{Node: "c"}), func(s *State) any { return g0(s).ClaimedBy }, NodeID("")},
-		{"a group goes with its last node", seq(members, NodeRemove{Node: "w"}), func(s *State) any { return s.GroupIDs() }, []GroupID{0}},
+		{"a claim is removed with its node", seq(members, Claim{0, "c"}, NodeRemove{Node: "c"}), func(s *State) any { return g0(s).ClaimedBy }, NodeID("")},
+		{"a group is removed with its last node", seq(members, NodeRemove{Node: "w"}), func(s *State) any { return s.GroupIDs() }, []GroupID{0}},
 		{"tokens", seq(members, TokenPut{Token{ID: "u"}}, TokenDrop{"t"}), func(s *State) any { return s.Tokens }, map[string]Token{"u": {ID: "u"}}},
-		{"a gate begins with the first node's version", members, func(s *State) any { return s.Cluster.ActiveProtocol }, 1},
+		{"the active protocol begins as the first node's version", members, func(s *State) any { return s.Cluster.ActiveProtocol }, 1},
 		{
-			"initialised", initial, func(s *State) any { return []any{g0(s).SystemID, g0(s).LastHolder, g0(s).Sync.Sets, g0(s).Grants} },
+			"initialised", initialized, func(s *State) any { return []any{g0(s).SystemID, g0(s).LastHolder, g0(s).Sync.Sets, g0(s).Grants} },
 			[]any{"sys", NodeID("a"), []SyncSet{{}}, []Grant{{Holder: "a", Timeline: 1}}},
 		},
-		{"initialised again", seq(initial, Initialised{0, "b", "sys", 9}), func(s *State) any { return g0(s).LastHolder }, NodeID("a")},
+		{"initialised again", seq(initialized, Initialised{0, "b", "sys", 9}), func(s *State) any { return g0(s).LastHolder }, NodeID("a")},
 		{
 			"grant", granted, func(s *State) any { return []any{g0(s).Epoch, g0(s).Lease, g0(s).IsOpen()} },
 			[]any{ep(1), Lease{Holder: "a", Instance: "i-a", Epoch: ep(1), TTL: 5 * time.Second}, false},
 		},
 		{"opened by the first confirmation", opened, func(s *State) any { return []any{g0(s).IsOpen(), g0(s).Sync.IsJoint()} }, []any{true, false}},
 		{
-			"a change of sync is joint until confirmed", seq(opened, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
+			"both synchronous sets apply until the confirmation", seq(opened, proposeSync(1, NewSyncSet(1, "b"))), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
 			[]any{[]SyncSet{{}, NewSyncSet(1, "b")}, true},
 		},
-		{"the same pair again is no change", seq(quorate, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: SyncSet{1, []NodeID{"c", "b"}}}), func(s *State) any { return g0(s).Sync.Sets }, []SyncSet{NewSyncSet(1, "b", "c")}},
+		{"the same set again is no change", seq(withSyncSet, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: SyncSet{1, []NodeID{"c", "b"}}}), func(s *State) any { return g0(s).Sync.Sets }, []SyncSet{NewSyncSet(1, "b", "c")}},
 		{
-			"a Grant keeps the pair in force", seq(freed, grantTo("b", 1, "c")), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).LastHolder, g0(s).IsOpen()} },
+			"a grant keeps the old synchronous set", seq(leaseExpired, grantTo("b", 1, "c")), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).LastHolder, g0(s).IsOpen()} },
 			[]any{[]SyncSet{NewSyncSet(1, "b", "c"), NewSyncSet(1, "c")}, NodeID("b"), false},
 		},
 		{
-			"two Grants in a row keep all pairs", seq(freed, grantTo("b", 1, "c"), Expire{0, ep(2)}, grantTo("c", 2)), func(s *State) any { return g0(s).Sync.Sets },
+			"two grants in a row keep all synchronous sets", seq(leaseExpired, grantTo("b", 1, "c"), Expire{0, ep(2)}, grantTo("c", 2)), func(s *State) any { return g0(s).Sync.Sets },
 			[]SyncSet{NewSyncSet(1, "b", "c"), NewSyncSet(1, "c"), {}},
 		},
 		{
-			"confirmation ends the joint phase", seq(freed, grantTo("b", 1, "c"), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: NewSyncSet(1, "c")}), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
+			"a confirmation drops the old synchronous set", seq(leaseExpired, grantTo("b", 1, "c"), Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, NewSyncSet(1, "c"))), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
 			[]any{[]SyncSet{NewSyncSet(1, "c")}, true},
 		},
 		{
-			"an adopted server brings its timeline", seq(initial, func() Command { c := grantTo("a", 0); c.Adopt = 4; return c }()), func(s *State) any { g, _ := g0(s).LastGrant(); return g },
+			"an adopted server brings its timeline", seq(initialized, func() Command { c := grantTo("a", 0); c.Adopt = 4; return c }()), func(s *State) any { g, _ := g0(s).LastGrant(); return g },
 			Grant{Epoch: ep(1), Holder: "a", Timeline: 4, Parent: 4},
 		},
 		{
 			"a late record of a promotion", seq(granted, Expire{0, ep(1)}, Promoted{0, ep(1), 2, 1, 100, false}), func(s *State) any { g, _ := g0(s).LastGrant(); return g },
 			Grant{Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 100},
 		},
-		{"members are taken in, none leaves", seq(trusted, EligibleSet{0, ep(1), []NodeID{"b", "a"}}, EligibleSet{0, ep(1), []NodeID{"c", "a"}}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "b", "c"}},
-		{"but by removal", seq(trusted, EligibleSet{0, ep(1), []NodeID{"a", "b", "c"}}, NodeRemove{Node: "b"}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "c"}},
+		{"the eligible list only grows", seq(failsafeOn, EligibleSet{0, ep(1), []NodeID{"b", "a"}}, EligibleSet{0, ep(1), []NodeID{"c", "a"}}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "b", "c"}},
+		{"a removed node leaves the eligible list", seq(failsafeOn, EligibleSet{0, ep(1), []NodeID{"a", "b", "c"}}, NodeRemove{Node: "b"}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "c"}},
 		{
-			"a promotion without failsafe ends the list", seq(untaken, GroupSet{Group: 0, Values: SettingValues{"failsafe": "false"}}, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: SyncSet{}}),
+			"a promotion without failsafe mode clears the eligible list", seq(failsafeWithoutC, setGroup("failsafe", "false"), grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, SyncSet{})),
 			func(s *State) any { return g0(s).Eligible == nil }, true,
 		},
 		{
-			"with failsafe it goes on", seq(untaken, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: SyncSet{}}),
+			"a promotion in failsafe mode keeps the eligible list", seq(failsafeWithoutC, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, SyncSet{})),
 			func(s *State) any { return g0(s).Eligible },
 			[]NodeID{"a", "b"},
 		},
-		{"recorded twice", seq(opened, Promoted{0, ep(1), 2, 1, 100, false}), func(s *State) any { return len(g0(s).Grants) }, 2},
+		{"a promotion that is recorded twice", seq(opened, Promoted{0, ep(1), 2, 1, 100, false}), func(s *State) any { return len(g0(s).Grants) }, 2},
 		{"revoked", seq(opened, Revoke{Group: 0, Epoch: ep(1)}, Revoke{Group: 0, Epoch: ep(1)}), func(s *State) any { return []any{g0(s).HasHolder(), g0(s).Lease.Revoked, len(s.History[0])} }, []any{true, true, 5}},
 		{"released", seq(opened, Release{Group: 0, Epoch: ep(1)}), func(s *State) any { return []any{g0(s).Lease, g0(s).Epoch, g0(s).LastHolder} }, []any{Lease{}, ep(1), NodeID("a")}},
-		{"recovered", seq(quorate, opTo("b", false), Recovered{2}), func(s *State) any { return []any{g0(s).Sync.Unknown, g0(s).Op, s.Cluster.Incarnation} }, []any{true, (*Operation)(nil), uint64(2)}},
-		{"the epoch after recovery is above all before", seq(freed, Recovered{2}, grantTo("b", 1)), func(s *State) any { return []any{g0(s).Epoch, g0(s).Sync.Unknown} }, []any{Epoch{2, 2}, true}},
+		{"recovered", seq(withSyncSet, failoverTo("b", false), Recovered{2}), func(s *State) any { return []any{g0(s).Sync.Unknown, g0(s).Op, s.Cluster.Incarnation} }, []any{true, (*Operation)(nil), uint64(2)}},
+		{"the epoch after recovery is above all before", seq(leaseExpired, Recovered{2}, grantTo("b", 1)), func(s *State) any { return []any{g0(s).Epoch, g0(s).Sync.Unknown} }, []any{Epoch{2, 2}, true}},
 		{
-			"the first confirmation makes sync known", seq(freed, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, SyncSet: SyncSet{}}), func(s *State) any { return g0(s).Sync },
+			"the first confirmation makes the synchronous set known", seq(leaseExpired, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, SyncSet: SyncSet{}}), func(s *State) any { return g0(s).Sync },
 			SyncState{Sets: []SyncSet{{}}, Confirmed: Epoch{2, 2}, ProposalIndex: 16},
 		},
-		{"replication is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}}), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
-		{"and only when it changes", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "quorum", "synchronous_node_count": "1"}}), func(s *State) any { return len(s.History[0]) }, 0},
-		{"who paused it is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: Author{Kind: AuthorAccount, Name: "bob", Host: "pg2"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}, By: Author{Kind: AuthorAccount, Name: "eve", Host: "pg3"}}), func(s *State) any {
-			return []Event{s.History[0][0].Event, s.History[0][len(s.History[0])-1].Event}
-		}, []Event{{Kind: EventFailoverOff, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}, {Kind: EventFailoverOn, By: Author{Kind: AuthorAccount, Name: "eve", Host: "pg3"}}}},
-		{"twice is once", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: Author{Kind: AuthorAccount, Name: "bob", Host: "pg2"}}), func(s *State) any { return len(s.History[0]) }, 1},
-		{"who changed replication", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}},
-		{"policy", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off", "automatic_failover": "false"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}}), func(s *State) any { return []any{g0(s).Mode, g0(s).AutoFailoverOff} }, []any{Off, false}},
-		{"the last node of a retired group", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"}), func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} }, []any{"n-w", []GroupID{0}}},
+		{"changed replication settings are recorded", seq(members, setGroup("mode", "on", "strict", "true", "synchronous_node_count", "2", "maximum_lag_on_syncnode", "9")), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
+		{"unchanged replication settings are not recorded", seq(members, setGroup("mode", "quorum", "synchronous_node_count", "1")), func(s *State) any { return len(s.History[0]) }, 0},
 		{
-			"retired and taken back", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}),
+			"the author of a change of automatic_failover is recorded",
+			seq(members, setFailover("false", ann), setFailover("false", bob), setFailover("true", eve)),
+			func(s *State) any { return []Event{s.History[0][0].Event, s.History[0][len(s.History[0])-1].Event} },
+			[]Event{{Kind: EventFailoverOff, By: ann}, {Kind: EventFailoverOn, By: eve}},
+		},
+		{"a repeated change is recorded once", seq(members, setFailover("false", ann), setFailover("false", bob)), func(s *State) any { return len(s.History[0]) }, 1},
+		{"the author of a change of replication is recorded", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: ann}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: ann}},
+		{"group settings", seq(members, setGroup("mode", "off", "automatic_failover", "false"), setGroup("automatic_failover", "true")), func(s *State) any { return []any{g0(s).Mode, g0(s).AutoFailoverOff} }, []any{Off, false}},
+		{"the last node of a retired group", seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"}), func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} }, []any{"n-w", []GroupID{0}}},
+		{
+			"retired and reinstated", seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}),
 			func(s *State) any { return []any{s.Groups[1].Retired, len(s.History[1]), s.History[1][4].Kind} },
 			[]any{false, 6, EventRetired},
 		},
-		{"an operation", seq(opened, opTo("b", false)), func(s *State) any { return g0(s).Op.To }, NodeID("b")},
-		{"an operation ends with the Grant", seq(freed, opTo("b", false), grantTo("b", 1)), func(s *State) any { return g0(s).Op }, (*Operation)(nil)},
-		{"an operation given up", seq(opened, opTo("b", false), OperationDrop{Group: 0, ID: "op"}), func(s *State) any { return g0(s).Op }, (*Operation)(nil)},
+		{"an operation", seq(opened, failoverTo("b", false)), func(s *State) any { return g0(s).Op.To }, NodeID("b")},
+		{"an operation ends with the grant", seq(leaseExpired, failoverTo("b", false), grantTo("b", 1)), func(s *State) any { return g0(s).Op }, (*Operation)(nil)},
+		{"an aborted operation", seq(opened, failoverTo("b", false), OperationDrop{Group: 0, ID: "op"}), func(s *State) any { return g0(s).Op }, (*Operation)(nil)},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s, res := play(t, NewState(), tc.cmds...)
+			s, res := applyAll(t, NewState(), tc.cmds...)
 			if !res.OK {
 				t.Fatalf("refused: %s", res.Reason)
 			}
@@ -329,39 +360,39 @@ func TestApplyEffects(t *testing.T) {
 	}
 }
 
-func TestRequestsAreRememberedOnce(t *testing.T) {
-	s, _ := play(t, NewState(), initial...)
-	data, _ := Encode(grantTo("a", 0), "once", epochZero)
+func TestRepeatedRequestIsAppliedOnce(t *testing.T) {
+	s, _ := applyAll(t, NewState(), initialized...)
+	data, _ := Encode(grantTo("a", 0), "once", testTime)
 	s1, r1 := Apply(s, 50, data)
 	s2, r2 := Apply(s1, 51, data)
 	if r1 != r2 || !r2.OK || r2.Epoch != ep(1) {
 		t.Fatalf("first %+v, again %+v", r1, r2)
 	}
 	if s2.Groups[0].Epoch != ep(1) || s2.Index != 51 || len(s2.Requests) != len(s1.Requests) {
-		t.Fatal("a repeated request was carried out again")
+		t.Fatal("a repeated request was applied again")
 	}
-	refused, _ := Encode(grantTo("b", 7), "refused", epochZero)
+	refused, _ := Encode(grantTo("b", 7), "refused", testTime)
 	s3, r3 := Apply(s2, 52, refused)
-	s3, _ = play(t, s3, Release{Group: 0, Epoch: ep(1)})
+	s3, _ = applyAll(t, s3, Release{Group: 0, Epoch: ep(1)})
 	if _, r4 := Apply(s3, 60, refused); r3 != r4 || r4.OK {
 		t.Fatalf("a refusal was not remembered: %+v then %+v", r3, r4)
 	}
 	for i := range maxRequests {
-		d, _ := Encode(ProtocolSet{1}, fmt.Sprintf("x%d", i), epochZero)
+		d, _ := Encode(ProtocolSet{1}, fmt.Sprintf("x%d", i), testTime)
 		s3, _ = Apply(s3, s3.Index+1, d)
 	}
 	if len(s3.Requests) != maxRequests || s3.Requests[0].ID != "x0" {
-		t.Fatalf("remembers %d, oldest %s", len(s3.Requests), s3.Requests[0].ID)
+		t.Fatalf("%d requests are stored, the oldest is %s", len(s3.Requests), s3.Requests[0].ID)
 	}
 	before := len(s3.Requests)
-	d, _ := Encode(Tick{}, "", epochZero)
+	d, _ := Encode(Tick{}, "", testTime)
 	if s4, _ := Apply(s3, s3.Index+1, d); len(s4.Requests) != before {
-		t.Fatal("a tick entered the memory of requests")
+		t.Fatal("a tick was stored as a request")
 	}
 }
 
 func TestUnknownCommands(t *testing.T) {
-	s, _ := play(t, NewState(), members...)
+	s, _ := applyAll(t, NewState(), members...)
 	for _, tc := range []struct {
 		data      string
 		fatal, ok bool
@@ -377,7 +408,7 @@ func TestUnknownCommands(t *testing.T) {
 			t.Errorf("%s: %+v", tc.data, res)
 		}
 		if tc.fatal && next != s {
-			t.Errorf("%s: the state moved past a command nobody knows here", tc.data)
+			t.Errorf("%s: the state moved past an unknown command", tc.data)
 		}
 		if !tc.fatal && next.Index != 99 {
 			t.Errorf("%s: index %d", tc.data, next.Index)
@@ -385,12 +416,11 @@ func TestUnknownCommands(t *testing.T) {
 	}
 }
 
-// TestHistoryAndGrantsAreRings: neither grows for ever.
-func TestHistoryAndGrantsAreRings(t *testing.T) {
-	s, _ := play(t, NewState(), initial...)
+func TestHistoryAndGrantsAreBounded(t *testing.T) {
+	s, _ := applyAll(t, NewState(), initialized...)
 	for i := range uint64(maxGrants + 5) {
 		g := grantTo("a", i)
-		s, _ = play(t, s, g, Release{Group: 0, Epoch: ep(i + 1)})
+		s, _ = applyAll(t, s, g, Release{Group: 0, Epoch: ep(i + 1)})
 	}
 	g := s.Groups[0]
 	if len(g.Grants) != maxGrants || len(s.History[0]) != maxHistory || g.Grants[maxGrants-1].Epoch != ep(maxGrants+5) {
@@ -401,12 +431,12 @@ func TestHistoryAndGrantsAreRings(t *testing.T) {
 // openGroup returns a cluster whose only group has three members and an open primary.
 func openGroup(t *testing.T) *State {
 	t.Helper()
-	s, _ := play(t, NewState(), slices.Concat(members[:3], opened[len(members):])...)
+	s, _ := applyAll(t, NewState(), slices.Concat(members[:3], opened[len(members):])...)
 	return s
 }
 
-// recorded are the settings of the golden files, whatever the defaults are by now.
-func recorded() Settings {
+// goldenSettings returns the settings of the golden files, which must not follow changes of the defaults.
+func goldenSettings() Settings {
 	s := DefaultSettings()
 	s.TTL = 5 * time.Second
 	return s

@@ -6,17 +6,21 @@ import (
 	"time"
 )
 
-// TestAskedOnce: what is asked of every node is one line.
-func TestAskedOnce(t *testing.T) {
-	s, _ := play(t, NewState(), opened...)
+// TestRepeatedRequestIsRecordedOnce checks that a request which is sent to every node adds only one history entry.
+func TestRepeatedRequestIsRecordedOnce(t *testing.T) {
+	s, _ := applyAll(t, NewState(), opened...)
 	before := len(s.History[0])
-	s, _ = play(t, s, RecordRequest{What: AuditCertificateRenewal, By: UserAuthor("ann")}, RecordRequest{What: AuditCertificateRenewal, By: UserAuthor("ann")}, RecordRequest{Node: "b", What: AuditRestart, By: UserAuthor("ann")})
+	ann := UserAuthor("ann")
+	renewal := RecordRequest{What: AuditCertificateRenewal, By: ann}
+	restart := RecordRequest{Node: "b", What: AuditRestart, By: ann}
+	s, _ = applyAll(t, s, renewal, renewal, restart)
 	got := s.History[0][before:]
-	if len(got) != 2 || !reflect.DeepEqual(got[0].Event, Event{Kind: EventRequest, Audit: AuditCertificateRenewal, By: UserAuthor("ann")}) || got[1].Node != "b" {
+	want := Event{Kind: EventRequest, Audit: AuditCertificateRenewal, By: ann}
+	if len(got) != 2 || !reflect.DeepEqual(got[0].Event, want) || got[1].Node != "b" {
 		t.Errorf("%+v", got)
 	}
-	next, _ := Apply(s, s.Index+1, mustEncode(t, RecordRequest{Node: "b", What: AuditRestart, By: UserAuthor("ann")}, epochZero.Add(time.Hour)))
+	next, _ := Apply(s, s.Index+1, mustEncode(t, restart, testTime.Add(time.Hour)))
 	if len(next.History[0]) != len(s.History[0])+1 {
-		t.Error("an hour later it is another request")
+		t.Error("the same request an hour later was not recorded")
 	}
 }

@@ -46,7 +46,7 @@ func TestWithoutOptions(t *testing.T) {
 
 // The state machine refuses every spelling of an include, and its answer, which viewers can read, quotes no secret.
 func TestUnsafeLinesAreRefused(t *testing.T) {
-	s, _ := play(t, NewState(), boot)
+	s, _ := applyAll(t, NewState(), boot)
 	for _, line := range []string{
 		`"include" /SECRET`, `inc"lude" /SECRET`, `""include_dir /SECRET`, `,include /SECRET`,
 		`include_if_exists /SECRET`, `include,x /SECRET`, `@/SECRET all all all trust`, `@"/a b" /SECRET`,
@@ -54,7 +54,7 @@ func TestUnsafeLinesAreRefused(t *testing.T) {
 		`host all all all ident map=SECRET\ # x`, "host all all all ldap ldapbindpasswd=SECRET\nx", "a\x00b",
 	} {
 		for _, p := range []Parameters{{HBA: []string{line}}, {Ident: []string{line}}} {
-			_, res := play(t, s, ParametersPut{Scope: ClusterScope, Parameters: p})
+			_, res := applyAll(t, s, ParametersPut{Scope: ClusterScope, Parameters: p})
 			if res.OK || strings.Contains(res.Reason, "SECRET") {
 				t.Errorf("%q: %+v", line, res)
 			}
@@ -64,13 +64,13 @@ func TestUnsafeLinesAreRefused(t *testing.T) {
 		values("a.key=SECRET", "1"), values("ARCHIVE_COMMAND", "x"), values("a\n", "x"),
 		{OnTrial: values("A", "x").Values},
 	} {
-		_, res := play(t, s, ParametersPut{Scope: ClusterScope, Parameters: p})
+		_, res := applyAll(t, s, ParametersPut{Scope: ClusterScope, Parameters: p})
 		if res.OK || strings.Contains(res.Reason, "SECRET") {
 			t.Errorf("%+v: %+v", p, res)
 		}
 	}
 	valid := Parameters{HBA: []string{`host all @/banned all reject`, `host "@a" include all md5`, "# a note"}}
-	if _, res := play(t, s, ParametersPut{Scope: ClusterScope, Parameters: valid}); !res.OK {
+	if _, res := applyAll(t, s, ParametersPut{Scope: ClusterScope, Parameters: valid}); !res.OK {
 		t.Error(res.Reason)
 	}
 }
@@ -83,8 +83,8 @@ func TestDefaultLineWithBlanks(t *testing.T) {
 }
 
 func TestControlCharacterRefusalNamesTheParameter(t *testing.T) {
-	s, _ := play(t, NewState(), boot)
-	_, res := play(t, s, ParametersPut{Scope: ClusterScope, Parameters: values("archive_command", "SECRET\x1b")})
+	s, _ := applyAll(t, NewState(), boot)
+	_, res := applyAll(t, s, ParametersPut{Scope: ClusterScope, Parameters: values("archive_command", "SECRET\x1b")})
 	if res.OK || !strings.Contains(res.Reason, "archive_command") || strings.Contains(res.Reason, "SECRET") {
 		t.Errorf("%+v", res)
 	}

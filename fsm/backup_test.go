@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// keeping has a tool that keeps backups, and an open primary a.
-var keeping = seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
+// backupsEnabled builds a group with a backup tool and the primary a, which is open to clients.
+var backupsEnabled = seq(opened, SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
 
 func TestBackupCommands(t *testing.T) {
 	begin := BackupBegin{Group: 0, ID: "k", By: UserAuthor("me")}
@@ -18,19 +18,19 @@ func TestBackupCommands(t *testing.T) {
 		cmd    Command
 		refuse string
 	}{
-		{"begin", keeping, begin, ""},
-		{"nobody keeps backups", opened, begin, string(HintChooseBackupTool)},
-		{"one is under way", seq(keeping, begin), BackupBegin{Group: 0, ID: "l"}, "requested by me, has been in progress"},
-		{"no primary", seq(keeping, Expire{0, ep(1)}), begin, "no primary that accepts writes"},
-		{"unknown group", keeping, BackupBegin{Group: 7, ID: "k"}, "group 7 does not exist"},
-		{"over", seq(keeping, begin), BackupOver{Group: 0, ID: "k"}, ""},
-		{"another one is over", seq(keeping, begin), BackupOver{Group: 0, ID: "l"}, "backup l is not in progress"},
-		{"over twice", seq(keeping, begin, BackupOver{Group: 0, ID: "k"}), BackupOver{Group: 0, ID: "k"}, "not in progress"},
-		{"over in an unknown group", keeping, BackupOver{Group: 7, ID: "k"}, "not in progress"},
+		{"begin", backupsEnabled, begin, ""},
+		{"no backup tool", opened, begin, string(HintChooseBackupTool)},
+		{"another backup is in progress", seq(backupsEnabled, begin), BackupBegin{Group: 0, ID: "l"}, "requested by me, has been in progress"},
+		{"no primary", seq(backupsEnabled, Expire{0, ep(1)}), begin, "no primary that accepts writes"},
+		{"unknown group", backupsEnabled, BackupBegin{Group: 7, ID: "k"}, "group 7 does not exist"},
+		{"end", seq(backupsEnabled, begin), BackupOver{Group: 0, ID: "k"}, ""},
+		{"end of another backup", seq(backupsEnabled, begin), BackupOver{Group: 0, ID: "l"}, "backup l is not in progress"},
+		{"end twice", seq(backupsEnabled, begin, BackupOver{Group: 0, ID: "k"}), BackupOver{Group: 0, ID: "k"}, "not in progress"},
+		{"end in an unknown group", backupsEnabled, BackupOver{Group: 7, ID: "k"}, "not in progress"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s, _ := play(t, NewState(), tc.first...)
-			_, res := play(t, s, tc.cmd)
+			s, _ := applyAll(t, NewState(), tc.first...)
+			_, res := applyAll(t, s, tc.cmd)
 			if res.OK != (tc.refuse == "") || !strings.Contains(fmt.Sprint(reasonWithAuthor(res), " ", res.Hint), tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
@@ -38,11 +38,11 @@ func TestBackupCommands(t *testing.T) {
 	}
 }
 
-func begunAt(label string, at LSN) Backup {
-	return Backup{Label: label, Start: at, Ended: epochZero.Add(time.Duration(at) * time.Minute)}
+func backupAt(label string, at LSN) Backup {
+	return Backup{Label: label, Start: at, Ended: testTime.Add(time.Duration(at) * time.Minute)}
 }
 
-func labels(all []Backup) string {
+func joinLabels(all []Backup) string {
 	var out []string
 	for _, b := range all {
 		out = append(out, b.Label)
@@ -50,15 +50,15 @@ func labels(all []Backup) string {
 	return strings.Join(out, " ")
 }
 
-func TestMostBackupsAreListed(t *testing.T) {
+func TestBackupCatalogIsBounded(t *testing.T) {
 	var many []Backup
 	for i := range 2 * maxBackups {
-		many = append(many, begunAt("x", LSN(i)))
+		many = append(many, backupAt("x", LSN(i)))
 	}
-	s, _ := play(t, NewState(), seq(keeping, BackupBegin{Group: 0, ID: "k", By: UserAuthor("me")}, BackupOver{Group: 0, ID: "k", Catalog: many})...)
+	s, _ := applyAll(t, NewState(), seq(backupsEnabled, BackupBegin{Group: 0, ID: "k", By: UserAuthor("me")}, BackupOver{Group: 0, ID: "k", Catalog: many})...)
 	g := s.Groups[0]
 	if len(g.Backups.Catalog) != maxBackups || g.Backups.Catalog[maxBackups-1].Start != many[2*maxBackups-1].Start {
-		t.Errorf("%d are kept", len(g.Backups.Catalog))
+		t.Errorf("%d backups are listed", len(g.Backups.Catalog))
 	}
 	h := s.History[0][len(s.History[0])-1]
 	if g.Backups.Run != nil || g.Backups.Last == nil || h.Kind != EventBackupEnded || !h.Ending.Succeeded() {
@@ -66,7 +66,7 @@ func TestMostBackupsAreListed(t *testing.T) {
 	}
 }
 
-// reportArchived returns the report of node a that its archive reaches to a time.
+// reportArchived returns a report in which node a has archived all transactions up to the given time.
 func reportArchived(to time.Time) Command {
 	return Tick{map[NodeID]Report{"a": {Archived: Archived{Timeline: 2, LSN: 16, To: to}}}}
 }
@@ -84,7 +84,7 @@ func TestRepositoryName(t *testing.T) {
 
 func TestBackupInterrupted(t *testing.T) {
 	for want, between := range map[bool]Command{true: Expire{0, ep(1)}, false: Tick{}} {
-		s, _ := play(t, NewState(), seq(alone, BackupBegin{ID: "c"}, between, BackupOver{ID: "c", Failed: Quote("connection lost")})...)
+		s, _ := applyAll(t, NewState(), seq(backedUp, BackupBegin{ID: "c"}, between, BackupOver{ID: "c", Failed: Quote("connection lost")})...)
 		if last := s.Groups[0].Backups.Last; last.Interrupted() != want {
 			t.Errorf("after %s: %+v", between.Kind(), last)
 		}

@@ -5,7 +5,7 @@ import "testing"
 // groupWithBackups returns a group that left timeline 2 at position 100, with a backup in each of two repositories.
 func groupWithBackups(t *testing.T) Group {
 	t.Helper()
-	s, _ := play(t, NewState(), alone...)
+	s, _ := applyAll(t, NewState(), backedUp...)
 	g := s.Groups[0]
 	g.Grants = []Grant{
 		{Epoch: ep(1), Timeline: 2, Parent: 1, Fork: 5},
@@ -37,8 +37,8 @@ func TestCheckBackup(t *testing.T) {
 		if got := g.CheckBackup(g.Backups.Catalog[1]); got != want {
 			t.Errorf("defect %q, want %q", got, want)
 		}
-		from, _ := g.BackupFor(g.Backups.Catalog, epochZero)
-		if usable := labels(g.UsableBackups()); usable != "older" || from.Label != "older" {
+		from, _ := g.BackupFor(g.Backups.Catalog, testTime)
+		if usable := joinLabels(g.UsableBackups()); usable != "older" || from.Label != "older" {
 			t.Errorf("%s: %q are usable and a restore starts from %q, want the other repository",
 				want, usable, from.Label)
 		}
@@ -49,50 +49,50 @@ func TestCheckBackup(t *testing.T) {
 func TestRestoreFromUnavailableRepository(t *testing.T) {
 	g := groupWithBackups(t)
 	g.Backups.Repositories = []Repository{{ID: 1, Unavailable: "not mounted"}, {ID: 2, MissingHistory: 3}}
-	if b, ok := g.BackupFor(g.Backups.Catalog, epochZero); ok {
+	if b, ok := g.BackupFor(g.Backups.Catalog, testTime); ok {
 		t.Errorf("with a primary, a restore starts from %s", b.Label)
 	}
 	g.Lease = Lease{}
-	if _, ok := g.BackupFor(g.Backups.Catalog, epochZero); !ok {
+	if _, ok := g.BackupFor(g.Backups.Catalog, testTime); !ok {
 		t.Error("without a primary, a restore is refused")
 	}
 }
 
-// TestUsableBackups: nothing is called recoverable that lies before a time in which nobody kept the log.
+// TestUsableBackups checks that a backup is not usable if WAL archiving was interrupted after it.
 func TestUsableBackups(t *testing.T) {
-	run := func(failed string, kept ...Backup) []Command {
-		over := BackupOver{Group: 0, ID: "k", Failed: Quote(failed), Catalog: kept}
-		if failed == "" && len(kept) > 0 {
-			over.Made = []string{kept[len(kept)-1].Label}
+	run := func(failed string, catalog ...Backup) []Command {
+		over := BackupOver{Group: 0, ID: "k", Failed: Quote(failed), Catalog: catalog}
+		if failed == "" && len(catalog) > 0 {
+			over.Made = []string{catalog[len(catalog)-1].Label}
 		}
 		return []Command{BackupBegin{Group: 0, ID: "k"}, over}
 	}
 	tool := func(name string) Command {
-		return SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = name })}
+		return SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = name })}
 	}
-	a, b, c := begunAt("a", 10), begunAt("b", 20), begunAt("c", 30)
+	a, b, c := backupAt("a", 10), backupAt("b", 20), backupAt("c", 30)
 	torn := with(b, func(b *Backup) { b.Failed = "torn" })
 	for _, tc := range []struct {
-		name         string
-		cmds         []Command
-		kept, usable string
+		name            string
+		cmds            []Command
+		catalog, usable string
 	}{
-		{"the first", run("", a), "a", "a"},
-		{"two", seq(run("", a), run("", a, b)...), "a b", "a b"},
+		{"the first backup", run("", a), "a", "a"},
+		{"two backups", seq(run("", a), run("", a, b)...), "a b", "a b"},
 		{"one is damaged", seq(run("", a), run("", a, torn, c)...), "a b c", "a c"},
 		{"one failed", seq(run("", a), run("why", a)...), "a", "a"},
-		{"what is there does not exist", seq(run("", a), run("")...), "a", "a"},
+		{"the tool returned no catalog", seq(run("", a), run("")...), "a", "a"},
 		{"the repository was emptied", seq(run("", a), BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: Quote("why"), Catalog: []Backup{}}), "", ""},
-		{"the first since the tool was chosen; others were there", run("", a, b), "a b", "b"},
-		{"nobody kept the log for a while", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b"},
-		{"nor is there a backup since", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("why", a)...)...), "", ""},
+		{"a backup that predates the choice of the tool", run("", a, b), "a b", "b"},
+		{"archiving was off for a while", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b"},
+		{"no backup since archiving was off", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("why", a)...)...), "", ""},
 		{"the primary found a gap", seq(run("", a), seq(run("", a, b), Tick{map[NodeID]Report{"a": {Archived: Archived{Gap: 15}}}})...), "a b", "b"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s, res := play(t, NewState(), seq(keeping, tc.cmds...)...)
+			s, res := applyAll(t, NewState(), seq(backupsEnabled, tc.cmds...)...)
 			g := s.Groups[0]
-			if !res.OK || labels(g.Backups.Catalog) != tc.kept || labels(g.UsableBackups()) != tc.usable {
-				t.Errorf("%+v: kept %q, usable %q, want %q and %q", res, labels(g.Backups.Catalog), labels(g.UsableBackups()), tc.kept, tc.usable)
+			if !res.OK || joinLabels(g.Backups.Catalog) != tc.catalog || joinLabels(g.UsableBackups()) != tc.usable {
+				t.Errorf("%+v: catalog %q, usable %q, want %q and %q", res, joinLabels(g.Backups.Catalog), joinLabels(g.UsableBackups()), tc.catalog, tc.usable)
 			}
 			from, _ := g.RecoverableRange()
 			if tc.usable == "" != from.IsZero() || tc.usable != "" && !from.Equal(g.UsableBackups()[0].Ended) {

@@ -16,7 +16,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the files in testdata")
 
-// everyCommand has one of each, with every field set: what a log of this version can hold.
+// everyCommand returns a command of every kind, with all fields set, as a Raft log of this version can contain them.
 func everyCommand() []Command {
 	full := Node{
 		ID: "b", Name: "beta", Group: 0, Peer: "b:7400", Postgres: "b:5432", API: "b:8008", Zone: "z1", Version: "1.0", Protocol: 1, Joined: 3,
@@ -30,9 +30,9 @@ func everyCommand() []Command {
 		boot,
 		Join{full, "t"},
 		NodePut{full},
-		TokenPut{Token{ID: "u", Hash: "h", Expires: epochZero, Uses: 1, Created: epochZero}},
+		TokenPut{Token{ID: "u", Hash: "h", Expires: testTime, Uses: 1, Created: testTime}},
 		TokenDrop{"u"},
-		SettingsPut{Settings: recorded()},
+		SettingsPut{Settings: goldenSettings()},
 		Claim{0, "a"},
 		Initialised{0, "a", "7301", 1},
 		Tick{map[NodeID]Report{"b": report}},
@@ -42,10 +42,10 @@ func everyCommand() []Command {
 		SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b"), Reason: Quote("why")},
 		SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")},
 		GroupSet{Group: 0, Values: SettingValues{"mode": "quorum", "automatic_failover": "true", "early_failover": "true"}},
-		OperationPut{Group: 0, Operation: Operation{ID: "o", Kind: "failover", To: "b", Phase: "p", By: UserAuthor("me"), At: epochZero}},
+		OperationPut{Group: 0, Operation: Operation{ID: "o", Kind: "failover", To: "b", Phase: "p", By: UserAuthor("me"), At: testTime}},
 		OperationDrop{Group: 0, ID: "o", Reason: Quote("why")},
 		OperationPut{Group: 0, Operation: Operation{
-			ID: "s", Kind: "switchover", From: "a", To: "b", Force: true, Epoch: ep(1), By: UserAuthor("me"), At: epochZero, Due: epochZero,
+			ID: "s", Kind: "switchover", From: "a", To: "b", Force: true, Epoch: ep(1), By: UserAuthor("me"), At: testTime, Due: testTime,
 			Steps: []Step{{"check", 1}}, PausedMS: 1, Ending: Ending{Outcome: Succeeded, Reason: Quote("done")},
 		}},
 		OperationMove{Group: 0, ID: "s", To: "check"},
@@ -59,9 +59,9 @@ func everyCommand() []Command {
 		Recovered{2},
 		NodeRemove{Node: "b"},
 		GroupSet{Group: 0, Retired: new(true)},
-		OperationPut{Group: 0, Operation: Operation{ID: "m", Kind: "switchover", To: "b", By: UserAuthor("me"), At: epochZero, ShardMoveWait: time.Minute}},
+		OperationPut{Group: 0, Operation: Operation{ID: "m", Kind: "switchover", To: "b", By: UserAuthor("me"), At: testTime, ShardMoveWait: time.Minute}},
 		GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}},
-		OperationPut{Group: 0, Operation: Operation{ID: "l", Kind: "failover", To: "b", AcceptLoss: true, By: UserAuthor("me"), At: epochZero}},
+		OperationPut{Group: 0, Operation: Operation{ID: "l", Kind: "failover", To: "b", AcceptLoss: true, By: UserAuthor("me"), At: testTime}},
 		GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}},
 		EligibleSet{Group: 0, Epoch: ep(1), Nodes: []NodeID{"a"}},
 		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}},
@@ -71,7 +71,7 @@ func everyCommand() []Command {
 		SlotDrop{0, "archive"},
 		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Epoch: ep(1), Conditions: Conditions{FaultDiskFull.With("/data", 32)}}}},
 		GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}},
-		OperationPut{Group: 0, Operation: Operation{ID: "h", Kind: "switchover", To: "b", FromUnhealthy: true, By: Author{Kind: AuthorMatriarch}, At: epochZero}},
+		OperationPut{Group: 0, Operation: Operation{ID: "h", Kind: "switchover", To: "b", FromUnhealthy: true, By: Author{Kind: AuthorMatriarch}, At: testTime}},
 		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Unhealthy: true},
 		GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0), LSN: 110, Reason: Quote("why"), From: ep(1)},
 		ParametersPut{Scope: ClusterScope, Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"default"}}, By: UserAuthor("me")},
@@ -80,21 +80,21 @@ func everyCommand() []Command {
 		MaintenanceOver{Group: 0, Number: 47, Instance: "i"},
 		GroupSet{Group: 0, Values: SettingValues{"on_crash": "stay"}},
 		UserPut{By: UserAuthor("me"), User: User{
-			Name: "ann", Role: Operator, Token: &Token{ID: "u", Hash: "h", Expires: epochZero}, Expires: epochZero,
+			Name: "ann", Role: Operator, Token: &Token{ID: "u", Hash: "h", Expires: testTime}, Expires: testTime,
 		}},
 		UserLogin{"u", "key"},
 		UserDrop{"bob", UserAuthor("me")},
 		RecordRequest{"a", AuditNodeRemoval, "b", UserAuthor("ann")},
-		SettingsPut{Settings: with(recorded(), func(s *Settings) {
+		SettingsPut{Settings: with(goldenSettings(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", FullEvery: time.Hour, Keep: 3}
 		})},
 		BackupBegin{Group: 0, ID: "k", Full: true, By: UserAuthor("me")},
 		BackupOver{Group: 0, ID: "k", Failed: Quote("why"), Catalog: []Backup{{
-			Label: "f", Full: true, Began: epochZero, Ended: epochZero, Start: 1, Stop: 2, Timeline: 2, Size: 3, StoredSize: 4, Failed: "torn",
+			Label: "f", Full: true, Began: testTime, Ended: testTime, Start: 1, Stop: 2, Timeline: 2, Size: 3, StoredSize: 4, Failed: "torn",
 		}}},
-		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Archived: Archived{Timeline: 2, LSN: 16, To: epochZero, Gap: 8}, Conditions: Conditions{ArchiveFailing.With("why")}}}},
-		RestorePointCreated{At: epochZero, Epochs: map[GroupID]Epoch{0: ep(3)}},
-		RestoreBegin{Group: 0, All: true, ID: "r", To: epochZero, By: UserAuthor("me")},
+		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Archived: Archived{Timeline: 2, LSN: 16, To: testTime, Gap: 8}, Conditions: Conditions{ArchiveFailing.With("why")}}}},
+		RestorePointCreated{At: testTime, Epochs: map[GroupID]Epoch{0: ep(3)}},
+		RestoreBegin{Group: 0, All: true, ID: "r", To: testTime, By: UserAuthor("me")},
 		RestoreMove{Group: 0, ID: "r", Done: true, Failed: Quote("why")},
 		RestoreTestBegin{Group: 0, ID: "t", By: UserAuthor("me")},
 		RestoreTestOver{Group: 0, ID: "t", Failed: Quote("why")},
@@ -104,7 +104,7 @@ func everyCommand() []Command {
 		},
 		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Rule: "C130", SinceKeepalive: time.Second},
 		RecordTiming{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []TimedEvent{{1, Event{Kind: EventOpened, Rule: "R220", Detail: "why"}}}, AtLeast: true}},
-		SettingsPut{Settings: with(recorded(), func(s *Settings) {
+		SettingsPut{Settings: with(goldenSettings(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", FullEvery: time.Hour, Keep: 4}
 		}), By: UserAuthor("me")},
 		SyncOverridden{Group: 0, Epoch: ep(1)},
@@ -121,7 +121,7 @@ func TestLogReplays(t *testing.T) {
 	if *update {
 		var log []byte
 		for i, c := range everyCommand() {
-			b, err := Encode(c, fmt.Sprint("id-", i+1), epochZero)
+			b, err := Encode(c, fmt.Sprint("id-", i+1), testTime)
 			must(t, err)
 			log = append(append(log, b...), '\n')
 		}
@@ -161,11 +161,11 @@ func TestLogReplays(t *testing.T) {
 	want, err := os.ReadFile(snapFile)
 	must(t, err)
 	if d := cmp.Diff(string(want), got.String()); d != "" {
-		t.Errorf("the log gives another state:\n%s", d)
+		t.Errorf("the log produces a different state:\n%s", d)
 	}
 	read, err := ReadSnapshot(bytes.NewReader(want))
 	must(t, err)
-	if dump(t, read) != dump(t, s) {
+	if canonicalJSON(t, read) != canonicalJSON(t, s) {
 		t.Error("the snapshot is read differently")
 	}
 }

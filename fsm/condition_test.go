@@ -23,8 +23,8 @@ func TestConditionsAreBounded(t *testing.T) {
 		sent.Conditions.Add(FaultWALHangs.With(), ReadOnlyByFile.With("postgresql.conf", 1))
 		original := slices.Clone(sent.Conditions)
 
-		s, _ := play(t, NewState(), quorate...)
-		s, _ = play(t, s, Tick{map[NodeID]Report{"b": sent}})
+		s, _ := applyAll(t, NewState(), withSyncSet...)
+		s, _ = applyAll(t, s, Tick{map[NodeID]Report{"b": sent}})
 		stored := s.Nodes["b"].Report
 		data, err := json.Marshal(stored)
 		must(t, err)
@@ -44,11 +44,11 @@ func TestConditionsAreBounded(t *testing.T) {
 }
 
 func TestReportsDifferByConditions(t *testing.T) {
-	with := func(cs ...Condition) Report { return Report{Conditions: cs} }
-	if !with().EqualIgnoringProgress(Report{Conditions: Conditions{}}) {
+	report := func(cs ...Condition) Report { return Report{Conditions: cs} }
+	if !report().EqualIgnoringProgress(Report{Conditions: Conditions{}}) {
 		t.Error("an empty list differs from none")
 	}
-	if with().EqualIgnoringProgress(with(WeakFence.With())) || with(SlotLost.With("a")).EqualIgnoringProgress(with(SlotLost.With("b"))) {
+	if report().EqualIgnoringProgress(report(WeakFence.With())) || report(SlotLost.With("a")).EqualIgnoringProgress(report(SlotLost.With("b"))) {
 		t.Error("a changed condition would not be replicated")
 	}
 }

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"math"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,10 +9,10 @@ import (
 
 // TestNewIncarnationRevokesLeases covers both sides of a recovery: the survivor and the cluster that it replaces.
 func TestNewIncarnationRevokesLeases(t *testing.T) {
-	maintained := append(slices.Clip(quorate), MaintenanceSet{Group: 0, On: true, For: time.Hour})
-	for name, before := range map[string][]Command{"granted": granted, "open": quorate, "maintenance": maintained} {
+	paused := seq(withSyncSet, MaintenanceSet{Group: 0, On: true, For: time.Hour})
+	for name, before := range map[string][]Command{"granted": granted, "open": withSyncSet, "maintenance": paused} {
 		for _, c := range []Command{Recovered{2}, Superseded{2, "n-a", "a:7400", "a"}} {
-			s, res := play(t, NewState(), append(slices.Clip(before), c)...)
+			s, res := applyAll(t, NewState(), seq(before, c)...)
 			if g := s.Groups[0]; !res.OK || !g.Lease.Revoked || g.Maintenance != nil {
 				t.Errorf("%s, %s: %+v, lease %+v, maintenance %v", name, c.Kind(), res, g.Lease, g.Maintenance)
 			}
@@ -22,41 +21,41 @@ func TestNewIncarnationRevokesLeases(t *testing.T) {
 }
 
 func TestNoPrimaryFromBeforeRecovery(t *testing.T) {
-	s, _ := play(t, NewState(), quorate...)
+	s, _ := applyAll(t, NewState(), withSyncSet...)
 	if s.AwaitsFirstPrimary(0) || s.AwaitsFirstPrimary(1) {
 		t.Error("a group awaits its first primary although there was no recovery")
 	}
-	s, _ = play(t, s, Recovered{2})
+	s, _ = applyAll(t, s, Recovered{2})
 	_, open := s.Primary(0)
 	_, promoted := s.PromotedPrimary(0)
 	if open || promoted {
 		t.Errorf("the holder of incarnation 1 counts: primary %v, promoted %v", open, promoted)
 	}
 	epoch := Epoch{Inc: 2, N: 2}
-	s, _ = play(t, s, Expire{0, ep(1)}, grantTo("b", 1), Promoted{Group: 0, Epoch: epoch, Timeline: 3, Parent: 2})
+	s, _ = applyAll(t, s, Expire{0, ep(1)}, grantTo("b", 1), Promoted{Group: 0, Epoch: epoch, Timeline: 3, Parent: 2})
 	if !s.AwaitsFirstPrimary(0) {
 		t.Error("the group does not await its first primary, which has not opened yet")
 	}
-	s, _ = play(t, s, SyncConfirm{Group: 0, Epoch: epoch})
+	s, _ = applyAll(t, s, SyncConfirm{Group: 0, Epoch: epoch})
 	if _, open := s.Primary(0); !open || s.AwaitsFirstPrimary(0) {
 		t.Error("the primary of incarnation 2 does not count")
 	}
 }
 
 func TestSupersededClusterRefuses(t *testing.T) {
-	superseded, _ := play(t, NewState(), append(slices.Clip(freed), Superseded{2, "n-a", "a:7400", "a"})...)
+	superseded, _ := applyAll(t, NewState(), seq(leaseExpired, Superseded{2, "n-a", "a:7400", "a"})...)
 	for _, c := range []Command{grantTo("b", 1), Join{node("d", 0), "t"}} {
-		if _, res := play(t, superseded, c); res.OK || !strings.Contains(res.Reason, "(incarnation 2)") {
+		if _, res := applyAll(t, superseded, c); res.OK || !strings.Contains(res.Reason, "(incarnation 2)") {
 			t.Errorf("%s: %+v", c.Kind(), res)
 		}
 	}
-	if _, res := play(t, superseded, Recovered{3}, grantTo("b", 1)); !res.OK {
+	if _, res := applyAll(t, superseded, Recovered{3}, grantTo("b", 1)); !res.OK {
 		t.Errorf("grant after another recovery: %+v", res)
 	}
-	if _, res := play(t, NewState(), boot, Superseded{2, "n-x", "x:7400", "x"}); res.OK {
+	if _, res := applyAll(t, NewState(), boot, Superseded{2, "n-x", "x:7400", "x"}); res.OK {
 		t.Error("the cluster was superseded by a node that is not a member")
 	}
-	if _, res := play(t, NewState(), boot, Superseded{1, "n-a", "a:7400", "a"}); res.OK {
+	if _, res := applyAll(t, NewState(), boot, Superseded{1, "n-a", "a:7400", "a"}); res.OK {
 		t.Error("the cluster was superseded by its own incarnation")
 	}
 }
@@ -73,7 +72,7 @@ func TestSupersededIsValidated(t *testing.T) {
 		{2, "db-1", "--config:7400", "a"}:          false,
 		{2, "db-1", "a", "a"}:                      false,
 	} {
-		if _, res := play(t, NewState(), boot, c); res.OK != want {
+		if _, res := applyAll(t, NewState(), boot, c); res.OK != want {
 			t.Errorf("%+v: %+v", c, res)
 		}
 	}

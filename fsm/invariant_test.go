@@ -12,21 +12,21 @@ import (
 	"pgregory.net/rapid"
 )
 
-// ids are of the nodes that may be there: w is of group 1, z an arbiter.
-var ids = []NodeID{"a", "b", "c", "d", "w", "z"}
+// possibleNodes lists the nodes that may join. Node w belongs to group 1, and node z is an arbiter.
+var possibleNodes = []NodeID{"a", "b", "c", "d", "w", "z"}
 
-func drawPair(t *rapid.T) SyncSet {
-	s := rapid.SliceOfN(rapid.SampledFrom(ids), 0, 3).Draw(t, "s")
+func drawSyncSet(t *rapid.T) SyncSet {
+	s := rapid.SliceOfN(rapid.SampledFrom(possibleNodes), 0, 3).Draw(t, "s")
 	return SyncSet{K: rapid.IntRange(-1, 3).Draw(t, "k"), S: s}
 }
 
 // drawCommand prefers commands that the state could accept.
 func drawCommand(t *rapid.T, s *State) Command {
-	n := rapid.SampledFrom(ids).Draw(t, "node")
+	n := rapid.SampledFrom(possibleNodes).Draw(t, "node")
 	gid := GroupID(rapid.IntRange(0, 1).Draw(t, "group"))
 	g := s.Groups[gid]
 	e := rapid.SampledFrom([]Epoch{g.Epoch, g.Epoch, g.Epoch, {}, {1, 2}}).Draw(t, "epoch")
-	p := drawPair(t)
+	p := drawSyncSet(t)
 	if rapid.Bool().Draw(t, "target") {
 		p = g.Sync.Target()
 	}
@@ -52,7 +52,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 		return GrantLease{Group: gid, Prev: e, Holder: n, Instance: "i", TTL: time.Second, SyncSet: p, Adopt: tl / 8}
 	case 10:
 		r := Release{Group: gid, Epoch: e}
-		if last, _ := g.LastGrant(); rapid.Bool().Draw(t, "in good order") {
+		if last, _ := g.LastGrant(); rapid.Bool().Draw(t, "clean shutdown") {
 			r.Timeline, r.LSN = last.Timeline, LSN(tl)
 		}
 		return r
@@ -73,7 +73,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 19, 20:
 		op := Operation{ID: "o", Kind: rapid.SampledFrom([]OperationKind{Switchover, Restart}).Draw(t, "op"), To: n}
 		if tl == 9 {
-			op.Due = epochZero
+			op.Due = testTime
 		}
 		return OperationPut{Group: gid, Operation: op}
 	case 21, 22:
@@ -94,7 +94,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 			return MaintenanceOver{Group: gid, Number: g.Maintenance.Number, Instance: "j"}
 		}
 	case 31:
-		return SettingsPut{Settings: with(s.Cluster.Settings, func(s *Settings) { s.Backups.Tool = rapid.SampledFrom([]string{"", PgBackRest}).Draw(t, "tool") })}
+		tool := rapid.SampledFrom([]string{"", PgBackRest}).Draw(t, "tool")
+		return SettingsPut{Settings: with(s.Cluster.Settings, func(s *Settings) { s.Backups.Tool = tool })}
 	case 32, 33:
 		return BackupBegin{Group: gid, ID: "k"}
 	case 34:
@@ -107,19 +108,19 @@ func drawCommand(t *rapid.T, s *State) Command {
 // nothing, and that no published state is written to.
 func TestRandomCommandsKeepTheInvariant(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		start, _ := Encode(boot, "", epochZero)
+		start, _ := Encode(boot, "", testTime)
 		log := [][]byte{start}
 		s, _ := Apply(NewState(), 1, start)
 		seen := map[GroupID]map[Epoch]NodeID{}
 		for i := range rapid.IntRange(1, 80).Draw(t, "n") {
-			data, err := Encode(drawCommand(t, s), fmt.Sprint("r", rapid.IntRange(0, 60).Draw(t, "id")), epochZero)
+			data, err := Encode(drawCommand(t, s), fmt.Sprint("r", rapid.IntRange(0, 60).Draw(t, "id")), testTime)
 			if err != nil {
 				t.Fatal(err)
 			}
-			before := dump(t, s)
+			before := canonicalJSON(t, s)
 			next, res := Apply(s, uint64(i+2), data)
-			if dump(t, s) != before {
-				t.Fatalf("entry wrote to the state before it: %s", data)
+			if canonicalJSON(t, s) != before {
+				t.Fatalf("entry modified the previous state: %s", data)
 			}
 			if err := CheckInvariants(s, next); err != nil {
 				t.Fatalf("%v after %s (%+v)", err, data, res)
@@ -155,14 +156,14 @@ func TestRandomCommandsKeepTheInvariant(t *testing.T) {
 				replayed = read
 			}
 		}
-		if d := cmp.Diff(dump(t, s), dump(t, replayed)); d != "" {
-			t.Fatalf("the same log gave another state:\n%s", d)
+		if d := cmp.Diff(canonicalJSON(t, s), canonicalJSON(t, replayed)); d != "" {
+			t.Fatalf("the same log produced a different state:\n%s", d)
 		}
 	})
 }
 
-// dump renders a state as its snapshot has it. Empty and missing lists are the same.
-func dump(t interface{ Fatal(...any) }, s *State) string {
+// canonicalJSON returns a state as JSON, in which empty and missing lists look the same.
+func canonicalJSON(t interface{ Fatal(...any) }, s *State) string {
 	b, err := json.Marshal(s)
 	if err != nil {
 		t.Fatal(err)
@@ -175,20 +176,20 @@ func dump(t interface{ Fatal(...any) }, s *State) string {
 	return string(bytes.ReplaceAll(bytes.ReplaceAll(out, []byte("[]"), []byte("null")), []byte("{}"), []byte("null")))
 }
 
-// FuzzApply: no content makes Apply panic, and what it refuses changes nothing but the index.
+// FuzzApply checks that Apply never panics, keeps the invariants, is deterministic and leaves the old state unchanged.
 func FuzzApply(f *testing.F) {
 	for _, c := range everyCommand() {
-		b, _ := Encode(c, "id", epochZero)
+		b, _ := Encode(c, "id", testTime)
 		f.Add(b)
 	}
 	f.Add([]byte(`null`))
 	f.Add([]byte(`{"v":1,"type":"grant","body":null}`))
-	base, _ := play(f, NewState(), quorate...)
+	base, _ := applyAll(f, NewState(), withSyncSet...)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		for _, s := range []*State{NewState(), base} {
-			before := dump(t, s)
+			before := canonicalJSON(t, s)
 			next, res := Apply(s, s.Index+1, data)
-			if dump(t, s) != before {
+			if canonicalJSON(t, s) != before {
 				t.Fatal("the old state changed")
 			}
 			if res.Fatal {
@@ -198,7 +199,7 @@ func FuzzApply(f *testing.F) {
 				t.Fatal(err)
 			}
 			again, res2 := Apply(s, s.Index+1, data)
-			if dump(t, next) != dump(t, again) || res != res2 {
+			if canonicalJSON(t, next) != canonicalJSON(t, again) || res != res2 {
 				t.Fatal("two runs differ")
 			}
 		}

@@ -1,24 +1,21 @@
 package fsm
 
-import (
-	"slices"
-	"testing"
-)
+import "testing"
 
-// TestUnaskedChange: the state remembers the last change of primary that nobody asked for, whoever leads.
-func TestUnaskedChange(t *testing.T) {
+// TestAutomaticFailoverIsRecorded checks that the state records the last automatic failover, so that every Raft leader knows of it.
+func TestAutomaticFailoverIsRecorded(t *testing.T) {
 	for name, c := range map[string]struct {
 		cmds         []Command
 		moved, early bool
 	}{
-		"to another":           {[]Command{Expire{0, ep(1)}, grantTo("b", 1)}, true, false},
-		"to itself":            {[]Command{Expire{0, ep(1)}, grantTo("a", 1)}, false, false},
-		"before the end":       {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("b", 1)}, true, true},
-		"an operator's wish":   {[]Command{opTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false, false},
-		"early, and to itself": {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true},
+		"to another node":          {[]Command{Expire{0, ep(1)}, grantTo("b", 1)}, true, false},
+		"to the same node":         {[]Command{Expire{0, ep(1)}, grantTo("a", 1)}, false, false},
+		"early failover":           {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("b", 1)}, true, true},
+		"requested by an operator": {[]Command{failoverTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false, false},
+		"early, to the same node":  {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true},
 	} {
-		s, res := play(t, openGroup(t), c.cmds...)
-		if g := s.Groups[0]; !res.OK || !g.FailoverAt.Equal(epochZero) == c.moved || g.FailedOverEarly != c.early {
+		s, res := applyAll(t, openGroup(t), c.cmds...)
+		if g := s.Groups[0]; !res.OK || !g.FailoverAt.Equal(testTime) == c.moved || g.FailedOverEarly != c.early {
 			t.Errorf("%s: %+v, moved %s, early %t", name, res, g.FailoverAt, g.FailedOverEarly)
 		}
 	}
@@ -39,12 +36,12 @@ func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
 		"another member":       {[]Command{adopt("b", 2, ep(1))}, false},
 		"another timeline":     {[]Command{adopt("a", 3, ep(1))}, false},
 		"another history":      {[]Command{adopt("a", 2, Epoch{})}, false},
-		"an unknown past":      {[]Command{Recovered{2}, adopt("a", 2, ep(1))}, false},
+		"after a recovery":     {[]Command{Recovered{2}, adopt("a", 2, ep(1))}, false},
 		"an accepted loss":     {[]Command{acceptLoss, adopt("a", 2, ep(1))}, false},
 		"an ordinary election": {[]Command{grantTo("a", 1)}, false},
 	} {
-		s, _ := play(t, NewState(), append(slices.Clip(quorate), Expire{0, ep(1)})...)
-		s, res := play(t, s, tc.commands...)
+		s, _ := applyAll(t, NewState(), seq(withSyncSet, Expire{0, ep(1)})...)
+		s, res := applyAll(t, s, tc.commands...)
 		if last, _ := s.Groups[0].LastGrant(); !res.OK || last.ContinuesTimeline != tc.want {
 			t.Errorf("%s: %+v, %+v", name, res, last)
 		}

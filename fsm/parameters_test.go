@@ -15,13 +15,13 @@ func values(kv ...string) Parameters {
 	return p
 }
 
-// TestParameters: the narrower scope wins, and every revision can be read again.
+// TestParameters checks that a narrower scope overrides a wider scope, and that earlier revisions can be read.
 func TestParameters(t *testing.T) {
 	worker := Node{ID: "w", Name: "worker", Group: 1, Peer: "w:7400", Postgres: "w:5432", Protocol: Protocol}
-	s, _ := play(t, NewState(), boot, Join{worker, "t"})
+	s, _ := applyAll(t, NewState(), boot, Join{worker, "t"})
 	put := func(scope Scope, p Parameters) {
 		t.Helper()
-		next, res := play(t, s, ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: p, By: UserAuthor("anna")})
+		next, res := applyAll(t, s, ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: p, By: UserAuthor("anna")})
 		if !res.OK {
 			t.Fatalf("%s: %s", scope, res.Reason)
 		}
@@ -31,7 +31,7 @@ func TestParameters(t *testing.T) {
 	put(WorkersScope, values("work_mem", "2MB"))
 	put(GroupScope(1), Parameters{HBA: []string{"default"}})
 	put(NodeScope("w"), values("work_mem", "3MB"))
-	put(NodeScope("w"), values("work_mem", "3MB")) // no change, no revision
+	put(NodeScope("w"), values("work_mem", "3MB")) // An unchanged value adds no revision.
 	if got := s.ParametersOf("a", s.RevisionOf("a")); got.Revision != 1 || !cmp.Equal(got.Values, map[string]string{"work_mem": "1MB", "jit": "off"}) || got.HBA != nil {
 		t.Errorf("the coordinator's server has %+v", got)
 	}
@@ -47,24 +47,24 @@ func TestParameters(t *testing.T) {
 		t.Errorf("lines %q", got)
 	}
 	if _, ok := s.Cluster.Parameters.ScopesAt(5); ok {
-		t.Error("a revision that is yet to come is known")
+		t.Error("a future revision is known")
 	}
 	if h := s.History[1]; len(h) == 0 || h[len(h)-1].Subject != "work_mem" || h[len(h)-1].By != UserAuthor("anna") {
 		t.Errorf("history %+v", h)
 	}
-	if s, _ = play(t, s, NodeRemove{Node: "w"}); len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
+	if s, _ = applyAll(t, s, NodeRemove{Node: "w"}); len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
 		t.Error("a removed node keeps its parameters")
 	}
 }
 
 func TestParametersRefused(t *testing.T) {
-	s, _ := play(t, NewState(), boot, ParametersPut{Scope: ClusterScope, Parameters: values("work_mem", "1MB"), By: UserAuthor("anna")})
+	s, _ := applyAll(t, NewState(), boot, ParametersPut{Scope: ClusterScope, Parameters: values("work_mem", "1MB"), By: UserAuthor("anna")})
 	for _, c := range []struct {
 		name string
 		put  ParametersPut
 		want string
 	}{
-		{"somebody was quicker", ParametersPut{Scope: ClusterScope, Parameters: values("jit", "off")}, "anna made a concurrent change"},
+		{"a concurrent change", ParametersPut{Scope: ClusterScope, Parameters: values("jit", "off")}, "anna made a concurrent change"},
 		{"no such group", ParametersPut{Scope: GroupScope(7), Base: 1}, "group 7 does not exist"},
 		{"no such node", ParametersPut{Scope: NodeScope("x"), Base: 1}, "node x is not a member"},
 		{"a scope of another version", ParametersPut{Scope: "zone/a", Base: 1}, "invalid parameter scope"},
@@ -72,20 +72,20 @@ func TestParametersRefused(t *testing.T) {
 		{"an include", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}}, "not be an include"},
 		{"an empty line", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{" "}}}, "single, non-empty line"},
 		{"a name with a value", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("fsync = off #", "1")}, "single line"},
-		{"too much", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("a.b", strings.Repeat("x", maxParameters))}, "64 kB"},
+		{"too large", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("a.b", strings.Repeat("x", maxParameters))}, "64 kB"},
 	} {
-		next, res := play(t, s, c.put)
+		next, res := applyAll(t, s, c.put)
 		if res.OK || !strings.Contains(reasonWithAuthor(res), c.want) || next.Cluster.Parameters.Revision != 1 {
 			t.Errorf("%s: %+v", c.name, res)
 		}
 	}
 }
 
-// TestRevisionsEnd: only so many are kept, and At says when one is too old.
-func TestRevisionsEnd(t *testing.T) {
-	s, _ := play(t, NewState(), boot)
+// TestParameterRevisionsAreBounded checks that only maxRevisions revisions are retained, and that ScopesAt reports older ones as unknown.
+func TestParameterRevisionsAreBounded(t *testing.T) {
+	s, _ := applyAll(t, NewState(), boot)
 	for i := range maxRevisions + 5 {
-		s, _ = play(t, s, ParametersPut{Scope: ClusterScope, Base: uint64(i), Parameters: values("a.b", strings.Repeat("x", i+1))})
+		s, _ = applyAll(t, s, ParametersPut{Scope: ClusterScope, Base: uint64(i), Parameters: values("a.b", strings.Repeat("x", i+1))})
 	}
 	if _, ok := s.Cluster.Parameters.ScopesAt(4); ok {
 		t.Error("revision 4 is known")
@@ -95,15 +95,16 @@ func TestRevisionsEnd(t *testing.T) {
 	}
 }
 
-// TestTrial: one standby tries parameters above all others; a primary does not, and nothing else has an end.
-func TestTrial(t *testing.T) {
-	until := func(p Parameters) Parameters { p.Until = epochZero; return p }
-	s, _ := play(t, NewState(), boot, ParametersPut{Scope: NodeScope("a"), Parameters: values("work_mem", "1MB")})
-	s, res := play(t, s, ParametersPut{Scope: TrialScope("a"), Base: 1, Parameters: until(values("work_mem", "2MB"))})
+// TestParameterTrial checks that the parameters which a standby tests override all others. A primary cannot test parameters,
+// and only a trial has an end time.
+func TestParameterTrial(t *testing.T) {
+	until := func(p Parameters) Parameters { p.Until = testTime; return p }
+	s, _ := applyAll(t, NewState(), boot, ParametersPut{Scope: NodeScope("a"), Parameters: values("work_mem", "1MB")})
+	s, res := applyAll(t, s, ParametersPut{Scope: TrialScope("a"), Base: 1, Parameters: until(values("work_mem", "2MB"))})
 	if got := s.ParametersOf("a", s.RevisionOf("a")); !res.OK || !s.HasTrial("a") || got.Values["work_mem"] != "2MB" || got.OnTrial["work_mem"] != "2MB" {
 		t.Fatalf("%+v: %+v", res, got)
 	}
-	s, _ = play(t, s, ParametersPut{Scope: TrialScope("a"), Base: 2})
+	s, _ = applyAll(t, s, ParametersPut{Scope: TrialScope("a"), Base: 2})
 	if got := s.ParametersOf("a", s.RevisionOf("a")); s.HasTrial("a") || got.Values["work_mem"] != "1MB" || got.Revision != 3 {
 		t.Errorf("after the trial: %+v", got)
 	}
@@ -116,7 +117,7 @@ func TestTrial(t *testing.T) {
 		"not allowed for other":   {Scope: ClusterScope, Base: 3, Parameters: until(values("work_mem", "2MB"))},
 		"node x is not a memb":    {Scope: TrialScope("x"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
 	} {
-		if _, res := play(t, s, put); res.OK || !strings.Contains(res.Reason, want) {
+		if _, res := applyAll(t, s, put); res.OK || !strings.Contains(res.Reason, want) {
 			t.Errorf("%s: %+v", want, res)
 		}
 	}

@@ -24,7 +24,7 @@ func TestStoredReasonsAreBoundedAndPrintable(t *testing.T) {
 		for _, c := range []Command{
 			Revoke{Epoch: ep(1), Reason: tc.reason}, OperationDrop{ID: "op", Reason: tc.reason},
 		} {
-			s, _ := play(t, NewState(), append(slices.Clip(quorate), ask(Switchover, "b"), c)...)
+			s, _ := applyAll(t, NewState(), seq(withSyncSet, requestOp(Switchover, "b"), c)...)
 			got := s.Groups[0].LastOp.Reason
 			if got.Code != tc.reason.Code || len(got.Args) != tc.args || encodedSize(t, got) > maxReason ||
 				strings.Contains(fmt.Sprint(got), "\x1b") {

@@ -2,22 +2,22 @@ package fsm
 
 import "testing"
 
-// inventoried is a group of one with the backup "a" in repository 1.
-var inventoried = seq(keeping, BackupBegin{ID: "k"}, BackupOver{
+// withInventory builds a group with the backup "a" in repository 1.
+var withInventory = seq(backupsEnabled, BackupBegin{ID: "k"}, BackupOver{
 	ID: "k", Repositories: []Repository{{ID: 1}}, Made: []string{"a"},
 	Catalog: []Backup{{Label: "a", Repo: 1, Full: true}},
 })
 
-func TestFirstRestoreTestGivesWay(t *testing.T) {
-	first := seq(inventoried, RestoreTestBegin{ID: "first", Repo: 1, First: true})
-	for _, cmd := range []Command{BackupBegin{ID: "l"}, RestoreTestBegin{ID: "asked"}} {
-		s, _ := play(t, NewState(), first...)
+func TestFirstRestoreTestIsPreempted(t *testing.T) {
+	first := seq(withInventory, RestoreTestBegin{ID: "first", Repo: 1, First: true})
+	for _, cmd := range []Command{BackupBegin{ID: "l"}, RestoreTestBegin{ID: "requested"}} {
+		s, _ := applyAll(t, NewState(), first...)
 		if s.Groups[0].Backups.RunningTest == nil {
 			t.Fatal("the first test has not begun")
 		}
-		s, res := play(t, s, cmd)
+		s, res := applyAll(t, s, cmd)
 		if test := s.Groups[0].Backups.RunningTest; !res.OK || test != nil && test.First {
-			t.Errorf("%s: %+v, under way: %+v", cmd.Kind(), res, test)
+			t.Errorf("%s: %+v, running test: %+v", cmd.Kind(), res, test)
 		}
 	}
 }
@@ -25,7 +25,7 @@ func TestFirstRestoreTestGivesWay(t *testing.T) {
 func TestResultOfFirstRestoreTest(t *testing.T) {
 	for name, tc := range map[string]struct {
 		over           RestoreTestOver
-		proved, failed bool
+		passed, failed bool
 	}{
 		"passed":      {RestoreTestOver{}, true, false},
 		"failed":      {RestoreTestOver{Failed: Quote("why")}, false, true},
@@ -33,23 +33,23 @@ func TestResultOfFirstRestoreTest(t *testing.T) {
 		"interrupted": {RestoreTestOver{Failed: Quote("why"), Interrupted: true}, false, false},
 	} {
 		tc.over.ID = "t"
-		s, _ := play(t, NewState(), seq(inventoried, RestoreTestBegin{ID: "t", First: true}, tc.over)...)
+		s, _ := applyAll(t, NewState(), seq(withInventory, RestoreTestBegin{ID: "t", First: true}, tc.over)...)
 		b := s.Groups[0].Backups
 		repo := b.Repository(1)
-		if repo.TestPassedAt.IsZero() == tc.proved || repo.NextTest.IsZero() != tc.proved ||
+		if repo.TestPassedAt.IsZero() == tc.passed || repo.NextTest.IsZero() != tc.passed ||
 			(b.LastTest != nil && !b.LastTest.Reason.IsZero()) != tc.failed {
 			t.Errorf("%s: %+v, last test %+v", name, repo, b.LastTest)
 		}
 	}
 }
 
-// A restore test proves a repository for as long as the repository continues to exist.
-func TestProofEndsWithRepository(t *testing.T) {
-	s, _ := play(t, NewState(), seq(inventoried, RestoreTestBegin{ID: "t"}, RestoreTestOver{ID: "t"})...)
+// A passed restore test counts for a repository for as long as that repository exists.
+func TestPassedTestIsForgottenWithRepository(t *testing.T) {
+	s, _ := applyAll(t, NewState(), seq(withInventory, RestoreTestBegin{ID: "t"}, RestoreTestOver{ID: "t"})...)
 	repo, replacement := []Repository{{ID: 1}}, []Backup{{Label: "b", Repo: 1}}
 	for name, tc := range map[string]struct {
 		found  Inventory
-		proved bool
+		passed bool
 	}{
 		"retention replaced the backup": {
 			Inventory{Repositories: repo, Backups: replacement, Expired: []string{"a"}}, true,
@@ -57,8 +57,8 @@ func TestProofEndsWithRepository(t *testing.T) {
 		"the mount is missing":        {Inventory{Repositories: []Repository{{ID: 1, Unavailable: "why"}}}, true},
 		"another repository is there": {Inventory{Repositories: repo, Backups: replacement}, false},
 	} {
-		got := s.Groups[0].WithInventory(tc.found, epochZero).Backups
-		if got.Repository(1).TestPassedAt.IsZero() == tc.proved || len(got.Catalog) != 1 {
+		got := s.Groups[0].WithInventory(tc.found, testTime).Backups
+		if got.Repository(1).TestPassedAt.IsZero() == tc.passed || len(got.Catalog) != 1 {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
@@ -74,7 +74,7 @@ func TestInventoryWithoutBackups(t *testing.T) {
 		{Label: "f", Repo: 1},
 	}}
 	for expired, want := range map[string]string{"a": "b d e f", "b": "a c e f", "c": "a b d e f"} {
-		if got := labels(inv.WithoutBackups([]string{expired}).Backups); got != want {
+		if got := joinLabels(inv.WithoutBackups([]string{expired}).Backups); got != want {
 			t.Errorf("without %s: %q, want %q", expired, got, want)
 		}
 	}

@@ -8,42 +8,43 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestPoints(t *testing.T) {
-	minute := func(m int) time.Time { return epochZero.Truncate(time.Minute).Add(time.Duration(m) * time.Minute) }
+func TestScheduledRestorePoints(t *testing.T) {
+	minute := func(m int) time.Time { return testTime.Truncate(time.Minute).Add(time.Duration(m) * time.Minute) }
 	at := func(minutes ...int) (out []Command) {
 		for _, m := range minutes {
 			out = append(out, RestorePointCreated{At: minute(m), Epochs: map[GroupID]Epoch{0: ep(1)}})
 		}
 		return out
 	}
-	s, _ := play(t, NewState(), seq(opened, at(1, 2, 3, 7, 8)...)...)
-	if diff := cmp.Diff([]RestorePointRun{{minute(1), minute(3), time.Minute}, {minute(7), minute(8), time.Minute}}, s.ScheduledPoints); diff != "" {
+	s, _ := applyAll(t, NewState(), seq(opened, at(1, 2, 3, 7, 8)...)...)
+	wantRuns := []RestorePointRun{{minute(1), minute(3), time.Minute}, {minute(7), minute(8), time.Minute}}
+	if diff := cmp.Diff(wantRuns, s.ScheduledPoints); diff != "" {
 		t.Error(diff)
 	}
-	for asked, want := range map[time.Duration]int{0: -1, time.Minute: 1, 150 * time.Second: 2, 5 * time.Minute: 3, 7 * time.Minute: 7, time.Hour: 8} {
-		got, ok := s.PointBefore(minute(0).Add(asked))
+	for offset, want := range map[time.Duration]int{0: -1, time.Minute: 1, 150 * time.Second: 2, 5 * time.Minute: 3, 7 * time.Minute: 7, time.Hour: 8} {
+		got, ok := s.PointBefore(minute(0).Add(offset))
 		if ok != (want >= 0) || ok && !got.At.Equal(minute(want)) {
-			t.Errorf("before %s: %s %t, want minute %d", asked, got, ok, want)
+			t.Errorf("before %s: %s %t, want minute %d", offset, got, ok, want)
 		}
 	}
 	for _, c := range []RestorePointCreated{{At: minute(8), Epochs: map[GroupID]Epoch{0: ep(1)}}, {At: minute(9), Epochs: map[GroupID]Epoch{0: ep(2)}}} {
-		if _, res := play(t, s, c); res.OK {
-			t.Errorf("taken: %+v", c)
+		if _, res := applyAll(t, s, c); res.OK {
+			t.Errorf("accepted: %+v", c)
 		}
 	}
 }
 
 func TestFirstUsablePoint(t *testing.T) {
-	s, _ := play(t, NewState(), together...)
-	ended := epochZero.Add(-24 * time.Hour)
+	s, _ := applyAll(t, NewState(), citusBackedUp...)
+	ended := testTime.Add(-24 * time.Hour)
 	// The second point may have been written just before the backup ended.
-	s.ScheduledPoints = []RestorePointRun{{ended.Add(-29 * time.Second), epochZero, 30 * time.Second}}
+	s.ScheduledPoints = []RestorePointRun{{ended.Add(-29 * time.Second), testTime, 30 * time.Second}}
 	first, _ := s.RecoverableRange(s.Groups[1])
-	if _, res := s.PlanRestore(RestoreBegin{All: true, To: first}, epochZero); !res.OK || first.Sub(ended) != 31*time.Second {
+	if _, res := s.PlanRestore(RestoreBegin{All: true, To: first}, testTime); !res.OK || first.Sub(ended) != 31*time.Second {
 		t.Errorf("%s: %v", first, res)
 	}
 	for _, early := range []time.Duration{time.Second, time.Hour} {
-		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, epochZero); res.OK || !strings.HasSuffix(res.Reason, first.Format(timeLayout)) {
+		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, testTime); res.OK || !strings.HasSuffix(res.Reason, first.Format(timeLayout)) {
 			t.Errorf("%s earlier: %v", early, res)
 		}
 	}

@@ -9,39 +9,39 @@ import (
 )
 
 func TestRestoreTest(t *testing.T) {
-	have := alone
-	begin, over := RestoreTestBegin{Group: 0, ID: "t", By: UserAuthor("me")}, RestoreTestOver{Group: 0, ID: "t", Failed: Quote("why")}
+	begin := RestoreTestBegin{Group: 0, ID: "t", By: UserAuthor("me")}
+	over := RestoreTestOver{Group: 0, ID: "t", Failed: Quote("why")}
 	for _, tc := range []struct {
 		name   string
 		first  []Command
 		cmd    Command
 		refuse string
 	}{
-		{"begin", have, begin, ""},
-		{"without a backup", alone[:len(alone)-2], begin, "no backup to test"},
-		{"twice", seq(have, begin), begin, "has been in progress"},
-		{"no primary", seq(have, Expire{0, ep(1)}), begin, "no primary that accepts writes"},
-		{"during a restore", seq(have, RestoreBegin{Group: 0, ID: "r", To: epochZero}), begin, "is being restored"},
-		{"over", seq(have, begin), over, ""},
-		{"another one is over", seq(have, begin), RestoreTestOver{Group: 0, ID: "s"}, "not in progress"},
-		{"a restore comes first", seq(have, begin, RestoreBegin{Group: 0, ID: "r", To: epochZero}), over, "not in progress"},
+		{"begin", backedUp, begin, ""},
+		{"without a backup", backedUp[:len(backedUp)-2], begin, "no backup to test"},
+		{"twice", seq(backedUp, begin), begin, "has been in progress"},
+		{"no primary", seq(backedUp, Expire{0, ep(1)}), begin, "no primary that accepts writes"},
+		{"during a restore", seq(backedUp, RestoreBegin{Group: 0, ID: "r", To: testTime}), begin, "is being restored"},
+		{"end", seq(backedUp, begin), over, ""},
+		{"end of another test", seq(backedUp, begin), RestoreTestOver{Group: 0, ID: "s"}, "not in progress"},
+		{"a restore aborts the test", seq(backedUp, begin, RestoreBegin{Group: 0, ID: "r", To: testTime}), over, "not in progress"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s, _ := play(t, NewState(), tc.first...)
-			_, res := play(t, s, tc.cmd)
+			s, _ := applyAll(t, NewState(), tc.first...)
+			_, res := applyAll(t, s, tc.cmd)
 			if res.OK != (tc.refuse == "") || !strings.Contains(res.Reason, tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
 		})
 	}
-	s, _ := play(t, NewState(), seq(have, begin, over, BackupBegin{Group: 0, ID: "l"}, BackupOver{Group: 0, ID: "l"})...)
-	if b := s.Groups[0].Backups; b.RunningTest != nil || b.LastTest == nil || !reflect.DeepEqual(b.LastTest.Ending, EndingOf(Quote("why"))) || b.LastTest.Node != "a" || b.LastTest.Ended.Before(epochZero.Add(-time.Hour)) {
+	s, _ := applyAll(t, NewState(), seq(backedUp, begin, over, BackupBegin{Group: 0, ID: "l"}, BackupOver{Group: 0, ID: "l"})...)
+	if b := s.Groups[0].Backups; b.RunningTest != nil || b.LastTest == nil || !reflect.DeepEqual(b.LastTest.Ending, EndingOf(Quote("why"))) || b.LastTest.Node != "a" || b.LastTest.Ended.Before(testTime.Add(-time.Hour)) {
 		t.Errorf("after the end, and another backup: %+v", b)
 	}
 }
 
 func TestOnlyRealFailureMarksRepositoryUnrestorable(t *testing.T) {
-	s, _ := play(t, NewState(), inventoried...)
+	s, _ := applyAll(t, NewState(), withInventory...)
 	repo := s.Groups[0].UsableBackups()[0].Repo
 	for i, step := range []struct {
 		over RestoreTestOver
@@ -53,7 +53,7 @@ func TestOnlyRealFailureMarksRepositoryUnrestorable(t *testing.T) {
 		{RestoreTestOver{Failed: Quote("why"), NoRoom: true}, true},
 		{RestoreTestOver{}, false},
 	} {
-		s, _ = play(t, s, RestoreTestBegin{Repo: repo}, step.over)
+		s, _ = applyAll(t, s, RestoreTestBegin{Repo: repo}, step.over)
 		if got := s.Groups[0].Backups.Repository(repo).Unrestorable; got != step.want {
 			t.Errorf("after test %d: unrestorable is %v, want %v", i, got, step.want)
 		}
@@ -61,11 +61,11 @@ func TestOnlyRealFailureMarksRepositoryUnrestorable(t *testing.T) {
 }
 
 func TestFailedRestoreTestMakesBackupUnusable(t *testing.T) {
-	s, _ := play(t, NewState(), alone...)
-	var kept []Backup
+	s, _ := applyAll(t, NewState(), backedUp...)
+	var catalog []Backup
 	store := func(label string, full bool) []Command {
-		kept = append(kept, Backup{Label: label, Full: full, Timeline: 2, Ended: epochZero.Add(-time.Hour)})
-		return []Command{BackupBegin{}, BackupOver{Catalog: slices.Clone(kept), Repositories: []Repository{{}}}}
+		catalog = append(catalog, Backup{Label: label, Full: full, Timeline: 2, Ended: testTime.Add(-time.Hour)})
+		return []Command{BackupBegin{}, BackupOver{Catalog: slices.Clone(catalog), Repositories: []Repository{{}}}}
 	}
 	test := func(over RestoreTestOver) []Command { return []Command{RestoreTestBegin{}, over} }
 	fail, pass := test(RestoreTestOver{Failed: Quote("why")}), test(RestoreTestOver{})
@@ -86,10 +86,10 @@ func TestFailedRestoreTestMakesBackupUnusable(t *testing.T) {
 		{"the dependent backup fails", fail, "a b", "b"},
 		{"another full backup passes", append(store("d", true), pass...), "a b d", "d"},
 	} {
-		s, _ = play(t, s, step.commands...)
+		s, _ = applyAll(t, s, step.commands...)
 		g := s.Groups[0]
-		from, _ := g.BackupFor(g.Backups.Catalog, epochZero)
-		if usable := labels(g.UsableBackups()); usable != step.usable || from.Label != step.from {
+		from, _ := g.BackupFor(g.Backups.Catalog, testTime)
+		if usable := joinLabels(g.UsableBackups()); usable != step.usable || from.Label != step.from {
 			t.Errorf("%s: %q are usable and a restore starts from %q, want %q and %q",
 				step.what, usable, from.Label, step.usable, step.from)
 		}

@@ -11,10 +11,10 @@ import (
 )
 
 func TestOutdatedSettingsAreRefused(t *testing.T) {
-	s, _ := play(t, NewState(), boot)
+	s, _ := applyAll(t, NewState(), boot)
 	first := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.TTL = time.Minute }), UserAuthor("anna"))
 	second := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.CheckTimeline = true }), UserAuthor("bob"))
-	s, res := play(t, s, first, second)
+	s, res := applyAll(t, s, first, second)
 	if res.OK || !res.Conflict || s.Cluster.Settings.TTL != time.Minute || s.Cluster.Settings.CheckTimeline {
 		t.Errorf("result %+v, settings %+v", res, s.Cluster.Settings)
 	}
@@ -61,23 +61,23 @@ func TestEveryFieldHasARow(t *testing.T) {
 }
 
 func TestEverySettingHasItsAuthor(t *testing.T) {
-	s, _ := play(t, NewState(), members...)
+	s, _ := applyAll(t, NewState(), members...)
 	for _, x := range GroupSettings(new(s.Groups[1])) {
 		set := GroupSet{Group: 1, By: UserAuthor("anna")}
 		must(t, set.Assign(x.Key+"="+x.Get()))
-		next, _ := play(t, s, set)
+		next, _ := applyAll(t, s, set)
 		if len(next.Authors) != 1 || next.Authors[GroupKey(1, x.Key)].By != UserAuthor("anna") || !cmp.Equal(next.Groups, s.Groups) {
 			t.Errorf("%s: authors %v, group %+v", x.Key, next.Authors, next.Groups[1])
 		}
 	}
 	put := SettingsPut{Settings: s.Cluster.Settings, By: UserAuthor("anna")}
 	put.Settings.TTL++
-	if s, _ = play(t, s, put); len(s.Authors) != 1 || s.Authors["ttl"].By != UserAuthor("anna") {
+	if s, _ = applyAll(t, s, put); len(s.Authors) != 1 || s.Authors["ttl"].By != UserAuthor("anna") {
 		t.Errorf("authors %v", s.Authors)
 	}
 }
 
-func TestSettingsRefuse(t *testing.T) {
+func TestInvalidSettingsAreRefused(t *testing.T) {
 	for _, bad := range []string{
 		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB", "leader_avoid=perhaps", "databases=,", "databases=a,a",
 		"databases=postgres", "databases=a;b", "default_mode=sync", "degrade_after=1ms",
@@ -128,7 +128,7 @@ func TestReplicaSettings(t *testing.T) {
 		{"replica_sources=basebackup", false, "backup", 0},
 		{"replica_sources=auto", true, "auto", 0},
 		{"replica_max_rate=50MB", true, "auto", 50 << 20},
-		{"replica_max_rate=100", false, "auto", 50 << 20}, // pg_basebackup would refuse these
+		{"replica_max_rate=100", false, "auto", 50 << 20}, // pg_basebackup would refuse this rate and the next.
 		{"replica_max_rate=2GB", false, "auto", 50 << 20},
 		{"replica_max_rate=off", true, "auto", 0},
 	} {
@@ -138,14 +138,14 @@ func TestReplicaSettings(t *testing.T) {
 	}
 }
 
-// links are settings that go a step of postgresql_tls.
-func links(l LinkSecurity) SettingsPut {
+// setLinkSecurity returns a command that sets postgresql_tls.
+func setLinkSecurity(l LinkSecurity) SettingsPut {
 	s := DefaultSettings()
 	s.PostgresTLS, s.ClosedByDefault = l, false
 	return SettingsPut{Settings: s}
 }
 
-func TestLinksGoStepByStep(t *testing.T) {
+func TestLinkSecurityChangesOneStepAtATime(t *testing.T) {
 	for _, tc := range []struct {
 		from, to LinkSecurity
 		ok       bool
@@ -161,8 +161,8 @@ func TestLinksGoStepByStep(t *testing.T) {
 		{LinksBoth, "sometimes", false},
 	} {
 		s := NewState()
-		s.Cluster.Settings = links(tc.from).Settings
-		b, err := Encode(links(tc.to), "", epochZero)
+		s.Cluster.Settings = setLinkSecurity(tc.from).Settings
+		b, err := Encode(setLinkSecurity(tc.to), "", testTime)
 		must(t, err)
 		if _, res := Apply(s, 1, b); res.OK != tc.ok {
 			t.Errorf("from %q to %q: %+v", tc.from, tc.to, res)
@@ -172,7 +172,7 @@ func TestLinksGoStepByStep(t *testing.T) {
 
 // A zero does not stand for the default. With backup_keep 0, for example, retention would keep no backup.
 func TestSettingsPutValidatesChangedValues(t *testing.T) {
-	s, _ := play(t, NewState(), boot)
+	s, _ := applyAll(t, NewState(), boot)
 	for key, change := range map[string]func(*Settings){
 		"unhealthy_after":    func(s *Settings) { s.UnhealthyAfter = 0 },
 		"unhealthy_cooldown": func(s *Settings) { s.UnhealthyCooldown = 0 },
@@ -182,7 +182,7 @@ func TestSettingsPutValidatesChangedValues(t *testing.T) {
 		"restore_point":      func(s *Settings) { s.Backups.PointEvery = -1 },
 		"default_mode":       func(s *Settings) { s.DefaultMode = "" },
 	} {
-		next, res := play(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, change), UserAuthor("anna")))
+		next, res := applyAll(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, change), UserAuthor("anna")))
 		if res.OK || !strings.HasPrefix(res.Reason, "invalid value for "+key) || !cmp.Equal(next.Cluster, s.Cluster) {
 			t.Errorf("%s: %+v", key, res)
 		}
@@ -190,9 +190,9 @@ func TestSettingsPutValidatesChangedValues(t *testing.T) {
 }
 
 func TestSettingsPutValidatesFieldsAndNotOnlyTheirText(t *testing.T) {
-	s, _ := play(t, NewState(), boot)
+	s, _ := applyAll(t, NewState(), boot)
 	twoDatabases := with(s.Cluster.Settings, func(s *Settings) { s.Databases = []string{"a", "b"} })
-	s, _ = play(t, s, s.Cluster.ReplaceSettings(twoDatabases, UserAuthor("anna")))
+	s, _ = applyAll(t, s, s.Cluster.ReplaceSettings(twoDatabases, UserAuthor("anna")))
 	for name, tc := range map[string]struct {
 		change func(*Settings)
 		want   bool
@@ -205,7 +205,7 @@ func TestSettingsPutValidatesFieldsAndNotOnlyTheirText(t *testing.T) {
 		"empty list":                 {func(s *Settings) { s.Databases = []string{} }, true},
 		"tool":                       {func(s *Settings) { s.Backups.Tool = PgBackRest }, true},
 	} {
-		_, res := play(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, tc.change), UserAuthor("anna")))
+		_, res := applyAll(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, tc.change), UserAuthor("anna")))
 		if res.OK != tc.want {
 			t.Errorf("%s: %+v", name, res)
 		}

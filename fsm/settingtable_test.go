@@ -6,7 +6,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestBytes(t *testing.T) {
+func TestParseBytesReadsFormattedSizes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.Int64Range(0, 1<<50).Draw(t, "n")
 		if got, err := ParseBytes(FormatBytes(n)); err != nil || got != n {

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"slices"
 	"strings"
 	"testing"
 )
@@ -22,7 +21,7 @@ func TestSlotCommands(t *testing.T) {
 		{"after it was dropped", []Command{put(logical), SlotDrop{0, "cdc"}}, put(Slot{Name: "cdc", Type: Physical}), ""},
 		{"reset", []Command{put(logical)}, SlotPut{Group: 0, Slot: logical, Reset: true}, ""},
 		{"reset, unknown", nil, SlotPut{Group: 0, Slot: logical, Reset: true}, "not a permanent slot"},
-		{"a member's", nil, put(Slot{Name: "m_a", Type: Physical}), "slots of standbys"},
+		{"reserved for standbys", nil, put(Slot{Name: "m_a", Type: Physical}), "slots of standbys"},
 		{"reserved for Citus", nil, put(Slot{Name: "citus_shard_move_slot_1", Type: Physical}), "reserved for Citus"},
 		{"bad name", nil, put(Slot{Name: "A-b", Type: Physical}), "lower-case letters"},
 		{"no plugin", nil, put(Slot{Name: "a", Type: Logical, Database: "app"}), "needs a database and a plugin"},
@@ -30,11 +29,11 @@ func TestSlotCommands(t *testing.T) {
 		{"no type", nil, put(Slot{Name: "a"}), "physical or logical"},
 		{"unknown group", nil, SlotPut{Group: 7, Slot: logical}, "group 7"},
 		{"drop unknown", nil, SlotDrop{0, "cdc"}, "not a permanent slot"},
-		{"made unknown", nil, SlotCreated{0, "cdc"}, "not a permanent slot"},
+		{"created unknown", nil, SlotCreated{0, "cdc"}, "not a permanent slot"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s, _ := play(t, NewState(), append([]Command{boot}, tc.first...)...)
-			_, res := play(t, s, tc.cmd)
+			s, _ := applyAll(t, NewState(), append([]Command{boot}, tc.first...)...)
+			_, res := applyAll(t, s, tc.cmd)
 			if res.OK != (tc.refuse == "") || !strings.Contains(res.Reason, tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
@@ -44,22 +43,22 @@ func TestSlotCommands(t *testing.T) {
 
 func TestSlotsAreRemembered(t *testing.T) {
 	logical := Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}
-	s, _ := play(t, NewState(), boot, SlotPut{Group: 0, Slot: logical}, SlotCreated{0, "cdc"})
+	s, _ := applyAll(t, NewState(), boot, SlotPut{Group: 0, Slot: logical}, SlotCreated{0, "cdc"})
 	if got := s.Groups[0].Slots; len(got) != 1 || !got[0].Created || !s.Groups[0].HasLogicalSlots() {
 		t.Fatalf("%+v", got)
 	}
 	before := s
-	s, _ = play(t, s, SlotPut{Group: 0, Slot: logical, Reset: true})
+	s, _ = applyAll(t, s, SlotPut{Group: 0, Slot: logical, Reset: true})
 	if s.Groups[0].Slots[0].Created || !before.Groups[0].Slots[0].Created {
 		t.Errorf("%+v, and the state before %+v", s.Groups[0].Slots, before.Groups[0].Slots)
 	}
-	s, _ = play(t, s, SlotDrop{0, "cdc"})
+	s, _ = applyAll(t, s, SlotDrop{0, "cdc"})
 	if got := s.Groups[0]; !got.Slots[0].Dropped || got.HasLogicalSlots() {
 		t.Errorf("%+v", got.Slots)
 	}
-	for range 2 * MaxSlots { // names of dropped ones are forgotten, the oldest first
+	for range 2 * MaxSlots { // The oldest dropped slots are forgotten first.
 		name := "s" + strings.Repeat("x", len(s.Groups[0].Slots)) + string(rune('a'+s.Index%26))
-		s, _ = play(t, s, SlotPut{Group: 0, Slot: Slot{Name: name, Type: Physical}}, SlotDrop{0, name})
+		s, _ = applyAll(t, s, SlotPut{Group: 0, Slot: Slot{Name: name, Type: Physical}}, SlotDrop{0, name})
 	}
 	if n := len(s.Groups[0].Slots); n > MaxSlots {
 		t.Errorf("%d slots are remembered", n)
@@ -71,7 +70,7 @@ var cdcSlot = Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutpu
 // stateWithSlots returns a group whose primary a, in epoch 1 on timeline 2, has a logical and a physical slot.
 func stateWithSlots(t *testing.T, version int) *State {
 	t.Helper()
-	s, _ := play(t, NewState(), append(slices.Clip(quorate),
+	s, _ := applyAll(t, NewState(), seq(withSyncSet,
 		SlotPut{Slot: cdcSlot}, SlotCreated{0, "cdc"}, SlotPut{Slot: Slot{Name: "wal", Type: Physical}},
 		SlotCreated{0, "wal"},
 		Tick{map[NodeID]Report{"a": {PGVersion: version}, "b": {PGVersion: version}, "c": {PGVersion: version}}})...)
@@ -131,7 +130,7 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 			[]Command{crash, acceptLoss("b"), toB, Expire{0, ep(2)}, grantTo("b", 2, "c"), promotedAt(3, 2, 400)},
 			400,
 		},
-		{"17: asynchronous", pg17, []Command{GroupSet{Values: SettingValues{"mode": "off"}}, crash, grantTo("b", 1), promotedAt(2, 2, 400)}, 400},
+		{"17: asynchronous", pg17, []Command{setGroup("mode", "off"), crash, grantTo("b", 1), promotedAt(2, 2, 400)}, 400},
 		{
 			"17: trusted directory", pg17,
 			[]Command{MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, toB, promotedAt(2, 2, 400)},
@@ -140,7 +139,7 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			before := stateWithSlots(t, tc.version)
-			s, res := play(t, before, tc.commands...)
+			s, res := applyAll(t, before, tc.commands...)
 			logical, physical := s.Groups[0].Slots[0], s.Groups[0].Slots[1]
 			var got LSN
 			if logical.IsUnsafe() {
@@ -154,28 +153,28 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 }
 
 func TestUnsafeSlotStaysReportedUntilCleared(t *testing.T) {
-	unsafe, _ := play(t, stateWithSlots(t, 150004), Expire{0, ep(1)}, grantTo("b", 1, "c"), promotedAt(2, 2, 400))
+	unsafe, _ := applyAll(t, stateWithSlots(t, 150004), Expire{0, ep(1)}, grantTo("b", 1, "c"), promotedAt(2, 2, 400))
 	for name, commands := range map[string][]Command{
 		"reset":        {SlotPut{Slot: cdcSlot, Reset: true}},
 		"drop and add": {SlotDrop{0, "cdc"}, SlotPut{Slot: cdcSlot}},
 	} {
-		if s, _ := play(t, unsafe, commands...); !s.Groups[0].Slots[0].AwaitsReplacement() {
+		if s, _ := applyAll(t, unsafe, commands...); !s.Groups[0].Slots[0].AwaitsReplacement() {
 			t.Errorf("%s: %+v", name, s.Groups[0].Slots[0])
 		}
 	}
-	_, res := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(1)})
+	_, res := applyAll(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(1)})
 	if !strings.Contains(res.Reason, "unsafe again") {
 		t.Errorf("the report of a later failover was cleared: %+v", res)
 	}
-	if s, _ := play(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(2)}); s.Groups[0].Slots[0].IsUnsafe() {
+	if s, _ := applyAll(t, unsafe, SlotClearUnsafe{Name: "cdc", Epoch: ep(2)}); s.Groups[0].Slots[0].IsUnsafe() {
 		t.Error("the report was not cleared")
 	}
 }
 
-func TestAdoptingServerPromotedByHandMarksUnsafeSlots(t *testing.T) {
+func TestAdoptingManuallyPromotedServerMarksUnsafeSlots(t *testing.T) {
 	adopt := grantTo("b", 1, "c")
 	adopt.Adopt = 3
-	s, res := play(t, stateWithSlots(t, 170002), MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, adopt)
+	s, res := applyAll(t, stateWithSlots(t, 170002), MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, adopt)
 	if !res.OK || !s.Groups[0].Slots[0].IsUnsafe() {
 		t.Errorf("%+v: slot %+v", res, s.Groups[0].Slots[0])
 	}

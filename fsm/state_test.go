@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// Ticks move nothing unless a report says something new; every other command that is carried out does.
-func TestMoved(t *testing.T) {
+// TestStateChanged checks that every accepted command counts as a change, except for a Tick that reports only progress.
+func TestStateChanged(t *testing.T) {
 	s := NewState()
-	for _, c := range freed {
-		next, res := play(t, s, c)
+	for _, c := range leaseExpired {
+		next, res := applyAll(t, s, c)
 		if !res.OK || !StateChanged(s, next) {
-			t.Errorf("%s: %+v, moved %v", c.Kind(), res, StateChanged(s, next))
+			t.Errorf("%s: %+v, changed %v", c.Kind(), res, StateChanged(s, next))
 		}
 		s = next
 	}
 	report := Report{State: "streaming", Role: "standby", Timeline: 2, Receive: 100, Replay: 90, Rule: "R310"}
-	s, _ = play(t, s, Tick{Reports: map[NodeID]Report{"b": report}})
-	with := func(f func(*Report)) Tick {
+	s, _ = applyAll(t, s, Tick{Reports: map[NodeID]Report{"b": report}})
+	tickWith := func(f func(*Report)) Tick {
 		r := report
 		f(&r)
 		return Tick{Reports: map[NodeID]Report{"b": r}}
@@ -28,22 +28,22 @@ func TestMoved(t *testing.T) {
 		want bool
 	}{
 		{"empty tick", Tick{}, false},
-		{"positions", with(func(r *Report) { r.Receive, r.Replay = 200, 190 }), false},
-		{"another rule", with(func(r *Report) { r.Rule = "R320" }), true},
-		{"another state", with(func(r *Report) { r.State = "running" }), true},
+		{"positions", tickWith(func(r *Report) { r.Receive, r.Replay = 200, 190 }), false},
+		{"another rule", tickWith(func(r *Report) { r.Rule = "R320" }), true},
+		{"another state", tickWith(func(r *Report) { r.State = "running" }), true},
 		{"refused", Expire{0, ep(1)}, false},
 		{"token", TokenPut{Token{ID: "t2", Uses: 1}}, true},
-		{"token's end", TokenPut{Token{ID: "t", Expires: epochZero.Add(time.Hour)}}, true},
-		{"settings", SettingsPut{Settings: func() Settings { c := s.Cluster.Settings; c.Databases = []string{"x"}; return c }()}, true},
-		{"refused gate", ProtocolSet{Version: Protocol + 1}, false},
-		{"version", NodePut{Node: func() Node { n := s.Nodes["b"]; n.Protocol++; return n }()}, true},
-		{"tags", NodePut{Node: func() Node { n := s.Nodes["b"]; n.Tags.User = map[string]string{"a": "b"}; return n }()}, true},
+		{"token expiry", TokenPut{Token{ID: "t", Expires: testTime.Add(time.Hour)}}, true},
+		{"settings", SettingsPut{Settings: with(s.Cluster.Settings, func(c *Settings) { c.Databases = []string{"x"} })}, true},
+		{"refused protocol change", ProtocolSet{Version: Protocol + 1}, false},
+		{"version", NodePut{Node: with(s.Nodes["b"], func(n *Node) { n.Protocol++ })}, true},
+		{"tags", NodePut{Node: with(s.Nodes["b"], func(n *Node) { n.Tags.User = map[string]string{"a": "b"} })}, true},
 		{"removed", NodeRemove{Node: "w"}, true},
 	}
 	for _, tt := range tests {
-		next, res := play(t, s, tt.cmd)
+		next, res := applyAll(t, s, tt.cmd)
 		if got := StateChanged(s, next); got != tt.want {
-			t.Errorf("%s: moved %v, want %v (%+v)", tt.name, got, tt.want, res)
+			t.Errorf("%s: changed %v, want %v (%+v)", tt.name, got, tt.want, res)
 		}
 	}
 }

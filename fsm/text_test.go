@@ -78,9 +78,9 @@ func appendToString(v reflect.Value, suffix string, remaining *int) {
 
 // TestNoCommandStoresHostileText puts hostile text into each string of each command, in states that accept the command.
 func TestNoCommandStoresHostileText(t *testing.T) {
-	open, _ := play(t, NewState(), quorate...)
-	open, _ = play(t, open, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
-	backingUp, _ := play(t, open, BackupBegin{ID: "k"})
+	open, _ := applyAll(t, NewState(), withSyncSet...)
+	open, _ = applyAll(t, open, SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
+	backingUp, _ := applyAll(t, open, BackupBegin{ID: "k"})
 	hostile := map[string]string{
 		"a line":   "\nforged",
 		"controls": "\x1b[2J\r\x00\x7f\u009b\u2028\u202e",
@@ -90,7 +90,7 @@ func TestNoCommandStoresHostileText(t *testing.T) {
 	for _, c := range everyCommand() {
 		for name, suffix := range hostile {
 			for _, variant := range variants(t, c, suffix) {
-				data, err := Encode(variant, "id", epochZero)
+				data, err := Encode(variant, "id", testTime)
 				must(t, err)
 				for _, s := range []*State{replayed, open, backingUp} {
 					if next, _ := Apply(s, s.Index+1, data); hasHostileText(t, next) {
@@ -99,7 +99,7 @@ func TestNoCommandStoresHostileText(t *testing.T) {
 				}
 			}
 		}
-		data, err := Encode(c, "", epochZero)
+		data, err := Encode(c, "", testTime)
 		must(t, err)
 		replayed, _ = Apply(replayed, replayed.Index+1, data)
 	}
@@ -118,7 +118,7 @@ func hasHostileText(t *testing.T, s *State) (found bool) {
 }
 
 func TestHostileNamesAreRefused(t *testing.T) {
-	s, _ := play(t, NewState(), quorate...)
+	s, _ := applyAll(t, NewState(), withSyncSet...)
 	slot := func(database, plugin string) Command {
 		return SlotPut{Slot: Slot{Name: "x", Type: Logical, Database: database, Plugin: plugin}}
 	}
@@ -144,12 +144,12 @@ func TestHostileNamesAreRefused(t *testing.T) {
 		{ParametersPut{Scope: "group/00", Parameters: workMem}, "does not exist"},
 		{ParametersPut{Scope: "group/+0", Parameters: workMem}, "does not exist"},
 	} {
-		if _, res := play(t, s, c.command); res.OK || !strings.Contains(res.Reason, c.reason) {
+		if _, res := applyAll(t, s, c.command); res.OK || !strings.Contains(res.Reason, c.reason) {
 			t.Errorf("%.100v: %+v, want a refusal with %q", fmt.Sprint(c.command), res, c.reason)
 		}
 	}
 
-	data, err := Encode(TokenDrop{"t"}, strings.Repeat("i", 100_000), epochZero)
+	data, err := Encode(TokenDrop{"t"}, strings.Repeat("i", 100_000), testTime)
 	must(t, err)
 	if next, res := Apply(s, s.Index+1, data); res.OK || len(next.Requests) != len(s.Requests) {
 		t.Error("a request id of 100 kB was stored")
@@ -157,13 +157,13 @@ func TestHostileNamesAreRefused(t *testing.T) {
 }
 
 func TestOrdinaryTextIsKept(t *testing.T) {
-	s, _ := play(t, NewState(), quorate...)
+	s, _ := applyAll(t, NewState(), withSyncSet...)
 	config := Parameters{
 		Values: map[string]string{"search_path": strings.Repeat("s,", 5000) + "s"},
 		HBA:    []string{"host\tall\tall\t10.0.0.0/8\tscram-sha-256"},
 	}
 	warnings := Conditions{ConfigOutdated.With("one"), ConfigOutdated.With("two")}
-	s, res := play(t, s,
+	s, res := applyAll(t, s,
 		SlotPut{Slot: Slot{Name: "x", Type: Logical, Database: "Größe 数据", Plugin: "wal2json"}},
 		ParametersPut{Scope: GroupScope(0), Parameters: config},
 		Tick{map[NodeID]Report{"b": {Conditions: warnings}}},
@@ -185,9 +185,9 @@ func encodedSize(t *testing.T, v any) int {
 }
 
 func TestRememberedRefusalsAreShort(t *testing.T) {
-	s, _ := play(t, NewState(), quorate...)
+	s, _ := applyAll(t, NewState(), withSyncSet...)
 	for _, filler := range []string{"<", "&", `"`, "x", "数"} {
-		data, err := Encode(TokenDrop{strings.Repeat(filler, 600)}, "id", epochZero)
+		data, err := Encode(TokenDrop{strings.Repeat(filler, 600)}, "id", testTime)
 		must(t, err)
 		next, first := Apply(s, s.Index+1, data)
 		_, repeated := Apply(next, next.Index+1, data)
@@ -199,12 +199,12 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 		}
 	}
 
-	s, _ = play(t, s, RecordRequest{Subject: strings.Repeat("<", 4000)})
+	s, _ = applyAll(t, s, RecordRequest{Subject: strings.Repeat("<", 4000)})
 	if size := encodedSize(t, s.History[0][len(s.History[0])-1].Subject); size > 4100 {
 		t.Errorf("a line of the history has %d bytes", size)
 	}
 	long := strings.Repeat("<\x1b", 4000)
-	s, _ = play(t, s, RecordRequest{By: Author{AuthorKind(long), long, long, long}})
+	s, _ = applyAll(t, s, RecordRequest{By: Author{AuthorKind(long), long, long, long}})
 	by := s.History[0][len(s.History[0])-1].By
 	if size := encodedSize(t, by); by.Name == "" || size > 4200 || strings.Contains(by.Comment, "\x1b") {
 		t.Errorf("an author has %d bytes: %.40q", size, by.Comment)
@@ -212,8 +212,8 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 }
 
 func TestCredentialsHavePlainIdentifiers(t *testing.T) {
-	s, _ := play(t, NewState(), quorate...)
-	s, _ = play(t, s, UserPut{User: User{Name: "anna", Role: Viewer, Token: &Token{ID: "login"}}})
+	s, _ := applyAll(t, NewState(), withSyncSet...)
+	s, _ = applyAll(t, s, UserPut{User: User{Name: "anna", Role: Viewer, Token: &Token{ID: "login"}}})
 	for _, bad := range []string{"<", strings.Repeat("a", 200)} {
 		for _, c := range []Command{
 			TokenPut{Token{ID: bad}},
@@ -221,7 +221,7 @@ func TestCredentialsHavePlainIdentifiers(t *testing.T) {
 			UserPut{User: User{Name: "ben", Role: Viewer, Token: &Token{ID: bad}}},
 			UserLogin{Token: "login", Key: bad},
 		} {
-			if _, res := play(t, s, c); res.OK {
+			if _, res := applyAll(t, s, c); res.OK {
 				t.Errorf("%.60s was accepted", fmt.Sprint(c))
 			}
 		}
@@ -235,14 +235,14 @@ func TestCollectionsAreLimited(t *testing.T) {
 			return UserPut{User: User{Name: name, Role: Viewer, Token: &Token{ID: name}}}
 		},
 	} {
-		s, res := play(t, NewState(), quorate...)
+		s, res := applyAll(t, NewState(), withSyncSet...)
 		for i := 0; res.OK && i <= 1000; i++ {
-			s, res = play(t, s, put(fmt.Sprint("n", i)))
+			s, res = applyAll(t, s, put(fmt.Sprint("n", i)))
 		}
 		if res.OK || !strings.Contains(res.Reason, "1000 "+kind) {
 			t.Errorf("%s: %+v", kind, res)
 		}
-		if _, res := play(t, s, put("n0")); !res.OK {
+		if _, res := applyAll(t, s, put("n0")); !res.OK {
 			t.Errorf("one of the existing %s cannot be changed: %s", kind, res.Reason)
 		}
 	}
@@ -251,7 +251,7 @@ func TestCollectionsAreLimited(t *testing.T) {
 // A snapshot from a malicious leader can contain keys that no command would admit.
 func TestForgedKeysCanBeRemoved(t *testing.T) {
 	for _, key := range []string{"a\nb", "\x1b[2J", "\u202e", strings.Repeat("k", 5000)} {
-		s, _ := play(t, NewState(), quorate...)
+		s, _ := applyAll(t, NewState(), withSyncSet...)
 		s.Tokens[key], s.Users = Token{ID: key}, map[string]User{key: {Name: key}}
 		s.Nodes[NodeID(key)] = Node{ID: NodeID(key), Group: NoGroup}
 		g := s.Groups[0]
@@ -260,7 +260,7 @@ func TestForgedKeysCanBeRemoved(t *testing.T) {
 		for _, c := range []Command{
 			TokenDrop{key}, UserDrop{Name: key}, NodeRemove{Node: NodeID(key)}, SlotDrop{Name: key}, OperationDrop{ID: key},
 		} {
-			if _, res := play(t, s, c); !res.OK {
+			if _, res := applyAll(t, s, c); !res.OK {
 				t.Errorf("%s of %.10q: %.80s", c.Kind(), key, res.Reason)
 			}
 		}

@@ -5,11 +5,12 @@ import (
 	"testing"
 )
 
-// TestSickness: the state remembers when a node was last sick and when a group was last taken from one; the history says why, once.
-func TestSickness(t *testing.T) {
+// TestHealthChangesAreRecorded checks that the state records when a node was last unhealthy, and that the history has one entry for
+// each change of health.
+func TestHealthChangesAreRecorded(t *testing.T) {
 	s := NewState()
-	for _, c := range freed {
-		s, _ = play(t, s, c)
+	for _, c := range leaseExpired {
+		s, _ = applyAll(t, s, c)
 	}
 	at := func(conditions ...Condition) Tick {
 		return Tick{Reports: map[NodeID]Report{"b": {State: "streaming", Conditions: conditions}}}
@@ -23,26 +24,26 @@ func TestSickness(t *testing.T) {
 		return out
 	}
 	for _, tick := range []Tick{at(), at(FaultDiskFull.With("/d")), at(FaultDiskFull.With("/d")), at(), at()} {
-		s, _ = play(t, s, tick)
+		s, _ = applyAll(t, s, tick)
 	}
 	if got := strings.Join(kinds(), " "); got != "unhealthy healthy" {
 		t.Errorf("history %q", got)
 	}
-	if r := s.Nodes["b"].Report; !r.UnhealthyAt.Equal(epochZero) || r.IsUnhealthy() {
+	if r := s.Nodes["b"].Report; !r.UnhealthyAt.Equal(testTime) || r.IsUnhealthy() {
 		t.Errorf("report %+v", r)
 	}
 	if !s.Groups[0].UnhealthyFailoverAt.IsZero() {
-		t.Error("the group was never taken from anybody")
+		t.Error("a failover from an unhealthy primary is recorded, but there was none")
 	}
-	s, res := play(t, s, GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}})
+	s, res := applyAll(t, s, setGroup("failover_on_unhealthy", "false"))
 	if !res.OK || !s.Groups[0].KeepUnhealthy {
 		t.Errorf("%+v", res)
 	}
 }
 
 func TestArbiterCannotWriteToHistory(t *testing.T) {
-	s, _ := play(t, NewState(), boot, Join{node("x", NoGroup), "t"})
-	s, res := play(t, s, Tick{Reports: map[NodeID]Report{"x": {Conditions: Conditions{FaultNoSpace.With()}}}})
+	s, _ := applyAll(t, NewState(), boot, Join{node("x", NoGroup), "t"})
+	s, res := applyAll(t, s, Tick{Reports: map[NodeID]Report{"x": {Conditions: Conditions{FaultNoSpace.With()}}}})
 	if !res.OK || len(s.History) != 0 {
 		t.Errorf("result %+v, history %+v", res, s.History)
 	}

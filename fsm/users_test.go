@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,39 +10,39 @@ func TestUsers(t *testing.T) {
 	invited := func(name string, r Role, token string) UserPut {
 		return UserPut{User: User{Name: name, Role: r, Token: &Token{ID: token, Hash: "h"}}, By: UserAuthor("me")}
 	}
-	s, _ := play(t, NewState(), append(slices.Clip(opened), invited("ann", Operator, "t1"), UserLogin{"t1", "key-a"}, invited("bob", Viewer, "t2"))...)
+	s, _ := applyAll(t, NewState(), seq(opened, invited("ann", Operator, "t1"), UserLogin{"t1", "key-a"}, invited("bob", Viewer, "t2"))...)
 	for name, tt := range map[string]struct {
 		c       Command
-		refusal string // empty: done
+		refusal string // empty if the command is accepted
 	}{
-		"a token is good once":    {UserLogin{"t1", "key-b"}, "already used or was revoked"},
-		"a key belongs to one":    {UserLogin{"t2", "key-a"}, "belongs to user ann"},
-		"a node's account":        {invited("root@h1", Admin, "t3"), "invalid user name"},
-		"no role":                 {invited("eve", "", "t3"), "use viewer, operator or admin"},
-		"another role of nobody":  {UserPut{User: User{Name: "eve", Role: Admin}, By: UserAuthor("me")}, "does not exist"},
-		"removed, but never made": {UserDrop{"eve", UserAuthor("me")}, "does not exist"},
-		"itself":                  {UserDrop{"ann", UserAuthor("ann")}, "cannot remove themselves"},
-		"another role":            {UserPut{User: User{Name: "ann", Role: Admin}, By: UserAuthor("me")}, ""},
-		"logs in anew":            {invited("ann", Operator, "t3"), ""},
+		"reused token":               {UserLogin{"t1", "key-b"}, "already used or was revoked"},
+		"another user's key":         {UserLogin{"t2", "key-a"}, "belongs to user ann"},
+		"a node's account":           {invited("root@h1", Admin, "t3"), "invalid user name"},
+		"no role":                    {invited("eve", "", "t3"), "use viewer, operator or admin"},
+		"role of an unknown user":    {UserPut{User: User{Name: "eve", Role: Admin}, By: UserAuthor("me")}, "does not exist"},
+		"removal of an unknown user": {UserDrop{"eve", UserAuthor("me")}, "does not exist"},
+		"self-removal":               {UserDrop{"ann", UserAuthor("ann")}, "cannot remove themselves"},
+		"another role":               {UserPut{User: User{Name: "ann", Role: Admin}, By: UserAuthor("me")}, ""},
+		"new login token":            {invited("ann", Operator, "t3"), ""},
 	} {
-		next, res := play(t, s, tt.c)
+		next, res := applyAll(t, s, tt.c)
 		if res.OK != (tt.refusal == "") || !strings.Contains(res.Reason, tt.refusal) {
 			t.Errorf("%s: %+v", name, res)
 		}
 		if u, known := next.UserOf("key-a"); !known || u.Name != "ann" {
-			t.Errorf("%s: ann has lost her key: %+v", name, next.Users)
+			t.Errorf("%s: ann has lost the key: %+v", name, next.Users)
 		}
 	}
-	if next, _ := play(t, s, invited("ann", Operator, "t3"), UserLogin{"t3", "key-c"}); len(next.Users) != 2 {
+	if next, _ := applyAll(t, s, invited("ann", Operator, "t3"), UserLogin{"t3", "key-c"}); len(next.Users) != 2 {
 		t.Errorf("%+v", next.Users)
 	} else if _, old := next.UserOf("key-a"); old {
-		t.Error("the key before the last is still good")
+		t.Error("the replaced key is still accepted")
 	}
-	if next, _ := play(t, s, UserDrop{"ann", UserAuthor("me")}); len(next.Users) != 1 || len(s.Users) != 2 {
+	if next, _ := applyAll(t, s, UserDrop{"ann", UserAuthor("me")}); len(next.Users) != 1 || len(s.Users) != 2 {
 		t.Errorf("%+v, and before %+v", next.Users, s.Users)
 	}
 	if u, found := s.UserOf(""); found {
-		t.Errorf("%s has not logged in", u.Name)
+		t.Errorf("the empty key matches user %s", u.Name)
 	}
 }
 
@@ -62,7 +61,7 @@ func TestRoles(t *testing.T) {
 			}
 		}
 		if r.Covers("") || Role("").Covers(r) {
-			t.Errorf("%s and no role at all", r)
+			t.Errorf("%s and the empty role cover each other", r)
 		}
 	}
 }
@@ -71,9 +70,9 @@ func TestLoginWithSharedTokenIsDeterministic(t *testing.T) {
 	add := func(name string) Command {
 		return UserPut{User: User{Name: name, Role: Viewer, Token: &Token{ID: "u"}}}
 	}
-	s, _ := play(t, NewState(), boot, add("bob"), add("anna"), add("carl"))
+	s, _ := applyAll(t, NewState(), boot, add("bob"), add("anna"), add("carl"))
 	for range 20 {
-		if next, _ := play(t, s, UserLogin{Token: "u", Key: "k"}); next.Users["anna"].Key != "k" {
+		if next, _ := applyAll(t, s, UserLogin{Token: "u", Key: "k"}); next.Users["anna"].Key != "k" {
 			t.Fatalf("users %+v", next.Users)
 		}
 	}

@@ -15,7 +15,7 @@ func at(s float64) Stamp {
 	return Stamp{d, d}
 }
 
-func held(holder fsm.NodeID, n uint64, ttl time.Duration) *fsm.State {
+func stateWithLease(holder fsm.NodeID, n uint64, ttl time.Duration) *fsm.State {
 	s := fsm.NewState()
 	s.Groups[0] = fsm.Group{Epoch: fsm.Epoch{Inc: 1, N: n}, Lease: fsm.Lease{Holder: holder, Instance: "i", Epoch: fsm.Epoch{Inc: 1, N: n}, TTL: ttl}}
 	return s
@@ -30,16 +30,16 @@ func TestHolder(t *testing.T) {
 	}
 	h := NewHolder("i")
 	if h.Left(ep(0), at(0)) > 0 || h.Left(ep(1), at(0)) > 0 {
-		t.Fatal("a new holder holds something")
+		t.Fatal("a new Holder has a lease")
 	}
 	if !h.Renew(at(10), "i", ep(1), 5*time.Second) || h.Left(ep(1), at(10)) != v {
-		t.Fatal("an answer counts from its sending")
+		t.Fatal("the deadline does not count from the sending of the keepalive")
 	}
 	if h.Renew(at(9), "i", ep(1), 5*time.Second) || h.Left(ep(1), at(10)) != v {
 		t.Fatal("a late answer of an earlier keepalive moved the deadline back")
 	}
 	if h.Renew(at(50), "other", ep(1), 5*time.Second) {
-		t.Fatal("took the answer for another sentinel")
+		t.Fatal("accepted the answer for another sentinel")
 	}
 	if h.Left(ep(2), at(10)) > 0 || h.Left(ep(0), at(10)) > 0 {
 		t.Fatal("another epoch is held")
@@ -51,62 +51,62 @@ func TestHolder(t *testing.T) {
 		t.Fatal("an answer for an old epoch counted")
 	}
 	now := at(12)
-	now.Boot += 3 * time.Second // was suspended
+	now.Boot += 3 * time.Second // The host was suspended.
 	if got, want := h.Left(ep(2), now), UsableDuration(4*time.Second)-5*time.Second; got != want {
 		t.Fatalf("left %s, want %s: the earlier clock counts", got, want)
 	}
 	r := NewHolder("i")
 	r.Restore(ep(3), at(20))
 	if r.Left(ep(3), at(19)) != time.Second || r.Left(ep(3), at(21)) > 0 {
-		t.Fatal("what the sentinel remembered was not taken over")
+		t.Fatal("the deadline from the sentinel was not restored")
 	}
 }
 
-func TestWords(t *testing.T) {
+func TestFailsafePledges(t *testing.T) {
 	v := UsableDuration(5 * time.Second)
 	h := NewHolder("i")
 	if h.Extend(at(10), at(10), ep(1), 5*time.Second) {
-		t.Fatal("words made a lease")
+		t.Fatal("promises created a lease")
 	}
 	h.Renew(at(10), "i", ep(1), 5*time.Second)
 	if !h.ConfirmedByLeader(ep(1)) || h.ConfirmedByLeader(ep(2)) {
-		t.Fatal("an answered keepalive is a lease, of its own epoch")
+		t.Fatal("an answered keepalive does not confirm exactly its own epoch")
 	}
 	if h.Extend(at(12), at(12.5), ep(2), 5*time.Second) || h.Extend(at(14), at(15), ep(1), 5*time.Second) {
-		t.Fatal("prolonged another epoch, or one that was over")
+		t.Fatal("extended another epoch, or an expired lease")
 	}
 	if !h.Extend(at(12), at(12.5), ep(1), 5*time.Second) || h.Left(ep(1), at(12)) != v || h.ConfirmedByLeader(ep(1)) {
-		t.Fatal("words count from when they were asked for")
+		t.Fatal("the promises do not count from the time of the request")
 	}
 	h.Renew(at(11), "i", ep(1), 5*time.Second)
 	if h.ConfirmedByLeader(ep(1)) || h.Left(ep(1), at(12)) != v {
-		t.Fatal("an answer that reaches less far than the words ended them")
+		t.Fatal("an answer with an earlier deadline replaced the failsafe deadline")
 	}
 	h.Renew(at(13), "i", ep(1), 5*time.Second)
 	if !h.ConfirmedByLeader(ep(1)) || h.Left(ep(1), at(13)) != v {
-		t.Fatal("an answer that reaches further did not")
+		t.Fatal("an answer with a later deadline did not replace the failsafe deadline")
 	}
 	h.Restore(ep(1), at(20))
 	h.Renew(at(13), "i", ep(1), 5*time.Second)
 	if h.ConfirmedByLeader(ep(1)) {
-		t.Fatal("what was remembered may rest on words")
+		t.Fatal("a restored deadline counts as confirmed, although it may result from failsafe mode")
 	}
 
 	var w Pledge
 	if w.Left(at(1)) > 0 {
-		t.Fatal("bound by nothing")
+		t.Fatal("the zero Pledge is in force")
 	}
 	w.Give(at(10), 5*time.Second)
 	w.Give(at(8), 5*time.Second)
 	late := at(15.1)
 	late.Raw = at(14).Raw
 	if w.Left(at(14)) != time.Second || w.Left(late) != time.Second || w.Left(at(15)) > 0 {
-		t.Fatal("a word ends on the later clock, and never earlier than given")
+		t.Fatal("the promise was shortened, or does not end by the later clock")
 	}
 }
 
 func TestLessor(t *testing.T) {
-	s := held("a", 1, 5*time.Second)
+	s := stateWithLease("a", 1, 5*time.Second)
 	l := NewLessor(at(100), s)
 	if n := len(l.Expired(at(105))); n != 0 {
 		t.Fatal("a new leader expires before a full ttl")
@@ -139,14 +139,14 @@ func TestLessor(t *testing.T) {
 			t.Errorf("%s moved the deadline", name)
 		}
 	}
-	// The TTL belongs to the Grant: a longer lease granted later changes nothing for this one, and begins with its own.
-	next := held("b", 2, 10*time.Second)
+	// Each lease has the TTL with which it was granted.
+	next := stateWithLease("b", 2, 10*time.Second)
 	l.SyncWithState(at(110), next)
 	if len(l.Expired(at(119.9))) != 0 || len(l.Expired(at(120.1))) != 1 {
-		t.Fatal("a Grant's first deadline is its apply + ttl")
+		t.Fatal("a new lease's deadline is not the time of its grant + ttl")
 	}
 	if w, ok := l.Next(at(119)); !ok || w < time.Second || w > 1100*time.Millisecond {
-		t.Fatalf("next look in %s", w)
+		t.Fatalf("next check in %s", w)
 	}
 	l.SyncWithState(at(121), fsm.NewState())
 	if _, ok := l.Next(at(130)); ok || len(l.Expired(at(999))) != 0 {
@@ -155,7 +155,7 @@ func TestLessor(t *testing.T) {
 }
 
 func TestAnswer(t *testing.T) {
-	s := held("a", 1, time.Second)
+	s := stateWithLease("a", 1, time.Second)
 	for _, tc := range []struct {
 		node     fsm.NodeID
 		instance string
@@ -177,7 +177,8 @@ func TestAnswer(t *testing.T) {
 	}
 }
 
-// A node without a lease sends half as often, and counts as silent after 2 s: no length of a lease may come near that.
+// TestIntervalIsShortUnderLongLeases checks that the keepalive interval stays far below 2 s, after which a node counts
+// as unreachable. A node without a lease sends only half as often.
 func TestIntervalIsShortUnderLongLeases(t *testing.T) {
 	for ttl, want := range map[time.Duration]time.Duration{4 * time.Second: 400 * time.Millisecond, 20 * time.Second: 500 * time.Millisecond, time.Minute: 500 * time.Millisecond} {
 		if got := Interval(ttl); got != want {
@@ -186,12 +187,12 @@ func TestIntervalIsShortUnderLongLeases(t *testing.T) {
 	}
 }
 
-// TestNeverTwoValid drives Holders and Lessors through drifting clocks, pauses, lost, delayed and reordered messages, changes
-// of leader and of the ttl, and checks at every step of real time that at most one holder counts itself valid.
+// TestNeverTwoValidLeases simulates Holders and Lessors under drifting clocks, pauses, lost, delayed and reordered messages,
+// and changes of the leader and the TTL. At every step, at most one holder may consider its lease valid.
 //
-// The log is a list: an entry is proposed by the leader of a term into that term's branch and applied once it is committed. A new
-// leader's log has everything that was committed; what was not may be in it or not.
-func TestNeverTwoValid(t *testing.T) {
+// The Raft log is modelled as a list of pending entries, each of which is applied when it commits. A new leader has
+// every committed entry, and may or may not have the uncommitted ones.
+func TestNeverTwoValidLeases(t *testing.T) {
 	seeds := uint64(400)
 	if testing.Short() {
 		seeds = 50
@@ -201,22 +202,22 @@ func TestNeverTwoValid(t *testing.T) {
 		m := newModel(seed)
 		for range 4000 {
 			m.step()
-			if valid := m.valid(); len(valid) > 1 {
-				t.Fatalf("seed %d: at %s %v are valid at once", seed, m.now, valid)
+			if valid := m.validHolders(); len(valid) > 1 {
+				t.Fatalf("seed %d: at %s %v are valid at the same time", seed, m.now, valid)
 			}
 		}
 		grants += m.grants
 	}
 	if grants < int(seeds)*3 {
-		t.Fatalf("only %d grants in %d seeds: the simulation shows nothing", grants, seeds)
+		t.Fatalf("only %d grants in %d seeds: the simulation proves nothing", grants, seeds)
 	}
 }
 
-// TestTheModelFindsMistakes: with a rule of the argument broken, some seed must show two valid holders.
-func TestTheModelFindsMistakes(t *testing.T) {
+// TestModelDetectsBrokenRules checks the simulation: if a safety rule is broken, some seed must show two valid holders.
+func TestModelDetectsBrokenRules(t *testing.T) {
 	for name, breaks := range map[string]func(*model){
 		"the deadline moves when the answer leaves": func(m *model) { m.lateMove = true },
-		"a new leader expires at once":              func(m *model) { m.noFullTTL = true },
+		"a new leader expires leases immediately":   func(m *model) { m.noFullTTL = true },
 		"answers are counted from their arrival":    func(m *model) { m.countFromArrival = true },
 		"answered before committed":                 func(m *model) { m.answerEarly = true },
 	} {
@@ -226,14 +227,14 @@ func TestTheModelFindsMistakes(t *testing.T) {
 			breaks(m)
 			for i := 0; i < 4000 && !found; i++ {
 				m.step()
-				found = len(m.valid()) > 1
+				found = len(m.validHolders()) > 1
 			}
 			if found {
 				break
 			}
 		}
 		if !found {
-			t.Errorf("%s: never noticed", name)
+			t.Errorf("%s: the simulation found no violation", name)
 		}
 	}
 }
@@ -243,7 +244,7 @@ const (
 	modelNodes = 3
 )
 
-type mclock struct {
+type modelClock struct {
 	rate      float64
 	raw, boot time.Duration
 }
@@ -265,23 +266,23 @@ type logEntry struct {
 type model struct {
 	rng    *rand.Rand
 	now    time.Duration
-	clocks [modelNodes]mclock
-	paused [modelNodes]time.Duration // until
+	clocks [modelNodes]modelClock
+	paused [modelNodes]time.Duration // the end of each node's pause
 
-	holders [modelNodes]*Holder
-	toLead  []keepalive // on the way to the leader
-	back    []keepalive
+	holders  [modelNodes]*Holder
+	requests []keepalive // in transit to the leader
+	answers  []keepalive // answers in transit to the holders
 
-	term    int
-	leader  int // the node whose clock the leader has
-	ready   bool
-	readyAt time.Duration
-	lessor  *Lessor
-	pending []logEntry // proposed in this term, not committed
-	state   *fsm.State
-	ttl     time.Duration
-	grants  int
-	mute    fsm.Epoch // of a holder that is cut off for good
+	term     int
+	leader   int // the index of the leader's node
+	ready    bool
+	readyAt  time.Duration
+	lessor   *Lessor
+	pending  []logEntry // proposed in this term, not committed
+	state    *fsm.State
+	ttl      time.Duration
+	grants   int
+	isolated fsm.Epoch // the epoch whose holder is permanently isolated
 
 	lateMove, noFullTTL, countFromArrival, answerEarly bool
 }
@@ -289,7 +290,7 @@ type model struct {
 func newModel(seed uint64) *model {
 	m := &model{rng: rand.New(rand.NewPCG(seed, 1)), state: fsm.NewState(), ttl: 2 * time.Second, term: 1, readyAt: time.Second}
 	for i := range m.clocks {
-		m.clocks[i] = mclock{rate: 1 + (m.rng.Float64()*2-1)*Drift/1000, raw: time.Duration(m.rng.Int64N(1e12)), boot: time.Duration(m.rng.Int64N(1e12))}
+		m.clocks[i] = modelClock{rate: 1 + (m.rng.Float64()*2-1)*Drift/1000, raw: time.Duration(m.rng.Int64N(1e12)), boot: time.Duration(m.rng.Int64N(1e12))}
 		m.holders[i] = NewHolder(fmt.Sprint("i", i))
 	}
 	m.state.Groups[0] = fsm.Group{SystemID: "x"}
@@ -307,7 +308,7 @@ func (m *model) delay() time.Duration {
 
 func (m *model) stamp(i int) Stamp { return Stamp{m.clocks[i].raw, m.clocks[i].boot} }
 
-func (m *model) valid() []int {
+func (m *model) validHolders() []int {
 	var out []int
 	for i, h := range m.holders {
 		e, _, ok := h.Until()
@@ -328,10 +329,10 @@ func (m *model) step() {
 			m.paused[i] = m.now + time.Duration(m.rng.Int64N(int64(4*time.Second)))
 		}
 	}
-	m.beats()
-	m.lead()
+	m.sendKeepalives()
+	m.runLeader()
 	m.commit()
-	m.back = slices.DeleteFunc(m.back, func(k keepalive) bool {
+	m.answers = slices.DeleteFunc(m.answers, func(k keepalive) bool {
 		if k.deliver > m.now || m.paused[k.node] > m.now {
 			return false
 		}
@@ -344,27 +345,27 @@ func (m *model) step() {
 	})
 }
 
-// beats: every holder by the state sends a keepalive now and then; some are lost. A holder stops of itself sometimes.
-func (m *model) beats() {
+// sendKeepalives lets the lease holder send a keepalive at random. Some keepalives are lost, and sometimes a holder stops sending.
+func (m *model) sendKeepalives() {
 	l := m.state.Groups[0].Lease
 	if m.chance(0.01) {
-		m.mute = l.Epoch
+		m.isolated = l.Epoch
 	}
 	for i := range m.holders {
-		if l.Epoch != m.mute && l.Holder == fsm.NodeID(fmt.Sprint(i)) && m.paused[i] <= m.now && m.chance(0.2) && !m.chance(0.3) {
-			m.toLead = append(m.toLead, keepalive{node: i, sent: m.stamp(i), epoch: l.Epoch, deliver: m.now + m.delay()})
+		if l.Epoch != m.isolated && l.Holder == fsm.NodeID(fmt.Sprint(i)) && m.paused[i] <= m.now && m.chance(0.2) && !m.chance(0.3) {
+			m.requests = append(m.requests, keepalive{node: i, sent: m.stamp(i), epoch: l.Epoch, deliver: m.now + m.delay()})
 		}
 	}
 }
 
-// lead is the leader's goroutine: a keepalive enters an entry, an expired lease is expired, a free one granted.
-func (m *model) lead() {
-	if m.chance(0.003) { // another leader: what was pending is perhaps kept
+// runLeader simulates the leader. It appends keepalives to the log, expires overdue leases and grants free leases.
+func (m *model) runLeader() {
+	if m.chance(0.003) { // A new leader is elected, and may keep some pending entries.
 		m.term++
 		keep := m.rng.IntN(len(m.pending) + 1)
 		m.pending = m.pending[:keep]
 		for i := range m.pending {
-			if batch, ok := m.pending[i].cmd.([]keepalive); ok { // nobody waits for these any more
+			if batch, ok := m.pending[i].cmd.([]keepalive); ok { // These keepalives are never answered.
 				m.pending[i].cmd = batch[:0]
 			}
 		}
@@ -386,7 +387,7 @@ func (m *model) lead() {
 	m.lessor.SyncWithState(now, m.state)
 	g := m.state.Groups[0]
 	var batch []keepalive
-	m.toLead = slices.DeleteFunc(m.toLead, func(k keepalive) bool {
+	m.requests = slices.DeleteFunc(m.requests, func(k keepalive) bool {
 		if k.deliver > m.now {
 			return false
 		}
@@ -422,7 +423,7 @@ func (m *model) propose(cmd any) {
 	m.pending = append(m.pending, logEntry{m.term, cmd, at})
 }
 
-// commit applies entries in order. Only the answer of an entry's own term reaches anybody.
+// commit applies entries in order. A keepalive is answered only in the term in which it was appended.
 func (m *model) commit() {
 	for len(m.pending) > 0 && m.pending[0].commit <= m.now {
 		e := m.pending[0]
@@ -464,6 +465,6 @@ func (m *model) answer(batch []keepalive) {
 			continue // lost
 		}
 		k.lease, k.deliver = l, m.now+m.delay()
-		m.back = append(m.back, k)
+		m.answers = append(m.answers, k)
 	}
 }
