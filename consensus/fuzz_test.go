@@ -37,7 +37,9 @@ func FuzzGossipMeta(f *testing.F) {
 // decoded survives a JSON round trip.
 func FuzzCalls(f *testing.F) {
 	for _, v := range []any{
-		lease.Keepalive{Node: "a", Instance: "i", Group: 1, Epoch: fsm.Epoch{Inc: 1, N: 2}, Report: fsm.Report{State: "running"}},
+		lease.Keepalive{
+			Node: "a", Instance: "i", Group: 1, Epoch: fsm.Epoch{Inc: 1, N: 2}, Report: fsm.Report{State: "running"},
+		},
 		ProposeRequest{Data: encode(fsm.Tick{})},
 		ProposeRequest{Data: []byte(`{"v":99,"type":"grant","body":{}}`)},
 	} {
@@ -51,7 +53,8 @@ func FuzzCalls(f *testing.F) {
 		var p ProposeRequest
 		if json.Unmarshal(body, &p) == nil {
 			var env fsm.Envelope
-			if checkProposal(p.Data, 1) == nil && (json.Unmarshal(p.Data, &env) != nil || env.Type == fsm.Tick{}.Kind()) {
+			if checkProposal(p.Data, 1) == nil &&
+				(json.Unmarshal(p.Data, &env) != nil || env.Type == fsm.Tick{}.Kind()) {
 				t.Fatalf("%q may be proposed", p.Data)
 			}
 		}

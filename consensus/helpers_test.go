@@ -71,7 +71,10 @@ func newHarness(t *testing.T) *harness {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := &harness{t: t, ca: ca, incarnation: 1, started: time.Now(), nodes: map[fsm.NodeID]*peer{}, log: slog.New(slog.DiscardHandler)}
+	h := &harness{
+		t: t, ca: ca, incarnation: 1, started: time.Now(), nodes: map[fsm.NodeID]*peer{},
+		log: slog.New(slog.DiscardHandler),
+	}
 	if os.Getenv("CONSENSUS_LOG") != "" {
 		h.log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
@@ -126,7 +129,8 @@ func (h *harness) open(id fsm.NodeID, addr string) *peer {
 		}
 	}
 	p.Node, err = Open(Config{
-		ID: id, Name: "name-" + string(id), Advertise: addr, Dir: p.dir, Seeds: seeds, Contacts: h.contacts, Mux: mux, Dialer: d, RPC: p.rpc, Client: p.client,
+		ID: id, Name: "name-" + string(id), Advertise: addr, Dir: p.dir, Seeds: seeds, Contacts: h.contacts, Mux: mux,
+		Dialer: d, RPC: p.rpc, Client: p.client,
 		Clock: func() lease.Stamp {
 			e := time.Since(h.started) + time.Duration(p.skew.Load())
 			return lease.Stamp{Raw: e, Boot: e}
@@ -177,7 +181,10 @@ func (h *harness) bootstrap(id fsm.NodeID, addr string, settings fsm.Settings) *
 }
 
 func node(id fsm.NodeID, addr string, g fsm.GroupID) fsm.Node {
-	return fsm.Node{ID: id, Name: "name-" + string(id), Group: g, Peer: addr, Postgres: string(id) + ":5432", Protocol: fsm.Protocol}
+	return fsm.Node{
+		ID: id, Name: "name-" + string(id), Group: g, Peer: addr, Postgres: string(id) + ":5432",
+		Protocol: fsm.Protocol,
+	}
 }
 
 // join adds a node to the state and starts it.
@@ -226,8 +233,8 @@ func (h *harness) close() {
 	}
 }
 
-// startCluster creates one node in each of the given groups, named a, b, c and so on. It waits until the voters are chosen
-// and every node knows the leader and all members.
+// startCluster creates one node in each of the given groups, named a, b, c and so on. It waits until the voters are
+// chosen and every node knows the leader and all members.
 func (h *harness) startCluster(groups ...fsm.GroupID) []*peer {
 	h.t.Helper()
 	var out []*peer
@@ -251,7 +258,8 @@ func (h *harness) startCluster(groups ...fsm.GroupID) []*peer {
 	}
 	h.eventually(30*time.Second, "voters chosen", func() bool { return h.countVoters(out[0]) == want })
 	h.eventually(30*time.Second, "every node knows the leader", func() bool {
-		return !slices.ContainsFunc(out, func(p *peer) bool { return p.leader() == "" || len(p.State().Nodes) != len(groups) })
+		return !slices.ContainsFunc(out,
+			func(p *peer) bool { return p.leader() == "" || len(p.State().Nodes) != len(groups) })
 	})
 	return out
 }

@@ -114,7 +114,8 @@ func TestOutdatedSoleVoterDoesNotElectItself(t *testing.T) {
 		first := h.startCluster(0)[0]
 		older := h.copyStore(first)
 		b, c := h.join(first, "b", h.addr("b", 1), 0), h.join(first, "c", h.addr("c", 2), 0)
-		h.eventually(30*time.Second, "three voters", func() bool { return h.countVoters(b) == 3 && h.countVoters(c) == 3 })
+		h.eventually(30*time.Second, "three voters",
+			func() bool { return h.countVoters(b) == 3 && h.countVoters(c) == 3 })
 		for _, p := range []*peer{first, b, c} {
 			h.kill(p)
 		}

@@ -23,21 +23,29 @@ func TestPreVoteIsOn(t *testing.T) {
 	}
 }
 
-// TestHeartbeatsUseTheMainLoop checks that heartbeats go through Raft's main goroutine, and not the library's fast path.
+// TestHeartbeatsUseTheMainLoop checks that heartbeats go through Raft's main goroutine, and not the library's fast
+// path.
 func TestHeartbeatsUseTheMainLoop(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		p := h.open("a", "host-a:7400")
 		p.book.setGossipAddr("a", p.addr)
 		peers := newStreams(t.Context(), p.mux.Listener(transport.KindRaft), transport.KindRaft, "a", p.book)
-		inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: peers, MaxPool: 1, Timeout: time.Second, Logger: newLibraryLogger(h.log, "raft")})
-		n := &network{NetworkTransport: inner, writes: &writeTimer{}, writeTimeout: time.Second, contacts: newContacts()}
+		inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+			Stream: peers, MaxPool: 1,
+			Timeout: time.Second, Logger: newLibraryLogger(h.log, "raft"),
+		})
+		n := &network{
+			NetworkTransport: inner, writes: &writeTimer{}, writeTimeout: time.Second,
+			contacts: newContacts(),
+		}
 		n.SetHeartbeatHandler(func(raft.RPC) { t.Error("the fast path took a heartbeat") })
 		go func() {
 			rpc := <-n.Consumer()
 			rpc.Respond(&raft.AppendEntriesResponse{Term: 1, Success: true}, nil)
 		}()
 		var resp raft.AppendEntriesResponse
-		beat := raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("a"), ID: []byte("a")}, Term: 1}
+		header := raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("a"), ID: []byte("a")}
+		beat := raft.AppendEntriesRequest{RPCHeader: header, Term: 1}
 		if err := n.AppendEntries("a", "a", &beat, &resp); err != nil || !resp.Success {
 			t.Errorf("heartbeat: %+v, %v", resp, err)
 		}
@@ -57,7 +65,10 @@ func TestHeartbeatsUseTheMainLoop(t *testing.T) {
 func TestContacts(t *testing.T) {
 	runInBubble(t, func(t *testing.T, _ *harness) {
 		c := newContacts()
-		full := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 8, Entries: make([]*raft.Log, 2), LeaderCommitIndex: 9}
+		full := &raft.AppendEntriesRequest{
+			Term: 3, PrevLogEntry: 8, Entries: make([]*raft.Log, 2),
+			LeaderCommitIndex: 9,
+		}
 		c.recordAnswer("a", full, &raft.AppendEntriesResponse{Term: 3, Success: true})
 		time.Sleep(time.Second)
 		if answeredAt, match := c.lastAnswer("a", 3); match != 10 || time.Since(answeredAt) != time.Second {
@@ -92,7 +103,8 @@ func TestGossipFindsNewAddress(t *testing.T) {
 			return true
 		})
 		h.submit(all[0], fsm.TokenPut{Token: fsm.Token{ID: "after", Uses: 1}})
-		h.eventually(10*time.Second, "the node follows at its new address", func() bool { return moved.hasToken("after") })
+		h.eventually(10*time.Second, "the node follows at its new address",
+			func() bool { return moved.hasToken("after") })
 		s := moved.State().Nodes[moved.id]
 		if s.Peer == "elsewhere:7500" {
 			t.Error("the Raft log has the new address, so the test proves nothing")
@@ -103,13 +115,20 @@ func TestGossipFindsNewAddress(t *testing.T) {
 	})
 }
 
-// TestAllNodesChangeAddress restarts all nodes at new addresses. Every address in the Raft log is then wrong, and no node knows
-// which peer is at which of the configured addresses.
+// TestAllNodesChangeAddress restarts all nodes at new addresses. Every address in the Raft log is then wrong, and no
+// node knows which peer is at which of the configured addresses.
 func TestAllNodesChangeAddress(t *testing.T) {
 	for name, tc := range map[string]struct{ contacts, at []string }{
-		"all addresses are configured":        {[]string{"new-a:1", "new-b:1", "new-c:1"}, []string{"new-a:1", "new-b:1", "new-c:1"}},
-		"only one configured address answers": {[]string{"nowhere:1", "new-b:1"}, []string{"new-a:1", "new-b:1", "new-c:1"}},
-		"the nodes have swapped addresses":    {[]string{"host-a:7400", "host-b:7400", "host-c:7400"}, []string{"host-b:7400", "host-c:7400", "host-a:7400"}},
+		"all addresses are configured": {
+			[]string{"new-a:1", "new-b:1", "new-c:1"}, []string{"new-a:1", "new-b:1", "new-c:1"},
+		},
+		"only one configured address answers": {
+			[]string{"nowhere:1", "new-b:1"}, []string{"new-a:1", "new-b:1", "new-c:1"},
+		},
+		"the nodes have swapped addresses": {
+			[]string{"host-a:7400", "host-b:7400", "host-c:7400"},
+			[]string{"host-b:7400", "host-c:7400", "host-a:7400"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runInBubble(t, func(t *testing.T, h *harness) {
@@ -123,14 +142,16 @@ func TestAllNodesChangeAddress(t *testing.T) {
 				}
 				h.submit(all[2], fsm.TokenPut{Token: fsm.Token{ID: "after", Uses: 1}})
 				for _, p := range all {
-					h.eventually(30*time.Second, "all have found each other", func() bool { return p.hasToken("after") })
+					h.eventually(30*time.Second, "all have found each other",
+						func() bool { return p.hasToken("after") })
 				}
 			})
 		})
 	}
 }
 
-// TestGossipTracksAddresses checks that gossip adds the address of a running node, and removes the address of a failed node.
+// TestGossipTracksAddresses checks that gossip adds the address of a running node, and removes the address of a failed
+// node.
 func TestGossipTracksAddresses(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)

@@ -50,7 +50,8 @@ func TestSubmitRefusals(t *testing.T) {
 			}
 		}
 		var e *transport.Error
-		err := all[1].book.call(t.Context(), all[1].cfg.Client.Call, "a", "propose", ProposeRequest{encode(fsm.Expire{})}, nil)
+		err := all[1].book.call(t.Context(), all[1].cfg.Client.Call, "a", "propose",
+			ProposeRequest{encode(fsm.Expire{})}, nil)
 		if !errors.As(err, &e) || e.Code != transport.CodeRefused {
 			t.Errorf("an Expire from another node: %v", err)
 		}
@@ -63,7 +64,8 @@ func TestPartitionAndHeal(t *testing.T) {
 		old := h.leader()
 		h.fake.Isolate(old.addr)
 		rest := others(all, old)
-		h.eventually(5*time.Second, "another leader", func() bool { return slices.ContainsFunc(rest, (*peer).isLeading) })
+		h.eventually(5*time.Second, "another leader",
+			func() bool { return slices.ContainsFunc(rest, (*peer).isLeading) })
 		h.submit(rest[0], fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
 
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -84,7 +86,8 @@ func TestRequestsFailWithoutMajority(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		if _, err := all[0].Submit(ctx, fsm.TokenPut{Token: fsm.Token{ID: "x"}}); !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrUnknownOutcome) {
+		if _, err := all[0].Submit(ctx, fsm.TokenPut{Token: fsm.Token{ID: "x"}}); !errors.Is(err, ErrNoLeader) &&
+			!errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("without a majority: %v", err)
 		}
 		if _, err := all[0].Read(ctx); err == nil {
@@ -93,7 +96,8 @@ func TestRequestsFailWithoutMajority(t *testing.T) {
 	})
 }
 
-// TestRequestOnceAcrossLeaders checks that a request is applied once, although the leader fails before its answer arrives.
+// TestRequestOnceAcrossLeaders checks that a request is applied once, although the leader fails before its answer
+// arrives.
 func TestRequestOnceAcrossLeaders(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)
@@ -113,7 +117,8 @@ func TestRequestOnceAcrossLeaders(t *testing.T) {
 			}
 			got <- err
 		}()
-		h.eventually(5*time.Second, "the request is committed", func() bool { _, ok := old.State().Nodes["z"]; return ok })
+		h.eventually(5*time.Second, "the request is committed",
+			func() bool { _, ok := old.State().Nodes["z"]; return ok })
 		h.kill(old)
 		h.fake.HealAll()
 		if err := <-got; err != nil {
@@ -235,7 +240,8 @@ func TestStatus(t *testing.T) {
 		l := h.leader()
 		for _, p := range all {
 			st := p.Status()
-			if st.Leader != l.id || st.LeaderAddr != l.addr || st.Leading != (p == l) || len(st.Suffrage) != 4 || st.LastContact > time.Second || st.LastContact < 0 {
+			if st.Leader != l.id || st.LeaderAddr != l.addr || st.Leading != (p == l) || len(st.Suffrage) != 4 ||
+				st.LastContact > time.Second || st.LastContact < 0 {
 				t.Errorf("%s: %+v", p.id, st)
 			}
 		}
@@ -249,7 +255,8 @@ func TestRealNetwork(t *testing.T) {
 	all := h.startCluster(0, 1, 2)
 	holder := all[1]
 	e := h.grant(holder, 1, "i")
-	h.eventually(10*time.Second, "a keepalive is answered", func() bool { a, err := holder.sendKeepalive(1, "i", e); return err == nil && a.Held })
+	h.eventually(10*time.Second, "a keepalive is answered",
+		func() bool { a, err := holder.sendKeepalive(1, "i", e); return err == nil && a.Held })
 	old := h.leader()
 	h.stop(old)
 	rest := others(all, old)
@@ -278,7 +285,8 @@ func TestIdleCost(t *testing.T) {
 	time.Sleep(20 * time.Second)
 	took := time.Since(began)
 	t.Logf("%.1f %% of a core for all seven, %.1f entries a second, slowest tick %s",
-		100*float64(cpuTime(t)-before)/float64(took), float64(all[0].State().Index-index)/took.Seconds(), h.leader().Status().SlowestTick)
+		100*float64(cpuTime(t)-before)/float64(took), float64(all[0].State().Index-index)/took.Seconds(),
+		h.leader().Status().SlowestTick)
 }
 
 func cpuTime(t *testing.T) time.Duration {

@@ -32,7 +32,10 @@ func TestAffectedNonVotersGetChangesImmediately(t *testing.T) {
 			n := &network{contacts: newContacts(), ctx: t.Context(), idleInterval: time.Second}
 			n.voters.Store(&map[raft.ServerID]struct{}{})
 			send := func(id raft.ServerID, prev uint64) {
-				req := &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: prev, LeaderCommitIndex: prev, Entries: []*raft.Log{{}}}
+				req := &raft.AppendEntriesRequest{
+					Term: 1, PrevLogEntry: prev, LeaderCommitIndex: prev,
+					Entries: []*raft.Log{{}},
+				}
 				n.throttle(id, req)
 				n.contacts.recordAnswer(id, req, &raft.AppendEntriesResponse{Term: 1, Success: true})
 			}

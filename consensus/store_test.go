@@ -97,7 +97,8 @@ func TestOpenStoreErrors(t *testing.T) {
 	dir := t.TempDir()
 	s := reopen(t, nil, dir)
 	defer s.Close()
-	if _, err := openStore(dir); err == nil || !strings.Contains(err.Error(), "another matriarch process is using this directory") {
+	if _, err := openStore(dir); err == nil ||
+		!strings.Contains(err.Error(), "another matriarch process is using this directory") {
 		t.Errorf("opened twice: %v", err)
 	}
 	file := t.TempDir() + "/file"

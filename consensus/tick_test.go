@@ -32,7 +32,8 @@ func (h *harness) grant(p *peer, g fsm.GroupID, instance string) fsm.Epoch {
 	}
 	s := l.State()
 	return h.submit(l, fsm.GrantLease{
-		Group: g, Prev: s.Groups[g].Epoch, Holder: p.id, Instance: instance, TTL: s.Cluster.Settings.TTL, Reason: fsm.Quote("test"),
+		Group: g, Prev: s.Groups[g].Epoch, Holder: p.id, Instance: instance, TTL: s.Cluster.Settings.TTL,
+		Reason: fsm.Quote("test"),
 	}).Epoch
 }
 
@@ -40,7 +41,8 @@ func (h *harness) grant(p *peer, g fsm.GroupID, instance string) fsm.Epoch {
 func (p *peer) sendKeepalive(g fsm.GroupID, instance string, e fsm.Epoch) (lease.KeepaliveAnswer, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 900*time.Millisecond)
 	defer cancel()
-	return p.Keepalive(ctx, lease.Keepalive{Node: p.id, Instance: instance, Group: g, Epoch: e, Report: fsm.Report{State: "running"}})
+	return p.Keepalive(ctx,
+		lease.Keepalive{Node: p.id, Instance: instance, Group: g, Epoch: e, Report: fsm.Report{State: "running"}})
 }
 
 // startKeepalives sends keepalives as an agent does, until stop is called.
@@ -122,7 +124,8 @@ func TestKeepaliveRemovedAndUnknown(t *testing.T) {
 		gone := all[2]
 		h.kill(gone) // The node does not see its own removal.
 		h.submit(all[0], fsm.NodeRemove{Node: gone.id})
-		h.eventually(10*time.Second, "the server is gone", func() bool { _, ok := h.leader().Status().Suffrage[gone.id]; return !ok })
+		h.eventually(10*time.Second, "the server is gone",
+			func() bool { _, ok := h.leader().Status().Suffrage[gone.id]; return !ok })
 		h.restart(gone)
 		h.eventually(10*time.Second, "the node learns that it was removed", func() bool {
 			a, err := gone.sendKeepalive(2, "i", fsm.Epoch{})
@@ -131,8 +134,8 @@ func TestKeepaliveRemovedAndUnknown(t *testing.T) {
 	})
 }
 
-// TestNonVotersCannotConfirmLeadership checks that a leader that reaches every non-voter but no other voter renews no lease.
-// Raft's VerifyLeader succeeds in that situation, so it cannot be used.
+// TestNonVotersCannotConfirmLeadership checks that a leader that reaches every non-voter but no other voter renews no
+// lease. Raft's VerifyLeader succeeds in that situation, so it cannot be used.
 func TestNonVotersCannotConfirmLeadership(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 0, 0, 1, 1, 1, 2, 2, 2)
@@ -319,7 +322,8 @@ func TestLeaseClock(t *testing.T) {
 		if !p.State().Groups[0].HasHolder() {
 			t.Error("expired though the lease clock was stopped")
 		}
-		h.eventually(6*time.Second, "expired by the lease clock", func() bool { return !p.State().Groups[0].HasHolder() })
+		h.eventually(6*time.Second, "expired by the lease clock",
+			func() bool { return !p.State().Groups[0].HasHolder() })
 	})
 }
 
@@ -428,20 +432,23 @@ func TestHungLogWriteChangesLeader(t *testing.T) {
 		defer holder.startKeepalives(g, "i", e)()
 		rest := others(all, l)
 		began := time.Now()
-		h.eventually(10*time.Second, "another leader", func() bool { return rest[0].isLeading() || rest[1].isLeading() })
+		h.eventually(10*time.Second, "another leader",
+			func() bool { return rest[0].isLeading() || rest[1].isLeading() })
 		if took := time.Since(began); took > 5*time.Second {
 			t.Errorf("another leader after %s", took)
 		}
 		h.submit(rest[0], fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
 		close(release)
-		h.eventually(10*time.Second, "the old leader follows", func() bool { return l.hasToken("new") && !l.isLeading() })
+		h.eventually(10*time.Second, "the old leader follows",
+			func() bool { return l.hasToken("new") && !l.isLeading() })
 		if !l.State().Groups[g].HasHolder() {
 			t.Error("a healthy holder lost its lease")
 		}
 	})
 }
 
-// TestCloneProgressIsReplicatedPeriodically checks that the progress of a clone is replicated, although no WAL position moves.
+// TestCloneProgressIsReplicatedPeriodically checks that the progress of a clone is replicated, although no WAL position
+// moves.
 func TestCloneProgressIsReplicatedPeriodically(t *testing.T) {
 	s := fsm.NewState()
 	s.Nodes["a"] = fsm.Node{Report: fsm.Report{State: "creating replica", Copied: 1, ToCopy: 9}}
@@ -463,7 +470,8 @@ func TestUnprintableReportIsReplicatedOnce(t *testing.T) {
 		leader := h.leader()
 		sender := others(all, leader)[0]
 		send := func() fsm.Report {
-			report := fsm.Report{Conditions: fsm.Conditions{fsm.ActionFailed.With("one\ntwo\x1b" + strings.Repeat("x", 100_000))}}
+			message := "one\ntwo\x1b" + strings.Repeat("x", 100_000)
+			report := fsm.Report{Conditions: fsm.Conditions{fsm.ActionFailed.With(message)}}
 			if _, err := sender.Keepalive(t.Context(), lease.Keepalive{Node: sender.id, Report: report}); err != nil {
 				t.Fatal(err)
 			}
@@ -499,7 +507,8 @@ func (b *leaseChecker) extend(g fsm.GroupID, n fsm.NodeID, e fsm.Epoch, until ti
 	}
 	for other, o := range b.claims[g] {
 		if other != n && time.Now().Before(o.until) && time.Now().Before(until) {
-			b.t.Errorf("group %d: %s holds %s until %s while %s holds %s until %s", g, n, e, until, other, o.epoch, o.until)
+			b.t.Errorf("group %d: %s holds %s until %s while %s holds %s until %s", g, n, e, until, other, o.epoch,
+				o.until)
 		}
 	}
 	b.claims[g][n] = leaseClaim{e, until}
@@ -552,7 +561,10 @@ func grantFreeLeases(rng func(int) int) func(context.Context, Leadership) {
 				m := s.Members(g.ID)
 				n := m[rng(len(m))]
 				if h, ok := l.LastKeepalive(n.ID); ok && time.Since(h.At) < time.Second {
-					_, _ = l.Propose(ctx, fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: n.ID, Instance: h.Instance, TTL: s.Cluster.Settings.TTL, Reason: fsm.Quote("chaos")})
+					_, _ = l.Propose(ctx, fsm.GrantLease{
+						Group: g.ID, Prev: g.Epoch, Holder: n.ID, Instance: h.Instance,
+						TTL: s.Cluster.Settings.TTL, Reason: fsm.Quote("chaos"),
+					})
 				}
 			}
 		}
@@ -574,7 +586,9 @@ func TestNeverTwoHolders(t *testing.T) {
 		seeds = []uint64{n}
 	}
 	for _, seed := range seeds {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { runInBubble(t, func(t *testing.T, h *harness) { injectRandomFaults(t, h, seed) }) })
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			runInBubble(t, func(t *testing.T, h *harness) { injectRandomFaults(t, h, seed) })
+		})
 	}
 }
 

@@ -11,8 +11,8 @@ import (
 	"matriarch/fsm"
 )
 
-// TestMessagesToNonVotersAreThrottled checks that an idle leader contacts a non-voter rarely, but sends it changes immediately. After
-// its promotion to voter, the node gets regular heartbeats.
+// TestMessagesToNonVotersAreThrottled checks that an idle leader contacts a non-voter rarely, but sends it changes
+// immediately. After its promotion to voter, the node gets regular heartbeats.
 func TestMessagesToNonVotersAreThrottled(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2, 3, 4, 5)
@@ -33,17 +33,22 @@ func TestMessagesToNonVotersAreThrottled(t *testing.T) {
 			}
 			return most
 		}
-		if v, s := silence(voter), silence(spare); v > 200*time.Millisecond || s < 800*time.Millisecond || s > 1200*time.Millisecond {
+		if v, s := silence(voter), silence(spare); v > 200*time.Millisecond || s < 800*time.Millisecond ||
+			s > 1200*time.Millisecond {
 			t.Errorf("silence of up to %s towards a voter, %s towards another", v, s)
 		}
 		res := h.submit(l, fsm.GroupSet{Group: 5, Values: fsm.SettingValues{"mode": "on"}})
-		h.eventually(100*time.Millisecond, "the non-voter gets a change immediately", func() bool { return spare.State().Index >= res.Index })
+		h.eventually(100*time.Millisecond, "the non-voter gets a change immediately",
+			func() bool { return spare.State().Index >= res.Index })
 		h.kill(l)
 		next := h.leader()
-		h.eventually(3*time.Second, "the non-voter finds the new leader", func() bool { return spare.leader() == next.id })
-		h.eventually(2*time.Minute, "the non-voter becomes a voter", func() bool { return next.Status().Suffrage[spare.id] == "voter" })
+		h.eventually(3*time.Second, "the non-voter finds the new leader",
+			func() bool { return spare.leader() == next.id })
+		h.eventually(2*time.Minute, "the non-voter becomes a voter",
+			func() bool { return next.Status().Suffrage[spare.id] == "voter" })
 		time.Sleep(2 * time.Second)
-		if got := spare.raft.Load().ReloadableConfig().HeartbeatTimeout; got != 500*time.Millisecond || silence(spare) > 200*time.Millisecond {
+		if got := spare.raft.Load().ReloadableConfig().HeartbeatTimeout; got != 500*time.Millisecond ||
+			silence(spare) > 200*time.Millisecond {
 			t.Errorf("the new voter gets too few heartbeats, or has the wrong heartbeat timeout %s", got)
 		}
 	})
@@ -104,7 +109,8 @@ func TestNoGroupHasAMajority(t *testing.T) {
 	})
 }
 
-// TestRemovedLeaderLeaves checks that a removed leader transfers leadership, and that its successor removes it from Raft.
+// TestRemovedLeaderLeaves checks that a removed leader transfers leadership, and that its successor removes it from
+// Raft.
 func TestRemovedLeaderLeaves(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)
@@ -152,8 +158,8 @@ func TestLeaderAvoidsLeases(t *testing.T) {
 	})
 }
 
-// TestArbiterTransfersLeadership lets the arbiter win an election, because only the arbiter has the newest log. It must transfer
-// leadership to a database node within seconds, and no entry may be lost.
+// TestArbiterTransfersLeadership lets the arbiter win an election, because only the arbiter has the newest log. It must
+// transfer leadership to a database node within seconds, and no entry may be lost.
 func TestArbiterTransfersLeadership(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 0, fsm.NoGroup)
@@ -170,7 +176,8 @@ func TestArbiterTransfersLeadership(t *testing.T) {
 			rest := others(all, l, arbiter)[0]
 			h.kill(rest)
 			res := h.submit(l, fsm.GroupSet{Group: 0, Values: fsm.SettingValues{"mode": "on"}})
-			h.eventually(time.Second, "the arbiter has the entry", func() bool { return arbiter.State().Index >= res.Index })
+			h.eventually(time.Second, "the arbiter has the entry",
+				func() bool { return arbiter.State().Index >= res.Index })
 			before := arbiterTerm()
 			h.kill(l)
 			h.restart(rest)
@@ -244,7 +251,8 @@ func TestRecover(t *testing.T) {
 		h.grant(all[1], 1, "i")
 		h.submit(all[1], fsm.TokenPut{Token: fsm.Token{ID: "kept", Uses: 3}})
 		survivor := all[2]
-		h.eventually(time.Second, "the survivor has the token", func() bool { return survivor.State().Tokens["kept"].Uses == 3 })
+		h.eventually(time.Second, "the survivor has the token",
+			func() bool { return survivor.State().Tokens["kept"].Uses == 3 })
 		for _, p := range all {
 			h.kill(p)
 		}
@@ -261,8 +269,10 @@ func TestRecover(t *testing.T) {
 		l := h.leader()
 		ready := l.term.Load().ready
 		s = l.State()
-		if s.Cluster.Incarnation != 2 || !s.Groups[1].Sync.Unknown || s.Tokens["kept"].Uses != 3 || h.countVoters(l) != 1 {
-			t.Errorf("recovered: incarnation %d, sync %+v, %d voters", s.Cluster.Incarnation, s.Groups[1].Sync, h.countVoters(l))
+		if s.Cluster.Incarnation != 2 || !s.Groups[1].Sync.Unknown || s.Tokens["kept"].Uses != 3 ||
+			h.countVoters(l) != 1 {
+			t.Errorf("recovered: incarnation %d, sync %+v, %d voters", s.Cluster.Incarnation, s.Groups[1].Sync,
+				h.countVoters(l))
 		}
 		h.eventually(time.Minute, "the old lease ends", func() bool { return !l.State().Groups[1].HasHolder() })
 		if took := time.Since(ready); took < 5*time.Second {
@@ -333,7 +343,8 @@ func TestRestore(t *testing.T) {
 		}
 		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "tok", Uses: 3}})
 		h.join(l, "z", h.addr("z", 8), 0)
-		h.eventually(time.Minute, "the new member has the state", func() bool { return h.nodes["z"].State().Tokens["kept"].Uses == 3 })
+		h.eventually(time.Minute, "the new member has the state",
+			func() bool { return h.nodes["z"].State().Tokens["kept"].Uses == 3 })
 	})
 }
 
@@ -355,7 +366,8 @@ func TestNewerCommandIsRefused(t *testing.T) {
 				t.Errorf("a follower's newer command: %v", err)
 			}
 		}
-		if err := checkProposal(newer, 1); err == nil || checkProposal(newer, 9) != nil || checkProposal(data, 1) != nil {
+		if err := checkProposal(newer, 1); err == nil || checkProposal(newer, 9) != nil ||
+			checkProposal(data, 1) != nil {
 			t.Errorf("checkProposal: %v", err)
 		}
 	})

@@ -17,7 +17,10 @@ import (
 var testTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
 func node(id string, g GroupID) Node {
-	return Node{ID: NodeID(id), Name: "n-" + id, Group: g, Peer: id + ":7400", Postgres: id + ":5432", Protocol: Protocol}
+	return Node{
+		ID: NodeID(id), Name: "n-" + id, Group: g, Peer: id + ":7400", Postgres: id + ":5432",
+		Protocol: Protocol,
+	}
 }
 
 // applyAll applies the commands in order, checks the invariants after each, and returns the last command's result. It
@@ -52,7 +55,10 @@ func ep(n uint64) Epoch { return Epoch{Inc: 1, N: n} }
 // These command sequences build the states from which most tests start. Group 0 has the members a, b and c, and its
 // primary is a. Group 1 has the member w.
 var (
-	boot        = Bootstrap{ClusterID: "c", Incarnation: 1, Settings: goldenSettings(), Node: node("a", 0), Token: &Token{ID: "t", Uses: 3}}
+	boot = Bootstrap{
+		ClusterID: "c", Incarnation: 1, Settings: goldenSettings(), Node: node("a", 0),
+		Token: &Token{ID: "t", Uses: 3},
+	}
 	members     = []Command{boot, Join{node("b", 0), "t"}, Join{node("c", 0), "t"}, Join{node("w", 1), "t"}}
 	initialized = seq(members, Claim{0, "a"}, Initialised{0, "a", "sys", 1})
 	granted     = seq(initialized, grantTo("a", 0))
@@ -61,7 +67,8 @@ var (
 		proposeSync(1, NewSyncSet(1, "b")), confirmSync(1, NewSyncSet(1, "b")),
 		proposeSync(1, NewSyncSet(1, "b", "c")), confirmSync(1, NewSyncSet(1, "b", "c")))
 	workerOpened = seq(members, TokenPut{Token{ID: "t2", Uses: 1}}, Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
-		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
+		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)},
+		Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
 	leaseExpired = seq(withSyncSet, Expire{0, ep(1)})
 )
 
@@ -102,7 +109,10 @@ func confirmSync(epoch uint64, set SyncSet) SyncConfirm {
 func setGroup(kv ...string) GroupSet { return GroupSet{Values: values(kv...).Values} }
 
 func failoverTo(id NodeID, trust bool) OperationPut {
-	return OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: "failover", To: id, Trust: trust, By: UserAuthor("me")}}
+	return OperationPut{
+		Group:     0,
+		Operation: Operation{ID: "op", Kind: "failover", To: id, Trust: trust, By: UserAuthor("me")},
+	}
 }
 
 func shortTTLSettings() Settings {
@@ -126,12 +136,32 @@ func TestApplyRefusals(t *testing.T) {
 		{"bootstrap twice", members, boot, "already bootstrapped"},
 		{"join with an unknown token", members, Join{node("x", 0), "nope"}, "does not exist"},
 		{"join with a used-up token", members, Join{node("x", 0), "t"}, "used up"},
-		{"join under a taken name", []Command{boot}, Join{with(node("x", 0), func(n *Node) { n.Name = "n-a" }), "t"}, "name n-a is already used"},
-		{"join at a taken address", []Command{boot}, Join{with(node("x", 0), func(n *Node) { n.Peer = "a:7400" }), "t"}, "is already used by node n-a"},
-		{"join at a taken PostgreSQL address", []Command{boot}, Join{with(node("x", 0), func(n *Node) { n.Postgres = "a:5432" }), "t"}, "is already used by node n-a"},
+		{
+			"join under a taken name",
+			[]Command{boot},
+			Join{with(node("x", 0), func(n *Node) { n.Name = "n-a" }), "t"},
+			"name n-a is already used",
+		},
+		{
+			"join at a taken address",
+			[]Command{boot},
+			Join{with(node("x", 0), func(n *Node) { n.Peer = "a:7400" }), "t"},
+			"is already used by node n-a",
+		},
+		{
+			"join at a taken PostgreSQL address",
+			[]Command{boot},
+			Join{with(node("x", 0), func(n *Node) { n.Postgres = "a:5432" }), "t"},
+			"is already used by node n-a",
+		},
 		{"join a negative group", []Command{boot}, Join{node("x", -2), "t"}, "numbered from 0"},
 		{"join another group", members, Join{node("b", 1), "t"}, "belongs to group 0"},
-		{"join after removal", append(members[:3:3], NodeRemove{Node: "c"}), Join{node("c", 0), "t"}, "permanently removed"},
+		{
+			"join after removal",
+			append(members[:3:3], NodeRemove{Node: "c"}),
+			Join{node("c", 0), "t"},
+			"permanently removed",
+		},
 		{"update a non-member", members, NodePut{node("x", 0)}, "not a member"},
 		{"move a node to another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
 		{"remove a non-member", members, NodeRemove{Node: "x"}, "not a member"},
@@ -141,10 +171,30 @@ func TestApplyRefusals(t *testing.T) {
 			"another node was removed",
 		},
 		{"remove the primary", granted, NodeRemove{Node: "a"}, "is the primary of group"},
-		{"remove the only node of a group", workerOpened, NodeRemove{Node: "w"}, "retire the group first {retire_group 1}"},
-		{"remove the only node of the coordinator", seq(opened, NodeRemove{Node: "b"}, NodeRemove{Node: "c"}), NodeRemove{Node: "a"}, "only database node of group 0"},
-		{"remove the only node of a reinstated group", seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}), NodeRemove{Node: "w"}, "only node of group 1"},
-		{"remove the primary of a retired group of two", seq(workerOpened, Join{node("w2", 1), "t2"}, GroupSet{Group: 1, Retired: new(true)}), NodeRemove{Node: "w"}, "is the primary of group"},
+		{
+			"remove the only node of a group",
+			workerOpened,
+			NodeRemove{Node: "w"},
+			"retire the group first {retire_group 1}",
+		},
+		{
+			"remove the only node of the coordinator",
+			seq(opened, NodeRemove{Node: "b"}, NodeRemove{Node: "c"}),
+			NodeRemove{Node: "a"},
+			"only database node of group 0",
+		},
+		{
+			"remove the only node of a reinstated group",
+			seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}),
+			NodeRemove{Node: "w"},
+			"only node of group 1",
+		},
+		{
+			"remove the primary of a retired group of two",
+			seq(workerOpened, Join{node("w2", 1), "t2"}, GroupSet{Group: 1, Retired: new(true)}),
+			NodeRemove{Node: "w"},
+			"is the primary of group",
+		},
 		{"retire the coordinator", opened, GroupSet{Group: 0, Retired: new(true)}, "cannot retire group 0"},
 		{"remove a synchronous standby", withSyncSet, NodeRemove{Node: "b"}, "is a synchronous standby"},
 		{"remove the last primary", leaseExpired, NodeRemove{Node: "a"}, "may be the only copy"},
@@ -157,66 +207,186 @@ func TestApplyRefusals(t *testing.T) {
 		{"claim an initialised group", initialized, Claim{0, "b"}, "already initialized"},
 		{"initialise an unknown group", members, Initialised{9, "a", "s", 1}, "does not exist"},
 		{"initialise without the claim", members, Initialised{0, "b", "s", 1}, "can only be initialized by"},
-		{"initialise another database", initialized, Initialised{0, "b", "other", 1}, "belongs to another database cluster"},
+		{
+			"initialise another database",
+			initialized,
+			Initialised{0, "b", "other", 1},
+			"belongs to another database cluster",
+		},
 		{"grant to a non-member", initialized, grantTo("x", 0), "not a member"},
 		{"grant to another group's node", initialized, grantTo("w", 0), "not a member"},
 		{"grant before initialisation", members, grantTo("a", 0), "not initialized"},
 		{"grant of a held lease", granted, grantTo("b", 1), "n-a still holds it (epoch 1.1)"},
-		{"grant to a node that the failsafe primary does not know", failsafeWithoutC, grantTo("c", 1), "does not know node n-c"},
-		{"grant to that node after another lease", seq(failsafeWithoutC, grantTo("b", 1), Release{Group: 0, Epoch: ep(2)}), grantTo("c", 2), "only n-a, n-b can be promoted"},
-		{"grant to that node after failsafe was switched off", seq(failsafeWithoutC, setGroup("failsafe", "false")), grantTo("c", 1), "running in failsafe mode"},
-		{"grant to that node after a recovery", seq(failsafeWithoutC, Recovered{2}), grantTo("c", 1), "running in failsafe mode"},
-		{"add eligible nodes without failsafe mode", opened, EligibleSet{0, ep(1), []NodeID{"a"}}, "failsafe mode is off"},
-		{"add eligible nodes before the first commit", seq(granted, setGroup("failsafe", "true")), EligibleSet{0, ep(1), []NodeID{"a"}}, "not accepting writes yet"},
-		{"add eligible nodes in an old epoch", failsafeWithoutC, EligibleSet{0, ep(1), []NodeID{"a", "c"}}, "has no lease of epoch"},
-		{"add eligible nodes without the primary", failsafeOn, EligibleSet{0, ep(1), []NodeID{"b"}}, "must include its primary"},
+		{
+			"grant to a node that the failsafe primary does not know",
+			failsafeWithoutC, grantTo("c", 1), "does not know node n-c",
+		},
+		{
+			"grant to that node after another lease",
+			seq(failsafeWithoutC, grantTo("b", 1), Release{Group: 0, Epoch: ep(2)}), grantTo("c", 2),
+			"only n-a, n-b can be promoted",
+		},
+		{
+			"grant to that node after failsafe was switched off",
+			seq(failsafeWithoutC, setGroup("failsafe", "false")), grantTo("c", 1), "running in failsafe mode",
+		},
+		{
+			"grant to that node after a recovery",
+			seq(failsafeWithoutC, Recovered{2}), grantTo("c", 1), "running in failsafe mode",
+		},
+		{
+			"add eligible nodes without failsafe mode",
+			opened,
+			EligibleSet{0, ep(1), []NodeID{"a"}},
+			"failsafe mode is off",
+		},
+		{
+			"add eligible nodes before the first commit",
+			seq(granted, setGroup("failsafe", "true")),
+			EligibleSet{0, ep(1), []NodeID{"a"}},
+			"not accepting writes yet",
+		},
+		{
+			"add eligible nodes in an old epoch",
+			failsafeWithoutC,
+			EligibleSet{0, ep(1), []NodeID{"a", "c"}},
+			"has no lease of epoch",
+		},
+		{
+			"add eligible nodes without the primary",
+			failsafeOn,
+			EligibleSet{0, ep(1), []NodeID{"b"}},
+			"must include its primary",
+		},
 		{"make a non-member eligible", failsafeOn, EligibleSet{0, ep(1), []NodeID{"a", "w"}}, "n-w is not a member"},
 		{"grant on an old epoch", leaseExpired, grantTo("b", 0), "current epoch is 1.1"},
-		{"grant without instance", initialized, GrantLease{Group: 0, Holder: "a", TTL: time.Second}, "no agent instance or no ttl"},
-		{"grant without ttl", initialized, GrantLease{Group: 0, Holder: "a", Instance: "i"}, "no agent instance or no ttl"},
+		{
+			"grant without instance",
+			initialized,
+			GrantLease{Group: 0, Holder: "a", TTL: time.Second},
+			"no agent instance or no ttl",
+		},
+		{
+			"grant without ttl",
+			initialized,
+			GrantLease{Group: 0, Holder: "a", Instance: "i"},
+			"no agent instance or no ttl",
+		},
 		{"grant with the holder in its set", initialized, grantTo("a", 0, "a", "b"), "cannot be a synchronous standby"},
 		{"grant with a non-member in the set", initialized, grantTo("a", 0, "x"), "cannot be a synchronous standby"},
-		{"grant with another group's node in the set", initialized, grantTo("a", 0, "w"), "cannot be a synchronous standby"},
-		{"grant with a standby but K = 0", initialized, grantWithSet(SyncSet{0, []NodeID{"b"}}), "invalid synchronous set"},
-		{"grant with K above the set's size", initialized, grantWithSet(SyncSet{2, []NodeID{"b"}}), "invalid synchronous set"},
-		{"grant with a duplicate standby", initialized, grantWithSet(SyncSet{2, []NodeID{"b", "b"}}), "invalid synchronous set"},
+		{
+			"grant with another group's node in the set",
+			initialized, grantTo("a", 0, "w"), "cannot be a synchronous standby",
+		},
+		{
+			"grant with a standby but K = 0",
+			initialized, grantWithSet(SyncSet{0, []NodeID{"b"}}), "invalid synchronous set",
+		},
+		{
+			"grant with K above the set's size",
+			initialized, grantWithSet(SyncSet{2, []NodeID{"b"}}), "invalid synchronous set",
+		},
+		{
+			"grant with a duplicate standby",
+			initialized, grantWithSet(SyncSet{2, []NodeID{"b", "b"}}), "invalid synchronous set",
+		},
 		{"grant with a negative count", initialized, grantWithSet(SyncSet{-1, nil}), "invalid synchronous set"},
-		{"synchronous grant of an asynchronous group", seq(initialized, setGroup("mode", "off")), grantTo("a", 0, "b"), "asynchronously"},
+		{
+			"synchronous grant of an asynchronous group",
+			seq(initialized, setGroup("mode", "off")), grantTo("a", 0, "b"), "asynchronously",
+		},
 		{"release of a free lease", leaseExpired, Release{Group: 0, Epoch: ep(1)}, "has no lease of epoch"},
 		{"release of another epoch", granted, Release{Group: 0, Epoch: ep(2)}, "has no lease of epoch"},
 		{"release in an unknown group", granted, Release{Group: 9, Epoch: ep(1)}, "has no lease of epoch"},
 		{"expire of another epoch", granted, Expire{0, ep(2)}, "has no lease of epoch"},
 		{"revoke of another epoch", granted, Revoke{Group: 0, Epoch: ep(2)}, "has no lease of epoch"},
 		{"promotion of another epoch", granted, Promoted{0, ep(2), 2, 1, 1, false}, "the current epoch of group"},
-		{"promotion of the zero epoch", initialized, Promoted{0, Epoch{}, 2, 1, 1, false}, "the current epoch of group"},
+		{
+			"promotion of the zero epoch",
+			initialized,
+			Promoted{0, Epoch{}, 2, 1, 1, false},
+			"the current epoch of group",
+		},
 		{"promotion in an unknown group", granted, Promoted{9, ep(1), 2, 1, 1, false}, "the current epoch of group"},
 		{"second timeline of one epoch", opened, Promoted{0, ep(1), 3, 2, 1, false}, "created timeline 2, not 3"},
 		{"promotion without timeline", granted, Promoted{0, ep(1), 0, 1, 1, false}, "has no timeline"},
 		{"sync change by another epoch", opened, proposeSync(2, NewSyncSet(1, "b")), "has no lease of epoch"},
 		{"sync change without a lease", leaseExpired, proposeSync(1, NewSyncSet(1, "b")), "has no lease of epoch"},
-		{"sync change under a revoked lease", seq(opened, Revoke{Group: 0, Epoch: ep(1)}), proposeSync(1, NewSyncSet(1, "b")), "is revoked"},
+		{
+			"sync change under a revoked lease",
+			seq(opened, Revoke{Group: 0, Epoch: ep(1)}), proposeSync(1, NewSyncSet(1, "b")), "is revoked",
+		},
 		{"sync change to the holder", opened, proposeSync(1, NewSyncSet(1, "a")), "cannot be a synchronous standby"},
-		{"confirm a set that was not proposed", seq(opened, proposeSync(1, NewSyncSet(1, "b"))), confirmSync(1, SyncSet{}), "differs from the proposed set"},
-		{"confirm before the promotion is recorded", granted, confirmSync(1, SyncSet{}), "has not recorded its promotion"},
-		{"confirm under a revoked lease", seq(opened, Revoke{Group: 0, Epoch: ep(1)}), confirmSync(1, SyncSet{}), "is revoked"},
+		{
+			"confirm a set that was not proposed",
+			seq(opened, proposeSync(1, NewSyncSet(1, "b"))), confirmSync(1, SyncSet{}), "differs from the proposed set",
+		},
+		{
+			"confirm before the promotion is recorded",
+			granted, confirmSync(1, SyncSet{}), "has not recorded its promotion",
+		},
+		{
+			"confirm under a revoked lease",
+			seq(opened, Revoke{Group: 0, Epoch: ep(1)}), confirmSync(1, SyncSet{}), "is revoked",
+		},
 		{"confirm by another epoch", opened, confirmSync(2, SyncSet{}), "has no lease of epoch"},
-		{"settings of an unknown group", members, GroupSet{Group: 9, Values: SettingValues{"mode": "off"}}, "does not exist"},
+		{
+			"settings of an unknown group",
+			members,
+			GroupSet{Group: 9, Values: SettingValues{"mode": "off"}},
+			"does not exist",
+		},
 		{"unknown mode", members, setGroup("mode", "some"), "must be quorum, on or off"},
 		{"synchronous_node_count too low", members, setGroup("synchronous_node_count", "0"), "1 to 64"},
 		{"synchronous_node_count too high", members, setGroup("synchronous_node_count", "65"), "1 to 64"},
 		{"negative lag", members, setGroup("maximum_lag_on_syncnode", "-1"), "is not a size"},
-		{"sync change with K above the set's size", opened, proposeSync(1, NewSyncSet(2, "b")), "invalid synchronous set"},
-		{"sync change with too few standbys in strict mode", seq(opened, requireTwo), proposeSync(1, NewSyncSet(1, "b")), "must be at least 2"},
-		{"grant with too few standbys in strict mode", seq(leaseExpired, requireTwo), GrantLease{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, SyncSet: NewSyncSet(1, "a")}, "is in strict mode"},
-		{"confirm a set with too few standbys", seq(opened, requireTwo, proposeSync(1, NewSyncSet(2, "b"))), confirmSync(1, NewSyncSet(2, "b")), "cannot wait for 2 of 1"},
-		{"accept loss without a candidate", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Failover, AcceptLoss: true}}, "a named candidate"},
-		{"accept loss in a switchover", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Switchover, To: "b", AcceptLoss: true}}, "a named candidate"},
+		{
+			"sync change with K above the set's size",
+			opened, proposeSync(1, NewSyncSet(2, "b")), "invalid synchronous set",
+		},
+		{
+			"sync change with too few standbys in strict mode",
+			seq(opened, requireTwo), proposeSync(1, NewSyncSet(1, "b")), "must be at least 2",
+		},
+		{
+			"grant with too few standbys in strict mode",
+			seq(leaseExpired, requireTwo),
+			GrantLease{
+				Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, SyncSet: NewSyncSet(1, "a"),
+			},
+			"is in strict mode",
+		},
+		{
+			"confirm a set with too few standbys",
+			seq(opened, requireTwo, proposeSync(1, NewSyncSet(2, "b"))), confirmSync(1, NewSyncSet(2, "b")),
+			"cannot wait for 2 of 1",
+		},
+		{
+			"accept loss without a candidate",
+			opened,
+			OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Failover, AcceptLoss: true}},
+			"a named candidate",
+		},
+		{
+			"accept loss in a switchover",
+			opened,
+			OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Switchover, To: "b", AcceptLoss: true}},
+			"a named candidate",
+		},
 		{"operation on an unknown group", members, OperationPut{Group: 9}, "does not exist"},
 		{"operation to a non-member", opened, failoverTo("x", false), "not a member"},
 		{"operation to another group's node", opened, failoverTo("w", false), "not a member"},
 		{"operation to the primary", opened, failoverTo("a", false), "already the primary of group 0"},
-		{"trust a candidate while the synchronous set is known", leaseExpired, failoverTo("b", true), "only if 'matriarch recover'"},
-		{"second operation", seq(opened, failoverTo("b", false)), OperationPut{Group: 0, Operation: Operation{ID: "other", Kind: Failover, To: "c"}}, "in progress"},
+		{
+			"trust a candidate while the synchronous set is known",
+			leaseExpired, failoverTo("b", true), "only if 'matriarch recover'",
+		},
+		{
+			"second operation",
+			seq(opened, failoverTo("b", false)),
+			OperationPut{Group: 0, Operation: Operation{ID: "other", Kind: Failover, To: "c"}},
+			"in progress",
+		},
 		{"abort an unknown operation", opened, OperationDrop{Group: 0, ID: "op"}, "is not in progress"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -260,93 +430,229 @@ func TestApplyEffects(t *testing.T) {
 		{"a join uses the token once", members, tokenUses, 0},
 		{"a repeated join does not use the token", seq(members[:2], Join{node("b", 0), "t"}), tokenUses, 2},
 		{"a known node may join with a used-up token", seq(members, Join{node("b", 0), "t"}), tokenUses, 0},
-		{"a group is created with its first node", members, func(s *State) any { return []any{s.GroupIDs(), s.Groups[1].Mode} }, []any{[]GroupID{0, 1}, Quorum}},
 		{
-			"an update keeps the node's report and join index", seq(members, Tick{map[NodeID]Report{"b": {State: "running"}}}, NodePut{with(node("b", 0), func(n *Node) { n.Zone = "z" })}),
+			"a group is created with its first node",
+			members, func(s *State) any { return []any{s.GroupIDs(), s.Groups[1].Mode} },
+			[]any{[]GroupID{0, 1}, Quorum},
+		},
+		{
+			"an update keeps the node's report and join index",
+			seq(members, Tick{map[NodeID]Report{"b": {State: "running"}}},
+				NodePut{with(node("b", 0), func(n *Node) { n.Zone = "z" })}),
 			func(s *State) any { return []any{s.Nodes["b"].Zone, s.Nodes["b"].Joined, s.Nodes["b"].Report.State} },
 			[]any{"z", uint64(2), NodeState("running")},
 		},
-		{"a report gets the leader's time", seq(members, Tick{map[NodeID]Report{"b": {}, "x": {}}}), func(s *State) any { return []any{s.Nodes["b"].Report.At, len(s.Nodes)} }, []any{testTime, 4}},
-		{"a removed node is remembered", seq(members, NodeRemove{Node: "c"}), func(s *State) any { return []any{s.Removed, s.NodeIDs()} }, []any{map[NodeID]string{"c": "n-c"}, []NodeID{"a", "b", "w"}}},
-		{"a claim is removed with its node", seq(members, Claim{0, "c"}, NodeRemove{Node: "c"}), func(s *State) any { return g0(s).ClaimedBy }, NodeID("")},
-		{"a group is removed with its last node", seq(members, NodeRemove{Node: "w"}), func(s *State) any { return s.GroupIDs() }, []GroupID{0}},
-		{"tokens", seq(members, TokenPut{Token{ID: "u"}}, TokenDrop{"t"}), func(s *State) any { return s.Tokens }, map[string]Token{"u": {ID: "u"}}},
-		{"the active protocol begins as the first node's version", members, func(s *State) any { return s.Cluster.ActiveProtocol }, 1},
 		{
-			"initialised", initialized, func(s *State) any { return []any{g0(s).SystemID, g0(s).LastHolder, g0(s).Sync.Sets, g0(s).Grants} },
+			"a report gets the leader's time",
+			seq(members, Tick{map[NodeID]Report{"b": {}, "x": {}}}),
+			func(s *State) any { return []any{s.Nodes["b"].Report.At, len(s.Nodes)} },
+			[]any{testTime, 4},
+		},
+		{
+			"a removed node is remembered",
+			seq(members, NodeRemove{Node: "c"}), func(s *State) any { return []any{s.Removed, s.NodeIDs()} },
+			[]any{map[NodeID]string{"c": "n-c"}, []NodeID{"a", "b", "w"}},
+		},
+		{
+			"a claim is removed with its node",
+			seq(members, Claim{0, "c"}, NodeRemove{Node: "c"}), func(s *State) any { return g0(s).ClaimedBy },
+			NodeID(""),
+		},
+		{
+			"a group is removed with its last node",
+			seq(members, NodeRemove{Node: "w"}), func(s *State) any { return s.GroupIDs() },
+			[]GroupID{0},
+		},
+		{
+			"tokens",
+			seq(members, TokenPut{Token{ID: "u"}}, TokenDrop{"t"}), func(s *State) any { return s.Tokens },
+			map[string]Token{"u": {ID: "u"}},
+		},
+		{
+			"the active protocol begins as the first node's version",
+			members, func(s *State) any { return s.Cluster.ActiveProtocol }, 1,
+		},
+		{
+			"initialised", initialized,
+			func(s *State) any { return []any{g0(s).SystemID, g0(s).LastHolder, g0(s).Sync.Sets, g0(s).Grants} },
 			[]any{"sys", NodeID("a"), []SyncSet{{}}, []Grant{{Holder: "a", Timeline: 1}}},
 		},
-		{"initialised again", seq(initialized, Initialised{0, "b", "sys", 9}), func(s *State) any { return g0(s).LastHolder }, NodeID("a")},
+		{
+			"initialised again",
+			seq(initialized, Initialised{0, "b", "sys", 9}), func(s *State) any { return g0(s).LastHolder },
+			NodeID("a"),
+		},
 		{
 			"grant", granted, func(s *State) any { return []any{g0(s).Epoch, g0(s).Lease, g0(s).IsOpen()} },
 			[]any{ep(1), Lease{Holder: "a", Instance: "i-a", Epoch: ep(1), TTL: 5 * time.Second}, false},
 		},
-		{"opened by the first confirmation", opened, func(s *State) any { return []any{g0(s).IsOpen(), g0(s).Sync.IsJoint()} }, []any{true, false}},
 		{
-			"both synchronous sets apply until the confirmation", seq(opened, proposeSync(1, NewSyncSet(1, "b"))), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
+			"opened by the first confirmation",
+			opened, func(s *State) any { return []any{g0(s).IsOpen(), g0(s).Sync.IsJoint()} },
+			[]any{true, false},
+		},
+		{
+			"both synchronous sets apply until the confirmation", seq(opened, proposeSync(1, NewSyncSet(1, "b"))),
+			func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
 			[]any{[]SyncSet{{}, NewSyncSet(1, "b")}, true},
 		},
-		{"the same set again is no change", seq(withSyncSet, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: SyncSet{1, []NodeID{"c", "b"}}}), func(s *State) any { return g0(s).Sync.Sets }, []SyncSet{NewSyncSet(1, "b", "c")}},
 		{
-			"a grant keeps the old synchronous set", seq(leaseExpired, grantTo("b", 1, "c")), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).LastHolder, g0(s).IsOpen()} },
+			"the same set again is no change",
+			seq(withSyncSet, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: SyncSet{1, []NodeID{"c", "b"}}}),
+			func(s *State) any { return g0(s).Sync.Sets },
+			[]SyncSet{NewSyncSet(1, "b", "c")},
+		},
+		{
+			"a grant keeps the old synchronous set", seq(leaseExpired, grantTo("b", 1, "c")),
+			func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).LastHolder, g0(s).IsOpen()} },
 			[]any{[]SyncSet{NewSyncSet(1, "b", "c"), NewSyncSet(1, "c")}, NodeID("b"), false},
 		},
 		{
-			"two grants in a row keep all synchronous sets", seq(leaseExpired, grantTo("b", 1, "c"), Expire{0, ep(2)}, grantTo("c", 2)), func(s *State) any { return g0(s).Sync.Sets },
+			"two grants in a row keep all synchronous sets",
+			seq(leaseExpired, grantTo("b", 1, "c"), Expire{0, ep(2)}, grantTo("c", 2)),
+			func(s *State) any { return g0(s).Sync.Sets },
 			[]SyncSet{NewSyncSet(1, "b", "c"), NewSyncSet(1, "c"), {}},
 		},
 		{
-			"a confirmation drops the old synchronous set", seq(leaseExpired, grantTo("b", 1, "c"), Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, NewSyncSet(1, "c"))), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
+			"a confirmation drops the old synchronous set",
+			seq(leaseExpired, grantTo("b", 1, "c"), Promoted{0, ep(2), 3, 2, 200, false},
+				confirmSync(2, NewSyncSet(1, "c"))),
+			func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
 			[]any{[]SyncSet{NewSyncSet(1, "c")}, true},
 		},
 		{
-			"an adopted server brings its timeline", seq(initialized, func() Command { c := grantTo("a", 0); c.Adopt = 4; return c }()), func(s *State) any { g, _ := g0(s).LastGrant(); return g },
+			"an adopted server brings its timeline",
+			seq(initialized, with(grantTo("a", 0), func(c *GrantLease) { c.Adopt = 4 })),
+			func(s *State) any { g, _ := g0(s).LastGrant(); return g },
 			Grant{Epoch: ep(1), Holder: "a", Timeline: 4, Parent: 4},
 		},
 		{
-			"a late record of a promotion", seq(granted, Expire{0, ep(1)}, Promoted{0, ep(1), 2, 1, 100, false}), func(s *State) any { g, _ := g0(s).LastGrant(); return g },
+			"a late record of a promotion", seq(granted, Expire{0, ep(1)}, Promoted{0, ep(1), 2, 1, 100, false}),
+			func(s *State) any { g, _ := g0(s).LastGrant(); return g },
 			Grant{Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 100},
 		},
-		{"the eligible list only grows", seq(failsafeOn, EligibleSet{0, ep(1), []NodeID{"b", "a"}}, EligibleSet{0, ep(1), []NodeID{"c", "a"}}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "b", "c"}},
-		{"a removed node leaves the eligible list", seq(failsafeOn, EligibleSet{0, ep(1), []NodeID{"a", "b", "c"}}, NodeRemove{Node: "b"}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "c"}},
 		{
-			"a promotion without failsafe mode clears the eligible list", seq(failsafeWithoutC, setGroup("failsafe", "false"), grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, SyncSet{})),
+			"the eligible list only grows",
+			seq(failsafeOn, EligibleSet{0, ep(1), []NodeID{"b", "a"}}, EligibleSet{0, ep(1), []NodeID{"c", "a"}}),
+			func(s *State) any { return g0(s).Eligible },
+			[]NodeID{"a", "b", "c"},
+		},
+		{
+			"a removed node leaves the eligible list",
+			seq(failsafeOn, EligibleSet{0, ep(1), []NodeID{"a", "b", "c"}}, NodeRemove{Node: "b"}),
+			func(s *State) any { return g0(s).Eligible },
+			[]NodeID{"a", "c"},
+		},
+		{
+			"a promotion without failsafe mode clears the eligible list",
+			seq(failsafeWithoutC, setGroup("failsafe", "false"), grantTo("b", 1),
+				Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, SyncSet{})),
 			func(s *State) any { return g0(s).Eligible == nil }, true,
 		},
 		{
-			"a promotion in failsafe mode keeps the eligible list", seq(failsafeWithoutC, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, SyncSet{})),
+			"a promotion in failsafe mode keeps the eligible list",
+			seq(failsafeWithoutC, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, SyncSet{})),
 			func(s *State) any { return g0(s).Eligible },
 			[]NodeID{"a", "b"},
 		},
-		{"a promotion that is recorded twice", seq(opened, Promoted{0, ep(1), 2, 1, 100, false}), func(s *State) any { return len(g0(s).Grants) }, 2},
-		{"revoked", seq(opened, Revoke{Group: 0, Epoch: ep(1)}, Revoke{Group: 0, Epoch: ep(1)}), func(s *State) any { return []any{g0(s).HasHolder(), g0(s).Lease.Revoked, len(s.History[0])} }, []any{true, true, 5}},
-		{"released", seq(opened, Release{Group: 0, Epoch: ep(1)}), func(s *State) any { return []any{g0(s).Lease, g0(s).Epoch, g0(s).LastHolder} }, []any{Lease{}, ep(1), NodeID("a")}},
-		{"recovered", seq(withSyncSet, failoverTo("b", false), Recovered{2}), func(s *State) any { return []any{g0(s).Sync.Unknown, g0(s).Op, s.Cluster.Incarnation} }, []any{true, (*Operation)(nil), uint64(2)}},
-		{"the epoch after recovery is above all before", seq(leaseExpired, Recovered{2}, grantTo("b", 1)), func(s *State) any { return []any{g0(s).Epoch, g0(s).Sync.Unknown} }, []any{Epoch{2, 2}, true}},
 		{
-			"the first confirmation makes the synchronous set known", seq(leaseExpired, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, SyncSet: SyncSet{}}), func(s *State) any { return g0(s).Sync },
+			"a promotion that is recorded twice",
+			seq(opened, Promoted{0, ep(1), 2, 1, 100, false}), func(s *State) any { return len(g0(s).Grants) }, 2,
+		},
+		{
+			"revoked",
+			seq(opened, Revoke{Group: 0, Epoch: ep(1)}, Revoke{Group: 0, Epoch: ep(1)}),
+			func(s *State) any { return []any{g0(s).HasHolder(), g0(s).Lease.Revoked, len(s.History[0])} },
+			[]any{true, true, 5},
+		},
+		{
+			"released",
+			seq(opened, Release{Group: 0, Epoch: ep(1)}),
+			func(s *State) any { return []any{g0(s).Lease, g0(s).Epoch, g0(s).LastHolder} },
+			[]any{Lease{}, ep(1), NodeID("a")},
+		},
+		{
+			"recovered",
+			seq(withSyncSet, failoverTo("b", false), Recovered{2}),
+			func(s *State) any { return []any{g0(s).Sync.Unknown, g0(s).Op, s.Cluster.Incarnation} },
+			[]any{true, (*Operation)(nil), uint64(2)},
+		},
+		{
+			"the epoch after recovery is above all before",
+			seq(leaseExpired, Recovered{2}, grantTo("b", 1)),
+			func(s *State) any { return []any{g0(s).Epoch, g0(s).Sync.Unknown} },
+			[]any{Epoch{2, 2}, true},
+		},
+		{
+			"the first confirmation makes the synchronous set known",
+			seq(leaseExpired, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false},
+				SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, SyncSet: SyncSet{}}),
+			func(s *State) any { return g0(s).Sync },
 			SyncState{Sets: []SyncSet{{}}, Confirmed: Epoch{2, 2}, ProposalIndex: 16},
 		},
-		{"changed replication settings are recorded", seq(members, setGroup("mode", "on", "strict", "true", "synchronous_node_count", "2", "maximum_lag_on_syncnode", "9")), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
-		{"unchanged replication settings are not recorded", seq(members, setGroup("mode", "quorum", "synchronous_node_count", "1")), func(s *State) any { return len(s.History[0]) }, 0},
+		{
+			"changed replication settings are recorded",
+			seq(members, setGroup("mode", "on", "strict", "true", "synchronous_node_count", "2",
+				"maximum_lag_on_syncnode", "9")),
+			func(s *State) any { return s.History[0][len(s.History[0])-1].Event },
+			Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}},
+		},
+		{
+			"unchanged replication settings are not recorded",
+			seq(members, setGroup("mode", "quorum", "synchronous_node_count", "1")),
+			func(s *State) any { return len(s.History[0]) }, 0,
+		},
 		{
 			"the author of a change of automatic_failover is recorded",
 			seq(members, setFailover("false", ann), setFailover("false", bob), setFailover("true", eve)),
 			func(s *State) any { return []Event{s.History[0][0].Event, s.History[0][len(s.History[0])-1].Event} },
 			[]Event{{Kind: EventFailoverOff, By: ann}, {Kind: EventFailoverOn, By: eve}},
 		},
-		{"a repeated change is recorded once", seq(members, setFailover("false", ann), setFailover("false", bob)), func(s *State) any { return len(s.History[0]) }, 1},
-		{"the author of a change of replication is recorded", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: ann}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: ann}},
-		{"group settings", seq(members, setGroup("mode", "off", "automatic_failover", "false"), setGroup("automatic_failover", "true")), func(s *State) any { return []any{g0(s).Mode, g0(s).AutoFailoverOff} }, []any{Off, false}},
-		{"the last node of a retired group", seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"}), func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} }, []any{"n-w", []GroupID{0}}},
 		{
-			"retired and reinstated", seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}),
+			"a repeated change is recorded once",
+			seq(members, setFailover("false", ann), setFailover("false", bob)),
+			func(s *State) any { return len(s.History[0]) }, 1,
+		},
+		{
+			"the author of a change of replication is recorded",
+			seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: ann}),
+			func(s *State) any { return s.History[0][0].Event },
+			Event{
+				Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0},
+				By: ann,
+			},
+		},
+		{
+			"group settings",
+			seq(members, setGroup("mode", "off", "automatic_failover", "false"),
+				setGroup("automatic_failover", "true")),
+			func(s *State) any { return []any{g0(s).Mode, g0(s).AutoFailoverOff} },
+			[]any{Off, false},
+		},
+		{
+			"the last node of a retired group",
+			seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"}),
+			func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} },
+			[]any{"n-w", []GroupID{0}},
+		},
+		{
+			"retired and reinstated",
+			seq(workerOpened, GroupSet{Group: 1, Retired: new(true)},
+				GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}),
 			func(s *State) any { return []any{s.Groups[1].Retired, len(s.History[1]), s.History[1][4].Kind} },
 			[]any{false, 6, EventRetired},
 		},
 		{"an operation", seq(opened, failoverTo("b", false)), func(s *State) any { return g0(s).Op.To }, NodeID("b")},
-		{"an operation ends with the grant", seq(leaseExpired, failoverTo("b", false), grantTo("b", 1)), func(s *State) any { return g0(s).Op }, (*Operation)(nil)},
-		{"an aborted operation", seq(opened, failoverTo("b", false), OperationDrop{Group: 0, ID: "op"}), func(s *State) any { return g0(s).Op }, (*Operation)(nil)},
+		{
+			"an operation ends with the grant",
+			seq(leaseExpired, failoverTo("b", false), grantTo("b", 1)), func(s *State) any { return g0(s).Op },
+			(*Operation)(nil),
+		},
+		{
+			"an aborted operation",
+			seq(opened, failoverTo("b", false), OperationDrop{Group: 0, ID: "op"}),
+			func(s *State) any { return g0(s).Op }, (*Operation)(nil),
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, res := applyAll(t, NewState(), tc.cmds...)

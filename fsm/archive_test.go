@@ -8,7 +8,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestArchivePositionComesFromPrimary checks that the state takes the archive position only from the primary, and ignores empty values.
+// TestArchivePositionComesFromPrimary checks that the state takes the archive position only from the primary, and
+// ignores empty values.
 func TestArchivePositionComesFromPrimary(t *testing.T) {
 	has := func(tl Timeline, at, gap LSN) Archived { return Archived{Timeline: tl, LSN: at, Gap: gap} }
 	for _, tc := range []struct {
@@ -60,8 +61,8 @@ func TestArchivedHas(t *testing.T) {
 	}
 }
 
-// TestInHistory uses a history in which timelines 3 and 4 both fork from timeline 2. Timeline 3 was abandoned. Timeline 4
-// begins at LSN 100, and timeline 5 forks from it at LSN 200.
+// TestInHistory uses a history in which timelines 3 and 4 both fork from timeline 2. Timeline 3 was abandoned. Timeline
+// 4 begins at LSN 100, and timeline 5 forks from it at LSN 200.
 func TestInHistory(t *testing.T) {
 	grants := []Grant{
 		{Epoch: ep(1), Timeline: 2, Parent: 1, Fork: 50},
@@ -88,7 +89,12 @@ func TestInHistory(t *testing.T) {
 		{"older than all recorded timelines", grants[2:], WALFile{Segment, 1, 16, 32}, true, true},
 		{"a parent that is no longer recorded", grants[2:], WALFile{Segment, 2, 96, 112}, true, false},
 		{"a history file", grants, WALFile{Kind: TimelineHistory, Timeline: 5}, true, true},
-		{"the history file of an abandoned timeline", grants, WALFile{Kind: TimelineHistory, Timeline: 3}, false, false},
+		{
+			"the history file of an abandoned timeline",
+			grants,
+			WALFile{Kind: TimelineHistory, Timeline: 3},
+			false, false,
+		},
 		{"the history file of another server", grants, WALFile{Kind: TimelineHistory, Timeline: 6}, false, false},
 		{"no promotion yet", append(grants[:3:3], Grant{Epoch: ep(4)}), WALFile{Segment, 4, 176, 192}, false, false},
 		{"no group", nil, WALFile{Segment, 1, 16, 32}, false, false},
@@ -103,7 +109,10 @@ func TestInHistory(t *testing.T) {
 // promotion forked timeline 4 from timeline 3 at LSN 70.
 func TestInHistoryAfterRestore(t *testing.T) {
 	g := Group{
-		Grants:       []Grant{{Epoch: ep(1), Timeline: 2, Parent: 1, Fork: 50}, {Epoch: ep(2), Timeline: 4, Parent: 3, Fork: 70}},
+		Grants: []Grant{
+			{Epoch: ep(1), Timeline: 2, Parent: 1, Fork: 50},
+			{Epoch: ep(2), Timeline: 4, Parent: 3, Fork: 70},
+		},
 		PastRestores: []PastRestore{{Epoch: ep(1), Fork: &Fork{Timeline: 3, Parent: 2, At: 60}}},
 	}
 	for file, want := range map[WALFile][2]bool{
@@ -115,7 +124,10 @@ func TestInHistoryAfterRestore(t *testing.T) {
 			t.Errorf("%+v: begins %v, all %v", file, begins, all)
 		}
 	}
-	backups := []Backup{{Label: "good", Timeline: 2, Start: 51, Stop: 55}, {Label: "discarded by the restore", Timeline: 2, Start: 56, Stop: 65}}
+	backups := []Backup{
+		{Label: "good", Timeline: 2, Start: 51, Stop: 55},
+		{Label: "discarded by the restore", Timeline: 2, Start: 56, Stop: 65},
+	}
 	if b, ok := g.BackupFor(backups, testTime); !ok || b.Label != "good" {
 		t.Errorf("restored from %+v", b)
 	}
@@ -161,7 +173,10 @@ func TestDamagedBackups(t *testing.T) {
 		b.Label, b.Full = label, i%2 == 0
 		g.Backups.Catalog = append(g.Backups.Catalog, b)
 	}
-	for damaged, want := range map[string]string{"": "AaBb from b", "A": "Bb from b", "b": "AaB from B", "B": "Aa from a", "A B": " from b"} {
+	for damaged, want := range map[string]string{
+		"": "AaBb from b", "A": "Bb from b", "b": "AaB from B",
+		"B": "Aa from a", "A B": " from b",
+	} {
 		g.Backups.Repositories = []Repository{{Damaged: strings.Fields(damaged)}}
 		var usable strings.Builder
 		for _, u := range g.UsableBackups() {

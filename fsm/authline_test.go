@@ -77,7 +77,8 @@ func TestUnsafeLinesAreRefused(t *testing.T) {
 
 // A narrower scope must not drop the wider scope's lines because of blanks around the word default.
 func TestDefaultLineWithBlanks(t *testing.T) {
-	if got := expandDefaultLine([]string{"host all bob all reject"}, []string{" Default "}); got[0] != "host all bob all reject" {
+	got := expandDefaultLine([]string{"host all bob all reject"}, []string{" Default "})
+	if got[0] != "host all bob all reject" {
 		t.Errorf("lines: %q", got)
 	}
 }

@@ -8,7 +8,8 @@ import (
 )
 
 // backupsEnabled builds a group with a backup tool and the primary a, which is open to clients.
-var backupsEnabled = seq(opened, SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
+var backupsEnabled = seq(opened,
+	SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
 
 func TestBackupCommands(t *testing.T) {
 	begin := BackupBegin{Group: 0, ID: "k", By: UserAuthor("me")}
@@ -20,18 +21,34 @@ func TestBackupCommands(t *testing.T) {
 	}{
 		{"begin", backupsEnabled, begin, ""},
 		{"no backup tool", opened, begin, string(HintChooseBackupTool)},
-		{"another backup is in progress", seq(backupsEnabled, begin), BackupBegin{Group: 0, ID: "l"}, "requested by me, has been in progress"},
+		{
+			"another backup is in progress",
+			seq(backupsEnabled, begin),
+			BackupBegin{Group: 0, ID: "l"},
+			"requested by me, has been in progress",
+		},
 		{"no primary", seq(backupsEnabled, Expire{0, ep(1)}), begin, "no primary that accepts writes"},
 		{"unknown group", backupsEnabled, BackupBegin{Group: 7, ID: "k"}, "group 7 does not exist"},
 		{"end", seq(backupsEnabled, begin), BackupOver{Group: 0, ID: "k"}, ""},
-		{"end of another backup", seq(backupsEnabled, begin), BackupOver{Group: 0, ID: "l"}, "backup l is not in progress"},
-		{"end twice", seq(backupsEnabled, begin, BackupOver{Group: 0, ID: "k"}), BackupOver{Group: 0, ID: "k"}, "not in progress"},
+		{
+			"end of another backup",
+			seq(backupsEnabled, begin),
+			BackupOver{Group: 0, ID: "l"},
+			"backup l is not in progress",
+		},
+		{
+			"end twice",
+			seq(backupsEnabled, begin, BackupOver{Group: 0, ID: "k"}),
+			BackupOver{Group: 0, ID: "k"},
+			"not in progress",
+		},
 		{"end in an unknown group", backupsEnabled, BackupOver{Group: 7, ID: "k"}, "not in progress"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := applyAll(t, NewState(), tc.first...)
 			_, res := applyAll(t, s, tc.cmd)
-			if res.OK != (tc.refuse == "") || !strings.Contains(fmt.Sprint(reasonWithAuthor(res), " ", res.Hint), tc.refuse) {
+			if res.OK != (tc.refuse == "") ||
+				!strings.Contains(fmt.Sprint(reasonWithAuthor(res), " ", res.Hint), tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
 		})
@@ -55,7 +72,8 @@ func TestBackupCatalogIsBounded(t *testing.T) {
 	for i := range 2 * maxBackups {
 		many = append(many, backupAt("x", LSN(i)))
 	}
-	s, _ := applyAll(t, NewState(), seq(backupsEnabled, BackupBegin{Group: 0, ID: "k", By: UserAuthor("me")}, BackupOver{Group: 0, ID: "k", Catalog: many})...)
+	s, _ := applyAll(t, NewState(), seq(backupsEnabled, BackupBegin{Group: 0, ID: "k", By: UserAuthor("me")},
+		BackupOver{Group: 0, ID: "k", Catalog: many})...)
 	g := s.Groups[0]
 	if len(g.Backups.Catalog) != maxBackups || g.Backups.Catalog[maxBackups-1].Start != many[2*maxBackups-1].Start {
 		t.Errorf("%d backups are listed", len(g.Backups.Catalog))
@@ -84,7 +102,8 @@ func TestRepositoryName(t *testing.T) {
 
 func TestBackupInterrupted(t *testing.T) {
 	for want, between := range map[bool]Command{true: Expire{0, ep(1)}, false: Tick{}} {
-		s, _ := applyAll(t, NewState(), seq(backedUp, BackupBegin{ID: "c"}, between, BackupOver{ID: "c", Failed: Quote("connection lost")})...)
+		s, _ := applyAll(t, NewState(),
+			seq(backedUp, BackupBegin{ID: "c"}, between, BackupOver{ID: "c", Failed: Quote("connection lost")})...)
 		if last := s.Groups[0].Backups.Last; last.Interrupted() != want {
 			t.Errorf("after %s: %+v", between.Kind(), last)
 		}

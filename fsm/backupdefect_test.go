@@ -82,17 +82,33 @@ func TestUsableBackups(t *testing.T) {
 		{"one is damaged", seq(run("", a), run("", a, torn, c)...), "a b c", "a c"},
 		{"one failed", seq(run("", a), run("why", a)...), "a", "a"},
 		{"the tool returned no catalog", seq(run("", a), run("")...), "a", "a"},
-		{"the repository was emptied", seq(run("", a), BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: Quote("why"), Catalog: []Backup{}}), "", ""},
+		{
+			"the repository was emptied",
+			seq(run("", a), BackupBegin{Group: 0, ID: "k"},
+				BackupOver{Group: 0, ID: "k", Failed: Quote("why"), Catalog: []Backup{}}),
+			"", "",
+		},
 		{"a backup that predates the choice of the tool", run("", a, b), "a b", "b"},
-		{"archiving was off for a while", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b"},
-		{"no backup since archiving was off", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("why", a)...)...), "", ""},
-		{"the primary found a gap", seq(run("", a), seq(run("", a, b), Tick{map[NodeID]Report{"a": {Archived: Archived{Gap: 15}}}})...), "a b", "b"},
+		{
+			"archiving was off for a while",
+			seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b",
+		},
+		{
+			"no backup since archiving was off",
+			seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("why", a)...)...), "", "",
+		},
+		{
+			"the primary found a gap",
+			seq(run("", a), seq(run("", a, b), Tick{map[NodeID]Report{"a": {Archived: Archived{Gap: 15}}}})...), "a b",
+			"b",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, res := applyAll(t, NewState(), seq(backupsEnabled, tc.cmds...)...)
 			g := s.Groups[0]
 			if !res.OK || joinLabels(g.Backups.Catalog) != tc.catalog || joinLabels(g.UsableBackups()) != tc.usable {
-				t.Errorf("%+v: catalog %q, usable %q, want %q and %q", res, joinLabels(g.Backups.Catalog), joinLabels(g.UsableBackups()), tc.catalog, tc.usable)
+				t.Errorf("%+v: catalog %q, usable %q, want %q and %q", res, joinLabels(g.Backups.Catalog),
+					joinLabels(g.UsableBackups()), tc.catalog, tc.usable)
 			}
 			from, _ := g.RecoverableRange()
 			if tc.usable == "" != from.IsZero() || tc.usable != "" && !from.Equal(g.UsableBackups()[0].Ended) {

@@ -3,7 +3,10 @@ package fsm
 import "testing"
 
 func TestAwaitedGroup(t *testing.T) {
-	first := Bootstrap{ClusterID: "c", Incarnation: 1, Settings: DefaultSettings(), Node: node("a", 0), Token: &Token{ID: "t", Uses: 9}, Origin: Origin{Awaited: []GroupID{3, 7}}}
+	first := Bootstrap{
+		ClusterID: "c", Incarnation: 1, Settings: DefaultSettings(), Node: node("a", 0),
+		Token: &Token{ID: "t", Uses: 9}, Origin: Origin{Awaited: []GroupID{3, 7}},
+	}
 	second := Join{Node: node("c", 3), Token: "t"}
 	s, res := applyAll(t, NewState(), first, Join{Node: node("b", 3), Token: "t"}, second)
 	if res.OK {

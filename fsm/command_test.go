@@ -19,11 +19,16 @@ var update = flag.Bool("update", false, "rewrite the files in testdata")
 // everyCommand returns a command of every kind, with all fields set, as a Raft log of this version can contain them.
 func everyCommand() []Command {
 	full := Node{
-		ID: "b", Name: "beta", Group: 0, Peer: "b:7400", Postgres: "b:5432", API: "b:8008", Zone: "z1", Version: "1.0", Protocol: 1, Joined: 3,
-		Tags: Tags{NoFailover: true, NoSync: true, NoLoadBalance: true, CloneFrom: true, NeverVoter: true, FailoverPriority: 5, User: map[string]string{"k": "v"}},
+		ID: "b", Name: "beta", Group: 0, Peer: "b:7400", Postgres: "b:5432", API: "b:8008", Zone: "z1", Version: "1.0",
+		Protocol: 1, Joined: 3,
+		Tags: Tags{
+			NoFailover: true, NoSync: true, NoLoadBalance: true, CloneFrom: true, NeverVoter: true,
+			FailoverPriority: 5, User: map[string]string{"k": "v"},
+		},
 	}
 	report := Report{
-		State: "streaming", Role: "standby", Timeline: 2, Receive: 16, Replay: 15, Epoch: ep(1), PGVersion: 150004, Rule: "R340", Conditions: Conditions{WeakFence.With()},
+		State: "streaming", Role: "standby", Timeline: 2, Receive: 16, Replay: 15, Epoch: ep(1), PGVersion: 150004,
+		Rule: "R340", Conditions: Conditions{WeakFence.With()},
 		PendingRestart: true, SetAsideCount: 1,
 	}
 	return []Command{
@@ -36,20 +41,32 @@ func everyCommand() []Command {
 		Claim{0, "a"},
 		Initialised{0, "a", "7301", 1},
 		Tick{map[NodeID]Report{"b": report}},
-		GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0), LSN: 7, Reason: Quote("why"), Adopt: 1},
+		GrantLease{
+			Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0), LSN: 7,
+			Reason: Quote("why"), Adopt: 1,
+		},
 		Promoted{0, ep(1), 1, 1, 100, false},
 		SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}},
 		SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b"), Reason: Quote("why")},
 		SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")},
-		GroupSet{Group: 0, Values: SettingValues{"mode": "quorum", "automatic_failover": "true", "early_failover": "true"}},
-		OperationPut{Group: 0, Operation: Operation{ID: "o", Kind: "failover", To: "b", Phase: "p", By: UserAuthor("me"), At: testTime}},
+		GroupSet{
+			Group: 0, Values: SettingValues{"mode": "quorum", "automatic_failover": "true", "early_failover": "true"},
+		},
+		OperationPut{
+			Group:     0,
+			Operation: Operation{ID: "o", Kind: "failover", To: "b", Phase: "p", By: UserAuthor("me"), At: testTime},
+		},
 		OperationDrop{Group: 0, ID: "o", Reason: Quote("why")},
 		OperationPut{Group: 0, Operation: Operation{
-			ID: "s", Kind: "switchover", From: "a", To: "b", Force: true, Epoch: ep(1), By: UserAuthor("me"), At: testTime, Due: testTime,
+			ID: "s", Kind: "switchover", From: "a", To: "b", Force: true, Epoch: ep(1), By: UserAuthor("me"),
+			At: testTime, Due: testTime,
 			Steps: []Step{{"check", 1}}, PausedMS: 1, Ending: Ending{Outcome: Succeeded, Reason: Quote("done")},
 		}},
 		OperationMove{Group: 0, ID: "s", To: "check"},
-		OperationMove{Group: 0, ID: "s", From: "check", To: "pause", Node: "b", Steps: []Step{{"check", 2}}, PausedMS: 1, Reason: Quote("why")},
+		OperationMove{
+			Group: 0, ID: "s", From: "check", To: "pause", Node: "b", Steps: []Step{{"check", 2}}, PausedMS: 1,
+			Reason: Quote("why"),
+		},
 		OperationDrop{Group: 0, ID: "s", Reason: Quote("why"), Cancel: true},
 		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Early: true},
 		Expire{0, ep(1)},
@@ -59,9 +76,27 @@ func everyCommand() []Command {
 		Recovered{2},
 		NodeRemove{Node: "b"},
 		GroupSet{Group: 0, Retired: new(true)},
-		OperationPut{Group: 0, Operation: Operation{ID: "m", Kind: "switchover", To: "b", By: UserAuthor("me"), At: testTime, ShardMoveWait: time.Minute}},
-		GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}},
-		OperationPut{Group: 0, Operation: Operation{ID: "l", Kind: "failover", To: "b", AcceptLoss: true, By: UserAuthor("me"), At: testTime}},
+		OperationPut{
+			Group: 0,
+			Operation: Operation{
+				ID: "m", Kind: "switchover", To: "b", By: UserAuthor("me"), At: testTime,
+				ShardMoveWait: time.Minute,
+			},
+		},
+		GroupSet{
+			Group: 0,
+			Values: SettingValues{
+				"mode": "on", "strict": "true", "synchronous_node_count": "2",
+				"maximum_lag_on_syncnode": "9",
+			},
+		},
+		OperationPut{
+			Group: 0,
+			Operation: Operation{
+				ID: "l", Kind: "failover", To: "b", AcceptLoss: true, By: UserAuthor("me"),
+				At: testTime,
+			},
+		},
 		GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}},
 		EligibleSet{Group: 0, Epoch: ep(1), Nodes: []NodeID{"a"}},
 		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}},
@@ -69,12 +104,30 @@ func everyCommand() []Command {
 		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}, Reset: true},
 		SlotPut{Group: 0, Slot: Slot{Name: "archive", Type: Physical}},
 		SlotDrop{0, "archive"},
-		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Epoch: ep(1), Conditions: Conditions{FaultDiskFull.With("/data", 32)}}}},
+		Tick{
+			map[NodeID]Report{"a": {
+				State: "running", Role: "primary", Epoch: ep(1),
+				Conditions: Conditions{FaultDiskFull.With("/data", 32)},
+			}},
+		},
 		GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}},
-		OperationPut{Group: 0, Operation: Operation{ID: "h", Kind: "switchover", To: "b", FromUnhealthy: true, By: Author{Kind: AuthorMatriarch}, At: testTime}},
+		OperationPut{
+			Group: 0,
+			Operation: Operation{
+				ID: "h", Kind: "switchover", To: "b", FromUnhealthy: true,
+				By: Author{Kind: AuthorMatriarch}, At: testTime,
+			},
+		},
 		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Unhealthy: true},
-		GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0), LSN: 110, Reason: Quote("why"), From: ep(1)},
-		ParametersPut{Scope: ClusterScope, Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"default"}}, By: UserAuthor("me")},
+		GrantLease{
+			Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0), LSN: 110,
+			Reason: Quote("why"), From: ep(1),
+		},
+		ParametersPut{
+			Scope:      ClusterScope,
+			Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"default"}},
+			By:         UserAuthor("me"),
+		},
 		MaintenanceSet{Group: 0, On: true, For: time.Hour, By: UserAuthor("me")},
 		MaintenanceSet{Group: 0, Primary: "a", By: UserAuthor("me")},
 		MaintenanceOver{Group: 0, Number: 47, Instance: "i"},
@@ -90,9 +143,13 @@ func everyCommand() []Command {
 		})},
 		BackupBegin{Group: 0, ID: "k", Full: true, By: UserAuthor("me")},
 		BackupOver{Group: 0, ID: "k", Failed: Quote("why"), Catalog: []Backup{{
-			Label: "f", Full: true, Began: testTime, Ended: testTime, Start: 1, Stop: 2, Timeline: 2, Size: 3, StoredSize: 4, Failed: "torn",
+			Label: "f", Full: true, Began: testTime, Ended: testTime, Start: 1, Stop: 2, Timeline: 2, Size: 3,
+			StoredSize: 4, Failed: "torn",
 		}}},
-		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Archived: Archived{Timeline: 2, LSN: 16, To: testTime, Gap: 8}, Conditions: Conditions{ArchiveFailing.With("why")}}}},
+		Tick{map[NodeID]Report{"a": {
+			State: "running", Role: "primary", Archived: Archived{Timeline: 2, LSN: 16, To: testTime, Gap: 8},
+			Conditions: Conditions{ArchiveFailing.With("why")},
+		}}},
 		RestorePointCreated{At: testTime, Epochs: map[GroupID]Epoch{0: ep(3)}},
 		RestoreBegin{Group: 0, All: true, ID: "r", To: testTime, By: UserAuthor("me")},
 		RestoreMove{Group: 0, ID: "r", Done: true, Failed: Quote("why")},
@@ -100,10 +157,17 @@ func everyCommand() []Command {
 		RestoreTestOver{Group: 0, ID: "t", Failed: Quote("why")},
 		RestoreMove{Group: 0, ID: "r", Fork: &Fork{Timeline: 3, Parent: 2, At: 8}},
 		ArchiveChecked{
-			Group: 0, Epoch: ep(3), Gaps: []WALGap{{First: "a", Last: "b", Segments: 2, End: 8}}, Foreign: []Timeline{4},
+			Group: 0, Epoch: ep(3), Gaps: []WALGap{{First: "a", Last: "b", Segments: 2, End: 8}},
+			Foreign: []Timeline{4},
 		},
 		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Rule: "C130", SinceKeepalive: time.Second},
-		RecordTiming{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []TimedEvent{{1, Event{Kind: EventOpened, Rule: "R220", Detail: "why"}}}, AtLeast: true}},
+		RecordTiming{
+			Group: 0, Epoch: ep(1),
+			Timing: Timing{
+				Steps:   []TimedEvent{{1, Event{Kind: EventOpened, Rule: "R220", Detail: "why"}}},
+				AtLeast: true,
+			},
+		},
 		SettingsPut{Settings: with(goldenSettings(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", FullEvery: time.Hour, Keep: 4}
 		}), By: UserAuthor("me")},

@@ -13,8 +13,10 @@ func TestConditionsAreBounded(t *testing.T) {
 	for name, condition := range map[string]func(i int) Condition{
 		"many repetitions": func(i int) Condition { return LineDisabled.With("postgresql.conf", i) },
 		"long repetitions": func(int) Condition { return LineRefused.With(long, long, long, long) },
-		"long warnings":    func(i int) Condition { return ConditionCode(fmt.Sprint(i%60)).With(long, long, long, long) },
-		"many codes":       func(i int) Condition { return ConditionCode(fmt.Sprint(i, long)).With() },
+		"long warnings": func(i int) Condition {
+			return ConditionCode(fmt.Sprint(i%60)).With(long, long, long, long)
+		},
+		"many codes": func(i int) Condition { return ConditionCode(fmt.Sprint(i, long)).With() },
 	} {
 		var sent Report
 		for i := range 300 {
@@ -48,7 +50,8 @@ func TestReportsDifferByConditions(t *testing.T) {
 	if !report().EqualIgnoringProgress(Report{Conditions: Conditions{}}) {
 		t.Error("an empty list differs from none")
 	}
-	if report().EqualIgnoringProgress(report(WeakFence.With())) || report(SlotLost.With("a")).EqualIgnoringProgress(report(SlotLost.With("b"))) {
+	if report().EqualIgnoringProgress(report(WeakFence.With())) ||
+		report(SlotLost.With("a")).EqualIgnoringProgress(report(SlotLost.With("b"))) {
 		t.Error("a changed condition would not be replicated")
 	}
 }

@@ -47,7 +47,10 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 5:
 		return Initialised{gid, g.ClaimedBy, rapid.SampledFrom([]string{"x", "y"}).Draw(t, "sys"), tl}
 	case 6:
-		return Tick{map[NodeID]Report{n: {State: "running", Receive: LSN(tl), Archived: Archived{Timeline: tl / 2, LSN: LSN(tl), Gap: LSN(tl / 3)}}}}
+		return Tick{map[NodeID]Report{n: {
+			State: "running", Receive: LSN(tl),
+			Archived: Archived{Timeline: tl / 2, LSN: LSN(tl), Gap: LSN(tl / 3)},
+		}}}
 	case 7, 8, 9:
 		return GrantLease{Group: gid, Prev: e, Holder: n, Instance: "i", TTL: time.Second, SyncSet: p, Adopt: tl / 8}
 	case 10:
@@ -67,7 +70,10 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 15, 16:
 		return SyncConfirm{Group: gid, Epoch: e, SyncSet: p}
 	case 17:
-		return GroupSet{Group: gid, Values: SettingValues{"mode": rapid.SampledFrom([]string{"quorum", "on", "off", ""}).Draw(t, "mode")}}
+		return GroupSet{
+			Group:  gid,
+			Values: SettingValues{"mode": rapid.SampledFrom([]string{"quorum", "on", "off", ""}).Draw(t, "mode")},
+		}
 	case 18:
 		return OperationPut{Group: gid, Operation: Operation{ID: "o", Kind: "failover", To: n, Trust: p.K == 0}}
 	case 19, 20:
@@ -78,7 +84,10 @@ func drawCommand(t *rapid.T, s *State) Command {
 		return OperationPut{Group: gid, Operation: op}
 	case 21, 22:
 		phases := []OperationPhase{"", Check, Pause, Demote, Promote, Resume}
-		return OperationMove{Group: gid, ID: "o", From: rapid.SampledFrom(phases).Draw(t, "from"), To: rapid.SampledFrom(phases).Draw(t, "to"), Node: n}
+		return OperationMove{
+			Group: gid, ID: "o", From: rapid.SampledFrom(phases).Draw(t, "from"),
+			To: rapid.SampledFrom(phases).Draw(t, "to"), Node: n,
+		}
 	case 23:
 		return OperationDrop{Group: gid, ID: "o", Cancel: rapid.Bool().Draw(t, "cancel")}
 	case 24:
@@ -88,7 +97,10 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 27:
 		return MaintenanceSet{Group: gid, On: true}
 	case 28:
-		return MaintenanceSet{Group: gid, Primary: rapid.SampledFrom([]NodeID{"", g.Lease.Holder, n}).Draw(t, "primary")}
+		return MaintenanceSet{
+			Group:   gid,
+			Primary: rapid.SampledFrom([]NodeID{"", g.Lease.Holder, n}).Draw(t, "primary"),
+		}
 	case 29, 30:
 		if g.Maintenance != nil {
 			return MaintenanceOver{Group: gid, Number: g.Maintenance.Number, Instance: "j"}
@@ -104,8 +116,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 	return Recovered{uint64(tl)}
 }
 
-// TestRandomCommandsKeepTheInvariant also checks that two replays of one log agree, that a snapshot in the middle changes
-// nothing, and that no published state is written to.
+// TestRandomCommandsKeepTheInvariant also checks that two replays of one log agree, that a snapshot in the middle
+// changes nothing, and that no published state is written to.
 func TestRandomCommandsKeepTheInvariant(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		start, _ := Encode(boot, "", testTime)

@@ -2,17 +2,24 @@ package fsm
 
 import "testing"
 
-// TestAutomaticFailoverIsRecorded checks that the state records the last automatic failover, so that every Raft leader knows of it.
+// TestAutomaticFailoverIsRecorded checks that the state records the last automatic failover, so that every Raft leader
+// knows of it.
 func TestAutomaticFailoverIsRecorded(t *testing.T) {
 	for name, c := range map[string]struct {
 		cmds         []Command
 		moved, early bool
 	}{
-		"to another node":          {[]Command{Expire{0, ep(1)}, grantTo("b", 1)}, true, false},
-		"to the same node":         {[]Command{Expire{0, ep(1)}, grantTo("a", 1)}, false, false},
-		"early failover":           {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("b", 1)}, true, true},
-		"requested by an operator": {[]Command{failoverTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false, false},
-		"early, to the same node":  {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true},
+		"to another node":  {[]Command{Expire{0, ep(1)}, grantTo("b", 1)}, true, false},
+		"to the same node": {[]Command{Expire{0, ep(1)}, grantTo("a", 1)}, false, false},
+		"early failover": {
+			[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("b", 1)}, true, true,
+		},
+		"requested by an operator": {
+			[]Command{failoverTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false, false,
+		},
+		"early, to the same node": {
+			[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true,
+		},
 	} {
 		s, res := applyAll(t, openGroup(t), c.cmds...)
 		if g := s.Groups[0]; !res.OK || !g.FailoverAt.Equal(testTime) == c.moved || g.FailedOverEarly != c.early {

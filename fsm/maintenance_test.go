@@ -62,17 +62,20 @@ func TestMaintenanceEnds(t *testing.T) {
 
 // TestMaintenanceCanBeExtended checks that starting maintenance again postpones its expected end, and keeps its author.
 func TestMaintenanceCanBeExtended(t *testing.T) {
-	s, res := applyAll(t, NewState(), seq(inMaintenance, MaintenanceSet{Group: 0, On: true, For: 3 * time.Hour, By: UserAuthor("bert")})...)
+	s, res := applyAll(t, NewState(),
+		seq(inMaintenance, MaintenanceSet{Group: 0, On: true, For: 3 * time.Hour, By: UserAuthor("bert")})...)
 	m := s.Groups[0].Maintenance
 	before, _ := applyAll(t, NewState(), inMaintenance...)
-	if !res.OK || m.By != UserAuthor("anna") || m.Number != before.Groups[0].Maintenance.Number || !m.Until.Equal(testTime.Add(3*time.Hour)) {
+	if !res.OK || m.By != UserAuthor("anna") || m.Number != before.Groups[0].Maintenance.Number ||
+		!m.Until.Equal(testTime.Add(3*time.Hour)) {
 		t.Errorf("%+v, %+v", res, m)
 	}
 }
 
 // TestMaintenanceEndsWithAnotherPrimary checks that the data of the member that the operator names is trusted.
 func TestMaintenanceEndsWithAnotherPrimary(t *testing.T) {
-	s, res := applyAll(t, NewState(), seq(inMaintenance, MaintenanceSet{Group: 0, Primary: "b", By: UserAuthor("anna")})...)
+	s, res := applyAll(t, NewState(),
+		seq(inMaintenance, MaintenanceSet{Group: 0, Primary: "b", By: UserAuthor("anna")})...)
 	g := s.Groups[0]
 	if !res.OK || g.HasHolder() || g.Maintenance != nil || g.Op == nil || g.Op.To != "b" || !g.Op.Trust {
 		t.Fatalf("%+v, %+v", res, g)
@@ -92,11 +95,15 @@ func TestMaintenanceRefusals(t *testing.T) {
 		{"no such group", withSyncSet, MaintenanceSet{Group: 7, On: true}, "does not exist"},
 		{"ended twice", withSyncSet, MaintenanceSet{Group: 0}, "not in maintenance mode"},
 		{"without a primary", leaseExpired, beginMaintenance, "no primary that accepts writes"},
-		{"in the middle of a switchover", seq(withSyncSet, requestOp(Switchover, "b")), beginMaintenance, "in progress"},
+		{
+			"in the middle of a switchover",
+			seq(withSyncSet, requestOp(Switchover, "b")), beginMaintenance, "in progress",
+		},
 		{"with a non-member as primary", inMaintenance, MaintenanceSet{Group: 0, Primary: "w"}, "not a member"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if _, res := applyAll(t, NewState(), seq(tc.setup, tc.cmd)...); res.OK || !strings.Contains(res.Reason, tc.why) {
+			if _, res := applyAll(t, NewState(), seq(tc.setup, tc.cmd)...); res.OK ||
+				!strings.Contains(res.Reason, tc.why) {
 				t.Errorf("%+v, want %q", res, tc.why)
 			}
 		})

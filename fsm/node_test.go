@@ -22,12 +22,16 @@ func TestArbiter(t *testing.T) {
 		t.Errorf("the arbiter counts as a server: %v", s.Servers())
 	}
 	for name, c := range map[string]Command{
-		"a lease":                      GrantLease{Group: 0, Prev: ep(1), Holder: "z", Instance: "i", SyncSet: NewSyncSet(0)},
+		"a lease": GrantLease{
+			Group: 0, Prev: ep(1), Holder: "z", Instance: "i", SyncSet: NewSyncSet(0),
+		},
 		"a synchronous standby's role": proposeSync(1, NewSyncSet(1, "z")),
 		"a claim":                      Claim{0, "z"},
 		"a group":                      NodePut{with(z, func(n *Node) { n.Group = 0 })},
-		"parameters":                   ParametersPut{Scope: NodeScope("z"), Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}}},
-		"the primary's role":           failoverTo("z", false),
+		"parameters": ParametersPut{
+			Scope: NodeScope("z"), Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}},
+		},
+		"the primary's role": failoverTo("z", false),
 	} {
 		if _, res := applyAll(t, s, c); res.OK {
 			t.Errorf("the arbiter was given %s", name)

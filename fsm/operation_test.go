@@ -53,7 +53,8 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 	end.Reason, end.PausedMS = Quote("switched over"), 142
 	s, _ = applyAll(t, s, end)
 	g := s.Groups[0]
-	if g.Op != nil || g.LastOp == nil || !g.LastOp.Succeeded() || g.LastOp.To != "b" || g.LastOp.From != "a" || g.LastOp.PausedMS != 142 || g.LastOp.Reason.Value != "switched over" {
+	if g.Op != nil || g.LastOp == nil || !g.LastOp.Succeeded() || g.LastOp.To != "b" || g.LastOp.From != "a" ||
+		g.LastOp.PausedMS != 142 || g.LastOp.Reason.Value != "switched over" {
 		t.Errorf("op %+v, last %+v", g.Op, g.LastOp)
 	}
 	if g.Shutdown != nil {
@@ -70,16 +71,53 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 		cmd    Command
 		ending Ending // The zero value means that the operation continues.
 	}{
-		{"expired in check", seq(withSyncSet, requestOp(Switchover, "b")), Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "check", Reason{}, Hint{}}},
-		{"revoked in check", seq(withSyncSet, requestOp(Switchover, "b")), Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why")}, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Reason: Quote("why")}},
-		{"expired in demote", demoting, Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "demote", Reason{}, Hint{}}},
-		{"released without a clean shutdown", demoting, Release{Group: 0, Epoch: ep(1)}, Ending{Failed, CauseLeaseReleased, "n-a", Demote, Reason{}, Hint{}}},
-		{"released after a shutdown on another timeline", demoting, releasedAt(1, 9), Ending{Failed, CauseLeaseReleased, "n-a", Demote, releasedAt(1, 9).Reason, Hint{}}},
+		{
+			"expired in check",
+			seq(withSyncSet, requestOp(Switchover, "b")),
+			Expire{0, ep(1)},
+			Ending{Failed, CauseLeaseExpired, "n-a", "check", Reason{}, Hint{}},
+		},
+		{
+			"revoked in check",
+			seq(withSyncSet, requestOp(Switchover, "b")),
+			Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why")},
+			Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Reason: Quote("why")},
+		},
+		{
+			"expired in demote",
+			demoting,
+			Expire{0, ep(1)},
+			Ending{Failed, CauseLeaseExpired, "n-a", "demote", Reason{}, Hint{}},
+		},
+		{
+			"released without a clean shutdown",
+			demoting,
+			Release{Group: 0, Epoch: ep(1)},
+			Ending{Failed, CauseLeaseReleased, "n-a", Demote, Reason{}, Hint{}},
+		},
+		{
+			"released after a shutdown on another timeline",
+			demoting, releasedAt(1, 9),
+			Ending{Failed, CauseLeaseReleased, "n-a", Demote, releasedAt(1, 9).Reason, Hint{}},
+		},
 		{"released after a clean shutdown", demoting, releasedAt(1, 2), Ending{}},
-		{"granted to another node", seq(demoting, releasedAt(1, 2)), grantTo("c", 1, "a"), Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-c"}},
-		{"granted to the former primary", seq(demoting, releasedAt(1, 2)), grantTo("a", 1, "b"), Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-a"}},
+		{
+			"granted to another node",
+			seq(demoting, releasedAt(1, 2)), grantTo("c", 1, "a"),
+			Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-c"},
+		},
+		{
+			"granted to the former primary",
+			seq(demoting, releasedAt(1, 2)), grantTo("a", 1, "b"),
+			Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-a"},
+		},
 		{"granted as planned", seq(demoting, releasedAt(1, 2)), grantTo("b", 1, "a"), Ending{}},
-		{"expired before the first commit", seq(demoting, releasedAt(1, 2), grantTo("b", 1, "a")), Expire{0, ep(2)}, Ending{Failed, CauseLeaseExpired, "n-b", Promote, Reason{}, Hint{}}},
+		{
+			"expired before the first commit",
+			seq(demoting, releasedAt(1, 2), grantTo("b", 1, "a")),
+			Expire{0, ep(2)},
+			Ending{Failed, CauseLeaseExpired, "n-b", Promote, Reason{}, Hint{}},
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, res := applyAll(t, NewState(), seq(tc.setup, tc.cmd)...)
@@ -90,7 +128,8 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 			switch {
 			case tc.ending.Outcome == "" && g.Op == nil:
 				t.Errorf("the operation has ended: %+v", g.LastOp)
-			case tc.ending.Outcome != "" && (g.Op != nil || g.LastOp == nil || !reflect.DeepEqual(g.LastOp.Ending, tc.ending)):
+			case tc.ending.Outcome != "" &&
+				(g.Op != nil || g.LastOp == nil || !reflect.DeepEqual(g.LastOp.Ending, tc.ending)):
 				t.Errorf("op %+v, last %+v, want %+v", g.Op, g.LastOp, tc.ending)
 			}
 		})
@@ -113,29 +152,47 @@ func TestOperationRefusals(t *testing.T) {
 		{"an unknown kind", withSyncSet, requestOp("dance", "b"), "use failover, switchover or restart"},
 		{"to the primary", withSyncSet, requestOp(Switchover, "a"), "already the primary of group 0"},
 		{"to a non-member", withSyncSet, requestOp(Switchover, "w"), "not a member"},
-		{"to a node tagged nofailover", seq(withSyncSet, NodePut{noFailover}), requestOp(Switchover, "b"), "nofailover"},
-		{"while automatic failover is off", seq(withSyncSet, setGroup("automatic_failover", "false")), requestOp(Switchover, "b"), "automatic_failover is off"},
+		{
+			"to a node tagged nofailover",
+			seq(withSyncSet, NodePut{noFailover}), requestOp(Switchover, "b"), "nofailover",
+		},
+		{
+			"while automatic failover is off",
+			seq(withSyncSet, setGroup("automatic_failover", "false")), requestOp(Switchover, "b"),
+			"automatic_failover is off",
+		},
 		{"without a primary", leaseExpired, requestOp(Switchover, "b"), "no primary that accepts writes"},
 		{"during a failover", seq(withSyncSet, Revoke{Group: 0, Epoch: ep(1)}), requestOp(Restart, ""), "revoked"},
 		{"during another switchover", running, other, "in progress"},
 		{"out of order", running, advanceOp(Pause, Demote), "is in phase check, not pause"},
 		{"cancelled too late", demoting, OperationDrop{Group: 0, ID: "op", Cancel: true}, "can no longer be cancelled"},
-		{"scheduled twice", seq(withSyncSet, scheduleLater(requestOp(Switchover, "b"))), scheduleLater(other), "scheduled for"},
-		{"started without being scheduled", withSyncSet, OperationMove{Group: 0, ID: "op", To: Check}, "is not scheduled"},
+		{
+			"scheduled twice",
+			seq(withSyncSet, scheduleLater(requestOp(Switchover, "b"))), scheduleLater(other), "scheduled for",
+		},
+		{
+			"started without being scheduled",
+			withSyncSet,
+			OperationMove{Group: 0, ID: "op", To: Check},
+			"is not scheduled",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if _, res := applyAll(t, NewState(), seq(tc.setup, tc.cmd)...); res.OK || !strings.Contains(res.Reason, tc.why) {
+			if _, res := applyAll(t, NewState(), seq(tc.setup, tc.cmd)...); res.OK ||
+				!strings.Contains(res.Reason, tc.why) {
 				t.Errorf("%+v, want %q", res, tc.why)
 			}
 		})
 	}
 }
 
-// TestOnlyOneGroupPausesClients checks that a restart is refused during another group's switchover, but a failover is not.
+// TestOnlyOneGroupPausesClients checks that a restart is refused during another group's switchover, but a failover is
+// not.
 func TestOnlyOneGroupPausesClients(t *testing.T) {
 	s, _ := applyAll(t, NewState(), seq(withSyncSet,
 		Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
-		GrantLease{Group: 1, Holder: "w", Instance: "i", TTL: time.Second}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}},
+		GrantLease{Group: 1, Holder: "w", Instance: "i", TTL: time.Second}, Promoted{1, ep(1), 2, 1, 100, false},
+		SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}},
 		requestOp(Switchover, "b"))...)
 	put := requestOp(Restart, "")
 	put.Group, put.Operation.ID = 1, "second"
@@ -165,25 +222,30 @@ func TestScheduledOperation(t *testing.T) {
 		t.Errorf("scheduled %+v, last %+v", g.Scheduled, g.LastOp)
 	}
 	late, res := applyAll(t, s, Expire{0, ep(1)}, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Scheduled != nil || !strings.Contains(g.LastOp.Reason.Args[0].Value, "no primary that accepts writes") {
+	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Scheduled != nil ||
+		!strings.Contains(g.LastOp.Reason.Args[0].Value, "no primary that accepts writes") {
 		t.Errorf("%+v: op %+v, scheduled %+v, last %+v", res, g.Op, g.Scheduled, g.LastOp)
 	}
 }
 
-// TestPrimaryOpensEarlyAfterCleanShutdown checks that a new primary with all WAL of its cleanly stopped predecessor opens to
-// clients when it is promoted. The shutdown stays recorded until the new synchronous set is confirmed, even across
-// another change of primary.
+// TestPrimaryOpensEarlyAfterCleanShutdown checks that a new primary with all WAL of its cleanly stopped predecessor
+// opens to clients when it is promoted. The shutdown stays recorded until the new synchronous set is confirmed, even
+// across another change of primary.
 func TestPrimaryOpensEarlyAfterCleanShutdown(t *testing.T) {
 	promoteAt := func(lsn LSN, armed bool) *State {
 		g := grantTo("b", 1, "a", "c")
 		g.LSN, g.From = lsn, ep(1)
-		s, res := applyAll(t, NewState(), seq(withSyncSet, requestOp(Switchover, ""), advanceOp(Check, Pause), advanceOp(Pause, Demote), releasedAt(1, 2), g, Promoted{0, ep(2), 3, 2, 600, armed})...)
+		s, res := applyAll(t, NewState(), seq(withSyncSet, requestOp(Switchover, ""), advanceOp(Check, Pause),
+			advanceOp(Pause, Demote), releasedAt(1, 2), g, Promoted{0, ep(2), 3, 2, 600, armed})...)
 		if !res.OK {
 			t.Fatal(res)
 		}
 		return s
 	}
-	for name, s := range map[string]*State{"without the last record": promoteAt(500, true), "commits may not wait yet": promoteAt(600, false)} {
+	for name, s := range map[string]*State{
+		"without the last record":  promoteAt(500, true),
+		"commits may not wait yet": promoteAt(600, false),
+	} {
 		if g := s.Groups[0]; g.IsOpen() || g.Op.Phase != Promote || !g.Shutdown.VisibleSince.IsZero() {
 			t.Errorf("%s: the group is open to clients", name)
 		}
@@ -211,29 +273,34 @@ func TestPrimaryOpensEarlyAfterCleanShutdown(t *testing.T) {
 		t.Error("the shutdown is still recorded after the SyncConfirm")
 	}
 	after, _ := applyAll(t, s, Release{Group: 0, Epoch: ep(2), Timeline: 3, LSN: 700})
-	if e := after.Groups[0].Shutdown; e.VisibleSince != ep(2) || e.IsContainedIn(3, ep(2), 700) || !e.IsContainedIn(3, ep(2), 701) {
+	if e := after.Groups[0].Shutdown; e.VisibleSince != ep(2) || e.IsContainedIn(3, ep(2), 700) ||
+		!e.IsContainedIn(3, ep(2), 701) {
 		t.Errorf("the next shutdown: %+v", e)
 	}
 	g3 := grantTo("c", 2, "a", "b")
 	g3.LSN, g3.From = 650, ep(2)
-	if third, res := applyAll(t, s, Expire{0, ep(2)}, g3, Promoted{0, ep(3), 4, 3, 650, true}); !res.OK || third.Groups[0].IsOpen() {
+	if third, res := applyAll(t, s, Expire{0, ep(2)}, g3, Promoted{0, ep(3), 4, 3, 650, true}); !res.OK ||
+		third.Groups[0].IsOpen() {
 		t.Errorf("%+v: clients can read commits that only the third primary may have", res)
 	}
 }
 
 func TestRestartKeepsThePrimary(t *testing.T) {
-	s, res := applyAll(t, NewState(), seq(withSyncSet, requestOp(Restart, "b"), advanceOp(Check, Demote), releasedAt(1, 2), grantTo("a", 1, "b", "c"))...)
+	s, res := applyAll(t, NewState(), seq(withSyncSet, requestOp(Restart, "b"), advanceOp(Check, Demote),
+		releasedAt(1, 2), grantTo("a", 1, "b", "c"))...)
 	if op := s.Groups[0].Op; !res.OK || op == nil || op.To != "a" || op.Phase != Promote {
 		t.Errorf("%+v %+v", res, op)
 	}
 }
 
-// TestShutdownRetainsEarlierSyncSets checks that the earlier synchronous sets are retained if a primary shuts down before its
-// own set is confirmed.
+// TestShutdownRetainsEarlierSyncSets checks that the earlier synchronous sets are retained if a primary shuts down
+// before its own set is confirmed.
 func TestShutdownRetainsEarlierSyncSets(t *testing.T) {
-	s, res := applyAll(t, NewState(), seq(withSyncSet, releasedAt(1, 2), grantTo("b", 1, "a"), Promoted{0, ep(2), 3, 2, 600, false}, releasedAt(2, 3))...)
+	s, res := applyAll(t, NewState(), seq(withSyncSet, releasedAt(1, 2), grantTo("b", 1, "a"),
+		Promoted{0, ep(2), 3, 2, 600, false}, releasedAt(2, 3))...)
 	end := s.Groups[0].Shutdown
-	if !res.OK || end == nil || end.Epoch != ep(2) || len(end.SyncSets) != 2 || !end.SyncSets[0].Equal(NewSyncSet(1, "b", "c")) || !end.SyncSets[1].Equal(NewSyncSet(1, "a")) {
+	if !res.OK || end == nil || end.Epoch != ep(2) || len(end.SyncSets) != 2 ||
+		!end.SyncSets[0].Equal(NewSyncSet(1, "b", "c")) || !end.SyncSets[1].Equal(NewSyncSet(1, "a")) {
 		t.Errorf("%+v %+v", res, end)
 	}
 }

@@ -21,7 +21,8 @@ func TestParameters(t *testing.T) {
 	s, _ := applyAll(t, NewState(), boot, Join{worker, "t"})
 	put := func(scope Scope, p Parameters) {
 		t.Helper()
-		next, res := applyAll(t, s, ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: p, By: UserAuthor("anna")})
+		next, res := applyAll(t, s,
+			ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: p, By: UserAuthor("anna")})
 		if !res.OK {
 			t.Fatalf("%s: %s", scope, res.Reason)
 		}
@@ -32,18 +33,27 @@ func TestParameters(t *testing.T) {
 	put(GroupScope(1), Parameters{HBA: []string{"default"}})
 	put(NodeScope("w"), values("work_mem", "3MB"))
 	put(NodeScope("w"), values("work_mem", "3MB")) // An unchanged value adds no revision.
-	if got := s.ParametersOf("a", s.RevisionOf("a")); got.Revision != 1 || !cmp.Equal(got.Values, map[string]string{"work_mem": "1MB", "jit": "off"}) || got.HBA != nil {
+	if got := s.ParametersOf("a", s.RevisionOf("a")); got.Revision != 1 ||
+		!cmp.Equal(got.Values, map[string]string{"work_mem": "1MB", "jit": "off"}) || got.HBA != nil {
 		t.Errorf("the coordinator's server has %+v", got)
 	}
-	if got := s.ParametersOf("w", s.RevisionOf("w")); got.Revision != 4 || !cmp.Equal(got.Values, map[string]string{"work_mem": "3MB", "jit": "off"}) || !cmp.Equal(got.HBA, []string{"default"}) {
+	want := map[string]string{"work_mem": "3MB", "jit": "off"}
+	if got := s.ParametersOf("w", s.RevisionOf("w")); got.Revision != 4 || !cmp.Equal(got.Values, want) ||
+		!cmp.Equal(got.HBA, []string{"default"}) {
 		t.Errorf("the worker's server has %+v", got)
 	}
 	then, ok := s.Cluster.Parameters.ScopesAt(2)
-	if !ok || then[WorkersScope].Values["work_mem"] != "2MB" || len(then[NodeScope("w")].Values) != 0 || len(then[GroupScope(1)].HBA) != 0 {
+	if !ok || then[WorkersScope].Values["work_mem"] != "2MB" || len(then[NodeScope("w")].Values) != 0 ||
+		len(then[GroupScope(1)].HBA) != 0 {
 		t.Errorf("revision 2 was %+v", then)
 	}
-	s.Cluster.Parameters.Scopes = map[Scope]Parameters{ClusterScope: {HBA: []string{"reject all", "default"}}, WorkersScope: {HBA: []string{"host a", "default"}}, NodeScope("w"): {HBA: []string{"host b", "default"}}}
-	if got := s.ParametersOf("w", s.Cluster.Parameters.Revision).HBA; !cmp.Equal(got, []string{"host b", "host a", "reject all", "default"}) {
+	s.Cluster.Parameters.Scopes = map[Scope]Parameters{
+		ClusterScope:   {HBA: []string{"reject all", "default"}},
+		WorkersScope:   {HBA: []string{"host a", "default"}},
+		NodeScope("w"): {HBA: []string{"host b", "default"}},
+	}
+	wantHBA := []string{"host b", "host a", "reject all", "default"}
+	if got := s.ParametersOf("w", s.Cluster.Parameters.Revision).HBA; !cmp.Equal(got, wantHBA) {
 		t.Errorf("lines %q", got)
 	}
 	if _, ok := s.Cluster.Parameters.ScopesAt(5); ok {
@@ -58,21 +68,46 @@ func TestParameters(t *testing.T) {
 }
 
 func TestParametersRefused(t *testing.T) {
-	s, _ := applyAll(t, NewState(), boot, ParametersPut{Scope: ClusterScope, Parameters: values("work_mem", "1MB"), By: UserAuthor("anna")})
+	s, _ := applyAll(t, NewState(), boot,
+		ParametersPut{Scope: ClusterScope, Parameters: values("work_mem", "1MB"), By: UserAuthor("anna")})
 	for _, c := range []struct {
 		name string
 		put  ParametersPut
 		want string
 	}{
-		{"a concurrent change", ParametersPut{Scope: ClusterScope, Parameters: values("jit", "off")}, "anna made a concurrent change"},
+		{
+			"a concurrent change",
+			ParametersPut{Scope: ClusterScope, Parameters: values("jit", "off")},
+			"anna made a concurrent change",
+		},
 		{"no such group", ParametersPut{Scope: GroupScope(7), Base: 1}, "group 7 does not exist"},
 		{"no such node", ParametersPut{Scope: NodeScope("x"), Base: 1}, "node x is not a member"},
 		{"a scope of another version", ParametersPut{Scope: "zone/a", Base: 1}, "invalid parameter scope"},
-		{"two lines", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("work_mem", "1MB\nfsync = off")}, "one line"},
-		{"an include", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}}, "not be an include"},
-		{"an empty line", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{" "}}}, "single, non-empty line"},
-		{"a name with a value", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("fsync = off #", "1")}, "single line"},
-		{"too large", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("a.b", strings.Repeat("x", maxParameters))}, "64 kB"},
+		{
+			"two lines",
+			ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("work_mem", "1MB\nfsync = off")},
+			"one line",
+		},
+		{
+			"an include",
+			ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}},
+			"not be an include",
+		},
+		{
+			"an empty line",
+			ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{" "}}},
+			"single, non-empty line",
+		},
+		{
+			"a name with a value",
+			ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("fsync = off #", "1")},
+			"single line",
+		},
+		{
+			"too large",
+			ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("a.b", strings.Repeat("x", maxParameters))},
+			"64 kB",
+		},
 	} {
 		next, res := applyAll(t, s, c.put)
 		if res.OK || !strings.Contains(reasonWithAuthor(res), c.want) || next.Cluster.Parameters.Revision != 1 {
@@ -81,11 +116,13 @@ func TestParametersRefused(t *testing.T) {
 	}
 }
 
-// TestParameterRevisionsAreBounded checks that only maxRevisions revisions are retained, and that ScopesAt reports older ones as unknown.
+// TestParameterRevisionsAreBounded checks that only maxRevisions revisions are retained, and that ScopesAt reports
+// older ones as unknown.
 func TestParameterRevisionsAreBounded(t *testing.T) {
 	s, _ := applyAll(t, NewState(), boot)
 	for i := range maxRevisions + 5 {
-		s, _ = applyAll(t, s, ParametersPut{Scope: ClusterScope, Base: uint64(i), Parameters: values("a.b", strings.Repeat("x", i+1))})
+		s, _ = applyAll(t, s,
+			ParametersPut{Scope: ClusterScope, Base: uint64(i), Parameters: values("a.b", strings.Repeat("x", i+1))})
 	}
 	if _, ok := s.Cluster.Parameters.ScopesAt(4); ok {
 		t.Error("revision 4 is known")
@@ -95,17 +132,20 @@ func TestParameterRevisionsAreBounded(t *testing.T) {
 	}
 }
 
-// TestParameterTrial checks that the parameters which a standby tests override all others. A primary cannot test parameters,
-// and only a trial has an end time.
+// TestParameterTrial checks that the parameters which a standby tests override all others. A primary cannot test
+// parameters, and only a trial has an end time.
 func TestParameterTrial(t *testing.T) {
 	until := func(p Parameters) Parameters { p.Until = testTime; return p }
 	s, _ := applyAll(t, NewState(), boot, ParametersPut{Scope: NodeScope("a"), Parameters: values("work_mem", "1MB")})
-	s, res := applyAll(t, s, ParametersPut{Scope: TrialScope("a"), Base: 1, Parameters: until(values("work_mem", "2MB"))})
-	if got := s.ParametersOf("a", s.RevisionOf("a")); !res.OK || !s.HasTrial("a") || got.Values["work_mem"] != "2MB" || got.OnTrial["work_mem"] != "2MB" {
+	s, res := applyAll(t, s,
+		ParametersPut{Scope: TrialScope("a"), Base: 1, Parameters: until(values("work_mem", "2MB"))})
+	if got := s.ParametersOf("a", s.RevisionOf("a")); !res.OK || !s.HasTrial("a") || got.Values["work_mem"] != "2MB" ||
+		got.OnTrial["work_mem"] != "2MB" {
 		t.Fatalf("%+v: %+v", res, got)
 	}
 	s, _ = applyAll(t, s, ParametersPut{Scope: TrialScope("a"), Base: 2})
-	if got := s.ParametersOf("a", s.RevisionOf("a")); s.HasTrial("a") || got.Values["work_mem"] != "1MB" || got.Revision != 3 {
+	if got := s.ParametersOf("a", s.RevisionOf("a")); s.HasTrial("a") || got.Values["work_mem"] != "1MB" ||
+		got.Revision != 3 {
 		t.Errorf("after the trial: %+v", got)
 	}
 	g := s.Groups[0]

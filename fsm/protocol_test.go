@@ -70,9 +70,11 @@ func TestWithoutNewerFields(t *testing.T) {
 	}
 }
 
-// TestAdaptToProtocol checks that AdaptToProtocol never returns a command that is too new, and that its error gives the remedy.
+// TestAdaptToProtocol checks that AdaptToProtocol never returns a command that is too new, and that its error gives the
+// remedy.
 func TestAdaptToProtocol(t *testing.T) {
-	if _, err := AdaptToProtocol(sample{B: new(true)}, 1); err == nil || !strings.Contains(err.Error(), "upgrade every node") {
+	if _, err := AdaptToProtocol(sample{B: new(true)}, 1); err == nil ||
+		!strings.Contains(err.Error(), "upgrade every node") {
 		t.Errorf("error %v", err)
 	}
 	if c, err := AdaptToProtocol(sample{B: new(true)}, 2); err != nil || RequiredProtocol(c) != 2 {
@@ -119,7 +121,8 @@ func TestNewFieldsAreOmitted(t *testing.T) {
 	}
 }
 
-// TestSnapshotRequiresActiveProtocol checks that only a binary that knows the cluster's active protocol can read a snapshot.
+// TestSnapshotRequiresActiveProtocol checks that only a binary that knows the cluster's active protocol can read a
+// snapshot.
 func TestSnapshotRequiresActiveProtocol(t *testing.T) {
 	s := NewState()
 	s.Cluster.ActiveProtocol = Protocol + 1
@@ -146,7 +149,8 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Errorf("%+v before the active protocol was raised: %+v, error %v", c, res, err)
 		}
 	}
-	if _, res := applyAsNewBinary(s, ProtocolSet{next}); res.OK || !strings.Contains(res.Reason, "upgrade matriarch on n-b") {
+	if _, res := applyAsNewBinary(s, ProtocolSet{next}); res.OK ||
+		!strings.Contains(res.Reason, "upgrade matriarch on n-b") {
 		t.Errorf("the active protocol was raised beyond the version of a node: %+v", res)
 	}
 

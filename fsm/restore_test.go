@@ -7,19 +7,26 @@ import (
 	"time"
 )
 
-// citusBackedUp builds a Citus cluster with backups and a restore point. Its primaries are a in group 0 and w in group 1.
-var citusBackedUp = seq(workerOpened, Claim{0, "a"}, Initialised{0, "a", "sys0", 1}, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)},
+// citusBackedUp builds a Citus cluster with backups and a restore point. The primary of group 0 is a, and the primary
+// of group 1 is w.
+var citusBackedUp = seq(workerOpened, Claim{0, "a"}, Initialised{0, "a", "sys0", 1},
+	GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)},
 	Promoted{0, ep(1), 2, 1, 100, false}, confirmSync(1, SyncSet{}),
 	SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, true })},
 	BackupBegin{Group: 0, ID: "b"}, yesterdaysBackup(0), BackupBegin{Group: 1, ID: "b"}, yesterdaysBackup(1),
 	RestorePointCreated{At: testTime, Epochs: map[GroupID]Epoch{0: ep(1), 1: ep(1)}})
 
 func yesterdaysBackup(g GroupID) BackupOver {
-	return BackupOver{Group: g, ID: "b", Catalog: []Backup{{Label: "f", Timeline: 2, Ended: testTime.Add(-24 * time.Hour)}}}
+	return BackupOver{
+		Group: g, ID: "b",
+		Catalog: []Backup{{Label: "f", Timeline: 2, Ended: testTime.Add(-24 * time.Hour)}},
+	}
 }
 
 // backedUp builds a cluster without Citus that has a backup.
-var backedUp = seq(opened, SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, false })}, BackupBegin{ID: "b"}, yesterdaysBackup(0))
+var backedUp = seq(opened,
+	SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, false })},
+	BackupBegin{ID: "b"}, yesterdaysBackup(0))
 
 func TestRestore(t *testing.T) {
 	begin := RestoreBegin{Group: 0, ID: "r", To: testTime, By: UserAuthor("me")}
@@ -38,12 +45,26 @@ func TestRestore(t *testing.T) {
 		refuse string
 	}{
 		{"begin", backedUp, begin, ""},
-		{"no backup tool", seq(opened, SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Citus = false })}), begin, string(HintChooseBackupTool)},
-		{"the future", backedUp, with(begin, func(c *RestoreBegin) { c.To = testTime.Add(time.Hour) }), "is in the future"},
+		{
+			"no backup tool",
+			seq(opened, SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Citus = false })}), begin,
+			string(HintChooseBackupTool),
+		},
+		{
+			"the future",
+			backedUp, with(begin, func(c *RestoreBegin) { c.To = testTime.Add(time.Hour) }), "is in the future",
+		},
 		{"twice", seq(backedUp, begin), begin, "{abort_"},
 		{"no primary", seq(backedUp, stop), begin, "no running primary"},
-		{"too many retained data directories", seq(backedUp, Tick{map[NodeID]Report{"a": {Conditions: Conditions{AsideLimitReached.With()}}}}), begin, "{delete_aside n-a}"},
-		{"under maintenance", seq(backedUp, MaintenanceSet{Group: 0, On: true, For: time.Hour}), begin, "in maintenance mode"},
+		{
+			"too many retained data directories",
+			seq(backedUp, Tick{map[NodeID]Report{"a": {Conditions: Conditions{AsideLimitReached.With()}}}}), begin,
+			"{delete_aside n-a}",
+		},
+		{
+			"under maintenance",
+			seq(backedUp, MaintenanceSet{Group: 0, On: true, For: time.Hour}), begin, "in maintenance mode",
+		},
 		{"ready", seq(backedUp, begin), ready, ""},
 		{"another restore is ready", seq(backedUp, begin), RestoreMove{Group: 0, ID: "q"}, "not in progress"},
 		{"ready after a failover", seq(backedUp, begin, stop, regrant), ready, "switched to a new timeline"},
@@ -52,19 +73,41 @@ func TestRestore(t *testing.T) {
 		{"install", seq(backedUp, begin, ready, stop), done, ""},
 		{"aborted", seq(backedUp, begin), abort, ""},
 		{"aborted at the last moment", seq(backedUp, begin, ready, stop), abort, ""},
-		{"the same time once more", seq(backedUp, begin, ready, stop, done, regrant, promoted, confirmSync(2, SyncSet{})), begin, ""},
+		{
+			"the same time once more",
+			seq(backedUp, begin, ready, stop, done, regrant, promoted, confirmSync(2, SyncSet{})), begin, "",
+		},
 
-		{"a time that was discarded, after another restore was aborted", seq(backedUp, early, ready, stop, done, regrant, promoted, confirmSync(2, SyncSet{}), early, abort), with(begin, func(c *RestoreBegin) { c.To = testTime.Add(-time.Hour) }), "discarded the period"},
-		{"archiving fails", seq(backedUp, Tick{map[NodeID]Report{"a": {Conditions: Conditions{ArchiveFailing.With("no disk")}}}}), begin, "no disk"},
+		{
+			"a time that was discarded, after another restore was aborted",
+			seq(backedUp, early, ready, stop, done, regrant, promoted, confirmSync(2, SyncSet{}), early, abort),
+			with(begin, func(c *RestoreBegin) { c.To = testTime.Add(-time.Hour) }), "discarded the period",
+		},
+		{
+			"archiving fails",
+			seq(backedUp, Tick{map[NodeID]Report{"a": {Conditions: Conditions{ArchiveFailing.With("no disk")}}}}),
+			begin, "no disk",
+		},
 		{"a switchover meanwhile", seq(backedUp, begin), requestOp(Switchover, ""), "{abort_"},
 
 		{"one of several groups", citusBackedUp, begin, "restore all groups"},
-		{"all groups, before the first point", citusBackedUp, with(all, func(c *RestoreBegin) { c.To = testTime.Add(-time.Minute) }), "no restore point"},
+		{
+			"all groups, before the first point",
+			citusBackedUp, with(all, func(c *RestoreBegin) { c.To = testTime.Add(-time.Minute) }), "no restore point",
+		},
 		{"all groups", citusBackedUp, all, ""},
-		{"install, while another group has a primary", seq(citusBackedUp, all, ready, ready1, stop), done, "a primary is still running"},
+		{
+			"install, while another group has a primary",
+			seq(citusBackedUp, all, ready, ready1, stop), done, "a primary is still running",
+		},
 		{"install, all have stopped", seq(citusBackedUp, all, ready, ready1, stop, stop1), done, ""},
 		{"install in the second group", seq(citusBackedUp, all, ready, ready1, stop, stop1, done), done1, ""},
-		{"aborted where the copy is lost", seq(citusBackedUp, all, ready, ready1, stop, stop1, done), RestoreMove{Group: 1, ID: "r", Failed: Quote("why")}, ""},
+		{
+			"aborted where the copy is lost",
+			seq(citusBackedUp, all, ready, ready1, stop, stop1, done),
+			RestoreMove{Group: 1, ID: "r", Failed: Quote("why")},
+			"",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := applyAll(t, NewState(), tc.first...)
@@ -88,7 +131,8 @@ func TestRestore(t *testing.T) {
 		t.Errorf("the effect of an abort while the directories are swapped is %s", text)
 	}
 	s, _ = applyAll(t, s, done)
-	if g := s.Groups[0]; g.Restore != nil || !g.LastRestore.Succeeded() || g.Op == nil || !g.Op.Trust || g.Op.To != "a" || !g.Sync.Unknown {
+	if g := s.Groups[0]; g.Restore != nil || !g.LastRestore.Succeeded() || g.Op == nil || !g.Op.Trust ||
+		g.Op.To != "a" || !g.Sync.Unknown {
 		t.Errorf("after the restore, the group does not wait for the node that has the data: %+v", g)
 	}
 }
@@ -121,7 +165,8 @@ func TestRangeAfterRestoreEndsWithLastTransaction(t *testing.T) {
 	} {
 		fork := &Fork{Timeline: 3, Parent: 2, At: 500, LastTime: tc.last}
 		s, _ := applyAll(t, NewState(),
-			seq(backedUp, RestoreBegin{To: target}, RestoreMove{Fork: fork}, Expire{0, ep(1)}, RestoreMove{Done: true})...)
+			seq(backedUp, RestoreBegin{To: target}, RestoreMove{Fork: fork}, Expire{0, ep(1)},
+				RestoreMove{Done: true})...)
 		if _, to := s.Groups[0].RecoverableRange(); !to.Equal(tc.want) {
 			t.Errorf("last transaction at %s: the range ends at %s, want %s", tc.last, to, tc.want)
 		}

@@ -13,7 +13,10 @@ func TestRestoreTargets(t *testing.T) {
 	named := func(name string, at time.Time) Command {
 		return RestorePointCreated{Name: name, From: at, At: at, Epochs: map[GroupID]Epoch{0: ep(1), 1: ep(1)}}
 	}
-	down := []Command{Tick{map[NodeID]Report{"a": {Archived: Archived{Timeline: 2, LSN: 500, To: ago(time.Minute)}}}}, Expire{0, ep(1)}}
+	down := []Command{
+		Tick{map[NodeID]Report{"a": {Archived: Archived{Timeline: 2, LSN: 500, To: ago(time.Minute)}}}},
+		Expire{0, ep(1)},
+	}
 	release := named("release", ago(time.Hour))
 	const inWAL = "release 2026-01-02T02:04:05.000Z"
 	for _, tc := range []struct {
@@ -23,18 +26,75 @@ func TestRestoreTargets(t *testing.T) {
 		want    Restore
 		refuse  string
 	}{
-		{"a name", seq(backedUp, release), RestoreBegin{Name: "release"}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL}, ""},
+		{
+			"a name",
+			seq(backedUp, release),
+			RestoreBegin{Name: "release"},
+			Restore{Node: "a", To: ago(time.Hour), Point: inWAL},
+			"",
+		},
 		{"an unknown name", backedUp, RestoreBegin{Name: "release"}, Restore{}, "no restore point"},
-		{"a name from before the backup", seq(backedUp, named("old", ago(48*time.Hour))), RestoreBegin{Name: "old"}, Restore{}, "before the first backup"},
+		{
+			"a name from before the backup",
+			seq(backedUp, named("old", ago(48*time.Hour))),
+			RestoreBegin{Name: "old"},
+			Restore{},
+			"before the first backup",
+		},
 		{"latest", backedUp, RestoreBegin{Name: Latest}, Restore{Node: "a", To: testTime, Latest: true}, ""},
-		{"latest without a primary", seq(backedUp, down...), RestoreBegin{Name: Latest}, Restore{Node: "a", To: ago(time.Minute), Latest: true, GroupIsDown: true}, ""},
-		{"the primary's host is lost", seq(backedUp, down...), RestoreBegin{To: ago(time.Hour), Silent: []NodeID{"a"}}, Restore{Node: "b", To: ago(time.Hour), GroupIsDown: true}, ""},
-		{"the next primary was lost before its promotion", seq(seq(backedUp, down...), GrantLease{Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}, Expire{0, ep(2)}), RestoreBegin{To: ago(time.Hour)}, Restore{Node: "a", To: ago(time.Hour), GroupIsDown: true}, ""},
-		{"all hosts are lost", seq(backedUp, down...), RestoreBegin{Name: Latest, Silent: []NodeID{"a", "b", "c"}}, Restore{}, "no running node"},
+		{
+			"latest without a primary",
+			seq(backedUp, down...),
+			RestoreBegin{Name: Latest},
+			Restore{Node: "a", To: ago(time.Minute), Latest: true, GroupIsDown: true},
+			"",
+		},
+		{
+			"the primary's host is lost",
+			seq(backedUp, down...),
+			RestoreBegin{To: ago(time.Hour), Silent: []NodeID{"a"}},
+			Restore{Node: "b", To: ago(time.Hour), GroupIsDown: true},
+			"",
+		},
+		{
+			"the next primary was lost before its promotion",
+			seq(seq(backedUp, down...), GrantLease{
+				Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second,
+				SyncSet: NewSyncSet(0),
+			}, Expire{0, ep(2)}),
+			RestoreBegin{To: ago(time.Hour)},
+			Restore{Node: "a", To: ago(time.Hour), GroupIsDown: true},
+			"",
+		},
+		{
+			"all hosts are lost",
+			seq(backedUp, down...),
+			RestoreBegin{Name: Latest, Silent: []NodeID{"a", "b", "c"}},
+			Restore{},
+			"no running node",
+		},
 		{"beyond the archive", seq(backedUp, down...), RestoreBegin{To: testTime}, Restore{}, "--to latest"},
-		{"latest of all groups", seq(citusBackedUp, release), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: testTime, Point: ScheduledPointName(testTime)}, ""},
-		{"a time means the last point before it", seq(citusBackedUp, release), RestoreBegin{All: true, To: ago(time.Second)}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL}, ""},
-		{"latest of all groups is in every archive", seq(seq(citusBackedUp, release), down...), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL, GroupIsDown: true}, ""},
+		{
+			"latest of all groups",
+			seq(citusBackedUp, release),
+			RestoreBegin{All: true, Name: Latest},
+			Restore{Node: "a", To: testTime, Point: ScheduledPointName(testTime)},
+			"",
+		},
+		{
+			"a time means the last point before it",
+			seq(citusBackedUp, release),
+			RestoreBegin{All: true, To: ago(time.Second)},
+			Restore{Node: "a", To: ago(time.Hour), Point: inWAL},
+			"",
+		},
+		{
+			"latest of all groups is in every archive",
+			seq(seq(citusBackedUp, release), down...),
+			RestoreBegin{All: true, Name: Latest},
+			Restore{Node: "a", To: ago(time.Hour), Point: inWAL, GroupIsDown: true},
+			"",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := applyAll(t, NewState(), tc.first...)

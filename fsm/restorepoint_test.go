@@ -21,13 +21,19 @@ func TestScheduledRestorePoints(t *testing.T) {
 	if diff := cmp.Diff(wantRuns, s.ScheduledPoints); diff != "" {
 		t.Error(diff)
 	}
-	for offset, want := range map[time.Duration]int{0: -1, time.Minute: 1, 150 * time.Second: 2, 5 * time.Minute: 3, 7 * time.Minute: 7, time.Hour: 8} {
+	for offset, want := range map[time.Duration]int{
+		0: -1, time.Minute: 1, 150 * time.Second: 2, 5 * time.Minute: 3,
+		7 * time.Minute: 7, time.Hour: 8,
+	} {
 		got, ok := s.PointBefore(minute(0).Add(offset))
 		if ok != (want >= 0) || ok && !got.At.Equal(minute(want)) {
 			t.Errorf("before %s: %s %t, want minute %d", offset, got, ok, want)
 		}
 	}
-	for _, c := range []RestorePointCreated{{At: minute(8), Epochs: map[GroupID]Epoch{0: ep(1)}}, {At: minute(9), Epochs: map[GroupID]Epoch{0: ep(2)}}} {
+	for _, c := range []RestorePointCreated{
+		{At: minute(8), Epochs: map[GroupID]Epoch{0: ep(1)}},
+		{At: minute(9), Epochs: map[GroupID]Epoch{0: ep(2)}},
+	} {
 		if _, res := applyAll(t, s, c); res.OK {
 			t.Errorf("accepted: %+v", c)
 		}
@@ -40,11 +46,13 @@ func TestFirstUsablePoint(t *testing.T) {
 	// The second point may have been written just before the backup ended.
 	s.ScheduledPoints = []RestorePointRun{{ended.Add(-29 * time.Second), testTime, 30 * time.Second}}
 	first, _ := s.RecoverableRange(s.Groups[1])
-	if _, res := s.PlanRestore(RestoreBegin{All: true, To: first}, testTime); !res.OK || first.Sub(ended) != 31*time.Second {
+	if _, res := s.PlanRestore(RestoreBegin{All: true, To: first}, testTime); !res.OK ||
+		first.Sub(ended) != 31*time.Second {
 		t.Errorf("%s: %v", first, res)
 	}
 	for _, early := range []time.Duration{time.Second, time.Hour} {
-		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, testTime); res.OK || !strings.HasSuffix(res.Reason, first.Format(timeLayout)) {
+		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, testTime); res.OK ||
+			!strings.HasSuffix(res.Reason, first.Format(timeLayout)) {
 			t.Errorf("%s earlier: %v", early, res)
 		}
 	}

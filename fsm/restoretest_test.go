@@ -24,7 +24,10 @@ func TestRestoreTest(t *testing.T) {
 		{"during a restore", seq(backedUp, RestoreBegin{Group: 0, ID: "r", To: testTime}), begin, "is being restored"},
 		{"end", seq(backedUp, begin), over, ""},
 		{"end of another test", seq(backedUp, begin), RestoreTestOver{Group: 0, ID: "s"}, "not in progress"},
-		{"a restore aborts the test", seq(backedUp, begin, RestoreBegin{Group: 0, ID: "r", To: testTime}), over, "not in progress"},
+		{
+			"a restore aborts the test",
+			seq(backedUp, begin, RestoreBegin{Group: 0, ID: "r", To: testTime}), over, "not in progress",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := applyAll(t, NewState(), tc.first...)
@@ -34,8 +37,11 @@ func TestRestoreTest(t *testing.T) {
 			}
 		})
 	}
-	s, _ := applyAll(t, NewState(), seq(backedUp, begin, over, BackupBegin{Group: 0, ID: "l"}, BackupOver{Group: 0, ID: "l"})...)
-	if b := s.Groups[0].Backups; b.RunningTest != nil || b.LastTest == nil || !reflect.DeepEqual(b.LastTest.Ending, EndingOf(Quote("why"))) || b.LastTest.Node != "a" || b.LastTest.Ended.Before(testTime.Add(-time.Hour)) {
+	s, _ := applyAll(t, NewState(),
+		seq(backedUp, begin, over, BackupBegin{Group: 0, ID: "l"}, BackupOver{Group: 0, ID: "l"})...)
+	b := s.Groups[0].Backups
+	if b.RunningTest != nil || b.LastTest == nil || !reflect.DeepEqual(b.LastTest.Ending, EndingOf(Quote("why"))) ||
+		b.LastTest.Node != "a" || b.LastTest.Ended.Before(testTime.Add(-time.Hour)) {
 		t.Errorf("after the end, and another backup: %+v", b)
 	}
 }

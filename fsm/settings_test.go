@@ -12,8 +12,10 @@ import (
 
 func TestOutdatedSettingsAreRefused(t *testing.T) {
 	s, _ := applyAll(t, NewState(), boot)
-	first := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.TTL = time.Minute }), UserAuthor("anna"))
-	second := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.CheckTimeline = true }), UserAuthor("bob"))
+	first := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.TTL = time.Minute }),
+		UserAuthor("anna"))
+	second := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.CheckTimeline = true }),
+		UserAuthor("bob"))
 	s, res := applyAll(t, s, first, second)
 	if res.OK || !res.Conflict || s.Cluster.Settings.TTL != time.Minute || s.Cluster.Settings.CheckTimeline {
 		t.Errorf("result %+v, settings %+v", res, s.Cluster.Settings)
@@ -66,7 +68,8 @@ func TestEverySettingHasItsAuthor(t *testing.T) {
 		set := GroupSet{Group: 1, By: UserAuthor("anna")}
 		must(t, set.Assign(x.Key+"="+x.Get()))
 		next, _ := applyAll(t, s, set)
-		if len(next.Authors) != 1 || next.Authors[GroupKey(1, x.Key)].By != UserAuthor("anna") || !cmp.Equal(next.Groups, s.Groups) {
+		if len(next.Authors) != 1 || next.Authors[GroupKey(1, x.Key)].By != UserAuthor("anna") ||
+			!cmp.Equal(next.Groups, s.Groups) {
 			t.Errorf("%s: authors %v, group %+v", x.Key, next.Authors, next.Groups[1])
 		}
 	}
@@ -79,10 +82,13 @@ func TestEverySettingHasItsAuthor(t *testing.T) {
 
 func TestInvalidSettingsAreRefused(t *testing.T) {
 	for _, bad := range []string{
-		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB", "leader_avoid=perhaps", "databases=,", "databases=a,a",
+		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB",
+		"leader_avoid=perhaps", "databases=,", "databases=a,a",
 		"databases=postgres", "databases=a;b", "default_mode=sync", "degrade_after=1ms",
-		"backup=barman", "backup=backup.sh", "backup=", "backup_name=shop", "backup_name=%g-%g", "backup_name=%x-%g", "backup_name=a/%g", "backup_at=25:00", "backup_at=1", "backup_at=",
-		"backup_full_every=1m", "backup_keep=0", "backup_keep=many", "restore_test_every=1s", "restore_test_every=weekly", "restore_point_every=0s", "restore_point_every=1500ms",
+		"backup=barman", "backup=backup.sh", "backup=", "backup_name=shop", "backup_name=%g-%g", "backup_name=%x-%g",
+		"backup_name=a/%g", "backup_at=25:00", "backup_at=1", "backup_at=",
+		"backup_full_every=1m", "backup_keep=0", "backup_keep=many", "restore_test_every=1s",
+		"restore_test_every=weekly", "restore_point_every=0s", "restore_point_every=1500ms",
 	} {
 		s := DefaultSettings()
 		if err := ClusterSettings(&s).Assign(bad); err == nil {
@@ -96,12 +102,18 @@ func TestInvalidSettingsAreRefused(t *testing.T) {
 
 func TestBackupSettings(t *testing.T) {
 	var s Settings
-	for _, set := range []string{"backup=/opt/takeoff", "backup_name=shop-%g", "backup_at=23:30", "backup_full_every=72h", "backup_keep=5", "restore_test_every=168h"} {
+	for _, set := range []string{
+		"backup=/opt/takeoff", "backup_name=shop-%g", "backup_at=23:30",
+		"backup_full_every=72h", "backup_keep=5", "restore_test_every=168h",
+	} {
 		if err := ClusterSettings(&s).Assign(set); err != nil {
 			t.Error(err)
 		}
 	}
-	want := Backups{Tool: "/opt/takeoff", Name: "shop-%g", At: "23:30", FullEvery: 72 * time.Hour, Keep: 5, TestEvery: 7 * 24 * time.Hour}
+	want := Backups{
+		Tool: "/opt/takeoff", Name: "shop-%g", At: "23:30", FullEvery: 72 * time.Hour, Keep: 5,
+		TestEvery: 7 * 24 * time.Hour,
+	}
 	if diff := cmp.Diff(want, s.Backups); diff != "" {
 		t.Error(diff)
 	}
@@ -132,7 +144,8 @@ func TestReplicaSettings(t *testing.T) {
 		{"replica_max_rate=2GB", false, "auto", 50 << 20},
 		{"replica_max_rate=off", true, "auto", 0},
 	} {
-		if err := ClusterSettings(&s).Assign(tc.set); (err == nil) != tc.ok || s.ReplicaSources != tc.sources || s.ReplicaMaxRate != tc.rate {
+		if err := ClusterSettings(&s).Assign(tc.set); (err == nil) != tc.ok || s.ReplicaSources != tc.sources ||
+			s.ReplicaMaxRate != tc.rate {
 			t.Errorf("%s: %q, %d: %v", tc.set, s.ReplicaSources, s.ReplicaMaxRate, err)
 		}
 	}

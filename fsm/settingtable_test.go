@@ -17,7 +17,9 @@ func TestParseBytesReadsFormattedSizes(t *testing.T) {
 
 func TestNewGroupSettingNeedsItsVersion(t *testing.T) {
 	table := append(GroupSettings(&Group{}), Setting{Key: "future", settingValue: boolValue(new(false)).addedIn(2)})
-	if old, added := table.requiredProtocol(SettingValues{"mode": "on"}), table.requiredProtocol(SettingValues{"future": "false"}); old > 1 || added != 2 {
+	old := table.requiredProtocol(SettingValues{"mode": "on"})
+	added := table.requiredProtocol(SettingValues{"future": "false"})
+	if old > 1 || added != 2 {
 		t.Errorf("an old key needs version %d, a new key version %d", old, added)
 	}
 }

@@ -34,7 +34,11 @@ func TestStateChanged(t *testing.T) {
 		{"refused", Expire{0, ep(1)}, false},
 		{"token", TokenPut{Token{ID: "t2", Uses: 1}}, true},
 		{"token expiry", TokenPut{Token{ID: "t", Expires: testTime.Add(time.Hour)}}, true},
-		{"settings", SettingsPut{Settings: with(s.Cluster.Settings, func(c *Settings) { c.Databases = []string{"x"} })}, true},
+		{
+			"settings",
+			SettingsPut{Settings: with(s.Cluster.Settings, func(c *Settings) { c.Databases = []string{"x"} })},
+			true,
+		},
 		{"refused protocol change", ProtocolSet{Version: Protocol + 1}, false},
 		{"version", NodePut{Node: with(s.Nodes["b"], func(n *Node) { n.Protocol++ })}, true},
 		{"tags", NodePut{Node: with(s.Nodes["b"], func(n *Node) { n.Tags.User = map[string]string{"a": "b"} })}, true},

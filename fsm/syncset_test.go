@@ -8,12 +8,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestSyncSetChangeCoversEveryCommit checks that during a change, a recorded synchronous set covers every commit that can be acknowledged,
-// even if the walsenders combine the K of one set with the standbys of another.
+// TestSyncSetChangeCoversEveryCommit checks that during a change, a recorded synchronous set covers every commit that
+// can be acknowledged, even if the walsenders combine the K of one set with the standbys of another.
 func TestSyncSetChangeCoversEveryCommit(t *testing.T) {
 	all := func(NodeID) bool { return true }
 	drawSet := func(t *rapid.T, name string) SyncSet {
-		ids := rapid.SliceOfNDistinct(rapid.SampledFrom([]NodeID{"a", "b", "c", "d"}), 1, 4, rapid.ID[NodeID]).Draw(t, name)
+		nodes := rapid.SampledFrom([]NodeID{"a", "b", "c", "d"})
+		ids := rapid.SliceOfNDistinct(nodes, 1, 4, rapid.ID[NodeID]).Draw(t, name)
 		return NewSyncSet(rapid.IntRange(1, 4).Draw(t, name+" k"), ids...)
 	}
 	rapid.Check(t, func(t *rapid.T) {
@@ -45,8 +46,10 @@ func TestSyncSetChangeCoversEveryCommit(t *testing.T) {
 
 // TestSyncSetChangeNeedsIntermediateSet checks that Apply refuses a change that skips the intermediate set.
 func TestSyncSetChangeNeedsIntermediateSet(t *testing.T) {
-	s, _ := applyAll(t, NewState(), seq(opened, proposeSync(1, NewSyncSet(1, "b")), confirmSync(1, NewSyncSet(1, "b")))...)
-	if _, res := applyAll(t, s, proposeSync(1, NewSyncSet(2, "b", "c"))); res.OK || !strings.Contains(res.Reason, "must be 1 of 2 first") {
+	s, _ := applyAll(t, NewState(),
+		seq(opened, proposeSync(1, NewSyncSet(1, "b")), confirmSync(1, NewSyncSet(1, "b")))...)
+	if _, res := applyAll(t, s, proposeSync(1, NewSyncSet(2, "b", "c"))); res.OK ||
+		!strings.Contains(res.Reason, "must be 1 of 2 first") {
 		t.Errorf("%+v", res)
 	}
 }
@@ -55,7 +58,10 @@ func TestSyncSetChangeNeedsIntermediateSet(t *testing.T) {
 func TestLateConfirmation(t *testing.T) {
 	propose := func(s ...NodeID) Command { return proposeSync(1, NewSyncSet(1, s...)) }
 	s, _ := applyAll(t, openGroup(t), propose("b"))
-	late := SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b"), ProposalIndex: s.Groups[0].Sync.ProposalIndex}
+	late := SyncConfirm{
+		Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b"),
+		ProposalIndex: s.Groups[0].Sync.ProposalIndex,
+	}
 	s, _ = applyAll(t, s, propose("b", "c"), propose("b"))
 	if _, res := applyAll(t, s, late); res.OK || !strings.Contains(res.Reason, "proposed again") {
 		t.Errorf("%+v", res)

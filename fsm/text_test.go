@@ -79,7 +79,8 @@ func appendToString(v reflect.Value, suffix string, remaining *int) {
 // TestNoCommandStoresHostileText puts hostile text into each string of each command, in states that accept the command.
 func TestNoCommandStoresHostileText(t *testing.T) {
 	open, _ := applyAll(t, NewState(), withSyncSet...)
-	open, _ = applyAll(t, open, SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
+	open, _ = applyAll(t, open,
+		SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
 	backingUp, _ := applyAll(t, open, BackupBegin{ID: "k"})
 	hostile := map[string]string{
 		"a line":   "\nforged",
@@ -169,7 +170,8 @@ func TestOrdinaryTextIsKept(t *testing.T) {
 		Tick{map[NodeID]Report{"b": {Conditions: warnings}}},
 		Release{Epoch: ep(1), Reason: Quote("first\nsecond " + strings.Repeat("x", 100_000) + " remedy")},
 	)
-	if !res.OK || !s.Cluster.Parameters.Scopes[GroupScope(0)].Equal(config) || !slices.Equal(s.Nodes["b"].Report.Conditions, warnings) {
+	if !res.OK || !s.Cluster.Parameters.Scopes[GroupScope(0)].Equal(config) ||
+		!slices.Equal(s.Nodes["b"].Report.Conditions, warnings) {
 		t.Errorf("%+v, warnings %q", res, s.Nodes["b"].Report.Conditions)
 	}
 	text := s.History[0][len(s.History[0])-1].Reason.Value
@@ -194,7 +196,8 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 		if want := "join token " + strings.Repeat(filler, 600) + " does not exist"; first.Reason != want {
 			t.Errorf("%s: the first answer is %q", filler, first.Reason)
 		}
-		if size := encodedSize(t, repeated.Reason); size > 520 || !strings.HasSuffix(repeated.Reason, "does not exist") {
+		if size := encodedSize(t, repeated.Reason); size > 520 ||
+			!strings.HasSuffix(repeated.Reason, "does not exist") {
 			t.Errorf("%s: the remembered reason has %d bytes: %.40q", filler, size, repeated.Reason)
 		}
 	}
@@ -258,7 +261,11 @@ func TestForgedKeysCanBeRemoved(t *testing.T) {
 		g.Slots, g.Scheduled = []Slot{{Name: key, Type: Physical}}, &Operation{ID: key, Kind: Switchover}
 		s.Groups[0] = g
 		for _, c := range []Command{
-			TokenDrop{key}, UserDrop{Name: key}, NodeRemove{Node: NodeID(key)}, SlotDrop{Name: key}, OperationDrop{ID: key},
+			TokenDrop{key},
+			UserDrop{Name: key},
+			NodeRemove{Node: NodeID(key)},
+			SlotDrop{Name: key},
+			OperationDrop{ID: key},
 		} {
 			if _, res := applyAll(t, s, c); !res.OK {
 				t.Errorf("%s of %.10q: %.80s", c.Kind(), key, res.Reason)

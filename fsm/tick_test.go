@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestHealthChangesAreRecorded checks that the state records when a node was last unhealthy, and that the history has one entry for
-// each change of health.
+// TestHealthChangesAreRecorded checks that the state records when a node was last unhealthy, and that the history has
+// one entry for each change of health.
 func TestHealthChangesAreRecorded(t *testing.T) {
 	s := NewState()
 	for _, c := range leaseExpired {

@@ -10,16 +10,19 @@ func TestUsers(t *testing.T) {
 	invited := func(name string, r Role, token string) UserPut {
 		return UserPut{User: User{Name: name, Role: r, Token: &Token{ID: token, Hash: "h"}}, By: UserAuthor("me")}
 	}
-	s, _ := applyAll(t, NewState(), seq(opened, invited("ann", Operator, "t1"), UserLogin{"t1", "key-a"}, invited("bob", Viewer, "t2"))...)
+	s, _ := applyAll(t, NewState(),
+		seq(opened, invited("ann", Operator, "t1"), UserLogin{"t1", "key-a"}, invited("bob", Viewer, "t2"))...)
 	for name, tt := range map[string]struct {
 		c       Command
 		refusal string // empty if the command is accepted
 	}{
-		"reused token":               {UserLogin{"t1", "key-b"}, "already used or was revoked"},
-		"another user's key":         {UserLogin{"t2", "key-a"}, "belongs to user ann"},
-		"a node's account":           {invited("root@h1", Admin, "t3"), "invalid user name"},
-		"no role":                    {invited("eve", "", "t3"), "use viewer, operator or admin"},
-		"role of an unknown user":    {UserPut{User: User{Name: "eve", Role: Admin}, By: UserAuthor("me")}, "does not exist"},
+		"reused token":       {UserLogin{"t1", "key-b"}, "already used or was revoked"},
+		"another user's key": {UserLogin{"t2", "key-a"}, "belongs to user ann"},
+		"a node's account":   {invited("root@h1", Admin, "t3"), "invalid user name"},
+		"no role":            {invited("eve", "", "t3"), "use viewer, operator or admin"},
+		"role of an unknown user": {
+			UserPut{User: User{Name: "eve", Role: Admin}, By: UserAuthor("me")}, "does not exist",
+		},
 		"removal of an unknown user": {UserDrop{"eve", UserAuthor("me")}, "does not exist"},
 		"self-removal":               {UserDrop{"ann", UserAuthor("ann")}, "cannot remove themselves"},
 		"another role":               {UserPut{User: User{Name: "ann", Role: Admin}, By: UserAuthor("me")}, ""},

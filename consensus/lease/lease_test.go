@@ -17,7 +17,10 @@ func at(s float64) Stamp {
 
 func stateWithLease(holder fsm.NodeID, n uint64, ttl time.Duration) *fsm.State {
 	s := fsm.NewState()
-	s.Groups[0] = fsm.Group{Epoch: fsm.Epoch{Inc: 1, N: n}, Lease: fsm.Lease{Holder: holder, Instance: "i", Epoch: fsm.Epoch{Inc: 1, N: n}, TTL: ttl}}
+	s.Groups[0] = fsm.Group{
+		Epoch: fsm.Epoch{Inc: 1, N: n},
+		Lease: fsm.Lease{Holder: holder, Instance: "i", Epoch: fsm.Epoch{Inc: 1, N: n}, TTL: ttl},
+	}
 	return s
 }
 
@@ -161,7 +164,13 @@ func TestAnswer(t *testing.T) {
 		instance string
 		e        fsm.Epoch
 		want     bool
-	}{{"a", "i", ep(1), true}, {"b", "i", ep(1), false}, {"a", "j", ep(1), false}, {"a", "i", ep(2), false}, {"a", "i", fsm.Epoch{}, false}} {
+	}{
+		{"a", "i", ep(1), true},
+		{"b", "i", ep(1), false},
+		{"a", "j", ep(1), false},
+		{"a", "i", ep(2), false},
+		{"a", "i", fsm.Epoch{}, false},
+	} {
 		if _, got := Answer(s, 0, tc.node, tc.instance, tc.e); got != tc.want {
 			t.Errorf("%+v: %v", tc, got)
 		}
@@ -180,15 +189,18 @@ func TestAnswer(t *testing.T) {
 // TestIntervalIsShortUnderLongLeases checks that the keepalive interval stays far below 2 s, after which a node counts
 // as unreachable. A node without a lease sends only half as often.
 func TestIntervalIsShortUnderLongLeases(t *testing.T) {
-	for ttl, want := range map[time.Duration]time.Duration{4 * time.Second: 400 * time.Millisecond, 20 * time.Second: 500 * time.Millisecond, time.Minute: 500 * time.Millisecond} {
+	for ttl, want := range map[time.Duration]time.Duration{
+		4 * time.Second:  400 * time.Millisecond,
+		20 * time.Second: 500 * time.Millisecond, time.Minute: 500 * time.Millisecond,
+	} {
 		if got := Interval(ttl); got != want {
 			t.Errorf("%s: every %s, want %s", ttl, got, want)
 		}
 	}
 }
 
-// TestNeverTwoValidLeases simulates Holders and Lessors under drifting clocks, pauses, lost, delayed and reordered messages,
-// and changes of the leader and the TTL. At every step, at most one holder may consider its lease valid.
+// TestNeverTwoValidLeases simulates Holders and Lessors under drifting clocks, pauses, lost, delayed and reordered
+// messages, and changes of the leader and the TTL. At every step, at most one holder may consider its lease valid.
 //
 // The Raft log is modelled as a list of pending entries, each of which is applied when it commits. A new leader has
 // every committed entry, and may or may not have the uncommitted ones.
@@ -288,9 +300,15 @@ type model struct {
 }
 
 func newModel(seed uint64) *model {
-	m := &model{rng: rand.New(rand.NewPCG(seed, 1)), state: fsm.NewState(), ttl: 2 * time.Second, term: 1, readyAt: time.Second}
+	m := &model{
+		rng: rand.New(rand.NewPCG(seed, 1)), state: fsm.NewState(), ttl: 2 * time.Second, term: 1,
+		readyAt: time.Second,
+	}
 	for i := range m.clocks {
-		m.clocks[i] = modelClock{rate: 1 + (m.rng.Float64()*2-1)*Drift/1000, raw: time.Duration(m.rng.Int64N(1e12)), boot: time.Duration(m.rng.Int64N(1e12))}
+		m.clocks[i] = modelClock{
+			rate: 1 + (m.rng.Float64()*2-1)*Drift/1000, raw: time.Duration(m.rng.Int64N(1e12)),
+			boot: time.Duration(m.rng.Int64N(1e12)),
+		}
 		m.holders[i] = NewHolder(fmt.Sprint("i", i))
 	}
 	m.state.Groups[0] = fsm.Group{SystemID: "x"}
@@ -345,15 +363,18 @@ func (m *model) step() {
 	})
 }
 
-// sendKeepalives lets the lease holder send a keepalive at random. Some keepalives are lost, and sometimes a holder stops sending.
+// sendKeepalives lets the lease holder send a keepalive at random. Some keepalives are lost, and sometimes a holder
+// stops sending.
 func (m *model) sendKeepalives() {
 	l := m.state.Groups[0].Lease
 	if m.chance(0.01) {
 		m.isolated = l.Epoch
 	}
 	for i := range m.holders {
-		if l.Epoch != m.isolated && l.Holder == fsm.NodeID(fmt.Sprint(i)) && m.paused[i] <= m.now && m.chance(0.2) && !m.chance(0.3) {
-			m.requests = append(m.requests, keepalive{node: i, sent: m.stamp(i), epoch: l.Epoch, deliver: m.now + m.delay()})
+		if l.Epoch != m.isolated && l.Holder == fsm.NodeID(fmt.Sprint(i)) && m.paused[i] <= m.now && m.chance(0.2) &&
+			!m.chance(0.3) {
+			m.requests = append(m.requests,
+				keepalive{node: i, sent: m.stamp(i), epoch: l.Epoch, deliver: m.now + m.delay()})
 		}
 	}
 }
@@ -369,7 +390,8 @@ func (m *model) runLeader() {
 				m.pending[i].cmd = batch[:0]
 			}
 		}
-		m.leader, m.ready, m.readyAt = m.rng.IntN(modelNodes), false, m.now+time.Duration(m.rng.Int64N(int64(2*time.Second)))
+		m.leader, m.ready = m.rng.IntN(modelNodes), false
+		m.readyAt = m.now + time.Duration(m.rng.Int64N(int64(2*time.Second)))
 	}
 	if m.paused[m.leader] > m.now {
 		return
@@ -411,7 +433,10 @@ func (m *model) runLeader() {
 		if m.chance(0.1) {
 			m.ttl = time.Duration(1500+m.rng.IntN(2000)) * time.Millisecond
 		}
-		m.propose(fsm.GrantLease{Prev: g.Epoch, Holder: fsm.NodeID(fmt.Sprint(w)), Instance: fmt.Sprint("i", w), TTL: m.ttl})
+		m.propose(fsm.GrantLease{
+			Prev: g.Epoch, Holder: fsm.NodeID(fmt.Sprint(w)), Instance: fmt.Sprint("i", w),
+			TTL: m.ttl,
+		})
 	}
 }
 
