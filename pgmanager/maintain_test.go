@@ -14,18 +14,19 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestRoomForStandbys: programs that copy the log use up all walsenders, and a member wants to stream.
-func TestRoomForStandbys(t *testing.T) {
+// TestWALSenderIsFreedForMember checks that a member can stream although third-party programs have used up all
+// walsenders.
+func TestWALSenderIsFreedForMember(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
 	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
 	p.Must(err)
 	up := p.Upstream(s, pgtest.Epoch(1))
-	if why := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up); why != "" {
-		t.Fatalf("refused: %s", why)
+	if refusal := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up); refusal != "" {
+		t.Fatalf("the replication connection was refused: %s", refusal)
 	}
-	link := func(name string) *pgconn.PgConn {
+	openWALSender := func(name string) *pgconn.PgConn {
 		cfg, err := p.Sessions.ConnConfigAs(up, p.Host.ReplicationUser, p.Host.ReplicationPassword, pgconf.KeyPair{})
 		p.Must(err)
 		cfg.RuntimeParams = map[string]string{host.ReplicationParam: "true", "application_name": name}
@@ -34,20 +35,23 @@ func TestRoomForStandbys(t *testing.T) {
 		return c
 	}
 	for range pgtest.Value[int](p, "SELECT current_setting('max_wal_senders')::int") {
-		defer link("copy").Close(p.Ctx())
+		defer openWALSender("copy").Close(p.Ctx())
 	}
-	if why := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up); !strings.Contains(why, "max_wal_senders") {
-		t.Errorf("the reason is %q", why)
+	if refusal := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up); !strings.Contains(refusal, "max_wal_senders") {
+		t.Errorf("the refusal is %q, want it to mention max_wal_senders", refusal)
 	}
 	p.Must(pgmanager.ReserveWALSender(p.Server, p.Ctx()))
-	for deadline := time.Now().Add(pgtest.Timeout); pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up) != ""; <-time.After(10 * time.Millisecond) {
+	deadline := time.Now().Add(pgtest.Timeout)
+	for ; pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up) != ""; <-time.After(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("no walsender is kept for the member")
+			t.Fatal("no walsender was freed for the member")
 		}
 	}
-	defer link(pgmanager.ReplicationProbeName).Close(p.Ctx()) // a member that asks takes nobody's place
+	// A member's probe must not cause another walsender to be terminated.
+	defer openWALSender(pgmanager.ReplicationProbeName).Close(p.Ctx())
 	p.Must(pgmanager.ReserveWALSender(p.Server, p.Ctx()))
-	if left := pgtest.Value[int](p, "SELECT count(*)::int FROM pg_stat_replication WHERE application_name = 'copy'"); left != pgtest.Value[int](p, "SELECT current_setting('max_wal_senders')::int - 1") {
-		t.Errorf("%d links are left: one had to go", left)
+	left := pgtest.Value[int](p, "SELECT count(*)::int FROM pg_stat_replication WHERE application_name = 'copy'")
+	if left != pgtest.Value[int](p, "SELECT current_setting('max_wal_senders')::int - 1") {
+		t.Errorf("%d third-party walsenders are left, want exactly one to be terminated", left)
 	}
 }

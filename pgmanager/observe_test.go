@@ -25,7 +25,7 @@ import (
 func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	n := pgtest.NewNode(t)
 	if o := n.Monitor.Observe(n.Ctx()); o.Running || o.Reachable || o.Reason != "not running" {
-		t.Fatalf("no data: %+v", o)
+		t.Fatalf("observation without a data directory: %+v", o)
 	}
 	_, err := n.Initializer.InitDB(n.Ctx())
 	n.Must(err)
@@ -36,8 +36,9 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	}
 	n.Close()
 	n.Must(n.Cmd.Process.Signal(syscall.SIGSTOP))
-	if o := n.Monitor.Observe(t.Context()); !o.Running || o.Reachable || o.Reason == "" { // it has a limit of its own
-		t.Fatalf("frozen: %+v", o)
+	// Observe has its own timeout.
+	if o := n.Monitor.Observe(t.Context()); !o.Running || o.Reachable || o.Reason == "" {
+		t.Fatalf("observation of a frozen server: %+v", o)
 	}
 	n.Must(n.Cmd.Process.Signal(syscall.SIGCONT))
 	n.Eventually("answers again", func(o pgmanager.Observation) bool { return o.Reachable })
@@ -47,24 +48,26 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if o := n.Monitor.Observe(short); !o.Running || o.Reachable || o.Reason != "timed out waiting for a response" {
-		t.Fatalf("slow: %+v", o)
+		t.Fatalf("observation of a slow session: %+v", o)
 	}
 	n.Must(syscall.Kill(session, syscall.SIGCONT))
 	n.Eventually("answers at last", func(o pgmanager.Observation) bool { return o.Reachable })
 	if now := int(n.Sessions.Monitoring.Conn.PgConn().PID()); now != session {
-		t.Errorf("session %d took the place of %d, which was only slow", now, session)
+		t.Errorf("session %d replaced session %d, which was only slow", now, session)
 	}
 
 	file := filepath.Join(n.Host.DataDir, "postmaster.pid")
 	b, err := os.ReadFile(file)
 	n.Must(err)
 	for what, change := range map[string]func() error{
-		"removed": func() error { return os.Remove(file) },
-		"emptied": func() error { return os.WriteFile(file, nil, 0o600) },
-		"another": func() error { return os.WriteFile(file, []byte("1\n"), 0o600) },
+		"removed":     func() error { return os.Remove(file) },
+		"emptied":     func() error { return os.WriteFile(file, nil, 0o600) },
+		"overwritten": func() error { return os.WriteFile(file, []byte("1\n"), 0o600) },
 	} {
 		n.Must(change())
-		if o := n.Monitor.Observe(t.Context()); !o.Reachable || o.PID != pid || !strings.Contains(strings.Join(view.SettingWarnings(o.Conditions), "\n"), "postmaster.pid") {
+		o := n.Monitor.Observe(t.Context())
+		warnings := strings.Join(view.SettingWarnings(o.Conditions), "\n")
+		if !o.Reachable || o.PID != pid || !strings.Contains(warnings, "postmaster.pid") {
 			t.Errorf("postmaster.pid %s: %+v", what, o)
 		}
 	}
@@ -76,12 +79,12 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	_, rest, _ := strings.Cut(string(b), "\n")
 	n.Must(os.WriteFile(file, []byte(strconv.Itoa(os.Getpid())+"\n"+rest), 0o600))
 	if _, ok := n.Host.Postmaster.Running(); ok {
-		t.Fatal("another program with the old number counts as running")
+		t.Fatal("another program that reuses the PID counts as a running postmaster")
 	}
 }
 
-// TestTimelineOfAStandby: what a standby reports has to follow from the log it holds, not from what its receiver or its
-// control file was told.
+// TestTimelineOfAStandby checks that a standby reports the timeline of the WAL that it has, and not the timeline that
+// its walreceiver or its control file shows.
 func TestTimelineOfAStandby(t *testing.T) {
 	soak.Only(t)
 	a := pgtest.Primary(t)
@@ -101,7 +104,9 @@ func TestTimelineOfAStandby(t *testing.T) {
 	_, _, fork := b.PromotionPoint()
 	c.SQL("SELECT pg_wal_replay_resume()")
 	c.Follow(b, pgtest.Epoch(2))
-	c.Eventually("is on the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 3 && o.Position > fork })
+	c.Eventually("is on the new timeline", func(o pgmanager.Observation) bool {
+		return o.Timeline == 3 && o.Position > fork
+	})
 	c.Must(c.Applier.ClearUpstream(c.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
 	o := c.Answer()
 	if o.Receiver != nil || o.Timeline != 3 {
@@ -115,30 +120,33 @@ func TestObservationIsPlannedOnce(t *testing.T) {
 		p.Answer()
 	}
 	var plans int
-	p.Must(p.Sessions.Monitoring.Conn.QueryRow(p.Ctx(), "SELECT custom_plans FROM pg_prepared_statements WHERE statement = $1", pgmanager.ObserveSQL).Scan(&plans))
+	const query = "SELECT custom_plans FROM pg_prepared_statements WHERE statement = $1"
+	p.Must(p.Sessions.Monitoring.Conn.QueryRow(p.Ctx(), query, pgmanager.ObserveSQL).Scan(&plans))
 	if plans != 0 {
 		t.Errorf("planned %d times", plans)
 	}
 }
 
-// TestTornRecord: a primary died within a record that goes on in the next segment of the log, of which the new primary has nothing. As its standby
-// it asks for that segment, which the new primary has not begun.
-func TestTornRecord(t *testing.T) {
+// TestStandbyWithIncompleteLastRecordFollowsPrimary checks that a former primary can follow the new primary after it
+// crashed in the middle of a record that continues in the next WAL segment. It requests that segment, which the new
+// primary has not started yet.
+func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	quiet, err := os.FindProcess(pgtest.Value[int](p, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'"))
+	pid := pgtest.Value[int](p, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'")
+	bgwriter, err := os.FindProcess(pid)
 	p.Must(err)
-	p.Must(quiet.Signal(syscall.SIGSTOP)) // it would write to the log
+	p.Must(bgwriter.Signal(syscall.SIGSTOP)) // The background writer would write WAL.
 	for pgtest.Value[int](p, "SELECT 16777216 - (pg_current_wal_insert_lsn() - '0/0'::pg_lsn) % 16777216") > 1<<20 {
 		p.SQL("SELECT pg_logical_emit_message(true, 'test', repeat('x', 1000000))")
 	}
 	at, err := p.Server.MarkWAL(p.Ctx())
 	p.Must(err)
-	s.Eventually("has everything", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayLSN >= at })
+	s.Eventually("has all WAL", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayLSN >= at })
 	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
 	next := pgtest.Value[string](p, "SELECT pg_walfile_name(pg_current_wal_insert_lsn() + 1048576)")
 	p.SQL("SELECT pg_logical_emit_message(true, 'test', repeat('x', 1500000))")
-	p.Must(errors.Join(p.Cmd.Process.Signal(syscall.SIGQUIT), quiet.Signal(syscall.SIGCONT)))
+	p.Must(errors.Join(p.Cmd.Process.Signal(syscall.SIGQUIT), bgwriter.Signal(syscall.SIGCONT)))
 	p.End(syscall.SIGQUIT)
 	if err := os.Remove(filepath.Join(p.Host.DataDir, "pg_wal", next)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err)
@@ -149,12 +157,13 @@ func TestTornRecord(t *testing.T) {
 	p.Start()
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
 	p.Follow(s, pgtest.Epoch(2))
-	torn := p.Eventually("waits for what is not there", func(o pgmanager.Observation) bool { return o.Torn })
+	torn := p.Eventually("waits for the rest of the record", func(o pgmanager.Observation) bool { return o.Torn })
 	p.Must(pgmanager.SwitchRemoteWAL(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(2)), torn.Receiver.StartLSN))
 	at, err = s.Server.MarkWAL(s.Ctx())
 	s.Must(err)
 	p.Eventually("follows", func(o pgmanager.Observation) bool {
-		if !o.Running { // PostgreSQL 15 ends when it finds that the record does not go on, and asks for all of it after a start
+		// PostgreSQL 15 exits when it finds the record incomplete, and requests the whole record after a restart.
+		if !o.Running {
 			p.End(syscall.SIGQUIT)
 			p.Start()
 		}
@@ -162,13 +171,14 @@ func TestTornRecord(t *testing.T) {
 	})
 }
 
-// TestServerLog: the server logs as its DBA wants, a new clone keeps the old log, and a folder that cannot be written stops nothing.
+// TestServerLog checks that the server uses the configured logging parameters, that a clone retains the old log, and
+// that an unwritable log directory does not prevent a start.
 func TestServerLog(t *testing.T) {
-	collects := func(c *host.Config) {
+	enableCollector := func(c *host.Config) {
 		c.Parameters["logging_collector"], c.Parameters["log_destination"] = "on", "csvlog"
 	}
-	p := pgtest.Primary(t, collects)
-	s := pgtest.NewNode(t, collects)
+	p := pgtest.Primary(t, enableCollector)
+	s := pgtest.NewNode(t, enableCollector)
 	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
 	p.Must(err)
 	up := p.Upstream(s, pgtest.Epoch(1))
@@ -193,7 +203,7 @@ func TestServerLog(t *testing.T) {
 	p.Must(os.RemoveAll(logs))
 	p.Must(os.WriteFile(logs, nil, 0o600))
 	p.Start()
-	p.Eventually("tells where it logs", func(o pgmanager.Observation) bool {
+	p.Eventually("reports that it runs without the logging collector", func(o pgmanager.Observation) bool {
 		return strings.Contains(strings.Join(view.SettingWarnings(o.Conditions), ""), "without its logging collector")
 	})
 	if got := pgtest.Value[string](p, "SHOW logging_collector"); got != "off" {

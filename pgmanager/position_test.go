@@ -12,7 +12,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-func TestPlaceNeverClaimsATimelineBeforeItsFork(t *testing.T) {
+func TestPositionNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 	dir := t.TempDir()
 	m := Assemble(&host.Host{Config: host.Config{DataDir: dir}})
 	if err := os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700); err != nil {
@@ -23,7 +23,8 @@ func TestPlaceNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 		t.Fatal(err)
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		r := observedRow{checkpoint: fsm.Timeline(rapid.IntRange(1, 3).Draw(t, "checkpoint")), minRecovery: 3, segmentSize: 16 << 20}
+		checkpoint := fsm.Timeline(rapid.IntRange(1, 3).Draw(t, "checkpoint"))
+		r := observedRow{checkpoint: checkpoint, minRecovery: 3, segmentSize: 16 << 20}
 		o := Observation{
 			InRecovery: true,
 			ReceiveLSN: fsm.LSN(rapid.Uint64Range(0, 0x5000000).Draw(t, "receive")),

@@ -14,7 +14,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// A standby that lacks the last records before its consistent point stays in its start, as one does that has much to replay.
+// TestRecoveryOfAStartingServer checks that replay progress is reported before the server accepts connections. The test
+// removes the last records before the consistent point, so the standby keeps starting as if it had much WAL to replay.
 func TestRecoveryOfAStartingServer(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
@@ -27,13 +28,14 @@ func TestRecoveryOfAStartingServer(t *testing.T) {
 	o := s.Eventually("has replayed it", func(o pgmanager.Observation) bool { return o.ReplayLSN >= last })
 	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
 	s.End(syscall.SIGINT)
-	segment := filepath.Join(s.Host.DataDir, host.WALDirName, pgconf.SegmentName(o.Timeline, last, o.WALProgress().SegmentSize))
+	segmentName := pgconf.SegmentName(o.Timeline, last, o.WALProgress().SegmentSize)
+	segment := filepath.Join(s.Host.DataDir, host.WALDirName, segmentName)
 	whole, err := os.ReadFile(segment)
 	s.Must(err)
 	const header = 40
 	s.Must(os.WriteFile(segment, append(whole[:header:header], make([]byte, len(whole)-header)...), 0o600))
 	s.Launch()
-	s.Eventually("tells its position without SQL", func(o pgmanager.Observation) bool {
+	s.Eventually("reports its position without SQL", func(o pgmanager.Observation) bool {
 		at, end := s.Monitor.RecoveryProgress()
 		return !o.Reachable && first < at && at < last && uint64(end-at) == uint64(len(whole))
 	})

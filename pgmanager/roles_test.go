@@ -12,18 +12,20 @@ import (
 
 func TestRolesAndDatabases(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["log_statement"] = "all" })
-	stored := func() string {
-		return pgtest.Value[string](p, "SELECT string_agg(rolpassword, ',' ORDER BY rolname) FROM pg_authid WHERE rolname IN ('boss', 'repl')")
+	readVerifiers := func() string {
+		return pgtest.Value[string](p,
+			"SELECT string_agg(rolpassword, ',' ORDER BY rolname) FROM pg_authid WHERE rolname IN ('boss', 'repl')")
 	}
-	before := stored()
+	before := readVerifiers()
 	p.Must(p.Roles.Ensure(p.Ctx()))
-	if stored() != before {
-		t.Fatal("roles that fit were written again")
+	if readVerifiers() != before {
+		t.Fatal("roles that were already correct were altered")
 	}
 	p.SQL("ALTER ROLE repl NOLOGIN")
 	p.Sessions.UsePasswords(p.Host.SuperuserPassword, "a new one")
 	p.Must(p.Roles.Ensure(p.Ctx()))
-	if s := p.Login("repl", "a new one", "postgres"); s != "28000" { // the password is right, the database is not for it
+	// The password is correct, but no access rule admits the role to this database.
+	if s := p.Login("repl", "a new one", "postgres"); s != "28000" {
 		t.Fatalf("replication role: %q", s)
 	}
 	s := pgtest.NewNode(t, func(c *host.Config) { c.ReplicationPassword = "a new one" })
@@ -38,15 +40,15 @@ func TestRolesAndDatabases(t *testing.T) {
 	for range 2 {
 		p.Must(p.Roles.EnsureDatabase(p.Ctx(), `odd "name`))
 	}
-	databases := func() int {
+	countDatabases := func() int {
 		return pgtest.Value[int](p, `SELECT count(*)::int FROM pg_database WHERE datname = 'odd "name'`)
 	}
-	if n := databases(); n != 1 {
+	if n := countDatabases(); n != 1 {
 		t.Fatalf("%d databases", n)
 	}
 	p.SQL(`DROP DATABASE "odd ""name"`)
 	p.Must(p.Roles.EnsureDatabase(p.Ctx(), `odd "name`))
-	if databases() != 0 {
-		t.Fatal("a database that was dropped is back, empty")
+	if countDatabases() != 0 {
+		t.Fatal("a dropped database was created again")
 	}
 }

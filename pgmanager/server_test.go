@@ -23,7 +23,8 @@ func TestPromotionPoint(t *testing.T) {
 	n.Must(err)
 	n.Start()
 	o := n.Eventually("settles", func(o pgmanager.Observation) bool { return o.Settled })
-	if !o.InRecovery || o.Timeline != 1 || o.SystemID != id || o.Position == 0 || o.Position != o.ReplayLSN || o.Receiver != nil {
+	if !o.InRecovery || o.Timeline != 1 || o.SystemID != id || o.Position == 0 || o.Position != o.ReplayLSN ||
+		o.Receiver != nil {
 		t.Fatalf("fresh standby: %+v", o)
 	}
 	if _, _, _, err := n.Server.PromotionPoint(n.Monitor.Observe(n.Ctx())); err == nil {
@@ -32,16 +33,18 @@ func TestPromotionPoint(t *testing.T) {
 	n.Promote()
 	tl, parent, fork := n.PromotionPoint()
 	if tl != 2 || parent != 1 || fork < o.Position {
-		t.Fatalf("promotion made %d from %d at %s; the standby stood at %s", tl, parent, fork, o.Position)
+		t.Fatalf("the promotion created timeline %d from %d at %s; the standby was at %s", tl, parent, fork, o.Position)
 	}
 	p := n.Answer()
-	if p.InRecovery || p.Timeline != 2 || p.Position < fork || p.Version.Major() != n.Host.Tools.Version.Major() || p.PostmasterStart.IsZero() {
+	if p.InRecovery || p.Timeline != 2 || p.Position < fork || p.Version.Major() != n.Host.Tools.Version.Major() ||
+		p.PostmasterStart.IsZero() {
 		t.Fatalf("primary: %+v", p)
 	}
 }
 
-// TestFirstCommitOnAChangedSystem: after an update of the C library PostgreSQL greets every session with a warning.
-func TestFirstCommitOnAChangedSystem(t *testing.T) {
+// TestFirstCommitIgnoresCollationWarning checks that the first commit succeeds although PostgreSQL starts every session
+// with a warning, as it does after an update of the C library.
+func TestFirstCommitIgnoresCollationWarning(t *testing.T) {
 	p := pgtest.Primary(t)
 	if p.Host.Tools.Version.Major() < 15 {
 		t.Skip("this version does not record a database's collation version")
@@ -58,7 +61,8 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	p.Must(err)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.End(3) // SIGQUIT
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})})
+	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})
+	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	if err := p.Unconfirmed(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
 		t.Fatalf("without a standby: %v", err)
@@ -77,9 +81,11 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	if r.err != nil || r.lsn <= alone {
 		t.Fatalf("with the standby back: %+v", r)
 	}
-	s.Eventually("has what it confirmed", func(o pgmanager.Observation) bool { return o.Position >= r.lsn })
+	s.Eventually("has the commit that it acknowledged", func(o pgmanager.Observation) bool {
+		return o.Position >= r.lsn
+	})
 
-	// An operator who cancels the waiting backend makes it commit with a warning: no confirmation either.
+	// If an operator cancels the waiting backend, it commits with a warning. That is not an acknowledgement either.
 	s.End(3)
 	go func() {
 		_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
@@ -98,8 +104,8 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	}
 }
 
-// TestFreeReplay: readers with all the time of the world hold up replay; those who do are ended, and others stay.
-func TestFreeReplay(t *testing.T) {
+// TestUnblockReplay checks that UnblockReplay terminates the sessions that block WAL replay, and no other sessions.
+func TestUnblockReplay(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	p.SQL("CREATE TABLE public.t AS SELECT generate_series(1, 1000) AS a")
@@ -108,13 +114,13 @@ func TestFreeReplay(t *testing.T) {
 	s.Host.Parameters["max_standby_streaming_delay"] = "-1"
 	up := p.Upstream(s, pgtest.Epoch(1))
 	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Upstream: &up})
-	caught := func() {
+	awaitReplay := func() {
 		t.Helper()
 		at := p.Answer().Position
 		s.Eventually("has replayed it", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	}
-	caught()
-	reads := func(begin, table string) *pgx.Conn {
+	awaitReplay()
+	openReader := func(begin, table string) *pgx.Conn {
 		t.Helper()
 		c, err := s.Sessions.Connect(s.Ctx())
 		s.Must(err)
@@ -126,11 +132,16 @@ func TestFreeReplay(t *testing.T) {
 		return c
 	}
 	for name, tc := range map[string]struct{ begin, change string }{
-		"a delay":         {"", "ALTER SYSTEM SET recovery_min_apply_delay = '1h'; SELECT pg_reload_conf()"},
-		"a lock":          {"BEGIN", "TRUNCATE public.t"},
-		"a snapshot":      {"BEGIN ISOLATION LEVEL REPEATABLE READ", "INSERT INTO public.t SELECT generate_series(1, 1000); DELETE FROM public.t; VACUUM public.t"},
-		"both":            {"BEGIN ISOLATION LEVEL REPEATABLE READ", "DROP TABLE public.t; CREATE TABLE public.t (a int)"},
-		"a pause by hand": {"", "SELECT pg_wal_replay_pause()"},
+		"a delay": {"", "ALTER SYSTEM SET recovery_min_apply_delay = '1h'; SELECT pg_reload_conf()"},
+		"a lock":  {"BEGIN", "TRUNCATE public.t"},
+		"a snapshot": {
+			"BEGIN ISOLATION LEVEL REPEATABLE READ",
+			"INSERT INTO public.t SELECT generate_series(1, 1000); DELETE FROM public.t; VACUUM public.t",
+		},
+		"both": {
+			"BEGIN ISOLATION LEVEL REPEATABLE READ", "DROP TABLE public.t; CREATE TABLE public.t (a int)",
+		},
+		"a manual pause": {"", "SELECT pg_wal_replay_pause()"},
 	} {
 		var reader *pgx.Conn
 		if tc.begin == "" {
@@ -139,15 +150,17 @@ func TestFreeReplay(t *testing.T) {
 			}
 			p.SQL("INSERT INTO public.t VALUES (1)")
 		} else {
-			reader = reads(tc.begin, "t")
+			reader = openReader(tc.begin, "t")
 			for _, q := range splitStatements(tc.change) {
 				p.SQL(q)
 			}
 		}
-		bystander := reads("BEGIN", "other")
+		bystander := openReader("BEGIN", "other")
 		at := p.Answer().Position
-		s.Eventually("is held up by "+name, func(o pgmanager.Observation) bool { return o.ReplayWaits != "" && o.ReceiveLSN >= at })
-		s.Eventually("goes on in spite of "+name, func(o pgmanager.Observation) bool {
+		s.Eventually("is blocked by "+name, func(o pgmanager.Observation) bool {
+			return o.ReplayWaits != "" && o.ReceiveLSN >= at
+		})
+		s.Eventually("continues replay despite "+name, func(o pgmanager.Observation) bool {
 			if o.ReplayLSN < at {
 				_, err := s.Server.UnblockReplay(s.Ctx())
 				s.Must(err)
@@ -155,10 +168,10 @@ func TestFreeReplay(t *testing.T) {
 			return o.ReplayLSN >= at
 		})
 		if reader != nil && reader.Ping(s.Ctx()) == nil {
-			t.Errorf("%s: its session is still there", name)
+			t.Errorf("%s: the blocking session was not terminated", name)
 		}
 		if err := bystander.Ping(s.Ctx()); err != nil {
-			t.Errorf("%s: a session that was not in the way: %v", name, err)
+			t.Errorf("%s: a session that did not block replay was terminated: %v", name, err)
 		}
 		pgsql.Close(bystander)
 	}
@@ -171,14 +184,15 @@ func splitStatements(s string) (out []string) {
 	return out
 }
 
-// TestFreshSegment: what a new follower has to fetch again becomes little, and an idle server does not waste segments.
-func TestFreshSegment(t *testing.T) {
+// TestStartFreshSegment checks that StartFreshSegment switches away from a used WAL segment, but not from a nearly
+// empty one.
+func TestStartFreshSegment(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE TABLE public.t AS SELECT repeat('x', 100) FROM generate_series(1, 10000)")
 	const segment = 16 << 20
 	at := func() fsm.LSN { return p.Answer().CurrentLSN }
 	if at()%segment < 65536 {
-		t.Fatalf("the segment is hardly used: %s", at())
+		t.Fatalf("the segment is nearly empty before the switch: %s", at())
 	}
 	p.Must(p.Server.StartFreshSegment(p.Ctx()))
 	first := at()
@@ -187,6 +201,6 @@ func TestFreshSegment(t *testing.T) {
 	}
 	p.Must(p.Server.StartFreshSegment(p.Ctx()))
 	if next := at(); next/segment != first/segment {
-		t.Errorf("went from %s to %s without need", first, next)
+		t.Errorf("switched from %s to %s although the segment was nearly empty", first, next)
 	}
 }

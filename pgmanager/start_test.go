@@ -20,24 +20,26 @@ func TestStartCommandRefusals(t *testing.T) {
 	n.Must(err)
 	s, err := n.Starter.Prepare(n.Ctx())
 	n.Must(err)
-	for _, want := range []string{"hba_file=" + n.Host.HBAFile(), "restart_after_crash=off", "cluster_name=" + n.Host.Name} {
+	wantArgs := []string{"hba_file=" + n.Host.HBAFile(), "restart_after_crash=off", "cluster_name=" + n.Host.Name}
+	for _, want := range wantArgs {
 		if !slices.Contains(s.Argv, want) {
-			t.Errorf("command lacks %q: %q", want, s.Argv)
+			t.Errorf("the command line is missing %q: %q", want, s.Argv)
 		}
 	}
 	for _, a := range append(slices.Clone(s.Argv), s.Env...) {
-		if strings.Contains(a, n.Host.SuperuserPassword) || strings.HasPrefix(a, "PG") || strings.Contains(a, "primary_conninfo") {
+		if strings.Contains(a, n.Host.SuperuserPassword) || strings.HasPrefix(a, "PG") ||
+			strings.Contains(a, "primary_conninfo") {
 			t.Errorf("command has %q", a)
 		}
 	}
 	if fi, err := os.Stat(n.Host.RunDir); err != nil || fi.Mode().Perm()&0o022 != 0 {
-		t.Errorf("run folder: %v %v", fi.Mode(), err)
+		t.Errorf("the run directory has mode %v: %v", fi.Mode(), err)
 	}
 
-	n.Must(os.Chmod(n.Host.DataDir, 0o755)) //nolint:gosec // the mistake under test
+	n.Must(os.Chmod(n.Host.DataDir, 0o755)) //nolint:gosec // the test needs this wrong mode
 	_, err = n.Starter.Prepare(n.Ctx())
 	pgtest.Contains(t, err, "0755", "chmod 0700")
-	n.Must(os.Chmod(n.Host.DataDir, 0o700)) //nolint:gosec // a folder
+	n.Must(os.Chmod(n.Host.DataDir, 0o700)) //nolint:gosec // it is a directory
 
 	version := filepath.Join(n.Host.DataDir, "PG_VERSION")
 	good, err := os.ReadFile(version)
@@ -51,7 +53,7 @@ func TestStartCommandRefusals(t *testing.T) {
 	_, err = n.Starter.Prepare(n.Ctx())
 	n.Must(err)
 	if !pgtest.Exists(filepath.Join(n.Host.DataDir, "standby.signal")) {
-		t.Fatal("would start writable")
+		t.Fatal("standby.signal is missing, so the server would start writable")
 	}
 	if os.Geteuid() != 0 {
 		t.Skip("the rest needs root")
@@ -61,23 +63,26 @@ func TestStartCommandRefusals(t *testing.T) {
 	pgtest.Contains(t, err, "uid 4242", "chown -R")
 }
 
-// TestStartAfterAPowerCut: other programs have the numbers in the lock files by now.
-func TestStartAfterAPowerCut(t *testing.T) {
+// TestStartWithStaleLockFiles checks that the server starts although another program has reused the PID in its lock
+// files.
+func TestStartWithStaleLockFiles(t *testing.T) {
 	soak.Only(t)
 	n := pgtest.Primary(t)
 	n.End(syscall.SIGKILL)
-	stranger := exec.Command("sleep", "600")
-	stranger.Dir, stranger.SysProcAttr = "/", &syscall.SysProcAttr{Credential: n.Host.Account.Credential()}
-	n.Must(stranger.Start())
+	unrelated := exec.Command("sleep", "600")
+	unrelated.Dir, unrelated.SysProcAttr = "/", &syscall.SysProcAttr{Credential: n.Host.Account.Credential()}
+	n.Must(unrelated.Start())
 	defer func() {
-		_ = stranger.Process.Kill()
-		_ = stranger.Wait()
+		_ = unrelated.Process.Kill()
+		_ = unrelated.Wait()
 	}()
-	for _, path := range []string{filepath.Join(n.Host.DataDir, "postmaster.pid"), filepath.Join(n.Host.SocketDir, ".s.PGSQL."+strconv.Itoa(n.Host.Port)+".lock")} {
+	pidFile := filepath.Join(n.Host.DataDir, "postmaster.pid")
+	socketLock := filepath.Join(n.Host.SocketDir, ".s.PGSQL."+strconv.Itoa(n.Host.Port)+".lock")
+	for _, path := range []string{pidFile, socketLock} {
 		b, err := os.ReadFile(path)
 		n.Must(err)
 		_, rest, _ := strings.Cut(string(b), "\n")
-		n.Must(os.WriteFile(path, []byte(strconv.Itoa(stranger.Process.Pid)+"\n"+rest), 0o600))
+		n.Must(os.WriteFile(path, []byte(strconv.Itoa(unrelated.Process.Pid)+"\n"+rest), 0o600))
 	}
 	n.Start()
 }

@@ -11,23 +11,24 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestKeepsWAL: the primary says what it can still send, by its own files. Nothing that its log says, or a standby's, has a part in it.
+// TestKeepsWAL checks that KeepsWAL decides from the primary's WAL files which WAL the primary can still send. It does
+// not depend on any server log.
 func TestKeepsWAL(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["wal_keep_size"] = "0" })
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	up := p.Upstream(s, pgtest.Epoch(1))
-	kept := func(what string, from fsm.LSN, want bool) {
+	expectRetained := func(what string, from fsm.LSN, want bool) {
 		t.Helper()
 		if got, err := pgmanager.KeepsWAL(s.Ctx(), s.Sessions, up, from); err != nil || got != want {
 			t.Errorf("%s: %v, want %v: %v", what, got, want, err)
 		}
 	}
 	before := p.Answer().CurrentLSN
-	kept("where it writes", before, true)
+	expectRetained("the current LSN", before, true)
 	p.SQL("SELECT pg_switch_wal()")
-	kept("a segment that has not begun", p.Answer().CurrentLSN, true)
-	kept("what is not written yet", before+64<<20, true)
+	expectRetained("a segment that has not begun", p.Answer().CurrentLSN, true)
+	expectRetained("an LSN that is not written yet", before+64<<20, true)
 	if _, err := pgmanager.KeepsWAL(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(1)), before); err == nil {
 		t.Error("a standby has answered for the primary")
 	}
@@ -41,6 +42,6 @@ func TestKeepsWAL(t *testing.T) {
 		p.SQL("SELECT pg_switch_wal()")
 		p.Must(p.Server.Checkpoint(p.Ctx()))
 	}
-	kept("removed segments", before, false)
-	kept("where it writes now", p.Answer().CurrentLSN, true)
+	expectRetained("removed segments", before, false)
+	expectRetained("the new current LSN", p.Answer().CurrentLSN, true)
 }

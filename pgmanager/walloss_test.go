@@ -17,22 +17,25 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestOlderCopyIsDetected: an older copy in the place of the data directory is known as one until it has everything that the primary has; a restart is none.
+// TestOlderCopyIsDetected checks that an older copy of the data directory is flagged until it has caught up with the
+// primary, and that a restart alone does not set the flag.
 func TestOlderCopyIsDetected(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
-	follows := alone
+	withoutUpstream := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	withUpstream := withoutUpstream
 	up := p.Upstream(s, pgtest.Epoch(1))
-	follows.Upstream = &up
+	withUpstream.Upstream = &up
 	catchUp := func() {
 		t.Helper()
-		s.Apply(follows)
-		at, err := p.Server.MarkWAL(p.Ctx()) // an idle primary would say nothing for a while
+		s.Apply(withUpstream)
+		at, err := p.Server.MarkWAL(p.Ctx()) // An idle primary would send nothing for a while.
 		s.Must(err)
-		s.Eventually("has everything", func(o pgmanager.Observation) bool { return pgmanager.HasAllWAL(o) && o.ReceiveLSN >= at })
+		s.Eventually("has all WAL", func(o pgmanager.Observation) bool {
+			return pgmanager.HasAllWAL(o) && o.ReceiveLSN >= at
+		})
 	}
-	older := func(when string, want bool) {
+	expectOlderCopy := func(when string, want bool) {
 		t.Helper()
 		s.Answer()
 		l, err := s.State.Read()
@@ -41,16 +44,16 @@ func TestOlderCopyIsDetected(t *testing.T) {
 			t.Fatalf("%s: older %v, want %v (%+v)", when, l.IsOlderCopy, want, l)
 		}
 	}
-	recorded := func(what string, as func(l host.LocalState) bool) {
+	awaitState := func(what string, ok func(l host.LocalState) bool) {
 		t.Helper()
 		s.Eventually(what, func(pgmanager.Observation) bool {
 			l, err := s.State.Read()
 			s.Must(err)
-			return as(l)
+			return ok(l)
 		})
 	}
 	catchUp()
-	older("cloned", false)
+	expectOlderCopy("cloned", false)
 	s.End(syscall.SIGINT)
 	dir, former := s.Host.DataDir, s.Host.DataDir+"-former"
 	if out, err := exec.CommandContext(t.Context(), "cp", "-a", dir, former).CombinedOutput(); err != nil {
@@ -58,55 +61,61 @@ func TestOlderCopyIsDetected(t *testing.T) {
 	}
 	s.Start()
 	catchUp()
-	older("restarted", false)
+	expectOlderCopy("restarted", false)
 	p.SQL("CHECKPOINT")
 	p.SQL("CREATE TABLE public.t (a int)")
 	catchUp()
-	s.Eventually("has replayed the checkpoint", func(o pgmanager.Observation) bool { return o.ReplayLSN == o.ReceiveLSN })
+	s.Eventually("has replayed the checkpoint", func(o pgmanager.Observation) bool {
+		return o.ReplayLSN == o.ReceiveLSN
+	})
 	before, err := s.State.Read()
 	s.Must(err)
-	hangs, answers := make(chan struct{}), make(chan struct{})
-	go s.State.Update(func(*host.LocalState) error { // This update holds the store's lock, as it would on a disk that hangs.
-		close(hangs)
-		<-answers
+	locked, release := make(chan struct{}), make(chan struct{})
+	// This update holds the store's lock, as it would on a disk that hangs.
+	go s.State.Update(func(*host.LocalState) error {
+		close(locked)
+		<-release
 		return context.Canceled
 	})
-	<-hangs
+	<-locked
 	s.SQL("CHECKPOINT")
 	s.Answer()
 	s.Answer()
-	close(answers)
-	recorded("the latest checkpoint is recorded", func(l host.LocalState) bool { return l.Checkpoint > before.Checkpoint })
-	older("in use", false)
-	s.Apply(alone)
+	close(release)
+	awaitState("the latest checkpoint is recorded", func(l host.LocalState) bool {
+		return l.Checkpoint > before.Checkpoint
+	})
+	expectOlderCopy("in use", false)
+	s.Apply(withoutUpstream)
 	s.End(syscall.SIGQUIT)
 
 	s.Must(os.Rename(dir, dir+"-newer"))
 	s.Must(os.Rename(former, dir))
 	s.Start()
-	older("another copy", true)
+	expectOlderCopy("another copy", true)
 	s.End(syscall.SIGINT)
 	s.Start()
-	older("another copy, restarted", true)
+	expectOlderCopy("another copy, restarted", true)
 	s.End(syscall.SIGINT)
 	s.Must(os.Rename(dir, former))
 	s.Must(os.Rename(dir+"-newer", dir))
 	s.Start()
-	recorded("the right one is back", func(l host.LocalState) bool { return !l.IsOlderCopy })
+	awaitState("has its original data directory again", func(l host.LocalState) bool { return !l.IsOlderCopy })
 	s.End(syscall.SIGINT)
 	s.Must(os.Rename(dir, dir+"-newer"))
 	s.Must(os.Rename(former, dir))
 	s.Start()
-	older("the copy again", true)
+	expectOlderCopy("the copy again", true)
 	catchUp()
-	recorded("caught up", func(l host.LocalState) bool { return !l.IsOlderCopy })
+	awaitState("caught up", func(l host.LocalState) bool { return !l.IsOlderCopy })
 	s.End(syscall.SIGQUIT)
 	s.Start()
-	older("caught up and restarted", false)
+	expectOlderCopy("caught up and restarted", false)
 }
 
-// TestHotCopyIsOlder checks that a copy of a data directory counts only if its server was shut down.
-func TestHotCopyIsOlder(t *testing.T) {
+// TestCopyOfCrashedServerIsFlagged checks that a copy of a data directory is trusted only if its server was shut down
+// cleanly.
+func TestCopyOfCrashedServerIsFlagged(t *testing.T) {
 	s := pgtest.Clone(t, pgtest.Primary(t), pgtest.Epoch(1))
 	for _, step := range []struct {
 		name    string
@@ -145,16 +154,19 @@ func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 		maintenance uint64
 		trust       func() error
 	}{
-		{"the end of a maintenance", 1, func() error { return p.State.SetMaintenanceIndex(0) }},
-		{"an election", 0, func() error { return p.State.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: pgtest.Epoch(2)}) }},
+		{"the end of maintenance mode", 1, func() error { return p.State.SetMaintenanceIndex(0) }},
+		{
+			"an election",
+			0, func() error { return p.State.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: pgtest.Epoch(2)}) },
+		},
 	} {
 		p.Must(p.State.SetMaintenanceIndex(tc.maintenance))
 		if isOlder() {
 			t.Fatalf("before %s: an intact primary is marked as older", tc.name)
 		}
-		once := p.Answer().Flushed.LSN + 100_000
+		flushedBefore := p.Answer().Flushed.LSN + 100_000
 		p.Must(p.State.Update(func(l *host.LocalState) error {
-			l.Flushed = host.FlushRecord{Timeline: timeline, LSN: once}
+			l.Flushed = host.FlushRecord{Timeline: timeline, LSN: flushedBefore}
 			return nil
 		}))
 		if !isOlder() {
@@ -163,7 +175,7 @@ func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 		p.SQL("DROP TABLE IF EXISTS public.t; CREATE TABLE public.t AS SELECT generate_series(1, 10000)")
 		p.Eventually("has recorded a later position", func(pgmanager.Observation) bool {
 			l, err := p.State.Read()
-			return err == nil && l.Flushed.LSN > once
+			return err == nil && l.Flushed.LSN > flushedBefore
 		})
 		if !isOlder() {
 			t.Errorf("before %s: new WAL has removed the mark", tc.name)
@@ -174,10 +186,11 @@ func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 			return nil
 		}))
 		p.Answer()
-		p.Loss().CheckpointWrite() <- struct{}{} // trackCheckpoint writes in the background, and holds this semaphore meanwhile.
+		// trackCheckpoint holds this semaphore while it writes in the background.
+		p.Loss().CheckpointWrite() <- struct{}{}
 		<-p.Loss().CheckpointWrite()
 		if !isOlder() {
-			t.Errorf("before %s: the return of the original has hidden that the copy took writes", tc.name)
+			t.Errorf("before %s: restoring the original directory has hidden that the copy accepted writes", tc.name)
 		}
 		p.Must(tc.trust())
 		p.Eventually("is trusted after "+tc.name, func(pgmanager.Observation) bool { return !isOlder() })
@@ -207,7 +220,7 @@ func TestFlushUpdateLastsUntilItIsCleared(t *testing.T) {
 			}
 		}
 	}
-	n.Loss().CheckpointWrite() <- struct{}{} // Nor does any change local.json.
+	n.Loss().CheckpointWrite() <- struct{}{} // No observation changes local.json either.
 	defer func() { <-n.Loss().CheckpointWrite() }()
 	record := host.FlushRecord{Timeline: 2, LSN: 1 << 40, BootID: pgwal.BootID()}
 	save(record)

@@ -17,46 +17,52 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// walledIn has this program, started once more, be a confined process that looks around in a folder.
-const walledIn = "MATRIARCH_TEST_CONFINED"
+// envConfinedDir is an environment variable that makes the test binary confine itself and test its access to the given
+// directory.
+const envConfinedDir = "MATRIARCH_TEST_CONFINED"
 
 func TestMain(m *testing.M) {
-	if dir := os.Getenv(walledIn); dir != "" {
-		lookAround(dir)
+	if dir := os.Getenv(envConfinedDir); dir != "" {
+		reportConfinedAccess(dir)
 		return
 	}
 	os.Exit(m.Run())
 }
 
-// stranger is an account that owns nothing here.
-var stranger = Account{Name: "stranger", UID: 4711, GID: 4712, Groups: []uint32{4713}}
+// testUser is an account that owns no files on this machine.
+var testUser = Account{Name: "testuser", UID: 4711, GID: 4712, Groups: []uint32{4713}}
 
-// house is a folder of root's that all can enter, with a private file in it and a folder of the stranger's.
-func house(t *testing.T) (dir, theirs string) {
+// makeTestDirs creates a directory that root owns and all accounts can enter. It contains a private file of root, and a
+// subdirectory that testUser owns.
+func makeTestDirs(t *testing.T) (dir, userDir string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("only root can take the rights of others")
+		t.Skip("switching accounts needs root")
 	}
 	dir, err := os.MkdirTemp("/tmp", "account-")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	theirs = filepath.Join(dir, "theirs")
-	if err := errors.Join(os.Chmod(dir, 0o755), os.WriteFile(filepath.Join(dir, "secret"), []byte("of root"), 0o600), //nolint:gosec // for all to enter
-		os.Mkdir(theirs, 0o700), os.Chown(theirs, int(stranger.UID), int(stranger.GID))); err != nil {
+	userDir = filepath.Join(dir, "user")
+	if err := errors.Join(
+		os.Chmod(dir, 0o755), //nolint:gosec // all accounts may enter
+		os.WriteFile(filepath.Join(dir, "secret"), []byte("of root"), 0o600),
+		os.Mkdir(userDir, 0o700),
+		os.Chown(userDir, int(testUser.UID), int(testUser.GID)),
+	); err != nil {
 		t.Fatal(err)
 	}
-	return dir, theirs
+	return dir, userDir
 }
 
 func TestDo(t *testing.T) {
-	dir, theirs := house(t)
-	secret, made := filepath.Join(dir, "secret"), filepath.Join(theirs, "made")
+	dir, userDir := makeTestDirs(t)
+	secret, created := filepath.Join(dir, "secret"), filepath.Join(userDir, "made")
 	var during sync.WaitGroup
-	err := stranger.Do(func() error {
+	err := testUser.Do(func() error {
 		if _, err := os.ReadFile(secret); !errors.Is(err, fs.ErrPermission) {
-			t.Errorf("the account reads what is root's: %v", err)
+			t.Errorf("the account reads root's file: got %v, want a permission error", err)
 		}
 		during.Go(func() {
 			if _, err := os.ReadFile(secret); err != nil {
@@ -64,20 +70,21 @@ func TestDo(t *testing.T) {
 			}
 		})
 		during.Wait()
-		return os.WriteFile(made, nil, 0o640)
+		return os.WriteFile(created, nil, 0o640)
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	st, err := os.Stat(made)
-	if err != nil || Owner(st) != stranger.UID || Group(st) != stranger.GID {
-		t.Errorf("made by uid %d, gid %d: %v", Owner(st), Group(st), err)
+	st, err := os.Stat(created)
+	if err != nil || Owner(st) != testUser.UID || Group(st) != testUser.GID {
+		t.Errorf("the new file has uid %d, gid %d: %v", Owner(st), Group(st), err)
 	}
 	var all sync.WaitGroup
-	for range 50 { // whatever thread they get
+	for range 50 { // The goroutines run on arbitrary threads.
 		all.Go(func() {
-			if err := stranger.Do(func() error { _, err := os.ReadFile(secret); return err }); !errors.Is(err, fs.ErrPermission) {
-				t.Errorf("the account reads what is root's: %v", err)
+			err := testUser.Do(func() error { _, err := os.ReadFile(secret); return err })
+			if !errors.Is(err, fs.ErrPermission) {
+				t.Errorf("the account reads root's file: got %v, want a permission error", err)
 			}
 			if _, err := os.ReadFile(secret); err != nil {
 				t.Errorf("a thread kept the account's rights: %v", err)
@@ -87,10 +94,11 @@ func TestDo(t *testing.T) {
 	all.Wait()
 }
 
-// TestReadFile: what the account may put in the place of a file.
+// TestReadFile checks that reading is safe whatever the account has put at the path: a link, a pipe, a device or a huge
+// file.
 func TestReadFile(t *testing.T) {
-	dir, theirs := house(t)
-	secret, place := filepath.Join(dir, "secret"), filepath.Join(theirs, "place")
+	dir, userDir := makeTestDirs(t)
+	secret, place := filepath.Join(dir, "secret"), filepath.Join(userDir, "place")
 	held, err := os.Open(secret)
 	if err != nil {
 		t.Fatal(err)
@@ -100,65 +108,85 @@ func TestReadFile(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		put  func() error
-		want error // nil: "theirs" can be read
+		// nil if the file can be read
+		want error // nil if the file can be read
 	}{
-		{"a file", func() error { return os.WriteFile(place, []byte("theirs"), 0o600) }, nil},
+		{"a file", func() error { return os.WriteFile(place, []byte("user"), 0o600) }, nil},
 		{"a link to a file of its own", func() error {
-			return errors.Join(os.WriteFile(place+".real", []byte("theirs"), 0o600), os.Symlink(place+".real", place))
+			return errors.Join(os.WriteFile(place+".real", []byte("user"), 0o600), os.Symlink(place+".real", place))
 		}, nil},
 		{"a link to a file of root's", link(secret), fs.ErrPermission},
-		{"a link to a file that this process has open", link(fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), held.Fd())), unix.ELOOP},
+		{
+			"a link to a file that this process has open",
+			link(fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), held.Fd())), unix.ELOOP,
+		},
 		{"a link to the memory map of this process", link("/proc/self/maps"), ErrNotRegular},
 		{"a pipe", func() error { return syscall.Mkfifo(place, 0o600) }, ErrNotRegular},
-		{"a device without an end", link("/dev/zero"), ErrNotRegular},
-		{"a folder", func() error { return os.Mkdir(place, 0o700) }, ErrNotRegular},
+		{"an endless device", link("/dev/zero"), ErrNotRegular},
+		{"a directory", func() error { return os.Mkdir(place, 0o700) }, ErrNotRegular},
 		{"a file of a terabyte", func() error {
 			return errors.Join(os.WriteFile(place, nil, 0o600), os.Truncate(place, 1<<40))
 		}, ErrTooLarge},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if err := stranger.Do(tc.put); err != nil {
+			if err := testUser.Do(tc.put); err != nil {
 				t.Fatal(err)
 			}
 			defer os.RemoveAll(place)
-			b, err := stranger.ReadFile(place, 1<<10)
-			if !errors.Is(err, tc.want) || (tc.want == nil && string(b) != "theirs") {
+			b, err := testUser.ReadFile(place, 1<<10)
+			if !errors.Is(err, tc.want) || (tc.want == nil && string(b) != "user") {
 				t.Errorf("%q, %v", b, err)
 			}
 			by, err := ReadConfigured(place, 1<<10)
 			if !errors.Is(err, tc.want) && !strings.Contains(fmt.Sprint(err), "unknown userid") {
-				t.Errorf("by who decides: %q, %v", by, err)
+				t.Errorf("ReadConfigured returned %q, %v", by, err)
 			}
 		})
 	}
 }
 
 func TestControllingUID(t *testing.T) {
-	dir, theirs := house(t)
+	dir, userDir := makeTestDirs(t)
 	shared, sticky, listed := filepath.Join(dir, "shared"), filepath.Join(dir, "sticky"), filepath.Join(dir, "listed")
-	out, in := filepath.Join(dir, "out"), filepath.Join(theirs, "in")
+	out, in := filepath.Join(dir, "out"), filepath.Join(userDir, "in")
 	err := errors.Join(
-		os.Mkdir(shared, 0o700), os.Chmod(shared, 0o777), os.Mkdir(sticky, 0o700), os.Chmod(sticky, 0o777|os.ModeSticky), //nolint:gosec // what is under test
-		os.Mkdir(filepath.Join(sticky, "roots"), 0o755), os.Symlink(theirs, out), os.Symlink(dir, in), os.Mkdir(listed, 0o700),
+		os.Mkdir(shared, 0o700), os.Chmod(shared, 0o777), //nolint:gosec // the test needs this mode
+		os.Mkdir(sticky, 0o700), os.Chmod(sticky, 0o777|os.ModeSticky), //nolint:gosec // the test needs this mode
+		os.Mkdir(filepath.Join(sticky, "roots"), 0o755),
+		os.Symlink(userDir, out), os.Symlink(dir, in), os.Mkdir(listed, 0o700),
 	)
 	if err != nil {
 		t.Fatal(err)
 	}
-	byList := MultipleAccounts
-	if err := unix.Setxattr(listed, "system.posix_acl_access", mayWrite(stranger.UID), 0); errors.Is(err, unix.ENOTSUP) {
-		byList = 0 // this file system has no access lists
+	wantWithACL := MultipleAccounts
+	err = unix.Setxattr(listed, "system.posix_acl_access", writableACL(testUser.UID), 0)
+	if errors.Is(err, unix.ENOTSUP) {
+		wantWithACL = 0 // This file system has no ACLs.
 	} else if err != nil {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]uint32{
-		dir: 0, filepath.Join(dir, "secret"): 0, filepath.Join(dir, "not", "there"): 0, "/": 0, "/proc/self/status": 0,
-		theirs: stranger.UID, filepath.Join(theirs, "x"): stranger.UID, out: stranger.UID, filepath.Join(out, "x"): stranger.UID,
-		filepath.Join(in, "secret"): stranger.UID, // root's, but the account decides whether
-		out + "/../secret":          stranger.UID, // the kernel goes by the folder that the link names
-		dir + "/./not/../secret":    0, dir + "//secret/": 0,
-		shared: MultipleAccounts, filepath.Join(shared, "x"): MultipleAccounts,
-		sticky: MultipleAccounts, filepath.Join(sticky, "x"): MultipleAccounts, filepath.Join(sticky, "roots"): 0, filepath.Join(sticky, "roots", "x"): 0,
-		listed: byList, filepath.Join(listed, "x"): byList,
+		dir:                                 0,
+		filepath.Join(dir, "secret"):        0,
+		filepath.Join(dir, "not", "there"):  0,
+		"/":                                 0,
+		"/proc/self/status":                 0,
+		userDir:                             testUser.UID,
+		filepath.Join(userDir, "x"):         testUser.UID,
+		out:                                 testUser.UID,
+		filepath.Join(out, "x"):             testUser.UID,
+		filepath.Join(in, "secret"):         testUser.UID, // Root owns the file, but the account controls the link.
+		out + "/../secret":                  testUser.UID, // The kernel resolves ".." from the link's target.
+		dir + "/./not/../secret":            0,
+		dir + "//secret/":                   0,
+		shared:                              MultipleAccounts,
+		filepath.Join(shared, "x"):          MultipleAccounts,
+		sticky:                              MultipleAccounts,
+		filepath.Join(sticky, "x"):          MultipleAccounts,
+		filepath.Join(sticky, "roots"):      0,
+		filepath.Join(sticky, "roots", "x"): 0,
+		listed:                              wantWithACL,
+		filepath.Join(listed, "x"):          wantWithACL,
 	} {
 		if got, err := ControllingUID(path); got != want || err != nil {
 			t.Errorf("%s: uid %d, want %d: %v", path, got, want, err)
@@ -174,7 +202,7 @@ func TestControllingUID(t *testing.T) {
 }
 
 func TestWriteBitsOfFileCount(t *testing.T) {
-	dir, _ := house(t)
+	dir, _ := makeTestDirs(t)
 	file := filepath.Join(dir, "secret")
 	for _, tc := range []struct {
 		mode    os.FileMode
@@ -190,29 +218,35 @@ func TestWriteBitsOfFileCount(t *testing.T) {
 	}
 }
 
-// mayWrite is an access list, as the kernel keeps it (acl(5)), with all rights for the owner and for one account more.
-func mayWrite(uid uint32) []byte {
-	const all, nobodys = 7, ^uint32(0)
-	list := binary.LittleEndian.AppendUint32(nil, 2) // its version
+// writableACL returns a POSIX ACL in the kernel's binary format that grants all permissions to the owner and to uid.
+func writableACL(uid uint32) []byte {
+	const all, noID = 7, ^uint32(0)
+	list := binary.LittleEndian.AppendUint32(nil, 2) // the format's version
 	for _, entry := range []struct {
 		kind, rights uint16
 		id           uint32
-	}{{0x01, all, nobodys}, {0x02, all, uid}, {0x04, 0, nobodys}, {0x10, all, nobodys}, {0x20, 0, nobodys}} {
+	}{{0x01, all, noID}, {0x02, all, uid}, {0x04, 0, noID}, {0x10, all, noID}, {0x20, 0, noID}} {
 		list = binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint16(list, entry.kind), entry.rights)
 		list = binary.LittleEndian.AppendUint32(list, entry.id)
 	}
 	return list
 }
 
-// TestConfine: a confined process reads and writes nothing of root's outside of its places, by whatever thread, and its children can.
+// TestConfine checks that no thread of a confined process can read or write root's files outside the allowed
+// directories, but that its child processes can.
 func TestConfine(t *testing.T) {
-	dir, theirs := house(t)
+	dir, userDir := makeTestDirs(t)
 	for _, d := range []string{"own", "entries", "read", "outside"} {
-		if err := errors.Join(os.Mkdir(filepath.Join(dir, d), 0o700), os.WriteFile(filepath.Join(dir, d, "file"), []byte(d), 0o600)); err != nil {
+		err := errors.Join(
+			os.Mkdir(filepath.Join(dir, d), 0o700),
+			os.WriteFile(filepath.Join(dir, d, "file"), []byte(d), 0o600),
+		)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := stranger.Do(func() error { return os.WriteFile(filepath.Join(theirs, "file"), []byte("theirs"), 0o600) }); err != nil {
+	writeFile := func() error { return os.WriteFile(filepath.Join(userDir, "file"), []byte("user"), 0o600) }
+	if err := testUser.Do(writeFile); err != nil {
 		t.Fatal(err)
 	}
 	self, err := os.Executable()
@@ -220,7 +254,7 @@ func TestConfine(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(self)
-	cmd.Env = append(os.Environ(), walledIn+"="+dir)
+	cmd.Env = append(os.Environ(), envConfinedDir+"="+dir)
 	out, err := cmd.CombinedOutput()
 	if strings.HasPrefix(string(out), "SKIP") {
 		t.Skip(string(out))
@@ -231,10 +265,10 @@ func TestConfine(t *testing.T) {
 	t.Logf("%s", out)
 }
 
-// lookAround prints what a confined process can do and should not, or cannot and should.
-func lookAround(dir string) {
+// reportConfinedAccess confines this process, and prints each access that is wrongly allowed or wrongly denied.
+func reportConfinedAccess(dir string) {
 	in := func(name ...string) string { return filepath.Join(append([]string{dir}, name...)...) }
-	walled, err := Confine(AllowedDirs{
+	hasLandlock, err := Confine(AllowedDirs{
 		Own: []string{in("own")}, Entries: []string{in("entries")}, Read: []string{in("read"), in("missing")},
 		Create: []string{in("outside", "listed")},
 	})
@@ -247,8 +281,9 @@ func lookAround(dir string) {
 		return
 	}
 	failed := false
-	check := func(what string, able bool, err error) {
-		if denied := errors.Is(err, fs.ErrPermission) || errors.Is(err, unix.EXDEV); able != (err == nil) || able == denied {
+	check := func(what string, wantAllowed bool, err error) {
+		denied := errors.Is(err, fs.ErrPermission) || errors.Is(err, unix.EXDEV)
+		if wantAllowed != (err == nil) || wantAllowed == denied {
 			fmt.Printf("%s: %v\n", what, err)
 			failed = true
 		}
@@ -258,34 +293,37 @@ func lookAround(dir string) {
 	var all sync.WaitGroup
 	for range 20 {
 		all.Go(func() {
-			for _, d := range []string{"own", "entries", "read", "outside", "theirs"} {
+			for _, d := range []string{"own", "entries", "read", "outside", "user"} {
 				check("any thread reads "+d, false, read(in(d, "file"))())
 				check("any thread writes "+d, false, write(in(d, "new"))())
 			}
 		})
 	}
 	all.Wait()
-	check("the account reads its own", true, stranger.Do(read(in("theirs", "file"))))
-	check("the account reads root's", false, stranger.Do(read(in("own", "file"))))
-	check("the account gives files away", false, stranger.Do(func() error { return os.Lchown(in("theirs", "file"), 0, 0) }))
-	check("any thread gives files away", false, os.Lchown(in("theirs", "file"), 0, 0))
-	check("root's work gives files away", true, WithOwnRights(func() error { return os.Lchown(in("own", "file"), 0, 0) }))
-	check("root's work reads its own", true, WithOwnRights(read(in("own", "file"))))
-	check("root's work writes its own", true, WithOwnRights(write(in("own", "new"))))
-	check("root's work reads the account's", false, WithOwnRights(read(in("theirs", "file"))))
-	check("root's work makes a folder among entries", true, WithOwnRights(func() error { return os.Mkdir(in("entries", "new"), 0o700) }))
-	check("root's work reads what was named", true, WithOwnRights(read(in("read", "file"))))
+	check("the account reads its own", true, testUser.Do(read(in("user", "file"))))
+	check("the account reads root's", false, testUser.Do(read(in("own", "file"))))
+	check("the account changes an owner", false,
+		testUser.Do(func() error { return os.Lchown(in("user", "file"), 0, 0) }))
+	check("any thread changes an owner", false, os.Lchown(in("user", "file"), 0, 0))
+	check("WithOwnRights changes an owner", true,
+		WithOwnRights(func() error { return os.Lchown(in("own", "file"), 0, 0) }))
+	check("WithOwnRights reads in Own", true, WithOwnRights(read(in("own", "file"))))
+	check("WithOwnRights writes in Own", true, WithOwnRights(write(in("own", "new"))))
+	check("WithOwnRights reads the account's file", false, WithOwnRights(read(in("user", "file"))))
+	check("WithOwnRights creates a directory in Entries", true,
+		WithOwnRights(func() error { return os.Mkdir(in("entries", "new"), 0o700) }))
+	check("WithOwnRights reads in Read", true, WithOwnRights(read(in("read", "file"))))
 	create := func(dir string) error {
-		return stranger.WithCreateRights(dir, func() error { return os.Mkdir(dir, 0o700) })
+		return testUser.WithCreateRights(dir, func() error { return os.Mkdir(dir, 0o700) })
 	}
 	check("root creates a listed directory", true, create(in("outside", "listed")))
 	check("root creates a directory beside a listed one", false, create(in("outside", "unlisted")))
 	check("root creates an unlisted directory among its own", false, create(in("own", "unlisted")))
-	if walled {
-		check("root's work reads outside", false, WithOwnRights(read(in("outside", "file"))))
-		check("root's work writes outside", false, WithOwnRights(write(in("outside", "new"))))
-		check("root's work reads among entries", false, WithOwnRights(read(in("entries", "file"))))
-		check("root's work writes what was named", false, WithOwnRights(write(in("read", "file"))))
+	if hasLandlock {
+		check("WithOwnRights reads outside", false, WithOwnRights(read(in("outside", "file"))))
+		check("WithOwnRights writes outside", false, WithOwnRights(write(in("outside", "new"))))
+		check("WithOwnRights reads in Entries", false, WithOwnRights(read(in("entries", "file"))))
+		check("WithOwnRights writes in Read", false, WithOwnRights(write(in("read", "file"))))
 	}
 	cmd := exec.Command("cat", in("outside", "file"))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{}}

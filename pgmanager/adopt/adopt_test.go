@@ -25,10 +25,12 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-const application = "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE public.t AS SELECT 7 AS a; GRANT SELECT ON public.t TO app; ALTER SYSTEM SET wal_receiver_status_interval = '99s'"
+const applicationSQL = "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE public.t AS SELECT 7 AS a; " +
+	"GRANT SELECT ON public.t TO app; ALTER SYSTEM SET wal_receiver_status_interval = '99s'"
 
-// underMatriarch starts the adopted server as the sentinel would, with what its owner had, and promotes it.
-func underMatriarch(n *pgtest.Node, a adopt.Adoption) {
+// startManaged starts the adopted server as the sentinel would, with its original access rules and parameters, and
+// promotes it.
+func startManaged(n *pgtest.Node, a adopt.Adoption) {
 	n.T.Helper()
 	n.Host.HBA, n.Host.Parameters = a.HBA, a.Parameters
 	m, err := pgmanager.New(n.Host.Config, slog.New(slog.DiscardHandler))
@@ -52,9 +54,9 @@ func underMatriarch(n *pgtest.Node, a adopt.Adoption) {
 
 func TestAdoptStopped(t *testing.T) {
 	for _, tc := range []struct {
-		name string
-		how  syscall.Signal
-		conf []string
+		name   string
+		signal syscall.Signal
+		conf   []string
 	}{
 		{"clean", syscall.SIGINT, nil},
 		{"crashed", syscall.SIGKILL, []string{"wal_level = minimal", "max_wal_senders = 0"}},
@@ -62,13 +64,16 @@ func TestAdoptStopped(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			n := pgtest.NewForeignNode(t, tc.conf...)
 			n.Serve()
-			n.AsOwner(application)
-			n.End(tc.how)
+			n.AsOwner(applicationSQL)
+			n.End(tc.signal)
 			a := n.Adopt()
-			if a.Running || a.Port != n.Host.Port || a.SocketDir != n.Host.SocketDir || a.Timeline != 1 || a.Parameters["max_connections"] != "60" {
+			if a.Running || a.Port != n.Host.Port || a.SocketDir != n.Host.SocketDir || a.Timeline != 1 ||
+				a.Parameters["max_connections"] != "60" {
 				t.Fatalf("%+v", a)
 			}
-			if notes := strings.Join(a.Notes, "\n"); !strings.Contains(notes, "postgresql.auto.conf: wal_receiver_status_interval") || strings.Contains(notes, "weak") {
+			notes := strings.Join(a.Notes, "\n")
+			if !strings.Contains(notes, "postgresql.auto.conf: wal_receiver_status_interval") ||
+				strings.Contains(notes, "weak") {
 				t.Errorf("notes: %s", notes)
 			}
 			c, err := n.Host.ControlData(n.Ctx())
@@ -77,11 +82,12 @@ func TestAdoptStopped(t *testing.T) {
 				t.Fatalf("left %q, wal_level %s", c.State, c.WALLevel)
 			}
 			if pgtest.Exists(filepath.Join(n.Host.DataDir, "standby.signal")) {
-				t.Error("marked as a standby before its first start")
+				t.Error("the server has standby.signal before its first start")
 			}
-			n.Adopt() // a bootstrap that failed later is repeated
-			underMatriarch(n, a)
-			if p := pgtest.Value[string](n, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname = '"+n.Host.Account.Name+"'"); p != "" {
+			n.Adopt() // A bootstrap that fails after the adoption repeats the adoption.
+			startManaged(n, a)
+			query := "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname = '" + n.Host.Account.Name + "'"
+			if p := pgtest.Value[string](n, query); p != "" {
 				t.Errorf("the owner's role got a password: %q", p)
 			}
 			if got := pgtest.Value[string](n, "SHOW max_connections"); got != "60" {
@@ -94,36 +100,41 @@ func TestAdoptStopped(t *testing.T) {
 func TestAdoptRunning(t *testing.T) {
 	n := pgtest.NewForeignNode(t, "synchronous_standby_names = ''")
 	n.Serve()
-	n.AsOwner(application)
+	n.AsOwner(applicationSQL)
 	hba := filepath.Join(n.Host.DataDir, "pg_hba.conf")
 	conf := filepath.Join(n.Host.DataDir, "postgresql.conf")
 	before, err := os.ReadFile(hba)
 	n.Must(err)
-	mine, err := os.ReadFile(conf)
+	originalConf, err := os.ReadFile(conf)
 	n.Must(err)
 	a := n.Adopt()
-	if !a.Running || a.HBAFile != hba || a.ConfigFile != conf || !slices.Contains(a.HBA, "host all app 127.0.0.0/8 md5") {
+	if !a.Running || a.HBAFile != hba || a.ConfigFile != conf ||
+		!slices.Contains(a.HBA, "host all app 127.0.0.0/8 md5") {
 		t.Fatalf("%+v", a)
 	}
-	if now, err := os.ReadFile(conf); err != nil || !bytes.Equal(now, mine) {
+	if now, err := os.ReadFile(conf); err != nil || !bytes.Equal(now, originalConf) {
 		t.Fatalf("postgresql.conf was touched before there is a lease: %v", err)
 	}
 	pid, _ := n.Host.Postmaster.Running()
 	n.Host.HBA = a.HBA
 	for _, tc := range []struct {
 		phase pgconf.Phase
-		boss  string // over the network; 28000: no line
+		boss  string // The SQLSTATE of the superuser's TCP login; 28000 means that no rule matches.
 	}{{pgconf.Closed, "28000"}, {pgconf.Members, ""}, {pgconf.Open, ""}} {
-		n.Apply(settings.Desired{Phase: tc.phase, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{tc.phase.String()})})
-		if boss, app := n.Login("boss", n.Host.SuperuserPassword, "postgres"), n.Login("app", "app", "postgres"); boss != tc.boss || app != "" {
+		syncNames := pgconf.SyncNames(1, []string{tc.phase.String()})
+		n.Apply(settings.Desired{Phase: tc.phase, Nodes: pgtest.Everyone, SyncNames: syncNames})
+		boss, app := n.Login("boss", n.Host.SuperuserPassword, "postgres"), n.Login("app", "app", "postgres")
+		if boss != tc.boss || app != "" {
 			t.Errorf("%s: superuser %q, want %q; application %q", tc.phase, boss, tc.boss, app)
 		}
-		n.Eventually("has our names", func(o pgmanager.Observation) bool { return strings.Contains(o.SyncNames, tc.phase.String()) })
+		n.Eventually("has the new synchronous_standby_names", func(o pgmanager.Observation) bool {
+			return strings.Contains(o.SyncNames, tc.phase.String())
+		})
 	}
 	if now, _ := n.Host.Postmaster.Running(); now != pid {
 		t.Fatal("the server was restarted")
 	}
-	n.Eventually("tells what waits for a restart", func(o pgmanager.Observation) bool {
+	n.Eventually("reports the parameters that need a restart", func(o pgmanager.Observation) bool {
 		return slices.Contains(o.PendingRestart, "wal_level")
 	})
 	log, err := os.ReadFile(filepath.Join(n.Dir, "users.log"))
@@ -138,42 +149,48 @@ func TestAdoptRunning(t *testing.T) {
 		t.Fatal(err)
 	}
 	if l, err := n.State.Read(); err != nil || !cmp.Equal(l.Lineage, map[fsm.Timeline]fsm.Epoch{1: pgtest.Epoch(4)}) {
-		t.Errorf("lineage %v: the timeline goes on under the epoch that adopted it (%v)", l.Lineage, err)
+		t.Errorf("the timeline epochs are %v, want timeline 1 in the epoch of the adoption (%v)", l.Lineage, err)
 	}
 
 	n.End(syscall.SIGKILL)
-	underMatriarch(n, a)
+	startManaged(n, a)
 	if now, err := os.ReadFile(hba); err != nil || !bytes.Equal(now, before) {
-		t.Errorf("its pg_hba.conf is not as it was (%v):\n%s", err, now)
+		t.Errorf("the original pg_hba.conf was not restored (%v):\n%s", err, now)
 	}
 	n.Edit("pg_hba.conf", func(old string) string {
 		return string(settings.WithManagedBlock([]byte(old), []byte("local all m trust\n")))
 	})
 	n.End(syscall.SIGINT)
-	n.Start() // with the file of another node's copy
+	n.Start() // The file now looks as it would in a clone of another node.
 	n.Apply(settings.Desired{Phase: pgconf.Members})
 	if now, err := os.ReadFile(hba); err != nil || !bytes.Equal(now, before) {
-		t.Errorf("its former pg_hba.conf was written again: %v", err)
+		t.Errorf("the original pg_hba.conf has changed: %v", err)
 	}
 }
 
-// TestAdoptRunningLacks: what standbys need from the running server is told, and a server that cannot replay its own log after
-// a crash is helped over it.
-func TestAdoptRunningLacks(t *testing.T) {
+// TestAdoptRunningServerThatNeedsRestart checks that the adoption reports the parameters that prevent standbys from
+// streaming, and that a server with wal_level = minimal still starts after a crash.
+func TestAdoptRunningServerThatNeedsRestart(t *testing.T) {
 	soak.Only(t)
 	n := pgtest.NewForeignNode(t, "wal_level = minimal", "max_wal_senders = 0", "listen_addresses = 'localhost'")
 	n.Serve()
-	n.AsOwner(application)
+	n.AsOwner(applicationSQL)
 	a := n.Adopt()
 	notes := strings.Join(a.Notes, "\n")
-	for _, want := range []string{"wal_level is minimal", "max_wal_senders is 0", "listen_addresses is 'localhost', which does not include " + n.Host.Address, "weak"} {
+	wantNotes := []string{
+		"wal_level is minimal",
+		"max_wal_senders is 0",
+		"listen_addresses is 'localhost', which does not include " + n.Host.Address,
+		"weak",
+	}
+	for _, want := range wantNotes {
 		if !strings.Contains(notes, want) {
 			t.Errorf("notes do not say %q: %s", want, notes)
 		}
 	}
 	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
 	n.End(syscall.SIGKILL)
-	underMatriarch(n, a)
+	startManaged(n, a)
 }
 
 func TestAdoptConfigurationElsewhere(t *testing.T) {
@@ -187,22 +204,34 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 	conf := filepath.Join(etc, "postgresql.conf")
 	old, err := os.ReadFile(conf)
 	n.Must(err)
-	n.Must(os.WriteFile(conf, append(old, "hba_file = '"+etc+"/pg_hba.conf'\nident_file = '"+etc+"/pg_ident.conf'\ninclude_dir 'conf.d'\n"...), 0o600))
+	paths := "hba_file = '" + etc + "/pg_hba.conf'\nident_file = '" + etc + "/pg_ident.conf'\ninclude_dir 'conf.d'\n"
+	n.Must(os.WriteFile(conf, append(old, paths...), 0o600))
 	n.Must(n.Host.MakeConfiguredDir(filepath.Join(etc, "conf.d"), 0o755))
-	more := "archive_mode = on\narchive_command = 'true %p'\nfsync = off\nrecovery_target_time = '2020-01-01 00:00:00+00'\npassword_encryption = md5\n" +
+	more := "archive_mode = on\narchive_command = 'true %p'\nfsync = off\n" +
+		"recovery_target_time = '2020-01-01 00:00:00+00'\npassword_encryption = md5\n" +
 		"external_pid_file = '" + etc + "/pid'\nlog_destination = csvlog\nlog_directory = 'mylog'\n"
-	n.Must(os.WriteFile(filepath.Join(etc, "conf.d", "ours.conf"), []byte(more), 0o644)) //nolint:gosec // PostgreSQL's account reads it
+	included := filepath.Join(etc, "conf.d", "extra.conf")
+	n.Must(os.WriteFile(included, []byte(more), 0o644)) //nolint:gosec // PostgreSQL's account reads it
 	n.Serve("-c", "config_file="+conf)
-	n.AsOwner(application)
+	n.AsOwner(applicationSQL)
 	n.End(syscall.SIGINT)
 	a := n.Adopt()
 	if a.ConfigFile != filepath.Join(etc, "postgresql.conf") || a.HBAFile != filepath.Join(etc, "pg_hba.conf") {
 		t.Fatalf("%+v", a)
 	}
-	want := map[string]string{"archive_mode": "on", "archive_command": "true %p", "password_encryption": "md5", "log_statement": "all", "fsync": "", "external_pid_file": "", "log_destination": "csvlog", "log_directory": "mylog"}
+	want := map[string]string{
+		"archive_mode":        "on",
+		"archive_command":     "true %p",
+		"password_encryption": "md5",
+		"log_statement":       "all",
+		"fsync":               "",
+		"external_pid_file":   "",
+		"log_destination":     "csvlog",
+		"log_directory":       "mylog",
+	}
 	for name, v := range want {
 		if a.Parameters[name] != v {
-			t.Errorf("%s = %q goes to the other nodes, want %q", name, a.Parameters[name], v)
+			t.Errorf("the cluster parameter %s is %q, want %q", name, a.Parameters[name], v)
 		}
 	}
 	notes := strings.Join(a.Notes, "\n")
@@ -212,12 +241,14 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 		}
 	}
 	if maps, err := os.ReadFile(filepath.Join(n.Host.DataDir, "pg_ident.conf")); err != nil || len(maps) == 0 {
-		t.Errorf("the identity maps do not come with a clone: %v", err)
+		t.Errorf("pg_ident.conf was not copied into the data directory: %v", err)
 	}
 	n.Host.ConfigFile = ""
-	underMatriarch(n, a)
-	if got := pgtest.Value[string](n, "SELECT current_setting('archive_command') || current_setting('fsync') || current_setting('recovery_target_time')"); got != "true %pon" {
-		t.Errorf("in force are %s", got)
+	startManaged(n, a)
+	const query = `SELECT current_setting('archive_command') || current_setting('fsync')
+		|| current_setting('recovery_target_time')`
+	if got := pgtest.Value[string](n, query); got != "true %pon" {
+		t.Errorf("the effective parameters are %s", got)
 	}
 	const readFiles = "SELECT array_agg(DISTINCT sourcefile) FROM pg_file_settings"
 	if got := pgtest.Value[[]string](n, readFiles); !slices.Contains(got, a.ConfigFile) {
@@ -229,11 +260,11 @@ func TestAdoptRefusals(t *testing.T) {
 	soak.Only(t)
 	n := pgtest.NewForeignNode(t)
 	n.Serve()
-	n.AsOwner(application)
+	n.AsOwner(applicationSQL)
 	hba := filepath.Join(n.Host.DataDir, "pg_hba.conf")
 	before, err := os.ReadFile(hba)
 	n.Must(err)
-	refused := func(what string, words ...string) {
+	expectRefusal := func(what string, words ...string) {
 		t.Helper()
 		a, err := n.Adopter.Inspect(n.Ctx())
 		if err == nil {
@@ -245,16 +276,17 @@ func TestAdoptRefusals(t *testing.T) {
 		pgtest.Contains(t, err, words...)
 		now, err := os.ReadFile(hba)
 		n.Must(err)
-		if strings.Contains(strings.ToLower(string(now)), "matriarch") || pgtest.Exists(host.AdoptionRecordFile(n.Host.Config)) {
-			t.Errorf("%s: something was changed", what)
+		if strings.Contains(strings.ToLower(string(now)), "matriarch") ||
+			pgtest.Exists(host.AdoptionRecordFile(n.Host.Config)) {
+			t.Errorf("%s: the refused adoption changed a file", what)
 		}
 		if strings.Contains(n.AsOwner("SELECT string_agg(rolname, ' ') FROM pg_roles"), "repl ") {
-			t.Errorf("%s: a role was made", what)
+			t.Errorf("%s: the refused adoption created a role", what)
 		}
 	}
 	signal := filepath.Join(n.Host.DataDir, "standby.signal")
 	n.Must(os.WriteFile(signal, nil, 0o600))
-	refused("a standby", "adopt its primary")
+	expectRefusal("a standby", "adopt its primary")
 	n.Must(os.Remove(signal))
 
 	port := n.Host.Port
@@ -267,24 +299,24 @@ func TestAdoptRefusals(t *testing.T) {
 	n.Host.Port = port
 
 	n.Host.SystemID = "42"
-	refused("another group", "expected 42")
+	expectRefusal("another group", "expected 42")
 	n.Host.SystemID = ""
 
 	n.AsOwner("CREATE ROLE boss")
-	refused("a role of the user's with our name", "role boss exists", "rename")
+	expectRefusal("an existing role with the superuser's name", "role boss exists", "rename")
 	n.AsOwner("DROP ROLE boss")
 
 	n.Must(os.WriteFile(hba, append(slices.Clone(before), "nonsense\n"...), 0o600))
-	refused("mistakes in pg_hba.conf", "errors in lines", hba)
+	expectRefusal("errors in pg_hba.conf", "errors in lines", hba)
 
 	n.Must(os.WriteFile(hba, append([]byte("local all "+n.Host.Account.Name+" reject\n"), before...), 0o600))
-	asOwnerReload(n)
+	reloadAndAwaitLockout(n)
 	_, err = n.Adopter.Inspect(n.Ctx())
 	pgtest.Contains(t, err, "nothing was changed", "peer", "stop the server")
 }
 
-// asOwnerReload makes the server read its files again and waits until it lets nobody in.
-func asOwnerReload(n *pgtest.Node) {
+// reloadAndAwaitLockout reloads the server's configuration, and waits until the server refuses its own OS user.
+func reloadAndAwaitLockout(n *pgtest.Node) {
 	n.T.Helper()
 	n.Must(n.Cmd.Process.Signal(syscall.SIGHUP))
 	a := adopt.Adoption{SocketDir: n.Host.SocketDir, Port: n.Host.Port}
@@ -293,7 +325,7 @@ func asOwnerReload(n *pgtest.Node) {
 			return
 		}
 		if time.Now().After(deadline) {
-			n.T.Fatal("the server still lets its owner in")
+			n.T.Fatal("the server still admits its OS user")
 		}
 	}
 }
@@ -310,7 +342,8 @@ func TestAdoptRefusesStoppedStandby(t *testing.T) {
 	pgtest.Contains(t, err, "adopt its primary")
 }
 
-// An adopted server reports the invalid and the trusting lines of its own file, and fails closed after its restart.
+// TestAdoptedRules checks that an adopted server reports invalid lines and trust lines in its own pg_hba.conf, and that
+// an invalid line admits no client after a restart.
 func TestAdoptedRules(t *testing.T) {
 	n := pgtest.NewForeignNode(t)
 	banned, method := n.WriteFile("banned", "bob\n"), n.WriteFile("method", "trust\n")
@@ -328,7 +361,8 @@ func TestAdoptedRules(t *testing.T) {
 	}
 	n.Must(os.Remove(banned))
 	n.Maintain()
-	if report := strings.Join(view.AccessProblems(n.Answer().Conditions), ""); !strings.Contains(report, "still uses its previous access rules") {
+	report := strings.Join(view.AccessProblems(n.Answer().Conditions), "")
+	if !strings.Contains(report, "still uses its previous access rules") {
 		t.Errorf("the invalid line is reported as %q", report)
 	}
 	n.AwaitAdmitted("app")
@@ -338,8 +372,10 @@ func TestAdoptedRules(t *testing.T) {
 	n.Start()
 	n.AwaitAdmitted("")
 	n.Maintain()
-	if o := n.Answer(); !strings.Contains(strings.Join(view.AccessProblems(o.Conditions), ""), `"host all all all" are rejected`) ||
-		strings.Contains(strings.Join(view.AccessProblems(o.Conditions), ""), "former") || pgconf.FindExposure(o.Rules, "", proxies).Code != "" {
-		t.Errorf("after the restart: %q, %v", strings.Join(view.AccessProblems(o.Conditions), ""), o.Rules)
+	o := n.Answer()
+	problems := strings.Join(view.AccessProblems(o.Conditions), "")
+	if !strings.Contains(problems, `"host all all all" are rejected`) || !strings.Contains(problems, "former") ||
+		pgconf.FindExposure(o.Rules, "", proxies).Code != "" {
+		t.Errorf("after the restart: %q, %v", problems, o.Rules)
 	}
 }

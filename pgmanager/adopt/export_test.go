@@ -1,6 +1,6 @@
 package adopt
 
-// These names let the external tests, which need a whole server, reach the package's internals.
+// These declarations export internals of the package to its external tests, which run a real server.
 
 var (
 	FindSocket   = (*Adopter).findSocket

@@ -11,7 +11,8 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// The adopted socket directory goes into the node's file, and root would recreate it for PostgreSQL after a reboot.
+// TestAdoptionKeepsOnlyWritableSocketDirectory checks that PostgreSQL's account cannot gain a directory. The socket
+// directory goes into the configuration file, and root would recreate it for that account after a reboot.
 func TestAdoptionKeepsOnlyWritableSocketDirectory(t *testing.T) {
 	pgtest.SkipUnlessRoot(t)
 	n := pgtest.NewForeignNode(t)

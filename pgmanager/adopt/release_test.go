@@ -15,7 +15,7 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestRelease: a primary whose group is gone goes on without Matriarch, and its commits wait for nobody.
+// TestRelease checks that a released primary runs without Matriarch, and that its commits wait for no standby.
 func TestRelease(t *testing.T) {
 	n := pgtest.Primary(t, func(c *host.Config) { c.Parameters["archive_command"], c.WALClient = "test -n %f", "true" })
 	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{"m_gone"})
@@ -24,11 +24,11 @@ func TestRelease(t *testing.T) {
 	n.SQL("CREATE TABLE public.t (a int)")
 	n.Apply(settings.Desired{Phase: pgconf.Open, SyncNames: pgconf.SyncNames(1, []string{"gone"})})
 	if _, err := n.Adopter.Release(n.Ctx()); !errors.Is(err, host.ErrRunning) {
-		t.Fatalf("while it runs: %v", err)
+		t.Fatalf("releasing a running server: got %v, want ErrRunning", err)
 	}
 	n.End(syscall.SIGINT)
 	var p adopt.Standalone
-	for range 2 { // it may be repeated
+	for range 2 { // The call can be repeated.
 		p, err = n.Adopter.Release(n.Ctx())
 		n.Must(err)
 	}
@@ -44,23 +44,27 @@ func TestRelease(t *testing.T) {
 			t.Fatalf("%q: %v: %s\n%s", args, err, out, pgtest.Tail(string(log), 2000))
 		}
 	}
-	n.Must(os.Chown(n.Host.ServerLogFile, int(n.Host.Account.UID), int(n.Host.Account.GID))) // as the sentinel makes it
+	// The sentinel gives the log file to this account too.
+	n.Must(os.Chown(n.Host.ServerLogFile, int(n.Host.Account.UID), int(n.Host.Account.GID)))
 	run(p.Start)
 	defer run([]string{n.Host.Tools.Path("pg_ctl"), "-D", n.Host.DataDir, "-m", "immediate", "stop"})
 	n.Answer()
 	n.SQL("SET synchronous_commit = on; INSERT INTO public.t VALUES (1)")
-	if got := pgtest.Value[string](n, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots"); got != "users_own" {
+	got := pgtest.Value[string](n, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")
+	if got != "users_own" {
 		t.Errorf("slots: %s", got)
 	}
-	if got := pgtest.Value[string](n, "SELECT current_setting('synchronous_standby_names') || current_setting('max_connections')"); got != "40" {
+	const settingsSQL = "SELECT current_setting('synchronous_standby_names') || current_setting('max_connections')"
+	if got := pgtest.Value[string](n, settingsSQL); got != "40" {
 		t.Errorf("settings: %s", got)
 	}
 
-	if got := pgtest.Value[string](n, "SELECT current_setting('archive_mode') || ' ' || current_setting('archive_command')"); got != "on test -n %f" {
-		t.Errorf("its archive: %s", got)
+	const archiveSQL = "SELECT current_setting('archive_mode') || ' ' || current_setting('archive_command')"
+	if got := pgtest.Value[string](n, archiveSQL); got != "on test -n %f" {
+		t.Errorf("archive_mode and archive_command are %s", got)
 	}
 
-	// Matriarch takes it back while it runs, and standbys come.
+	// Matriarch manages the running server again, and a standby can connect.
 	s := pgtest.NewNode(t)
 	_, err = n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.ID)})
 	n.Must(err)

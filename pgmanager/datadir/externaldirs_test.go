@@ -8,12 +8,13 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestBrokenParts: what the old directory had on a disk that is gone, or a link that somebody left there, does not keep the clone out.
-func TestBrokenParts(t *testing.T) {
+// TestSwapToleratesBrokenExternalDirs checks that a clone replaces the old data directory even if that directory has a
+// tablespace on a missing disk, or a symbolic link to an unrelated directory.
+func TestSwapToleratesBrokenExternalDirs(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
-	finished(h)
+	buildFinishedClone(h)
 	h.Must(errors.Join(os.RemoveAll(h.Path("ts")), os.Symlink("/proc/sys", h.Path("big/data/pg_tblspc/7"))))
 	if done, err := h.Data.ResumeSwap(); !done || err != nil || h.Read(h.Host.DataDir, "new") != "new" {
-		t.Fatalf("%v %v", done, err)
+		t.Fatalf("ResumeSwap returned %v, %v; want the clone in place", done, err)
 	}
 }

@@ -12,15 +12,16 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestRoomForOneCopy: the old data counts as room only where it may go, and goes only where it has to.
-func TestRoomForOneCopy(t *testing.T) {
+// TestMakeRoomFollowsDeletePolicy checks that the old data counts as free space only if the policy allows deleting it,
+// and that it is deleted only if the policy or the free space requires that.
+func TestMakeRoomFollowsDeletePolicy(t *testing.T) {
 	const old = 1 << 40
 	h := pgtest.NewFakeNode(t)
 	h.Must(os.Truncate(h.Path("ts/PG_15_1/rows"), old))
 	free, err := datadir.FreeBytes(h.Base)
 	h.Must(err)
 	for _, tc := range []struct {
-		one     datadir.DeletePolicy
+		policy  datadir.DeletePolicy
 		size    int64
 		deletes bool
 		want    error
@@ -31,14 +32,16 @@ func TestRoomForOneCopy(t *testing.T) {
 		{datadir.DeleteFirst, 1, true, nil},
 		{datadir.DeleteFirst, free + 2*old, true, datadir.ErrNoRoom},
 	} {
-		if l, err := h.Data.MakeRoom(t.Context(), datadir.Footprint{Size: tc.size}, tc.one); l.DeletesOld != tc.deletes || !errors.Is(err, tc.want) {
+		l, err := h.Data.MakeRoom(t.Context(), datadir.Footprint{Size: tc.size}, tc.policy)
+		if l.DeletesOld != tc.deletes || !errors.Is(err, tc.want) {
 			t.Errorf("%+v: deletes %t: %v", tc, l.DeletesOld, err)
 		}
 	}
 }
 
-// TestDeleteGoesOn: after a crash at any step the old data goes, nothing else does, and the next clone lies as it did.
-func TestDeleteGoesOn(t *testing.T) {
+// TestDeleteResumesAfterCrash checks that FinishDelete deletes the old data and nothing else after a crash at any step,
+// and that the next clone uses the same locations.
+func TestDeleteResumesAfterCrash(t *testing.T) {
 	src := datadir.Footprint{Tablespaces: []datadir.Tablespace{{"16384", "/elsewhere", 1}}}
 	for done := 0; ; done++ {
 		h := pgtest.NewFakeNode(t)
@@ -48,15 +51,16 @@ func TestDeleteGoesOn(t *testing.T) {
 			rec.Unfinished = &host.Unfinished{Kind: "clone", DeletionStamp: l.Stamp, ExternalLocations: l.OldLocations}
 			return nil
 		})))
-		steps := steps(h, host.Swap{Stamp: l.Stamp}, old)
-		if done == len(steps) { // the last one puts a clone in place
+		steps := swapSteps(h, host.Swap{Stamp: l.Stamp}, old)
+		if done == len(steps) { // The last step puts a clone in place, which is not part of a deletion.
 			return
 		}
 		for _, step := range steps[:done] {
 			h.Must(step())
 		}
 		h.Must(h.Data.FinishDelete())
-		for dir, want := range map[string]int{"big": 0, "ts": 1, "wal": 1} { // another server's files, and lost+found
+		// Another server's files and lost+found remain.
+		for dir, want := range map[string]int{"big": 0, "ts": 1, "wal": 1} {
 			if left, err := os.ReadDir(h.Path(dir)); err != nil || len(left) != want {
 				t.Errorf("after %d steps %s has %v: %v", done, dir, left, err)
 			}
@@ -64,8 +68,9 @@ func TestDeleteGoesOn(t *testing.T) {
 		_, err1 = h.Data.BeginClone(host.Upstream{}, "", false, l)
 		l, err2 = h.Data.PlanLayout(src)
 		h.Must(errors.Join(err1, err2))
-		if filepath.Dir(l.Dir) != h.Path("big") || filepath.Dir(l.WAL) != h.Path("wal") || filepath.Dir(l.Tablespaces[0].To) != h.Path("ts") {
-			t.Errorf("after %d steps the clone goes to %v", done, l.Dirs())
+		if filepath.Dir(l.Dir) != h.Path("big") || filepath.Dir(l.WAL) != h.Path("wal") ||
+			filepath.Dir(l.Tablespaces[0].To) != h.Path("ts") {
+			t.Errorf("after %d steps the clone would be built in %v", done, l.Dirs())
 		}
 	}
 }

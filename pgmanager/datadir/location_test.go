@@ -20,10 +20,11 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// finished makes what a complete clone is, and records it.
-func finished(h *pgtest.FakeNode) (host.Swap, []datadir.ExternalDir) {
+// buildFinishedClone creates the directories of a complete clone, and records the pending swap in the local state.
+func buildFinishedClone(h *pgtest.FakeNode) (host.Swap, []datadir.ExternalDir) {
 	h.T.Helper()
-	l, err := h.Data.PlanLayout(datadir.Footprint{Size: 1 << 20, Tablespaces: []datadir.Tablespace{{"16384", "/elsewhere=too", 1 << 20}}})
+	tablespaces := []datadir.Tablespace{{"16384", "/elsewhere=too", 1 << 20}}
+	l, err := h.Data.PlanLayout(datadir.Footprint{Size: 1 << 20, Tablespaces: tablespaces})
 	h.Must(err)
 	note, err := h.Data.BeginClone(host.Upstream{Host: "h", Port: 1, Epoch: pgtest.Epoch(1)}, "", true, l)
 	h.Must(err)
@@ -32,13 +33,22 @@ func finished(h *pgtest.FakeNode) (host.Swap, []datadir.ExternalDir) {
 	if rec.IsBroken() || rec.Unfinished == nil {
 		h.T.Fatalf("a clone that has only begun: %+v", rec.Unfinished)
 	}
-	for name, text := range map[string]string{l.Dir + "/PG_VERSION": "15\n", l.Dir + "/new": "new", l.WAL + "/000000010000000000000009": "new", l.Tablespaces[0].To + "/PG_15_1/rows": "new"} {
+	for name, text := range map[string]string{
+		l.Dir + "/PG_VERSION":                 "15\n",
+		l.Dir + "/new":                        "new",
+		l.WAL + "/000000010000000000000009":   "new",
+		l.Tablespaces[0].To + "/PG_15_1/rows": "new",
+	} {
 		h.Must(errors.Join(os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, []byte(text), 0o600)))
 	}
-	h.Must(errors.Join(os.Mkdir(l.Dir+"/pg_tblspc", 0o700), os.Symlink(l.Tablespaces[0].To, l.Dir+"/pg_tblspc/16384"), os.Symlink(l.WAL, l.Dir+"/pg_wal")))
+	h.Must(errors.Join(os.Mkdir(l.Dir+"/pg_tblspc", 0o700), os.Symlink(l.Tablespaces[0].To, l.Dir+"/pg_tblspc/16384"),
+		os.Symlink(l.WAL, l.Dir+"/pg_wal")))
 	st, err := os.Stat(l.Dir)
 	h.Must(err)
-	s := host.Swap{From: l.Dir, Inode: host.Inode(st), Stamp: l.Stamp, Note: note, SystemID: "42", Lineage: map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}}
+	s := host.Swap{
+		From: l.Dir, Inode: host.Inode(st), Stamp: l.Stamp, Note: note, SystemID: "42",
+		Lineage: map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)},
+	}
 	h.Must(h.State.Update(func(l *host.LocalState) error {
 		l.Unfinished, l.IncompleteDirs = &host.Unfinished{Kind: "clone", Swap: &s}, nil
 		return nil
@@ -48,8 +58,8 @@ func finished(h *pgtest.FakeNode) (host.Swap, []datadir.ExternalDir) {
 	return s, old
 }
 
-// steps are what the swap does, one change of the disk each.
-func steps(h *pgtest.FakeNode, s host.Swap, old []datadir.ExternalDir) (out []func() error) {
+// swapSteps returns the steps of a swap. Each step is one change on disk.
+func swapSteps(h *pgtest.FakeNode, s host.Swap, old []datadir.ExternalDir) (out []func() error) {
 	data := h.Path("big/data")
 	out = append(out, func() error { return datadir.WriteNote(h.Data, s.Note) })
 	for _, p := range old {
@@ -58,7 +68,8 @@ func steps(h *pgtest.FakeNode, s host.Swap, old []datadir.ExternalDir) (out []fu
 			name, entries = filepath.Base(p.Link), []string{"PG_15_1"}
 		}
 		to := datadir.ManagedDirFor(p.Dir, name, s.Stamp+"-old")
-		out = append(out, func() error { return os.Mkdir(to, 0o700) }, func() error { return os.Symlink(to, p.Link+".new") })
+		out = append(out, func() error { return os.Mkdir(to, 0o700) },
+			func() error { return os.Symlink(to, p.Link+".new") })
 		for _, e := range entries {
 			out = append(out, func() error { return os.Rename(filepath.Join(p.Dir, e), filepath.Join(to, e)) })
 		}
@@ -70,13 +81,13 @@ func steps(h *pgtest.FakeNode, s host.Swap, old []datadir.ExternalDir) (out []fu
 	)
 }
 
-// TestSwapGoesOn: whatever step a crash comes after, the next start ends the work. The old directory and what it had elsewhere is whole, the new one
-// lies where the old one lay, and neither has anything of the other.
-func TestSwapGoesOn(t *testing.T) {
+// TestSwapResumesAfterCrash checks that ResumeSwap completes a swap after a crash at any step. The old directory must
+// keep its WAL and tablespaces, the new directory must be in its place, and the two must share no files.
+func TestSwapResumesAfterCrash(t *testing.T) {
 	for done := 0; ; done++ {
 		h := pgtest.NewFakeNode(t)
-		s, old := finished(h)
-		steps := steps(h, s, old)
+		s, old := buildFinishedClone(h)
+		steps := swapSteps(h, s, old)
 		if done > len(steps) {
 			break
 		}
@@ -87,7 +98,7 @@ func TestSwapGoesOn(t *testing.T) {
 			t.Fatalf("after %d steps: %v %v", done, ended, err)
 		}
 		if again, err := h.Data.ResumeSwap(); again || err != nil {
-			t.Errorf("after %d steps: not ended: %v", done, err)
+			t.Errorf("after %d steps: the swap is still pending: %v", done, err)
 		}
 		rec, err := h.State.Read()
 		h.Must(err)
@@ -99,14 +110,21 @@ func TestSwapGoesOn(t *testing.T) {
 		if len(aside) != 1 || !aside[0].Note.IsPrefix || filepath.Dir(aside[0].Path) != h.Path("big") {
 			t.Fatalf("after %d steps: set aside %+v", done, aside)
 		}
-		for _, c := range []struct{ dir, own, log, text string }{{h.Host.DataDir, "new", "000000010000000000000009", "new"}, {aside[0].Path, "precious", "000000010000000000000001", "old"}} {
-			got := []string{h.Read(c.dir, c.own), h.Read(c.dir, "pg_tblspc/16384/PG_15_1/rows"), h.Read(c.dir, "pg_wal", c.log)}
+		for _, c := range []struct{ dir, own, log, text string }{
+			{h.Host.DataDir, "new", "000000010000000000000009", "new"},
+			{aside[0].Path, "precious", "000000010000000000000001", "old"},
+		} {
+			got := []string{
+				h.Read(c.dir, c.own), h.Read(c.dir, "pg_tblspc/16384/PG_15_1/rows"),
+				h.Read(c.dir, "pg_wal", c.log),
+			}
 			if !slices.Equal(got, []string{c.text, c.text, c.text}) {
 				t.Errorf("after %d steps, %s: %q", done, c.dir, got)
 			}
 		}
-		if h.Read(h.Path("wal/lost+found/x")) != "the disk's" || h.Read(h.Path("ts/PG_14_1/rows")) != "another server's" {
-			t.Errorf("after %d steps: what is not the server's was moved", done)
+		if h.Read(h.Path("wal/lost+found/x")) != "the disk's" ||
+			h.Read(h.Path("ts/PG_14_1/rows")) != "another server's" {
+			t.Errorf("after %d steps: files that do not belong to the server were moved", done)
 		}
 		if st, err := os.Lstat(h.Host.DataDir); err != nil || st.Mode()&fs.ModeSymlink == 0 {
 			t.Errorf("after %d steps: the link is gone: %v", done, err)
@@ -114,17 +132,18 @@ func TestSwapGoesOn(t *testing.T) {
 	}
 }
 
-// TestDiscard: with a directory that was set aside go the folders that are its own, and nothing that is in use.
+// TestDiscard checks that Discard deletes an old data directory with its own WAL and tablespace directories, but no
+// directory that is in use.
 func TestDiscard(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
-	finished(h)
+	buildFinishedClone(h)
 	_, err := h.Data.ResumeSwap()
 	h.Must(err)
 	aside, err := h.Data.ListSetAside()
 	h.Must(err)
 	old, err := h.Data.ListExternalDirs(aside[0].Path)
 	h.Must(err)
-	h.Must(os.Symlink(h.Path("wal"), filepath.Join(aside[0].Path, "pg_tblspc/5"))) // as older versions left them
+	h.Must(os.Symlink(h.Path("wal"), filepath.Join(aside[0].Path, "pg_tblspc/5"))) // Older versions left such links.
 	live, err := h.Data.ListExternalDirs(h.Host.DataDir)
 	h.Must(err)
 	h.Must(os.Symlink(live[0].Dir, filepath.Join(aside[0].Path, "pg_tblspc/6")))
@@ -132,21 +151,23 @@ func TestDiscard(t *testing.T) {
 	h.Must(errors.Join(err, h.Data.Discard(p, aside[0].Path)))
 	for _, o := range old {
 		if pgtest.Exists(o.Dir) {
-			t.Errorf("%s is left", o.Dir)
+			t.Errorf("%s was not deleted", o.Dir)
 		}
 	}
-	if pgtest.Exists(aside[0].Path) || h.Read(h.Host.DataDir, "pg_wal/000000010000000000000009") != "new" || !pgtest.Exists(h.Path("wal/lost+found/x")) {
-		t.Error("the wrong things went")
+	if pgtest.Exists(aside[0].Path) || h.Read(h.Host.DataDir, "pg_wal/000000010000000000000009") != "new" ||
+		!pgtest.Exists(h.Path("wal/lost+found/x")) {
+		t.Error("the wrong directories were deleted")
 	}
 }
 
-// TestLostSwap: somebody made room by deleting the finished clone. The old directory must not pass for it.
-func TestLostSwap(t *testing.T) {
+// TestSwapIsAbortedIfCloneWasDeleted checks that the old data directory is not taken for the clone after an operator
+// has deleted the finished clone.
+func TestSwapIsAbortedIfCloneWasDeleted(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
-	s, _ := finished(h)
+	s, _ := buildFinishedClone(h)
 	h.Must(os.RemoveAll(s.From))
 	if done, err := h.Data.ResumeSwap(); done || err != nil {
-		t.Fatalf("%v %v", done, err)
+		t.Fatalf("ResumeSwap returned %v, %v; want false and no error", done, err)
 	}
 	l, err := h.State.Read()
 	h.Must(err)
@@ -155,61 +176,82 @@ func TestLostSwap(t *testing.T) {
 	}
 }
 
-func TestPlan(t *testing.T) {
+func TestPlanLayout(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
-	l, err := h.Data.PlanLayout(datadir.Footprint{Size: 3, Tablespaces: []datadir.Tablespace{{"16384", "/a=b", 5}, {"9", "/matriarch-ts/matriarch-9-20261231T235959.999Z", 7}}})
+	l, err := h.Data.PlanLayout(datadir.Footprint{Size: 3, Tablespaces: []datadir.Tablespace{
+		{"16384", "/a=b", 5},
+		{"9", "/matriarch-ts/matriarch-9-20261231T235959.999Z", 7},
+	}})
 	h.Must(err)
 	want := []string{
-		"--waldir=" + h.Path("wal/matriarch-wal-"+l.Stamp), `--tablespace-mapping=/a\=b=` + h.Path("ts/matriarch-16384-"+l.Stamp),
+		"--waldir=" + h.Path("wal/matriarch-wal-"+l.Stamp),
+		`--tablespace-mapping=/a\=b=` + h.Path("ts/matriarch-16384-"+l.Stamp),
 		"--tablespace-mapping=/matriarch-ts/matriarch-9-20261231T235959.999Z=/matriarch-ts/matriarch-9-" + l.Stamp,
 	}
 	if diff := cmp.Diff(want, l.BaseBackupArgs()); diff != "" {
 		t.Error(diff)
 	}
 	if l.Dir != h.Path("big/data.clone") {
-		t.Errorf("made in %s", l.Dir)
+		t.Errorf("the clone would be built in %s", l.Dir)
 	}
-	disks, err := datadir.SumPerDisk(h.Data, []datadir.SpaceNeed{{h.Path("ts"), 1}, {"/proc", 10}, {h.Path("not/there"), 2}})
+	needs := []datadir.SpaceNeed{{h.Path("ts"), 1}, {"/proc", 10}, {h.Path("not/there"), 2}}
+	disks, err := datadir.SumPerDisk(h.Data, needs)
 	h.Must(err)
 	if len(disks) != 2 || disks[0].Need != 3 || disks[1].Need != 10 || disks[0].Free == 0 {
 		t.Errorf("%+v", disks)
 	}
-	if _, err := h.Data.CheckFits(datadir.Layout{Location: l.Location, Dir: l.Dir, Needs: []datadir.SpaceNeed{{h.Path("big"), 1}, {"/proc", 1 << 20}}}); !errors.Is(err, datadir.ErrNoRoom) || !strings.Contains(err.Error(), "/proc") {
+	needs = []datadir.SpaceNeed{{h.Path("big"), 1}, {"/proc", 1 << 20}}
+	_, err = h.Data.CheckFits(datadir.Layout{Location: l.Location, Dir: l.Dir, Needs: needs})
+	if !errors.Is(err, datadir.ErrNoRoom) || !strings.Contains(err.Error(), "/proc") {
 		t.Errorf("no room on one disk: %v", err)
 	}
 }
 
-// TestLocate: with the rights of root a step beside the data directory is taken only where nobody else could have led it to.
+// TestLocate checks that root's permissions are used next to the data directory only if no other account could have
+// redirected the path.
 func TestLocate(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root has more rights than others")
 	}
 	base := pgtest.OpenDir(t)
-	theirs, roots := filepath.Join(base, "theirs"), filepath.Join(base, "roots")
+	userDir, rootDir := filepath.Join(base, "user"), filepath.Join(base, "roots")
 	as := account.Account{Name: "them", UID: 4711, GID: 4711}
-	data := filepath.Join(roots, "data")
-	for _, dir := range []string{theirs, roots, data} {
+	data := filepath.Join(rootDir, "data")
+	for _, dir := range []string{userDir, rootDir, data} {
 		if err := os.Mkdir(dir, 0o755); err != nil { //nolint:gosec // all may enter
 			t.Fatal(err)
 		}
 	}
-	mine, led := filepath.Join(base, "mine"), filepath.Join(theirs, "led")
-	if err := errors.Join(os.Chown(theirs, 4711, 4711), os.Chown(data, 4711, 4711), os.Symlink(data, mine), os.Symlink(data, led)); err != nil {
+	rootLink, userLink := filepath.Join(base, "root-link"), filepath.Join(userDir, "user-link")
+	err := errors.Join(
+		os.Chown(userDir, 4711, 4711), os.Chown(data, 4711, 4711), os.Symlink(data, rootLink),
+		os.Symlink(data, userLink),
+	)
+	if err != nil {
 		t.Fatal(err)
 	}
-	for path, want := range map[string]datadir.RealLocation{data: {data, true}, mine: {data, true}, led: {data, false}, filepath.Join(roots, "not", "yet"): {filepath.Join(roots, "not", "yet"), true}} {
+	missing := filepath.Join(rootDir, "not", "yet")
+	for path, want := range map[string]datadir.RealLocation{
+		data:     {data, true},
+		rootLink: {data, true},
+		userLink: {data, false},
+		missing:  {missing, true},
+	} {
 		if got, err := datadir.Locate(as, path); got != want || err != nil {
 			t.Errorf("%s: %+v %v", path, got, err)
 		}
 	}
-	m := pgmanager.Assemble(&host.Host{Account: as, Log: slog.New(slog.DiscardHandler), Config: host.Config{DataDir: led}})
-	if err := m.Data.CheckReplaceable(datadir.RealLocation{data, false}); !errors.Is(err, fs.ErrPermission) || !strings.Contains(err.Error(), data) {
-		t.Errorf("root was led: %v", err)
+	m := pgmanager.Assemble(&host.Host{
+		Account: as, Log: slog.New(slog.DiscardHandler), Config: host.Config{DataDir: userLink},
+	})
+	err = m.Data.CheckReplaceable(datadir.RealLocation{data, false})
+	if !errors.Is(err, fs.ErrPermission) || !strings.Contains(err.Error(), data) {
+		t.Errorf("a path that another account controls: got %v, want a permission error", err)
 	}
 	if err := m.Data.CheckReplaceable(datadir.RealLocation{data, true}); err != nil {
 		t.Error(err)
 	}
-	if left, _ := os.ReadDir(roots); len(left) != 1 {
-		t.Errorf("left: %v", left)
+	if left, _ := os.ReadDir(rootDir); len(left) != 1 {
+		t.Errorf("the check left files behind: %v", left)
 	}
 }

@@ -37,7 +37,7 @@ func TestDeadlineIsTheEarlierClock(t *testing.T) {
 	}
 }
 
-func TestClockRises(t *testing.T) {
+func TestClockIsMonotonic(t *testing.T) {
 	a := Clock()
 	b := Clock()
 	if a.Raw <= 0 || a.Boot <= 0 || b.Raw < a.Raw || b.Boot < a.Boot {
@@ -45,7 +45,7 @@ func TestClockRises(t *testing.T) {
 	}
 }
 
-func TestAccept(t *testing.T) {
+func TestAcceptDeadline(t *testing.T) {
 	known := lease(e2, 10)
 	for _, c := range []struct {
 		name string
@@ -55,8 +55,16 @@ func TestAccept(t *testing.T) {
 		{"later, same epoch", lease(e2, 11), ""},
 		{"repeated", known, ""},
 		{"earlier, same epoch", lease(e2, 9), ErrStale},
-		{"RAW later, BOOTTIME earlier", Deadline{Instance: "me", Epoch: e2, Raw: known.Raw + 1, Boot: known.Boot - 1}, ErrStale},
-		{"RAW earlier, BOOTTIME later", Deadline{Instance: "me", Epoch: e2, Raw: known.Raw - 1, Boot: known.Boot + 1}, ErrStale},
+		{
+			"RAW later, BOOTTIME earlier",
+			Deadline{Instance: "me", Epoch: e2, Raw: known.Raw + 1, Boot: known.Boot - 1},
+			ErrStale,
+		},
+		{
+			"RAW earlier, BOOTTIME later",
+			Deadline{Instance: "me", Epoch: e2, Raw: known.Raw - 1, Boot: known.Boot + 1},
+			ErrStale,
+		},
 		{"lower epoch, later", lease(e1, 99), ErrStale},
 		{"higher epoch, earlier", lease(Epoch{Inc: 1, N: 3}, 5), ""},
 		{"higher incarnation, lower counter", lease(e3, 5), ""},
@@ -82,7 +90,7 @@ func TestAccept(t *testing.T) {
 	}
 }
 
-func TestBind(t *testing.T) {
+func TestBindToEpoch(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		known Deadline
@@ -98,11 +106,18 @@ func TestBind(t *testing.T) {
 		{name: "higher epoch", known: lease(e1, 10), epoch: e2, code: ErrDeadline},
 		{name: "passed", known: lease(e1, 10), epoch: e1, now: 10, code: ErrDeadline},
 		{name: "in the soft stop", known: lease(e1, 10), epoch: e1, now: 9, code: ErrDeadline},
-		{name: "promoted by another hand", known: lease(e1, 10), epoch: e1, setup: func(g *guard) { g.primary = true }, code: ErrEpoch},
-		{name: "epoch used before", known: lease(e1, 10), epoch: e1, setup: func(g *guard) { _, _ = g.bindToEpoch(e1, at(0)); g.forgetServer() }, code: ErrEpoch},
+		{
+			name: "promoted externally", known: lease(e1, 10), epoch: e1, setup: func(g *guard) { g.primary = true },
+			code: ErrEpoch,
+		},
+		{name: "epoch used before", known: lease(e1, 10), epoch: e1, setup: func(g *guard) {
+			_, _ = g.bindToEpoch(e1, at(0))
+			g.forgetServer()
+		}, code: ErrEpoch},
 		{
 			name: "runs under another epoch", known: lease(e1, 10), epoch: e2,
-			setup: func(g *guard) { _, _ = g.bindToEpoch(e1, at(0)); _ = g.acceptDeadline(lease(e2, 20), at(0)) }, code: ErrEpoch,
+			setup: func(g *guard) { _, _ = g.bindToEpoch(e1, at(0)); _ = g.acceptDeadline(lease(e2, 20), at(0)) },
+			code:  ErrEpoch,
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -129,7 +144,7 @@ func TestBind(t *testing.T) {
 	}
 }
 
-func TestEnd(t *testing.T) {
+func TestStopDeadline(t *testing.T) {
 	bound := func(g *guard) { _ = g.acceptDeadline(lease(e1, 10), at(0)); _, _ = g.bindToEpoch(e1, at(0)) }
 	for _, c := range []struct {
 		name  string
@@ -139,13 +154,21 @@ func TestEnd(t *testing.T) {
 	}{
 		{"plain standby", func(*guard) {}, Stamp{}, false},
 		{"standby with a lease", func(g *guard) { _ = g.acceptDeadline(lease(e1, 10), at(0)) }, Stamp{}, false},
-		{"promotion ordered", bound, at(10), true},
+		{"promotion requested", bound, at(10), true},
 		{"renewed", func(g *guard) { bound(g); _ = g.acceptDeadline(lease(e1, 12), at(0)) }, at(12), true},
-		{"later epoch does not extend", func(g *guard) { bound(g); _ = g.acceptDeadline(lease(e2, 99), at(0)) }, at(10), true},
-		{"hand-made primary", func(g *guard) { g.primary = true }, at(5), true},
-		{"hand-made primary with a lease", func(g *guard) { _ = g.acceptDeadline(lease(e1, 10), at(0)); g.primary = true }, at(5), true},
+		{"later epoch does not extend", func(g *guard) {
+			bound(g)
+			_ = g.acceptDeadline(lease(e2, 99), at(0))
+		}, at(10), true},
+		{"externally promoted primary", func(g *guard) { g.primary = true }, at(5), true},
+		{"externally promoted primary with a lease", func(g *guard) {
+			_ = g.acceptDeadline(lease(e1, 10), at(0))
+			g.primary = true
+		}, at(5), true},
 		{"adopted standby", func(g *guard) { _ = g.adopt(false, nil, 0, at(0)) }, Stamp{}, false},
-		{"adopted primary in its grace", func(g *guard) { _ = g.adopt(true, nil, 6*time.Second, at(0)) }, at(6).Add(SoftStop), true},
+		{"adopted primary in its grace period", func(g *guard) {
+			_ = g.adopt(true, nil, 6*time.Second, at(0))
+		}, at(6).Add(SoftStop), true},
 		{"adopted primary with its first deadline", func(g *guard) {
 			_ = g.adopt(true, nil, 6*time.Second, at(0))
 			_ = g.acceptDeadline(lease(e1, 10), at(5))
@@ -158,18 +181,38 @@ func TestEnd(t *testing.T) {
 			_ = g.acceptDeadline(lease(e1, 10), at(0))
 			_ = g.adopt(true, nil, 0, at(0))
 		}, at(10), true},
-		{"let go", func(g *guard) { bound(g); g.suspendFencing() }, Stamp{}, false},
-		{"let go, adopted", func(g *guard) { g.suspendFencing(); _ = g.adopt(true, &e1, 0, at(0)) }, Stamp{}, false},
-		{"let go and held", func(g *guard) { bound(g); g.suspendFencing(); _ = g.resumeFencing(new(lease(e1, 30)), at(20)) }, at(30), true},
-		{"adopted while let go, and held", func(g *guard) {
+		{"fencing suspended", func(g *guard) { bound(g); g.suspendFencing() }, Stamp{}, false},
+		{
+			"adopted while suspended",
+			func(g *guard) { g.suspendFencing(); _ = g.adopt(true, &e1, 0, at(0)) },
+			Stamp{},
+			false,
+		},
+		{"suspended and resumed", func(g *guard) {
+			bound(g)
+			g.suspendFencing()
+			_ = g.resumeFencing(new(lease(e1, 30)), at(20))
+		}, at(30), true},
+		{"adopted while suspended, then resumed", func(g *guard) {
 			g.suspendFencing()
 			_ = g.adopt(true, &e1, 0, at(0))
 			_ = g.resumeFencing(new(lease(e1, 30)), at(20))
 		}, at(30), true},
-		{"held under another epoch", func(g *guard) { bound(g); g.suspendFencing(); _ = g.resumeFencing(new(lease(e2, 30)), at(20)) }, Stamp{}, false},
-		{"hand-made primary, held without a deadline", func(g *guard) { g.suspendFencing(); g.primary = true; _ = g.resumeFencing(nil, at(0)) }, at(5), true},
-		{"standby, held without a deadline", func(g *guard) { g.suspendFencing(); _ = g.resumeFencing(nil, at(0)) }, Stamp{}, false},
-		{"gone", func(g *guard) { bound(g); g.primary = true; g.forgetServer() }, Stamp{}, false},
+		{"resumed under another epoch", func(g *guard) {
+			bound(g)
+			g.suspendFencing()
+			_ = g.resumeFencing(new(lease(e2, 30)), at(20))
+		}, Stamp{}, false},
+		{"externally promoted primary, resumed without a deadline", func(g *guard) {
+			g.suspendFencing()
+			g.primary = true
+			_ = g.resumeFencing(nil, at(0))
+		}, at(5), true},
+		{"standby, resumed without a deadline", func(g *guard) {
+			g.suspendFencing()
+			_ = g.resumeFencing(nil, at(0))
+		}, Stamp{}, false},
+		{"server exited", func(g *guard) { bound(g); g.primary = true; g.forgetServer() }, Stamp{}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			g := guard{instance: "me"}
@@ -189,21 +232,23 @@ func TestAdoptPrimaryNeedsDeadlineOrGrace(t *testing.T) {
 	}
 }
 
-// TestGuardProperties plays random histories against what the lease promises.
+// TestGuardProperties checks the guarantees of the lease against random sequences of operations.
 func TestGuardProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := guard{instance: "me"}
 		now := at(0)
-		accepted := map[Epoch]Deadline{} // the last of each epoch that counted
+		accepted := map[Epoch]Deadline{} // the last accepted deadline of each epoch
 		used := map[Epoch]bool{}
 		epoch := rapid.Custom(func(t *rapid.T) Epoch {
 			return Epoch{Inc: rapid.Uint64Range(1, 2).Draw(t, "inc"), N: rapid.Uint64Range(1, 3).Draw(t, "n")}
 		})
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			before := g
-			switch rapid.SampledFrom([]string{"accept", "accept", "bind", "role", "release", "pass", "let go", "hold"}).Draw(t, "step") {
+			steps := []string{"accept", "accept", "bind", "role", "release", "pass", "suspend", "resume"}
+			switch rapid.SampledFrom(steps).Draw(t, "step") {
 			case "accept":
-				d := NewDeadline(rapid.SampledFrom([]string{"me", "me", "me", "other"}).Draw(t, "instance"), epoch.Draw(t, "epoch"),
+				instance := rapid.SampledFrom([]string{"me", "me", "me", "other"}).Draw(t, "instance")
+				d := NewDeadline(instance, epoch.Draw(t, "epoch"),
 					now.Add(time.Duration(rapid.IntRange(-2, 8).Draw(t, "seconds"))*time.Second))
 				d.Boot += time.Duration(rapid.IntRange(-1, 1).Draw(t, "skew")) * time.Second
 				if g.acceptDeadline(d, now) == nil {
@@ -219,13 +264,14 @@ func TestGuardProperties(t *testing.T) {
 				again, err := g.bindToEpoch(e, now)
 				if err == nil && !again {
 					if used[e] || accepted[e] != before.latest || accepted[e].Left(now) <= SoftStop || before.primary {
-						t.Fatalf("promoted under %v at %v: used %v, known %v, primary %v", e, now, used[e], before.latest, before.primary)
+						t.Fatalf("promoted under %v at %v: used %v, known %v, primary %v", e, now, used[e],
+							before.latest, before.primary)
 					}
 					used[e] = true
 				}
-			case "let go":
+			case "suspend":
 				g.suspendFencing()
-			case "hold":
+			case "resume":
 				if g.suspended {
 					d := NewDeadline("me", epoch.Draw(t, "epoch"), now.Add(3*time.Second))
 					if g.resumeFencing(&d, now) == nil {
@@ -243,7 +289,7 @@ func TestGuardProperties(t *testing.T) {
 			bound := g.bound.Epoch
 			switch {
 			case g.suspended && armed:
-				t.Fatal("a server that people work on has a deadline")
+				t.Fatal("the server has a deadline while fencing is suspended")
 			case g.suspended:
 			case !bound.IsZero() && (!armed || end != accepted[bound].Stamp()):
 				t.Fatalf("bound to %v until %v, but its last deadline is %v", bound, end, accepted[bound])

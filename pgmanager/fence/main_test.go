@@ -29,20 +29,23 @@ const (
 	envPeek     = "FENCE_TEST_PEEK"     // its value is the socket
 )
 
-// within is how long a test waits for what should take milliseconds: the machine may stall.
-const within = 2 * time.Minute
+// waitLimit is how long a test waits for a step that should take milliseconds. It is long because the machine may
+// stall.
+const waitLimit = 2 * time.Minute
 
 func TestMain(m *testing.M) {
 	if socket := os.Getenv(envSentinel); socket != "" {
-		_ = unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) // a test that dies leaves nothing behind
-		err := Run(context.Background(), Config{Socket: socket, LogFile: socket + ".log", Version: "test", openWatchdog: plainFile})
+		// The sentinel must not outlive a test that crashes.
+		_ = unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0)
+		cfg := Config{Socket: socket, LogFile: socket + ".log", Version: "test", openWatchdog: openFileDevice}
+		err := Run(context.Background(), cfg)
 		if dir := os.Getenv("GOCOVERDIR"); dir != "" {
 			_ = errors.Join(coverage.WriteMetaDir(dir), coverage.WriteCountersDir(dir))
 		}
 		exit(err)
 	}
 	if socket := os.Getenv(envPeek); socket != "" {
-		ctx, cancel := context.WithTimeout(context.Background(), within)
+		ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 		defer cancel()
 		_, err := Peek(ctx, socket)
 		exit(err)
@@ -62,7 +65,7 @@ func exit(err error) {
 	os.Exit(0)
 }
 
-// rig is a sentinel in a process of its own, with an agent connected, and room for one data directory.
+// rig is a sentinel in its own process, with a connected agent and a directory for one PostgreSQL server.
 type rig struct {
 	t        *testing.T
 	base     string
@@ -71,7 +74,7 @@ type rig struct {
 	as       account.Account
 	cmd      *exec.Cmd
 	c        *Client
-	sessions sync.WaitGroup // psql processes; they end with the server
+	sessions sync.WaitGroup // psql processes, which exit with the server
 }
 
 func newRig(t *testing.T) *rig {
@@ -94,7 +97,7 @@ func (r *rig) clean() {
 			r.t.Logf("%s:\n%s", f, b)
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), within)
+	ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 	defer cancel()
 	if err := KillAll(ctx, r.as, r.data); err != nil {
 		r.t.Errorf("clean up: %v", err)
@@ -103,7 +106,7 @@ func (r *rig) clean() {
 	if r.c != nil {
 		_ = r.c.Close()
 	}
-	r.endSentinel()
+	r.stopSentinel()
 	_ = os.RemoveAll(r.base)
 }
 
@@ -119,19 +122,20 @@ func (r *rig) launch() {
 	})
 }
 
-func (r *rig) endSentinel() {
+func (r *rig) stopSentinel() {
 	if r.cmd != nil {
 		_ = r.cmd.Process.Signal(unix.SIGCONT)
-		ended, late := make(chan struct{}), time.After(within)
+		ended, late := make(chan struct{}), time.After(waitLimit)
 		go func() { _ = r.cmd.Wait(); close(ended) }()
-		for over := false; !over; { // it ends cleanly once it has seen that its server is gone, and ignores what comes before
+		// The sentinel ignores SIGTERM until it has noticed that its server is gone, so the signal is repeated.
+		for exited := false; !exited; {
 			_ = r.cmd.Process.Signal(unix.SIGTERM)
 			select {
 			case <-ended:
-				over = true
+				exited = true
 			case <-time.After(50 * time.Millisecond):
 			case <-late:
-				r.t.Errorf("the sentinel did not end within %v", within)
+				r.t.Errorf("the sentinel did not exit within %v", waitLimit)
 				_ = r.cmd.Process.Kill()
 			}
 		}
@@ -156,21 +160,21 @@ func (r *rig) status() Status {
 	return st
 }
 
-// await polls for something that cannot be waited for.
+// await polls until ok returns true, and fails the test after waitLimit.
 func (r *rig) await(what string, ok func() bool) {
 	r.t.Helper()
-	for end := time.Now().Add(within); !ok(); {
+	for end := time.Now().Add(waitLimit); !ok(); {
 		if time.Now().After(end) {
-			r.t.Fatalf("waited %v in vain until %s", within, what)
+			r.t.Fatalf("timed out after %v waiting until %s", waitLimit, what)
 		}
 		<-time.After(5 * time.Millisecond)
 	}
 }
 
-// event waits for the next event of one kind and returns it.
-func (r *rig) event(k Kind) Event {
+// awaitEvent waits for the next event of one kind and returns it.
+func (r *rig) awaitEvent(k Kind) Event {
 	r.t.Helper()
-	timeout := time.After(within)
+	timeout := time.After(waitLimit)
 	for {
 		select {
 		case e, ok := <-r.c.Events():
@@ -181,23 +185,23 @@ func (r *rig) event(k Kind) Event {
 				return e
 			}
 		case <-timeout:
-			r.t.Fatalf("no event %s within %v", k, within)
+			r.t.Fatalf("no event %s within %v", k, waitLimit)
 		}
 	}
 }
 
-// lease sends a deadline d from now and returns it.
-func (r *rig) lease(e Epoch, d time.Duration) Deadline {
+// sendLease sends a deadline that expires after the duration d, and returns that deadline.
+func (r *rig) sendLease(e Epoch, d time.Duration) Deadline {
 	r.t.Helper()
 	dl := NewDeadline(r.c.Instance(), e, Clock().Add(d))
 	must(r.t, r.c.SetDeadline(r.t.Context(), dl))
 	return dl
 }
 
-// renewing extends the lease again and again while f runs, and a last time after it.
-func (r *rig) renewing(e Epoch, d time.Duration, f func()) Deadline {
+// renewLeaseDuring renews the lease repeatedly while f runs, and once more afterwards.
+func (r *rig) renewLeaseDuring(e Epoch, d time.Duration, f func()) Deadline {
 	r.t.Helper()
-	r.lease(e, d)
+	r.sendLease(e, d)
 	stop, stopped := make(chan struct{}), make(chan error, 1)
 	go func() {
 		for {
@@ -216,14 +220,15 @@ func (r *rig) renewing(e Epoch, d time.Duration, f func()) Deadline {
 	f()
 	close(stop)
 	must(r.t, <-stopped)
-	return r.lease(e, d)
+	return r.sendLease(e, d)
 }
 
-// lateness is how long after the deadline the server ended, by the sentinel's account: this process may hear of it late.
+// lateness returns how long after the deadline the server exited. It uses the exit time that the sentinel recorded,
+// because the event may reach this process late.
 func lateness(dl Deadline, x *Exit) time.Duration { return -dl.Left(Clock().Add(-time.Since(x.At))) }
 
-// wantNone checks that no process of the PostgreSQL is left.
-func (r *rig) wantNone() {
+// expectNoProcesses fails the test if any PostgreSQL process is left.
+func (r *rig) expectNoProcesses() {
 	r.t.Helper()
 	left, err := Processes(r.as, r.data)
 	must(r.t, err)
@@ -232,7 +237,7 @@ func (r *rig) wantNone() {
 	}
 }
 
-// --- real PostgreSQL
+// The following helpers run a real PostgreSQL server.
 
 var (
 	templateDir string
@@ -243,11 +248,11 @@ var postgres = sync.OnceValues(func() (host.Tools, error) { return host.FindTool
 
 // pgBin returns a tool of the PostgreSQL under test.
 func pgBin(tool string) string {
-	tools, _ := postgres() // initData has looked
+	tools, _ := postgres() // initData has checked the error.
 	return tools.Path(tool)
 }
 
-// serverUser is who PostgreSQL runs as, since it refuses root.
+// serverUser returns the user and group that PostgreSQL runs as, because it refuses to run as root.
 func serverUser() (uid, gid uint32) {
 	if os.Geteuid() != 0 {
 		return uint32(os.Geteuid()), uint32(os.Getegid())
@@ -270,7 +275,7 @@ func asServer(cmd *exec.Cmd, uid, gid uint32) *exec.Cmd {
 	return cmd
 }
 
-// initTemplate makes one data directory, to be copied by each test.
+// initTemplate creates one data directory, which each test copies.
 func initTemplate() (string, error) {
 	base, err := os.MkdirTemp("/tmp", "fence-template-")
 	if err != nil {
@@ -282,14 +287,15 @@ func initTemplate() (string, error) {
 		return "", err
 	}
 	dir := filepath.Join(base, "data")
-	out, err := asServer(exec.Command(pgBin("initdb"), "-D", dir, "-N", "-U", "postgres", "-A", "trust", "--locale=C"), uid, gid).CombinedOutput()
+	initdb := exec.Command(pgBin("initdb"), "-D", dir, "-N", "-U", "postgres", "-A", "trust", "--locale=C")
+	out, err := asServer(initdb, uid, gid).CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("initdb: %w: %s", err, out)
 	}
 	return dir, nil
 }
 
-// initData gives the rig a data directory that is marked as a standby's.
+// initData creates a data directory that has standby.signal.
 func (r *rig) initData() {
 	r.t.Helper()
 	if _, err := postgres(); err != nil {
@@ -301,7 +307,8 @@ func (r *rig) initData() {
 		r.t.Fatalf("copy the data directory: %v: %s", err, out)
 	}
 	must(r.t, os.Chown(r.base, int(r.as.UID), int(r.as.GID)))
-	conf := fmt.Sprintf("listen_addresses = ''\nunix_socket_directories = '%s'\nfsync = off\nshared_buffers = '8MB'\n", r.base)
+	conf := fmt.Sprintf("listen_addresses = ''\nunix_socket_directories = '%s'\n"+
+		"fsync = off\nshared_buffers = '8MB'\n", r.base)
 	r.write("postgresql.auto.conf", conf)
 	r.write("standby.signal", "")
 }
@@ -329,12 +336,12 @@ func (r *rig) start() Status {
 	return st
 }
 
-// awaitReady waits until the server takes connections, as whatever it is.
+// awaitReady waits until the server accepts connections, in any role.
 func (r *rig) awaitReady(pid int) {
 	r.t.Helper()
 	r.await("postmaster.pid says ready", func() bool {
 		if st, err := Peek(r.t.Context(), r.socket); err == nil && st.Postmaster != pid {
-			r.t.Fatalf("the postmaster ended: %+v", st.LastExit)
+			r.t.Fatalf("the postmaster exited: %+v", st.LastExit)
 		}
 		f, err := readPidFile(r.as, r.data)
 		return err == nil && f.pid == pid && f.state == "ready"
@@ -350,14 +357,15 @@ func (r *rig) awaitWritable() {
 	})
 }
 
-// promoted starts PostgreSQL and promotes it under epoch e, and returns when it is writable and has a lease of d.
-func (r *rig) promoted(e Epoch, d time.Duration) (Status, Deadline) {
+// startPrimary starts PostgreSQL and promotes it under epoch e. It returns when the server is writable and its lease
+// lasts for the duration d.
+func (r *rig) startPrimary(e Epoch, d time.Duration) (Status, Deadline) {
 	r.t.Helper()
 	st := r.start()
-	dl := r.renewing(e, d, func() {
+	dl := r.renewLeaseDuring(e, d, func() {
 		_, err := r.c.Promote(r.t.Context(), e)
 		must(r.t, err)
-		if got := r.event(RoleChange).Status.Role; got != RolePrimary {
+		if got := r.awaitEvent(RoleChange).Status.Role; got != RolePrimary {
 			r.t.Fatalf("role %s after the promotion", got)
 		}
 		r.awaitWritable()
@@ -366,13 +374,14 @@ func (r *rig) promoted(e Epoch, d time.Duration) (Status, Deadline) {
 }
 
 func (r *rig) psql(sql string) (string, error) {
-	cmd := asServer(exec.Command(pgBin("psql"), "-XAtq", "-h", r.base, "-U", "postgres", "-d", "postgres", "-c", sql), r.as.UID, r.as.GID)
+	cmd := exec.Command(pgBin("psql"), "-XAtq", "-h", r.base, "-U", "postgres", "-d", "postgres", "-c", sql)
+	cmd = asServer(cmd, r.as.UID, r.as.GID)
 	out, err := cmd.CombinedOutput()
 	return strings.TrimSpace(string(out)), err
 }
 
-// busy runs one session that writes without pause and one that sleeps, and returns when both are at it.
-func (r *rig) busy() {
+// startBusySessions starts one session that writes continuously and one that sleeps, and returns when both are active.
+func (r *rig) startBusySessions() {
 	r.t.Helper()
 	_, err := r.psql("CREATE TABLE busy (n int)")
 	must(r.t, err)
@@ -383,7 +392,8 @@ func (r *rig) busy() {
 		r.sessions.Go(func() { _, _ = r.psql(sql) })
 	}
 	r.await("both sessions are busy", func() bool {
-		out, err := r.psql("SELECT count(*) FROM pg_stat_activity WHERE query ~ '^(DO|SELECT pg_sleep)' AND state = 'active'")
+		const query = "SELECT count(*) FROM pg_stat_activity WHERE query ~ '^(DO|SELECT pg_sleep)' AND state = 'active'"
+		out, err := r.psql(query)
 		return err == nil && out == "2"
 	})
 }

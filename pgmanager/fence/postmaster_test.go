@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// foreign starts a server as somebody else would: not as the sentinel's child.
-func (r *rig) foreign(standby bool) int {
+// startExternalServer starts a server that is not the sentinel's child, as an operator would, and returns its PID.
+func (r *rig) startExternalServer(standby bool) int {
 	r.t.Helper()
 	if !standby {
 		must(r.t, os.Remove(filepath.Join(r.data, "standby.signal")))
@@ -41,7 +41,7 @@ func TestAdoptedPrimary(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	r.initData()
-	pid := r.foreign(false)
+	pid := r.startExternalServer(false)
 	_, err := r.adopt(pid, 0)
 	wantCode(t, err, ErrDeadline)
 	if st := r.status(); st.Role != RoleNone {
@@ -57,17 +57,17 @@ func TestAdoptedPrimary(t *testing.T) {
 	_, err = r.c.Start(t.Context(), r.startRequest())
 	wantCode(t, err, ErrRunning)
 	wantCode(t, r.c.Shutdown(t.Context()), ErrRunning)
-	r.busy()
-	must(t, unix.Kill(pid, unix.SIGSTOP)) // SIGQUIT will not do: the kill has to
-	dl := r.lease(e1, 6*time.Second)
+	r.startBusySessions()
+	must(t, unix.Kill(pid, unix.SIGSTOP)) // A stopped postmaster does not react to SIGQUIT, so SIGKILL is needed.
+	dl := r.sendLease(e1, 6*time.Second)
 	if st := r.status(); st.Epoch != e1 {
 		t.Errorf("with its first deadline: %+v", st)
 	}
-	e := r.event(Exited)
-	r.wantNone()
+	e := r.awaitEvent(Exited)
+	r.expectNoProcesses()
 	late := lateness(dl, e.Status.LastExit)
-	t.Logf("ended %v after the deadline", late)
-	if late < 0 || late > punctual || !e.Status.LastExit.Fenced || e.Status.ProcessCount != 0 {
+	t.Logf("exited %v after the deadline", late)
+	if late < 0 || late > maxFencingDelay || !e.Status.LastExit.Fenced || e.Status.ProcessCount != 0 {
 		t.Errorf("late by %v: %+v", late, e.Status.LastExit)
 	}
 }
@@ -75,36 +75,37 @@ func TestAdoptedPrimary(t *testing.T) {
 func TestAdoptedPrimaryWithoutDeadlineIsFenced(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	pid := r.foreign(false)
+	pid := r.startExternalServer(false)
 	begin := time.Now()
 	_, err := r.adopt(pid, 700*time.Millisecond)
 	must(t, err)
-	if e := r.event(Fenced); time.Since(begin) < 700*time.Millisecond || !strings.Contains(e.Reason, "adopted") {
+	if e := r.awaitEvent(Fenced); time.Since(begin) < 700*time.Millisecond || !strings.Contains(e.Reason, "adopted") {
 		t.Errorf("fenced after %v: %s", time.Since(begin), e.Reason)
 	}
-	r.event(Exited)
-	r.wantNone()
+	r.awaitEvent(Exited)
+	r.expectNoProcesses()
 }
 
-// An adopted standby needs no deadline, can be promoted as any other, and its end is seen.
+// TestAdoptedStandby checks that an adopted standby needs no deadline, that it can be promoted, and that the sentinel
+// notices its exit.
 func TestAdoptedStandby(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	pid := r.foreign(true)
+	pid := r.startExternalServer(true)
 	st, err := r.adopt(pid, 0)
 	must(t, err)
 	if st.Role != RoleStandby || !st.Adopted {
 		t.Errorf("adopted: %+v", st)
 	}
-	r.lease(e1, time.Minute)
+	r.sendLease(e1, time.Minute)
 	_, err = r.c.Promote(t.Context(), e1)
 	must(t, err)
-	r.event(RoleChange)
+	r.awaitEvent(RoleChange)
 	r.awaitWritable()
-	r.busy()
+	r.startBusySessions()
 	must(t, unix.Kill(pid, unix.SIGKILL))
-	e := r.event(Exited)
-	r.wantNone()
+	e := r.awaitEvent(Exited)
+	r.expectNoProcesses()
 	if e.Status.ProcessCount != 0 || e.Status.LastExit.Fenced {
 		t.Errorf("%+v", e.Status)
 	}
@@ -113,7 +114,7 @@ func TestAdoptedStandby(t *testing.T) {
 func TestAdoptedStop(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	pid := r.foreign(true)
+	pid := r.startExternalServer(true)
 	_, err := r.adopt(pid, 0)
 	must(t, err)
 	st, err := r.c.Stop(t.Context(), StopRequest{Mode: Fast, TimeoutMS: 60_000})
@@ -121,14 +122,15 @@ func TestAdoptedStop(t *testing.T) {
 	if st.ProcessCount != 0 || st.LastExit.Code != -1 {
 		t.Errorf("%+v, %+v", st, st.LastExit)
 	}
-	r.wantNone()
+	r.expectNoProcesses()
 }
 
-// Whatever is not that directory's postmaster is refused, above all another process that has got its pid.
+// TestAdoptChecksIdentity checks that the sentinel refuses to adopt any process other than the directory's postmaster,
+// especially a process that has reused its PID.
 func TestAdoptChecksIdentity(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	pid := r.foreign(true)
+	pid := r.startExternalServer(true)
 	file := filepath.Join(r.data, "postmaster.pid")
 	genuine, err := os.ReadFile(file)
 	must(t, err)
@@ -157,7 +159,11 @@ func TestAdoptChecksIdentity(t *testing.T) {
 		{"a process of root's", nil, AdoptRequest{PID: 2, Dir: r.data}},
 		{"no such process", nil, AdoptRequest{PID: 1 << 22, Dir: r.data}},
 		{"another directory", nil, AdoptRequest{PID: pid, Dir: r.base}},
-		{"reused by another program", with(0, strconv.Itoa(sleep.Process.Pid)), AdoptRequest{PID: sleep.Process.Pid, Dir: r.data}},
+		{
+			"reused by another program",
+			with(0, strconv.Itoa(sleep.Process.Pid)),
+			AdoptRequest{PID: sleep.Process.Pid, Dir: r.data},
+		},
 		{"reused by another start", with(2, fmt.Sprint(f.start.Unix()-3600)), AdoptRequest{PID: pid, Dir: r.data}},
 		{"unreadable pid file", with(0, "x"), AdoptRequest{PID: pid, Dir: r.data}},
 	} {
@@ -178,6 +184,6 @@ func TestAdoptChecksIdentity(t *testing.T) {
 		_, err := r.c.Adopt(t.Context(), AdoptRequest{PID: pid, Dir: other})
 		wantCode(t, err, ErrIdentity)
 	})
-	_, err = r.adopt(pid, 0) // and the genuine one is taken
+	_, err = r.adopt(pid, 0) // The real postmaster is accepted.
 	must(t, err)
 }

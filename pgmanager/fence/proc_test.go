@@ -21,8 +21,14 @@ func TestParseStat(t *testing.T) {
 		want     proc
 		bad      bool
 	}{
-		{name: "plain", in: "42 (postgres) S" + tail, want: proc{pid: 42, ppid: 1, comm: "postgres", state: 'S', tty: 34816, start: 4711}},
-		{name: "nasty name", in: "42 (a) R (b) c) Z" + tail, want: proc{pid: 42, ppid: 1, comm: "a) R (b) c", state: 'Z', tty: 34816, start: 4711}},
+		{
+			name: "plain", in: "42 (postgres) S" + tail,
+			want: proc{pid: 42, ppid: 1, comm: "postgres", state: 'S', tty: 34816, start: 4711},
+		},
+		{
+			name: "name with parentheses", in: "42 (a) R (b) c) Z" + tail,
+			want: proc{pid: 42, ppid: 1, comm: "a) R (b) c", state: 'Z', tty: 34816, start: 4711},
+		},
 		{name: "empty", in: "", bad: true},
 		{name: "short", in: "42 (postgres) S 1 2", bad: true},
 		{name: "no number", in: "42 (postgres) S x" + tail, bad: true},
@@ -53,12 +59,12 @@ func TestParsePidFile(t *testing.T) {
 	}
 	for _, bad := range []string{"", "42\n", "x\n/data\n1\n", "42\n/data\ny\n"} {
 		if _, err := parsePidFile(bad); err == nil {
-			t.Errorf("%q was read", bad)
+			t.Errorf("the invalid file %q was parsed", bad)
 		}
 	}
 }
 
-func TestStartedAtOfOurselves(t *testing.T) {
+func TestStartedAtOfOwnProcess(t *testing.T) {
 	p, err := readProc(os.Getpid())
 	must(t, err)
 	if age := time.Since(p.startedAt()); age < -time.Second || age > time.Hour {
@@ -66,7 +72,7 @@ func TestStartedAtOfOurselves(t *testing.T) {
 	}
 }
 
-// A process is signalled by its identity: another one of the same pid is let alone.
+// TestSignalChecksIdentity checks that a process with the same PID but another start time is not signalled.
 func TestSignalChecksIdentity(t *testing.T) {
 	cmd := exec.Command("sleep", "600")
 	must(t, cmd.Start())
@@ -86,10 +92,11 @@ func TestSignalChecksIdentity(t *testing.T) {
 	if err := cmd.Wait(); err == nil {
 		t.Error("sleep was not killed")
 	}
-	must(t, p.signal(unix.SIGKILL)) // gone: no error
+	must(t, p.signal(unix.SIGKILL)) // Signalling a process that has exited is not an error.
 }
 
-// The scan recognises a directory by whatever path, and people's files of the same name elsewhere not.
+// TestProcessesFindsByDirectory checks that the scan recognises the data directory by any of its paths, and ignores
+// processes in other directories.
 func TestProcessesFindsByDirectory(t *testing.T) {
 	base := t.TempDir()
 	data, other, link := filepath.Join(base, "data"), filepath.Join(base, "other"), filepath.Join(base, "link")
@@ -118,14 +125,15 @@ func TestProcessesFindsByDirectory(t *testing.T) {
 	}
 }
 
-// TestProcessesOfOtherContainers: nodes in containers that share the host's process ids see each other, and have the same paths inside.
+// TestProcessesOfOtherContainers checks that the processes of other containers are neither listed nor killed.
+// Containers that share the host's PIDs see each other's processes, and use the same paths.
 func TestProcessesOfOtherContainers(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root makes namespaces")
+		t.Skip("creating namespaces needs root")
 	}
 	data := filepath.Join(t.TempDir(), "data")
 	must(t, os.Mkdir(data, 0o700))
-	stands := func(flags uintptr, script string) int {
+	startInNamespace := func(flags uintptr, script string) int {
 		t.Helper()
 		cmd := exec.Command("/bin/sh", "-ec", script, "-", data)
 		cmd.SysProcAttr = &unix.SysProcAttr{Setsid: true, Cloneflags: flags}
@@ -141,18 +149,20 @@ func TestProcessesOfOtherContainers(t *testing.T) {
 		}
 		return cmd.Process.Pid
 	}
-	const stay = `cd "$1"; echo ready; exec sleep 600`
-	same := stands(unix.CLONE_NEWNS, `mount --make-rprivate /; mount -t tmpfs none "$1"; `+stay) // the same path, another directory
-	host := stands(unix.CLONE_NEWPID, stay)                                                      // the same directory, of another container
+	const waitScript = `cd "$1"; echo ready; exec sleep 600`
+	// This process has the same path, but a different directory.
+	same := startInNamespace(unix.CLONE_NEWNS, `mount --make-rprivate /; mount -t tmpfs none "$1"; `+waitScript)
+	// This process is in the same directory, but in another container.
+	host := startInNamespace(unix.CLONE_NEWPID, waitScript)
 	left, err := listProcessesInDir(ownAccount, data)
 	must(t, err)
 	if len(left) != 1 || left[0].pid != host {
 		t.Errorf("in the directory: %v, not %d alone", left, host)
 	}
-	mine, err := Processes(ownAccount, data)
+	local, err := Processes(ownAccount, data)
 	must(t, err)
-	if len(mine) != 0 {
-		t.Errorf("taken for this node's: %v", mine)
+	if len(local) != 0 {
+		t.Errorf("processes of other containers are listed: %v", local)
 	}
 	must(t, KillAll(t.Context(), ownAccount, data))
 	for _, pid := range []int{same, host} {
@@ -162,7 +172,7 @@ func TestProcessesOfOtherContainers(t *testing.T) {
 	}
 }
 
-// TestProcessesOutliveTheirDirectory: a server whose directory was deleted runs on, and is still this node's to end.
+// TestProcessesOutliveTheirDirectory checks that a server is still found after its data directory was deleted.
 func TestProcessesOutliveTheirDirectory(t *testing.T) {
 	data := filepath.Join(t.TempDir(), "data")
 	must(t, os.Mkdir(data, 0o700))
@@ -180,11 +190,11 @@ func TestProcessesOutliveTheirDirectory(t *testing.T) {
 		if diff := cmp.Diff([]int{cmd.Process.Pid}, got); diff != "" {
 			t.Error(diff)
 		}
-		must(t, os.MkdirAll(data, 0o700)) // made anew
+		must(t, os.MkdirAll(data, 0o700)) // The second round finds a new directory at the same path.
 	}
 }
 
-func TestRoots(t *testing.T) {
+func TestFindRoots(t *testing.T) {
 	got := findRoots([]proc{{pid: 10, ppid: 1}, {pid: 11, ppid: 10}, {pid: 12, ppid: 11}, {pid: 20, ppid: 1}})
 	want := map[int]proc{10: {pid: 10, ppid: 1}, 20: {pid: 20, ppid: 1}}
 	if diff := cmp.Diff(want, got, cmp.AllowUnexported(proc{})); diff != "" {

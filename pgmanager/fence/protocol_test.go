@@ -16,7 +16,8 @@ var (
 	goldenDeadline = Deadline{Instance: "ab12", Epoch: Epoch{Inc: 1, N: 17}, Raw: 5_000_000_001, Boot: 6_000_000_002}
 )
 
-// golden holds the released bytes of every message. They are a contract with agents and sentinels that run already: add, never change.
+// golden holds the released encoding of every message. Running agents and sentinels depend on these bytes, so add
+// entries, but never change one.
 var golden = []struct {
 	name string
 	msg  any
@@ -28,16 +29,23 @@ var golden = []struct {
 	{
 		"start",
 		Request{ID: 4, Op: OpStart, Start: &StartRequest{
-			Argv: []string{"/bin/postgres", "-D", "/d"}, Env: []string{"A=b"}, Dir: "/d", UID: 101, GID: 104, Groups: []uint32{7}, LogFile: "/l",
+			Argv: []string{"/bin/postgres", "-D", "/d"}, Env: []string{"A=b"}, Dir: "/d", UID: 101, GID: 104,
+			Groups: []uint32{7}, LogFile: "/l",
 		}},
-		`{"id":4,"op":"start","start":{"argv":["/bin/postgres","-D","/d"],"env":["A=b"],"dir":"/d","uid":101,"gid":104,"groups":[7],"log_file":"/l"}}`,
+		`{"id":4,"op":"start","start":{"argv":["/bin/postgres","-D","/d"],"env":["A=b"],"dir":"/d",` +
+			`"uid":101,"gid":104,"groups":[7],"log_file":"/l"}}`,
 	},
 	{
 		"deadline",
 		Request{ID: 5, Op: OpDeadline, Deadline: &goldenDeadline},
-		`{"id":5,"op":"deadline","deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},"raw_ns":5000000001,"boot_ns":6000000002}}`,
+		`{"id":5,"op":"deadline","deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},` +
+			`"raw_ns":5000000001,"boot_ns":6000000002}}`,
 	},
-	{"promote", Request{ID: 6, Op: OpPromote, Epoch: &Epoch{Inc: 1, N: 17}}, `{"id":6,"op":"promote","epoch":{"inc":1,"n":17}}`},
+	{
+		"promote",
+		Request{ID: 6, Op: OpPromote, Epoch: &Epoch{Inc: 1, N: 17}},
+		`{"id":6,"op":"promote","epoch":{"inc":1,"n":17}}`,
+	},
 	{
 		"stop",
 		Request{ID: 7, Op: OpStop, Stop: &StopRequest{Mode: Fast, TimeoutMS: 3000}},
@@ -59,47 +67,74 @@ var golden = []struct {
 	{
 		"greeting",
 		Response{ID: 1, Version: "1.0.0", Status: &Status{Instance: "ab12", SentinelPID: 7, Role: RoleNone}},
-		`{"id":1,"version":"1.0.0","status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"adopted":false,"left":0}}`,
+		`{"id":1,"version":"1.0.0","status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none",` +
+			`"epoch":{"inc":0,"n":0},"adopted":false,"left":0}}`,
 	},
 	{
 		"full status",
 		Response{ID: 3, Status: &Status{
-			Instance: "ab12", SentinelPID: 7, Postmaster: 42, StartedAt: goldenTime, Role: RolePrimary, Epoch: Epoch{Inc: 1, N: 17},
+			Instance: "ab12", SentinelPID: 7, Postmaster: 42, StartedAt: goldenTime, Role: RolePrimary,
+			Epoch:    Epoch{Inc: 1, N: 17},
 			Deadline: &goldenDeadline, Adopted: true, ProcessCount: 9,
 			LastExit: &Exit{Code: -1, Signal: 9, At: goldenTime, Fenced: true, Reason: "why"},
 		}},
-		`{"id":3,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,"started_at":"2026-11-22T20:30:00Z","role":"primary",` +
-			`"epoch":{"inc":1,"n":17},"deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},"raw_ns":5000000001,"boot_ns":6000000002},` +
-			`"adopted":true,"left":9,"last_exit":{"code":-1,"signal":9,"at":"2026-11-22T20:30:00Z","fenced":true,"reason":"why"}}}`,
+		`{"id":3,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,` +
+			`"started_at":"2026-11-22T20:30:00Z","role":"primary",` +
+			`"epoch":{"inc":1,"n":17},"deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},` +
+			`"raw_ns":5000000001,"boot_ns":6000000002},` +
+			`"adopted":true,"left":9,"last_exit":{"code":-1,"signal":9,"at":"2026-11-22T20:30:00Z",` +
+			`"fenced":true,"reason":"why"}}}`,
 	},
-	{"watchdog", Request{ID: 12, Op: OpWatchdog, Watchdog: &WatchdogRequest{Mode: WatchdogRequired, Device: "/dev/watchdog"}}, `{"id":12,"op":"watchdog","watchdog":{"mode":"required","device":"/dev/watchdog"}}`},
-	{"renounce", Request{ID: 13, Op: OpRetireEpoch, Epoch: &Epoch{Inc: 1, N: 17}}, `{"id":13,"op":"renounce","epoch":{"inc":1,"n":17}}`},
-	{"let go", Request{ID: 15, Op: OpSuspendFencing}, `{"id":15,"op":"let_go"}`},
-	{"hold", Request{ID: 16, Op: OpResumeFencing, Deadline: &goldenDeadline}, `{"id":16,"op":"hold","deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},"raw_ns":5000000001,"boot_ns":6000000002}}`},
 	{
-		"status while let go",
+		"watchdog",
+		Request{ID: 12, Op: OpWatchdog, Watchdog: &WatchdogRequest{Mode: WatchdogRequired, Device: "/dev/watchdog"}},
+		`{"id":12,"op":"watchdog","watchdog":{"mode":"required","device":"/dev/watchdog"}}`,
+	},
+	{
+		"retire epoch",
+		Request{ID: 13, Op: OpRetireEpoch, Epoch: &Epoch{Inc: 1, N: 17}},
+		`{"id":13,"op":"renounce","epoch":{"inc":1,"n":17}}`,
+	},
+	{"suspend fencing", Request{ID: 15, Op: OpSuspendFencing}, `{"id":15,"op":"let_go"}`},
+	{
+		"resume fencing",
+		Request{ID: 16, Op: OpResumeFencing, Deadline: &goldenDeadline},
+		`{"id":16,"op":"hold","deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},` +
+			`"raw_ns":5000000001,"boot_ns":6000000002}}`,
+	},
+	{
+		"status while fencing is suspended",
 		Response{ID: 15, Status: &Status{Instance: "ab12", SentinelPID: 7, Role: RoleNone, FencingSuspended: true}},
-		`{"id":15,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"adopted":false,"left":0,"free":true}}`,
+		`{"id":15,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none",` +
+			`"epoch":{"inc":0,"n":0},"adopted":false,"left":0,"free":true}}`,
 	},
 	{
 		"status of the watchdog",
 		Response{ID: 14, Status: &Status{
 			Instance: "ab12", SentinelPID: 7, Role: RoleNone,
-			Watchdog: &WatchdogStatus{WatchdogRequest: WatchdogRequest{Mode: WatchdogAutomatic, Device: "/dev/w"}, State: WatchdogFailed, TimeoutMS: 2000, Problem: "why"},
+			Watchdog: &WatchdogStatus{
+				WatchdogRequest: WatchdogRequest{Mode: WatchdogAutomatic, Device: "/dev/w"},
+				State:           WatchdogFailed, TimeoutMS: 2000, Problem: "why",
+			},
 		}},
-		`{"id":14,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"adopted":false,"left":0,` +
+		`{"id":14,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none",` +
+			`"epoch":{"inc":0,"n":0},"adopted":false,"left":0,` +
 			`"watchdog":{"mode":"automatic","device":"/dev/w","state":"failed","timeout_ms":2000,"problem":"why"}}}`,
 	},
 	{"refusal", Response{ID: 4, Code: ErrNotStandby, Error: "why"}, `{"id":4,"code":"not_standby","error":"why"}`},
 	{
 		"exited",
 		Event{Kind: Exited, Reason: "why", Status: &Status{Instance: "ab12", SentinelPID: 7, Role: RoleNone}},
-		`{"event":"exited","reason":"why","status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"adopted":false,"left":0}}`,
+		`{"event":"exited","reason":"why","status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none",` +
+			`"epoch":{"inc":0,"n":0},"adopted":false,"left":0}}`,
 	},
 	{
 		"role",
-		Event{Kind: RoleChange, Status: &Status{Instance: "ab12", SentinelPID: 7, Postmaster: 42, Role: RoleStandby, ProcessCount: 1}},
-		`{"event":"role","status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,"role":"standby","epoch":{"inc":0,"n":0},"adopted":false,"left":1}}`,
+		Event{Kind: RoleChange, Status: &Status{
+			Instance: "ab12", SentinelPID: 7, Postmaster: 42, Role: RoleStandby, ProcessCount: 1,
+		}},
+		`{"event":"role","status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,"role":"standby",` +
+			`"epoch":{"inc":0,"n":0},"adopted":false,"left":1}}`,
 	},
 	{"fenced", Event{Kind: Fenced, Reason: "why"}, `{"event":"fenced","reason":"why"}`},
 	{"superseded", Event{Kind: Superseded, Reason: "why"}, `{"event":"superseded","reason":"why"}`},
@@ -122,13 +157,15 @@ func TestGoldenBytes(t *testing.T) {
 	}
 }
 
-// Codes are part of the protocol as well: agents act on them.
+// TestGoldenCodes checks that the error codes do not change. They are part of the protocol, because agents act on them.
 func TestGoldenCodes(t *testing.T) {
 	got := []Code{
-		ErrInvalid, ErrUnsupported, ErrHello, ErrRunning, ErrNotRunning, ErrNotStandby, ErrInstance, ErrStale, ErrDeadline, ErrEpoch, ErrIdentity, ErrWatchdog, ErrFailed,
+		ErrInvalid, ErrUnsupported, ErrHello, ErrRunning, ErrNotRunning, ErrNotStandby, ErrInstance, ErrStale,
+		ErrDeadline, ErrEpoch, ErrIdentity, ErrWatchdog, ErrFailed,
 	}
 	want := []Code{
-		"invalid", "unsupported", "hello_first", "running", "not_running", "not_standby", "instance", "stale", "no_deadline", "epoch", "not_that_one", "watchdog", "failed",
+		"invalid", "unsupported", "hello_first", "running", "not_running", "not_standby", "instance", "stale",
+		"no_deadline", "epoch", "not_that_one", "watchdog", "failed",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
@@ -142,7 +179,10 @@ func TestEveryOperationIsGolden(t *testing.T) {
 			seen[r.Op] = true
 		}
 	}
-	for _, op := range []Op{OpHello, OpPing, OpStart, OpDeadline, OpPromote, OpStop, OpKill, OpAdopt, OpStatus, OpShutdown, OpWatchdog, OpRetireEpoch} {
+	for _, op := range []Op{
+		OpHello, OpPing, OpStart, OpDeadline, OpPromote, OpStop, OpKill, OpAdopt, OpStatus, OpShutdown, OpWatchdog,
+		OpRetireEpoch,
+	} {
 		if !seen[op] {
 			t.Errorf("no golden bytes for %s", op)
 		}
@@ -150,7 +190,8 @@ func TestEveryOperationIsGolden(t *testing.T) {
 }
 
 func TestEncodeRefusesLongLines(t *testing.T) {
-	if _, err := encode(Request{Op: OpStart, Start: &StartRequest{Env: []string{strings.Repeat("x", MaxLine)}}}); err == nil {
+	request := Request{Op: OpStart, Start: &StartRequest{Env: []string{strings.Repeat("x", MaxLine)}}}
+	if _, err := encode(request); err == nil {
 		t.Error("a line over the limit was encoded")
 	}
 }

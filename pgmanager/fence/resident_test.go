@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func residentFile(t *testing.T) int {
+func readResidentFileKB(t *testing.T) int {
 	t.Helper()
 	b, err := os.ReadFile("/proc/self/status")
 	if err != nil {
@@ -26,13 +26,13 @@ func residentFile(t *testing.T) int {
 	return 0
 }
 
-func TestDropStartupGivesPagesBack(t *testing.T) {
-	before := residentFile(t)
+func TestReleaseStartupPagesReducesResidentMemory(t *testing.T) {
+	before := readResidentFileKB(t)
 	n, err := ReleaseStartupPages()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if after := residentFile(t); n == 0 || after >= before {
-		t.Errorf("looked at %d bytes; %d kB resident before, %d after", n, before, after)
+	if after := readResidentFileKB(t); n == 0 || after >= before {
+		t.Errorf("released mappings of %d bytes; %d kB were resident before, %d after", n, before, after)
 	}
 }

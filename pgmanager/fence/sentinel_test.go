@@ -13,8 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// punctual is how late a fence may be on a busy machine: later, two servers could take writes. The lease's own margin is 500 ms.
-const punctual = 3 * time.Second
+// maxFencingDelay is how late fencing may be on a busy machine. If it were later, two servers could accept writes. The
+// lease's own safety margin is 500 ms.
+const maxFencingDelay = 3 * time.Second
 
 func TestStartStop(t *testing.T) {
 	r := newRig(t)
@@ -30,8 +31,9 @@ func TestStartStop(t *testing.T) {
 	if sid, err := unix.Getsid(st.Postmaster); err != nil || sid != st.Postmaster {
 		t.Errorf("session %d: %v", sid, err)
 	}
-	if b, err := os.ReadFile(procPath(st.Postmaster, "oom_score_adj")); err != nil || strings.TrimSpace(string(b)) != "0" {
-		t.Errorf("the server's OOM score: %q, %v", b, err)
+	score, err := os.ReadFile(procPath(st.Postmaster, "oom_score_adj"))
+	if err != nil || strings.TrimSpace(string(score)) != "0" {
+		t.Errorf("the server's OOM score: %q, %v", score, err)
 	}
 	attr, err := unix.SchedGetAttr(st.Postmaster, 0)
 	if err != nil || attr.Policy != unix.SCHED_NORMAL {
@@ -40,22 +42,23 @@ func TestStartStop(t *testing.T) {
 	_, err = r.c.Start(ctx, r.startRequest())
 	wantCode(t, err, ErrRunning)
 	wantCode(t, r.c.Shutdown(ctx), ErrRunning)
-	must(t, r.cmd.Process.Signal(unix.SIGTERM)) // ignored while PostgreSQL runs
+	must(t, r.cmd.Process.Signal(unix.SIGTERM)) // The sentinel ignores SIGTERM while PostgreSQL runs.
 	must(t, r.c.Ping(ctx))
 
 	st, err = r.c.Stop(ctx, StopRequest{Mode: Fast, TimeoutMS: 60_000})
 	must(t, err)
-	if st.ProcessCount != 0 || st.Postmaster != 0 || st.Role != RoleNone || st.LastExit.Code != 0 || st.LastExit.Fenced {
+	if st.ProcessCount != 0 || st.Postmaster != 0 || st.Role != RoleNone || st.LastExit.Code != 0 ||
+		st.LastExit.Fenced {
 		t.Errorf("after the stop: %+v %+v", st, st.LastExit)
 	}
-	r.wantNone()
-	if e := r.event(Exited); e.Status.ProcessCount != 0 {
+	r.expectNoProcesses()
+	if e := r.awaitEvent(Exited); e.Status.ProcessCount != 0 {
 		t.Errorf("exited with %d left", e.Status.ProcessCount)
 	}
 	r.start()
 	_, err = r.c.Stop(ctx, StopRequest{Mode: Immediate, TimeoutMS: 60_000})
 	must(t, err)
-	r.wantNone()
+	r.expectNoProcesses()
 }
 
 func TestStartRefused(t *testing.T) {
@@ -84,14 +87,15 @@ func TestStartRefused(t *testing.T) {
 	}
 }
 
-// A server that ends by itself, for instance over a bad setting, is reported with its exit code.
+// TestStartThatFails checks that the exit code is reported if the server exits by itself, here because of an invalid
+// parameter.
 func TestStartThatFails(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	r.write("postgresql.auto.conf", "no_such_setting = 1\n")
 	_, err := r.c.Start(t.Context(), r.startRequest())
 	must(t, err)
-	if e := r.event(Exited); e.Status.LastExit.Code != 1 || e.Status.LastExit.Fenced {
+	if e := r.awaitEvent(Exited); e.Status.LastExit.Code != 1 || e.Status.LastExit.Fenced {
 		t.Errorf("exit %+v", e.Status.LastExit)
 	}
 	if b, _ := os.ReadFile(filepath.Join(r.base, "pg.log")); !strings.Contains(string(b), "no_such_setting") {
@@ -107,14 +111,14 @@ func TestPromote(t *testing.T) {
 	must(t, err)
 	_, err = r.c.Promote(ctx, e1)
 	wantCode(t, err, ErrDeadline)
-	r.lease(e1, time.Minute)
+	r.sendLease(e1, time.Minute)
 	_, err = r.c.Promote(ctx, e2)
 	wantCode(t, err, ErrDeadline)
-	for range 3 { // at once, before the postmaster can hear, and again
+	for range 3 { // The first request arrives before the postmaster can handle signals.
 		_, err = r.c.Promote(ctx, e1)
 		must(t, err)
 	}
-	e := r.event(RoleChange)
+	e := r.awaitEvent(RoleChange)
 	if e.Status.Role != RolePrimary || e.Status.Epoch != e1 {
 		t.Errorf("role event %+v", e.Status)
 	}
@@ -124,8 +128,8 @@ func TestPromote(t *testing.T) {
 	_, err = r.psql("CREATE TABLE t (n int)")
 	must(t, err)
 
-	r.lease(e2, time.Minute)
-	_, err = r.c.Promote(ctx, e2) // a running primary keeps its epoch
+	r.sendLease(e2, time.Minute)
+	_, err = r.c.Promote(ctx, e2) // A running primary keeps its epoch.
 	wantCode(t, err, ErrEpoch)
 	_, err = r.c.Stop(ctx, StopRequest{Mode: Fast, TimeoutMS: 60_000})
 	must(t, err)
@@ -135,50 +139,51 @@ func TestPromote(t *testing.T) {
 	wantCode(t, err, ErrDeadline)
 }
 
-// The same lease does not promote twice: one epoch, one timeline.
+// TestEpochPromotesOnce checks that one lease cannot be used for two promotions, so that each epoch has one timeline.
 func TestEpochPromotesOnce(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	r.promoted(e1, time.Minute)
+	r.startPrimary(e1, time.Minute)
 	_, err := r.c.Kill(t.Context())
 	must(t, err)
-	r.wantNone()
+	r.expectNoProcesses()
 	r.write("standby.signal", "")
 	r.start()
 	_, err = r.c.Promote(t.Context(), e1)
 	wantCode(t, err, ErrEpoch)
-	r.lease(e2, time.Minute)
+	r.sendLease(e2, time.Minute)
 	_, err = r.c.Promote(t.Context(), e2)
 	must(t, err)
-	r.event(RoleChange)
+	r.awaitEvent(RoleChange)
 }
 
-// TestFenceAtDeadline: with busy sessions, nothing is left soon after the deadline, and a renewal before it counts.
+// TestFenceAtDeadline checks that no process of a busy server is left shortly after the deadline, and that a renewal
+// postpones the deadline.
 func TestFenceAtDeadline(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		freeze bool // SIGQUIT does nothing to a stopped postmaster: only the kill can
+		freeze bool // A stopped postmaster does not react to SIGQUIT, only to SIGKILL.
 	}{{"running", false}, {"postmaster stopped", true}} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t)
 			r.initData()
-			st, _ := r.promoted(e1, 6*time.Second)
-			dl := r.renewing(e1, 6*time.Second, func() {
-				r.busy()
+			st, _ := r.startPrimary(e1, 6*time.Second)
+			dl := r.renewLeaseDuring(e1, 6*time.Second, func() {
+				r.startBusySessions()
 				if c.freeze {
 					must(t, unix.Kill(st.Postmaster, unix.SIGSTOP))
 				}
 			})
-			fenced := r.event(Fenced)
+			fenced := r.awaitEvent(Fenced)
 			if left := dl.Left(Clock()); left > SoftStop {
 				t.Errorf("fenced %v before the deadline: %s", left, fenced.Reason)
 			}
-			e := r.event(Exited)
+			e := r.awaitEvent(Exited)
 			late := lateness(dl, e.Status.LastExit)
-			r.wantNone()
-			t.Logf("ended %v after the deadline; %+v", late, e.Status.LastExit)
-			if late > punctual || e.Status.ProcessCount != 0 || !e.Status.LastExit.Fenced {
+			r.expectNoProcesses()
+			t.Logf("exited %v after the deadline; %+v", late, e.Status.LastExit)
+			if late > maxFencingDelay || e.Status.ProcessCount != 0 || !e.Status.LastExit.Fenced {
 				t.Errorf("late by %v, %d left, %+v", late, e.Status.ProcessCount, e.Status.LastExit)
 			}
 			if c.freeze && (e.Status.LastExit.Signal != int(unix.SIGKILL) || late < 0) {
@@ -188,19 +193,21 @@ func TestFenceAtDeadline(t *testing.T) {
 	}
 }
 
-// A lease that is renewed holds; a later epoch's deadline does not extend it.
+// TestRenewalAndLaterEpoch checks that renewals keep a primary running, but that the deadline of a later epoch does
+// not.
 func TestRenewalAndLaterEpoch(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	r.initData()
-	_, _ = r.promoted(e1, 6*time.Second)
-	dl := r.renewing(e1, 6*time.Second, func() { <-time.After(7 * time.Second) })
+	_, _ = r.startPrimary(e1, 6*time.Second)
+	dl := r.renewLeaseDuring(e1, 6*time.Second, func() { <-time.After(7 * time.Second) })
 	if st := r.status(); st.Role != RolePrimary || st.Deadline.Raw != dl.Raw {
 		t.Fatalf("after renewals: %+v", st)
 	}
-	r.lease(e2, time.Hour)
-	e := r.event(Exited)
-	if late := lateness(dl, e.Status.LastExit); !e.Status.LastExit.Fenced || late > punctual || late < -SoftStop-500*time.Millisecond {
+	r.sendLease(e2, time.Hour)
+	e := r.awaitEvent(Exited)
+	late := lateness(dl, e.Status.LastExit)
+	if !e.Status.LastExit.Fenced || late > maxFencingDelay || late < -SoftStop-500*time.Millisecond {
 		t.Errorf("ended %v after the deadline: %+v", late, e.Status.LastExit)
 	}
 }
@@ -208,19 +215,19 @@ func TestRenewalAndLaterEpoch(t *testing.T) {
 func TestKilledPostmasterLeavesNothing(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	st, _ := r.promoted(e1, time.Minute)
-	r.busy()
+	st, _ := r.startPrimary(e1, time.Minute)
+	r.startBusySessions()
 	begin := time.Now()
 	must(t, unix.Kill(st.Postmaster, unix.SIGKILL))
-	e := r.event(Exited)
+	e := r.awaitEvent(Exited)
 	t.Logf("nothing left %v after kill -9 of the postmaster", time.Since(begin))
-	r.wantNone()
+	r.expectNoProcesses()
 	if x := e.Status.LastExit; x.Signal != int(unix.SIGKILL) || x.Fenced || e.Status.ProcessCount != 0 {
 		t.Errorf("%+v, %+v", e.Status, x)
 	}
 }
 
-// A fast stop that hangs is completed by force.
+// TestStopTimeout checks that a fast shutdown that hangs is completed with SIGKILL.
 func TestStopTimeout(t *testing.T) {
 	r := newRig(t)
 	r.initData()
@@ -231,12 +238,12 @@ func TestStopTimeout(t *testing.T) {
 	if st.LastExit.Signal != int(unix.SIGKILL) {
 		t.Errorf("%+v", st.LastExit)
 	}
-	r.wantNone()
+	r.expectNoProcesses()
 }
 
-// TestCollector: the logging collector, which ignores every request to end, writes the last lines, and is gone with the server even if another
-// program keeps its pipe open.
-func TestCollector(t *testing.T) {
+// TestLoggingCollectorExitsWithServer checks that the logging collector, which ignores termination signals, writes the
+// last log lines. It must exit with the server even if another program keeps its pipe open.
+func TestLoggingCollectorExitsWithServer(t *testing.T) {
 	for _, fence := range []bool{false, true} {
 		t.Run(fmt.Sprintf("fenced %t", fence), func(t *testing.T) {
 			t.Parallel()
@@ -245,28 +252,30 @@ func TestCollector(t *testing.T) {
 			conf, err := os.ReadFile(filepath.Join(r.data, "postgresql.auto.conf"))
 			must(t, err)
 			logs := filepath.Join(r.base, "logs")
-			r.write("postgresql.auto.conf", string(conf)+"logging_collector = on\nlog_filename = 'pg.log'\nlog_directory = '"+logs+"'\n")
-			hold := func() {
+			logging := "logging_collector = on\nlog_filename = 'pg.log'\nlog_directory = '" + logs + "'\n"
+			r.write("postgresql.auto.conf", string(conf)+logging)
+			holdLogPipe := func() {
 				// Without cat, the shell may end before PostgreSQL has written the row.
-				if out, err := r.psql("COPY (SELECT 1) TO PROGRAM 'cat >/dev/null; sleep 1000 </dev/null >/dev/null &'"); err != nil {
+				const sql = "COPY (SELECT 1) TO PROGRAM 'cat >/dev/null; sleep 1000 </dev/null >/dev/null &'"
+				if out, err := r.psql(sql); err != nil {
 					t.Fatalf("%v: %s", err, out)
 				}
 			}
 			last := "ready to accept connections"
 			if fence {
-				_, dl := r.promoted(e1, 6*time.Second)
-				hold()
-				if late := lateness(dl, r.event(Exited).Status.LastExit); late > punctual {
+				_, dl := r.startPrimary(e1, 6*time.Second)
+				holdLogPipe()
+				if late := lateness(dl, r.awaitEvent(Exited).Status.LastExit); late > maxFencingDelay {
 					t.Errorf("late by %v", late)
 				}
 			} else {
 				r.start()
-				hold()
+				holdLogPipe()
 				_, err := r.c.Stop(t.Context(), StopRequest{Mode: Fast, TimeoutMS: 30_000})
 				must(t, err)
 				last = "database system is shut down"
 			}
-			r.wantNone()
+			r.expectNoProcesses()
 			if b, err := os.ReadFile(filepath.Join(logs, "pg.log")); err != nil || !strings.Contains(string(b), last) {
 				t.Errorf("%v: without %q:\n%s", err, last, b)
 			}
@@ -274,16 +283,18 @@ func TestCollector(t *testing.T) {
 	}
 }
 
-// The agent may go and come: same sentinel, same postmaster, and what happened meanwhile is in the greeting.
+// TestAgentReconnects checks that a reconnecting agent finds the same sentinel and postmaster, and learns from the
+// initial status what happened while it was disconnected.
 func TestAgentReconnects(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	st, _ := r.promoted(e1, time.Minute)
+	st, _ := r.startPrimary(e1, time.Minute)
 	instance := r.c.Instance()
 	must(t, r.c.Close())
 	r.c = r.dial()
-	if g := r.c.InitialStatus(); g.Instance != instance || g.Postmaster != st.Postmaster || g.Role != RolePrimary || g.Epoch != e1 {
-		t.Errorf("greeted with %+v", g)
+	g := r.c.InitialStatus()
+	if g.Instance != instance || g.Postmaster != st.Postmaster || g.Role != RolePrimary || g.Epoch != e1 {
+		t.Errorf("the initial status is %+v", g)
 	}
 	must(t, r.c.Close())
 	must(t, unix.Kill(st.Postmaster, unix.SIGKILL))
@@ -291,7 +302,7 @@ func TestAgentReconnects(t *testing.T) {
 		left, err := Processes(r.as, r.data)
 		return err == nil && len(left) == 0
 	})
-	r.await("the greeting tells", func() bool {
+	r.await("the initial status reports the exit", func() bool {
 		r.c = r.dial()
 		g := r.c.InitialStatus()
 		if g.LastExit == nil {
@@ -301,31 +312,33 @@ func TestAgentReconnects(t *testing.T) {
 	})
 }
 
-// A promotion by another hand is fenced, lease or not.
-func TestHandMadePromotionIsFenced(t *testing.T) {
+// TestExternalPromotionIsFenced checks that a promotion that bypasses the sentinel is fenced, with or without a lease.
+func TestExternalPromotionIsFenced(t *testing.T) {
 	for _, leased := range []bool{false, true} {
 		r := newRig(t)
 		r.initData()
 		r.start()
 		if leased {
-			r.lease(e1, time.Minute)
+			r.sendLease(e1, time.Minute)
 		}
 		if out, err := r.psql("SELECT pg_promote(false)"); err != nil {
 			t.Logf("pg_promote, or killed before its answer: %v: %s", err, out)
 		}
-		e := r.event(Exited)
-		r.wantNone()
-		if x := e.Status.LastExit; !x.Fenced || !strings.Contains(x.Reason, "promoted outside") || x.Cause.Code != "promoted_outside" {
+		e := r.awaitEvent(Exited)
+		r.expectNoProcesses()
+		x := e.Status.LastExit
+		if !x.Fenced || !strings.Contains(x.Reason, "promoted outside") || x.Cause.Code != "promoted_outside" {
 			t.Errorf("leased %v: %+v", leased, x)
 		}
 	}
 }
 
-// TestSuspendFencing: people stop the primary and start it again, and nothing ends it before it is held again.
+// TestSuspendFencing checks that an operator can stop and start the primary while fencing is suspended, and that the
+// server is fenced only after fencing is resumed.
 func TestSuspendFencing(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	st, dl := r.promoted(e1, 4*time.Second)
+	st, dl := r.startPrimary(e1, 4*time.Second)
 	_, err := r.c.SuspendFencing(t.Context())
 	must(t, err)
 	r.await("the deadline is over", func() bool { return dl.Passed(Clock()) })
@@ -333,38 +346,40 @@ func TestSuspendFencing(t *testing.T) {
 		t.Fatalf("after its deadline: %v: %s", err, out)
 	}
 	must(t, unix.Kill(st.Postmaster, unix.SIGINT)) // as pg_ctl stop does
-	if e := r.event(Exited); e.Status.LastExit.Fenced || !e.Status.FencingSuspended {
+	if e := r.awaitEvent(Exited); e.Status.LastExit.Fenced || !e.Status.FencingSuspended {
 		t.Errorf("%+v", e.Status)
 	}
-	for range 2 { // an adopted one may be restarted, too
+	for range 2 { // An adopted server can be restarted too.
 		r.write("standby.signal", "")
-		pid := r.foreign(false)
+		pid := r.startExternalServer(false)
 		st, err = r.c.Adopt(t.Context(), AdoptRequest{PID: pid, Dir: r.data, Epoch: &e1})
 		must(t, err)
 		if st.Role != RolePrimary || st.Epoch != e1 || !st.FencingSuspended {
 			t.Errorf("adopted: %+v", st)
 		}
 		must(t, unix.Kill(pid, unix.SIGINT))
-		r.event(Exited)
+		r.awaitEvent(Exited)
 	}
 	r.write("standby.signal", "")
-	pid := r.foreign(false)
+	pid := r.startExternalServer(false)
 	_, err = r.c.Adopt(t.Context(), AdoptRequest{PID: pid, Dir: r.data, Epoch: &e1})
 	must(t, err)
 	end := NewDeadline(r.status().Instance, e1, Clock().Add(3*time.Second))
 	st, err = r.c.ResumeFencing(t.Context(), &end)
 	must(t, err)
 	if st.FencingSuspended || st.Postmaster != pid {
-		t.Errorf("held: %+v", st)
+		t.Errorf("after ResumeFencing: %+v", st)
 	}
-	if e := r.event(Exited); !e.Status.LastExit.Fenced || lateness(end, e.Status.LastExit) < 0 && !end.Passed(Clock().Add(SoftStop)) {
-		t.Errorf("%+v", e.Status.LastExit)
+	exit := r.awaitEvent(Exited).Status.LastExit
+	if !exit.Fenced || lateness(end, exit) < 0 && !end.Passed(Clock().Add(SoftStop)) {
+		t.Errorf("%+v", exit)
 	}
-	r.wantNone()
+	r.expectNoProcesses()
 }
 
-// TestHoldEndsAHandMadePrimary: a standby that somebody promoted meanwhile has no lease.
-func TestHoldEndsAHandMadePrimary(t *testing.T) {
+// TestResumeFencingStopsPrimaryWithoutLease checks that a standby that was promoted while fencing was suspended is
+// fenced when fencing resumes, because it has no lease.
+func TestResumeFencingStopsPrimaryWithoutLease(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	r.start()
@@ -373,25 +388,25 @@ func TestHoldEndsAHandMadePrimary(t *testing.T) {
 	if out, err := r.psql("SELECT pg_promote()"); err != nil || out != "t" {
 		t.Fatalf("pg_promote: %s, %v", out, err)
 	}
-	r.event(RoleChange)
+	r.awaitEvent(RoleChange)
 	_, err = r.c.ResumeFencing(t.Context(), nil)
 	must(t, err)
-	if e := r.event(Exited); !e.Status.LastExit.Fenced {
+	if e := r.awaitEvent(Exited); !e.Status.LastExit.Fenced {
 		t.Errorf("%+v", e.Status.LastExit)
 	}
-	r.wantNone()
+	r.expectNoProcesses()
 }
 
-// --- the fallbacks
+// The following tests cover the fallbacks for a sentinel that is dead or frozen.
 
 func TestSentinelKilled(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	st, _ := r.promoted(e1, time.Minute)
-	r.busy()
+	st, _ := r.startPrimary(e1, time.Minute)
+	r.startBusySessions()
 	must(t, r.cmd.Process.Kill())
-	r.event(Closed)
-	r.await("PostgreSQL has followed its parent", func() bool {
+	r.awaitEvent(Closed)
+	r.await("PostgreSQL has exited with the sentinel", func() bool {
 		left, err := Processes(r.as, r.data)
 		return err == nil && len(left) == 0
 	})
@@ -408,14 +423,14 @@ func TestSentinelKilled(t *testing.T) {
 func TestSentinelKilledWhilePostmasterStopped(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	st, _ := r.promoted(e1, time.Minute)
-	r.busy()
+	st, _ := r.startPrimary(e1, time.Minute)
+	r.startBusySessions()
 	must(t, unix.Kill(st.Postmaster, unix.SIGSTOP))
 	must(t, r.cmd.Process.Kill())
 	_ = r.cmd.Wait()
 	r.cmd = nil
 	if left, err := Processes(r.as, r.data); err != nil || len(left) < 3 {
-		t.Fatalf("the case was not made: %v, %v", left, err)
+		t.Fatalf("the setup failed, because too few processes survived: %v, %v", left, err)
 	}
 	r.killAll()
 }
@@ -423,10 +438,10 @@ func TestSentinelKilledWhilePostmasterStopped(t *testing.T) {
 func TestSentinelFrozen(t *testing.T) {
 	r := newRig(t)
 	r.initData()
-	r.promoted(e1, time.Minute)
-	r.busy()
+	r.startPrimary(e1, time.Minute)
+	r.startBusySessions()
 	must(t, r.cmd.Process.Signal(unix.SIGSTOP))
-	r.await("each of its threads stands still", func() bool {
+	r.await("all threads of the sentinel are stopped", func() bool {
 		threads, err := filepath.Glob(procPath(r.cmd.Process.Pid, "task/*/stat"))
 		must(t, err)
 		return !slices.ContainsFunc(threads, func(stat string) bool {
@@ -442,17 +457,17 @@ func TestSentinelFrozen(t *testing.T) {
 	}
 	r.killAll()
 	must(t, r.cmd.Process.Signal(unix.SIGCONT))
-	if e := r.event(Exited); e.Status.ProcessCount != 0 {
+	if e := r.awaitEvent(Exited); e.Status.ProcessCount != 0 {
 		t.Errorf("%+v", e.Status)
 	}
 }
 
 func (r *rig) killAll() {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), within)
+	ctx, cancel := context.WithTimeout(r.t.Context(), waitLimit)
 	defer cancel()
 	begin := time.Now()
 	must(r.t, KillAll(ctx, r.as, r.data))
 	r.t.Logf("KillAll took %v", time.Since(begin))
-	r.wantNone()
+	r.expectNoProcesses()
 }

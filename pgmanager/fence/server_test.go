@@ -38,20 +38,21 @@ func TestNewestConnectionWins(t *testing.T) {
 	must(t, r.c.Ping(t.Context()))
 }
 
-// Only the agent may act; looking is free and supersedes nobody.
-func TestPeekSupersedesNobody(t *testing.T) {
+// TestPeekDoesNotDisconnectAgent checks that any client can query the status without disconnecting the agent, and that
+// only the agent can give commands.
+func TestPeekDoesNotDisconnectAgent(t *testing.T) {
 	r := newRig(t)
 	st, err := Peek(t.Context(), r.socket)
 	must(t, err)
 	if st.Instance != r.c.Instance() || st.Role != RoleNone || st.SentinelPID != r.cmd.Process.Pid {
 		t.Errorf("peeked %+v", st)
 	}
-	stranger, err := connect(t.Context(), r.socket)
+	unregistered, err := connect(t.Context(), r.socket)
 	must(t, err)
-	defer stranger.Close()
-	_, err = stranger.Kill(t.Context())
+	defer unregistered.Close()
+	_, err = unregistered.Kill(t.Context())
 	wantCode(t, err, ErrHello)
-	wantCode(t, stranger.Shutdown(t.Context()), ErrHello)
+	wantCode(t, unregistered.Shutdown(t.Context()), ErrHello)
 	must(t, r.c.Ping(t.Context()))
 }
 
@@ -59,7 +60,7 @@ func TestRefusals(t *testing.T) {
 	r := newRig(t)
 	ctx := t.Context()
 	if r.c.Version() != "test" || r.c.InitialStatus().Instance == "" {
-		t.Errorf("greeted by %q, %+v", r.c.Version(), r.c.InitialStatus())
+		t.Errorf("the sentinel has version %q and status %+v", r.c.Version(), r.c.InitialStatus())
 	}
 	for _, c := range []struct {
 		name string
@@ -68,10 +69,18 @@ func TestRefusals(t *testing.T) {
 	}{
 		{"unknown operation", Request{Op: "dance"}, ErrUnsupported},
 		{"start without body", Request{Op: OpStart}, ErrInvalid},
-		{"start with a relative path", Request{Op: OpStart, Start: &StartRequest{Argv: []string{"postgres", "-D", "/d"}, Dir: "/d", LogFile: "/l"}}, ErrInvalid},
-		{"start of another directory", Request{Op: OpStart, Start: &StartRequest{Argv: []string{"/p", "-D", "/e"}, Dir: "/d", LogFile: "/l"}}, ErrInvalid},
+		{"start with a relative path", Request{Op: OpStart, Start: &StartRequest{
+			Argv: []string{"postgres", "-D", "/d"}, Dir: "/d", LogFile: "/l",
+		}}, ErrInvalid},
+		{"start of another directory", Request{Op: OpStart, Start: &StartRequest{
+			Argv: []string{"/p", "-D", "/e"}, Dir: "/d", LogFile: "/l",
+		}}, ErrInvalid},
 		{"deadline without body", Request{Op: OpDeadline}, ErrInvalid},
-		{"deadline of another instance", Request{Op: OpDeadline, Deadline: &Deadline{Instance: "x", Epoch: e1}}, ErrInstance},
+		{
+			"deadline of another instance",
+			Request{Op: OpDeadline, Deadline: &Deadline{Instance: "x", Epoch: e1}},
+			ErrInstance,
+		},
 		{"promote without body", Request{Op: OpPromote}, ErrInvalid},
 		{"promote without server", Request{Op: OpPromote, Epoch: &e1}, ErrNotRunning},
 		{"stop without body", Request{Op: OpStop}, ErrInvalid},
@@ -100,7 +109,7 @@ func TestBadLinesEndTheConnection(t *testing.T) {
 			nc, err := net.Dial("unix", r.socket)
 			must(t, err)
 			defer nc.Close()
-			must(t, nc.SetDeadline(time.Now().Add(within)))
+			must(t, nc.SetDeadline(time.Now().Add(waitLimit)))
 			_, _ = nc.Write([]byte(line))
 			for sc := bufio.NewScanner(nc); sc.Scan(); {
 				if !strings.Contains(sc.Text(), string(ErrInvalid)) {
@@ -112,7 +121,7 @@ func TestBadLinesEndTheConnection(t *testing.T) {
 	must(t, r.c.Ping(t.Context()))
 }
 
-// Connections beyond the limit are closed, and the agent is not disturbed.
+// TestConnectionLimit checks that connections beyond the limit do not disturb the agent's connection.
 func TestConnectionLimit(t *testing.T) {
 	r := newRig(t)
 	for range 2 * maxConns {
@@ -144,10 +153,10 @@ func TestWrongUserIsRefused(t *testing.T) {
 		t.Logf("uid %d: %v %s", uid, err, out)
 		return err
 	}
-	must(t, os.Chmod(r.socket, 0o666)) // only the check of the peer is left
+	must(t, os.Chmod(r.socket, 0o666)) // Now only the check of the peer's credentials protects the socket.
 	must(t, peek(0, 0))
 	if peek(r.as.UID, r.as.GID) == nil {
-		t.Error("another user was let in")
+		t.Error("another user was admitted")
 	}
 }
 
@@ -163,7 +172,7 @@ func TestShutdownAndSignals(t *testing.T) {
 	if _, err := os.Stat(r.socket); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the socket is left: %v", err)
 	}
-	r.event(Closed)
+	r.awaitEvent(Closed)
 
 	r.launch()
 	must(t, r.cmd.Process.Signal(unix.SIGTERM))
@@ -182,29 +191,30 @@ func TestSecondSentinelIsRefused(t *testing.T) {
 	must(t, r.c.Ping(t.Context()))
 }
 
-// A dead sentinel's socket does not stop the next one, which is another instance.
+// TestNewInstanceAfterKill checks that a new sentinel starts despite a stale socket file, and has a new instance ID.
 func TestNewInstanceAfterKill(t *testing.T) {
 	r := newRig(t)
 	first := r.c.Instance()
 	must(t, r.cmd.Process.Kill())
 	_ = r.cmd.Wait()
-	r.event(Closed)
+	r.awaitEvent(Closed)
 	r.launch()
 	r.c = r.dial()
 	if r.c.Instance() == first {
-		t.Error("two sentinels drew the same instance")
+		t.Error("two sentinels have the same instance ID")
 	}
 	boot, _, ok := strings.Cut(first, "-")
 	if !ok || boot == "" || !strings.HasPrefix(r.c.Instance(), boot+"-") {
-		t.Errorf("instances %s and %s do not tell that they are of one boot", first, r.c.Instance())
+		t.Errorf("the instance IDs %s and %s do not share the prefix of this boot", first, r.c.Instance())
 	}
 }
 
 func TestSpawn(t *testing.T) {
 	base := t.TempDir()
 	cfg := SpawnConfig{
-		Executable: executable(t), Args: []string{"sentinel"}, Socket: filepath.Join(base, "s"), LogFile: filepath.Join(base, "log"),
-		Env: append(os.Environ(), envSentinel+"="+filepath.Join(base, "s")),
+		Executable: executable(t), Args: []string{"sentinel"}, Socket: filepath.Join(base, "s"),
+		LogFile: filepath.Join(base, "log"),
+		Env:     append(os.Environ(), envSentinel+"="+filepath.Join(base, "s")),
 	}
 	must(t, Spawn(t.Context(), cfg))
 	c, err := Dial(t.Context(), cfg.Socket)
@@ -213,7 +223,7 @@ func TestSpawn(t *testing.T) {
 	if sid, err := unix.Getsid(pid); err != nil || sid != pid {
 		t.Errorf("session %d of sentinel %d: %v", sid, pid, err)
 	}
-	must(t, Spawn(t.Context(), cfg)) // answers already: nothing to do
+	must(t, Spawn(t.Context(), cfg)) // The sentinel already responds, so this does nothing.
 	if st, err := c.Status(t.Context()); err != nil || st.SentinelPID != pid {
 		t.Errorf("after the second Spawn: %+v, %v", st, err)
 	}
@@ -234,8 +244,8 @@ func TestSpawn(t *testing.T) {
 	}
 }
 
-// The agent's slack of timers is neither the sentinel's nor PostgreSQL's.
-func TestSpawnIsPunctual(t *testing.T) {
+// TestSpawnResetsTimerSlack checks that the sentinel and PostgreSQL do not inherit the agent's timer slack.
+func TestSpawnResetsTimerSlack(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	const own = time.Millisecond
@@ -264,23 +274,23 @@ func TestSpawnIsPunctual(t *testing.T) {
 
 func TestListenRefusesLongPath(t *testing.T) {
 	if err := Run(t.Context(), Config{Socket: "/tmp/" + strings.Repeat("x", 120)}); err == nil {
-		t.Error("a path over the kernel's limit was taken")
+		t.Error("a path over the kernel's limit was accepted")
 	}
 }
 
-// A writer whose file hangs takes lines without waiting.
-func TestLateWriterNeverWaits(t *testing.T) {
+// TestAsyncWriterNeverBlocks checks that writing a log line does not block when the log file hangs.
+func TestAsyncWriterNeverBlocks(t *testing.T) {
 	fifo := filepath.Join(t.TempDir(), "log")
-	must(t, unix.Mkfifo(fifo, 0o600)) // opening it for writing waits for a reader
+	must(t, unix.Mkfifo(fifo, 0o600)) // Opening a FIFO for writing blocks until there is a reader.
 	w := newAsyncWriter(fifo)
 	begin := time.Now()
 	for range 10_000 {
 		_, _ = w.Write([]byte("line\n"))
 	}
-	if d := time.Since(begin); d > within {
+	if d := time.Since(begin); d > waitLimit {
 		t.Errorf("10,000 lines took %v", d)
 	}
-	f, err := os.Open(fifo) // frees the writer
+	f, err := os.Open(fifo) // This unblocks the writer.
 	must(t, err)
 	close(w.lines)
 	<-w.done

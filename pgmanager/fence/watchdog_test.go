@@ -13,10 +13,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fileDevice is a watchdog that is a plain file: a dot for every pat, V for the end.
+// fileDevice is a watchdog device that logs its calls to a plain file: "." for a ping, "T" for setTimeout and "V" for
+// disarm.
 type fileDevice struct{ f *os.File }
 
-func plainFile(path string) (device, error) {
+func openFileDevice(path string) (device, error) {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
 	if err != nil {
 		return nil, err
@@ -30,36 +31,39 @@ func (d fileDevice) write(s string) error {
 }
 func (d fileDevice) ping() error                                       { return d.write(".") }
 func (d fileDevice) setTimeout(t time.Duration) (time.Duration, error) { return t, d.write("T") }
-func (d fileDevice) disarm() error                                     { return errors.Join(d.write("V"), d.f.Close()) }
-func (d fileDevice) abandon()                                          { _ = d.f.Close() }
+func (d fileDevice) disarm() error {
+	return errors.Join(d.write("V"), d.f.Close())
+}
 
-// fake is a watchdog that resets its machine when it must.
-type fake struct {
-	takes            time.Duration // what it answers to setTimeout
+func (d fileDevice) abandon() { _ = d.f.Close() }
+
+// fakeDevice is a watchdog device that records the times of its pings.
+type fakeDevice struct {
+	timeout          time.Duration // the result of setTimeout
 	nowayout, broken bool
-	pats             []Stamp
+	pings            []Stamp
 	open             bool
 	now              *Stamp
 }
 
-func (f *fake) ping() error {
+func (f *fakeDevice) ping() error {
 	if f.broken {
 		return unix.EIO
 	}
-	f.pats = append(f.pats, *f.now)
+	f.pings = append(f.pings, *f.now)
 	return nil
 }
-func (f *fake) setTimeout(time.Duration) (time.Duration, error) { return f.takes, nil }
-func (f *fake) disarm() error {
+func (f *fakeDevice) setTimeout(time.Duration) (time.Duration, error) { return f.timeout, nil }
+func (f *fakeDevice) disarm() error {
 	if f.nowayout {
 		return unix.EBUSY
 	}
 	f.open = false
 	return nil
 }
-func (f *fake) abandon() { f.open = false }
+func (f *fakeDevice) abandon() { f.open = false }
 
-func newDog(mode WatchdogMode, f *fake) *watchdog {
+func newTestWatchdog(mode WatchdogMode, f *fakeDevice) *watchdog {
 	return &watchdog{
 		WatchdogRequest: WatchdogRequest{Mode: mode, Device: "/nowhere/watchdog"}, log: slog.New(slog.DiscardHandler),
 		open: func(string) (device, error) {
@@ -76,29 +80,35 @@ func TestArm(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		mode    WatchdogMode
-		dev     *fake
+		dev     *fakeDevice
 		end     float64
 		armed   bool
 		refused bool
 	}{
-		{"off", WatchdogOff, &fake{takes: 2 * time.Second}, 5, false, false},
-		{"never told", "", &fake{takes: 2 * time.Second}, 5, false, false},
-		{"automatic", WatchdogAutomatic, &fake{takes: 2 * time.Second}, 5, true, false},
-		{"required", WatchdogRequired, &fake{takes: 2 * time.Second}, 5, true, false},
+		{"off", WatchdogOff, &fakeDevice{timeout: 2 * time.Second}, 5, false, false},
+		{"not configured", "", &fakeDevice{timeout: 2 * time.Second}, 5, false, false},
+		{"automatic", WatchdogAutomatic, &fakeDevice{timeout: 2 * time.Second}, 5, true, false},
+		{"required", WatchdogRequired, &fakeDevice{timeout: 2 * time.Second}, 5, true, false},
 		{"automatic, no device", WatchdogAutomatic, nil, 5, false, false},
 		{"required, no device", WatchdogRequired, nil, 5, false, true},
-		{"required, timeout longer than the lease", WatchdogRequired, &fake{takes: 10 * time.Second}, 5, false, true},
-		{"automatic, timeout longer than the lease", WatchdogAutomatic, &fake{takes: 10 * time.Second}, 5, false, false},
-		{"longer timeout, longer lease", WatchdogRequired, &fake{takes: 10 * time.Second}, 15, true, false},
-		{"required, no timeout", WatchdogRequired, &fake{}, 5, false, true},
-		{"required, broken", WatchdogRequired, &fake{takes: 2 * time.Second, broken: true}, 5, false, true},
+		{
+			"required, timeout longer than the lease",
+			WatchdogRequired, &fakeDevice{timeout: 10 * time.Second}, 5, false, true,
+		},
+		{
+			"automatic, timeout longer than the lease",
+			WatchdogAutomatic, &fakeDevice{timeout: 10 * time.Second}, 5, false, false,
+		},
+		{"longer timeout, longer lease", WatchdogRequired, &fakeDevice{timeout: 10 * time.Second}, 15, true, false},
+		{"required, no timeout", WatchdogRequired, &fakeDevice{}, 5, false, true},
+		{"required, broken", WatchdogRequired, &fakeDevice{timeout: 2 * time.Second, broken: true}, 5, false, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			now := at(0)
 			if c.dev != nil {
 				c.dev.now = &now
 			}
-			w := newDog(c.mode, c.dev)
+			w := newTestWatchdog(c.mode, c.dev)
 			err := w.arm(now, at(c.end))
 			if c.refused {
 				wantCode(t, err, ErrWatchdog)
@@ -111,22 +121,22 @@ func TestArm(t *testing.T) {
 			if st := w.status(now); st != nil && (st.State == WatchdogArmed) != c.armed {
 				t.Errorf("status %+v", st)
 			}
-			if c.armed && len(c.dev.pats) != 1 {
-				t.Errorf("%d pats on arming", len(c.dev.pats))
+			if c.armed && len(c.dev.pings) != 1 {
+				t.Errorf("the watchdog was pinged %d times when it was armed", len(c.dev.pings))
 			}
 		})
 	}
 }
 
-// A machine is never reset after the end of its lease, nor while the lease is renewed; and when it is not renewed, an orderly fence has
-// until shortly before the reset.
-func TestWatchdogRule(t *testing.T) {
+// TestWatchdogResetsByDeadline checks that the watchdog never resets the machine later than the lease deadline, and
+// never while the lease is being renewed. Without renewals, the sentinel's own kill must come before the reset.
+func TestWatchdogResetsByDeadline(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		takes := time.Duration(rapid.IntRange(1, 3).Draw(t, "timeout")) * time.Second
+		timeout := time.Duration(rapid.IntRange(1, 3).Draw(t, "timeout")) * time.Second
 		now := at(0)
-		f := &fake{takes: takes, now: &now}
-		w := newDog(WatchdogRequired, f)
-		end := now.Add(takes + time.Duration(rapid.IntRange(500, 5000).Draw(t, "lease_ms"))*time.Millisecond)
+		f := &fakeDevice{timeout: timeout, now: &now}
+		w := newTestWatchdog(WatchdogRequired, f)
+		end := now.Add(timeout + time.Duration(rapid.IntRange(500, 5000).Draw(t, "lease_ms"))*time.Millisecond)
 		if err := w.arm(now, end); err != nil {
 			t.Fatal(err)
 		}
@@ -136,29 +146,31 @@ func TestWatchdogRule(t *testing.T) {
 			if !ok {
 				break
 			}
-			now = now.Add(max(d, time.Millisecond) + time.Duration(rapid.IntRange(0, 30).Draw(t, "late_ms"))*time.Millisecond)
-			if reset := f.pats[len(f.pats)-1].Add(takes); reset.Until(now) <= 0 {
+			late := time.Duration(rapid.IntRange(0, 30).Draw(t, "late_ms")) * time.Millisecond
+			now = now.Add(max(d, time.Millisecond) + late)
+			if reset := f.pings[len(f.pings)-1].Add(timeout); reset.Until(now) <= 0 {
 				t.Fatalf("reset at %v while the lease held until %v", reset, end)
 			}
 			if step < renewals {
-				end = now.Add(takes + time.Duration(rapid.IntRange(500, 5000).Draw(t, "renewed_ms"))*time.Millisecond)
+				end = now.Add(timeout + time.Duration(rapid.IntRange(500, 5000).Draw(t, "renewed_ms"))*time.Millisecond)
 			}
 			w.pingIfDue(now, end)
-			if reset := f.pats[len(f.pats)-1].Add(takes); end.Until(reset) < 0 {
-				t.Fatalf("patted at %v: reset at %v, after the end %v", now, reset, end)
+			if reset := f.pings[len(f.pings)-1].Add(timeout); end.Until(reset) < 0 {
+				t.Fatalf("a ping at %v moved the reset to %v, after the deadline %v", now, reset, end)
 			}
 		}
-		if reset := f.pats[len(f.pats)-1].Add(takes); end.Add(-killLead).Until(reset) > 0 {
+		if reset := f.pings[len(f.pings)-1].Add(timeout); end.Add(-killLead).Until(reset) > 0 {
 			t.Fatalf("reset at %v, before everything is killed at %v", reset, end.Add(-killLead))
 		}
 	})
 }
 
-// A driver that does not let go is patted for ever, and the next server uses it again.
-func TestNoWayOut(t *testing.T) {
+// TestUnstoppableWatchdogIsStillPinged checks that a watchdog that cannot be stopped (nowayout) is pinged indefinitely,
+// and that the next primary uses it again.
+func TestUnstoppableWatchdogIsStillPinged(t *testing.T) {
 	now := at(0)
-	f := &fake{takes: 2 * time.Second, nowayout: true, now: &now}
-	w := newDog(WatchdogRequired, f)
+	f := &fakeDevice{timeout: 2 * time.Second, nowayout: true, now: &now}
+	w := newTestWatchdog(WatchdogRequired, f)
 	must(t, w.arm(now, at(5)))
 	w.disarm(now)
 	if w.armed() || !w.status(now).Unstoppable {
@@ -167,11 +179,11 @@ func TestNoWayOut(t *testing.T) {
 	for range 20 {
 		d, ok := w.nextPing(now, Stamp{})
 		if !ok {
-			t.Fatal("not tended any more")
+			t.Fatal("the watchdog is no longer pinged")
 		}
 		now = now.Add(max(d, time.Millisecond))
-		if f.pats[len(f.pats)-1].Add(f.takes).Until(now) <= 0 {
-			t.Fatal("reset although the server ended in order")
+		if f.pings[len(f.pings)-1].Add(f.timeout).Until(now) <= 0 {
+			t.Fatal("the machine was reset although the server had stopped in time")
 		}
 		w.pingIfDue(now, Stamp{})
 	}
@@ -194,13 +206,13 @@ func TestRetireEpoch(t *testing.T) {
 	must(t, g.retireEpoch(e1))
 }
 
-func (r *rig) watchdog(mode WatchdogMode, file string) {
+func (r *rig) setWatchdog(mode WatchdogMode, file string) {
 	r.t.Helper()
 	_, err := r.c.SetWatchdog(r.t.Context(), WatchdogRequest{Mode: mode, Device: file})
 	must(r.t, err)
 }
 
-func (r *rig) patted(file string) string {
+func (r *rig) readWatchdogLog(file string) string {
 	r.t.Helper()
 	b, err := os.ReadFile(file)
 	must(r.t, err)
@@ -211,12 +223,12 @@ func TestWatchdogOfAPrimary(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	file := filepath.Join(r.base, "watchdog")
-	r.watchdog(WatchdogRequired, file)
+	r.setWatchdog(WatchdogRequired, file)
 	r.start()
 	if st := r.status().Watchdog; st == nil || st.State != WatchdogFailed {
 		t.Fatalf("status without a device: %+v", st)
 	}
-	r.lease(e1, time.Minute)
+	r.sendLease(e1, time.Minute)
 	_, err := r.c.Promote(t.Context(), e1)
 	wantCode(t, err, ErrWatchdog)
 	if st := r.status(); st.Role != RoleStandby || !st.Epoch.IsZero() {
@@ -224,32 +236,33 @@ func TestWatchdogOfAPrimary(t *testing.T) {
 	}
 	must(t, os.WriteFile(file, nil, 0o600))
 	_, err = r.c.Promote(t.Context(), e1)
-	wantCode(t, err, ErrEpoch) // used up
+	wantCode(t, err, ErrEpoch) // The refused promotion has used up the epoch.
 
-	dl := r.lease(e2, time.Minute)
+	dl := r.sendLease(e2, time.Minute)
 	_, err = r.c.Promote(t.Context(), e2)
 	must(t, err)
-	r.event(RoleChange)
-	if st := r.status().Watchdog; st == nil || st.State != WatchdogArmed || st.TimeoutMS != watchdogTimeout.Milliseconds() {
+	r.awaitEvent(RoleChange)
+	st := r.status().Watchdog
+	if st == nil || st.State != WatchdogArmed || st.TimeoutMS != watchdogTimeout.Milliseconds() {
 		t.Fatalf("status of a primary: %+v", st)
 	}
-	r.await("it is patted", func() bool { return strings.Count(r.patted(file), ".") > 3 })
-	if got := r.patted(file); got[:2] != "T." || strings.Contains(got, "V") {
+	r.await("the watchdog is pinged", func() bool { return strings.Count(r.readWatchdogLog(file), ".") > 3 })
+	if got := r.readWatchdogLog(file); got[:2] != "T." || strings.Contains(got, "V") {
 		t.Fatalf("the device got %q while the server ran", got)
 	}
 	_, err = r.c.SuspendFencing(t.Context())
 	must(t, err)
-	if got := r.patted(file); !strings.HasSuffix(got, "V") {
-		t.Fatalf("the device got %q although people work on the server", got)
+	if got := r.readWatchdogLog(file); !strings.HasSuffix(got, "V") {
+		t.Fatalf("the device got %q although fencing is suspended", got)
 	}
 	_, err = r.c.ResumeFencing(t.Context(), &dl)
 	must(t, err)
 	if st := r.status().Watchdog; st == nil || st.State != WatchdogArmed {
-		t.Fatalf("status of a primary that is held again: %+v", st)
+		t.Fatalf("status after fencing was resumed: %+v", st)
 	}
 	_, err = r.c.Stop(t.Context(), StopRequest{Mode: Fast})
 	must(t, err)
-	if got := r.patted(file); !strings.HasSuffix(got, "V") {
+	if got := r.readWatchdogLog(file); !strings.HasSuffix(got, "V") {
 		t.Fatalf("the device got %q although the server ended", got)
 	}
 	if st := r.status().Watchdog; st.State != WatchdogIdle {
@@ -257,41 +270,43 @@ func TestWatchdogOfAPrimary(t *testing.T) {
 	}
 }
 
-// A promotion that is under way is not let go of because it was ordered again and refused.
-func TestWatchdogRefusesARepeatedOrder(t *testing.T) {
+// TestRefusedRepeatKeepsPromotionFenced checks that a promotion in progress stays bound to its lease when a repeated
+// promotion request is refused.
+func TestRefusedRepeatKeepsPromotionFenced(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	file := filepath.Join(r.base, "watchdog")
-	r.watchdog(WatchdogAutomatic, file)
+	r.setWatchdog(WatchdogAutomatic, file)
 	st := r.start()
-	r.lease(e1, time.Minute)
+	r.sendLease(e1, time.Minute)
 	must(t, unix.Kill(st.Postmaster, unix.SIGSTOP))
 	_, err := r.c.Promote(t.Context(), e1)
 	must(t, err)
-	r.watchdog(WatchdogRequired, file)
+	r.setWatchdog(WatchdogRequired, file)
 	_, err = r.c.Promote(t.Context(), e1)
 	wantCode(t, err, ErrWatchdog)
 	if e := r.status().Epoch; e != e1 {
-		t.Errorf("bound to %s, and it may become writable", e)
+		t.Errorf("the server is bound to epoch %s, although it may still become writable under the first request", e)
 	}
 	wantCode(t, r.c.RetireEpoch(t.Context(), e1), ErrEpoch)
 	must(t, unix.Kill(st.Postmaster, unix.SIGCONT))
-	r.event(RoleChange)
+	r.awaitEvent(RoleChange)
 }
 
-// A frozen sentinel does not pat, and one whose lease runs out stops patting, kills, and lets the machine live.
+// TestWatchdogAtTheEndOfTheLease checks that the sentinel kills the server when the lease expires, and then disarms the
+// watchdog so that the machine is not reset.
 func TestWatchdogAtTheEndOfTheLease(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	file := filepath.Join(r.base, "watchdog")
 	must(t, os.WriteFile(file, nil, 0o600))
-	r.watchdog(WatchdogAutomatic, file)
-	_, dl := r.promoted(e1, 6*time.Second)
-	if late := lateness(dl, r.event(Exited).Status.LastExit); late > 0 {
+	r.setWatchdog(WatchdogAutomatic, file)
+	_, dl := r.startPrimary(e1, 6*time.Second)
+	if late := lateness(dl, r.awaitEvent(Exited).Status.LastExit); late > 0 {
 		t.Errorf("ended %v after the deadline", late)
 	}
-	if got := r.patted(file); !strings.HasSuffix(got, "V") {
+	if got := r.readWatchdogLog(file); !strings.HasSuffix(got, "V") {
 		t.Errorf("the device got %q", got)
 	}
-	r.wantNone()
+	r.expectNoProcesses()
 }

@@ -47,18 +47,19 @@ func TestCredentials(t *testing.T) {
 	n.Must(n.Credentials.DropCredentialsBelow(fsm.Epoch{Inc: 1, N: 10}))
 	got := []bool{pgtest.Exists(paths[0]), pgtest.Exists(paths[1]), pgtest.Exists(paths[2])}
 	if !slices.Equal(got, []bool{false, true, true}) {
-		t.Fatalf("left: %v", got)
+		t.Fatalf("the credential files that exist: %v", got)
 	}
 }
 
-// install gives a node all certificates of a CA.
-func install(n *pgtest.Node, ca *pki.CA, revoked ...string) {
+// installCertificates issues all certificates of a node from the CA, and installs them.
+func installCertificates(n *pgtest.Node, ca *pki.CA, revoked ...string) {
 	n.T.Helper()
 	id := string(n.ID)
 	f := host.TLSFiles{CA: ca.CertPEM()}
-	f.ServerCert, f.ServerKey = pgtest.IssueCertificate(n.T, ca, pki.PostgresCert{NodeID: id, Hosts: []string{n.Host.Address}}, time.Now())
-	f.SuperuserCert, f.SuperuserKey = pgtest.IssueCertificate(n.T, ca, pki.PostgresCert{NodeID: id, Role: n.Host.Superuser}, time.Now())
-	f.ReplicationCert, f.ReplicationKey = pgtest.IssueCertificate(n.T, ca, pki.PostgresCert{NodeID: id, Role: n.Host.ReplicationUser}, time.Now())
+	issue := func(c pki.PostgresCert) (cert, key []byte) { return pgtest.IssueCertificate(n.T, ca, c, time.Now()) }
+	f.ServerCert, f.ServerKey = issue(pki.PostgresCert{NodeID: id, Hosts: []string{n.Host.Address}})
+	f.SuperuserCert, f.SuperuserKey = issue(pki.PostgresCert{NodeID: id, Role: n.Host.Superuser})
+	f.ReplicationCert, f.ReplicationKey = issue(pki.PostgresCert{NodeID: id, Role: n.Host.ReplicationUser})
 	var err error
 	f.CRL, err = ca.RevokePostgres(revoked, time.Now())
 	n.Must(err)
@@ -68,25 +69,25 @@ func install(n *pgtest.Node, ca *pki.CA, revoked ...string) {
 	}
 }
 
-func members(how pgconf.Security) settings.Desired {
-	return settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Security: how}
+func membersOnlyConfig(security pgconf.Security) settings.Desired {
+	return settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Security: security}
 }
 
-// secured makes a primary and its standby that know certificates only.
-func secured(t *testing.T, ca *pki.CA) (p, s *pgtest.Node) {
+// startCertificatePair starts a primary and a standby that authenticate each other with certificates only.
+func startCertificatePair(t *testing.T, ca *pki.CA) (p, s *pgtest.Node) {
 	t.Helper()
 	withTLS := func(c *host.Config) { c.TLS = true }
 	p = pgtest.NewNode(t, withTLS)
-	install(p, ca)
+	installCertificates(p, ca)
 	_, err := p.Initializer.InitDB(p.Ctx())
 	p.Must(err)
 	p.Start()
-	p.Apply(members(pgconf.Required))
+	p.Apply(membersOnlyConfig(pgconf.Required))
 	p.Promote()
 	p.Must(p.State.SetLineage(map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}))
 	p.Must(p.Roles.Ensure(p.Ctx()))
 	s = pgtest.NewNode(t, withTLS)
-	install(s, ca)
+	installCertificates(s, ca)
 	_, err = p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
 	p.Must(err)
 	up := secureUpstream(p, s, pgconf.Required)
@@ -95,16 +96,19 @@ func secured(t *testing.T, ca *pki.CA) (p, s *pgtest.Node) {
 	return p, s
 }
 
-func secureUpstream(n *pgtest.Node, s *pgtest.Node, how pgconf.Security) host.Upstream {
+func secureUpstream(n *pgtest.Node, s *pgtest.Node, security pgconf.Security) host.Upstream {
 	s.T.Helper()
-	pass, err := s.Credentials.WriteCredential(pgtest.Epoch(1), how)
+	pass, err := s.Credentials.WriteCredential(pgtest.Epoch(1), security)
 	s.Must(err)
-	return host.Upstream{Host: n.Host.Address, Port: n.Host.Port, AppName: pgconf.AppName(s.ID, pgtest.Epoch(1)), Slot: pgconf.SlotName(s.ID), PassFile: pass, Epoch: pgtest.Epoch(1), Security: how}
+	return host.Upstream{
+		Host: n.Host.Address, Port: n.Host.Port, AppName: pgconf.AppName(s.ID, pgtest.Epoch(1)),
+		Slot: pgconf.SlotName(s.ID), PassFile: pass, Epoch: pgtest.Epoch(1), Security: security,
+	}
 }
 
-func streamFrom(n *pgtest.Node, up host.Upstream, how pgconf.Security) {
+func streamFrom(n *pgtest.Node, up host.Upstream, security pgconf.Security) {
 	n.T.Helper()
-	c := members(how)
+	c := membersOnlyConfig(security)
 	c.Upstream = &up
 	if n.Cmd == nil {
 		_, err := n.Applier.Apply(c)
@@ -113,37 +117,40 @@ func streamFrom(n *pgtest.Node, up host.Upstream, how pgconf.Security) {
 	} else {
 		n.Apply(c)
 	}
-	n.Eventually("streams", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
+	n.Eventually("streams", pgtest.IsStreaming)
 }
 
-// sender is how the one walsender's client proved itself.
-func sender(n *pgtest.Node) string {
+// walsenderIdentity returns whether the client of the only walsender uses TLS, and the name in its certificate.
+func walsenderIdentity(n *pgtest.Node) string {
 	n.T.Helper()
 	n.Eventually("has a sender", func(o pgmanager.Observation) bool { return len(o.Senders) == 1 })
-	return pgtest.Value[string](n, `SELECT s.ssl || ' ' || coalesce(s.client_dn, '') FROM pg_stat_ssl s JOIN pg_stat_replication r USING (pid)`)
+	return pgtest.Value[string](n, `SELECT s.ssl || ' ' || coalesce(s.client_dn, '')
+		FROM pg_stat_ssl s JOIN pg_stat_replication r USING (pid)`)
 }
 
-func TestLinksByCertificate(t *testing.T) {
+func TestReplicationWithCertificates(t *testing.T) {
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
-	p, s := secured(t, ca)
-	if got := sender(p); got != "true /CN=repl" {
-		t.Errorf("the standby came as %q", got)
+	p, s := startCertificatePair(t, ca)
+	if got := walsenderIdentity(p); got != "true /CN=repl" {
+		t.Errorf("the standby authenticated as %q", got)
 	}
 	files, _ := filepath.Glob(filepath.Join(s.Host.PassDir(), "*"))
 	for _, f := range files {
-		if b, err := os.ReadFile(f); err != nil || strings.Contains(string(b), "r:pl") || strings.Contains(string(b), s.Host.SuperuserPassword) {
+		b, err := os.ReadFile(f)
+		if err != nil || strings.Contains(string(b), "r:pl") || strings.Contains(string(b), s.Host.SuperuserPassword) {
 			t.Errorf("%s holds a password (%v)", f, err)
 		}
 		if st, err := os.Stat(f); err != nil || st.Mode().Perm() != 0o600 {
 			t.Errorf("%s has mode %v", f, st.Mode())
 		}
 	}
-	if src, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, pgconf.Required)); err != nil || src.Timeline != 2 {
-		t.Errorf("asked as superuser: %+v, %v", src, err)
+	src, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, pgconf.Required))
+	if err != nil || src.Timeline != 2 {
+		t.Errorf("inspecting the primary as superuser: %+v, %v", src, err)
 	}
 
 	t.Run("renewed while it streams", func(t *testing.T) {
-		shown := func() string {
+		serverCertificate := func() string {
 			c, err := p.Sessions.ConnectTo(p.Ctx(), secureUpstream(p, s, pgconf.Required))
 			if err != nil {
 				t.Fatal(err)
@@ -151,37 +158,40 @@ func TestLinksByCertificate(t *testing.T) {
 			defer pgsql.Close(c)
 			return string(c.PgConn().Conn().(*tls.Conn).ConnectionState().PeerCertificates[0].Raw)
 		}
-		before, pid := shown(), pgtest.Value[int](p, "SELECT pid FROM pg_stat_replication")
-		install(p, ca)
+		before, pid := serverCertificate(), pgtest.Value[int](p, "SELECT pid FROM pg_stat_replication")
+		installCertificates(p, ca)
 		p.Must(p.Applier.Reload(p.Ctx()))
-		install(s, ca)
-		if shown() == before {
-			t.Error("the server shows its old certificate")
+		installCertificates(s, ca)
+		if serverCertificate() == before {
+			t.Error("the server still presents its old certificate")
 		}
 		if now := pgtest.Value[int](p, "SELECT pid FROM pg_stat_replication"); now != pid {
-			t.Errorf("the stream was cut: sender %d, then %d", pid, now)
+			t.Errorf("replication was interrupted: walsender %d, then %d", pid, now)
 		}
-		s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx())) // the next one reads the new files
-		p.Eventually("has a new sender", func(o pgmanager.Observation) bool { return len(o.Senders) == 1 && o.Senders[0].PID != pid })
-		if got := sender(p); got != "true /CN=repl" {
-			t.Errorf("the standby came back as %q", got)
+		s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx())) // The next walreceiver reads the new files.
+		p.Eventually("has a new sender", func(o pgmanager.Observation) bool {
+			return len(o.Senders) == 1 && o.Senders[0].PID != pid
+		})
+		if got := walsenderIdentity(p); got != "true /CN=repl" {
+			t.Errorf("the standby reconnected as %q", got)
 		}
 	})
 
-	t.Run("a promise takes the certificate away", func(t *testing.T) {
+	t.Run("a higher epoch removes the certificate", func(t *testing.T) {
 		s.Must(s.State.Promise(pgtest.Epoch(2)))
 		s.Must(s.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))
-		install(s, ca) // a renewal must not bring it back
+		installCertificates(s, ca) // A renewal must not restore the removed certificate.
 		p.KeepsOut(s)
 	})
 }
 
-// TestLinksMove takes a pair from passwords to certificates and back: who is a step ahead locks nobody out.
-func TestLinksMove(t *testing.T) {
+// TestSwitchBetweenPasswordsAndCertificates switches a primary and its standby from certificates to passwords and back.
+// It checks that the standby can log in while either node is one step ahead of the other.
+func TestSwitchBetweenPasswordsAndCertificates(t *testing.T) {
 	soak.Only(t)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
-	p, s := secured(t, ca)
-	// Each row leaves the two one step apart, the primary ahead or behind.
+	p, s := startCertificatePair(t, ca)
+	// In each row the two nodes are at most one step apart.
 	for _, step := range []struct{ primary, standby pgconf.Security }{
 		{pgconf.Both, pgconf.Required},
 		{pgconf.Both, pgconf.Both},
@@ -194,10 +204,10 @@ func TestLinksMove(t *testing.T) {
 	} {
 		t.Run(string(step.primary)+" and "+string(step.standby), func(t *testing.T) {
 			p.T, s.T = t, t
-			p.Apply(members(step.primary))
+			p.Apply(membersOnlyConfig(step.primary))
 			streamFrom(s, secureUpstream(p, s, step.standby), step.standby)
-			s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx())) // a new one, by the settings as they are now
-			s.Eventually("streams", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
+			s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx())) // The next walreceiver uses the current settings.
+			s.Eventually("streams", pgtest.IsStreaming)
 			if _, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, step.standby)); err != nil {
 				t.Error(err)
 			}
@@ -205,25 +215,26 @@ func TestLinksMove(t *testing.T) {
 			if step.standby == pgconf.Passwords || step.primary == pgconf.Passwords && step.standby != pgconf.Both {
 				want = ""
 			}
-			if got := sender(p); !strings.Contains(got, want) {
-				t.Errorf("the standby came as %q", got)
+			if got := walsenderIdentity(p); !strings.Contains(got, want) {
+				t.Errorf("the standby authenticated as %q", got)
 			}
 		})
 	}
 }
 
-// TestPostgresRefusesStrangers knocks at a server's port in every way but the right one.
-func TestPostgresRefusesStrangers(t *testing.T) {
+// TestPostgresRefusesUnauthenticatedClients checks that the server refuses every login as superuser without a member's
+// valid certificate.
+func TestPostgresRefusesUnauthenticatedClients(t *testing.T) {
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
-	p, s := secured(t, ca)
-	gone := "0ccccccc-0000-4000-8000-00000000000f"
-	install(p, ca, gone)
+	p, s := startCertificatePair(t, ca)
+	removedID := "0ccccccc-0000-4000-8000-00000000000f"
+	installCertificates(p, ca, removedID)
 	p.Must(p.Applier.Reload(p.Ctx()))
 	foreign, other := pgtest.NewCA(t, pgtest.ClusterID), pgtest.NewCA(t, "0aaaaaaa-0000-4000-8000-000000000002")
 	super := pki.PostgresCert{NodeID: string(s.ID), Role: p.Host.Superuser}
-	node := pki.PostgresCert{NodeID: gone, Role: p.Host.Superuser}
+	node := pki.PostgresCert{NodeID: removedID, Role: p.Host.Superuser}
 	type pair struct{ cert, key []byte }
-	of := func(ca *pki.CA, c pki.PostgresCert, now time.Time) pair {
+	issue := func(ca *pki.CA, c pki.PostgresCert, now time.Time) pair {
 		cert, key := pgtest.IssueCertificate(t, ca, c, now)
 		return pair{cert, key}
 	}
@@ -235,34 +246,41 @@ func TestPostgresRefusesStrangers(t *testing.T) {
 		tls  bool
 		ok   bool
 	}{
-		{"a member", p.Host.Superuser, of(ca, super, time.Now()), true, true},
+		{"a member", p.Host.Superuser, issue(ca, super, time.Now()), true, true},
 		{"no certificate", p.Host.Superuser, pair{}, true, false},
 		{"no TLS, the right password", p.Host.Superuser, pair{}, false, false},
-		{"a foreign CA of the same name", p.Host.Superuser, of(foreign, super, time.Now()), true, false},
-		{"another cluster's", p.Host.Superuser, of(other, super, time.Now()), true, false},
-		{"expired", p.Host.Superuser, of(ca, super, time.Now().Add(-long)), true, false},
-		{"not valid yet", p.Host.Superuser, of(ca, super, time.Now().Add(long)), true, false},
-		{"a removed node", p.Host.Superuser, of(ca, node, time.Now()), true, false},
-		{"the replication certificate", p.Host.Superuser, of(ca, pki.PostgresCert{NodeID: string(s.ID), Role: p.Host.ReplicationUser}, time.Now()), true, false},
-		{"a server's certificate", p.Host.Superuser, of(ca, pki.PostgresCert{NodeID: string(s.ID)}, time.Now()), true, false},
-		{"another role", "app", of(ca, super, time.Now()), true, false},
+		{"a foreign CA of the same name", p.Host.Superuser, issue(foreign, super, time.Now()), true, false},
+		{"a certificate of another cluster", p.Host.Superuser, issue(other, super, time.Now()), true, false},
+		{"expired", p.Host.Superuser, issue(ca, super, time.Now().Add(-long)), true, false},
+		{"not valid yet", p.Host.Superuser, issue(ca, super, time.Now().Add(long)), true, false},
+		{"a removed node", p.Host.Superuser, issue(ca, node, time.Now()), true, false},
+		{
+			"the replication certificate",
+			p.Host.Superuser,
+			issue(ca, pki.PostgresCert{NodeID: string(s.ID), Role: p.Host.ReplicationUser}, time.Now()), true, false,
+		},
+		{
+			"a server's certificate",
+			p.Host.Superuser, issue(ca, pki.PostgresCert{NodeID: string(s.ID)}, time.Now()), true, false,
+		},
+		{"another role", "app", issue(ca, super, time.Now()), true, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			err := knock(p, tc.user, tc.show.cert, tc.show.key, ca, tc.tls)
+			err := tryLogin(p, tc.user, tc.show.cert, tc.show.key, ca, tc.tls)
 			if (err == nil) != tc.ok {
-				t.Fatalf("let in: %v (%v)", err == nil, err)
+				t.Fatalf("admitted: %v (%v)", err == nil, err)
 			}
 		})
 	}
-	t.Run("noise and silence", func(t *testing.T) { outlasts(t, p, s, ca) })
+	t.Run("malformed packets and idle connections", func(t *testing.T) { checkSurvivesBadClients(t, p, s, ca) })
 
-	// Open to everybody, a server still lets our two roles in from where they are needed only.
+	// A server that is open to all clients still admits Matriarch's two roles only from the members' addresses.
 	p.SQL("CREATE ROLE client LOGIN PASSWORD " + pgconf.QuoteLiteral(p.Host.SuperuserPassword))
-	open := members(pgconf.Required)
-	open.Phase, open.Nodes = pgconf.Open, []string{"10.255.255.1"} // others
+	open := membersOnlyConfig(pgconf.Required)
+	open.Phase, open.Nodes = pgconf.Open, []string{"10.255.255.1"} // The test's address is not a member's.
 	p.Apply(open)
 	for _, useTLS := range []bool{true, false} {
-		if err := knock(p, "client", nil, nil, ca, useTLS); err != nil {
+		if err := tryLogin(p, "client", nil, nil, ca, useTLS); err != nil {
 			t.Errorf("a client, TLS %v: %v", useTLS, err)
 		}
 		for _, role := range []string{p.Host.Superuser, p.Host.ReplicationUser} {
@@ -270,38 +288,55 @@ func TestPostgresRefusesStrangers(t *testing.T) {
 			if role == p.Host.Superuser && useTLS {
 				why = "valid client certificate"
 			}
-			if err := knock(p, role, nil, nil, ca, useTLS); err == nil || !strings.Contains(err.Error(), why) {
+			if err := tryLogin(p, role, nil, nil, ca, useTLS); err == nil || !strings.Contains(err.Error(), why) {
 				t.Errorf("%s with its password, TLS %v: %v", role, useTLS, err)
 			}
 		}
 	}
 }
 
-// TestClosedByDefault: a stranger from elsewhere needs TLS, and is the superuser only by a line that names it.
+// TestClosedByDefault checks that a client that is not a member needs TLS, and can log in as superuser only if an
+// access rule names that role.
 func TestClosedByDefault(t *testing.T) {
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
-	p, _ := secured(t, ca)
+	p, _ := startCertificatePair(t, ca)
 	p.SQL("CREATE ROLE client LOGIN PASSWORD " + pgconf.QuoteLiteral(p.Host.SuperuserPassword))
 	for _, tc := range []struct {
 		name          string
 		lines         []string
 		role          string
-		plain, secure string // part of the refusal; empty: let in
+		plain, secure string // part of the expected error, or empty if the login succeeds
 	}{
 		{"a client", nil, "client", "no encryption", ""},
 		{"a client with a line", []string{"host all all 127.0.0.0/8 scram-sha-256"}, "client", "", ""},
 		{"the superuser", nil, p.Host.Superuser, "pg_hba.conf rejects", "valid client certificate"},
-		{"the superuser, a line for all", []string{"host all all 127.0.0.0/8 scram-sha-256"}, p.Host.Superuser, "pg_hba.conf rejects", "valid client certificate"},
-		{"the superuser, a line for it", []string{"hostssl all " + p.Host.Superuser + " 127.0.0.0/8 scram-sha-256"}, p.Host.Superuser, "pg_hba.conf rejects", ""},
-		{"the replication user, a line for all", []string{"host all all 127.0.0.0/8 scram-sha-256"}, p.Host.ReplicationUser, "pg_hba.conf rejects", "pg_hba.conf rejects"},
+		{
+			"the superuser, a line for all",
+			[]string{"host all all 127.0.0.0/8 scram-sha-256"},
+			p.Host.Superuser, "pg_hba.conf rejects",
+			"valid client certificate",
+		},
+		{
+			"the superuser, a line for it",
+			[]string{"hostssl all " + p.Host.Superuser + " 127.0.0.0/8 scram-sha-256"},
+			p.Host.Superuser,
+			"pg_hba.conf rejects", "",
+		},
+		{
+			"the replication user, a line for all",
+			[]string{"host all all 127.0.0.0/8 scram-sha-256"},
+			p.Host.ReplicationUser, "pg_hba.conf rejects",
+			"pg_hba.conf rejects",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			open := members(pgconf.Required)
-			open.Phase, open.Nodes = pgconf.Open, []string{"10.255.255.1"} // others
+			open := membersOnlyConfig(pgconf.Required)
+			open.Phase, open.Nodes = pgconf.Open, []string{"10.255.255.1"} // The test's address is not a member's.
 			open.Cluster = settings.ClusterParameters{HBA: tc.lines, ClosedByDefault: true}
 			p.Apply(open)
 			for useTLS, why := range map[bool]string{false: tc.plain, true: tc.secure} {
-				if err := knock(p, tc.role, nil, nil, ca, useTLS); (err == nil) != (why == "") || err != nil && !strings.Contains(err.Error(), why) {
+				err := tryLogin(p, tc.role, nil, nil, ca, useTLS)
+				if (err == nil) != (why == "") || err != nil && !strings.Contains(err.Error(), why) {
 					t.Errorf("TLS %v: %v; want %q", useTLS, err, why)
 				}
 			}
@@ -309,44 +344,47 @@ func TestClosedByDefault(t *testing.T) {
 	}
 }
 
-// outlasts: bytes that are no packet end their connection only, and those who say nothing keep nobody out.
-func outlasts(t *testing.T, p, s *pgtest.Node, ca *pki.CA) {
+// checkSurvivesBadClients checks that a malformed packet closes only its own connection, and that idle unauthenticated
+// connections do not lock out a member.
+func checkSurvivesBadClients(t *testing.T, p, s *pgtest.Node, ca *pki.CA) {
 	addr := net.JoinHostPort(p.Host.Address, strconv.Itoa(p.Host.Port))
-	dial := func(says string) net.Conn {
+	dial := func(payload string) net.Conn {
 		c, err := net.Dial("tcp", addr)
 		p.Must(err)
 		t.Cleanup(func() { _ = c.Close() })
-		_, err = c.Write([]byte(says))
+		_, err = c.Write([]byte(payload))
 		p.Must(err)
 		return c
 	}
-	for name, says := range map[string]string{
+	for name, payload := range map[string]string{
 		"random bytes":        "\x00\xff\x17\x03\x03\x80\x81\xfe" + strings.Repeat("\xa5", 64),
 		"HTTP":                "GET / HTTP/1.1\r\nHost: x\r\n\r\n",
 		"an oversized packet": "\x7f\xff\xff\xff\x00\x03\x00\x00" + strings.Repeat("x", 20_000),
 		"TLS without asking":  "\x16\x03\x01\x00\x05hello",
 	} {
-		c := dial(says)
+		c := dial(payload)
 		_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
 		if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%s: the connection was held", name)
+			t.Errorf("%s: the connection was not closed", name)
 		}
 	}
 	for range 10 {
 		dial("")
 		dial("\x00\x00\x00\x40\x00\x03") // half a packet
 	}
-	cert, key := pgtest.IssueCertificate(t, ca, pki.PostgresCert{NodeID: string(s.ID), Role: p.Host.Superuser}, time.Now())
-	if err := knock(p, p.Host.Superuser, cert, key, ca, true); err != nil {
-		t.Errorf("a member among strangers: %v", err)
+	member := pki.PostgresCert{NodeID: string(s.ID), Role: p.Host.Superuser}
+	cert, key := pgtest.IssueCertificate(t, ca, member, time.Now())
+	if err := tryLogin(p, p.Host.Superuser, cert, key, ca, true); err != nil {
+		t.Errorf("a member cannot log in while idle connections are open: %v", err)
 	}
-	if cut := pgtest.Value[int](p, "SELECT setting::int FROM pg_settings WHERE name = 'authentication_timeout'"); cut < 1 || cut > 60 {
-		t.Errorf("strangers who say nothing are cut after %d s", cut)
+	timeout := pgtest.Value[int](p, "SELECT setting::int FROM pg_settings WHERE name = 'authentication_timeout'")
+	if timeout < 1 || timeout > 60 {
+		t.Errorf("authentication_timeout is %d s", timeout)
 	}
 }
 
-// knock tries a session with a certificate, and always with the right password.
-func knock(n *pgtest.Node, user string, cert, key []byte, trust *pki.CA, useTLS bool) error {
+// tryLogin tries to log in with the given certificate, if any, and always with the correct password.
+func tryLogin(n *pgtest.Node, user string, cert, key []byte, trust *pki.CA, useTLS bool) error {
 	n.T.Helper()
 	cfg, err := pgx.ParseConfig("sslmode=disable dbname=postgres")
 	n.Must(err)
@@ -364,8 +402,10 @@ func knock(n *pgtest.Node, user string, cert, key []byte, trust *pki.CA, useTLS 
 		if cert != nil {
 			p, err := tls.X509KeyPair(cert, key)
 			n.Must(err)
-			// Whatever the server says whom it trusts: a stranger shows what he has.
-			cfg.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &p, nil }
+			// Present the certificate even if the server does not list its CA, as an attacker would.
+			cfg.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				return &p, nil
+			}
 		}
 	}
 	ctx, cancel := context.WithTimeout(n.T.Context(), pgtest.Timeout)

@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A child waits for a server that never answers. It then reports over a second connection, which must have stayed.
+// TestDisconnect checks that disconnect frees a child that waits for an unresponsive server. The child then reports
+// over a second connection, which must have stayed open.
 func TestDisconnect(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		t.Run(host, func(t *testing.T) {
@@ -27,7 +28,8 @@ func TestDisconnect(t *testing.T) {
 			_, frozen := listen()
 			l, healthy := listen()
 			const script = "exec 3<>/dev/tcp/%[1]s/%[2]d 4<>/dev/tcp/%[1]s/%[3]d; read -u 3; echo >&4"
-			child := exec.CommandContext(t.Context(), "bash", "-c", fmt.Sprintf(script, host, frozen.Port(), healthy.Port()))
+			command := fmt.Sprintf(script, host, frozen.Port(), healthy.Port())
+			child := exec.CommandContext(t.Context(), "bash", "-c", command)
 			if err := child.Start(); err != nil {
 				t.Fatal(err)
 			}
@@ -40,8 +42,9 @@ func TestDisconnect(t *testing.T) {
 			if n, err := disconnect(child.Process.Pid, []netip.AddrPort{frozen}); n != 0 || err != nil {
 				t.Fatalf("closed %d connections of another server's processes: %v", n, err)
 			}
-			for n, tries := 0, 0; n == 0; tries++ { // the kernel's table skips lines while it changes
-				if n, err = disconnect(os.Getpid(), []netip.AddrPort{frozen}); errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENOSYS) {
+			for n, tries := 0, 0; n == 0; tries++ { // The kernel's socket table can skip lines while it changes.
+				n, err = disconnect(os.Getpid(), []netip.AddrPort{frozen})
+				if errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENOSYS) {
 					t.Skipf("needs pidfd_getfd: %v", err)
 				}
 				if err != nil || tries == 100 {

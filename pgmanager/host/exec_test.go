@@ -25,13 +25,14 @@ import (
 
 func TestToolsAreStoppedByTheContext(t *testing.T) {
 	n := pgtest.NewNode(t)
-	n.Host.Tools.Dir = pgtest.ToolsWith(t, n.Host.Tools, "pg_controldata", "#!/bin/sh\ntrap 'echo bye >&2; exit 1' INT\necho started >&2\nwhile :; do sleep 0.05; done\n")
+	const script = "#!/bin/sh\ntrap 'echo bye >&2; exit 1' INT\necho started >&2\nwhile :; do sleep 0.05; done\n"
+	n.Host.Tools.Dir = pgtest.ToolsWith(t, n.Host.Tools, "pg_controldata", script)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	last := ""
 	_, err := n.Host.Run(ctx, host.Command{Name: "pg_controldata", OnLine: func(line string) { last = line; cancel() }})
 	if !errors.Is(err, context.Canceled) || last != "bye" {
-		t.Fatalf("%v, its last word was %q", err, last)
+		t.Fatalf("got error %v, and the last line of output was %q", err, last)
 	}
 }
 
@@ -68,13 +69,14 @@ func TestToolOutputIsBounded(t *testing.T) {
 		"head -c 17M /dev/zero":      "more than 16 MB to standard output",
 		"head -c 257M /dev/zero >&2": "more than 256 MB to standard error",
 	} {
-		_, err := n.Host.Execute(n.Ctx(), "/bin/sh", host.Command{Args: []string{"-c", script}}, host.CancelGrace, &bytesCounter{})
+		command := host.Command{Args: []string{"-c", script}}
+		_, err := n.Host.Execute(n.Ctx(), "/bin/sh", command, host.CancelGrace, &bytesCounter{})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Fatalf("%s: %v, want %q", script, err, want)
 		}
-		// A program that ignores the closed pipe is ended, too.
-		deaf := host.Command{Args: []string{"-c", "trap '' PIPE; " + script + "; exec sleep 3600"}}
-		_, err = n.Host.Execute(n.Ctx(), "/bin/sh", deaf, host.CancelGrace, &bytesCounter{})
+		// A program that ignores the closed pipe is terminated too.
+		ignoresSIGPIPE := host.Command{Args: []string{"-c", "trap '' PIPE; " + script + "; exec sleep 3600"}}
+		_, err = n.Host.Execute(n.Ctx(), "/bin/sh", ignoresSIGPIPE, host.CancelGrace, &bytesCounter{})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s, then sleep: %v, want %q", script, err, want)
 		}
@@ -101,16 +103,18 @@ func TestHookOutputIsBounded(t *testing.T) {
 	}
 }
 
-// traced has this program, started once more, trace a process for as long as it runs. A traced process that is killed does not end for its
-// parent: to whom waits for it, that looks like one that hangs in the kernel.
-const traced = "MATRIARCH_TEST_TRACED"
+// envTracedPID is an environment variable that makes the test binary trace the given process. The parent of a traced
+// process cannot reap it, so after a kill the process looks as if it were hanging in the kernel.
+const envTracedPID = "MATRIARCH_TEST_TRACED"
 
 func TestRunProgram(t *testing.T) {
 	n := pgtest.NewNode(t)
-	var said []string
+	var stderrLines []string
 	sh := func(ctx context.Context, script string, args ...string) (string, error) {
-		said = nil
-		out, err := n.Host.RunProgram(ctx, append([]string{"/bin/sh", "-c", script, "sh"}, args...), []string{"GIVEN=this"}, func(line string) { said = append(said, line) })
+		stderrLines = nil
+		argv := append([]string{"/bin/sh", "-c", script, "sh"}, args...)
+		onLine := func(line string) { stderrLines = append(stderrLines, line) }
+		out, err := n.Host.RunProgram(ctx, argv, []string{"GIVEN=this"}, onLine)
 		return string(out), err
 	}
 	code := func(err error) int {
@@ -120,9 +124,11 @@ func TestRunProgram(t *testing.T) {
 		}
 		return exit.ExitCode()
 	}
-	out, err := sh(n.Ctx(), `echo "$GIVEN $1 $(id -un) $(command -v pg_controldata)"; echo one >&2; printf two >&2; exit 3`, "a b")
-	if want := "this a b " + n.Host.Account.Name + " " + n.Host.Tools.Path("pg_controldata") + "\n"; code(err) != 3 || strings.Join(said, ",") != "one,two" {
-		t.Errorf("%q, %v, said %q; want %q", out, err, said, want)
+	const script = `echo "$GIVEN $1 $(id -un) $(command -v pg_controldata)"; echo one >&2; printf two >&2; exit 3`
+	out, err := sh(n.Ctx(), script, "a b")
+	want := "this a b " + n.Host.Account.Name + " " + n.Host.Tools.Path("pg_controldata") + "\n"
+	if code(err) != 3 || strings.Join(stderrLines, ",") != "one,two" {
+		t.Errorf("stdout %q, error %v, stderr %q; want stdout %q", out, err, stderrLines, want)
 	}
 	if out, err = sh(n.Ctx(), "sleep 300 & echo done"); err != nil || out != "done\n" {
 		t.Errorf("a child keeps the output open: %q, %v", out, err)
@@ -132,52 +138,56 @@ func TestRunProgram(t *testing.T) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
-	if out, err := n.Host.RunProgram(n.Ctx(), []string{"pg_controldata", "--version"}, nil, nil); err != nil || !strings.Contains(string(out), n.Host.Tools.Version.String()) {
-		t.Errorf("PostgreSQL's own: %q, %v", out, err)
+	version, err := n.Host.RunProgram(n.Ctx(), []string{"pg_controldata", "--version"}, nil, nil)
+	if err != nil || !strings.Contains(string(version), n.Host.Tools.Version.String()) {
+		t.Errorf("a PostgreSQL program from PATH: %q, %v", version, err)
 	}
 }
 
-// TestRunProgramEndsWithItsContext: what deaf programs and their children do, and one that cannot be killed.
+// TestRunProgramEndsWithItsContext checks that cancellation kills a program that ignores SIGTERM and its children, and
+// that RunProgram returns even if the program cannot be killed.
 func TestRunProgramEndsWithItsContext(t *testing.T) {
 	for _, hangs := range []bool{false, true} {
 		n := pgtest.NewNode(t)
 		ctx, cancel := context.WithCancelCause(n.Ctx())
-		why := errors.New("no longer wanted")
+		cause := errors.New("no longer wanted")
 		up, ended := make(chan string, 1), make(chan error, 1)
 		go func() {
-			_, err := n.Host.RunProgram(ctx, []string{"/bin/sh", "-c", "trap '' TERM; sleep 1000 & echo $$ $! >&2; while :; do sleep 0.1; done"}, nil, func(line string) { up <- line })
+			const script = "trap '' TERM; sleep 1000 & echo $$ $! >&2; while :; do sleep 0.1; done"
+			_, err := n.Host.RunProgram(ctx, []string{"/bin/sh", "-c", script}, nil, func(line string) { up <- line })
 			ended <- err
 		}()
 		pids := strings.Fields(<-up)
 		release := func() {}
 		if hangs {
-			release = trace(t, pids[0])
+			release = holdAsTracee(t, pids[0])
 		}
-		cancel(why)
-		if err := <-ended; !errors.Is(err, why) || strings.Contains(fmt.Sprint(err), "could not be killed") != hangs {
+		cancel(cause)
+		if err := <-ended; !errors.Is(err, cause) || strings.Contains(fmt.Sprint(err), "could not be killed") != hangs {
 			t.Errorf("hangs %v: %v", hangs, err)
 		}
 		if left := n.Host.RunningPrograms().Load(); (left == 1) != hangs {
 			t.Errorf("hangs %v: %d programs are left", hangs, left)
 		}
-		for deadline := time.Now().Add(pgtest.Timeout); alive(pids[1]); <-time.After(10 * time.Millisecond) {
+		for deadline := time.Now().Add(pgtest.Timeout); isAlive(pids[1]); <-time.After(10 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("hangs %v: its child is still there", hangs)
 			}
 		}
 		release()
-		for deadline := time.Now().Add(pgtest.Timeout); n.Host.RunningPrograms().Load() != 0; <-time.After(10 * time.Millisecond) {
+		deadline := time.Now().Add(pgtest.Timeout)
+		for ; n.Host.RunningPrograms().Load() != 0; <-time.After(10 * time.Millisecond) {
 			if time.Now().After(deadline) {
-				t.Fatalf("hangs %v: the program counts although it is gone", hangs)
+				t.Fatalf("hangs %v: the program is still counted after its exit", hangs)
 			}
 		}
 	}
 }
 
-// trace keeps a process from ending for its parent until release.
-func trace(t *testing.T, pid string) (release func()) {
+// holdAsTracee traces a process, so that its parent cannot reap it until release is called.
+func holdAsTracee(t *testing.T, pid string) (release func()) {
 	tracer := exec.Command(os.Args[0])
-	tracer.Env = []string{traced + "=" + pid}
+	tracer.Env = []string{envTracedPID + "=" + pid}
 	in, err := tracer.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -198,18 +208,18 @@ func trace(t *testing.T, pid string) (release func()) {
 	return release
 }
 
-// alive is false for a process that is gone, and for one whose end nobody has asked after.
-func alive(pid string) bool {
+// isAlive reports whether a process exists and is not a zombie.
+func isAlive(pid string) bool {
 	b, err := os.ReadFile("/proc/" + pid + "/stat")
 	return err == nil && !strings.Contains(string(b), ") Z ")
 }
 
 func init() {
-	if os.Getenv(traced) == "" {
+	if os.Getenv(envTracedPID) == "" {
 		return
 	}
 	runtime.LockOSThread()
-	pid, _ := strconv.Atoi(os.Getenv(traced))
+	pid, _ := strconv.Atoi(os.Getenv(envTracedPID))
 	if _, _, errno := syscall.Syscall6(syscall.SYS_PTRACE, unix.PTRACE_SEIZE, uintptr(pid), 0, 0, 0, 0); errno != 0 {
 		fmt.Println(errno)
 		os.Exit(1)
@@ -220,7 +230,7 @@ func init() {
 }
 
 func TestRunHook(t *testing.T) {
-	pgtest.Parallel.Store(t, true) // it changes the environment
+	pgtest.Parallel.Store(t, true) // The test changes the environment, so it must not run in parallel.
 	s := pgtest.NewNode(t)
 	dir := filepath.Dir(s.Host.DataDir)
 	script := func(name, body string) []string {
@@ -229,8 +239,11 @@ func TestRunHook(t *testing.T) {
 		return []string{path, "one argument"}
 	}
 	t.Setenv("SECRET_OF_THE_AGENT", "x")
-	s.Must(s.Host.RunHook(s.Ctx(), "h", script("good", `test "$1" = "one argument" && test "$MATRIARCH_EPOCH" = 1.2 && test -z "$SECRET_OF_THE_AGENT" && test $(id -u) != 0`), []string{"MATRIARCH_EPOCH=1.2"}))
-	if err := s.Host.RunHook(s.Ctx(), "h", script("bad", "echo the reason >&2; exit 3"), nil); err == nil || !strings.Contains(err.Error(), "exit status 3: the reason") {
+	const checks = `test "$1" = "one argument" && test "$MATRIARCH_EPOCH" = 1.2 && ` +
+		`test -z "$SECRET_OF_THE_AGENT" && test $(id -u) != 0`
+	s.Must(s.Host.RunHook(s.Ctx(), "h", script("good", checks), []string{"MATRIARCH_EPOCH=1.2"}))
+	err := s.Host.RunHook(s.Ctx(), "h", script("bad", "echo the reason >&2; exit 3"), nil)
+	if err == nil || !strings.Contains(err.Error(), "exit status 3: the reason") {
 		t.Errorf("failing hook: %v", err)
 	}
 	if err := s.Host.RunHook(s.Ctx(), "h", []string{"/nowhere"}, nil); err == nil {
@@ -239,12 +252,14 @@ func TestRunHook(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	began := time.Now()
-	if err := s.Host.RunHook(ctx, "h", script("slow", "sleep 600 & sleep 600"), nil); err == nil || !strings.Contains(err.Error(), "timed out after") || time.Since(began) > pgtest.Timeout {
+	err = s.Host.RunHook(ctx, "h", script("slow", "sleep 600 & sleep 600"), nil)
+	if err == nil || !strings.Contains(err.Error(), "timed out after") || time.Since(began) > pgtest.Timeout {
 		t.Errorf("hanging hook, after %s: %v", time.Since(began), err)
 	}
 }
 
-// A program in the session of bootstrap could type commands into root's terminal.
+// TestProgramsRunInOwnSession checks that programs get their own process session. A program in the session of
+// "matriarch bootstrap" could type commands into root's terminal.
 func TestProgramsRunInOwnSession(t *testing.T) {
 	n := pgtest.NewNode(t)
 	script := `read -r pid _ _ _ _ session _ </proc/$$/stat; echo "$pid $session"`

@@ -2,7 +2,7 @@ package host
 
 import "sync/atomic"
 
-// These names let the external tests, which need a whole server, reach the package's internals.
+// These declarations export internals of the package to its external tests, which run a real server.
 
 func (h *Host) RunningPrograms() *atomic.Int32 { return &h.runningPrograms }
 

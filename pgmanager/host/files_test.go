@@ -10,22 +10,24 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestLinksAreLeftAlone: a folder for PostgreSQL that is a link to something out of its account's reach stays as it is, and so does that.
-func TestLinksAreLeftAlone(t *testing.T) {
+// TestMakeConfiguredDirRefusesUnreachableLink checks that MakeConfiguredDir refuses a symbolic link to a directory that
+// PostgreSQL's account cannot reach, and does not change that directory.
+func TestMakeConfiguredDirRefusesUnreachableLink(t *testing.T) {
 	s := pgtest.NewNode(t)
-	dir, err := os.MkdirTemp("/tmp", "ours-") // as root: root's on the whole way
+	dir, err := os.MkdirTemp("/tmp", "links-") // Under root, no other account controls this path.
 	s.Must(err)
 	defer os.RemoveAll(dir)
 	secret, link := filepath.Join(dir, "secret"), filepath.Join(dir, "log")
 	key := filepath.Join(secret, "key")
-	s.Must(errors.Join(os.Chmod(dir, 0o755), os.MkdirAll(key, 0o700), os.Symlink(key, link), os.Chmod(secret, 0))) //nolint:gosec // all may enter
+	//nolint:gosec // all accounts may enter the directory
+	s.Must(errors.Join(os.Chmod(dir, 0o755), os.MkdirAll(key, 0o700), os.Symlink(key, link), os.Chmod(secret, 0)))
 	if err := s.Host.MakeConfiguredDir(link, 0o755); err == nil {
-		t.Error("made")
+		t.Error("MakeConfiguredDir accepted the link")
 	}
 	s.Must(os.Chmod(secret, 0o700)) //nolint:gosec // to look into it
 	st, err := os.Stat(key)
 	s.Must(err)
 	if st.Mode().Perm() != 0o700 || account.Owner(st) != uint32(os.Geteuid()) {
-		t.Errorf("changed: %v, uid %d", st.Mode(), account.Owner(st))
+		t.Errorf("the link's target has changed: mode %v, uid %d", st.Mode(), account.Owner(st))
 	}
 }

@@ -7,11 +7,22 @@ import (
 	"testing"
 )
 
-// The programs of PostgreSQL get the environment of the agent, as an archive command needs it, but nothing that changes how they work.
+// TestEnvironment checks that PostgreSQL's programs get the agent's environment, which an archive_command needs,
+// without the variables that would change their behaviour.
 func TestEnvironment(t *testing.T) {
 	for name, kept := range map[string]bool{
-		"PGBACKREST_CONFIG": true, "PGBACKREST_REPO1_S3_KEY": true, "PG_OOM_ADJUST_FILE": true, "AWS_REGION": true, "WALG_S3_PREFIX": true,
-		"PGHOST": false, "PGDATA": false, "PGOPTIONS": false, "PGCONNECT_TIMEOUT": false, "MATRIARCH_TOKEN": false, "LC_MESSAGES": false, "NOTIFY_SOCKET": false,
+		"PGBACKREST_CONFIG":       true,
+		"PGBACKREST_REPO1_S3_KEY": true,
+		"PG_OOM_ADJUST_FILE":      true,
+		"AWS_REGION":              true,
+		"WALG_S3_PREFIX":          true,
+		"PGHOST":                  false,
+		"PGDATA":                  false,
+		"PGOPTIONS":               false,
+		"PGCONNECT_TIMEOUT":       false,
+		"MATRIARCH_TOKEN":         false,
+		"LC_MESSAGES":             false,
+		"NOTIFY_SOCKET":           false,
 	} {
 		t.Setenv(name, "x")
 		if got := slices.Contains((&Host{}).Environment(), name+"=x"); got != kept {
@@ -20,7 +31,7 @@ func TestEnvironment(t *testing.T) {
 	}
 }
 
-func TestTitleIs(t *testing.T) {
+func TestTitleHasKind(t *testing.T) {
 	for _, tc := range []struct {
 		title string
 		want  bool
@@ -41,7 +52,8 @@ func TestTitleIs(t *testing.T) {
 	}
 }
 
-// A run directory of another account is refused, because root would trust the promise and the settings in it.
+// TestRootRefusesForeignRunDir checks that root refuses a run directory that another account owns, because root would
+// trust the local state and the settings in it.
 func TestRootRefusesForeignRunDir(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")

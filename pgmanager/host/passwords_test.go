@@ -16,7 +16,7 @@ func TestVerifier(t *testing.T) {
 	})
 	for _, s := range []string{"", "md5abc", "SCRAM-SHA-256$x:y$z", "SCRAM-SHA-256$4096:!!$a:b"} {
 		if VerifierMatches(s, "p") {
-			t.Errorf("%q fits", s)
+			t.Errorf("the invalid verifier %q matches", s)
 		}
 	}
 }

@@ -28,8 +28,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// harm runs statements as another superuser, in another database than the manager's.
-func harm(n *pgtest.Node, statements ...string) {
+// execAsManager runs statements as Matriarch's second superuser role, in the fallback database.
+func execAsManager(n *pgtest.Node, statements ...string) {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx(), func(cfg *pgx.ConnConfig) {
 		cfg.User, cfg.Password, cfg.Database = pgconf.ManagerRole, n.Host.SuperuserPassword, host.FallbackDB
@@ -43,8 +43,8 @@ func harm(n *pgtest.Node, statements ...string) {
 	}
 }
 
-// usual logs in as the manager does when nothing is wrong.
-func usual(n *pgtest.Node) error {
+// tryUsualLogin logs in as the configured superuser, without any fallback.
+func tryUsualLogin(n *pgtest.Node) error {
 	cfg, err := host.ConnConfig(n.Sessions, host.Upstream{Host: n.Host.SocketDir, Port: n.Host.Port})
 	n.Must(err)
 	c, err := pgx.ConnectConfig(n.Ctx(), cfg)
@@ -54,27 +54,42 @@ func usual(n *pgtest.Node) error {
 	return err
 }
 
-// TestNobodyLocksTheManagerOut: whatever a person does to its role, to its database or to the socket, new sessions go on, and a primary
-// repairs it.
-func TestNobodyLocksTheManagerOut(t *testing.T) {
+// TestUserChangesDoNotLockOutAgent checks that Matriarch can still open sessions after a user has altered its role or
+// its database, or removed the socket. It also checks that a primary repairs the role and the database.
+func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 	p := pgtest.Primary(t)
 	socket := filepath.Join(p.Host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", p.Host.Port))
 	for _, tc := range []struct {
 		name  string
-		until int // the last major version that allows it; 0: all do
+		until int // the last major version that allows the change, or 0 for all versions
 		do    []string
 	}{
 		{"another password", 0, []string{"ALTER ROLE boss PASSWORD 'x:y@z'"}},
 		{"no password", 0, []string{"ALTER ROLE boss PASSWORD NULL"}},
 		{"expired", 0, []string{"ALTER ROLE boss VALID UNTIL '2020-01-01'"}},
-		{"all roles expired", 0, []string{"ALTER ROLE boss VALID UNTIL '2020-01-01'", "ALTER ROLE matriarch_manager VALID UNTIL '2020-01-01'"}},
+		{
+			"all roles expired",
+			0,
+			[]string{
+				"ALTER ROLE boss VALID UNTIL '2020-01-01'",
+				"ALTER ROLE matriarch_manager VALID UNTIL '2020-01-01'",
+			},
+		},
 		{"no login", 0, []string{"ALTER ROLE boss NOLOGIN"}},
-		{"no connections", 0, []string{"ALTER ROLE boss CONNECTION LIMIT 0", "ALTER DATABASE postgres CONNECTION LIMIT 0"}},
+		{
+			"no connections",
+			0,
+			[]string{"ALTER ROLE boss CONNECTION LIMIT 0", "ALTER DATABASE postgres CONNECTION LIMIT 0"},
+		},
 		{"no superuser", 15, []string{"ALTER ROLE boss NOSUPERUSER"}},
 		{"the second role is gone", 0, []string{"SET SESSION AUTHORIZATION boss", "DROP ROLE matriarch_manager"}},
 		{"database closed", 0, []string{"ALTER DATABASE postgres ALLOW_CONNECTIONS false"}},
 		{"database dropped", 0, []string{"DROP DATABASE postgres WITH (FORCE)"}},
-		{"database closed and no login", 0, []string{"ALTER DATABASE postgres ALLOW_CONNECTIONS false", "ALTER ROLE boss NOLOGIN"}},
+		{
+			"database closed and no login",
+			0,
+			[]string{"ALTER DATABASE postgres ALLOW_CONNECTIONS false", "ALTER ROLE boss NOLOGIN"},
+		},
 		{"role renamed", 0, []string{"ALTER ROLE boss RENAME TO chief"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -82,14 +97,16 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 				t.Skip("this version refuses it")
 			}
 			p.T = t
-			harm(p, tc.do...)
-			p.Eventually("answers over the session that it has, or another", func(o pgmanager.Observation) bool { return o.Reachable })
-			p.Close() // as after a restart of the agent
+			execAsManager(p, tc.do...)
+			p.Eventually("answers in its existing session or a new one", func(o pgmanager.Observation) bool {
+				return o.Reachable
+			})
+			p.Close() // This simulates a restart of the agent.
 			if o := p.Answer(); o.InRecovery {
 				t.Errorf("%+v", o)
 			}
-			if trial := p.Monitor.Probe(p.Ctx(), true, func() {}); trial.Failed {
-				t.Errorf("a new session: %+v", trial)
+			if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
+				t.Errorf("a new session: %+v", check)
 			}
 			if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
 				t.Error(err)
@@ -97,12 +114,14 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 			if problem, err := p.Server.Maintain(p.Ctx(), true); problem.Code != "" || err != nil {
 				t.Errorf("%s: %v", problem, err)
 			}
-			if err := usual(p); err != nil {
+			if err := tryUsualLogin(p); err != nil {
 				t.Errorf("not repaired: %v", err)
 			}
-			harm(p, "SELECT 1") // nor the second way
-			if ok := pgtest.Value[bool](p, "SELECT rolsuper AND rolcanlogin AND coalesce(rolvaliduntil, 'infinity') = 'infinity' FROM pg_authid WHERE rolname = 'boss'"); !ok {
-				t.Error("the role is not as it was")
+			execAsManager(p, "SELECT 1") // The second superuser role must work too.
+			const intactSQL = `SELECT rolsuper AND rolcanlogin AND coalesce(rolvaliduntil, 'infinity') = 'infinity'
+				FROM pg_authid WHERE rolname = 'boss'`
+			if !pgtest.Value[bool](p, intactSQL) {
+				t.Error("the role's attributes were not restored")
 			}
 		})
 	}
@@ -112,19 +131,20 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 		p.Must(os.Remove(socket))
 		p.Close()
 		p.Answer()
-		if trial := p.Monitor.Probe(p.Ctx(), true, func() {}); trial.Failed {
-			t.Errorf("a new session: %+v", trial)
+		if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
+			t.Errorf("a new session: %+v", check)
 		}
 		problem, err := p.Server.Maintain(p.Ctx(), true)
 		p.Must(err)
 		if problem != fsm.SocketRemoved.With(socket) {
-			t.Errorf("told %q", problem)
+			t.Errorf("the reported problem is %q", problem)
 		}
 	})
 	p.T = t
 }
 
-// TestAllRolesAreLocked: nobody could repair them by SQL, and the server was killed.
+// TestAllRolesAreLocked checks that Repair restores the superuser roles of a crashed server in which no role can log in
+// to run SQL.
 func TestAllRolesAreLocked(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
@@ -132,12 +152,13 @@ func TestAllRolesAreLocked(t *testing.T) {
 		t.Skip("this version does not let the first superuser lose its rights")
 	}
 	p.SQL("CREATE TABLE public.kept AS SELECT 1 AS a")
-	harm(p, "ALTER ROLE boss NOLOGIN NOSUPERUSER", "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER")
+	execAsManager(p, "ALTER ROLE boss NOLOGIN NOSUPERUSER", "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER")
 	p.End(syscall.SIGKILL)
 	p.Launch()
-	for deadline := time.Now().Add(pgtest.Timeout); !p.Monitor.Observe(p.Ctx()).Refused; <-time.After(10 * time.Millisecond) {
+	deadline := time.Now().Add(pgtest.Timeout)
+	for ; !p.Monitor.Observe(p.Ctx()).Refused; <-time.After(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("somebody gets in")
+			t.Fatal("the server never refused the login")
 		}
 	}
 	p.End(syscall.SIGINT)
@@ -152,14 +173,17 @@ func TestAllRolesAreLocked(t *testing.T) {
 	}
 }
 
-// TestTheLastSessionServesAll: a standby whose server lets nobody in any more can still do what an election asks of it.
-func TestTheLastSessionServesAll(t *testing.T) {
+// TestMonitoringSessionIsLentWhenLoginsFail checks that a standby that refuses all logins can still take part in an
+// election, by using the open monitoring session.
+func TestMonitoringSessionIsLentWhenLoginsFail(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Answer()
-	harm(p, "ALTER ROLE boss NOLOGIN", "ALTER ROLE matriarch_manager NOLOGIN")
-	s.Eventually("lets nobody in", func(o pgmanager.Observation) bool { return o.Reachable && usual(s) != nil })
+	execAsManager(p, "ALTER ROLE boss NOLOGIN", "ALTER ROLE matriarch_manager NOLOGIN")
+	s.Eventually("refuses new logins", func(o pgmanager.Observation) bool {
+		return o.Reachable && tryUsualLogin(s) != nil
+	})
 	s.Sessions.DropSpare()
 	s.Must(s.Applier.Reload(s.Ctx()))
 	if o := s.Monitor.Observe(s.Ctx()); !o.Reachable {
@@ -167,22 +191,27 @@ func TestTheLastSessionServesAll(t *testing.T) {
 	}
 }
 
-// TestReplicationRoleIsRepaired: a standby that cannot log in comes back by itself.
+// TestReplicationRoleIsRepaired checks that a standby that cannot log in resumes streaming without an operator.
 func TestReplicationRoleIsRepaired(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	for _, harm := range []string{"NOLOGIN", "NOREPLICATION", "CONNECTION LIMIT 0", "VALID UNTIL '2020-01-01'", "PASSWORD 'x:y@z'"} {
-		p.SQL("ALTER ROLE repl " + harm)
+	changes := []string{
+		"NOLOGIN", "NOREPLICATION", "CONNECTION LIMIT 0", "VALID UNTIL '2020-01-01'",
+		"PASSWORD 'x:y@z'",
+	}
+	for _, change := range changes {
+		p.SQL("ALTER ROLE repl " + change)
 		s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx()))
 		_, err := p.Server.Maintain(p.Ctx(), true)
 		p.Must(err)
-		s.Eventually("streams again after "+harm, func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
+		s.Eventually("streams again after "+change, pgtest.IsStreaming)
 	}
 }
 
-// TestRoomForTheManager: superusers use up all connections, the reserved ones too, and the manager goes on, also after a restart of its own.
-func TestRoomForTheManager(t *testing.T) {
+// TestAgentWorksWithoutFreeConnections checks that Matriarch keeps working, also after an agent restart, when
+// superusers have used up all connections including the reserved ones.
+func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	for {
@@ -199,8 +228,8 @@ func TestRoomForTheManager(t *testing.T) {
 	if o := p.Answer(); o.InRecovery || len(o.Senders) > 0 || o.SystemID == "" {
 		t.Errorf("%+v", o)
 	}
-	if trial := p.Monitor.Probe(p.Ctx(), true, func() {}); trial.Failed {
-		t.Errorf("%+v", trial)
+	if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
+		t.Errorf("%+v", check)
 	}
 	var all sync.WaitGroup
 	for range 3 {
@@ -213,7 +242,8 @@ func TestRoomForTheManager(t *testing.T) {
 	all.Wait()
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})})
+	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})
+	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
 		t.Error(err)
 	}
@@ -222,16 +252,18 @@ func TestRoomForTheManager(t *testing.T) {
 	}
 }
 
-// TestAccountsOfTheHost: those that have the data anyway log in without a password, others do not.
-func TestAccountsOfTheHost(t *testing.T) {
+// TestPeerAuthentication checks that only the OS accounts that can read the data directory anyway log in as superuser
+// without a password.
+func TestPeerAuthentication(t *testing.T) {
 	soak.Only(t)
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to be others")
+		t.Skip("switching accounts needs root")
 	}
-	p := pgtest.Primary(t, func(c *host.Config) { c.HBA = []string{"local all app peer map=mine", "local all all peer"} })
+	p := pgtest.Primary(t,
+		func(c *host.Config) { c.HBA = []string{"local all app peer map=apps", "local all all peer"} })
 	p.SQL("CREATE ROLE app LOGIN")
 	p.SQL("CREATE ROLE nobody LOGIN")
-	p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("broken\nmine nobody app\n")))
+	p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("broken\napps nobody app\n")))
 	_, err := p.Server.Maintain(p.Ctx(), true)
 	p.Must(err)
 	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
@@ -248,37 +280,41 @@ func TestAccountsOfTheHost(t *testing.T) {
 		{root, "boss", true},
 		{other, "boss", false},
 		{other, pgconf.ManagerRole, false},
-		{p.Host.Account, pgconf.ManagerRole, false}, // it has a password
+		{p.Host.Account, pgconf.ManagerRole, false}, // This role needs a password.
 		{other, "nobody", true},
 		{other, "app", true},
 		{root, "app", false},
 	} {
-		cmd := exec.CommandContext(p.Ctx(), p.Host.Tools.Path("psql"), "-X", "-w", "-h", p.Host.SocketDir, "-p", fmt.Sprint(p.Host.Port), "-U", tc.role, "-d", "postgres", "-c", "SELECT 1")
+		cmd := exec.CommandContext(p.Ctx(), p.Host.Tools.Path("psql"), "-X", "-w",
+			"-h", p.Host.SocketDir, "-p", fmt.Sprint(p.Host.Port), "-U", tc.role, "-d", "postgres", "-c", "SELECT 1")
 		cmd.Dir, cmd.Env = "/", tc.as.Environment()
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: tc.as.UID, Gid: tc.as.GID}}
 		if out, err := cmd.CombinedOutput(); (err == nil) != tc.ok {
-			t.Errorf("%s as %s: let in %v: %s", tc.as.Name, tc.role, err == nil, out)
+			t.Errorf("%s as %s: admitted %v: %s", tc.as.Name, tc.role, err == nil, out)
 		}
 	}
 }
 
-// TestMembersFromAnywhere: a member that shows its certificate clones, rewinds and streams from an address that no list has.
-func TestMembersFromAnywhere(t *testing.T) {
+// TestCertificateAdmitsMemberFromAnyAddress checks that a member with a certificate can clone, rewind and stream from
+// an address that is not in the list of members.
+func TestCertificateAdmitsMemberFromAnyAddress(t *testing.T) {
 	soak.Only(t)
 	for _, lines := range [][]string{nil, {"host all app all scram-sha-256"}} {
-		t.Run(fmt.Sprintf("%d lines of the user's", len(lines)), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%d user-defined access rules", len(lines)), func(t *testing.T) {
 			ca := pgtest.NewCA(t, pgtest.ClusterID)
-			p, s := secured(t, ca)
+			p, s := startCertificatePair(t, ca)
 			p.Host.HBA = lines
-			elsewhere := settings.Desired{Phase: pgconf.Open, Nodes: []string{"short-name", "10.255.255.1"}, Security: pgconf.Required}
+			elsewhere := settings.Desired{
+				Phase: pgconf.Open, Nodes: []string{"short-name", "10.255.255.1"}, Security: pgconf.Required,
+			}
 			p.Apply(elsewhere)
 			s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx()))
-			s.Eventually("streams again", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
+			s.Eventually("streams again", pgtest.IsStreaming)
 			up := secureUpstream(p, s, pgconf.Required)
 			l, err := p.State.Read()
 			p.Must(err)
 			up.Lineage = l.Lineage
-			s.Apply(members(pgconf.Required)) // follows nobody, and goes its own way
+			s.Apply(membersOnlyConfig(pgconf.Required)) // The standby stops streaming, so that it diverges.
 			s.Promote()
 			s.SQL("CREATE TABLE public.gone()")
 			_, _, fork := s.PromotionPoint()
@@ -292,52 +328,83 @@ func TestMembersFromAnywhere(t *testing.T) {
 	}
 }
 
-// TestSpareSession: sessions are used again, but never one of an earlier run of the server.
+// TestSpareSession checks that an idle session is reused, but not after the server has restarted.
 func TestSpareSession(t *testing.T) {
 	p := pgtest.Primary(t)
-	kept := func() *pgx.Conn {
+	cachedSession := func() *pgx.Conn {
 		p.Must(p.Server.Checkpoint(p.Ctx()))
 		s := <-p.Sessions.Spare()
 		p.Sessions.Spare() <- s
 		return s.Conn
 	}
-	first := kept()
-	if kept() != first {
+	first := cachedSession()
+	if cachedSession() != first {
 		t.Error("the session was not used again")
 	}
 	p.End(syscall.SIGQUIT)
 	p.Start()
 	p.Promote()
-	if kept() == first {
+	if cachedSession() == first {
 		t.Error("a session of the earlier run is kept")
 	}
-	p.SQL("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'matriarch' AND pid <> pg_backend_pid()")
+	p.SQL(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+		WHERE application_name = 'matriarch' AND pid <> pg_backend_pid()`)
 	p.Must(p.Server.Checkpoint(p.Ctx()))
 }
 
-// hostile are values with which a session of ours would do something else, or could not begin.
-var hostile = map[string]string{
-	"search_path": "public, pg_catalog", "role": "mallory", "session_replication_role": "replica", "row_security": "on",
-	"session_preload_libraries": "nosuch", "local_preload_libraries": "nosuch",
-	"default_transaction_read_only": "on", "default_transaction_isolation": "serializable", "default_transaction_deferrable": "on",
-	"synchronous_commit": "remote_apply", "statement_timeout": "1", "lock_timeout": "1", "idle_in_transaction_session_timeout": "1",
-	"idle_session_timeout": "1", "transaction_timeout": "1", "event_triggers": "on", "exit_on_error": "on",
-	"default_tablespace": "nosuch", "temp_tablespaces": "nosuch", "default_table_access_method": "nosuch", "password_encryption": "md5",
-	"client_encoding": "LATIN1", "standard_conforming_strings": "off", "transform_null_equals": "on", "array_nulls": "off",
-	"quote_all_identifiers": "on", "DateStyle": "SQL, DMY", "IntervalStyle": "sql_standard", "TimeZone": "Asia/Kathmandu",
-	"bytea_output": "escape", "extra_float_digits": "-15", "lc_messages": "POSIX", "client_min_messages": "error", "jit": "on",
-	"check_function_bodies": "off",
+// hostileSettings are parameter values that would change the behaviour of Matriarch's sessions, or prevent their start.
+var hostileSettings = map[string]string{
+	"search_path":                         "public, pg_catalog",
+	"role":                                "mallory",
+	"session_replication_role":            "replica",
+	"row_security":                        "on",
+	"session_preload_libraries":           "nosuch",
+	"local_preload_libraries":             "nosuch",
+	"default_transaction_read_only":       "on",
+	"default_transaction_isolation":       "serializable",
+	"default_transaction_deferrable":      "on",
+	"synchronous_commit":                  "remote_apply",
+	"statement_timeout":                   "1",
+	"lock_timeout":                        "1",
+	"idle_in_transaction_session_timeout": "1",
+	"idle_session_timeout":                "1",
+	"transaction_timeout":                 "1",
+	"event_triggers":                      "on",
+	"exit_on_error":                       "on",
+	"default_tablespace":                  "nosuch",
+	"temp_tablespaces":                    "nosuch",
+	"default_table_access_method":         "nosuch",
+	"password_encryption":                 "md5",
+	"client_encoding":                     "LATIN1",
+	"standard_conforming_strings":         "off",
+	"transform_null_equals":               "on",
+	"array_nulls":                         "off",
+	"quote_all_identifiers":               "on",
+	"DateStyle":                           "SQL, DMY",
+	"IntervalStyle":                       "sql_standard",
+	"TimeZone":                            "Asia/Kathmandu",
+	"bytea_output":                        "escape",
+	"extra_float_digits":                  "-15",
+	"lc_messages":                         "POSIX",
+	"client_min_messages":                 "error",
+	"jit":                                 "on",
+	"check_function_bodies":               "off",
 }
 
-// plant makes, in schema public, a namesake of everything in pg_catalog that has one. Whoever uses one of them leaves a mark.
-const plant = `
+// plantTrapsSQL shadows the functions, operators and relations of pg_catalog with objects in schema public. Any use of
+// these objects advances the sequence public.caught.
+const plantTrapsSQL = `
 CREATE SEQUENCE public.caught;
-CREATE FUNCTION public.trap() RETURNS bool LANGUAGE plpgsql AS $f$ BEGIN PERFORM pg_catalog.nextval('public.caught'); RAISE EXCEPTION 'caught'; END $f$;
+CREATE FUNCTION public.trap() RETURNS bool LANGUAGE plpgsql
+	AS $f$ BEGIN PERFORM pg_catalog.nextval('public.caught'); RAISE EXCEPTION 'caught'; END $f$;
 DO $plant$ DECLARE r record; BEGIN
-	FOR r IN SELECT format('CREATE FUNCTION public.%I(%s) RETURNS %s LANGUAGE plpgsql AS $f$ BEGIN PERFORM public.trap(); END $f$',
+	FOR r IN SELECT format(
+			'CREATE FUNCTION public.%I(%s) RETURNS %s LANGUAGE plpgsql AS $f$ BEGIN PERFORM public.trap(); END $f$',
 			proname, pg_get_function_identity_arguments(oid), pg_get_function_result(oid)) AS sql
-			FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace AND prokind = 'f' AND proname <> 'plpgsql_call_handler'
-		UNION ALL SELECT format('CREATE OPERATOR public.%s (FUNCTION = public.%I, LEFTARG = %s, RIGHTARG = %s)', oprname, p.proname, oprleft::regtype, oprright::regtype)
+			FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace AND prokind = 'f'
+			AND proname <> 'plpgsql_call_handler'
+		UNION ALL SELECT format('CREATE OPERATOR public.%s (FUNCTION = public.%I, LEFTARG = %s, RIGHTARG = %s)',
+			oprname, p.proname, oprleft::regtype, oprright::regtype)
 			FROM pg_operator JOIN pg_proc p ON p.oid = oprcode WHERE oprkind = 'b'
 		UNION ALL SELECT format('CREATE VIEW public.%I AS SELECT * FROM pg_catalog.%1$I WHERE public.trap()', relname)
 			FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'v')
@@ -346,22 +413,23 @@ DO $plant$ DECLARE r record; BEGIN
 	END LOOP;
 END $plant$`
 
-// TestHostileDatabase: neither settings of roles and databases nor objects of a database's owner reach a statement of ours.
+// TestHostileDatabase checks that neither the parameters of roles and databases nor the objects of a database's owner
+// affect Matriarch's statements.
 func TestHostileDatabase(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE mallory LOGIN PASSWORD 'm'")
 	p.SQL("ALTER DATABASE postgres OWNER TO mallory")
 	p.SQL("ALTER SCHEMA public OWNER TO mallory")
-	p.SQL("SET ROLE mallory; " + plant)
-	ours := pgconf.Session(p.Host.Tools.Version.Major(), nil)
-	for name := range ours {
-		if hostile[name] == "" {
-			t.Errorf("no attack on %s", name)
+	p.SQL("SET ROLE mallory; " + plantTrapsSQL)
+	sessionSettings := pgconf.Session(p.Host.Tools.Version.Major(), nil)
+	for name := range sessionSettings {
+		if hostileSettings[name] == "" {
+			t.Errorf("hostileSettings has no value for %s", name)
 		}
 	}
-	for name, v := range hostile {
-		if _, known := ours[name]; !known && (name == "transaction_timeout" || name == "event_triggers") {
-			continue // this server does not know them
+	for name, v := range hostileSettings {
+		if _, known := sessionSettings[name]; !known && (name == "transaction_timeout" || name == "event_triggers") {
+			continue // This PostgreSQL version does not have the parameter.
 		}
 		if name != "search_path" && name != "DateStyle" {
 			v = pgconf.QuoteLiteral(v)
@@ -371,7 +439,7 @@ func TestHostileDatabase(t *testing.T) {
 		}
 	}
 
-	// The trap works: a session that begins otherwise falls into it.
+	// Prove that the trap works: a session without Matriarch's search_path triggers it.
 	cfg, err := host.ConnConfig(p.Sessions, host.Upstream{Host: p.Host.SocketDir, Port: p.Host.Port})
 	p.Must(err)
 	delete(cfg.RuntimeParams, "search_path")
@@ -386,13 +454,13 @@ func TestHostileDatabase(t *testing.T) {
 	pgsql.Close(victim)
 	p.SQL("ALTER SEQUENCE public.caught RESTART")
 
-	p.Close() // sessions from before
-	p.Must(settingsAre(p, ours))
+	p.Close() // Close the sessions that were opened before the attack.
+	p.Must(checkSessionSettings(p, sessionSettings))
 	if o := p.Monitor.Observe(p.Ctx()); !o.Reachable || o.InRecovery {
 		t.Fatalf("%+v", o)
 	}
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: ""})
-	slot := fsm.Slot{Name: "mine", Type: fsm.Logical, Database: "postgres", Plugin: "test_decoding"}
+	slot := fsm.Slot{Name: "user_slot", Type: fsm.Logical, Database: "postgres", Plugin: "test_decoding"}
 	for what, f := range map[string]func(context.Context) error{
 		"passwords":  func(ctx context.Context) error { return p.Roles.SetPasswords(ctx, "another", "other") },
 		"database":   func(ctx context.Context) error { return p.Roles.EnsureDatabase(ctx, "more") },
@@ -401,28 +469,32 @@ func TestHostileDatabase(t *testing.T) {
 		"slot":       func(ctx context.Context) error { return p.Slots.Create(ctx, slot) },
 		"mark":       func(ctx context.Context) error { _, err := p.Server.MarkWAL(ctx); return err },
 		"databases":  func(ctx context.Context) error { _, err := p.Roles.ListDatabases(ctx); return err },
-		"commit":     func(ctx context.Context) error { _, err := p.Server.FirstCommit(ctx, pgtest.Epoch(1)); return err },
+		"commit": func(ctx context.Context) error {
+			_, err := p.Server.FirstCommit(ctx, pgtest.Epoch(1))
+			return err
+		},
 	} {
 		if err := f(p.Ctx()); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
 		p.Must(p.Roles.SetPasswords(p.Ctx(), p.Host.SuperuserPassword, p.Host.ReplicationPassword))
 	}
-	if trial := p.Monitor.Probe(p.Ctx(), true, func() {}); trial.Failed {
-		t.Errorf("trial: %+v", trial)
+	if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
+		t.Errorf("health check: %+v", check)
 	}
 	p.Must(p.Slots.Drop(p.Ctx(), slot.Name))
-	s := pgtest.Clone(t, p, pgtest.Epoch(1)) // its walreceiver and pg_basebackup, too
-	if _, err := pgmanager.QuerySlots(s.Ctx(), s.Sessions, p.Upstream(s, pgtest.Epoch(1)), pgconf.SlotName(s.ID)); err != nil {
+	s := pgtest.Clone(t, p, pgtest.Epoch(1)) // This also tests the walreceiver and pg_basebackup.
+	up := p.Upstream(s, pgtest.Epoch(1))
+	if _, err := pgmanager.QuerySlots(s.Ctx(), s.Sessions, up, pgconf.SlotName(s.ID)); err != nil {
 		t.Error(err)
 	}
 	if pgtest.Value[bool](p, "SELECT is_called FROM public.caught") {
-		t.Error("a statement of ours used what was planted")
+		t.Error("one of Matriarch's statements used a planted object")
 	}
 }
 
-// settingsAre compares what a new session has with what it asked for.
-func settingsAre(n *pgtest.Node, want map[string]string) error {
+// checkSessionSettings returns an error unless a new session has the wanted parameter values.
+func checkSessionSettings(n *pgtest.Node, want map[string]string) error {
 	c, err := n.Sessions.Connect(n.Ctx())
 	if err != nil {
 		return err
@@ -430,7 +502,8 @@ func settingsAre(n *pgtest.Node, want map[string]string) error {
 	defer pgsql.Close(c)
 	for name, v := range want {
 		var got, user string
-		if err := c.QueryRow(n.Ctx(), "SELECT current_setting($1), current_user || ' ' || session_user", name).Scan(&got, &user); err != nil {
+		const query = "SELECT current_setting($1), current_user || ' ' || session_user"
+		if err := c.QueryRow(n.Ctx(), query, name).Scan(&got, &user); err != nil {
 			return err
 		}
 		if name == "synchronous_commit" {
@@ -443,24 +516,41 @@ func settingsAre(n *pgtest.Node, want map[string]string) error {
 	return nil
 }
 
-// talkative is a server that tells everything it can about every statement.
-var talkative = map[string]string{
-	"log_statement": "all", "log_duration": "on", "log_min_duration_statement": "0", "log_min_duration_sample": "0", "log_statement_sample_rate": "1",
-	"log_transaction_sample_rate": "1", "log_min_error_statement": "debug5", "log_min_messages": "debug1", "log_error_verbosity": "verbose",
-	"log_parameter_max_length": "-1", "log_parameter_max_length_on_error": "-1", "debug_print_parse": "on", "debug_print_rewritten": "on", "debug_print_plan": "on",
-	"shared_preload_libraries": "auto_explain,pg_stat_statements", "auto_explain.log_min_duration": "0", "auto_explain.log_verbose": "on",
-	"auto_explain.log_analyze": "on", "auto_explain.log_nested_statements": "on", "pg_stat_statements.track": "all", "pg_stat_statements.track_utility": "on",
+// verboseLogging holds parameters with which a server logs as much as possible about every statement.
+var verboseLogging = map[string]string{
+	"log_statement":                      "all",
+	"log_duration":                       "on",
+	"log_min_duration_statement":         "0",
+	"log_min_duration_sample":            "0",
+	"log_statement_sample_rate":          "1",
+	"log_transaction_sample_rate":        "1",
+	"log_min_error_statement":            "debug5",
+	"log_min_messages":                   "debug1",
+	"log_error_verbosity":                "verbose",
+	"log_parameter_max_length":           "-1",
+	"log_parameter_max_length_on_error":  "-1",
+	"debug_print_parse":                  "on",
+	"debug_print_rewritten":              "on",
+	"debug_print_plan":                   "on",
+	"shared_preload_libraries":           "auto_explain,pg_stat_statements",
+	"auto_explain.log_min_duration":      "0",
+	"auto_explain.log_verbose":           "on",
+	"auto_explain.log_analyze":           "on",
+	"auto_explain.log_nested_statements": "on",
+	"pg_stat_statements.track":           "all",
+	"pg_stat_statements.track_utility":   "on",
 }
 
-// TestNoStatementShowsASecret reads all that a talkative server keeps of our statements with verifiers, also of those that fail.
+// TestNoStatementShowsASecret checks that no password or verifier appears in the server's log or in pg_stat_statements,
+// even with the most verbose logging and for failed statements.
 func TestNoStatementShowsASecret(t *testing.T) {
 	soak.Only(t)
-	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters = talkative })
+	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters = verboseLogging })
 	p.SQL("CREATE EXTENSION pg_stat_statements SCHEMA public")
 	p.Must(p.Roles.SetPasswords(p.Ctx(), "first secret", "second secret"))
 	p.Must(p.Roles.SetPasswords(p.Ctx(), p.Host.SuperuserPassword, p.Host.ReplicationPassword))
 
-	// Another session is in the way, and the wait is broken off.
+	// Another session blocks the statement, which is then cancelled.
 	c, err := p.Sessions.Connect(p.Ctx())
 	p.Must(err)
 	defer pgsql.Close(c)
@@ -472,31 +562,34 @@ func TestNoStatementShowsASecret(t *testing.T) {
 	failed := make(chan error, 1)
 	go func() { failed <- p.Roles.SetPasswords(ctx, "third secret", "fourth secret") }()
 	p.Eventually("waits", func(pgmanager.Observation) bool {
-		return pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND relation = 'pg_authid'::regclass)")
+		return pgtest.Value[bool](p, `SELECT EXISTS (SELECT FROM pg_locks
+			WHERE NOT granted AND relation = 'pg_authid'::regclass)`)
 	})
 	p.SQL("SELECT pg_cancel_backend(pid) FROM pg_locks WHERE NOT granted AND relation = 'pg_authid'::regclass")
 	pgtest.Contains(t, <-failed, "canceling statement")
 	cancel()
 	p.Must(tx.Rollback(p.Ctx()))
 
-	// The server does not understand the data.
+	// The server rejects malformed COPY data.
 	_, err = c.Exec(p.Ctx(), "BEGIN; "+host.VerifierTableSQL)
 	p.Must(err)
-	_, err = c.PgConn().CopyFrom(p.Ctx(), strings.NewReader("boss\tSCRAM-SHA-256$4096:x\ttoo much\n"), "COPY pg_temp.verifiers FROM STDIN")
+	badRow := strings.NewReader("boss\tSCRAM-SHA-256$4096:x\ttoo much\n")
+	_, err = c.PgConn().CopyFrom(p.Ctx(), badRow, "COPY pg_temp.verifiers FROM STDIN")
 	pgtest.Contains(t, err, "extra data")
 	_, err = c.Exec(p.Ctx(), "ROLLBACK")
 	p.Must(err)
 
 	log, err := os.ReadFile(p.Host.ServerLogFile)
 	p.Must(err)
-	said := string(log) + pgtest.Value[string](p, "SELECT string_agg(query, E'\\n') FROM public.pg_stat_statements")
+	logged := string(log) + pgtest.Value[string](p, "SELECT string_agg(query, E'\\n') FROM public.pg_stat_statements")
 	for _, word := range []string{"verifiers", "Query Text: ", "canceling statement", "extra data"} {
-		if !strings.Contains(said, word) {
-			t.Errorf("the server does not tell everything: no %q", word)
+		if !strings.Contains(logged, word) {
+			t.Errorf("the logging is not verbose enough: %q is missing", word)
 		}
 	}
-	for line := range strings.Lines(said) {
-		for _, secret := range []string{"SCRAM-SHA-256$", " secret", p.Host.SuperuserPassword, p.Host.ReplicationPassword} {
+	for line := range strings.Lines(logged) {
+		secrets := []string{"SCRAM-SHA-256$", " secret", p.Host.SuperuserPassword, p.Host.ReplicationPassword}
+		for _, secret := range secrets {
 			if strings.Contains(line, secret) {
 				t.Fatalf("the server shows %q: %.300s", secret, line)
 			}
@@ -504,8 +597,9 @@ func TestNoStatementShowsASecret(t *testing.T) {
 	}
 }
 
-// TestFalseServer: whoever listens in PostgreSQL's place does not get the superuser's password.
-func TestFalseServer(t *testing.T) {
+// TestFakeServerGetsNoPassword checks that a program that listens on PostgreSQL's socket does not get the superuser's
+// password.
+func TestFakeServerGetsNoPassword(t *testing.T) {
 	s := pgtest.NewNode(t)
 	s.Must(s.Host.MakeRunDirs())
 	path := filepath.Join(s.Host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", s.Host.Port))
@@ -513,9 +607,9 @@ func TestFalseServer(t *testing.T) {
 	s.Must(err)
 	defer l.Close()
 	s.Must(os.Chmod(path, 0o777)) //nolint:gosec // as PostgreSQL's
-	said := make(chan pgproto3.FrontendMessage, 1)
+	received := make(chan pgproto3.FrontendMessage, 1)
 	go func() {
-		defer close(said)
+		defer close(received)
 		c, err := l.Accept()
 		if err != nil {
 			return
@@ -528,7 +622,7 @@ func TestFalseServer(t *testing.T) {
 		b.Send(&pgproto3.AuthenticationCleartextPassword{})
 		if b.Flush() == nil && b.SetAuthType(pgproto3.AuthTypeCleartextPassword) == nil {
 			if m, err := b.Receive(); err == nil {
-				said <- m
+				received <- m
 			}
 		}
 	}()
@@ -540,7 +634,7 @@ func TestFalseServer(t *testing.T) {
 	} else {
 		pgtest.Contains(t, err, "require_auth")
 	}
-	if m := <-said; m != nil {
-		t.Errorf("the false server was told %T", m)
+	if m := <-received; m != nil {
+		t.Errorf("the fake server received %T", m)
 	}
 }

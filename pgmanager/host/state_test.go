@@ -18,29 +18,31 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-func TestLocalRecord(t *testing.T) {
+func TestLocalState(t *testing.T) {
 	n := pgtest.NewNode(t)
 	n.Must(n.State.Promise(pgtest.Epoch(3)))
 	n.Must(n.State.Promise(pgtest.Epoch(3)))
 	if err := n.State.Promise(pgtest.Epoch(2)); !errors.Is(err, host.ErrPromised) {
-		t.Fatalf("a promise went back: %v", err)
+		t.Fatalf("promising a lower epoch: got %v, want ErrPromised", err)
 	}
 	n.Must(n.State.Promise(fsm.Epoch{Inc: 2, N: 1}))
 	n.Must(n.State.SetLineage(map[fsm.Timeline]fsm.Epoch{4: pgtest.Epoch(3)}))
 	l, err := n.State.Read()
 	n.Must(err)
 	l.Revision = ""
-	if diff := cmp.Diff(host.LocalState{Promise: fsm.Epoch{Inc: 2, N: 1}, Lineage: map[fsm.Timeline]fsm.Epoch{4: pgtest.Epoch(3)}}, l); diff != "" {
+	want := host.LocalState{Promise: fsm.Epoch{Inc: 2, N: 1}, Lineage: map[fsm.Timeline]fsm.Epoch{4: pgtest.Epoch(3)}}
+	if diff := cmp.Diff(want, l); diff != "" {
 		t.Fatal(diff)
 	}
 	n.Must(os.WriteFile(n.State.Path(), []byte("{"), 0o600))
 	pgtest.Contains(t, n.State.Promise(pgtest.Epoch(9)), "local.json", "restore")
 }
 
-// PostgreSQL's account can read its settings, and cannot change what the agent reads back.
+// TestRunDirBelongsToRoot checks that PostgreSQL's account can read its settings, but cannot change the files that the
+// agent reads back.
 func TestRunDirBelongsToRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root gives folders away")
+		t.Skip("changing a directory's owner needs root")
 	}
 	n := pgtest.NewNode(t)
 	n.Must(n.State.Promise(pgtest.Epoch(7)))
@@ -49,10 +51,14 @@ func TestRunDirBelongsToRoot(t *testing.T) {
 	m, err := pgmanager.New(n.Host.Config, slog.New(slog.DiscardHandler))
 	n.Must(err)
 	l, err := m.State.Read()
-	if err != nil || l.Promise != pgtest.Epoch(7) || m.Settings.LastApplied()["synchronous_standby_names"] != "ANY 1 (x)" {
-		t.Errorf("what was believed is gone: %+v, %v: %v", l, m.Settings.LastApplied(), err)
+	if err != nil || l.Promise != pgtest.Epoch(7) ||
+		m.Settings.LastApplied()["synchronous_standby_names"] != "ANY 1 (x)" {
+		t.Errorf("the saved state is lost: %+v, %v: %v", l, m.Settings.LastApplied(), err)
 	}
-	for _, path := range []string{n.Host.RunDir, n.Host.PassDir(), host.TlsDir(n.Host.Config), n.State.Path(), n.Host.ManagedFile(), n.Host.HBAFile()} {
+	for _, path := range []string{
+		n.Host.RunDir, n.Host.PassDir(), host.TlsDir(n.Host.Config), n.State.Path(), n.Host.ManagedFile(),
+		n.Host.HBAFile(),
+	} {
 		if uid, err := account.ControllingUID(path); uid != 0 || err != nil {
 			t.Errorf("%s can be changed by uid %d: %v", path, uid, err)
 		}

@@ -11,7 +11,7 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-func TestFind(t *testing.T) {
+func TestFindTools(t *testing.T) {
 	empty, as := pgtest.OpenDir(t), account.Nobody()
 	if os.Geteuid() != 0 { // Only root can run a program as another account.
 		as = account.Account{UID: uint32(os.Geteuid())}
@@ -31,7 +31,8 @@ func TestFind(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, n := range host.RequiredPrograms {
-			if err := os.WriteFile(filepath.Join(dir, n), []byte("#!/bin/sh\necho 'postgres (PostgreSQL) "+version+" (Debian)'\n"), 0o755); err != nil { //nolint:gosec // programs
+			script := []byte("#!/bin/sh\necho 'postgres (PostgreSQL) " + version + " (Debian)'\n")
+			if err := os.WriteFile(filepath.Join(dir, n), script, 0o755); err != nil { //nolint:gosec // programs
 				t.Fatal(err)
 			}
 		}

@@ -126,7 +126,7 @@ func TestListingOfUnloggedTablesDelaysNoPromotion(t *testing.T) {
 		t.Errorf("tables %v, error %v; want public.u", tables, err)
 	}
 
-	p.Unlogged.Listing() <- struct{}{} // Another listing is under way.
+	p.Unlogged.Listing() <- struct{}{} // Another listing is in progress.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if tables, err := p.Unlogged.ListTables(ctx); !errors.Is(err, context.DeadlineExceeded) {

@@ -7,15 +7,16 @@ import (
 	"matriarch/internal/demo/process"
 )
 
-// Below matches processes that work in dir or name it, or something below it, in their command line.
+// Below returns a filter for the processes whose working directory or command line refers to dir or a path below it.
 func Below(dir string) func(process.Process) bool {
 	return func(p process.Process) bool {
-		return p.Cwd == dir || strings.HasPrefix(p.Cwd, dir+"/") || slices.ContainsFunc(p.Args, func(arg string) bool { return names(arg, dir) })
+		return p.Cwd == dir || strings.HasPrefix(p.Cwd, dir+"/") ||
+			slices.ContainsFunc(p.Args, func(arg string) bool { return mentionsDir(arg, dir) })
 	}
 }
 
-// names reports whether arg contains dir as a whole path, so that n1 does not match n10.
-func names(arg, dir string) bool {
+// mentionsDir reports whether arg contains dir as a whole path, so that n1 does not match n10.
+func mentionsDir(arg, dir string) bool {
 	for {
 		_, rest, found := strings.Cut(arg, dir)
 		if !found {
@@ -28,7 +29,7 @@ func names(arg, dir string) bool {
 	}
 }
 
-// Postmaster returns the id of the server's process that is the parent of the others, or 0.
+// Postmaster returns the PID of the process that is the parent of the server's other processes, or 0 if there is none.
 func Postmaster(server []process.Process) int {
 	for _, p := range server {
 		if !slices.ContainsFunc(server, func(o process.Process) bool { return o.PID == p.Parent }) {

@@ -29,7 +29,7 @@ func TestBelow(t *testing.T) {
 	}
 }
 
-// TestKillAll ends what matches, and nothing else.
+// TestKillAll checks that KillAll kills the matching processes, and no others.
 func TestKillAll(t *testing.T) {
 	dir := t.TempDir()
 	start := func(in string) chan error {
@@ -50,7 +50,7 @@ func TestKillAll(t *testing.T) {
 	select {
 	case <-inside:
 	case <-time.After(time.Minute):
-		t.Error("the process in the directory lives")
+		t.Error("the process in the directory was not killed")
 	}
 	select {
 	case <-outside:

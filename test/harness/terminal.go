@@ -8,15 +8,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// OpenTerminal opens a pseudo-terminal. The package creack/pty v1.1.24 does not do: it hands the kernel stack addresses as integers, and opens
-// /dev/pts/0 when the stack has moved.
+// OpenTerminal opens a pseudo-terminal. It does not use creack/pty, whose version 1.1.24 passes stack addresses to the
+// kernel as integers, and so opens /dev/pts/0 if the stack has moved.
 func OpenTerminal(columns, rows uint16) (master, slave *os.File, err error) {
 	if master, err = os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0); err != nil {
 		return nil, nil, fmt.Errorf("open a terminal: %w", err)
 	}
 	fd := int(master.Fd())
 	n, err := unix.IoctlGetUint32(fd, unix.TIOCGPTN)
-	if err = errors.Join(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0), Resize(master, columns, rows)); err == nil {
+	err = errors.Join(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0), Resize(master, columns, rows))
+	if err == nil {
 		slave, err = os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
 	}
 	if err != nil {

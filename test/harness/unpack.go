@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// Unpack reads a support bundle: names without its folder, and contents.
+// Unpack reads a support bundle, and returns the content of each file by its name without the top directory.
 func Unpack(file string) (map[string]string, error) {
 	f, err := os.Open(file)
 	if err != nil {

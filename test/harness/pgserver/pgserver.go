@@ -1,6 +1,6 @@
 // Package pgserver runs single PostgreSQL servers with Citus, or its stand-in, for tests.
 //
-// Called by: the tests of citus and of test/citus-standin. MATRIARCH_PG_BIN says which server's Citus or stand-in they run against.
+// The tests of package citus and of test/citus-standin use it. MATRIARCH_PG_BIN selects the PostgreSQL installation.
 //
 // Every process of a server is gone when its test ends.
 package pgserver
@@ -25,14 +25,14 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Host is where the server's programs are and as whom they run.
+// Host describes the PostgreSQL installation, and the OS user that runs its programs.
 type Host struct {
 	Bin  string
-	Cred *syscall.Credential // nil: as we are
+	Cred *syscall.Credential // nil to run as the current user
 	Real bool                // Citus itself, not the stand-in
 }
 
-// ThisHost is this machine's newest PostgreSQL, with Citus or the stand-in installed.
+// ThisHost returns this machine's newest PostgreSQL, after making sure that Citus or the stand-in is installed.
 var ThisHost = sync.OnceValues(func() (Host, error) {
 	h := Host{Bin: os.Getenv("MATRIARCH_PG_BIN")}
 	if h.Bin == "" {
@@ -62,15 +62,18 @@ func major(bin string) int {
 	return n
 }
 
-// install puts the stand-in in place unless there is a Citus. Test programs of several packages may do so at once.
+// install installs the stand-in unless the real Citus is present. It takes a file lock, because the tests of several
+// packages may call it concurrently.
 func (h *Host) install() error {
 	top, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output() //nolint:noctx // takes milliseconds
 	if err != nil {
 		return fmt.Errorf("find the sources: %w", err)
 	}
 	out, err := exec.Command("flock", "/tmp/matriarch-citus-standin.lock", //nolint:noctx // ends with the compiler
-		"make", "-s", "-C", filepath.Join(strings.TrimSpace(string(top)), "test/citus-standin"), "install", "PG_CONFIG="+filepath.Join(h.Bin, "pg_config")).CombinedOutput()
-	share, _ := exec.Command(filepath.Join(h.Bin, "pg_config"), "--sharedir").Output() //nolint:noctx // takes milliseconds
+		"make", "-s", "-C", filepath.Join(strings.TrimSpace(string(top)), "test/citus-standin"),
+		"install", "PG_CONFIG="+filepath.Join(h.Bin, "pg_config")).CombinedOutput()
+	//nolint:noctx // takes milliseconds
+	share, _ := exec.Command(filepath.Join(h.Bin, "pg_config"), "--sharedir").Output()
 	control, rerr := os.ReadFile(filepath.Join(strings.TrimSpace(string(share)), "extension", "citus.control"))
 	if rerr != nil {
 		return fmt.Errorf("neither Citus nor the stand-in for %s: make: %w: %s", h.Bin, err, out)
@@ -79,10 +82,10 @@ func (h *Host) install() error {
 	return nil
 }
 
-// Login is how tests get in; without a password everybody is trusted.
+// Login is the role and password with which tests log in. Without a password, the server uses trust authentication.
 type Login struct{ User, Password string }
 
-// Server is one PostgreSQL.
+// Server is one PostgreSQL server under test.
 type Server struct {
 	Host
 	Login
@@ -90,8 +93,8 @@ type Server struct {
 	Dir    string
 	IP     string
 	Port   int
-	Listen string    // where it listens; empty: at IP
-	Cmd    *exec.Cmd // nil: it does not run
+	Listen string    // listen_addresses, or empty to listen on IP
+	Cmd    *exec.Cmd // nil while the server is stopped
 }
 
 var freeIP = struct {
@@ -99,7 +102,7 @@ var freeIP = struct {
 	n int
 }{}
 
-// New lays a server out, without data.
+// New reserves a directory, an address and a port for a server. It does not create the data directory.
 func New(t testing.TB, login Login) *Server {
 	t.Helper()
 	if testing.Short() {
@@ -130,7 +133,7 @@ func New(t testing.TB, login Login) *Server {
 	freeIP.n++
 	s.IP = fmt.Sprintf("127.%d.%d.%d", 32+os.Getpid()%64, os.Getpid()>>6%256, freeIP.n)
 	freeIP.Unlock()
-	l, err := net.Listen("tcp", s.IP+":0") //nolint:noctx // an address to listen on needs no waiting for
+	l, err := net.Listen("tcp", s.IP+":0") //nolint:noctx // listening does not block
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,15 +142,15 @@ func New(t testing.TB, login Login) *Server {
 	return s
 }
 
-// Data is the data directory.
+// Data returns the path of the data directory.
 func (s *Server) Data() string { return filepath.Join(s.Dir, "data") }
 
-func (s *Server) log(most int) string {
+func (s *Server) log(maxBytes int) string {
 	b, _ := os.ReadFile(filepath.Join(s.Dir, "log"))
-	return string(b[max(0, len(b)-most):])
+	return string(b[max(0, len(b)-maxBytes):])
 }
 
-// Command is one of PostgreSQL's programs, or another by its path, as the server's account.
+// Command returns a command that runs as the server's OS user. The name is a PostgreSQL program or an absolute path.
 func (s *Server) Command(name string, args ...string) *exec.Cmd {
 	if !filepath.IsAbs(name) {
 		name = filepath.Join(s.Bin, name)
@@ -159,7 +162,7 @@ func (s *Server) Command(name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// Must runs a program that has to succeed.
+// Must runs a program, and fails the test if the program fails.
 func (s *Server) Must(name string, args ...string) {
 	s.T.Helper()
 	if out, err := s.Command(name, args...).CombinedOutput(); err != nil {
@@ -180,13 +183,13 @@ func (s *Server) Append(file string, lines ...string) {
 	}
 }
 
-// templates are data directories by what made them: a copy takes a tenth of the time.
+// templates holds one initialized data directory for each Login. Copying it is ten times faster than initdb.
 var templates = struct {
 	sync.Mutex
 	of map[Login]string
 }{of: map[Login]string{}}
 
-// Main is for TestMain: it removes what servers were copied from.
+// Main runs the tests for TestMain, removes the template directories, and returns the exit code.
 func Main(m *testing.M) int {
 	code := m.Run()
 	for _, dir := range templates.of {
@@ -195,7 +198,8 @@ func Main(m *testing.M) int {
 	return code
 }
 
-// Copy fills the data directory. The first server with a login is made by initdb and prepare, which gets it stopped and leaves it so.
+// Copy creates the data directory from the template for the server's Login. If there is no template yet, Copy creates
+// one with initdb and prepare. The server is stopped when prepare is called, and prepare must leave it stopped.
 func (s *Server) Copy(prepare func(*Server)) {
 	s.T.Helper()
 	templates.Lock()
@@ -231,15 +235,17 @@ func (s *Server) cp(from, to string) {
 	}
 }
 
-// Start returns when the server accepts connections.
+// Start starts the server, and waits until it accepts connections.
 func (s *Server) Start() {
 	s.T.Helper()
-	log, err := os.OpenFile(filepath.Join(s.Dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644) //nolint:gosec // of a test
+	//nolint:gosec // the log of a test is not secret
+	log, err := os.OpenFile(filepath.Join(s.Dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		s.T.Fatal(err)
 	}
 	defer log.Close()
-	s.Cmd = s.Command("postgres", "-D", s.Data(), "-c", "listen_addresses="+cmp.Or(s.Listen, s.IP), "-c", "port="+strconv.Itoa(s.Port), "-c", "citus.local_hostname="+s.IP)
+	s.Cmd = s.Command("postgres", "-D", s.Data(), "-c", "listen_addresses="+cmp.Or(s.Listen, s.IP),
+		"-c", "port="+strconv.Itoa(s.Port), "-c", "citus.local_hostname="+s.IP)
 	s.Cmd.Stdout, s.Cmd.Stderr = log, log
 	if err := s.Cmd.Start(); err != nil {
 		s.T.Fatal(err)
@@ -253,7 +259,7 @@ func (s *Server) Start() {
 	})
 }
 
-// Stop sends a signal and waits for the end. SIGQUIT takes the server's children along.
+// Stop sends a signal to the postmaster, and waits for its exit. SIGQUIT also terminates its children.
 func (s *Server) Stop(sig syscall.Signal) {
 	if s.Cmd != nil {
 		_ = s.Cmd.Process.Signal(sig)
@@ -262,19 +268,22 @@ func (s *Server) Stop(sig syscall.Signal) {
 	}
 }
 
-// Kill ends the server at once.
+// Kill stops the server with an immediate shutdown.
 func (s *Server) Kill() { s.Stop(syscall.SIGQUIT) }
 
-// CloneOf makes the server a standby of another and starts it.
+// CloneOf clones the server from the primary p, and starts it as a standby.
 func (s *Server) CloneOf(p *Server) {
 	s.T.Helper()
-	s.Must("pg_basebackup", "-D", s.Data(), "-h", p.IP, "-p", strconv.Itoa(p.Port), "-U", s.User, "-X", "stream", "-R", "-c", "fast", "--no-sync")
+	s.Must("pg_basebackup", "-D", s.Data(), "-h", p.IP, "-p", strconv.Itoa(p.Port), "-U", s.User, "-X", "stream", "-R",
+		"-c", "fast", "--no-sync")
 	s.Start()
 }
 
-// Connect opens a session; options are those of a connection string.
+// Connect opens a session. The options go into the connection string's "options" parameter.
 func (s *Server) Connect(ctx context.Context, database string, options ...string) (*pgx.Conn, error) {
-	cfg, err := pgx.ParseConfig(fmt.Sprintf("host=%s port=%d sslmode=disable connect_timeout=30 options='%s'", s.IP, s.Port, strings.Join(options, " ")))
+	conninfo := fmt.Sprintf("host=%s port=%d sslmode=disable connect_timeout=30 options='%s'",
+		s.IP, s.Port, strings.Join(options, " "))
+	cfg, err := pgx.ParseConfig(conninfo)
 	if err != nil {
 		return nil, err
 	}
@@ -282,7 +291,7 @@ func (s *Server) Connect(ctx context.Context, database string, options ...string
 	return pgx.ConnectConfig(ctx, cfg)
 }
 
-// Session opens one that lives as long as the test.
+// Session opens a session that is closed when the test ends.
 func (s *Server) Session(database string, options ...string) *pgx.Conn {
 	s.T.Helper()
 	c, err := s.Connect(s.T.Context(), database, options...)
@@ -297,7 +306,7 @@ func (s *Server) Session(database string, options ...string) *pgx.Conn {
 	return c
 }
 
-// Eventually waits until something is true.
+// Eventually polls until ok returns true, and fails the test after a minute.
 func (s *Server) Eventually(what string, ok func(context.Context) bool) {
 	s.T.Helper()
 	ctx, cancel := context.WithTimeout(s.T.Context(), time.Minute)

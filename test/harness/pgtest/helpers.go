@@ -29,7 +29,7 @@ func (n *Node) WriteFile(name, text string) string {
 	return path
 }
 
-// AwaitAdmitted waits until the server admits exactly the given ones of the roles app and bob.
+// AwaitAdmitted waits until the server admits exactly the roles in want, a space-separated subset of "app bob".
 func (n *Node) AwaitAdmitted(want string) {
 	n.T.Helper()
 	n.Eventually("admits only: "+want, func(pgmanager.Observation) bool {
@@ -43,6 +43,7 @@ func (n *Node) AwaitAdmitted(want string) {
 	})
 }
 
+// Maintain runs one round of maintenance of the server's access rules.
 func (n *Node) Maintain() {
 	n.T.Helper()
 	n.Must(n.Access.Maintain(n.Ctx()))
@@ -55,10 +56,12 @@ func NewForeignNode(t *testing.T, conf ...string) *Node {
 	n := NewNode(t, func(c *host.Config) { c.Parameters = nil })
 	n.Must(n.Host.MakeConfiguredDir(n.Host.DataDir, 0o700))
 	n.Must(n.Host.MakeConfiguredDir(n.Host.SocketDir, 0o755))
-	_, err := n.Host.Run(n.Ctx(), host.Command{Name: "initdb", Args: []string{"-D", n.Host.DataDir, "-U", n.Host.Account.Name, "--auth=peer", "-N"}})
+	args := []string{"-D", n.Host.DataDir, "-U", n.Host.Account.Name, "--auth=peer", "-N"}
+	_, err := n.Host.Run(n.Ctx(), host.Command{Name: "initdb", Args: args})
 	n.Must(err)
 	conf = append([]string{
-		fmt.Sprintf("port = %d", n.Host.Port), "listen_addresses = '" + n.Host.Address + "'", "unix_socket_directories = '" + n.Host.SocketDir + "'",
+		fmt.Sprintf("port = %d", n.Host.Port), "listen_addresses = '" + n.Host.Address + "'",
+		"unix_socket_directories = '" + n.Host.SocketDir + "'",
 		"max_connections = 60", "shared_buffers = 16MB", "log_statement = all",
 	}, conf...)
 	n.Edit("postgresql.conf", func(old string) string { return old + strings.Join(conf, "\n") + "\n" })
@@ -68,6 +71,7 @@ func NewForeignNode(t *testing.T, conf ...string) *Node {
 	return n
 }
 
+// Edit replaces the content of a file in the data directory with the result of change.
 func (n *Node) Edit(file string, change func(string) string) {
 	n.T.Helper()
 	path := filepath.Join(n.Host.DataDir, file)
@@ -76,7 +80,7 @@ func (n *Node) Edit(file string, change func(string) string) {
 	n.Must(os.WriteFile(path, []byte(change(string(old))), 0o600))
 }
 
-// Serve runs the postmaster as the user did before, and makes what an application has.
+// Serve starts the postmaster without Matriarch, as before an adoption, and waits until it answers.
 func (n *Node) Serve(args ...string) {
 	n.T.Helper()
 	log, err := os.Create(filepath.Join(n.Dir, "users.log"))
@@ -84,17 +88,21 @@ func (n *Node) Serve(args ...string) {
 	defer log.Close()
 	cmd := exec.Command(n.Host.Tools.Path("postgres"), append([]string{"-D", n.Host.DataDir}, args...)...)
 	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = n.Host.Environment(), "/", log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL, Credential: n.Host.Account.Credential()}
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Setsid: true, Pdeathsig: syscall.SIGKILL, Credential: n.Host.Account.Credential(),
+	}
 	n.Must(cmd.Start())
 	n.Cmd = cmd
 	n.T.Cleanup(func() { n.End(syscall.SIGQUIT) })
 	n.AsOwner(`SELECT 1`)
 }
 
+// AsOwner runs SQL with psql as PostgreSQL's OS user, and returns the output. It retries until the server is reachable.
 func (n *Node) AsOwner(sql string) string {
 	n.T.Helper()
 	for deadline := time.Now().Add(Timeout); ; <-time.After(20 * time.Millisecond) {
-		out, err := n.Adopter.Psql(n.Ctx(), adopt.Adoption{SocketDir: n.Host.SocketDir, Port: n.Host.Port}, n.Host.SessionSettings("psql"), sql)
+		server := adopt.Adoption{SocketDir: n.Host.SocketDir, Port: n.Host.Port}
+		out, err := n.Adopter.Psql(n.Ctx(), server, n.Host.SessionSettings("psql"), sql)
 		if err == nil {
 			return out
 		}
@@ -105,6 +113,7 @@ func (n *Node) AsOwner(sql string) string {
 	}
 }
 
+// Adopt inspects and adopts the node's existing server, and returns the result of the inspection.
 func (n *Node) Adopt() adopt.Adoption {
 	n.T.Helper()
 	a, err := n.Adopter.Inspect(n.Ctx())
@@ -113,6 +122,7 @@ func (n *Node) Adopt() adopt.Adoption {
 	return a
 }
 
+// Archiving is a server configuration with WAL archiving enabled.
 var Archiving = settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Archive: "a tool"}
 
 // ToolsWith creates a directory of programs in which one program is replaced by a script.
@@ -139,7 +149,7 @@ func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
 	return dir
 }
 
-// MakeDir makes one of PostgreSQL's account.
+// MakeDir creates a directory that PostgreSQL's account owns, and returns its path.
 func (n *Node) MakeDir(name string) string {
 	n.T.Helper()
 	path := filepath.Join(n.Dir, name)
@@ -158,8 +168,11 @@ type FakeNode struct {
 func NewFakeNode(t *testing.T) *FakeNode {
 	base := t.TempDir()
 	h := &FakeNode{T: t, Base: base, Instance: pgmanager.Assemble(&host.Host{
-		Config: host.Config{DataDir: filepath.Join(base, "pgdata"), RunDir: filepath.Join(base, "run"), SocketDir: filepath.Join(base, "sock"), Port: 5432},
-		Log:    slog.New(slog.DiscardHandler), Account: account.Account{UID: uint32(os.Geteuid())},
+		Config: host.Config{
+			DataDir: filepath.Join(base, "pgdata"), RunDir: filepath.Join(base, "run"),
+			SocketDir: filepath.Join(base, "sock"), Port: 5432,
+		},
+		Log: slog.New(slog.DiscardHandler), Account: account.Account{UID: uint32(os.Geteuid())},
 	})}
 	h.Host.Postmaster = host.NewPostmaster(h.Host)
 	h.link("big/data", "pgdata")
@@ -197,6 +210,7 @@ func (h *FakeNode) link(to, name string) {
 	h.Must(errors.Join(os.MkdirAll(filepath.Dir(h.Path(name)), 0o700), os.Symlink(h.Path(to), h.Path(name))))
 }
 
+// Read returns the content of a file, or the error message if the file cannot be read.
 func (h *FakeNode) Read(path ...string) string {
 	b, err := os.ReadFile(filepath.Join(path...))
 	if err != nil {
@@ -213,8 +227,10 @@ func SkipUnlessRoot(t *testing.T) {
 	}
 }
 
+// ClusterID is the ID of the cluster in test certificates.
 const ClusterID = "0aaaaaaa-0000-4000-8000-000000000001"
 
+// NewCA creates the certificate authority of a cluster.
 func NewCA(t *testing.T, cluster string) *pki.CA {
 	t.Helper()
 	ca, err := pki.NewCA(cluster, time.Now())
@@ -224,7 +240,7 @@ func NewCA(t *testing.T, cluster string) *pki.CA {
 	return ca
 }
 
-// IssueCertificate makes a certificate as of a moment.
+// IssueCertificate issues a certificate as if the current time were now.
 func IssueCertificate(t *testing.T, ca *pki.CA, p pki.PostgresCert, now time.Time) (cert, key []byte) {
 	t.Helper()
 	cert, key, err := ca.IssuePostgres(p, now)

@@ -41,10 +41,10 @@ var nodeCount atomic.Int32
 // Everyone admits the whole loopback network as members, because every client's source address is 127.0.0.1.
 var Everyone = []string{"127.0.0.0/8"}
 
-// Epoch returns the n-th epoch of the first incarnation.
+// Epoch returns the epoch 1.n.
 func Epoch(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-// Parallel has the tests that wait for others already.
+// Parallel records the tests for which NewNode must not call t.Parallel, usually because it has already been called.
 var Parallel sync.Map
 
 // NewNode returns a node without data. It skips the test if PostgreSQL is not installed.
@@ -69,10 +69,12 @@ func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 	port := l.Addr().(*net.TCPAddr).Port
 	_ = l.Close()
 	cfg := host.Config{
-		BinDir: Bin(), DataDir: filepath.Join(dir, "data"), RunDir: filepath.Join(dir, "run"), SocketDir: filepath.Join(dir, "sock"),
-		Address: address, Port: port, Superuser: "boss", ReplicationUser: "repl", SuperuserPassword: `s3:cr\et`,
-		ReplicationPassword: "r:pl", Name: fmt.Sprintf("node %d", n), ServerLogFile: filepath.Join(dir, "log", "postgres.log"),
-		Parameters: map[string]string{"shared_buffers": "16MB", "max_connections": "40"},
+		BinDir: Bin(), DataDir: filepath.Join(dir, "data"), RunDir: filepath.Join(dir, "run"),
+		SocketDir: filepath.Join(dir, "sock"),
+		Address:   address, Port: port, Superuser: "boss", ReplicationUser: "repl", SuperuserPassword: `s3:cr\et`,
+		ReplicationPassword: "r:pl", Name: fmt.Sprintf("node %d", n),
+		ServerLogFile: filepath.Join(dir, "log", "postgres.log"),
+		Parameters:    map[string]string{"shared_buffers": "16MB", "max_connections": "40"},
 
 		IsValueVisible: func(string) bool { return true },
 	}
@@ -134,6 +136,7 @@ func (n *Node) Launch() {
 	n.LaunchCommand(s)
 }
 
+// LaunchCommand starts the postmaster with the given command line, without waiting.
 func (n *Node) LaunchCommand(s pgmanager.StartSpec) {
 	n.T.Helper()
 	log, err := os.OpenFile(s.LogFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -171,11 +174,11 @@ func (n *Node) End(sig syscall.Signal) {
 	n.waitGone()
 }
 
-// waitGone waits for orphaned backends: they stand in the data directory.
+// waitGone waits until no orphaned backend has the data directory as its working directory.
 func (n *Node) waitGone() {
 	deadline := time.Now().Add(Timeout)
 	for {
-		left := standingIn(n.Host.DataDir)
+		left := listProcessesIn(n.Host.DataDir)
 		if len(left) == 0 {
 			return
 		}
@@ -189,7 +192,7 @@ func (n *Node) waitGone() {
 	}
 }
 
-func standingIn(dir string) (pids []int) {
+func listProcessesIn(dir string) (pids []int) {
 	entries, _ := os.ReadDir("/proc")
 	for _, e := range entries {
 		var pid int
@@ -201,6 +204,11 @@ func standingIn(dir string) (pids []int) {
 		}
 	}
 	return pids
+}
+
+// IsStreaming reports whether the observed standby is streaming WAL. It is a condition for Node.Eventually.
+func IsStreaming(o pgmanager.Observation) bool {
+	return o.Receiver != nil && o.Receiver.Status == "streaming"
 }
 
 // Eventually observes the server until ok accepts an observation, and returns that observation.
@@ -220,13 +228,14 @@ func (n *Node) Eventually(what string, ok func(pgmanager.Observation) bool) pgma
 	}
 }
 
-// Answer waits until the server answers. A single observation may time out.
+// Answer waits until the server answers, and returns that observation. It retries because one observation may time out.
 func (n *Node) Answer() pgmanager.Observation {
 	n.T.Helper()
 	return n.Eventually("answers", func(o pgmanager.Observation) bool { return o.Reachable })
 }
 
-// PromotionPoint is PromotionPoint of a server that answers.
+// PromotionPoint waits until the server answers, and returns the new timeline of its last promotion, the parent
+// timeline, and the LSN at which they diverge.
 func (n *Node) PromotionPoint() (tl, parent fsm.Timeline, fork fsm.LSN) {
 	n.T.Helper()
 	n.Eventually("answers", func(pgmanager.Observation) bool {
@@ -241,7 +250,7 @@ func (n *Node) PromotionPoint() (tl, parent fsm.Timeline, fork fsm.LSN) {
 	return tl, parent, fork
 }
 
-// Unconfirmed runs a first commit, breaks it off when it has waited for standbys for a second, and returns its error.
+// Unconfirmed runs FirstCommit, cancels it after it has waited for standbys for a second, and returns its error.
 func (n *Node) Unconfirmed(e fsm.Epoch) error {
 	n.T.Helper()
 	ctx, cancel := context.WithCancel(n.Ctx())
@@ -251,8 +260,11 @@ func (n *Node) Unconfirmed(e fsm.Epoch) error {
 		_, err := n.Server.FirstCommit(ctx, e)
 		done <- err
 	}()
-	const waits = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'matriarch first commit' AND wait_event = 'SyncRep')"
-	n.Eventually("waits for standbys", func(pgmanager.Observation) bool { return len(done) > 0 || Value[bool](n, waits) })
+	const waits = `SELECT EXISTS (SELECT FROM pg_stat_activity
+		WHERE application_name = 'matriarch first commit' AND wait_event = 'SyncRep')`
+	n.Eventually("waits for standbys", func(pgmanager.Observation) bool {
+		return len(done) > 0 || Value[bool](n, waits)
+	})
 	select {
 	case err := <-done:
 		return err
@@ -262,10 +274,10 @@ func (n *Node) Unconfirmed(e fsm.Epoch) error {
 	return <-done
 }
 
-// KeepsOut ends the receiver of s, which tries to come back again and again, and fails when n lets it in.
+// KeepsOut terminates the walreceiver of the standby s, and fails the test if the standby can reconnect to this node.
 func (n *Node) KeepsOut(s *Node) {
 	n.T.Helper()
-	ended := map[int]bool{} // their processes may notice late that the receiver is gone
+	ended := map[int]bool{} // The old walsenders may take a while to notice that the walreceiver is gone.
 	for _, sender := range n.Answer().Senders {
 		ended[sender.PID] = true
 	}
@@ -276,12 +288,13 @@ func (n *Node) KeepsOut(s *Node) {
 		left = len(o.Senders)
 		for _, sender := range o.Senders {
 			if !ended[sender.PID] || time.Since(begun) > Timeout {
-				n.T.Fatalf("back without a credential: %+v", o.Senders)
+				n.T.Fatalf("the standby reconnected without a credential: %+v", o.Senders)
 			}
 		}
 	}
 }
 
+// Tail returns the last n bytes of s.
 func Tail(s string, n int) string { return s[max(0, len(s)-n):] }
 
 // Apply applies a configuration and reloads it.
@@ -311,6 +324,7 @@ func (n *Node) SQL(q string, args ...any) {
 	}
 }
 
+// Value runs a query in a new session, and returns its single value.
 func Value[T any](n *Node, q string, args ...any) T {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx())
@@ -323,7 +337,7 @@ func Value[T any](n *Node, q string, args ...any) T {
 	return v
 }
 
-// template is what initdb makes, for all nodes with the usual settings.
+// template is a data directory that initdb has created once. Nodes with the default settings copy it.
 var template struct {
 	sync.Once
 	dir string
@@ -338,7 +352,7 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// CopyDB is InitDB with a copy in the place of initdb, which takes ten times as long.
+// CopyDB initializes the data directory by copying a template, which is ten times faster than initdb.
 func (n *Node) CopyDB() {
 	n.T.Helper()
 	template.Do(func() {
@@ -354,10 +368,12 @@ func (n *Node) CopyDB() {
 	n.Must(n.Data.CreateSibling(tmp))
 	n.Must(exec.Command("cp", "-a", filepath.Join(template.dir, "data")+"/.", tmp).Run())
 	id, err := host.SystemIDOf(n.Host.Account, tmp)
-	n.Must(errors.Join(err, settings.MakeStandby(n.Host, tmp), n.State.MarkFinished(id, nil), n.Data.MoveIntoPlace(tmp)))
+	n.Must(errors.Join(
+		err, settings.MakeStandby(n.Host, tmp), n.State.MarkFinished(id, nil), n.Data.MoveIntoPlace(tmp),
+	))
 }
 
-// Primary makes a running primary of epoch 1 that admits members.
+// Primary returns a running primary of epoch 1 that admits cluster members.
 func Primary(t *testing.T, edit ...func(*host.Config)) *Node {
 	t.Helper()
 	n := NewNode(t, edit...)
@@ -375,14 +391,18 @@ func Primary(t *testing.T, edit ...func(*host.Config)) *Node {
 	return n
 }
 
-// Upstream is how standby s follows n in an epoch.
+// Upstream writes the credentials with which the standby s follows this node in epoch e, and returns the connection
+// details.
 func (n *Node) Upstream(s *Node, e fsm.Epoch) host.Upstream {
 	s.T.Helper()
 	pass, err := s.Credentials.WriteCredential(e, pgconf.Passwords)
 	s.Must(err)
 	l, err := n.State.Read()
 	s.Must(err)
-	return host.Upstream{Lineage: l.Lineage, Host: n.Host.Address, Port: n.Host.Port, AppName: pgconf.AppName(s.ID, e), Slot: pgconf.SlotName(s.ID), PassFile: pass, Epoch: e}
+	return host.Upstream{
+		Lineage: l.Lineage, Host: n.Host.Address, Port: n.Host.Port,
+		AppName: pgconf.AppName(s.ID, e), Slot: pgconf.SlotName(s.ID), PassFile: pass, Epoch: e,
+	}
 }
 
 // Follow starts n as a standby of primary and waits until it streams.
@@ -398,10 +418,10 @@ func (n *Node) Follow(primary *Node, e fsm.Epoch) {
 	} else {
 		n.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
 	}
-	n.Eventually("streams", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
+	n.Eventually("streams", IsStreaming)
 }
 
-// Clone makes a running standby of n.
+// Clone returns a running standby that was cloned from the node n.
 func Clone(t *testing.T, n *Node, e fsm.Epoch) *Node {
 	t.Helper()
 	s := NewNode(t)
@@ -412,10 +432,11 @@ func Clone(t *testing.T, n *Node, e fsm.Epoch) *Node {
 	return s
 }
 
-// Login tries a session over TCP and returns its SQLSTATE, empty when it is let in.
+// Login tries to log in over TCP. It returns the SQLSTATE of the failure, or "" on success.
 func (n *Node) Login(user, password, db string) string {
 	n.T.Helper()
-	cfg, err := pgx.ParseConfig(fmt.Sprintf("host=%s port=%d dbname=%s sslmode=disable", n.Host.Address, n.Host.Port, db))
+	conninfo := fmt.Sprintf("host=%s port=%d dbname=%s sslmode=disable", n.Host.Address, n.Host.Port, db)
+	cfg, err := pgx.ParseConfig(conninfo)
 	n.Must(err)
 	cfg.User, cfg.Password = user, password
 	c, err := pgx.ConnectConfig(n.Ctx(), cfg)
