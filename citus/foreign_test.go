@@ -47,7 +47,7 @@ func TestCheckNoForeignShards(t *testing.T) {
 func TestShardHoldersAndReplicas(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Items(1)
+	f.CreateItems(1)
 	coordinator := f.Servers[0]
 	servers := []plan.Addr{{Host: coordinator.Addr.Host, Port: 1}, f.Servers[1].Addr}
 	holders, err := f.Pool.Admin.ShardHolders(t.Context(), servers, []string{"missing", "postgres", citustest.AppDB})
@@ -56,7 +56,7 @@ func TestShardHoldersAndReplicas(t *testing.T) {
 		t.Errorf("holders %+v, error %v", holders, err)
 	}
 	if _, err := f.Pool.Admin.ShardHolders(t.Context(), servers[:1], []string{citustest.AppDB}); err == nil {
-		t.Error("a server that does not answer has no shards")
+		t.Error("ShardHolders succeeded although no server answered")
 	}
 
 	coordinator.Exec(citustest.AppDB, "CREATE TABLE ref (id int)", "SELECT create_reference_table('ref')")
@@ -66,7 +66,8 @@ func TestShardHoldersAndReplicas(t *testing.T) {
 	coordinator.Exec(citustest.AppDB, `INSERT INTO pg_dist_placement (shardid, shardstate, shardlength, groupid)
 		SELECT min(shardid), 1, 0, 2 FROM pg_dist_placement WHERE groupid = 1`)
 	err = f.Pool.Admin.CheckNoReplicas(t.Context(), f.Wants(), 2)
-	if !errors.Is(err, citus.ErrHasReplicas) || !strings.Contains(fmt.Sprint(err), "database app: table public.items shard") {
+	if !errors.Is(err, citus.ErrHasReplicas) ||
+		!strings.Contains(fmt.Sprint(err), "database app: table public.items shard") {
 		t.Errorf("with a replica: %v", err)
 	}
 }
@@ -78,9 +79,11 @@ func TestDrainNamesReplicasThatStay(t *testing.T) {
 	if !f.Servers[0].Real {
 		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in keeps one copy of a shard")
 	}
-	f.Servers[0].Exec(citustest.AppDB, "SET citus.shard_replication_factor = 2", "CREATE TABLE twice (id int PRIMARY KEY)",
+	f.Servers[0].Exec(citustest.AppDB, "SET citus.shard_replication_factor = 2",
+		"CREATE TABLE twice (id int PRIMARY KEY)",
 		"SELECT create_distributed_table('twice', 'id', shard_count => 4)")
-	if job, err := f.Pool.Admin.Drain(t.Context(), f.Term, f.Want(), 2, citus.RebalanceOptions{}); !errors.Is(err, citus.ErrHasReplicas) {
+	job, err := f.Pool.Admin.Drain(t.Context(), f.Term, f.Want(), 2, citus.RebalanceOptions{})
+	if !errors.Is(err, citus.ErrHasReplicas) {
 		t.Errorf("job %d, error %v; want ErrHasReplicas", job, err)
 	}
 }

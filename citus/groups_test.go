@@ -22,25 +22,29 @@ func TestTwoDatabases(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	b := f.Servers[1].Standby()
-	f.Extra = []string{"second"}
-	f.Serve(1, b)
-	f.Settle()
+	b := f.Servers[1].StartStandby()
+	f.ExtraDatabases = []string{"second"}
+	f.AddSecondary(1, b)
+	f.ReconcileUntilSynced()
 	for g, s := range f.Servers {
 		var n int
 		if s.Get("second", &n, "SELECT count(*) FROM pg_dist_node"); n != 3 {
 			t.Errorf("group %d has %d rows in the second database, want 3", g, n)
 		}
 	}
-	f.Servers[0].Exec("second", "CREATE TABLE t (id int PRIMARY KEY)", "SELECT create_distributed_table('t', 'id', shard_count => 4)", "INSERT INTO t SELECT generate_series(1, 20)")
-	f.Servers[1].CaughtUp(b)
+	f.Servers[0].Exec("second",
+		"CREATE TABLE t (id int PRIMARY KEY)",
+		"SELECT create_distributed_table('t', 'id', shard_count => 4)",
+		"INSERT INTO t SELECT generate_series(1, 20)")
+	f.Servers[1].WaitForReplay(b)
 	f.Servers[1].Kill()
 	b.Promote()
 	f.Servers[1], f.Standbys[1] = b, []plan.Secondary{}
-	f.Settle()
+	f.ReconcileUntilSynced()
 	for _, db := range []string{citustest.AppDB, "second"} {
 		var at string
-		if f.Servers[0].Get(db, &at, "SELECT nodename FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'"); at != b.Addr.Host {
+		f.Servers[0].Get(db, &at, "SELECT nodename FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'")
+		if at != b.Addr.Host {
 			t.Errorf("%s: group 1 is at %s, want %s", db, at, b.Addr.Host)
 		}
 	}
@@ -55,13 +59,15 @@ func TestTwoDatabases(t *testing.T) {
 		}
 	}
 	if left := f.Pool.CloseUnlistedDatabases([]string{citustest.AppDB}); !cmp.Equal(left, []string{"second"}) {
-		t.Errorf("left %v", left)
+		t.Errorf("closed the sessions of databases %v, want only second", left)
 	}
 	if left := f.Pool.CloseUnlistedDatabases([]string{citustest.AppDB}); len(left) > 0 {
-		t.Errorf("left once more: %v", left)
+		t.Errorf("the second call closed the sessions of databases %v, want none", left)
 	}
-	f.Servers[0].Eventually("has no session of ours with the second database", func(ctx context.Context) bool {
-		err := f.Servers[0].Query(ctx, "postgres", &n, "SELECT count(*) FROM pg_stat_activity WHERE datname = 'second' AND application_name LIKE 'matriarch%'")
+	f.Servers[0].Eventually("has no session of Matriarch in the second database", func(ctx context.Context) bool {
+		const query = "SELECT count(*) FROM pg_stat_activity " +
+			"WHERE datname = 'second' AND application_name LIKE 'matriarch%'"
+		err := f.Servers[0].Query(ctx, "postgres", &n, query)
 		return err == nil && n == 0
 	})
 }
@@ -73,40 +79,44 @@ func TestStatus(t *testing.T) {
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
 	want.Primaries[7] = plan.Primary{}
 	got := f.Pool.Admin.Status(t.Context(), []plan.Wanted{want})[0]
-	if got.InSync() || len(got.Differences) != 1 || len(got.Nodes) != 3 || got.Nodes[2].Error.Code == "" || !strings.HasPrefix(got.Nodes[1].Rows[0].Addr, "127.254.0.1:") {
-		t.Errorf("%+v", got)
+	if got.InSync() || len(got.Differences) != 1 || len(got.Nodes) != 3 || got.Nodes[2].Error.Code == "" ||
+		!strings.HasPrefix(got.Nodes[1].Rows[0].Addr, "127.254.0.1:") {
+		t.Errorf("unexpected status %+v", got)
 	}
 	var name string
-	if f.Servers[1].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 0"); name != "127.254.0.1" {
-		t.Error("a look changed something")
+	f.Servers[1].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 0")
+	if name != "127.254.0.1" {
+		t.Error("Status changed pg_dist_node")
 	}
 }
 
 func TestRemoveGroup(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Extra = []string{"second"}
-	b := f.Servers[2].Standby()
-	f.Serve(2, b)
-	f.Settle()
-	f.Servers[0].Exec("second", "CREATE TABLE other (id int PRIMARY KEY)", "SELECT create_distributed_table('other', 'id', shard_count => 4)")
+	f.ExtraDatabases = []string{"second"}
+	b := f.Servers[2].StartStandby()
+	f.AddSecondary(2, b)
+	f.ReconcileUntilSynced()
+	f.Servers[0].Exec("second", "CREATE TABLE other (id int PRIMARY KEY)",
+		"SELECT create_distributed_table('other', 'id', shard_count => 4)")
 	err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2)
-	if !errors.Is(err, citus.ErrHasShards) || !strings.Contains(fmt.Sprint(err), "database second: table public.other shard ") {
-		t.Errorf("error %v, want ErrHolds", err)
+	if !errors.Is(err, citus.ErrHasShards) ||
+		!strings.Contains(fmt.Sprint(err), "database second: table public.other shard ") {
+		t.Errorf("error %v, want ErrHasShards", err)
 	}
-	f.Agreed()
+	f.CheckMetadata()
 	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 0); err == nil {
 		t.Error("the coordinator was removed")
 	}
 	f.Servers[0].Exec("second", "DROP TABLE other")
-	f.Gone = []fsm.GroupID{2}
+	f.RetiredGroups = []fsm.GroupID{2}
 	if err := f.Pool.Admin.RemoveGroup(t.Context(), 0, f.Wants(), 2); !errors.Is(err, metadata.ErrNewerTerm) {
-		t.Errorf("error %v, want ErrDeposed", err)
+		t.Errorf("error %v, want ErrNewerTerm", err)
 	}
 	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2); err != nil {
 		t.Error(err)
 	}
-	f.Settle()
+	f.ReconcileUntilSynced()
 	for _, w := range f.Wants() {
 		for _, g := range []fsm.GroupID{0, 1} {
 			var n int
@@ -120,11 +130,11 @@ func TestRemoveGroup(t *testing.T) {
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Serve(2, f.Servers[2].Standby())
-	f.Settle()
-	f.Items(200)
+	f.AddSecondary(2, f.Servers[2].StartStandby())
+	f.ReconcileUntilSynced()
+	f.CreateItems(200)
 	ctx := t.Context()
-	writer := f.Servers[0].Session(citustest.AppDB) // moves wait for it, so that they can be seen
+	writer := f.Servers[0].Session(citustest.AppDB) // The moves wait for this session, so the test can see them.
 	for _, sql := range []string{"BEGIN", "UPDATE items SET v = 'held'"} {
 		if _, err := writer.Exec(ctx, sql); err != nil {
 			t.Fatal(err)
@@ -141,8 +151,8 @@ func TestDrain(t *testing.T) {
 	if _, err := writer.Exec(ctx, "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
-	t.Log(f.Finished(job, 2*time.Minute))
-	if n := f.ShardsOf(2); n != 0 {
+	t.Log(f.WaitForJob(job, 2*time.Minute))
+	if n := f.CountShards(2); n != 0 {
 		t.Errorf("%d shards are left", n)
 	}
 	if moves, err := f.Pool.Admin.MovesRunning(ctx, f.Want()); err != nil || len(moves) != 0 {
@@ -151,8 +161,8 @@ func TestDrain(t *testing.T) {
 	if job, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{}); err != nil || job != 0 {
 		t.Errorf("drained twice: job %d, %v", job, err)
 	}
-	f.Settle()
-	f.Count(f.Servers[1], 200)
+	f.ReconcileUntilSynced()
+	f.CheckItemCount(f.Servers[1], 200)
 
 	if err := f.Pool.Admin.Undrain(ctx, f.Term, f.Want(), 2); err != nil {
 		t.Fatal(err)
@@ -161,56 +171,59 @@ func TestDrain(t *testing.T) {
 	if err != nil || len(plan) != 4 || plan[0].State != "planned" || plan[0].To != f.Servers[2].Addr {
 		t.Errorf("plan %+v, %v", plan, err)
 	}
-	f.Gone = []fsm.GroupID{2}
+	f.RetiredGroups = []fsm.GroupID{2}
 	if err := f.Pool.Admin.RemoveGroup(ctx, f.Term, f.Wants(), 2); err != nil {
 		t.Error(err)
 	}
-	f.Settle()
-	f.Count(f.Servers[0], 200)
+	f.ReconcileUntilSynced()
+	f.CheckItemCount(f.Servers[0], 200)
 }
 
-// The target of the moves fails over in the middle: the job goes on with the same nodeids and every row is there.
+// TestRebalanceSurvivesFailover fails over the target of the shard moves, and then the coordinator, during a rebalance.
+// It checks that the job finishes and that no row is lost.
 func TestRebalanceSurvivesFailover(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	if !f.Servers[0].Real {
-		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): moves of the stand-in, which test/citus-standin and test/e2e break off, are over too soon here")
+		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in's moves finish too quickly here; " +
+			"test/citus-standin and test/e2e interrupt them")
 	}
 	const n = 200_000
-	f.Items(n)
+	f.CreateItems(n)
 	f.Servers[2] = citustest.NewServer(t).Create()
-	f.Settle()
-	target, coordinator := f.Servers[2].Standby(), f.Servers[0].Standby()
-	f.Servers[2].CaughtUp(target)
-	job, err := f.Pool.Admin.Rebalance(t.Context(), f.Term, f.Want(), citus.RebalanceOptions{Strategy: "by_shard_count"})
+	f.ReconcileUntilSynced()
+	target, coordinator := f.Servers[2].StartStandby(), f.Servers[0].StartStandby()
+	f.Servers[2].WaitForReplay(target)
+	job, err := f.Pool.Admin.Rebalance(t.Context(), f.Term, f.Want(),
+		citus.RebalanceOptions{Strategy: "by_shard_count"})
 	if err != nil || job == 0 {
 		t.Fatalf("job %d, %v", job, err)
 	}
-	f.Moved(1)
-	f.Servers[2].CaughtUp(target)
+	f.WaitForMovedShards(1)
+	f.Servers[2].WaitForReplay(target)
 	f.Servers[2].Kill()
 	target.Promote()
 	f.Servers[2] = target
-	f.Keep()
-	f.Moved(2)
-	f.Servers[0].CaughtUp(coordinator)
+	f.TryReconcile()
+	f.WaitForMovedShards(2)
+	f.Servers[0].WaitForReplay(coordinator)
 	f.Servers[0].Kill()
 	coordinator.Promote()
 	f.Servers[0] = coordinator
-	t.Log(f.Finished(job, 3*time.Minute))
-	f.Settle()
-	if got := f.ShardsOf(2); got != 4 {
+	t.Log(f.WaitForJob(job, 3*time.Minute))
+	f.ReconcileUntilSynced()
+	if got := f.CountShards(2); got != 4 {
 		t.Errorf("%d shards have moved, want 4", got)
 	}
 	for _, s := range f.Servers {
-		f.Count(s, n)
+		f.CheckItemCount(s, n)
 	}
 }
 
 func TestStopRebalanceReturnsCancelledJob(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Items(1)
+	f.CreateItems(1)
 	ctx := t.Context()
 	if job, err := f.Pool.Admin.StopRebalance(ctx, f.Term, f.Want()); job != 0 || err != nil {
 		t.Errorf("without a job: cancelled job %d, error %v", job, err)

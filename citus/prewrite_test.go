@@ -14,40 +14,45 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// Rows written ahead of a new primary are seen from the moment on in which it opens, or never.
-func TestAhead(t *testing.T) {
+// TestPrewriteAddress checks that a prewritten address becomes visible when the new primary is ready, and never if that
+// primary does not become ready.
+func TestPrewriteAddress(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Pool.Close()
-	if _, err := f.Round(); err != nil { // a leader that has only looked at the workers so far
+	if _, err := f.Reconcile(); err != nil { // The leader has only read from the workers so far.
 		t.Fatal(err)
 	}
 	want := f.Want()
 	next := plan.Addr{Host: "127.0.0.9", Port: 9}
 	want.Primaries[1] = plan.Primary{Addr: next}
 	others := []*citustest.Server{f.Servers[0], f.Servers[2]}
-	leads := func(s *citustest.Server) (n int) {
-		s.Get(citustest.AppDB, &n, "SELECT count(*) FROM pg_dist_node WHERE groupid = 1 AND nodename = $1 AND nodeport = $2", next.Host, next.Port)
+	countNewRows := func(s *citustest.Server) (n int) {
+		const query = "SELECT count(*) FROM pg_dist_node WHERE groupid = 1 AND nodename = $1 AND nodeport = $2"
+		s.Get(citustest.AppDB, &n, query, next.Host, next.Port)
 		return n
 	}
 	for _, c := range []struct {
 		name  string
 		opens bool
-	}{{"it does not open", false}, {"it opens", true}} {
-		pgsql.Close(citus.ExistingSession(f.Pool, plan.Endpoint{Addr: f.Servers[2].Addr, Database: citustest.AppDB}).Conn) // as a round that was broken off may leave it
+	}{{"primary never ready", false}, {"primary ready", true}} {
+		// A cancelled round may leave a closed session in the pool.
+		worker := plan.Endpoint{Addr: f.Servers[2].Addr, Database: citustest.AppDB}
+		pgsql.Close(citus.ExistingSession(f.Pool, worker).Conn)
 		ctx, cancel := context.WithCancel(t.Context())
 		open, done := make(chan struct{}), make(chan error, 1)
 		go func() { done <- f.Pool.PrewriteAddress(ctx, f.Term, []plan.Wanted{want}, 1, open) }()
 		for _, s := range others {
 			s.Eventually("has the row written", func(ctx context.Context) bool {
 				var held bool
-				const waits = `SELECT EXISTS (SELECT FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE relation = 'pg_dist_node'::regclass AND mode = 'ShareRowExclusiveLock'
+				const waits = `SELECT EXISTS (SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
+					WHERE relation = 'pg_dist_node'::regclass AND mode = 'ShareRowExclusiveLock'
 					AND granted AND state = 'idle in transaction' AND query LIKE '%pg_dist_node%')`
 				return s.Query(ctx, citustest.AppDB, &held, waits) == nil && held
 			})
-			if leads(s) != 0 {
-				t.Errorf("%s: %s shows the row before", c.name, s.Addr)
+			if countNewRows(s) != 0 {
+				t.Errorf("%s: %s shows the new address before the commit", c.name, s.Addr)
 			}
 		}
 		if c.opens {
@@ -60,20 +65,22 @@ func TestAhead(t *testing.T) {
 		}
 		cancel()
 		for _, s := range others {
-			if n := leads(s); (n == 1) != c.opens {
-				t.Errorf("%s: %d rows on %s lead to it", c.name, n, s.Addr)
+			if n := countNewRows(s); (n == 1) != c.opens {
+				t.Errorf("%s: %d rows on %s have the new address", c.name, n, s.Addr)
 			}
 		}
 	}
 	for _, g := range []fsm.GroupID{0, 2} {
-		if s := citus.ExistingSession(f.Pool, plan.Endpoint{Addr: f.Servers[g].Addr, Database: citustest.AppDB}); s == nil {
+		at := plan.Endpoint{Addr: f.Servers[g].Addr, Database: citustest.AppDB}
+		if s := citus.ExistingSession(f.Pool, at); s == nil {
 			t.Errorf("the session with group %d is gone", g)
 		}
 	}
 }
 
-// A writer to a reference table holds a shard and then asks for pg_dist_node.
-func TestAheadLocksShardsFirst(t *testing.T) {
+// TestPrewriteLocksShardsFirst checks that PrewriteAddress does not lock pg_dist_node while it waits for a shard. A
+// write to a reference table locks a shard and then pg_dist_node, so the two would deadlock.
+func TestPrewriteLocksShardsFirst(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
@@ -81,7 +88,7 @@ func TestAheadLocksShardsFirst(t *testing.T) {
 	if !coordinator.Real {
 		t.Skip("needs real Citus: the stand-in takes its locks in another order")
 	}
-	f.Items(100)
+	f.CreateItems(100)
 	writer := coordinator.Session(citustest.AppDB)
 	if _, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0"); err != nil {
 		t.Fatal(err)
@@ -91,23 +98,25 @@ func TestAheadLocksShardsFirst(t *testing.T) {
 	open, done := make(chan struct{}), make(chan error, 1)
 	close(open)
 	go func() { done <- f.Pool.PrewriteAddress(t.Context(), f.Term, []plan.Wanted{want}, 1, open) }()
-	var inTheWay bool
+	var locksNodeTable bool
 	coordinator.Eventually("the leader waits for a shard", func(ctx context.Context) bool {
-		const look = `SELECT EXISTS (SELECT FROM pg_locks t WHERE t.pid = w.pid AND t.relation = 'pg_dist_node'::regclass AND t.mode = 'ExclusiveLock')
+		const query = `SELECT EXISTS (SELECT FROM pg_locks t
+				WHERE t.pid = w.pid AND t.relation = 'pg_dist_node'::regclass AND t.mode = 'ExclusiveLock')
 			FROM pg_locks w WHERE locktype = 'advisory' AND NOT granted`
-		return coordinator.Query(ctx, citustest.AppDB, &inTheWay, look) == nil
+		return coordinator.Query(ctx, citustest.AppDB, &locksNodeTable, query) == nil
 	})
-	if err := <-done; err != nil || inTheWay {
-		t.Errorf("Ahead: %v; it kept the writer from pg_dist_node while it waited: %v", err, inTheWay)
+	if err := <-done; err != nil || locksNodeTable {
+		t.Errorf("PrewriteAddress: error %v; locked pg_dist_node while waiting for a shard: %v", err, locksNodeTable)
 	}
 }
 
-// A backend that sends a cancel request to a frozen worker keeps its locks, and no signal ends it.
-func TestStuckSessionDelaysNoAddress(t *testing.T) {
+// TestStuckSessionDoesNotBlockAddressChange checks that a backend which cannot be terminated does not block an address
+// change. A backend that sends a cancel request to a frozen worker keeps its locks and ignores signals.
+func TestStuckSessionDoesNotBlockAddressChange(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Items(100)
+	f.CreateItems(100)
 	writer := f.Servers[0].Session(citustest.AppDB)
 	if _, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0"); err != nil {
 		t.Fatal(err)
@@ -123,7 +132,8 @@ func TestStuckSessionDelaysNoAddress(t *testing.T) {
 	close(open)
 	err := f.Pool.PrewriteAddress(t.Context(), f.Term, []plan.Wanted{want}, 1, open)
 	var port int
-	if f.Servers[0].Get(citustest.AppDB, &port, "SELECT nodeport FROM pg_dist_node WHERE groupid = 1"); port != 9 || err != nil {
+	f.Servers[0].Get(citustest.AppDB, &port, "SELECT nodeport FROM pg_dist_node WHERE groupid = 1")
+	if port != 9 || err != nil {
 		t.Errorf("the row has port %d: %v", port, err)
 	}
 }

@@ -28,23 +28,25 @@ import (
 func TestRegister(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
-	f := citustest.NewCluster(t, 2, "shared_preload_libraries = 'citus, auto_explain'", "auto_explain.log_min_duration = 0", "auto_explain.log_verbose = on",
+	f := citustest.NewCluster(t, 2,
+		"shared_preload_libraries = 'citus, auto_explain'",
+		"auto_explain.log_min_duration = 0", "auto_explain.log_verbose = on",
 		"log_min_duration_statement = 0", "log_parameter_max_length_on_error = -1", "log_error_verbosity = verbose")
-	before := f.Agreed()
-	f.Items(100)
+	before := f.CheckMetadata()
+	f.CreateItems(100)
 	for _, s := range f.Servers {
-		f.Count(s, 100)
+		f.CheckItemCount(s, 100)
 	}
 	f.Servers[1].Exec(citustest.AppDB, "INSERT INTO items SELECT i FROM generate_series(101, 110) i")
-	f.Count(f.Servers[2], 110)
-	if rep, err := f.Round(); err != nil || !rep.Synced || len(rep.Differences) > 0 {
-		t.Errorf("a second look found %+v, %v", rep, err)
+	f.CheckItemCount(f.Servers[2], 110)
+	if rep, err := f.Reconcile(); err != nil || !rep.Synced || len(rep.Differences) > 0 {
+		t.Errorf("the second round reported %+v, %v", rep, err)
 	}
-	if after := f.Agreed(); !maps.Equal(before, after) {
+	if after := f.CheckMetadata(); !maps.Equal(before, after) {
 		t.Errorf("ids changed: %v, %v", before, after)
 	}
 	if err := f.Pool.EnsureDatabase(t.Context(), f.Term, f.Servers[1].Addr, citustest.AppDB); err != nil {
-		t.Errorf("repeated: %v", err)
+		t.Errorf("repeated EnsureDatabase: %v", err)
 	}
 	for g, s := range f.Servers {
 		log, err := os.ReadFile(filepath.Join(s.Dir, "log"))
@@ -57,13 +59,16 @@ func TestRegister(t *testing.T) {
 func TestWorkerFailover(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Items(100)
-	before := f.Agreed()
+	f.CreateItems(100)
+	before := f.CheckMetadata()
 	old := f.Servers[1]
-	b := old.Standby()
-	old.CaughtUp(b)
-	clients := map[string]*pgx.Conn{"coordinator": f.Servers[0].Session(citustest.AppDB), "other worker": f.Servers[2].Session(citustest.AppDB)}
-	look := func(when string) {
+	b := old.StartStandby()
+	old.WaitForReplay(b)
+	clients := map[string]*pgx.Conn{
+		"coordinator":  f.Servers[0].Session(citustest.AppDB),
+		"other worker": f.Servers[2].Session(citustest.AppDB),
+	}
+	checkClients := func(when string) {
 		for name, c := range clients {
 			var n int
 			if err := c.QueryRow(t.Context(), "SELECT count(*) FROM items").Scan(&n); err != nil || n != 100 {
@@ -71,23 +76,23 @@ func TestWorkerFailover(t *testing.T) {
 			}
 		}
 	}
-	look("before")
+	checkClients("before")
 	old.Kill()
 	b.Promote()
 	f.Servers[1] = b
-	rep, err := f.Round()
-	// Citus' daemon may bring workers their row before the round does.
+	rep, err := f.Reconcile()
+	// Citus' daemon may update the workers' rows before the round does.
 	moved := slices.ContainsFunc(rep.Differences, func(d plan.Finding) bool {
 		return d.Code != plan.CopyAddressWrong && d.Code != plan.CopyRowMissing && d.Code != plan.CopyRowSurplus
 	})
 	if err != nil || !moved || len(rep.Differences) > 3 {
 		t.Fatalf("first round: %+v, %v", rep, err)
 	}
-	look("after")
+	checkClients("after")
 	f.Servers[0].Exec(citustest.AppDB, "INSERT INTO items SELECT i FROM generate_series(101, 120) i")
-	f.Count(f.Servers[2], 120)
-	f.Settle()
-	after := f.Agreed()
+	f.CheckItemCount(f.Servers[2], 120)
+	f.ReconcileUntilSynced()
+	after := f.CheckMetadata()
 	for id := range before {
 		if _, ok := after[id]; !ok {
 			t.Errorf("row %d of %v is gone: %v", id, before, after)
@@ -95,14 +100,15 @@ func TestWorkerFailover(t *testing.T) {
 	}
 }
 
-// A client that wrote to the dead worker and went to sleep holds locks that the new address has to wait for.
-func TestIdleWriterDoesNotHoldFailover(t *testing.T) {
+// TestIdleWriterDoesNotBlockFailover checks that the new address is written although an idle transaction, which has
+// written to the failed worker, still holds conflicting locks.
+func TestIdleWriterDoesNotBlockFailover(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	f.Items(100)
-	b := f.Servers[1].Standby()
-	f.Servers[1].CaughtUp(b)
+	f.CreateItems(100)
+	b := f.Servers[1].StartStandby()
+	f.Servers[1].WaitForReplay(b)
 	c := f.Servers[0].Session(citustest.AppDB)
 	tx, err := c.Begin(t.Context())
 	if err != nil {
@@ -115,71 +121,79 @@ func TestIdleWriterDoesNotHoldFailover(t *testing.T) {
 	b.Promote()
 	f.Servers[1] = b
 	start := time.Now()
-	if rep, err := f.Round(); err != nil {
+	if rep, err := f.Reconcile(); err != nil {
 		t.Errorf("after %v: %+v, %v", time.Since(start), rep, err)
 	}
-	f.Settle()
-	f.Count(f.Servers[0], 100)
+	f.ReconcileUntilSynced()
+	f.CheckItemCount(f.Servers[0], 100)
 }
 
-func TestHandEditIsRepaired(t *testing.T) {
+func TestManualEditIsRepaired(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Items(20)
-	want := f.Agreed()
+	f.CreateItems(20)
+	want := f.CheckMetadata()
 	edits := []struct {
 		name string
 		on   fsm.GroupID
 		sql  []string
 	}{
-		{"address in a copy", 2, []string{"UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 1"}},
-		{"row deleted in a copy", 2, []string{"DELETE FROM pg_dist_node WHERE groupid = 1"}},
-		{"row invented in a copy", 1, []string{"INSERT INTO pg_dist_node (nodeid, groupid, nodename, noderole, nodecluster) VALUES (77, 2, 'x', 'secondary', 'default')"}},
-		{"inactive in a copy", 1, []string{"UPDATE pg_dist_node SET isactive = false WHERE groupid = 2"}},
+		{"address on a worker", 2, []string{"UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 1"}},
+		{"row deleted on a worker", 2, []string{"DELETE FROM pg_dist_node WHERE groupid = 1"}},
+		{"extra row on a worker", 1, []string{
+			"INSERT INTO pg_dist_node (nodeid, groupid, nodename, noderole, nodecluster) " +
+				"VALUES (77, 2, 'x', 'secondary', 'default')",
+		}},
+		{"inactive on a worker", 1, []string{"UPDATE pg_dist_node SET isactive = false WHERE groupid = 2"}},
 		{"role on the coordinator", 0, []string{"UPDATE pg_dist_node SET noderole = 'secondary' WHERE groupid = 1"}},
 		{"role of the coordinator", 0, []string{"UPDATE pg_dist_node SET noderole = 'unavailable' WHERE groupid = 0"}},
 		{"inactive on the coordinator", 0, []string{"UPDATE pg_dist_node SET isactive = false WHERE groupid = 2"}},
-		{"metadata denied", 0, []string{"UPDATE pg_dist_node SET hasmetadata = false WHERE groupid = 2"}},
+		{"hasmetadata cleared", 0, []string{"UPDATE pg_dist_node SET hasmetadata = false WHERE groupid = 2"}},
 		{"row deleted on the coordinator", 0, []string{"DELETE FROM pg_dist_node WHERE groupid = 2"}},
 		{"group on the coordinator", 0, []string{"UPDATE pg_dist_node SET groupid = 8 WHERE groupid = 1"}},
-		{"address on the coordinator", 0, []string{"UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 2"}},
+		{"address on the coordinator", 0, []string{
+			"UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 2",
+		}},
 		{"rows swapped on the coordinator", 0, []string{
 			"UPDATE pg_dist_node SET nodename = 'aside' WHERE groupid = 1",
-			fmt.Sprintf("UPDATE pg_dist_node SET nodename = '%s', nodeport = %d WHERE groupid = 2", f.Servers[1].Addr.Host, f.Servers[1].Addr.Port),
-			fmt.Sprintf("UPDATE pg_dist_node SET nodename = '%s', nodeport = %d WHERE groupid = 1", f.Servers[2].Addr.Host, f.Servers[2].Addr.Port),
+			fmt.Sprintf("UPDATE pg_dist_node SET nodename = '%s', nodeport = %d WHERE groupid = 2",
+				f.Servers[1].Addr.Host, f.Servers[1].Addr.Port),
+			fmt.Sprintf("UPDATE pg_dist_node SET nodename = '%s', nodeport = %d WHERE groupid = 1",
+				f.Servers[2].Addr.Host, f.Servers[2].Addr.Port),
 		}},
 	}
 	for _, e := range edits {
 		f.Servers[e.on].Exec(citustest.AppDB, e.sql...)
 		start := time.Now()
-		found := f.Settle()
+		found := f.ReconcileUntilSynced()
 		if len(found) == 0 {
-			t.Errorf("%s: not found", e.name)
+			t.Errorf("%s: the edit was not detected", e.name)
 		}
-		t.Logf("%s: right after %v: %q", e.name, time.Since(start).Round(time.Millisecond), found)
-		if got := f.Agreed(); !maps.Equal(got, want) {
+		t.Logf("%s: repaired after %v: %q", e.name, time.Since(start).Round(time.Millisecond), found)
+		if got := f.CheckMetadata(); !maps.Equal(got, want) {
 			t.Errorf("%s: rows are %v, want %v", e.name, got, want)
 		}
-		f.Count(f.Servers[0], 20)
+		f.CheckItemCount(f.Servers[0], 20)
 	}
 }
 
-// The worker moves while the coordinator is down. The promoted coordinator still has the old row, and rows that its daemon
-// thinks it must carry to the others: none of them may see the old address again.
-func TestPromotedCoordinatorCarriesNoOldRows(t *testing.T) {
+// TestPromotedCoordinatorDoesNotSyncStaleRows fails over a worker while the coordinator is down. The promoted
+// coordinator still has the worker's old address, and its rows are marked for Citus' daemon to copy to the workers. The
+// test checks that the old address never reappears on a worker.
+func TestPromotedCoordinatorDoesNotSyncStaleRows(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Items(10)
-	c2, w2 := f.Servers[0].Standby(), f.Servers[1].Standby()
+	f.CreateItems(10)
+	c2, w2 := f.Servers[0].StartStandby(), f.Servers[1].StartStandby()
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET metadatasynced = false WHERE groupid > 0")
-	f.Servers[0].CaughtUp(c2)
-	f.Servers[1].CaughtUp(w2)
+	f.Servers[0].WaitForReplay(c2)
+	f.Servers[1].WaitForReplay(w2)
 	f.Servers[0].Kill()
 	f.Servers[1].Kill()
 	w2.Promote()
 	f.Servers[0], f.Servers[1] = nil, w2
-	if _, err := f.Round(); err != nil {
+	if _, err := f.Reconcile(); err != nil {
 		t.Fatal(err)
 	}
 	watch := f.Servers[2].Session(citustest.AppDB)
@@ -192,7 +206,7 @@ func TestPromotedCoordinatorCarriesNoOldRows(t *testing.T) {
 		return name
 	}
 	if got := seen(); got != w2.Addr.Host {
-		t.Fatalf("without a coordinator the other worker's row leads to %s, want %s", got, w2.Addr.Host)
+		t.Fatalf("without a coordinator, the other worker's row points to %s, want %s", got, w2.Addr.Host)
 	}
 	c2.Promote()
 	f.Servers[0] = c2
@@ -205,64 +219,68 @@ func TestPromotedCoordinatorCarriesNoOldRows(t *testing.T) {
 			}
 		}
 	}()
-	f.Settle()
+	f.ReconcileUntilSynced()
 	<-done
-	f.Agreed()
-	f.Count(c2, 10)
+	f.CheckMetadata()
+	f.CheckItemCount(c2, 10)
 }
 
 func TestNewGroup(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	f.Items(50)
+	f.CreateItems(50)
 	f.Servers[2] = citustest.NewServer(t).Create()
-	f.Settle()
-	if rows := f.Agreed(); len(rows) != 3 {
+	f.ReconcileUntilSynced()
+	if rows := f.CheckMetadata(); len(rows) != 3 {
 		t.Errorf("rows %v", rows)
 	}
-	f.Count(f.Servers[2], 50)
+	f.CheckItemCount(f.Servers[2], 50)
 }
 
-// Settings for the coordinator's superuser, and what the database's owner put in the way of names, change nothing about a new group.
+// TestHostileDatabase checks that a new group is registered despite hostile parameters for the coordinator's superuser,
+// and despite objects by which the database's owner shadows catalog names.
 func TestHostileDatabase(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	f.Items(50)
+	f.CreateItems(50)
 	c := f.Servers[0]
 	c.Exec(citustest.AppDB, "CREATE SEQUENCE caught",
-		"CREATE FUNCTION trap() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_catalog.nextval('public.caught'); RAISE EXCEPTION 'caught'; END $$",
+		"CREATE FUNCTION trap() RETURNS bool LANGUAGE plpgsql AS "+
+			"$$ BEGIN PERFORM pg_catalog.nextval('public.caught'); RAISE EXCEPTION 'caught'; END $$",
 		"CREATE FUNCTION public.pg_is_in_recovery() RETURNS bool LANGUAGE sql AS 'SELECT public.trap()'",
 		"CREATE FUNCTION public.citus_add_node(text, int, int) RETURNS bool LANGUAGE sql AS 'SELECT public.trap()'",
 		"CREATE VIEW public.pg_dist_node AS SELECT * FROM pg_catalog.pg_dist_node WHERE public.trap()")
 	f.Pool.Close()
 	for _, sql := range []string{
-		"search_path = public, pg_catalog", "default_transaction_read_only = on", "session_replication_role = replica", "role = pg_monitor",
-		"statement_timeout = 1", "exit_on_error = on", "local_preload_libraries = nosuch", "citus.enable_ddl_propagation = off",
+		"search_path = public, pg_catalog", "default_transaction_read_only = on", "session_replication_role = replica",
+		"role = pg_monitor", "statement_timeout = 1", "exit_on_error = on", "local_preload_libraries = nosuch",
+		"citus.enable_ddl_propagation = off",
 	} {
 		c.Exec("postgres", "ALTER ROLE "+citustest.Superuser+" IN DATABASE "+citustest.AppDB+" SET "+sql)
 	}
 	f.Servers[2] = citustest.NewServer(t).Create()
-	f.Settle()
-	for _, s := range f.Servers { // Citus has carried them to all
+	f.ReconcileUntilSynced()
+	for _, s := range f.Servers { // Citus has copied the parameters to all nodes.
 		s.Exec("postgres", "ALTER ROLE "+citustest.Superuser+" IN DATABASE "+citustest.AppDB+" RESET ALL")
 	}
-	if rows := f.Agreed(); len(rows) != 3 {
+	if rows := f.CheckMetadata(); len(rows) != 3 {
 		t.Errorf("rows %v", rows)
 	}
 	var caught bool
 	if c.Get(citustest.AppDB, &caught, "SELECT is_called FROM public.caught"); caught {
-		t.Error("a statement of ours used what was planted")
+		t.Error("a statement of Matriarch used an object that shadows the catalog")
 	}
 }
 
-// A worker that does not answer, however silent, keeps nobody else from being put right.
-func TestSilentWorkerHoldsNobodyUp(t *testing.T) {
+// TestFrozenWorkerDoesNotBlockReconciliation checks that a frozen worker does not prevent the correction of other
+// nodes' metadata.
+func TestFrozenWorkerDoesNotBlockReconciliation(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '10s'")
 	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
-	b := f.Servers[1].Standby()
-	f.Servers[1].CaughtUp(b)
+	b := f.Servers[1].StartStandby()
+	f.Servers[1].WaitForReplay(b)
 	f.Servers[1].Kill()
 	b.Promote()
 	f.Servers[1] = b
@@ -281,17 +299,18 @@ func TestSilentWorkerHoldsNobodyUp(t *testing.T) {
 	defer cancel()
 	rep, err := f.Pool.Reconcile(ctx, f.Term, want)
 	if err == nil || rep.Synced || ctx.Err() != nil {
-		t.Errorf("%+v, %v", rep, err)
+		t.Errorf("report %+v, error %v; want an error before the deadline", rep, err)
 	}
 	var name string
 	f.Servers[0].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 1")
 	if name != b.Addr.Host {
-		t.Errorf("coordinator's row leads to %s, want %s", name, b.Addr.Host)
+		t.Errorf("coordinator's row points to %s, want %s", name, b.Addr.Host)
 	}
 }
 
-// Clients of all other servers wait for the new address, so it is written before the way to the new primary is there.
-func TestNewPrimaryIsToldOfAtOnce(t *testing.T) {
+// TestNewAddressIsPublishedBeforeConnecting checks that the other nodes get a new primary's address before the leader
+// has connected to that primary. Their clients are waiting for the address.
+func TestNewAddressIsPublishedBeforeConnecting(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
@@ -300,11 +319,11 @@ func TestNewPrimaryIsToldOfAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Pool.Dialer.TimeoutFactor = 30
-	told, done := make(chan struct{}), make(chan struct{})
-	go func() { // the new primary says nothing until the others are told
+	published, done := make(chan struct{}), make(chan struct{})
+	go func() { // The new primary does not answer until the other nodes have its address.
 		c, err := ln.Accept()
 		_ = ln.Close()
-		<-told
+		<-published
 		if err == nil {
 			_ = c.Close()
 		}
@@ -322,17 +341,18 @@ func TestNewPrimaryIsToldOfAtOnce(t *testing.T) {
 	t.Cleanup(func() { <-done })
 	for _, g := range []fsm.GroupID{0, 2} {
 		f.Servers[g].Eventually("has the new address", func(ctx context.Context) bool {
-			var there bool
-			err := f.Servers[g].Query(ctx, citustest.AppDB, &there, "SELECT EXISTS (SELECT FROM pg_dist_node WHERE groupid = 1 AND nodeport = $1)", addr.Port)
-			return err == nil && there
+			var found bool
+			const query = "SELECT EXISTS (SELECT FROM pg_dist_node WHERE groupid = 1 AND nodeport = $1)"
+			err := f.Servers[g].Query(ctx, citustest.AppDB, &found, query, addr.Port)
+			return err == nil && found
 		})
 	}
-	close(told)
+	close(published)
 }
 
-// A worker without a primary stays out of sync, and Citus' daemon keeps trying it with a lock on the rows in its hand. Other
-// groups must not have to wait for that. The wrong address is a number: resolving a name would hold PostgreSQL up on a machine
-// without a name server.
+// TestDeadWorkerDoesNotBlockOthers checks that the rows of other groups are corrected while one worker is down. Citus'
+// daemon keeps retrying that worker, and locks pg_dist_node meanwhile. The wrong address is an IP address, because
+// resolving a name would stall PostgreSQL on a machine without a name server.
 func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '5s'")
@@ -344,11 +364,13 @@ func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
 	f.Servers[2] = nil
 	coordinator := f.Servers[0].Session(citustest.AppDB)
 	for i := range 3 {
-		if _, err := coordinator.Exec(t.Context(), "SELECT citus_update_node(nodeid, '127.254.0.1', nodeport) FROM pg_dist_node WHERE groupid = 1"); err != nil {
+		const setWrongAddress = "SELECT citus_update_node(nodeid, '127.254.0.1', nodeport) " +
+			"FROM pg_dist_node WHERE groupid = 1"
+		if _, err := coordinator.Exec(t.Context(), setWrongAddress); err != nil {
 			t.Fatal(err)
 		}
 		start := time.Now()
-		rep, err := f.Round()
+		rep, err := f.Reconcile()
 		if err != nil {
 			t.Errorf("round %d, after %v: %+v, %v", i, time.Since(start), rep, err)
 		}
@@ -358,32 +380,32 @@ func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Servers[2] = dead
-	f.Settle()
-	f.Agreed()
+	f.ReconcileUntilSynced()
+	f.CheckMetadata()
 }
 
-func TestDeposedConductorWritesNothing(t *testing.T) {
+func TestFormerLeaderWritesNothing(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Term = 7
-	f.Settle()
+	f.ReconcileUntilSynced()
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE matriarch.conductor SET term = 9")
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
-	if _, err := f.Round(); !errors.Is(err, metadata.ErrNewerTerm) {
-		t.Errorf("error %v, want ErrDeposed", err)
+	if _, err := f.Reconcile(); !errors.Is(err, metadata.ErrNewerTerm) {
+		t.Errorf("error %v, want ErrNewerTerm", err)
 	}
 	var name string
 	f.Servers[1].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 0")
 	if name != "127.254.0.1" {
-		t.Error("a deposed leader wrote")
+		t.Error("a former leader changed pg_dist_node")
 	}
 	f.Term = 9
-	f.Settle()
-	f.Agreed()
+	f.ReconcileUntilSynced()
+	f.CheckMetadata()
 }
 
-func TestNewConductorEndsOlderSessions(t *testing.T) {
+func TestNewLeaderTerminatesOlderSessions(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
@@ -402,32 +424,34 @@ func TestNewConductorEndsOlderSessions(t *testing.T) {
 	})
 }
 
-// TestAddressWithoutDaemon: nobody runs Citus' maintenance daemon, as after a promotion or when all worker processes are in use. Waking it after a
-// change of an address would crash the server (Citus 13.2).
+// TestAddressWithoutDaemon changes an address while Citus' maintenance daemon is not running, as happens after a
+// promotion or when all worker processes are in use. Waking the missing daemon would crash the server (Citus 13.2).
 func TestAddressWithoutDaemon(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
-	f := citustest.NewCluster(t, 1, "max_worker_processes = 1") // the launcher of logical replication has it
+	// The logical replication launcher occupies the only worker process.
+	f := citustest.NewCluster(t, 1, "max_worker_processes = 1")
 	s := f.Servers[0].Session(citustest.AppDB)
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 1")
-	if _, err := f.Round(); err != nil {
+	if _, err := f.Reconcile(); err != nil {
 		t.Error(err)
 	}
 	if _, err := s.Exec(t.Context(), "SELECT 1"); err != nil {
 		t.Errorf("the coordinator has crashed: %v", err)
 	}
-	f.Agreed()
+	f.CheckMetadata()
 }
 
-// cpu is the processor time of this process.
-func cpu() time.Duration {
+// cpuTime returns the CPU time that this process has used.
+func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// BenchmarkRound is one look at the metadata of a cluster in which nothing has to be done. One server answers at the addresses of all groups: what the
-// leader does is the same, and the servers' work is done by one machine, not by one for each group.
+// BenchmarkRound measures one reconciliation of metadata that is already correct. A single server answers at the
+// addresses of all groups. The leader's work is the same as in a real cluster, but one machine does the work of all
+// servers.
 func BenchmarkRound(b *testing.B) {
 	for _, groups := range []int{20, 200} {
 		b.Run(fmt.Sprint(groups, " groups"), func(b *testing.B) {
@@ -436,8 +460,12 @@ func BenchmarkRound(b *testing.B) {
 			s.Create("max_connections = 600", "log_statement = 'none'")
 			pool := citus.NewPool(citustest.Credentials)
 			b.Cleanup(pool.Close)
-			pool.Dialer.TimeoutFactor = citustest.TimeoutFactor // with the first round, which connects to all: that is not measured
-			want := plan.Wanted{Database: citustest.AppDB, Primaries: map[fsm.GroupID]plan.Primary{0: {Addr: s.Addr, Timeline: s.Timeline()}}}
+			// The first round connects to all groups and is slow. It is not measured.
+			pool.Dialer.TimeoutFactor = citustest.TimeoutFactor
+			want := plan.Wanted{
+				Database:  citustest.AppDB,
+				Primaries: map[fsm.GroupID]plan.Primary{0: {Addr: s.Addr, Timeline: s.Timeline()}},
+			}
 			for synced := false; !synced; {
 				rep, err := pool.Reconcile(b.Context(), 1, want)
 				if err != nil {
@@ -445,23 +473,27 @@ func BenchmarkRound(b *testing.B) {
 				}
 				synced = rep.Synced
 			}
-			const others = `INSERT INTO pg_dist_node (nodeid, groupid, nodename, nodeport, noderack, hasmetadata, isactive, noderole, nodecluster, metadatasynced, shouldhaveshards)
-				SELECT 1000 + i, i, '127.78.0.' || i, nodeport, noderack, true, isactive, noderole, nodecluster, true, true FROM pg_dist_node, generate_series(1, %d) i`
+			const others = `INSERT INTO pg_dist_node (nodeid, groupid, nodename, nodeport, noderack, hasmetadata,
+					isactive, noderole, nodecluster, metadatasynced, shouldhaveshards)
+				SELECT 1000 + i, i, '127.78.0.' || i, nodeport, noderack, true,
+					isactive, noderole, nodecluster, true, true
+				FROM pg_dist_node, generate_series(1, %d) i`
 			s.Exec(citustest.AppDB, fmt.Sprintf(others, groups-1))
 			for g := 1; g < groups; g++ {
-				want.Primaries[fsm.GroupID(g)] = plan.Primary{Addr: plan.Addr{Host: fmt.Sprint("127.78.0.", g), Port: s.Port}, Timeline: s.Timeline()}
+				addr := plan.Addr{Host: fmt.Sprint("127.78.0.", g), Port: s.Port}
+				want.Primaries[fsm.GroupID(g)] = plan.Primary{Addr: addr, Timeline: s.Timeline()}
 			}
 			if _, err := pool.Reconcile(b.Context(), 1, want); err != nil {
 				b.Fatal(err)
 			}
-			before := cpu()
+			before := cpuTime()
 			for b.Loop() {
 				rep, err := pool.Reconcile(b.Context(), 1, want)
 				if err != nil || len(rep.Differences) > 0 || len(rep.Rows) != groups {
 					b.Fatalf("%d rows, %v, %v", len(rep.Rows), rep.Differences, err)
 				}
 			}
-			b.ReportMetric(float64((cpu()-before).Microseconds())/1000/float64(b.N), "leader-cpu-ms/op")
+			b.ReportMetric(float64((cpuTime()-before).Microseconds())/1000/float64(b.N), "leader-cpu-ms/op")
 		})
 	}
 }
@@ -469,30 +501,32 @@ func BenchmarkRound(b *testing.B) {
 func TestSecondaries(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	f.Items(50)
-	c2, w2 := f.Servers[0].Standby(), f.Servers[1].Standby()
-	f.Serve(0, c2)
-	f.Serve(1, w2)
-	f.Settle()
-	before := f.Agreed()
+	f.CreateItems(50)
+	c2, w2 := f.Servers[0].StartStandby(), f.Servers[1].StartStandby()
+	f.AddSecondary(0, c2)
+	f.AddSecondary(1, w2)
+	f.ReconcileUntilSynced()
+	before := f.CheckMetadata()
 	if len(before) != 4 {
 		t.Fatalf("rows %v", before)
 	}
-	f.Servers[0].CaughtUp(c2)
-	f.Servers[1].CaughtUp(w2)
+	f.Servers[0].WaitForReplay(c2)
+	f.Servers[1].WaitForReplay(w2)
 	if f.Servers[0].Real {
 		var n int
-		if err := f.Servers[0].Reader().QueryRow(t.Context(), "SELECT count(*) FROM items").Scan(&n); err != nil || n != 50 {
+		err := f.Servers[0].OpenSecondarySession().QueryRow(t.Context(), "SELECT count(*) FROM items").Scan(&n)
+		if err != nil || n != 50 {
 			t.Errorf("through standbys: %d rows, %v", n, err)
 		}
 	}
 
-	// The worker's standby takes over: the rows change places, the old primary's address stays as that of the secondary.
+	// The worker's standby is promoted. The two rows swap addresses, so the secondary row names the old primary.
 	old := f.Servers[1]
 	old.Kill()
 	w2.Promote()
-	f.Servers[1], f.Standbys[1] = w2, []plan.Secondary{{Addr: old.Addr, NodeCluster: "default", Availability: plan.Unavailable}}
-	if _, err := f.Round(); err != nil {
+	f.Servers[1] = w2
+	f.Standbys[1] = []plan.Secondary{{Addr: old.Addr, NodeCluster: "default", Availability: plan.Unavailable}}
+	if _, err := f.Reconcile(); err != nil {
 		t.Error(err)
 	}
 	want := maps.Clone(before)
@@ -505,79 +539,81 @@ func TestSecondaries(t *testing.T) {
 		}
 	}
 	for g, s := range f.Servers {
-		if d := cmp.Diff(want, s.Rows()); d != "" {
-			t.Errorf("copy of group %d after the failover (-want +got):\n%s", g, d)
+		if d := cmp.Diff(want, s.NodeAddresses()); d != "" {
+			t.Errorf("pg_dist_node on group %d after the failover (-want +got):\n%s", g, d)
 		}
 	}
 
-	// Another standby comes while the worker's metadata is out of sync: the row of the one that is gone becomes its row.
-	w3 := w2.Standby()
+	// A new standby appears while the worker's metadata is out of sync. It takes over the row of the old primary.
+	w3 := w2.StartStandby()
 	f.Standbys[1] = []plan.Secondary{{Addr: w3.Addr, NodeCluster: "default"}}
-	if _, err := f.Round(); err != nil {
+	if _, err := f.Reconcile(); err != nil {
 		t.Error(err)
 	}
-	f.Settle()
+	f.ReconcileUntilSynced()
 	for id, a := range want {
 		if a == old.Addr.String() {
 			want[id] = w3.Addr.String()
 		}
 	}
-	if d := cmp.Diff(want, f.Agreed()); d != "" {
+	if d := cmp.Diff(want, f.CheckMetadata()); d != "" {
 		t.Errorf("another standby (-want +got):\n%s", d)
 	}
 
 	f.Standbys = nil
-	f.Settle()
-	if rows := f.Agreed(); len(rows) != 2 {
-		t.Errorf("standbys are not wanted any more: %v", rows)
+	f.ReconcileUntilSynced()
+	if rows := f.CheckMetadata(); len(rows) != 2 {
+		t.Errorf("rows %v, want only those of the primaries", rows)
 	}
 }
 
-// Entries for every row, on every node, through a failover, a new group and a new database; none when the setting goes.
+// TestPoolInfo checks that every node has a pg_dist_poolinfo entry for each row of pg_dist_node, also after a manual
+// edit and a failover. The entries are deleted when the setting is turned off.
 func TestPoolInfo(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	check := func(when string, n int) {
 		t.Helper()
-		f.Settle()
+		f.ReconcileUntilSynced()
 		for _, w := range f.Wants() {
 			for g, s := range f.Servers {
 				want := map[int]string{}
 				for i := range n {
 					want[i+1] = plan.PoolInfo(f.PoolPort)
 				}
-				if d := cmp.Diff(want, s.Pools(w.Database)); d != "" {
+				if d := cmp.Diff(want, s.PoolInfo(w.Database)); d != "" {
 					t.Errorf("%s: %s of group %d (-want +got):\n%s", when, w.Database, g, d)
 				}
 			}
 		}
 	}
-	b := f.Servers[1].Standby()
-	// Entries name a port; a port that nobody listens on would cut Citus off, so it is the servers' own where one is needed.
+	b := f.Servers[1].StartStandby()
+	// Matriarch must leave a user's own entry unchanged.
 	for _, s := range f.Servers {
 		s.Exec(citustest.AppDB, "INSERT INTO pg_dist_poolinfo VALUES (99, 'host=elsewhere')")
 	}
 	f.PoolPort = 1
-	if rep, err := f.Round(); err != nil || len(rep.Differences) != 4 {
-		t.Errorf("%+v, %v", rep, err)
+	if rep, err := f.Reconcile(); err != nil || len(rep.Differences) != 4 {
+		t.Errorf("report %+v, error %v; want 4 differences", rep, err)
 	}
 	for g, s := range f.Servers {
-		if got := s.Pools(citustest.AppDB); len(got) != 3 || got[1] != "port='1'" || got[2] != "port='1'" || got[99] != "host=elsewhere" {
+		got := s.PoolInfo(citustest.AppDB)
+		if len(got) != 3 || got[1] != "port='1'" || got[2] != "port='1'" || got[99] != "host=elsewhere" {
 			t.Errorf("group %d: %v", g, got)
 		}
 		s.Exec(citustest.AppDB, "DELETE FROM pg_dist_poolinfo WHERE nodeid = 99")
 	}
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_poolinfo SET poolinfo = 'host=x' WHERE nodeid = 1")
-	check("edited by hand", 2)
-	f.Servers[1].CaughtUp(b)
+	check("edited manually", 2)
+	f.Servers[1].WaitForReplay(b)
 	f.Servers[1].Kill()
 	b.Promote()
 	f.Servers[1] = b
-	if _, err := f.Round(); err != nil {
+	if _, err := f.Reconcile(); err != nil {
 		t.Error(err)
 	}
 	for g, s := range f.Servers {
-		if got := s.Pools(citustest.AppDB); len(got) != 2 {
+		if got := s.PoolInfo(citustest.AppDB); len(got) != 2 {
 			t.Errorf("after the failover, group %d: %v", g, got)
 		}
 	}

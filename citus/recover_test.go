@@ -19,38 +19,39 @@ import (
 func TestRecovery(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	b := f.Acknowledged(1)
+	b := f.LeaveUnfinishedCommit(1)
 	f.Servers[1].Kill()
 	b.Promote()
 	f.Servers[1] = b
-	f.Settle()
-	f.Settle() // a changed primary makes recovery due, with the rows in order
-	if rows, prepared := b.Held(); rows != 2 || prepared != 0 {
+	f.ReconcileUntilSynced()
+	f.ReconcileUntilSynced() // The new primary triggers a recovery, once the rows are correct.
+	if rows, prepared := b.CountRowsAndPrepared(); rows != 2 || prepared != 0 {
 		t.Errorf("%d rows and %d prepared transactions, want 2 and 0", rows, prepared)
 	}
 }
 
-// A group without a primary keeps the locks of what was prepared there, and of nothing else. Its row leads to a standby, which lists nothing: the
-// record of its part has to outlive the recovery of the others.
+// TestRecoveryWithoutOneGroup checks that a group without a primary does not delay the recovery of other groups'
+// prepared transactions. That group's row points to a standby, which lists no prepared transaction. Its commit record
+// must survive nevertheless.
 func TestRecoveryWithoutOneGroup(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
-	f.Acknowledged(1)
-	b := f.Acknowledged(2)
-	f.Misled(2, b)
+	f.LeaveUnfinishedCommit(1)
+	b := f.LeaveUnfinishedCommit(2)
+	f.PointRowAtStandby(2, b)
 	f.Servers[2].Kill()
 	f.Servers[2] = nil
 	for end := time.Now().Add(citustest.Timeout); time.Now().Before(end); {
-		_, _ = f.Round()
-		if _, prepared := f.Servers[1].Held(); prepared == 0 {
+		_, _ = f.Reconcile()
+		if _, prepared := f.Servers[1].CountRowsAndPrepared(); prepared == 0 {
 			break
 		}
 	}
-	if rows, prepared := f.Servers[1].Held(); rows != 2 || prepared != 0 {
+	if rows, prepared := f.Servers[1].CountRowsAndPrepared(); rows != 2 || prepared != 0 {
 		t.Errorf("group 1 has %d rows and %d prepared transactions, want 2 and 0", rows, prepared)
 	}
-	if n := f.Records(); n != 1 {
+	if n := f.CountCommitRecords(); n != 1 {
 		t.Fatalf("%d records of acknowledged commits, want that of group 2", n)
 	}
 	var active int
@@ -59,47 +60,50 @@ func TestRecoveryWithoutOneGroup(t *testing.T) {
 	}
 	b.Promote()
 	f.Servers[2] = b
-	f.Settle()
-	f.Settle()
-	if rows, prepared := b.Held(); rows != 2 || prepared != 0 {
+	f.ReconcileUntilSynced()
+	f.ReconcileUntilSynced()
+	if rows, prepared := b.CountRowsAndPrepared(); rows != 2 || prepared != 0 {
 		t.Errorf("group 2 has %d rows and %d prepared transactions, want 2 and 0", rows, prepared)
 	}
 }
 
-// The row leads to a server in recovery: the record of the commit has to outlive every round, and the rows too.
-func TestRecoveryWaitsWhileARowLeadsToAStandby(t *testing.T) {
+// TestRecoveryWaitsWhileRowPointsToStandby checks that the commit record and the committed rows survive any number of
+// rounds while pg_dist_node points to a server in recovery.
+func TestRecoveryWaitsWhileRowPointsToStandby(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	b := f.Acknowledged(1)
-	f.Misled(1, b)
+	b := f.LeaveUnfinishedCommit(1)
+	f.PointRowAtStandby(1, b)
 	f.Servers[1].Kill()
 	f.Servers[1] = nil
 	for range 5 {
 		want := f.Want()
 		want.Recover = true
 		_, _ = f.Pool.Reconcile(t.Context(), f.Term, want)
-		want.Primaries[1] = plan.Primary{Addr: b.Addr, Timeline: 2} // granted, not promoted yet
+		want.Primaries[1] = plan.Primary{Addr: b.Addr, Timeline: 2} // The standby has the lease but is not promoted.
 		_, _ = f.Pool.Reconcile(t.Context(), f.Term, want)
 	}
-	if f.Records() != 1 {
+	if f.CountCommitRecords() != 1 {
 		t.Fatal("the record of an acknowledged commit is gone")
 	}
 	b.Promote()
 	f.Servers[1] = b
-	f.Settle()
-	f.Settle()
-	if rows, prepared := b.Held(); rows != 2 || prepared != 0 {
+	f.ReconcileUntilSynced()
+	f.ReconcileUntilSynced()
+	if rows, prepared := b.CountRowsAndPrepared(); rows != 2 || prepared != 0 {
 		t.Errorf("%d rows and %d prepared transactions, want 2 and 0", rows, prepared)
 	}
 }
 
-// The primary turns into a standby between the look and the recovery: the second look takes the recovery back.
-func TestRecoveryIsTakenBack(t *testing.T) {
+// TestRecoveryRollsBackIfPrimaryIsDemoted restarts a primary as a standby between its verification and the recovery of
+// prepared transactions. It checks that the second verification rolls the recovery back.
+func TestRecoveryRollsBackIfPrimaryIsDemoted(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
-	f := citustest.NewCluster(t, 1, "citus.max_cached_conns_per_worker = 0") // else a broken connection fails it earlier
-	b := f.Acknowledged(1)
+	// A broken cached connection would make the recovery fail earlier.
+	f := citustest.NewCluster(t, 1, "citus.max_cached_conns_per_worker = 0")
+	b := f.LeaveUnfinishedCommit(1)
 	old := f.Servers[1]
 	want := f.Want()
 	want.Recover = true
@@ -114,38 +118,40 @@ func TestRecoveryIsTakenBack(t *testing.T) {
 	if _, err := f.Pool.Reconcile(t.Context(), f.Term, want); !errors.Is(err, citus.ErrUnproven) {
 		t.Errorf("error %v, want errUnproven", err)
 	}
-	if f.Records() != 1 {
+	if f.CountCommitRecords() != 1 {
 		t.Fatal("the record of an acknowledged commit is gone")
 	}
 	b.Promote()
 	f.Servers[1] = b
-	f.Settle()
-	f.Settle()
-	if rows, prepared := b.Held(); rows != 2 || prepared != 0 {
+	f.ReconcileUntilSynced()
+	f.ReconcileUntilSynced()
+	if rows, prepared := b.CountRowsAndPrepared(); rows != 2 || prepared != 0 {
 		t.Errorf("%d rows and %d prepared transactions, want 2 and 0", rows, prepared)
 	}
 }
 
-// Without the guard the same call loses acknowledged rows: it is why the guard exists.
+// TestUnguardedRecoveryLosesAcknowledgedRows shows why Matriarch verifies the primaries first: a plain call of
+// recover_prepared_transactions loses acknowledged rows.
 func TestUnguardedRecoveryLosesAcknowledgedRows(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
-	b := f.Acknowledged(1)
-	f.Misled(1, b)
+	b := f.LeaveUnfinishedCommit(1)
+	f.PointRowAtStandby(1, b)
 	f.Servers[0].Exec(citustest.AppDB, "SELECT recover_prepared_transactions()")
-	if f.Records() != 0 {
+	if f.CountCommitRecords() != 0 {
 		t.Fatal("the record survived: Citus no longer forgets what a standby cannot list")
 	}
 	f.Servers[1].Kill()
 	b.Promote()
 	f.Servers[0].Exec(citustest.AppDB, "SELECT recover_prepared_transactions()")
-	if rows, prepared := b.Held(); rows != 1 || prepared != 0 {
+	if rows, prepared := b.CountRowsAndPrepared(); rows != 1 || prepared != 0 {
 		t.Errorf("%d rows and %d prepared transactions, want the loss: 1 and 0", rows, prepared)
 	}
 }
 
-// Citus' own recovery does the same by itself at any interval but -1.
+// TestCitusRecoversByItselfAndLosesRows shows that Citus' automatic recovery loses acknowledged rows if pg_dist_node
+// points to a standby, unless citus.recover_2pc_interval is -1.
 func TestCitusRecoversByItselfAndLosesRows(t *testing.T) {
 	t.Parallel()
 	h, err := pgserver.ThisHost()
@@ -159,21 +165,23 @@ func TestCitusRecoversByItselfAndLosesRows(t *testing.T) {
 		t.Run(interval, func(t *testing.T) {
 			t.Parallel()
 			f := citustest.NewCluster(t, 1)
-			b := f.Acknowledged(1)
-			f.Misled(1, b)
-			f.Servers[0].Exec(citustest.AppDB, "ALTER SYSTEM SET citus.recover_2pc_interval = '"+interval+"'", "SELECT pg_reload_conf()")
-			for deadline := time.Now().Add(8 * time.Second); time.Now().Before(deadline) && f.Records() > 0; {
+			b := f.LeaveUnfinishedCommit(1)
+			f.PointRowAtStandby(1, b)
+			f.Servers[0].Exec(citustest.AppDB,
+				"ALTER SYSTEM SET citus.recover_2pc_interval = '"+interval+"'", "SELECT pg_reload_conf()")
+			deadline := time.Now().Add(8 * time.Second)
+			for time.Now().Before(deadline) && f.CountCommitRecords() > 0 {
 				<-time.After(100 * time.Millisecond)
 			}
-			if got := f.Records(); got != kept {
+			if got := f.CountCommitRecords(); got != kept {
 				t.Fatalf("%d records, want %d", got, kept)
 			}
 			f.Servers[1].Kill()
 			b.Promote()
 			f.Servers[1] = b
-			f.Settle()
-			f.Settle()
-			if rows, prepared := b.Held(); rows != 1+kept || prepared != 0 {
+			f.ReconcileUntilSynced()
+			f.ReconcileUntilSynced()
+			if rows, prepared := b.CountRowsAndPrepared(); rows != 1+kept || prepared != 0 {
 				t.Errorf("%d rows and %d prepared transactions, want %d and 0", rows, prepared, 1+kept)
 			}
 		})

@@ -73,10 +73,11 @@ func TestSetvalUsesUpOnlyItsOwnSequence(t *testing.T) {
 	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 1); err != nil {
 		t.Fatal(err)
 	}
-	f.Settle()
+	f.ReconcileUntilSynced()
 	f.Servers[0].Exec(citustest.AppDB, local, "ALTER SEQUENCE shared RENAME TO renamed")
 	want := plan.SequenceBlocks{"": 2, "public.renamed": 255}
-	if got, err := citus.ReadRecordedBlocks(t.Context(), f.Servers[0].Session(citustest.AppDB), 1); !maps.Equal(got, want) {
+	got, err := citus.ReadRecordedBlocks(t.Context(), f.Servers[0].Session(citustest.AppDB), 1)
+	if !maps.Equal(got, want) {
 		t.Errorf("recorded blocks %v, error %v; want %v", got, err, want)
 	}
 
@@ -84,7 +85,7 @@ func TestSetvalUsesUpOnlyItsOwnSequence(t *testing.T) {
 	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 1); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := f.Round(); err == nil || !strings.Contains(err.Error(), "used up its range") {
+	if _, err := f.Reconcile(); err == nil || !strings.Contains(err.Error(), "used up its range") {
 		t.Errorf("a group without an unused block: %v, want a refusal", err)
 	}
 }
@@ -93,9 +94,10 @@ func TestSequenceTableIsCreatedAgain(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Servers[0].Exec(citustest.AppDB, "SET citus.enable_ddl_propagation = off", "DROP TABLE matriarch.sequence_blocks")
-	f.Settle()
+	f.ReconcileUntilSynced()
 	var exists bool
-	if f.Servers[0].Get(citustest.AppDB, &exists, "SELECT to_regclass('matriarch.sequence_blocks') IS NOT NULL"); !exists {
+	f.Servers[0].Get(citustest.AppDB, &exists, "SELECT to_regclass('matriarch.sequence_blocks') IS NOT NULL")
+	if !exists {
 		t.Error("matriarch.sequence_blocks is still missing")
 	}
 }
@@ -107,8 +109,8 @@ func TestSequenceValuesNeverRepeat(t *testing.T) {
 	if !f.Servers[0].Real {
 		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in gives sequences no ranges")
 	}
-	f.Extra = []string{"second"}
-	f.Settle()
+	f.ExtraDatabases = []string{"second"}
+	f.ReconcileUntilSynced()
 	databases := []string{citustest.AppDB, "second"}
 	for _, db := range databases {
 		f.Servers[0].Exec(db, "CREATE SEQUENCE free",
@@ -120,7 +122,7 @@ func TestSequenceValuesNeverRepeat(t *testing.T) {
 	}
 	insert := func(when string) {
 		t.Helper()
-		f.Settle()
+		f.ReconcileUntilSynced()
 		for _, db := range databases {
 			f.Servers[2].Exec(db, "INSERT INTO ids (k, small_id) VALUES (1, 0), (2, 0)")
 			var repeats, triggers int
@@ -134,11 +136,11 @@ func TestSequenceValuesNeverRepeat(t *testing.T) {
 	}
 	remove := func() {
 		t.Helper()
-		f.Gone = []fsm.GroupID{2}
+		f.RetiredGroups = []fsm.GroupID{2}
 		if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2); err != nil {
 			t.Fatal(err)
 		}
-		f.Gone = nil
+		f.RetiredGroups = nil
 	}
 	replaceHost := func() {
 		f.Servers[2].Kill()
@@ -147,14 +149,15 @@ func TestSequenceValuesNeverRepeat(t *testing.T) {
 
 	insert("at first")
 	remove()
-	insert("after the group was taken back")
+	insert("after the group was added again")
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET isactive = false WHERE groupid = 2")
 	insert("after another activation")
 
 	// Two sequences outrun their block, into the values with which the next two registrations would begin.
 	var last int64
 	f.Servers[0].Get(citustest.AppDB, &last, "SELECT last_used FROM matriarch.sequence_blocks WHERE groupid = 2")
-	f.Servers[2].Exec(citustest.AppDB, fmt.Sprintf("SELECT setval('free', %d)", citus.SequenceRangeStart(2)+(last+1)<<40))
+	f.Servers[2].Exec(citustest.AppDB,
+		fmt.Sprintf("SELECT setval('free', %d)", citus.SequenceRangeStart(2)+(last+1)<<40))
 	f.Servers[2].Exec(citustest.AppDB,
 		fmt.Sprintf("SELECT setval('ids_identity_id_seq', %d)", citus.SequenceRangeStart(2)+(last+2)<<40))
 	insert("beyond the block")

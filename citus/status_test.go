@@ -12,20 +12,23 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestWhoHoldsTheRowsUp: a round that has to wait for a lock says for whom, whether it wants to read or to write.
-func TestWhoHoldsTheRowsUp(t *testing.T) {
+// TestReconcileErrorNamesBlocker checks that a round which has to wait for a lock names the blocking transaction,
+// whether the lock blocks a read or a write.
+func TestReconcileErrorNamesBlocker(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	for _, lock := range []string{"LOCK pg_dist_node IN SHARE MODE", "LOCK pg_dist_node", "LOCK matriarch.conductor"} {
 		f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
-		c := f.Prepared(1, "xa1", lock)
+		c := f.PrepareTransaction(1, "xa1", lock)
 		g := *f
 		g.Pool = citus.NewPool(citustest.Credentials)
-		g.Pool.Dialer.TimeoutFactor, g.Pool.Dialer.LockWait = citustest.ShortTimeoutFactor, 5*time.Second // a busy machine takes its time to say who it is
+		g.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
+		g.Pool.Dialer.LockWait = 5 * time.Second // A busy machine needs time to find the blocker.
 		var err error
 		for end := time.Now().Add(citustest.Timeout); time.Now().Before(end); {
-			if _, err = g.Pool.Reconcile(t.Context(), f.Term, f.Want()); err != nil && strings.Contains(err.Error(), "ROLLBACK PREPARED 'xa1'") {
+			_, err = g.Pool.Reconcile(t.Context(), f.Term, f.Want())
+			if err != nil && strings.Contains(err.Error(), "ROLLBACK PREPARED 'xa1'") {
 				break
 			}
 		}
@@ -33,20 +36,21 @@ func TestWhoHoldsTheRowsUp(t *testing.T) {
 			t.Errorf("%s: %v, want it to name the transaction", lock, err)
 		}
 		g.Pool.Close()
-		f.Ended(c, "xa1")
-		f.Settle()
+		f.RollbackPrepared(c, "xa1")
+		f.ReconcileUntilSynced()
 	}
 }
 
-// TestPreparedIsTold: Citus' own recovery is off for the whole server, so what is left over is named, whichever database it is in.
-func TestPreparedIsTold(t *testing.T) {
+// TestOldPreparedTransactionsAreReported checks that old prepared transactions are reported even in databases that
+// Matriarch does not manage, because Citus' own recovery is off for the whole server.
+func TestOldPreparedTransactionsAreReported(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0)
 	f.Pool.Admin.RecoverEvery = time.Second
 	f.Servers[0].Exec("postgres", "CREATE DATABASE other")
 	s := f.Servers[0].Session("other")
-	for _, gid := range []string{"citus_0_999999_1_1", "mine"} {
+	for _, gid := range []string{"citus_0_999999_1_1", "manual"} {
 		for _, sql := range []string{"BEGIN", "CREATE TABLE held_" + gid + " ()", "PREPARE TRANSACTION '" + gid + "'"} {
 			if _, err := s.Exec(t.Context(), sql); err != nil {
 				t.Fatal(err)
@@ -56,18 +60,20 @@ func TestPreparedIsTold(t *testing.T) {
 	want := f.Want()
 	want.Databases = []string{citustest.AppDB}
 	var rep citus.Report
-	for end := time.Now().Add(citustest.Timeout); len(rep.Prepared) < 2 && time.Now().Before(end); <-time.After(100 * time.Millisecond) {
+	for end := time.Now().Add(citustest.Timeout); len(rep.Prepared) < 2 && time.Now().Before(end); {
 		var err error
 		if rep, err = f.Pool.Reconcile(t.Context(), f.Term, want); err != nil {
 			t.Fatal(err)
 		}
+		<-time.After(100 * time.Millisecond)
 	}
 	if len(rep.Prepared) != 2 {
-		t.Fatalf("%+v", rep)
+		t.Fatalf("report %+v, want 2 prepared transactions", rep)
 	}
-	for i, says := range []string{"config set databases", "ROLLBACK PREPARED 'mine'"} {
-		if text := citusview.DescribePrepared(rep.Prepared[i]); !strings.Contains(text, "in database other") || !strings.Contains(text, says) {
-			t.Errorf("%s, want %s", text, says)
+	for i, remedy := range []string{"config set databases", "ROLLBACK PREPARED 'manual'"} {
+		text := citusview.DescribePrepared(rep.Prepared[i])
+		if !strings.Contains(text, "in database other") || !strings.Contains(text, remedy) {
+			t.Errorf("%s, want %s", text, remedy)
 		}
 	}
 	st := f.Pool.Admin.Status(t.Context(), []plan.Wanted{want, want})

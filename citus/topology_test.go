@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 )
 
-func TestCensus(t *testing.T) {
+func TestTopologyChecks(t *testing.T) {
 	here := Worker{2, plan.Addr{Host: "w", Port: 5432}, "shards"}
 	view := func(own, g fsm.GroupID, w Worker) Layout { return Layout{own, map[fsm.GroupID]Worker{g: w}} }
 	coordinator := Topology{"shop": view(0, 3, here), "alone": {}}
@@ -18,8 +18,9 @@ func TestCensus(t *testing.T) {
 		"not Citus group 3 in database shop": {"other": view(3, 3, here)},
 		"this server is not Citus group 3":   {"shop": view(7, 3, here)},
 		"is Citus node 5 at w:5432":          {"shop": view(3, 3, Worker{5, here.Addr, here.Shards})},
-		"is Citus node 2 at staging:5432": {"shop": view(3, 3, Worker{2, plan.Addr{Host: "staging",
-			Port: 5432}, here.Shards})},
+		"is Citus node 2 at staging:5432": {
+			"shop": view(3, 3, Worker{2, plan.Addr{Host: "staging", Port: 5432}, here.Shards}),
+		},
 		"in database shop this server's shards": {"shop": view(3, 3, Worker{2, here.Addr, "older"})},
 	} {
 		if err := coordinator.CheckWorker(worker, 3); !strings.Contains(fmt.Sprint(err), want) {

@@ -14,7 +14,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-// FuzzRPCBody: whatever a member sends, the answer is one of ours and no handler panics.
+// FuzzRPCBody checks that any request body gets one of the expected status codes, and that no handler panics.
 func FuzzRPCBody(f *testing.F) {
 	type inner struct {
 		N map[string][]int `json:"n"`
@@ -23,7 +23,8 @@ func FuzzRPCBody(f *testing.F) {
 	f.Add("any", []byte(`{"n":{"a":[1]},"t":"2026-01-01T00:00:00Z"}`))
 	f.Add("any", []byte(`{"n":{"a":[1e400]}}`))
 	f.Add("../any", []byte(`[[[[`))
-	f.Add("join", []byte(`{"token_id":"t","secret":"s","node_id":"n","csr":"AAAA","group":1,"addresses":{"peer":"h:1"},"protocol":1,"now":"2026-01-01T00:00:00Z"}`))
+	f.Add("join", []byte(`{"token_id":"t","secret":"s","node_id":"n","csr":"AAAA","group":1,`+
+		`"addresses":{"peer":"h:1"},"protocol":1,"now":"2026-01-01T00:00:00Z"}`))
 	log := slog.New(slog.DiscardHandler)
 	f.Fuzz(func(t *testing.T, name string, body []byte) {
 		e := &endpoint{name: "any", log: log, limit: MaxRequest}
@@ -46,7 +47,8 @@ func FuzzRPCBody(f *testing.F) {
 	})
 }
 
-// FuzzJoin: a stranger's request for a certificate never panics the signer, and what is signed belongs to the key that it came with.
+// FuzzJoin checks that an arbitrary certificate request never makes the CA panic, and that the CA signs only for a
+// valid node ID and name.
 func FuzzJoin(f *testing.F) {
 	ca := newCA(f, clusterA)
 	_, csr, err := pki.NewKeyAndCSR()
@@ -60,7 +62,8 @@ func FuzzJoin(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if block, _ := pem.Decode(cert); block == nil || pki.CheckID("id", id) != nil || pki.CheckID("name", name) != nil {
+		block, _ := pem.Decode(cert)
+		if block == nil || pki.CheckID("id", id) != nil || pki.CheckID("name", name) != nil {
 			t.Fatalf("signed %q %q", id, name)
 		}
 	})

@@ -19,10 +19,12 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-// hostile builds an identity without the checks of NewNodeTLS: whatever an attacker or a broken node may have.
-func hostile(t *testing.T, self Peer, signer *pki.CA, trusts []*pki.CA, node string, born time.Time, inc uint64) *NodeTLS {
+// forgeIdentity builds an identity without the checks of NewNodeTLS, as an attacker or a broken node could.
+func forgeIdentity(
+	t *testing.T, self Peer, signer *pki.CA, trusts []*pki.CA, node string, issuedAt time.Time, inc uint64,
+) *NodeTLS {
 	t.Helper()
-	cert, key, _, _ := certOf(t, signer, node, born, inc)
+	cert, key, _, _ := certOf(t, signer, node, issuedAt, inc)
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		t.Fatal(err)
@@ -37,7 +39,7 @@ func hostile(t *testing.T, self Peer, signer *pki.CA, trusts []*pki.CA, node str
 	return n
 }
 
-// sameKeyCA is a CA certificate for another cluster under the key of ca, as if one CA served two clusters.
+// sameKeyCA returns a CA for another cluster that has the same key as ca, as if one CA served two clusters.
 func sameKeyCA(ca *pki.CA, cluster string) *pki.CA {
 	cert := *certificateOf(ca)
 	cert.URIs = []*url.URL{{Scheme: "matriarch", Host: cluster, Path: "/ca"}}
@@ -56,9 +58,10 @@ func sameKeyCA(ca *pki.CA, cluster string) *pki.CA {
 
 func TestHandshakeMatrix(t *testing.T) {
 	self := Peer{ClusterID: clusterA, NodeID: nodeC}
+	member := func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 7) }
 	withPostgresCertificate := func(role string) func(*testing.T, *pki.CA, *pki.CA) *NodeTLS {
 		return func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
-			id := hostile(t, self, ca, []*pki.CA{ca}, nodeC, time.Now(), 7)
+			id := forgeIdentity(t, self, ca, []*pki.CA{ca}, nodeC, time.Now(), 7)
 			cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: nodeC, Role: role}, time.Now())
 			if err != nil {
 				t.Fatal(err)
@@ -75,13 +78,13 @@ func TestHandshakeMatrix(t *testing.T) {
 		expect string
 		want   error
 		text   string // part of the dialer's error
-		log    string // part of the server's line; empty: none
+		log    string // part of the server's log line; empty if nothing is logged
 	}{
-		{name: "member", client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 7) }, expect: nodeS},
-		{name: "member, any node", client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 7) }},
+		{name: "member", client: member, expect: nodeS},
+		{name: "member, any node", client: member},
 		{
 			name:   "another node expected",
-			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS { return identity(t, ca, nodeC, 7) },
+			client: member,
 			expect: "33333333", want: ErrOtherNode, text: nodeS, log: "bad certificate",
 		},
 		{
@@ -105,16 +108,16 @@ func TestHandshakeMatrix(t *testing.T) {
 			want:   ErrUntrusted, text: "unknown authority", log: "bad certificate",
 		},
 		{
-			name: "foreign CA that trusts ours",
+			name: "foreign CA that trusts the cluster's CA",
 			client: func(t *testing.T, ca, other *pki.CA) *NodeTLS {
-				return hostile(t, self, other, []*pki.CA{ca}, nodeC, time.Now(), 7)
+				return forgeIdentity(t, self, other, []*pki.CA{ca}, nodeC, time.Now(), 7)
 			},
 			want: ErrRefused, text: "bad certificate", log: "unknown authority",
 		},
 		{
 			name: "right CA, certificate of another cluster",
 			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
-				return hostile(t, self, sameKeyCA(ca, clusterB), []*pki.CA{ca}, nodeC, time.Now(), 7)
+				return forgeIdentity(t, self, sameKeyCA(ca, clusterB), []*pki.CA{ca}, nodeC, time.Now(), 7)
 			},
 			want: ErrRefused, text: "bad certificate", log: clusterB,
 		},
@@ -129,14 +132,15 @@ func TestHandshakeMatrix(t *testing.T) {
 		{
 			name: "expired certificate",
 			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
-				return hostile(t, self, ca, []*pki.CA{ca}, nodeC, time.Now().Add(-pki.NodeLifetime-time.Minute), 7)
+				issuedAt := time.Now().Add(-pki.NodeLifetime - time.Minute)
+				return forgeIdentity(t, self, ca, []*pki.CA{ca}, nodeC, issuedAt, 7)
 			},
 			want: ErrRefused, text: "expired", log: "expired",
 		},
 		{
-			name: "certificate of the future",
+			name: "certificate not yet valid",
 			client: func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
-				return hostile(t, self, ca, []*pki.CA{ca}, nodeC, time.Now().Add(2*pki.Backdate), 7)
+				return forgeIdentity(t, self, ca, []*pki.CA{ca}, nodeC, time.Now().Add(2*pki.Backdate), 7)
 			},
 			want: ErrRefused, text: "certificate", log: "not yet valid",
 		},
@@ -145,11 +149,12 @@ func TestHandshakeMatrix(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n, ca, other := transporttest.NewFakeNet(), newCA(t, clusterA), newCA(t, clusterA)
 				var out logs
-				m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 7), Log: out.logger()})
+				cfg := ServerConfig{Identity: identity(t, ca, nodeS, 7), Log: out.logger()}
+				m := listen(t, n.Host("n1"), addrS, cfg)
 				go echo(m.Listener(KindRaft))
 				d := &Dialer{Network: n.Host("n2"), Identity: c.client(t, ca, other)}
 				conn, err := d.Dial(t.Context(), KindRaft, addrS, c.expect)
-				synctest.Wait() // the server has logged
+				synctest.Wait() // Wait until the server has logged the result.
 				if c.want == nil {
 					if err != nil {
 						t.Fatal(err)
@@ -159,11 +164,13 @@ func TestHandshakeMatrix(t *testing.T) {
 					if p, ok := PeerOf(conn); !ok || p != (Peer{ClusterID: clusterA, NodeID: nodeS}) {
 						t.Fatalf("peer %v, %v", p, ok)
 					}
-				} else if !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.text) || !strings.Contains(err.Error(), addrS) {
+				} else if !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.text) ||
+					!strings.Contains(err.Error(), addrS) {
 					t.Fatalf("got %v, want %v with %q", err, c.want, c.text)
 				}
 				lines := strings.Count(out.String(), "\n")
-				if (c.log == "" && lines != 0) || (c.log != "" && (lines != 1 || !strings.Contains(out.String(), c.log))) {
+				if (c.log == "" && lines != 0) ||
+					(c.log != "" && (lines != 1 || !strings.Contains(out.String(), c.log))) {
 					t.Fatalf("log %q, want one line with %q", out.String(), c.log)
 				}
 			})
@@ -180,7 +187,9 @@ func TestHandshakeRawClients(t *testing.T) {
 		{"no certificate", func([]tls.Certificate) *tls.Config {
 			return &tls.Config{NextProtos: []string{alpn(KindRPC, clusterA, 1)}}
 		}, "certificate"},
-		{"no ALPN", func(certs []tls.Certificate) *tls.Config { return &tls.Config{Certificates: certs} }, "does not speak"},
+		{"no ALPN", func(certs []tls.Certificate) *tls.Config {
+			return &tls.Config{Certificates: certs}
+		}, "does not speak"},
 		{"foreign ALPN", func(certs []tls.Certificate) *tls.Config {
 			return &tls.Config{Certificates: certs, NextProtos: []string{"h2", "http/1.1"}}
 		}, "does not speak"},
@@ -188,15 +197,17 @@ func TestHandshakeRawClients(t *testing.T) {
 			return &tls.Config{Certificates: certs, NextProtos: []string{alpn("root", clusterA, 1)}}
 		}, "does not speak"},
 		{"TLS 1.2", func(certs []tls.Certificate) *tls.Config {
-			return &tls.Config{Certificates: certs, NextProtos: []string{alpn(KindRPC, clusterA, 1)}, MaxVersion: tls.VersionTLS12}
+			return &tls.Config{
+				Certificates: certs, NextProtos: []string{alpn(KindRPC, clusterA, 1)}, MaxVersion: tls.VersionTLS12,
+			}
 		}, "version"},
-		{"refusal taken as a protocol", func(certs []tls.Certificate) *tls.Config {
+		{"another incarnation, reported by protocol", func(certs []tls.Certificate) *tls.Config {
 			return &tls.Config{Certificates: certs, NextProtos: []string{alpn(KindRPC, clusterA, 2), alpnIncarnation}}
 		}, "this node has 1"},
-		{"refusal asked for", func(certs []tls.Certificate) *tls.Config {
+		{"only refusal protocols offered", func(certs []tls.Certificate) *tls.Config {
 			return &tls.Config{Certificates: certs, NextProtos: []string{alpnNone, alpnIncarnation}}
 		}, "does not speak"},
-		{"another incarnation, told by alert", func(certs []tls.Certificate) *tls.Config {
+		{"another incarnation, reported by alert", func(certs []tls.Certificate) *tls.Config {
 			return &tls.Config{Certificates: certs, NextProtos: []string{alpn(KindRPC, clusterA, 2)}}
 		}, "this node has 1"},
 	} {
@@ -204,7 +215,8 @@ func TestHandshakeRawClients(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 				var out logs
-				m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Log: out.logger()})
+				serverCfg := ServerConfig{Identity: identity(t, ca, nodeS, 1), Log: out.logger()}
+				m := listen(t, n.Host("n1"), addrS, serverCfg)
 				for _, k := range Kinds() {
 					go echo(m.Listener(k))
 				}
@@ -216,7 +228,7 @@ func TestHandshakeRawClients(t *testing.T) {
 				cfg := c.cfg([]tls.Certificate{identity(t, ca, nodeC, 1).cur.Load().leaf})
 				cfg.InsecureSkipVerify = true
 				tc := tls.Client(raw, cfg)
-				// A careless client goes on as long as it is let.
+				// This client verifies nothing, and continues until the server stops it.
 				_, err = tc.Write([]byte("ping"))
 				if err == nil {
 					_, err = tc.Read(make([]byte, 1))
@@ -226,39 +238,44 @@ func TestHandshakeRawClients(t *testing.T) {
 				}
 				synctest.Wait()
 				if !strings.Contains(out.String(), c.log) {
-					t.Fatalf("log %q lacks %q", out.String(), c.log)
+					t.Fatalf("log %q does not contain %q", out.String(), c.log)
 				}
 			})
 		})
 	}
 }
 
-// TestDialRefusesAnExpiredServer: the dialer looks at the time by itself, as it looks at no host name.
+// TestDialRefusesAnExpiredServer checks the dialer's own verification of the validity period. The standard verification
+// is off, because the dialer checks no host name.
 func TestDialRefusesAnExpiredServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
-		old := hostile(t, Peer{ClusterID: clusterA, NodeID: nodeS}, ca, []*pki.CA{ca}, nodeS, time.Now().Add(-pki.NodeLifetime-time.Minute), 1)
+		issuedAt := time.Now().Add(-pki.NodeLifetime - time.Minute)
+		old := forgeIdentity(t, Peer{ClusterID: clusterA, NodeID: nodeS}, ca, []*pki.CA{ca}, nodeS, issuedAt, 1)
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: old})
 		go echo(m.Listener(KindRaft))
 		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
-		if _, err := d.Dial(t.Context(), KindRaft, addrS, ""); !errors.Is(err, ErrUntrusted) || !strings.Contains(err.Error(), "expired") {
+		_, err := d.Dial(t.Context(), KindRaft, addrS, "")
+		if !errors.Is(err, ErrUntrusted) || !strings.Contains(err.Error(), "expired") {
 			t.Fatalf("got %v", err)
 		}
 	})
 }
 
-// A server that only sends TLS alerts (an older version, another program) still gives an error that names the likely cause.
+// TestDialExplainsAlerts checks that the error names the likely cause even if the server sends only a TLS alert, as an
+// older version or another program would.
 func TestDialExplainsAlerts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		id := identity(t, ca, nodeC, 9)
 		for addr, serve := range map[string]func(net.Conn){
 			"n1:1": func(c net.Conn) {
-				_ = tls.Server(c, &tls.Config{Certificates: []tls.Certificate{id.cur.Load().leaf}, NextProtos: []string{"h2"}}).Handshake()
+				cfg := &tls.Config{Certificates: []tls.Certificate{id.cur.Load().leaf}, NextProtos: []string{"h2"}}
+				_ = tls.Server(c, cfg).Handshake()
 				c.Close()
 			},
 			"n1:2": func(c net.Conn) { c.Close() },
-			"n1:4": func(c net.Conn) { // another TLS port of ours, such as the API's
+			"n1:4": func(c net.Conn) { // another TLS port of Matriarch, such as the API's
 				t := tls.Server(c, &tls.Config{Certificates: []tls.Certificate{id.cur.Load().leaf}})
 				_, _ = t.Write([]byte{welcome})
 				t.Close()
@@ -279,13 +296,15 @@ func TestDialExplainsAlerts(t *testing.T) {
 			if err == nil {
 				t.Fatalf("%s: dial succeeded", addr)
 			}
-			if addr == "n1:1" && (!errors.Is(err, ErrForeignCluster) || !strings.Contains(err.Error(), "or is not a matriarch node")) {
+			if addr == "n1:1" &&
+				(!errors.Is(err, ErrForeignCluster) || !strings.Contains(err.Error(), "or is not a matriarch node")) {
 				t.Fatalf("no application protocol: %v", err)
 			}
 			if addr == "n1:2" && !errors.Is(err, ErrRefused) {
-				t.Fatalf("closed at once: %v", err)
+				t.Fatalf("closed immediately: %v", err)
 			}
-			if addr == "n1:4" && (!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "chose unexpected protocol")) {
+			if addr == "n1:4" &&
+				(!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "chose unexpected protocol")) {
 				t.Fatalf("no ALPN: %v", err)
 			}
 			l.Close()
@@ -296,42 +315,47 @@ func TestDialExplainsAlerts(t *testing.T) {
 func TestDialHonoursContextAndTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
-		l, err := n.Host("n1").Listen(addrS) // connects, then says nothing
+		l, err := n.Host("n1").Listen(addrS) // The listener accepts connections but never responds.
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer l.Close()
 		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
 		start := time.Now()
-		if _, err := d.Dial(t.Context(), KindRPC, addrS, ""); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 5*time.Second {
+		_, err = d.Dial(t.Context(), KindRPC, addrS, "")
+		if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 5*time.Second {
 			t.Fatalf("default timeout: %v after %v", err, time.Since(start))
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		start = time.Now()
-		if _, err := d.Dial(ctx, KindRPC, addrS, ""); !errors.Is(err, context.Canceled) || time.Since(start) != time.Second {
+		_, err = d.Dial(ctx, KindRPC, addrS, "")
+		if !errors.Is(err, context.Canceled) || time.Since(start) != time.Second {
 			t.Fatalf("cancelled: %v after %v", err, time.Since(start))
 		}
 		if _, err := d.Dial(ctx, KindRPC, addrS, ""); !errors.Is(err, context.Canceled) {
-			t.Fatalf("ended before: %v", err)
+			t.Fatalf("already cancelled: %v", err)
 		}
 		n.Isolate("n1")
 		d.Timeout = 2 * time.Second
 		start = time.Now()
-		if _, err := d.Dial(t.Context(), KindRPC, addrS, ""); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 2*time.Second {
+		_, err = d.Dial(t.Context(), KindRPC, addrS, "")
+		if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 2*time.Second {
 			t.Fatalf("own timeout: %v after %v", err, time.Since(start))
 		}
 	})
 }
 
-// A connection outlives the context that it was dialled with.
-func TestDialContextEndsAfterwards(t *testing.T) {
+// TestConnectionOutlivesDialContext checks that cancelling the context of Dial does not close an established
+// connection.
+func TestConnectionOutlivesDialContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1)})
 		go echo(m.Listener(KindGossip))
 		ctx, cancel := context.WithCancel(t.Context())
-		c, err := (&Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}).Dial(ctx, KindGossip, addrS, nodeS)
+		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
+		c, err := d.Dial(ctx, KindGossip, addrS, nodeS)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -342,7 +366,7 @@ func TestDialContextEndsAfterwards(t *testing.T) {
 	})
 }
 
-func TestAllowRefusesAndTellsWhy(t *testing.T) {
+func TestAllowRefusalReachesDialer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		allow := func(k Kind, p Peer) error {
@@ -355,7 +379,8 @@ func TestAllowRefusesAndTellsWhy(t *testing.T) {
 		go echo(m.Listener(KindRaft))
 		go echo(m.Listener(KindRPC))
 		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
-		if _, err := d.Dial(t.Context(), KindRaft, addrS, ""); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "was removed") {
+		_, err := d.Dial(t.Context(), KindRaft, addrS, "")
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "was removed") {
 			t.Fatalf("got %v", err)
 		}
 		c, err := d.Dial(t.Context(), KindRPC, addrS, "")
@@ -427,11 +452,12 @@ func TestSwapWhileServing(t *testing.T) {
 		swap(client, nodeC, fresh, both)
 		swap(server, nodeS, fresh, fresh.CertPEM())
 		swap(client, nodeC, fresh, fresh.CertPEM())
-		ping(t, first) // open connections stay
+		ping(t, first) // Open connections are not affected.
 	})
 }
 
-// TestRecheck: a connection ends when its node may not have it any more, or its CA is dropped, and no other does.
+// TestRecheck checks that Recheck closes a connection only if its node is no longer allowed, or its CA is no longer
+// trusted.
 func TestRecheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, old, fresh := transporttest.NewFakeNet(), newCA(t, clusterA), newCA(t, clusterA)
@@ -477,18 +503,20 @@ func TestRecheck(t *testing.T) {
 	})
 }
 
-// TestStrangersLearnNothing: whoever has neither a token nor the cluster's id gets the same few bytes, whatever is asked.
-func TestStrangersLearnNothing(t *testing.T) {
+// TestUnauthenticatedClientsLearnNothing checks that a client with neither a token nor the cluster's ID gets the same
+// short alert for every protocol, and sees no certificate.
+func TestUnauthenticatedClientsLearnNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
-		good, other := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, ""), pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
-		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: knowing(good)})
+		good := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+		other := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: onlyToken(good)})
 		for _, k := range Kinds() {
 			go echo(m.Listener(k))
 		}
-		// ask returns what the server sent, and the certificates that a careless client took from it.
+		// ask returns the bytes that the server sent, and the number of certificates that the client saw.
 		ask := func(protos ...string) ([]byte, int) {
-			raw, err := n.Host("stranger").Dial(t.Context(), addrS)
+			raw, err := n.Host("outsider").Dial(t.Context(), addrS)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -514,14 +542,14 @@ func TestStrangersLearnNothing(t *testing.T) {
 			"raft, another cluster":  {alpn(KindRaft, clusterB, 1), alpnIncarnation},
 			"rpc, no cluster":        {alpn(KindRPC, "", 1)},
 			"gossip, no incarnation": {"matriarch/gossip"},
-			"what refuses":           {"matriarch/refused/cluster", alpnIncarnation},
+			"a refusal protocol":     {"matriarch/refused/cluster", alpnIncarnation},
 			"a browser":              {"h2", "http/1.1"},
 		} {
 			if got, shown := ask(protos...); !bytes.Equal(got, alert) || shown != 0 {
 				t.Errorf("%s: %d certificates, %x, not %x", name, shown, got, alert)
 			}
 		}
-		for _, protos := range [][]string{nil, {alpnNone}} { // TLS has another alert for these
+		for _, protos := range [][]string{nil, {alpnNone}} { // TLS sends a different alert for these offers.
 			if got, shown := ask(protos...); len(got) > 7 || shown != 0 {
 				t.Errorf("%q: %d certificates, %x", protos, shown, got)
 			}
@@ -532,7 +560,7 @@ func TestStrangersLearnNothing(t *testing.T) {
 	})
 }
 
-// recorder keeps every byte that the other side sends.
+// recorder records every byte that the other side sends.
 type recorder struct {
 	net.Conn
 	got bytes.Buffer
@@ -544,17 +572,19 @@ func (r *recorder) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// TestJoinWaitsForItsToken: a node hears of a new token a moment after the node that made it. One that no node knows is refused in words.
+// TestJoinWaitsForItsToken checks that a join is retried while a new token replicates to the node, and that an unknown
+// token is refused with a hint.
 func TestJoinWaitsForItsToken(t *testing.T) {
 	admit := func(context.Context, JoinRequest) (JoinResponse, error) {
 		return JoinResponse{}, &Error{Code: CodeRefused, Message: "asked"}
 	}
-	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
+	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
 		fresh := pki.NewToken(clusterA, b.ca.Fingerprint(), time.Time{}, "")
-		if _, err := b.join(t, "n1:7400", fresh, JoinRequest{}); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "token create") {
+		_, err := b.join(t, "n1:7400", fresh, JoinRequest{})
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "token create") {
 			t.Errorf("an unknown token: %v", err)
 		}
-		time.AfterFunc(time.Second, func() { b.knows(fresh) })
+		time.AfterFunc(time.Second, func() { b.addToken(fresh) })
 		if _, err := b.join(t, "n1:7400", fresh, JoinRequest{}); codeOf(err) != CodeRefused {
 			t.Errorf("a token that is known a second later: %v", err)
 		}

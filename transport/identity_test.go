@@ -11,7 +11,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-func TestNodeTLSRefusesWhatDoesNotFit(t *testing.T) {
+func TestNodeTLSRejectsMismatchedCredentials(t *testing.T) {
 	ca, other, foreign := newCA(t, clusterA), newCA(t, clusterA), newCA(t, clusterB)
 	cert, key, caPEM, _ := certOf(t, ca, nodeS, time.Now(), 1)
 	_, otherKey, _, _ := certOf(t, ca, nodeS, time.Now(), 1)
@@ -36,7 +36,8 @@ func TestNodeTLSRefusesWhatDoesNotFit(t *testing.T) {
 		})
 	}
 	id := identity(t, ca, nodeS, 4)
-	if id.Incarnation() != 4 || id.Self() != (Peer{ClusterID: clusterA, NodeID: nodeS}) || time.Until(id.Expires()) < pki.NodeLifetime-time.Hour {
+	if id.Incarnation() != 4 || id.Self() != (Peer{ClusterID: clusterA, NodeID: nodeS}) ||
+		time.Until(id.Expires()) < pki.NodeLifetime-time.Hour {
 		t.Fatalf("%d %v %v", id.Incarnation(), id.Self(), id.Expires())
 	}
 	for _, signer := range []*pki.CA{ca, foreign} { // another node, another cluster
@@ -46,7 +47,7 @@ func TestNodeTLSRefusesWhatDoesNotFit(t *testing.T) {
 		}
 	}
 	if id.Self().NodeID != nodeS {
-		t.Fatal("a refused swap had effect")
+		t.Fatal("a refused swap changed the identity")
 	}
 }
 
@@ -90,7 +91,7 @@ func TestArbiterReceivesNoSecret(t *testing.T) {
 		atLeader = r
 		return JoinResponse{}, &Error{Code: CodeRefused, Message: "seen"}
 	}
-	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
+	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
 		const addr = "third:7400"
 		admitAll := func(Kind, Peer) error { return nil }
 		mux, err := Listen(b.net.Host(addr), addr, ServerConfig{

@@ -46,7 +46,7 @@ func TestOlderSideLearnsOfNewerIncarnation(t *testing.T) {
 	}
 }
 
-// forgedCertificates are certificates that do not prove a node of the CA's cluster.
+// forgedCertificates returns certificates that do not authenticate a node of the CA's cluster.
 func forgedCertificates(t *testing.T, ca *pki.CA) map[string]tls.Certificate {
 	leaf := func(ca *pki.CA) tls.Certificate { return identity(t, ca, nodeC, 1).cur.Load().leaf }
 	copied := leaf(ca)

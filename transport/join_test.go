@@ -21,7 +21,7 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-type joinBed struct {
+type joinFixture struct {
 	net   *transporttest.FakeNet
 	ca    *pki.CA
 	token pki.Token
@@ -33,11 +33,11 @@ type joinBed struct {
 
 type admitFunc func(context.Context, JoinRequest) (JoinResponse, error)
 
-// inJoinBed runs body with one join server for each address, in a bubble.
-func inJoinBed(t *testing.T, admit map[string]admitFunc, body func(t *testing.T, b *joinBed)) {
+// withJoinServers runs body in a synctest bubble, with one join server for each address.
+func withJoinServers(t *testing.T, admit map[string]admitFunc, body func(t *testing.T, b *joinFixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &joinBed{net: transporttest.NewFakeNet(), ca: newCA(t, clusterA)}
-		b.token = b.knows(pki.NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(time.Hour), ""))
+		b := &joinFixture{net: transporttest.NewFakeNet(), ca: newCA(t, clusterA)}
+		b.token = b.addToken(pki.NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(time.Hour), ""))
 		for addr, fn := range admit {
 			m, err := Listen(b.net.Host(addr), addr, ServerConfig{
 				Identity: identity(t, b.ca, "node-"+hostOf(addr), 1), Log: b.logs.logger(),
@@ -56,21 +56,21 @@ func inJoinBed(t *testing.T, admit map[string]admitFunc, body func(t *testing.T,
 	})
 }
 
-// knows makes a token known to the servers.
-func (b *joinBed) knows(t pki.Token) pki.Token {
+// addToken makes the servers accept a token, and returns the token.
+func (b *joinFixture) addToken(t pki.Token) pki.Token {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.known = append(b.known, pki.HashSecret(t.Secret))
 	return t
 }
 
-func (b *joinBed) hashes() []string {
+func (b *joinFixture) hashes() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.known)
 }
 
-func (b *joinBed) join(t *testing.T, addr string, token pki.Token, req JoinRequest) (JoinResponse, error) {
+func (b *joinFixture) join(t *testing.T, addr string, token pki.Token, req JoinRequest) (JoinResponse, error) {
 	return Join(t.Context(), b.net.Host("new"), addr, token, req)
 }
 
@@ -81,11 +81,13 @@ func TestJoinGivesAWorkingIdentity(t *testing.T) {
 		got = r
 		cert, err := ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now())
 		return JoinResponse{
-			ClusterID: clusterA, Incarnation: 3, CertPEM: cert, CAPEM: ca.CertPEM(), Secrets: map[string]string{"replication": "s3"},
-			Peers: []PeerAddr{{"node-n1", "one", "n1:7400"}}, ServerTime: time.Now(), Settings: []byte(`{"ttl":"5s"}`),
+			ClusterID: clusterA, Incarnation: 3, CertPEM: cert, CAPEM: ca.CertPEM(),
+			Secrets:    map[string]string{"replication": "s3"},
+			Peers:      []PeerAddr{{"node-n1", "one", "n1:7400"}},
+			ServerTime: time.Now(), Settings: []byte(`{"ttl":"5s"}`),
 		}, err
 	}
-	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
+	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
 		ca = b.ca
 		key, csr, err := pki.NewKeyAndCSR()
 		if err != nil {
@@ -114,7 +116,10 @@ func TestJoinGivesAWorkingIdentity(t *testing.T) {
 		if string(res.Settings) != `{"ttl":"5s"}` || res.Secrets["replication"] != "s3" || len(res.Peers) != 1 {
 			t.Fatalf("answer %+v", res)
 		}
-		for _, s := range []string{fmt.Sprint(got), fmt.Sprintf("%+v", got), fmt.Sprintf("%+v", res), fmt.Sprintf("%#v", b.token), b.token.String()} {
+		for _, s := range []string{
+			fmt.Sprint(got), fmt.Sprintf("%+v", got), fmt.Sprintf("%+v", res),
+			fmt.Sprintf("%#v", b.token), b.token.String(),
+		} {
 			if strings.Contains(s, b.token.Secret) || strings.Contains(s, "s3") {
 				t.Fatalf("printing shows a secret: %s", s)
 			}
@@ -128,17 +133,21 @@ func TestJoinPinsTheCA(t *testing.T) {
 		called = true
 		return JoinResponse{}, nil
 	}
-	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
+	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
 		other := newCA(t, clusterA)
-		_, err := b.join(t, "n1:7400", b.knows(pki.NewToken(clusterA, other.Fingerprint(), time.Time{}, "")), JoinRequest{})
-		if !errors.Is(err, ErrFingerprint) || !strings.Contains(err.Error(), b.ca.Fingerprint()) || !strings.Contains(err.Error(), other.Fingerprint()) {
+		otherCAToken := b.addToken(pki.NewToken(clusterA, other.Fingerprint(), time.Time{}, ""))
+		_, err := b.join(t, "n1:7400", otherCAToken, JoinRequest{})
+		if !errors.Is(err, ErrFingerprint) || !strings.Contains(err.Error(), b.ca.Fingerprint()) ||
+			!strings.Contains(err.Error(), other.Fingerprint()) {
 			t.Fatalf("want a mismatch with both fingerprints, got %v", err)
 		}
-		_, err = b.join(t, "n1:7400", b.knows(pki.NewToken(clusterB, b.ca.Fingerprint(), time.Time{}, "")), JoinRequest{})
+		otherClusterToken := b.addToken(pki.NewToken(clusterB, b.ca.Fingerprint(), time.Time{}, ""))
+		_, err = b.join(t, "n1:7400", otherClusterToken, JoinRequest{})
 		if !errors.Is(err, ErrForeignCluster) {
 			t.Fatalf("token of another cluster: %v", err)
 		}
-		_, err = b.join(t, "n1:7400", pki.NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(-time.Second), ""), JoinRequest{})
+		expiredToken := pki.NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(-time.Second), "")
+		_, err = b.join(t, "n1:7400", expiredToken, JoinRequest{})
 		if !errors.Is(err, pki.ErrTokenExpired) {
 			t.Fatalf("expired token: %v", err)
 		}
@@ -155,7 +164,7 @@ func TestJoinPinsTheCA(t *testing.T) {
 func TestJoinChecksTheAnswer(t *testing.T) {
 	var answer JoinResponse
 	admit := func(context.Context, JoinRequest) (JoinResponse, error) { return answer, nil }
-	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
+	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
 		answer = JoinResponse{ClusterID: clusterA, CAPEM: newCA(t, clusterA).CertPEM()}
 		if _, err := b.join(t, "n1:7400", b.token, JoinRequest{}); !errors.Is(err, ErrFingerprint) {
 			t.Fatalf("another CA: %v", err)
@@ -167,7 +176,8 @@ func TestJoinChecksTheAnswer(t *testing.T) {
 	})
 }
 
-// A server that shows the right CA certificate beside a leaf which that CA has not signed must not get the secret.
+// TestJoinRefusesABorrowedCA checks that a server is refused if it presents the right CA certificate together with a
+// leaf certificate that this CA has not signed.
 func TestJoinRefusesABorrowedCA(t *testing.T) {
 	ca, evil := newCA(t, clusterA), newCA(t, clusterA)
 	tok := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
@@ -176,7 +186,8 @@ func TestJoinRefusesABorrowedCA(t *testing.T) {
 	if err := verifyJoinServer(tok, cs); !errors.Is(err, ErrUntrusted) {
 		t.Fatalf("got %v", err)
 	}
-	if err := verifyJoinServer(tok, connState(certificateOf(ca))); !errors.Is(err, ErrUntrusted) && !errors.Is(err, ErrForeignCluster) {
+	err := verifyJoinServer(tok, connState(certificateOf(ca)))
+	if !errors.Is(err, ErrUntrusted) && !errors.Is(err, ErrForeignCluster) {
 		t.Fatalf("the CA itself as a node: %v", err)
 	}
 	if err := verifyJoinServer(tok, connState()); !errors.Is(err, ErrFingerprint) {
@@ -202,14 +213,14 @@ func TestJoinFollowsTheLeader(t *testing.T) {
 		"n1:7400": redirect("n2:7400"), "n2:7400": redirect("n3:7400"), "n3:7400": ok,
 		"n4:7400": redirect("n5:7400"), "n5:7400": redirect("n4:7400"), "n6:7400": redirect(""),
 	}
-	inJoinBed(t, servers, func(t *testing.T, b *joinBed) {
+	withJoinServers(t, servers, func(t *testing.T, b *joinFixture) {
 		ca = b.ca
 		if _, err := b.join(t, "n1:7400", b.token, JoinRequest{}); err != nil {
 			t.Fatalf("two hops: %v", err)
 		}
 		for _, addr := range []string{"n4:7400", "n6:7400"} {
 			if _, err := b.join(t, addr, b.token, JoinRequest{}); codeOf(err) != CodeNotLeader {
-				t.Fatalf("leaders pointing at each other, or at nobody: %v", err)
+				t.Fatalf("a redirection loop, or no known leader: %v", err)
 			}
 		}
 	})
@@ -217,19 +228,22 @@ func TestJoinFollowsTheLeader(t *testing.T) {
 
 func TestJoinRefusalsReachTheHost(t *testing.T) {
 	refuse := func(context.Context, JoinRequest) (JoinResponse, error) {
-		return JoinResponse{}, &Error{Code: CodeRefused, Message: "name pg1 is taken", Hint: "choose another with --name"}
+		return JoinResponse{}, &Error{
+			Code: CodeRefused, Message: "name pg1 is taken", Hint: "choose another with --name",
+		}
 	}
 	broken := func(context.Context, JoinRequest) (JoinResponse, error) {
 		return JoinResponse{}, errors.New("secret path /x")
 	}
-	inJoinBed(t, map[string]admitFunc{"n1:7400": refuse, "n2:7400": broken}, func(t *testing.T, b *joinBed) {
+	withJoinServers(t, map[string]admitFunc{"n1:7400": refuse, "n2:7400": broken}, func(t *testing.T, b *joinFixture) {
 		_, err := b.join(t, "n1:7400", b.token, JoinRequest{})
-		if codeOf(err) != CodeRefused || !strings.Contains(err.Error(), "name pg1 is taken: choose another with --name") {
+		if codeOf(err) != CodeRefused ||
+			!strings.Contains(err.Error(), "name pg1 is taken: choose another with --name") {
 			t.Fatalf("got %v", err)
 		}
 		_, err = b.join(t, "n2:7400", b.token, JoinRequest{})
 		if codeOf(err) != CodeInternal || strings.Contains(err.Error(), "/x") {
-			t.Fatalf("a stranger sees internals: %v", err)
+			t.Fatalf("an unauthenticated client sees internal details: %v", err)
 		}
 		if !strings.Contains(b.logs.String(), "secret path /x") {
 			t.Fatal("the log does not say what failed")
@@ -244,18 +258,19 @@ func TestJoinRefusalsReachTheHost(t *testing.T) {
 	})
 }
 
-// A joining host has no certificate, so it must not reach any call.
+// TestJoinConnectionReachesNoRPC checks that a joining host, which has no certificate, cannot call an RPC.
 func TestJoinConnectionReachesNoRPC(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		tok := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
-		m := listen(t, n.Host("n1"), "n1:7400", ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: knowing(tok)})
+		m := listen(t, n.Host("n1"), "n1:7400",
+			ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: onlyToken(tok)})
 		s := NewRPCServer(nil)
 		Register(s, "x", func(context.Context, Peer, struct{}) (struct{}, error) {
-			t.Error("handler ran for a stranger")
+			t.Error("the handler ran for an unauthenticated client")
 			return struct{}{}, nil
 		})
-		go func() { _ = s.Serve(m.Listener(KindJoin)) }() // even when wired wrongly
+		go func() { _ = s.Serve(m.Listener(KindJoin)) }() // The wrong listener is deliberate.
 		defer s.Close()
 		c, err := dialJoin(t.Context(), n.Host("n2"), "n1:7400", tok)
 		if err != nil {
@@ -274,7 +289,8 @@ func TestJoinConnectionsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		tok := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
-		m := listen(t, n.Host("n1"), "n1:7400", ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: knowing(tok)})
+		m := listen(t, n.Host("n1"), "n1:7400",
+			ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: onlyToken(tok)})
 		l := m.Listener(KindJoin)
 		go echo(l)
 		var open []net.Conn
@@ -285,14 +301,15 @@ func TestJoinConnectionsAreBounded(t *testing.T) {
 			}
 			open = append(open, c)
 		}
-		if _, err := dialJoin(t.Context(), n.Host("n2"), "n1:7400", tok); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "too many") {
+		_, err := dialJoin(t.Context(), n.Host("n2"), "n1:7400", tok)
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "too many") {
 			t.Fatalf("one too many: %v", err)
 		}
 		open[0].Close()
 		synctest.Wait()
 		c, err := dialJoin(t.Context(), n.Host("n2"), "n1:7400", tok)
 		if err != nil {
-			t.Fatalf("after one has left: %v", err)
+			t.Fatalf("after a connection was closed: %v", err)
 		}
 		for _, c := range append(open, c) {
 			c.Close()
@@ -300,36 +317,39 @@ func TestJoinConnectionsAreBounded(t *testing.T) {
 	})
 }
 
-// TestJoinStrangersAreCut: whoever may open a join connection and then says nothing, half a request or rubbish holds it for a bounded time, and
-// nobody is asked to admit anything.
-func TestJoinStrangersAreCut(t *testing.T) {
+// TestJoinClosesIdleAndMalformedConnections checks that a join connection is closed in time if the client sends
+// nothing, an incomplete request or garbage. The handler must not be called.
+func TestJoinClosesIdleAndMalformedConnections(t *testing.T) {
 	admit := func(context.Context, JoinRequest) (JoinResponse, error) {
-		t.Error("a stranger's bytes were taken for a request")
+		t.Error("invalid input was accepted as a join request")
 		return JoinResponse{}, nil
 	}
-	inJoinBed(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinBed) {
+	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
+		const post = "POST /join HTTP/1.1\r\nHost: x\r\n"
 		for name, c := range map[string]struct {
-			says, answer string
-			within       time.Duration
+			request, answer string
+			within          time.Duration
 		}{
-			"nothing":           {"", "", headerTimeout},
-			"half a header":     {"POST /join HTTP/1.1\r\nHost:", "", headerTimeout},
-			"half a body":       {"POST /join HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n{", "HTTP/1.1 400", bodyTimeout},
-			"a body for nobody": {"GET /x HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n", "HTTP/1.1 404", bodyTimeout},
-			"random bytes":      {"\x00\xff\x16\x03\r\n\r\n", "HTTP/1.1 400", 0},
-			"a long header":     {"POST /join HTTP/1.1\r\nX: " + strings.Repeat("x", 64<<10), "HTTP/1.1 431", headerTimeout},
-			"no object":         {"POST /join HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n[]", "HTTP/1.1 400", headerTimeout},
-			"another version":   {"POST /join HTTP/1.1\r\nHost: x\r\nContent-Length: 14\r\n\r\n{\"protocol\":9}", "HTTP/1.1 409", headerTimeout},
+			"nothing":       {"", "", headerTimeout},
+			"half a header": {"POST /join HTTP/1.1\r\nHost:", "", headerTimeout},
+			"half a body":   {post + "Content-Length: 100\r\n\r\n{", "HTTP/1.1 400", bodyTimeout},
+			"unknown path":  {"GET /x HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n", "HTTP/1.1 404", bodyTimeout},
+			"random bytes":  {"\x00\xff\x16\x03\r\n\r\n", "HTTP/1.1 400", 0},
+			"long header": {
+				"POST /join HTTP/1.1\r\nX: " + strings.Repeat("x", 64<<10), "HTTP/1.1 431", headerTimeout,
+			},
+			"not an object": {post + "Content-Length: 2\r\n\r\n[]", "HTTP/1.1 400", headerTimeout},
+			"other version": {post + "Content-Length: 14\r\n\r\n{\"protocol\":9}", "HTTP/1.1 409", headerTimeout},
 		} {
-			conn, err := dialJoin(t.Context(), b.net.Host("stranger"), "n1:7400", b.token)
+			conn, err := dialJoin(t.Context(), b.net.Host("outsider"), "n1:7400", b.token)
 			if err != nil {
 				t.Fatal(err)
 			}
 			began := time.Now()
-			_, _ = conn.Write([]byte(c.says))
+			_, _ = conn.Write([]byte(c.request))
 			answer, _ := io.ReadAll(conn)
 			if took := time.Since(began); took > c.within+time.Second {
-				t.Errorf("%s: held for %s", name, took)
+				t.Errorf("%s: the connection stayed open for %s", name, took)
 			}
 			if !strings.HasPrefix(string(answer), c.answer) || c.answer == "" && len(answer) > 0 {
 				t.Errorf("%s: answered by %.60q, want %q", name, answer, c.answer)
@@ -339,7 +359,7 @@ func TestJoinStrangersAreCut(t *testing.T) {
 	})
 }
 
-func TestJoinTokenOfExpiredServerCert(t *testing.T) {
+func TestJoinRefusesExpiredServerCertificate(t *testing.T) {
 	now := time.Now()
 	ca := newCA(t, clusterA)
 	cert, key, caPEM, _ := certOf(t, ca, nodeS, now.Add(-2*pki.NodeLifetime), 1)
@@ -348,7 +368,8 @@ func TestJoinTokenOfExpiredServerCert(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := id.cur.Load()
-	err = verifyJoinServer(pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, ""), connState(m.leaf.Leaf, certificateOf(ca)))
+	token := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
+	err = verifyJoinServer(token, connState(m.leaf.Leaf, certificateOf(ca)))
 	var invalid x509.CertificateInvalidError
 	if !errors.Is(err, ErrUntrusted) || !errors.As(err, &invalid) || invalid.Reason != x509.Expired {
 		t.Fatalf("got %v", err)

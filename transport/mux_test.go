@@ -19,15 +19,15 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-type muxBed struct {
+type muxFixture struct {
 	net    *transporttest.FakeNet
 	mux    *Mux
 	dialer *Dialer
 	logs   logs
 }
 
-func newMuxBed(t testing.TB, cfg ServerConfig) *muxBed {
-	b := &muxBed{net: transporttest.NewFakeNet()}
+func newMuxFixture(t testing.TB, cfg ServerConfig) *muxFixture {
+	b := &muxFixture{net: transporttest.NewFakeNet()}
 	ca := newCA(t, clusterA)
 	cfg.Identity, cfg.Log = identity(t, ca, nodeS, 1), b.logs.logger()
 	b.mux = listen(t, b.net.Host("n1"), addrS, cfg)
@@ -35,8 +35,8 @@ func newMuxBed(t testing.TB, cfg ServerConfig) *muxBed {
 	return b
 }
 
-// works dials a kind whose listener echoes, and reports how long it took.
-func (b *muxBed) works(t testing.TB, k Kind) time.Duration {
+// checkEcho checks that a connection of kind k to an echo listener works, and returns how long that took.
+func (b *muxFixture) checkEcho(t testing.TB, k Kind) time.Duration {
 	t.Helper()
 	start := time.Now()
 	c, err := b.dialer.Dial(t.Context(), k, addrS, nodeS)
@@ -50,7 +50,7 @@ func (b *muxBed) works(t testing.TB, k Kind) time.Duration {
 
 func TestMuxSeparatesKinds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{})
+		b := newMuxFixture(t, ServerConfig{})
 		for _, k := range []Kind{KindRaft, KindRPC, KindGossip} {
 			go func() {
 				for {
@@ -84,9 +84,9 @@ func TestMuxSeparatesKinds(t *testing.T) {
 	})
 }
 
-func TestMuxSlowHandshakesAreCutAndBlockNobody(t *testing.T) {
+func TestMuxSlowHandshakesTimeOutWithoutBlockingPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{})
+		b := newMuxFixture(t, ServerConfig{})
 		go echo(b.mux.Listener(KindRaft))
 		var slow []net.Conn
 		for i := range 100 {
@@ -95,13 +95,13 @@ func TestMuxSlowHandshakesAreCutAndBlockNobody(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer c.Close()
-			if i%2 == 0 { // half of them drip the beginning of a real hello
+			if i%2 == 0 { // Half of the clients send the first bytes of a ClientHello.
 				mustWrite(t, c, "\x16\x03\x01")
 			}
 			slow = append(slow, c)
 		}
 		start := time.Now()
-		if d := b.works(t, KindRaft); d != 0 {
+		if d := b.checkEcho(t, KindRaft); d != 0 {
 			t.Fatalf("an honest peer waited %v", d)
 		}
 		for _, c := range slow {
@@ -110,14 +110,14 @@ func TestMuxSlowHandshakesAreCutAndBlockNobody(t *testing.T) {
 			}
 		}
 		if d := time.Since(start); d != 5*time.Second {
-			t.Fatalf("silent ones were cut after %v", d)
+			t.Fatalf("the idle connections were closed after %v", d)
 		}
 	})
 }
 
 func TestMuxHandshakesAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{MaxHandshakes: 4})
+		b := newMuxFixture(t, ServerConfig{MaxHandshakes: 4})
 		go echo(b.mux.Listener(KindRaft))
 		for range 50 {
 			c, err := b.net.Host("n3").Dial(t.Context(), addrS)
@@ -130,25 +130,25 @@ func TestMuxHandshakesAreBounded(t *testing.T) {
 			n := b.mux.pending.Len()
 			b.mux.mu.Unlock()
 			if n > 4 {
-				t.Fatalf("%d handshakes at once", n)
+				t.Fatalf("%d concurrent handshakes", n)
 			}
 		}
-		if d := b.works(t, KindRaft); d != 0 {
+		if d := b.checkEcho(t, KindRaft); d != 0 {
 			t.Fatalf("an honest peer waited %v", d)
 		}
 	})
 }
 
-func TestMuxConnectionNobodyAcceptsIsDropped(t *testing.T) {
+func TestMuxDropsUnacceptedConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{})
+		b := newMuxFixture(t, ServerConfig{})
 		go echo(b.mux.Listener(KindRaft))
 		c, err := b.dialer.Dial(t.Context(), KindGossip, addrS, nodeS)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		b.works(t, KindRaft)
+		b.checkEcho(t, KindRaft)
 		start := time.Now()
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || time.Since(start) != 5*time.Second {
 			t.Fatalf("%v after %v", err, time.Since(start))
@@ -156,7 +156,7 @@ func TestMuxConnectionNobodyAcceptsIsDropped(t *testing.T) {
 		if !strings.Contains(b.logs.String(), "no listener accepted its connection type") {
 			t.Fatalf("log %q", b.logs.String())
 		}
-		b.mux.Listener(KindGossip).Close() // then it is refused at once
+		b.mux.Listener(KindGossip).Close() // Connections are now dropped immediately.
 		c, err = b.dialer.Dial(t.Context(), KindGossip, addrS, nodeS)
 		if err != nil {
 			t.Fatal(err)
@@ -166,13 +166,13 @@ func TestMuxConnectionNobodyAcceptsIsDropped(t *testing.T) {
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || time.Since(start) != 0 {
 			t.Fatalf("%v after %v", err, time.Since(start))
 		}
-		b.works(t, KindRaft)
+		b.checkEcho(t, KindRaft)
 	})
 }
 
 func TestMuxCloseEndsEverything(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{})
+		b := newMuxFixture(t, ServerConfig{})
 		l := b.mux.Listener(KindRaft)
 		got := make(chan net.Conn, 1)
 		go func() { c, _ := l.Accept(); got <- c }()
@@ -187,7 +187,7 @@ func TestMuxCloseEndsEverything(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer silent.Close()
-		// Neither a dead link nor a full buffer may hold up Close.
+		// Neither a dead link nor a full buffer may delay Close.
 		b.net.Isolate("n2")
 		_ = server.SetWriteDeadline(time.Now().Add(time.Millisecond))
 		_, _ = server.Write(make([]byte, 1<<20))
@@ -202,10 +202,10 @@ func TestMuxCloseEndsEverything(t *testing.T) {
 			t.Fatalf("accept after Close: %v", err)
 		}
 		if _, err := server.Read(make([]byte, 1)); err == nil {
-			t.Fatal("an accepted connection lives on")
+			t.Fatal("an accepted connection is still open")
 		}
 		if _, err := silent.Read(make([]byte, 1)); err == nil {
-			t.Fatal("a handshake lives on")
+			t.Fatal("a connection in its handshake is still open")
 		}
 		if err := b.mux.Close(); err != nil {
 			t.Fatalf("second Close: %v", err)
@@ -217,10 +217,10 @@ func TestMuxCloseEndsEverything(t *testing.T) {
 
 func TestMuxForgetsClosedConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{})
+		b := newMuxFixture(t, ServerConfig{})
 		go echo(b.mux.Listener(KindRaft))
 		for range 10 {
-			b.works(t, KindRaft)
+			b.checkEcho(t, KindRaft)
 		}
 		synctest.Wait()
 		b.mux.mu.Lock()
@@ -233,10 +233,10 @@ func TestMuxForgetsClosedConnections(t *testing.T) {
 
 func TestMuxLogsARefusalOnceAMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{})
-		stranger := &Dialer{Network: b.net.Host("n9"), Identity: identity(t, newCA(t, clusterB), nodeC, 1)}
+		b := newMuxFixture(t, ServerConfig{})
+		foreign := &Dialer{Network: b.net.Host("n9"), Identity: identity(t, newCA(t, clusterB), nodeC, 1)}
 		for range 100 {
-			_, _ = stranger.Dial(t.Context(), KindRaft, addrS, "")
+			_, _ = foreign.Dial(t.Context(), KindRaft, addrS, "")
 			time.Sleep(time.Second)
 		}
 		if n := strings.Count(b.logs.String(), "refused a connection to the peer port"); n != 2 {
@@ -250,23 +250,24 @@ func TestMuxLogsARefusalOnceAMinute(t *testing.T) {
 
 func TestMuxNeedsIdentityAndPort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{})
+		b := newMuxFixture(t, ServerConfig{})
 		if _, err := Listen(b.net.Host("n1"), "n1:7401", ServerConfig{}); err == nil {
-			t.Fatal("a port without identity opened")
+			t.Fatal("Listen succeeded without an identity")
 		}
-		if _, err := Listen(b.net.Host("n1"), addrS, ServerConfig{Identity: b.dialer.Identity}); !errors.Is(err, syscall.EADDRINUSE) {
+		_, err := Listen(b.net.Host("n1"), addrS, ServerConfig{Identity: b.dialer.Identity})
+		if !errors.Is(err, syscall.EADDRINUSE) {
 			t.Fatalf("got %v", err)
 		}
 	})
 }
 
-// failing gives a few passing errors before each connection.
-type failing struct {
+// failingListener is a listener whose first Accept calls return a temporary error.
+type failingListener struct {
 	net.Listener
 	left int
 }
 
-func (f *failing) Accept() (net.Conn, error) {
+func (f *failingListener) Accept() (net.Conn, error) {
 	if f.left > 0 {
 		f.left--
 		return nil, syscall.EMFILE
@@ -278,7 +279,7 @@ type failingNet struct{ Network }
 
 func (f failingNet) Listen(addr string) (net.Listener, error) {
 	l, err := f.Network.Listen(addr)
-	return &failing{Listener: l, left: 5}, err
+	return &failingListener{Listener: l, left: 5}, err
 }
 
 func TestMuxOutlivesAcceptErrors(t *testing.T) {
@@ -286,9 +287,9 @@ func TestMuxOutlivesAcceptErrors(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		m := listen(t, failingNet{n.Host("n1")}, addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1)})
 		go echo(m.Listener(KindRaft))
-		b := &muxBed{net: n, mux: m, dialer: &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}}
-		if d := b.works(t, KindRaft); d > time.Second {
-			t.Fatalf("came back after %v", d)
+		b := &muxFixture{net: n, mux: m, dialer: &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}}
+		if d := b.checkEcho(t, KindRaft); d > time.Second {
+			t.Fatalf("the first connection succeeded only after %v", d)
 		}
 	})
 }
@@ -304,7 +305,7 @@ func FuzzMuxGarbage(f *testing.F) {
 			return
 		}
 		synctest.Test(t, func(t *testing.T) {
-			b := newMuxBed(t, ServerConfig{})
+			b := newMuxFixture(t, ServerConfig{})
 			go echo(b.mux.Listener(KindRaft))
 			c, err := b.net.Host("n3").Dial(t.Context(), addrS)
 			if err != nil {
@@ -314,21 +315,24 @@ func FuzzMuxGarbage(f *testing.F) {
 			_ = c.SetDeadline(time.Now().Add(10 * time.Second))
 			start := time.Now()
 			_, _ = c.Write(garbage)
-			if d := b.works(t, KindRaft); d != 0 {
+			if d := b.checkEcho(t, KindRaft); d != 0 {
 				t.Fatalf("an honest peer waited %v", d)
 			}
 			_, _ = io.Copy(io.Discard, c)
 			if d := time.Since(start); d > 5*time.Second {
-				t.Fatalf("the garbage held its connection for %v", d)
+				t.Fatalf("the connection that sent garbage stayed open for %v", d)
 			}
 		})
 	})
 }
 
-// Garbage inside an authenticated connection must not disturb the RPC server either.
+// TestRPCGarbageAfterHandshake checks that the RPC server rejects garbage on an authenticated connection.
 func TestRPCGarbageAfterHandshake(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
-		for _, garbage := range []string{"\x00\x01\x02\r\n\r\n", "POST / HTTP/9.9\r\n\r\n", strings.Repeat("x", 100_000), "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"} {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
+		for _, garbage := range []string{
+			"\x00\x01\x02\r\n\r\n", "POST / HTTP/9.9\r\n\r\n", strings.Repeat("x", 100_000),
+			"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+		} {
 			c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
 			if err != nil {
 				t.Fatal(err)
@@ -336,7 +340,8 @@ func TestRPCGarbageAfterHandshake(t *testing.T) {
 			_ = c.SetDeadline(time.Now().Add(10 * time.Second))
 			_, _ = c.Write([]byte(garbage))
 			got, _ := io.ReadAll(c)
-			if len(got) > 0 && !bytes.HasPrefix(got, []byte("HTTP/1.1 4")) && !bytes.HasPrefix(got, []byte("HTTP/1.1 505")) {
+			if len(got) > 0 && !bytes.HasPrefix(got, []byte("HTTP/1.1 4")) &&
+				!bytes.HasPrefix(got, []byte("HTTP/1.1 505")) {
 				t.Fatalf("%.20q was answered by %q", garbage, got)
 			}
 			c.Close()
@@ -357,7 +362,7 @@ func countOpen(conns []net.Conn) (open int) {
 }
 
 // dialSilent opens connections that send nothing.
-func (b *muxBed) dialSilent(t *testing.T, host string, count int) (conns []net.Conn) {
+func (b *muxFixture) dialSilent(t *testing.T, host string, count int) (conns []net.Conn) {
 	t.Helper()
 	for range count {
 		c, err := b.net.Host(host).Dial(t.Context(), addrS)
@@ -371,9 +376,9 @@ func (b *muxBed) dialSilent(t *testing.T, host string, count int) (conns []net.C
 	return conns
 }
 
-func TestOversizedHandshakeIsCut(t *testing.T) {
+func TestOversizedHandshakeIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{Allow: func(Kind, Peer) error { return nil }})
+		b := newMuxFixture(t, ServerConfig{Allow: func(Kind, Peer) error { return nil }})
 		go echo(b.mux.Listener(KindUser))
 
 		// The first record begins a ClientHello of 65,000 bytes.
@@ -400,7 +405,7 @@ func TestOversizedHandshakeIsCut(t *testing.T) {
 
 func TestHandshakesPerAddressAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{})
+		b := newMuxFixture(t, ServerConfig{})
 		other := b.dialSilent(t, "n4", 1)
 		if open := countOpen(b.dialSilent(t, "n3", 300)); open != 128 {
 			t.Errorf("one address holds %d handshakes, want 128", open)
@@ -413,7 +418,7 @@ func TestHandshakesPerAddressAreBounded(t *testing.T) {
 
 func TestFloodDisplacesOnlyItsOwnHandshakes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{MaxHandshakes: 8})
+		b := newMuxFixture(t, ServerConfig{MaxHandshakes: 8})
 		slowNode := b.dialSilent(t, "n4", 1)
 		for i := range 3 {
 			b.dialSilent(t, fmt.Sprint("flood", i), 10)
@@ -427,9 +432,11 @@ func TestFloodDisplacesOnlyItsOwnHandshakes(t *testing.T) {
 func TestOneAddressCannotBlockJoins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		token := pki.NewToken(clusterA, "", time.Time{}, "")
-		b := newMuxBed(t, ServerConfig{Tokens: knowing(token)})
+		b := newMuxFixture(t, ServerConfig{Tokens: onlyToken(token)})
 		go echo(b.mux.Listener(KindJoin))
-		cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpnJoin, tokenProof(pki.HashSecret(token.Secret))}}
+		cfg := &tls.Config{
+			InsecureSkipVerify: true, NextProtos: []string{alpnJoin, tokenProof(pki.HashSecret(token.Secret))},
+		}
 		var conns []net.Conn
 		for i := range maxJoins + 1 {
 			c, err := dialTLS(t.Context(), b.net.Host(fmt.Sprint("host", i/maxJoins)), addrS, cfg, 0)
@@ -468,10 +475,10 @@ func TestManyAddressesCannotFloodTheLog(t *testing.T) {
 func TestNeighbourCannotDisplaceKnownNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const node, neighbour = "[2001:db8::1]:0", "[2001:db8::2]:0"
-		b := newMuxBed(t, ServerConfig{})
+		b := newMuxFixture(t, ServerConfig{})
 		go echo(b.mux.Listener(KindRaft))
 		b.dialer.Network = b.net.Host(node)
-		b.works(t, KindRaft)
+		b.checkEcho(t, KindRaft)
 		slowHandshake := b.dialSilent(t, node, 1)
 		if open := countOpen(b.dialSilent(t, neighbour, 300)); open != 128 || countOpen(slowHandshake) != 1 {
 			t.Errorf("the neighbour holds %d handshakes, and the node %d", open, countOpen(slowHandshake))
@@ -485,7 +492,7 @@ func TestOnlyNodesReachGossip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		token := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
-		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: knowing(token)})
+		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Tokens: onlyToken(token)})
 		go echo(m.Listener(KindGossip))
 		gossip := alpn(KindGossip, clusterA, 1)
 		member := identity(t, ca, nodeC, 1).cur.Load().leaf

@@ -17,7 +17,7 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-// The whole stack over real sockets: what the fake network cannot show.
+// TestTCPFromOwnAddress makes an RPC over real sockets, and checks that the dialer uses the configured source address.
 func TestTCPFromOwnAddress(t *testing.T) {
 	ca := newCA(t, clusterA)
 	m := listen(t, TCP{}, "127.0.0.1:0", ServerConfig{Identity: identity(t, ca, nodeS, 1)})
@@ -25,12 +25,13 @@ func TestTCPFromOwnAddress(t *testing.T) {
 	from := make(chan string, 1)
 	s := NewRPCServer(nil)
 	Register(s, "where", func(_ context.Context, p Peer, _ struct{}) (string, error) { return p.NodeID, nil })
-	go func() { _ = s.Serve(remember{l, from}) }()
+	go func() { _ = s.Serve(recordingListener{l, from}) }()
 	t.Cleanup(func() { s.Close() })
 	client := NewClient(&Dialer{Network: TCP{Source: net.IPv4(127, 0, 7, 9)}, Identity: identity(t, ca, nodeC, 1)})
 	t.Cleanup(client.Close)
 	var got string
-	if err := client.Call(ctxFor(t, 20*time.Second), m.Addr().String(), nodeS, "where", struct{}{}, &got); err != nil || got != nodeC {
+	err := client.Call(ctxFor(t, 20*time.Second), m.Addr().String(), nodeS, "where", struct{}{}, &got)
+	if err != nil || got != nodeC {
 		t.Fatalf("%q, %v", got, err)
 	}
 	if host, _, _ := net.SplitHostPort(<-from); host != "127.0.7.9" {
@@ -38,12 +39,12 @@ func TestTCPFromOwnAddress(t *testing.T) {
 	}
 }
 
-type remember struct {
+type recordingListener struct {
 	net.Listener
 	from chan string
 }
 
-func (r remember) Accept() (net.Conn, error) {
+func (r recordingListener) Accept() (net.Conn, error) {
 	c, err := r.Listener.Accept()
 	if err == nil {
 		r.from <- c.RemoteAddr().String()
@@ -74,7 +75,8 @@ func TestTCPSocketsNoticeDeadPeers(t *testing.T) {
 		}
 		get := func(level, opt int) (v int) {
 			var serr error
-			if err := raw.Control(func(fd uintptr) { v, serr = syscall.GetsockoptInt(int(fd), level, opt) }); err != nil || serr != nil {
+			err := raw.Control(func(fd uintptr) { v, serr = syscall.GetsockoptInt(int(fd), level, opt) })
+			if err != nil || serr != nil {
 				t.Fatal(err, serr)
 			}
 			return v
@@ -96,7 +98,8 @@ func TestTCPListenErrorNamesTheRemedy(t *testing.T) {
 	defer l.Close()
 	ca := newCA(t, clusterA)
 	_, err = Listen(TCP{}, l.Addr().String(), ServerConfig{Identity: identity(t, ca, nodeS, 1)})
-	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), l.Addr().String()) || !strings.Contains(err.Error(), "check that the port is free") {
+	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), l.Addr().String()) ||
+		!strings.Contains(err.Error(), "check that the port is free") {
 		t.Fatalf("got %v", err)
 	}
 }
@@ -125,18 +128,20 @@ func TestTLSOverFakeNet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := transporttest.NewFakeNet()
 		n.SetDefaultDelay(time.Millisecond, time.Millisecond)
-		c, s := pair(t, n)
+		c, s := connectPair(t, n)
 		id := identity(t, newCA(t, clusterA), "node2", 1)
 		srv := tls.Server(s, &tls.Config{Certificates: []tls.Certificate{id.cur.Load().leaf}})
 		var wg sync.WaitGroup
-		defer wg.Wait() // the bubble's clock stops with the test
+		defer wg.Wait() // The synctest clock stops when the test returns.
 		wg.Go(func() { echoOnce(srv) })
 		tc := tls.Client(c, &tls.Config{InsecureSkipVerify: true})
 		defer tc.Close()
-		if err := tc.Handshake(); err != nil { // before use by two goroutines: one would wait for the other's mutex and stop the clock
+		// Finish the handshake before two goroutines use the connection. Otherwise one would wait for a mutex that the
+		// other holds, which stops the synctest clock.
+		if err := tc.Handshake(); err != nil {
 			t.Fatal(err)
 		}
-		big := strings.Repeat("0123456789", 50_000) // many windows
+		big := strings.Repeat("0123456789", 50_000) // This is many times the simulated buffer size.
 		go func() { _, _ = tc.Write([]byte(big)) }()
 		wantRead(t, tc, big)
 	})
@@ -154,11 +159,14 @@ func TestHTTPOverFakeNet(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) })}
+		echoBody := func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }
+		srv := &http.Server{Handler: http.HandlerFunc(echoBody)}
 		defer srv.Close()
 		go func() { _ = srv.Serve(l) }()
 		h1 := n.Host("n1")
-		tr := &http.Transport{DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) { return h1.Dial(ctx, addr) }}
+		tr := &http.Transport{
+			DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) { return h1.Dial(ctx, addr) },
+		}
 		defer tr.CloseIdleConnections()
 		client := &http.Client{Transport: tr, Timeout: 5 * time.Second}
 		post := func() (string, error) {

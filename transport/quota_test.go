@@ -74,7 +74,7 @@ func TestUserQuota(t *testing.T) {
 
 func TestNodesOfOneNetworkAreNotDisplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newMuxBed(t, ServerConfig{ClusterSize: func() int { return 500 }})
+		b := newMuxFixture(t, ServerConfig{ClusterSize: func() int { return 500 }})
 		if open := countOpen(b.dialSilent(t, "n3", 1000)); open != 1000 {
 			t.Errorf("%d of 1000 handshakes from 500 nodes are open", open)
 		}

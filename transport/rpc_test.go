@@ -16,20 +16,20 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-// counting counts the connections that a network opens.
-type counting struct {
+// countingNetwork counts the connections that a network opens.
+type countingNetwork struct {
 	Network
 	dials atomic.Int32
 }
 
-func (c *counting) Dial(ctx context.Context, addr string) (net.Conn, error) {
+func (c *countingNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	c.dials.Add(1)
 	return c.Network.Dial(ctx, addr)
 }
 
-type rpcBed struct {
+type rpcFixture struct {
 	net    *transporttest.FakeNet
-	dialer *counting
+	dialer *countingNetwork
 	srv    *RPCServer
 	client *Client
 	logs   logs
@@ -41,17 +41,18 @@ const (
 	addrS = "n1:7400"
 )
 
-// inRPCBed runs body with a server on n1 and a client on n2, in a bubble.
-func inRPCBed(t *testing.T, body func(t *testing.T, b *rpcBed)) {
+// withRPCServer runs body in a synctest bubble, with a server on n1 and a client on n2.
+func withRPCServer(t *testing.T, body func(t *testing.T, b *rpcFixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &rpcBed{net: transporttest.NewFakeNet()}
+		b := &rpcFixture{net: transporttest.NewFakeNet()}
 		ca := newCA(t, clusterA)
-		m, err := Listen(b.net.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Log: b.logs.logger()})
+		cfg := ServerConfig{Identity: identity(t, ca, nodeS, 1), Log: b.logs.logger()}
+		m, err := Listen(b.net.Host("n1"), addrS, cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		b.srv = NewRPCServer(b.logs.logger())
-		b.dialer = &counting{Network: b.net.Host("n2")}
+		b.dialer = &countingNetwork{Network: b.net.Host("n2")}
 		b.client = NewClient(&Dialer{Network: b.dialer, Identity: identity(t, ca, nodeC, 1)})
 		go func() { _ = b.srv.Serve(m.Listener(KindRPC)) }()
 		defer func() {
@@ -59,7 +60,7 @@ func inRPCBed(t *testing.T, body func(t *testing.T, b *rpcBed)) {
 			b.srv.Close()
 			m.Close()
 			b.net.HealAll()
-			time.Sleep(time.Minute) // dials and farewells under way end
+			time.Sleep(time.Minute) // Let pending dials and TLS shutdowns finish.
 		}()
 		body(t, b)
 	})
@@ -71,7 +72,7 @@ type (
 )
 
 func TestRPCCallAndReuse(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "greet", func(_ context.Context, from Peer, r greetReq) (greetResp, error) {
 			return greetResp{r.Name + " from " + from.NodeID}, nil
 		})
@@ -88,9 +89,9 @@ func TestRPCCallAndReuse(t *testing.T) {
 			t.Fatalf("dropped answer: %v", err)
 		}
 		if n := b.dialer.dials.Load(); n != 1 {
-			t.Fatalf("%d connections for calls in a row", n)
+			t.Fatalf("%d connections for consecutive calls, want 1", n)
 		}
-		// Another expectation is another pool: the first connection proves nothing about it.
+		// A call that expects another node must not reuse the first connection.
 		err := b.client.Call(t.Context(), addrS, nodeC, "greet", greetReq{}, nil)
 		if !errors.Is(err, ErrOtherNode) || !strings.Contains(err.Error(), addrS) {
 			t.Fatalf("wrong node: %v", err)
@@ -108,18 +109,24 @@ func TestRPCErrors(t *testing.T) {
 		err  error
 		want *Error
 	}{
-		{"as it is", full, full},
+		{"unwrapped", full, full},
 		{"wrapped", fmt.Errorf("decide: %w", full), full},
 		{"unknown", errors.New("disk on fire"), &Error{Code: CodeInternal, Message: "disk on fire"}},
-		{"deadline", fmt.Errorf("wait: %w", context.DeadlineExceeded), &Error{Code: CodeTimeout, Message: "wait: context deadline exceeded"}},
+		{
+			"deadline",
+			fmt.Errorf("wait: %w", context.DeadlineExceeded),
+			&Error{Code: CodeTimeout, Message: "wait: context deadline exceeded"},
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			inRPCBed(t, func(t *testing.T, b *rpcBed) {
-				Register(b.srv, "x", func(context.Context, Peer, struct{}) (struct{}, error) { return struct{}{}, c.err })
+			withRPCServer(t, func(t *testing.T, b *rpcFixture) {
+				Register(b.srv, "x", func(context.Context, Peer, struct{}) (struct{}, error) {
+					return struct{}{}, c.err
+				})
 				err := b.client.Call(t.Context(), addrS, nodeS, "x", struct{}{}, nil)
 				got, ok := errors.AsType[*Error](err)
 				if !ok {
-					t.Fatalf("%v is no *Error", err)
+					t.Fatalf("%v is not an *Error", err)
 				}
 				if d := cmp.Diff(c.want, got); d != "" {
 					t.Fatal(d)
@@ -137,9 +144,11 @@ func codeOf(err error) string {
 }
 
 func TestRPCRefusals(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "size", func(_ context.Context, _ Peer, s string) (int, error) { return len(s), nil })
-		Register(b.srv, "big", func(_ context.Context, _ Peer, n int) (string, error) { return strings.Repeat("x", n), nil })
+		Register(b.srv, "big", func(_ context.Context, _ Peer, n int) (string, error) {
+			return strings.Repeat("x", n), nil
+		})
 		Register(b.srv, "panic", func(context.Context, Peer, struct{}) (struct{}, error) { panic("at the disco") })
 		call := func(name string, req, resp any) error {
 			return b.client.Call(t.Context(), addrS, nodeS, name, req, resp)
@@ -160,7 +169,8 @@ func TestRPCRefusals(t *testing.T) {
 		if err := call("nosuch", 17, nil); codeOf(err) != CodeNotFound || !strings.Contains(err.Error(), "nosuch") {
 			t.Fatalf("unknown call: %v", err)
 		}
-		if err := call("panic", struct{}{}, nil); codeOf(err) != CodeInternal || strings.Contains(err.Error(), "disco") {
+		err := call("panic", struct{}{}, nil)
+		if codeOf(err) != CodeInternal || strings.Contains(err.Error(), "disco") {
 			t.Fatalf("panic: %v", err)
 		}
 		if !strings.Contains(b.logs.String(), "at the disco") {
@@ -173,7 +183,7 @@ func TestRPCRefusals(t *testing.T) {
 }
 
 func TestRPCServerLimitsBodiesItself(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "size", func(_ context.Context, _ Peer, s string) (int, error) { return len(s), nil })
 		c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
 		if err != nil {
@@ -186,8 +196,8 @@ func TestRPCServerLimitsBodiesItself(t *testing.T) {
 	})
 }
 
-func TestRPCSlowBodyIsCut(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+func TestRPCSlowBodyTimesOut(t *testing.T) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "size", func(_ context.Context, _ Peer, s string) (int, error) { return len(s), nil })
 		c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
 		if err != nil {
@@ -198,13 +208,13 @@ func TestRPCSlowBodyIsCut(t *testing.T) {
 		start := time.Now()
 		wantRead(t, c, "HTTP/1.1 400")
 		if d := time.Since(start); d != bodyTimeout {
-			t.Fatalf("cut after %v", d)
+			t.Fatalf("the request was rejected after %v", d)
 		}
 	})
 }
 
 func TestRPCDeadlineReachesHandler(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		ended := make(chan time.Duration, 1)
 		Register(b.srv, "wait", func(ctx context.Context, _ Peer, _ struct{}) (struct{}, error) {
 			start := time.Now()
@@ -212,7 +222,7 @@ func TestRPCDeadlineReachesHandler(t *testing.T) {
 			ended <- time.Since(start)
 			return struct{}{}, ctx.Err()
 		})
-		// The server cannot learn from the connection that the caller has given up.
+		// The server cannot learn from the connection that the caller has timed out.
 		time.AfterFunc(time.Second, func() { b.net.Isolate("n2") })
 		start := time.Now()
 		err := b.client.Call(ctxFor(t, 3*time.Second), addrS, nodeS, "wait", struct{}{}, nil)
@@ -232,7 +242,7 @@ func TestRPCDeadlineReachesHandler(t *testing.T) {
 }
 
 func TestRPCCancelReachesHandler(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		ended := make(chan error, 1)
 		Register(b.srv, "wait", func(ctx context.Context, _ Peer, _ struct{}) (struct{}, error) {
 			<-ctx.Done()
@@ -243,7 +253,7 @@ func TestRPCCancelReachesHandler(t *testing.T) {
 		time.AfterFunc(time.Second, cancel)
 		start := time.Now()
 		err := b.client.Call(ctx, addrS, nodeS, "wait", struct{}{}, nil)
-		e, answered := errors.AsType[*Error](err) // the handler's answer may be the quicker one
+		e, answered := errors.AsType[*Error](err) // The handler's answer may arrive before the cancellation.
 		if !errors.Is(err, context.Canceled) && (!answered || e.Message != context.Canceled.Error()) {
 			t.Fatalf("%v (%T)", err, errors.Unwrap(err))
 		}
@@ -253,9 +263,9 @@ func TestRPCCancelReachesHandler(t *testing.T) {
 	})
 }
 
-// A handler may take longer than any time limit on reading a request.
+// TestRPCLongHandler checks that the timeouts for reading a request do not limit the handler's running time.
 func TestRPCLongHandler(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "work", func(ctx context.Context, _ Peer, d time.Duration) (string, error) {
 			select {
 			case <-time.After(d):
@@ -273,7 +283,7 @@ func TestRPCLongHandler(t *testing.T) {
 }
 
 func TestRPCCutAndHeal(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "ok", func(context.Context, Peer, struct{}) (struct{}, error) { return struct{}{}, nil })
 		call := func(d time.Duration) error {
 			return b.client.Call(ctxFor(t, d), addrS, nodeS, "ok", struct{}{}, nil)
@@ -295,8 +305,8 @@ func TestRPCCutAndHeal(t *testing.T) {
 	})
 }
 
-func TestRPCServerGoneAndBack(t *testing.T) {
-	inRPCBed(t, func(t *testing.T, b *rpcBed) {
+func TestRPCAfterResetAndServerKill(t *testing.T) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "ok", func(context.Context, Peer, struct{}) (struct{}, error) { return struct{}{}, nil })
 		if err := b.client.Call(t.Context(), addrS, nodeS, "ok", struct{}{}, nil); err != nil {
 			t.Fatal(err)

@@ -26,8 +26,8 @@ func userKey(t *testing.T) UserKey {
 	return k
 }
 
-// only admits one user's key, and every node.
-func only(k UserKey) func(Kind, Peer) error {
+// allowOnlyUser returns a function for ServerConfig.Allow that admits every node, but only the user with the key k.
+func allowOnlyUser(k UserKey) func(Kind, Peer) error {
 	return func(kind Kind, p Peer) error {
 		if kind == KindUser && p.Key != k.Hash() {
 			return errors.New("no user has this key")
@@ -36,19 +36,24 @@ func only(k UserKey) func(Kind, Peer) error {
 	}
 }
 
-// TestUserReachesNothingElse: a user's key opens the calls of users, and neither Raft, gossip, the calls of nodes nor a join.
-func TestUserReachesNothingElse(t *testing.T) {
+// TestUserKeyCannotUseNodeProtocols checks that a user's key gives access to the protocol for users, but not to Raft,
+// gossip, the RPCs between nodes or joining.
+func TestUserKeyCannotUseNodeProtocols(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca, anna := transporttest.NewFakeNet(), newCA(t, clusterA), userKey(t)
 		good := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
-		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Allow: only(anna), Tokens: knowing(good)})
+		m := listen(t, n.Host("n1"), addrS, ServerConfig{
+			Identity: identity(t, ca, nodeS, 1), Allow: allowOnlyUser(anna), Tokens: onlyToken(good),
+		})
 		for _, k := range Kinds() {
 			go echo(m.Listener(k))
 		}
 		enter := func(k UserKey, protos ...string) error {
 			c, err := dialTLS(t.Context(), n.Host("laptop"), addrS, &tls.Config{
 				InsecureSkipVerify: true, NextProtos: protos,
-				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &k.cert, nil },
+				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+					return &k.cert, nil
+				},
 			}, 0)
 			if err != nil {
 				return err
@@ -57,23 +62,29 @@ func TestUserReachesNothingElse(t *testing.T) {
 			return pingErr(c)
 		}
 		if err := enter(anna, alpnUser(clusterA)); err != nil {
-			t.Errorf("her own protocol: %v", err)
+			t.Errorf("the protocol for users: %v", err)
 		}
 		for name, protos := range map[string][]string{
-			"raft": {alpn(KindRaft, clusterA, 1)}, "gossip": {alpn(KindGossip, clusterA, 1)}, "calls of nodes": {alpn(KindRPC, clusterA, 1)}, "join": {alpnJoin},
-			"both": {alpn(KindRPC, clusterA, 1), alpnUser(clusterA)}, "another cluster": {alpnUser(clusterB)},
+			"raft":            {alpn(KindRaft, clusterA, 1)},
+			"gossip":          {alpn(KindGossip, clusterA, 1)},
+			"node RPCs":       {alpn(KindRPC, clusterA, 1)},
+			"join":            {alpnJoin},
+			"both":            {alpn(KindRPC, clusterA, 1), alpnUser(clusterA)},
+			"another cluster": {alpnUser(clusterB)},
 		} {
 			if err := enter(anna, protos...); err == nil {
-				t.Errorf("%s let a user in", name)
+				t.Errorf("%s: a user was admitted", name)
 			}
 		}
-		if err := enter(userKey(t), alpnUser(clusterA)); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "no user has this key") {
+		err := enter(userKey(t), alpnUser(clusterA))
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "no user has this key") {
 			t.Errorf("an unknown key: %v", err)
 		}
 	})
 }
 
-// TestUserLearnsTheCA: who connects while two CAs are trusted knows both, and goes on with the new one. Who did not is told what to do.
+// TestUserLearnsTheCA checks that a user who connects during a CA rotation learns the new CA. A user who missed the
+// rotation gets an error with a hint.
 func TestUserLearnsTheCA(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, anna := transporttest.NewFakeNet(), userKey(t)
@@ -84,11 +95,14 @@ func TestUserLearnsTheCA(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: id, Allow: only(anna)})
+		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: id, Allow: allowOnlyUser(anna)})
 		go echo(m.Listener(KindUser))
 		known := was.CertPEM()
 		dial := func(cas []byte) error {
-			d := &UserDialer{Network: n.Host("laptop"), ClusterID: clusterA, Key: anna, CAs: cas, OnNewCAs: func(b []byte) { known = b }}
+			d := &UserDialer{
+				Network: n.Host("laptop"), ClusterID: clusterA, Key: anna, CAs: cas,
+				OnNewCAs: func(b []byte) { known = b },
+			}
 			c, err := d.Dial(t.Context(), addrS)
 			if err != nil {
 				return err
@@ -106,38 +120,43 @@ func TestUserLearnsTheCA(t *testing.T) {
 				t.Fatal(err)
 			}
 			if err := dial(known); err != nil || string(known) != string(step.cas) {
-				t.Fatalf("%v; knows %s", err, known)
+				t.Fatalf("%v; the user trusts %s", err, known)
 			}
 		}
 		if err := dial(was.CertPEM()); !errors.Is(err, ErrOtherCA) || !strings.Contains(err.Error(), "user add") {
-			t.Errorf("away during the replacement: %v", err)
+			t.Errorf("a user who missed the rotation: %v", err)
 		}
 	})
 }
 
-// TestLoginAndRelay: a token makes a key a user's, and its calls arrive as they are, with the node that they are for.
+// TestLoginAndRelay checks that a token registers a user's key, and that the user's RPCs reach the relay unchanged,
+// with their destination node.
 func TestLoginAndRelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca, anna := transporttest.NewFakeNet(), newCA(t, clusterA), userKey(t)
 		token := pki.NewToken(clusterA, ca.Fingerprint(), time.Now().Add(time.Hour), "")
 		id := identity(t, ca, nodeS, 1)
-		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: id, Allow: only(anna), Tokens: knowing(token)})
+		m := listen(t, n.Host("n1"), addrS,
+			ServerConfig{Identity: id, Allow: allowOnlyUser(anna), Tokens: onlyToken(token)})
 		js := NewJoinServer(nil, nil)
 		js.HandleLogins(func(_ context.Context, r LoginRequest) (LoginResponse, error) {
 			if r.Key != anna.Hash() || r.Secret != token.Secret {
-				return LoginResponse{}, errors.New("not as it was sent")
+				return LoginResponse{}, errors.New("the login request was altered")
 			}
 			return LoginResponse{User: "anna", CAs: id.CAs()}, nil
 		})
 		defer js.Close()
 		go func() { _ = js.Serve(m.Listener(KindJoin)) }()
 		type seen struct{ Key, Node, Call, Req string }
-		relay := NewRelayServer(nil, func(_ context.Context, from Peer, node, call string, req json.RawMessage) (json.RawMessage, error) {
+		describeCall := func(_ context.Context, from Peer, node, call string, req json.RawMessage) (
+			json.RawMessage, error,
+		) {
 			if call == "fail" {
 				return nil, &Error{Code: CodeRefused, Message: "no"}
 			}
 			return json.Marshal(seen{from.Key, node, call, string(req)})
-		})
+		}
+		relay := NewRelayServer(nil, describeCall)
 		defer relay.Close()
 		go func() { _ = relay.Serve(m.Listener(KindUser)) }()
 
@@ -159,29 +178,32 @@ func TestLoginAndRelay(t *testing.T) {
 		}
 		late := token
 		late.Expires = 1
-		if _, err := Login(t.Context(), n.Host("laptop"), addrS, late, anna); !errors.Is(err, pki.ErrTokenExpired) || !strings.Contains(err.Error(), "user add") {
+		_, err = Login(t.Context(), n.Host("laptop"), addrS, late, anna)
+		if !errors.Is(err, pki.ErrTokenExpired) || !strings.Contains(err.Error(), "user add") {
 			t.Error(err)
 		}
 	})
 }
 
-// TestRemovedUserIsCutOff: what a user has under way ends with the access.
-func TestRemovedUserIsCutOff(t *testing.T) {
+// TestRemovedUserIsDisconnected checks that a running RPC is aborted when its user is removed.
+func TestRemovedUserIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca, anna := transporttest.NewFakeNet(), newCA(t, clusterA), userKey(t)
 		var removed atomic.Bool
-		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Allow: func(Kind, Peer) error {
+		allow := func(Kind, Peer) error {
 			if removed.Load() {
 				return errors.New("removed")
 			}
 			return nil
-		}})
-		relay := NewRelayServer(nil, func(ctx context.Context, _ Peer, _, _ string, _ json.RawMessage) (json.RawMessage, error) {
+		}
+		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: identity(t, ca, nodeS, 1), Allow: allow})
+		removeUser := func(ctx context.Context, _ Peer, _, _ string, _ json.RawMessage) (json.RawMessage, error) {
 			removed.Store(true)
 			m.Recheck()
 			<-ctx.Done()
 			return nil, ctx.Err()
-		})
+		}
+		relay := NewRelayServer(nil, removeUser)
 		defer relay.Close()
 		go func() { _ = relay.Serve(m.Listener(KindUser)) }()
 		cl := NewUserClient(&UserDialer{Network: n.Host("laptop"), ClusterID: clusterA, Key: anna, CAs: ca.CertPEM()})

@@ -132,8 +132,8 @@ func (p *Pause) lock(ctx context.Context, s *participant) error {
 	return metadata.Wrap(markRetryable(err), "locking the Citus metadata")
 }
 
-// markRetryable wraps err in errLockTimeout if err is a lock timeout or a deadlock. That error tells the caller to
-// request the locks again.
+// markRetryable wraps err in errLockTimeout if err is a lock timeout or a deadlock. After that error, the caller
+// requests the locks again.
 func markRetryable(err error) error {
 	const lockNotAvailable, deadlock = "55P03", "40P01"
 	switch pgsql.State(err) {

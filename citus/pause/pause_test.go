@@ -28,7 +28,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-func allWait(t *testing.T, ws []citustest.Waiter) {
+func checkAllBlocked(t *testing.T, ws []citustest.Waiter) {
 	t.Helper()
 	<-time.After(300 * time.Millisecond)
 	for _, w := range ws {
@@ -41,7 +41,7 @@ func allWait(t *testing.T, ws []citustest.Waiter) {
 	}
 }
 
-func allPass(t *testing.T, ws []citustest.Waiter) {
+func checkAllSucceed(t *testing.T, ws []citustest.Waiter) {
 	t.Helper()
 	late := time.After(citustest.Timeout)
 	for _, w := range ws {
@@ -58,61 +58,64 @@ func allPass(t *testing.T, ws []citustest.Waiter) {
 
 func TestPauseOfWorkerSwitchover(t *testing.T) {
 	f := citustest.NewCluster(t, 2)
-	f.Items(100)
-	send := f.Waiters(citustest.AppDB, 0, 2)
-	b := f.Servers[1].Standby()
-	f.Servers[1].CaughtUp(b)
-	h := f.Prepare(1, pause.Options{})
+	f.CreateItems(100)
+	send := f.OpenClients(citustest.AppDB, 0, 2)
+	b := f.Servers[1].StartStandby()
+	f.Servers[1].WaitForReplay(b)
+	h := f.PreparePause(1, pause.Options{})
 	if err := h.Warm(t.Context(), b.Addr); err != nil {
 		t.Fatal(err)
 	}
 	if err := h.Hold(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.Stage(f.Wanting(), b.Addr); err != nil {
+	if err := h.Stage(f.WantsWith(), b.Addr); err != nil {
 		t.Fatal(err)
 	}
 	ws := send(1000)
-	allWait(t, ws)
-	if _, err := f.Pool.Reconcile(t.Context(), f.Term, plan.Wanted{Database: citustest.AppDB}); !errors.Is(err, citus.ErrPaused) {
+	checkAllBlocked(t, ws)
+	_, err := f.Pool.Reconcile(t.Context(), f.Term, plan.Wanted{Database: citustest.AppDB})
+	if !errors.Is(err, citus.ErrPaused) {
 		t.Errorf("a round during the pause: %v, want ErrPaused", err)
 	}
-	f.Change(1, b)
-	tm, err := h.Resume(t.Context(), f.Wanting())
+	f.ChangePrimary(1, b)
+	tm, err := h.Resume(t.Context(), f.WantsWith())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("real Citus %v: %+v", b.Real, tm)
-	allPass(t, ws)
-	f.Free("after Resume")
-	f.Count(f.Servers[0], 180-40) // two of four wrote
-	if _, err := h.Resume(t.Context(), f.Wanting()); !errors.Is(err, pause.ErrNotHeld) {
+	checkAllSucceed(t, ws)
+	f.CheckNoPauseLocks("after Resume")
+	f.CheckItemCount(f.Servers[0], 180-40) // Two of the four clients wrote 20 rows each.
+	if _, err := h.Resume(t.Context(), f.WantsWith()); !errors.Is(err, pause.ErrNotHeld) {
 		t.Errorf("a second Resume: %v, want ErrNotHeld", err)
 	}
-	f.Settle()
-	f.Agreed()
+	f.ReconcileUntilSynced()
+	f.CheckMetadata()
 }
 
-// Without data of its own a coordinator can be away: clients of workers go on, but for those who write to its copies of reference tables.
+// TestPauseOfCoordinatorSwitchover checks that the workers' clients continue while a coordinator without shards is
+// down. Only writes to reference tables wait.
 func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 	f := citustest.NewCluster(t, 2)
-	f.Items(100)
-	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE towns (id int PRIMARY KEY)", "SELECT create_reference_table('towns')")
-	send := f.Waiters(citustest.AppDB, 1, 2)
+	f.CreateItems(100)
+	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE towns (id int PRIMARY KEY)",
+		"SELECT create_reference_table('towns')")
+	send := f.OpenClients(citustest.AppDB, 1, 2)
 	c := f.Servers[1].Session(citustest.AppDB)
 	if _, err := c.Exec(t.Context(), "INSERT INTO towns VALUES (1)"); err != nil {
 		t.Fatal(err)
 	}
-	b := f.Servers[0].Standby()
-	f.Servers[0].CaughtUp(b)
-	h := f.Prepare(0, pause.Options{})
+	b := f.Servers[0].StartStandby()
+	f.Servers[0].WaitForReplay(b)
+	h := f.PreparePause(0, pause.Options{})
 	if err := h.Warm(t.Context(), b.Addr); err != nil {
 		t.Fatal(err)
 	}
 	if err := h.Hold(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.Stage(f.Wanting(), b.Addr); err != nil {
+	if err := h.Stage(f.WantsWith(), b.Addr); err != nil {
 		t.Fatal(err)
 	}
 	town := citustest.Waiter{Name: "write to a reference table", Done: make(chan error, 1)}
@@ -120,62 +123,65 @@ func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 		_, err := c.Exec(t.Context(), "INSERT INTO towns VALUES (2)")
 		town.Done <- err
 	}()
-	allPass(t, send(1000))
+	checkAllSucceed(t, send(1000))
 	f.Servers[0].Stop(syscall.SIGINT)
-	allPass(t, send(2000))
-	allWait(t, []citustest.Waiter{town})
+	checkAllSucceed(t, send(2000))
+	checkAllBlocked(t, []citustest.Waiter{town})
 	b.Promote()
 	f.Servers[0] = b
-	tm, err := h.Resume(t.Context(), f.Wanting())
+	tm, err := h.Resume(t.Context(), f.WantsWith())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("real Citus %v: %+v", b.Real, tm)
-	allPass(t, []citustest.Waiter{town})
-	f.Agreed()
-	f.Free("after Resume")
-	f.Settle()
-	f.Count(b, 180)
+	checkAllSucceed(t, []citustest.Waiter{town})
+	f.CheckMetadata()
+	f.CheckNoPauseLocks("after Resume")
+	f.ReconcileUntilSynced()
+	f.CheckItemCount(b, 180)
 
-	b.Exec(citustest.AppDB, fmt.Sprintf("SELECT citus_set_node_property('%s', %d, 'shouldhaveshards', true)", b.Addr.Host, b.Addr.Port),
-		"CREATE TABLE more (id int PRIMARY KEY)", "SELECT create_distributed_table('more', 'id', colocate_with => 'none', shard_count => 6)")
-	if h := f.Prepare(0, pause.Options{}); h.Mode() != pause.ModeFull {
+	b.Exec(citustest.AppDB,
+		fmt.Sprintf("SELECT citus_set_node_property('%s', %d, 'shouldhaveshards', true)", b.Addr.Host, b.Addr.Port),
+		"CREATE TABLE more (id int PRIMARY KEY)",
+		"SELECT create_distributed_table('more', 'id', colocate_with => 'none', shard_count => 6)")
+	if h := f.PreparePause(0, pause.Options{}); h.Mode() != pause.ModeFull {
 		t.Errorf("mode %s for a coordinator with shards", h.Mode())
 	}
 }
 
-// The new primary had a row of its own, as a secondary: the two rows change places.
+// TestPauseSwapsRows checks that the two rows swap addresses if the new primary was registered as a secondary.
 func TestPauseSwapsRows(t *testing.T) {
 	soak.Only(t)
 	f := citustest.NewCluster(t, 2)
-	f.Items(100)
-	old, b := f.Servers[1], f.Servers[1].Standby()
-	old.CaughtUp(b)
-	before := f.Agreed()
-	f.Servers[0].Exec(citustest.AppDB, fmt.Sprintf("SELECT citus_add_node('%s', %d, 1, 'secondary')", b.Addr.Host, b.Addr.Port))
-	h := f.Hold(1, pause.Options{})
-	if err := h.Stage(f.Wanting(), b.Addr); err != nil {
+	f.CreateItems(100)
+	old, b := f.Servers[1], f.Servers[1].StartStandby()
+	old.WaitForReplay(b)
+	before := f.CheckMetadata()
+	f.Servers[0].Exec(citustest.AppDB,
+		fmt.Sprintf("SELECT citus_add_node('%s', %d, 1, 'secondary')", b.Addr.Host, b.Addr.Port))
+	h := f.PauseClients(1, pause.Options{})
+	if err := h.Stage(f.WantsWith(), b.Addr); err != nil {
 		t.Fatal(err)
 	}
-	f.Change(1, b)
-	if _, err := h.Resume(t.Context(), f.Wanting()); err != nil {
+	f.ChangePrimary(1, b)
+	if _, err := h.Resume(t.Context(), f.WantsWith()); err != nil {
 		t.Fatal(err)
 	}
 	for g, s := range f.Servers {
-		rows := s.Rows()
+		rows := s.NodeAddresses()
 		for id, at := range before {
 			want := at
 			if at == old.Addr.String() {
 				want = b.Addr.String()
 			}
 			if rows[id] != want {
-				t.Errorf("copy of group %d: row %d at %s, want %s", g, id, rows[id], want)
+				t.Errorf("pg_dist_node on group %d: row %d at %s, want %s", g, id, rows[id], want)
 			}
 			delete(rows, id)
 		}
 		for id, at := range rows {
 			if at != old.Addr.String() {
-				t.Errorf("copy of group %d: secondary row %d at %s, want %s", g, id, at, old.Addr)
+				t.Errorf("pg_dist_node on group %d: secondary row %d at %s, want %s", g, id, at, old.Addr)
 			}
 		}
 	}
@@ -185,18 +191,19 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 	soak.Only(t)
 	f := citustest.NewCluster(t, 1)
 	const second = "app2"
-	f.Items(100)
+	f.CreateItems(100)
 	for deadline, synced := time.Now().Add(citustest.Timeout), false; !synced; {
-		rep, err := f.Pool.Reconcile(t.Context(), f.Term, f.Wanting(second)[1])
+		rep, err := f.Pool.Reconcile(t.Context(), f.Term, f.WantsWith(second)[1])
 		if synced = rep.Synced; !synced && time.Now().After(deadline) {
 			t.Fatal(rep, err)
 		}
 	}
-	f.Servers[0].Exec(second, "CREATE TABLE items (id int PRIMARY KEY, v text)", "SELECT create_distributed_table('items', 'id', shard_count => 4)")
-	send, send2 := f.Waiters(citustest.AppDB, 0), f.Waiters(second, 0)
-	b := f.Servers[1].Standby()
-	f.Servers[1].CaughtUp(b)
-	h := f.Prepare(1, pause.Options{}, second, "not_made_yet")
+	f.Servers[0].Exec(second, "CREATE TABLE items (id int PRIMARY KEY, v text)",
+		"SELECT create_distributed_table('items', 'id', shard_count => 4)")
+	send, send2 := f.OpenClients(citustest.AppDB, 0), f.OpenClients(second, 0)
+	b := f.Servers[1].StartStandby()
+	f.Servers[1].WaitForReplay(b)
+	h := f.PreparePause(1, pause.Options{}, second, "not_made_yet")
 	if err := h.Warm(t.Context(), b.Addr); err != nil {
 		t.Fatal(err)
 	}
@@ -204,12 +211,12 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 		t.Fatal(err)
 	}
 	ws := slices.Concat(send(1000), send2(1000))
-	allWait(t, ws)
-	f.Change(1, b)
-	if _, err := h.Resume(t.Context(), f.Wanting(second)); err != nil {
+	checkAllBlocked(t, ws)
+	f.ChangePrimary(1, b)
+	if _, err := h.Resume(t.Context(), f.WantsWith(second)); err != nil {
 		t.Fatal(err)
 	}
-	allPass(t, ws)
+	checkAllSucceed(t, ws)
 	for _, db := range []string{citustest.AppDB, second} {
 		for g, s := range f.Servers {
 			var name string
@@ -220,28 +227,28 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 	}
 }
 
-// What can go wrong with a pause, on one cluster.
-func TestPauseIn(t *testing.T) {
+// TestPauseFailureScenarios runs the scenarios in which a pause is blocked or fails, all on one cluster.
+func TestPauseFailureScenarios(t *testing.T) {
 	soak.Only(t)
 	f := citustest.NewCluster(t, 2)
-	f.Items(100)
+	f.CreateItems(100)
 	for _, c := range []struct {
 		name string
 		run  func(*testing.T, *citustest.Cluster)
 	}{
-		{"the way of an older transaction", pauseBlocked},
-		{"the way of a young transaction", pauseBlockedByYoung},
-		{"the way of a prepared transaction", pausePrepared},
-		{"the way of a look of ours", pauseOurs},
-		{"the middle of a recovery", pauseEndsRecovery},
-		{"doubt about a locked copy", pauseCheckLocked},
-		{"force", pauseForce},
-		{"a vanished leader's hand", pauseDeadMan},
-		{"a broken session", pauseLost},
-		{"a lower term", pauseDeposed},
-		{"every phase cancelled", pauseCancel},
-		{"group mode", pauseGroup},
-		{"doubt", pauseCheck},
+		{"blocked by an old transaction", testBlockedByOldTransaction},
+		{"blocked by a young transaction", testBlockedByYoungTransaction},
+		{"blocked by a prepared transaction", testBlockedByPrepared},
+		{"blocked by a read-only session of Matriarch", testBlockedByOwnSession},
+		{"during recovery of prepared transactions", testPauseCancelsRecovery},
+		{"check with locked worker metadata", testCheckNamesLockHolder},
+		{"force", testForce},
+		{"frozen leader", testFrozenLeader},
+		{"broken session", testBrokenSession},
+		{"former leader", testFormerLeader},
+		{"cancelled in every phase", testCancel},
+		{"group mode", testGroupMode},
+		{"check refusals", testCheckRefusals},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			sub := *f
@@ -252,30 +259,30 @@ func TestPauseIn(t *testing.T) {
 				defer func() { s.T = outer }()
 			}
 			c.run(t, &sub)
-			sub.Free("at the end")
+			sub.CheckNoPauseLocks("at the end")
 		})
 	}
 }
 
-func pauseBlocked(t *testing.T, f *citustest.Cluster) {
-	c, pid := f.Idler(2)
+func testBlockedByOldTransaction(t *testing.T, f *citustest.Cluster) {
+	c, pid := f.OpenIdleTransaction(2)
 	<-time.After(150 * time.Millisecond)
-	stop, before := f.Traffic(), f.Attempts()
-	b := f.Refused(pause.Options{LockTimeout: 1500 * time.Millisecond}, pid)
+	stop, before := f.StartReads(), f.CountLockRequests()
+	b := f.CheckPauseBlocked(pause.Options{LockTimeout: 1500 * time.Millisecond}, pid)
 	t.Log(b)
 	stop()
-	if n := f.Attempts() - before; n > 0 {
-		t.Errorf("%d locks were asked for, though no attempt could succeed", n)
+	if n := f.CountLockRequests() - before; n > 0 {
+		t.Errorf("%d locks were requested, although no attempt could succeed", n)
 	}
 	if _, err := c.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Error(err)
 	}
 }
 
-func pauseBlockedByYoung(t *testing.T, f *citustest.Cluster) {
-	h := f.Prepare(1, pause.Options{LockTimeout: 1500 * time.Millisecond})
-	stop, before := f.Traffic(), f.Attempts()
-	c, pid := f.Idler(0)
+func testBlockedByYoungTransaction(t *testing.T, f *citustest.Cluster) {
+	h := f.PreparePause(1, pause.Options{LockTimeout: 1500 * time.Millisecond})
+	stop, before := f.StartReads(), f.CountLockRequests()
+	c, pid := f.OpenIdleTransaction(0)
 	if _, err := c.Exec(t.Context(), "COMMIT; BEGIN; SELECT count(*) FROM items"); err != nil {
 		t.Fatal(err)
 	}
@@ -285,108 +292,111 @@ func pauseBlockedByYoung(t *testing.T, f *citustest.Cluster) {
 		t.Errorf("%v, want Blocked by %d", err, pid)
 	}
 	stop()
-	if n := f.Attempts() - before; n > len(f.Servers) {
-		t.Errorf("%d locks were asked for: want one attempt of 400 ms", n)
+	if n := f.CountLockRequests() - before; n > len(f.Servers) {
+		t.Errorf("%d locks were requested, want one attempt of 400 ms", n)
 	}
 	if _, err := c.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Error(err)
 	}
 }
 
-func pauseForce(t *testing.T, f *citustest.Cluster) {
-	c, pid := f.Idler(2)
+func testForce(t *testing.T, f *citustest.Cluster) {
+	c, pid := f.OpenIdleTransaction(2)
 	<-time.After(150 * time.Millisecond)
-	h := f.Hold(1, pause.Options{LockTimeout: 300 * time.Millisecond, Force: true})
-	if ended := h.Ended(); len(ended) == 0 || slices.ContainsFunc(ended, func(x metadata.Blocker) bool { return x.Pid != pid }) {
-		t.Errorf("ended %v, want pid %d", ended, pid)
+	h := f.PauseClients(1, pause.Options{LockTimeout: 300 * time.Millisecond, Force: true})
+	ended := h.Ended()
+	if len(ended) == 0 || slices.ContainsFunc(ended, func(x metadata.Blocker) bool { return x.Pid != pid }) {
+		t.Errorf("terminated %v, want pid %d", ended, pid)
 	}
 	if _, err := c.Exec(t.Context(), "COMMIT"); err == nil {
-		t.Error("the session in the way lives")
+		t.Error("the blocking session was not terminated")
 	}
 	h.Cancel()
 }
 
-// A leader that stands still pings no more: the servers let its clients go.
-func pauseDeadMan(t *testing.T, f *citustest.Cluster) {
-	send := f.Waiters(citustest.AppDB, 0, 2)
+// testFrozenLeader checks that the servers release the paused clients when a frozen leader stops pinging its sessions.
+func testFrozenLeader(t *testing.T, f *citustest.Cluster) {
+	send := f.OpenClients(citustest.AppDB, 0, 2)
 	g := *f
-	g.Pool = citus.NewPool(citustest.Credentials) // with the limits of the product
+	g.Pool = citus.NewPool(citustest.Credentials) // This pool has the production timeouts.
 	defer g.Pool.Close()
 	var h *pause.Pause
 	for held := false; !held; {
-		h = g.Hold(1, pause.Options{})
+		h = g.PauseClients(1, pause.Options{})
 		select {
-		case <-h.Lost(): // this machine stood still
-			t.Log("lost before its time")
+		case <-h.Lost(): // The test machine stalled.
+			t.Log("the pause was lost prematurely; retrying")
 			h.Cancel()
 		case <-time.After(3 * time.Second):
 			held = true
 		}
 	}
 	ws := send(2000)
-	allWait(t, ws)
+	checkAllBlocked(t, ws)
 	h.Mutex().Lock()
-	for group, tx := range h.Transactions() { // any session of ours would end after 5 s
+	for group, tx := range h.Transactions() { // Other sessions of Matriarch would time out after 5 s.
 		var limit string
-		if err := tx.QueryRow(t.Context(), "SHOW idle_in_transaction_session_timeout").Scan(&limit); err != nil || limit != "2s" {
-			t.Errorf("group %d lets a silent leader hold clients for %q: %v", group, limit, err)
+		err := tx.QueryRow(t.Context(), "SHOW idle_in_transaction_session_timeout").Scan(&limit)
+		if err != nil || limit != "2s" {
+			t.Errorf("group %d has an idle timeout of %q, want 2s: %v", group, limit, err)
 		}
 	}
-	allPass(t, ws)
+	checkAllSucceed(t, ws)
 	h.Mutex().Unlock()
 	select {
 	case <-h.Lost():
 	case <-time.After(citustest.Timeout):
-		t.Error("not told")
+		t.Error("the Lost channel was not closed")
 	}
-	if _, err := h.Resume(t.Context(), f.Wanting()); !errors.Is(err, pause.ErrNotHeld) {
+	if _, err := h.Resume(t.Context(), f.WantsWith()); !errors.Is(err, pause.ErrNotHeld) {
 		t.Errorf("Resume: %v, want ErrNotHeld", err)
 	}
 }
 
-func pauseLost(t *testing.T, f *citustest.Cluster) {
-	send := f.Waiters(citustest.AppDB, 0)
-	h := f.Hold(1, pause.Options{})
+func testBrokenSession(t *testing.T, f *citustest.Cluster) {
+	send := f.OpenClients(citustest.AppDB, 0)
+	h := f.PauseClients(1, pause.Options{})
 	ws := send(3000)
-	f.Servers[2].Exec("postgres", "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND locktype = 'relation'")
-	allPass(t, ws)
+	f.Servers[2].Exec("postgres",
+		"SELECT pg_terminate_backend(pid) FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND locktype = 'relation'")
+	checkAllSucceed(t, ws)
 	select {
 	case <-h.Lost():
 	case <-time.After(citustest.Timeout):
-		t.Error("not told")
+		t.Error("the Lost channel was not closed")
 	}
 }
 
-func pauseDeposed(t *testing.T, f *citustest.Cluster) {
-	h := f.Hold(1, pause.Options{})
+func testFormerLeader(t *testing.T, f *citustest.Cluster) {
+	h := f.PauseClients(1, pause.Options{})
 	next := citus.NewPool(citustest.Credentials)
 	defer next.Close()
 	f.Term++
-	h2, err := pause.Prepare(t.Context(), next, f.Term, f.Wanting(), 1, pause.Options{})
+	h2, err := pause.Prepare(t.Context(), next, f.Term, f.WantsWith(), 1, pause.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	select {
 	case <-h.Lost():
 	case <-time.After(citustest.Timeout):
-		t.Error("sessions of a lower term hold on")
+		t.Error("the sessions of the lower term were not terminated")
 	}
 	if err := h2.Hold(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := h2.Resume(t.Context(), f.Wanting()); err != nil {
+	if _, err := h2.Resume(t.Context(), f.WantsWith()); err != nil {
 		t.Fatal(err)
 	}
 	f.Term--
-	if err := f.Prepare(1, pause.Options{}).Hold(t.Context()); !errors.Is(err, metadata.ErrNewerTerm) {
-		t.Errorf("%v, want ErrDeposed", err)
+	if err := f.PreparePause(1, pause.Options{}).Hold(t.Context()); !errors.Is(err, metadata.ErrNewerTerm) {
+		t.Errorf("%v, want ErrNewerTerm", err)
 	}
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE matriarch.conductor SET term = 1")
 	f.Servers[2].Exec(citustest.AppDB, "UPDATE matriarch.conductor SET term = 1")
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE matriarch.conductor SET term = 1")
 }
 
-func pauseCancel(t *testing.T, f *citustest.Cluster) {
+func testCancel(t *testing.T, f *citustest.Cluster) {
 	const lockTimeout = 5 * time.Minute
 	cancel := func(h *pause.Pause, when string) {
 		t.Helper()
@@ -396,16 +406,16 @@ func pauseCancel(t *testing.T, f *citustest.Cluster) {
 		if took := time.Since(start); took > lockTimeout/2 {
 			t.Errorf("%s: took %v: it waited for the lock", when, took)
 		}
-		f.Free(when)
+		f.CheckNoPauseLocks(when)
 		if f.Pool.Gate.IsPaused() {
-			t.Errorf("%s: rounds are held off still", when)
+			t.Errorf("%s: reconciliation is still paused", when)
 		}
 	}
-	cancel(f.Prepare(1, pause.Options{}), "prepared")
-	cancel(f.Hold(1, pause.Options{}), "held")
+	cancel(f.PreparePause(1, pause.Options{}), "prepared")
+	cancel(f.PauseClients(1, pause.Options{}), "held")
 	for _, delay := range []time.Duration{0, 5 * time.Millisecond, 100 * time.Millisecond} {
-		c, _ := f.Idler(0)
-		h := f.Prepare(1, pause.Options{LockTimeout: lockTimeout})
+		c, _ := f.OpenIdleTransaction(0)
+		h := f.PreparePause(1, pause.Options{LockTimeout: lockTimeout})
 		if _, err := c.Exec(t.Context(), "COMMIT; BEGIN; SELECT count(*) FROM items"); err != nil {
 			t.Fatal(err)
 		}
@@ -422,28 +432,30 @@ func pauseCancel(t *testing.T, f *citustest.Cluster) {
 	}
 	ctx, stop := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer stop()
-	c, _ := f.Idler(0)
+	c, _ := f.OpenIdleTransaction(0)
 	<-time.After(150 * time.Millisecond)
 	var b *pause.Blocked
-	if err := f.Prepare(1, pause.Options{}).Hold(ctx); !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &b) {
-		t.Errorf("%v, want the deadline and who was in the way", err)
+	err := f.PreparePause(1, pause.Options{}).Hold(ctx)
+	if !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &b) {
+		t.Errorf("%v, want the deadline error and the blockers", err)
 	}
 	if _, err := c.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Error(err)
 	}
 }
 
-func pauseGroup(t *testing.T, f *citustest.Cluster) {
+func testGroupMode(t *testing.T, f *citustest.Cluster) {
 	var can bool
 	f.Servers[0].Get(citustest.AppDB, &can, "SELECT to_regproc('citus_pause_node_within_txn') IS NOT NULL")
 	if !can {
-		if _, err := pause.Prepare(t.Context(), f.Pool, f.Term, f.Wanting(), 1, pause.Options{Mode: pause.ModeGroup}); err == nil {
-			t.Error("prepared without the function")
+		_, err := pause.Prepare(t.Context(), f.Pool, f.Term, f.WantsWith(), 1, pause.Options{Mode: pause.ModeGroup})
+		if err == nil {
+			t.Error("Prepare succeeded without citus_pause_node_within_txn")
 		}
 		t.Skip("needs Citus 12.1 or the stand-in: no citus_pause_node_within_txn here")
 	}
-	send := f.Waiters(citustest.AppDB, 0, 2)
-	h := f.Hold(1, pause.Options{Mode: pause.ModeGroup})
+	send := f.OpenClients(citustest.AppDB, 0, 2)
+	h := f.PauseClients(1, pause.Options{Mode: pause.ModeGroup})
 	ws := send(4000)
 	var writes, reads []citustest.Waiter
 	for i, w := range ws {
@@ -453,18 +465,18 @@ func pauseGroup(t *testing.T, f *citustest.Cluster) {
 			reads = append(reads, w)
 		}
 	}
-	allPass(t, reads) // before Resume
-	allWait(t, writes)
-	if _, err := h.Resume(t.Context(), f.Wanting()); err != nil {
+	checkAllSucceed(t, reads) // before Resume
+	checkAllBlocked(t, writes)
+	if _, err := h.Resume(t.Context(), f.WantsWith()); err != nil {
 		t.Error(err)
 	}
-	allPass(t, writes)
+	checkAllSucceed(t, writes)
 }
 
-func pauseCheck(t *testing.T, f *citustest.Cluster) {
+func testCheckRefusals(t *testing.T, f *citustest.Cluster) {
 	check := func(want ...pause.RefusalKind) {
 		t.Helper()
-		got, err := pause.Check(t.Context(), f.Pool, f.Term, f.Wanting(), 1)
+		got, err := pause.Check(t.Context(), f.Pool, f.Term, f.WantsWith(), 1)
 		var kinds []pause.RefusalKind
 		for _, r := range got {
 			kinds = append(kinds, r.Kind)
@@ -473,70 +485,72 @@ func pauseCheck(t *testing.T, f *citustest.Cluster) {
 			t.Errorf("%v, %v; want %v", got, err, want)
 		}
 	}
-	f.Settle()
+	f.ReconcileUntilSynced()
 	check()
 	f.Servers[2].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 1")
 	check(pause.RefusalRows)
-	f.Settle()
-	h := f.Hold(1, pause.Options{})
-	if _, err := pause.Check(t.Context(), f.Pool, f.Term, f.Wanting(), 1); !errors.Is(err, citus.ErrPaused) {
+	f.ReconcileUntilSynced()
+	h := f.PauseClients(1, pause.Options{})
+	if _, err := pause.Check(t.Context(), f.Pool, f.Term, f.WantsWith(), 1); !errors.Is(err, citus.ErrPaused) {
 		t.Errorf("%v, want ErrPaused", err)
 	}
 	h.Cancel()
-	wants := f.Wanting()
+	wants := f.WantsWith()
 	f.Servers[2].Stop(syscall.SIGINT)
 	got, err := pause.Check(t.Context(), f.Pool, f.Term, wants, 1)
 	if err != nil || len(got) != 1 || got[0].Kind != pause.RefusalUnreachable || got[0].Group != 2 {
 		t.Errorf("%v, %v; want group 2 unreachable", got, err)
 	}
 	if _, err := pause.Prepare(t.Context(), f.Pool, f.Term, wants, 1, pause.Options{}); err == nil {
-		t.Error("prepared without group 2")
+		t.Error("Prepare succeeded although group 2 is down")
 	}
 	f.Servers[2].Start()
-	f.Settle()
+	f.ReconcileUntilSynced()
 }
 
-// A server that is there and says nothing costs Prepare its time-out, not more, and Resume no more than its own.
-func TestPauseWithSilentNode(t *testing.T) {
+// TestPauseWithFrozenNode checks that Resume and Prepare fail within their own timeouts if a server is frozen.
+func TestPauseWithFrozenNode(t *testing.T) {
 	soak.Only(t)
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '10s'")
-	f.Items(10)
-	b := f.Servers[1].Standby()
-	f.Servers[1].CaughtUp(b)
-	send := f.Waiters(citustest.AppDB, 2)
+	f.CreateItems(10)
+	b := f.Servers[1].StartStandby()
+	f.Servers[1].WaitForReplay(b)
+	send := f.OpenClients(citustest.AppDB, 2)
 	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
-	h := f.Hold(1, pause.Options{})
+	h := f.PauseClients(1, pause.Options{})
 	ws := send(1000)
-	allWait(t, ws)
-	f.Change(1, b)
-	wants := f.Wanting()
+	checkAllBlocked(t, ws)
+	f.ChangePrimary(1, b)
+	wants := f.WantsWith()
 	silent := f.Servers[0].Cmd.Process
-	if err := errors.Join(silent.Signal(syscall.SIGSTOP), stopBackends(f.Servers[0], syscall.SIGSTOP)); err != nil {
+	if err := errors.Join(silent.Signal(syscall.SIGSTOP), signalBackends(f.Servers[0], syscall.SIGSTOP)); err != nil {
 		t.Fatal(err)
 	}
 	var once sync.Once
 	wake := func() {
-		once.Do(func() { _ = errors.Join(silent.Signal(syscall.SIGCONT), stopBackends(f.Servers[0], syscall.SIGCONT)) })
+		once.Do(func() {
+			_ = errors.Join(silent.Signal(syscall.SIGCONT), signalBackends(f.Servers[0], syscall.SIGCONT))
+		})
 	}
 	t.Cleanup(wake)
 	ctx, cancel := context.WithTimeout(t.Context(), citustest.Timeout)
 	defer cancel()
 	if _, err := h.Resume(ctx, wants); err == nil || ctx.Err() != nil {
-		t.Errorf("%v, want the silent coordinator named, within limits of its own", err)
+		t.Errorf("%v, want Resume to fail within its own timeout", err)
 	}
-	allPass(t, ws)
+	checkAllSucceed(t, ws)
 	ctx, cancel = context.WithTimeout(t.Context(), citustest.Timeout)
 	defer cancel()
 	if _, err := pause.Prepare(ctx, f.Pool, f.Term, wants, 1, pause.Options{}); err == nil || ctx.Err() != nil {
-		t.Errorf("%v, want an error within limits of its own", err)
+		t.Errorf("%v, want Prepare to fail within its own timeout", err)
 	}
 	wake()
-	f.Settle()
-	f.Agreed()
+	f.ReconcileUntilSynced()
+	f.CheckMetadata()
 }
 
-// stopBackends sends a signal to every process of a server but the first.
-func stopBackends(s *citustest.Server, sig syscall.Signal) error {
+// signalBackends sends a signal to every child process of a server's postmaster.
+func signalBackends(s *citustest.Server, sig syscall.Signal) error {
 	dirs, err := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range dirs {
 		stat, _ := os.ReadFile(filepath.Join(dir, "stat"))
@@ -549,8 +563,8 @@ func stopBackends(s *citustest.Server, sig syscall.Signal) error {
 	return err
 }
 
-// kind is a client that repeats one piece of work.
-type kind struct {
+// loadClient is a client that repeats one operation and records the results.
+type loadClient struct {
 	name  string
 	via   fsm.GroupID
 	every time.Duration
@@ -572,8 +586,8 @@ func statement(sql string) func(context.Context, *pgx.Conn, int64) error {
 	}
 }
 
-// twoShards is a transaction of some 20 ms over several shards, most often on both workers.
-func twoShards(ctx context.Context, c *pgx.Conn, id int64) error {
+// writeSeveralShards runs a transaction of about 20 ms that writes to several shards, usually on both workers.
+func writeSeveralShards(ctx context.Context, c *pgx.Conn, id int64) error {
 	return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "INSERT INTO facts VALUES ($1)", id); err != nil {
 			return err
@@ -585,25 +599,30 @@ func twoShards(ctx context.Context, c *pgx.Conn, id int64) error {
 }
 
 func copyIn(ctx context.Context, c *pgx.Conn, id int64) error {
-	_, err := c.CopyFrom(ctx, pgx.Identifier{"facts"}, []string{"id"}, pgx.CopyFromRows([][]any{{id}, {id + 100_000_000}, {id + 200_000_000}}))
+	rows := [][]any{{id}, {id + 100_000_000}, {id + 200_000_000}}
+	_, err := c.CopyFrom(ctx, pgx.Identifier{"facts"}, []string{"id"}, pgx.CopyFromRows(rows))
 	return err
 }
 
-func kinds() []*kind {
+func newLoadClients() []*loadClient {
 	const ms = time.Millisecond
-	return []*kind{
-		{name: "insert via coordinator", via: 0, every: 10 * ms, work: statement("INSERT INTO facts VALUES ($1)")},
-		{name: "insert via worker", via: 2, every: 10 * ms, work: statement("INSERT INTO facts VALUES ($1)")},
-		{name: "select one via coordinator", via: 0, every: 10 * ms, work: statement("SELECT * FROM facts WHERE id = $1 % 1000")},
-		{name: "select one via worker", via: 2, every: 10 * ms, work: statement("SELECT * FROM facts WHERE id = $1 % 1000")},
-		{name: "select all shards via coordinator", via: 0, every: 20 * ms, work: statement("SELECT count(*) FROM facts WHERE id < 1000")},
-		{name: "two-shard transaction, 20 ms", via: 0, every: 10 * ms, work: twoShards},
+	insert := statement("INSERT INTO facts VALUES ($1)")
+	selectOne := statement("SELECT * FROM facts WHERE id = $1 % 1000")
+	selectAll := statement("SELECT count(*) FROM facts WHERE id < 1000")
+	updateReference := statement("UPDATE kinds SET n = n + 1 WHERE id = 1")
+	return []*loadClient{
+		{name: "insert via coordinator", via: 0, every: 10 * ms, work: insert},
+		{name: "insert via worker", via: 2, every: 10 * ms, work: insert},
+		{name: "select one via coordinator", via: 0, every: 10 * ms, work: selectOne},
+		{name: "select one via worker", via: 2, every: 10 * ms, work: selectOne},
+		{name: "select all shards via coordinator", via: 0, every: 20 * ms, work: selectAll},
+		{name: "two-shard transaction, 20 ms", via: 0, every: 10 * ms, work: writeSeveralShards},
 		{name: "copy via coordinator", via: 0, every: 20 * ms, work: copyIn},
-		{name: "reference write via worker", via: 2, every: 20 * ms, work: statement("UPDATE kinds SET n = n + 1 WHERE id = 1")},
+		{name: "reference write via worker", via: 2, every: 20 * ms, work: updateReference},
 	}
 }
 
-func (k *kind) run(ctx context.Context, c *pgx.Conn, ids *atomic.Int64) {
+func (k *loadClient) run(ctx context.Context, c *pgx.Conn, ids *atomic.Int64) {
 	for ctx.Err() == nil {
 		start := time.Now()
 		err := k.work(context.WithoutCancel(ctx), c, ids.Add(1))
@@ -616,21 +635,22 @@ func (k *kind) run(ctx context.Context, c *pgx.Conn, ids *atomic.Int64) {
 	}
 }
 
-// The point of it all: no client sees an error while a worker's primary changes, five times over.
-func TestSwitchoverCostsNoClientAnError(t *testing.T) {
+// TestSwitchoverCausesNoClientErrors checks that no client gets an error during five switchovers of a worker.
+func TestSwitchoverCausesNoClientErrors(t *testing.T) {
 	h, err := pgserver.ThisHost()
 	if err != nil || !h.Real {
 		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in has no two-phase commit")
 	}
 	f := citustest.NewCluster(t, 2)
-	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE facts (id bigint)", "SELECT create_distributed_table('facts', 'id', shard_count => 8)",
+	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE facts (id bigint)",
+		"SELECT create_distributed_table('facts', 'id', shard_count => 8)",
 		"INSERT INTO facts SELECT generate_series(0, 999)", "CREATE TABLE kinds (id int PRIMARY KEY, n int)",
 		"SELECT create_reference_table('kinds')", "INSERT INTO kinds VALUES (1, 0)")
-	standby := f.Servers[1].Standby()
-	f.Settle()
+	standby := f.Servers[1].StartStandby()
+	f.ReconcileUntilSynced()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	clients := kinds()
+	clients := newLoadClients()
 	ids := &atomic.Int64{}
 	ids.Store(10_000)
 	var wg sync.WaitGroup
@@ -643,13 +663,13 @@ func TestSwitchoverCostsNoClientAnError(t *testing.T) {
 		old := f.Servers[1]
 		poll.Sleep(ctx, 500*time.Millisecond)
 		tm, server := f.SwitchOver(1, standby)
-		t.Logf("switchover %d: lock %.1f ms, stop and promotion %.1f ms, rows %.1f ms, write %.1f ms, held %.1f ms", i+1, millis(tm.Lock),
-			millis(server), millis(tm.Rows), millis(tm.Write), millis(tm.Held))
+		t.Logf("switchover %d: lock %.1f ms, stop and promotion %.1f ms, rows %.1f ms, write %.1f ms, held %.1f ms",
+			i+1, millis(tm.Lock), millis(server), millis(tm.Rows), millis(tm.Write), millis(tm.Held))
 		lock, held = append(lock, tm.Lock), append(held, tm.Held)
-		f.Forget(i)
+		f.DropCachedConnections(i)
 		old.Follow(standby)
 		standby = old
-		f.Settle()
+		f.ReconcileUntilSynced()
 	}
 	poll.Sleep(ctx, 500*time.Millisecond)
 	stop()
@@ -672,16 +692,19 @@ func TestSwitchoverCostsNoClientAnError(t *testing.T) {
 	}
 }
 
-// A session keeps its connection to a server that was stopped. When that one is primary again, at the same address, COPY fails
-// on it, once in every session, unless the backends were told to forget.
+// TestSessionsKeepDeadConnections shows that a session keeps its cached connection to a server that was stopped. When
+// that server is the primary again, COPY fails once on the broken connection, unless the backends were made to drop
+// their cached connections.
 func TestSessionsKeepDeadConnections(t *testing.T) {
 	h, err := pgserver.ThisHost()
 	if err != nil || !h.Real {
-		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in connects through postgres_fdw, which tries a broken connection again")
+		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): " +
+			"the stand-in connects through postgres_fdw, which reopens a broken connection")
 	}
 	f := citustest.NewCluster(t, 1)
-	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE facts (id bigint)", "SELECT create_distributed_table('facts', 'id', shard_count => 8)")
-	standby := f.Servers[1].Standby()
+	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE facts (id bigint)",
+		"SELECT create_distributed_table('facts', 'id', shard_count => 8)")
+	standby := f.Servers[1].StartStandby()
 	ctx, c := t.Context(), f.Servers[0].Session(citustest.AppDB)
 	if err := copyIn(ctx, c, 1); err != nil {
 		t.Fatal(err)
@@ -690,11 +713,11 @@ func TestSessionsKeepDeadConnections(t *testing.T) {
 		old := f.Servers[1]
 		f.SwitchOver(1, standby)
 		if i >= 2 {
-			f.Forget(i)
+			f.DropCachedConnections(i)
 		}
 		old.Follow(standby)
 		standby = old
-		f.Settle()
+		f.ReconcileUntilSynced()
 		if err := copyIn(ctx, c, int64(i)); (err != nil) != (i == 1) {
 			t.Errorf("after switchover %d: %v", i+1, err)
 		}

@@ -37,15 +37,16 @@ func with[T any](x T, f func(*T)) T {
 	return x
 }
 
-// everywhere edits every copy.
-func everywhere(a map[fsm.GroupID]Actual, f func(*Actual)) {
+// editAll applies f to the observation of every group.
+func editAll(a map[fsm.GroupID]Actual, f func(*Actual)) {
 	for g := range a {
 		edit(a, g, f)
 	}
 }
 
-// formation is a coordinator and two workers, in order, on timeline 1.
-func formation() (Wanted, map[fsm.GroupID]Actual) {
+// syncedCluster returns the wanted and the observed metadata of a coordinator and two workers that are in sync, on
+// timeline 1.
+func syncedCluster() (Wanted, map[fsm.GroupID]Actual) {
 	w := Wanted{Database: "app", Primaries: map[fsm.GroupID]Primary{
 		0: {Addr: addr("c"), Timeline: 1}, 1: {Addr: addr("w1"), Timeline: 1}, 2: {Addr: addr("w2"), Timeline: 1},
 	}}
@@ -72,7 +73,7 @@ func TestDiff(t *testing.T) {
 		do   func(*Wanted, map[fsm.GroupID]Actual)
 		want []Step
 	}{
-		{"in order", func(*Wanted, map[fsm.GroupID]Actual) {}, nil},
+		{"in sync", func(*Wanted, map[fsm.GroupID]Actual) {}, nil},
 		{"worker moved", func(w *Wanted, _ map[fsm.GroupID]Actual) {
 			w.Primaries[1] = Primary{Addr: addr("w1b"), Timeline: 1}
 		}, []Step{
@@ -87,7 +88,7 @@ func TestDiff(t *testing.T) {
 			UpdateRow{Node: 1, NodeID: 1, From: addr("c"), To: addr("d")},
 			UpdateRow{Node: 2, NodeID: 1, From: addr("c"), To: addr("d")},
 		}},
-		{"worker moved, coordinator silent", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"worker moved, coordinator unreachable", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[1] = Primary{Addr: addr("w1b"), Timeline: 1}
 			delete(a, 0)
 			delete(a, 1)
@@ -97,20 +98,20 @@ func TestDiff(t *testing.T) {
 			w.Recover = true
 			delete(a, 1)
 		}, []Step{RecoverPrepared{0}, RecoverPrepared{2}}},
-		{"copy edited by hand", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+		{"worker's row edited manually", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 1, func(x *Actual) { x.Rows[2].Addr = addr("nowhere") })
 		}, []Step{UpdateRow{Node: 1, NodeID: 3, From: addr("nowhere"), To: addr("w2")}}},
-		{"row deleted and another invented in a copy", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+		{"row deleted and another inserted on a worker", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 1, func(x *Actual) { x.Rows = []Row{x.Rows[0], x.Rows[1], row(9, 7, "w2")} })
 		}, []Step{DropRow{Node: 1, Row: row(9, 7, "w2")}, CopyRow{Node: 1, Row: row(3, 2, "w2")}}},
-		{"two rows in each other's place", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+		{"two rows with swapped addresses", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 0, func(x *Actual) { x.Rows[1].Addr, x.Rows[2].Addr = addr("w2"), addr("w1") })
 		}, []Step{
 			UpdateNode{NodeID: 2, Group: 1, From: addr("w2"), To: addr("matriarch-moving-2")},
 			UpdateNode{NodeID: 3, Group: 2, From: addr("w1"), To: addr("w2")},
 			UpdateNode{NodeID: 2, Group: 1, From: addr("matriarch-moving-2"), To: addr("w1")},
 		}},
-		{"registered standby promoted: the rows change places", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"registered standby promoted: the rows swap addresses", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[1] = Primary{Addr: addr("w1b"), Timeline: 1}
 			for g := range a {
 				edit(a, g, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
@@ -131,7 +132,7 @@ func TestDiff(t *testing.T) {
 			UpdateNode{NodeID: 3, Group: 2, From: addr("w2"), To: addr("matriarch-parked-3")},
 			UpdateNode{NodeID: 2, Group: 1, From: addr("w1"), To: addr("w2")},
 		}},
-		{"address taken, and the name to park under as well", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"address and placeholder name both taken", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[1] = Primary{Addr: addr("w2"), Timeline: 1}
 			w.Primaries[2] = Primary{}
 			edit(a, 0, func(x *Actual) { x.Rows[1].Addr = addr("matriarch-parked-3") })
@@ -141,7 +142,7 @@ func TestDiff(t *testing.T) {
 			UpdateNode{NodeID: 3, Group: 2, From: addr("w2"), To: addr("matriarch-parked-3x")},
 			UpdateNode{NodeID: 2, Group: 1, From: addr("matriarch-parked-3"), To: addr("w2")},
 		}},
-		{"new formation", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+		{"new cluster", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			for g := range a {
 				edit(a, g, func(x *Actual) { x.Rows, x.LocalGroup = nil, 0 })
 			}
@@ -157,10 +158,10 @@ func TestDiff(t *testing.T) {
 		{"extension dropped", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 2, func(x *Actual) { *x = Actual{Timeline: 1} })
 		}, []Step{CreateExtension{2}}},
-		{"password or table of the term missing", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+		{"password or term table missing", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 2, func(x *Actual) { x.Ready = false })
 		}, []Step{CreateExtension{2}}},
-		{"new group while a metadata node is silent", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"new group while a metadata node is unreachable", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[3] = Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}
 			delete(a, 2)
@@ -170,7 +171,7 @@ func TestDiff(t *testing.T) {
 			a[3] = Actual{Extension: "13.2-1", Ready: true}
 			edit(a, 0, func(x *Actual) { x.Rows[1].Synced = false })
 		}, nil},
-		{"group gone", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"group retired", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			delete(w.Primaries, 2)
 			delete(a, 2)
 			w.Retired = []fsm.GroupID{2}
@@ -191,7 +192,10 @@ func TestDiff(t *testing.T) {
 			w.Primaries[2] = Primary{Addr: addr("w2"), Timeline: 2}
 		}, nil},
 		{"standby to be registered", func(w *Wanted, _ map[fsm.GroupID]Actual) {
-			w.Secondaries = map[fsm.GroupID][]Secondary{0: {standby("c2", Serving)}, 1: {standby("w1b", Serving), standby("w1c", Uncertain), standby("w1d", Unavailable)}}
+			w.Secondaries = map[fsm.GroupID][]Secondary{
+				0: {standby("c2", Serving)},
+				1: {standby("w1b", Serving), standby("w1c", Uncertain), standby("w1d", Unavailable)},
+			}
 		}, []Step{AddSecondary{0, addr("c2"), "default"}, AddSecondary{1, addr("w1b"), "default"}}},
 		{"standby to be registered while a metadata node is out of sync", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1b", Serving)}}
@@ -200,47 +204,54 @@ func TestDiff(t *testing.T) {
 		{"no standby of a group without primary is registered or removed", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[1] = Primary{}
 			w.Secondaries = map[fsm.GroupID][]Secondary{}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
 			delete(a, 1)
 		}, nil},
-		{"registered standbys in order", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"registered standbys in sync", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{0: {standby("c2", Serving)}, 1: {standby("w1b", Uncertain)}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 0, "c2"), secondary(5, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 0, "c2"), secondary(5, 1, "w1b")) })
 		}, nil},
 		{"standby gone", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1b", Unavailable)}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
 		}, []Step{RemoveNode{secondary(4, 1, "w1b")}}},
 		{"no standby wanted at all", func(_ *Wanted, a map[fsm.GroupID]Actual) {
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
 		}, []Step{RemoveNode{secondary(4, 1, "w1b")}}},
-		{"gone standby's row goes to the new one, in sync or not", func(w *Wanted, a map[fsm.GroupID]Actual) {
-			w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1c", Serving)}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
-			edit(a, 0, func(x *Actual) { x.Rows[2].Synced = false })
-		}, []Step{
-			UpdateNode{NodeID: 4, Group: 1, From: addr("w1b"), To: addr("w1c")},
-			UpdateRow{Node: 1, NodeID: 4, From: addr("w1b"), To: addr("w1c")},
-			UpdateRow{Node: 2, NodeID: 4, From: addr("w1b"), To: addr("w1c")},
-		}},
-		{"a standby comes while another is doubtful: added, none renamed", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{
+			"new standby reuses a removed standby's row even while out of sync",
+			func(w *Wanted, a map[fsm.GroupID]Actual) {
+				w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1c", Serving)}}
+				editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+				edit(a, 0, func(x *Actual) { x.Rows[2].Synced = false })
+			},
+			[]Step{
+				UpdateNode{NodeID: 4, Group: 1, From: addr("w1b"), To: addr("w1c")},
+				UpdateRow{Node: 1, NodeID: 4, From: addr("w1b"), To: addr("w1c")},
+				UpdateRow{Node: 2, NodeID: 4, From: addr("w1b"), To: addr("w1c")},
+			},
+		},
+		{"new standby does not take an uncertain standby's row", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1b", Uncertain), standby("w1c", Serving)}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
 		}, []Step{AddSecondary{1, addr("w1c"), "default"}}},
-		{"secondary's address edited by hand", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"secondary's address edited manually", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1b", Serving)}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
 			edit(a, 0, func(x *Actual) { x.Rows[3].Addr = addr("nowhere") })
 		}, []Step{UpdateNode{NodeID: 4, Group: 1, From: addr("nowhere"), To: addr("w1b")}}},
 		{"standby in another cluster", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{1: {{Addr: addr("w1b"), NodeCluster: "reader"}}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
 			delete(a, 1)
 			delete(a, 2)
-		}, []Step{FixRow{Was: secondary(4, 1, "w1b"), Row: with(secondary(4, 1, "w1b"), func(r *Row) { r.Cluster = "reader" })}}},
-		{"roles exchanged by hand", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		}, []Step{FixRow{
+			Was: secondary(4, 1, "w1b"),
+			Row: with(secondary(4, 1, "w1b"), func(r *Row) { r.Cluster = "reader" }),
+		}}},
+		{"roles exchanged manually", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1b", Serving)}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
 			edit(a, 0, func(x *Actual) { x.Rows[1].Role, x.Rows[3].Role = "secondary", "primary" })
 		}, []Step{
 			FixRow{Was: with(secondary(4, 1, "w1b"), func(r *Row) { r.Role = "primary" }), Row: secondary(4, 1, "w1b")},
@@ -249,15 +260,18 @@ func TestDiff(t *testing.T) {
 		{"coordinator's row marked out of sync", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 0, func(x *Actual) { x.Rows[0].Synced = false })
 		}, []Step{FixRow{Was: with(row(1, 0, "c"), func(r *Row) { r.Synced = false }), Row: row(1, 0, "c")}}},
-		{"worker made inactive by hand", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+		{"worker deactivated manually", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 0, func(x *Actual) { x.Rows[2].Active, x.Rows[2].Synced = false, false })
 		}, []Step{ActivateNode{with(row(3, 2, "w2"), func(r *Row) { r.Active, r.Synced = false, false })}}},
-		{"secondary made inactive by hand", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"secondary deactivated manually", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1b", Serving)}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 1, "w1b")) })
 			edit(a, 0, func(x *Actual) { x.Rows[3].Active = false })
-		}, []Step{FixRow{Was: with(secondary(4, 1, "w1b"), func(r *Row) { r.Active = false }), Row: secondary(4, 1, "w1b")}}},
-		{"inactive in a copy", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+		}, []Step{FixRow{
+			Was: with(secondary(4, 1, "w1b"), func(r *Row) { r.Active = false }),
+			Row: secondary(4, 1, "w1b"),
+		}}},
+		{"row inactive on a worker", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 1, func(x *Actual) { x.Rows[2].Active = false })
 		}, []Step{DropRow{1, with(row(3, 2, "w2"), func(r *Row) { r.Active = false })}, CopyRow{1, row(3, 2, "w2")}}},
 		{"row deleted on the coordinator", func(_ *Wanted, a map[fsm.GroupID]Actual) {
@@ -269,29 +283,35 @@ func TestDiff(t *testing.T) {
 			Was: with(row(3, 2, "w2"), func(r *Row) { r.Group = 8 }),
 			Row: with(row(3, 2, "w2"), func(r *Row) { r.Active, r.Synced = false, false }),
 		}}},
-		{"shards kept off a worker stay the operator's choice", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+		{"shouldhaveshards is left unchanged", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 0, func(x *Actual) { x.Rows[1].TakesShards = false })
 		}, nil},
-		{"a clone is the operator's", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"a Citus clone is left unchanged", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Secondaries = map[fsm.GroupID][]Secondary{}
 			edit(a, 0, func(x *Actual) {
-				x.Rows = append(x.Rows, with(row(4, 1, "clone"), func(r *Row) { r.Role, r.Clone, r.Active = "unavailable", true, false }))
+				clone := with(row(4, 1, "clone"),
+					func(r *Row) { r.Role, r.Clone, r.Active = "unavailable", true, false })
+				x.Rows = append(x.Rows, clone)
 			})
 		}, nil},
 		{"pool port", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.PoolPort = 6432
-			everywhere(a, func(x *Actual) { x.Pool = map[int]string{1: "port='6432'", 2: "port='6432'", 3: "port='6432'"} })
+			editAll(a, func(x *Actual) {
+				x.Pool = map[int]string{1: "port='6432'", 2: "port='6432'", 3: "port='6432'"}
+			})
 			edit(a, 0, func(x *Actual) {
 				x.Pool = map[int]string{1: "port='6432'", 2: "port='1'", 9: "port='6432'", 10: "host=x"}
 			})
 		}, []Step{DropPool{0, 9}, SetPool{0, 2, "port='6432'"}, SetPool{0, 3, "port='6432'"}}},
-		{"pool port gone: what others made stays", func(_ *Wanted, a map[fsm.GroupID]Actual) {
-			edit(a, 2, func(x *Actual) { x.Pool = map[int]string{1: "port='6432'", 2: "port=6432", 3: "host=x port='1'"} })
+		{"pool port unset: users' entries stay", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+			edit(a, 2, func(x *Actual) {
+				x.Pool = map[int]string{1: "port='6432'", 2: "port=6432", 3: "host=x port='1'"}
+			})
 		}, []Step{DropPool{2, 1}}},
-		{"group gone with its standbys: those first, nothing registered", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"retired group: standbys are removed first and none is added", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Retired = []fsm.GroupID{2}
 			w.Secondaries = map[fsm.GroupID][]Secondary{2: {standby("w2b", Serving), standby("w2c", Serving)}}
-			everywhere(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 2, "w2b")) })
+			editAll(a, func(x *Actual) { x.Rows = append(x.Rows, secondary(4, 2, "w2b")) })
 		}, []Step{RemoveNode{secondary(4, 2, "w2b")}, RemoveNode{row(3, 2, "w2")}}},
 		{
 			"recovery", func(w *Wanted, _ map[fsm.GroupID]Actual) { w.Recover = true },
@@ -301,22 +321,24 @@ func TestDiff(t *testing.T) {
 			w.Recover = true
 			edit(a, 2, func(x *Actual) { x.InRecovery, x.Timeline = true, 0 })
 		}, []Step{RecoverPrepared{0}, RecoverPrepared{1}}},
-		{"no recovery by one whose timeline is unknown", func(w *Wanted, _ map[fsm.GroupID]Actual) {
+		{"no recovery by a server whose timeline is unknown", func(w *Wanted, _ map[fsm.GroupID]Actual) {
 			w.Recover = true
 			w.Primaries[2] = Primary{Addr: addr("w2")}
 		}, []Step{RecoverPrepared{0}, RecoverPrepared{1}}},
-		{"no recovery by one that is silent", func(w *Wanted, a map[fsm.GroupID]Actual) {
+		{"no recovery by an unreachable server", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Recover = true
 			delete(a, 2)
 		}, []Step{RecoverPrepared{0}, RecoverPrepared{1}}},
 		{"no recovery where a row is wrong", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Recover = true
 			edit(a, 1, func(x *Actual) { x.Rows[2].Addr = addr("old") })
-		}, []Step{UpdateRow{Node: 1, NodeID: 3, From: addr("old"), To: addr("w2")}, RecoverPrepared{0}, RecoverPrepared{2}}},
+		}, []Step{
+			UpdateRow{Node: 1, NodeID: 3, From: addr("old"), To: addr("w2")}, RecoverPrepared{0}, RecoverPrepared{2},
+		}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			w, a := formation()
+			w, a := syncedCluster()
 			tt.do(&w, a)
 			if d := cmp.Diff(tt.want, Diff(w, a)); d != "" {
 				t.Errorf("steps (-want +got):\n%s", d)
@@ -342,12 +364,14 @@ func TestProblems(t *testing.T) {
 		{"registered but empty", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 1, func(x *Actual) { x.LocalGroup, x.Rows = 0, nil })
 		}, 1},
-		{"silent coordinator", func(_ *Wanted, a map[fsm.GroupID]Actual) { delete(a, 0) }, 0},
-		{"database dropped", func(_ *Wanted, a map[fsm.GroupID]Actual) { a[1] = Actual{Missing: true, Dropped: true} }, 1},
+		{"unreachable coordinator", func(_ *Wanted, a map[fsm.GroupID]Actual) { delete(a, 0) }, 0},
+		{"database dropped", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+			a[1] = Actual{Missing: true, Dropped: true}
+		}, 1},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			w, a := formation()
+			w, a := syncedCluster()
 			tt.do(&w, a)
 			if got := Problems(w, a); len(got) != tt.want {
 				t.Errorf("problems %v, want %d", got, tt.want)
@@ -356,13 +380,13 @@ func TestProblems(t *testing.T) {
 	}
 }
 
-// TestWaits: nothing can be put right, and yet it is not in sync. It is said why.
+// TestWaits checks the reasons that are reported when the metadata is not in sync but no step is possible.
 func TestWaits(t *testing.T) {
 	for name, c := range map[string]struct {
 		do   func(*Wanted, map[fsm.GroupID]Actual)
 		want []Finding // nil: in sync
 	}{
-		"in order": {func(*Wanted, map[fsm.GroupID]Actual) {}, nil},
+		"in sync": {func(*Wanted, map[fsm.GroupID]Actual) {}, nil},
 		"no coordinator": {func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[0] = Primary{}
 			delete(a, 0)
@@ -371,18 +395,18 @@ func TestWaits(t *testing.T) {
 			w.Primaries[2] = Primary{}
 			delete(a, 2)
 		}, nil},
-		"a new worker meanwhile": {func(w *Wanted, a map[fsm.GroupID]Actual) {
+		"a new worker while another has no primary": {func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[2], w.Primaries[3] = Primary{}, Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}
 			delete(a, 2)
 		}, []Finding{RowAwaitsPrimaries.With(3, 2)}},
-		"a new worker while a copy is old": {func(w *Wanted, a map[fsm.GroupID]Actual) {
+		"a new worker while another is out of sync": {func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[3] = Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}
 			edit(a, 0, func(x *Actual) { x.Rows[1].Synced = false })
 		}, []Finding{SyncPending.With(1), RowAwaitsSync.With(3)}},
 	} {
-		w, a := formation()
+		w, a := syncedCluster()
 		c.do(&w, a)
 		if got := Waits(w, a); !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: %v, want %v", name, got, c.want)
@@ -390,36 +414,46 @@ func TestWaits(t *testing.T) {
 	}
 }
 
-func TestProven(t *testing.T) {
+func TestVerifiedGroups(t *testing.T) {
 	tests := []struct {
 		name string
 		do   func(*Wanted, map[fsm.GroupID]Actual)
 		want bool
 	}{
 		{"all primaries", func(*Wanted, map[fsm.GroupID]Actual) {}, true},
-		{"row elsewhere", func(w *Wanted, _ map[fsm.GroupID]Actual) { w.Primaries[1] = Primary{Addr: addr("w1b"), Timeline: 1} }, false},
+		{"row has another address", func(w *Wanted, _ map[fsm.GroupID]Actual) {
+			w.Primaries[1] = Primary{Addr: addr("w1b"), Timeline: 1}
+		}, false},
 		{"group without primary", func(w *Wanted, _ map[fsm.GroupID]Actual) { w.Primaries[1] = Primary{} }, false},
 		{"unknown group", func(w *Wanted, _ map[fsm.GroupID]Actual) { delete(w.Primaries, 1) }, false},
-		{"promotion not recorded", func(w *Wanted, _ map[fsm.GroupID]Actual) { w.Primaries[1] = Primary{Addr: addr("w1")} }, false},
-		{"silent", func(_ *Wanted, a map[fsm.GroupID]Actual) { delete(a, 1) }, false},
-		{"in recovery", func(_ *Wanted, a map[fsm.GroupID]Actual) { edit(a, 1, func(x *Actual) { x.InRecovery = true }) }, false},
-		{"promoted once more", func(_ *Wanted, a map[fsm.GroupID]Actual) { edit(a, 1, func(x *Actual) { x.Timeline = 2 }) }, false},
+		{"promotion not recorded", func(w *Wanted, _ map[fsm.GroupID]Actual) {
+			w.Primaries[1] = Primary{Addr: addr("w1")}
+		}, false},
+		{"unreachable", func(_ *Wanted, a map[fsm.GroupID]Actual) { delete(a, 1) }, false},
+		{"in recovery", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+			edit(a, 1, func(x *Actual) { x.InRecovery = true })
+		}, false},
+		{"promoted again", func(_ *Wanted, a map[fsm.GroupID]Actual) {
+			edit(a, 1, func(x *Actual) { x.Timeline = 2 })
+		}, false},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			w, a := formation()
+			w, a := syncedCluster()
 			rows := a[0].Rows
 			tt.do(&w, a)
 			got := VerifiedGroups(w, rows, a)
 			if slices.Contains(got, 1) != tt.want || !slices.Contains(got, 0) || !slices.Contains(got, 2) {
-				t.Errorf("proven are groups %v, group 1 among them: want %v", got, tt.want)
+				t.Errorf("verified groups are %v; want group 1 among them: %v", got, tt.want)
 			}
 		})
 	}
 }
 
 func TestParseAddr(t *testing.T) {
-	for in, want := range map[string]Addr{"h:1": {"h", 1}, "[::1]:5432": {"::1", 5432}, "h": {}, ":1": {}, "h:0x": {}, "h:70000": {}} {
+	for in, want := range map[string]Addr{
+		"h:1": {"h", 1}, "[::1]:5432": {"::1", 5432}, "h": {}, ":1": {}, "h:0x": {}, "h:70000": {},
+	} {
 		got, err := ParseAddr(in)
 		if got != want || (err == nil) != (want != Addr{}) {
 			t.Errorf("ParseAddr(%q) = %v, %v; want %v", in, got, err, want)
@@ -429,7 +463,7 @@ func TestParseAddr(t *testing.T) {
 
 func TestGroupSequenceIsAdvanced(t *testing.T) {
 	for next, want := range map[fsm.GroupID]int{1: 1, 2: 1, 3: 0, 9: 0} {
-		w, a := formation()
+		w, a := syncedCluster()
 		edit(a, 0, func(c *Actual) { c.NextGroup = next })
 		if steps := Diff(w, a); len(steps) != want || want == 1 && steps[0] != (AdvanceGroupSequence{Highest: 2}) {
 			t.Errorf("next value %d: steps %v", next, steps)
@@ -437,13 +471,13 @@ func TestGroupSequenceIsAdvanced(t *testing.T) {
 	}
 }
 
-// model is pg_dist_node on every primary, with the refusals of Citus.
+// model simulates pg_dist_node on every primary. It fails the test on any step that Citus would refuse.
 type model struct {
 	t     *rapid.T
 	w     Wanted
 	nodes map[fsm.GroupID]*Actual
 	next  int
-	lost  map[fsm.GroupID]bool // a person deleted a row of the group on the coordinator
+	lost  map[fsm.GroupID]bool // a user deleted a row of the group on the coordinator
 }
 
 func (m *model) row(g fsm.GroupID, id int) *Row {
@@ -457,8 +491,8 @@ func (m *model) row(g fsm.GroupID, id int) *Row {
 	return nil
 }
 
-// check is what the server checks after every statement.
-func (m *model) check(g fsm.GroupID, s Step) {
+// checkConstraints enforces the uniqueness constraints of pg_dist_node, as the server does after every statement.
+func (m *model) checkConstraints(g fsm.GroupID, s Step) {
 	at, primaries, ids := map[Addr]bool{}, map[fsm.GroupID]bool{}, map[int]bool{}
 	for _, r := range m.nodes[g].Rows {
 		if at[r.Addr] || ids[r.NodeID] || r.IsPrimary() && primaries[r.Group] {
@@ -469,7 +503,7 @@ func (m *model) check(g fsm.GroupID, s Step) {
 	}
 }
 
-func (m *model) insync() {
+func (m *model) checkInSync() {
 	for _, r := range m.nodes[0].Rows {
 		if r.Group != 0 && r.IsPrimary() && r.Active && r.HasMetadata && !r.Synced {
 			m.t.Fatalf("%v is a metadata node, but is out of sync", r.Addr)
@@ -477,8 +511,8 @@ func (m *model) insync() {
 	}
 }
 
-// carry is what Citus' daemon does: copy the coordinator's rows.
-func (m *model) carry() {
+// syncWorkers copies the coordinator's rows to the workers, as Citus' daemon does.
+func (m *model) syncWorkers() {
 	for i, r := range m.nodes[0].Rows {
 		if w := m.nodes[r.Group]; r.Group != 0 && r.HasMetadata && w != nil {
 			m.nodes[0].Rows[i].Synced = true
@@ -519,23 +553,23 @@ func (m *model) run(s Step) {
 		n := m.nodes[s.Node]
 		n.Rows = slices.DeleteFunc(n.Rows, func(r Row) bool { return r == s.Row })
 	case SetCoordinatorHost:
-		m.insync()
+		m.checkInSync()
 		m.add(0, s.Addr)
 	case AddNode:
-		m.insync()
+		m.checkInSync()
 		m.nodes[s.Group].LocalGroup = s.Group
 		m.add(s.Group, s.Addr)
 	case AddSecondary:
-		m.insync()
+		m.checkInSync()
 		m.add(s.Group, s.Addr)
 		r := &m.nodes[0].Rows[len(m.nodes[0].Rows)-1]
 		r.Role, r.Cluster, r.HasMetadata, r.Synced = "secondary", s.NodeCluster, s.Group == 0, false
-		m.carry()
+		m.syncWorkers()
 	case ActivateNode:
 		r := m.row(0, s.Row.NodeID)
-		m.insync()
+		m.checkInSync()
 		r.Active, r.HasMetadata, r.Synced = true, true, true
-		m.carry()
+		m.syncWorkers()
 	case FixRow:
 		*m.row(0, s.Row.NodeID) = s.Row
 	case SetPool:
@@ -543,21 +577,22 @@ func (m *model) run(s Step) {
 	case DropPool:
 		delete(m.nodes[s.Node].Pool, s.NodeID)
 	case RemoveNode:
-		m.insync()
-		if slices.ContainsFunc(m.w.Secondaries[s.Row.Group], func(x Secondary) bool { return x.Addr == s.Row.Addr && x.Availability != Unavailable }) {
-			m.t.Fatalf("%v: a standby to read from", s)
+		m.checkInSync()
+		isUsable := func(x Secondary) bool { return x.Addr == s.Row.Addr && x.Availability != Unavailable }
+		if slices.ContainsFunc(m.w.Secondaries[s.Row.Group], isUsable) {
+			m.t.Fatalf("%v removes a standby that is usable for reads", s)
 		}
 		m.nodes[0].Rows = slices.DeleteFunc(m.nodes[0].Rows, func(r Row) bool { return r.NodeID == s.Row.NodeID })
-		m.carry()
+		m.syncWorkers()
 	case CreateExtension:
 		*m.nodes[s.Group] = Actual{Extension: "13.2-1", Ready: true, Timeline: 1, Pool: map[int]string{}}
 	case RecoverPrepared:
 		asked := VerifiedGroups(m.w, m.nodes[s.Node].Rows, m.observed(func(fsm.GroupID) bool { return true }))
 		if !slices.Contains(asked, s.Node) {
-			m.t.Fatalf("recovery on group %d, whose own row is not right: %v", s.Node, m.nodes[s.Node].Rows)
+			m.t.Fatalf("recovery on group %d, whose own row is wrong: %v", s.Node, m.nodes[s.Node].Rows)
 		}
 	}
-	m.check(s.RunsOn(), s)
+	m.checkConstraints(s.RunsOn(), s)
 }
 
 func (m *model) add(g fsm.GroupID, a Addr) {
@@ -565,11 +600,11 @@ func (m *model) add(g fsm.GroupID, a Addr) {
 	r := row(m.next, g, "")
 	r.Addr = a
 	m.nodes[0].Rows = append(m.nodes[0].Rows, r)
-	m.carry()
+	m.syncWorkers()
 }
 
-// spoil edits one node's rows the way a person or a crash might.
-func (m *model) spoil() {
+// corruptRows makes a random change to one node's rows, as a user or a crash might.
+func (m *model) corruptRows() {
 	t := m.t
 	g := rapid.SampledFrom(slices.Sorted(maps.Keys(m.nodes))).Draw(t, "node")
 	n := m.nodes[g]
@@ -600,8 +635,9 @@ func (m *model) spoil() {
 	}
 }
 
-// TestConvergence: from any state that people, crashes and late daemons leave, rounds in which some nodes are silent and
-// others answer lead to the wanted rows everywhere; ids stay, no statement is refused, and then there is nothing left to do.
+// TestConvergence applies random manual edits, failovers and late syncs, between rounds in which some nodes do not
+// answer. It checks that the rounds converge to the wanted rows on every node, that nodeids do not change, and that
+// Citus would refuse no step.
 func TestConvergence(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &model{t: t, nodes: map[fsm.GroupID]*Actual{}, lost: map[fsm.GroupID]bool{}}
@@ -617,26 +653,27 @@ func TestConvergence(t *testing.T) {
 			switch rapid.IntRange(0, 5).Draw(t, "event") {
 			case 0:
 				g := fsm.GroupID(rapid.IntRange(0, groups-1).Draw(t, "moved group"))
-				w.Primaries[g] = Primary{Addr: addr(fmt.Sprintf("g%d-%d", g, rapid.IntRange(0, 3).Draw(t, "member"))), Timeline: 1}
-				w.Secondaries[g] = m.standbys(g, w.Primaries[g])
+				member := rapid.IntRange(0, 3).Draw(t, "member")
+				w.Primaries[g] = Primary{Addr: addr(fmt.Sprintf("g%d-%d", g, member)), Timeline: 1}
+				w.Secondaries[g] = m.drawStandbys(g, w.Primaries[g])
 			case 3:
 				g := fsm.GroupID(rapid.IntRange(0, groups-1).Draw(t, "group with other standbys"))
-				w.Secondaries[g] = m.standbys(g, w.Primaries[g])
+				w.Secondaries[g] = m.drawStandbys(g, w.Primaries[g])
 			case 4:
 				w.PoolPort = rapid.SampledFrom([]int{0, 6432, 6433}).Draw(t, "pool port")
 			case 1:
-				m.spoil()
+				m.corruptRows()
 			case 2:
-				m.carry()
+				m.syncWorkers()
 			}
-			m.round(w, func(fsm.GroupID) bool { return rapid.IntRange(0, 3).Draw(t, "answers") > 0 })
-			m.remember(known)
+			m.reconcile(w, func(fsm.GroupID) bool { return rapid.IntRange(0, 3).Draw(t, "answers") > 0 })
+			m.checkNodeIDs(known)
 		}
 		all := func(fsm.GroupID) bool { return true }
 		for range 6 {
-			m.round(w, all)
-			m.remember(known)
-			m.carry()
+			m.reconcile(w, all)
+			m.checkNodeIDs(known)
+			m.syncWorkers()
 		}
 		w.Recover = false
 		if steps, waits := Diff(w, m.observed(all)), Waits(w, m.observed(all)); len(steps) > 0 || len(waits) > 0 {
@@ -646,7 +683,7 @@ func TestConvergence(t *testing.T) {
 			for of, p := range w.Primaries {
 				r, ok := m.nodes[g].PrimaryRow(of)
 				if !ok || r.Addr != p.Addr || r.NodeID != known[of] {
-					t.Fatalf("copy of group %d: row of group %d is %+v, wanted %+v with id %d", g, of, r, p, known[of])
+					t.Fatalf("on group %d: row of group %d is %+v, wanted %+v with id %d", g, of, r, p, known[of])
 				}
 			}
 			m.checkStandbys(g)
@@ -654,12 +691,12 @@ func TestConvergence(t *testing.T) {
 	})
 }
 
-// standbys draws what becomes of the members of a group that are not its primary.
-func (m *model) standbys(g fsm.GroupID, p Primary) []Secondary {
+// drawStandbys returns the members of a group other than its primary, each with a random availability and node cluster.
+func (m *model) drawStandbys(g fsm.GroupID, p Primary) []Secondary {
 	var out []Secondary
 	for i := range 4 {
 		if a := addr(fmt.Sprintf("g%d-%d", g, i)); a != p.Addr {
-			s := Secondary{Addr: a, Availability: Availability(rapid.IntRange(0, 2).Draw(m.t, "standing"))}
+			s := Secondary{Addr: a, Availability: Availability(rapid.IntRange(0, 2).Draw(m.t, "availability"))}
 			s.NodeCluster = rapid.SampledFrom([]string{"default", "reader"}).Draw(m.t, "cluster")
 			out = append(out, s)
 		}
@@ -667,15 +704,17 @@ func (m *model) standbys(g fsm.GroupID, p Primary) []Secondary {
 	return out
 }
 
-// checkStandbys insists on a row for every standby that serves, on no row for one that is away, and on the pool entries.
+// checkStandbys checks that every serving standby has a row, that no unavailable standby has one, and that
+// pg_dist_poolinfo is correct.
 func (m *model) checkStandbys(g fsm.GroupID) {
 	n := m.nodes[g]
 	want := 0
 	for of, list := range m.w.Secondaries {
 		for _, s := range list {
 			r, ok := n.RowAt(s.Addr)
-			if s.Availability == Serving && !ok || s.Availability == Unavailable && ok || ok && (!r.isSecondary() || r.Group != of || r.Cluster != s.NodeCluster || !r.Active) {
-				m.t.Fatalf("copy of group %d: standby %+v of group %d has row %+v (%v)", g, s, of, r, ok)
+			hasWrongRow := ok && (!r.isSecondary() || r.Group != of || r.Cluster != s.NodeCluster || !r.Active)
+			if s.Availability == Serving && !ok || s.Availability == Unavailable && ok || hasWrongRow {
+				m.t.Fatalf("on group %d: standby %+v of group %d has row %+v (%v)", g, s, of, r, ok)
 			}
 			if ok {
 				want++
@@ -683,7 +722,7 @@ func (m *model) checkStandbys(g fsm.GroupID) {
 		}
 	}
 	if len(n.Rows) != want+len(m.w.Primaries) {
-		m.t.Fatalf("copy of group %d has rows of nobody: %+v", g, n.Rows)
+		m.t.Fatalf("group %d has rows that belong to no node: %+v", g, n.Rows)
 	}
 	for id, info := range n.Pool {
 		if _, ok := m.nodes[0].row(id); info != "host=x" && (!ok || info != PoolInfo(m.w.PoolPort)) {
@@ -715,21 +754,21 @@ func (m *model) observed(answers func(fsm.GroupID) bool) map[fsm.GroupID]Actual 
 	return out
 }
 
-func (m *model) round(w Wanted, answers func(fsm.GroupID) bool) {
+func (m *model) reconcile(w Wanted, answers func(fsm.GroupID) bool) {
 	w.Recover = true
 	m.w = w
 	actual := m.observed(answers)
 	steps := Diff(w, actual)
 	if again := Diff(w, actual); !cmp.Equal(steps, again) {
-		m.t.Fatalf("two answers to one question: %v, %v", steps, again)
+		m.t.Fatalf("Diff is not deterministic: %v, %v", steps, again)
 	}
 	for _, s := range steps {
 		m.run(s)
 	}
 }
 
-// remember insists that a group's row keeps the nodeid it got.
-func (m *model) remember(known map[fsm.GroupID]int) {
+// checkNodeIDs records the nodeid of each group's primary row, and checks that it has not changed.
+func (m *model) checkNodeIDs(known map[fsm.GroupID]int) {
 	for _, r := range m.nodes[0].Rows {
 		if !r.IsPrimary() || m.lost[r.Group] {
 			known[r.Group] = max(known[r.Group], 0)

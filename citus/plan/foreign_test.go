@@ -21,9 +21,9 @@ func TestForeignRowProblems(t *testing.T) {
 		"a clone elsewhere":              {clone(3, "x"), ForeignClone.With(9, "x:5432", 3, "x", 5432)},
 		"a primary elsewhere":            {row(9, 3, "x"), ForeignPrimary.With(9, "x:5432", 3, "x", 5432)},
 	} {
-		w, a := formation()
+		w, a := syncedCluster()
 		w.Standbys = map[Addr]Member{addr("w1b"): {Name: "standby", Group: 1}}
-		everywhere(a, func(a *Actual) { a.Rows = append(a.Rows, tt.row) })
+		editAll(a, func(a *Actual) { a.Rows = append(a.Rows, tt.row) })
 		got := Problems(w, a)
 		if !reflect.DeepEqual(got, []Finding{tt.want}) {
 			t.Errorf("%s: %v", name, got)
@@ -32,10 +32,10 @@ func TestForeignRowProblems(t *testing.T) {
 }
 
 func TestPromotedCloneKeepsItsAddress(t *testing.T) {
-	w, a := formation()
+	w, a := syncedCluster()
 	w.Standbys = map[Addr]Member{addr("w1b"): {Name: "standby", Group: 1}}
 	w.Secondaries = map[fsm.GroupID][]Secondary{1: {standby("w1b", Serving)}}
-	everywhere(a, func(a *Actual) { a.Rows = append(a.Rows, secondary(8, 1, "gone"), row(9, 3, "w1b")) })
+	editAll(a, func(a *Actual) { a.Rows = append(a.Rows, secondary(8, 1, "gone"), row(9, 3, "w1b")) })
 	if steps := addressSteps(Diff(w, a)); len(steps) > 0 {
 		t.Errorf("steps %v", steps)
 	}

@@ -20,7 +20,10 @@ func TestWantStandbys(t *testing.T) {
 			Report: fsm.Report{At: now.Add(at), State: "streaming", Role: "standby", Epoch: e, Replay: replay},
 		}
 	}
-	primary := fsm.Node{ID: "p", Group: 1, Name: "p", Postgres: "p:5432", Report: fsm.Report{At: now, State: "running", Role: "primary", Epoch: e, Replay: 100 * mb}}
+	primary := fsm.Node{
+		ID: "p", Group: 1, Name: "p", Postgres: "p:5432",
+		Report: fsm.Report{At: now, State: "running", Role: "primary", Epoch: e, Replay: 100 * mb},
+	}
 	tagged := streaming("a", 100*mb, 0)
 	tagged.Tags.User = map[string]string{"nodecluster": "reader"}
 	tests := []struct {
@@ -28,22 +31,59 @@ func TestWantStandbys(t *testing.T) {
 		nodes []fsm.Node
 		want  []Secondary
 	}{
-		{"near", []fsm.Node{streaming("b", 90*mb, 0), streaming("a", 100*mb, 0)}, []Secondary{standby("a", Serving), standby("b", Serving)}},
-		{"lagging beside a good one", []fsm.Node{streaming("a", 100*mb, 0), streaming("b", 50*mb, time.Second)}, []Secondary{standby("a", Serving), standby("b", Unavailable)}},
-		{"lagging and alone", []fsm.Node{streaming("a", 50*mb, time.Second)}, []Secondary{standby("a", Uncertain)}},
-		{"an older report proves no lag", []fsm.Node{streaming("a", 100*mb, 0), streaming("b", 50*mb, -4*time.Second)}, []Secondary{standby("a", Serving), standby("b", Uncertain)}},
-		{"a position that does not move is lag", []fsm.Node{streaming("a", 100*mb, 0), streaming("b", 50*mb, -time.Minute)}, []Secondary{standby("a", Serving), standby("b", Unavailable)}},
-		{"following an older epoch", []fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.Epoch = fsm.Epoch{Inc: 1, N: 1} })}, []Secondary{standby("a", Unavailable)}},
-		{"not streaming", []fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.State = "running" })}, []Secondary{standby("a", Unavailable)}},
-		{"delayed", []fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.Delay = "1h" })}, []Secondary{}},
-		{"not to be read from", []fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Tags.NoLoadBalance = true })}, []Secondary{}},
+		{
+			"small lag",
+			[]fsm.Node{streaming("b", 90*mb, 0), streaming("a", 100*mb, 0)},
+			[]Secondary{standby("a", Serving), standby("b", Serving)},
+		},
+		{
+			"one of two standbys lags",
+			[]fsm.Node{streaming("a", 100*mb, 0), streaming("b", 50*mb, time.Second)},
+			[]Secondary{standby("a", Serving), standby("b", Unavailable)},
+		},
+		{"the only standby lags", []fsm.Node{streaming("a", 50*mb, time.Second)}, []Secondary{standby("a", Uncertain)}},
+		{
+			"a slightly older report does not prove lag",
+			[]fsm.Node{streaming("a", 100*mb, 0), streaming("b", 50*mb, -4*time.Second)},
+			[]Secondary{standby("a", Serving), standby("b", Uncertain)},
+		},
+		{
+			"a much older report counts as lag",
+			[]fsm.Node{streaming("a", 100*mb, 0), streaming("b", 50*mb, -time.Minute)},
+			[]Secondary{standby("a", Serving), standby("b", Unavailable)},
+		},
+		{
+			"following an older epoch",
+			[]fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.Epoch = fsm.Epoch{Inc: 1, N: 1} })},
+			[]Secondary{standby("a", Unavailable)},
+		},
+		{
+			"not streaming",
+			[]fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.State = "running" })},
+			[]Secondary{standby("a", Unavailable)},
+		},
+		{
+			"delayed",
+			[]fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.Delay = "1h" })},
+			[]Secondary{},
+		},
+		{
+			"tagged noloadbalance",
+			[]fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Tags.NoLoadBalance = true })},
+			[]Secondary{},
+		},
 		{"node cluster", []fsm.Node{tagged}, []Secondary{{Addr: addr("a"), NodeCluster: "reader"}}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			s := &fsm.State{
 				Cluster: fsm.Cluster{Settings: fsm.DefaultSettings()}, Nodes: map[fsm.NodeID]fsm.Node{"p": primary},
-				Groups: map[fsm.GroupID]fsm.Group{1: {ID: 1, SystemID: "s", Lease: fsm.Lease{Holder: "p"}, Epoch: e, Sync: fsm.SyncState{Confirmed: e}}},
+				Groups: map[fsm.GroupID]fsm.Group{
+					1: {
+						ID: 1, SystemID: "s", Lease: fsm.Lease{Holder: "p"}, Epoch: e,
+						Sync: fsm.SyncState{Confirmed: e},
+					},
+				},
 			}
 			for _, n := range tt.nodes {
 				s.Nodes[n.ID] = n
@@ -60,12 +100,12 @@ func TestWantStandbys(t *testing.T) {
 	}
 }
 
-// A row stays while its standby is away for a moment, and a moment only.
-func TestHold(t *testing.T) {
+// TestApplyGrace checks that an unavailable standby keeps its row during the grace period, and no longer.
+func TestApplyGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		absences := Absences{}
 		rows := []Row{row(2, 1, "w1"), secondary(4, 1, "w1b")}
-		look := func(s Availability) Availability {
+		applyGrace := func(s Availability) Availability {
 			t.Helper()
 			w := Wanted{Database: "app", Secondaries: map[fsm.GroupID][]Secondary{1: {standby("w1b", s)}}}
 			got := absences.ApplyGrace(w, rows, time.Now()).Secondaries[1][0].Availability
@@ -81,23 +121,23 @@ func TestHold(t *testing.T) {
 			{0, Serving, Serving},
 			{0, Unavailable, Uncertain},
 			{graceTime - time.Second, Unavailable, Uncertain},
-			{0, Uncertain, Uncertain}, // no evidence: the clock goes on
+			{0, Uncertain, Uncertain}, // The grace period keeps running.
 			{time.Second, Unavailable, Unavailable},
 			{time.Second, Uncertain, Uncertain},
 			{0, Unavailable, Unavailable},
-			{0, Serving, Serving}, // back: the clock begins anew
+			{0, Serving, Serving}, // The grace period is reset.
 			{0, Unavailable, Uncertain},
 			{graceTime, Unavailable, Unavailable},
 		}
 		for i, s := range steps {
 			time.Sleep(s.after)
-			if got := look(s.is); got != s.want {
-				t.Errorf("step %d: standing %d, want %d", i, got, s.want)
+			if got := applyGrace(s.is); got != s.want {
+				t.Errorf("step %d: availability %d, want %d", i, got, s.want)
 			}
 		}
 		rows = rows[:1]
-		if got := look(Unavailable); got != Unavailable {
-			t.Error("a standby without a row is held")
+		if got := applyGrace(Unavailable); got != Unavailable {
+			t.Error("a standby without a row got a grace period")
 		}
 	})
 }

@@ -11,10 +11,19 @@ import (
 func TestWant(t *testing.T) {
 	e1, e2 := fsm.Epoch{Inc: 1, N: 1}, fsm.Epoch{Inc: 1, N: 2}
 	s := &fsm.State{
-		Nodes: map[fsm.NodeID]fsm.Node{"a": {Name: "a", Postgres: "10.0.0.1:5432"}, "b": {Name: "b", Postgres: "10.0.0.2:5433"}},
+		Nodes: map[fsm.NodeID]fsm.Node{
+			"a": {Name: "a", Postgres: "10.0.0.1:5432"},
+			"b": {Name: "b", Postgres: "10.0.0.2:5433"},
+		},
 		Groups: map[fsm.GroupID]fsm.Group{
-			0: {SystemID: "s0", Lease: fsm.Lease{Holder: "a"}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e2}, Grants: []fsm.Grant{{Epoch: e2, Timeline: 3}}},
-			1: {SystemID: "s1", Lease: fsm.Lease{Holder: "b"}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e2}, Grants: []fsm.Grant{{Epoch: e1, Timeline: 2}}},
+			0: {
+				SystemID: "s0", Lease: fsm.Lease{Holder: "a"}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e2},
+				Grants: []fsm.Grant{{Epoch: e2, Timeline: 3}},
+			},
+			1: {
+				SystemID: "s1", Lease: fsm.Lease{Holder: "b"}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e2},
+				Grants: []fsm.Grant{{Epoch: e1, Timeline: 2}},
+			},
 			2: {SystemID: "s2", Lease: fsm.Lease{Holder: "b"}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e1}},
 			3: {},
 		},
@@ -23,7 +32,7 @@ func TestWant(t *testing.T) {
 	want := Wanted{Database: "app", Primaries: map[fsm.GroupID]Primary{
 		0: {Addr: Addr{"10.0.0.1", 5432}, Timeline: 3},
 		1: {Addr: Addr{"10.0.0.2", 5433}}, // its promotion is not recorded yet
-		2: {},                             // not open to clients yet
+		2: {},                             // does not accept clients yet
 	}}
 	if d := cmp.Diff(want, got); err != nil || d != "" {
 		t.Errorf("%v (-want +got):\n%s", err, d)
@@ -40,16 +49,20 @@ func TestWant(t *testing.T) {
 	}
 	s.Nodes["a"] = fsm.Node{Name: "a", Postgres: "nonsense"}
 	if _, err := Want(s, "app"); err == nil {
-		t.Error("an address without port was taken")
+		t.Error("an address without port was accepted")
 	}
 }
 
-// A coordinator's own copy of the rows must be right before anybody uses it, so it counts from its recorded promotion on; a
-// worker, which the rows send clients to, only once it is open.
+// TestWantOfAPromotedCoordinator checks that a coordinator is wanted as soon as its promotion is recorded, because its
+// rows must be correct before they are used. A worker is wanted only once it accepts clients, because the rows send
+// clients there.
 func TestWantOfAPromotedCoordinator(t *testing.T) {
 	e1, e2 := fsm.Epoch{Inc: 1, N: 1}, fsm.Epoch{Inc: 1, N: 2}
 	group := func(id fsm.GroupID, holder fsm.NodeID, tl fsm.Timeline) fsm.Group {
-		return fsm.Group{ID: id, SystemID: "s", Lease: fsm.Lease{Holder: holder, Epoch: e2}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e1}, Grants: []fsm.Grant{{Epoch: e2, Holder: holder, Timeline: tl}}}
+		return fsm.Group{
+			ID: id, SystemID: "s", Lease: fsm.Lease{Holder: holder, Epoch: e2}, Epoch: e2,
+			Sync: fsm.SyncState{Confirmed: e1}, Grants: []fsm.Grant{{Epoch: e2, Holder: holder, Timeline: tl}},
+		}
 	}
 	s := &fsm.State{
 		Nodes:  map[fsm.NodeID]fsm.Node{"a": {Postgres: "10.0.0.1:5432"}, "b": {Postgres: "10.0.0.2:5432"}},
@@ -57,10 +70,10 @@ func TestWantOfAPromotedCoordinator(t *testing.T) {
 	}
 	got, err := Want(s, "app")
 	if err != nil || got.Primaries[0].Addr.Host != "10.0.0.1" || !got.Primaries[1].Addr.IsZero() {
-		t.Errorf("promoted, not open: %v %+v", err, got.Primaries)
+		t.Errorf("promoted, not accepting clients: %v %+v", err, got.Primaries)
 	}
 	s.Groups[0] = group(0, "a", 0)
 	if got, err = Want(s, "app"); err != nil || !got.Primaries[0].Addr.IsZero() {
-		t.Errorf("granted, not promoted: %v %+v", err, got.Primaries)
+		t.Errorf("lease granted, not promoted: %v %+v", err, got.Primaries)
 	}
 }

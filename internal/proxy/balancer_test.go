@@ -13,8 +13,9 @@ import (
 	"matriarch/fsm"
 )
 
-// Whatever the order of changes, a seat lives exactly as long as its pair is listed, and is only given at an open target with the fewest seats.
-func TestRosterProperty(t *testing.T) {
+// TestBalancerProperties checks under random changes that an assignment lasts exactly as long as its target is listed,
+// and that a new session goes to the target with the fewest sessions that is not draining.
+func TestBalancerProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := newBalancer()
 		var listed []Target
@@ -33,7 +34,9 @@ func TestRosterProperty(t *testing.T) {
 				for node := range 3 {
 					if rapid.Bool().Draw(t, "listed") {
 						listed = append(listed, Target{
-							Node: fsm.NodeID(strconv.Itoa(node)), Epoch: fsm.Epoch{N: rapid.Uint64Range(1, 3).Draw(t, "epoch")}, Draining: rapid.Bool().Draw(t, "draining"),
+							Node:     fsm.NodeID(strconv.Itoa(node)),
+							Epoch:    fsm.Epoch{N: rapid.Uint64Range(1, 3).Draw(t, "epoch")},
+							Draining: rapid.Bool().Draw(t, "draining"),
 						})
 					}
 				}
@@ -46,7 +49,7 @@ func TestRosterProperty(t *testing.T) {
 				case <-changed:
 				default:
 					if before != fmt.Sprint(r.listTargets()) {
-						t.Fatal("nobody was told of the change")
+						t.Fatal("the change was not signaled")
 					}
 				}
 				for s := range held {
@@ -55,7 +58,7 @@ func TestRosterProperty(t *testing.T) {
 					}
 				}
 			},
-			"take": func(t *rapid.T) {
+			"assign": func(t *rapid.T) {
 				s, changed := r.assign(t.Context(), nil)
 				if s == nil {
 					for _, l := range listed {
@@ -64,7 +67,7 @@ func TestRosterProperty(t *testing.T) {
 						}
 					}
 					if changed == nil {
-						t.Fatal("nothing to wait for")
+						t.Fatal("assign returned neither a target nor a channel")
 					}
 					return
 				}
@@ -89,22 +92,23 @@ func TestRosterProperty(t *testing.T) {
 						found = found || l.key() == s.key()
 					}
 					if !found {
-						t.Fatalf("a session lives on %+v, which is not listed", s.Target)
+						t.Fatalf("a session remains on %+v, which is not listed", s.Target)
 					}
 				}
 				n := 0
-				for _, seats := range r.assignments {
-					n += len(seats)
+				for _, assignments := range r.assignments {
+					n += len(assignments)
 				}
 				if n != len(held) {
-					t.Fatalf("%d seats, %d sessions", n, len(held))
+					t.Fatalf("%d assignments, %d sessions", n, len(held))
 				}
 			},
 		})
 	})
 }
 
-// The same with real connections: every (node, epoch) has a server of its own, so a connection shows which pair it belongs to.
+// TestNoConnectionStaysOnAnUnlistedServer changes the targets at random while real clients connect. Each combination of
+// node and epoch has its own server, so a connection shows which target it belongs to.
 func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 	src := newSource()
 	servers := map[targetKey]*backend{}
@@ -157,10 +161,11 @@ func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 				return true
 			})
 		}
-		// Whoever asked for a session in full gets one as soon as there is a server.
+		// A client that sends a complete StartupMessage gets a session as soon as a server is listed.
 		for pr, b := range servers {
 			src.set(Worker, b.target(pr.epoch.N))
-			eventually(t, "it alone is listed", func() bool { // a session with one that was listed before would be cut
+			// A session with a previously listed server would be closed.
+			eventually(t, "only this server is listed", func() bool {
 				l := p.listeners[0].balancer.listTargets()
 				return len(l) == 1 && l[0].key() == pr
 			})
@@ -171,7 +176,7 @@ func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 			t.Fatal(err)
 		}
 		clients = append(clients, c)
-		c.SetDeadline(time.Now().Add(patience))
+		c.SetDeadline(time.Now().Add(testTimeout))
 		c.Write(startupPacket())
 		if _, err := io.ReadFull(c, make([]byte, len(authOK))); err != nil {
 			t.Fatalf("no session at the end: %v", err)

@@ -31,22 +31,24 @@ func TestReadHeader(t *testing.T) {
 		want string
 		err  error
 	}{
-		"IPv4":                         {in: header(0x21, 0x11, tcp4("198.51.100.7")), want: "198.51.100.7:12345"},
-		"IPv4 with more behind":        {in: header(0x21, 0x11, append(tcp4("198.51.100.7"), tlv...)), want: "198.51.100.7:12345"},
-		"IPv6":                         {in: header(0x21, 0x21, tcp6("2001:db8::7")), want: "[2001:db8::7]:12345"},
-		"IPv4 inside IPv6":             {in: header(0x21, 0x21, tcp6("::ffff:198.51.100.7")), want: "198.51.100.7:12345"},
-		"health check":                 {in: header(0x20, 0x00, nil)},
-		"health check with an address": {in: header(0x20, 0x11, tcp4("198.51.100.7"))},
-		"unspecified":                  {in: header(0x21, 0x00, tlv)},
-		"Unix socket":                  {in: header(0x21, 0x31, make([]byte, 216))},
-		"UDP":                          {in: header(0x21, 0x12, tcp4("198.51.100.7")), err: errHeader},
-		"addresses too short":          {in: header(0x21, 0x21, tcp4("198.51.100.7")), err: errHeader},
-		"version 1":                    {in: []byte("PROXY TCP4 198.51.100.7 10.0.0.1 12345 5432\r\n"), err: errHeader},
-		"version 3":                    {in: header(0x31, 0x11, tcp4("198.51.100.7")), err: errHeader},
-		"unknown command":              {in: header(0x22, 0x11, tcp4("198.51.100.7")), err: errHeader},
-		"too long":                     {in: header(0x21, 0x11, make([]byte, maxHeaderLen+1)), err: errHeader},
-		"cut in the middle":            {in: header(0x21, 0x11, tcp4("198.51.100.7"))[:20], err: io.ErrUnexpectedEOF},
-		"nothing":                      {err: io.EOF},
+		"IPv4": {in: header(0x21, 0x11, tcp4("198.51.100.7")), want: "198.51.100.7:12345"},
+		"IPv4 with a TLV": {
+			in: header(0x21, 0x11, append(tcp4("198.51.100.7"), tlv...)), want: "198.51.100.7:12345",
+		},
+		"IPv6":                      {in: header(0x21, 0x21, tcp6("2001:db8::7")), want: "[2001:db8::7]:12345"},
+		"IPv4-mapped IPv6":          {in: header(0x21, 0x21, tcp6("::ffff:198.51.100.7")), want: "198.51.100.7:12345"},
+		"health check":              {in: header(0x20, 0x00, nil)},
+		"health check with address": {in: header(0x20, 0x11, tcp4("198.51.100.7"))},
+		"unspecified":               {in: header(0x21, 0x00, tlv)},
+		"Unix socket":               {in: header(0x21, 0x31, make([]byte, 216))},
+		"UDP":                       {in: header(0x21, 0x12, tcp4("198.51.100.7")), err: errHeader},
+		"addresses too short":       {in: header(0x21, 0x21, tcp4("198.51.100.7")), err: errHeader},
+		"version 1":                 {in: []byte("PROXY TCP4 198.51.100.7 10.0.0.1 12345 5432\r\n"), err: errHeader},
+		"version 3":                 {in: header(0x31, 0x11, tcp4("198.51.100.7")), err: errHeader},
+		"unknown command":           {in: header(0x22, 0x11, tcp4("198.51.100.7")), err: errHeader},
+		"too long":                  {in: header(0x21, 0x11, make([]byte, maxHeaderLen+1)), err: errHeader},
+		"truncated":                 {in: header(0x21, 0x11, tcp4("198.51.100.7"))[:20], err: io.ErrUnexpectedEOF},
+		"nothing":                   {err: io.EOF},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := bytes.NewReader(append(tc.in, "rest"...))
@@ -62,7 +64,7 @@ func TestReadHeader(t *testing.T) {
 				t.Errorf("got %s, want %s", got, want)
 			}
 			if rest, _ := io.ReadAll(r); tc.err == nil && string(rest) != "rest" {
-				t.Errorf("%q is left behind the header", rest)
+				t.Errorf("%q remains after the header", rest)
 			}
 		})
 	}
@@ -76,7 +78,7 @@ func FuzzReadHeader(f *testing.F) {
 		r := bytes.NewReader(in)
 		addr, err := readHeader(r)
 		if err != nil && addr.IsValid() {
-			t.Error("an address of a header that was refused")
+			t.Error("a rejected header returned an address")
 		}
 		if used := len(in) - r.Len(); used > fixedHeaderLen+maxHeaderLen {
 			t.Errorf("read %d bytes", used)

@@ -16,23 +16,25 @@ import (
 	"matriarch/fsm"
 )
 
-const patience = 10 * time.Second
+// testTimeout bounds every wait in these tests.
+const testTimeout = 10 * time.Second
 
-// source is a Source that tests set.
+// source is a Source whose targets the test sets.
 type source struct {
 	mu      sync.Mutex
 	targets map[Kind][]Target
 	changed chan struct{}
-	proxy   *Proxy // that start made with it
+	proxy   *Proxy // the proxy that reads from this source
 
-	stopping fsm.NodeID // though it is listed
+	stopping fsm.NodeID // a node that is listed, but is shutting down
 }
 
 func newSource() *source {
 	return &source{targets: map[Kind][]Target{}, changed: make(chan struct{})}
 }
 
-// set returns once the running proxy goes by it: a client that came before would meet the servers listed before.
+// set replaces the targets of one kind, and waits until the running proxy has applied the change. An earlier client
+// would still be sent to the previous targets.
 func (s *source) set(k Kind, targets ...Target) {
 	s.mu.Lock()
 	s.targets[k] = targets
@@ -44,7 +46,8 @@ func (s *source) set(k Kind, targets ...Target) {
 		return
 	}
 	for _, l := range p.listeners {
-		for begin := time.Now(); l.Kind == k && !slices.Equal(l.balancer.listTargets(), targets) && time.Since(begin) < patience; {
+		isOutdated := func() bool { return l.Kind == k && !slices.Equal(l.balancer.listTargets(), targets) }
+		for begin := time.Now(); isOutdated() && time.Since(begin) < testTimeout; {
 			time.Sleep(time.Millisecond)
 		}
 	}
@@ -64,7 +67,7 @@ func (s *source) Changed() <-chan struct{} {
 
 func (s *source) Stopping(_ context.Context, t Target) bool { return t.Node == s.stopping }
 
-// backend is a server that lets everybody in and sends everything back.
+// backend is a fake PostgreSQL server that accepts every session and echoes its data.
 type backend struct {
 	t    *testing.T
 	name string
@@ -76,7 +79,7 @@ type backend struct {
 	sessions int
 	cancels  [][]byte
 	refusals []string      // SQLSTATEs for the next sessions
-	frozen   bool          // takes connections and says nothing
+	frozen   bool          // accepts connections but never responds
 	deaf     chan struct{} // sessions read nothing until it is closed
 }
 
@@ -176,8 +179,8 @@ func (b *backend) count() (live, sessions, cancels int) {
 	return len(b.live), b.sessions, len(b.cancels)
 }
 
-// behave sets frozen and deaf for connections to come.
-func (b *backend) behave(frozen bool, deaf chan struct{}) {
+// setBehavior sets the fields frozen and deaf for future connections.
+func (b *backend) setBehavior(frozen bool, deaf chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.frozen, b.deaf = frozen, deaf
@@ -246,7 +249,7 @@ func dial(t *testing.T, p *Proxy, i int) client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	c.SetDeadline(time.Now().Add(patience))
+	c.SetDeadline(time.Now().Add(testTimeout))
 	return client{c.(*net.TCPConn), t}
 }
 
@@ -267,13 +270,13 @@ func (c client) read(n int) []byte {
 	return b
 }
 
-// session opens one and returns the name of the server it got, or the SQLSTATE of its refusal.
+// session opens a session, and returns the name of the server or the SQLSTATE of the refusal.
 func (c client) session() string {
 	c.t.Helper()
-	return c.send(startupPacket()).outcome()
+	return c.send(startupPacket()).readOutcome()
 }
 
-func (c client) outcome() string {
+func (c client) readOutcome() string {
 	c.t.Helper()
 	a, err := readResponse(c)
 	if err != nil {
@@ -290,7 +293,7 @@ func (c client) outcome() string {
 	return name.String()
 }
 
-// echo shows that the session lives.
+// echo checks that the session still works.
 func (c client) echo(text string) {
 	c.t.Helper()
 	if got := c.send([]byte(text)).read(len(text)); !bytes.Equal(got, []byte(text)) {
@@ -298,15 +301,15 @@ func (c client) echo(text string) {
 	}
 }
 
-// ended waits for the end of the connection, which must not be a reset.
-func (c client) ended() {
+// waitClosed waits until the proxy closes the connection, and fails the test on a reset.
+func (c client) waitClosed() {
 	c.t.Helper()
 	if _, err := io.Copy(io.Discard, c); err != nil {
-		c.t.Fatalf("want the connection finished in order, got %v", err)
+		c.t.Fatalf("want a graceful close, got %v", err)
 	}
 }
 
-// eventually waits until ok, which has no event to wait for.
+// eventually polls until ok returns true, and fails the test after a timeout.
 func eventually(t interface {
 	Helper()
 	Fatalf(string, ...any)
@@ -314,8 +317,8 @@ func eventually(t interface {
 ) {
 	t.Helper()
 	for begin := time.Now(); !ok(); time.Sleep(time.Millisecond) {
-		if time.Since(begin) > patience {
-			t.Fatalf("not within %s: %s", patience, what)
+		if time.Since(begin) > testTimeout {
+			t.Fatalf("timed out after %s waiting until %s", testTimeout, what)
 		}
 	}
 }

@@ -50,14 +50,15 @@ func TestFollowsTheRole(t *testing.T) {
 	first.echo("hello")
 
 	src.set(Coordinator, b.target(2))
-	first.ended()
+	first.waitClosed()
 	eventually(t, "a has no session", func() bool { n, _, _ := a.count(); return n == 0 })
 	reader.echo("still there")
 	if got := dial(t, p, 0).session(); got != "b" {
 		t.Fatalf("after the change: got %s", got)
 	}
 	s := p.Stats()
-	if s[0].RoleLost != 1 || s[1].RoleLost != 0 || s[0].Accepted != 2 || !slices.Equal(s[0].Servers, []ServerStats{{Name: "b", Addr: b.target(2).Addr, Sessions: 1}}) {
+	wantServers := []ServerStats{{Name: "b", Addr: b.target(2).Addr, Sessions: 1}}
+	if s[0].RoleLost != 1 || s[1].RoleLost != 0 || s[0].Accepted != 2 || !slices.Equal(s[0].Servers, wantServers) {
 		t.Errorf("stats: %+v", s)
 	}
 }
@@ -69,14 +70,15 @@ func TestAnotherEpochEndsTheSession(t *testing.T) {
 	c := dial(t, p, 0)
 	c.session()
 	src.set(Coordinator, a.target(2))
-	c.ended()
+	c.waitClosed()
 	if got := dial(t, p, 0).session(); got != "a" {
 		t.Fatalf("got %s", got)
 	}
 }
 
-// A deposed server's sessions end in order even while bytes are under way in both directions.
-func TestDeposedMidStream(t *testing.T) {
+// TestRoleLossDuringTransfer checks that a former primary's sessions are closed gracefully while data flows in both
+// directions.
+func TestRoleLossDuringTransfer(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	src.set(Coordinator, a.target(1))
 	p := start(t, src, Listener{Kind: Coordinator})
@@ -97,15 +99,19 @@ func TestDeposedMidStream(t *testing.T) {
 	eventually(t, "bytes flow", func() bool { return p.Stats()[0].ToClient > 10_000 })
 	src.set(Coordinator)
 	wg.Wait()
-	c.ended()
-	eventually(t, "the server is free", func() bool { n, _, _ := a.count(); return n == 0 && p.Stats()[0].Active == 0 })
+	c.waitClosed()
+	eventually(t, "the server has no connection", func() bool {
+		n, _, _ := a.count()
+		return n == 0 && p.Stats()[0].Active == 0
+	})
 }
 
-// A client whose bytes nobody reads any more still sees an ordinary end: a reset would overtake what was sent to it.
-func TestDeposedWithBytesUnread(t *testing.T) {
+// TestRoleLossWithUnreadData checks that a session is closed without a TCP reset even if the server has stopped
+// reading. A reset could discard data that the client has not read yet.
+func TestRoleLossWithUnreadData(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	deaf := make(chan struct{})
-	a.behave(false, deaf)
+	a.setBehavior(false, deaf)
 	src.set(Coordinator, a.target(1))
 	p := start(t, src, Listener{Kind: Coordinator})
 	c := dial(t, p, 0)
@@ -117,13 +123,13 @@ func TestDeposedWithBytesUnread(t *testing.T) {
 		}
 	}
 	src.set(Coordinator)
-	c.ended()
-	time.Sleep(100 * time.Millisecond) // a reset would come right behind the end
+	c.waitClosed()
+	time.Sleep(100 * time.Millisecond) // A reset would follow the EOF immediately.
 	if got := tcpState(t, c.TCPConn); got != unix.BPF_TCP_CLOSE_WAIT {
 		t.Errorf("the client's socket is in state %d: it was reset", got)
 	}
 	close(deaf)
-	eventually(t, "the server is free", func() bool { n, _, _ := a.count(); return n == 0 })
+	eventually(t, "the server has no connection", func() bool { n, _, _ := a.count(); return n == 0 })
 }
 
 func tcpState(t *testing.T, c *net.TCPConn) (state uint8) {
@@ -142,12 +148,15 @@ func tcpState(t *testing.T, c *net.TCPConn) (state uint8) {
 	return state
 }
 
-// The startup, too, ends with the role: no server is held for a client that takes its time, and no client for a server that does.
-func TestDeposedDuringTheStartup(t *testing.T) {
+// TestRoleLossDuringStartup checks that a connection in its startup phase moves to the new primary, whether the client
+// or the server is slow.
+func TestRoleLossDuringStartup(t *testing.T) {
 	src, a, b := newSource(), newBackend(t, "a"), newBackend(t, "b")
-	b.behave(true, nil)
+	b.setBehavior(true, nil)
 	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator, StartupTimeout: time.Hour, ConnectTimeout: time.Hour, WaitLimit: time.Hour})
+	p := start(t, src, Listener{
+		Kind: Coordinator, StartupTimeout: time.Hour, ConnectTimeout: time.Hour, WaitLimit: time.Hour,
+	})
 	slow := dial(t, p, 0).send(sslRequest)
 	slow.read(1)
 	src.set(Coordinator, b.target(2))
@@ -155,11 +164,11 @@ func TestDeposedDuringTheStartup(t *testing.T) {
 	slow.send(startupPacket())
 	eventually(t, "b has the connection", func() bool { n, _, _ := b.count(); return n == 1 })
 	src.set(Coordinator, a.target(3))
-	if got := slow.outcome(); got != "a" {
+	if got := slow.readOutcome(); got != "a" {
 		t.Fatalf("got %s", got)
 	}
 	if n := p.Stats()[0].RoleLost; n != 0 {
-		t.Errorf("%d sessions counted as ended: the client noticed nothing", n)
+		t.Errorf("%d sessions were counted as closed, although the client noticed nothing", n)
 	}
 }
 
@@ -200,7 +209,7 @@ func TestWaitingClientsGetThrough(t *testing.T) {
 	var clients []client
 	for i := range n {
 		c := dial(t, p, 0)
-		if i%2 == 0 { // what libpq does first
+		if i%2 == 0 { // libpq sends this packet first.
 			c.send(sslRequest)
 		} else {
 			c.send(startupPacket())
@@ -212,11 +221,11 @@ func TestWaitingClientsGetThrough(t *testing.T) {
 	for i, c := range clients {
 		if i%2 == 0 {
 			if got := c.read(1); got[0] != 'N' {
-				t.Fatalf("the server's word on encryption: %q", got)
+				t.Fatalf("unexpected response to the SSL request: %q", got)
 			}
 			c.send(startupPacket())
 		}
-		if got := c.outcome(); got != "a" {
+		if got := c.readOutcome(); got != "a" {
 			t.Fatalf("got %s", got)
 		}
 	}
@@ -226,18 +235,21 @@ func TestWaitingClientsGetThrough(t *testing.T) {
 }
 
 func TestWaitLimit(t *testing.T) {
-	const limit, unhurried = 50 * time.Millisecond, 2 * time.Second // the latter is for what needs a try, however slow the machine
+	// The long limit leaves time for a connection attempt, even on a slow machine.
+	const limit, longLimit = 50 * time.Millisecond, 2 * time.Second
 	stopped := newBackend(t, "stopped")
 	stopped.stop()
 	for name, tc := range map[string]struct {
 		targets []Target
 		ssl     bool
 		limit   time.Duration
-		says    string
+		wantErr string
 	}{
-		"nobody":              {nil, false, limit, "waited 50ms for the coordinator's primary, but none is available"},
-		"nobody, SSL request": {nil, true, limit, "but none is available"},
-		"does not listen":     {[]Target{stopped.target(1)}, false, unhurried, "connection refused"},
+		"no server": {
+			nil, false, limit, "waited 50ms for the coordinator's primary, but none is available",
+		},
+		"no server, SSL request": {nil, true, limit, "but none is available"},
+		"does not listen":        {[]Target{stopped.target(1)}, false, longLimit, "connection refused"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			src := newSource()
@@ -253,12 +265,12 @@ func TestWaitLimit(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if a.state != "57P03" || !strings.Contains(a.message, tc.says) {
+			if a.state != "57P03" || !strings.Contains(a.message, tc.wantErr) {
 				t.Errorf("got %s %q", a.state, a.message)
 			}
-			c.ended()
+			c.waitClosed()
 			if d := time.Since(begin); d < tc.limit {
-				t.Errorf("gave up after %s", d)
+				t.Errorf("the client was refused after only %s", d)
 			}
 			if diff := cmp.Diff(map[Reason]uint64{RefusedNoServer: 1}, p.Stats()[0].Refused); diff != "" {
 				t.Error(diff)
@@ -273,16 +285,16 @@ func TestServersThatAreNotReady(t *testing.T) {
 		settled  bool
 		want     string
 	}{
-		"stopping or starting":           {[]string{"57P03", "57P03"}, true, "a"},
-		"just promoted, hba not open":    {[]string{"28000"}, false, "a"},
-		"hba turns the client away":      {[]string{"28000"}, true, "28000"},
-		"any other refusal is passed on": {[]string{"3D000"}, false, "3D000"},
+		"stopping or starting":                    {[]string{"57P03", "57P03"}, true, "a"},
+		"just promoted, pg_hba.conf not reloaded": {[]string{"28000"}, false, "a"},
+		"pg_hba.conf rejects the client":          {[]string{"28000"}, true, "28000"},
+		"other refusals are forwarded":            {[]string{"3D000"}, false, "3D000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			src, a := newSource(), newBackend(t, "a")
 			a.refuse(tc.refusals...)
 			p := start(t, src, Listener{Kind: Worker})
-			since := time.Now().Add(time.Hour) // no stall settles it
+			since := time.Now().Add(time.Hour) // The grace period cannot expire, even if the test stalls.
 			if tc.settled {
 				since = time.Now().Add(-hbaGracePeriod)
 			}
@@ -297,7 +309,7 @@ func TestServersThatAreNotReady(t *testing.T) {
 	}
 }
 
-func TestNextServerWhenOneIsAway(t *testing.T) {
+func TestUnreachableServerIsSkipped(t *testing.T) {
 	src, gone, b := newSource(), newBackend(t, "gone"), newBackend(t, "b")
 	gone.stop()
 	src.set(Worker, gone.target(1), b.target(1))
@@ -309,14 +321,18 @@ func TestNextServerWhenOneIsAway(t *testing.T) {
 	}
 }
 
-// A server whose host is gone without a word does not hold up the client once another has the role.
-func TestDialEndsWithTheRole(t *testing.T) {
+// TestRoleLossAbortsDial checks that a hanging connection attempt to a dead host is aborted once another server has the
+// role.
+func TestRoleLossAbortsDial(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	dead := Target{Node: "dead", Name: "dead", Addr: "192.0.2.1:5432"}
 	src.set(Coordinator, dead)
 	dialling := make(chan struct{}, 1)
 	p, err := New(Config{
-		Listeners: []Listener{{Kind: Coordinator, Addr: "127.0.0.1:0", ConnectTimeout: time.Hour, WaitLimit: time.Hour}}, Source: src, Log: slog.New(slog.DiscardHandler),
+		Listeners: []Listener{
+			{Kind: Coordinator, Addr: "127.0.0.1:0", ConnectTimeout: time.Hour, WaitLimit: time.Hour},
+		},
+		Source: src, Log: slog.New(slog.DiscardHandler),
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if addr == dead.Addr {
 				dialling <- struct{}{}
@@ -337,12 +353,12 @@ func TestDialEndsWithTheRole(t *testing.T) {
 	c := dial(t, p, 0).send(startupPacket())
 	<-dialling
 	src.set(Coordinator, a.target(2))
-	if got := c.outcome(); got != "a" {
+	if got := c.readOutcome(); got != "a" {
 		t.Fatalf("got %s", got)
 	}
 }
 
-func TestSpread(t *testing.T) {
+func TestSessionsAreBalanced(t *testing.T) {
 	src, want := newSource(), map[string]int{}
 	var targets []Target
 	for i := range 3 {
@@ -368,10 +384,10 @@ func TestCancelReachesEveryServer(t *testing.T) {
 	src.set(Worker, a.target(1), draining)
 	src.set(Coordinator, other.target(1))
 	p := start(t, src, Listener{Kind: Worker}, Listener{Kind: Coordinator})
-	dial(t, p, 0).send(cancelPacket(7)).ended()
+	dial(t, p, 0).send(cancelPacket(7)).waitClosed()
 	c := dial(t, p, 0).send(sslRequest) // libpq 17 with sslmode=prefer
 	c.read(1)
-	c.send(cancelPacket(8)).ended()
+	c.send(cancelPacket(8)).waitClosed()
 	for _, s := range []*backend{a, b} {
 		s.mu.Lock()
 		if diff := cmp.Diff([][]byte{cancelPacket(7), cancelPacket(8)}, s.cancels); diff != "" {
@@ -383,7 +399,7 @@ func TestCancelReachesEveryServer(t *testing.T) {
 		t.Error("a server of another kind got a cancel request")
 	}
 	if n := p.Stats()[0].Cancels; n != 2 {
-		t.Errorf("%d counted", n)
+		t.Errorf("%d cancel requests were counted, want 2", n)
 	}
 }
 
@@ -399,13 +415,13 @@ func TestLimits(t *testing.T) {
 	if got := third.session(); got != "53300" {
 		t.Fatalf("got %s", got)
 	}
-	third.ended()
-	dial(t, p, 0).send(cancelPacket(7)).ended()
+	third.waitClosed()
+	dial(t, p, 0).send(cancelPacket(7)).waitClosed()
 	if _, _, n := a.count(); n != 1 {
-		t.Error("a full listener did not pass a cancel request on")
+		t.Error("a full listener did not forward a cancel request")
 	}
 	held[0].Close()
-	eventually(t, "a place is free", func() bool { return p.listeners[0].count.open.Load() < 2 })
+	eventually(t, "a connection slot is free", func() bool { return p.listeners[0].count.open.Load() < 2 })
 	if got := dial(t, p, 0).session(); got != "a" {
 		t.Fatalf("got %s", got)
 	}
@@ -419,13 +435,13 @@ func TestFarTooManyConnections(t *testing.T) {
 	for range 1 + maxExcessConns {
 		dial(t, p, 0)
 	}
-	dial(t, p, 0).ended() // without a word, and without one of its own
+	dial(t, p, 0).waitClosed() // The proxy closes the connection without reading or sending anything.
 	if n := p.Stats()[0].Refused[RefusedLimit]; n != 1 {
-		t.Errorf("%d counted", n)
+		t.Errorf("%d refusals were counted, want 1", n)
 	}
 }
 
-func TestClientLimitGoesByTheProxyHeader(t *testing.T) {
+func TestClientLimitUsesProxyHeaderAddress(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	src.set(Coordinator, a.target(1))
 	p := start(t, src, Listener{Kind: Coordinator, MaxPerClient: 1, ProxyProtocol: true})
@@ -444,10 +460,13 @@ func TestClientLimitGoesByTheProxyHeader(t *testing.T) {
 		t.Fatalf("the same address: got %s", got)
 	}
 	first.Close()
-	eventually(t, "its place is free", func() bool { return p.Stats()[0].Active == 1 })
-	eventually(t, "the address may come again", func() bool { _, got := session("198.51.100.1"); return got == "a" })
+	eventually(t, "the connection slot is free", func() bool { return p.Stats()[0].Active == 1 })
+	eventually(t, "the address is admitted again", func() bool {
+		_, got := session("198.51.100.1")
+		return got == "a"
+	})
 
-	dial(t, p, 0).send(startupPacket()).ended()
+	dial(t, p, 0).send(startupPacket()).waitClosed()
 	if n := p.Stats()[0].Refused[RefusedMalformed]; n != 1 {
 		t.Errorf("a connection without a header: %d counted as malformed", n)
 	}
@@ -460,18 +479,20 @@ func TestSilentAndBrokenClients(t *testing.T) {
 	silent, check := dial(t, p, 0), dial(t, p, 0)
 	check.Close()
 	bad := []string{
-		"GET / HTTP/1.0\r\n\r\n", "\x00\xff\x17\x03\x03\x80\x81\xfe" + strings.Repeat("\xa5", 64), "\x00\x00\x27\x11\x00\x03\x00\x00" + strings.Repeat("x", 10_000),
+		"GET / HTTP/1.0\r\n\r\n",
+		"\x00\xff\x17\x03\x03\x80\x81\xfe" + strings.Repeat("\xa5", 64),
+		"\x00\x00\x27\x11\x00\x03\x00\x00" + strings.Repeat("x", 10_000),
 		"\x7f\xff\xff\xff\x00\x03\x00\x00",
 	}
 	for _, b := range bad {
-		dial(t, p, 0).send([]byte(b)).ended()
+		dial(t, p, 0).send([]byte(b)).waitClosed()
 	}
 	c := dial(t, p, 0)
-	if got := c.session(); got != "a" { // while another says nothing
+	if got := c.session(); got != "a" { // The silent client is still connected.
 		t.Fatalf("got %s", got)
 	}
-	silent.ended()
-	eventually(t, "counted", func() bool {
+	silent.waitClosed()
+	eventually(t, "the refusals are counted", func() bool {
 		return cmp.Equal(map[Reason]uint64{RefusedTimeout: 1, RefusedMalformed: uint64(len(bad))}, p.Stats()[0].Refused)
 	})
 	c.echo("no timeout after the startup")
@@ -480,12 +501,14 @@ func TestSilentAndBrokenClients(t *testing.T) {
 	}
 }
 
-func TestHangupWhileWaitingFreesThePlace(t *testing.T) {
+func TestHangupWhileWaitingFreesSlot(t *testing.T) {
 	p := start(t, newSource(), Listener{Kind: Coordinator, WaitLimit: time.Hour})
 	c := dial(t, p, 0).send(startupPacket())
-	eventually(t, "it waits", func() bool { return p.Stats()[0].Waiting == 1 })
+	eventually(t, "the client waits", func() bool { return p.Stats()[0].Waiting == 1 })
 	c.Close()
-	eventually(t, "its place is free", func() bool { return p.Stats()[0].Waiting == 0 && p.listeners[0].count.open.Load() == 0 })
+	eventually(t, "the connection slot is free", func() bool {
+		return p.Stats()[0].Waiting == 0 && p.listeners[0].count.open.Load() == 0
+	})
 }
 
 func TestHalfClose(t *testing.T) {
@@ -508,8 +531,8 @@ func TestServerThatClosesEndsTheSession(t *testing.T) {
 	c := dial(t, p, 0)
 	c.session()
 	a.stop()
-	c.ended() // the client has not closed its side, and its place is free all the same
-	eventually(t, "its place is free", func() bool { return p.listeners[0].count.open.Load() == 0 })
+	c.waitClosed() // The slot must be freed although the client has not closed its side.
+	eventually(t, "the connection slot is free", func() bool { return p.listeners[0].count.open.Load() == 0 })
 }
 
 func TestPortInUse(t *testing.T) {
@@ -519,10 +542,12 @@ func TestPortInUse(t *testing.T) {
 	}
 	defer l.Close()
 	cfg := Config{Source: newSource(), Log: slog.New(slog.DiscardHandler), Listeners: []Listener{
-		{Kind: Worker, Addr: "127.0.0.1:0"}, {Kind: Coordinator, Addr: l.Addr().String(), Setting: "proxy.coordinator.listen"},
+		{Kind: Worker, Addr: "127.0.0.1:0"},
+		{Kind: Coordinator, Addr: l.Addr().String(), Setting: "proxy.coordinator.listen"},
 	}}
 	_, err = New(cfg)
-	if err == nil || !strings.Contains(err.Error(), "proxy.coordinator.listen") || !strings.Contains(err.Error(), "address already in use") {
+	if err == nil || !strings.Contains(err.Error(), "proxy.coordinator.listen") ||
+		!strings.Contains(err.Error(), "address already in use") {
 		t.Errorf("got %v", err)
 	}
 	cfg.Listeners = []Listener{{Kind: "leader", Addr: "127.0.0.1:0"}}
@@ -531,13 +556,15 @@ func TestPortInUse(t *testing.T) {
 	}
 }
 
-// Clients in every stage, then the end: nothing is left.
+// TestRunLeavesNothing stops the proxy with clients in every phase, and checks that no connection, port or goroutine
+// remains.
 func TestRunLeavesNothing(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	src.set(Coordinator, a.target(1))
 	before := runtime.NumGoroutine()
 	p, err := New(Config{Source: src, Log: slog.New(slog.DiscardHandler), Listeners: []Listener{
-		{Kind: Coordinator, Addr: "127.0.0.1:0"}, {Kind: Worker, Addr: "127.0.0.1:0", WaitLimit: time.Hour, StartupTimeout: time.Hour},
+		{Kind: Coordinator, Addr: "127.0.0.1:0"},
+		{Kind: Worker, Addr: "127.0.0.1:0", WaitLimit: time.Hour, StartupTimeout: time.Hour},
 	}})
 	if err != nil {
 		t.Fatal(err)
@@ -551,13 +578,13 @@ func TestRunLeavesNothing(t *testing.T) {
 		c.session()
 		clients = append(clients, c, dial(t, p, 1), dial(t, p, 1).send(startupPacket()), dial(t, p, 1).send(sslRequest))
 	}
-	eventually(t, "they wait", func() bool { return p.Stats()[1].Waiting == 10 })
+	eventually(t, "the clients wait", func() bool { return p.Stats()[1].Waiting == 10 })
 	cancel()
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range clients {
-		c.ended()
+		c.waitClosed()
 	}
 	if _, err := net.Dial("tcp", p.Stats()[0].Addr); err == nil {
 		t.Error("the port is still open")
@@ -565,16 +592,17 @@ func TestRunLeavesNothing(t *testing.T) {
 	eventually(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= before })
 }
 
-// The proxy's share of a transfer passes through no read or write call: /proc counts those, and not splice.
-func TestTheKernelCopies(t *testing.T) {
+// TestRelayUsesSplice checks that the proxy copies data with splice. /proc/self/io counts the bytes of read calls, but
+// not those of splice.
+func TestRelayUsesSplice(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	src.set(Coordinator, a.target(1))
 	p := start(t, src, Listener{Kind: Coordinator})
 	c := dial(t, p, 0)
 	c.session()
-	c.SetDeadline(time.Now().Add(time.Minute)) // so much takes longer than patience on a busy machine
+	c.SetDeadline(time.Now().Add(time.Minute)) // A busy machine needs more than the default timeout.
 	const size = 64 << 20
-	before := readCalls(t)
+	before := bytesRead(t)
 	go func() {
 		b := make([]byte, 64<<10)
 		for range size / len(b) {
@@ -586,8 +614,8 @@ func TestTheKernelCopies(t *testing.T) {
 	if err != nil || n != size {
 		t.Fatalf("%d bytes back, %v", n, err)
 	}
-	// This client and the fake server, whose echo the kernel copies too, are in the same process: the client reads every byte once.
-	if read := readCalls(t) - before; read > size+size/4 {
+	// The client in this process reads every byte once. The fake server's echo uses splice too, and adds nothing.
+	if read := bytesRead(t) - before; read > size+size/4 {
 		t.Errorf("%d MiB went through read calls for %d MiB received", read>>20, size>>20)
 	}
 	if s := p.Stats()[0]; s.ToServer != size || s.ToClient < size {
@@ -595,7 +623,7 @@ func TestTheKernelCopies(t *testing.T) {
 	}
 }
 
-func readCalls(t *testing.T) (n int64) {
+func bytesRead(t *testing.T) (n int64) {
 	t.Helper()
 	b, err := os.ReadFile("/proc/self/io")
 	if err != nil {
@@ -607,7 +635,7 @@ func readCalls(t *testing.T) (n int64) {
 	return n
 }
 
-// postgres is one real server, which trusts everybody on 127.0.0.1.
+// postgres is a real PostgreSQL server with trust authentication on 127.0.0.1.
 type postgres struct {
 	t         *testing.T
 	bin, data string
@@ -632,9 +660,9 @@ func startPostgres(t *testing.T) *postgres {
 	}
 	pg := &postgres{t: t, bin: bin, data: filepath.Join(dir, "data")}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	pg.own(dir)
+	pg.chown(dir)
 	pg.run("initdb", "-N", "-A", "trust", "-U", "app", "-D", pg.data)
-	pg.certificate()
+	pg.writeCertificate()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -655,7 +683,8 @@ func (pg *postgres) command(name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// user is PostgreSQL's own, which it insists on. (cluster cannot be used here: it imports this package by way of admin.)
+// user returns the account under which the server runs, because PostgreSQL refuses to run as root. The shared test
+// harness cannot be used here, because it imports this package indirectly.
 func (pg *postgres) user() (uid, gid int) {
 	pg.t.Helper()
 	if os.Geteuid() != 0 {
@@ -674,7 +703,7 @@ func (pg *postgres) user() (uid, gid int) {
 	return uid, gid
 }
 
-func (pg *postgres) own(path string) {
+func (pg *postgres) chown(path string) {
 	pg.t.Helper()
 	uid, gid := pg.user()
 	if err := os.Chown(path, uid, gid); err != nil {
@@ -696,7 +725,7 @@ func (pg *postgres) start() {
 	pg.run("pg_ctl", "-D", pg.data, "-l", pg.data+".log", "-o", options, "-w", "start")
 }
 
-func (pg *postgres) certificate() {
+func (pg *postgres) writeCertificate() {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		pg.t.Fatal(err)
@@ -710,17 +739,21 @@ func (pg *postgres) certificate() {
 	if err != nil {
 		pg.t.Fatal(err)
 	}
-	for name, block := range map[string]*pem.Block{"server.crt": {Type: "CERTIFICATE", Bytes: der}, "server.key": {Type: "PRIVATE KEY", Bytes: secret}} {
+	for name, block := range map[string]*pem.Block{
+		"server.crt": {Type: "CERTIFICATE", Bytes: der},
+		"server.key": {Type: "PRIVATE KEY", Bytes: secret},
+	} {
 		path := filepath.Join(pg.data, name)
 		if err := os.WriteFile(path, pem.EncodeToMemory(block), 0o600); err != nil {
 			pg.t.Fatal(err)
 		}
-		pg.own(path)
+		pg.chown(path)
 	}
 }
 
 func (pg *postgres) target(epoch uint64) Target {
-	return Target{Node: "pg", Name: "pg", Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(pg.port)), Epoch: fsm.Epoch{N: epoch}}
+	addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(pg.port))
+	return Target{Node: "pg", Name: "pg", Addr: addr, Epoch: fsm.Epoch{N: epoch}}
 }
 
 func connect(t *testing.T, p *Proxy, i int, sslmode string) *pgx.Conn {
@@ -746,7 +779,8 @@ func TestPostgres(t *testing.T) {
 		t.Run("query/"+sslmode, func(t *testing.T) {
 			var encrypted bool
 			c := connect(t, p, 0, sslmode)
-			if err := c.QueryRow(t.Context(), "select ssl from pg_stat_ssl where pid = pg_backend_pid()").Scan(&encrypted); err != nil {
+			err := c.QueryRow(t.Context(), "select ssl from pg_stat_ssl where pid = pg_backend_pid()").Scan(&encrypted)
+			if err != nil {
 				t.Fatal(err)
 			}
 			if encrypted != (sslmode != "disable") {
@@ -754,7 +788,7 @@ func TestPostgres(t *testing.T) {
 			}
 		})
 		t.Run("copy/"+sslmode, func(t *testing.T) { copyBothWays(t, connect(t, p, 0, sslmode)) })
-		t.Run("cancel/"+sslmode, func(t *testing.T) { cancelled(t, connect(t, p, 0, sslmode)) })
+		t.Run("cancel/"+sslmode, func(t *testing.T) { checkCancel(t, connect(t, p, 0, sslmode)) })
 	}
 	t.Run("cancel among several", func(t *testing.T) {
 		src.set(Worker, pg.target(1))
@@ -762,10 +796,10 @@ func TestPostgres(t *testing.T) {
 		c := connect(t, p, 1, "disable")
 		src.set(Worker, other.target(1), pg.target(1))
 		eventually(t, "both are listed", func() bool { return len(p.listeners[1].balancer.listTargets()) == 2 })
-		cancelled(t, c)
+		checkCancel(t, c)
 	})
-	t.Run("psql", func(t *testing.T) { psql(t, pg, p) })
-	t.Run("waits through a restart", func(t *testing.T) { restart(t, pg, p, src) })
+	t.Run("psql", func(t *testing.T) { checkPsql(t, pg, p) })
+	t.Run("waits through a restart", func(t *testing.T) { checkRestart(t, pg, p, src) })
 }
 
 func copyBothWays(t *testing.T, c *pgx.Conn) {
@@ -782,17 +816,17 @@ func copyBothWays(t *testing.T, c *pgx.Conn) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(in, out.Bytes()) {
-		t.Errorf("%d bytes went in, %d others came out", len(in), out.Len())
+		t.Errorf("copied %d bytes in, and %d different bytes out", len(in), out.Len())
 	}
 }
 
-func cancelled(t *testing.T, c *pgx.Conn) {
+func checkCancel(t *testing.T, c *pgx.Conn) {
 	ended := make(chan error)
 	go func() {
 		_, err := c.Exec(context.Background(), "select pg_sleep(60)")
 		ended <- err
 	}()
-	late := time.After(patience)
+	late := time.After(testTimeout)
 	for {
 		if err := c.PgConn().CancelRequest(t.Context()); err != nil {
 			t.Fatal(err)
@@ -804,14 +838,14 @@ func cancelled(t *testing.T, c *pgx.Conn) {
 				t.Errorf("got %v, want a cancelled statement", err)
 			}
 			return
-		case <-time.After(100 * time.Millisecond): // the first request may come before the statement
+		case <-time.After(100 * time.Millisecond): // The first request may arrive before the statement.
 		case <-late:
-			t.Fatal("the statement goes on")
+			t.Fatal("the statement was not cancelled")
 		}
 	}
 }
 
-func psql(t *testing.T, pg *postgres, p *Proxy) {
+func checkPsql(t *testing.T, pg *postgres, p *Proxy) {
 	host, port, _ := net.SplitHostPort(p.Stats()[0].Addr)
 	cmd := pg.command("psql", "-XAtq", "-h", host, "-p", port, "-U", "app", "-d", "postgres", "-c", "select 6 * 7")
 	out, err := cmd.CombinedOutput()
@@ -820,8 +854,9 @@ func psql(t *testing.T, pg *postgres, p *Proxy) {
 	}
 }
 
-// restart stops the server under a session and its successors: the session ends with PostgreSQL's own words, the others are late.
-func restart(t *testing.T, pg *postgres, p *Proxy, src *source) {
+// checkRestart restarts the server. It checks that an open session gets PostgreSQL's own shutdown error, and that new
+// clients wait and then succeed.
+func checkRestart(t *testing.T, pg *postgres, p *Proxy, src *source) {
 	c := connect(t, p, 0, "disable")
 	draining := pg.target(1)
 	draining.Draining = true
@@ -831,16 +866,18 @@ func restart(t *testing.T, pg *postgres, p *Proxy, src *source) {
 	_, err := c.Exec(t.Context(), "select 1")
 	var pe *pgconn.PgError
 	if !errors.As(err, &pe) || pe.Code != "57P01" {
-		t.Errorf("got %v, want PostgreSQL's own farewell", err)
+		t.Errorf("got %v, want PostgreSQL's shutdown error", err)
 	}
-	// The one is listed while it does not listen yet. The other wants encryption, which hides a server's "starting up": it has to wait for the list.
+	// The first client's server is listed before it listens. The second client requires encryption, which hides the
+	// error "starting up" from the proxy, so its server is listed only after the start.
 	src.set(Coordinator, pg.target(2))
 	src.set(Worker)
 	got := make(chan error)
 	for i, sslmode := range []string{"disable", "require"} {
 		host, port, _ := net.SplitHostPort(p.Stats()[i].Addr)
 		go func() {
-			c, err := pgx.Connect(t.Context(), fmt.Sprintf("host=%s port=%s user=app dbname=postgres sslmode=%s", host, port, sslmode))
+			conninfo := fmt.Sprintf("host=%s port=%s user=app dbname=postgres sslmode=%s", host, port, sslmode)
+			c, err := pgx.Connect(t.Context(), conninfo)
 			if err == nil {
 				err = c.Close(t.Context())
 			}

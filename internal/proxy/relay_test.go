@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// BenchmarkRelay compares the relay with io.Copy, which keeps a pipe for each idle direction: a bulk transfer and a ping-pong of small messages.
+// BenchmarkRelay compares the relay with io.Copy, which keeps a pipe for each idle direction. It measures a bulk
+// transfer and round trips of small messages.
 func BenchmarkRelay(b *testing.B) {
 	var n counters
 	for name, forward := range map[string]func(dst, src *net.TCPConn){
@@ -14,7 +15,7 @@ func BenchmarkRelay(b *testing.B) {
 		"iocopy": func(dst, src *net.TCPConn) { _, _ = io.Copy(dst, src) },
 	} {
 		b.Run("bulk/"+name, func(b *testing.B) {
-			in, out := chain(b, forward)
+			in, out := newRelayChain(b, forward)
 			go func() { _, _ = io.Copy(io.Discard, out) }()
 			block := make([]byte, 64<<10)
 			b.SetBytes(int64(len(block)))
@@ -25,7 +26,7 @@ func BenchmarkRelay(b *testing.B) {
 			}
 		})
 		b.Run("small/"+name, func(b *testing.B) {
-			in, out := chain(b, forward)
+			in, out := newRelayChain(b, forward)
 			go func() {
 				msg := make([]byte, 100)
 				for {
@@ -46,8 +47,8 @@ func BenchmarkRelay(b *testing.B) {
 	}
 }
 
-// chain connects in and out through two connections with forward between them, both ways.
-func chain(b *testing.B, forward func(dst, src *net.TCPConn)) (in, out *net.TCPConn) {
+// newRelayChain returns the two ends of a pair of TCP connections, between which forward copies in both directions.
+func newRelayChain(b *testing.B, forward func(dst, src *net.TCPConn)) (in, out *net.TCPConn) {
 	b.Helper()
 	pipe := func() (x, y *net.TCPConn) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -34,7 +34,7 @@ func TestReadPacket(t *testing.T) {
 		"long SSL request":    {in: coded(9, codeSSL, 1), err: errMalformed},
 		"short cancel":        {in: coded(15, codeCancel, 7), err: errMalformed},
 		"HTTP":                {in: []byte("GET / HTTP/1.0"), err: errMalformed},
-		"cut":                 {in: startupPacket()[:12], err: io.ErrUnexpectedEOF},
+		"truncated":           {in: startupPacket()[:12], err: io.ErrUnexpectedEOF},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in := tc.in
@@ -58,7 +58,8 @@ func TestErrorResponseReadsBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(serverResponse{b, "57P03", "waited 10s"}, a, cmp.AllowUnexported(serverResponse{})); diff != "" {
+	diff := cmp.Diff(serverResponse{b, "57P03", "waited 10s"}, a, cmp.AllowUnexported(serverResponse{}))
+	if diff != "" {
 		t.Error(diff)
 	}
 }

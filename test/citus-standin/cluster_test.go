@@ -1,5 +1,5 @@
-// Package standin_test states what the manager relies on, as tests that hold for Citus itself as well: MATRIARCH_PG_BIN says
-// which server's Citus or stand-in they run against.
+// Package standin_test tests the behavior of Citus on which Matriarch relies. The tests pass with both real Citus and
+// the stand-in. MATRIARCH_PG_BIN selects the PostgreSQL installation, and thereby the extension.
 package standin_test
 
 import (
@@ -18,7 +18,7 @@ import (
 	"matriarch/test/harness/pgserver"
 )
 
-// server is one PostgreSQL. Every process of it is gone when the test ends.
+// server is one PostgreSQL server. All of its processes are stopped when the test ends.
 type server struct{ *pgserver.Server }
 
 func newServer(t testing.TB) *server {
@@ -44,29 +44,30 @@ citus.node_connection_timeout = 30s
 citus.background_task_queue_interval = 1s
 `
 
-// create makes a server with the extension in database app, and starts it.
+// create initializes and starts a server that has the extension in the database app.
 func (s *server) create() *server {
 	s.T.Helper()
 	s.Copy(func(p *pgserver.Server) {
 		p.Append("postgresql.conf", settings)
 		p.Start()
-		s.on(p.Session("postgres"), "CREATE DATABASE app")
+		s.execOn(p.Session("postgres"), "CREATE DATABASE app")
 		p.Stop(syscall.SIGINT)
 	})
 	s.Start()
-	s.do("CREATE EXTENSION citus") // not in the template: Citus knows servers by what it makes then
+	// The extension is not part of the shared template, because its creation gives each server a unique identity.
+	s.exec("CREATE EXTENSION citus")
 	return s
 }
 
-// standby clones the server and streams from it.
-func (s *server) standby() *server {
+// startStandby clones the server and starts the clone as a streaming standby.
+func (s *server) startStandby() *server {
 	s.T.Helper()
 	b := newServer(s.T)
 	b.CloneOf(s.Server)
 	return b
 }
 
-func (s *server) on(c *pgx.Conn, statements ...string) {
+func (s *server) execOn(c *pgx.Conn, statements ...string) {
 	s.T.Helper()
 	for _, sql := range statements {
 		if _, err := c.Exec(s.T.Context(), sql); err != nil {
@@ -75,45 +76,49 @@ func (s *server) on(c *pgx.Conn, statements ...string) {
 	}
 }
 
-// do runs statements in a session of their own.
-func (s *server) do(statements ...string) {
+// exec runs statements in a new session.
+func (s *server) exec(statements ...string) {
 	s.T.Helper()
 	c := s.Session("app")
-	s.on(c, statements...)
+	s.execOn(c, statements...)
 	_ = c.Close(s.T.Context())
 }
 
-// trio is a coordinator with two workers.
-type trio struct {
+// cluster is a coordinator with two workers.
+type cluster struct {
 	*server // the coordinator, which is node 1
 	workers [2]*server
 }
 
-// newTrio has table t with 4 shards and 100 rows, table u without a key, and reference table r.
-func newTrio(t *testing.T) trio {
+// newCluster starts a cluster with three tables. The distributed tables t and u have 4 shards and 100 rows each, and u
+// has no primary key. The table r is a reference table.
+func newCluster(t *testing.T) cluster {
 	t.Helper()
-	f := trio{server: newServer(t).create()}
+	f := cluster{server: newServer(t).create()}
 	f.workers = [2]*server{newServer(t).create(), newServer(t).create()}
-	f.do(fmt.Sprintf("SELECT citus_set_coordinator_host('%s', %d)", f.IP, f.Port))
+	f.exec(fmt.Sprintf("SELECT citus_set_coordinator_host('%s', %d)", f.IP, f.Port))
 	for i, w := range f.workers {
-		f.do(fmt.Sprintf("SELECT citus_add_node('%s', %d, %d)", w.IP, w.Port, i+1))
+		f.exec(fmt.Sprintf("SELECT citus_add_node('%s', %d, %d)", w.IP, w.Port, i+1))
 	}
-	f.do("SET citus.shard_count = 4",
+	f.exec("SET citus.shard_count = 4",
 		"CREATE TABLE t (k int PRIMARY KEY, v text)", "SELECT create_distributed_table('t', 'k', shard_count := 4)",
-		"CREATE TABLE u (k int, v text)", "SELECT create_distributed_table('u', 'k', colocate_with := 'none', shard_count := 4)",
+		"CREATE TABLE u (k int, v text)",
+		"SELECT create_distributed_table('u', 'k', colocate_with := 'none', shard_count := 4)",
 		"CREATE TABLE r (k int PRIMARY KEY, v text)", "SELECT create_reference_table('r')",
-		"INSERT INTO t SELECT i, 'old' FROM generate_series(1, 100) i", "INSERT INTO u SELECT i, 'old' FROM generate_series(1, 100) i")
+		"INSERT INTO t SELECT i, 'old' FROM generate_series(1, 100) i",
+		"INSERT INTO u SELECT i, 'old' FROM generate_series(1, 100) i")
 	return f
 }
 
-// nodeID is the row of a group's primary.
-func (f trio) nodeID(group int) int {
+// nodeID returns the nodeid of a group's primary.
+func (f cluster) nodeID(group int) int {
 	f.T.Helper()
-	return get[int](f.T, f.Session("app"), "SELECT nodeid FROM pg_dist_node WHERE noderole = 'primary' AND groupid = $1", group)
+	return get[int](f.T, f.Session("app"),
+		"SELECT nodeid FROM pg_dist_node WHERE noderole = 'primary' AND groupid = $1", group)
 }
 
-// key is the first key above 1000 whose shard of t a group holds.
-func (f trio) key(group int) int {
+// keyOnGroup returns the first key above 1000 of table t that belongs to a shard on the given group.
+func (f cluster) keyOnGroup(group int) int {
 	f.T.Helper()
 	return get[int](f.T, f.Session("app"), `SELECT min(k) FROM generate_series(1001, 1100) k JOIN pg_dist_placement p
 		ON p.shardid = get_shard_id_for_distribution_column('t', k) WHERE p.groupid = $1`, group)
@@ -135,21 +140,21 @@ func eventually(t *testing.T, what string, ok func(context.Context) bool) {
 	for !ok(ctx) {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("not true in 60 s: %s", what)
+			t.Fatalf("timed out after 60 s waiting until %s", what)
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
 
-func code(err error) string {
+func sqlState(err error) string {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return pg.Code
 	}
 	return ""
 }
 
-// refused checks that a statement fails with a text.
-func refused(t *testing.T, c *pgx.Conn, text, sql string, args ...any) {
+// checkRefused checks that a statement fails with an error that contains text.
+func checkRefused(t *testing.T, c *pgx.Conn, text, sql string, args ...any) {
 	t.Helper()
 	_, err := c.Exec(t.Context(), sql, args...)
 	if err == nil || !strings.Contains(err.Error(), text) {

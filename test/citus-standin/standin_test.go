@@ -16,11 +16,11 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestPause holds a pause on the coordinator and looks at what gets through.
+// TestPause takes each kind of pause lock on the coordinator, and checks which statements have to wait.
 func TestPause(t *testing.T) {
 	soak.Only(t)
-	f := newTrio(t)
-	id, here, there := f.nodeID(1), f.key(1), f.key(2)
+	f := newCluster(t)
+	id, here, there := f.nodeID(1), f.keyOnGroup(1), f.keyOnGroup(2)
 	const copyIn = "COPY"
 	statements := []struct {
 		name, sql    string
@@ -45,7 +45,7 @@ func TestPause(t *testing.T) {
 	}
 	pauses := []struct {
 		name, sql string
-		all       bool // stops every statement that enters here
+		all       bool // blocks every statement that is sent to the coordinator
 	}{
 		{"citus_pause_node_within_txn", fmt.Sprintf("SELECT citus_pause_node_within_txn(%d)", id), false},
 		{"citus_update_node", fmt.Sprintf("SELECT citus_update_node(%d, '127.254.0.1', 1)", id), false},
@@ -54,31 +54,33 @@ func TestPause(t *testing.T) {
 	manager := f.Session("app")
 	for _, p := range pauses {
 		t.Run(p.name, func(t *testing.T) {
-			f.on(manager, "BEGIN", p.sql)
+			f.execOn(manager, "BEGIN", p.sql)
 			for _, s := range statements {
 				at := f.server
 				if s.throughOther {
 					at = f.workers[1]
 				}
 				c := at.Session("app", "-c statement_timeout=400")
-				f.on(c, "BEGIN")
+				f.execOn(c, "BEGIN")
 				var err error
 				if s.sql == copyIn {
-					_, err = c.CopyFrom(t.Context(), pgx.Identifier{"t"}, []string{"k"}, pgx.CopyFromRows([][]any{{here}, {there}}))
+					rows := pgx.CopyFromRows([][]any{{here}, {there}})
+					_, err = c.CopyFrom(t.Context(), pgx.Identifier{"t"}, []string{"k"}, rows)
 				} else {
 					_, err = c.Exec(t.Context(), s.sql)
 				}
 				_ = c.Close(t.Context())
 				waits := s.whenGroup || p.all && !s.throughOther
-				if (code(err) == "57014") != waits || err != nil && !waits {
-					t.Errorf("%s: %v, waits should be %t", s.name, err, waits)
+				if (sqlState(err) == "57014") != waits || err != nil && !waits {
+					t.Errorf("%s: error %v; should have waited: %t", s.name, err, waits)
 				}
 			}
-			// One that waits goes on when the pause is over.
+			// A waiting statement continues when the pause ends.
 			done := make(chan error, 1)
 			c := f.Session("app")
 			go func() {
-				_, err := c.Exec(context.WithoutCancel(t.Context()), fmt.Sprintf("UPDATE t SET v = 'z' WHERE k = %d", here))
+				update := fmt.Sprintf("UPDATE t SET v = 'z' WHERE k = %d", here)
+				_, err := c.Exec(context.WithoutCancel(t.Context()), update)
 				done <- err
 			}()
 			select {
@@ -86,134 +88,143 @@ func TestPause(t *testing.T) {
 				t.Errorf("an update did not wait: %v", err)
 			case <-time.After(200 * time.Millisecond):
 			}
-			f.on(manager, "ROLLBACK")
+			f.execOn(manager, "ROLLBACK")
 			if err := <-done; err != nil {
 				t.Errorf("an update that waited: %v", err)
 			}
 		})
 	}
-	refused(t, manager, "node 99 not found", "SELECT citus_pause_node_within_txn(99)")
+	checkRefused(t, manager, "node 99 not found", "SELECT citus_pause_node_within_txn(99)")
 }
 
-// TestPauseForce has a writer in the way.
+// TestPauseForce checks that a forced pause terminates a blocking writer, but not a reader.
 func TestPauseForce(t *testing.T) {
 	soak.Only(t)
-	f := newTrio(t)
-	id, here := f.nodeID(1), f.key(1)
+	f := newCluster(t)
+	id, here := f.nodeID(1), f.keyOnGroup(1)
 	reader, writer, manager := f.Session("app"), f.Session("app"), f.Session("app")
-	f.on(reader, "BEGIN", "SELECT count(*) FROM t")
-	f.on(writer, "BEGIN", fmt.Sprintf("INSERT INTO t VALUES (%d, 'x')", here))
+	f.execOn(reader, "BEGIN", "SELECT count(*) FROM t")
+	f.execOn(writer, "BEGIN", fmt.Sprintf("INSERT INTO t VALUES (%d, 'x')", here))
 
-	f.on(manager, "SET lock_timeout = '300ms'")
-	if _, err := manager.Exec(t.Context(), "SELECT citus_pause_node_within_txn($1)", id); code(err) != "55P03" {
+	f.execOn(manager, "SET lock_timeout = '300ms'")
+	if _, err := manager.Exec(t.Context(), "SELECT citus_pause_node_within_txn($1)", id); sqlState(err) != "55P03" {
 		t.Errorf("without force: %v, want a lock timeout", err)
 	}
-	f.on(manager, "RESET lock_timeout", "BEGIN")
+	f.execOn(manager, "RESET lock_timeout", "BEGIN")
 	began := time.Now()
-	f.on(manager, fmt.Sprintf("SELECT citus_pause_node_within_txn(%d, true, 500)", id))
+	f.execOn(manager, fmt.Sprintf("SELECT citus_pause_node_within_txn(%d, true, 500)", id))
 	if took := time.Since(began); took < 500*time.Millisecond {
 		t.Errorf("with force: %s, want the cooldown of 500 ms", took)
 	}
 	if _, err := writer.Exec(t.Context(), "COMMIT"); err == nil {
-		t.Error("the writer in the way still lives")
+		t.Error("the blocking writer was not terminated")
 	}
-	f.on(reader, "COMMIT")
-	f.on(manager, "ROLLBACK", "BEGIN", fmt.Sprintf("SELECT citus_pause_node_within_txn(%d, true, 500)", id), "COMMIT")
+	f.execOn(reader, "COMMIT")
+	f.execOn(manager, "ROLLBACK", "BEGIN", fmt.Sprintf("SELECT citus_pause_node_within_txn(%d, true, 500)", id),
+		"COMMIT")
 	if n := get[int](t, manager, "SELECT count(*)::int FROM t"); n != 100 {
 		t.Errorf("%d rows, want 100", n)
 	}
 }
 
-// TestUpdateNode moves a worker's address while sessions are open.
+// TestUpdateNode checks that open sessions follow a change of a worker's address.
 func TestUpdateNode(t *testing.T) {
-	f := newTrio(t)
-	id, here := f.nodeID(1), f.key(1)
-	standby := f.workers[0].standby()
+	f := newCluster(t)
+	id, here := f.nodeID(1), f.keyOnGroup(1)
+	standby := f.workers[0].startStandby()
 	client, other := f.Session("app"), f.workers[1].Session("app")
 	for _, c := range []*pgx.Conn{client, other} {
-		f.on(c, "SELECT count(*) FROM t", fmt.Sprintf("UPDATE t SET v = 'x' WHERE k = %d", here))
+		f.execOn(c, "SELECT count(*) FROM t", fmt.Sprintf("UPDATE t SET v = 'x' WHERE k = %d", here))
 	}
 	f.workers[0].Stop(syscall.SIGINT)
-	f.on(standby.Session("postgres"), "SELECT pg_promote()")
-	f.do(fmt.Sprintf("SELECT citus_update_node(%d, '%s', %d, true, 1000)", id, standby.IP, standby.Port))
-	f.on(client, fmt.Sprintf("INSERT INTO t VALUES (%d, 'new')", here))
+	f.execOn(standby.Session("postgres"), "SELECT pg_promote()")
+	f.exec(fmt.Sprintf("SELECT citus_update_node(%d, '%s', %d, true, 1000)", id, standby.IP, standby.Port))
+	f.execOn(client, fmt.Sprintf("INSERT INTO t VALUES (%d, 'new')", here))
 	eventually(t, "the other worker knows the address", func(ctx context.Context) bool {
 		var n int
 		return other.QueryRow(ctx, "SELECT count(*) FROM t").Scan(&n) == nil && n == 101
 	})
-	eventually(t, "all is in sync", func(ctx context.Context) bool {
+	eventually(t, "all nodes are in sync", func(ctx context.Context) bool {
 		var ok bool
 		return client.QueryRow(ctx, "SELECT bool_and(metadatasynced) FROM pg_dist_node").Scan(&ok) == nil && ok
 	})
 }
 
 func TestSecondaries(t *testing.T) {
-	f := newTrio(t)
+	f := newCluster(t)
 	always := []string{"-c citus.use_secondary_nodes=always"}
-	refused(t, f.Session("app", always...), "node group 1 does not have a secondary node", "SELECT count(*) FROM t WHERE k = $1", f.key(1))
+	checkRefused(t, f.Session("app", always...), "node group 1 does not have a secondary node",
+		"SELECT count(*) FROM t WHERE k = $1", f.keyOnGroup(1))
 	var standbys [2]*server
 	for i, w := range f.workers {
-		standbys[i] = w.standby()
-		f.do(fmt.Sprintf("SELECT citus_add_secondary_node('%s', %d, '%s', %d)", standbys[i].IP, standbys[i].Port, w.IP, w.Port))
+		standbys[i] = w.startStandby()
+		f.exec(fmt.Sprintf("SELECT citus_add_secondary_node('%s', %d, '%s', %d)",
+			standbys[i].IP, standbys[i].Port, w.IP, w.Port))
 	}
 	read := f.Session("app", always...)
 	eventually(t, "the standbys have the rows", func(ctx context.Context) bool {
 		var n int
 		return read.QueryRow(ctx, "SELECT count(*) FROM t").Scan(&n) == nil && n == 100
 	})
-	for _, sql := range []string{"INSERT INTO t VALUES (1000, 'x')", "UPDATE t SET v = 'x' WHERE k = 1", "DELETE FROM t"} {
-		refused(t, read, "writing to worker nodes is not currently allowed", sql)
+	for _, sql := range []string{
+		"INSERT INTO t VALUES (1000, 'x')", "UPDATE t SET v = 'x' WHERE k = 1",
+		"DELETE FROM t",
+	} {
+		checkRefused(t, read, "writing to worker nodes is not currently allowed", sql)
 	}
-	refused(t, f.Session("app", "-c citus.use_secondary_nodes=always -c citus.cluster_name=reports"), "there are no nodes in that group", "SELECT count(*) FROM t")
+	checkRefused(t, f.Session("app", "-c citus.use_secondary_nodes=always -c citus.cluster_name=reports"),
+		"there are no nodes in that group", "SELECT count(*) FROM t")
 
-	// Replay stands still: sessions that read from secondaries see the past, the others the present.
+	// While replay is paused, sessions that read from secondaries see the old rows, and other sessions the new rows.
 	for _, s := range standbys {
-		f.on(s.Session("postgres"), "SELECT pg_wal_replay_pause()")
+		f.execOn(s.Session("postgres"), "SELECT pg_wal_replay_pause()")
 	}
-	f.do("UPDATE t SET v = 'new'")
+	f.exec("UPDATE t SET v = 'new'")
 	now, early := f.Session("app"), "SELECT count(*)::int FROM t WHERE v = 'old'"
 	if n := get[int](t, now, early); n != 0 {
-		t.Errorf("by primaries %d old rows, want 0", n)
+		t.Errorf("primaries return %d old rows, want 0", n)
 	}
 	if n := get[int](t, read, early); n != 100 {
-		t.Errorf("by secondaries %d old rows, want 100", n)
+		t.Errorf("secondaries return %d old rows, want 100", n)
 	}
 	if n := get[int](t, read, "SELECT count(*)::int FROM t a JOIN t b USING (k) WHERE a.v = 'old'"); n != 100 {
-		t.Errorf("by secondaries %d old rows in a join, want 100", n)
+		t.Errorf("secondaries return %d old rows in a join, want 100", n)
 	}
 	for _, s := range standbys {
-		f.on(s.Session("postgres"), "SELECT pg_wal_replay_resume()")
+		f.execOn(s.Session("postgres"), "SELECT pg_wal_replay_resume()")
 	}
 
-	// A standby of the coordinator serves reads, by either way, and no writes.
-	coordinator := f.standby()
+	// A standby of the coordinator serves reads from primaries and from secondaries, but no writes.
+	coordinator := f.startStandby()
 	for _, options := range [][]string{nil, always} {
 		c := coordinator.Session("app", options...)
 		eventually(t, "the coordinator's standby sees the rows", func(ctx context.Context) bool {
 			var n int
 			return c.QueryRow(ctx, "SELECT count(*) FROM t WHERE v = 'new'").Scan(&n) == nil && n == 100
 		})
-		refused(t, c, "writing to worker nodes is not currently allowed", "UPDATE t SET v = 'x'")
+		checkRefused(t, c, "writing to worker nodes is not currently allowed", "UPDATE t SET v = 'x'")
 	}
 
-	// A secondary's row goes and comes again, whatever its group holds.
-	f.do(fmt.Sprintf("SELECT citus_remove_node('%s', %d)", standbys[0].IP, standbys[0].Port),
-		fmt.Sprintf("SELECT citus_add_secondary_node('%s', %d, '%s', %d)", standbys[0].IP, standbys[0].Port, f.workers[0].IP, f.workers[0].Port))
+	// A secondary can be removed and added again although its group has shards.
+	f.exec(fmt.Sprintf("SELECT citus_remove_node('%s', %d)", standbys[0].IP, standbys[0].Port),
+		fmt.Sprintf("SELECT citus_add_secondary_node('%s', %d, '%s', %d)",
+			standbys[0].IP, standbys[0].Port, f.workers[0].IP, f.workers[0].Port))
 
-	// The row follows another standby.
+	// The secondary's row can be pointed at another standby.
 	f.workers[0].Stop(syscall.SIGQUIT)
 	f.workers[0].Start()
-	next := f.workers[0].standby()
+	next := f.workers[0].startStandby()
 	standbys[0].Stop(syscall.SIGQUIT)
-	f.do(fmt.Sprintf("SELECT citus_update_node((SELECT nodeid FROM pg_dist_node WHERE groupid = 1 AND noderole = 'secondary'), '%s', %d)", next.IP, next.Port))
+	const secondaryID = "SELECT nodeid FROM pg_dist_node WHERE groupid = 1 AND noderole = 'secondary'"
+	f.exec(fmt.Sprintf("SELECT citus_update_node((%s), '%s', %d)", secondaryID, next.IP, next.Port))
 	eventually(t, "reads come from the new standby", func(ctx context.Context) bool {
 		var n int
 		return f.Session("app", always...).QueryRow(ctx, "SELECT count(*) FROM t").Scan(&n) == nil && n == 100
 	})
 }
 
-// forwarder stands for a pooler: it hands connections on to a server and counts them.
-func forwarder(t *testing.T, to *server) (port int, count *atomic.Int64) {
+// startForwarder simulates a connection pooler. It forwards connections to a server and counts them.
+func startForwarder(t *testing.T, to *server) (port int, count *atomic.Int64) {
 	t.Helper()
 	l, err := net.Listen("tcp", to.IP+":0")
 	if err != nil {
@@ -240,12 +251,13 @@ func forwarder(t *testing.T, to *server) (port int, count *atomic.Int64) {
 	return l.Addr().(*net.TCPAddr).Port, count
 }
 
-// TestPool changes pg_dist_poolinfo, which counts for new connections. (A session of Citus keeps those it has.)
+// TestPool checks that a change of pg_dist_poolinfo applies to new connections. An existing Citus session keeps its
+// cached connections.
 func TestPool(t *testing.T) {
 	soak.Only(t)
-	f := newTrio(t)
+	f := newCluster(t)
 	id := f.nodeID(1)
-	port, count := forwarder(t, f.workers[0])
+	port, count := startForwarder(t, f.workers[0])
 	c := f.Session("app")
 	ask := func(step string, rises bool) {
 		t.Helper()
@@ -259,13 +271,13 @@ func TestPool(t *testing.T) {
 		}
 	}
 	ask("direct", false)
-	f.do(fmt.Sprintf("INSERT INTO pg_dist_poolinfo VALUES (%d, 'port=%d')", id, port))
+	f.exec(fmt.Sprintf("INSERT INTO pg_dist_poolinfo VALUES (%d, 'port=%d')", id, port))
 	ask("pool", true)
-	f.do("DELETE FROM pg_dist_poolinfo")
+	f.exec("DELETE FROM pg_dist_poolinfo")
 	ask("direct again", false)
-	f.do(fmt.Sprintf("INSERT INTO pg_dist_poolinfo VALUES (%d, 'host=%s port=1')", id, f.workers[0].IP))
+	f.exec(fmt.Sprintf("INSERT INTO pg_dist_poolinfo VALUES (%d, 'host=%s port=1')", id, f.workers[0].IP))
 	if _, err := f.Session("app").Exec(t.Context(), "SELECT count(*) FROM t"); err == nil {
-		t.Error("a pool that is not there did not matter")
+		t.Error("a query succeeded although the pooler is unreachable")
 	}
-	refused(t, c, "poolinfo_valid", "INSERT INTO pg_dist_poolinfo VALUES (77, 'user=x')")
+	checkRefused(t, c, "poolinfo_valid", "INSERT INTO pg_dist_poolinfo VALUES (77, 'user=x')")
 }

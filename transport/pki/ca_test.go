@@ -17,21 +17,24 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestCASignsWhatTheCallerSays(t *testing.T) {
+func TestCAIgnoresIdentityInRequest(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0).UTC()
 	ca, err := NewCA(clusterA, now)
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The request asks to be somebody else, and a CA: none of it may count.
+	// The request asks for another identity and for CA rights. The CA must ignore both.
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
 	greedy := &x509.CertificateRequest{
-		Subject: pkix.Name{CommonName: "root"}, DNSNames: []string{"other"}, IPAddresses: []net.IP{net.IPv4(9, 9, 9, 9)},
-		URIs:            []*url.URL{{Scheme: "matriarch", Host: clusterA, Path: "/node/victim"}},
-		ExtraExtensions: []pkix.Extension{{Id: []int{2, 5, 29, 19}, Critical: true, Value: []byte{0x30, 3, 1, 1, 0xff}}},
+		Subject: pkix.Name{CommonName: "root"}, DNSNames: []string{"other"},
+		IPAddresses: []net.IP{net.IPv4(9, 9, 9, 9)},
+		URIs:        []*url.URL{{Scheme: "matriarch", Host: clusterA, Path: "/node/victim"}},
+		ExtraExtensions: []pkix.Extension{
+			{Id: []int{2, 5, 29, 19}, Critical: true, Value: []byte{0x30, 3, 1, 1, 0xff}},
+		},
 	}
 	der, err := x509.CreateCertificateRequest(rand.Reader, greedy, key)
 	if err != nil {
@@ -54,12 +57,13 @@ func TestCASignsWhatTheCallerSays(t *testing.T) {
 		From, Till time.Time
 		SameKey    bool
 	}
-	got := facts{c.Subject.CommonName, c.URIs[0].String(), len(c.DNSNames) + len(c.IPAddresses), c.IsCA, c.NotBefore, c.NotAfter, key.PublicKey.Equal(c.PublicKey)}
+	got := facts{
+		Name: c.Subject.CommonName, URI: c.URIs[0].String(), Hosts: len(c.DNSNames) + len(c.IPAddresses), CA: c.IsCA,
+		From: c.NotBefore, Till: c.NotAfter, SameKey: key.PublicKey.Equal(c.PublicKey),
+	}
 	want := facts{
-		nodeC, "matriarch://" + clusterA + "/node/" + nodeC,
-		0,
-		false,
-		now.Add(-Backdate), now.Add(NodeLifetime), true,
+		Name: nodeC, URI: "matriarch://" + clusterA + "/node/" + nodeC, Hosts: 0, CA: false,
+		From: now.Add(-Backdate), Till: now.Add(NodeLifetime), SameKey: true,
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Fatal(d)
@@ -76,7 +80,7 @@ func TestCALifetimes(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := ca.cert.NotAfter; !got.Equal(now.Add(CALifetime)) {
-		t.Fatalf("CA ends %v", got)
+		t.Fatalf("the CA expires at %v", got)
 	}
 	end := func(life time.Duration, at time.Time) time.Time {
 		ca.NodeLifetime = life
@@ -88,7 +92,7 @@ func TestCALifetimes(t *testing.T) {
 		return certs[0].NotAfter
 	}
 	if got := end(time.Hour, now); !got.Equal(now.Add(time.Hour)) {
-		t.Errorf("own lifetime: ends %v", got)
+		t.Errorf("a certificate with a custom lifetime expires at %v", got)
 	}
 	if got := end(0, now.Add(CALifetime-time.Hour)); !got.Equal(ca.cert.NotAfter) {
 		t.Errorf("a node certificate outlives its CA: %v", got)
@@ -112,7 +116,8 @@ func TestCALoad(t *testing.T) {
 	if again.ClusterID() != clusterA || again.Fingerprint() != ca.Fingerprint() {
 		t.Fatalf("loaded %s %s", again.ClusterID(), again.Fingerprint())
 	}
-	if fp, err := Fingerprint(ca.CertPEM()); err != nil || fp != ca.Fingerprint() || !strings.HasPrefix(fp, "sha256:") || len(fp) != 71 {
+	fp, err := Fingerprint(ca.CertPEM())
+	if err != nil || fp != ca.Fingerprint() || !strings.HasPrefix(fp, "sha256:") || len(fp) != 71 {
 		t.Fatalf("%q, %v", fp, err)
 	}
 	if cert, _ := signNode(t, again, nodeC, time.Now()); leafOf(t, cert).CheckSignatureFrom(ca.cert) != nil {
@@ -127,7 +132,7 @@ func TestCALoad(t *testing.T) {
 		{"node certificate", nodeCert, nodeKey, "not the CA certificate of a Matriarch cluster"},
 		{"no certificate", nil, key(ca), "no certificate"},
 		{"key as certificate", key(ca), key(ca), "expected a certificate"},
-		{"rubbish behind", append(ca.CertPEM(), "rubbish"...), key(ca), "extra data"},
+		{"trailing garbage", append(ca.CertPEM(), "rubbish"...), key(ca), "extra data"},
 		{"no key", ca.CertPEM(), []byte("x"), "no private key"},
 		{"damaged key", ca.CertPEM(), encodePEM(pemKey, []byte("x")), "parse private key"},
 		{"damaged certificate", encodePEM(pemCert, []byte("x")), key(ca), "parse certificate"},
@@ -154,7 +159,7 @@ func TestCARefusesRequests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	forged := forge(t, good)
+	forged := corruptSignature(t, good)
 	for _, c := range []struct {
 		name, node, label string
 		csr               []byte
@@ -162,7 +167,7 @@ func TestCARefusesRequests(t *testing.T) {
 	}{
 		{"empty", nodeS, "n", nil, "no certificate request"},
 		{"certificate", nodeS, "n", ca.CertPEM(), "no certificate request"},
-		{"rubbish", nodeS, "n", encodePEM(pemCSR, []byte("x")), "parse certificate request"},
+		{"garbage", nodeS, "n", encodePEM(pemCSR, []byte("x")), "parse certificate request"},
 		{"not signed by its key", nodeS, "n", forged, "invalid signature"},
 		{"another kind of key", nodeS, "n", encodePEM(pemCSR, ed), "ECDSA P-256"},
 		{"no node", "", "n", good, "node id"},
@@ -172,18 +177,19 @@ func TestCARefusesRequests(t *testing.T) {
 		{"long name", nodeS, strings.Repeat("n", 65), good, "node name"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if _, err := ca.SignCSR(c.csr, c.node, c.label, time.Now()); err == nil || !strings.Contains(err.Error(), c.text) {
+			_, err := ca.SignCSR(c.csr, c.node, c.label, time.Now())
+			if err == nil || !strings.Contains(err.Error(), c.text) {
 				t.Fatalf("got %v, want %q", err, c.text)
 			}
 		})
 	}
 	if _, err := NewCA("a b", time.Now()); err == nil {
-		t.Fatal("an odd cluster id was accepted")
+		t.Fatal("an invalid cluster id was accepted")
 	}
 }
 
-// forge flips one bit of a request's signature.
-func forge(t *testing.T, csr []byte) []byte {
+// corruptSignature flips one bit of a request's signature.
+func corruptSignature(t *testing.T, csr []byte) []byte {
 	t.Helper()
 	b, _ := pem.Decode(csr)
 	if b == nil {
@@ -208,7 +214,11 @@ func TestNodeIDOf(t *testing.T) {
 		cert       *x509.Certificate
 		node       string
 		ofPostgres bool
-	}{"PostgreSQL's": {all[0], nodeC, true}, "the node's": {leafOf(t, nodeCert), nodeC, false}, "the CA's": {ca.cert, "", false}} {
+	}{
+		"PostgreSQL certificate": {all[0], nodeC, true},
+		"node certificate":       {leafOf(t, nodeCert), nodeC, false},
+		"CA certificate":         {ca.cert, "", false},
+	} {
 		if got, of := NodeIDOf(c.cert), IsPostgresCertificate(c.cert); got != c.node || of != c.ofPostgres {
 			t.Errorf("%s: %q %v", name, got, of)
 		}

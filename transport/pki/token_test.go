@@ -49,8 +49,8 @@ func TestTokenRoundTrip(t *testing.T) {
 	})
 }
 
-// Whatever a human does to a token by accident is told as damage.
-func TestTokenDamageIsTold(t *testing.T) {
+// TestTokenDamageIsReported checks that typical copying errors are reported as a damaged token.
+func TestTokenDamageIsReported(t *testing.T) {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	rapid.Check(t, func(t *rapid.T) {
 		s := encode(t, drawToken(t))
@@ -87,8 +87,9 @@ func TestTokenDamageIsTold(t *testing.T) {
 	})
 }
 
-// The checksum is certain, not only likely, for a wrong character and for swapped neighbours: try them all.
-func TestTokenEveryTypoIsTold(t *testing.T) {
+// TestTokenChecksumDetectsEveryTypo checks exhaustively that the checksum detects every wrong character and every swap
+// of adjacent characters.
+func TestTokenChecksumDetectsEveryTypo(t *testing.T) {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	s, err := NewToken(clusterA, newCA(t, clusterA).Fingerprint(), time.Now(), "10.0.0.1:7400").Encode()
 	if err != nil {
@@ -98,12 +99,12 @@ func TestTokenEveryTypoIsTold(t *testing.T) {
 		for _, r := range alphabet {
 			bad := s[:i] + string(r) + s[i+1:]
 			if _, err := ParseToken(bad); bad != s && err == nil {
-				t.Fatalf("position %d: %q taken for %q", i, bad, s)
+				t.Fatalf("position %d: %q was accepted instead of %q", i, bad, s)
 			}
 		}
 		if i+1 < len(s) && s[i] != s[i+1] {
 			if _, err := ParseToken(s[:i] + string(s[i+1]) + string(s[i]) + s[i+2:]); err == nil {
-				t.Fatalf("swap at %d not seen", i)
+				t.Fatalf("swap at %d was not detected", i)
 			}
 		}
 	}
@@ -140,14 +141,20 @@ func TestTokenSecretAndExpiry(t *testing.T) {
 	if len(h) != 64 || strings.Contains(h, a.Secret) {
 		t.Fatalf("hash %q", h)
 	}
-	if !SecretMatches(a.Secret, h) || SecretMatches(b.Secret, h) || SecretMatches("", h) || SecretMatches(a.Secret, "") {
+	if !SecretMatches(a.Secret, h) || SecretMatches(b.Secret, h) || SecretMatches("", h) ||
+		SecretMatches(a.Secret, "") {
 		t.Fatal("secrets are compared wrongly")
 	}
 	for _, c := range []struct {
 		tok  Token
 		at   time.Time
 		want bool
-	}{{a, now.Add(-time.Second), false}, {a, now, true}, {a, now.Add(time.Hour), true}, {b, now.Add(1000 * time.Hour), false}} {
+	}{
+		{a, now.Add(-time.Second), false},
+		{a, now, true},
+		{a, now.Add(time.Hour), true},
+		{b, now.Add(1000 * time.Hour), false},
+	} {
 		if got := c.tok.Expired(c.at); got != c.want {
 			t.Errorf("expires %d, at %d: %v", c.tok.Expires, c.at.Unix(), got)
 		}
@@ -159,7 +166,9 @@ func FuzzParseToken(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	for _, s := range []string{good, good[:len(good)-1], "mt1.", "", "mt2.AAAA", "mt1.AAAAAA", strings.Repeat("A", 3000)} {
+	for _, s := range []string{
+		good, good[:len(good)-1], "mt1.", "", "mt2.AAAA", "mt1.AAAAAA", strings.Repeat("A", 3000),
+	} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {

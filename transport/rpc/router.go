@@ -63,7 +63,7 @@ func (r *Router) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any
 }
 
 // RefuseUnhandled registers a handler that returns an error for each RPC that users may call and that has no handler
-// yet. An arbiter, which implements few RPCs, calls it so that the user is told to contact a database node.
+// yet. An arbiter, which implements few RPCs, calls it so that the user learns to contact a database node.
 func (r *Router) RefuseUnhandled() {
 	for _, m := range methods {
 		if r.local[m.Name] == nil && m.AllowsAdmin() {

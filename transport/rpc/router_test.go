@@ -49,7 +49,7 @@ func TestOnlyFailuresOfUsersCallsAreRefusals(t *testing.T) {
 	}{
 		"a user's call": {userCall, t.Context(), true},
 		"a node's call": {nodeCall, t.Context(), false},
-		"out of time":   {userCall, canceled, false},
+		"cancelled":     {userCall, canceled, false},
 	} {
 		_, err := tc.call.Send(tc.ctx, r, Nearest, "")
 		e, ok := errors.AsType[*transport.Error](err)

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// pair connects n1 to n2 and returns both ends.
-func pair(t *testing.T, n *FakeNet) (client, server net.Conn) {
+// connectPair connects n1 to n2 and returns both ends.
+func connectPair(t *testing.T, n *FakeNet) (client, server net.Conn) {
 	t.Helper()
 	l, err := n.Host("n2:1").Listen("n2:1")
 	if err != nil {
@@ -57,7 +57,7 @@ func wantSilence(t *testing.T, c net.Conn, d time.Duration) {
 		t.Fatalf("read %d bytes, %v after %v; want a timeout after %v", n, err, time.Since(start), d)
 	}
 	if ne, ok := errors.AsType[net.Error](err); !ok || !ne.Timeout() {
-		t.Fatalf("%v is no timeout for callers", err)
+		t.Fatalf("%v is not a net.Error with Timeout set", err)
 	}
 	if err := c.SetReadDeadline(time.Time{}); err != nil {
 		t.Fatal(err)
@@ -67,7 +67,7 @@ func wantSilence(t *testing.T, c net.Conn, d time.Duration) {
 func TestFakeNetCutHoldsAndHealDelivers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewFakeNet()
-		c, s := pair(t, n)
+		c, s := connectPair(t, n)
 		n.Cut("n1", "n2:7400")
 		mustWrite(t, c, "one ")
 		mustWrite(t, s, "back") // the other direction still works
@@ -78,7 +78,7 @@ func TestFakeNetCutHoldsAndHealDelivers(t *testing.T) {
 		start := time.Now()
 		wantRead(t, s, "one two")
 		if d := time.Since(start); d != time.Minute {
-			t.Fatalf("delivered after %v, want at the healing", d)
+			t.Fatalf("delivered after %v, want when the link is healed", d)
 		}
 	})
 }
@@ -86,7 +86,7 @@ func TestFakeNetCutHoldsAndHealDelivers(t *testing.T) {
 func TestFakeNetCutWriterBlocksUntilDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewFakeNet()
-		c, s := pair(t, n)
+		c, s := connectPair(t, n)
 		n.Isolate("n2")
 		if err := c.SetWriteDeadline(time.Now().Add(3 * time.Second)); err != nil {
 			t.Fatal(err)
@@ -98,7 +98,7 @@ func TestFakeNetCutWriterBlocksUntilDeadline(t *testing.T) {
 		}
 		n.HealAll()
 		if got, err := io.ReadFull(s, make([]byte, fakeWindow)); err != nil {
-			t.Fatalf("read %d of what was held: %v", got, err)
+			t.Fatalf("read %d of the buffered bytes: %v", got, err)
 		}
 	})
 }
@@ -106,7 +106,7 @@ func TestFakeNetCutWriterBlocksUntilDeadline(t *testing.T) {
 func TestFakeNetWriterBlockedByCutAndClosedPeerEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewFakeNet()
-		c, s := pair(t, n)
+		c, s := connectPair(t, n)
 		n.Isolate("n2")
 		s.Close()
 		time.AfterFunc(time.Minute, n.HealAll)
@@ -122,7 +122,7 @@ func TestFakeNetDelayKeepsOrder(t *testing.T) {
 		n.SetDefaultDelay(10*time.Millisecond, 0)
 		n.SetDelay("n1", "n2", 300*time.Millisecond)
 		start := time.Now()
-		c, s := pair(t, n)
+		c, s := connectPair(t, n)
 		if d := time.Since(start); d != 310*time.Millisecond {
 			t.Fatalf("connected after %v, want one round trip", d)
 		}
@@ -149,7 +149,7 @@ func TestFakeNetJitterIsSeeded(t *testing.T) {
 			n := NewFakeNet()
 			n.Seed(seed)
 			n.SetDefaultDelay(0, time.Second)
-			c, s := pair(t, n)
+			c, s := connectPair(t, n)
 			for range 5 {
 				start := time.Now()
 				mustWrite(t, c, "x")
@@ -174,7 +174,7 @@ func TestFakeNetJitterIsSeeded(t *testing.T) {
 
 func TestFakeNetCloseDeliversThenEOF(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, s := pair(t, NewFakeNet())
+		c, s := connectPair(t, NewFakeNet())
 		mustWrite(t, c, "last")
 		c.Close()
 		if _, err := c.Read(nil); !errors.Is(err, net.ErrClosed) {
@@ -191,7 +191,7 @@ func TestFakeNetCloseDeliversThenEOF(t *testing.T) {
 
 func TestFakeNetHalfClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, s := pair(t, NewFakeNet())
+		c, s := connectPair(t, NewFakeNet())
 		if err := c.(interface{ CloseWrite() error }).CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
@@ -207,10 +207,10 @@ func TestFakeNetKillAndRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewFakeNet()
 		old := n.Host("n2")
-		c, s := pair(t, n)
+		c, s := connectPair(t, n)
 		mustWrite(t, s, "sent")
 		n.Kill("n2")
-		wantRead(t, c, "sent") // the kernel had it already
+		wantRead(t, c, "sent") // Data that was sent before the kill still arrives.
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 			t.Fatalf("after the kill: %v", err)
 		}
@@ -218,15 +218,15 @@ func TestFakeNetKillAndRestart(t *testing.T) {
 			t.Fatalf("at the killed host: %v", err)
 		}
 		if _, err := old.Listen("n2:1"); !errors.Is(err, net.ErrClosed) {
-			t.Fatalf("dead handle listens: %v", err)
+			t.Fatalf("Listen on a killed host: %v", err)
 		}
 		if _, err := old.Dial(t.Context(), "n1:1"); !errors.Is(err, net.ErrClosed) {
-			t.Fatalf("dead handle dials: %v", err)
+			t.Fatalf("Dial from a killed host: %v", err)
 		}
 		if _, err := n.Host("n1").Dial(t.Context(), "n2:1"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Fatalf("dial of a dead process: %v", err)
 		}
-		c, s = pair(t, n) // a new handle of the same host
+		c, s = connectPair(t, n) // a new handle of the same host
 		mustWrite(t, c, "again")
 		wantRead(t, s, "again")
 	})
@@ -235,7 +235,7 @@ func TestFakeNetKillAndRestart(t *testing.T) {
 func TestFakeNetPowerCutIsSilentUntilBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewFakeNet()
-		c, _ := pair(t, n)
+		c, _ := connectPair(t, n)
 		n.Isolate("n2")
 		n.Kill("n2")
 		wantSilence(t, c, time.Hour)
@@ -249,7 +249,7 @@ func TestFakeNetPowerCutIsSilentUntilBack(t *testing.T) {
 func TestFakeNetDropAndResets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewFakeNet()
-		c, s := pair(t, n)
+		c, s := connectPair(t, n)
 		n.Cut("n1", "n2")
 		n.Drop("n2", "n1")
 		for _, e := range []net.Conn{c, s} {
@@ -258,13 +258,13 @@ func TestFakeNetDropAndResets(t *testing.T) {
 			}
 		}
 		n.HealAll()
-		c, s = pair(t, n)
+		c, s = connectPair(t, n)
 		n.SetResets(1)
 		if _, err := c.Write([]byte("x")); !errors.Is(err, syscall.ECONNRESET) {
 			t.Fatalf("write with certain reset: %v", err)
 		}
 		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Fatalf("other end of it: %v", err)
+			t.Fatalf("read at the other end: %v", err)
 		}
 	})
 }
@@ -272,7 +272,7 @@ func TestFakeNetDropAndResets(t *testing.T) {
 func TestFakeNetFreeze(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewFakeNet()
-		c, s := pair(t, n)
+		c, s := connectPair(t, n)
 		l, err := n.Host("n2").Listen(":2")
 		if err != nil {
 			t.Fatal(err)
@@ -317,17 +317,18 @@ func TestFakeNetDial(t *testing.T) {
 		if _, err := h2.Listen(l.Addr().String()); !errors.Is(err, syscall.EADDRINUSE) {
 			t.Fatalf("used address: %v", err)
 		}
-		n.Cut("n2", "n1") // only the answer is lost: no connection either
+		n.Cut("n2", "n1") // Losing only the reply also prevents the connection.
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		start := time.Now()
-		if _, err := h1.Dial(ctx, l.Addr().String()); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 2*time.Second {
+		_, err = h1.Dial(ctx, l.Addr().String())
+		if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 2*time.Second {
 			t.Fatalf("dial over a cut link: %v after %v", err, time.Since(start))
 		}
 		time.AfterFunc(time.Second, n.HealAll)
 		c, err := h1.Dial(t.Context(), l.Addr().String())
 		if err != nil {
-			t.Fatalf("dial across the healing: %v", err)
+			t.Fatalf("dial while the link is healed: %v", err)
 		}
 		if got := hostOf(c.LocalAddr().String()); got != "n1" {
 			t.Fatalf("source host %q", got)
@@ -337,7 +338,7 @@ func TestFakeNetDial(t *testing.T) {
 
 func TestFakeNetReadDeadlineFromOutsideInterrupts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := pair(t, NewFakeNet())
+		c, _ := connectPair(t, NewFakeNet())
 		time.AfterFunc(time.Second, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatal(err)

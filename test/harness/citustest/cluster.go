@@ -28,26 +28,27 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Cluster is a cluster under one leader.
+// Cluster is a Citus cluster of real PostgreSQL servers. The test acts as its Raft leader.
 type Cluster struct {
 	T       *testing.T
 	Pool    *citus.Pool
 	Term    uint64
 	Servers map[fsm.GroupID]*Server
 
-	Standbys map[fsm.GroupID][]plan.Secondary // nil: none is registered
-	PoolPort int
-	Gone     []fsm.GroupID
-	Extra    []string // further databases
+	Standbys       map[fsm.GroupID][]plan.Secondary // nil if no standby should be registered
+	PoolPort       int
+	RetiredGroups  []fsm.GroupID
+	ExtraDatabases []string // databases to manage besides AppDB
 }
 
-// TimeoutFactor is for machines that stand still at times, ShortTimeoutFactor for tests that wait for a server that is silent on purpose.
+// TimeoutFactor multiplies the product's timeouts, because test machines sometimes stall. ShortTimeoutFactor is for
+// tests that deliberately wait for a frozen server.
 const TimeoutFactor, ShortTimeoutFactor = 15, 5
 
-// Timeout is the limit for what takes a second or two on an idle machine.
+// Timeout bounds operations that take a second or two on an idle machine.
 const Timeout = 2 * time.Minute
 
-// NewCluster starts a coordinator and workers and has them registered.
+// NewCluster starts a coordinator and the given number of workers, and registers them with Citus.
 func NewCluster(t *testing.T, workers int, settings ...string) *Cluster {
 	t.Helper()
 	f := &Cluster{T: t, Term: 1, Servers: map[fsm.GroupID]*Server{}, Pool: citus.NewPool(Credentials)}
@@ -64,12 +65,16 @@ func NewCluster(t *testing.T, workers int, settings ...string) *Cluster {
 	if t.Failed() {
 		t.FailNow()
 	}
-	f.Settle()
+	f.ReconcileUntilSynced()
 	return f
 }
 
+// Want returns the desired metadata of AppDB. A group whose server is nil has no primary.
 func (f *Cluster) Want() plan.Wanted {
-	w := plan.Wanted{Database: AppDB, Primaries: map[fsm.GroupID]plan.Primary{}, Secondaries: f.Standbys, PoolPort: f.PoolPort, Retired: f.Gone}
+	w := plan.Wanted{
+		Database: AppDB, Primaries: map[fsm.GroupID]plan.Primary{},
+		Secondaries: f.Standbys, PoolPort: f.PoolPort, Retired: f.RetiredGroups,
+	}
 	for g, s := range f.Servers {
 		w.Primaries[g] = plan.Primary{}
 		if s != nil {
@@ -79,28 +84,28 @@ func (f *Cluster) Want() plan.Wanted {
 	return w
 }
 
-// Wants is what is wanted of every database.
+// Wants returns the desired metadata of every managed database.
 func (f *Cluster) Wants() []plan.Wanted {
 	w := f.Want()
 	out := []plan.Wanted{w}
-	for _, db := range f.Extra {
+	for _, db := range f.ExtraDatabases {
 		w.Database = db
 		out = append(out, w)
 	}
 	return out
 }
 
-// Round looks at every database once; again where Citus' own daemon wrote a row between the look and the write.
-func (f *Cluster) Round() (citus.Report, error) {
+// Reconcile reconciles every database once. It retries if Citus' daemon changed a row between the read and the write.
+func (f *Cluster) Reconcile() (citus.Report, error) {
 	f.T.Helper()
 	for {
-		if all, err := f.oneRound(); !errors.Is(err, metadata.ErrRowChanged) {
+		if all, err := f.reconcileOnce(); !errors.Is(err, metadata.ErrRowChanged) {
 			return all, err
 		}
 	}
 }
 
-func (f *Cluster) oneRound() (citus.Report, error) {
+func (f *Cluster) reconcileOnce() (citus.Report, error) {
 	f.T.Helper()
 	ctx, cancel := context.WithTimeout(f.T.Context(), Timeout)
 	defer cancel()
@@ -116,26 +121,27 @@ func (f *Cluster) oneRound() (citus.Report, error) {
 	return all, errors.Join(errs...)
 }
 
-// Settle repeats rounds until nothing is left to do and returns what was found on the way.
-func (f *Cluster) Settle() []string {
+// ReconcileUntilSynced reconciles until the metadata is in sync, and returns the differences that it found.
+func (f *Cluster) ReconcileUntilSynced() []string {
 	f.T.Helper()
 	var found []string
 	var last citus.Report
 	var err error
 	for deadline := time.Now().Add(Timeout); time.Now().Before(deadline); {
-		last, err = f.Round()
+		last, err = f.Reconcile()
 		found = append(found, citusview.DescribeEach(last.Differences)...)
 		if last.Synced {
 			return found
 		}
 		<-time.After(50 * time.Millisecond)
 	}
-	f.T.Fatalf("not in order after %s: %+v, %v", Timeout, last, err)
+	f.T.Fatalf("the metadata is not in sync after %s: %+v, %v", Timeout, last, err)
 	return nil
 }
 
-// Agreed checks that every copy has one row for each group, at its primary.
-func (f *Cluster) Agreed() map[int]string {
+// CheckMetadata checks that pg_dist_node is the same on all primaries, and lists exactly the primaries and the serving
+// standbys. It returns the addresses by nodeid.
+func (f *Cluster) CheckMetadata() map[int]string {
 	f.T.Helper()
 	want := map[string]bool{}
 	for _, s := range f.Servers {
@@ -150,30 +156,31 @@ func (f *Cluster) Agreed() map[int]string {
 	}
 	var first map[int]string
 	for g, s := range f.Servers {
-		rows := s.Rows()
+		rows := s.NodeAddresses()
 		for _, a := range rows {
 			if !want[a] {
-				f.T.Errorf("copy of group %d names %s", g, a)
+				f.T.Errorf("pg_dist_node on group %d has the unexpected address %s", g, a)
 			}
 		}
 		if first == nil {
 			first = rows
 		}
 		if len(rows) != len(want) || !maps.Equal(rows, first) {
-			f.T.Errorf("copy of group %d is %v, another is %v", g, rows, first)
+			f.T.Errorf("pg_dist_node on group %d is %v, and on another group %v", g, rows, first)
 		}
 	}
 	return first
 }
 
-// Waiter is a client with one statement.
+// Waiter is a client that runs one statement in the background. Done receives the result.
 type Waiter struct {
 	Name string
 	Done chan error
 }
 
-// Prepared leaves a prepared transaction behind that has run a statement. The session is given back: a new one may have to wait for its locks.
-func (f *Cluster) Prepared(g fsm.GroupID, gid, sql string) *pgx.Conn {
+// PrepareTransaction runs a statement in a transaction on group g, and prepares the transaction. It returns the
+// session, because the transaction's locks may block a new session.
+func (f *Cluster) PrepareTransaction(g fsm.GroupID, gid, sql string) *pgx.Conn {
 	f.T.Helper()
 	c := f.Servers[g].Session(AppDB)
 	for _, s := range []string{"BEGIN", sql, "PREPARE TRANSACTION '" + gid + "'"} {
@@ -184,25 +191,30 @@ func (f *Cluster) Prepared(g fsm.GroupID, gid, sql string) *pgx.Conn {
 	return c
 }
 
-func (f *Cluster) Ended(c *pgx.Conn, gid string) {
+// RollbackPrepared rolls back a prepared transaction through the session c.
+func (f *Cluster) RollbackPrepared(c *pgx.Conn, gid string) {
 	f.T.Helper()
 	if _, err := c.Exec(f.T.Context(), "ROLLBACK PREPARED '"+gid+"'"); err != nil {
 		f.T.Error(err)
 	}
 }
 
-func (f *Cluster) ShardsOf(g fsm.GroupID) (n int) {
+// CountShards returns the number of shards of distributed tables that group g stores.
+func (f *Cluster) CountShards(g fsm.GroupID) (n int) {
 	f.T.Helper()
-	f.Servers[0].Get(AppDB, &n, "SELECT count(*) FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid) WHERE p.groupid = $1 AND partmethod <> 'n'", int(g))
+	const query = `SELECT count(*) FROM pg_dist_placement p
+		JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid)
+		WHERE p.groupid = $1 AND partmethod <> 'n'`
+	f.Servers[0].Get(AppDB, &n, query, int(g))
 	return n
 }
 
-// Finished waits for a job and says what its progress showed on the way.
-func (f *Cluster) Finished(job int64, within time.Duration) (seen []string) {
+// WaitForJob waits until a rebalance job has finished, and returns the states of shard moves that it saw meanwhile.
+func (f *Cluster) WaitForJob(job int64, within time.Duration) (seen []string) {
 	f.T.Helper()
 	var last citus.Progress
 	for end := time.Now().Add(within); time.Now().Before(end); {
-		f.Keep()
+		f.TryReconcile()
 		p, err := f.Pool.Admin.Progress(f.T.Context(), f.Want())
 		if err != nil {
 			f.T.Log(err)
@@ -230,21 +242,22 @@ func (f *Cluster) Finished(job int64, within time.Duration) (seen []string) {
 	return nil
 }
 
-// Keep is a round that may fail.
-func (f *Cluster) Keep() { _, _ = f.Round() }
+// TryReconcile reconciles every database once and ignores errors.
+func (f *Cluster) TryReconcile() { _, _ = f.Reconcile() }
 
-// Moved waits until some shards have arrived at group 2.
-func (f *Cluster) Moved(n int) {
+// WaitForMovedShards waits until group 2 has at least n shards.
+func (f *Cluster) WaitForMovedShards(n int) {
 	f.T.Helper()
 	f.Servers[0].Eventually(fmt.Sprintf("has moved %d shards", n), func(ctx context.Context) bool {
 		var got int
-		f.Keep()
+		f.TryReconcile()
 		err := f.Servers[0].Query(ctx, AppDB, &got, "SELECT count(*) FROM pg_dist_placement WHERE groupid = 2")
 		return err == nil && got >= n
 	})
 }
 
-func (f *Cluster) Wanting(databases ...string) []plan.Wanted {
+// WantsWith returns the desired metadata of AppDB and of the given databases.
+func (f *Cluster) WantsWith(databases ...string) []plan.Wanted {
 	f.T.Helper()
 	var out []plan.Wanted
 	for _, db := range append([]string{AppDB}, databases...) {
@@ -255,9 +268,10 @@ func (f *Cluster) Wanting(databases ...string) []plan.Wanted {
 	return out
 }
 
-func (f *Cluster) Prepare(group fsm.GroupID, opts pause.Options, databases ...string) *pause.Pause {
+// PreparePause prepares a pause for a switchover of the group. The pause is cancelled when the test ends.
+func (f *Cluster) PreparePause(group fsm.GroupID, opts pause.Options, databases ...string) *pause.Pause {
 	f.T.Helper()
-	h, err := pause.Prepare(f.T.Context(), f.Pool, f.Term, f.Wanting(databases...), group, opts)
+	h, err := pause.Prepare(f.T.Context(), f.Pool, f.Term, f.WantsWith(databases...), group, opts)
 	if err != nil {
 		f.T.Fatal(err)
 	}
@@ -265,23 +279,27 @@ func (f *Cluster) Prepare(group fsm.GroupID, opts pause.Options, databases ...st
 	return h
 }
 
-func (f *Cluster) Hold(group fsm.GroupID, opts pause.Options, databases ...string) *pause.Pause {
+// PauseClients pauses clients for a switchover of the group. The pause is cancelled when the test ends.
+func (f *Cluster) PauseClients(group fsm.GroupID, opts pause.Options, databases ...string) *pause.Pause {
 	f.T.Helper()
-	h := f.Prepare(group, opts, databases...)
+	h := f.PreparePause(group, opts, databases...)
 	if err := h.Hold(f.T.Context()); err != nil {
 		f.T.Fatal(err)
 	}
 	return h
 }
 
-// Free checks that nobody holds or waits for a strong lock on the rows of any living server.
-func (f *Cluster) Free(when string) {
+// CheckNoPauseLocks checks that no session of the leader holds or awaits a lock that would pause clients.
+func (f *Cluster) CheckNoPauseLocks(when string) {
 	f.T.Helper()
-	const sql = `SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE application_name LIKE 'matriarch conductor%'
-		AND (relation = 'pg_dist_node'::regclass AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+	const sql = `SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (pid)
+		WHERE application_name LIKE 'matriarch conductor%'
+		AND (relation = 'pg_dist_node'::regclass
+			AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 			AND mode = 'AccessExclusiveLock' OR locktype = 'advisory')`
 	for g, s := range f.Servers {
-		for end := time.Now().Add(Timeout); ; <-time.After(20 * time.Millisecond) { // a rollback may end a little later
+		// A rollback may still be in progress.
+		for end := time.Now().Add(Timeout); ; <-time.After(20 * time.Millisecond) {
 			var n int
 			if s.Get(AppDB, &n, sql); n == 0 {
 				break
@@ -294,8 +312,9 @@ func (f *Cluster) Free(when string) {
 	}
 }
 
-// Waiters sends statements over sessions that are open and have seen the table.
-func (f *Cluster) Waiters(database string, on ...fsm.GroupID) func(n int) []Waiter {
+// OpenClients opens a writing and a reading session on each of the given groups, and queries the table items once in
+// each. The returned function starts one statement in every session. The writers insert IDs from n upward.
+func (f *Cluster) OpenClients(database string, on ...fsm.GroupID) func(n int) []Waiter {
 	f.T.Helper()
 	type client struct {
 		c *pgx.Conn
@@ -316,7 +335,10 @@ func (f *Cluster) Waiters(database string, on ...fsm.GroupID) func(n int) []Wait
 	return func(id int) []Waiter {
 		var out []Waiter
 		for i, c := range clients {
-			w := Waiter{Name: fmt.Sprintf("%s: write %v through group %d", database, c.w, c.g), Done: make(chan error, 1)}
+			w := Waiter{
+				Name: fmt.Sprintf("%s: write %v through group %d", database, c.w, c.g),
+				Done: make(chan error, 1),
+			}
 			go func() {
 				sql := "SELECT count(*) FROM items"
 				if c.w {
@@ -331,8 +353,8 @@ func (f *Cluster) Waiters(database string, on ...fsm.GroupID) func(n int) []Wait
 	}
 }
 
-// Change stops a group's primary and promotes its standby.
-func (f *Cluster) Change(g fsm.GroupID, to *Server) {
+// ChangePrimary stops a group's primary and promotes its standby.
+func (f *Cluster) ChangePrimary(g fsm.GroupID, to *Server) {
 	f.T.Helper()
 	old := f.Servers[g]
 	old.Stop(syscall.SIGINT)
@@ -340,8 +362,9 @@ func (f *Cluster) Change(g fsm.GroupID, to *Server) {
 	f.Servers[g] = to
 }
 
-// Idler leaves a transaction open that has read the table.
-func (f *Cluster) Idler(g fsm.GroupID) (*pgx.Conn, int) {
+// OpenIdleTransaction leaves a transaction open that has read the table items. It returns the session and its process
+// ID.
+func (f *Cluster) OpenIdleTransaction(g fsm.GroupID) (*pgx.Conn, int) {
 	f.T.Helper()
 	c := f.Servers[g].Session(AppDB)
 	for _, sql := range []string{"BEGIN", "SELECT count(*) FROM items"} {
@@ -352,8 +375,9 @@ func (f *Cluster) Idler(g fsm.GroupID) (*pgx.Conn, int) {
 	return c, int(c.PgConn().PID())
 }
 
-// Traffic reads all the time until the function it returns is called. A read gives up waiting for a lock after 300 ms.
-func (f *Cluster) Traffic() (end func()) {
+// StartReads reads from the table items continuously, until the returned function is called. Each read has a lock
+// timeout of 300 ms.
+func (f *Cluster) StartReads() (end func()) {
 	c := f.Servers[0].Session(AppDB)
 	if _, err := c.Exec(f.T.Context(), "SET lock_timeout = '300ms'"); err != nil {
 		f.T.Fatal(err)
@@ -370,7 +394,7 @@ func (f *Cluster) Traffic() (end func()) {
 			}
 			select {
 			case <-stop:
-				f.T.Logf("%d reads, %d gave up", all, waited)
+				f.T.Logf("%d reads, %d timed out", all, waited)
 				return
 			case <-time.After(5 * time.Millisecond):
 			}
@@ -382,8 +406,8 @@ func (f *Cluster) Traffic() (end func()) {
 	}
 }
 
-// Attempts counts the statements that asked any server for the lock of a pause. Clients wait behind each of them.
-func (f *Cluster) Attempts() (n int) {
+// CountLockRequests counts the requests for a pause's lock in the logs of all servers. Each request makes clients wait.
+func (f *Cluster) CountLockRequests() (n int) {
 	f.T.Helper()
 	for _, s := range f.Servers {
 		log, err := os.ReadFile(filepath.Join(s.Dir, "log"))
@@ -395,39 +419,43 @@ func (f *Cluster) Attempts() (n int) {
 	return n
 }
 
-func (f *Cluster) Refused(opts pause.Options, pid int) *pause.Blocked {
+// CheckPauseBlocked checks that a pause for group 1 fails because of the idle transaction of process pid, and returns
+// the error.
+func (f *Cluster) CheckPauseBlocked(opts pause.Options, pid int) *pause.Blocked {
 	f.T.Helper()
-	h := f.Prepare(1, opts)
+	h := f.PreparePause(1, opts)
 	ctx, cancel := context.WithTimeout(f.T.Context(), Timeout)
 	defer cancel()
 	err := h.Hold(ctx)
 	var b *pause.Blocked
 	if !errors.As(err, &b) || ctx.Err() != nil {
-		f.T.Fatalf("%v, want Blocked within its own limit", err)
+		f.T.Fatalf("%v, want a Blocked error within the lock timeout", err)
 	}
-	if !slices.ContainsFunc(b.Blockers, func(b metadata.Blocker) bool { return b.Pid == pid && b.State == "idle in transaction" && b.Age > 0 }) {
+	isIdler := func(b metadata.Blocker) bool { return b.Pid == pid && b.State == "idle in transaction" && b.Age > 0 }
+	if !slices.ContainsFunc(b.Blockers, isIdler) {
 		f.T.Errorf("pid %d not named in %v", pid, b)
 	}
 	return b
 }
 
-// SwitchOver does what an agent does, as fast as it goes: stop by signal, promote over an open session, look every millisecond.
+// SwitchOver performs a switchover of group g as quickly as possible, with clients paused. It returns the timings of
+// the pause, and the time that the shutdown and the promotion took.
 func (f *Cluster) SwitchOver(g fsm.GroupID, to *Server) (pause.Timings, time.Duration) {
 	f.T.Helper()
 	ctx := f.T.Context()
 	old := f.Servers[g]
-	old.CaughtUp(to)
+	old.WaitForReplay(to)
 	old.Exec("postgres", "CHECKPOINT")
 	to.Exec("postgres", "CHECKPOINT")
 	control := to.Session("postgres")
-	h := f.Prepare(g, pause.Options{})
+	h := f.PreparePause(g, pause.Options{})
 	if err := h.Warm(ctx, to.Addr); err != nil {
 		f.T.Fatal(err)
 	}
 	if err := h.Hold(ctx); err != nil {
 		f.T.Fatal(err)
 	}
-	if err := h.Stage(f.Wanting(), to.Addr); err != nil {
+	if err := h.Stage(f.WantsWith(), to.Addr); err != nil {
 		f.T.Fatal(err)
 	}
 	start := time.Now()
@@ -444,7 +472,7 @@ func (f *Cluster) SwitchOver(g fsm.GroupID, to *Server) (pause.Timings, time.Dur
 	f.Servers[g] = to
 	want := f.Want()
 	p := want.Primaries[g]
-	p.Timeline = 0 // not asked for while clients wait
+	p.Timeline = 0 // The leader does not know the timeline yet while clients wait.
 	want.Primaries[g] = p
 	tm, err := h.Resume(ctx, []plan.Wanted{want})
 	if err != nil {
@@ -453,9 +481,10 @@ func (f *Cluster) SwitchOver(g fsm.GroupID, to *Server) (pause.Timings, time.Dur
 	return tm, took
 }
 
-// Forget makes every backend give up its connections to other nodes, as the agents do after a change of primary: sessions keep
-// dead ones to the stopped server, and COPY and writes to reference tables fail on them once it is primary at that address again.
-func (f *Cluster) Forget(i int) {
+// DropCachedConnections makes every backend drop its cached connections to other nodes, as the agents do after a change
+// of primary. Otherwise sessions keep broken connections to the stopped server, on which COPY and writes to reference
+// tables fail once that server is the primary again.
+func (f *Cluster) DropCachedConnections(i int) {
 	f.T.Helper()
 	links := pgconf.Settings{Citus: true, LinkGeneration: uint64(i)}.Managed()["citus.node_conninfo"]
 	for _, s := range f.Servers {
@@ -464,14 +493,16 @@ func (f *Cluster) Forget(i int) {
 	}
 }
 
-// Items makes a distributed table with n rows.
-func (f *Cluster) Items(n int) {
+// CreateItems creates the distributed table items with n rows.
+func (f *Cluster) CreateItems(n int) {
 	f.T.Helper()
-	f.Servers[0].Exec(AppDB, "CREATE TABLE items (id int PRIMARY KEY, v text)", "SELECT create_distributed_table('items', 'id', shard_count => 8)",
+	f.Servers[0].Exec(AppDB, "CREATE TABLE items (id int PRIMARY KEY, v text)",
+		"SELECT create_distributed_table('items', 'id', shard_count => 8)",
 		fmt.Sprintf("INSERT INTO items SELECT i, 'x' FROM generate_series(1, %d) i", n))
 }
 
-func (f *Cluster) Count(s *Server, want int) {
+// CheckItemCount checks the number of rows in the table items, as seen through the server s.
+func (f *Cluster) CheckItemCount(s *Server, want int) {
 	f.T.Helper()
 	var n int
 	s.Get(AppDB, &n, "SELECT count(*) FROM items")
@@ -480,9 +511,10 @@ func (f *Cluster) Count(s *Server, want int) {
 	}
 }
 
-// Acknowledged leaves a worker with a prepared transaction whose commit record stands on the coordinator: what remains when a
-// worker dies between the two phases of a commit that the client has its answer for. It returns the worker's standby.
-func (f *Cluster) Acknowledged(g fsm.GroupID) *Server {
+// LeaveUnfinishedCommit leaves a prepared transaction on worker group g, with its commit record on the coordinator.
+// That state remains if a worker fails between the two phases of a commit that the client has seen acknowledged. It
+// returns a new standby of the worker.
+func (f *Cluster) LeaveUnfinishedCommit(g fsm.GroupID) *Server {
 	f.T.Helper()
 	f.Servers[g].Exec(AppDB, "CREATE TABLE held (id int)", "INSERT INTO held VALUES (1)")
 	const gid = "citus_0_999999_1_1"
@@ -492,33 +524,38 @@ func (f *Cluster) Acknowledged(g fsm.GroupID) *Server {
 			f.T.Fatal(err)
 		}
 	}
-	f.Servers[0].Exec(AppDB, "INSERT INTO pg_dist_transaction (groupid, gid) VALUES ("+strconv.Itoa(int(g))+", '"+gid+"')")
-	b := f.Servers[g].Standby()
-	f.Servers[g].CaughtUp(b)
+	f.Servers[0].Exec(AppDB,
+		"INSERT INTO pg_dist_transaction (groupid, gid) VALUES ("+strconv.Itoa(int(g))+", '"+gid+"')")
+	b := f.Servers[g].StartStandby()
+	f.Servers[g].WaitForReplay(b)
 	return b
 }
 
-func (f *Cluster) Records() int {
+// CountCommitRecords counts the coordinator's commit records of the transactions that LeaveUnfinishedCommit has
+// prepared.
+func (f *Cluster) CountCommitRecords() int {
 	f.T.Helper()
 	var n int
 	f.Servers[0].Get(AppDB, &n, "SELECT count(*) FROM pg_dist_transaction WHERE gid = 'citus_0_999999_1_1'")
 	return n
 }
 
-// Misled makes the coordinator's row of a worker lead to its standby, as an old primary's row does when it comes back as one.
-func (f *Cluster) Misled(g fsm.GroupID, standby *Server) {
+// PointRowAtStandby points the coordinator's row for worker group g at a standby. The same state arises when a former
+// primary restarts as a standby.
+func (f *Cluster) PointRowAtStandby(g fsm.GroupID, standby *Server) {
 	f.T.Helper()
-	f.Servers[0].Exec(AppDB, fmt.Sprintf("SELECT citus_update_node(nodeid, '%s', %d, true, 100) FROM pg_dist_node WHERE groupid = %d",
+	f.Servers[0].Exec(AppDB, fmt.Sprintf(
+		"SELECT citus_update_node(nodeid, '%s', %d, true, 100) FROM pg_dist_node WHERE groupid = %d",
 		standby.Addr.Host, standby.Addr.Port, g))
 }
 
-// Serve registers a standby of a group.
-func (f *Cluster) Serve(g fsm.GroupID, s *Server) {
+// AddSecondary adds a standby of group g to the desired metadata. The next reconciliation registers it.
+func (f *Cluster) AddSecondary(g fsm.GroupID, s *Server) {
 	if f.Standbys == nil {
 		f.Standbys = map[fsm.GroupID][]plan.Secondary{}
 	}
 	f.Standbys[g] = append(f.Standbys[g], plan.Secondary{Addr: s.Addr, NodeCluster: "default"})
 }
 
-// Credentials log in to the servers of a Cluster.
+// Credentials are the superuser's credentials for the servers of a Cluster.
 var Credentials = metadata.Config{User: Superuser, Password: func() string { return Password }}

@@ -15,32 +15,37 @@ import (
 	"matriarch/test/harness/pgserver"
 )
 
+// These are the login and the application database of every test server.
 const (
 	Superuser = "boss"
 	Password  = `s3:c'r\et`
 	AppDB     = "app"
 )
 
-// Server is one PostgreSQL. Every process of it is gone when the test ends.
+// Server is one PostgreSQL server. All of its processes are stopped when the test ends.
 type Server struct {
 	*pgserver.Server
 	Addr plan.Addr
 }
 
+// NewServer allocates an address and a directory for a server, without starting it.
 func NewServer(t testing.TB) *Server {
 	t.Helper()
 	s := pgserver.New(t, pgserver.Login{User: Superuser, Password: Password})
 	return &Server{s, plan.Addr{Host: s.IP, Port: s.Port}}
 }
 
-// Create makes an empty server with Citus in front of its libraries, and starts it.
+// Create initializes an empty server that preloads Citus, and starts it.
 func (s *Server) Create(settings ...string) *Server {
 	s.T.Helper()
 	s.Copy(func(s *pgserver.Server) {
-		s.Append("pg_hba.conf", "host all all 127.0.0.0/8 scram-sha-256", "host replication all 127.0.0.0/8 scram-sha-256")
-		s.Append("postgresql.conf", "shared_preload_libraries = 'citus'", "unix_socket_directories = ''", "fsync = off", "wal_level = logical",
-			"max_connections = 60", "max_prepared_transactions = 120", "max_worker_processes = 20", "shared_buffers = 16MB",
-			"citus.node_conninfo = 'sslmode=prefer'", "citus.metadata_sync_retry_interval = '500ms'", "citus.recover_2pc_interval = -1",
+		s.Append("pg_hba.conf",
+			"host all all 127.0.0.0/8 scram-sha-256", "host replication all 127.0.0.0/8 scram-sha-256")
+		s.Append("postgresql.conf",
+			"shared_preload_libraries = 'citus'", "unix_socket_directories = ''", "fsync = off", "wal_level = logical",
+			"max_connections = 60", "max_prepared_transactions = 120", "max_worker_processes = 20",
+			"shared_buffers = 16MB", "citus.node_conninfo = 'sslmode=prefer'",
+			"citus.metadata_sync_retry_interval = '500ms'", "citus.recover_2pc_interval = -1",
 			"citus.node_connection_timeout = '30s'", "citus.metadata_sync_interval = '5s'",
 			"wal_retrieve_retry_interval = '100ms'", "log_statement = 'all'")
 	})
@@ -49,17 +54,17 @@ func (s *Server) Create(settings ...string) *Server {
 	return s
 }
 
-// Standby clones the server and streams from it.
-func (s *Server) Standby() *Server {
+// StartStandby clones the server and starts the clone as a streaming standby.
+func (s *Server) StartStandby() *Server {
 	s.T.Helper()
 	b := NewServer(s.T)
 	b.CloneOf(s.Server)
 	return b
 }
 
-// CaughtUp waits until a standby has replayed everything. It looks from database postgres: a session in AppDB would start the
-// maintenance daemon there, which goes to work by itself at the promotion.
-func (s *Server) CaughtUp(standby *Server) {
+// WaitForReplay waits until a standby has replayed all WAL of s. It queries the standby in the database postgres,
+// because a session in AppDB would start Citus' maintenance daemon, which would then act immediately after a promotion.
+func (s *Server) WaitForReplay(standby *Server) {
 	s.T.Helper()
 	var lsn string
 	s.Get(AppDB, &lsn, "SELECT pg_current_wal_flush_lsn()::text")
@@ -69,7 +74,8 @@ func (s *Server) CaughtUp(standby *Server) {
 	})
 }
 
-// Promote promotes a standby. It looks from database postgres, to leave the first session in AppDB to the leader.
+// Promote promotes a standby. It connects to the database postgres, so that the leader opens the first session in
+// AppDB.
 func (s *Server) Promote() {
 	s.T.Helper()
 	s.Exec("postgres", "SELECT pg_promote(false)")
@@ -79,6 +85,7 @@ func (s *Server) Promote() {
 	})
 }
 
+// Timeline returns the current timeline of a primary.
 func (s *Server) Timeline() fsm.Timeline {
 	s.T.Helper()
 	var tl int
@@ -86,6 +93,7 @@ func (s *Server) Timeline() fsm.Timeline {
 	return fsm.Timeline(tl)
 }
 
+// Query runs a query in a new session and scans its single value.
 func (s *Server) Query(ctx context.Context, database string, into any, sql string, args ...any) error {
 	c, err := s.Connect(ctx, database)
 	if err != nil {
@@ -95,6 +103,7 @@ func (s *Server) Query(ctx context.Context, database string, into any, sql strin
 	return c.QueryRow(ctx, sql, args...).Scan(into)
 }
 
+// Get runs a query in a new session and scans its single value. It fails the test on an error.
 func (s *Server) Get(database string, into any, sql string, args ...any) {
 	s.T.Helper()
 	if err := s.Query(s.T.Context(), database, into, sql, args...); err != nil {
@@ -102,6 +111,7 @@ func (s *Server) Get(database string, into any, sql string, args ...any) {
 	}
 }
 
+// Exec runs statements in one new session. It fails the test on an error.
 func (s *Server) Exec(database string, statements ...string) {
 	s.T.Helper()
 	c, err := s.Connect(s.T.Context(), database)
@@ -116,8 +126,8 @@ func (s *Server) Exec(database string, statements ...string) {
 	}
 }
 
-// Rows is what the server's copy says, nodeid to address.
-func (s *Server) Rows() map[int]string {
+// NodeAddresses returns the addresses in the server's pg_dist_node, by nodeid.
+func (s *Server) NodeAddresses() map[int]string {
 	s.T.Helper()
 	c := s.Session(AppDB)
 	a, err := metadata.Observe(s.T.Context(), c)
@@ -132,25 +142,28 @@ func (s *Server) Rows() map[int]string {
 	return out
 }
 
-// Follow makes a cleanly stopped primary the standby of its successor. The password is in its environment.
+// Follow restarts a cleanly stopped primary as a standby of the given primary. The server finds the password in its
+// environment.
 func (s *Server) Follow(primary *Server) {
 	s.T.Helper()
 	if err := os.WriteFile(filepath.Join(s.Data(), "standby.signal"), nil, 0o644); err != nil {
 		s.T.Fatal(err)
 	}
-	s.Append("postgresql.auto.conf", fmt.Sprintf("primary_conninfo = 'host=%s port=%d user=%s'", primary.Addr.Host, primary.Addr.Port, Superuser))
+	s.Append("postgresql.auto.conf",
+		fmt.Sprintf("primary_conninfo = 'host=%s port=%d user=%s'", primary.Addr.Host, primary.Addr.Port, Superuser))
 	s.Start()
 }
 
-func (s *Server) Held() (rows, prepared int) {
+// CountRowsAndPrepared counts the visible rows of the table held, and the server's prepared transactions.
+func (s *Server) CountRowsAndPrepared() (rows, prepared int) {
 	s.T.Helper()
 	s.Get(AppDB, &rows, "SELECT count(*) FROM held")
 	s.Get(AppDB, &prepared, "SELECT count(*) FROM pg_prepared_xacts")
 	return rows, prepared
 }
 
-// Reader opens a session that reads from standbys only.
-func (s *Server) Reader() *pgx.Conn {
+// OpenSecondarySession opens a session that reads from standbys only.
+func (s *Server) OpenSecondarySession() *pgx.Conn {
 	s.T.Helper()
 	cfg, err := pgx.ParseConfig(fmt.Sprintf("host=%s port=%d sslmode=disable", s.Addr.Host, s.Addr.Port))
 	if err != nil {
@@ -166,7 +179,8 @@ func (s *Server) Reader() *pgx.Conn {
 	return c
 }
 
-func (s *Server) Pools(database string) map[int]string {
+// PoolInfo returns the server's pg_dist_poolinfo, by nodeid.
+func (s *Server) PoolInfo(database string) map[int]string {
 	s.T.Helper()
 	c := s.Session(database)
 	a, err := metadata.Observe(s.T.Context(), c)

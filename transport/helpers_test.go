@@ -30,7 +30,7 @@ func newCA(t testing.TB, cluster string) *pki.CA {
 	return ca
 }
 
-// identity makes a node under ca, trusting ca.
+// identity returns the identity of a node whose certificate is signed by ca, and which trusts ca.
 func identity(t testing.TB, ca *pki.CA, node string, inc uint64) *NodeTLS {
 	t.Helper()
 	id, err := NewNodeTLS(certOf(t, ca, node, time.Now(), inc))
@@ -53,7 +53,7 @@ func certOf(t testing.TB, ca *pki.CA, node string, now time.Time, inc uint64) (c
 	return cert, key, ca.CertPEM(), inc
 }
 
-// logs is a slog output that tests read while it is written.
+// logs collects log output. Tests may read it while it is written.
 type logs struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -73,7 +73,7 @@ func (l *logs) String() string {
 
 func (l *logs) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
-// echo answers every connection of one kind by what it says.
+// echo accepts connections on l and sends all received data back.
 func echo(l net.Listener) {
 	for {
 		c, err := l.Accept()
@@ -87,7 +87,7 @@ func echo(l net.Listener) {
 	}
 }
 
-// ping sends a word through an echoing connection.
+// ping checks that a connection to an echo server works.
 func ping(t testing.TB, c net.Conn) {
 	t.Helper()
 	if err := pingErr(c); err != nil {
@@ -120,8 +120,8 @@ func listen(t testing.TB, n Network, addr string, cfg ServerConfig) *Mux {
 	return m
 }
 
-// knowing is a ServerConfig.Tokens that knows one token.
-func knowing(t pki.Token) func() []string {
+// onlyToken returns a function for ServerConfig.Tokens that accepts only the given token.
+func onlyToken(t pki.Token) func() []string {
 	return func() []string { return []string{pki.HashSecret(t.Secret)} }
 }
 
@@ -129,8 +129,8 @@ func connState(certs ...*x509.Certificate) tls.ConnectionState {
 	return tls.ConnectionState{PeerCertificates: certs}
 }
 
-// pair connects n1 to n2 and returns both ends.
-func pair(t *testing.T, n *transporttest.FakeNet) (client, server net.Conn) {
+// connectPair connects n1 to n2 and returns both ends.
+func connectPair(t *testing.T, n *transporttest.FakeNet) (client, server net.Conn) {
 	t.Helper()
 	l, err := n.Host("n2:1").Listen("n2:1")
 	if err != nil {
