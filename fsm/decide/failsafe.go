@@ -193,7 +193,7 @@ var PledgeRules = []PledgeRule{
 			return v.SinceLeaderContact >= 0 && v.SinceLeaderContact < recentLeaderContact
 		},
 		func(v PledgeView) fsm.Reason {
-			return because("pledge_leader_heard", round(v.SinceLeaderContact))
+			return because("pledge_leader_alive", round(v.SinceLeaderContact))
 		}, false,
 	},
 	{

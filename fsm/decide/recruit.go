@@ -16,8 +16,8 @@ type Recruit struct {
 	// Primary is set for an adopted server that is writable already.
 	Primary bool `json:"primary,omitempty"`
 	// PromotionObstacle says why the node must not become primary now. Its answer still counts towards the quorum.
-	PromotionObstacle fsm.Condition     `json:"unfit,omitzero"`
-	Fault             fsm.ConditionCode `json:"sick,omitempty"`  // Healthy members are preferred.
+	PromotionObstacle fsm.Condition     `json:"promotion_obstacle,omitzero"`
+	Fault             fsm.ConditionCode `json:"fault,omitempty"` // Healthy members are preferred.
 	IsOlderCopy       bool              `json:"older,omitempty"` // See Local.IsOlderCopy.
 	Extent            fsm.WALExtent     `json:"extent,omitzero"`
 

@@ -112,9 +112,9 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) bool { return f.Group.HasHolder() && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			if _, seen := f.SinceKeepalive[f.Group.Lease.Holder]; !seen {
-				return nil, because("holder_not_heard", f.holderName(), f.Group.Epoch, round(f.LeadingFor))
+				return nil, because("holder_not_seen", f.holderName(), f.Group.Epoch, round(f.LeadingFor))
 			}
-			return nil, because("holder_heard", f.holderName(), f.Group.Epoch,
+			return nil, because("holder_seen", f.holderName(), f.Group.Epoch,
 				round(f.SinceKeepalive[f.Group.Lease.Holder]))
 		},
 	).withClass(ClassHeld),

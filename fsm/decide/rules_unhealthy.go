@@ -92,7 +92,7 @@ func (f GroupFacts) unhealthyFailoverObstacle() fsm.Reason {
 	sets, _ := activeSyncSets(g)
 	for _, p := range sets {
 		if healthy := f.healthyStandbys(); !intersectsEveryQuorum(p, healthy) {
-			return because("healthy_may_lack_commits", explainMissingStandbys(f.State, p, healthy), f.listIneligible())
+			return because("healthy_may_miss_commits", explainMissingStandbys(f.State, p, healthy), f.listIneligible())
 		}
 	}
 	return fsm.Reason{}

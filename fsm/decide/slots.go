@@ -57,7 +57,7 @@ const (
 	SlotCreated     SlotAction = "made"    // Record that the slot exists.
 	SlotClearUnsafe SlotAction = "safe"    // Record that the unsafe slot is dropped.
 	SlotReady       SlotAction = "ready"   // Record that the standby's copy of the slot is usable.
-	SlotReport      SlotAction = "tell"    // Only report a condition.
+	SlotReport      SlotAction = "report"  // Only report a condition.
 )
 
 // SlotStep is one action on a replication slot, with the rule that requires it.

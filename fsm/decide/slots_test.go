@@ -69,12 +69,12 @@ func TestPlanSlots(t *testing.T) {
 		{
 			"primary, logical, no database yet",
 			SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"postgres"}},
-			"S210 tell cdc",
+			"S210 report cdc",
 		},
 		{
 			"primary, a missing logical slot is not recreated",
 			SlotView{Primary: true, Wanted: wants(created(cdc)), Databases: []string{"app"}},
-			"S200 tell cdc",
+			"S200 report cdc",
 		},
 		{
 			"primary, just created",
@@ -84,7 +84,7 @@ func TestPlanSlots(t *testing.T) {
 		{
 			"primary, creation waits for transactions",
 			SlotView{Primary: true, Wanted: wants(cdc), Local: observed(slot(cdc, 0, active))},
-			"S245 tell cdc",
+			"S245 report cdc",
 		},
 		{
 			"primary, nothing to do",
@@ -99,7 +99,7 @@ func TestPlanSlots(t *testing.T) {
 		{
 			"primary, logical lost",
 			SlotView{Primary: true, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5, lost))},
-			"S230 tell cdc",
+			"S230 report cdc",
 		},
 		{
 			"primary, logical lost and reset",
@@ -112,7 +112,7 @@ func TestPlanSlots(t *testing.T) {
 				Primary: true, Wanted: wants(cdc),
 				Local: observed(slot(cdc, 5, func(s *ObservedSlot) { s.Plugin = "test_decoding" })),
 			},
-			"S120 tell cdc",
+			"S120 report cdc",
 		},
 		{
 			"primary, not wanted any more",
@@ -127,7 +127,7 @@ func TestPlanSlots(t *testing.T) {
 		{
 			"primary 17, no failover slot",
 			SlotView{Primary: true, Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5))},
-			"S260 tell cdc",
+			"S260 report cdc",
 		},
 		{
 			"primary 17",

@@ -75,15 +75,15 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 // DescribeTakeover says which standby would be promoted if the primary's host failed now, and how soon. It returns ""
 // if the group has no writable primary, or if st is not the Raft leader's status.
 func DescribeTakeover(st Status, g fsm.Group) string {
-	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.SinceKeepalive, wording.Describe); {
+	switch to, refusal := decide.ChooseCandidate(st.State, g, "", st.SinceKeepalive, wording.Describe); {
 	case !g.IsOpen() || !st.Raft.Leads:
 		return ""
 	case g.Maintenance != nil:
 		return "no node would take over: maintenance mode is on"
 	case g.AutoFailoverOff:
 		return "no node would take over: automatic failover is off"
-	case unfit != nil:
-		return "no standby is ready to take over: " + unfit.Error()
+	case refusal != nil:
+		return "no standby is ready to take over: " + refusal.Error()
 	case isFailoverImpossible(st, g):
 		return "no node would take over: the reachable standbys may be missing acknowledged commits"
 	case earlyFailoverObstacle(st, g) != "":

@@ -26,9 +26,9 @@ const (
 	OpStatus         Op = "status"
 	OpShutdown       Op = "shutdown"
 	OpWatchdog       Op = "watchdog"
-	OpRetireEpoch    Op = "renounce" // refuse any future promotion under the given epoch
-	OpSuspendFencing Op = "let_go"   // for maintenance: enforce no deadline and disarm the watchdog
-	OpResumeFencing  Op = "hold"     // enforce deadlines again; a primary without one is killed at once
+	OpRetireEpoch    Op = "retire_epoch" // refuse any future promotion under the given epoch
+	OpSuspendFencing Op = "let_go"       // for maintenance: enforce no deadline and disarm the watchdog
+	OpResumeFencing  Op = "hold"         // enforce deadlines again; a primary without one is killed at once
 )
 
 // Request is a message from the agent to the sentinel, encoded as one line of JSON. An older sentinel ignores unknown

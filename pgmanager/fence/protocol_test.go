@@ -93,7 +93,7 @@ var golden = []struct {
 	{
 		"retire epoch",
 		Request{ID: 13, Op: OpRetireEpoch, Epoch: &Epoch{Inc: 1, N: 17}},
-		`{"id":13,"op":"renounce","epoch":{"inc":1,"n":17}}`,
+		`{"id":13,"op":"retire_epoch","epoch":{"inc":1,"n":17}}`,
 	},
 	{"suspend fencing", Request{ID: 15, Op: OpSuspendFencing}, `{"id":15,"op":"let_go"}`},
 	{

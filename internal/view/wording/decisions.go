@@ -110,9 +110,9 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"initialising":     "waiting for %s to create the first data directory",
 	"no_initialiser":   "a member",
 	"awaiting_release": "the lease of epoch %s was revoked: waiting until %s releases it or it expires",
-	"holder_not_heard": "%s holds the lease of epoch %s; no heartbeat since this node became Raft leader " +
+	"holder_not_seen": "%s holds the lease of epoch %s; no heartbeat since this node became Raft leader " +
 		"%s ago",
-	"holder_heard":           "%s holds the lease of epoch %s; last heartbeat %s ago",
+	"holder_seen":            "%s holds the lease of epoch %s; last heartbeat %s ago",
 	"too_few_recruits":       "cannot elect a primary safely: %s of %s member{s} answered after %s: %s%s%s",
 	"awaiting_more_recruits": "enough members have answered (%s); waiting up to %s for %s more",
 	"awaiting_healthy_recruit": "%s could be elected, but is or recently was unhealthy: waiting up to %s for %s " +
@@ -180,7 +180,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"asynchronous_may_lose":    "replication is asynchronous, so a standby may be missing commits",
 	"unhealthy_cooldown":       "an unhealthy primary was already replaced %s ago, and unhealthy_cooldown is %s",
 	"no_healthy_candidate":     "no standby can take over%s",
-	"healthy_may_lack_commits": "the healthy standbys may be missing commits: %s%s",
+	"healthy_may_miss_commits": "the healthy standbys may be missing commits: %s%s",
 	"other_switchover":         "a switchover of another group is in progress",
 	"switchover_refused":       "the switchover was refused: %s",
 	"switchover_tried":         "a switchover was already attempted",
@@ -211,7 +211,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"pledge_writable":        "its own PostgreSQL is writable or is being promoted (epoch %s)",
 	"pledge_newer_epoch":     "it has seen the newer epoch %s",
 	"pledge_epoch_over":      "epoch %s has ended",
-	"pledge_leader_heard":    "it had contact with the Raft leader %s ago",
+	"pledge_leader_alive":    "it had contact with the Raft leader %s ago",
 	"pledge_sentinel_silent": "its sentinel is not responding",
 	"pledge_given":           "it promises to remain a standby for %s",
 
