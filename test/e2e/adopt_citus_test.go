@@ -98,7 +98,7 @@ func TestAdoptCitus(t *testing.T) {
 	prints(c, "group 7 ("+w7.PG()+") is not managed yet", func() cluster.Result { return coord.CLI("citus", "status") })
 	serves()
 
-	standby := c.Lay("a2", 3)
+	standby := c.NewNode("a2", 3)
 	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "join --adopt")
 	refusedWith(t, join(w3.Node, "--group", "3", "--data-dir", w7.DataDir()), w7.DataDir()+": the server belongs to group 7, not group 3")
 	prints(c, "pg_dist_node lists group 7 at "+w7.PG(), func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })

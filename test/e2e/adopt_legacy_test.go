@@ -33,7 +33,7 @@ func TestLegacyRunning(t *testing.T) {
 	l := newLegacy(t, c, "n1")
 	hba, err := os.ReadFile(filepath.Join(l.DataDir(), "pg_hba.conf"))
 	l.must(err)
-	n2 := c.Lay("n2", 0)
+	n2 := c.NewNode("n2", 0)
 	w := openTill(c, l.Node, n2)
 	w.sells()
 

@@ -11,7 +11,7 @@ import (
 )
 
 // exclusive: the old primary took its last write before the new one took its first.
-func exclusive(t *testing.T, w *cluster.Writer, s *cluster.Stubborn, next *cluster.Node, at time.Time) {
+func exclusive(t *testing.T, w *cluster.Writer, s *cluster.LocalWriter, next *cluster.Node, at time.Time) {
 	t.Helper()
 	last := s.WaitEnd()
 	tell(t, "the old primary went on writing, which", last.Sub(at))
@@ -144,7 +144,7 @@ func TestUpgrade(t *testing.T) {
 		}
 		away := time.Now()
 		n.Stop()
-		n.Use(bin)
+		n.UseBinary(bin)
 		if n == p {
 			time.Sleep(time.Until(away.Add(absence)))
 		}

@@ -217,7 +217,7 @@ func TestForeignHistory(t *testing.T) {
 		return listed(t, p, fmt.Sprintf("has written timeline %d", foreign), true)
 	})
 	waitGauge(c, "matriarch_group_archive_foreign_timelines", 1)
-	refusedWith(t, cluster.New(t).Lay("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)), fmt.Sprint("--timeline 0=", own.Timeline))
+	refusedWith(t, cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)), fmt.Sprint("--timeline 0=", own.Timeline))
 	mustRun(t, p, "backup", "test")
 	ours := func() {
 		t.Helper()

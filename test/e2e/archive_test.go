@@ -119,7 +119,7 @@ func TestArchive(t *testing.T) {
 			waitNumber(c, n, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'", 0)
 		}
 	}
-	c.RunSome(3, cluster.Chapter{Name: "the primary is lost", Play: func(t *testing.T) {
+	c.RunLimited(3, cluster.Subtest{Name: "the primary is lost", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		arch.block(true)
 		fill(p, 5)
@@ -137,7 +137,7 @@ func TestArchive(t *testing.T) {
 		p.Start()
 		c.WaitHealthy()
 		complete(t)
-	}}, cluster.Chapter{Name: "switchovers", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "switchovers", Run: func(t *testing.T) {
 		arch.block(true)
 		for range 2 {
 			p := c.WaitPrimary(0)
@@ -150,7 +150,7 @@ func TestArchive(t *testing.T) {
 		}
 		arch.block(false)
 		complete(t)
-	}}, cluster.Chapter{Name: "one after the other", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "one after the other", Run: func(t *testing.T) {
 		arch.block(true)
 		p := c.WaitPrimary(0)
 		fill(p, 3)

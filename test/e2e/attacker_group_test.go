@@ -22,7 +22,7 @@ func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*target) {
 			r := cluster.Result{}
 			if len(all) == 0 {
 				if r = a.BootstrapOnly(); r.Code == 0 {
-					c.Token = cluster.TokenOf(t, r.Out)
+					c.Token = cluster.ParseToken(t, r.Out)
 				}
 			} else {
 				r = a.JoinOnly(c.Token, all[0].Peer())
@@ -74,21 +74,21 @@ func TestAttackerGroup(t *testing.T) {
 		c.WaitHealthy()
 	}
 
-	c.RunSome(2, cluster.Chapter{Name: "a link as the key of replication", Play: func(t *testing.T) {
+	c.RunLimited(2, cluster.Subtest{Name: "a link as the key of replication", Run: func(t *testing.T) {
 		p, standbys := primary()
 		a := standbys[0]
 		planted(t, a, func(t *testing.T) {
 			a.swap(t, a.pg("tls/replication.key"), asLink, k.path(canaryKey))
 			switchOver(c, p.Node, "--candidate", standbys[1].Name, "--yes") // whom it then follows with another copy
 		})
-	}}, cluster.Chapter{Name: "a link as promote", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a link as promote", Run: func(t *testing.T) {
 		p, standbys := primary()
 		a := standbys[0]
 		planted(t, a, func(t *testing.T) {
 			a.swap(t, a.data("promote"), asLink, k.path(canaryPlain))
 			switchOver(c, p.Node, "--candidate", a.Name, "--yes")
 		})
-	}}, cluster.Chapter{Name: "a link among the log before a rewind", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a link among the log before a rewind", Run: func(t *testing.T) {
 		a, _ := primary()
 		s := a.WriteLocally()
 		s.WaitWrites(1)
@@ -101,7 +101,7 @@ func TestAttackerGroup(t *testing.T) {
 			a.swap(t, a.data("pg_wal/000000AA.history"), asLink, k.path(canaryPlain))
 			a.up(t)
 		})
-	}}, cluster.Chapter{Name: "links in what is set aside", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "links in what is set aside", Run: func(t *testing.T) {
 		p, standbys := primary()
 		a := standbys[0]
 		planted(t, a, func(t *testing.T) {
@@ -112,7 +112,7 @@ func TestAttackerGroup(t *testing.T) {
 			r := p.CLI("reinit", a.Name, "--wait", "--yes")
 			t.Logf("exit %d: %s%s", r.Code, r.Out, lastLine(r.Err))
 		})
-	}}, cluster.Chapter{Name: "a FIFO in what is set aside", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a FIFO in what is set aside", Run: func(t *testing.T) {
 		_, standbys := primary()
 		a := standbys[0]
 		a.down(t)
@@ -121,7 +121,7 @@ func TestAttackerGroup(t *testing.T) {
 			asPostgres(t, `mv "$1" "$2"`, a.DataDir(), filepath.Join(a.own, "kept", "before")) // so that it clones
 			a.up(t)
 		})
-	}}, cluster.Chapter{Name: "a link as the directory that a clone is made in", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a link as the directory that a clone is made in", Run: func(t *testing.T) {
 		_, standbys := primary()
 		a := standbys[0]
 		a.down(t)

@@ -34,8 +34,8 @@ func attacked(t *testing.T, c *cluster.Cluster, k *canaries, name string) *targe
 	if os.Geteuid() != 0 {
 		t.Skip("only root can take on the account of the database")
 	}
-	c.DataIn = "own/15"
-	a := &target{Node: c.Lay(name, 0), c: c, k: k}
+	c.DataSubdir = "own/15"
+	a := &target{Node: c.NewNode(name, 0), c: c, k: k}
 	a.own = filepath.Join(a.Dir, "own")
 	for _, dir := range []string{"", "15", "log", "hooks", "kept"} {
 		makeFor(t, filepath.Join(a.own, dir), "postgres")
@@ -185,9 +185,9 @@ func TestAttacker(t *testing.T) {
 	k.untouched(t)
 
 	// beside plants something and starts the node on it. Without it the node must be as before, if need be after another start.
-	var chapters []cluster.Chapter
+	var chapters []cluster.Subtest
 	beside := func(name string, plant func(t *testing.T)) {
-		chapters = append(chapters, cluster.Chapter{Name: name, Play: func(t *testing.T) {
+		chapters = append(chapters, cluster.Subtest{Name: name, Run: func(t *testing.T) {
 			a.down(t)
 			works := false
 			t.Run("planted", func(t *testing.T) {
@@ -235,7 +235,7 @@ func TestAttacker(t *testing.T) {
 		a.swap(t, filepath.Join(a.Dir, "run", ".s.PGSQL.6432"), `mkdir "$1"`)
 		a.swap(t, filepath.Join(a.Dir, "run", ".s.PGSQL.6432.lock"), asLink, k.path(canaryPlain))
 	})
-	c.RunSome(4, chapters...)
+	c.RunLimited(4, chapters...)
 	c.Run("hooks run as the database's account", func(t *testing.T) {
 		uid, _ := cluster.IDs(t, "postgres")
 		for line := range strings.FieldsSeq(read(t, filepath.Join(a.own, "ran"))) {

@@ -41,7 +41,7 @@ func TestBadInput(t *testing.T) {
 	})
 
 	c.Run("bootstrap", func(t *testing.T) {
-		busy := c.Lay("busy", 0)
+		busy := c.NewNode("busy", 0)
 		for _, addr := range []string{busy.Peer(), busy.API(), busy.PG()} {
 			l := listen(t, addr)
 			refused(t, busy.BootstrapOnly(), 1, addr, "in use")
@@ -61,18 +61,18 @@ func TestBadInput(t *testing.T) {
 			{"nothing to adopt", []string{"--adopt"}, "adopt"},
 		} {
 			t.Run(bad.what, func(t *testing.T) {
-				n := c.Lay("bad-"+strings.ReplaceAll(bad.what, " ", "-"), 0)
+				n := c.NewNode("bad-"+strings.ReplaceAll(bad.what, " ", "-"), 0)
 				refused(t, n.BootstrapOnly(bad.extra...), 1, bad.says)
 				untouched(t, n)
 			})
 		}
-		taken := c.Lay("data-there", 0)
+		taken := c.NewNode("data-there", 0)
 		initDB(t, taken)
 		refused(t, taken.BootstrapOnly(), 1, taken.DataDir(), "--adopt")
 	})
 
 	c.Run("run", func(t *testing.T) {
-		n := c.Lay("n", 0)
+		n := c.NewNode("n", 0)
 		if r := n.BootstrapOnly(); r.Code != 0 {
 			t.Fatal(r.Err)
 		}

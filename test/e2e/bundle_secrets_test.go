@@ -16,12 +16,12 @@ import (
 func TestBundleHasNoSecrets(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
-	n := c.Lay("n1", 0)
+	n := c.NewNode("n1", 0)
 	r := n.BootstrapOnly()
 	if r.Code != 0 {
 		t.Fatalf("bootstrap: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
-	c.Token = cluster.TokenOf(t, r.Out)
+	c.Token = cluster.ParseToken(t, r.Out)
 	cfg, err := config.Load(n.Config())
 	if err != nil {
 		t.Fatal(err)

@@ -33,7 +33,7 @@ func TestCertificates(t *testing.T) {
 	t.Parallel()
 	const life = 12 * time.Second
 	c := cluster.New(t)
-	n1, n2 := c.Lay("n1", 0), c.Lay("n2", 0)
+	n1, n2 := c.NewNode("n1", 0), c.NewNode("n2", 0)
 	own := filepath.Join(c.Dir, "own")
 	if err := os.Mkdir(own, 0o700); err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func TestCertificates(t *testing.T) {
 	n1.Start()
 	c.WaitPrimary(0)
 	c.Eventually("the cluster takes n2", func() error { // a first node that has just started may not
-		if r := n2.JoinOnly(cluster.TokenOf(t, r.Out), n1.Peer()); r.Code != 0 {
+		if r := n2.JoinOnly(cluster.ParseToken(t, r.Out), n1.Peer()); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 		}
 		return nil
@@ -211,7 +211,7 @@ func running(t *testing.T, c *cluster.Cluster, nodes ...*cluster.Node) string {
 	t.Helper()
 	out := "senders " + senders(t, c)
 	for _, n := range nodes {
-		for _, p := range []cluster.Part{cluster.Agent, cluster.Sentinel, cluster.Postmaster} {
+		for _, p := range []cluster.Component{cluster.Agent, cluster.Sentinel, cluster.Postmaster} {
 			out += fmt.Sprintf(", %s of %s %d", p, n.Name, n.PID(p))
 		}
 	}

@@ -31,7 +31,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 		c.WaitHealthy()
 	})
 
-	var chapters []cluster.Chapter
+	var chapters []cluster.Subtest
 	for _, phase := range []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
 		for _, v := range []struct {
 			name string
@@ -40,7 +40,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 			{"coordinator", func(coord, _, _ *cluster.Node) *cluster.Node { return coord }},
 			{"candidate", func(_, _, to *cluster.Node) *cluster.Node { return to }},
 		} {
-			chapters = append(chapters, cluster.Chapter{Name: string(phase) + ", " + v.name, Play: func(t *testing.T) {
+			chapters = append(chapters, cluster.Subtest{Name: string(phase) + ", " + v.name, Run: func(t *testing.T) {
 				coord, old := c.WaitPrimary(0), c.WaitPrimary(2)
 				to := c.Named("b1")
 				if to == old {
@@ -63,7 +63,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 			}})
 		}
 	}
-	c.RunSome(1, chapters...)
+	c.RunLimited(1, chapters...)
 	w.Stop()
 	if got := query[int](t, c.WaitPrimary(0), "SELECT count(*)::int FROM facts"); got < len(w.Acks()) {
 		t.Errorf("%d rows, but %d were acknowledged", got, len(w.Acks()))

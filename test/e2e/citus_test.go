@@ -146,7 +146,7 @@ func TestCitus(t *testing.T) {
 
 	c.WaitPrimary(0).Exec("app", "CREATE TABLE facts (id bigint PRIMARY KEY)", "SELECT create_distributed_table('facts', 'id', shard_count => 8)",
 		fmt.Sprintf("INSERT INTO facts SELECT generate_series(1, %d)", facts))
-	c.RunSome(2, cluster.Chapter{Name: "a database more", Play: func(t *testing.T) {
+	c.RunLimited(2, cluster.Subtest{Name: "a database more", Run: func(t *testing.T) {
 		if r := a1.CLI("config", "set", "databases=app,web"); r.Code != 0 {
 			t.Fatalf("exit %d %s", r.Code, r.Err)
 		}
@@ -177,9 +177,9 @@ func TestCitus(t *testing.T) {
 		if n := len(right(c, a1)); n != 1 {
 			t.Errorf("%d databases", n)
 		}
-	}}, cluster.Chapter{Name: "there and back", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "there and back", Run: func(t *testing.T) {
 		thereAndBack(t, c, a1)
-	}}, cluster.Chapter{Name: "drained, and rebalanced over a failover", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "drained, and rebalanced over a failover", Run: func(t *testing.T) {
 		c.Eventually("a group with the only copy of shards is not removed", func() error {
 			r := a1.CLI("citus", "remove-group", "2", "--yes")
 			if r.Code == 0 {
@@ -196,7 +196,7 @@ func TestCitus(t *testing.T) {
 		}
 		right(c, a1)
 		rebalance(t, c, a1)
-	}}, cluster.Chapter{Name: "retired, and another joined with a rebalance", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "retired, and another joined with a rebalance", Run: func(t *testing.T) {
 		retire(t, c, a1, b1, b2)
 		c.Flags = append(c.Flags, "--rebalance")
 		c.Join(3, "d1")

@@ -15,7 +15,7 @@ func TestCopyOfRunningNodeExits(t *testing.T) {
 	original := c.Bootstrap("n1", "--no-citus")
 	c.WaitPrimary(0)
 	original.Interrupt()
-	twin := c.Lay("twin", 0)
+	twin := c.NewNode("twin", 0)
 	if out, err := exec.CommandContext(t.Context(), "cp", "-aT", original.Dir, twin.Dir).CombinedOutput(); err != nil {
 		t.Fatalf("copy the node: %v\n%s", err, out)
 	}

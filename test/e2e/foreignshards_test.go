@@ -37,7 +37,7 @@ func TestMemberWithForeignShardsIsKept(t *testing.T) {
 	prints(c, "may have the only copy of shards", func() cluster.Result { return coordinator.CLI("status") })
 	refusedWith(t, coordinator.CLI("reinit", clone.Name, "--yes"), refusal)
 	refusedWith(t, coordinator.CLI("remove", clone.Name, "--yes"), refusal)
-	refusedWith(t, c.Lay("x", 5).JoinOnly(c.Token, coordinator.Peer()), "group number 5 is in use")
+	refusedWith(t, c.NewNode("x", 5).JoinOnly(c.Token, coordinator.Peer()), "group number 5 is in use")
 	work(c, coordinator, "maintenance", "begin", "--group", "1", "--yes")
 	clone.Exec("postgres", "SELECT pg_promote()", "CREATE TABLE diverged ()")
 	end := []string{"maintenance", "end", "--group", "1", "--primary", primary.Name, "--accept-data-loss", "--yes"}

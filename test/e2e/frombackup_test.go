@@ -21,7 +21,7 @@ func fromBackup(t *testing.T, name, to string, flags ...string) (*cluster.Cluste
 	t.Helper()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin=" + pgtest.Bin()} // one word for the shell, also when it is empty
-	n := c.Lay("s0", 0)
+	n := c.NewNode("s0", 0)
 	manual(t, "A separate copy, or a cluster that is lost").run(n, "matriarch-67bcb861-0", name+" "+strings.Join(append(flags, n.HostFlags()...), " "), "2026-03-01 11:42", to)
 	n.Start()
 	c.WaitPrimary(0)
@@ -129,7 +129,7 @@ func TestFromBackupTargets(t *testing.T) {
 	}
 	holds(fsm.Latest, 7) // the tablespace comes by the WAL
 
-	n := cluster.New(t).Lay("x", 0)
+	n := cluster.New(t).NewNode("x", 0)
 	refusedWith(t, n.BootstrapOnly("--from-backup", "nobody-0"), "stanza nobody-0 was not found")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "2020-01-01 00:00"), "no backup")
 	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "other"), "no restore point")
@@ -164,7 +164,7 @@ func TestFromBackupBranches(t *testing.T) {
 	restored, _ := prod.GroupState(0).LastGrant()
 	p.PowerOff()
 
-	refused := cluster.New(t).Lay("x", 0).BootstrapOnly("--from-backup", name)
+	refused := cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", name)
 	for tl, sum := range map[fsm.Timeline]int{left.Timeline: 3, restored.Timeline: 1} {
 		choice := fmt.Sprint("--timeline 0=", tl)
 		refusedWith(t, refused, choice)
@@ -221,7 +221,7 @@ func TestCopyBesideProduction(t *testing.T) {
 	c, s := fromBackup(t, prod.State().RepositoryName(0), fsm.Latest)
 	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_node WHERE nodename LIKE '/detached/%' AND groupid > 0", 2)
 	for g := 1; g <= 2; g++ {
-		w := c.Lay(fmt.Sprint("s", g), g)
+		w := c.NewNode(fmt.Sprint("s", g), g)
 		refusedWith(t, w.JoinOnly(c.Token, s.Peer()), "join --from-backup")
 		manual(t, "The workers of a copy").run(w, "10.0.1.11:7400", s.Peer(), "mt1....", c.Token, "--group 1", strings.Join(w.HostFlags(), " "))
 		w.Start()

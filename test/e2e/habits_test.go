@@ -108,7 +108,7 @@ func TestHabits(t *testing.T) {
 			t.Errorf("%s: epoch %s became %s", what, before, now)
 		}
 	}
-	c.RunSome(3, cluster.Chapter{Name: "a password is changed, and expires", Play: func(t *testing.T) {
+	c.RunLimited(3, cluster.Subtest{Name: "a password is changed, and expires", Run: func(t *testing.T) {
 		onSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres PASSWORD 'x:y@z' VALID UNTIL '2020-01-01'")
 		old := c.WaitPrimary(0)
 		old.PowerOff()
@@ -117,7 +117,7 @@ func TestHabits(t *testing.T) {
 		old.Start()
 		c.WaitHealthy()
 		onSocket(t, p, "ALTER ROLE postgres VALID UNTIL 'infinity'")
-	}}, cluster.Chapter{Name: "all superusers are locked, and PostgreSQL is killed", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "all superusers are locked, and PostgreSQL is killed", Run: func(t *testing.T) {
 		p, before := c.WaitPrimary(0), c.GroupState(0).Epoch
 		onSocket(t, p, "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER", "ALTER ROLE postgres NOLOGIN NOSUPERUSER")
 		p.Signal(cluster.Postmaster, syscall.SIGKILL)
@@ -129,7 +129,7 @@ func TestHabits(t *testing.T) {
 		})
 		w.WaitAck()
 		c.WaitHealthy()
-	}}, cluster.Chapter{Name: "all superusers are locked, and another takes over", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "all superusers are locked, and another takes over", Run: func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		onSocket(t, old, "ALTER ROLE matriarch_manager NOLOGIN", "ALTER ROLE postgres NOLOGIN")
 		w.WaitAck()
@@ -138,16 +138,16 @@ func TestHabits(t *testing.T) {
 		w.WaitAck()
 		old.Start()
 		c.WaitHealthy()
-	}}, cluster.Chapter{Name: "the replication role is locked", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "the replication role is locked", Run: func(t *testing.T) {
 		same(t, "a locked role", func(p *cluster.Node) {
 			onSocket(t, p, "ALTER ROLE matriarch_replication NOLOGIN CONNECTION LIMIT 0", "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
 		})
-	}}, cluster.Chapter{Name: "settings of a database and of all roles", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "settings of a database and of all roles", Run: func(t *testing.T) {
 		onSocket(t, c.WaitPrimary(0), "ALTER DATABASE postgres SET default_transaction_isolation = 'serializable'",
 			"ALTER DATABASE postgres SET default_transaction_read_only = on", "ALTER ROLE postgres IN DATABASE postgres SET statement_timeout = '1ms'")
 		fails(c)
 		onSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres IN DATABASE postgres RESET ALL", "ALTER DATABASE postgres RESET ALL")
-	}}, cluster.Chapter{Name: "ALTER SYSTEM", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "ALTER SYSTEM", Run: func(t *testing.T) {
 		same(t, "settings by ALTER SYSTEM", func(p *cluster.Node) {
 			onSocket(t, p, "ALTER SYSTEM SET synchronous_standby_names = ''", "ALTER SYSTEM SET fsync = off", "ALTER SYSTEM SET primary_conninfo = 'host=nowhere'", "SELECT pg_reload_conf()")
 			waitSetting(c, p, "fsync", "on")
@@ -160,7 +160,7 @@ func TestHabits(t *testing.T) {
 				return err
 			})
 		})
-	}}, cluster.Chapter{Name: "sockets are cleaned up", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "sockets are cleaned up", Run: func(t *testing.T) {
 		same(t, "a removed socket", func(p *cluster.Node) {
 			left, _ := filepath.Glob(filepath.Join(socketDir(t, p), ".s.PGSQL.*"))
 			for _, path := range left {
@@ -172,7 +172,7 @@ func TestHabits(t *testing.T) {
 		})
 		mustRun(t, nodes[0], "restart", "--group", "0", "--yes")
 		c.WaitHealthy()
-	}}, cluster.Chapter{Name: "somebody reads on every standby", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "somebody reads on every standby", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		p.Exec(cluster.Database, "CREATE TABLE IF NOT EXISTS read_often (n int)", "INSERT INTO read_often VALUES (1)")
 		for _, s := range others(nodes, p) {
@@ -191,7 +191,7 @@ func TestHabits(t *testing.T) {
 			t.Errorf("a refused switchover led from %s to %s", p.Name, now.Name)
 		}
 		fails(c)
-	}}, cluster.Chapter{Name: "a standby is late on purpose", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a standby is late on purpose", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		late := others(nodes, p)[0]
 		onSocket(t, late, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'", "SELECT pg_reload_conf()")
@@ -205,12 +205,12 @@ func TestHabits(t *testing.T) {
 		p.Start()
 		onSocket(t, late, "ALTER SYSTEM RESET recovery_min_apply_delay", "SELECT pg_reload_conf()")
 		c.WaitHealthy()
-	}}, cluster.Chapter{Name: "programs that copy the log stand still", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "programs that copy the log stand still", Run: func(t *testing.T) {
 		for _, n := range nodes {
 			frozenCopy(t, n)
 		}
 		fails(c)
-	}}, cluster.Chapter{Name: "a base backup stands still", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a base backup stands still", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		rest := others(nodes, p)
 		copying := "pg_basebackup -D " + rest[0].DataDir()
@@ -224,7 +224,7 @@ func TestHabits(t *testing.T) {
 		_ = exec.Command("pkill", "-CONT", "-f", copying).Run() // it may be gone
 		p.Start()
 		c.WaitHealthy()
-	}}, cluster.Chapter{Name: "PostgreSQL of a paused group is restarted by hand", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "PostgreSQL of a paused group is restarted by hand", Run: func(t *testing.T) {
 		mustRun(t, nodes[0], "config", "set", "--group", "0", "automatic_failover=false")
 		p := c.WaitPrimary(0)
 		p.Signal(cluster.Postmaster, syscall.SIGINT)
@@ -240,7 +240,7 @@ func TestHabits(t *testing.T) {
 		if now := c.WaitPrimary(0); now != p {
 			t.Errorf("the primary of a paused group moved from %s to %s", p.Name, now.Name)
 		}
-	}}, cluster.Chapter{Name: "all agents are restarted at once", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "all agents are restarted at once", Run: func(t *testing.T) {
 		mustRun(t, nodes[0], "config", "set", "ttl=20s") // the default; these tests have shorter ones
 		mustRun(t, nodes[0], "switchover", "--group", "0", "--yes")
 		c.WaitHealthy()
@@ -266,7 +266,7 @@ func TestHabits(t *testing.T) {
 			t.Errorf("%d writes failed beside %d rounds of restarts; the first: %v", len(now), rounds, now[0])
 		}
 		mustRun(t, nodes[0], "config", "set", "ttl=5s")
-	}}, cluster.Chapter{Name: "a configuration is read again", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a configuration is read again", Run: func(t *testing.T) {
 		same(t, "a reload", func(p *cluster.Node) {
 			agent, zone := p.PID(cluster.Agent), func() string { return c.State().Nodes[p.ID()].Zone }
 			change := func(with string) {

@@ -40,7 +40,7 @@ func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := &legacy{Node: c.Lay(name, 0), t: t, tools: tools}
+	l := &legacy{Node: c.NewNode(name, 0), t: t, tools: tools}
 	l.sock = filepath.Join(l.Dir, "sock")
 	for _, dir := range []string{l.Dir, l.DataDir(), l.sock} {
 		l.must(os.MkdirAll(dir, 0o755))

@@ -51,7 +51,7 @@ func TestMajority(t *testing.T) {
 
 		before := snapshotOf(t, survivor.Dir)
 		for _, typed := range []string{"", "yes\n", lost[0].Name + "\n"} {
-			if r := survivor.Type(typed, "recover"); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
+			if r := survivor.CLIWithInput(typed, "recover"); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
 				t.Errorf("recover with %q typed: exit %d %s", typed, r.Code, r.Err)
 			}
 		}
@@ -62,7 +62,7 @@ func TestMajority(t *testing.T) {
 			t.Errorf("an unconfirmed recover changed something:\n%s\n%s", before, after)
 		}
 
-		if r := survivor.Type(survivor.Name+"\n", "recover"); r.Code != 0 {
+		if r := survivor.CLIWithInput(survivor.Name+"\n", "recover"); r.Code != 0 {
 			t.Fatalf("recover: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		survivor.Start()

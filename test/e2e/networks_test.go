@@ -125,7 +125,7 @@ func TestNetworks(t *testing.T) {
 	soak.Only(t)
 	for _, n := range soak.Limit(t, 1, networks) {
 		t.Run(strings.ReplaceAll(n.name, " ", "_"), func(t *testing.T) {
-			if !cluster.Inside(t) {
+			if !cluster.InNamespaces(t) {
 				return
 			}
 			shell(t, n.script())

@@ -53,13 +53,13 @@ func TestRefusals(t *testing.T) {
 	good := n1.NewToken("--uses", "20")
 	members := len(c.State().Nodes)
 
-	foreign := c.Lay("foreign", 0)
+	foreign := c.NewNode("foreign", 0)
 	r := foreign.BootstrapOnly()
 	if r.Code != 0 {
 		t.Fatal(r.Err)
 	}
-	foreignToken := cluster.TokenOf(t, r.Out)
-	host := c.Lay("host", 0)
+	foreignToken := cluster.ParseToken(t, r.Out)
+	host := c.NewNode("host", 0)
 
 	change := func(token string, f func(*pki.Token)) string {
 		t.Helper()
@@ -120,14 +120,14 @@ func TestRefusals(t *testing.T) {
 	})
 
 	c.Run("names and data", func(t *testing.T) {
-		taken := c.Lay("n1-again", 0)
+		taken := c.NewNode("n1-again", 0)
 		taken.Name = "n1"
 		refused(t, taken.JoinOnly(good, n1.Peer()), 1, "n1")
 		untouched(t, taken)
 
 		refused(t, foreign.JoinOnly(good, n1.Peer()), 1, "the token is for cluster", "nothing was changed")
 
-		other := c.Lay("other-data", 0)
+		other := c.NewNode("other-data", 0)
 		initDB(t, other)
 		refused(t, other.JoinOnly(good, n1.Peer()), 1, "system identifier", "move the directory away")
 		if _, err := os.Stat(other.Config()); err == nil {
@@ -182,7 +182,7 @@ func TestRefusals(t *testing.T) {
 			t.Fatal(r.Err)
 		}
 		refused(t, host.JoinOnly(once, n1.Peer()), 1, "used up")
-		late := c.Lay("late", 0)
+		late := c.NewNode("late", 0)
 		refused(t, late.JoinOnly(once, n1.Peer()), 1, "used up")
 		untouched(t, late)
 		host.Group = 1

@@ -127,7 +127,7 @@ func (o *operator) enter(n *cluster.Node, line string) (string, error) {
 	case asksFirst.MatchString(line):
 		args = append(args, "--yes")
 	}
-	r := n.Type(n.Name+"\n", args[1:]...) // recover asks for the name
+	r := n.CLIWithInput(n.Name+"\n", args[1:]...) // recover asks for the name
 	if r.Code == 0 || r.Code == 1 && r.Out != "" && exitsByFind.MatchString(line) {
 		return r.Out + r.Err, nil
 	}

@@ -79,7 +79,7 @@ func TestSecurity(t *testing.T) {
 			}
 		}
 		c.WaitHealthy()
-		if r := c.Lay("n4", 0).JoinOnly(token, n1.Peer()); r.Code == 0 || !strings.Contains(r.Err, "revoked") {
+		if r := c.NewNode("n4", 0).JoinOnly(token, n1.Peer()); r.Code == 0 || !strings.Contains(r.Err, "revoked") {
 			t.Errorf("a token from before: exit %d\n%s", r.Code, r.Err)
 		}
 		w.WaitAck()

@@ -65,7 +65,7 @@ func fails(c *cluster.Cluster) {
 func TestSettings(t *testing.T) {
 	soak.Only(t)
 	c, nodes := three(t)
-	c.RunSome(3, cluster.Chapter{Name: "words of its log", Play: func(t *testing.T) {
+	c.RunLimited(3, cluster.Subtest{Name: "words of its log", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := others(nodes, p)[0]
 		for begun := time.Now(); time.Since(begun) < 3*time.Second; {
@@ -76,7 +76,7 @@ func TestSettings(t *testing.T) {
 		if aside, _ := filepath.Glob(s.DataDir() + ".set-aside*"); len(aside) > 0 {
 			t.Errorf("the standby was cloned: %v", aside)
 		}
-	}}, cluster.Chapter{Name: "mistakes", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "mistakes", Run: func(t *testing.T) {
 		for _, n := range nodes {
 			path := filepath.Join(n.DataDir(), "postgresql.conf")
 			old, err := os.ReadFile(path)
@@ -99,14 +99,14 @@ func TestSettings(t *testing.T) {
 			}
 			return nil
 		})
-	}}, cluster.Chapter{Name: "one taken out", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "one taken out", Run: func(t *testing.T) {
 		setParameters(c, nodes, func(p map[string]string) { p["autovacuum_freeze_max_age"] = "300000000" })
 		if r := nodes[0].CLI("restart", "--group", "0", "--yes"); r.Code != 0 {
 			t.Fatalf("%s%s", r.Out, r.Err)
 		}
 		setParameters(c, nodes, func(p map[string]string) { delete(p, "autovacuum_freeze_max_age") })
 		fails(c)
-	}}, cluster.Chapter{Name: "limits up and down", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "limits up and down", Run: func(t *testing.T) {
 		for _, v := range []string{"150", "90"} {
 			setParameters(c, nodes, func(p map[string]string) { p["max_connections"] = v })
 			c.WaitState("the primary waits for a restart", func(st view.Status) error {
@@ -123,7 +123,7 @@ func TestSettings(t *testing.T) {
 			}
 			c.Eventually("nothing waits any more", func() error { return listed(t, nodes[0], "restart pending", false) })
 		}
-	}}, cluster.Chapter{Name: "a value that it does not start with", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a value that it does not start with", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		setParameters(c, []*cluster.Node{p}, func(p map[string]string) { p["unix_socket_group"] = "no_such_group" })
 		if r := p.CLI("restart", "--group", "0", "--yes"); r.Code == 0 || !strings.Contains(r.Out+r.Err, "unix_socket_group") {
@@ -143,7 +143,7 @@ func TestSettings(t *testing.T) {
 		}
 		p.Start()
 		c.WaitHealthy()
-	}}, cluster.Chapter{Name: "another port", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "another port", Run: func(t *testing.T) {
 		for _, n := range nodes {
 			cfg, err := config.Load(n.Config())
 			if err != nil {
@@ -164,7 +164,7 @@ func TestSettings(t *testing.T) {
 			listen(was)
 		}
 		fails(c)
-	}}, cluster.Chapter{Name: "a missing library", Play: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a missing library", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := others(nodes, p)[0]
 		setParameters(c, []*cluster.Node{s}, func(p map[string]string) { p["shared_preload_libraries"] = "no_such_library" })

@@ -268,9 +268,9 @@ func TestSickDisk(t *testing.T) {
 	w := c.Write(0)
 
 	// chapter makes the node primary, breaks its disk, and expects a handover.
-	var chapters []cluster.Chapter
+	var chapters []cluster.Subtest
 	chapter := func(name, reason, words string, breakIt, cure func()) {
-		chapters = append(chapters, cluster.Chapter{Name: name, Play: func(t *testing.T) {
+		chapters = append(chapters, cluster.Subtest{Name: name, Run: func(t *testing.T) {
 			d.t = t
 			primaryOn(c, sick)
 			at := time.Now()
@@ -312,7 +312,7 @@ func TestSickDisk(t *testing.T) {
 		defer sick.Start()
 		d.sh(fmt.Sprintf("umount %[1]s; fsck.ext4 -fy %[2]s >/dev/null || [ $? -le 2 ]; mount -o loop,errors=remount-ro %[2]s %[1]s", d.at, filepath.Join(c.Dir, sick.Name+".img")))
 	})
-	c.RunSome(1, chapters...)
+	c.RunLimited(1, chapters...)
 	w.Check()
 	timelinesAgree(t, c)
 }

@@ -248,7 +248,7 @@ func TestDiskForOneCopy(t *testing.T) {
 
 func joinWith(c *cluster.Cluster, name string, flags ...string) *cluster.Node {
 	c.T.Helper()
-	n := c.Lay(name, 0)
+	n := c.NewNode(name, 0)
 	c.Eventually("the cluster takes "+name, func() error {
 		if r := n.JoinOnly(c.Token, c.Nodes[0].Peer(), flags...); r.Code != 0 {
 			return errors.New(r.Err)

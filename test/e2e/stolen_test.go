@@ -136,7 +136,7 @@ func TestStolenNode(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if r := c.Lay("n4", 0).JoinOnly(token, x.target.Peer()); r.Code != 0 {
+			if r := c.NewNode("n4", 0).JoinOnly(token, x.target.Peer()); r.Code != 0 {
 				return fmt.Errorf("%s", r.Err)
 			}
 			return nil
@@ -259,7 +259,7 @@ func (x *intruder) plantInPostgres() {
 
 // plantInState adds users, tokens, a parameter, an access rule and a backup program to the replicated state.
 func (x *intruder) plantInState() {
-	_, err := x.logIn(cluster.TokenOf(x.c.T, x.target.CLI("-o", "json", "user", "add", "anna", "--role", "admin").Out))
+	_, err := x.logIn(cluster.ParseToken(x.c.T, x.target.CLI("-o", "json", "user", "add", "anna", "--role", "admin").Out))
 	x.must(err)
 	x.ways["a new admin's key"], err = x.logIn(x.run("user", "add", "eve", "--role", "admin"))
 	x.must(err)

@@ -204,7 +204,7 @@ func TestSwitchoverBroken(t *testing.T) {
 	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
-	var chapters []cluster.Chapter
+	var chapters []cluster.Subtest
 	for _, phase := range []fsm.OperationPhase{fsm.Demote, fsm.Promote} {
 		for _, v := range []struct {
 			name string
@@ -217,7 +217,7 @@ func TestSwitchoverBroken(t *testing.T) {
 			{"the candidate's postmaster", func(_, to, _ *cluster.Node) { to.Kill9(cluster.Postmaster) }, func(_, _, _ *cluster.Node) {}},
 			{"the leader's agent", func(_, _, leader *cluster.Node) { leader.Kill9(cluster.Agent) }, func(_, _, leader *cluster.Node) { leader.Start() }},
 		} {
-			chapters = append(chapters, cluster.Chapter{Name: string(phase) + ", " + v.name, Play: func(t *testing.T) {
+			chapters = append(chapters, cluster.Subtest{Name: string(phase) + ", " + v.name, Run: func(t *testing.T) {
 				old := c.WaitPrimary(0)
 				to := others(nodes, old)[0]
 				leader := c.Named(c.State().Name(c.Status().Node))
@@ -253,7 +253,7 @@ func TestSwitchoverBroken(t *testing.T) {
 			}})
 		}
 	}
-	c.RunSome(2, chapters...)
+	c.RunLimited(2, chapters...)
 	w.Check()
 	timelinesAgree(t, c)
 }

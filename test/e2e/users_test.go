@@ -50,7 +50,7 @@ func TestUsers(t *testing.T) {
 		line := invite("anna", "--role", "operator", "--for", "90d")
 		did(anna(line...))
 		refused(cluster.Laptop(t, t.TempDir())(line...), "was already used")
-		refused(c.Lay("n4", 0).JoinOnly(invite("ben", "--role", "admin")[3], n1.Peer()), "for 'matriarch login'")
+		refused(c.NewNode("n4", 0).JoinOnly(invite("ben", "--role", "admin")[3], n1.Peer()), "for 'matriarch login'")
 		file := filepath.Join(home, ".config/matriarch/default.json")
 		if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
 			t.Errorf("%v %v", info, err)

@@ -30,7 +30,7 @@ func TestMixedVersions(t *testing.T) {
 		if n.Running() {
 			n.Stop()
 		}
-		n.Use(bin)
+		n.UseBinary(bin)
 		n.Start()
 		protocol := map[string]int{older: fsm.Protocol, newer: fsm.Protocol + 1}[bin]
 		c.WaitState(fmt.Sprint(n.Name, " knows protocol version ", protocol), func(st view.Status) error {
@@ -74,7 +74,7 @@ func TestMixedVersions(t *testing.T) {
 		mustRun(t, nodes[0], "upgrade", "finish")
 		standby := others(nodes, c.WaitPrimary(0))[0]
 		standby.Stop()
-		standby.Use(older)
+		standby.UseBinary(older)
 		standby.Start()
 		if code := standby.WaitExit(); code == 0 || !strings.Contains(standby.Log(), "install a newer version") {
 			t.Errorf("the older program ended with exit code %d:\n%s", code, standby.Log())
@@ -126,10 +126,10 @@ func TestSnapshotRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if r := first.Type("yes\n", "snapshot", "restore", file); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
+	if r := first.CLIWithInput("yes\n", "snapshot", "restore", file); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
 		t.Errorf("unconfirmed restore: exit %d %s", r.Code, r.Err)
 	}
-	if r := first.Type(first.Name+"\n", "snapshot", "restore", file); r.Code != 0 {
+	if r := first.CLIWithInput(first.Name+"\n", "snapshot", "restore", file); r.Code != 0 {
 		t.Fatalf("snapshot restore: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	first.Start()

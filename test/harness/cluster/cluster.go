@@ -38,8 +38,8 @@ type Cluster struct {
 	Token string
 	Flags []string // for bootstrap and join, before the test's own
 	Proxy bool     // nodes are made with proxies for clients
-	// DataIn is the directory, below a node's own, that its data directory lies in; empty: there itself.
-	DataIn string
+	// DataSubdir is the directory, below a node's own, that its data directory lies in; empty: there itself.
+	DataSubdir string
 	// Hosts are machines for the nodes, in the order of their making; none: all share ours, with an address each.
 	Hosts []Host
 
@@ -56,7 +56,7 @@ func New(t *testing.T) *Cluster {
 		t.Skip("runs real clusters")
 	}
 	c := &Cluster{T: t, Bin: Program(t), Flags: []string{"--no-citus", "--pg-bin", pgtest.Bin()}}
-	t.Cleanup(c.end)
+	t.Cleanup(c.cleanUp)
 	var err error
 	if c.Dir, err = os.MkdirTemp(root, "c-"); err == nil {
 		err = os.Chmod(c.Dir, 0o755) //nolint:gosec // PostgreSQL's own user passes through it
@@ -64,7 +64,7 @@ func New(t *testing.T) *Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.lock, c.net = ownNetwork(t)
+	c.lock, c.net = reserveNetwork(t)
 	return c
 }
 
@@ -82,8 +82,8 @@ func (c *Cluster) Run(name string, f func(t *testing.T)) {
 	})
 }
 
-// ownNetwork finds a /24 of the loopback network that no other test uses, on this machine at this time.
-func ownNetwork(t *testing.T) (net.Listener, string) {
+// reserveNetwork finds a /24 of the loopback network that no other test uses, on this machine at this time.
+func reserveNetwork(t *testing.T) (net.Listener, string) {
 	t.Helper()
 	for range 100 {
 		prefix := fmt.Sprintf("127.%d.%d", 100+rand.IntN(150), rand.IntN(250))
@@ -105,8 +105,8 @@ func (c *Cluster) node(name string, group int) *Node {
 	return n
 }
 
-// Lay lays a node out without bootstrap or join.
-func (c *Cluster) Lay(name string, group int) *Node { return c.node(name, group) }
+// NewNode lays a node out without bootstrap or join.
+func (c *Cluster) NewNode(name string, group int) *Node { return c.node(name, group) }
 
 // Named finds a node.
 func (c *Cluster) Named(name string) *Node {
@@ -134,7 +134,7 @@ func (n *Node) HostFlags() []string {
 		return append(append(flags, "--advertise", n.Peer()), n.c.Flags...)
 	}
 	flags = append(flags, "--listen", n.Peer(), "--api", n.API(), "--pg-listen", n.PG())
-	if n.c.DataIn != "" {
+	if n.c.DataSubdir != "" {
 		flags = append(flags, "--data-dir", n.DataDir())
 	}
 	if n.c.Proxy {
@@ -151,7 +151,7 @@ func (c *Cluster) Bootstrap(name string, extra ...string) *Node {
 	if r.Code != 0 {
 		c.T.Fatalf("bootstrap %s: exit %d\n%s%s", name, r.Code, r.Out, r.Err)
 	}
-	c.Token = TokenOf(c.T, r.Out)
+	c.Token = ParseToken(c.T, r.Out)
 	n.Start()
 	return n
 }
@@ -163,7 +163,7 @@ func (c *Cluster) Adopt(n *Node) {
 	if r.Code != 0 {
 		c.T.Fatalf("adopt %s: exit %d\n%s%s", n.DataDir(), r.Code, r.Out, r.Err)
 	}
-	c.Token = TokenOf(c.T, r.Out)
+	c.Token = ParseToken(c.T, r.Out)
 	n.Start()
 }
 
@@ -176,8 +176,8 @@ func (n *Node) BootstrapOnly(extra ...string) Result {
 	return n.cli("", slices.Concat([]string{"--output", "json", "bootstrap", "--ttl", leaseTTL}, n.HostFlags(), extra)...)
 }
 
-// TokenOf finds the token in what bootstrap or `token create` printed as JSON.
-func TokenOf(t testing.TB, out string) string {
+// ParseToken finds the token in what bootstrap or `token create` printed as JSON.
+func ParseToken(t testing.TB, out string) string {
 	t.Helper()
 	var made struct {
 		Token string `json:"token"`
@@ -234,7 +234,7 @@ func (n *Node) NewToken(args ...string) string {
 	if r.Code != 0 {
 		n.c.T.Fatalf("make a token: %s", r.Err)
 	}
-	return TokenOf(n.c.T, r.Out)
+	return ParseToken(n.c.T, r.Out)
 }
 
 // Eventually polls until check has no error; the last one tells why it failed.
@@ -265,8 +265,8 @@ const (
 	waitPoll  = 50 * time.Millisecond
 )
 
-// end kills whatever is left and keeps the logs of a test that failed.
-func (c *Cluster) end() {
+// cleanUp kills whatever is left and keeps the logs of a test that failed.
+func (c *Cluster) cleanUp() {
 	if c.Dir == "" {
 		return
 	}

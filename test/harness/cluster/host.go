@@ -20,8 +20,8 @@ type Host struct {
 	Address string // under which the others and the test reach it: an address or a name
 }
 
-// enter is what runs a program on the node's host; nothing for a node that shares ours.
-func (n *Node) enter() []string {
+// commandPrefix is what runs a program on the node's host; nothing for a node that shares ours.
+func (n *Node) commandPrefix() []string {
 	if n.Group == int(fsm.NoGroup) && os.Geteuid() == 0 {
 		return []string{"unshare", "--mount", "/bin/sh", "-c", withoutPostgreSQL, "-"}
 	}
@@ -47,17 +47,17 @@ func (n *Node) at(port int) string { return net.JoinHostPort(n.IP, strconv.Itoa(
 // Move says that the node's host has another address.
 func (n *Node) Move(address string) {
 	n.host.Address, n.IP = address, address
-	n.asking.Lock()
-	defer n.asking.Unlock()
+	n.clientMu.Lock()
+	defer n.clientMu.Unlock()
 	n.client = nil
 }
 
 // insideVar is set for a test that runs in namespaces of its own.
 const insideVar = "MATRIARCH_TEST_INSIDE"
 
-// Inside reports whether the test runs in namespaces of its own, in which it may do to the network what it wants. If not, it runs the test
+// InNamespaces reports whether the test runs in namespaces of its own, in which it may do to the network what it wants. If not, it runs the test
 // there; the caller then has nothing left to do.
-func Inside(t *testing.T) bool {
+func InNamespaces(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(insideVar) != "" {
 		return true

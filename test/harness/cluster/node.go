@@ -36,8 +36,8 @@ type Node struct {
 	cmd    *exec.Cmd
 	exited chan struct{} // closed when cmd has ended
 
-	asking sync.Mutex
-	client *admin.Client // kept from one Status to the next
+	clientMu sync.Mutex
+	client   *admin.Client // kept from one Status to the next
 }
 
 // Addresses and paths.
@@ -51,7 +51,7 @@ func (n *Node) PG() string {
 }
 func (n *Node) Config() string  { return n.Dir + ".yml" }
 func (n *Node) LogFile() string { return n.Dir + ".log" }
-func (n *Node) DataDir() string { return filepath.Join(n.Dir, n.c.DataIn, "pgdata") }
+func (n *Node) DataDir() string { return filepath.Join(n.Dir, n.c.DataSubdir, "pgdata") }
 func (n *Node) Socket() string  { return filepath.Join(n.Dir, "sentinel.sock") }
 
 // Addresses of the node's proxies.
@@ -74,8 +74,8 @@ func (n *Node) CLI(args ...string) Result {
 	return n.cli("", append([]string{"--config", n.Config()}, args...)...)
 }
 
-// Type is CLI with somebody at the keyboard.
-func (n *Node) Type(stdin string, args ...string) Result {
+// CLIWithInput is CLI with somebody at the keyboard.
+func (n *Node) CLIWithInput(stdin string, args ...string) Result {
 	n.c.T.Helper()
 	return n.cli(stdin, append([]string{"--config", n.Config()}, args...)...)
 }
@@ -88,7 +88,7 @@ func (n *Node) Start() {
 		n.c.T.Fatal(err)
 	}
 	defer log.Close()
-	line := slices.Concat(n.enter(), []string{"/bin/sh"}, strictly(true, n.bin, "run", "--config", n.Config()))
+	line := slices.Concat(n.commandPrefix(), []string{"/bin/sh"}, restrictedShellArgs(true, n.bin, "run", "--config", n.Config()))
 	cmd := exec.Command(line[0], line[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -100,8 +100,8 @@ func (n *Node) Start() {
 	n.cmd, n.exited = cmd, exited
 }
 
-// Use has the next Start run another program.
-func (n *Node) Use(bin string) { n.bin = bin }
+// UseBinary has the next Start run another program.
+func (n *Node) UseBinary(bin string) { n.bin = bin }
 
 // Running reports whether the agent's process is there, frozen or not.
 func (n *Node) Running() bool {
@@ -130,16 +130,16 @@ func (n *Node) WaitExit() int {
 // Stop ends the agent as a supervisor would and leaves PostgreSQL running.
 func (n *Node) Stop() {
 	n.c.T.Helper()
-	n.end(syscall.SIGTERM)
+	n.stopWith(syscall.SIGTERM)
 }
 
 // Interrupt ends the agent and PostgreSQL cleanly.
 func (n *Node) Interrupt() {
 	n.c.T.Helper()
-	n.end(syscall.SIGINT)
+	n.stopWith(syscall.SIGINT)
 }
 
-func (n *Node) end(sig syscall.Signal) {
+func (n *Node) stopWith(sig syscall.Signal) {
 	n.c.T.Helper()
 	n.Signal(Agent, sig)
 	if code := n.WaitExit(); code != 0 {
@@ -147,18 +147,18 @@ func (n *Node) end(sig syscall.Signal) {
 	}
 }
 
-// Part is one of a node's processes.
-type Part string
+// Component is one of a node's processes.
+type Component string
 
 // The parts.
 const (
-	Agent      Part = "agent"
-	Sentinel   Part = "sentinel"
-	Postmaster Part = "postmaster"
+	Agent      Component = "agent"
+	Sentinel   Component = "sentinel"
+	Postmaster Component = "postmaster"
 )
 
 // PID finds a part's process; 0 when it is not there.
-func (n *Node) PID(p Part) int {
+func (n *Node) PID(p Component) int {
 	switch p {
 	case Agent:
 		if n.Running() {
@@ -177,7 +177,7 @@ func (n *Node) PID(p Part) int {
 }
 
 // Signal sends a signal to a part, which must be there.
-func (n *Node) Signal(p Part, sig syscall.Signal) {
+func (n *Node) Signal(p Component, sig syscall.Signal) {
 	n.c.T.Helper()
 	pid := n.PID(p)
 	if pid == 0 {
@@ -189,7 +189,7 @@ func (n *Node) Signal(p Part, sig syscall.Signal) {
 }
 
 // Kill9 kills one part and waits until it is gone. It returns when that was.
-func (n *Node) Kill9(p Part) time.Time {
+func (n *Node) Kill9(p Component) time.Time {
 	n.c.T.Helper()
 	pid, at := n.PID(p), time.Now()
 	n.Signal(p, syscall.SIGKILL)
@@ -238,13 +238,13 @@ func PowerOff(t interface {
 }
 
 // processes are all of the node's, PostgreSQL's included.
-func (n *Node) processes() []process.Process { return below(n.Dir) }
+func (n *Node) processes() []process.Process { return processesBelow(n.Dir) }
 
 func (n *Node) inDataDir() []process.Process {
 	return slices.DeleteFunc(n.processes(), func(p process.Process) bool { return p.Cwd != n.DataDir() })
 }
 
-func below(dir string) []process.Process {
+func processesBelow(dir string) []process.Process {
 	all, _ := process.List(harness.Below(dir)) // /proc is always there
 	return all
 }
@@ -287,7 +287,7 @@ func (n *Node) freeze(kind string) {
 }
 
 // Freeze stops a part in its tracks; Thaw lets it go on.
-func (n *Node) Freeze(p Part) time.Time {
+func (n *Node) Freeze(p Component) time.Time {
 	n.c.T.Helper()
 	at := time.Now()
 	n.Signal(p, syscall.SIGSTOP)
@@ -308,7 +308,7 @@ func (n *Node) FreezeAll() time.Time {
 }
 
 // Thaw ends a Freeze.
-func (n *Node) Thaw(p Part) {
+func (n *Node) Thaw(p Component) {
 	n.c.T.Helper()
 	n.Signal(p, syscall.SIGCONT)
 }
@@ -322,10 +322,10 @@ func (n *Node) SentinelStatus() (fence.Status, error) {
 
 // Status asks this node, and no other.
 func (n *Node) Status() (st view.Status, err error) {
-	n.asking.Lock()
-	defer n.asking.Unlock()
+	n.clientMu.Lock()
+	defer n.clientMu.Unlock()
 	if n.client == nil {
-		if n.client, err = n.open(); err != nil {
+		if n.client, err = n.newAdminClient(); err != nil {
 			return st, err
 		}
 	}
@@ -338,8 +338,8 @@ func (n *Node) Status() (st view.Status, err error) {
 	return st, err
 }
 
-// open makes a client with the node's own certificate.
-func (n *Node) open() (*admin.Client, error) {
+// newAdminClient makes a client with the node's own certificate.
+func (n *Node) newAdminClient() (*admin.Client, error) {
 	dir := identity.Dir(n.Dir)
 	self, err := dir.Load()
 	if err != nil {

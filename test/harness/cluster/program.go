@@ -46,7 +46,7 @@ func Main(m *testing.M) int {
 	}
 	var release func()
 	if err == nil {
-		release, err = postGuardian(root)
+		release, err = startGuardian(root)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "cluster:", err)
@@ -57,8 +57,8 @@ func Main(m *testing.M) int {
 	return code
 }
 
-// postGuardian starts a process that ends everything below dir as soon as this one is gone, however it went.
-func postGuardian(dir string) (release func(), err error) {
+// startGuardian starts a process that ends everything below dir as soon as this one is gone, however it went.
+func startGuardian(dir string) (release func(), err error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -141,9 +141,9 @@ func Laptop(t testing.TB, home string) func(args ...string) Result {
 	}
 }
 
-// strictly are the arguments by which a shell becomes the program, with the umask of the systemd unit, which hardened hosts have everywhere.
+// restrictedShellArgs are the arguments by which a shell becomes the program, with the umask of the systemd unit, which hardened hosts have everywhere.
 // A service has no more rights either than the unit gives.
-func strictly(service bool, bin string, args ...string) []string {
+func restrictedShellArgs(service bool, bin string, args ...string) []string {
 	script := `umask 077; exec "$0" "$@"`
 	if service && os.Geteuid() == 0 {
 		script = `umask 077; exec setpriv --no-new-privs --bounding-set -dac_override,-dac_read_search,-fowner "$0" "$@"`
@@ -153,12 +153,12 @@ func strictly(service bool, bin string, args ...string) []string {
 
 func (n *Node) cli(stdin string, args ...string) Result {
 	n.c.T.Helper()
-	return cli(n.c.T, n.enter(), n.bin, stdin, args...)
+	return cli(n.c.T, n.commandPrefix(), n.bin, stdin, args...)
 }
 
 func cli(t testing.TB, enter []string, bin, stdin string, args ...string) Result {
 	t.Helper()
-	line := slices.Concat(enter, []string{"/bin/sh"}, strictly(false, bin, args...))
+	line := slices.Concat(enter, []string{"/bin/sh"}, restrictedShellArgs(false, bin, args...))
 	cmd := exec.CommandContext(t.Context(), line[0], line[1:]...)
 	var out, errs strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &out, &errs

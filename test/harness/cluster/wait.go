@@ -72,7 +72,7 @@ func (c *Cluster) WaitPrimary(g int, other ...*Node) (p *Node) {
 			return fmt.Errorf("no open primary\n%s", describe(st))
 		case slices.Contains(other, p) || !p.Running():
 			return fmt.Errorf("the primary is %s", p.Name)
-		case opening(st.State.Nodes[p.ID()].Report, gr):
+		case isOpening(st.State.Nodes[p.ID()].Report, gr):
 			return fmt.Errorf("%s has not reloaded its configuration yet", p.Name)
 		}
 		return nil
@@ -80,8 +80,8 @@ func (c *Cluster) WaitPrimary(g int, other ...*Node) (p *Node) {
 	return p
 }
 
-// opening reports whether the state says open a moment before PostgreSQL is. A primary that stays closed for long is a test's own doing.
-func opening(r fsm.Report, g fsm.Group) bool {
+// isOpening reports whether the state says open a moment before PostgreSQL is. A primary that stays closed for long is a test's own doing.
+func isOpening(r fsm.Report, g fsm.Group) bool {
 	return (!r.Open || r.Epoch != g.Epoch) && time.Since(g.FailoverAt) < 10*time.Second
 }
 
@@ -97,17 +97,17 @@ func names(ns []*Node) []string {
 // epoch and confirm commits, and the voters are as many as they should be.
 func (c *Cluster) WaitHealthy() {
 	c.T.Helper()
-	c.Eventually("the cluster is healthy", c.healthy)
+	c.Eventually("the cluster is healthy", c.checkHealthy)
 }
 
-func (c *Cluster) healthy() error {
+func (c *Cluster) checkHealthy() error {
 	st, err := c.status()
 	if err != nil {
 		return err
 	}
 	var bad []string
 	for _, id := range st.State.GroupIDs() {
-		bad = append(bad, c.unhealthy(st, st.State.Groups[id])...)
+		bad = append(bad, c.groupProblems(st, st.State.Groups[id])...)
 	}
 	voters := 0
 	for _, s := range st.Raft.Suffrage {
@@ -130,8 +130,8 @@ func (c *Cluster) healthy() error {
 	return fmt.Errorf("%s\n%s", strings.Join(bad, "; "), describe(st))
 }
 
-// unhealthy compares the leader's picture with what each node says of itself: the former may be old.
-func (c *Cluster) unhealthy(st view.Status, g fsm.Group) (bad []string) {
+// groupProblems compares the leader's picture with what each node says of itself: the former may be old.
+func (c *Cluster) groupProblems(st view.Status, g fsm.Group) (bad []string) {
 	add := func(format string, args ...any) {
 		bad = append(bad, fmt.Sprintf("group %d: ", g.ID)+fmt.Sprintf(format, args...))
 	}

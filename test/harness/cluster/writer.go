@@ -31,12 +31,12 @@ const (
 
 // Times of the writer, and how long others may take to log in.
 const (
-	writeEvery   = 25 * time.Millisecond
-	writeTimeout = 2 * time.Second
-	writeLogin   = time.Second
-	viaTimeout   = 15 * time.Second
-	loginAgain   = 250 * time.Millisecond
-	login        = 5 * time.Second
+	writeInterval      = 25 * time.Millisecond
+	writeTimeout       = 2 * time.Second
+	writerLoginTimeout = time.Second
+	proxyTimeout       = 15 * time.Second
+	reconnectDelay     = 250 * time.Millisecond
+	loginTimeout       = 5 * time.Second
 )
 
 // Connect opens a session as superuser on one node, with the certificate that makes a node the superuser.
@@ -66,7 +66,7 @@ func (n *Node) dsn(addr, database string) (string, error) {
 	if _, err := os.Stat(pair + ".crt"); err == nil {
 		certificate = "&sslcert=" + pair + ".crt&sslkey=" + pair + ".key"
 	}
-	return dsn(addr, cfg.PostgreSQL.Superuser, pass, database, login, certificate), nil
+	return dsn(addr, cfg.PostgreSQL.Superuser, pass, database, loginTimeout, certificate), nil
 }
 
 func dsn(hosts, user, password, database string, limit time.Duration, options string) string {
@@ -128,16 +128,16 @@ func (c *Cluster) Write(group int) *Writer {
 			hosts = append(hosts, n.PG())
 		}
 	}
-	return c.write(group, dsn(strings.Join(hosts, ","), clientName, clientPassword, Database, writeLogin, "&target_session_attrs=read-write"), writeTimeout)
+	return c.startWriter(group, dsn(strings.Join(hosts, ","), clientName, clientPassword, Database, writerLoginTimeout, "&target_session_attrs=read-write"), writeTimeout)
 }
 
 // WriteVia is Write for a writer that knows one address, a proxy's, and waits for longer than a proxy makes anybody wait.
 func (c *Cluster) WriteVia(group int, addr string) *Writer {
 	c.T.Helper()
-	return c.write(group, dsn(addr, clientName, clientPassword, Database, viaTimeout, ""), viaTimeout)
+	return c.startWriter(group, dsn(addr, clientName, clientPassword, Database, proxyTimeout, ""), proxyTimeout)
 }
 
-func (c *Cluster) write(group int, dsn string, limit time.Duration) *Writer {
+func (c *Cluster) startWriter(group int, dsn string, limit time.Duration) *Writer {
 	c.T.Helper()
 	p := c.WaitPrimary(group)
 	c.Eventually("the database is there", func() error {
@@ -149,7 +149,7 @@ func (c *Cluster) write(group int, dsn string, limit time.Duration) *Writer {
 		"CREATE TABLE IF NOT EXISTS numbers (n bigint PRIMARY KEY)", "CREATE TABLE IF NOT EXISTS local_numbers (n bigint PRIMARY KEY)",
 		"GRANT ALL ON numbers, local_numbers TO "+clientName)
 	w := &Writer{c: c, group: group, Writer: workload.StartWriter(context.WithoutCancel(c.T.Context()), &workload.Ledger{}, workload.Options{
-		DSN: dsn, Interval: writeEvery, Timeout: limit, ReconnectDelay: loginAgain, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
+		DSN: dsn, Interval: writeInterval, Timeout: limit, ReconnectDelay: reconnectDelay, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO numbers VALUES ($1)", n)
 			return err
 		},
@@ -175,7 +175,7 @@ func (n *Node) WriteTo(table string) *workload.Writer {
 		n.c.T.Fatal(err)
 	}
 	w := workload.StartWriter(context.WithoutCancel(n.c.T.Context()), &workload.Ledger{}, workload.Options{
-		DSN: dsn, Interval: writeEvery, Timeout: viaTimeout, ReconnectDelay: loginAgain, Insert: func(ctx context.Context, conn *pgx.Conn, i int64) error {
+		DSN: dsn, Interval: writeInterval, Timeout: proxyTimeout, ReconnectDelay: reconnectDelay, Insert: func(ctx context.Context, conn *pgx.Conn, i int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO "+table+" VALUES ($1)", i)
 			return err
 		},
@@ -229,7 +229,7 @@ func (w *Writer) Check() {
 	p := w.c.WaitPrimary(w.group)
 	var present map[int64]bool
 	w.c.Eventually("the numbers on "+p.Name, func() (err error) { present, err = p.Numbers("numbers"); return err })
-	w.judge(p, present)
+	w.checkNumbers(p, present)
 	for _, n := range w.c.Nodes {
 		if n == p || n.Group != w.group || !n.Running() {
 			continue
@@ -247,7 +247,7 @@ func (w *Writer) Check() {
 	}
 }
 
-func (w *Writer) judge(n *Node, present map[int64]bool) {
+func (w *Writer) checkNumbers(n *Node, present map[int64]bool) {
 	w.c.T.Helper()
 	t := w.Tally(slices.Collect(maps.Keys(present)))
 	if t.Lost > 0 {
@@ -280,9 +280,9 @@ func (n *Node) Numbers(table string) (map[int64]bool, error) {
 	return out, err
 }
 
-// Stubborn writes to one node only, without waiting for any standby, until that fails. What it wrote last tells how long that
+// LocalWriter writes to one node only, without waiting for any standby, until that fails. What it wrote last tells how long that
 // server was writable.
-type Stubborn struct {
+type LocalWriter struct {
 	c    *Cluster
 	done chan struct{}
 	mu   sync.Mutex
@@ -292,28 +292,28 @@ type Stubborn struct {
 }
 
 // WriteLocally starts a stubborn writer; Write must have made the tables.
-func (n *Node) WriteLocally() *Stubborn {
+func (n *Node) WriteLocally() *LocalWriter {
 	n.c.T.Helper()
 	ctx, cancel := context.WithTimeout(n.c.T.Context(), 5*time.Second)
 	defer cancel()
-	conn, err := pgx.Connect(ctx, dsn(n.PG(), clientName, clientPassword, Database, login, ""))
+	conn, err := pgx.Connect(ctx, dsn(n.PG(), clientName, clientPassword, Database, loginTimeout, ""))
 	if err == nil {
 		_, err = conn.Exec(ctx, "SET synchronous_commit = local")
 	}
 	if err != nil {
 		n.c.T.Fatalf("write on %s: %v", n.Name, err)
 	}
-	s := &Stubborn{c: n.c, done: make(chan struct{})}
+	s := &LocalWriter{c: n.c, done: make(chan struct{})}
 	rctx, end := context.WithCancel(context.WithoutCancel(n.c.T.Context()))
 	n.c.T.Cleanup(func() { end(); <-s.done })
 	go s.run(rctx, conn)
 	return s
 }
 
-func (s *Stubborn) run(ctx context.Context, conn *pgx.Conn) {
+func (s *LocalWriter) run(ctx context.Context, conn *pgx.Conn) {
 	defer close(s.done)
 	defer func() { _ = conn.PgConn().Conn().Close() }()
-	tick := time.NewTicker(writeEvery)
+	tick := time.NewTicker(writeInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -337,7 +337,7 @@ func (s *Stubborn) run(ctx context.Context, conn *pgx.Conn) {
 }
 
 // WaitWrites waits until the server has taken so many more.
-func (s *Stubborn) WaitWrites(more int64) {
+func (s *LocalWriter) WaitWrites(more int64) {
 	s.c.T.Helper()
 	count := func() (int64, error) {
 		s.mu.Lock()
@@ -354,7 +354,7 @@ func (s *Stubborn) WaitWrites(more int64) {
 }
 
 // WaitEnd waits until the server takes no more writes and returns when it took the last.
-func (s *Stubborn) WaitEnd() time.Time {
+func (s *LocalWriter) WaitEnd() time.Time {
 	s.c.T.Helper()
 	select {
 	case <-s.done:
