@@ -12,8 +12,9 @@ import (
 	"matriarch/fsm"
 )
 
-// postmaster stands for a server in the working directory, and returns how it stops.
-func postmaster(t *testing.T) (stop func()) {
+// fakePostmaster writes the postmaster.pid of a running server to a new working directory. The returned function marks
+// the server as stopping.
+func fakePostmaster(t *testing.T) (stop func()) {
 	t.Helper()
 	t.Chdir(t.TempDir())
 	write := func(status string) {
@@ -25,8 +26,8 @@ func postmaster(t *testing.T) (stop func()) {
 	return func() { write("stopping") }
 }
 
-// agent serves PostgreSQL until the test ends, or the returned function is called.
-func agent(t *testing.T, r *rig) (socket string, end func()) {
+// serveAgent serves requests on a new socket until the test ends or the returned function is called.
+func serveAgent(t *testing.T, r *fixture) (socket string, end func()) {
 	t.Helper()
 	socket = filepath.Join(t.TempDir(), "s")
 	l, err := r.pg.Listen(socket)
@@ -41,14 +42,15 @@ func agent(t *testing.T, r *rig) (socket string, end func()) {
 	return socket, end
 }
 
-func TestAsk(t *testing.T) {
-	postmaster(t)
-	r := newRig(t, "a")
+func TestCallAgent(t *testing.T) {
+	fakePostmaster(t)
+	r := newFixture(t, "a")
 	var got []string
 	r.store.push = func(_ context.Context, name string) error { got = append(got, name); return nil }
-	socket, _ := agent(t, r)
-	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code != 0 || text != "" || len(got) != 1 || got[0] != name(2, 4) {
-		t.Errorf("%d %s, handed in %q", code, text, got)
+	socket, _ := serveAgent(t, r)
+	code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)})
+	if code != 0 || text != "" || len(got) != 1 || got[0] != name(2, 4) {
+		t.Errorf("code %d, message %q, uploaded %q", code, text, got)
 	}
 	for _, tc := range []struct {
 		args []string
@@ -59,14 +61,16 @@ func TestAsk(t *testing.T) {
 		{[]string{opPush}, "push %f"},
 		{nil, "push %f"},
 	} {
-		if code, text := CallAgent(t.Context(), socket, tc.args); code != exitFailure || !strings.Contains(text, tc.want) {
+		code, text := CallAgent(t.Context(), socket, tc.args)
+		if code != exitFailure || !strings.Contains(text, tc.want) {
 			t.Errorf("%q: %d %s, want %q", tc.args, code, text, tc.want)
 		}
 	}
 }
 
-// holds is a store that takes a file until the client is gone.
-func holds(r *rig) (busy, free chan struct{}) {
+// blockUploads makes the store block an upload until the client disconnects. It closes busy when the upload starts, and
+// free when the upload ends.
+func blockUploads(r *fixture) (busy, free chan struct{}) {
 	busy, free = make(chan struct{}), make(chan struct{})
 	r.store.push = func(ctx context.Context, _ string) error {
 		close(busy)
@@ -77,23 +81,25 @@ func holds(r *rig) (busy, free chan struct{}) {
 	return busy, free
 }
 
-// TestAskUntilTheServerStops: PostgreSQL waits for its archiver when it stops, and takes no code up to 125 for the end of it.
-func TestAskUntilTheServerStops(t *testing.T) {
-	stop := postmaster(t)
-	r := newRig(t, "a")
-	busy, free := holds(r)
-	socket, _ := agent(t, r)
+// TestCallAgentEndsAtServerShutdown checks that archive_command exits when the server shuts down. PostgreSQL waits for
+// its archiver at shutdown, and the archiver exits only after a code above 125.
+func TestCallAgentEndsAtServerShutdown(t *testing.T) {
+	stop := fakePostmaster(t)
+	r := newFixture(t, "a")
+	busy, free := blockUploads(r)
+	socket, _ := serveAgent(t, r)
 	go func() { <-busy; stop() }()
-	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code <= 125 || !strings.Contains(text, "will be retried") {
-		t.Errorf("%d %s", code, text)
+	code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)})
+	if code <= 125 || !strings.Contains(text, "will be retried") {
+		t.Errorf("code %d, message %q", code, text)
 	}
-	<-free // nobody works for a client that has left
+	<-free // The upload ends once its client has disconnected.
 }
 
-func TestAskAnAgentThatEnds(t *testing.T) {
-	postmaster(t)
-	r := newRig(t, "b")
-	socket, end := agent(t, r)
+func TestCallAgentWhenAgentExits(t *testing.T) {
+	fakePostmaster(t)
+	r := newFixture(t, "b")
+	socket, end := serveAgent(t, r)
 	type result struct {
 		code int
 		text string
@@ -103,36 +109,37 @@ func TestAskAnAgentThatEnds(t *testing.T) {
 		code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)})
 		out <- result{code, text}
 	}()
-	for called := false; !called; { // it waits for the primary
+	for called := false; !called; { // The request waits until the primary has archived the file.
 		r.mu.Lock()
 		called = r.currentFile != ""
 		r.mu.Unlock()
 	}
 	end()
 	if got := <-out; got.code <= 125 {
-		t.Errorf("%+v", got)
+		t.Errorf("got %+v, want a code above 125", got)
 	}
-	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code <= 125 || !strings.Contains(text, "systemctl status matriarch") {
+	code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)})
+	if code <= 125 || !strings.Contains(text, "systemctl status matriarch") {
 		t.Errorf("without an agent: %d %s", code, text)
 	}
 }
 
-// TestAskWithoutAServer: pg_rewind calls from where no server runs.
-func TestAskWithoutAServer(t *testing.T) {
+// TestCallAgentWithoutServer checks that restore_command works when pg_rewind runs it without a server.
+func TestCallAgentWithoutServer(t *testing.T) {
 	t.Chdir(t.TempDir())
-	r := newRig(t, "b")
+	r := newFixture(t, "b")
 	r.store.get = func(context.Context, string) error { return nil }
-	socket, _ := agent(t, r)
+	socket, _ := serveAgent(t, r)
 	if code, text := CallAgent(t.Context(), socket, []string{opGet, name(2, 4), "pg_wal/x"}); code != 0 {
-		t.Errorf("%d %s", code, text)
+		t.Errorf("code %d, message %q", code, text)
 	}
 }
 
-func TestServeOutlivesNonsense(t *testing.T) {
-	postmaster(t)
-	r := newRig(t, "a")
+func TestServeSurvivesInvalidRequests(t *testing.T) {
+	fakePostmaster(t)
+	r := newFixture(t, "a")
 	r.store.push = func(context.Context, string) error { return nil }
-	socket, _ := agent(t, r)
+	socket, _ := serveAgent(t, r)
 	for _, text := range []string{"", "nonsense\n", `{"do":"drop"}` + "\n"} {
 		c, err := net.Dial("unix", socket)
 		if err != nil {
@@ -147,39 +154,39 @@ func TestServeOutlivesNonsense(t *testing.T) {
 		}
 	}
 	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code != 0 {
-		t.Errorf("%d %s", code, text)
+		t.Errorf("code %d, message %q", code, text)
 	}
 }
 
-// TestSocketIsRemoved: a cleaner of temporary folders does not end the archive.
-func TestSocketIsRemoved(t *testing.T) {
-	postmaster(t)
-	r := newRig(t, "a")
+// TestRemovedSocketIsRecreated checks that archiving continues after a cleanup job has removed the socket.
+func TestRemovedSocketIsRecreated(t *testing.T) {
+	fakePostmaster(t)
+	r := newFixture(t, "a")
 	r.store.push = func(context.Context, string) error { return nil }
 	dir := filepath.Join(t.TempDir(), "d")
 	r.cfg.Socket = filepath.Join(dir, "s")
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- r.Run(ctx) }()
-	for problem := (fsm.Condition{}); problem.Code == ""; { // its folder is not there, which ends no agent
+	for problem := (fsm.Condition{}); problem.Code == ""; { // A missing directory is only reported.
 		_, problem = r.Report()
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	answered := func() {
-		for code := -1; code != 0; { // each waits for a second
+	awaitSuccess := func() {
+		for code := -1; code != 0; { // Each failed call waits for a second.
 			code, _ = CallAgent(t.Context(), r.cfg.Socket, []string{opPush, name(2, 4)})
 		}
 	}
-	answered()
+	awaitSuccess()
 	if _, problem := r.Report(); problem.Code != "" {
-		t.Errorf("it is there, and yet: %s", problem)
+		t.Errorf("a problem is reported although the socket exists: %s", problem)
 	}
 	if err := os.Remove(r.cfg.Socket); err != nil {
 		t.Fatal(err)
 	}
-	answered()
+	awaitSuccess()
 	cancel()
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Error(err)

@@ -19,11 +19,12 @@ func (runner) RunProgram(ctx context.Context, argv, _ []string, _ func(line stri
 	return exec.CommandContext(ctx, argv[0], argv[1:]...).Output()
 }
 
-// TestCommands: the commands of PostgreSQL's manual refuse a file that is there. One that came twice is no failure, another is.
+// TestCommands uses the commands from PostgreSQL's manual, which fail if the file is already archived. Pushing the same
+// content again succeeds, and pushing different content fails.
 func TestCommands(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "it's here")
-	there := filepath.Join(dir, "archive")
-	if err := os.MkdirAll(there, 0o755); err != nil {
+	archiveDir := filepath.Join(dir, "archive")
+	if err := os.MkdirAll(archiveDir, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	file := func(name, text string) string {
@@ -33,26 +34,31 @@ func TestCommands(t *testing.T) {
 		}
 		return path
 	}
-	both := Commands{Archive: "test ! -f archive/%f && cp \"%p\" archive/%f", Restore: "cp archive/%f \"%p\"", DataDir: dir, Runner: runner{}}
-	blind := both
-	blind.Restore = ""
+	both := Commands{
+		Archive: "test ! -f archive/%f && cp \"%p\" archive/%f",
+		Restore: "cp archive/%f \"%p\"",
+		DataDir: dir,
+		Runner:  runner{},
+	}
+	pushOnly := both
+	pushOnly.Restore = ""
 	one, other := file("one", "1"), file("other", "2")
 	for _, tc := range []struct {
 		name string
 		c    Commands
 		path string
-		want string // taken, refused, or another: it differs from what is there
+		want string // "stored", "failed", or "differs" if the archived file has other content
 	}{
-		{"new", both, one, "taken"},
-		{"once more", both, one, "taken"},
-		{"another", both, other, "another"},
-		{"once more, not to be compared", blind, one, "refused"},
+		{"new", both, one, "stored"},
+		{"same content", both, one, "stored"},
+		{"different content", both, other, "differs"},
+		{"same content without a restore_command", pushOnly, one, "failed"},
 	} {
-		got, err := "taken", tc.c.Push(t.Context(), "F", tc.path)
+		got, err := "stored", tc.c.Push(t.Context(), "F", tc.path)
 		if errors.Is(err, backup.ErrDiffers) {
-			got = "another"
+			got = "differs"
 		} else if err != nil {
-			got = "refused"
+			got = "failed"
 		}
 		if got != tc.want {
 			t.Errorf("%s: %s (%v), want %s", tc.name, got, err, tc.want)
@@ -62,7 +68,7 @@ func TestCommands(t *testing.T) {
 		t.Error(err)
 	}
 	if err := both.Get(t.Context(), "G", filepath.Join(dir, "back")); !errors.Is(err, backup.ErrMissing) {
-		t.Errorf("missing: %v", err)
+		t.Errorf("fetching a missing file: %v", err)
 	}
 	var left []string
 	entries, err := os.ReadDir(dir)

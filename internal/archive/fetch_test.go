@@ -9,21 +9,23 @@ import (
 	"matriarch/fsm"
 )
 
-// TestWALForARestore: a fork's segment stands in for its lost successor up to the fork, and a damaged file ends the restore.
+// TestWALForARestore checks that the parent timeline's segment, trimmed at the fork, substitutes for a lost first
+// segment of the next timeline. It also checks that a damaged file aborts the restore.
 func TestWALForARestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, "a")
-		r.change(func(g *fsm.Group) { g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "b"}) }) // b was lost before its promotion
+		r := newFixture(t, "a")
+		// Node b was chosen as the primary, but was lost before its promotion.
+		r.changeGroup(func(g *fsm.Group) { g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "b"}) })
 		r.store.get = func(context.Context, string) error { return nil }
 		ask := func(name string) int {
 			return r.getForRestore(t.Context(), request{Operation: opRestore, Name: name, Path: "x"}).Code
 		}
-		if code := ask(name(1, 3)); code != 0 || r.pg.kept != 100 {
-			t.Errorf("code %d, %d bytes kept", code, r.pg.kept)
+		if code := ask(name(1, 3)); code != 0 || r.pg.keptBytes != 100 {
+			t.Errorf("code %d, %d bytes kept", code, r.pg.keptBytes)
 		}
-		r.change(archived(2, 5))
+		r.changeGroup(archivedUpTo(2, 5))
 		if code := ask(name(1, 3)); code != exitFailure {
-			t.Errorf("its successor is archived: code %d", code)
+			t.Errorf("after the next timeline's segment was archived: code %d", code)
 		}
 		r.store.get = func(context.Context, string) error { return errors.New("damaged") }
 		if code := ask(name(2, 4)); code != exitAbort {
@@ -38,7 +40,7 @@ func TestWALForARestore(t *testing.T) {
 
 func TestFetchErrorIsVisibleWhileFetchIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, "a")
+		r := newFixture(t, "a")
 		unreadable, attempts := errors.New("permission denied"), 0
 		r.store.get = func(context.Context, string) error {
 			if attempts++; attempts == 1 {

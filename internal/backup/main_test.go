@@ -20,11 +20,12 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(pgserver.Main(m)) }
 
-// enough is the limit for what takes some seconds on an idle machine.
-const enough = 3 * time.Minute
+// operationTimeout is the timeout for operations that take a few seconds on an idle machine.
+const operationTimeout = 3 * time.Minute
 
-// operators is a configuration that was made for another setup, and has what goes wrong here.
-const operators = `
+// conflictingConfig is a pgBackRest configuration that was written for another setup. Its options would break the tests
+// unless Matriarch overrides them.
+const conflictingConfig = `
 [global]
 %s
 lock-path=%s.lock
@@ -52,12 +53,12 @@ pg1-database=nowhere
 recovery-option=recovery_target=immediate
 `
 
-func shipped(name string) string {
+func shippedScript(name string) string {
 	path, _ := filepath.Abs(filepath.Join("../../deploy/backup", name))
 	return path
 }
 
-// runner runs programs as the agent does, with more in their environment.
+// runner runs programs as the agent does, with additional environment variables.
 type runner struct {
 	*host.Host
 	env []string
@@ -67,19 +68,20 @@ func (r runner) RunProgram(ctx context.Context, argv, env []string, onLine func(
 	return r.Host.RunProgram(ctx, argv, append(r.env, env...), onLine)
 }
 
-// segment size of the servers, small for the sake of time.
+// segmentSize is the WAL segment size of the test servers. It is small to keep the tests fast.
 const segmentSize = 1 << 20
 
-// site is a server with its tool. The server has a tablespace, and its log in a folder of its own.
+// site is a PostgreSQL server with its backup tool. The server has a tablespace, and its pg_wal is outside the data
+// directory.
 type site struct {
 	Tool
 	*pgserver.Server
-	t          *testing.T
-	kind       kind
-	manager    *pgmanager.Instance
-	repository string
-	space      string
-	env        []string // leads to the repository
+	t             *testing.T
+	kind          kind
+	manager       *pgmanager.Instance
+	repository    string
+	tablespaceDir string
+	env           []string // points the tool to the repository
 }
 
 func newSite(t *testing.T, k kind) *site {
@@ -87,22 +89,24 @@ func newSite(t *testing.T, k kind) *site {
 	s.Copy(func(s *pgserver.Server) {
 		s.Must("pg_resetwal", "-D", s.Data(), "--wal-segsize", fmt.Sprint(segmentSize>>20))
 	})
-	s.repository, s.space = s.folder("repository"), s.folder("space")
+	s.repository, s.tablespaceDir = s.makeDir("repository"), s.makeDir("space")
 	s.must(os.Rename(filepath.Join(s.Data(), "pg_wal"), filepath.Join(s.Dir, "wal")))
 	s.must(os.Symlink(filepath.Join(s.Dir, "wal"), filepath.Join(s.Data(), "pg_wal")))
 	ask, answer := filepath.Join(s.Dir, "ask"), filepath.Join(s.Dir, "answer")
 	s.Append("postgresql.conf", "archive_mode = on", "fsync = off", "unix_socket_directories = '"+s.Dir+"'",
-		// It hands the name over and waits, as the agent's client does. pgBackRest wants to find itself here.
+		// Like the agent's client, the command sends the file name and waits for the result. pgBackRest requires its
+		// own name in archive_command.
 		fmt.Sprintf("archive_command = 'echo %%f >%s && read code <%s && exit $code # pgbackrest'", ask, answer))
 	var err error
 	s.manager, err = pgmanager.New(host.Config{
-		BinDir: s.Bin, DataDir: s.Data(), RunDir: filepath.Join(s.Dir, "run"), SocketDir: s.Dir, Address: s.IP, Port: s.Port, ServerLogFile: filepath.Join(s.Dir, "log"),
+		BinDir: s.Bin, DataDir: s.Data(), RunDir: filepath.Join(s.Dir, "run"), SocketDir: s.Dir, Address: s.IP,
+		Port: s.Port, ServerLogFile: filepath.Join(s.Dir, "log"),
 		Superuser: "postgres", ReplicationUser: "repl", SuperuserPassword: "x", ReplicationPassword: "x",
 	}, slog.New(slog.DiscardHandler))
 	s.must(err)
 	s.env = k.env(s, s.repository)
 	s.Tool = s.tool(s.env)
-	s.archive(ask, answer)
+	s.serveArchiveCommand(ask, answer)
 	s.Start()
 	return s
 }
@@ -114,11 +118,12 @@ func (s *site) tool(env []string) Tool {
 	return tool
 }
 
-// archive stores what the server asks for.
-func (s *site) archive(ask, answer string) {
+// serveArchiveCommand pushes each file whose name archive_command writes to the FIFO ask. It writes the exit code to
+// the FIFO answer.
+func (s *site) serveArchiveCommand(ask, answer string) {
 	pipe := func(path string) *os.File {
-		s.must(errors.Join(syscall.Mkfifo(path, 0o600), s.give(path)))
-		f, err := os.OpenFile(path, os.O_RDWR, 0) // never at its end
+		s.must(errors.Join(syscall.Mkfifo(path, 0o600), s.chownToPostgres(path)))
+		f, err := os.OpenFile(path, os.O_RDWR, 0) // With O_RDWR, a read never returns EOF.
 		s.must(err)
 		s.t.Cleanup(func() { _ = f.Close() })
 		return f
@@ -137,7 +142,7 @@ func (s *site) archive(ask, answer string) {
 }
 
 func (s *site) ctx() context.Context {
-	ctx, cancel := context.WithTimeout(s.t.Context(), enough)
+	ctx, cancel := context.WithTimeout(s.t.Context(), operationTimeout)
 	s.t.Cleanup(cancel)
 	return ctx
 }
@@ -149,34 +154,34 @@ func (s *site) must(err error) {
 	}
 }
 
-// give makes PostgreSQL's account the owner.
-func (s *site) give(path string) error {
+// chownToPostgres makes PostgreSQL's account the owner of path.
+func (s *site) chownToPostgres(path string) error {
 	if s.Cred == nil {
 		return nil
 	}
 	return os.Chown(path, int(s.Cred.Uid), int(s.Cred.Gid))
 }
 
-func (s *site) folder(name string) string {
+func (s *site) makeDir(name string) string {
 	s.t.Helper()
 	path := filepath.Join(s.Dir, name)
-	s.must(errors.Join(os.Mkdir(path, 0o700), s.give(path)))
+	s.must(errors.Join(os.Mkdir(path, 0o700), s.chownToPostgres(path)))
 	return path
 }
 
-// file makes one of PostgreSQL's account.
-func (s *site) file(name, content string) string {
+// makeFile creates a file that PostgreSQL's account owns, and returns its path.
+func (s *site) makeFile(name, content string) string {
 	s.t.Helper()
 	path := filepath.Join(s.Dir, "files", name)
-	s.must(os.MkdirAll(filepath.Dir(path), 0o755)) //nolint:gosec // the account reads it
+	s.must(os.MkdirAll(filepath.Dir(path), 0o755)) //nolint:gosec // PostgreSQL's account has to read it.
 	write(s.t, path, content)
-	s.must(errors.Join(s.give(path), s.give(filepath.Dir(path))))
+	s.must(errors.Join(s.chownToPostgres(path), s.chownToPostgres(filepath.Dir(path))))
 	return path
 }
 
 func write(t *testing.T, path, content string) {
 	t.Helper()
-	if err := os.WriteFile(path, []byte(content), 0o644); err != nil { //nolint:gosec // of a test
+	if err := os.WriteFile(path, []byte(content), 0o644); err != nil { //nolint:gosec // The file holds only test data.
 		t.Fatal(err)
 	}
 }
@@ -191,14 +196,14 @@ func (s *site) sql(commands ...string) {
 	}
 }
 
-// stored finds a file of the repository by a part of its path: the largest.
-func (s *site) stored(part string) (largest string) {
+// findStored returns the largest file in the repository whose path contains part.
+func (s *site) findStored(part string) (largest string) {
 	s.t.Helper()
 	s.must(filepath.WalkDir(s.repository, func(path string, d os.DirEntry, err error) error {
 		if err == nil && !d.IsDir() && strings.Contains(path, part) && size(path) >= size(largest) {
 			largest = path
 		}
-		return nil // what is gone meanwhile is none
+		return nil // Files that were removed during the walk are ignored.
 	}))
 	return largest
 }

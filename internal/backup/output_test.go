@@ -16,7 +16,7 @@ import (
 // toolThatPrints returns a tool of the given kind whose every call prints the same output.
 func toolThatPrints(t *testing.T, kind, output string) Tool {
 	t.Helper()
-	tool, err := New(kind, Server{Name: "group"}, answer(output))
+	tool, err := New(kind, Server{Name: "group"}, fixedOutputRunner(output))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func TestListingIsBounded(t *testing.T) {
 	long := fmt.Sprintf(scriptListing, "a", strings.Repeat("x\n", 1<<20))
 	got, err := toolThatPrints(t, "/backup.sh", long).List(t.Context())
 	if err != nil || len(got[0].Failed) > 1000 || strings.Contains(got[0].Failed, "\n") {
-		t.Errorf("a long message is kept: %v", err)
+		t.Errorf("a long message was not truncated: %v", err)
 	}
 	many := strings.Repeat(fmt.Sprintf(scriptListing, "a", ""), 20001)
 	if got, err := toolThatPrints(t, "/backup.sh", many).List(t.Context()); err == nil {
@@ -79,8 +79,9 @@ func TestHostileTablespacesAreRefused(t *testing.T) {
 	}
 }
 
-// directory.sh puts the start positions in the repository's backup.json files into a superuser's query.
-func TestFolderScriptRunsNoSQLFromRepository(t *testing.T) {
+// TestDirectoryScriptRunsNoSQLFromRepository checks that directory.sh validates the start positions in the repository's
+// backup.json files, because it puts them into a superuser's query.
+func TestDirectoryScriptRunsNoSQLFromRepository(t *testing.T) {
 	dir := t.TempDir()
 	backups, ran := filepath.Join(dir, "group", "backups"), filepath.Join(dir, "ran")
 	err := os.MkdirAll(filepath.Join(dir, "group", "wal"), 0o700)

@@ -9,7 +9,7 @@ import (
 	"matriarch/pgmanager"
 )
 
-// The condition says what hinders logins to PostgreSQL, and how to fix that.
+// TestCheckLogin checks that the condition says what prevents logins to PostgreSQL, and how to fix it.
 func TestCheckLogin(t *testing.T) {
 	removed := fsm.SocketRemoved.With("/run/socket")
 	for _, tc := range []struct {
@@ -18,7 +18,7 @@ func TestCheckLogin(t *testing.T) {
 		problem *fsm.Condition
 		want    string
 	}{
-		{"well", pgmanager.Observation{Running: true, Reachable: true}, nil, ""},
+		{"healthy", pgmanager.Observation{Running: true, Reachable: true}, nil, ""},
 		{
 			"starting",
 			pgmanager.Observation{Running: true, Reason: "the database system is starting up (57P03)"},

@@ -19,7 +19,7 @@ func TestMemberSlotsDiffer(t *testing.T) {
 		slots []pgmanager.Slot
 		wrong bool
 	}{
-		"all there": {
+		"all present": {
 			want, []pgmanager.Slot{slot(other, true, "reserved"), slot(third, false, "reserved")}, false,
 		},
 		"one missing": {want, []pgmanager.Slot{slot(other, true, "reserved")}, true},
@@ -47,10 +47,10 @@ func TestMemberSlotsDiffer(t *testing.T) {
 func TestAbsentMembersHaveNoSlot(t *testing.T) {
 	r := testTopology()
 	if got := memberSlots(r); !slices.Equal(got, []string{pgconf.SlotName(other), pgconf.SlotName(third)}) {
-		t.Errorf("%v", got)
+		t.Errorf("unexpected slots: %v", got)
 	}
 	r.Absent = []fsm.NodeID{third}
 	if got := memberSlots(r); !slices.Equal(got, []string{pgconf.SlotName(other)}) {
-		t.Errorf("%v", got)
+		t.Errorf("unexpected slots with an absent member: %v", got)
 	}
 }

@@ -34,23 +34,24 @@ func sender(id fsm.NodeID, e fsm.Epoch) pgmanager.Sender {
 	}
 }
 
-// A member counts only if it streams under its application name for this epoch, and through its own slot.
+// TestMemberSenders checks that a member counts as streaming only if it uses its application name for this epoch, and
+// its own slot.
 func TestMemberSenders(t *testing.T) {
 	wrongSlot := sender(third, epoch(2))
 	wrongSlot.SlotName = pgconf.SlotName(other)
 	catching := sender(third, epoch(2))
 	catching.State = "catchup"
 	for name, tc := range map[string]struct {
-		of   []pgmanager.Sender
-		want []bool // other, third
+		senders []pgmanager.Sender
+		want    []bool // whether the members other and third stream
 	}{
 		"both":          {[]pgmanager.Sender{sender(other, epoch(2)), sender(third, epoch(2))}, []bool{true, true}},
 		"older epoch":   {[]pgmanager.Sender{sender(other, epoch(1)), sender(third, epoch(2))}, []bool{false, true}},
 		"foreign slot":  {[]pgmanager.Sender{sender(other, epoch(2)), wrongSlot}, []bool{true, false}},
 		"catching up":   {[]pgmanager.Sender{catching}, []bool{false, false}},
-		"nobody at all": {nil, []bool{false, false}},
+		"no walsenders": {nil, []bool{false, false}},
 	} {
-		got := memberSenders(testTopology(), pgmanager.Observation{Senders: tc.of, CurrentLSN: 100})
+		got := memberSenders(testTopology(), pgmanager.Observation{Senders: tc.senders, CurrentLSN: 100})
 		if len(got) != 2 || got[0].Streaming != tc.want[0] || got[1].Streaming != tc.want[1] {
 			t.Errorf("%s: %+v, want %v", name, got, tc.want)
 		}

@@ -8,7 +8,8 @@ import (
 	"matriarch/pgmanager"
 )
 
-// A walsender counts as reloaded only after two newer replies. A walsender that started later has the new setting.
+// TestHaveSendersReloaded checks that a walsender counts as reloaded only after two new replies. A walsender that
+// started after the reload already has the new setting.
 func TestHaveSendersReloaded(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
 	old, replies := map[int]time.Time{1: at(0), 2: at(0)}, map[int]int{}
@@ -19,7 +20,7 @@ func TestHaveSendersReloaded(t *testing.T) {
 		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(0)}, {PID: 2, ReplyTime: at(0)}}, false},
 		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(1)}, {PID: 2, ReplyTime: at(1)}}, false},
 		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 2, ReplyTime: at(1)}}, false},
-		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 3, ReplyTime: at(1)}}, true}, // 2 is gone, 3 is new
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 3, ReplyTime: at(1)}}, true}, // 2 exited, 3 is new
 		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 2, ReplyTime: at(3)}}, true},
 	} {
 		if got := haveSendersReloaded(step.now, old, replies); got != step.want {
@@ -28,7 +29,8 @@ func TestHaveSendersReloaded(t *testing.T) {
 	}
 }
 
-// The barrier waits only for members of a pair in force, and for standbys that PostgreSQL itself counts as synchronous.
+// TestMayReleaseCommits checks which walsenders the barrier waits for: those of the members in a current synchronous
+// set, and those that PostgreSQL itself counts as synchronous.
 func TestMayReleaseCommits(t *testing.T) {
 	g := testTopology().Group
 	g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, other), fsm.NewSyncSet(1, third)}
@@ -39,11 +41,11 @@ func TestMayReleaseCommits(t *testing.T) {
 		s    pgmanager.Sender
 		want bool
 	}{
-		"a member of the old pair":             {async(sender(other, epoch(2))), true},
-		"a member of the new pair":             {async(sender(third, epoch(2))), true},
-		"one that catches up, without a slot":  {catching, true},
+		"a member of the old set":              {async(sender(other, epoch(2))), true},
+		"a member of the new set":              {async(sender(third, epoch(2))), true},
+		"a member in catchup, without a slot":  {catching, true},
 		"a member under an older epoch's name": {async(sender(other, epoch(1))), false},
-		"a member in no pair":                  {async(sender(self, epoch(2))), false},
+		"a member in no set":                   {async(sender(self, epoch(2))), false},
 		"a backup": {
 			pgmanager.Sender{AppName: "pg_basebackup", State: "backup", SyncState: "async"}, false,
 		},

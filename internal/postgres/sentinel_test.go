@@ -26,8 +26,8 @@ func TestMain(m *testing.M) {
 	pgtest.Main(m)
 }
 
-// The loop keeps pinging while the sentinel is replaced, so both may connect. The agent must not mistake its own second
-// connection for another agent's, or it would exit.
+// TestReplacementIsNoTakeover replaces the sentinel while the agent's loop keeps pinging it, so that both may connect.
+// The agent must not treat its own second connection as another agent's, or it would exit.
 func TestReplacementIsNoTakeover(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts processes")
@@ -56,9 +56,9 @@ func TestReplacementIsNoTakeover(t *testing.T) {
 	}
 	t.Cleanup(func() { killSentinel(s.Status().SentinelPID, socket) })
 	ctx, stop := context.WithCancel(t.Context())
-	asked := make(chan struct{})
+	pingsDone := make(chan struct{})
 	go func() {
-		defer close(asked)
+		defer close(pingsDone)
 		for ctx.Err() == nil {
 			_, _ = s.Ping(ctx)
 			time.Sleep(time.Millisecond)
@@ -70,10 +70,10 @@ func TestReplacementIsNoTakeover(t *testing.T) {
 		}
 	}
 	stop()
-	<-asked
+	<-pingsDone
 	select {
 	case <-s.Superseded():
-		t.Error("the agent takes itself for another one")
+		t.Error("the agent treated its own connection as another agent's")
 	default:
 	}
 	if _, err := s.Ping(t.Context()); err != nil {

@@ -18,12 +18,12 @@ func TestConfFromConninfo(t *testing.T) {
 		in   string
 		want decide.Conf
 	}{
-		"nobody":          {"", decide.Conf{}},
+		"no upstream":     {"", decide.Conf{}},
 		"a member":        {ci("10.0.0.2", epoch(2)), decide.Conf{Upstream: other, Epoch: epoch(2)}},
 		"of an old epoch": {ci("10.0.0.2", epoch(1)), decide.Conf{Upstream: other, Epoch: epoch(1)}},
 		"by IPv6":         {ci("fd00::2", epoch(2)), decide.Conf{Upstream: "six", Epoch: epoch(2)}},
 		"by name":         {ci("db4.example", epoch(2)), decide.Conf{Upstream: "named", Epoch: epoch(2)}},
-		"an IPv6 nearly":  {ci("fd00::", epoch(2)), decide.Conf{Upstream: "[fd00::]:5432"}},
+		"IPv6 prefix":     {ci("fd00::", epoch(2)), decide.Conf{Upstream: "[fd00::]:5432"}},
 		"not a member":    {ci("10.9.9.9", epoch(2)), decide.Conf{Upstream: "10.9.9.9:5432"}},
 	} {
 		r := testTopology()
@@ -50,8 +50,8 @@ func TestSyncNames(t *testing.T) {
 			decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(1, "b", "c"), Order: []fsm.NodeID{"c", "b"}},
 			`FIRST 1 ("m_c_e1_2", "m_b_e1_2")`,
 		},
-		"more than there are":   {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(2, "b")}, `ANY 2 ("m_b_e1_2")`},
-		"one, and nobody there": {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(1)}, `ANY 1 ("m_nobody")`},
+		"more than there are": {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(2, "b")}, `ANY 2 ("m_b_e1_2")`},
+		"one of no standbys":  {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(1)}, `ANY 1 ("m_nobody")`},
 	} {
 		if got := syncNames(tc.conf); got != tc.want {
 			t.Errorf("%s: %s, want %s", name, got, tc.want)
@@ -60,30 +60,30 @@ func TestSyncNames(t *testing.T) {
 }
 
 func TestLogicalSlotParameters(t *testing.T) {
-	pair := fsm.NewSyncSet(1, other, third)
+	syncSet := fsm.NewSyncSet(1, other, third)
 	for _, tc := range []struct {
 		name  string
 		conf  decide.Conf
 		major int
 		want  map[string]string
 	}{
-		{"no logical slots", decide.Conf{Phase: decide.Open, Sync: pair}, 17, nil},
-		{"primary 15", decide.Conf{Phase: decide.Open, Sync: pair, HasLogicalSlots: true}, 15, map[string]string{}},
+		{"no logical slots", decide.Conf{Phase: decide.Open, Sync: syncSet}, 17, nil},
+		{"primary 15", decide.Conf{Phase: decide.Open, Sync: syncSet, HasLogicalSlots: true}, 15, map[string]string{}},
 		{
 			"primary 17",
-			decide.Conf{Phase: decide.Open, Sync: pair, HasLogicalSlots: true},
+			decide.Conf{Phase: decide.Open, Sync: syncSet, HasLogicalSlots: true},
 			17,
 			map[string]string{"synchronized_standby_slots": pgconf.SlotName(other) + ", " + pgconf.SlotName(third)},
 		},
 		{
-			"primary 17, nobody confirms",
+			"primary 17, no synchronous standby",
 			decide.Conf{Phase: decide.Open, HasLogicalSlots: true},
 			17,
 			map[string]string{"synchronized_standby_slots": ""},
 		},
 		{
 			"about to be promoted: the slots are not there yet",
-			decide.Conf{Phase: decide.Closed, Sync: pair, HasLogicalSlots: true},
+			decide.Conf{Phase: decide.Closed, Sync: syncSet, HasLogicalSlots: true},
 			17, nil,
 		},
 		{

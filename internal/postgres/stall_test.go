@@ -19,48 +19,49 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// A standby queries its primary only after it has waited for WAL. The answer counts until the standby's position
-// changes.
+// TestStall checks that a standby queries its primary only after it has waited for WAL. The answer is valid until the
+// standby's position changes.
 func TestStall(t *testing.T) {
 	var g stall
 	at := func(ms int) time.Time { return time.UnixMilli(int64(ms) + 1e6) }
 	for _, x := range []struct {
-		name string
-		lsn  fsm.LSN
-		ms   int
-		ask  bool
+		name  string
+		lsn   fsm.LSN
+		ms    int
+		isDue bool
 	}{
-		{"it has just begun", 10, 0, false},
+		{"the stall has just started", 10, 0, false},
 		{"a moment later", 10, 900, false},
 		{"after waiting", 10, 1000, true},
 		{"not answered yet", 10, 2500, false},
-		{"nor ever", 10, 7000, true},
-		{"elsewhere", 20, 7001, false},
-		{"after waiting there", 20, 8001, true},
+		{"the query has timed out", 10, 7000, true},
+		{"at a new position", 20, 7001, false},
+		{"after waiting at the new position", 20, 8001, true},
 	} {
-		if ask := g.update(other, x.lsn, at(x.ms)); ask != x.ask {
-			t.Errorf("%s: asks %v", x.name, ask)
+		if isDue := g.update(other, x.lsn, at(x.ms)); isDue != x.isDue {
+			t.Errorf("%s: query is due: %v", x.name, isDue)
 		}
 	}
 	if g.recordAnswer(other, 10, true, "", at(8100)); g.isWALRemoved {
-		t.Error("an answer to an earlier question counts")
+		t.Error("the answer for an earlier position was recorded")
 	}
 	if g.recordAnswer(third, 20, true, "", at(8100)); g.isWALRemoved {
-		t.Error("another server's answer counts")
+		t.Error("another server's answer was recorded")
 	}
 	if g.recordAnswer(other, 20, true, "", at(8100)); !g.isWALRemoved {
-		t.Error("the answer does not count")
+		t.Error("the answer was not recorded")
 	}
 	if g.update(other, 20, at(8200)) || !g.isWALRemoved || !g.update(other, 20, at(9100)) {
-		t.Error("it is asked again too soon, or not at all")
+		t.Error("the query is repeated too soon, or not at all")
 	}
 	if g.update(third, 20, at(9200)); g.isWALRemoved {
-		t.Error("the answer of one primary counts for the next")
+		t.Error("the previous primary's answer was kept for the next primary")
 	}
 }
 
-// A standby is stuck only after several answers in a row that name no cause, all at one position.
-func TestStuck(t *testing.T) {
+// TestStandbyIsStuckAfterRepeatedAnswers checks that a standby counts as stuck only after several consecutive answers
+// that name no cause, all at the same WAL position.
+func TestStandbyIsStuckAfterRepeatedAnswers(t *testing.T) {
 	var d stallDetector
 	conf, o := decide.Conf{Upstream: other}, pgmanager.Observation{Position: 10}
 	d.stall.update(other, 10, time.Now())
@@ -112,10 +113,11 @@ func TestAbandonedTimelineCausesOneRestart(t *testing.T) {
 	}
 }
 
-// TestAbandonedTimeline: a standby that has fetched only the history file of timeline 3 cannot follow timeline 4, which
-// also forks from timeline 2, until it is restarted.
+// TestAbandonedTimeline checks that a standby that has fetched only the history file of timeline 3 cannot follow
+// timeline 4 until it is restarted. Both timelines fork from timeline 2.
 func TestAbandonedTimeline(t *testing.T) {
-	for _, fork := range []string{"same", "earlier", "later"} { // of timeline 4, compared with that of timeline 3
+	// Each case says where timeline 4 forks, compared with timeline 3.
+	for _, fork := range []string{"same", "earlier", "later"} {
 		t.Run(fork, func(t *testing.T) {
 			old := pgtest.Primary(t)
 			s := pgtest.Clone(t, old, pgtest.Epoch(1))
@@ -134,12 +136,14 @@ func TestAbandonedTimeline(t *testing.T) {
 				}
 			}
 			if behind := map[string]*pgtest.Node{"earlier": next, "later": lost}[fork]; behind != nil {
-				for _, n := range []*pgtest.Node{s, behind} { // in this order, so that s has the least WAL
+				for _, n := range []*pgtest.Node{s, behind} { // This order leaves s with the least WAL.
 					n.Apply(alone)
-					n.Eventually("detaches", func(o pgmanager.Observation) bool { return o.Receiver == nil && o.Settled })
+					n.Eventually("detaches",
+						func(o pgmanager.Observation) bool { return o.Receiver == nil && o.Settled })
 					old.SQL("SELECT pg_logical_emit_message(true, 'x', 'x')")
 					if end := old.Answer().Flushed.LSN; n == s {
-						behind.Eventually("catches up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= end })
+						behind.Eventually("catches up",
+							func(o pgmanager.Observation) bool { return o.ReplayLSN >= end })
 					}
 				}
 			}
@@ -175,12 +179,14 @@ func TestAbandonedTimeline(t *testing.T) {
 			s.End(syscall.SIGINT)
 			s.Follow(next, pgtest.Epoch(3))
 			end := next.Answer().Flushed.LSN
-			s.Eventually("catches up", func(o pgmanager.Observation) bool { return o.Timeline == 4 && o.ReplayLSN >= end })
+			s.Eventually("catches up",
+				func(o pgmanager.Observation) bool { return o.Timeline == 4 && o.ReplayLSN >= end })
 			expect("on the primary's timeline", 0)
 
 			s.Apply(alone)
 			s.Promote()
-			if tl, parent, _ := s.PromotionPoint(); tl != 5 || parent != 4 || pgtest.Value[int](s, "TABLE public.kept") != 1 {
+			tl, parent, _ := s.PromotionPoint()
+			if tl != 5 || parent != 4 || pgtest.Value[int](s, "TABLE public.kept") != 1 {
 				t.Errorf("promoted to timeline %d, from %d", tl, parent)
 			}
 		})

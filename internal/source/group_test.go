@@ -20,7 +20,8 @@ const size, page = 1 << 20, 8192
 
 func minute(n int) time.Time { return time.Date(2026, 3, 1, 11, n, 0, 0, time.UTC) }
 
-// repository has one segment a minute, each with one restore point.
+// repository is a fake backup repository. It has one WAL segment for each minute, and each segment has one restore
+// point.
 type repository struct {
 	backup.Reader
 	files   map[string][]byte
@@ -30,7 +31,8 @@ type repository struct {
 func (r *repository) List(context.Context) ([]fsm.Backup, error) { return slices.Clone(r.backups), nil }
 
 func (r *repository) Segments(context.Context) ([]string, error) {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.files)), func(name string) bool { return strings.Contains(name, ".") }), nil
+	isHistory := func(name string) bool { return strings.Contains(name, ".") }
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.files)), isHistory), nil
 }
 
 func (r *repository) fetch(_ context.Context, name string) ([]byte, error) {
@@ -40,7 +42,7 @@ func (r *repository) fetch(_ context.Context, name string) ([]byte, error) {
 	return nil, backup.ErrMissing
 }
 
-// point writes a segment whose record crosses the end of a page.
+// point adds segment n with a restore point whose record crosses a page boundary.
 func (r *repository) point(tl fsm.Timeline, n int, name string) *repository {
 	record, table := make([]byte, 98), crc32.MakeTable(crc32.Castagnoli)
 	binary.NativeEndian.PutUint32(record, 98)
@@ -63,9 +65,12 @@ func (r *repository) minutes(tl fsm.Timeline, all ...int) *repository {
 	return r
 }
 
-// backup ends after the point of its minute.
+// backup adds a backup that ends after the restore point of minute n.
 func (r *repository) backup(n int) *repository {
-	r.backups = append(r.backups, fsm.Backup{Label: fmt.Sprint("b", n), Timeline: 1, Start: fsm.LSN(n * size), Stop: fsm.LSN(n*size + 2*page), Ended: minute(n)})
+	r.backups = append(r.backups, fsm.Backup{
+		Label: fmt.Sprint("b", n), Timeline: 1, Start: fsm.LSN(n * size),
+		Stop: fsm.LSN(n*size + 2*page), Ended: minute(n),
+	})
 	return r
 }
 
@@ -74,12 +79,12 @@ func (r *repository) fork(tl fsm.Timeline, n int) *repository {
 	return r
 }
 
-func with(minutes ...int) *repository {
+func newRepository(minutes ...int) *repository {
 	return (&repository{files: map[string][]byte{}}).backup(1).minutes(1, minutes...)
 }
 
 func TestCommonPoint(t *testing.T) {
-	long := with(1, 2)
+	long := newRepository(1, 2)
 	long.files[pgconf.SegmentName(1, 99*size, size)] = make([]byte, size)
 	release := fsm.RestorePoint{Name: "release", From: minute(3)}.WALName()
 	for name, tc := range map[string]struct {
@@ -88,19 +93,37 @@ func TestCommonPoint(t *testing.T) {
 		timeline fsm.Timeline
 		want     string
 	}{
-		"a worker's archive ends earlier":  {worker: with(1, 2, 3, 4), want: "11:04:00Z b1"},
-		"a time":                           {worker: with(1, 2, 3, 4, 5).backup(2), to: Target{Time: minute(5).Add(-time.Second)}, want: "11:04:00Z b2"},
-		"no point after the newest backup": {worker: with(1, 2, 3, 4).backup(4), want: "11:04:00Z b1"},
-		"a name before the newest backup":  {worker: with(1, 2, 4, 5).point(1, 3, release).backup(4), to: Target{Name: "release"}, want: release + " b1"},
-		"a name that one group lacks":      {worker: with(1, 2, 3), to: Target{Name: "release"}, want: "no restore point"},
-		"a gap":                            {worker: with(1, 2, 4, 5), want: "000000010000000000000003 of g1 is missing"},
-		"a long gap":                       {worker: long, want: "000000010000000000000003 of g1 is missing"},
-		"a time before the gap":            {worker: with(1, 2, 4, 5), to: Target{Time: minute(2)}, want: "11:02:00Z b1"},
-		"a history that was left":          {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 4, want: "11:05:00Z b1"},
-		"a timeline that is named":         {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 1, want: "11:06:00Z b4"},
+		"a worker's archive ends earlier": {worker: newRepository(1, 2, 3, 4), want: "11:04:00Z b1"},
+		"a time": {
+			worker: newRepository(1, 2, 3, 4, 5).backup(2), to: Target{Time: minute(5).Add(-time.Second)},
+			want: "11:04:00Z b2",
+		},
+		"no point after the newest backup": {worker: newRepository(1, 2, 3, 4).backup(4), want: "11:04:00Z b1"},
+		"a name before the newest backup": {
+			worker: newRepository(1, 2, 4, 5).point(1, 3, release).backup(4), to: Target{Name: "release"},
+			want: release + " b1",
+		},
+		"a name that is missing in one group": {
+			worker: newRepository(1, 2, 3), to: Target{Name: "release"}, want: "no restore point",
+		},
+		"a gap": {
+			worker: newRepository(1, 2, 4, 5), want: "000000010000000000000003 of g1 is missing",
+		},
+		"a long gap": {worker: long, want: "000000010000000000000003 of g1 is missing"},
+		"a time before the gap": {
+			worker: newRepository(1, 2, 4, 5), to: Target{Time: minute(2)}, want: "11:02:00Z b1",
+		},
+		"a backup on an abandoned branch": {
+			worker: newRepository(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 4,
+			want: "11:05:00Z b1",
+		},
+		"an explicitly chosen timeline": {
+			worker: newRepository(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 1,
+			want: "11:06:00Z b4",
+		},
 	} {
 		var groups []*groupArchive
-		for i, r := range []*repository{with(1, 2, 4, 5, 6).point(1, 3, release), tc.worker} {
+		for i, r := range []*repository{newRepository(1, 2, 4, 5, 6).point(1, 3, release), tc.worker} {
 			g := &groupArchive{Reader: r, name: fmt.Sprint("g", i), fetch: r.fetch, points: map[string]fsm.Backup{}}
 			if err := g.chooseHistory(t.Context(), []fsm.Timeline{0, tc.timeline}[i], tc.to); err != nil {
 				t.Fatalf("%s: %v", name, err)
@@ -115,23 +138,32 @@ func TestCommonPoint(t *testing.T) {
 }
 
 func TestBranches(t *testing.T) {
-	settled := with(1, 2, 3, 4).fork(2, 3).minutes(2, 3, 4).backup(4)
+	settled := newRepository(1, 2, 3, 4).fork(2, 3).minutes(2, 3, 4).backup(4)
 	settled.backups[1].Timeline = 2
-	restored := with(1, 2, 3)
+	restored := newRepository(1, 2, 3)
 	restored.files[pgconf.HistoryName(2)] = []byte("1\t0/200040\tbefore 2026-03-01 11:02:00+00\n")
 	for name, tc := range map[string]struct {
 		*repository
 		want string
 	}{
-		"one timeline":                   {with(1, 2), "follows 1"},
-		"a failover that skips a number": {with(1, 2).fork(3, 3).minutes(3, 3), "follows 3"},
-		"a failover just now":            {with(1, 2).fork(2, 3), "follows 2"},
+		"one timeline":                   {newRepository(1, 2), "follows 1"},
+		"a failover that skips a number": {newRepository(1, 2).fork(3, 3).minutes(3, 3), "follows 3"},
+		"a failover just now":            {newRepository(1, 2).fork(2, 3), "follows 2"},
 		"a backup after the branch":      {settled, "follows 2"},
-		"a branch before all backups":    {with(1, 2).fork(2, 0).minutes(2, 1, 2, 3), "follows 1"},
-		"the parent goes on":             {with(1, 2, 3).backup(3).fork(2, 3).minutes(2, 3, 4), "choose --timeline 7=1 (last restore point 2026-03-01 11:03:00 UTC, has the newest backup, finished at 2026-03-01 11:03:00 UTC) or --timeline 7=2 (last restore point 2026-03-01 11:04:00 UTC);"},
-		"the parent goes on after a gap": {with(1, 2, 9).fork(2, 3), "choose --timeline 7=1 "},
-		"a restore":                      {restored, "7=2 (no WAL yet, follows a restore that stopped before 2026-03-01 11:02:00+00)"},
-		"two children":                   {with(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3), "choose --timeline 7=2 (no WAL yet) or --timeline 7=3 "},
+		"a branch before all backups":    {newRepository(1, 2).fork(2, 0).minutes(2, 1, 2, 3), "follows 1"},
+		"the parent continues": {
+			newRepository(1, 2, 3).backup(3).fork(2, 3).minutes(2, 3, 4),
+			"choose --timeline 7=1 (last restore point 2026-03-01 11:03:00 UTC, has the newest backup, " +
+				"finished at 2026-03-01 11:03:00 UTC) or --timeline 7=2 (last restore point 2026-03-01 11:04:00 UTC);",
+		},
+		"the parent continues after a gap": {newRepository(1, 2, 9).fork(2, 3), "choose --timeline 7=1 "},
+		"a restore": {
+			restored, "7=2 (no WAL yet, follows a restore that stopped before 2026-03-01 11:02:00+00)",
+		},
+		"two children": {
+			newRepository(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3),
+			"choose --timeline 7=2 (no WAL yet) or --timeline 7=3 ",
+		},
 	} {
 		g := &groupArchive{Reader: tc.repository, id: 7, fetch: tc.fetch}
 		err := g.chooseHistory(t.Context(), 0, Target{})
@@ -147,15 +179,18 @@ func TestBranches(t *testing.T) {
 
 func TestLastSegment(t *testing.T) {
 	want := pgconf.SegmentName(2, 4*size, size)
-	g := groupArchive{segments: map[string]bool{pgconf.SegmentName(1, 6*size, size): true, want: true, pgconf.SegmentName(3, 5*size, size): true}}
+	g := groupArchive{segments: map[string]bool{
+		pgconf.SegmentName(1, 6*size, size): true, want: true,
+		pgconf.SegmentName(3, 5*size, size): true,
+	}}
 	g.history.Timeline = 2
 	if got := g.lastSegment(); got != want {
 		t.Errorf("timeline 2 ends with %s, want %s", got, want)
 	}
 }
 
-func TestOlderTimelineWarns(t *testing.T) {
-	r := with(1, 2).fork(3, 3).minutes(3, 3)
+func TestChoosingOlderTimelineWarns(t *testing.T) {
+	r := newRepository(1, 2).fork(3, 3).minutes(3, 3)
 	for tl, warns := range map[fsm.Timeline]bool{1: true, 3: false} {
 		g := &groupArchive{Reader: r, id: 7, fetch: r.fetch}
 		if err := g.chooseHistory(t.Context(), tl, Target{}); err != nil {

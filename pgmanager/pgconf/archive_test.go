@@ -9,14 +9,22 @@ import (
 	"matriarch/fsm"
 )
 
-func TestParseLogFile(t *testing.T) {
+func TestParseWALFileName(t *testing.T) {
 	const size = 16 << 20
 	for name, want := range map[string]fsm.WALFile{
-		"000000020000000100000003":                 {Kind: fsm.Segment, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000},
-		"0000000200000001000000FF":                 {Kind: fsm.Segment, Timeline: 2, Start: 0x1_FF000000, End: 0x2_00000000},
-		"000000020000000100000003.partial":         {Kind: fsm.Partial, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000},
-		"000000020000000100000003.00000028.backup": {Kind: fsm.BackupHistory, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000},
-		"0000001A.history":                         {Kind: fsm.TimelineHistory, Timeline: 26},
+		"000000020000000100000003": {
+			Kind: fsm.Segment, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000,
+		},
+		"0000000200000001000000FF": {
+			Kind: fsm.Segment, Timeline: 2, Start: 0x1_FF000000, End: 0x2_00000000,
+		},
+		"000000020000000100000003.partial": {
+			Kind: fsm.Partial, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000,
+		},
+		"000000020000000100000003.00000028.backup": {
+			Kind: fsm.BackupHistory, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000,
+		},
+		"0000001A.history": {Kind: fsm.TimelineHistory, Timeline: 26},
 	} {
 		got, err := ParseWALFileName(name, size)
 		if d := cmp.Diff(want, got); err != nil || d != "" {
@@ -24,17 +32,19 @@ func TestParseLogFile(t *testing.T) {
 		}
 	}
 	for _, bad := range []string{
-		"", ".", "000000020000000100000003.", "000000020000000100000003.gz", "000000020000000100000003.part", "00000002.backup", "0000000200000001000001FF",
+		"", ".", "000000020000000100000003.", "000000020000000100000003.gz", "000000020000000100000003.part",
+		"00000002.backup", "0000000200000001000001FF",
 		"../000000020000000100000003", "000000020000000100000003.0000/../x.backup",
 	} {
 		if f, err := ParseWALFileName(bad, size); err == nil {
-			t.Errorf("%q: %+v", bad, f)
+			t.Errorf("%q was accepted as %+v", bad, f)
 		}
 	}
 }
 
-// TestCommand: an archive_command is rendered as PostgreSQL does it, a percent sign that it does not know included.
-func TestCommand(t *testing.T) {
+// TestExpandCommand checks that an archive_command is expanded as PostgreSQL expands it, including unknown
+// placeholders.
+func TestExpandCommand(t *testing.T) {
 	for template, want := range map[string]string{
 		"cp %p /a/%f":      "cp pg_wal/F /a/F",
 		"get %f %p -r %r":  "get F pg_wal/F -r R",
@@ -48,8 +58,8 @@ func TestCommand(t *testing.T) {
 	}
 }
 
-// TestQuoteWord: what PostgreSQL and the shell leave of a word is that word.
-func TestQuoteWord(t *testing.T) {
+// TestQuoteCommandArg checks that a quoted argument passes unchanged through PostgreSQL's expansion and the shell.
+func TestQuoteCommandArg(t *testing.T) {
 	for _, word := range []string{"/usr/bin/matriarch", "/it's here/%f 100%%", "a $(b) `c` \\ \"d\"", "x'\\''y"} {
 		command := ExpandCommand("printf %%s "+QuoteCommandArg(word), "F", "P", "R")
 		out, err := exec.CommandContext(t.Context(), "/bin/sh", "-c", command).Output()

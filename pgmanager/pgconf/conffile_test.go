@@ -7,8 +7,11 @@ import (
 func TestWithoutManaged(t *testing.T) {
 	conf, _ := EnsureInclude([]byte("work_mem = '5MB'\n"), "/state/pg/managed.conf")
 	managed := RenderManaged(Settings{
-		Name: "n1", Host: "h", Port: 5432, ListenAddresses: "*", SocketDir: "/run", HBAFile: "/state/pg/hba.conf", SyncNames: "ANY 1 (x)",
-		PrimaryConninfo: "host=x", TLS: &TLS{Server: KeyPair{Cert: "/state/c"}}, ArchiveCommand: "matriarch wal push %f", Parameters: map[string]string{"shared_buffers": "1GB", "archive_command": "it's", "search_path": "it's"},
+		Name: "n1", Host: "h", Port: 5432, ListenAddresses: "*", SocketDir: "/run", HBAFile: "/state/pg/hba.conf",
+		SyncNames:       "ANY 1 (x)",
+		PrimaryConninfo: "host=x", TLS: &TLS{Server: KeyPair{Cert: "/state/c"}},
+		ArchiveCommand: "matriarch wal push %f",
+		Parameters:     map[string]string{"shared_buffers": "1GB", "archive_command": "it's", "search_path": "it's"},
 	})
 	const want = `work_mem = '5MB'
 

@@ -11,7 +11,7 @@ import (
 func TestConninfo(t *testing.T) {
 	c := Conninfo{"host": "h", "user": `o'b\x`, "dbname": "", "port": "5432"}
 	if got, want := c.String(), `host='h' port='5432' user='o\'b\\x'`; got != want {
-		t.Errorf("%s", got)
+		t.Errorf("unexpected connection string: %s", got)
 	}
 	for _, tc := range []struct {
 		in   string
@@ -32,7 +32,7 @@ func TestConninfo(t *testing.T) {
 		}
 	}
 	if _, err := ParseConninfo("password=secret x"); err == nil || strings.Contains(err.Error(), "secret") {
-		t.Errorf("shows the password: %v", err)
+		t.Errorf("got no error, or an error that shows the password: %v", err)
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		c := Conninfo(rapid.MapOf(rapid.StringMatching(`[a-z_]{1,12}`), rapid.StringN(1, 20, -1)).Draw(t, "c"))

@@ -10,15 +10,17 @@ import (
 func TestParseControlData(t *testing.T) {
 	got, err := ParseControlData([]byte(controlSample))
 	want := ControlData{
-		SystemID: "7575757575757575757", State: "shut down in recovery", Checkpoint: 0x5000028, Redo: 0x5000000, Timeline: 2, PrevTimeline: 1,
-		MinRecoveryEnd: 0x50000D8, MinRecoveryTimeline: 3, SegmentSize: 16 << 20, WALLevel: "logical", WALLogHints: true, Checksums: true,
+		SystemID: "7575757575757575757", State: "shut down in recovery", Checkpoint: 0x5000028, Redo: 0x5000000,
+		Timeline: 2, PrevTimeline: 1,
+		MinRecoveryEnd: 0x50000D8, MinRecoveryTimeline: 3, SegmentSize: 16 << 20, WALLevel: "logical",
+		WALLogHints: true, Checksums: true,
 		MaxConnections: 200, MaxWorkerProcesses: 24, MaxWALSenders: 10, MaxPreparedXacts: 400, MaxLocksPerXact: 64,
 	}
 	if diff := cmp.Diff(want, got); err != nil || diff != "" {
 		t.Fatalf("%v\n%s", err, diff)
 	}
 	if !got.Clean() || got.LastTimeline() != 3 || (ControlData{State: "in production"}).Clean() {
-		t.Error("state")
+		t.Error("Clean or LastTimeline returned a wrong result")
 	}
 	for line := range strings.Lines(controlSample) {
 		if strings.HasPrefix(line, "pg_control version") {
@@ -47,9 +49,10 @@ func FuzzParseControlData(f *testing.F) {
 		if !ValidSegmentSize(c.SegmentSize) || c.SystemID == "" {
 			t.Fatalf("read as %+v", c)
 		}
-		// A line too many, as newer versions bring, changes nothing.
-		if more, err := ParseControlData(append([]byte("Something new:  1\n"), b...)); err != nil || !cmp.Equal(c, more) {
-			t.Fatalf("with a line more: %+v, then %+v, %v", c, more, err)
+		// An unknown line, such as a newer version may print, changes nothing.
+		more, err := ParseControlData(append([]byte("Something new:  1\n"), b...))
+		if err != nil || !cmp.Equal(c, more) {
+			t.Fatalf("an additional line changed %+v to %+v: %v", c, more, err)
 		}
 	})
 }

@@ -8,17 +8,18 @@ import (
 	"matriarch/fsm"
 )
 
-// FuzzHostileWAL feeds the readers of archived WAL with records that have a valid checksum and any content, and then
-// with one overwritten stretch. A writer of the repository must not crash the agent, which reads WAL in restore tests.
+// FuzzHostileWAL feeds the WAL readers with records that have a valid checksum and arbitrary content, and overwrites
+// one range of bytes. An attacker who can write to the repository must not be able to crash the agent, which reads
+// archived WAL in restore tests.
 func FuzzHostileWAL(f *testing.F) {
 	f.Add(byte(rmTablespace), byte(0), []byte{idShortData, 9, 0, 64, 0, 0, '/', 'x', 0}, uint16(0), uint16(0), []byte{})
 	f.Add(byte(rmXLOG), byte(xlogRestorePoint), make([]byte, 74), uint16(8100), uint16(36), []byte{41, 0, 0, 0})
 	f.Add(byte(rmXLOG), byte(xlogParameterChange), []byte{idOrigin}, uint16(8120), uint16(8208), []byte{255, 255})
 	f.Add(byte(rmTransaction), byte(xactPrepare), []byte{}, uint16(0), uint16(40), []byte{255, 255, 255, 63})
 	f.Fuzz(func(_ *testing.T, manager, info byte, data []byte, padding, damageAt uint16, damage []byte) {
-		l := &testLog{from: testSegment}
-		l.record(make([]byte, padding), rmHeap, 0)
-		l.exactly(data, manager, info)
+		l := &testWAL{from: testSegment}
+		l.appendPatternRecord(make([]byte, padding), rmHeap, 0)
+		l.appendRecord(data, manager, info)
 		segment := make([]byte, testSegment)
 		copy(segment, l.bytes)
 		copy(segment[int(damageAt)%len(segment):], damage)

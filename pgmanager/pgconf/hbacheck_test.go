@@ -12,7 +12,7 @@ func TestWarnIfLocalClientsExcluded(t *testing.T) {
 	}{
 		"none":                {nil, 0},
 		"a subnet":            {[]string{"host all all 10.0.0.0/8 scram-sha-256"}, 1},
-		"two of them":         {[]string{"hostssl app app 10.0.0.0/8 cert", "host all all fd00::/8 scram-sha-256"}, 1},
+		"two subnets":         {[]string{"hostssl app app 10.0.0.0/8 cert", "host all all fd00::/8 scram-sha-256"}, 1},
 		"a host by name":      {[]string{"host all all db.example.org scram-sha-256"}, 1},
 		"with the default":    {[]string{"host all all 10.0.0.0/8 scram-sha-256", "default"}, 0},
 		"with the socket":     {[]string{"host all all 10.0.0.0/8 scram-sha-256", "local all all peer"}, 0},
@@ -49,14 +49,15 @@ func TestWarnOfWeakHBALines(t *testing.T) {
 
 func TestValidateHBALines(t *testing.T) {
 	for line, want := range map[string]string{
-		"host all all 10.0.0.0/8 scram-sha-256": "", "default": "", "local all all peer map=mine": "",
-		"hostssl app app samenet cert clientcert=verify-full # ours": "",
+		"host all all 10.0.0.0/8 scram-sha-256": "", "default": "", "local all all peer map=users": "",
+		"hostssl app app samenet cert clientcert=verify-full # note": "",
 		"host all all 10.0.0.0 255.0.0.0 md5":                        "", `host "my app" all all trust`: "",
 		"host app, web all all trust":            "",
 		"include_dir hba.d":                      "",
 		"host all all 10.0.0.0/33 scram-sha-256": "not a valid network",
-		"host all all 10.0.0.0/8 scramsha":       "scramsha is not an authentication method", "hots all all all trust": "must start with",
-		"host all all trust": "a column is missing",
+		"host all all 10.0.0.0/8 scramsha":       "scramsha is not an authentication method",
+		"hots all all all trust":                 "must start with",
+		"host all all trust":                     "a column is missing",
 	} {
 		if err := ValidateHBALines("postgresql.hba", []string{line}); want == "" && err != nil || want != "" &&
 			(err == nil || !strings.Contains(err.Error(), want)) {

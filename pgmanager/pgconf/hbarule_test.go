@@ -33,7 +33,8 @@ func TestRejectInstead(t *testing.T) {
 	}
 }
 
-// Rendering moves some of the user's lines, and must not move a line past a reject that precedes it.
+// TestRenderKeepsRejects checks that rendering, which moves some of the user's lines, never moves a line above a reject
+// rule that precedes it.
 func TestRenderKeepsRejects(t *testing.T) {
 	const named = "host all boss 10.0.0.0/8 md5"
 	for _, c := range []struct {
@@ -58,7 +59,8 @@ func TestRenderKeepsRejects(t *testing.T) {
 	}
 }
 
-// TestNoCertificateRulePrecedesAReject checks that no line of the user's, valid or not, lifts a ban of the superuser.
+// TestNoCertificateRulePrecedesAReject checks that no user-supplied line, valid or not, overrides a rule that rejects
+// the superuser.
 func TestNoCertificateRulePrecedesAReject(t *testing.T) {
 	replaced, _ := RejectInstead("host all @/missing all scram-sha-256")
 	for _, first := range [][]string{nil, {"host all all 10.9.0.0/16 reject"}, replaced} {
@@ -92,7 +94,7 @@ func TestFindExposure(t *testing.T) {
 		"hostssl all all all md5; host all all 10.0.0.0/8 trust":         true,
 		"host all bob all md5; host all all 10.0.0.0/8 trust":            true,
 		"host all all all md5; host replication all 10.0.0.0/8 trust":    true,
-		"host all all 10.0.0.5/32 md5; host all all all trust":           true, // by IPv6
+		"host all all 10.0.0.5/32 md5; host all all all trust":           true, // The proxy also has an IPv6 address.
 		"host all all 10.0.0.5/32 md5; host app all 10.0.0.0/8 trust":    false,
 		"host all all 10.1.0.0/16 trust":                                 false,
 		"host all all 127.0.0.1/32 trust; host all all localhost trust":  false,

@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 )
 
-// TestArchiveEnd uses a history in which timeline 3 left timeline 1 within segment 3.
+// TestArchiveEnd uses a history in which timeline 3 forked from timeline 1 within segment 3.
 func TestArchiveEnd(t *testing.T) {
 	for _, size := range []fsm.LSN{16 << 20, 64 << 20} {
 		history, err := ParseHistory(3, []byte("1\t"+(3*size+256).String()+"\treason\n"))
@@ -39,7 +39,10 @@ func TestHistory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := History{Timeline: 3, Entries: []HistoryEntry{{1, 0x3000060, "no recovery target specified"}, {2, 0x5000100, "before x"}}}
+	want := History{
+		Timeline: 3,
+		Entries:  []HistoryEntry{{1, 0x3000060, "no recovery target specified"}, {2, 0x5000100, "before x"}},
+	}
 	if diff := cmp.Diff(want, h); diff != "" {
 		t.Fatal(diff)
 	}
@@ -51,14 +54,18 @@ func TestHistory(t *testing.T) {
 			t.Errorf("at %s: timeline %d, want %d", tc.lsn, got, tc.at)
 		}
 	}
-	for _, bad := range []string{"x\t0/1\n", "1 0/1\n", "1\t0/0\n", "0\t0/1\n", "2\t0/2\tx\n1\t0/3\n", "3\t0/1\n", "1\n", "1\tzz"} {
+	for _, bad := range []string{
+		"x\t0/1\n", "1 0/1\n", "1\t0/0\n", "0\t0/1\n", "2\t0/2\tx\n1\t0/3\n", "3\t0/1\n",
+		"1\n", "1\tzz",
+	} {
 		if h, err := ParseHistory(3, []byte(bad)); err == nil {
-			t.Errorf("%q: %+v", bad, h)
+			t.Errorf("%q was accepted as %+v", bad, h)
 		}
 	}
 }
 
-// TestHistoryOfEarlierTarget: PostgreSQL names the timeline that recovery went along, even where the target lies before it.
+// TestHistoryOfEarlierTarget parses history files whose LSNs decrease. PostgreSQL records the timeline that recovery
+// followed, even if the recovery target lies before the start of that timeline.
 func TestHistoryOfEarlierTarget(t *testing.T) {
 	for file, want := range map[string][]HistoryEntry{
 		"1\t0/20\n2\t0/10\n":                   {{1, 0x10, ""}},
@@ -78,9 +85,12 @@ func TestHistoryName(t *testing.T) {
 	if tl, ok := ParseHistoryName(HistoryName(0x1A)); !ok || tl != 0x1A {
 		t.Error(tl, ok)
 	}
-	for _, bad := range []string{"00000000.history", "0000001a.history", "1.history", "00000001", "00000001.history.tmp"} {
+	for _, bad := range []string{
+		"00000000.history", "0000001a.history", "1.history", "00000001",
+		"00000001.history.tmp",
+	} {
 		if _, ok := ParseHistoryName(bad); ok {
-			t.Errorf("%q", bad)
+			t.Errorf("%q was accepted", bad)
 		}
 	}
 }

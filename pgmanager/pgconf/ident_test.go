@@ -8,9 +8,9 @@ import (
 )
 
 func TestRenderIdent(t *testing.T) {
-	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`mine "an app" app`, `include "/etc/more"`}))
+	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`apps "an app" app`, `include "/etc/more"`}))
 	_, got, _ = strings.Cut(got, "\n")
-	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\nmine \"an app\" app\ninclude \"/etc/more\"\n"
+	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\napps \"an app\" app\ninclude \"/etc/more\"\n"
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}

@@ -11,23 +11,39 @@ import (
 	"pgregory.net/rapid"
 )
 
-func base() Settings {
+func baseSettings() Settings {
 	return Settings{
-		Name: "group 0", Host: "10.0.0.1", Port: 5432, ListenAddresses: "10.0.0.1", SocketDir: "/run/m", HBAFile: "/var/lib/m/hba.conf", IdentFile: "/var/lib/m/ident.conf",
-		SyncNames: SyncNames(1, []string{"a", "b"}), PrimaryConninfo: Conninfo{"host": "x", "passfile": `/p'q`}.String(), PrimarySlotName: "m_a",
+		Name: "group 0", Host: "10.0.0.1", Port: 5432, ListenAddresses: "10.0.0.1", SocketDir: "/run/m",
+		HBAFile: "/var/lib/m/hba.conf", IdentFile: "/var/lib/m/ident.conf",
+		SyncNames:       SyncNames(1, []string{"a", "b"}),
+		PrimaryConninfo: Conninfo{"host": "x", "passfile": `/p'q`}.String(), PrimarySlotName: "m_a",
 	}
 }
 
 func TestManaged(t *testing.T) {
-	s := base()
+	s := baseSettings()
 	s.Citus, s.Databases = true, 2
-	s.Parameters = map[string]string{"Max_Connections": "300", "shared_preload_libraries": "pg_stat_statements, citus", "work_mem": "8MB", "wal_keep_size": "1GB"}
+	s.Parameters = map[string]string{
+		"Max_Connections": "300", "shared_preload_libraries": "pg_stat_statements, citus",
+		"work_mem": "8MB", "wal_keep_size": "1GB",
+	}
 	m := s.Managed()
 	for k, want := range map[string]string{
-		"wal_level": "logical", "hot_standby": "on", "wal_log_hints": "on", "restart_after_crash": "off", "port": "5432",
-		"synchronous_standby_names": `ANY 1 ("a", "b")`, "max_connections": "300", "max_prepared_transactions": "600",
-		"max_worker_processes": "24", "shared_preload_libraries": "citus,pg_stat_statements", "work_mem": "8MB", "wal_keep_size": "1GB",
-		"citus.recover_2pc_interval": "-1", "citus.local_hostname": "10.0.0.1", "wal_receiver_status_interval": "1s",
+		"wal_level":                    "logical",
+		"hot_standby":                  "on",
+		"wal_log_hints":                "on",
+		"restart_after_crash":          "off",
+		"port":                         "5432",
+		"synchronous_standby_names":    `ANY 1 ("a", "b")`,
+		"max_connections":              "300",
+		"max_prepared_transactions":    "600",
+		"max_worker_processes":         "24",
+		"shared_preload_libraries":     "citus,pg_stat_statements",
+		"work_mem":                     "8MB",
+		"wal_keep_size":                "1GB",
+		"citus.recover_2pc_interval":   "-1",
+		"citus.local_hostname":         "10.0.0.1",
+		"wal_receiver_status_interval": "1s",
 	} {
 		if m[k] != want {
 			t.Errorf("%s = %q, want %q", k, m[k], want)
@@ -36,7 +52,7 @@ func TestManaged(t *testing.T) {
 	s.Citus = false
 	for k := range s.Managed() {
 		if strings.HasPrefix(k, "citus") {
-			t.Errorf("%s without Citus", k)
+			t.Errorf("%s is set without Citus", k)
 		}
 	}
 	s.TLS = &TLS{Server: KeyPair{Cert: "/c", Key: "/k"}, CAFile: "/a"}
@@ -77,7 +93,7 @@ func TestValidate(t *testing.T) {
 		{"restore_command", "cp /archive/%f %p", false, ""},
 		{"archive_library", "basic_archive", false, "archive_command"},
 	} {
-		s := base()
+		s := baseSettings()
 		s.Citus, s.Parameters = tc.citus, map[string]string{tc.key: tc.value}
 		err := s.Validate()
 		if (err == nil) != (tc.want == "") || (err != nil && !strings.Contains(err.Error(), tc.want)) {
@@ -86,19 +102,27 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-// TestArchiveSettings: whatever the operators have set, each member keeps its log until the agent has answered, and asks nobody else for any.
+// TestArchiveSettings checks that the operator's archive parameters are overridden. Every member retains its WAL until
+// the agent has answered, and fetches WAL only through the agent.
 func TestArchiveSettings(t *testing.T) {
-	own := map[string]string{"archive_mode": "off", "archive_command": "cp %p /archive/%f", "restore_command": "cp /archive/%f %p"}
+	userParameters := map[string]string{
+		"archive_mode": "off", "archive_command": "cp %p /archive/%f",
+		"restore_command": "cp /archive/%f %p",
+	}
 	for _, tc := range []struct {
 		archive, fetch string
 		want           []string
 	}{
 		{"", "", []string{"always", "true", ""}},
 		{"matriarch wal push %f", "", []string{"always", "matriarch wal push %f", ""}},
-		{"matriarch wal push %f", "matriarch wal get %f %p", []string{"always", "matriarch wal push %f", "matriarch wal get %f %p"}},
+		{
+			"matriarch wal push %f",
+			"matriarch wal get %f %p",
+			[]string{"always", "matriarch wal push %f", "matriarch wal get %f %p"},
+		},
 	} {
-		s := base()
-		s.Parameters, s.ArchiveCommand, s.RestoreCommand = own, tc.archive, tc.fetch
+		s := baseSettings()
+		s.Parameters, s.ArchiveCommand, s.RestoreCommand = userParameters, tc.archive, tc.fetch
 		m := s.Managed()
 		if d := cmp.Diff(tc.want, []string{m["archive_mode"], m["archive_command"], m["restore_command"]}); d != "" {
 			t.Error(d)
@@ -106,7 +130,7 @@ func TestArchiveSettings(t *testing.T) {
 	}
 }
 
-// TestLogDirectory: the log is never in the data directory, which a clone copies.
+// TestLogDirectory checks that the server log is never in the data directory, which a clone copies.
 func TestLogDirectory(t *testing.T) {
 	for dir, want := range map[string]string{
 		"": "/state/log", "log": "/state/log", "pg_log": "/state/log/pg_log", "/data/main/log": "/state/log",
@@ -120,22 +144,24 @@ func TestLogDirectory(t *testing.T) {
 	}
 }
 
-// Whatever a user writes, the rendered file reads back as exactly the managed settings, each once.
+// TestRenderedFileReadsBack checks that, for any user input, parsing the rendered file yields each managed setting
+// exactly once.
 func TestRenderedFileReadsBack(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := base()
+		s := baseSettings()
 		s.Citus = rapid.Bool().Draw(t, "citus")
 		s.Name = rapid.StringMatching(`[^\x00]{0,30}`).Draw(t, "name")
-		s.Parameters = rapid.MapOfN(rapid.OneOf(rapid.SampledFrom([]string{"work_mem", "fsync", "port", "max_connections"}), rapid.String()),
-			rapid.StringMatching(`[^\x00]{0,30}`), 0, 6).Draw(t, "parameters")
+		names := rapid.OneOf(rapid.SampledFrom([]string{"work_mem", "fsync", "port", "max_connections"}),
+			rapid.String())
+		s.Parameters = rapid.MapOfN(names, rapid.StringMatching(`[^\x00]{0,30}`), 0, 6).Draw(t, "parameters")
 		text := RenderManaged(s)
 		if !cmp.Equal(text, RenderManaged(s)) {
-			t.Fatal("not the same twice")
+			t.Fatal("rendering is not deterministic")
 		}
 		got := map[string]string{}
 		for _, x := range ParseFile(text) {
 			if _, twice := got[x.Name]; twice {
-				t.Fatalf("%s twice", x.Name)
+				t.Fatalf("%s is set twice", x.Name)
 			}
 			got[x.Name] = x.Value
 		}
@@ -147,15 +173,16 @@ func TestRenderedFileReadsBack(t *testing.T) {
 			t.Fatal(diff)
 		}
 		if got["fsync"] != "on" || got["port"] != "5432" || got["wal_level"] != "logical" {
-			t.Fatalf("the user won: %v", got)
+			t.Fatalf("the user's parameters override managed settings: %v", got)
 		}
 	})
 }
 
 func TestCommandLineHoldsNothingReloadable(t *testing.T) {
-	m := base().Managed()
-	for _, s := range CommandLine(base()) {
-		if slices.Contains([]string{"primary_conninfo", "primary_slot_name", "synchronous_standby_names"}, s.Name) || m[s.Name] != s.Value {
+	m := baseSettings().Managed()
+	for _, s := range CommandLine(baseSettings()) {
+		reloadable := []string{"primary_conninfo", "primary_slot_name", "synchronous_standby_names"}
+		if slices.Contains(reloadable, s.Name) || m[s.Name] != s.Value {
 			t.Errorf("%s = %q on the command line", s.Name, s.Value)
 		}
 	}
@@ -168,7 +195,10 @@ func TestStripManaged(t *testing.T) {
 	if want := "# Do not edit\nwork_mem = '8MB'\nbroken 'x\n"; string(rest) != want {
 		t.Errorf("rest %q", rest)
 	}
-	want := []string{"primary_conninfo", "synchronous_standby_names", "shared_preload_libraries", "citus.local_hostname", "ssl", "primary_slot_name"}
+	want := []string{
+		"primary_conninfo", "synchronous_standby_names", "shared_preload_libraries",
+		"citus.local_hostname", "ssl", "primary_slot_name",
+	}
 	if !slices.Equal(removed, want) {
 		t.Errorf("removed %v", removed)
 	}
@@ -180,10 +210,11 @@ func TestEnsureInclude(t *testing.T) {
 		t.Fatalf("%q", first)
 	}
 	if _, changed := EnsureInclude(first, "/run/a b/m.conf"); changed {
-		t.Fatal("changed twice")
+		t.Fatal("the second call changed the content")
 	}
 	moved, changed := EnsureInclude(append(slices.Clone(first), "work_mem = 1\n"...), "/other/m.conf")
-	if want := "port = 1\nwork_mem = 1\ninclude '/other/m.conf' " + includeMark + "\n"; !changed || string(moved) != want {
+	want := "port = 1\nwork_mem = 1\ninclude '/other/m.conf' " + includeMark + "\n"
+	if !changed || string(moved) != want {
 		t.Fatalf("%q", moved)
 	}
 	empty, _ := EnsureInclude(nil, "/m")
@@ -192,29 +223,34 @@ func TestEnsureInclude(t *testing.T) {
 	}
 }
 
-// Lines that PostgreSQL refuses are found by what it says of them, and put out of force where they stand.
-func TestDisable(t *testing.T) {
+// TestCommentOutLines checks that a line which PostgreSQL refuses can be located from the error's details, and is
+// commented out in place.
+func TestCommentOutLines(t *testing.T) {
 	file := []byte("a = 1\nA = 2\n# a = 3\ninclude 'x.conf'\ninclude_dir '/etc/pg/conf.d'\n\n")
 	if a, b := LineOf(file, "a"), LineOf(file, "c"); a != 2 || b != 0 {
 		t.Errorf("lines %d and %d", a, b)
 	}
-	if a, b, c := LineOfInclude(file, "/d", "/d/x.conf"), LineOfInclude(file, "/d", "/etc/pg/conf.d"), LineOfInclude(file, "/d", "/x.conf"); a != 4 || b != 5 || c != 0 {
+	a := LineOfInclude(file, "/d", "/d/x.conf")
+	b := LineOfInclude(file, "/d", "/etc/pg/conf.d")
+	c := LineOfInclude(file, "/d", "/x.conf")
+	if a != 4 || b != 5 || c != 0 {
 		t.Errorf("includes in lines %d, %d and %d", a, b, c)
 	}
 	out := CommentOutLines(file, []int{0, 2, 3, 4, 6, 99})
-	want := "a = 1\n" + refusedMark + "A = 2\n# a = 3\n" + refusedMark + "include 'x.conf'\ninclude_dir '/etc/pg/conf.d'\n\n"
+	want := "a = 1\n" + refusedMark + "A = 2\n# a = 3\n" +
+		refusedMark + "include 'x.conf'\ninclude_dir '/etc/pg/conf.d'\n\n"
 	if string(out) != want || !slices.Equal(CommentedOutLines(out), []int{2, 4}) {
 		t.Errorf("%q, lines %v", out, CommentedOutLines(out))
 	}
 	if again := CommentOutLines(out, []int{2, 4}); string(again) != want {
-		t.Errorf("twice: %q", again)
+		t.Errorf("the second call changed the content: %q", again)
 	}
 	if got := CommentOutLines([]byte("a = 1\nwrong"), []int{1}); string(got) != "a = 1\nwrong\n" {
-		t.Errorf("PostgreSQL counts the last line wrongly without its end: %q", got)
+		t.Errorf("got %q, want only a newline appended to the unterminated last line", got)
 	}
 }
 
-func TestEveryNeverHasAReason(t *testing.T) {
+func TestEveryForbiddenParameterHasAReason(t *testing.T) {
 	fixed := Settings{TLS: &TLS{}, Citus: true}.fixed()
 	for k := range maps.Keys(forbidden) {
 		if _, both := fixed[k]; both || forbidden[k].why == "" {
@@ -223,11 +259,15 @@ func TestEveryNeverHasAReason(t *testing.T) {
 	}
 }
 
-// What endangers data or recovery is not in force, whatever a file that is read before says; and no version gets a name that it does not know,
-// which would have it ignore the whole file.
-func TestOverridden(t *testing.T) {
-	for major, want := range map[int][3]bool{0: {true, false, false}, 14: {true, true, false}, 15: {true, true, true}, 16: {true, false, true}, 18: {true, false, true}} {
-		s := base()
+// TestUnsafeSettingsAreOverridden checks that settings which endanger the data or recovery are overridden, whatever an
+// earlier file says. It also checks that no version gets a parameter that it does not know, because PostgreSQL would
+// then ignore the whole file.
+func TestUnsafeSettingsAreOverridden(t *testing.T) {
+	for major, want := range map[int][3]bool{
+		0: {true, false, false}, 14: {true, true, false}, 15: {true, true, true},
+		16: {true, false, true}, 18: {true, false, true},
+	} {
+		s := baseSettings()
 		s.Major = major
 		m := s.Managed()
 		for i, name := range []string{"recovery_target_time", "promote_trigger_file", "allow_in_place_tablespaces"} {
@@ -236,8 +276,16 @@ func TestOverridden(t *testing.T) {
 			}
 		}
 		for name, v := range map[string]string{
-			"fsync": "on", "full_page_writes": "on", "data_sync_retry": "off", "zero_damaged_pages": "off", "ignore_invalid_pages": "off",
-			"recovery_target": "", "recovery_target_lsn": "", "recovery_target_name": "", "recovery_target_xid": "", "recovery_target_action": "pause",
+			"fsync":                  "on",
+			"full_page_writes":       "on",
+			"data_sync_retry":        "off",
+			"zero_damaged_pages":     "off",
+			"ignore_invalid_pages":   "off",
+			"recovery_target":        "",
+			"recovery_target_lsn":    "",
+			"recovery_target_name":   "",
+			"recovery_target_xid":    "",
+			"recovery_target_action": "pause",
 		} {
 			if got, ok := m[name]; !ok || got != v {
 				t.Errorf("PostgreSQL %d: %s = %q", major, name, got)
@@ -261,18 +309,20 @@ func FuzzParseFile(f *testing.F) {
 	})
 }
 
-// TestLinks: another number gives another text, which libpq and Citus take.
-func TestLinks(t *testing.T) {
+// TestLinkGenerationChangesNodeConninfo checks that each link generation yields a different citus.node_conninfo that
+// libpq and Citus accept.
+func TestLinkGenerationChangesNodeConninfo(t *testing.T) {
 	seen := map[string]bool{}
 	for n := range uint64(linksRange) {
 		text := Settings{Citus: true, LinkGeneration: n}.Managed()["citus.node_conninfo"]
 		ci, err := ParseConninfo(text)
-		if idle, _ := strconv.Atoi(ci["keepalives_idle"]); err != nil || idle < keepalivesIdle || ci["sslmode"] != "prefer" || len(ci) != 2 || seen[text] {
+		idle, _ := strconv.Atoi(ci["keepalives_idle"])
+		if err != nil || idle < keepalivesIdle || ci["sslmode"] != "prefer" || len(ci) != 2 || seen[text] {
 			t.Fatalf("%d gives %q: %v", n, text, err)
 		}
 		seen[text] = true
 	}
 	if _, ok := (Settings{LinkGeneration: 1}).Managed()["citus.node_conninfo"]; ok {
-		t.Error("without Citus nobody knows the setting")
+		t.Error("citus.node_conninfo is set without Citus")
 	}
 }

@@ -28,7 +28,7 @@ func TestSyncNamesMatch(t *testing.T) {
 		}
 	}
 	if !SyncNamesMatch("", 0, names) || SyncNamesMatch("*", 0, names) {
-		t.Error("only the empty value matches a pair that needs no standby")
+		t.Error("only the empty value should match when no standby is required")
 	}
 }
 
@@ -52,7 +52,7 @@ func TestSyncNames(t *testing.T) {
 	}
 }
 
-func TestNames(t *testing.T) {
+func TestAppAndSlotNames(t *testing.T) {
 	id := fsm.NodeID("3F2504E0-4f89-11d3-9a0c-0305e82c3301")
 	if got := AppName(id, fsm.Epoch{Inc: 1, N: 17}); got != "m_3f2504e0_e1_17" {
 		t.Error(got)
@@ -64,7 +64,8 @@ func TestNames(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		id := fsm.NodeID(rapid.String().Draw(t, "id"))
 		e := fsm.Epoch{Inc: rapid.Uint64().Draw(t, "inc"), N: rapid.Uint64().Draw(t, "n")}
-		if a := AppName(id, e); !slot.MatchString(a) || !strings.HasSuffix(a, e.Suffix()) || a == AppName(id, fsm.Epoch{Inc: e.Inc, N: e.N + 1}) {
+		a, next := AppName(id, e), fsm.Epoch{Inc: e.Inc, N: e.N + 1}
+		if !slot.MatchString(a) || !strings.HasSuffix(a, e.Suffix()) || a == AppName(id, next) {
 			t.Fatal(a)
 		}
 		if s := SlotName(id); !slot.MatchString(s) || !strings.HasPrefix(s, SlotPrefix) {

@@ -24,7 +24,8 @@ func TestParseVersion(t *testing.T) {
 			t.Errorf("%q: %d", in, v)
 		}
 	}
-	if Version(130009).Supported() || !Version(140000).Supported() || !Version(180006).Supported() || Version(190000).Supported() {
+	if Version(130009).Supported() || !Version(140000).Supported() ||
+		!Version(180006).Supported() || Version(190000).Supported() {
 		t.Error("supported versions are 14 to 18")
 	}
 }

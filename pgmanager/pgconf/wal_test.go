@@ -24,16 +24,19 @@ func TestSegmentNames(t *testing.T) {
 		{1, 0xFFFFF, 1 << 20, "000000010000000000000000"},
 	} {
 		if got := SegmentName(tc.tl, tc.lsn, tc.size); got != tc.want {
-			t.Errorf("%s", got)
+			t.Errorf("unexpected segment name %s", got)
 		}
 	}
-	for _, bad := range []string{"00000001000000000000010", "0000000100000000000001FF", "00000002.history", "000000010000000000000003.partial", "00000001000000000000000g", "+00000010000000000000003"} {
+	for _, bad := range []string{
+		"00000001000000000000010", "0000000100000000000001FF", "00000002.history",
+		"000000010000000000000003.partial", "00000001000000000000000g", "+00000010000000000000003",
+	} {
 		if tl, lsn, ok := ParseSegmentName(bad, 16<<20); ok {
 			t.Errorf("%q: %d %s", bad, tl, lsn)
 		}
 	}
 	if _, _, ok := ParseSegmentName("000000010000000000000003", 3); ok {
-		t.Error("segment size 3")
+		t.Error("segment size 3 was accepted")
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		size := uint64(1) << rapid.IntRange(20, 30).Draw(t, "size")
@@ -46,7 +49,7 @@ func TestSegmentNames(t *testing.T) {
 		head := make([]byte, 16)
 		binary.NativeEndian.PutUint64(head[8:], uint64(start))
 		if !SegmentUsed(head, start) || SegmentUsed(head, start+fsm.LSN(size)) || SegmentUsed(head[:9], start) {
-			t.Fatal("page address")
+			t.Fatal("SegmentUsed misreads the page address")
 		}
 	})
 }

@@ -12,20 +12,20 @@ import (
 
 const testSegment, testPage = 1 << 20, 8192
 
-// testLog is a log as PostgreSQL writes it, from the beginning of a segment on.
-type testLog struct {
-	from   fsm.LSN
-	bytes  []byte
-	ends   []fsm.LSN // of its records; the first is where they begin
-	whole  []fsm.LSN // from where on each of them is
-	before fsm.LSN
-	mark   byte // in all data
+// testWAL builds WAL as PostgreSQL writes it, starting at a segment boundary.
+type testWAL struct {
+	from       fsm.LSN
+	bytes      []byte
+	ends       []fsm.LSN // the aligned end of each record; the first entry may be the start of the WAL
+	completeAt []fsm.LSN // the LSN at which each record is complete, without padding
+	prevRecord fsm.LSN
+	mark       byte // is ORed into every data byte
 }
 
-func (l *testLog) end() fsm.LSN { return l.from + fsm.LSN(len(l.bytes)) }
+func (l *testWAL) end() fsm.LSN { return l.from + fsm.LSN(len(l.bytes)) }
 
-// put appends bytes of a record, with the headers of the pages that begin on the way.
-func (l *testLog) put(b []byte, left int) {
+// put appends the bytes of a record, and inserts a page header at each page boundary.
+func (l *testWAL) put(b []byte, left int) {
 	for len(b) > 0 {
 		if l.end()%testPage == 0 {
 			l.header(left)
@@ -36,7 +36,7 @@ func (l *testLog) put(b []byte, left int) {
 	}
 }
 
-func (l *testLog) header(rest int) {
+func (l *testWAL) header(rest int) {
 	h := make([]byte, shortHeader, longHeader)
 	if l.end()%testSegment == 0 {
 		h = h[:longHeader]
@@ -51,26 +51,27 @@ func (l *testLog) header(rest int) {
 	l.bytes = append(l.bytes, h...)
 }
 
-func (l *testLog) record(data []byte, rmid, info byte) {
+func (l *testWAL) appendPatternRecord(data []byte, rmid, info byte) {
 	for i := range data {
 		data[i] = byte(i)&0x7f | l.mark
 	}
-	l.exactly(data, rmid, info)
+	l.appendRecord(data, rmid, info)
 }
 
-func (l *testLog) exactly(data []byte, rmid, info byte) {
+func (l *testWAL) appendRecord(data []byte, rmid, info byte) {
 	if l.end()%testPage == 0 {
 		l.header(0)
 	}
 	start := l.end()
 	b := make([]byte, recordHeader, recordHeader+len(data))
 	binary.NativeEndian.PutUint32(b, uint32(recordHeader+len(data)))
-	binary.NativeEndian.PutUint64(b[8:], uint64(l.before))
+	binary.NativeEndian.PutUint64(b[8:], uint64(l.prevRecord))
 	b[16], b[17] = info, rmid
-	binary.NativeEndian.PutUint32(b[checksummedHeaderSize:], crc32.Update(crc32.Checksum(data, castagnoli), castagnoli, b[:checksummedHeaderSize]))
+	crc := crc32.Update(crc32.Checksum(data, castagnoli), castagnoli, b[:checksummedHeaderSize])
+	binary.NativeEndian.PutUint32(b[checksummedHeaderSize:], crc)
 	b = append(b, data...)
 	l.put(b, len(b))
-	l.whole = append(l.whole, l.end())
+	l.completeAt = append(l.completeAt, l.end())
 	for l.end()%8 != 0 {
 		l.bytes = append(l.bytes, 0)
 	}
@@ -79,32 +80,32 @@ func (l *testLog) exactly(data []byte, rmid, info byte) {
 			l.bytes = append(l.bytes, 0)
 		}
 	}
-	l.before = start
+	l.prevRecord = start
 	l.ends = append(l.ends, l.end())
 }
 
-func newTestLog(t *rapid.T, from fsm.LSN, size int, mark byte) *testLog {
-	l := &testLog{from: from, ends: []fsm.LSN{from}, whole: []fsm.LSN{from}, before: from - 100, mark: mark}
-	l.record(make([]byte, 8), 10, 0)
+func newTestWAL(t *rapid.T, from fsm.LSN, size int, mark byte) *testWAL {
+	l := &testWAL{from: from, ends: []fsm.LSN{from}, completeAt: []fsm.LSN{from}, prevRecord: from - 100, mark: mark}
+	l.appendPatternRecord(make([]byte, 8), 10, 0)
 	for len(l.bytes) < size {
 		switch kind := rapid.IntRange(0, 40).Draw(t, "kind"); {
 		case kind == 0:
-			l.record(nil, 0, 0x40)
-		case kind < 4: // over many pages, or all of a segment
-			l.record(make([]byte, rapid.IntRange(testPage, 2*testSegment).Draw(t, "long")), 10, 0)
+			l.appendPatternRecord(nil, 0, 0x40)
+		case kind < 4: // The record spans many pages, or a whole segment.
+			l.appendPatternRecord(make([]byte, rapid.IntRange(testPage, 2*testSegment).Draw(t, "long")), 10, 0)
 		default:
-			l.record(make([]byte, rapid.IntRange(0, 40000).Draw(t, "data")), 10, 0)
+			l.appendPatternRecord(make([]byte, rapid.IntRange(0, 40000).Draw(t, "data")), 10, 0)
 		}
 	}
 	return l
 }
 
-// TestWALEnd: wherever the receiver stopped and however far replay has come, the end is that of the last whole record. Behind it stands what the
-// recycled files held before.
+// TestWALEnd checks that the WAL ends after the last complete record, wherever the walreceiver stopped and however far
+// replay has progressed. The old content of recycled files follows that record.
 func TestWALEnd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		l := newTestLog(t, 5*testSegment, rapid.IntRange(1, 3*testSegment).Draw(t, "size"), 0x80)
-		old := newTestLog(t, testSegment, len(l.bytes), 0)
+		l := newTestWAL(t, 5*testSegment, rapid.IntRange(1, 3*testSegment).Draw(t, "size"), 0x80)
+		old := newTestWAL(t, testSegment, len(l.bytes), 0)
 		least := int(l.ends[1] - l.from)
 		cut := rapid.IntRange(least, len(l.bytes)).Draw(t, "received")
 		if rapid.Bool().Draw(t, "to the end of a record") {
@@ -112,7 +113,7 @@ func TestWALEnd(t *testing.T) {
 		}
 		disk := append(append([]byte{}, l.bytes[:cut]...), old.bytes[min(cut, len(old.bytes)):]...)
 		want := l.from
-		for i, at := range l.whole {
+		for i, at := range l.completeAt {
 			if at <= l.from+fsm.LSN(cut) {
 				want = l.ends[i]
 			}
@@ -123,7 +124,8 @@ func TestWALEnd(t *testing.T) {
 			return i >= 0 && i+len(b) <= len(disk) && copy(b, disk[i:]) == len(b)
 		})
 		if got != want {
-			t.Fatalf("the log ends at %s, want %s; received to %s, replayed to %s", got, want, l.from+fsm.LSN(cut), replayed)
+			t.Fatalf("the WAL ends at %s, want %s; received to %s, replayed to %s", got, want, l.from+fsm.LSN(cut),
+				replayed)
 		}
 	})
 }

@@ -21,8 +21,8 @@ func scanDisk(disk []byte, from, replayed fsm.LSN) WALScanner {
 // TestIntactWALShowsNoLoss cuts the WAL wherever a walreceiver can stop, and leaves a recycled file's bytes behind it.
 func TestIntactWALShowsNoLoss(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		l := newTestLog(t, 50*testSegment, rapid.IntRange(1, 2*testSegment).Draw(t, "size"), 0x80)
-		recycled := newTestLog(t, testSegment, len(l.bytes), 0)
+		l := newTestWAL(t, 50*testSegment, rapid.IntRange(1, 2*testSegment).Draw(t, "size"), 0x80)
+		recycled := newTestWAL(t, testSegment, len(l.bytes), 0)
 		flushed := rapid.SampledFrom(l.ends[1:]).Draw(t, "end of a record")
 		if rapid.Bool().Draw(t, "within a record") {
 			at := l.from + fsm.LSN(rapid.IntRange(0, len(l.bytes)).Draw(t, "offset"))
@@ -42,9 +42,9 @@ func TestIntactWALShowsNoLoss(t *testing.T) {
 
 // TestDamagedWALShowsLoss flips one bit in any byte of a record that is not replayed yet.
 func TestDamagedWALShowsLoss(t *testing.T) {
-	l := &testLog{from: 5 * testSegment, before: 5*testSegment - 100, mark: 0x80}
+	l := &testWAL{from: 5 * testSegment, prevRecord: 5*testSegment - 100, mark: 0x80}
 	for _, size := range []int{8, 40, 2 * testPage, 16, 16} {
-		l.record(make([]byte, size), 10, 0)
+		l.appendPatternRecord(make([]byte, size), 10, 0)
 	}
 	for at := l.ends[0]; at < l.end(); at++ {
 		// Most of a page header is not checked, and the middle of the long record adds nothing.

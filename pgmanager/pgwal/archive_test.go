@@ -18,19 +18,20 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// handing has PostgreSQL hand its log to a client that takes none before open is there, and lists what it took.
-func handing(t *testing.T) (edit func(*host.Config), open, list string) {
+// blockedArchiveCommand sets up an archive_command that fails until the file open exists. The command then appends its
+// arguments to the file list.
+func blockedArchiveCommand(t *testing.T) (edit func(*host.Config), open, list string) {
 	t.Helper()
 	dir := pgtest.OpenDir(t)
-	if err := os.Chmod(dir, 0o777); err != nil { //nolint:gosec // PostgreSQL's account writes the list
+	if err := os.Chmod(dir, 0o777); err != nil { //nolint:gosec // PostgreSQL's account writes the list.
 		t.Fatal(err)
 	}
 	open, list = filepath.Join(dir, "open"), filepath.Join(dir, "list")
 	return func(c *host.Config) { c.WALClient = "test -e " + open + " && echo >>" + list }, open, list
 }
 
-// fill ends segments of the log.
-func fill(n *pgtest.Node, segments int) {
+// fillSegments completes the given number of WAL segments.
+func fillSegments(n *pgtest.Node, segments int) {
 	n.T.Helper()
 	for range segments {
 		n.SQL("SELECT pg_logical_emit_message(false, 'x', 'x')")
@@ -38,73 +39,78 @@ func fill(n *pgtest.Node, segments int) {
 	}
 }
 
-func waiting(n *pgtest.Node) []string {
+func listReady(n *pgtest.Node) []string {
 	n.T.Helper()
 	u, err := n.WAL.Unarchived()
 	n.Must(err)
 	if len(u.Names) > 0 == u.Oldest.IsZero() {
-		n.T.Errorf("%q wait since %s", u.Names, u.Oldest)
+		n.T.Errorf("%q have been ready since %s", u.Names, u.Oldest)
 	}
 	return u.Names
 }
 
-// TestWALWaitsForTheArchive: a member keeps what the archive lacks, and a clone has it, too.
+// TestWALWaitsForTheArchive checks that a member retains the WAL that is not archived yet, and that a clone copies this
+// WAL.
 func TestWALWaitsForTheArchive(t *testing.T) {
-	edit, open, list := handing(t)
+	edit, open, list := blockedArchiveCommand(t)
 	p := pgtest.Primary(t, edit)
-	if got := pgtest.Value[string](p, "SELECT current_setting('archive_mode') || ' ' || current_setting('archive_command') || current_setting('restore_command')"); got != "always true" {
+	const query = "SELECT current_setting('archive_mode') || ' ' || " +
+		"current_setting('archive_command') || current_setting('restore_command')"
+	if got := pgtest.Value[string](p, query); got != "always true" {
 		t.Errorf("without an archive: %s", got)
 	}
 	p.Apply(pgtest.Archiving)
-	fill(p, 3)
-	lacks := waiting(p)
-	if len(lacks) < 3 {
-		t.Fatalf("only %q wait", lacks)
+	fillSegments(p, 3)
+	unarchived := listReady(p)
+	if len(unarchived) < 3 {
+		t.Fatalf("only %q are ready for archiving", unarchived)
 	}
 
 	s := pgtest.NewNode(t, edit)
 	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
 	p.Must(err)
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, false, nil))
-	copied := waiting(s)
-	for _, name := range lacks {
+	copied := listReady(s)
+	for _, name := range unarchived {
 		want, err := os.ReadFile(filepath.Join(p.Host.DataDir, host.WALDirName, name))
 		p.Must(err)
 		got, err := os.ReadFile(filepath.Join(s.Host.DataDir, host.WALDirName, name))
 		if err != nil || !slices.Equal(got, want) || !slices.Contains(copied, name) {
-			t.Errorf("the clone has %d bytes of %s (%v), and %q wait there", len(got), name, err, copied)
+			t.Errorf("the clone has %d bytes of %s (%v), and its ready files are %q", len(got), name, err, copied)
 		}
 	}
 
-	// What nobody has marked is handed in all the same, what is done is not.
+	// A file without an archive status is still archived. A file that is marked as done is not.
 	status := func(name, kind string) string {
 		return filepath.Join(p.Host.DataDir, host.WALDirName, pgwal.StatusDir, name+kind)
 	}
-	p.Must(os.Remove(status(lacks[0], pgwal.ReadySuffix)))
-	p.Must(p.WAL.MarkArchived([]string{lacks[1], "not there"}))
-	if _, err := os.Stat(status(lacks[1], pgwal.DoneSuffix)); err != nil {
+	p.Must(os.Remove(status(unarchived[0], pgwal.ReadySuffix)))
+	p.Must(p.WAL.MarkArchived([]string{unarchived[1], "not there"}))
+	if _, err := os.Stat(status(unarchived[1], pgwal.DoneSuffix)); err != nil {
 		t.Error(err)
 	}
-	p.Must(p.WAL.MarkReady(func(name string) bool { return slices.Contains(lacks, name) }))
-	if d := cmp.Diff(slices.Delete(slices.Clone(lacks), 1, 2), waiting(p)[:len(lacks)-1]); d != "" {
+	p.Must(p.WAL.MarkReady(func(name string) bool { return slices.Contains(unarchived, name) }))
+	if d := cmp.Diff(slices.Delete(slices.Clone(unarchived), 1, 2), listReady(p)[:len(unarchived)-1]); d != "" {
 		t.Error(d)
 	}
 	p.Must(os.WriteFile(open, nil, 0o600))
-	fill(p, 1) // its archiver sleeps after failures
-	p.Eventually("hands everything in", func(pgmanager.Observation) bool { return len(waiting(p)) == 0 })
-	took, err := os.ReadFile(list)
+	fillSegments(p, 1) // This wakes PostgreSQL's archiver, which sleeps after failures.
+	p.Eventually("archives all files", func(pgmanager.Observation) bool { return len(listReady(p)) == 0 })
+	archived, err := os.ReadFile(list)
 	p.Must(err)
-	if text := string(took); !strings.Contains(text, "push "+lacks[0]) || strings.Contains(text, "push "+lacks[1]) {
-		t.Errorf("handed in:\n%s", text)
+	if text := string(archived); !strings.Contains(text, "push "+unarchived[0]) ||
+		strings.Contains(text, "push "+unarchived[1]) {
+		t.Errorf("archived files:\n%s", text)
 	}
 }
 
-// TestListen: the folder may be new, the socket of an agent that was killed there, and one that ends leaves its successor's.
+// TestListen checks that Listen creates a missing directory and replaces the socket of an earlier agent. Closing the
+// earlier listener does not remove its successor's socket.
 func TestListen(t *testing.T) {
 	n := pgtest.NewNode(t)
 	path := filepath.Join(n.Host.SocketDir, "s")
 	if n.WAL.SocketExists(path) {
-		t.Error("it is there already")
+		t.Error("the socket exists before Listen")
 	}
 	old, err := n.WAL.Listen(path)
 	n.Must(err)
@@ -119,10 +125,16 @@ func TestListen(t *testing.T) {
 	n.Must(c.Close())
 }
 
-// TestResolvePath: PostgreSQL says where a file is to go, and it goes nowhere else.
+// TestResolvePath checks that paths outside the data directory are refused.
 func TestResolvePath(t *testing.T) {
 	m := pgmanager.Assemble(&host.Host{Config: host.Config{DataDir: "/data"}})
-	for path, want := range map[string]string{"pg_wal/RECOVERYXLOG": "/data/pg_wal/RECOVERYXLOG", "/data/pg_wal/x": "/data/pg_wal/x", "../x": "", "/etc/x": "", "/data/../x": ""} {
+	for path, want := range map[string]string{
+		"pg_wal/RECOVERYXLOG": "/data/pg_wal/RECOVERYXLOG",
+		"/data/pg_wal/x":      "/data/pg_wal/x",
+		"../x":                "",
+		"/etc/x":              "",
+		"/data/../x":          "",
+	} {
 		if got, err := m.WAL.ResolvePath(path); got != want || (err == nil) != (want != "") {
 			t.Errorf("%s: %q, %v", path, got, err)
 		}

@@ -16,7 +16,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestWALEnd: what a standby has on disk is known long before it is replayed, also after a restart, and replay ends exactly there.
+// TestWALEnd checks that the end of a standby's WAL is known long before it is replayed, even after a restart. Replay
+// later ends exactly there.
 func TestWALEnd(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
@@ -26,7 +27,7 @@ func TestWALEnd(t *testing.T) {
 	up := p.Upstream(s, pgtest.Epoch(1))
 	follows.Upstream = &up
 	s.Apply(follows)
-	for range 3 { // a segment that ends early, records over many pages, small ones
+	for range 3 { // This writes segments that end early, records that span many pages, and small records.
 		p.SQL("CREATE TABLE IF NOT EXISTS public.t (a int, b text)")
 		p.SQL("INSERT INTO public.t SELECT a, repeat('x', 1000) FROM generate_series(1, 9000) a")
 		p.SQL("SELECT pg_switch_wal()")
@@ -34,29 +35,31 @@ func TestWALEnd(t *testing.T) {
 	p.SQL("CHECKPOINT")
 	p.SQL("INSERT INTO public.t VALUES (0, 'last')")
 	at := p.Answer().Position
-	o := s.Eventually("has everything and waits", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayWaits != "" })
+	o := s.Eventually("has everything and waits",
+		func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayWaits != "" })
 	if o.ReplayDelay != "1h" || o.ReplayLSN+30<<20 > at || o.Settled {
 		t.Fatalf("a standby with a delay: %+v", o)
 	}
 	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
-	ends := func(when string) fsm.LSN {
+	findEnd := func(when string) fsm.LSN {
 		t.Helper()
 		o := s.Answer()
 		tl, end, err := s.WAL.FindEnd(o.WALProgress())
 		s.Must(err)
 		if tl != 2 || end < at || o.ReplayLSN+30<<20 > at {
-			t.Fatalf("%s: the log ends at %s on timeline %d, replayed to %s; the primary was at %s", when, end, tl, o.ReplayLSN, at)
+			t.Fatalf("%s: the WAL ends at %s on timeline %d, replayed to %s; the primary was at %s", when, end, tl,
+				o.ReplayLSN, at)
 		}
 		return end
 	}
-	end := ends("detached")
+	end := findEnd("detached")
 	s.End(syscall.SIGQUIT)
 	s.Start()
 	if o := s.Answer(); o.ReceiveLSN != 0 {
-		t.Fatalf("a restarted server knows what it had received: %+v", o)
+		t.Fatalf("a restarted server still reports a receive position: %+v", o)
 	}
-	if again := ends("restarted"); again != end {
-		t.Fatalf("the log ended at %s, and after a restart at %s", end, again)
+	if again := findEnd("restarted"); again != end {
+		t.Fatalf("the WAL ended at %s, and after a restart at %s", end, again)
 	}
 	s.Host.Parameters["recovery_min_apply_delay"] = "0"
 	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
@@ -88,7 +91,8 @@ func TestWALLoss(t *testing.T) {
 	s.Must(s.Applier.ClearUpstream(s.Ctx(), detached))
 	o := s.Answer()
 	segment := func(at fsm.LSN) string {
-		return filepath.Join(s.Host.DataDir, host.WALDirName, pgconf.SegmentName(o.Timeline, at, o.WALProgress().SegmentSize))
+		return filepath.Join(s.Host.DataDir, host.WALDirName,
+			pgconf.SegmentName(o.Timeline, at, o.WALProgress().SegmentSize))
 	}
 	type damage struct {
 		at     fsm.LSN

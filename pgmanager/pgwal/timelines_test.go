@@ -13,21 +13,21 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestReserveTimelines: a promotion does not use the number of a timeline that is taken, and nobody is kept from following.
+// TestReserveTimelines checks that a promotion skips the reserved timeline numbers, and that standbys can still follow.
 func TestReserveTimelines(t *testing.T) {
 	p := pgtest.Primary(t)
 	s, u := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
-	taken := []fsm.Timeline{3, 4}
-	s.Must(s.WAL.ReserveTimelines(taken))
-	s.End(syscall.SIGINT) // no promotion came
+	reserved := []fsm.Timeline{3, 4}
+	s.Must(s.WAL.ReserveTimelines(reserved))
+	s.End(syscall.SIGINT) // The server is stopped without a promotion.
 	s.Follow(p, pgtest.Epoch(1))
 
 	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
 	s.Apply(alone)
 	u.Apply(alone)
 	p.End(syscall.SIGINT)
-	for range 2 { // it may be repeated
-		s.Must(s.WAL.ReserveTimelines(taken))
+	for range 2 { // The call is idempotent.
+		s.Must(s.WAL.ReserveTimelines(reserved))
 	}
 	s.Promote()
 	if tl, parent, _ := s.PromotionPoint(); tl != 5 || parent != 2 {
@@ -35,22 +35,22 @@ func TestReserveTimelines(t *testing.T) {
 	}
 	s.Must(s.State.SetLineage(map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1), 5: pgtest.Epoch(2)}))
 	s.Must(s.Roles.Ensure(s.Ctx()))
-	fill(s, 1)
-	for range 2 { // after a restart it streams before it has replayed up to the fork again
+	fillSegments(s, 1)
+	for range 2 { // After a restart, the standby streams before it has replayed up to the fork again.
 		u.Follow(s, pgtest.Epoch(2))
 		u.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 5 })
 		u.End(syscall.SIGINT)
 	}
 }
 
-// TestTwoPromotionsInOneSegment: a standby that has missed both catches up.
+// TestTwoPromotionsInOneSegment checks that a standby catches up after it has missed both promotions.
 func TestTwoPromotionsInOneSegment(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.End(syscall.SIGINT)
 	p.SQL("CREATE TABLE public.missed AS SELECT 1")
 	for range 2 {
-		p.End(syscall.SIGQUIT) // a clean shutdown would end the segment
+		p.End(syscall.SIGQUIT) // A clean shutdown would switch to a new segment.
 		p.Start()
 		p.Promote()
 	}
@@ -84,7 +84,8 @@ func TestFindAbandonedTimeline(t *testing.T) {
 	}
 }
 
-// A lying primary may claim any timeline, and provide a history file for it.
+// TestFindAbandonedTimelineIgnoresTheDistance uses a huge timeline number. A compromised primary can claim any
+// timeline, and provide a history file for it.
 func TestFindAbandonedTimelineIgnoresTheDistance(t *testing.T) {
 	const primary = math.MaxUint32 - 1
 	n := pgtest.NewFakeNode(t)

@@ -17,20 +17,24 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestCloneMethods: data that may be the only copy of a write stays, whatever fails; the source is told the rate limit.
+// TestCloneMethods checks that data which may hold the only copy of a write survives every failure of a clone. It also
+// checks that the rate limit reaches the source.
 func TestCloneMethods(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["log_replication_commands"] = "on" })
 	s, other := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.End(syscall.SIGINT)
-	whole := func() {
+	requireOldDataIntact := func() {
 		t.Helper()
 		if l, err := s.State.Read(); err != nil || l.IsBroken() || !s.Host.HasData() {
-			t.Fatalf("the old data is of no use any more: %+v: %v", l.Unfinished, err)
+			t.Fatalf("the old data is no longer usable: %+v: %v", l.Unfinished, err)
 		}
 	}
 	up := rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}
-	up.Method.Backup = &rebuild.CloneBackup{StallTimeout: 100 * time.Millisecond, Archived: func() (fsm.Archived, error) { return fsm.Archived{}, nil }}
-	for says, unpack := range map[string]func(ctx context.Context, dir, _ string, _ map[string]string) error{
+	up.Method.Backup = &rebuild.CloneBackup{
+		StallTimeout: 100 * time.Millisecond,
+		Archived:     func() (fsm.Archived, error) { return fsm.Archived{}, nil },
+	}
+	for wantError, unpack := range map[string]func(ctx context.Context, dir, _ string, _ map[string]string) error{
 		"no progress": func(ctx context.Context, _, _ string, _ map[string]string) error {
 			<-ctx.Done()
 			return context.Cause(ctx)
@@ -40,13 +44,13 @@ func TestCloneMethods(t *testing.T) {
 		},
 	} {
 		up.Method.Backup.Spec = rebuild.RestoreSpec{Unpack: unpack, Tablespaces: map[string]string{}}
-		pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), up, true, nil), rebuild.ErrFromBackup.Error(), says)
-		whole()
+		pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), up, true, nil), rebuild.ErrFromBackup.Error(), wantError)
+		requireOldDataIntact()
 	}
 
 	up.Method = rebuild.CloneMethod{DeletePolicy: datadir.DeleteFirst, MaxRate: 500 << 20}
 	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), up, false, nil), "writes that are missing on the primary")
-	whole()
+	requireOldDataIntact()
 
 	receiver := pgtest.Value[int](other, "SELECT pid FROM pg_stat_wal_receiver")
 	p.SQL("ALTER SYSTEM SET wal_sender_timeout = 0")
@@ -56,20 +60,22 @@ func TestCloneMethods(t *testing.T) {
 	p.SQL("CHECKPOINT")
 	cloned := make(chan error, 1)
 	go func() { cloned <- s.Cloner.Clone(s.Ctx(), up, true, nil) }()
-	asked := map[string]bool{}
-	p.Eventually("is asked again and again for the other standby", func(pgmanager.Observation) bool {
-		asked[pgtest.Value[string](p, "SELECT coalesce(max(query_start)::text, '') FROM pg_stat_activity WHERE query LIKE 'SELECT coalesce(bool_or(coalesce(flush_lsn%'")] = true
-		return len(asked) > 4
+	polls := map[string]bool{}
+	p.Eventually("is polled repeatedly for the other standby's position", func(pgmanager.Observation) bool {
+		const lastPoll = "SELECT coalesce(max(query_start)::text, '') FROM pg_stat_activity " +
+			"WHERE query LIKE 'SELECT coalesce(bool_or(coalesce(flush_lsn%'"
+		polls[pgtest.Value[string](p, lastPoll)] = true
+		return len(polls) > 4
 	})
-	whole()
+	requireOldDataIntact()
 	other.Must(syscall.Kill(receiver, syscall.SIGCONT))
 	s.Must(<-cloned)
 	s.Follow(p, pgtest.Epoch(1))
 	if aside := s.Data.ListSetAsidePaths(); len(aside) > 0 {
-		t.Errorf("a second copy is there: %v", aside)
+		t.Errorf("the old data directory was kept: %v", aside)
 	}
 	if log, err := os.ReadFile(p.Host.ServerLogFile); !strings.Contains(string(log), "MAX_RATE 512000") {
-		t.Errorf("the source was told no rate: %v", err)
+		t.Errorf("the source's log does not show the rate limit: %v", err)
 	}
 }
 
@@ -79,5 +85,6 @@ func TestSourceCheckDoesNotWaitForArchive(t *testing.T) {
 	if mode := pgtest.Value[string](p, "SHOW archive_mode"); mode == "off" {
 		t.Fatal("the source does not archive")
 	}
-	p.Must(rebuild.CheckSourceReadable(p.Cloner, p.Ctx(), rebuild.Source{Upstream: p.Upstream(p, pgtest.Epoch(1))}, rebuild.SourceInfo{}))
+	source := rebuild.Source{Upstream: p.Upstream(p, pgtest.Epoch(1))}
+	p.Must(rebuild.CheckSourceReadable(p.Cloner, p.Ctx(), source, rebuild.SourceInfo{}))
 }

@@ -24,7 +24,7 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-func TestCloneSetsTheOldDirectoryAside(t *testing.T) {
+func TestCloneKeepsTheOldDirectory(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
 	_, err := s.Initializer.InitDB(s.Ctx())
@@ -34,24 +34,25 @@ func TestCloneSetsTheOldDirectoryAside(t *testing.T) {
 
 	other := p.Upstream(s, pgtest.Epoch(1))
 	other.SystemID = "42"
-	if err := s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: other}, false, nil); !errors.Is(err, rebuild.ErrOtherSystem) {
+	err = s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: other}, false, nil)
+	if !errors.Is(err, rebuild.ErrOtherSystem) {
 		t.Fatalf("from another cluster: %v", err)
 	}
 	if l, err := s.State.Read(); err != nil || l.Unfinished != nil {
-		t.Fatalf("a refused clone left its mark: %+v %v", l, err)
+		t.Fatalf("a refused clone is recorded as unfinished: %+v %v", l, err)
 	}
 
-	// Cancelled in the middle: the clone is carried on, unless the old directory, which is whole, is started first.
+	// A cancelled clone stays recorded as unfinished, until the server is started on the intact old directory.
 	p.SQL("CREATE TABLE public.big AS SELECT repeat('x', 1000) FROM generate_series(1, 60000)")
 	ctx, cancel := context.WithCancel(t.Context())
-	err = s.Cloner.Clone(ctx, rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, true, func(_, _ int64) { cancel() })
+	err = s.Cloner.Clone(ctx, sourceFor(p, s), true, func(_, _ int64) { cancel() })
 	if !errors.Is(err, context.Canceled) {
 		t.Fatalf("cancelled clone: %v", err)
 	}
 	l, err := s.State.Read()
 	s.Must(err)
 	if l.Unfinished == nil || l.Unfinished.Kind != "clone" || l.IsBroken() {
-		t.Fatalf("no mark: %+v", l)
+		t.Fatalf("the cancelled clone is not recorded as unfinished: %+v", l)
 	}
 	s.Start()
 	s.End(syscall.SIGINT)
@@ -59,16 +60,17 @@ func TestCloneSetsTheOldDirectoryAside(t *testing.T) {
 		t.Fatalf("after a start: %+v %v", l, err)
 	}
 
-	// One that fails leaves everything as it was.
+	// A failed clone leaves everything unchanged.
 	tools := s.Host.Tools
-	s.Host.Tools.Dir = pgtest.ToolsWith(t, tools, "pg_basebackup", "#!/bin/sh\necho the disk of the source is broken >&2\nexit 1\n")
-	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, false, nil), "the disk of the source is broken")
+	const failingScript = "#!/bin/sh\necho the disk of the source is broken >&2\nexit 1\n"
+	s.Host.Tools.Dir = pgtest.ToolsWith(t, tools, "pg_basebackup", failingScript)
+	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil), "the disk of the source is broken")
 	s.Host.Tools = tools
 	if l, err = s.State.Read(); err != nil || l.Unfinished != nil {
 		t.Fatalf("after a failure: %+v %v", l, err)
 	}
 
-	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, false, nil))
+	s.Must(s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil))
 	aside, _ := filepath.Glob(s.Host.DataDir + ".set-aside-*")
 	if len(aside) != 1 || !pgtest.Exists(filepath.Join(aside[0], "precious")) {
 		t.Fatalf("set aside: %v", aside)
@@ -76,52 +78,57 @@ func TestCloneSetsTheOldDirectoryAside(t *testing.T) {
 	l, err = s.State.Read()
 	s.Must(err)
 	if l.Unfinished != nil || !cmp.Equal(l.Lineage, map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}) {
-		t.Fatalf("record: %+v", l)
+		t.Fatalf("unexpected local state: %+v", l)
 	}
-	// The clone brought the source's include along.
+	// The clone has copied the source's include line, which has to be replaced.
 	conf, err := os.ReadFile(filepath.Join(s.Host.DataDir, "postgresql.conf"))
 	s.Must(err)
 	if bytes.Contains(conf, []byte(p.Host.RunDir)) || !bytes.Contains(conf, []byte(s.Host.ManagedFile())) {
 		t.Fatal("the clone reads the source's managed file")
 	}
 	s.Follow(p, pgtest.Epoch(1))
-	if err := s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, false, nil); !errors.Is(err, host.ErrRunning) {
+	if err := s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil); !errors.Is(err, host.ErrRunning) {
 		t.Fatalf("over a running server: %v", err)
 	}
 }
 
-func TestCloneFollowsThroughItsSlot(t *testing.T) {
+func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
 	slot := pgconf.SlotName(s.ID)
-	if made, err := p.Slots.EnsureMembers(p.Ctx(), []string{slot}); err != nil || !cmp.Equal(made, []string{slot}) {
-		t.Fatalf("made %v: %v", made, err)
+	if created, err := p.Slots.EnsureMembers(p.Ctx(), []string{slot}); err != nil ||
+		!cmp.Equal(created, []string{slot}) {
+		t.Fatalf("created slots %v: %v", created, err)
 	}
 	var last int64
-	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, false, func(done, total int64) { last = max(last, done); _ = total }))
+	s.Must(s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, func(done, _ int64) { last = max(last, done) }))
 	if last < 10<<20 {
 		t.Errorf("progress ended at %d bytes", last)
 	}
 	l, err := s.State.Read()
 	s.Must(err)
-	if l.Unfinished != nil || !cmp.Equal(l.Lineage, map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}) || l.SystemID == "" {
-		t.Fatalf("record after the clone: %+v", l)
+	wantLineage := map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}
+	if l.Unfinished != nil || !cmp.Equal(l.Lineage, wantLineage) || l.SystemID == "" {
+		t.Fatalf("unexpected local state after the clone: %+v", l)
 	}
 	s.Follow(p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
 	at := p.Answer().Position
 	o := s.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
-	if o.Timeline != 2 || o.Receiver.SlotName != slot || o.Receiver.SenderPort != p.Host.Port || o.Receiver.LastMsgAge <= 0 || o.Replayed.IsZero() {
+	if o.Timeline != 2 || o.Receiver.SlotName != slot || o.Receiver.SenderPort != p.Host.Port ||
+		o.Receiver.LastMsgAge <= 0 || o.Replayed.IsZero() {
 		t.Fatalf("standby: %+v %+v", o, o.Receiver)
 	}
 	po := p.Eventually("sees the standby", func(o pgmanager.Observation) bool {
 		return len(o.Senders) == 1 && o.Senders[0].FlushLSN >= at && !o.Senders[0].ReplyTime.IsZero()
 	})
 	snd := po.Senders[0]
-	if snd.AppName != pgconf.AppName(s.ID, pgtest.Epoch(1)) || snd.SlotName != slot || snd.State != "streaming" || snd.PID == 0 || snd.BackendStart.IsZero() {
+	if snd.AppName != pgconf.AppName(s.ID, pgtest.Epoch(1)) || snd.SlotName != slot ||
+		snd.State != "streaming" || snd.PID == 0 || snd.BackendStart.IsZero() {
 		t.Fatalf("sender: %+v", snd)
 	}
-	if i := slices.IndexFunc(po.Slots, func(x pgmanager.Slot) bool { return x.Name == slot }); i < 0 || po.Slots[i].ActivePID != snd.PID || po.Slots[i].RestartLSN == 0 {
+	i := slices.IndexFunc(po.Slots, func(x pgmanager.Slot) bool { return x.Name == slot })
+	if i < 0 || po.Slots[i].ActivePID != snd.PID || po.Slots[i].RestartLSN == 0 {
 		t.Fatalf("slots: %+v", po.Slots)
 	}
 	if got := pgtest.Value[int](s, "SELECT a FROM public.t"); got != 1 {
@@ -129,8 +136,9 @@ func TestCloneFollowsThroughItsSlot(t *testing.T) {
 	}
 }
 
-// TestCloneKeepsTheLayout: the data directory is a link to another disk, the log has its own, and so has a tablespace, which the nodes share by
-// mistake. Clones lie as what they replace, what they set aside is whole, and the primary's tablespace is left alone.
+// TestCloneKeepsTheLayout puts the data directory, pg_wal and a tablespace on separate disks. The nodes accidentally
+// share the tablespace's location. The test checks that each clone uses the same locations, that the renamed old
+// directories are complete, and that the primary's tablespace is not touched.
 func TestCloneKeepsTheLayout(t *testing.T) {
 	p := pgtest.Primary(t)
 	ts := p.MakeDir("ts")
@@ -141,11 +149,11 @@ func TestCloneKeepsTheLayout(t *testing.T) {
 	s.Must(os.Symlink(filepath.Join(big, "data"), s.Host.DataDir))
 	clone := func() {
 		t.Helper()
-		s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, true, nil))
+		s.Must(s.Cloner.Clone(s.Ctx(), sourceFor(p, s), true, nil))
 	}
 	clone()
 
-	// An operator moves the log to its own disk.
+	// An operator moves pg_wal to its own disk.
 	wal, old := s.MakeDir("wal"), filepath.Join(s.Host.DataDir, host.WALDirName)
 	s.Must(exec.Command("cp", "-a", old+"/.", wal).Run())
 	s.Must(errors.Join(os.RemoveAll(old), os.Symlink(wal, old)))
@@ -182,11 +190,11 @@ func TestCloneKeepsTheLayout(t *testing.T) {
 		}
 	}
 	if pgtest.Exists(aside[0]) {
-		t.Errorf("%s is over the limit, and all of it is the group's", aside[0])
+		t.Errorf("%s was kept, although it exceeds the limit and holds no unique data", aside[0])
 	}
-	for _, place := range []string{wal, ts} { // the living one, and the one that is kept
+	for _, place := range []string{wal, ts} { // Each location has the live directory and one old directory.
 		if left, _ := filepath.Glob(filepath.Join(place, "matriarch-*")); len(left) != 2 {
-			t.Errorf("left: %v", left)
+			t.Errorf("remaining directories: %v", left)
 		}
 	}
 	p.SQL("CHECKPOINT")
@@ -195,31 +203,32 @@ func TestCloneKeepsTheLayout(t *testing.T) {
 	}
 }
 
-// Clones keep what they replace; only what came from a primary, every byte of it, is ever deleted.
+// TestSetAsideLimit checks that a clone keeps the directory that it replaces. A kept directory is deleted only if the
+// primary has all of its WAL.
 func TestSetAsideLimit(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t, func(c *host.Config) { c.SetAsideLimit = 2 })
 	clone := func(prefix bool) error {
-		return s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, prefix, nil)
+		return s.Cloner.Clone(s.Ctx(), sourceFor(p, s), prefix, nil)
 	}
-	asides := func() []datadir.SetAsideDir {
+	listSetAside := func() []datadir.SetAsideDir {
 		t.Helper()
 		all, err := s.Data.ListSetAside()
 		s.Must(err)
 		return all
 	}
 	s.Must(clone(false))
-	if n := len(asides()); n != 0 {
+	if n := len(listSetAside()); n != 0 {
 		t.Fatalf("%d set aside by the first clone", n)
 	}
 	s.Must(clone(true))  // [prefix]
 	s.Must(clone(false)) // [prefix, unique]
-	first := asides()
+	first := listSetAside()
 	if len(first) != 2 || !first[0].Note.IsPrefix || first[1].Note.IsPrefix || first[0].Note.ReplacedBy == "" {
 		t.Fatalf("set aside: %+v", first)
 	}
-	s.Must(clone(false)) // the prefix goes: [unique, unique]
-	now := asides()
+	s.Must(clone(false)) // The prefix is deleted: [unique, unique]
+	now := listSetAside()
 	if len(now) != 2 || now[0].Path != first[1].Path || now[1].Note.IsPrefix {
 		t.Fatalf("set aside: %+v", now)
 	}
@@ -228,13 +237,13 @@ func TestSetAsideLimit(t *testing.T) {
 	if err := clone(true); !errors.Is(err, datadir.ErrSetAsideLimit) || !strings.Contains(err.Error(), "2 allowed") {
 		t.Fatalf("a third clone: %v", err)
 	}
-	if err := s.Cloner.CheckSpace(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}); !errors.Is(err, datadir.ErrSetAsideLimit) {
-		t.Fatalf("asked before: %v", err)
+	if err := s.Cloner.CheckSpace(s.Ctx(), sourceFor(p, s)); !errors.Is(err, datadir.ErrSetAsideLimit) {
+		t.Fatalf("CheckSpace returned %v", err)
 	}
 	after, err := s.State.Read()
 	s.Must(err)
-	if after.Unfinished != nil || before.SystemID != after.SystemID || len(asides()) != 2 || !s.Host.HasData() {
-		t.Fatalf("the refusal touched something: %+v", after)
+	if after.Unfinished != nil || before.SystemID != after.SystemID || len(listSetAside()) != 2 || !s.Host.HasData() {
+		t.Fatalf("the refused clone changed the local state or the data: %+v", after)
 	}
 }
 
@@ -247,4 +256,9 @@ func TestCloneNeedsRoom(t *testing.T) {
 			t.Errorf("%d bytes: %v", size, err)
 		}
 	}
+}
+
+// sourceFor returns the source from which the standby clones the primary of epoch 1.
+func sourceFor(primary, standby *pgtest.Node) rebuild.Source {
+	return rebuild.Source{Upstream: primary.Upstream(standby, pgtest.Epoch(1))}
 }

@@ -16,7 +16,8 @@ import (
 func TestInitDB(t *testing.T) {
 	n := pgtest.NewNode(t)
 	rest := n.Host.DataDir + ".initdb"
-	n.Must(errors.Join(n.Host.MakeConfiguredDir(rest, 0o700), n.Host.MakeConfiguredDir(filepath.Join(rest, "base"), 0o700)))
+	n.Must(errors.Join(n.Host.MakeConfiguredDir(rest, 0o700),
+		n.Host.MakeConfiguredDir(filepath.Join(rest, "base"), 0o700)))
 	ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
 	defer cancel()
 	if _, err := n.Initializer.InitDB(ctx); !errors.Is(err, context.DeadlineExceeded) {
@@ -44,8 +45,9 @@ func TestInitDB(t *testing.T) {
 	}
 	conf, err := os.ReadFile(filepath.Join(n.Host.DataDir, "postgresql.conf"))
 	n.Must(err)
-	if _, changed := pgconf.EnsureInclude(conf, n.Host.ManagedFile()); changed || !pgtest.Exists(filepath.Join(n.Host.DataDir, "standby.signal")) {
-		t.Fatal("the new data directory could start without our settings or writable")
+	_, changed := pgconf.EnsureInclude(conf, n.Host.ManagedFile())
+	if changed || !pgtest.Exists(filepath.Join(n.Host.DataDir, "standby.signal")) {
+		t.Fatal("the new data directory could start as a primary, or without Matriarch's settings")
 	}
 	n.Must(os.Remove(n.State.Path()))
 	if _, err := n.Initializer.InitDB(n.Ctx()); !errors.Is(err, host.ErrForeignCluster) {

@@ -90,7 +90,7 @@ func startWith(n *pgtest.Node, settings ...string) {
 // now returns the server's time.
 func (b backedUp) now() time.Time { return pgtest.Value[time.Time](b.Node, "SELECT clock_timestamp()") }
 
-// restore makes a copy, and returns the result of a query in one of its databases.
+// restore builds a restored copy, and returns the result of a query in one of its databases.
 func (b backedUp) restore(p rebuild.RestoreSpec, database, query string) (result string, err error) {
 	b.T.Helper()
 	b.archiveWAL()
@@ -148,7 +148,7 @@ func TestRecoverySettingsComeFromWAL(t *testing.T) {
 		(SELECT count(*) FROM pg_replication_origin_status), (SELECT gid FROM pg_prepared_xacts),
 		(SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL FROM public.t))`, "25 many locks t")
 
-	// A separate cluster has none of the original's parameters, and has to start all the same.
+	// A separate cluster has none of the original's parameters, and still has to start.
 	b.End(syscall.SIGINT)
 	b.Must(os.RemoveAll(b.Host.DataDir))
 	_, err = b.Restorer.RemoveOriginSettings(b.Host.DataDir + datadir.RestoreSuffix)
@@ -173,7 +173,8 @@ func TestRecoveryStopsAfterLastCommit(t *testing.T) {
 
 	b.wantRestored(rebuild.RestoreSpec{TargetTime: beforeDrop}, "shop", "SELECT count(*) FROM public.t", "100")
 	// No commit lies between the backup and this target, and CREATE DATABASE must leave no directory.
-	b.wantRestored(rebuild.RestoreSpec{TargetTime: afterBackup}, host.MaintenanceDB, `SELECT count(*) FROM pg_ls_dir('base') d
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: afterBackup}, host.MaintenanceDB, `
+		SELECT count(*) FROM pg_ls_dir('base') d
 		WHERE d <> 'pgsql_tmp' AND d NOT IN (SELECT oid::text FROM pg_database)`, "0")
 
 	// No commit follows the next targets.
@@ -246,7 +247,8 @@ func TestRestoreWithinDropDatabase(t *testing.T) {
 		t.Error("the refused copy was kept")
 	}
 	// The original had the invalid database at this time as well, so it must not prevent a restore.
-	b.wantRestored(rebuild.RestoreSpec{TargetTime: after}, host.MaintenanceDB, "SELECT datconnlimit FROM pg_database WHERE datname = 'shop'", "-2")
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: after}, host.MaintenanceDB,
+		"SELECT datconnlimit FROM pg_database WHERE datname = 'shop'", "-2")
 }
 
 func TestRestoreOpensEveryDatabase(t *testing.T) {
@@ -300,7 +302,8 @@ func TestRecoveryLoadsResourceManager(t *testing.T) {
 	}})
 	restartWith(b.Node)
 	b.SQL("CREATE FUNCTION public.emit() RETURNS void LANGUAGE c AS '" + library + "'; SELECT public.emit()")
-	b.wantRestored(rebuild.RestoreSpec{}, host.MaintenanceDB, "SELECT current_setting('shared_preload_libraries')", `"`+library+`"`)
+	b.wantRestored(rebuild.RestoreSpec{}, host.MaintenanceDB, "SELECT current_setting('shared_preload_libraries')",
+		`"`+library+`"`)
 
 	b.Must(os.Remove(library))
 	_, err = b.restore(rebuild.RestoreSpec{}, "", "")
@@ -367,10 +370,12 @@ func TestGapIsNotEndOfArchive(t *testing.T) {
 func TestRecoveryWithLargeSegments(t *testing.T) {
 	b := newBackedUp(t, func(p *pgtest.Node) {
 		p.End(syscall.SIGINT)
-		_, err := p.Host.Run(p.Ctx(), host.Command{Name: "pg_resetwal", Args: []string{"--wal-segsize=64", "-D", p.Host.DataDir}})
+		_, err := p.Host.Run(p.Ctx(),
+			host.Command{Name: "pg_resetwal", Args: []string{"--wal-segsize=64", "-D", p.Host.DataDir}})
 		p.Must(err)
 		startWith(p, "min_wal_size = '128MB'")
 	})
 	b.SQL("CREATE TABLE public.t AS SELECT 1")
-	b.wantRestored(rebuild.RestoreSpec{}, host.MaintenanceDB, "SELECT current_setting('wal_segment_size') FROM public.t", "64MB")
+	b.wantRestored(rebuild.RestoreSpec{}, host.MaintenanceDB,
+		"SELECT current_setting('wal_segment_size') FROM public.t", "64MB")
 }

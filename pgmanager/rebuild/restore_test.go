@@ -20,25 +20,36 @@ import (
 
 var errUnpacked = errors.New("the test ends here")
 
-// TestRestoreRemovesEarlierCopy: what a killed agent left would take the room of the next copy, and stay for ever.
+// TestRestoreRemovesEarlierCopy checks that a restore removes the directories that a killed agent left behind. They
+// would otherwise use disk space permanently.
 func TestRestoreRemovesEarlierCopy(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
 	left := datadir.ManagedDirFor(h.Path("ts"), "16384", host.Timestamp(time.Unix(0, 0)))
 	h.Must(h.Host.Account.Do(func() error { return os.Mkdir(left, 0o700) }))
 	h.Must(h.State.Update(func(l *host.LocalState) error { l.IncompleteDirs = []string{left}; return nil }))
-	if err := h.Restorer.BuildCopy(t.Context(), rebuild.RestoreSpec{Size: 1 << 60}); !errors.Is(err, datadir.ErrNoRoom) || h.Host.Exists(left) {
-		t.Errorf("the earlier copy is there: %t; %v", h.Host.Exists(left), err)
+	err := h.Restorer.BuildCopy(t.Context(), rebuild.RestoreSpec{Size: 1 << 60})
+	if !errors.Is(err, datadir.ErrNoRoom) || h.Host.Exists(left) {
+		t.Errorf("the earlier copy still exists: %t; error: %v", h.Host.Exists(left), err)
 	}
 }
 
-// TestSeparateCopyKeepsOut: a copy of another cluster puts nothing where a server has a tablespace, unless the operator says so.
-func TestSeparateCopyKeepsOut(t *testing.T) {
+// TestRestoreOfOtherClusterAvoidsUsedTablespaces checks that a restore of another cluster writes nothing to a location
+// where a server has a tablespace, unless the operator maps a tablespace there.
+func TestRestoreOfOtherClusterAvoidsUsedTablespaces(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
 	used, free := h.Path("ts"), h.Path("ts/free")
-	for _, tc := range []struct{ location, mapped, want string }{{used, "", ""}, {used, free, free}, {used, used, used}, {free, "", free}} {
+	for _, tc := range []struct{ location, mapped, want string }{
+		{used, "", ""},
+		{used, free, free},
+		{used, used, used},
+		{free, "", free},
+	} {
 		h.Host.TablespaceMap = map[string]string{tc.location: tc.mapped}
 		var got string
-		p := rebuild.RestoreSpec{IsFromOtherCluster: true, Tablespaces: map[string]string{"7": tc.location, "8": tc.location}}
+		p := rebuild.RestoreSpec{
+			IsFromOtherCluster: true,
+			Tablespaces:        map[string]string{"7": tc.location, "8": tc.location},
+		}
 		p.Unpack = func(_ context.Context, _, _ string, spaces map[string]string) error {
 			got = filepath.Dir(spaces["7"])
 			return errUnpacked
@@ -51,7 +62,8 @@ func TestSeparateCopyKeepsOut(t *testing.T) {
 	}
 }
 
-// TestRestoreWithOldSettings: the backup's ALTER SYSTEM neither delays a restore nor runs commands, and its limits may be lower than its WAL needs.
+// TestRestoreWithOldSettings checks that the backup's ALTER SYSTEM settings neither delay a restore nor run commands.
+// The backup's limits may also be lower than its WAL requires.
 func TestRestoreWithOldSettings(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.WALClient = "false" })
@@ -61,7 +73,8 @@ func TestRestoreWithOldSettings(t *testing.T) {
 	p.SQL("ALTER SYSTEM SET recovery_end_command = 'touch ran'")
 	p.End(syscall.SIGINT)
 	p.Must(copyTo(p.Host.DataDir, old))
-	p.Must(os.WriteFile(filepath.Join(p.Host.DataDir, host.AutoConfName), []byte("max_prepared_transactions = 5\n"), 0o600))
+	p.Must(os.WriteFile(filepath.Join(p.Host.DataDir, host.AutoConfName), []byte("max_prepared_transactions = 5\n"),
+		0o600))
 	p.Start()
 	p.Promote()
 	p.SQL("BEGIN; CREATE TABLE public.t (); PREPARE TRANSACTION 'x'")
@@ -78,7 +91,8 @@ func TestRestoreWithOldSettings(t *testing.T) {
 				os.RemoveAll(filepath.Join(dir, host.WALDirName, incomplete)))
 		},
 	}))
-	if fork, err := p.Restorer.ReadFork(p.Ctx()); err != nil || fork.Parent != tl || p.Host.Exists(p.Host.DataDir+datadir.RestoreSuffix+"/ran") {
+	fork, err := p.Restorer.ReadFork(p.Ctx())
+	if err != nil || fork.Parent != tl || p.Host.Exists(p.Host.DataDir+datadir.RestoreSuffix+"/ran") {
 		t.Errorf("the copy has run recovery_end_command, or ended before timeline %d: %+v, %v", tl, fork, err)
 	}
 }

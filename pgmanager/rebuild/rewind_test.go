@@ -25,7 +25,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestRewind: the old primary dies with writes that nobody else has, the standby is promoted, the old one comes back.
+// TestRewind stops a primary that has unreplicated writes, promotes its standby, and rewinds the old primary.
 func TestRewind(t *testing.T) {
 	for _, tc := range []struct {
 		name string
@@ -56,9 +56,10 @@ func rewindAfter(t *testing.T, sig syscall.Signal) {
 		t.Fatalf("the old primary ended at %s, before the fork at %s", c.Checkpoint, fork)
 	}
 
-	a.Must(a.Host.WriteStandbySignal(a.Host.DataDir)) // as left behind by a start that failed
+	a.Must(a.Host.WriteStandbySignal(a.Host.DataDir)) // A failed start leaves this file behind.
 	var done, total int64
-	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, func(d, all int64) { done, total = d, all }); err != nil {
+	progress := func(d, all int64) { done, total = d, all }
+	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, progress); err != nil {
 		t.Fatal(err)
 	}
 	if done == 0 || done != total {
@@ -66,23 +67,25 @@ func rewindAfter(t *testing.T, sig syscall.Signal) {
 	}
 	l, err := a.State.Read()
 	a.Must(err)
-	if l.Unfinished != nil || !cmp.Equal(l.Lineage, map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1), 3: pgtest.Epoch(2)}) {
-		t.Fatalf("record: %+v", l)
+	wantLineage := map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1), 3: pgtest.Epoch(2)}
+	if l.Unfinished != nil || !cmp.Equal(l.Lineage, wantLineage) {
+		t.Fatalf("unexpected local state: %+v", l)
 	}
-	if !asideHolds(t, a, "only on a") {
-		t.Fatal("the log that the rewind took back was not kept")
+	if !savedWALContains(t, a, "only on a") {
+		t.Fatal("the WAL that the rewind discarded was not saved")
 	}
 	a.Follow(b, pgtest.Epoch(2))
-	o := a.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 3 && o.Settled })
+	o := a.Eventually("reaches the new timeline",
+		func(o pgmanager.Observation) bool { return o.Timeline == 3 && o.Settled })
 	if o.Position < fork {
-		t.Fatalf("%+v", o)
+		t.Fatalf("the rewound server is behind the fork: %+v", o)
 	}
 	if got := pgtest.Value[string](a, "SELECT string_agg(DISTINCT who, ',') FROM public.w"); got != "only on b" {
 		t.Fatalf("after the rewind: %q", got)
 	}
 }
 
-func asideHolds(t *testing.T, n *pgtest.Node, text string) bool {
+func savedWALContains(t *testing.T, n *pgtest.Node, text string) bool {
 	files, _ := filepath.Glob(filepath.Join(n.Host.RunDir, "set-aside", "*", "*"))
 	return slices.ContainsFunc(files, func(f string) bool {
 		b, err := os.ReadFile(f)
@@ -90,24 +93,25 @@ func asideHolds(t *testing.T, n *pgtest.Node, text string) bool {
 	})
 }
 
-// TestRewindKeepsWAL: the rewound server replays from the beginning of a checkpoint that took long. Neither the crash recovery before the
-// rewind nor what the new primary has recycled may take that log from it.
+// TestRewindKeepsWAL makes the rewound server replay from the redo point of a long checkpoint. That WAL has to survive
+// both the crash recovery before the rewind and pg_rewind itself, although the new primary has recycled it.
 func TestRewindKeepsWAL(t *testing.T) {
 	a := pgtest.Primary(t)
 	a.SQL("ALTER SYSTEM SET wal_keep_size = 0")
 	a.SQL("ALTER SYSTEM SET checkpoint_timeout = '1h'")
-	a.SQL("ALTER SYSTEM SET checkpoint_completion_target = 0.9") // so it sleeps after every page, until this is changed
+	// With this value, the checkpointer sleeps after every page until the value is changed.
+	a.SQL("ALTER SYSTEM SET checkpoint_completion_target = 0.9")
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
 	a.SQL("SELECT pg_reload_conf()")
 	a.SQL("CREATE TABLE public.w (who text)")
-	a.SQL("INSERT INTO public.w SELECT 'on both' FROM generate_series(1, 60000)") // more than 300 pages
+	a.SQL("INSERT INTO public.w SELECT 'on both' FROM generate_series(1, 60000)") // This fills more than 300 pages.
 	begin := "SELECT pg_backup_start('slowly', false)"
 	if pgtest.Value[int](a, "SELECT current_setting('server_version_num')::int") < 150000 {
 		begin = "SELECT pg_start_backup('slowly', false, false)"
 	}
-	slowly := make(chan error, 1)
+	backupStarted := make(chan error, 1)
 	go func() {
-		slowly <- func() error {
+		backupStarted <- func() error {
 			c, err := a.Sessions.Connect(a.Ctx())
 			if err != nil {
 				return err
@@ -118,7 +122,8 @@ func TestRewindKeepsWAL(t *testing.T) {
 		}()
 	}()
 	a.Eventually("its checkpoint waits", func(pgmanager.Observation) bool {
-		return pgtest.Value[bool](a, "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'CheckpointWriteDelay')")
+		const query = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'CheckpointWriteDelay')"
+		return pgtest.Value[bool](a, query)
 	})
 	for range 4 {
 		a.SQL("INSERT INTO public.w VALUES ('on both')")
@@ -126,7 +131,7 @@ func TestRewindKeepsWAL(t *testing.T) {
 	}
 	a.SQL("ALTER SYSTEM SET checkpoint_completion_target = 0")
 	a.SQL("SELECT pg_reload_conf()")
-	a.Must(<-slowly)
+	a.Must(<-backupStarted)
 	c, err := a.Host.ControlData(a.Ctx())
 	a.Must(err)
 	first := pgconf.SegmentName(2, c.Redo, c.SegmentSize)
@@ -157,7 +162,7 @@ func TestRewindKeepsWAL(t *testing.T) {
 	}
 }
 
-// TestRewindFetchesWAL: what the server has removed since the fork comes from the archive.
+// TestRewindFetchesWAL checks that pg_rewind fetches WAL from the archive if the server has already removed it.
 func TestRewindFetchesWAL(t *testing.T) {
 	soak.Only(t)
 	archive, err := os.MkdirTemp("/tmp", "mpgarchive")
@@ -165,7 +170,7 @@ func TestRewindFetchesWAL(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(archive) })
-	if err := os.Chmod(archive, 0o755); err != nil { //nolint:gosec // postgres reads it
+	if err := os.Chmod(archive, 0o755); err != nil { //nolint:gosec // PostgreSQL has to read it.
 		t.Fatal(err)
 	}
 	a := pgtest.Primary(t)
@@ -191,12 +196,12 @@ func TestRewindFetchesWAL(t *testing.T) {
 		}
 		text, err := os.ReadFile(filepath.Join(wal, e.Name()))
 		a.Must(err)
-		a.Must(os.WriteFile(filepath.Join(archive, e.Name()), text, 0o644)) //nolint:gosec // postgres reads it
+		a.Must(os.WriteFile(filepath.Join(archive, e.Name()), text, 0o644)) //nolint:gosec // PostgreSQL reads it.
 		a.Must(os.Remove(filepath.Join(wal, e.Name())))
 		moved++
 	}
 	if moved == 0 {
-		t.Fatal("no log before the fork")
+		t.Fatal("no WAL segment ends before the fork")
 	}
 	a.Host.Parameters = map[string]string{"restore_command": "cp " + archive + "/%f %p"}
 	_, err = a.Applier.Apply(settings.Desired{})
@@ -206,7 +211,7 @@ func TestRewindFetchesWAL(t *testing.T) {
 	}
 }
 
-func TestFailedRewindLeavesTheMark(t *testing.T) {
+func TestFailedRewindStaysUnfinished(t *testing.T) {
 	soak.Only(t)
 	a := pgtest.Primary(t)
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
@@ -215,14 +220,16 @@ func TestFailedRewindLeavesTheMark(t *testing.T) {
 	a.End(syscall.SIGINT)
 	_, _, fork := b.PromotionPoint()
 	n := a.Host.Tools
-	a.Host.Tools.Dir = pgtest.ToolsWith(t, n, "pg_rewind", "#!/bin/sh\nrm -f \"${1#--target-pgdata=}/standby.signal\"\necho broke in the middle >&2\nexit 1\n")
+	const failingScript = "#!/bin/sh\nrm -f \"${1#--target-pgdata=}/standby.signal\"\n" +
+		"echo broke in the middle >&2\nexit 1\n"
+	a.Host.Tools.Dir = pgtest.ToolsWith(t, n, "pg_rewind", failingScript)
 	err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil)
 	pgtest.Contains(t, err, "pg_rewind", "broke in the middle")
 	a.Host.Tools = n
 	l, err := a.State.Read()
 	a.Must(err)
 	if l.Unfinished == nil || !strings.Contains(l.Unfinished.Error, "broke in the middle") {
-		t.Errorf("the record does not say why: %+v", l.Unfinished)
+		t.Errorf("the local state does not record the error: %+v", l.Unfinished)
 	}
 	if _, err := a.Starter.Prepare(a.Ctx()); !errors.Is(err, host.ErrUnfinished) {
 		t.Fatalf("start of a half rewound directory: %v", err)
@@ -231,7 +238,8 @@ func TestFailedRewindLeavesTheMark(t *testing.T) {
 	a.Follow(b, pgtest.Epoch(2))
 }
 
-// TestTrimWAL: a delayed standby that received more than the next primary follows it without a rewind, and never shows the rest.
+// TestTrimWAL checks that a delayed standby with more WAL than the new primary follows that primary without a rewind,
+// and never replays the extra WAL.
 func TestTrimWAL(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
@@ -239,17 +247,17 @@ func TestTrimWAL(t *testing.T) {
 	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
 	late.Host.Parameters["recovery_min_apply_delay"] = "1h"
 	late.Follow(p, pgtest.Epoch(1))
-	leave := func(s *pgtest.Node) {
+	detach := func(s *pgtest.Node) {
 		at := p.Answer().Position
 		s.Eventually("has everything", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at })
 		s.Must(s.Applier.ClearUpstream(s.Ctx(), alone))
 	}
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
-	leave(next)
+	detach(next)
 	p.SQL("INSERT INTO public.t VALUES (10)")
 	p.SQL("SELECT pg_switch_wal()")
 	p.SQL("INSERT INTO public.t VALUES (100)")
-	leave(late)
+	detach(late)
 	next.Promote()
 	_, parent, fork := next.PromotionPoint()
 	next.SQL("INSERT INTO public.t VALUES (1000)")
@@ -260,13 +268,15 @@ func TestTrimWAL(t *testing.T) {
 	late.Must(err)
 	late.Must(late.Rewinder.TrimWAL(late.Ctx(), parent, c.MinRecoveryEnd-8))
 	if aside := late.Data.ListSetAsidePaths(); len(aside) != 0 {
-		t.Fatalf("WAL that is replayed was touched: %v", aside)
+		t.Fatalf("WAL that was already replayed was trimmed: %v", aside)
 	}
 	late.Must(late.Rewinder.TrimWAL(late.Ctx(), parent, fork))
 	late.Start()
 	o := late.Eventually("keeps its delay", func(o pgmanager.Observation) bool { return o.ReplayWaits != "" })
-	if tl, end, err := late.WAL.FindEnd(o.WALProgress()); err != nil || tl != parent || end != fork || len(late.Data.ListSetAsidePaths()) != 1 {
-		t.Fatalf("the WAL ends at %s on timeline %d, want %s on %d; set aside: %v; %v", end, tl, fork, parent, late.Data.ListSetAsidePaths(), err)
+	tl, end, err := late.WAL.FindEnd(o.WALProgress())
+	if err != nil || tl != parent || end != fork || len(late.Data.ListSetAsidePaths()) != 1 {
+		t.Fatalf("the WAL ends at %s on timeline %d, want %s on %d; set aside: %v; %v", end, tl, fork, parent,
+			late.Data.ListSetAsidePaths(), err)
 	}
 	late.Host.Parameters["recovery_min_apply_delay"] = "0"
 	late.Follow(next, pgtest.Epoch(2))
@@ -277,21 +287,24 @@ func TestTrimWAL(t *testing.T) {
 	}
 }
 
-// TestWALSetAsideNeedsRoom: without it the copies of one rewind after the other would take the disk that promises and Raft's log need.
+// TestWALSetAsideNeedsRoom checks that discarded WAL is saved only if it fits. Otherwise repeated rewinds could fill
+// the disk that holds the node's local state and the Raft log.
 func TestWALSetAsideNeedsRoom(t *testing.T) {
 	s := pgtest.NewNode(t)
 	_, err := s.Initializer.InitDB(s.Ctx())
 	s.Must(err)
-	logs, err := filepath.Glob(filepath.Join(s.Host.DataDir, "pg_wal", "0000*"))
-	if err != nil || len(logs) == 0 {
-		t.Fatal("no log", err)
+	segments, err := filepath.Glob(filepath.Join(s.Host.DataDir, "pg_wal", "0000*"))
+	if err != nil || len(segments) == 0 {
+		t.Fatal("pg_wal has no segment:", err)
 	}
-	s.Must(os.Truncate(logs[0], 1<<42)) // a hole, but a copy would fill it: a file in the way keeps a broken version from trying
+	// The file is sparse, but a copy would not be. If the space check is broken, a regular file in place of the
+	// target directory keeps the copy from filling the disk.
+	s.Must(os.Truncate(segments[0], 1<<42))
 	base := filepath.Join(s.Host.RunDir, "set-aside")
 	s.Must(errors.Join(s.Host.MakeRunDirs(), os.WriteFile(base, nil, 0o600)))
 	if err := rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0); !errors.Is(err, datadir.ErrNoRoom) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want ErrNoRoom", err)
 	}
-	s.Must(errors.Join(os.Remove(base), os.Truncate(logs[0], 16<<20)))
+	s.Must(errors.Join(os.Remove(base), os.Truncate(segments[0], 16<<20)))
 	s.Must(rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0))
 }

@@ -32,12 +32,13 @@ func primaryWithClients(t *testing.T) *pgtest.Node {
 	return p
 }
 
-// A strict line that does not load must not hand its clients to the laxer line after it.
+// TestInvalidRuleFailsClosed checks that the clients of a strict line that fails to load are not admitted by a more
+// permissive line after it.
 func TestInvalidRuleFailsClosed(t *testing.T) {
 	p := primaryWithClients(t)
 	fifo := filepath.Join(p.Dir, "fifo")
 	p.Must(syscall.Mkfifo(fifo, 0o644))
-	cases := map[string]string{ // the line, and who may still log in
+	cases := map[string]string{ // Each line maps to the roles that may still log in.
 		"host all bob 127.0.0.0/8 ldap ldapbindpasswd=SECRET":                   "app",
 		"host all bob 127.0.0.0/8 ldap SECRET":                                  "app",
 		"host all bob all cert":                                                 "app",
@@ -56,11 +57,11 @@ func TestInvalidRuleFailsClosed(t *testing.T) {
 	}
 	for line, admitted := range cases {
 		t.Log(line)
-		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{admitAll}}})
+		p.Apply(openWithRules(admitAll))
 		p.AwaitAdmitted("app bob")
-		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{line, admitAll}}})
+		p.Apply(openWithRules(line, admitAll))
 		p.AwaitAdmitted(admitted)
-		if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); !strings.Contains(report, "rejected") || strings.Contains(report, "SECRET") {
+		if report := accessReportOf(p); !strings.Contains(report, "rejected") || strings.Contains(report, "SECRET") {
 			t.Errorf("%s is reported as %q", line, report)
 		}
 		if state := p.Login("boss", p.Host.SuperuserPassword, "postgres"); state != "" {
@@ -69,8 +70,9 @@ func TestInvalidRuleFailsClosed(t *testing.T) {
 	}
 }
 
-// A list of banned roles that becomes unreadable keeps them out through a reload and a restart, until it is repaired.
-func TestInvalidRuleHeals(t *testing.T) {
+// TestRepairedRuleIsRestored checks that, if a file of banned roles becomes unreadable, those roles stay locked out
+// across a reload and a restart, until the file is repaired.
+func TestRepairedRuleIsRestored(t *testing.T) {
 	p := primaryWithClients(t)
 	banned := p.WriteFile("banned", "bob\n")
 	options := p.WriteFile("options", "reject\n")
@@ -94,35 +96,37 @@ func TestInvalidRuleHeals(t *testing.T) {
 	p.Maintain()
 	p.AwaitAdmitted("")
 	p.Maintain()
-	if strings.Join(view.AccessProblems(p.Answer().Conditions), "") == "" {
+	if accessReportOf(p) == "" {
 		t.Error("the line is not reported")
 	}
 	p.WriteFile("options", "reject\n")
 	p.Maintain()
 	p.AwaitAdmitted("app")
-	if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); report != "" {
+	if report := accessReportOf(p); report != "" {
 		t.Errorf("still reported: %s", report)
 	}
 }
 
-// An invalid line of pg_ident.conf must not keep a mapping in force that was removed at the same time.
+// TestInvalidMapKeepsNoOldMapping checks that an invalid line in pg_ident.conf does not keep a mapping in effect that
+// was removed at the same time.
 func TestInvalidMapKeepsNoOldMapping(t *testing.T) {
 	p := pgtest.Primary(t)
 	for _, line := range []string{"m /(SECRET app", "m a,SECRET app", "m @/no/such/file app", `m "SECRET app`} {
 		p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("# maps\n"+line+"\nm a b\n")))
 		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
-		inForce, err := os.ReadFile(p.Host.IdentFile())
+		effective, err := os.ReadFile(p.Host.IdentFile())
 		p.Must(err)
-		if strings.Contains(string(inForce), line) || !strings.Contains(string(inForce), "\nm a b\n") {
-			t.Errorf("PostgreSQL would keep its old maps:\n%s", inForce)
+		if strings.Contains(string(effective), line) || !strings.Contains(string(effective), "\nm a b\n") {
+			t.Errorf("PostgreSQL would keep its old maps:\n%s", effective)
 		}
-		if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); !strings.Contains(report, "line 2 of") || strings.Contains(report, "SECRET") {
+		if report := accessReportOf(p); !strings.Contains(report, "line 2 of") || strings.Contains(report, "SECRET") {
 			t.Errorf("%s is reported as %q", line, report)
 		}
 	}
 }
 
-// The start during a rewind, and an agent that has not read the newest state yet, keep the cluster's rules.
+// TestOlderStateKeepsTheRules checks that the cluster's access rules survive the start during a rewind, and the start
+// of an agent that has not read the newest cluster state yet.
 func TestOlderStateKeepsTheRules(t *testing.T) {
 	n := pgtest.NewNode(t)
 	const ban = "host all bob all reject"
@@ -137,7 +141,11 @@ func TestOlderStateKeepsTheRules(t *testing.T) {
 		{"a rewind", settings.ClusterParameters{}, true},
 		{"an empty state", settings.ClusterParameters{Node: "a"}, true},
 		{"an old snapshot", settings.ClusterParameters{Node: "a", Incarnation: 1, Index: 8, Revision: 2}, true},
-		{"a primary that waits for its standbys", settings.ClusterParameters{Node: "a", Incarnation: 1, Index: 10}, true},
+		{
+			"a primary that waits for its standbys",
+			settings.ClusterParameters{Node: "a", Incarnation: 1, Index: 10},
+			true,
+		},
 		{"a newer revision", settings.ClusterParameters{Node: "a", Incarnation: 1, Index: 10, Revision: 3}, false},
 		{"a recovered cluster", settings.ClusterParameters{Node: "a", Incarnation: 2}, false},
 		{"a node that joined again", settings.ClusterParameters{Node: "b", Incarnation: 1}, false},
@@ -156,21 +164,26 @@ func TestOlderStateKeepsTheRules(t *testing.T) {
 	}
 }
 
-// The reports of a server, which viewers can read, name parameters and quote no value that is hidden from viewers.
+// TestReportsQuoteNoValues checks that a server's reports, which viewers can read, name parameters but do not quote
+// values that are hidden from viewers.
 func TestReportsQuoteNoValues(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.Host.IsValueVisible = nil
 	p.SQL("ALTER SYSTEM SET session_preload_libraries = 'SECRET'")
 	p.Must(os.WriteFile(p.Host.ConfigFile, []byte("recovery_target_name = 'SECRET'\n"), 0o600))
-	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{Parameters: map[string]string{
+	parameters := map[string]string{
 		"shared_preload_libraries": "SECRET", "event_source": "SECRET", "max_files_per_process": "900",
-	}}})
+	}
+	p.Apply(settings.Desired{
+		Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{Parameters: parameters},
+	})
 	check := func(name string) {
 		t.Helper()
 		var all string
 		p.Eventually("reports "+name, func(o pgmanager.Observation) bool {
 			p.Auditor.AuditNext()
-			all = strings.Join(append(view.SettingWarnings(o.Conditions), fmt.Sprint(o.Conditions), p.Startup.ExitReason(true)), "\n")
+			reports := append(view.SettingWarnings(o.Conditions), fmt.Sprint(o.Conditions), p.Startup.ExitReason(true))
+			all = strings.Join(reports, "\n")
 			return strings.Contains(all, name)
 		})
 		if strings.Contains(all, "SECRET") {
@@ -181,19 +194,20 @@ func TestReportsQuoteNoValues(t *testing.T) {
 		check(name)
 	}
 	p.End(syscall.SIGINT)
-	failsToStart(p)
-	if words := p.Startup.ExitReason(true); words == "" || strings.Contains(words, "SECRET") {
-		t.Errorf("the failed start is reported as %q", words)
+	wantFailedStart(p)
+	if reason := p.Startup.ExitReason(true); reason == "" || strings.Contains(reason, "SECRET") {
+		t.Errorf("the failed start is reported as %q", reason)
 	}
 	p.Start()
 	check("failed to start with")
 }
 
-// The periodic check replaces a working line only if the line fails twice in a row.
+// TestOneFailedCheckKeepsTheRule checks that the periodic check replaces a working line only if the line fails twice in
+// a row.
 func TestOneFailedCheckKeepsTheRule(t *testing.T) {
 	p := pgtest.Primary(t)
 	line := "host all @" + p.WriteFile("banned", "bob\n") + " all @" + p.WriteFile("method", "reject\n")
-	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{line, admitAll}}})
+	p.Apply(openWithRules(line, admitAll))
 	for _, step := range []struct {
 		file, text string
 		replaced   bool
@@ -209,13 +223,13 @@ func TestOneFailedCheckKeepsTheRule(t *testing.T) {
 	} {
 		p.WriteFile(step.file, step.text)
 		p.Maintain()
-		if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); (report != "") != step.replaced {
+		if report := accessReportOf(p); (report != "") != step.replaced {
 			t.Fatalf("%+v: %q", step, report)
 		}
 	}
 }
 
-// An exposure is reported until the server has loaded rules without it.
+// TestExposureEndsWithReload checks that a trust rule is reported until the server has loaded rules without it.
 func TestExposureEndsWithReload(t *testing.T) {
 	n := pgtest.NewForeignNode(t)
 	const local = "local all all peer\n"
@@ -241,7 +255,7 @@ func TestExposureEndsWithReload(t *testing.T) {
 	n.AwaitAdmitted("")
 }
 
-// Neither the report nor the agent's log quotes a part of an option.
+// TestInvalidOptionsAreNotQuoted checks that neither the report nor the agent's log quotes any part of an option.
 func TestInvalidOptionsAreNotQuoted(t *testing.T) {
 	n := pgtest.NewNode(t)
 	var log strings.Builder
@@ -261,12 +275,13 @@ func TestInvalidOptionsAreNotQuoted(t *testing.T) {
 	}
 }
 
-// Validation counts the files of the lines that stay towards the limit, as writing the rules does.
+// TestValidationCountsAllFiles checks that the files of unchanged lines count towards the size limit during validation,
+// as they do when the rules are written.
 func TestValidationCountsAllFiles(t *testing.T) {
 	p := pgtest.Primary(t)
 	large := p.WriteFile("large", "bob\n#"+strings.Repeat("x", settings.MaxAuthBytes*2/3))
 	old, added := "host all @"+large+" all ldap ldapserver=x ldapprefix=SECRET", "local all @"+large+" reject"
-	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{old}}})
+	p.Apply(openWithRules(old))
 	for _, lines := range [][]string{{old, added}, {added, old}} {
 		changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: lines})
 		p.Must(err)
@@ -276,19 +291,23 @@ func TestValidationCountsAllFiles(t *testing.T) {
 	}
 }
 
-// TestClientsGoOnToTheNextHost: a server that is not ready for clients stands first in their list, an open primary behind it. libpq tries no other
-// host after most errors.
-func TestClientsGoOnToTheNextHost(t *testing.T) {
+// TestClientsTryTheNextHost gives clients a host list whose first server is not ready for writes, and whose second
+// server is a writable primary. The clients have to reach the second server, although libpq tries no other host after
+// most errors.
+func TestClientsTryTheNextHost(t *testing.T) {
 	first, open := pgtest.Primary(t), pgtest.Primary(t)
 	for _, n := range []*pgtest.Node{first, open} {
 		n.SQL("CREATE ROLE app LOGIN PASSWORD 'app'")
 	}
 	open.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
-	list := fmt.Sprintf("host=%s,%s port=%d,%d user=app password=app dbname=postgres connect_timeout=30 target_session_attrs=read-write",
+	list := fmt.Sprintf("host=%s,%s port=%d,%d user=app password=app dbname=postgres "+
+		"connect_timeout=30 target_session_attrs=read-write",
 		first.Host.Address, open.Host.Address, first.Host.Port, open.Host.Port)
-	reaches := func(want *pgtest.Node) {
+	wantConnectionTo := func(want *pgtest.Node) {
 		t.Helper()
-		out, err := exec.CommandContext(t.Context(), first.Host.Tools.Path("psql"), "-XAtc", "SELECT current_setting('port')", list).CombinedOutput()
+		psql := first.Host.Tools.Path("psql")
+		cmd := exec.CommandContext(t.Context(), psql, "-XAtc", "SELECT current_setting('port')", list)
+		out, err := cmd.CombinedOutput()
 		if got := strings.TrimSpace(string(out)); err != nil || got != strconv.Itoa(want.Host.Port) {
 			t.Errorf("psql reaches %q, not %s (%v)", got, want.Host.Name, err)
 		}
@@ -299,37 +318,39 @@ func TestClientsGoOnToTheNextHost(t *testing.T) {
 		}
 		defer pgsql.Close(c)
 		var port string
-		if err := c.QueryRow(want.Ctx(), "SELECT current_setting('port')").Scan(&port); err != nil || port != strconv.Itoa(want.Host.Port) {
+		err = c.QueryRow(want.Ctx(), "SELECT current_setting('port')").Scan(&port)
+		if err != nil || port != strconv.Itoa(want.Host.Port) {
 			t.Errorf("pgx reaches %q, not %s (%v)", port, want.Host.Name, err)
 		}
 	}
 	for _, phase := range []pgconf.Phase{pgconf.Closed, pgconf.Members} {
 		first.Apply(settings.Desired{Phase: phase, Nodes: pgtest.Everyone})
-		reaches(open)
+		wantConnectionTo(open)
 	}
-	// Who asks for any server is served, and may write in the same session once the server is open.
+	// A client that accepts any server is admitted, and can write in the same session once the server is open.
 	reader, err := pgx.Connect(first.Ctx(), strings.Replace(list, "read-write", "any", 1))
 	first.Must(err)
 	defer pgsql.Close(reader)
 	const write = "CREATE TEMP TABLE t()"
 	if _, err := reader.Exec(first.Ctx(), write); err == nil || !strings.Contains(err.Error(), "25006") {
-		t.Errorf("it writes: %v", err)
+		t.Errorf("a write before the server is open returned %v, want SQLSTATE 25006", err)
 	}
 	first.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
 	if _, err := reader.Exec(first.Ctx(), write); err != nil {
-		t.Errorf("it never writes: %v", err)
+		t.Errorf("a write failed after the server was opened: %v", err)
 	}
-	reaches(first)
+	wantConnectionTo(first)
 
 	first.End(3) // SIGQUIT
 	_, err = first.Applier.Apply(settings.Desired{})
 	first.Must(err)
-	first.Start() // as a standby, which follows nobody yet
-	reaches(open)
+	first.Start() // The server starts as a standby without an upstream.
+	wantConnectionTo(open)
 }
 
-// TestStartWithoutClientsLines: a line that PostgreSQL does not understand keeps it from starting. The next start does without.
-func TestStartWithoutClientsLines(t *testing.T) {
+// TestStartOmitsClientRulesAfterFailure checks that, after an invalid pg_hba.conf line has prevented a start, the next
+// start omits the user's lines.
+func TestStartOmitsClientRulesAfterFailure(t *testing.T) {
 	n := pgtest.NewNode(t, func(c *host.Config) { c.HBA = []string{"host all all 10.0.0.0/8 scram-sha-257"} })
 	_, err := n.Initializer.InitDB(n.Ctx())
 	n.Must(err)
@@ -337,7 +358,7 @@ func TestStartWithoutClientsLines(t *testing.T) {
 	n.Must(err)
 	n.Launch()
 	if n.Cmd.Wait() == nil {
-		t.Fatal("PostgreSQL starts with the mistake: the test shows nothing")
+		t.Fatal("PostgreSQL started despite the invalid line, so the test proves nothing")
 	}
 	n.Cmd = nil
 	_, err = n.Applier.Apply(settings.Desired{})
@@ -345,12 +366,13 @@ func TestStartWithoutClientsLines(t *testing.T) {
 	n.Start()
 }
 
-// TestStoppedWhileStarting: a start that was broken off says nothing against the lines for clients, who would be refused by the next one.
+// TestStoppedWhileStarting checks that an interrupted start is not blamed on the client rules. Otherwise the next start
+// would refuse the clients.
 func TestStoppedWhileStarting(t *testing.T) {
 	const line = "host all app 10.0.0.0/8 scram-sha-256"
-	for _, own := range []bool{false, true} {
+	for _, hasUserLines := range []bool{false, true} {
 		n := pgtest.NewNode(t, func(c *host.Config) {
-			if own {
+			if hasUserLines {
 				c.HBA = []string{line}
 			}
 		})
@@ -359,22 +381,23 @@ func TestStoppedWhileStarting(t *testing.T) {
 		n.Must(err)
 		n.Launch()
 		n.End(syscall.SIGQUIT)
-		if own {
+		if hasUserLines {
 			n.Startup.MarkStopped()
 		}
 		_, err = n.Applier.Apply(settings.Desired{})
 		n.Must(err)
 		want := "host all all 0.0.0.0/0 scram-sha-256"
-		if own {
+		if hasUserLines {
 			want = line
 		}
 		if b, err := os.ReadFile(n.Host.HBAFile()); err != nil || !strings.Contains(string(b), want) {
-			t.Errorf("own lines %t: %v\n%s", own, err, b)
+			t.Errorf("with user-supplied lines %t: %v\n%s", hasUserLines, err, b)
 		}
 	}
 }
 
-// TestBadHBALine: a line that PostgreSQL refuses keeps it from reading the whole file, and clients out of a new primary.
+// TestBadHBALine checks that clients can log in despite an invalid line. PostgreSQL would otherwise ignore the whole
+// file, and a new primary would refuse all clients.
 func TestBadHBALine(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE app LOGIN PASSWORD 'app'")
@@ -382,14 +405,16 @@ func TestBadHBALine(t *testing.T) {
 		p.Host.HBA = []string{"host all app 127.0.0.0/8 scram-sha-256", bad}
 		p.Apply(settings.Desired{Phase: pgconf.Closed})
 		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
-		p.Eventually("lets the client in", func(pgmanager.Observation) bool { return p.Login("app", "app", "postgres") == "" })
-		if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); !strings.Contains(report, strings.TrimSuffix(bad, " map")) {
+		p.Eventually("lets the client in",
+			func(pgmanager.Observation) bool { return p.Login("app", "app", "postgres") == "" })
+		if report := accessReportOf(p); !strings.Contains(report, strings.TrimSuffix(bad, " map")) {
 			t.Errorf("%s is reported as %q", bad, report)
 		}
 	}
 	p.Host.HBA = []string{"host all all all open"}
 	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
-	p.Eventually("rejects the client", func(pgmanager.Observation) bool { return p.Login("app", "app", "postgres") == "28000" })
+	p.Eventually("rejects the client",
+		func(pgmanager.Observation) bool { return p.Login("app", "app", "postgres") == "28000" })
 }
 
 func TestHBAPhases(t *testing.T) {
@@ -409,9 +434,19 @@ func TestHBAPhases(t *testing.T) {
 		if boss != tc.boss || app != "" {
 			t.Errorf("phase %s: superuser %q want %q, client %q", tc.phase, boss, tc.boss, app)
 		}
-		p.Answer() // the manager is never locked out
+		p.Answer() // The agent is never locked out.
 	}
 	if got := p.Login("boss", "wrong", "postgres"); got != "28P01" {
 		t.Errorf("wrong password: %q", got)
 	}
+}
+
+// accessReportOf returns the text of the problems that a node reports about its access rules.
+func accessReportOf(n *pgtest.Node) string {
+	return strings.Join(view.AccessProblems(n.Answer().Conditions), "")
+}
+
+// openWithRules returns the configuration of an open server with the given cluster-wide pg_hba.conf lines.
+func openWithRules(lines ...string) settings.Desired {
+	return settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: lines}}
 }

@@ -14,7 +14,8 @@ import (
 )
 
 func TestHBALines(t *testing.T) {
-	text := "# a comment\n\nlocal all all peer\t# why\n  host \"my#db\" all 10.0.0.0/8 \\\n  md5\r\nhostssl all @admins,bob ::1/128 cert map=x\n" +
+	text := "# a comment\n\nlocal all all peer\t# why\n  host \"my#db\" all 10.0.0.0/8 \\\n  md5\r\n" +
+		"hostssl all @admins,bob ::1/128 cert map=x\n" +
 		"host @/abs/list all all trust\ninclude extra.conf\ninclude_dir \"more d\"\ninclude /etc/hba\n#\n" +
 		"\"include_if_exists\" bans\nhost all @\"bad roles\" all reject\ndefault\n"
 	want := []string{
@@ -36,18 +37,20 @@ func TestHBALines(t *testing.T) {
 
 func TestClientLinesOfAnEmptyFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pg_hba.conf")
-	if err := os.WriteFile(path, WithManagedBlock([]byte("# nobody\n"), []byte("local all x trust\n")), 0o600); err != nil {
+	content := WithManagedBlock([]byte("# no rules\n"), []byte("local all x trust\n"))
+	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	got, err := ReadClientRules(account.Account{}, path)
 	if diff := cmp.Diff([]string{rejectAll}, got); err != nil || diff != "" {
-		t.Errorf("nobody was let in before: %s%v", diff, err)
+		t.Errorf("a file without rules should reject all clients: %s%v", diff, err)
 	}
 }
 
-func TestBlockComesAndGoes(t *testing.T) {
+func TestManagedBlockRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		lines := rapid.SliceOf(rapid.SampledFrom([]string{"", "# x", "local all all peer", "host all all ::/0 md5", "#BEGIN", "# END"})).Draw(t, "lines")
+		samples := []string{"", "# x", "local all all peer", "host all all ::/0 md5", "#BEGIN", "# END"}
+		lines := rapid.SliceOf(rapid.SampledFrom(samples)).Draw(t, "lines")
 		file := []byte(strings.Join(lines, "\n"))
 		with := file
 		var last []byte
@@ -55,11 +58,12 @@ func TestBlockComesAndGoes(t *testing.T) {
 			last = []byte(strings.Repeat("local all m scram-sha-256\n", i+1))
 			with = WithManagedBlock(with, last)
 		}
-		if !bytes.HasPrefix(with, []byte(blockBegin+string(last)+blockEnd)) || bytes.Count(with, []byte(blockBegin)) != 1 {
+		if !bytes.HasPrefix(with, []byte(blockBegin+string(last)+blockEnd)) ||
+			bytes.Count(with, []byte(blockBegin)) != 1 {
 			t.Fatalf("block not at the top, or twice: %q", with)
 		}
 		if got := WithManagedBlock(with, nil); !bytes.Equal(got, file) {
-			t.Fatalf("%q came back as %q", file, got)
+			t.Fatalf("adding and removing the block changed %q to %q", file, got)
 		}
 	})
 }

@@ -21,11 +21,11 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-func TestClearUpstreamEndsConfirmationsWhileReplayIsPaused(t *testing.T) {
+func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})})
+	p.Apply(withSyncStandby(pgconf.AppName(s.ID, pgtest.Epoch(1))))
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	p.SQL("CREATE TABLE public.t (a int)")
 	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
@@ -37,24 +37,26 @@ func TestClearUpstreamEndsConfirmationsWhileReplayIsPaused(t *testing.T) {
 	s.Must(s.State.Promise(pgtest.Epoch(2)))
 	s.Must(s.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))
 	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
-	o := s.Eventually("has no upstream", func(o pgmanager.Observation) bool { return o.Reachable && o.Conninfo == "" && o.SlotName == "" })
+	o := s.Eventually("has no upstream",
+		func(o pgmanager.Observation) bool { return o.Reachable && o.Conninfo == "" && o.SlotName == "" })
 	if o.Receiver != nil {
 		t.Fatalf("still follows: %+v", o)
 	}
 	before := o.Position
 	if err := p.Unconfirmed(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
-		t.Fatalf("the standby went on confirming: %v", err)
+		t.Fatalf("the standby still acknowledges commits: %v", err)
 	}
 	s.SQL("SELECT pg_wal_replay_resume()")
 	o = s.Eventually("settles", func(o pgmanager.Observation) bool { return o.Settled })
 	if o.Position != before || o.ReplayLSN > before || o.Receiver != nil {
-		t.Fatalf("stood at %s, now %+v", before, o)
+		t.Fatalf("the standby was at %s, and is now at %+v", before, o)
 	}
 	if _, err := s.Credentials.WriteCredential(pgtest.Epoch(1), pgconf.Passwords); !errors.Is(err, host.ErrPromised) {
-		t.Fatalf("credential of a promised-away epoch: %v", err)
+		t.Fatalf("writing the credential of an older epoch returned %v, want ErrPromised", err)
 	}
 	waiting := func() int {
-		return pgtest.Value[int](p, "SELECT count(*)::int FROM pg_stat_activity WHERE application_name = 'matriarch first commit'")
+		const query = "SELECT count(*)::int FROM pg_stat_activity WHERE application_name = 'matriarch first commit'"
+		return pgtest.Value[int](p, query)
 	}
 	for deadline := time.Now().Add(pgtest.Timeout); waiting() != 0; <-time.After(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -63,76 +65,80 @@ func TestClearUpstreamEndsConfirmationsWhileReplayIsPaused(t *testing.T) {
 	}
 }
 
-func TestAutoConfCannotBeatUs(t *testing.T) {
+func TestManagedSettingsOverrideUserFiles(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("ALTER SYSTEM SET synchronous_standby_names = 'ghost'")
 	p.SQL("ALTER SYSTEM SET work_mem = '5MB'")
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{"a"})})
-	p.Eventually("has our names", func(o pgmanager.Observation) bool { return o.SyncNames == `ANY 1 ("a")` })
+	p.Apply(withSyncStandby("a"))
+	p.Eventually("has the managed synchronous_standby_names",
+		func(o pgmanager.Observation) bool { return o.SyncNames == `ANY 1 ("a")` })
 	b, err := os.ReadFile(filepath.Join(p.Host.DataDir, "postgresql.auto.conf"))
 	p.Must(err)
 	if got := pgconf.ParseFile(b); !cmp.Equal(got, []pgconf.Setting{{Name: "work_mem", Value: "5MB"}}) {
 		t.Fatalf("auto.conf: %+v", got)
 	}
 
-	// Whatever a person writes into the files, the managed values come into force at once.
+	// Whatever an operator writes into the files, the managed values take effect immediately.
 	conf := filepath.Join(p.Host.DataDir, "postgresql.conf")
 	good, err := os.ReadFile(conf)
 	p.Must(err)
-	for i, tc := range []struct{ before, behind, out string }{
-		{behind: "synchronous_standby_names = 'ghost'\n"},
+	for i, tc := range []struct{ before, after, out string }{
+		{after: "synchronous_standby_names = 'ghost'\n"},
 		{before: "maintenance_work_mem = 'much'\n"},
 		{before: "work_mem = = 1\n", out: "work_mem = = 1"},
-		{before: "shared_buffer = 1GB\n", behind: "also not a setting\n", out: "shared_buffer = 1GB"},
+		{before: "shared_buffer = 1GB\n", after: "also not a setting\n", out: "shared_buffer = 1GB"},
 		{before: "include 'gone.conf'\n", out: "include 'gone.conf'"},
-		{behind: "work_mem", out: "work_mem"},
+		{after: "work_mem", out: "work_mem"},
 		{before: "fsync = off\nrecovery_target_time = '2020-01-01'\n"},
 	} {
-		p.Must(os.WriteFile(conf, []byte(tc.before+string(good)+tc.behind), 0o600))
+		p.Must(os.WriteFile(conf, []byte(tc.before+string(good)+tc.after), 0o600))
 		names := pgconf.SyncNames(1, []string{fmt.Sprintf("a%d", i)})
 		p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: names})
-		if got := pgtest.Value[string](p, "SHOW synchronous_standby_names") + pgtest.Value[string](p, "SHOW fsync"); got != names+"on" {
-			t.Errorf("%+v: in force are %s", tc, got)
+		got := pgtest.Value[string](p, "SHOW synchronous_standby_names") + pgtest.Value[string](p, "SHOW fsync")
+		if got != names+"on" {
+			t.Errorf("%+v: the effective values are %s", tc, got)
 		}
 		now, err := os.ReadFile(conf)
 		p.Must(err)
-		if lines := pgconf.CommentedOutLines(now); (len(lines) > 0) != (tc.out != "") || !strings.Contains(string(now), tc.out) {
-			t.Errorf("%+v: lines %v are out of force:\n%s", tc, lines, now)
+		lines := pgconf.CommentedOutLines(now)
+		if (len(lines) > 0) != (tc.out != "") || !strings.Contains(string(now), tc.out) {
+			t.Errorf("%+v: lines %v are commented out:\n%s", tc, lines, now)
 		}
 	}
-	told := func(words ...string) {
+	awaitWarnings := func(words ...string) {
 		t.Helper()
-		p.Eventually("tells of "+strings.Join(words, " "), func(o pgmanager.Observation) bool {
+		p.Eventually("warns about "+strings.Join(words, " "), func(o pgmanager.Observation) bool {
 			p.Auditor.AuditNext()
 			all := strings.Join(view.SettingWarnings(o.Conditions), "\n")
 			return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(all, w) })
 		})
 	}
-	told("postgresql.conf line 1: fsync = 'off' has no effect", "recovery_target_time")
+	awaitWarnings("postgresql.conf line 1: fsync = 'off' has no effect", "recovery_target_time")
 	p.Must(os.WriteFile(conf, append([]byte("maintenance_work_mem = 'much'\nwork_mem = = 1\n"), good...), 0o600))
 	p.Must(p.Applier.Reload(p.Ctx()))
-	told("line 1: maintenance_work_mem", "line 2 was commented out")
+	awaitWarnings("line 1: maintenance_work_mem", "line 2 was commented out")
 }
 
-// TestRemovedSetting: PostgreSQL says of a setting that was taken out of its files, and waits for a restart, neither name nor file.
+// TestRemovedSetting removes a parameter that needs a restart from the files. pg_file_settings then has an error with
+// neither a name nor a file, which must not cause a warning.
 func TestRemovedSetting(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["autovacuum_freeze_max_age"] = "300000000" })
-	waits := func(want ...string) {
+	applyAndAwaitPending := func(want ...string) {
 		t.Helper()
-		p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{"a"})})
-		p.Eventually("tells what waits for a restart", func(o pgmanager.Observation) bool {
+		p.Apply(withSyncStandby("a"))
+		p.Eventually("reports the parameters that need a restart", func(o pgmanager.Observation) bool {
 			p.Auditor.AuditNext()
 			return slices.Equal(o.PendingRestart, want) && len(view.SettingWarnings(o.Conditions)) == 0
 		})
 	}
 	delete(p.Host.Parameters, "autovacuum_freeze_max_age")
 	p.Host.Parameters["max_files_per_process"] = "900"
-	waits("autovacuum_freeze_max_age", "max_files_per_process")
-	delete(p.Host.Parameters, "max_files_per_process") // it was never in force
-	waits("autovacuum_freeze_max_age")
+	applyAndAwaitPending("autovacuum_freeze_max_age", "max_files_per_process")
+	delete(p.Host.Parameters, "max_files_per_process") // This value never took effect.
+	applyAndAwaitPending("autovacuum_freeze_max_age")
 }
 
-func TestStandbyIsNoUpstream(t *testing.T) {
+func TestStandbyDoesNotStreamFromStandby(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	through, s := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
@@ -153,7 +159,8 @@ func TestStandbyIsNoUpstream(t *testing.T) {
 	s.Follow(p, pgtest.Epoch(1))
 }
 
-// A number of worker processes that was enough is raised, not refused, when databases are added: the node could not be promoted.
+// TestMoreDatabasesThanWorkers checks that max_worker_processes is raised when added databases make it too low. If the
+// value were refused, the node could not be promoted.
 func TestMoreDatabasesThanWorkers(t *testing.T) {
 	n := pgtest.NewNode(t, func(c *host.Config) { c.Citus, c.Parameters["max_worker_processes"] = true, "20" })
 	_, err := n.Applier.Apply(settings.Desired{Databases: 3})
@@ -164,11 +171,18 @@ func TestMoreDatabasesThanWorkers(t *testing.T) {
 }
 
 func TestArchiveTimeout(t *testing.T) {
-	own := pgtest.Archiving
-	own.Cluster.Parameters = map[string]string{"archive_timeout": "0"}
-	for want, w := range map[string]settings.Desired{"": {}, "60s": pgtest.Archiving, "0": own} {
+	custom := pgtest.Archiving
+	custom.Cluster.Parameters = map[string]string{"archive_timeout": "0"}
+	for want, w := range map[string]settings.Desired{"": {}, "60s": pgtest.Archiving, "0": custom} {
 		if got := settings.FromConfig((host.Config{}), w).Managed()["archive_timeout"]; got != want {
 			t.Errorf("archive_timeout is %q, want %q", got, want)
 		}
+	}
+}
+
+// withSyncStandby returns the configuration of a primary that requires the named synchronous standby.
+func withSyncStandby(name string) settings.Desired {
+	return settings.Desired{
+		Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{name}),
 	}
 }

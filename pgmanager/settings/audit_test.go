@@ -9,24 +9,24 @@ func TestAuditWaitsForTheElection(t *testing.T) {
 	m := &Auditor{Applier: &Applier{}}
 	m.Applier.isOpen.Store(true)
 	now := time.Now()
-	for _, look := range []struct {
+	for _, step := range []struct {
 		name, upstream string
 		after          time.Duration
 		reload, want   bool
 	}{
-		{"first look", "a", 0, false, true},
+		{"first poll", "a", 0, false, true},
 		{"nothing new", "a", time.Second, false, false},
 		{"new settings", "a", time.Second, true, true},
-		{"recruited", "", time.Second, true, false},
-		{"recruited again", "", auditDelay / 2, true, false},
-		{"the election lasts", "", auditDelay / 2, false, true},
+		{"an election starts", "", time.Second, true, false},
+		{"another election starts", "", auditDelay / 2, true, false},
+		{"the election takes long", "", auditDelay / 2, false, true},
 		{"nothing new since", "", time.Second, false, false},
 	} {
-		if now = now.Add(look.after); look.reload {
+		if now = now.Add(step.after); step.reload {
 			m.Applier.reloaded.Store(true)
 		}
-		if got := m.isDue(look.upstream != "", now); got != look.want {
-			t.Errorf("%s: audit %t", look.name, got)
+		if got := m.isDue(step.upstream != "", now); got != step.want {
+			t.Errorf("%s: audit %t", step.name, got)
 		}
 	}
 }

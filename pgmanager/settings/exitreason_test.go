@@ -13,24 +13,44 @@ import (
 
 func TestExitReason(t *testing.T) {
 	const begin = "2026-01-02 03:04:05.678 UTC [12] LOG:  starting PostgreSQL 15.9 on x86_64\n"
-	const killed = "2026-01-02 03:04:06.678 UTC [12] LOG:  server process (PID 77) was terminated by signal 9: Killed\n2026-01-02 UTC [12] DETAIL:  Failed process was running: SELECT 'secret'\n"
+	const killed = "2026-01-02 03:04:06.678 UTC [12] LOG:  " +
+		"server process (PID 77) was terminated by signal 9: Killed\n" +
+		"2026-01-02 UTC [12] DETAIL:  Failed process was running: SELECT 'secret'\n"
+	const killedReason = "server process (PID 77) was terminated by signal 9: Killed " +
+		"(perhaps by the OOM killer: see 'dmesg' or 'journalctl -k')"
 	const missing = "x [1] FATAL:  could not access file \"pg_cron\": No such file or directory\n"
 	for _, tt := range []struct {
 		name, log, want string
-		refused         bool
+		exitedWithError bool
 	}{
 		{"empty", "", "", false},
-		{"killed", begin + killed, "server process (PID 77) was terminated by signal 9: Killed (perhaps by the OOM killer: see 'dmesg' or 'journalctl -k')", false},
-		{"a run before", begin + killed + begin, "", false},
-		{"aborted", begin + "x [1] LOG:  checkpointer process (PID 3) was terminated by signal 6: Aborted\n", "checkpointer process (PID 3) was terminated by signal 6: Aborted", false},
-		{"panic", begin + "x [1] PANIC:  could not fdatasync file \"000\": Input/output error\n", "could not fdatasync file \"000\": Input/output error", false},
-		{"words of a client", begin + "x [1] ERROR:  relation \" was terminated by signal \" does not exist\n", "", false},
-		{"a long log", begin + strings.Repeat("x [1] LOG:  checkpoint complete\n", 2000) + killed, "server process (PID 77) was terminated by signal 9: Killed (perhaps by the OOM killer: see 'dmesg' or 'journalctl -k')", false},
+		{"killed", begin + killed, killedReason, false},
+		{"killed in an earlier run", begin + killed + begin, "", false},
+		{
+			"aborted",
+			begin + "x [1] LOG:  checkpointer process (PID 3) was terminated by signal 6: Aborted\n",
+			"checkpointer process (PID 3) was terminated by signal 6: Aborted", false,
+		},
+		{
+			"panic",
+			begin + "x [1] PANIC:  could not fdatasync file \"000\": Input/output error\n",
+			"could not fdatasync file \"000\": Input/output error", false,
+		},
+		{
+			"text from a client",
+			begin + "x [1] ERROR:  relation \" was terminated by signal \" does not exist\n", "", false,
+		},
+		{"a long log", begin + strings.Repeat("x [1] LOG:  checkpoint complete\n", 2000) + killed, killedReason, false},
 		{
 			"a library is missing", begin + "x [1] LOG:  database system is shut down\n" + missing,
 			`could not access file "...": No such file or directory`, true,
 		},
-		{"and a session was early", begin + "x [1] FATAL:  requested timeline 5 is not a child\nx [2] FATAL:  the database system is starting up\n", "requested timeline 5 is not a child", true},
+		{
+			"a client connected too early",
+			begin + "x [1] FATAL:  requested timeline 5 is not a child\n" +
+				"x [2] FATAL:  the database system is starting up\n",
+			"requested timeline 5 is not a child", true,
+		},
 		{
 			"a path twice", begin + `x FATAL:  could not load library "/a": /a: bad`,
 			`could not load library "...": ...: bad`, true,
@@ -39,25 +59,33 @@ func TestExitReason(t *testing.T) {
 			"a value", begin + `x FATAL:  bad value for parameter "a": "b"c"d"`,
 			`bad value for parameter "a": "..."`, true,
 		},
-		{"of a run before", missing + begin, "", true},
-		{"it did not give up itself", begin + missing, "", false},
+		{"FATAL in an earlier run", missing + begin, "", true},
+		{"no error exit code", begin + missing, "", false},
 	} {
 		file := filepath.Join(t.TempDir(), "log")
 		if err := os.WriteFile(file, []byte(tt.log), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		m := pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: file}})
-		if got := m.Startup.ExitReason(tt.refused); got != tt.want {
+		if got := m.Startup.ExitReason(tt.exitedWithError); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
 	}
 	for format, log := range map[string]string{
-		"csvlog": `rest of a statement",,,"x"` + "\n" + `2026-01-02 03:04:06.678 UTC,"u","db",77,"[local]",1.4d,1,"SELECT",2026-01-02,3/4,0,ERROR,42601,"terminated by ""x""",,,,,,"SELECT` + "\n1\",,,,,,\n" +
-			`2026-01-02 03:04:06.678 UTC,,,12,,1.c,9,,2026-01-02,,0,PANIC,58030,"could not fdatasync file ""000"": Input/output error",,,,,,,,,"","postmaster",,0` + "\n",
-		"jsonlog": `ent":"x"}` + "\n" + `{"timestamp":"x","pid":12,"error_severity":"PANIC","state_code":"58030","message":"could not fdatasync file \"000\": Input/output error"}` + "\n",
+		"csvlog": `rest of a statement",,,"x"` + "\n" +
+			`2026-01-02 03:04:06.678 UTC,"u","db",77,"[local]",1.4d,1,"SELECT",2026-01-02,3/4,0,ERROR,42601,` +
+			`"terminated by ""x""",,,,,,"SELECT` + "\n1\",,,,,,\n" +
+			`2026-01-02 03:04:06.678 UTC,,,12,,1.c,9,,2026-01-02,,0,PANIC,58030,` +
+			`"could not fdatasync file ""000"": Input/output error",,,,,,,,,"","postmaster",,0` + "\n",
+		"jsonlog": `ent":"x"}` + "\n" +
+			`{"timestamp":"x","pid":12,"error_severity":"PANIC","state_code":"58030",` +
+			`"message":"could not fdatasync file \"000\": Input/output error"}` + "\n",
 	} {
 		dir := t.TempDir()
-		if err := errors.Join(os.WriteFile(filepath.Join(dir, "a"), []byte(log), 0o600), os.WriteFile(filepath.Join(dir, "current_logfiles"), []byte(format+" a\n"), 0o600)); err != nil {
+		if err := errors.Join(
+			os.WriteFile(filepath.Join(dir, "a"), []byte(log), 0o600),
+			os.WriteFile(filepath.Join(dir, "current_logfiles"), []byte(format+" a\n"), 0o600),
+		); err != nil {
 			t.Fatal(err)
 		}
 		m := pgmanager.Assemble(&host.Host{Config: host.Config{DataDir: dir, ServerLogFile: "/nowhere"}})
@@ -65,7 +93,8 @@ func TestExitReason(t *testing.T) {
 			t.Errorf("%s: %q", format, got)
 		}
 	}
-	if got := pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: "/nowhere"}}).Startup.ExitReason(true); got != "" {
-		t.Errorf("no log says %q", got)
+	withoutLog := pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: "/nowhere"}})
+	if got := withoutLog.Startup.ExitReason(true); got != "" {
+		t.Errorf("got %q without a log file", got)
 	}
 }

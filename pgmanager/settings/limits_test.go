@@ -14,51 +14,54 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestLowerLimits: a primary that restarts takes lower limits along, then its standbys do; before, they are not said to wait for a restart.
+// TestLowerLimits checks that lower limits take effect when the primary restarts, and afterwards on its standbys. Until
+// then, a standby does not report a pending restart.
 func TestLowerLimits(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) {
 		c.Parameters["max_connections"], c.Parameters["max_locks_per_transaction"] = "90", "100"
 	})
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	have := func(n *pgtest.Node) string {
-		return pgtest.Value[string](n, "SELECT current_setting('max_connections') || ' ' || current_setting('max_locks_per_transaction')")
+	limitsOf := func(n *pgtest.Node) string {
+		const query = "SELECT current_setting('max_connections') || ' ' || current_setting('max_locks_per_transaction')"
+		return pgtest.Value[string](n, query)
 	}
-	pending := func(n *pgtest.Node, want bool) {
+	awaitPending := func(n *pgtest.Node, want bool) {
 		t.Helper()
 		n.Eventually(fmt.Sprintf("has limits that wait for a restart: %v", want), func(o pgmanager.Observation) bool {
 			n.Auditor.AuditNext()
-			return slices.Contains(o.PendingRestart, "max_connections") == want && o.LowersLimits == (want && !o.InRecovery)
+			return slices.Contains(o.PendingRestart, "max_connections") == want &&
+				o.LowersLimits == (want && !o.InRecovery)
 		})
 	}
-	if got := have(s); got != "90 100" { // its own are 40 and 64
+	if got := limitsOf(s); got != "90 100" { // The standby's own values are 40 and 64.
 		t.Fatalf("the standby has %s", got)
 	}
 	s.Must(s.Applier.Reload(s.Ctx()))
-	pending(s, false)
+	awaitPending(s, false)
 	p.Host.Parameters["max_connections"] = "40"
 	delete(p.Host.Parameters, "max_locks_per_transaction")
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
-	pending(p, true)
+	awaitPending(p, true)
 
 	p.End(syscall.SIGINT)
 	p.Must(p.Settings.LowerLimits(p.Ctx()))
 	p.Must(p.Settings.LowerLimits(p.Ctx()))
 	p.Start()
 	p.Promote()
-	if got := have(p); got != "40 64" {
+	if got := limitsOf(p); got != "40 64" {
 		t.Fatalf("the restarted primary has %s", got)
 	}
-	pending(p, false)
+	awaitPending(p, false)
 	s.Follow(p, pgtest.Epoch(1))
 	at := p.Answer().Position
 	s.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	s.End(syscall.SIGINT)
 	s.Follow(p, pgtest.Epoch(1))
-	if got := have(s); got != "40 64" {
+	if got := limitsOf(s); got != "40 64" {
 		t.Fatalf("the restarted standby has %s", got)
 	}
-	pending(s, false)
+	awaitPending(s, false)
 }
 
 func TestRaisedLimits(t *testing.T) {
@@ -72,5 +75,5 @@ func TestRaisedLimits(t *testing.T) {
 	if !slices.Contains(s.Argv, "max_connections=40") || !slices.Contains(s.Argv, "max_wal_senders=10") {
 		t.Fatalf("command: %q", s.Argv)
 	}
-	n.Start() // with 25 the standby would refuse its own log
+	n.Start() // With 25, the standby would refuse to replay its own WAL.
 }

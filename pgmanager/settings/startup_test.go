@@ -17,17 +17,24 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestFallbackToPreviousValues: a value with which PostgreSQL does not start goes back by itself, alone and also for an agent that starts anew; it is told until there is
-// another, and tried again at the next start.
+// TestFallbackToPreviousValues checks that PostgreSQL starts with the previous values if new values prevent a start,
+// even after a restart of the agent. Reloadable parameters keep their new values. The failed values are reported until
+// one of them changes, and the next start tries the files again.
 func TestFallbackToPreviousValues(t *testing.T) {
 	p := pgtest.Primary(t)
 	broken := filepath.Join(p.Dir, "broken.so")
-	p.Must(os.WriteFile(broken, []byte("no library"), 0o644)) //nolint:gosec // PostgreSQL is to read it
+	p.Must(os.WriteFile(broken, []byte("no library"), 0o644)) //nolint:gosec // PostgreSQL has to read it.
 	set := func(libraries string) {
 		t.Helper()
-		p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{Parameters: map[string]string{"shared_preload_libraries": libraries, "max_files_per_process": "900", "work_mem": "9MB"}, Revision: 5}})
+		parameters := map[string]string{
+			"shared_preload_libraries": libraries, "max_files_per_process": "900", "work_mem": "9MB",
+		}
+		p.Apply(settings.Desired{
+			Phase: pgconf.Members, Nodes: pgtest.Everyone,
+			Cluster: settings.ClusterParameters{Parameters: parameters, Revision: 5},
+		})
 	}
-	anew := func() {
+	restartAgent := func() {
 		t.Helper()
 		p.Close()
 		m, err := pgmanager.New(p.Host.Config, p.Host.Log)
@@ -36,52 +43,62 @@ func TestFallbackToPreviousValues(t *testing.T) {
 	}
 	set(broken)
 	p.End(syscall.SIGINT)
-	failsToStart(p)
-	anew()
-	failsToStart(p)
+	wantFailedStart(p)
+	restartAgent()
+	wantFailedStart(p)
 	p.Start()
-	if got := pgtest.Value[string](p, "SELECT concat_ws(' ', current_setting('shared_preload_libraries'), current_setting('max_files_per_process'), current_setting('work_mem'))"); got != " 1000 9MB" {
-		t.Errorf("it started with %q", got)
+	const query = "SELECT concat_ws(' ', current_setting('shared_preload_libraries'), " +
+		"current_setting('max_files_per_process'), current_setting('work_mem'))"
+	if got := pgtest.Value[string](p, query); got != " 1000 9MB" {
+		t.Errorf("the server started with %q", got)
 	}
-	want := fmt.Sprintf("PostgreSQL failed to start with max_files_per_process = '900', shared_preload_libraries = '%s' of revision 5 (could not load library", broken)
-	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
-		t.Errorf("told: %s", wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	want := fmt.Sprintf("PostgreSQL failed to start with max_files_per_process = '900', "+
+		"shared_preload_libraries = '%s' of revision 5 (could not load library", broken)
+	if o := p.Answer(); !strings.HasPrefix(describeReverted(o), want) {
+		t.Errorf("unexpected report: %s", describeReverted(o))
 	}
-	anew()
-	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
-		t.Errorf("told by another agent: %s", wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	restartAgent()
+	if o := p.Answer(); !strings.HasPrefix(describeReverted(o), want) {
+		t.Errorf("unexpected report after a restart of the agent: %s", describeReverted(o))
 	}
 
 	set("")
-	p.Eventually("forgets the value", func(o pgmanager.Observation) bool {
+	p.Eventually("stops reporting the failed value", func(o pgmanager.Observation) bool {
 		p.Auditor.AuditNext()
-		return wording.Describe(o.Conditions.Find(fsm.SettingsReverted)) == ""
+		return describeReverted(o) == ""
 	})
 	p.End(syscall.SIGINT)
 	p.Start()
-	if got, o := pgtest.Value[string](p, "SHOW max_files_per_process"), p.Answer(); got != "900" || wording.Describe(o.Conditions.Find(fsm.SettingsReverted)) != "" {
-		t.Errorf("max_files_per_process %s, %s", got, wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	if got, o := pgtest.Value[string](p, "SHOW max_files_per_process"), p.Answer(); got != "900" ||
+		describeReverted(o) != "" {
+		t.Errorf("max_files_per_process %s, %s", got, describeReverted(o))
 	}
 }
 
-func failsToStart(n *pgtest.Node) {
+func wantFailedStart(n *pgtest.Node) {
 	n.T.Helper()
 	n.Launch()
 	if err := n.Cmd.Wait(); err == nil {
 		n.T.Fatal("PostgreSQL started with a setting that is broken")
 	}
 	n.Cmd = nil
-	n.Must(os.Chmod(n.Host.ServerLogFile, 0o644)) //nolint:gosec // the sentinel gives it to PostgreSQL's account
+	n.Must(os.Chmod(n.Host.ServerLogFile, 0o644)) //nolint:gosec // Normally the sentinel grants this access.
 }
 
-// TestRefusedLinesStopNoStart: what PostgreSQL would not start with is put out of force, wherever it stands; a parameter of ours is left out.
-func TestRefusedLinesStopNoStart(t *testing.T) {
+// TestRefusedLinesDoNotPreventStart checks that lines which would prevent a start are commented out in any file, and
+// that an invalid parameter is omitted from Matriarch's generated file.
+func TestRefusedLinesDoNotPreventStart(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) {
 		c.Parameters["no_such_setting"], c.Parameters["maintenance_work_mem"] = "1", "much"
 	})
 	p.End(syscall.SIGINT)
 	for _, f := range []struct{ name, text string }{
-		{"postgresql.conf", "max_locks_per_transaction = 100\nshared_buffer = 1GB\nwork_mem = lots\nthis is no setting\ninclude 'gone.conf'\n"}, {host.AutoConfName, "max_wal_senders = '0'\nmax_replication_slots = '0'\nlog_min_messages = 'loud'\n"},
+		{
+			"postgresql.conf",
+			"max_locks_per_transaction = 100\nshared_buffer = 1GB\nwork_mem = lots\n" +
+				"this is no setting\ninclude 'gone.conf'\n",
+		},
+		{host.AutoConfName, "max_wal_senders = '0'\nmax_replication_slots = '0'\nlog_min_messages = 'loud'\n"},
 	} {
 		path := filepath.Join(p.Host.DataDir, f.name)
 		old, err := os.ReadFile(path)
@@ -97,5 +114,10 @@ func TestRefusedLinesStopNoStart(t *testing.T) {
 	if got := pgtest.Value[string](p, "SHOW max_locks_per_transaction"); got != "100" {
 		t.Errorf("max_locks_per_transaction is %s, not what postgresql.conf says", got)
 	}
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{"a"})})
+	p.Apply(withSyncStandby("a"))
+}
+
+// describeReverted returns the report about parameters that were reverted after a failed start, or "".
+func describeReverted(o pgmanager.Observation) string {
+	return wording.Describe(o.Conditions.Find(fsm.SettingsReverted))
 }

@@ -16,10 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
-	"matriarch/fsm"
 	"matriarch/internal/pgsql"
-	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -28,15 +25,18 @@ import (
 	"matriarch/transport/pki"
 )
 
-// TestClusterParameters: PostgreSQL judges what operators set before it is set, the node's own configuration stands above it, and a mistake that gets
-// through all the same is left out until there is another word.
+// TestClusterParameters checks that PostgreSQL validates cluster parameters before they are set, and that the node's
+// own configuration takes precedence. An invalid parameter that is set anyway is omitted until the parameters change.
 func TestClusterParameters(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.Host.Parameters["work_mem"] = "7MB"
 	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{
-		"work_mem": "64MB", "geqo": "off", "max_locks_per_transaction": "300", "log_connections": "on", "no_such_parameter": "1", "maintenance_work_mem": "12 apples", "random_page_cost": "-1",
-		"log_line_prefix": "", "synchronous_standby_names": "", "primary_conninfo": "", "default_transaction_read_only": "true",
-		"fsync": "off", "shared_preload_libraries": "no_such_library", "myapp.tenant": "x", "superuser_reserved_connections": "50", "dynamic_library_path": "/x", "unix_socket_permissions": "0000",
+		"work_mem": "64MB", "geqo": "off", "max_locks_per_transaction": "300", "log_connections": "on",
+		"no_such_parameter": "1", "maintenance_work_mem": "12 apples", "random_page_cost": "-1",
+		"log_line_prefix": "", "synchronous_standby_names": "", "primary_conninfo": "",
+		"default_transaction_read_only": "true",
+		"fsync":                         "off", "shared_preload_libraries": "no_such_library", "myapp.tenant": "x",
+		"superuser_reserved_connections": "50", "dynamic_library_path": "/x", "unix_socket_permissions": "0000",
 	}})
 	p.Must(err)
 	want := []settings.Change{
@@ -59,7 +59,10 @@ func TestClusterParameters(t *testing.T) {
 		{Name: "work_mem", When: settings.AtOnce, NodeValue: "7MB"},
 	}
 	same := cmp.Comparer(func(a, b settings.Change) bool {
-		return a.Name == b.Name && a.NodeValue == b.NodeValue && (a.Refused == b.Refused || b.Refused != "" && strings.Contains(a.Refused, b.Refused) || a.Refused != "" && strings.Contains(b.Refused, a.Refused)) &&
+		sameRefusal := a.Refused == b.Refused ||
+			b.Refused != "" && strings.Contains(a.Refused, b.Refused) ||
+			a.Refused != "" && strings.Contains(b.Refused, a.Refused)
+		return a.Name == b.Name && a.NodeValue == b.NodeValue && sameRefusal &&
 			(a.When == b.When || a.Refused != "")
 	})
 	if diff := cmp.Diff(want, changes, same, cmpopts.EquateEmpty()); diff != "" {
@@ -71,7 +74,9 @@ func TestClusterParameters(t *testing.T) {
 	if _, err := c.Exec(p.Ctx(), "LOAD 'plpgsql'"); err != nil {
 		t.Fatal(err)
 	}
-	if why := settings.ValidateInSession(p.Ctx(), c, "plpgsql.variable_conflict", "sometimes"); !strings.Contains(why, "invalid value") || settings.ValidateInSession(p.Ctx(), c, "plpgsql.variable_conflict", "error") != "" {
+	why := settings.ValidateInSession(p.Ctx(), c, "plpgsql.variable_conflict", "sometimes")
+	if !strings.Contains(why, "invalid value") ||
+		settings.ValidateInSession(p.Ctx(), c, "plpgsql.variable_conflict", "error") != "" {
 		t.Errorf("a library's parameter: %q", why)
 	}
 	reload := func(g settings.ClusterParameters) {
@@ -80,18 +85,24 @@ func TestClusterParameters(t *testing.T) {
 		p.Must(err)
 		p.Must(p.Applier.Reload(p.Ctx()))
 	}
-	reload(settings.ClusterParameters{Parameters: map[string]string{"work_mem": "64MB", "geqo": "off", "no_such_parameter": "1"}})
-	if mem, geqo := pgtest.Value[string](p, "SELECT current_setting('work_mem')"), pgtest.Value[string](p, "SELECT current_setting('geqo')"); mem != "7MB" || geqo != "off" {
+	reload(settings.ClusterParameters{Parameters: map[string]string{
+		"work_mem": "64MB", "geqo": "off",
+		"no_such_parameter": "1",
+	}})
+	mem := pgtest.Value[string](p, "SELECT current_setting('work_mem')")
+	if geqo := pgtest.Value[string](p, "SELECT current_setting('geqo')"); mem != "7MB" || geqo != "off" {
 		t.Errorf("work_mem %s, geqo %s", mem, geqo)
 	}
 	again, err := pgmanager.New(p.Host.Config, p.Host.Log)
 	p.Must(err)
 	defer again.Close()
 	if g := again.Settings.Cluster().Load(); g == nil || g.Parameters["geqo"] != "off" {
-		t.Errorf("an agent that starts anew knows %+v", g)
+		t.Errorf("a restarted agent loaded %+v", g)
 	}
 	tried := map[string]string{"work_mem": "9MB"}
-	if changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: tried, OnTrial: tried}); err != nil || len(changes) == 0 || changes[len(changes)-1].NodeValue != "" {
+	changes, err = p.Validator.ValidateParameters(p.Ctx(),
+		settings.ClusterParameters{Parameters: tried, OnTrial: tried})
+	if err != nil || len(changes) == 0 || changes[len(changes)-1].NodeValue != "" {
 		t.Errorf("a trial: %+v, %v", changes, err)
 	}
 	reload(settings.ClusterParameters{Parameters: tried, OnTrial: tried})
@@ -99,8 +110,10 @@ func TestClusterParameters(t *testing.T) {
 		t.Errorf("on trial work_mem is %s", mem)
 	}
 	p.SQL("ALTER SYSTEM SET work_mem = '5MB'")
-	if changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{"work_mem": "8MB"}}); err != nil || len(changes) != 1 || changes[0].AlterSystemValue != "5MB" {
-		t.Errorf("beside ALTER SYSTEM: %+v, %v", changes, err)
+	next := settings.ClusterParameters{Parameters: map[string]string{"work_mem": "8MB"}}
+	changes, err = p.Validator.ValidateParameters(p.Ctx(), next)
+	if err != nil || len(changes) != 1 || changes[0].AlterSystemValue != "5MB" {
+		t.Errorf("with a value from ALTER SYSTEM: %+v, %v", changes, err)
 	}
 	p.SQL("ALTER SYSTEM RESET work_mem")
 	reload(settings.ClusterParameters{})
@@ -109,13 +122,16 @@ func TestClusterParameters(t *testing.T) {
 	}
 }
 
-// TestValidationTriesAStart: a reload takes settings with which no start succeeds. They are refused before they are set, each for its own fault, and a server that got one all the
-// same starts with what it had, and lets go of that with its next restart.
+// TestValidationTriesAStart uses values that a reload accepts but that prevent a start. Validation refuses exactly the
+// parameters at fault. A server that gets such a value anyway starts with its previous value, and uses the corrected
+// value after its next restart.
 func TestValidationTriesAStart(t *testing.T) {
 	p := pgtest.Primary(t)
-	cert, key := pgtest.IssueCertificate(t, pgtest.NewCA(t, pgtest.ClusterID), pki.PostgresCert{NodeID: string(p.ID), Hosts: []string{p.Host.Address}}, time.Now())
+	subject := pki.PostgresCert{NodeID: string(p.ID), Hosts: []string{p.Host.Address}}
+	cert, key := pgtest.IssueCertificate(t, pgtest.NewCA(t, pgtest.ClusterID), subject, time.Now())
 	p.Must(p.Host.Account.Do(func() error {
-		return errors.Join(os.WriteFile(filepath.Join(p.Host.DataDir, "server.crt"), cert, 0o600), os.WriteFile(filepath.Join(p.Host.DataDir, "server.key"), key, 0o600))
+		return errors.Join(os.WriteFile(filepath.Join(p.Host.DataDir, "server.crt"), cert, 0o600),
+			os.WriteFile(filepath.Join(p.Host.DataDir, "server.key"), key, 0o600))
 	}))
 	with := func(more map[string]string) settings.ClusterParameters {
 		all := map[string]string{"ssl": "on"}
@@ -129,16 +145,24 @@ func TestValidationTriesAStart(t *testing.T) {
 	reload(with(nil))
 	for _, c := range []struct {
 		set     map[string]string
-		refused string // the names
+		refused string // the names of the refused parameters
 	}{
-		{set: map[string]string{"ssl_ciphers": "HIGH", "ssl_min_protocol_version": "TLSv1.3", "work_mem": "9MB", "max_wal_size": "1GB"}},
+		{
+			set: map[string]string{
+				"ssl_ciphers": "HIGH", "ssl_min_protocol_version": "TLSv1.3", "work_mem": "9MB",
+				"max_wal_size": "1GB",
+			},
+		},
 		{map[string]string{"ssl_ciphers": "foo", "ssl_prefer_server_ciphers": "off"}, "ssl_ciphers"},
 		{map[string]string{"ssl_ecdh_curve": "foo"}, "ssl_ecdh_curve"},
 		{map[string]string{"ssl_dh_params_file": "/nix"}, "ssl_dh_params_file"},
 		{map[string]string{"ssl_ca_file": "nix"}, "ssl_ca_file"},
 		{map[string]string{"ssl_crl_file": "/nix"}, "ssl_crl_file"},
 		{map[string]string{"ssl_cert_file": "/nix"}, "ssl_cert_file"},
-		{map[string]string{"ssl_min_protocol_version": "TLSv1.3", "ssl_max_protocol_version": "TLSv1.2"}, "ssl_max_protocol_version ssl_min_protocol_version"},
+		{
+			map[string]string{"ssl_min_protocol_version": "TLSv1.3", "ssl_max_protocol_version": "TLSv1.2"},
+			"ssl_max_protocol_version ssl_min_protocol_version",
+		},
 		{map[string]string{"wal_consistency_checking": "foo", "log_min_messages": "panic"}, "wal_consistency_checking"},
 		{map[string]string{"max_wal_size": "20MB"}, "max_wal_size"},
 		{map[string]string{"log_filename": "no/such.log", "log_file_mode": "0400"}, "log_file_mode log_filename"},
@@ -158,52 +182,65 @@ func TestValidationTriesAStart(t *testing.T) {
 
 	p.End(syscall.SIGINT)
 	p.Start()
-	p.Answer() // and writes down what it started with
+	p.Answer() // This also records the values of the successful start.
 	reload(with(map[string]string{"ssl_ciphers": "foo", "ssl_min_protocol_version": "TLSv1.3"}))
-	if changes, err := p.Validator.ValidateParameters(p.Ctx(), with(map[string]string{"ssl_ciphers": "foo", "ssl_ecdh_curve": "prime256v1"})); err != nil || changes[0].Refused != "" {
-		t.Errorf("a good value beside a bad one that is there: %+v, %v", changes, err)
+	next := with(map[string]string{"ssl_ciphers": "foo", "ssl_ecdh_curve": "prime256v1"})
+	if changes, err := p.Validator.ValidateParameters(p.Ctx(), next); err != nil || changes[0].Refused != "" {
+		t.Errorf("a valid value was refused because of an existing invalid one: %+v, %v", changes, err)
 	}
 	p.End(syscall.SIGINT)
-	failsToStart(p)
+	wantFailedStart(p)
 	p.Start()
-	inForce := "SELECT concat_ws(' ', current_setting('ssl'), current_setting('ssl_ciphers'), current_setting('ssl_min_protocol_version'))"
-	if got := pgtest.Value[string](p, inForce); got != "on HIGH:MEDIUM:+3DES:!aNULL TLSv1.3" {
-		t.Errorf("it started with %s", got)
+	effectiveQuery := "SELECT concat_ws(' ', current_setting('ssl'), current_setting('ssl_ciphers'), " +
+		"current_setting('ssl_min_protocol_version'))"
+	if got := pgtest.Value[string](p, effectiveQuery); got != "on HIGH:MEDIUM:+3DES:!aNULL TLSv1.3" {
+		t.Errorf("the server started with %s", got)
 	}
-	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), "PostgreSQL failed to start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list") {
-		t.Errorf("told: %s", wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	const want = "PostgreSQL failed to start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list"
+	if o := p.Answer(); !strings.HasPrefix(describeReverted(o), want) {
+		t.Errorf("unexpected report: %s", describeReverted(o))
 	}
 	reload(with(map[string]string{"ssl_ciphers": "HIGH"}))
-	p.Eventually("forgets the value, and waits for a restart", func(o pgmanager.Observation) bool {
+	p.Eventually("stops reporting the failed value, and needs a restart", func(o pgmanager.Observation) bool {
 		p.Auditor.AuditNext()
-		return wording.Describe(o.Conditions.Find(fsm.SettingsReverted)) == "" && slices.Equal(o.PendingRestart, []string{"ssl_ciphers"})
+		return describeReverted(o) == "" && slices.Equal(o.PendingRestart, []string{"ssl_ciphers"})
 	})
 	p.End(syscall.SIGINT)
 	p.Start()
-	if got, o := pgtest.Value[string](p, inForce), p.Answer(); got != "on HIGH TLSv1.2" || len(o.PendingRestart) > 0 {
-		t.Errorf("after another start: %s, waits for %v", got, o.PendingRestart)
+	if got, o := pgtest.Value[string](p, effectiveQuery), p.Answer(); got != "on HIGH TLSv1.2" ||
+		len(o.PendingRestart) > 0 {
+		t.Errorf("after another start: %s, with a restart pending for %v", got, o.PendingRestart)
 	}
 }
 
-// TestAccessRulesAreValidated: PostgreSQL reads new lines of pg_hba.conf before they are set; one that it refuses would be left out, and the next might let in whom it was to keep out.
+// TestAccessRulesAreValidated checks that PostgreSQL tests new pg_hba.conf lines before they are set, because a line
+// that it refuses cannot be applied as written.
 func TestAccessRulesAreValidated(t *testing.T) {
 	p := pgtest.Primary(t)
 	good := []string{
-		"hostssl all all all cert", "host all all 10.0.0.0 255.0.0.0 md5", "hostssl all app 10.0.0.0/8 scram-sha-256 clientcert=verify-full", `local "my db" all peer map=x`, "host all all all ldap ldapserver=x ldapprefix=y",
+		"hostssl all all all cert", "host all all 10.0.0.0 255.0.0.0 md5",
+		"hostssl all app 10.0.0.0/8 scram-sha-256 clientcert=verify-full", `local "my db" all peer map=x`,
+		"host all all all ldap ldapserver=x ldapprefix=y",
 	}
 	bad := []string{
-		"host all all 10.0.0.0 md5", "host all all 10.0.0.0/8 ldap", "local all all cert", `host "all all all md5`, "host all all 10.0.0.0/8 rejekt", "host all all all reject foo=bar", "host all all 10.0.0.0/99 reject",
+		"host all all 10.0.0.0 md5", "host all all 10.0.0.0/8 ldap", "local all all cert", `host "all all all md5`,
+		"host all all 10.0.0.0/8 rejekt", "host all all all reject foo=bar", "host all all 10.0.0.0/99 reject",
 	}
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: []string{"host all all 10.1.0.0 md5"}}}) // one that is there already is nobody's change
-	if report := strings.Join(view.AccessProblems(p.Answer().Conditions), ""); !strings.Contains(report, "host all all 10.1.0.0 md5") {
+	// An invalid line that is already set does not count as a change.
+	p.Apply(settings.Desired{
+		Phase: pgconf.Members, Nodes: pgtest.Everyone,
+		Cluster: settings.ClusterParameters{HBA: []string{"host all all 10.1.0.0 md5"}},
+	})
+	if report := accessReportOf(p); !strings.Contains(report, "host all all 10.1.0.0 md5") {
 		t.Errorf("the line is reported as %q", report)
 	}
-	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: slices.Concat([]string{pgconf.DefaultLine, "host all all 10.1.0.0 md5"}, good, bad)})
+	lines := slices.Concat([]string{pgconf.DefaultLine, "host all all 10.1.0.0 md5"}, good, bad)
+	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: lines})
 	p.Must(err)
 	var refused []string
 	for _, ch := range changes {
 		if ch.Name != "pg_hba.conf" || ch.Refused == "" {
-			t.Errorf("%+v", ch)
+			t.Errorf("unexpected change: %+v", ch)
 		}
 		refused = append(refused, ch.New)
 	}
@@ -245,13 +282,15 @@ func TestValidationRevealsNoFile(t *testing.T) {
 		refused(settings.ClusterParameters{Ident: []string{"m @" + file + " app"}})
 	}
 	refused(settings.ClusterParameters{Parameters: map[string]string{"ssl_ca_file": fifo}})
-	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: []string{"host all @" + key + " all reject"}})
+	roleList := settings.ClusterParameters{HBA: []string{"host all @" + key + " all reject"}}
+	changes, err := p.Validator.ValidateParameters(p.Ctx(), roleList)
 	if err != nil || len(changes) > 0 {
 		t.Errorf("a list of roles is refused: %v, %v", changes, err)
 	}
 }
 
-// Concurrent validations hold one session between them, and callers beyond the queue are refused.
+// TestValidationsQueue checks that concurrent validations use only one session, and that callers are refused when the
+// queue is full.
 func TestValidationsQueue(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.Validator.Queue().Running <- struct{}{}
@@ -259,7 +298,8 @@ func TestValidationsQueue(t *testing.T) {
 	var callers sync.WaitGroup
 	for range cap(results) {
 		callers.Go(func() {
-			_, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{"a.b": "1"}})
+			next := settings.ClusterParameters{Parameters: map[string]string{"a.b": "1"}}
+			_, err := p.Validator.ValidateParameters(p.Ctx(), next)
 			results <- err
 		})
 	}

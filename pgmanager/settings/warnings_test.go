@@ -17,71 +17,82 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestWarnings: what a person should know of a server's settings and databases, before a failover makes it matter.
+// TestWarnings checks the warnings about settings and databases that an operator should see before a failover.
 func TestWarnings(t *testing.T) {
 	p := pgtest.Primary(t)
-	p.SQL("CREATE SUBSCRIPTION loose CONNECTION 'host=nowhere.invalid' PUBLICATION p WITH (connect = false, slot_name = 'loose')")
+	p.SQL("CREATE SUBSCRIPTION loose CONNECTION 'host=nowhere.invalid' PUBLICATION p " +
+		"WITH (connect = false, slot_name = 'loose')")
 	p.SQL("ALTER SUBSCRIPTION loose ENABLE")
 	p.SQL("CREATE SUBSCRIPTION citus_shard_move_subscription_10_6 CONNECTION 'host=nowhere.invalid' PUBLICATION p " +
 		"WITH (connect = false, slot_name = 'move')")
 	p.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 ENABLE")
 	p.SQL("ALTER DATABASE template1 SET default_transaction_read_only = t")
 	if p.Host.Tools.Version.Major() >= 15 {
-		p.SQL("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' LOCALE_PROVIDER icu ICU_LOCALE 'en'")
+		p.SQL("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' " +
+			"LOCALE_PROVIDER icu ICU_LOCALE 'en'")
 		p.SQL("UPDATE pg_database SET datcollversion = 'of another host' WHERE datname = 'sorted'")
 	}
 	for deadline := time.Now().Add(pgtest.Timeout); ; <-time.After(100 * time.Millisecond) {
 		o := p.Answer()
-		loose := slices.Equal(o.AsyncSubscriptions, []string{"loose in database postgres"})
-		order := p.Host.Tools.Version.Major() < 15 || slices.ContainsFunc(view.SettingWarnings(o.Conditions), func(d string) bool { return strings.Contains(d, "sorted") && strings.Contains(d, "of another host") })
-		shut := slices.Contains(view.SettingWarnings(o.Conditions), "clients cannot write: default_transaction_read_only is on (set by ALTER DATABASE template1)")
-		if loose && order && shut {
+		hasAsync := slices.Equal(o.AsyncSubscriptions, []string{"loose in database postgres"})
+		warnings := view.SettingWarnings(o.Conditions)
+		hasCollation := p.Host.Tools.Version.Major() < 15 || slices.ContainsFunc(warnings, func(w string) bool {
+			return strings.Contains(w, "sorted") && strings.Contains(w, "of another host")
+		})
+		hasReadOnly := slices.Contains(warnings,
+			"clients cannot write: default_transaction_read_only is on (set by ALTER DATABASE template1)")
+		if hasAsync && hasCollation && hasReadOnly {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("subscriptions %q, doubts %q", o.AsyncSubscriptions, view.SettingWarnings(o.Conditions))
+			t.Fatalf("subscriptions %q, warnings %q", o.AsyncSubscriptions, warnings)
 		}
 	}
 	if got := pgtest.Value[string](p, "SHOW wal_sender_timeout"); got != "1min" {
-		t.Errorf("wal_sender_timeout is %s: only links between members are ended sooner", got)
+		t.Errorf("wal_sender_timeout is %s: only connections between members should have a shorter timeout", got)
 	}
 }
 
-// TestNextStart: a server that would not start again says so while it runs, wherever the missing library is named. So does one that lets nobody in.
-func TestNextStart(t *testing.T) {
+// TestProblemsOfNextStartAreReported checks that a running server reports settings that would prevent its next start,
+// wherever they are set. It also reports settings that make client logins fail.
+func TestProblemsOfNextStartAreReported(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
-	says := func(lib string) {
+	awaitBlocker := func(lib string) {
 		t.Helper()
-		p.Eventually("tells of "+lib, func(o pgmanager.Observation) bool {
+		p.Eventually("reports "+lib, func(o pgmanager.Observation) bool {
 			p.Auditor.AuditNext()
-			return strings.Contains(wording.Describe(o.Conditions.Find(fsm.StartBlockers...)), lib) && (wording.Describe(o.Conditions.Find(fsm.StartBlockers...)) == "") == (lib == "")
+			report := wording.Describe(o.Conditions.Find(fsm.StartBlockers...))
+			return strings.Contains(report, lib) && (report == "") == (lib == "")
 		})
 	}
-	says("")
+	awaitBlocker("")
 	good, err := os.ReadFile(p.Host.ConfigFile)
 	p.Must(err)
-	p.Must(os.WriteFile(p.Host.ConfigFile, append([]byte("shared_preload_libraries = 'plpgsql, no_such_library'\n"), good...), 0o600))
+	bad := append([]byte("shared_preload_libraries = 'plpgsql, no_such_library'\n"), good...)
+	p.Must(os.WriteFile(p.Host.ConfigFile, bad, 0o600))
 	p.Must(p.Applier.Reload(p.Ctx()))
-	says("no_such_library")
+	awaitBlocker("no_such_library")
 	p.Host.Parameters = map[string]string{"shared_preload_libraries": "misspelled"}
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
-	says("misspelled")
+	awaitBlocker("misspelled")
 	p.Host.Parameters = map[string]string{"shared_preload_libraries": "plpgsql"}
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
-	says("")
+	awaitBlocker("")
 
 	p.SQL("ALTER SYSTEM SET shared_buffers = '8000GB'")
-	says("shared_buffers = 8000GB")
+	awaitBlocker("shared_buffers = 8000GB")
 	p.SQL("ALTER SYSTEM RESET shared_buffers")
-	says("")
+	awaitBlocker("")
 
 	p.SQL("ALTER SYSTEM SET session_preload_libraries = 'auto_explane'")
 	p.SQL("ALTER ROLE ALL SET session_preload_libraries = 'nolib'")
 	p.Must(p.Applier.Reload(p.Ctx()))
-	p.Eventually("tells who is shut out", func(o pgmanager.Observation) bool {
+	p.Eventually("reports the missing session libraries", func(o pgmanager.Observation) bool {
 		p.Auditor.AuditNext()
 		all := strings.Join(view.SettingWarnings(o.Conditions), "\n")
-		return strings.Contains(all, "auto_explane in session_preload_libraries is not installed on this host (set in "+p.Host.DataDir) && strings.Contains(all, "nolib in session_preload_libraries is not installed on this host (set by ALTER ROLE ALL)")
+		const missing = " in session_preload_libraries is not installed on this host "
+		return strings.Contains(all, "auto_explane"+missing+"(set in "+p.Host.DataDir) &&
+			strings.Contains(all, "nolib"+missing+"(set by ALTER ROLE ALL)")
 	})
 }

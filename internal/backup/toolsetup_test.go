@@ -1,0 +1,210 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// testDamagedPage checks that a backup which reads a page with a wrong checksum is not usable, and names the file.
+func testDamagedPage(s *site) {
+	const file = "base/1/1255" // The catalog pg_proc of template1, which no session reads.
+	s.Stop(syscall.SIGINT)
+	s.Must("pg_checksums", "--enable", "--no-sync", "-D", s.Data())
+	f, err := os.OpenFile(filepath.Join(s.Data(), file), os.O_WRONLY, 0)
+	s.must(err)
+	_, err = f.WriteAt([]byte("damage"), 8000)
+	s.must(errors.Join(err, f.Close()))
+	s.Start()
+
+	before, err := s.List(s.ctx())
+	s.must(err)
+	created := s.Create(s.ctx(), true, nil)
+	after, err := s.List(s.ctx())
+	s.must(err)
+	if errors.Is(created, ErrChecksums) && strings.Contains(created.Error(), file) && len(after) == len(before) {
+		return
+	}
+	namesFile := func(b Backup) bool { return strings.Contains(b.Failed, file) }
+	if created != nil || !slices.ContainsFunc(after, namesFile) {
+		s.t.Errorf("error %v, backups %+v; want ErrChecksums or a failed backup that names %s", created, after, file)
+	}
+}
+
+// kind describes a backup tool under test. Its function env sets up a repository in a directory, and returns the
+// environment variables that point the tool to that repository.
+type kind struct {
+	name  string
+	tool  string
+	needs []string // programs that have to be installed
+	long  bool
+	env   func(s *site, repository string) []string
+	skips map[string]string // maps the name of each skipped contract case to the reason
+}
+
+const notFiles = "the test cannot reach the files of an object store"
+
+var kinds = []kind{
+	{
+		name: "pgBackRest", tool: "pgbackrest", needs: []string{"pgbackrest"},
+		env: func(s *site, repository string) []string {
+			return s.pgBackRest(repository, "repo1-path="+repository)
+		},
+	},
+	{
+		name: "pgBackRest over TLS", tool: "pgbackrest", needs: []string{"pgbackrest", "openssl"},
+		env: setUpRepositoryHost,
+	},
+	{
+		name: "pgBackRest on S3", tool: "pgbackrest", needs: []string{"pgbackrest", "weed"}, long: true,
+		env: setUpObjectStore,
+		skips: map[string]string{
+			"a push is killed":                 notFiles,
+			"a repository that cannot be used": notFiles,
+			"disk is full":                     notFiles,
+			"damage is found":                  notFiles,
+		},
+	},
+	{
+		name: "directory.sh", tool: shippedScript("directory.sh"),
+		env: func(_ *site, repository string) []string { return []string{"BACKUP_DIR=" + repository} },
+	},
+	{
+		name: "barman.sh", tool: shippedScript("barman.sh"), long: true,
+		needs: []string{"barman", "barman-wal-archive", "jq", "rsync"},
+		env:   setUpBarman,
+	},
+	{
+		name: "wal-g.sh", tool: shippedScript("wal-g.sh"), needs: []string{"wal-g", "jq"}, long: true,
+		env: func(s *site, repository string) []string {
+			write(s.t, repository+".env",
+				"WALG_FILE_PREFIX="+repository+"\nWALG_DELTA_MAX_STEPS=3\nWALG_PG_WAL_SIZE=1\n")
+			return []string{"WALG_ENV=" + repository + ".env"}
+		},
+		skips: map[string]string{"a damaged page": "wal-g.sh verifies no checksums"},
+	},
+}
+
+func (s *site) pgBackRest(repository string, options ...string) []string {
+	write(s.t, repository+".conf", fmt.Sprintf(conflictingConfig, strings.Join(options, "\n"), repository))
+	return []string{"PGBACKREST_CONFIG=" + repository + ".conf"}
+}
+
+// setUpRepositoryHost serves the repository directory through pgBackRest's own TLS server. That server's configuration
+// names no database host.
+func setUpRepositoryHost(s *site, repository string) []string {
+	port, cert, key := s.freePort(), repository+".crt", repository+".key"
+	_, _, err := runProgram(s.ctx(), s.manager.Host, []string{
+		"openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", "-out", cert, "-keyout",
+		key,
+	}, nil, nil)
+	s.must(err)
+	write(s.t, repository+".host", strings.Join([]string{
+		"[global]", "repo1-path=" + repository, "lock-path=" + repository + ".host-lock", "log-level-file=off",
+		"tls-server-address=localhost", "tls-server-port=" + port,
+		"tls-server-auth=localhost=group", "tls-server-ca-file=" + cert, "tls-server-cert-file=" + cert,
+		"tls-server-key-file=" + key,
+	}, "\n"))
+	s.startDaemon("localhost:"+port, "pgbackrest", "--config="+repository+".host", "server")
+	return s.pgBackRest(repository, "repo1-host=localhost", "repo1-host-type=tls", "repo1-host-port="+port,
+		"repo1-host-config="+repository+".host",
+		"repo1-host-ca-file="+cert, "repo1-host-cert-file="+cert, "repo1-host-key-file="+key)
+}
+
+// setUpObjectStore runs SeaweedFS as an S3 server behind a TLS proxy.
+func setUpObjectStore(s *site, repository string) []string {
+	port := s.freePort()
+	write(s.t, repository+".json", `{"identities":[{"name":"anonymous","actions":["Admin"]},`+
+		`{"name":"a","credentials":[{"accessKey":"a","secretKey":"b"}],"actions":["Admin"]}]}`)
+	s.startDaemon(s.IP+":"+port, "weed", "server", "-dir="+repository, "-ip="+s.IP, "-ip.bind="+s.IP,
+		"-master.volumeSizeLimitMB=64", "-master.telemetry=false", "-volume.max=30",
+		"-s3", "-s3.port="+port, "-s3.port.grpc="+s.freePort(), "-s3.config="+repository+".json")
+	front := httptest.NewTLSServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		r.SetURL(&url.URL{Scheme: "http", Host: s.IP + ":" + port})
+		r.Out.Host = r.In.Host // The request's signature covers the host.
+	}})
+	s.t.Cleanup(front.Close)
+	s.Eventually("has a bucket", func(ctx context.Context) bool {
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, front.URL+"/backups", nil)
+		s.must(err)
+		res, err := front.Client().Do(req)
+		return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK
+	})
+	// pgBackRest 2.45 cannot match a certificate to an IP address.
+	return s.pgBackRest(repository, "repo1-type=s3", "repo1-path=/shop", "repo1-s3-bucket=backups",
+		"repo1-s3-endpoint="+front.Listener.Addr().String(),
+		"repo1-s3-region=us-east-1", "repo1-s3-uri-style=path", "repo1-s3-key=a", "repo1-s3-key-secret=b",
+		"repo1-storage-verify-tls=n")
+}
+
+// setUpBarman sets up Barman on the local host. A fake ssh runs each command locally, so the test needs no accounts or
+// keys.
+func setUpBarman(s *site, repository string) []string {
+	home := s.makeDir(filepath.Base(repository) + ".home")
+	uid := os.Getuid()
+	if s.Cred != nil {
+		uid = int(s.Cred.Uid)
+	}
+	account, err := user.LookupId(strconv.Itoa(uid))
+	s.must(err)
+	write(s.t, home+"/.barman.conf", fmt.Sprintf(`[barman]
+barman_user = %s
+barman_home = %s
+barman_lock_directory = %s
+log_file = %[3]s/log
+compression = gzip
+[group]
+description = a test
+conninfo = host=%s port=%d user=postgres dbname=postgres
+backup_method = postgres
+archiver = on
+`, account.Username, repository, home, s.Dir, s.Port))
+	const fakeSSH = "#!/bin/sh\n" +
+		"while case $1 in -o | -l) shift ;; -*) ;; *) false ;; esac; do shift; done\n" +
+		"shift\nexec sh -c \"$*\"\n"
+	write(s.t, home+"/ssh", fakeSSH)
+	s.must(os.Chmod(home+"/ssh", 0o755)) //nolint:gosec // The script has to be executable.
+	return []string{
+		"HOME=" + home, "PATH=" + home + ":" + s.Bin + ":" + os.Getenv("PATH"), "BARMAN_HOST=localhost",
+		"BARMAN_CLIENT=localhost",
+	}
+}
+
+func (s *site) freePort() string {
+	l, err := new(net.ListenConfig).Listen(s.ctx(), "tcp", "127.0.0.1:0")
+	s.must(err)
+	defer l.Close()
+	return strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
+}
+
+// startDaemon runs a server as PostgreSQL's account until the test ends, and waits until it listens.
+func (s *site) startDaemon(address string, argv ...string) {
+	cmd := exec.CommandContext(s.t.Context(), argv[0], argv[1:]...) //nolint:gosec // The test chooses the command.
+	var stderr strings.Builder
+	cmd.Dir, cmd.Env, cmd.Stderr = s.Dir, append(os.Environ(), "HOME="+s.Dir), &stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.Cred, Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	s.must(cmd.Start())
+	s.t.Cleanup(func() {
+		if err := cmd.Wait(); s.t.Failed() {
+			s.t.Logf("%s: %v\n%.2000s", argv[0], err, &stderr)
+		}
+	})
+	s.Eventually("finds "+argv[0]+" listening", func(ctx context.Context) bool {
+		c, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		return err == nil && c.Close() == nil
+	})
+}
