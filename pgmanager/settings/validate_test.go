@@ -31,12 +31,23 @@ func TestClusterParameters(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.Host.Parameters["work_mem"] = "7MB"
 	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{
-		"work_mem": "64MB", "geqo": "off", "max_locks_per_transaction": "300", "log_connections": "on",
-		"no_such_parameter": "1", "maintenance_work_mem": "12 apples", "random_page_cost": "-1",
-		"log_line_prefix": "", "synchronous_standby_names": "", "primary_conninfo": "",
-		"default_transaction_read_only": "true",
-		"fsync":                         "off", "shared_preload_libraries": "no_such_library", "myapp.tenant": "x",
-		"superuser_reserved_connections": "50", "dynamic_library_path": "/x", "unix_socket_permissions": "0000",
+		"work_mem":                       "64MB",
+		"geqo":                           "off",
+		"max_locks_per_transaction":      "300",
+		"log_connections":                "on",
+		"no_such_parameter":              "1",
+		"maintenance_work_mem":           "12 apples",
+		"random_page_cost":               "-1",
+		"log_line_prefix":                "",
+		"synchronous_standby_names":      "",
+		"primary_conninfo":               "",
+		"default_transaction_read_only":  "true",
+		"fsync":                          "off",
+		"shared_preload_libraries":       "no_such_library",
+		"myapp.tenant":                   "x",
+		"superuser_reserved_connections": "50",
+		"dynamic_library_path":           "/x",
+		"unix_socket_permissions":        "0000",
 	}})
 	p.Must(err)
 	want := []settings.Change{
