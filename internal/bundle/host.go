@@ -50,9 +50,11 @@ func (h *hostFiles) add(name, text string, err error) {
 	}
 }
 
-// CollectHostFiles returns this host's files for a support bundle, as a map from file name to content. The argument
-// gatherFacts probes the host for the doctor's report; only tests replace doctor.GatherLocal. The files may still
-// contain secrets, so the caller must pass them through a Redactor.
+// CollectHostFiles returns this host's files for a support bundle, as a map from file name to content. The files may
+// still contain secrets, so the caller must pass them through a Redactor.
+//
+// The function gatherFacts probes the host for the report of 'matriarch doctor'. It is doctor.GatherLocal, except in
+// tests.
 func CollectHostFiles(
 	ctx context.Context, q doctor.Request, gatherFacts func(context.Context, doctor.Request) doctor.Facts,
 ) map[string]string {
@@ -98,8 +100,9 @@ func CollectHostFiles(
 	return h.files
 }
 
-// addLogs adds the ends of the sentinel's and PostgreSQL's log files. It reads PostgreSQL's logs with the permissions
-// of PostgreSQL's account, because that account can choose their paths.
+// addLogs adds the last part of the sentinel's and PostgreSQL's log files to the bundle. It reads PostgreSQL's logs
+// with the permissions of PostgreSQL's account. That account controls the logs' paths, and could otherwise make root
+// read any file.
 func (h *hostFiles) addLogs(cfg config.Config) {
 	text, err := account.Account{}.Tail(filepath.Join(cfg.StateDir, "sentinel.log"), 0, maxLogTail)
 	h.add("logs/sentinel.log", lastLines(string(text)), err)

@@ -10,16 +10,16 @@ import (
 
 // Redactor removes secrets from the files of a support bundle. It removes keys and passwords from every file.
 //
-// From logs and other free text, it also removes fragments (substrings) of confidential settings, such as the words of
-// archive_command. The other files are built from allow-lists, and removing a fragment such as 100000 would corrupt
-// them.
+// From logs and other free text, it also removes substrings of confidential settings, such as each word of
+// archive_command. It does not do so in structured files. Those contain only values that are known to be safe, and
+// removing a common substring such as "100000" would corrupt them.
 type Redactor struct {
 	structured, freeText *redact.Redactor
 }
 
-// NewRedactor returns a Redactor for a host's secrets and for the confidential parameter values in the cluster state.
-// The argument state may be nil. The names of nodes, databases and Matriarch's PostgreSQL roles are kept, even if they
-// occur in a confidential value.
+// NewRedactor returns a Redactor that removes a host's secrets and the confidential parameter values in the cluster
+// state. The argument state may be nil. The names of nodes, databases and Matriarch's PostgreSQL roles are not secret,
+// so they are not redacted even if they occur in a confidential value.
 func NewRedactor(host Secrets, state *fsm.State) Redactor {
 	fragments, names := slices.Clone(host.fragments), slices.Clone(host.names)
 	if state != nil {

@@ -125,8 +125,8 @@ func parameterFragments(p fsm.Parameters) (secrets []string) {
 var keywordList = regexp.MustCompile(`^[\w./$*-]+(, *[\w./$*-]+)*$`)
 
 // valueFragments returns the substrings to redact for one parameter's value, or nil if the value is not confidential.
-// PostgreSQL's built-in parameters, whose names have no dot, contain secrets only in commands and connection strings. A
-// built-in parameter that is a plain keyword or path therefore needs no redaction.
+// It also returns nil for a plain keyword or path in a built-in parameter (one whose name has no dot), because built-in
+// parameters contain secrets only in commands and connection strings.
 func valueFragments(name, value string) []string {
 	isKeywordOrPath := !strings.Contains(name, ".") && keywordList.MatchString(value)
 	if authz.IsParameterVisible(name) || isKeywordOrPath || value == authz.Hidden {

@@ -231,8 +231,9 @@ func (d *Demo) Down(ctx context.Context, keep bool) error {
 	return nil
 }
 
-// stopOrKill stops a node cleanly. If PostgreSQL has stopped and the agent is still waiting for other nodes, it kills
-// the remaining processes.
+// stopOrKill tries to stop a node cleanly. If that times out although PostgreSQL has stopped, it kills the node's
+// remaining processes. This happens when all nodes stop together, and the last agents wait for a Raft leader that no
+// longer exists.
 func (d *Demo) stopOrKill(ctx context.Context, n Node) error {
 	err := d.stop(ctx, n, downTimeout)
 	if err == nil {

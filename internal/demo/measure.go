@@ -143,8 +143,9 @@ func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
 
 func percent(cpu, took time.Duration) float64 { return 100 * cpu.Seconds() / took.Seconds() }
 
-// readUsage returns the CPU time of all agents and sentinels, and the CPU time of all the nodes' processes. The result
-// rss is the resident memory in kB of agent and sentinel together, on the node where it is largest.
+// readUsage measures the resources that the demo cluster uses. The result agents is the total CPU time of all agents
+// and sentinels, and the result all also includes PostgreSQL. The result rss is the highest resident memory, in kB,
+// that any node's agent and sentinel use together.
 func (d *Demo) readUsage() (agents, all time.Duration, rss int64, err error) {
 	ps, err := listProcesses()
 	if err != nil {

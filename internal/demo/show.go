@@ -20,8 +20,9 @@ const (
 	steadyWriteTime = time.Second // how long writes must succeed before and after an outage
 )
 
-// Show runs the whole demo: it starts the cluster, causes two outages while a client writes, counts the rows, and
-// removes the cluster unless keep is set.
+// Show runs the whole demonstration. It starts the cluster, causes two outages while a client writes, and checks that
+// no acknowledged row was lost. It then removes the cluster, unless the argument keep is true and the demonstration
+// succeeded.
 func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 	d.printf("Starting seven nodes in %s: a coordinator group of three, and two worker groups of two.", d.cfg.Dir)
 	// Show removes its own cluster even after an interrupt, but never an existing one.

@@ -44,9 +44,10 @@ func (d *Demo) dsn() (string, error) {
 	return u.String(), nil
 }
 
-// SuperuserParams returns the libpq TLS parameters with which the superuser connects. The superuser authenticates with
-// a client certificate from a node's state directory, because its password is not accepted over the network. The demo
-// needs the superuser because the imitation of Citus for tests supports no other role.
+// SuperuserParams returns the libpq TLS parameters for connecting to the demo cluster as the superuser. They name a
+// client certificate in a node's state directory, because the superuser's password is not accepted over the network.
+// The demo connects as the superuser because it may run on a fake Citus extension for tests, which supports no other
+// role.
 func (d *Demo) SuperuserParams() (url.Values, error) {
 	for _, n := range d.Nodes() {
 		dir := filepath.Join(n.stateDir(), "pg", "tls")
@@ -60,9 +61,9 @@ func (d *Demo) SuperuserParams() (url.Values, error) {
 	return nil, errors.New("could not find the superuser's certificate in any node's state directory")
 }
 
-// startWriter starts a client that inserts rows through the coordinator's primary. The client repeats a value of the
-// distribution column until an insert is acknowledged. Otherwise inserts into one worker group could hide an outage of
-// the other.
+// startWriter starts a client that inserts rows into a distributed table through the coordinator's primary. After a
+// failed insert, the client retries with the same distribution key, and so with the same worker group. Otherwise
+// successful inserts into another worker group would hide the outage.
 func startWriter(ctx context.Context, dsn string) *workload.Writer {
 	slot := 0
 	insert := func(ctx context.Context, c *pgx.Conn, n int64) error {
@@ -76,7 +77,8 @@ func startWriter(ctx context.Context, dsn string) *workload.Writer {
 	return workload.StartWriter(ctx, &workload.Ledger{}, opts)
 }
 
-// waitWriting waits until as many new inserts have been acknowledged as the writer attempts in steadyWriteTime.
+// waitWriting waits until writes work steadily, that is, until about one second's worth (steadyWriteTime) of new
+// inserts have been acknowledged.
 func waitWriting(ctx context.Context, w *workload.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, outageTimeout)
 	defer cancel()

@@ -177,8 +177,9 @@ func checkPorts(f Facts, r *report) {
 	r.okIfEmpty("all ports (%d) are free or in use by this node", len(f.Ports))
 }
 
-// checkSites warns if the loss of one host or zone would cost the Raft majority or leave a group without a primary.
-// With two database servers, the location of the third voter determines which failures the cluster survives.
+// checkSites warns if the loss of a single host or zone would cost the Raft majority or leave a group without a
+// primary. This matters most in a cluster with two database servers, where the location of the third Raft voter
+// determines which failures the cluster survives.
 func checkSites(f Facts, r *report) {
 	var servers, arbiters []NodeLocation
 	zones, zoned := map[string]string{}, true // zones maps each zone to one of its database servers

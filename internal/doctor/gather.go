@@ -358,9 +358,9 @@ const (
 	clockSampleTime = 500 * time.Millisecond
 )
 
-// gatherDisks examines the file systems of the state, Raft and data directories, and times fsync once for each device.
-// It accesses a path as root only if no other user can change the path. Otherwise it acts as PostgreSQL's account,
-// which the argument server names.
+// gatherDisks examines the file systems of the state, Raft and data directories, and measures the fsync latency once
+// for each device. If a user other than root could redirect a path, for example with a symbolic link, gatherDisks
+// accesses that path with the permissions of PostgreSQL's account (the argument server) instead of root's.
 func gatherDisks(cfg config.Config, server account.Account) []Disk {
 	timed := map[uint64]Disk{}
 	var out []Disk
@@ -545,8 +545,9 @@ func readClocks() clockSample {
 	return clockSample{read(unix.CLOCK_REALTIME), read(unix.CLOCK_MONOTONIC), read(unix.CLOCK_MONOTONIC_RAW)}
 }
 
-// gatherClock fills c with the clocksource, the synchronization state, and the jump and drift of the clocks since the
-// sample start. It waits until that sample is at least half a second old.
+// gatherClock fills c with the kernel's clocksource and synchronization state. It also measures how far the clocks have
+// jumped and drifted since the earlier reading in the argument start. For that measurement, it waits until the earlier
+// reading is at least half a second old.
 func gatherClock(ctx context.Context, m Machine, start clockSample, c *Clock) {
 	sys := "/sys/devices/system/clocksource/clocksource0/"
 	c.Source = readValue(m, sys+"current_clocksource")

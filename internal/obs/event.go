@@ -14,7 +14,7 @@ type Kind string
 const (
 	Granted       Kind = "granted"      // A node got the lease of a group.
 	Promoted      Kind = "promoted"     // A standby was promoted.
-	Released      Kind = "released"     // The holder released its lease.
+	Released      Kind = "released"     // A primary released its lease.
 	Expired       Kind = "expired"      // A lease expired.
 	SyncChanged   Kind = "sync_changed" // The synchronous set changed.
 	FailoverDone  Kind = "failover"     // A new primary accepts clients.

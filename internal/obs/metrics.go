@@ -32,8 +32,9 @@ type Metrics struct {
 // They range from a commit on a fast disk to a stall in which leases expire.
 var tickBuckets = []float64{.002, .005, .01, .02, .05, .1, .2, .5, 1, 2, 5}
 
-// Scope returns the public short name of a cluster, which is its ID up to the first hyphen. The full ID is not
-// published, because a node's port for other nodes answers more kinds of requests to a client that knows it.
+// Scope returns the short name of a cluster for the metric label "scope": the cluster's ID up to the first hyphen. The
+// full ID is not published, because a client that knows it can make additional kinds of requests on the port for
+// connections between nodes.
 func Scope(clusterID string) string {
 	scope, _, _ := strings.Cut(clusterID, "-")
 	return scope
@@ -76,7 +77,8 @@ func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{})
 }
 
-// CountDecision increments the counter of the decisions that the rule with the given ID has made.
+// CountDecision counts one decision of the rule-based decision logic. The argument rule is the ID of the rule that made
+// the decision, and becomes a label of the counter.
 func (m *Metrics) CountDecision(rule string) { m.decisions.WithLabelValues(rule).Inc() }
 
 // CountElection increments the counter of the Raft elections that this node has won.
@@ -85,8 +87,8 @@ func (m *Metrics) CountElection() { m.elections.Inc() }
 // ObserveTick records how long one of the Raft leader's periodic lease renewals took from proposal to commit.
 func (m *Metrics) ObserveTick(d time.Duration) { m.tick.Observe(d.Seconds()) }
 
-// CountFailover increments the group's failover counter. It is called when a primary opens for writes under a new
-// epoch.
+// CountFailover increments the group's failover counter. The node calls it whenever a primary starts to accept writes
+// in a new epoch.
 func (m *Metrics) CountFailover(group fsm.GroupID) {
 	m.failovers.WithLabelValues(groupLabel(group)).Inc()
 }

@@ -73,7 +73,8 @@ func (s PostgresState) String() string {
 	return stateNames[s]
 }
 
-// collectPatroni sends Patroni's series with Patroni's types, in which WAL positions and the timeline are counters.
+// collectPatroni exports the patroni_* metrics. For compatibility it uses the same metric types as Patroni, so WAL
+// positions and the timeline are counters rather than gauges.
 func collectPatroni(e emitter, p Patroni) {
 	e.gauge("patroni_version", float64(p.Version), "Version of Patroni whose REST API and metrics Matriarch emulates.")
 	e.boolGauge("patroni_postgres_running", p.PostgresRunning, "1 if PostgreSQL is running, else 0.")

@@ -8,8 +8,9 @@ import (
 const problemHelp = "1 for each problem that 'matriarch status' lists, 0 for a problem code that does not occur. " +
 	"Only the Raft leader exports it, except that a node without a Raft leader exports the code no-leader."
 
-// collectProblems sends a gauge of 1 for each problem. The Raft leader also sends a 0 for each problem code that does
-// not occur. Any other node reports only the problem that it has no Raft leader.
+// collectProblems exports the cluster's problems as gauges. The Raft leader exports 1 for each current problem, and 0
+// for each kind of problem that is absent. Other nodes may have stale state, so the only problem that they export is
+// the absence of a Raft leader.
 func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 	labelled := func(p view.Problem) emitter {
 		return e.withLabel("code", string(p.Code)).withLabel("grade", string(p.Grade)).

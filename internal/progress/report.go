@@ -21,9 +21,12 @@ type ReportTracker struct {
 	replayStart fsm.LSN // where the long replay began, or 0 if there is none
 }
 
-// AddToReport returns the node's report r with the progress, the rate and the remaining time filled in. primaryLSN is
-// the primary's last reported position, or 0. replayedLSN and endLSN give the progress of a starting server that
-// accepts no connections yet; otherwise both are 0.
+// AddToReport takes a node's status report r, and returns it with the progress, the rate and the remaining time of its
+// clone, rewind or WAL replay filled in.
+//
+// primaryLSN is the primary's last reported WAL position, or 0 if it is unknown. replayedLSN and endLSN are the current
+// and the final position of WAL replay on a server that is still starting and cannot be queried. For any other server,
+// both are 0.
 func (p *ReportTracker) AddToReport(
 	now time.Time, r fsm.Report, primaryLSN, replayedLSN, endLSN fsm.LSN,
 ) fsm.Report {

@@ -12,8 +12,9 @@ func isControl(r rune) bool {
 	return unicode.IsControl(r) || r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
 }
 
-// Escaping returns a writer that replaces each control character except newline and tab with \uXXXX. Escaped JSON still
-// decodes to the same values. The function Of can still detect a terminal behind the returned writer.
+// Escaping returns a writer that replaces each control character except newline and tab with \uXXXX. JSON that is
+// escaped in this way still decodes to the same values. The wrapper does not hide from this package that w is a
+// terminal.
 func Escaping(w io.Writer) io.Writer { return escapingWriter{w} }
 
 type escapingWriter struct{ to io.Writer }

@@ -84,7 +84,8 @@ func (s Stream) Help(help string) {
 	}
 }
 
-// continuesSentence reports whether the next line belongs to the same sentence.
+// continuesSentence reports whether, in a help text, the line next continues the sentence in the preceding line, so
+// that the two lines can be joined before they are wrapped.
 func continuesSentence(line, next, indent string) bool {
 	rest, ok := strings.CutPrefix(next, indent)
 	return ok && rest != "" && rest[0] != ' ' && !strings.HasSuffix(line, ".") &&

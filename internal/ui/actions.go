@@ -32,7 +32,7 @@ var actions = map[string]func(*actionPlan, context.Context) error{
 }
 
 // setTitle sets the title of the confirmation page, the label of its button, and the equivalent command line. The
-// arguments title and command are format strings with a %d for the group's number.
+// arguments title and command may contain placeholders, such as { --group}, that stand for the action's group.
 func (a *actionPlan) setTitle(title, button, command string) {
 	a.Title, a.Button, a.Command = a.label().Expand(title), button, a.label().Expand(command)
 }
@@ -166,9 +166,9 @@ func (a *actionPlan) beginMaintenance(ctx context.Context) error {
 	return err
 }
 
-// endMaintenance prepares the end of a group's maintenance. It returns an error unless every server still runs in its
-// former role. After a change of roles an operator may have to choose whose data to keep, which only the command line
-// supports.
+// endMaintenance prepares the action that ends a group's maintenance mode. It returns an error if any server has
+// changed its role (primary or standby) during the maintenance. In that case an operator may have to choose which
+// server's data to keep, and only the command line offers that choice.
 func (a *actionPlan) endMaintenance(ctx context.Context) error {
 	a.setTitle("End maintenance{ of group}?", "End maintenance", "matriarch maintenance end{ --group}")
 	a.addEffect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))

@@ -279,8 +279,9 @@ func parametersSection(state *fsm.State) section {
 	return s
 }
 
-// overridingNodes returns the names of the nodes in a scope whose own configuration file sets the parameter. A trial
-// takes precedence over the file, so it is never overridden.
+// overridingNodes returns the names of the nodes whose local configuration file overrides a PostgreSQL parameter that
+// the cluster state sets for the given scope (the cluster, a group or a node). A value that is being tested temporarily
+// on one node takes precedence over the file, so that scope gives no names.
 func overridingNodes(state *fsm.State, scope fsm.Scope, parameter string) (names []string) {
 	for _, n := range state.Servers() {
 		_, isSet := n.Settings[strings.ToLower(parameter)]

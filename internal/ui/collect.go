@@ -45,8 +45,9 @@ type fetchResult[V any] struct {
 	at    time.Time // when the fetch began
 }
 
-// get returns the result for a key, and calls ask in the background if the cached result is older than the interval. If
-// ctx ends before ask returns, get returns the previous result, or errPending if there is no recent one.
+// get returns the cached result for a key. If the result is older than the cache's refresh interval, get starts the
+// function ask in a goroutine and waits for the new result. If ctx ends first, get returns the previous result, or
+// errPending if there is no recent one.
 func (c *fetchCache[V]) get(
 	ctx context.Context, now time.Time, key string, ask func(context.Context) (V, error),
 ) fetchResult[V] {
@@ -151,8 +152,9 @@ func (s *Server) fetchRemoteStatuses(p *pageData, withCitus bool) {
 	wg.Wait()
 }
 
-// fetchCitus sends a read-only Citus call to the Raft leader, so that the pages of all nodes share the leader's
-// database connections. If there is no leader, or the leader is an arbiter, this node handles the call.
+// fetchCitus returns the cached result of a read-only query of Citus. The query normally runs on the Raft leader, so
+// that the web pages of all nodes share one set of database connections. It runs on this node if there is no leader, or
+// if the leader is an arbiter.
 func (s *Server) fetchCitus(
 	ctx context.Context, own view.Status, call *admin.CitusCall,
 ) fetchResult[[]admin.CitusAnswer] {

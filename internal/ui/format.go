@@ -99,8 +99,8 @@ func parseBlocks(text string) (out []block) {
 	return out
 }
 
-// serveRunbook serves one runbook, or the list of runbooks. A login is needed only if api.reads is closed, because a
-// runbook reveals nothing about this cluster.
+// serveRunbook serves one runbook, or the list of runbooks. Runbooks reveal nothing about this cluster, so they need no
+// login unless the setting api.reads is "closed", which requires a login for every page.
 func (s *Server) serveRunbook(w http.ResponseWriter, r *http.Request) {
 	p, name := s.newPageData(r), r.PathValue("name")
 	text, known := runbooks.Text(name)

@@ -15,15 +15,16 @@ import (
 	"matriarch/internal/view"
 )
 
-// pageData holds the request and the data for rendering one web page. Templates see only the exported fields. For an
-// unauthenticated client, only fillPublicOverview adds data about the cluster.
+// pageData holds the request and the data for rendering one web page. Templates see only the exported fields. If the
+// client is unauthenticated, no method other than fillPublicOverview may add data about the cluster, so that nothing
+// confidential is shown.
 type pageData struct {
 	Page, Title string
 	Path        string
 	Node        string   // the node that serves the page
 	Who         *visitor // nil: an unauthenticated client
 	Live        bool     // The page refreshes itself.
-	Busy        bool     // An operation is under way, so the page refreshes more often.
+	Busy        bool     // An operation is in progress, so the page refreshes more often.
 	Summary     *view.Summary
 	Age, At     string      // the age and the time of the displayed status
 	DownGroup   fsm.GroupID // the first group that is down

@@ -50,8 +50,9 @@ type formField struct {
 	Choices                  []string
 }
 
-// confirmationForm records a successful dry run. It permits one execution of the action, provided that the group's
-// lease and the action's command are still those that the visitor saw.
+// confirmationForm is the server's record of a confirmation page that it showed after a successful dry run of an
+// action. The record permits one execution of the action, provided that the group's lease and the action's command have
+// not changed since the dry run.
 type confirmationForm struct {
 	who, path, command, subject string
 	lease                       fsm.Lease
@@ -92,8 +93,9 @@ func (s *Server) admitAction(w http.ResponseWriter, p *pageData) bool {
 	return false
 }
 
-// buildPlan validates the requested action without executing it. It reads the state through the Raft log, because a
-// partitioned node may not know of a new primary or of a removed user.
+// buildPlan validates the requested action without executing it. It uses a linearizable read of the cluster state
+// (through the Raft log), because the local copy on a partitioned node may not show a new primary or the removal of a
+// user.
 func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason string) (*actionPlan, error) {
 	a := &actionPlan{Title: "Not possible", s: p.s, options: options}
 	state, err := p.s.cfg.Source.Snapshot(ctx)
@@ -127,7 +129,7 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 	return a, a.runner.CheckCommands(ctx, a.st, a.cmd)
 }
 
-// execute runs the action. The runner records it in the history.
+// execute runs the confirmed action, which is also recorded in the cluster's history.
 func (a *actionPlan) execute(ctx context.Context) error {
 	if a.run == nil {
 		return a.runner.Submit(ctx, a.cmd)

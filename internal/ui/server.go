@@ -32,8 +32,8 @@ type Config struct {
 	Passwords   bool // A login with a password is offered (api.username is set).
 }
 
-// Authenticator lets the web page use the credentials and the limit on failed logins of the REST API. api.Server
-// implements it.
+// Authenticator checks logins to the web page. api.Server implements it, so that the web page and the REST API share
+// their credentials and their limit on failed logins.
 type Authenticator interface {
 	ClientCertificateName(*http.Request) (name string, ok bool)
 	AttemptLogin(r *http.Request, right func() bool) (status int)
@@ -136,8 +136,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.handler.ServeHTTP(w, r)
 }
 
-// livePageHandler returns the handler of the named self-refreshing page. For a client without a login, the overview and
-// the group pages show the public overview, because alerts link to them. All other pages show the login form.
+// livePageHandler returns the handler of the named self-refreshing page. A client that has not logged in gets the login
+// form. The exceptions are the overview and the group pages: alerts link to them, so they show such a client a reduced,
+// public overview.
 func (s *Server) livePageHandler(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		p := s.newPageData(r)
@@ -164,9 +165,9 @@ func (s *Server) livePageHandler(name string) http.HandlerFunc {
 	}
 }
 
-// acquireRenderSlot waits for one of the slots that limit concurrent rendering, and reports false after a timeout. One
-// user, or one address without a login, competes for at most renderSlotsPerClient slots, so that it cannot starve other
-// clients.
+// acquireRenderSlot acquires the semaphore that limits how many pages are rendered concurrently. It reports false after
+// a timeout. Each client (a user, or an IP address without a login) may hold or wait for at most renderSlotsPerClient
+// slots, so that it cannot starve other clients.
 func (s *Server) acquireRenderSlot(p *pageData) (release func(), ok bool) {
 	ctx, cancel := context.WithTimeout(p.r.Context(), renderSlotTimeout)
 	defer cancel()

@@ -106,11 +106,12 @@ type Requester struct {
 	IsArbiter bool
 }
 
-// role returns the visitor's role according to the state s, or "" if the session is no longer valid. A visitor who is
-// not a user in the state is an operator, which suffices for every action of the page.
+// role returns the permissions of a logged-in visitor, or "" if the session is no longer valid. A named user has the
+// role that the cluster state s gives that user. Any other visitor has the operator role, which suffices for every
+// action of the web page.
 //
-// The node that requested the login code vouches for the visitor's identity. The session therefore ends when that node
-// is removed, and is limited to the viewer role if that node is an arbiter.
+// A visitor may have logged in with a single-use code that a node requested. The session then rests on trust in that
+// node. It ends when the node is removed, and it is limited to the viewer role if the node is an arbiter.
 func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
 	if s != nil && v.requester.Node != "" {
 		if _, removed := s.Removed[v.requester.Node]; removed {
@@ -131,9 +132,9 @@ func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
 	return role
 }
 
-// hashCredentialsAndCAs returns a hash of the API's credentials and the trusted CAs. Login codes and sessions become
-// invalid when the hash changes. The CAs are included because anyone with a CA's key can request a login code in the
-// name of any node.
+// hashCredentialsAndCAs returns a hash of the REST API's credentials and the trusted CAs. Login codes and sessions
+// become invalid when the hash changes. The CAs are included because anyone who has a CA's key can forge a node's
+// certificate, and use it to request a login code.
 func (s *Server) hashCredentialsAndCAs() [sha256.Size]byte {
 	credentials := s.cfg.Auth.HashCredentials()
 	return sha256.Sum256(append(credentials[:], s.cfg.TrustedCAs()...))

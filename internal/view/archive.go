@@ -18,13 +18,13 @@ type Archive struct {
 	PassedTests []PassedRestoreTest `json:"passed_restore_tests,omitempty"` // one for each repository
 }
 
-// PassedRestoreTest says when a restore test from a repository last passed.
+// PassedRestoreTest records when a test restore of a backup from one backup repository last succeeded.
 type PassedRestoreTest struct {
 	Repo int       `json:"repo"`        // Repo is an fsm.Repository.ID.
 	At   time.Time `json:"at,omitzero"` // At is zero if no test has passed.
 }
 
-// newArchive returns nil for a group whose WAL is not archived.
+// newArchive builds the description of a group's WAL archive. It returns nil if the group's WAL is not archived.
 func newArchive(s *fsm.State, g fsm.Group) *Archive {
 	a := Archive{Until: g.Archived.To, Backups: s.Cluster.Settings.Backups.Tool != ""}
 	primary := s.Nodes[g.Lease.Holder].Report

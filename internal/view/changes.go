@@ -51,8 +51,8 @@ type Step struct {
 	TookMS int64  `json:"took_ms"` // the milliseconds until the next step
 }
 
-// Gap returns the duration of the write outage as text, such as "1840 ms". It returns "" if the outage was not
-// measured.
+// Gap returns how long clients could not write during the change of primary, as text such as "1840 ms". It returns ""
+// if the outage was not measured.
 func (c Change) Gap() string {
 	text := fmt.Sprintf("%d ms", c.GapMS)
 	if c.GapMS >= 100_000 {
@@ -67,7 +67,8 @@ func (c Change) Gap() string {
 	return text
 }
 
-// Origin returns the kind of the change, and who requested it.
+// Origin returns a short text that names the kind of the change of primary, such as a switchover, and the user who
+// requested it.
 func (c Change) Origin() string {
 	switch {
 	case c.By == "":
@@ -137,14 +138,15 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	return out
 }
 
-// isRequestedStop reports whether the reason for a lease's release says that Matriarch was asked to stop the server. It
-// is false for a crash and for fencing by the sentinel.
+// isRequestedStop reports whether a primary released its lease because Matriarch was asked to stop the server. The
+// argument r is the recorded reason for the release. The result is false for a crash and for fencing by the sentinel.
 func isRequestedStop(r fsm.Reason) bool {
 	return r.Code == fsm.ReasonNodeStopping || r.Code == fsm.ReasonShutDown ||
 		slices.ContainsFunc(r.Args, isRequestedStop)
 }
 
-// markAborted turns a switchover or a restart that failed halfway into an unplanned change.
+// markAborted reclassifies an unfinished switchover or restart as an unplanned change of primary, because the operation
+// was aborted halfway. The argument text says how the operation ended, and becomes part of the change's cause.
 func (c *Change) markAborted(text string) {
 	if !c.Done && (c.Kind == fsm.Switchover || c.Kind == fsm.Restart) {
 		c.Cause = "the " + c.Origin() + " was " + text
@@ -175,8 +177,9 @@ func newStep(s *fsm.State, g fsm.GroupID, e fsm.Event) Step {
 	return Step{Kind: eventWording[e.Kind].label, Rule: decide.RuleForEvent(e), Text: EventText(s, g, e, nil)}
 }
 
-// applyTiming replaces the steps that were derived from the history with the measured steps in t, if t is not nil. The
-// times in the history come from the clocks of several hosts, so they give no reliable durations.
+// applyTiming replaces the steps of the change with the measured steps in t, unless t is nil. Measured steps are better
+// than steps derived from the history, whose times come from the clocks of several hosts and so give no reliable
+// durations.
 func (c *Change) applyTiming(s *fsm.State, t *fsm.Timing) {
 	if t == nil {
 		return

@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/view/citusview"
 )
 
-// Metadata is the result of the Raft leader's last reconciliation of pg_dist_node, with English messages in place of
-// typed values.
+// Metadata is the displayable result of the Raft leader's last attempt to bring Citus's pg_dist_node in line with the
+// cluster state. Its differences and errors are English messages.
 type Metadata struct {
 	leader.MetadataReport
 
@@ -21,8 +21,9 @@ type Metadata struct {
 	Waits       []string `json:"waits,omitempty"`
 }
 
-// Verdict returns "in sync" or "not in sync". The metadata of a group without a primary cannot be read, so if there is
-// such a group and all others are in sync, the result names the unchecked groups instead.
+// Verdict summarizes the state of the Citus metadata as "in sync" or "not in sync". A group without a primary cannot be
+// checked. If such groups exist and all other groups are in sync, Verdict returns a text that names the unchecked
+// groups.
 func (m Metadata) Verdict() string {
 	if !m.Synced || m.Error != "" {
 		return "not in sync"
@@ -42,7 +43,8 @@ func (m Metadata) Verdict() string {
 	return "in sync"
 }
 
-// newMetadata returns nil if there is no report.
+// newMetadata converts the Raft leader's report on the Citus metadata to its displayable form. It returns nil if r is
+// nil.
 func newMetadata(r *leader.MetadataReport) *Metadata {
 	if r == nil {
 		return nil
@@ -53,7 +55,7 @@ func newMetadata(r *leader.MetadataReport) *Metadata {
 	}
 }
 
-// CitusStatus is the state of the Citus metadata in one database, with English messages in place of typed values.
+// CitusStatus is the state of the Citus metadata in one database, with its differences and errors as English messages.
 type CitusStatus struct {
 	citus.DatabaseStatus
 

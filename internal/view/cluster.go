@@ -34,7 +34,8 @@ type Cluster struct {
 	ShowsGroups bool `json:"-"`
 }
 
-// Label returns the label by which messages refer to a group of this cluster.
+// Label returns the value that formats a group's name in messages. In a cluster without Citus, that value leaves out
+// the group's number.
 func (c Cluster) Label(g fsm.GroupID) fsm.GroupLabel { return g.Label(c.ShowsGroups) }
 
 // Group describes a primary and its standbys, as 'matriarch list' and 'matriarch status' show them.
@@ -49,12 +50,13 @@ type Group struct {
 	Strict    bool        `json:"strict,omitempty"`
 	SyncCount int         `json:"synchronous_node_count"`
 	SyncLag   int64       `json:"maximum_lag_on_syncnode,omitempty"` // bytes; 0: no limit
-	// CommitsBlocked means that the group is strict and has fewer streaming standbys than a commit needs.
+	// CommitsBlocked means that the group is in strict synchronous mode and has fewer streaming standbys than a commit
+	// needs.
 	CommitsBlocked bool `json:"commits_blocked,omitempty"`
 	Paused         bool `json:"paused,omitempty"`
 
 	Archive     *Archive         `json:"archive,omitempty"`     // nil: its WAL is not archived
-	Restore     *fsm.Restore     `json:"restore,omitempty"`     // nil: none is under way
+	Restore     *fsm.Restore     `json:"restore,omitempty"`     // nil if no restore is in progress
 	Maintenance *fsm.Maintenance `json:"maintenance,omitempty"` // nil: Matriarch manages the servers
 	// EarlyFailover says whether the group could fail over before the primary's lease expires: "yes", or "no: " and the
 	// reason. It is empty unless the Raft leader answered.
@@ -182,8 +184,8 @@ func newGroup(st Status, g fsm.Group) Group {
 	return v
 }
 
-// countDirectStandbys counts the standbys that could be synchronous, which excludes cascading standbys and those tagged
-// nosync.
+// countDirectStandbys counts the group's standbys that could become synchronous. Cascading standbys and standbys with
+// the tag nosync are not counted.
 func countDirectStandbys(s *fsm.State, g fsm.Group) (n int) {
 	for _, m := range s.Members(g.ID) {
 		if m.ID != g.Lease.Holder && !m.Tags.NoSync && !m.Report.Cascades {
@@ -193,7 +195,8 @@ func countDirectStandbys(s *fsm.State, g fsm.Group) (n int) {
 	return n
 }
 
-// commitsWait reports whether a strict group has fewer live, streaming standbys than a commit needs.
+// commitsWait reports whether commits are blocked because too few synchronous standbys are alive and streaming. This
+// applies only to a group in strict synchronous mode, which never falls back to asynchronous commits.
 func commitsWait(st Status, g fsm.Group) bool {
 	if !g.IsStrict() || !g.HasHolder() {
 		return false

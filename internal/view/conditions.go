@@ -21,8 +21,8 @@ var problemPredicates = map[ProblemCode]string{
 // readOnlyEffect precedes the sentence of a read-only condition.
 const readOnlyEffect = "clients cannot write: "
 
-// describeProblem returns the messages of those conditions that are listed under the given problem code, separated by
-// semicolons.
+// describeProblem returns the text for one kind of problem on a node. It selects the node's conditions (the faults that
+// the node reports about itself) that belong to the problem code, and joins their messages with semicolons.
 func describeProblem(conditions fsm.Conditions, problem ProblemCode) string {
 	var sentences []string
 	for _, c := range conditions {
@@ -33,8 +33,8 @@ func describeProblem(conditions fsm.Conditions, problem ProblemCode) string {
 	return strings.Join(sentences, "; ")
 }
 
-// DescribeFailure says why a standby does not replicate from its primary, or which of the agent's actions keeps failing
-// on a primary. It returns "" if the node reports no such failure.
+// DescribeFailure describes a persistent failure in a node's report. For a standby, it says why replication fails. For
+// a primary, it says which action of the agent keeps failing. It returns "" if the node reports no such failure.
 func DescribeFailure(r fsm.Report) string { return describeProblem(r.Conditions, "action-fails") }
 
 // DescribeSlot says what is wrong with one replication slot. It is empty if the report does not mention the slot.
@@ -43,8 +43,9 @@ func DescribeSlot(r fsm.Report, name string) string {
 	return describeProblem(slices.DeleteFunc(slices.Clone(r.Conditions), isUnrelated), "slots")
 }
 
-// AccessProblems returns messages about a node's access rules: a pg_hba.conf line that admits the proxy's clients
-// without a password, and lines of pg_hba.conf or pg_ident.conf that PostgreSQL cannot load.
+// AccessProblems returns messages for two kinds of faults that a node can report about its access rules. Either a
+// pg_hba.conf line lets clients of Matriarch's proxy in without a password, or PostgreSQL cannot load a line of
+// pg_hba.conf or pg_ident.conf.
 func AccessProblems(conditions fsm.Conditions) (problems []string) {
 	for _, kind := range []ProblemCode{"proxy-exposes-trust", "access-rule-invalid"} {
 		if text := describeProblem(conditions, kind); text != "" {
@@ -54,8 +55,7 @@ func AccessProblems(conditions fsm.Conditions) (problems []string) {
 	return problems
 }
 
-// SettingWarnings returns one message for each problem with PostgreSQL's settings that is among a node's reported
-// conditions.
+// SettingWarnings returns one message for each problem that a node has reported about its PostgreSQL parameters.
 func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 	for _, c := range conditions {
 		switch row := wording.Condition(c); ProblemCode(row.Problem) {
@@ -68,9 +68,9 @@ func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 	return warnings
 }
 
-// FenceOf says how reliably the sentinel can stop a node's PostgreSQL when the lease expires. The result is "weak" if
-// the sentinel did not start the server, "none" if the server is unmanaged during maintenance, and "" in the normal
-// case.
+// FenceOf says how reliably the sentinel can fence (stop) a node's PostgreSQL when the lease expires. It returns "" if
+// fencing is reliable. It returns "weak" if the server is not a child process of the sentinel, and "none" in
+// maintenance mode, in which Matriarch does not stop the server at all.
 func FenceOf(r fsm.Report) string {
 	switch {
 	case r.InMaintenance:
@@ -81,8 +81,8 @@ func FenceOf(r fsm.Report) string {
 	return ""
 }
 
-// checkConditions adds a problem for the conditions that a node reports about itself. Each bad setting becomes a
-// separate problem. Other conditions are merged into one problem for each problem code.
+// checkConditions adds problems for the faults (conditions) that a node reports about itself. Each bad PostgreSQL
+// parameter becomes a separate problem. The other faults are merged into one problem for each problem code.
 func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 	// These codes are skipped here. checkPrimary, checkStandby and addUnhealthyMember add them where they apply.
 	isListed := map[ProblemCode]bool{

@@ -35,8 +35,8 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 	return out
 }
 
-// earlyFailoverObstacle says why a failover would now have to wait until the lease expires. It returns "" if the
-// failover would not wait.
+// earlyFailoverObstacle says why, if the primary failed now, the group could not fail over before the primary's lease
+// expires. It returns "" if such an early failover is possible.
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
 	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive}
 	if !g.FailoverAt.IsZero() {
@@ -93,8 +93,8 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 	}
 }
 
-// isFailoverImpossible reports whether too few standbys are alive to elect a successor to the group's current or last
-// primary. It is always false for a follower's status.
+// isFailoverImpossible reports whether too few of the group's standbys are alive to elect a new primary. It returns
+// false unless st is the Raft leader's status, because only the leader receives every node's keepalives.
 func isFailoverImpossible(st Status, g fsm.Group) bool {
 	var all, alive []fsm.NodeID
 	for _, n := range st.State.Members(g.ID) {

@@ -51,7 +51,7 @@ type Member struct {
 	Fallback        string   `json:"fallback,omitempty"`   // why the tag replicatefrom is not followed
 	Slots           string   `json:"slots,omitempty"`      // the problems of its replication slots
 	Login           string   `json:"login,omitempty"`      // the problems that prevent logins
-	Copied          int64    `json:"copied,omitempty"`     // bytes of a clone under way
+	Copied          int64    `json:"copied,omitempty"`     // the bytes that a running clone has copied
 	ToCopy          int64    `json:"to_copy,omitempty"`    // the total bytes of that clone
 	WhyIneligible   string   `json:"ineligible,omitempty"` // why it cannot be promoted now
 	Failure         string   `json:"failure,omitempty"`    // why its agent's actions keep failing
@@ -126,8 +126,8 @@ func newMember(st Status, n fsm.Node) Member {
 	return m
 }
 
-// reportOf returns the last report of a node about its PostgreSQL. Without a Raft leader the reports in the replicated
-// state are stale, so reportOf then returns an empty report for every node but the answering node.
+// reportOf returns the last report of the node n about its PostgreSQL. While there is no Raft leader, the reports in
+// the cluster state are stale. reportOf then returns an empty report, unless n is the node that produced this status.
 func (st Status) reportOf(n fsm.Node) fsm.Report {
 	switch {
 	case !st.hasNoRaftLeader():
@@ -138,14 +138,15 @@ func (st Status) reportOf(n fsm.Node) fsm.Report {
 	return fsm.Report{}
 }
 
-// hasNoRaftLeader reports whether the answering node has been without a Raft leader for longer than silentAfter.
+// hasNoRaftLeader reports whether the node that produced this status has been without a Raft leader for longer than the
+// timeout silentAfter.
 func (st Status) hasNoRaftLeader() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
-// Silence returns the time since a node's last keepalive, and whether the keepalives are overdue. The duration is 0 if
-// the Raft leader has received no keepalive from the node in its term. A follower's status covers only the members of
-// the follower's own group.
+// Silence returns the time since a node's last keepalive, and whether its keepalives are overdue. If the current Raft
+// leader has never received a keepalive from the node, the duration is 0. If st comes from a Raft follower, Silence
+// knows only about the members of that follower's own group.
 func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 	if !st.Raft.Leads {
 		ago := st.SilentMembers[n]

@@ -28,9 +28,10 @@ const (
 	problemMaintenanceOverdue ProblemCode = "maintenance-overdue"
 )
 
-// ProblemKind holds the severity, the runbook and the default texts for all problems with one code. In Reaction and
-// Next, {node} and the placeholders of fsm.GroupLabel.Expand stand for the problem's node and group. In Next,
-// {runbook} is a placeholder for the command that shows the runbook.
+// ProblemKind holds the severity, the runbook and the default texts for all problems with one code.
+//
+// The texts are templates. In the fields Reaction and Next, placeholders such as {node} and {group} stand for the
+// problem's node and group. In Next, {runbook} stands for the command that shows the runbook.
 type ProblemKind struct {
 	Code     ProblemCode
 	Grade    Grade
@@ -348,18 +349,18 @@ func problemKindIndex(code ProblemCode) int {
 	return slices.IndexFunc(ProblemKinds, func(k ProblemKind) bool { return k.Code == code })
 }
 
-// affectsHealth reports whether the problem makes the cluster count as unhealthy. Notes do not. Neither do slow Raft
-// commits and repeated failovers, which stay listed for a while after their cause is gone: a playbook that waits for a
-// healthy cluster would be delayed needlessly. Differing parameters do not either, because a rolling change of the
-// configuration files causes them.
+// affectsHealth reports whether the problem makes the cluster count as unhealthy. Automation waits for a healthy
+// cluster, so these problems are excluded in order not to delay it needlessly: problems of the lowest severity (notes);
+// slow Raft commits and repeated failovers, which stay listed for a while after their cause is gone; and parameters
+// that differ between members, which is normal during a rolling configuration change.
 func (p Problem) affectsHealth() bool {
 	return p.Grade != Note && p.Code != problemSlowRaft && p.Code != problemPrimaryFlaps &&
 		p.Code != problemDurabilityDiffers
 }
 
 // FailsCheck reports whether the problem makes 'matriarch status --check' exit with status 1. That is the case if
-// clients cannot write, or if acknowledged commits may be missing from a synchronous standby or from the consumer of a
-// logical slot.
+// clients cannot write, if acknowledged commits may not have reached a synchronous standby, or if the consumer of a
+// logical slot may have missed commits.
 func (p Problem) FailsCheck() bool {
 	return p.Grade == Down || p.Code == problemSyncOverridden || p.Code == problemSlotUnsafe
 }

@@ -57,15 +57,16 @@ type problemFinder struct {
 	found   []*Problem
 }
 
-// newProblem returns a problem with the defaults of its kind. The code must be in ProblemKinds.
+// newProblem returns a problem with the default severity and texts for the given code. The caller must pass a code that
+// is listed in ProblemKinds.
 func newProblem(code ProblemCode) Problem {
 	k := ProblemKinds[problemKindIndex(code)]
 	help := "matriarch runbook " + k.Runbook
 	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Step: k.Next, Runbook: k.Runbook, Help: help}
 }
 
-// add records a problem. The format may contain the placeholders of fsm.GroupLabel.Expand.
-// The caller may then set Since, and replace the defaults of Reaction and Step.
+// add records a problem and returns it, so that the caller can set its start time or replace its default advice.
+// Besides fmt verbs, the format may contain placeholders such as {group}, which stand for the group's name.
 func (f *problemFinder) add(code ProblemCode, group fsm.GroupID, node, format string, args ...any) *Problem {
 	p := newProblem(code)
 	p.Group, p.Node, p.Text = group, node, f.st.State.Label(group).Sprintf(format, args...)
@@ -78,21 +79,22 @@ func (f *problemFinder) addForCluster(code ProblemCode, format string, args ...a
 	return f.add(code, fsm.NoGroup, "", format, args...)
 }
 
-// addAboutGroup records a problem whose text has the group as its subject, as in "group 1 has no primary". The format
-// gives the words after the group's number.
+// addAboutGroup records a problem whose text begins with the group's name. For example, the format "has no primary"
+// gives "group 1 has no primary".
 func (f *problemFinder) addAboutGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
 	return f.add(code, group, "", "{group} "+format, args...)
 }
 
-// addForGroup records a problem in a group. The prefix "group N: " is added to the problem's text, but not to its
-// headline.
+// addForGroup records a problem in a group. The problem's full text gets the prefix "group N: ". The problem's
+// headline, a short form for the status summary, does not.
 func (f *problemFinder) addForGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
 	p := f.add(code, group, "", format, args...)
 	p.Text = f.st.State.Label(group).Expand("{group: }") + p.Text
 	return p
 }
 
-// withDetail appends a detail, which may be empty, to the problem's text but not to its headline.
+// withDetail appends a detail, such as a tool's error output, to the problem's full text. The problem's short headline
+// stays unchanged. The detail may be empty.
 func (p *Problem) withDetail(detail string) *Problem {
 	if detail != "" {
 		p.Text += ": " + detail
@@ -100,7 +102,8 @@ func (p *Problem) withDetail(detail string) *Problem {
 	return p
 }
 
-// timeAgo subtracts an age from the time of the status. It returns the zero time for an unknown age.
+// timeAgo converts an age to a point in time, by subtracting the age from the time at which the status was taken. It
+// returns the zero time if the age is unknown.
 func (f *problemFinder) timeAgo(age time.Duration) time.Time {
 	if age <= 0 {
 		return time.Time{}
@@ -161,8 +164,8 @@ func (f *problemFinder) isDown(g fsm.GroupID) bool {
 	})
 }
 
-// MayStillAcceptWrites reports whether the outage is only suspected. The primary is silent or unhealthy, so the problem
-// has the grade Down, but clients may still be able to write.
+// MayStillAcceptWrites reports whether the problem is only a suspected write outage: the primary sends no keepalives,
+// or is unhealthy. Such a problem has the highest severity, although clients may still be able to write.
 func (p Problem) MayStillAcceptWrites() bool {
 	return p.Code == problemPrimarySilent || p.Code == problemPrimaryUnhealthy
 }

@@ -91,7 +91,8 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	}
 }
 
-// repositoryWithoutBackup returns a repository that can be read, but has no usable backup.
+// repositoryWithoutBackup looks for a backup repository of the group that is readable but holds no usable backup. It
+// reports whether it found one.
 func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 	for _, r := range g.Backups.Repositories {
 		if r.IsUsable() && len(g.UsableBackupsIn(r.ID)) == 0 {
@@ -101,9 +102,9 @@ func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 	return fsm.Repository{}, false
 }
 
-// checkRestorePoints adds a problem if several scheduled restore points in a row were skipped. If no restore point
-// exists, the delay is measured from the time at which every group had a backup, because an earlier restore point would
-// be useless.
+// checkRestorePoints adds a problem if several scheduled cluster-wide restore points in a row were skipped. It measures
+// the time since the last restore point. If there is none yet, it measures from the moment at which every group had a
+// backup, because a restore point without backups would be useless.
 func (f *problemFinder) checkRestorePoints() {
 	s := f.st.State
 	every := s.Cluster.Settings.Backups.PointEvery

@@ -76,8 +76,8 @@ func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 	return time.Time{} // The history does not reach back that far.
 }
 
-// explainElection sets the Reaction and the Step of a "no-primary" problem, according to what the election of a new
-// primary is waiting for.
+// explainElection completes the problem p, which says that a group has no primary. It fills in what Matriarch is doing
+// and what the operator should do, depending on what the election of a new primary is waiting for.
 func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	s, plan := f.st.State, f.st.LeaderDecisions[g.ID]
 	missing := f.silentMembers(g.ID, func(id fsm.NodeID) bool {
@@ -171,8 +171,8 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 	}
 }
 
-// degradedHint returns the operator's next step for a group with too few synchronous standbys. The step concerns the
-// member in the worst state: down, then not streaming, then lagging, then being rebuilt.
+// degradedHint returns advice for the operator of a group with too few synchronous standbys. The advice is about the
+// member in the worst state. From worst to best, the states are: down, not streaming, lagging, and being rebuilt.
 func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 	var down, stuck, lagging, rebuilding NextStep
 	for _, m := range f.cluster.Members {
@@ -255,7 +255,7 @@ func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 		return
 	}
 	missing := f.silentMembers(g.ID, g.Sync.Target().Has)
-	if len(missing) >= g.Sync.Target().K { // The silent standbys alone may have confirmed a commit.
+	if len(missing) >= g.Sync.Target().K { // The silent standbys alone may have acknowledged a commit.
 		p := f.addForGroup("slow-failover", g.ID, "a failover would wait for %s to return",
 			strings.Join(missing, " or "))
 		p.Reaction = "promotes no standby that may be missing commits"

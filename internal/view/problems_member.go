@@ -150,7 +150,8 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	}
 }
 
-// checkWarnings adds the problems that are listed for a member in any role, even if the member is silent.
+// checkWarnings adds a member's problems that do not depend on its role or on its being reachable, such as the faults
+// that it last reported and old data directories that it still stores.
 func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 	if m.Role == RoleArbiter && len(f.cluster.Members) == 2 {
 		f.addForMember(m, "arbiter-idle", "the arbiter %s has no vote while only one host has a database", m.Name)

@@ -7,8 +7,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// RejoinHint returns the steps by which a node joins the new cluster, after 'matriarch recover' has replaced the node's
-// old cluster.
+// RejoinHint returns instructions for a node that was left behind when 'matriarch recover' rebuilt the cluster from
+// another node. The instructions say how to join the rebuilt cluster.
 func RejoinHint(successor fsm.Superseded) NextStep {
 	return NextStep{
 		"get a token on " + successor.Node + " (matriarch token create), stop matriarch here, and run",

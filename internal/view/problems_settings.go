@@ -23,8 +23,8 @@ var durabilitySettings = []string{
 	"archive_command", "archive_library", "archive_mode", "fsync", "full_page_writes", "synchronous_commit",
 }
 
-// checkSettings adds a problem for each member whose settings differ from the primary's, and one if the group has too
-// few standbys. A node that has reported no settings is not compared.
+// checkSettings adds a problem for each member whose PostgreSQL parameters differ from the primary's. A member that has
+// reported no parameters is not compared. checkSettings also adds a problem if the group has too few standbys.
 func (f *problemFinder) checkSettings(g fsm.Group) {
 	s := f.st.State
 	primary, ok := s.Nodes[g.Lease.Holder]

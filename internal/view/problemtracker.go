@@ -20,9 +20,9 @@ type ProblemTracker struct {
 	startTimes   map[string]time.Time
 }
 
-// Observe records the problems in a node's newest status, and returns their start times by Problem.Key. A problem that
-// may have begun before the tracker could see it gets the zero time, because an unknown time is better than a wrong
-// time.
+// Observe records the problems in a node's newest status, and returns the time at which each problem first appeared,
+// keyed by Problem.Key. A problem that is already present when tracking starts, or that appears just after a change of
+// Raft leader, may be older than it seems. Its start time is reported as zero (unknown).
 func (o *ProblemTracker) Observe(st Status) map[string]time.Time {
 	gap := st.At.Sub(o.lastStatusAt) > settleTime
 	if gap {

@@ -47,9 +47,9 @@ func (f *problemFinder) checkUnsafeSlots(g fsm.Group) {
 	}
 }
 
-// MissingSlotWarnings returns a warning for each permanent replication slot that exists in another worker group but not
-// in the given group. If there is no other worker group, the coordinator's slots are compared instead. A slot's
-// consumer would miss the changes of a shard that moves to a group without the slot.
+// MissingSlotWarnings returns a warning for each permanent replication slot that other Citus worker groups have and the
+// group id does not have. If a shard moved to that group, the slot's consumer would miss the shard's changes. If there
+// is no other worker group, the group is compared with the coordinator.
 func MissingSlotWarnings(s *fsm.State, id fsm.GroupID) []string {
 	others := slices.DeleteFunc(slices.Clone(s.GroupIDs()), func(other fsm.GroupID) bool {
 		return other == 0 || other == id

@@ -45,8 +45,8 @@ type Status struct {
 	Progress progress.Stats `json:"progress,omitzero"` // the progress of that backup or restore, as numbers
 	Backlog  ArchiveBacklog `json:"archive_backlog,omitzero"`
 
-	// Superseded is set if 'matriarch recover' has replaced the node's cluster with a newer incarnation, and the node
-	// knows of the replacement.
+	// Superseded is set if the node has learned that 'matriarch recover' has replaced its cluster with a rebuilt
+	// cluster.
 	Superseded *fsm.Superseded `json:"superseded,omitempty"`
 	// LogLoss maps the name of each node that refuses to vote in Raft elections to the reason: its Raft log is
 	// "missing" or "outdated". A node lists only itself. admin.Client adds the entries of the other nodes that answered
@@ -89,8 +89,8 @@ func (r Raft) voters() (ids []fsm.NodeID) {
 	return ids
 }
 
-// Self is the local state of the answering node: the last decision of its agent, its lease, its sentinel and its
-// PostgreSQL.
+// Self is the local state of the node that answers a status request: its agent's last decision, and the state of its
+// lease, its sentinel and its PostgreSQL.
 type Self struct {
 	Age           time.Duration      `json:"age_ns"` // the time since the agent's last decision
 	Rule          string             `json:"rule"`
@@ -113,7 +113,8 @@ type Self struct {
 	Postgres      Postgres           `json:"postgres"`
 	// NeedsClone is set if the node has no data directory, or an incomplete one.
 	NeedsClone bool `json:"needs_clone,omitempty"`
-	// Failsafe is nil if failsafe mode is off and the node has no valid promise to a primary to remain a standby.
+	// Failsafe is nil if failsafe mode is off, unless the node is still bound by an earlier promise to its primary that
+	// it will remain a standby.
 	Failsafe *agent.Failsafe `json:"failsafe,omitempty"`
 
 	Slots []decide.ObservedSlot `json:"slots,omitempty"` // replication slots of this server
@@ -160,8 +161,8 @@ func (st Status) DescribeLogLoss() string {
 	return strings.Join(parts, "; ")
 }
 
-// NewSelf converts the agent's snapshot to a Self, and returns nil for a nil snapshot. The remaining time of the lease
-// is reduced by the snapshot's age.
+// NewSelf builds the local part of a node's status from a snapshot of the agent's state. It subtracts the snapshot's
+// age from the lease's remaining time. It returns nil if snap is nil.
 func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	if snap == nil {
 		return nil
@@ -200,8 +201,8 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	return s
 }
 
-// OwnNode returns the answering node's entry in the replicated state. It reports false if the node's copy of the state
-// has no such entry yet.
+// OwnNode returns the cluster state's entry for the node that produced this status. It reports false if the node's copy
+// of the cluster state has no such entry yet.
 func (st Status) OwnNode() (fsm.Node, bool) {
 	if st.State == nil {
 		return fsm.Node{}, false
@@ -210,8 +211,9 @@ func (st Status) OwnNode() (fsm.Node, bool) {
 	return n, ok
 }
 
-// Writable reports whether clients may write on this node: the node holds a valid lease, and its PostgreSQL was
-// promoted under that lease and has been opened for writes. If clients may not write, the string gives the reason.
+// Writable reports whether clients may write on this node. That requires a valid lease, a PostgreSQL server that was
+// promoted under that lease, and a completed first synchronous commit after the promotion. If clients may not write,
+// the string gives the reason.
 func (st Status) Writable() (bool, string) {
 	n, ok := st.OwnNode()
 	if !ok {
@@ -233,8 +235,8 @@ func (st Status) Writable() (bool, string) {
 	return true, ""
 }
 
-// WithoutSecrets returns a copy of the status that may be sent to clients. The copy omits the hashes of tokens, and the
-// stored results that serve to deduplicate requests.
+// WithoutSecrets returns a copy of the status that is safe to send to clients. The copy omits the hashes of tokens. It
+// also omits the results of earlier requests, which the cluster state stores in order to recognize retries.
 func (st Status) WithoutSecrets() Status {
 	if st.State == nil {
 		return st

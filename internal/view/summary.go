@@ -19,7 +19,7 @@ type Summary struct {
 	Grade      Grade         `json:"grade,omitempty"`    // of the headline; empty: all is well
 	Sign       string        `json:"sign,omitempty"`     // X down, ! risk, = no automatic failover, ? stale state
 	Headline   string        `json:"headline"`           // whether clients can write
-	Reaction   string        `json:"reaction,omitempty"` // what Matriarch does; empty: nothing is under way
+	Reaction   string        `json:"reaction,omitempty"` // what Matriarch is doing; empty if nothing is in progress
 	Next       string        `json:"next,omitempty"`     // the operator's next step, if any
 	Runbook    string        `json:"runbook,omitempty"`
 	LastChange string        `json:"last_change,omitempty"` // the newest event in any group
@@ -142,8 +142,8 @@ func noMajorityHeadline(st Status) string {
 	return "No Raft majority: writes have stopped, or will stop within " + Span(ttl)
 }
 
-// noWritesHeadline returns the headline for a write outage, based on the first problem in the list. The headline
-// includes the duration of the outage unless since is zero.
+// noWritesHeadline returns the status headline for a write outage, based on the first of the given problems. The
+// argument since is the start of the outage. Unless it is the zero time, the headline includes the outage's duration.
 func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 	p := all[0]
 	g := st.State.Groups[p.Group]
@@ -181,7 +181,8 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 	return text
 }
 
-// riskHeadline returns the part of the summary's headline that names a risk.
+// riskHeadline returns the headline "At risk: ..." for a problem that does not stop writes but leaves the cluster
+// without a safeguard. In a Citus cluster, the headline names the problem's group.
 func riskHeadline(c Cluster, p Problem) string {
 	if p.Group == fsm.NoGroup || !c.ShowsGroups {
 		return "At risk: " + p.Headline
@@ -189,8 +190,8 @@ func riskHeadline(c Cluster, p Problem) string {
 	return fmt.Sprintf("Group %d at risk: %s", p.Group, p.Headline)
 }
 
-// failoverOffHeadline returns a text that names the groups in which automatic failover is off. For a single group, the
-// text also says who turned it off, and the result age is a suffix such as ", 5 min ago".
+// failoverOffHeadline returns a headline that names the groups in which automatic failover is off. If there is only one
+// such group, the headline also says who turned failover off, and the second result says when, as in ", 5 min ago".
 func failoverOffHeadline(st Status, c Cluster) (text, age string) {
 	var ids []fsm.GroupID
 	for _, g := range c.Groups {
@@ -224,8 +225,9 @@ func groupList(ids []fsm.GroupID) string {
 	return "groups " + strings.Join(names, ", ")
 }
 
-// lastChange describes the newest event of any group, other than a backup event. A change of the synchronous standbys
-// within a minute after another event is skipped too, unless the group is degraded.
+// lastChange describes the newest event in the history of any group, for the status summary. It skips routine events.
+// These are backups, and a change of the synchronous standbys within a minute after another event, which probably
+// caused that change. The latter is not skipped if the group now has too few synchronous standbys.
 func lastChange(st Status, groups []Group) string {
 	var last fsm.HistoryEntry
 	var group fsm.GroupID

@@ -126,8 +126,9 @@ type Gap struct {
 	Host string // the server whose acknowledgement ended the gap; empty if the gap continues
 }
 
-// Gaps returns the periods without an acknowledged write that are longer than threshold and end after the time since.
-// An unfinished period is measured until now, or until the last writer stopped.
+// Gaps returns the write outages, which are the periods without an acknowledged write. It includes only outages that
+// last longer than threshold and that end after the given time. An outage that has not ended is measured until now, or
+// until the last writer stopped.
 func (l *Ledger) Gaps(since time.Time, threshold time.Duration) []Gap {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -176,8 +177,8 @@ type Tally struct {
 	UnexpectedNumbers []int64 `json:"-"`
 }
 
-// Tally compares the recorded inserts with the argument present, which lists the numbers that the table contains. Call
-// it after all writers have stopped.
+// Tally compares the recorded inserts with the numbers that the table actually contains, which the caller passes in the
+// slice present. The caller must first stop all writers.
 func (l *Ledger) Tally(present []int64) Tally {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -20,8 +20,9 @@ type Session struct {
 	conn    *pgx.Conn
 }
 
-// Do connects if necessary, and runs op within the session's timeout. The end of ctx does not cancel op. The result
-// sent is false if the connection attempt failed, so that op did not run.
+// Do connects if necessary, and then runs the function op within the session's timeout. Cancelling ctx does not
+// interrupt op, because the outcome of an interrupted write would be unknown. The boolean result is false if the
+// connection attempt failed, so that op did not run.
 func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) error) (sent bool, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.Timeout)
 	defer cancel()
@@ -36,8 +37,8 @@ func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) er
 	return true, err
 }
 
-// isUsableAfter reports whether the session can still be used for writes after err. A session on a read-only server
-// cannot.
+// isUsableAfter reports whether the connection can still be used for writes after the error err. It returns false if
+// the error shows that the server is read-only.
 func (s *Session) isUsableAfter(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Severity == "ERROR" && pg.Code != "25006" && !s.conn.IsClosed() && s.conn.PgConn().TxStatus() == 'I'

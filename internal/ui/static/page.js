@@ -1,4 +1,5 @@
-// Keeps the page current, and says when it cannot. The page works without it. It never reads the browser's wall clock.
+// This script refreshes the page periodically, and shows a warning when a refresh fails. The page also works without
+// the script. The script never reads the browser's wall clock, which may differ from the node's.
 'use strict';
 
 const $ = (id) => document.getElementById(id);
@@ -12,7 +13,7 @@ function morph(old, next) {
   if (old.nodeType !== Node.ELEMENT_NODE) {
     const selection = getSelection();
     const selected = !selection.isCollapsed && selection.containsNode(old, true);
-    // The update of selected text is postponed only if nothing but its numbers has changed.
+    // To preserve the user's selection, selected text is not updated if only its numbers have changed.
     if (!selected || words(old.data) !== words(next.data)) old.data = next.data;
     return;
   }
@@ -102,7 +103,7 @@ function keepCurrent() {
   function look() {
     const idle = frozen || document.hidden;
     if (!idle && !asking && performance.now() - asked >= $('live').dataset.every - 250) ask();
-    // A tab that comes back gets a moment for its first answer.
+    // When a hidden tab becomes visible again, wait briefly for the first response before showing a warning.
     if (!asking || failure || performance.now() - asked > 500) tell();
   }
 
@@ -124,7 +125,7 @@ function logIn() {
   $('login').submit();
 }
 
-// The server refuses a second click, and that answer would hide the first.
+// Prevent a double submission. The server would refuse the second request, and that error would hide the first result.
 for (const form of document.querySelectorAll('#outcome form')) {
   form.addEventListener('submit', () => { form.querySelector('button').disabled = true; });
 }

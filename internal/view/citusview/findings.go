@@ -48,7 +48,7 @@ var sentences = map[plan.FindingCode]string{
 		"databases: create it there manually, or stop managing it with 'matriarch config set databases=...'",
 	plan.WrongLocalGroup: "the primary of group $1 has group number $2 in pg_dist_local_group: it was previously " +
 		"registered as another group",
-	// Activating the node by hand would reset the worker's sequences to values that it has already used.
+	// Activating the node manually would reset the worker's sequences to values that it has already used.
 	plan.MetadataLost: "the primary of group $1 is registered in pg_dist_node but has no Citus metadata: restore it, " +
 		"or have Matriarch reactivate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = $2 on " +
 		"the coordinator",
@@ -93,9 +93,9 @@ var sentences = map[plan.FindingCode]string{
 	plan.ShardMoving:       "shard $1 of table $2 in database $3 is moving from $4 to $5",
 }
 
-// Describe returns the message for one result of a Citus metadata check, prefixed with the database's name if the
-// result has one. It returns "" for the zero value. Placeholders inside arguments are not expanded, and a missing
-// argument is treated as empty.
+// Describe returns the English message for one result of a Citus metadata check, such as a wrong pg_dist_node row. The
+// message begins with the database's name if the result has one. Describe returns "" for the zero value. The result's
+// arguments are inserted into the message literally, and a missing argument is treated as empty.
 func Describe(f plan.Finding) string {
 	sentence, known := sentences[f.Code]
 	if !known { // The value is empty, or comes from a newer or a compromised node.
@@ -141,8 +141,8 @@ func DescribeFailures(err string, problems []plan.Finding) string {
 	return strings.TrimPrefix(err, "\n")
 }
 
-// describeRows describes an actual pg_dist_node row and the wanted row. It shows only the columns that Matriarch can
-// correct.
+// describeRows formats a pg_dist_node row as it is, and the same row as it should be. It shows only the columns that
+// Matriarch can correct.
 func describeRows(rows []plan.Row) string {
 	var out []string
 	for _, r := range rows {

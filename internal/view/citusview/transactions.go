@@ -25,8 +25,9 @@ func DescribePrepared(x plan.Prepared) string {
 		"with 'matriarch config set databases=...'"
 }
 
-// preparedRemedy says how to end a prepared transaction. It advises against ending a transaction that Citus began,
-// because only the group that began a distributed transaction knows whether it committed.
+// preparedRemedy returns advice on how to end the prepared transaction with the given GID. If the transaction is part
+// of a Citus two-phase commit, the advice is not to end it manually, because only the group that started the
+// distributed transaction knows whether it committed.
 func preparedRemedy(gid string) string {
 	if initiator := plan.InitiatorOf(gid); initiator != "" {
 		return fmt.Sprintf("group %s started this transaction and Matriarch resolves it automatically: do not commit "+
@@ -35,7 +36,8 @@ func preparedRemedy(gid string) string {
 	return fmt.Sprintf("run ROLLBACK PREPARED %s or COMMIT PREPARED %[1]s on that server", pgconf.QuoteLiteral(gid))
 }
 
-// DescribeHolder describes a transaction that holds a blocking lock, including its server and its database.
+// DescribeHolder describes a transaction that holds a blocking lock. The text names the transaction's server and
+// database.
 func DescribeHolder(h plan.LockHolder) string {
 	return fmt.Sprintf("database %s of group %d at %s: %s", h.Database, h.Group, h.Node, DescribeTransaction(h))
 }

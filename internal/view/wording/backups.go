@@ -20,7 +20,8 @@ func Defect(d fsm.BackupDefect) string {
 	}[d]
 }
 
-// RepositoryName returns "repo2" for pgBackRest's second repository, and "the repository" for the ID 0.
+// RepositoryName returns the display name of a backup repository. pgBackRest numbers its repositories, so the ID 2
+// gives "repo2". The ID 0, which stands for an unnumbered repository, gives "the repository".
 func RepositoryName(id int) string {
 	if id == 0 {
 		return "the repository"

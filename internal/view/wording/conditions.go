@@ -191,13 +191,15 @@ var conditionHints = map[fsm.ConditionCode]string{
 	fsm.ReadOnlyByParameter:   parameterHint,
 }
 
-// ConditionText is the message and the advice that 'matriarch status' shows for a condition that a node reports.
+// ConditionText is the message and the advice that 'matriarch status' shows for a condition, which is a fault that a
+// node reports about itself.
 type ConditionText struct {
 	Problem        string // the view.ProblemCode under which the condition is listed
 	Sentence, Hint string
 }
 
-// conditionTemplates are the parsed sentence and hint of a condition.
+// conditionTemplates holds the parsed text templates of the message and the advice for one kind of fault that a node
+// can report.
 type conditionTemplates struct {
 	problem        string
 	sentence, hint *template.Template
@@ -241,7 +243,8 @@ func Condition(c fsm.Condition) ConditionText {
 	return ConditionText{row.problem, expand(row.sentence), expand(row.hint)}
 }
 
-// BelongsTo reports whether 'matriarch status' lists conditions with the given code under the given view.ProblemCode.
+// BelongsTo reports whether a fault that a node reports (a condition code) is shown by 'matriarch status' as the given
+// kind of problem. The argument problem is a problem code, such as "action-fails".
 func BelongsTo(code fsm.ConditionCode, problem string) bool {
 	return conditionSentences[problem][code] != ""
 }

@@ -50,8 +50,9 @@ func Refusal(res fsm.Result) string {
 	return strings.Replace(res.Reason, "{by}", Author(res.By), 1) + Hint(res.Hint)
 }
 
-// JoinHint returns the 'matriarch join' command for the first node of a group that is not managed yet. The command
-// depends on whether the cluster was restored from a backup or adopted from running servers.
+// JoinHint returns the 'matriarch join' command that adds the first node of a Citus group that Matriarch does not
+// manage yet. If the cluster was restored from a backup, the command restores this group too. Otherwise the command
+// takes over the group's running PostgreSQL server.
 func JoinHint(o fsm.Origin, g fsm.GroupID) string {
 	if o.Source != nil {
 		return fmt.Sprintf("'matriarch join --from-backup --group %d' on a new host", g)

@@ -132,7 +132,8 @@ var reasonFormats = map[fsm.ReasonCode]string{
 		"restore --abort' to keep the former data",
 }
 
-// Describe returns the English message for an fsm.Reason or an fsm.Condition. It returns "" for a zero value.
+// Describe returns the English message for a coded value: the reason for a decision (fsm.Reason), or a fault that a
+// node reports (fsm.Condition). It returns "" for a zero value.
 func Describe(value fsm.Describable) string {
 	r := value.AsReason()
 	if r.Code == "" {
@@ -175,8 +176,8 @@ func Describe(value fsm.Describable) string {
 // argumentPlaceholder matches a placeholder that consumes an argument: %s, or a placeholder of fsm.GroupLabel.
 var argumentPlaceholder = regexp.MustCompile(`%s|\{[a-z -]*group\}`)
 
-// expandFormat replaces the placeholders that reasonFormats describes. It tolerates the wrong number of arguments,
-// which a compromised node may send.
+// expandFormat fills the arguments into the placeholders of a message format, such as %s and {group}. It tolerates a
+// wrong number of arguments, because the arguments may come from a compromised node.
 func expandFormat(format string, args []string) string {
 	parts := argumentPlaceholder.Split(format, -1)
 	var out strings.Builder

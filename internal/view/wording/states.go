@@ -35,5 +35,6 @@ var statePhrases = map[fsm.NodeState]string{
 	fsm.StateUnknownAction:        "an unknown action",
 }
 
-// NodeState returns the phrase for a node's state. A state without a phrase, such as "streaming", is returned as it is.
+// NodeState returns the display text for a node's state. Some states, such as "streaming", need no translation and are
+// returned unchanged.
 func NodeState(s fsm.NodeState) string { return cmp.Or(statePhrases[s], string(s)) }
