@@ -51,8 +51,8 @@ var ownEffects = cmdutil.Effects{
 	"manpage":      cmdutil.Internal,
 }
 
-// effectOf returns the effect of a command, such as "slots drop". The result is zero for a command that only has
-// subcommands.
+// effectOf returns the class of a command such as "slots drop": whether it only reads, or how dangerous its changes
+// are. The result is zero for a command that only has subcommands.
 func effectOf(name string) cmdutil.Effect {
 	return cmp.Or(
 		ownEffects[name], access.Effects[name], backup.Effects[name], citus.Effects[name], config.Effects[name],
@@ -244,8 +244,8 @@ func requireSubcommand(c *cli.Context) error {
 	return cmdutil.Usagef("a subcommand is required: %s", strings.Join(names, ", "))
 }
 
-// unknownCommandError returns the usage error for an unknown command or subcommand. The error suggests a similar
-// command, unless that command is irreversible.
+// unknownCommandError returns the usage error for an unknown command or subcommand. The error suggests a command with a
+// similar name. It never suggests an irreversible command, so that a typo cannot lead the user to one.
 func unknownCommandError(c *cli.Context) error {
 	name, known := c.Args().First(), c.Command.Subcommands
 	parent := strings.TrimPrefix(c.Command.HelpName+" ", "matriarch ")

@@ -39,11 +39,11 @@ func completionCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// prepareCompletion configures app to print the completion candidates for the word that is being typed. The argument
-// typed holds the preceding words, and prefix the beginning of that word.
+// prepareCompletion configures app to print the shell completions for the word under the cursor. The argument typed
+// holds the preceding words, and the argument prefix holds the part of the word that has been typed so far.
 //
-// The result is the argument list with which app must be run. It contains only commands and global flags, because after
-// a "--" urfave/cli would run the command instead of completing it.
+// It returns the arguments that the caller must pass when it runs app. They contain only commands and global flags,
+// because urfave/cli would execute a command line that contains "--" instead of completing it.
 func prepareCompletion(f *cmdutil.Factory, app *cli.App, typed []string, prefix string) []string {
 	// Bash splits --flag=value into three words.
 	line := parseCommandLine(app, slices.DeleteFunc(slices.Clone(typed), func(word string) bool { return word == "=" }))

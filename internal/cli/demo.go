@@ -143,8 +143,8 @@ func withDemo(f *cmdutil.Factory, action func(*cli.Context, *demo.Demo) error) c
 	}
 }
 
-// dryRunDemo checks that the demo exists, and that it has the node that the command names, if any. It then prints
-// effect.
+// dryRunDemo implements --dry-run for the demo commands. It checks that the demo cluster exists, and that the node in
+// the command's argument, if any, belongs to it. It then prints the text effect, which says what the command would do.
 func dryRunDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo, effect string) error {
 	nodes, err := d.Status(c.Context)
 	if err != nil {

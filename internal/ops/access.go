@@ -31,9 +31,9 @@ const (
 	AccessOperation  AccessKind = "operation"
 )
 
-// AccessItem is an entry of the replicated state that grants access or runs code, such as a user, a token or a
-// pg_hba.conf line. Operators review these entries after a secret has leaked. An item names no author, because a node
-// can forge authors. An attacker may have chosen Name and Value.
+// AccessItem is an entry of the cluster state that grants access or runs code, such as a user, a token or a pg_hba.conf
+// line. Operators review these entries after a secret has leaked. An item does not say who created the entry, because a
+// compromised node could have forged that. Treat Name and Value as untrusted input.
 type AccessItem struct {
 	Kind  AccessKind `json:"kind"`
 	Name  string     `json:"name"`
@@ -48,7 +48,8 @@ func (i AccessItem) String() string {
 	return fmt.Sprintf("%s %s: %s", i.Kind, EscapeUnprintable(i.Name), EscapeUnprintable(i.Value))
 }
 
-// ListAccess returns everything in s that grants access or runs code, in a fixed order (decision 10).
+// ListAccess returns every entry of s that grants access or runs code, in a fixed order. Operators review the list
+// after a secret has leaked (see docs/adr/0010).
 func ListAccess(s *fsm.State) []AccessItem {
 	items := slices.Concat(listNodes(s), listCredentials(s))
 	for _, scope := range slices.Sorted(maps.Keys(s.Cluster.Parameters.Scopes)) {
@@ -103,8 +104,9 @@ func listCredentials(s *fsm.State) (items []AccessItem) {
 	return items
 }
 
-// listParameters returns an AccessItem for each parameter in p that only an admin may set, and for each pg_hba.conf and
-// pg_ident.conf line in p. The name of a line's item contains the line number, because the first matching line applies.
+// listParameters returns the entries of p that an operator should review after a leaked secret: each parameter that
+// only an admin may set, and each pg_hba.conf and pg_ident.conf line. The name of a line's item contains the line
+// number, because the order of the lines affects who has access.
 func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []AccessItem) {
 	add := func(kind AccessKind, name, value string, configArgs ...string) {
 		if scope.IsTrial() {
@@ -170,9 +172,9 @@ func listSettings(set fsm.Settings) (items []AccessItem) {
 	return items
 }
 
-// listGroupItems returns an AccessItem for each logical slot of a group, because such a slot loads a plugin, and for
-// each pending operation. A maintenance counts as an operation, because the servers of a group under maintenance are
-// not restarted.
+// listGroupItems returns the entries of a group that an operator should review after a leaked secret. These are the
+// logical slots, because they load a plugin, and any scheduled operation or running restore. Maintenance mode is listed
+// too, because it prevents Matriarch from restarting the group's servers.
 func listGroupItems(g fsm.Group, label fsm.GroupLabel) (items []AccessItem) {
 	add := func(kind AccessKind, name, value string, args ...string) {
 		removal := commandLine(args...) + label.Expand("{ --group}")

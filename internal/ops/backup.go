@@ -20,7 +20,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// BackupOptions describes backups or restore tests, which run in all given groups at once.
+// BackupOptions holds the options for taking backups or for testing restores. The work runs concurrently in all given
+// groups.
 type BackupOptions struct {
 	Settings fsm.Backups
 	Groups   []fsm.Group
@@ -81,8 +82,8 @@ func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) 
 // nor as ended.
 var errJobGone = errors.New("the job is no longer running, and its result is unknown: see 'matriarch history --all'")
 
-// runJobs begins a backup or a restore test in every group of o, and waits until all have ended. The function begin
-// returns the Raft command that starts one job. The argument title names the kind of job in messages.
+// runJobs starts a backup or a restore test in every group of o, and waits until all have finished. The callback begin
+// returns the Raft command that starts the job in one group. The argument title names the kind of job in messages.
 func (r *Runner) runJobs(
 	ctx context.Context, o BackupOptions, title string, begin func(g fsm.Group, id string) fsm.Command,
 ) (failures error) {

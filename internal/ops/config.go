@@ -42,8 +42,9 @@ type ConfigResult struct {
 	Parameters *ParameterReport // nil if no parameter changes
 }
 
-// Configure changes settings, PostgreSQL parameters or replication slots. It validates all commands that o.Edit returns
-// before it submits the first command. The status st must be recent.
+// Configure changes settings, PostgreSQL parameters or replication slots. The callback o.Edit returns the Raft commands
+// for the change, and Configure validates all of them before it submits the first. The caller must pass a recent
+// status.
 func (r *Runner) Configure(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
 	for retries := 0; ; retries++ {
 		res, err := r.configureOnce(ctx, st, o)
@@ -121,8 +122,8 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 }
 
 // checkRepository verifies that every server can access a newly configured backup repository, before the new settings
-// are committed. If o.CreateRepository is set, the primaries first create a missing repository. They do so even if the
-// settings still name the same repository.
+// are committed. If o.CreateRepository is set, the primaries first create the repository if it is missing, even if its
+// configuration has not changed.
 func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Backups, o ConfigOptions) (err error) {
 	create := o.CreateRepository && !o.DryRun
 	isNew := next.Tool != s.Cluster.Settings.Backups.Tool || next.Name != s.Cluster.Settings.Backups.Name

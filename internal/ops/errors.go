@@ -104,7 +104,8 @@ func AsError(res fsm.Result, err error) error {
 	return err
 }
 
-// refuseIn is like Refusef, but the format may also contain the placeholders of fsm.GroupLabel.Expand.
+// refuseIn returns a RefusedError whose reason concerns a group. In addition to the verbs of fmt, the format may
+// contain placeholders for the group's name, such as {group}.
 func refuseIn(group fsm.GroupLabel, format string, args ...any) error {
 	return &RefusedError{Reason: group.Sprintf(format, args...)}
 }

@@ -76,9 +76,9 @@ func isSilent(st view.Status, id fsm.NodeID) bool {
 	return !hasKeepalive || ago >= decide.AliveWithin
 }
 
-// chooseStandby returns the standby to which a manual failover should go, by the same ranking as a switchover. If the
-// primary's agent does not answer, it is possible that no standby is streaming. chooseStandby then returns an empty ID
-// without an error, and the election chooses the new primary.
+// chooseStandby returns the best standby to promote in a manual failover, using the same ranking as a switchover. If
+// the primary's agent is down, there may be no streaming standby to rank. chooseStandby then returns an empty ID
+// without an error, which leaves the choice to the normal election of a primary.
 func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID, err error) {
 	var last view.Status
 	pollErr := r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {

@@ -23,8 +23,8 @@ var localTimeouts = map[string]time.Duration{
 	admin.ValidateParameters.Name: 5 * time.Second,
 }
 
-// Local is the Client for the REST API and the web page, which run inside a node's process. The node itself has the
-// permissions of an admin, so Local checks the caller's permissions with Authorize.
+// Local is the Client for the REST API and the web UI, which run inside a node's process. The node itself has admin
+// permissions, so Local checks each request against the HTTP user's permissions by calling its Authorize field.
 type Local struct {
 	Node admin.Node
 	Log  *slog.Logger
@@ -66,9 +66,9 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 	return l.Node.Send(ctx, to, m, req, resp)
 }
 
-// Cluster returns the cluster's status as the local node knows it. A client to which this node has reported a change
-// therefore sees the change in its next request. Only the times of the nodes' last keepalives come from the Raft
-// leader.
+// Cluster returns the cluster's status as the local node knows it, and not the Raft leader's status. A client that has
+// made a change through this node therefore sees that change in its next request. Only the times of the nodes' last
+// keepalives are fetched from the leader.
 func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = l.Node.Status(ctx)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.IsArbiter() {
@@ -103,8 +103,8 @@ func (l Local) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 // recordTimeout limits the wait for a Raft leader, so that a request is not carried out long after its client has left.
 const recordTimeout = 5 * time.Second
 
-// record adds a request to the history before it is carried out, as a node does for a user's command line. It does
-// nothing for a request that the permission table does not audit.
+// record writes an audit entry to the cluster's history before a request is carried out, as nodes do for requests from
+// the CLI. It does nothing for kinds of request that are not audited.
 func (l Local) record(ctx context.Context, entry fsm.RecordRequest) error {
 	if entry.What == "" {
 		return nil

@@ -13,8 +13,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// ServerState is the observed state of a member's PostgreSQL. During a maintenance Matriarch does not manage
-// PostgreSQL, so an operator may have changed the state by hand.
+// ServerState is the observed state of a member's PostgreSQL. In maintenance mode Matriarch does not manage PostgreSQL,
+// so an operator may have changed the state manually.
 type ServerState string
 
 // These are the states in which a member's PostgreSQL can be found.
@@ -91,7 +91,7 @@ func isPortOpen(ctx context.Context, addr string) bool {
 	return err == nil
 }
 
-// MaintenanceOptions describes the beginning or the end of a maintenance, during which Matriarch does not manage a
+// MaintenanceOptions holds the options for entering or leaving maintenance mode, in which Matriarch does not manage a
 // group's PostgreSQL servers.
 type MaintenanceOptions struct {
 	Timeout time.Duration // how long Run waits for the group's nodes
@@ -110,7 +110,7 @@ type MaintenanceOptions struct {
 	Recheck bool
 }
 
-// MaintenancePlan is a validated request to begin or end the maintenance of a group. It has not been submitted yet.
+// MaintenancePlan is a validated request to turn a group's maintenance mode on or off. It has not been submitted yet.
 type MaintenancePlan struct {
 	fsm.MaintenanceSet
 
@@ -122,8 +122,8 @@ type MaintenancePlan struct {
 	o     MaintenanceOptions
 }
 
-// PlanMaintenanceBegin prepares a maintenance, during which Matriarch does not manage the group's PostgreSQL servers.
-// It refuses if the primary's agent does not answer, or if a member is being cloned or rewound.
+// PlanMaintenanceBegin prepares to put a group into maintenance mode, in which Matriarch does not manage its PostgreSQL
+// servers. It refuses if the primary's agent does not answer, or if a member is being cloned or rewound.
 func (r *Runner) PlanMaintenanceBegin(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
@@ -145,9 +145,10 @@ func (r *Runner) PlanMaintenanceBegin(
 	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, s, o}, nil
 }
 
-// PlanMaintenanceEnd prepares the end of a group's maintenance. It inspects the servers, and chooses the node that will
-// be the primary. It refuses if an operator has to decide, for example because a standby was promoted by hand. Lost
-// commits are checked later, by the node that receives the command (see decide.CheckMaintenanceEnd).
+// PlanMaintenanceEnd prepares to take a group out of maintenance mode. It inspects the servers, and chooses the node
+// that will be the primary. It refuses if an operator has to choose, for example because a standby was promoted
+// manually. It does not check whether commits would be lost: the node that receives the command does that (see
+// decide.CheckMaintenanceEnd).
 func (r *Runner) PlanMaintenanceEnd(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
@@ -213,9 +214,8 @@ func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 	return nil
 }
 
-// Run submits the command that begins or ends the maintenance. After a beginning, Run waits until the primary's agent
-// has stopped managing PostgreSQL. After an end, it waits until the group accepts writes, and sets p.Holder to the
-// primary.
+// Run turns maintenance mode on or off. When turning it on, Run waits until the primary's agent has stopped managing
+// PostgreSQL. When turning it off, Run waits until the group accepts writes, and sets p.Holder to the primary.
 func (p *MaintenancePlan) Run(ctx context.Context) error {
 	if p.o.Recheck && !p.On {
 		current, err := p.r.PlanMaintenanceEnd(ctx, p.state, p.state.Groups[p.Group], p.o)

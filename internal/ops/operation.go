@@ -72,7 +72,8 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	return res, err
 }
 
-// PrimaryAfter classifies the primary that a group has after a switchover, failover or restart.
+// PrimaryAfter says which node is the primary after a switchover, failover or restart, relative to the primary before
+// it.
 type PrimaryAfter int
 
 // These are the possible primaries after an operation.
@@ -144,9 +145,9 @@ func AwaitOperation(
 		op.Kind, cmp.Or(res.Operation.Phase, fsm.Check), group.Expand("{ --group}"))
 }
 
-// PlanCancel returns the group's scheduled operation of the given kind, and the command that cancels it. If none is
-// scheduled, PlanCancel does the same for the running operation. The kind is fsm.Switchover or fsm.Restart, or empty
-// for either.
+// PlanCancel returns the group's scheduled operation of the given kind, or else its running operation of that kind,
+// together with the Raft command that cancels the operation. The kind is fsm.Switchover or fsm.Restart, or empty for
+// either.
 func (r *Runner) PlanCancel(g fsm.Group, kind fsm.OperationKind) (*fsm.Operation, fsm.OperationDrop, error) {
 	hint := ""
 	for _, op := range []*fsm.Operation{g.Scheduled, g.Op} {

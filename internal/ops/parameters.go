@@ -121,8 +121,9 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 	return err
 }
 
-// awaitParameters waits until every running server of the scope has applied the revision of the parameters that follows
-// baseRevision. It stores the new revision in report, with the names of the servers that have not applied it in time.
+// awaitParameters waits until every running server of the scope has applied a change of the PostgreSQL parameters. The
+// argument baseRevision is the revision before that change. The function stores the new revision in report, together
+// with the names of the servers that have not applied it in time.
 func (r *Runner) awaitParameters(
 	ctx context.Context, scope fsm.Scope, baseRevision uint64, report *ParameterReport,
 ) error {
@@ -175,7 +176,7 @@ type RollbackPlan struct {
 }
 
 // PlanRollback prepares a rollback of the PostgreSQL parameters to the given revision. It returns nil if the rollback
-// would change nothing. The temporary parameters of a trial that has ended are not restored.
+// would change nothing. Parameters that were set only for a limited time ("config try") are not restored.
 func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
 	p, t := &RollbackPlan{r: r, st: st}, st.State.Cluster.Parameters
 	scopes, _ := t.ScopesAt(revision)

@@ -91,8 +91,9 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 	})
 }
 
-// isEssentialVoter reports whether the other running voters are no majority of the current Raft configuration. A
-// removed node is disconnected while that configuration still applies, so such a voter must give up its vote first.
+// isEssentialVoter reports whether id is a Raft voter without which the running voters are not a majority. Such a node
+// must hand over its vote before it is removed, because a removal disconnects the node before it changes the Raft
+// configuration.
 func isEssentialVoter(st view.Status, id fsm.NodeID) bool {
 	voters, runningOthers := 0, 0
 	for voter, suffrage := range st.Raft.Suffrage {
@@ -108,7 +109,8 @@ func isEssentialVoter(st view.Status, id fsm.NodeID) bool {
 	return st.Raft.Suffrage[id] == "voter" && runningOthers <= voters/2
 }
 
-// checkSuccessorVoter refuses to remove an essential voter if no running database node can take over its vote.
+// checkSuccessorVoter refuses to remove the node n if Raft needs its vote for a majority, and no running database node
+// can become a voter in its place.
 func checkSuccessorVoter(st view.Status, n fsm.Node) error {
 	if !isEssentialVoter(st, n.ID) {
 		return nil
@@ -175,9 +177,9 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, excludedID fsm.NodeID) (n in
 	return n
 }
 
-// Run removes the node from the cluster. It first tags the node and waits for the effect: nosync takes the node out of
-// the synchronous standby set, and never_voter moves an essential Raft vote to another node. After an error Run
-// restores the tags, even if ctx has ended.
+// Run removes the node from the cluster. It first sets tags on the node, and waits until they take effect. The tag
+// nosync removes the node from the synchronous set. The tag never_voter moves the node's Raft vote to another node, if
+// the majority depends on that vote. After an error Run restores the previous tags, even if ctx is cancelled.
 func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	r, n := p.r, p.node
 	st, err := p.recheckMajority(ctx) // A voter may have failed while the operator was reading the question.
@@ -220,7 +222,8 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))})
 }
 
-// recheckMajority reads the cluster's status, and applies checkMajority to it.
+// recheckMajority reads the cluster's status again, and returns an error if the live Raft voters would not be a
+// majority without the node that is being removed.
 func (p *RemovalPlan) recheckMajority(ctx context.Context) (view.Status, error) {
 	st, err := readCluster(ctx, p.r)
 	if err != nil {

@@ -241,9 +241,10 @@ func checkParametersApplied(n fsm.Node, self *view.Self) error {
 	return nil
 }
 
-// restartWithLowerLimits restarts a standby after its primary has restarted with lower limits such as max_connections.
-// It first waits until the standby has replayed the WAL that records the lower limits. A standby that restarted earlier
-// would start with the former limits.
+// restartWithLowerLimits restarts a standby to lower a parameter such as max_connections, which PostgreSQL requires to
+// be at least as high as on the primary. The primary has already restarted with the lower value. The function first
+// waits until the standby has replayed the WAL record of that change, because the standby would otherwise start with
+// the old value again.
 func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) error {
 	st, err := readCluster(ctx, p.r)
 	if err != nil {

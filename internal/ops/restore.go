@@ -87,8 +87,8 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 		"'matriarch list' shows its progress, and 'matriarch restore --abort' cancels it")
 }
 
-// warnOfPreparedTransactions reports the prepared transactions that a finished restore has brought back. Their clients
-// have usually ended them since the target time, and will not end them again.
+// warnOfPreparedTransactions warns of the prepared transactions that a point-in-time restore has brought back. Their
+// clients have usually committed them or rolled them back after the restore's target time, and will not do so again.
 func (p *RestorePlan) warnOfPreparedTransactions(s *fsm.State) {
 	for _, part := range p.Parts {
 		fork := s.Groups[part.Group].LastRestore.Fork

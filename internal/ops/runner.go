@@ -54,9 +54,9 @@ func (r *Runner) Submit(ctx context.Context, c fsm.Command) error {
 // catchUpTimeout is how long a node may take to apply a committed command.
 const catchUpTimeout = 10 * time.Second
 
-// readCluster returns a cluster status that reflects every command that r has submitted, and retries until it gets such
-// a status. A Raft follower may answer with an older state, in which a procedure would misread earlier events as its
-// own result.
+// readCluster returns a cluster status that reflects every Raft command that r has submitted. It retries if a lagging
+// Raft follower answers with an older state, because the caller could otherwise take the outcome of an earlier
+// operation for the outcome of its own.
 func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 	err = poll.Within(ctx, catchUpTimeout, func(context.Context) (bool, error) {
 		st, err = r.Client.Cluster(ctx)

@@ -43,9 +43,10 @@ type SlotResetOptions struct {
 	Timeout time.Duration // how long to wait for the replacement of an unsafe slot
 }
 
-// ResetSlot makes the group's primary create a lost or unsafe permanent replication slot again. An unsafe slot, whose
-// consumer may have skipped changes, still exists. ResetSlot therefore has it dropped first, and waits for the new
-// slot. The reset of an unsafe slot fails unless the primary reports that no consumer is using the slot.
+// ResetSlot makes the group's primary recreate a permanent replication slot that is lost or unsafe. A slot is unsafe if
+// it still exists, but its consumer may have skipped changes after a failover. For an unsafe slot, ResetSlot has the
+// primary drop the slot first, and waits for the new slot. This fails unless the primary reports that no consumer is
+// using the slot.
 func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions) error {
 	command, err := PlanSlotReset(ctx, r, s, o)
 	if err == nil {

@@ -51,12 +51,12 @@ func (p *ParameterReport) NeedsRestart() bool {
 	})
 }
 
-// validateParameters checks a change of parameters locally, and then on every server that the change applies to. It
-// asks for confirmation if the change may lock clients out or admit them without a credential.
+// validateParameters checks a change of PostgreSQL parameters locally, and then on every server that the change applies
+// to. It asks for confirmation if the change may lock clients out, or admit them without authentication.
 //
-// A live server that cannot validate new values blocks the change. A node that is known to be down does not block it,
-// and later skips the values that it cannot apply. An unanswered validation never blocks a rollback or a removal of
-// values, because that change may be needed to start the server again.
+// The change is refused if a server is up but cannot run the validation. A node that is known to be down is skipped,
+// and later ignores any value that it cannot apply. A rollback or a removal of values is never refused because a server
+// did not answer, since that change may be needed to start the server again.
 func (r *Runner) validateParameters(
 	ctx context.Context, st view.Status, put fsm.ParametersPut, o ConfigOptions,
 ) (*ParameterReport, error) {
@@ -186,9 +186,10 @@ func findOverrides(s *fsm.State, scope fsm.Scope, old, next fsm.Parameters) (ove
 	return overrides
 }
 
-// addOverriddenValues prepares the validation of new values that a narrower scope overrides on one server. It adds
-// these values and the new pg_hba.conf lines from next to the server's parameters p, and returns the names of the added
-// values. Overridden values need validation too, because the override may be removed and other servers may join.
+// addOverriddenValues adds to p, the parameters that one server will validate, the changed values that would not reach
+// that server because a narrower scope, such as the node, overrides them. It also adds the new pg_hba.conf lines, and
+// returns the names of the added values. Such values need validation too, because they take effect when the override is
+// removed or another server joins.
 func addOverriddenValues(p *fsm.Parameters, old, next fsm.Parameters) map[string]bool {
 	overridden := map[string]bool{}
 	for name, v := range next.Values {

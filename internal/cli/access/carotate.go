@@ -91,8 +91,9 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	return f.PrefixError(err)
 }
 
-// dryRunRotation lists everything that grants access, and then runs the checks of the rotation. An operator needs the
-// list after a theft even while a node is down, so a failed check is only a warning.
+// dryRunRotation implements "ca rotate --dry-run". It prints everything that grants access to the cluster, and then
+// checks whether the CA could be replaced. A failed check is only a warning, because an operator who investigates a
+// stolen key needs the list even while a node is down.
 func dryRunRotation(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, o credentials.CARotationOptions) error {
 	s, err := credentials.ReadNewestState(ctx, r.Client)
 	if err != nil {

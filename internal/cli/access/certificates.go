@@ -40,8 +40,9 @@ func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 
 var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewal due", "Names"}
 
-// showCertificates implements "certificates show" and "certificates renew". It fails if a node does not answer, or if a
-// node has rejected the certificate files that the operator supplied.
+// showCertificates prints the certificates of all nodes. For "certificates renew", the nodes renew them first. It
+// returns an error if a node does not answer, or if a node has rejected the certificate files that the operator
+// supplied.
 func showCertificates(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	request := admin.CertificatesRequest{Renew: c.Command.Name == "renew"}
 	answers, unanswered := credentials.FetchCertificates(c.Context, f.Client, st.State, request)

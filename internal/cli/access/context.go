@@ -67,9 +67,9 @@ func login(c *cli.Context, f *cmdutil.Factory) error {
 	return f.Done("user %s logged in to cluster %s with role %s: %s", saved.User, saved.ClusterID, res.Role, text)
 }
 
-// useIfNoneInUse makes a new login context the current context, unless another context is current already. Commands
-// must not go to a different cluster without the user's choice. The result is a sentence that says which context is
-// current.
+// useIfNoneInUse selects the named login context (a saved login, as in kubectl) as the default for later commands. If
+// another context is already the default, it changes nothing, so that a login never silently redirects commands to a
+// different cluster. It returns a sentence that says which context is the default.
 func useIfNoneInUse(name string) (text string, err error) {
 	current := cmdutil.CurrentContext()
 	if _, err := cmdutil.ReadContext(current); err == nil && current != name {

@@ -75,8 +75,8 @@ type addedUser struct {
 	Expires time.Time `json:"expires"`
 }
 
-// addUser adds a user, or issues a new login token for an existing user. Without --for, an existing user's expiry does
-// not change.
+// addUser implements "user add", which adds a user or issues a new login token for an existing user. An existing user's
+// expiry time changes only if the flag --for gives a new lifetime.
 func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	u, lifetime := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}, c.String("for")
 	if lifetime != "" && lifetime != noExpiry {

@@ -74,7 +74,8 @@ func selectGroups(c *cli.Context, st view.Status) (groups []fsm.Group, err error
 	return groups, err
 }
 
-// jobsAction returns an action that runs backups or restore tests, and prints each success.
+// jobsAction returns the CLI action of a command that takes backups or tests restores. The action calls run for the
+// selected groups, and prints a line for each group that succeeds.
 func jobsAction(f *cmdutil.Factory, run func(*ops.Runner, context.Context, ops.BackupOptions) error) cli.ActionFunc {
 	return f.ProcedureAction(func(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		groups, err := selectGroups(c, st)

@@ -147,8 +147,8 @@ func (b groupBackups) render(w tty.Stream) {
 	}
 }
 
-// mergeDiscardedPeriods returns the periods that past restores have discarded, with overlapping periods merged. The
-// argument must be ordered by the time at which each restore ended.
+// mergeDiscardedPeriods returns the periods of time whose changes were undone by earlier point-in-time restores.
+// Overlapping periods are merged. The caller must sort restores by the time at which each restore finished.
 func mergeDiscardedPeriods(restores []fsm.PastRestore) (merged []fsm.PastRestore) {
 	for _, r := range restores {
 		for len(merged) > 0 && r.To.Before(merged[len(merged)-1].From) {
@@ -180,8 +180,8 @@ func (b groupBackups) renderTable(w tty.Stream) {
 	render.Grid(w, backupHeader, rows, "Data", "Stored")
 }
 
-// renderPoints prints the scheduled and the named restore points. It omits points before earliest, the first time that
-// the backups can restore.
+// renderPoints prints the restore points that were created on schedule or by an operator. The argument earliest is the
+// oldest time to which the backups can be restored, and older points are omitted.
 func renderPoints(w tty.Stream, st view.Status, earliest time.Time) {
 	s := st.State
 	if s.NeedsCommonRestorePoint() {

@@ -198,8 +198,8 @@ func renderPlan(w tty.Stream, answers []admin.CitusAnswer) {
 	}
 }
 
-// moveMeters holds a rate meter for each Citus job and each moving shard, by name. The CLI computes the rates itself,
-// because Citus reports only sizes.
+// moveMeters holds a transfer rate meter for each Citus job and each moving shard, keyed by name. The CLI computes the
+// rates itself, because Citus reports only byte counts.
 type moveMeters map[string]progress.Meter
 
 func (ms moveMeters) measure(now time.Time, name string, done, total int64) progress.Stats {

@@ -20,8 +20,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// showStatus compares the Citus metadata of all nodes with the wanted metadata, and prints the result. With --check, it
-// fails if the metadata differs anywhere.
+// showStatus implements "citus status". It compares the Citus metadata of all nodes with the metadata that follows from
+// the cluster state, and prints the result. With --check, it fails if the metadata differs anywhere.
 func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.Connect(); err != nil {
 		return err

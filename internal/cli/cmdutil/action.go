@@ -32,16 +32,16 @@ func (f *Factory) ClusterAction(run ClusterCommand) cli.ActionFunc {
 	}
 }
 
-// ProcedureAction returns an action for a command that runs a procedure of package ops. The action connects, reads the
-// cluster's status and calls run. It prefixes an error from run with the command's name.
+// ProcedureAction returns the CLI action for a command that runs a multi-step procedure, such as a switchover. The
+// action connects, reads the cluster's status and calls run. It prefixes an error from run with the command's name.
 func (f *Factory) ProcedureAction(run ClusterCommand) cli.ActionFunc {
 	return f.ClusterAction(func(c *cli.Context, f *Factory, st view.Status) error {
 		return f.PrefixError(run(c, f, st))
 	})
 }
 
-// NewRunner returns an ops.Runner that uses the client cl, and prints its prompts and progress to standard error. Most
-// commands use f.Ops instead.
+// NewRunner returns an ops.Runner, which carries out procedures such as a switchover through the client cl. The Runner
+// prints its prompts and progress to standard error. Most commands use f.Ops, the Runner that Connect creates.
 func (f *Factory) NewRunner(cl Client) *ops.Runner {
 	return &ops.Runner{
 		Client: cl, By: Operator(), Now: f.Now, Progress: tty.NewLive(f.Err).Show,

@@ -58,9 +58,9 @@ func (f *Factory) Target() (Target, error) {
 	return Target{User: user}, err
 }
 
-// Open returns a new client for the target, which the caller must close. If a node denies the user access, this client
-// only returns the error, whereas f.Client cancels the whole command. Open therefore suits commands that continue
-// without such a node.
+// Open returns a new client for the target, which the caller must close. If a node denies the user access, the client
+// only returns the error. In contrast, the shared client f.Client cancels the whole command in that case. Use Open for
+// a command that should continue with the other nodes.
 func (f *Factory) Open(target Target) (cl Client, err error) {
 	if target.User == nil {
 		cl, err = f.OpenAsNode(target.Node)
@@ -166,8 +166,8 @@ func (w accessWatcher) checkAccess(err error) error {
 // answered yet.
 const SlowSubmitAfter = 2 * time.Second
 
-// slowSubmitNotifier is a Client that prints a notice if no Raft leader has answered a submitted command after a few
-// seconds. In a dry run it submits nothing.
+// slowSubmitNotifier is a Client that prints a notice if the Raft leader has not answered a proposed Raft command
+// within a few seconds. It also guards --dry-run: with that flag, it never proposes a command.
 type slowSubmitNotifier struct {
 	Client
 

@@ -149,8 +149,8 @@ func (u *UserContext) Commit(pending *renameio.PendingFile) error {
 	return nil
 }
 
-// SaveCAs saves the login context with the CA certificates that the cluster trusts now. It ignores errors, because the
-// next connection receives the certificates again.
+// SaveCAs replaces the CA certificates in the saved login context with cas, the certificates that the cluster trusts
+// now. It ignores errors, because the next connection to the cluster tries again.
 func (u UserContext) SaveCAs(cas []byte) {
 	u.CAs = string(cas)
 	if pending, err := u.CreateFile(); err == nil {

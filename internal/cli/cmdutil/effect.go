@@ -32,8 +32,8 @@ const (
 // Effects maps the names of commands, such as "slots drop", to their effects.
 type Effects map[string]Effect
 
-// Apply adds the flags that e requires to a command, and hides an internal command. A command may define such a flag
-// itself, to give it a more specific help text.
+// Apply adds the flags that a command with the effect e needs: --yes if it changes anything, and also --dry-run if it
+// is disruptive. A flag that the command already defines is kept. Apply also hides an internal command from the help.
 func (e Effect) Apply(command *cli.Command) {
 	add := func(flag *cli.BoolFlag) {
 		if !slices.ContainsFunc(command.Flags, func(own cli.Flag) bool { return own.Names()[0] == flag.Name }) {
@@ -55,9 +55,12 @@ const errDryRunDone ExitCode = 0
 // errSubmitInDryRun protects the cluster from a command that overlooks --dry-run.
 var errSubmitInDryRun = errors.New("internal error: a dry run tried to change the cluster state; nothing was changed")
 
-// StopIfDryRun returns nil without --dry-run. With --dry-run it always returns an error, which the caller must return.
-// If the operator may not submit one of the Raft commands, or the state machine would refuse it, the error gives the
-// reason. Otherwise StopIfDryRun prints description, and the error makes the program exit with code 0.
+// StopIfDryRun ends the running command if --dry-run was given, by returning an error that the caller must return in
+// turn. Without that flag it returns nil.
+//
+// In a dry run it checks that the user is permitted to submit the Raft commands, and that the state machine would
+// accept them. If a check fails, the error gives the reason. Otherwise StopIfDryRun prints description, and returns a
+// special error that makes the program exit with code 0.
 func (f *Factory) StopIfDryRun(ctx context.Context, description string, commands ...fsm.Command) error {
 	if !f.DryRun {
 		return nil
@@ -81,8 +84,9 @@ func (f *Factory) endDryRun(description string) error {
 	return errDryRunDone
 }
 
-// ConfirmSubmit asks the operator to confirm a change that the Raft commands will make. With --dry-run it behaves like
-// StopIfDryRun instead.
+// ConfirmSubmit asks the operator to confirm the change that the Raft commands will make, and returns an error if the
+// operator declines. It does not submit the commands. With --dry-run it only checks the commands, prints the question,
+// and returns an error that ends the program.
 func (f *Factory) ConfirmSubmit(ctx context.Context, question string, commands ...fsm.Command) error {
 	if f.DryRun {
 		return f.StopIfDryRun(ctx, question, commands...)

@@ -81,9 +81,9 @@ func (f *Factory) Bind(c *cli.Context) {
 // commandName returns the name of the running command without the program's name, such as "token create".
 func commandName(c *cli.Context) string { return strings.TrimPrefix(c.Command.HelpName, "matriarch ") }
 
-// Execute runs a command, closes its client, prints its error and returns the exit code. If the cluster revokes the
-// user's access meanwhile, the command's context is cancelled. Otherwise a polling command would never stop, because it
-// ignores failed requests.
+// Execute runs a command, closes its client, prints its error and returns the exit code. If the user's access to the
+// cluster is revoked meanwhile, Execute cancels the command's context. This is needed because commands that poll ignore
+// failed requests, and would never stop.
 func (f *Factory) Execute(ctx context.Context, command func(context.Context) error) int {
 	ctx, f.onAccessLost = context.WithCancelCause(ctx)
 	defer f.onAccessLost(nil)
@@ -148,8 +148,8 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 }
 
 // Confirm prints a question, and returns an error unless the operator types expectedAnswer. With --yes it asks nothing
-// and succeeds. Without --yes it fails if standard input is not a terminal. With --dry-run it prints the question as
-// the result and ends the command, like StopIfDryRun.
+// and succeeds. Without --yes it fails if standard input is not a terminal. With --dry-run it only prints the question,
+// and returns a special error that makes the program exit with code 0.
 func (f *Factory) Confirm(expectedAnswer, question string) error {
 	if f.DryRun {
 		return f.endDryRun(question)

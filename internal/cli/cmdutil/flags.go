@@ -62,8 +62,8 @@ func Group(c *cli.Context) *fsm.GroupID {
 	return new(fsm.GroupID(c.Int("group")))
 }
 
-// GroupOrFirst returns the value of --group. Without the flag it returns the cluster's only group, or else 0, which is
-// the coordinator.
+// GroupOrFirst returns the value of --group. Without the flag it returns the cluster's only group, or group 0 (the
+// Citus coordinator) if there are several groups.
 func GroupOrFirst(c *cli.Context, s *fsm.State) fsm.GroupID {
 	if c.IsSet("group") {
 		return fsm.GroupID(c.Int("group"))
@@ -84,8 +84,8 @@ func ViewGroup(st view.Status, group *fsm.GroupID) (view.Cluster, error) {
 	return KeepGroup(cluster, *group)
 }
 
-// KeepGroup returns cluster without any group other than id, and without the members of the other groups. It modifies
-// the slices of its argument. An unknown group is an error.
+// KeepGroup filters cluster, so that it contains only the group id and no members of other groups. It modifies the
+// slices of its argument. An unknown group is an error.
 func KeepGroup(cluster view.Cluster, id fsm.GroupID) (view.Cluster, error) {
 	if !slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return g.ID == id }) {
 		return cluster, fmt.Errorf("there is no group %d: %s", id, view.GroupNames(cluster))

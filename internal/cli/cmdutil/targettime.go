@@ -65,8 +65,9 @@ func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	}
 }
 
-// findZone returns the time zone that a timestamp with the wall clock time wall names. An abbreviation that the local
-// zone uses at that time is never ambiguous, so every time that a command prints can be read again.
+// findZone resolves the time zone of a timestamp. The argument name is a UTC offset, an abbreviation, a name such as
+// Europe/Paris, or empty for the local zone. It also accepts the abbreviation that the local zone uses around the
+// timestamp's clock time, wall. Users can therefore paste any time that a command has printed.
 func findZone(name string, wall time.Time, local *time.Location) (zone *time.Location, ok bool) {
 	if name == "" {
 		return local, true
@@ -91,9 +92,10 @@ func findZone(name string, wall time.Time, local *time.Location) (zone *time.Loc
 	return nil, false
 }
 
-// instantsOf interprets a wall clock time, given in UTC, in a time zone. The result all has one instant for each UTC
-// offset that the zone uses within a day of that time. The result valid has the instants at which the zone's clocks
-// really show that time: two if the clocks were set back, and none if they were set forward.
+// instantsOf converts a date and clock time to instants in the given zone, ignoring the location of the argument wall.
+// The second result has one candidate instant for each UTC offset that the zone uses within a day of that time. The
+// first result has the candidates at which the zone's clocks really show that time. There is usually one, but a
+// daylight saving change can repeat the time (two) or skip it (none).
 func instantsOf(wall time.Time, zone *time.Location) (valid, all []time.Time) {
 	for _, days := range []int{-1, 1} {
 		name, offset := wall.AddDate(0, 0, days).In(zone).Zone()

@@ -78,8 +78,8 @@ func formatValue(p fsm.Parameters, name string) string {
 	return "not set"
 }
 
-// parseRevision returns the revision number that the command's positional argument at argIndex names. If that argument
-// is missing, the result is the newest revision minus stepsBack.
+// parseRevision parses the command's positional argument at argIndex as a revision number of the PostgreSQL parameters.
+// If that argument is missing, it returns the newest revision minus stepsBack.
 func parseRevision(c *cli.Context, t fsm.ClusterParameters, argIndex int, stepsBack uint64) (uint64, error) {
 	if t.Revision == 0 {
 		return 0, fmt.Errorf("there is no history, because no PostgreSQL parameter has been set with 'matriarch " +

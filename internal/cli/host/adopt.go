@@ -25,8 +25,8 @@ import (
 // role is used so that no existing role is changed.
 const adoptedSuperuser = "matriarch"
 
-// initialData is the data with which the first node of a group starts: an adopted data directory, or a restored backup
-// of another cluster. The zero value means that there is none.
+// initialData describes existing data with which the first node of a group starts: the data directory of a server that
+// Matriarch takes over (--adopt), or a restored backup of another cluster. The zero value means that there is none.
 type initialData struct {
 	topology  citus.Topology
 	origin    fsm.Origin
@@ -53,9 +53,9 @@ func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, secret
 	return data.install(m)
 }
 
-// addToBootstrap copies the origin and the database names of an adopted or restored coordinator into the Raft command
-// that creates the cluster. These databases replace the command's list. If keepDatabases is true, they are added to the
-// list instead.
+// addToBootstrap records, in the Raft command that creates the cluster, where the existing data came from and which
+// databases it contains. These databases replace the command's list of databases, or are added to that list if
+// keepDatabases is true.
 func (data initialData) addToBootstrap(first *fsm.Bootstrap, keepDatabases bool) {
 	first.Origin = data.origin
 	set := &first.Settings
@@ -141,9 +141,9 @@ func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adopt
 	return all, err
 }
 
-// adoptGroup sets cfg.Node.Group to the group that the Citus metadata of an adopted server names. It refuses a
-// coordinator if isWorker is true, and a worker if isWorker is false. It also refuses a group other than wantGroup,
-// unless wantGroup is nil.
+// adoptGroup sets cfg.Node.Group to the group number in the Citus metadata of the existing server that --adopt takes
+// over. It returns an error if the server's role is not the expected one: a worker if isWorker is true, and otherwise
+// the coordinator. It also returns an error if wantGroup is not nil and names a different group.
 func adoptGroup(cfg *config.Config, topology citus.Topology, wantGroup *fsm.GroupID, isWorker bool) error {
 	g, err := topology.Group()
 	hasNoWorkers := len(topology.Workers()) == 0

@@ -71,8 +71,9 @@ type hostOptions struct {
 	adopt bool
 }
 
-// readHostFlags returns the options that bootstrap and join share. The argument cfg already holds the values of the
-// simple flags. readHostFlags adds the tags, the tablespace map, absolute paths and the advertised address.
+// readHostFlags parses the flags that the commands bootstrap and join share. The argument cfg already holds the values
+// that needed no parsing. readHostFlags adds the tags, the tablespace map and the advertised address, and makes the
+// paths absolute.
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
 	err := identity.CheckNewConfigFile(f.ConfigFile)
 	if err == nil {

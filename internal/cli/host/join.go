@@ -194,9 +194,9 @@ func requestMembership(
 	return res, nil
 }
 
-// prepareInitialData inspects the data directory for --adopt, or restores a backup for --from-backup. It does nothing
-// without these flags. It also does nothing if the configuration file exists, because an earlier join has then
-// installed the data.
+// prepareInitialData obtains the data with which a joining node starts: it inspects the existing data directory for
+// --adopt, or restores a backup for --from-backup. It does nothing without these flags. It also does nothing if the
+// configuration file exists, which means that an earlier join has already installed the data.
 func prepareInitialData(
 	ctx context.Context, f *cmdutil.Factory, opts joinOptions, cfg *config.Config,
 ) (initialData, error) {
@@ -304,9 +304,9 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 	}, err
 }
 
-// setOldRaftLogAside renames the Raft directory if it dates from before a recovery of the control plane, that is, from
-// another incarnation. The old log names the former voters, so two nodes that kept it could elect each other and
-// overwrite the recovered state.
+// setOldRaftLogAside renames the Raft directory if it dates from before the last disaster recovery of the cluster
+// state. Each such recovery starts a new Raft log with a higher incarnation number. The old log names the former
+// voters, so two nodes that kept it could elect each other and overwrite the recovered state.
 func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) error {
 	if !dir.Exists() {
 		return nil

@@ -83,8 +83,8 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	return nil
 }
 
-// stopRecoveryIfDryRun ends a dry run of "recover" or "snapshot restore". It prints plain text in every output format,
-// as the rest of these commands does.
+// stopRecoveryIfDryRun ends "recover" or "snapshot restore" if --dry-run was given: it prints what the command would
+// do, and returns an error that ends the program. Like these commands, it prints plain text regardless of --output.
 func stopRecoveryIfDryRun(f *cmdutil.Factory, name string, incarnation uint64) error {
 	if !f.DryRun {
 		return nil
@@ -94,9 +94,9 @@ func stopRecoveryIfDryRun(f *cmdutil.Factory, name string, incarnation uint64) e
 	return cmdutil.ExitCode(0)
 }
 
-// findNewestIncarnation returns the highest incarnation number of the cluster that this node knows of. Each recovery of
-// the control plane must take a higher number, so that no number is used twice. The function prints a warning if
-// another node has already recovered the cluster.
+// findNewestIncarnation returns the highest incarnation number that this node knows of. The number increases with each
+// disaster recovery of the cluster state, and the caller must choose a higher one so that no number is used twice. The
+// function prints a warning if another node has already recovered the cluster.
 func findNewestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Identity, s *fsm.State) (uint64, error) {
 	by, err := dir.Superseded()
 	if err != nil {
@@ -158,8 +158,9 @@ func printGroups(w io.Writer, groups []groupSummary) {
 	}
 }
 
-// confirmName returns an error unless the operator confirms a recovery by typing the node's name. If the argument typed
-// is not empty, it is the answer from --confirm, and there is no prompt. Otherwise --yes skips the prompt.
+// confirmName returns an error unless the operator confirms a disaster recovery by typing the node's name. The argument
+// typed is the value of --confirm. If it is not empty, it is used as the answer and there is no prompt. If it is empty,
+// --yes skips the confirmation.
 func confirmName(f *cmdutil.Factory, name, typed string) error {
 	if typed == "" && f.AssumeYes {
 		return nil

@@ -202,8 +202,9 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	return nil
 }
 
-// findRestoredIdentity determines which node of the snapshot this host is. If the state directory has no identity, the
-// node is found by the name in the configuration file, and isSaved is false.
+// findRestoredIdentity determines which of the nodes in a snapshot of the cluster state is this host. It normally reads
+// the node's identity from the state directory, and isSaved is true. If the directory has no identity, it looks up the
+// node name from the configuration file, and isSaved is false.
 func findRestoredIdentity(
 	cfg config.Config, snap snapshotFile, s *fsm.State,
 ) (id identity.Identity, isSaved bool, err error) {

@@ -53,9 +53,9 @@ func stopNode(c *cli.Context) error {
 
 const systemctlTimeout = 2 * time.Second
 
-// isUnitRestarting reports whether systemd will start the unit again after the current stop. It returns false if that
-// is not known, so that the node shuts down cleanly. An unneeded clean shutdown loses nothing, but an agent that exits
-// permanently without a clean shutdown causes a failover.
+// isUnitRestarting reports whether systemd will start the unit again after the current stop. If that is not known, it
+// returns false, so that the caller shuts PostgreSQL down cleanly. That is the safe choice: a needless clean shutdown
+// loses nothing, whereas an agent that exits without one and never returns causes a failover.
 func isUnitRestarting(ctx context.Context, unit string) bool {
 	if unit == "" {
 		return false

@@ -108,9 +108,9 @@ func checkHasAllWrites(ctx context.Context, cfg config.Config) error {
 }
 
 // whyWritesMayBeMissing returns the reason why the stopped node nodeID may be missing acknowledged writes, or "" if the
-// node has all of them. The state s may be older than the group's last failover. The node is therefore safe only if no
-// other member could have been promoted. That is the case if the node is the only member, or if its commits were
-// allowed to proceed without a synchronous standby.
+// node has all of them. The node must be the last primary according to s. That is not enough, because s may be older
+// than the last failover. So it must also be impossible that another member was promoted since. This holds if the node
+// is the only member, or if it was committing without a synchronous standby, which rules out an automatic failover.
 func whyWritesMayBeMissing(s *fsm.State, nodeID fsm.NodeID) string {
 	n, known := s.Nodes[nodeID]
 	if !known {

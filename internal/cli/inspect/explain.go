@@ -59,9 +59,8 @@ type explanation struct {
 	Problems         []view.Problem      `json:"problems,omitempty"` // the group's problems
 }
 
-// explainNode explains the named node, or this host's node if none is named.
-// explainNodeOrCluster explains the node that the argument names. Without an argument it explains the whole cluster,
-// unless the cluster has Citus groups: then it explains the local node.
+// explainNodeOrCluster implements "matriarch explain" for the node that the command's argument names. Without an
+// argument it explains the whole cluster or, in a Citus cluster, the local node.
 func explainNodeOrCluster(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if !c.Args().Present() && !st.State.ShowsGroups() && len(st.State.Groups) == 1 {
 		return explainGroup(c, f, st)
@@ -85,8 +84,8 @@ func explainNodeOrCluster(c *cli.Context, f *cmdutil.Factory, st view.Status) er
 	return f.Print(e, e.render)
 }
 
-// buildNodeExplanation explains what the agent of node n does. It takes the matching rule of the agent's rule table and
-// the recent decisions from the status that the node has reported.
+// buildNodeExplanation explains what the agent of node n is doing and why. The agent chooses its actions from a table
+// of rules. The result has the rule that applies now and the agent's recent decisions, both taken from nodeStatus.
 func buildNodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, error) {
 	self := nodeStatus.Self
 	if self == nil {
@@ -129,8 +128,8 @@ func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return f.Print(e, e.render)
 }
 
-// buildGroupExplanation explains what the Raft leader does about a group. The result has the matching rule of the
-// leader's rule table, the group's problems and its recent history.
+// buildGroupExplanation explains what the Raft leader is doing about a group and why. The leader chooses its actions
+// from a table of rules. The result has the rule that applies now, the group's problems and its recent history.
 func buildGroupExplanation(st view.Status, cluster view.Cluster, v view.Group) explanation {
 	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID, st.Zone)
 	plan, ok := st.LeaderDecisions[g.ID]

@@ -68,7 +68,8 @@ func historyColumnsFlag() cli.Flag {
 	}
 }
 
-// warnOfOldHistory prints a warning if the answering node has no Raft leader, because its history may be incomplete.
+// warnOfOldHistory warns that the cluster's event history may be incomplete, if the node that supplied the history has
+// no contact with a Raft leader.
 func warnOfOldHistory(w tty.Stream, cluster view.Cluster) {
 	if s := cluster.Summary; cluster.Raft.Leader == "" {
 		w.Item(render.GradeStyle(s.Grade), s.Sign+" ", s.Headline)

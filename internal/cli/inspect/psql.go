@@ -106,9 +106,9 @@ func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.
 	return conninfo, nil
 }
 
-// targetSessionAttrs returns the value of libpq's target_session_attrs for the command's flags. If the primary is
-// configured to be read-only, psql gets "primary" instead of "read-write". Otherwise the operator could not connect to
-// correct that setting.
+// targetSessionAttrs returns the value of libpq's target_session_attrs that the command's flags ask for. For "matriarch
+// psql" it returns "primary" instead of "read-write" if a parameter makes the primary read-only. libpq would otherwise
+// reject the primary, and the operator could not connect to correct the parameter.
 func targetSessionAttrs(c *cli.Context, s *fsm.State, id fsm.GroupID) string {
 	switch g := s.Groups[id]; {
 	case c.String("node") != "":
@@ -166,7 +166,8 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 }
 
 // findPsql returns the path of psql, from binDir if possible and otherwise from PATH. When the process runs as root,
-// findPsql skips a psql that another account, such as PostgreSQL's, can replace.
+// findPsql skips a binary that another account, such as postgres, can replace, because that account could use it to
+// become root.
 func findPsql(binDir string) (string, error) {
 	var refusal error
 	for _, name := range []string{filepath.Join(binDir, "psql"), "psql"} {

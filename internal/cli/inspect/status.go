@@ -74,7 +74,7 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return cmp.Or(err, cmdutil.FailIf(v.Error != ""))
 }
 
-// showClusterStatus prints the status of all groups. With --check, it fails unless every group takes writes safely.
+// showClusterStatus prints the status of all groups. With --check, it fails unless every group accepts writes safely.
 func showClusterStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	cluster := view.NewCluster(st)
 	err := f.Print(cluster, func(w tty.Stream) {

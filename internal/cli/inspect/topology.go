@@ -70,9 +70,9 @@ func renderStandbys(w tty.Stream, indent string, all []view.Member, upstream str
 	}
 }
 
-// chooseParent returns the name of the standby under which the replication tree shows m, or "" for the primary. The
-// nodes report at different times, so the chain of m's upstream servers may not reach the primary. In that case m is
-// shown under the primary.
+// chooseParent returns the name of the standby under which the replication tree shows the member m, or "" for the
+// primary. The nodes report their upstream servers at different times, so following these reports from m may not lead
+// to the primary. In that case m is shown directly under the primary.
 func chooseParent(all []view.Member, m view.Member) string {
 	next := m.Upstream
 	for range all {

@@ -265,8 +265,9 @@ func isFactMissing(in []fact, x fact) bool {
 	return !slices.ContainsFunc(in, func(y fact) bool { return y.key == x.key })
 }
 
-// listFacts returns the statements about the cluster that "list --watch" tracks. No key contains an age, because an age
-// changes although nothing has happened.
+// listFacts returns the statements about the cluster, such as a member's role, whose changes "list --watch" prints. The
+// key that identifies a statement never contains an elapsed time, because the statement would then seem to change at
+// every poll.
 func listFacts(cluster view.Cluster) []fact {
 	s := cluster.Summary
 	leader := "Raft leader: " + cmp.Or(cluster.Raft.Leader, "none")

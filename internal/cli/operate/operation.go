@@ -29,8 +29,8 @@ func groupAction(
 	})
 }
 
-// cancelOperation cancels the group's scheduled or running operation of the kind that the command is named after. It
-// implements the flag --cancel of switchover and restart.
+// cancelOperation implements "switchover --cancel" and "restart --cancel". It cancels the group's scheduled or running
+// switchover or restart, respectively.
 func cancelOperation(c *cli.Context, f *cmdutil.Factory, s *fsm.State, g fsm.Group) error {
 	op, drop, err := f.Ops.PlanCancel(g, fsm.OperationKind(c.Command.Name))
 	if err == nil {
@@ -72,7 +72,8 @@ func (p operationPrinter) printOperation(g fsm.GroupID, op fsm.Operation) {
 		op.Kind, group.Expand("{ of group}"), render.Time(op.Due), group.Expand("{ --group}"))
 }
 
-// describePrimaryChange names the old and the new primary, with the new primary's lag.
+// describePrimaryChange returns a text that names the group's current primary and the standby that will replace it,
+// with the standby's replication lag.
 func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {
 	text := st.State.Label(g.ID).Sprintf("Primary{ of group}: %s -> %s",
 		nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, candidateID, "the best standby"))
@@ -84,8 +85,8 @@ func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) 
 	return text + "."
 }
 
-// describeClientPause explains to the operator how a switchover or a primary's restart affects clients. It estimates
-// how long clients wait from the group's last operation of the same kind.
+// describeClientPause explains to the operator how a switchover or a primary's restart affects clients. The estimate of
+// the downtime is based on the group's last operation of the same kind.
 func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, force bool) string {
 	text := "Writes usually pause for less than 1s"
 	if kind == fsm.Restart {

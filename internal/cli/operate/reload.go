@@ -42,7 +42,8 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return f.Done("configuration reloaded on %s", strings.Join(reloaded, ", "))
 }
 
-// dryRunReload checks that the nodes answer. An empty list means all nodes.
+// dryRunReload implements "reload --dry-run", which only checks that the given nodes answer. An empty list means all
+// nodes.
 func dryRunReload(c *cli.Context, f *cmdutil.Factory, s *fsm.State, nodes []fsm.Node) error {
 	if len(nodes) == 0 {
 		for _, id := range s.NodeIDs() {

@@ -26,7 +26,8 @@ func raftText(r view.RaftView) string {
 	return out
 }
 
-// OperationText describes a running or scheduled switchover, failover or restart. Its age is measured up to now.
+// OperationText describes a running or scheduled switchover, failover or restart. The argument now is the current time,
+// from which the operation's age is computed.
 func OperationText(op view.OperationView, now time.Time) string {
 	what := fmt.Sprintf("%s to %s", op.Kind, cmp.Or(op.To, "the best candidate"))
 	if op.Kind == fsm.Restart {
@@ -48,7 +49,8 @@ func OperationText(op view.OperationView, now time.Time) string {
 	return out
 }
 
-// StateText returns a member's state, with its upstream, its delay and whether a restart is pending.
+// StateText formats a member's state for a table cell. It adds the member's upstream server, its configured replay
+// delay and a pending restart, where they apply.
 func StateText(m view.Member) string {
 	text := string(m.State)
 	if m.Upstream != "" {
@@ -63,7 +65,7 @@ func StateText(m view.Member) string {
 	return text
 }
 
-// GroupNumber returns a member's group, or "" for an arbiter.
+// GroupNumber formats the number of a member's group for a table cell. It returns "" for an arbiter.
 func GroupNumber(m view.Member) string {
 	if m.Role == view.RoleArbiter {
 		return ""

@@ -53,12 +53,12 @@ func GreaterLag(m view.Member) *int64 {
 	return m.ReplayLag
 }
 
-// List prints the summary, the members and the problems.
+// List prints the output of "matriarch list": a summary of the cluster's health, the table of members and the problems.
 func List(w tty.Stream, cluster view.Cluster) {
 	w.PrintSummaryAndDetails(func(w tty.Stream) { Summary(w, cluster) }, func(w tty.Stream) { Members(w, cluster) })
 }
 
-// Members prints the table of members, the problems and the state of the control plane.
+// Members prints the table of members, the cluster's problems, and the state of Raft and of the Citus metadata.
 func Members(w tty.Stream, cluster view.Cluster) {
 	if w.Width == 0 {
 		renderMemberGrid(w, cluster)

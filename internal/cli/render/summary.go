@@ -29,15 +29,16 @@ func Summary(w tty.Stream, cluster view.Cluster) {
 	w.PlainItem("  Last  ", s.LastChange)
 }
 
-// NextStep prints the operator's next step, and the command for help. Either may be empty.
+// NextStep prints next, which advises the operator what to do about a problem, and help, which is a command that gives
+// more information. Either may be empty.
 func NextStep(w tty.Stream, next, help string) {
 	w.PlainItem("  You   ", next)
 	w.PlainItem("  Help  ", help)
 }
 
-// Problems prints each problem of the cluster with the operator's next step, unless the summary already has that step.
-// If verbose is true, each problem that is more than a note also gets its start time, Matriarch's reaction and its
-// runbook.
+// Problems prints each problem of the cluster with advice for the operator. It omits advice that the summary at the top
+// of the output already shows. If verbose is true, it also prints when the problem started, what Matriarch is doing
+// about it, and its runbook, except for problems of the lowest severity.
 func Problems(w tty.Stream, cluster view.Cluster, verbose bool) {
 	firstNode := map[string]string{} // maps a list of parameters that need a restart to the first node with that list
 	for _, t := range cluster.Problems {
@@ -67,8 +68,8 @@ func Problems(w tty.Stream, cluster view.Cluster, verbose bool) {
 	}
 }
 
-// worstGrade returns the severity of the most severe problem that match accepts. It returns "" if no problem matches,
-// or if the matching problems are only notes.
+// worstGrade returns the highest severity among the problems for which match returns true. It returns "" if no problem
+// matches, or if all matching problems have the lowest severity, view.Note.
 func worstGrade(cluster view.Cluster, match func(view.Problem) bool) view.Grade {
 	if i := slices.IndexFunc(cluster.Problems, match); i >= 0 && cluster.Problems[i].Grade != view.Note {
 		return cluster.Problems[i].Grade
@@ -76,14 +77,14 @@ func worstGrade(cluster view.Cluster, match func(view.Problem) bool) view.Grade 
 	return ""
 }
 
-// ServesWrites reports whether a group is known to take writes.
+// ServesWrites reports whether a group is known to accept writes.
 func ServesWrites(cluster view.Cluster, g view.Group) bool {
 	worst := worstGrade(cluster, func(t view.Problem) bool { return t.Group == g.ID })
 	return g.Open && !cluster.Summary.Stale && worst != view.Down
 }
 
-// AreWritesUncertain reports whether it is unknown if clients can write to the group, according to the group's most
-// severe problem.
+// AreWritesUncertain reports whether the group's most severe problem makes it impossible to determine if the group
+// accepts writes.
 func AreWritesUncertain(cluster view.Cluster, g view.Group) bool {
 	i := slices.IndexFunc(cluster.Problems, func(t view.Problem) bool { return t.Group == g.ID })
 	return i >= 0 && cluster.Problems[i].MayStillAcceptWrites()

@@ -8,8 +8,8 @@ import (
 	"matriarch/internal/tty"
 )
 
-// Grid prints rows of strings as a table, with borders if they fit the terminal. A rule separates rows that differ in
-// the column "Group". The columns named in rightAligned are aligned right.
+// Grid prints rows of strings as a table, with borders if they fit the terminal. A horizontal line separates rows that
+// differ in the column "Group". The columns named in rightAligned are aligned right.
 func Grid(w tty.Stream, header []string, rows [][]string, rightAligned ...string) {
 	w.Grid("", GridTable(w, header, rows, rightAligned...), "Group")
 }

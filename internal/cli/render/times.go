@@ -19,5 +19,5 @@ func ParseTime(text string, zone *time.Location) (time.Time, bool) {
 	return t, err == nil && (text == view.Time(t, zone) || text == view.Time(t, time.UTC))
 }
 
-// Age formats the time from then to now.
+// Age formats the duration between the earlier time, then, and the current time, now.
 func Age(now, then time.Time) string { return view.Span(now.Sub(then)) }

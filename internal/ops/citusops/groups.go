@@ -65,8 +65,8 @@ type ReturnPlan struct {
 	o ReturnOptions
 }
 
-// PlanReturnGroup prepares to add a removed worker group to the Citus metadata again. It refuses unless the group
-// exists and is marked as retired.
+// PlanReturnGroup prepares to add a worker group to the Citus metadata again. It returns an error unless the group
+// exists and was removed from the metadata earlier.
 func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan, error) {
 	var refusal string
 	switch g, ok := st.State.Groups[o.Group]; {
@@ -82,7 +82,8 @@ func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan
 	return ReturnPlan{}, &ops.RefusedError{Reason: refusal}
 }
 
-// Run clears the group's retired mark, and waits until the group is in the Citus metadata of every database.
+// Run marks the removed worker group as active again, and waits until the group is in the Citus metadata of every
+// database.
 func (p ReturnPlan) Run(ctx context.Context) error {
 	r, id := p.r, p.o.Group
 	if err := r.Submit(ctx, fsm.GroupSet{Group: id, Retired: new(false), By: r.By}); err != nil {

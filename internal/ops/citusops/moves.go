@@ -114,7 +114,7 @@ func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePla
 	return p, err
 }
 
-// PlanDrain prepares to move all shards away from a group, which then takes no new shards.
+// PlanDrain prepares to move all shards away from a worker group. After the drain, Citus places no new shards there.
 func PlanDrain(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID, o MoveOptions) MovePlan {
 	return MovePlan{
 		UnreadSlots: r.FetchUnreadSlots(ctx, s, id), MissingSlots: listMissingSlots(s, id),
@@ -122,8 +122,8 @@ func PlanDrain(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID,
 	}
 }
 
-// listMissingSlots returns a warning for each permanent replication slot that a worker group is missing. It skips
-// retired groups and the group drainedID, because they receive no shards.
+// listMissingSlots returns a warning for each permanent replication slot that a worker group is missing. It checks only
+// the groups that can receive shards, and so skips removed groups and drainedID, the group that is being drained.
 func listMissingSlots(s *fsm.State, drainedID fsm.GroupID) (warnings []string) {
 	for _, id := range s.GroupIDs() {
 		if id != 0 && id != drainedID && !s.Groups[id].Retired {
@@ -139,7 +139,8 @@ func (p MovePlan) Run(ctx context.Context) (Answers, error) {
 	return callLeader(ctx, p.r, p.call, p.request)
 }
 
-// CheckDrain returns an error unless a group can be drained, or accept shards again. It changes nothing.
+// CheckDrain is the dry run both of draining a worker group's shards and of undoing a drain. It returns an error if the
+// request would be refused, and changes nothing.
 func CheckDrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions) error {
 	request := admin.CitusRequest{Database: o.Database, Group: id, DryRunOf: admin.CitusDrain.Name}
 	_, err := callLeader(ctx, r, admin.CitusPlan, request)

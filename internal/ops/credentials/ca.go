@@ -30,8 +30,8 @@ type CARotationOptions struct {
 	OnRemoveUser func(fsm.User)
 }
 
-// CARotation is a prepared replacement of the cluster's CA. All nodes have answered, unless the option Force is set.
-// Decision 10 gives the reasons for the steps of the rotation.
+// CARotation is a replacement of the cluster's CA that has been prepared but not started. Every node was reachable
+// during the preparation, unless the option Force is set. docs/adr/0010 explains the steps of a rotation.
 type CARotation struct {
 	State   *fsm.State     // State is the state whose users, tokens and access rules the operator reviews before Run.
 	Missing ops.NodeErrors // the nodes that do not answer; nil without Force
@@ -48,8 +48,8 @@ type caKeyPair struct {
 	variants    map[fsm.NodeID]caKeyPair // by node: a different certificate that the node has for the same key
 }
 
-// forNode returns the CA as the given node must receive it. If that node already has a different certificate for the
-// CA's key, the result has that certificate.
+// forNode returns the CA certificate and key to send to the given node. That is normally ca itself. If the node already
+// has a different certificate for the same key, forNode returns that certificate instead.
 func (ca caKeyPair) forNode(id fsm.NodeID) caKeyPair {
 	if variant, ok := ca.variants[id]; ok {
 		return variant
@@ -85,8 +85,8 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 	return &CARotation{s, missing, r, o, answers}, nil
 }
 
-// CheckCARotation is the dry run of PlanCARotation in the state s. It reads only the nodes' certificates, because a
-// request for their keys is recorded in the cluster's history.
+// CheckCARotation checks whether the cluster's CA could be replaced, for a dry run. It reads only the nodes'
+// certificates and not their keys, because a request for keys would leave an audit entry in the cluster's history.
 func CheckCARotation(ctx context.Context, r *ops.Runner, s *fsm.State, o CARotationOptions) (*CARotation, error) {
 	reports, missing := FetchCertificates(ctx, r.Client, s, admin.CertificatesRequest{})
 	if missing != nil && !o.Force {
@@ -111,7 +111,7 @@ func fetchArbiterCertificates(ctx context.Context, r *ops.Runner, n fsm.Node, re
 }
 
 // Run replaces the cluster's CA with a newly generated CA, and returns the new fingerprint. It first revokes all
-// tokens, removes the users that are not kept, and completes any unfinished earlier rotation.
+// tokens, removes every user for which KeepsUser returns false, and completes any unfinished earlier rotation.
 func (c *CARotation) Run(ctx context.Context) (string, error) {
 	unfinished, holder, err := c.FindUnfinished()
 	if err != nil {
@@ -160,9 +160,9 @@ func (c *CARotation) KeepsUser(u fsm.User) bool {
 	return c.o.KeepUsers || c.o.CallerKey != "" && u.Key == c.o.CallerKey
 }
 
-// revokeCredentials revokes the join tokens and login tokens in s, and removes the users that the rotation does not
-// keep. It ignores refusals by the state machine, because a concurrent removal causes them. A later check detects any
-// credential that remains.
+// revokeCredentials revokes the join tokens and login tokens in s, and removes the users that are to lose their access
+// in the CA rotation. The state machine refuses to remove an entry that was removed concurrently, so refusals are
+// ignored. A later step of the rotation detects any token or user that remains.
 func (c *CARotation) revokeCredentials(ctx context.Context, s *fsm.State) error {
 	var commands []fsm.Command
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
@@ -202,8 +202,8 @@ func checkAccessUnchanged(s *fsm.State, reviewed []ops.AccessItem) error {
 // FindUnfinished looks for an earlier CA rotation that was not completed. It returns the fingerprint of that rotation's
 // new CA, and a database node that has the CA's key. The fingerprint is empty if there is no such rotation.
 //
-// It is no error that nodes sign with different CAs. They have all answered the same caller, so they can all be given a
-// new CA.
+// It is not an error if the nodes currently sign with different CAs. All of them accept the caller's certificate, so
+// the caller can still install a new CA on each.
 func (c *CARotation) FindUnfinished() (string, fsm.Node, error) {
 	staged := map[string]fsm.Node{}
 	for _, n := range c.State.Servers() {
@@ -297,12 +297,12 @@ func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) e
 	return nil
 }
 
-// runStep makes every database node perform one step of a CA rotation, and reports each success with the text
-// successText. A node that does not answer stops the rotation unless the option Force is set. A node that refuses
-// always stops the rotation, because the next step would lock out a running node.
+// runStep makes every database node perform one step of a CA rotation, and reports each success with successText. A
+// node that does not answer stops the rotation unless the option Force is set. A node that refuses the step always
+// stops the rotation, because the next step would cut that running node off from the cluster.
 //
-// Each arbiter then renews its certificate, and thereby adopts the CAs of the database nodes. An arbiter's failure is
-// only reported here; checkRotated evaluates the arbiters at the end.
+// Each arbiter then renews its certificate, and thereby receives the CAs of the database nodes. If an arbiter fails,
+// runStep only prints a message, because the arbiters are verified at the end of the rotation.
 func (c *CARotation) runStep(ctx context.Context, ca caKeyPair, step, successText string) error {
 	s, err := ReadNewestState(ctx, c.r.Client) // A node may have joined since the last step.
 	if err != nil {

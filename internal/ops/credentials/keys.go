@@ -10,12 +10,12 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// keysAnswers holds the answers of the database nodes to one admin.KeysRequest.
+// keysAnswers holds each database node's answer to one request about its CA keys or passwords.
 type keysAnswers = map[fsm.NodeID]admin.KeysAnswer
 
-// ReadNewestState returns the replicated state, including every committed entry, as a database node has it. The call
-// requires the admin role and a Raft leader. The leader's status cannot be used instead, because the leader may be an
-// arbiter, which is not trusted.
+// ReadNewestState returns the cluster state from a database node, including every committed Raft entry. The caller
+// needs the admin role, and a Raft leader must exist. The state is not simply read from the leader, because the leader
+// may be an arbiter, and arbiters are less trusted than database nodes.
 func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
 	snapshot, err := admin.Snapshot.Send(ctx, s, rpc.Nearest, rpc.None{})
 	if err != nil {

@@ -49,8 +49,9 @@ func NewToken(clusterID, fingerprint, addr string, now time.Time, o TokenOptions
 	return IssuedToken{text, addr, record}, err
 }
 
-// issueToken generates a token without storing it. The token's holder will contact the node that reported the status
-// st. The argument put is a command of the kind that will store the token.
+// issueToken generates a token without storing it. The token's user will contact the node that reported the status st.
+// The argument put is an example of the Raft command that will store the token. It is not submitted, and is used only
+// to give a precise error if the caller has no permission.
 func issueToken(
 	ctx context.Context, r *ops.Runner, st view.Status, o TokenOptions, put fsm.Command,
 ) (IssuedToken, error) {
@@ -105,8 +106,8 @@ type UserOptions struct {
 	KeepExpiry bool     // KeepExpiry keeps the stored expiry of an existing user, and ignores User.Expires.
 }
 
-// AccessEndedError reports that a user's access expired at the time At. AddUser returns it if UserOptions.KeepExpiry
-// would keep that expiry.
+// AccessEndedError reports that a user's access expired at the time At. AddUser returns it if the caller asks for a new
+// login token for that user without giving a new expiry time.
 type AccessEndedError struct{ At time.Time }
 
 func (AccessEndedError) Error() string { return "the user's access has expired" }
