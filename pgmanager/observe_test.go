@@ -72,7 +72,7 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 		}
 	}
 	n.Must(os.WriteFile(file, b, 0o600))
-	n.End(syscall.SIGKILL)
+	n.Stop(syscall.SIGKILL)
 	if _, ok := n.Host.Postmaster.Running(); ok {
 		t.Fatal("a dead postmaster counts as running")
 	}
@@ -90,7 +90,7 @@ func TestTimelineOfAStandby(t *testing.T) {
 	a := pgtest.Primary(t)
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
 	c := pgtest.Clone(t, a, pgtest.Epoch(1))
-	a.End(syscall.SIGINT)
+	a.Stop(syscall.SIGINT)
 	want := b.Eventually("settles", func(o pgmanager.Observation) bool { return o.Settled && o.Receiver == nil })
 	c.Eventually("settles", func(o pgmanager.Observation) bool {
 		return o.Settled && o.Receiver == nil && o.Position == want.Position
@@ -108,7 +108,7 @@ func TestTimelineOfAStandby(t *testing.T) {
 		return o.Timeline == 3 && o.Position > fork
 	})
 	c.Must(c.Applier.ClearUpstream(c.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
-	o := c.Answer()
+	o := c.Observe()
 	if o.Receiver != nil || o.Timeline != 3 {
 		t.Fatalf("without a receiver: %+v", o)
 	}
@@ -117,7 +117,7 @@ func TestTimelineOfAStandby(t *testing.T) {
 func TestObservationIsPlannedOnce(t *testing.T) {
 	p := pgtest.Primary(t)
 	for range 10 {
-		p.Answer()
+		p.Observe()
 	}
 	var plans int
 	const query = "SELECT custom_plans FROM pg_prepared_statements WHERE statement = $1"
@@ -147,7 +147,7 @@ func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
 	next := pgtest.Value[string](p, "SELECT pg_walfile_name(pg_current_wal_insert_lsn() + 1048576)")
 	p.SQL("SELECT pg_logical_emit_message(true, 'test', repeat('x', 1500000))")
 	p.Must(errors.Join(p.Cmd.Process.Signal(syscall.SIGQUIT), bgwriter.Signal(syscall.SIGCONT)))
-	p.End(syscall.SIGQUIT)
+	p.Stop(syscall.SIGQUIT)
 	if err := os.Remove(filepath.Join(p.Host.DataDir, "pg_wal", next)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err)
 	}
@@ -164,7 +164,7 @@ func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
 	p.Eventually("follows", func(o pgmanager.Observation) bool {
 		// PostgreSQL 15 exits when it finds the record incomplete, and requests the whole record after a restart.
 		if !o.Running {
-			p.End(syscall.SIGQUIT)
+			p.Stop(syscall.SIGQUIT)
 			p.Start()
 		}
 		return o.ReceiveLSN >= at && o.ReplayLSN >= at && !o.Torn
@@ -188,7 +188,7 @@ func TestServerLog(t *testing.T) {
 	if format != "csvlog" || filepath.Dir(path) != filepath.Join(s.Dir, "log", "log") {
 		t.Errorf("logs to %s, %s", path, format)
 	}
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	before, err := os.ReadFile(path)
 	if err != nil || !strings.Contains(string(before), "LOG,00000,") {
 		t.Fatalf("%v: %s", err, before)
@@ -198,7 +198,7 @@ func TestServerLog(t *testing.T) {
 		t.Errorf("after a clone: %v, %d bytes of %d", err, len(b), len(before))
 	}
 
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	logs := filepath.Join(p.Dir, "log", "log")
 	p.Must(os.RemoveAll(logs))
 	p.Must(os.WriteFile(logs, nil, 0o600))

@@ -21,13 +21,13 @@ func TestRecoveryOfAStartingServer(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
-	first := p.Answer().Position
+	first := p.Observe().Position
 	p.SQL("SELECT pg_switch_wal()")
 	p.SQL("INSERT INTO public.t VALUES (2)")
-	last := p.Answer().Position
+	last := p.Observe().Position
 	o := s.Eventually("has replayed it", func(o pgmanager.Observation) bool { return o.ReplayLSN >= last })
 	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	segmentName := pgconf.SegmentName(o.Timeline, last, o.WALProgress().SegmentSize)
 	segment := filepath.Join(s.Host.DataDir, host.WALDirName, segmentName)
 	whole, err := os.ReadFile(segment)
@@ -39,7 +39,7 @@ func TestRecoveryOfAStartingServer(t *testing.T) {
 		at, end := s.Monitor.RecoveryProgress()
 		return !o.Reachable && first < at && at < last && uint64(end-at) == uint64(len(whole))
 	})
-	s.End(syscall.SIGQUIT)
+	s.Stop(syscall.SIGQUIT)
 	s.Must(os.WriteFile(segment, whole, 0o600))
 	s.Start()
 	if at, _ := s.Monitor.RecoveryProgress(); at != 0 {

@@ -35,7 +35,7 @@ func TestPromotionPoint(t *testing.T) {
 	if tl != 2 || parent != 1 || fork < o.Position {
 		t.Fatalf("the promotion created timeline %d from %d at %s; the standby was at %s", tl, parent, fork, o.Position)
 	}
-	p := n.Answer()
+	p := n.Observe()
 	if p.InRecovery || p.Timeline != 2 || p.Position < fork || p.Version.Major() != n.Host.Tools.Version.Major() ||
 		p.PostmasterStart.IsZero() {
 		t.Fatalf("primary: %+v", p)
@@ -60,11 +60,11 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	alone, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
 	p.Must(err)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	s.End(3) // SIGQUIT
+	s.Stop(3) // SIGQUIT
 	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
-	if err := p.Unconfirmed(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
+	if err := p.InterruptFirstCommit(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
 		t.Fatalf("without a standby: %v", err)
 	}
 	type result struct {
@@ -86,7 +86,7 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	})
 
 	// If an operator cancels the waiting backend, it commits with a warning. That is not an acknowledgement either.
-	s.End(3)
+	s.Stop(3)
 	go func() {
 		_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
 		done <- result{err: err}
@@ -116,7 +116,7 @@ func TestUnblockReplay(t *testing.T) {
 	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Upstream: &up})
 	awaitReplay := func() {
 		t.Helper()
-		at := p.Answer().Position
+		at := p.Observe().Position
 		s.Eventually("has replayed it", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	}
 	awaitReplay()
@@ -156,7 +156,7 @@ func TestUnblockReplay(t *testing.T) {
 			}
 		}
 		bystander := openReader("BEGIN", "other")
-		at := p.Answer().Position
+		at := p.Observe().Position
 		s.Eventually("is blocked by "+name, func(o pgmanager.Observation) bool {
 			return o.ReplayWaits != "" && o.ReceiveLSN >= at
 		})
@@ -190,7 +190,7 @@ func TestStartFreshSegment(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE TABLE public.t AS SELECT repeat('x', 100) FROM generate_series(1, 10000)")
 	const segment = 16 << 20
-	at := func() fsm.LSN { return p.Answer().CurrentLSN }
+	at := func() fsm.LSN { return p.Observe().CurrentLSN }
 	if at()%segment < 65536 {
 		t.Fatalf("the segment is nearly empty before the switch: %s", at())
 	}

@@ -23,7 +23,7 @@ func TestSlots(t *testing.T) {
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	standbySlot := pgconf.SlotName(s.ID)
 	names := func() (out []string) {
-		for _, x := range p.Answer().Slots {
+		for _, x := range p.Observe().Slots {
 			out = append(out, x.Name)
 		}
 		return out
@@ -53,7 +53,7 @@ func TestSlots(t *testing.T) {
 	p.Eventually("has a new sender", func(o pgmanager.Observation) bool {
 		return len(o.Senders) == 1 && o.Senders[0].PID != before
 	})
-	s.End(syscall.SIGQUIT)
+	s.Stop(syscall.SIGQUIT)
 	p.Eventually("drops the slot", func(pgmanager.Observation) bool {
 		return p.Slots.Drop(p.Ctx(), standbySlot) == nil && !slices.Contains(names(), standbySlot)
 	}) // The slot's walsender may take a while to exit.
@@ -81,16 +81,16 @@ func TestAdvanceClearsXminOfInactiveSlot(t *testing.T) {
 			t.Fatal("the slot never got an xmin from hot_standby_feedback")
 		}
 	}
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	p.Eventually("has an inactive slot", func(o pgmanager.Observation) bool {
 		return len(o.Slots) == 1 && !o.Slots[0].Active
 	})
-	to := p.Answer().CurrentLSN
+	to := p.Observe().CurrentLSN
 	p.Must(p.Slots.Advance(p.Ctx(), fsm.Slot{Name: slot, Type: fsm.Physical}, to))
 	if pgtest.Value[int](p, countWithXmin, slot) != 0 {
 		t.Error("the slot still has an xmin")
 	}
-	if o := p.Answer(); len(o.Slots) != 1 || o.Slots[0].Name != slot || o.Slots[0].RestartLSN != to {
+	if o := p.Observe(); len(o.Slots) != 1 || o.Slots[0].Name != slot || o.Slots[0].RestartLSN != to {
 		t.Errorf("the slots: %+v, want one at %s", o.Slots, to)
 	}
 }

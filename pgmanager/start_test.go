@@ -68,7 +68,7 @@ func TestStartCommandRefusals(t *testing.T) {
 func TestStartWithStaleLockFiles(t *testing.T) {
 	soak.Only(t)
 	n := pgtest.Primary(t)
-	n.End(syscall.SIGKILL)
+	n.Stop(syscall.SIGKILL)
 	unrelated := exec.Command("sleep", "600")
 	unrelated.Dir, unrelated.SysProcAttr = "/", &syscall.SysProcAttr{Credential: n.Host.Account.Credential()}
 	n.Must(unrelated.Start())

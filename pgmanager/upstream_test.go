@@ -24,15 +24,15 @@ func TestKeepsWAL(t *testing.T) {
 			t.Errorf("%s: %v, want %v: %v", what, got, want, err)
 		}
 	}
-	before := p.Answer().CurrentLSN
+	before := p.Observe().CurrentLSN
 	expectRetained("the current LSN", before, true)
 	p.SQL("SELECT pg_switch_wal()")
-	expectRetained("a segment that has not begun", p.Answer().CurrentLSN, true)
+	expectRetained("a segment that has not begun", p.Observe().CurrentLSN, true)
 	expectRetained("an LSN that is not written yet", before+64<<20, true)
 	if _, err := pgmanager.KeepsWAL(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(1)), before); err == nil {
 		t.Error("a standby has answered for the primary")
 	}
-	s.End(3)
+	s.Stop(3)
 	p.Eventually("drops the slot", func(o pgmanager.Observation) bool {
 		p.Slots.Drop(p.Ctx(), pgconf.SlotName(s.ID))
 		return o.Reachable && len(o.Slots) == 0
@@ -43,5 +43,5 @@ func TestKeepsWAL(t *testing.T) {
 		p.Must(p.Server.Checkpoint(p.Ctx()))
 	}
 	expectRetained("removed segments", before, false)
-	expectRetained("the new current LSN", p.Answer().CurrentLSN, true)
+	expectRetained("the new current LSN", p.Observe().CurrentLSN, true)
 }

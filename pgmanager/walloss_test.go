@@ -37,7 +37,7 @@ func TestOlderCopyIsDetected(t *testing.T) {
 	}
 	expectOlderCopy := func(when string, want bool) {
 		t.Helper()
-		s.Answer()
+		s.Observe()
 		l, err := s.State.Read()
 		s.Must(err)
 		if l.IsOlderCopy != want {
@@ -54,7 +54,7 @@ func TestOlderCopyIsDetected(t *testing.T) {
 	}
 	catchUp()
 	expectOlderCopy("cloned", false)
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	dir, former := s.Host.DataDir, s.Host.DataDir+"-former"
 	if out, err := exec.CommandContext(t.Context(), "cp", "-a", dir, former).CombinedOutput(); err != nil {
 		t.Fatalf("copy the data directory: %v: %s", err, out)
@@ -79,36 +79,36 @@ func TestOlderCopyIsDetected(t *testing.T) {
 	})
 	<-locked
 	s.SQL("CHECKPOINT")
-	s.Answer()
-	s.Answer()
+	s.Observe()
+	s.Observe()
 	close(release)
 	awaitState("the latest checkpoint is recorded", func(l host.LocalState) bool {
 		return l.Checkpoint > before.Checkpoint
 	})
 	expectOlderCopy("in use", false)
 	s.Apply(withoutUpstream)
-	s.End(syscall.SIGQUIT)
+	s.Stop(syscall.SIGQUIT)
 
 	s.Must(os.Rename(dir, dir+"-newer"))
 	s.Must(os.Rename(former, dir))
 	s.Start()
 	expectOlderCopy("another copy", true)
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	s.Start()
 	expectOlderCopy("another copy, restarted", true)
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	s.Must(os.Rename(dir, former))
 	s.Must(os.Rename(dir+"-newer", dir))
 	s.Start()
 	awaitState("has its original data directory again", func(l host.LocalState) bool { return !l.IsOlderCopy })
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	s.Must(os.Rename(dir, dir+"-newer"))
 	s.Must(os.Rename(former, dir))
 	s.Start()
 	expectOlderCopy("the copy again", true)
 	catchUp()
 	awaitState("caught up", func(l host.LocalState) bool { return !l.IsOlderCopy })
-	s.End(syscall.SIGQUIT)
+	s.Stop(syscall.SIGQUIT)
 	s.Start()
 	expectOlderCopy("caught up and restarted", false)
 }
@@ -122,9 +122,9 @@ func TestCopyOfCrashedServerIsFlagged(t *testing.T) {
 		signal  syscall.Signal
 		isOlder bool
 	}{{"shut down", syscall.SIGINT, false}, {"crashed", syscall.SIGQUIT, true}} {
-		s.Answer()
+		s.Observe()
 		s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
-		s.End(step.signal)
+		s.Stop(step.signal)
 		original := s.Host.DataDir + "-" + step.name
 		s.Must(os.Rename(s.Host.DataDir, original))
 		s.Must(exec.CommandContext(t.Context(), "cp", "-a", original, s.Host.DataDir).Run())
@@ -141,10 +141,10 @@ func TestCopyOfCrashedServerIsFlagged(t *testing.T) {
 // TestShortenedPrimaryKeepsEvidenceOfLoss checks that new WAL does not hide that a primary has lost earlier WAL.
 func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 	p := pgtest.Primary(t)
-	timeline := p.Answer().Flushed.Timeline
+	timeline := p.Observe().Flushed.Timeline
 	p.Must(p.State.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: pgtest.Epoch(1)}))
 	isOlder := func() bool {
-		p.Answer()
+		p.Observe()
 		l, err := p.State.Read()
 		p.Must(err)
 		return l.IsOlderCopy
@@ -164,7 +164,7 @@ func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 		if isOlder() {
 			t.Fatalf("before %s: an intact primary is marked as older", tc.name)
 		}
-		flushedBefore := p.Answer().Flushed.LSN + 100_000
+		flushedBefore := p.Observe().Flushed.LSN + 100_000
 		p.Must(p.State.Update(func(l *host.LocalState) error {
 			l.Flushed = host.FlushRecord{Timeline: timeline, LSN: flushedBefore}
 			return nil
@@ -185,7 +185,7 @@ func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 			l.OlderCopyID, l.DirectoryID = "a copy", pgmanager.DirectoryIdentity(p.Loss())
 			return nil
 		}))
-		p.Answer()
+		p.Observe()
 		// trackCheckpoint holds this semaphore while it writes in the background.
 		p.Loss().CheckpointWrite() <- struct{}{}
 		<-p.Loss().CheckpointWrite()

@@ -131,7 +131,7 @@ func TestAbandonedTimeline(t *testing.T) {
 			}
 			expect := func(when string, want fsm.Timeline) {
 				t.Helper()
-				if got := s.WAL.FindAbandonedTimeline(s.Answer().Timeline, 4); got != want {
+				if got := s.WAL.FindAbandonedTimeline(s.Observe().Timeline, 4); got != want {
 					t.Fatalf("%s: abandoned timeline %d, want %d", when, got, want)
 				}
 			}
@@ -141,20 +141,20 @@ func TestAbandonedTimeline(t *testing.T) {
 					n.Eventually("detaches",
 						func(o pgmanager.Observation) bool { return o.Receiver == nil && o.Settled })
 					old.SQL("SELECT pg_logical_emit_message(true, 'x', 'x')")
-					if end := old.Answer().Flushed.LSN; n == s {
+					if end := old.Observe().Flushed.LSN; n == s {
 						behind.Eventually("catches up",
 							func(o pgmanager.Observation) bool { return o.ReplayLSN >= end })
 					}
 				}
 			}
-			old.End(syscall.SIGINT)
+			old.Stop(syscall.SIGINT)
 
 			lost.Apply(alone)
 			lost.Promote()
 			up := lost.Upstream(s, pgtest.Epoch(2)) // Without a slot, the standby gets the history file but no WAL.
 			s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Upstream: &up})
 			awaitLog("new target timeline is 3")
-			lost.End(syscall.SIGQUIT)
+			lost.Stop(syscall.SIGQUIT)
 			expect("while a restart would choose timeline 3 again", 0)
 
 			next.Apply(alone)
@@ -176,9 +176,9 @@ func TestAbandonedTimeline(t *testing.T) {
 				return isStuck && d.findAbandonedTimeline(4, o) == 3
 			})
 
-			s.End(syscall.SIGINT)
+			s.Stop(syscall.SIGINT)
 			s.Follow(next, pgtest.Epoch(3))
-			end := next.Answer().Flushed.LSN
+			end := next.Observe().Flushed.LSN
 			s.Eventually("catches up",
 				func(o pgmanager.Observation) bool { return o.Timeline == 4 && o.ReplayLSN >= end })
 			expect("on the primary's timeline", 0)

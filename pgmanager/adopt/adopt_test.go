@@ -63,9 +63,9 @@ func TestAdoptStopped(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			n := pgtest.NewForeignNode(t, tc.conf...)
-			n.Serve()
-			n.AsOwner(applicationSQL)
-			n.End(tc.signal)
+			n.StartUnmanaged()
+			n.SQLAsOwner(applicationSQL)
+			n.Stop(tc.signal)
 			a := n.Adopt()
 			if a.Running || a.Port != n.Host.Port || a.SocketDir != n.Host.SocketDir || a.Timeline != 1 ||
 				a.Parameters["max_connections"] != "60" {
@@ -99,8 +99,8 @@ func TestAdoptStopped(t *testing.T) {
 
 func TestAdoptRunning(t *testing.T) {
 	n := pgtest.NewForeignNode(t, "synchronous_standby_names = ''")
-	n.Serve()
-	n.AsOwner(applicationSQL)
+	n.StartUnmanaged()
+	n.SQLAsOwner(applicationSQL)
 	hba := filepath.Join(n.Host.DataDir, "pg_hba.conf")
 	conf := filepath.Join(n.Host.DataDir, "postgresql.conf")
 	before, err := os.ReadFile(hba)
@@ -152,7 +152,7 @@ func TestAdoptRunning(t *testing.T) {
 		t.Errorf("the timeline epochs are %v, want timeline 1 in the epoch of the adoption (%v)", l.Lineage, err)
 	}
 
-	n.End(syscall.SIGKILL)
+	n.Stop(syscall.SIGKILL)
 	startManaged(n, a)
 	if now, err := os.ReadFile(hba); err != nil || !bytes.Equal(now, before) {
 		t.Errorf("the original pg_hba.conf was not restored (%v):\n%s", err, now)
@@ -160,7 +160,7 @@ func TestAdoptRunning(t *testing.T) {
 	n.Edit("pg_hba.conf", func(old string) string {
 		return string(settings.WithManagedBlock([]byte(old), []byte("local all m trust\n")))
 	})
-	n.End(syscall.SIGINT)
+	n.Stop(syscall.SIGINT)
 	n.Start() // The file now looks as it would in a clone of another node.
 	n.Apply(settings.Desired{Phase: pgconf.Members})
 	if now, err := os.ReadFile(hba); err != nil || !bytes.Equal(now, before) {
@@ -173,8 +173,8 @@ func TestAdoptRunning(t *testing.T) {
 func TestAdoptRunningServerThatNeedsRestart(t *testing.T) {
 	soak.Only(t)
 	n := pgtest.NewForeignNode(t, "wal_level = minimal", "max_wal_senders = 0", "listen_addresses = 'localhost'")
-	n.Serve()
-	n.AsOwner(applicationSQL)
+	n.StartUnmanaged()
+	n.SQLAsOwner(applicationSQL)
 	a := n.Adopt()
 	notes := strings.Join(a.Notes, "\n")
 	wantNotes := []string{
@@ -189,7 +189,7 @@ func TestAdoptRunningServerThatNeedsRestart(t *testing.T) {
 		}
 	}
 	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
-	n.End(syscall.SIGKILL)
+	n.Stop(syscall.SIGKILL)
 	startManaged(n, a)
 }
 
@@ -212,9 +212,9 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 		"external_pid_file = '" + etc + "/pid'\nlog_destination = csvlog\nlog_directory = 'mylog'\n"
 	included := filepath.Join(etc, "conf.d", "extra.conf")
 	n.Must(os.WriteFile(included, []byte(more), 0o644)) //nolint:gosec // PostgreSQL's account reads it
-	n.Serve("-c", "config_file="+conf)
-	n.AsOwner(applicationSQL)
-	n.End(syscall.SIGINT)
+	n.StartUnmanaged("-c", "config_file="+conf)
+	n.SQLAsOwner(applicationSQL)
+	n.Stop(syscall.SIGINT)
 	a := n.Adopt()
 	if a.ConfigFile != filepath.Join(etc, "postgresql.conf") || a.HBAFile != filepath.Join(etc, "pg_hba.conf") {
 		t.Fatalf("%+v", a)
@@ -259,8 +259,8 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 func TestAdoptRefusals(t *testing.T) {
 	soak.Only(t)
 	n := pgtest.NewForeignNode(t)
-	n.Serve()
-	n.AsOwner(applicationSQL)
+	n.StartUnmanaged()
+	n.SQLAsOwner(applicationSQL)
 	hba := filepath.Join(n.Host.DataDir, "pg_hba.conf")
 	before, err := os.ReadFile(hba)
 	n.Must(err)
@@ -280,7 +280,7 @@ func TestAdoptRefusals(t *testing.T) {
 			pgtest.Exists(host.AdoptionRecordFile(n.Host.Config)) {
 			t.Errorf("%s: the refused adoption changed a file", what)
 		}
-		if strings.Contains(n.AsOwner("SELECT string_agg(rolname, ' ') FROM pg_roles"), "repl ") {
+		if strings.Contains(n.SQLAsOwner("SELECT string_agg(rolname, ' ') FROM pg_roles"), "repl ") {
 			t.Errorf("%s: the refused adoption created a role", what)
 		}
 	}
@@ -302,9 +302,9 @@ func TestAdoptRefusals(t *testing.T) {
 	expectRefusal("another group", "expected 42")
 	n.Host.SystemID = ""
 
-	n.AsOwner("CREATE ROLE boss")
+	n.SQLAsOwner("CREATE ROLE boss")
 	expectRefusal("an existing role with the superuser's name", "role boss exists", "rename")
-	n.AsOwner("DROP ROLE boss")
+	n.SQLAsOwner("DROP ROLE boss")
 
 	n.Must(os.WriteFile(hba, append(slices.Clone(before), "nonsense\n"...), 0o600))
 	expectRefusal("errors in pg_hba.conf", "errors in lines", hba)
@@ -333,7 +333,7 @@ func reloadAndAwaitLockout(n *pgtest.Node) {
 func TestAdoptRefusesStoppedStandby(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	n := pgtest.NewNode(t, func(c *host.Config) { c.DataDir = s.Host.DataDir })
 	_, err := n.Adopter.Inspect(n.Ctx())
 	pgtest.Contains(t, err, "adopt its primary")
@@ -350,29 +350,29 @@ func TestAdoptedRules(t *testing.T) {
 	n.Edit("pg_hba.conf", func(string) string {
 		return "local all all peer\nhost all @" + banned + " all reject\nhost all all 127.0.0.0/8 @" + method + "\n"
 	})
-	n.Serve()
-	n.AsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
+	n.StartUnmanaged()
+	n.SQLAsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
 	n.Host.HBA = n.Adopt().HBA
 	conf := settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone}
 	n.Apply(conf)
 	proxies := []fsm.Node{{Proxy: fsm.Proxy{Sources: pgtest.Everyone}}}
-	if pgconf.FindExposure(n.Answer().Rules, "", proxies).Code == "" {
+	if pgconf.FindExposure(n.Observe().Rules, "", proxies).Code == "" {
 		t.Error("the trust line is not reported")
 	}
 	n.Must(os.Remove(banned))
 	n.Maintain()
-	report := strings.Join(view.AccessProblems(n.Answer().Conditions), "")
+	report := strings.Join(view.AccessProblems(n.Observe().Conditions), "")
 	if !strings.Contains(report, "still uses its previous access rules") {
 		t.Errorf("the invalid line is reported as %q", report)
 	}
 	n.AwaitAdmitted("app")
-	n.End(syscall.SIGINT)
+	n.Stop(syscall.SIGINT)
 	_, err := n.Applier.Apply(conf)
 	n.Must(err)
 	n.Start()
 	n.AwaitAdmitted("")
 	n.Maintain()
-	o := n.Answer()
+	o := n.Observe()
 	problems := strings.Join(view.AccessProblems(o.Conditions), "")
 	if !strings.Contains(problems, `"host all all all" are rejected`) || !strings.Contains(problems, "former") ||
 		pgconf.FindExposure(o.Rules, "", proxies).Code != "" {

@@ -26,7 +26,7 @@ func TestRelease(t *testing.T) {
 	if _, err := n.Adopter.Release(n.Ctx()); !errors.Is(err, host.ErrRunning) {
 		t.Fatalf("releasing a running server: got %v, want ErrRunning", err)
 	}
-	n.End(syscall.SIGINT)
+	n.Stop(syscall.SIGINT)
 	var p adopt.Standalone
 	for range 2 { // The call can be repeated.
 		p, err = n.Adopter.Release(n.Ctx())
@@ -48,7 +48,7 @@ func TestRelease(t *testing.T) {
 	n.Must(os.Chown(n.Host.ServerLogFile, int(n.Host.Account.UID), int(n.Host.Account.GID)))
 	run(p.Start)
 	defer run([]string{n.Host.Tools.Path("pg_ctl"), "-D", n.Host.DataDir, "-m", "immediate", "stop"})
-	n.Answer()
+	n.Observe()
 	n.SQL("SET synchronous_commit = on; INSERT INTO public.t VALUES (1)")
 	got := pgtest.Value[string](n, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")
 	if got != "users_own" {

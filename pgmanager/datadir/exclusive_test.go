@@ -18,7 +18,7 @@ func TestCrashInExclusiveBackup(t *testing.T) {
 	}
 	p.SQL("SELECT pg_start_backup('nightly', true)")
 	p.SQL("CREATE TABLE public.meanwhile AS SELECT 1")
-	p.End(syscall.SIGKILL)
+	p.Stop(syscall.SIGKILL)
 	p.Start()
 	p.Promote()
 	p.SQL("INSERT INTO public.meanwhile VALUES (2)")

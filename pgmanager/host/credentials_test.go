@@ -181,7 +181,7 @@ func TestReplicationWithCertificates(t *testing.T) {
 		s.Must(s.State.Promise(pgtest.Epoch(2)))
 		s.Must(s.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))
 		installCertificates(s, ca) // A renewal must not restore the removed certificate.
-		p.KeepsOut(s)
+		p.ExpectCannotReconnect(s)
 	})
 }
 
@@ -424,6 +424,6 @@ func TestDroppedCredentialKeepsTheReceiverOut(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Must(s.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))
-	p.KeepsOut(s) // primary_conninfo still names the old credential
+	p.ExpectCannotReconnect(s) // primary_conninfo still names the old credential
 	s.Follow(p, pgtest.Epoch(2))
 }

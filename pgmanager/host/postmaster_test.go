@@ -34,7 +34,7 @@ func TestTerminateWALSendersUnblocksShutdown(t *testing.T) {
 	}
 	p.Must(p.Host.Postmaster.TerminateWALSenders(p.Ctx()))
 	server := p.Cmd
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	c, err := p.Host.ControlData(p.Ctx())
 	p.Must(err)
 	if !server.ProcessState.Success() || c.State != "shut down" {
@@ -109,7 +109,7 @@ func TestReadShutdownState(t *testing.T) {
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
 	p.Must(p.Server.StartFreshSegment(p.Ctx()))
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	tl, last, ok, err := p.Host.ReadShutdownState(p.Ctx())
 	p.Must(err)
 	if !ok || tl != 2 || last == 0 {
@@ -122,13 +122,13 @@ func TestReadShutdownState(t *testing.T) {
 		t.Errorf("the row is %d; the standby is at %s", got, o.ReplayLSN)
 	}
 
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	if tl, last, ok, err := s.Host.ReadShutdownState(s.Ctx()); err != nil || ok {
 		t.Errorf("a standby reports a clean shutdown as a primary: %d %s %v", tl, last, err)
 	}
 	p.Start()
 	p.Promote()
-	p.End(syscall.SIGQUIT)
+	p.Stop(syscall.SIGQUIT)
 	if tl, last, ok, err := p.Host.ReadShutdownState(p.Ctx()); err != nil || ok {
 		t.Errorf("a killed primary reports a clean shutdown: %d %s %v", tl, last, err)
 	}

@@ -102,7 +102,7 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 				return o.Reachable
 			})
 			p.Close() // This simulates a restart of the agent.
-			if o := p.Answer(); o.InRecovery {
+			if o := p.Observe(); o.InRecovery {
 				t.Errorf("%+v", o)
 			}
 			if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
@@ -130,7 +130,7 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 		p.T = t
 		p.Must(os.Remove(socket))
 		p.Close()
-		p.Answer()
+		p.Observe()
 		if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
 			t.Errorf("a new session: %+v", check)
 		}
@@ -153,7 +153,7 @@ func TestAllRolesAreLocked(t *testing.T) {
 	}
 	p.SQL("CREATE TABLE public.kept AS SELECT 1 AS a")
 	execAsManager(p, "ALTER ROLE boss NOLOGIN NOSUPERUSER", "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER")
-	p.End(syscall.SIGKILL)
+	p.Stop(syscall.SIGKILL)
 	p.Launch()
 	deadline := time.Now().Add(pgtest.Timeout)
 	for ; !p.Monitor.Observe(p.Ctx()).Refused; <-time.After(10 * time.Millisecond) {
@@ -161,10 +161,10 @@ func TestAllRolesAreLocked(t *testing.T) {
 			t.Fatal("the server never refused the login")
 		}
 	}
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	p.Must(p.Roles.Repair(p.Ctx()))
 	p.Start()
-	if o := p.Answer(); !o.InRecovery || o.Timeline != 2 {
+	if o := p.Observe(); !o.InRecovery || o.Timeline != 2 {
 		t.Errorf("%+v", o)
 	}
 	p.Promote()
@@ -179,7 +179,7 @@ func TestMonitoringSessionIsLentWhenLoginsFail(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	s.Answer()
+	s.Observe()
 	execAsManager(p, "ALTER ROLE boss NOLOGIN", "ALTER ROLE matriarch_manager NOLOGIN")
 	s.Eventually("refuses new logins", func(o pgmanager.Observation) bool {
 		return o.Reachable && tryUsualLogin(s) != nil
@@ -225,7 +225,7 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 		defer pgsql.Close(c)
 	}
 	p.Close()
-	if o := p.Answer(); o.InRecovery || len(o.Senders) > 0 || o.SystemID == "" {
+	if o := p.Observe(); o.InRecovery || len(o.Senders) > 0 || o.SystemID == "" {
 		t.Errorf("%+v", o)
 	}
 	if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
@@ -318,10 +318,10 @@ func TestCertificateAdmitsMemberFromAnyAddress(t *testing.T) {
 			s.Promote()
 			s.SQL("CREATE TABLE public.gone()")
 			_, _, fork := s.PromotionPoint()
-			s.End(syscall.SIGINT)
+			s.Stop(syscall.SIGINT)
 			s.Must(s.Rewinder.Rewind(s.Ctx(), up, fork, nil, nil))
 			streamFrom(s, up, pgconf.Required)
-			s.End(syscall.SIGINT)
+			s.Stop(syscall.SIGINT)
 			s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))
 			streamFrom(s, up, pgconf.Required)
 		})
@@ -341,7 +341,7 @@ func TestSpareSession(t *testing.T) {
 	if cachedSession() != first {
 		t.Error("the session was not used again")
 	}
-	p.End(syscall.SIGQUIT)
+	p.Stop(syscall.SIGQUIT)
 	p.Start()
 	p.Promote()
 	if cachedSession() == first {

@@ -34,7 +34,7 @@ func TestWALEnd(t *testing.T) {
 	}
 	p.SQL("CHECKPOINT")
 	p.SQL("INSERT INTO public.t VALUES (0, 'last')")
-	at := p.Answer().Position
+	at := p.Observe().Position
 	o := s.Eventually("has everything and waits",
 		func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayWaits != "" })
 	if o.ReplayDelay != "1h" || o.ReplayLSN+30<<20 > at || o.Settled {
@@ -43,7 +43,7 @@ func TestWALEnd(t *testing.T) {
 	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
 	findEnd := func(when string) fsm.LSN {
 		t.Helper()
-		o := s.Answer()
+		o := s.Observe()
 		tl, end, err := s.WAL.FindEnd(o.WALProgress())
 		s.Must(err)
 		if tl != 2 || end < at || o.ReplayLSN+30<<20 > at {
@@ -53,9 +53,9 @@ func TestWALEnd(t *testing.T) {
 		return end
 	}
 	end := findEnd("detached")
-	s.End(syscall.SIGQUIT)
+	s.Stop(syscall.SIGQUIT)
 	s.Start()
-	if o := s.Answer(); o.ReceiveLSN != 0 {
+	if o := s.Observe(); o.ReceiveLSN != 0 {
 		t.Fatalf("a restarted server still reports a receive position: %+v", o)
 	}
 	if again := findEnd("restarted"); again != end {
@@ -78,18 +78,18 @@ func TestWALLoss(t *testing.T) {
 	p.SQL("CREATE TABLE public.t (a int)")
 	p.SQL("SELECT pg_switch_wal()")
 	p.SQL("INSERT INTO public.t VALUES (1)")
-	earlier := p.Answer().Position
+	earlier := p.Observe().Position
 	p.SQL("SELECT pg_switch_wal()")
 	p.SQL("INSERT INTO public.t VALUES (2)")
-	late := p.Answer().Position
+	late := p.Observe().Position
 	p.SQL("INSERT INTO public.t VALUES (3)")
-	last := p.Answer().Position
+	last := p.Observe().Position
 	s.Eventually("has recorded its flush position", func(pgmanager.Observation) bool {
 		l, err := s.State.Read()
 		return err == nil && l.Flushed.LSN >= last && l.Flushed.BootID != ""
 	})
 	s.Must(s.Applier.ClearUpstream(s.Ctx(), detached))
-	o := s.Answer()
+	o := s.Observe()
 	segment := func(at fsm.LSN) string {
 		return filepath.Join(s.Host.DataDir, host.WALDirName,
 			pgconf.SegmentName(o.Timeline, at, o.WALProgress().SegmentSize))
@@ -156,9 +156,9 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 		"SELECT pg_logical_emit_message(true, 'outbox', 'event')",
 		"INSERT INTO public.t SELECT 2 FROM pg_logical_emit_message(true, 'matriarch', 'probe')",
 	} {
-		before := p.Answer().Position
+		before := p.Observe().Position
 		p.SQL(statement)
-		after := p.Answer().Position
+		after := p.Observe().Position
 		p.SQL("SELECT pg_switch_wal()")
 		_, err := p.Server.MarkWAL(p.Ctx())
 		p.Must(err)
@@ -168,7 +168,7 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 			t.Errorf("%s committed in (%s, %s]: %+v, %v", statement, before, after, s, err)
 		}
 	}
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	s, err := p.WAL.Summarize(p.Ctx())
 	if err != nil || !s.Extent.Reaches(s.End, s.Extent.Expected) || s.LastCommit >= s.End {
 		t.Errorf("after a shutdown: %+v, %v", s, err)

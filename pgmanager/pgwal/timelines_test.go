@@ -19,13 +19,13 @@ func TestReserveTimelines(t *testing.T) {
 	s, u := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	reserved := []fsm.Timeline{3, 4}
 	s.Must(s.WAL.ReserveTimelines(reserved))
-	s.End(syscall.SIGINT) // The server is stopped without a promotion.
+	s.Stop(syscall.SIGINT) // The server is stopped without a promotion.
 	s.Follow(p, pgtest.Epoch(1))
 
 	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
 	s.Apply(alone)
 	u.Apply(alone)
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	for range 2 { // The call is idempotent.
 		s.Must(s.WAL.ReserveTimelines(reserved))
 	}
@@ -39,7 +39,7 @@ func TestReserveTimelines(t *testing.T) {
 	for range 2 { // After a restart, the standby streams before it has replayed up to the fork again.
 		u.Follow(s, pgtest.Epoch(2))
 		u.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 5 })
-		u.End(syscall.SIGINT)
+		u.Stop(syscall.SIGINT)
 	}
 }
 
@@ -47,10 +47,10 @@ func TestReserveTimelines(t *testing.T) {
 func TestTwoPromotionsInOneSegment(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	p.SQL("CREATE TABLE public.missed AS SELECT 1")
 	for range 2 {
-		p.End(syscall.SIGQUIT) // A clean shutdown would switch to a new segment.
+		p.Stop(syscall.SIGQUIT) // A clean shutdown would switch to a new segment.
 		p.Start()
 		p.Promote()
 	}

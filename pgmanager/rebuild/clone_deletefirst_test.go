@@ -22,7 +22,7 @@ import (
 func TestCloneMethods(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["log_replication_commands"] = "on" })
 	s, other := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	requireOldDataIntact := func() {
 		t.Helper()
 		if l, err := s.State.Read(); err != nil || l.IsBroken() || !s.Host.HasData() {

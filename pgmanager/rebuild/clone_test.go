@@ -55,7 +55,7 @@ func TestCloneKeepsTheOldDirectory(t *testing.T) {
 		t.Fatalf("the cancelled clone is not recorded as unfinished: %+v", l)
 	}
 	s.Start()
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	if l, err = s.State.Read(); err != nil || l.Unfinished != nil || l.Lineage[7] != pgtest.Epoch(9) {
 		t.Fatalf("after a start: %+v %v", l, err)
 	}
@@ -113,7 +113,7 @@ func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	}
 	s.Follow(p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
-	at := p.Answer().Position
+	at := p.Observe().Position
 	o := s.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	if o.Timeline != 2 || o.Receiver.SlotName != slot || o.Receiver.SenderPort != p.Host.Port ||
 		o.Receiver.LastMsgAge <= 0 || o.Replayed.IsZero() {
@@ -161,7 +161,7 @@ func TestCloneKeepsTheLayout(t *testing.T) {
 
 	var aside []string
 	for range 2 {
-		s.End(syscall.SIGINT)
+		s.Stop(syscall.SIGINT)
 		clone()
 		s.Follow(p, pgtest.Epoch(1))
 		if got := pgtest.Value[string](s, "SELECT a FROM public.t"); got != "on disk" {

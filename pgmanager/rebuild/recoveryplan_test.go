@@ -71,7 +71,7 @@ func (b backedUp) archiveWAL() string {
 // restartWith restarts a primary with other settings. The server stays on its timeline.
 func restartWith(n *pgtest.Node, settings ...string) {
 	n.T.Helper()
-	n.End(syscall.SIGINT)
+	n.Stop(syscall.SIGINT)
 	startWith(n, settings...)
 }
 
@@ -84,7 +84,7 @@ func startWith(n *pgtest.Node, settings ...string) {
 	n.Must(err)
 	n.Must(n.Host.RemoveFile(filepath.Join(n.Host.DataDir, "standby.signal")))
 	n.LaunchCommand(start)
-	n.Answer()
+	n.Observe()
 }
 
 // now returns the server's time.
@@ -149,7 +149,7 @@ func TestRecoverySettingsComeFromWAL(t *testing.T) {
 		(SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL FROM public.t))`, "25 many locks t")
 
 	// A separate cluster has none of the original's parameters, and still has to start.
-	b.End(syscall.SIGINT)
+	b.Stop(syscall.SIGINT)
 	b.Must(os.RemoveAll(b.Host.DataDir))
 	_, err = b.Restorer.RemoveOriginSettings(b.Host.DataDir + datadir.RestoreSuffix)
 	b.Must(errors.Join(err, b.Restorer.InstallOtherClusterCopy(b.Ctx())))
@@ -369,7 +369,7 @@ func TestGapIsNotEndOfArchive(t *testing.T) {
 // TestRecoveryWithLargeSegments uses segments for which PostgreSQL's default min_wal_size is too low.
 func TestRecoveryWithLargeSegments(t *testing.T) {
 	b := newBackedUp(t, func(p *pgtest.Node) {
-		p.End(syscall.SIGINT)
+		p.Stop(syscall.SIGINT)
 		_, err := p.Host.Run(p.Ctx(),
 			host.Command{Name: "pg_resetwal", Args: []string{"--wal-segsize=64", "-D", p.Host.DataDir}})
 		p.Must(err)

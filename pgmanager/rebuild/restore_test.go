@@ -71,7 +71,7 @@ func TestRestoreWithOldSettings(t *testing.T) {
 	copyTo := func(from, to string) error { return exec.CommandContext(t.Context(), "cp", "-aT", from, to).Run() }
 	p.SQL("ALTER SYSTEM SET recovery_min_apply_delay = '1d'")
 	p.SQL("ALTER SYSTEM SET recovery_end_command = 'touch ran'")
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	p.Must(copyTo(p.Host.DataDir, old))
 	p.Must(os.WriteFile(filepath.Join(p.Host.DataDir, host.AutoConfName), []byte("max_prepared_transactions = 5\n"),
 		0o600))

@@ -39,13 +39,13 @@ func rewindAfter(t *testing.T, sig syscall.Signal) {
 	a := pgtest.Primary(t)
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
 	a.SQL("CREATE TABLE public.w (who text)")
-	at := a.Answer().Position
+	at := a.Observe().Position
 	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	b.Must(b.State.Promise(pgtest.Epoch(2)))
 	b.Must(b.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))
 	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
 	a.SQL("INSERT INTO public.w SELECT 'only on a' FROM generate_series(1, 10000)")
-	a.End(sig)
+	a.Stop(sig)
 	b.Promote()
 	b.Must(b.State.SetLineage(map[fsm.Timeline]fsm.Epoch{3: pgtest.Epoch(2)}))
 	b.SQL("INSERT INTO public.w VALUES ('only on b')")
@@ -138,14 +138,14 @@ func TestRewindKeepsWAL(t *testing.T) {
 	if first == pgconf.SegmentName(2, c.Checkpoint, c.SegmentSize) {
 		t.Fatal("the checkpoint was too quick")
 	}
-	at := a.Answer().Position
+	at := a.Observe().Position
 	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
 	a.SQL("SELECT pg_switch_wal()")
 	a.SQL("INSERT INTO public.w VALUES ('only on a')")
 	a.Eventually("the standby is gone", func(o pgmanager.Observation) bool { return len(o.Senders) == 0 })
 	a.SQL("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
-	a.End(syscall.SIGKILL)
+	a.Stop(syscall.SIGKILL)
 	b.Promote()
 	b.SQL("CHECKPOINT")
 	if _, err := os.Stat(filepath.Join(b.Host.DataDir, "pg_wal", first)); !errors.Is(err, fs.ErrNotExist) {
@@ -178,11 +178,11 @@ func TestRewindFetchesWAL(t *testing.T) {
 	a.SQL("CHECKPOINT")
 	a.SQL("SELECT pg_switch_wal()")
 	a.SQL("CREATE TABLE public.w (who text)")
-	at := a.Answer().Position
+	at := a.Observe().Position
 	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
 	a.SQL("INSERT INTO public.w VALUES ('only on a')")
-	a.End(syscall.SIGINT)
+	a.Stop(syscall.SIGINT)
 	b.Promote()
 	_, _, fork := b.PromotionPoint()
 	wal := filepath.Join(a.Host.DataDir, "pg_wal")
@@ -217,7 +217,7 @@ func TestFailedRewindStaysUnfinished(t *testing.T) {
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
 	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
 	b.Promote()
-	a.End(syscall.SIGINT)
+	a.Stop(syscall.SIGINT)
 	_, _, fork := b.PromotionPoint()
 	n := a.Host.Tools
 	const failingScript = "#!/bin/sh\nrm -f \"${1#--target-pgdata=}/standby.signal\"\n" +
@@ -248,7 +248,7 @@ func TestTrimWAL(t *testing.T) {
 	late.Host.Parameters["recovery_min_apply_delay"] = "1h"
 	late.Follow(p, pgtest.Epoch(1))
 	detach := func(s *pgtest.Node) {
-		at := p.Answer().Position
+		at := p.Observe().Position
 		s.Eventually("has everything", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at })
 		s.Must(s.Applier.ClearUpstream(s.Ctx(), alone))
 	}
@@ -263,7 +263,7 @@ func TestTrimWAL(t *testing.T) {
 	next.SQL("INSERT INTO public.t VALUES (1000)")
 
 	pgtest.Contains(t, late.Rewinder.TrimWAL(late.Ctx(), parent, fork), "stop it first")
-	late.End(syscall.SIGINT)
+	late.Stop(syscall.SIGINT)
 	c, err := late.Host.ControlData(late.Ctx())
 	late.Must(err)
 	late.Must(late.Rewinder.TrimWAL(late.Ctx(), parent, c.MinRecoveryEnd-8))
@@ -280,7 +280,7 @@ func TestTrimWAL(t *testing.T) {
 	}
 	late.Host.Parameters["recovery_min_apply_delay"] = "0"
 	late.Follow(next, pgtest.Epoch(2))
-	at := next.Answer().Position
+	at := next.Observe().Position
 	late.Eventually("follows the new timeline", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	if sum := pgtest.Value[int64](late, "SELECT sum(a) FROM public.t"); sum != 1001 {
 		t.Errorf("the rows add up to %d, want 1001", sum)

@@ -84,7 +84,7 @@ func TestRepairedRuleIsRestored(t *testing.T) {
 	p.Must(os.Remove(banned))
 	p.Apply(conf)
 	p.AwaitAdmitted("")
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	p.Start()
 	p.AwaitAdmitted("")
 	p.WriteFile("banned", "bob\n")
@@ -193,7 +193,7 @@ func TestReportsQuoteNoValues(t *testing.T) {
 	for _, name := range []string{"event_source", "session_preload_libraries", "recovery_target", "would not start"} {
 		check(name)
 	}
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	wantFailedStart(p)
 	if reason := p.Startup.ExitReason(true); reason == "" || strings.Contains(reason, "SECRET") {
 		t.Errorf("the failed start is reported as %q", reason)
@@ -234,22 +234,22 @@ func TestExposureEndsWithReload(t *testing.T) {
 	n := pgtest.NewForeignNode(t)
 	const local = "local all all peer\n"
 	n.Edit("pg_hba.conf", func(string) string { return local + "host all all 127.0.0.0/8 trust\n" })
-	n.Serve()
-	n.AsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
+	n.StartUnmanaged()
+	n.SQLAsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
 	n.Host.HBA = n.Adopt().HBA
 	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
 	n.Maintain()
 	n.Edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "/8 trust", "/8 rejekt", 1) })
 	n.Maintain()
 	n.AwaitAdmitted("app bob")
-	if n.Answer().Rules == nil {
+	if n.Observe().Rules == nil {
 		t.Error("the trust line is still loaded, and not reported")
 	}
 	n.Edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "rejekt", "trust", 1) })
 	n.Maintain()
 	n.Edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "/8 trust", "/8 reject", 1) })
 	n.Maintain()
-	if rules := n.Answer().Rules; rules != nil {
+	if rules := n.Observe().Rules; rules != nil {
 		t.Errorf("still reported: %v", rules)
 	}
 	n.AwaitAdmitted("")
@@ -341,7 +341,7 @@ func TestClientsTryTheNextHost(t *testing.T) {
 	}
 	wantConnectionTo(first)
 
-	first.End(3) // SIGQUIT
+	first.Stop(3) // SIGQUIT
 	_, err = first.Applier.Apply(settings.Desired{})
 	first.Must(err)
 	first.Start() // The server starts as a standby without an upstream.
@@ -380,7 +380,7 @@ func TestStoppedWhileStarting(t *testing.T) {
 		_, err := n.Applier.Apply(settings.Desired{})
 		n.Must(err)
 		n.Launch()
-		n.End(syscall.SIGQUIT)
+		n.Stop(syscall.SIGQUIT)
 		if hasUserLines {
 			n.Startup.MarkStopped()
 		}
@@ -434,7 +434,7 @@ func TestHBAPhases(t *testing.T) {
 		if boss != tc.boss || app != "" {
 			t.Errorf("phase %s: superuser %q want %q, client %q", tc.phase, boss, tc.boss, app)
 		}
-		p.Answer() // The agent is never locked out.
+		p.Observe() // The agent is never locked out.
 	}
 	if got := p.Login("boss", "wrong", "postgres"); got != "28P01" {
 		t.Errorf("wrong password: %q", got)
@@ -443,7 +443,7 @@ func TestHBAPhases(t *testing.T) {
 
 // accessReportOf returns the text of the problems that a node reports about its access rules.
 func accessReportOf(n *pgtest.Node) string {
-	return strings.Join(view.AccessProblems(n.Answer().Conditions), "")
+	return strings.Join(view.AccessProblems(n.Observe().Conditions), "")
 }
 
 // openWithRules returns the configuration of an open server with the given cluster-wide pg_hba.conf lines.

@@ -43,7 +43,7 @@ func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 		t.Fatalf("still follows: %+v", o)
 	}
 	before := o.Position
-	if err := p.Unconfirmed(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
+	if err := p.InterruptFirstCommit(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
 		t.Fatalf("the standby still acknowledges commits: %v", err)
 	}
 	s.SQL("SELECT pg_wal_replay_resume()")
@@ -153,7 +153,7 @@ func TestStandbyDoesNotStreamFromStandby(t *testing.T) {
 		return string(text)
 	}
 	s.Eventually("is refused", func(pgmanager.Observation) bool { return strings.Contains(log(), "hot standby mode") })
-	if o := s.Answer(); o.Receiver != nil && o.Receiver.Status == "streaming" {
+	if o := s.Observe(); o.Receiver != nil && o.Receiver.Status == "streaming" {
 		t.Fatalf("streams from a standby: %+v", o.Receiver)
 	}
 	s.Follow(p, pgtest.Epoch(1))

@@ -44,7 +44,7 @@ func TestLowerLimits(t *testing.T) {
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
 	awaitPending(p, true)
 
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	p.Must(p.Settings.LowerLimits(p.Ctx()))
 	p.Must(p.Settings.LowerLimits(p.Ctx()))
 	p.Start()
@@ -54,9 +54,9 @@ func TestLowerLimits(t *testing.T) {
 	}
 	awaitPending(p, false)
 	s.Follow(p, pgtest.Epoch(1))
-	at := p.Answer().Position
+	at := p.Observe().Position
 	s.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
-	s.End(syscall.SIGINT)
+	s.Stop(syscall.SIGINT)
 	s.Follow(p, pgtest.Epoch(1))
 	if got := limitsOf(s); got != "40 64" {
 		t.Fatalf("the restarted standby has %s", got)
@@ -66,7 +66,7 @@ func TestLowerLimits(t *testing.T) {
 
 func TestRaisedLimits(t *testing.T) {
 	n := pgtest.Primary(t)
-	n.End(syscall.SIGINT)
+	n.Stop(syscall.SIGINT)
 	n.Host.Parameters = map[string]string{"max_connections": "25"}
 	_, err := n.Applier.Apply(settings.Desired{})
 	n.Must(err)

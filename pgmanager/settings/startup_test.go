@@ -42,7 +42,7 @@ func TestFallbackToPreviousValues(t *testing.T) {
 		p.Instance = m
 	}
 	set(broken)
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	wantFailedStart(p)
 	restartAgent()
 	wantFailedStart(p)
@@ -54,11 +54,11 @@ func TestFallbackToPreviousValues(t *testing.T) {
 	}
 	want := fmt.Sprintf("PostgreSQL failed to start with max_files_per_process = '900', "+
 		"shared_preload_libraries = '%s' of revision 5 (could not load library", broken)
-	if o := p.Answer(); !strings.HasPrefix(describeReverted(o), want) {
+	if o := p.Observe(); !strings.HasPrefix(describeReverted(o), want) {
 		t.Errorf("unexpected report: %s", describeReverted(o))
 	}
 	restartAgent()
-	if o := p.Answer(); !strings.HasPrefix(describeReverted(o), want) {
+	if o := p.Observe(); !strings.HasPrefix(describeReverted(o), want) {
 		t.Errorf("unexpected report after a restart of the agent: %s", describeReverted(o))
 	}
 
@@ -67,9 +67,9 @@ func TestFallbackToPreviousValues(t *testing.T) {
 		p.Auditor.AuditNext()
 		return describeReverted(o) == ""
 	})
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	p.Start()
-	if got, o := pgtest.Value[string](p, "SHOW max_files_per_process"), p.Answer(); got != "900" ||
+	if got, o := pgtest.Value[string](p, "SHOW max_files_per_process"), p.Observe(); got != "900" ||
 		describeReverted(o) != "" {
 		t.Errorf("max_files_per_process %s, %s", got, describeReverted(o))
 	}
@@ -91,7 +91,7 @@ func TestRefusedLinesDoNotPreventStart(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) {
 		c.Parameters["no_such_setting"], c.Parameters["maintenance_work_mem"] = "1", "much"
 	})
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	for _, f := range []struct{ name, text string }{
 		{
 			"postgresql.conf",

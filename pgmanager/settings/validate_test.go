@@ -191,15 +191,15 @@ func TestValidationTriesAStart(t *testing.T) {
 		}
 	}
 
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	p.Start()
-	p.Answer() // This also records the values of the successful start.
+	p.Observe() // This also records the values of the successful start.
 	reload(with(map[string]string{"ssl_ciphers": "foo", "ssl_min_protocol_version": "TLSv1.3"}))
 	next := with(map[string]string{"ssl_ciphers": "foo", "ssl_ecdh_curve": "prime256v1"})
 	if changes, err := p.Validator.ValidateParameters(p.Ctx(), next); err != nil || changes[0].Refused != "" {
 		t.Errorf("a valid value was refused because of an existing invalid one: %+v, %v", changes, err)
 	}
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	wantFailedStart(p)
 	p.Start()
 	effectiveQuery := "SELECT concat_ws(' ', current_setting('ssl'), current_setting('ssl_ciphers'), " +
@@ -208,7 +208,7 @@ func TestValidationTriesAStart(t *testing.T) {
 		t.Errorf("the server started with %s", got)
 	}
 	const want = "PostgreSQL failed to start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list"
-	if o := p.Answer(); !strings.HasPrefix(describeReverted(o), want) {
+	if o := p.Observe(); !strings.HasPrefix(describeReverted(o), want) {
 		t.Errorf("unexpected report: %s", describeReverted(o))
 	}
 	reload(with(map[string]string{"ssl_ciphers": "HIGH"}))
@@ -216,9 +216,9 @@ func TestValidationTriesAStart(t *testing.T) {
 		p.Auditor.AuditNext()
 		return describeReverted(o) == "" && slices.Equal(o.PendingRestart, []string{"ssl_ciphers"})
 	})
-	p.End(syscall.SIGINT)
+	p.Stop(syscall.SIGINT)
 	p.Start()
-	if got, o := pgtest.Value[string](p, effectiveQuery), p.Answer(); got != "on HIGH TLSv1.2" ||
+	if got, o := pgtest.Value[string](p, effectiveQuery), p.Observe(); got != "on HIGH TLSv1.2" ||
 		len(o.PendingRestart) > 0 {
 		t.Errorf("after another start: %s, with a restart pending for %v", got, o.PendingRestart)
 	}

@@ -33,7 +33,7 @@ func TestWarnings(t *testing.T) {
 		p.SQL("UPDATE pg_database SET datcollversion = 'of another host' WHERE datname = 'sorted'")
 	}
 	for deadline := time.Now().Add(pgtest.Timeout); ; <-time.After(100 * time.Millisecond) {
-		o := p.Answer()
+		o := p.Observe()
 		hasAsync := slices.Equal(o.AsyncSubscriptions, []string{"loose in database postgres"})
 		warnings := view.SettingWarnings(o.Conditions)
 		hasCollation := p.Host.Tools.Version.Major() < 15 || slices.ContainsFunc(warnings, func(w string) bool {

@@ -35,7 +35,7 @@ func promoteWithUnlogged(n *pgtest.Node) {
 
 func restart(n *pgtest.Node, stop syscall.Signal) {
 	n.T.Helper()
-	n.End(stop)
+	n.Stop(stop)
 	n.Start()
 	n.Eventually("has replayed its WAL", func(o pgmanager.Observation) bool { return o.Settled })
 }
@@ -107,7 +107,7 @@ func TestStaleUnloggedContentsNeverReturn(t *testing.T) {
 			s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
 			s.Promote()
 			s.SQL("CREATE TABLE public.later ()")
-			at := s.Answer().CurrentLSN
+			at := s.Observe().CurrentLSN
 			p.Follow(s, pgtest.Epoch(2))
 			p.Eventually("has the new primary's WAL", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 			promoteWithUnlogged(p)

@@ -80,8 +80,8 @@ func (n *Node) Edit(file string, change func(string) string) {
 	n.Must(os.WriteFile(path, []byte(change(string(old))), 0o600))
 }
 
-// Serve starts the postmaster without Matriarch, as before an adoption, and waits until it answers.
-func (n *Node) Serve(args ...string) {
+// StartUnmanaged starts the postmaster without Matriarch, as before an adoption, and waits until it answers.
+func (n *Node) StartUnmanaged(args ...string) {
 	n.T.Helper()
 	log, err := os.Create(filepath.Join(n.Dir, "users.log"))
 	n.Must(err)
@@ -93,12 +93,13 @@ func (n *Node) Serve(args ...string) {
 	}
 	n.Must(cmd.Start())
 	n.Cmd = cmd
-	n.T.Cleanup(func() { n.End(syscall.SIGQUIT) })
-	n.AsOwner(`SELECT 1`)
+	n.T.Cleanup(func() { n.Stop(syscall.SIGQUIT) })
+	n.SQLAsOwner(`SELECT 1`)
 }
 
-// AsOwner runs SQL with psql as PostgreSQL's OS user, and returns the output. It retries until the server is reachable.
-func (n *Node) AsOwner(sql string) string {
+// SQLAsOwner runs SQL with psql as PostgreSQL's OS user, and returns the output. It retries until the server is
+// reachable.
+func (n *Node) SQLAsOwner(sql string) string {
 	n.T.Helper()
 	for deadline := time.Now().Add(Timeout); ; <-time.After(20 * time.Millisecond) {
 		server := adopt.Adoption{SocketDir: n.Host.SocketDir, Port: n.Host.Port}

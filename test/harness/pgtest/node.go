@@ -125,7 +125,7 @@ func (n *Node) Must(err error) {
 func (n *Node) Start() {
 	n.T.Helper()
 	n.Launch()
-	n.Answer()
+	n.Observe()
 }
 
 // Launch starts the postmaster as the sentinel would, without waiting.
@@ -150,11 +150,11 @@ func (n *Node) LaunchCommand(s pgmanager.StartSpec) {
 	}
 	n.Must(cmd.Start())
 	n.Cmd = cmd
-	n.T.Cleanup(func() { n.End(syscall.SIGQUIT) })
+	n.T.Cleanup(func() { n.Stop(syscall.SIGQUIT) })
 }
 
-// End signals the postmaster and waits until it and all its children are gone.
-func (n *Node) End(sig syscall.Signal) {
+// Stop signals the postmaster and waits until it and all its children are gone.
+func (n *Node) Stop(sig syscall.Signal) {
 	if n.Cmd == nil {
 		return
 	}
@@ -228,8 +228,9 @@ func (n *Node) Eventually(what string, ok func(pgmanager.Observation) bool) pgma
 	}
 }
 
-// Answer waits until the server answers, and returns that observation. It retries because one observation may time out.
-func (n *Node) Answer() pgmanager.Observation {
+// Observe waits until the server answers, and returns that observation. It retries because one observation may time
+// out.
+func (n *Node) Observe() pgmanager.Observation {
 	n.T.Helper()
 	return n.Eventually("answers", func(o pgmanager.Observation) bool { return o.Reachable })
 }
@@ -250,8 +251,9 @@ func (n *Node) PromotionPoint() (tl, parent fsm.Timeline, fork fsm.LSN) {
 	return tl, parent, fork
 }
 
-// Unconfirmed runs FirstCommit, cancels it after it has waited for standbys for a second, and returns its error.
-func (n *Node) Unconfirmed(e fsm.Epoch) error {
+// InterruptFirstCommit runs FirstCommit, cancels it after it has waited for standbys for a second, and returns its
+// error.
+func (n *Node) InterruptFirstCommit(e fsm.Epoch) error {
 	n.T.Helper()
 	ctx, cancel := context.WithCancel(n.Ctx())
 	defer cancel()
@@ -274,17 +276,18 @@ func (n *Node) Unconfirmed(e fsm.Epoch) error {
 	return <-done
 }
 
-// KeepsOut terminates the walreceiver of the standby s, and fails the test if the standby can reconnect to this node.
-func (n *Node) KeepsOut(s *Node) {
+// ExpectCannotReconnect terminates the walreceiver of the standby s, and fails the test if the standby can reconnect to
+// this node.
+func (n *Node) ExpectCannotReconnect(s *Node) {
 	n.T.Helper()
 	ended := map[int]bool{} // The old walsenders may take a while to notice that the walreceiver is gone.
-	for _, sender := range n.Answer().Senders {
+	for _, sender := range n.Observe().Senders {
 		ended[sender.PID] = true
 	}
 	s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx()))
 	begun := time.Now()
 	for left := 1; left > 0 || time.Since(begun) < time.Second; <-time.After(20 * time.Millisecond) {
-		o := n.Answer()
+		o := n.Observe()
 		left = len(o.Senders)
 		for _, sender := range o.Senders {
 			if !ended[sender.PID] || time.Since(begun) > Timeout {
