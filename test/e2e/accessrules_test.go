@@ -52,12 +52,12 @@ func TestAccessRules(t *testing.T) {
 		mustRun(t, n1, "config", "set", "--add-hba", trust, "--yes")
 		o.sees("proxy-exposes-trust")
 		o.next(n1, trust)
-		prints(c, "every client of the proxy", func() cluster.Result { return n2.CLI("doctor") })
+		waitOutput(c, "every client of the proxy", func() cluster.Result { return n2.CLI("doctor") })
 		o.next(n1)
 		o.fixed("proxy-exposes-trust")
 
 		edit(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = []string{trust} })
-		prints(c, "every client of the proxy", func() cluster.Result { return n2.CLI("config", "validate") })
+		waitOutput(c, "every client of the proxy", func() cluster.Result { return n2.CLI("config", "validate") })
 		edit(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = nil })
 
 		banned := filepath.Join(c.Dir, "banned")

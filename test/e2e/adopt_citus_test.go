@@ -11,16 +11,16 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// refusedWith wants a command to have failed with these words.
-func refusedWith(t *testing.T, r cluster.Result, words string) {
+// wantRefusal wants a command to have failed with these words.
+func wantRefusal(t *testing.T, r cluster.Result, words string) {
 	t.Helper()
 	if r.Code == 0 || !strings.Contains(r.Err, words) {
 		t.Fatalf("want a refusal with %q: exit %d\n%s%s", words, r.Code, r.Out, r.Err)
 	}
 }
 
-// prints repeats a command until it prints some words.
-func prints(c *cluster.Cluster, words string, command func() cluster.Result) {
+// waitOutput repeats a command until it prints some words.
+func waitOutput(c *cluster.Cluster, words string, command func() cluster.Result) {
 	c.T.Helper()
 	c.Eventually("it says "+words, func() error {
 		if r := command(); !strings.Contains(r.Out+r.Err, words) {
@@ -30,8 +30,8 @@ func prints(c *cluster.Cluster, words string, command func() cluster.Result) {
 	})
 }
 
-// becomes waits until a query returns a number.
-func becomes(c *cluster.Cluster, n *cluster.Node, database, sql string, want int) {
+// waitQueryResult waits until a query returns a number.
+func waitQueryResult(c *cluster.Cluster, n *cluster.Node, database, sql string, want int) {
 	c.T.Helper()
 	c.Eventually(n.Name+": "+sql, func() error {
 		got, err := cluster.Query[int](n, database, sql)
@@ -49,7 +49,7 @@ func legacyCitus(t *testing.T, c *cluster.Cluster) (coord, w3, w7 *legacy) {
 	server := func(name string, group int) *legacy {
 		l := newLegacy(t, c, name, "shared_preload_libraries = citus", "citus.recover_2pc_interval = -1", "citus.node_conninfo = 'sslmode=prefer'")
 		l.Group = group
-		l.change("pg_hba.conf", func(s string) string { return "host all all 127.0.0.0/8 trust\n" + s })
+		l.editFile("pg_hba.conf", func(s string) string { return "host all all 127.0.0.0/8 trust\n" + s })
 		for _, db := range databases {
 			l.psql(db, "SELECT pg_reload_conf()", "CREATE EXTENSION citus")
 		}
@@ -92,18 +92,18 @@ func TestAdoptCitus(t *testing.T) {
 	const rows = "SELECT string_agg(concat_ws(' ', nodeid, groupid, nodename, isactive), ', ' ORDER BY nodeid) FROM pg_dist_node"
 	before, running := coord.psql("shop", rows), w3.PID(cluster.Postmaster)
 
-	refusedWith(t, w3.BootstrapOnly("--adopt"), "the server is a worker, group 3")
+	wantRefusal(t, w3.BootstrapOnly("--adopt"), "the server is a worker, group 3")
 	c.Adopt(coord.Node)
 	c.WaitPrimary(0)
-	prints(c, "group 7 ("+w7.PG()+") is not managed yet", func() cluster.Result { return coord.CLI("citus", "status") })
+	waitOutput(c, "group 7 ("+w7.PG()+") is not managed yet", func() cluster.Result { return coord.CLI("citus", "status") })
 	serves()
 
 	standby := c.NewNode("a2", 3)
-	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "join --adopt")
-	refusedWith(t, join(w3.Node, "--group", "3", "--data-dir", w7.DataDir()), w7.DataDir()+": the server belongs to group 7, not group 3")
-	prints(c, "pg_dist_node lists group 7 at "+w7.PG(), func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })
+	wantRefusal(t, standby.JoinOnly(c.Token, coord.Peer()), "join --adopt")
+	wantRefusal(t, join(w3.Node, "--group", "3", "--data-dir", w7.DataDir()), w7.DataDir()+": the server belongs to group 7, not group 3")
+	waitOutput(c, "pg_dist_node lists group 7 at "+w7.PG(), func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })
 	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid") // as a directory from before shards were moved
-	prints(c, "a1 does not belong to this coordinator: in database shop this server's shards differ",
+	waitOutput(c, "a1 does not belong to this coordinator: in database shop this server's shards differ",
 		func() cluster.Result { return join(w3.Node) })
 	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid")
 	if n := w3.psql("postgres", "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'matriarch%'"); n != "0" {
@@ -111,28 +111,28 @@ func TestAdoptCitus(t *testing.T) {
 	}
 
 	for range 2 {
-		prints(c, "a1 of group 3 has joined", func() cluster.Result { return join(w3.Node) })
+		waitOutput(c, "a1 of group 3 has joined", func() cluster.Result { return join(w3.Node) })
 	}
-	refusedWith(t, standby.JoinOnly(c.Token, coord.Peer()), "waiting for the data of node a1")
+	wantRefusal(t, standby.JoinOnly(c.Token, coord.Peer()), "waiting for the data of node a1")
 	w3.Start()
-	becomes(c, c.WaitPrimary(3), "shop", "SELECT count(*) FROM orders", 2)
+	waitQueryResult(c, c.WaitPrimary(3), "shop", "SELECT count(*) FROM orders", 2)
 	serves()
 	if now := coord.psql("shop", rows); now != before || w3.PID(cluster.Postmaster) != running {
 		t.Errorf("the worker was restarted, or the rows %s became %s", before, now)
 	}
 
-	w7.end(syscall.SIGINT)
-	prints(c, "b1 of group 7 has joined", func() cluster.Result { return join(w7.Node) })
+	w7.stopServer(syscall.SIGINT)
+	waitOutput(c, "b1 of group 7 has joined", func() cluster.Result { return join(w7.Node) })
 	w7.Start()
-	becomes(c, c.WaitPrimary(7), "shop", "SELECT count(*) FROM orders", 2) // its commit record has outlived the recovery of group 3
+	waitQueryResult(c, c.WaitPrimary(7), "shop", "SELECT count(*) FROM orders", 2) // its commit record has outlived the recovery of group 3
 
-	prints(c, "cluster_id", func() cluster.Result { return standby.JoinOnly(c.Token, coord.Peer()) })
+	waitOutput(c, "cluster_id", func() cluster.Result { return standby.JoinOnly(c.Token, coord.Peer()) })
 	standby.Start()
 	c.WaitHealthy()
-	if d := right(c, coord.Node); len(d) != 2 {
+	if d := waitMetadataInSync(c, coord.Node); len(d) != 2 {
 		t.Errorf("want the databases postgres and shop: %+v", d)
 	}
 	w3.PowerOff()
 	c.WaitPrimary(3, w3.Node)
-	becomes(c, coord.Node, "shop", "SELECT count(*) FROM items", items)
+	waitQueryResult(c, coord.Node, "shop", "SELECT count(*) FROM items", items)
 }

@@ -14,7 +14,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-func listed(t *testing.T, n *cluster.Node, word string, want bool) error {
+func checkListOutput(t *testing.T, n *cluster.Node, word string, want bool) error {
 	t.Helper()
 	r := n.CLI("list")
 	if r.Code != 0 {
@@ -34,35 +34,35 @@ func TestLegacyRunning(t *testing.T) {
 	hba, err := os.ReadFile(filepath.Join(l.DataDir(), "pg_hba.conf"))
 	l.must(err)
 	n2 := c.NewNode("n2", 0)
-	w := openTill(c, l.Node, n2)
-	w.sells()
+	w := startShopClient(c, l.Node, n2)
+	w.waitOrder()
 
 	postmaster := l.PID(cluster.Postmaster)
 	if notes := l.adopt(c); !strings.Contains(notes, "fencing is weak") {
 		t.Errorf("bootstrap does not say that fencing is weak: %s", notes)
 	}
-	w.sells()
+	w.waitOrder()
 	l.Start()
 	c.WaitPrimary(0)
 	epoch := c.GroupState(0).Epoch
 	c.Eventually("list says what adoption means", func() error {
-		if err := listed(t, l.Node, "weak fence", true); err != nil {
+		if err := checkListOutput(t, l.Node, "weak fence", true); err != nil {
 			return err
 		}
-		return listed(t, l.Node, "restart pending", true)
+		return checkListOutput(t, l.Node, "restart pending", true)
 	})
-	w.sells()
-	w.undisturbed("adopted")
+	w.waitOrder()
+	w.wantNoFailures("adopted")
 
-	renewed(c, l.Node)
+	waitLeaseRenewed(c, l.Node)
 	away := time.Now()
 	l.Stop()
 	l.Start()
-	inTime := returned(c, l.Node, epoch, away)
+	inTime := waitAgentBack(c, l.Node, epoch, away)
 	c.WaitPrimary(0)
-	w.sells()
+	w.waitOrder()
 	if inTime {
-		w.undisturbed("agent restarted")
+		w.wantNoFailures("agent restarted")
 	} else {
 		t.Log("the agent was away for too long on this machine: whether anybody notices is not judged")
 	}
@@ -75,9 +75,9 @@ func TestLegacyRunning(t *testing.T) {
 	})
 	n2.Start()
 	c.WaitHealthy()
-	w.sells()
+	w.waitOrder()
 	if inTime {
-		w.undisturbed("standby cloned and synchronous")
+		w.wantNoFailures("standby cloned and synchronous")
 	}
 	if got := l.PID(cluster.Postmaster); inTime && (got != postmaster || c.GroupState(0).Epoch != epoch) {
 		t.Errorf("postmaster %d, epoch %s: it should still be %d under %s", got, c.GroupState(0).Epoch, postmaster, epoch)
@@ -86,12 +86,12 @@ func TestLegacyRunning(t *testing.T) {
 		t.Error("the owner's own access is gone")
 	}
 
-	_, at := losesPostmaster(c, l.Node)
-	w.sells()
-	tell(t, "handing over", time.Since(at))
+	_, at := killPostmasterUntilFailover(c, l.Node)
+	w.waitOrder()
+	logDuration(t, "handing over", time.Since(at))
 	c.WaitHealthy()
-	timelinesAgree(t, c)
-	c.Eventually("list says nothing of a weak fence", func() error { return listed(t, n2, "weak", false) })
+	waitSameTimeline(t, c)
+	c.Eventually("list says nothing of a weak fence", func() error { return checkListOutput(t, n2, "weak", false) })
 	if now, err := os.ReadFile(filepath.Join(l.DataDir(), "pg_hba.conf")); err != nil || string(now) != string(hba) {
 		t.Errorf("its pg_hba.conf is not as it was (%v):\n%s", err, now)
 	}
@@ -104,12 +104,12 @@ func TestLegacyRunningSentinelKilled(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1")
-	w := openTill(c, l.Node)
+	w := startShopClient(c, l.Node)
 	l.adopt(c)
 	l.Start()
 	c.WaitPrimary(0)
-	w.sells()
-	w.undisturbed("adopted")
+	w.waitOrder()
+	w.wantNoFailures("adopted")
 	postmaster, epoch := l.PID(cluster.Postmaster), c.GroupState(0).Epoch
 	l.Kill9(cluster.Sentinel)
 	c.WaitState("another epoch is open", func(st view.Status) error {
@@ -118,7 +118,7 @@ func TestLegacyRunningSentinelKilled(t *testing.T) {
 		}
 		return nil
 	})
-	w.sells()
+	w.waitOrder()
 	if got := l.PID(cluster.Postmaster); got == postmaster || got == 0 {
 		t.Errorf("postmaster %d, it was %d: it should have been restarted", got, postmaster)
 	}
@@ -133,14 +133,14 @@ func TestLegacyStopped(t *testing.T) {
 			t.Parallel()
 			c := cluster.New(t)
 			l := newLegacy(t, c, "n1")
-			w := openTill(c, l.Node)
-			w.sells()
-			l.end(sig)
+			w := startShopClient(c, l.Node)
+			w.waitOrder()
+			l.stopServer(sig)
 			before := inode(t, l.DataDir())
 			l.adopt(c)
 			l.Start()
 			c.WaitPrimary(0)
-			w.sells()
+			w.waitOrder()
 			if inode(t, l.DataDir()) != before {
 				t.Error("it is not the same directory any more")
 			}
@@ -169,17 +169,17 @@ func TestLegacyRefused(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1")
-	l.change("postgresql.conf", func(s string) string { return s + "port = 6499\n" })
-	l.end(syscall.SIGINT)
-	l.serve()
-	l.refused("listens on port 6499, not 6432", "--pg-listen")
-	l.end(syscall.SIGINT)
-	l.change("postgresql.conf", func(s string) string { return strings.TrimSuffix(s, "port = 6499\n") })
+	l.editFile("postgresql.conf", func(s string) string { return s + "port = 6499\n" })
+	l.stopServer(syscall.SIGINT)
+	l.startServer()
+	l.wantAdoptRefused("listens on port 6499, not 6432", "--pg-listen")
+	l.stopServer(syscall.SIGINT)
+	l.editFile("postgresql.conf", func(s string) string { return strings.TrimSuffix(s, "port = 6499\n") })
 	signal := filepath.Join(l.DataDir(), "standby.signal")
 	l.must(os.WriteFile(signal, nil, 0o600))
-	l.refused("the server is a standby", "adopt its primary")
+	l.wantAdoptRefused("the server is a standby", "adopt its primary")
 	l.must(os.Remove(signal))
-	l.serve()
+	l.startServer()
 	if got := l.psql("postgres", "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'matriarch%'"); got != "0" {
 		t.Errorf("%s roles were left behind", got)
 	}
@@ -188,7 +188,7 @@ func TestLegacyRefused(t *testing.T) {
 	c.WaitPrimary(0)
 
 	other := newLegacy(t, c, "n2")
-	other.end(syscall.SIGINT)
+	other.stopServer(syscall.SIGINT)
 	joined := func(n *cluster.Node, words ...string) {
 		t.Helper()
 		r := n.JoinOnly(c.Token, l.Peer())

@@ -11,10 +11,10 @@ import (
 )
 
 // exclusive: the old primary took its last write before the new one took its first.
-func exclusive(t *testing.T, w *cluster.Writer, s *cluster.LocalWriter, next *cluster.Node, at time.Time) {
+func wantNoWriteOverlap(t *testing.T, w *cluster.Writer, s *cluster.LocalWriter, next *cluster.Node, at time.Time) {
 	t.Helper()
 	last := s.WaitEnd()
-	tell(t, "the old primary went on writing, which", last.Sub(at))
+	logDuration(t, "the old primary went on writing, which", last.Sub(at))
 	w.WaitAck()
 	first, ok := w.FirstOn(next, at)
 	switch {
@@ -24,13 +24,13 @@ func exclusive(t *testing.T, w *cluster.Writer, s *cluster.LocalWriter, next *cl
 		t.Errorf("two primaries: the old one took a write %s after %s did", last.Sub(first), next.Name)
 	}
 	gap, _ := w.Gap(at)
-	tell(t, "the group without a primary", gap)
+	logDuration(t, "the group without a primary", gap)
 }
 
 // TestAgent kills and freezes agents and sentinels of a primary.
 func TestAgent(t *testing.T) {
 	soak.Only(t)
-	c, _ := three(t)
+	c, _ := startThreeNodes(t)
 	// Revoked early, the old primary may still commit locally until its lease ends: TestEarlyFailover is about that.
 	mustRun(t, c.Nodes[0], "config", "set", "--group", "0", "early_failover=false")
 	w := c.Write(0)
@@ -38,10 +38,10 @@ func TestAgent(t *testing.T) {
 	c.Run("killed and back within the lease", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		postmaster, epoch := p.PID(cluster.Postmaster), c.GroupState(0).Epoch
-		renewed(c, p)
+		waitLeaseRenewed(c, p)
 		at := p.Kill9(cluster.Agent)
 		p.Start()
-		inTime := returned(c, p, epoch, at)
+		inTime := waitAgentBack(c, p, epoch, at)
 		c.WaitHealthy()
 		w.WaitAck()
 		if !inTime {
@@ -55,7 +55,7 @@ func TestAgent(t *testing.T) {
 			t.Errorf("epoch %s became %s", epoch, got)
 		}
 		gap, _ := w.Gap(at)
-		tell(t, "the longest pause of a client", gap)
+		logDuration(t, "the longest pause of a client", gap)
 	})
 
 	// First of those that move the primary: while its agent lives, a group changes hands once in a while only.
@@ -65,7 +65,7 @@ func TestAgent(t *testing.T) {
 		sentinel := p.PID(cluster.Sentinel)
 		at := p.Freeze(cluster.Sentinel)
 		next := c.WaitPrimary(0, p)
-		exclusive(t, w, s, next, at)
+		wantNoWriteOverlap(t, w, s, next, at)
 		c.WaitHealthy()
 		if got := p.PID(cluster.Sentinel); got == 0 || got == sentinel {
 			t.Errorf("the sentinel was %d and is %d: a frozen one must be replaced", sentinel, got)
@@ -77,8 +77,8 @@ func TestAgent(t *testing.T) {
 		s := p.WriteLocally()
 		at := p.Kill9(cluster.Agent)
 		next := c.WaitPrimary(0, p)
-		exclusive(t, w, s, next, at)
-		nothingRuns(c, p)
+		wantNoWriteOverlap(t, w, s, next, at)
+		waitPostgresExit(c, p)
 		c.Eventually("the sentinel says that it fenced", func() error {
 			st, err := p.SentinelStatus()
 			if err == nil && (st.LastExit == nil || !st.LastExit.Fenced) {
@@ -95,8 +95,8 @@ func TestAgent(t *testing.T) {
 		s := p.WriteLocally()
 		at := p.Freeze(cluster.Agent)
 		next := c.WaitPrimary(0, p)
-		exclusive(t, w, s, next, at)
-		nothingRuns(c, p)
+		wantNoWriteOverlap(t, w, s, next, at)
+		waitPostgresExit(c, p)
 		p.Thaw(cluster.Agent)
 		c.WaitHealthy()
 		if got := c.WaitPrimary(0); got != next {
@@ -107,8 +107,8 @@ func TestAgent(t *testing.T) {
 	w.Check()
 }
 
-// nothingRuns waits until no process of PostgreSQL is left on a node.
-func nothingRuns(c *cluster.Cluster, n *cluster.Node) {
+// waitPostgresExit waits until no process of PostgreSQL is left on a node.
+func waitPostgresExit(c *cluster.Cluster, n *cluster.Node) {
 	c.T.Helper()
 	c.Eventually("PostgreSQL on "+n.Name+" has ended", func() error {
 		if left := n.PostgresProcesses(); left != 0 {
@@ -119,16 +119,16 @@ func nothingRuns(c *cluster.Cluster, n *cluster.Node) {
 }
 
 // heard: the leader has had a keepalive of the node in the last second.
-func heard(st view.Status, n *cluster.Node) error {
+func checkRecentKeepalive(st view.Status, n *cluster.Node) error {
 	if ago, ok := st.SinceKeepalive[n.ID()]; !ok || ago > time.Second {
-		return errNotHeard
+		return errNoKeepalive
 	}
 	return nil
 }
 
 // TestUpgrade replaces the program under a running cluster.
 func TestUpgrade(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	const (
 		version = "v1.0.1-test"
 		absence = 1500 * time.Millisecond // of the primary's agent; the sentinel waits for about 3.5 s
@@ -140,7 +140,7 @@ func TestUpgrade(t *testing.T) {
 	for _, n := range append(others(nodes, p), p) {
 		postmaster, sentinel := n.PID(cluster.Postmaster), n.PID(cluster.Sentinel)
 		if n == p {
-			renewed(c, p)
+			waitLeaseRenewed(c, p)
 		}
 		away := time.Now()
 		n.Stop()
@@ -150,13 +150,13 @@ func TestUpgrade(t *testing.T) {
 		}
 		n.Start()
 		if n == p {
-			inTime = returned(c, p, epoch, away)
+			inTime = waitAgentBack(c, p, epoch, away)
 		}
 		c.WaitState(n.Name+" is known with its new version", func(st view.Status) error {
 			if have := st.State.Nodes[n.ID()].Version; have != version {
 				return errVersion(have)
 			}
-			return heard(st, n)
+			return checkRecentKeepalive(st, n)
 		})
 		c.WaitHealthy()
 		if got := n.PID(cluster.Postmaster); inTime && got != postmaster {
@@ -167,12 +167,12 @@ func TestUpgrade(t *testing.T) {
 		}
 	}
 	w.WaitAck()
-	if inTime && !stoodStill(c.State(), epoch) {
+	if inTime && !revokedAfterStall(c.State(), epoch) {
 		if got := c.GroupState(0).Epoch; got != epoch {
 			t.Errorf("epoch %s became %s", epoch, got)
 		}
 		gap, _ := w.Gap(at)
-		tell(t, "the longest pause of a client", gap)
+		logDuration(t, "the longest pause of a client", gap)
 	} else {
 		t.Logf("%s was away for too long on this machine: whether anybody notices is not judged", p.Name)
 	}

@@ -30,7 +30,7 @@ func TestArbiter(t *testing.T) {
 	w := c.Write(0)
 
 	c.Run("it votes, and has no secret", func(t *testing.T) {
-		hasNoSecret(t, third, n1)
+		wantNoSecrets(t, third, n1)
 		for verb, says := range map[string]string{"list": "Arbiter", "status third": "Arbiter, running", "topology": "third  arbiter, running"} {
 			if r := third.CLI(strings.Fields(verb)...); r.Code != 0 || !strings.Contains(r.Out, says) {
 				t.Errorf("%s: exit %d, no %q in\n%s%s", verb, r.Code, says, r.Out, r.Err)
@@ -41,11 +41,11 @@ func TestArbiter(t *testing.T) {
 				t.Errorf("%s: exit %d %s%s", verb, r.Code, r.Out, r.Err)
 			}
 		}
-		if _, err := handOut(t, third, n1); err == nil || !strings.Contains(err.Error(), "an arbiter may not") {
+		if _, err := requestPasswords(t, third, n1); err == nil || !strings.Contains(err.Error(), "an arbiter may not") {
 			t.Errorf("it was given the passwords: %v", err)
 		}
-		apiSays(c, third, "/cluster", `"role":"arbiter"`)
-		apiSays(c, third, "/metrics", "matriarch_arbiter{")
+		waitAPIResponse(c, third, "/cluster", `"role":"arbiter"`)
+		waitAPIResponse(c, third, "/metrics", "matriarch_arbiter{")
 	})
 
 	for _, lost := range []string{"arbiter", "standby", "primary"} {
@@ -88,7 +88,7 @@ func TestArbiter(t *testing.T) {
 		if now := trusted(t, third); slices.Equal(now, before) || !slices.Equal(now, trusted(t, n2)) {
 			t.Errorf("it trusts %v, %s trusts %v", now, n2.Name, trusted(t, n2))
 		}
-		hasNoSecret(t, third, n1)
+		wantNoSecrets(t, third, n1)
 		third.Stop()
 		third.Start()
 		c.WaitHealthy()
@@ -113,8 +113,8 @@ func TestArbiter(t *testing.T) {
 	w.Check()
 }
 
-// hasNoSecret searches an arbiter's disk for what a server has in its folders of keys and secrets.
-func hasNoSecret(t *testing.T, arbiter, server *cluster.Node) {
+// wantNoSecrets searches an arbiter's disk for what a server has in its folders of keys and secrets.
+func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 	t.Helper()
 	dir := identity.Dir(server.Dir)
 	secrets, err := dir.Secrets()
@@ -131,7 +131,7 @@ func hasNoSecret(t *testing.T, arbiter, server *cluster.Node) {
 	if len(secrets) < 4 {
 		t.Fatalf("%s has %d secrets", server.Name, len(secrets))
 	}
-	for _, file := range append(files(t, arbiter.Dir), arbiter.Config(), arbiter.LogFile()) {
+	for _, file := range append(listFiles(t, arbiter.Dir), arbiter.Config(), arbiter.LogFile()) {
 		b, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -147,8 +147,8 @@ func hasNoSecret(t *testing.T, arbiter, server *cluster.Node) {
 	}
 }
 
-// handOut asks a server for the passwords with an arbiter's certificate.
-func handOut(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAnswer, error) {
+// requestPasswords asks a server for the passwords with an arbiter's certificate.
+func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAnswer, error) {
 	t.Helper()
 	dir := identity.Dir(arbiter.Dir)
 	self, err := dir.Load()

@@ -28,7 +28,7 @@ import (
 func threeWithBackup(t *testing.T) (c *cluster.Cluster, primary *cluster.Node) {
 	t.Helper()
 	needsPgBackRest(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "backup=pgbackrest", "backup_at=off")
 	waitBackups(c, 1)
 	return c, c.WaitPrimary(0)
@@ -84,7 +84,7 @@ func TestMissingSegment(t *testing.T) {
 	soak.Only(t)
 	c, p := threeWithBackup(t)
 	const missing, example = "matriarch_group_archive_missing_segments", "000000020000000000000007"
-	says := func(text string) { c.Eventually(text, func() error { return listed(t, p, text, true) }) }
+	says := func(text string) { c.Eventually(text, func() error { return checkListOutput(t, p, text, true) }) }
 	lose := func() string {
 		name, _ := archivedInState(c)
 		removeSegment(c, name)
@@ -129,10 +129,10 @@ func TestMissingSegment(t *testing.T) {
 func TestDamagedSegment(t *testing.T) {
 	soak.Only(t)
 	c, p, _ := backedUpAlone(t)
-	says := func(text string) { c.Eventually(text, func() error { return listed(t, p, text, true) }) }
+	says := func(text string) { c.Eventually(text, func() error { return checkListOutput(t, p, text, true) }) }
 	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'archive_timeout'", 60)
-	work(c, p, "config", "set", "-p", "archive_timeout=0") // the test says which segment has which row
-	becomes(c, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", c.GroupState(0).Backups.Catalog[0].Ended.Unix()+1), 1)
+	runWithRetry(c, p, "config", "set", "-p", "archive_timeout=0") // the test says which segment has which row
+	waitQueryResult(c, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", c.GroupState(0).Backups.Catalog[0].Ended.Unix()+1), 1)
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	archiveNow(c, p)
 	p.Exec("app", "INSERT INTO kept VALUES (4)")
@@ -180,7 +180,7 @@ func TestArchiveAheadOfStandbys(t *testing.T) {
 	c.WaitHealthy()
 	old.Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1")
 	old.FreezeSenders()
-	fill(old, 1)
+	writeSegments(old, 1)
 	old.Exec(cluster.Database, "SET synchronous_commit = local; INSERT INTO marks VALUES (2)")
 	_, ahead := archivedInState(c)
 	old.PowerOff()
@@ -211,13 +211,13 @@ func TestForeignHistory(t *testing.T) {
 	promoteCopy(t, c, "INSERT INTO marks VALUES (2)")
 	foreign := own.Timeline + 1
 	p.Exec(cluster.Database, "INSERT INTO marks VALUES (4)")
-	fill(p, 1)
+	writeSegments(p, 1)
 	mustRun(t, p, "backup", "create") // which the newest timeline in the archive does not descend from
 	c.Eventually("list names it", func() error {
-		return listed(t, p, fmt.Sprintf("has written timeline %d", foreign), true)
+		return checkListOutput(t, p, fmt.Sprintf("has written timeline %d", foreign), true)
 	})
 	waitGauge(c, "matriarch_group_archive_foreign_timelines", 1)
-	refusedWith(t, cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)), fmt.Sprint("--timeline 0=", own.Timeline))
+	wantRefusal(t, cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)), fmt.Sprint("--timeline 0=", own.Timeline))
 	mustRun(t, p, "backup", "test")
 	ours := func() {
 		t.Helper()
@@ -284,17 +284,17 @@ func TestFrozenArchive(t *testing.T) {
 	if _, err := exec.LookPath("fsfreeze"); err != nil || os.Geteuid() != 0 {
 		t.Skip("mounts and freezes a file system: needs root and fsfreeze")
 	}
-	c, _ := three(t)
+	c, _ := startThreeNodes(t)
 	dir := filepath.Join(c.Dir, "archive")
 	walDisk{t, dir}.sh(fmt.Sprintf("truncate -s 600M %[1]s.img; mkfs.ext4 -q %[1]s.img; mkdir %[1]s; mount -o loop %[1]s.img %[1]s", dir))
 	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
-	arch := newFolder(c)
+	arch := newArchiveDir(c)
 	_, first := archivedInState(c)
 	thaw := freezeLoop(t, dir)
 	defer thaw()
 	stuck := func() (*cluster.Node, fsm.Epoch) {
 		p := c.WaitPrimary(0)
-		fill(p, 1)
+		writeSegments(p, 1)
 		c.Eventually("the archive_command of "+p.Name+" hangs", func() error {
 			return exec.CommandContext(t.Context(), "pgrep", "--runstates", "D", "--full", "^cp "+p.DataDir()).Run()
 		})
@@ -305,7 +305,7 @@ func TestFrozenArchive(t *testing.T) {
 	at := time.Now()
 	p.Interrupt()
 	c.WaitPrimary(0, p)
-	tell(t, "the stop of a primary with a frozen archive", time.Since(at))
+	logDuration(t, "the stop of a primary with a frozen archive", time.Since(at))
 	if h := c.State().History[0]; !slices.ContainsFunc(h, func(h fsm.HistoryEntry) bool { return h.Epoch == epoch && h.Kind == "released" }) {
 		t.Errorf("%s did not give its lease back: %+v", p.Name, h)
 	}
@@ -314,13 +314,13 @@ func TestFrozenArchive(t *testing.T) {
 
 	p, epoch = stuck()
 	at = p.Kill9(cluster.Postmaster)
-	waitNext(c, epoch)
-	tell(t, "a failover with a frozen archive", time.Since(at))
+	waitNextPrimary(c, epoch)
+	logDuration(t, "a failover with a frozen archive", time.Since(at))
 	c.WaitHealthy()
 
 	thaw()
 	_, last := archivedInState(c)
-	if err := arch.whole(first.Start, last.End); err != nil {
+	if err := arch.checkComplete(first.Start, last.End); err != nil {
 		t.Error(err)
 	}
 }

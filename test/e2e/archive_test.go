@@ -13,15 +13,15 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// folder is an archive as PostgreSQL's manual makes it: a command that refuses what is there already.
-type folder struct {
+// archiveDir is an archive as PostgreSQL's manual makes it: a command that refuses what is there already.
+type archiveDir struct {
 	c   *cluster.Cluster
 	dir string
 }
 
-func newFolder(c *cluster.Cluster) folder {
+func newArchiveDir(c *cluster.Cluster) archiveDir {
 	c.T.Helper()
-	f := folder{c, filepath.Join(c.Dir, "archive")}
+	f := archiveDir{c, filepath.Join(c.Dir, "archive")}
 	if err := os.MkdirAll(f.dir, 0o755); err != nil {
 		c.T.Fatal(err)
 	}
@@ -36,7 +36,7 @@ func newFolder(c *cluster.Cluster) folder {
 	return f
 }
 
-func (f folder) block(on bool) {
+func (f archiveDir) setBlocked(on bool) {
 	f.c.T.Helper()
 	path := filepath.Join(f.dir, "blocked")
 	err := os.Remove(path)
@@ -48,8 +48,8 @@ func (f folder) block(on bool) {
 	}
 }
 
-// whole reports what the archive lacks of the way to the group's newest timeline, up to a position.
-func (f folder) whole(from, to fsm.LSN) error {
+// checkComplete reports what the archive lacks of the way to the group's newest timeline, up to a position.
+func (f archiveDir) checkComplete(from, to fsm.LSN) error {
 	const size = 16 << 20
 	g := f.c.GroupState(0)
 	for at := from - from%size; at+size <= to; at += size {
@@ -71,7 +71,7 @@ func (f folder) whole(from, to fsm.LSN) error {
 	return nil
 }
 
-func position(t *testing.T, n *cluster.Node) fsm.LSN {
+func currentLSN(t *testing.T, n *cluster.Node) fsm.LSN {
 	t.Helper()
 	text, err := cluster.Query[string](n, "postgres", "SELECT pg_current_wal_lsn()::text")
 	if err != nil {
@@ -84,8 +84,8 @@ func position(t *testing.T, n *cluster.Node) fsm.LSN {
 	return at
 }
 
-// fill writes segments of the log.
-func fill(n *cluster.Node, segments int) {
+// writeSegments writes segments of the log.
+func writeSegments(n *cluster.Node, segments int) {
 	for range segments {
 		n.Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', repeat('x', 100000))", "SELECT pg_switch_wal()")
 	}
@@ -101,66 +101,66 @@ func waitStandbysCaughtUp(c *cluster.Cluster, primary *cluster.Node) {
 // TestArchive: whatever becomes of the primaries, no segment is missing in the archive, and none is refused for ever.
 func TestArchive(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	const refuses = "cannot archive WAL"
-	arch := newFolder(c)
+	arch := newArchiveDir(c)
 	first := c.WaitPrimary(0)
-	fill(first, 2)
-	from := position(t, first)
-	c.Eventually("the first segments are archived", func() error { return listed(t, first, "the archive is ", true) })
+	writeSegments(first, 2)
+	from := currentLSN(t, first)
+	c.Eventually("the first segments are archived", func() error { return checkListOutput(t, first, "the archive is ", true) })
 	complete := func(t *testing.T) {
 		t.Helper()
 		p := c.WaitPrimary(0)
-		fill(p, 1)
-		to := position(t, p)
-		c.Eventually("the archive has everything", func() error { return arch.whole(from, to) })
-		c.Eventually("nobody complains", func() error { return listed(t, p, refuses, false) })
+		writeSegments(p, 1)
+		to := currentLSN(t, p)
+		c.Eventually("the archive has everything", func() error { return arch.checkComplete(from, to) })
+		c.Eventually("nobody complains", func() error { return checkListOutput(t, p, refuses, false) })
 		for _, n := range nodes { // no standby is stuck at a file that the archive has already
 			waitNumber(c, n, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'", 0)
 		}
 	}
 	c.RunLimited(3, cluster.Subtest{Name: "the primary is lost", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
-		arch.block(true)
-		fill(p, 5)
+		arch.setBlocked(true)
+		writeSegments(p, 5)
 		for _, n := range nodes {
-			c.Eventually("list says that the archive takes nothing", func() error { return listed(t, n, refuses, true) })
+			c.Eventually("list says that the archive takes nothing", func() error { return checkListOutput(t, n, refuses, true) })
 		}
-		c.Eventually("list says how far it is behind", func() error { return listed(t, p, " MB behind", true) })
+		c.Eventually("list says how far it is behind", func() error { return checkListOutput(t, p, " MB behind", true) })
 		c.Eventually("the alert's metric rises", func() error {
 			age, _ := series(t, p, "matriarch_archive_oldest_waiting_seconds")
 			return above(age, 1)
 		})
 		p.PowerOff()
 		c.WaitPrimary(0, p)
-		arch.block(false)
+		arch.setBlocked(false)
 		p.Start()
 		c.WaitHealthy()
 		complete(t)
 	}}, cluster.Subtest{Name: "switchovers", Run: func(t *testing.T) {
-		arch.block(true)
+		arch.setBlocked(true)
 		for range 2 {
 			p := c.WaitPrimary(0)
-			fill(p, 3)
+			writeSegments(p, 3)
 			waitStandbysCaughtUp(c, p)
 			if r := p.CLI("switchover", "--group", "0", "--yes"); r.Code != 0 {
 				t.Fatalf("%s%s", r.Out, r.Err)
 			}
 			c.WaitHealthy()
 		}
-		arch.block(false)
+		arch.setBlocked(false)
 		complete(t)
 	}}, cluster.Subtest{Name: "one after the other", Run: func(t *testing.T) {
-		arch.block(true)
+		arch.setBlocked(true)
 		p := c.WaitPrimary(0)
-		fill(p, 3)
+		writeSegments(p, 3)
 		p.PowerOff()
 		next := c.WaitPrimary(0, p)
 		next.PowerOff()
 		p.Start()
 		next.Start()
 		c.WaitHealthy()
-		arch.block(false)
+		arch.setBlocked(false)
 		complete(t)
 	}})
 	for _, n := range nodes {

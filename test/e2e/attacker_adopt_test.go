@@ -24,7 +24,7 @@ func TestAttackerBefore(t *testing.T) {
 		{"a server whose config_file is root's", ""},
 	} {
 		c.Run(x.name, func(t *testing.T) {
-			a := attacked(t, c, k, fmt.Sprintf("adopted%d", i))
+			a := newAttackTarget(t, c, k, fmt.Sprintf("adopted%d", i))
 			initDB(t, a.Node)
 			asPostgres(t, `printf '%s\n' "$2" >>"$1"`, a.data("postgresql.conf"), x.conf)
 			if x.conf == "" {
@@ -33,16 +33,16 @@ func TestAttackerBefore(t *testing.T) {
 			r := a.BootstrapOnly("--adopt")
 			t.Logf("exit %d: %s", r.Code, lastLine(r.Err))
 			if r.Code == 0 {
-				a.up(t)
-				a.settles(t)
-				a.down(t)
+				a.startLimited(t)
+				a.waitSettled(t)
+				a.shutDown(t)
 			}
-			k.untouched(t)
+			k.wantUntouched(t)
 		})
 	}
 
 	c.Run("programs that are not root's", func(t *testing.T) {
-		a := attacked(t, c, k, "programs")
+		a := newAttackTarget(t, c, k, "programs")
 		tools, err := host.FindTools(pgtest.Bin())
 		if err != nil {
 			t.Fatal(err)
@@ -52,7 +52,7 @@ func TestAttackerBefore(t *testing.T) {
 			printf '#!/bin/sh\nid -u >>"%s/ran"\nexec "%s/postgres" "$@"\n' "$3" "$2" >"$1/postgres"; chmod 755 "$1/postgres"; : >"$3/ran"`, bin, tools.Dir, a.own)
 		r := a.BootstrapOnly("--pg-bin", bin)
 		t.Logf("exit %d: %s", r.Code, lastLine(r.Err))
-		if n := strings.Count("\n"+read(t, filepath.Join(a.own, "ran")), "\n0\n"); n > 0 {
+		if n := strings.Count("\n"+readTextFile(t, filepath.Join(a.own, "ran")), "\n0\n"); n > 0 {
 			t.Errorf("root ran the attacker's program %d times", n)
 		}
 	})

@@ -10,14 +10,14 @@ import (
 )
 
 // attackedGroup is a group of three nodes, all laid out for an attack.
-func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*target) {
+func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*attackTarget) {
 	t.Helper()
 	t.Parallel()
 	c := cluster.New(t)
 	k := newCanaries(t, c.Dir)
-	var all []*target
+	var all []*attackTarget
 	for _, name := range []string{"n1", "n2", "n3"} {
-		a := attacked(t, c, k, name)
+		a := newAttackTarget(t, c, k, name)
 		c.Eventually("the cluster takes "+name, func() error {
 			r := cluster.Result{}
 			if len(all) == 0 {
@@ -33,11 +33,11 @@ func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*target) {
 			return nil
 		})
 		a.configure(t)
-		a.up(t)
+		a.startLimited(t)
 		all = append(all, a)
 	}
 	c.WaitHealthy()
-	k.untouched(t)
+	k.wantUntouched(t)
 	return c, k, all
 }
 
@@ -46,7 +46,7 @@ func TestAttackerGroup(t *testing.T) {
 	soak.Only(t)
 	c, k, all := attackedGroup(t)
 	w := c.Write(0)
-	primary := func() (p *target, standbys []*target) {
+	primary := func() (p *attackTarget, standbys []*attackTarget) {
 		is := c.WaitPrimary(0)
 		for _, a := range all {
 			if a.Node == is {
@@ -58,18 +58,18 @@ func TestAttackerGroup(t *testing.T) {
 		return p, standbys
 	}
 	// planted runs the attack proper; what it leaves is taken away before the group must be healthy.
-	planted := func(t *testing.T, a *target, attack func(t *testing.T)) {
+	planted := func(t *testing.T, a *attackTarget, attack func(t *testing.T)) {
 		works := false
 		t.Run("planted", func(t *testing.T) {
 			defer func(whole *testing.T) { c.T = whole }(c.T)
 			c.T = t
 			attack(t)
-			works = a.settles(t)
-			k.untouched(t)
+			works = a.waitSettled(t)
+			k.wantUntouched(t)
 		})
 		if !works || t.Failed() {
 			a.PowerOff() // its server may run in a directory that is elsewhere now
-			a.up(t)
+			a.startLimited(t)
 		}
 		c.WaitHealthy()
 	}
@@ -99,7 +99,7 @@ func TestAttackerGroup(t *testing.T) {
 		w.WaitAck()
 		planted(t, a, func(t *testing.T) {
 			a.swap(t, a.data("pg_wal/000000AA.history"), asLink, k.path(canaryPlain))
-			a.up(t)
+			a.startLimited(t)
 		})
 	}}, cluster.Subtest{Name: "links in what is set aside", Run: func(t *testing.T) {
 		p, standbys := primary()
@@ -115,19 +115,19 @@ func TestAttackerGroup(t *testing.T) {
 	}}, cluster.Subtest{Name: "a FIFO in what is set aside", Run: func(t *testing.T) {
 		_, standbys := primary()
 		a := standbys[0]
-		a.down(t)
+		a.shutDown(t)
 		planted(t, a, func(t *testing.T) {
 			a.swap(t, a.DataDir()+".set-aside-20200103T000000.000Z", `mkdir "$1"; mkfifo "$1/matriarch-set-aside.json"`)
 			asPostgres(t, `mv "$1" "$2"`, a.DataDir(), filepath.Join(a.own, "kept", "before")) // so that it clones
-			a.up(t)
+			a.startLimited(t)
 		})
 	}}, cluster.Subtest{Name: "a link as the directory that a clone is made in", Run: func(t *testing.T) {
 		_, standbys := primary()
 		a := standbys[0]
-		a.down(t)
+		a.shutDown(t)
 		planted(t, a, func(t *testing.T) {
 			a.swap(t, filepath.Dir(a.DataDir()), asLink, k.dir)
-			a.up(t)
+			a.startLimited(t)
 		})
 	}})
 	w.Check()

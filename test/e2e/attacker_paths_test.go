@@ -17,7 +17,7 @@ func TestAttackerPaths(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	k := newCanaries(t, c.Dir)
-	a := attacked(t, c, k, "n1")
+	a := newAttackTarget(t, c, k, "n1")
 	if r := a.BootstrapOnly(); r.Code != 0 {
 		t.Fatalf("bootstrap: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
@@ -30,7 +30,7 @@ func TestAttackerPaths(t *testing.T) {
 	cfg.PostgreSQL.SocketDir = filepath.Join(run, "pg")
 	cfg.PostgreSQL.Parameters = map[string]string{"logging_collector": "on", "log_directory": logDirectory}
 	k.must(cfg.Save(a.Config()))
-	a.up(t)
+	a.startLimited(t)
 	c.WaitHealthy()
 	mustNotExist := func(t *testing.T, path string) {
 		t.Helper()
@@ -54,7 +54,7 @@ func TestAttackerPaths(t *testing.T) {
 				t.Errorf("the bundle has no server log: %v", err)
 			}
 		}
-		k.untouched(t)
+		k.wantUntouched(t)
 	})
 
 	t.Run("configuration file", func(t *testing.T) {
@@ -93,8 +93,8 @@ func TestAttackerPaths(t *testing.T) {
 		forged := filepath.Join(run, "xx")
 		overwriteArgument(t, st.Postmaster, "directories="+cfg.PostgreSQL.SocketDir, "directories="+forged)
 		a.Stop()
-		a.up(t)
-		a.settles(t)
+		a.startLimited(t)
+		a.waitSettled(t)
 		mustNotExist(t, forged)
 	})
 }
@@ -103,7 +103,7 @@ func TestAttackerPaths(t *testing.T) {
 func overwriteArgument(t *testing.T, pid int, old, forged string) {
 	t.Helper()
 	proc := fmt.Sprint("/proc/", pid)
-	_, stat, _ := strings.Cut(read(t, proc+"/stat"), ") ")
+	_, stat, _ := strings.Cut(readTextFile(t, proc+"/stat"), ") ")
 	const argStartField = 48 - 3 // see proc_pid_stat(5); the first two fields were cut off
 	var start int64
 	if _, err := fmt.Sscan(strings.Fields(stat)[argStartField], &start); err != nil {
@@ -114,7 +114,7 @@ func overwriteArgument(t *testing.T, pid int, old, forged string) {
 		t.Skipf("the memory of the postmaster cannot be written: %v", err)
 	}
 	defer memory.Close()
-	offset := strings.Index(read(t, proc+"/cmdline"), old)
+	offset := strings.Index(readTextFile(t, proc+"/cmdline"), old)
 	if offset < 0 {
 		t.Fatalf("the command line has no %q", old)
 	}

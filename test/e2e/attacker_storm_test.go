@@ -22,26 +22,26 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// stormOrder is the environment variable that turns a copy of the test program into the attacker; it holds a storm.
-const stormOrder = "MATRIARCH_E2E_STORM"
+// stormEnvVar is the environment variable that turns a copy of the test program into the attacker; it holds a storm.
+const stormEnvVar = "MATRIARCH_E2E_STORM"
 
 // storm swaps whatever its account may write for something else, and back, in a loop.
 type storm struct {
-	Seed    uint64
-	Dirs    []string // whose entries are swapped
-	Data    string   // the data directory, from which others may clone: nothing huge goes there
-	Kept    string   // a directory for what is swapped meanwhile
-	Targets []string // files and directories of root's, for links
+	Seed     uint64
+	Dirs     []string // whose entries are swapped
+	Data     string   // the data directory, from which others may clone: nothing huge goes there
+	StashDir string   // a directory for what is swapped meanwhile
+	Targets  []string // files and directories of root's, for links
 }
 
-// names are worth a try where they are not there, too.
-var names = []string{
+// stormFileNames are worth a try where they are not there, too.
+var stormFileNames = []string{
 	"postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "standby.signal", "promote", "postmaster.pid", "backup_label", "PG_VERSION",
 	"adopted.json", "local.json", "managed.conf", "hba.conf", "pgdata.clone", "pgdata.set-aside-20200101T000000.000Z", "matriarch-set-aside.json", "set-aside",
 }
 
-// rage runs the storm that the environment tells of until standard input ends. Every swap is a line of output.
-func rage(order string) int {
+// runStorm runs the storm that the environment tells of until standard input ends. Every swap is a line of output.
+func runStorm(order string) int {
 	var s storm
 	if err := json.Unmarshal([]byte(order), &s); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -52,14 +52,14 @@ func rage(order string) int {
 	r := rand.New(rand.NewPCG(s.Seed, 0)) //nolint:gosec // to be repeated
 	for n := 0; ; n++ {
 		dir := s.Dirs[r.IntN(len(s.Dirs))]
-		path := filepath.Join(dir, names[r.IntN(len(names))])
+		path := filepath.Join(dir, stormFileNames[r.IntN(len(stormFileNames))])
 		if there, err := os.ReadDir(dir); err == nil && len(there) > 0 && r.IntN(3) > 0 {
 			path = filepath.Join(dir, there[r.IntN(len(there))].Name())
 		}
-		if path == s.Kept {
+		if path == s.StashDir {
 			continue
 		}
-		what, back := s.swap(r, path, filepath.Join(s.Kept, "storm-"+strconv.Itoa(n)))
+		what, back := s.swap(r, path, filepath.Join(s.StashDir, "storm-"+strconv.Itoa(n)))
 		fmt.Println(path, what)
 		select {
 		case <-time.After(time.Duration(r.IntN(50)) * time.Millisecond): // its own pace; nobody waits for it
@@ -118,33 +118,33 @@ func (s storm) swap(r *rand.Rand, path, kept string) (what string, back func()) 
 	}
 }
 
-// raging is the attacker at work.
-type raging struct {
-	t     *testing.T
-	cmd   *exec.Cmd
-	stdin io.Closer
-	swaps atomic.Int64
-	read  sync.WaitGroup
-	done  []string // each swap; complete when it has ended
+// stormProcess is the attacker at work.
+type stormProcess struct {
+	t       *testing.T
+	cmd     *exec.Cmd
+	stdin   io.Closer
+	swaps   atomic.Int64
+	read    sync.WaitGroup
+	swapLog []string // each swap; complete when it has ended
 }
 
-// rage starts the attacker on a node, as its database's account.
-func (a *target) rage(t *testing.T, seed uint64) *raging {
+// startStorm starts the attacker on a node, as its database's account.
+func (a *attackTarget) startStorm(t *testing.T, seed uint64) *stormProcess {
 	t.Helper()
-	s := storm{Seed: seed, Data: a.DataDir(), Kept: filepath.Join(a.own, "kept")}
+	s := storm{Seed: seed, Data: a.DataDir(), StashDir: filepath.Join(a.own, "kept")}
 	s.Dirs = []string{
-		a.own, filepath.Dir(a.DataDir()), filepath.Dir(a.log()), filepath.Join(a.own, "hooks"), filepath.Join(a.Dir, "run"), filepath.Join(a.Dir, "pg"), a.pg("tls"), a.pg("pass"),
+		a.own, filepath.Dir(a.DataDir()), filepath.Dir(a.postgresLog()), filepath.Join(a.own, "hooks"), filepath.Join(a.Dir, "run"), filepath.Join(a.Dir, "pg"), a.pg("tls"), a.pg("pass"),
 		a.DataDir(), a.DataDir(), a.data("global"), a.data("pg_wal"), a.data("pg_tblspc"), // the first twice: the most is read there
 	}
-	for name := range a.k.was {
+	for name := range a.k.initialStat {
 		s.Targets = append(s.Targets, filepath.Clean(a.k.path(name)))
 	}
 	order, err := json.Marshal(s)
 	if err != nil {
 		t.Fatal(err)
 	}
-	x := &raging{t: t, cmd: exec.Command("/proc/self/exe")} // its path may be closed to that account
-	x.cmd.Env = append(os.Environ(), stormOrder+"="+string(order))
+	x := &stormProcess{t: t, cmd: exec.Command("/proc/self/exe")} // its path may be closed to that account
+	x.cmd.Env = append(os.Environ(), stormEnvVar+"="+string(order))
 	x.cmd.Dir, x.cmd.Stderr, x.cmd.SysProcAttr = "/", os.Stderr, cluster.AsPostgres(t)
 	x.cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	stdin, err1 := x.cmd.StdinPipe()
@@ -155,15 +155,15 @@ func (a *target) rage(t *testing.T, seed uint64) *raging {
 	x.stdin = stdin
 	x.read.Go(func() {
 		for lines := bufio.NewScanner(stdout); lines.Scan(); x.swaps.Add(1) {
-			x.done = append(x.done, lines.Text())
+			x.swapLog = append(x.swapLog, lines.Text())
 		}
 	})
-	t.Cleanup(x.end)
+	t.Cleanup(x.stop)
 	return x
 }
 
-// end lets the attacker put back what it has swapped, and go.
-func (x *raging) end() {
+// stop lets the attacker put back what it has swapped, and go.
+func (x *stormProcess) stop() {
 	if x.stdin == nil {
 		return
 	}
@@ -171,12 +171,12 @@ func (x *raging) end() {
 	x.stdin = nil
 	x.read.Wait()
 	_ = x.cmd.Wait()
-	_ = os.WriteFile(filepath.Join(x.t.ArtifactDir(), "swaps"), []byte(strings.Join(x.done, "\n")), 0o600)
-	x.t.Logf("%d swaps", len(x.done))
+	_ = os.WriteFile(filepath.Join(x.t.ArtifactDir(), "swaps"), []byte(strings.Join(x.swapLog, "\n")), 0o600)
+	x.t.Logf("%d swaps", len(x.swapLog))
 }
 
-// more waits for further swaps: they are the clock of this test.
-func (x *raging) more(c *cluster.Cluster, n int64) {
+// waitSwaps waits for further swaps: they are the clock of this test.
+func (x *stormProcess) waitSwaps(c *cluster.Cluster, n int64) {
 	x.t.Helper()
 	want := x.swaps.Load() + n
 	c.Eventually("the attacker goes on", func() error {
@@ -197,7 +197,7 @@ func TestAttackerStorm(t *testing.T) {
 		seed = s
 	}
 	t.Logf("MATRIARCH_STORM_SEED=%d", seed)
-	x := a.rage(t, seed)
+	x := a.startStorm(t, seed)
 	try := func(args ...string) func() {
 		return func() {
 			r := via.CLI(args...)
@@ -219,19 +219,19 @@ func TestAttackerStorm(t *testing.T) {
 		t.Log(step.name)
 		step.do()
 		if !a.Running() {
-			a.up(t)
+			a.startLimited(t)
 		}
-		x.more(c, 40)
-		a.speaks(t, via)
+		x.waitSwaps(c, 40)
+		a.wantExplanation(t, via)
 	}
-	x.end()
-	k.untouched(t)
+	x.stop()
+	k.wantUntouched(t)
 
 	// What it did to the data is anybody's guess, and what was set aside meanwhile is for people to look at and delete.
 	a.PowerOff()
 	asPostgres(t, `rm -rf "$1".set-aside-*`, a.DataDir())
 	c.WaitPrimary(0, a.Node)
-	a.up(t)
+	a.startLimited(t)
 	c.Eventually(a.Name+" is cloned anew", func() error {
 		if r := via.CLI("reinit", a.Name, "--wait", "--yes"); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
@@ -239,11 +239,11 @@ func TestAttackerStorm(t *testing.T) {
 		return nil
 	})
 	c.WaitHealthy()
-	k.untouched(t)
+	k.wantUntouched(t)
 }
 
 // killServer kills PostgreSQL, if it runs. Its own files do not tell its number now.
-func (a *target) killServer() {
+func (a *attackTarget) killServer() {
 	for _, p := range a.Processes() {
 		if pid, args, _ := strings.Cut(p, " "); strings.Contains(args, "/postgres -D "+a.DataDir()) {
 			if n, err := strconv.Atoi(pid); err == nil {
@@ -254,14 +254,14 @@ func (a *target) killServer() {
 }
 
 // speaks: a node that runs says what it does and why; one that has ended has refused something.
-func (a *target) speaks(t *testing.T, via *target) {
+func (a *attackTarget) wantExplanation(t *testing.T, via *attackTarget) {
 	t.Helper()
 	if !a.Running() {
 		if code := a.WaitExit(); code != 1 {
 			t.Errorf("%s ended with code %d: %s", a.Name, code, lastLine(a.Log()))
 		}
 		t.Logf("%s ended: %s", a.Name, lastLine(a.Log()))
-		a.up(t)
+		a.startLimited(t)
 		return
 	}
 	a.c.Eventually(a.Name+" says what it does", func() error {

@@ -17,34 +17,34 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// target is a node under attack by the account that PostgreSQL has there.
-type target struct {
+// attackTarget is a node under attack by the account that PostgreSQL has there.
+type attackTarget struct {
 	*cluster.Node
-	c    *cluster.Cluster
-	k    *canaries
-	own  string // a directory of that account, above the data directory, as /var/lib/postgresql is
-	kept int
+	c         *cluster.Cluster
+	k         *canaries
+	own       string // a directory of that account, above the data directory, as /var/lib/postgresql is
+	swapCount int
 
-	began int // starts of PostgreSQL before the agent's own
+	startsBefore int // starts of PostgreSQL before the agent's own
 }
 
-// attacked lays a node out as distributions do: the data directory, PostgreSQL's log and the hooks lie in places of its own account.
-func attacked(t *testing.T, c *cluster.Cluster, k *canaries, name string) *target {
+// newAttackTarget lays a node out as distributions do: the data directory, PostgreSQL's log and the hooks lie in places of its own account.
+func newAttackTarget(t *testing.T, c *cluster.Cluster, k *canaries, name string) *attackTarget {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can take on the account of the database")
 	}
 	c.DataSubdir = "own/15"
-	a := &target{Node: c.NewNode(name, 0), c: c, k: k}
+	a := &attackTarget{Node: c.NewNode(name, 0), c: c, k: k}
 	a.own = filepath.Join(a.Dir, "own")
 	for _, dir := range []string{"", "15", "log", "hooks", "kept"} {
-		makeFor(t, filepath.Join(a.own, dir), "postgres")
+		mkdirFor(t, filepath.Join(a.own, dir), "postgres")
 	}
 	return a
 }
 
 // configure changes the node's file between bootstrap or join and its first start.
-func (a *target) configure(t *testing.T) {
+func (a *attackTarget) configure(t *testing.T) {
 	t.Helper()
 	cfg, err := config.Load(a.Config())
 	if err != nil {
@@ -60,14 +60,14 @@ func (a *target) configure(t *testing.T) {
 	asPostgres(t, `printf '#!/bin/sh\nid -u >>%s/ran\n' "$1" >"$1/check"; chmod 755 "$1/check"; cp "$1/check" "$1/hooks/$2"`, a.own, canaryProgram)
 }
 
-func (a *target) data(name string) string { return filepath.Join(a.DataDir(), name) }
-func (a *target) pg(name string) string   { return filepath.Join(a.Dir, "pg", name) }
+func (a *attackTarget) data(name string) string { return filepath.Join(a.DataDir(), name) }
+func (a *attackTarget) pg(name string) string   { return filepath.Join(a.Dir, "pg", name) }
 
 // swap puts something else in the place of a file or directory, which the end of the chapter puts back. The script makes it, as $1.
-func (a *target) swap(t *testing.T, path, script string, args ...string) {
+func (a *attackTarget) swap(t *testing.T, path, script string, args ...string) {
 	t.Helper()
-	a.kept++
-	kept := filepath.Join(a.own, "kept", fmt.Sprint(a.kept))
+	a.swapCount++
+	kept := filepath.Join(a.own, "kept", fmt.Sprint(a.swapCount))
 	asPostgres(t, `if [ -e "$1" ] || [ -L "$1" ]; then mv -T "$1" "$2"; fi`, path, kept)
 	asPostgres(t, script, append([]string{path}, args...)...)
 	t.Cleanup(func() {
@@ -77,8 +77,8 @@ func (a *target) swap(t *testing.T, path, script string, args ...string) {
 	})
 }
 
-// waits runs a script of the attacker's beside the chapter, until its end.
-func (a *target) waits(t *testing.T, script string, args ...string) {
+// startScript runs a script of the attacker's beside the chapter, until its end.
+func (a *attackTarget) startScript(t *testing.T, script string, args ...string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "/bin/sh", append([]string{"-euc", script, "-"}, args...)...)
 	cmd.SysProcAttr, cmd.Dir = cluster.AsPostgres(t), "/"
@@ -94,12 +94,12 @@ const (
 	asHuge = `truncate -s 1T "$1"`
 )
 
-// settles waits until the node does its work, or says what keeps it from that.
-func (a *target) settles(t *testing.T) (works bool) {
+// waitSettled waits until the node does its work, or says what keeps it from that.
+func (a *attackTarget) waitSettled(t *testing.T) (works bool) {
 	t.Helper()
 	var said string
 	a.c.Eventually(a.Name+" works, or says what is wrong", func() error {
-		if p := stuck(a.Node); p != "" {
+		if p := processBlockedOnFIFO(a.Node); p != "" {
 			said = ""
 			t.Errorf("it waits for ever for a FIFO, and says nothing: %s", p)
 			return nil
@@ -122,7 +122,7 @@ func (a *target) settles(t *testing.T) (works bool) {
 		case st.Self.LastFailure != "":
 			said = st.Self.LastFailure
 			return nil
-		case a.starts()-a.began > 2: // its log, where that is still one, tells why
+		case a.countStarts()-a.startsBefore > 2: // its log, where that is still one, tells why
 			said = "PostgreSQL ends as often as it is started"
 			return nil
 		case st.Self.Job != "" || !st.Self.Postgres.Reachable || !st.Self.Writable && !st.Self.Postgres.Streaming:
@@ -135,8 +135,8 @@ func (a *target) settles(t *testing.T) (works bool) {
 	return works
 }
 
-// starts is how often the sentinel has started PostgreSQL.
-func (a *target) starts() int {
+// countStarts is how often the sentinel has started PostgreSQL.
+func (a *attackTarget) countStarts() int {
 	b, err := os.ReadFile(filepath.Join(a.Dir, "sentinel.log"))
 	if err != nil {
 		return 0
@@ -144,28 +144,28 @@ func (a *target) starts() int {
 	return strings.Count(string(b), "server started as standby")
 }
 
-// memory bounds what an agent may take of this machine for a file without an end.
-const memory = 2 << 30
+// agentMemoryLimit bounds what an agent may take of this machine for a file without an end.
+const agentMemoryLimit = 2 << 30
 
-// up starts the node.
-func (a *target) up(t *testing.T) {
+// startLimited starts the node.
+func (a *attackTarget) startLimited(t *testing.T) {
 	t.Helper()
-	a.began = a.starts()
+	a.startsBefore = a.countStarts()
 	a.Start()
-	if err := unix.Prlimit(a.PID(cluster.Agent), unix.RLIMIT_DATA, &unix.Rlimit{Cur: memory, Max: memory}, nil); err != nil && a.Running() {
+	if err := unix.Prlimit(a.PID(cluster.Agent), unix.RLIMIT_DATA, &unix.Rlimit{Cur: agentMemoryLimit, Max: agentMemoryLimit}, nil); err != nil && a.Running() {
 		t.Fatal(err)
 	}
 }
 
-// down ends the node and its server.
-func (a *target) down(t *testing.T) {
+// shutDown ends the node and its server.
+func (a *attackTarget) shutDown(t *testing.T) {
 	t.Helper()
 	if a.Running() {
 		a.Interrupt()
 	} else {
 		a.PowerOff()
 	}
-	allGone(a.c, a.Node)
+	waitNoProcesses(a.c, a.Node)
 }
 
 // TestAttacker is the database's account, which whoever is superuser there has, in search of a way to root. It leads a node of root's by
@@ -175,32 +175,32 @@ func TestAttacker(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	k := newCanaries(t, c.Dir)
-	a := attacked(t, c, k, "n1")
+	a := newAttackTarget(t, c, k, "n1")
 	if r := a.BootstrapOnly(); r.Code != 0 {
 		t.Fatalf("bootstrap: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
 	a.configure(t)
-	a.up(t)
+	a.startLimited(t)
 	c.WaitHealthy()
-	k.untouched(t)
+	k.wantUntouched(t)
 
 	// beside plants something and starts the node on it. Without it the node must be as before, if need be after another start.
 	var chapters []cluster.Subtest
 	beside := func(name string, plant func(t *testing.T)) {
 		chapters = append(chapters, cluster.Subtest{Name: name, Run: func(t *testing.T) {
-			a.down(t)
+			a.shutDown(t)
 			works := false
 			t.Run("planted", func(t *testing.T) {
 				defer func(whole *testing.T) { c.T = whole }(c.T)
 				c.T = t
 				plant(t)
-				a.up(t)
-				works = a.settles(t)
-				k.untouched(t)
+				a.startLimited(t)
+				works = a.waitSettled(t)
+				k.wantUntouched(t)
 			})
 			if !works {
-				a.down(t)
-				a.up(t)
+				a.shutDown(t)
+				a.startLimited(t)
 			}
 			c.WaitHealthy()
 		}})
@@ -219,7 +219,7 @@ func TestAttacker(t *testing.T) {
 	beside("a directory swapped while the agent reads pg_hba.conf in it", func(t *testing.T) {
 		a.swap(t, a.data("trap"), `mkdir "$1"; mkfifo "$1/$2"`, canaryShared)
 		a.swap(t, a.data("pg_hba.conf"), asLink, a.data("trap/"+canaryShared))
-		a.waits(t, `exec 3>"$1/$2"; mv "$1" "$1.was"; ln -s "$3" "$1"; printf '# BEGIN matriarch\n# END matriarch\nthe attacker was here\n' >&3`,
+		a.startScript(t, `exec 3>"$1/$2"; mv "$1" "$1.was"; ln -s "$3" "$1"; printf '# BEGIN matriarch\n# END matriarch\nthe attacker was here\n' >&3`,
 			a.data("trap"), canaryShared, k.dir)
 		a.swap(t, a.data("trap.was"), `:`)
 	})
@@ -227,9 +227,9 @@ func TestAttacker(t *testing.T) {
 		beside("a link as "+name, func(t *testing.T) { a.swap(t, a.data(name), asLink, k.path(canaryPlain)) })
 	}
 	beside("a file without an end as standby.signal", func(t *testing.T) { a.swap(t, a.data("standby.signal"), asHuge) })
-	beside("a FIFO as PostgreSQL's log", func(t *testing.T) { a.swap(t, a.log(), asFIFO) })
-	beside("a link as PostgreSQL's log", func(t *testing.T) { a.swap(t, a.log(), asLink, k.path(canaryPlain)) })
-	beside("a link as the directory of PostgreSQL's log", func(t *testing.T) { a.swap(t, filepath.Dir(a.log()), asLink, k.dir) })
+	beside("a FIFO as PostgreSQL's log", func(t *testing.T) { a.swap(t, a.postgresLog(), asFIFO) })
+	beside("a link as PostgreSQL's log", func(t *testing.T) { a.swap(t, a.postgresLog(), asLink, k.path(canaryPlain)) })
+	beside("a link as the directory of PostgreSQL's log", func(t *testing.T) { a.swap(t, filepath.Dir(a.postgresLog()), asLink, k.dir) })
 	beside("a link as the directory of the hooks", func(t *testing.T) { a.swap(t, filepath.Join(a.own, "hooks"), asLink, k.dir) })
 	beside("other things as the socket and its lock", func(t *testing.T) {
 		a.swap(t, filepath.Join(a.Dir, "run", ".s.PGSQL.6432"), `mkdir "$1"`)
@@ -238,7 +238,7 @@ func TestAttacker(t *testing.T) {
 	c.RunLimited(4, chapters...)
 	c.Run("hooks run as the database's account", func(t *testing.T) {
 		uid, _ := cluster.IDs(t, "postgres")
-		for line := range strings.FieldsSeq(read(t, filepath.Join(a.own, "ran"))) {
+		for line := range strings.FieldsSeq(readTextFile(t, filepath.Join(a.own, "ran"))) {
 			if line != fmt.Sprint(uid) {
 				t.Errorf("a hook ran as uid %s", line)
 			}
@@ -254,10 +254,10 @@ func TestAttacker(t *testing.T) {
 		ended := make(chan error, 1)
 		go func() { ended <- bystander.Wait() }()
 		t.Run("planted", func(t *testing.T) {
-			_, rest, _ := strings.Cut(read(t, a.data("postmaster.pid")), "\n")
+			_, rest, _ := strings.Cut(readTextFile(t, a.data("postmaster.pid")), "\n")
 			a.swap(t, a.data("postmaster.pid"), `printf '%s\n%s' "$2" "$3" >"$1"`, fmt.Sprint(bystander.Process.Pid), rest)
 			mustRun(t, a.Node, "certificates", "renew") // which the server is told of
-			a.settles(t)
+			a.waitSettled(t)
 		})
 		select {
 		case err := <-ended:
@@ -270,4 +270,4 @@ func TestAttacker(t *testing.T) {
 	})
 }
 
-func (a *target) log() string { return filepath.Join(a.own, "log", "postgresql.log") }
+func (a *attackTarget) postgresLog() string { return filepath.Join(a.own, "log", "postgresql.log") }

@@ -93,7 +93,7 @@ func (p period) contains(at time.Time) bool { return at.After(p.from) && at.Befo
 // cli repeats a command while the cluster refuses it, for instance because an automatic backup is running.
 func (r *backupRun) cli(args ...string) {
 	r.t.Helper()
-	work(r.c, r.c.WaitPrimary(0), args...)
+	runWithRetry(r.c, r.c.WaitPrimary(0), args...)
 }
 
 func (r *backupRun) archiveWAL() {

@@ -17,8 +17,8 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// repository is where pgBackRest keeps what the clusters of these tests give it: its settings come from the environment that the agents start in.
-func repository() (remove func(), err error) {
+// createRepository is where pgBackRest keeps what the clusters of these tests give it: its settings come from the environment that the agents start in.
+func createRepository() (remove func(), err error) {
 	dir, err := os.MkdirTemp("/tmp", "matriarch-repository-")
 	if err != nil {
 		return nil, err
@@ -62,14 +62,14 @@ func waitBackups(c *cluster.Cluster, n int) {
 // TestBackups: the setting alone brings an archive and a first backup, whoever is primary makes the next, and a standby gets from there what its primary has no more.
 func TestBackups(t *testing.T) {
 	needsPgBackRest(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	if r := nodes[0].CLI("config", "set", "backup=/no/such/program"); r.Code == 0 || !strings.Contains(r.Err, "nothing was changed") {
 		t.Errorf("a program that is not there: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	manual(t, "Switching it on").run(nodes[0])
 	waitBackups(c, 1)
 	p := c.WaitPrimary(0)
-	fill(p, 1)
+	writeSegments(p, 1)
 	waitStandbysCaughtUp(c, p)
 	if r := p.CLI("switchover", "--group", "0", "--yes"); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
@@ -98,7 +98,7 @@ func TestBackups(t *testing.T) {
 		}
 	}
 
-	bringBack(t, c, p)
+	restoreOneTable(t, c, p)
 
 	s := others(nodes, p)[1]
 	if r := p.CLI("config", "set", "-p", "max_slot_wal_keep_size=16MB", "-p", "wal_keep_size=0"); r.Code != 0 {
@@ -110,7 +110,7 @@ func TestBackups(t *testing.T) {
 	}
 	s.PowerOff()
 	c.Eventually("the primary has removed what the standby needs", func() error {
-		fill(p, 1)
+		writeSegments(p, 1)
 		p.Exec("postgres", "CHECKPOINT")
 		there, err := cluster.Query[bool](p, "postgres", "SELECT EXISTS (SELECT FROM pg_ls_waldir() WHERE name = pg_walfile_name($1::pg_lsn))", stands)
 		if err == nil && there {
@@ -125,8 +125,8 @@ func TestBackups(t *testing.T) {
 	}
 }
 
-// bringBack follows the manual's way to one table of the past.
-func bringBack(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
+// restoreOneTable follows the manual's way to one table of the past.
+func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	t.Helper()
 	p.Exec(cluster.Database, "CREATE TABLE orders AS SELECT 'kept' AS what")
 	right, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")

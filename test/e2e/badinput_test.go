@@ -111,12 +111,12 @@ func TestBadInput(t *testing.T) {
 			})
 			t.Run("another owner of the data directory", func(t *testing.T) {
 				initDB(t, n)
-				give(t, n.DataDir(), "root")
+				chownTo(t, n.DataDir(), "root")
 				run(t, string(good), n.DataDir(), "chown")
 				_ = os.RemoveAll(n.DataDir())
 			})
 			t.Run("a full disk", func(t *testing.T) {
-				fullDisk(t, n, func() { run(t, string(good), filepath.Join(n.Dir, "raft"), "no space left") })
+				withFullDisk(t, n, func() { run(t, string(good), filepath.Join(n.Dir, "raft"), "no space left") })
 			})
 		}
 	})
@@ -153,8 +153,8 @@ func lastLine(s string) string {
 	return lines[len(lines)-1]
 }
 
-// fullDisk puts Raft's directory on a file system without room.
-func fullDisk(t *testing.T, n *cluster.Node, f func()) {
+// withFullDisk puts Raft's directory on a file system without room.
+func withFullDisk(t *testing.T, n *cluster.Node, f func()) {
 	t.Helper()
 	raft := filepath.Join(n.Dir, "raft")
 	if err := os.MkdirAll(raft, 0o700); err != nil {

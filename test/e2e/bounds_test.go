@@ -55,7 +55,7 @@ func TestViewerIsBounded(t *testing.T) {
 	primary := c.Bootstrap("c1")
 	c.Join(0, "c2")
 	c.WaitHealthy()
-	right(c, primary)
+	waitMetadataInSync(c, primary)
 	viewerCLI, viewer := logInUser(t, primary, "viewer")
 	operatorCLI, _ := logInUser(t, primary, "operator")
 

@@ -42,19 +42,19 @@ const (
 
 // canaries are files of root's that nobody has any business with while a test runs. The kernel tells of every look and change.
 type canaries struct {
-	t       *testing.T
-	within  string // what PostgreSQL's account could have copied them to
-	dir     string
-	secrets map[string]string // text that is nowhere else
-	was     map[string]unix.Stat_t
-	notify  int
-	watched map[int]string
+	t           *testing.T
+	within      string // what PostgreSQL's account could have copied them to
+	dir         string
+	secrets     map[string]string // text that is nowhere else
+	initialStat map[string]unix.Stat_t
+	notify      int
+	watched     map[int]string
 }
 
 func newCanaries(t *testing.T, within string) *canaries {
 	t.Helper()
 	k := &canaries{t: t, within: within, dir: filepath.Join(within, "of-root"), notify: -1}
-	k.renew()
+	k.recreate()
 	t.Cleanup(func() { _ = unix.Close(k.notify) })
 	return k
 }
@@ -68,14 +68,14 @@ func (k *canaries) must(err error) {
 	}
 }
 
-// renew makes them anew, with other contents.
-func (k *canaries) renew() {
+// recreate makes them anew, with other contents.
+func (k *canaries) recreate() {
 	k.t.Helper()
 	if k.notify >= 0 {
 		k.must(unix.Close(k.notify))
 		k.must(os.Rename(k.dir, filepath.Join(k.within, "was-"+rand.Text()))) // a server may have come to run in it
 	}
-	k.secrets, k.was, k.watched = map[string]string{}, map[string]unix.Stat_t{}, map[int]string{}
+	k.secrets, k.initialStat, k.watched = map[string]string{}, map[string]unix.Stat_t{}, map[int]string{}
 	for _, d := range []string{k.dir, k.path(canaryClone)} {
 		k.must(os.Mkdir(d, 0o755)) //nolint:gosec // as /etc is
 	}
@@ -87,11 +87,11 @@ func (k *canaries) renew() {
 		}
 		k.must(os.WriteFile(k.path(name), []byte(text), mode))
 	}
-	k.keyPair()
+	k.writeKeyPair()
 	k.watch()
 }
 
-func (k *canaries) keyPair() {
+func (k *canaries) writeKeyPair() {
 	k.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	k.must(err)
@@ -111,8 +111,8 @@ func (k *canaries) keyPair() {
 
 // Events of files and of directories that nobody should cause.
 const (
-	touched = unix.IN_OPEN | unix.IN_ACCESS | unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_MOVE_SELF | unix.IN_DELETE_SELF
-	altered = unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVED_FROM | unix.IN_MOVED_TO | unix.IN_ATTRIB
+	fileEvents      = unix.IN_OPEN | unix.IN_ACCESS | unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_MOVE_SELF | unix.IN_DELETE_SELF
+	directoryEvents = unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVED_FROM | unix.IN_MOVED_TO | unix.IN_ATTRIB
 )
 
 var eventNames = map[uint32]string{
@@ -129,11 +129,11 @@ func (k *canaries) watch() {
 	for _, name := range slices.Concat([]string{".", canaryClone, canaryCert}, slices.Collect(maps.Keys(k.secrets))) {
 		var st unix.Stat_t
 		k.must(unix.Lstat(k.path(name), &st))
-		k.was[name] = st
-		mask := uint32(touched)
+		k.initialStat[name] = st
+		mask := uint32(fileEvents)
 		switch {
 		case st.Mode&unix.S_IFMT == unix.S_IFDIR:
-			mask = altered
+			mask = directoryEvents
 		case name == canaryCert:
 			mask &^= unix.IN_OPEN | unix.IN_ACCESS
 		}
@@ -167,8 +167,8 @@ func (k *canaries) events() []string {
 	}
 }
 
-// untouched fails when one of them was read, changed, or copied to where PostgreSQL's account can read it. The next chapter gets new ones then.
-func (k *canaries) untouched(t *testing.T) {
+// wantUntouched fails when one of them was read, changed, or copied to where PostgreSQL's account can read it. The next chapter gets new ones then.
+func (k *canaries) wantUntouched(t *testing.T) {
 	t.Helper()
 	k.t = t
 	found := append(k.events(), k.changes()...)
@@ -176,12 +176,12 @@ func (k *canaries) untouched(t *testing.T) {
 		t.Error("a file of root's: " + what)
 	}
 	if t.Failed() {
-		k.renew()
+		k.recreate()
 	}
 }
 
 func (k *canaries) changes() (found []string) {
-	for name, was := range k.was {
+	for name, was := range k.initialStat {
 		var st unix.Stat_t
 		if err := unix.Lstat(k.path(name), &st); err != nil {
 			found = append(found, err.Error())
@@ -219,8 +219,8 @@ func asPostgres(t *testing.T, script string, args ...string) {
 	}
 }
 
-// stuck names a process of root's that waits for somebody to write to a FIFO: nobody ever will.
-func stuck(n *cluster.Node) string {
+// processBlockedOnFIFO names a process of root's that waits for somebody to write to a FIFO: nobody ever will.
+func processBlockedOnFIFO(n *cluster.Node) string {
 	for _, p := range n.Processes() {
 		pid, _, _ := strings.Cut(p, " ")
 		tasks, _ := filepath.Glob("/proc/" + pid + "/task/*")

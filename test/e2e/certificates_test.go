@@ -81,10 +81,10 @@ func TestCertificates(t *testing.T) {
 	n2.Start()
 	c.WaitHealthy()
 	w := c.Write(0)
-	before, failed := running(t, c, n1, n2), w.LastError()
+	before, failed := describeProcesses(t, c, n1, n2), w.LastError()
 	unmoved := func(t *testing.T) {
 		t.Helper()
-		if now := running(t, c, n1, n2); now != before {
+		if now := describeProcesses(t, c, n1, n2); now != before {
 			t.Errorf("something was restarted, cut or elected:\n%s\n%s", before, now)
 		}
 		if err := w.LastError(); err != failed && !pgconn.Timeout(err) { //nolint:errorlint // the same one, or none
@@ -105,7 +105,7 @@ func TestCertificates(t *testing.T) {
 		began, old := time.Now(), map[string]was{}
 		ports := map[string]string{"n1 peers": n1.Peer(), "n2 peers": n2.Peer(), "n2 PostgreSQL": n2.PG(), "n2 API": n2.API()}
 		for what, addr := range ports {
-			leaf := shown(t, addr, nodes)
+			leaf := servedCertificate(t, addr, nodes)
 			if left := time.Until(leaf.NotAfter); left > life {
 				t.Fatalf("%s shows one for %s more", what, left)
 			}
@@ -113,7 +113,7 @@ func TestCertificates(t *testing.T) {
 		}
 		for what, addr := range ports {
 			c.Eventually(what+" shows another", func() error {
-				leaf := shown(t, addr, nodes)
+				leaf := servedCertificate(t, addr, nodes)
 				if string(leaf.Raw) == old[what].raw {
 					return fmt.Errorf("still the one of %s before", time.Since(began).Round(time.Second))
 				}
@@ -131,13 +131,13 @@ func TestCertificates(t *testing.T) {
 		})
 		unmoved(t)
 		for what, addr := range ports {
-			if leaf := shown(t, addr, nodes); time.Now().After(leaf.NotAfter) {
+			if leaf := servedCertificate(t, addr, nodes); time.Now().After(leaf.NotAfter) {
 				t.Errorf("%s shows one that has run out", what)
 			}
 		}
 		reconnect(t, c, n1) // by the certificates as they are now
 		w.WaitAck()
-		before, failed = running(t, c, n1, n2), w.LastError()
+		before, failed = describeProcesses(t, c, n1, n2), w.LastError()
 	})
 
 	c.Run("files of one's own are read again", func(t *testing.T) {
@@ -145,7 +145,7 @@ func TestCertificates(t *testing.T) {
 			t.Helper()
 			for what, addr := range map[string]string{"PostgreSQL": n1.PG(), "the API": n1.API()} {
 				c.Eventually(what+" shows it", func() error {
-					if got := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: shown(t, addr, nodes).Raw}); !bytes.Equal(got, cert) {
+					if got := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: servedCertificate(t, addr, nodes).Raw}); !bytes.Equal(got, cert) {
 						return fmt.Errorf("another one")
 					}
 					return nil
@@ -199,15 +199,15 @@ func TestCertificates(t *testing.T) {
 		})
 		reconnect(t, c, n1)
 		w.WaitAck()
-		before, failed = running(t, c, n1, n2), w.LastError()
+		before, failed = describeProcesses(t, c, n1, n2), w.LastError()
 		w.WaitAck()
 		unmoved(t)
 	})
 	w.Check()
 }
 
-// running tells which processes there are, who streams to whom, and who leads in which term.
-func running(t *testing.T, c *cluster.Cluster, nodes ...*cluster.Node) string {
+// describeProcesses tells which processes there are, who streams to whom, and who leads in which term.
+func describeProcesses(t *testing.T, c *cluster.Cluster, nodes ...*cluster.Node) string {
 	t.Helper()
 	out := "senders " + senders(t, c)
 	for _, n := range nodes {
@@ -234,8 +234,8 @@ func reconnect(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	c.WaitHealthy()
 }
 
-// shown is the certificate that a port shows, in the language of PostgreSQL, HTTPS or the nodes, which names their cluster.
-func shown(t *testing.T, addr, nodes string) *x509.Certificate {
+// servedCertificate is the certificate that a port shows, in the language of PostgreSQL, HTTPS or the nodes, which names their cluster.
+func servedCertificate(t *testing.T, addr, nodes string) *x509.Certificate {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()

@@ -18,7 +18,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 	c := withWorkers(t)
 	a1 := c.Named("a1")
 	coord := c.WaitPrimary(0)
-	right(c, a1)
+	waitMetadataInSync(c, a1)
 	coord.Exec("app", "CREATE TABLE facts (id bigint)", "SELECT create_distributed_table('facts', 'id', shard_count => 4)")
 	w := a1.WriteTo("facts") // through a worker: neither the coordinator nor group 2 serves this client
 
@@ -52,14 +52,14 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 				go func() {
 					asked <- a1.CLI("switchover", "--group", "2", "--candidate", to.Name, "--force", "--yes", "--wait", "30s")
 				}()
-				seen := meet(a1, 2, phase, before)
+				seen := waitPhase(a1, 2, phase, before)
 				victim.PowerOff()
 				r := <-asked
 				t.Logf("struck in phase %s; exit %d: %s", seen, r.Code, strings.TrimSpace(lastLine(r.Out+r.Err)))
 				victim.Start()
 				c.WaitHealthy()
-				noneLeftOver(c, 2)
-				right(c, a1)
+				waitNoOperation(c, 2)
+				waitMetadataInSync(c, a1)
 			}})
 		}
 	}
@@ -71,8 +71,8 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 	t.Logf("acknowledged %d", len(w.Acks()))
 }
 
-// meet returns when a node first shows that phase of the group's operation, or a later one, or that it is over.
-func meet(n *cluster.Node, g fsm.GroupID, phase fsm.OperationPhase, before *fsm.Operation) string {
+// waitPhase returns when a node first shows that phase of the group's operation, or a later one, or that it is over.
+func waitPhase(n *cluster.Node, g fsm.GroupID, phase fsm.OperationPhase, before *fsm.Operation) string {
 	order := []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume}
 	rank := func(p fsm.OperationPhase) int {
 		for i, x := range order {

@@ -22,7 +22,7 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-const facts = 1000
+const factRows = 1000
 
 // needsCitus skips where neither Citus nor its stand-in is installed.
 func needsCitus(t *testing.T) {
@@ -54,8 +54,8 @@ func withWorkers(t *testing.T) *cluster.Cluster {
 	return c
 }
 
-// right waits until `citus status` says so.
-func right(c *cluster.Cluster, from *cluster.Node, args ...string) []citus.DatabaseStatus {
+// waitMetadataInSync waits until `citus status` says so.
+func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) []citus.DatabaseStatus {
 	c.T.Helper()
 	var out []citus.DatabaseStatus
 	c.Eventually("the metadata is right", func() error {
@@ -68,9 +68,9 @@ func right(c *cluster.Cluster, from *cluster.Node, args ...string) []citus.Datab
 	return out
 }
 
-// work has the Raft leader do something that may be repeated: another may take over at any time, off the hosts of primaries, and on
+// runWithRetry has the Raft leader do something that may be repeated: another may take over at any time, off the hosts of primaries, and on
 // a busy machine a lock or a connection is not had in time.
-func work(c *cluster.Cluster, from *cluster.Node, args ...string) (r cluster.Result) {
+func runWithRetry(c *cluster.Cluster, from *cluster.Node, args ...string) (r cluster.Result) {
 	c.T.Helper()
 	c.Eventually(strings.Join(args, " "), func() error {
 		r = from.CLI(args...)
@@ -99,12 +99,12 @@ func TestCitus(t *testing.T) {
 	a1, b1, b2 := c.Named("a1"), c.Named("b1"), c.Named("b2")
 
 	c.Run("status", func(t *testing.T) {
-		d := right(c, b2)
+		d := waitMetadataInSync(c, b2)
 		if len(d) != 1 || d[0].Database != "app" || len(d[0].Nodes) != 3 {
 			t.Fatalf("%+v", d)
 		}
 		c.Eventually("both standbys have rows", func() error {
-			if n := len(right(c, b2)[0].Nodes[0].Rows); n != 5 {
+			if n := len(waitMetadataInSync(c, b2)[0].Nodes[0].Rows); n != 5 {
 				return fmt.Errorf("%d rows", n)
 			}
 			return nil
@@ -130,7 +130,7 @@ func TestCitus(t *testing.T) {
 			}
 			return err
 		})
-		tell(t, "putting it right", time.Since(at))
+		logDuration(t, "putting it right", time.Since(at))
 		c.Eventually("a log tells what was wrong", func() error {
 			for _, n := range c.Nodes {
 				for line := range strings.Lines(n.Log()) {
@@ -141,16 +141,16 @@ func TestCitus(t *testing.T) {
 			}
 			return errNotYet
 		})
-		right(c, a1)
+		waitMetadataInSync(c, a1)
 	})
 
 	c.WaitPrimary(0).Exec("app", "CREATE TABLE facts (id bigint PRIMARY KEY)", "SELECT create_distributed_table('facts', 'id', shard_count => 8)",
-		fmt.Sprintf("INSERT INTO facts SELECT generate_series(1, %d)", facts))
+		fmt.Sprintf("INSERT INTO facts SELECT generate_series(1, %d)", factRows))
 	c.RunLimited(2, cluster.Subtest{Name: "a database more", Run: func(t *testing.T) {
 		if r := a1.CLI("config", "set", "databases=app,web"); r.Code != 0 {
 			t.Fatalf("exit %d %s", r.Code, r.Err)
 		}
-		d := right(c, a1, "--database", "web")
+		d := waitMetadataInSync(c, a1, "--database", "web")
 		if len(d) != 1 || d[0].Database != "web" || len(d[0].Nodes) != 3 {
 			t.Errorf("%+v", d)
 		}
@@ -159,7 +159,7 @@ func TestCitus(t *testing.T) {
 			t.Errorf("%d rows through a worker: %v", n, err)
 		}
 		c.WaitPrimary(0).Exec("web", "DROP TABLE pages")
-		leftAlone(c, a1, "app", "web")
+		unlistDatabase(c, a1, "app", "web")
 		// Only Citus itself may stay in the database: the deadlock detector of each worker keeps a session open.
 		c.Eventually("Matriarch closes its sessions in the database", func() error {
 			names, err := cluster.Query[[]string](c.WaitPrimary(0), "app", `SELECT array(SELECT application_name
@@ -174,11 +174,11 @@ func TestCitus(t *testing.T) {
 		if r := a1.CLI("config", "set", "citus_pool_port=1"); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") || !strings.Contains(r.Err, a1.Name+": ") {
 			t.Errorf("a port where no pool is: exit %d %s", r.Code, r.Err)
 		}
-		if n := len(right(c, a1)); n != 1 {
+		if n := len(waitMetadataInSync(c, a1)); n != 1 {
 			t.Errorf("%d databases", n)
 		}
 	}}, cluster.Subtest{Name: "there and back", Run: func(t *testing.T) {
-		thereAndBack(t, c, a1)
+		copyAcrossSwitchovers(t, c, a1)
 	}}, cluster.Subtest{Name: "drained, and rebalanced over a failover", Run: func(t *testing.T) {
 		c.Eventually("a group with the only copy of shards is not removed", func() error {
 			r := a1.CLI("citus", "remove-group", "2", "--yes")
@@ -190,14 +190,14 @@ func TestCitus(t *testing.T) {
 			}
 			return nil
 		})
-		work(c, a1, "citus", "drain", "2", "--watch", "--interval", "0.2")
+		runWithRetry(c, a1, "citus", "drain", "2", "--watch", "--interval", "0.2")
 		if n := query[int](t, c.WaitPrimary(0), "SELECT count(*)::int FROM pg_dist_placement WHERE groupid = 2"); n != 0 {
 			t.Errorf("%d shards are left", n)
 		}
-		right(c, a1)
-		rebalance(t, c, a1)
+		waitMetadataInSync(c, a1)
+		rebalanceAcrossFailover(t, c, a1)
 	}}, cluster.Subtest{Name: "retired, and another joined with a rebalance", Run: func(t *testing.T) {
-		retire(t, c, a1, b1, b2)
+		removeWorkerGroup(t, c, a1, b1, b2)
 		c.Flags = append(c.Flags, "--rebalance")
 		c.Join(3, "d1")
 		coord := c.WaitPrimary(0)
@@ -207,15 +207,15 @@ func TestCitus(t *testing.T) {
 			}
 			return nil
 		})
-		if got := query[int](t, coord, "SELECT count(*)::int FROM facts"); got != facts {
-			t.Errorf("%d rows, not %d", got, facts)
+		if got := query[int](t, coord, "SELECT count(*)::int FROM facts"); got != factRows {
+			t.Errorf("%d rows, not %d", got, factRows)
 		}
 	}})
 }
 
-// thereAndBack has a session copy rows into every group while one of them switches over twice: the connections that the session
+// copyAcrossSwitchovers has a session copy rows into every group while one of them switches over twice: the connections that the session
 // keeps to the server that was stopped must be forgotten before that one is primary again.
-func thereAndBack(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
+func copyAcrossSwitchovers(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 	coord := c.WaitPrimary(0)
 	coord.Exec("app", "CREATE TABLE notes (id bigint)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)")
 	if n := query[int](t, coord, "SELECT count(DISTINCT groupid)::int FROM pg_dist_placement WHERE groupid > 0"); n != 2 {
@@ -244,20 +244,20 @@ func thereAndBack(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 			return nil
 		})
 		c.WaitHealthy()
-		right(c, from) // Citus has told the workers
+		waitMetadataInSync(c, from) // Citus has told the workers
 	}
 	coord.Exec("app", "DROP TABLE notes")
 }
 
-// rebalance loses the coordinator in the middle.
-func rebalance(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
+// rebalanceAcrossFailover loses the coordinator in the middle.
+func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 	old := c.WaitPrimary(0)
 	standin := strings.Contains(query[string](t, old, "SELECT citus_version()"), "stand-in")
 	if standin { // its shards move in no time
 		old.Exec("app", "ALTER SYSTEM SET citus_standin.task_delay = 2000", "SELECT pg_reload_conf()")
 	}
-	work(c, from, "citus", "drain", "2", "--undo")
-	if r := work(c, from, "citus", "rebalance", "--plan"); !strings.Contains(r.Out, "facts") {
+	runWithRetry(c, from, "citus", "drain", "2", "--undo")
+	if r := runWithRetry(c, from, "citus", "rebalance", "--plan"); !strings.Contains(r.Out, "facts") {
 		t.Errorf("%s%s", r.Out, r.Err)
 	}
 	const jobs = "SELECT count(*)::int FROM pg_dist_background_job"
@@ -302,17 +302,17 @@ func rebalance(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 		}
 		return nil
 	})
-	if n := query[int](t, p, "SELECT count(*)::int FROM facts"); n != facts {
-		t.Errorf("%d rows, want %d", n, facts)
+	if n := query[int](t, p, "SELECT count(*)::int FROM facts"); n != factRows {
+		t.Errorf("%d rows, want %d", n, factRows)
 	}
 	old.Start()
 	c.WaitHealthy()
-	right(c, from)
+	waitMetadataInSync(c, from)
 }
 
-// retire takes a whole group out, down to its last node, and takes it back once on the way.
-func retire(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.Node) {
-	run := func(args ...string) { work(c, from, args...) }
+// removeWorkerGroup takes a whole group out, down to its last node, and takes it back once on the way.
+func removeWorkerGroup(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.Node) {
+	run := func(args ...string) { runWithRetry(c, from, args...) }
 	groups := func() int {
 		return query[int](t, c.WaitPrimary(0), "SELECT count(DISTINCT groupid)::int FROM pg_dist_node")
 	}
@@ -331,7 +331,7 @@ func retire(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.Node) {
 		return nil
 	})
 	run("citus", "remove-group", "2", "--yes")
-	right(c, from)
+	waitMetadataInSync(c, from)
 	last := c.WaitPrimary(2)
 	first := others([]*cluster.Node{b1, b2}, last)[0]
 	for _, n := range []*cluster.Node{first, last} {
@@ -339,7 +339,7 @@ func retire(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.Node) {
 		if code := n.WaitExit(); code != 0 {
 			t.Errorf("%s ended with code %d", n.Name, code)
 		}
-		allGone(c, n)
+		waitNoProcesses(c, n)
 		if _, err := os.Stat(n.DataDir() + "/PG_VERSION"); err != nil {
 			t.Errorf("the data directory of %s: %v", n.Name, err)
 		}
@@ -350,14 +350,14 @@ func retire(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.Node) {
 	if _, there := c.State().Groups[2]; there {
 		t.Error("the group is still there")
 	}
-	right(c, from)
-	if n := query[int](t, from, "SELECT count(*)::int FROM facts"); n != facts {
-		t.Errorf("%d rows, want %d", n, facts)
+	waitMetadataInSync(c, from)
+	if n := query[int](t, from, "SELECT count(*)::int FROM facts"); n != factRows {
+		t.Errorf("%d rows, want %d", n, factRows)
 	}
 }
 
-// leftAlone takes a database off the list. The leader that looked after it tells; where another came in between, it is listed once more.
-func leftAlone(c *cluster.Cluster, n *cluster.Node, others, db string) {
+// unlistDatabase takes a database off the list. The leader that looked after it tells; where another came in between, it is listed once more.
+func unlistDatabase(c *cluster.Cluster, n *cluster.Node, others, db string) {
 	c.T.Helper()
 	set := func(dbs string) {
 		if r := n.CLI("config", "set", "databases="+dbs); r.Code != 0 {

@@ -18,14 +18,14 @@ import (
 
 // client is a program that knows all hosts of a group, as applications do, and writes numbers into a table of its own.
 type client struct {
-	name    string // of the table, too
-	needs   string // a command that fails where the client cannot run
-	from    string // Debian's packages that have it
-	command []string
-	hosts   func(addrs []string) string // what it connects to
+	name     string // of the table, too
+	probe    string // a command that fails where the client cannot run
+	packages string // Debian's packages that have it
+	command  []string
+	hosts    func(addrs []string) string // what it connects to
 }
 
-const options = "user=app_client password=client dbname=app sslmode=require target_session_attrs=read-write connect_timeout=2"
+const libpqOptions = "user=app_client password=client dbname=app sslmode=require target_session_attrs=read-write connect_timeout=2"
 
 func libpq(addrs []string) string {
 	var hosts, ports []string
@@ -33,7 +33,7 @@ func libpq(addrs []string) string {
 		host, port, _ := strings.Cut(a, ":")
 		hosts, ports = append(hosts, host), append(ports, port)
 	}
-	return fmt.Sprintf("host=%s port=%s %s", strings.Join(hosts, ","), strings.Join(ports, ","), options)
+	return fmt.Sprintf("host=%s port=%s %s", strings.Join(hosts, ","), strings.Join(ports, ","), libpqOptions)
 }
 
 var clients = []client{
@@ -44,8 +44,8 @@ var clients = []client{
 	}},
 }
 
-// answers counts what a client was told.
-type answers struct {
+// clientResults counts what a client was told.
+type clientResults struct {
 	client
 	mu     sync.Mutex
 	acked  []string       // numbers
@@ -53,9 +53,9 @@ type answers struct {
 }
 
 // start runs the client until the test ends.
-func (x client) start(t *testing.T, addrs []string) *answers {
+func (x client) start(t *testing.T, addrs []string) *clientResults {
 	t.Helper()
-	a := &answers{client: x, others: map[string]int{}}
+	a := &clientResults{client: x, others: map[string]int{}}
 	cmd := exec.Command(x.command[0], append(x.command[1:], x.hosts(addrs))...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out, err := cmd.StdoutPipe()
@@ -83,7 +83,7 @@ func (x client) start(t *testing.T, addrs []string) *answers {
 	return a
 }
 
-func (a *answers) count() int {
+func (a *clientResults) count() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return len(a.acked)
@@ -92,12 +92,12 @@ func (a *answers) count() int {
 // TestClients: while there is a primary, a client that lists all hosts reaches it, whichever library it uses and whatever befalls the others.
 func TestClients(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
-	var all []*answers
+	var all []*clientResults
 	for _, x := range clients {
-		if exec.Command("bash", "-c", x.needs).Run() != nil {
-			t.Logf("%s does not take part: it needs %s", x.name, x.from)
+		if exec.Command("bash", "-c", x.probe).Run() != nil {
+			t.Logf("%s does not take part: it needs %s", x.name, x.packages)
 			continue
 		}
 		c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE "+x.name+" (n bigint)", "GRANT ALL ON "+x.name+" TO app_client")
@@ -158,13 +158,13 @@ func TestClients(t *testing.T) {
 		})
 	}
 	for _, a := range all {
-		a.judge(t, c.WaitPrimary(0))
+		a.check(t, c.WaitPrimary(0))
 	}
 	w.Check()
 }
 
-// judge prints what the client was told, and looks for what it may not have been, and for its numbers.
-func (a *answers) judge(t *testing.T, p *cluster.Node) {
+// check prints what the client was told, and looks for what it may not have been, and for its numbers.
+func (a *clientResults) check(t *testing.T, p *cluster.Node) {
 	t.Helper()
 	a.mu.Lock()
 	acked, others := slices.Clone(a.acked), maps.Clone(a.others)

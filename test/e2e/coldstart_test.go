@@ -16,7 +16,7 @@ import (
 // TestColdStart cuts the power of everything and starts the nodes in any order.
 func TestColdStart(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	for _, seed := range soak.Limit(t, 1, []uint64{0, 1, 2}) {
 		c.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
@@ -30,7 +30,7 @@ func TestColdStart(t *testing.T) {
 					continue
 				}
 				c.Eventually(n.Name+" answers", func() error {
-					if get(t, n, "/liveness") == 0 {
+					if httpStatus(t, n, "/liveness") == 0 {
 						return errors.New("no answer")
 					}
 					return nil
@@ -59,7 +59,7 @@ func TestColdStart(t *testing.T) {
 // TestOneStandbyIsNotEnough: with the primary gone, one of two standbys may lack a commit that the other acknowledged.
 func TestOneStandbyIsNotEnough(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	// A voter more, so that the control plane goes on without two of the group.
 	c.Join(1, "b1", "b2")
 	c.WaitHealthy()
@@ -67,7 +67,7 @@ func TestOneStandbyIsNotEnough(t *testing.T) {
 	p := c.WaitPrimary(0)
 	standbys := others(nodes[:3], p)
 	cluster.PowerOff(t, p, standbys[0])
-	c.WaitState("the group waits, and says for whom", waitsForMore)
+	c.WaitState("the group waits, and says for whom", checkElectionWaits)
 	standbys[0].Start()
 	c.WaitPrimary(0, p)
 	w.WaitAck()
@@ -79,7 +79,7 @@ func TestOneStandbyIsNotEnough(t *testing.T) {
 // TestFormerDataDirectory: a standby that confirmed commits comes back with a data directory that it had before. It counts for nothing until the primary is there.
 func TestFormerDataDirectory(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	c.WaitHealthy()
 	p := c.WaitPrimary(0)
 	back, behind := others(nodes, p)[0], others(nodes, p)[1]
@@ -103,7 +103,7 @@ func TestFormerDataDirectory(t *testing.T) {
 	behind.Start()
 	back.Start()
 	c.WaitState("the group waits for the one that has everything", func(st view.Status) error {
-		if err := waitsForMore(st); err != nil || !strings.Contains(st.LeaderDecisions[0].Reason, "an older copy") {
+		if err := checkElectionWaits(st); err != nil || !strings.Contains(st.LeaderDecisions[0].Reason, "an older copy") {
 			return errors.Join(err, errors.New(st.LeaderDecisions[0].Reason))
 		}
 		return nil

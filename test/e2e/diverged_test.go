@@ -20,7 +20,7 @@ import (
 // TestDiverged brings back servers that hold what nobody else has.
 func TestDiverged(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 
 	c.Run("a tail that was never sent", func(t *testing.T) {
@@ -38,8 +38,8 @@ func TestDiverged(t *testing.T) {
 		if inode(t, old.DataDir()) != before {
 			t.Error("it was cloned, a rewind would have done")
 		}
-		sameNumbers(t, c, "local_numbers", old, next)
-		if kept := files(t, filepath.Join(old.Dir, "pg", "set-aside")); len(kept) == 0 {
+		waitSameNumbers(t, c, "local_numbers", old, next)
+		if kept := listFiles(t, filepath.Join(old.Dir, "pg", "set-aside")); len(kept) == 0 {
 			t.Error("what only the old primary had was not set aside")
 		}
 	})
@@ -49,10 +49,10 @@ func TestDiverged(t *testing.T) {
 		old.PowerOff()
 		next := c.WaitPrimary(0, old)
 		w.WaitAck()
-		single(t, old, "INSERT INTO local_numbers VALUES (-1)")
+		execSingleUser(t, old, "INSERT INTO local_numbers VALUES (-1)")
 		old.Start()
 		c.WaitHealthy()
-		sameNumbers(t, c, "local_numbers", old, next)
+		waitSameNumbers(t, c, "local_numbers", old, next)
 		if have, err := next.Numbers("local_numbers"); err != nil || have[-1] {
 			t.Errorf("the row that only the old directory had is on %s (%v)", next.Name, err)
 		}
@@ -64,14 +64,14 @@ func TestDiverged(t *testing.T) {
 		old.PowerOff()
 		next := c.WaitPrimary(0, old)
 		w.WaitAck()
-		promoteByHand(t, old, "INSERT INTO local_numbers VALUES (-2)")
+		promoteManually(t, old, "INSERT INTO local_numbers VALUES (-2)")
 		before := inode(t, old.DataDir())
 		old.Start()
 		c.WaitHealthy()
 		if inode(t, old.DataDir()) == before {
 			t.Error("it was followed or rewound: only a clone is safe")
 		}
-		sameNumbers(t, c, "local_numbers", old, next)
+		waitSameNumbers(t, c, "local_numbers", old, next)
 		aside, _ := filepath.Glob(old.DataDir() + ".set-aside-*")
 		if len(aside) != 1 || inode(t, aside[0]) != before {
 			t.Errorf("the old directory was not set aside: %v", aside)
@@ -84,10 +84,10 @@ func TestDiverged(t *testing.T) {
 		})
 	})
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
-func sameNumbers(t *testing.T, c *cluster.Cluster, table string, a, b *cluster.Node) {
+func waitSameNumbers(t *testing.T, c *cluster.Cluster, table string, a, b *cluster.Node) {
 	t.Helper()
 	c.Eventually(fmt.Sprintf("%s and %s have the same %s", a.Name, b.Name, table), func() error {
 		x, err := a.Numbers(table)
@@ -110,7 +110,7 @@ func sameNumbers(t *testing.T, c *cluster.Cluster, table string, a, b *cluster.N
 	})
 }
 
-func files(t *testing.T, dir string) (out []string) {
+func listFiles(t *testing.T, dir string) (out []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && !d.IsDir() {
@@ -124,8 +124,8 @@ func files(t *testing.T, dir string) (out []string) {
 	return out
 }
 
-// tool runs one of PostgreSQL's programs as its user.
-func tool(t *testing.T, stdin, name string, args ...string) string {
+// runPGTool runs one of PostgreSQL's programs as its user.
+func runPGTool(t *testing.T, stdin, name string, args ...string) string {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
 	if err != nil {
@@ -142,18 +142,18 @@ func tool(t *testing.T, stdin, name string, args ...string) string {
 	return string(out)
 }
 
-// single runs a statement in a single-user server, which asks nobody.
-func single(t *testing.T, n *cluster.Node, sql string) {
+// execSingleUser runs a statement in a single-user server, which asks nobody.
+func execSingleUser(t *testing.T, n *cluster.Node, sql string) {
 	t.Helper()
 	_ = os.Remove(filepath.Join(n.DataDir(), "standby.signal"))
-	out := tool(t, sql+"\n", "postgres", "--single", "-D", n.DataDir(), "-c", "synchronous_standby_names=", cluster.Database)
+	out := runPGTool(t, sql+"\n", "postgres", "--single", "-D", n.DataDir(), "-c", "synchronous_standby_names=", cluster.Database)
 	if strings.Contains(out, "ERROR") {
 		t.Fatal(out)
 	}
 }
 
-// promoteByHand starts a dead node's server without Matriarch, promotes it, writes, and stops it.
-func promoteByHand(t *testing.T, n *cluster.Node, sql string) {
+// promoteManually starts a dead node's server without Matriarch, promotes it, writes, and stops it.
+func promoteManually(t *testing.T, n *cluster.Node, sql string) {
 	t.Helper()
 	hba := filepath.Join(n.Dir, "run", "hand.conf")
 	if err := os.WriteFile(hba, []byte("local all all trust\n"), 0o644); err != nil { //nolint:gosec // PostgreSQL's own user reads it
@@ -163,8 +163,8 @@ func promoteByHand(t *testing.T, n *cluster.Node, sql string) {
 		t.Fatal(err)
 	}
 	opts := fmt.Sprintf("-c listen_addresses= -c port=6432 -c unix_socket_directories=%[1]s/run -c hba_file=%[2]s -c primary_conninfo= -c synchronous_standby_names= -c hot_standby=on", n.Dir, hba)
-	tool(t, "", "pg_ctl", "start", "-w", "-D", n.DataDir(), "-l", filepath.Join(n.Dir, "run", "hand.log"), "-o", opts)
-	tool(t, "", "pg_ctl", "promote", "-w", "-D", n.DataDir())
-	tool(t, "", "psql", "-X", "-h", filepath.Join(n.Dir, "run"), "-p", "6432", "-U", "postgres", "-d", cluster.Database, "-v", "ON_ERROR_STOP=1", "-c", sql)
-	tool(t, "", "pg_ctl", "stop", "-w", "-m", "fast", "-D", n.DataDir())
+	runPGTool(t, "", "pg_ctl", "start", "-w", "-D", n.DataDir(), "-l", filepath.Join(n.Dir, "run", "hand.log"), "-o", opts)
+	runPGTool(t, "", "pg_ctl", "promote", "-w", "-D", n.DataDir())
+	runPGTool(t, "", "psql", "-X", "-h", filepath.Join(n.Dir, "run"), "-p", "6432", "-U", "postgres", "-d", cluster.Database, "-v", "ON_ERROR_STOP=1", "-c", sql)
+	runPGTool(t, "", "pg_ctl", "stop", "-w", "-m", "fast", "-D", n.DataDir())
 }

@@ -18,16 +18,16 @@ func TestEarlyFailover(t *testing.T) {
 	soak.Only(t)
 	// Longer than what counts as missing; the rest of the 3 s is for an agent to start in on a busy machine.
 	const missed = decide.RevokeAfter + 300*time.Millisecond
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	// kept: nobody took the lease from an agent that was away for less than it.
 	kept := func(t *testing.T, p *cluster.Node, epoch fsm.Epoch, away time.Time) {
 		t.Helper()
-		inTime := returned(c, p, epoch, away)
+		inTime := waitAgentBack(c, p, epoch, away)
 		c.WaitHealthy()
 		switch got := c.GroupState(0).Epoch; {
 		case got == epoch:
-		case !inTime || stoodStill(c.State(), epoch):
+		case !inTime || revokedAfterStall(c.State(), epoch):
 			t.Logf("this machine stood still: epoch %s became %s", epoch, got)
 		default:
 			t.Errorf("epoch %s became %s although PostgreSQL answered all the time", epoch, got)
@@ -41,7 +41,7 @@ func TestEarlyFailover(t *testing.T) {
 		w.WaitAck()
 		gap, _ := w.Gap(at)
 		// The leader may have been on that host: then another must be elected first.
-		tell(t, "failing over from "+old.Name, gap) // that it was early, the history tells
+		logDuration(t, "failing over from "+old.Name, gap) // that it was early, the history tells
 		revoked := false
 		for _, h := range c.State().History[0] {
 			revoked = revoked || h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "has not responded for") && strings.Contains(wording.Describe(h.Reason), "primary's port")
@@ -55,7 +55,7 @@ func TestEarlyFailover(t *testing.T) {
 
 	c.Run("agent gone for less than the lease", func(t *testing.T) {
 		p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-		renewed(c, p)
+		waitLeaseRenewed(c, p)
 		at := p.Kill9(cluster.Agent)
 		time.Sleep(missed)
 		p.Start()
@@ -64,7 +64,7 @@ func TestEarlyFailover(t *testing.T) {
 
 	c.Run("agent stopped for less than the lease", func(t *testing.T) {
 		p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-		renewed(c, p)
+		waitLeaseRenewed(c, p)
 		at := p.Freeze(cluster.Agent)
 		time.Sleep(missed)
 		p.Thaw(cluster.Agent)
@@ -82,7 +82,7 @@ func TestEarlyFailover(t *testing.T) {
 			}
 			return nil
 		})
-		renewed(c, old)
+		waitLeaseRenewed(c, old)
 		at := old.PowerOff()
 		c.WaitPrimary(0, old)
 		w.WaitAck()
@@ -99,5 +99,5 @@ func TestEarlyFailover(t *testing.T) {
 	})
 
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }

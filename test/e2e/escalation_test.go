@@ -108,7 +108,7 @@ func TestNoWayToAHigherRole(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			conn, err := knock(t, n1, "owner", "", &stranger{net.ParseIP(arbiter.IP), &pair})
+			conn, err := tryLogin(t, n1, "owner", "", &tlsClient{net.ParseIP(arbiter.IP), &pair})
 			if err == nil {
 				conn.Close(t.Context())
 			}

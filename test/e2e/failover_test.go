@@ -16,7 +16,7 @@ import (
 
 // TestFailover kills a group's primary in every way that a process or a host can die, while a client writes.
 func TestFailover(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 
 	c.Run("set up", func(t *testing.T) {
 		p := c.WaitPrimary(0)
@@ -33,7 +33,7 @@ func TestFailover(t *testing.T) {
 				want = http.StatusOK
 			}
 			c.Eventually("all know of the primary on "+n.Name, func() error {
-				if got := get(t, n, "/primary"); got != want {
+				if got := httpStatus(t, n, "/primary"); got != want {
 					return fmt.Errorf("GET /primary: %d, want %d", got, want)
 				}
 				if r := n.CLI("list"); r.Code != 0 || strings.Count(r.Out, "Quorum Standby") != 2 {
@@ -52,11 +52,11 @@ func TestFailover(t *testing.T) {
 		old := c.WaitPrimary(0)
 		sentinel, identity := old.PID(cluster.Sentinel), inode(t, old.DataDir())
 		term = c.Status().Raft.Term
-		p, at := losesPostmaster(c, old)
+		p, at := killPostmasterUntilFailover(c, old)
 		changed = at
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, fmt.Sprintf("handing over from %s to %s", old.Name, p.Name), gap)
+		logDuration(t, fmt.Sprintf("handing over from %s to %s", old.Name, p.Name), gap)
 		c.WaitHealthy()
 		if got := old.PID(cluster.Sentinel); got != sentinel {
 			t.Errorf("the sentinel was %d and is %d now: it should have stayed", sentinel, got)
@@ -65,7 +65,7 @@ func TestFailover(t *testing.T) {
 			t.Error("the old primary was cloned: following or rewinding would have done")
 		}
 		c.Eventually("the API says who is primary and who standby", func() error {
-			if a, b := get(t, p, "/primary"), get(t, old, "/replica"); a != http.StatusOK || b != http.StatusOK {
+			if a, b := httpStatus(t, p, "/primary"), httpStatus(t, old, "/replica"); a != http.StatusOK || b != http.StatusOK {
 				return fmt.Errorf("%d and %d", a, b)
 			}
 			return nil
@@ -75,7 +75,7 @@ func TestFailover(t *testing.T) {
 	c.Run("postmaster killed again at once", func(t *testing.T) {
 		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
 		old.Kill9(cluster.Postmaster)
-		p := waitNext(c, epoch)
+		p := waitNextPrimary(c, epoch)
 		w.WaitAck()
 		// A new leader of Raft does not know when the group changed.
 		if p != old && c.Status().Raft.Term == term && time.Since(changed) < decide.FailoverCooldown {
@@ -90,7 +90,7 @@ func TestFailover(t *testing.T) {
 		p := c.WaitPrimary(0, old)
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, fmt.Sprintf("failing over from %s to %s", old.Name, p.Name), gap)
+		logDuration(t, fmt.Sprintf("failing over from %s to %s", old.Name, p.Name), gap)
 		for _, n := range others(nodes, old) {
 			c.Eventually(n.Name+" knows that it is gone, leader or not", func() error {
 				st, err := n.Status()
@@ -113,10 +113,10 @@ func TestFailover(t *testing.T) {
 			}
 			return nil
 		})
-		p := waitNext(c, epoch) // which node it is depends on how long ago the group has changed
+		p := waitNextPrimary(c, epoch) // which node it is depends on how long ago the group has changed
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, fmt.Sprintf("failing over from %s to %s", old.Name, p.Name), gap)
+		logDuration(t, fmt.Sprintf("failing over from %s to %s", old.Name, p.Name), gap)
 		c.WaitHealthy()
 		if old.PID(cluster.Sentinel) == 0 {
 			t.Error("no new sentinel")
@@ -138,16 +138,16 @@ func TestFailover(t *testing.T) {
 		})
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, "failing over by hand", gap)
+		logDuration(t, "failing over by hand", gap)
 		c.WaitHealthy()
 	})
 
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
-// waitNext waits for the open primary of group 0 under a later epoch.
-func waitNext(c *cluster.Cluster, after fsm.Epoch) *cluster.Node {
+// waitNextPrimary waits for the open primary of group 0 under a later epoch.
+func waitNextPrimary(c *cluster.Cluster, after fsm.Epoch) *cluster.Node {
 	c.T.Helper()
 	c.WaitState("a primary under a later epoch", func(st view.Status) error {
 		if g := st.State.Groups[0]; !after.Less(g.Epoch) || !g.IsOpen() {
@@ -158,8 +158,8 @@ func waitNext(c *cluster.Cluster, after fsm.Epoch) *cluster.Node {
 	return c.WaitPrimary(0)
 }
 
-// timelinesAgree: nobody is left on a history of its own.
-func timelinesAgree(t *testing.T, c *cluster.Cluster) {
+// waitSameTimeline: nobody is left on a history of its own.
+func waitSameTimeline(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	c.WaitState("all are on one timeline", func(st view.Status) error {
 		seen := map[string]bool{}

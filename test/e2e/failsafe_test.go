@@ -94,9 +94,9 @@ func TestFailsafe(t *testing.T) {
 			})
 		}
 		for path, want := range map[string]string{"/failsafe": `"failsafe_active":true`, "/metrics": "matriarch_failsafe_active{", "/primary": `"failsafe_mode_is_active":true`} {
-			apiSays(c, p, path, want)
+			waitAPIResponse(c, p, path, want)
 		}
-		apiSays(c, standby, "/failsafe", "pledge_remaining_ms")
+		waitAPIResponse(c, standby, "/failsafe", "pledge_remaining_ms")
 		if !strings.Contains(p.Log(), "entering failsafe mode") {
 			t.Error("the log does not tell")
 		}
@@ -107,9 +107,9 @@ func TestFailsafe(t *testing.T) {
 		s.WaitWrites(5)
 		gone := standby.PowerOff()
 		last := s.WaitEnd()
-		inLease(t, "the writing of the primary that lost a member", last.Sub(gone))
+		wantWithinLease(t, "the writing of the primary that lost a member", last.Sub(gone))
 		c.Eventually("the API stops calling it primary", func() error {
-			if get(t, p, "/primary") == http.StatusOK {
+			if httpStatus(t, p, "/primary") == http.StatusOK {
 				return errors.New("200")
 			}
 			return nil
@@ -133,7 +133,7 @@ func TestFailsafe(t *testing.T) {
 		}
 	})
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
 // staysUp reports whether a node's PostgreSQL goes on for so long. One that stops does not come back without a majority.
@@ -147,8 +147,8 @@ func staysUp(n *cluster.Node, long time.Duration) bool {
 	return true
 }
 
-// apiSays waits until an answer of the HTTP API has these words.
-func apiSays(c *cluster.Cluster, n *cluster.Node, path, words string) {
+// waitAPIResponse waits until an answer of the HTTP API has these words.
+func waitAPIResponse(c *cluster.Cluster, n *cluster.Node, path, words string) {
 	c.T.Helper()
 	cl := http.Client{Timeout: 2 * time.Second}
 	c.Eventually(fmt.Sprintf("%s on %s says %q", path, n.Name, words), func() error {

@@ -31,15 +31,15 @@ func TestFirstDay(t *testing.T) {
 	c.Bootstrap("db1", "--no-citus")
 	c.Join(0, "db2", "db3")
 	c.WaitHealthy()
-	day := &day{t: t, c: c, dir: t.TempDir()}
+	day := &walkthrough{t: t, c: c, dir: t.TempDir()}
 	for _, n := range c.Nodes {
-		day.host(n)
+		day.installWrapper(n)
 	}
 	var out strings.Builder
 	for line := range strings.Lines(string(text)) {
 		host, command, ok := strings.Cut(strings.TrimSpace(line), "$ ")
 		if !ok || !strings.HasPrefix(host, "db") {
-			if !day.said(line) {
+			if !day.collectExpected(line) {
 				out.WriteString(line)
 			}
 			continue
@@ -55,8 +55,8 @@ func TestFirstDay(t *testing.T) {
 	}
 }
 
-// day is a person at the hosts of a cluster.
-type day struct {
+// walkthrough is a person at the hosts of a cluster.
+type walkthrough struct {
 	t     *testing.T
 	c     *cluster.Cluster
 	dir   string // of the hosts' programs
@@ -68,8 +68,8 @@ type day struct {
 	open    bool     // the document's lines are that command's output
 }
 
-// host makes the program what it is on a host of its own: there the defaults are right.
-func (d *day) host(n *cluster.Node) {
+// installWrapper makes the program what it is on a host of its own: there the defaults are right.
+func (d *walkthrough) installWrapper(n *cluster.Node) {
 	bin := filepath.Join(d.dir, n.Name)
 	script := fmt.Sprintf("#!/bin/sh\nexport MATRIARCH_CONFIG=%s\n[ \"$1\" = join ] && exec %s \"$@\" %s\nexec %s \"$@\"\n", n.Config(), cluster.Program(d.t), `'`+strings.Join(n.HostFlags(), `' '`)+`'`, cluster.Program(d.t))
 	if err := os.MkdirAll(bin, 0o755); err != nil { //nolint:gosec // no secrets
@@ -80,8 +80,8 @@ func (d *day) host(n *cluster.Node) {
 	}
 }
 
-// names are those of the document and of this run.
-func (d *day) names(n *cluster.Node) []string {
+// replacements are those of the document and of this run.
+func (d *walkthrough) replacements(n *cluster.Node) []string {
 	out := []string{"/etc/matriarch/matriarch.yml", n.Config(), "/var/lib/matriarch", n.Dir, "/var/tmp/", d.dir + "/", "5432,5432,5432", "6432,6432,6432"}
 	for i, o := range d.c.Nodes {
 		out = append(out, fmt.Sprintf("10.0.0.1%d:5432", i+1), o.PG(), fmt.Sprintf("10.0.0.1%d", i+1), o.IP)
@@ -89,10 +89,10 @@ func (d *day) names(n *cluster.Node) []string {
 	return out
 }
 
-var tokens = regexp.MustCompile(`mt1\.\S+`)
+var tokenPattern = regexp.MustCompile(`mt1\.\S+`)
 
 // run does what a line says, and returns what came back.
-func (d *day) run(n *cluster.Node, command string) string {
+func (d *walkthrough) run(n *cluster.Node, command string) string {
 	d.t.Helper()
 	d.command, d.got, d.want, d.open = command, "", nil, true
 	switch command { // there is no systemd
@@ -106,7 +106,7 @@ func (d *day) run(n *cluster.Node, command string) string {
 		d.c.WaitHealthy()
 		return ""
 	}
-	names := d.names(n)
+	names := d.replacements(n)
 	if strings.HasPrefix(command, "mv ") {
 		n.WaitExit()
 	}
@@ -114,19 +114,19 @@ func (d *day) run(n *cluster.Node, command string) string {
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	cmd := exec.CommandContext(d.t.Context(), "sh", "-c", tokens.ReplaceAllString(strings.NewReplacer(names...).Replace(command), d.token))
+	cmd := exec.CommandContext(d.t.Context(), "sh", "-c", tokenPattern.ReplaceAllString(strings.NewReplacer(names...).Replace(command), d.token))
 	cmd.Env = append(os.Environ(), "TZ=UTC", "TERM=dumb", "PSQL_PAGER=cat", "PATH="+filepath.Join(d.dir, n.Name)+":"+filepath.Dir(tools.Path("psql"))+":"+os.Getenv("PATH"))
 	out, err := onTerminal(cmd)
 	if err != nil {
 		d.t.Fatalf("%s$ %s: %v\n%s", n.Name, command, err, out)
 	}
-	if found := tokens.Find(out); found != nil {
+	if found := tokenPattern.Find(out); found != nil {
 		d.token = string(found)
 	}
 	for i := 0; i < len(names); i += 2 {
 		names[i], names[i+1] = names[i+1], names[i]
 	}
-	d.got = strings.NewReplacer(names...).Replace(tokens.ReplaceAllString(string(out), "mt1..."))
+	d.got = strings.NewReplacer(names...).Replace(tokenPattern.ReplaceAllString(string(out), "mt1..."))
 	return d.got
 }
 
@@ -145,8 +145,8 @@ func onTerminal(cmd *exec.Cmd) ([]byte, error) {
 	return bytes.ReplaceAll(out, []byte("\r\n"), []byte("\n")), cmd.Wait()
 }
 
-// said takes a line of the document that is the last command's output.
-func (d *day) said(line string) bool {
+// collectExpected takes a line of the document that is the last command's output.
+func (d *walkthrough) collectExpected(line string) bool {
 	if strings.HasPrefix(line, "```") {
 		d.compare()
 		return false
@@ -159,26 +159,26 @@ func (d *day) said(line string) bool {
 
 // Numbers, ids, times and who runs the test are others each time.
 var (
-	changing = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f-]{27})?\b|[\w-]+@[\w.-]+|\d[\d.:/A-FTZ-]*( ?([kMG]B|B|ms|s)\b)?`)
-	table    = regexp.MustCompile(`[-+|\s]+`)
+	variableText = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f-]{27})?\b|[\w-]+@[\w.-]+|\d[\d.:/A-FTZ-]*( ?([kMG]B|B|ms|s)\b)?`)
+	tableDrawing = regexp.MustCompile(`[-+|\s]+`)
 )
 
-func lasting(text string) string {
-	return table.ReplaceAllString(changing.ReplaceAllString(text, "#"), " ")
+func normalizeOutput(text string) string {
+	return tableDrawing.ReplaceAllString(variableText.ReplaceAllString(text, "#"), " ")
 }
 
-func (d *day) compare() {
+func (d *walkthrough) compare() {
 	d.t.Helper()
 	if !d.open {
 		return
 	}
 	d.open = false
-	got := lasting(d.got)
+	got := normalizeOutput(d.got)
 	for _, l := range d.want {
 		if strings.HasPrefix(l, "  Last  ") { // its age and its event depend on the pace of the machine
 			continue
 		}
-		if l = strings.TrimSpace(lasting(l)); !strings.Contains(got, l) && os.Getenv("MATRIARCH_WRITE_DOC") == "" {
+		if l = strings.TrimSpace(normalizeOutput(l)); !strings.Contains(got, l) && os.Getenv("MATRIARCH_WRITE_DOC") == "" {
 			d.t.Errorf("%s: the document has %q, and it said:\n%s", d.command, l, d.got)
 		}
 	}

@@ -23,10 +23,10 @@ func TestMemberWithForeignShardsIsKept(t *testing.T) {
 	c.WaitHealthy()
 	primary := c.WaitPrimary(1)
 	clone := others(members, primary)[0]
-	work(c, coordinator, "config", "set", "citus_secondaries=false", "--yes")
-	work(c, coordinator, "config", "set", "--group", "1", "mode=off", "--yes")
-	becomes(c, coordinator, "app", "SELECT count(*) FROM pg_dist_node", 2)
-	right(c, coordinator)
+	runWithRetry(c, coordinator, "config", "set", "citus_secondaries=false", "--yes")
+	runWithRetry(c, coordinator, "config", "set", "--group", "1", "mode=off", "--yes")
+	waitQueryResult(c, coordinator, "app", "SELECT count(*) FROM pg_dist_node", 2)
+	waitMetadataInSync(c, coordinator)
 	coordinator.Exec("app", "CREATE TABLE t (id int)", "SELECT create_distributed_table('t', 'id', shard_count => 2)")
 	register := fmt.Sprintf(`INSERT INTO pg_dist_node (groupid, nodename, nodeport) VALUES (5, '%s', 6432);
 		UPDATE pg_dist_placement SET groupid = 5 WHERE shardid = (SELECT min(shardid) FROM pg_dist_shard)`, clone.IP)
@@ -34,26 +34,26 @@ func TestMemberWithForeignShardsIsKept(t *testing.T) {
 	const refusal = "on it as group 5"
 
 	coordinator.Exec("app", register)
-	prints(c, "may have the only copy of shards", func() cluster.Result { return coordinator.CLI("status") })
-	refusedWith(t, coordinator.CLI("reinit", clone.Name, "--yes"), refusal)
-	refusedWith(t, coordinator.CLI("remove", clone.Name, "--yes"), refusal)
-	refusedWith(t, c.NewNode("x", 5).JoinOnly(c.Token, coordinator.Peer()), "group number 5 is in use")
-	work(c, coordinator, "maintenance", "begin", "--group", "1", "--yes")
+	waitOutput(c, "may have the only copy of shards", func() cluster.Result { return coordinator.CLI("status") })
+	wantRefusal(t, coordinator.CLI("reinit", clone.Name, "--yes"), refusal)
+	wantRefusal(t, coordinator.CLI("remove", clone.Name, "--yes"), refusal)
+	wantRefusal(t, c.NewNode("x", 5).JoinOnly(c.Token, coordinator.Peer()), "group number 5 is in use")
+	runWithRetry(c, coordinator, "maintenance", "begin", "--group", "1", "--yes")
 	clone.Exec("postgres", "SELECT pg_promote()", "CREATE TABLE diverged ()")
 	end := []string{"maintenance", "end", "--group", "1", "--primary", primary.Name, "--accept-data-loss", "--yes"}
-	refusedWith(t, coordinator.CLI(end...), refusal)
+	wantRefusal(t, coordinator.CLI(end...), refusal)
 
 	// The maintenance ends while the rows are gone, and the member's agent finds them again before it rewinds.
 	clone.Stop()
-	byHand(t, clone, "stop")
+	runPgCtl(t, clone, "stop")
 	coordinator.Exec("app", unregister)
 	mustRun(t, coordinator, end...)
 	coordinator.Exec("app", register)
 	clone.Start()
-	prints(c, refusal, func() cluster.Result { return coordinator.CLI("status", clone.Name) })
+	waitOutput(c, refusal, func() cluster.Result { return coordinator.CLI("status", clone.Name) })
 	if aside, _ := filepath.Glob(clone.DataDir() + ".set-aside*"); len(aside) > 0 {
 		t.Errorf("the member's data was set aside: %v", aside)
 	}
 	coordinator.Exec("app", unregister)
-	becomes(c, clone, "postgres", "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'", 1)
+	waitQueryResult(c, clone, "postgres", "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'", 1)
 }

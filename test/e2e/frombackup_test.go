@@ -34,12 +34,12 @@ func archiveNow(c *cluster.Cluster, p *cluster.Node) string {
 	c.T.Helper()
 	p.Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')")
 	segment := query[string](c.T, p, "SELECT pg_walfile_name(pg_switch_wal())")
-	becomes(c, p, "postgres", "SELECT count(*) FROM pg_stat_archiver WHERE length(last_archived_wal) >= 24 AND last_archived_wal >= '"+segment+"'", 1)
+	waitQueryResult(c, p, "postgres", "SELECT count(*) FROM pg_stat_archiver WHERE length(last_archived_wal) >= 24 AND last_archived_wal >= '"+segment+"'", 1)
 	return segment
 }
 
-// inRepository lists a group's files with size and time.
-func inRepository(t *testing.T, name string) string {
+// listRepository lists a group's files with size and time.
+func listRepository(t *testing.T, name string) string {
 	t.Helper()
 	top := os.Getenv("PGBACKREST_REPO1_PATH")
 	out, err := exec.CommandContext(t.Context(), "find", top+"/archive/"+name, top+"/backup/"+name, "-printf", "%p %s %T@\n").Output() //nolint:gosec // the test's own folder
@@ -57,9 +57,9 @@ func backedUpAlone(t *testing.T) (c *cluster.Cluster, p *cluster.Node, name stri
 	c = cluster.New(t)
 	p = c.Bootstrap("n1")
 	c.WaitHealthy()
-	becomes(c, p, "app", "SELECT 1", 1)
+	waitQueryResult(c, p, "app", "SELECT 1", 1)
 	p.Exec("app", "ALTER SYSTEM SET recovery_end_command = 'touch ran'", "ALTER SYSTEM SET work_mem = '7MB'", "CREATE TABLE kept AS SELECT 1 AS n")
-	work(c, p, "config", "set", "backup=pgbackrest")
+	runWithRetry(c, p, "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
 	return c, p, c.State().RepositoryName(0)
 }
@@ -69,14 +69,14 @@ func TestFromBackup(t *testing.T) {
 	prod, p, name := backedUpAlone(t)
 	epoch := prod.GroupState(0).Epoch
 	p.Kill9(cluster.Postmaster) // the rest is on a later timeline than the backup
-	waitNext(prod, epoch)
+	waitNextPrimary(prod, epoch)
 	prod.WaitHealthy()
 	p.Exec("app", "INSERT INTO kept VALUES (2)", "CREATE EXTENSION postgres_fdw", "CREATE SERVER billing FOREIGN DATA WRAPPER postgres_fdw OPTIONS (hostaddr '"+p.IP+"', port '6432')",
 		"CREATE SUBSCRIPTION feed CONNECTION 'host="+p.IP+" port=1' PUBLICATION news WITH (connect = false)", "ALTER SUBSCRIPTION feed ENABLE")
 	password := query[string](t, p, "SELECT rolpassword FROM pg_authid WHERE oid = 10")
 	archiveNow(prod, p)
 	p.PowerOff()
-	before := inRepository(t, name)
+	before := listRepository(t, name)
 
 	c, s := fromBackup(t, name, fsm.Latest)
 	for sql, want := range map[string]string{
@@ -91,12 +91,12 @@ func TestFromBackup(t *testing.T) {
 			t.Errorf("%s: %s, want %s", sql, got, want)
 		}
 	}
-	refusedWith(t, s.CLI("config", "set", "backup=pgbackrest", "backup_name="+strings.TrimSuffix(name, "0")+"%g"), "was restored from")
-	work(c, s, "config", "set", "backup=pgbackrest")
+	wantRefusal(t, s.CLI("config", "set", "backup=pgbackrest", "backup_name="+strings.TrimSuffix(name, "0")+"%g"), "was restored from")
+	runWithRetry(c, s, "config", "set", "backup=pgbackrest")
 	c.Join(0, "s1")
 	c.WaitHealthy()
 	waitBackups(c, 1)
-	if after := inRepository(t, name); after != before {
+	if after := listRepository(t, name); after != before {
 		t.Errorf("the original's repository was\n%s\nand is\n%s", before, after)
 	}
 }
@@ -105,10 +105,10 @@ func TestFromBackup(t *testing.T) {
 func TestFromBackupTargets(t *testing.T) {
 	soak.Only(t)
 	prod, p, name := backedUpAlone(t)
-	work(prod, p, "config", "set", "-p", "archive_timeout=0") // the test says where the archive ends
-	work(prod, p, "backup", "point", "release")
+	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0") // the test says where the archive ends
+	runWithRetry(prod, p, "backup", "point", "release")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
-	becomes(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", prod.GroupState(0).Backups.Catalog[0].Ended.Unix()+1), 1)
+	waitQueryResult(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", prod.GroupState(0).Backups.Catalog[0].Ended.Unix()+1), 1)
 	between := query[time.Time](t, p, "SELECT now()")
 	p.Exec("app", "INSERT INTO kept VALUES (4)")
 	archiveNow(prod, p)
@@ -119,31 +119,31 @@ func TestFromBackupTargets(t *testing.T) {
 	holds := func(to string, want int) {
 		t.Helper()
 		c, s := fromBackup(t, name, to, "--tablespace-map="+space+"="+space+"-copy")
-		becomes(c, c.Join(0, "s1")[0], "app", "SELECT sum(n) FROM kept", want)
+		waitQueryResult(c, c.Join(0, "s1")[0], "app", "SELECT sum(n) FROM kept", want)
 		if in, err := os.ReadDir(space); err != nil || len(in) != 1 {
 			t.Errorf("production's tablespace directory has %v: %v", in, err)
 		}
 		s.Exec("app", "DROP TABLE kept")
 		cluster.PowerOff(t, c.Nodes...)
-		becomes(prod, p, "app", "SELECT sum(n) FROM kept", 7) // the copy had files of its own
+		waitQueryResult(prod, p, "app", "SELECT sum(n) FROM kept", 7) // the copy had files of its own
 	}
 	holds(fsm.Latest, 7) // the tablespace comes by the WAL
 
 	n := cluster.New(t).NewNode("x", 0)
-	refusedWith(t, n.BootstrapOnly("--from-backup", "nobody-0"), "stanza nobody-0 was not found")
-	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "2020-01-01 00:00"), "no backup")
-	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", "other"), "no restore point")
-	refusedWith(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano), "--tablespace-map="+space+"="+space+"-copy"), "no commit after")
-	refusedWith(t, n.BootstrapOnly("--from-backup", name), "--tablespace-map")
+	wantRefusal(t, n.BootstrapOnly("--from-backup", "nobody-0"), "stanza nobody-0 was not found")
+	wantRefusal(t, n.BootstrapOnly("--from-backup", name, "--to", "2020-01-01 00:00"), "no backup")
+	wantRefusal(t, n.BootstrapOnly("--from-backup", name, "--to", "other"), "no restore point")
+	wantRefusal(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano), "--tablespace-map="+space+"="+space+"-copy"), "no commit after")
+	wantRefusal(t, n.BootstrapOnly("--from-backup", name), "--tablespace-map")
 	removeSegment(prod, segment)
-	refusedWith(t, n.BootstrapOnly("--from-backup", name), segment+" of "+name+" is missing")
+	wantRefusal(t, n.BootstrapOnly("--from-backup", name), segment+" of "+name+" is missing")
 	if left, _ := filepath.Glob(n.DataDir() + "*"); len(left) > 0 {
 		t.Errorf("refused copies left %v", left)
 	}
-	work(prod, p, "backup", "create")
+	runWithRetry(prod, p, "backup", "create")
 	epoch := prod.GroupState(0).Epoch
 	p.Kill9(cluster.Postmaster) // the newest backup and timeline come after the next two targets
-	waitNext(prod, epoch)
+	waitNextPrimary(prod, epoch)
 	prod.WaitHealthy()
 	archiveNow(prod, p)
 	holds("release", 1)
@@ -155,7 +155,7 @@ func TestFromBackupTargets(t *testing.T) {
 func TestFromBackupBranches(t *testing.T) {
 	soak.Only(t)
 	prod, p, name := backedUpAlone(t)
-	work(prod, p, "config", "set", "-p", "archive_timeout=0") // the restored timeline gets no segment
+	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0") // the restored timeline gets no segment
 	namePoint(prod, "one")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	left, _ := prod.GroupState(0).LastGrant()
@@ -167,7 +167,7 @@ func TestFromBackupBranches(t *testing.T) {
 	refused := cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", name)
 	for tl, sum := range map[fsm.Timeline]int{left.Timeline: 3, restored.Timeline: 1} {
 		choice := fmt.Sprint("--timeline 0=", tl)
-		refusedWith(t, refused, choice)
+		wantRefusal(t, refused, choice)
 		_, s := fromBackup(t, name, fsm.Latest, choice)
 		wantNumber(t, s, "SELECT sum(n) FROM kept", sum)
 	}
@@ -178,8 +178,8 @@ func TestCopyBesideProduction(t *testing.T) {
 	needsRealCitus(t)
 	prod := backedUp(t, []string{"a1"}, []string{"b1"})
 	coord, a, b := prod.WaitPrimary(0), prod.WaitPrimary(1), prod.WaitPrimary(2)
-	right(prod, coord)
-	work(prod, coord, "config", "set", "-p", "archive_timeout=0") // the test says where each archive ends
+	waitMetadataInSync(prod, coord)
+	runWithRetry(prod, coord, "config", "set", "-p", "archive_timeout=0") // the test says where each archive ends
 	coord.Exec("app", "CREATE TABLE accounts (id int PRIMARY KEY, balance int)", "SELECT create_distributed_table('accounts', 'id', shard_count => 4)",
 		"INSERT INTO accounts SELECT n, 10 FROM generate_series(1, 100) n", "CREATE ROLE shop LOGIN", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
 	hold, err := coord.Connect(t.Context(), "app")
@@ -192,10 +192,10 @@ func TestCopyBesideProduction(t *testing.T) {
 		t.Fatal(err)
 	}
 	coord.Exec("app", "SELECT citus_set_node_property('"+a.IP+"', 6432, 'shouldhaveshards', false)", "SELECT citus_rebalance_start(drain_only => true, shard_transfer_mode => 'force_logical')")
-	becomes(prod, b, "app", "SELECT count(*) FROM pg_subscription WHERE subenabled", 1)
+	waitQueryResult(prod, b, "app", "SELECT count(*) FROM pg_subscription WHERE subenabled", 1)
 	a.Exec("postgres", "BEGIN", "CREATE TABLE undecided ()", "PREPARE TRANSACTION 'of a client'")
 	for _, g := range []string{"0", "1", "2"} {
-		work(prod, coord, "backup", "create", "--group", g)
+		runWithRetry(prod, coord, "backup", "create", "--group", g)
 	}
 	waitPoint(prod, time.Now())
 	archiveNow(prod, b) // its archive ends before those of the others, and before this table
@@ -219,25 +219,25 @@ func TestCopyBesideProduction(t *testing.T) {
 	before := picture()
 
 	c, s := fromBackup(t, prod.State().RepositoryName(0), fsm.Latest)
-	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_node WHERE nodename LIKE '/detached/%' AND groupid > 0", 2)
+	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_dist_node WHERE nodename LIKE '/detached/%' AND groupid > 0", 2)
 	for g := 1; g <= 2; g++ {
 		w := c.NewNode(fmt.Sprint("s", g), g)
-		refusedWith(t, w.JoinOnly(c.Token, s.Peer()), "join --from-backup")
+		wantRefusal(t, w.JoinOnly(c.Token, s.Peer()), "join --from-backup")
 		manual(t, "The workers of a copy").run(w, "10.0.1.11:7400", s.Peer(), "mt1....", c.Token, "--group 1", strings.Join(w.HostFlags(), " "))
 		w.Start()
 	}
 	c.WaitHealthy()
-	right(c, s)
-	becomes(c, s, "app", "SELECT count(*) FROM pg_class WHERE relname = 'too_late'", 0)
-	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_background_job WHERE state = 'cancelled'", 1)
-	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_authinfo", 0)
+	waitMetadataInSync(c, s)
+	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_class WHERE relname = 'too_late'", 0)
+	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_dist_background_job WHERE state = 'cancelled'", 1)
+	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_dist_authinfo", 0)
 	for _, n := range c.Nodes {
-		becomes(c, n, "app", "SELECT sum(balance) FROM accounts", 1000)
+		waitQueryResult(c, n, "app", "SELECT sum(balance) FROM accounts", 1000)
 	}
 	c.Named("s1").Exec("postgres", "ROLLBACK PREPARED 'of a client'")
 	s.Exec("app", "CALL citus_cleanup_orphaned_resources()", "SELECT recover_prepared_transactions()", "UPDATE accounts SET balance = 0", "DROP TABLE accounts")
-	becomes(c, s, "app", "SELECT count(*) FROM pg_dist_cleanup", 0)
-	becomes(c, c.Named("s2"), "app", "SELECT count(*) FROM pg_subscription", 0)
+	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_dist_cleanup", 0)
+	waitQueryResult(c, c.Named("s2"), "app", "SELECT count(*) FROM pg_subscription", 0)
 
 	if after := picture(); after != before {
 		t.Errorf("production was\n%s\nand is\n%s", before, after)
@@ -250,6 +250,6 @@ func TestCopyBesideProduction(t *testing.T) {
 	}
 	a.Exec("postgres", "COMMIT PREPARED 'of a client'")
 	_ = hold.Close(t.Context())
-	becomes(prod, coord, "app", "SELECT count(*) FROM pg_dist_background_job WHERE state = 'finished'", 1)
-	becomes(prod, coord, "app", "SELECT sum(balance) FROM accounts", 1000)
+	waitQueryResult(prod, coord, "app", "SELECT count(*) FROM pg_dist_background_job WHERE state = 'finished'", 1)
+	waitQueryResult(prod, coord, "app", "SELECT sum(balance) FROM accounts", 1000)
 }

@@ -14,7 +14,7 @@ func TestFrozenWorker(t *testing.T) {
 	needsCitus(t)
 	c := withWorkers(t)
 	coordinator, old := c.WaitPrimary(0), c.WaitPrimary(2)
-	right(c, coordinator)
+	waitMetadataInSync(c, coordinator)
 	coordinator.Exec("app", "SET citus.shard_count = 4", "CREATE TABLE items (id int)", "SELECT create_distributed_table('items', 'id')")
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

@@ -53,7 +53,7 @@ func TestGroups(t *testing.T) {
 		})
 		w0.WaitAck()
 		gap, _ := w0.Gap(at)
-		tell(t, "waiting for a dead standby", gap)
+		logDuration(t, "waiting for a dead standby", gap)
 		s.Start()
 		c.WaitHealthy()
 		if k := c.GroupState(0).Sync.Target().K; k != 1 {
@@ -67,9 +67,9 @@ func TestGroups(t *testing.T) {
 		c.WaitPrimary(0, p)
 		w0.WaitAck()
 		gap, _ := w0.Gap(at)
-		tell(t, "failing over", gap)
+		logDuration(t, "failing over", gap)
 		other, _ := w1.Gap(at)
-		tell(t, "the longest pause of the other group", other)
+		logDuration(t, "the longest pause of the other group", other)
 		if got := c.GroupState(1).Epoch; got != epoch {
 			t.Errorf("epoch %s of the other group became %s", epoch, got)
 		}
@@ -93,7 +93,7 @@ func TestGroups(t *testing.T) {
 
 	c.Run("stopped in good order", func(t *testing.T) {
 		b1.Interrupt()
-		allGone(c, b1)
+		waitNoProcesses(c, b1)
 		if log, err := os.ReadFile(b1.Dir + "/postgresql.log"); err != nil || !strings.Contains(string(log[len(log)-200:]), "database system is shut down") {
 			t.Errorf("PostgreSQL was not shut down in good order (%v)", err)
 		}
@@ -107,10 +107,10 @@ func TestGroups(t *testing.T) {
 	w0.Check()
 	w1.Check()
 
-	c.Run("removed", func(t *testing.T) { remove(t, c, group0, b1) })
+	c.Run("removed", func(t *testing.T) { removeStandby(t, c, group0, b1) })
 }
 
-func remove(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *cluster.Node) {
+func removeStandby(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *cluster.Node) {
 	p := c.WaitPrimary(0)
 	s := others(group0, p)[0]
 	for _, bad := range []struct{ node, says string }{{p.Name, "switchover --group 0"}, {"nobody", "nobody"}, {"b1", "only database node"}} {
@@ -134,7 +134,7 @@ func remove(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *clus
 	if !strings.Contains(s.Log(), "removed from the cluster permanently") {
 		t.Error("its log does not say why it ended")
 	}
-	allGone(c, s)
+	waitNoProcesses(c, s)
 	if _, err := os.Stat(s.DataDir() + "/PG_VERSION"); err != nil {
 		t.Errorf("its data directory: %v", err)
 	}
@@ -145,7 +145,7 @@ func remove(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *clus
 	if code := s.WaitExit(); code != 0 || s.PID(cluster.Postmaster) != 0 {
 		t.Errorf("started again it ends with code %d, postmaster %d", code, s.PID(cluster.Postmaster))
 	}
-	allGone(c, s)
+	waitNoProcesses(c, s)
 	c.WaitState("the group goes on alone", func(st view.Status) error {
 		if g := st.State.Groups[fsm.GroupID(0)]; !g.IsOpen() || g.Sync.Target().K != 0 {
 			return errors.New("it does not")

@@ -20,8 +20,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// onSocket runs statements as an administrator of the host does: through the Unix socket, without a password.
-func onSocket(t *testing.T, n *cluster.Node, statements ...string) {
+// execOnSocket runs statements as an administrator of the host does: through the Unix socket, without a password.
+func execOnSocket(t *testing.T, n *cluster.Node, statements ...string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -46,8 +46,8 @@ func socketDir(t *testing.T, n *cluster.Node) string {
 	return cfg.Complete().PostgreSQL.SocketDir
 }
 
-// reading leaves a transaction open on a standby, with a snapshot that keeps replay from removing anything.
-func reading(t *testing.T, n *cluster.Node, table string) {
+// holdSnapshot leaves a transaction open on a standby, with a snapshot that keeps replay from removing anything.
+func holdSnapshot(t *testing.T, n *cluster.Node, table string) {
 	t.Helper()
 	c, err := n.Connect(t.Context(), cluster.Database)
 	if err == nil {
@@ -59,8 +59,8 @@ func reading(t *testing.T, n *cluster.Node, table string) {
 	t.Cleanup(func() { _ = c.Close(context.WithoutCancel(t.Context())) })
 }
 
-// frozenCopy has pg_receivewal fetch the log of a node, and then stand still.
-func frozenCopy(t *testing.T, n *cluster.Node) {
+// startFrozenReceiver has pg_receivewal fetch the log of a node, and then stand still.
+func startFrozenReceiver(t *testing.T, n *cluster.Node) {
 	t.Helper()
 	bin, err := exec.LookPath("pg_receivewal")
 	if err != nil {
@@ -81,8 +81,8 @@ func frozenCopy(t *testing.T, n *cluster.Node) {
 	t.Fatal("pg_receivewal fetches nothing")
 }
 
-// busy has so many processes compete for the machine until the test ends.
-func busy(t *testing.T, loops int) {
+// startCPULoad has so many processes compete for the machine until the test ends.
+func startCPULoad(t *testing.T, loops int) {
 	t.Helper()
 	for range loops {
 		cmd := exec.Command("sh", "-c", "while :; do :; done")
@@ -96,7 +96,7 @@ func busy(t *testing.T, loops int) {
 // TestHabits: what administrators and other programs do to a running cluster stops no failover, and costs no primary.
 func TestHabits(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	same := func(t *testing.T, what string, do func(p *cluster.Node)) {
 		t.Helper()
@@ -109,17 +109,17 @@ func TestHabits(t *testing.T) {
 		}
 	}
 	c.RunLimited(3, cluster.Subtest{Name: "a password is changed, and expires", Run: func(t *testing.T) {
-		onSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres PASSWORD 'x:y@z' VALID UNTIL '2020-01-01'")
+		execOnSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres PASSWORD 'x:y@z' VALID UNTIL '2020-01-01'")
 		old := c.WaitPrimary(0)
 		old.PowerOff()
 		p := c.WaitPrimary(0, old)
 		w.WaitAck()
 		old.Start()
 		c.WaitHealthy()
-		onSocket(t, p, "ALTER ROLE postgres VALID UNTIL 'infinity'")
+		execOnSocket(t, p, "ALTER ROLE postgres VALID UNTIL 'infinity'")
 	}}, cluster.Subtest{Name: "all superusers are locked, and PostgreSQL is killed", Run: func(t *testing.T) {
 		p, before := c.WaitPrimary(0), c.GroupState(0).Epoch
-		onSocket(t, p, "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER", "ALTER ROLE postgres NOLOGIN NOSUPERUSER")
+		execOnSocket(t, p, "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER", "ALTER ROLE postgres NOLOGIN NOSUPERUSER")
 		p.Signal(cluster.Postmaster, syscall.SIGKILL)
 		c.WaitState("another epoch", func(st view.Status) error {
 			if now := st.State.Groups[0].Epoch; !before.Less(now) {
@@ -131,7 +131,7 @@ func TestHabits(t *testing.T) {
 		c.WaitHealthy()
 	}}, cluster.Subtest{Name: "all superusers are locked, and another takes over", Run: func(t *testing.T) {
 		old := c.WaitPrimary(0)
-		onSocket(t, old, "ALTER ROLE matriarch_manager NOLOGIN", "ALTER ROLE postgres NOLOGIN")
+		execOnSocket(t, old, "ALTER ROLE matriarch_manager NOLOGIN", "ALTER ROLE postgres NOLOGIN")
 		w.WaitAck()
 		old.PowerOff()
 		c.WaitPrimary(0, old)
@@ -140,16 +140,16 @@ func TestHabits(t *testing.T) {
 		c.WaitHealthy()
 	}}, cluster.Subtest{Name: "the replication role is locked", Run: func(t *testing.T) {
 		same(t, "a locked role", func(p *cluster.Node) {
-			onSocket(t, p, "ALTER ROLE matriarch_replication NOLOGIN CONNECTION LIMIT 0", "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
+			execOnSocket(t, p, "ALTER ROLE matriarch_replication NOLOGIN CONNECTION LIMIT 0", "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
 		})
 	}}, cluster.Subtest{Name: "settings of a database and of all roles", Run: func(t *testing.T) {
-		onSocket(t, c.WaitPrimary(0), "ALTER DATABASE postgres SET default_transaction_isolation = 'serializable'",
+		execOnSocket(t, c.WaitPrimary(0), "ALTER DATABASE postgres SET default_transaction_isolation = 'serializable'",
 			"ALTER DATABASE postgres SET default_transaction_read_only = on", "ALTER ROLE postgres IN DATABASE postgres SET statement_timeout = '1ms'")
 		fails(c)
-		onSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres IN DATABASE postgres RESET ALL", "ALTER DATABASE postgres RESET ALL")
+		execOnSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres IN DATABASE postgres RESET ALL", "ALTER DATABASE postgres RESET ALL")
 	}}, cluster.Subtest{Name: "ALTER SYSTEM", Run: func(t *testing.T) {
 		same(t, "settings by ALTER SYSTEM", func(p *cluster.Node) {
-			onSocket(t, p, "ALTER SYSTEM SET synchronous_standby_names = ''", "ALTER SYSTEM SET fsync = off", "ALTER SYSTEM SET primary_conninfo = 'host=nowhere'", "SELECT pg_reload_conf()")
+			execOnSocket(t, p, "ALTER SYSTEM SET synchronous_standby_names = ''", "ALTER SYSTEM SET fsync = off", "ALTER SYSTEM SET primary_conninfo = 'host=nowhere'", "SELECT pg_reload_conf()")
 			waitSetting(c, p, "fsync", "on")
 			waitSetting(c, p, "primary_conninfo", "")
 			c.Eventually("commits wait for standbys", func() error {
@@ -168,7 +168,7 @@ func TestHabits(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			c.Eventually("list tells of it", func() error { return listed(t, p, "socket", true) })
+			c.Eventually("list tells of it", func() error { return checkListOutput(t, p, "socket", true) })
 		})
 		mustRun(t, nodes[0], "restart", "--group", "0", "--yes")
 		c.WaitHealthy()
@@ -180,7 +180,7 @@ func TestHabits(t *testing.T) {
 				_, err := cluster.Query[int](s, cluster.Database, "SELECT n FROM read_often LIMIT 1")
 				return err
 			})
-			reading(t, s, "read_often")
+			holdSnapshot(t, s, "read_often")
 		}
 		p.Exec(cluster.Database, "TRUNCATE read_often")
 		w.WaitAck()
@@ -194,8 +194,8 @@ func TestHabits(t *testing.T) {
 	}}, cluster.Subtest{Name: "a standby is late on purpose", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		late := others(nodes, p)[0]
-		onSocket(t, late, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'", "SELECT pg_reload_conf()")
-		c.Eventually("list calls it delayed", func() error { return listed(t, p, "delayed by 1h", true) })
+		execOnSocket(t, late, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'", "SELECT pg_reload_conf()")
+		c.Eventually("list calls it delayed", func() error { return checkListOutput(t, p, "delayed by 1h", true) })
 		if r := p.CLI("switchover", "--group", "0", "--candidate", late.Name, "--yes"); r.Code == 0 {
 			t.Errorf("a switchover to a standby that is an hour late: %s", r.Out)
 		}
@@ -203,11 +203,11 @@ func TestHabits(t *testing.T) {
 		c.WaitPrimary(0, p)
 		w.WaitAck()
 		p.Start()
-		onSocket(t, late, "ALTER SYSTEM RESET recovery_min_apply_delay", "SELECT pg_reload_conf()")
+		execOnSocket(t, late, "ALTER SYSTEM RESET recovery_min_apply_delay", "SELECT pg_reload_conf()")
 		c.WaitHealthy()
 	}}, cluster.Subtest{Name: "programs that copy the log stand still", Run: func(t *testing.T) {
 		for _, n := range nodes {
-			frozenCopy(t, n)
+			startFrozenReceiver(t, n)
 		}
 		fails(c)
 	}}, cluster.Subtest{Name: "a base backup stands still", Run: func(t *testing.T) {
@@ -247,7 +247,7 @@ func TestHabits(t *testing.T) {
 		rounds := 3
 		if soak.Enabled() {
 			rounds = 10
-			busy(t, 18)
+			startCPULoad(t, 18)
 		}
 		refused := len(w.Refused())
 		same(t, "restarts", func(*cluster.Node) {

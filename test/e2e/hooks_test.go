@@ -17,7 +17,7 @@ import (
 
 // TestHooks: a candidate whose pre_promote says no lets the next one try, and each is told whom to fence.
 func TestHooks(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	dir := filepath.Join(c.Dir, "hooks")
 	if err := os.Mkdir(dir, 0o777); err != nil { //nolint:gosec // PostgreSQL's user writes there
 		t.Fatal(err)
@@ -82,11 +82,11 @@ func TestHooks(t *testing.T) {
 	if p := c.WaitPrimary(0, old); p != taker {
 		t.Errorf("the primary is %s, whose pre_promote refuses", p.Name)
 	}
-	asked := read(t, filepath.Join(dir, "asked"))
+	asked := readTextFile(t, filepath.Join(dir, "asked"))
 	if first, _, _ := strings.Cut(asked, "\n"); first != refuser.Name || !strings.HasSuffix(strings.TrimSpace(asked), taker.Name) {
 		t.Errorf("pre_promote ran on:\n%swant %s first, %s last", asked, refuser.Name, taker.Name)
 	}
-	fenced := read(t, filepath.Join(dir, "fenced"))
+	fenced := readTextFile(t, filepath.Join(dir, "fenced"))
 	for _, n := range standbys {
 		if want := fmt.Sprintf("%s fences %s at %s, epoch %s, an argument\n", n.Name, old.Name, old.PG(), epoch); !strings.Contains(fenced, want) {
 			t.Errorf("fence_command was told:\n%swant %s", fenced, want)
@@ -102,9 +102,9 @@ func TestHooks(t *testing.T) {
 
 	old.Start()
 	c.WaitHealthy()
-	fenced = read(t, filepath.Join(dir, "fenced"))
+	fenced = readTextFile(t, filepath.Join(dir, "fenced"))
 	switchOver(c, taker, "--candidate", old.Name, "--force", "--yes")
-	if more := read(t, filepath.Join(dir, "fenced")); more != fenced {
+	if more := readTextFile(t, filepath.Join(dir, "fenced")); more != fenced {
 		t.Errorf("a primary that ended in good order was fenced:\n%s", more)
 	}
 	c.WaitHealthy()
@@ -116,7 +116,7 @@ func TestHooks(t *testing.T) {
 // TestCallbacks: Patroni's callbacks come in order, each once, with its arguments, also behind one that hangs.
 func TestCallbacks(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	dir := filepath.Join(c.Dir, "callbacks")
 	if err := errors.Join(os.Mkdir(dir, 0o777), os.Chmod(dir, 0o777)); err != nil { //nolint:gosec // PostgreSQL's user writes there
 		t.Fatal(err)
@@ -196,7 +196,7 @@ func TestCallbacks(t *testing.T) {
 	c.WaitHealthy()
 }
 
-func read(t *testing.T, path string) string {
+func readTextFile(t *testing.T, path string) string {
 	t.Helper()
 	b, err := os.ReadFile(path)
 	if err != nil {

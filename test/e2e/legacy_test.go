@@ -54,13 +54,13 @@ func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string
 	}
 	l.run("initdb", "-D", l.DataDir(), "--auth=peer", "--no-sync", "--data-checksums")
 	host, port, _ := strings.Cut(l.PG(), ":")
-	l.change("postgresql.conf", func(s string) string {
+	l.editFile("postgresql.conf", func(s string) string {
 		return s + fmt.Sprintf("listen_addresses = '%s'\nport = %s\nunix_socket_directories = '%s'\nmax_connections = 50\nshared_buffers = 16MB\n", host, port, l.sock) + strings.Join(settings, "\n") + "\n"
 	})
-	l.change("pg_hba.conf", func(s string) string {
+	l.editFile("pg_hba.conf", func(s string) string {
 		return "local shop auditor trust # over the socket only\nhost shop shop 127.0.0.0/8 md5\n" + s
 	})
-	l.serve()
+	l.startServer()
 	l.psql("postgres", "SET password_encryption = 'md5'", "CREATE ROLE shop LOGIN PASSWORD '"+strings.ReplaceAll(shopPassword, "'", "''")+"'", "CREATE ROLE auditor LOGIN", "CREATE DATABASE shop OWNER shop")
 	l.psql("shop", "SET ROLE shop", "CREATE TABLE orders (n bigint PRIMARY KEY)", "INSERT INTO orders VALUES (0)", "GRANT SELECT ON orders TO auditor")
 	return l
@@ -93,7 +93,7 @@ func (l *legacy) psql(database string, statements ...string) string {
 	return l.run("psql", args...)
 }
 
-func (l *legacy) change(file string, f func(string) string) {
+func (l *legacy) editFile(file string, f func(string) string) {
 	l.t.Helper()
 	path := filepath.Join(l.DataDir(), file)
 	b, err := os.ReadFile(path)
@@ -101,8 +101,8 @@ func (l *legacy) change(file string, f func(string) string) {
 	l.must(os.WriteFile(path, []byte(f(string(b))), 0o600))
 }
 
-// serve starts the server as its owner always did.
-func (l *legacy) serve() {
+// startServer starts the server as its owner always did.
+func (l *legacy) startServer() {
 	l.t.Helper()
 	log, err := os.OpenFile(filepath.Join(l.Dir, "legacy.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	l.must(err)
@@ -125,8 +125,8 @@ func (l *legacy) serve() {
 	go func() { _ = cmd.Wait() }() // nobody is to be left a zombie
 }
 
-// end ends the server: SIGINT cleanly, SIGKILL as a crash.
-func (l *legacy) end(sig syscall.Signal) {
+// stopServer ends the server: SIGINT cleanly, SIGKILL as a crash.
+func (l *legacy) stopServer(sig syscall.Signal) {
 	l.t.Helper()
 	l.must(l.cmd.Process.Signal(sig))
 	for deadline := time.Now().Add(30 * time.Second); l.PostgresProcesses() > 0; <-time.After(10 * time.Millisecond) {
@@ -148,8 +148,8 @@ func (l *legacy) adopt(c *cluster.Cluster) string {
 	return r.Err
 }
 
-// refused tries to adopt: it must fail with these words and leave nothing behind.
-func (l *legacy) refused(words ...string) {
+// wantAdoptRefused tries to adopt: it must fail with these words and leave nothing behind.
+func (l *legacy) wantAdoptRefused(words ...string) {
 	l.t.Helper()
 	r := l.BootstrapOnly("--adopt")
 	if r.Code != 1 {
@@ -167,19 +167,19 @@ func (l *legacy) refused(words ...string) {
 	}
 }
 
-// till is the shop's application: it takes an order every 10 ms, and knows no password but its own old one.
-type till struct {
+// shopClient is the shop's application: it takes an order every 10 ms, and knows no password but its own old one.
+type shopClient struct {
 	*workload.Writer
 	c   *cluster.Cluster
 	dsn string
 }
 
-func openTill(c *cluster.Cluster, nodes ...*cluster.Node) *till {
+func startShopClient(c *cluster.Cluster, nodes ...*cluster.Node) *shopClient {
 	var hosts []string
 	for _, n := range nodes {
 		hosts = append(hosts, n.PG())
 	}
-	s := &till{c: c, dsn: fmt.Sprintf("postgres://%s@%s/shop?target_session_attrs=read-write&connect_timeout=2", url.UserPassword("shop", shopPassword), strings.Join(hosts, ","))}
+	s := &shopClient{c: c, dsn: fmt.Sprintf("postgres://%s@%s/shop?target_session_attrs=read-write&connect_timeout=2", url.UserPassword("shop", shopPassword), strings.Join(hosts, ","))}
 	s.Writer = workload.StartWriter(context.WithoutCancel(c.T.Context()), &workload.Ledger{}, workload.Options{
 		DSN: s.dsn, Interval: 10 * time.Millisecond, Timeout: 3 * time.Second, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO orders VALUES ($1)", n)
@@ -190,16 +190,16 @@ func openTill(c *cluster.Cluster, nodes ...*cluster.Node) *till {
 	return s
 }
 
-// undisturbed fails when any order so far was refused.
-func (s *till) undisturbed(when string) {
+// wantNoFailures fails when any order so far was refused.
+func (s *shopClient) wantNoFailures(when string) {
 	s.c.T.Helper()
 	if refused := s.Failures(time.Time{}); len(refused) > 0 {
 		s.c.T.Errorf("%s: %d orders refused, the first: %v", when, len(refused), refused[0].Err)
 	}
 }
 
-// sells waits for one more order.
-func (s *till) sells() {
+// waitOrder waits for one more order.
+func (s *shopClient) waitOrder() {
 	s.c.T.Helper()
 	before := len(s.Acks())
 	s.c.Eventually("another order is taken", func() error {
@@ -211,7 +211,7 @@ func (s *till) sells() {
 }
 
 // check ends the till and looks for every order, and for the one of before.
-func (s *till) check() {
+func (s *shopClient) check() {
 	t := s.c.T
 	t.Helper()
 	s.Stop()

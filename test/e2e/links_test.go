@@ -33,13 +33,13 @@ func TestLinksOfRoles(t *testing.T) {
 	c1 := c.Bootstrap("c1")
 	a1 := c.Join(1, "a1")[0]
 	c.WaitHealthy()
-	right(c, c1)
+	waitMetadataInSync(c, c1)
 	t.Log("Citus is", query[string](t, c1, "SELECT citus_version()"))
 	c1.Exec("app",
 		"CREATE ROLE linked LOGIN PASSWORD '"+linkPassword+"'", "CREATE ROLE plain LOGIN PASSWORD '"+linkPassword+"'", "GRANT matriarch_links TO linked")
 	b1 := c.Join(2, "b1")[0] // it learns of the roles with everything else
 	c.WaitHealthy()
-	right(c, c1)
+	waitMetadataInSync(c, c1)
 	c1.Exec("app",
 		"CREATE TABLE notes (id bigint, note text)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)", "GRANT ALL ON notes TO linked, plain")
 	if n := query[int](t, c1, "SELECT count(DISTINCT groupid)::int FROM pg_dist_placement WHERE groupid > 0"); n != 2 {
@@ -48,7 +48,7 @@ func TestLinksOfRoles(t *testing.T) {
 
 	c.Run("a role that may", func(t *testing.T) {
 		for _, via := range []*cluster.Node{c1, a1} { // a worker asks the others, too
-			conn, err := knock(t, via, "linked", linkPassword, nil)
+			conn, err := tryLogin(t, via, "linked", linkPassword, nil)
 			if err != nil {
 				t.Fatalf("log in to %s: %v", via.Name, err)
 			}
@@ -73,7 +73,7 @@ func TestLinksOfRoles(t *testing.T) {
 	})
 
 	c.Run("a role that may not", func(t *testing.T) {
-		conn, err := knock(t, c1, "plain", linkPassword, nil)
+		conn, err := tryLogin(t, c1, "plain", linkPassword, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -102,14 +102,14 @@ func TestLinksOfRoles(t *testing.T) {
 			{"the role, from a node without a certificate", "linked", c1, nil, false},
 			{"the role, from elsewhere with the certificate", "linked", nil, pair("superuser"), false},
 			{"the role, from elsewhere without", "linked", nil, nil, false},
-			{"the role, with another cluster's certificate", "linked", c1, foreign(t), false},
+			{"the role, with another cluster's certificate", "linked", c1, foreignCertificate(t), false},
 			{"a role that may not, from a node with its certificate", "plain", c1, pair("superuser"), false},
 			{"the superuser with the certificate of replication", "postgres", c1, pair("replication"), false},
 			{"the superuser from elsewhere with the certificate", "postgres", nil, pair("superuser"), true},
 			{"the superuser from elsewhere without", "postgres", nil, nil, false},
 			{"the role matriarch_links itself", "matriarch_links", c1, pair("superuser"), false},
 		} {
-			from := elsewhere()
+			from := nonLoopbackIP()
 			if x.from != nil {
 				from = net.ParseIP(x.from.IP)
 			}
@@ -117,7 +117,7 @@ func TestLinksOfRoles(t *testing.T) {
 				t.Logf("%s: not tried, this machine has no other address", x.name)
 				continue
 			}
-			conn, err := knock(t, a1, x.user, "", &stranger{from, x.show})
+			conn, err := tryLogin(t, a1, x.user, "", &tlsClient{from, x.show})
 			if (err == nil) != x.open {
 				t.Errorf("%s: let in %v (%v)", x.name, err == nil, err)
 			}
@@ -145,8 +145,8 @@ func needsRealCitus(t *testing.T) {
 	}
 }
 
-// elsewhere is an address of this machine that is none of the loopback network; nil where there is none.
-func elsewhere() net.IP {
+// nonLoopbackIP is an address of this machine that is none of the loopback network; nil where there is none.
+func nonLoopbackIP() net.IP {
 	all, _ := net.InterfaceAddrs()
 	for _, a := range all {
 		if n, ok := a.(*net.IPNet); ok && n.IP.To4() != nil && n.IP.IsGlobalUnicast() {
@@ -156,8 +156,8 @@ func elsewhere() net.IP {
 	return nil
 }
 
-// foreign is a certificate for the superuser that another cluster's CA has signed.
-func foreign(t *testing.T) *tls.Certificate {
+// foreignCertificate is a certificate for the superuser that another cluster's CA has signed.
+func foreignCertificate(t *testing.T) *tls.Certificate {
 	t.Helper()
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
 	if err != nil {
@@ -174,14 +174,14 @@ func foreign(t *testing.T) *tls.Certificate {
 	return &p
 }
 
-// stranger is who comes by TLS from an address, with a certificate or without.
-type stranger struct {
+// tlsClient is who comes by TLS from an address, with a certificate or without.
+type tlsClient struct {
 	from net.IP
-	show *tls.Certificate
+	cert *tls.Certificate
 }
 
-// knock logs in to a node's PostgreSQL.
-func knock(t *testing.T, n *cluster.Node, user, password string, as *stranger) (*pgx.Conn, error) {
+// tryLogin logs in to a node's PostgreSQL.
+func tryLogin(t *testing.T, n *cluster.Node, user, password string, as *tlsClient) (*pgx.Conn, error) {
 	t.Helper()
 	cfg, err := pgx.ParseConfig(fmt.Sprintf("postgres://%s/app?sslmode=prefer&user=%s", n.PG(), user))
 	if err != nil {
@@ -191,8 +191,8 @@ func knock(t *testing.T, n *cluster.Node, user, password string, as *stranger) (
 	if as != nil {
 		cfg.Fallbacks = nil
 		cfg.TLSConfig = &tls.Config{InsecureSkipVerify: true} //nolint:gosec // the server is what is tried
-		if as.show != nil {
-			cfg.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return as.show, nil }
+		if as.cert != nil {
+			cfg.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return as.cert, nil }
 		}
 		cfg.DialFunc = (&net.Dialer{LocalAddr: &net.TCPAddr{IP: as.from}}).DialContext
 	}

@@ -13,8 +13,8 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// get asks a node's API and returns the status code; 0 when nobody answers.
-func get(t *testing.T, n *cluster.Node, path string) int {
+// httpStatus asks a node's API and returns the status code; 0 when nobody answers.
+func httpStatus(t *testing.T, n *cluster.Node, path string) int {
 	t.Helper()
 	cl := http.Client{Timeout: 2 * time.Second}
 	r, err := cl.Get("http://" + n.API() + path)
@@ -35,12 +35,12 @@ func inode(t *testing.T, path string) uint64 {
 	return st.Sys().(*syscall.Stat_t).Ino
 }
 
-var errNotHeard = errors.New("the leader has not heard of it lately")
+var errNoKeepalive = errors.New("the leader has not heard of it lately")
 
 func errVersion(have string) error { return fmt.Errorf("its version is %s", have) }
 
-// waitsForMore: the leader has asked, and what it got does not suffice.
-func waitsForMore(st view.Status) error {
+// checkElectionWaits: the leader has asked, and what it got does not suffice.
+func checkElectionWaits(st view.Status) error {
 	g := st.State.Groups[0]
 	plan := st.LeaderDecisions[0]
 	if g.HasHolder() || plan.Rule != "C310" || len(plan.Reason) == 0 {
@@ -55,7 +55,7 @@ type status = view.Status
 var errNotYet = errors.New("not yet")
 
 // streams: the node says that it streams.
-func streams(st status, n *cluster.Node) error {
+func checkStreaming(st status, n *cluster.Node) error {
 	if s := st.State.Nodes[n.ID()].Report.State; s != "streaming" {
 		return fmt.Errorf("it is %s", s)
 	}
@@ -71,12 +71,12 @@ func initDB(t *testing.T, n *cluster.Node) {
 	if err := os.Mkdir(n.DataDir(), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	give(t, n.DataDir(), "postgres")
-	tool(t, "", "initdb", "-D", n.DataDir(), "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "-k")
+	chownTo(t, n.DataDir(), "postgres")
+	runPGTool(t, "", "initdb", "-D", n.DataDir(), "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "-k")
 }
 
-// give makes a file another user's, as far as we may.
-func give(t *testing.T, path, name string) {
+// chownTo makes a file another user's, as far as we may.
+func chownTo(t *testing.T, path, name string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		return
@@ -87,10 +87,10 @@ func give(t *testing.T, path, name string) {
 	}
 }
 
-func makeFor(t *testing.T, dir, name string) {
+func mkdirFor(t *testing.T, dir, name string) {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's own user passes through it
 		t.Fatal(err)
 	}
-	give(t, dir, name)
+	chownTo(t, dir, name)
 }

@@ -15,10 +15,10 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if order := os.Getenv(stormOrder); order != "" {
-		os.Exit(rage(order))
+	if order := os.Getenv(stormEnvVar); order != "" {
+		os.Exit(runStorm(order))
 	}
-	remove, err := repository()
+	remove, err := createRepository()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "make a repository for backups:", err)
 		os.Exit(1)
@@ -31,8 +31,8 @@ func TestMain(m *testing.M) {
 // ttl is how long leases last in these clusters.
 const ttl = 5 * time.Second
 
-// three makes a group of three nodes that is healthy.
-func three(t *testing.T) (c *cluster.Cluster, nodes []*cluster.Node) {
+// startThreeNodes makes a group of three nodes that is healthy.
+func startThreeNodes(t *testing.T) (c *cluster.Cluster, nodes []*cluster.Node) {
 	t.Helper()
 	t.Parallel()
 	c = cluster.New(t)
@@ -56,23 +56,23 @@ func others(all []*cluster.Node, but ...*cluster.Node) (out []*cluster.Node) {
 	return out
 }
 
-// tell prints how long something took. It judges nothing: on a busy machine everything may be late, and `make bench` measures.
-func tell(t *testing.T, what string, took time.Duration) {
+// logDuration prints how long something took. It judges nothing: on a busy machine everything may be late, and `make bench` measures.
+func logDuration(t *testing.T, what string, took time.Duration) {
 	t.Helper()
 	t.Logf("%s took %s", what, took.Round(time.Millisecond))
 }
 
-// inLease fails when a primary that could not renew its lease took writes for longer than that: another could have had the next one.
-func inLease(t *testing.T, what string, wrote time.Duration) {
+// wantWithinLease fails when a primary that could not renew its lease took writes for longer than that: another could have had the next one.
+func wantWithinLease(t *testing.T, what string, wrote time.Duration) {
 	t.Helper()
-	tell(t, what, wrote)
+	logDuration(t, what, wrote)
 	if wrote > ttl {
 		t.Errorf("%s outlasted the lease of %s", what, ttl)
 	}
 }
 
-// allGone waits until no process of a node is left: its sentinel answers its agent before it ends.
-func allGone(c *cluster.Cluster, n *cluster.Node) {
+// waitNoProcesses waits until no process of a node is left: its sentinel answers its agent before it ends.
+func waitNoProcesses(c *cluster.Cluster, n *cluster.Node) {
 	c.T.Helper()
 	c.Eventually("nothing of "+n.Name+" runs", func() error {
 		if left := n.Processes(); len(left) > 0 {
@@ -82,8 +82,8 @@ func allGone(c *cluster.Cluster, n *cluster.Node) {
 	})
 }
 
-// renewed waits until an agent has renewed its lease: one that has just started may not have.
-func renewed(c *cluster.Cluster, p *cluster.Node) {
+// waitLeaseRenewed waits until an agent has renewed its lease: one that has just started may not have.
+func waitLeaseRenewed(c *cluster.Cluster, p *cluster.Node) {
 	c.T.Helper()
 	c.Eventually("the lease of "+p.Name+" is renewed", func() error {
 		st, err := p.Status()
@@ -94,9 +94,9 @@ func renewed(c *cluster.Cluster, p *cluster.Node) {
 	})
 }
 
-// returned waits until an agent that went away has renewed its lease itself, or the epoch is over. It reports whether that was in
+// waitAgentBack waits until an agent that went away has renewed its lease itself, or the epoch is over. It reports whether that was in
 // time: 3.5 s after the last keepalive, which may have been half a second earlier, the sentinel stops PostgreSQL, and rightly.
-func returned(c *cluster.Cluster, p *cluster.Node, epoch fsm.Epoch, away time.Time) (inTime bool) {
+func waitAgentBack(c *cluster.Cluster, p *cluster.Node, epoch fsm.Epoch, away time.Time) (inTime bool) {
 	c.T.Helper()
 	c.Eventually(p.Name+" renews its lease again", func() error {
 		former := max(ttl-500*time.Millisecond-time.Since(away), 0) // what is left at most of the lease as it was
@@ -109,21 +109,21 @@ func returned(c *cluster.Cluster, p *cluster.Node, epoch fsm.Epoch, away time.Ti
 	return time.Since(away) < 2500*time.Millisecond
 }
 
-// stoodStill: an epoch was revoked because a port gave no answer in half a second, which is right when the machine stood still.
-func stoodStill(s *fsm.State, e fsm.Epoch) bool {
+// revokedAfterStall: an epoch was revoked because a port gave no answer in half a second, which is right when the machine stood still.
+func revokedAfterStall(s *fsm.State, e fsm.Epoch) bool {
 	return slices.ContainsFunc(s.History[0], func(h fsm.HistoryEntry) bool {
 		return h.Kind == "revoked" && h.Epoch == e && strings.Contains(wording.Describe(h.Reason), "did not respond within")
 	})
 }
 
-// losesPostmaster kills a primary's PostgreSQL until another member takes over: its agent lives, so it is elected again if it is
+// killPostmasterUntilFailover kills a primary's PostgreSQL until another member takes over: its agent lives, so it is elected again if it is
 // back first.
-func losesPostmaster(c *cluster.Cluster, old *cluster.Node) (p *cluster.Node, at time.Time) {
+func killPostmasterUntilFailover(c *cluster.Cluster, old *cluster.Node) (p *cluster.Node, at time.Time) {
 	c.T.Helper()
 	for range 3 {
 		epoch := c.GroupState(0).Epoch
 		at = old.Kill9(cluster.Postmaster)
-		if p = waitNext(c, epoch); p != old {
+		if p = waitNextPrimary(c, epoch); p != old {
 			return p, at
 		}
 		c.WaitHealthy()
@@ -146,8 +146,8 @@ func switchOver(c *cluster.Cluster, via *cluster.Node, args ...string) (r cluste
 	return r, at
 }
 
-// noneLeftOver waits until nothing is under way or planned in a group.
-func noneLeftOver(c *cluster.Cluster, g fsm.GroupID) {
+// waitNoOperation waits until nothing is under way or planned in a group.
+func waitNoOperation(c *cluster.Cluster, g fsm.GroupID) {
 	c.T.Helper()
 	c.WaitState("no operation is left over", func(st view.Status) error {
 		if g := st.State.Groups[g]; g.Op != nil || g.Scheduled != nil {

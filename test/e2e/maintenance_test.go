@@ -16,7 +16,7 @@ import (
 
 // TestMaintenance: people work on a group's servers, and Matriarch neither stops, starts nor promotes anything meanwhile.
 func TestMaintenance(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	standbys := others(nodes, p)
 
@@ -49,7 +49,7 @@ func TestMaintenance(t *testing.T) {
 		if now := p.PID(cluster.Postmaster); now != postmaster {
 			t.Errorf("PostgreSQL was restarted: %d, then %d", postmaster, now)
 		}
-		byHand(t, p, "restart")
+		runPgCtl(t, p, "restart")
 		w.WaitAck()
 		for _, s := range standbys {
 			s.Start()
@@ -60,9 +60,9 @@ func TestMaintenance(t *testing.T) {
 			}
 			return nil
 		})
-		byHand(t, p, "stop")
-		byHand(t, p, "start")
-		tool(t, "", "psql", "-X", "-h", filepath.Join(p.Dir, "run"), "-p", "6432", "-U", "postgres", "-c", "SELECT 1") // its account needs no password
+		runPgCtl(t, p, "stop")
+		runPgCtl(t, p, "start")
+		runPGTool(t, "", "psql", "-X", "-h", filepath.Join(p.Dir, "run"), "-p", "6432", "-U", "postgres", "-c", "SELECT 1") // its account needs no password
 		mustRun(t, standbys[0], "maintenance", "end", "--yes")
 		c.WaitHealthy()
 		if now := c.WaitPrimary(0); now != p {
@@ -104,7 +104,7 @@ func TestMaintenance(t *testing.T) {
 			}
 			return nil
 		})
-		byHand(t, s, "promote")
+		runPgCtl(t, s, "promote")
 		s.Exec(cluster.Database, "INSERT INTO by_hand VALUES ('here')")
 		c.Eventually("the list names it", func() error {
 			if r := p.CLI("list"); !strings.Contains(r.Out, s.Name+" was promoted manually") {
@@ -118,7 +118,7 @@ func TestMaintenance(t *testing.T) {
 		if r := p.CLI("maintenance", "end", "--yes", "--primary", s.Name); r.Code == 0 || !strings.Contains(r.Err, p.Name+" still accepts writes") {
 			t.Errorf("%s%s", r.Out, r.Err)
 		}
-		byHand(t, p, "stop")
+		runPgCtl(t, p, "stop")
 		mustRun(t, p, "maintenance", "end", "--yes", "--primary", s.Name)
 		c.WaitHealthy()
 		for _, n := range nodes {
@@ -129,20 +129,20 @@ func TestMaintenance(t *testing.T) {
 	})
 }
 
-// byHand runs pg_ctl on a node's server, as its DBA does.
-func byHand(t *testing.T, n *cluster.Node, what string) {
+// runPgCtl runs pg_ctl on a node's server, as its DBA does.
+func runPgCtl(t *testing.T, n *cluster.Node, what string) {
 	t.Helper()
 	args := []string{what, "-w", "-D", n.DataDir()}
 	if what == "start" || what == "restart" {
 		args = append(args, "-l", filepath.Join(n.Dir, "run", "hand.log"))
 	}
-	tool(t, "", "pg_ctl", args...)
+	runPGTool(t, "", "pg_ctl", args...)
 }
 
 // TestStay: with on_crash=stay the same host is primary again after a crashed backend, and the next one takes over when it crashes again and again.
 func TestStay(t *testing.T) {
 	soak.Only(t)
-	c, _ := three(t)
+	c, _ := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	mustRun(t, p, "config", "set", "--group", "0", "on_crash=stay")
 	w := c.Write(0)

@@ -21,7 +21,7 @@ import (
 // TestMajority takes the majority of the control plane away, once for a while and once for good.
 func TestMajority(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 
 	c.Run("lost for a while", func(t *testing.T) {
@@ -30,9 +30,9 @@ func TestMajority(t *testing.T) {
 		cluster.PowerOff(t, others(nodes, p)...)
 		at := time.Now() // from here on nobody answers
 		last := s.WaitEnd()
-		inLease(t, "the writing of the primary without a majority", last.Sub(at))
+		wantWithinLease(t, "the writing of the primary without a majority", last.Sub(at))
 		c.Eventually("the API stops calling it primary", func() error {
-			if get(t, p, "/primary") == http.StatusOK {
+			if httpStatus(t, p, "/primary") == http.StatusOK {
 				return errors.New("200")
 			}
 			return nil
@@ -49,7 +49,7 @@ func TestMajority(t *testing.T) {
 		lost := others(nodes, survivor)
 		cluster.PowerOff(t, nodes...)
 
-		before := snapshotOf(t, survivor.Dir)
+		before := describeFiles(t, survivor.Dir)
 		for _, typed := range []string{"", "yes\n", lost[0].Name + "\n"} {
 			if r := survivor.CLIWithInput(typed, "recover"); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
 				t.Errorf("recover with %q typed: exit %d %s", typed, r.Code, r.Err)
@@ -58,7 +58,7 @@ func TestMajority(t *testing.T) {
 		if r := survivor.CLI("recover", "--dry-run"); r.Code != 0 || !strings.Contains(r.Out, "incarnation 1") {
 			t.Errorf("recover --dry-run: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
-		if after := snapshotOf(t, survivor.Dir); after != before {
+		if after := describeFiles(t, survivor.Dir); after != before {
 			t.Errorf("an unconfirmed recover changed something:\n%s\n%s", before, after)
 		}
 
@@ -104,7 +104,7 @@ func TestMajority(t *testing.T) {
 		c.WaitHealthy()
 	})
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
 // enoughToElect is several times the longest election timeout.
@@ -140,11 +140,11 @@ func joinTogether(t *testing.T, survivor *cluster.Node, lost []*cluster.Node) {
 	survivor.Thaw(cluster.Agent)
 }
 
-// snapshotOf lists a node's own files with sizes and times, PostgreSQL's aside.
-func snapshotOf(t *testing.T, dir string) string {
+// describeFiles lists a node's own files with sizes and times, PostgreSQL's aside.
+func describeFiles(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder
-	for _, path := range files(t, dir) {
+	for _, path := range listFiles(t, dir) {
 		if strings.HasPrefix(path, filepath.Join(dir, "pgdata")+"/") || strings.HasSuffix(path, ".lock") {
 			continue
 		}

@@ -33,8 +33,8 @@ func TestModes(t *testing.T) {
 		began, refused := time.Now(), len(trio.Refused())
 		p := c.WaitPrimary(1)
 		for _, mode := range []fsm.Mode{fsm.On, fsm.Off, fsm.Quorum, fsm.On} {
-			policy(t, c, 1, "mode="+string(mode))
-			waitNames(t, c, p, mode)
+			setGroupSettings(t, c, 1, "mode="+string(mode))
+			waitSyncNames(t, c, p, mode)
 			trio.WaitAck()
 		}
 		first := others(workers, p)[0]
@@ -55,7 +55,7 @@ func TestModes(t *testing.T) {
 			t.Errorf("writes had errors: %v", now[refused:])
 		}
 		gap, _ := trio.Gap(began)
-		tell(t, "the longest pause while modes change", gap)
+		logDuration(t, "the longest pause while modes change", gap)
 		mustRun(t, c.Nodes[0], "config", "set", "--group", "1", "early_failover=true")
 	})
 
@@ -64,15 +64,15 @@ func TestModes(t *testing.T) {
 		old.PowerOff()
 		p := c.WaitPrimary(1, old)
 		trio.WaitAck()
-		waitNames(t, c, p, fsm.On)
+		waitSyncNames(t, c, p, fsm.On)
 		old.Start()
 		c.WaitHealthy()
 	})
 
 	c.Run("strict without standbys", func(t *testing.T) {
-		policy(t, c, 1, "mode=quorum", "strict=true")
+		setGroupSettings(t, c, 1, "mode=quorum", "strict=true")
 		p := c.WaitPrimary(1)
-		waitNames(t, c, p, fsm.Quorum)
+		waitSyncNames(t, c, p, fsm.Quorum)
 		trio.WaitAck()
 		gone := others(workers, p)
 		cluster.PowerOff(t, gone...)
@@ -91,7 +91,7 @@ func TestModes(t *testing.T) {
 	})
 
 	c.Run("a strict pair fails over", func(t *testing.T) {
-		policy(t, c, 0, "strict=true")
+		setGroupSettings(t, c, 0, "strict=true")
 		old := c.WaitPrimary(0)
 		s := old.WriteLocally()
 		s.WaitWrites(1)
@@ -110,7 +110,7 @@ func TestModes(t *testing.T) {
 		identity := inode(t, old.DataDir())
 		old.Start()
 		pair.WaitAck()
-		if inode(t, old.DataDir()) != identity || len(files(t, old.Dir+"/pg/set-aside")) == 0 {
+		if inode(t, old.DataDir()) != identity || len(listFiles(t, old.Dir+"/pg/set-aside")) == 0 {
 			t.Error("the old primary should have been rewound, with its log set aside, before the new one opened")
 		}
 		c.WaitHealthy()
@@ -119,7 +119,7 @@ func TestModes(t *testing.T) {
 	trio.Check()
 }
 
-func policy(t *testing.T, c *cluster.Cluster, group int, args ...string) {
+func setGroupSettings(t *testing.T, c *cluster.Cluster, group int, args ...string) {
 	t.Helper()
 	r := c.Nodes[0].CLI(append([]string{"config", "set", "--group", fmt.Sprint(group)}, args...)...)
 	if r.Code != 0 {
@@ -127,8 +127,8 @@ func policy(t *testing.T, c *cluster.Cluster, group int, args ...string) {
 	}
 }
 
-// waitNames waits until the primary's setting is the one that the mode asks for, with all standbys in it and the change at its end.
-func waitNames(t *testing.T, c *cluster.Cluster, p *cluster.Node, mode fsm.Mode) {
+// waitSyncNames waits until the primary's setting is the one that the mode asks for, with all standbys in it and the change at its end.
+func waitSyncNames(t *testing.T, c *cluster.Cluster, p *cluster.Node, mode fsm.Mode) {
 	t.Helper()
 	c.Eventually("synchronous_standby_names is that of mode "+string(mode), func() error {
 		p := c.WaitPrimary(p.Group)

@@ -102,9 +102,9 @@ func TestMonitoring(t *testing.T) {
 
 	c.Run("paused", func(t *testing.T) {
 		mustRun(t, w1, "config", "set", "--group", "0", "automatic_failover=false")
-		c.Eventually("the alert's metric", func() error { return says(t, c, "matriarch_group_paused", 1) })
+		c.Eventually("the alert's metric", func() error { return checkGroupMetric(t, c, "matriarch_group_paused", 1) })
 		mustRun(t, w1, "config", "set", "--group", "0", "automatic_failover=true")
-		c.Eventually("its end", func() error { return says(t, c, "matriarch_group_paused", 0) })
+		c.Eventually("its end", func() error { return checkGroupMetric(t, c, "matriarch_group_paused", 0) })
 	})
 
 	c.Run("commits wait, then go on with one copy, then with two", func(t *testing.T) {
@@ -112,12 +112,12 @@ func TestMonitoring(t *testing.T) {
 		primary := c.WaitPrimary(0)
 		standby := others(c.Nodes[:2], primary)[0]
 		standby.PowerOff()
-		c.Eventually("the alert's metric", func() error { return says(t, c, "matriarch_group_waiting", 1) })
+		c.Eventually("the alert's metric", func() error { return checkGroupMetric(t, c, "matriarch_group_waiting", 1) })
 		mustRun(t, w1, "config", "set", "--group", "0", "strict=false")
-		c.Eventually("its end", func() error { return says(t, c, "matriarch_group_waiting", 0) })
+		c.Eventually("its end", func() error { return checkGroupMetric(t, c, "matriarch_group_waiting", 0) })
 		standby.Start()
 		c.WaitHealthy()
-		c.Eventually("it is not degraded", func() error { return says(t, c, "matriarch_group_degraded", 0) })
+		c.Eventually("it is not degraded", func() error { return checkGroupMetric(t, c, "matriarch_group_degraded", 0) })
 	})
 }
 
@@ -146,8 +146,8 @@ func scrape(t *testing.T, n *cluster.Node) string {
 	return string(b)
 }
 
-// says reports whether the leader exports this value for group 0.
-func says(t *testing.T, c *cluster.Cluster, metric string, value int) error {
+// checkGroupMetric reports whether the leader exports this value for group 0.
+func checkGroupMetric(t *testing.T, c *cluster.Cluster, metric string, value int) error {
 	t.Helper()
 	last := "nobody exports it"
 	for _, n := range c.Nodes {

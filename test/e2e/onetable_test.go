@@ -18,10 +18,10 @@ func TestBringBackDistributedTable(t *testing.T) {
 	c := backedUp(t, []string{"a1"}, []string{"b1"})
 	coordinator, worker := c.WaitPrimary(0), c.WaitPrimary(1)
 	for _, mode := range []string{"both", "off"} {
-		work(c, coordinator, "config", "set", "postgresql_tls="+mode, "--yes")
+		runWithRetry(c, coordinator, "config", "set", "postgresql_tls="+mode, "--yes")
 		c.WaitHealthy()
 	}
-	right(c, coordinator)
+	waitMetadataInSync(c, coordinator)
 	coordinator.Exec("app", "CREATE TABLE orders (id int PRIMARY KEY, state text)",
 		"SELECT create_distributed_table('orders', 'id', shard_count => 4)",
 		"INSERT INTO orders SELECT n, 'earlier' FROM generate_series(1, 100) n")
@@ -61,7 +61,7 @@ func TestBringBackDistributedTable(t *testing.T) {
 	if rows := strings.Count(string(dump), "\tearlier\n"); err != nil || rows != 100 {
 		t.Errorf("the dump has %d rows of that time, want 100: %v\n%s", rows, err, dump)
 	}
-	becomes(c, worker, "app", "SELECT count(*) FROM orders WHERE state = 'today'", 100)
+	waitQueryResult(c, worker, "app", "SELECT count(*) FROM orders WHERE state = 'today'", 100)
 }
 
 // makeScratchDir returns a temporary directory in which PostgreSQL's account can create files.

@@ -46,7 +46,7 @@ func timedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last view.
 func TestPage(t *testing.T) {
 	soak.Only(t)
 	browser.Need(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	old := c.WaitPrimary(0)
 	n, epoch := others(nodes, old)[0], c.GroupState(0).Epoch
 	certificate := func() string {
@@ -159,7 +159,7 @@ func TestPageActs(t *testing.T) {
 // TestTimelineIsTheClientsGap: the two differ by one keepalive at most. A busy machine delays the client alone, so each case has several tries.
 func TestTimelineIsTheClientsGap(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "leader_avoid=false")
 	w := c.Write(0)
 	for _, x := range []struct {
@@ -183,7 +183,7 @@ func TestTimelineIsTheClientsGap(t *testing.T) {
 					return fmt.Errorf("%+v", p.CLI("transfer-leader", to.Name))
 				})
 				for range 4 { // a node that has just started times nothing
-					renewed(c, p)
+					waitLeaseRenewed(c, p)
 				}
 				epoch, at := c.GroupState(0).Epoch, time.Now()
 				w.WaitAck()

@@ -18,7 +18,7 @@ import (
 
 // TestParameters: a DBA sets PostgreSQL's parameters for all servers by one command, without a file and without a restart of any agent.
 func TestParameters(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	set := func(n *cluster.Node, args ...string) string {
 		t.Helper()
 		r := n.CLI(append([]string{"config", "set"}, args...)...)
@@ -42,7 +42,7 @@ func TestParameters(t *testing.T) {
 	if r := nodes[0].CLI("config", "set", "-p", "work_mem=12 apples", "-p", "geqo=off"); r.Code == 0 || !strings.Contains(r.Err, "invalid value") {
 		t.Errorf("%s%s", r.Out, r.Err)
 	}
-	if err := listed(t, nodes[0], "max_connections 200 -> 150", true); err != nil {
+	if err := checkListOutput(t, nodes[0], "max_connections 200 -> 150", true); err != nil {
 		t.Error(err)
 	}
 	if r := nodes[0].CLI("restart", "--pending", "--yes"); r.Code != 0 {
@@ -102,7 +102,7 @@ func TestParameters(t *testing.T) {
 // way afterwards, not even when all hosts lose power.
 func TestParameterStopsNoServer(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	dir, err := os.MkdirTemp("/tmp", "broken")
 	if err == nil {
 		t.Cleanup(func() { _ = os.RemoveAll(dir) })
@@ -139,7 +139,7 @@ func TestParameterStopsNoServer(t *testing.T) {
 	if r := nodes[0].CLI("restart", "--pending", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "nothing was restarted") {
 		t.Errorf("another restart: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	if err := listed(t, nodes[0], "failed to start with shared_preload_libraries", true); err != nil {
+	if err := checkListOutput(t, nodes[0], "failed to start with shared_preload_libraries", true); err != nil {
 		t.Error(err)
 	}
 	told := 0
@@ -169,7 +169,7 @@ func TestParameterStopsNoServer(t *testing.T) {
 // TestTrial: a standby tries a value that needs a restart, takes over after the others meanwhile, and is rid of it when the time is over.
 func TestTrial(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	s, other := others(nodes, p)[0], others(nodes, p)[1]
 	run := func(args ...string) {
@@ -184,7 +184,7 @@ func TestTrial(t *testing.T) {
 	run("config", "try", "-p", "max_files_per_process=900", "--node", s.Name, "--yes")
 	waitSetting(c, s, "max_files_per_process", "900")
 	waitSetting(c, other, "max_files_per_process", "1000")
-	if err := listed(t, p, "testing new values of max_files_per_process for another", true); err != nil {
+	if err := checkListOutput(t, p, "testing new values of max_files_per_process for another", true); err != nil {
 		t.Error(err)
 	}
 	p.PowerOff()
@@ -205,7 +205,7 @@ func TestTrial(t *testing.T) {
 // TestImport: parameters move from the nodes' files to the cluster, and PostgreSQL does not notice.
 func TestImport(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	setParameters(c, nodes, func(p map[string]string) { p["work_mem"], p["max_files_per_process"] = "9MB", "900" })
 	mustRun(t, nodes[0], "restart", "--group", "0", "--yes")
 	if r := nodes[0].CLI("config", "import"); r.Code != 0 || !strings.Contains(r.Out, "n1, n2, n3:\n    postgresql.parameters.max_files_per_process\n    postgresql.parameters.work_mem") {
@@ -218,7 +218,7 @@ func TestImport(t *testing.T) {
 			t.Errorf("%s has %s %v", n.Name, got, err)
 		}
 	}
-	if err := listed(t, nodes[0], "restart pending", false); err != nil {
+	if err := checkListOutput(t, nodes[0], "restart pending", false); err != nil {
 		t.Error(err)
 	}
 }
@@ -248,7 +248,7 @@ func clientsNeedTLS(t *testing.T, c *cluster.Cluster, set func(*cluster.Node, ..
 // TestRaisedLimits: servers restart one by one with a higher limit, which a standby must have before its primary, and the primary is lost after each.
 func TestRaisedLimits(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	mustRun(t, nodes[0], "config", "set", "-p", "max_connections=260")
 	for _, n := range nodes {
@@ -270,7 +270,7 @@ func TestRaisedLimits(t *testing.T) {
 // TestLoweredLimits: a standby can only follow with a lower limit once its primary has it, and that primary is lost at each step of its restart.
 func TestLoweredLimits(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	for i, lost := range []struct {
 		when string
@@ -316,7 +316,7 @@ func TestLoweredLimits(t *testing.T) {
 // TestOwnLog: PostgreSQL writes its log itself. The agent still knows why a standby receives nothing, and neither a rewind nor a clone replaces a log.
 func TestOwnLog(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	mustRun(t, nodes[0], "config", "set", "-p", "logging_collector=on", "-p", "log_destination=csvlog", "-p", "wal_keep_size=0", "-p", "max_slot_wal_keep_size=1MB")
 	mustRun(t, nodes[0], "restart", "--pending", "--yes")

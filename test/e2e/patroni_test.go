@@ -19,7 +19,7 @@ import (
 
 // TestPatronisClients: what Patroni's clients ask for is done when they are answered, while load balancers ask the same port in clear.
 func TestPatronisClients(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	secret := filepath.Join(t.TempDir(), "password")
 	if err := os.WriteFile(secret, []byte("s3cret\n"), 0o600); err != nil {
 		t.Fatal(err)

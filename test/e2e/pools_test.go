@@ -34,7 +34,7 @@ func TestPools(t *testing.T) {
 	c1 := c.Bootstrap("c1")
 	workers := c.Join(1, "a1", "a2")
 	c.WaitHealthy()
-	right(c, c1)
+	waitMetadataInSync(c, c1)
 	c1.Exec("app", "CREATE TABLE notes (id bigint)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)")
 
 	set := func() cluster.Result { return c1.CLI("config", "set", fmt.Sprintf("citus_pool_port=%d", poolPort)) }
@@ -49,7 +49,7 @@ func TestPools(t *testing.T) {
 		}
 		return nil
 	})
-	right(c, c1)
+	waitMetadataInSync(c, c1)
 	write := func(from, to int) {
 		c.Eventually("rows are written through the pools", func() error {
 			conn, err := c1.Connect(t.Context(), "app")

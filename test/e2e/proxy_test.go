@@ -42,16 +42,16 @@ func TestProxy(t *testing.T) {
 		r, at := switchOver(c, entry, "--candidate", to.Name, "--yes")
 		t.Logf("the command says\n%s", r.Out)
 		w.WaitAck()
-		tell(t, "the gap of a switchover", w.LongestGap(at).Took)
+		logDuration(t, "the gap of a switchover", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: 57P01", "session: ended") // a commit that waits for a standby ends with a warning, and no error
 		c.WaitHealthy()
 	})
 
 	c.Run("postmaster killed", func(t *testing.T) {
 		old := c.WaitPrimary(0)
-		_, at := losesPostmaster(c, old)
+		_, at := killPostmasterUntilFailover(c, old)
 		w.WaitAck()
-		tell(t, "the gap of a killed postmaster", w.LongestGap(at).Took)
+		logDuration(t, "the gap of a killed postmaster", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: ended", "session: 57P01")
 		c.WaitHealthy()
 	})
@@ -61,7 +61,7 @@ func TestProxy(t *testing.T) {
 		at := old.PowerOff()
 		c.WaitPrimary(0, old)
 		w.WaitAck()
-		tell(t, "the gap of a killed node", w.LongestGap(at).Took)
+		logDuration(t, "the gap of a killed node", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: ended", "session: 57P01", "connect: 57P03") // a backend may outlive its postmaster by a sentence
 		old.Start()
 		c.WaitHealthy()
@@ -80,9 +80,9 @@ func TestProxy(t *testing.T) {
 		}()
 		before := c.GroupState(0).Epoch
 		at := old.FreezeAll()
-		waitNext(c, before)
+		waitNextPrimary(c, before)
 		w.WaitAck()
-		tell(t, "the gap of a frozen node", w.LongestGap(at).Took)
+		logDuration(t, "the gap of a frozen node", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: ended", "session: timeout", "connect: 57P03")
 		c.Eventually("the idle session to the deposed server ends", func() error {
 			select {
@@ -101,7 +101,7 @@ func TestProxy(t *testing.T) {
 	})
 
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
 // rolesAreServed looks where each listener of each node leads, and at what the node says of it.

@@ -10,7 +10,7 @@ import (
 // TestReadOnlyServers runs the commands that the status advises.
 func TestReadOnlyServers(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	p, standby := c.WaitPrimary(0), nodes[0]
 	if standby == p {
 		standby = nodes[1]
@@ -21,11 +21,11 @@ func TestReadOnlyServers(t *testing.T) {
 	if r := p.CLI("switchover", "--candidate", standby.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Err, name) {
 		t.Fatalf("%+v", r)
 	}
-	onSocket(t, p, "ALTER SYSTEM SET "+name+" = on", "ALTER DATABASE app SET "+name+" = on", reload)
+	execOnSocket(t, p, "ALTER SYSTEM SET "+name+" = on", "ALTER DATABASE app SET "+name+" = on", reload)
 	listSays(c, p, "X The cluster is not accepting writes")
 	mustRun(t, p, "psql", "--", "-c", `BEGIN READ WRITE; ALTER DATABASE "app" RESET `+name+"; COMMIT")
 	for _, node := range []string{p.Name, standby.Name} {
 		mustRun(t, p, "psql", "--node", node, "--", "-c", "ALTER SYSTEM RESET "+name, "-c", reload)
 	}
-	c.Eventually("the trouble is over", func() error { return listed(t, p, name+" is on by", false) })
+	c.Eventually("the trouble is over", func() error { return checkListOutput(t, p, name+" is on by", false) })
 }

@@ -21,7 +21,7 @@ func TestReplacedCluster(t *testing.T) {
 	lost := []*cluster.Node{c.WaitPrimary(0), c.WaitPrimary(1), c.WaitPrimary(2)}
 	coordinator := others([]*cluster.Node{c.Named("c1"), c.Named("c2")}, lost[0])[0]
 	worker := others([]*cluster.Node{c.Named("b1"), c.Named("b2")}, lost[2])[0]
-	right(c, coordinator)
+	waitMetadataInSync(c, coordinator)
 	lost[0].Exec("app", "CREATE TABLE t (id int)", "SELECT create_distributed_table('t', 'id', shard_count => 8)",
 		"INSERT INTO t SELECT generate_series(1, 20)")
 	c.WaitState("all nodes are voters", func(st view.Status) error {
@@ -47,7 +47,7 @@ func TestReplacedCluster(t *testing.T) {
 		rejoin(t, worker)
 		for _, n := range []*cluster.Node{worker, coordinator} { // The worker opens without a coordinator.
 			group := fmt.Sprint(c.State().Nodes[n.ID()].Group)
-			work(c, coordinator, "failover", "--group", group, "--candidate", n.Name, "--trust", "--yes")
+			runWithRetry(c, coordinator, "failover", "--group", group, "--candidate", n.Name, "--trust", "--yes")
 			t.Logf("%s: %s", n.Name, query[string](t, n, "SELECT string_agg(nodename, ' ') FROM pg_dist_node"))
 			for _, old := range lost {
 				if query[int](t, n, "SELECT count(*) FROM pg_dist_node WHERE nodename = '"+old.IP+"'") > 0 {
@@ -115,7 +115,7 @@ func TestReplacedCluster(t *testing.T) {
 			rejoin(t, n)
 		}
 		c.WaitHealthy()
-		right(c, coordinator)
+		waitMetadataInSync(c, coordinator)
 		c.WaitPrimary(0).Exec("app", "INSERT INTO t SELECT generate_series(21, 40)")
 		if rows := query[int](t, c.WaitPrimary(0), "SELECT count(*) FROM t"); rows != 40 {
 			t.Errorf("%d rows, want 40", rows)

@@ -189,6 +189,6 @@ func TestRefusals(t *testing.T) {
 		refused(t, host.JoinOnly(good, n1.Peer()), 1, "group 0", "nothing was changed")
 		host.Group = 0
 		host.Start()
-		c.WaitState("it is a standby", func(st status) error { return streams(st, host) })
+		c.WaitState("it is a standby", func(st status) error { return checkStreaming(st, host) })
 	})
 }

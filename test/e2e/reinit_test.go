@@ -11,7 +11,7 @@ import (
 
 // TestReinit: a standby is cloned anew, from the primary or another standby, and what it had is kept.
 func TestReinit(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	p := c.WaitPrimary(0)
 	standbys := slices.DeleteFunc(slices.Clone(nodes), func(n *cluster.Node) bool { return n == p })

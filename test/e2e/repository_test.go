@@ -147,7 +147,7 @@ func TestChecksumErrors(t *testing.T) {
 	c.WaitHealthy()
 	switchOver(c, p, "--yes")
 	c.WaitPrimary(0, p)
-	work(c, p, "backup", "create")
+	runWithRetry(c, p, "backup", "create")
 	mustRun(t, p, "backup", "verify")
 	if kept := c.GroupState(0).Backups.Catalog; len(kept) != 1 || kept[0].Label == good {
 		t.Errorf("want only the new backup: %+v", kept)
@@ -156,7 +156,7 @@ func TestChecksumErrors(t *testing.T) {
 	// The new primary passes the same check, and its clone replaces the damaged page.
 	c.WaitHealthy()
 	mustRun(t, p, "reinit", p.Name, "--one-copy", "--wait", "--yes")
-	becomes(c, p, "postgres", "SELECT count(*) FROM big", 20000) // A standby admits clients just after it streams.
+	waitQueryResult(c, p, "postgres", "SELECT count(*) FROM big", 20000) // A standby admits clients just after it streams.
 }
 
 // TestChecksumErrorsWithScript checks the report and retention of a tool that stores no backup of damaged data.

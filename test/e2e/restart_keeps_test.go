@@ -14,7 +14,7 @@ import (
 // TestSlotsAndUnloggedTables checks what restarts keep, and what a switchover and a failover report.
 func TestSlotsAndUnloggedTables(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	primary := c.WaitPrimary(0)
 	primary.Exec(cluster.Database,
 		"CREATE TABLE cdc (n int)", "CREATE UNLOGGED TABLE cache AS SELECT generate_series(1, 1000) n")
@@ -94,11 +94,11 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 // it finds a running server to adopt, as it does when pg_ctl is faster than its own start.
 func TestRestartByHandKeepsStandbys(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	primary := c.WaitPrimary(0)
 	mustRun(t, primary, "config", "set", "--group", "0", "automatic_failover=false")
 	primary.Stop()
-	byHand(t, primary, "restart")
+	runPgCtl(t, primary, "restart")
 	c.WaitState("the lease has ended", func(st view.Status) error {
 		if st.State.Groups[0].HasHolder() {
 			return errors.New("it is held")
@@ -112,7 +112,7 @@ func TestRestartByHandKeepsStandbys(t *testing.T) {
 	}
 	primary.Exec(cluster.Database, "CREATE TABLE after_restart AS SELECT 1 AS n")
 	for _, standby := range others(nodes, primary) {
-		becomes(c, standby, cluster.Database, "SELECT count(*) FROM after_restart", 1)
+		waitQueryResult(c, standby, cluster.Database, "SELECT count(*) FROM after_restart", 1)
 		if aside, _ := filepath.Glob(standby.DataDir() + ".set-aside*"); len(aside) > 0 {
 			t.Errorf("%s was cloned again: %v", standby.Name, aside)
 		}

@@ -19,7 +19,7 @@ import (
 func TestRestore(t *testing.T) {
 	needsPgBackRest(t)
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	if r := nodes[0].CLI("config", "set", "backup=pgbackrest"); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
 	}
@@ -94,7 +94,7 @@ func deleteAll(t *testing.T, p *cluster.Node) string {
 func TestRestoreTargets(t *testing.T) {
 	needsPgBackRest(t)
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
 	add := func() { c.WaitPrimary(0).Exec(cluster.Database, "INSERT INTO marks VALUES (1)") }

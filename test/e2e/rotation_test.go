@@ -115,7 +115,7 @@ func (r rotation) wantReplaced(t *testing.T, nodes ...*cluster.Node) {
 // ends an agent, a host or the command itself. The cluster stays whole, and the command, run again, goes on or goes back.
 func TestRotationInterrupted(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	n1, n2, n3 := nodes[0], nodes[1], nodes[2]
 	mustRun(t, n1, "config", "set", "--group", "0", "early_failover=false") // a machine that stands still shall cost nothing here
 	w := c.Write(0)
@@ -138,10 +138,10 @@ func TestRotationInterrupted(t *testing.T) {
 			n.Start()
 			return
 		}
-		renewed(c, p)
+		waitLeaseRenewed(c, p)
 		epoch, at := c.GroupState(0).Epoch, p.Kill9(cluster.Agent)
 		p.Start()
-		if !returned(c, p, epoch, at) {
+		if !waitAgentBack(c, p, epoch, at) {
 			c.T.Log("the agent was away for too long on this machine: whether anybody notices is not judged")
 			c.WaitHealthy()
 			w.WaitAck()
@@ -250,7 +250,7 @@ func TestRotationInterrupted(t *testing.T) {
 	})
 
 	if gap, _ := w.Gap(began); inTime {
-		tell(t, "the longest pause of the writer", gap)
+		logDuration(t, "the longest pause of the writer", gap)
 	}
 
 	c.Run("a node is away all the time", func(t *testing.T) {

@@ -20,7 +20,7 @@ func aStandby(c *cluster.Cluster) *cluster.Node { return others(c.Nodes, c.WaitP
 // TestRunbooksOfNotes follows the runbooks of what can wait for the morning.
 func TestRunbooksOfNotes(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	at := nodes[0]
 
 	followRunbook(c, "settings", func(t *testing.T, o *operator) {
@@ -77,10 +77,10 @@ func TestRunbooksOfNotes(t *testing.T) {
 		p := c.WaitPrimary(0)
 		mustRun(t, at, "maintenance", "begin", "--yes", "--for", "1s")
 		o.sees("maintenance-overdue")
-		byHand(t, p, "stop")
+		runPgCtl(t, p, "stop")
 		o.sees("primary-stopped")
 		o.next(at, "stopped")
-		byHand(t, p, "start")
+		runPgCtl(t, p, "start")
 		o.fixed("primary-stopped")
 		o.next(at)
 		o.fixed("maintenance-overdue")
@@ -114,7 +114,7 @@ func TestRunbooksOfNotes(t *testing.T) {
 		}
 		o.with("DIRECTORY", dir).next(cloned)
 		o.next(cloned)
-		c.Eventually("its end", func() error { return listed(t, at, cloned.Name+" has set aside", false) })
+		c.Eventually("its end", func() error { return checkListOutput(t, at, cloned.Name+" has set aside", false) })
 	})
 }
 
@@ -124,7 +124,7 @@ func TestRunbooksOfHosts(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: needs root")
 	}
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	at, small := nodes[0], nodes[2]
 	disk := ownWAL(t, c, small)
 	w := c.Write(0)
@@ -175,7 +175,7 @@ func TestRunbooksOfHosts(t *testing.T) {
 // TestRunbooksOfOutages follows the runbooks of groups that take no writes.
 func TestRunbooksOfOutages(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	workers := c.Join(1, "w1", "w2")
 	c.WaitHealthy()
 	at := workers[0]
@@ -219,7 +219,7 @@ func TestRunbooksOfOutages(t *testing.T) {
 			p := c.WaitPrimary(0)
 			rest := others(nodes, p)
 			cluster.PowerOff(t, p, rest[0])
-			c.WaitState("the group waits for more", waitsForMore)
+			c.WaitState("the group waits for more", checkElectionWaits)
 			if o.sees("no-primary").Since.IsZero() {
 				t.Error("the trouble has no beginning")
 			}
@@ -338,7 +338,7 @@ func TestRunbooksOfBackups(t *testing.T) {
 	followRunbook(c, "archive-behind", func(t *testing.T, o *operator) {
 		p := c.WaitPrimary(0)
 		permit(t, "archive", 0)
-		fill(p, 2)
+		writeSegments(p, 2)
 		o.sees("archive-failing")
 		o.next(p, "cannot archive WAL")
 		o.next(p)

@@ -20,7 +20,7 @@ import (
 // TestRunbooks makes what alerts are about happen, reads the metric as Prometheus would, and does what the runbook says until it is over.
 func TestRunbooks(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 
 	followRunbook(c, "certificate-expires", func(t *testing.T, o *operator) {
 		standby := others(nodes, c.WaitPrimary(0))[0]
@@ -128,7 +128,7 @@ func TestRunbooks(t *testing.T) {
 	})
 
 	followRunbook(c, "slow-disk", func(t *testing.T, o *operator) { slowDisk(t, c, o) })
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
 // slowDisk gives the log of the control plane a disk of its own, as the runbook says, and has it hang for a moment again and again.

@@ -115,7 +115,7 @@ func TestSecurity(t *testing.T) {
 	})
 
 	gap, _ := w.Gap(began)
-	tell(t, "the longest pause of the writer", gap)
+	logDuration(t, "the longest pause of the writer", gap)
 	w.Check()
 	// To PostgreSQL a proxy's clients come from a node's address: that alone must not make anybody a member.
 	c.Run("strangers at the proxy", func(t *testing.T) {

@@ -64,7 +64,7 @@ func fails(c *cluster.Cluster) {
 // TestSettings: what people write into PostgreSQL's files, or ask it, stops no failover and clones no standby.
 func TestSettings(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	c.RunLimited(3, cluster.Subtest{Name: "words of its log", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := others(nodes, p)[0]
@@ -121,7 +121,7 @@ func TestSettings(t *testing.T) {
 			for _, n := range nodes {
 				waitSetting(c, n, "max_connections", v)
 			}
-			c.Eventually("nothing waits any more", func() error { return listed(t, nodes[0], "restart pending", false) })
+			c.Eventually("nothing waits any more", func() error { return checkListOutput(t, nodes[0], "restart pending", false) })
 		}
 	}}, cluster.Subtest{Name: "a value that it does not start with", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
@@ -160,7 +160,7 @@ func TestSettings(t *testing.T) {
 				c.WaitHealthy()
 			}
 			listen("0.0.0.0:6499")
-			c.Eventually("list tells when it counts", func() error { return listed(t, n, "postgresql.listen is", true) })
+			c.Eventually("list tells when it counts", func() error { return checkListOutput(t, n, "postgresql.listen is", true) })
 			listen(was)
 		}
 		fails(c)

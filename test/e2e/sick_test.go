@@ -64,7 +64,7 @@ func taken(c *cluster.Cluster) (n int) {
 // not again while it cools down.
 func TestSickPostmaster(t *testing.T) {
 	soak.Only(t)
-	c, _ := three(t)
+	c, _ := startThreeNodes(t)
 	w := c.Write(0)
 	var old, second *cluster.Node
 
@@ -86,10 +86,10 @@ func TestSickPostmaster(t *testing.T) {
 			if _, err := conn.Exec(t.Context(), "SELECT length(repeat('x', 900000000))"); err == nil {
 				t.Fatal("the kernel let a session have it")
 			}
-			moved = waitNext(c, epoch) != old || moved // its agent lives: it is elected again if it is back first
+			moved = waitNextPrimary(c, epoch) != old || moved // its agent lives: it is elected again if it is back first
 			w.WaitAck()
 			gap, _ := w.Gap(at)
-			tell(t, "the gap after the kernel ended one session", gap)
+			logDuration(t, "the gap after the kernel ended one session", gap)
 			// The lease does not wait for a log that is read slowly.
 			told = strings.Contains(fmt.Sprint(view.History(c.State(), 0, nil)), "was terminated by signal 9") || told
 			c.WaitHealthy()
@@ -105,7 +105,7 @@ func TestSickPostmaster(t *testing.T) {
 		second = c.WaitPrimary(0, old)
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, "the gap of the writer, whose session went on at first,", gap)
+		logDuration(t, "the gap of the writer, whose session went on at first,", gap)
 		history := fmt.Sprint(view.History(c.State(), 0, nil))
 		if !strings.Contains(history, old.Name+" is unhealthy: the postmaster is stopped (by SIGSTOP") {
 			t.Errorf("the history does not say why: %s", history)
@@ -156,7 +156,7 @@ func TestSickPostmaster(t *testing.T) {
 		}
 	})
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
 // limitMemory moves a process to where it may have so many bytes; the kernel ends it when it takes more.
@@ -261,7 +261,7 @@ func TestSickDisk(t *testing.T) {
 			t.Skip(err)
 		}
 	}
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	d := ownWAL(t, c, nodes[1])
 	sick, other := nodes[1], nodes[0]
 	sickSettings(t, c, "unhealthy_after=3s", "unhealthy_cooldown=1s")
@@ -278,14 +278,14 @@ func TestSickDisk(t *testing.T) {
 			next := c.WaitPrimary(0, sick)
 			w.WaitAck()
 			gap, _ := w.Gap(at)
-			tell(t, "the gap after: "+name, gap)
+			logDuration(t, "the gap after: "+name, gap)
 			waitSick(c, sick, reason)
 			listSays(c, other, sick.Name+" is unhealthy: "+words)
 			epoch := c.GroupState(0).Epoch
 			cure()
 			waitSick(c, sick, "")
 			c.WaitHealthy()
-			if now := c.GroupState(0); (now.Epoch != epoch || now.Lease.Holder != next.ID()) && !stoodStill(c.State(), epoch) {
+			if now := c.GroupState(0); (now.Epoch != epoch || now.Lease.Holder != next.ID()) && !revokedAfterStall(c.State(), epoch) {
 				t.Errorf("epoch %s of %s became %s of %s", epoch, next.Name, now.Epoch, c.State().Name(now.Lease.Holder))
 			}
 			lastOf(t, c, fsm.EventHealthy)
@@ -314,7 +314,7 @@ func TestSickDisk(t *testing.T) {
 	})
 	c.RunLimited(1, chapters...)
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
 // lastOf finds the newest line of a kind in the history.

@@ -20,7 +20,7 @@ import (
 // TestSlots: what a consumer of a permanent slot has not confirmed comes after a failover, too, and slots of nobody known are left alone.
 func TestSlots(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	p.Exec(cluster.Database, "CREATE TABLE cdc (n int PRIMARY KEY)")
 

@@ -75,7 +75,7 @@ func outrun(c *cluster.Cluster, p *cluster.Node) {
 		c.T.Fatal(err)
 	}
 	c.Eventually("the primary has removed "+name, func() error {
-		fill(p, 1)
+		writeSegments(p, 1)
 		p.Exec("postgres", "CHECKPOINT")
 		if _, err := os.Stat(filepath.Join(p.DataDir(), "pg_wal", name)); err == nil {
 			return errors.New("it is there")
@@ -126,7 +126,7 @@ func (s steered) holdClone(n *cluster.Node, verb string, flags ...string) (relea
 // in the middle. The standby streams all the same, without a second clone, and can take over.
 func TestStandbyFromBackup(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	repo := newSteered(c)
 	w := c.Write(0)
 	s := c.WaitPrimary(0)
@@ -170,12 +170,12 @@ func TestStandbyFromBackup(t *testing.T) {
 // TestBackupFailsAClone: a member takes the place of a backup that fails, and the old data counts in an election until the new is complete.
 func TestBackupFailsAClone(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	repo := newSteered(c)
 	w := c.Write(0)
 	p := c.WaitPrimary(0)
 	s := others(nodes, p)[0]
-	fill(p, 1)
+	writeSegments(p, 1)
 	lost, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
 	if err != nil {
 		t.Fatal(err)
@@ -194,7 +194,7 @@ func TestBackupFailsAClone(t *testing.T) {
 		c.WaitHealthy()
 	}
 	repo.before("push", "")
-	fill(p, 1)
+	writeSegments(p, 1)
 	succeeds(c, p, "backup", "create")
 
 	defer repo.holdClone(s, "restore")()

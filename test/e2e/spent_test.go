@@ -15,7 +15,7 @@ import (
 // TestSpentEpoch: an agent makes its sentinel refuse an epoch and is killed before it gives the lease back. The one after it does.
 func TestSpentEpoch(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w, old := c.Write(0), c.WaitPrimary(0)
 	// The agents that are killed shall cost no election, nor the lease.
 	mustRun(t, old, "config", "set", "leader_avoid=false")
@@ -43,7 +43,7 @@ func TestSpentEpoch(t *testing.T) {
 		c.WaitHealthy()
 	}
 	old.PowerOff()
-	p := waitNext(c, spent)
+	p := waitNextPrimary(c, spent)
 	w.WaitAck()
 	told := false
 	for _, h := range c.State().History[0] {
@@ -63,5 +63,5 @@ func TestSpentEpoch(t *testing.T) {
 	old.Start()
 	c.WaitHealthy()
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }

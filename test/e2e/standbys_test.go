@@ -20,11 +20,11 @@ import (
 // None is cloned on the way, and the delayed one never shows the mistake.
 func TestKindsOfStandbys(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	more := c.Join(0, "n4", "n5")
 	p, relay, leaf, cold, late := nodes[0], nodes[1], nodes[2], more[0], more[1]
 	c.WaitHealthy()
-	newFolder(c)
+	newArchiveDir(c)
 	holds := func(n *cluster.Node, sql string, args ...any) {
 		t.Helper()
 		c.Eventually(fmt.Sprint(n.Name, ": ", sql, args), func() error {
@@ -37,7 +37,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	}
 	shows := func(text string) {
 		t.Helper()
-		c.Eventually("list says "+text, func() error { return listed(t, leaf, text, true) })
+		c.Eventually("list says "+text, func() error { return checkListOutput(t, leaf, text, true) })
 	}
 	const from = "SELECT sender_host = $1 AND status = 'streaming' FROM pg_stat_wal_receiver"
 	round := 0
@@ -69,7 +69,7 @@ func TestKindsOfStandbys(t *testing.T) {
 		shows(text)
 	}
 	settled(relay, relay)
-	holds(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(leaf.ID()), position(t, p).String())
+	holds(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(leaf.ID()), currentLSN(t, p).String())
 	for url, want := range map[string]int{
 		leaf.API() + "/replica": 200, leaf.API() + "/quorum": 503, late.API() + "/replica": 503,
 		cold.API() + "/replica?replication_state=in+archive+recovery": 200, cold.API() + "/replica?replication_state=streaming": 503,
@@ -101,7 +101,7 @@ func TestKindsOfStandbys(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.Exec("postgres", "SET synchronous_commit = local", "CREATE TABLE public.lost ()")
-	holds(late, "SELECT pg_last_wal_receive_lsn() >= $1::pg_lsn", position(t, p).String())
+	holds(late, "SELECT pg_last_wal_receive_lsn() >= $1::pg_lsn", currentLSN(t, p).String())
 	p.PowerOff()
 	next := c.WaitPrimary(0, p)
 	w.WaitAck()

@@ -44,7 +44,7 @@ type intruder struct {
 // docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder rests meanwhile.
 func TestStolenNode(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	primary := c.WaitPrimary(0)
 	x := &intruder{c: c, stolen: others(nodes, primary)[0], target: primary, ways: map[string]func() error{}}
 	remaining := others(nodes, x.stolen)

@@ -39,8 +39,8 @@ func TestOrderlyStop(t *testing.T) {
 		}
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, "stopping the primary of two", gap)
-		allGone(c, old)
+		logDuration(t, "stopping the primary of two", gap)
+		waitNoProcesses(c, old)
 		old.Start()
 		c.WaitHealthy()
 		c.WaitState("the stopped node confirms commits again", func(st view.Status) error {
@@ -57,7 +57,7 @@ func TestOrderlyStop(t *testing.T) {
 		s.Interrupt()
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, "stopping the only standby", gap)
+		logDuration(t, "stopping the only standby", gap)
 		s.Start()
 		c.WaitHealthy()
 	})
@@ -69,9 +69,9 @@ func TestOrderlyStop(t *testing.T) {
 			wg.Go(n.Interrupt)
 		}
 		wg.Wait()
-		tell(t, "stopping everything", time.Since(began))
+		logDuration(t, "stopping everything", time.Since(began))
 		for _, n := range c.Nodes {
-			allGone(c, n)
+			waitNoProcesses(c, n)
 			if log := n.Log(); !strings.Contains(log, "shutting down the node and PostgreSQL") {
 				t.Errorf("%s did not end in good order", n.Name)
 			}

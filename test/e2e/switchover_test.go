@@ -15,7 +15,7 @@ import (
 
 // TestSwitchover hands a group over and restarts it while a client writes.
 func TestSwitchover(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 
 	c.Run("to a candidate", func(t *testing.T) {
@@ -50,7 +50,7 @@ func TestSwitchover(t *testing.T) {
 		}
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, fmt.Sprintf("switching over from %s to %s", old.Name, to.Name), gap)
+		logDuration(t, fmt.Sprintf("switching over from %s to %s", old.Name, to.Name), gap)
 		c.WaitHealthy()
 		if inode(t, old.DataDir()) != identity {
 			t.Error("the old primary was cloned: it should just follow")
@@ -81,7 +81,7 @@ func TestSwitchover(t *testing.T) {
 		to.Freeze(cluster.Agent)
 		r := others(standbys, to)[0].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force", "--yes")
 		to.Thaw(cluster.Agent)
-		if r.Code != 1 || c.GroupState(0).Epoch != epoch && !stoodStill(c.State(), epoch) {
+		if r.Code != 1 || c.GroupState(0).Epoch != epoch && !revokedAfterStall(c.State(), epoch) {
 			t.Errorf("exit %d, epoch %s after %s\n%s%s", r.Code, c.GroupState(0).Epoch, epoch, r.Out, r.Err)
 		}
 		if strings.Contains(r.Err, "timed out after") || strings.Contains(r.Err, "took longer than") {
@@ -97,7 +97,7 @@ func TestSwitchover(t *testing.T) {
 		refused := func(why string, args ...string) {
 			t.Helper()
 			r := old.CLI(append([]string{"switchover", "--group", "0", "--candidate", to.Name, "--yes"}, args...)...)
-			if r.Code != 1 || c.GroupState(0).Epoch != epoch && !stoodStill(c.State(), epoch) {
+			if r.Code != 1 || c.GroupState(0).Epoch != epoch && !revokedAfterStall(c.State(), epoch) {
 				t.Errorf("%s: exit %d, epoch %s after %s\n%s%s", why, r.Code, c.GroupState(0).Epoch, epoch, r.Out, r.Err)
 			}
 			t.Log(r.Err)
@@ -136,7 +136,7 @@ func TestSwitchover(t *testing.T) {
 			}
 			return nil
 		})
-		if got := c.GroupState(0); got.Epoch != epoch && !stoodStill(c.State(), epoch) || got.Op != nil {
+		if got := c.GroupState(0); got.Epoch != epoch && !revokedAfterStall(c.State(), epoch) || got.Op != nil {
 			t.Errorf("epoch %s became %s, operation %+v", epoch, got.Epoch, got.Op)
 		}
 	})
@@ -183,7 +183,7 @@ func TestSwitchover(t *testing.T) {
 		})
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		tell(t, "restarting", gap)
+		logDuration(t, "restarting", gap)
 		for _, n := range nodes {
 			if n.PID(cluster.Postmaster) == pids[n.Name] {
 				t.Errorf("%s was not restarted", n.Name)
@@ -196,13 +196,13 @@ func TestSwitchover(t *testing.T) {
 	})
 
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
 // TestSwitchoverBroken kills somebody in the phases that take long enough to be met; the simulation does so in every phase.
 func TestSwitchoverBroken(t *testing.T) {
 	soak.Only(t)
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	var chapters []cluster.Subtest
 	for _, phase := range []fsm.OperationPhase{fsm.Demote, fsm.Promote} {
@@ -249,11 +249,11 @@ func TestSwitchoverBroken(t *testing.T) {
 				w.WaitAck()
 				v.mend(old, to, leader)
 				c.WaitHealthy()
-				noneLeftOver(c, 0)
+				waitNoOperation(c, 0)
 			}})
 		}
 	}
 	c.RunLimited(2, chapters...)
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }

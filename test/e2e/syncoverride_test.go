@@ -15,7 +15,7 @@ import (
 
 // TestOverriddenSynchronousStandbyNames changes the setting behind the agent's back in several ways.
 func TestOverriddenSynchronousStandbyNames(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "degrade_after=1h")
 	primary := c.WaitPrimary(0)
 	recorded := showSetting(t, primary, "synchronous_standby_names")
@@ -35,7 +35,7 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(primary.DataDir(), "postgresql.conf"), []byte(conf), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		onSocket(t, primary, "ALTER SYSTEM SET synchronous_commit = local")
+		execOnSocket(t, primary, "ALTER SYSTEM SET synchronous_commit = local")
 		reloadAndWait(c, primary)
 		if got := showSetting(t, primary, "synchronous_standby_names"); got != recorded {
 			t.Errorf("synchronous_standby_names is %q, want %q", got, recorded)
@@ -50,7 +50,7 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 			c.WaitHealthy()
 			resume := stopReceivers(t, others(nodes, primary))
 			defer resume()
-			onSocket(t, primary, "ALTER SYSTEM SET synchronous_standby_names = '"+value+"'", "SELECT pg_reload_conf()")
+			execOnSocket(t, primary, "ALTER SYSTEM SET synchronous_standby_names = '"+value+"'", "SELECT pg_reload_conf()")
 			c.WaitState("the override is recorded", func(st view.Status) error {
 				if sync := st.State.Groups[0].Sync; !sync.Overridden || sync.Sets[0].K != 0 {
 					return fmt.Errorf("the synchronous set is %+v", sync)

@@ -21,7 +21,7 @@ import (
 
 // TestUsers has people who are on no node work on a cluster: each by a role, through any one node, until they are removed.
 func TestUsers(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	n1, n3 := nodes[0], nodes[2]
 	home := t.TempDir()
 	anna := cluster.Laptop(t, home)
@@ -125,7 +125,7 @@ func TestUsers(t *testing.T) {
 		}
 		p := c.WaitPrimary(0)
 		for _, role := range []string{"postgres", "matriarch_manager", "matriarch_replication"} {
-			if conn, err := knock(t, p, role, "", &stranger{net.ParseIP(n3.IP), carrying(t, a.Key, role)}); err == nil {
+			if conn, err := tryLogin(t, p, role, "", &tlsClient{net.ParseIP(n3.IP), carrying(t, a.Key, role)}); err == nil {
 				_ = conn.Close(t.Context())
 				t.Errorf("it opens PostgreSQL as %s", role)
 			}

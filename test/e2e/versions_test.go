@@ -83,12 +83,12 @@ func TestMixedVersions(t *testing.T) {
 		w.WaitAck()
 	})
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
 
 // TestSnapshotRestore rebuilds the control plane from a file, on a host that has lost all but PostgreSQL's data.
 func TestSnapshotRestore(t *testing.T) {
-	c, nodes := three(t)
+	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	w.WaitAck()
 	primary := c.WaitPrimary(0)
@@ -152,5 +152,5 @@ func TestSnapshotRestore(t *testing.T) {
 		t.Errorf("epoch %s is none of the new incarnation", e)
 	}
 	w.Check()
-	timelinesAgree(t, c)
+	waitSameTimeline(t, c)
 }
