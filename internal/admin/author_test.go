@@ -56,7 +56,7 @@ func forgeAuthors(t *testing.T, v reflect.Value) (count int) {
 		}
 		for f, value := range v.Fields() {
 			if f.Name == "By" && f.Type != reflect.TypeFor[fsm.Author]() {
-				t.Errorf("%s.By is no fsm.Author, so a client can forge it", v.Type())
+				t.Errorf("%s.By is not an fsm.Author, so a client can forge it", v.Type())
 			}
 			if f.IsExported() && f.Type != reflect.TypeFor[fsm.Reason]() { // A Reason is recursive.
 				count += forgeAuthors(t, value)
@@ -94,7 +94,7 @@ func TestNoCommandKeepsForgedAuthor(t *testing.T) {
 	}
 }
 
-func TestUsersCheckToolsAsThemselves(t *testing.T) {
+func TestRepositoryCheckIsAttributedToUser(t *testing.T) {
 	body := []byte(`{"tool":"/tmp/x","by":{"kind":"account","name":"root","host":"h1"}}`)
 	got, err := rpc.Lookup(CheckRepository.Name).SetAuthor("anna", body)
 	if err != nil || string(got) != `{"tool":"/tmp/x","by":{"kind":"user","name":"anna"}}` {
@@ -102,15 +102,16 @@ func TestUsersCheckToolsAsThemselves(t *testing.T) {
 	}
 }
 
-func TestUsersLogInAsThemselves(t *testing.T) {
+func TestLoginLinkIsAttributedToUser(t *testing.T) {
 	got, err := rpc.Lookup(Page.Name).SetAuthor("anna", []byte(`{"by":"root@h1","user":false}`))
 	if err != nil || string(got) != `{"by":"anna","user":true}` {
 		t.Errorf("%s, %v", got, err)
 	}
 }
 
-// A user chooses the type and the body of a command, and nothing else of its envelope. The node that carries the
-// command out receives the command that the permission check has seen, without ambiguous keys.
+// TestSetAuthorRebuildsEnvelope checks that a user controls only the type and the body of a command, and no other field
+// of its envelope. The executing node must receive the same command that the permission check has seen, without
+// ambiguous JSON keys.
 func TestSetAuthorRebuildsEnvelope(t *testing.T) {
 	body := []byte(`{"type":"user_put","TYPE":"group_set","id":"forged","ignore":true,"at":"2001-01-01T00:00:00Z",
 		"body":{"retired":true},"Body":{"group":1,"by":{"kind":"user"},"BY":{"name":"root"}}}`)

@@ -28,22 +28,22 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// node serves the two calls like a real one.
-type node struct {
+// fakeNode implements admin.Node with a fixed status.
+type fakeNode struct {
 	rpc.Sender
 
-	st     view.Status
-	got    chan fsm.Command
-	refuse error // every call
-	real   bool  // commands change the state
+	st              view.Status
+	submitted       chan fsm.Command
+	refuseErr       error // if set, every call fails with this error
+	appliesCommands bool  // if set, commands are applied to the state instead of recorded
 }
 
-func (n *node) Status(context.Context) view.Status { return n.st }
+func (n *fakeNode) Status(context.Context) view.Status { return n.st }
 
-func (n *node) Snapshot(context.Context) (*fsm.State, error) { return n.st.State, nil }
+func (n *fakeNode) Snapshot(context.Context) (*fsm.State, error) { return n.st.State, nil }
 
-func (n *node) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
-	if n.real {
+func (n *fakeNode) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
+	if n.appliesCommands {
 		data, err := fsm.Encode(c, "", time.Now())
 		if err != nil {
 			return fsm.Result{}, err
@@ -52,7 +52,7 @@ func (n *node) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
 		n.st.State = s
 		return res, nil
 	}
-	n.got <- c
+	n.submitted <- c
 	if _, ok := c.(fsm.TokenDrop); ok {
 		return fsm.Result{}, &transport.Error{Code: "no_leader", Message: "no Raft leader", Hint: "wait"}
 	}
@@ -61,8 +61,8 @@ func (n *node) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
 
 const clusterID = "0aaaaaaa-0000-4000-8000-000000000001"
 
-// host makes a state directory for a node of the cluster.
-func host(t *testing.T, ca *pki.CA, id fsm.NodeID) config.Config {
+// newHostConfig creates a state directory for a node of the cluster, and returns a configuration that uses it.
+func newHostConfig(t *testing.T, ca *pki.CA, id fsm.NodeID) config.Config {
 	t.Helper()
 	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
@@ -84,8 +84,8 @@ func host(t *testing.T, ca *pki.CA, id fsm.NodeID) config.Config {
 	return config.Config{StateDir: dir, Advertise: "127.0.0.1:1"} // No server listens there.
 }
 
-// serve runs a node's port and returns its address.
-func serve(t *testing.T, cfg config.Config, n *node) string {
+// serveNode starts an RPC server for n, and returns its address.
+func serveNode(t *testing.T, cfg config.Config, n *fakeNode) string {
 	t.Helper()
 	tls, err := identity.Dir(cfg.StateDir).TLS()
 	if err != nil {
@@ -96,7 +96,7 @@ func serve(t *testing.T, cfg config.Config, n *node) string {
 		t.Fatal(err)
 	}
 	server := transport.NewRPCServer(slog.New(slog.DiscardHandler))
-	server.Guard(func(transport.Peer, string, []byte) error { return n.refuse })
+	server.Guard(func(transport.Peer, string, []byte) error { return n.refuseErr })
 	router := rpc.NewRouter(n.st.Node, server, nil)
 	admin.Serve(router, n)
 	admin.CitusProgress.Handle(router, func(_ context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
@@ -126,14 +126,17 @@ func TestClient(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	mine, leader := host(t, ca, "n1"), &node{st: viewtest.Status(viewtest.Coord1), got: make(chan fsm.Command, 1)}
-	leaderHost := host(t, ca, viewtest.Coord1)
-	leaderAddr := serve(t, leaderHost, leader)
-	other := &node{st: viewtest.Status(viewtest.Work1), got: make(chan fsm.Command, 1)}
+	local, leader := newHostConfig(t, ca, "n1"), &fakeNode{
+		st:        viewtest.Status(viewtest.Coord1),
+		submitted: make(chan fsm.Command, 1),
+	}
+	leaderHost := newHostConfig(t, ca, viewtest.Coord1)
+	leaderAddr := serveNode(t, leaderHost, leader)
+	other := &fakeNode{st: viewtest.Status(viewtest.Work1), submitted: make(chan fsm.Command, 1)}
 	n := other.st.State.Nodes[viewtest.Coord1]
 	n.Peer = leaderAddr
 	other.st.State.Nodes[n.ID] = n
-	otherAddr := serve(t, host(t, ca, viewtest.Work1), other)
+	otherAddr := serveNode(t, newHostConfig(t, ca, viewtest.Work1), other)
 
 	// A silent listener and a dead address come before the node that answers.
 	hung, err := net.Listen("tcp", "127.0.0.1:0")
@@ -141,11 +144,14 @@ func TestClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer hung.Close()
-	err = identity.Dir(mine.StateDir).SavePeers([]identity.Peer{{ID: "hung", Name: "hung", Addr: hung.Addr().String()}, {ID: viewtest.Work1, Name: "work1-1", Addr: otherAddr}})
+	err = identity.Dir(local.StateDir).SavePeers([]identity.Peer{
+		{ID: "hung", Name: "hung", Addr: hung.Addr().String()},
+		{ID: viewtest.Work1, Name: "work1-1", Addr: otherAddr},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := admin.Open(mine)
+	c, err := admin.Open(local)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,49 +162,50 @@ func TestClient(t *testing.T) {
 		t.Fatalf("%s, %v", st.Name, err)
 	}
 	if st.State.Tokens["a1b2c3d4"].Hash != "" || st.State.Tokens["a1b2c3d4"].Uses != 3 {
-		t.Errorf("token on the wire: %+v", st.State.Tokens["a1b2c3d4"])
+		t.Errorf("the token must arrive without its hash and with 3 uses, got %+v", st.State.Tokens["a1b2c3d4"])
 	}
 	if st, err = c.Cluster(t.Context()); err != nil || !st.Raft.Leads {
-		t.Errorf("formation comes from %s, %v", st.Name, err)
+		t.Errorf("the cluster's status comes from %s, want the Raft leader; error: %v", st.Name, err)
 	}
-	testSubmit(t, c, other)
+	checkSubmit(t, c, other)
 	ans, err := admin.CitusProgress.Send(t.Context(), c, rpc.Nearest, admin.CitusRequest{Database: "app"})
 	if err != nil || len(ans) != 1 || ans[0].Database != "app" || ans[0].Error != "work1-1" {
-		t.Errorf("a look at the metadata: %+v, %v", ans, err)
+		t.Errorf("reading the Citus progress: %+v, %v", ans, err)
 	}
 	_, err = admin.CitusRemove.Send(t.Context(), c, n, admin.CitusRequest{Group: 1})
 	if err == nil || err.Error() != "group 1 holds the only copy of shards" {
-		t.Errorf("a refusal became %v", err)
+		t.Errorf("a refused removal returned the wrong error: %v", err)
 	}
-	if _, err := admin.TransferLeader.Send(t.Context(), c, n, ""); err == nil || !strings.HasSuffix(err.Error(), "no other voter answers") {
-		t.Errorf("a refused transfer became %v", err)
+	if _, err := admin.TransferLeader.Send(t.Context(), c, n, ""); err == nil ||
+		!strings.HasSuffix(err.Error(), "no other voter answers") {
+		t.Errorf("a refused transfer returned the wrong error: %v", err)
 	}
 }
 
-func testSubmit(t *testing.T, c *admin.Client, n *node) {
+func checkSubmit(t *testing.T, c *admin.Client, n *fakeNode) {
 	t.Helper()
 	res, err := c.Submit(t.Context(), fsm.NodeRemove{Node: "x"})
 	if err != nil || !res.OK {
 		t.Errorf("%+v, %v", res, err)
 	}
-	if diff := cmp.Diff(fsm.Command(fsm.NodeRemove{Node: "x"}), <-n.got); diff != "" {
+	if diff := cmp.Diff(fsm.Command(fsm.NodeRemove{Node: "x"}), <-n.submitted); diff != "" {
 		t.Error(diff)
 	}
 	_, err = c.Submit(t.Context(), fsm.TokenDrop{ID: "x"})
-	<-n.got
+	<-n.submitted
 	if e, ok := errors.AsType[*transport.Error](err); !ok || e.Code != "no_leader" {
-		t.Errorf("error became %v", err)
+		t.Errorf("got error %v, want the code no_leader", err)
 	}
 	// Only the tags of a node can be changed this way.
 	put := fsm.NodePut{Node: fsm.Node{ID: viewtest.Coord2, Name: "evil", Tags: fsm.Tags{NoSync: true}}}
 	if _, err := c.Submit(t.Context(), put); err != nil {
 		t.Fatal(err)
 	}
-	got := (<-n.got).(fsm.NodePut).Node
+	got := (<-n.submitted).(fsm.NodePut).Node
 	if got.Name != "coord-2" || !got.Tags.NoSync || got.Peer == "" {
 		t.Errorf("%+v", got)
 	}
-	// Nobody asks for commits that are never acknowledged.
+	// Settings under which no commit could be acknowledged are refused.
 	for _, p := range []struct {
 		set fsm.GroupSet
 		ok  bool
@@ -206,27 +213,34 @@ func testSubmit(t *testing.T, c *admin.Client, n *node) {
 		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true"}}, true},
 		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"synchronous_node_count": "2"}}, true},
 		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true", "synchronous_node_count": "2"}}, false},
-		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"mode": "off", "strict": "true", "synchronous_node_count": "2"}}, true},
+		{
+			fsm.GroupSet{
+				Group: 1, Values: fsm.SettingValues{"mode": "off", "strict": "true", "synchronous_node_count": "2"},
+			},
+			true,
+		},
 		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"automatic_failover": "false"}}, true},
 	} {
 		_, err := c.Submit(t.Context(), p.set)
-		if (err == nil) != p.ok || err != nil && !strings.Contains(err.Error(), "can acknowledge a commit: it has 1, and each commit would wait for 2") {
+		if (err == nil) != p.ok || err != nil &&
+			!strings.Contains(err.Error(), "can acknowledge a commit: it has 1, and each commit would wait for 2") {
 			t.Errorf("%+v: %v", p.set, err)
 		}
 		if err == nil {
-			<-n.got
+			<-n.submitted
 		}
 	}
 }
 
-// TestOwnNodeWithoutNames: while no name can be resolved, a host's own node answers all the same.
-func TestOwnNodeWithoutNames(t *testing.T) {
+// TestLocalNodeAnswersWithoutDNS checks that the client reaches this host's node even if the node's advertised name
+// does not resolve.
+func TestLocalNodeAnswersWithoutDNS(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := host(t, ca, viewtest.Coord1)
-	addr := serve(t, cfg, &node{st: viewtest.Status(viewtest.Coord1)})
+	cfg := newHostConfig(t, ca, viewtest.Coord1)
+	addr := serveNode(t, cfg, &fakeNode{st: viewtest.Status(viewtest.Coord1)})
 	_, port, _ := net.SplitHostPort(addr)
 	for _, listen := range []string{addr, ":" + port, "0.0.0.0:" + port, "[::]:" + port} {
 		cfg.Listen, cfg.Advertise = listen, "db1.invalid:"+port
@@ -244,12 +258,12 @@ func TestOwnNodeWithoutNames(t *testing.T) {
 	}
 }
 
-func TestClientSaysWhoDidNotAnswer(t *testing.T) {
+func TestStatusErrorNamesUnreachableNodes(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := host(t, ca, "n1")
+	cfg := newHostConfig(t, ca, "n1")
 	c, err := admin.Open(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -261,8 +275,10 @@ func TestClientSaysWhoDidNotAnswer(t *testing.T) {
 			t.Errorf("%q not in %v", want, err)
 		}
 	}
-	addr := serve(t, host(t, ca, viewtest.Work1), &node{refuse: errors.New("this node was removed from the cluster permanently")})
-	if err := identity.Dir(cfg.StateDir).SavePeers([]identity.Peer{{ID: viewtest.Work1, Name: "work1-1", Addr: addr}}); err != nil {
+	addr := serveNode(t, newHostConfig(t, ca, viewtest.Work1),
+		&fakeNode{refuseErr: errors.New("this node was removed from the cluster permanently")})
+	peers := []identity.Peer{{ID: viewtest.Work1, Name: "work1-1", Addr: addr}}
+	if err := identity.Dir(cfg.StateDir).SavePeers(peers); err != nil {
 		t.Fatal(err)
 	}
 	removed, err := admin.Open(cfg)
@@ -270,15 +286,16 @@ func TestClientSaysWhoDidNotAnswer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer removed.Close()
-	if _, err := removed.Status(t.Context()); err == nil || !strings.Contains(err.Error(), "was removed") || strings.Contains(err.Error(), "no node") {
-		t.Errorf("a removed node is told %v", err)
+	if _, err := removed.Status(t.Context()); err == nil || !strings.Contains(err.Error(), "was removed") ||
+		strings.Contains(err.Error(), "no node") {
+		t.Errorf("a removed node got the wrong error: %v", err)
 	}
 	if _, err := admin.Open(config.Config{StateDir: t.TempDir()}); !errors.Is(err, identity.ErrNotMember) {
 		t.Error(err)
 	}
 }
 
-func TestStatusSurvivesTheWire(t *testing.T) {
+func TestStatusJSONRoundTrip(t *testing.T) {
 	want := viewtest.Status(viewtest.Coord1).WithoutSecrets()
 	b, err := json.Marshal(want)
 	if err != nil {
@@ -294,35 +311,38 @@ func TestStatusSurvivesTheWire(t *testing.T) {
 	}
 }
 
-// TestUserNeedsOneNode: whatever node a user's call is for, it goes to the one that answers. The addresses of the others lead nowhere.
-func TestUserNeedsOneNode(t *testing.T) {
+// TestUserCallsGoThroughOneRelay checks that a user's client sends all calls through the node that answered first,
+// whichever node they are for. The addresses of the other nodes are unreachable.
+func TestUserCallsGoThroughOneRelay(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	tls, err := identity.Dir(host(t, ca, viewtest.Coord2).StateDir).TLS()
+	tls, err := identity.Dir(newHostConfig(t, ca, viewtest.Coord2).StateDir).TLS()
 	if err != nil {
 		t.Fatal(err)
 	}
-	mux, err := transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{Identity: tls, Allow: func(transport.Kind, transport.Peer) error { return nil }})
+	mux, err := transport.Listen(transport.TCP{}, "127.0.0.1:0",
+		transport.ServerConfig{Identity: tls, Allow: func(transport.Kind, transport.Peer) error { return nil }})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer mux.Close()
 	var mu sync.Mutex
 	var got []string
-	relay := transport.NewRelayServer(nil, func(_ context.Context, _ transport.Peer, node, call string, _ json.RawMessage) (json.RawMessage, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		got = append(got, call+" "+node)
-		switch {
-		case call != admin.Status.Name:
-			return json.Marshal(fsm.Result{OK: true})
-		case node == "":
-			return json.Marshal(viewtest.Status(viewtest.Coord2))
-		}
-		return json.Marshal(viewtest.Status(fsm.NodeID(node)))
-	})
+	relay := transport.NewRelayServer(nil,
+		func(_ context.Context, _ transport.Peer, node, call string, _ json.RawMessage) (json.RawMessage, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			got = append(got, call+" "+node)
+			switch {
+			case call != admin.Status.Name:
+				return json.Marshal(fsm.Result{OK: true})
+			case node == "":
+				return json.Marshal(viewtest.Status(viewtest.Coord2))
+			}
+			return json.Marshal(viewtest.Status(fsm.NodeID(node)))
+		})
 	defer relay.Close()
 	go func() { _ = relay.Serve(mux.Listener(transport.KindUser)) }()
 
@@ -335,7 +355,8 @@ func TestUserNeedsOneNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := admin.NewUserClient(&transport.UserDialer{Network: transport.TCP{}, ClusterID: clusterID, Key: key, CAs: ca.CertPEM()}, []string{hung.Addr().String(), mux.Addr().String()})
+	dialer := &transport.UserDialer{Network: transport.TCP{}, ClusterID: clusterID, Key: key, CAs: ca.CertPEM()}
+	c := admin.NewUserClient(dialer, []string{hung.Addr().String(), mux.Addr().String()})
 	defer c.Close()
 	st, err := c.Cluster(t.Context())
 	if err != nil || st.Name != "coord-1" {
@@ -349,7 +370,8 @@ func TestUserNeedsOneNode(t *testing.T) {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	if want := []string{"status ", "status id-coord-1", "restart_standby id-work1-1", "status ", "admin "}; !slices.Equal(got, want) {
+	want := []string{"status ", "status id-coord-1", "restart_standby id-work1-1", "status ", "admin "}
+	if !slices.Equal(got, want) {
 		t.Errorf("got %q", got)
 	}
 }

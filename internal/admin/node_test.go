@@ -30,44 +30,52 @@ func TestDecodeCommand(t *testing.T) {
 	}
 }
 
-// An operator's failover replaces a planned operation only if that operation has left the group without a primary.
-func TestFailoverInsists(t *testing.T) {
+// TestFailoverReplacesStuckOperation checks that an operator's failover replaces a running operation only if that
+// operation has left the group without a primary.
+func TestFailoverReplacesStuckOperation(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, tc := range map[string]struct {
-		kind  fsm.OperationKind
-		phase fsm.OperationPhase
-		free  bool
-		want  string // the operation afterwards
+		kind        fsm.OperationKind
+		phase       fsm.OperationPhase
+		leaseIsFree bool
+		want        string // the ID of the group's operation afterwards
 	}{
-		"a restart whose host died":            {fsm.Restart, fsm.Promote, true, "new"},
-		"a switchover whose candidate died":    {fsm.Switchover, fsm.Promote, true, "new"},
-		"a failover to a node that never came": {fsm.Failover, "", true, "new"},
-		"a switchover that is checked yet":     {fsm.Switchover, fsm.Check, false, "old"},
-		"a failover that is itself refused":    {fsm.Switchover, fsm.Promote, true, "old"},
-		"a primary that is stopping":           {fsm.Restart, fsm.Demote, false, "old"},
+		"a restart whose host died":         {fsm.Restart, fsm.Promote, true, "new"},
+		"a switchover whose candidate died": {fsm.Switchover, fsm.Promote, true, "new"},
+		"a failover to an unreachable node": {fsm.Failover, "", true, "new"},
+		"a switchover in its check phase":   {fsm.Switchover, fsm.Check, false, "old"},
+		"a failover that is itself refused": {fsm.Switchover, fsm.Promote, true, "old"},
+		"a primary that is stopping":        {fsm.Restart, fsm.Demote, false, "old"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := &node{st: viewtest.Status(viewtest.Coord1), real: true}
+			n := &fakeNode{st: viewtest.Status(viewtest.Coord1), appliesCommands: true}
 			g := n.st.State.Groups[0]
-			g.Op = &fsm.Operation{ID: "old", Kind: tc.kind, Phase: tc.phase, From: viewtest.Coord1, To: viewtest.Coord1, Epoch: g.Epoch, By: fsm.UserAuthor("ann")}
-			if tc.free {
+			g.Op = &fsm.Operation{
+				ID: "old", Kind: tc.kind, Phase: tc.phase, From: viewtest.Coord1, To: viewtest.Coord1,
+				Epoch: g.Epoch, By: fsm.UserAuthor("ann"),
+			}
+			if tc.leaseIsFree {
 				g.Lease = fsm.Lease{}
 			}
 			n.st.State.Groups[0] = g
-			mine := host(t, ca, "n1")
-			if err := identity.Dir(mine.StateDir).SavePeers([]identity.Peer{{ID: viewtest.Coord1, Addr: serve(t, host(t, ca, viewtest.Coord1), n)}}); err != nil {
+			local := newHostConfig(t, ca, "n1")
+			peers := []identity.Peer{{
+				ID:   viewtest.Coord1,
+				Addr: serveNode(t, newHostConfig(t, ca, viewtest.Coord1), n),
+			}}
+			if err := identity.Dir(local.StateDir).SavePeers(peers); err != nil {
 				t.Fatal(err)
 			}
-			cl, err := admin.Open(mine)
+			cl, err := admin.Open(local)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer cl.Close()
 			failover := fsm.Operation{ID: "new", Kind: fsm.Failover, To: viewtest.Coord2, By: fsm.UserAuthor("bob")}
-			if tc.free && tc.want == "old" {
+			if tc.leaseIsFree && tc.want == "old" {
 				failover.To = "unknown"
 			}
 			res, err := cl.Submit(t.Context(), fsm.OperationPut{Operation: failover})

@@ -31,16 +31,16 @@ import (
 
 const goodToken = "a-token-of-twenty-characters"
 
-// writer is a node of a cluster that does at once what it is asked for.
-type writer struct {
-	st       view.Status
-	commands []fsm.Command
-	acts     int // restarts and clones of a standby, reloads
-	refuse   string
-	wins     fsm.NodeID // in place of the candidate
-	fails    string     // why operations are given up
-	hangs    bool       // they never end
-	unlogged []unlogged.Table
+// fakeNode implements admin.Node. It applies commands to its own state, and completes operations immediately.
+type fakeNode struct {
+	st           view.Status
+	commands     []fsm.Command
+	localActions int // counts restarts of a standby, clones and reloads
+	refusal      string
+	newPrimary   fsm.NodeID // if set, this node becomes primary instead of the candidate
+	abortReason  string     // if set, operations are aborted with this reason
+	hangs        bool       // if set, operations never finish
+	unlogged     []unlogged.Table
 
 	others        map[fsm.NodeID]view.Status // replaces the healthy status of other nodes
 	repositoryErr error
@@ -48,17 +48,17 @@ type writer struct {
 	validate      func(context.Context, fsm.Node, fsm.Parameters) ([]settings.Change, error)
 }
 
-func (w *writer) Status(context.Context) view.Status { return w.st }
+func (w *fakeNode) Status(context.Context) view.Status { return w.st }
 
-func (w *writer) Snapshot(context.Context) (*fsm.State, error) { return w.st.State, nil }
+func (w *fakeNode) Snapshot(context.Context) (*fsm.State, error) { return w.st.State, nil }
 
-func (w *writer) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+func (w *fakeNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	if ctx.Err() != nil {
 		return fsm.Result{}, ctx.Err()
 	}
 	w.commands = append(w.commands, c)
-	if w.refuse != "" {
-		return fsm.Result{Reason: w.refuse}, nil
+	if w.refusal != "" {
+		return fsm.Result{Reason: w.refusal}, nil
 	}
 	b, err := fsm.Encode(c, "", viewtest.Now)
 	if err != nil {
@@ -70,25 +70,25 @@ func (w *writer) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) 
 	}
 	for id, g := range next.Groups {
 		if g.Op != nil {
-			next.Groups[id] = w.carryOut(g)
+			next.Groups[id] = w.finishOperation(g)
 		}
 	}
 	return res, nil
 }
 
-// carryOut does the leader's work, and the nodes'.
-func (w *writer) carryOut(g fsm.Group) fsm.Group {
+// finishOperation returns g as it would be after the Raft leader and the agents have completed its operation.
+func (w *fakeNode) finishOperation(g fsm.Group) fsm.Group {
 	op := *g.Op
 	g.Op, g.LastOp = nil, &op
-	if op.Ending = fsm.EndingOf(fsm.Quote(w.fails)); op.Succeeded() {
-		g.Lease.Holder = cmp.Or(w.wins, op.To, viewtest.Coord2)
+	if op.Ending = fsm.EndingOf(fsm.Quote(w.abortReason)); op.Succeeded() {
+		g.Lease.Holder = cmp.Or(w.newPrimary, op.To, viewtest.Coord2)
 		g.Epoch.N++
 		g.Lease.Epoch, g.Sync.Confirmed = g.Epoch, g.Epoch
 	}
 	return g
 }
 
-func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []settings.Change, err error) {
+func validateParameters(_ context.Context, n fsm.Node, p fsm.Parameters) (out []settings.Change, err error) {
 	if n.IsArbiter() {
 		return nil, &transport.Error{Message: "it has no PostgreSQL"}
 	}
@@ -98,7 +98,7 @@ func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []settings.Chan
 	return out, nil
 }
 
-func (w *writer) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) (err error) {
+func (w *fakeNode) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) (err error) {
 	switch m.Name {
 	case admin.CheckPermission.Name:
 	case admin.Status.Name:
@@ -115,34 +115,40 @@ func (w *writer) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 	case admin.UnloggedTables.Name:
 		*resp.(*[]unlogged.Table) = w.unlogged
 	case admin.ValidateParameters.Name:
-		validate := judge
+		validate := validateParameters
 		if w.validate != nil {
 			validate = w.validate
 		}
 		*resp.(*[]settings.Change), err = validate(ctx, to, req.(fsm.Parameters))
 	case admin.RestartStandby.Name:
-		again := *w.st.Self
-		again.Postmaster++
-		w.st.Self = &again
-		w.acts++
+		restarted := *w.st.Self
+		restarted.Postmaster++
+		w.st.Self = &restarted
+		w.localActions++
 	case admin.Reinit.Name, admin.Reload.Name:
-		w.acts++
+		w.localActions++
 	default:
 		panic("unexpected call " + m.Name)
 	}
 	return err
 }
 
-func credentials() (Credentials, error)     { return Credentials{goodToken, "admin", "s3cret"}, nil }
-func strangers(a Access) (*Server, *writer) { return guarded(a, credentials) }
-func guarded(a Access, c func() (Credentials, error)) (*Server, *writer) {
-	w := &writer{st: viewtest.Status(viewtest.Coord1)}
-	a.Credentials, a.Names = c, called
+func testCredentials() (Credentials, error) { return Credentials{goodToken, "admin", "s3cret"}, nil }
+
+func newTestServer(a Access) (*Server, *fakeNode) {
+	return newServerWithCredentials(a, testCredentials)
+}
+
+func newServerWithCredentials(a Access, c func() (Credentials, error)) (*Server, *fakeNode) {
+	w := &fakeNode{st: viewtest.Status(viewtest.Coord1)}
+	a.Credentials, a.Names = c, testHostNames
 	return New(Config{Source: w, Log: slog.New(slog.DiscardHandler), Access: a}), w
 }
 
-// ask makes a request over HTTPS from an address, with headers in pairs.
-func ask(t *testing.T, s *Server, from, method, path, text string, header ...string) *httptest.ResponseRecorder {
+// sendRequest serves an HTTPS request from the given client address. The header list alternates names and values.
+func sendRequest(t *testing.T, s *Server, from, method, path, text string,
+	header ...string,
+) *httptest.ResponseRecorder {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader(text))
 	r.RemoteAddr, r.TLS = from+":5000", &tls.ConnectionState{}
@@ -156,45 +162,68 @@ func ask(t *testing.T, s *Server, from, method, path, text string, header ...str
 
 const basicAdmin, basicWrong = "Basic YWRtaW46czNjcmV0", "Basic YWRtaW46d3Jvbmc="
 
-func TestWhoMayWrite(t *testing.T) {
+func TestWriteAuthorization(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		access Access
 		header []string
 		want   int
 	}{
-		{"nobody by default", Access{}, []string{"Authorization", "Bearer " + goodToken}, http.StatusMethodNotAllowed},
+		{
+			"writes are off by default",
+			Access{},
+			[]string{"Authorization", "Bearer " + goodToken},
+			http.StatusMethodNotAllowed,
+		},
 		{"no credential", Access{Writes: true}, nil, http.StatusUnauthorized},
 		{"bearer token", Access{Writes: true}, []string{"Authorization", "Bearer " + goodToken}, http.StatusOK},
-		{"another token", Access{Writes: true}, []string{"Authorization", "Bearer " + goodToken + "x"}, http.StatusUnauthorized},
+		{
+			"another token",
+			Access{Writes: true},
+			[]string{"Authorization", "Bearer " + goodToken + "x"},
+			http.StatusUnauthorized,
+		},
 		{"an empty token", Access{Writes: true}, []string{"Authorization", "Bearer "}, http.StatusUnauthorized},
 		{"Patroni's basic authentication", Access{Writes: true}, []string{"Authorization", basicAdmin}, http.StatusOK},
 		{"a wrong password", Access{Writes: true}, []string{"Authorization", basicWrong}, http.StatusUnauthorized},
-		{"an address that is not listed", Access{Writes: true, Allow: prefixes("10.0.0.0/8")}, []string{"Authorization", basicAdmin}, http.StatusForbidden},
-		{"an address that is listed", Access{Writes: true, Allow: prefixes("192.0.2.0/24")}, []string{"Authorization", basicAdmin}, http.StatusOK},
+		{
+			"an address that is not listed",
+			Access{Writes: true, Allow: mustParseAllow("10.0.0.0/8")},
+			[]string{"Authorization", basicAdmin},
+			http.StatusForbidden,
+		},
+		{
+			"an address that is listed",
+			Access{Writes: true, Allow: mustParseAllow("192.0.2.0/24")},
+			[]string{"Authorization", basicAdmin},
+			http.StatusOK,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s, w := strangers(tc.access)
-			got := ask(t, s, "192.0.2.1", "POST", "/switchover", `{"leader":"coord-1","candidate":"coord-2"}`, tc.header...)
+			s, w := newTestServer(tc.access)
+			got := sendRequest(t, s, "192.0.2.1", "POST", "/switchover", `{"leader":"coord-1","candidate":"coord-2"}`,
+				tc.header...)
 			if got.Code != tc.want {
 				t.Fatalf("%d, want %d: %s", got.Code, tc.want, got.Body)
 			}
 			if (len(w.commands) == 1) != (tc.want == http.StatusOK) {
-				t.Fatalf("carried out: %v", w.commands)
+				t.Fatalf("submitted commands: %v", w.commands)
 			}
 		})
 	}
 	t.Run("no credential is configured", func(t *testing.T) {
-		s, w := guarded(Access{Writes: true}, func() (Credentials, error) { return Credentials{}, nil })
+		s, w := newServerWithCredentials(Access{Writes: true},
+			func() (Credentials, error) { return Credentials{}, nil })
 		for _, h := range []string{"", "Bearer ", "Basic Og=="} {
-			if got := ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", h); got.Code != http.StatusUnauthorized || len(w.commands) > 0 {
+			got := sendRequest(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", h)
+			if got.Code != http.StatusUnauthorized || len(w.commands) > 0 {
 				t.Fatalf("%q: %d", h, got.Code)
 			}
 		}
 	})
 }
 
-func prefixes(list ...string) []netip.Prefix {
+func mustParseAllow(list ...string) []netip.Prefix {
 	out, err := ParseAllow(list)
 	if err != nil {
 		panic(err)
@@ -203,33 +232,36 @@ func prefixes(list ...string) []netip.Prefix {
 }
 
 func TestClosedReads(t *testing.T) {
-	s, _ := strangers(Access{ReadsClosed: true})
+	s, _ := newTestServer(Access{ReadsClosed: true})
 	for path, want := range map[string]int{
-		"/primary": 200, "/replica": 503, "/liveness": 200, "/cluster": 401, "/patroni": 401, "/history": 401, "/config": 401,
+		"/primary": 200, "/replica": 503, "/liveness": 200, "/cluster": 401, "/patroni": 401, "/history": 401,
+		"/config": 401,
 	} {
-		if got := ask(t, s, "192.0.2.1", "GET", path, ""); got.Code != want || want < 400 && got.Body.Len() > 0 {
+		if got := sendRequest(t, s, "192.0.2.1", "GET", path, ""); got.Code != want ||
+			want < 400 && got.Body.Len() > 0 {
 			t.Errorf("%s: %d with %d bytes, want %d", path, got.Code, got.Body.Len(), want)
 		}
 	}
-	if got := ask(t, s, "192.0.2.1", "GET", "/cluster", "", "Authorization", "Bearer "+goodToken); got.Code != 200 {
+	if got := sendRequest(t, s, "192.0.2.1", "GET", "/cluster", "", "Authorization",
+		"Bearer "+goodToken); got.Code != 200 {
 		t.Errorf("with the token: %d", got.Code)
 	}
 }
 
-func TestRates(t *testing.T) {
+func TestRateLimits(t *testing.T) {
 	now := time.Now()
-	s, _ := strangers(Access{Writes: true, Rate: 10})
+	s, _ := newTestServer(Access{Writes: true, Rate: 10})
 	s.now = func() time.Time { return now }
 	count := func(from string, n int, header ...string) (ok int) {
 		for range n {
-			if got := ask(t, s, from, "GET", "/cluster", "", header...); got.Code == 200 {
+			if got := sendRequest(t, s, from, "GET", "/cluster", "", header...); got.Code == 200 {
 				ok++
 			}
 		}
 		return ok
 	}
 	if n := count("192.0.2.1", 30); n != 20 {
-		t.Errorf("%d of 30 at once were answered, want 20", n)
+		t.Errorf("%d of 30 simultaneous requests were answered, want 20", n)
 	}
 	if n := count("192.0.2.2", 5); n != 5 {
 		t.Errorf("another address got %d answers", n)
@@ -238,24 +270,28 @@ func TestRates(t *testing.T) {
 	if n := count("192.0.2.1", 30); n != 10 {
 		t.Errorf("%d answers a second later, want 10", n)
 	}
-	s, _ = strangers(Access{Writes: true})
+	s, _ = newTestServer(Access{Writes: true})
 	s.now = func() time.Time { return now }
 	for range failedLoginsPerMinute {
-		ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicWrong)
+		sendRequest(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicWrong)
 	}
-	if got := ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicAdmin); got.Code != http.StatusTooManyRequests {
+	reloadFrom := func(from string) *httptest.ResponseRecorder {
+		return sendRequest(t, s, from, "POST", "/reload", "", "Authorization", basicAdmin)
+	}
+	if got := reloadFrom("192.0.2.1"); got.Code != http.StatusTooManyRequests {
 		t.Errorf("after %d wrong passwords: %d", failedLoginsPerMinute, got.Code)
 	}
-	if got := ask(t, s, "192.0.2.2", "POST", "/reload", "", "Authorization", basicAdmin); got.Code != http.StatusAccepted {
-		t.Errorf("somebody else meanwhile: %d", got.Code)
+	if got := reloadFrom("192.0.2.2"); got.Code != http.StatusAccepted {
+		t.Errorf("another address at the same time: %d", got.Code)
 	}
 	now = now.Add(time.Minute)
-	if got := ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicAdmin); got.Code != http.StatusAccepted {
+	if got := reloadFrom("192.0.2.1"); got.Code != http.StatusAccepted {
 		t.Errorf("a minute later: %d", got.Code)
 	}
 }
 
-// TestClientCertificates goes through a real port: no certificate, the right CA, a foreign one, an expired one.
+// TestClientCertificates checks on a real TLS listener that only a valid client certificate from the configured CA
+// authenticates a client.
 func TestClientCertificates(t *testing.T) {
 	ca, foreign := newCA(t), newCA(t)
 	other, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000002", time.Now())
@@ -264,7 +300,8 @@ func TestClientCertificates(t *testing.T) {
 	}
 	node := "n"
 	pair := func(ca *pki.CA, role string, now time.Time) tls.Certificate {
-		cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: node, Role: role, Hosts: []string{"127.0.0.1"}}, now)
+		cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: node, Role: role, Hosts: []string{"127.0.0.1"}},
+			now)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -276,8 +313,14 @@ func TestClientCertificates(t *testing.T) {
 	}
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca.CertPEM())
-	s, _ := strangers(Access{Writes: true, ReadsClosed: true, Revoked: func(c *x509.Certificate) bool { return pki.NodeIDOf(c) == "gone" }})
-	s.cfg.TLS = &tls.Config{Certificates: []tls.Certificate{pair(ca, "", time.Now())}, ClientCAs: pool, ClientAuth: tls.VerifyClientCertIfGiven, MinVersion: tls.VersionTLS12}
+	s, _ := newTestServer(Access{
+		Writes: true, ReadsClosed: true,
+		Revoked: func(c *x509.Certificate) bool { return pki.NodeIDOf(c) == "gone" },
+	})
+	s.cfg.TLS = &tls.Config{
+		Certificates: []tls.Certificate{pair(ca, "", time.Now())}, ClientCAs: pool,
+		ClientAuth: tls.VerifyClientCertIfGiven, MinVersion: tls.VersionTLS12,
+	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -290,24 +333,30 @@ func TestClientCertificates(t *testing.T) {
 	node = "n"
 	for _, tc := range []struct {
 		name string
-		show *tls.Certificate
-		want int // 0: not even a handshake
+		cert *tls.Certificate
+		want int // 0 if the handshake must fail
 	}{
-		{"none", nil, 401},
-		{"of the CA", new(pair(ca, "ops", time.Now())), 200},
-		{"of a foreign CA", new(pair(foreign, "ops", time.Now())), 0},
-		{"of another cluster", new(pair(other, "ops", time.Now())), 0},
-		{"of a removed node", &removed, 401},
+		{"no certificate", nil, 401},
+		{"signed by the trusted CA", new(pair(ca, "ops", time.Now())), 200},
+		{"signed by an untrusted CA", new(pair(foreign, "ops", time.Now())), 0},
+		{"from another cluster", new(pair(other, "ops", time.Now())), 0},
+		{"from a removed node", &removed, 401},
 		{"expired", new(pair(ca, "ops", time.Now().Add(-year))), 0},
-		{"a server's", new(pair(ca, "", time.Now())), 0},
+		{"a server certificate", new(pair(ca, "", time.Now())), 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			cfg := &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
-			if tc.show != nil {
-				cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return tc.show, nil }
+			if tc.cert != nil {
+				cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+					return tc.cert, nil
+				}
 			}
-			client := &http.Client{Transport: &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true}, Timeout: 5 * time.Second}
-			req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+l.Addr().String()+"/cluster", nil)
+			client := &http.Client{
+				Transport: &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true},
+				Timeout:   5 * time.Second,
+			}
+			url := "https://" + l.Addr().String() + "/cluster"
+			req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
 			res, err := client.Do(req)
 			code := 0
 			if err == nil {
@@ -330,9 +379,10 @@ func newCA(t *testing.T) *pki.CA {
 	return ca
 }
 
-// TestBadClientsAtThePort: bytes that are no HTTP, headers that are too long, and clients that stop in the middle.
-func TestBadClientsAtThePort(t *testing.T) {
-	s, _ := strangers(Access{Writes: true})
+// TestMalformedRequestsAreRejected checks that the server closes the connection of a client that sends invalid HTTP, an
+// oversized header or an incomplete request.
+func TestMalformedRequestsAreRejected(t *testing.T) {
+	s, _ := newTestServer(Access{Writes: true})
 	s.http.ReadHeaderTimeout, s.http.ReadTimeout = 200*time.Millisecond, 200*time.Millisecond
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -341,13 +391,15 @@ func TestBadClientsAtThePort(t *testing.T) {
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { _ = s.Close() })
 	for name, text := range map[string]string{
-		"random bytes":   "\x00\x16\x03\x01\xff\xfe\r\n\r\n",
-		"long header":    "GET / HTTP/1.1\r\nHost: x\r\nX: " + strings.Repeat("x", 64<<10) + "\r\n\r\n",
-		"half a header":  "GET / HTTP/1.1\r\nHost:",
-		"half a body":    "POST /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\nContent-Length: 100\r\n\r\n{",
-		"not a word":     "",
-		"smuggled":       "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET / HTTP/1.1\r\n\r\n",
-		"absurd version": "GET / HTTP/9.9\r\n\r\n",
+		"random bytes":  "\x00\x16\x03\x01\xff\xfe\r\n\r\n",
+		"long header":   "GET / HTTP/1.1\r\nHost: x\r\nX: " + strings.Repeat("x", 64<<10) + "\r\n\r\n",
+		"half a header": "GET / HTTP/1.1\r\nHost:",
+		"half a body": "POST /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin +
+			"\r\nContent-Length: 100\r\n\r\n{",
+		"no data": "",
+		"smuggled request": "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n" +
+			"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET / HTTP/1.1\r\n\r\n",
+		"invalid version": "GET / HTTP/9.9\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, err := net.Dial("tcp", l.Addr().String())
@@ -359,23 +411,25 @@ func TestBadClientsAtThePort(t *testing.T) {
 			_, _ = c.Write([]byte(text))
 			answer, err := io.ReadAll(c)
 			if err, ok := errors.AsType[net.Error](err); ok && err.Timeout() {
-				t.Error("the connection was held")
+				t.Error("the server did not close the connection")
 			}
 			if bytes.Contains(answer, []byte(" 200 ")) || bytes.Contains(answer, []byte(" 202 ")) {
-				t.Errorf("answered by %.80q", answer)
+				t.Errorf("the server accepted the request: %.80q", answer)
 			}
 		})
 	}
 }
 
 func FuzzRESTBodies(f *testing.F) {
-	for _, b := range []string{`{"leader":"coord-1"}`, `{"ttl":6}`, `{"scheduled_at":"x"}`, `[`, "{}{}", `{"group":-1}`} {
+	for _, b := range []string{
+		`{"leader":"coord-1"}`, `{"ttl":6}`, `{"scheduled_at":"x"}`, `[`, "{}{}", `{"group":-1}`,
+	} {
 		f.Add("POST", "/switchover", []byte(b))
 		f.Add("PATCH", "/config", []byte(b))
 		f.Add("PUT", "/config", []byte(b))
 		f.Add("POST", "/restart", []byte(b))
 	}
-	s, _ := strangers(Access{Writes: true})
+	s, _ := newTestServer(Access{Writes: true})
 	h := s.Handler()
 	f.Fuzz(func(t *testing.T, method, path string, b []byte) {
 		r, err := http.NewRequestWithContext(t.Context(), method, "http://x/", bytes.NewReader(b))

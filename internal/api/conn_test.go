@@ -18,7 +18,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-func certificate(t *testing.T) tls.Certificate {
+func newCertificate(t *testing.T) tls.Certificate {
 	t.Helper()
 	cert, key, err := newCA(t).IssuePostgres(pki.PostgresCert{NodeID: "n", Hosts: []string{"127.0.0.1"}}, time.Now())
 	if err != nil {
@@ -31,31 +31,47 @@ func certificate(t *testing.T) tls.Certificate {
 	return pair
 }
 
-// TestBothOnOnePort: load balancers ask in clear, and who shows a credential by HTTPS. One that comes in clear opens nothing.
-func TestBothOnOnePort(t *testing.T) {
+// TestHTTPAndHTTPSOnOnePort checks that one port serves both health checks over plain HTTP and authenticated requests
+// over HTTPS. A credential that arrives over plain HTTP is refused.
+func TestHTTPAndHTTPSOnOnePort(t *testing.T) {
 	for _, tc := range []struct {
-		name    string
-		only    bool // api.tls: on
-		secure  bool
-		request string
-		want    string
-		says    string
-		given   int // commands
+		name         string
+		httpsOnly    bool // api.tls: on
+		secure       bool
+		request      string
+		want         string
+		wantText     string
+		wantCommands int // the number of submitted commands
 	}{
 		{"a health check", false, false, "GET /primary HTTP/1.1\r\nHost: x\r\n", "200", "", 0},
-		{"a health check by HTTPS", false, true, "GET /primary HTTP/1.1\r\nHost: x\r\n", "200", "", 0},
-		{"HAProxy's, without a name", false, false, "OPTIONS /primary HTTP/1.1\r\n", "200", "", 0},
-		{"the same by HTTPS", true, true, "OPTIONS /primary HTTP/1.1\r\n", "200", "", 0},
-		{"a health check where all is HTTPS", true, false, "GET /primary HTTP/1.1\r\nHost: x\r\n", "400", "only HTTPS", 0},
-		{"a write", false, true, "DELETE /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "200", "deleted", 1},
-		{"a write in clear", false, false, "DELETE /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "403", "only over HTTPS", 0},
-		{"a read in clear", false, false, "GET /config HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "403", "only over HTTPS", 0},
+		{"a health check over HTTPS", false, true, "GET /primary HTTP/1.1\r\nHost: x\r\n", "200", "", 0},
+		{"HAProxy's check without a Host header", false, false, "OPTIONS /primary HTTP/1.1\r\n", "200", "", 0},
+		{"HAProxy's check over HTTPS", true, true, "OPTIONS /primary HTTP/1.1\r\n", "200", "", 0},
+		{
+			"a plain HTTP health check when HTTPS is required",
+			true, false, "GET /primary HTTP/1.1\r\nHost: x\r\n", "400", "only HTTPS", 0,
+		},
+		{
+			"a write",
+			false, true, "DELETE /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "200",
+			"deleted", 1,
+		},
+		{
+			"a write over plain HTTP",
+			false, false, "DELETE /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "403",
+			"only over HTTPS", 0,
+		},
+		{
+			"an authenticated read over plain HTTP",
+			false, false, "GET /config HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\n", "403",
+			"only over HTTPS", 0,
+		},
 		{"no credential", false, true, "DELETE /switchover HTTP/1.1\r\nHost: x\r\n", "401", "", 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s, w := strangers(Access{Writes: true, TLSOnly: tc.only})
-			planned(fsm.Switchover)(w)
-			s.cfg.TLS = &tls.Config{Certificates: []tls.Certificate{certificate(t)}, MinVersion: tls.VersionTLS12}
+			s, w := newTestServer(Access{Writes: true, TLSOnly: tc.httpsOnly})
+			scheduleOperation(fsm.Switchover)(w)
+			s.cfg.TLS = &tls.Config{Certificates: []tls.Certificate{newCertificate(t)}, MinVersion: tls.VersionTLS12}
 			l, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				t.Fatal(err)
@@ -74,21 +90,23 @@ func TestBothOnOnePort(t *testing.T) {
 				t.Fatal(err)
 			}
 			answer, err := io.ReadAll(c)
-			if _, rest, _ := strings.Cut(string(answer), " "); err != nil || !strings.HasPrefix(rest, tc.want) || !strings.Contains(rest, tc.says) || len(w.commands) != tc.given {
+			if _, rest, _ := strings.Cut(string(answer), " "); err != nil || !strings.HasPrefix(rest, tc.want) ||
+				!strings.Contains(rest, tc.wantText) || len(w.commands) != tc.wantCommands {
 				t.Errorf("%v, %d commands\n%s", err, len(w.commands), answer)
 			}
 		})
 	}
 }
 
-// TestAnswersTakeTheirTime: what lasts longer than a request may take to arrive is answered all the same.
-func TestAnswersTakeTheirTime(t *testing.T) {
-	pair := certificate(t)
+// TestSlowResponseOutlastsReadTimeout checks that a request is answered even if handling it takes longer than the
+// server's read timeout.
+func TestSlowResponseOutlastsReadTimeout(t *testing.T) {
+	pair := newCertificate(t)
 	synctest.Test(t, func(t *testing.T) {
-		s, w := strangers(Access{Writes: true})
+		s, w := newTestServer(Access{Writes: true})
 		w.hangs = true
 		s.cfg.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
-		p := &pipes{accept: make(chan net.Conn), closed: make(chan struct{})}
+		p := &pipeListener{accept: make(chan net.Conn), closed: make(chan struct{})}
 		go func() { _ = s.Serve(p) }()
 		defer func() { _ = s.Close() }()
 		client, server := net.Pipe()
@@ -96,7 +114,8 @@ func TestAnswersTakeTheirTime(t *testing.T) {
 		c := tls.Client(client, &tls.Config{InsecureSkipVerify: true}) //nolint:gosec // a test of the server
 		defer func() { _ = client.Close() }()
 		const body = `{"leader":"coord-1"}`
-		_, err := io.WriteString(c, "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 20\r\nAuthorization: "+basicAdmin+"\r\n\r\n"+body)
+		_, err := io.WriteString(c,
+			"POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 20\r\nAuthorization: "+basicAdmin+"\r\n\r\n"+body)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -112,28 +131,29 @@ func TestAnswersTakeTheirTime(t *testing.T) {
 	})
 }
 
-// TestHangingUpStopsNothing: all of a document is carried out, whether its client waits or not.
-func TestHangingUpStopsNothing(t *testing.T) {
-	s, w := strangers(Access{Writes: true})
-	gone, hangUp := context.WithCancel(t.Context())
-	hangUp()
-	r := httptest.NewRequestWithContext(gone, "PATCH", "/config", strings.NewReader(`{"pause":true,"ttl":30}`))
+// TestWriteCompletesAfterClientDisconnects checks that all changes in a request are applied even if the client has
+// disconnected.
+func TestWriteCompletesAfterClientDisconnects(t *testing.T) {
+	s, w := newTestServer(Access{Writes: true})
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	r := httptest.NewRequestWithContext(cancelled, "PATCH", "/config", strings.NewReader(`{"pause":true,"ttl":30}`))
 	r.TLS = &tls.ConnectionState{}
 	r.Header.Set("Authorization", basicAdmin)
 	s.Handler().ServeHTTP(httptest.NewRecorder(), r)
 	if len(w.commands) != 3 { // The group's settings, the history entry, and the cluster's settings.
-		t.Errorf("carried out: %v", w.commands)
+		t.Errorf("want 3 submitted commands, got %v", w.commands)
 	}
 }
 
-// pipes is a port whose connections are net.Pipes, so that it works in a bubble.
-type pipes struct {
+// pipeListener is a net.Listener whose connections come from net.Pipe, so that it works under testing/synctest.
+type pipeListener struct {
 	accept chan net.Conn
 	closed chan struct{}
 	once   sync.Once
 }
 
-func (p *pipes) Accept() (net.Conn, error) {
+func (p *pipeListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-p.accept:
 		return c, nil
@@ -142,14 +162,15 @@ func (p *pipes) Accept() (net.Conn, error) {
 	}
 }
 
-func (p *pipes) Close() error {
+func (p *pipeListener) Close() error {
 	p.once.Do(func() { close(p.closed) })
 	return nil
 }
 
-func (p *pipes) Addr() net.Addr { return &net.TCPAddr{} }
+func (p *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// A client that stops is dropped after the default timeouts, and no sooner.
+// TestIdleClientsAreDropped checks that the server closes a stalled client's connection after the default timeouts, and
+// no sooner.
 func TestIdleClientsAreDropped(t *testing.T) {
 	drain := func(c net.Conn) { _, _ = io.Copy(io.Discard, c) }
 	for _, tc := range []struct {
@@ -157,18 +178,22 @@ func TestIdleClientsAreDropped(t *testing.T) {
 		then       func(net.Conn) // returns when the connection ends
 		want       time.Duration
 	}{
-		{"nothing is said", "", drain, 5 * time.Second},
+		{"no data is sent", "", drain, 5 * time.Second},
 		{"half a header", "GET /cluster HTTP/1.1\r\nHost:", drain, 5 * time.Second},
-		{"half a body", "POST /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\nContent-Length: 100\r\n\r\n{", drain, 10 * time.Second},
+		{
+			"half a body",
+			"POST /switchover HTTP/1.1\r\nHost: x\r\nAuthorization: " + basicAdmin + "\r\nContent-Length: 100\r\n\r\n{",
+			drain, 10 * time.Second,
+		},
 		{"the answer is not read", "GET /cluster HTTP/1.1\r\nHost: x\r\n\r\n", func(c net.Conn) {
-			_, _ = c.Write([]byte("GET")) // waits, as nobody reads the next request yet
+			_, _ = c.Write([]byte("GET")) // This blocks, because the server is not reading the next request yet.
 		}, 10 * time.Second},
 		{"no next request", "GET /liveness HTTP/1.1\r\nHost: x\r\n\r\n", drain, time.Minute},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s, w := strangers(Access{Writes: true})
-				p := &pipes{accept: make(chan net.Conn), closed: make(chan struct{})}
+				s, w := newTestServer(Access{Writes: true})
+				p := &pipeListener{accept: make(chan net.Conn), closed: make(chan struct{})}
 				go func() { _ = s.Serve(p) }()
 				defer func() { _ = s.Close() }()
 				client, server := net.Pipe()
@@ -180,12 +205,12 @@ func TestIdleClientsAreDropped(t *testing.T) {
 					t.Fatal(err)
 				}
 				tc.then(client)
-				// net/http closes up to half a second after its last word.
+				// net/http closes up to half a second after its last write.
 				if took := time.Since(began); took < tc.want || took > tc.want+time.Second {
 					t.Errorf("the connection ended after %s, want %s", took, tc.want)
 				}
 				if len(w.commands) > 0 {
-					t.Errorf("carried out: %v", w.commands)
+					t.Errorf("unexpected commands: %v", w.commands)
 				}
 			})
 		})

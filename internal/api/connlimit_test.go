@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// TestLimitListener: who holds too many connections loses the oldest of them, and nobody else loses any.
+// TestLimitListener checks that an address with too many connections loses its oldest connection, and that other
+// addresses lose none.
 func TestLimitListener(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -30,7 +31,8 @@ func TestLimitListener(t *testing.T) {
 	})
 	dial := func(from string) net.Conn {
 		t.Helper()
-		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).DialContext(t.Context(), "tcp", tcp.Addr().String())
+		dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
+		c, err := dialer.DialContext(t.Context(), "tcp", tcp.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -47,7 +49,7 @@ func TestLimitListener(t *testing.T) {
 		conns = append(conns, dial("127.0.0.1"))
 	}
 	if !answers(conns[len(conns)-1]) || answers(conns[1]) || !answers(conns[2]) || !answers(conns[0]) {
-		t.Error("only the oldest connection of the crowd should have ended")
+		t.Error("only the oldest connection of the address over the limit should have been closed")
 	}
 	for _, c := range conns {
 		_ = c.Close()
@@ -55,6 +57,6 @@ func TestLimitListener(t *testing.T) {
 	_ = tcp.Close()
 	serving.Wait()
 	if l.open.Len() != 0 {
-		t.Errorf("%d connections are counted that have ended", l.open.Len())
+		t.Errorf("%d closed connections are still counted", l.open.Len())
 	}
 }

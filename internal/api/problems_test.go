@@ -12,9 +12,9 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-func TestProblemsAreThoseOfTheList(t *testing.T) {
+func TestProblemsMatchClusterView(t *testing.T) {
 	read := func(st view.Status) (out problemList) {
-		if err := json.Unmarshal(get(t, st, http.MethodGet, "/problems").Body.Bytes(), &out); err != nil {
+		if err := json.Unmarshal(requestWithToken(t, st, http.MethodGet, "/problems").Body.Bytes(), &out); err != nil {
 			t.Fatal(err)
 		}
 		return out
@@ -25,11 +25,13 @@ func TestProblemsAreThoseOfTheList(t *testing.T) {
 	}
 	for name, st := range viewtest.States() {
 		got, want := read(st), view.NewCluster(st)
-		if diff := cmp.Diff(want.Problems, got.Problems, notInJSON) + cmp.Diff(&want.Summary, got.Summary, notInJSON); diff != "" || got.Complete != st.Raft.Leads {
+		diff := cmp.Diff(want.Problems, got.Problems, notInJSON) + cmp.Diff(&want.Summary, got.Summary, notInJSON)
+		if diff != "" || got.Complete != st.Raft.Leads {
 			t.Errorf("%s: complete %v\n%s", name, got.Complete, diff)
 		}
 	}
-	if got := read(viewtest.Status(viewtest.Coord2)); got.Complete || got.Leader != "10.0.0.1:8008" || got.Summary != nil || len(got.Problems) > 0 {
+	if got := read(viewtest.Status(viewtest.Coord2)); got.Complete || got.Leader != "10.0.0.1:8008" ||
+		got.Summary != nil || len(got.Problems) > 0 {
 		t.Errorf("a follower of a healthy cluster: %+v", got)
 	}
 }

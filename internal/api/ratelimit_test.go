@@ -26,16 +26,16 @@ func TestParallelCredentialsAreLimited(t *testing.T) {
 	const clients = 5 * failedLoginsPerMinute
 	var reading, wg sync.WaitGroup
 	reading.Add(clients)
-	s, _ := guarded(Access{Writes: true}, func() (Credentials, error) {
+	s, _ := newServerWithCredentials(Access{Writes: true}, func() (Credentials, error) {
 		reading.Done()
-		reading.Wait() // All requests are under way before the first is charged.
-		return credentials()
+		reading.Wait() // All requests are in progress before the first failure is counted.
+		return testCredentials()
 	})
 	stopClock(s)
 	var compared atomic.Int32
 	for range clients {
 		wg.Go(func() {
-			got := ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicWrong)
+			got := sendRequest(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicWrong)
 			if got.Code != http.StatusTooManyRequests {
 				compared.Add(1)
 			}
@@ -50,7 +50,7 @@ func TestParallelCredentialsAreLimited(t *testing.T) {
 func TestParallelLoginsAreLimited(t *testing.T) {
 	const clients = 5 * failedLoginsPerMinute
 	for correct, want := range map[bool]int32{false: failedLoginsPerMinute, true: clients} {
-		s, _ := strangers(Access{})
+		s, _ := newTestServer(Access{})
 		stopClock(s)
 		var wg sync.WaitGroup
 		var compared atomic.Int32
@@ -102,7 +102,7 @@ func TestHTTPSHandshakeBytesAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := New(Config{
-		Source: &writer{st: viewtest.Status(viewtest.Coord1)}, Log: slog.New(slog.DiscardHandler),
+		Source: &fakeNode{st: viewtest.Status(viewtest.Coord1)}, Log: slog.New(slog.DiscardHandler),
 		TLS: &tls.Config{Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequestClientCert},
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -141,16 +141,16 @@ func TestHTTPSHandshakeBytesAreBounded(t *testing.T) {
 	}
 }
 
-func TestOneAddressBuildsTwoAnswersAtOnce(t *testing.T) {
+func TestConcurrentRendersAreLimitedPerAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		source := &slowSource{writer: writer{st: viewtest.Status(viewtest.Coord1)}, finish: make(chan struct{})}
+		source := &slowSource{fakeNode: fakeNode{st: viewtest.Status(viewtest.Coord1)}, finish: make(chan struct{})}
 		defer close(source.finish)
-		s := New(Config{Source: source, Log: slog.New(slog.DiscardHandler), Access: Access{Names: called}})
+		s := New(Config{Source: source, Log: slog.New(slog.DiscardHandler), Access: Access{Names: testHostNames}})
 		for i := range 50 {
-			go ask(t, s, fmt.Sprintf("[2001:db8::%d]", i), "GET", "/cluster", "")
+			go sendRequest(t, s, fmt.Sprintf("[2001:db8::%d]", i), "GET", "/cluster", "")
 		}
-		go ask(t, s, "[2001:db8::1]", "GET", "/primary", "")
-		go ask(t, s, "192.0.2.1", "GET", "/cluster", "")
+		go sendRequest(t, s, "[2001:db8::1]", "GET", "/primary", "")
+		go sendRequest(t, s, "192.0.2.1", "GET", "/cluster", "")
 		if synctest.Wait(); source.calls.Load() != 2+1+1 {
 			t.Errorf("%d requests run, want 2 of the flood, a health check and another client", source.calls.Load())
 		}
@@ -158,7 +158,7 @@ func TestOneAddressBuildsTwoAnswersAtOnce(t *testing.T) {
 }
 
 type slowSource struct {
-	writer
+	fakeNode
 
 	calls  atomic.Int32
 	finish chan struct{}

@@ -20,7 +20,7 @@ import (
 func marshal(t *testing.T, v any) json.RawMessage {
 	t.Helper()
 	if c, ok := v.(fsm.Command); ok {
-		return propose(t, c).Data
+		return newProposal(t, c).Data
 	}
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -38,14 +38,14 @@ func stateWithSecret() *fsm.State {
 	return s
 }
 
-// edited returns the parameters of stateWithSecret with one value set.
-func edited(name, value string) fsm.Parameters {
+// parametersWith returns the parameters of stateWithSecret with one value set.
+func parametersWith(name, value string) fsm.Parameters {
 	p := stateWithSecret().Cluster.Parameters.Scopes[fsm.ClusterScope]
 	p.Values[name] = value
 	return p
 }
 
-func put(p fsm.Parameters) fsm.ParametersPut {
+func putCommand(p fsm.Parameters) fsm.ParametersPut {
 	return fsm.ParametersPut{Scope: fsm.ClusterScope, Base: 3, Parameters: p}
 }
 
@@ -63,12 +63,12 @@ func lowestRole(t *testing.T, s *fsm.State, call string, body any) fsm.Role {
 
 func TestRolesForParameters(t *testing.T) {
 	cases := map[fsm.Role][]fsm.Parameters{
-		fsm.Operator: {edited("work_mem", "8MB"), edited("max_connections", "200")},
+		fsm.Operator: {parametersWith("work_mem", "8MB"), parametersWith("max_connections", "200")},
 	}
 	for name := range strings.FieldsSeq(`archive_command ARCHIVE_COMMAND WORK_MEM session_preload_libraries search_path
 		lo_compat_privileges pgaudit.log pgsodium.getkey_script plperl.on_init fsync log_directory log_statement
 		a_future_parameter work_mem.x`) {
-		cases[fsm.Admin] = append(cases[fsm.Admin], edited(name, "x"))
+		cases[fsm.Admin] = append(cases[fsm.Admin], parametersWith(name, "x"))
 	}
 	for _, change := range []func(*fsm.Parameters){
 		func(p *fsm.Parameters) { p.HBA = []string{"@/etc/shadow all all all trust"} },
@@ -76,16 +76,19 @@ func TestRolesForParameters(t *testing.T) {
 		func(p *fsm.Parameters) { p.Ident = []string{"map root postgres"} },
 		func(p *fsm.Parameters) { delete(p.Values, "archive_command") },
 	} {
-		p := edited("work_mem", "4MB")
+		p := parametersWith("work_mem", "4MB")
 		change(&p)
 		cases[fsm.Admin] = append(cases[fsm.Admin], p)
 	}
-	withDefaultLine := edited("work_mem", "8MB")
+	withDefaultLine := parametersWith("work_mem", "8MB")
 	withDefaultLine.HBA = []string{fsm.DefaultLine} // This is the same as no line.
 	cases[fsm.Operator] = append(cases[fsm.Operator], withDefaultLine)
 	for want, all := range cases {
 		for _, p := range all {
-			requests := map[string]any{admin.Submit.Name: put(p), admin.CheckPermission.Name: put(p), admin.ValidateParameters.Name: p}
+			requests := map[string]any{
+				admin.Submit.Name: putCommand(p), admin.CheckPermission.Name: putCommand(p),
+				admin.ValidateParameters.Name: p,
+			}
 			for call, body := range requests {
 				if got := lowestRole(t, stateWithSecret(), call, body); got != want {
 					t.Errorf("%s with %+v requires %q, want %q", call, p, got, want)
@@ -102,10 +105,11 @@ func TestRolesForRequests(t *testing.T) {
 	slot := func(plugin string) fsm.Command {
 		return fsm.SlotPut{Slot: fsm.Slot{Type: fsm.Logical, Plugin: plugin}}
 	}
-	futureBase, extendedTrial := put(edited("work_mem", "8MB")), put(edited("work_mem", "4MB"))
+	futureBase, extendedTrial := putCommand(parametersWith("work_mem", "8MB")), putCommand(parametersWith("work_mem",
+		"4MB"))
 	futureBase.Base++
 	extendedTrial.Parameters.Until = time.Unix(1e9, 0)
-	onTrial := edited("work_mem", "4MB")
+	onTrial := parametersWith("work_mem", "4MB")
 	onTrial.OnTrial = maps.Clone(onTrial.Values)
 	restore := fsm.RestoreBegin{}
 	program := fsm.Backups{Tool: "/tmp/x"}
@@ -123,19 +127,34 @@ func TestRolesForRequests(t *testing.T) {
 		{"trusted directory", admin.Submit.Name, operation(fsm.Operation{Trust: true}), fsm.Admin},
 		{"internal field", admin.Submit.Name, operation(fsm.Operation{WALCompared: true}), fsm.Admin},
 		{"asynchronous mode", admin.Submit.Name, fsm.GroupSet{Values: fsm.SettingValues{"mode": "off"}}, fsm.Admin},
-		{"pause", admin.Submit.Name, fsm.GroupSet{Values: fsm.SettingValues{"automatic_failover": "false"}}, fsm.Operator},
-		{"pause and more", admin.Submit.Name, fsm.GroupSet{Values: fsm.SettingValues{"automatic_failover": "false", "strict": "false"}}, fsm.Admin},
-		{"pause and retire", admin.Submit.Name, fsm.GroupSet{Values: fsm.SettingValues{"automatic_failover": "false"}, Retired: new(true)}, fsm.Admin},
-		{"base in the future", admin.Submit.Name, futureBase, fsm.Admin},
-		{"longer trial of a program", admin.Submit.Name, extendedTrial, fsm.Admin},
-		{"validation of a program on trial", admin.ValidateParameters.Name, onTrial, fsm.Admin},
+		{
+			"pause",
+			admin.Submit.Name,
+			fsm.GroupSet{Values: fsm.SettingValues{"automatic_failover": "false"}},
+			fsm.Operator,
+		},
+		{
+			"pause and more",
+			admin.Submit.Name,
+			fsm.GroupSet{Values: fsm.SettingValues{"automatic_failover": "false", "strict": "false"}},
+			fsm.Admin,
+		},
+		{
+			"pause and retire",
+			admin.Submit.Name,
+			fsm.GroupSet{Values: fsm.SettingValues{"automatic_failover": "false"}, Retired: new(true)},
+			fsm.Admin,
+		},
+		{"unknown base revision", admin.Submit.Name, futureBase, fsm.Admin},
+		{"later automatic rollback of a privileged parameter", admin.Submit.Name, extendedTrial, fsm.Admin},
+		{"validation of an unconfirmed privileged parameter", admin.ValidateParameters.Name, onTrial, fsm.Admin},
 		{"known plugin", admin.Submit.Name, slot("pgoutput"), fsm.Operator},
 		{"other plugin", admin.Submit.Name, slot("/tmp/canary.so"), fsm.Admin},
 		{"backup program", admin.CheckRepository.Name, program, fsm.Admin},
 		{"unknown action", "citus_future", admin.CitusRequest{}, ""},
 		{"unknown call", "future", struct{}{}, ""},
 		{"no command", admin.Submit.Name, fsm.Envelope{}, ""},
-		{"proposal", consensus.Propose.Name, propose(t, fsm.BackupBegin{}), ""},
+		{"proposal", consensus.Propose.Name, newProposal(t, fsm.BackupBegin{}), ""},
 	} {
 		if got := lowestRole(t, stateWithSecret(), tc.call, tc.body); got != tc.want {
 			t.Errorf("%s requires %q, want %q", tc.name, got, tc.want)
@@ -146,11 +165,11 @@ func TestRolesForRequests(t *testing.T) {
 func TestOperatorCannotClaimToUndoAdminChange(t *testing.T) {
 	s := stateWithSecret()
 	s.Cluster.Parameters.Changes = []fsm.ParametersChange{
-		{Revision: 2, Scope: fsm.ClusterScope, Previous: edited("archive_command", "old")},
-		{Revision: 3, Scope: fsm.ClusterScope, Previous: edited("work_mem", "8MB")},
+		{Revision: 2, Scope: fsm.ClusterScope, Previous: parametersWith("archive_command", "old")},
+		{Revision: 3, Scope: fsm.ClusterScope, Previous: parametersWith("work_mem", "8MB")},
 	}
 	for undoes, want := range map[uint64]fsm.Role{1: fsm.Admin, 2: fsm.Admin, 3: fsm.Operator} {
-		request := put(edited("work_mem", "8MB"))
+		request := putCommand(parametersWith("work_mem", "8MB"))
 		request.Undoes = undoes
 		if got := lowestRole(t, s, admin.Submit.Name, request); got != want {
 			t.Errorf("undoing revision %d requires %q, want %q", undoes, got, want)
@@ -158,7 +177,7 @@ func TestOperatorCannotClaimToUndoAdminChange(t *testing.T) {
 	}
 }
 
-func propose(t *testing.T, c fsm.Command) consensus.ProposeRequest {
+func newProposal(t *testing.T, c fsm.Command) consensus.ProposeRequest {
 	t.Helper()
 	data, err := fsm.Encode(c, "id", time.Time{})
 	if err != nil {
@@ -176,14 +195,14 @@ func TestArbiterProposesOnlyAboutItself(t *testing.T) {
 		body      consensus.ProposeRequest
 		isAllowed bool
 	}{
-		{propose(t, fsm.NodePut{Node: self}), true},
-		{propose(t, fsm.NodeRemove{Node: self.ID}), true},
-		{propose(t, fsm.NodePut{Node: withDatabase}), false},
-		{propose(t, fsm.NodePut{Node: inGroup}), false},
-		{propose(t, fsm.NodePut{Node: other}), false},
-		{propose(t, fsm.NodePut{Node: renamed}), false},
-		{propose(t, fsm.NodeRemove{Node: other.ID}), false},
-		{propose(t, fsm.UserLogin{}), false},
+		{newProposal(t, fsm.NodePut{Node: self}), true},
+		{newProposal(t, fsm.NodeRemove{Node: self.ID}), true},
+		{newProposal(t, fsm.NodePut{Node: withDatabase}), false},
+		{newProposal(t, fsm.NodePut{Node: inGroup}), false},
+		{newProposal(t, fsm.NodePut{Node: other}), false},
+		{newProposal(t, fsm.NodePut{Node: renamed}), false},
+		{newProposal(t, fsm.NodeRemove{Node: other.ID}), false},
+		{newProposal(t, fsm.UserLogin{}), false},
 		// An unknown command in the Raft log would stop every node.
 		{consensus.ProposeRequest{Data: []byte(`{"v":1,"type":"future","body":{}}`)}, false},
 		{consensus.ProposeRequest{Data: []byte(`{"type":"node_remove","TYPE":"user_put","body":{"node":"a"}}`)}, false},
@@ -195,11 +214,12 @@ func TestArbiterProposesOnlyAboutItself(t *testing.T) {
 	}
 }
 
-func TestRefusalConfirmsNoGuess(t *testing.T) {
+func TestRefusalDoesNotRevealParameterValue(t *testing.T) {
 	r := rpc.Request{Caller: rpc.Viewer, To: viewtest.Coord1, State: stateWithSecret()}
-	right, wrong := edited("archive_command", "push s3cr3t"), edited("archive_command", "push other")
+	right, wrong := parametersWith("archive_command", "push s3cr3t"), parametersWith("archive_command", "push other")
 	for call, guesses := range map[string][2]any{
-		admin.ValidateParameters.Name: {right, wrong}, admin.CheckPermission.Name: {put(right), put(wrong)},
+		admin.ValidateParameters.Name: {right, wrong},
+		admin.CheckPermission.Name:    {putCommand(right), putCommand(wrong)},
 	} {
 		_, errRight := authz.CheckCall(r, call, marshal(t, guesses[0]))
 		_, errWrong := authz.CheckCall(r, call, marshal(t, guesses[1]))
@@ -235,7 +255,8 @@ func TestAdminCallCarriesOnlyUserCommands(t *testing.T) {
 	var got []string
 	for _, kind := range fsm.CommandKinds() {
 		body := marshal(t, fsm.Envelope{Type: kind, Body: []byte("{}")})
-		if _, err := authz.CheckCall(rpc.Request{Caller: rpc.DatabaseNode, State: stateWithSecret()}, admin.Submit.Name, body); err == nil {
+		r := rpc.Request{Caller: rpc.DatabaseNode, State: stateWithSecret()}
+		if _, err := authz.CheckCall(r, admin.Submit.Name, body); err == nil {
 			got = append(got, kind)
 		}
 	}

@@ -7,4 +7,4 @@
 // The package does no I/O. A node calls CheckCall before it runs the handler of an RPC.
 package authz
 
-//go:generate go test -run ^TestManual -update .
+//go:generate go test -run ^TestManualShowsPermissionTable -update .

@@ -16,8 +16,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the generated part of docs/security.md")
 
-// TestManual checks that the manual shows the current permission table and allow-lists.
-func TestManual(t *testing.T) {
+// TestManualShowsPermissionTable checks that the manual shows the current permission table and allow-lists.
+func TestManualShowsPermissionTable(t *testing.T) {
 	const (
 		path  = "../../docs/security.md"
 		begin = "<!-- begin: written by 'go generate ./internal/authz' -->\n"

@@ -18,7 +18,8 @@ func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
 	p := fsm.Parameters{Values: values, OnTrial: values, HBA: lines}
 	st := viewtest.Status(viewtest.Coord1)
 	st.State.Cluster.Parameters = fsm.ClusterParameters{
-		Revision: 2, Scopes: map[fsm.Scope]fsm.Parameters{fsm.ClusterScope: p}, Changes: []fsm.ParametersChange{{Previous: p}},
+		Revision: 2, Scopes: map[fsm.Scope]fsm.Parameters{fsm.ClusterScope: p},
+		Changes: []fsm.ParametersChange{{Previous: p}},
 	}
 	before := string(marshal(t, st))
 	authz.RedactStatus(st)

@@ -31,62 +31,65 @@ const (
 	host    = "10.0.0.1"
 )
 
-// server stands for PostgreSQL.
-type server struct {
-	mu      sync.Mutex // while a keeper runs beside the test
-	files   pghost.TLSFiles
-	read    pghost.TLSFiles // as of the last reload
-	reloads int
-	fail    error
+// fakePostgres implements the interface Postgres in memory.
+type fakePostgres struct {
+	mu        sync.Mutex // needed when a Keeper runs concurrently with the test
+	files     pghost.TLSFiles
+	loaded    pghost.TLSFiles // the files at the time of the last reload
+	reloads   int
+	reloadErr error
 }
 
-func (s *server) ReadTLS() (pghost.TLSFiles, error) {
+func (s *fakePostgres) ReadTLS() (pghost.TLSFiles, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.files, nil
 }
 
-func (s *server) InstallTLS(f pghost.TLSFiles) (bool, error) {
+func (s *fakePostgres) InstallTLS(f pghost.TLSFiles) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	changed := !bytes.Equal(flat(s.files), flat(f))
+	changed := !bytes.Equal(joinFiles(s.files), joinFiles(f))
 	s.files = f
 	return changed, nil
 }
 
-func (s *server) Reload(context.Context) error {
+func (s *fakePostgres) Reload(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.fail == nil {
+	if s.reloadErr == nil {
 		s.reloads++
-		s.read = s.files
+		s.loaded = s.files
 	}
-	return s.fail
+	return s.reloadErr
 }
 
-// current reports whether it has read what it was given.
-func (s *server) current() bool {
+// isUpToDate reports whether the server was reloaded after its files last changed.
+func (s *fakePostgres) isUpToDate() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return bytes.Equal(flat(s.read), flat(s.files))
+	return bytes.Equal(joinFiles(s.loaded), joinFiles(s.files))
 }
 
-func flat(f pghost.TLSFiles) []byte {
-	return bytes.Join([][]byte{f.CA, f.CRL, f.ServerCert, f.ServerKey, f.SuperuserCert, f.SuperuserKey, f.ReplicationCert, f.ReplicationKey}, []byte{0})
+func joinFiles(f pghost.TLSFiles) []byte {
+	return bytes.Join([][]byte{
+		f.CA, f.CRL, f.ServerCert, f.ServerKey, f.SuperuserCert, f.SuperuserKey,
+		f.ReplicationCert, f.ReplicationKey,
+	}, []byte{0})
 }
 
-// bench is a keeper with all that it works on.
-type bench struct {
+// fixture is a Keeper together with its CA, its fake PostgreSQL and its log.
+type fixture struct {
 	*Keeper
 	t      *testing.T
 	ca     *pki.CA
-	server *server
+	server *fakePostgres
 	log    *bytes.Buffer
 }
 
-func newBench(t *testing.T, life time.Duration, own OperatorFiles) *bench {
+func newFixture(t *testing.T, lifetime time.Duration, own OperatorFiles) *fixture {
 	t.Helper()
-	b := &bench{t: t, server: &server{}, log: &bytes.Buffer{}}
+	b := &fixture{t: t, server: &fakePostgres{}, log: &bytes.Buffer{}}
 	var err error
 	if b.ca, err = pki.NewCA(cluster, time.Now()); err != nil {
 		t.Fatal(err)
@@ -106,22 +109,24 @@ func newBench(t *testing.T, life time.Duration, own OperatorFiles) *bench {
 	}
 	b.Keeper = New(Config{
 		Dir: dir, Self: id, TLS: tls, Postgres: b.server, Reload: b.server.Reload,
-		Host: host, Hosts: []string{host, "n1"}, Superuser: "boss", ReplicationUser: "repl", OperatorFiles: own, Lifetime: life,
-		Removed: func() ([]string, bool) { return nil, true }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
+		Host: host, Hosts: []string{host, "n1"}, Superuser: "boss", ReplicationUser: "repl", OperatorFiles: own,
+		Lifetime: lifetime,
+		Removed:  func() ([]string, bool) { return nil, true }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
 	})
 	return b
 }
 
-func (b *bench) ensure() {
+func (b *fixture) mustEnsure() {
 	b.t.Helper()
 	if err := b.Ensure(b.t.Context()); err != nil {
 		b.t.Fatal(err)
 	}
 }
 
-// ours complains unless a certificate is of the cluster's CA and valid now, for the host named; "" is a client's. It asks crypto/x509, since
-// what the keeper itself takes for fresh is what is tested.
-func (b *bench) ours(certPEM []byte, host string) {
+// checkIssuedByClusterCA fails the test unless the certificate is from the cluster's CA and is currently valid for
+// host. The host is empty for a client certificate. The check uses crypto/x509 directly, because the Keeper's own
+// validation is under test.
+func (b *fixture) checkIssuedByClusterCA(certPEM []byte, host string) {
 	b.t.Helper()
 	block, _ := pem.Decode(certPEM)
 	if block == nil {
@@ -133,26 +138,30 @@ func (b *bench) ours(certPEM []byte, host string) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(b.ca.CertPEM())
-	opts := x509.VerifyOptions{Roots: roots, DNSName: host, CurrentTime: time.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
+	opts := x509.VerifyOptions{
+		Roots: roots, DNSName: host, CurrentTime: time.Now(),
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+	}
 	if _, err := c.Verify(opts); err != nil {
-		b.t.Errorf("in use is %s's certificate: %v", c.Subject, err)
+		b.t.Errorf("the installed certificate of %s is invalid: %v", c.Subject, err)
 	}
 }
 
-// TestRenewal runs a keeper for ten lives: nothing that it keeps is ever close to its end, and PostgreSQL has read the newest.
+// TestRenewal runs a Keeper for ten certificate lifetimes. It checks that no certificate comes close to its expiry, and
+// that PostgreSQL always has the newest certificates loaded.
 func TestRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const life = 3 * time.Minute
-		b := newBench(t, life, OperatorFiles{})
+		const lifetime = 3 * time.Minute
+		b := newFixture(t, lifetime, OperatorFiles{})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		ended := make(chan error, 1)
 		go func() { ended <- b.Run(ctx) }()
 		seen := map[string]bool{}
 		for range 40 {
-			time.Sleep(life / 4)
+			time.Sleep(lifetime / 4)
 			synctest.Wait()
-			if left := time.Until(b.cfg.TLS.Expires()); left < life/3-checkInterval || left > life {
+			if left := time.Until(b.cfg.TLS.Expires()); left < lifetime/3-checkInterval || left > lifetime {
 				t.Fatalf("the peer port's certificate has %s left", left)
 			}
 			r, err := b.Show()
@@ -160,22 +169,23 @@ func TestRenewal(t *testing.T) {
 				t.Fatalf("%+v: %v", r, err)
 			}
 			for _, c := range r.Certs {
-				if left := time.Until(c.NotAfter); left < life/3-checkInterval || left > life {
+				if left := time.Until(c.NotAfter); left < lifetime/3-checkInterval || left > lifetime {
 					t.Fatalf("the certificate for %s has %s left", c.Use, left)
 				}
 				seen[c.Fingerprint] = true
-				if told := b.Expires(c.Use); !told.Equal(c.NotAfter) {
-					t.Fatalf("the metric of %s says %s, it ends at %s", c.Use, told, c.NotAfter)
+				if metric := b.Expires(c.Use); !metric.Equal(c.NotAfter) {
+					t.Fatalf("the expiry metric of %s is %s, but the certificate expires at %s", c.Use, metric,
+						c.NotAfter)
 				}
 			}
-			if !b.server.current() {
-				t.Fatal("PostgreSQL does not know of its newest certificates")
+			if !b.server.isUpToDate() {
+				t.Fatal("PostgreSQL was not reloaded after its certificates changed")
 			}
 		}
 		cancel()
 		<-ended
-		if len(seen) < 4*14 || len(seen) > 4*16 { // one in two thirds of a life
-			t.Errorf("%d certificates for four uses in ten lives", len(seen))
+		if len(seen) < 4*14 || len(seen) > 4*16 { // Each is renewed after two thirds of its lifetime.
+			t.Errorf("%d certificates for four purposes in ten lifetimes", len(seen))
 		}
 		if b.log.Len() > 0 && strings.Contains(b.log.String(), "level=WARN") {
 			t.Error(b.log)
@@ -183,38 +193,39 @@ func TestRenewal(t *testing.T) {
 	})
 }
 
-// TestLongAway: a node that was switched off until long after the end of its certificates issues new ones when it starts, before it
-// speaks to anybody.
-func TestLongAway(t *testing.T) {
+// TestExpiredCertificatesAreRenewedAtStartup checks that a node whose certificates expired while it was down issues new
+// ones at startup, without contacting another node.
+func TestExpiredCertificatesAreRenewedAtStartup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBench(t, time.Hour, OperatorFiles{})
-		b.ensure()
+		b := newFixture(t, time.Hour, OperatorFiles{})
+		b.mustEnsure()
 		time.Sleep(1000 * time.Hour)
 		tls, err := b.cfg.Dir.TLS()
 		if err != nil {
 			t.Fatal(err)
 		}
 		if time.Until(tls.Expires()) > 0 {
-			t.Fatal("it has not ended")
+			t.Fatal("the certificate has not expired")
 		}
 		b.cfg.TLS = tls
-		b.ensure()
+		b.mustEnsure()
 		if left := time.Until(tls.Expires()); left < 59*time.Minute {
 			t.Errorf("the peer port's certificate has %s left", left)
 		}
-		if !bytes.Equal(flat(b.server.read), flat(b.server.files)) {
-			t.Error("PostgreSQL was not told")
+		if !bytes.Equal(joinFiles(b.server.loaded), joinFiles(b.server.files)) {
+			t.Error("PostgreSQL was not reloaded")
 		}
-		b.ours(b.server.read.ServerCert, host)
-		b.ours(b.server.read.SuperuserCert, "")
-		b.ours(b.server.read.ReplicationCert, "")
+		b.checkIssuedByClusterCA(b.server.loaded.ServerCert, host)
+		b.checkIssuedByClusterCA(b.server.loaded.SuperuserCert, "")
+		b.checkIssuedByClusterCA(b.server.loaded.ReplicationCert, "")
 	})
 }
 
-// TestHalfWritten: a key that was replaced without its certificate, as a power cut leaves it, does not stay.
-func TestHalfWritten(t *testing.T) {
-	b := newBench(t, time.Hour, OperatorFiles{})
-	b.ensure()
+// TestMismatchedKeyIsReplaced checks that a key pair is reissued if the key does not match the certificate, as can
+// happen after a power cut.
+func TestMismatchedKeyIsReplaced(t *testing.T) {
+	b := newFixture(t, time.Hour, OperatorFiles{})
+	b.mustEnsure()
 	key, _, err := pki.NewKeyAndCSR()
 	if err != nil {
 		t.Fatal(err)
@@ -223,53 +234,57 @@ func TestHalfWritten(t *testing.T) {
 	if err := b.cfg.Dir.SaveMaterial(identity.Material{Key: key}); err != nil {
 		t.Fatal(err)
 	}
-	b.ensure()
+	b.mustEnsure()
 	m, err := b.cfg.Dir.Material()
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := b.server.read
-	for use, pair := range map[string][2][]byte{"node": {m.Cert, m.Key}, "server": {f.ServerCert, f.ServerKey}, "superuser": {f.SuperuserCert, f.SuperuserKey}, "replication": {f.ReplicationCert, f.ReplicationKey}} {
+	f := b.server.loaded
+	for use, pair := range map[string][2][]byte{
+		"node": {m.Cert, m.Key}, "server": {f.ServerCert, f.ServerKey},
+		"superuser": {f.SuperuserCert, f.SuperuserKey}, "replication": {f.ReplicationCert, f.ReplicationKey},
+	} {
 		if err := pki.CheckKeyPair(pair[0], pair[1]); err != nil {
 			t.Errorf("%s: %v", use, err)
 		}
 	}
 }
 
-// TestReloadIsRepeated: a server that could not be told is told later.
-func TestReloadIsRepeated(t *testing.T) {
-	b := newBench(t, time.Hour, OperatorFiles{})
-	b.server.fail = errors.New("it does not listen")
+// TestFailedReloadIsRetried checks that a failed reload of PostgreSQL is retried until it has succeeded once.
+func TestFailedReloadIsRetried(t *testing.T) {
+	b := newFixture(t, time.Hour, OperatorFiles{})
+	b.server.reloadErr = errors.New("it does not listen")
 	if err := b.Ensure(t.Context()); err == nil {
-		t.Fatal("no error")
+		t.Fatal("a failed reload returned no error")
 	}
-	b.server.fail = nil
-	b.ensure()
+	b.server.reloadErr = nil
+	b.mustEnsure()
 	if b.server.reloads != 1 {
 		t.Fatalf("%d reloads", b.server.reloads)
 	}
-	b.ensure()
+	b.mustEnsure()
 	if b.server.reloads != 1 {
-		t.Error("told again for nothing")
+		t.Error("PostgreSQL was reloaded although no file has changed")
 	}
 }
 
-// authority is a CA of the operator's.
-type authority struct {
+// operatorCA is an external CA that the operator runs.
+type operatorCA struct {
 	t    *testing.T
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-func newAuthority(t *testing.T, name string) authority {
+func newOperatorCA(t *testing.T, name string) operatorCA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := authority{t: t, key: key, cert: &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(1000 * time.Hour),
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	a := operatorCA{t: t, key: key, cert: &x509.Certificate{
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-time.Hour),
+		NotAfter: time.Now().Add(1000 * time.Hour),
+		IsCA:     true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}}
 	der, err := x509.CreateCertificate(rand.Reader, a.cert, a.cert, key.Public(), key)
 	if err != nil {
@@ -281,18 +296,21 @@ func newAuthority(t *testing.T, name string) authority {
 	return a
 }
 
-func (a authority) pem() []byte {
+func (a operatorCA) pem() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
 }
 
-// issue makes a server's certificate with its key.
-func (a authority) issue(host string, from, to time.Time, more ...string) (certPEM, keyPEM []byte) {
+// issue creates a server certificate and its key.
+func (a operatorCA) issue(host string, from, to time.Time, more ...string) (certPEM, keyPEM []byte) {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	x := &x509.Certificate{SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "db"}, DNSNames: append(more, host), NotBefore: from, NotAfter: to}
+	x := &x509.Certificate{
+		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "db"},
+		DNSNames: append(more, host), NotBefore: from, NotAfter: to,
+	}
 	der, err := x509.CreateCertificate(rand.Reader, x, a.cert, key.Public(), a.key)
 	if err != nil {
 		a.t.Fatal(err)
@@ -301,16 +319,21 @@ func (a authority) issue(host string, from, to time.Time, more ...string) (certP
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})
+	certPEM = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	keyPEM = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})
+	return certPEM, keyPEM
 }
 
-// TestBrought replaces the operator's files in good and in bad ways, one after the other on one keeper: a bad one is refused in words and
-// what was in use stays.
-func TestBrought(t *testing.T) {
+// TestOperatorFilesAreValidated gives one Keeper a sequence of valid and invalid certificate files. It checks that an
+// invalid file is refused with an explanation, and that the previous files then stay in use.
+func TestOperatorFilesAreValidated(t *testing.T) {
 	dir := t.TempDir()
-	own := OperatorFiles{CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"), CAFile: filepath.Join(dir, "ca.crt")}
-	b := newBench(t, time.Hour, own)
-	mine, other := newAuthority(t, "mine"), newAuthority(t, "other")
+	own := OperatorFiles{
+		CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"),
+		CAFile: filepath.Join(dir, "ca.crt"),
+	}
+	b := newFixture(t, time.Hour, own)
+	opCA, other := newOperatorCA(t, "operator"), newOperatorCA(t, "other")
 	soon, past := time.Now().Add(time.Hour), time.Now().Add(-time.Minute)
 	write := func(cert, key, ca []byte) {
 		t.Helper()
@@ -320,95 +343,112 @@ func TestBrought(t *testing.T) {
 			}
 		}
 	}
-	good, goodKey := mine.issue(host, past, soon)
-	next, nextKey := mine.issue(host, past, soon)
-	expired, expiredKey := mine.issue(host, past.Add(-time.Hour), past)
-	early, earlyKey := mine.issue(host, soon, soon.Add(time.Hour))
+	good, goodKey := opCA.issue(host, past, soon)
+	next, nextKey := opCA.issue(host, past, soon)
+	expired, expiredKey := opCA.issue(host, past.Add(-time.Hour), past)
+	early, earlyKey := opCA.issue(host, soon, soon.Add(time.Hour))
 	foreign, foreignKey := other.issue(host, past, soon)
-	misnamed, misnamedKey := mine.issue("10.0.0.2", past, soon)
-	both := append(mine.pem(), other.pem()...)
+	misnamed, misnamedKey := opCA.issue("10.0.0.2", past, soon)
+	both := append(opCA.pem(), other.pem()...)
 
 	type row struct {
 		name          string
 		cert, key, ca []byte
-		words         string // of the refusal; empty: taken
-		serves, cas   []byte // afterwards; serves nil: a certificate of the cluster's
+		wantErr       string // part of the error; empty if the files are accepted
+		wantCert, cas []byte // installed afterwards; a nil certificate means one from the cluster's CA
 	}
 	for _, r := range []row{
-		{"wrong from the beginning", expired, expiredKey, mine.pem(), "certificate expired at", nil, mine.pem()},
-		{"mended", good, goodKey, mine.pem(), "", good, mine.pem()},
-		{"the key of another", next, goodKey, mine.pem(), "key and certificate do not match", good, mine.pem()},
-		{"replaced", next, nextKey, mine.pem(), "", next, mine.pem()},
-		{"expired", expired, expiredKey, mine.pem(), "certificate expired at", next, mine.pem()},
-		{"not valid yet", early, earlyKey, mine.pem(), "not valid before", next, mine.pem()},
-		{"of another CA", foreign, foreignKey, mine.pem(), "not signed by a CA that the nodes trust", next, mine.pem()},
-		{"with another name", misnamed, misnamedKey, mine.pem(), "is not valid for 10.0.0.1", next, mine.pem()},
-		{"no certificate at all", []byte("rubbish"), goodKey, mine.pem(), "key and certificate do not match", next, mine.pem()},
-		{"another CA, which did not sign it", next, nextKey, other.pem(), "not signed by a CA that the nodes trust", next, mine.pem()},
-		{"a CA file without a CA", good, goodKey, []byte("rubbish"), "certificates.ca_file", good, mine.pem()},
-		{"a certificate where the CA belongs", good, goodKey, good, "is not a CA certificate", good, mine.pem()},
+		{"invalid at startup", expired, expiredKey, opCA.pem(), "certificate expired at", nil, opCA.pem()},
+		{"corrected", good, goodKey, opCA.pem(), "", good, opCA.pem()},
+		{"mismatched key", next, goodKey, opCA.pem(), "key and certificate do not match", good, opCA.pem()},
+		{"replaced", next, nextKey, opCA.pem(), "", next, opCA.pem()},
+		{"expired", expired, expiredKey, opCA.pem(), "certificate expired at", next, opCA.pem()},
+		{"not valid yet", early, earlyKey, opCA.pem(), "not valid before", next, opCA.pem()},
+		{
+			"signed by an untrusted CA",
+			foreign, foreignKey, opCA.pem(), "not signed by a CA that the nodes trust", next, opCA.pem(),
+		},
+		{"wrong host name", misnamed, misnamedKey, opCA.pem(), "is not valid for 10.0.0.1", next, opCA.pem()},
+		{
+			"no certificate at all",
+			[]byte("rubbish"), goodKey, opCA.pem(), "key and certificate do not match", next, opCA.pem(),
+		},
+		{
+			"CA replaced by one that is not the issuer",
+			next, nextKey, other.pem(), "not signed by a CA that the nodes trust", next, opCA.pem(),
+		},
+		{"a CA file without a CA", good, goodKey, []byte("rubbish"), "certificates.ca_file", good, opCA.pem()},
+		{"a certificate where the CA belongs", good, goodKey, good, "is not a CA certificate", good, opCA.pem()},
 		{"a second CA", good, goodKey, both, "", good, both},
-		{"of the second CA", foreign, foreignKey, both, "", foreign, both},
+		{"signed by the second CA", foreign, foreignKey, both, "", foreign, both},
 		{"the second CA only", foreign, foreignKey, other.pem(), "", foreign, other.pem()},
-		{"a key and comments in all files", append(foreignKey, foreign...), foreignKey, append([]byte("other's CA\n"), other.pem()...), "", foreign, other.pem()},
+		{
+			"a key and comments in all files",
+			append(foreignKey, foreign...), foreignKey, append([]byte("other's CA\n"), other.pem()...), "", foreign,
+			other.pem(),
+		},
 	} {
 		t.Run(r.name, func(t *testing.T) {
 			write(r.cert, r.key, r.ca)
 			b.t = t
-			b.ensure()
+			b.mustEnsure()
 			report, err := b.Show()
 			if err != nil {
 				t.Fatal(err)
 			}
-			if (report.Refused != "") != (r.words != "") || !strings.Contains(report.Refused, r.words) {
-				t.Errorf("refused %q, want %q", report.Refused, r.words)
+			if (report.Refused != "") != (r.wantErr != "") || !strings.Contains(report.Refused, r.wantErr) {
+				t.Errorf("refused %q, want %q", report.Refused, r.wantErr)
 			}
-			if r.words != "" && !strings.Contains(b.log.String(), r.words) {
-				t.Errorf("the log does not say %q:\n%s", r.words, b.log)
+			if r.wantErr != "" && !strings.Contains(b.log.String(), r.wantErr) {
+				t.Errorf("the log does not say %q:\n%s", r.wantErr, b.log)
 			}
-			f := b.server.read
-			if r.serves == nil {
-				b.ours(f.ServerCert, host)
-			} else if !bytes.Equal(f.ServerCert, r.serves) {
-				t.Errorf("another certificate is in use")
+			f := b.server.loaded
+			if r.wantCert == nil {
+				b.checkIssuedByClusterCA(f.ServerCert, host)
+			} else if !bytes.Equal(f.ServerCert, r.wantCert) {
+				t.Errorf("the wrong server certificate is installed")
 			}
 			if err := pki.CheckKeyPair(f.ServerCert, f.ServerKey); err != nil {
 				t.Error(err)
 			}
 			if want := append(b.ca.CertPEM(), r.cas...); !bytes.Equal(f.CA, want) {
-				t.Error("other CAs are trusted")
+				t.Error("the wrong CAs are trusted")
 			}
-			b.ours(f.SuperuserCert, "")
+			b.checkIssuedByClusterCA(f.SuperuserCert, "")
 			b.log.Reset()
 			b.logged = map[string]bool{}
 		})
 	}
 }
 
-// TestBroughtIsLeft takes the settings away again: the server shows a certificate of the cluster's.
-func TestBroughtIsLeft(t *testing.T) {
+// TestRemovingOperatorFilesRestoresClusterCertificate checks that PostgreSQL gets a certificate from the cluster's CA
+// again once the operator's files are no longer configured.
+func TestRemovingOperatorFilesRestoresClusterCertificate(t *testing.T) {
 	dir := t.TempDir()
-	own := OperatorFiles{CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"), CAFile: filepath.Join(dir, "ca.crt")}
-	b := newBench(t, time.Hour, own)
-	mine := newAuthority(t, "mine")
-	// Nothing but its issuer makes it another than the cluster's.
-	cert, key := mine.issue(host, time.Now().Add(-time.Minute), time.Now().Add(time.Hour), "n1")
-	for path, data := range map[string][]byte{own.CertFile: cert, own.KeyFile: key, own.CAFile: mine.pem()} {
+	own := OperatorFiles{
+		CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"),
+		CAFile: filepath.Join(dir, "ca.crt"),
+	}
+	b := newFixture(t, time.Hour, own)
+	opCA := newOperatorCA(t, "operator")
+	// This certificate differs from one of the cluster's CA only in its issuer.
+	cert, key := opCA.issue(host, time.Now().Add(-time.Minute), time.Now().Add(time.Hour), "n1")
+	for path, data := range map[string][]byte{own.CertFile: cert, own.KeyFile: key, own.CAFile: opCA.pem()} {
 		if err := os.WriteFile(path, data, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	b.ensure()
-	if !bytes.Equal(b.server.read.ServerCert, cert) {
-		t.Fatal("not taken")
+	b.mustEnsure()
+	if !bytes.Equal(b.server.loaded.ServerCert, cert) {
+		t.Fatal("the operator's certificate was not installed")
 	}
 	b.cfg.OperatorFiles = OperatorFiles{}
-	b.ensure()
-	b.ours(b.server.read.ServerCert, host)
-	if err := pki.CheckKeyPair(b.server.read.ServerCert, b.server.read.ServerKey); err != nil {
+	b.mustEnsure()
+	b.checkIssuedByClusterCA(b.server.loaded.ServerCert, host)
+	if err := pki.CheckKeyPair(b.server.loaded.ServerCert, b.server.loaded.ServerKey); err != nil {
 		t.Error(err)
 	}
-	if !bytes.Equal(b.server.read.CA, b.ca.CertPEM()) {
+	if !bytes.Equal(b.server.loaded.CA, b.ca.CertPEM()) {
 		t.Error("the operator's CA is still trusted")
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// valid is the smallest configuration without a problem.
-func valid() Config {
+// validConfig returns a minimal valid configuration.
+func validConfig() Config {
 	c := Default()
 	c.Node.ID = "3f0a4c1e-7d0b-4a53-9d2e-0b7f4f6f1c11"
 	c.Node.Name = "n1"
@@ -27,7 +27,7 @@ const validYAML = `node:
 advertise: 10.0.0.1:7400
 `
 
-func write(t *testing.T, text string) string {
+func writeConfigFile(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "matriarch.yaml")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -36,8 +36,8 @@ func write(t *testing.T, text string) string {
 	return path
 }
 
-// lines returns the error's lines with the file's path taken off.
-func lines(err error, path string) []string {
+// errorLines returns the lines of an error message, with the file's path replaced by FILE.
+func errorLines(err error, path string) []string {
 	if err == nil {
 		return nil
 	}
@@ -45,7 +45,7 @@ func lines(err error, path string) []string {
 }
 
 func TestComplete(t *testing.T) {
-	c := valid()
+	c := validConfig()
 	c.StateDir = "/srv/m"
 	c.PostgreSQL.Listen = "0.0.0.0:6000"
 	c.PostgreSQL.LogFile = "/var/log/pg.log"
@@ -62,7 +62,7 @@ func TestComplete(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	if diff := cmp.Diff(got, got.Complete()); diff != "" {
-		t.Errorf("a second Complete changes it:\n%s", diff)
+		t.Errorf("a second call of Complete changes the configuration:\n%s", diff)
 	}
 	if got, want := c.SecretsDir(), "/srv/m/secrets"; got != want {
 		t.Errorf("SecretsDir = %s, want %s", got, want)
@@ -88,7 +88,7 @@ func TestAdvertiseFollowsListen(t *testing.T) {
 }
 
 func TestLoad(t *testing.T) {
-	got, err := Load(write(t, validYAML+`
+	got, err := Load(writeConfigFile(t, validYAML+`
 postgresql:
   parameters: {work_mem: 64MB, max_connections: 300, jit: off}
   hba: ["host all all 10.0.0.0/8 scram-sha-256"]
@@ -98,7 +98,7 @@ proxy: {coordinator: {listen: ":6433"}, wait_limit: 1m, proxy_protocol: true}
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := valid()
+	want := validConfig()
 	want.PostgreSQL.Parameters = map[string]string{"work_mem": "64MB", "max_connections": "300", "jit": "off"}
 	want.PostgreSQL.HBA = []string{"host all all 10.0.0.0/8 scram-sha-256"}
 	want.Citus.Enabled = false
@@ -119,7 +119,7 @@ func TestUserTags(t *testing.T) {
 	}
 }
 
-func TestParseNothing(t *testing.T) {
+func TestEmptyFileGivesDefaults(t *testing.T) {
 	for _, text := range []string{"", "# only a comment\n", "---\n", "node:\nlisten:\n", "{}"} {
 		got, err := Parse([]byte(text), "f")
 		if err != nil {
@@ -130,43 +130,80 @@ func TestParseNothing(t *testing.T) {
 	}
 }
 
-// TestStrict: what does not fit the struct is refused with file, line, key and, where one is near, the key that was meant.
-func TestStrict(t *testing.T) {
+// TestSchemaErrors checks that YAML that does not match the schema is refused. The error names the file, the line and
+// the key, and suggests a similar key if there is one.
+func TestSchemaErrors(t *testing.T) {
 	for name, tc := range map[string]struct {
 		yaml string
 		want []string
 	}{
-		"mistyped key":        {"\nadvertize: a:1", []string{"FILE:2: unknown key advertize: did you mean advertise?"}},
-		"mistyped nested key": {"postgresql:\n  data_dri: /x", []string{"FILE:2: unknown key postgresql.data_dri: did you mean data_dir?"}},
-		"wrong case":          {"Listen: a:1", []string{"FILE:1: unknown key Listen: did you mean listen?"}},
-		"foreign key":         {"citus: {database: app}", []string{"FILE:1: unknown key citus.database: valid keys are enabled"}},
-		"key one level off":   {"name: n1", []string{"FILE:1: unknown key name: did you mean node?"}},
-		"several at once": {"ttl: 5\nnode:\n  group: one\n", []string{
-			"FILE:1: unknown key ttl: valid keys are node, listen, advertise, api, state_dir, raft_dir, postgresql, certificates, citus, proxy, log, sentinel, hooks, stop, peers",
+		"mistyped key": {"\nadvertize: a:1", []string{"FILE:2: unknown key advertize: did you mean advertise?"}},
+		"mistyped nested key": {
+			"postgresql:\n  data_dri: /x", []string{"FILE:2: unknown key postgresql.data_dri: did you mean data_dir?"},
+		},
+		"wrong case": {"Listen: a:1", []string{"FILE:1: unknown key Listen: did you mean listen?"}},
+		"unknown key": {
+			"citus: {database: app}", []string{"FILE:1: unknown key citus.database: valid keys are enabled"},
+		},
+		"key at the wrong level": {"name: n1", []string{"FILE:1: unknown key name: did you mean node?"}},
+		"several errors": {"ttl: 5\nnode:\n  group: one\n", []string{
+			"FILE:1: unknown key ttl: valid keys are node, listen, advertise, api, state_dir, raft_dir, " +
+				"postgresql, certificates, citus, proxy, log, sentinel, hooks, stop, peers",
 			`FILE:3: node.group: expected an integer, found "one"`,
 		}},
-		"given twice":         {"listen: a:1\nlisten: b:1", []string{"FILE:2: listen: duplicate key, first defined on line 1: remove one of the two"}},
-		"text for boolean":    {"citus: {enabled: maybe}", []string{`FILE:1: citus.enabled: expected true or false, found "maybe"`}},
+		"duplicate key": {
+			"listen: a:1\nlisten: b:1",
+			[]string{"FILE:2: listen: duplicate key, first defined on line 1: remove one of the two"},
+		},
+		"text for boolean": {
+			"citus: {enabled: maybe}", []string{`FILE:1: citus.enabled: expected true or false, found "maybe"`},
+		},
 		"fraction for number": {"node: {group: 1.5}", []string{`FILE:1: node.group: expected an integer, found "1.5"`}},
-		"time without unit":   {"proxy: {wait_limit: 10}", []string{`FILE:1: proxy.wait_limit: expected a duration with a unit, for example 500ms or 10s, found "10"`}},
-		"no time":             {"proxy: {wait_limit: soon}", []string{`FILE:1: proxy.wait_limit: expected a duration with a unit, for example 500ms or 10s, found "soon"`}},
-		"proxy's port a key":  {"proxy: {coordinator: 0.0.0.0:6433}", []string{`FILE:1: proxy.coordinator: expected keys and values, found "0.0.0.0:6433"`}},
-		"text for mapping":    {"node: n1", []string{`FILE:1: node: expected keys and values, found "n1"`}},
-		"list for text":       {"listen: [a]", []string{"FILE:1: listen: expected a string, found a list"}},
-		"mapping for text":    {"node: {name: {a: b}}", []string{"FILE:1: node.name: expected a string, found keys and values"}},
-		"text for list":       {"peers: a:1", []string{`FILE:1: peers: expected a list of strings, found "a:1"`}},
-		"list in list":        {"peers:\n  - a:1\n  - [b:1]", []string{"FILE:3: peers[1]: expected a string, found a list"}},
-		"text for parameters": {"postgresql: {parameters: x}", []string{`FILE:1: postgresql.parameters: expected a map of strings, found "x"`}},
-		"list in parameters":  {"postgresql: {parameters: {work_mem: [1]}}", []string{"FILE:1: postgresql.parameters.work_mem: expected a string, found a list"}},
-		"list in tags":        {"node: {tags: {rack: [1]}}", []string{"FILE:1: node.tags.rack: expected a string, found a list"}},
-		"list as the file":    {"- a", []string{"FILE:1: the file: expected keys and values, found a list"}},
-		"two documents":       {"listen: a:1\n---\nlisten: b:1", []string{"FILE contains more than one YAML document: remove the '---' line and everything after it"}},
-		"not YAML":            {"listen: [", []string{"FILE: yaml: line 1: did not find expected node content"}},
+		"duration without unit": {
+			"proxy: {wait_limit: 10}",
+			[]string{`FILE:1: proxy.wait_limit: expected a duration with a unit, for example 500ms or 10s, found "10"`},
+		},
+		"invalid duration": {
+			"proxy: {wait_limit: soon}",
+			[]string{
+				`FILE:1: proxy.wait_limit: expected a duration with a unit, for example 500ms or 10s, found "soon"`,
+			},
+		},
+		"address for a proxy section": {
+			"proxy: {coordinator: 0.0.0.0:6433}",
+			[]string{`FILE:1: proxy.coordinator: expected keys and values, found "0.0.0.0:6433"`},
+		},
+		"text for mapping": {"node: n1", []string{`FILE:1: node: expected keys and values, found "n1"`}},
+		"list for text":    {"listen: [a]", []string{"FILE:1: listen: expected a string, found a list"}},
+		"mapping for text": {
+			"node: {name: {a: b}}", []string{"FILE:1: node.name: expected a string, found keys and values"},
+		},
+		"text for list": {"peers: a:1", []string{`FILE:1: peers: expected a list of strings, found "a:1"`}},
+		"list in list": {
+			"peers:\n  - a:1\n  - [b:1]", []string{"FILE:3: peers[1]: expected a string, found a list"},
+		},
+		"text for parameters": {
+			"postgresql: {parameters: x}",
+			[]string{`FILE:1: postgresql.parameters: expected a map of strings, found "x"`},
+		},
+		"list in parameters": {
+			"postgresql: {parameters: {work_mem: [1]}}",
+			[]string{"FILE:1: postgresql.parameters.work_mem: expected a string, found a list"},
+		},
+		"list in tags": {
+			"node: {tags: {rack: [1]}}", []string{"FILE:1: node.tags.rack: expected a string, found a list"},
+		},
+		"list as the file": {"- a", []string{"FILE:1: the file: expected keys and values, found a list"}},
+		"two documents": {
+			"listen: a:1\n---\nlisten: b:1",
+			[]string{"FILE contains more than one YAML document: remove the '---' line and everything after it"},
+		},
+		"not YAML": {"listen: [", []string{"FILE: yaml: line 1: did not find expected node content"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			path := write(t, tc.yaml)
+			path := writeConfigFile(t, tc.yaml)
 			_, err := Load(path)
-			if diff := cmp.Diff(tc.want, lines(err, path)); diff != "" {
+			if diff := cmp.Diff(tc.want, errorLines(err, path)); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 		})
@@ -174,22 +211,33 @@ func TestStrict(t *testing.T) {
 }
 
 func TestLoadNamesLinesOfInvalidValues(t *testing.T) {
-	path := write(t, validYAML+"postgresql:\n  listen: 10.0.0.1\n  parameters:\n    good: 1\n    bad-name: 1\npeers:\n  - n2:7400\n  - n3\nstate_dir: relative\n")
+	path := writeConfigFile(t, validYAML+`postgresql:
+  listen: 10.0.0.1
+  parameters:
+    good: 1
+    bad-name: 1
+peers:
+  - n2:7400
+  - n3
+state_dir: relative
+`)
 	_, err := Load(path)
 	want := []string{
 		`FILE:6: postgresql.listen: "10.0.0.1" must be host:port, for example 10.0.0.1:7400 or [2001:db8::1]:7400`,
 		`FILE:12: peers[1]: "n3" must be host:port, for example 10.0.0.1:7400 or [2001:db8::1]:7400`,
-		`FILE:13: state_dir: "relative" must be an absolute path without '..' or extra slashes, for example /var/lib/matriarch`,
+		`FILE:13: state_dir: "relative" must be an absolute path without '..' or extra slashes, ` +
+			`for example /var/lib/matriarch`,
 		`FILE:9: postgresql.parameters.bad-name: is not a valid PostgreSQL parameter name`,
 	}
-	if diff := cmp.Diff(want, lines(err, path)); diff != "" {
+	if diff := cmp.Diff(want, errorLines(err, path)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
 
 func TestLoadUnreadable(t *testing.T) {
 	_, err := Load(filepath.Join(t.TempDir(), "none.yaml"))
-	if err == nil || !strings.Contains(err.Error(), "none.yaml") || !strings.Contains(err.Error(), "matriarch bootstrap") {
+	if err == nil || !strings.Contains(err.Error(), "none.yaml") ||
+		!strings.Contains(err.Error(), "matriarch bootstrap") {
 		t.Errorf("missing file: %v", err)
 	}
 	_, err = Load(t.TempDir())
@@ -199,11 +247,11 @@ func TestLoadUnreadable(t *testing.T) {
 }
 
 func TestSave(t *testing.T) {
-	path := write(t, "older, and of another mode")
+	path := writeConfigFile(t, "older, and of another mode")
 	if err := os.Chmod(path, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	c := valid()
+	c := validConfig()
 	c.PostgreSQL.Parameters = map[string]string{"shared_buffers": "1GB", "x.y": "on", "empty": ""}
 	c.Node.Tags.User = map[string]string{"rack": "7"}
 	c.Peers = []string{"n2:7400"}
@@ -226,38 +274,39 @@ func TestSave(t *testing.T) {
 	}
 	entries, err := os.ReadDir(filepath.Dir(path))
 	if err != nil || len(entries) != 1 {
-		t.Errorf("left behind: %v, %v", entries, err)
+		t.Errorf("want only the configuration file in the directory: %v, %v", entries, err)
 	}
 }
 
-func TestSaveRefusesTheInvalid(t *testing.T) {
-	path := write(t, validYAML)
-	c := valid()
+func TestSaveRefusesInvalidConfig(t *testing.T) {
+	path := writeConfigFile(t, validYAML)
+	c := validConfig()
 	c.Node.Name = "Not A Name"
 	if err := c.Save(path); err == nil || !strings.Contains(err.Error(), "node.name") {
 		t.Errorf("Save of an invalid configuration: %v", err)
 	}
 	if _, err := Load(path); err != nil {
-		t.Errorf("the old file was touched: %v", err)
+		t.Errorf("the existing file was damaged: %v", err)
 	}
-	c = valid()
+	c = validConfig()
 	gone := filepath.Join(t.TempDir(), "gone", "matriarch.yaml")
 	if err := c.Save(gone); err == nil || !strings.Contains(err.Error(), filepath.Dir(gone)) {
 		t.Errorf("Save into a missing directory: %v", err)
 	}
 }
 
-// TestRoundTrip: whatever valid configuration is saved is what is loaded.
+// TestRoundTrip checks that any valid configuration is unchanged by saving and loading it.
 func TestRoundTrip(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "matriarch.yaml")
 	text := rapid.StringMatching(`[ -~äß☃#:'"{}\[\]&*!|>%@-]{0,20}`)
 	rapid.Check(t, func(t *rapid.T) {
-		c := valid()
+		c := validConfig()
 		c.Node.Name = rapid.StringMatching(`[a-z0-9-]{1,40}`).Draw(t, "name")
 		c.Node.Group = rapid.IntRange(0, 1000).Draw(t, "group")
 		c.Node.Tags.FailoverPriority = rapid.IntRange(0, 1000).Draw(t, "priority")
 		c.Node.Tags.User = rapid.MapOf(rapid.StringMatching(`zone\.[a-z0-9]{3,10}`), text).Draw(t, "tags")
-		c.PostgreSQL.Parameters = rapid.MapOf(rapid.StringMatching(`[a-z_]{1,20}(\.[a-z]{1,5})?`), text).Draw(t, "parameters")
+		parameterName := rapid.StringMatching(`[a-z_]{1,20}(\.[a-z]{1,5})?`)
+		c.PostgreSQL.Parameters = rapid.MapOf(parameterName, text).Draw(t, "parameters")
 		c.PostgreSQL.HBA = rapid.SliceOf(rapid.StringMatching(`host [a-z"#: ]{1,20}`)).Draw(t, "hba")
 		c.Citus.Enabled = rapid.Bool().Draw(t, "citus")
 		if err := c.Save(path); err != nil {
@@ -273,7 +322,7 @@ func TestRoundTrip(t *testing.T) {
 	})
 }
 
-// FuzzParse: no input makes the reader panic, and what it accepts it can say again.
+// FuzzParse checks that no input makes parsing or validation panic.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(validYAML))
 	f.Add([]byte(Sample()))
@@ -287,12 +336,15 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-func TestFree(t *testing.T) {
+func TestIsUnconfigured(t *testing.T) {
 	dir := t.TempDir()
 	for name, c := range map[string]struct {
 		text string
 		want bool
-	}{"empty": {"", true}, "remarks only": {"# one\n\n# two\n", true}, "a setting": {"# one\nlisten: 10.0.0.1:7400\n", false}, "broken": {"{", false}, "null": {"---\n", false}} {
+	}{
+		"empty": {"", true}, "comments only": {"# one\n\n# two\n", true},
+		"a setting": {"# one\nlisten: 10.0.0.1:7400\n", false}, "broken": {"{", false}, "null": {"---\n", false},
+	} {
 		file := filepath.Join(dir, "f.yml")
 		if err := os.WriteFile(file, []byte(c.text), 0o600); err != nil {
 			t.Fatal(err)
@@ -307,7 +359,7 @@ func TestFree(t *testing.T) {
 }
 
 func TestDurationsAreReadAndSavedWithDays(t *testing.T) {
-	path := write(t, validYAML+"certificates: {lifetime: 90d}\n")
+	path := writeConfigFile(t, validYAML+"certificates: {lifetime: 90d}\n")
 	c, err := Load(path)
 	if err != nil || c.Certificates.Lifetime != 90*24*time.Hour {
 		t.Fatalf("lifetime = %s, error %v; want 90 days", c.Certificates.Lifetime, err)

@@ -12,4 +12,4 @@
 // PostgreSQL is installed.
 package config
 
-//go:generate go test -run ^TestGenerated -update .
+//go:generate go test -run ^TestGeneratedFilesAreCurrent -update .

@@ -41,7 +41,8 @@ func Reference() string {
 		if len(f.values) > 0 {
 			help += " One of " + strings.Join(f.values, ", ") + "."
 		}
-		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", f.path, shortType(f), defaultText(f, v), strings.ReplaceAll(help, "|", `\|`))
+		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", f.path, shortType(f), defaultText(f, v),
+			strings.ReplaceAll(help, "|", `\|`))
 	})
 	return b.String()
 }
@@ -82,14 +83,15 @@ func defaultText(f field, v reflect.Value) string {
 	}
 }
 
-// Sample renders the completed defaults as a commented file, the starting point for people who write theirs by hand.
+// Sample renders the completed defaults as a commented file, a starting point for operators who write the configuration
+// file manually.
 func Sample() string {
 	var b strings.Builder
 	b.WriteString("# Example Matriarch configuration file for one node.\n" +
 		"# Every value shown is the default. node.id, node.name and advertise are required.\n")
 	enc := yaml.NewEncoder(&b)
 	enc.SetIndent(2)
-	// Encoding a tree of texts into memory cannot fail.
+	// Encoding a tree of strings into memory cannot fail.
 	_ = enc.Encode(sampleMapping(reflect.ValueOf(Default().Complete()), ""))
 	_ = enc.Close()
 	return b.String()
@@ -129,8 +131,8 @@ func wrapComment(text string) string {
 
 var update = flag.Bool("update", false, "rewrite the generated files")
 
-// TestGenerated fails when the struct has changed and the files made from it have not.
-func TestGenerated(t *testing.T) {
+// TestGeneratedFilesAreCurrent checks that the reference page and the sample file match the struct Config.
+func TestGeneratedFilesAreCurrent(t *testing.T) {
 	for path, want := range map[string]string{
 		filepath.Join("..", "..", "docs", "configuration.md"): Reference(),
 		"sample.yaml": Sample(),
@@ -159,18 +161,19 @@ func TestSampleIsTheDefault(t *testing.T) {
 	want.Peers, want.PostgreSQL.HBA, want.PostgreSQL.Parameters = []string{}, []string{}, map[string]string{}
 	want.PostgreSQL.TablespaceMap = map[string]string{}
 	want.API.Allow, want.API.Names, want.Certificates.Names = []string{}, []string{}, []string{}
-	want.Hooks.PrePromote, want.Hooks.FenceCommand, want.Hooks.OnRoleChange, want.Hooks.BeforeStop = []string{}, []string{}, []string{}, []string{}
+	want.Hooks.PrePromote, want.Hooks.FenceCommand = []string{}, []string{}
+	want.Hooks.OnRoleChange, want.Hooks.BeforeStop = []string{}, []string{}
 	want.Hooks.Patroni = Callbacks{[]string{}, []string{}, []string{}, []string{}, []string{}}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-default +sample):\n%s", diff)
 	}
 }
 
-func TestEveryKeyIsExplained(t *testing.T) {
+func TestEveryKeyIsDocumented(t *testing.T) {
 	reference := Reference()
 	walkLeafKeys(reflect.ValueOf(Default()), "", func(f field, _ reflect.Value) {
 		if len(f.help) < 15 || !strings.HasSuffix(f.help, ".") {
-			t.Errorf("%s: the help %q is no sentence", f.path, f.help)
+			t.Errorf("%s: the help %q is not a sentence", f.path, f.help)
 		}
 		if !strings.Contains(reference, "| `"+f.path+"` |") {
 			t.Errorf("%s is not in the reference", f.path)

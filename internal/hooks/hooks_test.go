@@ -38,9 +38,9 @@ func (r *fakeExecutor) RunHook(_ context.Context, name string, argv, env []strin
 
 func epochOf(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
-func topologyWithGrants(grants []fsm.Grant, ended bool) agent.Topology {
+func topologyWithGrants(grants []fsm.Grant, cleanShutdown bool) agent.Topology {
 	r := agent.Topology{Self: "b", Group: fsm.Group{ID: 3, Epoch: grants[len(grants)-1].Epoch, Grants: grants}}
-	if ended {
+	if cleanShutdown {
 		r.Group.Shutdown = &fsm.CleanShutdown{}
 	}
 	for _, id := range []fsm.NodeID{"a", "b", "c"} {
@@ -58,51 +58,52 @@ func TestPrePromote(t *testing.T) {
 	current := fsm.Grant{Epoch: epochOf(9), Holder: "b"}
 	crashed := []fsm.Grant{{Epoch: epochOf(8), Holder: "a", Timeline: 4}, current}
 	for _, c := range []struct {
-		name   string
-		cfg    config.Hooks
-		grants []fsm.Grant
-		ended  bool
-		fails  string
-		want   []string
-		old    string
-		failed bool
+		name           string
+		cfg            config.Hooks
+		grants         []fsm.Grant
+		cleanShutdown  bool
+		fails          string
+		want           []string
+		wantOldPrimary string
+		wantErr        bool
 	}{
 		{"nothing configured", config.Hooks{Timeout: time.Second}, crashed, false, "", nil, "", false},
 		{"after a failure", all, crashed, false, "", []string{"fence_command", "pre_promote"}, "host-a", false},
 		{"after a switchover", all, crashed, true, "", []string{"pre_promote"}, "", false},
 		{
-			"this node again", all,
+			"this node was the previous primary", all,
 			[]fsm.Grant{{Epoch: epochOf(8), Holder: "b", Timeline: 4}, current},
 			false, "",
 			[]string{"pre_promote"},
 			"", false,
 		},
 		{
-			"a candidate before gave up", all,
+			"an earlier candidate was never promoted", all,
 			[]fsm.Grant{{Epoch: epochOf(7), Holder: "a", Timeline: 4}, {Epoch: epochOf(8), Holder: "c"}, current},
 			false, "",
 			[]string{"fence_command", "pre_promote"},
 			"host-a", false,
 		},
-		{"the fence fails", all, crashed, false, "fence_command", []string{"fence_command"}, "host-a", true},
+		{"fence_command fails", all, crashed, false, "fence_command", []string{"fence_command"}, "host-a", true},
 		{
-			"the fence fails, ignored", lenient, crashed, false, "fence_command",
+			"fence_command fails and is ignored", lenient, crashed, false, "fence_command",
 			[]string{"fence_command", "pre_promote"},
 			"host-a", false,
 		},
-		{"the check fails", all, crashed, true, "pre_promote", []string{"pre_promote"}, "", true},
+		{"pre_promote fails", all, crashed, true, "pre_promote", []string{"pre_promote"}, "", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := &fakeExecutor{env: map[string][]string{}, fails: c.fails}
-			err := New(t.Context(), c.cfg, "", r, slog.New(slog.DiscardHandler)).PrePromote(t.Context(),
-				topologyWithGrants(c.grants, c.ended), epochOf(9))
-			if (err != nil) != c.failed {
+			h := New(t.Context(), c.cfg, "", r, slog.New(slog.DiscardHandler))
+			err := h.PrePromote(t.Context(), topologyWithGrants(c.grants, c.cleanShutdown), epochOf(9))
+			if (err != nil) != c.wantErr {
 				t.Errorf("error %v", err)
 			}
 			if diff := cmp.Diff(c.want, r.names); diff != "" {
 				t.Error(diff)
 			}
-			if c.old != "" && !slices.Contains(r.env["fence_command"], "MATRIARCH_OLD_PRIMARY="+c.old) {
+			if c.wantOldPrimary != "" &&
+				!slices.Contains(r.env["fence_command"], "MATRIARCH_OLD_PRIMARY="+c.wantOldPrimary) {
 				t.Errorf("environment %v", r.env["fence_command"])
 			}
 			if e := r.env["pre_promote"]; e != nil && !strings.Contains(strings.Join(e, " "), "MATRIARCH_NODE=host-b") {
@@ -112,7 +113,7 @@ func TestPrePromote(t *testing.T) {
 	}
 }
 
-// Both kinds of callbacks run one at a time, and Notify never blocks.
+// TestNotify checks that Matriarch's and Patroni-style callbacks run one at a time, and that Notify never blocks.
 func TestNotify(t *testing.T) {
 	r := &fakeExecutor{env: map[string][]string{}, calls: make(chan string)}
 	cb := config.Callbacks{OnStop: []string{"/s", "x"}, OnRoleChange: []string{"/c"}}
@@ -120,7 +121,7 @@ func TestNotify(t *testing.T) {
 		slog.New(slog.DiscardHandler))
 	topology := topologyWithGrants([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false)
 	h.Notify(topology, agent.OnStop, "primary", epochOf(9))
-	h.Notify(topology, agent.OnStart, "standby", epochOf(9)) // no hook
+	h.Notify(topology, agent.OnStart, "standby", epochOf(9)) // No hook is configured for this event.
 	h.Notify(topology, agent.OnRoleChange, "standby", epochOf(9))
 	for _, want := range []string{
 		"patroni.on_stop /s x on_stop primary 0abc", "on_role_change /r",
@@ -152,7 +153,7 @@ func TestNotify(t *testing.T) {
 	}
 }
 
-// A hook that fails does not prevent the shutdown.
+// TestBeforeStop checks the environment of the before_stop hook, and that a failing hook does not prevent the shutdown.
 func TestBeforeStop(t *testing.T) {
 	r := &fakeExecutor{env: map[string][]string{}, fails: "before_stop"}
 	h := New(t.Context(), config.Hooks{BeforeStop: []string{"/b"}, Timeout: time.Second}, "", r,

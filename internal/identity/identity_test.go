@@ -17,7 +17,7 @@ import (
 
 const cluster, node = "0aaaaaaa-0000-4000-8000-000000000001", "0ccccccc-0000-4000-8000-000000000001"
 
-func filled(t *testing.T) (Dir, Identity) {
+func newFilledDir(t *testing.T) (Dir, Identity) {
 	t.Helper()
 	d := Dir(filepath.Join(t.TempDir(), "state"))
 	ca, err := pki.NewCA(cluster, time.Now())
@@ -49,7 +49,7 @@ func filled(t *testing.T) (Dir, Identity) {
 }
 
 func TestRoundTrip(t *testing.T) {
-	d, want := filled(t)
+	d, want := newFilledDir(t)
 	got, err := d.Load()
 	if diff := cmp.Diff(want, got); err != nil || diff != "" {
 		t.Fatal(err, diff)
@@ -75,7 +75,7 @@ func TestRoundTrip(t *testing.T) {
 }
 
 func TestFilesArePrivate(t *testing.T) {
-	d, _ := filled(t)
+	d, _ := newFilledDir(t)
 	for _, f := range []string{d.File(), d.KeyFile(), d.CAKeyFile(), d.SecretFile(Superuser)} {
 		st, err := os.Stat(f)
 		if err != nil {
@@ -97,7 +97,7 @@ func TestFilesArePrivate(t *testing.T) {
 }
 
 func TestPeers(t *testing.T) {
-	d, _ := filled(t)
+	d, _ := newFilledDir(t)
 	if got, err := d.Peers(); err != nil || len(got) != 0 {
 		t.Fatalf("without a file: %v, %v", got, err)
 	}
@@ -130,15 +130,15 @@ func TestLoadRefuses(t *testing.T) {
 		})
 	}
 	t.Run("missing secret", func(t *testing.T) {
-		d, _ := filled(t)
+		d, _ := newFilledDir(t)
 		if _, err := d.Secret("unknown"); !errors.Is(err, fs.ErrNotExist) {
 			t.Fatal(err)
 		}
 	})
 	t.Run("secret with a path", func(t *testing.T) {
-		d, _ := filled(t)
+		d, _ := newFilledDir(t)
 		if err := d.SaveSecrets(map[string]string{"../x": "s"}); err == nil {
-			t.Fatal("accepted")
+			t.Fatal("a secret's name with a path was accepted")
 		}
 	})
 }

@@ -14,10 +14,11 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-// rotating is a directory that trusts a next CA.
-func rotating(t *testing.T) (d Dir, was, next string) {
+// newRotatingDir returns a state directory after the first step of a CA rotation, and the fingerprints of its signing
+// CA and its next CA.
+func newRotatingDir(t *testing.T) (d Dir, first, next string) {
 	t.Helper()
-	d, _ = filled(t)
+	d, _ = newFilledDir(t)
 	ca, err := pki.NewCA(cluster, time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -26,16 +27,16 @@ func rotating(t *testing.T) (d Dir, was, next string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if was, err = d.CAFingerprint(); err != nil {
+	if first, err = d.CAFingerprint(); err != nil {
 		t.Fatal(err)
 	}
 	if err := d.StageCA(ca.CertPEM(), key); err != nil {
 		t.Fatal(err)
 	}
-	return d, was, ca.Fingerprint()
+	return d, first, ca.Fingerprint()
 }
 
-func (d Dir) trusts(t *testing.T) (all []string) {
+func (d Dir) trustedFingerprints(t *testing.T) (all []string) {
 	t.Helper()
 	bundle, err := d.TrustedCAs()
 	if err != nil {
@@ -48,7 +49,7 @@ func (d Dir) trusts(t *testing.T) (all []string) {
 	return slices.Compact(all)
 }
 
-func gone(t *testing.T, paths ...string) {
+func checkRemoved(t *testing.T, paths ...string) {
 	t.Helper()
 	for _, path := range paths {
 		if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
@@ -57,35 +58,39 @@ func gone(t *testing.T, paths ...string) {
 	}
 }
 
-// TestPowerCutInRotation cuts the change of the CA off after each of its writes: the node still has a CA that signs, trusts both, and the
-// rotation goes on from there, or back as long as nothing was signed.
+// TestPowerCutInRotation interrupts the change of the signing CA after each of its writes. It checks that the node
+// still has a signing CA, trusts both CAs, and can resume the rotation. The rotation can also be abandoned, unless the
+// next CA has already become the signing CA.
 func TestPowerCutInRotation(t *testing.T) {
 	copies := [][2]func(Dir) string{
-		{Dir.CAKeyFile, Dir.OldCAKeyFile}, {Dir.CAFile, Dir.OldCAFile}, {Dir.NextCAKeyFile, Dir.CAKeyFile}, {Dir.NextCAFile, Dir.CAFile},
+		{Dir.CAKeyFile, Dir.OldCAKeyFile},
+		{Dir.CAFile, Dir.OldCAFile},
+		{Dir.NextCAKeyFile, Dir.CAKeyFile},
+		{Dir.NextCAFile, Dir.CAFile},
 	}
-	const signs = 3 // from so many copies on the next one signs
+	const signs = 3 // After this many file copies, the next CA is the signing CA.
 	for cut := range len(copies) + 1 {
 		prepare := func(t *testing.T) (Dir, string, string) {
 			t.Helper()
-			d, was, next := rotating(t)
+			d, first, next := newRotatingDir(t)
 			for _, f := range copies[:cut] {
 				if err := copyFile(f[0](d), f[1](d)); err != nil {
 					t.Fatal(err)
 				}
 			}
-			return d, was, next
+			return d, first, next
 		}
 		name := string(rune('0' + cut))
-		t.Run("on after "+name, func(t *testing.T) {
-			d, was, next := prepare(t)
+		t.Run("resume after write "+name, func(t *testing.T) {
+			d, first, next := prepare(t)
 			ca, err := d.CA()
 			if err != nil {
 				t.Fatal(err)
 			}
-			if want := map[bool]string{false: was, true: next}[cut >= signs]; ca.Fingerprint() != want {
+			if want := map[bool]string{false: first, true: next}[cut >= signs]; ca.Fingerprint() != want {
 				t.Fatalf("%s signs, want %s", ca.Fingerprint(), want)
 			}
-			if all := d.trusts(t); len(all) != 2 {
+			if all := d.trustedFingerprints(t); len(all) != 2 {
 				t.Fatalf("trusts %v", all)
 			}
 			if cas, err := d.CAs(); err != nil || len(cas) != 2 {
@@ -97,7 +102,7 @@ func TestPowerCutInRotation(t *testing.T) {
 			if err := errors.Join(err1, err2, err3); err != nil || (old != "") != (cut >= signs) {
 				t.Fatalf("old %q: %v", old, err)
 			}
-			// What 'matriarch ca rotate' asks for when it is run again.
+			// These are the steps that 'matriarch ca rotate' requests when it is run again.
 			for _, step := range []func() error{
 				func() error { return d.StageCA(cert, key) },
 				func() error { return d.AdvanceCA(next) },
@@ -108,50 +113,50 @@ func TestPowerCutInRotation(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if all := d.trusts(t); len(all) != 1 || all[0] != next {
+			if all := d.trustedFingerprints(t); len(all) != 1 || all[0] != next {
 				t.Errorf("trusts %v, want %s", all, next)
 			}
-			gone(t, d.NextCAFile(), d.NextCAKeyFile(), d.OldCAFile(), d.OldCAKeyFile())
+			checkRemoved(t, d.NextCAFile(), d.NextCAKeyFile(), d.OldCAFile(), d.OldCAKeyFile())
 		})
-		t.Run("back after "+name, func(t *testing.T) {
-			d, was, next := prepare(t)
+		t.Run("abandon after write "+name, func(t *testing.T) {
+			d, first, next := prepare(t)
 			err := d.ForgetCA(next)
 			if cut >= signs {
 				if err == nil || !strings.Contains(err.Error(), "continue with 'matriarch ca rotate'") {
-					t.Fatalf("forgot a CA that signs: %v", err)
+					t.Fatalf("ForgetCA must refuse the signing CA: %v", err)
 				}
 				return
 			}
 			if err != nil {
 				t.Fatal(err)
 			}
-			if all := d.trusts(t); len(all) != 1 || all[0] != was {
-				t.Errorf("trusts %v, want %s", all, was)
+			if all := d.trustedFingerprints(t); len(all) != 1 || all[0] != first {
+				t.Errorf("trusts %v, want %s", all, first)
 			}
-			gone(t, d.NextCAFile(), d.NextCAKeyFile())
-			other, otherKey := authority(t)
+			checkRemoved(t, d.NextCAFile(), d.NextCAKeyFile())
+			other, otherKey := newCAKeyPair(t)
 			if err := d.StageCA(other, otherKey); err != nil {
 				t.Errorf("another rotation: %v", err)
 			}
 		})
 	}
-	t.Run("while the old one is dropped", func(t *testing.T) {
-		d, _, next := rotating(t)
+	t.Run("while the old CA is dropped", func(t *testing.T) {
+		d, _, next := newRotatingDir(t)
 		if err := errors.Join(d.AdvanceCA(next), remove(d.OldCAKeyFile())); err != nil {
 			t.Fatal(err)
 		}
 		if old, err := d.OldCA(); err != nil || old == "" {
-			t.Fatalf("nobody would finish it: old %q: %v", old, err)
+			t.Fatalf("the unfinished rotation is not detected: old CA %q: %v", old, err)
 		}
 		if err := d.DropOldCA(next); err != nil {
 			t.Fatal(err)
 		}
-		gone(t, d.OldCAFile(), d.OldCAKeyFile())
+		checkRemoved(t, d.OldCAFile(), d.OldCAKeyFile())
 	})
 }
 
-// blocked makes a file one that cannot be removed, until free is called.
-func blocked(t *testing.T, path string) (free func()) {
+// blockRemoval replaces a file with a non-empty directory, so that removing it fails until unblock is called.
+func blockRemoval(t *testing.T, path string) (unblock func()) {
 	t.Helper()
 	if err := errors.Join(remove(path), os.MkdirAll(filepath.Join(path, "x"), 0o700)); err != nil {
 		t.Fatal(err)
@@ -163,44 +168,45 @@ func blocked(t *testing.T, path string) (free func()) {
 	}
 }
 
-// TestCutOffWhileRemoving ends the removal of a CA between its two files: a replaced one is still known, so that somebody finishes, and a
-// staged one is trusted no more, since without its key it could never sign.
-func TestCutOffWhileRemoving(t *testing.T) {
+// TestInterruptedCARemoval interrupts the removal of a CA between its two files. A replaced CA must remain visible, so
+// that the rotation is finished later. A next CA must no longer be trusted, because it could never sign without its
+// key.
+func TestInterruptedCARemoval(t *testing.T) {
 	t.Run("replaced", func(t *testing.T) {
-		d, was, next := rotating(t)
+		d, first, next := newRotatingDir(t)
 		if err := d.AdvanceCA(next); err != nil {
 			t.Fatal(err)
 		}
-		free := blocked(t, d.OldCAKeyFile())
+		unblock := blockRemoval(t, d.OldCAKeyFile())
 		if err := d.DropOldCA(next); err == nil {
 			t.Fatal("dropped a CA whose key cannot be removed")
 		}
-		if old, err := d.OldCA(); err != nil || old != was {
-			t.Fatalf("nobody would finish it: old %q, want %q: %v", old, was, err)
+		if old, err := d.OldCA(); err != nil || old != first {
+			t.Fatalf("the unfinished rotation is not detected: old CA %q, want %q: %v", old, first, err)
 		}
-		free()
+		unblock()
 		if err := d.DropOldCA(next); err != nil {
 			t.Fatal(err)
 		}
-		gone(t, d.OldCAFile(), d.OldCAKeyFile())
+		checkRemoved(t, d.OldCAFile(), d.OldCAKeyFile())
 	})
 	t.Run("staged", func(t *testing.T) {
-		d, was, next := rotating(t)
-		free := blocked(t, d.NextCAKeyFile())
+		d, first, next := newRotatingDir(t)
+		unblock := blockRemoval(t, d.NextCAKeyFile())
 		if err := d.ForgetCA(next); err == nil {
 			t.Fatal("forgot a CA whose key cannot be removed")
 		}
-		if all := d.trusts(t); !slices.Equal(all, []string{was}) {
-			t.Fatalf("trusts %v, want %s", all, was)
+		if all := d.trustedFingerprints(t); !slices.Equal(all, []string{first}) {
+			t.Fatalf("trusts %v, want %s", all, first)
 		}
-		free()
-		if err := d.StageCA(authority(t)); err != nil {
+		unblock()
+		if err := d.StageCA(newCAKeyPair(t)); err != nil {
 			t.Errorf("another rotation: %v", err)
 		}
 	})
 }
 
-func authority(t *testing.T) (cert, key []byte) {
+func newCAKeyPair(t *testing.T) (cert, key []byte) {
 	t.Helper()
 	ca, err := pki.NewCA(cluster, time.Now())
 	if err != nil {
@@ -212,10 +218,11 @@ func authority(t *testing.T) (cert, key []byte) {
 	return ca.CertPEM(), key
 }
 
-// TestTwoRotations: a second one is refused in words, and possible once the first is forgotten.
-func TestTwoRotations(t *testing.T) {
-	d, _, next := rotating(t)
-	cert, key := authority(t)
+// TestSecondRotationIsRefused checks that a second CA rotation is refused with a hint, and is possible once the first
+// has been abandoned.
+func TestSecondRotationIsRefused(t *testing.T) {
+	d, _, next := newRotatingDir(t)
+	cert, key := newCAKeyPair(t)
 	if err := d.StageCA(cert, key); err == nil || !strings.Contains(err.Error(), "--abandon") {
 		t.Fatal(err)
 	}
@@ -223,23 +230,24 @@ func TestTwoRotations(t *testing.T) {
 		t.Fatal(err)
 	}
 	if staged, err := d.NextCA(); err != nil || staged != next {
-		t.Fatalf("staged is %q after another was forgotten, want %q: %v", staged, next, err)
+		t.Fatalf("the next CA is %q after ForgetCA with another fingerprint, want %q: %v", staged, next, err)
 	}
 	if err := errors.Join(d.ForgetCA(next), d.ForgetCA(next), d.StageCA(cert, key)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestRotationIsHandedOver: a node that joins in between is as far as the one that took it in, whatever it had before.
-func TestRotationIsHandedOver(t *testing.T) {
+// TestJoiningNodeReceivesRotationState checks that a node that joins during a CA rotation ends up at the same step as
+// the node that admitted it, whichever CAs it had before.
+func TestJoiningNodeReceivesRotationState(t *testing.T) {
 	for _, signs := range []bool{false, true} {
-		from, _, next := rotating(t)
+		from, _, next := newRotatingDir(t)
 		if signs {
 			if err := from.AdvanceCA(next); err != nil {
 				t.Fatal(err)
 			}
 		}
-		to, _, _ := rotating(t)
+		to, _, _ := newRotatingDir(t)
 		ca, err1 := os.ReadFile(from.CAFile())
 		key, err2 := os.ReadFile(from.CAKeyFile())
 		r, err3 := from.Rotation()
@@ -247,13 +255,13 @@ func TestRotationIsHandedOver(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if want, got := from.trusts(t), to.trusts(t); !slices.Equal(want, got) {
+		if want, got := from.trustedFingerprints(t), to.trustedFingerprints(t); !slices.Equal(want, got) {
 			t.Errorf("trusts %v, want %v", got, want)
 		}
 		if err := errors.Join(to.AdvanceCA(next), to.DropOldCA(next)); err != nil {
 			t.Error(err)
 		}
-		if all := to.trusts(t); len(all) != 1 || all[0] != next {
+		if all := to.trustedFingerprints(t); len(all) != 1 || all[0] != next {
 			t.Errorf("trusts %v at the end", all)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestSource(t *testing.T) {
+func TestClientKey(t *testing.T) {
 	for address, want := range map[string]string{
 		"192.0.2.1:80":              "192.0.2.1",
 		"[::ffff:192.0.2.1]:80":     "192.0.2.1",
@@ -15,7 +15,7 @@ func TestSource(t *testing.T) {
 		"host:80":                   "host",
 	} {
 		if got := ClientKey(address); got != want {
-			t.Errorf("Source(%q) = %q, want %q", address, got, want)
+			t.Errorf("ClientKey(%q) = %q, want %q", address, got, want)
 		}
 	}
 }

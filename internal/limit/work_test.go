@@ -35,7 +35,7 @@ func TestCoalescerSharesOnlyFreshResults(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		if queries != 1 {
-			t.Errorf("%d queries run at once", queries)
+			t.Errorf("%d queries run concurrently", queries)
 		}
 		close(finish)
 		wg.Wait()

@@ -40,28 +40,32 @@ var examples = map[string]string{
 	"describe the node's certificates":                                         `{}`,
 	"renew the node's certificates":                                            `{"renew":true}`,
 
-	"switch over, fail over or restart":                                              `{"operation":{"kind":"failover"}}`,
-	"accept data loss, or trust a data directory":                                    `{"operation":{"kind":"failover","accept_loss":true}}`,
-	"cancel an operation":                                                            `{"cancel":true}`,
-	"abort an operation in any phase":                                                `{}`,
-	"turn automatic failover off or on":                                              `{"values":{"automatic_failover":"false"}}`,
-	"change other settings of a group":                                               `{"values":{"mode":"off"}}`,
-	"change allow-listed parameters":                                                 `{"parameters":{"values":{"work_mem":"8MB"}}}`,
-	"change other parameters or access rules":                                        `{"parameters":{"values":{"archive_command":"x"}}}`,
+	"switch over, fail over or restart": `{"operation":{"kind":"failover"}}`,
+
+	"accept data loss, or trust a data directory": `{"operation":{"kind":"failover","accept_loss":true}}`,
+	"cancel an operation":                         `{"cancel":true}`,
+	"abort an operation in any phase":             `{}`,
+	"turn automatic failover off or on":           `{"values":{"automatic_failover":"false"}}`,
+	"change other settings of a group":            `{"values":{"mode":"off"}}`,
+
+	"change allow-listed parameters":          `{"parameters":{"values":{"work_mem":"8MB"}}}`,
+	"change other parameters or access rules": `{"parameters":{"values":{"archive_command":"x"}}}`,
+
 	"start or end maintenance mode":                                                  `{"on":true}`,
 	"choose the primary when maintenance mode ends, or accept data loss":             `{"primary":"db"}`,
 	"add a physical replication slot, or a logical slot with an allow-listed plugin": `{"slot":{"plugin":"pgoutput"}}`,
 	"add a logical replication slot with any other plugin":                           `{"slot":{"plugin":"other"}}`,
-	"update an arbiter's node record (an arbiter: only its own)":                     `{"node":{"id":"SELF","group":-1}}`,
-	"update any other node record":                                                   `{"node":{"id":"server"}}`,
-	"remove a node (an arbiter: only itself)":                                        `{"node":"SELF"}`,
-	"remove any other node":                                                          `{"node":"server"}`,
+
+	"update an arbiter's node record (an arbiter: only its own)": `{"node":{"id":"SELF","group":-1}}`,
+	"update any other node record":                               `{"node":{"id":"server"}}`,
+	"remove a node (an arbiter: only itself)":                    `{"node":"SELF"}`,
+	"remove any other node":                                      `{"node":"server"}`,
 }
 
 // TestPermissionTable makes every registered call, and sends every command, as every kind of caller. It uses real
-// certificates, keys and connections, and checks that a handler runs exactly if the table allows the request.
+// certificates, keys and connections, and checks that a handler runs if and only if the table allows the request.
 func TestPermissionTable(t *testing.T) {
-	bed := newPermissionBed(t)
+	fixture := newPermissionFixture(t)
 	var listed []string
 	var callRules []rpc.Rule
 	for _, m := range rpc.Methods() {
@@ -71,8 +75,8 @@ func TestPermissionTable(t *testing.T) {
 		}
 	}
 	slices.Sort(listed)
-	if !slices.Equal(listed, bed.calls) {
-		t.Fatalf("the declared calls are\n%v\nbut the node registers\n%v", listed, bed.calls)
+	if !slices.Equal(listed, fixture.calls) {
+		t.Fatalf("the declared calls are\n%v\nbut the node registers\n%v", listed, fixture.calls)
 	}
 
 	commandCalls := []string{admin.Submit.Name, admin.CheckPermission.Name, consensus.Propose.Name}
@@ -82,15 +86,16 @@ func TestPermissionTable(t *testing.T) {
 			allowedCallers[rule.Name] = rule.Allowed
 			continue
 		}
-		for _, c := range bed.callers {
-			bed.expect(c, rule, rule.Name, exampleFor(t, callRules, rule, c), rule.Allowed)
+		for _, c := range fixture.callers {
+			fixture.expect(c, rule, rule.Name, exampleFor(t, callRules, rule, c), rule.Allowed)
 		}
 	}
 	for _, rule := range authz.CommandRules() {
-		for _, c := range bed.callers {
+		for _, c := range fixture.callers {
 			data := fmt.Appendf(nil, `{"type":%q,"body":%s}`, rule.Name, exampleFor(t, authz.CommandRules(), rule, c))
 			request := consensus.ProposeRequest{Data: data}
-			bed.expect(c, rule, consensus.Propose.Name, request, rule.Allowed&allowedCallers[consensus.Propose.Name])
+			fixture.expect(c, rule, consensus.Propose.Name, request,
+				rule.Allowed&allowedCallers[consensus.Propose.Name])
 			allowed := rule.Allowed
 			if !slices.ContainsFunc(authz.CommandRules(), func(r rpc.Rule) bool {
 				return r.Name == rule.Name && r.Allowed&rpc.Admin != 0
@@ -98,7 +103,7 @@ func TestPermissionTable(t *testing.T) {
 				allowed = 0
 			}
 			for _, call := range []string{admin.Submit.Name, admin.CheckPermission.Name} {
-				bed.expect(c, rule, call, json.RawMessage(data), allowed&allowedCallers[call])
+				fixture.expect(c, rule, call, json.RawMessage(data), allowed&allowedCallers[call])
 			}
 		}
 	}
@@ -119,11 +124,11 @@ type testCaller struct {
 	name   string
 	kind   rpc.Caller
 	client *transport.Client
-	addr   string // of the server that it calls
+	addr   string // the address of the server to call
 }
 
-// permissionBed is a database node and an arbiter with the real permission checks, whose handlers only count calls.
-type permissionBed struct {
+// permissionFixture is a database node and an arbiter with the real permission checks, whose handlers only count calls.
+type permissionFixture struct {
 	t       *testing.T
 	ca      *pki.CA
 	calls   []string // the sorted names of the calls that a real node registers
@@ -131,7 +136,7 @@ type permissionBed struct {
 	handled atomic.Int64
 }
 
-func (b *permissionBed) expect(c testCaller, rule rpc.Rule, call string, body any, allowed rpc.Caller) {
+func (b *permissionFixture) expect(c testCaller, rule rpc.Rule, call string, body any, allowed rpc.Caller) {
 	b.t.Helper()
 	before := b.handled.Load()
 	err := c.client.Call(b.t.Context(), c.addr, "", call, body, nil)
@@ -143,8 +148,8 @@ func (b *permissionBed) expect(c testCaller, rule rpc.Rule, call string, body an
 	}
 }
 
-func newPermissionBed(t *testing.T) *permissionBed {
-	b := &permissionBed{t: t}
+func newPermissionFixture(t *testing.T) *permissionFixture {
+	b := &permissionFixture{t: t}
 	var err error
 	b.ca, err = pki.NewCA("cluster", time.Now())
 	b.must(err)
@@ -189,14 +194,14 @@ func newPermissionBed(t *testing.T) *permissionBed {
 	return b
 }
 
-func (b *permissionBed) must(err error) {
+func (b *permissionFixture) must(err error) {
 	b.t.Helper()
 	if err != nil {
 		b.t.Fatal(err)
 	}
 }
 
-func (b *permissionBed) submit(n *node, c fsm.Command) {
+func (b *permissionFixture) submit(n *node, c fsm.Command) {
 	b.t.Helper()
 	if res, err := n.Env.Consensus.Submit(b.t.Context(), c); err != nil || !res.OK {
 		b.t.Fatalf("%s: %+v, %v", c.Kind(), res, err)
@@ -205,7 +210,7 @@ func (b *permissionBed) submit(n *node, c fsm.Command) {
 
 type signFunc func(csr []byte, id, name string, now time.Time) ([]byte, error)
 
-func (b *permissionBed) newDialer(id string, sign signFunc) *transport.Dialer {
+func (b *permissionFixture) newDialer(id string, sign signFunc) *transport.Dialer {
 	key, csr, err := pki.NewKeyAndCSR()
 	b.must(err)
 	cert, err := sign(csr, id, id, time.Now())
@@ -215,7 +220,7 @@ func (b *permissionBed) newDialer(id string, sign signFunc) *transport.Dialer {
 	return &transport.Dialer{Network: transport.TCP{}, Identity: identity}
 }
 
-func (b *permissionBed) listen(id string, sign signFunc) *node {
+func (b *permissionFixture) listen(id string, sign signFunc) *node {
 	n := &node{Env: &env.Env{Log: slog.New(slog.DiscardHandler), Dialer: b.newDialer(id, sign)}}
 	var err error
 	n.Env.Mux, err = transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{
@@ -227,11 +232,11 @@ func (b *permissionBed) listen(id string, sign signFunc) *node {
 	return n
 }
 
-func (b *permissionBed) startConsensus(n *node) {
+func (b *permissionFixture) startConsensus(n *node) {
 	var err error
 	n.Env.Consensus, err = consensus.Open(consensus.Config{
-		ID: n.Env.Self.NodeID, Advertise: n.Env.Config.Listen, Dir: b.t.TempDir(), Mux: n.Env.Mux, Dialer: n.Env.Dialer, RPC: n.rpc,
-		Client: n.Env.Client, Clock: clock, Log: n.Env.Log,
+		ID: n.Env.Self.NodeID, Advertise: n.Env.Config.Listen, Dir: b.t.TempDir(), Mux: n.Env.Mux, Dialer: n.Env.Dialer,
+		RPC: n.rpc, Client: n.Env.Client, Clock: clock, Log: n.Env.Log,
 	})
 	b.must(err)
 	b.must(n.Env.Consensus.Bootstrap(fsm.Bootstrap{
@@ -249,7 +254,7 @@ func (b *permissionBed) startConsensus(n *node) {
 	b.must(err)
 }
 
-func (b *permissionBed) serveCountingHandlers(n *node) {
+func (b *permissionFixture) serveCountingHandlers(n *node) {
 	server := transport.NewRPCServer(nil)
 	server.Guard((&access.Guard{Env: n.Env}).AuthorizeCall)
 	for _, call := range b.calls {

@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// places are where secrets are found in what a bundle holds; %s is the secret.
-var places = []string{
+// secretContexts are the forms in which secrets occur in the files of a support bundle. %s stands for the secret.
+var secretContexts = []string{
 	"password=%s",
 	"primary_conninfo = 'host=10.0.0.1 user=r password=%s sslmode=prefer'",
 	"ssl_passphrase_command: echo %s and more",
@@ -33,14 +33,14 @@ var places = []string{
 	`log: "password=\"%s\""`,
 }
 
-func TestSecretsByTheirLooks(t *testing.T) {
+func TestSecretsAreRemovedByPattern(t *testing.T) {
 	r := New(nil)
 	rapid.Check(t, func(t *rapid.T) {
 		secret := rapid.StringMatching(`[A-Za-z0-9_+/.-]{8,40}`).Draw(t, "secret")
-		place := rapid.SampledFrom(places).Draw(t, "place")
+		place := rapid.SampledFrom(secretContexts).Draw(t, "place")
 		text := "before\n" + fmt.Sprintf(place, secret) + "\nafter: 1\n"
 		got := r.Clean(text)
-		// An end of it must not stay either.
+		// The second half of the secret must be removed too.
 		if strings.Contains(got, secret[len(secret)/2:]) || !strings.Contains(got, Removed) {
 			t.Fatalf("%q became %q", text, got)
 		}
@@ -50,14 +50,14 @@ func TestSecretsByTheirLooks(t *testing.T) {
 	})
 }
 
-func TestSecretsByHeart(t *testing.T) {
+func TestKnownSecretsAreRemoved(t *testing.T) {
 	r := New([]string{"hunter22\n", "hunter22-and-more", "abc", ""})
 	if got := r.Clean("x hunter22-and-more y hunter22 z abc"); got != "x [removed] y [removed] z abc" {
 		t.Error(got)
 	}
 }
 
-func TestTheRestStays(t *testing.T) {
+func TestHarmlessTextIsUnchanged(t *testing.T) {
 	for _, text := range []string{
 		"postgresql:\n  superuser: postgres\n  parameters:\n    work_mem: 4MB\n",
 		`{"rule":"R110","reason":"lease lost 0.2 s ago","keys":["a"]}`,
@@ -98,7 +98,8 @@ func TestFragmentsFindAValueInEveryForm(t *testing.T) {
 	}
 }
 
-// A client chooses its user name, and PostgreSQL logs it.
+// TestForgedSecretErasesNoOtherLines checks that text that imitates the start of a secret cannot erase later log lines.
+// A client can inject such text, because PostgreSQL logs the user name that the client chooses.
 func TestForgedSecretErasesNoOtherLines(t *testing.T) {
 	const begin, end = "-----BEGIN PRIVATE KEY-----", "-----END PRIVATE KEY-----"
 	const kept = "\n2026-01-01 10:00:00 LOG:  checkpoint complete\n"

@@ -8,7 +8,8 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// TestToolCacheFollowsSettings: the tool is that of the settings in force, also after others were tried, and none once it is off.
+// TestToolCacheFollowsSettings checks that the cache returns the tool for the current settings after each change, and
+// no tool once backups are off.
 func TestToolCacheFollowsSettings(t *testing.T) {
 	s := fsm.NewState()
 	k := &toolCache{pg: pgmanager.Assemble(&host.Host{Config: host.Config{DataDir: "/data"}}), self: "a"}
@@ -21,7 +22,7 @@ func TestToolCacheFollowsSettings(t *testing.T) {
 		}
 		same, err := k.Tool(s)
 		if err != nil || same != got {
-			t.Errorf("%q: another one each time, %v", tool, err)
+			t.Errorf("%q: the tool is not cached, %v", tool, err)
 		}
 		return got != nil
 	}
@@ -30,11 +31,11 @@ func TestToolCacheFollowsSettings(t *testing.T) {
 		want bool
 	}{{"", false}, {fsm.PgBackRest, true}, {"/opt/keep", true}, {"", false}} {
 		if got := use(tc.tool); got != tc.want {
-			t.Errorf("%q: a tool is there: %v", tc.tool, got)
+			t.Errorf("%q: has a tool: %v", tc.tool, got)
 		}
 	}
 	s.Cluster.Settings.Backups.Tool = "barman"
 	if got, err := k.Tool(s); err == nil {
-		t.Errorf("an unknown tool: %v", got)
+		t.Errorf("an unknown tool was accepted: %v", got)
 	}
 }

@@ -88,8 +88,8 @@ func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
 	return disconnectInterval
 }
 
-// resolveCitusAddresses returns the IP addresses and ports at which Citus reaches a server, directly or through its connection
-// pooler on the port pool. It returns no address if the server's host name does not resolve.
+// resolveCitusAddresses returns the IP addresses and ports at which Citus reaches a server, directly or through its
+// connection pooler on the port pool. It returns no address if the server's host name does not resolve.
 func resolveCitusAddresses(ctx context.Context, server string, pool int) (out []netip.AddrPort) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -13,7 +13,8 @@ import (
 	"matriarch/internal/config"
 )
 
-// TestAPIAccess: what the configuration says of the HTTP port reaches it.
+// TestAPIAccess checks that the API settings in the configuration file are converted to the HTTP server's access
+// settings.
 func TestAPIAccess(t *testing.T) {
 	net := netip.MustParsePrefix
 	for name, tc := range map[string]struct {
@@ -24,7 +25,10 @@ func TestAPIAccess(t *testing.T) {
 		"closed":  {config.API{Reads: "closed"}, api.Access{ReadsClosed: true}},
 		"writes":  {config.API{Writes: "on"}, api.Access{Writes: true}},
 		"rate":    {config.API{RateLimit: 7}, api.Access{Rate: 7}},
-		"allow":   {config.API{Allow: []string{"10.0.0.7", "10.1.0.0/16"}}, api.Access{Allow: []netip.Prefix{net("10.0.0.7/32"), net("10.1.0.0/16")}}},
+		"allow": {
+			config.API{Allow: []string{"10.0.0.7", "10.1.0.0/16"}},
+			api.Access{Allow: []netip.Prefix{net("10.0.0.7/32"), net("10.1.0.0/16")}},
+		},
 	} {
 		got, err := apiAccess(config.Config{API: tc.cfg})
 		if err != nil || got.Credentials == nil {
@@ -35,12 +39,14 @@ func TestAPIAccess(t *testing.T) {
 			t.Errorf("%s: %+v, want %+v", name, got, tc.want)
 		}
 	}
-	if _, err := apiAccess(config.Config{API: config.API{Allow: []string{"anybody"}}}); err == nil || !strings.Contains(err.Error(), "api.allow") {
+	if _, err := apiAccess(config.Config{API: config.API{Allow: []string{"anybody"}}}); err == nil ||
+		!strings.Contains(err.Error(), "api.allow") {
 		t.Errorf("error %v", err)
 	}
 }
 
-// TestAPINames: whatever the configuration calls this node, and the host's name.
+// TestAPINames checks that the accepted host names include all of the node's configured names and addresses, and the
+// host's name.
 func TestAPINames(t *testing.T) {
 	host, err := os.Hostname()
 	if err != nil {
@@ -52,15 +58,19 @@ func TestAPINames(t *testing.T) {
 	names := apiNames(cfg)
 	for _, want := range []string{"coord-1", "db.example.com", "2001:db8::1", "10.0.0.1", "balancer", host} {
 		if !slices.Contains(names, want) {
-			t.Errorf("%q lacks %s", names, want)
+			t.Errorf("%q does not contain %s", names, want)
 		}
 	}
 }
 
-// The files are read again for each request, and a weak credential admits no client.
+// TestAPICredentials checks that the token and password files are read again for each request, and that a short or
+// empty credential is an error.
 func TestAPICredentials(t *testing.T) {
 	dir := t.TempDir()
-	cfg := config.API{Username: "admin", TokenFile: filepath.Join(dir, "token"), PasswordFile: filepath.Join(dir, "password")}
+	cfg := config.API{
+		Username: "admin", TokenFile: filepath.Join(dir, "token"),
+		PasswordFile: filepath.Join(dir, "password"),
+	}
 	const token, next = "a-token-of-twenty-characters", "another-of-twenty-characters"
 	a, err := apiAccess(config.Config{API: cfg})
 	if err != nil {
@@ -69,7 +79,7 @@ func TestAPICredentials(t *testing.T) {
 	for _, tc := range []struct {
 		name, token, password string
 		want                  api.Credentials
-		says                  string // of the error
+		wantErr               string // part of the error message
 	}{
 		{"both", token + "\n", "s3cret\n", api.Credentials{Token: token, User: "admin", Password: "s3cret"}, ""},
 		{"replaced", next, "other", api.Credentials{Token: next, User: "admin", Password: "other"}, ""},
@@ -84,9 +94,9 @@ func TestAPICredentials(t *testing.T) {
 				}
 			}
 			got, err := a.Credentials()
-			if tc.says != "" {
-				if err == nil || !strings.Contains(err.Error(), tc.says) {
-					t.Fatalf("error %v, want %q", err, tc.says)
+			if tc.wantErr != "" {
+				if err == nil || !strings.Contains(err.Error(), tc.wantErr) {
+					t.Fatalf("error %v, want %q", err, tc.wantErr)
 				}
 				return
 			}
@@ -99,6 +109,6 @@ func TestAPICredentials(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := a.Credentials(); err == nil {
-		t.Error("no token file, no error")
+		t.Error("a missing token file caused no error")
 	}
 }

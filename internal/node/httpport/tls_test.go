@@ -16,8 +16,9 @@ import (
 	"matriarch/transport/pki"
 )
 
-// TestAPIFiles replaces the files behind the HTTPS port: it shows the newest that is good, and says once what is wrong with the others.
-func TestAPIFiles(t *testing.T) {
+// TestTLSFilesAreReloaded replaces the certificate files of the HTTPS port. It checks that the port presents the newest
+// valid certificate, and logs each invalid file once.
+func TestTLSFilesAreReloaded(t *testing.T) {
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -34,7 +35,10 @@ func TestAPIFiles(t *testing.T) {
 	second, secondKey := issue(time.Now())
 	expired, expiredKey := issue(time.Now().Add(-400 * 24 * time.Hour))
 	dir := t.TempDir()
-	cfg := config.API{CertFile: filepath.Join(dir, "a.crt"), KeyFile: filepath.Join(dir, "a.key"), ClientCAFile: filepath.Join(dir, "clients.crt")}
+	cfg := config.API{
+		CertFile: filepath.Join(dir, "a.crt"), KeyFile: filepath.Join(dir, "a.key"),
+		ClientCAFile: filepath.Join(dir, "clients.crt"),
+	}
 	var log bytes.Buffer
 	var served *tls.Config
 	at := time.Now().Add(-time.Hour)
@@ -43,23 +47,24 @@ func TestAPIFiles(t *testing.T) {
 		name           string
 		restart        bool
 		cert, key, cas []byte
-		shows          []byte // nil: the handshake fails
-		says           string
+		wantCert       []byte // nil if the handshake must fail
+		wantLog        string
 	}{
-		{"good", true, first, firstKey, ca.CertPEM(), first, ""},
+		{"valid", true, first, firstKey, ca.CertPEM(), first, ""},
 		{"replaced", false, second, secondKey, ca.CertPEM(), second, ""},
-		{"the key of another", false, second, firstKey, ca.CertPEM(), second, "does not match"},
+		{"mismatched key", false, second, firstKey, ca.CertPEM(), second, "does not match"},
 		{"expired", false, expired, expiredKey, ca.CertPEM(), second, "certificate expired at"},
 		{"no CA for clients", false, first, firstKey, nil, second, "contains no certificate"},
-		{"mended", false, first, firstKey, ca.CertPEM(), first, ""},
-		{"expired from the beginning", true, expired, expiredKey, ca.CertPEM(), expired, "certificate expired at"},
-		{"mended after that", false, first, firstKey, ca.CertPEM(), first, ""},
-		{"no pair from the beginning", true, first, secondKey, ca.CertPEM(), nil, "does not match"},
-		{"mended after that, too", false, first, firstKey, ca.CertPEM(), first, ""},
+		{"corrected", false, first, firstKey, ca.CertPEM(), first, ""},
+		{"expired at startup", true, expired, expiredKey, ca.CertPEM(), expired, "certificate expired at"},
+		{"corrected after the expiry", false, first, firstKey, ca.CertPEM(), first, ""},
+		{"mismatched key at startup", true, first, secondKey, ca.CertPEM(), nil, "does not match"},
+		{"corrected after the mismatch", false, first, firstKey, ca.CertPEM(), first, ""},
 	} {
 		t.Run(r.name, func(t *testing.T) {
 			at = at.Add(time.Second)
-			for path, data := range map[string][]byte{cfg.CertFile: r.cert, cfg.KeyFile: r.key, cfg.ClientCAFile: r.cas} {
+			files := map[string][]byte{cfg.CertFile: r.cert, cfg.KeyFile: r.key, cfg.ClientCAFile: r.cas}
+			for path, data := range files {
 				if err := os.WriteFile(path, data, 0o600); err != nil {
 					t.Fatal(err)
 				}
@@ -73,15 +78,17 @@ func TestAPIFiles(t *testing.T) {
 			log.Reset()
 			for range 3 {
 				got, err := served.GetConfigForClient(nil)
-				if (err == nil) != (r.shows != nil) {
+				if (err == nil) != (r.wantCert != nil) {
 					t.Fatal(err)
 				}
-				if block, _ := pem.Decode(r.shows); err == nil && !bytes.Equal(got.Certificates[0].Certificate[0], block.Bytes) {
-					t.Error("it shows another")
+				if block, _ := pem.Decode(r.wantCert); err == nil &&
+					!bytes.Equal(got.Certificates[0].Certificate[0], block.Bytes) {
+					t.Error("the server presents the wrong certificate")
 				}
 			}
-			if n := strings.Count(log.String(), "level=WARN"); (n == 1) != (r.says != "") || !strings.Contains(log.String(), r.says) {
-				t.Errorf("want %q once:\n%s", r.says, &log)
+			if n := strings.Count(log.String(), "level=WARN"); (n == 1) != (r.wantLog != "") ||
+				!strings.Contains(log.String(), r.wantLog) {
+				t.Errorf("want %q once:\n%s", r.wantLog, &log)
 			}
 		})
 	}

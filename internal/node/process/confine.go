@@ -30,9 +30,9 @@ func Confine(cfg config.Config, file string, log *slog.Logger) error {
 	return nil
 }
 
-// rootAccessibleDirs returns the directories that the agent can still access as root after it has dropped its other privileges.
-// A configured path is omitted if an account other than root can change it, because that account could use a symbolic
-// link to redirect root's access to any directory. The agent does not need root's access to such paths.
+// rootAccessibleDirs returns the directories that the agent can still access as root after it has dropped its other
+// privileges. A configured path is omitted if an account other than root can change it, because that account could use
+// a symbolic link to redirect root's access to any directory. The agent does not need root's access to such paths.
 func rootAccessibleDirs(cfg config.Config, configFile string) account.AllowedDirs {
 	if abs, err := filepath.Abs(configFile); err == nil {
 		configFile = abs

@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/config"
 )
 
-func TestRootPlacesAreNarrow(t *testing.T) {
+func TestRootAccessExcludesUntrustedPaths(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root is confined")
 	}
@@ -36,7 +36,8 @@ func TestRootPlacesAreNarrow(t *testing.T) {
 	}
 }
 
-// The agent would exit after the reload, and could not start again.
+// TestReloadRefusesFileThatOthersCanChange checks that a reload is refused if an account other than root can change the
+// configuration file. The agent would otherwise exit after the reload, and could not start again.
 func TestReloadRefusesFileThatOthersCanChange(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root has rights to protect")
@@ -45,7 +46,8 @@ func TestReloadRefusesFileThatOthersCanChange(t *testing.T) {
 	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Chown(file, 4711, 0)); err != nil {
 		t.Fatal(err)
 	}
-	if err := CheckReloadable(config.Default(), file); err == nil || !strings.Contains(err.Error(), "changed by uid 4711") {
-		t.Errorf("the reload answers %v", err)
+	if err := CheckReloadable(config.Default(), file); err == nil ||
+		!strings.Contains(err.Error(), "changed by uid 4711") {
+		t.Errorf("got %v, want an error about the file's owner", err)
 	}
 }

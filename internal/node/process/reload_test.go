@@ -9,24 +9,30 @@ import (
 	"matriarch/internal/config"
 )
 
-func TestReloadable(t *testing.T) {
+func TestCheckReloadable(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "m.yml")
-	now := config.Default()
-	now.Node.ID, now.Node.Name, now.StateDir, now.Advertise = "0aaaaaaa-0000-4000-8000-000000000001", "n1", "/var/lib/m", "10.0.0.1:7400"
+	current := config.Default()
+	current.Node.ID, current.Node.Name = "0aaaaaaa-0000-4000-8000-000000000001", "n1"
+	current.StateDir, current.Advertise = "/var/lib/m", "10.0.0.1:7400"
 	for name, tc := range map[string]struct {
 		change func(*config.Config)
 		want   string
 	}{
-		"another zone":           {func(c *config.Config) { c.Node.Zone = "north" }, ""},
-		"another data directory": {func(c *config.Config) { c.PostgreSQL.DataDir = "/old" }, "postgresql.data_dir is /var/lib/m/pgdata, and /old"},
-		"another port":           {func(c *config.Config) { c.PostgreSQL.Listen = "10.0.0.1:1234" }, "postgresql.listen"},
+		"another zone": {func(c *config.Config) { c.Node.Zone = "north" }, ""},
+		"another data directory": {
+			func(c *config.Config) { c.PostgreSQL.DataDir = "/old" },
+			"postgresql.data_dir is /var/lib/m/pgdata, and /old",
+		},
+		"another port": {
+			func(c *config.Config) { c.PostgreSQL.Listen = "10.0.0.1:1234" }, "postgresql.listen",
+		},
 	} {
-		next := now
+		next := current
 		tc.change(&next)
 		if err := next.Save(file); err != nil {
 			t.Fatal(err)
 		}
-		err := CheckReloadable(now, file)
+		err := CheckReloadable(current, file)
 		if tc.want == "" && err != nil || tc.want != "" && (err == nil || !strings.Contains(err.Error(), tc.want)) {
 			t.Errorf("%s: %v, want %q", name, err, tc.want)
 		}
@@ -34,7 +40,7 @@ func TestReloadable(t *testing.T) {
 	if err := os.WriteFile(file, []byte("nothing: known\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := CheckReloadable(now, file); err == nil {
-		t.Error("a file with a mistake is good enough")
+	if err := CheckReloadable(current, file); err == nil {
+		t.Error("an invalid file was accepted for a reload")
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestSlacken(t *testing.T) {
+func TestSetTimerSlack(t *testing.T) {
 	err := SetTimerSlack()
 	if errors.Is(err, fs.ErrPermission) {
 		t.Skip(err)

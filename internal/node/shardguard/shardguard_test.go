@@ -12,8 +12,8 @@ import (
 	"matriarch/fsm"
 )
 
-// coldStartState returns a Citus cluster of one group whose primary is promoted, but not open yet. No server listens
-// at the addresses of its nodes.
+// coldStartState returns a Citus cluster with one group, whose primary is promoted but does not accept clients yet. No
+// server listens at the addresses of its nodes.
 func coldStartState() *fsm.State {
 	epoch := fsm.Epoch{N: 1}
 	s := &fsm.State{
@@ -31,7 +31,7 @@ func coldStartState() *fsm.State {
 	return s
 }
 
-func TestShardGuardAsksPrimaryThatIsNotOpen(t *testing.T) {
+func TestShardGuardQueriesPrimaryBeforeItAcceptsClients(t *testing.T) {
 	want := []plan.Addr{{Host: "127.0.0.1", Port: 1}}
 	if got := metadataServers(coldStartState(), 0); !slices.Equal(got, want) {
 		t.Errorf("servers %v, want %v", got, want)
@@ -43,19 +43,22 @@ func TestShardGuardWithoutAnswer(t *testing.T) {
 		change  func(*fsm.Group)
 		allowed bool
 	}{
-		"no primary anywhere":        {func(g *fsm.Group) { g.Lease = fsm.Lease{} }, false},
-		"a primary that is not open": {func(*fsm.Group) {}, false},
-		"an open primary":            {func(g *fsm.Group) { g.Sync.Confirmed = g.Epoch }, false},
-		"an open, strict group":      {func(g *fsm.Group) { g.Strict, g.Sync.Confirmed = true, g.Epoch }, false},
-		"strict, but asynchronous":   {func(g *fsm.Group) { g.Strict, g.Mode = true, fsm.Off }, false},
-		"a strict group that waits":  {func(g *fsm.Group) { g.Strict = true }, true},
+		"no primary anywhere":              {func(g *fsm.Group) { g.Lease = fsm.Lease{} }, false},
+		"a primary not accepting clients":  {func(*fsm.Group) {}, false},
+		"a primary accepting clients":      {func(g *fsm.Group) { g.Sync.Confirmed = g.Epoch }, false},
+		"a strict group accepting clients": {func(g *fsm.Group) { g.Strict, g.Sync.Confirmed = true, g.Epoch }, false},
+		"strict, but asynchronous":         {func(g *fsm.Group) { g.Strict, g.Mode = true, fsm.Off }, false},
+		"a strict group that waits":        {func(g *fsm.Group) { g.Strict = true }, true},
 	} {
 		s := coldStartState()
 		g := s.Groups[0]
 		tt.change(&g)
 		s.Groups[0] = g
 		var log strings.Builder
-		n := &Guard{Citus: citus.NewPool(metadata.Config{User: "postgres", Password: func() string { return "" }}), Log: slog.New(slog.NewTextHandler(&log, nil))}
+		n := &Guard{
+			Citus: citus.NewPool(metadata.Config{User: "postgres", Password: func() string { return "" }}),
+			Log:   slog.New(slog.NewTextHandler(&log, nil)),
+		}
 		err := n.checkMemberMayBeDiscarded(t.Context(), s, s.Nodes["b"])
 		warned := strings.Contains(log.String(), "could not check")
 		if (err == nil) != tt.allowed || warned != tt.allowed {
