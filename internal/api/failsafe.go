@@ -15,7 +15,7 @@ type failsafe struct {
 	Since          *time.Time `json:"since,omitempty"`
 	LeaseRemaining int64      `json:"lease_remaining_ms"`
 	Reason         string     `json:"reason,omitempty"`
-	// Refusals says, by member name, why a member did not give its promise when the primary last asked.
+	// Refusals says, by member name, why a member refused the primary's last request to remain a standby.
 	Refusals map[string]string `json:"refusals,omitempty"`
 	// PledgeRemaining is how many more milliseconds this node has promised a primary to remain a standby.
 	PledgeRemaining int64 `json:"pledge_remaining_ms,omitempty"`

@@ -180,7 +180,7 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, force bool) error {
 	if err != nil || !k.needsReload {
 		return err
 	}
-	// A server that does not answer has still received the signal.
+	// Even a server that does not answer has received the reload signal.
 	if err := k.cfg.Reload(ctx); err != nil && !errors.Is(err, settings.ErrUnverified) {
 		return fmt.Errorf("could not reload PostgreSQL to apply its certificates: %w", err)
 	}

@@ -50,7 +50,7 @@ func DigestSettings(p config.PostgreSQL, secret string) (digests map[string]stri
 	for name, v := range p.Parameters {
 		add(strings.ToLower(name), v)
 	}
-	// The entry is always present, so an empty map means that nothing was reported.
+	// This entry is always present, so an empty map means that the node has not reported its settings.
 	add(HBASetting, strings.Join(p.HBA, "\n"))
 	return out, digest("")
 }

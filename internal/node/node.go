@@ -109,7 +109,8 @@ func newNode(
 		Identity: n.Env.TLS, OnNewerIncarnation: n.member.OnNewerIncarnation,
 	}
 	n.Env.Client = transport.NewClient(n.Env.Dialer)
-	// A copy of another host must neither vote nor confirm commits, so this check precedes Raft and PostgreSQL.
+	// A copy of another host must neither vote nor acknowledge commits, so this check runs before Raft and PostgreSQL
+	// start.
 	if err := n.member.CheckNotDuplicate(ctx, n.Env.KnownPeers()[n.Env.Self.NodeID]); err != nil {
 		return n, err
 	}

@@ -47,7 +47,7 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	}
 	jobs.progress.Store(nil)
 	if ctx.Err() != nil {
-		return // The next agent begins again.
+		return // The backup is repeated after the agent restarts.
 	}
 	over := fsm.BackupOver{
 		Group: jobs.Env.Group(), ID: run.ID, Made: job.newLabels, Expired: job.expiredLabels,

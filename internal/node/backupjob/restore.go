@@ -56,7 +56,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 		over.Fork, err = jobs.pg.Restorer.ReadFork(ctx)
 	}
 	if ctx.Err() != nil {
-		return // The next agent begins again.
+		return // The restore is repeated after the agent restarts.
 	}
 	if err != nil {
 		over.Failed = fsm.Quote(err.Error())

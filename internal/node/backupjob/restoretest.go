@@ -26,14 +26,15 @@ func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 	isCurrent := func() bool { now := jobs.assignedRestoreTest(); return now != nil && now.ID == t.ID }
 	var stopped atomic.Bool
 	err := jobs.runWhile(ctx, func() bool {
-		if _, runs := jobs.pg.Host.Postmaster.Running(); !runs { // Without a server this node may have to be cloned.
+		// If PostgreSQL is not running, this node may have to be cloned.
+		if _, runs := jobs.pg.Host.Postmaster.Running(); !runs {
 			stopped.Store(true)
 		}
 		return isCurrent() && !stopped.Load()
 	}, func(ctx context.Context) error { return jobs.restoreAndVerify(ctx, t) })
 	jobs.progress.Store(nil)
 	if ctx.Err() != nil || !isCurrent() {
-		return // The next agent begins again, or other work has taken the test's place.
+		return // The test is repeated after the agent restarts, or other work has replaced it.
 	}
 	over := fsm.RestoreTestOver{Group: jobs.Env.Group(), ID: t.ID}
 	if err != nil {

@@ -81,7 +81,7 @@ func (pl Planner) chooseCandidate(
 	ctx context.Context, s *fsm.State, g fsm.Group, requestedID fsm.NodeID,
 ) (fsm.NodeID, error) {
 	choose := decide.ChooseSwitchoverCandidate
-	if g.Op != nil && g.Op.FromUnhealthy { // The leader's rule has chosen the candidate with the same function.
+	if g.Op != nil && g.Op.FromUnhealthy { // The Raft leader has already chosen the candidate, with the same function.
 		choose = decide.ChooseCandidate
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
