@@ -108,8 +108,8 @@ var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 	Name: "reload", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not reload %s: %w",
 	Purpose: "reload the node's configuration file", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 	Audit: fsm.AuditReload, AuditNamesNode: true,
-	// A reload is not recorded in the history, because it only reads the node's own file. It must also work without a
-	// Raft leader, and on an arbiter, which may not write the history.
+	// The reload proceeds even if it cannot be recorded in the history, because it only reads the node's own file. It
+	// must work without a Raft leader, and on an arbiter, which may not write the history.
 	ProceedIfAuditFails: true,
 })
 
