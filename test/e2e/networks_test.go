@@ -11,28 +11,35 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// network is how three hosts, each a network namespace of its own, reach each other and us. Each is on a switch that is ours, br0.
+// network describes how three hosts reach each other and the test. Each host is a network namespace that is connected
+// to the test's bridge, br0.
 type network struct {
 	name string
-	// address is under which the others know host i, from 1 to 3.
+	// address returns the address at which the other hosts reach host i (1 to 3).
 	address func(i int) string
-	// switchboard prepares our side, and host that of host i; shell text, in which `h` runs a command of `ip` for the host.
+	// bridgeScript configures the test's side, and hostScript configures host i. Both are shell scripts. In
+	// hostScript, `h` runs `ip` in the namespace of the host.
 	switchboard string
 	host        func(i int) string
-	then        func(t *testing.T, c *cluster.Cluster, w *cluster.Writer) // what else is played on the cluster
+	// extraSteps, if set, runs after the steps that all networks share.
+	then func(t *testing.T, c *cluster.Cluster, w *cluster.Writer)
 }
 
 func numbered(format string) func(int) string {
 	return func(i int) string { return fmt.Sprintf(format, i) }
 }
 
-// knownNames are what every host and ours know: short ones first, as members use them. The reverse look-up gives the long ones.
+// knownNames is a script that writes the hosts files of the test and of every host. Members use the short names, but
+// a reverse lookup returns the long names. As on Debian, each host resolves its own name to 127.0.1.1.
 const knownNames = `for i in 1 2 3; do echo "10.77.0.$i db$i.example.org db$i"; done | tee /etc/hosts >/etc/netns/all
-for i in 1 2 3; do mkdir -p /etc/netns/h$i; { echo "127.0.1.1 db$i.example.org db$i"; cat /etc/netns/all; } >/etc/netns/h$i/hosts; done # each its own as Debian has it`
+for i in 1 2 3; do
+	mkdir -p /etc/netns/h$i
+	{ echo "127.0.1.1 db$i.example.org db$i"; cat /etc/netns/all; } >/etc/netns/h$i/hosts
+done`
 
 var networks = []network{
 	{
-		name: "IPv6 alone", address: numbered("fd00:77::%d"),
+		name: "IPv6 only", address: numbered("fd00:77::%d"),
 		switchboard: "ip addr add fd00:77::fe/64 dev br0 nodad",
 		host:        numbered("h addr add fd00:77::%d/64 dev eth0 nodad"),
 	},
@@ -51,17 +58,22 @@ var networks = []network{
 	{
 		name: "connections come from a second address", address: numbered("10.77.0.%d"),
 		switchboard: "ip addr add 10.77.0.254/24 dev br0; ip addr add 10.78.0.254/24 dev br0",
-		host:        numbered("h addr add 10.77.0.%[1]d/24 dev eth0; h addr add 10.78.0.%[1]d/24 dev eth0; h route replace 10.77.0.0/24 dev eth0 src 10.78.0.%[1]d"),
+		host: numbered("h addr add 10.77.0.%[1]d/24 dev eth0; h addr add 10.78.0.%[1]d/24 dev eth0; " +
+			"h route replace 10.77.0.0/24 dev eth0 src 10.78.0.%[1]d"),
 	},
 	{
-		// Each host has a private subnet. The router gives it a public address, and everybody who calls one comes from the router's own.
+		// Each host has a private subnet. The router gives the host a public address, and all connections to that
+		// address appear to come from the router.
 		name: "address translation", address: numbered("10.77.0.%d"),
 		switchboard: `ip addr add 10.77.0.254/24 dev br0
 for i in 1 2 3; do ip addr add 10.77.0.$i/32 dev lo; ip addr add 192.168.$i.1/24 dev br0; done
 echo 1 >/proc/sys/net/ipv4/ip_forward
 nft -f - <<X
 table ip nat {
-  map inside { type ipv4_addr : ipv4_addr; elements = { 10.77.0.1 : 192.168.1.2, 10.77.0.2 : 192.168.2.2, 10.77.0.3 : 192.168.3.2 } }
+	map inside {
+		type ipv4_addr : ipv4_addr;
+		elements = { 10.77.0.1 : 192.168.1.2, 10.77.0.2 : 192.168.2.2, 10.77.0.3 : 192.168.3.2 }
+	}
   chain in { type nat hook prerouting priority -100; dnat to ip daddr map @inside; }
   chain own { type nat hook output priority -100; dnat to ip daddr map @inside; }
   chain out { type nat hook postrouting priority 100; ip daddr 192.168.0.0/16 masquerade; }
@@ -71,9 +83,13 @@ X`,
 	},
 }
 
-// withoutNames takes the hosts' names away, as a name server does that does not answer: clients of ours have them, the members do not.
+// withoutNames runs a failover while the members cannot resolve host names, as if the name server were down. The
+// test's own clients still resolve the names.
 func withoutNames(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
-	shell(t, `for i in 1 2 3; do cp /etc/netns/h$i/hosts /etc/netns/h$i.hosts; : >/etc/netns/h$i/hosts; echo "nameserver 10.77.0.200" >/etc/netns/h$i/resolv.conf; done`)
+	shell(t, `for i in 1 2 3; do
+	cp /etc/netns/h$i/hosts /etc/netns/h$i.hosts; : >/etc/netns/h$i/hosts
+	echo "nameserver 10.77.0.200" >/etc/netns/h$i/resolv.conf
+done`)
 	for _, n := range c.Nodes {
 		mustRun(t, n, "list")
 	}
@@ -86,18 +102,21 @@ func withoutNames(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
 	c.WaitHealthy()
 }
 
-// allMove gives every host another address while all are down, and tells each of its own and of one other.
+// allMove changes the address of every host while all nodes are down. Each node is then configured with its own new
+// address and the address of one peer.
 func allMove(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
 	w.Stop()
 	for _, n := range c.Nodes {
 		n.Interrupt()
 	}
-	shell(t, `ip addr add 10.79.0.254/24 dev br0; for i in 1 2 3; do ip -n h$i addr flush dev eth0; ip -n h$i addr add 10.79.0.$i/24 dev eth0; done`)
+	shell(t, `ip addr add 10.79.0.254/24 dev br0
+for i in 1 2 3; do ip -n h$i addr flush dev eth0; ip -n h$i addr add 10.79.0.$i/24 dev eth0; done`)
 	for i, n := range c.Nodes {
 		n.Move(fmt.Sprintf("10.79.0.%d", i+1))
 	}
 	for i, n := range c.Nodes {
-		shell(t, fmt.Sprintf(`sed -i 's/^advertise:.*/advertise: %[1]s/' %[2]s && echo 'peers: ["%[3]s"]' >>%[2]s`, n.Peer(), n.Config(), c.Nodes[(i+1)%3].Peer()))
+		const script = `sed -i 's/^advertise:.*/advertise: %[1]s/' %[2]s && echo 'peers: ["%[3]s"]' >>%[2]s`
+		shell(t, fmt.Sprintf(script, n.Peer(), n.Config(), c.Nodes[(i+1)%3].Peer()))
 		n.Start()
 	}
 	c.WaitHealthy()
@@ -112,7 +131,8 @@ func shell(t *testing.T, script string) {
 
 func (n network) script() string {
 	b := `mkdir -p /run/netns /etc/netns
-mount -t tmpfs tmpfs /run/netns; mount -t tmpfs tmpfs /etc/netns; cp /etc/hosts /etc/netns/ours; mount --bind /etc/netns/ours /etc/hosts
+mount -t tmpfs tmpfs /run/netns; mount -t tmpfs tmpfs /etc/netns
+cp /etc/hosts /etc/netns/hosts.test; mount --bind /etc/netns/hosts.test /etc/hosts
 ` + harness.Switch(3) + n.switchboard + "\n"
 	for i := 1; i <= 3; i++ {
 		b += fmt.Sprintf("h() { ip -n h%d \"$@\"; }\n%s\n", i, n.host(i))
@@ -120,10 +140,11 @@ mount -t tmpfs tmpfs /run/netns; mount -t tmpfs tmpfs /etc/netns; cp /etc/hosts 
 	return b
 }
 
-// TestNetworks: hosts that are not on one flat subnet make a cluster by the commands of the README, fail over and come back.
+// TestNetworks checks that the commands of the README create a cluster on hosts that are not on one flat subnet, and
+// that the cluster survives a failover and a switchover.
 func TestNetworks(t *testing.T) {
 	soak.Only(t)
-	for _, n := range soak.Limit(t, 1, networks) {
+	for _, n := range networks {
 		t.Run(strings.ReplaceAll(n.name, " ", "_"), func(t *testing.T) {
 			if !cluster.InNamespaces(t) {
 				return

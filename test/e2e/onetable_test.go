@@ -11,8 +11,9 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestBringBackDistributedTable follows both recipes of the manual beside a cluster whose nodes log in to each other
-// by password, so that its workers would admit a copy.
+// TestBringBackDistributedTable follows both procedures of the manual for recovering one table. The nodes of the
+// cluster authenticate to each other by password, so the workers would accept connections from a restored
+// coordinator.
 func TestBringBackDistributedTable(t *testing.T) {
 	needsRealCitus(t)
 	c := backedUp(t, []string{"a1"}, []string{"b1"})
@@ -59,7 +60,7 @@ func TestBringBackDistributedTable(t *testing.T) {
 	}
 	dump, err := os.ReadFile(filepath.Join(dir, "orders.sql"))
 	if rows := strings.Count(string(dump), "\tearlier\n"); err != nil || rows != 100 {
-		t.Errorf("the dump has %d rows of that time, want 100: %v\n%s", rows, err, dump)
+		t.Errorf("the dump has %d rows from the target time, want 100: %v\n%s", rows, err, dump)
 	}
 	waitQueryResult(c, worker, "app", "SELECT count(*) FROM orders WHERE state = 'today'", 100)
 }

@@ -30,9 +30,9 @@ func pageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
 	return link
 }
 
-// timedChange waits for the timing of the change that follows an epoch.
+// timedChange waits until the latest change of primary is not that of the given epoch and has a measured duration.
 func timedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last view.Change) {
-	c.WaitState("the change is timed", func(st view.Status) error {
+	c.WaitState("the change of primary has a measured duration", func(st view.Status) error {
 		all := view.ChangesOf(st.State, g)
 		if last = all[len(all)-1]; !last.Timed || last.Epoch == after.String() {
 			return fmt.Errorf("%+v", last)
@@ -42,7 +42,8 @@ func timedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last view.
 	return last
 }
 
-// TestPage: the page of a node with the default configuration, through a failover and the loss of the majority.
+// TestPage checks the web page of a node with the default configuration during a failover and after the loss of the
+// Raft majority.
 func TestPage(t *testing.T) {
 	soak.Only(t)
 	browser.Need(t)
@@ -58,10 +59,10 @@ func TestPage(t *testing.T) {
 		return fmt.Sprintf("%x", sha256.Sum256(conn.ConnectionState().PeerCertificates[0].Raw))
 	}
 	if certificate() != "" {
-		t.Error("a stranger is shown a certificate before anybody asked for a login")
+		t.Error("the node presents a certificate although no login link was requested")
 	}
 	if link := pageLink(t, n); link.Fingerprint != certificate() || link.URL != "https://"+n.API()+"/ui/login" {
-		t.Errorf("%+v does not lead to certificate %s", link, certificate())
+		t.Errorf("the link %+v does not match certificate %s", link, certificate())
 	}
 	b := browser.Open(t, n.API())
 	b.LogIn(pageLink(t, n).Code)
@@ -85,7 +86,8 @@ func TestPage(t *testing.T) {
 	b.Sees(n.Name + " has not answered")
 }
 
-// TestPageActs: ten tabs on the host of a primary cost no lease, and clicks change a real cluster. README's picture is from here.
+// TestPageActs checks that actions on the web page change a real cluster, and that ten open tabs on the primary's
+// host do not make it lose the lease. The screenshot in the README comes from this test.
 func TestPageActs(t *testing.T) {
 	soak.Only(t)
 	browser.Need(t)
@@ -96,7 +98,8 @@ func TestPageActs(t *testing.T) {
 	c.Join(1, "work1-1", "work1-2", "work1-3")
 	cfg, err := config.Load(n.Config())
 	cfg.API.Writes, cfg.API.TokenFile = "on", filepath.Join(t.TempDir(), "token")
-	if err := errors.Join(err, os.WriteFile(cfg.API.TokenFile, []byte(strings.Repeat("x", 20)), 0o600), cfg.Save(n.Config())); err != nil {
+	token := []byte(strings.Repeat("x", 20))
+	if err := errors.Join(err, os.WriteFile(cfg.API.TokenFile, token, 0o600), cfg.Save(n.Config())); err != nil {
 		t.Fatal(err)
 	}
 	c.WaitHealthy()
@@ -134,7 +137,11 @@ func TestPageActs(t *testing.T) {
 	act("switchover?node="+old.Name, "Type", c.WaitPrimary(1).Name)
 	b.Sees("→ " + old.Name)
 	c.WaitHealthy()
-	for path, text := range map[string]string{"citus": "in sync on every primary", "group/1": "peak", "group/1/why": "is sending keepalives"} {
+	for path, text := range map[string]string{
+		"citus":       "in sync on every primary",
+		"group/1":     "peak",
+		"group/1/why": "is sending keepalives",
+	} {
 		b.Go("/ui/" + path)
 		b.Sees(text)
 		b.Check("real/" + path)
@@ -148,15 +155,19 @@ func TestPageActs(t *testing.T) {
 		tab.Go("/ui/group/0")
 		tabs = append(tabs, tab)
 	}
-	for _, tab := range tabs { // six refreshes outlast two leases
-		tab.Until("stale.hidden && performance.getEntriesByType('resource').filter(e => e.initiatorType == 'fetch' && e.responseStatus == 200).length >= 6")
+	// Six refreshes take longer than two lease periods.
+	for _, tab := range tabs {
+		tab.Until("stale.hidden && performance.getEntriesByType('resource')" +
+			".filter(e => e.initiatorType == 'fetch' && e.responseStatus == 200).length >= 6")
 	}
 	if now := c.GroupState(0).Epoch; now != epoch {
 		t.Errorf("epoch %s became %s", epoch, now)
 	}
 }
 
-// TestTimelineIsTheClientsGap: the two differ by one keepalive at most. A busy machine delays the client alone, so each case has several tries.
+// TestTimelineIsTheClientsGap checks that the outage that the web page reports differs from the outage that a client
+// measures by at most one keepalive interval. A busy machine delays only the client, so each case has several
+// attempts.
 func TestTimelineIsTheClientsGap(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -182,7 +193,8 @@ func TestTimelineIsTheClientsGap(t *testing.T) {
 					to := map[bool]*cluster.Node{true: p, false: others(nodes, p)[0]}[x.leads]
 					return fmt.Errorf("%+v", p.CLI("transfer-leader", to.Name))
 				})
-				for range 4 { // a node that has just started times nothing
+				// A node that has just started does not measure outages.
+				for range 4 {
 					waitLeaseRenewed(c, p)
 				}
 				epoch, at := c.GroupState(0).Epoch, time.Now()
@@ -191,16 +203,18 @@ func TestTimelineIsTheClientsGap(t *testing.T) {
 				change := timedChange(c, 0, epoch)
 				w.WaitAck()
 				gap, _ := w.Gap(at)
-				t.Logf("the client measured %d ms, the timeline says %s: %+v", gap.Milliseconds(), change.Gap(), change.Steps)
+				t.Logf("the client measured %d ms, the page reports %s: %+v", gap.Milliseconds(), change.Gap(), change.Steps)
 				if !p.Running() {
 					p.Start()
 				}
 				c.WaitHealthy()
-				if (gap-time.Duration(change.GapMS)*time.Millisecond).Abs() <= 500*time.Millisecond && !change.AtLeast && slices.ContainsFunc(change.Steps, func(s view.Step) bool { return s.Kind == x.step }) {
+				difference := (gap - time.Duration(change.GapMS)*time.Millisecond).Abs()
+				hasStep := slices.ContainsFunc(change.Steps, func(s view.Step) bool { return s.Kind == x.step })
+				if difference <= 500*time.Millisecond && !change.AtLeast && hasStep {
 					return
 				}
 			}
-			t.Error("the timeline never matched")
+			t.Error("the reported outage never matched the client's measurement")
 		})
 	}
 	w.Check()

@@ -17,7 +17,8 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// TestPatronisClients: what Patroni's clients ask for is done when they are answered, while load balancers ask the same port in clear.
+// TestPatronisClients checks that a request to Patroni's REST API has taken effect when the response arrives. Load
+// balancers use the same port without TLS.
 func TestPatronisClients(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	secret := filepath.Join(t.TempDir(), "password")
@@ -37,8 +38,11 @@ func TestPatronisClients(t *testing.T) {
 	mustRun(t, nodes[0], "reload")
 	c.WaitHealthy()
 	w := c.Write(0)
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}} //nolint:gosec // the certificate has its own tests
-	ask := func(ctx context.Context, n *cluster.Node, url, body string) (int, string, error) {
+	client := &http.Client{Transport: &http.Transport{
+		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true}, //nolint:gosec // Other tests check the certificate.
+		DisableKeepAlives: true,
+	}}
+	send := func(ctx context.Context, n *cluster.Node, url, body string) (int, string, error) {
 		method, url, _ := strings.Cut(url, " ")
 		scheme, path, _ := strings.Cut(url, ":")
 		r, err := http.NewRequestWithContext(ctx, method, scheme+"://"+n.API()+path, strings.NewReader(body))
@@ -56,10 +60,10 @@ func TestPatronisClients(t *testing.T) {
 		text, err := io.ReadAll(res.Body)
 		return res.StatusCode, string(text), err
 	}
-	does := func(n *cluster.Node, url, body string, code int, says string) string {
+	expect := func(n *cluster.Node, url, body string, code int, wantPrefix string) string {
 		t.Helper()
-		got, text, err := ask(t.Context(), n, url, body)
-		if err != nil || got != code || !strings.HasPrefix(text, says) {
+		got, text, err := send(t.Context(), n, url, body)
+		if err != nil || got != code || !strings.HasPrefix(text, wantPrefix) {
 			t.Fatalf("%s %s %s: %d %s %v", n.Name, url, body, got, text, err)
 		}
 		return text
@@ -69,7 +73,7 @@ func TestPatronisClients(t *testing.T) {
 		var st struct {
 			Started string `json:"postmaster_start_time"`
 		}
-		if err := json.Unmarshal([]byte(does(n, "GET https:/patroni", "", 200, "{")), &st); err != nil {
+		if err := json.Unmarshal([]byte(expect(n, "GET https:/patroni", "", 200, "{")), &st); err != nil {
 			t.Fatal(err)
 		}
 		return st.Started
@@ -77,11 +81,11 @@ func TestPatronisClients(t *testing.T) {
 
 	old := c.WaitPrimary(0)
 	next, third := others(nodes, old)[0], others(nodes, old)[1]
-	does(old, "GET http:/primary", "", 200, "")
-	does(third, "POST https:/switchover", fmt.Sprintf(`{"leader":%q,"candidate":%q}`, old.Name, next.Name), 200, fmt.Sprintf("Successfully switched over to %q", next.Name))
+	expect(old, "GET http:/primary", "", 200, "")
+	expect(third, "POST https:/switchover", fmt.Sprintf(`{"leader":%q,"candidate":%q}`, old.Name, next.Name), 200, fmt.Sprintf("Successfully switched over to %q", next.Name))
 	c.Eventually("load balancers follow", func() error {
-		a, _, err := ask(t.Context(), next, "GET http:/primary", "")
-		b, _, err2 := ask(t.Context(), old, "GET http:/primary", "")
+		a, _, err := send(t.Context(), next, "GET http:/primary", "")
+		b, _, err2 := send(t.Context(), old, "GET http:/primary", "")
 		if a != 200 || b != 503 {
 			return errors.Join(fmt.Errorf("%s answers %d, %s %d", next.Name, a, old.Name, b), err, err2)
 		}
@@ -90,23 +94,24 @@ func TestPatronisClients(t *testing.T) {
 	c.WaitHealthy()
 	for _, n := range []*cluster.Node{third, next} {
 		before := started(n)
-		does(n, "POST https:/restart", "", 200, "restarted successfully")
+		expect(n, "POST https:/restart", "", 200, "restarted successfully")
 		if started(n) == before {
 			t.Errorf("%s did not restart", n.Name)
 		}
 	}
-	does(next, "PATCH https:/config", `{"postgresql":{"parameters":{"work_mem":"12 apples"}}}`, 400, "work_mem = 12 apples: invalid value")
-	does(next, "PATCH https:/config", `{"postgresql":{"parameters":{"max_connections":250}}}`, 200, "{")
+	expect(next, "PATCH https:/config", `{"postgresql":{"parameters":{"work_mem":"12 apples"}}}`, 400, "work_mem = 12 apples: invalid value")
+	expect(next, "PATCH https:/config", `{"postgresql":{"parameters":{"max_connections":250}}}`, 200, "{")
 	c.Eventually("a restart is pending", func() error {
-		if text := does(next, "GET https:/cluster", "", 200, "{"); strings.Count(text, `"pending_restart_reason":{"max_connections":{"old_value":"200","new_value":"250"}}`) != len(nodes) {
+		const reason = `"pending_restart_reason":{"max_connections":{"old_value":"200","new_value":"250"}}`
+		if text := expect(next, "GET https:/cluster", "", 200, "{"); strings.Count(text, reason) != len(nodes) {
 			return errors.New(text)
 		}
 		return nil
 	})
 
 	before := started(third)
-	does(third, "POST https:/reinitialize", "", 200, "reinitialize started")
-	c.Eventually("it is cloned", func() error {
+	expect(third, "POST https:/reinitialize", "", 200, "reinitialize started")
+	c.Eventually("the standby is cloned", func() error {
 		aside, err := filepath.Glob(third.DataDir() + ".set-aside-*")
 		if err != nil {
 			return err
@@ -118,28 +123,29 @@ func TestPatronisClients(t *testing.T) {
 	})
 	c.WaitHealthy()
 
-	// A client that hangs up stops nothing.
-	hurried, hangUp := context.WithCancel(t.Context())
-	gone := make(chan struct{})
+	// A switchover continues after its client disconnects.
+	clientCtx, hangUp := context.WithCancel(t.Context())
+	done := make(chan struct{})
 	go func() {
-		defer close(gone)
-		_, _, _ = ask(hurried, next, "POST https:/switchover", fmt.Sprintf(`{"leader":%q,"candidate":%q}`, next.Name, old.Name))
+		defer close(done)
+		body := fmt.Sprintf(`{"leader":%q,"candidate":%q}`, next.Name, old.Name)
+		_, _, _ = send(clientCtx, next, "POST https:/switchover", body)
 	}()
-	c.Eventually("the switchover has begun", func() error {
+	c.Eventually("the switchover has started", func() error {
 		if g := c.GroupState(0); g.Op == nil && g.Lease.Holder == next.ID() {
 			return errors.New("not yet")
 		}
 		return nil
 	})
 	hangUp()
-	<-gone
-	c.Eventually("the switchover goes on", func() error {
+	<-done
+	c.Eventually("the switchover completes", func() error {
 		if p := c.WaitPrimary(0); p != old {
 			return fmt.Errorf("%s is primary", p.Name)
 		}
 		return nil
 	})
-	does(old, "POST https:/reload", "", 202, "reload scheduled")
+	expect(old, "POST https:/reload", "", 202, "reload scheduled")
 	c.WaitHealthy()
 	w.Check()
 }

@@ -17,7 +17,8 @@ import (
 
 const poolPort = 6499
 
-// TestPools has Citus' links go through a PgBouncer beside each PostgreSQL, set up as the operators' document says, through a failover.
+// TestPools routes the connections between Citus nodes through a PgBouncer on each host, configured as the manual
+// describes, and then runs a failover.
 func TestPools(t *testing.T) {
 	soak.Only(t)
 	needsCitus(t)
@@ -39,7 +40,9 @@ func TestPools(t *testing.T) {
 
 	set := func() cluster.Result { return c1.CLI("config", "set", fmt.Sprintf("citus_pool_port=%d", poolPort)) }
 	pools := map[*cluster.Node]*exec.Cmd{c1: pool(c, bouncer, c1), workers[0]: pool(c, bouncer, workers[0])}
-	if r := set(); r.Code != 1 || !strings.Contains(r.Err, "a2: ") || strings.Contains(r.Err, "a1: ") || strings.Contains(r.Err, "c1: ") {
+	r := set()
+	if r.Code != 1 || !strings.Contains(r.Err, "a2: ") || strings.Contains(r.Err, "a1: ") ||
+		strings.Contains(r.Err, "c1: ") {
 		t.Fatalf("without the pool of a2: exit %d %s", r.Code, r.Err)
 	}
 	pools[workers[1]] = pool(c, bouncer, workers[1])
@@ -70,7 +73,7 @@ func TestPools(t *testing.T) {
 		t.Errorf("%d rows, want 200", n)
 	}
 	_ = pools[second].Process.Kill()
-	c.Eventually("without the pool there is no way", func() error {
+	c.Eventually("queries fail without the pool", func() error {
 		if _, err := cluster.Query[int](c1, "app", "SELECT count(*)::int FROM notes"); err == nil {
 			return errNotYet
 		}
@@ -78,7 +81,7 @@ func TestPools(t *testing.T) {
 	})
 }
 
-// pool starts a PgBouncer beside a node's PostgreSQL, under its account, and waits until it listens.
+// pool starts a PgBouncer for a node's PostgreSQL, under PostgreSQL's account, and waits until it listens.
 func pool(c *cluster.Cluster, program string, n *cluster.Node) *exec.Cmd {
 	t := c.T
 	t.Helper()
@@ -108,8 +111,12 @@ server_tls_ca_file = %[4]s/ca.crt
 server_tls_cert_file = %[4]s/superuser.crt
 server_tls_key_file = %[4]s/superuser.key
 `, n.IP, port, poolPort, tls, dir)
-	for name, text := range map[string]string{"pool.ini": ini, "hba.conf": "hostssl all postgres 0.0.0.0/0 cert\nhostssl all all 0.0.0.0/0 trust\n"} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil { //nolint:gosec // read by PostgreSQL's account
+	for name, text := range map[string]string{
+		"pool.ini": ini,
+		"hba.conf": "hostssl all postgres 0.0.0.0/0 cert\nhostssl all all 0.0.0.0/0 trust\n",
+	} {
+		//nolint:gosec // PostgreSQL's account has to read the file.
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}

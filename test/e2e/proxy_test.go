@@ -20,8 +20,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestProxy has a client that knows one address, the proxy of a worker's node, while the coordinator group goes through what can
-// happen to it.
+// TestProxy checks that a client that knows only the proxy of a worker node continues to write through a switchover
+// and several kinds of failure in the coordinator group.
 func TestProxy(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -33,17 +33,18 @@ func TestProxy(t *testing.T) {
 	c.WaitHealthy()
 	group, entry := c.Nodes[:3], c.Nodes[3]
 
-	c.Run("every port leads to its role", func(t *testing.T) { rolesAreServed(t, c, group, entry) })
+	c.Run("each port routes to its role", func(t *testing.T) { rolesAreServed(t, c, group, entry) })
 	w := c.WriteVia(0, entry.ToCoordinator())
 
 	c.Run("switchover", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		to := others(group, old)[0]
 		r, at := switchOver(c, entry, "--candidate", to.Name, "--yes")
-		t.Logf("the command says\n%s", r.Out)
+		t.Logf("output of the command:\n%s", r.Out)
 		w.WaitAck()
-		logDuration(t, "the gap of a switchover", w.LongestGap(at).Took)
-		expectErrors(t, w, at, "session: 57P01", "session: ended") // a commit that waits for a standby ends with a warning, and no error
+		logDuration(t, "the outage during a switchover", w.LongestGap(at).Took)
+		// A commit that is waiting for a standby is terminated with a warning instead of an error.
+		expectErrors(t, w, at, "session: 57P01", "session: ended")
 		c.WaitHealthy()
 	})
 
@@ -51,7 +52,7 @@ func TestProxy(t *testing.T) {
 		old := c.WaitPrimary(0)
 		_, at := killPostmasterUntilFailover(c, old)
 		w.WaitAck()
-		logDuration(t, "the gap of a killed postmaster", w.LongestGap(at).Took)
+		logDuration(t, "the outage after killing the postmaster", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: ended", "session: 57P01")
 		c.WaitHealthy()
 	})
@@ -61,8 +62,9 @@ func TestProxy(t *testing.T) {
 		at := old.PowerOff()
 		c.WaitPrimary(0, old)
 		w.WaitAck()
-		logDuration(t, "the gap of a killed node", w.LongestGap(at).Took)
-		expectErrors(t, w, at, "session: ended", "session: 57P01", "connect: 57P03") // a backend may outlive its postmaster by a sentence
+		logDuration(t, "the outage after killing the node", w.LongestGap(at).Took)
+		// A backend may outlive its postmaster long enough to send one error message.
+		expectErrors(t, w, at, "session: ended", "session: 57P01", "connect: 57P03")
 		old.Start()
 		c.WaitHealthy()
 	})
@@ -82,17 +84,17 @@ func TestProxy(t *testing.T) {
 		at := old.FreezeAll()
 		waitNextPrimary(c, before)
 		w.WaitAck()
-		logDuration(t, "the gap of a frozen node", w.LongestGap(at).Took)
+		logDuration(t, "the outage after freezing the node", w.LongestGap(at).Took)
 		expectErrors(t, w, at, "session: ended", "session: timeout", "connect: 57P03")
-		c.Eventually("the idle session to the deposed server ends", func() error {
+		c.Eventually("the idle session to the former primary is terminated", func() error {
 			select {
 			case when := <-ended:
 				if when.Before(at) {
-					t.Error("it ended before")
+					t.Error("the session was terminated before the node was frozen")
 				}
 				return nil
 			default:
-				return errors.New("it is still there")
+				return errors.New("the session is still open")
 			}
 		})
 		old.PowerOff()
@@ -104,7 +106,7 @@ func TestProxy(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// rolesAreServed looks where each listener of each node leads, and at what the node says of it.
+// rolesAreServed checks where the listeners of the proxy route connections, and the statistics that the node reports.
 func rolesAreServed(t *testing.T, c *cluster.Cluster, group []*cluster.Node, entry *cluster.Node) {
 	p := c.WaitPrimary(0)
 	server := func(addr string) string {
@@ -122,7 +124,7 @@ func rolesAreServed(t *testing.T, c *cluster.Cluster, group []*cluster.Node, ent
 	}
 	for _, n := range c.Nodes {
 		if got := server(n.ToCoordinator()); got != p.IP {
-			t.Errorf("the coordinator's port of %s leads to %s, not to %s", n.Name, got, p.Name)
+			t.Errorf("the coordinator's port of %s routes to %s, not to %s", n.Name, got, p.Name)
 		}
 		// The proxy of a worker cannot know the password of another group's superuser.
 		conn, err := entry.ConnectVia(t.Context(), n.ToWorker(), "postgres")
@@ -131,7 +133,7 @@ func rolesAreServed(t *testing.T, c *cluster.Cluster, group []*cluster.Node, ent
 		}
 		_ = conn.Close(t.Context())
 	}
-	// A healthy standby takes readers once the entry has heard that it is open.
+	// The proxy routes readers to a healthy standby only after it has learned that the standby accepts connections.
 	c.Eventually("readers reach every standby", func() error {
 		readers := map[string]bool{}
 		for range group {
@@ -156,7 +158,7 @@ func rolesAreServed(t *testing.T, c *cluster.Cluster, group []*cluster.Node, ent
 		return nil
 	})
 	server(entry.ToStandby())
-	c.Eventually("status counts the one reader that stayed", func() error {
+	c.Eventually("status counts the one reader that is still connected", func() error {
 		var view struct {
 			Proxy []proxy.ListenerStats `json:"proxy"`
 		}
@@ -164,13 +166,15 @@ func rolesAreServed(t *testing.T, c *cluster.Cluster, group []*cluster.Node, ent
 		if err := json.Unmarshal([]byte(r.Out), &view); err != nil || len(view.Proxy) != 3 {
 			return fmt.Errorf("%w\n%s%s", err, r.Out, r.Err)
 		}
-		if s := view.Proxy[2]; s.Kind != proxy.Standby || s.Active != 1 || s.Accepted < 4 || len(s.Servers) != 3 || s.Addr != entry.ToStandby() {
-			return fmt.Errorf("the standby's listener says %+v", s)
+		s := view.Proxy[2]
+		if s.Kind != proxy.Standby || s.Active != 1 || s.Accepted < 4 || len(s.Servers) != 3 ||
+			s.Addr != entry.ToStandby() {
+			return fmt.Errorf("the standby listener reports %+v", s)
 		}
 		return nil
 	})
 	if r := p.CLI("status", entry.Name); !strings.Contains(r.Out, "proxy coordinator at "+entry.ToCoordinator()+": 1 sessions") {
-		t.Errorf("status says\n%s", r.Out)
+		t.Errorf("unexpected output of status:\n%s", r.Out)
 	}
 	resp, err := http.Get("http://" + entry.API() + "/metrics")
 	if err != nil {
@@ -178,11 +182,12 @@ func rolesAreServed(t *testing.T, c *cluster.Cluster, group []*cluster.Node, ent
 	}
 	defer resp.Body.Close()
 	if body, _ := io.ReadAll(resp.Body); !strings.Contains(string(body), `matriarch_proxy_active{listener="standby",name="w1",`) {
-		t.Error("no metrics of the proxy")
+		t.Error("the proxy's metrics are missing")
 	}
 }
 
-// expectErrors allows one failure for the session that was there, and these kinds only.
+// expectErrors checks that exactly one established session of the writer failed, and that all errors are of the given
+// kinds.
 func expectErrors(t *testing.T, w *cluster.Writer, since time.Time, kinds ...string) {
 	t.Helper()
 	sessions := 0
@@ -201,10 +206,10 @@ func expectErrors(t *testing.T, w *cluster.Writer, since time.Time, kinds ...str
 		}
 		t.Logf("the client saw %s after %s: %v", kind, f.At.Sub(since).Round(time.Millisecond), f.Err)
 		if !slices.Contains(kinds, kind) {
-			t.Errorf("%s: only %v may happen", kind, kinds)
+			t.Errorf("got %s, want one of %v", kind, kinds)
 		}
 	}
 	if sessions != 1 {
-		t.Errorf("%d sessions ended, want the one that was there", sessions)
+		t.Errorf("%d sessions were terminated, want 1", sessions)
 	}
 }

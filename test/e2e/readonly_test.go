@@ -7,7 +7,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestReadOnlyServers runs the commands that the status advises.
+// TestReadOnlyServers checks that status reports default_transaction_read_only, and that the suggested commands fix
+// it.
 func TestReadOnlyServers(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -27,5 +28,5 @@ func TestReadOnlyServers(t *testing.T) {
 	for _, node := range []string{p.Name, standby.Name} {
 		mustRun(t, p, "psql", "--node", node, "--", "-c", "ALTER SYSTEM RESET "+name, "-c", reload)
 	}
-	c.Eventually("the trouble is over", func() error { return checkListOutput(t, p, name+" is on by", false) })
+	c.Eventually("the problem is resolved", func() error { return checkListOutput(t, p, name+" is on by", false) })
 }

@@ -45,7 +45,8 @@ func TestReplacedCluster(t *testing.T) {
 		coordinator.Start()
 		c.Leader()
 		rejoin(t, worker)
-		for _, n := range []*cluster.Node{worker, coordinator} { // The worker opens without a coordinator.
+		// The worker accepts writes without a coordinator.
+		for _, n := range []*cluster.Node{worker, coordinator} {
 			group := fmt.Sprint(c.State().Nodes[n.ID()].Group)
 			runWithRetry(c, coordinator, "failover", "--group", group, "--candidate", n.Name, "--trust", "--yes")
 			t.Logf("%s: %s", n.Name, query[string](t, n, "SELECT string_agg(nodename, ' ') FROM pg_dist_node"))
@@ -65,7 +66,7 @@ func TestReplacedCluster(t *testing.T) {
 	})
 
 	waitSuperseded := func(n *cluster.Node) {
-		c.Eventually(n.Name+" has stopped PostgreSQL and says why", func() error {
+		c.Eventually(n.Name+" has stopped PostgreSQL and reports why", func() error {
 			r := n.CLI("status", "--check")
 			text := strings.Join(strings.Fields(r.Out), " ")
 			if n.PostgresProcesses() > 0 || r.Code != 1 || !strings.Contains(text, "matriarch join ") {
@@ -89,18 +90,18 @@ func TestReplacedCluster(t *testing.T) {
 			waitSuperseded(n)
 		}
 		t.Log("\n" + lost[0].CLI("status").Out)
-		c.Eventually("the old leases have ended", func() error {
+		c.Eventually("the old leases have expired", func() error {
 			st, err := lost[0].Status()
 			for _, id := range []int{0, 1, 2} {
 				if err == nil && st.State.Groups[fsm.GroupID(id)].HasHolder() {
-					err = fmt.Errorf("group %d has a holder", id)
+					err = fmt.Errorf("group %d still has a lease holder", id)
 				}
 			}
 			return err
 		})
 	})
 
-	c.Run("a node remembers it without any peer", func(t *testing.T) {
+	c.Run("a superseded node stays stopped without any peer", func(t *testing.T) {
 		cluster.PowerOff(t, append([]*cluster.Node{coordinator}, lost...)...)
 		lost[0].Start()
 		waitSuperseded(lost[0])

@@ -14,8 +14,8 @@ import (
 	"matriarch/transport/pki"
 )
 
-// refused checks an answer that must be one clear line, and that nothing came of it.
-func refused(t *testing.T, r cluster.Result, code int, says ...string) {
+// refused checks that a command exited with the given code and printed a one-line error that contains all of want.
+func refused(t *testing.T, r cluster.Result, code int, want ...string) {
 	t.Helper()
 	if r.Code != code {
 		t.Errorf("exit %d, want %d: %s%s", r.Code, code, r.Out, r.Err)
@@ -23,27 +23,28 @@ func refused(t *testing.T, r cluster.Result, code int, says ...string) {
 	if got := strings.Count(strings.TrimSpace(r.Err), "\n"); got != 0 {
 		t.Errorf("%d lines, want one: %s", got+1, r.Err)
 	}
-	for _, s := range says {
+	for _, s := range want {
 		if !strings.Contains(r.Err, s) {
 			t.Errorf("%q does not mention %q", r.Err, s)
 		}
 	}
 	if strings.Contains(r.Err, "goroutine ") {
-		t.Errorf("a panic: %s", r.Err)
+		t.Errorf("the command panicked: %s", r.Err)
 	}
 }
 
-// untouched: the host is no node of anything.
+// untouched checks that the host has none of the files of a node.
 func untouched(t *testing.T, n *cluster.Node) {
 	t.Helper()
-	for _, path := range []string{n.Config(), n.Dir + "/identity.json", n.Dir + "/secrets", n.Dir + "/tls", n.DataDir()} {
+	paths := []string{n.Config(), n.Dir + "/identity.json", n.Dir + "/secrets", n.Dir + "/tls", n.DataDir()}
+	for _, path := range paths {
 		if _, err := os.Stat(path); err == nil {
 			t.Errorf("%s exists after a refusal", path)
 		}
 	}
 }
 
-// TestRefusals: who may not enter is told why, and nothing changes.
+// TestRefusals checks that a refused join or bootstrap reports the reason and changes nothing.
 func TestRefusals(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -87,34 +88,45 @@ func TestRefusals(t *testing.T) {
 		if r := n1.CLI("token", "revoke", x.ID); r.Code != 0 {
 			t.Fatal(r.Err)
 		}
-		for _, bad := range []struct{ what, token, says string }{
-			{"cut short", good[:len(good)-4], "damaged"},
+		for _, bad := range []struct{ what, token, want string }{
+			{"truncated", good[:len(good)-4], "damaged"},
 			{"of another cluster", foreignToken, ""},
-			{"with another secret", change(good, func(x *pki.Token) { x.Secret = strings.Repeat("A", 43) }), "not known"},
+			{"with another secret", change(good, func(x *pki.Token) {
+				x.Secret = strings.Repeat("A", 43)
+			}), "not known"},
 			{"with another id", change(good, func(x *pki.Token) { x.ID = "00000000" }), "not known"},
-			{"with another fingerprint", change(good, func(x *pki.Token) { x.CAFingerprint = "sha256:" + strings.Repeat("0", 64) }), "fingerprint"},
+			{"with another fingerprint", change(good, func(x *pki.Token) {
+				x.CAFingerprint = "sha256:" + strings.Repeat("0", 64)
+			}), "fingerprint"},
 			{"expired", c.Token, "expired"},
-			{"expired, with its date changed", change(c.Token, func(x *pki.Token) { x.Expires = time.Now().Add(time.Hour).Unix() }), "expired"},
+			{"expired, with its date changed", change(c.Token, func(x *pki.Token) {
+				x.Expires = time.Now().Add(time.Hour).Unix()
+			}), "expired"},
 			{"revoked", revoked, "not known"},
 		} {
 			t.Run(bad.what, func(t *testing.T) {
-				refused(t, host.JoinOnly(bad.token, n1.Peer()), 1, bad.says)
+				refused(t, host.JoinOnly(bad.token, n1.Peer()), 1, bad.want)
 				untouched(t, host)
 			})
 		}
 	})
 
 	c.Run("no token", func(t *testing.T) {
-		for _, protos := range [][]string{nil, {"matriarch/join/1"}, {"matriarch/rpc/" + foreign.Name + "/1"}, {"matriarch/join/1", "matriarch/token/" + strings.Repeat("0", 64)}} {
+		for _, protos := range [][]string{
+			nil,
+			{"matriarch/join/1"},
+			{"matriarch/rpc/" + foreign.Name + "/1"},
+			{"matriarch/join/1", "matriarch/token/" + strings.Repeat("0", 64)},
+		} {
 			_, err := tls.Dial("tcp", n1.Peer(), &tls.Config{
-				InsecureSkipVerify: true, NextProtos: protos, //nolint:gosec // nobody may be seen at all
+				InsecureSkipVerify: true, NextProtos: protos, //nolint:gosec // Any certificate fails the test.
 				VerifyConnection: func(cs tls.ConnectionState) error {
-					t.Errorf("%q: shown %s", protos, cs.PeerCertificates[0].Subject)
+					t.Errorf("%q: the server presented the certificate of %s", protos, cs.PeerCertificates[0].Subject)
 					return nil
 				},
 			})
 			if err == nil {
-				t.Errorf("%q: let in", protos)
+				t.Errorf("%q: the handshake succeeded", protos)
 			}
 		}
 	})
@@ -131,13 +143,13 @@ func TestRefusals(t *testing.T) {
 		initDB(t, other)
 		refused(t, other.JoinOnly(good, n1.Peer()), 1, "system identifier", "move the directory away")
 		if _, err := os.Stat(other.Config()); err == nil {
-			t.Error("it has a configuration")
+			t.Error("the refused join created a configuration file")
 		}
 	})
 
 	c.Run("clock and version", func(t *testing.T) {
 		for _, bad := range []struct {
-			what, says string
+			what, want string
 			change     func(*transport.JoinRequest)
 		}{
 			{"an hour late", "clock", func(r *transport.JoinRequest) { r.Now = r.Now.Add(-time.Hour) }},
@@ -155,13 +167,14 @@ func TestRefusals(t *testing.T) {
 					t.Fatal(err)
 				}
 				req := transport.JoinRequest{
-					NodeID: "6b1e42a0-6f57-4d1c-9d6c-5b8f5f3f1a01", Name: "stranger", CSR: csr, Version: "v1.0.0-test", Commands: fsm.Protocol, Now: time.Now(),
+					NodeID: "6b1e42a0-6f57-4d1c-9d6c-5b8f5f3f1a01", Name: "newcomer", CSR: csr,
+					Version: "v1.0.0-test", Commands: fsm.Protocol, Now: time.Now(),
 					Addresses: transport.Addresses{Peer: "127.0.0.1:1", PG: "127.0.0.1:2", API: "127.0.0.1:3"},
 				}
 				bad.change(&req)
 				_, err = transport.Join(t.Context(), transport.TCP{}, n1.Peer(), token, req)
-				if err == nil || !strings.Contains(err.Error(), bad.says) {
-					t.Errorf("%v should mention %q", err, bad.says)
+				if err == nil || !strings.Contains(err.Error(), bad.want) {
+					t.Errorf("%v should mention %q", err, bad.want)
 				}
 			})
 		}
@@ -172,10 +185,11 @@ func TestRefusals(t *testing.T) {
 	})
 
 	if got := len(c.State().Nodes); got != members {
-		t.Errorf("%d members became %d", members, got)
+		t.Errorf("the number of members changed from %d to %d", members, got)
 	}
 
-	// Last, for the first one is not refused. Whoever saw the token may not take a member's place with it.
+	// This subtest runs last because its first join succeeds. A client that has seen the token must not be able to
+	// replace the member with it.
 	c.Run("a token used up", func(t *testing.T) {
 		once := n1.NewToken("--uses", "1")
 		if r := host.JoinOnly(once, n1.Peer()); r.Code != 0 {
@@ -189,6 +203,6 @@ func TestRefusals(t *testing.T) {
 		refused(t, host.JoinOnly(good, n1.Peer()), 1, "group 0", "nothing was changed")
 		host.Group = 0
 		host.Start()
-		c.WaitState("it is a standby", func(st status) error { return checkStreaming(st, host) })
+		c.WaitState("the new node is streaming", func(st status) error { return checkStreaming(st, host) })
 	})
 }

@@ -9,7 +9,8 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// TestReinit: a standby is cloned anew, from the primary or another standby, and what it had is kept.
+// TestReinit checks that a standby is cloned again from the primary or from another standby, and that its old data
+// directory is retained.
 func TestReinit(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
@@ -28,7 +29,7 @@ func TestReinit(t *testing.T) {
 		for why, args := range map[string][]string{
 			"switch over first":                   {"reinit", p.Name, "--yes"},
 			"a node cannot be cloned from itself": {"reinit", a.Name, "--from", a.Name, "--yes"},
-			"there is no node":                    {"reinit", "nobody", "--yes"},
+			"there is no node":                    {"reinit", "unknown", "--yes"},
 		} {
 			if r := a.CLI(args...); r.Code == 0 || !strings.Contains(r.Err, why) {
 				t.Errorf("%v: code %d\n%s%s", args, r.Code, r.Out, r.Err)
@@ -50,7 +51,7 @@ func TestReinit(t *testing.T) {
 			}
 		}
 		if !progress {
-			t.Error("no progress was shown of any")
+			t.Error("none of the clones reported progress")
 		}
 	})
 

@@ -29,10 +29,10 @@ func hideStanza(t *testing.T, name string) (unhide func()) {
 	return func() { move(".hidden", "") }
 }
 
-// waitProved waits until each of that many repositories has a usable backup and has passed a restore test.
+// waitProved waits until the given number of repositories have a usable backup and have passed a restore test.
 func waitProved(c *cluster.Cluster, repositories int) {
 	c.T.Helper()
-	c.WaitState("restores are proved", func(st view.Status) error {
+	c.WaitState("the restore tests have passed", func(st view.Status) error {
 		g := st.State.Groups[0]
 		proved := 0
 		for _, r := range g.Backups.Repositories {
@@ -92,7 +92,8 @@ func TestMissingRepository(t *testing.T) {
 	wantOutput(t, p.CLI("status"), true, "the last restore test passed at")
 }
 
-// TestTimelineHistoryInRepository checks a new name, and history files that are lost or damaged later.
+// TestTimelineHistoryInRepository checks the timeline history files after backup_name changes, and after one of the
+// files is damaged or lost.
 func TestTimelineHistoryInRepository(t *testing.T) {
 	soak.Only(t)
 	c, p, name := backedUpAlone(t)
@@ -137,7 +138,8 @@ func TestChecksumErrors(t *testing.T) {
 	for range 2 {
 		wantOutput(t, p.CLI("backup", "create", "--full"), false, file)
 	}
-	if g := c.GroupState(0); len(g.Backups.Catalog) != 2 || len(g.UsableBackups()) != 1 || g.UsableBackups()[0].Label != good {
+	g := c.GroupState(0)
+	if len(g.Backups.Catalog) != 2 || len(g.UsableBackups()) != 1 || g.UsableBackups()[0].Label != good {
 		t.Fatalf("want the good backup and the newest damaged one: %+v", g.Backups.Catalog)
 	}
 	wantOutput(t, p.CLI("status"), true, file)
@@ -156,7 +158,8 @@ func TestChecksumErrors(t *testing.T) {
 	// The new primary passes the same check, and its clone replaces the damaged page.
 	c.WaitHealthy()
 	mustRun(t, p, "reinit", p.Name, "--one-copy", "--wait", "--yes")
-	waitQueryResult(c, p, "postgres", "SELECT count(*) FROM big", 20000) // A standby admits clients just after it streams.
+	// A standby accepts connections shortly after it starts streaming.
+	waitQueryResult(c, p, "postgres", "SELECT count(*) FROM big", 20000)
 }
 
 // TestChecksumErrorsWithScript checks the report and retention of a tool that stores no backup of damaged data.
@@ -171,7 +174,8 @@ func TestChecksumErrorsWithScript(t *testing.T) {
 	mustRun(t, p, "backup", "create")
 	file := damagePage(t, p)
 	wantOutput(t, p.CLI("backup", "create"), false, file)
-	if g := c.GroupState(0); !g.Backups.Last.ChecksumErrors || len(g.Backups.Catalog) != 1 || len(g.UsableBackups()) != 1 {
+	g := c.GroupState(0)
+	if !g.Backups.Last.ChecksumErrors || len(g.Backups.Catalog) != 1 || len(g.UsableBackups()) != 1 {
 		t.Errorf("%+v, last %+v", g.Backups.Catalog, g.Backups.Last)
 	}
 	mustRun(t, p, "backup", "verify")
@@ -197,7 +201,8 @@ func TestSecondRepository(t *testing.T) {
 	c, p, name := backedUpAlone(t)
 	addSecondRepository(c, p, name)
 	mustRun(t, p, "backup", "create", "--full")
-	if g := c.GroupState(0); len(g.Backups.Catalog) != 2 || len(g.UsableBackupsIn(1)) != 1 || len(g.UsableBackupsIn(2)) != 1 {
+	g := c.GroupState(0)
+	if len(g.Backups.Catalog) != 2 || len(g.UsableBackupsIn(1)) != 1 || len(g.UsableBackupsIn(2)) != 1 {
 		t.Fatalf("want one backup in each repository: %+v", g.Backups.Catalog)
 	}
 	wantOutput(t, p.CLI("backup", "test"), true, "restore test from repo2 done")

@@ -11,7 +11,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestSlotsAndUnloggedTables checks what restarts keep, and what a switchover and a failover report.
+// TestSlotsAndUnloggedTables checks that restarts preserve replication slots and unlogged tables, and that a
+// switchover and a failover report what they cannot preserve.
 func TestSlotsAndUnloggedTables(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -24,7 +25,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 	waitSlots(t, c, nodes)
 	primary.Exec(cluster.Database, "INSERT INTO cdc VALUES (1)")
 
-	c.Run("two restarts keep both", func(t *testing.T) {
+	c.Run("two restarts preserve both", func(t *testing.T) {
 		for range 2 {
 			mustRun(t, primary, "restart", "--group", "0", "--role", "primary", "--yes")
 			c.WaitHealthy()
@@ -47,7 +48,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		}
 	})
 
-	c.Run("a clone gets no copy of a slot that begins before its WAL", func(t *testing.T) {
+	c.Run("a clone gets no copy of a slot that starts before its WAL", func(t *testing.T) {
 		standby := others(nodes, primary)[0]
 		for range 2 {
 			primary.Exec(cluster.Database, "INSERT INTO cdc VALUES (2)", "SELECT pg_switch_wal()")
@@ -90,8 +91,8 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 	})
 }
 
-// TestRestartByHandKeepsStandbys runs pg_ctl restart on a primary. The agent is away until the lease has ended, so that
-// it finds a running server to adopt, as it does when pg_ctl is faster than its own start.
+// TestRestartByHandKeepsStandbys runs pg_ctl restart on a primary. The agent is down until the lease has expired, so
+// it finds a running server to adopt. The same happens when pg_ctl starts the server before the agent does.
 func TestRestartByHandKeepsStandbys(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -99,9 +100,9 @@ func TestRestartByHandKeepsStandbys(t *testing.T) {
 	mustRun(t, primary, "config", "set", "--group", "0", "automatic_failover=false")
 	primary.Stop()
 	runPgCtl(t, primary, "restart")
-	c.WaitState("the lease has ended", func(st view.Status) error {
+	c.WaitState("the lease has expired", func(st view.Status) error {
 		if st.State.Groups[0].HasHolder() {
-			return errors.New("it is held")
+			return errors.New("the lease is still held")
 		}
 		return nil
 	})

@@ -22,13 +22,13 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// withBackups has two groups of two nodes whose log and backups pgBackRest keeps.
+// withBackups starts two groups of two nodes that use pgBackRest for the WAL archive and backups.
 func withBackups(t *testing.T) *cluster.Cluster {
 	t.Helper()
 	return backedUp(t, []string{"w1", "w2"})
 }
 
-// backedUp has a coordinator of two nodes and these worker groups, each with a backup.
+// backedUp starts a coordinator group of two nodes and the given worker groups, and waits until each has a backup.
 func backedUp(t *testing.T, workers ...[]string) *cluster.Cluster {
 	t.Helper()
 	needsPgBackRest(t)
@@ -54,7 +54,7 @@ func backedUp(t *testing.T, workers ...[]string) *cluster.Cluster {
 	return c
 }
 
-// waitPoint waits for a restore point of all groups that has everything up to a time.
+// waitPoint waits for a restore point of all groups that includes every commit up to the given time.
 func waitPoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	c.T.Helper()
 	c.WaitState("a restore point of all groups", func(st view.Status) error {
@@ -67,7 +67,7 @@ func waitPoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	return at
 }
 
-// namePoint repeats the command, which gives up when the machine is too busy.
+// namePoint creates a named restore point. It retries, because the command times out on a busy machine.
 func namePoint(c *cluster.Cluster, name string) {
 	c.T.Helper()
 	c.Eventually("restore point "+name, func() error {
@@ -78,16 +78,18 @@ func namePoint(c *cluster.Cluster, name string) {
 	})
 }
 
-// TestRestoreTogether: the groups of a Citus cluster go back to one restore point, none of them alone, and the first query finds the primaries of now.
+// TestRestoreTogether checks that the groups of a Citus cluster are restored to one restore point, that no group can
+// be restored alone, and that the first query afterwards reaches the current primaries.
 func TestRestoreTogether(t *testing.T) {
 	c := withBackups(t)
 	c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE kept (n int)", "SELECT create_distributed_table('kept', 'n')", "INSERT INTO kept SELECT generate_series(1, 100)")
 	at := waitPoint(c, time.Now())
-	later := time.Now().Format(time.RFC3339Nano) // which stands for the last point before it
+	// This time selects the last restore point before it.
+	later := time.Now().Format(time.RFC3339Nano)
 	c.WaitPrimary(0).Exec(cluster.Database, "DELETE FROM kept")
 	failOver(c, 1)
 	if r := c.Nodes[0].CLI("restore", "--group", "1", "--to", at.Format(time.RFC3339), "--yes"); r.Code == 0 {
-		t.Errorf("one group went back alone: %s", r.Out)
+		t.Errorf("one group was restored alone: %s", r.Out)
 	}
 	mustRun(t, c.Nodes[0], "restore", "--to", later, "--yes")
 	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM kept", 100)
@@ -95,15 +97,16 @@ func TestRestoreTogether(t *testing.T) {
 	c.WaitPrimary(0).Exec(cluster.Database, "INSERT INTO kept SELECT generate_series(1, 100)")
 }
 
-// TestRestoreInterrupted: whatever dies at whichever step, all groups have the old data afterwards, or all the restored data.
+// TestRestoreInterrupted kills an agent or a host at each step of a restore. Afterwards, either all groups have the
+// old data, or all groups have the restored data.
 func TestRestoreInterrupted(t *testing.T) {
 	c := withBackups(t)
-	each := func(sql string) {
+	execOnAll := func(sql string) {
 		for g := range 2 {
 			c.WaitPrimary(g).Exec("postgres", sql)
 		}
 	}
-	each("CREATE TABLE age AS SELECT 'past' AS era")
+	execOnAll("CREATE TABLE age AS SELECT 'past' AS era")
 	namePoint(c, "past")
 	steps := []struct {
 		name    string
@@ -116,7 +119,7 @@ func TestRestoreInterrupted(t *testing.T) {
 	for _, step := range steps {
 		for _, victim := range []string{"agent", "leader", "host"} {
 			c.Run(victim+" dies, "+step.name, func(t *testing.T) {
-				each("UPDATE age SET era = 'present'")
+				execOnAll("UPDATE age SET era = 'present'")
 				dropSetAside(c)
 				n, before := c.WaitPrimary(1), time.Now()
 				if victim == "leader" {
@@ -126,7 +129,8 @@ func TestRestoreInterrupted(t *testing.T) {
 				command.Go(func() { c.Nodes[0].CLI("restore", "--to", "past", "--yes") })
 				c.WaitState(step.name, func(st view.Status) error {
 					g := st.State.Groups[1]
-					if begun := g.Restore != nil || g.LastRestore != nil && g.LastRestore.At.After(before); !begun || !step.reached(g) {
+					started := g.Restore != nil || g.LastRestore != nil && g.LastRestore.At.After(before)
+					if !started || !step.reached(g) {
 						return errors.New("not yet")
 					}
 					return nil
@@ -137,7 +141,8 @@ func TestRestoreInterrupted(t *testing.T) {
 					n.Kill9(cluster.Agent)
 				}
 				if victim == "host" && step.name == "copying" {
-					command.Wait() // it ends without that host
+					// The command ends without waiting for that host.
+					command.Wait()
 				}
 				n.Start()
 				command.Wait()
@@ -154,7 +159,7 @@ func allOfOneAge(c *cluster.Cluster, final bool) {
 	if failed != "" && !final {
 		want = "present"
 	}
-	c.T.Logf("the %s %s", want, failed)
+	c.T.Logf("expecting the data of the %s; failure of the restore: %q", want, failed)
 	for _, n := range c.Nodes {
 		c.Eventually(n.Name+" has the data of the "+want, func() error {
 			got, err := cluster.Query[string](n, "postgres", "TABLE age")
@@ -175,7 +180,7 @@ func openBank(c *cluster.Cluster) {
 		"CREATE TABLE rates AS SELECT 0 AS n", "SELECT create_reference_table('rates')")
 }
 
-// transfer moves money between two accounts, which mostly lie in different groups.
+// transfer moves money between two random accounts, which are usually in different groups.
 func transfer(ctx context.Context, conn *pgx.Conn) error {
 	from, to, sum := 1+rand.IntN(bankAccounts), 1+rand.IntN(bankAccounts), 1+rand.IntN(10)
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
@@ -187,11 +192,11 @@ func transfer(ctx context.Context, conn *pgx.Conn) error {
 	})
 }
 
-// teller works at one node whenever that takes writes.
+// teller runs transfers on one node whenever that node accepts writes.
 func teller(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
-	again := time.NewTicker(500 * time.Millisecond)
-	defer again.Stop()
-	for ; ctx.Err() == nil; <-again.C {
+	retry := time.NewTicker(500 * time.Millisecond)
+	defer retry.Stop()
+	for ; ctx.Err() == nil; <-retry.C {
 		conn, err := n.Connect(ctx, cluster.Database)
 		if err != nil {
 			continue
@@ -205,8 +210,8 @@ func teller(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
 	}
 }
 
-// TestTransfers: money goes from shard to shard through the coordinator and the workers while each of them fails over. At ten random restore points
-// the very first query finds all of it.
+// TestTransfers moves money between shards, through the coordinator and the workers, while each group fails over. The
+// cluster is then restored to ten random restore points, and the first query must find the correct total each time.
 func TestTransfers(t *testing.T) {
 	needsRealCitus(t)
 	c := backedUp(t, []string{"w1", "w2"}, []string{"x1", "x2"})
@@ -234,7 +239,8 @@ func TestTransfers(t *testing.T) {
 	stop()
 	clients.Wait()
 	t.Logf("%d transfers, %d restore points", done.Load(), len(points))
-	for _, i := range slices.Sorted(slices.Values(rand.Perm(len(points))[:10])) { // each is before the last restore
+	// The points are restored from newest to oldest, so each one precedes the previous restore.
+	for _, i := range slices.Sorted(slices.Values(rand.Perm(len(points))[:10])) {
 		dropSetAside(c)
 		mustRun(t, c.Nodes[0], "restore", "--to", points[i].Format(time.RFC3339), "--yes")
 		rate, err := cluster.Query[int](c.WaitPrimary(0), cluster.Database, "TABLE rates")
@@ -244,14 +250,16 @@ func TestTransfers(t *testing.T) {
 		for g := range 3 {
 			p := c.WaitPrimary(g)
 			wantNumber(t, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
-			wantNumber(t, p, "TABLE rates", rate) // each node reads its own copy
+			// Each node reads its own replica of the reference table.
+			wantNumber(t, p, "TABLE rates", rate)
 		}
 		t.Logf("%s: the reference table is at %d", points[i].Format(time.TimeOnly), rate)
 		c.WaitHealthy()
 	}
 }
 
-// TestRestoreDuringMove: a shard move that was under way at the restore point is over afterwards, leaves nothing behind, and can be made again.
+// TestRestoreDuringMove restores to a point at which a shard move was in progress. Afterwards, the move must be
+// cancelled and cleaned up, and a new move must succeed.
 func TestRestoreDuringMove(t *testing.T) {
 	needsRealCitus(t)
 	c := backedUp(t, []string{"w1"}, []string{"x1"})
@@ -263,11 +271,15 @@ func TestRestoreDuringMove(t *testing.T) {
 	}
 	defer reader.Close(t.Context())
 	// A move waits for writers before its last step.
-	if _, err := reader.Exec(t.Context(), "BEGIN; SELECT lock_shard_metadata(5, array_agg(shardid)) FROM pg_dist_shard WHERE logicalrelid = 'accounts'::regclass"); err != nil {
+	const lockShards = `BEGIN; SELECT lock_shard_metadata(5, array_agg(shardid))
+		FROM pg_dist_shard WHERE logicalrelid = 'accounts'::regclass`
+	if _, err := reader.Exec(t.Context(), lockShards); err != nil {
 		t.Fatal(err)
 	}
 	const start = "SELECT citus_rebalance_start(drain_only => true)"
-	p.Exec(cluster.Database, "SELECT citus_set_node_property(nodename, nodeport, 'shouldhaveshards', false) FROM pg_dist_node WHERE groupid = 1", start)
+	const markForDrain = `SELECT citus_set_node_property(nodename, nodeport, 'shouldhaveshards', false)
+		FROM pg_dist_node WHERE groupid = 1`
+	p.Exec(cluster.Database, markForDrain, start)
 	waitNumber(c, c.WaitPrimary(2), "SELECT count(*) FROM pg_subscription", 1)
 	namePoint(c, "moving")
 	mustRun(t, p, "restore", "--to", "moving", "--yes")

@@ -15,7 +15,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestRestore: a wrong DELETE is undone on every server, whoever becomes primary afterwards, and the archive goes on.
+// TestRestore checks that a restore undoes an accidental DELETE on every server, that the result survives a failover,
+// and that archiving continues.
 func TestRestore(t *testing.T) {
 	needsPgBackRest(t)
 	soak.Only(t)
@@ -27,10 +28,12 @@ func TestRestore(t *testing.T) {
 	p := c.WaitPrimary(0)
 	p.Exec(cluster.Database, "CREATE TABLE accounts AS SELECT n FROM generate_series(1, 1000) n")
 	to := deleteAll(t, p)
-	if r := p.CLI("backup", "create"); r.Code != 0 { // of no use after the restore
+	// The restore makes this backup unusable.
+	if r := p.CLI("backup", "create"); r.Code != 0 {
 		t.Fatalf("backup create: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	if r := p.CLI("restore", "--to", "2020-01-01 00:00", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "before the first backup") {
+	r := p.CLI("restore", "--to", "2020-01-01 00:00", "--yes")
+	if r.Code == 0 || !strings.Contains(r.Err, "before the first backup") {
 		t.Errorf("a time before all backups: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	if r := p.CLI("restore", "--to", to, "--dry-run"); r.Code != 0 || !strings.Contains(r.Out, "Nothing was changed") {
@@ -39,11 +42,11 @@ func TestRestore(t *testing.T) {
 	if r := p.CLI("restore", "--to", to, "--yes"); r.Code != 0 {
 		t.Fatalf("restore: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	undone := func(when string) {
+	waitRestored := func(when string) {
 		t.Helper()
 		c.WaitHealthy()
 		for _, n := range nodes {
-			c.Eventually(n.Name+" has the data of before "+when, func() error {
+			c.Eventually(n.Name+" has the restored data "+when, func() error {
 				rows, err := cluster.Query[int](n, cluster.Database, "SELECT count(*) FROM accounts")
 				if err == nil && rows != 1000 {
 					err = fmt.Errorf("%d rows", rows)
@@ -51,46 +54,49 @@ func TestRestore(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				if later, err := cluster.Query[bool](n, cluster.Database, "SELECT to_regclass('later') IS NOT NULL"); err != nil || later {
-					return errors.Join(err, fmt.Errorf("a table that came later is there: %t", later))
+				later, err := cluster.Query[bool](n, cluster.Database, "SELECT to_regclass('later') IS NOT NULL")
+				if err != nil || later {
+					return errors.Join(err, fmt.Errorf("the table created after the target exists: %t", later))
 				}
 				return nil
 			})
 		}
 	}
-	undone("after the restore")
+	waitRestored("after the restore")
 	failOver(c, 0)
-	undone("after a failover")
+	waitRestored("after a failover")
 	again := deleteAll(t, c.WaitPrimary(0))
 	failOver(c, 0)
 	p = c.WaitPrimary(0)
 	if r := p.CLI("restore", "--to", again, "--yes"); r.Code != 0 {
 		t.Fatalf("restore to a time before the last failover: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	undone("after the second restore")
+	waitRestored("after the second restore")
 	archivedInState(c)
 	mustRun(t, p, "backup", "verify")
 	p = c.WaitPrimary(0)
-	if r := p.CLI("restore", "--to", again, "--yes"); r.Code == 0 || !strings.Contains(r.Err, "delete those that you do not need") {
-		t.Errorf("a third one, with two directories aside: exit %d %s%s", r.Code, r.Out, r.Err)
+	r = p.CLI("restore", "--to", again, "--yes")
+	if r.Code == 0 || !strings.Contains(r.Err, "delete those that you do not need") {
+		t.Errorf("a third restore, with two directories set aside: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	if r := p.CLI("backup", "create"); r.Code != 0 {
 		t.Errorf("a backup after the restore: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 }
 
-// deleteAll is the mistake, and returns the time just before it.
+// deleteAll simulates an accidental DELETE of most rows, and returns the time just before it.
 func deleteAll(t *testing.T, p *cluster.Node) string {
 	t.Helper()
-	right, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
+	before, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
 	if err != nil {
 		t.Fatal(err)
 	}
 	p.Exec(cluster.Database, "DELETE FROM accounts WHERE n > 10", "CREATE TABLE later AS SELECT 1")
-	return right.UTC().Format(time.RFC3339Nano)
+	return before.UTC().Format(time.RFC3339Nano)
 }
 
-// TestRestoreTargets: a name, a time at which the group was idle, and latest after the data directories of all nodes are lost. A missing segment is named and changes nothing.
+// TestRestoreTargets restores to a named restore point, to a time at which the group was idle, and to "latest" after
+// all data directories are lost. If a WAL segment is missing, the restore must name it and change nothing.
 func TestRestoreTargets(t *testing.T) {
 	needsPgBackRest(t)
 	soak.Only(t)
@@ -126,7 +132,8 @@ func TestRestoreTargets(t *testing.T) {
 	}
 	dropSetAside(c)
 	for _, to := range []string{"latest", time.Now().Format(time.RFC3339Nano)} {
-		if r := nodes[0].CLI("restore", "--to", to, "--yes"); r.Code == 0 || !strings.Contains(strings.Replace(r.Err, " of group 0", "", 1), segment+" is missing") {
+		r := nodes[0].CLI("restore", "--to", to, "--yes")
+		if r.Code == 0 || !strings.Contains(strings.Replace(r.Err, " of group 0", "", 1), segment+" is missing") {
 			t.Fatalf("to %s without %s: %+v", to, segment, r)
 		}
 	}
@@ -142,7 +149,7 @@ func TestRestoreTargets(t *testing.T) {
 	}
 }
 
-// archived ends the current segment of group 0, waits until the archive has it, and returns its name.
+// archived switches to a new WAL segment in group 0, waits until the previous one is archived, and returns its name.
 func archived(c *cluster.Cluster) string {
 	c.T.Helper()
 	p := c.WaitPrimary(0)
@@ -154,7 +161,7 @@ func archived(c *cluster.Cluster) string {
 	return name
 }
 
-// failOver cuts the power of a group's primary, and brings that host back as a standby.
+// failOver powers off a group's primary, and starts the host again as a standby after the failover.
 func failOver(c *cluster.Cluster, group int) {
 	c.T.Helper()
 	p := c.WaitPrimary(group)
@@ -164,7 +171,8 @@ func failOver(c *cluster.Cluster, group int) {
 	c.WaitHealthy()
 }
 
-// dropSetAside deletes what earlier restores have set aside, as the next one would demand.
+// dropSetAside deletes the data directories that earlier restores have set aside. Too many would block the next
+// restore.
 func dropSetAside(c *cluster.Cluster) {
 	c.T.Helper()
 	c.WaitState("nothing is set aside", func(st view.Status) (err error) {
@@ -174,7 +182,7 @@ func dropSetAside(c *cluster.Cluster) {
 				err = errors.Join(err, os.RemoveAll(dir))
 			}
 			if st.State.Nodes[n.ID()].Report.Conditions.Has(fsm.AsideLimitReached) {
-				err = errors.Join(err, errors.New(n.Name+" has not noticed"))
+				err = errors.Join(err, errors.New(n.Name+" still reports too many directories"))
 			}
 		}
 		return err
@@ -212,7 +220,7 @@ func loseAllData(c *cluster.Cluster) {
 		}
 		n.Start()
 	}
-	c.WaitState("the lease is over", func(st view.Status) error {
+	c.WaitState("the lease has expired", func(st view.Status) error {
 		if st.State.Groups[0].HasHolder() {
 			return errors.New("not yet")
 		}
@@ -220,7 +228,8 @@ func loseAllData(c *cluster.Cluster) {
 	})
 }
 
-// TestLossAfterRestore: the data is lost before the restored timeline has a segment in the archive. What the restore took back stays away.
+// TestLossAfterRestore loses all data before the restored timeline has a segment in the archive. Changes that the
+// first restore undid must not return with the next restore.
 func TestLossAfterRestore(t *testing.T) {
 	needsPgBackRest(t)
 	soak.Only(t)
@@ -244,7 +253,7 @@ func TestLossAfterRestore(t *testing.T) {
 		waitNumber(c, n, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'", 0)
 	}
 	if usable := c.GroupState(0).UsableBackups(); len(usable) != 1 {
-		t.Errorf("a backup of the abandoned history counts: %+v", usable)
+		t.Errorf("a backup of the abandoned timeline is listed as usable: %+v", usable)
 	}
 	archived(c)
 	mustRun(t, n, "backup", "verify")

@@ -22,7 +22,8 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-// rotation is a replacement of the CA that stops anywhere: it asks the nodes one by one, as 'matriarch ca rotate' does.
+// rotation is a CA rotation that a test can interrupt at any point. Like 'matriarch ca rotate', it calls the nodes
+// one at a time.
 type rotation struct {
 	t         *testing.T
 	ca        string
@@ -46,7 +47,7 @@ func newRotation(t *testing.T, n *cluster.Node) rotation {
 	return rotation{t, ca.Fingerprint(), ca.CertPEM(), key}
 }
 
-// step has nodes take a step.
+// step runs one step of the rotation on the given nodes.
 func (r rotation) step(do string, nodes ...*cluster.Node) {
 	r.t.Helper()
 	for _, n := range nodes {
@@ -77,7 +78,7 @@ func (r rotation) ask(do string, n *cluster.Node) (admin.KeysAnswer, error) {
 	return admin.Keys.Send(ctx, cl, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: n.Peer()}, req)
 }
 
-// trusted are the CAs that a node trusts by what is on its disk.
+// trusted returns the fingerprints of the CAs in a node's trust bundle on disk.
 func trusted(t *testing.T, n *cluster.Node) []string {
 	t.Helper()
 	bundle, err := identity.Dir(n.Dir).TrustedCAs()
@@ -92,7 +93,7 @@ func trusted(t *testing.T, n *cluster.Node) []string {
 	return slices.Compact(all)
 }
 
-// only fails unless this CA is the only one that the nodes trust.
+// only checks that the nodes trust the given CA and no other.
 func only(t *testing.T, ca string, nodes ...*cluster.Node) {
 	t.Helper()
 	for _, n := range nodes {
@@ -111,28 +112,30 @@ func (r rotation) wantReplaced(t *testing.T, nodes ...*cluster.Node) {
 	}
 }
 
-// TestRotationInterrupted stops the replacement of the CA in each of its steps, with some nodes having taken it and others not, and then
-// ends an agent, a host or the command itself. The cluster stays whole, and the command, run again, goes on or goes back.
+// TestRotationInterrupted interrupts a CA rotation at each step, when only some nodes have completed the step. It
+// then kills an agent, a host or the command itself. The cluster must stay healthy, and running the command again
+// must complete or abandon the rotation.
 func TestRotationInterrupted(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	n1, n2, n3 := nodes[0], nodes[1], nodes[2]
-	mustRun(t, n1, "config", "set", "--group", "0", "early_failover=false") // a machine that stands still shall cost nothing here
+	// A stall of the test machine must not cause a failover.
+	mustRun(t, n1, "config", "set", "--group", "0", "early_failover=false")
 	w := c.Write(0)
 	began, failed, inTime := time.Now(), len(w.Refused()), true
-	unharmed := func(t *testing.T) {
+	checkNoOutage := func(t *testing.T) {
 		t.Helper()
 		c.WaitHealthy()
 		w.WaitAck()
 		now := w.Refused()
 		if len(now) > failed {
-			t.Errorf("the writer met %v", now[failed:])
+			t.Errorf("the writer got errors: %v", now[failed:])
 		}
 		failed = len(now)
 	}
 	p := c.WaitPrimary(0)
 
-	again := func(n *cluster.Node) {
+	restartAgent := func(n *cluster.Node) {
 		if n != p {
 			n.Kill9(cluster.Agent)
 			n.Start()
@@ -142,39 +145,44 @@ func TestRotationInterrupted(t *testing.T) {
 		epoch, at := c.GroupState(0).Epoch, p.Kill9(cluster.Agent)
 		p.Start()
 		if !waitAgentBack(c, p, epoch, at) {
-			c.T.Log("the agent was away for too long on this machine: whether anybody notices is not judged")
+			c.T.Log("the agent was down for too long on this machine, so the writer's errors are not checked")
 			c.WaitHealthy()
 			w.WaitAck()
 			inTime, failed, p = false, len(w.Refused()), c.WaitPrimary(0)
 		}
 	}
-	type stopped struct {
-		step  string
-		done  []string
-		first *cluster.Node // the one that took the step before it all stopped
-		hit   func()
+	type interruption struct {
+		step string
+		done []string
+		// first is the only node that completes the step before the interruption.
+		first *cluster.Node
+		fault func()
 	}
-	for _, x := range soak.Limit(t, 1, []stopped{
-		{admin.KeysTrust, nil, n1, func() { again(c.Leader()) }},
-		{admin.KeysSign, []string{admin.KeysTrust}, n2, func() { again(p) }},
-		{admin.KeysDrop, []string{admin.KeysTrust, admin.KeysSign}, n3, func() { again(c.Leader()) }},
-	}) {
+	for _, x := range []interruption{
+		{admin.KeysTrust, nil, n1, func() { restartAgent(c.Leader()) }},
+		{admin.KeysSign, []string{admin.KeysTrust}, n2, func() { restartAgent(p) }},
+		{admin.KeysDrop, []string{admin.KeysTrust, admin.KeysSign}, n3, func() { restartAgent(c.Leader()) }},
+	} {
 		c.Run(x.step+", then an agent dies, "+x.first.Name, func(t *testing.T) {
 			r := newRotation(t, n1)
 			for _, s := range x.done {
 				r.step(s, nodes...)
 			}
 			r.step(x.step, x.first)
-			x.hit()
-			unharmed(t)
+			x.fault()
+			checkNoOutage(t)
 			ok(t, others(nodes, x.first)[0].CLI("ca", "rotate", "--yes"))
 			r.wantReplaced(t, nodes...)
-			unharmed(t)
+			checkNoOutage(t)
 		})
 	}
 
-	for _, x := range soak.Limit(t, 1, []stopped{{step: admin.KeysTrust}, {step: admin.KeysSign, done: []string{admin.KeysTrust}}, {step: admin.KeysDrop, done: []string{admin.KeysTrust, admin.KeysSign}}}) {
-		c.Run(x.step+", and a host is dead", func(t *testing.T) {
+	for _, x := range []interruption{
+		{step: admin.KeysTrust},
+		{step: admin.KeysSign, done: []string{admin.KeysTrust}},
+		{step: admin.KeysDrop, done: []string{admin.KeysTrust, admin.KeysSign}},
+	} {
+		c.Run(x.step+", and a host is down", func(t *testing.T) {
 			r := newRotation(t, n1)
 			for _, s := range x.done {
 				r.step(s, nodes...)
@@ -182,11 +190,13 @@ func TestRotationInterrupted(t *testing.T) {
 			standby := others(nodes, p)[0]
 			standby.PowerOff()
 			r.step(x.step, others(nodes, standby)...)
-			if res := p.CLI("ca", "rotate", "--yes"); res.Code != 1 || !strings.Contains(res.Err, standby.Name) || !strings.Contains(res.Err, "start or remove the missing nodes") {
+			res := p.CLI("ca", "rotate", "--yes")
+			if res.Code != 1 || !strings.Contains(res.Err, standby.Name) ||
+				!strings.Contains(res.Err, "start or remove the missing nodes") {
 				t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)
 			}
 			standby.Start()
-			unharmed(t)
+			checkNoOutage(t)
 			ok(t, standby.CLI("ca", "rotate", "--yes"))
 			r.wantReplaced(t, nodes...)
 		})
@@ -195,7 +205,7 @@ func TestRotationInterrupted(t *testing.T) {
 	c.Run("the command is killed", func(t *testing.T) {
 		before := trusted(t, n1)[0]
 		cmd := exec.CommandContext(t.Context(), c.Bin, "--config", n1.Config(), "ca", "rotate", "--yes")
-		says, err := cmd.StderrPipe()
+		stderr, err := cmd.StderrPipe()
 		if err == nil {
 			err = cmd.Start()
 		}
@@ -203,7 +213,7 @@ func TestRotationInterrupted(t *testing.T) {
 			t.Fatal(err)
 		}
 		var line string
-		for lines := bufio.NewReader(says); err == nil && !strings.Contains(line, "trusts"); {
+		for lines := bufio.NewReader(stderr); err == nil && !strings.Contains(line, "trusts"); {
 			line, err = lines.ReadString('\n')
 		}
 		_ = cmd.Process.Kill()
@@ -211,7 +221,7 @@ func TestRotationInterrupted(t *testing.T) {
 		if err != nil || !strings.Contains(line, "trusts the new CA too") {
 			t.Fatalf("%q %v", line, err)
 		}
-		unharmed(t)
+		checkNoOutage(t)
 		ok(t, n2.CLI("ca", "rotate", "--yes"))
 		now := trusted(t, n1)
 		if len(now) != 1 || now[0] == before {
@@ -220,7 +230,7 @@ func TestRotationInterrupted(t *testing.T) {
 		only(t, now[0], nodes...)
 	})
 
-	c.Run("two at once, and back", func(t *testing.T) {
+	c.Run("two concurrent rotations are abandoned", func(t *testing.T) {
 		before := trusted(t, n1)[0]
 		newRotation(t, n1).step(admin.KeysTrust, n1)
 		newRotation(t, n2).step(admin.KeysTrust, n2)
@@ -229,10 +239,10 @@ func TestRotationInterrupted(t *testing.T) {
 		}
 		ok(t, n3.CLI("ca", "rotate", "--abandon", "--yes"))
 		only(t, before, nodes...)
-		unharmed(t)
+		checkNoOutage(t)
 		r := newRotation(t, n1)
 		r.step(admin.KeysTrust, nodes...)
-		// A node that joins now is as far as the one that takes it in.
+		// A node that joins now starts at the same step of the rotation as the node that admits it.
 		c.Token = n1.NewToken()
 		n4 := c.Join(0, "n4")[0]
 		c.WaitHealthy()
@@ -240,20 +250,21 @@ func TestRotationInterrupted(t *testing.T) {
 			t.Errorf("the newcomer trusts %v", all)
 		}
 		r.step(admin.KeysSign, n1)
-		if res := n3.CLI("ca", "rotate", "--abandon", "--yes"); res.Code != 1 || !strings.Contains(res.Err, "cannot be abandoned") {
+		res := n3.CLI("ca", "rotate", "--abandon", "--yes")
+		if res.Code != 1 || !strings.Contains(res.Err, "cannot be abandoned") {
 			t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)
 		}
-		unharmed(t)
+		checkNoOutage(t)
 		ok(t, n4.CLI("ca", "rotate", "--yes"))
 		r.wantReplaced(t, c.Nodes...)
-		unharmed(t)
+		checkNoOutage(t)
 	})
 
 	if gap, _ := w.Gap(began); inTime {
 		logDuration(t, "the longest pause of the writer", gap)
 	}
 
-	c.Run("a node is away all the time", func(t *testing.T) {
+	c.Run("a node is down during the whole rotation", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		standby := others(nodes, p)[0]
 		inode := identityOf(t, standby.DataDir())
@@ -261,16 +272,17 @@ func TestRotationInterrupted(t *testing.T) {
 		c.WaitHealthy()
 		ok(t, p.CLI("ca", "rotate", "--force", "--yes"))
 		standby.Start()
-		c.Eventually("it says why it is shut out", func() error {
+		c.Eventually("the standby logs why it is rejected", func() error {
 			if !strings.Contains(standby.Log(), "that node must join again") {
-				return fmt.Errorf("not in its log")
+				return fmt.Errorf("the message is not in the log")
 			}
 			return nil
 		})
 		if res := standby.CLI("doctor"); res.Code != 1 || !strings.Contains(res.Err+res.Out, "was down: join again") {
 			t.Errorf("doctor: exit %d\n%s%s", res.Code, res.Out, res.Err)
 		}
-		c.Eventually("it is taken in again", func() error { // the leader may move meanwhile
+		// The Raft leader may change during the join.
+		c.Eventually("the standby has joined again", func() error {
 			if r := standby.JoinOnly(p.NewToken("--uses", "1"), p.Peer()); r.Code != 0 {
 				return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 			}
@@ -281,14 +293,14 @@ func TestRotationInterrupted(t *testing.T) {
 		c.WaitHealthy()
 		only(t, trusted(t, p)[0], c.Nodes...)
 		if now := identityOf(t, standby.DataDir()); now != inode {
-			t.Error("its data was made anew")
+			t.Error("the standby was cloned again")
 		}
 		w.WaitAck()
 	})
 	w.Check()
 }
 
-// identityOf tells a data directory from another that took its place.
+// identityOf returns a value that changes when the data directory is replaced.
 func identityOf(t *testing.T, dir string) string {
 	t.Helper()
 	b, err := os.Stat(filepath.Join(dir, "PG_VERSION"))

@@ -17,7 +17,7 @@ import (
 
 func aStandby(c *cluster.Cluster) *cluster.Node { return others(c.Nodes, c.WaitPrimary(0))[0] }
 
-// TestRunbooksOfNotes follows the runbooks of what can wait for the morning.
+// TestRunbooksOfNotes follows the runbooks for problems that are not urgent.
 func TestRunbooksOfNotes(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -65,8 +65,9 @@ func TestRunbooksOfNotes(t *testing.T) {
 		for _, n := range nodes {
 			listSays(c, at, n.Name+" needs a restart")
 		}
-		if since := o.sees("restart-pending").Since; !since.IsZero() && since.Before(began) { // unknown under a new leader
-			t.Errorf("it began at %s, not at %s", began, since)
+		// The start time is unknown after a change of Raft leader.
+		if since := o.sees("restart-pending").Since; !since.IsZero() && since.Before(began) {
+			t.Errorf("the problem started at %s, not at %s", began, since)
 		}
 		o.next(at, "max_files_per_process")
 		o.next(at)
@@ -87,7 +88,8 @@ func TestRunbooksOfNotes(t *testing.T) {
 		c.WaitHealthy()
 	})
 	followRunbook(c, "weak-fence", func(_ *testing.T, o *operator) {
-		o.with("NODE", o.sees("weak-fence").Node).next(at) // the server that was just started by hand
+		// This is the server that the previous subtest started manually.
+		o.with("NODE", o.sees("weak-fence").Node).next(at)
 		o.fixed("weak-fence")
 		c.WaitHealthy()
 	})
@@ -114,11 +116,11 @@ func TestRunbooksOfNotes(t *testing.T) {
 		}
 		o.with("DIRECTORY", dir).next(cloned)
 		o.next(cloned)
-		c.Eventually("its end", func() error { return checkListOutput(t, at, cloned.Name+" has set aside", false) })
+		c.Eventually("the problem is resolved", func() error { return checkListOutput(t, at, cloned.Name+" has set aside", false) })
 	})
 }
 
-// TestRunbooksOfHosts follows the runbooks of one broken host, under writes.
+// TestRunbooksOfHosts follows the runbooks for a single faulty host while a client writes.
 func TestRunbooksOfHosts(t *testing.T) {
 	soak.Only(t)
 	if os.Geteuid() != 0 {
@@ -154,7 +156,8 @@ func TestRunbooksOfHosts(t *testing.T) {
 		o.next(at)
 		c.WaitHealthy()
 	})
-	followRunbook(c, "clock", func(_ *testing.T, o *operator) { // all nodes here have one clock: it cannot be made wrong
+	// All nodes of the test share one clock, so the test cannot create clock skew.
+	followRunbook(c, "clock", func(_ *testing.T, o *operator) {
 		o.next(at, "UTC", "clock")
 	})
 	followRunbook(c, "node-down", func(_ *testing.T, o *operator) {
@@ -172,15 +175,16 @@ func TestRunbooksOfHosts(t *testing.T) {
 	w.Check()
 }
 
-// TestRunbooksOfOutages follows the runbooks of groups that take no writes.
+// TestRunbooksOfOutages follows the runbooks for groups that do not accept writes.
 func TestRunbooksOfOutages(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	workers := c.Join(1, "w1", "w2")
 	c.WaitHealthy()
 	at := workers[0]
-	mustRun(t, at, "config", "set", "dead_voter_after=1h") // all five keep their votes
-	back := func(all ...*cluster.Node) {
+	// All five nodes remain Raft voters.
+	mustRun(t, at, "config", "set", "dead_voter_after=1h")
+	startAgain := func(all ...*cluster.Node) {
 		for _, n := range all {
 			n.Start()
 		}
@@ -198,7 +202,7 @@ func TestRunbooksOfOutages(t *testing.T) {
 		c.WaitPrimary(0, p)
 		o.next(at)
 		o.fixed("paused")
-		back(p)
+		startAgain(p)
 	})
 	followRunbook(c, "commits-wait", func(t *testing.T, o *operator) {
 		mustRun(t, at, "config", "set", "--group", "1", "strict=true")
@@ -210,7 +214,7 @@ func TestRunbooksOfOutages(t *testing.T) {
 		o.next(p)
 		o.fixed("commits-wait")
 		p.Exec("postgres", "CREATE TABLE committed_alone ()")
-		back(standby)
+		startAgain(standby)
 		o.next(p)
 		mustRun(t, at, "config", "set", "--group", "1", "strict=false")
 	})
@@ -219,9 +223,9 @@ func TestRunbooksOfOutages(t *testing.T) {
 			p := c.WaitPrimary(0)
 			rest := others(nodes, p)
 			cluster.PowerOff(t, p, rest[0])
-			c.WaitState("the group waits for more", checkElectionWaits)
+			c.WaitState("the election waits for more nodes", checkElectionWaits)
 			if o.sees("no-primary").Since.IsZero() {
-				t.Error("the trouble has no beginning")
+				t.Error("the problem has no start time")
 			}
 			return p, rest[0], rest[1]
 		}
@@ -229,12 +233,12 @@ func TestRunbooksOfOutages(t *testing.T) {
 		o.next(at, "C310")
 		o.next(standby)
 		c.WaitPrimary(0, p)
-		back(p)
+		startAgain(p)
 		p, standby, left := loseTwo()
 		o.with("NODE", left.Name).next(at)
 		c.WaitPrimary(0, p, standby)
 		o.fixed("no-primary")
-		back(p, standby)
+		startAgain(p, standby)
 	})
 	followRunbook(c, "lost-majority", func(t *testing.T, o *operator) { lostMajority(t, c, o) })
 }
@@ -260,7 +264,8 @@ func lostMajority(t *testing.T, c *cluster.Cluster, o *operator) {
 	survivors, lost = loseStandbys()
 	o.next(survivors[0], "term", "index")
 	o.again().next(survivors[1])
-	chosen := survivors[0] // their logs differ by renewals at most
+	// The survivors' Raft logs differ by lease renewals at most.
+	chosen := survivors[0]
 	o.next(chosen)
 	token := regexp.MustCompile(`mt1\.\S+`).FindString(o.next(chosen))
 	o.with("ADDRESS", chosen.Peer()).with("TOKEN", token).next(survivors[1])
@@ -281,12 +286,13 @@ func lostMajority(t *testing.T, c *cluster.Cluster, o *operator) {
 	}
 }
 
-// TestRunbooksOfBackups follows the runbooks of a Citus cluster with an archive.
+// TestRunbooksOfBackups follows the runbooks for a Citus cluster with a WAL archive.
 func TestRunbooksOfBackups(t *testing.T) {
 	c := backedUp(t, []string{"w1"})
 	at := c.Nodes[0]
-	permit := func(t *testing.T, part string, mode os.FileMode) {
-		if err := os.Chmod(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), part, c.State().RepositoryName(0)), mode); err != nil {
+	chmodRepository := func(t *testing.T, part string, mode os.FileMode) {
+		dir := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), part, c.State().RepositoryName(0))
+		if err := os.Chmod(dir, mode); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -323,13 +329,13 @@ func TestRunbooksOfBackups(t *testing.T) {
 		o.fixed("database-unlisted")
 	})
 	followRunbook(c, "no-backup", func(t *testing.T, o *operator) {
-		permit(t, "backup", 0o500)
+		chmodRepository(t, "backup", 0o500)
 		if r := at.CLI("backup", "create", "--group", "0"); r.Code == 0 {
 			t.Fatalf("a backup into a read-only repository: %s", r.Out)
 		}
 		o.sees("backup-failed")
 		o.next(at, "denied")
-		permit(t, "backup", 0o750)
+		chmodRepository(t, "backup", 0o750)
 		o.next(at)
 		o.fixed("backup-failed")
 		o.next(at)
@@ -337,13 +343,13 @@ func TestRunbooksOfBackups(t *testing.T) {
 	})
 	followRunbook(c, "archive-behind", func(t *testing.T, o *operator) {
 		p := c.WaitPrimary(0)
-		permit(t, "archive", 0)
+		chmodRepository(t, "archive", 0)
 		writeSegments(p, 2)
 		o.sees("archive-failing")
 		o.next(p, "cannot archive WAL")
 		o.next(p)
 		o.fixed("archive-failing")
-		permit(t, "archive", 0o750)
+		chmodRepository(t, "archive", 0o750)
 		o.next(p)
 		c.WaitState("a new backup", func(st status) error {
 			if len(st.State.Groups[0].UsableBackups()) == 0 {

@@ -37,17 +37,17 @@ func TestEveryRunbookIsFollowed(t *testing.T) {
 	}
 }
 
-// operator types the command blocks of a runbook, in their order.
+// operator runs the command blocks of a runbook in order.
 type operator struct {
 	c       *cluster.Cluster
 	runbook string
 	blocks  []string
 	done    int
-	words   map[string]string // for the placeholders
+	words   map[string]string // by placeholder
 }
 
-// followRunbook is a chapter that fails unless it runs every block of the runbook.
-func followRunbook(c *cluster.Cluster, name string, chapter func(*testing.T, *operator)) {
+// followRunbook runs a subtest that fails unless it runs every command block of the runbook.
+func followRunbook(c *cluster.Cluster, name string, steps func(*testing.T, *operator)) {
 	o := &operator{c: c, runbook: name, words: map[string]string{"G": "0"}}
 	text, _ := runbooks.Text(name)
 	for i, part := range strings.Split(text, "```\n") {
@@ -56,20 +56,20 @@ func followRunbook(c *cluster.Cluster, name string, chapter func(*testing.T, *op
 		}
 	}
 	c.Run(name, func(t *testing.T) {
-		chapter(t, o)
+		steps(t, o)
 		if o.done == 0 || o.done < len(o.blocks) {
 			t.Errorf("these commands were not run:\n%s", strings.Join(o.blocks[o.done:], "\n"))
 		}
 	})
 }
 
-// with gives a placeholder its value.
+// with sets the value of a placeholder.
 func (o *operator) with(placeholder, value string) *operator {
 	o.words[placeholder] = value
 	return o
 }
 
-// again goes back to the block that ran last.
+// again makes the following call of next repeat the last block.
 func (o *operator) again() *operator {
 	o.done--
 	return o
@@ -87,7 +87,8 @@ func (o *operator) next(n *cluster.Node, want ...string) string {
 	var all strings.Builder
 	block := placeholder.ReplaceAllStringFunc(o.blocks[o.done], func(p string) string { return o.words[p] })
 	for line := range strings.Lines(strings.TrimSpace(block)) {
-		o.c.Eventually(line, func() error { // a node that has just started refuses at first
+		// A node that has just started refuses commands at first.
+		o.c.Eventually(line, func() error {
 			out, err := o.enter(n, strings.TrimSpace(line))
 			if err != nil {
 				return fmt.Errorf("%w: %s", err, out)
@@ -105,10 +106,12 @@ func (o *operator) next(n *cluster.Node, want ...string) string {
 	return all.String()
 }
 
-var (
-	asksFirst   = regexp.MustCompile(`^matriarch (switchover|failover|restart|reinit|remove|maintenance end|config set|ca rotate)\b`)
-	exitsByFind = regexp.MustCompile(`^matriarch (doctor|citus status)\b`) // 1 says that it found something
-)
+// asksFirst matches the commands that ask for confirmation.
+var asksFirst = regexp.MustCompile(
+	`^matriarch (switchover|failover|restart|reinit|remove|maintenance end|config set|ca rotate)\b`)
+
+// exitsByFind matches the commands that exit with code 1 when they find a problem.
+var exitsByFind = regexp.MustCompile(`^matriarch (doctor|citus status)\b`)
 
 func (o *operator) enter(n *cluster.Node, line string) (string, error) {
 	args := strings.Fields(line)
@@ -120,21 +123,23 @@ func (o *operator) enter(n *cluster.Node, line string) (string, error) {
 		n.Interrupt()
 		return "", nil
 	case args[0] != "matriarch":
-		out, err := exec.CommandContext(o.c.T.Context(), "sh", "-ec", strings.ReplaceAll(line, "/var/lib/matriarch", n.Dir)).CombinedOutput()
+		script := strings.ReplaceAll(line, "/var/lib/matriarch", n.Dir)
+		out, err := exec.CommandContext(o.c.T.Context(), "sh", "-ec", script).CombinedOutput()
 		return string(out), err
 	case args[1] == "join":
 		args = append(args, "--state-dir", n.Dir)
 	case asksFirst.MatchString(line):
 		args = append(args, "--yes")
 	}
-	r := n.CLIWithInput(n.Name+"\n", args[1:]...) // recover asks for the name
+	// The recover command prompts for the node's name.
+	r := n.CLIWithInput(n.Name+"\n", args[1:]...)
 	if r.Code == 0 || r.Code == 1 && r.Out != "" && exitsByFind.MatchString(line) {
 		return r.Out + r.Err, nil
 	}
 	return r.Out + r.Err, fmt.Errorf("exit %d", r.Code)
 }
 
-// fetchCluster asks a node as the command line does.
+// fetchCluster returns the output of `list` on the first running node.
 func (o *operator) fetchCluster() (f view.Cluster, err error) {
 	n := o.c.Nodes[slices.IndexFunc(o.c.Nodes, (*cluster.Node).Running)]
 	r := n.CLI("list", "--output", "json")
@@ -144,21 +149,22 @@ func (o *operator) fetchCluster() (f view.Cluster, err error) {
 	return f, nil
 }
 
-// sees waits until both the list and the metric have a problem.
+// sees waits until both `list` and the metrics report the problem with the given code.
 func (o *operator) sees(code string) (found view.Problem) {
 	o.c.T.Helper()
-	o.c.Eventually("the trouble "+code, func() error {
+	o.c.Eventually("the problem "+code+" is reported", func() error {
 		f, err := o.fetchCluster()
 		i := slices.IndexFunc(f.Problems, func(t view.Problem) bool { return string(t.Code) == code })
 		if i < 0 || f.Summary.Stale && code != "no-leader" {
-			return errors.Join(err, fmt.Errorf("listed are %q and %q", f.HealthProblems, f.Notes))
+			return errors.Join(err, fmt.Errorf("the listed problems are %q and %q", f.HealthProblems, f.Notes))
 		}
 		found = f.Problems[i]
 		return above(anybody(o.c.T, o.c, "matriarch_problem", `code="`+code+`"`), 0)
 	})
 	o.c.T.Log(found.Text)
-	if text, _ := runbooks.Text(found.Runbook); found.Runbook != o.runbook && !strings.Contains(text, "("+o.runbook+".md)") {
-		o.c.T.Errorf("%s leads to the runbook %s, and that not to this one", code, found.Runbook)
+	text, _ := runbooks.Text(found.Runbook)
+	if found.Runbook != o.runbook && !strings.Contains(text, "("+o.runbook+".md)") {
+		o.c.T.Errorf("%s refers to the runbook %s, which does not link to this runbook", code, found.Runbook)
 	}
 	return found
 }
@@ -166,10 +172,11 @@ func (o *operator) sees(code string) (found view.Problem) {
 // fixed waits until the leader no longer lists a problem.
 func (o *operator) fixed(code string) {
 	o.c.T.Helper()
-	o.c.Eventually("the end of the trouble "+code, func() error {
+	o.c.Eventually("the problem "+code+" is resolved", func() error {
 		f, err := o.fetchCluster()
-		if f.Summary.Stale || slices.ContainsFunc(f.Problems, func(t view.Problem) bool { return string(t.Code) == code }) {
-			return fmt.Errorf("listed are %q and %q", f.HealthProblems, f.Notes)
+		hasCode := func(p view.Problem) bool { return string(p.Code) == code }
+		if f.Summary.Stale || slices.ContainsFunc(f.Problems, hasCode) {
+			return fmt.Errorf("the listed problems are %q and %q", f.HealthProblems, f.Notes)
 		}
 		return err
 	})

@@ -17,7 +17,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestRunbooks makes what alerts are about happen, reads the metric as Prometheus would, and does what the runbook says until it is over.
+// TestRunbooks causes the conditions that trigger alerts, reads each metric as Prometheus would, and follows the
+// runbook until the condition is resolved.
 func TestRunbooks(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -30,7 +31,8 @@ func TestRunbooks(t *testing.T) {
 			return time.Until(time.Unix(int64(at), 0))
 		}
 		renew := func() {
-			c.Eventually("all certificates are renewed", func() error { // a node that starts does not answer yet
+			// A node that is starting does not answer yet.
+			c.Eventually("all certificates are renewed", func() error {
 				if r := nodes[0].CLI("certificates", "renew"); r.Code != 0 {
 					return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 				}
@@ -39,10 +41,11 @@ func TestRunbooks(t *testing.T) {
 		}
 		configure(t, standby, func(f *config.Config) { f.Certificates.Lifetime = 240 * time.Hour })
 		renew()
-		c.Eventually("the alert's metric", func() error { return short(left(), 0, soon) })
-		c.Eventually("it is shown until when", func() error {
+		c.Eventually("the metric triggers the alert", func() error { return short(left(), 0, soon) })
+		c.Eventually("certificates show prints the expiry time", func() error {
 			at, _ := series(t, standby, "matriarch_certificate_expiry_timestamp_seconds", `certificate="node"`)
-			if r := nodes[0].CLI("certificates", "show"); !strings.Contains(r.Out, time.Unix(int64(at), 0).Format("2006-01-02 15:")) {
+			expiry := time.Unix(int64(at), 0).Format("2006-01-02 15:")
+			if r := nodes[0].CLI("certificates", "show"); !strings.Contains(r.Out, expiry) {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
@@ -54,9 +57,9 @@ func TestRunbooks(t *testing.T) {
 		o.next(nodes[0])
 		o.fixed("certificate-expires")
 		o.next(nodes[0])
-		c.Eventually("its end", func() error { return short(left(), soon, 10*365*24*time.Hour) })
+		c.Eventually("the alert is resolved", func() error { return short(left(), soon, 10*365*24*time.Hour) })
 		if r := standby.CLI("doctor"); strings.Contains(r.Out, "expires on") {
-			t.Errorf("doctor is not content:\n%s", r.Out)
+			t.Errorf("doctor still warns about the certificate:\n%s", r.Out)
 		}
 		c.WaitHealthy()
 	})
@@ -71,7 +74,7 @@ func TestRunbooks(t *testing.T) {
 		}
 		signal(t, receiver, syscall.SIGSTOP)
 		p.Exec("postgres", "SELECT pg_logical_emit_message(false, 'test', repeat('x', 9000000))")
-		c.Eventually("the alert's metric", func() error { return above(lag(), 8<<20) })
+		c.Eventually("the metric triggers the alert", func() error { return above(lag(), 8<<20) })
 		c.Eventually("list shows how far "+standby.Name+" is behind", func() error {
 			if r := p.CLI("list"); !regexp.MustCompile(standby.Name + `.*[89]\.\d ?MB`).MatchString(r.Out) {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
@@ -80,23 +83,23 @@ func TestRunbooks(t *testing.T) {
 		})
 		o.next(standby, "disk-fsync", "reachability")
 		signal(t, receiver, syscall.SIGCONT)
-		c.Eventually("its end", func() error { return above(-lag(), -1<<20) })
+		c.Eventually("the alert is resolved", func() error { return above(-lag(), -1<<20) })
 		c.WaitHealthy()
 	})
 
 	followRunbook(c, "after-failover", func(t *testing.T, o *operator) {
 		old := c.WaitPrimary(0)
 		at := others(nodes, old)[0]
-		opened := func() float64 {
+		failovers := func() float64 {
 			n, _ := series(t, at, "matriarch_failovers_total", `group="0"`)
 			return n
 		}
-		before := opened()
+		before := failovers()
 		old.PowerOff()
 		c.WaitPrimary(0, old)
 		old.Start()
 		c.WaitHealthy()
-		c.Eventually("the alert's metric", func() error { return above(opened(), before) })
+		c.Eventually("the metric triggers the alert", func() error { return above(failovers(), before) })
 		o.sees("primary-changed")
 		o.with("NODE", old.Name).next(at, old.Name)
 		o.next(at, "clock")
@@ -105,33 +108,35 @@ func TestRunbooks(t *testing.T) {
 		o.fixed("paused")
 	})
 
-	c.Run("lease short", func(t *testing.T) {
+	c.Run("the lease is about to expire", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		left := func() float64 {
 			s, _ := series(t, p, "matriarch_lease_remaining_seconds")
 			return s
 		}
-		away := others(nodes, p)
-		for _, n := range away {
+		standbys := others(nodes, p)
+		for _, n := range standbys {
 			n.Freeze(cluster.Agent)
 		}
-		c.Eventually("the alert's metric", func() error { return above(-left(), -2) })
+		c.Eventually("the metric triggers the alert", func() error { return above(-left(), -2) })
 		if r := p.CLI("list"); r.Code == 0 && !strings.Contains(r.Out, "leader") {
-			t.Errorf("list does not say that nobody leads:\n%s%s", r.Out, r.Err)
+			t.Errorf("list does not report that there is no Raft leader:\n%s%s", r.Out, r.Err)
 		}
-		for _, n := range away {
+		for _, n := range standbys {
 			n.Thaw(cluster.Agent)
 		}
-		c.WaitHealthy() // under this primary or another one: the lease may end before the new leader renews it
+		// The primary may change, because the lease may expire before the new Raft leader renews it.
+		c.WaitHealthy()
 		p = c.WaitPrimary(0)
-		c.Eventually("its end", func() error { p = c.WaitPrimary(0); return above(left(), 2) })
+		c.Eventually("the alert is resolved", func() error { p = c.WaitPrimary(0); return above(left(), 2) })
 	})
 
 	followRunbook(c, "slow-disk", func(t *testing.T, o *operator) { slowDisk(t, c, o) })
 	waitSameTimeline(t, c)
 }
 
-// slowDisk gives the log of the control plane a disk of its own, as the runbook says, and has it hang for a moment again and again.
+// slowDisk moves the Raft log to a separate disk, as the runbook recommends, and repeatedly freezes that disk for a
+// moment.
 func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: needs root")
@@ -147,16 +152,18 @@ func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
 	n.Interrupt()
 	t.Cleanup(func() {
 		n.PowerOff()
-		_ = exec.Command("fsfreeze", "-u", own).Run() // else everything that touches it hangs for ever
+		// Any process that accesses a frozen file system would hang forever.
+		_ = exec.Command("fsfreeze", "-u", own).Run()
 		_ = exec.Command("umount", "-l", own).Run()
 	})
-	d.sh(fmt.Sprintf("truncate -s 200M %[1]s; mkfs.ext4 -q -m 0 %[1]s; mkdir %[2]s; mount -o loop %[1]s %[2]s; rmdir %[2]s/lost+found; mkdir -m 700 %[2]s/log; mv %[3]s/raft/* %[2]s/log/",
+	d.sh(fmt.Sprintf(`truncate -s 200M %[1]s; mkfs.ext4 -q -m 0 %[1]s; mkdir %[2]s; mount -o loop %[1]s %[2]s
+		rmdir %[2]s/lost+found; mkdir -m 700 %[2]s/log; mv %[3]s/raft/* %[2]s/log/`,
 		image, own, n.Dir))
 	edit(t, n, func(f *config.Config) { f.RaftDir = own + "/log" })
 	n.Start()
 	c.WaitHealthy()
 
-	c.Eventually("the alert's metric", func() error {
+	c.Eventually("the metric triggers the alert", func() error {
 		if err := leads(t, n); err != nil {
 			return fmt.Errorf("%w: %s", err, n.CLI("transfer-leader", n.Name).Err)
 		}
@@ -165,8 +172,9 @@ func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
 		if err := above(slowest, 1); err != nil {
 			return err
 		}
-		if r := n.CLI("list"); !strings.Contains(r.Out, "a Raft commit took") { // once it leads no more, it has none
-			return fmt.Errorf("list does not show it:\n%s%s", r.Out, r.Err)
+		// A node reports slow commits only while it is the Raft leader.
+		if r := n.CLI("list"); !strings.Contains(r.Out, "a Raft commit took") {
+			return fmt.Errorf("list does not report the slow commit:\n%s%s", r.Out, r.Err)
 		}
 		return nil
 	})
@@ -174,7 +182,7 @@ func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
 	c.WaitHealthy()
 	o.next(n)
 	c.WaitHealthy()
-	c.Eventually("a longer lease", func() error {
+	c.Eventually("the lease is longer", func() error {
 		left, _ := series(t, c.WaitPrimary(0), "matriarch_lease_remaining_seconds")
 		return above(left, 5)
 	})
@@ -182,12 +190,12 @@ func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
 
 func leads(t *testing.T, n *cluster.Node) error {
 	if yes, _ := series(t, n, "matriarch_raft_leader"); yes != 1 {
-		return fmt.Errorf("%s does not lead", n.Name)
+		return fmt.Errorf("%s is not the Raft leader", n.Name)
 	}
 	return nil
 }
 
-// configure starts a node anew with a changed file.
+// configure stops a node's agent, edits its configuration file and starts the agent again.
 func configure(t *testing.T, n *cluster.Node, change func(*config.Config)) {
 	t.Helper()
 	n.Stop()
@@ -214,7 +222,7 @@ func signal(t *testing.T, pid int, s syscall.Signal) {
 	}
 }
 
-// series is what a node exports as metric, with these labels.
+// series returns the value of a node's metric with the given labels, and whether the node exports it.
 func series(t *testing.T, n *cluster.Node, metric string, labels ...string) (float64, bool) {
 	t.Helper()
 next:
@@ -235,7 +243,8 @@ next:
 	return 0, false
 }
 
-// anybody asks all nodes for what the leader alone exports; -1: nobody does.
+// anybody returns a metric from the first node that exports it, or -1 if none does. Only the Raft leader exports some
+// metrics.
 func anybody(t *testing.T, c *cluster.Cluster, metric string, labels ...string) float64 {
 	t.Helper()
 	for _, n := range c.Nodes {

@@ -21,7 +21,8 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-// TestSecurity changes every secret of a cluster under a writer, and then lets strangers knock.
+// TestSecurity rotates every secret of a cluster while a client writes, and then checks that unauthorized clients are
+// rejected.
 func TestSecurity(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -34,20 +35,23 @@ func TestSecurity(t *testing.T) {
 	w.WaitAck()
 	began, members := time.Now(), c.Nodes
 
-	c.Run("links show certificates", func(t *testing.T) {
+	c.Run("replication uses client certificates", func(t *testing.T) {
 		p := c.WaitPrimary(0)
-		how, err := cluster.Query[string](p, cluster.Database, `SELECT string_agg(DISTINCT s.ssl || ' ' || s.client_dn, ',') FROM pg_stat_ssl s JOIN pg_stat_replication r USING (pid)`)
+		const sql = `SELECT string_agg(DISTINCT s.ssl || ' ' || s.client_dn, ',')
+			FROM pg_stat_ssl s JOIN pg_stat_replication r USING (pid)`
+		how, err := cluster.Query[string](p, cluster.Database, sql)
 		if err != nil || how != "true /CN=matriarch_replication" {
-			t.Fatalf("standbys came as %q: %v", how, err)
+			t.Fatalf("standbys authenticated as %q: %v", how, err)
 		}
 		conf, err := os.ReadFile(filepath.Join(n1.Dir, "pg", "hba.conf"))
 		if err != nil || strings.Contains(string(conf), "replication \"matriarch_replication\" 127.0.0.0/8 scram") {
-			t.Fatalf("a password would do: %v\n%s", err, conf)
+			t.Fatalf("pg_hba.conf accepts a password for replication: %v\n%s", err, conf)
 		}
 	})
 
 	c.Run("certificates renew", func(t *testing.T) {
-		c.Eventually("they renew, and no stream is cut", func() error { // one that is silent for 3 s cuts itself
+		// The test retries, because a replication connection that is silent for 3 s times out by itself.
+		c.Eventually("the certificates are renewed without interrupting replication", func() error {
 			before := senders(t, c)
 			if r := n1.CLI("certificates", "renew"); r.Code != 0 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
@@ -56,7 +60,7 @@ func TestSecurity(t *testing.T) {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			if after := senders(t, c); after != before {
-				return fmt.Errorf("streams were cut: %s, then %s", before, after)
+				return fmt.Errorf("the WAL senders changed: %s, then %s", before, after)
 			}
 			return nil
 		})
@@ -80,15 +84,16 @@ func TestSecurity(t *testing.T) {
 		}
 		c.WaitHealthy()
 		if r := c.NewNode("n4", 0).JoinOnly(token, n1.Peer()); r.Code == 0 || !strings.Contains(r.Err, "revoked") {
-			t.Errorf("a token from before: exit %d\n%s", r.Code, r.Err)
+			t.Errorf("a token created before the rotation: exit %d\n%s", r.Code, r.Err)
 		}
 		w.WaitAck()
 	})
 
-	c.Run("a member is away", func(t *testing.T) {
+	c.Run("a member is down", func(t *testing.T) {
 		n3 := c.Named("n3")
 		n3.Stop()
-		if r := n1.CLI("ca", "rotate", "--yes"); r.Code != 1 || !strings.Contains(r.Err, "n3") || !strings.Contains(r.Err, "--force") {
+		r := n1.CLI("ca", "rotate", "--yes")
+		if r.Code != 1 || !strings.Contains(r.Err, "n3") || !strings.Contains(r.Err, "--force") {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		n3.Start()
@@ -103,13 +108,16 @@ func TestSecurity(t *testing.T) {
 		ok(t, n1.CLI("password", "rotate", "--yes"))
 		for _, n := range members {
 			now, err := identity.Dir(n.Dir).Secrets()
-			if err != nil || len(now) != 2 || now[identity.Superuser] == before[identity.Superuser] || now[identity.Replication] == before[identity.Replication] {
-				t.Errorf("%s: %d secrets, changed %v: %v", n.Name, len(now), now[identity.Superuser] != before[identity.Superuser], err)
+			superuserChanged := now[identity.Superuser] != before[identity.Superuser]
+			replicationChanged := now[identity.Replication] != before[identity.Replication]
+			if err != nil || len(now) != 2 || !superuserChanged || !replicationChanged {
+				t.Errorf("%s: %d secrets, changed %v: %v", n.Name, len(now), superuserChanged, err)
 			}
 		}
 		c.WaitHealthy()
 		n1.Stop()
-		n1.Start() // with nothing but the new ones
+		// The agent now has only the new passwords.
+		n1.Start()
 		c.WaitHealthy()
 		w.WaitAck()
 	})
@@ -117,14 +125,15 @@ func TestSecurity(t *testing.T) {
 	gap, _ := w.Gap(began)
 	logDuration(t, "the longest pause of the writer", gap)
 	w.Check()
-	// To PostgreSQL a proxy's clients come from a node's address: that alone must not make anybody a member.
-	c.Run("strangers at the proxy", func(t *testing.T) {
+	// PostgreSQL sees the clients of a proxy at a node's address. The address alone must not authenticate a member.
+	c.Run("unauthenticated clients at the proxy", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		if err := throughProxy(t, p, ""); err == nil || !strings.Contains(err.Error(), "certificate") {
 			t.Errorf("the superuser's password, without a certificate: %v", err)
 		}
 		for where, addr := range map[string]string{"the proxy": p.ToCoordinator(), "PostgreSQL": p.PG()} {
-			if err := logIn(t, p, addr, "sslmode=disable"); err == nil || !strings.Contains(err.Error(), "pg_hba.conf rejects") {
+			err := logIn(t, p, addr, "sslmode=disable")
+			if err == nil || !strings.Contains(err.Error(), "pg_hba.conf rejects") {
 				t.Errorf("the superuser's password without TLS at %s: %v", where, err)
 			}
 		}
@@ -137,8 +146,9 @@ func TestSecurity(t *testing.T) {
 		if c.WaitPrimary(0) == n2 {
 			n2 = c.Named("n3")
 		}
-		files := copyOf(t, n2) // as a thief would have
-		kept, err := identity.Dir(n2.Dir).TLS()
+		// An attacker could have copied these files.
+		files := copyOf(t, n2)
+		oldIdentity, err := identity.Dir(n2.Dir).TLS()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -146,7 +156,8 @@ func TestSecurity(t *testing.T) {
 		n2.PowerOff()
 		ok(t, c.WaitPrimary(0).CLI("remove", n2.Name, "--yes"))
 		p := c.WaitPrimary(0)
-		c.Eventually(p.Name+" knows of it", func() error { // by its own state it refuses
+		// The primary decides from its own replica of the cluster state.
+		c.Eventually(p.Name+" has applied the removal", func() error {
 			st, err := p.Status()
 			if err != nil {
 				return err
@@ -158,7 +169,7 @@ func TestSecurity(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		d := &transport.Dialer{Network: transport.TCP{}, Identity: kept}
+		d := &transport.Dialer{Network: transport.TCP{}, Identity: oldIdentity}
 		for _, k := range []transport.Kind{transport.KindRaft, transport.KindGossip} {
 			if _, err := d.Dial(ctx, k, p.Peer(), ""); !errors.Is(err, transport.ErrRefused) {
 				t.Errorf("%s: %v", k, err)
@@ -166,8 +177,9 @@ func TestSecurity(t *testing.T) {
 		}
 		client := transport.NewClient(d)
 		defer client.Close()
-		if err := client.Call(ctx, p.Peer(), "", "status", struct{}{}, nil); err == nil || !strings.Contains(err.Error(), "removed") {
-			t.Errorf("a call: %v", err)
+		err = client.Call(ctx, p.Peer(), "", "status", struct{}{}, nil)
+		if err == nil || !strings.Contains(err.Error(), "removed") {
+			t.Errorf("an RPC of the removed node: %v", err)
 		}
 		crl, err := os.ReadFile(filepath.Join(p.Dir, "pg", "tls", "ca.crl"))
 		if err != nil {
@@ -181,22 +193,23 @@ func TestSecurity(t *testing.T) {
 			if crl, err = os.ReadFile(filepath.Join(p.Dir, "pg", "tls", "ca.crl")); err != nil {
 				return err
 			}
-			if !pki.RevokesExactly(crl, []string{string(kept.Self().NodeID)}, cas...) {
+			if !pki.RevokesExactly(crl, []string{string(oldIdentity.Self().NodeID)}, cas...) {
 				return fmt.Errorf("the list of revoked certificates does not name it")
 			}
 			if err := throughProxy(t, p, files); err == nil || !strings.Contains(err.Error(), "revoked") {
-				return fmt.Errorf("logging in with its certificate: %w", cmp.Or(err, errors.New("let in")))
+				return fmt.Errorf("logging in with its certificate: %w", cmp.Or(err, errors.New("the login succeeded")))
 			}
 			return nil
 		})
-		n2.Start() // its own copy of the state has it as a member
+		// The node's own replica of the cluster state still lists it as a member.
+		n2.Start()
 		if code := n2.WaitExit(); code != 0 || n2.PID(cluster.Postmaster) != 0 {
-			t.Errorf("started again it ends with code %d, postmaster %d", code, n2.PID(cluster.Postmaster))
+			t.Errorf("the removed node exited with code %d, postmaster %d", code, n2.PID(cluster.Postmaster))
 		}
 	})
 }
 
-// copyOf copies the files that make a node the superuser at PostgreSQL.
+// copyOf copies the certificates and keys with which a node logs in to PostgreSQL, and returns their new directory.
 func copyOf(t *testing.T, n *cluster.Node) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -206,7 +219,8 @@ func copyOf(t *testing.T, n *cluster.Node) string {
 	return dir
 }
 
-// throughProxy logs in as the superuser, always with the right password, over TLS at a node's proxy, with the certificate of a directory if one is given.
+// throughProxy logs in to a node's proxy over TLS as the superuser, with the correct password. It also presents the
+// client certificate in dir, unless dir is empty.
 func throughProxy(t *testing.T, n *cluster.Node, dir string) error {
 	t.Helper()
 	how := "sslmode=require"
@@ -237,10 +251,11 @@ func ok(t *testing.T, r cluster.Result) {
 	}
 }
 
-// senders are the processes that stream to standbys.
+// senders returns the process IDs of the primary's WAL senders.
 func senders(t *testing.T, c *cluster.Cluster) string {
 	t.Helper()
-	s, err := cluster.Query[string](c.WaitPrimary(0), cluster.Database, "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_replication")
+	const sql = "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_replication"
+	s, err := cluster.Query[string](c.WaitPrimary(0), cluster.Database, sql)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -47,13 +47,13 @@ func waitSetting(c *cluster.Cluster, n *cluster.Node, name, want string) {
 	})
 }
 
-// fails takes the primary's power and gives it back. The next one has to open.
+// fails powers off the primary of group 0, waits until the new primary accepts writes, and starts the old one again.
 func fails(c *cluster.Cluster) {
 	c.T.Helper()
 	old := c.WaitPrimary(0)
 	old.PowerOff()
 	next := c.WaitPrimary(0, old)
-	c.Eventually(next.Name+" takes writes", func() error {
+	c.Eventually(next.Name+" accepts writes", func() error {
 		_, err := cluster.Query[int](next, cluster.Database, "SELECT 1 FROM pg_logical_emit_message(true, 'x', 'y')")
 		return err
 	})
@@ -61,14 +61,15 @@ func fails(c *cluster.Cluster) {
 	c.WaitHealthy()
 }
 
-// TestSettings: what people write into PostgreSQL's files, or ask it, stops no failover and clones no standby.
+// TestSettings checks that edits to PostgreSQL's configuration and misleading queries neither prevent a failover nor
+// cause a standby to be cloned.
 func TestSettings(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
-	c.RunLimited(3, cluster.Subtest{Name: "words of its log", Run: func(t *testing.T) {
+	c.Run("a query imitates a log message", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := others(nodes, p)[0]
-		for begun := time.Now(); time.Since(begun) < 3*time.Second; {
+		for start := time.Now(); time.Since(start) < 3*time.Second; {
 			_, _ = cluster.Query[int](s, "postgres", `SELECT 1 FROM "has already been removed"`)
 			_, _ = cluster.Query[bool](s, "postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_wal_receiver")
 		}
@@ -76,12 +77,15 @@ func TestSettings(t *testing.T) {
 		if aside, _ := filepath.Glob(s.DataDir() + ".set-aside*"); len(aside) > 0 {
 			t.Errorf("the standby was cloned: %v", aside)
 		}
-	}}, cluster.Subtest{Name: "mistakes", Run: func(t *testing.T) {
+	})
+
+	c.Run("invalid lines in postgresql.conf", func(t *testing.T) {
 		for _, n := range nodes {
 			path := filepath.Join(n.DataDir(), "postgresql.conf")
 			old, err := os.ReadFile(path)
 			if err == nil {
-				err = os.WriteFile(path, append([]byte("no_such_setting = 1\nfsync = off\nrecovery_target_time = '2020-01-01 00:00:00+00'\n"), old...), 0o600)
+				const invalid = "no_such_setting = 1\nfsync = off\nrecovery_target_time = '2020-01-01 00:00:00+00'\n"
+				err = os.WriteFile(path, append([]byte(invalid), old...), 0o600)
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -90,28 +94,34 @@ func TestSettings(t *testing.T) {
 		fails(c)
 		p := c.WaitPrimary(0)
 		waitSetting(c, p, "fsync", "on")
-		c.Eventually("list names them", func() error {
+		c.Eventually("list reports the invalid lines", func() error {
 			r := p.CLI("list")
-			for _, want := range []string{"line 1 was commented out", "fsync = 'off' has no effect", "recovery_target_time"} {
+			for _, want := range []string{
+				"line 1 was commented out", "fsync = 'off' has no effect", "recovery_target_time",
+			} {
 				if !strings.Contains(r.Out, want) {
 					return fmt.Errorf("list does not say %q\n%s%s", want, r.Out, r.Err)
 				}
 			}
 			return nil
 		})
-	}}, cluster.Subtest{Name: "one taken out", Run: func(t *testing.T) {
+	})
+
+	c.Run("a parameter is removed", func(t *testing.T) {
 		setParameters(c, nodes, func(p map[string]string) { p["autovacuum_freeze_max_age"] = "300000000" })
 		if r := nodes[0].CLI("restart", "--group", "0", "--yes"); r.Code != 0 {
 			t.Fatalf("%s%s", r.Out, r.Err)
 		}
 		setParameters(c, nodes, func(p map[string]string) { delete(p, "autovacuum_freeze_max_age") })
 		fails(c)
-	}}, cluster.Subtest{Name: "limits up and down", Run: func(t *testing.T) {
+	})
+
+	c.Run("limits up and down", func(t *testing.T) {
 		for _, v := range []string{"150", "90"} {
 			setParameters(c, nodes, func(p map[string]string) { p["max_connections"] = v })
 			c.WaitState("the primary waits for a restart", func(st view.Status) error {
 				if g := st.State.Groups[0]; !st.State.Nodes[g.Lease.Holder].Report.PendingRestart {
-					return errors.New("nothing is pending there")
+					return errors.New("no restart is pending on the primary")
 				}
 				return nil
 			})
@@ -121,16 +131,19 @@ func TestSettings(t *testing.T) {
 			for _, n := range nodes {
 				waitSetting(c, n, "max_connections", v)
 			}
-			c.Eventually("nothing waits any more", func() error { return checkListOutput(t, nodes[0], "restart pending", false) })
+			c.Eventually("no restart is pending", func() error { return checkListOutput(t, nodes[0], "restart pending", false) })
 		}
-	}}, cluster.Subtest{Name: "a value that it does not start with", Run: func(t *testing.T) {
+	})
+
+	c.Run("a value that prevents startup", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		setParameters(c, []*cluster.Node{p}, func(p map[string]string) { p["unix_socket_group"] = "no_such_group" })
-		if r := p.CLI("restart", "--group", "0", "--yes"); r.Code == 0 || !strings.Contains(r.Out+r.Err, "unix_socket_group") {
-			t.Errorf("exit %d %s%s: it does not name the setting", r.Code, r.Out, r.Err)
+		r := p.CLI("restart", "--group", "0", "--yes")
+		if r.Code == 0 || !strings.Contains(r.Out+r.Err, "unix_socket_group") {
+			t.Errorf("exit %d %s%s: the output does not name the parameter", r.Code, r.Out, r.Err)
 		}
 		if now := c.WaitPrimary(0); now != p {
-			t.Errorf("%s is primary instead of %s, which starts with what it had", now.Name, p.Name)
+			t.Errorf("%s is primary instead of %s, which should have started with its previous value", now.Name, p.Name)
 		}
 		p.Stop()
 		cfg, err := config.Load(p.Config())
@@ -143,7 +156,9 @@ func TestSettings(t *testing.T) {
 		}
 		p.Start()
 		c.WaitHealthy()
-	}}, cluster.Subtest{Name: "another port", Run: func(t *testing.T) {
+	})
+
+	c.Run("another port", func(t *testing.T) {
 		for _, n := range nodes {
 			cfg, err := config.Load(n.Config())
 			if err != nil {
@@ -160,19 +175,26 @@ func TestSettings(t *testing.T) {
 				c.WaitHealthy()
 			}
 			listen("0.0.0.0:6499")
-			c.Eventually("list tells when it counts", func() error { return checkListOutput(t, n, "postgresql.listen is", true) })
+			c.Eventually("list reports the pending change", func() error {
+				return checkListOutput(t, n, "postgresql.listen is", true)
+			})
 			listen(was)
 		}
 		fails(c)
-	}}, cluster.Subtest{Name: "a missing library", Run: func(t *testing.T) {
+	})
+
+	c.Run("a missing library", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := others(nodes, p)[0]
-		setParameters(c, []*cluster.Node{s}, func(p map[string]string) { p["shared_preload_libraries"] = "no_such_library" })
+		setParameters(c, []*cluster.Node{s}, func(p map[string]string) {
+			p["shared_preload_libraries"] = "no_such_library"
+		})
 		s.Interrupt()
 		s.Start()
-		c.Eventually("list and explain say what it did not start with", func() error {
+		c.Eventually("list and explain name the missing library", func() error {
 			for _, args := range [][]string{{"list"}, {"explain", s.Name}} {
-				if r := p.CLI(args...); !strings.Contains(r.Out, "no_such_library") || !strings.Contains(r.Out, s.Name) {
+				r := p.CLI(args...)
+				if !strings.Contains(r.Out, "no_such_library") || !strings.Contains(r.Out, s.Name) {
 					return fmt.Errorf("%v: %s%s", args, r.Out, r.Err)
 				}
 			}
@@ -189,5 +211,5 @@ func TestSettings(t *testing.T) {
 		}
 		s.Start()
 		c.WaitHealthy()
-	}})
+	})
 }

@@ -17,14 +17,15 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestSlots: what a consumer of a permanent slot has not confirmed comes after a failover, too, and slots of nobody known are left alone.
+// TestSlots checks that the consumer of a permanent replication slot receives its unacknowledged changes after a
+// failover or a switchover, and that unmanaged slots are not dropped.
 func TestSlots(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	p.Exec(cluster.Database, "CREATE TABLE cdc (n int PRIMARY KEY)")
 
-	c.Run("made everywhere", func(t *testing.T) {
+	c.Run("created on every node", func(t *testing.T) {
 		for _, args := range [][]string{
 			{"slots", "add", "cdc", "--type", "logical", "--database", cluster.Database, "--plugin", "test_decoding"},
 			{"slots", "add", "archive", "--type", "physical"},
@@ -35,12 +36,13 @@ func TestSlots(t *testing.T) {
 		}
 		waitSlots(t, c, nodes)
 		c.Eventually("slots list shows them", func() error {
-			if r := p.CLI("slots", "list"); r.Code != 0 || strings.Count(r.Out, " cdc ") != 3 || strings.Count(r.Out, " archive ") != 3 {
+			r := p.CLI("slots", "list")
+			if r.Code != 0 || strings.Count(r.Out, " cdc ") != 3 || strings.Count(r.Out, " archive ") != 3 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil
 		})
-		if r := p.CLI("slots", "add", "m_mine"); r.Code != 2 || !strings.Contains(r.Err, "slots of standbys") {
+		if r := p.CLI("slots", "add", "m_custom"); r.Code != 2 || !strings.Contains(r.Err, "slots of standbys") {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 	})
@@ -51,29 +53,36 @@ func TestSlots(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close(context.Background())
-		if _, err := conn.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()", pgx.QueryExecModeSimpleProtocol); err != nil {
+		_, err = conn.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()", pgx.QueryExecModeSimpleProtocol)
+		if err != nil {
 			t.Fatal(err)
 		}
 		r := p.CLI("slots", "add", "late", "--type", "logical", "--database", cluster.Database, "--plugin", "test_decoding", "--wait", "8s")
-		if r.Code != 1 || !strings.Contains(r.Err, "does not exist on the primary yet") || !strings.Contains(r.Err, "waiting for open transactions") {
+		if r.Code != 1 || !strings.Contains(r.Err, "does not exist on the primary yet") ||
+			!strings.Contains(r.Err, "waiting for open transactions") {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		if _, err := conn.Exec(t.Context(), "ROLLBACK"); err != nil {
 			t.Fatal(err)
 		}
-		waitSlot(t, c, p, "it is made by itself", "1", "SELECT count(*)::text FROM pg_replication_slots WHERE slot_name = 'late' AND confirmed_flush_lsn IS NOT NULL")
+		waitSlot(t, c, p, "the slot is created without another command", "1",
+			"SELECT count(*)::text FROM pg_replication_slots "+
+				"WHERE slot_name = 'late' AND confirmed_flush_lsn IS NOT NULL")
 		if r := p.CLI("slots", "drop", "late"); r.Code != 0 {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
-		waitSlot(t, c, p, "it is dropped", "0", "SELECT count(*)::text FROM pg_replication_slots WHERE slot_name = 'late'")
+		waitSlot(t, c, p, "the slot is dropped", "0", "SELECT count(*)::text FROM pg_replication_slots WHERE slot_name = 'late'")
 	})
 
 	row := 0
 	insert := func() (n int) {
 		row++
-		c.Eventually("the new primary takes a row", func() error { // clients are let in a moment after it is known
-			_, err := cluster.Query[int](c.WaitPrimary(0), cluster.Database, fmt.Sprintf("INSERT INTO cdc VALUES (%d) ON CONFLICT DO NOTHING RETURNING 1", row))
-			if errors.Is(err, pgx.ErrNoRows) { // it was in before the answer was lost
+		// A new primary accepts connections shortly after it is announced.
+		c.Eventually("the new primary accepts an insert", func() error {
+			sql := fmt.Sprintf("INSERT INTO cdc VALUES (%d) ON CONFLICT DO NOTHING RETURNING 1", row)
+			_, err := cluster.Query[int](c.WaitPrimary(0), cluster.Database, sql)
+			// An earlier attempt inserted the row, but its response was lost.
+			if errors.Is(err, pgx.ErrNoRows) {
 				return nil
 			}
 			return err
@@ -106,16 +115,22 @@ func TestSlots(t *testing.T) {
 		waitSlots(t, c, nodes)
 	})
 
-	c.Run("lost, unknown and not wanted", func(t *testing.T) {
+	c.Run("lost, unmanaged and dropped slots", func(t *testing.T) {
 		p := c.WaitPrimary(0)
-		p.Exec("postgres", "SELECT pg_create_physical_replication_slot('stranger', true)", "SELECT pg_create_physical_replication_slot('citus_shard_move_slot_1', true)",
-			"ALTER SYSTEM SET max_slot_wal_keep_size = '1MB'", "ALTER SYSTEM SET wal_keep_size = 0", "SELECT pg_reload_conf()")
+		p.Exec("postgres",
+			"SELECT pg_create_physical_replication_slot('unmanaged', true)",
+			"SELECT pg_create_physical_replication_slot('citus_shard_move_slot_1', true)",
+			"ALTER SYSTEM SET max_slot_wal_keep_size = '1MB'",
+			"ALTER SYSTEM SET wal_keep_size = 0",
+			"SELECT pg_reload_conf()")
 		for range 4 {
 			p.Exec("postgres", "SELECT pg_logical_emit_message(true, 'x', 'y')", "SELECT pg_switch_wal()", "CHECKPOINT")
 		}
-		c.Eventually("list tells of the slot that was lost, by its owner", func() error {
+		c.Eventually("list reports the lost slots, except the slot of Citus", func() error {
 			r := p.CLI("list")
-			if !strings.Contains(r.Out, "slot cdc: the WAL that it needs has been removed") || !strings.Contains(r.Out, "slot stranger, which Matriarch does not manage, has lost") || strings.Contains(r.Out, "citus_shard") {
+			if !strings.Contains(r.Out, "slot cdc: the WAL that it needs has been removed") ||
+				!strings.Contains(r.Out, "slot unmanaged, which Matriarch does not manage, has lost") ||
+				strings.Contains(r.Out, "citus_shard") {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
@@ -124,8 +139,10 @@ func TestSlots(t *testing.T) {
 		if r := p.CLI("slots", "reset", "cdc"); r.Code != 0 {
 			t.Fatalf("%s%s", r.Out, r.Err)
 		}
-		waitSlot(t, c, p, "cdc and archive are made anew, the others stay", "2 ok, 2 left", `SELECT count(*) FILTER (WHERE slot_name IN ('cdc', 'archive') AND wal_status <> 'lost') || ' ok, '
-			|| count(*) FILTER (WHERE slot_name IN ('stranger', 'citus_shard_move_slot_1')) || ' left' FROM pg_replication_slots`)
+		waitSlot(t, c, p, "cdc and archive are recreated, and the other slots remain", "2 ok, 2 left", `
+			SELECT count(*) FILTER (WHERE slot_name IN ('cdc', 'archive') AND wal_status <> 'lost') || ' ok, '
+				|| count(*) FILTER (WHERE slot_name IN ('unmanaged', 'citus_shard_move_slot_1')) || ' left'
+			FROM pg_replication_slots`)
 		for _, name := range []string{"cdc", "archive"} {
 			if r := p.CLI("slots", "drop", name); r.Code != 0 {
 				t.Fatalf("%s%s", r.Out, r.Err)
@@ -138,17 +155,19 @@ func TestSlots(t *testing.T) {
 	})
 }
 
-// consume reads the slot as its consumer does, which gets these rows and no others, and confirms them.
+// consume reads and acknowledges the changes of the slot cdc, and checks that they are exactly the given rows.
 func consume(t *testing.T, p *cluster.Node, want ...int) {
 	t.Helper()
-	text, err := cluster.Query[string](p, cluster.Database, `SELECT coalesce(string_agg((regexp_match(data, 'n\[integer\]:(\d+)'))[1], ' '), '')
+	text, err := cluster.Query[string](p, cluster.Database, `
+		SELECT coalesce(string_agg((regexp_match(data, 'n\[integer\]:(\d+)'))[1], ' '), '')
 		FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table public.cdc:%'`)
 	if got := strings.Fields(text); err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Errorf("the consumer on %s got %v (%v), want %v", p.Name, got, err, want)
 	}
 }
 
-// waitSlots waits until every node has both slots, standbys so that they could be promoted at once, as far as the primary has come.
+// waitSlots waits until every standby has both slots, and its copy of cdc has reached the primary's position and
+// would be usable after a promotion.
 func waitSlots(t *testing.T, c *cluster.Cluster, nodes []*cluster.Node) {
 	t.Helper()
 	p := c.WaitPrimary(0)
@@ -167,17 +186,19 @@ func waitSlots(t *testing.T, c *cluster.Cluster, nodes []*cluster.Node) {
 	}
 	for _, n := range others(nodes, p) {
 		c.Eventually("the slots are on "+n.Name, func() error {
-			if is := c.WaitPrimary(0); is != p { // nobody asked for that: one that takes over before its copy is whole drops it
-				t.Fatalf("%s took over from %s while the copies were awaited", is.Name, p.Name)
+			// A standby that is promoted before its copy is complete drops the slot, so waiting would be pointless.
+			if current := c.WaitPrimary(0); current != p {
+				t.Fatalf("%s unexpectedly replaced %s before the slots were copied", current.Name, p.Name)
 			}
 			return check(c, p, n, at)
 		})
 	}
 }
 
-// copied: the node has said of the present epoch that its copy is whole.
+// copied returns nil if the standby has both slots, and has recorded in the current epoch that its copy is complete.
 func copied(c *cluster.Cluster, _, n *cluster.Node, at string) error {
-	have, err := cluster.Query[int](n, "postgres", "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive' OR slot_name = 'cdc' AND confirmed_flush_lsn >= '"+at+"'")
+	have, err := cluster.Query[int](n, "postgres", "SELECT count(*) FROM pg_replication_slots "+
+		"WHERE slot_name = 'archive' OR slot_name = 'cdc' AND confirmed_flush_lsn >= '"+at+"'")
 	if err != nil || have != 2 {
 		return fmt.Errorf("%d of 2 (%w)", have, err)
 	}
@@ -192,15 +213,17 @@ func copied(c *cluster.Cluster, _, n *cluster.Node, at string) error {
 		err = json.Unmarshal(b, &local)
 	}
 	if err != nil || local.Ready.Epoch != c.GroupState(0).Epoch || len(local.Ready.Names) != 1 {
-		return fmt.Errorf("the copy of cdc is not whole: %s %w", b, err)
+		return fmt.Errorf("the copy of cdc is not complete: %s %w", b, err)
 	}
 	return nil
 }
 
-// copiedByPostgres: a new copy waits until the slot's consumer has gone beyond what the standby has.
+// copiedByPostgres returns nil if PostgreSQL (17 or later) has synchronized the slot to the standby. It first
+// advances the slot, because a new copy stays temporary until the consumer has passed the standby's position.
 func copiedByPostgres(_ *cluster.Cluster, p, n *cluster.Node, at string) error {
 	p.Exec(cluster.Database, "CHECKPOINT", "SELECT count(*) FROM pg_logical_slot_get_changes('cdc', NULL, NULL)")
-	have, err := cluster.Query[int](n, "postgres", "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive' OR slot_name = 'cdc' AND confirmed_flush_lsn >= '"+at+
+	have, err := cluster.Query[int](n, "postgres", "SELECT count(*) FROM pg_replication_slots "+
+		"WHERE slot_name = 'archive' OR slot_name = 'cdc' AND confirmed_flush_lsn >= '"+at+
 		"' AND synced AND NOT temporary AND invalidation_reason IS NULL")
 	if err != nil || have != 2 {
 		return fmt.Errorf("%d of 2 (%w)", have, err)

@@ -14,7 +14,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// succeeds runs a command that has to, and returns all that it prints.
+// succeeds runs a command that must succeed, and returns its standard output and standard error.
 func succeeds(c *cluster.Cluster, n *cluster.Node, args ...string) string {
 	c.T.Helper()
 	r := n.CLI(args...)
@@ -24,7 +24,7 @@ func succeeds(c *cluster.Cluster, n *cluster.Node, args ...string) string {
 	return r.Out + r.Err
 }
 
-// comesTrue waits for a condition in SQL.
+// comesTrue waits until an SQL expression is true.
 func comesTrue(c *cluster.Cluster, n *cluster.Node, sql string, args ...any) {
 	c.T.Helper()
 	c.Eventually(n.Name+": "+sql, func() error {
@@ -36,7 +36,7 @@ func comesTrue(c *cluster.Cluster, n *cluster.Node, sql string, args ...any) {
 	})
 }
 
-// postgresFolder makes a folder that belongs to PostgreSQL's account.
+// postgresFolder creates a directory that PostgreSQL's account owns.
 func postgresFolder(c *cluster.Cluster, name string) string {
 	c.T.Helper()
 	dir := filepath.Join(c.Dir, name)
@@ -51,7 +51,7 @@ func postgresFolder(c *cluster.Cluster, name string) string {
 	return dir
 }
 
-// waitCloned waits until the cluster is healthy with a clone whose source begins with from.
+// waitCloned waits until the node is cloned and the cluster is healthy. The name of the source must start with from.
 func waitCloned(c *cluster.Cluster, n *cluster.Node, from string) {
 	c.T.Helper()
 	c.Eventually(n.Name+" is cloned", func() error {
@@ -67,7 +67,7 @@ func waitCloned(c *cluster.Cluster, n *cluster.Node, from string) {
 	c.WaitHealthy()
 }
 
-// outrun has the primary remove all WAL that it has now.
+// outrun generates WAL until the primary has removed its current segment.
 func outrun(c *cluster.Cluster, p *cluster.Node) {
 	c.T.Helper()
 	name, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
@@ -78,13 +78,13 @@ func outrun(c *cluster.Cluster, p *cluster.Node) {
 		writeSegments(p, 1)
 		p.Exec("postgres", "CHECKPOINT")
 		if _, err := os.Stat(filepath.Join(p.DataDir(), "pg_wal", name)); err == nil {
-			return errors.New("it is there")
+			return errors.New("the segment still exists")
 		}
 		return nil
 	})
 }
 
-// steered is directory.sh with a way to hold or fail each verb.
+// steered is the backup script directory.sh with hooks that can block or fail each of its subcommands.
 type steered struct {
 	c   *cluster.Cluster
 	dir string
@@ -105,25 +105,27 @@ eval "$(cat "$BACKUP_DIR/$1" 2>/dev/null)"
 	return s
 }
 
-// before has a verb begin with a command of the shell.
-func (s steered) before(verb, command string) (undo func()) {
-	path := filepath.Join(s.dir, verb)
-	if err := errors.Join(os.RemoveAll(filepath.Join(s.dir, "held")), os.WriteFile(path, []byte(command), 0o644)); err != nil {
+// before makes the script run a shell command at the start of the given subcommand.
+func (s steered) before(subcommand, command string) (undo func()) {
+	path := filepath.Join(s.dir, subcommand)
+	marker := filepath.Join(s.dir, "held")
+	if err := errors.Join(os.RemoveAll(marker), os.WriteFile(path, []byte(command), 0o644)); err != nil {
 		s.c.T.Fatal(err)
 	}
 	return func() { _ = os.Remove(path) }
 }
 
-// holdClone begins a clone from a backup, which stands still at a verb.
-func (s steered) holdClone(n *cluster.Node, verb string, flags ...string) (release func()) {
-	release = s.before(verb, "hold "+verb)
+// holdClone starts a clone from a backup, and waits until the script blocks in the given subcommand.
+func (s steered) holdClone(n *cluster.Node, subcommand string, flags ...string) (release func()) {
+	release = s.before(subcommand, "hold "+subcommand)
 	succeeds(s.c, n, append([]string{"reinit", n.Name, "--from-backup", "--yes"}, flags...)...)
-	s.c.Eventually("the clone has come to "+verb, func() error { return os.Remove(filepath.Join(s.dir, "held")) })
+	s.c.Eventually("the clone has reached "+subcommand, func() error { return os.Remove(filepath.Join(s.dir, "held")) })
 	return release
 }
 
-// TestStandbyFromBackup: the backup is of an older timeline, the primary no longer has the WAL since, the old data is deleted first, and the host dies
-// in the middle. The standby streams all the same, without a second clone, and can take over.
+// TestStandbyFromBackup clones a standby from a backup of an older timeline, after the primary has removed the WAL
+// since that backup. The old data is deleted first, and the host loses power during the clone. The standby must still
+// start streaming, without a further clone from the primary, and must be promotable.
 func TestStandbyFromBackup(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -136,7 +138,8 @@ func TestStandbyFromBackup(t *testing.T) {
 	c.WaitHealthy()
 	p.Exec("postgres", "ALTER SYSTEM SET geqo_effort = 7")
 
-	release := repo.before("get", `case $2 in *.history) ;; *) mkdir "$BACKUP_DIR/first" || hold get ;; esac`) // at the second segment
+	// The script blocks at the second WAL segment.
+	release := repo.before("get", `case $2 in *.history) ;; *) mkdir "$BACKUP_DIR/first" || hold get ;; esac`)
 	succeeds(c, s, "reinit", s.Name, "--from-backup", "--yes", "--one-copy")
 	c.Eventually("list shows the replay", func() error {
 		if out := p.CLI("list").Out; !strings.Contains(out, s.Name+": replaying WAL [") {
@@ -145,18 +148,19 @@ func TestStandbyFromBackup(t *testing.T) {
 		return os.Remove(filepath.Join(repo.dir, "held"))
 	})
 	if _, err := os.Stat(s.DataDir()); err == nil {
-		t.Error("the old data is there beside the new")
+		t.Error("the old data directory was not deleted before the clone")
 	}
 	s.PowerOff()
 	release()
 	release = repo.before("get", "hold get")
 	s.Start()
-	c.Eventually("the clone has begun anew", func() error { return os.Remove(filepath.Join(repo.dir, "held")) })
-	outrun(c, p) // the node's slot does not keep it
+	c.Eventually("the clone has restarted", func() error { return os.Remove(filepath.Join(repo.dir, "held")) })
+	// The node's replication slot does not retain this WAL.
+	outrun(c, p)
 	release()
 	waitCloned(c, s, "backup ")
 	if left, _ := filepath.Glob(s.DataDir() + ".*"); len(left) > 0 {
-		t.Errorf("beside the data directory: %v", left)
+		t.Errorf("files are left next to the data directory: %v", left)
 	}
 	comesTrue(c, s, "current_setting('geqo_effort') = '7'")
 
@@ -167,7 +171,8 @@ func TestStandbyFromBackup(t *testing.T) {
 	succeeds(c, s, "backup", "verify")
 }
 
-// TestBackupFailsAClone: a member takes the place of a backup that fails, and the old data counts in an election until the new is complete.
+// TestBackupFailsAClone checks that a clone falls back to a member if the backup is unusable, and that the old data
+// counts in an election until the clone is complete.
 func TestBackupFailsAClone(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -180,14 +185,15 @@ func TestBackupFailsAClone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, tc := range []struct{ verb, command, says string }{
+	for _, tc := range []struct{ subcommand, command, want string }{
 		{"restore", "echo damaged >&2; exit 1", "damaged"},
 		{"get", "[ $2 != " + lost + " ] || exit 44", "the archived WAL ends at"},
 		{"get", "echo unreachable >&2; exit 1", "unreachable"},
 		{"restore", "echo 'echo disk full >&2; exit 1' >$BACKUP_DIR/push", "disk full"},
 	} {
-		undo := repo.before(tc.verb, tc.command)
-		if out := succeeds(c, p, "reinit", s.Name, "--from-backup", "--wait", "--yes"); !strings.Contains(out, "was cloned from "+p.Name) || !strings.Contains(out, tc.says) {
+		undo := repo.before(tc.subcommand, tc.command)
+		out := succeeds(c, p, "reinit", s.Name, "--from-backup", "--wait", "--yes")
+		if !strings.Contains(out, "was cloned from "+p.Name) || !strings.Contains(out, tc.want) {
 			t.Errorf("%+v: %s", tc, out)
 		}
 		undo()
@@ -205,7 +211,8 @@ func TestBackupFailsAClone(t *testing.T) {
 	w.Check()
 }
 
-// TestDiskForOneCopy: a standby that has fallen too far behind keeps its data on a disk that is too small for two, until the setting lets it go.
+// TestDiskForOneCopy checks a standby that needs a new clone, on a disk that is too small for two data directories.
+// The standby must retain its old data until replica_one_copy allows it to delete the data first.
 func TestDiskForOneCopy(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -220,7 +227,9 @@ func TestDiskForOneCopy(t *testing.T) {
 	c.JoinArbiter("vote")
 	c.WaitHealthy()
 	ts := postgresFolder(c, "ts")
-	p.Exec(cluster.Database, "CREATE TABLESPACE ts LOCATION '"+ts+"'", "CREATE TABLE large TABLESPACE ts AS SELECT n, repeat('x', 1000) FROM generate_series(1, 10000) n")
+	p.Exec(cluster.Database,
+		"CREATE TABLESPACE ts LOCATION '"+ts+"'",
+		"CREATE TABLE large TABLESPACE ts AS SELECT n, repeat('x', 1000) FROM generate_series(1, 10000) n")
 	s := joinWith(c, "n2", "--tablespace-map", ts+"="+disk)
 	waitCloned(c, s, p.Name)
 	if err := unix.Mount("none", disk, "tmpfs", unix.MS_REMOUNT, "size=16m"); err != nil {
@@ -235,8 +244,9 @@ func TestDiskForOneCopy(t *testing.T) {
 	s.PowerOff()
 	outrun(c, p)
 	s.Start()
-	c.Eventually("the standby lacks room", func() error {
-		if st, err := s.Status(); err != nil || st.Self == nil || !strings.Contains(st.Self.LastFailure, "not enough free space") {
+	c.Eventually("the standby reports too little free space", func() error {
+		st, err := s.Status()
+		if err != nil || st.Self == nil || !strings.Contains(st.Self.LastFailure, "not enough free space") {
 			return errors.Join(err, fmt.Errorf("%+v", st.Self))
 		}
 		return nil
@@ -249,7 +259,7 @@ func TestDiskForOneCopy(t *testing.T) {
 func joinWith(c *cluster.Cluster, name string, flags ...string) *cluster.Node {
 	c.T.Helper()
 	n := c.NewNode(name, 0)
-	c.Eventually("the cluster takes "+name, func() error {
+	c.Eventually("the cluster admits "+name, func() error {
 		if r := n.JoinOnly(c.Token, c.Nodes[0].Peer(), flags...); r.Code != 0 {
 			return errors.New(r.Err)
 		}

@@ -12,15 +12,16 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestSpentEpoch: an agent makes its sentinel refuse an epoch and is killed before it gives the lease back. The one after it does.
+// TestSpentEpoch simulates an agent that is killed after it made its sentinel refuse an epoch, but before it released
+// the lease. The restarted agent must release the lease.
 func TestSpentEpoch(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w, old := c.Write(0), c.WaitPrimary(0)
-	// The agents that are killed shall cost no election, nor the lease.
+	// Killing the standbys' agents must cause neither a Raft election nor the loss of the lease.
 	mustRun(t, old, "config", "set", "leader_avoid=false")
 	mustRun(t, old, "config", "set", "--group", "0", "early_failover=false")
-	c.Eventually(old.Name+" leads", func() error {
+	c.Eventually(old.Name+" is the Raft leader", func() error {
 		if c.Leader() == old {
 			return nil
 		}
@@ -28,14 +29,14 @@ func TestSpentEpoch(t *testing.T) {
 		return fmt.Errorf("exit %d %s", r.Code, r.Err)
 	})
 	epoch := c.GroupState(0).Epoch
-	spent := fsm.Epoch{Inc: epoch.Inc, N: epoch.N + 1}
+	retired := fsm.Epoch{Inc: epoch.Inc, N: epoch.N + 1}
 	for _, n := range others(nodes, old) {
 		n.Kill9(cluster.Agent)
 		s, err := fence.Dial(t.Context(), n.Socket())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.RetireEpoch(t.Context(), fence.Epoch(spent)); err != nil {
+		if err := s.RetireEpoch(t.Context(), fence.Epoch(retired)); err != nil {
 			t.Fatal(err)
 		}
 		_ = s.Close()
@@ -43,22 +44,25 @@ func TestSpentEpoch(t *testing.T) {
 		c.WaitHealthy()
 	}
 	old.PowerOff()
-	p := waitNextPrimary(c, spent)
+	p := waitNextPrimary(c, retired)
 	w.WaitAck()
-	told := false
+	explained := false
 	for _, h := range c.State().History[0] {
-		told = told || h.Kind == "released" && h.Epoch == spent && strings.Contains(wording.Describe(h.Reason), "refuses a promotion in this epoch")
+		released := h.Kind == "released" && h.Epoch == retired
+		if released && strings.Contains(wording.Describe(h.Reason), "refuses a promotion in this epoch") {
+			explained = true
+		}
 	}
-	if !told {
-		t.Errorf("the history does not tell why %s was given back: %+v", spent, c.State().History[0])
+	if !explained {
+		t.Errorf("the history does not explain why epoch %s was released: %+v", retired, c.State().History[0])
 	}
 	for _, m := range c.State().Nodes {
 		if m.Report.Conditions.Has(fsm.CannotPromote) {
-			t.Errorf("%s may not become primary: %s", m.Name, m.Report.Conditions)
+			t.Errorf("%s cannot be promoted: %s", m.Name, m.Report.Conditions)
 		}
 	}
 	if p == old {
-		t.Errorf("%s is off, and primary", p.Name)
+		t.Errorf("%s is the primary although it is powered off", p.Name)
 	}
 	old.Start()
 	c.WaitHealthy()

@@ -16,16 +16,17 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestKindsOfStandbys takes a cascading, an archive-only and a delayed standby through the loss of the relay, a switchover, restarts and a failover.
-// None is cloned on the way, and the delayed one never shows the mistake.
+// TestKindsOfStandbys runs a cascading, an archive-only and a delayed standby through the loss of the upstream
+// standby, a failover, a switchover and restarts. None of them may be cloned, and the delayed standby must not apply
+// changes early.
 func TestKindsOfStandbys(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	more := c.Join(0, "n4", "n5")
-	p, relay, leaf, cold, late := nodes[0], nodes[1], nodes[2], more[0], more[1]
+	p, relay, leaf, archiveOnly, delayed := nodes[0], nodes[1], nodes[2], more[0], more[1]
 	c.WaitHealthy()
 	newArchiveDir(c)
-	holds := func(n *cluster.Node, sql string, args ...any) {
+	waitTrue := func(n *cluster.Node, sql string, args ...any) {
 		t.Helper()
 		c.Eventually(fmt.Sprint(n.Name, ": ", sql, args), func() error {
 			yes, err := cluster.Query[bool](n, "postgres", sql, args...)
@@ -35,18 +36,19 @@ func TestKindsOfStandbys(t *testing.T) {
 			return err
 		})
 	}
-	shows := func(text string) {
+	waitListed := func(text string) {
 		t.Helper()
-		c.Eventually("list says "+text, func() error { return checkListOutput(t, leaf, text, true) })
+		c.Eventually("list shows "+text, func() error { return checkListOutput(t, leaf, text, true) })
 	}
 	const from = "SELECT sender_host = $1 AND status = 'streaming' FROM pg_stat_wal_receiver"
 	round := 0
-	settled := func(upstream, confirmer *cluster.Node) {
+	waitSettled := func(upstream, syncStandby *cluster.Node) {
 		t.Helper()
-		holds(leaf, from, upstream.IP)
+		waitTrue(leaf, from, upstream.IP)
 		c.WaitState("the cluster is healthy", func(st view.Status) error {
 			sync := st.State.Groups[0].Sync
-			if problems := view.NewCluster(st).HealthProblems; len(problems) > 0 || !sync.Has(confirmer.ID()) || sync.Has(cold.ID()) || sync.Has(late.ID()) {
+			problems := view.NewCluster(st).HealthProblems
+			if len(problems) > 0 || !sync.Has(syncStandby.ID()) || sync.Has(archiveOnly.ID()) || sync.Has(delayed.ID()) {
 				return fmt.Errorf("%v, %+v", problems, sync)
 			}
 			return nil
@@ -54,41 +56,45 @@ func TestKindsOfStandbys(t *testing.T) {
 		round++
 		now := c.WaitPrimary(0)
 		now.Exec("postgres", fmt.Sprint("UPDATE public.t SET n = ", round), "SELECT pg_switch_wal()")
-		holds(leaf, "SELECT n = $1 FROM public.t", round)
-		holds(cold, "SELECT n = $1 AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver) FROM public.t", round)
-		holds(late, "SELECT n = 0 FROM public.t")
-		holds(now, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(cold.ID()))
+		waitTrue(leaf, "SELECT n = $1 FROM public.t", round)
+		waitTrue(archiveOnly, "SELECT n = $1 AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver) FROM public.t", round)
+		waitTrue(delayed, "SELECT n = 0 FROM public.t")
+		waitTrue(now, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(archiveOnly.ID()))
 	}
 	p.Exec("postgres", "CREATE TABLE public.t AS SELECT 0 AS n")
-	holds(late, "SELECT n = 0 FROM public.t")
+	waitTrue(delayed, "SELECT n = 0 FROM public.t")
 	retag(t, leaf, func(tags *config.Tags) { tags.ReplicateFrom = relay.Name })
-	retag(t, cold, func(tags *config.Tags) { tags.NoStream = true })
-	retag(t, late, func(tags *config.Tags) { tags.NoFailover = true })
-	mustRun(t, p, "config", "set", "--node", late.Name, "-p", "recovery_min_apply_delay=1h")
+	retag(t, archiveOnly, func(tags *config.Tags) { tags.NoStream = true })
+	retag(t, delayed, func(tags *config.Tags) { tags.NoFailover = true })
+	mustRun(t, p, "config", "set", "--node", delayed.Name, "-p", "recovery_min_apply_delay=1h")
 	for _, text := range []string{"streaming from n2", string(fsm.StateArchiveRecovery), "delayed by 1h"} {
-		shows(text)
+		waitListed(text)
 	}
-	settled(relay, relay)
-	holds(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(leaf.ID()), currentLSN(t, p).String())
+	waitSettled(relay, relay)
+	waitTrue(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(leaf.ID()), currentLSN(t, p).String())
 	for url, want := range map[string]int{
-		leaf.API() + "/replica": 200, leaf.API() + "/quorum": 503, late.API() + "/replica": 503,
-		cold.API() + "/replica?replication_state=in+archive+recovery": 200, cold.API() + "/replica?replication_state=streaming": 503,
+		leaf.API() + "/replica":    200,
+		leaf.API() + "/quorum":     503,
+		delayed.API() + "/replica": 503,
+		archiveOnly.API() + "/replica?replication_state=in+archive+recovery": 200,
+		archiveOnly.API() + "/replica?replication_state=streaming":           503,
 	} {
 		c.Eventually(url, func() error { return answersWith(url, want) })
 	}
 	if out := p.CLI("topology").Out; !strings.Contains(out, "|   `-- n3") {
 		t.Errorf("n3 is not below n2:\n%s", out)
 	}
-	if r := p.CLI("switchover", "--group", "0", "--candidate", leaf.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Out+r.Err, "replicatefrom") {
+	r := p.CLI("switchover", "--group", "0", "--candidate", leaf.Name, "--yes")
+	if r.Code == 0 || !strings.Contains(r.Out+r.Err, "replicatefrom") {
 		t.Errorf("a switchover to a cascading standby: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 
-	t.Log("the relay is lost, and comes back")
+	t.Log("the upstream standby fails and returns")
 	relay.PowerOff()
-	holds(leaf, from, p.IP)
-	shows("n3 streams from the primary, not from n2")
+	waitTrue(leaf, from, p.IP)
+	waitListed("n3 streams from the primary, not from n2")
 	relay.Start()
-	settled(relay, relay)
+	waitSettled(relay, relay)
 
 	t.Log("the primary is lost, and only the delayed standby has its last WAL")
 	w := c.Write(0)
@@ -101,37 +107,38 @@ func TestKindsOfStandbys(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.Exec("postgres", "SET synchronous_commit = local", "CREATE TABLE public.lost ()")
-	holds(late, "SELECT pg_last_wal_receive_lsn() >= $1::pg_lsn", currentLSN(t, p).String())
+	waitTrue(delayed, "SELECT pg_last_wal_receive_lsn() >= $1::pg_lsn", currentLSN(t, p).String())
 	p.PowerOff()
 	next := c.WaitPrimary(0, p)
 	w.WaitAck()
 	p.Start()
-	shows("n5 has set aside (renamed, not deleted) 1 copy")
-	shows("replaying, delayed by 1h")
-	c.WaitState("the former primary confirms commits", func(st view.Status) error {
+	waitListed("n5 has set aside (renamed, not deleted) 1 copy")
+	waitListed("replaying, delayed by 1h")
+	c.WaitState("the former primary is a synchronous standby", func(st view.Status) error {
 		if sync := st.State.Groups[0].Sync; !sync.Target().Has(p.ID()) || sync.IsJoint() {
 			return fmt.Errorf("%+v", sync)
 		}
 		return nil
 	})
-	holds(next, "SELECT count(*) = 0 FROM pg_replication_slots WHERE starts_with(slot_name, $1)", pgconf.RelayPrefix)
+	waitTrue(next, "SELECT count(*) = 0 FROM pg_replication_slots WHERE starts_with(slot_name, $1)", pgconf.RelayPrefix)
 
 	t.Log("a switchover, and restarts")
 	mustRun(t, p, "switchover", "--group", "0", "--candidate", p.Name, "--yes")
-	settled(relay, relay)
+	waitSettled(relay, relay)
 	mustRun(t, p, "restart", "--role", "standby", "--yes")
-	settled(relay, relay)
+	waitSettled(relay, relay)
 
 	t.Log("all become ordinary standbys")
 	retag(t, leaf, func(tags *config.Tags) { tags.ReplicateFrom = "" })
-	retag(t, cold, func(tags *config.Tags) { tags.NoStream = false })
-	mustRun(t, p, "config", "set", "--node", late.Name, "-p", "recovery_min_apply_delay=0")
+	retag(t, archiveOnly, func(tags *config.Tags) { tags.NoStream = false })
+	mustRun(t, p, "config", "set", "--node", delayed.Name, "-p", "recovery_min_apply_delay=0")
 	c.WaitHealthy()
 	w.Check()
-	holds(late, "SELECT n = $1 AND to_regclass('public.lost') IS NULL FROM public.t", round)
-	holds(relay, "SELECT count(*) = 0 FROM pg_replication_slots")
-	for _, n := range []*cluster.Node{leaf, cold, late} {
-		if log := n.Log(); strings.Contains(log, "R310") || strings.Contains(log, "R312") || strings.Contains(log, "R320") {
+	waitTrue(delayed, "SELECT n = $1 AND to_regclass('public.lost') IS NULL FROM public.t", round)
+	waitTrue(relay, "SELECT count(*) = 0 FROM pg_replication_slots")
+	for _, n := range []*cluster.Node{leaf, archiveOnly, delayed} {
+		log := n.Log()
+		if strings.Contains(log, "R310") || strings.Contains(log, "R312") || strings.Contains(log, "R320") {
 			t.Errorf("%s was cloned or rewound", n.Name)
 		}
 	}

@@ -33,15 +33,15 @@ type intruder struct {
 	c              *cluster.Cluster
 	stolen, target *cluster.Node
 
-	// ways are the means of access that the intruder has planted. Each returns nil while it works.
+	// ways are the kinds of access that the intruder has planted. Each function returns nil while the access works.
 	ways map[string]func() error
 	// loginToken and joinToken are unused. They are tried only at the end, because a use consumes them.
 	loginToken, joinToken string
-	caKeys, passwords     []string // that the intruder knows
+	caKeys, passwords     []string // the secrets that the intruder knows
 }
 
 // TestStolenNode plants every kind of access with a stolen node's keys, and then follows the procedure in
-// docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder rests meanwhile.
+// docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing during the procedure.
 func TestStolenNode(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -49,7 +49,7 @@ func TestStolenNode(t *testing.T) {
 	x := &intruder{c: c, stolen: others(nodes, primary)[0], target: primary, ways: map[string]func() error{}}
 	remaining := others(nodes, x.stolen)
 
-	c.Run("the intruder plants", func(t *testing.T) {
+	c.Run("the intruder plants access", func(t *testing.T) {
 		x.plantInPostgres()
 		x.plantInState()
 		x.plantSecrets(nodes)
@@ -94,12 +94,12 @@ func TestStolenNode(t *testing.T) {
 			}
 		}
 		if r := primary.CLI("config", "rollback"); r.Code == 0 || !strings.Contains(r.Err, "planted") {
-			t.Errorf("a rollback does not ask: exit %d %s%s", r.Code, r.Out, r.Err)
+			t.Errorf("a rollback does not ask for confirmation: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		c.WaitHealthy()
 	})
 
-	c.Run("stop all servers at once", func(t *testing.T) {
+	c.Run("stop all servers at the same time", func(t *testing.T) {
 		// The standby stops first, so that the primary does not switch over.
 		for _, n := range append(others(remaining, primary), primary) {
 			n.Interrupt()
@@ -113,7 +113,7 @@ func TestStolenNode(t *testing.T) {
 			n.Start()
 		}
 		c.WaitHealthy()
-		// The stop has ended all web sessions. This one shows that the rotation ends them too.
+		// The stop has terminated all web sessions. A new session shows that the rotation terminates them too.
 		x.plantWebSession("a forged web session", others(remaining, primary)[0])
 		c.Eventually("the forged web session works", x.ways["a forged web session"])
 	})
@@ -149,7 +149,7 @@ func TestStolenNode(t *testing.T) {
 		}
 		for _, n := range remaining {
 			if all := trusted(t, n); len(all) != 1 || slices.Contains(x.caKeys, x.readCAKey(n)) {
-				t.Errorf("%s trusts %v, and the intruder has a key of that", n.Name, all)
+				t.Errorf("%s trusts %v, and the intruder has the key of one of them", n.Name, all)
 			}
 			for name, password := range x.readPasswords(n) {
 				if slices.Contains(x.passwords, password) {
@@ -172,9 +172,9 @@ func (x *intruder) run(args ...string) string {
 	x.c.T.Helper()
 	r := x.stolen.CLI(append([]string{"-o", "json"}, args...)...)
 	ok(x.c.T, r)
-	var made struct{ Token string }
-	x.must(json.Unmarshal([]byte(r.Out), &made))
-	return made.Token
+	var created struct{ Token string }
+	x.must(json.Unmarshal([]byte(r.Out), &created))
+	return created.Token
 }
 
 func (x *intruder) readCAKey(n *cluster.Node) string {
@@ -197,7 +197,7 @@ func (x *intruder) publicCAs() []byte {
 	return cas
 }
 
-// retarget returns a token that accepts the target's present CA.
+// retarget returns a token that accepts the target's current CA.
 func (x *intruder) retarget(text string) pki.Token {
 	token, err := pki.ParseToken(text)
 	x.must(err)
@@ -221,7 +221,7 @@ func (x *intruder) logIn(text string) (func() error, error) {
 	}, err
 }
 
-// forge signs a certificate for the node as with the CA that the stolen node has now. It returns a function that makes
+// forge signs a certificate for the given node with the stolen node's current CA. It returns a function that creates
 // clients with that certificate.
 func (x *intruder) forge(as *cluster.Node) func() *admin.Client {
 	ca, err := identity.Dir(x.stolen.Dir).CA()

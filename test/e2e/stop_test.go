@@ -13,19 +13,21 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestOrderlyStop stops nodes of a group of two as systemctl stop does: no commit waits for who is gone, and everything comes back.
+// TestOrderlyStop stops the nodes of a two-node group as systemctl stop does. No commit may wait for a stopped node,
+// and all nodes must recover when they are started again.
 func TestOrderlyStop(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	a := c.Bootstrap("a1")
 	b := c.Join(0, "a2")[0]
-	c.Join(1, "b1") // a majority without one of the two
+	// The third node preserves the Raft majority while one of the other two is down.
+	c.Join(1, "b1")
 	c.WaitHealthy()
 	w := c.Write(0)
 	nodes := []*cluster.Node{a, b}
 
-	c.Run("the primary hands over", func(t *testing.T) {
+	c.Run("the primary switches over", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		to, at := others(nodes, old)[0], time.Now()
 		old.Interrupt()
@@ -33,9 +35,10 @@ func TestOrderlyStop(t *testing.T) {
 			t.Fatalf("the primary is %s, not %s", p.Name, to.Name)
 		}
 		if log := old.Log(); strings.Contains(log, "could not switch over before shutdown") {
-			t.Log("no leader answered in time on this machine: that it was a switchover is not judged")
-		} else if op := c.GroupState(0).LastOp; op == nil || !op.Succeeded() || op.By != (fsm.Author{Kind: fsm.AuthorNodeStop, Name: old.Name}) {
-			t.Errorf("the last operation is no finished switchover of the stop: %+v", op)
+			t.Log("no Raft leader answered in time on this machine, so the switchover is not checked")
+		} else if op := c.GroupState(0).LastOp; op == nil || !op.Succeeded() ||
+			op.By != (fsm.Author{Kind: fsm.AuthorNodeStop, Name: old.Name}) {
+			t.Errorf("the last operation is not a completed switchover requested by the shutdown: %+v", op)
 		}
 		w.WaitAck()
 		gap, _ := w.Gap(at)
@@ -43,7 +46,7 @@ func TestOrderlyStop(t *testing.T) {
 		waitNoProcesses(c, old)
 		old.Start()
 		c.WaitHealthy()
-		c.WaitState("the stopped node confirms commits again", func(st view.Status) error {
+		c.WaitState("the stopped node is a synchronous standby again", func(st view.Status) error {
 			if n := st.State.Nodes[old.ID()]; n.Tags.NoSync || !st.State.Groups[0].Sync.Target().Has(n.ID) {
 				return fmt.Errorf("tags %+v, set %+v", n.Tags, st.State.Groups[0].Sync)
 			}
@@ -51,7 +54,7 @@ func TestOrderlyStop(t *testing.T) {
 		})
 	})
 
-	c.Run("the standby leaves the set first", func(t *testing.T) {
+	c.Run("the standby leaves the synchronous set first", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s, at := others(nodes, p)[0], time.Now()
 		s.Interrupt()
@@ -62,7 +65,7 @@ func TestOrderlyStop(t *testing.T) {
 		c.WaitHealthy()
 	})
 
-	c.Run("all at once", func(t *testing.T) {
+	c.Run("all nodes at the same time", func(t *testing.T) {
 		var wg sync.WaitGroup
 		began := time.Now()
 		for _, n := range c.Nodes {
@@ -73,7 +76,7 @@ func TestOrderlyStop(t *testing.T) {
 		for _, n := range c.Nodes {
 			waitNoProcesses(c, n)
 			if log := n.Log(); !strings.Contains(log, "shutting down the node and PostgreSQL") {
-				t.Errorf("%s did not end in good order", n.Name)
+				t.Errorf("%s did not shut down cleanly", n.Name)
 			}
 		}
 		for _, n := range c.Nodes {
@@ -82,7 +85,7 @@ func TestOrderlyStop(t *testing.T) {
 		c.WaitHealthy()
 	})
 
-	c.Run("PostgreSQL goes on alone where all writes are", func(t *testing.T) {
+	c.Run("uninstall is allowed only on the last primary", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := others(nodes, p)[0]
 		s.Interrupt()

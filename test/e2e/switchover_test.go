@@ -13,7 +13,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestSwitchover hands a group over and restarts it while a client writes.
+// TestSwitchover runs switchovers and a rolling restart while a client writes.
 func TestSwitchover(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
@@ -26,7 +26,8 @@ func TestSwitchover(t *testing.T) {
 		var at time.Time
 		var term uint64
 		var op fsm.Operation
-		c.Eventually("the candidate takes over", func() error { // on a busy machine it can be refused
+		// A busy machine can cause a refusal, so the test retries.
+		c.Eventually("the candidate takes over", func() error {
 			log, at, term = old.Log(), time.Now(), c.Status().Raft.Term
 			r := others(nodes, old)[0].CLI("--output", "json", "switchover", "--group", "0", "--candidate", to.Name, "--yes")
 			if err := json.Unmarshal([]byte(r.Out), &op); err != nil || r.Code != 0 {
@@ -41,8 +42,9 @@ func TestSwitchover(t *testing.T) {
 		if !op.Succeeded() || op.To != to.ID() {
 			t.Errorf("%+v", op)
 		}
-		// A leader that takes over on the way has not seen when the steps before began.
-		if got := strings.Join(phases, " "); got != "check pause demote promote resume" && c.Status().Raft.Term == term {
+		// A Raft leader that is elected during the switchover does not know when the earlier steps started.
+		got := strings.Join(phases, " ")
+		if got != "check pause demote promote resume" && c.Status().Raft.Term == term {
 			t.Errorf("phases %q", got)
 		}
 		if p := c.WaitPrimary(0); p != to {
@@ -53,15 +55,16 @@ func TestSwitchover(t *testing.T) {
 		logDuration(t, fmt.Sprintf("switching over from %s to %s", old.Name, to.Name), gap)
 		c.WaitHealthy()
 		if inode(t, old.DataDir()) != identity {
-			t.Error("the old primary was cloned: it should just follow")
+			t.Error("the old primary was cloned instead of following the new primary")
 		}
-		// A walreceiver that stands still for longer is not waited for, and the old primary's last record is its alone.
+		// The switchover does not wait for a WAL receiver that stalls for longer. In that case only the old primary
+		// has its last record, and a rewind is expected.
 		if gap < 1500*time.Millisecond && strings.Contains(strings.TrimPrefix(old.Log(), log), "rewind") {
-			t.Error("the old primary had nothing to take back: it should just follow")
+			t.Error("the old primary was rewound although it had not diverged")
 		}
 	})
 
-	c.Run("to the best", func(t *testing.T) {
+	c.Run("to the best standby", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		if r, _ := switchOver(c, old, "--force", "--yes"); !strings.Contains(r.Out, "switched over ") ||
 			!strings.Contains(r.Out, ": "+old.Name+" -> ") {
@@ -75,7 +78,8 @@ func TestSwitchover(t *testing.T) {
 		old := c.WaitPrimary(0)
 		standbys, epoch := others(nodes, old), c.GroupState(0).Epoch
 		to := standbys[0]
-		if to == c.Leader() { // its absence would cost an election as well
+		// Freezing the Raft leader would also cause a Raft election.
+		if to == c.Leader() {
 			to = standbys[1]
 		}
 		to.Freeze(cluster.Agent)
@@ -85,7 +89,7 @@ func TestSwitchover(t *testing.T) {
 			t.Errorf("exit %d, epoch %s after %s\n%s%s", r.Code, c.GroupState(0).Epoch, epoch, r.Out, r.Err)
 		}
 		if strings.Contains(r.Err, "timed out after") || strings.Contains(r.Err, "took longer than") {
-			t.Errorf("it was waited for although it was silent: %s", r.Err)
+			t.Errorf("the switchover waited for an unresponsive candidate: %s", r.Err)
 		}
 		w.WaitAck()
 		c.WaitHealthy()
@@ -116,13 +120,15 @@ func TestSwitchover(t *testing.T) {
 		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
 		for _, tc := range []struct{ args, want string }{
 			{"--candidate " + old.Name, "is already the primary"},
-			{"--candidate nobody", `there is no node "nobody"`},
+			{"--candidate unknown", `there is no node "unknown"`},
 			{"--dry-run --candidate " + old.Name, "it is already the primary"},
 		} {
-			c.Eventually("it is refused: "+tc.args, func() error { // the leader may move in between
-				r := old.CLI(append([]string{"switchover", "--group", "0", "--force", "--yes"}, strings.Fields(tc.args)...)...)
+			// The Raft leader may change during the command.
+			c.Eventually("the switchover is refused: "+tc.args, func() error {
+				args := append([]string{"switchover", "--group", "0", "--force", "--yes"}, strings.Fields(tc.args)...)
+				r := old.CLI(args...)
 				if r.Code == 0 {
-					t.Fatalf("%s: it was done\n%s%s", tc.args, r.Out, r.Err)
+					t.Fatalf("%s: the switchover succeeded\n%s%s", tc.args, r.Out, r.Err)
 				}
 				if r.Code != 1 || !strings.Contains(r.Err, tc.want) {
 					return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
@@ -130,8 +136,9 @@ func TestSwitchover(t *testing.T) {
 				return nil
 			})
 		}
-		c.Eventually("a dry run finds nothing in the way", func() error {
-			if r := old.CLI("switchover", "--group", "0", "--dry-run"); r.Code != 0 || !strings.Contains(r.Out, "nothing was changed") {
+		c.Eventually("a dry run passes", func() error {
+			r := old.CLI("switchover", "--group", "0", "--dry-run")
+			if r.Code != 0 || !strings.Contains(r.Out, "nothing was changed") {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil
@@ -141,9 +148,10 @@ func TestSwitchover(t *testing.T) {
 		}
 	})
 
-	c.Run("planned, over a restart of the leader", func(t *testing.T) {
+	c.Run("scheduled, across a restart of the Raft leader", func(t *testing.T) {
 		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-		due := time.Now().Add(12 * time.Second) // behind two commands and the end of the leader
+		// The delay leaves time for two commands and for killing the Raft leader.
+		due := time.Now().Add(12 * time.Second)
 		if r := old.CLI("switchover", "--group", "0", "--at", due.UTC().Format(time.RFC3339), "--yes"); r.Code != 0 {
 			t.Fatalf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
@@ -151,7 +159,7 @@ func TestSwitchover(t *testing.T) {
 		leader := c.Named(c.State().Name(c.Status().Node))
 		leader.Kill9(cluster.Agent)
 		leader.Start()
-		c.Eventually("it has been carried out", func() error {
+		c.Eventually("the scheduled switchover has run", func() error {
 			g := c.GroupState(0)
 			if g.LastOp == nil || g.Scheduled != nil || g.Op != nil || !epoch.Less(g.Epoch) {
 				return fmt.Errorf("planned %+v, operation %+v, last %+v", g.Scheduled, g.Op, g.LastOp)
@@ -173,10 +181,12 @@ func TestSwitchover(t *testing.T) {
 			}
 			at = time.Now()
 			r := p.CLI("restart", "--group", "0", "--yes")
-			if r.Code == 0 && (strings.Count(r.Out, "restarted") != 3 || !strings.HasSuffix(strings.TrimSpace(r.Out), "primary of group 0")) {
+			endsWithPrimary := strings.HasSuffix(strings.TrimSpace(r.Out), "primary of group 0")
+			if r.Code == 0 && (strings.Count(r.Out, "restarted") != 3 || !endsWithPrimary) {
 				t.Fatalf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
-			if r.Code != 0 { // a primary that comes back later than an election waits
+			// The restart fails if the primary takes longer to return than the election waits.
+			if r.Code != 0 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil
@@ -199,32 +209,52 @@ func TestSwitchover(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// TestSwitchoverBroken kills somebody in the phases that take long enough to be met; the simulation does so in every phase.
+// TestSwitchoverBroken kills a process or a host in the phases of a switchover that last long enough to be observed.
+// The simulation covers every phase.
 func TestSwitchoverBroken(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
-	var chapters []cluster.Subtest
 	for _, phase := range []fsm.OperationPhase{fsm.Demote, fsm.Promote} {
 		for _, v := range []struct {
-			name string
-			kill func(old, to, leader *cluster.Node)
-			mend func(old, to, leader *cluster.Node)
+			name    string
+			kill    func(old, to, leader *cluster.Node)
+			restart func(old, to, leader *cluster.Node)
 		}{
-			{"the old primary's host", func(old, _, _ *cluster.Node) { old.PowerOff() }, func(old, _, _ *cluster.Node) { old.Start() }},
-			{"the old primary's agent", func(old, _, _ *cluster.Node) { old.Kill9(cluster.Agent) }, func(old, _, _ *cluster.Node) { old.Start() }},
-			{"the candidate's host", func(_, to, _ *cluster.Node) { to.PowerOff() }, func(_, to, _ *cluster.Node) { to.Start() }},
-			{"the candidate's postmaster", func(_, to, _ *cluster.Node) { to.Kill9(cluster.Postmaster) }, func(_, _, _ *cluster.Node) {}},
-			{"the leader's agent", func(_, _, leader *cluster.Node) { leader.Kill9(cluster.Agent) }, func(_, _, leader *cluster.Node) { leader.Start() }},
+			{
+				name:    "the old primary's host",
+				kill:    func(old, _, _ *cluster.Node) { old.PowerOff() },
+				restart: func(old, _, _ *cluster.Node) { old.Start() },
+			},
+			{
+				name:    "the old primary's agent",
+				kill:    func(old, _, _ *cluster.Node) { old.Kill9(cluster.Agent) },
+				restart: func(old, _, _ *cluster.Node) { old.Start() },
+			},
+			{
+				name:    "the candidate's host",
+				kill:    func(_, to, _ *cluster.Node) { to.PowerOff() },
+				restart: func(_, to, _ *cluster.Node) { to.Start() },
+			},
+			{
+				name:    "the candidate's postmaster",
+				kill:    func(_, to, _ *cluster.Node) { to.Kill9(cluster.Postmaster) },
+				restart: func(_, _, _ *cluster.Node) {},
+			},
+			{
+				name:    "the leader's agent",
+				kill:    func(_, _, leader *cluster.Node) { leader.Kill9(cluster.Agent) },
+				restart: func(_, _, leader *cluster.Node) { leader.Start() },
+			},
 		} {
-			chapters = append(chapters, cluster.Subtest{Name: string(phase) + ", " + v.name, Run: func(t *testing.T) {
+			c.Run(string(phase)+", "+v.name, func(t *testing.T) {
 				old := c.WaitPrimary(0)
 				to := others(nodes, old)[0]
 				leader := c.Named(c.State().Name(c.Status().Node))
 				watch := leader
-				asked := make(chan cluster.Result, 1)
+				result := make(chan cluster.Result, 1)
 				go func() {
-					asked <- others(nodes, old)[1].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force", "--yes", "--wait", "20s")
+					result <- others(nodes, old)[1].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force", "--yes", "--wait", "20s")
 				}()
 				seen := ""
 				for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
@@ -238,22 +268,21 @@ func TestSwitchoverBroken(t *testing.T) {
 						break
 					}
 					if g.LastOp != nil && g.Lease.Holder == to.ID() {
-						seen = "over already"
+						seen = "already finished"
 						break
 					}
 				}
 				v.kill(old, to, leader)
 				t.Logf("killed in phase %s", seen)
-				r := <-asked
+				r := <-result
 				t.Logf("exit %d: %s%s", r.Code, r.Out, strings.TrimSpace(r.Err))
 				w.WaitAck()
-				v.mend(old, to, leader)
+				v.restart(old, to, leader)
 				c.WaitHealthy()
 				waitNoOperation(c, 0)
-			}})
+			})
 		}
 	}
-	c.RunLimited(2, chapters...)
 	w.Check()
 	waitSameTimeline(t, c)
 }

@@ -13,14 +13,14 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// TestOverriddenSynchronousStandbyNames changes the setting behind the agent's back in several ways.
+// TestOverriddenSynchronousStandbyNames changes synchronous_standby_names in several ways that bypass the agent.
 func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "degrade_after=1h")
 	primary := c.WaitPrimary(0)
 	recorded := showSetting(t, primary, "synchronous_standby_names")
 	waitRestored := func() {
-		c.Eventually("the setting is restored", func() error {
+		c.Eventually("the parameter is restored", func() error {
 			if got := showSetting(c.T, primary, "synchronous_standby_names"); got != recorded {
 				return fmt.Errorf("it is %q, want %q", got, recorded)
 			}
@@ -70,7 +70,7 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 	}
 }
 
-// showSetting returns the value of a setting in a new session.
+// showSetting returns the value of a parameter in a new session.
 func showSetting(t testing.TB, n *cluster.Node, name string) string {
 	t.Helper()
 	value, err := cluster.Query[string](n, "postgres", "SELECT current_setting($1)", name)
@@ -110,7 +110,7 @@ func stopReceivers(t *testing.T, standbys []*cluster.Node) (resume func()) {
 	}
 	return func() {
 		for _, pid := range pids {
-			_ = syscall.Kill(pid, syscall.SIGCONT) // the receiver may have ended
+			_ = syscall.Kill(pid, syscall.SIGCONT) // the receiver may have exited
 		}
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestMixedVersions runs today's program beside one with the next protocol version, through a failover, switchovers and
-// a downgrade. After the upgrade is finished, today's program must refuse to run.
+// TestMixedVersions runs the current binary together with a binary of the next protocol version, through a failover,
+// switchovers and a downgrade. After the upgrade is finished, the current binary must refuse to run.
 func TestMixedVersions(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -33,16 +33,16 @@ func TestMixedVersions(t *testing.T) {
 		n.UseBinary(bin)
 		n.Start()
 		protocol := map[string]int{older: fsm.Protocol, newer: fsm.Protocol + 1}[bin]
-		c.WaitState(fmt.Sprint(n.Name, " knows protocol version ", protocol), func(st view.Status) error {
+		c.WaitState(fmt.Sprint(n.Name, " reports protocol version ", protocol), func(st view.Status) error {
 			if is := st.State.Nodes[n.ID()].Protocol; is != protocol {
-				return fmt.Errorf("it knows version %d", is)
+				return fmt.Errorf("it reports version %d", is)
 			}
 			return nil
 		})
 		c.WaitHealthy()
 	}
 
-	c.Run("failover and switchover among both", func(t *testing.T) {
+	c.Run("failover and switchover between versions", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		for _, n := range others(nodes, old)[:1] {
 			run(n, newer)
@@ -52,13 +52,14 @@ func TestMixedVersions(t *testing.T) {
 		w.WaitAck()
 		old.Start()
 		c.WaitHealthy()
-		for _, to := range nodes { // to the newer and to the older, led by whoever leads
+		// This covers both versions as the candidate, regardless of the Raft leader's version.
+		for _, to := range nodes {
 			switchOver(c, nodes[0], "--candidate", to.Name, "--yes")
 			c.WaitHealthy()
 		}
 	})
 
-	c.Run("all on the newer, and one back", func(t *testing.T) {
+	c.Run("upgrade all nodes and downgrade one", func(t *testing.T) {
 		for _, n := range nodes {
 			run(n, newer)
 		}
@@ -70,14 +71,14 @@ func TestMixedVersions(t *testing.T) {
 		run(nodes[1], newer)
 	})
 
-	c.Run("no way back after the upgrade is finished", func(t *testing.T) {
+	c.Run("no downgrade after the upgrade is finished", func(t *testing.T) {
 		mustRun(t, nodes[0], "upgrade", "finish")
 		standby := others(nodes, c.WaitPrimary(0))[0]
 		standby.Stop()
 		standby.UseBinary(older)
 		standby.Start()
 		if code := standby.WaitExit(); code == 0 || !strings.Contains(standby.Log(), "install a newer version") {
-			t.Errorf("the older program ended with exit code %d:\n%s", code, standby.Log())
+			t.Errorf("the older binary exited with code %d:\n%s", code, standby.Log())
 		}
 		run(standby, newer)
 		w.WaitAck()
@@ -86,7 +87,8 @@ func TestMixedVersions(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// TestSnapshotRestore rebuilds the control plane from a file, on a host that has lost all but PostgreSQL's data.
+// TestSnapshotRestore restores the cluster state from a snapshot file, on a host that has lost everything except
+// PostgreSQL's data.
 func TestSnapshotRestore(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
@@ -103,13 +105,15 @@ func TestSnapshotRestore(t *testing.T) {
 	var shown struct {
 		Nodes []struct{} `json:"nodes"`
 	}
-	if err := json.Unmarshal([]byte(r.Out), &shown); err != nil || len(shown.Nodes) != 3 || strings.Contains(r.Out, "PRIVATE") {
+	err := json.Unmarshal([]byte(r.Out), &shown)
+	if err != nil || len(shown.Nodes) != 3 || strings.Contains(r.Out, "PRIVATE") {
 		t.Errorf("snapshot inspect: %v %s%s", err, r.Out, r.Err)
 	}
-	if r := primary.CLI("snapshot", "restore", file, "--confirm", primary.Name); r.Code != 1 || !strings.Contains(r.Err, "stop it first") {
+	r = primary.CLI("snapshot", "restore", file, "--confirm", primary.Name)
+	if r.Code != 1 || !strings.Contains(r.Err, "stop it first") {
 		t.Errorf("snapshot restore beside a running node: exit %d %s", r.Code, r.Err)
 	}
-	// What is made after the file is not in it: the epoch of another primary.
+	// The switchover starts an epoch that the snapshot does not contain.
 	switchOver(c, primary, "--yes")
 	c.WaitHealthy()
 	w.WaitAck()
@@ -126,7 +130,8 @@ func TestSnapshotRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if r := first.CLIWithInput("yes\n", "snapshot", "restore", file); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
+	r = first.CLIWithInput("yes\n", "snapshot", "restore", file)
+	if r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
 		t.Errorf("unconfirmed restore: exit %d %s", r.Code, r.Err)
 	}
 	if r := first.CLIWithInput(first.Name+"\n", "snapshot", "restore", file); r.Code != 0 {
@@ -149,7 +154,7 @@ func TestSnapshotRestore(t *testing.T) {
 	c.WaitHealthy()
 	w.WaitAck()
 	if e := c.GroupState(0).Epoch; !(fsm.Epoch{Inc: 2}).Less(e) {
-		t.Errorf("epoch %s is none of the new incarnation", e)
+		t.Errorf("epoch %s does not belong to the new incarnation", e)
 	}
 	w.Check()
 	waitSameTimeline(t, c)
