@@ -47,7 +47,7 @@ func TestReloadRefusesFileThatOthersCanChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := CheckReloadable(config.Default(), file); err == nil ||
-		!strings.Contains(err.Error(), "changed by uid 4711") {
+		!strings.Contains(err.Error(), "modified by uid 4711") {
 		t.Errorf("got %v, want an error about the file's owner", err)
 	}
 }

@@ -21,7 +21,7 @@ func TestCheckReloadable(t *testing.T) {
 		"another zone": {func(c *config.Config) { c.Node.Zone = "north" }, ""},
 		"another data directory": {
 			func(c *config.Config) { c.PostgreSQL.DataDir = "/old" },
-			"postgresql.data_dir is /var/lib/m/pgdata, and /old",
+			"postgresql.data_dir from /var/lib/m/pgdata to /old",
 		},
 		"another port": {
 			func(c *config.Config) { c.PostgreSQL.Listen = "10.0.0.1:1234" }, "postgresql.listen",
