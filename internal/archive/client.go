@@ -20,7 +20,7 @@ import (
 const (
 	opPush    = "push"
 	opGet     = "get"
-	opRestore = "past" // fetches WAL for a point-in-time restore
+	opRestore = "restore" // fetches WAL for a point-in-time restore
 
 	opClone = "clone" // fetches WAL for a clone from a backup
 )

@@ -73,7 +73,7 @@ type Decision struct {
 	Class  fsm.RuleClass `json:"class,omitempty"`
 
 	// Past has an entry for each time in this term that a different rule began to match, oldest first.
-	Past []Decision `json:"past,omitempty"`
+	Past []Decision `json:"earlier,omitempty"`
 
 	Index int `json:"-"` // the position of the rule in the rule table
 

@@ -36,7 +36,7 @@ type recoveryPlan struct {
 type walSource string
 
 const (
-	walForRestore walSource = "past"
+	walForRestore walSource = "restore"
 	walForClone   walSource = "clone"
 )
 
