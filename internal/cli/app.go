@@ -115,8 +115,10 @@ func newApp(f *cmdutil.Factory) *cli.App {
 				Name: "output", Aliases: []string{"o"}, Usage: "print in this `FORMAT`: table, json or yaml",
 				Value: "table",
 			},
-			&cli.StringFlag{Name: "color", Usage: "`WHEN` to highlight problems in color: auto, always or never",
-				Value: "auto"},
+			&cli.StringFlag{
+				Name: "color", Usage: "`WHEN` to highlight problems in color: auto, always or never",
+				Value: "auto",
+			},
 		},
 		Commands: slices.Concat(
 			access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), host.Commands(f),

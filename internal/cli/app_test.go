@@ -36,10 +36,10 @@ func TestGolden(t *testing.T) {
 		"list":              {clitest.NewFake(), "list", 0},
 		"list-group":        {clitest.NewFake(), "list --group 1", 0},
 		"list-yaml":         {clitest.NewFake(), "list -g 1 -o yaml", 0},
-		"list-troubled":     {clitest.WithProblems(), "list", 0},
+		"list-problems":     {clitest.WithProblems(), "list", 0},
 		"topology":          {clitest.NewFake(), "topology", 0},
 		"status":            {clitest.NewFake(), "status", 0},
-		"status-troubled":   {clitest.WithProblems(), "status", 0},
+		"status-problems":   {clitest.WithProblems(), "status", 0},
 		"status-primary":    {clitest.NewFake(), "status coord-1", 0},
 		"status-standby":    {clitest.NewFake(), "status id-work1-1", 0},
 		"status-silent":     {silent, "status coord-3", 1},
@@ -134,8 +134,8 @@ func TestRefusals(t *testing.T) {
 	}{
 		"no node answers": {broken, "list", "no node of the cluster answered"},
 		"unknown node": {
-			clitest.NewFake(), "status nobody",
-			`there is no node "nobody": nodes are coord-1, coord-2, coord-3, work1-1, work1-2`,
+			clitest.NewFake(), "status unknown",
+			`there is no node "unknown": nodes are coord-1, coord-2, coord-3, work1-1, work1-2`,
 		},
 		"unknown group":    {clitest.NewFake(), "list --group 7", "there is no group 7: groups are 0, 1"},
 		"revoke refused":   {refusing(), "token revoke abc", "revoke refused: not today"},
@@ -151,15 +151,17 @@ func TestRefusals(t *testing.T) {
 			&clitest.Fake{Leader: clitest.NewFake().Leader, ActionErr: errors.New("no other voter answers")},
 			"transfer-leader coord-2", "transfer-leader: no other voter answers",
 		},
-		"transfer, nobody":    {leaderless, "transfer-leader", "there is currently no Raft leader"},
-		"failover, bad group": {clitest.NewFake(), "failover --group 9 --yes", "there is no group 9"},
-		"no config":           {clitest.NewFake(), "list --config /nowhere/matriarch.yml", "/nowhere/matriarch.yml"},
-		"bad config":          {clitest.NewFake(), "config validate /dev/null", "node.id"},
+		"transfer without a leader": {leaderless, "transfer-leader", "there is currently no Raft leader"},
+		"failover, bad group":       {clitest.NewFake(), "failover --group 9 --yes", "there is no group 9"},
+		"no config": {
+			clitest.NewFake(), "list --config /nowhere/matriarch.yml", "/nowhere/matriarch.yml",
+		},
+		"bad config": {clitest.NewFake(), "config validate /dev/null", "node.id"},
 		"no demo": {
 			clitest.NewFake(), "demo status --dir /nowhere/demo", "there is no demo in /nowhere/demo",
 		},
 		"no such demo node": {clitest.NewFake(), "demo kill moon-1 --dir /nowhere/demo", "nodes are coord-1"},
-		"kill what": {
+		"unknown process": {
 			clitest.NewFake(), "demo kill coord-1 --only tail --dir /nowhere/demo",
 			"must be agent, sentinel or postmaster",
 		},
@@ -173,7 +175,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// Every command has a usage line, and an example that shows this command.
+// TestEveryCommandHasAnExample checks that every command has a usage line, and an example that uses that command.
 func TestEveryCommandHasAnExample(t *testing.T) {
 	var check func(path string, commands []*cli.Command)
 	check = func(path string, commands []*cli.Command) {
@@ -184,7 +186,7 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 				t.Errorf("%s: no usage or no example: %q", name, c.Description)
 			}
 			if !strings.Contains(c.Description, name) && len(c.Subcommands) == 0 {
-				t.Errorf("%s: the example shows something else: %q", name, c.Description)
+				t.Errorf("%s: the example does not use the command: %q", name, c.Description)
 			}
 			check(name, c.Subcommands)
 		}
@@ -192,7 +194,8 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 	check("matriarch", newApp(&cmdutil.Factory{}).Commands)
 }
 
-// A mistyped command, or another tool's, never leads to the suggestion of an irreversible command.
+// TestIrreversibleCommandsAreNotSuggested checks that neither a typo nor another tool's command leads to the
+// suggestion of an irreversible command.
 func TestIrreversibleCommandsAreNotSuggested(t *testing.T) {
 	var irreversibleCommands []string
 	for name, c := range allCommands() {
@@ -221,10 +224,11 @@ func TestIrreversibleCommandsAreNotSuggested(t *testing.T) {
 	}
 }
 
-func TestRootUsesNoReplaceableConfiguration(t *testing.T) {
+func TestRootRefusesConfigurationWritableByOthers(t *testing.T) {
 	clitest.SkipUnlessRoot(t)
 	file := clitest.NodeConfig(t)
-	if err := errors.Join(os.Chown(file, 0, clitest.OtherUID), os.Chmod(file, 0o660)); err != nil { //nolint:gosec // under test
+	err := errors.Join(os.Chown(file, 0, clitest.OtherUID), os.Chmod(file, 0o660)) //nolint:gosec // the mode under test
+	if err != nil {
 		t.Fatal(err)
 	}
 	run := func(file string, args ...string) (int, string) {
@@ -273,7 +277,7 @@ func TestArbiterIsShown(t *testing.T) {
 	}
 }
 
-// Commands that need a PostgreSQL server refuse an arbiter, and say why.
+// TestArbiterHasNoPostgreSQL checks that commands that need a PostgreSQL server refuse an arbiter, and say why.
 func TestArbiterHasNoPostgreSQL(t *testing.T) {
 	for _, args := range []string{
 		"reinit third --yes", "restart --node third --yes",
@@ -282,7 +286,7 @@ func TestArbiterHasNoPostgreSQL(t *testing.T) {
 		f := newFakeWithArbiter()
 		if got := clitest.Invoke(t, f, "", strings.Fields(args)...); got.Code != 1 ||
 			!strings.Contains(got.Err, "third is an arbiter") || len(f.Submitted) > 0 {
-			t.Errorf("%s: exit %d %s%s, asked %v", args, got.Code, got.Out, got.Err, f.Submitted)
+			t.Errorf("%s: exit %d %s%s, submitted %v", args, got.Code, got.Out, got.Err, f.Submitted)
 		}
 	}
 }
@@ -293,7 +297,7 @@ func TestArbiterIsRemoved(t *testing.T) {
 	if got.Code != 0 || !slices.ContainsFunc(f.Submitted, func(r fsm.Command) bool {
 		return clitest.Is[fsm.NodeRemove](r) && r.(fsm.NodeRemove).Node == "third"
 	}) || len(f.Submitted) != 1 {
-		t.Errorf("%+v, asked %v", got, f.Submitted)
+		t.Errorf("%+v, submitted %v", got, f.Submitted)
 	}
 }
 
@@ -337,7 +341,7 @@ func TestAdviceNamesCommandsThatExist(t *testing.T) {
 		texts["runbook "+name], _ = runbooks.Text(name)
 	}
 	for _, k := range view.ProblemKinds {
-		texts["trouble "+string(k.Code)] = strings.ReplaceAll(k.Next.String(), "{ --group}", " --group 1")
+		texts["problem "+string(k.Code)] = strings.ReplaceAll(k.Next.String(), "{ --group}", " --group 1")
 	}
 	for name, st := range viewtest.States() {
 		texts["state "+name] = view.NewCluster(st).Summary.Next
@@ -360,8 +364,8 @@ func TestAdviceNamesCommandsThatExist(t *testing.T) {
 	}
 }
 
-// onTerminal runs a command line on a pty, and returns what arrives there.
-func onTerminal(t *testing.T, f *clitest.Fake, width int, args ...string) string {
+// runOnTerminal runs a command line on a pseudo-terminal, and returns its output.
+func runOnTerminal(t *testing.T, f *clitest.Fake, width int, args ...string) string {
 	t.Helper()
 	master, slave := clitest.OpenPty(t, width)
 	got := make(chan []byte)
@@ -381,27 +385,26 @@ var (
 	}
 	otherCommands = []string{
 		"token list", "slots list", "upgrade status", "switchover -g 1", "switchover -g 1 --at 03:00 --yes",
-		"status nobody",
+		"status unknown",
 	}
 )
 
-func TestWidths(t *testing.T) {
+func TestOutputFitsTerminalWidth(t *testing.T) {
 	t.Setenv("MATRIARCH_CONFIG", clitest.NodeConfig(t))
 	t.Setenv("NO_COLOR", "1")
 	for _, width := range []int{80, 120, 200} {
 		var all strings.Builder
 		for _, args := range slices.Concat(goldenCommands, otherCommands) {
-			out := onTerminal(t, clitest.Eventful(), width, strings.Fields(args)...)
+			out := runOnTerminal(t, clitest.Eventful(), width, strings.Fields(args)...)
 			if clitest.WantFits(t, args, out, width); slices.Contains(goldenCommands, args) {
 				fmt.Fprintf(&all, "$ matriarch %s\n%s\n", args, out)
 			}
 		}
 		clitest.Golden(t, fmt.Sprint("terminal-", width), all.String())
-		list, f := strings.Join(strings.Fields(onTerminal(t, clitest.Eventful(), width, "list")), " "),
-			view.NewCluster(clitest.Eventful().Leader)
-		for _, x := range f.Problems {
+		list := strings.Join(strings.Fields(runOnTerminal(t, clitest.Eventful(), width, "list")), " ")
+		for _, x := range view.NewCluster(clitest.Eventful().Leader).Problems {
 			if !strings.Contains(list, x.Text) {
-				t.Errorf("%d columns: list lacks %q", width, x.Text)
+				t.Errorf("%d columns: the list does not contain %q", width, x.Text)
 			}
 		}
 	}
@@ -410,7 +413,7 @@ func TestWidths(t *testing.T) {
 func TestHelpFits(t *testing.T) {
 	var check func(path []string, below []*cli.Command)
 	check = func(path []string, below []*cli.Command) {
-		clitest.WantFits(t, fmt.Sprint(path), onTerminal(t, nil, 80, append(slices.Clone(path), "--help")...), 80)
+		clitest.WantFits(t, fmt.Sprint(path), runOnTerminal(t, nil, 80, append(slices.Clone(path), "--help")...), 80)
 		for _, c := range below {
 			check(append(slices.Clone(path), c.Name), c.Subcommands)
 		}
@@ -434,34 +437,34 @@ func TestColour(t *testing.T) {
 		t.Setenv("NO_COLOR", c.noColor)
 		got := false
 		for _, args := range slices.Concat(goldenCommands, otherCommands) {
-			got = got || strings.Contains(onTerminal(t, clitest.Eventful(), 80,
+			got = got || strings.Contains(runOnTerminal(t, clitest.Eventful(), 80,
 				strings.Fields(args+" --color "+c.flag)...), "\x1b")
 		}
 		if got != c.want {
 			t.Errorf("%+v: escape sequences: %v", c, got)
 		}
 	}
-	if out := onTerminal(t, clitest.NewFake(), 80, "list"); strings.Contains(out, "\x1b[3") {
-		t.Errorf("colour without a trouble: %q", out)
+	if out := runOnTerminal(t, clitest.NewFake(), 80, "list"); strings.Contains(out, "\x1b[3") {
+		t.Errorf("a cluster without problems is shown in colour: %q", out)
 	}
 }
 
 func TestPipesHaveLocalTimesAndNoEscapes(t *testing.T) {
 	t.Setenv("TERM", "xterm")
-	local, other := regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d CET`),
-		regexp.MustCompile(`\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d|\x1b`)
+	local := regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d CET`)
+	other := regexp.MustCompile(`\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d|\x1b`)
 	for _, args := range slices.Concat(goldenCommands, otherCommands) {
-		if got := clitest.Invoke(t, clitest.Eventful(), "",
-			strings.Fields(args)...); other.MatchString(local.ReplaceAllString(got.Out+got.Err, "")) {
+		got := clitest.Invoke(t, clitest.Eventful(), "", strings.Fields(args)...)
+		if other.MatchString(local.ReplaceAllString(got.Out+got.Err, "")) {
 			t.Errorf("%s: %+v", args, got)
 		}
 	}
 }
 
 func TestColumnsAndCheck(t *testing.T) {
-	down, blind := clitest.NewFake(), clitest.NewFake()
+	down, leaderless := clitest.NewFake(), clitest.NewFake()
 	down.EditGroup(1, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
-	blind.Leader.Raft = view.Raft{LastContact: time.Minute}
+	leaderless.Leader.Raft = view.Raft{LastContact: time.Minute}
 	for _, c := range []struct {
 		f    *clitest.Fake
 		args string
@@ -480,7 +483,7 @@ func TestColumnsAndCheck(t *testing.T) {
 		{clitest.WithProblems(), "status --check", 0, "accepts writes"},
 		{down, "status", 0, "NO WRITES"},
 		{down, "status --check", 1, "NO WRITES"},
-		{blind, "status --check", 1, "state unknown"},
+		{leaderless, "status --check", 1, "state unknown"},
 		{clitest.Eventful(), "citus status", 0, "not in sync"},
 		{clitest.Eventful(), "citus status --check", 1, "not in sync"},
 	} {
@@ -491,7 +494,7 @@ func TestColumnsAndCheck(t *testing.T) {
 	}
 }
 
-// No question is answered here, so no command may go on. --force does not count as an answer.
+// TestPrompts checks the confirmation prompts, and that no command proceeds without an answer, even with --force.
 func TestPrompts(t *testing.T) {
 	t.Setenv("MATRIARCH_CONFIG", clitest.NodeConfig(t))
 	var all strings.Builder
@@ -504,18 +507,19 @@ func TestPrompts(t *testing.T) {
 		f.EditGroup(1, func(g *fsm.Group) {
 			g.LastOp = &fsm.Operation{Kind: fsm.Switchover, Ending: fsm.EndingOf(fsm.Reason{}), PausedMS: 150}
 		})
-		fmt.Fprintf(&all, "$ matriarch %s\n%s\n", args, onTerminal(t, f, 80, strings.Fields(args)...))
+		fmt.Fprintf(&all, "$ matriarch %s\n%s\n", args, runOnTerminal(t, f, 80, strings.Fields(args)...))
 		if len(f.Submitted)+len(f.Actions) > 0 {
-			t.Errorf("%s went on without an answer", args)
+			t.Errorf("%s proceeded without an answer", args)
 		}
 	}
 	clitest.Golden(t, "prompts", all.String())
 }
 
-// TestWording keeps terms out of messages that a reader of PostgreSQL's manual would not know.
+// TestWording checks that messages avoid terms that a reader of PostgreSQL's manual would not know.
 func TestWording(t *testing.T) {
-	jargon := regexp.MustCompile(`(?i)\b(formations?|in good order|mend(s|ed|ing)?|sick(ness)?|ailing|stray|(its|their) words?|taken in|` +
-		`whoever|nobody|somebody|people|copy of the past|anew|may enter|(primary|writes) no more|made known|folders?)\b`)
+	jargon := regexp.MustCompile(`(?i)\b(formations?|in good order|mend(s|ed|ing)?|sick(ness)?|ailing|stray|` +
+		`(its|their) words?|taken in|whoever|nobody|somebody|people|copy of the past|anew|may enter|` +
+		`(primary|writes) no more|made known|folders?)\b`)
 	root := os.DirFS("../..")
 	check := func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {

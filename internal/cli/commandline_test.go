@@ -8,7 +8,7 @@ import (
 	"matriarch/test/harness/clitest"
 )
 
-func TestArrange(t *testing.T) {
+func TestFlagsAreReordered(t *testing.T) {
 	app := newApp(&cmdutil.Factory{})
 	for in, want := range map[string]string{
 		"m list":                               "m list",
@@ -23,11 +23,11 @@ func TestArrange(t *testing.T) {
 		"m config set a=1 -o json b=2":         "m -o json config set a=1 b=2",
 		"m remove -- --yes":                    "m remove -- --yes",
 		"m remove --help":                      "m remove --help",
-		"m status list":                        "m status list", // a node may be called like a verb
+		"m status list":                        "m status list", // A node may have the name of a command.
 	} {
 		line := parseCommandLine(app, strings.Fields(in))
 		if got := strings.Join(line.words(), " "); got != want || line.flagWithoutValue != "" {
-			t.Errorf("%s became %s, not %s (open flag %q)", in, got, want, line.flagWithoutValue)
+			t.Errorf("%s became %s, want %s (flag without a value: %q)", in, got, want, line.flagWithoutValue)
 		}
 	}
 }

@@ -53,7 +53,7 @@ func TestCompletionCandidates(t *testing.T) {
 		"status --config /none ":    "",
 		"--context other status ":   "",
 		"status --context = other ": "",
-		"remove --yes -- coord-2 x": "", // The library alone would run the command.
+		"remove --yes -- coord-2 x": "", // urfave/cli alone would run the command.
 	} {
 		fake := clitest.NewFake()
 		args := slices.Concat([]string{"--config", file}, strings.Split(typed, " "), []string{completionFlag})
@@ -68,7 +68,7 @@ func TestCompletionCandidates(t *testing.T) {
 	}
 }
 
-// asProgram makes the test binary behave as the program.
+// asProgram is the environment variable that makes the test binary behave as the matriarch program.
 const asProgram = "MATRIARCH_TEST_AS_PROGRAM"
 
 func TestShellsComplete(t *testing.T) {
@@ -85,7 +85,8 @@ func TestShellsComplete(t *testing.T) {
 		"MATRIARCH_CONFIG="+configWithPeers(t))
 	for shell, around := range map[string][2]string{
 		"bash": {
-			"", `COMP_WORDS=(matriarch WORDS); COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _matriarch; echo "${COMPREPLY[@]}"`,
+			"",
+			`COMP_WORDS=(matriarch WORDS); COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _matriarch; echo "${COMPREPLY[@]}"`,
 		},
 		"zsh": {
 			"compdef() { :; }; _files() { echo x*; }; _describe() { echo ${${(P)2}%%:*}; }\n",
@@ -95,7 +96,7 @@ func TestShellsComplete(t *testing.T) {
 	} {
 		t.Run(shell, func(t *testing.T) {
 			if _, err := exec.LookPath(shell); err != nil {
-				t.Skip("it is not installed")
+				t.Skip("the shell is not installed")
 			}
 			script := around[0] + clitest.Invoke(t, nil, "", "completion", shell).Out + around[1]
 			for line, want := range map[string]string{

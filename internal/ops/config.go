@@ -188,8 +188,8 @@ func (r *Runner) ChangeSettings(
 	return err
 }
 
-// awaitDatabases waits until every primary has created the listed databases. It returns at once if the earlier state,
-// oldState, already had the same list.
+// awaitDatabases waits until every primary has created the listed databases. It returns immediately if the earlier
+// state, oldState, already had the same list.
 func (r *Runner) awaitDatabases(ctx context.Context, oldState *fsm.State, databases []string) error {
 	if slices.Equal(databases, oldState.Cluster.Settings.Databases) {
 		return nil

@@ -104,7 +104,7 @@ func AsError(res fsm.Result, err error) error {
 	return err
 }
 
-// refuseIn returns a RefusedError whose reason concerns a group. In addition to the verbs of fmt, the format may
+// refuseIn returns a RefusedError whose reason concerns a group. In addition to fmt's syntax, the format may
 // contain placeholders for the group's name, such as {group}.
 func refuseIn(group fsm.GroupLabel, format string, args ...any) error {
 	return &RefusedError{Reason: group.Sprintf(format, args...)}

@@ -16,7 +16,7 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// A front end's refusal stops calls and commands before they reach the node, which is nil here.
+// TestLocalAuthorizesEverything checks that a denial stops calls and commands before they reach the node (nil here).
 func TestLocalAuthorizesEverything(t *testing.T) {
 	denied := errors.New("denied")
 	l := Local{Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return denied }}
@@ -53,7 +53,7 @@ func (n *recordingNode) Send(_ context.Context, _ fsm.Node, m *rpc.Method, _, _ 
 	return nil
 }
 
-func TestLocalRecordsRequestsBeforeItMakesThem(t *testing.T) {
+func TestLocalAuditsRequestsBeforeSendingThem(t *testing.T) {
 	node, by := &recordingNode{}, fsm.Author{Kind: fsm.AuthorREST, Host: "10.0.0.9"}
 	l := Local{Node: node, By: by, Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return nil }}
 	drop := fsm.SlotDrop{Name: "cdc"}

@@ -65,7 +65,7 @@ func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) 
 	return queryNodes(s.Members(g.ID), func(n fsm.Node) Server {
 		server := Server{Node: n.Name, Primary: n.ID == g.Lease.Holder, State: ServerUnreachable}
 		st, err := r.fetchStatus(ctx, n)
-		if err != nil && isPortOpen(ctx, n.Postgres) { // The server may take writes that no agent reports.
+		if err != nil && isPortOpen(ctx, n.Postgres) { // The server may be accepting writes without an agent.
 			server.State = ServerUnmanaged
 		}
 		if self := st.Self; err == nil && self != nil {

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-// Before the maintenance, the primary was a.
+// TestCheckNextPrimary uses a group whose primary was the server a before maintenance mode.
 func TestCheckNextPrimary(t *testing.T) {
 	server := func(name string, state ServerState, lsn fsm.LSN) Server {
 		return Server{Node: name, Primary: name == "a", State: state, Timeline: 2, LSN: lsn}
@@ -17,7 +17,7 @@ func TestCheckNextPrimary(t *testing.T) {
 		servers Servers
 		to      string
 		named   bool
-		why     string // empty: it may
+		why     string // empty if the server may become the primary
 	}{
 		{"nothing happened", Servers{server("a", ServerWritable, 9), server("b", "standby", 9)}, "a", false, ""},
 		{"stopped", Servers{server("a", "stopped", 0), server("b", "standby", 9)}, "a", false, ""},
@@ -39,12 +39,12 @@ func TestCheckNextPrimary(t *testing.T) {
 			"b", true, "",
 		},
 		{
-			"another one, and nobody would stop the first",
+			"another one is chosen, and no agent can stop the first",
 			Servers{server("a", ServerUnmanaged, 0), server("b", "standby", 9)},
 			"b", true, "at the same time as b",
 		},
 		{
-			"another one, and the first takes writes",
+			"another one is chosen, and the first accepts writes",
 			Servers{server("a", ServerWritable, 9), server("b", ServerWritable, 9)},
 			"b", true, "a still accepts writes",
 		},

@@ -72,8 +72,8 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	return res, err
 }
 
-// PrimaryAfter says which node is the primary after a switchover, failover or restart, relative to the primary before
-// it.
+// PrimaryAfter says which node is the primary after a switchover, failover or restart: none, the same node as before,
+// the requested standby, or another standby.
 type PrimaryAfter int
 
 // These are the possible primaries after an operation.

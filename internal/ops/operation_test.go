@@ -33,16 +33,16 @@ func TestAwaitOperation(t *testing.T) {
 		want   error // of the same type
 	}{
 		"switchover done":                  {fsm.Switchover, ended(fsm.Succeeded), nil},
-		"switchover given up":              {fsm.Switchover, ended(fsm.Failed), &AbortedError{}},
+		"switchover aborted":               {fsm.Switchover, ended(fsm.Failed), &AbortedError{}},
 		"switchover running":               {fsm.Switchover, running, &UnfinishedError{}},
 		"switchover with only a new epoch": {fsm.Switchover, opened, &UnfinishedError{}},
 		"failover done":                    {fsm.Failover, opened, nil},
-		"failover granted, but not open":   {fsm.Failover, granted, &UnfinishedError{}},
+		"failover elected, not writable":   {fsm.Failover, granted, &UnfinishedError{}},
 		"failover after another election": {fsm.Failover, func(g *fsm.Group, op fsm.Operation) {
 			opened(g, op)
 			running(g, op)
 		}, &UnfinishedError{}},
-		"failover given up": {fsm.Failover, ended(fsm.Failed), &AbortedError{}},
+		"failover aborted": {fsm.Failover, ended(fsm.Failed), &AbortedError{}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -74,7 +74,7 @@ type laggingClient struct {
 	status view.Status
 }
 
-// Submit passes its result through JSON, as the command line's connection does.
+// Submit passes its result through JSON, as the CLI's connection does.
 func (c laggingClient) Submit(context.Context, fsm.Command) (res fsm.Result, err error) {
 	data, _ := json.Marshal(fsm.Result{OK: true, Index: c.status.State.Index + 1})
 	err = json.Unmarshal(data, &res)

@@ -15,10 +15,11 @@ import (
 
 func errorOf[T any](_ T, err error) error { return err }
 
-func TestWrongOptions(t *testing.T) {
+func TestInvalidOptions(t *testing.T) {
 	ctx, st := t.Context(), viewtest.Status(viewtest.Coord1)
 	r, g, n := &Runner{}, st.State.Groups[0], st.State.Nodes[viewtest.Coord2]
 	failover := func(o FailoverOptions) error { return errorOf(r.PlanFailover(ctx, st, g, o)) }
+	twoSources := agent.ReinitRequest{From: viewtest.Coord3, FromBackup: true}
 	for name, err := range map[string]error{
 		"negative wait for moves":  errorOf(r.PlanSwitchover(g, SwitchoverOptions{WaitMoves: -1})),
 		"long wait for moves":      errorOf(r.PlanSwitchover(g, SwitchoverOptions{WaitMoves: maxWaitMoves + 1})),
@@ -27,7 +28,7 @@ func TestWrongOptions(t *testing.T) {
 		"loss and trust":           failover(FailoverOptions{Candidate: n.ID, AcceptLoss: true, Trust: true}),
 		"maintenance without time": errorOf(r.PlanMaintenanceBegin(ctx, st.State, g, MaintenanceOptions{})),
 		"trial without time":       r.BeginTrial(ctx, st, n, TrialOptions{}),
-		"two sources":              errorOf(r.PlanReinit(st.State, n, agent.ReinitRequest{From: viewtest.Coord3, FromBackup: true})),
+		"two sources":              errorOf(r.PlanReinit(st.State, n, twoSources)),
 	} {
 		if !IsError[OptionError](err) {
 			t.Errorf("%s: got %v, want an OptionError", name, err)
@@ -42,7 +43,11 @@ func TestRestartRequirements(t *testing.T) {
 		o      RestartOptions
 		want   error // nil stands for a RefusedError
 	}{
-		"paused": {func(g *fsm.Group) { g.AutoFailoverOff = true }, "", RestartOptions{RequireUnpaused: true}, ErrPaused},
+		"paused": {
+			func(g *fsm.Group) { g.AutoFailoverOff = true }, "",
+			RestartOptions{RequireUnpaused: true},
+			ErrPaused,
+		},
 		"scheduled": {
 			func(g *fsm.Group) { g.Scheduled = &fsm.Operation{Kind: fsm.Restart} }, "",
 			RestartOptions{RequireUnscheduled: true},
@@ -50,9 +55,11 @@ func TestRestartRequirements(t *testing.T) {
 		},
 		"no primary": {func(g *fsm.Group) { g.Lease = fsm.Lease{} }, "", RestartOptions{RequireHealthy: true}, nil},
 		"operation": {
-			func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Failover} }, "", RestartOptions{RequireHealthy: true}, nil,
+			func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Failover} }, "",
+			RestartOptions{RequireHealthy: true},
+			nil,
 		},
-		"silent standby": {func(*fsm.Group) {}, viewtest.Coord2, RestartOptions{RequireHealthy: true}, nil},
+		"unreachable standby": {func(*fsm.Group) {}, viewtest.Coord2, RestartOptions{RequireHealthy: true}, nil},
 	} {
 		st := viewtest.Status(viewtest.Coord1)
 		g := st.State.Groups[0]
@@ -63,7 +70,8 @@ func TestRestartRequirements(t *testing.T) {
 			o.Groups, o.Node = []fsm.GroupID{0}, viewtest.Coord2
 			return errorOf(r.PlanRestart(t.Context(), st.State, o))
 		}
-		if err := plan(tc.o); tc.want != nil && !errors.Is(err, tc.want) || tc.want == nil && !IsError[*RefusedError](err) {
+		err := plan(tc.o)
+		if tc.want != nil && !errors.Is(err, tc.want) || tc.want == nil && !IsError[*RefusedError](err) {
 			t.Errorf("%s: got %v", name, err)
 		}
 		if err := plan(RestartOptions{}); err != nil {
@@ -72,7 +80,7 @@ func TestRestartRequirements(t *testing.T) {
 	}
 }
 
-func TestRestartOfNodeWithoutPostgresIsNoSuccess(t *testing.T) {
+func TestRestartOfNodeWithoutPostgresIsRefused(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord1)
 	n := st.State.Nodes[viewtest.Coord2]
 	n.Postgres = ""

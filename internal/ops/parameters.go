@@ -214,7 +214,7 @@ type TrialOptions struct {
 var ErrEmptyTrial = errors.New("the trial would have no parameters left")
 
 // BeginTrial sets PostgreSQL parameters on the standby n for a limited time, and restarts the standby if a parameter
-// requires it. If the restart fails, the parameters are removed at once.
+// requires it. If the restart fails, the parameters are removed immediately.
 func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o TrialOptions) error {
 	scope := fsm.TrialScope(n.ID)
 	next, _ := ParameterPatch{Values: o.Values}.apply(st.State.Cluster.Parameters.Scopes[scope])

@@ -46,6 +46,7 @@ func TestRemovalKeepsMajority(t *testing.T) {
 	unchanged := func(*view.Status) {}
 	newLeader := func(st *view.Status) { clear(st.SinceKeepalive) }
 	follower := func(st *view.Status) { st.Raft.Leads, st.SinceKeepalive = false, nil }
+	noKeepalives := func(st *view.Status) { delete(st.SinceKeepalive, other) }
 	for name, tc := range map[string]struct {
 		change       func(*view.Status)
 		dead, cutOff fsm.NodeID
@@ -56,7 +57,7 @@ func TestRemovalKeepsMajority(t *testing.T) {
 		"the removed voter is dead":              {newLeader, removed, "", true},
 		"another voter has just died":            {unchanged, other, "", false},
 		"another died before an election":        {newLeader, other, "", false},
-		"another sends no keepalives":            {func(st *view.Status) { delete(st.SinceKeepalive, other) }, "", "", false},
+		"another sends no keepalives":            {noKeepalives, "", "", false},
 		"another was cut off before an election": {newLeader, "", other, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -146,7 +147,8 @@ func TestIsEssentialVoter(t *testing.T) {
 	}
 }
 
-// The leader has not noticed the dead voter yet. Without the removed node, two of four voters would be connected.
+// TestRemovalFromFourVotersWithOneJustDead covers a dead voter that the leader has not noticed yet. Without the removed
+// node, only two of four voters would be connected.
 func TestRemovalFromFourVotersWithOneJustDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := viewtest.Status(viewtest.Coord1)

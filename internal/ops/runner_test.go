@@ -20,8 +20,9 @@ type statusClient struct {
 
 func (c statusClient) Cluster(context.Context) (view.Status, error) { return c.status(), nil }
 
-// A new Raft leader that has not heard from a node yet causes no refusal.
-func TestNewLeader(t *testing.T) {
+// TestCheckIsRetriedAfterElection checks that nothing is refused only because a new Raft leader has not received a
+// node's keepalive yet.
+func TestCheckIsRetriedAfterElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		full, calls := viewtest.Status(viewtest.Coord1), 0
 		r := &Runner{Client: statusClient{status: func() view.Status {

@@ -11,7 +11,7 @@ import (
 // SwitchoverOptions describes a switchover.
 type SwitchoverOptions struct {
 	Candidate fsm.NodeID // If empty, the best standby takes over.
-	At        time.Time  // If zero, the switchover begins at once.
+	At        time.Time  // If zero, the switchover starts immediately.
 	// Force terminates blocking transactions, and abandons permanent slots that are not yet synchronized to the
 	// candidate.
 	Force     bool

@@ -10,8 +10,8 @@ import (
 func TestCertificatesShowSurvivesMalformedReport(t *testing.T) {
 	k := newKeyedCluster(t)
 	k.arbiterReport = func() (certificates.Report, error) {
-		held := certificates.InstalledCertificate{Use: "node", Certificate: pki.Certificate{Issuer: "x"}}
-		return certificates.Report{Certs: []certificates.InstalledCertificate{held}}, nil
+		installed := certificates.InstalledCertificate{Use: "node", Certificate: pki.Certificate{Issuer: "x"}}
+		return certificates.Report{Certs: []certificates.InstalledCertificate{installed}}, nil
 	}
 	k.run(0, "certificates", "show")
 }

@@ -11,7 +11,8 @@ import (
 	"matriarch/transport"
 )
 
-// A command goes to the node's own cluster unless a context is named. Only its owner may read a context's file.
+// TestContexts checks that a command goes to the node's own cluster unless a context is named, and that a context's
+// file is refused if other accounts can read it.
 func TestContexts(t *testing.T) {
 	home := t.TempDir()
 	t.Setenv("HOME", home)
@@ -40,7 +41,7 @@ func TestContexts(t *testing.T) {
 		{[]string{"context", "use", "../prod"}, 1, "there is no context"},
 		{[]string{"context", "remove", "prod", "--dry-run"}, 0, "prod.json is deleted"},
 		{[]string{"context", "list"}, 0, "anna"},
-		{[]string{"list"}, 0, "coord-1"}, // the node's own
+		{[]string{"list"}, 0, "coord-1"}, // This uses the node's own cluster.
 		{[]string{"--context", "prod", "list"}, 0, "asked as anna"},
 		{[]string{"--context", "prod", "remove", "coord-2"}, 1, "Context prod: "},
 		{[]string{"--context", "test", "list"}, 1, "there is no context"},
@@ -54,7 +55,7 @@ func TestContexts(t *testing.T) {
 	}
 	if text, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "prod" ||
 		!strings.Contains(text, "prod stays in use") {
-		t.Errorf("a second cluster: %q %v, in use %q", text, err, cmdutil.CurrentContext())
+		t.Errorf("login to a second cluster: %q, error %v, current context %q", text, err, cmdutil.CurrentContext())
 	}
 	file := filepath.Join(home, ".config", "matriarch", "prod.json")
 	if err := os.Chmod(file, 0o640); err != nil {
@@ -80,9 +81,9 @@ func TestContexts(t *testing.T) {
 	}
 	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "prod"); got.Code != 0 ||
 		cmdutil.CurrentContext() != "" {
-		t.Errorf("%+v, in use %q", got, cmdutil.CurrentContext())
+		t.Errorf("%+v, current context %q", got, cmdutil.CurrentContext())
 	}
 	if _, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "test" {
-		t.Errorf("the first cluster: %v, in use %q", err, cmdutil.CurrentContext())
+		t.Errorf("login to the first cluster: error %v, current context %q", err, cmdutil.CurrentContext())
 	}
 }

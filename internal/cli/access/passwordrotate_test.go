@@ -12,7 +12,8 @@ import (
 func TestStagedPasswordsAreReplaced(t *testing.T) {
 	k := newKeyedCluster(t)
 	k.must(k.dirs[viewtest.Coord3].StageSecrets(plantedPasswords))
-	clitest.WantPhrases(t, k.run(0, "password", "rotate", "--yes").Err, "An unfinished password rotation was found on coord-3")
+	got := k.run(0, "password", "rotate", "--yes")
+	clitest.WantPhrases(t, got.Err, "An unfinished password rotation was found on coord-3")
 	k.wantFreshPasswords()
 
 	k.onKeys = func(n fsm.Node, r admin.KeysRequest) {
@@ -20,5 +21,6 @@ func TestStagedPasswordsAreReplaced(t *testing.T) {
 			k.must(k.dirs[n.ID].StageSecrets(plantedPasswords))
 		}
 	}
-	clitest.WantPhrases(t, k.run(1, "password", "rotate", "--yes").Err, "has different passwords, from a concurrent rotation")
+	got = k.run(1, "password", "rotate", "--yes")
+	clitest.WantPhrases(t, got.Err, "has different passwords, from a concurrent rotation")
 }

@@ -22,28 +22,28 @@ func TestTokenCreate(t *testing.T) {
 	if got.Code != 0 {
 		t.Fatal(got)
 	}
-	var made createdToken
-	if err := json.Unmarshal([]byte(got.Out), &made); err != nil {
+	var created createdToken
+	if err := json.Unmarshal([]byte(got.Out), &created); err != nil {
 		t.Fatal(err)
 	}
-	token, err := pki.ParseToken(made.Token)
+	token, err := pki.ParseToken(created.Token)
 	if err != nil {
 		t.Fatal(err)
 	}
 	put := f.Submitted[0].(fsm.TokenPut).Token
 	if !pki.SecretMatches(token.Secret, put.Hash) || put.ID != token.ID || put.Uses != 3 ||
 		!put.Expires.Equal(viewtest.Now.Add(2*time.Hour)) {
-		t.Errorf("token %+v was put as %+v", token, put)
+		t.Errorf("token %+v was stored as %+v", token, put)
 	}
 	if strings.Contains(put.Hash, token.Secret) {
-		t.Error("the secret reached the state")
+		t.Error("the secret is stored in the cluster state")
 	}
-	if made.Join != "matriarch join 10.0.0.1:7400 --token "+made.Token {
-		t.Errorf("join line %q", made.Join)
+	if created.Join != "matriarch join 10.0.0.1:7400 --token "+created.Token {
+		t.Errorf("join line %q", created.Join)
 	}
 }
 
-func TestTokenMadeWhileTheCAIsReplaced(t *testing.T) {
+func TestTokenCreateWarnsDuringCARotation(t *testing.T) {
 	f := clitest.NewFake()
 	f.KeysAnswer.Report.Next = "aa"
 	if got := clitest.Invoke(t, f, "", "token", "create"); got.Code != 0 ||

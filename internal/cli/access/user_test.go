@@ -14,11 +14,11 @@ import (
 func TestUserAdd(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "user", "add", "anna", "--role", "operator", "--for", "90d", "--output", "json")
-	var made addedUser
-	if err := json.Unmarshal([]byte(got.Out), &made); err != nil {
+	var added addedUser
+	if err := json.Unmarshal([]byte(got.Out), &added); err != nil {
 		t.Fatal(err, got)
 	}
-	token, err := pki.ParseToken(made.Token)
+	token, err := pki.ParseToken(added.Token)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,8 +27,8 @@ func TestUserAdd(t *testing.T) {
 		!put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)) || !put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)) {
 		t.Errorf("%+v with token %+v", put, put.Token)
 	}
-	if made.Login != "matriarch login 10.0.0.1:7400 --token "+made.Token {
-		t.Errorf("login line %q", made.Login)
+	if added.Login != "matriarch login 10.0.0.1:7400 --token "+added.Token {
+		t.Errorf("login line %q", added.Login)
 	}
 	for _, bad := range [][]string{
 		{"anna"},
@@ -45,8 +45,8 @@ func TestUserAdd(t *testing.T) {
 	}
 }
 
-// A new key, as after the loss of a laptop, does not change how long the access lasts.
-func TestUserAddAgain(t *testing.T) {
+// TestUserAddAgainKeepsExpiry checks that a new key, for example after a lost laptop, does not extend a user's access.
+func TestUserAddAgainKeepsExpiry(t *testing.T) {
 	soon, past := viewtest.Now.Add(time.Hour), viewtest.Now.Add(-time.Hour)
 	for _, tc := range []struct {
 		name  string
@@ -55,11 +55,11 @@ func TestUserAddAgain(t *testing.T) {
 		want  time.Time
 		code  int
 	}{
-		{"as before", soon, nil, soon, 0},
-		{"longer", soon, []string{"--for", "2h"}, viewtest.Now.Add(2 * time.Hour), 0},
-		{"for ever", soon, []string{"--for", "never"}, time.Time{}, 0},
-		{"as before: for ever", time.Time{}, nil, time.Time{}, 0},
-		{"it has ended", past, nil, time.Time{}, 2},
+		{"expiry is kept", soon, nil, soon, 0},
+		{"expiry is extended", soon, []string{"--for", "2h"}, viewtest.Now.Add(2 * time.Hour), 0},
+		{"expiry is removed", soon, []string{"--for", "never"}, time.Time{}, 0},
+		{"no expiry before or after", time.Time{}, nil, time.Time{}, 0},
+		{"already expired", past, nil, time.Time{}, 2},
 	} {
 		f := clitest.NewFake()
 		f.Leader.State.Users = map[string]fsm.User{"anna": {Name: "anna", Role: fsm.Operator, Expires: tc.until}}
@@ -67,7 +67,7 @@ func TestUserAddAgain(t *testing.T) {
 		if got.Code != tc.code || (len(f.Submitted) == 1) != (tc.code == 0) {
 			t.Errorf("%s: %+v", tc.name, got)
 		} else if tc.code == 0 && !f.Submitted[0].(fsm.UserPut).User.Expires.Equal(tc.want) {
-			t.Errorf("%s: until %s, want %s", tc.name, f.Submitted[0].(fsm.UserPut).User.Expires, tc.want)
+			t.Errorf("%s: expires at %s, want %s", tc.name, f.Submitted[0].(fsm.UserPut).User.Expires, tc.want)
 		}
 	}
 }

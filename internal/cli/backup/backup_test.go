@@ -14,7 +14,10 @@ import (
 )
 
 func TestBackupList(t *testing.T) {
-	for name, args := range map[string]string{"backup-list": "backup list", "backup-list-js": "backup list --group 0 --output json"} {
+	for name, args := range map[string]string{
+		"backup-list":    "backup list",
+		"backup-list-js": "backup list --group 0 --output json",
+	} {
 		f := clitest.BackedUp()
 		f.Leader.State.Cluster.Settings.Citus = false
 		got := clitest.Invoke(t, f, "", strings.Fields(args)...)
@@ -23,7 +26,8 @@ func TestBackupList(t *testing.T) {
 		}
 		clitest.Golden(t, name, got.Out)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "backup", "list"); got.Code != 1 || !strings.Contains(got.Err, "config set backup=pgbackrest") {
+	got := clitest.Invoke(t, clitest.NewFake(), "", "backup", "list")
+	if got.Code != 1 || !strings.Contains(got.Err, "config set backup=pgbackrest") {
 		t.Errorf("without a tool: %+v", got)
 	}
 }
@@ -34,39 +38,58 @@ func TestListsShowTheArchive(t *testing.T) {
 	f.EditGroup(1, func(g *fsm.Group) {
 		g.Archived = fsm.Archived{Timeline: 2, LSN: 0x2000000, To: viewtest.Now.Add(-time.Hour)}
 		g.Backups = fsm.GroupBackups{
-			Catalog: []fsm.Backup{{Label: "20260228-020000F", Full: true, Ended: viewtest.Now.AddDate(0, 0, -1)}}, Foreign: []fsm.Timeline{9},
-			Gaps: []fsm.WALGap{{First: "000000020000000000000001", Segments: 1, End: 0x2000000}},
+			Catalog: []fsm.Backup{{Label: "20260228-020000F", Full: true, Ended: viewtest.Now.AddDate(0, 0, -1)}},
+			Foreign: []fsm.Timeline{9},
+			Gaps:    []fsm.WALGap{{First: "000000020000000000000001", Segments: 1, End: 0x2000000}},
 		}
 	})
-	clitest.Golden(t, "list-archive", clitest.Invoke(t, f, "", "list").Out+clitest.Invoke(t, f, "", "backup", "list", "--group", "1").Out)
+	members := clitest.Invoke(t, f, "", "list")
+	backups := clitest.Invoke(t, f, "", "backup", "list", "--group", "1")
+	clitest.Golden(t, "list-archive", members.Out+backups.Out)
 }
 
 func TestBackupCreate(t *testing.T) {
 	for _, tc := range []struct {
 		name, args, failed string
-		gone               bool // another primary came
+		gone               bool // The backup disappears, as after a change of primary.
 		refuse             string
 		want               []string
 		code               int
-		says               string
+		wantText           string
 	}{
-		{name: "all groups", args: "backup create", want: []string{"0", "1 full"}, says: "group 1: backup done in 2m"},
-		{name: "one, full", args: "backup create --group 1 --full", want: []string{"1 full"}, says: "group 1: backup done"},
-		{name: "it fails", args: "backup create -g 0", failed: "no space", want: []string{"0"}, code: 1, says: "backup of group 0 failed: no space"},
-		{name: "it is gone", args: "backup create -g 0", gone: true, want: []string{"0"}, code: 1, says: "no longer running"},
-		{name: "refused", args: "backup create -g 0", refuse: "one is under way", want: []string{"0"}, code: 1, says: "one is under way"},
+		{
+			name: "all groups", args: "backup create", want: []string{"0", "1 full"},
+			wantText: "group 1: backup done in 2m",
+		},
+		{
+			name: "full backup of one group", args: "backup create --group 1 --full", want: []string{"1 full"},
+			wantText: "group 1: backup done",
+		},
+		{
+			name: "backup fails", args: "backup create -g 0", failed: "no space", want: []string{"0"}, code: 1,
+			wantText: "backup of group 0 failed: no space",
+		},
+		{
+			name: "backup disappears", args: "backup create -g 0", gone: true, want: []string{"0"}, code: 1,
+			wantText: "no longer running",
+		},
+		{
+			name: "refused", args: "backup create -g 0", refuse: "a backup is running", want: []string{"0"}, code: 1,
+			wantText: "a backup is running",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := clitest.BackedUp()
-			f.EditGroup(0, func(g *fsm.Group) { g.Backups.Catalog = g.Backups.Catalog[:2] }) // The newest backup is usable.
-			var asked []string
+			// The newest backup is usable.
+			f.EditGroup(0, func(g *fsm.Group) { g.Backups.Catalog = g.Backups.Catalog[:2] })
+			var requested []string
 			f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 				b := r.(fsm.BackupBegin)
 				text := string(rune('0' + b.Group))
 				if b.Full {
 					text += " full"
 				}
-				asked = append(asked, text)
+				requested = append(requested, text)
 				if tc.refuse != "" {
 					return fsm.Result{Reason: tc.refuse}, nil
 				}
@@ -74,16 +97,20 @@ func TestBackupCreate(t *testing.T) {
 					g.Backups.Run, g.Backups.Last = nil, nil
 					if !tc.gone {
 						run := fsm.BackupRun{ID: b.ID, Node: g.Lease.Holder, At: viewtest.Now}
-						g.Backups.Last = &fsm.BackupResult{BackupRun: run, Ended: viewtest.Now.Add(2 * time.Minute), Ending: fsm.EndingOf(fsm.Quote(tc.failed))}
+						g.Backups.Last = &fsm.BackupResult{
+							BackupRun: run,
+							Ended:     viewtest.Now.Add(2 * time.Minute),
+							Ending:    fsm.EndingOf(fsm.Quote(tc.failed)),
+						}
 					}
 				})
 				return fsm.Result{OK: true}, nil
 			}
 			got := clitest.Invoke(t, f, "", strings.Fields(tc.args)...)
-			if got.Code != tc.code || !strings.Contains(got.Out+got.Err, tc.says) {
-				t.Errorf("%+v, want code %d and %q", got, tc.code, tc.says)
+			if got.Code != tc.code || !strings.Contains(got.Out+got.Err, tc.wantText) {
+				t.Errorf("%+v, want code %d and %q", got, tc.code, tc.wantText)
 			}
-			if d := cmp.Diff(tc.want, asked); d != "" {
+			if d := cmp.Diff(tc.want, requested); d != "" {
 				t.Error(d)
 			}
 		})
@@ -92,22 +119,26 @@ func TestBackupCreate(t *testing.T) {
 
 func TestBackupVerify(t *testing.T) {
 	f := clitest.BackedUp()
-	if got := clitest.Invoke(t, f, "", "backup", "verify"); got.Code != 0 || !strings.Contains(got.Out, "group 1: all backups") {
+	got := clitest.Invoke(t, f, "", "backup", "verify")
+	if got.Code != 0 || !strings.Contains(got.Out, "group 1: all backups") {
 		t.Errorf("%+v", got)
 	}
 	if d := cmp.Diff([]string{"coord-1 verify", "work1-2 verify"}, f.BackupCalls); d != "" {
-		t.Errorf("asked: %s", d)
+		t.Errorf("calls (-want +got): %s", d)
 	}
-	f.BackupProblems = []string{"20260228-020000F lacks a file"}
-	if got := clitest.Invoke(t, f, "", "backup", "verify", "-g", "0"); got.Code != 1 || got.Out != "group 0: 20260228-020000F lacks a file\n" || got.Err != "" {
+	f.BackupProblems = []string{"20260228-020000F is missing a file"}
+	got = clitest.Invoke(t, f, "", "backup", "verify", "-g", "0")
+	if got.Code != 1 || got.Out != "group 0: 20260228-020000F is missing a file\n" || got.Err != "" {
 		t.Errorf("%+v", got)
 	}
 	f.BackupErr = errors.New("no route")
-	if got := clitest.Invoke(t, f, "", "backup", "verify", "-g", "0"); got.Code != 1 || !strings.Contains(got.Err, "group 0: no route") {
+	got = clitest.Invoke(t, f, "", "backup", "verify", "-g", "0")
+	if got.Code != 1 || !strings.Contains(got.Err, "group 0: no route") {
 		t.Errorf("%+v", got)
 	}
 	f.EditGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
-	if got := clitest.Invoke(t, f, "", "backup", "verify"); got.Code != 1 || !strings.Contains(got.Err, "has no primary") {
+	got = clitest.Invoke(t, f, "", "backup", "verify")
+	if got.Code != 1 || !strings.Contains(got.Err, "has no primary") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -117,5 +148,6 @@ func TestBackupListBeginsAtARestorePoint(t *testing.T) {
 	f.Leader.State.ScheduledPoints = []fsm.RestorePointRun{{From: hourAgo, To: viewtest.Now, Every: 30 * time.Second}}
 	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "backup", "list").Out, "Group 0 cannot be restored yet")
 	f.EditGroup(1, func(g *fsm.Group) { g.Backups.Catalog = []fsm.Backup{{Ended: hourAgo.Add(7 * time.Second)}} })
-	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "backup", "list", "--group", "0").Out, "restore points from 2026-03-01 12:00:30", "every 30s from 2026-03-01 12:00:30")
+	got := clitest.Invoke(t, f, "", "backup", "list", "--group", "0")
+	clitest.WantPhrases(t, got.Out, "restore points from 2026-03-01 12:00:30", "every 30s from 2026-03-01 12:00:30")
 }

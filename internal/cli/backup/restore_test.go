@@ -15,30 +15,33 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// recoverable is a cluster whose group 1 has a backup that ended a day ago.
-func recoverable() *clitest.Fake {
+// newRestorableFake returns a cluster whose group 1 has a backup that finished a day ago.
+func newRestorableFake() *clitest.Fake {
 	f := clitest.NewFake()
 	f.Leader.State.Cluster.Settings.Backups.Tool, f.Leader.State.Cluster.Settings.Citus = fsm.PgBackRest, false
 	f.EditGroup(1, func(g *fsm.Group) {
 		last, _ := g.LastGrant()
-		g.Backups.Catalog = []fsm.Backup{{Label: "f", Full: true, Ended: viewtest.Now.Add(-24 * time.Hour), Timeline: last.Timeline}}
+		g.Backups.Catalog = []fsm.Backup{
+			{Label: "f", Full: true, Ended: viewtest.Now.Add(-24 * time.Hour), Timeline: last.Timeline},
+		}
 	})
 	return f
 }
 
 func TestRestoreTimes(t *testing.T) {
-	f := recoverable()
+	f := newRestorableFake()
 	at := viewtest.Now.Add(-time.Hour).UTC()
 	f.EditGroup(1, func(g *fsm.Group) {
 		g.Backups.Gaps = []fsm.WALGap{{First: "000000020000000000000007", End: 1 << 27}}
 		g.PastRestores = []fsm.PastRestore{{To: at.Add(-3 * time.Hour), From: at.Add(-time.Hour)}}
 	})
+	discarded := at.Add(-2 * time.Hour)
 	for to, want := range map[string]string{
 		at.Format(time.DateTime + " MST"):                       "restored to " + render.Time(at),
 		at.Format("2006-01-02 15:04 UTC"):                       "restored to " + render.Time(at),
 		render.Time(at):                                         "restored to " + render.Time(at),
 		at.Format(time.RFC3339):                                 "Nothing was changed",
-		at.Add(-2 * time.Hour).Format(time.DateTime + " MST"):   "the period that contains " + render.Time(at.Add(-2*time.Hour)),
+		discarded.Format(time.DateTime + " MST"):                "the period that contains " + render.Time(discarded),
 		at.Add(-200 * time.Hour).Format(time.DateTime + " MST"): "is before the first backup",
 		at.Add(2 * time.Hour).Format(time.DateTime + " MST"):    "is in the future",
 		at.Format("2006-01-02 15:04:05") + " IST":               "unknown or ambiguous time zone",
@@ -53,30 +56,37 @@ func TestRestoreTimes(t *testing.T) {
 		}
 	}
 	if len(f.Submitted) > 0 {
-		t.Errorf("a dry run asked for %+v", f.Submitted)
+		t.Errorf("a dry run submitted %+v", f.Submitted)
 	}
 }
 
-// TestRestoreGoesOn: Ctrl-C ends the waiting, and says that the restore does not end with it.
-func TestRestoreGoesOn(t *testing.T) {
-	f := recoverable()
+// TestRestoreContinuesAfterInterrupt checks that Ctrl-C stops the waiting, and reports that the restore continues.
+func TestRestoreContinuesAfterInterrupt(t *testing.T) {
+	f := newRestorableFake()
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		f.EditGroup(1, func(g *fsm.Group) { g.Restore = &fsm.Restore{ID: r.(fsm.RestoreBegin).ID} })
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
-	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", viewtest.Now.Add(-time.Hour).Format(time.RFC3339), "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "the restore continues in the background") || !strings.Contains(got.Err, "--abort") {
+	to := viewtest.Now.Add(-time.Hour).Format(time.RFC3339)
+	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", to, "--yes")
+	if got.Code != 1 || !strings.Contains(got.Err, "the restore continues in the background") ||
+		!strings.Contains(got.Err, "--abort") {
 		t.Errorf("%+v", got)
 	}
 }
 
 func TestRestoreShowsProgress(t *testing.T) {
-	f := recoverable()
-	maker := f.Nodes[viewtest.Work2]
-	maker.Progress = progress.Stats{Activity: "replaying WAL", Done: 1 << 30, Total: 4 << 30, Rate: 50 << 20, Left: time.Minute}
-	f.Nodes[viewtest.Work2] = maker
+	f := newRestorableFake()
+	restoringNode := f.Nodes[viewtest.Work2]
+	restoringNode.Progress = progress.Stats{
+		Activity: "replaying WAL", Done: 1 << 30, Total: 4 << 30, Rate: 50 << 20,
+		Left: time.Minute,
+	}
+	f.Nodes[viewtest.Work2] = restoringNode
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
-		f.EditGroup(1, func(g *fsm.Group) { g.Restore = &fsm.Restore{ID: r.(fsm.RestoreBegin).ID, Node: viewtest.Work2} })
+		f.EditGroup(1, func(g *fsm.Group) {
+			g.Restore = &fsm.Restore{ID: r.(fsm.RestoreBegin).ID, Node: viewtest.Work2}
+		})
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--yes")
@@ -86,7 +96,7 @@ func TestRestoreShowsProgress(t *testing.T) {
 }
 
 func TestRestoreNamesEveryNodeAtSetAsideLimit(t *testing.T) {
-	f := recoverable()
+	f := newRestorableFake()
 	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
 		f.EditNode(id, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.Condition{Code: fsm.AsideLimitReached}) })
 	}
@@ -97,7 +107,7 @@ func TestRestoreNamesEveryNodeAtSetAsideLimit(t *testing.T) {
 }
 
 func TestRestoreWarnsOfPreparedTransactions(t *testing.T) {
-	f := recoverable()
+	f := newRestorableFake()
 	f.OnSubmit = func(c fsm.Command) (fsm.Result, error) {
 		restore := fsm.Restore{ID: c.(fsm.RestoreBegin).ID, Fork: &fsm.Fork{Prepared: 20}}
 		result := fsm.RestoreResult{Restore: restore, Ending: fsm.Ending{Outcome: fsm.Succeeded}}

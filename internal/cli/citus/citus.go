@@ -100,8 +100,10 @@ func moveFlags() []cli.Flag {
 				"force_logical or block_writes", Value: "auto",
 		},
 		&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "show the progress until all shards have moved"},
-		&cli.Float64Flag{Name: "interval", Aliases: []string{"w"}, Usage: "refresh interval for --watch, in `SECONDS`",
-			Value: 1},
+		&cli.Float64Flag{
+			Name: "interval", Aliases: []string{"w"}, Usage: "refresh interval for --watch, in `SECONDS`",
+			Value: 1,
+		},
 	}
 }
 

@@ -15,15 +15,15 @@ import (
 )
 
 func TestDrainAndRemove(t *testing.T) {
-	holds := errors.New("group 1 holds the only copy of shards: database app: table facts shard 102008; " +
+	hasShards := errors.New("group 1 holds the only copy of shards: database app: table facts shard 102008; " +
 		"drain it first with 'matriarch citus drain 1'")
 	for name, c := range map[string]struct {
-		args  string
-		typed string
-		err   error
-		code  int
-		did   []string
-		says  string
+		args      string
+		typed     string
+		err       error
+		code      int
+		wantCalls []string
+		wantText  string
 	}{
 		"drain":   {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: rebalance job 5 started"},
 		"undrain": {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "can receive shards again"},
@@ -37,7 +37,7 @@ func TestDrainAndRemove(t *testing.T) {
 		},
 		"remove, mistyped": {"remove-group 1", "y\n", nil, 1, nil, "nothing was changed"},
 		"remove with shard": {
-			"remove-group 1 --yes", "", holds, 1, []string{admin.CitusRemove.Name}, "table facts shard 102008",
+			"remove-group 1 --yes", "", hasShards, 1, []string{admin.CitusRemove.Name}, "table facts shard 102008",
 		},
 	} {
 		f := clitest.NewFake()
@@ -48,18 +48,19 @@ func TestDrainAndRemove(t *testing.T) {
 			return []admin.CitusAnswer{{Database: "app", Job: 5}}, c.err
 		}
 		got := clitest.Invoke(t, f, c.typed, append([]string{"citus"}, strings.Fields(c.args)...)...)
-		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.says) || !slices.Equal(f.CitusWrites, c.did) {
-			t.Errorf("%s: did %v, %+v", name, f.CitusWrites, got)
+		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.wantText) ||
+			!slices.Equal(f.CitusWrites, c.wantCalls) {
+			t.Errorf("%s: calls %v, %+v", name, f.CitusWrites, got)
 		}
 	}
 }
 
 func TestAddGroup(t *testing.T) {
 	f := clitest.NewFake()
-	looks := 0
+	polls := 0
 	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
 		d := databaseStatus()
-		if looks++; looks == 1 {
+		if polls++; polls == 1 {
 			d.Nodes[0].Rows = d.Nodes[0].Rows[:1]
 		}
 		return statusAnswers(d), nil
@@ -73,8 +74,8 @@ func TestAddGroup(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	got := clitest.Invoke(t, f, "", "citus", "add-group", "1")
-	if got.Code != 0 || looks != 2 || !strings.Contains(got.Out, "group 1 is registered again") {
-		t.Errorf("%+v after %d looks", got, looks)
+	if got.Code != 0 || polls != 2 || !strings.Contains(got.Out, "group 1 is registered again") {
+		t.Errorf("%+v after %d polls", got, polls)
 	}
 	if diff := cmp.Diff(fsm.GroupSet{Group: 1, Retired: new(bool), By: cmdutil.Operator()},
 		f.Submitted[0].(fsm.GroupSet)); diff != "" {

@@ -16,49 +16,50 @@ import (
 	"matriarch/transport"
 )
 
-// jobProgress returns the answer for a job that has finished did of all moves.
-func jobProgress(state string, did, all int, moves ...citus.Move) []admin.CitusAnswer {
-	job := &citus.Job{ID: 5, State: state, Tasks: map[string]int{"done": did, "runnable": all - did}}
+// jobProgress returns the answer for a job that has the given numbers of finished moves and of all moves.
+func jobProgress(state string, finished, total int, moves ...citus.Move) []admin.CitusAnswer {
+	job := &citus.Job{ID: 5, State: state, Tasks: map[string]int{"done": finished, "runnable": total - finished}}
 	return []admin.CitusAnswer{{Database: "app", Progress: &citus.Progress{Job: job, Moves: moves}}}
 }
 
-func move(state string, copied int64) citus.Move {
+func newMove(state string, copied int64) citus.Move {
 	return citus.Move{
 		Table: "facts", Shard: 102008, Bytes: 40 << 20, Copied: copied, State: state, Detail: "Copying Data",
 		From: plan.Addr{Host: "10.0.0.5", Port: 5432}, To: plan.Addr{Host: "10.0.0.6", Port: 5432},
 	}
 }
 
-// The watch survives a failover of the coordinator and a change of the Raft leader.
-func TestRebalanceWatched(t *testing.T) {
+// TestRebalanceWatchSurvivesFailover checks that --watch survives a failover of the coordinator and a change of the
+// Raft leader.
+func TestRebalanceWatchSurvivesFailover(t *testing.T) {
 	f := clitest.NewFake()
-	looks, asked := 0, 0
+	polls, attempts := 0, 0
 	f.OnCitus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 		switch call {
 		case admin.CitusPlan.Name:
-			return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{move("planned", 0)}}}, nil
+			return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{newMove("planned", 0)}}}, nil
 		case admin.CitusRebalance.Name:
-			if asked++; asked == 1 {
+			if attempts++; attempts == 1 {
 				return nil, &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
 			}
 			if to != viewtest.Coord1 {
-				t.Errorf("asked %s to write", to)
+				t.Errorf("the rebalance was sent to %s, which is not the leader", to)
 			}
 			return []admin.CitusAnswer{{Database: "app", Job: 5}}, nil
 		}
-		looks++
-		switch looks {
+		polls++
+		switch polls {
 		case 1:
 			return []admin.CitusAnswer{{Database: "app", Progress: &citus.Progress{}}}, nil
 		case 2:
-			return jobProgress("running", 0, 2, move("moving", 10<<20)), nil
+			return jobProgress("running", 0, 2, newMove("moving", 10<<20)), nil
 		case 3:
 			return nil, errors.New("no node of the cluster answered")
 		case 4:
 			return []admin.CitusAnswer{{Database: "app", Error: "the coordinator has no primary"}},
 				nil
 		case 5:
-			return jobProgress("running", 1, 2, move("moving", 30<<20)), nil
+			return jobProgress("running", 1, 2, newMove("moving", 30<<20)), nil
 		}
 		return jobProgress("finished", 2, 2), nil
 	}
@@ -73,19 +74,19 @@ func TestRebalance(t *testing.T) {
 	failed := jobProgress("failed", 1, 2)
 	failed[0].Progress.Job.Errors = []plan.Finding{plan.TaskFailed.With(3, 30, "no such host")}
 	for name, c := range map[string]struct {
-		args     string
-		progress []admin.CitusAnswer
-		job      int64
-		code     int
-		did      []string
-		says     string
+		args      string
+		progress  []admin.CitusAnswer
+		job       int64
+		code      int
+		wantCalls []string
+		wantText  string
 	}{
 		"plan":          {"--plan", nil, 0, 0, nil, "102008"},
 		"started":       {"", nil, 5, 0, []string{admin.CitusRebalance.Name}, "app: rebalance job 5 started"},
 		"nothing to do": {"", nil, 0, 0, []string{admin.CitusRebalance.Name}, "no shards need to move"},
 		"stop":          {"--stop", nil, 5, 0, []string{admin.CitusStop.Name}, "cancelled"},
 		"stop, no job":  {"--stop", nil, 0, 0, []string{admin.CitusStop.Name}, "no rebalance is running"},
-		"joined": {
+		"watch a running job": {
 			"--watch --interval 0.05", jobProgress("running", 1, 2), 0, 1, nil,
 			"job 5 ended in state failed: rebalance task 3 failed (retries: 30): no such host",
 		},
@@ -96,16 +97,16 @@ func TestRebalance(t *testing.T) {
 		"other database": {"--database web", nil, 5, 1, nil, "is not managed"},
 	} {
 		f := clitest.NewFake()
-		looks := 0
+		polls := 0
 		f.OnCitus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 			if r.Database == "web" {
 				return nil, errors.New(`database "web" is not managed by Matriarch (managed databases: app)`)
 			}
 			switch call {
 			case admin.CitusPlan.Name:
-				return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{move("planned", 0)}}}, nil
+				return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{newMove("planned", 0)}}}, nil
 			case admin.CitusProgress.Name:
-				if looks++; looks == 1 {
+				if polls++; polls == 1 {
 					return c.progress, nil
 				}
 				return failed, nil
@@ -113,16 +114,17 @@ func TestRebalance(t *testing.T) {
 			return []admin.CitusAnswer{{Database: "app", Job: c.job}}, nil
 		}
 		got := clitest.Invoke(t, f, "", append([]string{"citus", "rebalance"}, strings.Fields(c.args)...)...)
-		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.says) || !slices.Equal(f.CitusWrites, c.did) {
-			t.Errorf("%s: did %v, %+v", name, f.CitusWrites, got)
+		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.wantText) ||
+			!slices.Equal(f.CitusWrites, c.wantCalls) {
+			t.Errorf("%s: calls %v, %+v", name, f.CitusWrites, got)
 		}
 	}
 }
 
 func TestMovesShowRateAndTimeLeft(t *testing.T) {
 	ms := moveMeters{}
-	ms.progressLines(viewtest.Now, jobProgress("running", 0, 2, move("moving", 10<<20)))
-	got := ms.progressLines(viewtest.Now.Add(10*time.Second), jobProgress("running", 0, 2, move("moving", 30<<20)))
+	ms.progressLines(viewtest.Now, jobProgress("running", 0, 2, newMove("moving", 10<<20)))
+	got := ms.progressLines(viewtest.Now.Add(10*time.Second), jobProgress("running", 0, 2, newMove("moving", 30<<20)))
 	if len(got) != 2 || got[0].Left == 0 ||
 		!strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left") {
 		t.Error(got)
@@ -131,8 +133,8 @@ func TestMovesShowRateAndTimeLeft(t *testing.T) {
 
 func TestFailingMovesShowNoTimeLeft(t *testing.T) {
 	ms := moveMeters{}
-	ms.progressLines(viewtest.Now, jobProgress("running", 0, 2, move("moving", 10<<20)))
-	failing := jobProgress("running", 0, 2, move("moving", 40<<20))
+	ms.progressLines(viewtest.Now, jobProgress("running", 0, 2, newMove("moving", 10<<20)))
+	failing := jobProgress("running", 0, 2, newMove("moving", 40<<20))
 	failing[0].Progress.Job.Errors = []plan.Finding{plan.TaskFailed.With(3, 2, "no such host")}
 	got := ms.progressLines(viewtest.Now.Add(10*time.Second), failing)
 	if len(got) != 3 || got[0].Left != 0 || strings.Contains(got[1].String(), "100 %") {

@@ -65,7 +65,8 @@ func brokenStatus() citus.DatabaseStatus {
 	})
 	other := d.Nodes[1].Rows
 	other[0].Addr = "10.0.0.2:5432"
-	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: plan.ReadFailed.With("connection refused")})
+	d.Nodes = append(d.Nodes,
+		citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: plan.ReadFailed.With("connection refused")})
 	d.Differences = []plan.Finding{plan.CopyAddressWrong.With(1, 1, "10.0.0.2:5432", "10.0.0.1:5432")}
 	d.Problems = []plan.Finding{plan.ForeignPrimary.With(9, "10.0.0.9:5432", 7, "10.0.0.9", 5432)}
 	return d
@@ -84,7 +85,7 @@ func TestCitusStatus(t *testing.T) {
 		f := clitest.NewFake()
 		f.OnCitus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 			if to != rpc.Nearest.ID || call != admin.CitusStatus.Name {
-				t.Errorf("%s asked for %+v", to, r)
+				t.Errorf("unexpected request to %s: %+v", to, r)
 			}
 			return statusAnswers(c.d), nil
 		}

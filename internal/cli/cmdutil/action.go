@@ -75,11 +75,12 @@ func (f *Factory) PrefixError(err error) error {
 	return f.AddCommandName(err)
 }
 
-// AddCommandName prefixes an error with the command's name. It omits the prefix if the error already begins with the
-// command's verb, as "could not drain group 2" does for "citus drain".
+// AddCommandName prefixes an error with the command's name. It omits the prefix if the error already names the action,
+// as "could not drain group 2" does for "citus drain".
 func (f *Factory) AddCommandName(err error) error {
-	verb, _, _ := strings.Cut(f.Command[strings.LastIndex(f.Command, " ")+1:], "-")
-	for _, start := range []string{f.Command + ":", verb + " ", "could not " + verb + " ", "cannot " + verb + " "} {
+	action, _, _ := strings.Cut(f.Command[strings.LastIndex(f.Command, " ")+1:], "-")
+	starts := []string{f.Command + ":", action + " ", "could not " + action + " ", "cannot " + action + " "}
+	for _, start := range starts {
 		if strings.HasPrefix(err.Error(), start) {
 			return err
 		}

@@ -47,7 +47,8 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Use -p for PostgreSQL parameters. Every server validates them before anything " +
 					"changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\nCluster " +
 					"settings:\n" + settingsHelp(fsm.ClusterSettings(&fsm.Settings{})) +
-					"Replication and failover settings (with Citus, add --group):\n" + settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
+					"Replication and failover settings (with Citus, add --group):\n" +
+					settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
 					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n" +
 					"   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on " +
 					"strict=true synchronous_node_count=2",

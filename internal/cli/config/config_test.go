@@ -16,7 +16,7 @@ import (
 
 func TestConfigSet(t *testing.T) {
 	f := clitest.NewFake()
-	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) { // the primaries make them
+	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) { // The primaries create the databases.
 		for id, st := range f.Nodes {
 			self := *st.Self
 			self.Databases, st.Self = r.(fsm.SettingsPut).Settings.Databases, &self
@@ -36,32 +36,47 @@ func TestConfigSet(t *testing.T) {
 
 func TestConfigSetGroup(t *testing.T) {
 	f := clitest.NewFake()
-	if got := clitest.Invoke(t, f, "", "config", "set", "--group", "1", "mode=on", "strict=true", "synchronous_node_count=2", "maximum_lag_on_syncnode=16MB", "early_failover=false"); got.Code != 0 {
+	got := clitest.Invoke(t, f, "", "config", "set", "--group", "1", "mode=on", "strict=true",
+		"synchronous_node_count=2", "maximum_lag_on_syncnode=16MB", "early_failover=false")
+	if got.Code != 0 {
 		t.Fatal(got)
 	}
-	want := fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "16MB", "early_failover": "false"}, By: cmdutil.Operator()}
+	values := fsm.SettingValues{
+		"mode":                    "on",
+		"strict":                  "true",
+		"synchronous_node_count":  "2",
+		"maximum_lag_on_syncnode": "16MB",
+		"early_failover":          "false",
+	}
+	want := fsm.GroupSet{Group: 1, Values: values, By: cmdutil.Operator()}
 	if diff := cmp.Diff(want, f.Submitted[0].(fsm.GroupSet)); diff != "" {
 		t.Error(diff)
 	}
-	for _, bad := range []string{"mode=sync", "strict=yes", "synchronous_node_count=0", "synchronous_node_count=x", "maximum_lag_on_syncnode=1XB", "ttl=5s", "mode"} {
+	for _, bad := range []string{
+		"mode=sync", "strict=yes", "synchronous_node_count=0", "synchronous_node_count=x",
+		"maximum_lag_on_syncnode=1XB", "ttl=5s", "mode",
+	} {
 		f := clitest.NewFake()
-		if got := clitest.Invoke(t, f, "", "config", "set", "--group", "1", bad); got.Code == 0 || len(f.Submitted) != 0 {
+		got := clitest.Invoke(t, f, "", "config", "set", "--group", "1", bad)
+		if got.Code == 0 || len(f.Submitted) != 0 {
 			t.Errorf("%s: %+v", bad, got)
 		}
 	}
 }
 
-func TestConfigSetSaysWhatIsAGroups(t *testing.T) {
+func TestGroupSettingRequiresGroupFlag(t *testing.T) {
 	got := clitest.Invoke(t, clitest.NewFake(), "", "config", "set", "mode=off")
 	if got.Code != 2 || !strings.Contains(got.Err, "mode=off is a per-group setting: select the group with --group") {
 		t.Errorf("%+v", got)
 	}
 }
 
-// TestBackupToolIsTriedFirst: a tool that one server cannot work with is refused before it is in force.
-func TestBackupToolIsTriedFirst(t *testing.T) {
+// TestBackupToolIsCheckedFirst checks that a backup tool is not configured if one of the servers cannot use it.
+func TestBackupToolIsCheckedFirst(t *testing.T) {
 	f := clitest.NewFake()
-	if got := clitest.Invoke(t, f, "", "config", "set", "backup=pgbackrest"); got.Code != 0 || len(f.Submitted) != 1 || f.Submitted[0].(fsm.SettingsPut).Settings.Backups.Tool != fsm.PgBackRest {
+	got := clitest.Invoke(t, f, "", "config", "set", "backup=pgbackrest")
+	if got.Code != 0 || len(f.Submitted) != 1 ||
+		f.Submitted[0].(fsm.SettingsPut).Settings.Backups.Tool != fsm.PgBackRest {
 		t.Errorf("%+v, submitted %+v", got, f.Submitted)
 	}
 	slices.Sort(f.BackupCalls)
@@ -70,11 +85,13 @@ func TestBackupToolIsTriedFirst(t *testing.T) {
 		"work1-2 prepare",
 	}
 	if d := cmp.Diff(want, f.BackupCalls); d != "" {
-		t.Errorf("asked: %s", d)
+		t.Errorf("calls (-want +got): %s", d)
 	}
 	f = clitest.NewFake()
 	f.BackupErr = errors.New("pgbackrest is not installed")
-	if got := clitest.Invoke(t, f, "", "config", "set", "backup=pgbackrest"); got.Code != 1 || !strings.Contains(got.Err, "nothing was changed: pgbackrest is not installed") || len(f.Submitted) != 0 {
+	got = clitest.Invoke(t, f, "", "config", "set", "backup=pgbackrest")
+	if got.Code != 1 || !strings.Contains(got.Err, "nothing was changed: pgbackrest is not installed") ||
+		len(f.Submitted) != 0 {
 		t.Errorf("%+v, submitted %+v", got, f.Submitted)
 	}
 	if got := clitest.Invoke(t, f, "", "config", "set", "ttl=30s"); got.Code != 0 {
@@ -82,7 +99,7 @@ func TestBackupToolIsTriedFirst(t *testing.T) {
 	}
 }
 
-// A change that the state machine would refuse creates no repository.
+// TestSettingsAreSimulatedFirst checks that no repository is created for a change that the state machine would refuse.
 func TestSettingsAreSimulatedFirst(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "config", "set", "backup=pgbackrest", "ttl=1s")

@@ -12,35 +12,44 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// TestImportParameters: what files have in common is set for as many servers as have it, and the files may lose it.
+// TestImportParameters checks that a parameter which several configuration files share is imported into the widest
+// possible scope, and that the output says which keys can be removed from the files.
 func TestImportParameters(t *testing.T) {
-	f := tuned(t)
+	f := newParameterFake(t)
 	f.FileParameters = map[fsm.NodeID]fsm.Parameters{}
 	for _, id := range f.Leader.State.NodeIDs() {
 		n := f.Leader.State.Nodes[id]
 		f.FileParameters[id] = fsm.Parameters{
-			Values: map[string]string{"work_mem": "8MB", "geqo": strconv.FormatBool(n.Group == 0), "shared_buffers": n.Name},
-			HBA:    []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine},
+			Values: map[string]string{
+				"work_mem": "8MB", "geqo": strconv.FormatBool(n.Group == 0),
+				"shared_buffers": n.Name,
+			},
+			HBA: []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine},
 		}
 	}
-	if got := clitest.Invoke(t, f, "", "config", "import", "--dry-run"); got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 0 {
+	got := clitest.Invoke(t, f, "", "config", "import", "--dry-run")
+	if got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 0 {
 		t.Errorf("%+v", got)
 	}
-	got := clitest.Invoke(t, f, "", "config", "import")
+	got = clitest.Invoke(t, f, "", "config", "import")
 	clitest.Golden(t, "config-import", got.Out)
 	set := map[fsm.Scope]fsm.Parameters{}
 	for scope, p := range f.Leader.State.Cluster.Parameters.Scopes {
 		set[scope] = fsm.Parameters{Values: p.Values, HBA: p.HBA}
 	}
 	if diff := cmp.Diff(map[fsm.Scope]fsm.Parameters{
-		fsm.ClusterScope:  {Values: map[string]string{"work_mem": "8MB"}, HBA: []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine}},
+		fsm.ClusterScope: {
+			Values: map[string]string{"work_mem": "8MB"},
+			HBA:    []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine},
+		},
 		fsm.WorkersScope:  {Values: map[string]string{"geqo": "false"}},
 		fsm.GroupScope(0): {Values: map[string]string{"geqo": "true"}},
 	}, set); diff != "" || got.Code != 0 {
 		t.Errorf("%+v\n%s", got, diff)
 	}
 	delete(f.FileParameters, viewtest.Work1)
-	if got := clitest.Invoke(t, f, "", "config", "import"); got.Code == 0 || !strings.Contains(got.Err, "ask work1-1: no answer") {
+	got = clitest.Invoke(t, f, "", "config", "import")
+	if got.Code == 0 || !strings.Contains(got.Err, "ask work1-1: no answer") {
 		t.Errorf("%+v", got)
 	}
 }

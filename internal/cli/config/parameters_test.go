@@ -16,8 +16,8 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// tuned makes a fake whose state takes parameters, and whose nodes read them at once.
-func tuned(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
+// newParameterFake returns a cluster that commits changes of parameters, and whose nodes apply them immediately.
+func newParameterFake(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 	t.Helper()
 	f := clitest.NewFake()
 	put := func(p fsm.ParametersPut) fsm.Result {
@@ -68,74 +68,91 @@ func tuned(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 }
 
 func TestSetParameters(t *testing.T) {
-	f := tuned(t)
-	got := clitest.Invoke(t, f, "", "config", "set", "-p", "Work_Mem=64MB", "-p", "max_connections=300", "-p", "geqo=off", "--add-hba", "host app app 10.0.0.0/8 scram-sha-256")
+	f := newParameterFake(t)
+	got := clitest.Invoke(t, f, "", "config", "set", "-p", "Work_Mem=64MB", "-p", "max_connections=300",
+		"-p", "geqo=off", "--add-hba", "host app app 10.0.0.0/8 scram-sha-256")
 	clitest.Golden(t, "config-set-parameters", got.Out)
 	if got.Code != 0 {
 		t.Fatal(got)
 	}
-	now := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]
-	if !cmp.Equal(now.Values, map[string]string{"work_mem": "64MB", "max_connections": "300", "geqo": "off"}) || !cmp.Equal(now.HBA, []string{"host app app 10.0.0.0/8 scram-sha-256", "default"}) {
-		t.Errorf("%+v", now)
+	current := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]
+	if !cmp.Equal(current.Values, map[string]string{"work_mem": "64MB", "max_connections": "300", "geqo": "off"}) ||
+		!cmp.Equal(current.HBA, []string{"host app app 10.0.0.0/8 scram-sha-256", "default"}) {
+		t.Errorf("%+v", current)
 	}
 	for _, c := range []struct {
 		args []string
 		want string
 	}{
-		{[]string{"-p", "wrk_mem=1MB"}, "nothing was changed: cannot set wrk_mem = 1MB: PostgreSQL 15 has no such parameter"},
+		{
+			[]string{"-p", "wrk_mem=1MB"},
+			"nothing was changed: cannot set wrk_mem = 1MB: PostgreSQL 15 has no such parameter",
+		},
 		{[]string{"-p", "work_mem"}, "use NAME=VALUE"},
 		{[]string{"-p", "work_mem=1MB", "ttl=6s"}, "use two commands"},
 		{[]string{"-p", "work_mem=1MB", "--workers", "--group", "1"}, "choose one of"},
-		{[]string{"-p", "work_mem=1MB", "--node", "nobody"}, "there is no node nobody"},
+		{[]string{"-p", "work_mem=1MB", "--node", "unknown"}, "there is no node unknown"},
 		{[]string{"ttl=6s", "--workers"}, "apply only to PostgreSQL parameters"},
 		{[]string{"--drop-hba", "host x"}, "does not exist"},
 	} {
-		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, c.args...)...); got.Code == 0 || !strings.Contains(got.Err, c.want) || f.Leader.State.Cluster.Parameters.Revision != 1 {
+		got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, c.args...)...)
+		if got.Code == 0 || !strings.Contains(got.Err, c.want) || f.Leader.State.Cluster.Parameters.Revision != 1 {
 			t.Errorf("%v: %+v", c.args, got)
 		}
 	}
-	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba", "host app app 10.0.0.0/8 scram-sha-256"); got.Code != 0 {
+	got = clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba",
+		"host app app 10.0.0.0/8 scram-sha-256")
+	if got.Code != 0 {
 		t.Fatal(got)
 	}
-	if now := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]; len(now.Values) != 2 || now.HBA != nil {
-		t.Errorf("%+v", now)
+	current = f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]
+	if len(current.Values) != 2 || current.HBA != nil {
+		t.Errorf("%+v", current)
 	}
 }
 
-// TestParametersSilentNode: whoever cannot judge keeps the change away, unless a person says otherwise.
-func TestParametersSilentNode(t *testing.T) {
-	f := tuned(t)
-	judge := f.OnValidate
+// TestUnreachableNodeBlocksParameterChange checks that a node that cannot validate a change blocks it, unless the
+// operator passes --force.
+func TestUnreachableNodeBlocksParameterChange(t *testing.T) {
+	f := newParameterFake(t)
+	validate := f.OnValidate
 	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 		if n.ID == viewtest.Coord2 {
 			return nil, errors.New("ask coord-2: no answer")
 		}
-		return judge(n, p)
+		return validate(n, p)
 	}
 	args := []string{"config", "set", "-p", "work_mem=1MB"}
-	if got := clitest.Invoke(t, f, "", args...); got.Code == 0 || !strings.Contains(got.Err, "(--force skips them): ask coord-2") || len(f.Submitted) != 0 {
+	got := clitest.Invoke(t, f, "", args...)
+	if got.Code == 0 || !strings.Contains(got.Err, "(--force skips them): ask coord-2") || len(f.Submitted) != 0 {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", append(args, "--force", "--add-hba", "host app app 10.0.0.0/8 md5")...); got.Code != 0 || !strings.Contains(got.Out, "not yet applied on coord-2") {
+	got = clitest.Invoke(t, f, "", append(args, "--force", "--add-hba", "host app app 10.0.0.0/8 md5")...)
+	if got.Code != 0 || !strings.Contains(got.Out, "not yet applied on coord-2") {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba", "host app app 10.0.0.0/8 md5"); got.Code != 0 { // what only goes needs no judge
+	// A removal needs no validation.
+	got = clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba", "host app app 10.0.0.0/8 md5")
+	if got.Code != 0 {
 		t.Errorf("%+v", got)
 	}
 }
 
-// TestHiddenParameters: what narrower scopes stand above is judged all the same, as others may join, and shown as not in force there.
-func TestHiddenParameters(t *testing.T) {
+// TestOverriddenParametersAreValidated checks that a value is validated even if narrower scopes override it on all
+// servers, because other servers may join. The output must say that the value is overridden.
+func TestOverriddenParametersAreValidated(t *testing.T) {
 	own := fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"host all all all md5"}}
 	var set []fsm.ParametersPut
 	for _, g := range clitest.NewFake().Leader.State.GroupIDs() {
-		set = append(set, fsm.ParametersPut{Scope: fsm.GroupScope(g), Base: 9, Parameters: own, By: fsm.UserAuthor("anna")})
+		set = append(set, fsm.ParametersPut{
+			Scope: fsm.GroupScope(g), Base: 9, Parameters: own, By: fsm.UserAuthor("anna"),
+		})
 	}
-	f := tuned(t, set...)
+	f := newParameterFake(t, set...)
 	before := f.Leader.State.Cluster.Parameters.Revision
-	judge := f.OnValidate
+	validate := f.OnValidate
 	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
-		out, err := judge(n, p)
+		out, err := validate(n, p)
 		if p.Values["work_mem"] == "21XB" {
 			out = []settings.Change{{Name: "work_mem", New: "21XB", Refused: "invalid value"}}
 		}
@@ -145,35 +162,45 @@ func TestHiddenParameters(t *testing.T) {
 		return out, err
 	}
 	for _, args := range [][]string{{"-p", "work_mem=21XB"}, {"--add-hba", "host all all 10.0.0.0 md5"}} {
-		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, args...)...); got.Code == 0 || !strings.Contains(got.Err, "invalid") || f.Leader.State.Cluster.Parameters.Revision != before {
+		got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, args...)...)
+		if got.Code == 0 || !strings.Contains(got.Err, "invalid") ||
+			f.Leader.State.Cluster.Parameters.Revision != before {
 			t.Errorf("%+v", got)
 		}
 	}
-	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=2MB"); got.Code != 0 || strings.Contains(got.Out, settings.AtOnce) || !strings.Contains(got.Out, "overridden by a more specific setting: work_mem for group 0") {
+	got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=2MB")
+	if got.Code != 0 || strings.Contains(got.Out, settings.AtOnce) ||
+		!strings.Contains(got.Out, "overridden by a more specific setting: work_mem for group 0") {
 		t.Errorf("%+v", got)
 	}
 }
 
-// TestDefaultLinesGo: a list that lacks them locks everybody else out, so that a person has to say so.
-func TestDefaultLinesGo(t *testing.T) {
-	f := tuned(t)
+// TestRemovingDefaultAccessRulesNeedsConfirmation checks that the operator must confirm a pg_hba.conf without the
+// default lines, because it locks other clients out.
+func TestRemovingDefaultAccessRulesNeedsConfirmation(t *testing.T) {
+	f := newParameterFake(t)
 	file := filepath.Join(t.TempDir(), "p.yml")
 	if err := os.WriteFile(file, []byte("hba: ['host app app 10.0.0.0/8 scram-sha-256']\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--dry-run"); got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf without the default lines") {
+	got := clitest.Invoke(t, f, "", "config", "apply", file, "--dry-run")
+	if got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf without the default lines") {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "apply", file); got.Code == 0 || !strings.Contains(got.Err, "not confirmed") || f.Leader.State.Cluster.Parameters.Revision != 0 {
+	got = clitest.Invoke(t, f, "", "config", "apply", file)
+	if got.Code == 0 || !strings.Contains(got.Err, "not confirmed") || f.Leader.State.Cluster.Parameters.Revision != 0 {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--yes"); got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 1 {
+	got = clitest.Invoke(t, f, "", "config", "apply", file, "--yes")
+	if got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 1 {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf with the default lines") {
+	got = clitest.Invoke(t, f, "", "config", "rollback")
+	if got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf with the default lines") {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "log_line_prefix=", "-p", "work_mem=1MB"); got.Code != 0 || strings.Contains(got.Out, "the default") {
+	got = clitest.Invoke(t, f, "", "config", "set", "-p", "log_line_prefix=", "-p", "work_mem=1MB")
+	if got.Code != 0 || strings.Contains(got.Out, "the default") {
 		t.Errorf("an empty value: %+v", got)
 	}
 	if got := clitest.Invoke(t, f, "", "config", "diff"); !strings.Contains(got.Out, "log_line_prefix: not set -> ''") {
@@ -181,14 +208,21 @@ func TestDefaultLinesGo(t *testing.T) {
 	}
 }
 
-// TestParametersTwoPeople: one who only adds something is not kept by another's change; one who replaces the whole is told.
-func TestParametersTwoPeople(t *testing.T) {
-	f := tuned(t)
-	submit, quick := f.OnSubmit, true
+// TestConcurrentParameterChanges checks that a concurrent change does not block a command that only adds a value, but
+// makes a command fail that replaces all values.
+func TestConcurrentParameterChanges(t *testing.T) {
+	f := newParameterFake(t)
+	submit, hasConflict := f.OnSubmit, true
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
-		if quick {
-			quick = false
-			if res, err := submit(fsm.ParametersPut{Scope: fsm.ClusterScope, Base: 9, Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}}, By: fsm.UserAuthor("anna")}); err != nil || !res.OK {
+		if hasConflict {
+			hasConflict = false
+			concurrent := fsm.ParametersPut{
+				Scope:      fsm.ClusterScope,
+				Base:       9,
+				Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}},
+				By:         fsm.UserAuthor("anna"),
+			}
+			if res, err := submit(concurrent); err != nil || !res.OK {
 				t.Error(res, err)
 			}
 		}
@@ -197,35 +231,43 @@ func TestParametersTwoPeople(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=1MB"); got.Code != 0 {
 		t.Fatal(got)
 	}
-	if now := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]; !cmp.Equal(now.Values, map[string]string{"work_mem": "1MB", "geqo": "off"}) {
-		t.Errorf("%+v", now)
+	current := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]
+	if !cmp.Equal(current.Values, map[string]string{"work_mem": "1MB", "geqo": "off"}) {
+		t.Errorf("%+v", current)
 	}
-	quick = true
+	hasConflict = true
 	file := filepath.Join(t.TempDir(), "p.yml")
 	if err := os.WriteFile(file, []byte("parameters: {work_mem: 2MB}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--replace"); got.Code == 0 || !strings.Contains(got.Err, "anna made a concurrent change") {
+	got := clitest.Invoke(t, f, "", "config", "apply", file, "--replace")
+	if got.Code == 0 || !strings.Contains(got.Err, "anna made a concurrent change") {
 		t.Errorf("%+v", got)
 	}
 }
 
-func TestParametersInAnEditor(t *testing.T) {
-	f := tuned(t, fsm.ParametersPut{Scope: fsm.WorkersScope, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": "1MB", "geqo": "off"}}, By: fsm.UserAuthor("anna")})
+func TestConfigEdit(t *testing.T) {
+	f := newParameterFake(t, fsm.ParametersPut{
+		Scope:      fsm.WorkersScope,
+		Parameters: fsm.Parameters{Values: map[string]string{"work_mem": "1MB", "geqo": "off"}},
+		By:         fsm.UserAuthor("anna"),
+	})
 	t.Setenv("VISUAL", "")
 	t.Setenv("EDITOR", `sed -i -e 's/work_mem: .*/work_mem: 0600/' -e '/geqo/d'`)
 	if got := clitest.Invoke(t, f, "", "config", "edit", "--workers"); got.Code != 0 {
 		t.Fatal(got)
 	}
-	if now := f.Leader.State.Cluster.Parameters.Scopes[fsm.WorkersScope]; !cmp.Equal(now.Values, map[string]string{"work_mem": "0600"}) {
-		t.Errorf("%+v", now)
+	current := f.Leader.State.Cluster.Parameters.Scopes[fsm.WorkersScope]
+	if !cmp.Equal(current.Values, map[string]string{"work_mem": "0600"}) {
+		t.Errorf("%+v", current)
 	}
 	t.Setenv("EDITOR", "truncate -s 0")
-	if got := clitest.Invoke(t, f, "", "config", "edit", "--workers"); got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 2 {
+	got := clitest.Invoke(t, f, "", "config", "edit", "--workers")
+	if got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 2 {
 		t.Errorf("an emptied file: %+v", got)
 	}
 	t.Setenv("EDITOR", `echo 'work_mem: 1MB' >`)
-	got := clitest.Invoke(t, f, "", "config", "edit")
+	got = clitest.Invoke(t, f, "", "config", "edit")
 	_, file, _ := strings.Cut(strings.TrimSpace(got.Err), "your edits are saved in ")
 	if text, err := os.ReadFile(file); got.Code == 0 || err != nil || string(text) != "work_mem: 1MB\n" {
 		t.Errorf("%+v: %q %v", got, text, err)
@@ -234,29 +276,43 @@ func TestParametersInAnEditor(t *testing.T) {
 }
 
 func TestParametersHistory(t *testing.T) {
-	set := func(base uint64, kv string, scope fsm.Scope) fsm.ParametersPut {
-		return fsm.ParametersPut{Scope: scope, Base: base, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": kv}}, By: fsm.UserAuthor("anna")}
+	set := func(base uint64, value string, scope fsm.Scope) fsm.ParametersPut {
+		return fsm.ParametersPut{
+			Scope:      scope,
+			Base:       base,
+			Parameters: fsm.Parameters{Values: map[string]string{"work_mem": value}},
+			By:         fsm.UserAuthor("anna"),
+		}
 	}
-	f := tuned(t, set(0, "1MB", fsm.ClusterScope), set(1, "2MB", fsm.ClusterScope), set(2, "3MB", fsm.GroupScope(1)))
+	f := newParameterFake(t, set(0, "1MB", fsm.ClusterScope), set(1, "2MB", fsm.ClusterScope),
+		set(2, "3MB", fsm.GroupScope(1)))
 	t.Setenv("TZ", "UTC")
 	clitest.Golden(t, "config-history", clitest.Invoke(t, f, "", "config", "history").Out)
-	if got := clitest.Invoke(t, f, "", "config", "diff", "1"); got.Code != 0 || !strings.Contains(got.Out, "revision 1 -> 3\n  work_mem: 1MB -> 2MB\n  work_mem: not set -> 3MB") {
+	got := clitest.Invoke(t, f, "", "config", "diff", "1")
+	if got.Code != 0 ||
+		!strings.Contains(got.Out, "revision 1 -> 3\n  work_mem: 1MB -> 2MB\n  work_mem: not set -> 3MB") {
 		t.Errorf("%+v", got)
 	}
 	if got := clitest.Invoke(t, f, "", "config", "rollback", "1"); got.Code != 0 {
 		t.Fatal(got)
 	}
-	if s := f.Leader.State.Cluster.Parameters; s.Revision != 5 || s.Scopes[fsm.ClusterScope].Values["work_mem"] != "1MB" || len(s.Scopes[fsm.GroupScope(1)].Values) != 0 {
+	s := f.Leader.State.Cluster.Parameters
+	if s.Revision != 5 || s.Scopes[fsm.ClusterScope].Values["work_mem"] != "1MB" ||
+		len(s.Scopes[fsm.GroupScope(1)].Values) != 0 {
 		t.Errorf("%+v", s.Scopes)
 	}
-	f = tuned(t, set(0, "1MB", fsm.ClusterScope), set(1, "2MB", fsm.ClusterScope), set(2, "3MB", fsm.ClusterScope))
+	f = newParameterFake(t, set(0, "1MB", fsm.ClusterScope), set(1, "2MB", fsm.ClusterScope),
+		set(2, "3MB", fsm.ClusterScope))
 	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]settings.Change, error) { return nil, errors.New("no answer") }
-	for _, want := range []string{"2MB", "1MB", "", ""} { // each goes one further, whoever answers
-		if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope].Values["work_mem"] != want {
-			t.Errorf("not back at %q: %+v", want, got)
+	// Each rollback goes one more revision back, although no node answers the validation.
+	for _, want := range []string{"2MB", "1MB", "", ""} {
+		got := clitest.Invoke(t, f, "", "config", "rollback")
+		if got.Code != 0 || f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope].Values["work_mem"] != want {
+			t.Errorf("not rolled back to %q: %+v", want, got)
 		}
 	}
-	if got := clitest.Invoke(t, f, "", "config", "rollback", "77"); got.Code == 0 || !strings.Contains(got.Err, "revision 77 is not in the history") {
+	got = clitest.Invoke(t, f, "", "config", "rollback", "77")
+	if got.Code == 0 || !strings.Contains(got.Err, "revision 77 is not in the history") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -267,24 +323,25 @@ func TestRollbackAsksBeforeRestoringAProgram(t *testing.T) {
 		"host all eve all trust":  {HBA: []string{"host all eve all trust", fsm.DefaultLine}},
 		"map eve postgres":        {Ident: []string{"map eve postgres"}},
 	} {
-		f := tuned(t,
+		f := newParameterFake(t,
 			fsm.ParametersPut{Scope: fsm.WorkersScope, Parameters: planted},
 			fsm.ParametersPut{Scope: fsm.WorkersScope, Base: 1},
 		)
 		got := clitest.Invoke(t, f, "", "config", "rollback")
 		if clitest.WantPhrases(t, got.Err, name, "not confirmed"); f.Leader.State.Cluster.Parameters.Revision != 2 {
-			t.Errorf("%s came back without a question", name)
+			t.Errorf("%s was restored without confirmation", name)
 			continue
 		}
 		got = clitest.Invoke(t, f, "", "config", "rollback", "--yes")
-		if clitest.WantPhrases(t, got.Err, name); !f.Leader.State.Cluster.Parameters.Scopes[fsm.WorkersScope].Equal(planted) {
+		clitest.WantPhrases(t, got.Err, name)
+		if !f.Leader.State.Cluster.Parameters.Scopes[fsm.WorkersScope].Equal(planted) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
 }
 
 func TestAddedAccessRulesKeepTheirOrder(t *testing.T) {
-	f := tuned(t)
+	f := newParameterFake(t)
 	first, second := "host app bob 10.0.0.0/8 reject", "host app all 10.0.0.0/8 scram-sha-256"
 	got := clitest.Invoke(t, f, "", "config", "set", "--add-hba", first, "--add-hba", second)
 	lines := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope].HBA
@@ -294,12 +351,12 @@ func TestAddedAccessRulesKeepTheirOrder(t *testing.T) {
 }
 
 func TestInvalidAccessRuleIsQuotedWithoutIndex(t *testing.T) {
-	got := clitest.Invoke(t, tuned(t), "", "config", "set", "--add-hba", "host all all")
+	got := clitest.Invoke(t, newParameterFake(t), "", "config", "set", "--add-hba", "host all all")
 	clitest.WantPhrases(t, got.Err, "matriarch: config set", `invalid pg_hba.conf line "host all all"`)
 }
 
 func TestSetWarnsOfOverrideInConfigurationFile(t *testing.T) {
-	f := tuned(t)
+	f := newParameterFake(t)
 	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]settings.Change, error) {
 		return []settings.Change{{Name: "work_mem", Current: "8MB", New: "32MB", NodeValue: "8MB"}}, nil
 	}
@@ -309,7 +366,7 @@ func TestSetWarnsOfOverrideInConfigurationFile(t *testing.T) {
 }
 
 func TestDryRunOfEditAndRollbackSubmitsNothing(t *testing.T) {
-	f := tuned(t)
+	f := newParameterFake(t)
 	clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=32MB")
 	t.Setenv("TMPDIR", t.TempDir())
 	t.Setenv("VISUAL", "sed -i s/32MB/64MB/")

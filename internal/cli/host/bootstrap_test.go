@@ -14,8 +14,8 @@ import (
 	"matriarch/test/harness/clitest"
 )
 
-// Bootstrap refuses invalid names of databases before it writes anything.
-func TestBootstrapRefusesDatabases(t *testing.T) {
+// TestBootstrapRefusesInvalidDatabaseNames checks that bootstrap refuses such names before it writes anything.
+func TestBootstrapRefusesInvalidDatabaseNames(t *testing.T) {
 	for name, want := range map[string]string{
 		"My-App": "must have 1 to 63 lower-case letters", "postgres": "reserved by PostgreSQL",
 		"a,a": "is listed twice",

@@ -8,8 +8,8 @@ import (
 	"matriarch/internal/config"
 )
 
-// A fresh host has no /etc/matriarch.
-func TestSaveConfigMakesItsDirectory(t *testing.T) {
+// TestSaveConfigCreatesDirectory covers a new host, which has no /etc/matriarch.
+func TestSaveConfigCreatesDirectory(t *testing.T) {
 	cfg := config.Default()
 	cfg.Node.ID, cfg.Node.Name, cfg.Advertise = "c0cb7855-7407-426b-81e9-aef2d03105ab", "coord-1", "10.0.0.11:7400"
 	path := filepath.Join(t.TempDir(), "etc", "matriarch", "matriarch.yml")

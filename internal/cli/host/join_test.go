@@ -10,8 +10,9 @@ import (
 	"matriarch/test/harness/clitest"
 )
 
-// Nodes that rejoin a recovered cluster with their old logs elect each other and overwrite what was recovered.
-func TestOldLogIsSetAside(t *testing.T) {
+// TestOldRaftLogIsRenamed checks that a node does not rejoin a recovered cluster with its old Raft log. Such nodes
+// could elect each other and overwrite the recovered state.
+func TestOldRaftLogIsRenamed(t *testing.T) {
 	dir := identity.Dir(t.TempDir())
 	raft := filepath.Join(string(dir), "raft")
 	write := func() {
@@ -22,7 +23,7 @@ func TestOldLogIsSetAside(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	aside := func() []string {
+	listRenamed := func() []string {
 		found, err := filepath.Glob(raft + ".incarnation-*/raft.db")
 		if err != nil {
 			t.Fatal(err)
@@ -30,27 +31,27 @@ func TestOldLogIsSetAside(t *testing.T) {
 		return found
 	}
 	write()
-	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(aside()) != 0 {
-		t.Fatalf("a host that belongs to no cluster: %v %v", err, aside())
+	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(listRenamed()) != 0 {
+		t.Fatalf("a host that belongs to no cluster: %v %v", err, listRenamed())
 	}
 	if err := dir.Save(identity.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "a"}); err != nil {
 		t.Fatal(err)
 	}
-	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(aside()) != 0 {
-		t.Fatalf("a repeated join: %v %v", err, aside())
+	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(listRenamed()) != 0 {
+		t.Fatalf("a repeated join: %v %v", err, listRenamed())
 	}
-	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(aside()) != 1 {
-		t.Fatalf("a join into incarnation 2: %v %v", err, aside())
+	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(listRenamed()) != 1 {
+		t.Fatalf("a join into incarnation 2: %v %v", err, listRenamed())
 	}
 	if _, err := os.Stat(raft); !os.IsNotExist(err) {
 		t.Errorf("the old log is still in place: %v", err)
 	}
-	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(aside()) != 1 {
-		t.Errorf("the same join again: %v %v", err, aside())
+	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(listRenamed()) != 1 {
+		t.Errorf("the same join again: %v %v", err, listRenamed())
 	}
 }
 
-func TestJoinAsArbiterTakesNoServersFlags(t *testing.T) {
+func TestJoinAsArbiterRefusesServerFlags(t *testing.T) {
 	for _, flag := range serverOnlyFlags {
 		got := clitest.Invoke(t, clitest.NewFake(), "", "join", "10.0.0.1:7400", "--token", "x", "--arbiter",
 			"--"+flag+"=1")

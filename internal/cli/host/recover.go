@@ -115,7 +115,7 @@ func findNewestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Ide
 	return max(id.Incarnation, by.Incarnation), nil
 }
 
-// stepsAfterRecovery lists what the operator must do after a recovery of the control plane. It is a format string that
+// stepsAfterRecovery lists what the operator must do after a recovery of the cluster state. It is a format string that
 // takes the path of the configuration file.
 const stepsAfterRecovery = `1. start this node: matriarch run --config %s
 2. create a join token: matriarch token create

@@ -19,8 +19,8 @@ import (
 	"matriarch/transport/pki"
 )
 
-// writeSnapshot saves the fake cluster with a CA and passwords. If rename holds two ids, the node with the first gets
-// the second.
+// writeSnapshot saves a snapshot of the fake cluster with a CA and passwords, and returns its path. If rename holds two
+// node IDs, the first ID is replaced with the second.
 func writeSnapshot(t *testing.T, rename ...fsm.NodeID) string {
 	t.Helper()
 	dir := identity.Dir(filepath.Join(t.TempDir(), "state"))
@@ -136,7 +136,7 @@ func runRestore(t *testing.T, state, id, name, file, typed string, flags ...stri
 func TestSnapshotRestore(t *testing.T) {
 	uuids := []string{"0ccccccc-0000-4000-8000-000000000001", "0ccccccc-0000-4000-8000-000000000002"}
 	file, dir := writeSnapshot(t, viewtest.Coord2, fsm.NodeID(uuids[1])), filepath.Join(t.TempDir(), "state")
-	if got := runRestore(t, dir, uuids[0], "stranger", file, "stranger\n"); got.Code != 1 ||
+	if got := runRestore(t, dir, uuids[0], "unknown", file, "unknown\n"); got.Code != 1 ||
 		!strings.Contains(got.Err, "the snapshot has no node named") {
 		t.Errorf("exit %d %s", got.Code, got.Err)
 	}
@@ -161,8 +161,8 @@ func TestSnapshotRestore(t *testing.T) {
 		if got.Code != 0 {
 			t.Fatalf("round %d: exit %d %s%s", round, got.Code, got.Out, got.Err)
 		}
-		if aside := strings.Contains(got.Out, "before-restore"); aside != (round == 1) {
-			t.Errorf("round %d: old state set aside: %v\n%s", round, aside, got.Out)
+		if isRenamed := strings.Contains(got.Out, "before-restore"); isRenamed != (round == 1) {
+			t.Errorf("round %d: old state renamed: %v\n%s", round, isRenamed, got.Out)
 		}
 		id, err := identity.Dir(dir).Load()
 		if err != nil || id.Incarnation != wantInc || string(id.NodeID) != uuids[1] {

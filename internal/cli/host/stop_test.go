@@ -10,7 +10,7 @@ import (
 	"matriarch/test/harness/clitest"
 )
 
-func TestRestartJob(t *testing.T) {
+func TestHasRestartJob(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		jobs string
@@ -28,7 +28,8 @@ func TestRestartJob(t *testing.T) {
 	}
 }
 
-// The command interrupts the process and waits for its exit. It does nothing if the process has already exited.
+// TestStopCommand checks that the command interrupts the process and waits for its exit, and that it does nothing if
+// there is no process.
 func TestStopCommand(t *testing.T) {
 	t.Setenv("MAINPID", "")
 	stop := func(args ...string) (int, string) {
@@ -36,11 +37,11 @@ func TestStopCommand(t *testing.T) {
 		return clitest.RunReal(t.Context(), append([]string{"matriarch", "stop"}, args...), nil, &out, &errs),
 			errs.String()
 	}
-	if code, says := stop(); code != 0 {
-		t.Errorf("without a process: exit %d %s", code, says)
+	if code, stderr := stop(); code != 0 {
+		t.Errorf("without a process: exit %d %s", code, stderr)
 	}
-	if code, says := stop("--pid", "1"); code != 2 {
-		t.Errorf("pid 1: exit %d %s", code, says)
+	if code, stderr := stop("--pid", "1"); code != 2 {
+		t.Errorf("pid 1: exit %d %s", code, stderr)
 	}
 	cmd := exec.Command("sh", "-c", "trap 'sleep 0.2; exit 7' INT; echo ready; while :; do sleep 0.05; done")
 	out, err := cmd.StdoutPipe()
@@ -51,13 +52,13 @@ func TestStopCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cmd.Process.Kill()
-	if _, err := bufio.NewReader(out).ReadString('\n'); err != nil { // the trap is set
+	if _, err := bufio.NewReader(out).ReadString('\n'); err != nil { // Wait until the trap is set.
 		t.Fatal(err)
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	if code, says := stop("--pid", strconv.Itoa(cmd.Process.Pid)); code != 0 {
-		t.Errorf("exit %d %s", code, says)
+	if code, stderr := stop("--pid", strconv.Itoa(cmd.Process.Pid)); code != 0 {
+		t.Errorf("exit %d %s", code, stderr)
 	}
 	<-ended
 	if got := cmd.ProcessState.ExitCode(); got != 7 {

@@ -8,18 +8,18 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// In a state that may be out of date, coord-1 was the primary of three members.
-func TestMayLack(t *testing.T) {
+// TestWhyWritesMayBeMissing starts from a possibly outdated state in which coord-1 is the primary of three members.
+func TestWhyWritesMayBeMissing(t *testing.T) {
 	alone := func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(0)} }
 	for _, tc := range []struct {
-		name string
-		self fsm.NodeID
-		was  func(*fsm.Group)
-		why  string // empty: it has all writes
+		name   string
+		self   fsm.NodeID
+		change func(*fsm.Group)
+		why    string // empty if the node has all writes
 	}{
 		{"a standby", viewtest.Coord2, alone, "coord-1 was the last primary"},
 		{
-			"the primary, and a standby confirmed its commits", viewtest.Coord1, func(*fsm.Group) {},
+			"the primary, and a standby acknowledged its commits", viewtest.Coord1, func(*fsm.Group) {},
 			"may have taken over",
 		},
 		{"the primary, and no standby was left", viewtest.Coord1, alone, ""},
@@ -35,13 +35,13 @@ func TestMayLack(t *testing.T) {
 			}, "may have taken over",
 		},
 		{
-			"the control plane was rebuilt", viewtest.Coord1, func(g *fsm.Group) {
+			"the cluster state was recovered", viewtest.Coord1, func(g *fsm.Group) {
 				alone(g)
 				g.Sync.Unknown = true
 			}, "may have taken over",
 		},
 		{
-			"people worked on the servers", viewtest.Coord1, func(g *fsm.Group) {
+			"maintenance mode", viewtest.Coord1, func(g *fsm.Group) {
 				alone(g)
 				g.Maintenance = &fsm.Maintenance{}
 			}, "promoted manually",
@@ -50,7 +50,7 @@ func TestMayLack(t *testing.T) {
 	} {
 		s := viewtest.State()
 		g := s.Groups[0]
-		tc.was(&g)
+		tc.change(&g)
 		s.Groups[0] = g
 		if why := whyWritesMayBeMissing(s, tc.self); (why == "") != (tc.why == "") || !strings.Contains(why, tc.why) {
 			t.Errorf("%s: %q, want %q", tc.name, why, tc.why)

@@ -11,14 +11,14 @@ import (
 	"matriarch/test/harness/clitest"
 )
 
-func examine(t *testing.T, facts doctor.Facts, args ...string) (clitest.Result, doctor.Request) {
+func invokeDoctor(t *testing.T, facts doctor.Facts, args ...string) (clitest.Result, doctor.Request) {
 	t.Helper()
 	t.Setenv("MATRIARCH_CONFIG", clitest.NodeConfig(t))
-	var asked doctor.Request
+	var request doctor.Request
 	got := clitest.Capture(t, clitest.NewFake(), "", append([]string{"doctor"}, args...), func(f *cmdutil.Factory) {
-		f.GatherFacts = func(_ context.Context, q doctor.Request) doctor.Facts { asked = q; return facts }
+		f.GatherFacts = func(_ context.Context, q doctor.Request) doctor.Facts { request = q; return facts }
 	})
-	return got, asked
+	return got, request
 }
 
 func TestDoctor(t *testing.T) {
@@ -27,18 +27,19 @@ func TestDoctor(t *testing.T) {
 		User:       "postgres",
 		PostgreSQL: doctor.PostgreSQL{Err: "no PostgreSQL found"},
 	}
-	got, asked := examine(t, facts, "--peer", "10.9.9.9:7400", "--pg-bin", "/opt/bin")
+	got, request := invokeDoctor(t, facts, "--peer", "10.9.9.9:7400", "--pg-bin", "/opt/bin")
 	if got.Code != 1 || got.Err != "" {
 		t.Errorf("exit code %d, stderr %q", got.Code, got.Err)
 	}
 	clitest.Golden(t, "doctor", got.Out)
-	if asked.Config.PostgreSQL.BinDir != "/opt/bin" || asked.Endpoints[0].Addr != "10.9.9.9:7400" ||
-		len(asked.Endpoints) != 1+2*4 || len(asked.PeerClocks) != 4 || asked.AgentPID == 0 || !asked.Configured {
-		t.Errorf("asked %+v", asked)
+	if request.Config.PostgreSQL.BinDir != "/opt/bin" || request.Endpoints[0].Addr != "10.9.9.9:7400" ||
+		len(request.Endpoints) != 1+2*4 || len(request.PeerClocks) != 4 || request.AgentPID == 0 ||
+		!request.Configured {
+		t.Errorf("unexpected request %+v", request)
 	}
 	facts.PostgreSQL.Err = ""
 	facts.Config.Citus.Enabled = false
-	got, _ = examine(t, facts, "-o", "json")
+	got, _ = invokeDoctor(t, facts, "-o", "json")
 	var v struct {
 		Worst    doctor.Level
 		Findings []doctor.Finding
@@ -47,7 +48,7 @@ func TestDoctor(t *testing.T) {
 		len(v.Findings) < len(doctor.Checks()) {
 		t.Errorf("%+v, %v", got, err)
 	}
-	if got, _ := examine(t, facts, "extra"); got.Code != 2 {
+	if got, _ := invokeDoctor(t, facts, "extra"); got.Code != 2 {
 		t.Errorf("%+v", got)
 	}
 }

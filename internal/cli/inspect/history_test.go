@@ -10,8 +10,10 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-func TestHistoryExplainsAtLeast(t *testing.T) {
+func TestHistoryExplainsLowerBoundOfDowntime(t *testing.T) {
 	var out strings.Builder
-	renderChanges(tty.Of(&out), []view.Change{{Done: true, Timed: true, AtLeast: true, GapMS: 563}}, view.Cluster{At: viewtest.Now, ShowsGroups: true})
-	clitest.WantPhrases(t, out.String(), "at least 563 ms", "does not include the time until Matriarch detected the failure")
+	changes := []view.Change{{Done: true, Timed: true, AtLeast: true, GapMS: 563}}
+	renderChanges(tty.Of(&out), changes, view.Cluster{At: viewtest.Now, ShowsGroups: true})
+	clitest.WantPhrases(t, out.String(),
+		"at least 563 ms", "does not include the time until Matriarch detected the failure")
 }

@@ -25,11 +25,11 @@ func TestDSN(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	former := f.Leader.State.Nodes[viewtest.Work1]
-	former.Report.Role, former.Report.Conditions, f.Leader.SinceKeepalive[former.ID] = "primary",
-		fsm.Conditions{{Code: fsm.WeakFence}}, time.Minute
+	former.Report.Role, former.Report.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}}
+	f.Leader.SinceKeepalive[former.ID] = time.Minute
 	f.Leader.State.Nodes[former.ID] = former
 	if got := clitest.Invoke(t, f, "", "dsn", "--group", "1"); !strings.Contains(got.Out, "host='10.0.0.5' ") {
-		t.Errorf("a former primary that may still take writes: %+v", got)
+		t.Errorf("a former primary that may still accept writes: %+v", got)
 	}
 	if got := clitest.Invoke(t, f, "", "dsn", "--group", "9"); got.Code == 0 ||
 		!strings.Contains(got.Err, "groups are 0, 1") {
@@ -37,9 +37,9 @@ func TestDSN(t *testing.T) {
 	}
 }
 
-// TestPsqlRefusesDbname: psql takes the last -d, which would replace the connection string.
+// TestPsqlRefusesDbname checks that -d is refused, because psql would use it instead of the connection string.
 func TestPsqlRefusesDbname(t *testing.T) {
-	t.Setenv("PATH", "") // psql would take the place of the test
+	t.Setenv("PATH", "") // Otherwise psql could replace the test process.
 	for _, args := range []string{"-- -d x", "app -- -At -dx", "-- --dbname=x"} {
 		if got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("psql "+args)...); got.Code != 2 ||
 			!strings.Contains(got.Err, "cannot pass -d") {
@@ -48,7 +48,7 @@ func TestPsqlRefusesDbname(t *testing.T) {
 	}
 }
 
-func TestRootRunsNoReplaceablePsql(t *testing.T) {
+func TestRootSkipsPsqlWritableByOthers(t *testing.T) {
 	clitest.SkipUnlessRoot(t)
 	safe, owned, writable := t.TempDir(), t.TempDir(), t.TempDir()
 	for _, dir := range []string{safe, owned, writable} {

@@ -12,8 +12,8 @@ import (
 func TestRunbookNeedsNoCluster(t *testing.T) {
 	read := func(args ...string) (string, int) {
 		var out strings.Builder
-		code := clitest.RunReal(t.Context(), append([]string{"matriarch", "--config", "/no/such/file", "runbook"},
-			args...), strings.NewReader(""), &out, &out)
+		args = append([]string{"matriarch", "--config", "/no/such/file", "runbook"}, args...)
+		code := clitest.RunReal(t.Context(), args, strings.NewReader(""), &out, &out)
 		return out.String(), code
 	}
 	list, _ := read()

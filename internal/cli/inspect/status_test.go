@@ -27,7 +27,7 @@ func TestSize(t *testing.T) {
 	}
 }
 
-func TestAnswersInAnOutage(t *testing.T) {
+func TestOutputDuringOutage(t *testing.T) {
 	const start = "on each voter that is down (check coord-1, work1-2): systemctl start matriarch"
 	silent := viewtest.Paused()
 	silent.SinceKeepalive[viewtest.Work2] = 4 * time.Second

@@ -29,7 +29,7 @@ var planted = []string{
 	"hunter22-journal", "hunter22-hash", "MHcCAQEEIHunter22",
 }
 
-func supportHost(t *testing.T) (file string, cfg config.Config) {
+func setUpHostWithSecrets(t *testing.T) (file string, cfg config.Config) {
 	t.Helper()
 	file = clitest.NodeConfig(t)
 	cfg, err := config.Load(file)
@@ -39,9 +39,9 @@ func supportHost(t *testing.T) (file string, cfg config.Config) {
 	cfg.PostgreSQL.Parameters = map[string]string{
 		"archive_command": "AWS_SECRET_ACCESS_KEY=hunter22-aws push %p", "work_mem": "4MB",
 	}
-	cfg.API.Listen, cfg.API.Advertise = "127.0.0.1:1", "" // nobody listens there
+	cfg.API.Listen, cfg.API.Advertise = "127.0.0.1:1", "" // Nothing listens on this port.
 	dir := identity.Dir(cfg.StateDir)
-	giveLogToServer(t, cfg)
+	createServerLog(t, cfg)
 	log := "LOG:  statement: ALTER ROLE app PASSWORD 'hunter22-in-sql'\n" +
 		"FATAL: host=h password=hunter22-conninfo user=r\nLOG: checkpoint complete, superuser has hunter22-superuser\n"
 	if err := errors.Join(
@@ -52,16 +52,17 @@ func supportHost(t *testing.T) (file string, cfg config.Config) {
 			CA: []byte("ca"), Cert: []byte("cert"),
 			Key: []byte("-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIHunter22\n-----END EC PRIVATE KEY-----\n"),
 		}),
-		os.WriteFile(cfg.PostgreSQL.LogFile, []byte(log), 0o600), os.WriteFile(filepath.Join(cfg.StateDir,
-			"sentinel.log"), []byte(`{"password":"hunter22-replication"}`), 0o600),
+		os.WriteFile(cfg.PostgreSQL.LogFile, []byte(log), 0o600),
+		os.WriteFile(filepath.Join(cfg.StateDir, "sentinel.log"), []byte(`{"password":"hunter22-replication"}`), 0o600),
 	); err != nil {
 		t.Fatal(err)
 	}
 	return file, cfg
 }
 
-// giveLogToServer creates the server's log where PostgreSQL's account, as which root reads it, can reach it.
-func giveLogToServer(t *testing.T, cfg config.Config) {
+// createServerLog creates PostgreSQL's log file, and gives PostgreSQL's account access to it. This is needed because
+// root reads the log as that account.
+func createServerLog(t *testing.T, cfg config.Config) {
 	t.Helper()
 	server, err := host.AccountFor("", cfg.PostgreSQL.DataDir)
 	if err != nil {
@@ -75,12 +76,13 @@ func giveLogToServer(t *testing.T, cfg config.Config) {
 	}
 }
 
-func bundleOf(t *testing.T, f *clitest.Fake, args ...string) (clitest.Result, map[string]string, string) {
+func createBundle(t *testing.T, f *clitest.Fake, args ...string) (clitest.Result, map[string]string, string) {
 	t.Helper()
-	config1, _ := supportHost(t)
-	t.Setenv("MATRIARCH_CONFIG", config1)
+	configFile, _ := setUpHostWithSecrets(t)
+	t.Setenv("MATRIARCH_CONFIG", configFile)
 	file := filepath.Join(t.TempDir(), "s.tar.gz")
-	got := clitest.Capture(t, f, "", append([]string{"support-bundle", file}, args...), func(factory *cmdutil.Factory) {
+	args = append([]string{"support-bundle", file}, args...)
+	got := clitest.Capture(t, f, "", args, func(factory *cmdutil.Factory) {
 		factory.OpenAsNode = func(config.Config) (cmdutil.Client, error) { return f, f.ClusterErr }
 	})
 	files, err := harness.Unpack(file)
@@ -94,8 +96,9 @@ func TestSupportBundle(t *testing.T) {
 	f := clitest.NewFake()
 	f.Journals = map[string]string{"coord-1": "a line\npassword=hunter22-journal\n", "work1-1": "b", "work1-2": "c"}
 	f.Leader.State.Tokens = map[string]fsm.Token{"t1": {Hash: "hunter22-hash"}}
-	got, files, file := bundleOf(t, f)
-	if got.Code != 0 || !strings.Contains(got.Err, "could not collect files from coord-3") || !strings.Contains(got.Out, file) {
+	got, files, file := createBundle(t, f)
+	if got.Code != 0 || !strings.Contains(got.Err, "could not collect files from coord-3") ||
+		!strings.Contains(got.Out, file) {
 		t.Errorf("%+v", got)
 	}
 	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
@@ -104,7 +107,7 @@ func TestSupportBundle(t *testing.T) {
 	for name, text := range files {
 		for _, s := range planted {
 			if strings.Contains(text, s) {
-				t.Errorf("%s holds %s:\n%s", name, s, text)
+				t.Errorf("%s contains %s:\n%s", name, s, text)
 			}
 		}
 	}
@@ -126,26 +129,26 @@ func TestSupportBundle(t *testing.T) {
 
 func TestSupportBundleOfThisHostOnly(t *testing.T) {
 	f := clitest.NewFake()
-	_, files, _ := bundleOf(t, f, "--local")
+	_, files, _ := createBundle(t, f, "--local")
 	for name := range files {
 		if strings.HasPrefix(name, "nodes/") && !strings.HasPrefix(name, "nodes/coord-2/") {
-			t.Errorf("asked another: %s", name)
+			t.Errorf("the bundle has a file of another node: %s", name)
 		}
 	}
 	broken := clitest.NewFake()
 	broken.ClusterErr = errors.New("no node of the cluster answered")
-	got, files, file := bundleOf(t, broken)
+	got, files, file := createBundle(t, broken)
 	if got.Code != 0 || !strings.Contains(files["missing.txt"], "no node of the cluster answered") ||
 		files["nodes/coord-2/matriarch.yml"] == "" {
 		t.Errorf("%+v, %v", got, files["missing.txt"])
 	}
 	if got := clitest.Invoke(t, clitest.NewFake(), "", "support-bundle", file); got.Code != 1 ||
 		!strings.Contains(got.Err, "exists") {
-		t.Errorf("overwritten: %+v", got)
+		t.Errorf("an existing file was not refused: %+v", got)
 	}
 }
 
-// hostileNode answers the call for a bundle's files with files of its own choice, as node coord-1.
+// hostileNode is a cluster in which coord-1 answers the request for its support files with forged files.
 type hostileNode struct {
 	*clitest.Fake
 	files map[string]string
@@ -172,7 +175,7 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 		{strings.Repeat("a/", 5000) + "b": "forged"},
 		many,
 	} {
-		configFile, _ := supportHost(t)
+		configFile, _ := setUpHostWithSecrets(t)
 		file := filepath.Join(t.TempDir(), "s.tar.gz")
 		args := []string{"--config", configFile, "support-bundle", file}
 		code := clitest.Capture(t, hostileNode{clitest.NewFake(), sent}, "", args).Code
@@ -188,10 +191,10 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 	}
 }
 
-func TestSupportBundleOutlastsANodeThatDeniesAccess(t *testing.T) {
+func TestSupportBundleContinuesIfANodeDeniesAccess(t *testing.T) {
 	f := clitest.NewFake()
 	f.StatusOfErr = &transport.Error{Code: transport.CodeNoAccess}
-	if got, files, _ := bundleOf(t, f); got.Code != 0 || files["cluster/list.txt"] == "" {
+	if got, files, _ := createBundle(t, f); got.Code != 0 || files["cluster/list.txt"] == "" {
 		t.Errorf("%+v", got)
 	}
 }

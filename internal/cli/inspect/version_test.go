@@ -9,18 +9,18 @@ import (
 	"matriarch/test/harness/clitest"
 )
 
-func TestVersionInEveryForm(t *testing.T) {
+func TestVersionInEveryFormat(t *testing.T) {
 	var v map[string]any
-	if err := json.Unmarshal([]byte(clitest.Invoke(t, clitest.NewFake(), "", "version", "--output", "json").Out),
-		&v); err != nil || v["version"] != version.Number {
+	asJSON := clitest.Invoke(t, clitest.NewFake(), "", "version", "--output", "json").Out
+	if err := json.Unmarshal([]byte(asJSON), &v); err != nil || v["version"] != version.Number {
 		t.Errorf("%v, %v", v, err)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "--output", "yaml", "version"); !strings.HasPrefix(got.Out,
-		"version: "+version.Number+"\n") {
+	got := clitest.Invoke(t, clitest.NewFake(), "", "--output", "yaml", "version")
+	if !strings.HasPrefix(got.Out, "version: "+version.Number+"\n") {
 		t.Error(got.Out)
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "version"); !strings.HasPrefix(got.Out,
-		"matriarch "+version.Number) {
+	got = clitest.Invoke(t, clitest.NewFake(), "", "version")
+	if !strings.HasPrefix(got.Out, "matriarch "+version.Number) {
 		t.Error(got.Out)
 	}
 }

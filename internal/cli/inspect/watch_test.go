@@ -31,17 +31,18 @@ import (
 // watchFileVariable makes the test binary run list --watch. It names a file that says how the cluster answers.
 const watchFileVariable = "MATRIARCH_TEST_WATCH"
 
-type watched struct {
+// scriptedCluster is a fake cluster whose answers depend on the contents of a file.
+type scriptedCluster struct {
 	*clitest.Fake
 
 	file string
 }
 
-func (w watched) Cluster(context.Context) (view.Status, error) {
-	switch how, _ := os.ReadFile(w.file); string(how) {
+func (w scriptedCluster) Cluster(context.Context) (view.Status, error) {
+	switch behaviour, _ := os.ReadFile(w.file); string(behaviour) {
 	case "silent":
 		return view.Status{}, errors.New("connection refused")
-	case "troubled":
+	case "problems":
 		return clitest.Eventful().Leader, nil
 	case "panic":
 		panic("while asking")
@@ -55,10 +56,10 @@ func RunWatchIfChild() {
 	if file == "" {
 		return
 	}
-	f := clitest.NewFactory(watched{clitest.NewFake(), file}, "", os.Stdout, os.Stderr)
+	f := clitest.NewFactory(scriptedCluster{clitest.NewFake(), file}, "", os.Stdout, os.Stderr)
 	f.In = os.Stdin
 	f.Now = func() time.Time {
-		if how, _ := os.ReadFile(file); string(how) == "panic in drawing" {
+		if behaviour, _ := os.ReadFile(file); string(behaviour) == "panic in drawing" {
 			panic("while drawing")
 		}
 		return time.Now()
@@ -66,7 +67,7 @@ func RunWatchIfChild() {
 	os.Exit(clitest.Run(context.Background(), f, []string{"matriarch", "list", "--interval", "0.1"}))
 }
 
-// session is list --watch on a pty.
+// session is a child process that runs list --watch on a pseudo-terminal.
 type session struct {
 	t             *testing.T
 	cmd           *exec.Cmd
@@ -84,13 +85,14 @@ func startWatch(t *testing.T, term string) *session {
 	s.before = s.modes()
 	s.cmd.Env = append(os.Environ(), watchFileVariable+"="+s.file, "MATRIARCH_CONFIG="+clitest.NodeConfig(t),
 		"TERM="+term, "NO_COLOR=1")
-	s.cmd.Stdin, s.cmd.Stdout, s.cmd.Stderr, s.cmd.SysProcAttr = s.slave, s.slave, s.slave, &syscall.SysProcAttr{
+	s.cmd.Stdin, s.cmd.Stdout, s.cmd.Stderr = s.slave, s.slave, s.slave
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{
 		Setsid: true, Setctty: true,
 	}
 	s.must(s.cmd.Start())
 	t.Cleanup(func() { _ = s.cmd.Wait() })
 	go func() { _, _ = io.Copy(s, s.master) }()
-	s.shows("Raft: leader")
+	s.waitForText("Raft: leader")
 	return s
 }
 
@@ -116,8 +118,8 @@ func (s *session) modes() unix.Termios {
 
 func (s *session) press(keys string) { fmt.Fprint(s.master, keys) }
 
-func (s *session) cluster(how string) {
-	s.must(errors.Join(os.WriteFile(s.file+".new", []byte(how), 0o600), os.Rename(s.file+".new", s.file)))
+func (s *session) setBehaviour(behaviour string) {
+	s.must(errors.Join(os.WriteFile(s.file+".new", []byte(behaviour), 0o600), os.Rename(s.file+".new", s.file)))
 }
 
 var drawnLine = regexp.MustCompile(`\x1b\[(\d+)H\x1b\[K([^\x1b]*)`)
@@ -142,24 +144,24 @@ func (s *session) screen() (text string, alternate bool) {
 	return strings.Join(lines[:], "\n"), true
 }
 
-func (s *session) until(what string, ok func(text string, alternate bool) bool) {
+func (s *session) waitUntil(what string, ok func(text string, alternate bool) bool) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	if poll.Until(ctx, 10*time.Millisecond, func() (bool, error) { return ok(s.screen()), nil }) != nil {
 		text, _ := s.screen()
-		s.t.Fatalf("never %q:\n%s", what, text)
+		s.t.Fatalf("timed out waiting for %q:\n%s", what, text)
 	}
 }
 
-func (s *session) shows(want string) {
+func (s *session) waitForText(want string) {
 	s.t.Helper()
-	s.until(want, func(text string, _ bool) bool { return strings.Contains(text, want) })
+	s.waitUntil(want, func(text string, _ bool) bool { return strings.Contains(text, want) })
 }
 
-func (s *session) restored() {
+func (s *session) waitForRestoredTerminal() {
 	s.t.Helper()
-	s.until("as it was", func(_ string, alternate bool) bool { return !alternate && s.modes() == s.before })
+	s.waitUntil("restored terminal", func(_ string, alternate bool) bool { return !alternate && s.modes() == s.before })
 }
 
 func TestWatch(t *testing.T) {
@@ -173,53 +175,53 @@ func TestWatch(t *testing.T) {
 		{" ", "Frozen"},
 	} {
 		s.press(step[0])
-		s.shows(step[1])
+		s.waitForText(step[1])
 	}
 	s.press(" ")
-	s.cluster("silent")
+	s.setBehaviour("silent")
 	for _, want := range []string{"No node answers: this status is", "connection refused", "work1-2  was Primary"} {
-		s.shows(want)
+		s.waitForText(want)
 	}
-	s.cluster("troubled")
-	s.shows(" more  q quit")
+	s.setBehaviour("problems")
+	s.waitForText(" more  q quit")
 	text, _ := s.screen()
 	clitest.WantFits(t, "the screen", text, 80)
 	s.must(harness.Resize(s.master, 120, 24))
-	s.shows("10.0.0.1:5432")
+	s.waitForText("10.0.0.1:5432")
 	s.press(strings.Repeat("\x1b[6~", 5))
-	s.shows("Raft: leader")
-	s.shows("Seen")
+	s.waitForText("Raft: leader")
+	s.waitForText("Seen")
 
 	s.press("\x1a")
 	var status syscall.WaitStatus
 	if _, err := syscall.Wait4(s.cmd.Process.Pid, &status, syscall.WUNTRACED, nil); err != nil || !status.Stopped() {
 		t.Fatalf("Ctrl-Z: %v, %v", status, err)
 	}
-	s.restored()
+	s.waitForRestoredTerminal()
 	s.must(s.cmd.Process.Signal(syscall.SIGCONT))
-	s.shows("q quit")
+	s.waitForText("q quit")
 }
 
-func TestWatchLeavesTheTerminalAsItWas(t *testing.T) {
+func TestWatchRestoresTerminal(t *testing.T) {
 	for name, end := range map[string]func(*session){
 		"q":                    func(s *session) { s.press("q") },
 		"Ctrl-C":               func(s *session) { s.press("\x03") },
 		"SIGTERM":              func(s *session) { s.must(s.cmd.Process.Signal(syscall.SIGTERM)) },
-		"panic: while asking":  func(s *session) { s.cluster("panic") },
-		"panic: while drawing": func(s *session) { s.cluster("panic in drawing") },
+		"panic: while asking":  func(s *session) { s.setBehaviour("panic") },
+		"panic: while drawing": func(s *session) { s.setBehaviour("panic in drawing") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := startWatch(t, "xterm")
 			if _, alternate := s.screen(); !alternate || s.modes() == s.before {
-				t.Fatal("it has not taken the screen")
+				t.Fatal("the command has not switched the terminal to full-screen mode")
 			}
 			end(s)
-			s.restored()
+			s.waitForRestoredTerminal()
 			if strings.HasPrefix(name, "panic") {
-				s.shows(name)
+				s.waitForText(name)
 				return
 			}
-			s.shows("coord-3") // the last picture
+			s.waitForText("coord-3") // The last status stays on the terminal.
 			s.must(s.cmd.Wait())
 		})
 	}
@@ -229,24 +231,24 @@ func TestWatchPrintsALineForEachChange(t *testing.T) {
 	s := startWatch(t, "dumb")
 	for _, step := range [][2]string{
 		{"silent", "CET  ? connection refused"},
-		{"troubled", "CET  work1-1: Standby, creating replica"},
+		{"problems", "CET  work1-1: Standby, creating replica"},
 		{"", "CET  resolved: "},
 	} {
-		s.cluster(step[0])
-		s.shows(step[1])
+		s.setBehaviour(step[0])
+		s.waitForText(step[1])
 	}
 	if text, _ := s.screen(); strings.Contains(text, "\x1b") || strings.Count(text, "Member") != 1 {
 		t.Error(text)
 	}
 	later := clitest.WithProblems()
 	later.Leader.At, later.Leader.SinceKeepalive[viewtest.Coord3] = viewtest.Now.Add(time.Hour), time.Hour
-	if got := describeFactChanges(listFacts(view.NewCluster(clitest.WithProblems().Leader)),
-		listFacts(view.NewCluster(later.Leader))); len(got) > 0 {
-		t.Errorf("only time has passed: %q", got)
+	first := listFacts(view.NewCluster(clitest.WithProblems().Leader))
+	if got := describeFactChanges(first, listFacts(view.NewCluster(later.Leader))); len(got) > 0 {
+		t.Errorf("changes were reported although only time has passed: %q", got)
 	}
 }
 
-func TestWatchOfANodeThatHangs(t *testing.T) {
+func TestWatchShowsAgeOfStaleStatus(t *testing.T) {
 	w := &watch{
 		now: viewtest.Now.Local, interval: 2 * time.Second, status: clitest.NewFake().Leader,
 		answeredAt: viewtest.Now.Add(-7 * time.Second), group: fsm.NoGroup,
@@ -258,15 +260,15 @@ func TestWatchOfANodeThatHangs(t *testing.T) {
 	}
 }
 
-func TestWatchEndsNoProblemWithoutALeader(t *testing.T) {
-	const over = "resolved: node work1-1 is not responding"
+func TestWatchResolvesNoProblemWithoutALeader(t *testing.T) {
+	const resolved = "resolved: node work1-1 is not responding"
 	before := listFacts(view.NewCluster(viewtest.Degraded()))
-	blind := updateFacts(before, view.NewCluster(viewtest.NoLeader()))
-	if got := describeFactChanges(before, blind); slices.Contains(got, over) {
+	leaderless := updateFacts(before, view.NewCluster(viewtest.NoLeader()))
+	if got := describeFactChanges(before, leaderless); slices.Contains(got, resolved) {
 		t.Errorf("without a leader: %q", got)
 	}
-	if got := describeFactChanges(blind, updateFacts(blind, view.NewCluster(viewtest.Healthy()))); !slices.Contains(got,
-		over) {
+	healthy := updateFacts(leaderless, view.NewCluster(viewtest.Healthy()))
+	if got := describeFactChanges(leaderless, healthy); !slices.Contains(got, resolved) {
 		t.Errorf("afterwards: %q", got)
 	}
 }

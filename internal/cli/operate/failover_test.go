@@ -14,8 +14,8 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// failing makes a fake in which a failover of group 1 goes the given way.
-func failing(after func(st *view.Status, op fsm.Operation, asked int)) *clitest.Fake {
+// newFailoverFake returns a cluster in which the function after determines each status once a failover is submitted.
+func newFailoverFake(after func(st *view.Status, op fsm.Operation, polls int)) *clitest.Fake {
 	f := clitest.NewFake()
 	var op *fsm.Operation
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
@@ -34,12 +34,12 @@ func failing(after func(st *view.Status, op fsm.Operation, asked int)) *clitest.
 }
 
 func TestFailover(t *testing.T) {
-	f := failing(func(st *view.Status, op fsm.Operation, asked int) {
+	f := newFailoverFake(func(st *view.Status, op fsm.Operation, polls int) {
 		g := st.State.Groups[1]
 		switch {
-		case asked < 2:
+		case polls < 2:
 			g.Op = &op
-		case asked < 3: // granted, not open
+		case polls < 3: // The lease is granted, but the new primary does not accept writes yet.
 			g.Epoch = fsm.Epoch{Inc: 1, N: 3}
 			g.Lease = fsm.Lease{Holder: op.To, Epoch: g.Epoch}
 		default:
@@ -59,27 +59,28 @@ func TestFailover(t *testing.T) {
 		t.Errorf("%v", v)
 	}
 	op := f.Submitted[0].(fsm.OperationPut).Operation
-	if op.To != viewtest.Work1 || op.Kind != "failover" || op.ID == "" || op.By.Kind != fsm.AuthorAccount || op.By.Host == "" {
-		t.Errorf("without a candidate the best standby is named: %+v", op)
+	if op.To != viewtest.Work1 || op.Kind != "failover" || op.ID == "" || op.By.Kind != fsm.AuthorAccount ||
+		op.By.Host == "" {
+		t.Errorf("the best standby was not chosen as the candidate, or the operation is incomplete: %+v", op)
 	}
 	if f.ClusterCalls < 3 {
-		t.Errorf("reported after %d looks, before the primary was open", f.ClusterCalls)
+		t.Errorf("success was reported after %d polls, before the primary accepted writes", f.ClusterCalls)
 	}
 }
 
-func TestFailoverGivenUp(t *testing.T) {
-	f := failing(func(st *view.Status, op fsm.Operation, _ int) {
-		op.Ending = fsm.EndingOf(fsm.Quote("work1-1 lacks commits"))
+func TestFailoverAborted(t *testing.T) {
+	f := newFailoverFake(func(st *view.Status, op fsm.Operation, _ int) {
+		op.Ending = fsm.EndingOf(fsm.Quote("work1-1 is missing commits"))
 		viewtest.ChangeGroup(st, 1, func(g *fsm.Group) { g.Op, g.LastOp = nil, &op })
 	})
 	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "failover was aborted: work1-1 lacks commits") {
+	if got.Code != 1 || !strings.Contains(got.Err, "failover was aborted: work1-1 is missing commits") {
 		t.Error(got)
 	}
 }
 
-func TestFailoverTakesTooLong(t *testing.T) {
-	f := failing(func(st *view.Status, op fsm.Operation, _ int) {
+func TestFailoverTimeout(t *testing.T) {
+	f := newFailoverFake(func(st *view.Status, op fsm.Operation, _ int) {
 		g := st.State.Groups[1]
 		g.Op = &op
 		st.State.Groups[1] = g
@@ -90,8 +91,8 @@ func TestFailoverTakesTooLong(t *testing.T) {
 	}
 }
 
-func TestFailoverElectsTheSameAgain(t *testing.T) {
-	f := failing(func(st *view.Status, _ fsm.Operation, _ int) {
+func TestFailoverReelectsSamePrimary(t *testing.T) {
+	f := newFailoverFake(func(st *view.Status, _ fsm.Operation, _ int) {
 		g := st.State.Groups[1]
 		g.Epoch = fsm.Epoch{Inc: 1, N: 3}
 		g.Lease.Epoch, g.Sync.Confirmed = g.Epoch, g.Epoch
@@ -103,10 +104,13 @@ func TestFailoverElectsTheSameAgain(t *testing.T) {
 	}
 }
 
-// TestFailoverChoosesAsASwitchoverDoes: an unhealthy standby is no candidate, and without any the reasons are told.
-func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
+// TestFailoverChoosesHealthyStandby checks that an unhealthy standby is not a candidate, and that the error gives the
+// reasons if there is no candidate.
+func TestFailoverChoosesHealthyStandby(t *testing.T) {
 	f := clitest.NewFake()
-	f.EditGroup(0, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3)} })
+	f.EditGroup(0, func(g *fsm.Group) {
+		g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3)}
+	})
 	f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.FaultDiskFull.With("/data", 32)) })
 	runner := &ops.Runner{Client: f, Now: time.Now}
 	plan, err := runner.PlanFailover(t.Context(), f.Leader, f.Leader.State.Groups[0], ops.FailoverOptions{})
@@ -115,45 +119,55 @@ func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 	}
 	f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
 	got := clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes")
-	want := "coord-2: it is unhealthy: " + wording.Describe(fsm.FaultDiskFull.With("/data", 32)) + "; coord-3: it is not streaming"
+	want := "coord-2: it is unhealthy: " + wording.Describe(fsm.FaultDiskFull.With("/data", 32)) +
+		"; coord-3: it is not streaming"
 	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, want) {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
-	f.Leader.SinceKeepalive[viewtest.Coord1] = time.Minute // nobody streams from a dead primary: whoever has everything will do
-	if got = clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes", "--wait", "50ms"); len(f.Submitted) != 1 || f.Submitted[0].(fsm.OperationPut).Operation.To != "" {
-		t.Errorf("with a silent primary: %+v, %+v", got, f.Submitted)
+	// No standby streams from a dead primary, so any standby that has all commits may be elected.
+	f.Leader.SinceKeepalive[viewtest.Coord1] = time.Minute
+	got = clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes", "--wait", "50ms")
+	if len(f.Submitted) != 1 || f.Submitted[0].(fsm.OperationPut).Operation.To != "" {
+		t.Errorf("with an unreachable primary: %+v, %+v", got, f.Submitted)
 	}
 }
 
-// TestFailoverSaysWhatIsLost: how many bytes by the last reports, and nothing without a yes.
-func TestFailoverSaysWhatIsLost(t *testing.T) {
+// TestFailoverReportsDataLoss checks that the prompt estimates the lost bytes, and that nothing is submitted without
+// confirmation.
+func TestFailoverReportsDataLoss(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report.Receive, n.Report.Replay = 1000, 900 })
 	f.EditNode(viewtest.Work2, func(n *fsm.Node) { n.Report.Receive, n.Report.Replay = 1500, 1500 })
 	got := clitest.Invoke(t, f, "no\n", "failover", "--group", "1", "--candidate", "work1-1", "--accept-data-loss")
-	if got.Code == 0 || len(f.Submitted) != 0 || !strings.Contains(got.Out+got.Err, "work1-1 is missing 500 bytes of WAL that work1-2 has") {
+	if got.Code == 0 || len(f.Submitted) != 0 ||
+		!strings.Contains(got.Out+got.Err, "work1-1 is missing 500 bytes of WAL that work1-2 has") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
-	for _, args := range [][]string{{"--accept-data-loss"}, {"--accept-data-loss", "--trust", "--candidate", "work1-1"}} {
-		if got := clitest.Invoke(t, f, "", append([]string{"failover", "--group", "1", "--yes"}, args...)...); got.Code == 0 || len(f.Submitted) != 0 {
+	for _, args := range [][]string{
+		{"--accept-data-loss"},
+		{"--accept-data-loss", "--trust", "--candidate", "work1-1"},
+	} {
+		got := clitest.Invoke(t, f, "", append([]string{"failover", "--group", "1", "--yes"}, args...)...)
+		if got.Code == 0 || len(f.Submitted) != 0 {
 			t.Errorf("%v: %+v", args, got)
 		}
 	}
 }
 
-func TestLossText(t *testing.T) {
+func TestDescribeDataLoss(t *testing.T) {
 	at := func(tl fsm.Timeline, lsn fsm.LSN) fsm.Report { return fsm.Report{Timeline: tl, Receive: lsn} }
 	for name, tc := range map[string]struct {
 		candidate, other fsm.Report
 		want             string
 	}{
 		"behind":           {at(2, 100), at(2, 160), "missing 60 bytes"},
-		"level":            {at(2, 100), at(2, 100), "missing 0 bytes"},
+		"caught up":        {at(2, 100), at(2, 100), "missing 0 bytes"},
 		"another timeline": {at(2, 100), at(3, 160), "60 bytes or more"},
 		"nothing reported": {at(0, 0), at(2, 160), "is unknown"},
 	} {
 		s := fsm.NewState()
-		s.Nodes["b"], s.Nodes["c"] = fsm.Node{ID: "b", Name: "b", Report: tc.other}, fsm.Node{ID: "c", Name: "c", Report: tc.candidate}
+		s.Nodes["b"] = fsm.Node{ID: "b", Name: "b", Report: tc.other}
+		s.Nodes["c"] = fsm.Node{ID: "c", Name: "c", Report: tc.candidate}
 		if got := describeDataLoss(s, fsm.Group{}, "c"); !strings.Contains(got, tc.want) {
 			t.Errorf("%s: %s", name, got)
 		}
@@ -163,7 +177,8 @@ func TestLossText(t *testing.T) {
 func TestFailoverToADeadNode(t *testing.T) {
 	f := clitest.NewFake()
 	f.Leader.SinceKeepalive[viewtest.Work1] = time.Minute
-	if got := clitest.Invoke(t, f, "", "failover", "--yes", "--group", "1", "--candidate", "work1-1"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "work1-1 is unreachable") {
+	got := clitest.Invoke(t, f, "", "failover", "--yes", "--group", "1", "--candidate", "work1-1")
+	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "work1-1 is unreachable") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
 }

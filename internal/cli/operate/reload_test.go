@@ -13,7 +13,7 @@ func TestReload(t *testing.T) {
 		!strings.Contains(got.Out, "configuration reloaded on coord-1, work1-1") || len(f.Actions) != 2 {
 		t.Errorf("%+v %v", got, f.Actions)
 	}
-	if got := clitest.Invoke(t, f, "", "reload", "nobody"); got.Code == 0 || !strings.Contains(got.Err, "nobody") ||
+	if got := clitest.Invoke(t, f, "", "reload", "unknown"); got.Code == 0 || !strings.Contains(got.Err, "unknown") ||
 		len(f.Actions) != 2 {
 		t.Errorf("%+v", got)
 	}

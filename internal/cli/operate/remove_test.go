@@ -11,45 +11,49 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-func TestRemoveAsksAndDrains(t *testing.T) {
+func TestRemoveConfirmsAndLeavesSynchronousSet(t *testing.T) {
 	f := clitest.NewFake()
-	if got := clitest.Invoke(t, f, "coord\n", "remove", "coord-2"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "nothing was changed") {
+	got := clitest.Invoke(t, f, "coord\n", "remove", "coord-2")
+	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "nothing was changed") {
 		t.Fatalf("a mistyped name: %+v, %d requests", got, len(f.Submitted))
 	}
-	// The primary lets go of coord-2 once it is tagged.
+	// The primary removes coord-2 from the synchronous set once coord-2 is tagged.
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		if clitest.Is[fsm.NodePut](r) && r.(fsm.NodePut).Node.Tags.NoSync {
 			f.EditGroup(0, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 		}
 		return fsm.Result{OK: true}, nil
 	}
-	got := clitest.Invoke(t, f, "coord-2\n", "remove", "coord-2")
+	got = clitest.Invoke(t, f, "coord-2\n", "remove", "coord-2")
 	if got.Code != 0 || !strings.Contains(got.Out, "removed node coord-2") {
 		t.Fatal(got)
 	}
-	if len(f.Submitted) != 2 || !clitest.Is[fsm.NodePut](f.Submitted[0]) || !clitest.Is[fsm.NodeRemove](f.Submitted[1]) || f.Submitted[1].(fsm.NodeRemove).Node != viewtest.Coord2 {
+	if len(f.Submitted) != 2 || !clitest.Is[fsm.NodePut](f.Submitted[0]) ||
+		!clitest.Is[fsm.NodeRemove](f.Submitted[1]) || f.Submitted[1].(fsm.NodeRemove).Node != viewtest.Coord2 {
 		t.Errorf("%+v", f.Submitted)
 	}
 }
 
 func TestRemoveFromAStrictGroup(t *testing.T) {
 	f := clitest.NewFake()
-	f.EditGroup(0, func(g *fsm.Group) { g.Strict = true }) // coord-3 is tagged nosync: coord-2 is the only one to confirm
+	// coord-3 is tagged nosync, so coord-2 is the only possible synchronous standby.
+	f.EditGroup(0, func(g *fsm.Group) { g.Strict = true })
 	for _, node := range []string{"coord-2", "leave"} {
 		args := []string{"remove", node, "--yes"}
 		if node == "leave" {
 			args = []string{"leave", "--yes"}
 		}
-		if got := clitest.Invoke(t, f, "", args...); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "strict=false") {
+		got := clitest.Invoke(t, f, "", args...)
+		if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "strict=false") {
 			t.Errorf("%v: %+v, %d requests", args, got, len(f.Submitted))
 		}
 	}
 	if got := clitest.Invoke(t, f, "", "remove", "coord-3", "--yes"); got.Code != 0 {
-		t.Errorf("one that confirms nothing: %+v", got)
+		t.Errorf("removing an asynchronous standby: %+v", got)
 	}
 }
 
-func TestRemoveRefusedPutsTheTagBack(t *testing.T) {
+func TestRefusedRemovalRestoresTags(t *testing.T) {
 	f := clitest.NewFake()
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		if clitest.Is[fsm.NodeRemove](r) {
@@ -62,40 +66,48 @@ func TestRemoveRefusedPutsTheTagBack(t *testing.T) {
 	if got.Code != 1 || !strings.Contains(got.Err, "leave refused: not today") {
 		t.Fatal(got)
 	}
-	if len(f.Submitted) != 3 || !clitest.Is[fsm.NodePut](f.Submitted[2]) || f.Submitted[2].(fsm.NodePut).Node.Tags.NoSync {
+	if len(f.Submitted) != 3 || !clitest.Is[fsm.NodePut](f.Submitted[2]) ||
+		f.Submitted[2].(fsm.NodePut).Node.Tags.NoSync {
 		t.Errorf("%+v", f.Submitted)
 	}
 }
 
-// TestRemoveOfADeadNode needs no draining: the group has let it go already.
-func TestRemoveOfADeadNode(t *testing.T) {
+// TestRemoveAsynchronousStandby checks that a node outside the synchronous set is removed without being tagged first.
+func TestRemoveAsynchronousStandby(t *testing.T) {
 	f := clitest.NewFake()
-	if got := clitest.Invoke(t, f, "", "remove", "coord-3", "--yes"); got.Code != 0 || len(f.Submitted) != 1 || !clitest.Is[fsm.NodeRemove](f.Submitted[0]) {
+	got := clitest.Invoke(t, f, "", "remove", "coord-3", "--yes")
+	if got.Code != 0 || len(f.Submitted) != 1 || !clitest.Is[fsm.NodeRemove](f.Submitted[0]) {
 		t.Errorf("%+v, %+v", got, f.Submitted)
 	}
 }
 
-// TestRemoveLeavesAMajority: with a voter away, another one is not shut out.
+// TestRemoveLeavesAMajority checks that a voter cannot be removed while another of three voters is down.
 func TestRemoveLeavesAMajority(t *testing.T) {
 	f := clitest.NewFake()
-	f.Leader.Raft.Suffrage = map[fsm.NodeID]string{viewtest.Coord1: "voter", viewtest.Coord2: "voter", viewtest.Work1: "voter"}
+	f.Leader.Raft.Suffrage = map[fsm.NodeID]string{
+		viewtest.Coord1: "voter", viewtest.Coord2: "voter",
+		viewtest.Work1: "voter",
+	}
 	f.Leader.SinceKeepalive[viewtest.Work1] = time.Minute
-	if got := clitest.Invoke(t, f, "", "remove", "--yes", "coord-2"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "first start work1-1") {
+	got := clitest.Invoke(t, f, "", "remove", "--yes", "coord-2")
+	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "first start work1-1") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
 }
 
-// TestRemoveTheLastNode: only of a group that was retired before.
+// TestRemoveTheLastNode checks that a group's last node is removed only after the group has left the Citus metadata.
 func TestRemoveTheLastNode(t *testing.T) {
 	f := clitest.NewFake()
 	delete(f.Leader.State.Nodes, viewtest.Work1)
 	f.EditGroup(1, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
-	if got := clitest.Invoke(t, f, "", "remove", "work1-2", "--yes"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "matriarch citus remove-group 1") {
+	got := clitest.Invoke(t, f, "", "remove", "work1-2", "--yes")
+	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "matriarch citus remove-group 1") {
 		t.Errorf("%+v", got)
 	}
 	f.EditGroup(1, func(g *fsm.Group) { g.Retired = true })
-	got := clitest.Invoke(t, f, "work1-2\n", "remove", "work1-2")
-	if got.Code != 0 || len(f.Submitted) != 1 || !clitest.Is[fsm.NodeRemove](f.Submitted[0]) || !strings.Contains(got.Err, "last node of group 1") {
+	got = clitest.Invoke(t, f, "work1-2\n", "remove", "work1-2")
+	if got.Code != 0 || len(f.Submitted) != 1 || !clitest.Is[fsm.NodeRemove](f.Submitted[0]) ||
+		!strings.Contains(got.Err, "last node of group 1") {
 		t.Errorf("%+v, %+v", got, f.Submitted)
 	}
 }
@@ -115,10 +127,12 @@ func TestRemoveKeepsUnreadSlots(t *testing.T) {
 		"all read": {
 			clitest.CDCSlot, decide.ObservedSlot{Name: "cdc", Restart: 1000, Confirmed: 1600, Retained: 600}, false, "",
 		},
-		"dropped":       {dropped, behind, false, ""},
-		"physical":      {physical, decide.ObservedSlot{Name: "cdc", Restart: 1000, Retained: 1}, false, "has unread"},
-		"not reported":  {clitest.CDCSlot, decide.ObservedSlot{Name: "other"}, false, "position is not known"},
-		"a silent node": {clitest.CDCSlot, behind, true, "position is not known"},
+		"dropped": {dropped, behind, false, ""},
+		"physical": {
+			physical, decide.ObservedSlot{Name: "cdc", Restart: 1000, Retained: 1}, false, "has unread",
+		},
+		"not reported":     {clitest.CDCSlot, decide.ObservedSlot{Name: "other"}, false, "position is not known"},
+		"unreachable node": {clitest.CDCSlot, behind, true, "position is not known"},
 	} {
 		f := clitest.FakeWithSlot(tt.slot, tt.seen)
 		delete(f.Leader.State.Nodes, viewtest.Work1)

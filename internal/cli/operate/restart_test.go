@@ -13,7 +13,7 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// TestRestartOrder: standbys first, each for itself, then the primaries by operations.
+// TestRestartOrder checks that the standbys are restarted first, one by one, and then the primaries.
 func TestRestartOrder(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
@@ -25,13 +25,15 @@ func TestRestartOrder(t *testing.T) {
 		{"a standby", []string{"--node", "coord-3"}, []string{"coord-3"}, nil},
 		{"a primary", []string{"--node", "work1-2"}, nil, []fsm.GroupID{1}},
 		{"everything", []string{"--all"}, []string{"coord-2", "coord-3", "work1-1"}, []fsm.GroupID{0, 1}},
-		{"what is pending", []string{"--all", "--pending"}, []string{"coord-3"}, nil},
+		{"pending restart", []string{"--all", "--pending"}, []string{"coord-3"}, nil},
 		{"standbys", []string{"--all", "--role", "standby"}, []string{"coord-2", "coord-3", "work1-1"}, nil},
-		{"primaries, later", []string{"--all", "--role", "primary", "--at", "03:00"}, nil, []fsm.GroupID{0, 1}},
-		{"what is older", []string{"--all", "--older-than", "15.18"}, []string{"coord-2"}, nil},
+		{"scheduled primaries", []string{"--all", "--role", "primary", "--at", "03:00"}, nil, []fsm.GroupID{0, 1}},
+		{"older version", []string{"--all", "--older-than", "15.18"}, []string{"coord-2"}, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := switching(func(op *fsm.Operation) { op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted") })
+			f := newSwitchoverFake(func(op *fsm.Operation) {
+				op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted")
+			})
 			f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.PendingRestart = true })
 			for _, id := range f.Leader.State.NodeIDs() {
 				f.EditNode(id, func(n *fsm.Node) { n.Report.PGVersion = 150018 })
@@ -47,13 +49,14 @@ func TestRestartOrder(t *testing.T) {
 			}
 		})
 	}
-	// Lower limits are the primary's first: its standbys must have what its log was written with.
+	// If parameters such as max_connections are lowered, the primary restarts first. A standby needs values that are
+	// at least as high as those recorded in the primary's WAL.
 	for _, args := range [][]string{{"--group", "0"}, {"--group", "0", "--pending"}} {
 		var f *clitest.Fake
-		f = switching(func(op *fsm.Operation) {
+		f = newSwitchoverFake(func(op *fsm.Operation) {
 			op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted")
 			if len(f.Actions) > 0 {
-				t.Errorf("%v: before the primary %v restarted", args, f.Actions)
+				t.Errorf("%v: %v restarted before the primary", args, f.Actions)
 			}
 		})
 		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
@@ -62,20 +65,31 @@ func TestRestartOrder(t *testing.T) {
 			t.Errorf("%v: %+v: standbys %v", args, got, f.Actions)
 		}
 	}
-	for _, args := range [][]string{{}, {"--all", "--group", "1"}, {"--all", "--at", "03:00"}, {"--all", "--role", "leader"}, {"--all", "--older-than", "new"}} {
-		if got := clitest.Invoke(t, clitest.NewFake(), "", append([]string{"restart", "--yes"}, args...)...); got.Code != 2 {
+	for _, args := range [][]string{
+		{},
+		{"--all", "--group", "1"},
+		{"--all", "--at", "03:00"},
+		{"--all", "--role", "leader"},
+		{"--all", "--older-than", "new"},
+	} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", append([]string{"restart", "--yes"}, args...)...)
+		if got.Code != 2 {
 			t.Errorf("%v: %+v", args, got)
 		}
 	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "restart", "--group", "0", "--node", "work1-1", "--yes"); got.Code != 1 || !strings.Contains(got.Err, "belongs to group 1") {
+	got := clitest.Invoke(t, clitest.NewFake(), "", "restart", "--group", "0", "--node", "work1-1", "--yes")
+	if got.Code != 1 || !strings.Contains(got.Err, "belongs to group 1") {
 		t.Errorf("%+v", got)
 	}
 }
 
-// A standby that streams may not have replayed the lower limits yet, and would start with the former ones.
+// TestStandbysRestartWithTheLowerLimits checks that a standby restarts only after it has replayed the WAL that lowers
+// parameters such as max_connections. It would otherwise start with the old values.
 func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := switching(func(op *fsm.Operation) { op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted") })
+		f := newSwitchoverFake(func(op *fsm.Operation) {
+			op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted")
+		})
 		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
 		f.EditGroup(0, func(g *fsm.Group) { g.Grants = []fsm.Grant{{Epoch: g.Epoch, Timeline: 9, Fork: 5000}} })
 		f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Replay, n.Report.Delay = 100, "1h" })
@@ -86,50 +100,60 @@ func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 		}
 		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 5000 })
 		got = clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
-		if got.Code != 0 || !slices.Equal(f.Actions, []string{"coord-3"}) || !strings.Contains(got.Out, "standby coord-2 still runs with the former, higher limits (such as max_connections): it replays 1h late") {
+		const want = "standby coord-2 still runs with the former, higher limits (such as max_connections): " +
+			"it replays 1h late"
+		if got.Code != 0 || !slices.Equal(f.Actions, []string{"coord-3"}) || !strings.Contains(got.Out, want) {
 			t.Errorf("%+v, restarted %v", got, f.Actions)
 		}
 	})
 }
 
-// TestNoRestartWithoutStart: nothing stops when one of the servers would not start again.
-func TestNoRestartWithoutStart(t *testing.T) {
+// TestRestartRefusedIfAServerCannotStart checks that no server is stopped if one of them would not start again.
+func TestRestartRefusedIfAServerCannotStart(t *testing.T) {
 	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
-		f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+		f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 		self := *f.Nodes[viewtest.Work1].Self
 		self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("pg_cron"))
 		f.Nodes[id] = view.Status{Self: &self}
-		if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "1"); got.Code != 1 || !strings.Contains(got.Err, "install it") || len(f.Actions)+len(f.Submitted) > 0 {
+		got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "1")
+		if got.Code != 1 || !strings.Contains(got.Err, "install it") || len(f.Actions)+len(f.Submitted) > 0 {
 			t.Errorf("%+v, restarted %v", got, f.Actions)
 		}
 	}
 }
 
-// TestRestartOfWhatDoesNotStart: the next standby runs on, and the message says why.
-func TestRestartOfWhatDoesNotStart(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+// TestRollingRestartStopsAtFailedStart checks that the other servers keep running, and that the error gives the cause.
+func TestRollingRestartStopsAtFailedStart(t *testing.T) {
+	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.OnRestart = func(n fsm.Node) {
 		f.EditNode(n.ID, func(n *fsm.Node) {
-			n.Report.State, n.Report.Conditions = "stopped", fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("could not map memory")}
+			n.Report.State = "stopped"
+			n.Report.Conditions = fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("could not map memory")}
 		})
 	}
 	got := clitest.Invoke(t, f, "", "restart", "--yes", "--all")
-	if got.Code != 1 || !strings.Contains(got.Err, "could not map memory") || len(f.Actions) != 1 || len(f.Submitted) > 0 {
+	if got.Code != 1 || !strings.Contains(got.Err, "could not map memory") || len(f.Actions) != 1 ||
+		len(f.Submitted) > 0 {
 		t.Errorf("%+v, restarted %v", got, f.Actions)
 	}
 }
 
-// TestRestartEndsWithFormerValues: what one server did not start with no other is restarted for, unless a person names it, or insists.
-func TestRestartEndsWithFormerValues(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+// TestRollingRestartStopsAtRevertedParameters checks that no other server is restarted after one could not start with
+// the new parameters, unless the operator names that other server.
+func TestRollingRestartStopsAtRevertedParameters(t *testing.T) {
+	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.OnRestart = func(n fsm.Node) {
 		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("huge_pages")) })
 	}
-	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0"); got.Code != 1 || !strings.Contains(got.Err, "is running again, but PostgreSQL failed to start with huge_pages") || len(f.Actions) != 1 || len(f.Submitted) > 0 {
+	got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0")
+	if got.Code != 1 ||
+		!strings.Contains(got.Err, "is running again, but PostgreSQL failed to start with huge_pages") ||
+		len(f.Actions) != 1 || len(f.Submitted) > 0 {
 		t.Errorf("%+v, restarted %v", got, f.Actions)
 	}
 	f.OnRestart = nil
-	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0"); got.Code != 1 || !strings.Contains(got.Err, "nothing was restarted") || len(f.Actions) != 1 {
+	got = clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0")
+	if got.Code != 1 || !strings.Contains(got.Err, "nothing was restarted") || len(f.Actions) != 1 {
 		t.Errorf("%+v, restarted %v", got, f.Actions)
 	}
 	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--node", "coord-3"); got.Code != 0 || len(f.Actions) != 2 {
@@ -137,44 +161,52 @@ func TestRestartEndsWithFormerValues(t *testing.T) {
 	}
 }
 
-// TestTheLastServerThatRuns is not stopped where another does not start.
-func TestTheLastServerThatRuns(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+// TestLastRunningServerIsNotRestarted checks that --force is required if the group's other server fails to start.
+func TestLastRunningServerIsNotRestarted(t *testing.T) {
+	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) {
-		n.Report.State, n.Report.Conditions = "stopped", fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("no such group")}
+		n.Report.State = "stopped"
+		n.Report.Conditions = fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("no such group")}
 	})
-	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--node", "work1-2"); got.Code != 1 || !strings.Contains(got.Err, "work1-1 does not start (no such group)") || len(f.Submitted) > 0 {
+	got := clitest.Invoke(t, f, "", "restart", "--yes", "--node", "work1-2")
+	if got.Code != 1 || !strings.Contains(got.Err, "work1-1 does not start (no such group)") || len(f.Submitted) > 0 {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--force", "--node", "work1-2"); got.Code != 0 || len(f.Submitted) != 1 {
+	got = clitest.Invoke(t, f, "", "restart", "--yes", "--force", "--node", "work1-2")
+	if got.Code != 0 || len(f.Submitted) != 1 {
 		t.Errorf("%+v", got)
 	}
 }
 
-// TestRestartAllOrNothing: a restart that its group's state would refuse halfway restarts no standby either.
+// TestRestartAllOrNothing checks that no standby is restarted if a later step of the restart would be refused.
 func TestRestartAllOrNothing(t *testing.T) {
 	for _, tc := range []struct {
-		name string
-		edit func(*fsm.Group)
-		args []string
-		says string // empty: it restarts
+		name    string
+		edit    func(*fsm.Group)
+		args    []string
+		wantErr string // empty if the restart succeeds
 	}{
-		{"a group without a primary", func(g *fsm.Group) { g.Lease = fsm.Lease{} }, []string{"--group", "1"}, "explain --group 1"},
+		{
+			"a group without a primary", func(g *fsm.Group) { g.Lease = fsm.Lease{} },
+			[]string{"--group", "1"},
+			"explain --group 1",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+			f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 			g := f.Leader.State.Groups[1]
 			tc.edit(&g)
 			f.Leader.State.Groups[1] = g
 			got := clitest.Invoke(t, f, "", append([]string{"restart", "--yes"}, tc.args...)...)
-			if refused := got.Code != 0; refused != (tc.says != "") || !strings.Contains(got.Err, tc.says) || refused && len(f.Actions)+len(f.Submitted) > 0 {
+			if refused := got.Code != 0; refused != (tc.wantErr != "") || !strings.Contains(got.Err, tc.wantErr) ||
+				refused && len(f.Actions)+len(f.Submitted) > 0 {
 				t.Errorf("%+v, restarted %v", got, f.Actions)
 			}
 		})
 	}
 }
 
-// A standby may be the candidate of a switchover that is under way.
+// TestNoStandbyRestartsDuringASwitchover checks the refusal that protects the candidate of a running switchover.
 func TestNoStandbyRestartsDuringASwitchover(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditGroup(1, func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover} })
@@ -190,7 +222,9 @@ func TestNoStandbyRestartsDuringASwitchover(t *testing.T) {
 
 func TestRestartWithLowerLimitsDoesNotWaitForStoppedStandby(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := switching(func(op *fsm.Operation) { op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted") })
+		f := newSwitchoverFake(func(op *fsm.Operation) {
+			op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted")
+		})
 		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
 		f.Leader.SinceKeepalive[viewtest.Coord2] = time.Hour
 		got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")

@@ -15,9 +15,9 @@ import (
 func TestSlotsChange(t *testing.T) {
 	logical := fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"}
 	for _, tc := range []struct {
-		args string
-		want fsm.Command // nil: refused
-		says string
+		args     string
+		want     fsm.Command // nil if the command is refused
+		wantText string
 	}{
 		{
 			"add archive --group 1",
@@ -46,7 +46,7 @@ func TestSlotsChange(t *testing.T) {
 		t.Run(tc.args, func(t *testing.T) {
 			f := clitest.NewFake()
 			createSlots := func(fsm.Command) (fsm.Result, error) {
-				f.EditGroup(0, func(g *fsm.Group) { made := logical; made.Created = true; g.Slots = []fsm.Slot{made} })
+				f.EditGroup(0, func(g *fsm.Group) { slot := logical; slot.Created = true; g.Slots = []fsm.Slot{slot} })
 				f.EditGroup(1, func(g *fsm.Group) {
 					g.Slots = []fsm.Slot{{Name: "archive", Type: fsm.Physical, Created: true}}
 				})
@@ -56,8 +56,8 @@ func TestSlotsChange(t *testing.T) {
 				_, _ = createSlots(nil)
 			}
 			got := clitest.Invoke(t, f, "", append([]string{"slots"}, strings.Fields(tc.args)...)...)
-			if !strings.Contains(got.Out+got.Err, tc.says) || (got.Code == 0) != (tc.want != nil) {
-				t.Errorf("%+v, want %q", got, tc.says)
+			if !strings.Contains(got.Out+got.Err, tc.wantText) || (got.Code == 0) != (tc.want != nil) {
+				t.Errorf("%+v, want %q", got, tc.wantText)
 			}
 			var want []fsm.Command
 			if tc.want != nil {
@@ -70,15 +70,15 @@ func TestSlotsChange(t *testing.T) {
 	}
 }
 
-// 'slots add' waits until the slot exists, or else says why it does not.
-func TestSlotIsWaitedFor(t *testing.T) {
+// TestSlotsAddWaitsForSlot checks that 'slots add' waits until the slot exists, or else says why it does not exist.
+func TestSlotsAddWaitsForSlot(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditNode(viewtest.Coord1, func(n *fsm.Node) {
 		n.Report.Conditions = fsm.Conditions{fsm.SlotLost.With("cdc2"), fsm.SlotCreationWaits.With("cdc")}
 	})
 	got := clitest.Invoke(t, f, "", "slots", "add", "cdc", "--wait", "1ms")
-	if got.Code != 1 || !strings.Contains(got.Err,
-		"does not exist on the primary yet: slot cdc: creation is waiting for open transactions") {
+	const want = "does not exist on the primary yet: slot cdc: creation is waiting for open transactions"
+	if got.Code != 1 || !strings.Contains(got.Err, want) {
 		t.Errorf("%+v", got)
 	}
 }
@@ -88,22 +88,21 @@ func TestSlotsList(t *testing.T) {
 	f.EditGroup(0, func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Created: true}} })
 	st := f.Nodes[viewtest.Coord1]
 	st.Self.Slots = []decide.ObservedSlot{
-		{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {
-			Name: "theirs", Type: fsm.Physical, WALStatus: "lost",
-		},
+		{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048},
+		{Name: "manual", Type: fsm.Physical, WALStatus: "lost"},
 	}
 	f.EditNode(viewtest.Coord1, func(n *fsm.Node) {
-		n.Report.Conditions.Add(fsm.UnmanagedSlotLost.With("theirs"))
+		n.Report.Conditions.Add(fsm.UnmanagedSlotLost.With("manual"))
 	})
 	delete(f.Nodes, viewtest.Coord3)
 	got := clitest.Invoke(t, f, "", "slots", "list")
 	clitest.Golden(t, "slots-list", got.Out)
-	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out,
-		"- coord-1: slot theirs, which Matriarch does not manage") {
-		t.Errorf("list does not mention it:\n%s", got.Out)
+	got = clitest.Invoke(t, f, "", "list")
+	if !strings.Contains(got.Out, "- coord-1: slot manual, which Matriarch does not manage") {
+		t.Errorf("list does not mention the unmanaged slot:\n%s", got.Out)
 	}
-	if got := clitest.Invoke(t, f, "", "status", "coord-1"); !strings.Contains(got.Out,
-		"slot theirs (physical, other): not in use, WAL lost") {
+	got = clitest.Invoke(t, f, "", "status", "coord-1")
+	if !strings.Contains(got.Out, "slot manual (physical, other): not in use, WAL lost") {
 		t.Errorf("status:\n%s", got.Out)
 	}
 }

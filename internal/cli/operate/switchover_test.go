@@ -17,8 +17,9 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// switching is a fake whose group 1 goes through a switchover once it is asked for.
-func switching(end func(op *fsm.Operation)) *clitest.Fake {
+// newSwitchoverFake returns a cluster that immediately finishes each operation that is not scheduled. The function end
+// sets the operation's outcome.
+func newSwitchoverFake(end func(op *fsm.Operation)) *clitest.Fake {
 	f := clitest.NewFake()
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		if clitest.Is[fsm.OperationPut](r) && r.(fsm.OperationPut).Operation.Due.IsZero() {
@@ -32,9 +33,16 @@ func switching(end func(op *fsm.Operation)) *clitest.Fake {
 }
 
 func TestSwitchover(t *testing.T) {
-	f := switching(func(op *fsm.Operation) {
-		op.Outcome, op.Reason, op.PausedMS = fsm.Succeeded, fsm.Quote("switched over group 1: work1-2 -> work1-1, writes paused 142 ms"), 142
-		op.Steps = []fsm.Step{{Phase: "check", DurationMS: 41}, {Phase: "pause", DurationMS: 6}, {Phase: "demote", DurationMS: 61}, {Phase: "promote", DurationMS: 60}, {Phase: "resume", DurationMS: 15}}
+	f := newSwitchoverFake(func(op *fsm.Operation) {
+		op.Outcome, op.PausedMS = fsm.Succeeded, 142
+		op.Reason = fsm.Quote("switched over group 1: work1-2 -> work1-1, writes paused 142 ms")
+		op.Steps = []fsm.Step{
+			{Phase: "check", DurationMS: 41},
+			{Phase: "pause", DurationMS: 6},
+			{Phase: "demote", DurationMS: 61},
+			{Phase: "promote", DurationMS: 60},
+			{Phase: "resume", DurationMS: 15},
+		}
 	})
 	got := clitest.Invoke(t, f, "yes\n", "switchover", "--group", "1", "--candidate", "work1-1")
 	if got.Code != 0 {
@@ -42,65 +50,74 @@ func TestSwitchover(t *testing.T) {
 	}
 	clitest.Golden(t, "switchover", got.Out)
 	put := f.Submitted[0].(fsm.OperationPut)
-	want := fsm.Operation{ID: put.Operation.ID, Kind: fsm.Switchover, To: viewtest.Work1, By: cmdutil.Operator(), At: viewtest.Now}
+	want := fsm.Operation{
+		ID: put.Operation.ID, Kind: fsm.Switchover, To: viewtest.Work1, By: cmdutil.Operator(),
+		At: viewtest.Now,
+	}
 	if diff := cmp.Diff(want, put.Operation); diff != "" || put.Group != 1 {
 		t.Error(diff)
 	}
 	if !strings.Contains(got.Err, "Primary of group 1: work1-2 -> work1-1") {
-		t.Errorf("asked %q", got.Err)
+		t.Errorf("the prompt is %q", got.Err)
 	}
 }
 
-// TestNoMajority: who waits for a leader is told so before the time is over.
-func TestNoMajority(t *testing.T) {
-	for _, verb := range []string{"switchover", "failover"} {
+// TestWaitingForRaftLeaderIsReported checks that a command says that it is waiting for a leader before it times out.
+func TestWaitingForRaftLeaderIsReported(t *testing.T) {
+	for _, command := range []string{"switchover", "failover"} {
 		synctest.Test(t, func(t *testing.T) {
 			f := clitest.NewFake()
 			f.OnSubmit = func(fsm.Command) (fsm.Result, error) {
 				time.Sleep(2 * cmdutil.SlowSubmitAfter)
 				return fsm.Result{}, errors.New("no leader")
 			}
-			got := clitest.Invoke(t, f, "", verb, "--group", "1", "--yes")
-			if got.Code != 1 || !strings.Contains(got.Err, verb+": still waiting: changes require a Raft leader") || !strings.Contains(got.Err, "no leader") {
+			got := clitest.Invoke(t, f, "", command, "--group", "1", "--yes")
+			if got.Code != 1 || !strings.Contains(got.Err, command+": still waiting: changes require a Raft leader") ||
+				!strings.Contains(got.Err, "no leader") {
 				t.Errorf("%+v", got)
 			}
 		})
 	}
 }
 
-// TestInterrupted: Ctrl-C ends the waiting, and says that the switchover does not end with it.
-func TestInterrupted(t *testing.T) {
+// TestSwitchoverContinuesAfterInterrupt checks that Ctrl-C stops the waiting, and says that the switchover continues.
+func TestSwitchoverContinuesAfterInterrupt(t *testing.T) {
 	f := clitest.NewFake()
 	f.OnSubmit = func(fsm.Command) (fsm.Result, error) {
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "'matriarch list' shows it, and 'matriarch switchover --group 1 --cancel' aborts it") {
+	const want = "'matriarch list' shows it, and 'matriarch switchover --group 1 --cancel' aborts it"
+	if got.Code != 1 || !strings.Contains(got.Err, want) {
 		t.Errorf("%+v", got)
 	}
 }
 
-func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
+func TestSwitchoverValidatesArguments(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		args []string
 		in   string
 		code int
-		want string // said
+		want string // part of standard error
 		put  bool
 	}{
 		{"not confirmed", []string{"--group", "1"}, "no\n", 1, "nothing was changed", false},
 		{"forced", []string{"--group", "1", "--force", "--yes"}, "", 0, "", true},
 		{"no group", nil, "", 2, "--group is missing", false},
-		{"a strange group", []string{"--group", "9", "--force"}, "", 1, "there is no group 9", false},
-		{"a strange node", []string{"--group", "1", "--candidate", "x", "--force"}, "", 1, `there is no node "x"`, false},
-		{"a time that is over", []string{"--group", "1", "--at", "2020-01-01T00:00:00Z", "--force"}, "", 1, "is in the past", false},
-		{"no time", []string{"--group", "1", "--at", "soon", "--force"}, "", 2, "is not a time", false},
+		{"unknown group", []string{"--group", "9", "--force"}, "", 1, "there is no group 9", false},
+		{"unknown node", []string{"--group", "1", "--candidate", "x", "--force"}, "", 1, `there is no node "x"`, false},
+		{
+			"time in the past",
+			[]string{"--group", "1", "--at", "2020-01-01T00:00:00Z", "--force"},
+			"", 1, "is in the past", false,
+		},
+		{"invalid time", []string{"--group", "1", "--at", "soon", "--force"}, "", 2, "is not a time", false},
 		{"nothing to cancel", []string{"--group", "1", "--cancel"}, "", 1, "no switchover is scheduled", false},
-		{"an extra word", []string{"--group", "1", "now"}, "", 2, "now", false},
+		{"extra argument", []string{"--group", "1", "now"}, "", 2, "now", false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+			f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 			got := clitest.Invoke(t, f, tc.in, append([]string{"switchover"}, tc.args...)...)
 			if got.Code != tc.code || !strings.Contains(got.Err, tc.want) || (len(f.Submitted) > 0) != tc.put {
 				t.Errorf("%+v, %d requests", got, len(f.Submitted))
@@ -109,17 +126,20 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 	}
 }
 
-func TestSwitchoverGivenUp(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Ending = fsm.EndingOf(fsm.Quote("work1-1: its agent is not responding")) })
+func TestSwitchoverAborted(t *testing.T) {
+	f := newSwitchoverFake(func(op *fsm.Operation) {
+		op.Ending = fsm.EndingOf(fsm.Quote("work1-1: its agent is not responding"))
+	})
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
 	if got.Code != 1 || !strings.Contains(got.Err, "aborted: work1-1: its agent is not responding") {
 		t.Errorf("%+v", got)
 	}
 }
 
-func TestSwitchoverPlanned(t *testing.T) {
+func TestScheduledSwitchover(t *testing.T) {
 	f := clitest.NewFake()
-	if got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--at", "12:30", "--yes"); got.Code != 0 || !strings.Contains(got.Out, "scheduled for 2026-03-02 12:30:00 CET") {
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--at", "12:30", "--yes")
+	if got.Code != 0 || !strings.Contains(got.Out, "scheduled for 2026-03-02 12:30:00 CET") {
 		t.Fatal(got)
 	}
 	op := f.Submitted[0].(fsm.OperationPut).Operation
@@ -129,46 +149,52 @@ func TestSwitchoverPlanned(t *testing.T) {
 	f.EditGroup(1, func(g *fsm.Group) { g.Scheduled = &op })
 	list := clitest.Invoke(t, f, "", "list", "--group", "1")
 	if !strings.Contains(list.Out, "Group 1: switchover to the best candidate planned for 2026-03-02 12:30:00 CET") {
-		t.Errorf("list does not show it:\n%s", list.Out)
+		t.Errorf("list does not show the scheduled switchover:\n%s", list.Out)
 	}
-	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--cancel")
+	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--cancel")
 	drop := f.Submitted[1].(fsm.OperationDrop)
 	if got.Code != 0 || drop.ID != op.ID || !drop.Cancel {
 		t.Errorf("%+v %+v", got, drop)
 	}
 }
 
-func TestSwitchoverDry(t *testing.T) {
+func TestSwitchoverDryRun(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
-	if got.Code != 0 || !strings.Contains(got.Out, "would switch over from work1-2 to work1-1; nothing was changed") || len(f.Submitted) != 0 {
+	if got.Code != 0 || !strings.Contains(got.Out, "would switch over from work1-2 to work1-1; nothing was changed") ||
+		len(f.Submitted) != 0 {
 		t.Errorf("%+v", got)
 	}
 	f.ActionErr = errors.New("work1-1: it is tagged nofailover")
 	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
-	if got.Code != 1 || !strings.Contains(got.Err, "would be refused: work1-1: it is tagged nofailover") || len(f.Submitted) != 0 {
+	if got.Code != 1 || !strings.Contains(got.Err, "would be refused: work1-1: it is tagged nofailover") ||
+		len(f.Submitted) != 0 {
 		t.Errorf("%+v", got)
 	}
 }
 
-func TestDryRunSaysWhatEnds(t *testing.T) {
-	got := clitest.Invoke(t, clitest.BackedUp(), "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
+func TestSwitchoverDryRunListsInterruptedWork(t *testing.T) {
+	f := clitest.BackedUp()
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
 	clitest.WantPhrases(t, got.Out, "Sessions on the primary are terminated", "The running backup is aborted")
 }
 
 func TestSwitchoverWaitsForMoves(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
-	if got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m"); got.Code != 0 || f.Submitted[0].(fsm.OperationPut).Operation.ShardMoveWait.String() != "10m0s" {
+	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m")
+	if got.Code != 0 || f.Submitted[0].(fsm.OperationPut).Operation.ShardMoveWait.String() != "10m0s" {
 		t.Errorf("%+v", got)
 	}
 }
 
-// TestTheOnlyGroup needs no --group, and several need one.
-func TestTheOnlyGroup(t *testing.T) {
+// TestGroupFlagIsOptionalWithOneGroup checks that --group is required only if the cluster has several groups.
+func TestGroupFlagIsOptionalWithOneGroup(t *testing.T) {
 	f := clitest.NewFake()
-	for _, verb := range []string{"switchover", "failover", "restart"} {
-		if got := clitest.Invoke(t, f, "", verb, "--yes"); got.Code != 2 || !strings.Contains(got.Err, "--group is missing (groups are 0, 1)") || len(f.Submitted) != 0 {
-			t.Errorf("%s: %+v", verb, got)
+	for _, command := range []string{"switchover", "failover", "restart"} {
+		got := clitest.Invoke(t, f, "", command, "--yes")
+		if got.Code != 2 || !strings.Contains(got.Err, "--group is missing (groups are 0, 1)") ||
+			len(f.Submitted) != 0 {
+			t.Errorf("%s: %+v", command, got)
 		}
 	}
 	for id, n := range f.Leader.State.Nodes {
@@ -177,7 +203,8 @@ func TestTheOnlyGroup(t *testing.T) {
 		}
 	}
 	f.Leader.State.Groups = map[fsm.GroupID]fsm.Group{0: f.Leader.State.Groups[0]}
-	if got := clitest.Invoke(t, f, "", "switchover", "--dry-run", "--candidate", "coord-2"); got.Code != 0 || !strings.Contains(got.Out, f.Leader.State.Name(viewtest.Coord2)) {
+	got := clitest.Invoke(t, f, "", "switchover", "--dry-run", "--candidate", "coord-2")
+	if got.Code != 0 || !strings.Contains(got.Out, f.Leader.State.Name(viewtest.Coord2)) {
 		t.Errorf("%+v", got)
 	}
 }

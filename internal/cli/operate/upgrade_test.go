@@ -20,11 +20,11 @@ func TestUpgradeFinish(t *testing.T) {
 	}
 	clitest.Golden(t, "upgrade-status", clitest.Invoke(t, f, "", "upgrade", "status").Out)
 	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out, "the upgrade is not finished") {
-		t.Errorf("list says nothing of it: %s", got.Out)
+		t.Errorf("list does not mention the unfinished upgrade: %s", got.Out)
 	}
 	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 || len(f.Submitted) != 1 ||
 		f.Submitted[0].(fsm.ProtocolSet).Version != fsm.Protocol+1 {
-		t.Errorf("exit %d %s%s, asked %+v", got.Code, got.Out, got.Err, f.Submitted)
+		t.Errorf("exit %d %s%s, submitted %+v", got.Code, got.Out, got.Err, f.Submitted)
 	}
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Protocol = fsm.Protocol })
 	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); !strings.Contains(got.Out, "nothing to finish") {

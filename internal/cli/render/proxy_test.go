@@ -14,7 +14,8 @@ func TestRenderProxy(t *testing.T) {
 	var b bytes.Buffer
 	Proxy(tty.Of(&b), []proxy.ListenerStats{
 		{
-			Kind: proxy.Coordinator, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, RoleLost: 2, Cancels: 5,
+			Kind: proxy.Coordinator, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, RoleLost: 2,
+			Cancels: 5,
 			Refused: map[proxy.Reason]uint64{"no_server": 4, "limit": 1},
 			Servers: []proxy.ServerStats{{Name: "c1", Addr: "10.0.0.1:5432", Sessions: 3}},
 		},
@@ -24,7 +25,9 @@ func TestRenderProxy(t *testing.T) {
 			},
 		},
 	})
-	want := `  proxy coordinator at 10.0.0.1:6433: 3 sessions, 1 waiting, 20 accepted, 1 refused (limit), 4 refused (no_server), 5 cancel requests, 2 terminated because their server changed its role
+	want := `  proxy coordinator at 10.0.0.1:6433: 3 sessions, 1 waiting, 20 accepted, ` +
+		`1 refused (limit), 4 refused (no_server), 5 cancel requests, ` +
+		`2 terminated because their server changed its role
     to c1 at 10.0.0.1:5432: 3 sessions
   proxy standby at 10.0.0.1:6435: 0 sessions, 0 waiting, 0 accepted
     to c2 at 10.0.0.2:5432: 0 sessions, accepts no new sessions

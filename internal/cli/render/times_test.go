@@ -8,8 +8,8 @@ import (
 	"matriarch/internal/view"
 )
 
-func TestPrintedTimesAreRead(t *testing.T) {
-	twice := time.Date(2026, 10, 25, 0, 30, 0, 0, time.UTC) // Berlin has 02:30 again an hour later
+func TestPrintedTimesCanBeParsed(t *testing.T) {
+	twice := time.Date(2026, 10, 25, 0, 30, 0, 0, time.UTC) // In Berlin, 02:30 occurs again an hour later.
 	for _, name := range []string{"Europe/Berlin", "Europe/Istanbul", "Asia/Kathmandu", "America/New_York", "UTC"} {
 		zone, err := time.LoadLocation(name)
 		if err != nil {

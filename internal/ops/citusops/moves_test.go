@@ -16,7 +16,12 @@ func progressOf(database string, id int64, state string, errs ...plan.Finding) a
 }
 
 func TestJobsAreStartedOrActive(t *testing.T) {
-	answers := Answers{{Database: "a", Job: 1}, progressOf("b", 2, "running"), progressOf("c", 3, "finished"), {Database: "d"}}
+	answers := Answers{
+		{Database: "a", Job: 1},
+		progressOf("b", 2, "running"),
+		progressOf("c", 3, "finished"),
+		{Database: "d"},
+	}
 	if got := answers.Jobs(); !maps.Equal(got, Jobs{"a": 1, "b": 2}) {
 		t.Error(got)
 	}
@@ -43,9 +48,10 @@ func TestFailedJobIsAnError(t *testing.T) {
 	if err := checkJobsFinished(Answers{finished}); err != nil {
 		t.Error(err)
 	}
-	err := checkJobsFinished(Answers{finished, progressOf("b", 2, "failed", plan.TaskFailed.With(3, 30, "no such host"))})
-	const want = "database b: rebalance job 2 ended in state failed: rebalance task 3 failed (retries: 30): no such " +
-		"host"
+	failed := progressOf("b", 2, "failed", plan.TaskFailed.With(3, 30, "no such host"))
+	err := checkJobsFinished(Answers{finished, failed})
+	const want = "database b: rebalance job 2 ended in state failed: " +
+		"rebalance task 3 failed (retries: 30): no such host"
 	if _, ok := errors.AsType[DatabaseErrors](err); !ok || err.Error() != want {
 		t.Error(err)
 	}

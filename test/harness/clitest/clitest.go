@@ -1,4 +1,4 @@
-// Package clitest has what the tests of the command line share: a fake cluster, and ways to run a command against it.
+// Package clitest provides a fake cluster for the tests of the CLI, and functions that run commands against it.
 package clitest
 
 import (
@@ -82,7 +82,7 @@ func WantPhrases(t *testing.T, text string, phrases ...string) {
 	}
 }
 
-// OpenPty opens a pseudo-terminal of the given width until the test ends.
+// OpenPty opens a pseudo-terminal of the given width. The terminal is closed when the test ends.
 func OpenPty(t *testing.T, width int) (master, slave *os.File) {
 	t.Helper()
 	master, slave, err := harness.OpenTerminal(uint16(width), 24)
@@ -110,14 +110,15 @@ const OtherUID = 4711
 func SkipUnlessRoot(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("only root has rights to protect")
+		t.Skip("this test must run as root")
 	}
 }
 
-// Run is cli.Run. This package cannot import it, because the families' own tests import this package.
+// Run holds the function cli.Run. This package cannot import package cli, because that would create an import cycle in
+// the tests of the command packages.
 var Run func(context.Context, *cmdutil.Factory, []string) int
 
-// Setup sets Run, and puts the user into another time zone than the nodes. Each package's TestMain calls it.
+// Setup sets Run, and sets a local time zone that differs from the nodes' zone. Each package's TestMain must call it.
 func Setup(run func(context.Context, *cmdutil.Factory, []string) int) {
 	Run, time.Local = run, time.FixedZone("CET", 3600)
 }
@@ -132,7 +133,8 @@ func NewFactory(cl cmdutil.Client, typed string, out, errOut io.Writer) *cmdutil
 	return f
 }
 
-// Capture runs a command line against cl, with typed as the operator's input. Each adjust may change the factory.
+// Capture runs a command line against cl, and returns its output. The argument typed is the operator's input. The
+// adjust functions may change the factory before the command runs.
 func Capture(t *testing.T, cl cmdutil.Client, typed string, args []string, adjust ...func(*cmdutil.Factory)) Result {
 	t.Helper()
 	var out, errOut bytes.Buffer

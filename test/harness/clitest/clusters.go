@@ -16,9 +16,14 @@ func WithProblems() *Fake {
 	f := NewFake()
 	f.EditGroup(0, func(g *fsm.Group) {
 		g.Op = &fsm.Operation{
-			ID: "op", Kind: "failover", To: viewtest.Coord2, By: fsm.Author{Kind: fsm.AuthorAccount, Name: "root", Host: "h1"}, At: viewtest.Now.Add(-3 * time.Second),
+			ID: "op", Kind: "failover", To: viewtest.Coord2,
+			By: fsm.Author{Kind: fsm.AuthorAccount, Name: "root", Host: "h1"},
+			At: viewtest.Now.Add(-3 * time.Second),
 		}
-		g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Coord2), fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3)}
+		g.Sync.Sets = []fsm.SyncSet{
+			fsm.NewSyncSet(1, viewtest.Coord2),
+			fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3),
+		}
 	})
 	f.EditGroup(1, func(g *fsm.Group) {
 		g.AutoFailoverOff = true
@@ -33,7 +38,8 @@ func WithProblems() *Fake {
 	return f
 }
 
-// Eventful returns WithProblems with a running clone, a failover, a planned switchover and wrong Citus metadata.
+// Eventful returns a cluster that has many problems, a running clone, a history with a failover and a scheduled
+// switchover, and wrong Citus metadata.
 func Eventful() *Fake {
 	f, at := WithProblems(), viewtest.Now.Add(-time.Hour)
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) {
@@ -58,7 +64,8 @@ func Eventful() *Fake {
 		return []admin.CitusAnswer{{Status: &citus.DatabaseStatus{
 			Database: "app", Wanted: []citus.WantedRow{{Group: 1, Role: "primary", Addr: "10.0.0.5:5432"}},
 			Nodes: []citus.NodeStatus{
-				{Rows: []citus.NodeRow{row}}, {Group: 1, Addr: "10.0.0.5:5432", Error: plan.ReadFailed.With("connection refused")},
+				{Rows: []citus.NodeRow{row}},
+				{Group: 1, Addr: "10.0.0.5:5432", Error: plan.ReadFailed.With("connection refused")},
 			},
 			Differences: []plan.Finding{plan.AddressWrong.With(2, 1, "10.0.0.4:5432", "10.0.0.5:5432")},
 		}}}, nil
@@ -90,7 +97,8 @@ func BackedUp() *Fake {
 			Ended: viewtest.Now.Add(-time.Hour), Ending: fsm.EndingOf(fsm.Quote("no space left on device")),
 		}
 		g.Backups.Run = &fsm.BackupRun{
-			ID: "k", Node: viewtest.Work2, By: fsm.Author{Kind: fsm.AuthorMatriarch}, At: viewtest.Now.Add(-time.Minute),
+			ID: "k", Node: viewtest.Work2, By: fsm.Author{Kind: fsm.AuthorMatriarch},
+			At: viewtest.Now.Add(-time.Minute),
 		}
 	})
 	return f

@@ -22,7 +22,7 @@ import (
 
 // Fake is a cmdutil.Client that answers from its fields, and records what it was asked to do.
 type Fake struct {
-	Unlogged map[fsm.NodeID][]unlogged.Table // If this is nil, every node answers that it has none.
+	Unlogged map[fsm.NodeID][]unlogged.Table // If this is nil, every node reports that it has no unlogged tables.
 
 	Leader       view.Status
 	Nodes        map[fsm.NodeID]view.Status // the nodes that answer StatusOf
@@ -51,7 +51,7 @@ type Fake struct {
 	BackupErr      error
 }
 
-// userFake is the same cluster for a user.
+// userFake is a Fake as a remote user sees it, without a node identity.
 type userFake struct{ *Fake }
 
 func (f userFake) Self() identity.Identity {
