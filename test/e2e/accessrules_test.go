@@ -50,15 +50,15 @@ func TestAccessRules(t *testing.T) {
 			t.Fatalf("the line was set without a question: %+v", r)
 		}
 		mustRun(t, n1, "config", "set", "--add-hba", trust, "--yes")
-		o.sees("proxy-exposes-trust")
-		o.next(n1, trust)
+		o.waitProblem("proxy-exposes-trust")
+		o.runNext(n1, trust)
 		waitOutput(c, "every client of the proxy", func() cluster.Result { return n2.CLI("doctor") })
-		o.next(n1)
-		o.fixed("proxy-exposes-trust")
+		o.runNext(n1)
+		o.waitResolved("proxy-exposes-trust")
 
-		edit(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = []string{trust} })
+		editConfig(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = []string{trust} })
 		waitOutput(c, "every client of the proxy", func() cluster.Result { return n2.CLI("config", "validate") })
-		edit(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = nil })
+		editConfig(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = nil })
 
 		banned := filepath.Join(c.Dir, "banned")
 		if err := os.WriteFile(banned, []byte("app\n"), 0o644); err != nil {
@@ -69,7 +69,7 @@ func TestAccessRules(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustRun(t, n1, "config", "set", "-p", "work_mem=5MB")
-		found := o.sees("access-rule-invalid")
+		found := o.waitProblem("access-rule-invalid")
 		if !strings.Contains(found.Text, `match "host all all all" are rejected`) {
 			t.Errorf("the report does not name the clients: %s", found.Text)
 		}
@@ -83,7 +83,7 @@ func TestAccessRules(t *testing.T) {
 		if err := os.WriteFile(banned, []byte("bob\n"), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		o.fixed("access-rule-invalid")
+		o.waitResolved("access-rule-invalid")
 		awaitLogin(c, n1.PG(), true)
 		awaitLogin(c, n2.ToCoordinator(), true)
 		c.WaitHealthy()

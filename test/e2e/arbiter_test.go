@@ -79,14 +79,14 @@ func TestArbiter(t *testing.T) {
 		if r := third.CLI("ca", "rotate", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "an arbiter may not") {
 			t.Errorf("from the arbiter: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
-		before := trusted(t, third)
+		before := trustedCAs(t, third)
 		for _, verb := range []string{"ca rotate --yes", "certificates renew", "password rotate --yes"} {
 			if r := n1.CLI(strings.Fields(verb)...); r.Code != 0 {
 				t.Fatalf("%s: exit %d %s%s", verb, r.Code, r.Out, r.Err)
 			}
 		}
-		if now := trusted(t, third); slices.Equal(now, before) || !slices.Equal(now, trusted(t, n2)) {
-			t.Errorf("it trusts %v, %s trusts %v", now, n2.Name, trusted(t, n2))
+		if now := trustedCAs(t, third); slices.Equal(now, before) || !slices.Equal(now, trustedCAs(t, n2)) {
+			t.Errorf("it trusts %v, %s trusts %v", now, n2.Name, trustedCAs(t, n2))
 		}
 		wantNoSecrets(t, third, n1)
 		third.Stop()

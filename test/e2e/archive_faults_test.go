@@ -38,7 +38,7 @@ func threeWithBackup(t *testing.T) (c *cluster.Cluster, primary *cluster.Node) {
 func archivedInState(c *cluster.Cluster) (name string, f fsm.WALFile) {
 	c.T.Helper()
 	c.WaitPrimary(0).Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', 'x')")
-	name = archived(c)
+	name = archiveCurrentSegment(c)
 	f, err := pgconf.ParseWALFileName(name, 16<<20)
 	if err != nil {
 		c.T.Fatal(err)
@@ -72,7 +72,7 @@ func removeSegment(c *cluster.Cluster, name string) {
 func waitGauge(c *cluster.Cluster, metric string, want float64) {
 	c.T.Helper()
 	c.Eventually(metric, func() error {
-		if got := anybody(c.T, c, metric); got != want {
+		if got := readMetricFromAnyNode(c.T, c, metric); got != want {
 			return fmt.Errorf("%g, want %g", got, want)
 		}
 		return nil
@@ -104,8 +104,8 @@ func TestMissingSegment(t *testing.T) {
 	waitGauge(c, missing, 0)
 
 	p.Exec(cluster.Database, "CREATE TABLE accounts AS SELECT n FROM generate_series(1, 1000) n")
-	before := deleteAll(t, p)
-	archived(c)
+	before := deleteAccounts(t, p)
+	archiveCurrentSegment(c)
 	name = lose() // for good, and no one runs backup verify
 	if r := p.CLI("backup", "test"); r.Code == 0 || !strings.Contains(r.Err, name) {
 		t.Errorf("a restore test without %s: %+v", name, r)

@@ -128,8 +128,8 @@ func TestArchive(t *testing.T) {
 		}
 		c.Eventually("list says how far it is behind", func() error { return checkListOutput(t, p, " MB behind", true) })
 		c.Eventually("the alert's metric rises", func() error {
-			age, _ := series(t, p, "matriarch_archive_oldest_waiting_seconds")
-			return above(age, 1)
+			age, _ := readMetric(t, p, "matriarch_archive_oldest_waiting_seconds")
+			return checkAbove(age, 1)
 		})
 		p.PowerOff()
 		c.WaitPrimary(0, p)

@@ -36,7 +36,7 @@ func TestBadInput(t *testing.T) {
 			{[]string{"run", "--config", "/nonexistent/matriarch.yml"}, 1, "/nonexistent/matriarch.yml"},
 			{[]string{"join", "127.0.0.1:7400", "--token", "mt1.rubbish"}, 1, "token"},
 		} {
-			t.Run(strings.Join(bad.args, " "), func(t *testing.T) { refused(t, cluster.CLI(t, bad.args...), bad.code, bad.says) })
+			t.Run(strings.Join(bad.args, " "), func(t *testing.T) { wantOneLineError(t, cluster.CLI(t, bad.args...), bad.code, bad.says) })
 		}
 	})
 
@@ -44,8 +44,8 @@ func TestBadInput(t *testing.T) {
 		busy := c.NewNode("busy", 0)
 		for _, addr := range []string{busy.Peer(), busy.API(), busy.PG()} {
 			l := listen(t, addr)
-			refused(t, busy.BootstrapOnly(), 1, addr, "in use")
-			untouched(t, busy)
+			wantOneLineError(t, busy.BootstrapOnly(), 1, addr, "in use")
+			wantNoNodeFiles(t, busy)
 			_ = l.Close()
 		}
 		for _, bad := range []struct {
@@ -62,13 +62,13 @@ func TestBadInput(t *testing.T) {
 		} {
 			t.Run(bad.what, func(t *testing.T) {
 				n := c.NewNode("bad-"+strings.ReplaceAll(bad.what, " ", "-"), 0)
-				refused(t, n.BootstrapOnly(bad.extra...), 1, bad.says)
-				untouched(t, n)
+				wantOneLineError(t, n.BootstrapOnly(bad.extra...), 1, bad.says)
+				wantNoNodeFiles(t, n)
 			})
 		}
 		taken := c.NewNode("data-there", 0)
 		initDB(t, taken)
-		refused(t, taken.BootstrapOnly(), 1, taken.DataDir(), "--adopt")
+		wantOneLineError(t, taken.BootstrapOnly(), 1, taken.DataDir(), "--adopt")
 	})
 
 	c.Run("run", func(t *testing.T) {
@@ -85,7 +85,7 @@ func TestBadInput(t *testing.T) {
 			if err := os.WriteFile(n.Config(), []byte(config), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			refused(t, runBriefly(t, c, nil, "run", "--config", n.Config()), 1, says...)
+			wantOneLineError(t, runBriefly(t, c, nil, "run", "--config", n.Config()), 1, says...)
 			if left := n.Processes(); len(left) > 0 {
 				t.Errorf("left: %v", left)
 			}
@@ -107,7 +107,7 @@ func TestBadInput(t *testing.T) {
 				if err := os.WriteFile(n.Config(), good, 0o600); err != nil {
 					t.Fatal(err)
 				}
-				refused(t, runBriefly(t, c, cluster.As(t, "nobody"), "run", "--config", n.Config()), 1, n.Config(), "permission denied")
+				wantOneLineError(t, runBriefly(t, c, cluster.As(t, "nobody"), "run", "--config", n.Config()), 1, n.Config(), "permission denied")
 			})
 			t.Run("another owner of the data directory", func(t *testing.T) {
 				initDB(t, n)

@@ -67,7 +67,7 @@ func TestCertificates(t *testing.T) {
 		}
 	}
 	r := n1.BootstrapOnly()
-	ok(t, r)
+	wantExitZero(t, r)
 	configure(n1)
 	n1.Start()
 	c.WaitPrimary(0)
@@ -209,7 +209,7 @@ func TestCertificates(t *testing.T) {
 // describeProcesses tells which processes there are, who streams to whom, and who leads in which term.
 func describeProcesses(t *testing.T, c *cluster.Cluster, nodes ...*cluster.Node) string {
 	t.Helper()
-	out := "senders " + senders(t, c)
+	out := "senders " + walSenderPIDs(t, c)
 	for _, n := range nodes {
 		for _, p := range []cluster.Component{cluster.Agent, cluster.Sentinel, cluster.Postmaster} {
 			out += fmt.Sprintf(", %s of %s %d", p, n.Name, n.PID(p))
@@ -222,7 +222,7 @@ func describeProcesses(t *testing.T, c *cluster.Cluster, nodes ...*cluster.Node)
 // reconnect ends the one stream and waits until it is there again.
 func reconnect(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	t.Helper()
-	before := senders(t, c)
+	before := walSenderPIDs(t, c)
 	p.Exec(cluster.Database, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
 	c.Eventually("the standby streams again", func() error {
 		now, err := cluster.Query[string](p, cluster.Database, "SELECT coalesce(string_agg(pid::text, ' '), '') FROM pg_stat_replication WHERE state = 'streaming'")

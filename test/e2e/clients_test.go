@@ -124,7 +124,7 @@ func TestClients(t *testing.T) {
 		what string
 		do   func(t *testing.T)
 	}{
-		{"failover and rejoin", func(*testing.T) { fails(c) }},
+		{"failover and rejoin", func(*testing.T) { failOverAndWrite(c) }},
 		{"switchover", func(t *testing.T) { mustRun(t, nodes[0], "switchover", "--group", "0", "--yes") }},
 		{"rewind", func(*testing.T) {
 			p := c.WaitPrimary(0)

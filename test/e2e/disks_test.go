@@ -17,7 +17,7 @@ func TestDisks(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
-	dir := func(node, part string) string { return postgresFolder(c, "disk-"+node+"-"+part) }
+	dir := func(node, part string) string { return makePostgresDir(c, "disk-"+node+"-"+part) }
 	p := c.Bootstrap("n1", "--wal-dir", dir("n1", "wal"))
 	c.WaitPrimary(0)
 	c.JoinArbiter("vote")
@@ -32,8 +32,8 @@ func TestDisks(t *testing.T) {
 			t.Errorf("%s has its WAL in %q: %v", n.Name, to, err)
 		}
 		for name, place := range spaces {
-			comesTrue(c, n, "starts_with(pg_tablespace_location(oid), $1) FROM pg_tablespace WHERE spcname = $2", dir(n.Name, place)+"/matriarch-", name)
-			comesTrue(c, n, "count(*) > 0 FROM "+name)
+			waitSQLTrue(c, n, "starts_with(pg_tablespace_location(oid), $1) FROM pg_tablespace WHERE spcname = $2", dir(n.Name, place)+"/matriarch-", name)
+			waitSQLTrue(c, n, "count(*) > 0 FROM "+name)
 		}
 		if links, err := os.ReadDir(filepath.Join(n.DataDir(), "pg_tblspc")); len(links) != len(spaces) {
 			t.Errorf("%s has the tablespaces %v: %v", n.Name, links, err)
@@ -42,11 +42,11 @@ func TestDisks(t *testing.T) {
 	create("kept", "a")
 	create("early", "b")
 	create("late", "c")
-	succeeds(c, p, "config", "set", "backup=pgbackrest", "replica_sources=backup")
+	runAndCapture(c, p, "config", "set", "backup=pgbackrest", "replica_sources=backup")
 	waitBackups(c, 1)
 	drop("early")
 	create("accounts", "b") // where the backup has another
-	to := deleteAll(t, p)
+	to := deleteAccounts(t, p)
 	drop("late")
 	create("after", "c")
 	p.Exec(cluster.Database, "VACUUM FREEZE accounts", "CHECKPOINT")
@@ -70,11 +70,11 @@ func TestDisks(t *testing.T) {
 		t.Errorf("the folder of a dropped tablespace is left: %v: %v", left, err)
 	}
 
-	succeeds(c, p, "backup", "create") // of the history that the restore leaves
-	succeeds(c, p, "restore", "--to", to, "--yes")
+	runAndCapture(c, p, "backup", "create") // of the history that the restore leaves
+	runAndCapture(c, p, "restore", "--to", to, "--yes")
 	then := map[string]string{"kept": "a", "accounts": "b", "late": "c"}
 	for _, n := range []*cluster.Node{p, s} {
-		comesTrue(c, n, "count(*) = 1000 FROM accounts")
+		waitSQLTrue(c, n, "count(*) = 1000 FROM accounts")
 		lies(n, then)
 	}
 	waitCloned(c, s, "backup ")
@@ -97,6 +97,6 @@ func TestDisks(t *testing.T) {
 	c.WaitPrimary(0, p).Exec(cluster.Database, "INSERT INTO accounts VALUES (0)")
 	p.Start()
 	c.WaitHealthy()
-	comesTrue(c, p, "count(*) = 1001 FROM accounts")
+	waitSQLTrue(c, p, "count(*) = 1001 FROM accounts")
 	lies(p, then)
 }

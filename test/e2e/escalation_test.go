@@ -27,7 +27,7 @@ func TestNoWayToAHigherRole(t *testing.T) {
 	c.WaitHealthy()
 	arbiter := c.JoinArbiter("third")
 	c.WaitHealthy()
-	dir := postgresFolder(c, "canaries")
+	dir := makePostgresDir(c, "canaries")
 	const secret = "s3cr3t"
 	write := func(name, content string) string {
 		path := filepath.Join(dir, name)

@@ -156,7 +156,7 @@ func TestFromBackupBranches(t *testing.T) {
 	soak.Only(t)
 	prod, p, name := backedUpAlone(t)
 	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0") // the restored timeline gets no segment
-	namePoint(prod, "one")
+	createRestorePoint(prod, "one")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	left, _ := prod.GroupState(0).LastGrant()
 	mustRun(t, p, "restore", "--to", "one", "--yes")
@@ -176,7 +176,7 @@ func TestFromBackupBranches(t *testing.T) {
 // TestCopyBesideProduction: a copy from the middle of a shard move changes nothing in production, and does not even try to reach it.
 func TestCopyBesideProduction(t *testing.T) {
 	needsRealCitus(t)
-	prod := backedUp(t, []string{"a1"}, []string{"b1"})
+	prod := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coord, a, b := prod.WaitPrimary(0), prod.WaitPrimary(1), prod.WaitPrimary(2)
 	waitMetadataInSync(prod, coord)
 	runWithRetry(prod, coord, "config", "set", "-p", "archive_timeout=0") // the test says where each archive ends
@@ -197,10 +197,10 @@ func TestCopyBesideProduction(t *testing.T) {
 	for _, g := range []string{"0", "1", "2"} {
 		runWithRetry(prod, coord, "backup", "create", "--group", g)
 	}
-	waitPoint(prod, time.Now())
+	waitRestorePoint(prod, time.Now())
 	archiveNow(prod, b) // its archive ends before those of the others, and before this table
 	coord.Exec("app", "CREATE TABLE too_late ()")
-	waitPoint(prod, time.Now())
+	waitRestorePoint(prod, time.Now())
 	archiveNow(prod, coord)
 	archiveNow(prod, a)
 

@@ -163,17 +163,17 @@ func TestRemoveOnlyVoter(t *testing.T) {
 	c.WaitHealthy()
 	voter := c.Leader()
 	if c.WaitPrimary(0) == voter {
-		ok(t, voter.CLI("switchover", "--yes"))
+		wantExitZero(t, voter.CLI("switchover", "--yes"))
 		c.WaitHealthy()
 	}
 	primary := c.WaitPrimary(0)
 	if st := c.Status(); voter == primary || st.Raft.Suffrage[primary.ID()] == "voter" {
 		t.Fatalf("the standby is not the only voter: %v", st.Raft.Suffrage)
 	}
-	ok(t, primary.CLI("remove", voter.Name, "--yes"))
+	wantExitZero(t, primary.CLI("remove", voter.Name, "--yes"))
 	if code := voter.WaitExit(); code != 0 {
 		t.Errorf("the removed node exited with code %d", code)
 	}
-	ok(t, primary.CLI("config", "set", "degrade_after=4s")) // This change needs a Raft leader.
+	wantExitZero(t, primary.CLI("config", "set", "degrade_after=4s")) // This change needs a Raft leader.
 	primary.Exec("postgres", "CREATE TABLE written_alone ()")
 }

@@ -145,7 +145,7 @@ func TestHabits(t *testing.T) {
 	}}, cluster.Subtest{Name: "settings of a database and of all roles", Run: func(t *testing.T) {
 		execOnSocket(t, c.WaitPrimary(0), "ALTER DATABASE postgres SET default_transaction_isolation = 'serializable'",
 			"ALTER DATABASE postgres SET default_transaction_read_only = on", "ALTER ROLE postgres IN DATABASE postgres SET statement_timeout = '1ms'")
-		fails(c)
+		failOverAndWrite(c)
 		execOnSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres IN DATABASE postgres RESET ALL", "ALTER DATABASE postgres RESET ALL")
 	}}, cluster.Subtest{Name: "ALTER SYSTEM", Run: func(t *testing.T) {
 		same(t, "settings by ALTER SYSTEM", func(p *cluster.Node) {
@@ -190,7 +190,7 @@ func TestHabits(t *testing.T) {
 		if now := c.WaitPrimary(0); now != p {
 			t.Errorf("a refused switchover led from %s to %s", p.Name, now.Name)
 		}
-		fails(c)
+		failOverAndWrite(c)
 	}}, cluster.Subtest{Name: "a standby is late on purpose", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		late := others(nodes, p)[0]
@@ -209,7 +209,7 @@ func TestHabits(t *testing.T) {
 		for _, n := range nodes {
 			startFrozenReceiver(t, n)
 		}
-		fails(c)
+		failOverAndWrite(c)
 	}}, cluster.Subtest{Name: "a base backup stands still", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		rest := others(nodes, p)

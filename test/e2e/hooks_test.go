@@ -138,7 +138,7 @@ func TestCallbacks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	ok(t, nodes[0].CLI("reload"))
+	wantExitZero(t, nodes[0].CLI("reload"))
 	c.WaitHealthy()
 	scope, _, _ := strings.Cut(c.State().Cluster.ID, "-")
 	told := map[*cluster.Node]string{}
@@ -164,11 +164,11 @@ func TestCallbacks(t *testing.T) {
 	expect(s, "on_reload replica")
 	expect(other, "on_reload replica")
 
-	ok(t, p.CLI("config", "set", "-p", "work_mem=9MB", "--node", s.Name))
+	wantExitZero(t, p.CLI("config", "set", "-p", "work_mem=9MB", "--node", s.Name))
 	expect(s, "on_reload replica")
-	ok(t, p.CLI("restart", "--node", s.Name, "--yes"))
+	wantExitZero(t, p.CLI("restart", "--node", s.Name, "--yes"))
 	expect(s, "before_stop", "on_restart replica")
-	ok(t, p.CLI("restart", "--node", p.Name, "--yes"))
+	wantExitZero(t, p.CLI("restart", "--node", p.Name, "--yes"))
 	expect(p, "before_stop", "on_restart primary")
 	c.WaitHealthy()
 

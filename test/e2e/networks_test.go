@@ -19,19 +19,19 @@ type network struct {
 	address func(i int) string
 	// bridgeScript configures the test's side, and hostScript configures host i. Both are shell scripts. In
 	// hostScript, `h` runs `ip` in the namespace of the host.
-	switchboard string
-	host        func(i int) string
+	bridgeScript string
+	hostScript   func(i int) string
 	// extraSteps, if set, runs after the steps that all networks share.
-	then func(t *testing.T, c *cluster.Cluster, w *cluster.Writer)
+	extraSteps func(t *testing.T, c *cluster.Cluster, w *cluster.Writer)
 }
 
-func numbered(format string) func(int) string {
+func formatWithHostNumber(format string) func(int) string {
 	return func(i int) string { return fmt.Sprintf(format, i) }
 }
 
-// knownNames is a script that writes the hosts files of the test and of every host. Members use the short names, but
+// hostsFilesScript writes the hosts files of the test and of every host. Members use the short names, but
 // a reverse lookup returns the long names. As on Debian, each host resolves its own name to 127.0.1.1.
-const knownNames = `for i in 1 2 3; do echo "10.77.0.$i db$i.example.org db$i"; done | tee /etc/hosts >/etc/netns/all
+const hostsFilesScript = `for i in 1 2 3; do echo "10.77.0.$i db$i.example.org db$i"; done | tee /etc/hosts >/etc/netns/all
 for i in 1 2 3; do
 	mkdir -p /etc/netns/h$i
 	{ echo "127.0.1.1 db$i.example.org db$i"; cat /etc/netns/all; } >/etc/netns/h$i/hosts
@@ -39,33 +39,33 @@ done`
 
 var networks = []network{
 	{
-		name: "IPv6 only", address: numbered("fd00:77::%d"),
-		switchboard: "ip addr add fd00:77::fe/64 dev br0 nodad",
-		host:        numbered("h addr add fd00:77::%d/64 dev eth0 nodad"),
+		name: "IPv6 only", address: formatWithHostNumber("fd00:77::%d"),
+		bridgeScript: "ip addr add fd00:77::fe/64 dev br0 nodad",
+		hostScript:   formatWithHostNumber("h addr add fd00:77::%d/64 dev eth0 nodad"),
 	},
 	{
-		name: "names", address: numbered("db%d"),
-		switchboard: "ip addr add 10.77.0.254/24 dev br0\n" + knownNames,
-		host:        numbered("h addr add 10.77.0.%d/24 dev eth0"),
-		then:        withoutNames,
+		name: "names", address: formatWithHostNumber("db%d"),
+		bridgeScript: "ip addr add 10.77.0.254/24 dev br0\n" + hostsFilesScript,
+		hostScript:   formatWithHostNumber("h addr add 10.77.0.%d/24 dev eth0"),
+		extraSteps:   failOverWithoutDNS,
 	},
 	{
-		name: "new addresses", address: numbered("10.77.0.%d"),
-		switchboard: "ip addr add 10.77.0.254/24 dev br0",
-		host:        numbered("h addr add 10.77.0.%d/24 dev eth0"),
-		then:        allMove,
+		name: "new addresses", address: formatWithHostNumber("10.77.0.%d"),
+		bridgeScript: "ip addr add 10.77.0.254/24 dev br0",
+		hostScript:   formatWithHostNumber("h addr add 10.77.0.%d/24 dev eth0"),
+		extraSteps:   changeAllAddresses,
 	},
 	{
-		name: "connections come from a second address", address: numbered("10.77.0.%d"),
-		switchboard: "ip addr add 10.77.0.254/24 dev br0; ip addr add 10.78.0.254/24 dev br0",
-		host: numbered("h addr add 10.77.0.%[1]d/24 dev eth0; h addr add 10.78.0.%[1]d/24 dev eth0; " +
+		name: "connections come from a second address", address: formatWithHostNumber("10.77.0.%d"),
+		bridgeScript: "ip addr add 10.77.0.254/24 dev br0; ip addr add 10.78.0.254/24 dev br0",
+		hostScript: formatWithHostNumber("h addr add 10.77.0.%[1]d/24 dev eth0; h addr add 10.78.0.%[1]d/24 dev eth0; " +
 			"h route replace 10.77.0.0/24 dev eth0 src 10.78.0.%[1]d"),
 	},
 	{
 		// Each host has a private subnet. The router gives the host a public address, and all connections to that
 		// address appear to come from the router.
-		name: "address translation", address: numbered("10.77.0.%d"),
-		switchboard: `ip addr add 10.77.0.254/24 dev br0
+		name: "address translation", address: formatWithHostNumber("10.77.0.%d"),
+		bridgeScript: `ip addr add 10.77.0.254/24 dev br0
 for i in 1 2 3; do ip addr add 10.77.0.$i/32 dev lo; ip addr add 192.168.$i.1/24 dev br0; done
 echo 1 >/proc/sys/net/ipv4/ip_forward
 nft -f - <<X
@@ -79,14 +79,14 @@ table ip nat {
   chain out { type nat hook postrouting priority 100; ip daddr 192.168.0.0/16 masquerade; }
 }
 X`,
-		host: numbered("h addr add 192.168.%[1]d.2/24 dev eth0; h route add default via 192.168.%[1]d.1"),
+		hostScript: formatWithHostNumber("h addr add 192.168.%[1]d.2/24 dev eth0; h route add default via 192.168.%[1]d.1"),
 	},
 }
 
-// withoutNames runs a failover while the members cannot resolve host names, as if the name server were down. The
+// failOverWithoutDNS runs a failover while the members cannot resolve host names, as if the name server were down. The
 // test's own clients still resolve the names.
-func withoutNames(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
-	shell(t, `for i in 1 2 3; do
+func failOverWithoutDNS(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
+	runShell(t, `for i in 1 2 3; do
 	cp /etc/netns/h$i/hosts /etc/netns/h$i.hosts; : >/etc/netns/h$i/hosts
 	echo "nameserver 10.77.0.200" >/etc/netns/h$i/resolv.conf
 done`)
@@ -98,31 +98,31 @@ done`)
 	c.WaitPrimary(0, old)
 	w.WaitAck()
 	old.Start()
-	shell(t, `for i in 1 2 3; do cat /etc/netns/h$i.hosts >/etc/netns/h$i/hosts; done`)
+	runShell(t, `for i in 1 2 3; do cat /etc/netns/h$i.hosts >/etc/netns/h$i/hosts; done`)
 	c.WaitHealthy()
 }
 
-// allMove changes the address of every host while all nodes are down. Each node is then configured with its own new
+// changeAllAddresses changes the address of every host while all nodes are down. Each node is then configured with its own new
 // address and the address of one peer.
-func allMove(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
+func changeAllAddresses(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
 	w.Stop()
 	for _, n := range c.Nodes {
 		n.Interrupt()
 	}
-	shell(t, `ip addr add 10.79.0.254/24 dev br0
+	runShell(t, `ip addr add 10.79.0.254/24 dev br0
 for i in 1 2 3; do ip -n h$i addr flush dev eth0; ip -n h$i addr add 10.79.0.$i/24 dev eth0; done`)
 	for i, n := range c.Nodes {
 		n.Move(fmt.Sprintf("10.79.0.%d", i+1))
 	}
 	for i, n := range c.Nodes {
 		const script = `sed -i 's/^advertise:.*/advertise: %[1]s/' %[2]s && echo 'peers: ["%[3]s"]' >>%[2]s`
-		shell(t, fmt.Sprintf(script, n.Peer(), n.Config(), c.Nodes[(i+1)%3].Peer()))
+		runShell(t, fmt.Sprintf(script, n.Peer(), n.Config(), c.Nodes[(i+1)%3].Peer()))
 		n.Start()
 	}
 	c.WaitHealthy()
 }
 
-func shell(t *testing.T, script string) {
+func runShell(t *testing.T, script string) {
 	t.Helper()
 	if out, err := exec.Command("bash", "-ec", script).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", script, err, out)
@@ -133,9 +133,9 @@ func (n network) script() string {
 	b := `mkdir -p /run/netns /etc/netns
 mount -t tmpfs tmpfs /run/netns; mount -t tmpfs tmpfs /etc/netns
 cp /etc/hosts /etc/netns/hosts.test; mount --bind /etc/netns/hosts.test /etc/hosts
-` + harness.Switch(3) + n.switchboard + "\n"
+` + harness.Switch(3) + n.bridgeScript + "\n"
 	for i := 1; i <= 3; i++ {
-		b += fmt.Sprintf("h() { ip -n h%d \"$@\"; }\n%s\n", i, n.host(i))
+		b += fmt.Sprintf("h() { ip -n h%d \"$@\"; }\n%s\n", i, n.hostScript(i))
 	}
 	return b
 }
@@ -149,7 +149,7 @@ func TestNetworks(t *testing.T) {
 			if !cluster.InNamespaces(t) {
 				return
 			}
-			shell(t, n.script())
+			runShell(t, n.script())
 			c := cluster.New(t)
 			for i := 1; i <= 3; i++ {
 				c.Hosts = append(c.Hosts, cluster.Host{Name: fmt.Sprintf("h%d", i), Address: n.address(i)})
@@ -161,12 +161,12 @@ func TestNetworks(t *testing.T) {
 			for _, node := range c.Nodes {
 				mustRun(t, node, "list")
 			}
-			fails(c)
+			failOverAndWrite(c)
 			mustRun(t, c.Nodes[0], "switchover", "--group", "0", "--yes")
 			w.WaitAck()
 			c.WaitHealthy()
-			if n.then != nil {
-				n.then(t, c, w)
+			if n.extraSteps != nil {
+				n.extraSteps(t, c, w)
 			}
 			w.Check()
 		})

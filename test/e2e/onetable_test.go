@@ -16,7 +16,7 @@ import (
 // coordinator.
 func TestBringBackDistributedTable(t *testing.T) {
 	needsRealCitus(t)
-	c := backedUp(t, []string{"a1"}, []string{"b1"})
+	c := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coordinator, worker := c.WaitPrimary(0), c.WaitPrimary(1)
 	for _, mode := range []string{"both", "off"} {
 		runWithRetry(c, coordinator, "config", "set", "postgresql_tls="+mode, "--yes")
@@ -26,10 +26,10 @@ func TestBringBackDistributedTable(t *testing.T) {
 	coordinator.Exec("app", "CREATE TABLE orders (id int PRIMARY KEY, state text)",
 		"SELECT create_distributed_table('orders', 'id', shard_count => 4)",
 		"INSERT INTO orders SELECT n, 'earlier' FROM generate_series(1, 100) n")
-	point := waitPoint(c, time.Now())
-	waitPoint(c, point.Add(time.Second))
+	point := waitRestorePoint(c, time.Now())
+	waitRestorePoint(c, point.Add(time.Second))
 	coordinator.Exec("app", "UPDATE orders SET state = 'today'")
-	waitPoint(c, time.Now())
+	waitRestorePoint(c, time.Now())
 	for g := range c.State().Groups {
 		archiveNow(c, c.WaitPrimary(int(g)))
 	}

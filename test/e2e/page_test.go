@@ -22,7 +22,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-func pageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
+func requestPageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
 	t.Helper()
 	if r := n.CLI("-o", "json", "ui", n.Name); json.Unmarshal([]byte(r.Out), &link) != nil {
 		t.Fatalf("%s%s", r.Out, r.Err)
@@ -30,8 +30,8 @@ func pageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
 	return link
 }
 
-// timedChange waits until the latest change of primary is not that of the given epoch and has a measured duration.
-func timedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last view.Change) {
+// waitTimedChange waits until the latest change of primary is not that of the given epoch and has a measured duration.
+func waitTimedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last view.Change) {
 	c.WaitState("the change of primary has a measured duration", func(st view.Status) error {
 		all := view.ChangesOf(st.State, g)
 		if last = all[len(all)-1]; !last.Timed || last.Epoch == after.String() {
@@ -61,11 +61,11 @@ func TestPage(t *testing.T) {
 	if certificate() != "" {
 		t.Error("the node presents a certificate although no login link was requested")
 	}
-	if link := pageLink(t, n); link.Fingerprint != certificate() || link.URL != "https://"+n.API()+"/ui/login" {
+	if link := requestPageLink(t, n); link.Fingerprint != certificate() || link.URL != "https://"+n.API()+"/ui/login" {
 		t.Errorf("the link %+v does not match certificate %s", link, certificate())
 	}
 	b := browser.Open(t, n.API())
-	b.LogIn(pageLink(t, n).Code)
+	b.LogIn(requestPageLink(t, n).Code)
 	c.WaitHealthy()
 	mustRun(t, n, "config", "set", "restart_wait=31s")
 	b.Go("/ui/settings")
@@ -74,13 +74,13 @@ func TestPage(t *testing.T) {
 	b.Sees("api.writes is off")
 
 	old.PowerOff()
-	b.Sees("no writes for " + timedChange(c, 0, epoch).Gap())
+	b.Sees("no writes for " + waitTimedChange(c, 0, epoch).Gap())
 
 	others(nodes, old, n)[0].PowerOff()
 	b.Sees("No Raft majority")
 	b.Keys("Log out", "\r")
 	b.Sees("Log in with the code")
-	b.LogIn(pageLink(t, n).Code)
+	b.LogIn(requestPageLink(t, n).Code)
 	b.Sees("was primary")
 	n.PowerOff()
 	b.Sees(n.Name + " has not answered")
@@ -105,14 +105,14 @@ func TestPageActs(t *testing.T) {
 	c.WaitHealthy()
 	mustRun(t, n, "reload", n.Name)
 	b := browser.Open(t, n.API())
-	b.LogIn(pageLink(t, n).Code)
+	b.LogIn(requestPageLink(t, n).Code)
 	b.Look(1100, "light")
 	c.WaitHealthy()
 	w := c.Write(1)
 
 	old, epoch := c.WaitPrimary(1), c.GroupState(1).Epoch
 	old.PowerOff()
-	b.Sees("no writes for " + timedChange(c, 1, epoch).Gap())
+	b.Sees("no writes for " + waitTimedChange(c, 1, epoch).Gap())
 	b.Until("stale.hidden && /is not responding/.test(headline.innerText)")
 	b.Check("readme")
 	old.Start()
@@ -200,7 +200,7 @@ func TestTimelineIsTheClientsGap(t *testing.T) {
 				epoch, at := c.GroupState(0).Epoch, time.Now()
 				w.WaitAck()
 				x.fault(p)
-				change := timedChange(c, 0, epoch)
+				change := waitTimedChange(c, 0, epoch)
 				w.WaitAck()
 				gap, _ := w.Gap(at)
 				t.Logf("the client measured %d ms, the page reports %s: %+v", gap.Milliseconds(), change.Gap(), change.Steps)

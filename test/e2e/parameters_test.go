@@ -42,7 +42,7 @@ func TestParameters(t *testing.T) {
 			t.Errorf("%s: %d matching access rules: %v", n.Name, got, err)
 		}
 	}
-	clientsNeedTLS(t, c, set)
+	checkClientsNeedTLS(t, c, set)
 	r := nodes[0].CLI("config", "set", "-p", "work_mem=12 apples", "-p", "geqo=off")
 	if r.Code == 0 || !strings.Contains(r.Err, "invalid value") {
 		t.Errorf("%s%s", r.Out, r.Err)
@@ -74,7 +74,7 @@ func TestParameters(t *testing.T) {
 	if got, err := cluster.Query[string](s, "postgres", showBoth); err != nil || got != "off 33MB" {
 		t.Errorf("%s started with %s %v", s.Name, got, err)
 	}
-	fails(c)
+	failOverAndWrite(c)
 	for _, n := range nodes {
 		waitSetting(c, n, "geqo", "off")
 	}
@@ -244,8 +244,8 @@ func TestImport(t *testing.T) {
 	}
 }
 
-// clientsNeedTLS checks that a new cluster rejects application roles without TLS until an access rule allows them.
-func clientsNeedTLS(t *testing.T, c *cluster.Cluster, set func(*cluster.Node, ...string) string) {
+// checkClientsNeedTLS checks that a new cluster rejects application roles without TLS until an access rule allows them.
+func checkClientsNeedTLS(t *testing.T, c *cluster.Cluster, set func(*cluster.Node, ...string) string) {
 	t.Helper()
 	p := c.WaitPrimary(0)
 	p.Exec("app", "CREATE ROLE plain LOGIN PASSWORD 'plain'")

@@ -39,13 +39,13 @@ func TestPools(t *testing.T) {
 	c1.Exec("app", "CREATE TABLE notes (id bigint)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)")
 
 	set := func() cluster.Result { return c1.CLI("config", "set", fmt.Sprintf("citus_pool_port=%d", poolPort)) }
-	pools := map[*cluster.Node]*exec.Cmd{c1: pool(c, bouncer, c1), workers[0]: pool(c, bouncer, workers[0])}
+	pools := map[*cluster.Node]*exec.Cmd{c1: startPgBouncer(c, bouncer, c1), workers[0]: startPgBouncer(c, bouncer, workers[0])}
 	r := set()
 	if r.Code != 1 || !strings.Contains(r.Err, "a2: ") || strings.Contains(r.Err, "a1: ") ||
 		strings.Contains(r.Err, "c1: ") {
 		t.Fatalf("without the pool of a2: exit %d %s", r.Code, r.Err)
 	}
-	pools[workers[1]] = pool(c, bouncer, workers[1])
+	pools[workers[1]] = startPgBouncer(c, bouncer, workers[1])
 	c.Eventually("the port is set", func() error {
 		if r := set(); r.Code != 0 {
 			return fmt.Errorf("exit %d %s", r.Code, r.Err)
@@ -81,8 +81,8 @@ func TestPools(t *testing.T) {
 	})
 }
 
-// pool starts a PgBouncer for a node's PostgreSQL, under PostgreSQL's account, and waits until it listens.
-func pool(c *cluster.Cluster, program string, n *cluster.Node) *exec.Cmd {
+// startPgBouncer starts a PgBouncer for a node's PostgreSQL, under PostgreSQL's account, and waits until it listens.
+func startPgBouncer(c *cluster.Cluster, program string, n *cluster.Node) *exec.Cmd {
 	t := c.T
 	t.Helper()
 	dir := filepath.Join(n.Dir, "pool")

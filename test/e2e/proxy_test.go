@@ -33,7 +33,7 @@ func TestProxy(t *testing.T) {
 	c.WaitHealthy()
 	group, entry := c.Nodes[:3], c.Nodes[3]
 
-	c.Run("each port routes to its role", func(t *testing.T) { rolesAreServed(t, c, group, entry) })
+	c.Run("each port routes to its role", func(t *testing.T) { checkProxyRouting(t, c, group, entry) })
 	w := c.WriteVia(0, entry.ToCoordinator())
 
 	c.Run("switchover", func(t *testing.T) {
@@ -106,8 +106,8 @@ func TestProxy(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// rolesAreServed checks where the listeners of the proxy route connections, and the statistics that the node reports.
-func rolesAreServed(t *testing.T, c *cluster.Cluster, group []*cluster.Node, entry *cluster.Node) {
+// checkProxyRouting checks where the listeners of the proxy route connections, and the statistics that the node reports.
+func checkProxyRouting(t *testing.T, c *cluster.Cluster, group []*cluster.Node, entry *cluster.Node) {
 	p := c.WaitPrimary(0)
 	server := func(addr string) string {
 		t.Helper()

@@ -18,12 +18,12 @@ func TestReadOnlyServers(t *testing.T) {
 	}
 	const name, reload = "default_transaction_read_only", "SELECT pg_reload_conf()"
 	mustRun(t, p, "psql", "--node", standby.Name, "--", "-c", "ALTER SYSTEM SET "+name+" = on", "-c", reload)
-	listSays(c, p, standby.Name+" would be read-only as primary")
+	waitListContains(c, p, standby.Name+" would be read-only as primary")
 	if r := p.CLI("switchover", "--candidate", standby.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Err, name) {
 		t.Fatalf("%+v", r)
 	}
 	execOnSocket(t, p, "ALTER SYSTEM SET "+name+" = on", "ALTER DATABASE app SET "+name+" = on", reload)
-	listSays(c, p, "X The cluster is not accepting writes")
+	waitListContains(c, p, "X The cluster is not accepting writes")
 	mustRun(t, p, "psql", "--", "-c", `BEGIN READ WRITE; ALTER DATABASE "app" RESET `+name+"; COMMIT")
 	for _, node := range []string{p.Name, standby.Name} {
 		mustRun(t, p, "psql", "--node", node, "--", "-c", "ALTER SYSTEM RESET "+name, "-c", reload)

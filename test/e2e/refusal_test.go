@@ -14,8 +14,8 @@ import (
 	"matriarch/transport/pki"
 )
 
-// refused checks that a command exited with the given code and printed a one-line error that contains all of want.
-func refused(t *testing.T, r cluster.Result, code int, want ...string) {
+// wantOneLineError checks that a command exited with the given code and printed a one-line error that contains all of want.
+func wantOneLineError(t *testing.T, r cluster.Result, code int, want ...string) {
 	t.Helper()
 	if r.Code != code {
 		t.Errorf("exit %d, want %d: %s%s", r.Code, code, r.Out, r.Err)
@@ -33,8 +33,8 @@ func refused(t *testing.T, r cluster.Result, code int, want ...string) {
 	}
 }
 
-// untouched checks that the host has none of the files of a node.
-func untouched(t *testing.T, n *cluster.Node) {
+// wantNoNodeFiles checks that the host has none of the files of a node.
+func wantNoNodeFiles(t *testing.T, n *cluster.Node) {
 	t.Helper()
 	paths := []string{n.Config(), n.Dir + "/identity.json", n.Dir + "/secrets", n.Dir + "/tls", n.DataDir()}
 	for _, path := range paths {
@@ -105,8 +105,8 @@ func TestRefusals(t *testing.T) {
 			{"revoked", revoked, "not known"},
 		} {
 			t.Run(bad.what, func(t *testing.T) {
-				refused(t, host.JoinOnly(bad.token, n1.Peer()), 1, bad.want)
-				untouched(t, host)
+				wantOneLineError(t, host.JoinOnly(bad.token, n1.Peer()), 1, bad.want)
+				wantNoNodeFiles(t, host)
 			})
 		}
 	})
@@ -134,14 +134,14 @@ func TestRefusals(t *testing.T) {
 	c.Run("names and data", func(t *testing.T) {
 		taken := c.NewNode("n1-again", 0)
 		taken.Name = "n1"
-		refused(t, taken.JoinOnly(good, n1.Peer()), 1, "n1")
-		untouched(t, taken)
+		wantOneLineError(t, taken.JoinOnly(good, n1.Peer()), 1, "n1")
+		wantNoNodeFiles(t, taken)
 
-		refused(t, foreign.JoinOnly(good, n1.Peer()), 1, "the token is for cluster", "nothing was changed")
+		wantOneLineError(t, foreign.JoinOnly(good, n1.Peer()), 1, "the token is for cluster", "nothing was changed")
 
 		other := c.NewNode("other-data", 0)
 		initDB(t, other)
-		refused(t, other.JoinOnly(good, n1.Peer()), 1, "system identifier", "move the directory away")
+		wantOneLineError(t, other.JoinOnly(good, n1.Peer()), 1, "system identifier", "move the directory away")
 		if _, err := os.Stat(other.Config()); err == nil {
 			t.Error("the refused join created a configuration file")
 		}
@@ -181,7 +181,7 @@ func TestRefusals(t *testing.T) {
 	})
 
 	c.Run("bootstrap twice", func(t *testing.T) {
-		refused(t, n1.BootstrapOnly(), 1, "already", "nothing was changed")
+		wantOneLineError(t, n1.BootstrapOnly(), 1, "already", "nothing was changed")
 	})
 
 	if got := len(c.State().Nodes); got != members {
@@ -195,12 +195,12 @@ func TestRefusals(t *testing.T) {
 		if r := host.JoinOnly(once, n1.Peer()); r.Code != 0 {
 			t.Fatal(r.Err)
 		}
-		refused(t, host.JoinOnly(once, n1.Peer()), 1, "used up")
+		wantOneLineError(t, host.JoinOnly(once, n1.Peer()), 1, "used up")
 		late := c.NewNode("late", 0)
-		refused(t, late.JoinOnly(once, n1.Peer()), 1, "used up")
-		untouched(t, late)
+		wantOneLineError(t, late.JoinOnly(once, n1.Peer()), 1, "used up")
+		wantNoNodeFiles(t, late)
 		host.Group = 1
-		refused(t, host.JoinOnly(good, n1.Peer()), 1, "group 0", "nothing was changed")
+		wantOneLineError(t, host.JoinOnly(good, n1.Peer()), 1, "group 0", "nothing was changed")
 		host.Group = 0
 		host.Start()
 		c.WaitState("the new node is streaming", func(st status) error { return checkStreaming(st, host) })

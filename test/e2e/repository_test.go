@@ -29,8 +29,8 @@ func hideStanza(t *testing.T, name string) (unhide func()) {
 	return func() { move(".hidden", "") }
 }
 
-// waitProved waits until the given number of repositories have a usable backup and have passed a restore test.
-func waitProved(c *cluster.Cluster, repositories int) {
+// waitRestoreTestsPassed waits until the given number of repositories have a usable backup and have passed a restore test.
+func waitRestoreTestsPassed(c *cluster.Cluster, repositories int) {
 	c.T.Helper()
 	c.WaitState("the restore tests have passed", func(st view.Status) error {
 		g := st.State.Groups[0]
@@ -88,7 +88,7 @@ func TestMissingRepository(t *testing.T) {
 
 	hideStanza(t, name)
 	mustRun(t, p, "config", "set", "backup=pgbackrest", "--yes")
-	waitProved(c, 1)
+	waitRestoreTestsPassed(c, 1)
 	wantOutput(t, p.CLI("status"), true, "the last restore test passed at")
 }
 
@@ -169,7 +169,7 @@ func TestChecksumErrorsWithScript(t *testing.T) {
 	c := cluster.New(t)
 	p := c.Bootstrap("n1")
 	c.WaitHealthy()
-	newSteered(c)
+	newHookedBackupScript(c)
 	mustRun(t, p, "config", "set", "backup_keep=1")
 	mustRun(t, p, "backup", "create")
 	file := damagePage(t, p)
@@ -185,14 +185,14 @@ func TestChecksumErrorsWithScript(t *testing.T) {
 func addSecondRepository(c *cluster.Cluster, p *cluster.Node, name string) {
 	t := c.T
 	t.Helper()
-	waitProved(c, 1)
-	conf := fmt.Sprintf("[%s]\nrepo2-path=%s\nrepo2-retention-full=5\n", name, postgresFolder(c, "repo2"))
+	waitRestoreTestsPassed(c, 1)
+	conf := fmt.Sprintf("[%s]\nrepo2-path=%s\nrepo2-retention-full=5\n", name, makePostgresDir(c, "repo2"))
 	path := filepath.Join(os.Getenv("PGBACKREST_CONFIG_INCLUDE_PATH"), name+".conf")
 	if err := os.WriteFile(path, []byte(conf), 0o644); err != nil { //nolint:gosec // pgBackRest has to read it.
 		t.Fatal(err)
 	}
 	mustRun(t, p, "config", "set", "backup=pgbackrest", "backup_keep=1", "--yes")
-	waitProved(c, 2)
+	waitRestoreTestsPassed(c, 2)
 }
 
 // TestSecondRepository adds a repository to a running cluster, and restores from it after the first one is lost.

@@ -41,7 +41,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 	})
 
 	c.Run("a switchover names the unlogged table", func(t *testing.T) {
-		consume(t, primary, 1) // A standby's copy of the slot may become complete only when the consumer advances.
+		consumeChanges(t, primary, 1) // A standby's copy of the slot may become complete only when the consumer advances.
 		waitSlots(t, c, nodes)
 		if r := primary.CLI("switchover", "--dry-run"); !strings.Contains(r.Out+r.Err, "cache") {
 			t.Errorf("%+v", r)
@@ -55,7 +55,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		}
 		mustRun(t, primary, "reinit", standby.Name, "--wait", "--yes")
 		c.WaitHealthy()
-		listSays(c, primary, "no usable copy of replication slot cdc")
+		waitListContains(c, primary, "no usable copy of replication slot cdc")
 		if r := primary.CLI("switchover", "--candidate", standby.Name, "--yes"); r.Code == 0 {
 			t.Fatalf("a switchover to the clone: %+v", r)
 		}
@@ -72,20 +72,20 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		primary.PowerOff()
 		next := c.WaitPrimary(0, primary)
 		primary.Start()
-		listSays(c, next, "slot cdc")
+		waitListContains(c, next, "slot cdc")
 		if r := next.CLI("status", "--check"); r.Code == 0 {
 			t.Errorf("status --check passes with an unsafe slot: %+v", r)
 		}
-		o.with("SLOT", "cdc").next(next, "unsafe")
-		o.next(next)
+		o.with("SLOT", "cdc").runNext(next, "unsafe")
+		o.runNext(next)
 		c.WaitHealthy()
 		waitSlots(t, c, nodes)
 
 		next.PowerOff()
 		last := c.WaitPrimary(0, next)
 		next.Start()
-		listSays(c, last, "slot cdc")
-		o.next(last)
+		waitListContains(c, last, "slot cdc")
+		o.runNext(last)
 		c.WaitHealthy()
 		mustRun(t, last, "status", "--check")
 	})

@@ -22,14 +22,14 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// withBackups starts two groups of two nodes that use pgBackRest for the WAL archive and backups.
-func withBackups(t *testing.T) *cluster.Cluster {
+// startCitusWithBackups starts two groups of two nodes that use pgBackRest for the WAL archive and backups.
+func startCitusWithBackups(t *testing.T) *cluster.Cluster {
 	t.Helper()
-	return backedUp(t, []string{"w1", "w2"})
+	return startGroupsWithBackups(t, []string{"w1", "w2"})
 }
 
-// backedUp starts a coordinator group of two nodes and the given worker groups, and waits until each has a backup.
-func backedUp(t *testing.T, workers ...[]string) *cluster.Cluster {
+// startGroupsWithBackups starts a coordinator group of two nodes and the given worker groups, and waits until each has a backup.
+func startGroupsWithBackups(t *testing.T, workers ...[]string) *cluster.Cluster {
 	t.Helper()
 	needsPgBackRest(t)
 	soak.Only(t)
@@ -54,8 +54,8 @@ func backedUp(t *testing.T, workers ...[]string) *cluster.Cluster {
 	return c
 }
 
-// waitPoint waits for a restore point of all groups that includes every commit up to the given time.
-func waitPoint(c *cluster.Cluster, after time.Time) (at time.Time) {
+// waitRestorePoint waits for a restore point of all groups that includes every commit up to the given time.
+func waitRestorePoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	c.T.Helper()
 	c.WaitState("a restore point of all groups", func(st view.Status) error {
 		p, _ := st.State.PointBefore(time.Now())
@@ -67,8 +67,8 @@ func waitPoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	return at
 }
 
-// namePoint creates a named restore point. It retries, because the command times out on a busy machine.
-func namePoint(c *cluster.Cluster, name string) {
+// createRestorePoint creates a named restore point. It retries, because the command times out on a busy machine.
+func createRestorePoint(c *cluster.Cluster, name string) {
 	c.T.Helper()
 	c.Eventually("restore point "+name, func() error {
 		if r := c.Nodes[0].CLI("backup", "point", name); r.Code != 0 && !strings.Contains(r.Err, "already exists") {
@@ -81,9 +81,9 @@ func namePoint(c *cluster.Cluster, name string) {
 // TestRestoreTogether checks that the groups of a Citus cluster are restored to one restore point, that no group can
 // be restored alone, and that the first query afterwards reaches the current primaries.
 func TestRestoreTogether(t *testing.T) {
-	c := withBackups(t)
+	c := startCitusWithBackups(t)
 	c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE kept (n int)", "SELECT create_distributed_table('kept', 'n')", "INSERT INTO kept SELECT generate_series(1, 100)")
-	at := waitPoint(c, time.Now())
+	at := waitRestorePoint(c, time.Now())
 	// This time selects the last restore point before it.
 	later := time.Now().Format(time.RFC3339Nano)
 	c.WaitPrimary(0).Exec(cluster.Database, "DELETE FROM kept")
@@ -100,14 +100,14 @@ func TestRestoreTogether(t *testing.T) {
 // TestRestoreInterrupted kills an agent or a host at each step of a restore. Afterwards, either all groups have the
 // old data, or all groups have the restored data.
 func TestRestoreInterrupted(t *testing.T) {
-	c := withBackups(t)
+	c := startCitusWithBackups(t)
 	execOnAll := func(sql string) {
 		for g := range 2 {
 			c.WaitPrimary(g).Exec("postgres", sql)
 		}
 	}
 	execOnAll("CREATE TABLE age AS SELECT 'past' AS era")
-	namePoint(c, "past")
+	createRestorePoint(c, "past")
 	steps := []struct {
 		name    string
 		reached func(fsm.Group) bool
@@ -147,13 +147,13 @@ func TestRestoreInterrupted(t *testing.T) {
 				n.Start()
 				command.Wait()
 				c.WaitHealthy()
-				allOfOneAge(c, step.name != "copying")
+				waitSameRestoreOutcome(c, step.name != "copying")
 			})
 		}
 	}
 }
 
-func allOfOneAge(c *cluster.Cluster, final bool) {
+func waitSameRestoreOutcome(c *cluster.Cluster, final bool) {
 	c.T.Helper()
 	want, failed := "past", wording.Describe(c.GroupState(0).LastRestore.Reason)
 	if failed != "" && !final {
@@ -173,7 +173,7 @@ func allOfOneAge(c *cluster.Cluster, final bool) {
 
 const bankAccounts, bankBalance = 200, 100
 
-func openBank(c *cluster.Cluster) {
+func createBankTables(c *cluster.Cluster) {
 	c.WaitPrimary(0).Exec(cluster.Database,
 		"CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL)", "SELECT create_distributed_table('accounts', 'id', shard_count => 8)",
 		fmt.Sprintf("INSERT INTO accounts SELECT n, %d FROM generate_series(1, %d) n", bankBalance, bankAccounts),
@@ -192,8 +192,8 @@ func transfer(ctx context.Context, conn *pgx.Conn) error {
 	})
 }
 
-// teller runs transfers on one node whenever that node accepts writes.
-func teller(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
+// runTransfers runs transfers on one node whenever that node accepts writes.
+func runTransfers(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
 	retry := time.NewTicker(500 * time.Millisecond)
 	defer retry.Stop()
 	for ; ctx.Err() == nil; <-retry.C {
@@ -214,21 +214,21 @@ func teller(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
 // cluster is then restored to ten random restore points, and the first query must find the correct total each time.
 func TestTransfers(t *testing.T) {
 	needsRealCitus(t)
-	c := backedUp(t, []string{"w1", "w2"}, []string{"x1", "x2"})
-	openBank(c)
+	c := startGroupsWithBackups(t, []string{"w1", "w2"}, []string{"x1", "x2"})
+	createBankTables(c)
 	mustRun(t, c.Nodes[0], "config", "set", "restore_point_every=1s")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var clients sync.WaitGroup
 	var done atomic.Int64
 	for _, n := range c.Nodes {
-		clients.Go(func() { teller(ctx, n, &done) })
+		clients.Go(func() { runTransfers(ctx, n, &done) })
 	}
-	first := waitPoint(c, time.Now())
+	first := waitRestorePoint(c, time.Now())
 	for _, g := range []int{1, 0, 2} {
 		failOver(c, g)
 		for range 3 {
-			waitPoint(c, time.Now())
+			waitRestorePoint(c, time.Now())
 		}
 	}
 	var points []time.Time
@@ -262,8 +262,8 @@ func TestTransfers(t *testing.T) {
 // cancelled and cleaned up, and a new move must succeed.
 func TestRestoreDuringMove(t *testing.T) {
 	needsRealCitus(t)
-	c := backedUp(t, []string{"w1"}, []string{"x1"})
-	openBank(c)
+	c := startGroupsWithBackups(t, []string{"w1"}, []string{"x1"})
+	createBankTables(c)
 	p := c.WaitPrimary(0)
 	reader, err := p.Connect(t.Context(), cluster.Database)
 	if err != nil {
@@ -281,7 +281,7 @@ func TestRestoreDuringMove(t *testing.T) {
 		FROM pg_dist_node WHERE groupid = 1`
 	p.Exec(cluster.Database, markForDrain, start)
 	waitNumber(c, c.WaitPrimary(2), "SELECT count(*) FROM pg_subscription", 1)
-	namePoint(c, "moving")
+	createRestorePoint(c, "moving")
 	mustRun(t, p, "restore", "--to", "moving", "--yes")
 	p = c.WaitPrimary(0)
 	wantNumber(t, p, "SELECT count(*) FROM pg_dist_background_job WHERE state <> 'cancelled'", 0)

@@ -27,7 +27,7 @@ func TestRestore(t *testing.T) {
 	waitBackups(c, 1)
 	p := c.WaitPrimary(0)
 	p.Exec(cluster.Database, "CREATE TABLE accounts AS SELECT n FROM generate_series(1, 1000) n")
-	to := deleteAll(t, p)
+	to := deleteAccounts(t, p)
 	// The restore makes this backup unusable.
 	if r := p.CLI("backup", "create"); r.Code != 0 {
 		t.Fatalf("backup create: exit %d %s%s", r.Code, r.Out, r.Err)
@@ -65,7 +65,7 @@ func TestRestore(t *testing.T) {
 	waitRestored("after the restore")
 	failOver(c, 0)
 	waitRestored("after a failover")
-	again := deleteAll(t, c.WaitPrimary(0))
+	again := deleteAccounts(t, c.WaitPrimary(0))
 	failOver(c, 0)
 	p = c.WaitPrimary(0)
 	if r := p.CLI("restore", "--to", again, "--yes"); r.Code != 0 {
@@ -84,8 +84,8 @@ func TestRestore(t *testing.T) {
 	}
 }
 
-// deleteAll simulates an accidental DELETE of most rows, and returns the time just before it.
-func deleteAll(t *testing.T, p *cluster.Node) string {
+// deleteAccounts simulates an accidental DELETE of most rows, and returns the time just before it.
+func deleteAccounts(t *testing.T, p *cluster.Node) string {
 	t.Helper()
 	before, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
 	if err != nil {
@@ -122,9 +122,9 @@ func TestRestoreTargets(t *testing.T) {
 	restore(time.Now().Format(time.RFC3339Nano), 2)
 
 	add()
-	archived(c)
+	archiveCurrentSegment(c)
 	add()
-	segment := archived(c)
+	segment := archiveCurrentSegment(c)
 	file := storedSegment(c, segment)
 	hidden := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), segment)
 	if err := os.Rename(file, hidden); err != nil {
@@ -149,8 +149,8 @@ func TestRestoreTargets(t *testing.T) {
 	}
 }
 
-// archived switches to a new WAL segment in group 0, waits until the previous one is archived, and returns its name.
-func archived(c *cluster.Cluster) string {
+// archiveCurrentSegment switches to a new WAL segment in group 0, waits until the previous one is archived, and returns its name.
+func archiveCurrentSegment(c *cluster.Cluster) string {
 	c.T.Helper()
 	p := c.WaitPrimary(0)
 	name, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_switch_wal())")
@@ -189,7 +189,7 @@ func dropSetAside(c *cluster.Cluster) {
 	})
 }
 
-func isNumber(n *cluster.Node, sql string, want int) error {
+func checkNumber(n *cluster.Node, sql string, want int) error {
 	got, err := cluster.Query[int](n, cluster.Database, sql)
 	if err == nil && got != want {
 		err = fmt.Errorf("%d, want %d", got, want)
@@ -199,14 +199,14 @@ func isNumber(n *cluster.Node, sql string, want int) error {
 
 func wantNumber(t *testing.T, n *cluster.Node, sql string, want int) {
 	t.Helper()
-	if err := isNumber(n, sql, want); err != nil {
+	if err := checkNumber(n, sql, want); err != nil {
 		t.Errorf("%s on %s: %v", sql, n.Name, err)
 	}
 }
 
 func waitNumber(c *cluster.Cluster, n *cluster.Node, sql string, want int) {
 	c.T.Helper()
-	c.Eventually(sql, func() error { return isNumber(n, sql, want) })
+	c.Eventually(sql, func() error { return checkNumber(n, sql, want) })
 }
 
 func loseAllData(c *cluster.Cluster) {
@@ -241,7 +241,7 @@ func TestLossAfterRestore(t *testing.T) {
 	waitBackups(c, 1)
 	mustRun(t, n, "config", "set", "-p", "archive_timeout=0")
 	n.Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1")
-	namePoint(c, "one")
+	createRestorePoint(c, "one")
 	n.Exec(cluster.Database, "INSERT INTO marks VALUES (2)")
 	mustRun(t, n, "backup", "create")
 	for i, to := range []string{"one", "latest", "one"} {
@@ -255,7 +255,7 @@ func TestLossAfterRestore(t *testing.T) {
 	if usable := c.GroupState(0).UsableBackups(); len(usable) != 1 {
 		t.Errorf("a backup of the abandoned timeline is listed as usable: %+v", usable)
 	}
-	archived(c)
+	archiveCurrentSegment(c)
 	mustRun(t, n, "backup", "verify")
 	mustRun(t, n, "backup", "test")
 }

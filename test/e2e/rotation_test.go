@@ -47,17 +47,17 @@ func newRotation(t *testing.T, n *cluster.Node) rotation {
 	return rotation{t, ca.Fingerprint(), ca.CertPEM(), key}
 }
 
-// step runs one step of the rotation on the given nodes.
-func (r rotation) step(do string, nodes ...*cluster.Node) {
+// runStep runs one step of the rotation on the given nodes.
+func (r rotation) runStep(do string, nodes ...*cluster.Node) {
 	r.t.Helper()
 	for _, n := range nodes {
-		if _, err := r.ask(do, n); err != nil {
+		if _, err := r.sendStep(do, n); err != nil {
 			r.t.Fatalf("%s: %v", do, err)
 		}
 	}
 }
 
-func (r rotation) ask(do string, n *cluster.Node) (admin.KeysAnswer, error) {
+func (r rotation) sendStep(do string, n *cluster.Node) (admin.KeysAnswer, error) {
 	dir := identity.Dir(n.Dir)
 	self, err := dir.Load()
 	if err != nil {
@@ -78,8 +78,8 @@ func (r rotation) ask(do string, n *cluster.Node) (admin.KeysAnswer, error) {
 	return admin.Keys.Send(ctx, cl, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: n.Peer()}, req)
 }
 
-// trusted returns the fingerprints of the CAs in a node's trust bundle on disk.
-func trusted(t *testing.T, n *cluster.Node) []string {
+// trustedCAs returns the fingerprints of the CAs in a node's trust bundle on disk.
+func trustedCAs(t *testing.T, n *cluster.Node) []string {
 	t.Helper()
 	bundle, err := identity.Dir(n.Dir).TrustedCAs()
 	if err != nil {
@@ -93,11 +93,11 @@ func trusted(t *testing.T, n *cluster.Node) []string {
 	return slices.Compact(all)
 }
 
-// only checks that the nodes trust the given CA and no other.
-func only(t *testing.T, ca string, nodes ...*cluster.Node) {
+// wantOnlyCA checks that the nodes trust the given CA and no other.
+func wantOnlyCA(t *testing.T, ca string, nodes ...*cluster.Node) {
 	t.Helper()
 	for _, n := range nodes {
-		if all := trusted(t, n); len(all) != 1 || all[0] != ca {
+		if all := trustedCAs(t, n); len(all) != 1 || all[0] != ca {
 			t.Errorf("%s trusts %v, want %s", n.Name, all, ca)
 		}
 	}
@@ -106,8 +106,8 @@ func only(t *testing.T, ca string, nodes ...*cluster.Node) {
 // wantReplaced fails unless the nodes trust the same single CA, which is not the CA of the unfinished rotation r.
 func (r rotation) wantReplaced(t *testing.T, nodes ...*cluster.Node) {
 	t.Helper()
-	ca := trusted(t, nodes[0])[0]
-	if only(t, ca, nodes...); ca == r.ca {
+	ca := trustedCAs(t, nodes[0])[0]
+	if wantOnlyCA(t, ca, nodes...); ca == r.ca {
 		t.Errorf("the command ended with the CA %s, which it did not generate", ca)
 	}
 }
@@ -166,12 +166,12 @@ func TestRotationInterrupted(t *testing.T) {
 		c.Run(x.step+", then an agent dies, "+x.first.Name, func(t *testing.T) {
 			r := newRotation(t, n1)
 			for _, s := range x.done {
-				r.step(s, nodes...)
+				r.runStep(s, nodes...)
 			}
-			r.step(x.step, x.first)
+			r.runStep(x.step, x.first)
 			x.fault()
 			checkNoOutage(t)
-			ok(t, others(nodes, x.first)[0].CLI("ca", "rotate", "--yes"))
+			wantExitZero(t, others(nodes, x.first)[0].CLI("ca", "rotate", "--yes"))
 			r.wantReplaced(t, nodes...)
 			checkNoOutage(t)
 		})
@@ -185,11 +185,11 @@ func TestRotationInterrupted(t *testing.T) {
 		c.Run(x.step+", and a host is down", func(t *testing.T) {
 			r := newRotation(t, n1)
 			for _, s := range x.done {
-				r.step(s, nodes...)
+				r.runStep(s, nodes...)
 			}
 			standby := others(nodes, p)[0]
 			standby.PowerOff()
-			r.step(x.step, others(nodes, standby)...)
+			r.runStep(x.step, others(nodes, standby)...)
 			res := p.CLI("ca", "rotate", "--yes")
 			if res.Code != 1 || !strings.Contains(res.Err, standby.Name) ||
 				!strings.Contains(res.Err, "start or remove the missing nodes") {
@@ -197,13 +197,13 @@ func TestRotationInterrupted(t *testing.T) {
 			}
 			standby.Start()
 			checkNoOutage(t)
-			ok(t, standby.CLI("ca", "rotate", "--yes"))
+			wantExitZero(t, standby.CLI("ca", "rotate", "--yes"))
 			r.wantReplaced(t, nodes...)
 		})
 	}
 
 	c.Run("the command is killed", func(t *testing.T) {
-		before := trusted(t, n1)[0]
+		before := trustedCAs(t, n1)[0]
 		cmd := exec.CommandContext(t.Context(), c.Bin, "--config", n1.Config(), "ca", "rotate", "--yes")
 		stderr, err := cmd.StderrPipe()
 		if err == nil {
@@ -222,40 +222,40 @@ func TestRotationInterrupted(t *testing.T) {
 			t.Fatalf("%q %v", line, err)
 		}
 		checkNoOutage(t)
-		ok(t, n2.CLI("ca", "rotate", "--yes"))
-		now := trusted(t, n1)
+		wantExitZero(t, n2.CLI("ca", "rotate", "--yes"))
+		now := trustedCAs(t, n1)
 		if len(now) != 1 || now[0] == before {
 			t.Errorf("n1 trusts %v, before %s", now, before)
 		}
-		only(t, now[0], nodes...)
+		wantOnlyCA(t, now[0], nodes...)
 	})
 
 	c.Run("two concurrent rotations are abandoned", func(t *testing.T) {
-		before := trusted(t, n1)[0]
-		newRotation(t, n1).step(admin.KeysTrust, n1)
-		newRotation(t, n2).step(admin.KeysTrust, n2)
+		before := trustedCAs(t, n1)[0]
+		newRotation(t, n1).runStep(admin.KeysTrust, n1)
+		newRotation(t, n2).runStep(admin.KeysTrust, n2)
 		if res := n3.CLI("ca", "rotate", "--yes"); res.Code != 1 || !strings.Contains(res.Err, "--abandon") {
 			t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)
 		}
-		ok(t, n3.CLI("ca", "rotate", "--abandon", "--yes"))
-		only(t, before, nodes...)
+		wantExitZero(t, n3.CLI("ca", "rotate", "--abandon", "--yes"))
+		wantOnlyCA(t, before, nodes...)
 		checkNoOutage(t)
 		r := newRotation(t, n1)
-		r.step(admin.KeysTrust, nodes...)
+		r.runStep(admin.KeysTrust, nodes...)
 		// A node that joins now starts at the same step of the rotation as the node that admits it.
 		c.Token = n1.NewToken()
 		n4 := c.Join(0, "n4")[0]
 		c.WaitHealthy()
-		if all := trusted(t, n4); len(all) != 2 {
+		if all := trustedCAs(t, n4); len(all) != 2 {
 			t.Errorf("the newcomer trusts %v", all)
 		}
-		r.step(admin.KeysSign, n1)
+		r.runStep(admin.KeysSign, n1)
 		res := n3.CLI("ca", "rotate", "--abandon", "--yes")
 		if res.Code != 1 || !strings.Contains(res.Err, "cannot be abandoned") {
 			t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)
 		}
 		checkNoOutage(t)
-		ok(t, n4.CLI("ca", "rotate", "--yes"))
+		wantExitZero(t, n4.CLI("ca", "rotate", "--yes"))
 		r.wantReplaced(t, c.Nodes...)
 		checkNoOutage(t)
 	})
@@ -267,10 +267,10 @@ func TestRotationInterrupted(t *testing.T) {
 	c.Run("a node is down during the whole rotation", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		standby := others(nodes, p)[0]
-		inode := identityOf(t, standby.DataDir())
+		inode := dataDirIdentity(t, standby.DataDir())
 		standby.PowerOff()
 		c.WaitHealthy()
-		ok(t, p.CLI("ca", "rotate", "--force", "--yes"))
+		wantExitZero(t, p.CLI("ca", "rotate", "--force", "--yes"))
 		standby.Start()
 		c.Eventually("the standby logs why it is rejected", func() error {
 			if !strings.Contains(standby.Log(), "that node must join again") {
@@ -291,8 +291,8 @@ func TestRotationInterrupted(t *testing.T) {
 		standby.Stop()
 		standby.Start()
 		c.WaitHealthy()
-		only(t, trusted(t, p)[0], c.Nodes...)
-		if now := identityOf(t, standby.DataDir()); now != inode {
+		wantOnlyCA(t, trustedCAs(t, p)[0], c.Nodes...)
+		if now := dataDirIdentity(t, standby.DataDir()); now != inode {
 			t.Error("the standby was cloned again")
 		}
 		w.WaitAck()
@@ -300,8 +300,8 @@ func TestRotationInterrupted(t *testing.T) {
 	w.Check()
 }
 
-// identityOf returns a value that changes when the data directory is replaced.
-func identityOf(t *testing.T, dir string) string {
+// dataDirIdentity returns a value that changes when the data directory is replaced.
+func dataDirIdentity(t *testing.T, dir string) string {
 	t.Helper()
 	b, err := os.Stat(filepath.Join(dir, "PG_VERSION"))
 	if err != nil {

@@ -39,16 +39,16 @@ func TestEveryRunbookIsFollowed(t *testing.T) {
 
 // operator runs the command blocks of a runbook in order.
 type operator struct {
-	c       *cluster.Cluster
-	runbook string
-	blocks  []string
-	done    int
-	words   map[string]string // by placeholder
+	c            *cluster.Cluster
+	runbook      string
+	blocks       []string
+	done         int
+	placeholders map[string]string // by placeholder
 }
 
 // followRunbook runs a subtest that fails unless it runs every command block of the runbook.
 func followRunbook(c *cluster.Cluster, name string, steps func(*testing.T, *operator)) {
-	o := &operator{c: c, runbook: name, words: map[string]string{"G": "0"}}
+	o := &operator{c: c, runbook: name, placeholders: map[string]string{"G": "0"}}
 	text, _ := runbooks.Text(name)
 	for i, part := range strings.Split(text, "```\n") {
 		if i%2 == 1 {
@@ -65,31 +65,31 @@ func followRunbook(c *cluster.Cluster, name string, steps func(*testing.T, *oper
 
 // with sets the value of a placeholder.
 func (o *operator) with(placeholder, value string) *operator {
-	o.words[placeholder] = value
+	o.placeholders[placeholder] = value
 	return o
 }
 
-// again makes the following call of next repeat the last block.
-func (o *operator) again() *operator {
+// repeatBlock makes the following call of runNext repeat the last block.
+func (o *operator) repeatBlock() *operator {
 	o.done--
 	return o
 }
 
 var placeholder = regexp.MustCompile(`\b[A-Z]+\b`)
 
-// next runs the next block on a node. Its output must contain all of want.
-func (o *operator) next(n *cluster.Node, want ...string) string {
+// runNext runs the next block on a node. Its output must contain all of want.
+func (o *operator) runNext(n *cluster.Node, want ...string) string {
 	t := o.c.T
 	t.Helper()
 	if o.done == len(o.blocks) {
 		t.Fatal("the runbook has no further commands")
 	}
 	var all strings.Builder
-	block := placeholder.ReplaceAllStringFunc(o.blocks[o.done], func(p string) string { return o.words[p] })
+	block := placeholder.ReplaceAllStringFunc(o.blocks[o.done], func(p string) string { return o.placeholders[p] })
 	for line := range strings.Lines(strings.TrimSpace(block)) {
 		// A node that has just started refuses commands at first.
 		o.c.Eventually(line, func() error {
-			out, err := o.enter(n, strings.TrimSpace(line))
+			out, err := o.runLine(n, strings.TrimSpace(line))
 			if err != nil {
 				return fmt.Errorf("%w: %s", err, out)
 			}
@@ -106,14 +106,14 @@ func (o *operator) next(n *cluster.Node, want ...string) string {
 	return all.String()
 }
 
-// asksFirst matches the commands that ask for confirmation.
-var asksFirst = regexp.MustCompile(
+// needsConfirmation matches the commands that ask for confirmation.
+var needsConfirmation = regexp.MustCompile(
 	`^matriarch (switchover|failover|restart|reinit|remove|maintenance end|config set|ca rotate)\b`)
 
-// exitsByFind matches the commands that exit with code 1 when they find a problem.
-var exitsByFind = regexp.MustCompile(`^matriarch (doctor|citus status)\b`)
+// exitsOneOnProblem matches the commands that exit with code 1 when they find a problem.
+var exitsOneOnProblem = regexp.MustCompile(`^matriarch (doctor|citus status)\b`)
 
-func (o *operator) enter(n *cluster.Node, line string) (string, error) {
+func (o *operator) runLine(n *cluster.Node, line string) (string, error) {
 	args := strings.Fields(line)
 	switch {
 	case line == "systemctl start matriarch":
@@ -128,12 +128,12 @@ func (o *operator) enter(n *cluster.Node, line string) (string, error) {
 		return string(out), err
 	case args[1] == "join":
 		args = append(args, "--state-dir", n.Dir)
-	case asksFirst.MatchString(line):
+	case needsConfirmation.MatchString(line):
 		args = append(args, "--yes")
 	}
 	// The recover command prompts for the node's name.
 	r := n.CLIWithInput(n.Name+"\n", args[1:]...)
-	if r.Code == 0 || r.Code == 1 && r.Out != "" && exitsByFind.MatchString(line) {
+	if r.Code == 0 || r.Code == 1 && r.Out != "" && exitsOneOnProblem.MatchString(line) {
 		return r.Out + r.Err, nil
 	}
 	return r.Out + r.Err, fmt.Errorf("exit %d", r.Code)
@@ -149,8 +149,8 @@ func (o *operator) fetchCluster() (f view.Cluster, err error) {
 	return f, nil
 }
 
-// sees waits until both `list` and the metrics report the problem with the given code.
-func (o *operator) sees(code string) (found view.Problem) {
+// waitProblem waits until both `list` and the metrics report the problem with the given code.
+func (o *operator) waitProblem(code string) (found view.Problem) {
 	o.c.T.Helper()
 	o.c.Eventually("the problem "+code+" is reported", func() error {
 		f, err := o.fetchCluster()
@@ -159,7 +159,7 @@ func (o *operator) sees(code string) (found view.Problem) {
 			return errors.Join(err, fmt.Errorf("the listed problems are %q and %q", f.HealthProblems, f.Notes))
 		}
 		found = f.Problems[i]
-		return above(anybody(o.c.T, o.c, "matriarch_problem", `code="`+code+`"`), 0)
+		return checkAbove(readMetricFromAnyNode(o.c.T, o.c, "matriarch_problem", `code="`+code+`"`), 0)
 	})
 	o.c.T.Log(found.Text)
 	text, _ := runbooks.Text(found.Runbook)
@@ -169,8 +169,8 @@ func (o *operator) sees(code string) (found view.Problem) {
 	return found
 }
 
-// fixed waits until the leader no longer lists a problem.
-func (o *operator) fixed(code string) {
+// waitResolved waits until the leader no longer lists a problem.
+func (o *operator) waitResolved(code string) {
 	o.c.T.Helper()
 	o.c.Eventually("the problem "+code+" is resolved", func() error {
 		f, err := o.fetchCluster()

@@ -27,7 +27,7 @@ func TestRunbooks(t *testing.T) {
 		standby := others(nodes, c.WaitPrimary(0))[0]
 		const soon = 14 * 24 * time.Hour // as in the alert
 		left := func() time.Duration {
-			at, _ := series(t, standby, "matriarch_certificate_expiry_timestamp_seconds", `certificate="node"`)
+			at, _ := readMetric(t, standby, "matriarch_certificate_expiry_timestamp_seconds", `certificate="node"`)
 			return time.Until(time.Unix(int64(at), 0))
 		}
 		renew := func() {
@@ -39,25 +39,25 @@ func TestRunbooks(t *testing.T) {
 				return nil
 			})
 		}
-		configure(t, standby, func(f *config.Config) { f.Certificates.Lifetime = 240 * time.Hour })
+		restartWithConfig(t, standby, func(f *config.Config) { f.Certificates.Lifetime = 240 * time.Hour })
 		renew()
-		c.Eventually("the metric triggers the alert", func() error { return short(left(), 0, soon) })
+		c.Eventually("the metric triggers the alert", func() error { return checkBetween(left(), 0, soon) })
 		c.Eventually("certificates show prints the expiry time", func() error {
-			at, _ := series(t, standby, "matriarch_certificate_expiry_timestamp_seconds", `certificate="node"`)
+			at, _ := readMetric(t, standby, "matriarch_certificate_expiry_timestamp_seconds", `certificate="node"`)
 			expiry := time.Unix(int64(at), 0).Format("2006-01-02 15:")
 			if r := nodes[0].CLI("certificates", "show"); !strings.Contains(r.Out, expiry) {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
 		})
-		o.sees("certificate-expires")
-		o.next(nodes[0], standby.Name)
-		edit(t, standby, func(f *config.Config) { f.Certificates.Lifetime = 365 * 24 * time.Hour })
+		o.waitProblem("certificate-expires")
+		o.runNext(nodes[0], standby.Name)
+		editConfig(t, standby, func(f *config.Config) { f.Certificates.Lifetime = 365 * 24 * time.Hour })
 		mustRun(t, nodes[0], "reload", standby.Name)
-		o.next(nodes[0])
-		o.fixed("certificate-expires")
-		o.next(nodes[0])
-		c.Eventually("the alert is resolved", func() error { return short(left(), soon, 10*365*24*time.Hour) })
+		o.runNext(nodes[0])
+		o.waitResolved("certificate-expires")
+		o.runNext(nodes[0])
+		c.Eventually("the alert is resolved", func() error { return checkBetween(left(), soon, 10*365*24*time.Hour) })
 		if r := standby.CLI("doctor"); strings.Contains(r.Out, "expires on") {
 			t.Errorf("doctor still warns about the certificate:\n%s", r.Out)
 		}
@@ -67,23 +67,25 @@ func TestRunbooks(t *testing.T) {
 	followRunbook(c, "standby-lags", func(t *testing.T, o *operator) {
 		p := c.WaitPrimary(0)
 		standby := others(nodes, p)[0]
-		lag := func() float64 { return anybody(t, c, "matriarch_member_lag_bytes", `member="`+standby.Name+`"`) }
+		lag := func() float64 {
+			return readMetricFromAnyNode(t, c, "matriarch_member_lag_bytes", `member="`+standby.Name+`"`)
+		}
 		receiver, err := cluster.Query[int](standby, "postgres", "SELECT pid FROM pg_stat_wal_receiver")
 		if err != nil {
 			t.Fatal(err)
 		}
-		signal(t, receiver, syscall.SIGSTOP)
+		sendSignal(t, receiver, syscall.SIGSTOP)
 		p.Exec("postgres", "SELECT pg_logical_emit_message(false, 'test', repeat('x', 9000000))")
-		c.Eventually("the metric triggers the alert", func() error { return above(lag(), 8<<20) })
+		c.Eventually("the metric triggers the alert", func() error { return checkAbove(lag(), 8<<20) })
 		c.Eventually("list shows how far "+standby.Name+" is behind", func() error {
 			if r := p.CLI("list"); !regexp.MustCompile(standby.Name + `.*[89]\.\d ?MB`).MatchString(r.Out) {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
 		})
-		o.next(standby, "disk-fsync", "reachability")
-		signal(t, receiver, syscall.SIGCONT)
-		c.Eventually("the alert is resolved", func() error { return above(-lag(), -1<<20) })
+		o.runNext(standby, "disk-fsync", "reachability")
+		sendSignal(t, receiver, syscall.SIGCONT)
+		c.Eventually("the alert is resolved", func() error { return checkAbove(-lag(), -1<<20) })
 		c.WaitHealthy()
 	})
 
@@ -91,7 +93,7 @@ func TestRunbooks(t *testing.T) {
 		old := c.WaitPrimary(0)
 		at := others(nodes, old)[0]
 		failovers := func() float64 {
-			n, _ := series(t, at, "matriarch_failovers_total", `group="0"`)
+			n, _ := readMetric(t, at, "matriarch_failovers_total", `group="0"`)
 			return n
 		}
 		before := failovers()
@@ -99,26 +101,26 @@ func TestRunbooks(t *testing.T) {
 		c.WaitPrimary(0, old)
 		old.Start()
 		c.WaitHealthy()
-		c.Eventually("the metric triggers the alert", func() error { return above(failovers(), before) })
-		o.sees("primary-changed")
-		o.with("NODE", old.Name).next(at, old.Name)
-		o.next(at, "clock")
-		listSays(c, old, "automatic_failover is off")
-		o.next(at)
-		o.fixed("paused")
+		c.Eventually("the metric triggers the alert", func() error { return checkAbove(failovers(), before) })
+		o.waitProblem("primary-changed")
+		o.with("NODE", old.Name).runNext(at, old.Name)
+		o.runNext(at, "clock")
+		waitListContains(c, old, "automatic_failover is off")
+		o.runNext(at)
+		o.waitResolved("paused")
 	})
 
 	c.Run("the lease is about to expire", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		left := func() float64 {
-			s, _ := series(t, p, "matriarch_lease_remaining_seconds")
+			s, _ := readMetric(t, p, "matriarch_lease_remaining_seconds")
 			return s
 		}
 		standbys := others(nodes, p)
 		for _, n := range standbys {
 			n.Freeze(cluster.Agent)
 		}
-		c.Eventually("the metric triggers the alert", func() error { return above(-left(), -2) })
+		c.Eventually("the metric triggers the alert", func() error { return checkAbove(-left(), -2) })
 		if r := p.CLI("list"); r.Code == 0 && !strings.Contains(r.Out, "leader") {
 			t.Errorf("list does not report that there is no Raft leader:\n%s%s", r.Out, r.Err)
 		}
@@ -128,16 +130,16 @@ func TestRunbooks(t *testing.T) {
 		// The primary may change, because the lease may expire before the new Raft leader renews it.
 		c.WaitHealthy()
 		p = c.WaitPrimary(0)
-		c.Eventually("the alert is resolved", func() error { p = c.WaitPrimary(0); return above(left(), 2) })
+		c.Eventually("the alert is resolved", func() error { p = c.WaitPrimary(0); return checkAbove(left(), 2) })
 	})
 
-	followRunbook(c, "slow-disk", func(t *testing.T, o *operator) { slowDisk(t, c, o) })
+	followRunbook(c, "slow-disk", func(t *testing.T, o *operator) { followSlowDiskRunbook(t, c, o) })
 	waitSameTimeline(t, c)
 }
 
-// slowDisk moves the Raft log to a separate disk, as the runbook recommends, and repeatedly freezes that disk for a
+// followSlowDiskRunbook moves the Raft log to a separate disk, as the runbook recommends, and repeatedly freezes that disk for a
 // moment.
-func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
+func followSlowDiskRunbook(t *testing.T, c *cluster.Cluster, o *operator) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: needs root")
 	}
@@ -159,17 +161,17 @@ func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
 	d.sh(fmt.Sprintf(`truncate -s 200M %[1]s; mkfs.ext4 -q -m 0 %[1]s; mkdir %[2]s; mount -o loop %[1]s %[2]s
 		rmdir %[2]s/lost+found; mkdir -m 700 %[2]s/log; mv %[3]s/raft/* %[2]s/log/`,
 		image, own, n.Dir))
-	edit(t, n, func(f *config.Config) { f.RaftDir = own + "/log" })
+	editConfig(t, n, func(f *config.Config) { f.RaftDir = own + "/log" })
 	n.Start()
 	c.WaitHealthy()
 
 	c.Eventually("the metric triggers the alert", func() error {
-		if err := leads(t, n); err != nil {
+		if err := checkRaftLeader(t, n); err != nil {
 			return fmt.Errorf("%w: %s", err, n.CLI("transfer-leader", n.Name).Err)
 		}
-		d.hang(fmt.Sprintf("%s --config %s token create", c.Bin, n.Config()), 1300*time.Millisecond)
-		slowest, _ := series(t, n, "matriarch_raft_slowest_tick_seconds")
-		if err := above(slowest, 1); err != nil {
+		d.freezeDuring(fmt.Sprintf("%s --config %s token create", c.Bin, n.Config()), 1300*time.Millisecond)
+		slowest, _ := readMetric(t, n, "matriarch_raft_slowest_tick_seconds")
+		if err := checkAbove(slowest, 1); err != nil {
 			return err
 		}
 		// A node reports slow commits only while it is the Raft leader.
@@ -178,32 +180,32 @@ func slowDisk(t *testing.T, c *cluster.Cluster, o *operator) {
 		}
 		return nil
 	})
-	o.next(n, "disk-fsync")
+	o.runNext(n, "disk-fsync")
 	c.WaitHealthy()
-	o.next(n)
+	o.runNext(n)
 	c.WaitHealthy()
 	c.Eventually("the lease is longer", func() error {
-		left, _ := series(t, c.WaitPrimary(0), "matriarch_lease_remaining_seconds")
-		return above(left, 5)
+		left, _ := readMetric(t, c.WaitPrimary(0), "matriarch_lease_remaining_seconds")
+		return checkAbove(left, 5)
 	})
 }
 
-func leads(t *testing.T, n *cluster.Node) error {
-	if yes, _ := series(t, n, "matriarch_raft_leader"); yes != 1 {
+func checkRaftLeader(t *testing.T, n *cluster.Node) error {
+	if yes, _ := readMetric(t, n, "matriarch_raft_leader"); yes != 1 {
 		return fmt.Errorf("%s is not the Raft leader", n.Name)
 	}
 	return nil
 }
 
-// configure stops a node's agent, edits its configuration file and starts the agent again.
-func configure(t *testing.T, n *cluster.Node, change func(*config.Config)) {
+// restartWithConfig stops a node's agent, edits its configuration file and starts the agent again.
+func restartWithConfig(t *testing.T, n *cluster.Node, change func(*config.Config)) {
 	t.Helper()
 	n.Stop()
-	edit(t, n, change)
+	editConfig(t, n, change)
 	n.Start()
 }
 
-func edit(t *testing.T, n *cluster.Node, change func(*config.Config)) {
+func editConfig(t *testing.T, n *cluster.Node, change func(*config.Config)) {
 	t.Helper()
 	f, err := config.Load(n.Config())
 	if err != nil {
@@ -215,15 +217,15 @@ func edit(t *testing.T, n *cluster.Node, change func(*config.Config)) {
 	}
 }
 
-func signal(t *testing.T, pid int, s syscall.Signal) {
+func sendSignal(t *testing.T, pid int, s syscall.Signal) {
 	t.Helper()
 	if err := syscall.Kill(pid, s); err != nil {
 		t.Fatalf("%s to %d: %v", s, pid, err)
 	}
 }
 
-// series returns the value of a node's metric with the given labels, and whether the node exports it.
-func series(t *testing.T, n *cluster.Node, metric string, labels ...string) (float64, bool) {
+// readMetric returns the value of a node's metric with the given labels, and whether the node exports it.
+func readMetric(t *testing.T, n *cluster.Node, metric string, labels ...string) (float64, bool) {
 	t.Helper()
 next:
 	for line := range strings.Lines(scrape(t, n)) {
@@ -243,26 +245,26 @@ next:
 	return 0, false
 }
 
-// anybody returns a metric from the first node that exports it, or -1 if none does. Only the Raft leader exports some
+// readMetricFromAnyNode returns a metric from the first node that exports it, or -1 if none does. Only the Raft leader exports some
 // metrics.
-func anybody(t *testing.T, c *cluster.Cluster, metric string, labels ...string) float64 {
+func readMetricFromAnyNode(t *testing.T, c *cluster.Cluster, metric string, labels ...string) float64 {
 	t.Helper()
 	for _, n := range c.Nodes {
-		if v, ok := series(t, n, metric, labels...); ok {
+		if v, ok := readMetric(t, n, metric, labels...); ok {
 			return v
 		}
 	}
 	return -1
 }
 
-func above(v, limit float64) error {
+func checkAbove(v, limit float64) error {
 	if v <= limit {
 		return fmt.Errorf("%g is not above %g", v, limit)
 	}
 	return nil
 }
 
-func short(left, from, to time.Duration) error {
+func checkBetween(left, from, to time.Duration) error {
 	if left <= from || left >= to {
 		return fmt.Errorf("%s is not between %s and %s", left, from, to)
 	}

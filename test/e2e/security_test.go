@@ -52,14 +52,14 @@ func TestSecurity(t *testing.T) {
 	c.Run("certificates renew", func(t *testing.T) {
 		// The test retries, because a replication connection that is silent for 3 s times out by itself.
 		c.Eventually("the certificates are renewed without interrupting replication", func() error {
-			before := senders(t, c)
+			before := walSenderPIDs(t, c)
 			if r := n1.CLI("certificates", "renew"); r.Code != 0 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			if r := n1.CLI("certificates", "show"); r.Code != 0 || strings.Count(r.Out, "replication") != 3 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
-			if after := senders(t, c); after != before {
+			if after := walSenderPIDs(t, c); after != before {
 				return fmt.Errorf("the WAL senders changed: %s, then %s", before, after)
 			}
 			return nil
@@ -72,7 +72,7 @@ func TestSecurity(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ok(t, n1.CLI("ca", "rotate", "--yes"))
+		wantExitZero(t, n1.CLI("ca", "rotate", "--yes"))
 		for _, n := range members {
 			bundle, err := identity.Dir(n.Dir).TrustedCAs()
 			if err != nil {
@@ -105,7 +105,7 @@ func TestSecurity(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ok(t, n1.CLI("password", "rotate", "--yes"))
+		wantExitZero(t, n1.CLI("password", "rotate", "--yes"))
 		for _, n := range members {
 			now, err := identity.Dir(n.Dir).Secrets()
 			superuserChanged := now[identity.Superuser] != before[identity.Superuser]
@@ -128,16 +128,16 @@ func TestSecurity(t *testing.T) {
 	// PostgreSQL sees the clients of a proxy at a node's address. The address alone must not authenticate a member.
 	c.Run("unauthenticated clients at the proxy", func(t *testing.T) {
 		p := c.WaitPrimary(0)
-		if err := throughProxy(t, p, ""); err == nil || !strings.Contains(err.Error(), "certificate") {
+		if err := logInThroughProxy(t, p, ""); err == nil || !strings.Contains(err.Error(), "certificate") {
 			t.Errorf("the superuser's password, without a certificate: %v", err)
 		}
 		for where, addr := range map[string]string{"the proxy": p.ToCoordinator(), "PostgreSQL": p.PG()} {
-			err := logIn(t, p, addr, "sslmode=disable")
+			err := logInAsSuperuser(t, p, addr, "sslmode=disable")
 			if err == nil || !strings.Contains(err.Error(), "pg_hba.conf rejects") {
 				t.Errorf("the superuser's password without TLS at %s: %v", where, err)
 			}
 		}
-		if err := throughProxy(t, p, copyOf(t, others(members, p)[0])); err != nil {
+		if err := logInThroughProxy(t, p, copyTLSFiles(t, others(members, p)[0])); err != nil {
 			t.Errorf("a member's certificate: %v", err)
 		}
 	})
@@ -147,14 +147,14 @@ func TestSecurity(t *testing.T) {
 			n2 = c.Named("n3")
 		}
 		// An attacker could have copied these files.
-		files := copyOf(t, n2)
+		files := copyTLSFiles(t, n2)
 		oldIdentity, err := identity.Dir(n2.Dir).TLS()
 		if err != nil {
 			t.Fatal(err)
 		}
 		id := n2.ID()
 		n2.PowerOff()
-		ok(t, c.WaitPrimary(0).CLI("remove", n2.Name, "--yes"))
+		wantExitZero(t, c.WaitPrimary(0).CLI("remove", n2.Name, "--yes"))
 		p := c.WaitPrimary(0)
 		// The primary decides from its own replica of the cluster state.
 		c.Eventually(p.Name+" has applied the removal", func() error {
@@ -196,7 +196,7 @@ func TestSecurity(t *testing.T) {
 			if !pki.RevokesExactly(crl, []string{string(oldIdentity.Self().NodeID)}, cas...) {
 				return fmt.Errorf("the list of revoked certificates does not name it")
 			}
-			if err := throughProxy(t, p, files); err == nil || !strings.Contains(err.Error(), "revoked") {
+			if err := logInThroughProxy(t, p, files); err == nil || !strings.Contains(err.Error(), "revoked") {
 				return fmt.Errorf("logging in with its certificate: %w", cmp.Or(err, errors.New("the login succeeded")))
 			}
 			return nil
@@ -209,8 +209,8 @@ func TestSecurity(t *testing.T) {
 	})
 }
 
-// copyOf copies the certificates and keys with which a node logs in to PostgreSQL, and returns their new directory.
-func copyOf(t *testing.T, n *cluster.Node) string {
+// copyTLSFiles copies the certificates and keys with which a node logs in to PostgreSQL, and returns their new directory.
+func copyTLSFiles(t *testing.T, n *cluster.Node) string {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, os.DirFS(filepath.Join(n.Dir, "pg", "tls"))); err != nil {
@@ -219,19 +219,19 @@ func copyOf(t *testing.T, n *cluster.Node) string {
 	return dir
 }
 
-// throughProxy logs in to a node's proxy over TLS as the superuser, with the correct password. It also presents the
+// logInThroughProxy logs in to a node's proxy over TLS as the superuser, with the correct password. It also presents the
 // client certificate in dir, unless dir is empty.
-func throughProxy(t *testing.T, n *cluster.Node, dir string) error {
+func logInThroughProxy(t *testing.T, n *cluster.Node, dir string) error {
 	t.Helper()
 	how := "sslmode=require"
 	if dir != "" {
 		how += "&sslcert=" + filepath.Join(dir, "superuser.crt") + "&sslkey=" + filepath.Join(dir, "superuser.key")
 	}
-	return logIn(t, n, n.ToCoordinator(), how)
+	return logInAsSuperuser(t, n, n.ToCoordinator(), how)
 }
 
-// logIn tries the superuser's password at an address.
-func logIn(t *testing.T, n *cluster.Node, addr, how string) error {
+// logInAsSuperuser tries the superuser's password at an address.
+func logInAsSuperuser(t *testing.T, n *cluster.Node, addr, how string) error {
 	t.Helper()
 	pass, err := identity.Dir(n.Dir).Secret(identity.Superuser)
 	if err != nil {
@@ -244,15 +244,15 @@ func logIn(t *testing.T, n *cluster.Node, addr, how string) error {
 	return err
 }
 
-func ok(t *testing.T, r cluster.Result) {
+func wantExitZero(t *testing.T, r cluster.Result) {
 	t.Helper()
 	if r.Code != 0 {
 		t.Fatalf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
 }
 
-// senders returns the process IDs of the primary's WAL senders.
-func senders(t *testing.T, c *cluster.Cluster) string {
+// walSenderPIDs returns the process IDs of the primary's WAL senders.
+func walSenderPIDs(t *testing.T, c *cluster.Cluster) string {
 	t.Helper()
 	const sql = "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_replication"
 	s, err := cluster.Query[string](c.WaitPrimary(0), cluster.Database, sql)

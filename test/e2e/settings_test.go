@@ -47,8 +47,8 @@ func waitSetting(c *cluster.Cluster, n *cluster.Node, name, want string) {
 	})
 }
 
-// fails powers off the primary of group 0, waits until the new primary accepts writes, and starts the old one again.
-func fails(c *cluster.Cluster) {
+// failOverAndWrite powers off the primary of group 0, waits until the new primary accepts writes, and starts the old one again.
+func failOverAndWrite(c *cluster.Cluster) {
 	c.T.Helper()
 	old := c.WaitPrimary(0)
 	old.PowerOff()
@@ -91,7 +91,7 @@ func TestSettings(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		fails(c)
+		failOverAndWrite(c)
 		p := c.WaitPrimary(0)
 		waitSetting(c, p, "fsync", "on")
 		c.Eventually("list reports the invalid lines", func() error {
@@ -113,7 +113,7 @@ func TestSettings(t *testing.T) {
 			t.Fatalf("%s%s", r.Out, r.Err)
 		}
 		setParameters(c, nodes, func(p map[string]string) { delete(p, "autovacuum_freeze_max_age") })
-		fails(c)
+		failOverAndWrite(c)
 	})
 
 	c.Run("limits up and down", func(t *testing.T) {
@@ -180,7 +180,7 @@ func TestSettings(t *testing.T) {
 			})
 			listen(was)
 		}
-		fails(c)
+		failOverAndWrite(c)
 	})
 
 	c.Run("a missing library", func(t *testing.T) {

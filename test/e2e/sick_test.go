@@ -17,16 +17,16 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// sickSettings runs `config set` with the given arguments on the first node.
-func sickSettings(t *testing.T, c *cluster.Cluster, settings ...string) {
+// setSettings runs `config set` with the given arguments on the first node.
+func setSettings(t *testing.T, c *cluster.Cluster, settings ...string) {
 	t.Helper()
 	if r := c.Nodes[0].CLI(append([]string{"config", "set"}, settings...)...); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
 	}
 }
 
-// listSays waits until the output of `list` on the given node contains the text.
-func listSays(c *cluster.Cluster, on *cluster.Node, text string) {
+// waitListContains waits until the output of `list` on the given node contains the text.
+func waitListContains(c *cluster.Cluster, on *cluster.Node, text string) {
 	c.T.Helper()
 	c.Eventually("list shows "+text, func() error {
 		if r := on.CLI("list"); !strings.Contains(r.Out, text) {
@@ -36,22 +36,22 @@ func listSays(c *cluster.Cluster, on *cluster.Node, text string) {
 	})
 }
 
-func isSick(n *cluster.Node, st status) string {
+func unhealthyReason(n *cluster.Node, st status) string {
 	return string(st.State.Nodes[n.ID()].Report.Fault().Code)
 }
 
-func waitSick(c *cluster.Cluster, n *cluster.Node, reason string) {
+func waitUnhealthyReason(c *cluster.Cluster, n *cluster.Node, reason string) {
 	c.T.Helper()
 	c.WaitState(fmt.Sprintf("%s is unhealthy: %q", n.Name, reason), func(st status) error {
-		if have := isSick(n, st); have != reason {
+		if have := unhealthyReason(n, st); have != reason {
 			return fmt.Errorf("the reason is %q", have)
 		}
 		return nil
 	})
 }
 
-// taken counts the history events in which group 0 replaced an unhealthy primary.
-func taken(c *cluster.Cluster) (n int) {
+// countUnhealthyFailovers counts the history events in which group 0 replaced an unhealthy primary.
+func countUnhealthyFailovers(c *cluster.Cluster) (n int) {
 	for _, h := range c.State().History[0] {
 		revoked := h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "is unhealthy: ")
 		switchedOver := h.Kind == fsm.EventOperationBegun && h.By.Kind == fsm.AuthorHealthCheck
@@ -115,15 +115,15 @@ func TestSickPostmaster(t *testing.T) {
 		}
 		// Fencing has killed the old primary, which then restarted as a standby.
 		c.WaitHealthy()
-		waitSick(c, old, "")
-		if n := taken(c); n != 1 {
+		waitUnhealthyReason(c, old, "")
+		if n := countUnhealthyFailovers(c); n != 1 {
 			t.Errorf("the primary was replaced %d times, want 1", n)
 		}
 	})
 
 	c.Run("no second replacement during the cooldown", func(t *testing.T) {
 		// A suspended postmaster is one of the two signs that trigger an early failover.
-		sickSettings(t, c, "--group", "0", "early_failover=false")
+		setSettings(t, c, "--group", "0", "early_failover=false")
 		epoch := c.GroupState(0).Epoch
 		// The test needs its own session, because the writer disconnects when a write takes 2 s.
 		conn, err := second.Connect(t.Context(), cluster.Database)
@@ -132,8 +132,8 @@ func TestSickPostmaster(t *testing.T) {
 		}
 		defer conn.Close(context.WithoutCancel(t.Context()))
 		second.Freeze(cluster.Postmaster)
-		waitSick(c, second, "stopped")
-		listSays(c, old, "it remains primary because an unhealthy primary was already replaced")
+		waitUnhealthyReason(c, second, "stopped")
+		waitListContains(c, old, "it remains primary because an unhealthy primary was already replaced")
 		if r := second.CLI("status", second.Name); !strings.Contains(r.Out, "send SIGCONT to resume it") {
 			t.Errorf("unexpected output of status:\n%s%s", r.Out, r.Err)
 		}
@@ -144,21 +144,21 @@ func TestSickPostmaster(t *testing.T) {
 		}
 		second.Thaw(cluster.Postmaster)
 		w.WaitAck()
-		waitSick(c, second, "")
-		if now := c.GroupState(0).Epoch; now != epoch || taken(c) != 1 {
-			t.Errorf("epoch %s became %s; the primary was replaced %d times, want 1", epoch, now, taken(c))
+		waitUnhealthyReason(c, second, "")
+		if now := c.GroupState(0).Epoch; now != epoch || countUnhealthyFailovers(c) != 1 {
+			t.Errorf("epoch %s became %s; the primary was replaced %d times, want 1", epoch, now, countUnhealthyFailovers(c))
 		}
 	})
 
 	c.Run("failover_on_unhealthy is off", func(t *testing.T) {
-		sickSettings(t, c, "--group", "0", "failover_on_unhealthy=false")
-		sickSettings(t, c, "unhealthy_cooldown=10s", "unhealthy_after=2s")
+		setSettings(t, c, "--group", "0", "failover_on_unhealthy=false")
+		setSettings(t, c, "unhealthy_cooldown=10s", "unhealthy_after=2s")
 		second.Freeze(cluster.Postmaster)
-		listSays(c, old, "it remains primary because failover_on_unhealthy is off")
+		waitListContains(c, old, "it remains primary because failover_on_unhealthy is off")
 		second.Thaw(cluster.Postmaster)
-		waitSick(c, second, "")
-		if taken(c) != 1 {
-			t.Errorf("the primary was replaced %d times, want 1", taken(c))
+		waitUnhealthyReason(c, second, "")
+		if countUnhealthyFailovers(c) != 1 {
+			t.Errorf("the primary was replaced %d times, want 1", countUnhealthyFailovers(c))
 		}
 	})
 	w.Check()
@@ -187,8 +187,8 @@ func limitMemory(t *testing.T, pid, bytes int) {
 
 // walDisk is a small, separate file system for a node's pg_wal.
 type walDisk struct {
-	t  *testing.T
-	at string
+	t          *testing.T
+	mountPoint string
 }
 
 func (d walDisk) sh(script string) {
@@ -198,36 +198,36 @@ func (d walDisk) sh(script string) {
 	}
 }
 
-// hang freezes the file system for the given duration while a command runs. A process that accesses a frozen file
+// freezeDuring freezes the file system for the given duration while a command runs. A process that accesses a frozen file
 // system cannot be killed, so the script must survive to thaw it. The script gets the path from its environment,
 // where the cleanup of a test's processes does not search.
-func (d walDisk) hang(command string, dur time.Duration) {
+func (d walDisk) freezeDuring(command string, dur time.Duration) {
 	d.t.Helper()
 	const script = `fsfreeze -f "$DISK"; $COMMAND >/dev/null 2>&1 & sleep $SECS; fsfreeze -u "$DISK"; wait`
 	cmd := exec.Command("setsid", "-w", "bash", "-ec", script)
-	cmd.Dir, cmd.Env = "/", append(os.Environ(), "DISK="+d.at, "COMMAND="+command, fmt.Sprint("SECS=", dur.Seconds()))
+	cmd.Dir, cmd.Env = "/", append(os.Environ(), "DISK="+d.mountPoint, "COMMAND="+command, fmt.Sprint("SECS=", dur.Seconds()))
 	if out, err := cmd.CombinedOutput(); err != nil {
-		d.t.Fatalf("freeze %s: %v\n%s", d.at, err, out)
+		d.t.Fatalf("freeze %s: %v\n%s", d.mountPoint, err, out)
 	}
 }
 
 const walDiskMB = 960
 
-// ownWAL moves the pg_wal of a standby to a separate file system.
-func ownWAL(t *testing.T, c *cluster.Cluster, n *cluster.Node) walDisk {
+// mountWALDisk moves the pg_wal of a standby to a separate file system.
+func mountWALDisk(t *testing.T, c *cluster.Cluster, n *cluster.Node) walDisk {
 	t.Helper()
 	d := walDisk{t, filepath.Join(n.DataDir(), "pg_wal")}
 	image, tempMount := filepath.Join(c.Dir, n.Name+".img"), filepath.Join(c.Dir, n.Name+".wal")
 	n.Interrupt()
 	t.Cleanup(func() {
 		// Any process that accesses a frozen file system would hang forever.
-		_ = exec.Command("fsfreeze", "-u", d.at).Run()
-		_ = exec.Command("umount", "-l", d.at).Run()
+		_ = exec.Command("fsfreeze", "-u", d.mountPoint).Run()
+		_ = exec.Command("umount", "-l", d.mountPoint).Run()
 	})
 	d.sh(fmt.Sprintf(`truncate -s %dM %[2]s; mkfs.ext4 -q -m 0 %[2]s
 		mkdir %[3]s; mount -o loop,errors=remount-ro %[2]s %[3]s
 		rmdir %[3]s/lost+found; cp -a %[4]s/. %[3]s/; chown --reference=%[4]s %[3]s; chmod 700 %[3]s; umount %[3]s
-		mount -o loop,errors=remount-ro %[2]s %[4]s`, walDiskMB, image, tempMount, d.at))
+		mount -o loop,errors=remount-ro %[2]s %[4]s`, walDiskMB, image, tempMount, d.mountPoint))
 	n.Start()
 	c.WaitHealthy()
 	return d
@@ -238,17 +238,17 @@ func (d walDisk) fill(leave int) {
 	d.t.Helper()
 	d.sh(fmt.Sprintf(`free=$(df --output=avail -B1M %[1]s | tail -1)
 		fallocate -l $((free - %[2]d))M %[1]s/filling || true
-		[ %[2]d -gt 0 ] || dd if=/dev/zero of=%[1]s/rest bs=4k 2>/dev/null || true`, d.at, leave))
+		[ %[2]d -gt 0 ] || dd if=/dev/zero of=%[1]s/rest bs=4k 2>/dev/null || true`, d.mountPoint, leave))
 }
 
-// ease deletes the files that fill created.
-func (d walDisk) ease() {
+// freeSpace deletes the files that fill created.
+func (d walDisk) freeSpace() {
 	d.t.Helper()
-	d.sh("rm -f " + d.at + "/filling " + d.at + "/rest")
+	d.sh("rm -f " + d.mountPoint + "/filling " + d.mountPoint + "/rest")
 }
 
-// primaryOn waits until unhealthy_cooldown has passed, and then switches over to the node unless it is the primary.
-func primaryOn(c *cluster.Cluster, n *cluster.Node) {
+// movePrimaryTo waits until unhealthy_cooldown has passed, and then switches over to the node unless it is the primary.
+func movePrimaryTo(c *cluster.Cluster, n *cluster.Node) {
 	c.T.Helper()
 	c.WaitState("the cooldown has passed", func(st status) error {
 		for _, x := range st.State.Nodes {
@@ -277,65 +277,65 @@ func TestSickDisk(t *testing.T) {
 		}
 	}
 	c, nodes := startThreeNodes(t)
-	d := ownWAL(t, c, nodes[1])
+	d := mountWALDisk(t, c, nodes[1])
 	faulty, other := nodes[1], nodes[0]
-	sickSettings(t, c, "unhealthy_after=3s", "unhealthy_cooldown=1s")
+	setSettings(t, c, "unhealthy_after=3s", "unhealthy_cooldown=1s")
 	w := c.Write(0)
 
 	// runFault makes the node the primary, breaks its disk, and expects a standby to be promoted.
 	runFault := func(name, reason, text string, breakDisk, repair func()) {
 		c.Run(name, func(t *testing.T) {
 			d.t = t
-			primaryOn(c, faulty)
+			movePrimaryTo(c, faulty)
 			at := time.Now()
 			breakDisk()
 			next := c.WaitPrimary(0, faulty)
 			w.WaitAck()
 			gap, _ := w.Gap(at)
 			logDuration(t, "the outage after: "+name, gap)
-			waitSick(c, faulty, reason)
-			listSays(c, other, faulty.Name+" is unhealthy: "+text)
+			waitUnhealthyReason(c, faulty, reason)
+			waitListContains(c, other, faulty.Name+" is unhealthy: "+text)
 			epoch := c.GroupState(0).Epoch
 			repair()
-			waitSick(c, faulty, "")
+			waitUnhealthyReason(c, faulty, "")
 			c.WaitHealthy()
 			now := c.GroupState(0)
 			if (now.Epoch != epoch || now.Lease.Holder != next.ID()) && !revokedAfterStall(c.State(), epoch) {
 				t.Errorf("epoch %s of %s became %s of %s", epoch, next.Name, now.Epoch, c.State().Name(now.Lease.Holder))
 			}
-			lastOf(t, c, fsm.EventHealthy)
+			lastEvent(t, c, fsm.EventHealthy)
 		})
 	}
-	runFault("nearly full", "disk_full", "the disk of "+d.at+" is full", func() { d.fill(24) }, func() {
+	runFault("nearly full", "disk_full", "the disk of "+d.mountPoint+" is full", func() { d.fill(24) }, func() {
 		if op := c.GroupState(0).LastOp; op == nil || !op.FromUnhealthy || !op.Succeeded() {
 			t.Errorf("no clean switchover: %+v", op)
 		}
-		d.ease()
+		d.freeSpace()
 	})
-	runFault("suddenly full", "disk_full", "the disk of "+d.at+" is full", func() {
+	runFault("suddenly full", "disk_full", "the disk of "+d.mountPoint+" is full", func() {
 		d.fill(0)
 		go faulty.SwitchWAL() // the next segment does not fit
-	}, func() { d.ease() })
+	}, func() { d.freeSpace() })
 	runFault("hangs", "disk_hangs", "PostgreSQL processes do not exit: they are blocked on a hung disk", func() {
 		// The background job thaws the disk even if this test is killed. A process that accesses a frozen file system
 		// cannot be killed.
 		const freeze = "setsid bash -c 'sleep 120; fsfreeze -u %[1]s' >/dev/null 2>&1 </dev/null & fsfreeze -f %[1]s"
-		d.sh(fmt.Sprintf(freeze, d.at))
-	}, func() { d.sh("fsfreeze -u " + d.at) })
-	runFault("read-only after an error", "read_only", "the file system of "+d.at+" is read-only", func() {
-		d.sh(fmt.Sprintf("echo 1 > /sys/fs/ext4/$(basename $(findmnt -no SOURCE %s))/trigger_fs_error", d.at))
+		d.sh(fmt.Sprintf(freeze, d.mountPoint))
+	}, func() { d.sh("fsfreeze -u " + d.mountPoint) })
+	runFault("read-only after an error", "read_only", "the file system of "+d.mountPoint+" is read-only", func() {
+		d.sh(fmt.Sprintf("echo 1 > /sys/fs/ext4/$(basename $(findmnt -no SOURCE %s))/trigger_fs_error", d.mountPoint))
 	}, func() {
 		faulty.PowerOff()
 		defer faulty.Start()
 		d.sh(fmt.Sprintf(`umount %[1]s; fsck.ext4 -fy %[2]s >/dev/null || [ $? -le 2 ]
-			mount -o loop,errors=remount-ro %[2]s %[1]s`, d.at, filepath.Join(c.Dir, faulty.Name+".img")))
+			mount -o loop,errors=remount-ro %[2]s %[1]s`, d.mountPoint, filepath.Join(c.Dir, faulty.Name+".img")))
 	})
 	w.Check()
 	waitSameTimeline(t, c)
 }
 
-// lastOf returns the newest event of the given kind in the history of group 0. The test fails if there is none.
-func lastOf(t *testing.T, c *cluster.Cluster, kind fsm.EventKind) fsm.HistoryEntry {
+// lastEvent returns the newest event of the given kind in the history of group 0. The test fails if there is none.
+func lastEvent(t *testing.T, c *cluster.Cluster, kind fsm.EventKind) fsm.HistoryEntry {
 	t.Helper()
 	var last fsm.HistoryEntry
 	for _, h := range c.State().History[0] {

@@ -93,13 +93,13 @@ func TestSlots(t *testing.T) {
 	c.Run("failover", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		seen := insert()
-		consume(t, old, seen)
+		consumeChanges(t, old, seen)
 		waitSlots(t, c, nodes)
 		missed := insert()
 		old.PowerOff()
 		next := c.WaitPrimary(0, old)
 		later := insert()
-		consume(t, next, missed, later)
+		consumeChanges(t, next, missed, later)
 		old.Start()
 		c.WaitHealthy()
 		waitSlots(t, c, nodes)
@@ -111,7 +111,7 @@ func TestSlots(t *testing.T) {
 		switchOver(c, old, "--force", "--yes")
 		next := c.WaitPrimary(0, old)
 		c.WaitHealthy()
-		consume(t, next, missed, insert())
+		consumeChanges(t, next, missed, insert())
 		waitSlots(t, c, nodes)
 	})
 
@@ -155,8 +155,8 @@ func TestSlots(t *testing.T) {
 	})
 }
 
-// consume reads and acknowledges the changes of the slot cdc, and checks that they are exactly the given rows.
-func consume(t *testing.T, p *cluster.Node, want ...int) {
+// consumeChanges reads and acknowledges the changes of the slot cdc, and checks that they are exactly the given rows.
+func consumeChanges(t *testing.T, p *cluster.Node, want ...int) {
 	t.Helper()
 	text, err := cluster.Query[string](p, cluster.Database, `
 		SELECT coalesce(string_agg((regexp_match(data, 'n\[integer\]:(\d+)'))[1], ' '), '')
@@ -180,9 +180,9 @@ func waitSlots(t *testing.T, c *cluster.Cluster, nodes []*cluster.Node) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	check := copied
+	check := checkSlotsCopied
 	if version >= 17 {
-		check = copiedByPostgres
+		check = checkSlotsSynced
 	}
 	for _, n := range others(nodes, p) {
 		c.Eventually("the slots are on "+n.Name, func() error {
@@ -195,8 +195,8 @@ func waitSlots(t *testing.T, c *cluster.Cluster, nodes []*cluster.Node) {
 	}
 }
 
-// copied returns nil if the standby has both slots, and has recorded in the current epoch that its copy is complete.
-func copied(c *cluster.Cluster, _, n *cluster.Node, at string) error {
+// checkSlotsCopied returns nil if the standby has both slots, and has recorded in the current epoch that its copy is complete.
+func checkSlotsCopied(c *cluster.Cluster, _, n *cluster.Node, at string) error {
 	have, err := cluster.Query[int](n, "postgres", "SELECT count(*) FROM pg_replication_slots "+
 		"WHERE slot_name = 'archive' OR slot_name = 'cdc' AND confirmed_flush_lsn >= '"+at+"'")
 	if err != nil || have != 2 {
@@ -218,9 +218,9 @@ func copied(c *cluster.Cluster, _, n *cluster.Node, at string) error {
 	return nil
 }
 
-// copiedByPostgres returns nil if PostgreSQL (17 or later) has synchronized the slot to the standby. It first
+// checkSlotsSynced returns nil if PostgreSQL (17 or later) has synchronized the slot to the standby. It first
 // advances the slot, because a new copy stays temporary until the consumer has passed the standby's position.
-func copiedByPostgres(_ *cluster.Cluster, p, n *cluster.Node, at string) error {
+func checkSlotsSynced(_ *cluster.Cluster, p, n *cluster.Node, at string) error {
 	p.Exec(cluster.Database, "CHECKPOINT", "SELECT count(*) FROM pg_logical_slot_get_changes('cdc', NULL, NULL)")
 	have, err := cluster.Query[int](n, "postgres", "SELECT count(*) FROM pg_replication_slots "+
 		"WHERE slot_name = 'archive' OR slot_name = 'cdc' AND confirmed_flush_lsn >= '"+at+

@@ -14,8 +14,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// succeeds runs a command that must succeed, and returns its standard output and standard error.
-func succeeds(c *cluster.Cluster, n *cluster.Node, args ...string) string {
+// runAndCapture runs a command that must succeed, and returns its standard output and standard error.
+func runAndCapture(c *cluster.Cluster, n *cluster.Node, args ...string) string {
 	c.T.Helper()
 	r := n.CLI(args...)
 	if r.Code != 0 {
@@ -24,8 +24,8 @@ func succeeds(c *cluster.Cluster, n *cluster.Node, args ...string) string {
 	return r.Out + r.Err
 }
 
-// comesTrue waits until an SQL expression is true.
-func comesTrue(c *cluster.Cluster, n *cluster.Node, sql string, args ...any) {
+// waitSQLTrue waits until an SQL expression is true.
+func waitSQLTrue(c *cluster.Cluster, n *cluster.Node, sql string, args ...any) {
 	c.T.Helper()
 	c.Eventually(n.Name+": "+sql, func() error {
 		yes, err := cluster.Query[bool](n, cluster.Database, "SELECT "+sql, args...)
@@ -36,8 +36,8 @@ func comesTrue(c *cluster.Cluster, n *cluster.Node, sql string, args ...any) {
 	})
 }
 
-// postgresFolder creates a directory that PostgreSQL's account owns.
-func postgresFolder(c *cluster.Cluster, name string) string {
+// makePostgresDir creates a directory that PostgreSQL's account owns.
+func makePostgresDir(c *cluster.Cluster, name string) string {
 	c.T.Helper()
 	dir := filepath.Join(c.Dir, name)
 	err := os.MkdirAll(dir, 0o700)
@@ -67,8 +67,8 @@ func waitCloned(c *cluster.Cluster, n *cluster.Node, from string) {
 	c.WaitHealthy()
 }
 
-// outrun generates WAL until the primary has removed its current segment.
-func outrun(c *cluster.Cluster, p *cluster.Node) {
+// recycleCurrentWAL generates WAL until the primary has removed its current segment.
+func recycleCurrentWAL(c *cluster.Cluster, p *cluster.Node) {
 	c.T.Helper()
 	name, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
 	if err != nil {
@@ -84,14 +84,14 @@ func outrun(c *cluster.Cluster, p *cluster.Node) {
 	})
 }
 
-// steered is the backup script directory.sh with hooks that can block or fail each of its subcommands.
-type steered struct {
+// hookedBackupScript is the backup script directory.sh with hooks that can block or fail each of its subcommands.
+type hookedBackupScript struct {
 	c   *cluster.Cluster
 	dir string
 }
 
-func newSteered(c *cluster.Cluster) steered {
-	s := steered{c, postgresFolder(c, "repository")}
+func newHookedBackupScript(c *cluster.Cluster) hookedBackupScript {
+	s := hookedBackupScript{c, makePostgresDir(c, "repository")}
 	script, err := os.ReadFile("../../deploy/backup/directory.sh")
 	head := "#!/bin/bash\nBACKUP_DIR=" + s.dir + `
 hold() { touch "$BACKUP_DIR/held"; while [ -e "$BACKUP_DIR/$1" ]; do sleep 0.1; done; }
@@ -100,13 +100,13 @@ eval "$(cat "$BACKUP_DIR/$1" 2>/dev/null)"
 	if err := errors.Join(err, os.WriteFile(s.dir+".sh", append([]byte(head), script...), 0o755)); err != nil {
 		c.T.Fatal(err)
 	}
-	succeeds(c, c.Nodes[0], "config", "set", "backup="+s.dir+".sh", "restore_test_every=off")
+	runAndCapture(c, c.Nodes[0], "config", "set", "backup="+s.dir+".sh", "restore_test_every=off")
 	waitBackups(c, 1)
 	return s
 }
 
-// before makes the script run a shell command at the start of the given subcommand.
-func (s steered) before(subcommand, command string) (undo func()) {
+// setHook makes the script run a shell command at the start of the given subcommand.
+func (s hookedBackupScript) setHook(subcommand, command string) (undo func()) {
 	path := filepath.Join(s.dir, subcommand)
 	marker := filepath.Join(s.dir, "held")
 	if err := errors.Join(os.RemoveAll(marker), os.WriteFile(path, []byte(command), 0o644)); err != nil {
@@ -116,9 +116,9 @@ func (s steered) before(subcommand, command string) (undo func()) {
 }
 
 // holdClone starts a clone from a backup, and waits until the script blocks in the given subcommand.
-func (s steered) holdClone(n *cluster.Node, subcommand string, flags ...string) (release func()) {
-	release = s.before(subcommand, "hold "+subcommand)
-	succeeds(s.c, n, append([]string{"reinit", n.Name, "--from-backup", "--yes"}, flags...)...)
+func (s hookedBackupScript) holdClone(n *cluster.Node, subcommand string, flags ...string) (release func()) {
+	release = s.setHook(subcommand, "hold "+subcommand)
+	runAndCapture(s.c, n, append([]string{"reinit", n.Name, "--from-backup", "--yes"}, flags...)...)
 	s.c.Eventually("the clone has reached "+subcommand, func() error { return os.Remove(filepath.Join(s.dir, "held")) })
 	return release
 }
@@ -129,18 +129,18 @@ func (s steered) holdClone(n *cluster.Node, subcommand string, flags ...string) 
 func TestStandbyFromBackup(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
-	repo := newSteered(c)
+	repo := newHookedBackupScript(c)
 	w := c.Write(0)
 	s := c.WaitPrimary(0)
-	succeeds(c, s, "config", "set", "-p", "wal_keep_size=0")
+	runAndCapture(c, s, "config", "set", "-p", "wal_keep_size=0")
 	switchOver(c, s, "--yes")
 	p := c.WaitPrimary(0, s)
 	c.WaitHealthy()
 	p.Exec("postgres", "ALTER SYSTEM SET geqo_effort = 7")
 
 	// The script blocks at the second WAL segment.
-	release := repo.before("get", `case $2 in *.history) ;; *) mkdir "$BACKUP_DIR/first" || hold get ;; esac`)
-	succeeds(c, s, "reinit", s.Name, "--from-backup", "--yes", "--one-copy")
+	release := repo.setHook("get", `case $2 in *.history) ;; *) mkdir "$BACKUP_DIR/first" || hold get ;; esac`)
+	runAndCapture(c, s, "reinit", s.Name, "--from-backup", "--yes", "--one-copy")
 	c.Eventually("list shows the replay", func() error {
 		if out := p.CLI("list").Out; !strings.Contains(out, s.Name+": replaying WAL [") {
 			return errors.New(out)
@@ -152,23 +152,23 @@ func TestStandbyFromBackup(t *testing.T) {
 	}
 	s.PowerOff()
 	release()
-	release = repo.before("get", "hold get")
+	release = repo.setHook("get", "hold get")
 	s.Start()
 	c.Eventually("the clone has restarted", func() error { return os.Remove(filepath.Join(repo.dir, "held")) })
 	// The node's replication slot does not retain this WAL.
-	outrun(c, p)
+	recycleCurrentWAL(c, p)
 	release()
 	waitCloned(c, s, "backup ")
 	if left, _ := filepath.Glob(s.DataDir() + ".*"); len(left) > 0 {
 		t.Errorf("files are left next to the data directory: %v", left)
 	}
-	comesTrue(c, s, "current_setting('geqo_effort') = '7'")
+	waitSQLTrue(c, s, "current_setting('geqo_effort') = '7'")
 
 	switchOver(c, p, "--yes", "--candidate", s.Name)
 	c.WaitPrimary(0, others(nodes, s)...)
 	w.Check()
-	succeeds(c, s, "backup", "create")
-	succeeds(c, s, "backup", "verify")
+	runAndCapture(c, s, "backup", "create")
+	runAndCapture(c, s, "backup", "verify")
 }
 
 // TestBackupFailsAClone checks that a clone falls back to a member if the backup is unusable, and that the old data
@@ -176,7 +176,7 @@ func TestStandbyFromBackup(t *testing.T) {
 func TestBackupFailsAClone(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
-	repo := newSteered(c)
+	repo := newHookedBackupScript(c)
 	w := c.Write(0)
 	p := c.WaitPrimary(0)
 	s := others(nodes, p)[0]
@@ -191,17 +191,17 @@ func TestBackupFailsAClone(t *testing.T) {
 		{"get", "echo unreachable >&2; exit 1", "unreachable"},
 		{"restore", "echo 'echo disk full >&2; exit 1' >$BACKUP_DIR/push", "disk full"},
 	} {
-		undo := repo.before(tc.subcommand, tc.command)
-		out := succeeds(c, p, "reinit", s.Name, "--from-backup", "--wait", "--yes")
+		undo := repo.setHook(tc.subcommand, tc.command)
+		out := runAndCapture(c, p, "reinit", s.Name, "--from-backup", "--wait", "--yes")
 		if !strings.Contains(out, "was cloned from "+p.Name) || !strings.Contains(out, tc.want) {
 			t.Errorf("%+v: %s", tc, out)
 		}
 		undo()
 		c.WaitHealthy()
 	}
-	repo.before("push", "")
+	repo.setHook("push", "")
 	writeSegments(p, 1)
-	succeeds(c, p, "backup", "create")
+	runAndCapture(c, p, "backup", "create")
 
 	defer repo.holdClone(s, "restore")()
 	p.PowerOff()
@@ -217,7 +217,7 @@ func TestDiskForOneCopy(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
-	disk := postgresFolder(c, "small")
+	disk := makePostgresDir(c, "small")
 	if err := unix.Mount("none", disk, "tmpfs", 0, "size=1g"); err != nil {
 		t.Skipf("needs the right to mount: %v", err)
 	}
@@ -226,7 +226,7 @@ func TestDiskForOneCopy(t *testing.T) {
 	c.WaitPrimary(0)
 	c.JoinArbiter("vote")
 	c.WaitHealthy()
-	ts := postgresFolder(c, "ts")
+	ts := makePostgresDir(c, "ts")
 	p.Exec(cluster.Database,
 		"CREATE TABLESPACE ts LOCATION '"+ts+"'",
 		"CREATE TABLE large TABLESPACE ts AS SELECT n, repeat('x', 1000) FROM generate_series(1, 10000) n")
@@ -238,11 +238,11 @@ func TestDiskForOneCopy(t *testing.T) {
 	if r := p.CLI("reinit", s.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Err, "--one-copy") {
 		t.Errorf("a second copy: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	succeeds(c, p, "reinit", s.Name, "--one-copy", "--wait", "--yes")
+	runAndCapture(c, p, "reinit", s.Name, "--one-copy", "--wait", "--yes")
 
-	succeeds(c, p, "config", "set", "-p", "max_slot_wal_keep_size=16MB", "-p", "wal_keep_size=0")
+	runAndCapture(c, p, "config", "set", "-p", "max_slot_wal_keep_size=16MB", "-p", "wal_keep_size=0")
 	s.PowerOff()
-	outrun(c, p)
+	recycleCurrentWAL(c, p)
 	s.Start()
 	c.Eventually("the standby reports too little free space", func() error {
 		st, err := s.Status()
@@ -251,9 +251,9 @@ func TestDiskForOneCopy(t *testing.T) {
 		}
 		return nil
 	})
-	succeeds(c, p, "config", "set", "replica_one_copy=true")
+	runAndCapture(c, p, "config", "set", "replica_one_copy=true")
 	waitCloned(c, s, p.Name)
-	comesTrue(c, s, "count(*) = 10000 FROM large")
+	waitSQLTrue(c, s, "count(*) = 10000 FROM large")
 }
 
 func joinWith(c *cluster.Cluster, name string, flags ...string) *cluster.Node {

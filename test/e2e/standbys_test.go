@@ -63,9 +63,9 @@ func TestKindsOfStandbys(t *testing.T) {
 	}
 	p.Exec("postgres", "CREATE TABLE public.t AS SELECT 0 AS n")
 	waitTrue(delayed, "SELECT n = 0 FROM public.t")
-	retag(t, leaf, func(tags *config.Tags) { tags.ReplicateFrom = relay.Name })
-	retag(t, archiveOnly, func(tags *config.Tags) { tags.NoStream = true })
-	retag(t, delayed, func(tags *config.Tags) { tags.NoFailover = true })
+	updateTags(t, leaf, func(tags *config.Tags) { tags.ReplicateFrom = relay.Name })
+	updateTags(t, archiveOnly, func(tags *config.Tags) { tags.NoStream = true })
+	updateTags(t, delayed, func(tags *config.Tags) { tags.NoFailover = true })
 	mustRun(t, p, "config", "set", "--node", delayed.Name, "-p", "recovery_min_apply_delay=1h")
 	for _, text := range []string{"streaming from n2", string(fsm.StateArchiveRecovery), "delayed by 1h"} {
 		waitListed(text)
@@ -79,7 +79,7 @@ func TestKindsOfStandbys(t *testing.T) {
 		archiveOnly.API() + "/replica?replication_state=in+archive+recovery": 200,
 		archiveOnly.API() + "/replica?replication_state=streaming":           503,
 	} {
-		c.Eventually(url, func() error { return answersWith(url, want) })
+		c.Eventually(url, func() error { return checkHTTPStatus(url, want) })
 	}
 	if out := p.CLI("topology").Out; !strings.Contains(out, "|   `-- n3") {
 		t.Errorf("n3 is not below n2:\n%s", out)
@@ -129,8 +129,8 @@ func TestKindsOfStandbys(t *testing.T) {
 	waitSettled(relay, relay)
 
 	t.Log("all become ordinary standbys")
-	retag(t, leaf, func(tags *config.Tags) { tags.ReplicateFrom = "" })
-	retag(t, archiveOnly, func(tags *config.Tags) { tags.NoStream = false })
+	updateTags(t, leaf, func(tags *config.Tags) { tags.ReplicateFrom = "" })
+	updateTags(t, archiveOnly, func(tags *config.Tags) { tags.NoStream = false })
 	mustRun(t, p, "config", "set", "--node", delayed.Name, "-p", "recovery_min_apply_delay=0")
 	c.WaitHealthy()
 	w.Check()
@@ -144,7 +144,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	}
 }
 
-func retag(t *testing.T, n *cluster.Node, change func(*config.Tags)) {
+func updateTags(t *testing.T, n *cluster.Node, change func(*config.Tags)) {
 	t.Helper()
 	cfg, err := config.Load(n.Config())
 	if err != nil {
@@ -157,7 +157,7 @@ func retag(t *testing.T, n *cluster.Node, change func(*config.Tags)) {
 	mustRun(t, n, "reload", n.Name)
 }
 
-func answersWith(url string, want int) error {
+func checkHTTPStatus(url string, want int) error {
 	resp, err := http.Get("http://" + url)
 	if err != nil {
 		return err

@@ -33,8 +33,8 @@ type intruder struct {
 	c              *cluster.Cluster
 	stolen, target *cluster.Node
 
-	// ways are the kinds of access that the intruder has planted. Each function returns nil while the access works.
-	ways map[string]func() error
+	// backdoors are the kinds of access that the intruder has planted. Each function returns nil while the access works.
+	backdoors map[string]func() error
 	// loginToken and joinToken are unused. They are tried only at the end, because a use consumes them.
 	loginToken, joinToken string
 	caKeys, passwords     []string // the secrets that the intruder knows
@@ -46,7 +46,7 @@ func TestStolenNode(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	primary := c.WaitPrimary(0)
-	x := &intruder{c: c, stolen: others(nodes, primary)[0], target: primary, ways: map[string]func() error{}}
+	x := &intruder{c: c, stolen: others(nodes, primary)[0], target: primary, backdoors: map[string]func() error{}}
 	remaining := others(nodes, x.stolen)
 
 	c.Run("the intruder plants access", func(t *testing.T) {
@@ -54,14 +54,14 @@ func TestStolenNode(t *testing.T) {
 		x.plantInState()
 		x.plantSecrets(nodes)
 		x.plantWebSession("a web session", x.stolen)
-		for name, try := range x.ways {
+		for name, try := range x.backdoors {
 			c.Eventually(name+" works", try)
 		}
 		x.stolen.PowerOff()
 	})
 
 	c.Run("remove", func(t *testing.T) {
-		ok(t, primary.CLI("remove", x.stolen.Name, "--yes"))
+		wantExitZero(t, primary.CLI("remove", x.stolen.Name, "--yes"))
 		c.Eventually(primary.Name+" has applied the removal", func() error {
 			st, err := primary.Status()
 			if err == nil && len(st.State.Removed) == 0 {
@@ -69,7 +69,7 @@ func TestStolenNode(t *testing.T) {
 			}
 			return err
 		})
-		if x.ways["a web session"]() == nil {
+		if x.backdoors["a web session"]() == nil {
 			t.Error("the removed node's web session still works")
 		}
 	})
@@ -115,13 +115,13 @@ func TestStolenNode(t *testing.T) {
 		c.WaitHealthy()
 		// The stop has terminated all web sessions. A new session shows that the rotation terminates them too.
 		x.plantWebSession("a forged web session", others(remaining, primary)[0])
-		c.Eventually("the forged web session works", x.ways["a forged web session"])
+		c.Eventually("the forged web session works", x.backdoors["a forged web session"])
 	})
 
 	c.Run("rotate", func(t *testing.T) {
 		for _, secret := range []string{"ca", "password"} {
 			r := primary.CLI(secret, "rotate", "--yes")
-			if ok(t, r); !strings.Contains(r.Err, "An unfinished") {
+			if wantExitZero(t, r); !strings.Contains(r.Err, "An unfinished") {
 				t.Errorf("%s rotate does not report the unfinished rotation:\n%s", secret, r.Err)
 			}
 			t.Log(r.Err, r.Out)
@@ -130,8 +130,8 @@ func TestStolenNode(t *testing.T) {
 	})
 
 	c.Run("the intruder is locked out", func(t *testing.T) {
-		x.ways["a pending user token"] = func() error { _, err := x.logIn(x.loginToken); return err }
-		x.ways["a join token"] = func() error {
+		x.backdoors["a pending user token"] = func() error { _, err := x.logIn(x.loginToken); return err }
+		x.backdoors["a join token"] = func() error {
 			token, err := x.retarget(x.joinToken).Encode()
 			if err != nil {
 				t.Fatal(err)
@@ -141,14 +141,14 @@ func TestStolenNode(t *testing.T) {
 			}
 			return nil
 		}
-		for name, try := range x.ways {
+		for name, try := range x.backdoors {
 			err := try()
 			if t.Logf("%s: %v", name, err); err == nil {
 				t.Errorf("%s still works", name)
 			}
 		}
 		for _, n := range remaining {
-			if all := trusted(t, n); len(all) != 1 || slices.Contains(x.caKeys, x.readCAKey(n)) {
+			if all := trustedCAs(t, n); len(all) != 1 || slices.Contains(x.caKeys, x.readCAKey(n)) {
 				t.Errorf("%s trusts %v, and the intruder has the key of one of them", n.Name, all)
 			}
 			for name, password := range x.readPasswords(n) {
@@ -171,7 +171,7 @@ func (x *intruder) must(err error) {
 func (x *intruder) run(args ...string) string {
 	x.c.T.Helper()
 	r := x.stolen.CLI(append([]string{"-o", "json"}, args...)...)
-	ok(x.c.T, r)
+	wantExitZero(x.c.T, r)
 	var created struct{ Token string }
 	x.must(json.Unmarshal([]byte(r.Out), &created))
 	return created.Token
@@ -242,37 +242,37 @@ func (x *intruder) forge(as *cluster.Node) func() *admin.Client {
 	}
 }
 
-func address(n *cluster.Node) fsm.Node { return fsm.Node{ID: n.ID(), Name: n.Name, Peer: n.Peer()} }
+func rpcTarget(n *cluster.Node) fsm.Node { return fsm.Node{ID: n.ID(), Name: n.Name, Peer: n.Peer()} }
 
 // plantInPostgres leaves an open superuser session and a detached process on the target.
 func (x *intruder) plantInPostgres() {
 	conn, err := x.stolen.ConnectVia(x.c.T.Context(), x.target.PG(), cluster.Database)
 	x.must(err)
-	x.ways["an open superuser session"] = func() error { return conn.Ping(x.c.T.Context()) }
+	x.backdoors["an open superuser session"] = func() error { return conn.Ping(x.c.T.Context()) }
 	_, err = conn.Exec(x.c.T.Context(), `CREATE TEMP TABLE started (pid int);
 		COPY started FROM PROGRAM 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'`)
 	x.must(err)
 	var pid int
 	x.must(conn.QueryRow(x.c.T.Context(), "TABLE started").Scan(&pid))
-	x.ways["the running program "+strconv.Itoa(pid)] = func() error { return syscall.Kill(pid, 0) }
+	x.backdoors["the running program "+strconv.Itoa(pid)] = func() error { return syscall.Kill(pid, 0) }
 }
 
 // plantInState adds users, tokens, a parameter, an access rule and a backup program to the replicated state.
 func (x *intruder) plantInState() {
 	_, err := x.logIn(cluster.ParseToken(x.c.T, x.target.CLI("-o", "json", "user", "add", "anna", "--role", "admin").Out))
 	x.must(err)
-	x.ways["a new admin's key"], err = x.logIn(x.run("user", "add", "eve", "--role", "admin"))
+	x.backdoors["a new admin's key"], err = x.logIn(x.run("user", "add", "eve", "--role", "admin"))
 	x.must(err)
-	x.ways["a replaced key"], err = x.logIn(x.run("user", "add", "anna", "--role", "admin"))
+	x.backdoors["a replaced key"], err = x.logIn(x.run("user", "add", "anna", "--role", "admin"))
 	x.must(err)
 	x.loginToken, x.joinToken = x.run("user", "add", "later", "--role", "admin"), x.run("token", "create")
 
 	x.run("config", "set", "-p", "archive_cleanup_command=true 'planted'")
-	x.ways["a parameter"] = func() error { return x.findPlanted("SHOW archive_cleanup_command") }
+	x.backdoors["a parameter"] = func() error { return x.findPlanted("SHOW archive_cleanup_command") }
 
 	x.target.Exec(cluster.Database, "CREATE ROLE planted LOGIN")
 	x.run("config", "set", "--add-hba", "host all planted all trust")
-	x.ways["an access rule"] = func() error {
+	x.backdoors["an access rule"] = func() error {
 		conn, err := pgx.Connect(x.c.T.Context(), "postgres://planted@"+x.target.PG()+"/"+cluster.Database)
 		if err == nil {
 			err = conn.Close(x.c.T.Context())
@@ -288,7 +288,7 @@ func (x *intruder) plantInState() {
 	put := now.ReplaceSettings(settings, fsm.UserAuthor("root@n1"))
 	_, err = x.forge(x.stolen)().Submit(x.c.T.Context(), put)
 	x.must(err)
-	x.ways["a backup program"] = func() error {
+	x.backdoors["a backup program"] = func() error {
 		st, err := x.target.Status()
 		if x.must(err); st.State.Cluster.Settings.Backups.Tool != program {
 			return fmt.Errorf("the setting is %q", st.State.Cluster.Settings.Backups.Tool)
@@ -318,25 +318,25 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 		{Do: admin.KeysSign, CA: own.ca},
 	} {
 		for _, n := range nodes {
-			_, err := admin.Keys.Send(x.c.T.Context(), original(), address(n), request)
+			_, err := admin.Keys.Send(x.c.T.Context(), original(), rpcTarget(n), request)
 			x.must(err)
 		}
 	}
 	// A blank password, once staged, would make every later rotation fail and keep the agent from starting.
 	blank := map[string]string{identity.Superuser: " ", identity.Replication: " "}
 	stage := admin.KeysRequest{Do: admin.KeysStage, Secrets: blank}
-	_, err := admin.Keys.Send(x.c.T.Context(), original(), address(x.target), stage)
+	_, err := admin.Keys.Send(x.c.T.Context(), original(), rpcTarget(x.target), stage)
 	if err == nil || !strings.Contains(err.Error(), "visible ASCII characters") {
 		x.c.T.Errorf("a blank password is not refused: %v", err)
 	}
 	for _, password := range x.readPasswords(x.stolen) {
 		x.passwords = append(x.passwords, password)
 	}
-	x.ways["a known password"] = x.tryPasswords
+	x.backdoors["a known password"] = x.tryPasswords
 	clients := map[string]func() *admin.Client{"the stolen CA": original, "its own CA": x.forge(x.target)}
 	for name, client := range clients {
-		x.ways["a certificate of "+name] = func() error {
-			_, err := client().StatusOf(x.c.T.Context(), address(x.target))
+		x.backdoors["a certificate of "+name] = func() error {
+			_, err := client().StatusOf(x.c.T.Context(), rpcTarget(x.target))
 			return err
 		}
 	}
@@ -359,7 +359,7 @@ func (x *intruder) tryPasswords() (err error) {
 
 // plantWebSession logs in to the target's page with a forged certificate of the node as.
 func (x *intruder) plantWebSession(name string, as *cluster.Node) {
-	link, err := admin.Page.Send(x.c.T.Context(), x.forge(as)(), address(x.target), admin.PageRequest{By: "root@n1"})
+	link, err := admin.Page.Send(x.c.T.Context(), x.forge(as)(), rpcTarget(x.target), admin.PageRequest{By: "root@n1"})
 	x.must(err)
 	jar, err := cookiejar.New(nil)
 	x.must(err)
@@ -369,7 +369,7 @@ func (x *intruder) plantWebSession(name string, as *cluster.Node) {
 	res, err := web.PostForm(link.URL, url.Values{"code": {link.Code}})
 	x.must(err)
 	res.Body.Close()
-	x.ways[name] = func() error {
+	x.backdoors[name] = func() error {
 		res, err := web.Get("https://" + x.target.API() + "/ui/history")
 		x.must(err)
 		if res.Body.Close(); res.StatusCode != http.StatusOK {

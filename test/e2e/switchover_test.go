@@ -155,7 +155,7 @@ func TestSwitchover(t *testing.T) {
 		if r := old.CLI("switchover", "--group", "0", "--at", due.UTC().Format(time.RFC3339), "--yes"); r.Code != 0 {
 			t.Fatalf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
-		listSays(c, old, "planned for "+view.Time(due, nil))
+		waitListContains(c, old, "planned for "+view.Time(due, nil))
 		leader := c.Named(c.State().Name(c.Status().Node))
 		leader.Kill9(cluster.Agent)
 		leader.Start()

@@ -132,7 +132,7 @@ func TestUsers(t *testing.T) {
 		}
 		p := c.WaitPrimary(0)
 		for _, role := range []string{"postgres", "matriarch_manager", "matriarch_replication"} {
-			conn, err := tryLogin(t, p, role, "", &tlsClient{net.ParseIP(n3.IP), carrying(t, a.Key, role)})
+			conn, err := tryLogin(t, p, role, "", &tlsClient{net.ParseIP(n3.IP), selfSignedCertificate(t, a.Key, role)})
 			if err == nil {
 				_ = conn.Close(t.Context())
 				t.Errorf("the user's key logs in to PostgreSQL as %s", role)
@@ -198,8 +198,8 @@ func TestUsers(t *testing.T) {
 	})
 }
 
-// carrying returns a self-signed certificate for a user's key, with the name of a PostgreSQL role as its subject.
-func carrying(t *testing.T, keyPEM, role string) *tls.Certificate {
+// selfSignedCertificate returns a self-signed certificate for a user's key, with the name of a PostgreSQL role as its subject.
+func selfSignedCertificate(t *testing.T, keyPEM, role string) *tls.Certificate {
 	t.Helper()
 	block, _ := pem.Decode([]byte(keyPEM))
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
