@@ -46,7 +46,7 @@ func TestLegacyRunning(t *testing.T) {
 	c.WaitPrimary(0)
 	epoch := c.GroupState(0).Epoch
 	c.Eventually("list says what adoption means", func() error {
-		if err := checkListOutput(t, l.Node, "weak fence", true); err != nil {
+		if err := checkListOutput(t, l.Node, "weak fencing", true); err != nil {
 			return err
 		}
 		return checkListOutput(t, l.Node, "restart pending", true)
