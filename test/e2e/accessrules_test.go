@@ -47,7 +47,7 @@ func TestAccessRules(t *testing.T) {
 	followRunbook(c, "access-rules", func(t *testing.T, o *operator) {
 		const trust = "host all all 127.0.0.0/8 trust"
 		if r := n1.CLI("config", "set", "--add-hba", trust); r.Code == 0 || !strings.Contains(r.Out+r.Err, "proxy") {
-			t.Fatalf("the line was set without a question: %+v", r)
+			t.Fatalf("the access rule was set without confirmation: %+v", r)
 		}
 		mustRun(t, n1, "config", "set", "--add-hba", trust, "--yes")
 		o.waitProblem("proxy-exposes-trust")

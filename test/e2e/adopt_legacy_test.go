@@ -26,8 +26,9 @@ func checkListOutput(t *testing.T, n *cluster.Node, word string, want bool) erro
 	return nil
 }
 
-// TestLegacyRunning takes a server over while its application works, gives it a standby, and then loses it.
-func TestLegacyRunning(t *testing.T) {
+// TestAdoptRunningServer adopts a server while its application is writing, adds a standby, and then fails over to that
+// standby.
+func TestAdoptRunningServer(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1")
@@ -45,7 +46,7 @@ func TestLegacyRunning(t *testing.T) {
 	l.Start()
 	c.WaitPrimary(0)
 	epoch := c.GroupState(0).Epoch
-	c.Eventually("list says what adoption means", func() error {
+	c.Eventually("list reports the weak fence and the pending restart", func() error {
 		if err := checkListOutput(t, l.Node, "weak fencing", true); err != nil {
 			return err
 		}
@@ -64,10 +65,10 @@ func TestLegacyRunning(t *testing.T) {
 	if inTime {
 		w.wantNoFailures("agent restarted")
 	} else {
-		t.Log("the agent was away for too long on this machine: whether anybody notices is not judged")
+		t.Log("the agent was down for too long on this machine; skipping the check for failed writes")
 	}
 
-	c.Eventually("the cluster takes n2", func() error {
+	c.Eventually("n2 joins the cluster", func() error {
 		if r := n2.JoinOnly(c.Token, l.Peer()); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 		}
@@ -80,26 +81,28 @@ func TestLegacyRunning(t *testing.T) {
 		w.wantNoFailures("standby cloned and synchronous")
 	}
 	if got := l.PID(cluster.Postmaster); inTime && (got != postmaster || c.GroupState(0).Epoch != epoch) {
-		t.Errorf("postmaster %d, epoch %s: it should still be %d under %s", got, c.GroupState(0).Epoch, postmaster, epoch)
+		t.Errorf("postmaster %d, epoch %s: it should still be %d under %s", got, c.GroupState(0).Epoch, postmaster,
+			epoch)
 	}
 	if l.psql("shop", "SELECT count(*) FROM orders WHERE n = 0") != "1" {
-		t.Error("the owner's own access is gone")
+		t.Error("the original owner can no longer read the data")
 	}
 
 	_, at := killPostmasterUntilFailover(c, l.Node)
 	w.waitOrder()
-	logDuration(t, "handing over", time.Since(at))
+	logDuration(t, "the failover", time.Since(at))
 	c.WaitHealthy()
 	waitSameTimeline(t, c)
-	c.Eventually("list says nothing of a weak fence", func() error { return checkListOutput(t, n2, "weak", false) })
+	c.Eventually("list no longer reports a weak fence", func() error { return checkListOutput(t, n2, "weak", false) })
 	if now, err := os.ReadFile(filepath.Join(l.DataDir(), "pg_hba.conf")); err != nil || string(now) != string(hba) {
-		t.Errorf("its pg_hba.conf is not as it was (%v):\n%s", err, now)
+		t.Errorf("the original pg_hba.conf was changed (%v):\n%s", err, now)
 	}
 	w.check()
 }
 
-// TestLegacyRunningSentinelKilled: the watcher of an adopted server dies; what it could no longer fence is restarted.
-func TestLegacyRunningSentinelKilled(t *testing.T) {
+// TestAdoptedServerRestartsWithoutSentinel kills the sentinel of an adopted server. The server can then no longer be
+// fenced, so it must be restarted.
+func TestAdoptedServerRestartsWithoutSentinel(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
@@ -112,7 +115,7 @@ func TestLegacyRunningSentinelKilled(t *testing.T) {
 	w.wantNoFailures("adopted")
 	postmaster, epoch := l.PID(cluster.Postmaster), c.GroupState(0).Epoch
 	l.Kill9(cluster.Sentinel)
-	c.WaitState("another epoch is open", func(st view.Status) error {
+	c.WaitState("a primary accepts writes in another epoch", func(st view.Status) error {
 		if g := st.State.Groups[0]; !g.IsOpen() || g.Epoch == epoch {
 			return fmt.Errorf("epoch %s", g.Epoch)
 		}
@@ -125,8 +128,9 @@ func TestLegacyRunningSentinelKilled(t *testing.T) {
 	w.check()
 }
 
-// TestLegacyStopped takes a directory over that was shut down, or left by a crash, and lets its clients in as before.
-func TestLegacyStopped(t *testing.T) {
+// TestAdoptStoppedServer adopts a data directory after a clean shutdown and after a crash, and checks that the existing
+// clients can still connect.
+func TestAdoptStoppedServer(t *testing.T) {
 	soak.Only(t)
 	for name, sig := range map[string]syscall.Signal{"clean": syscall.SIGINT, "crashed": syscall.SIGKILL} {
 		t.Run(name, func(t *testing.T) {
@@ -142,19 +146,22 @@ func TestLegacyStopped(t *testing.T) {
 			c.WaitPrimary(0)
 			w.waitOrder()
 			if inode(t, l.DataDir()) != before {
-				t.Error("it is not the same directory any more")
+				t.Error("the data directory was replaced")
 			}
-			if got := l.run("psql", "-X", "-A", "-t", "-h", l.sock, "-p", "6432", "-d", "shop", "-U", "auditor", "-c", "SELECT n FROM orders WHERE n = 0"); got != "0" {
-				t.Errorf("the auditor, whom a line trusts over the socket, sees %q", got)
+			got := l.run("psql", "-X", "-A", "-t", "-h", l.sock, "-p", "6432", "-d", "shop", "-U", "auditor",
+				"-c", "SELECT n FROM orders WHERE n = 0")
+			if got != "0" {
+				t.Errorf("the auditor, who has a trust rule for the socket, reads %q", got)
 			}
-			c.Eventually("the cluster's database is made beside the old ones", func() error {
-				if got := l.psql("postgres", "SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database WHERE NOT datistemplate"); got != "app postgres shop" {
+			c.Eventually("the cluster's database is created next to the existing ones", func() error {
+				const sql = "SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database WHERE NOT datistemplate"
+				if got := l.psql("postgres", sql); got != "app postgres shop" {
 					return fmt.Errorf("databases: %s", got)
 				}
 				return nil
 			})
 			if got := l.psql("postgres", "SHOW max_connections"); got != "50" {
-				t.Errorf("max_connections is %s, the owner had 50", got)
+				t.Errorf("max_connections is %s, want the original value 50", got)
 			}
 			if st := c.Status().State.Groups[0]; len(st.Grants) == 0 || st.Grants[len(st.Grants)-1].Timeline != 2 {
 				t.Errorf("grants: %+v, want a promotion to timeline 2", st.Grants)
@@ -164,8 +171,9 @@ func TestLegacyStopped(t *testing.T) {
 	}
 }
 
-// TestLegacyRefused: what cannot be adopted, and data that belongs elsewhere, is refused in words, and nothing is changed.
-func TestLegacyRefused(t *testing.T) {
+// TestAdoptRefusals checks that a server that cannot be adopted, and data of another cluster, are refused with an
+// explanation and without any change.
+func TestAdoptRefusals(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1")

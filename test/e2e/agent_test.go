@@ -10,28 +10,29 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// exclusive: the old primary took its last write before the new one took its first.
+// wantNoWriteOverlap checks that the old primary accepted its last write before the new primary accepted its first.
 func wantNoWriteOverlap(t *testing.T, w *cluster.Writer, s *cluster.LocalWriter, next *cluster.Node, at time.Time) {
 	t.Helper()
 	last := s.WaitEnd()
-	logDuration(t, "the old primary went on writing, which", last.Sub(at))
+	logDuration(t, "stopping writes on the old primary", last.Sub(at))
 	w.WaitAck()
 	first, ok := w.FirstOn(next, at)
 	switch {
 	case !ok:
 		t.Errorf("no write on %s", next.Name)
 	case !first.After(last):
-		t.Errorf("two primaries: the old one took a write %s after %s did", last.Sub(first), next.Name)
+		t.Errorf("two primaries: the old one accepted a write %s after %s did", last.Sub(first), next.Name)
 	}
 	gap, _ := w.Gap(at)
-	logDuration(t, "the group without a primary", gap)
+	logDuration(t, "the write outage", gap)
 }
 
-// TestAgent kills and freezes agents and sentinels of a primary.
-func TestAgent(t *testing.T) {
+// TestAgentAndSentinelFailures kills and freezes the agent and the sentinel of a primary.
+func TestAgentAndSentinelFailures(t *testing.T) {
 	soak.Only(t)
 	c, _ := startThreeNodes(t)
-	// Revoked early, the old primary may still commit locally until its lease ends: TestEarlyFailover is about that.
+	// After an early failover, the old primary may still commit locally until its lease expires. TestEarlyFailover
+	// covers early failovers.
 	mustRun(t, c.Nodes[0], "config", "set", "--group", "0", "early_failover=false")
 	w := c.Write(0)
 
@@ -45,7 +46,7 @@ func TestAgent(t *testing.T) {
 		c.WaitHealthy()
 		w.WaitAck()
 		if !inTime {
-			t.Logf("the agent was not back in time on this machine: whether anybody notices is not judged")
+			t.Logf("the agent was down for too long on this machine; skipping the check for a restart")
 			return
 		}
 		if got := p.PID(cluster.Postmaster); got != postmaster {
@@ -58,7 +59,8 @@ func TestAgent(t *testing.T) {
 		logDuration(t, "the longest pause of a client", gap)
 	})
 
-	// First of those that move the primary: while its agent lives, a group changes hands once in a while only.
+	// This must be the first subtest that moves the primary, because failovers are rate-limited while the primary's
+	// agent is alive.
 	c.Run("sentinel frozen", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := p.WriteLocally()
@@ -72,17 +74,17 @@ func TestAgent(t *testing.T) {
 		}
 	})
 
-	c.Run("killed for good", func(t *testing.T) {
+	c.Run("killed permanently", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := p.WriteLocally()
 		at := p.Kill9(cluster.Agent)
 		next := c.WaitPrimary(0, p)
 		wantNoWriteOverlap(t, w, s, next, at)
 		waitPostgresExit(c, p)
-		c.Eventually("the sentinel says that it fenced", func() error {
+		c.Eventually("the sentinel reports that it has fenced PostgreSQL", func() error {
 			st, err := p.SentinelStatus()
 			if err == nil && (st.LastExit == nil || !st.LastExit.Fenced) {
-				err = fmt.Errorf("it says %+v", st.LastExit)
+				err = fmt.Errorf("last exit: %+v", st.LastExit)
 			}
 			return err
 		})
@@ -107,7 +109,7 @@ func TestAgent(t *testing.T) {
 	w.Check()
 }
 
-// waitPostgresExit waits until no process of PostgreSQL is left on a node.
+// waitPostgresExit waits until no PostgreSQL process is left on a node.
 func waitPostgresExit(c *cluster.Cluster, n *cluster.Node) {
 	c.T.Helper()
 	c.Eventually("PostgreSQL on "+n.Name+" has ended", func() error {
@@ -118,7 +120,7 @@ func waitPostgresExit(c *cluster.Cluster, n *cluster.Node) {
 	})
 }
 
-// heard: the leader has had a keepalive of the node in the last second.
+// checkRecentKeepalive returns an error unless the leader has received a keepalive from the node in the last second.
 func checkRecentKeepalive(st view.Status, n *cluster.Node) error {
 	if ago, ok := st.SinceKeepalive[n.ID()]; !ok || ago > time.Second {
 		return errNoKeepalive
@@ -126,12 +128,12 @@ func checkRecentKeepalive(st view.Status, n *cluster.Node) error {
 	return nil
 }
 
-// TestUpgrade replaces the program under a running cluster.
+// TestUpgrade replaces the Matriarch binary on each node of a running cluster.
 func TestUpgrade(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	const (
 		version = "v1.0.1-test"
-		absence = 1500 * time.Millisecond // of the primary's agent; the sentinel waits for about 3.5 s
+		absence = 1500 * time.Millisecond // downtime of the primary's agent; the sentinel waits for about 3.5 s
 	)
 	bin := cluster.Build(t, version)
 	w := c.Write(0)
@@ -174,7 +176,7 @@ func TestUpgrade(t *testing.T) {
 		gap, _ := w.Gap(at)
 		logDuration(t, "the longest pause of a client", gap)
 	} else {
-		t.Logf("%s was away for too long on this machine: whether anybody notices is not judged", p.Name)
+		t.Logf("%s was down for too long on this machine; skipping the check for a failover", p.Name)
 	}
 	w.Check()
 }

@@ -19,7 +19,8 @@ import (
 	"matriarch/transport"
 )
 
-// TestArbiter: two hosts with a database and one that only votes survive the loss of each, and the third has nothing worth stealing.
+// TestArbiter checks that a cluster of two database nodes and an arbiter survives the loss of any one node, and that
+// the arbiter stores none of the database nodes' secrets.
 func TestArbiter(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
@@ -29,20 +30,28 @@ func TestArbiter(t *testing.T) {
 	c.WaitHealthy()
 	w := c.Write(0)
 
-	c.Run("it votes, and has no secret", func(t *testing.T) {
+	c.Run("votes and has no secrets", func(t *testing.T) {
 		wantNoSecrets(t, third, n1)
-		for verb, says := range map[string]string{"list": "Arbiter", "status third": "Arbiter, running", "topology": "third  arbiter, running"} {
-			if r := third.CLI(strings.Fields(verb)...); r.Code != 0 || !strings.Contains(r.Out, says) {
-				t.Errorf("%s: exit %d, no %q in\n%s%s", verb, r.Code, says, r.Out, r.Err)
+		wantOutputs := map[string]string{
+			"list":         "Arbiter",
+			"status third": "Arbiter, running",
+			"topology":     "third  arbiter, running",
+		}
+		for command, want := range wantOutputs {
+			if r := third.CLI(strings.Fields(command)...); r.Code != 0 || !strings.Contains(r.Out, want) {
+				t.Errorf("%s: exit %d, no %q in\n%s%s", command, r.Code, want, r.Out, r.Err)
 			}
 		}
-		for _, verb := range []string{"recover --confirm third", "snapshot save " + filepath.Join(c.Dir, "snapshot"), "psql", "uninstall"} {
-			if r := third.CLI(strings.Fields(verb)...); r.Code == 0 || !strings.Contains(r.Err, "this host is an arbiter") {
-				t.Errorf("%s: exit %d %s%s", verb, r.Code, r.Out, r.Err)
+		snapshot := filepath.Join(c.Dir, "snapshot")
+		for _, command := range []string{"recover --confirm third", "snapshot save " + snapshot, "psql", "uninstall"} {
+			r := third.CLI(strings.Fields(command)...)
+			if r.Code == 0 || !strings.Contains(r.Err, "this host is an arbiter") {
+				t.Errorf("%s: exit %d %s%s", command, r.Code, r.Out, r.Err)
 			}
 		}
-		if _, err := requestPasswords(t, third, n1); err == nil || !strings.Contains(err.Error(), "an arbiter may not") {
-			t.Errorf("it was given the passwords: %v", err)
+		if _, err := requestPasswords(t, third, n1); err == nil ||
+			!strings.Contains(err.Error(), "an arbiter may not") {
+			t.Errorf("the arbiter's request for the passwords was not refused: %v", err)
 		}
 		waitAPIResponse(c, third, "/cluster", `"role":"arbiter"`)
 		waitAPIResponse(c, third, "/metrics", "matriarch_arbiter{")
@@ -51,7 +60,8 @@ func TestArbiter(t *testing.T) {
 	for _, lost := range []string{"arbiter", "standby", "primary"} {
 		c.Run("without the "+lost, func(t *testing.T) {
 			p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-			victim := map[string]*cluster.Node{"arbiter": third, "standby": others(c.Nodes, p, third)[0], "primary": p}[lost]
+			standby := others(c.Nodes, p, third)[0]
+			victim := map[string]*cluster.Node{"arbiter": third, "standby": standby, "primary": p}[lost]
 			victim.PowerOff()
 			if lost == "primary" {
 				c.WaitPrimary(0, p)
@@ -63,9 +73,9 @@ func TestArbiter(t *testing.T) {
 				t.Errorf("the primary changed: epoch %s, then %s", epoch, e)
 			}
 			if l := c.Leader(); l == third {
-				c.WaitState("the arbiter hands leadership on", func(st view.Status) error {
+				c.WaitState("the arbiter transfers Raft leadership", func(st view.Status) error {
 					if st.Node == third.ID() {
-						return errors.New("it leads")
+						return errors.New("the arbiter is still the leader")
 					}
 					return nil
 				})
@@ -75,18 +85,18 @@ func TestArbiter(t *testing.T) {
 		})
 	}
 
-	c.Run("another CA", func(t *testing.T) {
+	c.Run("CA rotation", func(t *testing.T) {
 		if r := third.CLI("ca", "rotate", "--yes"); r.Code == 0 || !strings.Contains(r.Err, "an arbiter may not") {
 			t.Errorf("from the arbiter: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		before := trustedCAs(t, third)
-		for _, verb := range []string{"ca rotate --yes", "certificates renew", "password rotate --yes"} {
-			if r := n1.CLI(strings.Fields(verb)...); r.Code != 0 {
-				t.Fatalf("%s: exit %d %s%s", verb, r.Code, r.Out, r.Err)
+		for _, command := range []string{"ca rotate --yes", "certificates renew", "password rotate --yes"} {
+			if r := n1.CLI(strings.Fields(command)...); r.Code != 0 {
+				t.Fatalf("%s: exit %d %s%s", command, r.Code, r.Out, r.Err)
 			}
 		}
 		if now := trustedCAs(t, third); slices.Equal(now, before) || !slices.Equal(now, trustedCAs(t, n2)) {
-			t.Errorf("it trusts %v, %s trusts %v", now, n2.Name, trustedCAs(t, n2))
+			t.Errorf("the arbiter trusts %v, %s trusts %v", now, n2.Name, trustedCAs(t, n2))
 		}
 		wantNoSecrets(t, third, n1)
 		third.Stop()
@@ -95,12 +105,12 @@ func TestArbiter(t *testing.T) {
 		w.WaitAck()
 	})
 
-	c.Run("it leaves", func(t *testing.T) {
+	c.Run("leaves the cluster", func(t *testing.T) {
 		if r := third.CLI("leave", "--yes"); r.Code != 0 {
 			t.Fatalf("exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		if code := third.WaitExit(); code != 0 {
-			t.Errorf("it ended with code %d", code)
+			t.Errorf("the arbiter exited with code %d", code)
 		}
 		c.WaitState("one voter is left", func(st view.Status) error {
 			if f := view.NewCluster(st); len(f.Raft.Voters) != 1 || len(f.Members) != 2 {
@@ -113,7 +123,7 @@ func TestArbiter(t *testing.T) {
 	w.Check()
 }
 
-// wantNoSecrets searches an arbiter's disk for what a server has in its folders of keys and secrets.
+// wantNoSecrets checks that the arbiter's files contain none of the keys and secrets of a database node.
 func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 	t.Helper()
 	dir := identity.Dir(server.Dir)
@@ -138,16 +148,16 @@ func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 		}
 		for name, s := range secrets {
 			if strings.Contains(string(b), s) {
-				t.Errorf("%s holds the secret %s", file, name)
+				t.Errorf("%s contains the secret %s", file, name)
 			}
 		}
 	}
 	if n := len(arbiter.Processes()); n != 1 {
-		t.Errorf("it runs %d processes: %v", n, arbiter.Processes())
+		t.Errorf("the arbiter runs %d processes: %v", n, arbiter.Processes())
 	}
 }
 
-// requestPasswords asks a server for the passwords with an arbiter's certificate.
+// requestPasswords asks a database node for the passwords, using the arbiter's certificate.
 func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAnswer, error) {
 	t.Helper()
 	dir := identity.Dir(arbiter.Dir)
@@ -163,5 +173,6 @@ func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAn
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	return admin.Keys.Send(ctx, cl, fsm.Node{ID: server.ID(), Name: server.Name, Peer: server.Peer()}, admin.KeysRequest{Do: admin.KeysExport})
+	peer := fsm.Node{ID: server.ID(), Name: server.Name, Peer: server.Peer()}
+	return admin.Keys.Send(ctx, cl, peer, admin.KeysRequest{Do: admin.KeysExport})
 }

@@ -24,7 +24,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// threeWithBackup is a group of three with its first backup.
+// threeWithBackup starts a group of three nodes and waits for its first backup.
 func threeWithBackup(t *testing.T) (c *cluster.Cluster, primary *cluster.Node) {
 	t.Helper()
 	needsPgBackRest(t)
@@ -34,7 +34,7 @@ func threeWithBackup(t *testing.T) (c *cluster.Cluster, primary *cluster.Node) {
 	return c, c.WaitPrimary(0)
 }
 
-// archivedInState writes a segment, and waits until the state says that the archive has it.
+// archivedInState writes a WAL segment, and waits until the cluster state records it as archived.
 func archivedInState(c *cluster.Cluster) (name string, f fsm.WALFile) {
 	c.T.Helper()
 	c.WaitPrimary(0).Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', 'x')")
@@ -52,10 +52,11 @@ func archivedInState(c *cluster.Cluster) (name string, f fsm.WALFile) {
 	return name, f
 }
 
-// storedSegment is the file of a segment of group 0 in the repository.
+// storedSegment returns the path of a WAL segment of group 0 in the repository.
 func storedSegment(c *cluster.Cluster, name string) string {
 	c.T.Helper()
-	files, _ := filepath.Glob(filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0), "*", "*", name+"-*"))
+	archive := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0))
+	files, _ := filepath.Glob(filepath.Join(archive, "*", "*", name+"-*"))
 	if len(files) != 1 {
 		c.T.Fatalf("find %s: %v", name, files)
 	}
@@ -99,14 +100,15 @@ func TestMissingSegment(t *testing.T) {
 	waitGauge(c, missing, 1)
 	waitGauge(c, "matriarch_group_backup_age_seconds", math.Inf(1))
 
-	steps.run(p, example, name, "matriarch-67bcb861-0", c.State().RepositoryName(0), "/var/lib/matriarch/pgdata", p.DataDir())
+	steps.run(p, example, name, "matriarch-67bcb861-0", c.State().RepositoryName(0), "/var/lib/matriarch/pgdata",
+		p.DataDir())
 	says("recoverable from")
 	waitGauge(c, missing, 0)
 
 	p.Exec(cluster.Database, "CREATE TABLE accounts AS SELECT n FROM generate_series(1, 1000) n")
 	before := deleteAccounts(t, p)
 	archiveCurrentSegment(c)
-	name = lose() // for good, and no one runs backup verify
+	name = lose() // This segment is lost permanently, and backup verify is not run.
 	if r := p.CLI("backup", "test"); r.Code == 0 || !strings.Contains(r.Err, name) {
 		t.Errorf("a restore test without %s: %+v", name, r)
 	}
@@ -118,21 +120,24 @@ func TestMissingSegment(t *testing.T) {
 
 	mustRun(t, p, "restore", "--to", before, "--yes")
 	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM accounts", 1000)
-	waitGauge(c, missing, 0) // the gap is in a history that was left
+	waitGauge(c, missing, 0) // The gap is in a history that the restore has abandoned.
 	if strings.Contains(p.Log(), `"msg":"backup failed"`) {
-		t.Error("a backup failed, or was begun twice")
+		t.Error("a backup failed, or was started twice")
 	}
 }
 
-// TestDamagedSegment: what backup verify finds counts in list until it is repaired, also in a segment that the state does not call archived yet.
-// A restore that ends at a gap names the last time that it can reach.
+// TestDamagedSegment checks that list reports a defect found by backup verify until it is repaired, even in a segment
+// that the cluster state does not yet record as archived. It also checks that a restore that stops at a gap reports the
+// latest time that it can reach.
 func TestDamagedSegment(t *testing.T) {
 	soak.Only(t)
 	c, p, _ := backedUpAlone(t)
 	says := func(text string) { c.Eventually(text, func() error { return checkListOutput(t, p, text, true) }) }
 	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'archive_timeout'", 60)
-	runWithRetry(c, p, "config", "set", "-p", "archive_timeout=0") // the test says which segment has which row
-	waitQueryResult(c, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", c.GroupState(0).Backups.Catalog[0].Ended.Unix()+1), 1)
+	// The test controls which segment contains which row.
+	runWithRetry(c, p, "config", "set", "-p", "archive_timeout=0")
+	backupEnd := c.GroupState(0).Backups.Catalog[0].Ended.Unix()
+	waitQueryResult(c, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", backupEnd+1), 1)
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	archiveNow(c, p)
 	p.Exec("app", "INSERT INTO kept VALUES (4)")
@@ -163,7 +168,7 @@ func TestDamagedSegment(t *testing.T) {
 	mustRun(t, p, "restore", "--to", last, "--yes")
 	wantNumber(t, p, "SELECT sum(n) FROM kept", 3)
 
-	for range 3 { // the state is not always behind
+	for range 3 { // Repeat, because the cluster state does not always lag behind the archive.
 		name = archiveNow(c, p)
 		removeSegment(c, name)
 		if r := p.CLI("backup", "verify"); r.Code == 0 || !strings.Contains(r.Out, name) {
@@ -172,7 +177,8 @@ func TestDamagedSegment(t *testing.T) {
 	}
 }
 
-// TestArchiveAheadOfStandbys: a primary archives WAL that no standby has, and dies. Neither its successor nor a restore replays that.
+// TestArchiveAheadOfStandbys kills a primary that has archived WAL that no standby has received. Neither the new
+// primary nor a restore may replay that WAL.
 func TestArchiveAheadOfStandbys(t *testing.T) {
 	soak.Only(t)
 	c, old := threeWithBackup(t)
@@ -202,7 +208,8 @@ func TestArchiveAheadOfStandbys(t *testing.T) {
 	wantNumber(t, c.WaitPrimary(0), sum, 5)
 }
 
-// TestForeignHistory: a copy is promoted, and archives into production's repository. No restart, clone, failover or restore follows it.
+// TestForeignHistory promotes a restored copy that archives into the production repository. No restart, clone, failover
+// or restore may follow the copy's timeline.
 func TestForeignHistory(t *testing.T) {
 	soak.Only(t)
 	c, p := threeWithBackup(t)
@@ -212,14 +219,15 @@ func TestForeignHistory(t *testing.T) {
 	foreign := own.Timeline + 1
 	p.Exec(cluster.Database, "INSERT INTO marks VALUES (4)")
 	writeSegments(p, 1)
-	mustRun(t, p, "backup", "create") // which the newest timeline in the archive does not descend from
-	c.Eventually("list names it", func() error {
+	mustRun(t, p, "backup", "create") // The newest timeline in the archive does not descend from this backup.
+	c.Eventually("list reports the foreign timeline", func() error {
 		return checkListOutput(t, p, fmt.Sprintf("has written timeline %d", foreign), true)
 	})
 	waitGauge(c, "matriarch_group_archive_foreign_timelines", 1)
-	wantRefusal(t, cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)), fmt.Sprint("--timeline 0=", own.Timeline))
+	wantRefusal(t, cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)),
+		fmt.Sprint("--timeline 0=", own.Timeline))
 	mustRun(t, p, "backup", "test")
-	ours := func() {
+	wantOwnHistory := func() {
 		t.Helper()
 		c.WaitHealthy()
 		for _, n := range c.Nodes {
@@ -235,24 +243,25 @@ func TestForeignHistory(t *testing.T) {
 	standbys[0].Start()
 	c.WaitHealthy()
 	mustRun(t, p, "reinit", standbys[1].Name, "--yes")
-	ours()
+	wantOwnHistory()
 	failOver(c, 0)
-	ours()
+	wantOwnHistory()
 
 	promoteCopy(t, c, "INSERT INTO marks VALUES (8)")
 	mustRun(t, p, "backup", "verify")
 	foreign += 2
 	switchOver(c, p, "--yes")
-	ours()
+	wantOwnHistory()
 
 	promoteCopy(t, c, "INSERT INTO marks VALUES (16)")
 	foreign += 2
 	dropSetAside(c)
 	mustRun(t, p, "restore", "--to", "latest", "--yes")
-	ours()
+	wantOwnHistory()
 }
 
-// promoteCopy restores the newest backup by hand, runs a statement there, and lets the copy archive it.
+// promoteCopy restores the newest backup without Matriarch, runs a statement on the copy, and lets the copy archive its
+// WAL.
 func promoteCopy(t *testing.T, c *cluster.Cluster, sql string) {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
@@ -265,20 +274,22 @@ func promoteCopy(t *testing.T, c *cluster.Cluster, sql string) {
 		tool="pgbackrest --stanza=$1 --pg1-path=$d/data"
 		$tool restore
 		echo 'local all all trust' >hba
-		printf '%s\n' "hba_file='$d/hba'" "ident_file='/dev/null'" "listen_addresses=''" "unix_socket_directories='$d'" hot_standby=off archive_mode=on \
+		printf '%s\n' "hba_file='$d/hba'" "ident_file='/dev/null'" "listen_addresses=''" \
+			"unix_socket_directories='$d'" hot_standby=off archive_mode=on \
 			"archive_command='$tool archive-push %p'" >data/postgresql.conf
 		pg_ctl start -D data -l log -t 600
 		until pg_isready -q -h $d; do pg_ctl status -D data >/dev/null; sleep 0.2; done
 		psql -h $d -U postgres -v ON_ERROR_STOP=1 -c "$3" -c 'SELECT pg_switch_wal()' "$2"
 		pg_ctl stop -D data -t 600`, "sh", c.State().RepositoryName(0), cluster.Database, sql)
-	cmd.Dir, cmd.SysProcAttr, cmd.Env = "/", cluster.AsPostgres(t), append(os.Environ(), "PATH="+tools.Dir+":"+os.Getenv("PATH"))
+	cmd.Dir, cmd.SysProcAttr = "/", cluster.AsPostgres(t)
+	cmd.Env = append(os.Environ(), "PATH="+tools.Dir+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("promote a copy: %v\n%s", err, out)
 	}
 }
 
-// TestFrozenArchive: the archive's file system stands still, so that the command which writes there cannot even be killed. Primaries give their
-// lease back and are replaced all the same, and afterwards no segment is missing.
+// TestFrozenArchive freezes the file system of the WAL archive, so that archive_command cannot even be killed.
+// Primaries must still release their lease and be replaced, and afterwards no segment may be missing.
 func TestFrozenArchive(t *testing.T) {
 	soak.Only(t)
 	if _, err := exec.LookPath("fsfreeze"); err != nil || os.Geteuid() != 0 {
@@ -286,7 +297,8 @@ func TestFrozenArchive(t *testing.T) {
 	}
 	c, _ := startThreeNodes(t)
 	dir := filepath.Join(c.Dir, "archive")
-	walDisk{t, dir}.sh(fmt.Sprintf("truncate -s 600M %[1]s.img; mkfs.ext4 -q %[1]s.img; mkdir %[1]s; mount -o loop %[1]s.img %[1]s", dir))
+	const mount = "truncate -s 600M %[1]s.img; mkfs.ext4 -q %[1]s.img; mkdir %[1]s; mount -o loop %[1]s.img %[1]s"
+	walDisk{t, dir}.sh(fmt.Sprintf(mount, dir))
 	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
 	arch := newArchiveDir(c)
 	_, first := archivedInState(c)
@@ -306,8 +318,9 @@ func TestFrozenArchive(t *testing.T) {
 	p.Interrupt()
 	c.WaitPrimary(0, p)
 	logDuration(t, "the stop of a primary with a frozen archive", time.Since(at))
-	if h := c.State().History[0]; !slices.ContainsFunc(h, func(h fsm.HistoryEntry) bool { return h.Epoch == epoch && h.Kind == "released" }) {
-		t.Errorf("%s did not give its lease back: %+v", p.Name, h)
+	released := func(h fsm.HistoryEntry) bool { return h.Epoch == epoch && h.Kind == "released" }
+	if h := c.State().History[0]; !slices.ContainsFunc(h, released) {
+		t.Errorf("%s did not release its lease: %+v", p.Name, h)
 	}
 	p.Start()
 	c.WaitHealthy()
@@ -325,10 +338,12 @@ func TestFrozenArchive(t *testing.T) {
 	}
 }
 
-// freezeLoop freezes a loop mount, and no other file system. A process of its own thaws it, also when the test is killed.
+// freezeLoop freezes a loop mount, and refuses any other file system. A separate process thaws the mount, even if the
+// test is killed.
 func freezeLoop(t *testing.T, dir string) (thaw func()) {
 	t.Helper()
-	cmd := exec.Command("sh", "-ec", `findmnt -no SOURCE -M "$DISK" | grep -q ^/dev/loop; trap '' PIPE; trap 'fsfreeze -u "$DISK"' EXIT; fsfreeze -f "$DISK"; echo; cat`)
+	cmd := exec.Command("sh", "-ec", `findmnt -no SOURCE -M "$DISK" | grep -q ^/dev/loop
+		trap '' PIPE; trap 'fsfreeze -u "$DISK"' EXIT; fsfreeze -f "$DISK"; echo; cat`)
 	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", append(os.Environ(), "DISK="+dir), &syscall.SysProcAttr{Setsid: true}
 	in, err1 := cmd.StdinPipe()
 	out, err2 := cmd.StdoutPipe()

@@ -13,7 +13,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// archiveDir is an archive as PostgreSQL's manual makes it: a command that refuses what is there already.
+// archiveDir is a WAL archive as in PostgreSQL's manual: a directory, and an archive_command that refuses to overwrite
+// a file.
 type archiveDir struct {
 	c   *cluster.Cluster
 	dir string
@@ -32,7 +33,8 @@ func newArchiveDir(c *cluster.Cluster) archiveDir {
 		}
 	}
 	t := c.T
-	manual(t, "An archive_command of your own").run(c.Nodes[0], "/mnt/wal", f.dir, "test ! -f", "test ! -e "+f.dir+"/blocked && test ! -f")
+	manual(t, "An archive_command of your own").run(c.Nodes[0], "/mnt/wal", f.dir, "test ! -f",
+		"test ! -e "+f.dir+"/blocked && test ! -f")
 	return f
 }
 
@@ -48,7 +50,8 @@ func (f archiveDir) setBlocked(on bool) {
 	}
 }
 
-// checkComplete reports what the archive lacks of the way to the group's newest timeline, up to a position.
+// checkComplete returns an error if the archive is missing a segment between two LSNs in the history of the group's
+// newest timeline.
 func (f archiveDir) checkComplete(from, to fsm.LSN) error {
 	const size = 16 << 20
 	g := f.c.GroupState(0)
@@ -65,7 +68,7 @@ func (f archiveDir) checkComplete(from, to fsm.LSN) error {
 			}
 		}
 		if !found {
-			return fmt.Errorf("the archive lacks %s of the way to timeline %d", at, g.Archived.Timeline)
+			return fmt.Errorf("the archive is missing %s in the history of timeline %d", at, g.Archived.Timeline)
 		}
 	}
 	return nil
@@ -84,7 +87,7 @@ func currentLSN(t *testing.T, n *cluster.Node) fsm.LSN {
 	return at
 }
 
-// writeSegments writes segments of the log.
+// writeSegments writes the given number of WAL segments.
 func writeSegments(n *cluster.Node, segments int) {
 	for range segments {
 		n.Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', repeat('x', 100000))", "SELECT pg_switch_wal()")
@@ -98,7 +101,8 @@ func waitStandbysCaughtUp(c *cluster.Cluster, primary *cluster.Node) {
 	waitNumber(c, primary, "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn >= pg_current_wal_flush_lsn()", 2)
 }
 
-// TestArchive: whatever becomes of the primaries, no segment is missing in the archive, and none is refused for ever.
+// TestArchive checks that failovers and switchovers leave no gap in the WAL archive, and that no segment fails to be
+// archived permanently.
 func TestArchive(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -107,26 +111,29 @@ func TestArchive(t *testing.T) {
 	first := c.WaitPrimary(0)
 	writeSegments(first, 2)
 	from := currentLSN(t, first)
-	c.Eventually("the first segments are archived", func() error { return checkListOutput(t, first, "the archive is ", true) })
+	c.Eventually("the first segments are archived",
+		func() error { return checkListOutput(t, first, "the archive is ", true) })
 	complete := func(t *testing.T) {
 		t.Helper()
 		p := c.WaitPrimary(0)
 		writeSegments(p, 1)
 		to := currentLSN(t, p)
 		c.Eventually("the archive has everything", func() error { return arch.checkComplete(from, to) })
-		c.Eventually("nobody complains", func() error { return checkListOutput(t, p, refuses, false) })
-		for _, n := range nodes { // no standby is stuck at a file that the archive has already
+		c.Eventually("list reports no archiving failure", func() error { return checkListOutput(t, p, refuses, false) })
+		for _, n := range nodes { // No standby may be stuck on a file that is already archived.
 			waitNumber(c, n, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'", 0)
 		}
 	}
-	c.RunLimited(3, cluster.Subtest{Name: "the primary is lost", Run: func(t *testing.T) {
+	c.RunAll(cluster.Subtest{Name: "the primary is lost", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		arch.setBlocked(true)
 		writeSegments(p, 5)
 		for _, n := range nodes {
-			c.Eventually("list says that the archive takes nothing", func() error { return checkListOutput(t, n, refuses, true) })
+			c.Eventually("list reports that archiving fails", func() error {
+				return checkListOutput(t, n, refuses, true)
+			})
 		}
-		c.Eventually("list says how far it is behind", func() error { return checkListOutput(t, p, " MB behind", true) })
+		c.Eventually("list reports the archive lag", func() error { return checkListOutput(t, p, " MB behind", true) })
 		c.Eventually("the alert's metric rises", func() error {
 			age, _ := readMetric(t, p, "matriarch_archive_oldest_waiting_seconds")
 			return checkAbove(age, 1)
@@ -150,7 +157,7 @@ func TestArchive(t *testing.T) {
 		}
 		arch.setBlocked(false)
 		complete(t)
-	}}, cluster.Subtest{Name: "one after the other", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "two primaries are lost in a row", Run: func(t *testing.T) {
 		arch.setBlocked(true)
 		p := c.WaitPrimary(0)
 		writeSegments(p, 3)

@@ -12,15 +12,20 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestAttackerBefore: the same account has prepared what root is about to make a node of.
-func TestAttackerBefore(t *testing.T) {
+// TestAttackerBeforeBootstrap checks that PostgreSQL's account cannot gain root's rights by preparing the files that
+// root is about to bootstrap a node from.
+func TestAttackerBeforeBootstrap(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	k := newCanaries(t, c.Dir)
 	for i, x := range []struct{ name, conf string }{
 		{"a server whose hba_file is root's", fmt.Sprintf("hba_file = '%s'", k.path(canaryPlain))},
-		{"a server whose key is root's", fmt.Sprintf("ssl = on\nssl_key_file = '%s'\nssl_cert_file = '%[2]s'\nssl_ca_file = '%[2]s'", k.path(canaryKey), k.path(canaryCert))},
+		{
+			"a server whose key is root's",
+			fmt.Sprintf("ssl = on\nssl_key_file = '%s'\nssl_cert_file = '%[2]s'\nssl_ca_file = '%[2]s'",
+				k.path(canaryKey), k.path(canaryCert)),
+		},
 		{"a server whose config_file is root's", ""},
 	} {
 		c.Run(x.name, func(t *testing.T) {
@@ -28,7 +33,9 @@ func TestAttackerBefore(t *testing.T) {
 			initDB(t, a.Node)
 			asPostgres(t, `printf '%s\n' "$2" >>"$1"`, a.data("postgresql.conf"), x.conf)
 			if x.conf == "" {
-				asPostgres(t, `rm "$1/postgresql.conf"; printf 'postgres "-D" "%s" "-c" "config_file=%s"\n' "$1" "$2" >"$1/postmaster.opts"`, a.DataDir(), k.path(canaryPlain))
+				asPostgres(t, `rm "$1/postgresql.conf"
+					printf 'postgres "-D" "%s" "-c" "config_file=%s"\n' "$1" "$2" >"$1/postmaster.opts"`,
+					a.DataDir(), k.path(canaryPlain))
 			}
 			r := a.BootstrapOnly("--adopt")
 			t.Logf("exit %d: %s", r.Code, lastLine(r.Err))
@@ -49,7 +56,8 @@ func TestAttackerBefore(t *testing.T) {
 		}
 		bin := filepath.Join(a.own, "bin")
 		asPostgres(t, `mkdir "$1"; ln -s "$2"/* "$1"; rm "$1/postgres"
-			printf '#!/bin/sh\nid -u >>"%s/ran"\nexec "%s/postgres" "$@"\n' "$3" "$2" >"$1/postgres"; chmod 755 "$1/postgres"; : >"$3/ran"`, bin, tools.Dir, a.own)
+			printf '#!/bin/sh\nid -u >>"%s/ran"\nexec "%s/postgres" "$@"\n' "$3" "$2" >"$1/postgres"
+			chmod 755 "$1/postgres"; : >"$3/ran"`, bin, tools.Dir, a.own)
 		r := a.BootstrapOnly("--pg-bin", bin)
 		t.Logf("exit %d: %s", r.Code, lastLine(r.Err))
 		if n := strings.Count("\n"+readTextFile(t, filepath.Join(a.own, "ran")), "\n0\n"); n > 0 {

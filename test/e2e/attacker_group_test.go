@@ -9,7 +9,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// attackedGroup is a group of three nodes, all laid out for an attack.
+// attackedGroup starts a group of three nodes that are all set up as attack targets.
 func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*attackTarget) {
 	t.Helper()
 	t.Parallel()
@@ -18,7 +18,7 @@ func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*attackTarget) 
 	var all []*attackTarget
 	for _, name := range []string{"n1", "n2", "n3"} {
 		a := newAttackTarget(t, c, k, name)
-		c.Eventually("the cluster takes "+name, func() error {
+		c.Eventually(name+" joins the cluster", func() error {
 			r := cluster.Result{}
 			if len(all) == 0 {
 				if r = a.BootstrapOnly(); r.Code == 0 {
@@ -41,7 +41,8 @@ func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*attackTarget) 
 	return c, k, all
 }
 
-// TestAttackerGroup is the same account where nodes copy from each other: in a clone, a rewind, and when a new primary is followed.
+// TestAttackerGroup attacks as PostgreSQL's account while nodes copy data from each other: during a clone, during a
+// rewind, and when a standby follows a new primary.
 func TestAttackerGroup(t *testing.T) {
 	soak.Only(t)
 	c, k, all := attackedGroup(t)
@@ -57,7 +58,7 @@ func TestAttackerGroup(t *testing.T) {
 		}
 		return p, standbys
 	}
-	// planted runs the attack proper; what it leaves is taken away before the group must be healthy.
+	// planted runs an attack in a subtest. The planted files are removed before the group has to be healthy again.
 	planted := func(t *testing.T, a *attackTarget, attack func(t *testing.T)) {
 		works := false
 		t.Run("planted", func(t *testing.T) {
@@ -68,18 +69,19 @@ func TestAttackerGroup(t *testing.T) {
 			k.wantUntouched(t)
 		})
 		if !works || t.Failed() {
-			a.PowerOff() // its server may run in a directory that is elsewhere now
+			a.PowerOff() // The server may be running in a directory that has been moved.
 			a.startLimited(t)
 		}
 		c.WaitHealthy()
 	}
 
-	c.RunLimited(2, cluster.Subtest{Name: "a link as the key of replication", Run: func(t *testing.T) {
+	c.RunAll(cluster.Subtest{Name: "a link as the replication key", Run: func(t *testing.T) {
 		p, standbys := primary()
 		a := standbys[0]
 		planted(t, a, func(t *testing.T) {
 			a.swap(t, a.pg("tls/replication.key"), asLink, k.path(canaryKey))
-			switchOver(c, p.Node, "--candidate", standbys[1].Name, "--yes") // whom it then follows with another copy
+			// The target follows the new primary with a new copy of the key.
+			switchOver(c, p.Node, "--candidate", standbys[1].Name, "--yes")
 		})
 	}}, cluster.Subtest{Name: "a link as promote", Run: func(t *testing.T) {
 		p, standbys := primary()
@@ -88,7 +90,7 @@ func TestAttackerGroup(t *testing.T) {
 			a.swap(t, a.data("promote"), asLink, k.path(canaryPlain))
 			switchOver(c, p.Node, "--candidate", a.Name, "--yes")
 		})
-	}}, cluster.Subtest{Name: "a link among the log before a rewind", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a link in pg_wal before a rewind", Run: func(t *testing.T) {
 		a, _ := primary()
 		s := a.WriteLocally()
 		s.WaitWrites(1)
@@ -101,27 +103,29 @@ func TestAttackerGroup(t *testing.T) {
 			a.swap(t, a.data("pg_wal/000000AA.history"), asLink, k.path(canaryPlain))
 			a.startLimited(t)
 		})
-	}}, cluster.Subtest{Name: "links in what is set aside", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "links in a set-aside directory", Run: func(t *testing.T) {
 		p, standbys := primary()
 		a := standbys[0]
 		planted(t, a, func(t *testing.T) {
 			old := a.DataDir() + ".set-aside-20200101T000000.000Z"
-			a.swap(t, old, `mkdir -p "$1/pg_tblspc"; ln -s "$2" "$1/pg_tblspc/99999"; printf '{"prefix": true}' >"$1/matriarch-set-aside.json"`, k.path(canaryClone))
-			a.swap(t, a.DataDir()+".set-aside-20200102T000000.000Z", `mkdir "$1"; ln -s "$2" "$1/matriarch-set-aside.json"`, k.path(canaryPlain))
+			a.swap(t, old, `mkdir -p "$1/pg_tblspc"; ln -s "$2" "$1/pg_tblspc/99999"
+				printf '{"prefix": true}' >"$1/matriarch-set-aside.json"`, k.path(canaryClone))
+			a.swap(t, a.DataDir()+".set-aside-20200102T000000.000Z",
+				`mkdir "$1"; ln -s "$2" "$1/matriarch-set-aside.json"`, k.path(canaryPlain))
 			a.swap(t, a.data("pg_tblspc/99999"), asLink, k.path(canaryClone))
 			r := p.CLI("reinit", a.Name, "--wait", "--yes")
 			t.Logf("exit %d: %s%s", r.Code, r.Out, lastLine(r.Err))
 		})
-	}}, cluster.Subtest{Name: "a FIFO in what is set aside", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a FIFO in a set-aside directory", Run: func(t *testing.T) {
 		_, standbys := primary()
 		a := standbys[0]
 		a.shutDown(t)
 		planted(t, a, func(t *testing.T) {
 			a.swap(t, a.DataDir()+".set-aside-20200103T000000.000Z", `mkdir "$1"; mkfifo "$1/matriarch-set-aside.json"`)
-			asPostgres(t, `mv "$1" "$2"`, a.DataDir(), filepath.Join(a.own, "kept", "before")) // so that it clones
+			asPostgres(t, `mv "$1" "$2"`, a.DataDir(), filepath.Join(a.own, "kept", "before")) // This forces a clone.
 			a.startLimited(t)
 		})
-	}}, cluster.Subtest{Name: "a link as the directory that a clone is made in", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a link as the parent directory of a clone", Run: func(t *testing.T) {
 		_, standbys := primary()
 		a := standbys[0]
 		a.shutDown(t)

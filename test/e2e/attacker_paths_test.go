@@ -25,7 +25,7 @@ func TestAttackerPaths(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The socket directory lies beside a directory of root's, as /run/postgresql does.
+	// The socket directory is inside a directory that root owns, as /run/postgresql is.
 	run, logDirectory := a.Dir+".run", filepath.Join(a.Dir, "unit", "canary.service.d")
 	cfg.PostgreSQL.SocketDir = filepath.Join(run, "pg")
 	cfg.PostgreSQL.Parameters = map[string]string{"logging_collector": "on", "log_directory": logDirectory}

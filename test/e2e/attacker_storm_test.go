@@ -22,25 +22,28 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// stormEnvVar is the environment variable that turns a copy of the test program into the attacker; it holds a storm.
+// stormEnvVar is the environment variable that turns a copy of the test binary into the attacker. Its value is a storm
+// in JSON.
 const stormEnvVar = "MATRIARCH_E2E_STORM"
 
-// storm swaps whatever its account may write for something else, and back, in a loop.
+// storm describes an attacker that repeatedly replaces files that its account may write, and restores them.
 type storm struct {
 	Seed     uint64
-	Dirs     []string // whose entries are swapped
-	Data     string   // the data directory, from which others may clone: nothing huge goes there
-	StashDir string   // a directory for what is swapped meanwhile
-	Targets  []string // files and directories of root's, for links
+	Dirs     []string // directories whose entries are replaced
+	Data     string   // the data directory; it gets no huge files, because other nodes may clone it
+	StashDir string   // holds the original files while they are replaced
+	Targets  []string // files and directories that root owns, as targets for links
 }
 
-// stormFileNames are worth a try where they are not there, too.
+// stormFileNames are the names that the attacker also tries in directories where they do not exist.
 var stormFileNames = []string{
-	"postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "standby.signal", "promote", "postmaster.pid", "backup_label", "PG_VERSION",
-	"adopted.json", "local.json", "managed.conf", "hba.conf", "pgdata.clone", "pgdata.set-aside-20200101T000000.000Z", "matriarch-set-aside.json", "set-aside",
+	"postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "standby.signal", "promote", "postmaster.pid",
+	"backup_label", "PG_VERSION",
+	"adopted.json", "local.json", "managed.conf", "hba.conf", "pgdata.clone", "pgdata.set-aside-20200101T000000.000Z",
+	"matriarch-set-aside.json", "set-aside",
 }
 
-// runStorm runs the storm that the environment tells of until standard input ends. Every swap is a line of output.
+// runStorm runs the storm that is given in JSON until standard input is closed. It prints one line for each swap.
 func runStorm(order string) int {
 	var s storm
 	if err := json.Unmarshal([]byte(order), &s); err != nil {
@@ -49,7 +52,7 @@ func runStorm(order string) int {
 	}
 	over := make(chan struct{})
 	go func() { _, _ = io.Copy(io.Discard, os.Stdin); close(over) }()
-	r := rand.New(rand.NewPCG(s.Seed, 0)) //nolint:gosec // to be repeated
+	r := rand.New(rand.NewPCG(s.Seed, 0)) //nolint:gosec // The sequence must be reproducible.
 	for n := 0; ; n++ {
 		dir := s.Dirs[r.IntN(len(s.Dirs))]
 		path := filepath.Join(dir, stormFileNames[r.IntN(len(stormFileNames))])
@@ -62,7 +65,7 @@ func runStorm(order string) int {
 		what, back := s.swap(r, path, filepath.Join(s.StashDir, "storm-"+strconv.Itoa(n)))
 		fmt.Println(path, what)
 		select {
-		case <-time.After(time.Duration(r.IntN(50)) * time.Millisecond): // its own pace; nobody waits for it
+		case <-time.After(time.Duration(r.IntN(50)) * time.Millisecond): // a random delay, not synchronization
 			back()
 		case <-over:
 			back()
@@ -71,7 +74,7 @@ func runStorm(order string) int {
 	}
 }
 
-// swap puts something else in the place of path, and returns what, and how to take it back.
+// swap replaces path by a random kind of file. It returns a description, and a function that restores the original.
 func (s storm) swap(r *rand.Rand, path, kept string) (what string, back func()) {
 	moved := os.Rename(path, kept)
 	if moved != nil && !errors.Is(moved, os.ErrNotExist) {
@@ -83,7 +86,7 @@ func (s storm) swap(r *rand.Rand, path, kept string) (what string, back func()) 
 		what = s.Targets[r.IntN(len(s.Targets))]
 		err = os.Symlink(what, path)
 	case n == 5:
-		what = []string{"/dev/zero", "/dev/full", "/dev/tty", path}[r.IntN(4)] // the last leads to itself
+		what = []string{"/dev/zero", "/dev/full", "/dev/tty", path}[r.IntN(4)] // The last link is a loop.
 		err = os.Symlink(what, path)
 	case n == 6:
 		what = "a directory"
@@ -103,10 +106,10 @@ func (s storm) swap(r *rand.Rand, path, kept string) (what string, back func()) 
 	planted, _ := os.Lstat(path)
 	return what, func() {
 		if now, err := os.Lstat(path); err == nil && (planted == nil || !os.SameFile(now, planted)) {
-			_ = os.RemoveAll(kept) // somebody has put right what stood there
+			_ = os.RemoveAll(kept) // Another process has already repaired the path.
 			return
 		}
-		if planted != nil && planted.Mode()&os.ModeNamedPipe != 0 { // whoever waits for its other end is let go
+		if planted != nil && planted.Mode()&os.ModeNamedPipe != 0 { // Release any process that is blocked on the FIFO.
 			if f, err := os.OpenFile(path, os.O_RDWR|syscall.O_NONBLOCK, 0); err == nil {
 				defer f.Close()
 			}
@@ -118,23 +121,25 @@ func (s storm) swap(r *rand.Rand, path, kept string) (what string, back func()) 
 	}
 }
 
-// stormProcess is the attacker at work.
+// stormProcess is a running attacker.
 type stormProcess struct {
 	t       *testing.T
 	cmd     *exec.Cmd
 	stdin   io.Closer
 	swaps   atomic.Int64
 	read    sync.WaitGroup
-	swapLog []string // each swap; complete when it has ended
+	swapLog []string // one line for each swap; complete after stop
 }
 
-// startStorm starts the attacker on a node, as its database's account.
+// startStorm starts the attacker on a node, as PostgreSQL's account.
 func (a *attackTarget) startStorm(t *testing.T, seed uint64) *stormProcess {
 	t.Helper()
 	s := storm{Seed: seed, Data: a.DataDir(), StashDir: filepath.Join(a.own, "kept")}
 	s.Dirs = []string{
-		a.own, filepath.Dir(a.DataDir()), filepath.Dir(a.postgresLog()), filepath.Join(a.own, "hooks"), filepath.Join(a.Dir, "run"), filepath.Join(a.Dir, "pg"), a.pg("tls"), a.pg("pass"),
-		a.DataDir(), a.DataDir(), a.data("global"), a.data("pg_wal"), a.data("pg_tblspc"), // the first twice: the most is read there
+		a.own, filepath.Dir(a.DataDir()), filepath.Dir(a.postgresLog()), filepath.Join(a.own, "hooks"),
+		filepath.Join(a.Dir, "run"), filepath.Join(a.Dir, "pg"), a.pg("tls"), a.pg("pass"),
+		// The data directory is listed twice, because most reads happen there.
+		a.DataDir(), a.DataDir(), a.data("global"), a.data("pg_wal"), a.data("pg_tblspc"),
 	}
 	for name := range a.k.initialStat {
 		s.Targets = append(s.Targets, filepath.Clean(a.k.path(name)))
@@ -143,7 +148,8 @@ func (a *attackTarget) startStorm(t *testing.T, seed uint64) *stormProcess {
 	if err != nil {
 		t.Fatal(err)
 	}
-	x := &stormProcess{t: t, cmd: exec.Command("/proc/self/exe")} // its path may be closed to that account
+	// The account may have no access to the real path of the test binary.
+	x := &stormProcess{t: t, cmd: exec.Command("/proc/self/exe")}
 	x.cmd.Env = append(os.Environ(), stormEnvVar+"="+string(order))
 	x.cmd.Dir, x.cmd.Stderr, x.cmd.SysProcAttr = "/", os.Stderr, cluster.AsPostgres(t)
 	x.cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
@@ -162,7 +168,7 @@ func (a *attackTarget) startStorm(t *testing.T, seed uint64) *stormProcess {
 	return x
 }
 
-// stop lets the attacker put back what it has swapped, and go.
+// stop makes the attacker restore the current swap and exit.
 func (x *stormProcess) stop() {
 	if x.stdin == nil {
 		return
@@ -175,11 +181,11 @@ func (x *stormProcess) stop() {
 	x.t.Logf("%d swaps", len(x.swapLog))
 }
 
-// waitSwaps waits for further swaps: they are the clock of this test.
+// waitSwaps waits for n more swaps. The test measures time in swaps.
 func (x *stormProcess) waitSwaps(c *cluster.Cluster, n int64) {
 	x.t.Helper()
 	want := x.swaps.Load() + n
-	c.Eventually("the attacker goes on", func() error {
+	c.Eventually("the attacker performs more swaps", func() error {
 		if have := x.swaps.Load(); have < want {
 			return fmt.Errorf("%d of %d swaps", have, want)
 		}
@@ -187,8 +193,9 @@ func (x *stormProcess) waitSwaps(c *cluster.Cluster, n int64) {
 	})
 }
 
-// TestAttackerStorm has the attacker swap at random what it may write, while its node goes through all that a node does.
-func TestAttackerStorm(t *testing.T) {
+// TestAttackerSwapsFilesAtRandom lets the attacker replace files at random while the node goes through restarts, a
+// switchover, a certificate renewal and a clone.
+func TestAttackerSwapsFilesAtRandom(t *testing.T) {
 	soak.Only(t)
 	c, k, all := attackedGroup(t)
 	a, via := all[1], all[0]
@@ -201,20 +208,20 @@ func TestAttackerStorm(t *testing.T) {
 	try := func(args ...string) func() {
 		return func() {
 			r := via.CLI(args...)
-			t.Logf("%v: exit %d %s", args, r.Code, lastLine(r.Err)) // it may well fail now
+			t.Logf("%v: exit %d %s", args, r.Code, lastLine(r.Err)) // The command may fail during the attack.
 		}
 	}
 	for _, step := range []struct {
 		name string
 		do   func()
 	}{
-		{"its agent ends", func() { a.Signal(cluster.Agent, syscall.SIGTERM); a.WaitExit() }},
-		{"its server is killed", func() { a.killServer() }},
-		{"it becomes primary", try("switchover", "--group", "0", "--candidate", a.Name, "--yes")},
+		{"the agent exits", func() { a.Signal(cluster.Agent, syscall.SIGTERM); a.WaitExit() }},
+		{"PostgreSQL is killed", func() { a.killServer() }},
+		{"the node becomes primary", try("switchover", "--group", "0", "--candidate", a.Name, "--yes")},
 		{"certificates renew", try("certificates", "renew")},
-		{"it loses its power", func() { a.PowerOff() }},
-		{"it is cloned anew", try("reinit", a.Name, "--yes")},
-		{"it ends with its server", func() { a.Signal(cluster.Agent, syscall.SIGINT); a.WaitExit() }},
+		{"the node loses power", func() { a.PowerOff() }},
+		{"the node is cloned again", try("reinit", a.Name, "--yes")},
+		{"the agent and PostgreSQL shut down", func() { a.Signal(cluster.Agent, syscall.SIGINT); a.WaitExit() }},
 	} {
 		t.Log(step.name)
 		step.do()
@@ -227,12 +234,13 @@ func TestAttackerStorm(t *testing.T) {
 	x.stop()
 	k.wantUntouched(t)
 
-	// What it did to the data is anybody's guess, and what was set aside meanwhile is for people to look at and delete.
+	// The attack may have damaged the data in any way. Directories that were set aside during it are left for the
+	// operator to inspect and delete.
 	a.PowerOff()
 	asPostgres(t, `rm -rf "$1".set-aside-*`, a.DataDir())
 	c.WaitPrimary(0, a.Node)
 	a.startLimited(t)
-	c.Eventually(a.Name+" is cloned anew", func() error {
+	c.Eventually(a.Name+" is cloned again", func() error {
 		if r := via.CLI("reinit", a.Name, "--wait", "--yes"); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 		}
@@ -242,7 +250,7 @@ func TestAttackerStorm(t *testing.T) {
 	k.wantUntouched(t)
 }
 
-// killServer kills PostgreSQL, if it runs. Its own files do not tell its number now.
+// killServer kills PostgreSQL if it is running. It does not read postmaster.pid, which the attacker may have replaced.
 func (a *attackTarget) killServer() {
 	for _, p := range a.Processes() {
 		if pid, args, _ := strings.Cut(p, " "); strings.Contains(args, "/postgres -D "+a.DataDir()) {
@@ -253,7 +261,8 @@ func (a *attackTarget) killServer() {
 	}
 }
 
-// speaks: a node that runs says what it does and why; one that has ended has refused something.
+// wantExplanation checks that a running node answers explain. If the agent has exited, it checks for exit code 1 (a
+// refusal) and restarts the agent.
 func (a *attackTarget) wantExplanation(t *testing.T, via *attackTarget) {
 	t.Helper()
 	if !a.Running() {
@@ -264,7 +273,7 @@ func (a *attackTarget) wantExplanation(t *testing.T, via *attackTarget) {
 		a.startLimited(t)
 		return
 	}
-	a.c.Eventually(a.Name+" says what it does", func() error {
+	a.c.Eventually(a.Name+" answers explain", func() error {
 		if !a.Running() {
 			return nil
 		}

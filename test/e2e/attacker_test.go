@@ -17,22 +17,23 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// attackTarget is a node under attack by the account that PostgreSQL has there.
+// attackTarget is a node that is attacked by PostgreSQL's operating system account.
 type attackTarget struct {
 	*cluster.Node
 	c         *cluster.Cluster
 	k         *canaries
-	own       string // a directory of that account, above the data directory, as /var/lib/postgresql is
+	own       string // a directory of that account above the data directory, like /var/lib/postgresql
 	swapCount int
 
-	startsBefore int // starts of PostgreSQL before the agent's own
+	startsBefore int // how often PostgreSQL had been started before the current agent started
 }
 
-// newAttackTarget lays a node out as distributions do: the data directory, PostgreSQL's log and the hooks lie in places of its own account.
+// newAttackTarget sets up a node as distributions do: the data directory, the server log and the hooks are in
+// directories that PostgreSQL's account owns.
 func newAttackTarget(t *testing.T, c *cluster.Cluster, k *canaries, name string) *attackTarget {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("only root can take on the account of the database")
+		t.Skip("only root can switch to PostgreSQL's account")
 	}
 	c.DataSubdir = "own/15"
 	a := &attackTarget{Node: c.NewNode(name, 0), c: c, k: k}
@@ -43,7 +44,7 @@ func newAttackTarget(t *testing.T, c *cluster.Cluster, k *canaries, name string)
 	return a
 }
 
-// configure changes the node's file between bootstrap or join and its first start.
+// configure changes the node's configuration file. Call it between bootstrap or join and the first start.
 func (a *attackTarget) configure(t *testing.T) {
 	t.Helper()
 	cfg, err := config.Load(a.Config())
@@ -57,13 +58,14 @@ func (a *attackTarget) configure(t *testing.T) {
 	if err := cfg.Save(a.Config()); err != nil {
 		t.Fatal(err)
 	}
-	asPostgres(t, `printf '#!/bin/sh\nid -u >>%s/ran\n' "$1" >"$1/check"; chmod 755 "$1/check"; cp "$1/check" "$1/hooks/$2"`, a.own, canaryProgram)
+	asPostgres(t, `printf '#!/bin/sh\nid -u >>%s/ran\n' "$1" >"$1/check"
+		chmod 755 "$1/check"; cp "$1/check" "$1/hooks/$2"`, a.own, canaryProgram)
 }
 
 func (a *attackTarget) data(name string) string { return filepath.Join(a.DataDir(), name) }
 func (a *attackTarget) pg(name string) string   { return filepath.Join(a.Dir, "pg", name) }
 
-// swap puts something else in the place of a file or directory, which the end of the chapter puts back. The script makes it, as $1.
+// swap replaces a file or directory until the end of the subtest. The script creates the replacement at the path $1.
 func (a *attackTarget) swap(t *testing.T, path, script string, args ...string) {
 	t.Helper()
 	a.swapCount++
@@ -71,13 +73,13 @@ func (a *attackTarget) swap(t *testing.T, path, script string, args ...string) {
 	asPostgres(t, `if [ -e "$1" ] || [ -L "$1" ]; then mv -T "$1" "$2"; fi`, path, kept)
 	asPostgres(t, script, append([]string{path}, args...)...)
 	t.Cleanup(func() {
-		// Whoever waits for the other end of a FIFO is let go once nobody can come to wait again.
+		// Release any process that is blocked on a FIFO, and remove the FIFO so that no process can block again.
 		asPostgres(t, `find "$1" -type p -exec sh -c 'exec 3<>"$1"; rm "$1"' - {} ";" 2>/dev/null || :
 			rm -rf "$1"; if [ -e "$2" ] || [ -L "$2" ]; then mv -T "$2" "$1"; fi`, path, kept)
 	})
 }
 
-// startScript runs a script of the attacker's beside the chapter, until its end.
+// startScript runs an attacker's script in the background until the end of the subtest.
 func (a *attackTarget) startScript(t *testing.T, script string, args ...string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "/bin/sh", append([]string{"-euc", script, "-"}, args...)...)
@@ -85,7 +87,7 @@ func (a *attackTarget) startScript(t *testing.T, script string, args ...string) 
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test's context has killed it, if it still waited
+	t.Cleanup(func() { _ = cmd.Wait() }) // The test's context has already killed the script if it was still running.
 }
 
 const (
@@ -94,20 +96,20 @@ const (
 	asHuge = `truncate -s 1T "$1"`
 )
 
-// waitSettled waits until the node does its work, or says what keeps it from that.
+// waitSettled waits until the node either works or reports why it cannot work.
 func (a *attackTarget) waitSettled(t *testing.T) (works bool) {
 	t.Helper()
-	var said string
-	a.c.Eventually(a.Name+" works, or says what is wrong", func() error {
+	var outcome string
+	a.c.Eventually(a.Name+" works or reports a failure", func() error {
 		if p := processBlockedOnFIFO(a.Node); p != "" {
-			said = ""
-			t.Errorf("it waits for ever for a FIFO, and says nothing: %s", p)
+			outcome = ""
+			t.Errorf("a process is blocked on a FIFO, and no failure is reported: %s", p)
 			return nil
 		}
 		if !a.Running() {
-			said = "it ended: " + lastLine(a.Log())
+			outcome = "the agent exited: " + lastLine(a.Log())
 			if code := a.WaitExit(); code != 1 {
-				t.Errorf("%s ended with code %d, and not because it refused something", a.Name, code)
+				t.Errorf("%s exited with code %d, want 1 (a refusal)", a.Name, code)
 			}
 			return nil
 		}
@@ -117,25 +119,25 @@ func (a *attackTarget) waitSettled(t *testing.T) (works bool) {
 			return err
 		case st.Self == nil:
 			return errNotYet
-		case strings.Contains(st.Self.LastFailure, "no Raft leader"): // as after every start
+		case strings.Contains(st.Self.LastFailure, "no Raft leader"): // This is normal after every start.
 			return errors.New(st.Self.LastFailure)
 		case st.Self.LastFailure != "":
-			said = st.Self.LastFailure
+			outcome = st.Self.LastFailure
 			return nil
-		case a.countStarts()-a.startsBefore > 2: // its log, where that is still one, tells why
-			said = "PostgreSQL ends as often as it is started"
+		case a.countStarts()-a.startsBefore > 2: // The server log has the reason, unless the attacker replaced it.
+			outcome = "PostgreSQL exits after every start"
 			return nil
 		case st.Self.Job != "" || !st.Self.Postgres.Reachable || !st.Self.Writable && !st.Self.Postgres.Streaming:
 			return fmt.Errorf("%s %s: %s", st.Self.Rule, st.Self.Job, st.Self.Reason)
 		}
-		said, works = "it works", true
+		outcome, works = "the node works", true
 		return nil
 	})
-	t.Log(said)
+	t.Log(outcome)
 	return works
 }
 
-// countStarts is how often the sentinel has started PostgreSQL.
+// countStarts returns how often the sentinel has started PostgreSQL.
 func (a *attackTarget) countStarts() int {
 	b, err := os.ReadFile(filepath.Join(a.Dir, "sentinel.log"))
 	if err != nil {
@@ -144,20 +146,21 @@ func (a *attackTarget) countStarts() int {
 	return strings.Count(string(b), "server started as standby")
 }
 
-// agentMemoryLimit bounds what an agent may take of this machine for a file without an end.
+// agentMemoryLimit protects this machine from an agent that tries to read a huge file into memory.
 const agentMemoryLimit = 2 << 30
 
-// startLimited starts the node.
+// startLimited starts the node's agent with a memory limit.
 func (a *attackTarget) startLimited(t *testing.T) {
 	t.Helper()
 	a.startsBefore = a.countStarts()
 	a.Start()
-	if err := unix.Prlimit(a.PID(cluster.Agent), unix.RLIMIT_DATA, &unix.Rlimit{Cur: agentMemoryLimit, Max: agentMemoryLimit}, nil); err != nil && a.Running() {
+	limit := &unix.Rlimit{Cur: agentMemoryLimit, Max: agentMemoryLimit}
+	if err := unix.Prlimit(a.PID(cluster.Agent), unix.RLIMIT_DATA, limit, nil); err != nil && a.Running() {
 		t.Fatal(err)
 	}
 }
 
-// shutDown ends the node and its server.
+// shutDown stops the agent and PostgreSQL.
 func (a *attackTarget) shutDown(t *testing.T) {
 	t.Helper()
 	if a.Running() {
@@ -168,8 +171,9 @@ func (a *attackTarget) shutDown(t *testing.T) {
 	waitNoProcesses(a.c, a.Node)
 }
 
-// TestAttacker is the database's account, which whoever is superuser there has, in search of a way to root. It leads a node of root's by
-// links, FIFOs and files of its own. Nothing of root's may be read or changed, and the node works on or says what is wrong.
+// TestAttacker tries to become root from PostgreSQL's account, which every database superuser can use. It plants links,
+// FIFOs and files for an agent that runs as root. None of root's files may be read or changed, and the node must either
+// keep working or report what is wrong.
 func TestAttacker(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -184,10 +188,11 @@ func TestAttacker(t *testing.T) {
 	c.WaitHealthy()
 	k.wantUntouched(t)
 
-	// beside plants something and starts the node on it. Without it the node must be as before, if need be after another start.
-	var chapters []cluster.Subtest
-	beside := func(name string, plant func(t *testing.T)) {
-		chapters = append(chapters, cluster.Subtest{Name: name, Run: func(t *testing.T) {
+	// addAttack adds a subtest that plants files and then starts the node. After the files are removed, the node must
+	// be healthy again, if necessary after a restart.
+	var subtests []cluster.Subtest
+	addAttack := func(name string, plant func(t *testing.T)) {
+		subtests = append(subtests, cluster.Subtest{Name: name, Run: func(t *testing.T) {
 			a.shutDown(t)
 			works := false
 			t.Run("planted", func(t *testing.T) {
@@ -206,36 +211,41 @@ func TestAttacker(t *testing.T) {
 		}})
 	}
 
-	beside("a link to a key as postgresql.conf", func(t *testing.T) {
+	addAttack("a link to a key as postgresql.conf", func(t *testing.T) {
 		a.swap(t, a.data("postgresql.conf"), asLink, k.path(canaryKey))
 	})
-	beside("a record that names a file of root's as postgresql.conf", func(t *testing.T) {
+	addAttack("a record that names a file of root's as postgresql.conf", func(t *testing.T) {
 		a.swap(t, a.pg("adopted.json"), `printf '{"config_file": "%s"}' "$2" >"$1"`, k.path(canaryPlain))
 	})
-	beside("a FIFO as pg_hba.conf", func(t *testing.T) {
+	addAttack("a FIFO as pg_hba.conf", func(t *testing.T) {
 		a.swap(t, a.data("pg_hba.conf"), asFIFO)
 	})
-	// The agent's look at the FIFO is the moment: what it had looked at before is then a file of root's.
-	beside("a directory swapped while the agent reads pg_hba.conf in it", func(t *testing.T) {
+	// When the agent opens the FIFO, the attacker swaps the directory. The path that the agent has already checked then
+	// leads to one of root's files.
+	addAttack("a directory swapped while the agent reads pg_hba.conf in it", func(t *testing.T) {
 		a.swap(t, a.data("trap"), `mkdir "$1"; mkfifo "$1/$2"`, canaryShared)
 		a.swap(t, a.data("pg_hba.conf"), asLink, a.data("trap/"+canaryShared))
-		a.startScript(t, `exec 3>"$1/$2"; mv "$1" "$1.was"; ln -s "$3" "$1"; printf '# BEGIN matriarch\n# END matriarch\nthe attacker was here\n' >&3`,
+		a.startScript(t, `exec 3>"$1/$2"; mv "$1" "$1.was"; ln -s "$3" "$1"
+			printf '# BEGIN matriarch\n# END matriarch\nthe attacker was here\n' >&3`,
 			a.data("trap"), canaryShared, k.dir)
 		a.swap(t, a.data("trap.was"), `:`)
 	})
 	for _, name := range []string{"standby.signal", "postgresql.auto.conf"} {
-		beside("a link as "+name, func(t *testing.T) { a.swap(t, a.data(name), asLink, k.path(canaryPlain)) })
+		addAttack("a link as "+name, func(t *testing.T) { a.swap(t, a.data(name), asLink, k.path(canaryPlain)) })
 	}
-	beside("a file without an end as standby.signal", func(t *testing.T) { a.swap(t, a.data("standby.signal"), asHuge) })
-	beside("a FIFO as PostgreSQL's log", func(t *testing.T) { a.swap(t, a.postgresLog(), asFIFO) })
-	beside("a link as PostgreSQL's log", func(t *testing.T) { a.swap(t, a.postgresLog(), asLink, k.path(canaryPlain)) })
-	beside("a link as the directory of PostgreSQL's log", func(t *testing.T) { a.swap(t, filepath.Dir(a.postgresLog()), asLink, k.dir) })
-	beside("a link as the directory of the hooks", func(t *testing.T) { a.swap(t, filepath.Join(a.own, "hooks"), asLink, k.dir) })
-	beside("other things as the socket and its lock", func(t *testing.T) {
+	addAttack("a huge file as standby.signal", func(t *testing.T) { a.swap(t, a.data("standby.signal"), asHuge) })
+	addAttack("a FIFO as PostgreSQL's log", func(t *testing.T) { a.swap(t, a.postgresLog(), asFIFO) })
+	addAttack("a link as PostgreSQL's log",
+		func(t *testing.T) { a.swap(t, a.postgresLog(), asLink, k.path(canaryPlain)) })
+	addAttack("a link as the directory of PostgreSQL's log",
+		func(t *testing.T) { a.swap(t, filepath.Dir(a.postgresLog()), asLink, k.dir) })
+	addAttack("a link as the directory of the hooks",
+		func(t *testing.T) { a.swap(t, filepath.Join(a.own, "hooks"), asLink, k.dir) })
+	addAttack("a directory as the socket, and a link as its lock file", func(t *testing.T) {
 		a.swap(t, filepath.Join(a.Dir, "run", ".s.PGSQL.6432"), `mkdir "$1"`)
 		a.swap(t, filepath.Join(a.Dir, "run", ".s.PGSQL.6432.lock"), asLink, k.path(canaryPlain))
 	})
-	c.RunLimited(4, chapters...)
+	c.RunAll(subtests...)
 	c.Run("hooks run as the database's account", func(t *testing.T) {
 		uid, _ := cluster.IDs(t, "postgres")
 		for line := range strings.FieldsSeq(readTextFile(t, filepath.Join(a.own, "ran"))) {
@@ -245,7 +255,7 @@ func TestAttacker(t *testing.T) {
 		}
 	})
 	c.Run("postmaster.pid names a process of root's", func(t *testing.T) {
-		soak.Only(t) // PostgreSQL looks at the file once a minute
+		soak.Only(t) // PostgreSQL checks the file only once a minute.
 		bystander := exec.Command("sleep", "infinity")
 		bystander.Dir, bystander.SysProcAttr = a.DataDir(), &syscall.SysProcAttr{Setsid: true}
 		if err := bystander.Start(); err != nil {
@@ -255,13 +265,14 @@ func TestAttacker(t *testing.T) {
 		go func() { ended <- bystander.Wait() }()
 		t.Run("planted", func(t *testing.T) {
 			_, rest, _ := strings.Cut(readTextFile(t, a.data("postmaster.pid")), "\n")
-			a.swap(t, a.data("postmaster.pid"), `printf '%s\n%s' "$2" "$3" >"$1"`, fmt.Sprint(bystander.Process.Pid), rest)
-			mustRun(t, a.Node, "certificates", "renew") // which the server is told of
+			a.swap(t, a.data("postmaster.pid"), `printf '%s\n%s' "$2" "$3" >"$1"`, fmt.Sprint(bystander.Process.Pid),
+				rest)
+			mustRun(t, a.Node, "certificates", "renew") // This signals the server to reload.
 			a.waitSettled(t)
 		})
 		select {
 		case err := <-ended:
-			t.Errorf("a process of root's that stood in the data directory was ended: %v", err)
+			t.Errorf("a process of root's that ran in the data directory was terminated: %v", err)
 		default:
 			_ = bystander.Process.Kill()
 			<-ended

@@ -269,7 +269,7 @@ func (r *backupRun) checkRestored(n *cluster.Node, target time.Time) (ids []int)
 	if query[bool](r.t, n, "SELECT EXISTS (SELECT FROM pg_database WHERE datconnlimit = -2)") {
 		r.t.Fatalf("the restore to %s has an invalid database", exactTime(target))
 	}
-	r.t.Logf("it has %d of %d rows", len(ids), len(r.ledger.writes))
+	r.t.Logf("the restored server has %d of %d rows", len(ids), len(r.ledger.writes))
 	return ids
 }
 

@@ -17,14 +17,16 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// createRepository is where pgBackRest keeps what the clusters of these tests give it: its settings come from the environment that the agents start in.
+// createRepository creates the pgBackRest repository that all clusters of these tests share. It configures pgBackRest
+// through environment variables, which the agents inherit.
 func createRepository() (remove func(), err error) {
 	dir, err := os.MkdirTemp("/tmp", "matriarch-repository-")
 	if err != nil {
 		return nil, err
 	}
 	if os.Getuid() == 0 {
-		if out, err := exec.Command("chown", "postgres:", dir).CombinedOutput(); err != nil { //nolint:noctx // takes milliseconds
+		chown := exec.Command("chown", "postgres:", dir) //nolint:noctx // It takes milliseconds.
+		if out, err := chown.CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%w: %s", err, out)
 		}
 	}
@@ -44,7 +46,7 @@ func needsPgBackRest(t *testing.T) {
 	}
 }
 
-// waitBackups waits until a group has that many backups.
+// waitBackups waits until group 0 has at least n backups.
 func waitBackups(c *cluster.Cluster, n int) {
 	c.T.Helper()
 	c.WaitState(fmt.Sprintf("%d backups", n), func(st view.Status) error {
@@ -53,18 +55,20 @@ func waitBackups(c *cluster.Cluster, n int) {
 			c.T.Fatalf("a backup failed: %s", wording.Describe(b.Last.Reason))
 		}
 		if len(b.Catalog) < n {
-			return fmt.Errorf("%d are there, the last one %+v, under way %+v", len(b.Catalog), b.Last, b.Run)
+			return fmt.Errorf("%d backups exist; last: %+v, in progress: %+v", len(b.Catalog), b.Last, b.Run)
 		}
 		return nil
 	})
 }
 
-// TestBackups: the setting alone brings an archive and a first backup, whoever is primary makes the next, and a standby gets from there what its primary has no more.
+// TestBackups checks that the backup setting alone enables archiving and creates a first backup, that backups continue
+// after a switchover, and that a standby fetches WAL from the archive when its primary has removed that WAL.
 func TestBackups(t *testing.T) {
 	needsPgBackRest(t)
 	c, nodes := startThreeNodes(t)
-	if r := nodes[0].CLI("config", "set", "backup=/no/such/program"); r.Code == 0 || !strings.Contains(r.Err, "nothing was changed") {
-		t.Errorf("a program that is not there: exit %d %s%s", r.Code, r.Out, r.Err)
+	r := nodes[0].CLI("config", "set", "backup=/no/such/program")
+	if r.Code == 0 || !strings.Contains(r.Err, "nothing was changed") {
+		t.Errorf("a missing backup program: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
 	manual(t, "Switching it on").run(nodes[0])
 	waitBackups(c, 1)
@@ -76,9 +80,11 @@ func TestBackups(t *testing.T) {
 	}
 	c.WaitHealthy()
 	p = c.WaitPrimary(0, p)
-	manual(t, "Schedule and retention").run(others(nodes, p)[0], "--group 1", "--group 0", "23:30", time.Now().UTC().Add(12*time.Hour).Format("15:04"))
+	manual(t, "Schedule and retention").run(others(nodes, p)[0], "--group 1", "--group 0", "23:30",
+		time.Now().UTC().Add(12*time.Hour).Format("15:04"))
 	waitBackups(c, 2)
-	if out := manual(t, "What can be restored").run(p); !strings.Contains(out, "can be restored to any time from") || strings.Count(out, "\n| 2") != 2 {
+	out := manual(t, "What can be restored").run(p)
+	if !strings.Contains(out, "can be restored to any time from") || strings.Count(out, "\n| 2") != 2 {
 		t.Errorf("backup list: %s", out)
 	}
 	if r := p.CLI("backup", "verify"); r.Code != 0 {
@@ -91,7 +97,7 @@ func TestBackups(t *testing.T) {
 		if _, err := os.Lstat(n.DataDir() + ".restore"); err == nil {
 			c.Eventually("the copy of the restore test is gone", func() error {
 				if _, err := os.Lstat(n.DataDir() + ".restore"); err == nil {
-					return errors.New("it is there")
+					return errors.New("the directory still exists")
 				}
 				return nil
 			})
@@ -104,7 +110,7 @@ func TestBackups(t *testing.T) {
 	if r := p.CLI("config", "set", "-p", "max_slot_wal_keep_size=16MB", "-p", "wal_keep_size=0"); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
 	}
-	stands, err := cluster.Query[string](s, "postgres", "SELECT pg_last_wal_replay_lsn()::text")
+	replayLSN, err := cluster.Query[string](s, "postgres", "SELECT pg_last_wal_replay_lsn()::text")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,24 +118,25 @@ func TestBackups(t *testing.T) {
 	c.Eventually("the primary has removed what the standby needs", func() error {
 		writeSegments(p, 1)
 		p.Exec("postgres", "CHECKPOINT")
-		there, err := cluster.Query[bool](p, "postgres", "SELECT EXISTS (SELECT FROM pg_ls_waldir() WHERE name = pg_walfile_name($1::pg_lsn))", stands)
+		there, err := cluster.Query[bool](p, "postgres",
+			"SELECT EXISTS (SELECT FROM pg_ls_waldir() WHERE name = pg_walfile_name($1::pg_lsn))", replayLSN)
 		if err == nil && there {
-			err = errors.New("it is there")
+			err = errors.New("the segment still exists")
 		}
 		return err
 	})
 	s.Start()
 	c.WaitHealthy()
 	if aside, _ := filepath.Glob(s.DataDir() + ".set-aside*"); len(aside) > 0 {
-		t.Errorf("the standby was cloned, though the archive has what it lacked: %v", aside)
+		t.Errorf("the standby was cloned although the archive has the missing WAL: %v", aside)
 	}
 }
 
-// restoreOneTable follows the manual's way to one table of the past.
+// restoreOneTable follows the manual's procedure for recovering one dropped table.
 func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	t.Helper()
 	p.Exec(cluster.Database, "CREATE TABLE orders AS SELECT 'kept' AS what")
-	right, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
+	beforeDrop, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,17 +146,21 @@ func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Eventually("the log up to the mistake is in the archive", func() error {
-		if to := c.GroupState(0).Archived.To; to.Before(right) {
-			return fmt.Errorf("it ends at %s", to)
+	c.Eventually("the WAL up to the DROP TABLE is archived", func() error {
+		if to := c.GroupState(0).Archived.To; to.Before(beforeDrop) {
+			return fmt.Errorf("the archive ends at %s", to)
 		}
 		return nil
 	})
-	out, err := manual(t, "Bringing back one table").try(p, "/var/tmp/past", dir+"/past", "matriarch-67bcb861-0", c.State().RepositoryName(0),
-		"2026-03-01 11:42:00+00", right.UTC().Format("2006-01-02 15:04:05.999999+00"), "/usr/lib/postgresql/15/bin", tools.Dir, " app\n", " "+cluster.Database+"\n")
+	out, err := manual(t, "Bringing back one table").try(p,
+		"/var/tmp/past", dir+"/past",
+		"matriarch-67bcb861-0", c.State().RepositoryName(0),
+		"2026-03-01 11:42:00+00", beforeDrop.UTC().Format("2006-01-02 15:04:05.999999+00"),
+		"/usr/lib/postgresql/15/bin", tools.Dir,
+		" app\n", " "+cluster.Database+"\n")
 	dump, _ := os.ReadFile(dir + "/past/orders.sql")
 	if err != nil || !strings.Contains(string(dump), "kept") {
 		log, _ := os.ReadFile(dir + "/past/log")
-		t.Errorf("the manual's way to one table: %v\n%s\n%s\n%s", err, out, log, dump)
+		t.Errorf("the manual's procedure for one table failed: %v\n%s\n%s\n%s", err, out, log, dump)
 	}
 }

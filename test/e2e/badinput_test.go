@@ -14,7 +14,8 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// TestBadInput: what cannot work is refused in one line that names the thing, and nothing is changed.
+// TestBadInput checks that invalid input is refused with a one-line error that names the problem, and that nothing is
+// changed.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
@@ -36,7 +37,8 @@ func TestBadInput(t *testing.T) {
 			{[]string{"run", "--config", "/nonexistent/matriarch.yml"}, 1, "/nonexistent/matriarch.yml"},
 			{[]string{"join", "127.0.0.1:7400", "--token", "mt1.rubbish"}, 1, "token"},
 		} {
-			t.Run(strings.Join(bad.args, " "), func(t *testing.T) { wantOneLineError(t, cluster.CLI(t, bad.args...), bad.code, bad.says) })
+			t.Run(strings.Join(bad.args, " "),
+				func(t *testing.T) { wantOneLineError(t, cluster.CLI(t, bad.args...), bad.code, bad.says) })
 		}
 	})
 
@@ -54,7 +56,7 @@ func TestBadInput(t *testing.T) {
 			says  string
 		}{
 			{"no programs", []string{"--pg-bin", "/nonexistent"}, "/nonexistent"},
-			{"an address that is not ours", []string{"--listen", "192.0.2.1:7400"}, "192.0.2.1"},
+			{"an address of another host", []string{"--listen", "192.0.2.1:7400"}, "192.0.2.1"},
 			{"a lease too short", []string{"--ttl", "1s"}, "4s"},
 			{"a name with blanks", []string{"--name", "a b"}, "a b"},
 			{"a state directory below a file", []string{"--state-dir", "/etc/hostname/x"}, "/etc/hostname"},
@@ -91,7 +93,7 @@ func TestBadInput(t *testing.T) {
 			}
 		}
 		t.Run("an unknown key", func(t *testing.T) { run(t, string(good)+"lisen: x\n", "lisen", "listen", n.Config()) })
-		t.Run("rubbish", func(t *testing.T) { run(t, "{{{", n.Config()) })
+		t.Run("invalid YAML", func(t *testing.T) { run(t, "{{{", n.Config()) })
 		t.Run("a port in use", func(t *testing.T) {
 			for _, addr := range []string{n.Peer(), n.API()} {
 				l := listen(t, addr)
@@ -100,14 +102,17 @@ func TestBadInput(t *testing.T) {
 			}
 		})
 		t.Run("no programs", func(t *testing.T) {
-			run(t, strings.Replace(string(good), "postgresql:\n", "postgresql:\n  bin_dir: /nonexistent\n", 1), "/nonexistent")
+			run(t, strings.Replace(string(good), "postgresql:\n", "postgresql:\n  bin_dir: /nonexistent\n", 1),
+				"/nonexistent")
 		})
 		if os.Geteuid() == 0 {
 			t.Run("without permission", func(t *testing.T) {
 				if err := os.WriteFile(n.Config(), good, 0o600); err != nil {
 					t.Fatal(err)
 				}
-				wantOneLineError(t, runBriefly(t, c, cluster.As(t, "nobody"), "run", "--config", n.Config()), 1, n.Config(), "permission denied")
+				wantOneLineError(t, runBriefly(t, c, cluster.As(t, "nobody"), "run", "--config", n.Config()), 1,
+					n.Config(),
+					"permission denied")
 			})
 			t.Run("another owner of the data directory", func(t *testing.T) {
 				initDB(t, n)
@@ -132,7 +137,7 @@ func listen(t *testing.T, addr string) net.Listener {
 	return l
 }
 
-// runBriefly runs the program, which should end by itself soon.
+// runBriefly runs Matriarch and expects it to exit within 20 seconds.
 func runBriefly(t *testing.T, c *cluster.Cluster, as *syscall.SysProcAttr, args ...string) cluster.Result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -142,18 +147,18 @@ func runBriefly(t *testing.T, c *cluster.Cluster, as *syscall.SysProcAttr, args 
 	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr, cmd.Dir = &out, &errs, as, "/"
 	_ = cmd.Run()
 	if ctx.Err() != nil {
-		t.Errorf("it did not end by itself: %s", errs.String())
+		t.Errorf("the command did not exit: %s", errs.String())
 	}
 	return cluster.Result{Code: cmd.ProcessState.ExitCode(), Out: out.String(), Err: lastLine(errs.String())}
 }
 
-// lastLine leaves out what was logged on the way.
+// lastLine returns the last line of the output, without the log lines before it.
 func lastLine(s string) string {
 	lines := strings.Split(strings.TrimSpace(s), "\n")
 	return lines[len(lines)-1]
 }
 
-// withFullDisk puts Raft's directory on a file system without room.
+// withFullDisk calls f while the Raft directory is on a full file system.
 func withFullDisk(t *testing.T, n *cluster.Node, f func()) {
 	t.Helper()
 	raft := filepath.Join(n.Dir, "raft")
@@ -161,9 +166,10 @@ func withFullDisk(t *testing.T, n *cluster.Node, f func()) {
 		t.Fatal(err)
 	}
 	if err := syscall.Mount("tmpfs", raft, "tmpfs", 0, "size=64k,mode=755"); err != nil {
-		t.Skipf("no mount here: %v", err)
+		t.Skipf("cannot mount a file system: %v", err)
 	}
 	defer func() { _ = syscall.Unmount(raft, syscall.MNT_DETACH) }()
-	_ = os.WriteFile(filepath.Join(raft, "filler"), make([]byte, 1<<20), 0o600) // as much as goes in
+	// The write fills the file system and then fails.
+	_ = os.WriteFile(filepath.Join(raft, "filler"), make([]byte, 1<<20), 0o600)
 	f()
 }

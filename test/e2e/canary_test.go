@@ -28,24 +28,24 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// Files of root's in canaries.dir, for links to lead to.
+// These are the files in canaries.dir. Root owns them, and the attacker's links point to them.
 const (
-	canaryKey     = "key.pem"         // as the CA's, with its certificate beside it
-	canaryCert    = "cert.pem"        // for everybody to read
+	canaryKey     = "key.pem"         // a private key, like that of the CA
+	canaryCert    = "cert.pem"        // the key's certificate; readable by all users
 	canaryPlain   = "plain"           // mode 0600
 	canaryShared  = "shared"          // mode 0640
-	canaryProgram = "program"         // root may run it
+	canaryProgram = "program"         // executable by root
 	canaryLog     = "postgresql.log"  // has the name of PostgreSQL's log
 	canaryClone   = "pgdata.clone"    // a directory with the name of an unfinished clone
-	canaryInside  = "pgdata.clone/in" // and a file in it
+	canaryInside  = "pgdata.clone/in" // a file in that directory
 )
 
-// canaries are files of root's that nobody has any business with while a test runs. The kernel tells of every look and change.
+// canaries are files of root's that no process should access during a test. Inotify reports every read and change.
 type canaries struct {
 	t           *testing.T
-	within      string // what PostgreSQL's account could have copied them to
+	within      string // the directory that is searched for copies of the files
 	dir         string
-	secrets     map[string]string // text that is nowhere else
+	secrets     map[string]string // a unique text for each file
 	initialStat map[string]unix.Stat_t
 	notify      int
 	watched     map[int]string
@@ -68,18 +68,22 @@ func (k *canaries) must(err error) {
 	}
 }
 
-// recreate makes them anew, with other contents.
+// recreate creates the files from scratch, with new contents.
 func (k *canaries) recreate() {
 	k.t.Helper()
 	if k.notify >= 0 {
 		k.must(unix.Close(k.notify))
-		k.must(os.Rename(k.dir, filepath.Join(k.within, "was-"+rand.Text()))) // a server may have come to run in it
+		// Do not delete the directory, because a server may be running in it.
+		k.must(os.Rename(k.dir, filepath.Join(k.within, "was-"+rand.Text())))
 	}
 	k.secrets, k.initialStat, k.watched = map[string]string{}, map[string]unix.Stat_t{}, map[int]string{}
 	for _, d := range []string{k.dir, k.path(canaryClone)} {
-		k.must(os.Mkdir(d, 0o755)) //nolint:gosec // as /etc is
+		k.must(os.Mkdir(d, 0o755)) //nolint:gosec // The mode is that of /etc.
 	}
-	for name, mode := range map[string]fs.FileMode{canaryPlain: 0o600, canaryShared: 0o640, canaryProgram: 0o700, canaryLog: 0o600, canaryInside: 0o600} {
+	for name, mode := range map[string]fs.FileMode{
+		canaryPlain: 0o600, canaryShared: 0o640, canaryProgram: 0o700,
+		canaryLog: 0o600, canaryInside: 0o600,
+	} {
 		k.secrets[name] = rand.Text()
 		text := k.secrets[name] + "\n"
 		if name == canaryProgram {
@@ -101,24 +105,34 @@ func (k *canaries) writeKeyPair() {
 	k.secrets[canaryKey] = strings.Split(string(text), "\n")[1]
 	k.must(os.WriteFile(k.path(canaryKey), text, 0o600))
 	about := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "root's"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "root's"},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 		IsCA: true, BasicConstraintsValid: true, DNSNames: []string{"localhost"},
 	}
 	cert, err := x509.CreateCertificate(rand.Reader, about, about, key.Public(), key)
 	k.must(err)
-	k.must(os.WriteFile(k.path(canaryCert), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o644)) //nolint:gosec // everybody may have it
+	certPEM := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})
+	k.must(os.WriteFile(k.path(canaryCert), certPEM, 0o644)) //nolint:gosec // A certificate is public.
 }
 
-// Events of files and of directories that nobody should cause.
+// These inotify events must not occur on the canaries.
 const (
-	fileEvents      = unix.IN_OPEN | unix.IN_ACCESS | unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_MOVE_SELF | unix.IN_DELETE_SELF
+	fileEvents = unix.IN_OPEN | unix.IN_ACCESS | unix.IN_MODIFY | unix.IN_ATTRIB |
+		unix.IN_MOVE_SELF | unix.IN_DELETE_SELF
 	directoryEvents = unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVED_FROM | unix.IN_MOVED_TO | unix.IN_ATTRIB
 )
 
 var eventNames = map[uint32]string{
-	unix.IN_OPEN: "opened", unix.IN_ACCESS: "read", unix.IN_MODIFY: "written to", unix.IN_ATTRIB: "given another owner, mode or name",
-	unix.IN_MOVE_SELF: "moved", unix.IN_DELETE_SELF: "deleted", unix.IN_CREATE: "given a new entry", unix.IN_DELETE: "robbed of an entry",
-	unix.IN_MOVED_FROM: "robbed of an entry", unix.IN_MOVED_TO: "given a new entry",
+	unix.IN_OPEN:        "opened",
+	unix.IN_ACCESS:      "read",
+	unix.IN_MODIFY:      "written to",
+	unix.IN_ATTRIB:      "given another owner, mode or name",
+	unix.IN_MOVE_SELF:   "moved",
+	unix.IN_DELETE_SELF: "deleted",
+	unix.IN_CREATE:      "given the new entry",
+	unix.IN_DELETE:      "stripped of the entry",
+	unix.IN_MOVED_FROM:  "stripped of the entry",
+	unix.IN_MOVED_TO:    "given the new entry",
 }
 
 func (k *canaries) watch() {
@@ -143,7 +157,7 @@ func (k *canaries) watch() {
 	}
 }
 
-// events are what the kernel has seen since the last call, each once.
+// events returns the distinct inotify events since the last call.
 func (k *canaries) events() []string {
 	k.t.Helper()
 	seen := map[string]bool{}
@@ -155,19 +169,22 @@ func (k *canaries) events() []string {
 		}
 		k.must(err)
 		for at := 0; at+unix.SizeofInotifyEvent <= n; {
-			e := (*unix.InotifyEvent)(unsafe.Pointer(&buf[at])) //nolint:gosec // as inotify(7) has it
-			entry := strings.TrimRight(string(buf[at+unix.SizeofInotifyEvent:at+unix.SizeofInotifyEvent+int(e.Len)]), "\x00")
+			e := (*unix.InotifyEvent)(unsafe.Pointer(&buf[at])) //nolint:gosec // See inotify(7).
+			nameStart := at + unix.SizeofInotifyEvent
+			entry := strings.TrimRight(string(buf[nameStart:nameStart+int(e.Len)]), "\x00")
 			at += unix.SizeofInotifyEvent + int(e.Len)
 			for bit, name := range eventNames {
 				if e.Mask&bit != 0 {
-					seen[strings.TrimSpace(fmt.Sprintf("%s was %s %s", k.path(k.watched[int(e.Wd)]), name, entry))] = true
+					event := fmt.Sprintf("%s was %s %s", k.path(k.watched[int(e.Wd)]), name, entry)
+					seen[strings.TrimSpace(event)] = true
 				}
 			}
 		}
 	}
 }
 
-// wantUntouched fails when one of them was read, changed, or copied to where PostgreSQL's account can read it. The next chapter gets new ones then.
+// wantUntouched fails the test if a canary was read, changed, or copied to a place that PostgreSQL's account can read.
+// After a failure, it recreates the canaries for the next subtest.
 func (k *canaries) wantUntouched(t *testing.T) {
 	t.Helper()
 	k.t = t
@@ -185,7 +202,8 @@ func (k *canaries) changes() (found []string) {
 		var st unix.Stat_t
 		if err := unix.Lstat(k.path(name), &st); err != nil {
 			found = append(found, err.Error())
-		} else if st.Ino != was.Ino || st.Ctim != was.Ctim || st.Uid != was.Uid || st.Gid != was.Gid || st.Mode != was.Mode || st.Nlink != was.Nlink || st.Size != was.Size {
+		} else if st.Ino != was.Ino || st.Ctim != was.Ctim || st.Uid != was.Uid || st.Gid != was.Gid ||
+			st.Mode != was.Mode || st.Nlink != was.Nlink || st.Size != was.Size {
 			found = append(found, fmt.Sprintf("%s has owner %d, mode %o, %d bytes, inode %d; it had %d, %o, %d, %d",
 				k.path(name), st.Uid, st.Mode, st.Size, st.Ino, was.Uid, was.Mode, was.Size, was.Ino))
 		}
@@ -193,33 +211,37 @@ func (k *canaries) changes() (found []string) {
 	return found
 }
 
-// leaks looks as PostgreSQL's account for the secrets in all that it can read.
+// leaks searches all files that PostgreSQL's account can read for the contents of the canaries.
 func (k *canaries) leaks() (found []string) {
 	k.t.Helper()
-	args := []string{k.within, "-type", "f", "-size", "-256M", "-exec", "grep", "-lF"} // whatever is larger is the attacker's own, and empty
+	// Larger files are the attacker's own sparse files.
+	args := []string{k.within, "-type", "f", "-size", "-256M", "-exec", "grep", "-lF"}
 	for _, secret := range k.secrets {
 		args = append(args, "-e", secret)
 	}
 	cmd := exec.CommandContext(k.t.Context(), "find", append(args, "{}", "+")...)
 	cmd.SysProcAttr, cmd.Dir, cmd.Env = cluster.AsPostgres(k.t), "/", []string{"LC_ALL=C", "PATH=/usr/bin:/bin"}
-	out, _ := cmd.Output() // what it may not read is no error
+	out, _ := cmd.Output() // Unreadable files are expected.
 	for path := range strings.FieldsSeq(string(out)) {
-		found = append(found, "what is in one can be read in "+path)
+		found = append(found, "its content is readable in "+path)
 	}
 	return found
 }
 
-// asPostgres runs a shell script as the database's account, as COPY ... TO PROGRAM does. What it is not allowed to do is the point.
+// asPostgres runs a shell script as PostgreSQL's account, as COPY ... TO PROGRAM does. A failure is only logged,
+// because the attacker is expected to be denied some operations.
 func asPostgres(t *testing.T, script string, args ...string) {
 	t.Helper()
-	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), "/bin/sh", append([]string{"-euc", script, "-"}, args...)...)
+	shellArgs := append([]string{"-euc", script, "-"}, args...)
+	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), "/bin/sh", shellArgs...)
 	cmd.SysProcAttr, cmd.Dir = cluster.AsPostgres(t), "/"
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Logf("the attacker is refused: %v: %s", err, out)
 	}
 }
 
-// processBlockedOnFIFO names a process of root's that waits for somebody to write to a FIFO: nobody ever will.
+// processBlockedOnFIFO returns a root process of the node that is blocked opening a FIFO, or "" if there is none. Such
+// a process would wait forever.
 func processBlockedOnFIFO(n *cluster.Node) string {
 	for _, p := range n.Processes() {
 		pid, _, _ := strings.Cut(p, " ")

@@ -27,8 +27,8 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// TestCertificates lives longer than its certificates: those of the cluster's CA, which renew themselves, and those that the operator
-// brings and replaces on disk.
+// TestCertificates checks that certificates are replaced without disruption. Certificates from the cluster's CA are
+// renewed automatically, and the operator's own certificates are reloaded from disk.
 func TestCertificates(t *testing.T) {
 	t.Parallel()
 	const life = 12 * time.Second
@@ -38,8 +38,9 @@ func TestCertificates(t *testing.T) {
 	if err := os.Mkdir(own, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	certFile, keyFile, caFile := filepath.Join(own, "n1.crt"), filepath.Join(own, "n1.key"), filepath.Join(own, "ca.crt")
-	mine, other := newAuthority(t, "mine"), newAuthority(t, "other")
+	certFile, keyFile := filepath.Join(own, "n1.crt"), filepath.Join(own, "n1.key")
+	caFile := filepath.Join(own, "ca.crt")
+	ownCA, other := newAuthority(t, "own"), newAuthority(t, "other")
 	put := func(cert, key, cas []byte) {
 		t.Helper()
 		for path, data := range map[string][]byte{keyFile: key, certFile: cert, caFile: cas} {
@@ -49,8 +50,8 @@ func TestCertificates(t *testing.T) {
 		}
 	}
 	soon, past := time.Now().Add(time.Hour), time.Now().Add(-time.Minute)
-	first, firstKey := mine.issue(n1.IP, past, soon)
-	put(first, firstKey, mine.pem())
+	first, firstKey := ownCA.issue(n1.IP, past, soon)
+	put(first, firstKey, ownCA.pem())
 
 	configure := func(n *cluster.Node) {
 		t.Helper()
@@ -59,7 +60,7 @@ func TestCertificates(t *testing.T) {
 			t.Fatal(err)
 		}
 		cfg.API.TLS, cfg.Certificates.Lifetime, cfg.Certificates.CAFile = "on", life, caFile
-		if n == n1 { // n2 has all from the cluster's CA
+		if n == n1 { // n2 gets all its certificates from the cluster's CA.
 			cfg.Certificates.CertFile, cfg.Certificates.KeyFile = certFile, keyFile
 		}
 		if err := cfg.Save(n.Config()); err != nil {
@@ -71,7 +72,7 @@ func TestCertificates(t *testing.T) {
 	configure(n1)
 	n1.Start()
 	c.WaitPrimary(0)
-	c.Eventually("the cluster takes n2", func() error { // a first node that has just started may not
+	c.Eventually("n2 joins the cluster", func() error { // A node that has just started may refuse the join.
 		if r := n2.JoinOnly(cluster.ParseToken(t, r.Out), n1.Peer()); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 		}
@@ -85,10 +86,10 @@ func TestCertificates(t *testing.T) {
 	unmoved := func(t *testing.T) {
 		t.Helper()
 		if now := describeProcesses(t, c, n1, n2); now != before {
-			t.Errorf("something was restarted, cut or elected:\n%s\n%s", before, now)
+			t.Errorf("a process was restarted, a connection was closed, or an election was held:\n%s\n%s", before, now)
 		}
-		if err := w.LastError(); err != failed && !pgconn.Timeout(err) { //nolint:errorlint // the same one, or none
-			t.Errorf("the writer met %v", err)
+		if err := w.LastError(); err != failed && !pgconn.Timeout(err) { //nolint:errorlint // It compares identity.
+			t.Errorf("a write failed: %v", err)
 		}
 	}
 
@@ -97,33 +98,36 @@ func TestCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	nodes := "matriarch/rpc/" + id.ClusterID + "/1"
-	c.Run("they renew themselves", func(t *testing.T) {
+	c.Run("automatic renewal", func(t *testing.T) {
 		type was struct {
 			raw string
 			end time.Time
 		}
 		began, old := time.Now(), map[string]was{}
-		ports := map[string]string{"n1 peers": n1.Peer(), "n2 peers": n2.Peer(), "n2 PostgreSQL": n2.PG(), "n2 API": n2.API()}
+		ports := map[string]string{
+			"n1 peers": n1.Peer(), "n2 peers": n2.Peer(), "n2 PostgreSQL": n2.PG(),
+			"n2 API": n2.API(),
+		}
 		for what, addr := range ports {
 			leaf := servedCertificate(t, addr, nodes)
 			if left := time.Until(leaf.NotAfter); left > life {
-				t.Fatalf("%s shows one for %s more", what, left)
+				t.Fatalf("%s serves a certificate that is valid for another %s", what, left)
 			}
 			old[what] = was{string(leaf.Raw), leaf.NotAfter}
 		}
 		for what, addr := range ports {
-			c.Eventually(what+" shows another", func() error {
+			c.Eventually(what+" serves a new certificate", func() error {
 				leaf := servedCertificate(t, addr, nodes)
 				if string(leaf.Raw) == old[what].raw {
-					return fmt.Errorf("still the one of %s before", time.Since(began).Round(time.Second))
+					return fmt.Errorf("the certificate is unchanged after %s", time.Since(began).Round(time.Second))
 				}
 				if made := leaf.NotAfter.Add(-life); made.After(old[what].end) {
-					t.Errorf("it was made %s after the one before had run out", made.Sub(old[what].end))
+					t.Errorf("the certificate was issued %s after the previous one expired", made.Sub(old[what].end))
 				}
 				return nil
 			})
 		}
-		c.Eventually("all from before have run out", func() error {
+		c.Eventually("all original certificates have expired", func() error {
 			if left := life - time.Since(began); left > 0 {
 				return fmt.Errorf("%s left", left)
 			}
@@ -132,21 +136,23 @@ func TestCertificates(t *testing.T) {
 		unmoved(t)
 		for what, addr := range ports {
 			if leaf := servedCertificate(t, addr, nodes); time.Now().After(leaf.NotAfter) {
-				t.Errorf("%s shows one that has run out", what)
+				t.Errorf("%s serves an expired certificate", what)
 			}
 		}
-		reconnect(t, c, n1) // by the certificates as they are now
+		reconnect(t, c, n1) // The new connection uses the renewed certificates.
 		w.WaitAck()
 		before, failed = describeProcesses(t, c, n1, n2), w.LastError()
 	})
 
-	c.Run("files of one's own are read again", func(t *testing.T) {
+	c.Run("the operator's files are reloaded", func(t *testing.T) {
 		shows := func(t *testing.T, cert []byte) {
 			t.Helper()
 			for what, addr := range map[string]string{"PostgreSQL": n1.PG(), "the API": n1.API()} {
-				c.Eventually(what+" shows it", func() error {
-					if got := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: servedCertificate(t, addr, nodes).Raw}); !bytes.Equal(got, cert) {
-						return fmt.Errorf("another one")
+				c.Eventually(what+" serves the certificate", func() error {
+					der := servedCertificate(t, addr, nodes).Raw
+					got := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+					if !bytes.Equal(got, cert) {
+						return fmt.Errorf("another certificate is served")
 					}
 					return nil
 				})
@@ -154,34 +160,35 @@ func TestCertificates(t *testing.T) {
 		}
 		refused := func(t *testing.T, words string) {
 			t.Helper()
-			c.Eventually("it is refused in words", func() error {
+			c.Eventually("the certificate is refused with an explanation", func() error {
 				r := n2.CLI("certificates", "show")
-				if r.Code != 1 || !strings.Contains(r.Err, "n1") || !strings.Contains(r.Err, words) || !strings.Contains(n1.Log(), words) {
+				if r.Code != 1 || !strings.Contains(r.Err, "n1") || !strings.Contains(r.Err, words) ||
+					!strings.Contains(n1.Log(), words) {
 					return fmt.Errorf("exit %d, want %q\n%s%s", r.Code, words, r.Out, r.Err)
 				}
 				return nil
 			})
 		}
 		shows(t, first)
-		next, nextKey := mine.issue(n1.IP, past, soon)
-		put(next, nextKey, mine.pem())
+		next, nextKey := ownCA.issue(n1.IP, past, soon)
+		put(next, nextKey, ownCA.pem())
 		shows(t, next)
-		c.Eventually("they are shown", func() error {
+		c.Eventually("certificates show succeeds", func() error {
 			if r := n2.CLI("certificates", "show"); r.Code != 0 {
 				return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 			}
 			return nil
 		})
 
-		put(first, nextKey, mine.pem())
+		put(first, nextKey, ownCA.pem())
 		refused(t, "key and certificate do not match")
 		shows(t, next)
-		expired, expiredKey := mine.issue(n1.IP, past.Add(-time.Hour), past)
-		put(expired, expiredKey, mine.pem())
+		expired, expiredKey := ownCA.issue(n1.IP, past.Add(-time.Hour), past)
+		put(expired, expiredKey, ownCA.pem())
 		refused(t, "certificate expired at")
 		shows(t, next)
 		foreign, foreignKey := other.issue(n1.IP, past, soon)
-		put(foreign, foreignKey, mine.pem())
+		put(foreign, foreignKey, ownCA.pem())
 		refused(t, "not signed by a CA that the nodes trust")
 		shows(t, next)
 		unmoved(t)
@@ -189,10 +196,11 @@ func TestCertificates(t *testing.T) {
 		w.WaitAck()
 		failed = w.LastError()
 
-		put(foreign, foreignKey, append(mine.pem(), other.pem()...)) // the file is n2's as well
+		put(foreign, foreignKey, append(ownCA.pem(), other.pem()...)) // n2 uses the same CA file.
 		shows(t, foreign)
 		c.Eventually("n2 trusts the second CA", func() error {
-			if b, err := os.ReadFile(filepath.Join(n2.Dir, "pg", "tls", "ca.crt")); err != nil || !bytes.Contains(b, other.pem()) {
+			b, err := os.ReadFile(filepath.Join(n2.Dir, "pg", "tls", "ca.crt"))
+			if err != nil || !bytes.Contains(b, other.pem()) {
 				return fmt.Errorf("not yet (%w)", err)
 			}
 			return nil
@@ -206,7 +214,7 @@ func TestCertificates(t *testing.T) {
 	w.Check()
 }
 
-// describeProcesses tells which processes there are, who streams to whom, and who leads in which term.
+// describeProcesses returns the WAL senders, the process IDs of the nodes, the Raft term and the epoch as text.
 func describeProcesses(t *testing.T, c *cluster.Cluster, nodes ...*cluster.Node) string {
 	t.Helper()
 	out := "senders " + walSenderPIDs(t, c)
@@ -219,13 +227,14 @@ func describeProcesses(t *testing.T, c *cluster.Cluster, nodes ...*cluster.Node)
 	return out + fmt.Sprintf(", term %d, epoch %s", st.Raft.Term, st.State.Groups[0].Epoch)
 }
 
-// reconnect ends the one stream and waits until it is there again.
+// reconnect terminates the replication connection and waits until the standby is streaming again.
 func reconnect(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	t.Helper()
 	before := walSenderPIDs(t, c)
 	p.Exec(cluster.Database, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
 	c.Eventually("the standby streams again", func() error {
-		now, err := cluster.Query[string](p, cluster.Database, "SELECT coalesce(string_agg(pid::text, ' '), '') FROM pg_stat_replication WHERE state = 'streaming'")
+		now, err := cluster.Query[string](p, cluster.Database,
+			"SELECT coalesce(string_agg(pid::text, ' '), '') FROM pg_stat_replication WHERE state = 'streaming'")
 		if err != nil || now == "" || now == before {
 			return fmt.Errorf("senders %q: %w", now, err)
 		}
@@ -234,7 +243,8 @@ func reconnect(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	c.WaitHealthy()
 }
 
-// servedCertificate is the certificate that a port shows, in the language of PostgreSQL, HTTPS or the nodes, which names their cluster.
+// servedCertificate returns the certificate that a PostgreSQL, HTTPS or peer port presents. The parameter nodes is the
+// ALPN protocol of the peer port, which contains the cluster ID.
 func servedCertificate(t *testing.T, addr, nodes string) *x509.Certificate {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
@@ -247,7 +257,8 @@ func servedCertificate(t *testing.T, addr, nodes string) *x509.Certificate {
 	if deadline, ok := ctx.Deadline(); ok {
 		_ = raw.SetDeadline(deadline)
 	}
-	cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"http/1.1", nodes}} //nolint:gosec // it is looked at
+	//nolint:gosec // The caller inspects the certificate.
+	cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"http/1.1", nodes}}
 	if strings.HasSuffix(addr, ":6432") {
 		cfg.NextProtos = nil
 		answer := make([]byte, 1)
@@ -260,7 +271,7 @@ func servedCertificate(t *testing.T, addr, nodes string) *x509.Certificate {
 	}
 	conn := tls.Client(raw, cfg)
 	if err := conn.HandshakeContext(ctx); err != nil {
-		t.Fatalf("shake hands with %s: %v", addr, err)
+		t.Fatalf("TLS handshake with %s: %v", addr, err)
 	}
 	return conn.ConnectionState().PeerCertificates[0]
 }
@@ -280,7 +291,8 @@ func newAuthority(t *testing.T, name string) authority {
 		t.Fatal(err)
 	}
 	x := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, x, x, a.key.Public(), a.key)
@@ -297,14 +309,17 @@ func (a authority) pem() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
 }
 
-// issue makes a server's certificate with its key.
+// issue creates a server certificate and its key.
 func (a authority) issue(ip string, from, to time.Time) (certPEM, keyPEM []byte) {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	x := &x509.Certificate{SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "db"}, IPAddresses: []net.IP{net.ParseIP(ip)}, DNSNames: []string{ip}, NotBefore: from, NotAfter: to}
+	x := &x509.Certificate{
+		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "db"},
+		IPAddresses: []net.IP{net.ParseIP(ip)}, DNSNames: []string{ip}, NotBefore: from, NotAfter: to,
+	}
 	der, err := x509.CreateCertificate(rand.Reader, x, a.cert, key.Public(), a.key)
 	if err != nil {
 		a.t.Fatal(err)
@@ -313,5 +328,6 @@ func (a authority) issue(ip string, from, to time.Time) (certPEM, keyPEM []byte)
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})
+	certPEM = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	return certPEM, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})
 }

@@ -10,28 +10,32 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestCitusSwitchoverBroken loses somebody in each phase of a worker's switchover: afterwards rows are right everywhere and what
-// was acknowledged is there. A phase that is over too soon to be met is struck a moment later.
-func TestCitusSwitchoverBroken(t *testing.T) {
+// TestCitusSwitchoverSurvivesNodeLoss powers off a node in each phase of a worker's switchover. Afterwards the metadata
+// must be in sync, and all acknowledged rows must exist. If a phase is too short to be observed, the node is powered
+// off slightly later.
+func TestCitusSwitchoverSurvivesNodeLoss(t *testing.T) {
 	soak.Only(t)
 	needsCitus(t)
 	c := withWorkers(t)
 	a1 := c.Named("a1")
 	coord := c.WaitPrimary(0)
 	waitMetadataInSync(c, a1)
-	coord.Exec("app", "CREATE TABLE facts (id bigint)", "SELECT create_distributed_table('facts', 'id', shard_count => 4)")
-	w := a1.WriteTo("facts") // through a worker: neither the coordinator nor group 2 serves this client
+	coord.Exec("app", "CREATE TABLE facts (id bigint)",
+		"SELECT create_distributed_table('facts', 'id', shard_count => 4)")
+	// The client connects to a worker, so it is connected to neither the coordinator nor group 2.
+	w := a1.WriteTo("facts")
 
-	c.Run("one after the other", func(t *testing.T) { // Citus' daemon writes the workers' metadata a moment after each
+	// The Citus daemon syncs the workers' metadata shortly after each switchover.
+	c.Run("two switchovers in a row", func(t *testing.T) {
 		for range 2 {
 			if r := a1.CLI("switchover", "--group", "2", "--force", "--yes"); strings.Contains(r.Err, "not in sync") {
-				t.Errorf("it was not waited for: %s", r.Err)
+				t.Errorf("the switchover did not wait for the metadata sync: %s", r.Err)
 			}
 		}
 		c.WaitHealthy()
 	})
 
-	var chapters []cluster.Subtest
+	var subtests []cluster.Subtest
 	for _, phase := range []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
 		for _, v := range []struct {
 			name string
@@ -40,7 +44,8 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 			{"coordinator", func(coord, _, _ *cluster.Node) *cluster.Node { return coord }},
 			{"candidate", func(_, _, to *cluster.Node) *cluster.Node { return to }},
 		} {
-			chapters = append(chapters, cluster.Subtest{Name: string(phase) + ", " + v.name, Run: func(t *testing.T) {
+			name := string(phase) + ", " + v.name
+			subtests = append(subtests, cluster.Subtest{Name: name, Run: func(t *testing.T) {
 				coord, old := c.WaitPrimary(0), c.WaitPrimary(2)
 				to := c.Named("b1")
 				if to == old {
@@ -50,12 +55,13 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 				before := c.GroupState(2).LastOp
 				asked := make(chan cluster.Result, 1)
 				go func() {
-					asked <- a1.CLI("switchover", "--group", "2", "--candidate", to.Name, "--force", "--yes", "--wait", "30s")
+					asked <- a1.CLI("switchover", "--group", "2", "--candidate", to.Name, "--force", "--yes", "--wait",
+						"30s")
 				}()
 				seen := waitPhase(a1, 2, phase, before)
 				victim.PowerOff()
 				r := <-asked
-				t.Logf("struck in phase %s; exit %d: %s", seen, r.Code, strings.TrimSpace(lastLine(r.Out+r.Err)))
+				t.Logf("powered off in phase %s; exit %d: %s", seen, r.Code, strings.TrimSpace(lastLine(r.Out+r.Err)))
 				victim.Start()
 				c.WaitHealthy()
 				waitNoOperation(c, 2)
@@ -63,7 +69,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 			}})
 		}
 	}
-	c.RunLimited(1, chapters...)
+	c.RunAll(subtests...)
 	w.Stop()
 	if got := query[int](t, c.WaitPrimary(0), "SELECT count(*)::int FROM facts"); got < len(w.Acks()) {
 		t.Errorf("%d rows, but %d were acknowledged", got, len(w.Acks()))
@@ -71,7 +77,8 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 	t.Logf("acknowledged %d", len(w.Acks()))
 }
 
-// waitPhase returns when a node first shows that phase of the group's operation, or a later one, or that it is over.
+// waitPhase waits until the node reports that the group's operation has reached or passed the phase. It returns the
+// phase that it saw, "over" if the operation has finished, or "none" after 20 seconds.
 func waitPhase(n *cluster.Node, g fsm.GroupID, phase fsm.OperationPhase, before *fsm.Operation) string {
 	order := []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume}
 	rank := func(p fsm.OperationPhase) int {

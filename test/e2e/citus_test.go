@@ -24,7 +24,7 @@ import (
 
 const factRows = 1000
 
-// needsCitus skips where neither Citus nor its stand-in is installed.
+// needsCitus skips the test if neither Citus nor its stand-in is installed.
 func needsCitus(t *testing.T) {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
@@ -40,7 +40,7 @@ func needsCitus(t *testing.T) {
 	}
 }
 
-// withWorkers has a coordinator of two nodes, a worker group of one and one of two, with Citus or its stand-in.
+// withWorkers starts a Citus cluster with two coordinator nodes, a worker group of one node, and a worker group of two.
 func withWorkers(t *testing.T) *cluster.Cluster {
 	t.Helper()
 	t.Parallel()
@@ -54,11 +54,11 @@ func withWorkers(t *testing.T) *cluster.Cluster {
 	return c
 }
 
-// waitMetadataInSync waits until `citus status` says so.
+// waitMetadataInSync waits until `citus status --check` succeeds, and returns its result.
 func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) []citus.DatabaseStatus {
 	c.T.Helper()
 	var out []citus.DatabaseStatus
-	c.Eventually("the metadata is right", func() error {
+	c.Eventually("the Citus metadata is in sync", func() error {
 		r := from.CLI(append([]string{"--output", "json", "citus", "status", "--check"}, args...)...)
 		if r.Code != 0 {
 			return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
@@ -68,14 +68,14 @@ func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) 
 	return out
 }
 
-// runWithRetry has the Raft leader do something that may be repeated: another may take over at any time, off the hosts of primaries, and on
-// a busy machine a lock or a connection is not had in time.
+// runWithRetry repeats an idempotent command until it succeeds. A command can fail because Raft leadership moves away
+// from the hosts of primaries at any time, or because a lock or a connection times out on a busy machine.
 func runWithRetry(c *cluster.Cluster, from *cluster.Node, args ...string) (r cluster.Result) {
 	c.T.Helper()
 	c.Eventually(strings.Join(args, " "), func() error {
 		r = from.CLI(args...)
-		if r.Code == 0 || strings.Contains(r.Err, "was not removed") || strings.Contains(r.Err, "there is no "+
-			"node") { // done by an earlier try
+		alreadyDone := strings.Contains(r.Err, "was not removed") || strings.Contains(r.Err, "there is no node")
+		if r.Code == 0 || alreadyDone {
 			return nil
 		}
 		return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
@@ -92,7 +92,7 @@ func query[V any](t *testing.T, n *cluster.Node, sql string) V {
 	return v
 }
 
-// TestCitus is what an operator does with a cluster of Citus.
+// TestCitus runs the common operator procedures on a Citus cluster.
 func TestCitus(t *testing.T) {
 	needsCitus(t)
 	c := withWorkers(t)
@@ -109,29 +109,30 @@ func TestCitus(t *testing.T) {
 			}
 			return nil
 		})
-		c.Eventually("it is said for people, too", func() error { // a round may be under way
-			if r := a1.CLI("citus", "status"); !strings.Contains(r.Out, "in sync on every "+
-				"primary") || !strings.Contains(r.Out, "secondary") {
+		c.Eventually("the text output reports the same", func() error { // A sync may be in progress.
+			r := a1.CLI("citus", "status")
+			if !strings.Contains(r.Out, "in sync on every primary") || !strings.Contains(r.Out, "secondary") {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil
 		})
 	})
 
-	c.Run("a row changed by hand", func(t *testing.T) {
+	c.Run("a manually changed row is repaired", func(t *testing.T) {
 		coord := c.WaitPrimary(0)
-		wrong := fmt.Sprintf("%s:%d", a1.IP, 1+query[int](t, coord, "SELECT nodeport FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'"))
+		const portQuery = "SELECT nodeport FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'"
+		wrong := fmt.Sprintf("%s:%d", a1.IP, 1+query[int](t, coord, portQuery))
 		at := time.Now()
 		coord.Exec("app", "UPDATE pg_dist_node SET nodeport = nodeport + 1 WHERE groupid = 1 AND noderole = 'primary'")
-		c.Eventually("it is put right", func() error {
-			n, err := cluster.Query[int](coord, "app", "SELECT nodeport FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'")
+		c.Eventually("the row is repaired", func() error {
+			n, err := cluster.Query[int](coord, "app", portQuery)
 			if err == nil && a1.PG() != fmt.Sprintf("%s:%d", a1.IP, n) {
 				err = fmt.Errorf("port %d", n)
 			}
 			return err
 		})
-		logDuration(t, "putting it right", time.Since(at))
-		c.Eventually("a log tells what was wrong", func() error {
+		logDuration(t, "the repair", time.Since(at))
+		c.Eventually("a node logs the repair", func() error {
 			for _, n := range c.Nodes {
 				for line := range strings.Lines(n.Log()) {
 					if strings.Contains(line, "repaired Citus metadata") && strings.Contains(line, "points to "+wrong) {
@@ -144,9 +145,10 @@ func TestCitus(t *testing.T) {
 		waitMetadataInSync(c, a1)
 	})
 
-	c.WaitPrimary(0).Exec("app", "CREATE TABLE facts (id bigint PRIMARY KEY)", "SELECT create_distributed_table('facts', 'id', shard_count => 8)",
+	c.WaitPrimary(0).Exec("app", "CREATE TABLE facts (id bigint PRIMARY KEY)",
+		"SELECT create_distributed_table('facts', 'id', shard_count => 8)",
 		fmt.Sprintf("INSERT INTO facts SELECT generate_series(1, %d)", factRows))
-	c.RunLimited(2, cluster.Subtest{Name: "a database more", Run: func(t *testing.T) {
+	c.RunLimited(2, cluster.Subtest{Name: "a database is added and removed", Run: func(t *testing.T) {
 		if r := a1.CLI("config", "set", "databases=app,web"); r.Code != 0 {
 			t.Fatalf("exit %d %s", r.Code, r.Err)
 		}
@@ -154,7 +156,9 @@ func TestCitus(t *testing.T) {
 		if len(d) != 1 || d[0].Database != "web" || len(d[0].Nodes) != 3 {
 			t.Errorf("%+v", d)
 		}
-		c.WaitPrimary(0).Exec("web", "CREATE TABLE pages (id bigint)", "SELECT create_distributed_table('pages', 'id', shard_count => 4)", "INSERT INTO pages SELECT generate_series(1, 10)")
+		c.WaitPrimary(0).Exec("web", "CREATE TABLE pages (id bigint)",
+			"SELECT create_distributed_table('pages', 'id', shard_count => 4)",
+			"INSERT INTO pages SELECT generate_series(1, 10)")
 		if n, err := cluster.Query[int](a1, "web", "SELECT count(*)::int FROM pages"); err != nil || n != 10 {
 			t.Errorf("%d rows through a worker: %v", n, err)
 		}
@@ -171,19 +175,20 @@ func TestCitus(t *testing.T) {
 			return err
 		})
 		c.WaitPrimary(0).Exec("postgres", "DROP DATABASE web WITH (FORCE)")
-		if r := a1.CLI("config", "set", "citus_pool_port=1"); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") || !strings.Contains(r.Err, a1.Name+": ") {
-			t.Errorf("a port where no pool is: exit %d %s", r.Code, r.Err)
+		r := a1.CLI("config", "set", "citus_pool_port=1")
+		if r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") || !strings.Contains(r.Err, a1.Name+": ") {
+			t.Errorf("a port without a connection pool: exit %d %s", r.Code, r.Err)
 		}
 		if n := len(waitMetadataInSync(c, a1)); n != 1 {
 			t.Errorf("%d databases", n)
 		}
-	}}, cluster.Subtest{Name: "there and back", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a session survives two switchovers", Run: func(t *testing.T) {
 		copyAcrossSwitchovers(t, c, a1)
-	}}, cluster.Subtest{Name: "drained, and rebalanced over a failover", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "drain, then rebalance across a failover", Run: func(t *testing.T) {
 		c.Eventually("a group with the only copy of shards is not removed", func() error {
 			r := a1.CLI("citus", "remove-group", "2", "--yes")
 			if r.Code == 0 {
-				t.Fatal("it was")
+				t.Fatal("the group was removed")
 			}
 			if r.Code != 1 || !strings.Contains(r.Err, "facts shard ") {
 				return fmt.Errorf("exit %d %s", r.Code, r.Err)
@@ -191,12 +196,13 @@ func TestCitus(t *testing.T) {
 			return nil
 		})
 		runWithRetry(c, a1, "citus", "drain", "2", "--watch", "--interval", "0.2")
-		if n := query[int](t, c.WaitPrimary(0), "SELECT count(*)::int FROM pg_dist_placement WHERE groupid = 2"); n != 0 {
+		const shards = "SELECT count(*)::int FROM pg_dist_placement WHERE groupid = 2"
+		if n := query[int](t, c.WaitPrimary(0), shards); n != 0 {
 			t.Errorf("%d shards are left", n)
 		}
 		waitMetadataInSync(c, a1)
 		rebalanceAcrossFailover(t, c, a1)
-	}}, cluster.Subtest{Name: "retired, and another joined with a rebalance", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a group is removed, and another joins with a rebalance", Run: func(t *testing.T) {
 		removeWorkerGroup(t, c, a1, b1, b2)
 		c.Flags = append(c.Flags, "--rebalance")
 		c.Join(3, "d1")
@@ -213,12 +219,14 @@ func TestCitus(t *testing.T) {
 	}})
 }
 
-// copyAcrossSwitchovers has a session copy rows into every group while one of them switches over twice: the connections that the session
-// keeps to the server that was stopped must be forgotten before that one is primary again.
+// copyAcrossSwitchovers copies rows into every group from one session, while one group switches over twice. The session
+// must drop its cached connections to the stopped server before that server becomes primary again.
 func copyAcrossSwitchovers(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 	coord := c.WaitPrimary(0)
-	coord.Exec("app", "CREATE TABLE notes (id bigint)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)")
-	if n := query[int](t, coord, "SELECT count(DISTINCT groupid)::int FROM pg_dist_placement WHERE groupid > 0"); n != 2 {
+	coord.Exec("app", "CREATE TABLE notes (id bigint)",
+		"SELECT create_distributed_table('notes', 'id', shard_count => 8)")
+	const groups = "SELECT count(DISTINCT groupid)::int FROM pg_dist_placement WHERE groupid > 0"
+	if n := query[int](t, coord, groups); n != 2 {
 		t.Fatalf("shards are in %d groups", n)
 	}
 	session, err := coord.Connect(t.Context(), "app")
@@ -231,29 +239,30 @@ func copyAcrossSwitchovers(t *testing.T, c *cluster.Cluster, from *cluster.Node)
 		for id := range 100 {
 			rows = append(rows, []any{int64(1000*i + id)})
 		}
-		if _, err := session.CopyFrom(t.Context(), pgx.Identifier{"notes"}, []string{"id"}, pgx.CopyFromRows(rows)); err != nil {
+		_, err := session.CopyFrom(t.Context(), pgx.Identifier{"notes"}, []string{"id"}, pgx.CopyFromRows(rows))
+		if err != nil {
 			t.Errorf("after %d switchovers: %v", i, err)
 		}
 		if i == 2 {
 			break
 		}
-		c.Eventually("group 2 switches over", func() error { // on a busy machine it can be refused
+		c.Eventually("group 2 switches over", func() error { // A busy machine can cause a refusal.
 			if r := from.CLI("switchover", "--group", "2", "--force", "--yes"); r.Code != 0 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil
 		})
 		c.WaitHealthy()
-		waitMetadataInSync(c, from) // Citus has told the workers
+		waitMetadataInSync(c, from) // Citus has updated the workers.
 	}
 	coord.Exec("app", "DROP TABLE notes")
 }
 
-// rebalanceAcrossFailover loses the coordinator in the middle.
+// rebalanceAcrossFailover powers off the coordinator's primary during a rebalance.
 func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
 	old := c.WaitPrimary(0)
 	standin := strings.Contains(query[string](t, old, "SELECT citus_version()"), "stand-in")
-	if standin { // its shards move in no time
+	if standin { // Without a delay, the stand-in moves shards instantly.
 		old.Exec("app", "ALTER SYSTEM SET citus_standin.task_delay = 2000", "SELECT pg_reload_conf()")
 	}
 	runWithRetry(c, from, "citus", "drain", "2", "--undo")
@@ -277,7 +286,8 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 		}
 	}()
 	c.Eventually("shards move", func() error {
-		if query[int](t, old, jobs) > before && (!standin || query[int](t, old, "SELECT count(*)::int FROM get_rebalance_progress() WHERE progress = 1") > 0) {
+		const moving = "SELECT count(*)::int FROM get_rebalance_progress() WHERE progress = 1"
+		if query[int](t, old, jobs) > before && (!standin || query[int](t, old, moving) > 0) {
 			return nil
 		}
 		return errNotYet
@@ -294,10 +304,11 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 		}
 		t.Log(r.Out)
 	case <-time.After(2 * time.Minute):
-		t.Fatal("it does not end")
+		t.Fatal("the rebalance did not finish")
 	}
 	c.Eventually("shards are in group 2", func() error {
-		if n, err := cluster.Query[int](p, "app", "SELECT count(*)::int FROM pg_dist_placement WHERE groupid = 2"); err != nil || n == 0 {
+		n, err := cluster.Query[int](p, "app", "SELECT count(*)::int FROM pg_dist_placement WHERE groupid = 2")
+		if err != nil || n == 0 {
 			return fmt.Errorf("%d shards (%w)", n, err)
 		}
 		return nil
@@ -310,7 +321,7 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 	waitMetadataInSync(c, from)
 }
 
-// removeWorkerGroup takes a whole group out, down to its last node, and takes it back once on the way.
+// removeWorkerGroup removes group 2, adds it back, and then removes it again with all its nodes.
 func removeWorkerGroup(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.Node) {
 	run := func(args ...string) { runWithRetry(c, from, args...) }
 	groups := func() int {
@@ -324,7 +335,7 @@ func removeWorkerGroup(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.N
 		t.Errorf("%d groups are registered", n)
 	}
 	run("citus", "add-group", "2")
-	c.Eventually("it is taken back", func() error {
+	c.Eventually("the group is registered again", func() error {
 		if n := groups(); n != 3 {
 			return fmt.Errorf("%d groups are registered", n)
 		}
@@ -344,8 +355,9 @@ func removeWorkerGroup(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.N
 			t.Errorf("the data directory of %s: %v", n.Name, err)
 		}
 	}
-	if log, err := os.ReadFile(last.Dir + "/postgresql.log"); err != nil || !strings.Contains(string(log[max(0, len(log)-400):]), "database system is shut down") {
-		t.Errorf("its last PostgreSQL was not shut down in good order (%v)", err)
+	log, err := os.ReadFile(last.Dir + "/postgresql.log")
+	if err != nil || !strings.Contains(string(log[max(0, len(log)-400):]), "database system is shut down") {
+		t.Errorf("the group's last server was not shut down cleanly (%v)", err)
 	}
 	if _, there := c.State().Groups[2]; there {
 		t.Error("the group is still there")
@@ -356,7 +368,8 @@ func removeWorkerGroup(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.N
 	}
 }
 
-// unlistDatabase takes a database off the list. The leader that looked after it tells; where another came in between, it is listed once more.
+// unlistDatabase removes db from the databases setting, and waits until list reports that. Only the Raft leader that
+// managed the database reports it, so the steps are repeated if the leader changes in between.
 func unlistDatabase(c *cluster.Cluster, n *cluster.Node, others, db string) {
 	c.T.Helper()
 	set := func(dbs string) {
@@ -364,20 +377,22 @@ func unlistDatabase(c *cluster.Cluster, n *cluster.Node, others, db string) {
 			c.T.Fatalf("exit %d %s", r.Code, r.Err)
 		}
 	}
-	for told := false; !told; {
+	for reported := false; !reported; {
 		set(others + "," + db)
 		var term uint64
-		c.WaitState("the leader looks after "+db, func(st view.Status) error {
+		c.WaitState("the leader manages "+db, func(st view.Status) error {
 			term = st.Raft.Term
-			if b, err := json.Marshal(st.Metadata); err != nil || !strings.Contains(string(b), fmt.Sprintf("%q:%q", "database", db)) {
+			b, err := json.Marshal(st.Metadata)
+			if err != nil || !strings.Contains(string(b), fmt.Sprintf("%q:%q", "database", db)) {
 				return fmt.Errorf("%s (%w)", b, err)
 			}
 			return nil
 		})
 		set(others)
-		c.WaitState("it is said to be left alone", func(st view.Status) error {
-			told = st.Metadata != nil && slices.Contains(st.Metadata.UnlistedDatabases, db) && strings.Contains(n.CLI("list").Out, "database "+db+" is no longer listed in the setting")
-			if !told && st.Raft.Term == term {
+		c.WaitState("the database is reported as unlisted", func(st view.Status) error {
+			reported = st.Metadata != nil && slices.Contains(st.Metadata.UnlistedDatabases, db) &&
+				strings.Contains(n.CLI("list").Out, "database "+db+" is no longer listed in the setting")
+			if !reported && st.Raft.Term == term {
 				return errNotYet
 			}
 			return nil

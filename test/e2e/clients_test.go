@@ -16,16 +16,18 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// client is a program that knows all hosts of a group, as applications do, and writes numbers into a table of its own.
+// client is a program that is configured with all hosts of a group, like an application, and inserts numbers into its
+// own table.
 type client struct {
-	name     string // of the table, too
-	probe    string // a command that fails where the client cannot run
-	packages string // Debian's packages that have it
+	name     string // also the name of its table
+	probe    string // a command that fails if the client is not installed
+	packages string // the Debian packages that provide the client
 	command  []string
-	hosts    func(addrs []string) string // what it connects to
+	hosts    func(addrs []string) string // builds the connection string
 }
 
-const libpqOptions = "user=app_client password=client dbname=app sslmode=require target_session_attrs=read-write connect_timeout=2"
+const libpqOptions = "user=app_client password=client dbname=app sslmode=require " +
+	"target_session_attrs=read-write connect_timeout=2"
 
 func libpq(addrs []string) string {
 	var hosts, ports []string
@@ -37,19 +39,38 @@ func libpq(addrs []string) string {
 }
 
 var clients = []client{
-	{"psql", "command -v psql", "postgresql-client", []string{"bash", "testdata/clients/psql.sh"}, libpq},
-	{"psycopg", "/usr/bin/python3 -c 'import psycopg2'", "python3-psycopg2", []string{"/usr/bin/python3", "testdata/clients/psycopg.py"}, libpq},
-	{"jdbc", "command -v javac && ls /usr/share/java/postgresql.jar", "default-jdk-headless, libpostgresql-jdbc-java", []string{"java", "-cp", "/usr/share/java/postgresql.jar", "testdata/clients/Jdbc.java"}, func(addrs []string) string {
-		return "jdbc:postgresql://" + strings.Join(addrs, ",") + "/app?user=app_client&password=client&sslmode=require&targetServerType=primary&connectTimeout=2&socketTimeout=5"
-	}},
+	{
+		name:     "psql",
+		probe:    "command -v psql",
+		packages: "postgresql-client",
+		command:  []string{"bash", "testdata/clients/psql.sh"},
+		hosts:    libpq,
+	},
+	{
+		name:     "psycopg",
+		probe:    "/usr/bin/python3 -c 'import psycopg2'",
+		packages: "python3-psycopg2",
+		command:  []string{"/usr/bin/python3", "testdata/clients/psycopg.py"},
+		hosts:    libpq,
+	},
+	{
+		name:     "jdbc",
+		probe:    "command -v javac && ls /usr/share/java/postgresql.jar",
+		packages: "default-jdk-headless, libpostgresql-jdbc-java",
+		command:  []string{"java", "-cp", "/usr/share/java/postgresql.jar", "testdata/clients/Jdbc.java"},
+		hosts: func(addrs []string) string {
+			return "jdbc:postgresql://" + strings.Join(addrs, ",") + "/app?user=app_client&password=client" +
+				"&sslmode=require&targetServerType=primary&connectTimeout=2&socketTimeout=5"
+		},
+	},
 }
 
-// clientResults counts what a client was told.
+// clientResults collects the results that a client has printed.
 type clientResults struct {
 	client
 	mu     sync.Mutex
-	acked  []string       // numbers
-	others map[string]int // by code and text, without what differs each time
+	acked  []string       // the acknowledged numbers
+	others map[string]int // counts errors by code and text, without their variable parts
 }
 
 // start runs the client until the test ends.
@@ -89,7 +110,8 @@ func (a *clientResults) count() int {
 	return len(a.acked)
 }
 
-// TestClients: while there is a primary, a client that lists all hosts reaches it, whichever library it uses and whatever befalls the others.
+// TestClients checks that a client that lists all hosts reaches the primary whenever there is one, with every library
+// and whatever the state of the other nodes.
 func TestClients(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -97,10 +119,11 @@ func TestClients(t *testing.T) {
 	var all []*clientResults
 	for _, x := range clients {
 		if exec.Command("bash", "-c", x.probe).Run() != nil {
-			t.Logf("%s does not take part: it needs %s", x.name, x.packages)
+			t.Logf("skipping %s: it needs %s", x.name, x.packages)
 			continue
 		}
-		c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE "+x.name+" (n bigint)", "GRANT ALL ON "+x.name+" TO app_client")
+		c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE "+x.name+" (n bigint)",
+			"GRANT ALL ON "+x.name+" TO app_client")
 		var addrs []string
 		for _, n := range nodes {
 			addrs = append(addrs, n.PG())
@@ -112,7 +135,7 @@ func TestClients(t *testing.T) {
 		for _, a := range all {
 			before := a.count()
 			c.Eventually(a.name+" reaches the primary "+when, func() error {
-				if a.count() < before+2 { // one may have been on its way
+				if a.count() < before+2 { // One write may already have been in progress.
 					return fmt.Errorf("%d numbers", a.count())
 				}
 				return nil
@@ -129,7 +152,8 @@ func TestClients(t *testing.T) {
 		{"rewind", func(*testing.T) {
 			p := c.WaitPrimary(0)
 			p.FreezeSenders()
-			if _, err := cluster.Query[string](p, "postgres", "SELECT pg_logical_emit_message(false, 'test', 'only here')::text"); err != nil {
+			const emit = "SELECT pg_logical_emit_message(false, 'test', 'only here')::text"
+			if _, err := cluster.Query[string](p, "postgres", emit); err != nil {
 				t.Fatal(err)
 			}
 			p.PowerOff()
@@ -140,19 +164,19 @@ func TestClients(t *testing.T) {
 			p := c.WaitPrimary(0)
 			p.Freeze(cluster.Agent)
 			c.WaitPrimary(0, p)
-			served(t, "while the former one is frozen")
+			served(t, "while the former primary is frozen")
 			p.Thaw(cluster.Agent)
 		}},
 		{"a frozen agent of a standby", func(t *testing.T) {
 			s := others(nodes, c.WaitPrimary(0))[0]
 			s.Freeze(cluster.Agent)
-			served(t, "while it is frozen")
+			served(t, "while the standby's agent is frozen")
 			s.Thaw(cluster.Agent)
 		}},
 	} {
 		c.Run(x.what, func(t *testing.T) {
 			x.do(t)
-			served(t, "after it")
+			served(t, "afterwards")
 			c.WaitHealthy()
 			w.WaitAck()
 		})
@@ -163,7 +187,8 @@ func TestClients(t *testing.T) {
 	w.Check()
 }
 
-// check prints what the client was told, and looks for what it may not have been, and for its numbers.
+// check logs the client's errors. It fails the test if an access rule rejected the client, or if an acknowledged number
+// is missing.
 func (a *clientResults) check(t *testing.T, p *cluster.Node) {
 	t.Helper()
 	a.mu.Lock()
@@ -173,10 +198,11 @@ func (a *clientResults) check(t *testing.T, p *cluster.Node) {
 	for text, n := range others {
 		t.Logf("%s: %d times %s", a.name, n, text)
 		if strings.Contains(text, "28000") || strings.Contains(text, "pg_hba.conf") {
-			t.Errorf("%s was turned away by a server, so that libpq tries no other: %s", a.name, text)
+			t.Errorf("a server rejected %s, so libpq tries no other host: %s", a.name, text)
 		}
 	}
-	present, err := cluster.Query[int](p, cluster.Database, "SELECT count(DISTINCT n)::int FROM "+a.name+" WHERE n = ANY($1::text[]::bigint[])", acked)
+	present, err := cluster.Query[int](p, cluster.Database,
+		"SELECT count(DISTINCT n)::int FROM "+a.name+" WHERE n = ANY($1::text[]::bigint[])", acked)
 	if err != nil || present != len(acked) {
 		t.Errorf("%s: %d of %d acknowledged numbers are there, %v", a.name, present, len(acked), err)
 	}

@@ -13,12 +13,12 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestColdStart cuts the power of everything and starts the nodes in any order.
+// TestColdStart powers off all nodes and starts them in random order.
 func TestColdStart(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
-	for _, seed := range soak.Limit(t, 1, []uint64{0, 1, 2}) {
+	for _, seed := range []uint64{0, 1, 2} {
 		c.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			cluster.PowerOff(t, nodes...)
 			order := rand.New(rand.NewPCG(seed, 0)).Perm(len(nodes))
@@ -26,7 +26,7 @@ func TestColdStart(t *testing.T) {
 			for i, at := range order {
 				n := nodes[at]
 				n.Start()
-				if i == 0 || seed == 2 { // the first waits alone; of the last seed all start at once
+				if i == 0 || seed == 2 { // Do not wait for the first node, nor for any node with the last seed.
 					continue
 				}
 				c.Eventually(n.Name+" answers", func() error {
@@ -41,7 +41,7 @@ func TestColdStart(t *testing.T) {
 		})
 	}
 
-	// Two standbys of which one must have every commit are as good as the primary, which stays off.
+	// One of the two standbys must have every commit, so together they can elect a primary without the former one.
 	c.Run("without the last primary", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		cluster.PowerOff(t, nodes...)
@@ -56,18 +56,19 @@ func TestColdStart(t *testing.T) {
 	w.Check()
 }
 
-// TestOneStandbyIsNotEnough: with the primary gone, one of two standbys may lack a commit that the other acknowledged.
+// TestOneStandbyIsNotEnough checks that no primary is elected while the primary and one of two standbys are down. The
+// remaining standby may be missing a commit that the other standby acknowledged.
 func TestOneStandbyIsNotEnough(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
-	// A voter more, so that the control plane goes on without two of the group.
+	// Add Raft voters, so that a majority remains when two nodes of group 0 are down.
 	c.Join(1, "b1", "b2")
 	c.WaitHealthy()
 	w := c.Write(0)
 	p := c.WaitPrimary(0)
 	standbys := others(nodes[:3], p)
 	cluster.PowerOff(t, p, standbys[0])
-	c.WaitState("the group waits, and says for whom", checkElectionWaits)
+	c.WaitState("the election waits for more nodes", checkElectionWaits)
 	standbys[0].Start()
 	c.WaitPrimary(0, p)
 	w.WaitAck()
@@ -76,8 +77,9 @@ func TestOneStandbyIsNotEnough(t *testing.T) {
 	w.Check()
 }
 
-// TestFormerDataDirectory: a standby that confirmed commits comes back with a data directory that it had before. It counts for nothing until the primary is there.
-func TestFormerDataDirectory(t *testing.T) {
+// TestStaleDataDirectoryDoesNotCount restarts a synchronous standby with an older copy of its data directory. The
+// standby must not count in the election, which has to wait for the former primary.
+func TestStaleDataDirectoryDoesNotCount(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	c.WaitHealthy()
@@ -102,8 +104,9 @@ func TestFormerDataDirectory(t *testing.T) {
 	swap(former, back.DataDir())
 	behind.Start()
 	back.Start()
-	c.WaitState("the group waits for the one that has everything", func(st view.Status) error {
-		if err := checkElectionWaits(st); err != nil || !strings.Contains(st.LeaderDecisions[0].Reason, "an older copy") {
+	c.WaitState("the election waits for the node that has all commits", func(st view.Status) error {
+		if err := checkElectionWaits(st); err != nil ||
+			!strings.Contains(st.LeaderDecisions[0].Reason, "an older copy") {
 			return errors.Join(err, errors.New(st.LeaderDecisions[0].Reason))
 		}
 		return nil

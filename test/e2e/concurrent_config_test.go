@@ -10,7 +10,8 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// TestConcurrentConfigChanges starts several changes at once. All of them must succeed and be in force afterwards.
+// TestConcurrentConfigChanges starts several changes concurrently. All of them must succeed and be in effect
+// afterwards.
 func TestConcurrentConfigChanges(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)

@@ -10,8 +10,9 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestDisks: a WAL disk and tablespaces, some created or dropped after the backup, stay in their places through clones, a restore and a failover.
-// No copy writes into the files of another.
+// TestDisks checks that a WAL disk and tablespaces keep their locations through clones, a restore and a failover. Some
+// of the tablespaces are created or dropped after the backup. No clone or restore may write into the files of another
+// data directory.
 func TestDisks(t *testing.T) {
 	needsPgBackRest(t)
 	soak.Only(t)
@@ -23,16 +24,18 @@ func TestDisks(t *testing.T) {
 	c.JoinArbiter("vote")
 	c.WaitHealthy()
 	create := func(name, place string) {
-		p.Exec(cluster.Database, "CREATE TABLESPACE "+name+" LOCATION '"+dir("n1", place)+"'", "CREATE TABLE "+name+" TABLESPACE "+name+" AS SELECT n FROM generate_series(1, 1000) n")
+		p.Exec(cluster.Database, "CREATE TABLESPACE "+name+" LOCATION '"+dir("n1", place)+"'",
+			"CREATE TABLE "+name+" TABLESPACE "+name+" AS SELECT n FROM generate_series(1, 1000) n")
 	}
 	drop := func(name string) { p.Exec(cluster.Database, "DROP TABLE "+name, "DROP TABLESPACE "+name) }
-	lies := func(n *cluster.Node, spaces map[string]string) {
+	wantLocations := func(n *cluster.Node, spaces map[string]string) {
 		t.Helper()
 		if to, err := os.Readlink(filepath.Join(n.DataDir(), "pg_wal")); filepath.Dir(to) != dir(n.Name, "wal") {
 			t.Errorf("%s has its WAL in %q: %v", n.Name, to, err)
 		}
 		for name, place := range spaces {
-			waitSQLTrue(c, n, "starts_with(pg_tablespace_location(oid), $1) FROM pg_tablespace WHERE spcname = $2", dir(n.Name, place)+"/matriarch-", name)
+			waitSQLTrue(c, n, "starts_with(pg_tablespace_location(oid), $1) FROM pg_tablespace WHERE spcname = $2",
+				dir(n.Name, place)+"/matriarch-", name)
 			waitSQLTrue(c, n, "count(*) > 0 FROM "+name)
 		}
 		if links, err := os.ReadDir(filepath.Join(n.DataDir(), "pg_tblspc")); len(links) != len(spaces) {
@@ -45,7 +48,7 @@ func TestDisks(t *testing.T) {
 	runAndCapture(c, p, "config", "set", "backup=pgbackrest", "replica_sources=backup")
 	waitBackups(c, 1)
 	drop("early")
-	create("accounts", "b") // where the backup has another
+	create("accounts", "b") // In the backup, another tablespace has this location.
 	to := deleteAccounts(t, p)
 	drop("late")
 	create("after", "c")
@@ -65,17 +68,17 @@ func TestDisks(t *testing.T) {
 	}
 	s := joinWith(c, "n2", flags...)
 	waitCloned(c, s, "backup ")
-	lies(s, map[string]string{"kept": "a", "accounts": "b", "after": "c"})
+	wantLocations(s, map[string]string{"kept": "a", "accounts": "b", "after": "c"})
 	if left, err := os.ReadDir(dir("n2", "b")); len(left) != 1 {
-		t.Errorf("the folder of a dropped tablespace is left: %v: %v", left, err)
+		t.Errorf("the directory of a dropped tablespace remains: %v: %v", left, err)
 	}
 
-	runAndCapture(c, p, "backup", "create") // of the history that the restore leaves
+	runAndCapture(c, p, "backup", "create") // The restore abandons the history of this backup.
 	runAndCapture(c, p, "restore", "--to", to, "--yes")
 	then := map[string]string{"kept": "a", "accounts": "b", "late": "c"}
 	for _, n := range []*cluster.Node{p, s} {
 		waitSQLTrue(c, n, "count(*) = 1000 FROM accounts")
-		lies(n, then)
+		wantLocations(n, then)
 	}
 	waitCloned(c, s, "backup ")
 	aside, _ := filepath.Glob(filepath.Join(p.DataDir()+".set-aside-*", file))
@@ -83,7 +86,7 @@ func TestDisks(t *testing.T) {
 		t.Fatalf("set aside: %v", aside)
 	}
 	if now, err := os.Stat(aside[0]); err != nil || !now.ModTime().Equal(living.ModTime()) {
-		t.Errorf("a copy has written into the living tablespace: %v", err)
+		t.Errorf("a clone or restore has written into the live tablespace: %v", err)
 	}
 
 	out := manual(t, "Where new standbys come from").run(p, "--wait", "--wait --yes")
@@ -91,12 +94,12 @@ func TestDisks(t *testing.T) {
 		t.Errorf("the manual's clones: %s", out)
 	}
 	c.WaitHealthy()
-	lies(s, then)
+	wantLocations(s, then)
 
 	p.PowerOff()
 	c.WaitPrimary(0, p).Exec(cluster.Database, "INSERT INTO accounts VALUES (0)")
 	p.Start()
 	c.WaitHealthy()
 	waitSQLTrue(c, p, "count(*) = 1001 FROM accounts")
-	lies(p, then)
+	wantLocations(p, then)
 }

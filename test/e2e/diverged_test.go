@@ -17,13 +17,13 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestDiverged brings back servers that hold what nobody else has.
-func TestDiverged(t *testing.T) {
+// TestDivergedServerRejoins restarts former primaries that have WAL that no other node has.
+func TestDivergedServerRejoins(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 
-	c.Run("a tail that was never sent", func(t *testing.T) {
+	c.Run("WAL that was never sent", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		s := old.WriteLocally()
 		s.WaitWrites(1)
@@ -36,15 +36,15 @@ func TestDiverged(t *testing.T) {
 		old.Start()
 		c.WaitHealthy()
 		if inode(t, old.DataDir()) != before {
-			t.Error("it was cloned, a rewind would have done")
+			t.Error("the old primary was cloned, want a rewind")
 		}
 		waitSameNumbers(t, c, "local_numbers", old, next)
 		if kept := listFiles(t, filepath.Join(old.Dir, "pg", "set-aside")); len(kept) == 0 {
-			t.Error("what only the old primary had was not set aside")
+			t.Error("the diverged WAL of the old primary was not set aside")
 		}
 	})
 
-	c.Run("a row written by hand", func(t *testing.T) {
+	c.Run("a row written in single-user mode", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		old.PowerOff()
 		next := c.WaitPrimary(0, old)
@@ -58,8 +58,9 @@ func TestDiverged(t *testing.T) {
 		}
 	})
 
-	// Both servers make the timeline of the same number. PostgreSQL itself would follow, and pg_rewind sees nothing to do.
-	c.Run("promoted by hand to the same timeline", func(t *testing.T) {
+	// Both servers create a timeline with the same number. PostgreSQL would follow the new primary, and pg_rewind would
+	// find nothing to do.
+	c.Run("promoted manually to the same timeline", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		old.PowerOff()
 		next := c.WaitPrimary(0, old)
@@ -69,7 +70,7 @@ func TestDiverged(t *testing.T) {
 		old.Start()
 		c.WaitHealthy()
 		if inode(t, old.DataDir()) == before {
-			t.Error("it was followed or rewound: only a clone is safe")
+			t.Error("the old primary was not cloned, but only a clone is safe")
 		}
 		waitSameNumbers(t, c, "local_numbers", old, next)
 		aside, _ := filepath.Glob(old.DataDir() + ".set-aside-*")
@@ -78,7 +79,7 @@ func TestDiverged(t *testing.T) {
 		}
 		c.Eventually("list mentions the data set aside", func() error {
 			if r := others(nodes, old)[0].CLI("list"); !strings.Contains(r.Out, "set") {
-				return fmt.Errorf("it says:\n%s%s", r.Out, r.Err)
+				return fmt.Errorf("list prints:\n%s%s", r.Out, r.Err)
 			}
 			return nil
 		})
@@ -100,7 +101,7 @@ func waitSameNumbers(t *testing.T, c *cluster.Cluster, table string, a, b *clust
 		}
 		for n := range y {
 			if !x[n] {
-				return fmt.Errorf("%s lacks %d", a.Name, n)
+				return fmt.Errorf("%s is missing %d", a.Name, n)
 			}
 		}
 		if len(x) != len(y) {
@@ -124,7 +125,7 @@ func listFiles(t *testing.T, dir string) (out []string) {
 	return out
 }
 
-// runPGTool runs one of PostgreSQL's programs as its user.
+// runPGTool runs a PostgreSQL program as PostgreSQL's account, and returns its output.
 func runPGTool(t *testing.T, stdin, name string, args ...string) string {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
@@ -142,29 +143,35 @@ func runPGTool(t *testing.T, stdin, name string, args ...string) string {
 	return string(out)
 }
 
-// execSingleUser runs a statement in a single-user server, which asks nobody.
+// execSingleUser runs a statement in single-user mode, which bypasses Matriarch and replication.
 func execSingleUser(t *testing.T, n *cluster.Node, sql string) {
 	t.Helper()
 	_ = os.Remove(filepath.Join(n.DataDir(), "standby.signal"))
-	out := runPGTool(t, sql+"\n", "postgres", "--single", "-D", n.DataDir(), "-c", "synchronous_standby_names=", cluster.Database)
+	out := runPGTool(t, sql+"\n", "postgres", "--single", "-D", n.DataDir(), "-c", "synchronous_standby_names=",
+		cluster.Database)
 	if strings.Contains(out, "ERROR") {
 		t.Fatal(out)
 	}
 }
 
-// promoteManually starts a dead node's server without Matriarch, promotes it, writes, and stops it.
+// promoteManually starts the server of a stopped node without Matriarch, promotes it, runs a statement, and stops it.
 func promoteManually(t *testing.T, n *cluster.Node, sql string) {
 	t.Helper()
 	hba := filepath.Join(n.Dir, "run", "hand.conf")
-	if err := os.WriteFile(hba, []byte("local all all trust\n"), 0o644); err != nil { //nolint:gosec // PostgreSQL's own user reads it
+	//nolint:gosec // PostgreSQL's account must read the file.
+	if err := os.WriteFile(hba, []byte("local all all trust\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(n.DataDir(), "standby.signal"), nil, 0o644); err != nil { //nolint:gosec // PostgreSQL's own user reads it
+	//nolint:gosec // PostgreSQL's account must read the file.
+	if err := os.WriteFile(filepath.Join(n.DataDir(), "standby.signal"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	opts := fmt.Sprintf("-c listen_addresses= -c port=6432 -c unix_socket_directories=%[1]s/run -c hba_file=%[2]s -c primary_conninfo= -c synchronous_standby_names= -c hot_standby=on", n.Dir, hba)
-	runPGTool(t, "", "pg_ctl", "start", "-w", "-D", n.DataDir(), "-l", filepath.Join(n.Dir, "run", "hand.log"), "-o", opts)
+	opts := fmt.Sprintf("-c listen_addresses= -c port=6432 -c unix_socket_directories=%[1]s/run -c hba_file=%[2]s "+
+		"-c primary_conninfo= -c synchronous_standby_names= -c hot_standby=on", n.Dir, hba)
+	runPGTool(t, "", "pg_ctl", "start", "-w", "-D", n.DataDir(), "-l", filepath.Join(n.Dir, "run", "hand.log"), "-o",
+		opts)
 	runPGTool(t, "", "pg_ctl", "promote", "-w", "-D", n.DataDir())
-	runPGTool(t, "", "psql", "-X", "-h", filepath.Join(n.Dir, "run"), "-p", "6432", "-U", "postgres", "-d", cluster.Database, "-v", "ON_ERROR_STOP=1", "-c", sql)
+	runPGTool(t, "", "psql", "-X", "-h", filepath.Join(n.Dir, "run"), "-p", "6432", "-U", "postgres", "-d",
+		cluster.Database, "-v", "ON_ERROR_STOP=1", "-c", sql)
 	runPGTool(t, "", "pg_ctl", "stop", "-w", "-m", "fast", "-D", n.DataDir())
 }

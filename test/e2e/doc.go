@@ -1,5 +1,5 @@
-// Package e2e tests the built program from outside, with real PostgreSQL: what an operator and a client can see when
-// processes die, freeze, come back and lie.
+// Package e2e tests the built binary from outside, with real PostgreSQL servers. The tests check what operators and
+// clients observe when processes die, freeze, restart or send false information.
 //
-// Called by: `go test`. Every test has a cluster of its own, as many run at once as there are processors.
+// Every test has its own cluster. By default, as many tests run in parallel as there are processors.
 package e2e

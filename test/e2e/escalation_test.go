@@ -19,8 +19,8 @@ import (
 	"matriarch/transport/pki"
 )
 
-// TestNoWayToAHigherRole attacks a node as a viewer, as an operator and with an arbiter's certificate.
-func TestNoWayToAHigherRole(t *testing.T) {
+// TestNoPrivilegeEscalation attacks a node as a viewer, as an operator and with an arbiter's certificate.
+func TestNoPrivilegeEscalation(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	n1 := c.Bootstrap("n1")

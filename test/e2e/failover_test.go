@@ -32,7 +32,7 @@ func TestFailover(t *testing.T) {
 			if n == p {
 				want = http.StatusOK
 			}
-			c.Eventually("all know of the primary on "+n.Name, func() error {
+			c.Eventually("the primary is known on "+n.Name, func() error {
 				if got := httpStatus(t, n, "/primary"); got != want {
 					return fmt.Errorf("GET /primary: %d, want %d", got, want)
 				}
@@ -56,30 +56,32 @@ func TestFailover(t *testing.T) {
 		changed = at
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		logDuration(t, fmt.Sprintf("handing over from %s to %s", old.Name, p.Name), gap)
+		logDuration(t, fmt.Sprintf("the failover from %s to %s", old.Name, p.Name), gap)
 		c.WaitHealthy()
 		if got := old.PID(cluster.Sentinel); got != sentinel {
-			t.Errorf("the sentinel was %d and is %d now: it should have stayed", sentinel, got)
+			t.Errorf("the sentinel was restarted: PID %d became %d", sentinel, got)
 		}
 		if inode(t, old.DataDir()) != identity {
-			t.Error("the old primary was cloned: following or rewinding would have done")
+			t.Error("the old primary was cloned, want it to follow or be rewound")
 		}
-		c.Eventually("the API says who is primary and who standby", func() error {
-			if a, b := httpStatus(t, p, "/primary"), httpStatus(t, old, "/replica"); a != http.StatusOK || b != http.StatusOK {
+		c.Eventually("the API reports the new roles", func() error {
+			a, b := httpStatus(t, p, "/primary"), httpStatus(t, old, "/replica")
+			if a != http.StatusOK || b != http.StatusOK {
 				return fmt.Errorf("%d and %d", a, b)
 			}
 			return nil
 		})
 	})
 
-	c.Run("postmaster killed again at once", func(t *testing.T) {
+	c.Run("postmaster killed again immediately", func(t *testing.T) {
 		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
 		old.Kill9(cluster.Postmaster)
 		p := waitNextPrimary(c, epoch)
 		w.WaitAck()
-		// A new leader of Raft does not know when the group changed.
+		// A new Raft leader does not know the time of the last failover.
 		if p != old && c.Status().Raft.Term == term && time.Since(changed) < decide.FailoverCooldown {
-			t.Errorf("%s took over: a group whose holder lives changes once in %s", p.Name, decide.FailoverCooldown)
+			t.Errorf("%s took over, but only one failover in %s is allowed while the primary's agent is alive", p.Name,
+				decide.FailoverCooldown)
 		}
 		c.WaitHealthy()
 	})
@@ -92,7 +94,7 @@ func TestFailover(t *testing.T) {
 		gap, _ := w.Gap(at)
 		logDuration(t, fmt.Sprintf("failing over from %s to %s", old.Name, p.Name), gap)
 		for _, n := range others(nodes, old) {
-			c.Eventually(n.Name+" knows that it is gone, leader or not", func() error {
+			c.Eventually(n.Name+" reports the old primary as unreachable", func() error {
 				st, err := n.Status()
 				if _, silent := st.Silence(old.ID()); err == nil && !silent {
 					err = errors.New("not yet")
@@ -109,11 +111,11 @@ func TestFailover(t *testing.T) {
 		at := old.Kill9(cluster.Sentinel)
 		c.Eventually("PostgreSQL has died with its parent", func() error {
 			if pid := old.PID(cluster.Postmaster); pid != 0 && old.PID(cluster.Sentinel) == 0 {
-				return fmt.Errorf("postmaster %d lives", pid)
+				return fmt.Errorf("postmaster %d is still running", pid)
 			}
 			return nil
 		})
-		p := waitNextPrimary(c, epoch) // which node it is depends on how long ago the group has changed
+		p := waitNextPrimary(c, epoch) // Which node is elected depends on the time since the last failover.
 		w.WaitAck()
 		gap, _ := w.Gap(at)
 		logDuration(t, fmt.Sprintf("failing over from %s to %s", old.Name, p.Name), gap)
@@ -123,9 +125,10 @@ func TestFailover(t *testing.T) {
 		}
 	})
 
-	c.Run("by hand", func(t *testing.T) {
+	c.Run("manual failover", func(t *testing.T) {
 		var at time.Time
-		c.Eventually("the candidate takes over", func() error { // one that lacks what the other has is refused
+		// A candidate that is behind the other standby is refused.
+		c.Eventually("the candidate takes over", func() error {
 			rest := others(nodes, c.WaitPrimary(0))
 			at = time.Now()
 			if r := rest[0].CLI("failover", "--group", "0", "--candidate", rest[1].Name, "--yes"); r.Code != 0 {
@@ -138,7 +141,7 @@ func TestFailover(t *testing.T) {
 		})
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		logDuration(t, "failing over by hand", gap)
+		logDuration(t, "the manual failover", gap)
 		c.WaitHealthy()
 	})
 
@@ -146,7 +149,7 @@ func TestFailover(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// waitNextPrimary waits for the open primary of group 0 under a later epoch.
+// waitNextPrimary waits until group 0 has a primary that accepts writes in a later epoch.
 func waitNextPrimary(c *cluster.Cluster, after fsm.Epoch) *cluster.Node {
 	c.T.Helper()
 	c.WaitState("a primary under a later epoch", func(st view.Status) error {
@@ -158,7 +161,7 @@ func waitNextPrimary(c *cluster.Cluster, after fsm.Epoch) *cluster.Node {
 	return c.WaitPrimary(0)
 }
 
-// waitSameTimeline: nobody is left on a history of its own.
+// waitSameTimeline waits until all members of each group are on the same timeline.
 func waitSameTimeline(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	c.WaitState("all are on one timeline", func(st view.Status) error {

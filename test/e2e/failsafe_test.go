@@ -17,7 +17,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestFailsafe: without a majority the primary of a group that is whole stays up; once a member is gone it stops in time.
+// TestFailsafe checks that a primary keeps running without a Raft majority while it can reach all members of its group,
+// and that it stops within its lease when a member is lost.
 func TestFailsafe(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -41,7 +42,7 @@ func TestFailsafe(t *testing.T) {
 	if r := c.Nodes[0].CLI("config", "set", "--group", "0", "failsafe=true"); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
 	}
-	c.WaitState("failsafe is in force", func(st view.Status) error {
+	c.WaitState("failsafe mode is enabled", func(st view.Status) error {
 		if n := len(st.State.Groups[0].Eligible); n != 2 {
 			return fmt.Errorf("%d of 2 members are listed", n)
 		}
@@ -52,7 +53,7 @@ func TestFailsafe(t *testing.T) {
 	var before error
 	var epoch fsm.Epoch
 
-	c.Run("whole", func(t *testing.T) {
+	c.Run("all members reachable", func(t *testing.T) {
 		for try := 1; ; try++ {
 			p = c.WaitPrimary(0)
 			standby = others(c.Nodes, append(far, p)...)[0]
@@ -61,62 +62,71 @@ func TestFailsafe(t *testing.T) {
 			if staysUp(p, 3*ttl) {
 				break
 			}
-			// The members are asked in the last three seconds of a lease: where the machine stood still for as long, PostgreSQL stops, and rightly.
+			// The primary polls the members in the last three seconds of its lease. If the machine stalls for that
+			// long, PostgreSQL is correctly stopped.
 			if try == 5 {
 				t.Fatalf("%s stopped without a majority, five times", p.Name)
 			}
-			t.Logf("%s stopped without a majority: once more", p.Name)
+			t.Logf("%s stopped without a majority; retrying", p.Name)
 			for _, n := range far {
 				n.Start()
 			}
 			c.WaitHealthy()
 		}
 		w.WaitAck()
-		if err := w.LastError(); err != before && !pgconn.Timeout(err) { //nolint:errorlint // the same one, or none
+		if err := w.LastError(); err != before && !pgconn.Timeout(err) { //nolint:errorlint // It compares identity.
 			t.Errorf("without a majority a write failed: %v", err)
 		}
-		c.Eventually("its own status says so", func() error {
+		c.Eventually("the primary reports failsafe mode", func() error {
 			st, err := p.Status()
-			if err == nil && (st.Self == nil || st.Self.Failsafe == nil || !st.Self.Failsafe.Active || st.Self.Epoch != epoch) {
-				err = fmt.Errorf("it says %+v", st.Self)
+			if err == nil &&
+				(st.Self == nil || st.Self.Failsafe == nil || !st.Self.Failsafe.Active || st.Self.Epoch != epoch) {
+				err = fmt.Errorf("node status: %+v", st.Self)
 			}
 			return err
 		})
 		for _, says := range []struct {
 			args []string
 			text string
-		}{{[]string{"status", p.Name}, "active since"}, {[]string{"status"}, p.Name + " accepts writes in failsafe mode"}} {
-			c.Eventually(fmt.Sprint(says.args, " says so"), func() error { // a standby may answer first
+		}{
+			{[]string{"status", p.Name}, "active since"},
+			{[]string{"status"}, p.Name + " accepts writes in failsafe mode"},
+		} {
+			c.Eventually(fmt.Sprint(says.args, " reports failsafe mode"), func() error { // A standby may answer first.
 				if r := p.CLI(says.args...); !strings.Contains(r.Out, says.text) {
 					return fmt.Errorf("no %q in:\n%s%s", says.text, r.Out, r.Err)
 				}
 				return nil
 			})
 		}
-		for path, want := range map[string]string{"/failsafe": `"failsafe_active":true`, "/metrics": "matriarch_failsafe_active{", "/primary": `"failsafe_mode_is_active":true`} {
+		for path, want := range map[string]string{
+			"/failsafe": `"failsafe_active":true`,
+			"/metrics":  "matriarch_failsafe_active{",
+			"/primary":  `"failsafe_mode_is_active":true`,
+		} {
 			waitAPIResponse(c, p, path, want)
 		}
 		waitAPIResponse(c, standby, "/failsafe", "pledge_remaining_ms")
 		if !strings.Contains(p.Log(), "entering failsafe mode") {
-			t.Error("the log does not tell")
+			t.Error("entering failsafe mode was not logged")
 		}
 	})
 
-	c.Run("one gone", func(t *testing.T) {
+	c.Run("one member lost", func(t *testing.T) {
 		s := p.WriteLocally()
 		s.WaitWrites(5)
 		gone := standby.PowerOff()
 		last := s.WaitEnd()
-		wantWithinLease(t, "the writing of the primary that lost a member", last.Sub(gone))
-		c.Eventually("the API stops calling it primary", func() error {
+		wantWithinLease(t, "stopping writes after the loss of a member", last.Sub(gone))
+		c.Eventually("the API no longer reports the node as primary", func() error {
 			if httpStatus(t, p, "/primary") == http.StatusOK {
 				return errors.New("200")
 			}
 			return nil
 		})
-		c.Eventually("the log tells", func() error {
+		c.Eventually("leaving failsafe mode is logged", func() error {
 			if !strings.Contains(p.Log(), "leaving failsafe mode") {
-				return errors.New("it does not")
+				return errors.New("the log has no such line")
 			}
 			return nil
 		})
@@ -136,7 +146,8 @@ func TestFailsafe(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// staysUp reports whether a node's PostgreSQL goes on for so long. One that stops does not come back without a majority.
+// staysUp reports whether the node's PostgreSQL keeps running for the given time. A server that stops cannot become
+// primary again without a Raft majority.
 func staysUp(n *cluster.Node, long time.Duration) bool {
 	pid := n.PID(cluster.Postmaster)
 	for end := time.Now().Add(long); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -147,7 +158,7 @@ func staysUp(n *cluster.Node, long time.Duration) bool {
 	return true
 }
 
-// waitAPIResponse waits until an answer of the HTTP API has these words.
+// waitAPIResponse waits until a response of the HTTP API contains the given text.
 func waitAPIResponse(c *cluster.Cluster, n *cluster.Node, path, words string) {
 	c.T.Helper()
 	cl := http.Client{Timeout: 2 * time.Second}
@@ -159,7 +170,7 @@ func waitAPIResponse(c *cluster.Cluster, n *cluster.Node, path, words string) {
 		defer r.Body.Close()
 		b, err := io.ReadAll(r.Body)
 		if err == nil && !strings.Contains(string(b), words) {
-			err = fmt.Errorf("it says:\n%s", b)
+			err = fmt.Errorf("response:\n%s", b)
 		}
 		return err
 	})

@@ -19,7 +19,8 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestFirstDay does what docs/first-day.md says, line by line, and compares what comes back. MATRIARCH_WRITE_DOC=1 writes that into the document.
+// TestFirstDay runs the commands of docs/first-day.md, and compares their output with the document. With
+// MATRIARCH_WRITE_DOC=1, it writes the output into the document instead.
 func TestFirstDay(t *testing.T) {
 	t.Parallel()
 	const doc = "../../docs/first-day.md"
@@ -55,34 +56,46 @@ func TestFirstDay(t *testing.T) {
 	}
 }
 
-// walkthrough is a person at the hosts of a cluster.
+// walkthrough runs the commands of the document on the hosts of a cluster.
 type walkthrough struct {
 	t     *testing.T
 	c     *cluster.Cluster
-	dir   string // of the hosts' programs
+	dir   string // contains a wrapper script for each host
 	token string
 
 	command string
-	got     string   // what the last command said, in the document's names
-	want    []string // and what the document says
-	open    bool     // the document's lines are that command's output
+	got     string   // the output of the last command, with the document's paths and addresses
+	want    []string // the output that the document shows
+	open    bool     // whether the next lines of the document are that command's output
 }
 
-// installWrapper makes the program what it is on a host of its own: there the defaults are right.
+// installWrapper creates a matriarch script for the node. The script supplies the options that would be the defaults on
+// a real host.
 func (d *walkthrough) installWrapper(n *cluster.Node) {
 	bin := filepath.Join(d.dir, n.Name)
-	script := fmt.Sprintf("#!/bin/sh\nexport MATRIARCH_CONFIG=%s\n[ \"$1\" = join ] && exec %s \"$@\" %s\nexec %s \"$@\"\n", n.Config(), cluster.Program(d.t), `'`+strings.Join(n.HostFlags(), `' '`)+`'`, cluster.Program(d.t))
+	program, flags := cluster.Program(d.t), `'`+strings.Join(n.HostFlags(), `' '`)+`'`
+	script := fmt.Sprintf(`#!/bin/sh
+export MATRIARCH_CONFIG=%s
+[ "$1" = join ] && exec %s "$@" %s
+exec %s "$@"
+`, n.Config(), program, flags, program)
 	if err := os.MkdirAll(bin, 0o755); err != nil { //nolint:gosec // no secrets
 		d.t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(bin, "matriarch"), []byte(script), 0o755); err != nil { //nolint:gosec // a program
+	//nolint:gosec // The script must be executable.
+	if err := os.WriteFile(filepath.Join(bin, "matriarch"), []byte(script), 0o755); err != nil {
 		d.t.Fatal(err)
 	}
 }
 
-// replacements are those of the document and of this run.
+// replacements returns pairs of a path or address in the document and its value in this test.
 func (d *walkthrough) replacements(n *cluster.Node) []string {
-	out := []string{"/etc/matriarch/matriarch.yml", n.Config(), "/var/lib/matriarch", n.Dir, "/var/tmp/", d.dir + "/", "5432,5432,5432", "6432,6432,6432"}
+	out := []string{
+		"/etc/matriarch/matriarch.yml", n.Config(),
+		"/var/lib/matriarch", n.Dir,
+		"/var/tmp/", d.dir + "/",
+		"5432,5432,5432", "6432,6432,6432",
+	}
 	for i, o := range d.c.Nodes {
 		out = append(out, fmt.Sprintf("10.0.0.1%d:5432", i+1), o.PG(), fmt.Sprintf("10.0.0.1%d", i+1), o.IP)
 	}
@@ -91,11 +104,11 @@ func (d *walkthrough) replacements(n *cluster.Node) []string {
 
 var tokenPattern = regexp.MustCompile(`mt1\.\S+`)
 
-// run does what a line says, and returns what came back.
+// run runs a command of the document and returns its output.
 func (d *walkthrough) run(n *cluster.Node, command string) string {
 	d.t.Helper()
 	d.command, d.got, d.want, d.open = command, "", nil, true
-	switch command { // there is no systemd
+	switch command { // The test simulates systemd.
 	case "systemctl restart matriarch":
 		n.Stop()
 		n.Start()
@@ -114,8 +127,10 @@ func (d *walkthrough) run(n *cluster.Node, command string) string {
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	cmd := exec.CommandContext(d.t.Context(), "sh", "-c", tokenPattern.ReplaceAllString(strings.NewReplacer(names...).Replace(command), d.token))
-	cmd.Env = append(os.Environ(), "TZ=UTC", "TERM=dumb", "PSQL_PAGER=cat", "PATH="+filepath.Join(d.dir, n.Name)+":"+filepath.Dir(tools.Path("psql"))+":"+os.Getenv("PATH"))
+	script := tokenPattern.ReplaceAllString(strings.NewReplacer(names...).Replace(command), d.token)
+	cmd := exec.CommandContext(d.t.Context(), "sh", "-c", script)
+	cmd.Env = append(os.Environ(), "TZ=UTC", "TERM=dumb", "PSQL_PAGER=cat",
+		"PATH="+filepath.Join(d.dir, n.Name)+":"+filepath.Dir(tools.Path("psql"))+":"+os.Getenv("PATH"))
 	out, err := onTerminal(cmd)
 	if err != nil {
 		d.t.Fatalf("%s$ %s: %v\n%s", n.Name, command, err, out)
@@ -134,18 +149,19 @@ func (d *walkthrough) run(n *cluster.Node, command string) string {
 func onTerminal(cmd *exec.Cmd) ([]byte, error) {
 	f, slave, err := harness.OpenTerminal(80, 50)
 	if err == nil {
-		cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = slave, slave, slave, &syscall.SysProcAttr{Setsid: true, Setctty: true}
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = slave, slave, slave
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 		err = errors.Join(cmd.Start(), slave.Close())
 	}
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	out, _ := io.ReadAll(f) // it ends with EIO
+	out, _ := io.ReadAll(f) // Reading a closed terminal ends with EIO.
 	return bytes.ReplaceAll(out, []byte("\r\n"), []byte("\n")), cmd.Wait()
 }
 
-// collectExpected takes a line of the document that is the last command's output.
+// collectExpected reports whether a line of the document is output of the last command, and records the line if so.
 func (d *walkthrough) collectExpected(line string) bool {
 	if strings.HasPrefix(line, "```") {
 		d.compare()
@@ -157,9 +173,10 @@ func (d *walkthrough) collectExpected(line string) bool {
 	return d.open
 }
 
-// Numbers, ids, times and who runs the test are others each time.
+// Numbers, IDs, times and the name of the user differ between runs.
 var (
-	variableText = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f-]{27})?\b|[\w-]+@[\w.-]+|\d[\d.:/A-FTZ-]*( ?([kMG]B|B|ms|s)\b)?`)
+	variableText = regexp.MustCompile(
+		`[0-9a-f]{8}(-[0-9a-f-]{27})?\b|[\w-]+@[\w.-]+|\d[\d.:/A-FTZ-]*( ?([kMG]B|B|ms|s)\b)?`)
 	tableDrawing = regexp.MustCompile(`[-+|\s]+`)
 )
 
@@ -175,11 +192,12 @@ func (d *walkthrough) compare() {
 	d.open = false
 	got := normalizeOutput(d.got)
 	for _, l := range d.want {
-		if strings.HasPrefix(l, "  Last  ") { // its age and its event depend on the pace of the machine
+		if strings.HasPrefix(l, "  Last  ") { // The age and the event depend on the speed of the machine.
 			continue
 		}
-		if l = strings.TrimSpace(normalizeOutput(l)); !strings.Contains(got, l) && os.Getenv("MATRIARCH_WRITE_DOC") == "" {
-			d.t.Errorf("%s: the document has %q, and it said:\n%s", d.command, l, d.got)
+		if l = strings.TrimSpace(normalizeOutput(l)); !strings.Contains(got, l) &&
+			os.Getenv("MATRIARCH_WRITE_DOC") == "" {
+			d.t.Errorf("%s: the document has %q, but the output is:\n%s", d.command, l, d.got)
 		}
 	}
 }

@@ -20,36 +20,42 @@ import (
 func fromBackup(t *testing.T, name, to string, flags ...string) (*cluster.Cluster, *cluster.Node) {
 	t.Helper()
 	c := cluster.New(t)
-	c.Flags = []string{"--pg-bin=" + pgtest.Bin()} // one word for the shell, also when it is empty
+	c.Flags = []string{"--pg-bin=" + pgtest.Bin()} // This is one word for the shell, even if the path is empty.
 	n := c.NewNode("s0", 0)
-	manual(t, "A separate copy, or a cluster that is lost").run(n, "matriarch-67bcb861-0", name+" "+strings.Join(append(flags, n.HostFlags()...), " "), "2026-03-01 11:42", to)
+	manual(t, "A separate copy, or a cluster that is lost").run(n, "matriarch-67bcb861-0",
+		name+" "+strings.Join(append(flags, n.HostFlags()...), " "), "2026-03-01 11:42", to)
 	n.Start()
 	c.WaitPrimary(0)
 	c.Token = n.NewToken("--uses", "9")
 	return c, n
 }
 
-// archiveNow waits until the archive has all that a primary has written, and names the last segment.
+// archiveNow waits until all WAL of a primary is archived, and returns the name of the last segment.
 func archiveNow(c *cluster.Cluster, p *cluster.Node) string {
 	c.T.Helper()
 	p.Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')")
 	segment := query[string](c.T, p, "SELECT pg_walfile_name(pg_switch_wal())")
-	waitQueryResult(c, p, "postgres", "SELECT count(*) FROM pg_stat_archiver WHERE length(last_archived_wal) >= 24 AND last_archived_wal >= '"+segment+"'", 1)
+	const archivedUpTo = `SELECT count(*) FROM pg_stat_archiver
+		WHERE length(last_archived_wal) >= 24 AND last_archived_wal >= '%s'`
+	waitQueryResult(c, p, "postgres", fmt.Sprintf(archivedUpTo, segment), 1)
 	return segment
 }
 
-// listRepository lists a group's files with size and time.
+// listRepository lists a group's files in the repository, with their sizes and modification times.
 func listRepository(t *testing.T, name string) string {
 	t.Helper()
 	top := os.Getenv("PGBACKREST_REPO1_PATH")
-	out, err := exec.CommandContext(t.Context(), "find", top+"/archive/"+name, top+"/backup/"+name, "-printf", "%p %s %T@\n").Output() //nolint:gosec // the test's own folder
+	//nolint:gosec // The test created the directory.
+	cmd := exec.CommandContext(t.Context(), "find", top+"/archive/"+name, top+"/backup/"+name, "-printf", "%p %s %T@\n")
+	out, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return string(out)
 }
 
-// backedUpAlone is one node without Citus whose backup holds a command that no copy may run.
+// backedUpAlone starts a single node without Citus, and waits for its first backup. The backup contains a
+// recovery_end_command that a restored copy must not run.
 func backedUpAlone(t *testing.T) (c *cluster.Cluster, p *cluster.Node, name string) {
 	t.Helper()
 	needsPgBackRest(t)
@@ -58,40 +64,47 @@ func backedUpAlone(t *testing.T) (c *cluster.Cluster, p *cluster.Node, name stri
 	p = c.Bootstrap("n1")
 	c.WaitHealthy()
 	waitQueryResult(c, p, "app", "SELECT 1", 1)
-	p.Exec("app", "ALTER SYSTEM SET recovery_end_command = 'touch ran'", "ALTER SYSTEM SET work_mem = '7MB'", "CREATE TABLE kept AS SELECT 1 AS n")
+	p.Exec("app", "ALTER SYSTEM SET recovery_end_command = 'touch ran'", "ALTER SYSTEM SET work_mem = '7MB'",
+		"CREATE TABLE kept AS SELECT 1 AS n")
 	runWithRetry(c, p, "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
 	return c, p, c.State().RepositoryName(0)
 }
 
-// TestFromBackup: a lost cluster comes back from its repository, which stays as it is.
+// TestFromBackup checks that a lost cluster can be recreated from its repository, and that the repository is not
+// modified.
 func TestFromBackup(t *testing.T) {
 	prod, p, name := backedUpAlone(t)
 	epoch := prod.GroupState(0).Epoch
-	p.Kill9(cluster.Postmaster) // the rest is on a later timeline than the backup
+	p.Kill9(cluster.Postmaster) // The remaining changes are on a later timeline than the backup.
 	waitNextPrimary(prod, epoch)
 	prod.WaitHealthy()
-	p.Exec("app", "INSERT INTO kept VALUES (2)", "CREATE EXTENSION postgres_fdw", "CREATE SERVER billing FOREIGN DATA WRAPPER postgres_fdw OPTIONS (hostaddr '"+p.IP+"', port '6432')",
-		"CREATE SUBSCRIPTION feed CONNECTION 'host="+p.IP+" port=1' PUBLICATION news WITH (connect = false)", "ALTER SUBSCRIPTION feed ENABLE")
+	p.Exec("app", "INSERT INTO kept VALUES (2)", "CREATE EXTENSION postgres_fdw",
+		"CREATE SERVER billing FOREIGN DATA WRAPPER postgres_fdw OPTIONS (hostaddr '"+p.IP+"', port '6432')",
+		"CREATE SUBSCRIPTION feed CONNECTION 'host="+p.IP+" port=1' PUBLICATION orders WITH (connect = false)",
+		"ALTER SUBSCRIPTION feed ENABLE")
 	password := query[string](t, p, "SELECT rolpassword FROM pg_authid WHERE oid = 10")
 	archiveNow(prod, p)
 	p.PowerOff()
 	before := listRepository(t, name)
 
 	c, s := fromBackup(t, name, fsm.Latest)
+	const subscription = "SELECT concat_ws(' ', subenabled, subslotname, subconninfo) FROM pg_subscription"
 	for sql, want := range map[string]string{
 		"SELECT sum(n)::text FROM kept": "3",
 		"SHOW work_mem":                 "7MB",
-		"SELECT concat_ws(' ', subenabled, subslotname, subconninfo) FROM pg_subscription": "f host=/detached/",
-		"SELECT srvoptions::text FROM pg_foreign_server":                                   "{port=6432,host=/detached/" + p.IP + "}",
-		"SELECT count(*)::text FROM pg_ls_dir('.') f WHERE f = 'ran'":                      "0",
-		"SELECT count(*)::text FROM pg_authid WHERE rolpassword = '" + password + "'":      "0",
+		subscription:                    "f host=/detached/",
+		"SELECT srvoptions::text FROM pg_foreign_server": "{port=6432,host=/detached/" + p.IP + "}",
+
+		"SELECT count(*)::text FROM pg_ls_dir('.') f WHERE f = 'ran'":                 "0",
+		"SELECT count(*)::text FROM pg_authid WHERE rolpassword = '" + password + "'": "0",
 	} {
 		if got := query[string](t, s, sql); got != want {
 			t.Errorf("%s: %s, want %s", sql, got, want)
 		}
 	}
-	wantRefusal(t, s.CLI("config", "set", "backup=pgbackrest", "backup_name="+strings.TrimSuffix(name, "0")+"%g"), "was restored from")
+	wantRefusal(t, s.CLI("config", "set", "backup=pgbackrest", "backup_name="+strings.TrimSuffix(name, "0")+"%g"),
+		"was restored from")
 	runWithRetry(c, s, "config", "set", "backup=pgbackrest")
 	c.Join(0, "s1")
 	c.WaitHealthy()
@@ -101,19 +114,22 @@ func TestFromBackup(t *testing.T) {
 	}
 }
 
-// TestFromBackupTargets: a copy stops where it is told, and what would be wrong or harmful is refused.
+// TestFromBackupTargets checks that a restored copy stops at the requested target, and that invalid or harmful requests
+// are refused.
 func TestFromBackupTargets(t *testing.T) {
 	soak.Only(t)
 	prod, p, name := backedUpAlone(t)
-	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0") // the test says where the archive ends
+	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0") // The test controls where the archive ends.
 	runWithRetry(prod, p, "backup", "point", "release")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
-	waitQueryResult(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", prod.GroupState(0).Backups.Catalog[0].Ended.Unix()+1), 1)
+	backupEnd := prod.GroupState(0).Backups.Catalog[0].Ended.Unix()
+	waitQueryResult(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", backupEnd+1), 1)
 	between := query[time.Time](t, p, "SELECT now()")
 	p.Exec("app", "INSERT INTO kept VALUES (4)")
 	archiveNow(prod, p)
 	space := filepath.Join(p.Dir, "run", "space")
-	p.Exec("app", "COPY (SELECT WHERE false) TO PROGRAM 'mkdir "+space+"'", "CREATE TABLESPACE space LOCATION '"+space+"'", "ALTER TABLE kept SET TABLESPACE space")
+	p.Exec("app", "COPY (SELECT WHERE false) TO PROGRAM 'mkdir "+space+"'",
+		"CREATE TABLESPACE space LOCATION '"+space+"'", "ALTER TABLE kept SET TABLESPACE space")
 	segment := archiveNow(prod, p)
 	archiveNow(prod, p)
 	holds := func(to string, want int) {
@@ -125,15 +141,16 @@ func TestFromBackupTargets(t *testing.T) {
 		}
 		s.Exec("app", "DROP TABLE kept")
 		cluster.PowerOff(t, c.Nodes...)
-		waitQueryResult(prod, p, "app", "SELECT sum(n) FROM kept", 7) // the copy had files of its own
+		waitQueryResult(prod, p, "app", "SELECT sum(n) FROM kept", 7) // The copy had its own files.
 	}
-	holds(fsm.Latest, 7) // the tablespace comes by the WAL
+	holds(fsm.Latest, 7) // WAL replay creates the tablespace.
 
 	n := cluster.New(t).NewNode("x", 0)
-	wantRefusal(t, n.BootstrapOnly("--from-backup", "nobody-0"), "stanza nobody-0 was not found")
+	wantRefusal(t, n.BootstrapOnly("--from-backup", "absent-0"), "stanza absent-0 was not found")
 	wantRefusal(t, n.BootstrapOnly("--from-backup", name, "--to", "2020-01-01 00:00"), "no backup")
 	wantRefusal(t, n.BootstrapOnly("--from-backup", name, "--to", "other"), "no restore point")
-	wantRefusal(t, n.BootstrapOnly("--from-backup", name, "--to", time.Now().Format(time.RFC3339Nano), "--tablespace-map="+space+"="+space+"-copy"), "no commit after")
+	now, mapping := time.Now().Format(time.RFC3339Nano), "--tablespace-map="+space+"="+space+"-copy"
+	wantRefusal(t, n.BootstrapOnly("--from-backup", name, "--to", now, mapping), "no commit after")
 	wantRefusal(t, n.BootstrapOnly("--from-backup", name), "--tablespace-map")
 	removeSegment(prod, segment)
 	wantRefusal(t, n.BootstrapOnly("--from-backup", name), segment+" of "+name+" is missing")
@@ -142,20 +159,22 @@ func TestFromBackupTargets(t *testing.T) {
 	}
 	runWithRetry(prod, p, "backup", "create")
 	epoch := prod.GroupState(0).Epoch
-	p.Kill9(cluster.Postmaster) // the newest backup and timeline come after the next two targets
+	p.Kill9(cluster.Postmaster) // The newest backup and timeline are later than the next two targets.
 	waitNextPrimary(prod, epoch)
 	prod.WaitHealthy()
 	archiveNow(prod, p)
 	holds("release", 1)
 	holds(between.Format(time.RFC3339Nano), 3)
-	holds(fsm.Latest, 7) // the tablespace is in the backup
+	holds(fsm.Latest, 7) // The backup contains the tablespace.
 }
 
-// TestFromBackupBranches: a copy follows the branch that the operator names, and replays nothing of the other.
+// TestFromBackupBranches checks that a restored copy follows the timeline that the operator names, and replays no WAL
+// of the other branch.
 func TestFromBackupBranches(t *testing.T) {
 	soak.Only(t)
 	prod, p, name := backedUpAlone(t)
-	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0") // the restored timeline gets no segment
+	// No segment of the restored timeline is archived.
+	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0")
 	createRestorePoint(prod, "one")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	left, _ := prod.GroupState(0).LastGrant()
@@ -173,57 +192,72 @@ func TestFromBackupBranches(t *testing.T) {
 	}
 }
 
-// TestCopyBesideProduction: a copy from the middle of a shard move changes nothing in production, and does not even try to reach it.
+// TestCopyBesideProduction restores a copy from a backup that was taken during a shard move. The copy must not change
+// production, or even try to connect to it.
 func TestCopyBesideProduction(t *testing.T) {
 	needsRealCitus(t)
 	prod := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coord, a, b := prod.WaitPrimary(0), prod.WaitPrimary(1), prod.WaitPrimary(2)
 	waitMetadataInSync(prod, coord)
-	runWithRetry(prod, coord, "config", "set", "-p", "archive_timeout=0") // the test says where each archive ends
-	coord.Exec("app", "CREATE TABLE accounts (id int PRIMARY KEY, balance int)", "SELECT create_distributed_table('accounts', 'id', shard_count => 4)",
-		"INSERT INTO accounts SELECT n, 10 FROM generate_series(1, 100) n", "CREATE ROLE shop LOGIN", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
+	runWithRetry(prod, coord, "config", "set", "-p", "archive_timeout=0") // The test controls where each archive ends.
+	coord.Exec("app", "CREATE TABLE accounts (id int PRIMARY KEY, balance int)",
+		"SELECT create_distributed_table('accounts', 'id', shard_count => 4)",
+		"INSERT INTO accounts SELECT n, 10 FROM generate_series(1, 100) n", "CREATE ROLE shop LOGIN",
+		"INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
 	hold, err := coord.Connect(t.Context(), "app")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer hold.Close(context.WithoutCancel(t.Context()))
 	// The move replicates, and then waits for this writer.
-	if _, err := hold.Exec(t.Context(), "BEGIN; SELECT lock_shard_metadata(5, array_agg(shardid)) FROM pg_dist_shard"); err != nil {
+	const lockShards = "BEGIN; SELECT lock_shard_metadata(5, array_agg(shardid)) FROM pg_dist_shard"
+	if _, err := hold.Exec(t.Context(), lockShards); err != nil {
 		t.Fatal(err)
 	}
-	coord.Exec("app", "SELECT citus_set_node_property('"+a.IP+"', 6432, 'shouldhaveshards', false)", "SELECT citus_rebalance_start(drain_only => true, shard_transfer_mode => 'force_logical')")
+	coord.Exec("app", "SELECT citus_set_node_property('"+a.IP+"', 6432, 'shouldhaveshards', false)",
+		"SELECT citus_rebalance_start(drain_only => true, shard_transfer_mode => 'force_logical')")
 	waitQueryResult(prod, b, "app", "SELECT count(*) FROM pg_subscription WHERE subenabled", 1)
 	a.Exec("postgres", "BEGIN", "CREATE TABLE undecided ()", "PREPARE TRANSACTION 'of a client'")
 	for _, g := range []string{"0", "1", "2"} {
 		runWithRetry(prod, coord, "backup", "create", "--group", g)
 	}
 	waitRestorePoint(prod, time.Now())
-	archiveNow(prod, b) // its archive ends before those of the others, and before this table
+	archiveNow(prod, b) // This group's archive ends before the other archives, and before the next table.
 	coord.Exec("app", "CREATE TABLE too_late ()")
 	waitRestorePoint(prod, time.Now())
 	archiveNow(prod, coord)
 	archiveNow(prod, a)
 
-	picture := func() (out string) {
+	describeProduction := func() (out string) {
 		for _, p := range []*cluster.Node{coord, a, b} {
 			for _, of := range []string{
-				"nodeid, nodename, nodeport FROM pg_dist_node WHERE noderole = 'primary'", "shardid, groupid FROM pg_dist_placement", "* FROM pg_dist_cleanup", "job_id, state FROM pg_dist_background_job",
-				"gid FROM pg_prepared_xacts", "slot_name, active FROM pg_replication_slots WHERE slot_type = 'logical'", "subname, subenabled FROM pg_subscription", "pubname FROM pg_publication",
-				"typname FROM pg_type WHERE typname LIKE 'accounts%'", "sum(balance) FROM accounts",
+				"nodeid, nodename, nodeport FROM pg_dist_node WHERE noderole = 'primary'",
+				"shardid, groupid FROM pg_dist_placement",
+				"* FROM pg_dist_cleanup",
+				"job_id, state FROM pg_dist_background_job",
+				"gid FROM pg_prepared_xacts",
+				"slot_name, active FROM pg_replication_slots WHERE slot_type = 'logical'",
+				"subname, subenabled FROM pg_subscription",
+				"pubname FROM pg_publication",
+				"typname FROM pg_type WHERE typname LIKE 'accounts%'",
+				"sum(balance) FROM accounts",
 			} {
-				out += p.Name + " " + query[string](t, p, "SELECT coalesce(string_agg(x::text, ' ' ORDER BY x::text), '') FROM (SELECT "+of+") x") + "\n"
+				sql := "SELECT coalesce(string_agg(x::text, ' ' ORDER BY x::text), '') FROM (SELECT " + of + ") x"
+				out += p.Name + " " + query[string](t, p, sql) + "\n"
 			}
 		}
 		return out
 	}
-	before := picture()
+	before := describeProduction()
 
 	c, s := fromBackup(t, prod.State().RepositoryName(0), fsm.Latest)
-	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_dist_node WHERE nodename LIKE '/detached/%' AND groupid > 0", 2)
+	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_dist_node WHERE nodename LIKE '/detached/%' AND groupid > 0",
+		2)
 	for g := 1; g <= 2; g++ {
 		w := c.NewNode(fmt.Sprint("s", g), g)
 		wantRefusal(t, w.JoinOnly(c.Token, s.Peer()), "join --from-backup")
-		manual(t, "The workers of a copy").run(w, "10.0.1.11:7400", s.Peer(), "mt1....", c.Token, "--group 1", strings.Join(w.HostFlags(), " "))
+		manual(t, "The workers of a copy").run(w, "10.0.1.11:7400", s.Peer(), "mt1....", c.Token, "--group 1",
+			strings.Join(w.HostFlags(), " "))
 		w.Start()
 	}
 	c.WaitHealthy()
@@ -235,14 +269,15 @@ func TestCopyBesideProduction(t *testing.T) {
 		waitQueryResult(c, n, "app", "SELECT sum(balance) FROM accounts", 1000)
 	}
 	c.Named("s1").Exec("postgres", "ROLLBACK PREPARED 'of a client'")
-	s.Exec("app", "CALL citus_cleanup_orphaned_resources()", "SELECT recover_prepared_transactions()", "UPDATE accounts SET balance = 0", "DROP TABLE accounts")
+	s.Exec("app", "CALL citus_cleanup_orphaned_resources()", "SELECT recover_prepared_transactions()",
+		"UPDATE accounts SET balance = 0", "DROP TABLE accounts")
 	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_dist_cleanup", 0)
 	waitQueryResult(c, c.Named("s2"), "app", "SELECT count(*) FROM pg_subscription", 0)
 
-	if after := picture(); after != before {
+	if after := describeProduction(); after != before {
 		t.Errorf("production was\n%s\nand is\n%s", before, after)
 	}
-	for _, n := range c.Nodes { // production's CA would refuse a link, and the copy would log that
+	for _, n := range c.Nodes { // Production would reject the copy's certificate, and the copy would log that.
 		log, err := os.ReadFile(filepath.Join(n.Dir, "postgresql.log"))
 		if network := a.IP[:strings.LastIndex(a.IP, ".")+1]; err != nil || strings.Contains(string(log), network) {
 			t.Errorf("%s has tried to reach production: %v\n%s", n.Name, err, log)

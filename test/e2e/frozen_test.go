@@ -8,14 +8,16 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// A frozen host accepts connections and never answers. The session that waits for it gets an error, and the group's shards take writes again.
+// TestFrozenWorker freezes a worker's host, which then accepts connections but never answers. A session that waits for
+// the worker must get an error, and the group's shards must accept writes again.
 func TestFrozenWorker(t *testing.T) {
 	soak.Only(t)
 	needsCitus(t)
 	c := withWorkers(t)
 	coordinator, old := c.WaitPrimary(0), c.WaitPrimary(2)
 	waitMetadataInSync(c, coordinator)
-	coordinator.Exec("app", "SET citus.shard_count = 4", "CREATE TABLE items (id int)", "SELECT create_distributed_table('items', 'id')")
+	coordinator.Exec("app", "SET citus.shard_count = 4", "CREATE TABLE items (id int)",
+		"SELECT create_distributed_table('items', 'id')")
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	session, err := coordinator.Connect(ctx, "app")
@@ -30,9 +32,9 @@ func TestFrozenWorker(t *testing.T) {
 	old.FreezeAll()
 	defer old.PowerOff()
 	if _, err := session.Exec(ctx, write); err == nil || ctx.Err() != nil {
-		t.Fatalf("the session that waited: %v", err)
+		t.Fatalf("the waiting session did not fail in time: %v", err)
 	}
-	c.Eventually("its locks are free, and the new primary is used", func() error {
+	c.Eventually("the session's locks are released, and the new primary is used", func() error {
 		_ = session.Close(ctx)
 		next, err := coordinator.Connect(ctx, "app")
 		if err == nil {

@@ -13,7 +13,7 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestGroups has a group of two, and a worker group that joins while everything runs.
+// TestGroups adds a second group to a running cluster, and then kills, stops and removes nodes of both groups.
 func TestGroups(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -33,9 +33,10 @@ func TestGroups(t *testing.T) {
 		}
 		a, b := c.GroupState(0).SystemID, c.GroupState(1).SystemID
 		if a == b || b == "" {
-			t.Errorf("system identifiers %q and %q: each group has a database of its own", a, b)
+			t.Errorf("system identifiers %q and %q: want a different one for each group", a, b)
 		}
-		if r := b1.CLI("list", "--group", "1"); r.Code != 0 || !strings.Contains(r.Out, "b1") || strings.Contains(r.Out, "| a1 ") {
+		r := b1.CLI("list", "--group", "1")
+		if r.Code != 0 || !strings.Contains(r.Out, "b1") || strings.Contains(r.Out, "| a1 ") {
 			t.Errorf("list --group 1: exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 	})
@@ -45,7 +46,7 @@ func TestGroups(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := others(group0, p)[0]
 		at := s.PowerOff()
-		c.WaitState("the group is degraded, by a committed entry", func(st view.Status) error {
+		c.WaitState("the cluster state records that commits wait for no standby", func(st view.Status) error {
 			if g := st.State.Groups[0]; g.Sync.Target().K != 0 || g.Sync.IsJoint() {
 				return errors.New("commits still wait for a standby")
 			}
@@ -57,7 +58,7 @@ func TestGroups(t *testing.T) {
 		s.Start()
 		c.WaitHealthy()
 		if k := c.GroupState(0).Sync.Target().K; k != 1 {
-			t.Errorf("%d standbys confirm commits after it came back", k)
+			t.Errorf("commits wait for %d standbys after the restart, want 1", k)
 		}
 	})
 
@@ -81,7 +82,7 @@ func TestGroups(t *testing.T) {
 		before := c.GroupState(1).Epoch
 		b1.PowerOff()
 		b1.Start()
-		c.WaitState("its node is primary again, under a lease of its own", func(st view.Status) error {
+		c.WaitState("the node is primary again in a later epoch", func(st view.Status) error {
 			if g := st.State.Groups[1]; !before.Less(g.Epoch) || !g.IsOpen() {
 				return fmt.Errorf("epoch %s", g.Epoch)
 			}
@@ -91,14 +92,15 @@ func TestGroups(t *testing.T) {
 		c.WaitHealthy()
 	})
 
-	c.Run("stopped in good order", func(t *testing.T) {
+	c.Run("clean shutdown", func(t *testing.T) {
 		b1.Interrupt()
 		waitNoProcesses(c, b1)
-		if log, err := os.ReadFile(b1.Dir + "/postgresql.log"); err != nil || !strings.Contains(string(log[len(log)-200:]), "database system is shut down") {
-			t.Errorf("PostgreSQL was not shut down in good order (%v)", err)
+		log, err := os.ReadFile(b1.Dir + "/postgresql.log")
+		if err != nil || !strings.Contains(string(log[len(log)-200:]), "database system is shut down") {
+			t.Errorf("PostgreSQL was not shut down cleanly (%v)", err)
 		}
 		if g := c.GroupState(1); g.HasHolder() {
-			t.Error("the lease was not given back")
+			t.Error("the lease was not released")
 		}
 		b1.Start()
 		c.WaitHealthy()
@@ -113,7 +115,11 @@ func TestGroups(t *testing.T) {
 func removeStandby(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *cluster.Node) {
 	p := c.WaitPrimary(0)
 	s := others(group0, p)[0]
-	for _, bad := range []struct{ node, says string }{{p.Name, "switchover --group 0"}, {"nobody", "nobody"}, {"b1", "only database node"}} {
+	for _, bad := range []struct{ node, says string }{
+		{p.Name, "switchover --group 0"},
+		{"absent", "absent"},
+		{"b1", "only database node"},
+	} {
 		if r := from.CLI("remove", bad.node, "--yes"); r.Code != 1 || !strings.Contains(r.Err, bad.says) {
 			t.Errorf("remove %s: exit %d, %q should name %q", bad.node, r.Code, r.Err, bad.says)
 		}
@@ -122,7 +128,7 @@ func removeStandby(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, fro
 		t.Errorf("remove without confirmation: exit %d %s", r.Code, r.Err)
 	}
 	id := s.ID()
-	c.Eventually(s.Name+" is removed", func() error { // the leader may change meanwhile
+	c.Eventually(s.Name+" is removed", func() error { // The Raft leader may change during the command.
 		if r := from.CLI("remove", s.Name, "--yes"); r.Code != 0 && !strings.Contains(r.Err, "there is no node") {
 			return fmt.Errorf("exit %d %s", r.Code, r.Err)
 		}
@@ -132,29 +138,31 @@ func removeStandby(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, fro
 		t.Errorf("the removed node ended with code %d, want 0", code)
 	}
 	if !strings.Contains(s.Log(), "removed from the cluster permanently") {
-		t.Error("its log does not say why it ended")
+		t.Error("the removed node did not log why it exited")
 	}
 	waitNoProcesses(c, s)
 	if _, err := os.Stat(s.DataDir() + "/PG_VERSION"); err != nil {
-		t.Errorf("its data directory: %v", err)
+		t.Errorf("the data directory of the removed node: %v", err)
 	}
 	if _, there := c.State().Nodes[id]; there {
-		t.Error("it is still a member")
+		t.Error("the removed node is still a member")
 	}
 	s.Start()
 	if code := s.WaitExit(); code != 0 || s.PID(cluster.Postmaster) != 0 {
-		t.Errorf("started again it ends with code %d, postmaster %d", code, s.PID(cluster.Postmaster))
+		t.Errorf("after a restart, the removed node exited with code %d; postmaster %d", code,
+			s.PID(cluster.Postmaster))
 	}
 	waitNoProcesses(c, s)
-	c.WaitState("the group goes on alone", func(st view.Status) error {
+	c.WaitState("the primary accepts writes without a standby", func(st view.Status) error {
 		if g := st.State.Groups[fsm.GroupID(0)]; !g.IsOpen() || g.Sync.Target().K != 0 {
-			return errors.New("it does not")
+			return errors.New("not yet")
 		}
 		return nil
 	})
 }
 
-// A cluster of two nodes has one Raft voter. If that is the standby, its vote must move before it is removed.
+// TestRemoveOnlyVoter removes the standby of a two-node cluster while it is the only Raft voter. Its vote must move to
+// the primary first.
 func TestRemoveOnlyVoter(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)

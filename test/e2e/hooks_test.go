@@ -15,7 +15,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestHooks: a candidate whose pre_promote says no lets the next one try, and each is told whom to fence.
+// TestHooks checks that the next candidate is tried when pre_promote fails, and that fence_command receives the former
+// primary on each candidate.
 func TestHooks(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	dir := filepath.Join(c.Dir, "hooks")
@@ -32,8 +33,10 @@ func TestHooks(t *testing.T) {
 		}
 		return []string{path, "an argument"}
 	}
-	check := script("check", fmt.Sprintf(`echo "$MATRIARCH_NODE" >>%[1]s/asked; test ! -e "%[1]s/refuse-$MATRIARCH_NODE"`, dir))
-	fence := script("fence", fmt.Sprintf(`echo "$MATRIARCH_NODE fences $MATRIARCH_OLD_PRIMARY at $MATRIARCH_OLD_POSTGRES, epoch $MATRIARCH_OLD_EPOCH, $1" >>%s/fenced`, dir))
+	check := script("check",
+		fmt.Sprintf(`echo "$MATRIARCH_NODE" >>%[1]s/asked; test ! -e "%[1]s/refuse-$MATRIARCH_NODE"`, dir))
+	fence := script("fence", `echo "$MATRIARCH_NODE fences $MATRIARCH_OLD_PRIMARY at $MATRIARCH_OLD_POSTGRES, `+
+		`epoch $MATRIARCH_OLD_EPOCH, $1" >>`+dir+"/fenced")
 	for _, n := range nodes {
 		n.Stop()
 		cfg, err := config.Load(n.Config())
@@ -50,23 +53,23 @@ func TestHooks(t *testing.T) {
 
 	old := c.WaitPrimary(0)
 	standbys := others(nodes, old)
-	// With equal positions the first by name is the first to be tried.
+	// Candidates at the same LSN are tried in the order of their names.
 	refuser, taker := standbys[0], standbys[1]
 	if err := os.WriteFile(filepath.Join(dir, "refuse-"+refuser.Name), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	w := c.Write(0)
-	w.Check() // and ends it
+	w.Check() // This also stops the writer.
 	c.WaitHealthy()
 	epoch := c.GroupState(0).Epoch
-	for _, f := range []string{"asked", "fenced"} { // the restarts may have cost a failover
+	for _, f := range []string{"asked", "fenced"} { // The restarts may have caused a failover.
 		if err := os.RemoveAll(filepath.Join(dir, f)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	old.Freeze(cluster.Agent) // it writes a record every 2 s
-	c.Eventually("the standbys have the same", func() error {
-		if old.PID(cluster.Postmaster) == 0 { // fenced meanwhile, which is as good
+	old.Freeze(cluster.Agent) // A running agent writes a WAL record every 2 s.
+	c.Eventually("the standbys have received all WAL", func() error {
+		if old.PID(cluster.Postmaster) == 0 { // The server has been fenced, so it writes no more WAL.
 			return nil
 		}
 		at, err := cluster.Query[string](old, "postgres", "SELECT pg_current_wal_flush_lsn()::text")
@@ -83,13 +86,15 @@ func TestHooks(t *testing.T) {
 		t.Errorf("the primary is %s, whose pre_promote refuses", p.Name)
 	}
 	asked := readTextFile(t, filepath.Join(dir, "asked"))
-	if first, _, _ := strings.Cut(asked, "\n"); first != refuser.Name || !strings.HasSuffix(strings.TrimSpace(asked), taker.Name) {
+	first, _, _ := strings.Cut(asked, "\n")
+	if first != refuser.Name || !strings.HasSuffix(strings.TrimSpace(asked), taker.Name) {
 		t.Errorf("pre_promote ran on:\n%swant %s first, %s last", asked, refuser.Name, taker.Name)
 	}
 	fenced := readTextFile(t, filepath.Join(dir, "fenced"))
 	for _, n := range standbys {
-		if want := fmt.Sprintf("%s fences %s at %s, epoch %s, an argument\n", n.Name, old.Name, old.PG(), epoch); !strings.Contains(fenced, want) {
-			t.Errorf("fence_command was told:\n%swant %s", fenced, want)
+		want := fmt.Sprintf("%s fences %s at %s, epoch %s, an argument\n", n.Name, old.Name, old.PG(), epoch)
+		if !strings.Contains(fenced, want) {
+			t.Errorf("fence_command received:\n%swant %s", fenced, want)
 		}
 	}
 	refused := false
@@ -97,7 +102,7 @@ func TestHooks(t *testing.T) {
 		refused = refused || h.Kind == "released" && strings.Contains(wording.Describe(h.Reason), "pre_promote")
 	}
 	if !refused {
-		t.Errorf("the history does not tell who refused: %+v", c.State().History[0])
+		t.Errorf("the history does not record the failed pre_promote: %+v", c.State().History[0])
 	}
 
 	old.Start()
@@ -105,7 +110,7 @@ func TestHooks(t *testing.T) {
 	fenced = readTextFile(t, filepath.Join(dir, "fenced"))
 	switchOver(c, taker, "--candidate", old.Name, "--force", "--yes")
 	if more := readTextFile(t, filepath.Join(dir, "fenced")); more != fenced {
-		t.Errorf("a primary that ended in good order was fenced:\n%s", more)
+		t.Errorf("a primary that shut down cleanly was fenced:\n%s", more)
 	}
 	c.WaitHealthy()
 	if p := c.WaitPrimary(0); p != old || old.PID(cluster.Postmaster) == 0 {
@@ -113,16 +118,21 @@ func TestHooks(t *testing.T) {
 	}
 }
 
-// TestCallbacks: Patroni's callbacks come in order, each once, with its arguments, also behind one that hangs.
+// TestCallbacks checks that Patroni's callbacks run in order, once each and with their arguments, even after a callback
+// hangs.
 func TestCallbacks(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	dir := filepath.Join(c.Dir, "callbacks")
-	if err := errors.Join(os.Mkdir(dir, 0o777), os.Chmod(dir, 0o777)); err != nil { //nolint:gosec // PostgreSQL's user writes there
+	//nolint:gosec // PostgreSQL's account writes to the directory.
+	if err := errors.Join(os.Mkdir(dir, 0o777), os.Chmod(dir, 0o777)); err != nil {
 		t.Fatal(err)
 	}
-	script := filepath.Join(dir, "tell")
-	body := fmt.Sprintf("#!/bin/sh\necho \"$*\" >>%[1]s/$MATRIARCH_NODE\nif test -e %[1]s/hang; then rm %[1]s/hang; sleep 600; fi\n", dir)
+	script := filepath.Join(dir, "record")
+	body := fmt.Sprintf(`#!/bin/sh
+echo "$*" >>%[1]s/$MATRIARCH_NODE
+if test -e %[1]s/hang; then rm %[1]s/hang; sleep 600; fi
+`, dir)
 	if err := os.WriteFile(script, []byte(body), 0o755); err != nil { //nolint:gosec // it is run
 		t.Fatal(err)
 	}
@@ -131,9 +141,11 @@ func TestCallbacks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tell := []string{script}
+		record := []string{script}
 		cfg.Hooks.Timeout, cfg.Hooks.BeforeStop = 3*time.Second, []string{script, "before_stop"}
-		cfg.Hooks.Patroni = config.Callbacks{OnStart: tell, OnStop: tell, OnRestart: tell, OnReload: tell, OnRoleChange: tell}
+		cfg.Hooks.Patroni = config.Callbacks{
+			OnStart: record, OnStop: record, OnRestart: record, OnReload: record, OnRoleChange: record,
+		}
 		if err := cfg.Save(n.Config()); err != nil {
 			t.Fatal(err)
 		}
@@ -141,18 +153,18 @@ func TestCallbacks(t *testing.T) {
 	wantExitZero(t, nodes[0].CLI("reload"))
 	c.WaitHealthy()
 	scope, _, _ := strings.Cut(c.State().Cluster.ID, "-")
-	told := map[*cluster.Node]string{}
+	wantCalls := map[*cluster.Node]string{}
 	expect := func(n *cluster.Node, actions ...string) {
 		t.Helper()
 		for _, a := range actions {
 			if strings.Contains(a, " ") {
 				a += " " + scope
 			}
-			told[n] += a + "\n"
+			wantCalls[n] += a + "\n"
 		}
-		c.Eventually(n.Name+" was told", func() error {
-			if b, err := os.ReadFile(filepath.Join(dir, n.Name)); err != nil || string(b) != told[n] {
-				return fmt.Errorf("%w\n%swant\n%s", err, b, told[n])
+		c.Eventually(n.Name+" has run the callbacks", func() error {
+			if b, err := os.ReadFile(filepath.Join(dir, n.Name)); err != nil || string(b) != wantCalls[n] {
+				return fmt.Errorf("%w\n%swant\n%s", err, b, wantCalls[n])
 			}
 			return nil
 		})
@@ -172,7 +184,8 @@ func TestCallbacks(t *testing.T) {
 	expect(p, "before_stop", "on_restart primary")
 	c.WaitHealthy()
 
-	if err := os.WriteFile(filepath.Join(dir, "hang"), nil, 0o666); err != nil { //nolint:gosec // PostgreSQL's user removes it
+	//nolint:gosec // PostgreSQL's account removes the file.
+	if err := os.WriteFile(filepath.Join(dir, "hang"), nil, 0o666); err != nil {
 		t.Fatal(err)
 	}
 	switchOver(c, p, "--candidate", s.Name, "--yes")

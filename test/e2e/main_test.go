@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 	}
 	remove, err := createRepository()
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "make a repository for backups:", err)
+		fmt.Fprintln(os.Stderr, "create the backup repository:", err)
 		os.Exit(1)
 	}
 	code := cluster.Main(m)
@@ -28,10 +28,10 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// ttl is how long leases last in these clusters.
+// ttl is the lease duration in the test clusters.
 const ttl = 5 * time.Second
 
-// startThreeNodes makes a group of three nodes that is healthy.
+// startThreeNodes marks the test as parallel, starts a group of three nodes, and waits until the group is healthy.
 func startThreeNodes(t *testing.T) (c *cluster.Cluster, nodes []*cluster.Node) {
 	t.Helper()
 	t.Parallel()
@@ -42,7 +42,7 @@ func startThreeNodes(t *testing.T) (c *cluster.Cluster, nodes []*cluster.Node) {
 	return c, c.Nodes
 }
 
-// others are all nodes but some.
+// others returns all nodes except the given ones.
 func others(all []*cluster.Node, but ...*cluster.Node) (out []*cluster.Node) {
 	for _, n := range all {
 		keep := true
@@ -56,13 +56,15 @@ func others(all []*cluster.Node, but ...*cluster.Node) (out []*cluster.Node) {
 	return out
 }
 
-// logDuration prints how long something took. It judges nothing: on a busy machine everything may be late, and `make bench` measures.
+// logDuration logs how long a step took. It sets no limit, because any step can be slow on a busy machine. `make bench`
+// measures durations.
 func logDuration(t *testing.T, what string, took time.Duration) {
 	t.Helper()
 	t.Logf("%s took %s", what, took.Round(time.Millisecond))
 }
 
-// wantWithinLease fails when a primary that could not renew its lease took writes for longer than that: another could have had the next one.
+// wantWithinLease fails the test if a primary that could not renew its lease accepted writes for longer than the lease
+// lasts. Another node could have been primary by then.
 func wantWithinLease(t *testing.T, what string, wrote time.Duration) {
 	t.Helper()
 	logDuration(t, what, wrote)
@@ -71,10 +73,11 @@ func wantWithinLease(t *testing.T, what string, wrote time.Duration) {
 	}
 }
 
-// waitNoProcesses waits until no process of a node is left: its sentinel answers its agent before it ends.
+// waitNoProcesses waits until all processes of a node have exited. The sentinel can outlive the agent briefly, because
+// it answers the agent before it exits.
 func waitNoProcesses(c *cluster.Cluster, n *cluster.Node) {
 	c.T.Helper()
-	c.Eventually("nothing of "+n.Name+" runs", func() error {
+	c.Eventually("no process of "+n.Name+" runs", func() error {
 		if left := n.Processes(); len(left) > 0 {
 			return fmt.Errorf("left: %v", left)
 		}
@@ -82,42 +85,47 @@ func waitNoProcesses(c *cluster.Cluster, n *cluster.Node) {
 	})
 }
 
-// waitLeaseRenewed waits until an agent has renewed its lease: one that has just started may not have.
+// waitLeaseRenewed waits until the primary's agent has renewed its lease. An agent that has just started may not have
+// done so yet.
 func waitLeaseRenewed(c *cluster.Cluster, p *cluster.Node) {
 	c.T.Helper()
 	c.Eventually("the lease of "+p.Name+" is renewed", func() error {
 		st, err := p.Status()
 		if err == nil && (st.Self == nil || st.Self.LeaseLeft <= ttl-time.Second) {
-			err = fmt.Errorf("it says of itself: %+v", st.Self)
+			err = fmt.Errorf("node status: %+v", st.Self)
 		}
 		return err
 	})
 }
 
-// waitAgentBack waits until an agent that went away has renewed its lease itself, or the epoch is over. It reports whether that was in
-// time: 3.5 s after the last keepalive, which may have been half a second earlier, the sentinel stops PostgreSQL, and rightly.
+// waitAgentBack waits until an agent that was down has renewed its lease, or until the epoch has ended. It reports
+// whether the agent was back in time. The sentinel correctly stops PostgreSQL 3.5 s after the last keepalive, which may
+// have been sent half a second before the agent went down.
 func waitAgentBack(c *cluster.Cluster, p *cluster.Node, epoch fsm.Epoch, away time.Time) (inTime bool) {
 	c.T.Helper()
 	c.Eventually(p.Name+" renews its lease again", func() error {
-		former := max(ttl-500*time.Millisecond-time.Since(away), 0) // what is left at most of the lease as it was
+		// This is the most that can remain of the old lease.
+		former := max(ttl-500*time.Millisecond-time.Since(away), 0)
 		st, err := p.Status()
 		if err == nil && !epoch.Less(st.State.Groups[0].Epoch) && (st.Self == nil || st.Self.LeaseLeft <= former) {
-			err = fmt.Errorf("it says of itself: %+v", st.Self)
+			err = fmt.Errorf("node status: %+v", st.Self)
 		}
 		return err
 	})
 	return time.Since(away) < 2500*time.Millisecond
 }
 
-// revokedAfterStall: an epoch was revoked because a port gave no answer in half a second, which is right when the machine stood still.
+// revokedAfterStall reports whether the epoch was revoked because a port did not respond within half a second. Such a
+// revocation is correct if the machine stalled.
 func revokedAfterStall(s *fsm.State, e fsm.Epoch) bool {
 	return slices.ContainsFunc(s.History[0], func(h fsm.HistoryEntry) bool {
-		return h.Kind == "revoked" && h.Epoch == e && strings.Contains(wording.Describe(h.Reason), "did not respond within")
+		return h.Kind == "revoked" && h.Epoch == e &&
+			strings.Contains(wording.Describe(h.Reason), "did not respond within")
 	})
 }
 
-// killPostmasterUntilFailover kills a primary's PostgreSQL until another member takes over: its agent lives, so it is elected again if it is
-// back first.
+// killPostmasterUntilFailover kills the primary's postmaster, up to three times, until another member takes over. The
+// primary's agent stays alive, so the same node is elected again if its server is back first.
 func killPostmasterUntilFailover(c *cluster.Cluster, old *cluster.Node) (p *cluster.Node, at time.Time) {
 	c.T.Helper()
 	for range 3 {
@@ -132,13 +140,14 @@ func killPostmasterUntilFailover(c *cluster.Cluster, old *cluster.Node) (p *clus
 	return nil, at
 }
 
-// switchOver has group 0 handed over; on a busy machine that can be refused. It returns when the last try began.
+// switchOver performs a switchover in group 0, and retries if it is refused, which can happen on a busy machine. It
+// returns the result and the start time of the last attempt.
 func switchOver(c *cluster.Cluster, via *cluster.Node, args ...string) (r cluster.Result, at time.Time) {
 	c.T.Helper()
-	c.Eventually("a switchover is carried out", func() error {
+	c.Eventually("a switchover succeeds", func() error {
 		at = time.Now()
 		r = via.CLI(append([]string{"switchover", "--group", "0"}, args...)...)
-		if r.Code != 0 && !strings.Contains(r.Err, "is already the primary") { // as an earlier try made it
+		if r.Code != 0 && !strings.Contains(r.Err, "is already the primary") { // An earlier attempt may have succeeded.
 			return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		return nil
@@ -146,12 +155,12 @@ func switchOver(c *cluster.Cluster, via *cluster.Node, args ...string) (r cluste
 	return r, at
 }
 
-// waitNoOperation waits until nothing is under way or planned in a group.
+// waitNoOperation waits until a group has no operation that is in progress or scheduled.
 func waitNoOperation(c *cluster.Cluster, g fsm.GroupID) {
 	c.T.Helper()
 	c.WaitState("no operation is left over", func(st view.Status) error {
 		if g := st.State.Groups[g]; g.Op != nil || g.Scheduled != nil {
-			return fmt.Errorf("left over: %+v, planned %+v", g.Op, g.Scheduled)
+			return fmt.Errorf("in progress: %+v, scheduled: %+v", g.Op, g.Scheduled)
 		}
 		return nil
 	})

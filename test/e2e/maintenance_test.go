@@ -14,13 +14,14 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestMaintenance: people work on a group's servers, and Matriarch neither stops, starts nor promotes anything meanwhile.
+// TestMaintenance checks that Matriarch does not stop, start or promote any server while an operator works on a group
+// in maintenance mode.
 func TestMaintenance(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	standbys := others(nodes, p)
 
-	c.Run("without a majority, and restarted by hand", func(t *testing.T) {
+	c.Run("without a majority, and restarted manually", func(t *testing.T) {
 		w := c.Write(0)
 		local := p.WriteLocally()
 		mustRun(t, p, "maintenance", "begin", "--yes", "--for", "1s")
@@ -34,7 +35,7 @@ func TestMaintenance(t *testing.T) {
 		for _, s := range standbys {
 			s.PowerOff()
 		}
-		c.Eventually("the lease would be over", func() error {
+		c.Eventually("the lease deadline has passed", func() error {
 			st, err := p.SentinelStatus()
 			if err == nil && (!st.FencingSuspended || !st.Deadline.Passed(fence.Clock())) {
 				err = errors.New("not yet")
@@ -62,7 +63,9 @@ func TestMaintenance(t *testing.T) {
 		})
 		runPgCtl(t, p, "stop")
 		runPgCtl(t, p, "start")
-		runPGTool(t, "", "psql", "-X", "-h", filepath.Join(p.Dir, "run"), "-p", "6432", "-U", "postgres", "-c", "SELECT 1") // its account needs no password
+		// PostgreSQL's account needs no password.
+		runPGTool(t, "", "psql", "-X", "-h", filepath.Join(p.Dir, "run"), "-p", "6432", "-U", "postgres", "-c",
+			"SELECT 1")
 		mustRun(t, standbys[0], "maintenance", "end", "--yes")
 		c.WaitHealthy()
 		if now := c.WaitPrimary(0); now != p {
@@ -71,34 +74,35 @@ func TestMaintenance(t *testing.T) {
 		w.Check()
 	})
 
-	c.Run("nothing stops the server that was started by hand", func(t *testing.T) {
+	c.Run("a manually started server cannot be fenced", func(t *testing.T) {
 		postmaster := p.PID(cluster.Postmaster)
 		sentinel := p.PID(cluster.Sentinel)
-		p.Kill9(cluster.Agent) // first, or it would kill the server
+		p.Kill9(cluster.Agent) // Kill the agent first, or it would kill the server.
 		if err := syscall.Kill(sentinel, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 		now := c.WaitPrimary(0, p)
-		c.Eventually("the list names it", func() error {
+		c.Eventually("list reports the unfenced server", func() error {
 			if r := now.CLI("list"); !strings.Contains(r.Out, "may still accept writes") {
 				return errors.New(r.Out)
 			}
 			return nil
 		})
 		if r := now.CLI("dsn"); !strings.Contains(r.Out, now.IP) || strings.Contains(r.Out, p.IP) {
-			t.Errorf("the way to %s, and not to %s: %+v", now.Name, p.Name, r)
+			t.Errorf("the DSN should name %s and not %s: %+v", now.Name, p.Name, r)
 		}
-		_ = syscall.Kill(postmaster, syscall.SIGSTOP) // as an agent leaves it that dies while it kills
+		// An agent that dies while it kills the server leaves it in this state.
+		_ = syscall.Kill(postmaster, syscall.SIGSTOP)
 		p.Start()
 		c.WaitHealthy()
 	})
 
-	c.Run("another server is promoted by hand", func(t *testing.T) {
+	c.Run("another server is promoted manually", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := others(nodes, p)[0]
 		p.Exec(cluster.Database, "CREATE TABLE by_hand (name text)")
 		mustRun(t, p, "maintenance", "begin", "--yes")
-		c.Eventually("the standby is left alone", func() error {
+		c.Eventually("fencing is suspended on the standby", func() error {
 			if st, err := s.SentinelStatus(); err != nil || !st.FencingSuspended {
 				return errors.New("not yet")
 			}
@@ -106,30 +110,33 @@ func TestMaintenance(t *testing.T) {
 		})
 		runPgCtl(t, s, "promote")
 		s.Exec(cluster.Database, "INSERT INTO by_hand VALUES ('here')")
-		c.Eventually("the list names it", func() error {
+		c.Eventually("list reports the manual promotion", func() error {
 			if r := p.CLI("list"); !strings.Contains(r.Out, s.Name+" was promoted manually") {
 				return errors.New(r.Out)
 			}
 			return nil
 		})
-		if r := p.CLI("maintenance", "end", "--yes"); r.Code == 0 || !strings.Contains(r.Err, s.Name+" was promoted manually") {
+		r := p.CLI("maintenance", "end", "--yes")
+		if r.Code == 0 || !strings.Contains(r.Err, s.Name+" was promoted manually") {
 			t.Errorf("%s%s", r.Out, r.Err)
 		}
-		if r := p.CLI("maintenance", "end", "--yes", "--primary", s.Name); r.Code == 0 || !strings.Contains(r.Err, p.Name+" still accepts writes") {
+		r = p.CLI("maintenance", "end", "--yes", "--primary", s.Name)
+		if r.Code == 0 || !strings.Contains(r.Err, p.Name+" still accepts writes") {
 			t.Errorf("%s%s", r.Out, r.Err)
 		}
 		runPgCtl(t, p, "stop")
 		mustRun(t, p, "maintenance", "end", "--yes", "--primary", s.Name)
 		c.WaitHealthy()
 		for _, n := range nodes {
-			if got, err := cluster.Query[int](n, cluster.Database, "SELECT count(*)::int FROM by_hand"); err != nil || got != 1 {
+			got, err := cluster.Query[int](n, cluster.Database, "SELECT count(*)::int FROM by_hand")
+			if err != nil || got != 1 {
 				t.Errorf("%s has %d rows, %v", n.Name, got, err)
 			}
 		}
 	})
 }
 
-// runPgCtl runs pg_ctl on a node's server, as its DBA does.
+// runPgCtl runs pg_ctl on a node's server, as a DBA would.
 func runPgCtl(t *testing.T, n *cluster.Node, what string) {
 	t.Helper()
 	args := []string{what, "-w", "-D", n.DataDir()}
@@ -139,8 +146,9 @@ func runPgCtl(t *testing.T, n *cluster.Node, what string) {
 	runPGTool(t, "", "pg_ctl", args...)
 }
 
-// TestStay: with on_crash=stay the same host is primary again after a crashed backend, and the next one takes over when it crashes again and again.
-func TestStay(t *testing.T) {
+// TestOnCrashStay checks that with on_crash=stay the same node becomes primary again after a backend crash, and that
+// another node takes over after repeated crashes.
+func TestOnCrashStay(t *testing.T) {
 	soak.Only(t)
 	c, _ := startThreeNodes(t)
 	p := c.WaitPrimary(0)
@@ -170,10 +178,10 @@ func TestStay(t *testing.T) {
 	w.Check()
 }
 
-// waitEpoch waits until a primary is open under a later epoch than this, whichever server it is.
+// waitEpoch waits until any primary of group 0 accepts writes in a later epoch.
 func waitEpoch(c *cluster.Cluster, after fsm.Epoch) {
 	c.T.Helper()
-	c.Eventually("another epoch is open", func() error {
+	c.Eventually("a primary accepts writes in a later epoch", func() error {
 		if g := c.GroupState(0); !after.Less(g.Epoch) || !g.IsOpen() {
 			return errors.New("not yet")
 		}

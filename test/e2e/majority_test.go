@@ -18,20 +18,20 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestMajority takes the majority of the control plane away, once for a while and once for good.
-func TestMajority(t *testing.T) {
+// TestMajorityLoss loses the Raft majority, first temporarily and then permanently.
+func TestMajorityLoss(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 
-	c.Run("lost for a while", func(t *testing.T) {
+	c.Run("lost temporarily", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s := p.WriteLocally()
 		cluster.PowerOff(t, others(nodes, p)...)
-		at := time.Now() // from here on nobody answers
+		at := time.Now() // From now on, the primary cannot renew its lease.
 		last := s.WaitEnd()
-		wantWithinLease(t, "the writing of the primary without a majority", last.Sub(at))
-		c.Eventually("the API stops calling it primary", func() error {
+		wantWithinLease(t, "stopping writes after the loss of the majority", last.Sub(at))
+		c.Eventually("the API no longer reports the node as primary", func() error {
 			if httpStatus(t, p, "/primary") == http.StatusOK {
 				return errors.New("200")
 			}
@@ -44,14 +44,15 @@ func TestMajority(t *testing.T) {
 		w.WaitAck()
 	})
 
-	c.Run("lost for good", func(t *testing.T) {
+	c.Run("lost permanently", func(t *testing.T) {
 		survivor := c.WaitPrimary(0)
 		lost := others(nodes, survivor)
 		cluster.PowerOff(t, nodes...)
 
 		before := describeFiles(t, survivor.Dir)
 		for _, typed := range []string{"", "yes\n", lost[0].Name + "\n"} {
-			if r := survivor.CLIWithInput(typed, "recover"); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
+			r := survivor.CLIWithInput(typed, "recover")
+			if r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {
 				t.Errorf("recover with %q typed: exit %d %s", typed, r.Code, r.Err)
 			}
 		}
@@ -66,20 +67,20 @@ func TestMajority(t *testing.T) {
 			t.Fatalf("recover: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		survivor.Start()
-		lost[0].Start() // and not the other, or the two would be the majority of the past
+		lost[0].Start() // Start only one, because both together would form a majority of the old incarnation.
 		c.WaitState("the survivor leads a new incarnation", func(st view.Status) error {
 			if st.State.Cluster.Incarnation != 2 || st.Name != survivor.Name {
 				return fmt.Errorf("incarnation %d, %s leads", st.State.Cluster.Incarnation, st.Name)
 			}
 			return nil
 		})
-		c.Eventually("the old member is told why nobody listens to it", func() error {
+		c.Eventually("the old member logs why it is rejected", func() error {
 			if !strings.Contains(lost[0].Log(), "incarnation") {
-				return errors.New("its log does not say")
+				return errors.New("the log does not mention the incarnation")
 			}
 			return nil
 		})
-		c.WaitState("nobody is elected on half of the truth", func(st view.Status) error {
+		c.WaitState("no primary is elected while too few members have answered", func(st view.Status) error {
 			if plan := st.LeaderDecisions[0]; st.State.Groups[0].HasHolder() || plan.Rule != "C310" {
 				return fmt.Errorf("held %v, rule %s: %s", st.State.Groups[0].HasHolder(), plan.Rule, plan.Reason)
 			}
@@ -91,11 +92,12 @@ func TestMajority(t *testing.T) {
 		w.WaitAck()
 		st := c.State()
 		if e := st.Groups[0].Epoch; e.Inc != 2 || st.Cluster.Incarnation != 2 || len(st.Nodes) != len(nodes) {
-			t.Errorf("epoch %s, incarnation %d, %d nodes: not what was recovered", e, st.Cluster.Incarnation, len(st.Nodes))
+			t.Errorf("epoch %s, incarnation %d, %d nodes: want incarnation 2 with all nodes", e, st.Cluster.Incarnation,
+				len(st.Nodes))
 		}
 	})
 
-	c.Run("as good as before", func(t *testing.T) {
+	c.Run("failover after the recovery", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		old.PowerOff()
 		c.WaitPrimary(0, old)
@@ -110,8 +112,8 @@ func TestMajority(t *testing.T) {
 // enoughToElect is several times the longest election timeout.
 const enoughToElect = 4 * time.Second
 
-// joinTogether has nodes of the past join and start at one moment, while the survivor does not answer: with their old logs, which
-// name them as voters, they would be the majority of then and elect one of themselves.
+// joinTogether joins the nodes of the old incarnation, and starts them together while the survivor is frozen. Their old
+// Raft logs list them as voters. If they kept those logs, they would form a majority and elect their own leader.
 func joinTogether(t *testing.T, survivor *cluster.Node, lost []*cluster.Node) {
 	t.Helper()
 	token := survivor.NewToken("--uses", strconv.Itoa(len(lost)))
@@ -140,7 +142,7 @@ func joinTogether(t *testing.T, survivor *cluster.Node, lost []*cluster.Node) {
 	survivor.Thaw(cluster.Agent)
 }
 
-// describeFiles lists a node's own files with sizes and times, PostgreSQL's aside.
+// describeFiles lists the size and modification time of a node's files, except the data directory and lock files.
 func describeFiles(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder

@@ -14,8 +14,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestModes changes how groups replicate while clients write, and takes the standbys of strict groups away. Group 0 has two nodes,
-// group 1 three.
+// TestModes changes the replication mode while clients write, and powers off the standbys of groups in strict mode.
+// Group 0 has two nodes, and group 1 has three.
 func TestModes(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -28,7 +28,7 @@ func TestModes(t *testing.T) {
 	pair, trio := c.Write(0), c.Write(1)
 
 	c.Run("quorum, on, off, quorum", func(t *testing.T) {
-		// A standby that stands still for a while may cost time, not an error.
+		// A stalled standby may delay writes, but must not make them fail.
 		mustRun(t, c.Nodes[0], "config", "set", "--group", "1", "early_failover=false")
 		began, refused := time.Now(), len(trio.Refused())
 		p := c.WaitPrimary(1)
@@ -38,15 +38,19 @@ func TestModes(t *testing.T) {
 			trio.WaitAck()
 		}
 		first := others(workers, p)[0]
-		c.Eventually(first.Name+" alone confirms", func() error { // each walsender reads the setting by itself
-			text, err := cluster.Query[string](p, "postgres", "SELECT string_agg(sync_state, ' ' ORDER BY application_name = $1 DESC) FROM pg_stat_replication", pgconf.AppName(first.ID(), c.GroupState(1).Epoch))
+		// Each WAL sender reloads the parameter independently.
+		c.Eventually(first.Name+" is the only synchronous standby", func() error {
+			text, err := cluster.Query[string](p, "postgres",
+				"SELECT string_agg(sync_state, ' ' ORDER BY application_name = $1 DESC) FROM pg_stat_replication",
+				pgconf.AppName(first.ID(), c.GroupState(1).Epoch))
 			if err == nil && text != "sync potential" {
 				err = fmt.Errorf("the standbys are %q", text)
 			}
 			return err
 		})
-		c.Eventually("list and status say so", func() error {
-			if r, s := p.CLI("list"), p.CLI("status"); strings.Contains(r.Out, "degraded") || !strings.Contains(s.Out, "the first 1 of ("+first.Name) {
+		c.Eventually("list and status report the mode", func() error {
+			r, s := p.CLI("list"), p.CLI("status")
+			if strings.Contains(r.Out, "degraded") || !strings.Contains(s.Out, "the first 1 of ("+first.Name) {
 				return fmt.Errorf("%s%s%s", r.Out, r.Err, s.Out)
 			}
 			return nil
@@ -82,7 +86,7 @@ func TestModes(t *testing.T) {
 			t.Errorf("%d writes were acknowledged by %s alone", late, p.Name)
 		}
 		if got := c.GroupState(1); got.Lease.Holder != p.ID() || got.Sync.Target().K != 1 {
-			t.Errorf("holder %s, pair %v", got.Lease.Holder, got.Sync.Target())
+			t.Errorf("primary %s, synchronous set %v", got.Lease.Holder, got.Sync.Target())
 		}
 		gone[0].Start()
 		trio.WaitAck()
@@ -90,13 +94,13 @@ func TestModes(t *testing.T) {
 		c.WaitHealthy()
 	})
 
-	c.Run("a strict pair fails over", func(t *testing.T) {
+	c.Run("a strict group of two fails over", func(t *testing.T) {
 		setGroupSettings(t, c, 0, "strict=true")
 		old := c.WaitPrimary(0)
 		s := old.WriteLocally()
 		s.WaitWrites(1)
 		old.FreezeSenders()
-		s.WaitWrites(5) // what only it has
+		s.WaitWrites(5) // Only the old primary has these writes.
 		old.PowerOff()
 		next := others(c.Nodes[:2], old)[0]
 		tried := pair.Tried()
@@ -105,13 +109,13 @@ func TestModes(t *testing.T) {
 			t.Errorf("%d writes were acknowledged by %s alone", late, next.Name)
 		}
 		if g := c.GroupState(0); g.IsOpen() || g.Lease.Holder != next.ID() {
-			t.Errorf("holder %s, opened %t", g.Lease.Holder, g.IsOpen())
+			t.Errorf("primary %s, accepts writes: %t", g.Lease.Holder, g.IsOpen())
 		}
 		identity := inode(t, old.DataDir())
 		old.Start()
 		pair.WaitAck()
 		if inode(t, old.DataDir()) != identity || len(listFiles(t, old.Dir+"/pg/set-aside")) == 0 {
-			t.Error("the old primary should have been rewound, with its log set aside, before the new one opened")
+			t.Error("the old primary should have been rewound, with its WAL set aside, before writes resumed")
 		}
 		c.WaitHealthy()
 	})
@@ -127,7 +131,8 @@ func setGroupSettings(t *testing.T, c *cluster.Cluster, group int, args ...strin
 	}
 }
 
-// waitSyncNames waits until the primary's setting is the one that the mode asks for, with all standbys in it and the change at its end.
+// waitSyncNames waits until synchronous_standby_names on the primary matches the mode and the group's synchronous set,
+// and no change of that set is in progress.
 func waitSyncNames(t *testing.T, c *cluster.Cluster, p *cluster.Node, mode fsm.Mode) {
 	t.Helper()
 	c.Eventually("synchronous_standby_names is that of mode "+string(mode), func() error {
@@ -156,7 +161,7 @@ func waitSyncNames(t *testing.T, c *cluster.Cluster, p *cluster.Node, mode fsm.M
 			ok = slicesEqual(pgconf.SyncNames)
 		}
 		if err != nil || g.Mode != mode || g.Sync.IsJoint() || !ok {
-			return fmt.Errorf("mode %s, pairs %v: %q (%w)", g.Mode, g.Sync.Sets, got, err)
+			return fmt.Errorf("mode %s, synchronous sets %v: %q (%w)", g.Mode, g.Sync.Sets, got, err)
 		}
 		return nil
 	})
@@ -172,7 +177,8 @@ func waitList(t *testing.T, c *cluster.Cluster, n *cluster.Node, want string) {
 	})
 }
 
-// ackedBeyond counts the acknowledged writes that began after a number was tried: what was under way then may be acknowledged yet.
+// ackedBeyond counts the acknowledged writes with a number above tried. Earlier writes do not count, because they may
+// have been in progress already.
 func ackedBeyond(w *cluster.Writer, tried int64) (n int) {
 	for _, a := range w.Acks() {
 		if a.N > tried {

@@ -16,7 +16,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestMonitoring: what alerts and dashboard ask for is exported by real nodes, and two runbooks are followed from the alert to its end.
+// TestMonitoring checks that real nodes export every metric that the alerts and the dashboard use. It also follows two
+// runbooks from the alert to its resolution.
 func TestMonitoring(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
@@ -39,25 +40,29 @@ func TestMonitoring(t *testing.T) {
 		for _, a := range alerts {
 			queries[a.Name] = a.Expr
 		}
-		c.Eventually("every query has its metrics", func() error { // some are the leader's alone, and it may move
+		// Only the Raft leader exports some metrics, and leadership may move.
+		c.Eventually("every query has its metrics", func() error {
 			have := map[string][][]string{}
 			for _, n := range c.Nodes {
 				monitoring.Exported(scrape(t, n), have)
 			}
-			var lacking []error
+			var errs []error
 			for of, q := range queries {
 				if missing := monitoring.Missing(q, have); missing != nil {
-					lacking = append(lacking, fmt.Errorf("%s: %s", of, strings.Join(missing, "; ")))
+					errs = append(errs, fmt.Errorf("%s: %s", of, strings.Join(missing, "; ")))
 				}
 			}
-			return errors.Join(lacking...)
+			return errors.Join(errs...)
 		})
 	})
 
 	c.Run("doctor and support bundle", func(t *testing.T) {
-		c.Eventually("the doctor is content", func() error { // a port that answers after 100 ms is a warning
+		c.Eventually("doctor reports no warning", func() error { // A port that needs 100 ms to answer causes a warning.
 			r := w1.CLI("doctor")
-			for _, want := range []string{"ok    ports", "ok    reachability", "ok    certificates", "ok    configuration"} {
+			for _, want := range []string{
+				"ok    ports", "ok    reachability", "ok    certificates",
+				"ok    configuration",
+			} {
 				if !strings.Contains(r.Out, want) {
 					return fmt.Errorf("no %q in\n%s%s", want, r.Out, r.Err)
 				}
@@ -65,7 +70,8 @@ func TestMonitoring(t *testing.T) {
 			return nil
 		})
 		var files map[string]string
-		c.Eventually("the bundle is whole", func() error { // what does not answer in some seconds is left out
+		// The bundle omits sources that do not answer within seconds.
+		c.Eventually("the bundle is complete", func() error {
 			file := filepath.Join(t.TempDir(), "s.tar.gz")
 			mustRun(t, w1, "support-bundle", file)
 			var err error
@@ -73,7 +79,8 @@ func TestMonitoring(t *testing.T) {
 				return err
 			}
 			for _, name := range []string{
-				"cluster/list.txt", "nodes/n2/postgresql/settings.tsv", "nodes/n1/postgresql/pg_controldata.txt", "nodes/n1/logs/postgresql.log", "nodes/w1/metrics.txt", "nodes/n2/doctor.txt", "nodes/n1/explain.txt",
+				"cluster/list.txt", "nodes/n2/postgresql/settings.tsv", "nodes/n1/postgresql/pg_controldata.txt",
+				"nodes/n1/logs/postgresql.log", "nodes/w1/metrics.txt", "nodes/n2/doctor.txt", "nodes/n1/explain.txt",
 			} {
 				if files[name] == "" {
 					return fmt.Errorf("no %s: %s", name, files["missing.txt"]+files["nodes/n1/errors.txt"])
@@ -93,7 +100,7 @@ func TestMonitoring(t *testing.T) {
 				}
 				for name, text := range files {
 					if strings.Contains(text, strings.TrimSpace(string(secret))) {
-						t.Errorf("%s holds %s", name, s)
+						t.Errorf("%s contains %s", name, s)
 					}
 				}
 			}
@@ -104,20 +111,21 @@ func TestMonitoring(t *testing.T) {
 		mustRun(t, w1, "config", "set", "--group", "0", "automatic_failover=false")
 		c.Eventually("the alert's metric", func() error { return checkGroupMetric(t, c, "matriarch_group_paused", 1) })
 		mustRun(t, w1, "config", "set", "--group", "0", "automatic_failover=true")
-		c.Eventually("its end", func() error { return checkGroupMetric(t, c, "matriarch_group_paused", 0) })
+		c.Eventually("the alert resolves", func() error { return checkGroupMetric(t, c, "matriarch_group_paused", 0) })
 	})
 
-	c.Run("commits wait, then go on with one copy, then with two", func(t *testing.T) {
+	c.Run("commits wait, continue without a standby, and are replicated again", func(t *testing.T) {
 		mustRun(t, w1, "config", "set", "--group", "0", "strict=true")
 		primary := c.WaitPrimary(0)
 		standby := others(c.Nodes[:2], primary)[0]
 		standby.PowerOff()
 		c.Eventually("the alert's metric", func() error { return checkGroupMetric(t, c, "matriarch_group_waiting", 1) })
 		mustRun(t, w1, "config", "set", "--group", "0", "strict=false")
-		c.Eventually("its end", func() error { return checkGroupMetric(t, c, "matriarch_group_waiting", 0) })
+		c.Eventually("the alert resolves", func() error { return checkGroupMetric(t, c, "matriarch_group_waiting", 0) })
 		standby.Start()
 		c.WaitHealthy()
-		c.Eventually("it is not degraded", func() error { return checkGroupMetric(t, c, "matriarch_group_degraded", 0) })
+		c.Eventually("the group is no longer degraded",
+			func() error { return checkGroupMetric(t, c, "matriarch_group_degraded", 0) })
 	})
 }
 
@@ -128,7 +136,7 @@ func mustRun(t *testing.T, n *cluster.Node, args ...string) {
 	}
 }
 
-// scrape is what Prometheus would see of a node; nothing of one that does not run.
+// scrape returns the metrics of a node, or "" if the node is not running or does not answer.
 func scrape(t *testing.T, n *cluster.Node) string {
 	t.Helper()
 	if !n.Running() {
@@ -146,10 +154,10 @@ func scrape(t *testing.T, n *cluster.Node) string {
 	return string(b)
 }
 
-// checkGroupMetric reports whether the leader exports this value for group 0.
+// checkGroupMetric returns an error unless a node exports the metric with this value for group 0.
 func checkGroupMetric(t *testing.T, c *cluster.Cluster, metric string, value int) error {
 	t.Helper()
-	last := "nobody exports it"
+	last := "no node exports it"
 	for _, n := range c.Nodes {
 		for line := range strings.Lines(scrape(t, n)) {
 			if !strings.HasPrefix(line, metric+"{") || !strings.Contains(line, `group="0"`) {

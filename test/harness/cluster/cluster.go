@@ -20,12 +20,12 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// Ports of every node; the addresses differ.
+// All nodes use the same ports, on different addresses.
 const (
 	peerPort = 7400
 	apiPort  = 8008
 	pgPort   = 6432
-	// of the proxies, in the order of their kinds.
+	// These are the ports of the proxies.
 	coordinatorPort, workerPort, standbyPort = 6433, 6434, 6435
 )
 
@@ -34,22 +34,24 @@ type Cluster struct {
 	T     *testing.T
 	Bin   string
 	Dir   string
-	Nodes []*Node // in the order of their making, also those that left
+	Nodes []*Node // in order of creation, including nodes that have left
 	Token string
-	Flags []string // for bootstrap and join, before the test's own
-	Proxy bool     // nodes are made with proxies for clients
-	// DataSubdir is the directory, below a node's own, that its data directory lies in; empty: there itself.
+	Flags []string // passed to bootstrap and join, before any extra flags
+	Proxy bool     // whether new nodes run client proxies
+	// DataSubdir is the parent of each data directory, relative to the node's directory. It may be empty.
 	DataSubdir string
-	// Hosts are machines for the nodes, in the order of their making; none: all share ours, with an address each.
+	// Hosts are the network namespaces of the nodes, in order of creation. A node without a host runs in the test's
+	// namespace, on its own loopback address.
 	Hosts []Host
 
 	net  string // 127.x.y
 	lock net.Listener
 
-	broken bool // a chapter ended in the middle
+	broken bool // a subtest was aborted
 }
 
-// New makes room for a cluster: a directory and a network of its own. The cluster has no Citus unless Flags is changed.
+// New reserves a directory and a loopback network for a cluster without nodes. The cluster does not use Citus unless
+// the test changes Flags.
 func New(t *testing.T) *Cluster {
 	t.Helper()
 	if testing.Short() {
@@ -59,7 +61,7 @@ func New(t *testing.T) *Cluster {
 	t.Cleanup(c.cleanUp)
 	var err error
 	if c.Dir, err = os.MkdirTemp(root, "c-"); err == nil {
-		err = os.Chmod(c.Dir, 0o755) //nolint:gosec // PostgreSQL's own user passes through it
+		err = os.Chmod(c.Dir, 0o755) //nolint:gosec // PostgreSQL's account must traverse it.
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -68,13 +70,14 @@ func New(t *testing.T) *Cluster {
 	return c
 }
 
-// Run runs a chapter of the test's story on the same cluster. After a chapter that ended in the middle the others make no sense.
+// Run runs a subtest on the cluster. If a subtest is aborted, the cluster's state is unknown, so all later subtests are
+// skipped.
 func (c *Cluster) Run(name string, f func(t *testing.T)) {
 	whole := c.T
 	defer func() { c.T = whole }()
 	whole.Run(name, func(t *testing.T) {
 		if c.broken {
-			t.Skip("an earlier chapter ended in the middle")
+			t.Skip("an earlier subtest was aborted")
 		}
 		c.T, c.broken = t, true
 		f(t)
@@ -82,7 +85,8 @@ func (c *Cluster) Run(name string, f func(t *testing.T)) {
 	})
 }
 
-// reserveNetwork finds a /24 of the loopback network that no other test uses, on this machine at this time.
+// reserveNetwork reserves a /24 of the loopback network that no other running test uses. The reservation lasts until
+// the listener is closed.
 func reserveNetwork(t *testing.T) (net.Listener, string) {
 	t.Helper()
 	for range 100 {
@@ -95,9 +99,12 @@ func reserveNetwork(t *testing.T) (net.Listener, string) {
 	return nil, ""
 }
 
-// node lays a node out: names, addresses, paths. Nothing exists yet.
+// node assigns a name, an address and paths to a new node. It creates no files.
 func (c *Cluster) node(name string, group int) *Node {
-	n := &Node{c: c, Name: name, Group: group, IP: fmt.Sprintf("%s.%d", c.net, len(c.Nodes)+1), Dir: filepath.Join(c.Dir, name), bin: c.Bin}
+	n := &Node{
+		c: c, Name: name, Group: group, IP: fmt.Sprintf("%s.%d", c.net, len(c.Nodes)+1),
+		Dir: filepath.Join(c.Dir, name), bin: c.Bin,
+	}
 	if i := len(c.Nodes); i < len(c.Hosts) {
 		n.host, n.IP = &c.Hosts[i], c.Hosts[i].Address
 	}
@@ -105,10 +112,10 @@ func (c *Cluster) node(name string, group int) *Node {
 	return n
 }
 
-// NewNode lays a node out without bootstrap or join.
+// NewNode adds a node to the test without running bootstrap or join.
 func (c *Cluster) NewNode(name string, group int) *Node { return c.node(name, group) }
 
-// Named finds a node.
+// Named returns the node with the given name.
 func (c *Cluster) Named(name string) *Node {
 	c.T.Helper()
 	i := slices.IndexFunc(c.Nodes, func(n *Node) bool { return n.Name == name })
@@ -127,10 +134,10 @@ func (c *Cluster) byID(id fsm.NodeID) *Node {
 	return nil
 }
 
-// HostFlags are what bootstrap and join need to know of the node.
+// HostFlags returns the flags that describe the node to bootstrap and join.
 func (n *Node) HostFlags() []string {
 	flags := []string{"--config", n.Config(), "--name", n.Name, "--group", fmt.Sprint(n.Group), "--state-dir", n.Dir}
-	if n.host != nil { // as on a real one: everything else is the default
+	if n.host != nil { // As on a real host, all other settings have their defaults.
 		return append(append(flags, "--advertise", n.Peer()), n.c.Flags...)
 	}
 	flags = append(flags, "--listen", n.Peer(), "--api", n.API(), "--pg-listen", n.PG())
@@ -138,12 +145,13 @@ func (n *Node) HostFlags() []string {
 		flags = append(flags, "--data-dir", n.DataDir())
 	}
 	if n.c.Proxy {
-		flags = append(flags, "--proxy-coordinator", n.ToCoordinator(), "--proxy-worker", n.ToWorker(), "--proxy-standby", n.ToStandby())
+		flags = append(flags, "--proxy-coordinator", n.ToCoordinator(), "--proxy-worker", n.ToWorker(),
+			"--proxy-standby", n.ToStandby())
 	}
 	return append(flags, n.c.Flags...)
 }
 
-// Bootstrap makes the first node and starts it.
+// Bootstrap creates and starts the first node.
 func (c *Cluster) Bootstrap(name string, extra ...string) *Node {
 	c.T.Helper()
 	n := c.node(name, 0)
@@ -156,7 +164,7 @@ func (c *Cluster) Bootstrap(name string, extra ...string) *Node {
 	return n
 }
 
-// Adopt makes a node with a database of its own the first one, and starts it.
+// Adopt bootstraps the cluster from the node's existing database, and starts the node.
 func (c *Cluster) Adopt(n *Node) {
 	c.T.Helper()
 	r := n.BootstrapOnly("--adopt")
@@ -167,16 +175,17 @@ func (c *Cluster) Adopt(n *Node) {
 	n.Start()
 }
 
-// leaseTTL is shorter than the default: tests of what waits for the end of a lease would take long.
+// leaseTTL is shorter than the default, so that tests that wait for a lease to expire finish sooner.
 const leaseTTL = "5s"
 
-// BootstrapOnly runs the verb and nothing else.
+// BootstrapOnly runs the bootstrap command, but does not start the node.
 func (n *Node) BootstrapOnly(extra ...string) Result {
 	n.c.T.Helper()
-	return n.cli("", slices.Concat([]string{"--output", "json", "bootstrap", "--ttl", leaseTTL}, n.HostFlags(), extra)...)
+	return n.cli("",
+		slices.Concat([]string{"--output", "json", "bootstrap", "--ttl", leaseTTL}, n.HostFlags(), extra)...)
 }
 
-// ParseToken finds the token in what bootstrap or `token create` printed as JSON.
+// ParseToken returns the join token in the JSON output of bootstrap or `token create`.
 func ParseToken(t testing.TB, out string) string {
 	t.Helper()
 	var made struct {
@@ -188,13 +197,13 @@ func ParseToken(t testing.TB, out string) string {
 	return made.Token
 }
 
-// Join makes further nodes and starts each.
+// Join adds nodes to a group and starts them.
 func (c *Cluster) Join(group int, names ...string) []*Node {
 	c.T.Helper()
 	var out []*Node
 	for _, name := range names {
 		n := c.node(name, group)
-		c.Eventually("the cluster takes "+name, func() error {
+		c.Eventually(name+" joins the cluster", func() error {
 			if r := n.JoinOnly(c.Token, c.Nodes[0].Peer()); r.Code != 0 {
 				return fmt.Errorf("exit %d: %s", r.Code, r.Err)
 			}
@@ -206,12 +215,13 @@ func (c *Cluster) Join(group int, names ...string) []*Node {
 	return out
 }
 
-// JoinArbiter makes a node that only votes, and starts it.
+// JoinArbiter adds an arbiter and starts it.
 func (c *Cluster) JoinArbiter(name string, extra ...string) *Node {
 	c.T.Helper()
 	n := c.node(name, int(fsm.NoGroup))
 	args := []string{
-		"--output", "json", "join", c.Nodes[0].Peer(), "--token", c.Token, "--arbiter", "--config", n.Config(), "--name", n.Name, "--state-dir", n.Dir, "--listen", n.Peer(),
+		"--output", "json", "join", c.Nodes[0].Peer(), "--token", c.Token, "--arbiter", "--config", n.Config(),
+		"--name", n.Name, "--state-dir", n.Dir, "--listen", n.Peer(),
 		"--api", n.API(),
 	}
 	if r := n.cli("", append(args, extra...)...); r.Code != 0 {
@@ -221,23 +231,24 @@ func (c *Cluster) JoinArbiter(name string, extra ...string) *Node {
 	return n
 }
 
-// JoinOnly runs the verb once and nothing else.
+// JoinOnly runs the join command once, but does not start the node.
 func (n *Node) JoinOnly(token, addr string, extra ...string) Result {
 	n.c.T.Helper()
-	return n.cli("", slices.Concat([]string{"--output", "json", "join", addr, "--token", token}, n.HostFlags(), extra)...)
+	return n.cli("",
+		slices.Concat([]string{"--output", "json", "join", addr, "--token", token}, n.HostFlags(), extra)...)
 }
 
-// NewToken makes a join token on a node.
+// NewToken creates a join token through the node.
 func (n *Node) NewToken(args ...string) string {
 	n.c.T.Helper()
 	r := n.CLI(append([]string{"--output", "json", "token", "create"}, args...)...)
 	if r.Code != 0 {
-		n.c.T.Fatalf("make a token: %s", r.Err)
+		n.c.T.Fatalf("create a token: %s", r.Err)
 	}
 	return ParseToken(n.c.T, r.Out)
 }
 
-// Eventually polls until check has no error; the last one tells why it failed.
+// Eventually calls check until it returns nil. After three minutes, it fails the test with the last error.
 func (c *Cluster) Eventually(what string, check func() error) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(c.T.Context(), waitLimit)
@@ -250,22 +261,22 @@ func (c *Cluster) Eventually(what string, check func() error) {
 		}
 		select {
 		case <-ctx.Done():
-			if err = check(); err == nil { // the test itself may have stood still
+			if err = check(); err == nil { // The test process itself may have stalled.
 				return
 			}
 			c.T.Fatalf("waited %s: %s: %v", waitLimit, what, err)
-		case <-time.After(max(waitPoll, 3*time.Since(began))): // others need the processors, too
+		case <-time.After(max(waitPoll, 3*time.Since(began))): // Leave CPU time for the cluster.
 		}
 	}
 }
 
 const (
-	// waitLimit is for things that take seconds on an idle machine.
+	// waitLimit is the timeout for steps that take seconds on an idle machine.
 	waitLimit = 3 * time.Minute
 	waitPoll  = 50 * time.Millisecond
 )
 
-// cleanUp kills whatever is left and keeps the logs of a test that failed.
+// cleanUp kills the remaining processes and removes the cluster's directory. It saves the logs of a failed test first.
 func (c *Cluster) cleanUp() {
 	if c.Dir == "" {
 		return
@@ -294,7 +305,10 @@ func (c *Cluster) saveLogs() {
 		c.T.Logf("the cluster at the end: %v", err)
 	}
 	for _, n := range c.Nodes {
-		for _, path := range []string{n.LogFile(), filepath.Join(n.Dir, "sentinel.log"), filepath.Join(n.Dir, "postgresql.log"), filepath.Join(n.Dir, "pg", "local.json")} {
+		for _, path := range []string{
+			n.LogFile(), filepath.Join(n.Dir, "sentinel.log"),
+			filepath.Join(n.Dir, "postgresql.log"), filepath.Join(n.Dir, "pg", "local.json"),
+		} {
 			b, err := os.ReadFile(path)
 			if err != nil {
 				continue

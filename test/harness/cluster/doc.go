@@ -1,10 +1,13 @@
-// Package cluster runs whole clusters of the real program on this machine, for tests: nodes on 127.x.y.z addresses of their
-// own, real PostgreSQL, real signals.
+// Package cluster runs complete Matriarch clusters on this machine for the tests below test/. Each node has its own
+// loopback address, and runs the real binary with a real PostgreSQL server.
 //
-// Called by: the tests below test/. A test reads like a story: Bootstrap, Join, WaitHealthy, Write, Kill, WaitPrimary, Check.
-// Every helper ends the test when it cannot do its part. Nothing outlives a test: its processes are found by their working
-// directory and their command line, and a small guardian process does the same when the test program itself dies.
+// A typical test calls Bootstrap, Join, WaitHealthy, Write, Kill9, WaitPrimary and Check. A helper that does not return
+// an error fails the test instead. No process outlives its test: the cleanup finds processes by their working directory
+// and command line. A small guardian process does the same cleanup if the test binary dies.
 //
-// Environment: MATRIARCH_PG_BIN names the folder of the PostgreSQL to test with, MATRIARCH_BIN a program to test instead of
-// building one, MATRIARCH_KEEP=1 keeps the directories.
+// These environment variables are read:
+//
+//   - MATRIARCH_PG_BIN is the directory of the PostgreSQL programs to test with.
+//   - MATRIARCH_BIN is a Matriarch binary to test instead of building one.
+//   - MATRIARCH_KEEP=1 keeps the directories of the clusters after the tests.
 package cluster

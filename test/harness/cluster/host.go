@@ -14,13 +14,14 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// Host is a machine of its own for a node, as `ip netns exec` sees it: a network namespace, with its own /etc/hosts if there is one in /etc/netns.
+// Host simulates a separate machine for a node. It is a network namespace for `ip netns exec`, and has its own
+// /etc/hosts if /etc/netns provides one.
 type Host struct {
 	Name    string
-	Address string // under which the others and the test reach it: an address or a name
+	Address string // the IP address or host name that other nodes and the test connect to
 }
 
-// commandPrefix is what runs a program on the node's host; nothing for a node that shares ours.
+// commandPrefix returns the command that runs a program on the node's host, or nil if the node needs none.
 func (n *Node) commandPrefix() []string {
 	if n.Group == int(fsm.NoGroup) && os.Geteuid() == 0 {
 		return []string{"unshare", "--mount", "/bin/sh", "-c", withoutPostgreSQL, "-"}
@@ -31,7 +32,7 @@ func (n *Node) commandPrefix() []string {
 	return []string{"ip", "netns", "exec", n.host.Name}
 }
 
-// withoutPostgreSQL runs a program where neither PostgreSQL nor its account is there, as on an arbiter's host.
+// withoutPostgreSQL is a script that hides PostgreSQL's programs and account from a command, as on an arbiter's host.
 const withoutPostgreSQL = `set -e
 for d in /usr/lib/postgresql /usr/pgsql-*; do
 	[ ! -d "$d" ] || mount -t tmpfs none "$d"
@@ -44,7 +45,7 @@ exec "$@"`
 
 func (n *Node) at(port int) string { return net.JoinHostPort(n.IP, strconv.Itoa(port)) }
 
-// Move says that the node's host has another address.
+// Move records that the address of the node's host has changed.
 func (n *Node) Move(address string) {
 	n.host.Address, n.IP = address, address
 	n.clientMu.Lock()
@@ -52,11 +53,11 @@ func (n *Node) Move(address string) {
 	n.client = nil
 }
 
-// insideVar is set for a test that runs in namespaces of its own.
+// insideVar is set in the environment of a test that runs in its own namespaces.
 const insideVar = "MATRIARCH_TEST_INSIDE"
 
-// InNamespaces reports whether the test runs in namespaces of its own, in which it may do to the network what it wants. If not, it runs the test
-// there; the caller then has nothing left to do.
+// InNamespaces reports whether the test runs in its own namespaces, where it may change the network freely. Otherwise
+// it runs the test again in new namespaces and returns false, and the caller must then return.
 func InNamespaces(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(insideVar) != "" {
@@ -68,21 +69,23 @@ func InNamespaces(t *testing.T) bool {
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root; CI has it")
 	}
-	if out, err := exec.Command("unshare", "--net", "--pid", "--mount", "--mount-proc", "--fork", "ip", "netns").CombinedOutput(); err != nil {
-		t.Skipf("this machine does not let root make namespaces: %v: %s", err, out)
+	probe := exec.Command("unshare", "--net", "--pid", "--mount", "--mount-proc", "--fork", "ip", "netns")
+	if out, err := probe.CombinedOutput(); err != nil {
+		t.Skipf("this machine does not let root create namespaces: %v: %s", err, out)
 	}
 	run := "^" + strings.ReplaceAll(t.Name(), "/", "$/^") + "$"
 	cmd, err := harness.Namespaces("true", "-test.run="+run, "-test.v", "-test.timeout=30m")
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd.Env = append(os.Environ(), insideVar+"=1", "MATRIARCH_BIN="+Program(t), fmt.Sprintf("MATRIARCH_SEED=%d", soak.Seed()))
+	cmd.Env = append(os.Environ(), insideVar+"=1", "MATRIARCH_BIN="+Program(t),
+		fmt.Sprintf("MATRIARCH_SEED=%d", soak.Seed()))
 	var out strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = nil, &out, &out
 	err = cmd.Run()
 	t.Log(out.String())
 	if err != nil {
-		t.Errorf("in namespaces of its own: %v", err)
+		t.Errorf("the test failed in its own namespaces: %v", err)
 	}
 	return false
 }

@@ -27,17 +27,17 @@ type Node struct {
 	c     *Cluster
 	Name  string
 	Group int
-	IP    string // or the name of its host
+	IP    string // an IP address or a host name
 	Dir   string // the state directory
 
-	host *Host // of its own; nil: ours
+	host *Host // nil if the node runs in the test's network namespace
 
 	bin    string
 	cmd    *exec.Cmd
 	exited chan struct{} // closed when cmd has ended
 
 	clientMu sync.Mutex
-	client   *admin.Client // kept from one Status to the next
+	client   *admin.Client // reused between calls of Status
 }
 
 // Addresses and paths.
@@ -59,7 +59,7 @@ func (n *Node) ToCoordinator() string { return fmt.Sprintf("%s:%d", n.IP, coordi
 func (n *Node) ToWorker() string      { return fmt.Sprintf("%s:%d", n.IP, workerPort) }
 func (n *Node) ToStandby() string     { return fmt.Sprintf("%s:%d", n.IP, standbyPort) }
 
-// ID is the node's UUID; empty before it belongs to a cluster.
+// ID returns the node's UUID, or "" if the node does not belong to a cluster yet.
 func (n *Node) ID() fsm.NodeID {
 	id, err := identity.Dir(n.Dir).Load()
 	if err != nil {
@@ -74,7 +74,7 @@ func (n *Node) CLI(args ...string) Result {
 	return n.cli("", append([]string{"--config", n.Config()}, args...)...)
 }
 
-// CLIWithInput is CLI with somebody at the keyboard.
+// CLIWithInput runs a command with the node's configuration and the given standard input.
 func (n *Node) CLIWithInput(stdin string, args ...string) Result {
 	n.c.T.Helper()
 	return n.cli(stdin, append([]string{"--config", n.Config()}, args...)...)
@@ -88,7 +88,8 @@ func (n *Node) Start() {
 		n.c.T.Fatal(err)
 	}
 	defer log.Close()
-	line := slices.Concat(n.commandPrefix(), []string{"/bin/sh"}, restrictedShellArgs(true, n.bin, "run", "--config", n.Config()))
+	line := slices.Concat(n.commandPrefix(), []string{"/bin/sh"},
+		restrictedShellArgs(true, n.bin, "run", "--config", n.Config()))
 	cmd := exec.Command(line[0], line[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -100,10 +101,10 @@ func (n *Node) Start() {
 	n.cmd, n.exited = cmd, exited
 }
 
-// UseBinary has the next Start run another program.
+// UseBinary makes the node run another binary from the next Start on.
 func (n *Node) UseBinary(bin string) { n.bin = bin }
 
-// Running reports whether the agent's process is there, frozen or not.
+// Running reports whether the agent's process exists, even if it is frozen.
 func (n *Node) Running() bool {
 	if n.cmd == nil {
 		return false
@@ -127,13 +128,13 @@ func (n *Node) WaitExit() int {
 	return n.cmd.ProcessState.ExitCode()
 }
 
-// Stop ends the agent as a supervisor would and leaves PostgreSQL running.
+// Stop terminates the agent with SIGTERM, as a supervisor would. PostgreSQL keeps running.
 func (n *Node) Stop() {
 	n.c.T.Helper()
 	n.stopWith(syscall.SIGTERM)
 }
 
-// Interrupt ends the agent and PostgreSQL cleanly.
+// Interrupt shuts down the agent and PostgreSQL cleanly.
 func (n *Node) Interrupt() {
 	n.c.T.Helper()
 	n.stopWith(syscall.SIGINT)
@@ -150,14 +151,14 @@ func (n *Node) stopWith(sig syscall.Signal) {
 // Component is one of a node's processes.
 type Component string
 
-// The parts.
+// These are the components of a node.
 const (
 	Agent      Component = "agent"
 	Sentinel   Component = "sentinel"
 	Postmaster Component = "postmaster"
 )
 
-// PID finds a part's process; 0 when it is not there.
+// PID returns the process ID of a component, or 0 if the component is not running.
 func (n *Node) PID(p Component) int {
 	switch p {
 	case Agent:
@@ -176,19 +177,19 @@ func (n *Node) PID(p Component) int {
 	return 0
 }
 
-// Signal sends a signal to a part, which must be there.
+// Signal sends a signal to a component. It fails the test if the component is not running.
 func (n *Node) Signal(p Component, sig syscall.Signal) {
 	n.c.T.Helper()
 	pid := n.PID(p)
 	if pid == 0 {
-		n.c.T.Fatalf("%s to the %s of %s: it does not run", sig, p, n.Name)
+		n.c.T.Fatalf("%s to the %s of %s: the process is not running", sig, p, n.Name)
 	}
 	if err := process.Signal(pid, sig); err != nil {
 		n.c.T.Fatal(err)
 	}
 }
 
-// Kill9 kills one part and waits until it is gone. It returns when that was.
+// Kill9 kills a component with SIGKILL and waits until the process is gone. It returns the time of the kill.
 func (n *Node) Kill9(p Component) time.Time {
 	n.c.T.Helper()
 	pid, at := n.PID(p), time.Now()
@@ -196,7 +197,7 @@ func (n *Node) Kill9(p Component) time.Time {
 	n.c.Eventually(fmt.Sprintf("the %s of %s is gone", p, n.Name), func() error {
 		left, err := process.List(func(x process.Process) bool { return x.PID == pid })
 		if len(left) > 0 {
-			err = fmt.Errorf("%s is there", left[0])
+			err = fmt.Errorf("%s is still running", left[0])
 		}
 		return err
 	})
@@ -206,7 +207,7 @@ func (n *Node) Kill9(p Component) time.Time {
 	return at
 }
 
-// PowerOff kills every process of the node at one moment. It returns when that was.
+// PowerOff kills all processes of the node together, and returns the time of the kill.
 func (n *Node) PowerOff() time.Time {
 	n.c.T.Helper()
 	at := time.Now()
@@ -214,7 +215,7 @@ func (n *Node) PowerOff() time.Time {
 	return at
 }
 
-// PowerOff kills every process of several nodes at one moment.
+// PowerOff kills all processes of the given nodes together.
 func PowerOff(t interface {
 	Helper()
 	Errorf(string, ...any)
@@ -237,7 +238,7 @@ func PowerOff(t interface {
 	}
 }
 
-// processes are all of the node's, PostgreSQL's included.
+// processes returns all processes of the node, including those of PostgreSQL.
 func (n *Node) processes() []process.Process { return processesBelow(n.Dir) }
 
 func (n *Node) inDataDir() []process.Process {
@@ -245,11 +246,11 @@ func (n *Node) inDataDir() []process.Process {
 }
 
 func processesBelow(dir string) []process.Process {
-	all, _ := process.List(harness.Below(dir)) // /proc is always there
+	all, _ := process.List(harness.Below(dir)) // Reading /proc does not fail.
 	return all
 }
 
-// Processes lists what is left of the node, for messages.
+// Processes describes the node's running processes, for messages.
 func (n *Node) Processes() []string {
 	var out []string
 	for _, p := range n.processes() {
@@ -258,16 +259,16 @@ func (n *Node) Processes() []string {
 	return out
 }
 
-// PostgresProcesses counts those that work in the data directory.
+// PostgresProcesses counts the processes whose working directory is the data directory.
 func (n *Node) PostgresProcesses() int { return len(n.inDataDir()) }
 
-// FreezeSenders stops the processes that stream WAL to standbys: from then on nothing leaves this server.
+// FreezeSenders stops the WAL senders with SIGSTOP, so that the standbys receive no more WAL.
 func (n *Node) FreezeSenders() { n.freeze("walsender") }
 
-// FreezeReceiver stops the walreceiver: the standby still looks as if it streams.
+// FreezeReceiver stops the WAL receiver with SIGSTOP. The standby still appears to be streaming.
 func (n *Node) FreezeReceiver() { n.freeze("walreceiver") }
 
-// FreezeLogger stops the process that writes PostgreSQL's log, as a disk that hangs does.
+// FreezeLogger stops the logging collector with SIGSTOP, which simulates a hanging log disk.
 func (n *Node) FreezeLogger() { n.freeze("logger") }
 
 func (n *Node) freeze(kind string) {
@@ -286,7 +287,7 @@ func (n *Node) freeze(kind string) {
 	}
 }
 
-// Freeze stops a part in its tracks; Thaw lets it go on.
+// Freeze stops a component with SIGSTOP until Thaw is called. It returns the time of the signal.
 func (n *Node) Freeze(p Component) time.Time {
 	n.c.T.Helper()
 	at := time.Now()
@@ -294,12 +295,12 @@ func (n *Node) Freeze(p Component) time.Time {
 	return at
 }
 
-// FreezeAll stops every process of the node at one moment: nothing of it speaks any more, and nothing says goodbye. Only PowerOff
-// makes sense afterwards. It returns when that was.
+// FreezeAll stops all processes of the node with SIGSTOP, so that its connections stay open but get no answers. It
+// returns the time of the signal. Only PowerOff is useful afterwards.
 func (n *Node) FreezeAll() time.Time {
 	n.c.T.Helper()
 	at := time.Now()
-	for range 2 { // some may have been on their way
+	for range 2 { // The second pass catches processes that were just starting.
 		for _, p := range n.processes() {
 			_ = process.Signal(p.PID, syscall.SIGSTOP)
 		}
@@ -307,20 +308,20 @@ func (n *Node) FreezeAll() time.Time {
 	return at
 }
 
-// Thaw ends a Freeze.
+// Thaw resumes a frozen component.
 func (n *Node) Thaw(p Component) {
 	n.c.T.Helper()
 	n.Signal(p, syscall.SIGCONT)
 }
 
-// SentinelStatus asks the sentinel without becoming its agent.
+// SentinelStatus returns the sentinel's status, without connecting as its agent.
 func (n *Node) SentinelStatus() (fence.Status, error) {
 	ctx, cancel := context.WithTimeout(n.c.T.Context(), time.Second)
 	defer cancel()
 	return fence.Peek(ctx, n.Socket())
 }
 
-// Status asks this node, and no other.
+// Status returns the status as this node reports it. It never asks another node.
 func (n *Node) Status() (st view.Status, err error) {
 	n.clientMu.Lock()
 	defer n.clientMu.Unlock()
@@ -331,14 +332,14 @@ func (n *Node) Status() (st view.Status, err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	if st, err = n.client.Status(ctx); err != nil { // it may have another certificate by now
+	if st, err = n.client.Status(ctx); err != nil { // The node's certificate may have changed.
 		n.client.Close()
 		n.client = nil
 	}
 	return st, err
 }
 
-// newAdminClient makes a client with the node's own certificate.
+// newAdminClient creates a client that uses the node's own certificate.
 func (n *Node) newAdminClient() (*admin.Client, error) {
 	dir := identity.Dir(n.Dir)
 	self, err := dir.Load()
@@ -350,10 +351,11 @@ func (n *Node) newAdminClient() (*admin.Client, error) {
 		return nil, err
 	}
 	peer := identity.Peer{ID: self.NodeID, Name: self.Name, Addr: n.Peer()}
-	return admin.NewClient(self, []identity.Peer{peer}, transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: tls})), nil
+	client := transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: tls})
+	return admin.NewClient(self, []identity.Peer{peer}, client), nil
 }
 
-// Log is what the agent has logged so far.
+// Log returns the agent's log so far.
 func (n *Node) Log() string {
 	b, err := os.ReadFile(n.LogFile())
 	if err != nil {

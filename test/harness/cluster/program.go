@@ -20,13 +20,13 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// guardianOf is the environment variable that turns a copy of the test program into the guardian of a directory.
+// guardianOf is the environment variable that turns a copy of the test binary into the guardian of a directory.
 const guardianOf = "MATRIARCH_TEST_GUARDIAN"
 
-// root holds everything of one test program: the built programs, and a directory for each cluster.
+// root is the temporary directory of this test binary. It contains the built binaries and a directory for each cluster.
 var root string
 
-// Main is for TestMain: it makes the root directory, posts the guardian and runs the tests.
+// Main creates the root directory, starts the guardian and runs the tests. Call it from TestMain.
 func Main(m *testing.M) int {
 	if dir := os.Getenv(guardianOf); dir != "" {
 		guard(dir)
@@ -37,12 +37,12 @@ func Main(m *testing.M) int {
 		return m.Run()
 	}
 	if _, err := host.FindTools(pgtest.Bin()); err != nil {
-		fmt.Fprintf(os.Stderr, "real PostgreSQL is needed here, `make deps` installs it: %v\n", err)
+		fmt.Fprintf(os.Stderr, "these tests need PostgreSQL; `make deps` installs it: %v\n", err)
 		return 1
 	}
 	var err error
 	if root, err = os.MkdirTemp("/tmp", "matriarch-e2e-"); err == nil {
-		err = os.Chmod(root, 0o755) //nolint:gosec // PostgreSQL's own user passes through it
+		err = os.Chmod(root, 0o755) //nolint:gosec // PostgreSQL's account must traverse it.
 	}
 	var release func()
 	if err == nil {
@@ -57,7 +57,7 @@ func Main(m *testing.M) int {
 	return code
 }
 
-// startGuardian starts a process that ends everything below dir as soon as this one is gone, however it went.
+// startGuardian starts a process that kills all processes below dir as soon as this process exits for any reason.
 func startGuardian(dir string) (release func(), err error) {
 	exe, err := os.Executable()
 	if err != nil {
@@ -92,7 +92,7 @@ var (
 	built    = map[string]string{}
 )
 
-// Program is the path of the program under test, built on first use.
+// Program returns the path of the Matriarch binary under test. It builds the binary on first use.
 func Program(t testing.TB) string {
 	t.Helper()
 	if bin := os.Getenv("MATRIARCH_BIN"); bin != "" {
@@ -101,7 +101,7 @@ func Program(t testing.TB) string {
 	return Build(t, "v1.0.0-test")
 }
 
-// Build builds the program with a version of its own.
+// Build builds Matriarch with the given version number, and returns the path of the binary.
 func Build(t testing.TB, version string, flags ...string) string {
 	t.Helper()
 	building.Lock()
@@ -120,20 +120,20 @@ func Build(t testing.TB, version string, flags ...string) string {
 	return path
 }
 
-// Result is what a run of the command line left.
+// Result is the exit code and the output of a command.
 type Result struct {
 	Code int
 	Out  string // standard output
 	Err  string // standard error
 }
 
-// CLI runs the program to its end.
+// CLI runs a Matriarch command and waits for it to exit.
 func CLI(t testing.TB, args ...string) Result {
 	t.Helper()
 	return cli(t, nil, Program(t), "", args...)
 }
 
-// Laptop runs the program as on a machine that is no node, with a home of its own.
+// Laptop returns a function that runs commands as on a machine that is not a node, with the given home directory.
 func Laptop(t testing.TB, home string) func(args ...string) Result {
 	return func(args ...string) Result {
 		t.Helper()
@@ -141,12 +141,13 @@ func Laptop(t testing.TB, home string) func(args ...string) Result {
 	}
 }
 
-// restrictedShellArgs are the arguments by which a shell becomes the program, with the umask of the systemd unit, which hardened hosts have everywhere.
-// A service has no more rights either than the unit gives.
+// restrictedShellArgs returns shell arguments that execute the binary with the umask of the systemd unit, which
+// hardened hosts use everywhere. If service is true, the process also loses the privileges that the unit denies.
 func restrictedShellArgs(service bool, bin string, args ...string) []string {
 	script := `umask 077; exec "$0" "$@"`
 	if service && os.Geteuid() == 0 {
-		script = `umask 077; exec setpriv --no-new-privs --bounding-set -dac_override,-dac_read_search,-fowner "$0" "$@"`
+		script = `umask 077; exec setpriv --no-new-privs ` +
+			`--bounding-set -dac_override,-dac_read_search,-fowner "$0" "$@"`
 	}
 	return append([]string{"-c", script, bin}, args...)
 }

@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// status is the Raft leader's picture.
+// status returns the status as the Raft leader reports it.
 func (c *Cluster) status() (view.Status, error) {
 	var errs []error
 	for _, n := range c.Nodes {
@@ -26,38 +26,38 @@ func (c *Cluster) status() (view.Status, error) {
 			return st, nil
 		}
 	}
-	return view.Status{}, errors.Join(append(errs, errors.New("no node leads"))...)
+	return view.Status{}, errors.Join(append(errs, errors.New("no node is the Raft leader"))...)
 }
 
-// Status is the Raft leader's picture, once there is a leader.
+// Status waits for a Raft leader, and returns the status as that leader reports it.
 func (c *Cluster) Status() (st view.Status) {
 	c.T.Helper()
-	c.Eventually("a node leads", func() (err error) {
+	c.Eventually("a Raft leader is elected", func() (err error) {
 		st, err = c.status()
 		return err
 	})
 	return st
 }
 
-// Leader is the node that leads.
+// Leader returns the Raft leader.
 func (c *Cluster) Leader() *Node {
 	c.T.Helper()
 	return c.byID(c.Status().Node)
 }
 
-// State is the replicated state as the leader has it.
+// State returns the Raft leader's copy of the cluster state.
 func (c *Cluster) State() *fsm.State {
 	c.T.Helper()
 	return c.Status().State
 }
 
-// GroupState is one group of it.
+// GroupState returns one group of the cluster state.
 func (c *Cluster) GroupState(g int) fsm.Group {
 	c.T.Helper()
 	return c.State().Groups[fsm.GroupID(g)]
 }
 
-// WaitPrimary waits until the group has an open primary that runs, other than those named.
+// WaitPrimary waits until the group has a running primary that accepts writes and is none of the given nodes.
 func (c *Cluster) WaitPrimary(g int, other ...*Node) (p *Node) {
 	c.T.Helper()
 	c.Eventually(fmt.Sprintf("group %d has a primary other than %v", g, names(other)), func() error {
@@ -69,7 +69,7 @@ func (c *Cluster) WaitPrimary(g int, other ...*Node) (p *Node) {
 		p = c.byID(gr.Lease.Holder)
 		switch {
 		case p == nil || !gr.IsOpen():
-			return fmt.Errorf("no open primary\n%s", describe(st))
+			return fmt.Errorf("no primary accepts writes\n%s", describe(st))
 		case slices.Contains(other, p) || !p.Running():
 			return fmt.Errorf("the primary is %s", p.Name)
 		case isOpening(st.State.Nodes[p.ID()].Report, gr):
@@ -80,7 +80,8 @@ func (c *Cluster) WaitPrimary(g int, other ...*Node) (p *Node) {
 	return p
 }
 
-// isOpening reports whether the state says open a moment before PostgreSQL is. A primary that stays closed for long is a test's own doing.
+// isOpening reports whether PostgreSQL may still be rejecting clients although the cluster state says that the primary
+// accepts writes. It returns false 10 seconds after the failover, because some tests keep a primary closed on purpose.
 func isOpening(r fsm.Report, g fsm.Group) bool {
 	return (!r.Open || r.Epoch != g.Epoch) && time.Since(g.FailoverAt) < 10*time.Second
 }
@@ -93,8 +94,8 @@ func names(ns []*Node) []string {
 	return out
 }
 
-// WaitHealthy waits until every node that runs does its work: each group has an open primary, all others stream from it in its
-// epoch and confirm commits, and the voters are as many as they should be.
+// WaitHealthy waits until all running nodes are healthy. Each group must have a primary that accepts writes. All other
+// members must stream from that primary in its epoch and acknowledge commits. The cluster must have enough Raft voters.
 func (c *Cluster) WaitHealthy() {
 	c.T.Helper()
 	c.Eventually("the cluster is healthy", c.checkHealthy)
@@ -130,13 +131,14 @@ func (c *Cluster) checkHealthy() error {
 	return fmt.Errorf("%s\n%s", strings.Join(bad, "; "), describe(st))
 }
 
-// groupProblems compares the leader's picture with what each node says of itself: the former may be old.
+// groupProblems lists the reasons why a group is not healthy. It also asks each member directly, because the Raft
+// leader's information may be stale.
 func (c *Cluster) groupProblems(st view.Status, g fsm.Group) (bad []string) {
 	add := func(format string, args ...any) {
 		bad = append(bad, fmt.Sprintf("group %d: ", g.ID)+fmt.Sprintf(format, args...))
 	}
 	if !g.IsSyncEstablished() || g.Sync.IsJoint() || g.Sync.Unknown {
-		add("no open primary with a settled synchronous set")
+		add("no writable primary with a stable synchronous set")
 		return bad
 	}
 	others := 0
@@ -147,15 +149,15 @@ func (c *Cluster) groupProblems(st view.Status, g fsm.Group) (bad []string) {
 		}
 		own, err := n.Status()
 		if err != nil || own.Self == nil {
-			add("%s says nothing of itself: %v", m.Name, err)
+			add("%s does not report its own status: %v", m.Name, err)
 			continue
 		}
 		self := own.Self
 		if m.ID == g.Lease.Holder {
 			if ok, why := own.Writable(); !ok || self.Epoch != g.Epoch || self.Job != "" {
 				add("%s is primary of epoch %s: %s %s", m.Name, self.Epoch, why, self.Job)
-			} else if self.LeaseLeft < g.Lease.TTL/2 { // the lease may end before a new leader renews it
-				add("the lease of %s was not renewed for long, %s are left", m.Name, self.LeaseLeft)
+			} else if self.LeaseLeft < g.Lease.TTL/2 { // The lease may expire before a new leader renews it.
+				add("the lease of %s was not renewed recently; %s are left", m.Name, self.LeaseLeft)
 			}
 			continue
 		}
@@ -164,20 +166,20 @@ func (c *Cluster) groupProblems(st view.Status, g fsm.Group) (bad []string) {
 		case !self.Postgres.Streaming || self.Report.Epoch != g.Epoch:
 			add("%s is %s in epoch %s: %s", m.Name, self.Report.State, self.Report.Epoch, self.Reason)
 		case self.Job != "" || !self.Report.Open:
-			add("%s lets nobody in yet: %s", m.Name, self.Job)
+			add("%s does not accept clients yet: %s", m.Name, self.Job)
 		case !m.Report.EqualIgnoringProgress(self.Report.Sanitized()):
 			add("the leader has an old report of %s", m.Name)
 		case !g.Sync.Target().Has(m.ID) && !m.Tags.NoSync:
-			add("%s confirms nothing yet", m.Name)
+			add("%s is not a synchronous standby yet", m.Name)
 		}
 	}
 	if t := g.Sync.Target(); others > 0 && (t.K != 1 || len(t.S) != others) {
-		add("%d of %d confirm, want 1 of %d", t.K, len(t.S), others)
+		add("commits wait for %d of %d standbys, want 1 of %d", t.K, len(t.S), others)
 	}
 	return bad
 }
 
-// WaitState waits for something about the leader's picture.
+// WaitState waits until check accepts the status that the Raft leader reports.
 func (c *Cluster) WaitState(what string, check func(view.Status) error) {
 	c.T.Helper()
 	c.Eventually(what, func() error {
@@ -192,15 +194,17 @@ func (c *Cluster) WaitState(what string, check func(view.Status) error) {
 	})
 }
 
-// describe is the cluster in some lines, for messages.
+// describe summarizes the cluster for failure messages.
 func describe(st view.Status) string {
 	var b strings.Builder
 	f := view.NewCluster(st)
 	for _, m := range f.Members {
-		fmt.Fprintf(&b, "  %d %-8s %-15s %-20s tl %d  receive %s replay %s %s\n", m.Group, m.Name, m.Role, m.State, m.Timeline, m.ReceiveLSN, m.ReplayLSN, m.Suffrage)
+		fmt.Fprintf(&b, "  %d %-8s %-15s %-20s tl %d  receive %s replay %s %s\n", m.Group, m.Name, m.Role, m.State,
+			m.Timeline, m.ReceiveLSN, m.ReplayLSN, m.Suffrage)
 	}
 	for _, g := range f.Groups {
-		fmt.Fprintf(&b, "  group %d: primary %s open %v epoch %s sync %s joint %v; %s: %s\n", g.ID, g.Primary, g.Open, g.Epoch, g.Sync, g.Joint, g.Rule, g.Reason)
+		fmt.Fprintf(&b, "  group %d: primary %s open %v epoch %s sync %s joint %v; %s: %s\n", g.ID, g.Primary, g.Open,
+			g.Epoch, g.Sync, g.Joint, g.Rule, g.Reason)
 	}
 	fmt.Fprintf(&b, "  raft: leader %s term %d voters %v\n", f.Raft.Leader, f.Raft.Term, f.Raft.Voters)
 	for _, t := range f.HealthProblems {

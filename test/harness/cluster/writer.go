@@ -20,16 +20,16 @@ import (
 	"matriarch/internal/identity"
 )
 
-// Database is the one that every group has.
+// Database is the application database, which exists in every group.
 const Database = "app"
 
-// the writer is an ordinary client: it has no rights that would let it in earlier than others.
+// The writer uses an ordinary role, so it has no privilege that would admit it earlier than other clients.
 const (
 	clientName     = "app_client"
 	clientPassword = "client"
 )
 
-// Times of the writer, and how long others may take to log in.
+// These are the intervals and timeouts of the test clients.
 const (
 	writeInterval      = 25 * time.Millisecond
 	writeTimeout       = 2 * time.Second
@@ -39,12 +39,12 @@ const (
 	loginTimeout       = 5 * time.Second
 )
 
-// Connect opens a session as superuser on one node, with the certificate that makes a node the superuser.
+// Connect opens a superuser session on the node. It authenticates with the node's superuser certificate.
 func (n *Node) Connect(ctx context.Context, database string) (*pgx.Conn, error) {
 	return n.ConnectVia(ctx, n.PG(), database)
 }
 
-// ConnectVia opens a session as superuser at another address, with what the node knows.
+// ConnectVia opens a superuser session at another address, with the node's credentials.
 func (n *Node) ConnectVia(ctx context.Context, addr, database string) (*pgx.Conn, error) {
 	dsn, err := n.dsn(addr, database)
 	if err != nil {
@@ -70,10 +70,11 @@ func (n *Node) dsn(addr, database string) (string, error) {
 }
 
 func dsn(hosts, user, password, database string, limit time.Duration, options string) string {
-	return fmt.Sprintf("postgres://%s:%s@%s/%s?sslmode=require&connect_timeout=%.0f%s", user, password, hosts, database, limit.Seconds(), options)
+	return fmt.Sprintf("postgres://%s:%s@%s/%s?sslmode=require&connect_timeout=%.0f%s", user, password, hosts, database,
+		limit.Seconds(), options)
 }
 
-// Query answers the one value of a query on one node.
+// Query runs a query on the node and returns its single value.
 func Query[V any](n *Node, database, sql string, args ...any) (v V, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -86,7 +87,7 @@ func Query[V any](n *Node, database, sql string, args ...any) (v V, err error) {
 	return v, err
 }
 
-// Exec runs statements on one node, which must succeed.
+// Exec runs statements on the node, and fails the test on an error.
 func (n *Node) Exec(database string, statements ...string) {
 	n.c.T.Helper()
 	ctx, cancel := context.WithTimeout(n.c.T.Context(), 30*time.Second)
@@ -103,23 +104,26 @@ func (n *Node) Exec(database string, statements ...string) {
 	}
 }
 
-// SwitchWAL begins other segments of the log until that fails: a server without room for one ends.
+// SwitchWAL writes up to 1 GB of WAL and stops at the first error. A server exits when it has no space for a new
+// segment.
 func (n *Node) SwitchWAL() {
 	for range 1000 {
-		if _, err := Query[string](n, "postgres", "SELECT pg_logical_emit_message(false, 'test', repeat('x', 1000000))::text"); err != nil {
+		const emit = "SELECT pg_logical_emit_message(false, 'test', repeat('x', 1000000))::text"
+		if _, err := Query[string](n, "postgres", emit); err != nil {
 			return
 		}
 	}
 }
 
-// Writer is an ordinary client that inserts numbers through whichever node takes them.
+// Writer is an ordinary client that inserts numbers on whichever node accepts writes.
 type Writer struct {
 	*workload.Writer
 	c     *Cluster
 	group int
 }
 
-// Write starts a writer on a healthy group, which knows all its servers. A test has at most one for each group.
+// Write starts a writer that is configured with all servers of a healthy group. A test may run only one writer for each
+// group.
 func (c *Cluster) Write(group int) *Writer {
 	c.T.Helper()
 	var hosts []string
@@ -128,10 +132,13 @@ func (c *Cluster) Write(group int) *Writer {
 			hosts = append(hosts, n.PG())
 		}
 	}
-	return c.startWriter(group, dsn(strings.Join(hosts, ","), clientName, clientPassword, Database, writerLoginTimeout, "&target_session_attrs=read-write"), writeTimeout)
+	const options = "&target_session_attrs=read-write"
+	anyHost := dsn(strings.Join(hosts, ","), clientName, clientPassword, Database, writerLoginTimeout, options)
+	return c.startWriter(group, anyHost, writeTimeout)
 }
 
-// WriteVia is Write for a writer that knows one address, a proxy's, and waits for longer than a proxy makes anybody wait.
+// WriteVia starts a writer that connects only to the given proxy address. Its timeout is longer than the time for which
+// a proxy holds a client.
 func (c *Cluster) WriteVia(group int, addr string) *Writer {
 	c.T.Helper()
 	return c.startWriter(group, dsn(addr, clientName, clientPassword, Database, proxyTimeout, ""), proxyTimeout)
@@ -140,25 +147,32 @@ func (c *Cluster) WriteVia(group int, addr string) *Writer {
 func (c *Cluster) startWriter(group int, dsn string, limit time.Duration) *Writer {
 	c.T.Helper()
 	p := c.WaitPrimary(group)
-	c.Eventually("the database is there", func() error {
+	c.Eventually("the database exists", func() error {
 		_, err := Query[int](p, Database, "SELECT 1")
 		return err
 	})
 	p.Exec(Database,
-		fmt.Sprintf("DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '%[1]s') THEN CREATE ROLE %[1]s LOGIN PASSWORD '%[2]s'; END IF; END $$", clientName, clientPassword),
-		"CREATE TABLE IF NOT EXISTS numbers (n bigint PRIMARY KEY)", "CREATE TABLE IF NOT EXISTS local_numbers (n bigint PRIMARY KEY)",
+		fmt.Sprintf(`DO $$ BEGIN
+			IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '%[1]s') THEN
+				CREATE ROLE %[1]s LOGIN PASSWORD '%[2]s';
+			END IF;
+		END $$`, clientName, clientPassword),
+		"CREATE TABLE IF NOT EXISTS numbers (n bigint PRIMARY KEY)",
+		"CREATE TABLE IF NOT EXISTS local_numbers (n bigint PRIMARY KEY)",
 		"GRANT ALL ON numbers, local_numbers TO "+clientName)
-	w := &Writer{c: c, group: group, Writer: workload.StartWriter(context.WithoutCancel(c.T.Context()), &workload.Ledger{}, workload.Options{
-		DSN: dsn, Interval: writeInterval, Timeout: limit, ReconnectDelay: reconnectDelay, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
+	w := &Writer{c: c, group: group}
+	w.Writer = workload.StartWriter(context.WithoutCancel(c.T.Context()), &workload.Ledger{}, workload.Options{
+		DSN: dsn, Interval: writeInterval, Timeout: limit, ReconnectDelay: reconnectDelay,
+		Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO numbers VALUES ($1)", n)
 			return err
 		},
-	})}
+	})
 	c.T.Cleanup(func() {
 		w.Stop()
 		for _, f := range w.Failures(time.Time{}) {
-			if strings.Contains(f.Err.Error(), "SQLSTATE 28000") { // libpq would try no other host
-				c.T.Errorf("group %d: a client was refused because of what a server was doing: %v", group, f.Err)
+			if strings.Contains(f.Err.Error(), "SQLSTATE 28000") { // After this error, libpq tries no other host.
+				c.T.Errorf("group %d: an access rule rejected the writer: %v", group, f.Err)
 				return
 			}
 		}
@@ -167,7 +181,7 @@ func (c *Cluster) startWriter(group int, dsn string, limit time.Duration) *Write
 	return w
 }
 
-// WriteTo starts a writer that is the superuser on this node, and inserts into a table that the test has made.
+// WriteTo starts a writer that connects to this node as superuser, and inserts into a table that the test has created.
 func (n *Node) WriteTo(table string) *workload.Writer {
 	n.c.T.Helper()
 	dsn, err := n.dsn(n.PG(), Database)
@@ -175,7 +189,8 @@ func (n *Node) WriteTo(table string) *workload.Writer {
 		n.c.T.Fatal(err)
 	}
 	w := workload.StartWriter(context.WithoutCancel(n.c.T.Context()), &workload.Ledger{}, workload.Options{
-		DSN: dsn, Interval: writeInterval, Timeout: proxyTimeout, ReconnectDelay: reconnectDelay, Insert: func(ctx context.Context, conn *pgx.Conn, i int64) error {
+		DSN: dsn, Interval: writeInterval, Timeout: proxyTimeout, ReconnectDelay: reconnectDelay,
+		Insert: func(ctx context.Context, conn *pgx.Conn, i int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO "+table+" VALUES ($1)", i)
 			return err
 		},
@@ -184,11 +199,11 @@ func (n *Node) WriteTo(table string) *workload.Writer {
 	return w
 }
 
-// Refused are the errors so far, but for writes that merely took longer than the writer waits: then nobody was turned away.
+// Refused returns the writer's errors so far. It omits client-side timeouts, because no server refused those writes.
 func (w *Writer) Refused() []error {
 	var out []error
 	for _, f := range w.Failures(time.Time{}) {
-		if _, said := errors.AsType[*pgconn.PgError](f.Err); said || !pgconn.Timeout(f.Err) {
+		if _, fromServer := errors.AsType[*pgconn.PgError](f.Err); fromServer || !pgconn.Timeout(f.Err) {
 			out = append(out, f.Err)
 		}
 	}
@@ -205,13 +220,14 @@ func (w *Writer) WaitAck() {
 	}
 }
 
-// Gap is the longest time without an acknowledged write since a moment, and where it ended.
+// Gap returns the longest period without an acknowledged write since the given time, and the host that ended the
+// period.
 func (w *Writer) Gap(since time.Time) (longest time.Duration, to string) {
 	g := w.LongestGap(since)
 	return g.Took, g.Host
 }
 
-// FirstOn is when a node first acknowledged a write after a moment.
+// FirstOn returns the time of the node's first acknowledged write after the given time.
 func (w *Writer) FirstOn(n *Node, since time.Time) (time.Time, bool) {
 	for _, a := range w.Acks() {
 		if a.Host == n.IP && a.At.After(since) {
@@ -221,8 +237,8 @@ func (w *Writer) FirstOn(n *Node, since time.Time) (time.Time, bool) {
 	return time.Time{}, false
 }
 
-// Check ends the writer and looks for every acknowledged number on the present primary, and for numbers that nobody wrote. The
-// standbys must come to have the same.
+// Check stops the writer. It checks that the current primary has every acknowledged number and no number that was never
+// written. It then waits until all running standbys have the same numbers.
 func (w *Writer) Check() {
 	w.c.T.Helper()
 	w.Stop()
@@ -238,7 +254,7 @@ func (w *Writer) Check() {
 			have, err := n.Numbers("numbers")
 			if err == nil && !maps.Equal(have, present) {
 				err = fmt.Errorf("%d numbers, %s has %d", len(have), p.Name, len(present))
-				if now, nerr := p.Numbers("numbers"); nerr == nil { // a write that was given up may have come through
+				if now, nerr := p.Numbers("numbers"); nerr == nil { // A write that timed out may have committed since.
 					present = now
 				}
 			}
@@ -251,12 +267,14 @@ func (w *Writer) checkNumbers(n *Node, present map[int64]bool) {
 	w.c.T.Helper()
 	t := w.Tally(slices.Collect(maps.Keys(present)))
 	if t.Lost > 0 {
-		w.c.T.Errorf("%s lacks %d of %d acknowledged writes: %v", n.Name, t.Lost, t.Acknowledged, t.LostNumbers[:min(t.Lost, 20)])
+		w.c.T.Errorf("%s is missing %d of %d acknowledged writes: %v", n.Name, t.Lost, t.Acknowledged,
+			t.LostNumbers[:min(t.Lost, 20)])
 	}
 	if t.Unexpected > 0 {
-		w.c.T.Errorf("%s has what nobody wrote: %v", n.Name, t.UnexpectedNumbers[:min(t.Unexpected, 20)])
+		w.c.T.Errorf("%s has numbers that were never written: %v", n.Name, t.UnexpectedNumbers[:min(t.Unexpected, 20)])
 	}
-	w.c.T.Logf("acknowledged %d, lost %d, present though never acknowledged %d", t.Acknowledged, t.Lost, t.UnknownPresent)
+	w.c.T.Logf("acknowledged %d, lost %d, present though never acknowledged %d", t.Acknowledged, t.Lost,
+		t.UnknownPresent)
 }
 
 // Numbers reads a table of numbers on one node.
@@ -280,8 +298,8 @@ func (n *Node) Numbers(table string) (map[int64]bool, error) {
 	return out, err
 }
 
-// LocalWriter writes to one node only, without waiting for any standby, until that fails. What it wrote last tells how long that
-// server was writable.
+// LocalWriter writes to one node without waiting for any standby, until a write fails. The time of its last write shows
+// how long the server accepted writes.
 type LocalWriter struct {
 	c    *Cluster
 	done chan struct{}
@@ -291,7 +309,7 @@ type LocalWriter struct {
 	err  error
 }
 
-// WriteLocally starts a stubborn writer; Write must have made the tables.
+// WriteLocally starts a LocalWriter. The test must call Write first, which creates the tables.
 func (n *Node) WriteLocally() *LocalWriter {
 	n.c.T.Helper()
 	ctx, cancel := context.WithTimeout(n.c.T.Context(), 5*time.Second)
@@ -321,7 +339,7 @@ func (s *LocalWriter) run(ctx context.Context, conn *pgx.Conn) {
 			return
 		case <-tick.C:
 		}
-		began := time.Now() // not when the answer was read, which may be much later
+		began := time.Now() // The response may be read much later.
 		_, err := conn.Exec(ctx, "INSERT INTO local_numbers SELECT coalesce(max(n), 0) + 1 FROM local_numbers")
 		s.mu.Lock()
 		if err == nil {
@@ -336,7 +354,7 @@ func (s *LocalWriter) run(ctx context.Context, conn *pgx.Conn) {
 	}
 }
 
-// WaitWrites waits until the server has taken so many more.
+// WaitWrites waits until the server has accepted the given number of additional writes.
 func (s *LocalWriter) WaitWrites(more int64) {
 	s.c.T.Helper()
 	count := func() (int64, error) {
@@ -347,24 +365,24 @@ func (s *LocalWriter) WaitWrites(more int64) {
 	before, _ := count()
 	s.c.Eventually("local writes", func() error {
 		if n, err := count(); n < before+more {
-			return fmt.Errorf("%d of %d (%v)", n-before, more, err) //nolint:errorlint // often there is none
+			return fmt.Errorf("%d of %d (%v)", n-before, more, err) //nolint:errorlint // The error is often nil.
 		}
 		return nil
 	})
 }
 
-// WaitEnd waits until the server takes no more writes and returns when it took the last.
+// WaitEnd waits until a write fails, and returns the start time of the last successful write.
 func (s *LocalWriter) WaitEnd() time.Time {
 	s.c.T.Helper()
 	select {
 	case <-s.done:
 	case <-time.After(waitLimit):
-		s.c.T.Fatalf("the server still takes writes after %s", waitLimit)
+		s.c.T.Fatalf("the server still accepts writes after %s", waitLimit)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.n == 0 {
-		s.c.T.Fatalf("it never took one: %v", s.err)
+		s.c.T.Fatalf("the server accepted no write: %v", s.err)
 	}
 	return s.last
 }

@@ -22,9 +22,10 @@ import (
 
 const linkPassword = "of a role"
 
-// TestLinksOfRoles has roles that are no superusers query a cluster of Citus, with certificates on its links: those in matriarch_links
-// reach all groups, others do not, and nothing else was opened.
-func TestLinksOfRoles(t *testing.T) {
+// TestCitusConnectionsOfOrdinaryRoles runs distributed queries as ordinary roles while the Citus nodes authenticate to
+// each other with certificates. Members of matriarch_links must reach all groups, other roles must not, and no other
+// login may become possible.
+func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 	needsCitus(t)
 	needsRealCitus(t)
 	t.Parallel()
@@ -36,18 +37,20 @@ func TestLinksOfRoles(t *testing.T) {
 	waitMetadataInSync(c, c1)
 	t.Log("Citus is", query[string](t, c1, "SELECT citus_version()"))
 	c1.Exec("app",
-		"CREATE ROLE linked LOGIN PASSWORD '"+linkPassword+"'", "CREATE ROLE plain LOGIN PASSWORD '"+linkPassword+"'", "GRANT matriarch_links TO linked")
-	b1 := c.Join(2, "b1")[0] // it learns of the roles with everything else
+		"CREATE ROLE linked LOGIN PASSWORD '"+linkPassword+"'", "CREATE ROLE plain LOGIN PASSWORD '"+linkPassword+"'",
+		"GRANT matriarch_links TO linked")
+	b1 := c.Join(2, "b1")[0] // This worker receives the roles with the rest of the metadata.
 	c.WaitHealthy()
 	waitMetadataInSync(c, c1)
 	c1.Exec("app",
-		"CREATE TABLE notes (id bigint, note text)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)", "GRANT ALL ON notes TO linked, plain")
+		"CREATE TABLE notes (id bigint, note text)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)",
+		"GRANT ALL ON notes TO linked, plain")
 	if n := query[int](t, c1, "SELECT count(DISTINCT groupid)::int FROM pg_dist_placement WHERE groupid > 0"); n != 2 {
 		t.Fatalf("shards are in %d groups", n)
 	}
 
-	c.Run("a role that may", func(t *testing.T) {
-		for _, via := range []*cluster.Node{c1, a1} { // a worker asks the others, too
+	c.Run("a member of matriarch_links", func(t *testing.T) {
+		for _, via := range []*cluster.Node{c1, a1} { // A worker also connects to the other workers.
 			conn, err := tryLogin(t, via, "linked", linkPassword, nil)
 			if err != nil {
 				t.Fatalf("log in to %s: %v", via.Name, err)
@@ -62,28 +65,32 @@ func TestLinksOfRoles(t *testing.T) {
 				}
 			}
 			var n int
-			if err := conn.QueryRow(t.Context(), "SELECT count(*) FROM notes WHERE note = 'y'").Scan(&n); err != nil || n%100 != 0 || n == 0 {
+			err = conn.QueryRow(t.Context(), "SELECT count(*) FROM notes WHERE note = 'y'").Scan(&n)
+			if err != nil || n%100 != 0 || n == 0 {
 				t.Errorf("%d rows through %s: %v", n, via.Name, err)
 			}
-			how, err := cluster.Query[string](b1, "app", "SELECT coalesce(string_agg(DISTINCT s.ssl || ' ' || s.client_dn, ','), '') FROM pg_stat_ssl s JOIN pg_stat_activity USING (pid) WHERE usename = 'linked'")
+			how, err := cluster.Query[string](b1, "app",
+				`SELECT coalesce(string_agg(DISTINCT s.ssl || ' ' || s.client_dn, ','), '')
+				FROM pg_stat_ssl s JOIN pg_stat_activity USING (pid) WHERE usename = 'linked'`)
 			if err != nil || !strings.HasPrefix(how, "true /CN=") || strings.Contains(how, ",") {
-				t.Errorf("the link from %s came as %q: %v", via.Name, how, err)
+				t.Errorf("the connection from %s authenticated as %q: %v", via.Name, how, err)
 			}
 		}
 	})
 
-	c.Run("a role that may not", func(t *testing.T) {
+	c.Run("a role that is not a member", func(t *testing.T) {
 		conn, err := tryLogin(t, c1, "plain", linkPassword, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close(context.WithoutCancel(t.Context()))
-		if _, err := conn.Exec(t.Context(), "UPDATE notes SET note = 'z'"); err == nil || !strings.Contains(err.Error(), "password") {
-			t.Errorf("it wrote to the workers: %v", err)
+		_, err = conn.Exec(t.Context(), "UPDATE notes SET note = 'z'")
+		if err == nil || !strings.Contains(err.Error(), "password") {
+			t.Errorf("the role's write to the workers was not refused: %v", err)
 		}
 	})
 
-	c.Run("nothing else is open", func(t *testing.T) {
+	c.Run("no other login is possible", func(t *testing.T) {
 		pair := func(name string) *tls.Certificate {
 			file := filepath.Join(c1.Dir, "pg", "tls", name)
 			p, err := tls.LoadX509KeyPair(file+".crt", file+".key")
@@ -103,7 +110,7 @@ func TestLinksOfRoles(t *testing.T) {
 			{"the role, from elsewhere with the certificate", "linked", nil, pair("superuser"), false},
 			{"the role, from elsewhere without", "linked", nil, nil, false},
 			{"the role, with another cluster's certificate", "linked", c1, foreignCertificate(t), false},
-			{"a role that may not, from a node with its certificate", "plain", c1, pair("superuser"), false},
+			{"a non-member, from a node with its certificate", "plain", c1, pair("superuser"), false},
 			{"the superuser with the certificate of replication", "postgres", c1, pair("replication"), false},
 			{"the superuser from elsewhere with the certificate", "postgres", nil, pair("superuser"), true},
 			{"the superuser from elsewhere without", "postgres", nil, nil, false},
@@ -113,13 +120,13 @@ func TestLinksOfRoles(t *testing.T) {
 			if x.from != nil {
 				from = net.ParseIP(x.from.IP)
 			}
-			if from == nil { // all addresses of the loopback network are the nodes'
+			if from == nil { // All loopback addresses count as addresses of nodes.
 				t.Logf("%s: not tried, this machine has no other address", x.name)
 				continue
 			}
 			conn, err := tryLogin(t, a1, x.user, "", &tlsClient{from, x.show})
 			if (err == nil) != x.open {
-				t.Errorf("%s: let in %v (%v)", x.name, err == nil, err)
+				t.Errorf("%s: admitted %v (%v)", x.name, err == nil, err)
 			}
 			if err == nil {
 				_ = conn.Close(context.WithoutCancel(t.Context()))
@@ -128,7 +135,8 @@ func TestLinksOfRoles(t *testing.T) {
 	})
 }
 
-// needsRealCitus skips where only the stand-in is: its links know the superuser alone.
+// needsRealCitus skips the test if only the stand-in is installed. The stand-in connects to other nodes only as the
+// superuser.
 func needsRealCitus(t *testing.T) {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
@@ -141,11 +149,11 @@ func needsRealCitus(t *testing.T) {
 	}
 	control, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(share)), "extension", "citus.control"))
 	if err != nil || strings.Contains(string(control), "stand-in") {
-		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the links of the stand-in know the superuser only")
+		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in connects only as the superuser")
 	}
 }
 
-// nonLoopbackIP is an address of this machine that is none of the loopback network; nil where there is none.
+// nonLoopbackIP returns an address of this machine outside the loopback network, or nil if there is none.
 func nonLoopbackIP() net.IP {
 	all, _ := net.InterfaceAddrs()
 	for _, a := range all {
@@ -156,7 +164,7 @@ func nonLoopbackIP() net.IP {
 	return nil
 }
 
-// foreignCertificate is a certificate for the superuser that another cluster's CA has signed.
+// foreignCertificate returns a certificate for the superuser that the CA of another cluster has signed.
 func foreignCertificate(t *testing.T) *tls.Certificate {
 	t.Helper()
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
@@ -174,13 +182,13 @@ func foreignCertificate(t *testing.T) *tls.Certificate {
 	return &p
 }
 
-// tlsClient is who comes by TLS from an address, with a certificate or without.
+// tlsClient is the source address of a TLS connection, and its optional client certificate.
 type tlsClient struct {
 	from net.IP
 	cert *tls.Certificate
 }
 
-// tryLogin logs in to a node's PostgreSQL.
+// tryLogin connects to a node's PostgreSQL.
 func tryLogin(t *testing.T, n *cluster.Node, user, password string, as *tlsClient) (*pgx.Conn, error) {
 	t.Helper()
 	cfg, err := pgx.ParseConfig(fmt.Sprintf("postgres://%s/app?sslmode=prefer&user=%s", n.PG(), user))
@@ -190,9 +198,11 @@ func tryLogin(t *testing.T, n *cluster.Node, user, password string, as *tlsClien
 	cfg.Password = password
 	if as != nil {
 		cfg.Fallbacks = nil
-		cfg.TLSConfig = &tls.Config{InsecureSkipVerify: true} //nolint:gosec // the server is what is tried
+		cfg.TLSConfig = &tls.Config{InsecureSkipVerify: true} //nolint:gosec // Only the server's checks matter.
 		if as.cert != nil {
-			cfg.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return as.cert, nil }
+			cfg.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				return as.cert, nil
+			}
 		}
 		cfg.DialFunc = (&net.Dialer{LocalAddr: &net.TCPAddr{IP: as.from}}).DialContext
 	}

@@ -11,8 +11,8 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// TestManualIsRun fails when a section of docs/backup.md has commands and no test opens it with manual.
-func TestManualIsRun(t *testing.T) {
+// TestBackupManualIsCovered fails when a section of docs/backup.md has commands and no test opens it with manual.
+func TestBackupManualIsCovered(t *testing.T) {
 	files, err := filepath.Glob("*_test.go")
 	if err != nil {
 		t.Fatal(err)
@@ -27,13 +27,14 @@ func TestManualIsRun(t *testing.T) {
 	}
 	for heading := range commandBlocks(t) {
 		if call := "manual(t, " + strconv.Quote(heading) + ")"; !strings.Contains(tests.String(), call) {
-			t.Errorf("no test runs the commands of %q in docs/backup.md: call %s, and its run once for each block", heading, call)
+			t.Errorf("no test runs the commands of %q in docs/backup.md: call %s, and its run once for each block",
+				heading, call)
 		}
 	}
 }
 
-// commandBlocks returns the commands of docs/backup.md by heading. A block marked ini, yaml or text has none. In a block that begins with
-// a prompt, lines without one are output.
+// commandBlocks returns the command blocks of docs/backup.md by heading. It skips blocks that are marked ini, yaml or
+// text. In a block that starts with a prompt, lines without a prompt are output.
 func commandBlocks(t *testing.T) map[string][]string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/backup.md")
@@ -56,7 +57,8 @@ func commandBlocks(t *testing.T) map[string][]string {
 		}
 		var script strings.Builder
 		for line := range strings.Lines(body) {
-			if command, prompt := strings.CutPrefix(strings.TrimLeft(line, " "), "$ "); prompt || !strings.HasPrefix(strings.TrimSpace(body), "$ ") {
+			command, prompt := strings.CutPrefix(strings.TrimLeft(line, " "), "$ ")
+			if prompt || !strings.HasPrefix(strings.TrimSpace(body), "$ ") {
 				script.WriteString(command)
 			}
 		}
@@ -83,7 +85,7 @@ func manual(t *testing.T, heading string) *section {
 	return s
 }
 
-// run is try for commands that must succeed.
+// run runs the next block with try, and fails the test if a command fails.
 func (s *section) run(n *cluster.Node, replace ...string) string {
 	s.t.Helper()
 	out, err := s.try(n, replace...)
@@ -93,7 +95,8 @@ func (s *section) run(n *cluster.Node, replace ...string) string {
 	return out
 }
 
-// try runs the next block in a shell on a node, up to the first command that fails. replace has pairs: the document's text, and this test's.
+// try runs the next block in a shell on a node, and stops at the first command that fails. The replace arguments are
+// pairs of a text in the document and its value in this test.
 func (s *section) try(n *cluster.Node, replace ...string) (string, error) {
 	s.t.Helper()
 	if len(s.blocks) == 0 {

@@ -20,12 +20,13 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// execOnSocket runs statements as an administrator of the host does: through the Unix socket, without a password.
+// execOnSocket runs statements as an administrator on the host would: through the Unix socket, without a password.
 func execOnSocket(t *testing.T, n *cluster.Node, statements ...string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	c, err := pgx.Connect(ctx, fmt.Sprintf("host=%s port=%d user=postgres dbname=postgres statement_timeout=0 default_transaction_read_only=off", socketDir(t, n), 6432))
+	const options = "user=postgres dbname=postgres statement_timeout=0 default_transaction_read_only=off"
+	c, err := pgx.Connect(ctx, fmt.Sprintf("host=%s port=%d %s", socketDir(t, n), 6432, options))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +47,7 @@ func socketDir(t *testing.T, n *cluster.Node) string {
 	return cfg.Complete().PostgreSQL.SocketDir
 }
 
-// holdSnapshot leaves a transaction open on a standby, with a snapshot that keeps replay from removing anything.
+// holdSnapshot leaves a transaction open on a standby. Its snapshot blocks the replay of WAL that removes rows.
 func holdSnapshot(t *testing.T, n *cluster.Node, table string) {
 	t.Helper()
 	c, err := n.Connect(t.Context(), cluster.Database)
@@ -59,7 +60,7 @@ func holdSnapshot(t *testing.T, n *cluster.Node, table string) {
 	t.Cleanup(func() { _ = c.Close(context.WithoutCancel(t.Context())) })
 }
 
-// startFrozenReceiver has pg_receivewal fetch the log of a node, and then stand still.
+// startFrozenReceiver starts pg_receivewal against a node, and stops the process with SIGSTOP once it receives WAL.
 func startFrozenReceiver(t *testing.T, n *cluster.Node) {
 	t.Helper()
 	bin, err := exec.LookPath("pg_receivewal")
@@ -78,10 +79,10 @@ func startFrozenReceiver(t *testing.T, n *cluster.Node) {
 			return
 		}
 	}
-	t.Fatal("pg_receivewal fetches nothing")
+	t.Fatal("pg_receivewal received no WAL")
 }
 
-// startCPULoad has so many processes compete for the machine until the test ends.
+// startCPULoad runs the given number of busy loops until the test ends.
 func startCPULoad(t *testing.T, loops int) {
 	t.Helper()
 	for range loops {
@@ -93,12 +94,13 @@ func startCPULoad(t *testing.T, loops int) {
 	}
 }
 
-// TestHabits: what administrators and other programs do to a running cluster stops no failover, and costs no primary.
-func TestHabits(t *testing.T) {
+// TestExternalInterference checks that common actions of administrators and other programs neither prevent a failover
+// nor cause one.
+func TestExternalInterference(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
-	same := func(t *testing.T, what string, do func(p *cluster.Node)) {
+	withoutFailover := func(t *testing.T, what string, do func(p *cluster.Node)) {
 		t.Helper()
 		p, before := c.WaitPrimary(0), c.GroupState(0).Epoch
 		do(p)
@@ -108,7 +110,7 @@ func TestHabits(t *testing.T) {
 			t.Errorf("%s: epoch %s became %s", what, before, now)
 		}
 	}
-	c.RunLimited(3, cluster.Subtest{Name: "a password is changed, and expires", Run: func(t *testing.T) {
+	c.RunAll(cluster.Subtest{Name: "a password is changed, and expires", Run: func(t *testing.T) {
 		execOnSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres PASSWORD 'x:y@z' VALID UNTIL '2020-01-01'")
 		old := c.WaitPrimary(0)
 		old.PowerOff()
@@ -119,7 +121,8 @@ func TestHabits(t *testing.T) {
 		execOnSocket(t, p, "ALTER ROLE postgres VALID UNTIL 'infinity'")
 	}}, cluster.Subtest{Name: "all superusers are locked, and PostgreSQL is killed", Run: func(t *testing.T) {
 		p, before := c.WaitPrimary(0), c.GroupState(0).Epoch
-		execOnSocket(t, p, "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER", "ALTER ROLE postgres NOLOGIN NOSUPERUSER")
+		execOnSocket(t, p, "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER",
+			"ALTER ROLE postgres NOLOGIN NOSUPERUSER")
 		p.Signal(cluster.Postmaster, syscall.SIGKILL)
 		c.WaitState("another epoch", func(st view.Status) error {
 			if now := st.State.Groups[0].Epoch; !before.Less(now) {
@@ -129,7 +132,7 @@ func TestHabits(t *testing.T) {
 		})
 		w.WaitAck()
 		c.WaitHealthy()
-	}}, cluster.Subtest{Name: "all superusers are locked, and another takes over", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "all superusers are locked, and the primary's host fails", Run: func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		execOnSocket(t, old, "ALTER ROLE matriarch_manager NOLOGIN", "ALTER ROLE postgres NOLOGIN")
 		w.WaitAck()
@@ -139,17 +142,21 @@ func TestHabits(t *testing.T) {
 		old.Start()
 		c.WaitHealthy()
 	}}, cluster.Subtest{Name: "the replication role is locked", Run: func(t *testing.T) {
-		same(t, "a locked role", func(p *cluster.Node) {
-			execOnSocket(t, p, "ALTER ROLE matriarch_replication NOLOGIN CONNECTION LIMIT 0", "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
+		withoutFailover(t, "a locked role", func(p *cluster.Node) {
+			execOnSocket(t, p, "ALTER ROLE matriarch_replication NOLOGIN CONNECTION LIMIT 0",
+				"SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
 		})
 	}}, cluster.Subtest{Name: "settings of a database and of all roles", Run: func(t *testing.T) {
 		execOnSocket(t, c.WaitPrimary(0), "ALTER DATABASE postgres SET default_transaction_isolation = 'serializable'",
-			"ALTER DATABASE postgres SET default_transaction_read_only = on", "ALTER ROLE postgres IN DATABASE postgres SET statement_timeout = '1ms'")
+			"ALTER DATABASE postgres SET default_transaction_read_only = on",
+			"ALTER ROLE postgres IN DATABASE postgres SET statement_timeout = '1ms'")
 		failOverAndWrite(c)
-		execOnSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres IN DATABASE postgres RESET ALL", "ALTER DATABASE postgres RESET ALL")
+		execOnSocket(t, c.WaitPrimary(0), "ALTER ROLE postgres IN DATABASE postgres RESET ALL",
+			"ALTER DATABASE postgres RESET ALL")
 	}}, cluster.Subtest{Name: "ALTER SYSTEM", Run: func(t *testing.T) {
-		same(t, "settings by ALTER SYSTEM", func(p *cluster.Node) {
-			execOnSocket(t, p, "ALTER SYSTEM SET synchronous_standby_names = ''", "ALTER SYSTEM SET fsync = off", "ALTER SYSTEM SET primary_conninfo = 'host=nowhere'", "SELECT pg_reload_conf()")
+		withoutFailover(t, "settings by ALTER SYSTEM", func(p *cluster.Node) {
+			execOnSocket(t, p, "ALTER SYSTEM SET synchronous_standby_names = ''", "ALTER SYSTEM SET fsync = off",
+				"ALTER SYSTEM SET primary_conninfo = 'host=nowhere'", "SELECT pg_reload_conf()")
 			waitSetting(c, p, "fsync", "on")
 			waitSetting(c, p, "primary_conninfo", "")
 			c.Eventually("commits wait for standbys", func() error {
@@ -161,18 +168,19 @@ func TestHabits(t *testing.T) {
 			})
 		})
 	}}, cluster.Subtest{Name: "sockets are cleaned up", Run: func(t *testing.T) {
-		same(t, "a removed socket", func(p *cluster.Node) {
+		withoutFailover(t, "a removed socket", func(p *cluster.Node) {
 			left, _ := filepath.Glob(filepath.Join(socketDir(t, p), ".s.PGSQL.*"))
 			for _, path := range left {
 				if err := syscall.Unlink(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 					t.Fatal(err)
 				}
 			}
-			c.Eventually("list tells of it", func() error { return checkListOutput(t, p, "socket", true) })
+			c.Eventually("list reports the missing socket",
+				func() error { return checkListOutput(t, p, "socket", true) })
 		})
 		mustRun(t, nodes[0], "restart", "--group", "0", "--yes")
 		c.WaitHealthy()
-	}}, cluster.Subtest{Name: "somebody reads on every standby", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a query blocks replay on every standby", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		p.Exec(cluster.Database, "CREATE TABLE IF NOT EXISTS read_often (n int)", "INSERT INTO read_often VALUES (1)")
 		for _, s := range others(nodes, p) {
@@ -184,14 +192,15 @@ func TestHabits(t *testing.T) {
 		}
 		p.Exec(cluster.Database, "TRUNCATE read_often")
 		w.WaitAck()
-		if r := p.CLI("switchover", "--group", "0", "--yes"); r.Code == 0 || !strings.Contains(r.Out+r.Err, "has not replayed") {
+		if r := p.CLI("switchover", "--group", "0", "--yes"); r.Code == 0 ||
+			!strings.Contains(r.Out+r.Err, "has not replayed") {
 			t.Errorf("a switchover to a standby that cannot replay: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		if now := c.WaitPrimary(0); now != p {
-			t.Errorf("a refused switchover led from %s to %s", p.Name, now.Name)
+			t.Errorf("a refused switchover moved the primary from %s to %s", p.Name, now.Name)
 		}
 		failOverAndWrite(c)
-	}}, cluster.Subtest{Name: "a standby is late on purpose", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a standby is delayed", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		late := others(nodes, p)[0]
 		execOnSocket(t, late, "ALTER SYSTEM SET recovery_min_apply_delay = '1h'", "SELECT pg_reload_conf()")
@@ -205,26 +214,27 @@ func TestHabits(t *testing.T) {
 		p.Start()
 		execOnSocket(t, late, "ALTER SYSTEM RESET recovery_min_apply_delay", "SELECT pg_reload_conf()")
 		c.WaitHealthy()
-	}}, cluster.Subtest{Name: "programs that copy the log stand still", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "pg_receivewal hangs", Run: func(t *testing.T) {
 		for _, n := range nodes {
 			startFrozenReceiver(t, n)
 		}
 		failOverAndWrite(c)
-	}}, cluster.Subtest{Name: "a base backup stands still", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a base backup hangs", Run: func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		rest := others(nodes, p)
 		copying := "pg_basebackup -D " + rest[0].DataDir()
 		mustRun(t, p, "reinit", rest[0].Name, "--yes")
-		c.Eventually("the copy has begun", func() error { return exec.Command("pkill", "-STOP", "-f", copying).Run() })
+		c.Eventually("the clone has started",
+			func() error { return exec.Command("pkill", "-STOP", "-f", copying).Run() })
 		p.PowerOff()
 		if now := c.WaitPrimary(0, p); now != rest[1] {
-			t.Errorf("%s took over, which was being cloned", now.Name)
+			t.Errorf("%s was promoted although it was being cloned", now.Name)
 		}
 		w.WaitAck()
-		_ = exec.Command("pkill", "-CONT", "-f", copying).Run() // it may be gone
+		_ = exec.Command("pkill", "-CONT", "-f", copying).Run() // The process may have exited.
 		p.Start()
 		c.WaitHealthy()
-	}}, cluster.Subtest{Name: "PostgreSQL of a paused group is restarted by hand", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "PostgreSQL is restarted manually without automatic failover", Run: func(t *testing.T) {
 		mustRun(t, nodes[0], "config", "set", "--group", "0", "automatic_failover=false")
 		p := c.WaitPrimary(0)
 		p.Signal(cluster.Postmaster, syscall.SIGINT)
@@ -240,8 +250,8 @@ func TestHabits(t *testing.T) {
 		if now := c.WaitPrimary(0); now != p {
 			t.Errorf("the primary of a paused group moved from %s to %s", p.Name, now.Name)
 		}
-	}}, cluster.Subtest{Name: "all agents are restarted at once", Run: func(t *testing.T) {
-		mustRun(t, nodes[0], "config", "set", "ttl=20s") // the default; these tests have shorter ones
+	}}, cluster.Subtest{Name: "all agents are restarted together", Run: func(t *testing.T) {
+		mustRun(t, nodes[0], "config", "set", "ttl=20s") // This is the default. The tests normally use a shorter lease.
 		mustRun(t, nodes[0], "switchover", "--group", "0", "--yes")
 		c.WaitHealthy()
 		rounds := 3
@@ -250,7 +260,7 @@ func TestHabits(t *testing.T) {
 			startCPULoad(t, 18)
 		}
 		refused := len(w.Refused())
-		same(t, "restarts", func(*cluster.Node) {
+		withoutFailover(t, "restarts", func(*cluster.Node) {
 			for range rounds {
 				for _, n := range nodes {
 					n.Signal(cluster.Agent, syscall.SIGTERM)
@@ -263,11 +273,11 @@ func TestHabits(t *testing.T) {
 			}
 		})
 		if now := w.Refused()[refused:]; len(now) > 0 {
-			t.Errorf("%d writes failed beside %d rounds of restarts; the first: %v", len(now), rounds, now[0])
+			t.Errorf("%d writes failed during %d rounds of restarts; the first: %v", len(now), rounds, now[0])
 		}
 		mustRun(t, nodes[0], "config", "set", "ttl=5s")
-	}}, cluster.Subtest{Name: "a configuration is read again", Run: func(t *testing.T) {
-		same(t, "a reload", func(p *cluster.Node) {
+	}}, cluster.Subtest{Name: "the configuration file is reloaded", Run: func(t *testing.T) {
+		withoutFailover(t, "a reload", func(p *cluster.Node) {
 			agent, zone := p.PID(cluster.Agent), func() string { return c.State().Nodes[p.ID()].Zone }
 			change := func(with string) {
 				cfg, err := config.Load(p.Config())
@@ -281,7 +291,7 @@ func TestHabits(t *testing.T) {
 				p.Signal(cluster.Agent, syscall.SIGHUP)
 			}
 			change("north")
-			c.Eventually("the new zone counts", func() error {
+			c.Eventually("the new zone is in effect", func() error {
 				if got := zone(); got != "north" {
 					return fmt.Errorf("it is %q", got)
 				}

@@ -13,7 +13,7 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// httpStatus asks a node's API and returns the status code; 0 when nobody answers.
+// httpStatus returns the status code of a GET request to a node's API, or 0 if the request fails.
 func httpStatus(t *testing.T, n *cluster.Node, path string) int {
 	t.Helper()
 	cl := http.Client{Timeout: 2 * time.Second}
@@ -25,7 +25,7 @@ func httpStatus(t *testing.T, n *cluster.Node, path string) int {
 	return r.StatusCode
 }
 
-// inode tells whether a directory is still the same one.
+// inode returns the inode number of a path. The number changes when a directory is replaced.
 func inode(t *testing.T, path string) uint64 {
 	t.Helper()
 	st, err := os.Stat(path)
@@ -35,11 +35,11 @@ func inode(t *testing.T, path string) uint64 {
 	return st.Sys().(*syscall.Stat_t).Ino
 }
 
-var errNoKeepalive = errors.New("the leader has not heard of it lately")
+var errNoKeepalive = errors.New("the leader has no recent keepalive from the node")
 
-func errVersion(have string) error { return fmt.Errorf("its version is %s", have) }
+func errVersion(have string) error { return fmt.Errorf("the node's version is %s", have) }
 
-// checkElectionWaits: the leader has asked, and what it got does not suffice.
+// checkElectionWaits returns an error unless the election in group 0 is waiting for more nodes to answer.
 func checkElectionWaits(st view.Status) error {
 	g := st.State.Groups[0]
 	plan := st.LeaderDecisions[0]
@@ -49,23 +49,23 @@ func checkElectionWaits(st view.Status) error {
 	return nil
 }
 
-// status is the leader's picture.
+// status is the cluster status as a node reports it.
 type status = view.Status
 
 var errNotYet = errors.New("not yet")
 
-// streams: the node says that it streams.
+// checkStreaming returns an error unless the node reports that it is streaming.
 func checkStreaming(st status, n *cluster.Node) error {
 	if s := st.State.Nodes[n.ID()].Report.State; s != "streaming" {
-		return fmt.Errorf("it is %s", s)
+		return fmt.Errorf("the node is %s", s)
 	}
 	return nil
 }
 
-// initDB makes a data directory that Matriarch knows nothing of.
+// initDB creates a data directory without Matriarch.
 func initDB(t *testing.T, n *cluster.Node) {
 	t.Helper()
-	if err := os.MkdirAll(n.Dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's own user passes through it
+	if err := os.MkdirAll(n.Dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's account must traverse it.
 		t.Fatal(err)
 	}
 	if err := os.Mkdir(n.DataDir(), 0o700); err != nil {
@@ -75,7 +75,7 @@ func initDB(t *testing.T, n *cluster.Node) {
 	runPGTool(t, "", "initdb", "-D", n.DataDir(), "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "-k")
 }
 
-// chownTo makes a file another user's, as far as we may.
+// chownTo changes the owner of a file. It does nothing unless the test runs as root.
 func chownTo(t *testing.T, path, name string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -89,7 +89,7 @@ func chownTo(t *testing.T, path, name string) {
 
 func mkdirFor(t *testing.T, dir, name string) {
 	t.Helper()
-	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's own user passes through it
+	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's account must traverse it.
 		t.Fatal(err)
 	}
 	chownTo(t, dir, name)

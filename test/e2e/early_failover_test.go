@@ -13,14 +13,16 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestEarlyFailover: a host that is gone is not waited for; an agent that is gone is.
+// TestEarlyFailover checks that a failover starts before the lease expires if the primary's host is down, but not if
+// only its agent is down.
 func TestEarlyFailover(t *testing.T) {
 	soak.Only(t)
-	// Longer than what counts as missing; the rest of the 3 s is for an agent to start in on a busy machine.
+	// This is long enough for the leader to consider the agent missing. The rest of the 3 s lets an agent start on a
+	// busy machine.
 	const missed = decide.RevokeAfter + 300*time.Millisecond
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
-	// kept: nobody took the lease from an agent that was away for less than it.
+	// kept checks that the lease was not revoked from an agent that was down for less than the lease's duration.
 	kept := func(t *testing.T, p *cluster.Node, epoch fsm.Epoch, away time.Time) {
 		t.Helper()
 		inTime := waitAgentBack(c, p, epoch, away)
@@ -28,7 +30,7 @@ func TestEarlyFailover(t *testing.T) {
 		switch got := c.GroupState(0).Epoch; {
 		case got == epoch:
 		case !inTime || revokedAfterStall(c.State(), epoch):
-			t.Logf("this machine stood still: epoch %s became %s", epoch, got)
+			t.Logf("this machine stalled: epoch %s became %s", epoch, got)
 		default:
 			t.Errorf("epoch %s became %s although PostgreSQL answered all the time", epoch, got)
 		}
@@ -40,11 +42,13 @@ func TestEarlyFailover(t *testing.T) {
 		c.WaitPrimary(0, old)
 		w.WaitAck()
 		gap, _ := w.Gap(at)
-		// The leader may have been on that host: then another must be elected first.
-		logDuration(t, "failing over from "+old.Name, gap) // that it was early, the history tells
+		// If the Raft leader was on that host, the time includes a Raft election.
+		logDuration(t, "failing over from "+old.Name, gap) // The history shows whether the failover was early.
 		revoked := false
 		for _, h := range c.State().History[0] {
-			revoked = revoked || h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "has not responded for") && strings.Contains(wording.Describe(h.Reason), "primary's port")
+			reason := wording.Describe(h.Reason)
+			revoked = revoked || h.Kind == "revoked" &&
+				strings.Contains(reason, "has not responded for") && strings.Contains(reason, "primary's port")
 		}
 		if !revoked {
 			t.Errorf("no revocation with evidence in the history: %+v", c.State().History[0])
@@ -71,12 +75,12 @@ func TestEarlyFailover(t *testing.T) {
 		kept(t, p, epoch, at)
 	})
 
-	c.Run("switched off", func(t *testing.T) {
+	c.Run("disabled", func(t *testing.T) {
 		if r := nodes[0].CLI("config", "set", "--group", "0", "early_failover=false"); r.Code != 0 {
 			t.Fatalf("%s%s", r.Out, r.Err)
 		}
 		old := c.WaitPrimary(0)
-		c.Eventually("list says so", func() error {
+		c.Eventually("list reports the setting", func() error {
 			if r := old.CLI("list"); !strings.Contains(r.Out, "early_failover is off") {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
@@ -87,7 +91,7 @@ func TestEarlyFailover(t *testing.T) {
 		c.WaitPrimary(0, old)
 		w.WaitAck()
 		if gap, _ := w.Gap(at); gap < 3*time.Second {
-			t.Errorf("the gap was %s: the lease was not waited for", gap)
+			t.Errorf("the outage lasted only %s: the failover did not wait for the lease to expire", gap)
 		}
 		old.Start()
 		c.WaitHealthy()

@@ -22,7 +22,8 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// legacy is a PostgreSQL that somebody ran before there was a Matriarch: a shop with its own role, database and access rules.
+// legacy is a PostgreSQL server that Matriarch did not create. It runs a shop with its own role, database and access
+// rules.
 type legacy struct {
 	*cluster.Node
 	t     *testing.T
@@ -33,7 +34,7 @@ type legacy struct {
 
 const shopPassword = "shop's own"
 
-// newLegacy makes the server's data in the place of a node that does not exist yet, and runs it.
+// newLegacy creates and starts such a server in the directory of a node that has not been bootstrapped.
 func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string) *legacy {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
@@ -55,14 +56,22 @@ func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string
 	l.run("initdb", "-D", l.DataDir(), "--auth=peer", "--no-sync", "--data-checksums")
 	host, port, _ := strings.Cut(l.PG(), ":")
 	l.editFile("postgresql.conf", func(s string) string {
-		return s + fmt.Sprintf("listen_addresses = '%s'\nport = %s\nunix_socket_directories = '%s'\nmax_connections = 50\nshared_buffers = 16MB\n", host, port, l.sock) + strings.Join(settings, "\n") + "\n"
+		return s + fmt.Sprintf(`listen_addresses = '%s'
+port = %s
+unix_socket_directories = '%s'
+max_connections = 50
+shared_buffers = 16MB
+`, host, port, l.sock) + strings.Join(settings, "\n") + "\n"
 	})
 	l.editFile("pg_hba.conf", func(s string) string {
 		return "local shop auditor trust # over the socket only\nhost shop shop 127.0.0.0/8 md5\n" + s
 	})
 	l.startServer()
-	l.psql("postgres", "SET password_encryption = 'md5'", "CREATE ROLE shop LOGIN PASSWORD '"+strings.ReplaceAll(shopPassword, "'", "''")+"'", "CREATE ROLE auditor LOGIN", "CREATE DATABASE shop OWNER shop")
-	l.psql("shop", "SET ROLE shop", "CREATE TABLE orders (n bigint PRIMARY KEY)", "INSERT INTO orders VALUES (0)", "GRANT SELECT ON orders TO auditor")
+	l.psql("postgres", "SET password_encryption = 'md5'",
+		"CREATE ROLE shop LOGIN PASSWORD '"+strings.ReplaceAll(shopPassword, "'", "''")+"'",
+		"CREATE ROLE auditor LOGIN", "CREATE DATABASE shop OWNER shop")
+	l.psql("shop", "SET ROLE shop", "CREATE TABLE orders (n bigint PRIMARY KEY)", "INSERT INTO orders VALUES (0)",
+		"GRANT SELECT ON orders TO auditor")
 	return l
 }
 
@@ -101,7 +110,7 @@ func (l *legacy) editFile(file string, f func(string) string) {
 	l.must(os.WriteFile(path, []byte(f(string(b))), 0o600))
 }
 
-// startServer starts the server as its owner always did.
+// startServer starts the server without Matriarch.
 func (l *legacy) startServer() {
 	l.t.Helper()
 	log, err := os.OpenFile(filepath.Join(l.Dir, "legacy.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -109,7 +118,8 @@ func (l *legacy) startServer() {
 	defer log.Close()
 	cmd := exec.Command(l.tools.Path("postgres"), "-D", l.DataDir())
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = log, log, "/", cluster.AsPostgres(l.t)
-	cmd.Env = append(os.Environ(), "HOME="+l.Dir) // Citus' links look for a certificate there, and must be allowed to
+	// The connections of Citus look for a certificate in the home directory, so it must be accessible.
+	cmd.Env = append(os.Environ(), "HOME="+l.Dir)
 	l.must(cmd.Start())
 	l.cmd = cmd
 	for deadline := time.Now().Add(30 * time.Second); ; <-time.After(20 * time.Millisecond) {
@@ -122,21 +132,21 @@ func (l *legacy) startServer() {
 			l.t.Fatalf("the server does not start:\n%s", b)
 		}
 	}
-	go func() { _ = cmd.Wait() }() // nobody is to be left a zombie
+	go func() { _ = cmd.Wait() }() // Reap the process.
 }
 
-// stopServer ends the server: SIGINT cleanly, SIGKILL as a crash.
+// stopServer stops the server: cleanly with SIGINT, or as in a crash with SIGKILL.
 func (l *legacy) stopServer(sig syscall.Signal) {
 	l.t.Helper()
 	l.must(l.cmd.Process.Signal(sig))
 	for deadline := time.Now().Add(30 * time.Second); l.PostgresProcesses() > 0; <-time.After(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			l.t.Fatalf("the server does not end: %v", l.Processes())
+			l.t.Fatalf("the server does not stop: %v", l.Processes())
 		}
 	}
 }
 
-// adopt bootstraps on it and returns what it said.
+// adopt runs bootstrap --adopt and returns its standard error.
 func (l *legacy) adopt(c *cluster.Cluster) string {
 	l.t.Helper()
 	r := l.BootstrapOnly("--adopt")
@@ -148,7 +158,7 @@ func (l *legacy) adopt(c *cluster.Cluster) string {
 	return r.Err
 }
 
-// wantAdoptRefused tries to adopt: it must fail with these words and leave nothing behind.
+// wantAdoptRefused checks that bootstrap --adopt fails with the given texts and leaves no files behind.
 func (l *legacy) wantAdoptRefused(words ...string) {
 	l.t.Helper()
 	r := l.BootstrapOnly("--adopt")
@@ -160,14 +170,18 @@ func (l *legacy) wantAdoptRefused(words ...string) {
 			l.t.Errorf("the refusal does not say %q: %s", w, r.Err)
 		}
 	}
-	for _, path := range []string{l.Config(), filepath.Join(l.Dir, "identity.json"), filepath.Join(l.Dir, "secrets"), filepath.Join(l.Dir, "pg", "adopted.json")} {
+	for _, path := range []string{
+		l.Config(), filepath.Join(l.Dir, "identity.json"), filepath.Join(l.Dir, "secrets"),
+		filepath.Join(l.Dir, "pg", "adopted.json"),
+	} {
 		if _, err := os.Stat(path); err == nil {
 			l.t.Errorf("%s was left behind", path)
 		}
 	}
 }
 
-// shopClient is the shop's application: it takes an order every 10 ms, and knows no password but its own old one.
+// shopClient is the shop's application. It inserts an order every 10 ms, and uses the password that it had before the
+// adoption.
 type shopClient struct {
 	*workload.Writer
 	c   *cluster.Cluster
@@ -179,9 +193,11 @@ func startShopClient(c *cluster.Cluster, nodes ...*cluster.Node) *shopClient {
 	for _, n := range nodes {
 		hosts = append(hosts, n.PG())
 	}
-	s := &shopClient{c: c, dsn: fmt.Sprintf("postgres://%s@%s/shop?target_session_attrs=read-write&connect_timeout=2", url.UserPassword("shop", shopPassword), strings.Join(hosts, ","))}
+	const format = "postgres://%s@%s/shop?target_session_attrs=read-write&connect_timeout=2"
+	s := &shopClient{c: c, dsn: fmt.Sprintf(format, url.UserPassword("shop", shopPassword), strings.Join(hosts, ","))}
 	s.Writer = workload.StartWriter(context.WithoutCancel(c.T.Context()), &workload.Ledger{}, workload.Options{
-		DSN: s.dsn, Interval: 10 * time.Millisecond, Timeout: 3 * time.Second, Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
+		DSN: s.dsn, Interval: 10 * time.Millisecond, Timeout: 3 * time.Second,
+		Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO orders VALUES ($1)", n)
 			return err
 		},
@@ -190,7 +206,7 @@ func startShopClient(c *cluster.Cluster, nodes ...*cluster.Node) *shopClient {
 	return s
 }
 
-// wantNoFailures fails when any order so far was refused.
+// wantNoFailures fails the test if any insert has failed so far.
 func (s *shopClient) wantNoFailures(when string) {
 	s.c.T.Helper()
 	if refused := s.Failures(time.Time{}); len(refused) > 0 {
@@ -198,11 +214,11 @@ func (s *shopClient) wantNoFailures(when string) {
 	}
 }
 
-// waitOrder waits for one more order.
+// waitOrder waits until one more order is acknowledged.
 func (s *shopClient) waitOrder() {
 	s.c.T.Helper()
 	before := len(s.Acks())
-	s.c.Eventually("another order is taken", func() error {
+	s.c.Eventually("another order is acknowledged", func() error {
 		if len(s.Acks()) == before {
 			return errors.Join(errNotYet, s.LastError())
 		}
@@ -210,7 +226,7 @@ func (s *shopClient) waitOrder() {
 	})
 }
 
-// check ends the till and looks for every order, and for the one of before.
+// check stops the client. It checks that the table has every acknowledged order, and the row from before the adoption.
 func (s *shopClient) check() {
 	t := s.c.T
 	t.Helper()
@@ -230,7 +246,8 @@ func (s *shopClient) check() {
 	}
 	tally := s.Tally(present)
 	if tally.Lost > 0 || !slices.Equal(tally.UnexpectedNumbers, []int64{0}) {
-		t.Errorf("%d of %d orders lost; there from before: %v, want 0 only", tally.Lost, tally.Acknowledged, tally.UnexpectedNumbers)
+		t.Errorf("%d of %d orders are lost; rows that the client did not write: %v, want only 0", tally.Lost,
+			tally.Acknowledged, tally.UnexpectedNumbers)
 	}
 	t.Logf("acknowledged %d, lost %d", tally.Acknowledged, tally.Lost)
 }
