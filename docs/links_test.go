@@ -47,7 +47,8 @@ func TestLinks(t *testing.T) {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && file != "." && (file[0] == '.' || file == "bin" || file == "dist" || strings.HasSuffix(file, "-out")):
+		case entry.IsDir() && file != "." &&
+			(file[0] == '.' || file == "bin" || file == "dist" || strings.HasSuffix(file, "-out")):
 			return fs.SkipDir
 		case path.Ext(file) == ".md":
 			for _, m := range link.FindAllStringSubmatch(read(file), -1) {

@@ -19,8 +19,11 @@ import (
 
 var update = flag.Bool("update", false, "write the table of docs/problems.md")
 
-// pagedBy names the alert that fires for a problem without one of its own.
-var pagedBy = map[string]string{"not-initialised": "MatriarchNoPrimary", "primary-opening": "MatriarchNoPrimary", "stale-state": "MatriarchNodeDown"}
+// pagedBy maps each problem code that has no alert of its own to the alert that fires for it.
+var pagedBy = map[string]string{
+	"not-initialised": "MatriarchNoPrimary", "primary-opening": "MatriarchNoPrimary",
+	"stale-state": "MatriarchNodeDown",
+}
 
 func alertsFor(all []monitoring.Alert, code string) (names []string) {
 	for _, a := range all {
@@ -31,14 +34,14 @@ func alertsFor(all []monitoring.Alert, code string) (names []string) {
 	return names
 }
 
-func TestAlertsFollowTheProblemKinds(t *testing.T) {
+func TestAlertsMatchProblemKinds(t *testing.T) {
 	alerts := mustAlerts(t)
 	name := regexp.MustCompile(`\{\{ \$labels\.\w+ \}\}|\{group\}|\{node\}|\bG\b`)
 	seen := map[string]bool{}
 	for _, a := range alerts {
 		k, ok := view.KindOf(view.ProblemCode(a.Labels["code"]))
 		if !ok || seen[a.Name] || a.Annotations["summary"] == "" || a.Annotations["description"] == "" {
-			t.Errorf("%s needs a name of its own, a code of view.ProblemKinds, a summary and a description", a.Name)
+			t.Errorf("%s needs a unique name, a code from view.ProblemKinds, a summary and a description", a.Name)
 			continue
 		}
 		seen[a.Name] = true
@@ -46,16 +49,20 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 		if k.Grade == view.Note {
 			severity = "ticket"
 		}
-		want := []string{string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(strings.ReplaceAll(nextStep(k), "{runbook}", "matriarch runbook "+k.Runbook), "_")}
-		got := []string{a.Labels["grade"], a.Labels["severity"], a.Annotations["runbook"], name.ReplaceAllString(a.Annotations["next"], "_")}
+		wantNext := strings.ReplaceAll(nextStep(k), "{runbook}", "matriarch runbook "+k.Runbook)
+		want := []string{
+			string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(wantNext, "_"),
+		}
+		gotNext := name.ReplaceAllString(a.Annotations["next"], "_")
+		got := []string{a.Labels["grade"], a.Labels["severity"], a.Annotations["runbook"], gotNext}
 		if !slices.Equal(got, want) {
-			t.Errorf("%s has %q, the table %q", a.Name, got, want)
+			t.Errorf("alert %s has %q, but view.ProblemKinds has %q", a.Name, got, want)
 		}
 		if page := a.Annotations["page"]; !strings.Contains(page, "/ui/") || !strings.Contains(page, "group/") {
 			t.Errorf("%s has no link to its group's page", a.Name)
 		}
 		if strings.Contains(a.Expr, "matriarch_problem") && !strings.Contains(a.Expr, `code="`+string(k.Code)+`"`) {
-			t.Errorf("%s asks for another code than its own: %s", a.Name, a.Expr)
+			t.Errorf("alert %s queries a problem code other than its own: %s", a.Name, a.Expr)
 		}
 	}
 	for _, k := range view.ProblemKinds {
@@ -65,7 +72,7 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 	}
 }
 
-// nextStep returns the next step for a kind of problem as it reads with Citus, with G for the group's number.
+// nextStep returns the advice for a kind of problem as it is worded in a Citus cluster, with G as the group's number.
 func nextStep(k view.ProblemKind) string {
 	return strings.ReplaceAll(fsm.GroupLabel("G").Expand(k.Next.String()), "{number}", "G")
 }
@@ -82,13 +89,14 @@ func TestRunbooksNameTheirAlerts(t *testing.T) {
 		got := regexp.MustCompile(`Matriarch[A-Z]\w+`).FindAllString(text, -1)
 		slices.Sort(got)
 		if slices.Sort(want); !slices.Equal(got, want) {
-			t.Errorf("%s names %q; these lead to it: %q", book, got, want)
+			t.Errorf("runbook %s names the alerts %q, but the alerts that refer to it are %q", book, got, want)
 		}
 	}
 }
 
 func TestProblemKindsAreDocumented(t *testing.T) {
-	const file, header = "../../docs/problems.md", "| code | grade | Matriarch | you | runbook | alerts |\n|---|---|---|---|---|---|\n"
+	const file = "../../docs/problems.md"
+	const header = "| code | grade | Matriarch | you | runbook | alerts |\n|---|---|---|---|---|---|\n"
 	page, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -97,7 +105,9 @@ func TestProblemKindsAreDocumented(t *testing.T) {
 	alerts := mustAlerts(t)
 	for _, k := range view.ProblemKinds {
 		words := strings.NewReplacer("{node}", "NODE", "{runbook}", "matriarch runbook "+k.Runbook)
-		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Reaction), words.Replace(nextStep(k)), k.Runbook, strings.Join(alertsFor(alerts, string(k.Code)), ", "))
+		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade,
+			words.Replace(k.Reaction), words.Replace(nextStep(k)), k.Runbook,
+			strings.Join(alertsFor(alerts, string(k.Code)), ", "))
 	}
 	intro, got, _ := strings.Cut(string(page), header)
 	if *update {

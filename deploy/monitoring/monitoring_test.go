@@ -34,15 +34,16 @@ func mustAlerts(t *testing.T) []monitoring.Alert {
 	return alerts
 }
 
-type source struct {
+type fixedStatusNode struct {
 	admin.Node
 	st view.Status
 }
 
-func (s source) Status(context.Context) view.Status { return s.st }
+func (s fixedStatusNode) Status(context.Context) view.Status { return s.st }
 
-// exported is what a node with everything exports: it leads, has a proxy, a certificate and one of each event.
-func exported(t *testing.T) map[string][][]string {
+// scrapeAllMetrics returns the label sets, by metric name, of a node that exports every metric. The node is the Raft
+// leader, has a proxy and a certificate, and has counted each kind of occurrence once.
+func scrapeAllMetrics(t *testing.T) map[string][][]string {
 	t.Helper()
 	m := obs.NewMetrics("scope", "coord-1", "test")
 	m.RegisterCertificate("node", time.Now)
@@ -53,15 +54,19 @@ func exported(t *testing.T) map[string][][]string {
 	st := viewtest.Status(viewtest.Coord1)
 	st.Proxy = []proxy.ListenerStats{{Kind: proxy.Coordinator, Refused: map[proxy.Reason]uint64{"full": 1}}}
 	st.Self.Slots = []decide.ObservedSlot{{Name: "cdc", Type: fsm.Logical}}
-	s := api.New(api.Config{Source: source{st: st}, Metrics: m, Log: slog.New(slog.DiscardHandler), Access: api.Access{Names: []string{"example.com"}}})
+	s := api.New(api.Config{
+		Source: fixedStatusNode{st: st}, Metrics: m, Log: slog.New(slog.DiscardHandler),
+		Access: api.Access{Names: []string{"example.com"}},
+	})
 	w := httptest.NewRecorder()
 	s.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
 	out := map[string][][]string{}
-	monitoring.Exported(w.Body.String(), out)
+	monitoring.ParseExported(w.Body.String(), out)
 	return out
 }
 
-// TestLabelsAreListed: what strangers are told by the labels of the metrics is on the page about security.
+// TestLabelsAreListed checks that docs/security.md lists every metric label, because unauthenticated clients can read
+// the labels.
 func TestLabelsAreListed(t *testing.T) {
 	page, err := os.ReadFile("../../docs/security.md")
 	if err != nil {
@@ -72,7 +77,7 @@ func TestLabelsAreListed(t *testing.T) {
 	for _, l := range regexp.MustCompile("`([a-z_]+)`").FindAllSubmatch(row, -1) {
 		listed = append(listed, string(l[1]))
 	}
-	for _, series := range exported(t) {
+	for _, series := range scrapeAllMetrics(t) {
 		have = append(have, slices.Concat(series...)...)
 	}
 	slices.Sort(listed)
@@ -82,8 +87,8 @@ func TestLabelsAreListed(t *testing.T) {
 	}
 }
 
-func TestNothingIsAskedThatNobodyExports(t *testing.T) {
-	have := exported(t)
+func TestQueriesUseOnlyExportedMetrics(t *testing.T) {
+	have := scrapeAllMetrics(t)
 	queries, err := monitoring.DashboardQueries()
 	if err != nil || len(queries) < 20 {
 		t.Fatalf("%d queries, %v", len(queries), err)
@@ -98,13 +103,14 @@ func TestNothingIsAskedThatNobodyExports(t *testing.T) {
 	}
 }
 
-// TestMissingIsSeen: the check above can fail.
-func TestMissingIsSeen(t *testing.T) {
-	have := exported(t)
+// TestMissingMetricsAreDetected checks that monitoring.Missing detects unknown metrics and labels.
+func TestMissingMetricsAreDetected(t *testing.T) {
+	have := scrapeAllMetrics(t)
 	for q, want := range map[string]string{
-		"matriarch_nothing > 0":                                                   "no node exports matriarch_nothing",
-		`sum by (color) (matriarch_raft_leader)`:                                  "matriarch_raft_leader has no label color",
-		`matriarch_events_total{sort="x"}`:                                        "matriarch_events_total has no label sort",
+		"matriarch_nothing > 0":                  "no node exports matriarch_nothing",
+		`sum by (color) (matriarch_raft_leader)`: "matriarch_raft_leader has no label color",
+		`matriarch_events_total{sort="x"}`:       "matriarch_events_total has no label sort",
+
 		`rate(matriarch_events_total{kind="promoted"}[5m]) and matriarch_nowhere`: "no node exports matriarch_nowhere",
 		`patroni_primary == 1 and on (scope, taste) patroni_postgres_streaming`:   "has no label taste",
 		`1 + 2`: "it reads no metric",
@@ -115,13 +121,15 @@ func TestMissingIsSeen(t *testing.T) {
 	}
 }
 
-// TestSummariesUseLabelsThatAreThere: a template with a label that the expression has lost shows nothing.
-func TestSummariesUseLabelsThatAreThere(t *testing.T) {
+// TestAlertTextsUseOnlyRetainedLabels checks that an alert's texts use only labels that its expression retains. Any
+// other label would expand to an empty string.
+func TestAlertTextsUseOnlyRetainedLabels(t *testing.T) {
 	label := regexp.MustCompile(`\$labels\.(\w+)`)
 	by := regexp.MustCompile(`^(?:sum|max|count) by \(([^)]*)\)`)
 	for _, a := range mustAlerts(t) {
 		kept := by.FindStringSubmatch(a.Expr)
-		for _, m := range label.FindAllStringSubmatch(a.Annotations["summary"]+a.Annotations["description"]+a.Annotations["next"], -1) {
+		texts := a.Annotations["summary"] + a.Annotations["description"] + a.Annotations["next"]
+		for _, m := range label.FindAllStringSubmatch(texts, -1) {
 			if kept != nil && !strings.Contains(kept[1], m[1]) {
 				t.Errorf("%s: the expression drops %s", a.Name, m[1])
 			}
@@ -137,7 +145,8 @@ func TestPromtool(t *testing.T) {
 		}
 	}
 	if err != nil {
-		t.Skip("no promtool here (make deps fetches it on Debian): only the Go tests have looked at the rules")
+		t.Skip("promtool is not installed ('make deps' fetches it on Debian), so only the Go tests have " +
+			"checked the rules")
 	}
 	if out, err := exec.Command(promtool, "check", "rules", "alerts.yml").CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)

@@ -16,18 +16,20 @@ import (
 	"testing"
 )
 
-// tree is a Debian in an overlay of its own: what a test does in it touches nothing else.
-type tree struct {
+// debianRoot is a Debian root file system with a private overlay, so that a test's changes affect nothing else.
+type debianRoot struct {
 	t    *testing.T
 	root string
 }
 
-const inTree = `set -e
+const chrootScript = `set -e
 mount -t overlay overlay -o lowerdir="$BASE",upperdir="$OVER/up",workdir="$OVER/work" "$OVER/root"
 mount -t proc proc "$OVER/root/proc"
-exec chroot "$OVER/root" /usr/bin/env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive sh -c "$1" </dev/null`
+exec chroot "$OVER/root" /usr/bin/env -i ` +
+	`PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin ` +
+	`LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive sh -c "$1" </dev/null`
 
-func newTree(t *testing.T) *tree {
+func newDebianRoot(t *testing.T) *debianRoot {
 	t.Helper()
 	over, err := os.MkdirTemp("/tmp", "matriarch-tree-")
 	if err != nil {
@@ -39,12 +41,12 @@ func newTree(t *testing.T) *tree {
 			t.Fatal(err)
 		}
 	}
-	return &tree{t, over}
+	return &debianRoot{t, over}
 }
 
-// run is a shell line in the tree.
-func (tr *tree) run(line string) (string, error) {
-	cmd := exec.Command("unshare", "-m", "--propagation", "private", "bash", "-c", inTree, "_", line)
+// run runs a shell command line inside the root file system, and returns its combined output.
+func (tr *debianRoot) run(line string) (string, error) {
+	cmd := exec.Command("unshare", "-m", "--propagation", "private", "bash", "-c", chrootScript, "_", line)
 	base, err := filepath.Abs(os.Getenv("MATRIARCH_TREE"))
 	if err != nil {
 		tr.t.Fatal(err)
@@ -54,7 +56,7 @@ func (tr *tree) run(line string) (string, error) {
 	return string(out), err
 }
 
-func (tr *tree) must(line string, wants ...string) {
+func (tr *debianRoot) mustRun(line string, wants ...string) {
 	tr.t.Helper()
 	out, err := tr.run(line)
 	if err != nil {
@@ -67,8 +69,9 @@ func (tr *tree) must(line string, wants ...string) {
 	}
 }
 
-// built is the one package that matches; without packages the test is not for now.
-func built(t *testing.T, pattern string) string {
+// findBuiltPackage returns the path of the only package that matches the pattern. It skips the test if no packages were
+// built.
+func findBuiltPackage(t *testing.T, pattern string) string {
 	t.Helper()
 	dir := os.Getenv("MATRIARCH_PACKAGES")
 	if dir == "" {
@@ -81,23 +84,28 @@ func built(t *testing.T, pattern string) string {
 	return found[0]
 }
 
-// systemctl writes down what it is asked, and says that the node runs while /tmp/active is there.
-const systemctl = `#!/bin/sh
+// fakeSystemctl is a fake systemctl that logs its arguments. It reports the service as active while /tmp/active exists.
+const fakeSystemctl = `#!/bin/sh
 echo "$@" >>/tmp/asked
 [ "$1" != is-active ] || [ -e /tmp/active ]
 `
 
 func TestDebInstalledAndRemoved(t *testing.T) {
-	deb := built(t, "matriarch_*_amd64.deb")
+	deb := findBuiltPackage(t, "matriarch_*_amd64.deb")
 	if os.Getuid() != 0 || os.Getenv("MATRIARCH_TREE") == "" {
 		t.Skip("needs root and MATRIARCH_TREE, a Debian tree: run 'make packages-test' as root")
 	}
-	tr := newTree(t)
+	tr := newDebianRoot(t)
 	data, err := os.ReadFile(deb)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, content := range map[string]string{"/tmp/m.deb": string(data), "/usr/local/sbin/systemctl": systemctl, "/run/systemd/system/x": ""} {
+	files := map[string]string{
+		"/tmp/m.deb":                string(data),
+		"/usr/local/sbin/systemctl": fakeSystemctl,
+		"/run/systemd/system/x":     "",
+	}
+	for name, content := range files {
 		file := filepath.Join(tr.root, "up", name)
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 			t.Fatal(err)
@@ -107,34 +115,38 @@ func TestDebInstalledAndRemoved(t *testing.T) {
 		}
 	}
 
-	tr.must("dpkg -i /tmp/m.deb", "run 'matriarch doctor'")
-	tr.must("matriarch version", "matriarch ", "protocol")
-	tr.must("man -w matriarch; MANPAGER=cat man matriarch", "matriarch.8.gz", "matriarch list", "settings")
-	tr.must("id postgres; stat -c %a /etc/matriarch/matriarch.yml", "postgres", "600")
-	tr.must("bash -n /usr/share/bash-completion/completions/matriarch")
-	tr.must("grep ExecStart= /lib/systemd/system/matriarch.service", "/usr/bin/matriarch run")
+	tr.mustRun("dpkg -i /tmp/m.deb", "run 'matriarch doctor'")
+	tr.mustRun("matriarch version", "matriarch ", "protocol")
+	tr.mustRun("man -w matriarch; MANPAGER=cat man matriarch", "matriarch.8.gz", "matriarch list", "settings")
+	tr.mustRun("id postgres; stat -c %a /etc/matriarch/matriarch.yml", "postgres", "600")
+	tr.mustRun("bash -n /usr/share/bash-completion/completions/matriarch")
+	tr.mustRun("grep ExecStart= /lib/systemd/system/matriarch.service", "/usr/bin/matriarch run")
 
-	// A node begins its life, as bootstrap would: its file is written, its data is there, it runs.
-	tr.must("echo 'listen: 10.0.0.1:7400' >/etc/matriarch/matriarch.yml; mkdir -p /var/lib/matriarch/pgdata; echo 15 >/var/lib/matriarch/pgdata/PG_VERSION; touch /tmp/active")
-	tr.must("dpkg -i /tmp/m.deb; cat /etc/matriarch/matriarch.yml", "keeps using the old version", "listen: 10.0.0.1:7400")
+	// Simulate a bootstrapped node: it has a configuration file and a data directory, and its service is active.
+	tr.mustRun("echo 'listen: 10.0.0.1:7400' >/etc/matriarch/matriarch.yml; mkdir -p /var/lib/matriarch/pgdata; " +
+		"echo 15 >/var/lib/matriarch/pgdata/PG_VERSION; touch /tmp/active")
+	tr.mustRun("dpkg -i /tmp/m.deb; cat /etc/matriarch/matriarch.yml", "keeps using the old version",
+		"listen: 10.0.0.1:7400")
 	if out, err := tr.run("dpkg -r matriarch"); err == nil || !strings.Contains(out, "this node is running") {
-		t.Errorf("removed under a running node: %v\n%s", err, out)
+		t.Errorf("removing the package of a running node was not refused: %v\n%s", err, out)
 	}
-	tr.must("matriarch version")
+	tr.mustRun("matriarch version")
 
-	tr.must("rm /tmp/active; dpkg -r matriarch", "/var/lib/matriarch was not removed")
-	tr.must("! command -v matriarch; cat /etc/matriarch/matriarch.yml /var/lib/matriarch/pgdata/PG_VERSION", "listen: 10.0.0.1:7400", "15")
-	tr.must("dpkg -P matriarch; cat /var/lib/matriarch/pgdata/PG_VERSION", "15")
+	tr.mustRun("rm /tmp/active; dpkg -r matriarch", "/var/lib/matriarch was not removed")
+	tr.mustRun("! command -v matriarch; cat /etc/matriarch/matriarch.yml /var/lib/matriarch/pgdata/PG_VERSION",
+		"listen: 10.0.0.1:7400", "15")
+	tr.mustRun("dpkg -P matriarch; cat /var/lib/matriarch/pgdata/PG_VERSION", "15")
 	out, err := tr.run("cat /tmp/asked")
-	if err != nil || strings.Contains(out, "start") || strings.Contains(out, "stop") || !strings.Contains(out, "daemon-reload") {
-		t.Errorf("systemd was asked: %s, %v", out, err)
+	if err != nil || strings.Contains(out, "start") || strings.Contains(out, "stop") ||
+		!strings.Contains(out, "daemon-reload") {
+		t.Errorf("unexpected calls of systemctl: %s, %v", out, err)
 	}
 }
 
-func TestRPMHoldsTheSame(t *testing.T) {
-	rpm, deb := built(t, "matriarch-*.x86_64.rpm"), built(t, "matriarch_*_amd64.deb")
+func TestRPMMatchesDeb(t *testing.T) {
+	rpm, deb := findBuiltPackage(t, "matriarch-*.x86_64.rpm"), findBuiltPackage(t, "matriarch_*_amd64.deb")
 	if _, err := exec.LookPath("rpm"); err != nil {
-		t.Skip("no rpm here: apt-get install rpm")
+		t.Skip("rpm is not installed: run 'apt-get install rpm'")
 	}
 	list := func(line string) string {
 		out, err := exec.Command("sh", "-c", line).CombinedOutput()
@@ -146,7 +158,7 @@ func TestRPMHoldsTheSame(t *testing.T) {
 	inRPM := list("rpm -qlp '" + rpm + "' | sed 's|.*/||' | sort")
 	inDeb := list("dpkg-deb -c '" + deb + "' | awk '!/\\/$/ {print $6}' | sed 's|.*/||' | sort")
 	if inRPM != inDeb {
-		t.Errorf("the rpm holds\n%s\nthe deb\n%s", inRPM, inDeb)
+		t.Errorf("the .rpm contains\n%s\nbut the .deb contains\n%s", inRPM, inDeb)
 	}
 	if got := list("rpm -qcp '" + rpm + "'"); got != "/etc/matriarch/matriarch.yml\n" {
 		t.Errorf("configuration files: %s", got)
@@ -159,7 +171,8 @@ func TestRPMHoldsTheSame(t *testing.T) {
 	}
 }
 
-// TestConfigurationNeverChanges: dpkg asks about a file that was changed here and in the package, and every node's is changed here.
+// TestConfigurationNeverChanges checks that the packaged configuration file stays the same. dpkg prompts during an
+// upgrade if a file has changed both locally and in the package, and every node changes the file locally.
 func TestConfigurationNeverChanges(t *testing.T) {
 	data, err := os.ReadFile("matriarch.yml")
 	if err != nil {
@@ -167,12 +180,13 @@ func TestConfigurationNeverChanges(t *testing.T) {
 	}
 	const want = "b8aabc9be8635d83b16442c7d1c3fdbdac4d279b87798cc0acd5866f1a8dcae3"
 	if sum := sha256.Sum256(data); hex.EncodeToString(sum[:]) != want {
-		t.Errorf("matriarch.yml has another sum, %x: keep it as it was, and put what is new into internal/config/sample.yaml", sum)
+		t.Errorf("the checksum of matriarch.yml has changed to %x: "+
+			"revert the file, and put new content into internal/config/sample.yaml", sum)
 	}
 }
 
-// TestScriptsTouchNothing: no script may start or stop anything, nor delete.
-func TestScriptsTouchNothing(t *testing.T) {
+// TestScriptsDoNotStartStopOrDelete checks that no maintainer script starts, stops or deletes anything.
+func TestScriptsDoNotStartStopOrDelete(t *testing.T) {
 	for _, name := range []string{"postinst.sh", "prerm.sh", "postrm.sh"} {
 		data, err := os.ReadFile(name)
 		if err != nil {
@@ -180,7 +194,10 @@ func TestScriptsTouchNothing(t *testing.T) {
 		}
 		for line := range strings.Lines(string(data)) {
 			line = strings.TrimSpace(line)
-			for _, word := range []string{"rm ", "kill", "systemctl start", "systemctl stop", "systemctl restart", "systemctl disable", "systemctl mask", "deluser", "userdel"} {
+			for _, word := range []string{
+				"rm ", "kill", "systemctl start", "systemctl stop", "systemctl restart", "systemctl disable",
+				"systemctl mask", "deluser", "userdel",
+			} {
 				if strings.Contains(line, word) && !strings.HasPrefix(line, "echo ") && !strings.HasPrefix(line, "#") {
 					t.Errorf("%s: %s", name, line)
 				}
@@ -189,11 +206,12 @@ func TestScriptsTouchNothing(t *testing.T) {
 	}
 }
 
-// TestNoSecretIsShipped: no private key, no join token and no example of either is in a package.
+// TestNoSecretIsShipped checks that no package contains a private key or a join token, not even as an example.
 func TestNoSecretIsShipped(t *testing.T) {
-	secret := regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY-----[\r\n]+[A-Za-z0-9+/=]{40,}|mt1\.[A-Za-z0-9_-]{120,}`)
+	secret := regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY-----[\r\n]+[A-Za-z0-9+/=]{40,}` +
+		`|mt1\.[A-Za-z0-9_-]{120,}`)
 	for _, pattern := range []string{"matriarch_*_amd64.deb", "matriarch_*_arm64.deb"} {
-		data, err := exec.Command("dpkg-deb", "--fsys-tarfile", built(t, pattern)).Output()
+		data, err := exec.Command("dpkg-deb", "--fsys-tarfile", findBuiltPackage(t, pattern)).Output()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -216,11 +234,11 @@ func TestNoSecretIsShipped(t *testing.T) {
 				}
 			}
 			if found := secret.Find(content); found != nil {
-				t.Errorf("%s: %s holds what looks like a secret: %.40q", pattern, h.Name, found)
+				t.Errorf("%s: %s seems to contain a secret: %.40q", pattern, h.Name, found)
 			}
 		}
 		if files < 20 {
-			t.Errorf("%s: only %d files were looked at", pattern, files)
+			t.Errorf("%s: only %d files were checked", pattern, files)
 		}
 	}
 }

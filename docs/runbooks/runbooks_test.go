@@ -29,7 +29,8 @@ func TestReferencesExist(t *testing.T) {
 		for _, name := range Names() {
 			text, _ := Text(name)
 			for _, word := range regexp.MustCompile(pattern).FindAllString(text, -1) {
-				if isFile := strings.HasSuffix(word, ".log`") || strings.HasSuffix(word, ".conf`"); !isFile && !strings.Contains(string(known), word) {
+				isFile := strings.HasSuffix(word, ".log`") || strings.HasSuffix(word, ".conf`")
+				if !isFile && !strings.Contains(string(known), word) {
 					t.Errorf("%s names %s, which %s does not have", name, word, file)
 				}
 			}
@@ -37,7 +38,8 @@ func TestReferencesExist(t *testing.T) {
 	}
 }
 
-// A reader in a terminal can follow a link only by its text, and only to another runbook.
+// TestLinksLeadToRunbooks checks that each link leads to a runbook, and has that runbook's name as its text. A reader
+// in a terminal sees only the text.
 func TestLinksLeadToRunbooks(t *testing.T) {
 	for _, name := range Names() {
 		text, _ := Text(name)

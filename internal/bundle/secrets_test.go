@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/config"
 )
 
-// The test fails when a hook is added that hookCommands does not list.
+// TestArgumentsOfEveryHookAreHidden fails if a hook is added to the configuration but not to hookCommands.
 func TestArgumentsOfEveryHookAreHidden(t *testing.T) {
 	cfg := config.Default()
 	var fill func(v reflect.Value)
@@ -73,7 +73,7 @@ func TestServerLogHasNoQuotedValues(t *testing.T) {
 
 func TestHiddenValuesAreRemovedOnlyFromFreeText(t *testing.T) {
 	cfg := config.Default()
-	cfg.Node.Arbiter = true // An arbiter has no files of PostgreSQL to read.
+	cfg.Node.Arbiter = true // An arbiter has no PostgreSQL files to read.
 	cfg.Hooks.OnRoleChange = []string{"/bin/hook", "primary", "node-two", "-pS3cret99"}
 	cfg.PostgreSQL.Parameters = map[string]string{
 		"cron.database_name": "postgres", "app.database": "orders", "app.limit": "100000",
@@ -87,7 +87,7 @@ func TestHiddenValuesAreRemovedOnlyFromFreeText(t *testing.T) {
 		{"logs/journal.txt", names, names},
 		{"nodes/a/logs/postgresql.log", "correcthorse S3cret99 100000", "[removed] [removed] [removed]"},
 		{"errors.txt", "correcthorse hunter22", "[removed] [removed]"},
-		{"formation/state.json", `{"lag":100000,"note":"hunter22"}`, `{"lag":100000,"note":"[removed]"}`},
+		{"cluster/state.json", `{"lag":100000,"note":"hunter22"}`, `{"lag":100000,"note":"[removed]"}`},
 	} {
 		if got := r.Clean(tc.name, tc.text); got != tc.want {
 			t.Errorf("%s: %q became %q", tc.name, tc.text, got)

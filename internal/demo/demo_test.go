@@ -18,27 +18,28 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-func quiet(dir string) *Demo {
+func newQuietDemo(dir string) *Demo {
 	return New(Config{Dir: dir, Exe: "/bin/false", Out: io.Discard, PrintCluster: func(io.Writer, view.Cluster) {}})
 }
 
 func TestNodes(t *testing.T) {
 	var got []string
 	seen := map[string]bool{}
-	for _, n := range quiet("/d").Nodes() {
+	for _, n := range newQuietDemo("/d").Nodes() {
 		got = append(got, n.Name)
 		if seen[n.IP] {
-			t.Errorf("address %s twice", n.IP)
+			t.Errorf("address %s is used twice", n.IP)
 		}
 		seen[n.IP] = true
 	}
-	if diff := cmp.Diff([]string{"coord-1", "coord-2", "coord-3", "work1-1", "work1-2", "work2-1", "work2-2"}, got); diff != "" {
+	want := []string{"coord-1", "coord-2", "coord-3", "work1-1", "work1-2", "work2-1", "work2-2"}
+	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
 }
 
-// sample is one node with everything running, and much that is not its own.
-func sample(n Node) []process.Process {
+// sampleProcesses returns a process list with all processes of the node n, and several unrelated processes.
+func sampleProcesses(n Node) []process.Process {
 	return []process.Process{
 		{PID: 1, Args: []string{"init"}, Cwd: "/"},
 		{PID: 100, Parent: 1, Args: []string{"/bin/matriarch", "run", "--config", n.configFile()}, Cwd: "/"},
@@ -54,9 +55,9 @@ func sample(n Node) []process.Process {
 	}
 }
 
-func TestPidsAndEverything(t *testing.T) {
-	n := quiet("/d").Nodes()[0]
-	all := sample(n)
+func TestFindNodeProcesses(t *testing.T) {
+	n := newQuietDemo("/d").Nodes()[0]
+	all := sampleProcesses(n)
 	if diff := cmp.Diff(Pids{Agent: 100, Sentinel: 200, Postmaster: 300}, n.findPids(all)); diff != "" {
 		t.Error(diff)
 	}
@@ -69,19 +70,19 @@ func TestPidsAndEverything(t *testing.T) {
 	if diff := cmp.Diff([]int{100, 110, 200, 300, 301, 302, 303}, pids(n.filterProcesses(all))); diff != "" {
 		t.Error(diff)
 	}
-	if other := quiet("/d").Nodes()[1]; len(other.filterProcesses(all)) != 0 || other.findPids(all) != (Pids{}) {
-		t.Error("another node claims these processes")
+	if other := newQuietDemo("/d").Nodes()[1]; len(other.filterProcesses(all)) != 0 || other.findPids(all) != (Pids{}) {
+		t.Error("the processes were also attributed to another node")
 	}
-	// Orphans of a dead sentinel still count.
+	// Processes that were orphaned by the sentinel's death still belong to the node.
 	orphans := []process.Process{{PID: 301, Parent: 1, Cwd: n.dataDir()}, {PID: 302, Parent: 1, Cwd: n.dataDir()}}
 	if diff := cmp.Diff([]int{301, 302}, pids(n.filterProcesses(orphans))); diff != "" {
 		t.Error(diff)
 	}
 }
 
-// TestKillAll kills real processes: only those that work in the data directory.
+// TestKillAll checks with real processes that Kill kills only those whose working directory is the data directory.
 func TestKillAll(t *testing.T) {
-	d := quiet(t.TempDir())
+	d := newQuietDemo(t.TempDir())
 	n := d.Nodes()[0]
 	for _, dir := range []string{n.dataDir(), n.dir} {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -107,7 +108,7 @@ func TestKillAll(t *testing.T) {
 	select {
 	case <-inside:
 	case <-time.After(10 * time.Second):
-		t.Error("the process in the data directory lives")
+		t.Error("the process in the data directory is still running")
 	}
 	select {
 	case <-outside:
@@ -129,14 +130,14 @@ func TestMedian(t *testing.T) {
 	}
 }
 
-func TestSummary(t *testing.T) {
+func TestFormatProgress(t *testing.T) {
 	f := view.NewCluster(viewtest.Status(viewtest.Coord1))
 	if got := formatProgress(f, 7, false); got != "5 of 7 nodes, 2 of 3 groups writable, 2 of 4 standbys synchronous" {
 		t.Error(got)
 	}
 }
 
-func TestProgressOffATerminal(t *testing.T) {
+func TestProgressWithoutTerminal(t *testing.T) {
 	var b bytes.Buffer
 	p := newProgress(&b, time.Now())
 	for _, s := range []string{"a", "a", "b"} {
@@ -148,19 +149,19 @@ func TestProgressOffATerminal(t *testing.T) {
 	}
 }
 
-// TestForeignDirectory is never touched.
+// TestForeignDirectory checks that Up and Down leave a directory alone if it does not contain a demo.
 func TestForeignDirectory(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "precious")
 	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d := quiet(dir)
+	d := newQuietDemo(dir)
 	if _, err := d.Up(t.Context(), false); err == nil || !strings.Contains(err.Error(), "does not contain a demo") {
 		t.Errorf("up: %v", err)
 	}
 	if err := d.Down(t.Context(), false); err == nil {
-		t.Error("down in a foreign directory")
+		t.Error("Down succeeded in a directory that does not contain a demo")
 	}
 	if _, err := os.Stat(file); err != nil {
 		t.Error(err)
@@ -169,10 +170,10 @@ func TestForeignDirectory(t *testing.T) {
 
 func TestFailedShowLeavesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "demo")
-	if err := quiet(dir).Show(context.WithoutCancel(t.Context()), true); err == nil {
-		t.Fatal("a binary that only fails made a formation")
+	if err := newQuietDemo(dir).Show(context.WithoutCancel(t.Context()), true); err == nil {
+		t.Fatal("Show succeeded with an executable that always fails")
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
-		t.Errorf("%s is still there: %v", dir, err)
+		t.Errorf("%s still exists: %v", dir, err)
 	}
 }

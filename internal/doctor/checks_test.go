@@ -16,41 +16,63 @@ import (
 
 var now = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// healthy is a node without fault.
-func healthy() Facts {
+// healthyFacts returns the facts about a node that passes every check.
+func healthyFacts() Facts {
 	cfg := config.Default()
 	cfg.Node.Name = "n1"
 	cfg = cfg.Complete()
 	disk := func(key, path string, dev uint64) Disk {
-		return Disk{Key: key, Path: path, Device: dev, FS: "ext4", Free: 500 * gib, Total: 1000 * gib, Inodes: 1e6, Syncs: 50, Median: 200 * time.Microsecond, Worst: 2 * time.Millisecond}
+		return Disk{
+			Key: key, Path: path, Device: dev, FS: "ext4", Free: 500 * gib, Total: 1000 * gib, Inodes: 1e6,
+			Syncs: 50, Median: 200 * time.Microsecond, Worst: 2 * time.Millisecond,
+		}
 	}
 	return Facts{
 		Request: Request{
 			Config: cfg, ConfigFile: "/etc/matriarch/matriarch.yml", Configured: true, AgentPID: 7,
 			PeerClocks: []PeerClock{{"n2", 20 * time.Millisecond, time.Millisecond}},
-			Endpoints:  []Endpoint{{Node: "n2", Service: "the peer port", Addr: "10.0.0.2:7400", Took: time.Millisecond}},
+			Endpoints: []Endpoint{
+				{Node: "n2", Service: "the peer port", Addr: "10.0.0.2:7400", Took: time.Millisecond},
+			},
 		},
 		Now: now, IsMember: true, SentinelUp: true, User: "postgres",
-		PostgreSQL:  PostgreSQL{Dir: "/usr/lib/postgresql/15/bin", Versions: map[string]string{"postgres": "15.18", "pg_rewind": "15.18"}, DataVersion: "15", Preload: "citus,pg_stat_statements"},
-		Citus:       Citus{Library: "/usr/lib/postgresql/15/lib/citus.so", Control: "/c", Version: "13.2-1"},
-		Clock:       Clock{Source: "tsc", Available: []string{"tsc", "hpet"}, Synced: true, Drift: 3},
-		Disks:       []Disk{disk("state_dir", "/var/lib/matriarch", 1), disk("raft_dir", "/raft", 2), disk("postgresql.data_dir", "/data", 3)},
-		Ports:       []Port{{Key: "listen", Addr: ":7400", InUse: true}, {Key: "postgresql.listen", Addr: ":5432", InUse: true}},
-		Kernel:      map[string]string{"vm/overcommit_memory": "2", "vm/swappiness": "1", "vm/zone_reclaim_mode": "0", "vm/nr_hugepages": "9000", "transparent_hugepage": "always [madvise] never"},
+		PostgreSQL: PostgreSQL{
+			Dir: "/usr/lib/postgresql/15/bin", Versions: map[string]string{"postgres": "15.18", "pg_rewind": "15.18"},
+			DataVersion: "15", Preload: "citus,pg_stat_statements",
+		},
+		Citus: Citus{Library: "/usr/lib/postgresql/15/lib/citus.so", Control: "/c", Version: "13.2-1"},
+		Clock: Clock{Source: "tsc", Available: []string{"tsc", "hpet"}, Synced: true, Drift: 3},
+		Disks: []Disk{
+			disk("state_dir", "/var/lib/matriarch", 1), disk("raft_dir", "/raft", 2),
+			disk("postgresql.data_dir", "/data", 3),
+		},
+		Ports: []Port{
+			{Key: "listen", Addr: ":7400", InUse: true}, {Key: "postgresql.listen", Addr: ":5432", InUse: true},
+		},
+		Kernel: map[string]string{
+			"vm/overcommit_memory": "2", "vm/swappiness": "1", "vm/zone_reclaim_mode": "0", "vm/nr_hugepages": "9000",
+			"transparent_hugepage": "always [madvise] never",
+		},
 		MemoryBytes: 64 * gib,
-		Limits:      map[string]ResourceLimit{"Max open files": {65536, 65536}, "Max locked memory": {-1, -1}, "Max processes": {-1, -1}},
-		Lookups:     []NameLookup{{Name: "n1", IsLocal: true, Took: time.Millisecond}},
-		Watchdog:    Watchdog{Exists: true, Identity: "Software Watchdog"},
-		Permissions: []FilePermissions{{Path: "/s/superuser", Mode: 0o600, AllowedMode: 0o600, RequiredUID: -1}, {Path: "/data", Mode: 0o700, AllowedMode: 0o750, UID: 26, RequiredUID: 26}},
-		Certs:       []Cert{{File: "node.crt", NotAfter: now.AddDate(1, 0, 0), Use: CertNode}},
-		Units:       map[string]string{"matriarch": "enabled", "postgresql": "disabled"},
+		Limits: map[string]ResourceLimit{
+			"Max open files": {65536, 65536}, "Max locked memory": {-1, -1}, "Max processes": {-1, -1},
+		},
+		Lookups:  []NameLookup{{Name: "n1", IsLocal: true, Took: time.Millisecond}},
+		Watchdog: Watchdog{Exists: true, Identity: "Software Watchdog"},
+		Permissions: []FilePermissions{
+			{Path: "/s/superuser", Mode: 0o600, AllowedMode: 0o600, RequiredUID: -1},
+			{Path: "/data", Mode: 0o700, AllowedMode: 0o750, UID: 26, RequiredUID: 26},
+		},
+		Certs: []Cert{{File: "node.crt", NotAfter: now.AddDate(1, 0, 0), Use: CertNode}},
+		Units: map[string]string{"matriarch": "enabled", "postgresql": "disabled"},
 	}
 }
 
-// TestArbiterNeedsNoPostgreSQL: nothing that only a server needs is missed on an arbiter.
+// TestArbiterNeedsNoPostgreSQL checks that an arbiter passes without the things that only a database server needs.
 func TestArbiterNeedsNoPostgreSQL(t *testing.T) {
-	f := healthy()
-	f.Config.Node.Arbiter, f.PostgreSQL, f.Citus, f.User, f.Kernel, f.Watchdog = true, PostgreSQL{Err: "none"}, Citus{}, "", nil, Watchdog{}
+	f := healthyFacts()
+	f.Config.Node.Arbiter = true
+	f.PostgreSQL, f.Citus, f.User, f.Kernel, f.Watchdog = PostgreSQL{Err: "none"}, Citus{}, "", nil, Watchdog{}
 	for _, x := range Examine(f) {
 		if x.Level != OK {
 			t.Errorf("%+v", x)
@@ -59,24 +81,24 @@ func TestArbiterNeedsNoPostgreSQL(t *testing.T) {
 }
 
 func TestHealthyHostIsOK(t *testing.T) {
-	for _, f := range Examine(healthy()) {
+	for _, f := range Examine(healthyFacts()) {
 		if f.Level != OK {
 			t.Errorf("%+v", f)
 		}
 	}
 }
 
-// places are those of the servers a and b and of the arbiter c.
-func places(zones ...string) []NodeLocation {
+// locationsInZones returns the locations of the database servers a and b and of the arbiter c, in the given zones.
+func locationsInZones(zones ...string) []NodeLocation {
 	return []NodeLocation{{"a", zones[0], "a", false}, {"b", zones[1], "b", false}, {"c", zones[2], "c", true}}
 }
 
-// faults are what each check must see.
+// faults lists changes to a healthy node's facts, each with the result that a check must then report.
 var faults = []struct {
-	check string
-	level Level
-	says  string
-	spoil func(*Facts)
+	check   string
+	level   Level
+	message string
+	inject  func(*Facts)
 }{
 	{"configuration", Fail, "line 3: unknown key", func(f *Facts) { f.ConfigErr = "line 3: unknown key" }},
 	{"configuration", Fail, "belongs to no cluster", func(f *Facts) { f.IsMember = false }},
@@ -84,15 +106,26 @@ var faults = []struct {
 	{"configuration", OK, "does not exist yet", func(f *Facts) { f.Configured, f.IsMember = false, false }},
 	{"sites", Warn, "is a Raft voter", func(f *Facts) { f.Locations = []NodeLocation{{Name: "a"}, {Name: "b"}} }},
 	{"sites", Warn, "loss of zone a", func(f *Facts) { f.ZoneWarnings = []ZoneWarning{{"loss of zone a", "spread"}} }},
-	{"sites", Warn, "shares its host with b", func(f *Facts) { f.Locations = places("x", "y", "z"); f.Locations[2].Host = "b" }},
-	{"sites", Warn, "is in zone x, like a: the loss of zone x", func(f *Facts) { f.Locations = places("x", "y", "x") }},
-	{"sites", Warn, "not every node has a zone", func(f *Facts) { f.Locations = places("x", "y", "") }},
-	{"sites", OK, "database: 2, arbiters: 1", func(f *Facts) { f.Locations = places("x", "y", "z") }},
-	{"sites", OK, "database: 2, arbiters: 1", func(f *Facts) { f.Locations = places("x", "x", "x") }},
-	{"sites", OK, "less than 100ms", func(f *Facts) { f.Locations, f.Config.Node.Arbiter = places("x", "y", "z"), true }},
-	{"certificates", Fail, "node.crt expired on", func(f *Facts) { f.Certs[0].NotAfter, f.Config.Node.Arbiter = now, true }},
+	{"sites", Warn, "shares its host with b", func(f *Facts) {
+		f.Locations = locationsInZones("x", "y", "z")
+		f.Locations[2].Host = "b"
+	}},
+	{"sites", Warn, "is in zone x, like a: the loss of zone x", func(f *Facts) {
+		f.Locations = locationsInZones("x", "y", "x")
+	}},
+	{"sites", Warn, "not every node has a zone", func(f *Facts) { f.Locations = locationsInZones("x", "y", "") }},
+	{"sites", OK, "database: 2, arbiters: 1", func(f *Facts) { f.Locations = locationsInZones("x", "y", "z") }},
+	{"sites", OK, "database: 2, arbiters: 1", func(f *Facts) { f.Locations = locationsInZones("x", "x", "x") }},
+	{"sites", OK, "less than 100ms", func(f *Facts) {
+		f.Locations, f.Config.Node.Arbiter = locationsInZones("x", "y", "z"), true
+	}},
+	{"certificates", Fail, "node.crt expired on", func(f *Facts) {
+		f.Certs[0].NotAfter, f.Config.Node.Arbiter = now, true
+	}},
 	{"postgresql", Fail, "no PostgreSQL", func(f *Facts) { f.PostgreSQL.Err = "no PostgreSQL" }},
-	{"postgresql", Fail, `pg_rewind has version "14.2"`, func(f *Facts) { f.PostgreSQL.Versions["pg_rewind"] = "14.2" }},
+	{"postgresql", Fail, `pg_rewind has version "14.2"`, func(f *Facts) {
+		f.PostgreSQL.Versions["pg_rewind"] = "14.2"
+	}},
 	{"postgresql", Fail, "data directory is from PostgreSQL 14", func(f *Facts) { f.PostgreSQL.DataVersion = "14" }},
 	{"citus", Fail, "citus.so is not installed", func(f *Facts) { f.Citus = Citus{} }},
 	{"citus", Fail, "citus.control is missing", func(f *Facts) { f.Citus.Control = "" }},
@@ -105,9 +138,13 @@ var faults = []struct {
 	{"clock", Warn, "not synchronized", func(f *Facts) { f.Clock.Synced = false }},
 	{"clock", Warn, "jumped by -2s", func(f *Facts) { f.Clock.Jump = -2 * time.Second }},
 	{"clock", Fail, "-900 ppm", func(f *Facts) { f.Clock.Drift = -900 }},
-	{"clock", Warn, "clock of n2 differs from this host's by -3s", func(f *Facts) { f.PeerClocks[0].Offset = -3 * time.Second }},
+	{"clock", Warn, "clock of n2 differs from this host's by -3s", func(f *Facts) {
+		f.PeerClocks[0].Offset = -3 * time.Second
+	}},
 	{"clock", Fail, "cannot join", func(f *Facts) { f.PeerClocks[0].Offset = time.Minute }},
-	{"clock", OK, "is synchronized", func(f *Facts) { f.PeerClocks[0] = PeerClock{"n2", 3 * time.Second, 2500 * time.Millisecond} }},
+	{"clock", OK, "is synchronized", func(f *Facts) {
+		f.PeerClocks[0] = PeerClock{"n2", 3 * time.Second, 2500 * time.Millisecond}
+	}},
 	{"clocksource", Warn, "hpet is slow", func(f *Facts) { f.Clock.Source = "hpet" }},
 	{"clocksource", Warn, "could not be read", func(f *Facts) { f.Clock.Source = "" }},
 	{"clocksource", OK, "kvm-clock", func(f *Facts) { f.Clock.Source = "kvm-clock" }},
@@ -133,17 +170,31 @@ var faults = []struct {
 	{"kernel", Warn, "transparent", func(f *Facts) { f.Kernel["transparent_hugepage"] = "[always] madvise never" }},
 	{"kernel", Warn, "no huge pages", func(f *Facts) { f.Kernel["vm/nr_hugepages"] = "0" }},
 	{"kernel", Warn, "could not be read", func(f *Facts) { f.Kernel = nil }},
-	{"limits", Warn, "'Max open files' of the running node", func(f *Facts) { f.Limits["Max open files"] = ResourceLimit{1024, 524288} }},
-	{"limits", OK, "of this shell", func(f *Facts) { f.AgentPID, f.Limits["Max open files"] = 0, ResourceLimit{1024, 524288} }},
-	{"limits", Warn, "Max locked memory", func(f *Facts) { f.UID, f.Limits["Max locked memory"] = 26, ResourceLimit{65536, 65536} }},
+	{"limits", Warn, "'Max open files' of the running node", func(f *Facts) {
+		f.Limits["Max open files"] = ResourceLimit{1024, 524288}
+	}},
+	{"limits", OK, "of this shell", func(f *Facts) {
+		f.AgentPID, f.Limits["Max open files"] = 0, ResourceLimit{1024, 524288}
+	}},
+	{"limits", Warn, "Max locked memory", func(f *Facts) {
+		f.UID, f.Limits["Max locked memory"] = 26, ResourceLimit{65536, 65536}
+	}},
 	{"names", Warn, "own name", func(f *Facts) { f.Lookups[0].Err = "no such host" }},
-	{"names", Fail, "could not resolve host name n9", func(f *Facts) { f.Lookups = append(f.Lookups, NameLookup{Name: "n9", Err: "no such host"}) }},
+	{"names", Fail, "could not resolve host name n9", func(f *Facts) {
+		f.Lookups = append(f.Lookups, NameLookup{Name: "n9", Err: "no such host"})
+	}},
 	{"names", Warn, "took 200ms", func(f *Facts) { f.Lookups[0].Took = 200 * time.Millisecond }},
 	{"names", Fail, "took 2s", func(f *Facts) { f.Lookups[0].Took = 2 * time.Second }},
 	{"watchdog", OK, "use the existing device", func(*Facts) {}},
-	{"watchdog", Warn, "/dev/watchdog does not exist", func(f *Facts) { f.Config.Sentinel.Watchdog, f.Watchdog = "automatic", Watchdog{} }},
-	{"watchdog", Fail, "/dev/watchdog does not exist", func(f *Facts) { f.Config.Sentinel.Watchdog, f.Watchdog = "required", Watchdog{} }},
-	{"watchdog", Fail, "nowayout", func(f *Facts) { f.Config.Sentinel.Watchdog, f.Watchdog.NoWayOut = "required", true }},
+	{"watchdog", Warn, "/dev/watchdog does not exist", func(f *Facts) {
+		f.Config.Sentinel.Watchdog, f.Watchdog = "automatic", Watchdog{}
+	}},
+	{"watchdog", Fail, "/dev/watchdog does not exist", func(f *Facts) {
+		f.Config.Sentinel.Watchdog, f.Watchdog = "required", Watchdog{}
+	}},
+	{"watchdog", Fail, "nowayout", func(f *Facts) {
+		f.Config.Sentinel.Watchdog, f.Watchdog.NoWayOut = "required", true
+	}},
 	{"permissions", Fail, "may be able to read it", func(f *Facts) { f.Permissions[0].Mode = 0o644 }},
 	{"permissions", Fail, "belongs to user 0, not 26", func(f *Facts) { f.Permissions[1].UID = 0 }},
 	{"permissions", Fail, "no such file", func(f *Facts) { f.Permissions[0].Err = "no such file" }},
@@ -151,44 +202,48 @@ var faults = []struct {
 	{"permissions", Warn, "not running as root", func(f *Facts) { f.UID = 26 }},
 	{"certificates", Fail, "expired on", func(f *Facts) { f.Certs[0].NotAfter = now.Add(-time.Hour) }},
 	{"certificates", Fail, "a different CA", func(f *Facts) { f.OtherCANodes = []string{"n2"} }},
-	{"certificates", Warn, "expires on 2026-01-02", func(f *Facts) { f.Certs[0].NotAfter, f.Certs[0].Lifetime = now.Add(5*time.Hour), 24*time.Hour }},
-	{"certificates", OK, "no certificate expires soon", func(f *Facts) { f.Certs[0].NotAfter, f.Certs[0].Lifetime = now.Add(7*time.Hour), 24*time.Hour }},
+	{"certificates", Warn, "expires on 2026-01-02", func(f *Facts) {
+		f.Certs[0].NotAfter, f.Certs[0].Lifetime = now.Add(5*time.Hour), 24*time.Hour
+	}},
+	{"certificates", OK, "no certificate expires soon", func(f *Facts) {
+		f.Certs[0].NotAfter, f.Certs[0].Lifetime = now.Add(7*time.Hour), 24*time.Hour
+	}},
 	{"certificates", Warn, "expires on 2026-01-09", func(f *Facts) { f.Certs[0].NotAfter = now.AddDate(0, 0, 7) }},
 	{"certificates", Fail, "no certificate", func(f *Facts) { f.Certs[0].Err = "holds no certificate" }},
 	{"certificates", OK, "no certificates yet", func(f *Facts) { f.Certs = nil }},
 }
 
-func TestEachFaultIsSeen(t *testing.T) {
+func TestEachFaultIsDetected(t *testing.T) {
 	for _, c := range faults {
-		t.Run(c.check+" "+c.says, func(t *testing.T) {
-			f := healthy()
-			c.spoil(&f)
+		t.Run(c.check+" "+c.message, func(t *testing.T) {
+			f := healthyFacts()
+			c.inject(&f)
 			found := Examine(f)
 			if !slices.ContainsFunc(found, func(x Finding) bool {
-				return x.Check == c.check && x.Level == c.level && strings.Contains(x.Message, c.says)
+				return x.Check == c.check && x.Level == c.level && strings.Contains(x.Message, c.message)
 			}) {
-				t.Errorf("not seen in %+v", found)
+				t.Errorf("the expected result is missing from %+v", found)
 			}
 			if f.ConfigErr != "" && len(found) != 1 {
-				t.Errorf("the defaults were examined: %+v", found)
+				t.Errorf("other checks ran although the configuration could not be read: %+v", found)
 			}
 			for _, x := range found {
 				if (x.Level == OK) != (x.Remedy == "") {
-					t.Errorf("a finding that is not ok says what to do: %+v", x)
+					t.Errorf("a result must have a remedy exactly if it is not OK: %+v", x)
 				}
 			}
 			if c.level == Fail && WorstLevel(found) != Fail {
-				t.Errorf("worst is %s", WorstLevel(found))
+				t.Errorf("the worst level is %s, want fail", WorstLevel(found))
 			}
 		})
 	}
 }
 
-// TestEveryCheckCanSayNo: a check without a fault here is not tested.
-func TestEveryCheckCanSayNo(t *testing.T) {
+// TestEveryCheckHasAFailingCase checks that the table of faults has a warning or a failure for every check.
+func TestEveryCheckHasAFailingCase(t *testing.T) {
 	for _, c := range Checks() {
 		if c.Description == "" {
-			t.Errorf("%s: about nothing", c.Name)
+			t.Errorf("check %s has no description", c.Name)
 		}
 		for _, x := range Examine(Facts{}) {
 			if x.Check == "" || x.Message == "" {
@@ -205,59 +260,65 @@ func TestEveryCheckCanSayNo(t *testing.T) {
 	}
 }
 
-// fake is a machine of files and answers.
-type fake struct {
+// fakeMachine is a Machine with fixed files, program outputs and network responses.
+type fakeMachine struct {
 	files   map[string]string
 	outputs map[string]string
 	hosts   map[string][]string
 	used    []string // addresses in use
-	open    []string // addresses that answer
+	open    []string // addresses that accept connections
 }
 
-func (f fake) ReadFile(path string) ([]byte, error) {
+func (f fakeMachine) ReadFile(path string) ([]byte, error) {
 	if s, ok := f.files[path]; ok {
 		return []byte(s), nil
 	}
 	return nil, os.ErrNotExist
 }
 
-func (f fake) ReadFileAs(_, path string) ([]byte, error) { return f.ReadFile(path) }
+func (f fakeMachine) ReadFileAs(_, path string) ([]byte, error) { return f.ReadFile(path) }
 
-func (f fake) Output(_ context.Context, _, program string, args ...string) (string, error) {
+func (f fakeMachine) Output(_ context.Context, _, program string, args ...string) (string, error) {
 	if s, ok := f.outputs[filepath.Base(program)+" "+strings.Join(args, " ")]; ok {
 		return s, nil
 	}
 	return "", errors.New("exit status 1")
 }
 
-func (f fake) Lookup(_ context.Context, name string) ([]string, error) {
+func (f fakeMachine) Lookup(_ context.Context, name string) ([]string, error) {
 	if a, ok := f.hosts[name]; ok {
 		return a, nil
 	}
 	return nil, errors.New("no such host")
 }
 
-func (f fake) Dial(_ context.Context, _, addr string) error {
+func (f fakeMachine) Dial(_ context.Context, _, addr string) error {
 	if slices.Contains(f.open, addr) {
 		return nil
 	}
 	return syscall.ECONNREFUSED
 }
 
-func (f fake) Listen(addr string) error {
+func (f fakeMachine) Listen(addr string) error {
 	if slices.Contains(f.used, addr) {
 		return syscall.EADDRINUSE
 	}
 	return nil
 }
 
-// TestRemediesOfCertificates: each kind names the verb that helps.
+// TestRemediesOfCertificates checks that the remedy for each kind of expired certificate names the right action.
 func TestRemediesOfCertificates(t *testing.T) {
-	for use, verb := range map[CertUse]string{CertNode: "certificates renew", CertPostgres: "certificates renew", CertCA: "ca rotate", CertExternal: "replace the certificate files"} {
-		f := healthy()
+	for use, action := range map[CertUse]string{
+		CertNode:     "certificates renew",
+		CertPostgres: "certificates renew",
+		CertCA:       "ca rotate",
+		CertExternal: "replace the certificate files",
+	} {
+		f := healthyFacts()
 		f.Certs = []Cert{{File: "x.crt", Use: use, NotAfter: now.Add(-time.Hour)}}
-		if !slices.ContainsFunc(Examine(f), func(x Finding) bool { return x.Check == "certificates" && strings.Contains(x.Remedy, verb) }) {
-			t.Errorf("%s: nothing says %q", use, verb)
+		hasRemedy := func(x Finding) bool { return x.Check == "certificates" && strings.Contains(x.Remedy, action) }
+		if !slices.ContainsFunc(Examine(f), hasRemedy) {
+			t.Errorf("%s: no remedy contains %q", use, action)
 		}
 	}
 }

@@ -26,42 +26,60 @@ func TestGather(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := identity.Dir(cfg.StateDir)
-	if err := errors.Join(dir.SaveMaterial(identity.Material{CA: ca.CertPEM()}), dir.SaveSecrets(map[string]string{"superuser": "x"}), dir.Save(identity.Identity{ClusterID: "c", NodeID: "n", Name: "n1"})); err != nil {
+	if err := errors.Join(
+		dir.SaveMaterial(identity.Material{CA: ca.CertPEM()}),
+		dir.SaveSecrets(map[string]string{"superuser": "x"}),
+		dir.Save(identity.Identity{ClusterID: "c", NodeID: "n", Name: "n1"}),
+	); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Chmod(dir.SecretFile("superuser"), 0o640); err != nil {
 		t.Fatal(err)
 	}
-	m := fake{
+	m := fakeMachine{
 		files: map[string]string{
-			cfg.PostgreSQL.DataDir + "/PG_VERSION": "15\n", "/lib/citus.so": "", "/share/extension/citus.control": "comment = 'x'\ndefault_version = '13.2-1'\n",
-			"/proc/sys/vm/swappiness": "60\n", "/proc/meminfo": "MemTotal:       1048576 kB\n",
-			"/proc/9/limits": "Limit                     Soft Limit           Hard Limit           Units     \nMax open files            1024                 524288               files     \nMax locked memory         unlimited            unlimited            bytes     \n",
+			cfg.PostgreSQL.DataDir + "/PG_VERSION": "15\n",
+			"/lib/citus.so":                        "",
+			"/share/extension/citus.control":       "comment = 'x'\ndefault_version = '13.2-1'\n",
+			"/proc/sys/vm/swappiness":              "60\n", "/proc/meminfo": "MemTotal:       1048576 kB\n",
+			"/proc/9/limits": "Limit                     Soft Limit           Hard Limit           Units     \n" +
+				"Max open files            1024                 524288               files     \n" +
+				"Max locked memory         unlimited            unlimited            bytes     \n",
 			"/sys/devices/system/clocksource/clocksource0/current_clocksource": "tsc\n",
 		},
 		outputs: map[string]string{
-			"postgres --version": "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)", "pg_config --pkglibdir": "/lib", "pg_config --sharedir": "/share",
-			"postgres -D " + cfg.PostgreSQL.DataDir + " -C shared_preload_libraries": "citus", "systemctl is-enabled matriarch": "enabled",
+			"postgres --version":    "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)",
+			"pg_config --pkglibdir": "/lib",
+			"pg_config --sharedir":  "/share",
+			"postgres -D " + cfg.PostgreSQL.DataDir + " -C shared_preload_libraries": "citus",
+			"systemctl is-enabled matriarch":                                         "enabled",
 		},
-		hosts: map[string][]string{"n1.example": {"10.0.0.1"}}, used: []string{"10.0.0.1:7400"}, open: []string{"10.0.0.2:7400", cfg.Sentinel.Socket},
+		hosts: map[string][]string{"n1.example": {"10.0.0.1"}},
+		used:  []string{"10.0.0.1:7400"},
+		open:  []string{"10.0.0.2:7400", cfg.Sentinel.Socket},
 	}
 	f := Gather(t.Context(), m, Request{
-		Config: cfg, AgentPID: 9, Endpoints: []Endpoint{{Node: "n2", Addr: "10.0.0.2:7400"}, {Node: "n3", Addr: "10.0.0.3:7400"}},
+		Config: cfg, AgentPID: 9,
+		Endpoints:  []Endpoint{{Node: "n2", Addr: "10.0.0.2:7400"}, {Node: "n3", Addr: "10.0.0.3:7400"}},
 		FindBinDir: func(string) (string, error) { return "/bin", nil },
 	})
-	if f.PostgreSQL.Versions["postgres"] != "15.18" || f.PostgreSQL.DataVersion != "15" || f.PostgreSQL.Preload != "citus" || f.PostgreSQL.Versions["pg_rewind"] != "exit status 1" {
+	if f.PostgreSQL.Versions["postgres"] != "15.18" || f.PostgreSQL.DataVersion != "15" ||
+		f.PostgreSQL.Preload != "citus" || f.PostgreSQL.Versions["pg_rewind"] != "exit status 1" {
 		t.Errorf("PostgreSQL: %+v", f.PostgreSQL)
 	}
-	if diff := cmp.Diff(Citus{Library: "/lib/citus.so", Control: "/share/extension/citus.control", Version: "13.2-1"}, f.Citus); diff != "" {
+	wantCitus := Citus{Library: "/lib/citus.so", Control: "/share/extension/citus.control", Version: "13.2-1"}
+	if diff := cmp.Diff(wantCitus, f.Citus); diff != "" {
 		t.Error(diff)
 	}
 	if !f.IsMember || !f.SentinelUp || !f.Ports[0].InUse || f.Ports[1].InUse {
 		t.Errorf("member %v, sentinel %v, ports %+v", f.IsMember, f.SentinelUp, f.Ports)
 	}
 	if f.Endpoints[0].Err != "" || f.Endpoints[1].Err == "" {
-		t.Errorf("reach %+v", f.Endpoints)
+		t.Errorf("endpoints %+v", f.Endpoints)
 	}
-	if f.Kernel["vm/swappiness"] != "60" || f.MemoryBytes != 1<<30 || f.Limits["Max open files"] != (ResourceLimit{1024, 524288}) || f.Limits["Max locked memory"] != (ResourceLimit{-1, -1}) {
+	if f.Kernel["vm/swappiness"] != "60" || f.MemoryBytes != 1<<30 ||
+		f.Limits["Max open files"] != (ResourceLimit{1024, 524288}) ||
+		f.Limits["Max locked memory"] != (ResourceLimit{-1, -1}) {
 		t.Errorf("kernel %v, memory %d, limits %v", f.Kernel, f.MemoryBytes, f.Limits)
 	}
 	if f.Units["matriarch"] != "enabled" || f.Units["postgresql"] != "not-found" || f.Clock.Source != "tsc" {
@@ -80,7 +98,7 @@ func TestGather(t *testing.T) {
 		}
 	}
 	if left, _ := filepath.Glob(filepath.Join(cfg.StateDir, ".matriarch-doctor-*")); left != nil {
-		t.Errorf("left behind: %v", left)
+		t.Errorf("temporary files were left behind: %v", left)
 	}
 	if len(f.Certs) != 2 || f.Certs[1].Err != "" || f.Certs[1].NotAfter.Before(f.Now) {
 		t.Errorf("certificates %+v", f.Certs)
@@ -88,16 +106,20 @@ func TestGather(t *testing.T) {
 	if !slices.ContainsFunc(Examine(f), func(x Finding) bool {
 		return x.Check == "permissions" && strings.Contains(x.Message, "superuser has mode 0640")
 	}) {
-		t.Errorf("rights %+v", f.Permissions)
+		t.Errorf("permissions %+v", f.Permissions)
 	}
 }
 
 func TestCompareClocks(t *testing.T) {
-	jump, ppm := compareClocks(clockSample{wall: 100, monotonic: 10, raw: 10}, clockSample{wall: time.Hour + 100, monotonic: time.Second + 10, raw: time.Second + 10})
+	jump, ppm := compareClocks(
+		clockSample{wall: 100, monotonic: 10, raw: 10},
+		clockSample{wall: time.Hour + 100, monotonic: time.Second + 10, raw: time.Second + 10},
+	)
 	if jump != time.Hour-time.Second || ppm != 0 {
 		t.Errorf("%s, %f", jump, ppm)
 	}
-	if _, ppm := compareClocks(clockSample{}, clockSample{monotonic: time.Second + time.Millisecond, raw: time.Second}); ppm < 999 || ppm > 1001 {
+	drifted := clockSample{monotonic: time.Second + time.Millisecond, raw: time.Second}
+	if _, ppm := compareClocks(clockSample{}, drifted); ppm < 999 || ppm > 1001 {
 		t.Errorf("%f ppm", ppm)
 	}
 }

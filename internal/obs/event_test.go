@@ -22,12 +22,18 @@ func TestEmitLogs(t *testing.T) {
 		event Event
 		want  map[string]any
 	}{
-		"everything": {
-			Event{Kind: Expired, Node: "n1", Group: 2, Epoch: fsm.Epoch{Inc: 1, N: 17}, Message: "lease lost 0.2 s ago"},
-			map[string]any{"level": "WARN", "msg": "lease lost 0.2 s ago", "event": "expired", "node": "n1", "group": 2.0, "epoch": "1.17"},
+		"all fields": {
+			Event{
+				Kind: Expired, Node: "n1", Group: 2, Epoch: fsm.Epoch{Inc: 1, N: 17}, Message: "lease lost 0.2 s ago",
+			},
+			map[string]any{
+				"level": "WARN", "msg": "lease lost 0.2 s ago", "event": "expired", "node": "n1", "group": 2.0,
+				"epoch": "1.17",
+			},
 		},
-		"the coordinator is a group": {
-			Event{Kind: Promoted, Message: "m"}, map[string]any{"level": "INFO", "msg": "m", "event": "promoted", "group": 0.0},
+		"group 0 is logged": {
+			Event{Kind: Promoted, Message: "m"},
+			map[string]any{"level": "INFO", "msg": "m", "event": "promoted", "group": 0.0},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -45,8 +51,8 @@ func TestEmitLogs(t *testing.T) {
 	}
 }
 
-// TestEmitTogether is for the race detector.
-func TestEmitTogether(t *testing.T) {
+// TestEmitConcurrently emits events from several goroutines, so that the race detector can check Emit.
+func TestEmitConcurrently(t *testing.T) {
 	e := newEvents(io.Discard)
 	var wg sync.WaitGroup
 	for range 8 {
@@ -57,7 +63,7 @@ func TestEmitTogether(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if got := value(t, e.Metrics, `matriarch_events_total{kind="promoted",name="n1",scope="c"}`); got != "400" {
+	if got := seriesValue(t, e.Metrics, `matriarch_events_total{kind="promoted",name="n1",scope="c"}`); got != "400" {
 		t.Errorf("counted %s events, want 400", got)
 	}
 }

@@ -15,9 +15,9 @@ func TestNewLogger(t *testing.T) {
 		options options
 		json    bool
 	}{
-		"auto away from a terminal": {options{"info", "auto"}, true},
-		"json":                      {options{"debug", "json"}, true},
-		"text":                      {options{"warn", "text"}, false},
+		"auto without a terminal": {options{"info", "auto"}, true},
+		"json":                    {options{"debug", "json"}, true},
+		"text":                    {options{"warn", "text"}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer
@@ -54,9 +54,12 @@ func TestLevelHidesLesserMessages(t *testing.T) {
 	}
 }
 
-func TestNewLoggerRefuses(t *testing.T) {
-	for _, o := range []options{{"", "json"}, {"trace", "json"}, {"INFO", "json"}, {"info+1", "json"}, {"info", ""}, {"info", "xml"}} {
-		if _, err := NewLogger(os.Stderr, o.level, o.format); err == nil || !strings.HasPrefix(err.Error(), "invalid log ") {
+func TestNewLoggerRejectsInvalidOptions(t *testing.T) {
+	for _, o := range []options{
+		{"", "json"}, {"trace", "json"}, {"INFO", "json"}, {"info+1", "json"}, {"info", ""}, {"info", "xml"},
+	} {
+		_, err := NewLogger(os.Stderr, o.level, o.format)
+		if err == nil || !strings.HasPrefix(err.Error(), "invalid log ") {
 			t.Errorf("%+v: %v", o, err)
 		}
 	}

@@ -24,8 +24,8 @@ func scrape(t *testing.T, m *Metrics) string {
 	return w.Body.String()
 }
 
-// value returns the value of one series as the text format writes it, "" if it is not there.
-func value(t *testing.T, m *Metrics, series string) string {
+// seriesValue returns the value of one series in Prometheus' text format, or "" if the series is absent.
+func seriesValue(t *testing.T, m *Metrics, series string) string {
 	t.Helper()
 	for line := range strings.Lines(scrape(t, m)) {
 		if rest, ok := strings.CutPrefix(line, series+" "); ok {
@@ -37,7 +37,10 @@ func value(t *testing.T, m *Metrics, series string) string {
 
 func TestMatriarchSeries(t *testing.T) {
 	m := NewMetrics("c", "n1", "1.2.3")
-	m.SetStatus(view.Status{Raft: view.Raft{Leads: true, Term: 7, Applied: 1234}, Self: &view.Self{Epoch: fsm.Epoch{Inc: 2, N: 17}, LeaseLeft: 3500 * time.Millisecond}})
+	m.SetStatus(view.Status{
+		Raft: view.Raft{Leads: true, Term: 7, Applied: 1234},
+		Self: &view.Self{Epoch: fsm.Epoch{Inc: 2, N: 17}, LeaseLeft: 3500 * time.Millisecond},
+	})
 	m.CountElection()
 	m.ObserveTick(7 * time.Millisecond)
 	m.ObserveTick(3 * time.Second)
@@ -60,13 +63,13 @@ func TestMatriarchSeries(t *testing.T) {
 		`matriarch_failovers_total{group="0",name="n1",scope="c"}`:               "1",
 		`matriarch_build_info{name="n1",scope="c",version="1.2.3"}`:              "1",
 	} {
-		if got := value(t, m, series); got != want {
+		if got := seriesValue(t, m, series); got != want {
 			t.Errorf("%s = %q, want %q", series, got, want)
 		}
 	}
 }
 
-// TestBackupSeries: of a cluster without backups, with none yet, and with some.
+// TestBackupSeries checks the backup metrics when backups are off, when none exists yet, and when some exist.
 func TestBackupSeries(t *testing.T) {
 	now := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 	one := []fsm.Backup{{Ended: now.Add(-30 * time.Hour)}, {Ended: now.Add(-time.Hour)}, {Ended: now, Failed: "torn"}}
@@ -76,10 +79,19 @@ func TestBackupSeries(t *testing.T) {
 		log  view.ArchiveBacklog
 		want string // files, their age, archived until, age of the newest backup, whether the last one failed
 	}{
-		"nobody keeps any": {want: "0 0 0 0 0"},
-		"none yet":         {tool: fsm.PgBackRest, want: "0 0 0 +Inf 0"},
-		"some":             {tool: fsm.PgBackRest, have: fsm.GroupBackups{Catalog: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Reason{})}}, want: "0 0 0 3600 0"},
-		"the last failed":  {tool: fsm.PgBackRest, have: fsm.GroupBackups{Catalog: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Quote("why"))}}, log: view.ArchiveBacklog{Files: 3, Since: now.Add(-time.Minute)}, want: "3 60 0 3600 1"},
+		"backups are off": {want: "0 0 0 0 0"},
+		"none yet":        {tool: fsm.PgBackRest, want: "0 0 0 +Inf 0"},
+		"some": {
+			tool: fsm.PgBackRest,
+			have: fsm.GroupBackups{Catalog: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Reason{})}},
+			want: "0 0 0 3600 0",
+		},
+		"the last failed": {
+			tool: fsm.PgBackRest,
+			have: fsm.GroupBackups{Catalog: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Quote("why"))}},
+			log:  view.ArchiveBacklog{Files: 3, Since: now.Add(-time.Minute)},
+			want: "3 60 0 3600 1",
+		},
 	} {
 		s := fsm.NewState()
 		s.Cluster.ID, s.Cluster.Settings.Backups.Tool = "c", tc.tool
@@ -90,9 +102,10 @@ func TestBackupSeries(t *testing.T) {
 		var got []string
 		for _, series := range []string{
 			`archive_waiting_files{name="n1",scope="c"}`, `archive_oldest_waiting_seconds{name="n1",scope="c"}`,
-			"group_archived_until_timestamp_seconds" + group, "group_backup_age_seconds" + group, "group_backup_failed" + group,
+			"group_archived_until_timestamp_seconds" + group, "group_backup_age_seconds" + group,
+			"group_backup_failed" + group,
 		} {
-			got = append(got, value(t, m, "matriarch_"+series))
+			got = append(got, seriesValue(t, m, "matriarch_"+series))
 		}
 		if text := strings.Join(got, " "); text != tc.want {
 			t.Errorf("%s: %s, want %s", name, text, tc.want)
@@ -100,60 +113,95 @@ func TestBackupSeries(t *testing.T) {
 	}
 }
 
-func TestLeaseMetricsOfNoLease(t *testing.T) {
+func TestLeaseMetricsAreZeroWithoutLease(t *testing.T) {
 	for name, tc := range map[string]struct {
 		self *view.Self
 	}{
-		"run out": {&view.Self{Epoch: fsm.Epoch{Inc: 1, N: 1}}},
+		"expired": {&view.Self{Epoch: fsm.Epoch{Inc: 1, N: 1}}},
 		"none":    {nil},
 	} {
 		m := NewMetrics("c", "n1", "v")
 		m.SetStatus(view.Status{Self: &view.Self{Epoch: fsm.Epoch{Inc: 1, N: 1}, LeaseLeft: time.Second}})
 		m.SetStatus(view.Status{Self: tc.self})
 		for _, series := range []string{"remaining_seconds", "incarnation", "epoch"} {
-			if got := value(t, m, `matriarch_lease_`+series+`{name="n1",scope="c"}`); got != "0" {
+			if got := seriesValue(t, m, `matriarch_lease_`+series+`{name="n1",scope="c"}`); got != "0" {
 				t.Errorf("%s: %s %s, want 0", name, series, got)
 			}
 		}
 	}
 }
 
-// patroniTypes are Patroni's 23 series with their types; its dashboards depend on both.
+// patroniTypes lists Patroni's 23 metrics with their types. Patroni's dashboards depend on the names and the types.
 var patroniTypes = map[string]string{
-	"patroni_version": "gauge", "patroni_postgres_running": "gauge", "patroni_postmaster_start_time": "gauge", "patroni_primary": "gauge",
-	"patroni_xlog_location": "counter", "patroni_standby_leader": "gauge", "patroni_replica": "gauge", "patroni_sync_standby": "gauge",
-	"patroni_quorum_standby": "gauge", "patroni_xlog_received_location": "counter", "patroni_xlog_replayed_location": "counter",
-	"patroni_xlog_replayed_timestamp": "gauge", "patroni_xlog_paused": "gauge", "patroni_postgres_streaming": "gauge",
-	"patroni_postgres_in_archive_recovery": "gauge", "patroni_postgres_server_version": "gauge", "patroni_cluster_unlocked": "gauge",
-	"patroni_failsafe_mode_is_active": "gauge", "patroni_postgres_timeline": "counter", "patroni_dcs_last_seen": "gauge",
-	"patroni_pending_restart": "gauge", "patroni_is_paused": "gauge", "patroni_postgres_state": "gauge",
+	"patroni_version":                      "gauge",
+	"patroni_postgres_running":             "gauge",
+	"patroni_postmaster_start_time":        "gauge",
+	"patroni_primary":                      "gauge",
+	"patroni_xlog_location":                "counter",
+	"patroni_standby_leader":               "gauge",
+	"patroni_replica":                      "gauge",
+	"patroni_sync_standby":                 "gauge",
+	"patroni_quorum_standby":               "gauge",
+	"patroni_xlog_received_location":       "counter",
+	"patroni_xlog_replayed_location":       "counter",
+	"patroni_xlog_replayed_timestamp":      "gauge",
+	"patroni_xlog_paused":                  "gauge",
+	"patroni_postgres_streaming":           "gauge",
+	"patroni_postgres_in_archive_recovery": "gauge",
+	"patroni_postgres_server_version":      "gauge",
+	"patroni_cluster_unlocked":             "gauge",
+	"patroni_failsafe_mode_is_active":      "gauge",
+	"patroni_postgres_timeline":            "counter",
+	"patroni_dcs_last_seen":                "gauge",
+	"patroni_pending_restart":              "gauge",
+	"patroni_is_paused":                    "gauge",
+	"patroni_postgres_state":               "gauge",
 }
 
 func TestPatroniSeries(t *testing.T) {
 	m := NewMetrics("c", "n1", "v")
 	if strings.Contains(scrape(t, m), "patroni_") {
-		t.Error("series before the first observation")
+		t.Error("patroni_* series were exported before SetPatroni was called")
 	}
-	// Each value is unlike the others of its type, so that a mixed-up pair shows.
+	// The values of each type differ, so that the test notices if two series are swapped.
 	m.SetPatroni(Patroni{
-		Version: 40104, PostgresRunning: true, PostmasterStart: time.Unix(1000, 500_000_000), Primary: true, SyncStandby: true,
-		Location: 11, ReceivedLocation: 12, ReplayedLocation: 13, ReplayedTime: time.Unix(2000, 0), Streaming: true, ServerVersion: 150020,
-		ClusterUnlocked: true, Timeline: 4, ConsensusSeen: time.Unix(3000, 0), PendingRestart: true, State: StateCrashed,
+		Version: 40104, PostgresRunning: true, PostmasterStart: time.Unix(1000, 500_000_000),
+		Primary: true, SyncStandby: true, Location: 11, ReceivedLocation: 12, ReplayedLocation: 13,
+		ReplayedTime: time.Unix(2000, 0), Streaming: true, ServerVersion: 150020, ClusterUnlocked: true,
+		Timeline: 4, ConsensusSeen: time.Unix(3000, 0), PendingRestart: true, State: StateCrashed,
 	})
 	want := map[string]string{
-		"patroni_version": "40104", "patroni_postgres_running": "1", "patroni_postmaster_start_time": "1000.5", "patroni_primary": "1",
-		"patroni_xlog_location": "11", "patroni_standby_leader": "0", "patroni_replica": "0", "patroni_sync_standby": "1",
-		"patroni_quorum_standby": "0", "patroni_xlog_received_location": "12", "patroni_xlog_replayed_location": "13",
-		"patroni_xlog_replayed_timestamp": "2000", "patroni_xlog_paused": "0", "patroni_postgres_streaming": "1",
-		"patroni_postgres_in_archive_recovery": "0", "patroni_postgres_server_version": "150020", "patroni_cluster_unlocked": "1",
-		"patroni_failsafe_mode_is_active": "0", "patroni_postgres_timeline": "4", "patroni_dcs_last_seen": "3000",
-		"patroni_pending_restart": "1", "patroni_is_paused": "0", "patroni_postgres_state": "14",
+		"patroni_version":                      "40104",
+		"patroni_postgres_running":             "1",
+		"patroni_postmaster_start_time":        "1000.5",
+		"patroni_primary":                      "1",
+		"patroni_xlog_location":                "11",
+		"patroni_standby_leader":               "0",
+		"patroni_replica":                      "0",
+		"patroni_sync_standby":                 "1",
+		"patroni_quorum_standby":               "0",
+		"patroni_xlog_received_location":       "12",
+		"patroni_xlog_replayed_location":       "13",
+		"patroni_xlog_replayed_timestamp":      "2000",
+		"patroni_xlog_paused":                  "0",
+		"patroni_postgres_streaming":           "1",
+		"patroni_postgres_in_archive_recovery": "0",
+		"patroni_postgres_server_version":      "150020",
+		"patroni_cluster_unlocked":             "1",
+		"patroni_failsafe_mode_is_active":      "0",
+		"patroni_postgres_timeline":            "4",
+		"patroni_dcs_last_seen":                "3000",
+		"patroni_pending_restart":              "1",
+		"patroni_is_paused":                    "0",
+		"patroni_postgres_state":               "14",
 	}
 	got, types := map[string]string{}, map[string]string{}
-	for _, match := range regexp.MustCompile(`(?m)^(patroni_\w+)\{name="n1",scope="c"\} (\S+)$`).FindAllStringSubmatch(scrape(t, m), -1) {
+	valueLine := regexp.MustCompile(`(?m)^(patroni_\w+)\{name="n1",scope="c"\} (\S+)$`)
+	for _, match := range valueLine.FindAllStringSubmatch(scrape(t, m), -1) {
 		got[match[1]] = match[2]
 	}
-	for _, match := range regexp.MustCompile(`(?m)^# TYPE (patroni_\w+) (\w+)$`).FindAllStringSubmatch(scrape(t, m), -1) {
+	typeLine := regexp.MustCompile(`(?m)^# TYPE (patroni_\w+) (\w+)$`)
+	for _, match := range typeLine.FindAllStringSubmatch(scrape(t, m), -1) {
 		types[match[1]] = match[2]
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -164,7 +212,7 @@ func TestPatroniSeries(t *testing.T) {
 	}
 }
 
-// TestPatroniFlags turns each boolean on alone: exactly its own series becomes 1.
+// TestPatroniFlags sets one boolean at a time, and checks that only the corresponding series becomes 1.
 func TestPatroniFlags(t *testing.T) {
 	for name, p := range map[string]Patroni{
 		"patroni_postgres_running":             {PostgresRunning: true},
@@ -184,7 +232,8 @@ func TestPatroniFlags(t *testing.T) {
 		m := NewMetrics("c", "n1", "v")
 		m.SetPatroni(p)
 		var on []string
-		for _, match := range regexp.MustCompile(`(?m)^(patroni_\w+)\{.*\} 1$`).FindAllStringSubmatch(scrape(t, m), -1) {
+		setLine := regexp.MustCompile(`(?m)^(patroni_\w+)\{.*\} 1$`)
+		for _, match := range setLine.FindAllStringSubmatch(scrape(t, m), -1) {
 			on = append(on, match[1])
 		}
 		if !slices.Equal(on, []string{name}) {
@@ -195,7 +244,8 @@ func TestPatroniFlags(t *testing.T) {
 
 func TestPostgresStateNumbers(t *testing.T) {
 	for state, want := range map[PostgresState]string{
-		0: "initializing new cluster", 4: "creating replica", 5: "running", 6: "starting", 8: "start failed", 11: "stopping", 12: "stopped",
+		0: "initializing new cluster", 4: "creating replica", 5: "running", 6: "starting", 8: "start failed",
+		11: "stopping", 12: "stopped",
 		14: "crashed", 15: "unknown", -1: "unknown",
 	} {
 		if got := state.String(); got != want {
@@ -203,6 +253,6 @@ func TestPostgresStateNumbers(t *testing.T) {
 		}
 	}
 	if StateRunning != 5 || StateStarting != 6 || StateStopped != 12 || StateCrashed != 14 {
-		t.Error("the numbers are not Patroni's")
+		t.Error("the numbers of the states differ from Patroni's")
 	}
 }

@@ -10,11 +10,14 @@ import (
 func TestProxySeries(t *testing.T) {
 	m := NewMetrics("c", "n1", "1.2.3")
 	const coordinator = `{listener="coordinator",name="n1",scope="c"}`
-	if got := value(t, m, "matriarch_proxy_active"+coordinator); got != "" {
-		t.Errorf("a node without a proxy says %q", got)
+	if got := seriesValue(t, m, "matriarch_proxy_active"+coordinator); got != "" {
+		t.Errorf("a node without a proxy exports the value %q", got)
 	}
 	m.SetStatus(view.Status{Proxy: []proxy.ListenerStats{
-		{Kind: "coordinator", Active: 3, Waiting: 2, Accepted: 17, Cancels: 4, RoleLost: 5, ToServer: 600, ToClient: 700, Refused: map[proxy.Reason]uint64{"no_server": 8}},
+		{
+			Kind: "coordinator", Active: 3, Waiting: 2, Accepted: 17, Cancels: 4, RoleLost: 5, ToServer: 600,
+			ToClient: 700, Refused: map[proxy.Reason]uint64{"no_server": 8},
+		},
 		{Kind: "standby", Active: 1},
 	}})
 	for series, want := range map[string]string{
@@ -28,7 +31,7 @@ func TestProxySeries(t *testing.T) {
 		`refused_total{listener="coordinator",name="n1",reason="no_server",scope="c"}`:  "8",
 		`active{listener="standby",name="n1",scope="c"}`:                                "1",
 	} {
-		if got := value(t, m, "matriarch_proxy_"+series); got != want {
+		if got := seriesValue(t, m, "matriarch_proxy_"+series); got != want {
 			t.Errorf("matriarch_proxy_%s is %q, want %q", series, got, want)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/view"
 )
 
-func TestCollectorSurvives(t *testing.T) {
+func TestFetchCacheHandlesHangsAndPanics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := fetchCache[int]{interval: time.Second, timeout: time.Second}
 		get := func(ask func(context.Context) (int, error)) fetchResult[int] {
@@ -28,15 +28,15 @@ func TestCollectorSurvives(t *testing.T) {
 			t.Errorf("while the leader is slow: %+v, want the last answer with its age", a)
 		}
 		if a := get(hang); !errors.Is(a.err, context.DeadlineExceeded) {
-			t.Errorf("the leader hangs: %+v", a)
+			t.Errorf("while the leader hangs: got %+v, want a timeout", a)
 		}
 		if a := get(func(context.Context) (int, error) { panic("bug") }); a.err == nil {
-			t.Error("a panic is no error")
+			t.Error("a panic in the fetch was not returned as an error")
 		}
 	})
 }
 
-func TestNinthPageIsRefused(t *testing.T) {
+func TestPageIsRefusedWithoutRenderSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, w := New(Config{}), httptest.NewRecorder()
 		for range maxRendering {
@@ -48,7 +48,7 @@ func TestNinthPageIsRefused(t *testing.T) {
 	})
 }
 
-func TestOneViewerCannotTakeAllTurns(t *testing.T) {
+func TestOneViewerCannotTakeAllRenderSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, finish := New(Config{Log: slog.New(slog.DiscardHandler)}), make(chan struct{})
 		defer close(finish)
@@ -71,12 +71,13 @@ func TestOneViewerCannotTakeAllTurns(t *testing.T) {
 	})
 }
 
-func TestChartLeavesOutWhatIsUnknown(t *testing.T) {
+func TestChartOmitsUnknownSamples(t *testing.T) {
 	var l lagHistory
 	for _, lag := range append(make([]*int64, 2*maxSamples), new(int64(0)), new(int64(2<<20)), nil, new(int64(1<<20))) {
 		l.sample([]view.Member{{ID: "a", ReplayLag: lag}})
 	}
-	if got, want := *l.chart("a"), (chart{"M116 28h1L117 2h1M119 15h1", "2.0 MB"}); got != want || len(l.byNode["a"]) != maxSamples {
+	got, want := *l.chart("a"), chart{"M116 28h1L117 2h1M119 15h1", "2.0 MB"}
+	if got != want || len(l.byNode["a"]) != maxSamples {
 		t.Errorf("%v of %d samples, want %v", got, len(l.byNode["a"]), want)
 	}
 }

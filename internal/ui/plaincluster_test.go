@@ -20,8 +20,8 @@ func TestPagesWithoutCitusDoNotMentionGroups(t *testing.T) {
 			continue
 		}
 		synctest.Test(t, func(t *testing.T) {
-			v := root(t, state)
-			v.With(func() { v.State = viewtest.WithoutCitus(view.Status{State: v.State}).State })
+			v := newOperatorClient(t, state)
+			v.WithLock(func() { v.State = viewtest.WithoutCitus(view.Status{State: v.State}).State })
 			for _, path := range append([]string{"/ui/group/1/maintenance-begin"}, uitest.Pages...) {
 				body := v.get(path).Body.String()
 				if found := viewtest.GroupWords.FindAllString(tags.ReplaceAllString(body, " "), -1); found != nil {
@@ -36,11 +36,11 @@ func TestPagesWithoutCitusDoNotMentionGroups(t *testing.T) {
 }
 
 func TestSettingsPageNamesOverridingNodes(t *testing.T) {
-	v := root(t, "healthy")
-	v.With(func() {
+	v := newOperatorClient(t, "healthy")
+	v.WithLock(func() {
 		viewtest.ChangeNode(&view.Status{State: v.State}, "work1-1", func(n *fsm.Node) {
 			n.Settings = map[string]string{"work_mem": "digest"}
 		})
 	})
-	v.want(v.get("/ui/settings"), 200, "64MB (overridden by the configuration file of work1-1)")
+	v.wantResponse(v.get("/ui/settings"), 200, "64MB (overridden by the configuration file of work1-1)")
 }

@@ -29,75 +29,79 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// visit is a browser without a screen.
-type visit struct {
+// pageClient is an HTTP client of a test cluster's web page. Like a browser, it stores the session cookie.
+type pageClient struct {
 	*uitest.Cluster
 	t      *testing.T
 	base   string
 	header http.Header
 }
 
-func stranger(t *testing.T, state string, a api.Access) *visit {
+func newAnonymousClient(t *testing.T, state string, a api.Access) *pageClient {
 	a.Names = []string{"coord-1"}
-	return &visit{uitest.New(t, state, a), t, "https://coord-1", http.Header{}}
+	return &pageClient{uitest.New(t, state, a), t, "https://coord-1", http.Header{}}
 }
 
-func root(t *testing.T, state string) *visit {
-	return stranger(t, state, api.Access{Writes: true}).as(admin.PageRequest{By: "root@h1"})
+func newOperatorClient(t *testing.T, state string) *pageClient {
+	return newAnonymousClient(t, state, api.Access{Writes: true}).logInAs(admin.PageRequest{By: "root@h1"})
 }
 
-func (v *visit) as(who admin.PageRequest) *visit {
-	v.want(v.post("/ui/login", v.loginForm(ui.Requester{Node: "coord-1"}, who)), 303, "")
+func (v *pageClient) logInAs(who admin.PageRequest) *pageClient {
+	v.wantResponse(v.post("/ui/login", v.loginForm(ui.Requester{Node: "coord-1"}, who)), 303, "")
 	return v
 }
 
-// renderLoginForm returns a form with a new code that the node from has asked for.
-func (v *visit) loginForm(from ui.Requester, who admin.PageRequest) url.Values {
+// loginForm returns a login form with a new code, which the node in the argument from has requested.
+func (v *pageClient) loginForm(from ui.Requester, who admin.PageRequest) url.Values {
 	return url.Values{"code": {v.Page.IssueLoginCode(v.t.Context(), from, who)}}
 }
 
-func (v *visit) ask(method, path string, form url.Values) *httptest.ResponseRecorder {
+func (v *pageClient) sendRequest(method, path string, form url.Values) *httptest.ResponseRecorder {
 	r, w := httptest.NewRequest(method, v.base+path, strings.NewReader(form.Encode())), httptest.NewRecorder()
 	r.Header = v.header.Clone()
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	v.Handler.ServeHTTP(w, r)
 	for _, c := range w.Result().Cookies() {
-		if c.Value != "" { // it keeps a cookie after the logout, as a thief would
+		if c.Value != "" { // Retain the cookie after a logout, as an attacker would.
 			v.header.Set("Cookie", c.Name+"="+c.Value)
 		}
 	}
 	return w
 }
 
-func (v *visit) get(path string) *httptest.ResponseRecorder { return v.ask("GET", path, nil) }
-
-func (v *visit) post(path string, form url.Values) *httptest.ResponseRecorder {
-	return v.ask("POST", path, form)
+func (v *pageClient) get(path string) *httptest.ResponseRecorder {
+	return v.sendRequest("GET", path, nil)
 }
 
-func (v *visit) want(w *httptest.ResponseRecorder, status int, text string) {
+func (v *pageClient) post(path string, form url.Values) *httptest.ResponseRecorder {
+	return v.sendRequest("POST", path, form)
+}
+
+func (v *pageClient) wantResponse(w *httptest.ResponseRecorder, status int, text string) {
 	v.t.Helper()
 	if w.Code != status || !strings.Contains(w.Body.String(), text) {
 		v.t.Fatalf("want %d with %q, got %d:\n%s", status, text, w.Code, w.Body)
 	}
 }
 
-func (v *visit) pass(d time.Duration) { v.With(func() { v.Now = v.Now.Add(d) }) }
+func (v *pageClient) advanceClock(d time.Duration) { v.WithLock(func() { v.Now = v.Now.Add(d) }) }
 
 var (
 	formSecret = regexp.MustCompile(`name="form" value="(\w+)"`)
-	// Lists that other packages own: all rules, and the settings that nobody has changed.
+	// lists matches content that other packages define: the list of all rules, and the unchanged settings.
 	lists = regexp.MustCompile(`<details id="rules">.*|<tr>.*"Changed by"></td>.*`)
 )
 
-// A golden file has each line once, and none that the healthy cluster's has.
+// TestEveryPageInEveryState compares the pages with golden files. To stay short, a golden file omits repeated lines,
+// and the lines that also occur for the healthy cluster.
 func TestEveryPageInEveryState(t *testing.T) {
 	pages := func(t *testing.T, state string, seen map[string]bool) string {
-		v := root(t, state)
+		v := newOperatorClient(t, state)
 		var all strings.Builder
 		for _, path := range uitest.Pages {
 			w := v.get(path)
-			if w.Code != 200 && (state != "no-state" || w.Code != 404) || !strings.HasPrefix(w.Header().Get("Content-Security-Policy"), "default-src 'none';") {
+			isStatusWrong := w.Code != 200 && (state != "no-state" || w.Code != 404)
+			if isStatusWrong || !strings.HasPrefix(w.Header().Get("Content-Security-Policy"), "default-src 'none';") {
 				t.Errorf("%s: %d %v", path, w.Code, w.Header())
 			}
 			for _, bad := range []string{uitest.Secret, "<img src=x", " style=", "ZgotmplZ", "%!"} {
@@ -106,7 +110,8 @@ func TestEveryPageInEveryState(t *testing.T) {
 				}
 			}
 			all.WriteString("<!-- " + path + " -->\n")
-			for line := range strings.Lines(lists.ReplaceAllString(formSecret.ReplaceAllString(w.Body.String(), ""), "")) {
+			stable := lists.ReplaceAllString(formSecret.ReplaceAllString(w.Body.String(), ""), "")
+			for line := range strings.Lines(stable) {
 				if !seen[line] {
 					seen[line] = true
 					all.WriteString(line)
@@ -116,7 +121,7 @@ func TestEveryPageInEveryState(t *testing.T) {
 		return all.String()
 	}
 	for state := range uitest.States {
-		synctest.Test(t, func(t *testing.T) { // in virtual time no answer is late
+		synctest.Test(t, func(t *testing.T) { // In virtual time, no response is late.
 			seen, file := map[string]bool{}, "testdata/"+state+".html"
 			if state != "healthy" {
 				pages(t, "healthy", seen)
@@ -133,9 +138,9 @@ func TestEveryPageInEveryState(t *testing.T) {
 	}
 }
 
-func TestAnswers(t *testing.T) { synctest.Test(t, answers) }
+func TestPagesShowKeyFacts(t *testing.T) { synctest.Test(t, checkKeyFacts) }
 
-func answers(t *testing.T) {
+func checkKeyFacts(t *testing.T) {
 	for _, x := range [][3]string{
 		{"healthy", "/ui/group/1", "work1-1 would take over in about 2 s"},
 		{"healthy", "/ui/failovers", "no writes for 1840 ms"},
@@ -146,81 +151,87 @@ func answers(t *testing.T) {
 		{"cut-off", "/ui/", "was primary"},
 		{"no-leader", "/ui/group/1", "Actions are disabled"},
 	} {
-		v := root(t, x[0])
-		v.want(v.get(x[1]), 200, x[2])
+		v := newOperatorClient(t, x[0])
+		v.wantResponse(v.get(x[1]), 200, x[2])
 	}
-	v := root(t, "healthy")
+	v := newOperatorClient(t, "healthy")
 	v.Silent = append(v.Silent, "work1-3") // still in the synchronous set
-	v.want(v.get("/ui/group/1"), 200, "no node would take over")
+	v.wantResponse(v.get("/ui/group/1"), 200, "no node would take over")
 }
 
-func TestStrangersAreToldLittle(t *testing.T) { synctest.Test(t, strangersAreToldLittle) }
+func TestPublicPagesRevealNoDetails(t *testing.T) { synctest.Test(t, checkPublicPages) }
 
-func strangersAreToldLittle(t *testing.T) {
+func checkPublicPages(t *testing.T) {
 	for state := range uitest.States {
 		for _, closed := range []bool{false, true} {
-			v := stranger(t, state, api.Access{ReadsClosed: closed, Writes: true})
-			untold := `10\.0\.|anna|onerror|epoch|work_mem|pgbackrest|\b[CR]\d{3}\b|` + uitest.Secret
+			v := newAnonymousClient(t, state, api.Access{ReadsClosed: closed, Writes: true})
+			confidential := `10\.0\.|anna|onerror|epoch|work_mem|pgbackrest|\b[CR]\d{3}\b|` + uitest.Secret
 			if closed {
-				untold += `|coord-|work1|take`
+				confidential += `|coord-|work1|take`
 			}
 			for _, path := range append([]string{"/ui/login", "/ui/nothing"}, uitest.Pages...) {
-				if told := regexp.MustCompile(untold).FindString(v.get(path).Body.String()); told != "" {
-					t.Errorf("%s, closed %v: %s tells %q", state, closed, path, told)
+				if leaked := regexp.MustCompile(confidential).FindString(v.get(path).Body.String()); leaked != "" {
+					t.Errorf("%s, closed %v: %s reveals %q", state, closed, path, leaked)
 				}
 			}
 		}
 	}
-	v := stranger(t, "no-primary", api.Access{})
-	v.want(v.get("/ui/group/1"), 200, "Group 1 is not accepting writes")
-	v = stranger(t, "no-leader", api.Access{})
-	v.want(v.get("/ui/"), 200, "No Raft majority: ")
+	v := newAnonymousClient(t, "no-primary", api.Access{})
+	v.wantResponse(v.get("/ui/group/1"), 200, "Group 1 is not accepting writes")
+	v = newAnonymousClient(t, "no-leader", api.Access{})
+	v.wantResponse(v.get("/ui/"), 200, "No Raft majority: ")
 }
 
 func TestRunbooksRender(t *testing.T) {
-	v, code := stranger(t, "healthy", api.Access{}), regexp.MustCompile(`(?s)<pre>.*?</pre>|<code>.*?</code>`)
+	v, code := newAnonymousClient(t, "healthy", api.Access{}), regexp.MustCompile(`(?s)<pre>.*?</pre>|<code>.*?</code>`)
 	for _, name := range runbooks.Names() {
-		v.want(v.get("/ui/runbook"), 200, `href="/ui/runbook/`+name+`"`)
+		v.wantResponse(v.get("/ui/runbook"), 200, `href="/ui/runbook/`+name+`"`)
 		w := v.get("/ui/runbook/" + name)
-		v.want(w, 200, "<p>")
-		if left := regexp.MustCompile("(`|\\*\\*|]\\(|\\|---).{0,40}").FindString(code.ReplaceAllString(w.Body.String(), "")); left != "" {
+		v.wantResponse(w, 200, "<p>")
+		markdown := regexp.MustCompile("(`|\\*\\*|]\\(|\\|---).{0,40}")
+		if left := markdown.FindString(code.ReplaceAllString(w.Body.String(), "")); left != "" {
 			t.Errorf("%s has Markdown that the page does not render: %s", name, left)
 		}
 	}
-	v.want(v.get("/ui/runbook/none"), 404, "")
+	v.wantResponse(v.get("/ui/runbook/none"), 404, "")
 }
 
 func TestHealthChecksIgnoreAccept(t *testing.T) {
-	v := root(t, "healthy")
+	v := newOperatorClient(t, "healthy")
 	for _, primary := range []int{200, 503} {
-		for _, path := range []string{"/", "/ui/..", "/primary", "/replica", "/read-only", "/health", "/liveness", "/readiness"} {
+		for _, path := range []string{
+			"/", "/ui/..", "/primary", "/replica", "/read-only", "/health", "/liveness", "/readiness",
+		} {
 			v.header.Del("Accept")
 			plain := v.get(path)
 			for _, accept := range []string{"text/html,application/xhtml+xml", "application/json", "*/*"} {
 				v.header.Set("Accept", accept)
-				v.want(v.get(path), plain.Code, plain.Body.String())
+				v.wantResponse(v.get(path), plain.Code, plain.Body.String())
 			}
 		}
-		v.want(v.get("/"), primary, `"role"`)
+		v.wantResponse(v.get("/"), primary, `"role"`)
 		v.Elect("coord-3")
 	}
 }
 
-func TestTenTabsAskOnceASecond(t *testing.T) { synctest.Test(t, tenTabsAskOnceASecond) }
+func TestConcurrentPagesShareOneFetchPerSecond(t *testing.T) { synctest.Test(t, checkSharedFetches) }
 
-func tenTabsAskOnceASecond(t *testing.T) {
-	v := root(t, "healthy")
+func checkSharedFetches(t *testing.T) {
+	v := newOperatorClient(t, "healthy")
 	for second := 1; second <= 3; second++ {
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() { v.get("/ui/group/1") })
 		}
 		wg.Wait()
-		v.With(func() {
-			if d := cmp.Diff(map[string]int{"status coord-2": second, "status work1-1": second, "status work1-2": second, "status work1-3": second}, v.Calls); d != "" {
+		v.WithLock(func() {
+			want := map[string]int{
+				"status coord-2": second, "status work1-1": second, "status work1-2": second, "status work1-3": second,
+			}
+			if d := cmp.Diff(want, v.Calls); d != "" {
 				t.Error(d)
 			}
 		})
-		v.pass(time.Second)
+		v.advanceClock(time.Second)
 	}
 }

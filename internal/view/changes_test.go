@@ -14,9 +14,11 @@ import (
 
 func TestChanges(t *testing.T) {
 	c := uitest.New(t, "healthy", api.Access{})
-	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Failover, To: "coord-2", By: fsm.UserAuthor("anna")}})
+	failover := fsm.Operation{ID: "a", Kind: fsm.Failover, To: "coord-2", By: fsm.UserAuthor("anna")}
+	c.Apply(fsm.OperationPut{Operation: failover})
 	c.Elect("coord-2")
-	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "b", Kind: fsm.Switchover, By: fsm.UserAuthor("bob")}}, fsm.OperationDrop{ID: "b"})
+	switchover := fsm.Operation{ID: "b", Kind: fsm.Switchover, By: fsm.UserAuthor("bob")}
+	c.Apply(fsm.OperationPut{Operation: switchover}, fsm.OperationDrop{ID: "b"})
 	c.Apply(fsm.Expire{Epoch: c.State.Groups[0].Epoch})
 	var got []string
 	for _, x := range view.Changes(c.State) {
@@ -32,11 +34,16 @@ func TestChanges(t *testing.T) {
 
 func TestSwitchoverThatFailsHalfway(t *testing.T) {
 	c := uitest.New(t, "healthy", api.Access{})
-	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Switchover, To: "coord-2", By: fsm.UserAuthor("anna")}},
-		fsm.OperationMove{ID: "a", From: fsm.Check, To: fsm.Demote}, fsm.Release{Epoch: c.State.Groups[0].Epoch, Reason: fsm.Quote("it crashed")})
+	switchover := fsm.Operation{ID: "a", Kind: fsm.Switchover, To: "coord-2", By: fsm.UserAuthor("anna")}
+	c.Apply(
+		fsm.OperationPut{Operation: switchover},
+		fsm.OperationMove{ID: "a", From: fsm.Check, To: fsm.Demote},
+		fsm.Release{Epoch: c.State.Groups[0].Epoch, Reason: fsm.Quote("it crashed")},
+	)
 	c.Elect("coord-1")
 	all := view.ChangesOf(c.State, 0)
-	if got := all[len(all)-1]; got.Origin() != "unplanned" || got.Cause != "the switchover by anna was aborted: coord-1 lost the lease in phase demote: it crashed" {
+	const wantCause = "the switchover by anna was aborted: coord-1 lost the lease in phase demote: it crashed"
+	if got := all[len(all)-1]; got.Origin() != "unplanned" || got.Cause != wantCause {
 		t.Errorf("%+v", got)
 	}
 }
@@ -49,7 +56,8 @@ func TestOldestSwitchoverStaysPlanned(t *testing.T) {
 		{Kind: fsm.EventOperationBegun, Operation: fsm.Restart, By: fsm.UserAuthor("anna")}:            view.Unplanned,
 	} {
 		s.History[0] = nil
-		for _, e := range []fsm.Event{{Kind: fsm.EventReleased}, {Kind: fsm.EventGranted}, {Kind: fsm.EventOpened}, *last} {
+		events := []fsm.Event{{Kind: fsm.EventReleased}, {Kind: fsm.EventGranted}, {Kind: fsm.EventOpened}, *last}
+		for _, e := range events {
 			s.History[0] = append(s.History[0], fsm.HistoryEntry{Event: e})
 		}
 		if got := view.ChangesOf(s, 0)[0]; got.Kind != want || (got.Cause != "") != (want == view.Unplanned) {

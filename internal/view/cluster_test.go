@@ -17,6 +17,6 @@ func TestNotesDoNotAffectHealth(t *testing.T) {
 	st.State.Groups[1], st.State.Nodes[n.ID] = g, n
 	f := view.NewCluster(st)
 	if !f.Healthy || len(f.Notes) != 6 {
-		t.Errorf("troubles %q, notes %q", f.HealthProblems, f.Notes)
+		t.Errorf("problems %q, notes %q", f.HealthProblems, f.Notes)
 	}
 }

@@ -69,8 +69,8 @@ func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 }
 
 // FenceOf says how reliably the sentinel can fence (stop) a node's PostgreSQL when the lease expires. It returns "" if
-// fencing is reliable. It returns "weak" if the server is not a child process of the sentinel, and "none" in
-// maintenance mode, in which Matriarch does not stop the server at all.
+// fencing is reliable. It returns "weak" if the sentinel did not start the server itself, and "none" in maintenance
+// mode, in which Matriarch does not manage the server.
 func FenceOf(r fsm.Report) string {
 	switch {
 	case r.InMaintenance:

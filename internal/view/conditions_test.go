@@ -39,7 +39,7 @@ func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
 	return codes
 }
 
-func TestEveryConditionHasARow(t *testing.T) {
+func TestEveryConditionHasAMessage(t *testing.T) {
 	unlisted := []fsm.ConditionCode{fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached}
 	for _, code := range declaredCodes(t) {
 		for _, c := range []fsm.Condition{code.With("a", "b", "c", "d"), code.With()} {
@@ -49,7 +49,7 @@ func TestEveryConditionHasARow(t *testing.T) {
 				t.Errorf("%s has no valid sentence in conditionSentences: %q", code, text)
 			}
 			add := func(r *fsm.Report) { r.Conditions.Add(c) }
-			problems := view.NewCluster(edited(primary(add), standby(add))).Problems
+			problems := view.NewCluster(statusWith(editPrimary(add), editStandby(add))).Problems
 			isListed := slices.ContainsFunc(problems, func(p view.Problem) bool {
 				return strings.Contains(p.Text, text) && p.Next != c.String()
 			})
@@ -61,7 +61,7 @@ func TestEveryConditionHasARow(t *testing.T) {
 }
 
 func TestUnknownConditionIsAWarning(t *testing.T) {
-	st := edited(primary(func(r *fsm.Report) { r.Conditions = fsm.Conditions{{Code: "{{newer}}"}, {}} }))
+	st := statusWith(editPrimary(func(r *fsm.Report) { r.Conditions = fsm.Conditions{{Code: "{{newer}}"}, {}} }))
 	if c := view.NewCluster(st); !c.Healthy || !strings.Contains(strings.Join(c.Notes, ""), "condition {{newer}},") {
 		t.Errorf("healthy %t, notes %q", c.Healthy, c.Notes)
 	}
@@ -90,12 +90,14 @@ func TestReadOnly(t *testing.T) {
 		{fsm.ReadOnlyByDatabase.With(`o'l"d`), "bad-setting", `"o'\''l""d"`, false},
 	} {
 		set := func(r *fsm.Report) { r.Conditions.Add(c.source) }
-		if got := problemOf(edited(primary(set)), c.code); !strings.Contains(got.Next, c.fix) {
+		if got := problemOf(statusWith(editPrimary(set)), c.code); !strings.Contains(got.Next, c.fix) {
 			t.Errorf("%s: %+v", c.source, got)
 		}
-		st := edited(standby(set))
-		_, switchover := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.SinceKeepalive, wording.Describe)
-		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.SinceKeepalive, wording.Describe)
+		st := statusWith(editStandby(set))
+		_, switchover := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[1], viewtest.Work1,
+			st.SinceKeepalive, wording.Describe)
+		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.SinceKeepalive,
+			wording.Describe)
 		if (switchover != nil) != c.refused || failover != nil || !view.NewCluster(st).Healthy {
 			t.Errorf("%s on a standby: switchover %v, failover %v", c.source, switchover, failover)
 		}
@@ -105,7 +107,7 @@ func TestReadOnly(t *testing.T) {
 func TestRulesExplainAFault(t *testing.T) {
 	fault := fsm.FaultWALHangs.With()
 	add := func(r *fsm.Report) { r.Conditions.Add(fault) }
-	st := edited(primary(add), standby(add))
+	st := statusWith(editPrimary(add), editStandby(add))
 	g, want := st.State.Groups[1], " is unhealthy: "+wording.Describe(fault)
 	plan := decide.Cluster(decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive})
 	for _, text := range []string{wording.Describe(plan.Reason), view.DescribeTakeover(st, g)} {
@@ -123,7 +125,8 @@ func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 		"by ALTER DATABASE d); ":                                fsm.RoleLibraryMissing.With("x", "", "d"),
 		"by ALTER ROLE r DATABASE d); ":                         fsm.RoleLibraryMissing.With("x", "r", "d"),
 		"the required watchdog has failed: the sentinel has":    fsm.CannotPromote.With("", true, true),
-		"automatic, armed: the watchdog cannot be disarmed":     fsm.WatchdogEnabled.With("automatic", "armed", "", true),
+		"automatic, armed: the watchdog cannot be disarmed": fsm.WatchdogEnabled.With(
+			"automatic", "armed", "", true),
 	} {
 		if got := wording.Describe(c); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)

@@ -57,7 +57,9 @@ func TestEventText(t *testing.T) {
 	s, node, at := viewtest.Healthy().State, viewtest.Work1, time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC)
 	quorum := fsm.Replication{Mode: fsm.Quorum, SyncCount: 1}
 	ended := func(cause fsm.Cause) fsm.Event {
-		end := fsm.Ending{Outcome: fsm.Failed, Cause: cause, Primary: "db1", InPhase: fsm.Check, Reason: fsm.Quote("why")}
+		end := fsm.Ending{
+			Outcome: fsm.Failed, Cause: cause, Primary: "db1", InPhase: fsm.Check, Reason: fsm.Quote("why"),
+		}
 		return fsm.Event{Kind: fsm.EventOperationEnded, Ending: end}
 	}
 	for want, e := range map[string]fsm.Event{
@@ -67,26 +69,39 @@ func TestEventText(t *testing.T) {
 			After: fsm.Replication{Mode: fsm.On, SyncCount: 2, Strict: true, SyncLag: 9},
 		},
 		"replication is off; it was quorum, synchronous_node_count 1, requested by ann": {
-			Kind: fsm.EventReplication, Before: quorum, After: fsm.Replication{Mode: fsm.Off}, By: fsm.UserAuthor("ann"),
+			Kind: fsm.EventReplication, Before: quorum, After: fsm.Replication{Mode: fsm.Off},
+			By: fsm.UserAuthor("ann"),
 		},
 		"automatic failover was turned off, requested by ann": {Kind: fsm.EventFailoverOff, By: fsm.UserAuthor("ann")},
 		"automatic failover was turned on, requested by eve":  {Kind: fsm.EventFailoverOn, By: fsm.UserAuthor("eve")},
 		"removal of an unknown node":                          {Kind: fsm.EventRequest, Audit: fsm.AuditNodeRemoval},
-		"removal of a {node} in a value, requested by ann":    {Kind: fsm.EventRequest, Audit: fsm.AuditNodeRemoval, Subject: "a {node} in a value", By: fsm.UserAuthor("ann")},
-		"failover to work1-1 requested by ann, who accepted data loss": {
-			Kind: fsm.EventOperationBegun, Operation: fsm.Failover, Node: node, By: fsm.UserAuthor("ann"), Cause: fsm.CauseLossAccepted,
+		"removal of a {node} in a value, requested by ann": {
+			Kind: fsm.EventRequest, Audit: fsm.AuditNodeRemoval, Subject: "a {node} in a value",
+			By: fsm.UserAuthor("ann"),
 		},
-		"restart requested by ann":                        {Kind: fsm.EventOperationBegun, Operation: fsm.Restart, Node: node, By: fsm.UserAuthor("ann")},
+		"failover to work1-1 requested by ann, who accepted data loss": {
+			Kind: fsm.EventOperationBegun, Operation: fsm.Failover, Node: node, By: fsm.UserAuthor("ann"),
+			Cause: fsm.CauseLossAccepted,
+		},
+		"restart requested by ann": {
+			Kind: fsm.EventOperationBegun, Operation: fsm.Restart, Node: node, By: fsm.UserAuthor("ann"),
+		},
 		"aborted: db1 became primary instead":             ended(fsm.CauseOtherPrimary),
 		"aborted: db1 lost the lease in phase check: why": ended(fsm.CauseLeaseReleased),
 		"aborted: the lease was revoked: why":             ended(fsm.CauseLeaseRevoked),
 		"user ben has the role viewer until 2026-03-02T02:00:00Z": {
 			Kind: fsm.EventUserSet, Subject: "ben", Role: fsm.Viewer, Time: at,
 		},
-		"slot x (physical) is permanent":      {Kind: fsm.EventSlotAdded, Slot: &fsm.Slot{Name: "x", Type: fsm.Physical}},
-		"backup done, requested by ann":       {Kind: fsm.EventBackupEnded, By: fsm.UserAuthor("ann"), Ending: fsm.EndingOf(fsm.Reason{})},
-		"backup failed: why":                  {Kind: fsm.EventBackupEnded, Ending: fsm.EndingOf(fsm.Quote("why"))},
-		"restored to 2026-03-02 02:00:00 UTC": {Kind: fsm.EventRestoreEnded, Time: at, Ending: fsm.EndingOf(fsm.Reason{})},
+		"slot x (physical) is permanent": {
+			Kind: fsm.EventSlotAdded, Slot: &fsm.Slot{Name: "x", Type: fsm.Physical},
+		},
+		"backup done, requested by ann": {
+			Kind: fsm.EventBackupEnded, By: fsm.UserAuthor("ann"), Ending: fsm.EndingOf(fsm.Reason{}),
+		},
+		"backup failed: why": {Kind: fsm.EventBackupEnded, Ending: fsm.EndingOf(fsm.Quote("why"))},
+		"restored to 2026-03-02 02:00:00 UTC": {
+			Kind: fsm.EventRestoreEnded, Time: at, Ending: fsm.EndingOf(fsm.Reason{}),
+		},
 		"why: the restore was aborted, and the data is unchanged": {
 			Kind: fsm.EventRestoreEnded, Ending: fsm.EndingOf(fsm.Quote("why")), Cause: fsm.CauseDataUnchanged,
 		},

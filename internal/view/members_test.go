@@ -18,7 +18,8 @@ func TestMembersInOrder(t *testing.T) {
 		got = append(got, m.Name+" "+m.Role+" "+string(m.State))
 	}
 	want := []string{
-		"coord-1 Primary running", "coord-2 Quorum Standby streaming", "coord-3 Standby streaming", "work1-2 Primary running", "work1-1 Quorum Standby streaming",
+		"coord-1 Primary running", "coord-2 Quorum Standby streaming", "coord-3 Standby streaming",
+		"work1-2 Primary running", "work1-1 Quorum Standby streaming",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
@@ -40,7 +41,7 @@ func TestLag(t *testing.T) {
 	}
 }
 
-// TestWithoutLeader: what a node heard last says nothing of now, but of itself it knows.
+// TestWithoutLeader checks that a node without a Raft leader shows its own state, and every other node's as unknown.
 func TestWithoutLeader(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord2)
 	st.Raft.Leader, st.Raft.Leads, st.Raft.LastContact = "", false, 93*time.Second
@@ -61,8 +62,9 @@ func TestWithoutLeader(t *testing.T) {
 	}
 }
 
-// TestFollowerKnowsTheDead: whoever asks a node that does not lead is not told that a dead member runs.
-func TestFollowerKnowsTheDead(t *testing.T) {
+// TestFollowerShowsDeadMemberAsSilent checks that a Raft follower's status shows a dead member as silent, and not as
+// running.
+func TestFollowerShowsDeadMemberAsSilent(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord2)
 	st.SilentMembers = map[fsm.NodeID]time.Duration{viewtest.Coord1: 42 * time.Second}
 	for _, m := range view.Members(st) {

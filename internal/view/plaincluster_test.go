@@ -12,7 +12,7 @@ import (
 )
 
 func TestProblemsWithoutCitusDoNotMentionGroups(t *testing.T) {
-	for _, c := range wordings {
+	for _, c := range problemCases {
 		if c.code == "retired" { // Only a Citus worker can be retired.
 			continue
 		}
@@ -36,13 +36,13 @@ func TestGroupWithoutDataIsAdvisedToRestore(t *testing.T) {
 	responding := func(st *view.Status) {
 		st.SinceKeepalive[viewtest.Work1], st.SinceKeepalive[viewtest.Work2] = time.Second, time.Second
 	}
-	st := edited(from(viewtest.NoPrimary), responding, primary(noData), standby(noWAL))
+	st := statusWith(startFrom(viewtest.NoPrimary), responding, editPrimary(noData), editStandby(noWAL))
 	for _, code := range []string{"no-primary", "not-streaming"} {
 		if p := problemOf(st, code); p.Step.Command != "matriarch restore --help" {
 			t.Errorf("%s: %+v", code, p)
 		}
 	}
-	silent(viewtest.Work2)(&st)
+	silenceNode(viewtest.Work2)(&st)
 	if p := problemOf(st, "no-primary"); strings.Contains(p.Next, "restore") {
 		t.Errorf("a restore is advised although a silent member may have the data: %+v", p)
 	}
@@ -57,14 +57,14 @@ func TestReasonsForNotStreaming(t *testing.T) {
 			r.State, r.Conditions = fsm.StateRunning, fsm.Conditions{fsm.ReplayPaused.With()}
 		},
 	} {
-		if got := problemOf(edited(standby(change)), "not-streaming").Text; !strings.Contains(got, want) {
+		if got := problemOf(statusWith(editStandby(change)), "not-streaming").Text; !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }
 
 func TestNoFailoverForecastDuringAFailover(t *testing.T) {
-	st := edited(group1(func(g *fsm.Group) {
+	st := statusWith(editGroup1(func(g *fsm.Group) {
 		g.Sync.Confirmed, g.Sync.Sets = fsm.Epoch{}, []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Work2)}
 	}))
 	if p := problemOf(st, "slow-failover"); p.Text != "" {
@@ -85,8 +85,10 @@ func TestCleanShutdownIsNotAnUnplannedFailover(t *testing.T) {
 	} {
 		st := viewtest.Healthy()
 		released := fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work1, Reason: c.reason}
-		viewtest.Happened(&st, 1, time.Minute, released)
-		viewtest.Happened(&st, 1, time.Second, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2, Cause: c.cause})
+		viewtest.AppendEvent(&st, 1, time.Minute, released)
+		viewtest.AppendEvent(&st, 1, time.Second, fsm.Event{
+			Kind: fsm.EventOpened, Node: viewtest.Work2, Cause: c.cause,
+		})
 		changes := view.ChangesOf(st.State, 1)
 		isListed := problemOf(st, "primary-changed").Text != ""
 		if got := changes[len(changes)-1].Kind; got != c.want || isListed != (c.want == view.Unplanned) {

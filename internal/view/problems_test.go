@@ -20,16 +20,18 @@ import (
 
 type edit = func(*view.Status)
 
-func group1(f func(*fsm.Group)) edit { return func(st *view.Status) { viewtest.ChangeGroup(st, 1, f) } }
+func editGroup1(f func(*fsm.Group)) edit {
+	return func(st *view.Status) { viewtest.ChangeGroup(st, 1, f) }
+}
 
-func report(id fsm.NodeID, f func(*fsm.Report)) edit {
+func editReport(id fsm.NodeID, f func(*fsm.Report)) edit {
 	return func(st *view.Status) { viewtest.ChangeNode(st, id, func(n *fsm.Node) { f(&n.Report) }) }
 }
 
-func standby(f func(*fsm.Report)) edit { return report(viewtest.Work1, f) }
-func primary(f func(*fsm.Report)) edit { return report(viewtest.Work2, f) }
-func from(f func() view.Status) edit   { return func(st *view.Status) { *st = f() } }
-func silent(id fsm.NodeID) edit {
+func editStandby(f func(*fsm.Report)) edit { return editReport(viewtest.Work1, f) }
+func editPrimary(f func(*fsm.Report)) edit { return editReport(viewtest.Work2, f) }
+func startFrom(f func() view.Status) edit  { return func(st *view.Status) { *st = f() } }
+func silenceNode(id fsm.NodeID) edit {
 	return func(st *view.Status) { st.SinceKeepalive[id] = 4 * time.Second }
 }
 func ago(d time.Duration) time.Time { return viewtest.Now.Add(-d) }
@@ -43,25 +45,29 @@ func backedUp(age time.Duration) edit {
 	}
 }
 
-func gap(g *fsm.Group) { g.Backups.Gaps = []fsm.WALGap{{First: "07", Segments: 1, End: 8}} }
+func addArchiveGap(g *fsm.Group) { g.Backups.Gaps = []fsm.WALGap{{First: "07", Segments: 1, End: 8}} }
 
-func pointFails(st *view.Status) { st.RestorePointError = "timeout" }
+func failRestorePoint(st *view.Status) { st.RestorePointError = "timeout" }
 
-func lastPoint(age time.Duration) edit {
+func lastRestorePoint(age time.Duration) edit {
 	return func(st *view.Status) {
 		st.State.ScheduledPoints = []fsm.RestorePointRun{{From: ago(time.Hour), To: ago(age), Every: time.Minute}}
 	}
 }
 
-func changedPrimary(times int, asked bool) edit {
+func changedPrimary(times int, isRequested bool) edit {
 	return func(st *view.Status) {
 		for i := range times {
 			age := time.Duration(times-i) * time.Minute
-			if asked {
-				viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Switchover, By: fsm.UserAuthor("anna")})
+			if isRequested {
+				viewtest.AppendEvent(st, 1, age, fsm.Event{
+					Kind: fsm.EventOperationBegun, Operation: fsm.Switchover, By: fsm.UserAuthor("anna"),
+				})
 			}
-			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work1, Reason: fsm.Quote("released")})
-			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2})
+			viewtest.AppendEvent(st, 1, age, fsm.Event{
+				Kind: fsm.EventReleased, Node: viewtest.Work1, Reason: fsm.Quote("released"),
+			})
+			viewtest.AppendEvent(st, 1, age, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2})
 		}
 	}
 }
@@ -78,7 +84,7 @@ func arbiterLeads(st *view.Status) {
 	viewtest.ChangeNode(st, viewtest.Coord1, func(n *fsm.Node) { n.Group, n.Postgres = fsm.NoGroup, "" })
 }
 
-func edited(edits ...edit) view.Status {
+func statusWith(edits ...edit) view.Status {
 	st := viewtest.Healthy()
 	for _, e := range edits {
 		e(&st)
@@ -86,104 +92,264 @@ func edited(edits ...edit) view.Status {
 	return st
 }
 
-// wordings has every code at least once. An age of 0 means that the state does not tell since when.
-var wordings = []struct {
+// problemCases has at least one case for every problem code. An age of 0 means that the problem's start time is
+// unknown.
+var problemCases = []struct {
 	code, text string
 	age        time.Duration
 	st         view.Status
 }{
-	{"no-leader", "coord-2 cannot reach a Raft leader: a majority of the voters (coord-1, coord-2, work1-2) must be up and connected", 4 * time.Second, viewtest.NoLeader()},
+	{
+		"no-leader",
+		"coord-2 cannot reach a Raft leader: a majority of the voters (coord-1, coord-2, work1-2) must be up " +
+			"and connected",
+		4 * time.Second, viewtest.NoLeader(),
+	},
 	{
 		"no-leader", "coord-1 does not vote, because its Raft log is missing", 0,
-		edited(from(viewtest.NoLeader), func(st *view.Status) { st.LogLoss = map[string]string{"coord-1": "missing"} }),
+		statusWith(startFrom(viewtest.NoLeader), func(st *view.Status) {
+			st.LogLoss = map[string]string{"coord-1": "missing"}
+		}),
 	},
 	{
 		"superseded", "coord-1 belongs to a cluster that 'matriarch recover' has replaced by incarnation 2", 0,
-		edited(func(st *view.Status) { st.Superseded = &fsm.Superseded{Incarnation: 2, Node: "n", Address: "n:7400"} }),
+		statusWith(func(st *view.Status) {
+			st.Superseded = &fsm.Superseded{Incarnation: 2, Node: "n", Address: "n:7400"}
+		}),
 	},
 	{
 		"zone-loss", "the loss of zone b would leave group 1 without a primary: " +
 			"no member in another zone may be promoted", 0,
-		edited(inZone("a", viewtest.Coord1), inZone("c", viewtest.Coord2), inZone("b", viewtest.Work1, viewtest.Work2)),
+		statusWith(inZone("a", viewtest.Coord1), inZone("c", viewtest.Coord2),
+			inZone("b", viewtest.Work1, viewtest.Work2)),
 	},
-	{"two-primaries", "work1-1 was promoted manually, in addition to the primary of group 1", 0, edited(from(viewtest.Maintenance), standby(func(r *fsm.Report) { r.Role = "primary" }))},
-	{"not-initialised", "group 1 is not initialised", 0, edited(group1(func(g *fsm.Group) { g.SystemID = "" }))},
+	{
+		"two-primaries",
+		"work1-1 was promoted manually, in addition to the primary of group 1", 0,
+		statusWith(startFrom(viewtest.Maintenance), editStandby(func(r *fsm.Report) { r.Role = "primary" })),
+	},
+	{
+		"not-initialised",
+		"group 1 is not initialised", 0, statusWith(editGroup1(func(g *fsm.Group) { g.SystemID = "" })),
+	},
 	{"no-primary", "group 1 has no primary", 12 * time.Second, viewtest.NoPrimary()},
-	{"no-primary", "group 1 has no primary", 0, edited(group1(func(g *fsm.Group) { g.Lease.Revoked = true }))},
-	{"no-primary", "group 1 has no primary", 7 * time.Second, edited(from(viewtest.NoPrimary), func(st *view.Status) { // a promotion has failed since
-		st.SinceKeepalive[viewtest.Work2] = time.Second
-		viewtest.Happened(st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work2})
-		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2})
-	})},
-	{"primary-silent", "primary work1-2 of group 1 is not responding", 4 * time.Second, edited(silent(viewtest.Work2))},
-	{"primary-stopped", "PostgreSQL is stopped on work1-2, the primary of group 1", 0, edited(from(viewtest.Maintenance), primary(func(r *fsm.Report) { r.State = "stopped" }))},
-	{"commits-wait", "group 1 is in strict mode and waiting for a standby: commits on work1-2 need any 1 of (work1-1)", 0, edited(silent(viewtest.Work1), group1(func(g *fsm.Group) { g.Strict = true }))},
-	{"commits-wait", "group 1 is in strict mode and waiting for a standby: work1-2 accepts clients once 2 standbys have acknowledged its first commit", 0, edited(group1(func(g *fsm.Group) {
-		g.Strict, g.SyncCount, g.Sync.Sets[0].K, g.Sync.Confirmed = true, 2, 2, fsm.Epoch{}
-	}))},
-	{"primary-opening", "group 1: writes are unavailable while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
-	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Shutdown = &fsm.CleanShutdown{} }))},
-	{"primary-unhealthy", "work1-2 is unhealthy: PostgreSQL refuses connections; see its log for the reason; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }), func(st *view.Status) {
-		st.LeaderDecisions[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "work1-2 is unhealthy: PostgreSQL refuses connections; see its log for the reason; it stays primary: why"}
-		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
-		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
-	})},
-	{"read-only", "work1-2: clients cannot write: default_transaction_read_only is on (set in /data/postgresql.auto.conf line 3)", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) }))},
-	{"stale-state", "the Raft leader coord-1 did not respond, and coord-2 may not know of every problem", 0, viewtest.Status(viewtest.Coord2)},
-	{"arbiter-leads", "the arbiter coord-1 is the Raft leader and cannot elect primaries", 0, edited(arbiterLeads)},
-	{"unfenced", "former primary work1-1 is not responding, and may still accept writes that will be lost", 4 * time.Second, edited(silent(viewtest.Work1), standby(func(r *fsm.Report) { r.Role, r.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}} }))},
-	{"sync-unknown", "group 1: the synchronous standbys are unknown after 'matriarch recover'", 0, edited(group1(func(g *fsm.Group) { g.Sync.Unknown = true }))},
-	{"degraded", "group 1: commits are not replicated: work1-2 has no synchronous standby", 10 * time.Second, viewtest.Degraded()},
-	{"degraded", "group 0: commits wait for 1 standby instead of 2", 0, edited(func(st *view.Status) {
+	{"no-primary", "group 1 has no primary", 0, statusWith(editGroup1(func(g *fsm.Group) { g.Lease.Revoked = true }))},
+	{
+		"no-primary", "group 1 has no primary", 7 * time.Second,
+		statusWith(startFrom(viewtest.NoPrimary), func(st *view.Status) {
+			// A promotion has failed since the primary was lost.
+			st.SinceKeepalive[viewtest.Work2] = time.Second
+			viewtest.AppendEvent(st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work2})
+			viewtest.AppendEvent(st, 1, time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2})
+		}),
+	},
+	{
+		"primary-silent",
+		"primary work1-2 of group 1 is not responding", 4 * time.Second, statusWith(silenceNode(viewtest.Work2)),
+	},
+	{
+		"primary-stopped",
+		"PostgreSQL is stopped on work1-2, the primary of group 1", 0,
+		statusWith(startFrom(viewtest.Maintenance), editPrimary(func(r *fsm.Report) { r.State = "stopped" })),
+	},
+	{
+		"commits-wait",
+		"group 1 is in strict mode and waiting for a standby: commits on work1-2 need any 1 of (work1-1)", 0,
+		statusWith(silenceNode(viewtest.Work1), editGroup1(func(g *fsm.Group) { g.Strict = true })),
+	},
+	{
+		"commits-wait",
+		"group 1 is in strict mode and waiting for a standby: work1-2 accepts clients once 2 standbys have " +
+			"acknowledged its first commit",
+		0,
+		statusWith(editGroup1(func(g *fsm.Group) {
+			g.Strict, g.SyncCount, g.Sync.Sets[0].K, g.Sync.Confirmed = true, 2, 2, fsm.Epoch{}
+		})),
+	},
+	{
+		"primary-opening",
+		"group 1: writes are unavailable while work1-2 becomes primary", 0,
+		statusWith(editGroup1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} })),
+	},
+	{
+		"primary-opening",
+		"group 1: commits on work1-2 wait for its first standby", 0,
+		statusWith(editGroup1(func(g *fsm.Group) { g.Shutdown = &fsm.CleanShutdown{} })),
+	},
+	{
+		"primary-unhealthy",
+		"work1-2 is unhealthy: PostgreSQL refuses connections; see its log for the reason; it stays primary: why",
+		time.Minute,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }),
+			func(st *view.Status) {
+				st.LeaderDecisions[1] = leader.Decision{
+					Rule: "C138", Class: decide.ClassUnhealthyStays,
+					Reason: "work1-2 is unhealthy: PostgreSQL refuses connections; see its log for the " +
+						"reason; it stays primary: why",
+				}
+				viewtest.AppendEvent(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
+				viewtest.AppendEvent(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
+			}),
+	},
+	{
+		"read-only",
+		"work1-2: clients cannot write: default_transaction_read_only is on (set in /data/postgresql.auto.conf line 3)",
+		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) })),
+	},
+	{
+		"stale-state",
+		"the Raft leader coord-1 did not respond, and coord-2 may not know of every problem", 0,
+		viewtest.Status(viewtest.Coord2),
+	},
+	{"arbiter-leads", "the arbiter coord-1 is the Raft leader and cannot elect primaries", 0, statusWith(arbiterLeads)},
+	{
+		"unfenced",
+		"former primary work1-1 is not responding, and may still accept writes that will be lost", 4 * time.Second,
+		statusWith(silenceNode(viewtest.Work1), editStandby(func(r *fsm.Report) {
+			r.Role, r.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}}
+		})),
+	},
+	{
+		"sync-unknown",
+		"group 1: the synchronous standbys are unknown after 'matriarch recover'", 0,
+		statusWith(editGroup1(func(g *fsm.Group) { g.Sync.Unknown = true })),
+	},
+	{
+		"degraded",
+		"group 1: commits are not replicated: work1-2 has no synchronous standby", 10 * time.Second,
+		viewtest.Degraded(),
+	},
+	{"degraded", "group 0: commits wait for 1 standby instead of 2", 0, statusWith(func(st *view.Status) {
 		viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoSync = false })
 		viewtest.ChangeGroup(st, 0, func(g *fsm.Group) { g.SyncCount = 2 })
 	})},
 	{"node-silent", "node work1-1 is not responding", 12 * time.Second, viewtest.Degraded()},
-	{"node-silent", "node work1-1 is not responding", 0, edited(func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work1) })},
-	{"node-unhealthy", "work1-1 is unhealthy: PostgreSQL refuses connections; see its log for the reason", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }))},
-	{"not-streaming", "node work1-1 is not streaming: stopped: no pg_cron", 0, edited(standby(func(r *fsm.Report) {
-		r.State, r.Conditions = "stopped", fsm.Conditions{fsm.ActionFailed.With("no pg_cron")}
-	}))},
-	{"citus-metadata", "Citus metadata has not been checked yet", 0, edited(func(st *view.Status) { st.Metadata = nil })},
-	{"citus-metadata", "Citus metadata is not in sync", 0, edited(func(st *view.Status) { st.Metadata.Synced = false })},
-	{"citus-metadata", "Citus metadata is not in sync: a; b", 0, edited(func(st *view.Status) {
-		st.Metadata = &leader.MetadataReport{Differences: []plan.Finding{{Code: "a"}}, Waits: []plan.Finding{{Code: "b"}}}
+	{
+		"node-silent",
+		"node work1-1 is not responding", 0,
+		statusWith(func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work1) }),
+	},
+	{
+		"node-unhealthy",
+		"work1-1 is unhealthy: PostgreSQL refuses connections; see its log for the reason", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) })),
+	},
+	{
+		"not-streaming", "node work1-1 is not streaming: stopped: no pg_cron", 0,
+		statusWith(editStandby(func(r *fsm.Report) {
+			r.State, r.Conditions = "stopped", fsm.Conditions{fsm.ActionFailed.With("no pg_cron")}
+		})),
+	},
+	{
+		"citus-metadata",
+		"Citus metadata has not been checked yet", 0, statusWith(func(st *view.Status) { st.Metadata = nil }),
+	},
+	{
+		"citus-metadata",
+		"Citus metadata is not in sync", 0, statusWith(func(st *view.Status) { st.Metadata.Synced = false }),
+	},
+	{"citus-metadata", "Citus metadata is not in sync: a; b", 0, statusWith(func(st *view.Status) {
+		st.Metadata = &leader.MetadataReport{
+			Differences: []plan.Finding{{Code: "a"}}, Waits: []plan.Finding{{Code: "b"}},
+		}
 	})},
-	{"archive-failing", "work1-2 cannot archive WAL: no space", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ArchiveFailing.With("no space")) }))},
-	{"archive-gap", "group 1: WAL segment 07 is missing from the archive: recovery cannot continue past this gap", 0, edited(backedUp(time.Hour), group1(gap))},
-	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: only older backups are affected, and a newer backup is usable", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Catalog[0].Start = 8 }))},
-	{"foreign-timeline", "group 1: a server outside this cluster has written timeline 9 to the WAL archive", 0, edited(group1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} }))},
+	{
+		"archive-failing",
+		"work1-2 cannot archive WAL: no space", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.ArchiveFailing.With("no space")) })),
+	},
+	{
+		"archive-gap",
+		"group 1: WAL segment 07 is missing from the archive: recovery cannot continue past this gap", 0,
+		statusWith(backedUp(time.Hour), editGroup1(addArchiveGap)),
+	},
+	{
+		"old-archive-gap",
+		"group 1: WAL segment 07 is missing from the archive: only older backups are affected, and a newer " +
+			"backup is usable",
+		0,
+		statusWith(backedUp(time.Hour), editGroup1(addArchiveGap),
+			editGroup1(func(g *fsm.Group) { g.Backups.Catalog[0].Start = 8 })),
+	},
+	{
+		"foreign-timeline",
+		"group 1: a server outside this cluster has written timeline 9 to the WAL archive", 0,
+		statusWith(editGroup1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} })),
+	},
 	{
 		"slot-unsafe",
 		"slot cdc of group 1 is unsafe: its consumer has skipped changes if it had read beyond 0/10 " +
 			"before the primary changed", 0,
-		edited(group1(func(g *fsm.Group) {
+		statusWith(editGroup1(func(g *fsm.Group) {
 			g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Created: true, Unsafe: &fsm.SlotFork{LSN: 16}}}
 		})),
 	},
-	{"lease-late", "primary coord-1 is late in renewing its lease: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
+	{
+		"lease-late",
+		"primary coord-1 is late in renewing its lease: 2.0 of 5 s are left", 0,
+		statusWith(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second }),
+	},
 	{
 		"sync-overridden",
 		"group 1: synchronous_standby_names on work1-2 was changed outside Matriarch, " +
 			"so its standbys may be missing commits",
-		0, edited(group1(func(g *fsm.Group) { g.Sync.Overridden = true })),
+		0, statusWith(editGroup1(func(g *fsm.Group) { g.Sync.Overridden = true })),
 	},
-	{"sync-changing", "group 1: the synchronous standbys are changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Sets = fsm.On, append([]fsm.SyncSet{{}}, g.Sync.Sets...) }))},
-	{"not-synchronous", "standby work1-1 is streaming but is not synchronous yet", 0, edited(group1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} }))},
-	{"slow-raft", "a Raft commit took 2.0 s within the last minute", 0, edited(func(st *view.Status) { st.Raft.SlowestTick = 2 * time.Second })},
-	{"primary-flaps", "group 1 lost its primary 5 times in the last hour", 5 * time.Minute, edited(changedPrimary(5, false))},
-	{"maintenance-overdue", "group 1 is in maintenance mode (started by anna), which should have ended 5 min ago", 5 * time.Minute, edited(from(viewtest.Maintenance), group1(func(g *fsm.Group) { g.Maintenance.Until = ago(5 * time.Minute) }))},
-	{"maintenance", "group 1 is in maintenance mode (started by anna), planned for another 60 min", 20 * time.Minute, viewtest.Maintenance()},
+	{
+		"sync-changing",
+		"group 1: the synchronous standbys are changing from no standby to the first 1 of (work1-1)", 0,
+		statusWith(editGroup1(func(g *fsm.Group) {
+			g.Mode, g.Sync.Sets = fsm.On, append([]fsm.SyncSet{{}}, g.Sync.Sets...)
+		})),
+	},
+	{
+		"not-synchronous",
+		"standby work1-1 is streaming but is not synchronous yet", 0,
+		statusWith(editGroup1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })),
+	},
+	{
+		"slow-raft",
+		"a Raft commit took 2.0 s within the last minute", 0,
+		statusWith(func(st *view.Status) { st.Raft.SlowestTick = 2 * time.Second }),
+	},
+	{
+		"primary-flaps",
+		"group 1 lost its primary 5 times in the last hour", 5 * time.Minute, statusWith(changedPrimary(5, false)),
+	},
+	{
+		"maintenance-overdue",
+		"group 1 is in maintenance mode (started by anna), which should have ended 5 min ago", 5 * time.Minute,
+		statusWith(startFrom(viewtest.Maintenance),
+			editGroup1(func(g *fsm.Group) { g.Maintenance.Until = ago(5 * time.Minute) })),
+	},
+	{
+		"maintenance",
+		"group 1 is in maintenance mode (started by anna), planned for another 60 min", 20 * time.Minute,
+		viewtest.Maintenance(),
+	},
 	{"paused", "group 1: automatic_failover is off", 20 * time.Minute, viewtest.Paused()},
-	{"restoring", "group 1: a restore to 2026-03-01 11:00:00 UTC is in progress, requested by anna", time.Minute, edited(group1(func(g *fsm.Group) {
-		g.Restore = &fsm.Restore{By: fsm.UserAuthor("anna"), To: ago(time.Hour), At: ago(time.Minute)}
-	}))},
-	{"primary-changed", "group 1 has recovered from the loss of its primary", time.Minute, edited(changedPrimary(4, false))},
-	{"no-backup", "group 0: the newest backup is 40 h old", 4 * time.Hour, edited(backedUp(40 * time.Hour))},
-	{"no-backup", "group 1 has no backup that can be restored", 0, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Archived.Gap = 1 }))},
-	{"backup-failed", "group 1: the last backup failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-		g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Quote("why")), Ended: ago(time.Minute)}
-	}))},
+	{
+		"restoring", "group 1: a restore to 2026-03-01 11:00:00 UTC is in progress, requested by anna", time.Minute,
+		statusWith(editGroup1(func(g *fsm.Group) {
+			g.Restore = &fsm.Restore{By: fsm.UserAuthor("anna"), To: ago(time.Hour), At: ago(time.Minute)}
+		})),
+	},
+	{
+		"primary-changed",
+		"group 1 has recovered from the loss of its primary", time.Minute, statusWith(changedPrimary(4, false)),
+	},
+	{"no-backup", "group 0: the newest backup is 40 h old", 4 * time.Hour, statusWith(backedUp(40 * time.Hour))},
+	{
+		"no-backup",
+		"group 1 has no backup that can be restored", 0,
+		statusWith(backedUp(time.Hour), editGroup1(func(g *fsm.Group) { g.Archived.Gap = 1 })),
+	},
+	{
+		"backup-failed", "group 1: the last backup failed: why", time.Minute,
+		statusWith(backedUp(time.Hour), editGroup1(func(g *fsm.Group) {
+			g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Quote("why")), Ended: ago(time.Minute)}
+		})),
+	},
 	{
 		"repository-unusable", "group 1: repo2 cannot be read: why", 0,
 		withRepositories(fsm.Repository{}, fsm.Repository{ID: 2, Unavailable: "why"}),
@@ -194,51 +360,130 @@ var wordings = []struct {
 	},
 	{
 		"backup-damaged", "group 1: files of backup F are damaged", 0,
-		edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
+		statusWith(backedUp(time.Hour), editGroup1(func(g *fsm.Group) {
 			g.Backups.Catalog = []fsm.Backup{{Label: "F"}}
 			g.Backups.Repositories = []fsm.Repository{{Damaged: []string{"F"}}}
 		})),
 	},
 	{
 		"checksum-errors", "group 1: the last backup failed: why", time.Minute,
-		edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-			g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Quote("why")), ChecksumErrors: true, Ended: ago(time.Minute)}
+		statusWith(backedUp(time.Hour), editGroup1(func(g *fsm.Group) {
+			g.Backups.Last = &fsm.BackupResult{
+				Ending: fsm.EndingOf(fsm.Quote("why")), ChecksumErrors: true, Ended: ago(time.Minute),
+			}
 			g.Backups.Last.Node = viewtest.Work2
 		})),
 	},
-	{"restore-test-failed", "group 1: the last restore test failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-		g.Backups.LastTest = &fsm.RestoreTest{Ending: fsm.EndingOf(fsm.Quote("why")), Ended: ago(time.Minute)}
-	}))},
-	{"no-restore-point", "no restore point for 4 min, so newer commits cannot be restored: timeout", 4 * time.Minute, edited(backedUp(time.Hour), pointFails, lastPoint(4*time.Minute))},
-	{"no-restore-point", "no restore point for 60 min, so the cluster cannot be restored: timeout", time.Hour, edited(backedUp(time.Hour), pointFails)},
-	{"certificate-expires", "work1-1 has certificates that expire within 14 days: node", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.CertificatesExpire.With("node")) }))},
-	{"standby-lags", "work1-1 is 300 MB behind its primary", 0, edited(primary(func(r *fsm.Report) { r.Replay += 300 << 20 }))},
-	{"slow-failover", "group 1: a failover would wait for work1-1 to return", 0, edited(silent(viewtest.Work1))},
-	{"slow-failover", "group 1: a failover would wait until the primary's lease expires (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.EarlyFailoverOff = true }))},
+	{
+		"restore-test-failed", "group 1: the last restore test failed: why", time.Minute,
+		statusWith(backedUp(time.Hour), editGroup1(func(g *fsm.Group) {
+			g.Backups.LastTest = &fsm.RestoreTest{Ending: fsm.EndingOf(fsm.Quote("why")), Ended: ago(time.Minute)}
+		})),
+	},
+	{
+		"no-restore-point",
+		"no restore point for 4 min, so newer commits cannot be restored: timeout", 4 * time.Minute,
+		statusWith(backedUp(time.Hour), failRestorePoint, lastRestorePoint(4*time.Minute)),
+	},
+	{
+		"no-restore-point",
+		"no restore point for 60 min, so the cluster cannot be restored: timeout", time.Hour,
+		statusWith(backedUp(time.Hour), failRestorePoint),
+	},
+	{
+		"certificate-expires",
+		"work1-1 has certificates that expire within 14 days: node", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.CertificatesExpire.With("node")) })),
+	},
+	{
+		"standby-lags",
+		"work1-1 is 300 MB behind its primary", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Replay += 300 << 20 })),
+	},
+	{
+		"slow-failover",
+		"group 1: a failover would wait for work1-1 to return", 0, statusWith(silenceNode(viewtest.Work1)),
+	},
+	{
+		"slow-failover",
+		"group 1: a failover would wait until the primary's lease expires (5 s): early_failover is off", 0,
+		statusWith(editGroup1(func(g *fsm.Group) { g.EarlyFailoverOff = true })),
+	},
 	{"slow-failover", "group 1 cannot fail over while it has no synchronous standby", 0, viewtest.Degraded()},
-	{"upstream-unused", "work1-1 streams from the primary, not from relay: relay is not responding", 0, edited(func(st *view.Status) {
-		viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) {
-			n.Tags.ReplicateFrom, n.Report.Conditions = "relay", fsm.Conditions{fsm.RelaySilent.With("relay")}
-		})
-	})},
-	{"cannot-promote", "work1-1 cannot become primary: why", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.CannotPromote.With("why")) }))},
-	{"watchdog-failed", "work1-1 cannot use its watchdog: automatic, failed", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.WatchdogFailed.With("automatic", "failed")) }))},
-	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ActionFailed.With("why")) }))},
-	{"slots", "work1-2: slot x, which Matriarch does not manage, is not in use and retains WAL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) }))},
-	{"login", "work1-2: the Unix socket /s was removed: local programs cannot connect through it until PostgreSQL is restarted", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) }))},
-	{"prepared-transaction", citusview.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} })},
-	{"database-unlisted", "database old is no longer listed in the setting \"databases\"", 0, edited(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} })},
-	{"proxy-exposes-trust", "work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) }))},
-	{"access-rule-invalid", "work1-1: 2 more lines are invalid", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) }))},
-	{"bad-setting", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) }))},
-	{"settings-differ", "a failover from work1-2 to work1-1 would change these settings: jit", 0, edited(func(st *view.Status) {
-		for id := range st.State.Nodes {
-			viewtest.ChangeNode(st, id, func(n *fsm.Node) { n.Settings = map[string]string{"jit": strings.Repeat(n.Name, int(n.Group))} })
-		}
-	})},
+	{
+		"upstream-unused", "work1-1 streams from the primary, not from relay: relay is not responding", 0,
+		statusWith(func(st *view.Status) {
+			viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) {
+				n.Tags.ReplicateFrom, n.Report.Conditions = "relay", fsm.Conditions{fsm.RelaySilent.With("relay")}
+			})
+		}),
+	},
+	{
+		"cannot-promote",
+		"work1-1 cannot become primary: why", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.CannotPromote.With("why")) })),
+	},
+	{
+		"watchdog-failed",
+		"work1-1 cannot use its watchdog: automatic, failed", 0,
+		statusWith(editStandby(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.WatchdogFailed.With("automatic", "failed"))
+		})),
+	},
+	{
+		"action-fails",
+		"work1-2: why", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.ActionFailed.With("why")) })),
+	},
+	{
+		"slots",
+		"work1-2: slot x, which Matriarch does not manage, is not in use and retains WAL", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) })),
+	},
+	{
+		"login",
+		"work1-2: the Unix socket /s was removed: local programs cannot connect through it until PostgreSQL " +
+			"is restarted",
+		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) })),
+	},
+	{
+		"prepared-transaction",
+		citusview.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second,
+		statusWith(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} }),
+	},
+	{
+		"database-unlisted",
+		"database old is no longer listed in the setting \"databases\"", 0,
+		statusWith(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} }),
+	},
+	{
+		"proxy-exposes-trust",
+		"work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) })),
+	},
+	{
+		"access-rule-invalid",
+		"work1-1: 2 more lines are invalid", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) })),
+	},
+	{
+		"bad-setting",
+		"work1-1: why", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) })),
+	},
+	{
+		"settings-differ", "a failover from work1-2 to work1-1 would change these settings: jit", 0,
+		statusWith(func(st *view.Status) {
+			for id := range st.State.Nodes {
+				viewtest.ChangeNode(st, id, func(n *fsm.Node) {
+					n.Settings = map[string]string{"jit": strings.Repeat(n.Name, int(n.Group))}
+				})
+			}
+		}),
+	},
 	{
 		"durability-differs", "a failover from work1-2 to work1-1 would change these settings: archive_command", 0,
-		edited(func(st *view.Status) {
+		statusWith(func(st *view.Status) {
 			for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
 				viewtest.ChangeNode(st, id, func(n *fsm.Node) {
 					n.Settings = map[string]string{"archive_command": n.Name}
@@ -246,20 +491,49 @@ var wordings = []struct {
 			}
 		}),
 	},
-	{"too-few-standbys", "group 1 has no standby, so it cannot fail over", 0, edited(func(st *view.Status) { delete(st.State.Nodes, viewtest.Work1) })},
-	{"restart-pending", "work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.RestartPending.With("port", 1, 2, true)) }))},
-	{"weak-fence", "work1-2 may not be able to stop PostgreSQL in time during a failover (weak fencing): PostgreSQL was not started by Matriarch", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},
-	{"set-aside", "work1-1 has set aside (renamed, not deleted) 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAsideCount = 2 }))},
-	{"trial", "work1-1 is testing new values of jit for another 5 min", 0, edited(func(st *view.Status) {
-		st.State.Cluster.Parameters.Scopes = map[fsm.Scope]fsm.Parameters{fsm.TrialScope(viewtest.Work1): {Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}}
+	{
+		"too-few-standbys",
+		"group 1 has no standby, so it cannot fail over", 0,
+		statusWith(func(st *view.Status) { delete(st.State.Nodes, viewtest.Work1) }),
+	},
+	{
+		"restart-pending",
+		"work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.RestartPending.With("port", 1, 2, true)) })),
+	},
+	{
+		"weak-fence",
+		"work1-2 may not be able to stop PostgreSQL in time during a failover (weak fencing): PostgreSQL was " +
+			"not started by Matriarch",
+		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) })),
+	},
+	{
+		"set-aside",
+		"work1-1 has set aside (renamed, not deleted) 2 copies of its former data", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.SetAsideCount = 2 })),
+	},
+	{"trial", "work1-1 is testing new values of jit for another 5 min", 0, statusWith(func(st *view.Status) {
+		trial := fsm.Parameters{Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}
+		st.State.Cluster.Parameters.Scopes = map[fsm.Scope]fsm.Parameters{fsm.TrialScope(viewtest.Work1): trial}
 	})},
-	{"retired", "group 1 is retired: Citus no longer uses it", 0, edited(group1(func(g *fsm.Group) { g.Retired = true }))},
-	{"arbiter-idle", "the arbiter coord-1 has no vote while only one host has a database", 0, edited(arbiterLeads, func(st *view.Status) {
-		for _, id := range []fsm.NodeID{viewtest.Coord2, viewtest.Coord3, viewtest.Work1} {
-			delete(st.State.Nodes, id)
-		}
-	})},
-	{"upgrade-open", "the upgrade is not finished: every node supports protocol version 1, but the cluster still uses 0", 0, edited(func(st *view.Status) { st.State.Cluster.ActiveProtocol = 0 })},
+	{
+		"retired",
+		"group 1 is retired: Citus no longer uses it", 0,
+		statusWith(editGroup1(func(g *fsm.Group) { g.Retired = true })),
+	},
+	{
+		"arbiter-idle", "the arbiter coord-1 has no vote while only one host has a database", 0,
+		statusWith(arbiterLeads, func(st *view.Status) {
+			for _, id := range []fsm.NodeID{viewtest.Coord2, viewtest.Coord3, viewtest.Work1} {
+				delete(st.State.Nodes, id)
+			}
+		}),
+	},
+	{
+		"upgrade-open",
+		"the upgrade is not finished: every node supports protocol version 1, but the cluster still uses 0", 0,
+		statusWith(func(st *view.Status) { st.State.Cluster.ActiveProtocol = 0 }),
+	},
 }
 
 func problemOf(st view.Status, code string) view.Problem {
@@ -272,12 +546,12 @@ func problemOf(st view.Status, code string) view.Problem {
 }
 
 func withRepositories(repos ...fsm.Repository) view.Status {
-	return edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Backups.Repositories = repos }))
+	return statusWith(backedUp(time.Hour), editGroup1(func(g *fsm.Group) { g.Backups.Repositories = repos }))
 }
 
 func TestProblems(t *testing.T) {
-	unfit := regexp.MustCompile(`[{}]|%!|  |\d\d:\d\d:\d\d($|[^ ]| [^A-Z])|\b(sick|formation|mended)\b`)
-	for _, c := range wordings {
+	forbidden := regexp.MustCompile(`[{}]|%!|  |\d\d:\d\d:\d\d($|[^ ]| [^A-Z])|\b(sick|formation|mended)\b`)
+	for _, c := range problemCases {
 		got, since := problemOf(c.st, c.code), time.Time{}
 		if c.age > 0 {
 			since = ago(c.age)
@@ -286,12 +560,15 @@ func TestProblems(t *testing.T) {
 			t.Errorf("%s: %q since %s, want %q since %s", c.code, got.Text, got.Since, c.text, since)
 		}
 		f := view.NewCluster(c.st)
-		for _, text := range []string{got.Reaction, got.Next, f.Summary.Headline, strings.Join(strings.Fields(got.Text), " ")} {
-			if text == "" || unfit.MatchString(text) {
-				t.Errorf("%s: %q is empty, or has a placeholder, a time without a zone or a word to avoid", c.code, text)
+		texts := []string{got.Reaction, got.Next, f.Summary.Headline, strings.Join(strings.Fields(got.Text), " ")}
+		for _, text := range texts {
+			if text == "" || forbidden.MatchString(text) {
+				t.Errorf("%s: %q is empty, or has a placeholder, a time without a zone or a word to avoid", c.code,
+					text)
 			}
 		}
-		if got.Grade == view.Down && (f.Healthy || f.Summary.Sign != "X") || got.Grade == view.Risk && f.Summary.Sign == "" {
+		if got.Grade == view.Down && (f.Healthy || f.Summary.Sign != "X") ||
+			got.Grade == view.Risk && f.Summary.Sign == "" {
 			t.Errorf("%s: healthy %v, %+v", c.code, f.Healthy, f.Summary)
 		}
 	}
@@ -299,7 +576,7 @@ func TestProblems(t *testing.T) {
 
 func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 	worded := map[string]bool{}
-	for _, c := range wordings {
+	for _, c := range problemCases {
 		worded[c.code] = true
 	}
 	grades := []view.Grade{view.Down, view.Risk, view.Note}
@@ -308,7 +585,7 @@ func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 			t.Errorf("%s: there is no runbook %q", k.Code, k.Runbook)
 		}
 		if !worded[string(k.Code)] {
-			t.Errorf("%s is twice in the table, or missing in wordings", k.Code)
+			t.Errorf("%s is listed twice in ProblemKinds, or has no test case", k.Code)
 		}
 		delete(worded, string(k.Code))
 		i := slices.Index(grades, k.Grade)
@@ -319,37 +596,43 @@ func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoProblem(t *testing.T) {
+func TestNormalStatesHaveNoProblems(t *testing.T) {
 	for name, st := range map[string]view.Status{
-		"healthy":                 viewtest.Healthy(),
-		"an archive-only standby": edited(report(viewtest.Coord3, func(r *fsm.Report) { r.State = fsm.StateArchiveRecovery })),
-		"a cascading standby": edited(func(st *view.Status) {
-			viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoSync, n.Report.Cascades = false, true })
+		"healthy": viewtest.Healthy(),
+		"an archive-only standby": statusWith(editReport(viewtest.Coord3,
+			func(r *fsm.Report) { r.State = fsm.StateArchiveRecovery })),
+		"a cascading standby": statusWith(func(st *view.Status) {
+			viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) {
+				n.Tags.NoSync, n.Report.Cascades = false, true
+			})
 		}),
-		"switchovers":         edited(changedPrimary(6, true)),
-		"two points left out": edited(backedUp(time.Hour), pointFails, lastPoint(2*time.Minute)),
-		"just after a restore": edited(backedUp(time.Hour), pointFails, lastPoint(30*time.Minute),
-			group1(func(g *fsm.Group) {
+		"switchovers": statusWith(changedPrimary(6, true)),
+		"two restore points skipped": statusWith(backedUp(time.Hour), failRestorePoint,
+			lastRestorePoint(2*time.Minute)),
+		"just after a restore": statusWith(backedUp(time.Hour), failRestorePoint, lastRestorePoint(30*time.Minute),
+			editGroup1(func(g *fsm.Group) {
 				g.LastRestore = &fsm.RestoreResult{Ended: ago(time.Second), Ending: fsm.Ending{Outcome: fsm.Succeeded}}
 			})),
-		"the schedule just began":  edited(backedUp(time.Hour), lastPoint(time.Hour)),
-		"the first point left out": edited(backedUp(time.Minute), pointFails),
+		"the schedule just began":     statusWith(backedUp(time.Hour), lastRestorePoint(time.Hour)),
+		"first restore point skipped": statusWith(backedUp(time.Minute), failRestorePoint),
 	} {
 		if f := view.NewCluster(st); len(f.Problems) > 0 || !f.Healthy {
 			t.Errorf("%s: %+v", name, f.Problems)
 		}
 	}
-	if f := view.NewCluster(edited(changedPrimary(6, false))); !f.Healthy {
-		t.Errorf("the past keeps the cluster unhealthy: %q", f.HealthProblems)
+	if f := view.NewCluster(statusWith(changedPrimary(6, false))); !f.Healthy {
+		t.Errorf("earlier failovers make the cluster unhealthy: %q", f.HealthProblems)
 	}
 }
 
 func TestHeadlines(t *testing.T) {
 	states := viewtest.States()
-	states["two down"] = edited(from(viewtest.NoPrimary), silent(viewtest.Coord1))
-	states["a voter alone"] = edited(from(viewtest.NoLeader), func(st *view.Status) { st.Raft.LastContact = time.Minute })
-	states["a new leader"] = edited(from(viewtest.NoPrimary), func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work2) })
-	states["a note"] = edited(standby(func(r *fsm.Report) { r.SetAsideCount = 1 }))
+	states["two down"] = statusWith(startFrom(viewtest.NoPrimary), silenceNode(viewtest.Coord1))
+	states["a voter alone"] = statusWith(startFrom(viewtest.NoLeader),
+		func(st *view.Status) { st.Raft.LastContact = time.Minute })
+	states["a new leader"] = statusWith(startFrom(viewtest.NoPrimary),
+		func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work2) })
+	states["a note"] = statusWith(editStandby(func(r *fsm.Report) { r.SetAsideCount = 1 }))
 	wrongRow := func(err string) edit {
 		return func(st *view.Status) {
 			st.Metadata = &leader.MetadataReport{Error: err, Rows: []citus.Report{{Rows: []citus.RowStatus{
@@ -358,23 +641,27 @@ func TestHeadlines(t *testing.T) {
 			}}}}
 		}
 	}
-	states["a stuck row"], states["a repaired row"] = edited(from(viewtest.Degraded), wrongRow("lock timeout")), edited(wrongRow(""))
+	states["a stuck row"] = statusWith(startFrom(viewtest.Degraded), wrongRow("lock timeout"))
+	states["a repaired row"] = statusWith(wrongRow(""))
 	want := map[string]string{
-		"a stuck row":       "! Queries may not reach group 1: pg_dist_node has a wrong address",
-		"a repaired row":    "! All groups accept writes. At risk: Citus metadata is not in sync",
-		"healthy":           " All groups accept writes",
-		"a note":            " All groups accept writes",
-		"degraded":          "! All groups accept writes. Group 1 at risk: commits are not replicated: work1-2 has no synchronous standby",
-		"no-primary":        "X Group 1 is not accepting writes (for 12 s)",
-		"a new leader":      "X Group 1 is not accepting writes (for at least 12 s)",
-		"two down":          "X Group 1 is not accepting writes (for 12 s). Also down: group 0",
-		"paused":            "= All groups accept writes. Automatic failover is off in group 1: turned off by anna, 20 min ago",
+		"a stuck row":    "! Queries may not reach group 1: pg_dist_node has a wrong address",
+		"a repaired row": "! All groups accept writes. At risk: Citus metadata is not in sync",
+		"healthy":        " All groups accept writes",
+		"a note":         " All groups accept writes",
+		"degraded": "! All groups accept writes. Group 1 at risk: commits are not replicated: " +
+			"work1-2 has no synchronous standby",
+		"no-primary":   "X Group 1 is not accepting writes (for 12 s)",
+		"a new leader": "X Group 1 is not accepting writes (for at least 12 s)",
+		"two down":     "X Group 1 is not accepting writes (for 12 s). Also down: group 0",
+		"paused": "= All groups accept writes. Automatic failover is off in group 1: turned off by " +
+			"anna, 20 min ago",
 		"paused-no-primary": "X Group 1 is not accepting writes (for 12 s). Failover is off: you must act",
-		"maintenance":       "= All groups accept writes. Maintenance mode is on in group 1: started by anna, 20 min ago",
-		"no-leader":         "X No Raft majority: writes have stopped, or will stop within 5 s",
-		"a voter alone":     "X No Raft majority: writes have stopped, unless only coord-2 is cut off",
-		"failsafe":          "X No Raft majority: failover is impossible, but work1-2 accepts writes in failsafe mode",
-		"cut-off":           "? Stale status: coord-3 last reached the Raft leader 42 s ago",
+		"maintenance": "= All groups accept writes. Maintenance mode is on in group 1: started by anna, " +
+			"20 min ago",
+		"no-leader":     "X No Raft majority: writes have stopped, or will stop within 5 s",
+		"a voter alone": "X No Raft majority: writes have stopped, unless only coord-2 is cut off",
+		"failsafe":      "X No Raft majority: failover is impossible, but work1-2 accepts writes in failsafe mode",
+		"cut-off":       "? Stale status: coord-3 last reached the Raft leader 42 s ago",
 	}
 	for name, st := range states {
 		s := view.NewCluster(st).Summary
@@ -384,52 +671,57 @@ func TestHeadlines(t *testing.T) {
 	}
 }
 
-func TestFiveAnswers(t *testing.T) {
+func TestSummaryFields(t *testing.T) {
 	want := view.Summary{
-		Grade: view.Down, Sign: "X", Headline: "Group 1 is not accepting writes (for 12 s)", Reaction: "waits for work1-1 or work1-2, which may have newer commits (C310)",
-		Next: "start work1-1 and work1-2", Runbook: "no-primary", LastChange: "7 s ago in group 1: work1-2 stopped being primary (unplanned)",
-		Help: "matriarch runbook no-primary", Key: "Group 1 is not accepting writes",
+		Grade: view.Down, Sign: "X", Headline: "Group 1 is not accepting writes (for 12 s)",
+		Reaction: "waits for work1-1 or work1-2, which may have newer commits (C310)",
+		Next:     "start work1-1 and work1-2", Runbook: "no-primary",
+		LastChange: "7 s ago in group 1: work1-2 stopped being primary (unplanned)",
+		Help:       "matriarch runbook no-primary", Key: "Group 1 is not accepting writes",
 		Step: view.NextStep{Advice: "start work1-1 and work1-2"},
 	}
 	if got := view.NewCluster(viewtest.NoPrimary()).Summary; got != want {
 		t.Errorf("%+v", got)
 	}
-	st := edited(changedPrimary(1, true))
-	viewtest.Happened(&st, 1, 55*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Reason: fsm.Quote("work1-1 is back")})
-	if got := view.NewCluster(st).Summary.LastChange; got != "60 s ago in group 1: work1-2 took over from work1-1 (switchover by anna)" {
+	st := statusWith(changedPrimary(1, true))
+	viewtest.AppendEvent(&st, 1, 55*time.Second, fsm.Event{
+		Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Reason: fsm.Quote("work1-1 is back"),
+	})
+	const wantChange = "60 s ago in group 1: work1-2 took over from work1-1 (switchover by anna)"
+	if got := view.NewCluster(st).Summary.LastChange; got != wantChange {
 		t.Error(got)
 	}
 }
 
-func TestOnsets(t *testing.T) {
-	stopped := standby(func(r *fsm.Report) { r.State = "stopped" })
+func TestProblemStartTimes(t *testing.T) {
+	stopped := editStandby(func(r *fsm.Report) { r.State = "stopped" })
 	newLeader := func(st *view.Status) { st.Raft.Leader = viewtest.Coord2 }
-	var onsets view.ProblemTracker
+	var tracker view.ProblemTracker
 	now := viewtest.Now
-	look := func(seconds int, edits ...edit) (since time.Time) {
+	observe := func(seconds int, edits ...edit) (since time.Time) {
 		for range seconds {
-			st := edited(edits...)
+			st := statusWith(edits...)
 			st.At, now = now, now.Add(time.Second)
-			st.ProblemStarts = onsets.Observe(st)
+			st.ProblemStarts = tracker.Observe(st)
 			since = problemOf(st, "not-streaming").Since
 		}
 		return since
 	}
-	if since := look(10, stopped); !since.IsZero() {
-		t.Errorf("what was there at the first look began at %s", since)
+	if since := observe(10, stopped); !since.IsZero() {
+		t.Errorf("a problem in the first status has the start time %s, want none", since)
 	}
-	look(1)
+	observe(1)
 	began := now
-	if since := look(10, stopped); !since.Equal(began) {
+	if since := observe(10, stopped); !since.Equal(began) {
 		t.Errorf("since %s, want %s", since, began)
 	}
-	look(2, newLeader, stopped, silent(viewtest.Work1)) // it has not heard the node yet
-	if since := look(10, newLeader, stopped); !since.Equal(began) {
+	observe(2, newLeader, stopped, silenceNode(viewtest.Work1)) // The new leader has had no keepalive yet.
+	if since := observe(10, newLeader, stopped); !since.Equal(began) {
 		t.Errorf("under a new leader: since %s, want %s", since, began)
 	}
 	now = now.Add(time.Hour)
-	if since := look(10, newLeader, stopped); !since.IsZero() {
-		t.Errorf("after an hour without a look: since %s", since)
+	if since := observe(10, newLeader, stopped); !since.IsZero() {
+		t.Errorf("after an hour without a status: start time %s, want none", since)
 	}
 }
 

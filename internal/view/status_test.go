@@ -15,8 +15,8 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// TestWritableNeedsEverything: each single fact missing is enough to say no.
-func TestWritableNeedsEverything(t *testing.T) {
+// TestWritableRequiresAllPreconditions checks that a node is not writable if any one of the preconditions fails.
+func TestWritableRequiresAllPreconditions(t *testing.T) {
 	if ok, why := viewtest.Status(viewtest.Coord1).Writable(); !ok {
 		t.Fatal(why)
 	}
@@ -34,7 +34,8 @@ func TestWritableNeedsEverything(t *testing.T) {
 			"down":     func() { st.Self.Postgres.Reachable = false },
 			"recovery": func() { st.Self.Postgres.InRecovery = true },
 		}
-		for _, name := range rapid.SliceOfNDistinct(rapid.SampledFrom(slices.Sorted(maps.Keys(broken))), 1, 4, rapid.ID).Draw(t, "broken") {
+		names := rapid.SampledFrom(slices.Sorted(maps.Keys(broken)))
+		for _, name := range rapid.SliceOfNDistinct(names, 1, 4, rapid.ID).Draw(t, "broken") {
 			broken[name]()
 		}
 		if rapid.Bool().Draw(t, "no self") {
@@ -59,9 +60,9 @@ func TestNewSelfAgesTheLease(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	if s := view.NewSelf(snap, viewtest.Now.Add(time.Minute), view.Processes{}); s.LeaseLeft != 0 {
-		t.Errorf("a stuck loop has %s of its lease left", s.LeaseLeft)
+		t.Errorf("a snapshot older than the lease still shows %s of it left", s.LeaseLeft)
 	}
 	if view.NewSelf(nil, viewtest.Now, view.Processes{}) != nil {
-		t.Error("something of nothing")
+		t.Error("NewSelf returned a value for a nil snapshot")
 	}
 }

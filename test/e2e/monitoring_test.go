@@ -44,7 +44,7 @@ func TestMonitoring(t *testing.T) {
 		c.Eventually("every query has its metrics", func() error {
 			have := map[string][][]string{}
 			for _, n := range c.Nodes {
-				monitoring.Exported(scrape(t, n), have)
+				monitoring.ParseExported(scrape(t, n), have)
 			}
 			var errs []error
 			for of, q := range queries {

@@ -46,7 +46,7 @@ func waitTimedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last v
 // Raft majority.
 func TestPage(t *testing.T) {
 	soak.Only(t)
-	browser.Need(t)
+	browser.RequireChromium(t)
 	c, nodes := startThreeNodes(t)
 	old := c.WaitPrimary(0)
 	n, epoch := others(nodes, old)[0], c.GroupState(0).Epoch
@@ -68,29 +68,29 @@ func TestPage(t *testing.T) {
 	b.LogIn(requestPageLink(t, n).Code)
 	c.WaitHealthy()
 	mustRun(t, n, "config", "set", "restart_wait=31s")
-	b.Go("/ui/settings")
-	b.Until(`/restart_wait\s+31s\s+30s\s+\S+@/.test(document.body.innerText)`)
-	b.Go("/ui/group/0")
-	b.Sees("api.writes is off")
+	b.Navigate("/ui/settings")
+	b.WaitUntil(`/restart_wait\s+31s\s+30s\s+\S+@/.test(document.body.innerText)`)
+	b.Navigate("/ui/group/0")
+	b.WaitForText("api.writes is off")
 
 	old.PowerOff()
-	b.Sees("no writes for " + waitTimedChange(c, 0, epoch).Gap())
+	b.WaitForText("no writes for " + waitTimedChange(c, 0, epoch).Gap())
 
 	others(nodes, old, n)[0].PowerOff()
-	b.Sees("No Raft majority")
-	b.Keys("Log out", "\r")
-	b.Sees("Log in with the code")
+	b.WaitForText("No Raft majority")
+	b.FocusAndType("Log out", "\r")
+	b.WaitForText("Log in with the code")
 	b.LogIn(requestPageLink(t, n).Code)
-	b.Sees("was primary")
+	b.WaitForText("was primary")
 	n.PowerOff()
-	b.Sees(n.Name + " has not answered")
+	b.WaitForText(n.Name + " has not answered")
 }
 
 // TestPageActs checks that actions on the web page change a real cluster, and that ten open tabs on the primary's
 // host do not make it lose the lease. The screenshot in the README comes from this test.
 func TestPageActs(t *testing.T) {
 	soak.Only(t)
-	browser.Need(t)
+	browser.RequireChromium(t)
 	c := cluster.New(t)
 	c.Flags = slices.DeleteFunc(c.Flags, func(f string) bool { return f == "--no-citus" })
 	n := c.Bootstrap("coord-1")
@@ -106,58 +106,58 @@ func TestPageActs(t *testing.T) {
 	mustRun(t, n, "reload", n.Name)
 	b := browser.Open(t, n.API())
 	b.LogIn(requestPageLink(t, n).Code)
-	b.Look(1100, "light")
+	b.SetAppearance(1100, "light")
 	c.WaitHealthy()
 	w := c.Write(1)
 
 	old, epoch := c.WaitPrimary(1), c.GroupState(1).Epoch
 	old.PowerOff()
-	b.Sees("no writes for " + waitTimedChange(c, 1, epoch).Gap())
-	b.Until("stale.hidden && /is not responding/.test(headline.innerText)")
-	b.Check("readme")
+	b.WaitForText("no writes for " + waitTimedChange(c, 1, epoch).Gap())
+	b.WaitUntil("stale.hidden && /is not responding/.test(headline.innerText)")
+	b.CheckAccessibility("readme")
 	old.Start()
 	c.WaitHealthy()
 
 	act := func(action, label, keys string) {
 		c.Eventually("the dry run of "+action+" passes", func() error {
-			b.Go("/ui/group/1/" + action)
+			b.Navigate("/ui/group/1/" + action)
 			if text := b.Eval("outcome.innerText"); strings.Contains(text, "not possible") {
 				return errors.New(text)
 			}
 			return nil
 		})
-		b.Keys(label, keys+"\r")
-		b.Sees("Synchronous set")
+		b.FocusAndType(label, keys+"\r")
+		b.WaitForText("Synchronous set")
 	}
 	act("maintenance-begin", "Type", c.WaitPrimary(1).Name)
-	b.Sees("= in maintenance mode")
+	b.WaitForText("= in maintenance mode")
 	act("maintenance-end", "End maintenance", "")
-	b.Sees("Begin maintenance…")
+	b.WaitForText("Begin maintenance…")
 	c.WaitHealthy()
 	act("switchover?node="+old.Name, "Type", c.WaitPrimary(1).Name)
-	b.Sees("→ " + old.Name)
+	b.WaitForText("→ " + old.Name)
 	c.WaitHealthy()
 	for path, text := range map[string]string{
 		"citus":       "in sync on every primary",
 		"group/1":     "peak",
 		"group/1/why": "is sending keepalives",
 	} {
-		b.Go("/ui/" + path)
-		b.Sees(text)
-		b.Check("real/" + path)
+		b.Navigate("/ui/" + path)
+		b.WaitForText(text)
+		b.CheckAccessibility("real/" + path)
 	}
 	w.Check()
 
 	var tabs []*browser.Tab
 	epoch = c.GroupState(0).Epoch
 	for range 10 {
-		tab := b.Another()
-		tab.Go("/ui/group/0")
+		tab := b.NewTab()
+		tab.Navigate("/ui/group/0")
 		tabs = append(tabs, tab)
 	}
 	// Six refreshes take longer than two lease periods.
 	for _, tab := range tabs {
-		tab.Until("stale.hidden && performance.getEntriesByType('resource')" +
+		tab.WaitUntil("stale.hidden && performance.getEntriesByType('resource')" +
 			".filter(e => e.initiatorType == 'fetch' && e.responseStatus == 200).length >= 6")
 	}
 	if now := c.GroupState(0).Epoch; now != epoch {

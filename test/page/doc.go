@@ -1,6 +1,5 @@
-// Package page tests the web page in a real Chromium, against a cluster in memory.
+// Package page tests the web page in a real Chromium, against an in-memory cluster. 'make test' checks one state of the
+// cluster, and 'make soak' checks every page in every state.
 //
-// Called by: make test, and make soak for every page in every state.
-//
-// It must never need PostgreSQL: test/e2e has the page of a real cluster.
+// These tests do not need PostgreSQL. The tests in test/e2e cover the web page of a real cluster.
 package page

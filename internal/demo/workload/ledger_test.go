@@ -20,13 +20,13 @@ func TestLongestGap(t *testing.T) {
 		from, now int
 		want      int
 	}{
-		"steady":                    {at(0, 10, 20, 30), 15, 35, 10},
-		"outage":                    {at(0, 10, 500, 510), 15, 515, 490},
-		"counts from the last ack":  {at(0, 300), 290, 305, 300},
-		"an outage before is not":   {at(0, 800, 810, 820), 815, 825, 10},
-		"still away":                {at(0, 10), 15, 900, 890},
-		"nothing was acknowledged":  {nil, 100, 400, 300},
-		"blow exactly at an answer": {at(0, 10, 200), 10, 205, 190},
+		"steady":                        {at(0, 10, 20, 30), 15, 35, 10},
+		"outage":                        {at(0, 10, 500, 510), 15, 515, 490},
+		"counts from the last ack":      {at(0, 300), 290, 305, 300},
+		"earlier outage is ignored":     {at(0, 800, 810, 820), 815, 825, 10},
+		"outage continues":              {at(0, 10), 15, 900, 890},
+		"nothing was acknowledged":      {nil, 100, 400, 300},
+		"failure at the time of an ack": {at(0, 10, 200), 10, 205, 190},
 	} {
 		var acks []Ack
 		for _, at := range c.times {
@@ -42,7 +42,7 @@ func TestLongestGap(t *testing.T) {
 	}
 }
 
-// TestTally: what is lost and what is strange comes out exactly, whatever is there.
+// TestTally checks that Tally finds exactly the lost and the unexpected numbers, for any contents of the table.
 func TestTally(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var w Ledger

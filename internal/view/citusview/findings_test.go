@@ -35,7 +35,8 @@ func TestEveryCodeHasASentence(t *testing.T) {
 
 func TestDescribe(t *testing.T) {
 	at := plan.Addr{Host: "h", Port: 5432}
-	was, row := plan.Row{NodeID: 1, Role: "primary", Cluster: "x"}, plan.Row{NodeID: 1, Role: "primary", Cluster: "default", Active: true, Synced: true}
+	was := plan.Row{NodeID: 1, Role: "primary", Cluster: "x"}
+	row := plan.Row{NodeID: 1, Role: "primary", Cluster: "default", Active: true, Synced: true}
 	for _, c := range []struct {
 		finding plan.Finding
 		want    string
@@ -55,7 +56,9 @@ func TestDescribe(t *testing.T) {
 				"expected active primary of group 0 in cluster default",
 		},
 		{
-			plan.Finding{Code: plan.RowsLocked, Holder: plan.LockHolder{Database: "app", Node: at, GID: "xa", User: "u"}},
+			plan.Finding{
+				Code: plan.RowsLocked, Holder: plan.LockHolder{Database: "app", Node: at, GID: "xa", User: "u"},
+			},
 			"pg_dist_node is locked in database app of group 0 at h:5432: prepared transaction 'xa', user u, 0s old: " +
 				"run ROLLBACK PREPARED 'xa' or COMMIT PREPARED 'xa' on that server",
 		},
@@ -69,14 +72,12 @@ func TestDescribe(t *testing.T) {
 		{
 			plan.MemberHasShards.With(9, "standby", 1, 3),
 			"pg_dist_node row 9 registers standby, a member of group 1, as the primary of group 3, so standby may " +
-				"have the only " +
-				"copy of shards: keep its data, and see 'matriarch runbook citus-metadata'",
+				"have the only copy of shards: keep its data, and see 'matriarch runbook citus-metadata'",
 		},
 		{
 			plan.ForeignClone.With(9, at, 3, "h", 5432),
 			"pg_dist_node row 9 at h:5432 belongs to group 3, which is not part of this cluster: it is a Citus " +
-				"clone; remove it with " +
-				"citus_remove_clone_node('h', 5432)",
+				"clone; remove it with citus_remove_clone_node('h', 5432)",
 		},
 		{
 			plan.RowAwaitsPrimaries.With(3, "2"),

@@ -11,7 +11,8 @@ import (
 	"matriarch/fsm"
 )
 
-// Every call of decide.because names a sentence and passes its arguments, and every sentence is used.
+// TestDecisionFormatsMatchTheirUses checks that every call of decide.because names an existing message format and
+// passes the right number of arguments, and that every format is used.
 func TestDecisionFormatsMatchTheirUses(t *testing.T) {
 	paths, err := filepath.Glob("../../../fsm/decide/*.go")
 	if err != nil {
@@ -50,7 +51,7 @@ func TestDecisionFormatsMatchTheirUses(t *testing.T) {
 		case isCondition || reasonFormats[code] != "":
 			t.Errorf("%s is also the code of a condition or of a stored reason", code)
 		case strings.Count(format, "%") != strings.Count(format, "%s"):
-			t.Errorf("%s has another verb than %%s: %q", code, format)
+			t.Errorf("%s has a format directive other than %%s: %q", code, format)
 		}
 	}
 }

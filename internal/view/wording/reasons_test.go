@@ -43,7 +43,9 @@ func TestDescribeNestedReasons(t *testing.T) {
 	fault := fsm.FaultDiskFull.With("/data", 32)
 	for want, r := range map[string]fsm.Reason{
 		"": {},
-		"primary db1 has not responded for 1s, and its standbys cannot reach it (db2: the primary's port did not respond within 300 ms; db3: 100%s)": fsm.ReasonHolderSilent.With("db1", "1s", probes),
+		"primary db1 has not responded for 1s, and its standbys cannot reach it " +
+			"(db2: the primary's port did not respond within 300 ms; db3: 100%s)": fsm.ReasonHolderSilent.With(
+			"db1", "1s", probes),
 		"cancelled by the shutdown of db1":             fsm.ReasonCancelled.With(stop),
 		"db1 is unhealthy: " + wording.Describe(fault): fsm.ReasonHolderUnhealthy.With("db1", fault),
 	} {
@@ -53,7 +55,8 @@ func TestDescribeNestedReasons(t *testing.T) {
 	}
 }
 
-// The sentinel cannot import this package, so it has the sentences for its own log.
+// TestSentinelsReasonsMatchItsLog checks the sentinel's own copies of some messages. The sentinel needs them for its
+// log, because it cannot import this package.
 func TestSentinelsReasonsMatchItsLog(t *testing.T) {
 	calls := 0
 	for _, name := range []string{"sentinel.go", "handle.go"} {
@@ -61,7 +64,8 @@ func TestSentinelsReasonsMatchItsLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile(`setReason\("(\w+)", "([^"]+)"`).FindAllStringSubmatch(string(source), -1) {
+		call := regexp.MustCompile(`setReason\("(\w+)", "([^"]+)"`)
+		for _, m := range call.FindAllStringSubmatch(string(source), -1) {
 			calls++
 			if got := wording.Describe(fsm.ReasonCode(m[1]).With("%s", "%s")); got != m[2] {
 				t.Errorf("%s: the history says %q, and the sentinel's log %q", m[1], got, m[2])
@@ -73,7 +77,8 @@ func TestSentinelsReasonsMatchItsLog(t *testing.T) {
 	}
 }
 
-// A lying node can store any code at any depth, and every node describes the stored reason.
+// TestDescribeDoesNotAmplifyNestedReasons checks that a message grows only linearly with the depth of nesting. A
+// compromised node can store any code at any depth, and every node describes the stored reason.
 func TestDescribeDoesNotAmplifyNestedReasons(t *testing.T) {
 	const depth, maxBytesPerLevel = 16, 1000
 	var source []byte

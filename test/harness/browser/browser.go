@@ -1,8 +1,5 @@
-// Package browser drives a real Chromium for the tests of the web page.
-//
-// Called by: test/page and test/e2e.
-//
-// It must never reach beyond this machine.
+// Package browser drives a real Chromium for the tests of the web page in test/page and test/e2e. The browser cannot
+// connect to any other machine.
 package browser
 
 import (
@@ -29,30 +26,31 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
-const patience = 2 * time.Minute
+const timeout = 2 * time.Minute
 
-// axe is where deploy/deps.sh puts axe-core, seen from a folder of test/.
+// axe is the path at which deploy/deps.sh installs axe-core, relative to a subdirectory of test/.
 const axe = "../../.cache/axe.min.js"
 
-// Tab is one tab. An exception, a message on the console, a violation of the content security policy or a request to another server fails the test.
+// Tab is a browser tab. The test fails if the page throws an exception, writes to the console, violates the content
+// security policy, or sends a request to another server.
 type Tab struct {
 	t    *testing.T
 	ctx  context.Context
 	addr string
 }
 
-// Need skips a test without Chromium.
-func Need(t *testing.T) (path string) {
+// RequireChromium returns the path of Chromium. It skips the test if Chromium is not installed, or in -short mode.
+func RequireChromium(t *testing.T) (path string) {
 	path, err := exec.LookPath("chromium")
 	if err != nil || testing.Short() {
-		t.Skip("it needs Chromium ('make deps'), and is not short")
+		t.Skip("this test needs Chromium ('make deps'), and does not run with -short")
 	}
 	return path
 }
 
 // Open starts a browser that trusts the key of the server at addr, and no other.
 func Open(t *testing.T, addr string) *Tab {
-	path := Need(t)
+	path := RequireChromium(t)
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
 	if err != nil {
 		t.Fatal(err)
@@ -60,20 +58,23 @@ func Open(t *testing.T, addr string) *Tab {
 	key := sha256.Sum256(conn.ConnectionState().PeerCertificates[0].RawSubjectPublicKeyInfo)
 	_ = conn.Close()
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), append(chromedp.DefaultExecAllocatorOptions[:],
-		chromedp.ExecPath(path), chromedp.DisableGPU, chromedp.WSURLReadTimeout(patience), chromedp.Flag("no-sandbox", os.Geteuid() == 0),
-		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.Flag("no-proxy-server", true),
+		chromedp.ExecPath(path), chromedp.DisableGPU, chromedp.WSURLReadTimeout(timeout),
+		chromedp.Flag("no-sandbox", os.Geteuid() == 0),
+		chromedp.Flag("disable-quic", true),
+		chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("no-proxy-server", true),
 		chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.*"),
 		chromedp.Flag("ignore-certificate-errors-spki-list", base64.StdEncoding.EncodeToString(key[:])),
 	)...)
 	t.Cleanup(cancel)
-	return (&Tab{t, ctx, addr}).Another()
+	return (&Tab{t, ctx, addr}).NewTab()
 }
 
-// Another opens one more tab. All count as visible.
-func (b *Tab) Another() *Tab {
+// NewTab opens another tab in the same browser. Every tab behaves as if it were visible and focused.
+func (b *Tab) NewTab() *Tab {
 	var faults sync.Map
 	ctx, cancel := chromedp.NewContext(b.ctx, chromedp.WithListener(func(ev any) {
-		if fault := b.fault(ev); fault != "" {
+		if fault := b.describeFault(ev); fault != "" {
 			faults.Store(fault, true)
 		}
 	}))
@@ -84,22 +85,25 @@ func (b *Tab) Another() *Tab {
 		}
 	})
 	b.must(nil, chromedp.Do(ctx))
-	b.must(chromedp.Call(ctx, emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true}))
+	b.must(chromedp.Call(ctx, emulation.SetFocusEmulationEnabled,
+		emulation.SetFocusEmulationEnabledParams{Enabled: true}))
 	return &Tab{b.t, ctx, b.addr}
 }
 
-func (b *Tab) fault(ev any) string {
+func (b *Tab) describeFault(ev any) string {
 	switch ev := ev.(type) {
 	case *runtime.EventExceptionThrown:
 		return (&chromedp.ExceptionError{ExceptionDetails: ev.ExceptionDetails}).Error()
 	case *runtime.EventConsoleAPICalled:
 		return "console." + string(ev.Type)
 	case *log.EventEntryAdded:
-		if ev.Entry.Level == "error" && ev.Entry.Source != "network" { // tests stop servers, and ask for what is refused
+		// Network errors are expected, because tests stop servers and send requests that are refused.
+		if ev.Entry.Level == "error" && ev.Entry.Source != "network" {
 			return ev.Entry.Text
 		}
 	case *network.EventRequestWillBeSent:
-		if u := ev.Request.URL; !strings.HasPrefix(u, "https://"+b.addr+"/ui") && !strings.HasPrefix(u, "data:") { // the browser's own icons
+		// The browser loads its own icons from data: URLs.
+		if u := ev.Request.URL; !strings.HasPrefix(u, "https://"+b.addr+"/ui") && !strings.HasPrefix(u, "data:") {
 			return "a request for " + u
 		}
 	}
@@ -114,30 +118,31 @@ func (b *Tab) must(_ any, err error) {
 }
 
 func run[T any](b *Tab, a chromedp.Action[T]) (T, error) {
-	ctx, cancel := context.WithTimeout(b.ctx, patience)
+	ctx, cancel := context.WithTimeout(b.ctx, timeout)
 	defer cancel()
 	return chromedp.Run(ctx, a)
 }
 
-// Go opens a path.
-func (b *Tab) Go(path string) {
+// Navigate loads the page with the given path.
+func (b *Tab) Navigate(path string) {
 	b.t.Helper()
 	b.must(run(b, chromedp.Navigate("https://"+b.addr+path)))
 }
 
-// LogIn follows the link of 'matriarch ui'.
+// LogIn logs in with a login code, by opening the link that 'matriarch ui' would print.
 func (b *Tab) LogIn(code string) {
 	b.t.Helper()
 	b.Eval(fmt.Sprintf("setTimeout(() => location = %q)", "https://"+b.addr+"/ui/login#"+code))
-	b.Sees("Logged in to")
+	b.WaitForText("Logged in to")
 }
 
-// Before runs a script before those of every page.
-func (b *Tab) Before(script string) {
-	b.must(chromedp.Call(b.ctx, page.AddScriptToEvaluateOnNewDocument, page.AddScriptToEvaluateOnNewDocumentParams{Source: script}))
+// AddInitScript registers a script that runs on every new page, before the page's own scripts.
+func (b *Tab) AddInitScript(script string) {
+	b.must(chromedp.Call(b.ctx, page.AddScriptToEvaluateOnNewDocument,
+		page.AddScriptToEvaluateOnNewDocumentParams{Source: script}))
 }
 
-// Eval is the value of an expression or a promise, as text.
+// Eval evaluates a JavaScript expression, awaits it if it is a promise, and returns the value as text.
 func (b *Tab) Eval(js string) string {
 	b.t.Helper()
 	out, err := run(b, chromedp.Evaluate[string]("Promise.resolve(("+js+")).then(String)", chromedp.EvalAwaitPromise))
@@ -145,25 +150,26 @@ func (b *Tab) Eval(js string) string {
 	return out
 }
 
-// Until waits for an expression to be true, across navigations.
-func (b *Tab) Until(js string) {
+// WaitUntil waits until a JavaScript expression is true, even if the tab loads another page in the meantime.
+func (b *Tab) WaitUntil(js string) {
 	b.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		if ok, _ := run(b, chromedp.Evaluate[bool]("document.readyState == 'complete' && !!("+js+")")); ok {
 			return
 		}
 	}
-	b.t.Fatalf("never true: %s\n%s", js, b.Eval("document.body.innerText"))
+	b.t.Fatalf("timed out waiting for %s\n%s", js, b.Eval("document.body.innerText"))
 }
 
-// Sees waits for a visible text.
-func (b *Tab) Sees(text string) {
+// WaitForText waits until the page shows the given text.
+func (b *Tab) WaitForText(text string) {
 	b.t.Helper()
-	b.Until(fmt.Sprintf("document.body.innerText.includes(%q)", text))
+	b.WaitUntil(fmt.Sprintf("document.body.innerText.includes(%q)", text))
 }
 
-// Keys presses Tab until what has the focus has a label, and then types.
-func (b *Tab) Keys(label, keys string) {
+// FocusAndType presses the Tab key until the focused element's label begins with the given label, and then types the
+// keys.
+func (b *Tab) FocusAndType(label, keys string) {
 	b.t.Helper()
 	for range 200 {
 		if strings.HasPrefix(b.Eval("(e => (e.labels?.[0] ?? e).innerText)(document.activeElement)"), label) {
@@ -175,8 +181,8 @@ func (b *Tab) Keys(label, keys string) {
 	b.t.Fatalf("the keyboard does not reach %q:\n%s", label, b.Eval("document.body.innerText"))
 }
 
-// Look sets the width and the colours: light, dark or forced.
-func (b *Tab) Look(width int64, colours string) {
+// SetAppearance sets the width of the viewport, and the colour scheme: light, dark or forced.
+func (b *Tab) SetAppearance(width int64, colours string) {
 	features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: colours}}
 	if colours == "forced" {
 		features = []*emulation.MediaFeature{{Name: "forced-colors", Value: "active"}}
@@ -185,9 +191,9 @@ func (b *Tab) Look(width int64, colours string) {
 	b.must(run(b, chromedp.EmulateViewport(width, 640)))
 }
 
-// Check fails if the page scrolls sideways, a control has no name for screen readers, or axe-core objects. With MATRIARCH_SHOTS it leaves a
-// screenshot in that folder.
-func (b *Tab) Check(name string) {
+// CheckAccessibility fails the test if the page scrolls horizontally, if a control has no name for screen readers, or
+// if axe-core finds a violation. If MATRIARCH_SHOTS names a directory, it saves a screenshot there.
+func (b *Tab) CheckAccessibility(name string) {
 	b.t.Helper()
 	if dir := os.Getenv("MATRIARCH_SHOTS"); dir != "" {
 		png, err := run(b, chromedp.FullScreenshot(100))
@@ -201,7 +207,8 @@ func (b *Tab) Check(name string) {
 	b.must(nil, err)
 	named := []string{`"link"`, `"button"`, `"textbox"`, `"combobox"`, `"image"`, `"progressbar"`, `"heading"`}
 	for _, n := range tree.Nodes {
-		if !n.Ignored && n.Role != nil && slices.Contains(named, string(n.Role.Value)) && (n.Name == nil || len(n.Name.Value) <= 2) {
+		if !n.Ignored && n.Role != nil && slices.Contains(named, string(n.Role.Value)) &&
+			(n.Name == nil || len(n.Name.Value) <= 2) {
 			b.t.Errorf("%s: a %s has no name", name, n.Role.Value)
 		}
 	}
@@ -213,9 +220,9 @@ func (b *Tab) Check(name string) {
 	if b.Eval("typeof axe") == "undefined" {
 		b.must(run(b, chromedp.Evaluate[bool](string(script)+";true")))
 	}
-	const ask = `axe.run({preload: false, resultTypes: ['violations'], rules: {'target-size': {enabled: true}}})
+	const runAxe = `axe.run({preload: false, resultTypes: ['violations'], rules: {'target-size': {enabled: true}}})
 		.then(r => r.violations.map(v => v.id + ': ' + v.nodes[0].html + '\n' + v.nodes[0].failureSummary).join('\n'))`
-	if found := b.Eval(ask); found != "" {
+	if found := b.Eval(runAxe); found != "" {
 		b.t.Errorf("%s: %s", name, found)
 	}
 }

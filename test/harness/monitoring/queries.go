@@ -18,7 +18,7 @@ import (
 // dir is relative to the directory of the test, which must be two levels below the root of the repository.
 const dir = "../../deploy/monitoring/"
 
-// Alert is one rule.
+// Alert is one Prometheus alerting rule.
 type Alert struct {
 	Name        string            `yaml:"alert"`
 	Expr        string            `yaml:"expr"`
@@ -27,7 +27,7 @@ type Alert struct {
 	Annotations map[string]string `yaml:"annotations"`
 }
 
-// Alerts reads the rules.
+// Alerts reads the alerting rules from alerts.yml.
 func Alerts() ([]Alert, error) {
 	var file struct {
 		Groups []struct {
@@ -59,7 +59,7 @@ func Alerts() ([]Alert, error) {
 	return out, nil
 }
 
-// DashboardQueries are all queries of the dashboard, by what they are for.
+// DashboardQueries returns all queries of the dashboard, keyed by the panel or the variable that uses them.
 func DashboardQueries() (map[string]string, error) {
 	data, err := os.ReadFile(dir + "dashboard.json")
 	if err != nil {
@@ -70,16 +70,16 @@ func DashboardQueries() (map[string]string, error) {
 		return nil, fmt.Errorf("dashboard.json: %w", err)
 	}
 	out := map[string]string{}
-	collect(file, "", out)
+	collectQueries(file, "", out)
 	return out, nil
 }
 
-// collect finds every "expr", and the metric that a variable asks for, wherever they are.
-func collect(v any, title string, out map[string]string) {
+// collectQueries adds the queries of all panels and variables in the JSON value v to out, at any depth.
+func collectQueries(v any, title string, out map[string]string) {
 	switch v := v.(type) {
 	case []any:
 		for _, x := range v {
-			collect(x, title, out)
+			collectQueries(x, title, out)
 		}
 	case map[string]any:
 		for _, key := range []string{"title", "name"} {
@@ -94,7 +94,7 @@ func collect(v any, title string, out map[string]string) {
 			case ok && key == "definition":
 				out["variable "+title] = variable.ReplaceAllString(s, "$1")
 			default:
-				collect(x, title, out)
+				collectQueries(x, title, out)
 			}
 		}
 	}
@@ -102,7 +102,7 @@ func collect(v any, title string, out map[string]string) {
 
 var variable = regexp.MustCompile(`^label_values\((.*), (\w+)\)$`)
 
-// Use is a metric that a query reads, with the labels that it asks of it.
+// Use is a metric that a query reads, together with the labels of that metric that the query refers to.
 type Use struct {
 	Metric string
 	Labels []string
@@ -116,8 +116,8 @@ var (
 	matcher  = regexp.MustCompile(`(\w+)\s*(?:=~|!~|!=|=)`)
 )
 
-// Uses finds the metrics in a query of Prometheus' language, and the labels that it selects, groups or joins by. It knows as much of the
-// language as alerts and dashboards need: promtool knows the rest.
+// Uses returns the metrics in a PromQL query, with the labels by which the query selects, groups or joins. It parses
+// only as much of PromQL as the alerts and the dashboard need. promtool checks the rest.
 func Uses(query string) []Use {
 	query = quoted.ReplaceAllString(query, `""`)
 	query = window.ReplaceAllString(query, "")
@@ -138,7 +138,8 @@ func Uses(query string) []Use {
 		before := rest[:at[0]]
 		rest = rest[at[1]:]
 		switch {
-		case strings.HasSuffix(name, "("), slices.Contains([]string{"and", "or", "unless", "bool", "offset", "Inf"}, name):
+		case strings.HasSuffix(name, "("),
+			slices.Contains([]string{"and", "or", "unless", "bool", "offset", "Inf"}, name):
 			continue
 		case before != "" && before[len(before)-1] >= '0' && before[len(before)-1] <= '9': // 5m, 1e9
 			continue
@@ -158,13 +159,14 @@ func Uses(query string) []Use {
 	return out
 }
 
-// added is what Prometheus adds itself: metrics by name, labels to every metric.
-var added = struct {
+// prometheusBuiltins lists the metrics that Prometheus itself provides, and the labels that it adds to every metric.
+var prometheusBuiltins = struct {
 	metrics []string
 	labels  []string
 }{[]string{"up"}, []string{"job", "instance"}}
 
-// Missing says what a query uses and the nodes do not export. exported holds, by metric, the sets of labels that it was seen with.
+// Missing returns a message for each metric or label that a query uses but that no node exports. The argument exported
+// maps each metric to the label sets with which it was seen.
 func Missing(query string, exported map[string][][]string) []string {
 	var out []string
 	uses := Uses(query)
@@ -172,7 +174,7 @@ func Missing(query string, exported map[string][][]string) []string {
 		out = append(out, "it reads no metric")
 	}
 	for _, u := range uses {
-		if slices.Contains(added.metrics, u.Metric) {
+		if slices.Contains(prometheusBuiltins.metrics, u.Metric) {
 			continue
 		}
 		seen, ok := exported[u.Metric]
@@ -181,7 +183,8 @@ func Missing(query string, exported map[string][][]string) []string {
 			continue
 		}
 		for _, l := range u.Labels {
-			if !slices.Contains(added.labels, l) && !slices.ContainsFunc(seen, func(labels []string) bool { return slices.Contains(labels, l) }) {
+			hasLabel := func(labels []string) bool { return slices.Contains(labels, l) }
+			if !slices.Contains(prometheusBuiltins.labels, l) && !slices.ContainsFunc(seen, hasLabel) {
 				out = append(out, u.Metric+" has no label "+l)
 			}
 		}
@@ -189,8 +192,8 @@ func Missing(query string, exported map[string][][]string) []string {
 	return out
 }
 
-// Exported reads what a node answers at /metrics.
-func Exported(text string, into map[string][][]string) {
+// ParseExported parses a node's response to /metrics, and adds the label names of each series to the given map.
+func ParseExported(text string, into map[string][][]string) {
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {

@@ -1,4 +1,5 @@
-// Package viewtest holds a cluster for the tests of everything that shows one. It is imported by tests only.
+// Package viewtest provides sample statuses of a cluster, for tests of the code that displays them. Product code must
+// not import it.
 package viewtest
 
 import (
@@ -14,10 +15,10 @@ import (
 // Now is when the sample was taken.
 var Now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// Epoch is that of every lease in the sample.
+// Epoch is the epoch of every lease in the sample.
 var Epoch = fsm.Epoch{Inc: 1, N: 2}
 
-// Nodes of the sample, with names that say their part. The id is "id-" and the name.
+// These are the IDs of the sample's nodes. Each ID is the node's name with the prefix "id-".
 const (
 	Coord1 = fsm.NodeID("id-coord-1") // primary of group 0, Raft leader
 	Coord2 = fsm.NodeID("id-coord-2") // quorum standby
@@ -26,11 +27,13 @@ const (
 	Work2  = fsm.NodeID("id-work1-2") // primary of group 1
 )
 
-// State is a healthy cluster of two groups.
+// State returns the state of a healthy cluster with two groups.
 func State() *fsm.State {
 	s := fsm.NewState()
 	s.Index = 42
-	s.Cluster = fsm.Cluster{ID: "0aaaaaaa-0000-4000-8000-000000000001", Incarnation: 1, ActiveProtocol: 1, Settings: fsm.DefaultSettings()}
+	s.Cluster = fsm.Cluster{
+		ID: "0aaaaaaa-0000-4000-8000-000000000001", Incarnation: 1, ActiveProtocol: 1, Settings: fsm.DefaultSettings(),
+	}
 	s.Cluster.Settings.TTL = 5 * time.Second
 	for i, n := range []struct {
 		id    fsm.NodeID
@@ -41,38 +44,48 @@ func State() *fsm.State {
 	}{
 		{Coord1, 0, fsm.Tags{}, fsm.RolePrimary, 0x3000060},
 		{Coord2, 0, fsm.Tags{FailoverPriority: 5}, fsm.RoleStandby, 0x3000060},
-		{Coord3, 0, fsm.Tags{NoSync: true, NoLoadBalance: true, User: map[string]string{"disk": "hdd"}}, fsm.RoleStandby, 0x2000060},
+		{
+			Coord3, 0,
+			fsm.Tags{NoSync: true, NoLoadBalance: true, User: map[string]string{"disk": "hdd"}},
+			fsm.RoleStandby, 0x2000060,
+		},
 		{Work1, 1, fsm.Tags{}, fsm.RoleStandby, 0x5000000},
 		{Work2, 1, fsm.Tags{}, fsm.RolePrimary, 0x5000000},
 	} {
 		host := "10.0.0." + string(rune('1'+i))
 		r := fsm.Report{
-			At: Now, State: fsm.StateStreaming, Role: n.role, Timeline: 2, Receive: n.lsn, Replay: n.lsn, Epoch: Epoch, PGVersion: 150020, Rule: "R400",
+			At: Now, State: fsm.StateStreaming, Role: n.role, Timeline: 2, Receive: n.lsn, Replay: n.lsn, Epoch: Epoch,
+			PGVersion: 150020, Rule: "R400",
 		}
 		if n.role == fsm.RolePrimary {
 			r.State, r.Receive = fsm.StateRunning, 0
 		}
 		s.Nodes[n.id] = fsm.Node{
-			ID: n.id, Name: string(n.id[3:]), Group: n.group, Peer: host + ":7400", Postgres: host + ":5432", API: host + ":8008", Tags: n.tags,
+			ID: n.id, Name: string(n.id[3:]), Group: n.group, Peer: host + ":7400", Postgres: host + ":5432",
+			API: host + ":8008", Tags: n.tags,
 			Version: "0.1.0", Protocol: 1, Joined: uint64(i + 1), Report: r,
 		}
 	}
-	s.Groups[0] = group(0, Coord1, Coord2)
-	s.Groups[1] = group(1, Work2, Work1)
+	s.Groups[0] = sampleGroup(0, Coord1, Coord2)
+	s.Groups[1] = sampleGroup(1, Work2, Work1)
 	for g := range s.Groups {
 		holder := s.Groups[g].Lease.Holder
-		granted := fsm.Event{Kind: fsm.EventGranted, Node: holder, LSN: 0x2000000, Reason: fsm.Quote("best of 2 recruited")}
+		granted := fsm.Event{
+			Kind: fsm.EventGranted, Node: holder, LSN: 0x2000000, Reason: fsm.Quote("best of 2 recruited"),
+		}
 		promoted := fsm.Event{Kind: fsm.EventPromoted, Node: holder, Timeline: 2, Parent: 1, LSN: 0x2000000}
 		s.History[g] = []fsm.HistoryEntry{
 			{Index: 10, At: Now.Add(-time.Hour), Epoch: Epoch, Event: granted},
 			{Index: 11, At: Now.Add(-time.Hour), Epoch: Epoch, Event: promoted},
 		}
 	}
-	s.Tokens["a1b2c3d4"] = fsm.Token{ID: "a1b2c3d4", Hash: "hash-of-a-secret", Expires: Now.Add(24 * time.Hour), Uses: 3, Created: Now}
+	s.Tokens["a1b2c3d4"] = fsm.Token{
+		ID: "a1b2c3d4", Hash: "hash-of-a-secret", Expires: Now.Add(24 * time.Hour), Uses: 3, Created: Now,
+	}
 	return s
 }
 
-func group(id fsm.GroupID, holder, standby fsm.NodeID) fsm.Group {
+func sampleGroup(id fsm.GroupID, holder, standby fsm.NodeID) fsm.Group {
 	return fsm.Group{
 		ID: id, Mode: fsm.Quorum, ClaimedBy: holder, SystemID: "7300000000000000001", Epoch: Epoch, LastHolder: holder,
 		Lease: fsm.Lease{Holder: holder, Instance: "i-" + string(holder), Epoch: Epoch, TTL: 5 * time.Second},
@@ -84,7 +97,8 @@ func group(id fsm.GroupID, holder, standby fsm.NodeID) fsm.Group {
 	}
 }
 
-// Status is what the node answers. Coord1 leads and so knows plans, metadata and silent members.
+// Status returns the status of the given node of the healthy cluster. Coord1 is the Raft leader, so only its status has
+// the leader's decisions, the Citus metadata and the keepalive times.
 func Status(id fsm.NodeID) view.Status {
 	s := State()
 	n := s.Nodes[id]
@@ -92,9 +106,11 @@ func Status(id fsm.NodeID) view.Status {
 		Node: id, Name: n.Name, Version: "0.1.0", At: Now, State: s,
 		Raft: view.Raft{
 			Leader: Coord1, State: "follower", Term: 3, Applied: 42, Commit: 42, LastContact: 120 * time.Millisecond,
-			Suffrage: map[fsm.NodeID]string{Coord1: "voter", Coord2: "voter", Coord3: "nonvoter", Work1: "nonvoter", Work2: "voter"},
+			Suffrage: map[fsm.NodeID]string{
+				Coord1: "voter", Coord2: "voter", Coord3: "nonvoter", Work1: "nonvoter", Work2: "voter",
+			},
 		},
-		Self: self(n),
+		Self: sampleSelf(n),
 	}
 	if id == Coord1 {
 		st.Raft.Leads, st.Raft.State, st.Raft.LastContact, st.Raft.SlowestTick = true, "leader", 0, 12*time.Millisecond
@@ -103,26 +119,40 @@ func Status(id fsm.NodeID) view.Status {
 			st.SinceKeepalive[x] = 200 * time.Millisecond
 		}
 		st.LeaderDecisions = map[fsm.GroupID]leader.Decision{
-			0: {At: Now, Rule: "C220", Class: decide.ClassHeld, Name: "held", Reason: "coord-1 holds epoch 1.2, last heard 0.2s ago"},
-			1: {At: Now, Rule: "C220", Class: decide.ClassHeld, Name: "held", Reason: "work1-2 holds epoch 1.2, last heard 0.2s ago"},
+			0: {
+				At: Now, Rule: "C220", Class: decide.ClassHeld, Name: "held",
+				Reason: "coord-1 holds epoch 1.2, last heard 0.2s ago",
+			},
+			1: {
+				At: Now, Rule: "C220", Class: decide.ClassHeld, Name: "held",
+				Reason: "work1-2 holds epoch 1.2, last heard 0.2s ago",
+			},
 		}
 		st.Metadata = &leader.MetadataReport{At: Now.Add(-time.Second), Synced: true}
 	}
 	return st
 }
 
-func self(n fsm.Node) *view.Self {
+func sampleSelf(n fsm.Node) *view.Self {
 	s := &view.Self{
-		Age: 100 * time.Millisecond, Rule: "R400", Name: "follows", Reason: "streams from the primary, 0 bytes behind", Since: Now.Add(-time.Hour), Instance: "i-" + string(n.ID),
+		Age: 100 * time.Millisecond, Rule: "R400", Name: "follows", Reason: "streams from the primary, 0 bytes behind",
+		Since: Now.Add(-time.Hour), Instance: "i-" + string(n.ID),
 		Sentinel: "ok", Report: n.Report, Postmaster: 300,
-		PastDecisions: []agent.Decision{{At: Now.Add(-time.Hour), Rule: "R400", Name: "follows", Reason: "streams from the primary, 0 bytes behind"}},
-		Processes:     view.Processes{Agent: 100, Sentinel: 200, PostmasterStarted: Now.Add(-2 * time.Hour)},
-		Postgres:      view.Postgres{Reachable: true, InRecovery: true, Streaming: true, Phase: "open"},
+		PastDecisions: []agent.Decision{
+			{
+				At: Now.Add(-time.Hour), Rule: "R400", Name: "follows",
+				Reason: "streams from the primary, 0 bytes behind",
+			},
+		},
+		Processes: view.Processes{Agent: 100, Sentinel: 200, PostmasterStarted: Now.Add(-2 * time.Hour)},
+		Postgres:  view.Postgres{Reachable: true, InRecovery: true, Streaming: true, Phase: "open"},
 	}
 	if n.Report.Role == fsm.RolePrimary {
 		s.Rule, s.Name, s.Reason = "R300", "primary", "writable under epoch 1.2, 4.2s of the lease left"
 		s.Epoch, s.Writable, s.LeaseLeft = Epoch, true, 4200*time.Millisecond
-		s.Postgres = view.Postgres{Reachable: true, Phase: "open", Senders: []view.Sender{{Node: "id-coord-2", Streaming: true}}}
+		s.Postgres = view.Postgres{
+			Reachable: true, Phase: "open", Senders: []view.Sender{{Node: "id-coord-2", Streaming: true}},
+		}
 	}
 	return s
 }
