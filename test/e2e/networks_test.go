@@ -31,7 +31,8 @@ func formatWithHostNumber(format string) func(int) string {
 
 // hostsFilesScript writes the hosts files of the test and of every host. Members use the short names, but
 // a reverse lookup returns the long names. As on Debian, each host resolves its own name to 127.0.1.1.
-const hostsFilesScript = `for i in 1 2 3; do echo "10.77.0.$i db$i.example.org db$i"; done | tee /etc/hosts >/etc/netns/all
+const hostsFilesScript = `for i in 1 2 3; do echo "10.77.0.$i db$i.example.org db$i"; done |
+	tee /etc/hosts >/etc/netns/all
 for i in 1 2 3; do
 	mkdir -p /etc/netns/h$i
 	{ echo "127.0.1.1 db$i.example.org db$i"; cat /etc/netns/all; } >/etc/netns/h$i/hosts
@@ -58,8 +59,8 @@ var networks = []network{
 	{
 		name: "connections come from a second address", address: formatWithHostNumber("10.77.0.%d"),
 		bridgeScript: "ip addr add 10.77.0.254/24 dev br0; ip addr add 10.78.0.254/24 dev br0",
-		hostScript: formatWithHostNumber("h addr add 10.77.0.%[1]d/24 dev eth0; h addr add 10.78.0.%[1]d/24 dev eth0; " +
-			"h route replace 10.77.0.0/24 dev eth0 src 10.78.0.%[1]d"),
+		hostScript: formatWithHostNumber("h addr add 10.77.0.%[1]d/24 dev eth0; " +
+			"h addr add 10.78.0.%[1]d/24 dev eth0; h route replace 10.77.0.0/24 dev eth0 src 10.78.0.%[1]d"),
 	},
 	{
 		// Each host has a private subnet. The router gives the host a public address, and all connections to that
@@ -79,7 +80,8 @@ table ip nat {
   chain out { type nat hook postrouting priority 100; ip daddr 192.168.0.0/16 masquerade; }
 }
 X`,
-		hostScript: formatWithHostNumber("h addr add 192.168.%[1]d.2/24 dev eth0; h route add default via 192.168.%[1]d.1"),
+		hostScript: formatWithHostNumber("h addr add 192.168.%[1]d.2/24 dev eth0; " +
+			"h route add default via 192.168.%[1]d.1"),
 	},
 }
 
@@ -102,8 +104,8 @@ done`)
 	c.WaitHealthy()
 }
 
-// changeAllAddresses changes the address of every host while all nodes are down. Each node is then configured with its own new
-// address and the address of one peer.
+// changeAllAddresses changes the address of every host while all nodes are down. Each node is then configured with its
+// own new address and the address of one peer.
 func changeAllAddresses(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
 	w.Stop()
 	for _, n := range c.Nodes {

@@ -86,9 +86,9 @@ func TestPage(t *testing.T) {
 	b.WaitForText(n.Name + " has not answered")
 }
 
-// TestPageActs checks that actions on the web page change a real cluster, and that ten open tabs on the primary's
+// TestPageActions checks that actions on the web page change a real cluster, and that ten open tabs on the primary's
 // host do not make it lose the lease. The screenshot in the README comes from this test.
-func TestPageActs(t *testing.T) {
+func TestPageActions(t *testing.T) {
 	soak.Only(t)
 	browser.RequireChromium(t)
 	c := cluster.New(t)
@@ -165,10 +165,10 @@ func TestPageActs(t *testing.T) {
 	}
 }
 
-// TestTimelineIsTheClientsGap checks that the outage that the web page reports differs from the outage that a client
-// measures by at most one keepalive interval. A busy machine delays only the client, so each case has several
+// TestReportedOutageMatchesClient checks that the outage that the web page reports differs from the outage that a
+// client measures by at most one keepalive interval. A busy machine delays only the client, so each case has several
 // attempts.
-func TestTimelineIsTheClientsGap(t *testing.T) {
+func TestReportedOutageMatchesClient(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "leader_avoid=false")
@@ -203,7 +203,8 @@ func TestTimelineIsTheClientsGap(t *testing.T) {
 				change := waitTimedChange(c, 0, epoch)
 				w.WaitAck()
 				gap, _ := w.Gap(at)
-				t.Logf("the client measured %d ms, the page reports %s: %+v", gap.Milliseconds(), change.Gap(), change.Steps)
+				t.Logf("the client measured %d ms, the page reports %s: %+v", gap.Milliseconds(), change.Gap(),
+					change.Steps)
 				if !p.Running() {
 					p.Start()
 				}

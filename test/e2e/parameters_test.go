@@ -28,7 +28,8 @@ func TestParameters(t *testing.T) {
 		}
 		return r.Out
 	}
-	out := set(nodes[2], "-p", "work_mem=11MB", "-p", "max_connections=150", "-p", "logging_collector=on", "-p", "log_destination=csvlog", "--add-hba", "host all app 10.9.0.0/16 scram-sha-256")
+	out := set(nodes[2], "-p", "work_mem=11MB", "-p", "max_connections=150", "-p", "logging_collector=on",
+		"-p", "log_destination=csvlog", "--add-hba", "host all app 10.9.0.0/16 scram-sha-256")
 	if strings.Contains(out, "not yet applied") {
 		t.Error(out)
 	}
@@ -106,10 +107,10 @@ func TestParameters(t *testing.T) {
 	})
 }
 
-// TestParameterStopsNoServer sets a value with which PostgreSQL cannot start. The first server that is restarted must
+// TestBadParameterIsReverted sets a value with which PostgreSQL cannot start. The first server that is restarted must
 // revert the value, and no other server may be restarted. The value must not prevent any later start, even after all
 // hosts lose power.
-func TestParameterStopsNoServer(t *testing.T) {
+func TestBadParameterIsReverted(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	dir, err := os.MkdirTemp("/tmp", "broken")
@@ -128,7 +129,8 @@ func TestParameterStopsNoServer(t *testing.T) {
 	p := c.WaitPrimary(0)
 	startTimes := func() (out []int) {
 		for _, n := range nodes {
-			started, _ := cluster.Query[int](n, "postgres", "SELECT extract(epoch FROM pg_postmaster_start_time())::int")
+			started, _ := cluster.Query[int](n, "postgres",
+				"SELECT extract(epoch FROM pg_postmaster_start_time())::int")
 			out = append(out, started)
 		}
 		return out
@@ -180,9 +182,9 @@ func TestParameterStopsNoServer(t *testing.T) {
 	}
 }
 
-// TestTrial tries a value that needs a restart on one standby. During the trial, a failover must prefer the other
-// standby. The value must be reverted when the trial is ended or expires.
-func TestTrial(t *testing.T) {
+// TestParameterTrial tries a value that needs a restart on one standby. During the trial, a failover must prefer the
+// other standby. The value must be reverted when the trial is ended or expires.
+func TestParameterTrial(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
@@ -218,9 +220,9 @@ func TestTrial(t *testing.T) {
 	c.WaitHealthy()
 }
 
-// TestImport checks that parameters move from the nodes' configuration files to the cluster state without any change
-// in PostgreSQL.
-func TestImport(t *testing.T) {
+// TestParameterImport checks that parameters move from the nodes' configuration files to the cluster state without any
+// change in PostgreSQL.
+func TestParameterImport(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	setParameters(c, nodes, func(p map[string]string) { p["work_mem"], p["max_files_per_process"] = "9MB", "900" })
@@ -339,13 +341,14 @@ func TestLoweredLimits(t *testing.T) {
 	w.Check()
 }
 
-// TestOwnLog runs PostgreSQL with logging_collector. The agent must still detect why a standby receives no WAL, and
-// neither a rewind nor a clone may replace the log files.
-func TestOwnLog(t *testing.T) {
+// TestLoggingCollector runs PostgreSQL with logging_collector. The agent must still detect why a standby receives no
+// WAL, and neither a rewind nor a clone may replace the log files.
+func TestLoggingCollector(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
-	mustRun(t, nodes[0], "config", "set", "-p", "logging_collector=on", "-p", "log_destination=csvlog", "-p", "wal_keep_size=0", "-p", "max_slot_wal_keep_size=1MB")
+	mustRun(t, nodes[0], "config", "set", "-p", "logging_collector=on", "-p", "log_destination=csvlog",
+		"-p", "wal_keep_size=0", "-p", "max_slot_wal_keep_size=1MB")
 	mustRun(t, nodes[0], "restart", "--pending", "--yes")
 	c.WaitHealthy()
 	firstLogInode := func(n *cluster.Node) uint64 {

@@ -17,9 +17,9 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// TestPatronisClients checks that a request to Patroni's REST API has taken effect when the response arrives. Load
+// TestPatroniClients checks that a request to Patroni's REST API has taken effect when the response arrives. Load
 // balancers use the same port without TLS.
-func TestPatronisClients(t *testing.T) {
+func TestPatroniClients(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	secret := filepath.Join(t.TempDir(), "password")
 	if err := os.WriteFile(secret, []byte("s3cret\n"), 0o600); err != nil {
@@ -82,7 +82,8 @@ func TestPatronisClients(t *testing.T) {
 	old := c.WaitPrimary(0)
 	next, third := others(nodes, old)[0], others(nodes, old)[1]
 	expect(old, "GET http:/primary", "", 200, "")
-	expect(third, "POST https:/switchover", fmt.Sprintf(`{"leader":%q,"candidate":%q}`, old.Name, next.Name), 200, fmt.Sprintf("Successfully switched over to %q", next.Name))
+	expect(third, "POST https:/switchover", fmt.Sprintf(`{"leader":%q,"candidate":%q}`, old.Name, next.Name), 200,
+		fmt.Sprintf("Successfully switched over to %q", next.Name))
 	c.Eventually("load balancers follow", func() error {
 		a, _, err := send(t.Context(), next, "GET http:/primary", "")
 		b, _, err2 := send(t.Context(), old, "GET http:/primary", "")
@@ -99,7 +100,8 @@ func TestPatronisClients(t *testing.T) {
 			t.Errorf("%s did not restart", n.Name)
 		}
 	}
-	expect(next, "PATCH https:/config", `{"postgresql":{"parameters":{"work_mem":"12 apples"}}}`, 400, "work_mem = 12 apples: invalid value")
+	expect(next, "PATCH https:/config", `{"postgresql":{"parameters":{"work_mem":"12 apples"}}}`, 400,
+		"work_mem = 12 apples: invalid value")
 	expect(next, "PATCH https:/config", `{"postgresql":{"parameters":{"max_connections":250}}}`, 200, "{")
 	c.Eventually("a restart is pending", func() error {
 		const reason = `"pending_restart_reason":{"max_connections":{"old_value":"200","new_value":"250"}}`

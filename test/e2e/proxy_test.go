@@ -106,7 +106,8 @@ func TestProxy(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// checkProxyRouting checks where the listeners of the proxy route connections, and the statistics that the node reports.
+// checkProxyRouting checks where the listeners of the proxy route connections, and the statistics that the node
+// reports.
 func checkProxyRouting(t *testing.T, c *cluster.Cluster, group []*cluster.Node, entry *cluster.Node) {
 	p := c.WaitPrimary(0)
 	server := func(addr string) string {
@@ -173,7 +174,8 @@ func checkProxyRouting(t *testing.T, c *cluster.Cluster, group []*cluster.Node, 
 		}
 		return nil
 	})
-	if r := p.CLI("status", entry.Name); !strings.Contains(r.Out, "proxy coordinator at "+entry.ToCoordinator()+": 1 sessions") {
+	r := p.CLI("status", entry.Name)
+	if !strings.Contains(r.Out, "proxy coordinator at "+entry.ToCoordinator()+": 1 sessions") {
 		t.Errorf("unexpected output of status:\n%s", r.Out)
 	}
 	resp, err := http.Get("http://" + entry.API() + "/metrics")
@@ -181,7 +183,8 @@ func checkProxyRouting(t *testing.T, c *cluster.Cluster, group []*cluster.Node, 
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	if body, _ := io.ReadAll(resp.Body); !strings.Contains(string(body), `matriarch_proxy_active{listener="standby",name="w1",`) {
+	body, _ := io.ReadAll(resp.Body)
+	if !strings.Contains(string(body), `matriarch_proxy_active{listener="standby",name="w1",`) {
 		t.Error("the proxy's metrics are missing")
 	}
 }

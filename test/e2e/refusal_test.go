@@ -14,7 +14,8 @@ import (
 	"matriarch/transport/pki"
 )
 
-// wantOneLineError checks that a command exited with the given code and printed a one-line error that contains all of want.
+// wantOneLineError checks that a command exited with the given code and printed a one-line error that contains all of
+// want.
 func wantOneLineError(t *testing.T, r cluster.Result, code int, want ...string) {
 	t.Helper()
 	if r.Code != code {
@@ -44,8 +45,8 @@ func wantNoNodeFiles(t *testing.T, n *cluster.Node) {
 	}
 }
 
-// TestRefusals checks that a refused join or bootstrap reports the reason and changes nothing.
-func TestRefusals(t *testing.T) {
+// TestJoinRefusals checks that a refused join or bootstrap reports the reason and changes nothing.
+func TestJoinRefusals(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)

@@ -29,7 +29,8 @@ func hideStanza(t *testing.T, name string) (unhide func()) {
 	return func() { move(".hidden", "") }
 }
 
-// waitRestoreTestsPassed waits until the given number of repositories have a usable backup and have passed a restore test.
+// waitRestoreTestsPassed waits until the given number of repositories have a usable backup and have passed a restore
+// test.
 func waitRestoreTestsPassed(c *cluster.Cluster, repositories int) {
 	c.T.Helper()
 	c.WaitState("the restore tests have passed", func(st view.Status) error {

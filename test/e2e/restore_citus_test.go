@@ -28,7 +28,8 @@ func startCitusWithBackups(t *testing.T) *cluster.Cluster {
 	return startGroupsWithBackups(t, []string{"w1", "w2"})
 }
 
-// startGroupsWithBackups starts a coordinator group of two nodes and the given worker groups, and waits until each has a backup.
+// startGroupsWithBackups starts a coordinator group of two nodes and the given worker groups, and waits until each has
+// a backup.
 func startGroupsWithBackups(t *testing.T, workers ...[]string) *cluster.Cluster {
 	t.Helper()
 	needsPgBackRest(t)
@@ -78,11 +79,12 @@ func createRestorePoint(c *cluster.Cluster, name string) {
 	})
 }
 
-// TestRestoreTogether checks that the groups of a Citus cluster are restored to one restore point, that no group can
+// TestRestoreAllGroups checks that the groups of a Citus cluster are restored to one restore point, that no group can
 // be restored alone, and that the first query afterwards reaches the current primaries.
-func TestRestoreTogether(t *testing.T) {
+func TestRestoreAllGroups(t *testing.T) {
 	c := startCitusWithBackups(t)
-	c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE kept (n int)", "SELECT create_distributed_table('kept', 'n')", "INSERT INTO kept SELECT generate_series(1, 100)")
+	c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE kept (n int)", "SELECT create_distributed_table('kept', 'n')",
+		"INSERT INTO kept SELECT generate_series(1, 100)")
 	at := waitRestorePoint(c, time.Now())
 	// This time selects the last restore point before it.
 	later := time.Now().Format(time.RFC3339Nano)
@@ -175,7 +177,8 @@ const bankAccounts, bankBalance = 200, 100
 
 func createBankTables(c *cluster.Cluster) {
 	c.WaitPrimary(0).Exec(cluster.Database,
-		"CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL)", "SELECT create_distributed_table('accounts', 'id', shard_count => 8)",
+		"CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL)",
+		"SELECT create_distributed_table('accounts', 'id', shard_count => 8)",
 		fmt.Sprintf("INSERT INTO accounts SELECT n, %d FROM generate_series(1, %d) n", bankBalance, bankAccounts),
 		"CREATE TABLE rates AS SELECT 0 AS n", "SELECT create_reference_table('rates')")
 }
@@ -210,9 +213,10 @@ func runTransfers(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
 	}
 }
 
-// TestTransfers moves money between shards, through the coordinator and the workers, while each group fails over. The
-// cluster is then restored to ten random restore points, and the first query must find the correct total each time.
-func TestTransfers(t *testing.T) {
+// TestRestorePointsAreConsistent moves money between shards, through the coordinator and the workers, while each group
+// fails over. The cluster is then restored to ten random restore points, and the first query must find the correct
+// total each time.
+func TestRestorePointsAreConsistent(t *testing.T) {
 	needsRealCitus(t)
 	c := startGroupsWithBackups(t, []string{"w1", "w2"}, []string{"x1", "x2"})
 	createBankTables(c)

@@ -115,7 +115,8 @@ func TestRestoreTargets(t *testing.T) {
 	back := manual(t, "Going back in time")
 	back.run(nodes[0])
 	add()
-	back.run(nodes[0], "2026-03-01 11:42", time.Now().Format(time.RFC3339Nano), "before-migration", "before-migration --yes")
+	back.run(nodes[0], "2026-03-01 11:42", time.Now().Format(time.RFC3339Nano),
+		"before-migration", "before-migration --yes")
 	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM marks", 1)
 	c.WaitHealthy()
 	add()
@@ -149,7 +150,8 @@ func TestRestoreTargets(t *testing.T) {
 	}
 }
 
-// archiveCurrentSegment switches to a new WAL segment in group 0, waits until the previous one is archived, and returns its name.
+// archiveCurrentSegment switches to a new WAL segment in group 0, waits until the previous one is archived, and returns
+// its name.
 func archiveCurrentSegment(c *cluster.Cluster) string {
 	c.T.Helper()
 	p := c.WaitPrimary(0)

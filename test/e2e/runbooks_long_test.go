@@ -17,8 +17,8 @@ import (
 
 func firstStandby(c *cluster.Cluster) *cluster.Node { return others(c.Nodes, c.WaitPrimary(0))[0] }
 
-// TestRunbooksOfNotes follows the runbooks for problems that are not urgent.
-func TestRunbooksOfNotes(t *testing.T) {
+// TestRunbooksForWarnings follows the runbooks for problems that are not urgent.
+func TestRunbooksForWarnings(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	at := nodes[0]
@@ -116,12 +116,14 @@ func TestRunbooksOfNotes(t *testing.T) {
 		}
 		o.with("DIRECTORY", dir).runNext(cloned)
 		o.runNext(cloned)
-		c.Eventually("the problem is resolved", func() error { return checkListOutput(t, at, cloned.Name+" has set aside", false) })
+		c.Eventually("the problem is resolved", func() error {
+			return checkListOutput(t, at, cloned.Name+" has set aside", false)
+		})
 	})
 }
 
-// TestRunbooksOfHosts follows the runbooks for a single faulty host while a client writes.
-func TestRunbooksOfHosts(t *testing.T) {
+// TestRunbooksForHosts follows the runbooks for a single faulty host while a client writes.
+func TestRunbooksForHosts(t *testing.T) {
 	soak.Only(t)
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: needs root")
@@ -175,8 +177,8 @@ func TestRunbooksOfHosts(t *testing.T) {
 	w.Check()
 }
 
-// TestRunbooksOfOutages follows the runbooks for groups that do not accept writes.
-func TestRunbooksOfOutages(t *testing.T) {
+// TestRunbooksForOutages follows the runbooks for groups that do not accept writes.
+func TestRunbooksForOutages(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	workers := c.Join(1, "w1", "w2")
@@ -286,8 +288,8 @@ func recoverLostMajority(t *testing.T, c *cluster.Cluster, o *operator) {
 	}
 }
 
-// TestRunbooksOfBackups follows the runbooks for a Citus cluster with a WAL archive.
-func TestRunbooksOfBackups(t *testing.T) {
+// TestRunbooksForBackups follows the runbooks for a Citus cluster with a WAL archive.
+func TestRunbooksForBackups(t *testing.T) {
 	c := startGroupsWithBackups(t, []string{"w1"})
 	at := c.Nodes[0]
 	chmodRepository := func(t *testing.T, part string, mode os.FileMode) {

@@ -137,8 +137,8 @@ func TestRunbooks(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// followSlowDiskRunbook moves the Raft log to a separate disk, as the runbook recommends, and repeatedly freezes that disk for a
-// moment.
+// followSlowDiskRunbook moves the Raft log to a separate disk, as the runbook recommends, and repeatedly freezes that
+// disk for a moment.
 func followSlowDiskRunbook(t *testing.T, c *cluster.Cluster, o *operator) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: needs root")
@@ -245,8 +245,8 @@ next:
 	return 0, false
 }
 
-// readMetricFromAnyNode returns a metric from the first node that exports it, or -1 if none does. Only the Raft leader exports some
-// metrics.
+// readMetricFromAnyNode returns a metric from the first node that exports it, or -1 if none does. Only the Raft leader
+// exports some metrics.
 func readMetricFromAnyNode(t *testing.T, c *cluster.Cluster, metric string, labels ...string) float64 {
 	t.Helper()
 	for _, n := range c.Nodes {

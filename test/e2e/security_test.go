@@ -209,7 +209,8 @@ func TestSecurity(t *testing.T) {
 	})
 }
 
-// copyTLSFiles copies the certificates and keys with which a node logs in to PostgreSQL, and returns their new directory.
+// copyTLSFiles copies the certificates and keys with which a node logs in to PostgreSQL, and returns their new
+// directory.
 func copyTLSFiles(t *testing.T, n *cluster.Node) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -219,8 +220,8 @@ func copyTLSFiles(t *testing.T, n *cluster.Node) string {
 	return dir
 }
 
-// logInThroughProxy logs in to a node's proxy over TLS as the superuser, with the correct password. It also presents the
-// client certificate in dir, unless dir is empty.
+// logInThroughProxy logs in to a node's proxy over TLS as the superuser, with the correct password. It also presents
+// the client certificate in dir, unless dir is empty.
 func logInThroughProxy(t *testing.T, n *cluster.Node, dir string) error {
 	t.Helper()
 	how := "sslmode=require"
@@ -237,7 +238,8 @@ func logInAsSuperuser(t *testing.T, n *cluster.Node, addr, how string) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := pgx.Connect(t.Context(), fmt.Sprintf("postgres://postgres:%s@%s/%s?connect_timeout=5&%s", pass, addr, cluster.Database, how))
+	conn, err := pgx.Connect(t.Context(),
+		fmt.Sprintf("postgres://postgres:%s@%s/%s?connect_timeout=5&%s", pass, addr, cluster.Database, how))
 	if err == nil {
 		err = conn.Close(t.Context())
 	}

@@ -47,7 +47,8 @@ func waitSetting(c *cluster.Cluster, n *cluster.Node, name, want string) {
 	})
 }
 
-// failOverAndWrite powers off the primary of group 0, waits until the new primary accepts writes, and starts the old one again.
+// failOverAndWrite powers off the primary of group 0, waits until the new primary accepts writes, and starts the old
+// one again.
 func failOverAndWrite(c *cluster.Cluster) {
 	c.T.Helper()
 	old := c.WaitPrimary(0)
@@ -131,7 +132,9 @@ func TestSettings(t *testing.T) {
 			for _, n := range nodes {
 				waitSetting(c, n, "max_connections", v)
 			}
-			c.Eventually("no restart is pending", func() error { return checkListOutput(t, nodes[0], "restart pending", false) })
+			c.Eventually("no restart is pending", func() error {
+				return checkListOutput(t, nodes[0], "restart pending", false)
+			})
 		}
 	})
 

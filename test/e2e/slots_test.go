@@ -57,7 +57,8 @@ func TestSlots(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := p.CLI("slots", "add", "late", "--type", "logical", "--database", cluster.Database, "--plugin", "test_decoding", "--wait", "8s")
+		r := p.CLI("slots", "add", "late", "--type", "logical", "--database", cluster.Database,
+			"--plugin", "test_decoding", "--wait", "8s")
 		if r.Code != 1 || !strings.Contains(r.Err, "does not exist on the primary yet") ||
 			!strings.Contains(r.Err, "waiting for open transactions") {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
@@ -71,7 +72,8 @@ func TestSlots(t *testing.T) {
 		if r := p.CLI("slots", "drop", "late"); r.Code != 0 {
 			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
-		waitSlot(t, c, p, "the slot is dropped", "0", "SELECT count(*)::text FROM pg_replication_slots WHERE slot_name = 'late'")
+		waitSlot(t, c, p, "the slot is dropped", "0",
+			"SELECT count(*)::text FROM pg_replication_slots WHERE slot_name = 'late'")
 	})
 
 	row := 0
@@ -149,7 +151,8 @@ func TestSlots(t *testing.T) {
 			}
 		}
 		for _, n := range nodes {
-			waitSlot(t, c, n, "dropped on "+n.Name, "0", "SELECT count(*)::text FROM pg_replication_slots WHERE slot_name IN ('cdc', 'archive')")
+			waitSlot(t, c, n, "dropped on "+n.Name, "0",
+				"SELECT count(*)::text FROM pg_replication_slots WHERE slot_name IN ('cdc', 'archive')")
 		}
 		c.WaitHealthy()
 	})
@@ -173,7 +176,8 @@ func waitSlots(t *testing.T, c *cluster.Cluster, nodes []*cluster.Node) {
 	p := c.WaitPrimary(0)
 	var at string
 	c.Eventually("the primary has the slot", func() (err error) {
-		at, err = cluster.Query[string](p, "postgres", "SELECT confirmed_flush_lsn::text FROM pg_replication_slots WHERE slot_name = 'cdc'")
+		at, err = cluster.Query[string](p, "postgres",
+			"SELECT confirmed_flush_lsn::text FROM pg_replication_slots WHERE slot_name = 'cdc'")
 		return err
 	})
 	version, err := cluster.Query[int](p, "postgres", "SELECT current_setting('server_version_num')::int / 10000")
@@ -195,7 +199,8 @@ func waitSlots(t *testing.T, c *cluster.Cluster, nodes []*cluster.Node) {
 	}
 }
 
-// checkSlotsCopied returns nil if the standby has both slots, and has recorded in the current epoch that its copy is complete.
+// checkSlotsCopied returns nil if the standby has both slots, and has recorded in the current epoch that its copy is
+// complete.
 func checkSlotsCopied(c *cluster.Cluster, _, n *cluster.Node, at string) error {
 	have, err := cluster.Query[int](n, "postgres", "SELECT count(*) FROM pg_replication_slots "+
 		"WHERE slot_name = 'archive' OR slot_name = 'cdc' AND confirmed_flush_lsn >= '"+at+"'")

@@ -48,7 +48,8 @@ func TestKindsOfStandbys(t *testing.T) {
 		c.WaitState("the cluster is healthy", func(st view.Status) error {
 			sync := st.State.Groups[0].Sync
 			problems := view.NewCluster(st).HealthProblems
-			if len(problems) > 0 || !sync.Has(syncStandby.ID()) || sync.Has(archiveOnly.ID()) || sync.Has(delayed.ID()) {
+			if len(problems) > 0 || !sync.Has(syncStandby.ID()) || sync.Has(archiveOnly.ID()) ||
+				sync.Has(delayed.ID()) {
 				return fmt.Errorf("%v, %+v", problems, sync)
 			}
 			return nil
@@ -59,7 +60,8 @@ func TestKindsOfStandbys(t *testing.T) {
 		waitTrue(leaf, "SELECT n = $1 FROM public.t", round)
 		waitTrue(archiveOnly, "SELECT n = $1 AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver) FROM public.t", round)
 		waitTrue(delayed, "SELECT n = 0 FROM public.t")
-		waitTrue(now, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(archiveOnly.ID()))
+		waitTrue(now, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name = $1",
+			pgconf.SlotName(archiveOnly.ID()))
 	}
 	p.Exec("postgres", "CREATE TABLE public.t AS SELECT 0 AS n")
 	waitTrue(delayed, "SELECT n = 0 FROM public.t")
@@ -71,7 +73,8 @@ func TestKindsOfStandbys(t *testing.T) {
 		waitListed(text)
 	}
 	waitSettled(relay, relay)
-	waitTrue(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(leaf.ID()), currentLSN(t, p).String())
+	waitTrue(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1",
+		pgconf.SlotName(leaf.ID()), currentLSN(t, p).String())
 	for url, want := range map[string]int{
 		leaf.API() + "/replica":    200,
 		leaf.API() + "/quorum":     503,
@@ -99,7 +102,8 @@ func TestKindsOfStandbys(t *testing.T) {
 	t.Log("the primary is lost, and only the delayed standby has its last WAL")
 	w := c.Write(0)
 	w.WaitAck()
-	sender, err := cluster.Query[int](p, "postgres", "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1", pgconf.SlotName(relay.ID()))
+	sender, err := cluster.Query[int](p, "postgres", "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1",
+		pgconf.SlotName(relay.ID()))
 	if err != nil {
 		t.Fatal(err)
 	}

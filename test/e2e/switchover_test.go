@@ -29,7 +29,8 @@ func TestSwitchover(t *testing.T) {
 		// A busy machine can cause a refusal, so the test retries.
 		c.Eventually("the candidate takes over", func() error {
 			log, at, term = old.Log(), time.Now(), c.Status().Raft.Term
-			r := others(nodes, old)[0].CLI("--output", "json", "switchover", "--group", "0", "--candidate", to.Name, "--yes")
+			r := others(nodes, old)[0].CLI("--output", "json", "switchover", "--group", "0", "--candidate", to.Name,
+				"--yes")
 			if err := json.Unmarshal([]byte(r.Out), &op); err != nil || r.Code != 0 {
 				return fmt.Errorf("exit %d: %w\n%s%s", r.Code, err, r.Out, r.Err)
 			}
@@ -102,7 +103,8 @@ func TestSwitchover(t *testing.T) {
 			t.Helper()
 			r := old.CLI(append([]string{"switchover", "--group", "0", "--candidate", to.Name, "--yes"}, args...)...)
 			if r.Code != 1 || c.GroupState(0).Epoch != epoch && !revokedAfterStall(c.State(), epoch) {
-				t.Errorf("%s: exit %d, epoch %s after %s\n%s%s", why, r.Code, c.GroupState(0).Epoch, epoch, r.Out, r.Err)
+				t.Errorf("%s: exit %d, epoch %s after %s\n%s%s", why, r.Code, c.GroupState(0).Epoch, epoch, r.Out,
+					r.Err)
 			}
 			t.Log(r.Err)
 		}
@@ -209,9 +211,10 @@ func TestSwitchover(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// TestSwitchoverBroken kills a process or a host in the phases of a switchover that last long enough to be observed.
+// TestSwitchoverInterrupted kills a process or a host in the phases of a switchover that last long enough to be
+// observed.
 // The simulation covers every phase.
-func TestSwitchoverBroken(t *testing.T) {
+func TestSwitchoverInterrupted(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
@@ -254,7 +257,8 @@ func TestSwitchoverBroken(t *testing.T) {
 				watch := leader
 				result := make(chan cluster.Result, 1)
 				go func() {
-					result <- others(nodes, old)[1].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force", "--yes", "--wait", "20s")
+					result <- others(nodes, old)[1].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force",
+						"--yes", "--wait", "20s")
 				}()
 				seen := ""
 				for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {

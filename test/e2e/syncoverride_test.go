@@ -50,7 +50,8 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 			c.WaitHealthy()
 			resume := stopReceivers(t, others(nodes, primary))
 			defer resume()
-			execOnSocket(t, primary, "ALTER SYSTEM SET synchronous_standby_names = '"+value+"'", "SELECT pg_reload_conf()")
+			execOnSocket(t, primary, "ALTER SYSTEM SET synchronous_standby_names = '"+value+"'",
+				"SELECT pg_reload_conf()")
 			c.WaitState("the override is recorded", func(st view.Status) error {
 				if sync := st.State.Groups[0].Sync; !sync.Overridden || sync.Sets[0].K != 0 {
 					return fmt.Errorf("the synchronous set is %+v", sync)

@@ -198,7 +198,8 @@ func TestUsers(t *testing.T) {
 	})
 }
 
-// selfSignedCertificate returns a self-signed certificate for a user's key, with the name of a PostgreSQL role as its subject.
+// selfSignedCertificate returns a self-signed certificate for a user's key, with the name of a PostgreSQL role as its
+// subject.
 func selfSignedCertificate(t *testing.T, keyPEM, role string) *tls.Certificate {
 	t.Helper()
 	block, _ := pem.Decode([]byte(keyPEM))

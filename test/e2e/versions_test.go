@@ -140,7 +140,8 @@ func TestSnapshotRestore(t *testing.T) {
 	first.Start()
 	c.WaitState("the restored node leads a new incarnation", func(st view.Status) error {
 		if st.State.Cluster.Incarnation != 2 || st.Name != first.Name || len(st.State.Nodes) != 3 {
-			return fmt.Errorf("incarnation %d, %s leads, %d nodes", st.State.Cluster.Incarnation, st.Name, len(st.State.Nodes))
+			return fmt.Errorf("incarnation %d, %s leads, %d nodes", st.State.Cluster.Incarnation, st.Name,
+				len(st.State.Nodes))
 		}
 		return nil
 	})

@@ -33,7 +33,8 @@ type intruder struct {
 	c              *cluster.Cluster
 	stolen, target *cluster.Node
 
-	// backdoors are the kinds of access that the intruder has planted. Each function returns nil while the access works.
+	// backdoors are the kinds of access that the intruder has planted. Each function returns nil while the access
+	// works.
 	backdoors map[string]func() error
 	// loginToken and joinToken are unused. They are tried only at the end, because a use consumes them.
 	loginToken, joinToken string
@@ -41,7 +42,8 @@ type intruder struct {
 }
 
 // TestStolenNode plants every kind of access with a stolen node's keys, and then follows the procedure in
-// docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing during the procedure.
+// docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing during the
+// procedure.
 func TestStolenNode(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -259,7 +261,8 @@ func (x *intruder) plantInPostgres() {
 
 // plantInState adds users, tokens, a parameter, an access rule and a backup program to the replicated state.
 func (x *intruder) plantInState() {
-	_, err := x.logIn(cluster.ParseToken(x.c.T, x.target.CLI("-o", "json", "user", "add", "anna", "--role", "admin").Out))
+	added := x.target.CLI("-o", "json", "user", "add", "anna", "--role", "admin")
+	_, err := x.logIn(cluster.ParseToken(x.c.T, added.Out))
 	x.must(err)
 	x.backdoors["a new admin's key"], err = x.logIn(x.run("user", "add", "eve", "--role", "admin"))
 	x.must(err)

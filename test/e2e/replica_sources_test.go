@@ -171,9 +171,9 @@ func TestStandbyFromBackup(t *testing.T) {
 	runAndCapture(c, s, "backup", "verify")
 }
 
-// TestBackupFailsAClone checks that a clone falls back to a member if the backup is unusable, and that the old data
-// counts in an election until the clone is complete.
-func TestBackupFailsAClone(t *testing.T) {
+// TestCloneFallsBackToMember checks that a clone falls back to a member if the backup is unusable, and that the old
+// data counts in an election until the clone is complete.
+func TestCloneFallsBackToMember(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	repo := newHookedBackupScript(c)
@@ -211,9 +211,9 @@ func TestBackupFailsAClone(t *testing.T) {
 	w.Check()
 }
 
-// TestDiskForOneCopy checks a standby that needs a new clone, on a disk that is too small for two data directories.
+// TestCloneOnSmallDisk checks a standby that needs a new clone, on a disk that is too small for two data directories.
 // The standby must retain its old data until replica_one_copy allows it to delete the data first.
-func TestDiskForOneCopy(t *testing.T) {
+func TestCloneOnSmallDisk(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)

@@ -12,9 +12,9 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestSpentEpoch simulates an agent that is killed after it made its sentinel refuse an epoch, but before it released
-// the lease. The restarted agent must release the lease.
-func TestSpentEpoch(t *testing.T) {
+// TestRetiredEpochIsReleased simulates an agent that is killed after it made its sentinel refuse an epoch, but before
+// it released the lease. The restarted agent must release the lease.
+func TestRetiredEpochIsReleased(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	w, old := c.Write(0), c.WaitPrimary(0)

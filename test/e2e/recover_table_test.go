@@ -11,10 +11,10 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestBringBackDistributedTable follows both procedures of the manual for recovering one table. The nodes of the
+// TestRecoverDistributedTable follows both procedures of the manual for recovering one table. The nodes of the
 // cluster authenticate to each other by password, so the workers would accept connections from a restored
 // coordinator.
-func TestBringBackDistributedTable(t *testing.T) {
+func TestRecoverDistributedTable(t *testing.T) {
 	needsRealCitus(t)
 	c := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coordinator, worker := c.WaitPrimary(0), c.WaitPrimary(1)

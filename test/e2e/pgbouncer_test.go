@@ -17,9 +17,9 @@ import (
 
 const poolPort = 6499
 
-// TestPools routes the connections between Citus nodes through a PgBouncer on each host, configured as the manual
+// TestPgBouncer routes the connections between Citus nodes through a PgBouncer on each host, configured as the manual
 // describes, and then runs a failover.
-func TestPools(t *testing.T) {
+func TestPgBouncer(t *testing.T) {
 	soak.Only(t)
 	needsCitus(t)
 	bouncer, err := exec.LookPath("pgbouncer")
@@ -39,7 +39,10 @@ func TestPools(t *testing.T) {
 	c1.Exec("app", "CREATE TABLE notes (id bigint)", "SELECT create_distributed_table('notes', 'id', shard_count => 8)")
 
 	set := func() cluster.Result { return c1.CLI("config", "set", fmt.Sprintf("citus_pool_port=%d", poolPort)) }
-	pools := map[*cluster.Node]*exec.Cmd{c1: startPgBouncer(c, bouncer, c1), workers[0]: startPgBouncer(c, bouncer, workers[0])}
+	pools := map[*cluster.Node]*exec.Cmd{
+		c1:         startPgBouncer(c, bouncer, c1),
+		workers[0]: startPgBouncer(c, bouncer, workers[0]),
+	}
 	r := set()
 	if r.Code != 1 || !strings.Contains(r.Err, "a2: ") || strings.Contains(r.Err, "a1: ") ||
 		strings.Contains(r.Err, "c1: ") {

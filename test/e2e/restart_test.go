@@ -41,7 +41,8 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 	})
 
 	c.Run("a switchover names the unlogged table", func(t *testing.T) {
-		consumeChanges(t, primary, 1) // A standby's copy of the slot may become complete only when the consumer advances.
+		// A standby's copy of the slot may become complete only when the consumer advances.
+		consumeChanges(t, primary, 1)
 		waitSlots(t, c, nodes)
 		if r := primary.CLI("switchover", "--dry-run"); !strings.Contains(r.Out+r.Err, "cache") {
 			t.Errorf("%+v", r)
@@ -91,9 +92,9 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 	})
 }
 
-// TestRestartByHandKeepsStandbys runs pg_ctl restart on a primary. The agent is down until the lease has expired, so
-// it finds a running server to adopt. The same happens when pg_ctl starts the server before the agent does.
-func TestRestartByHandKeepsStandbys(t *testing.T) {
+// TestManualRestartDoesNotCloneStandbys runs pg_ctl restart on a primary. The agent is down until the lease has
+// expired, so it finds a running server to adopt. The same happens when pg_ctl starts the server before the agent does.
+func TestManualRestartDoesNotCloneStandbys(t *testing.T) {
 	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	primary := c.WaitPrimary(0)

@@ -62,9 +62,10 @@ func countUnhealthyFailovers(c *cluster.Cluster) (n int) {
 	return n
 }
 
-// TestSickPostmaster suspends the primary's postmaster, so that existing sessions continue but new connections hang.
+// TestUnhealthyPostmaster suspends the primary's postmaster, so that existing sessions continue but new connections
+// hang.
 // The primary must be replaced once, but not a second time during the cooldown.
-func TestSickPostmaster(t *testing.T) {
+func TestUnhealthyPostmaster(t *testing.T) {
 	soak.Only(t)
 	c, _ := startThreeNodes(t)
 	w := c.Write(0)
@@ -94,11 +95,13 @@ func TestSickPostmaster(t *testing.T) {
 			gap, _ := w.Gap(at)
 			logDuration(t, "the outage after the kernel killed one session", gap)
 			// The agent releases the lease without waiting for the server log, so the reason may be missing.
-			explained = strings.Contains(fmt.Sprint(view.History(c.State(), 0, nil)), "was terminated by signal 9") || explained
+			history := fmt.Sprint(view.History(c.State(), 0, nil))
+			explained = explained || strings.Contains(history, "was terminated by signal 9")
 			c.WaitHealthy()
 		}
 		if !moved || !explained {
-			t.Errorf("another node was promoted: %t; the history has the reason: %t: %v", moved, explained, c.State().History[0])
+			t.Errorf("another node was promoted: %t; the history has the reason: %t: %v", moved, explained,
+				c.State().History[0])
 		}
 	})
 
@@ -146,7 +149,8 @@ func TestSickPostmaster(t *testing.T) {
 		w.WaitAck()
 		waitUnhealthyReason(c, second, "")
 		if now := c.GroupState(0).Epoch; now != epoch || countUnhealthyFailovers(c) != 1 {
-			t.Errorf("epoch %s became %s; the primary was replaced %d times, want 1", epoch, now, countUnhealthyFailovers(c))
+			t.Errorf("epoch %s became %s; the primary was replaced %d times, want 1", epoch, now,
+				countUnhealthyFailovers(c))
 		}
 	})
 
@@ -198,14 +202,15 @@ func (d walDisk) sh(script string) {
 	}
 }
 
-// freezeDuring freezes the file system for the given duration while a command runs. A process that accesses a frozen file
-// system cannot be killed, so the script must survive to thaw it. The script gets the path from its environment,
+// freezeDuring freezes the file system for the given duration while a command runs. A process that accesses a frozen
+// file system cannot be killed, so the script must survive to thaw it. The script gets the path from its environment,
 // where the cleanup of a test's processes does not search.
 func (d walDisk) freezeDuring(command string, dur time.Duration) {
 	d.t.Helper()
 	const script = `fsfreeze -f "$DISK"; $COMMAND >/dev/null 2>&1 & sleep $SECS; fsfreeze -u "$DISK"; wait`
 	cmd := exec.Command("setsid", "-w", "bash", "-ec", script)
-	cmd.Dir, cmd.Env = "/", append(os.Environ(), "DISK="+d.mountPoint, "COMMAND="+command, fmt.Sprint("SECS=", dur.Seconds()))
+	cmd.Dir, cmd.Env = "/", append(os.Environ(), "DISK="+d.mountPoint, "COMMAND="+command,
+		fmt.Sprint("SECS=", dur.Seconds()))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		d.t.Fatalf("freeze %s: %v\n%s", d.mountPoint, err, out)
 	}
@@ -264,9 +269,9 @@ func movePrimaryTo(c *cluster.Cluster, n *cluster.Node) {
 	c.WaitHealthy()
 }
 
-// TestSickDisk causes several faults on the primary's WAL disk. Each time, a standby must be promoted without losing
-// an acknowledged write, `list` must show the reason, and the node must recover after the repair.
-func TestSickDisk(t *testing.T) {
+// TestUnhealthyDisk causes several faults on the primary's WAL disk. Each time, a standby must be promoted without
+// losing an acknowledged write, `list` must show the reason, and the node must recover after the repair.
+func TestUnhealthyDisk(t *testing.T) {
 	soak.Only(t)
 	if os.Geteuid() != 0 {
 		t.Skip("mounts file systems: needs root")
@@ -301,7 +306,8 @@ func TestSickDisk(t *testing.T) {
 			c.WaitHealthy()
 			now := c.GroupState(0)
 			if (now.Epoch != epoch || now.Lease.Holder != next.ID()) && !revokedAfterStall(c.State(), epoch) {
-				t.Errorf("epoch %s of %s became %s of %s", epoch, next.Name, now.Epoch, c.State().Name(now.Lease.Holder))
+				t.Errorf("epoch %s of %s became %s of %s", epoch, next.Name, now.Epoch,
+					c.State().Name(now.Lease.Holder))
 			}
 			lastEvent(t, c, fsm.EventHealthy)
 		})
