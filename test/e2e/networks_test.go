@@ -71,10 +71,10 @@ for i in 1 2 3; do ip addr add 10.77.0.$i/32 dev lo; ip addr add 192.168.$i.1/24
 echo 1 >/proc/sys/net/ipv4/ip_forward
 nft -f - <<X
 table ip nat {
-	map inside {
-		type ipv4_addr : ipv4_addr;
-		elements = { 10.77.0.1 : 192.168.1.2, 10.77.0.2 : 192.168.2.2, 10.77.0.3 : 192.168.3.2 }
-	}
+  map inside {
+    type ipv4_addr : ipv4_addr;
+    elements = { 10.77.0.1 : 192.168.1.2, 10.77.0.2 : 192.168.2.2, 10.77.0.3 : 192.168.3.2 }
+  }
   chain in { type nat hook prerouting priority -100; dnat to ip daddr map @inside; }
   chain own { type nat hook output priority -100; dnat to ip daddr map @inside; }
   chain out { type nat hook postrouting priority 100; ip daddr 192.168.0.0/16 masquerade; }
