@@ -1,8 +1,7 @@
-// Command field tells of the situations that have broken real clusters, by the tests that play them.
+// Command field reports test results for the situations that have broken real clusters. `make field` and `make soak`
+// run it on the output of `go test -json`. With -tests or -packages, it prints which tests to run instead.
 //
-// Called by: `make field`, which runs the tests, and `make soak`. With -tests and -packages it prints what to run.
-//
-// It must never leave a case out that no test has played: that one counts as failed.
+// A case whose tests did not run is reported as failed, never omitted.
 package main
 
 import (
@@ -18,7 +17,8 @@ import (
 	"text/tabwriter"
 )
 
-// table has a line for each case: its id, what happens, and the tests that play it, as package/Test/chapter. A + marks further inputs of a kind.
+// table has one line for each case: its id, a description, and the tests that cover it, as package/Test/subtest. An id
+// with a + marks an additional variant in its category.
 //
 //go:embed cases.tsv
 var table string
@@ -63,7 +63,7 @@ func parse(table string) (out []situation, err error) {
 	return out, nil
 }
 
-// split cuts package/Test/chapter where the test begins.
+// split splits package/Test/subtest into the package and the test name.
 func split(test string) (pkg, name string) {
 	i := strings.Index(test, "/Test")
 	return test[:i], test[i+1:]
@@ -79,7 +79,8 @@ func names(cases []situation, of func(test string) string) (out []string) {
 	return slices.Compact(out)
 }
 
-// judge prints the table by the results that `go test -json` has left in files.
+// report prints the result of each case, from files with the output of `go test -json`. It returns an error unless all
+// cases passed.
 func judge(cases []situation, files []string) error {
 	results := map[string]string{}
 	for _, file := range files {

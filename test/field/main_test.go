@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestCasesNameTests: a test or a chapter that has another name by now would leave its case out.
+// TestCasesNameExistingTests checks that every test and subtest in cases.tsv exists, so that a rename cannot leave a
+// case uncovered.
 func TestCasesNameTests(t *testing.T) {
 	cases, err := parse(table)
 	if err != nil {

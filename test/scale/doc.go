@@ -1,9 +1,11 @@
-// Scale measures what a large cluster costs: real consensus, leases, gossip, agents and leader's code, each node with its own port, certificate and log,
-// on servers that are only simulated.
+// Scale measures the resource usage and failover times of a large cluster. Consensus, leases, gossip, the agents and
+// the leader are the real code, and each node has its own port, certificate and Raft log. PostgreSQL is simulated.
 //
-// Called by: `make scale NODES=100,300,1000`. The leader has a process of its own, so that its processor time, memory and traffic are those of one node;
-// four voters share a second process, two nodes without a vote a third, and all other nodes a fourth. Those keep their logs in memory.
+// Run it with `make scale NODES=100,300,1000`. The Raft leader has its own process, so that the measured CPU time,
+// memory and traffic are those of one node. The other four voters share a second process, two non-voters share a third,
+// and all remaining nodes share a fourth. The non-voters store their Raft logs in memory.
 //
-// Invariants: a figure comes from a run that took place; all sizes of one call run one after another on the same machine, as only their ratio means
-// something; nothing here knows more of the nodes than the network tells, but which of them are switched off.
+// Every result is measured, never extrapolated. All cluster sizes of one invocation run sequentially on the same
+// machine, because only the ratios between their results are meaningful. The simulation learns about nodes only through
+// the network, except that it knows which nodes are powered off.
 package main

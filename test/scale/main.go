@@ -20,10 +20,10 @@ import (
 const (
 	clusterID = "0c0c0c0c-0000-4000-8000-00000000005c"
 	voters    = 5  // nodes 1 to 5, each alone in its group
-	rack      = 50 // primaries lost at once
+	rack      = 50 // the number of primaries that fail simultaneously
 )
 
-// figures are those of one size.
+// results holds the measurements for one cluster size.
 type figures struct {
 	Nodes      int     `json:"nodes"`
 	Groups     int     `json:"groups"`
@@ -32,7 +32,7 @@ type figures struct {
 	Bytes      float64 `json:"leader_kb_per_s"`
 	TickMedian float64 `json:"tick_median_ms"`
 	TickP99    float64 `json:"tick_p99_ms"`
-	Node       float64 `json:"node_cpu_ms_per_s"` // of another node, on average
+	Node       float64 `json:"node_cpu_ms_per_s"` // the average of the non-voters that are measured
 	One        float64 `json:"grant_after_one_ms"`
 	Many       spread  `json:"grant_after_many_ms"`
 	Renewed    spread  `json:"renewed_after_leader_ms"`
@@ -95,7 +95,8 @@ func show(w *os.File, all []figures) {
 	_ = t.Flush()
 }
 
-// measure takes one cluster from its first node to the loss of a rack, and then of the Raft leader.
+// measure creates a cluster of n nodes and measures it while idle, after the failure of one primary, after the failure
+// of a rack, and after the failure of the Raft leader.
 func measure(n int, window time.Duration, profile string) (f figures, err error) {
 	dir, err := os.MkdirTemp("", "matriarch-scale-")
 	if err != nil {
@@ -188,7 +189,8 @@ func warmUp(leader, rest *process, n int) error {
 	return leader.ask("settled", nil, nil)
 }
 
-// lose switches off primaries at one moment, and tells how long their groups were without a lease for another.
+// failPrimaries powers off up to most primaries simultaneously, and measures the time until each group has granted a
+// new lease.
 func lose(leader, rest *process, most int) (spread, error) {
 	var held []holding
 	if err := errors.Join(rest.ask("collect", nil, nil), leader.ask("holders", nil, &held)); err != nil {
@@ -208,16 +210,16 @@ func lose(leader, rest *process, most int) (spread, error) {
 	return spread{Lost: len(held), Median: ms(again[len(again)/2]), Max: ms(again[len(again)-1])}, nil
 }
 
-// plan is what every process has to know of the cluster.
+// plan describes the cluster to every child process.
 type plan struct {
 	Nodes     int
-	Dir       string // for the logs of the voters
-	Memory    string // for those of all others: each would have a disk of its own, here they would wait for one
-	Profile   string // directory for processor profiles, or empty
+	Dir       string // the directory for the voters' Raft logs
+	Memory    string // a tmpfs directory for the other Raft logs, which would otherwise compete for one disk
+	Profile   string // the directory for CPU profiles, or empty
 	Cert, Key []byte
 }
 
-// group of a node: the voters are alone in theirs, all others are two by two.
+// group returns the group of node i. Each voter is alone in its group, and the other groups have two nodes.
 func (plan) group(i int) int {
 	if i < voters {
 		return i

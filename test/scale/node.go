@@ -25,7 +25,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-// node is one member: its Raft peer, its agent and, while it leads, the leader's duties.
+// node is one node: its Raft peer, its agent and its leader component.
 type node struct {
 	h         *host
 	id        fsm.NodeID
@@ -37,12 +37,12 @@ type node struct {
 	wire      *wire
 	stop      context.CancelFunc
 	borrows   atomic.Bool  // see warmup.go
-	renewal   atomic.Int64 // when the last keepalive that renewed its lease was sent, since born
+	renewal   atomic.Int64 // when the last successful keepalive was sent, in nanoseconds since startTime
 }
 
 func nodeID(i int) fsm.NodeID { return fsm.NodeID(fmt.Sprintf("00000000-0000-4000-8000-%012d", i+1)) }
 
-// address of a node: each has a loopback address of its own.
+// address returns the peer address of node i. Each node has its own loopback address.
 func address(i int) string { return fmt.Sprintf("127.77.%d.%d:7400", i/250, i%250+1) }
 
 func (p plan) member(i int) fsm.Node {
@@ -52,7 +52,7 @@ func (p plan) member(i int) fsm.Node {
 	}
 }
 
-// start begins the process's nodes; the very first makes the cluster.
+// start starts the nodes of this process. Node 0 bootstraps the cluster.
 func (h *host) start() error {
 	ca, err := pki.LoadCA(h.Cert, h.Key)
 	if err != nil {
@@ -66,7 +66,7 @@ func (h *host) start() error {
 		var first *fsm.Bootstrap
 		if i == 0 {
 			settings := fsm.DefaultSettings()
-			settings.Citus, settings.LeaderAvoid = false, false // the leader that is measured stays
+			settings.Citus, settings.LeaderAvoid = false, false // Leadership must stay on the measured node.
 			first = &fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: settings, Node: h.member(0), Token: &fsm.Token{ID: "t", Uses: h.Nodes}}
 		}
 		n, err := h.add(i, first)
@@ -130,7 +130,8 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		c.Dialer = &transport.Dialer{Network: gated{n.wire, h.gates}, Identity: identity}
 	}
 	if i > lender {
-		c.Apply, c.Volatile, c.Timing.SnapshotEvery = h.shared.apply, true, time.Hour // each host would do this work with its own processor
+		// In a real cluster, each host would do this work on its own CPU.
+		c.Apply, c.Volatile, c.Timing.SnapshotEvery = h.shared.apply, true, time.Hour
 		n.borrows.Store(true)
 	}
 	if n.consensus, err = consensus.Open(c); err != nil {
@@ -165,9 +166,10 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	return n, nil
 }
 
-// shared keeps the newest results of fsm.Apply. They are the same on every node, and their cost is measured on nodes that do not share them.
+// applyCache stores the newest results of fsm.Apply, which are the same on every node. The cost of fsm.Apply is
+// measured on nodes that do not use the cache.
 type shared struct {
-	known sync.Map // applied, by index; a thousand nodes would queue for a mutex
+	known sync.Map // maps a Raft index to an applied; a thousand nodes would contend for a mutex
 }
 
 type applied struct {
@@ -193,19 +195,20 @@ func clock() lease.Stamp {
 
 var born = time.Now()
 
-// off cuts the power: nothing comes out of the node any more.
+// powerOff stops the node and its server, and cuts its connections.
 func (n *node) off() {
 	n.server.off()
 	n.wire.cut()
 	n.stop()
 }
 
-// changed notes grants, on the leader's process.
+// onStateChange notifies the agent and the leader component. On the first node, it also records when leases are
+// granted.
 func (n *node) changed(prev, next *fsm.State) {
 	if n.agent != nil {
 		n.agent.StateChanged(prev, next)
 	}
-	if n.h.From < lender { // the others never lead, and are not measured
+	if n.h.From < lender { // The remaining nodes never lead, and are not measured.
 		n.duties.StateChanged(prev, next)
 	}
 	if n.id != nodeID(0) || !fsm.StateChanged(prev, next) {
@@ -226,7 +229,7 @@ func (h *host) tick(took time.Duration) {
 	h.ticks = append(h.ticks, took)
 }
 
-// enrol takes all nodes in, as join does.
+// joinAll joins all nodes to the cluster.
 func (h *host) enrol() error {
 	for i := 1; i < h.Nodes; i++ {
 		ctx, cancel := context.WithTimeout(h.ctx, patience)
@@ -239,7 +242,7 @@ func (h *host) enrol() error {
 	return until("all nodes are in Raft", func() bool { return len(h.first.consensus.Status().Suffrage) == h.Nodes })
 }
 
-// allGroups waits until ok holds for every group.
+// awaitAllGroups waits until ok is true for every group.
 func (h *host) allGroups(ok func(*fsm.State, fsm.GroupID) bool) error {
 	return until("all groups are open", func() bool {
 		s := h.first.consensus.State()
@@ -247,7 +250,7 @@ func (h *host) allGroups(ok func(*fsm.State, fsm.GroupID) bool) error {
 	})
 }
 
-// whole reports whether a group has an open primary and, if it has two nodes, a standby that confirms.
+// isGroupReady reports whether a group has an open primary and, if it has two nodes, a synchronous standby.
 func whole(s *fsm.State, id fsm.GroupID) bool {
 	g := s.Groups[id]
 	return g.IsOpen() && (len(s.Members(id)) == 1 || g.Sync.Target().K > 0 && !g.Sync.IsJoint())
@@ -285,7 +288,7 @@ func (r recruiter) Probe(ctx context.Context, to, primary fsm.Node) (p decide.Pr
 	return p, err
 }
 
-// wire is TCP that counts, and can be cut.
+// meteredNetwork is a TCP network that counts bytes and can be cut.
 type wire struct {
 	transport.TCP
 	dead  atomic.Bool

@@ -23,14 +23,14 @@ import (
 	"matriarch/transport/pki"
 )
 
-// process is a child that runs some of the nodes. It is asked by lines of JSON.
+// process is a child process that runs some of the nodes. Requests and answers are lines of JSON.
 type process struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser
 	out *bufio.Scanner
 }
 
-// order is the first line that a child gets: the nodes From to To, without To, are its.
+// assignment is the first request to a child process. The child runs the nodes in the range [From, To).
 type order struct {
 	plan
 	From, To int
@@ -112,7 +112,7 @@ type host struct {
 
 	mu     sync.Mutex
 	ticks  []time.Duration
-	grants map[fsm.GroupID]grant // the newest of every group, and when it was seen
+	grants map[fsm.GroupID]grant // the newest grant of each group, and when it was observed
 	since  mark
 }
 
@@ -127,7 +127,7 @@ type holding struct {
 	Epoch fsm.Epoch
 }
 
-// serve answers the parent until its end closes the input.
+// serve answers the parent's requests until standard input is closed.
 func serve(name string) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -175,9 +175,9 @@ func (h *host) do(r request) (any, error) {
 		return nil, nil
 	case "settled":
 		return nil, h.allGroups(whole)
-	case "collect": // a collection of the shared heap stalls all nodes at once, which real hosts never do
+	case "collect": // Garbage collection of the shared heap stalls all nodes simultaneously, unlike on real hosts.
 		runtime.GC()
-		<-time.After(2 * time.Second) // keepalives find their rhythm again
+		<-time.After(2 * time.Second) // Let keepalives return to their normal interval.
 		return nil, nil
 	case "open":
 		return nil, h.allGroups(func(s *fsm.State, g fsm.GroupID) bool { return s.Groups[g].IsOpen() })
@@ -218,7 +218,7 @@ func (h *host) do(r request) (any, error) {
 	return nil, errors.New("what is " + r.Do + "?")
 }
 
-// mark is where a measurement begins.
+// cpuSample is the CPU time of this process at one instant.
 type mark struct {
 	at  time.Time
 	cpu time.Duration
@@ -230,11 +230,11 @@ func now() mark {
 	return mark{time.Now(), time.Duration(u.Utime.Nano() + u.Stime.Nano())}
 }
 
-// usage is what a process has taken since the measurement began.
+// usage is the resource usage of a process since the measurement started.
 type usage struct {
-	CPU                 float64 // ms a second
+	CPU                 float64 // ms per second
 	Memory              float64 // MB, resident
-	Bytes               float64 // kB a second, both ways
+	Bytes               float64 // kB per second, sent and received
 	TickMedian, TickP99 float64 // ms
 }
 
@@ -257,7 +257,7 @@ func (h *host) usage() usage {
 	return u
 }
 
-// holders lists the leases of groups that could give theirs to another.
+// holders lists the leases of the groups in the last process that can fail over.
 func (h *host) holders() (out []holding) {
 	s := h.first.consensus.State()
 	for _, id := range s.GroupIDs() {
@@ -282,7 +282,7 @@ func (h *host) kill(which []holding) (time.Time, error) {
 
 const patience = 2 * time.Minute
 
-// granted waits until the groups have a newer lease, and says when each was given.
+// awaitGrants waits until each group has a newer lease, and returns the times of the grants.
 func (h *host) granted(which []holding) (out []time.Time, err error) {
 	deadline := time.Now().Add(patience)
 	for _, w := range which {
@@ -304,7 +304,8 @@ func (h *host) granted(which []holding) (out []time.Time, err error) {
 	return out, nil
 }
 
-// renewed tells how long from now this process's primaries take to renew their leases. Lost counts those that did not within a lease's time.
+// measureRenewals measures how long the primaries of this process take to renew their leases, starting now. The
+// result's Lost counts the primaries that did not renew within the lease TTL.
 func (h *host) renewed() spread {
 	s, from := h.first.consensus.State(), time.Since(born)
 	var waiting []*node

@@ -14,20 +14,21 @@ import (
 	"matriarch/internal/agent"
 )
 
-// world holds the simulated servers of one group: a standby streams from the server that its settings name.
+// world holds the simulated servers of one group. A standby streams from the upstream in its configuration.
 type world struct {
 	mu      sync.Mutex
 	servers map[fsm.NodeID]*server
 }
 
-// server is a PostgreSQL that does at once what it is told, and its sentinel. It implements the agent's interfaces. Guarded by world.mu.
+// server simulates PostgreSQL and its sentinel, and completes every operation immediately. It implements the agent's
+// interfaces, and is guarded by world.mu.
 type server struct {
 	w        *world
 	id       fsm.NodeID
 	dead     bool // the host is off
 	up       bool
 	primary  bool
-	epoch    fsm.Epoch // of the promotion
+	epoch    fsm.Epoch // the epoch of the promotion
 	systemID string
 	tl       fsm.Timeline
 	parent   fsm.Timeline
@@ -49,7 +50,7 @@ func (w *world) add(id fsm.NodeID) *server {
 	return s
 }
 
-// probe is what a standby sees of its primary.
+// probe returns the result of a standby's probe of its primary.
 func (w *world) probe(primary fsm.NodeID) decide.Probe {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -221,7 +222,7 @@ func (s *server) PassSyncBarrier(ctx context.Context, r agent.Topology, c decide
 	}
 }
 
-// What a server that is only simulated has nothing of.
+// The following operations have no effect on a simulated server.
 func (*server) CheckCloneSpace(context.Context, fsm.Node, agent.CloneOptions) error { return nil }
 func (*server) CopyProgress() (copied, size int64)                                  { return 0, 0 }
 func (*server) RepairRoles(context.Context) error                                   { return nil }

@@ -12,22 +12,22 @@ import (
 	"matriarch/transport"
 )
 
-// A real cluster grows over weeks, and each host stores the log for itself. One machine cannot store the making of all groups for a thousand
-// nodes in minutes. So the agents of the last process first borrow the state of one Raft peer. Then each node's own peer gets a snapshot, and
-// only then is anything measured.
+// A real cluster grows over weeks, and each host stores its own Raft log. One machine cannot write the log entries that
+// create all groups a thousand times within minutes. The agents of the last process therefore start by borrowing the
+// state of one Raft peer. Each node's own peer then receives a snapshot, and only then does the measurement start.
 const (
-	lender = voters + 2 // the first node of that process
-	making = 60         // groups that are made at a time
-	wave   = 10         // nodes that get their snapshots at a time
+	lender = voters + 2 // the first node of the last process, whose Raft peer the others borrow
+	making = 60         // the number of groups that are created concurrently
+	wave   = 10         // the number of nodes that receive their snapshots concurrently
 )
 
-// keepUp holds back the start of further nodes while many groups are unfinished.
+// throttleStart delays the start of further nodes while too many groups are not ready.
 func (h *host) keepUp(i int) error {
 	g := fsm.GroupID(h.group(i) - making)
 	return until(fmt.Sprintf("group %d is open", g), func() bool { return g < 0 || whole(h.first.consensus.State(), g) })
 }
 
-// gated keeps the leader's Raft from the nodes that still borrow.
+// gatedNetwork blocks the leader's connections to the nodes that still borrow a Raft peer.
 type gated struct {
 	transport.Network
 	gates map[string]chan struct{}
@@ -40,14 +40,14 @@ func (g gated) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return g.Network.Dial(ctx, addr)
 }
 
-// release lets the leader reach the wave of nodes that begins with from.
+// release lets the leader connect to the batch of nodes that starts at from.
 func (h *host) release(from int) {
 	for i := from; i < min(from+wave, h.Nodes); i++ {
 		close(h.gates[address(i)])
 	}
 }
 
-// wean gives the agents of that wave their own peers, once these have caught up.
+// useOwnPeers switches the agents of the batch that starts at from to their own Raft peers, once those have caught up.
 func (h *host) wean(from int) error {
 	index := h.first.consensus.State().Index
 	for i := from; i < min(from+wave, h.Nodes); i++ {

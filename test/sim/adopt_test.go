@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestPrimaryStartedByHandAsMaintenanceEnds restarts the primary by hand just before the sentinel takes it back, so
-// that the agent finds a writable server that nobody watches. The group must open again.
+// TestPrimaryStartedManuallyAsMaintenanceEnds starts the primary manually just before the sentinel resumes fencing, so
+// that the agent finds an unsupervised writable server. The group must accept writes again.
 func TestPrimaryStartedByHandAsMaintenanceEnds(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -10,8 +10,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestArbiter loses each of two servers and an arbiter, and cuts each link between them, whichever server leads: writes go on, by one primary, which changes
-// at most once.
+// TestArbiter runs two servers and an arbiter, with either server as Raft leader. It powers off each node and cuts each
+// link in turn, and checks that writes continue and that the primary changes at most once.
 func TestArbiter(t *testing.T) {
 	const away = 4 * ttl
 	faults := map[string]func(s *scene, arbiter *machine) (mend func()){
@@ -63,7 +63,8 @@ func TestArbiter(t *testing.T) {
 	}
 }
 
-// TestFarArbiter loses the standby for long while the arbiter, without which nothing is committed then, is far away and has a slow disk: the primary stays.
+// TestDistantArbiterKeepsPrimary powers off the standby for a long time, so that every Raft commit needs the arbiter.
+// It checks that the primary retains its lease although the arbiter has high latency and a slow disk.
 func TestFarArbiter(t *testing.T) {
 	away := 3 * time.Minute
 	if soak.Enabled() {
@@ -79,7 +80,8 @@ func TestFarArbiter(t *testing.T) {
 				if why := s.lead(map[string]*machine{"primary": s.old, "standby": s.to}[leader]); why != "" {
 					return why
 				}
-				for _, m := range []*machine{s.old, s.to} { // there and back: 80 ms on the way, and as much for the disk
+				// The round trip takes 80 ms for the network and 80 ms for the disk.
+				for _, m := range []*machine{s.old, s.to} {
 					s.w.net.SetDelay(m.host, arbiter.host, 80*time.Millisecond)
 					s.w.net.SetDelay(arbiter.host, m.host, 80*time.Millisecond)
 				}
@@ -95,12 +97,13 @@ func TestFarArbiter(t *testing.T) {
 					return fmt.Sprintf("epoch %s became %s", before, now)
 				}
 				return ""
-			}, func(w *World) { w.ttl = fsm.DefaultSettings().TTL }) // an election that takes two rounds uses up the shortest one
+				// An election with two rounds would outlast the short TTL.
+			}, func(w *World) { w.ttl = fsm.DefaultSettings().TTL })
 		})
 	}
 }
 
-// third joins an arbiter and waits until it votes.
+// addArbiter joins an arbiter and waits until all three nodes are voters.
 func (s *scene) third() (*machine, string) {
 	s.w.mu.Lock()
 	m, err := s.w.addMachine(fsm.NoGroup)
@@ -122,11 +125,12 @@ func (s *scene) third() (*machine, string) {
 			return nil, fmt.Sprintf("the three do not vote: %v", by.Status().Suffrage)
 		}
 	}
-	_ = pause(ctx, 2*time.Second) // the leader knows first; a new voter shortens its timeouts within a second
+	// The leader sees the change first. A new voter shortens its timeouts within a second.
+	_ = pause(ctx, 2*time.Second)
 	return m, ""
 }
 
-// lead has a machine lead the control plane.
+// makeLeader transfers Raft leadership to m.
 func (s *scene) lead(m *machine) string {
 	for range 100 {
 		if by := s.w.leader(); by == m {
@@ -139,7 +143,7 @@ func (s *scene) lead(m *machine) string {
 	return m.name + " never leads"
 }
 
-// parted cuts the link between two machines until the answer is called.
+// cutBetween cuts the link between two machines until the returned function is called.
 func (s *scene) parted(a, b *machine) (heal func()) {
 	s.w.note("FAULT %s and %s do not reach each other", a.name, b.name)
 	both := func(on bool) { s.cut(a, b, on); s.cut(b, a, on) }
@@ -147,7 +151,7 @@ func (s *scene) parted(a, b *machine) (heal func()) {
 	return func() { both(false); s.w.note("MENDED %s and %s reach each other", a.name, b.name) }
 }
 
-// changes counts how often group 0 has got another primary since an epoch.
+// countPrimaryChanges returns how often the primary of group 0 has changed since an epoch.
 func (s *scene) changes(since fsm.Epoch) (n int) {
 	grants := s.w.newest().Grants
 	for i := 1; i < len(grants); i++ {

@@ -20,7 +20,8 @@ func relaySlots(r agent.Topology) map[fsm.NodeID]fsm.Epoch {
 	return want
 }
 
-// endRelaying drops the slots of cascading standbys that follow another epoch, and ends their walsenders. The mutex is held.
+// endRelaying drops the slots of cascading standbys that follow another epoch, and terminates their walsenders. The
+// mutex is held.
 func (p *proc) endRelaying(keep fsm.Epoch) {
 	if keep.IsZero() {
 		return
@@ -33,7 +34,8 @@ func (p *proc) endRelaying(keep fsm.Epoch) {
 	}
 }
 
-// replicateFrom tags the first three machines in a ring, so that the two that are standbys form a chain, whichever is primary.
+// replicateFrom returns a machine's replicatefrom tag. The first three machines form a ring, so that the two standbys
+// form a chain regardless of which machine is the primary.
 func (w *World) replicateFrom(name string) string {
 	if !w.cascade {
 		return ""

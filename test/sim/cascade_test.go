@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// TestCascade takes the relay away from a cascading standby in two ways. Then it loses the primary while that standby's agent sleeps: no WAL of
-// the next epoch may reach it.
+// TestCascade checks that a cascading standby falls back to the primary when its upstream is unreachable, and returns
+// afterwards. The primary then fails while the standby's agent is suspended. No WAL of the next epoch may reach the
+// standby.
 func TestCascade(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 )
 
-// client looks for its group's primary as a driver with several hosts does, and keeps its connection until it breaks.
+// client finds its group's primary as a multi-host driver does, and uses the connection until it breaks.
 type client struct {
 	w     *World
 	host  string
@@ -18,21 +18,22 @@ type client struct {
 	next  int
 	conn  net.Conn
 	value uint64
-	rows  int // as the group's, when last asked
+	rows  int // the group's metadataVersion at the last request
 	acked int
-	last  time.Time // of the last acknowledgement
-	fails []string  // what it was told instead, and when
+	last  time.Time // the time of the last acknowledgement
+	fails []string  // the errors received, with their times
 }
 
 const (
 	clientTimeout = 2 * time.Second
-	waitLimit     = 25 * time.Second // for the end of a pause
-	goOnLimit     = 3 * time.Second  // after it, as long as the server does not let anybody in
+	waitLimit     = 25 * time.Second // the longest wait for the end of a client pause
+	goOnLimit     = 3 * time.Second  // how long to retry refused connections after a pause
 )
 
 var errRefused = errors.New("not let in")
 
-// ask waits while clients are made to wait. Then it goes where the rows point, and tries again while that server lets nobody in.
+// execute runs a query, after waiting for any client pause to end. If the metadata has changed, it connects to the
+// primary that the metadata names, and retries while that server refuses connections.
 func (c *client) ask(ctx context.Context, q any) (result, error) {
 	aim := c.enter(ctx)
 	defer c.leave()
@@ -47,7 +48,8 @@ func (c *client) ask(ctx context.Context, q any) (result, error) {
 	}
 }
 
-// enter waits for the end of a pause. It returns a server when the rows were written since it was last asked.
+// beginStatement waits for the end of a client pause. It returns the new primary if the metadata has changed since the
+// last call, and nil otherwise.
 func (c *client) enter(ctx context.Context) *machine {
 	w := c.w
 	w.mu.Lock()
@@ -110,7 +112,7 @@ func (c *client) try(ctx context.Context, aim *machine, q any) (result, error) {
 	return res, err
 }
 
-// connect goes to a certain server, or to the next.
+// connect connects to the given server or, if that is nil, to the next member of the group.
 func (c *client) connect(ctx context.Context, to *machine) error {
 	if to == nil {
 		var members []*machine
@@ -136,7 +138,7 @@ func (c *client) connect(ctx context.Context, to *machine) error {
 	return nil
 }
 
-// run writes numbers, or reads all of them, until ctx ends.
+// run repeatedly writes a new value or reads all values, until ctx is canceled.
 func (c *client) run(ctx context.Context, every time.Duration, writes bool) {
 	defer c.drop()
 	for pause(ctx, every) == nil {

@@ -6,20 +6,21 @@ import (
 	"time"
 )
 
-// hang is a disk that takes what is written to it and does not answer.
+// diskHang is the state of a disk that accepts writes but does not complete them.
 type hang struct {
-	whole bool // PostgreSQL's files too, not only its log
+	whole bool // The hang affects all of PostgreSQL's files, not only the WAL.
 	over  chan struct{}
 }
 
-// flight is what a process was writing when the disk hung: it may get there whatever becomes of the process.
+// pendingWrite is a write that was in progress when the disk hung. It may reach the disk even if its process is killed.
 type flight struct{ land func() }
 
-// hang stops the disk of PostgreSQL's log, or of all its files. Sessions and walsenders go on with what is flushed. The mutex is held.
+// hangDisk hangs the WAL disk, or all of PostgreSQL's disks. Sessions and walsenders can still read flushed data. The
+// mutex is held.
 func (m *machine) hang(whole bool) { m.hung = &hang{whole: whole, over: make(chan struct{})} }
 
-// diskBack ends a hang. Of what processes were writing that are dead by now, some may be on the disk; none of them tells anybody. The
-// mutex is held.
+// recoverDisk ends a disk hang. If the server was killed meanwhile, some of its pending writes may reach the disk, but
+// none is acknowledged. The mutex is held.
 func (m *machine) diskBack() {
 	if m.hung == nil {
 		return
@@ -43,14 +44,14 @@ func (m *machine) diskBack() {
 	p.vanish()
 }
 
-// answers reports whether files can be written, those of the log excepted.
+// dataDiskResponds reports whether files other than the WAL can be written.
 func (m *machine) answers() bool { return m.hung == nil || !m.hung.whole }
 
-// flushes reports whether the disk of the log answers: what is in the model's log has been flushed.
+// canFlush reports whether the WAL disk responds. The model's WAL contains only flushed records.
 func (p *proc) flushes() bool { return p.m.hung == nil }
 
-// flushed waits until the log can be flushed. The process that waits cannot be interrupted; ctx ends only the caller's patience. The mutex
-// is held.
+// awaitFlush waits until WAL can be flushed. Canceling ctx releases the caller, but the simulated process remains in
+// uninterruptible sleep. The mutex is held.
 func (p *proc) flushed(ctx context.Context) error {
 	return p.await(ctx, func() bool {
 		p.asleep = p.asleep || !p.flushes()
@@ -58,7 +59,7 @@ func (p *proc) flushed(ctx context.Context) error {
 	})
 }
 
-// write does what changes the log once the disk answers. The mutex is held.
+// write calls land, which changes the WAL, as soon as the disk responds. The mutex is held.
 func (p *proc) write(ctx context.Context, land func()) error {
 	f := &flight{land}
 	p.flights = append(p.flights, f)
@@ -71,7 +72,7 @@ func (p *proc) write(ctx context.Context, land func()) error {
 	return nil
 }
 
-// hungLog keeps one node's Raft log from being written.
+// hangRaftDisk blocks writes to one node's Raft log.
 func (n *nemesis) hungLog(m *machine) {
 	p := m.agent
 	if p == nil || !n.take(m, "the disk of its Raft log hangs") {
@@ -81,8 +82,8 @@ func (n *nemesis) hungLog(m *machine) {
 	n.later(n.w.draw(200*time.Millisecond, 6*time.Second), func() { p.disk.open(); n.free(m) })
 }
 
-// hungDisk keeps PostgreSQL's log from being flushed: for a moment, or until the server counts as sick. Then the disk comes back, or the
-// machine is switched off.
+// hangWALDisk blocks WAL flushes, briefly or until the server counts as unhealthy. Then the disk recovers, or the
+// machine is powered off.
 func (n *nemesis) hungDisk(m *machine) {
 	what, whole := "the disk of PostgreSQL's log hangs", n.w.chance(0.3)
 	if whole {

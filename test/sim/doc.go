@@ -1,18 +1,24 @@
-// Package sim runs whole clusters in a testing/synctest bubble: real consensus over a fake network with real TLS, real agents and
-// leaders, and a model of PostgreSQL and its sentinel. Faults come from a seed.
+// Package sim simulates whole clusters in a testing/synctest bubble. Consensus, TLS, the agents and the leader are the
+// real code, and run over a fake network. PostgreSQL and its sentinel are models. A seed selects the faults.
 //
-// After every change of the model it checks that at most one server of a group accepts writes, that a server which opens for
-// clients, and the primary at the end, has every acknowledged write and everything that a reader saw, that nobody streams from
-// a history that is not its own, and that fsm.CheckInvariants passes on every node after every entry. At the end all faults are healed and
-// the cluster must converge.
+// The simulation checks these properties whenever the model changes:
+//   - At most one server of a group accepts writes.
+//   - A server that opens for clients, and the final primary, has every acknowledged write and every value that a
+//     client has read.
+//   - No standby streams from a server with a different timeline history.
+//   - fsm.CheckInvariants passes on every node after every Raft log entry.
 //
-// The model's standbys get a timeline's history together with its first WAL, so none waits for an abandoned timeline
-// (rule R332). The tests of internal/postgres cover that case with real servers.
+// At the end, all faults are repaired and the cluster must converge.
 //
-// A World can live without one of the rules that keep writes (rules.go); then something must break.
+// A simulated standby receives a timeline's history together with its first WAL, so it never waits for an abandoned
+// timeline (rule R332). The tests of internal/postgres cover that case with real servers.
 //
-// A seed fixes faults and their times. Raft's own timers and the order of goroutines are not under its control, so a failure that
-// hangs on those may need several runs of its seed.
+// A mutation test removes one safety rule from a World (see rules.go) and expects a check to fail.
 //
-// Called by: go test. It must never know more of PostgreSQL than the model shows, nor help the agents.
+// A seed determines the faults and their times, but not Raft's timers or the scheduling of goroutines. A failure that
+// depends on those may need several runs of its seed to reproduce.
+//
+// The simulation must not help the agents, and must use no knowledge of PostgreSQL beyond what the model exposes.
+//
+// In this package, "The mutex is held" means that the caller must hold World.mu.
 package sim

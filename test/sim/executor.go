@@ -13,13 +13,14 @@ import (
 	"matriarch/internal/agent"
 )
 
-// executor implements the agent's operations on PostgreSQL for the model. Every method passes the gate of the agent's process, before and after.
+// executor implements the agent's PostgreSQL operations on the model. Methods block on entry and on exit while the
+// agent's process is suspended.
 type executor struct {
 	s *server
 	g *gate
 }
 
-// enter passes the gate, works for a while and takes the mutex.
+// enter waits while the agent is suspended, sleeps for lo to hi milliseconds, and locks the mutex unless it fails.
 func (h executor) enter(ctx context.Context, lo, hi int) error {
 	h.g.pass()
 	if err := pause(ctx, h.s.w.draw(time.Duration(lo)*time.Millisecond, time.Duration(hi)*time.Millisecond)); err != nil {
@@ -35,7 +36,7 @@ func (h executor) leave() {
 	h.g.pass()
 }
 
-// answering waits until the server answers. The mutex is held.
+// awaitServer waits until the server answers queries. The mutex is held.
 func (h executor) answering(ctx context.Context) (*proc, error) {
 	p := h.s.proc
 	if p == nil || !p.ready {
@@ -82,7 +83,7 @@ func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observati
 	return o
 }
 
-// timeline is that of the last record replayed.
+// timeline returns the timeline of the last replayed record.
 func (p *proc) timeline() fsm.Timeline {
 	if p.primary || p.replayed == 0 {
 		return p.s.dir.tl
@@ -179,7 +180,8 @@ func (h executor) fetch(ctx context.Context, from fsm.Node, e fsm.Epoch) (copied
 	return msg, nil
 }
 
-// Probe is a session that writes through the log, on a primary. The record itself is left out: one more or less proves nothing here.
+// Probe simulates the health check, which flushes WAL on a primary. The WAL record itself is omitted, because it
+// affects no check.
 func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm.HealthCheck {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return fsm.HealthCheck{Failed: true, Text: err.Error()}
@@ -194,7 +196,7 @@ func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm
 	h.g.pass()
 	h.s.w.mu.Lock()
 	if primary {
-		err = p.flushed(ctx) // the session stays where it is when nobody waits for it any more
+		err = p.flushed(ctx) // The backend remains blocked after the caller times out.
 	}
 	if err != nil {
 		return fsm.HealthCheck{Failed: true, Connected: true, Text: err.Error()}
@@ -202,7 +204,7 @@ func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm
 	return fsm.HealthCheck{Connected: true}
 }
 
-// onDisk waits for the disk.
+// awaitDisk waits until the disk responds.
 func (h executor) onDisk(ctx context.Context) error {
 	h.s.w.mu.Lock()
 	hung := h.s.m.hung
@@ -218,7 +220,7 @@ func (h executor) onDisk(ctx context.Context) error {
 	}
 }
 
-// Disks tells nothing but that they answer, by returning.
+// Disks reports no usage. It only blocks while the data disk hangs.
 func (h executor) Disks() []fsm.Disk {
 	h.g.pass()
 	h.s.w.mu.Lock()
@@ -244,7 +246,7 @@ func (h executor) Clone(ctx context.Context, from agent.RebuildSource, _ agent.C
 	if h.s.dir == nil || h.s.unfinished != "" {
 		h.s.unfinished = "unfinished clone"
 	} else {
-		h.s.reclone = true // until the copy is complete the old directory is whole
+		h.s.reclone = true // The old directory stays intact until the clone is complete.
 	}
 	h.leave()
 	got, err := h.fetch(ctx, from.Node, from.Epoch)
@@ -255,7 +257,7 @@ func (h executor) Clone(ctx context.Context, from agent.RebuildSource, _ agent.C
 	h.s.w.mu.Lock()
 	defer h.leave()
 	if err != nil {
-		h.s.reclone = h.s.reclone && ctx.Err() != nil // it is carried on only when it was interrupted
+		h.s.reclone = h.s.reclone && ctx.Err() != nil // Only an interrupted clone is resumed.
 		return fmt.Errorf("clone: %w", err)
 	}
 	if h.s.dir != nil {
@@ -265,7 +267,7 @@ func (h executor) Clone(ctx context.Context, from agent.RebuildSource, _ agent.C
 	return nil
 }
 
-// take replaces the data directory.
+// replaceDataDir installs the result of a clone or rewind.
 func (h executor) take(d *dataDir, lineage map[fsm.Timeline]fsm.Epoch) {
 	h.s.copies++
 	h.s.older, h.s.writes = false, fsm.Epoch{}

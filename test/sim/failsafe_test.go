@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm"
 )
 
-// TestFailsafe loses the majority of the voters around a group that is whole: its primary goes on acknowledging writes, stops in time once
-// a member is gone too, and goes on in the same epoch when the majority comes back while words are out.
+// TestFailsafe powers off the Raft majority while all members of group 0 stay up. It checks that the primary keeps
+// acknowledging writes, stays in the same epoch when the majority returns, and stops in time if a member fails as well.
 func TestFailsafe(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -26,14 +26,14 @@ func TestFailsafe(t *testing.T) {
 				if after, _ := s.w.lease(0); after != before {
 					return fmt.Sprintf("epoch %s became %s although the majority was only away", before, after)
 				}
-				_ = pause(s.ctx, time.Second) // the majority goes again at once, and then a member
+				_ = pause(s.ctx, time.Second) // Soon afterwards the majority fails again, and then a member.
 				return s.memberGone()
 			})
 		})
 	}
 }
 
-// trust switches failsafe on and waits until it is in force.
+// enableFailsafe enables failsafe mode and waits until it takes effect.
 func (s *scene) trust() string {
 	ctx, cancel := context.WithTimeout(s.ctx, 30*time.Second)
 	defer cancel()
@@ -49,7 +49,7 @@ func (s *scene) trust() string {
 	return ""
 }
 
-// far are the machines of the other group, which are the majority of the voters.
+// otherGroupMachines returns the machines outside group 0, which form the Raft majority.
 func (s *scene) far() []*machine {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
@@ -62,7 +62,7 @@ func (s *scene) acked() uint64 {
 	return uint64(len(s.w.group(0).acked))
 }
 
-// majorityGone takes the majority away for long; the primary must go on meanwhile.
+// loseMajority powers off the Raft majority and checks that the primary keeps acknowledging writes.
 func (s *scene) majorityGone(long time.Duration) string {
 	for _, m := range s.far() {
 		s.powerCut(m, long)
@@ -77,7 +77,8 @@ func (s *scene) majorityGone(long time.Duration) string {
 	return s.w.converge(2, 60*time.Second)
 }
 
-// memberGone takes the majority and the one other member away: the primary must stop by V.
+// loseMajorityAndMember powers off the Raft majority and then the only standby. The primary must stop when the
+// standby's pledge (its agreement not to take part in an election) expires.
 func (s *scene) memberGone() string {
 	for _, m := range s.far() {
 		s.powerCut(m, 20*time.Second)

@@ -9,22 +9,23 @@ import (
 	"matriarch/fsm"
 )
 
-// nemesis breaks things by the seed's order and repairs each after a while.
+// nemesis injects the faults that the seed selects, and repairs each fault after a while.
 type nemesis struct {
 	w       *World
 	ctx     context.Context
-	pending sync.WaitGroup      // of repairs
-	busy    map[*machine]string // what is wrong with a machine's processes
+	pending sync.WaitGroup      // faults and repairs in progress
+	busy    map[*machine]string // the current fault of each reserved machine
 }
 
 func (n *nemesis) later(wait time.Duration, mend func()) {
 	n.pending.Go(func() {
-		_ = pause(n.ctx, wait) // at the end of the faults everything is repaired at once
+		_ = pause(n.ctx, wait) // When the fault phase ends, all repairs run immediately.
 		mend()
 	})
 }
 
-// take reserves a machine: combinations that no fence but a watchdog covers must not come up by chance.
+// reserve reserves a machine for one fault, and returns false if it is already reserved. This prevents combinations of
+// faults that only a watchdog could fence.
 func (n *nemesis) take(m *machine, what string) bool {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -43,7 +44,7 @@ func (n *nemesis) free(m *machine) {
 	delete(n.busy, m)
 }
 
-// run breaks things for a while, then waits until all is repaired.
+// run injects faults for the given time, and then waits until all are repaired.
 func (n *nemesis) run(long time.Duration) {
 	ctx, cancel := context.WithTimeout(n.ctx, long)
 	defer cancel()
@@ -54,7 +55,7 @@ func (n *nemesis) run(long time.Duration) {
 	}
 	<-ctx.Done()
 	n.pending.Wait()
-	for _, m := range n.w.machines { // a maintenance that was asked for may have begun later
+	for _, m := range n.w.machines { // A request for maintenance mode may have taken effect late.
 		n.endMaintenance(m.group)
 	}
 	n.refuse(0)
@@ -63,7 +64,8 @@ func (n *nemesis) run(long time.Duration) {
 	n.w.note("all faults mended")
 }
 
-// refuse sets how often sentinels refuse to promote: each time costs half a minute, where there is nobody else.
+// setPromotionRefusalRate sets the probability that a sentinel refuses to promote. Each refusal costs 30 seconds if
+// there is no other candidate.
 func (n *nemesis) refuse(often float64) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -76,7 +78,7 @@ func (n *nemesis) any() *machine {
 	return n.w.machines[n.w.rng.IntN(len(n.w.machines))]
 }
 
-// target prefers primaries and the Raft leader.
+// pickTarget picks a random machine, with a bias toward primaries and the Raft leader.
 func (n *nemesis) target() *machine {
 	m := n.any()
 	if n.w.chance(0.5) {
@@ -207,17 +209,17 @@ func (n *nemesis) killSentinel(m *machine) {
 	n.later(0, func() { n.free(m) })
 }
 
-// powerCut ends everything at once; what was on its way is lost.
+// powerCut stops all processes of a machine immediately, drops its traffic in flight, and restarts it after wait.
 func (n *nemesis) powerCut(m *machine, wait time.Duration) {
 	if n.take(m, "power cut") {
 		n.off(m, wait)
 	}
 }
 
-// off is a power cut of a machine that is taken, and frees it.
+// powerCutReserved cuts the power of a reserved machine, and releases the machine after its restart.
 func (n *nemesis) off(m *machine, wait time.Duration) { n.switchOff(m, wait, func() {}) }
 
-// switchOff cuts the power of a machine that is taken, calls whileOff once its agent has ended, and restarts it.
+// switchOff cuts the power of a reserved machine, calls whileOff once its agent has exited, and restarts it.
 func (n *nemesis) switchOff(m *machine, wait time.Duration, whileOff func()) {
 	w := n.w
 	n.isolate(m, true)
@@ -296,7 +298,7 @@ func (n *nemesis) goOn(m *machine) {
 	w := n.w
 	w.mu.Lock()
 	if r := m.server.proc; r != nil && !r.epoch.IsZero() && !m.sentinel.free && m.sentinel.left(r.epoch) <= 0 {
-		r.kill("fenced as the machine goes on") // the sentinel has priority over everything it watches
+		r.kill("fenced as the machine goes on") // The sentinel runs at a higher priority than the server.
 	}
 	m.frozen = false
 	m.sentinel.thaw()
@@ -310,7 +312,8 @@ func (n *nemesis) goOn(m *machine) {
 	m.agent.gate.open()
 }
 
-// isolate cuts a machine off from everybody, its own two halves excepted.
+// isolate cuts or restores all links between a machine and the other machines and clients. Its agent can always reach
+// its own server.
 func (n *nemesis) isolate(m *machine, on bool) {
 	for _, o := range n.w.machines {
 		if o != m {
@@ -342,8 +345,8 @@ func (n *nemesis) cut(a, b *machine, on bool) {
 	}
 }
 
-// partition draws which directions between which machines are cut: one machine from all, halves, single links or directions, or a
-// ring in which each sees only its neighbours.
+// partition cuts a random set of links: all links of one machine, the links between two halves, a single direction of
+// one link, all but the links of a ring, or the outgoing links of one machine.
 func (n *nemesis) partition(m *machine) {
 	w, kind := n.w, int(n.w.draw(0, 4))
 	size := len(w.machines)
@@ -389,7 +392,7 @@ func (w *World) busyWith(n *nemesis, m *machine, what string) bool {
 	return n.busy[m] == what
 }
 
-// slowLog delays the application of log entries on one node, as a slow disk does.
+// stallRaftApply delays the application of Raft log entries on one node, as a slow disk does.
 func (n *nemesis) slowLog(m *machine) {
 	p := m.agent
 	if p == nil || !n.take(m, "its log hangs") {

@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// TestHungHolder: a primary whose log cannot be flushed any more loses the lease while its processes are still there. Nothing acknowledged
-// is lost, and it comes back when its disk does, or after its machine was switched off and on.
+// TestPrimaryWithHungDiskLosesLease checks that a primary that cannot flush WAL loses its lease while its processes
+// still exist. No acknowledged write is lost, and the node rejoins after its disk recovers or its machine is restarted.
 func TestHungHolder(t *testing.T) {
 	for seed := range uint64(manySeeds(4)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -21,12 +21,12 @@ func TestHungHolder(t *testing.T) {
 	}
 }
 
-// takeoverLimit is the time of a holder that hangs: until it counts as sick, to the end of the lease where early failover is off, and for the
-// election.
+// takeoverLimit bounds the failover from a hung primary. It covers the time until the primary counts as unhealthy, the
+// rest of the lease if early failover is off, and the election.
 const takeoverLimit = 20 * time.Second
 
-// hungHolder hangs the primary's disk: of the log alone, or all of it. It stays so until another
-// primary acknowledges writes; then it answers, or the machine is switched off.
+// hangPrimaryDisk hangs the primary's WAL disk, or all its disks, until another primary acknowledges writes. Then the
+// disk recovers, or the machine is powered off.
 func (s *scene) hungHolder() string {
 	w, old := s.w, s.old
 	before, _ := w.lease(0)

@@ -23,7 +23,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-// machine is one host: two addresses, one for the agent's process and one for PostgreSQL, so that either can stop alone.
+// machine is one host. The agent and PostgreSQL have separate addresses, so that each can be stopped independently.
 type machine struct {
 	w        *World
 	id       fsm.NodeID
@@ -31,7 +31,7 @@ type machine struct {
 	group    fsm.GroupID
 	host     string
 	pgHost   string
-	raw      float64 // rates of the clocks
+	raw      float64 // the rates of the raw clock and the boot clock
 	boot     float64
 	boots    int // power cuts so far
 	identity *transport.NodeTLS
@@ -42,13 +42,14 @@ type machine struct {
 	server       *server
 	sentinel     *sentinel
 	agent        *process
-	frozen       bool         // the whole machine
-	hung         *hang        // PostgreSQL's disk; nil: it answers
-	lost         atomic.Int64 // what its clocks missed while they stood still
+	frozen       bool         // The whole machine is suspended.
+	hung         *hang        // nil while PostgreSQL's disk responds
+	lost         atomic.Int64 // the nanoseconds that the clocks missed while they were stopped
 	tags         fsm.Tags
 	lastReceiver string
-	astray       bool   // see stray
-	stopAt       uint64 // the agent that starts next applies no entry after this one before its log goes on; 0: all
+	astray       bool // see maybeDivergeReplay
+	// The next agent stops applying Raft log entries at this index, until applyGate is opened. Zero means no limit.
+	stopAt uint64
 }
 
 func (w *World) byID(id fsm.NodeID) *machine {
@@ -60,7 +61,7 @@ func (w *World) byID(id fsm.NodeID) *machine {
 	return nil
 }
 
-// addMachine makes a host that is switched off.
+// addMachine creates a machine that is powered off.
 func (w *World) addMachine(group fsm.GroupID) (*machine, error) {
 	n := len(w.machines) + 1
 	m := &machine{
@@ -94,13 +95,13 @@ func (m *machine) node() fsm.Node {
 	}
 }
 
-// clock reads both clocks, which start anywhere and run at rates of their own.
+// clock reads both clocks, which have different offsets and rates.
 func (m *machine) clock() lease.Stamp {
 	e := float64(time.Since(m.w.began) - time.Duration(m.lost.Load()))
 	return lease.Stamp{Raw: time.Hour + time.Duration(e*m.raw), Boot: 2*time.Hour + time.Duration(e*m.boot)}
 }
 
-// gate stops the goroutines of a process at their next step, as SIGSTOP would.
+// gate blocks the goroutines of a process at their next step while it is shut, as SIGSTOP would.
 type gate struct {
 	mu     sync.Mutex
 	closed chan struct{}
@@ -140,12 +141,12 @@ type process struct {
 	m      *machine
 	gate   gate
 	slow   gate // delays the application of log entries
-	disk   gate // of the Raft log
+	disk   gate // delays writes to the Raft log
 	node   *consensus.Node
 	agent  *agent.Agent // nil on an arbiter
 	cond   *leader.Leader
 	leads  atomic.Bool
-	behind atomic.Pointer[fsm.State] // see stall
+	behind atomic.Pointer[fsm.State] // see stallApply
 	stopAt uint64                    // see machine
 	lead   atomic.Pointer[leadership]
 	ctx    context.Context
@@ -154,7 +155,7 @@ type process struct {
 	done   chan struct{}
 }
 
-// startAgent starts the process; first makes the cluster.
+// startAgent starts the agent's process. If first is not nil, it also bootstraps the cluster.
 func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	w := m.w
 	p := &process{m: m, done: make(chan struct{}), stopAt: m.stopAt}
@@ -254,7 +255,7 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 	})
 }
 
-// kill ends the agent's process as by kill -9: what it does in the network ends first.
+// kill terminates the agent's process like kill -9. Its network connections are cut first.
 func (p *process) kill() {
 	p.m.w.note("%s: agent dies", p.m.name)
 	p.m.w.net.Kill(p.m.host)
@@ -268,10 +269,10 @@ func (p *process) kill() {
 	p.m.w.mu.Unlock()
 }
 
-// compareEvery is how many entries lie between those after which all nodes must have the same state, byte for byte.
+// compareEvery is the interval, in Raft log entries, at which the states of all nodes are compared byte for byte.
 const compareEvery = 64
 
-// changed checks every entry on every node.
+// onStateChange checks the invariants after each Raft log entry, and notifies the agent and the leader.
 func (p *process) changed(prev, next *fsm.State) {
 	p.standAt(next)
 	w := p.m.w
@@ -295,7 +296,7 @@ func (p *process) changed(prev, next *fsm.State) {
 	p.cond.StateChanged(prev, next)
 }
 
-// control is consensus as the agent sees it.
+// control implements agent.Control.
 type control struct{ p *process }
 
 func (c control) State() *fsm.State { c.p.gate.pass(); return c.p.agentState(c.p.node.State()) }
@@ -378,7 +379,7 @@ func (r recruiter) Probe(ctx context.Context, to, primary fsm.Node) (pr decide.P
 	return pr, err
 }
 
-// probe opens the primary's port and waits for any answer: a server that is frozen gives none.
+// probe connects to the primary's port and waits for any response. A frozen server does not respond.
 func (p *process) probe(ctx context.Context, req probeRequest) (decide.Probe, error) {
 	p.gate.pass()
 	w := p.m.w
@@ -401,7 +402,7 @@ func (p *process) probe(ctx context.Context, req probeRequest) (decide.Probe, er
 	return decide.Probe{Finding: fsm.ReasonPortAnswers.With()}, nil
 }
 
-// lines is a slog handler that writes to the trace.
+// traceHandler is a slog handler that writes to the trace.
 type lines struct {
 	w    *World
 	who  string

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestMain gives the collector less to do: a seed allocates much and keeps little.
+// TestMain makes garbage collection less frequent, because a simulation allocates much memory and retains little.
 func TestMain(m *testing.M) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(800)

@@ -7,7 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// maintain has people work on a group's servers: they stop and start PostgreSQL by hand, and know nothing of what breaks besides.
+// runMaintenance puts a group in maintenance mode and simulates operators who stop and start PostgreSQL manually,
+// unaware of other faults.
 func (n *nemesis) maintain(id fsm.GroupID) {
 	w := n.w
 	n.maintenance(n.ctx, fsm.MaintenanceSet{Group: id, On: true, For: time.Hour, By: fsm.UserAuthor("nemesis")})
@@ -25,14 +26,15 @@ func (n *nemesis) maintain(id fsm.GroupID) {
 	n.endMaintenance(id)
 }
 
-// endMaintenance asks until it is over. Whether it ever began may not be known.
+// endMaintenance repeats its request until the group is known to be out of maintenance mode. The caller may not know
+// whether the mode ever started.
 func (n *nemesis) endMaintenance(id fsm.GroupID) {
 	for n.maintained(id) && pause(n.w.ctx, time.Second) == nil {
 		n.maintenance(n.w.ctx, fsm.MaintenanceSet{Group: id, By: fsm.UserAuthor("nemesis")})
 	}
 }
 
-// maintenance asks for the begin or the end of one through any node.
+// submitMaintenance submits a request to start or end maintenance mode through a random node.
 func (n *nemesis) maintenance(ctx context.Context, c fsm.MaintenanceSet) {
 	w, via := n.w, n.any()
 	w.mu.Lock()
@@ -47,7 +49,7 @@ func (n *nemesis) maintenance(ctx context.Context, c fsm.MaintenanceSet) {
 	w.note("maintenance of group %d, on %t, through %s: %s %v", c.Group, c.On, via.name, res.Reason, err)
 }
 
-// maintained reports whether the group is, or may be, under maintenance.
+// mayBeInMaintenance reports whether the group is in maintenance mode, or its state could not be read.
 func (n *nemesis) maintained(id fsm.GroupID) bool {
 	w, via := n.w, n.any()
 	w.mu.Lock()
@@ -62,14 +64,15 @@ func (n *nemesis) maintained(id fsm.GroupID) bool {
 	return err != nil || s.Groups[id].Maintenance != nil
 }
 
-// byHand stops PostgreSQL, or starts it, as pg_ctl does.
+// toggleManually stops or starts PostgreSQL as an operator would with pg_ctl.
 func (m *machine) byHand() {
 	w := m.w
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := m.server
 	switch p := s.proc; {
-	case m.frozen || m.agent == nil || m.sentinel.dead || !m.sentinel.free: // nobody works on a host that is off, or before he is told that he may
+	// Operators do not work on a host that is down, or before fencing is suspended.
+	case m.frozen || m.agent == nil || m.sentinel.dead || !m.sentinel.free:
 	case p != nil && w.rng.IntN(4) == 0:
 		p.kill("killed by hand")
 	case p != nil:
@@ -86,8 +89,9 @@ func (m *machine) start() {
 	m.server.start(&sentinel{m: m, dead: true, events: make(chan struct{}, 1)}).byHand = true
 }
 
-// goOn makes a server that was a primary before its stop one again, on the same timeline. Commits wait for no standby until the checkpointer has told
-// the backends of their names, and what waited before the stop counts as done. The mutex is held.
+// resumeAsPrimary makes a restarted primary writable again, on the same timeline. Commits wait for no standby until the
+// checkpointer has published synchronous_standby_names to the backends. Commits that were waiting before the stop
+// become visible. The mutex is held.
 func (p *proc) goOn() {
 	p.epoch, p.primary, p.defined = p.s.writes, true, false
 	p.replayed, p.all = len(p.s.dir.wal), len(p.s.dir.wal)

@@ -9,10 +9,10 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// The faults in this file take from the group something that it once knew. Each leaves the last holder of the lease
-// intact, so the group can always recover without an operator once all machines are back.
+// The faults in this file destroy data that a member once had. Each leaves the last primary intact, so the group can
+// always recover without an operator once all machines are back.
 
-// loseMemory makes a standby lose WAL that it has confirmed, and often takes the primary away at the same moment.
+// loseStandbyWAL makes a standby lose WAL that it has acknowledged, and often powers off the primary at the same time.
 func (n *nemesis) loseMemory(id fsm.GroupID) {
 	primary, standbys := n.cast(id)
 	if primary == nil || len(standbys) == 0 {
@@ -42,7 +42,7 @@ func (m *machine) mayLoseWAL(g fsm.Group) bool {
 	return isStreaming && isOrdinary && m.hung == nil && !m.frozen && m.tags.ReplicateFrom == ""
 }
 
-// damageWAL crashes a standby and makes its last records unreadable. The standby can tell how far its WAL reached.
+// damageWAL crashes a standby and makes its last records unreadable. The standby can detect how far its WAL reached.
 func (n *nemesis) damageWAL(m *machine, records int) bool {
 	w, state := n.w, n.w.known()
 	w.mu.Lock()
@@ -60,8 +60,8 @@ func (n *nemesis) damageWAL(m *machine, records int) bool {
 	return true
 }
 
-// replaceWithCopy copies a standby's disk, and starts the copy in its place after the standby has reported a later
-// flush position. The copy cannot tell by itself that it is one. The Raft log and the promises are not rolled back.
+// replaceWithCopy takes a snapshot of a standby's disk, and restores it after the standby has reported a later flush
+// position. The standby cannot detect this locally. Its Raft log and its promised epoch are not rolled back.
 func (n *nemesis) replaceWithCopy(m *machine) bool {
 	w, s := n.w, m.server
 	w.mu.Lock()
@@ -126,7 +126,7 @@ func (n *nemesis) abandonPrimary(id fsm.GroupID) {
 	n.endMaintenanceWith(standbys[0])
 }
 
-// stopByHand runs pg_ctl stop, if the server runs and is left alone.
+// stopManually runs pg_ctl stop if the server is running and fencing is suspended.
 func (m *machine) stopByHand() {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()

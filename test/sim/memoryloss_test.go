@@ -2,7 +2,7 @@ package sim
 
 import "time"
 
-// damageOnlyWitness damages the WAL of the one standby that has every commit, as the primary is lost.
+// damageOnlyCurrentStandby damages the WAL of the only standby that has every commit, just as the primary fails.
 func (s *scene) damageOnlyWitness() string {
 	_, standbys := s.cast(0)
 	ahead, behind := standbys[0], standbys[1]
@@ -17,7 +17,7 @@ func (s *scene) damageOnlyWitness() string {
 	return ""
 }
 
-// copyOnlyWitness replaces the only synchronous standby by a copy of its machine, as the primary is lost.
+// rollBackOnlySyncStandby restores an older snapshot of the only synchronous standby, just as the primary fails.
 func (s *scene) copyOnlyWitness() string {
 	_, standbys := s.cast(0)
 	s.down(standbys[1], 18*time.Second)

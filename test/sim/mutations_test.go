@@ -8,15 +8,17 @@ import (
 	"time"
 )
 
-// mutation is a rule, how the simulation does without it, and a schedule that then breaks something. All schedules but shrunk and
-// passedOn are too rare among plain seeds; each draws its times from the seed.
+// mutation describes the removal of one safety rule, and a schedule of faults that must then cause a failure. Except
+// for shrinkToLaggingStandby and loseSuccessorAfterGrant, the schedules occur too rarely in TestSeeds. Each schedule
+// derives its timing from the seed.
 type mutation struct {
 	rule    rule
 	removal string
 	sizes   []int
 	world   func(w *World)
 	play    func(s *scene) string
-	seeds   uint64 // how many, from 1 on; each kills it in most runs: Raft draws timeouts of its own
+	// Seeds 1 to this number are tried. A seed does not fail in every run, because Raft's timeouts are random.
+	seeds uint64
 }
 
 var mutations = []mutation{
@@ -52,18 +54,18 @@ var mutations = []mutation{
 	{ruleUnknownWAL, "a silent member counts as having no WAL", []int{3}, nil, (*scene).endWithSilentPrimary, 8},
 }
 
-// stubborn: what should end takes as long as it may, and who follows is quick.
+// slowFencing makes fencing as slow as is permitted, and promotion immediate.
 func stubborn(w *World) { w.hangs, w.brisk, w.quickest = 1, true, w.overshoot }
 
-// sleepers: a machine's clocks may stop, so that it writes when it should not.
+// stoppedClocks lets a machine's clocks stop, so that its server accepts writes after its lease has expired.
 func sleepers(w *World) { w.liars, w.early, w.refork = true, true, 1 }
 
 func two(w *World) { w.confirm = 2 }
 
-// busy: a checkpoint is always under way.
+// busyCheckpointer simulates a checkpoint that is always in progress, which delays reloads.
 func busy(w *World) { w.checkpoint = 7 * time.Second }
 
-// TestMutations: without any one rule something breaks that holds with it, on the same schedule.
+// TestMutations checks that each safety rule is needed: its schedule must fail without the rule and pass with it.
 func TestMutations(t *testing.T) {
 	if testing.Short() {
 		t.Skip("as long as fifty seeds: without -short")
@@ -87,7 +89,7 @@ func TestMutations(t *testing.T) {
 	}
 }
 
-// perform plays the schedule in a bubble and says what broke.
+// run runs the schedule in a synctest bubble and returns the failure, or "" if there is none.
 func (m mutation) perform(t *testing.T, seed uint64, without rule) (why string) {
 	dir := scratch(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -140,7 +142,8 @@ func (w *World) perform(ctx context.Context, cancel context.CancelFunc, m mutati
 	return w.settled()
 }
 
-// settle waits until the machines are voters, and the leader is on another machine than the primary; then it casts the parts.
+// assignRoles waits until all machines are voters and the Raft leader is not on the primary's machine. It then sets
+// s.primary and s.candidate.
 func (s *scene) settle() string {
 	for end := time.Now().Add(4 * time.Minute); time.Now().Before(end); {
 		_ = pause(s.ctx, 500*time.Millisecond)
@@ -162,7 +165,7 @@ func (s *scene) settle() string {
 	return "the voters are not complete, or the leader stays with the primary"
 }
 
-// TestMutationsCoverTheRules keeps the list whole.
+// TestMutationsCoverTheRules checks that no mutation is removed from the list.
 func TestMutationsCoverTheRules(t *testing.T) {
 	want := []rule{ruleBarrier, ruleFullTTL, ruleEpoch, ruleInstance, ruleRevoke, ruleJoint, ruleJointEnd, ruleGrantJoint, rulePromise, ruleCredential, ruleTimeline, ruleFirstCommit, ruleMargin, ruleSick, ruleArmed, ruleFresh, ruleStood, ruleAge, ruleSeen}
 	for i, r := range want {

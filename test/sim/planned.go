@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// planner is the part of planned work that looks at servers and makes clients wait, on the model.
+// planner implements leader.Planner on the model. It checks the candidates of a planned operation and pauses clients.
 type planner struct{ p *process }
 
 var _ leader.Planner = planner{}
@@ -41,7 +41,7 @@ func (pl planner) Check(ctx context.Context, _ uint64, s *fsm.State, g fsm.Group
 	lead := pl.p.lead.Load()
 	for {
 		heard := map[fsm.NodeID]time.Duration{}
-		young := false // this leader may not have heard everybody who lives
+		young := false // A new leader may not have received a keepalive from every live node yet.
 		for _, n := range s.Members(g.ID) {
 			ago, ok := lead.SinceKeepalive(n.ID)
 			if ok {
@@ -57,7 +57,7 @@ func (pl planner) Check(ctx context.Context, _ uint64, s *fsm.State, g fsm.Group
 	}
 }
 
-// Pause stands in front of the group's clients, and waits for what is under way.
+// Pause blocks new statements of the group's clients, and waits for the statements in progress.
 func (pl planner) Pause(ctx context.Context, _ uint64, _ *fsm.State, g fsm.Group) (leader.Pause, error) {
 	if err := pl.begin(ctx, 100*time.Millisecond); err != nil {
 		return nil, err
@@ -67,7 +67,7 @@ func (pl planner) Pause(ctx context.Context, _ uint64, _ *fsm.State, g fsm.Group
 	w.mu.Lock()
 	truth := w.group(g.ID)
 	if truth.held != nil {
-		truth.held.end(true) // of an earlier leader
+		truth.held.end(true) // The pause belongs to an earlier leader.
 	}
 	truth.held = h
 	w.noteLocked("%s: clients of group %d wait", pl.p.m.name, g.ID)
@@ -97,10 +97,10 @@ func (pl planner) Pause(ctx context.Context, _ uint64, _ *fsm.State, g fsm.Group
 const (
 	lockLimit = time.Second
 	pingEvery = 400 * time.Millisecond
-	deadMan   = 2 * time.Second // clients go on when their process has been silent for so long
+	deadMan   = 2 * time.Second // Clients resume when the pausing process has been silent for this long.
 )
 
-// held is clients waiting. Guarded by World.mu.
+// clientPause implements leader.Pause. It is guarded by World.mu.
 type held struct {
 	p     *process
 	g     fsm.GroupID
@@ -110,7 +110,7 @@ type held struct {
 	lost  chan struct{}
 }
 
-// end lets clients go on. The mutex is held.
+// end resumes the clients. The mutex is held.
 func (h *held) end(lost bool) {
 	if h.ended {
 		return
@@ -127,7 +127,7 @@ func (h *held) end(lost bool) {
 	w.noteLocked("%s: clients of group %d go on, lost: %t", h.p.m.name, h.g, lost)
 }
 
-// ping is the process's part of the dead man's switch, guard the servers'.
+// ping sends the heartbeats of the pausing process. On the servers' side, guard ends the pause when they stop.
 func (h *held) ping() {
 	w := h.p.m.w
 	for {
@@ -172,7 +172,7 @@ func (h *held) Cancel() {
 	h.end(false)
 }
 
-// Resume makes clients look where the primary is now, and lets them go on.
+// Resume points the clients to the current primary and ends the pause.
 func (h *held) Resume(ctx context.Context, s *fsm.State) error {
 	h.p.gate.pass()
 	w := h.p.m.w
@@ -191,7 +191,8 @@ func (h *held) Resume(ctx context.Context, s *fsm.State) error {
 	return err
 }
 
-// plan asks for planned work through any node, as an operator does who does not know what breaks meanwhile.
+// requestOperation requests a switchover or restart through a random node, like an operator who is unaware of the
+// faults.
 func (n *nemesis) plan(id fsm.GroupID) {
 	w := n.w
 	_, standbys := n.cast(id)
@@ -208,7 +209,7 @@ func (n *nemesis) plan(id fsm.GroupID) {
 	n.pending.Go(func() { _ = n.submit(n.any(), id, op) })
 }
 
-// submit puts an operation into the state through a node.
+// submit submits an operation through the given node.
 func (n *nemesis) submit(via *machine, id fsm.GroupID, op fsm.Operation) error {
 	w := n.w
 	w.mu.Lock()

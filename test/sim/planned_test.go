@@ -14,14 +14,15 @@ import (
 	"matriarch/internal/view"
 )
 
-// scene is a healthy cluster with clients, in which one piece of planned work is asked for.
+// scenario is a healthy cluster with clients, on which a test runs a schedule of faults or operations.
 type scene struct {
 	*nemesis
-	old, to *machine // the primary before, and the standby that is asked for or could be
+	old, to *machine // the initial primary, and the standby that a switchover would select
 	clients []*client
 }
 
-// act builds a scene in a bubble, lets play run in it, and checks what must hold afterwards.
+// runScenario creates a scenario in a synctest bubble and runs the schedule. It then checks that the cluster converges,
+// accepts writes and has lost no data.
 func act(t *testing.T, seed uint64, sizes []int, play func(s *scene) string, set ...func(*World)) {
 	t.Parallel()
 	dir := scratch(t)
@@ -53,14 +54,15 @@ func act(t *testing.T, seed uint64, sizes []int, play func(s *scene) string, set
 			_ = pause(ctx, 3*time.Second)
 			p, standbys := s.cast(0)
 			s.old, s.to = p, standbys[0]
-			for i := 0; seed%2 == 1 && w.leader() == s.old && i < 90; i++ { // it moves off the primary's host after a while
+			// Raft leadership moves off the primary's host after a while.
+			for i := 0; seed%2 == 1 && w.leader() == s.old && i < 90; i++ {
 				_ = pause(ctx, time.Second)
 			}
 			if why := play(s); why != "" {
 				return why
 			}
 			s.pending.Wait()
-			_ = pause(ctx, 2*time.Second) // what stood still may still lose its lease
+			_ = pause(ctx, 2*time.Second) // A node that was frozen may still lose its lease.
 			if why := w.converge(len(sizes), 60*time.Second); why != "" {
 				return "does not converge: " + why
 			}
@@ -78,7 +80,7 @@ func act(t *testing.T, seed uint64, sizes []int, play func(s *scene) string, set
 	})
 }
 
-// settled judges the end: one writer, which has everything.
+// checkFinalState checks that group 0 has exactly one primary, and that it has all acknowledged and read values.
 func (w *World) settled() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -95,7 +97,7 @@ func (w *World) settled() string {
 	return w.broken
 }
 
-// newest is group 0 as the node that knows most has it.
+// latestGroup returns group 0 from the newest cluster state.
 func (w *World) newest() fsm.Group { return w.known().Groups[0] }
 
 func (w *World) leader() *machine {
@@ -109,7 +111,7 @@ func (w *World) leader() *machine {
 	return w.machines[0]
 }
 
-// over waits for the end of the operation and returns it.
+// awaitOperation waits for the operation to finish and returns it. It returns nil on timeout.
 func (s *scene) over(within time.Duration) *fsm.Operation {
 	for end := time.Now().Add(within); time.Now().Before(end) && pause(s.ctx, 20*time.Millisecond) == nil; {
 		if g := s.w.newest(); g.Op == nil && g.LastOp != nil {
@@ -119,7 +121,8 @@ func (s *scene) over(within time.Duration) *fsm.Operation {
 	return nil
 }
 
-// manySeeds is how often each of these tests runs: MATRIARCH_SIM_PHASE_SEEDS takes the place of few.
+// seedCount returns how many seeds a test runs: MATRIARCH_SIM_PHASE_SEEDS if it is set, 1 with -short, and few
+// otherwise.
 func manySeeds(few int) int {
 	if n, err := strconv.Atoi(os.Getenv("MATRIARCH_SIM_PHASE_SEEDS")); err == nil {
 		return n
@@ -138,7 +141,8 @@ func (s *scene) operation(kind fsm.OperationKind, named bool) fsm.Operation {
 	return op
 }
 
-// TestSwitchoverWithoutFaults: no client sees an error, and all are where they should be afterwards.
+// TestSwitchoverWithoutFaults checks that a switchover or restart causes no client error, and leaves every node in the
+// expected role.
 func TestSwitchoverWithoutFaults(t *testing.T) {
 	for _, kind := range []fsm.OperationKind{fsm.Switchover, fsm.Restart} {
 		for _, sizes := range [][]int{{3}, {2, 1}, {3, 2}} {
@@ -170,7 +174,8 @@ func calm(s *scene, kind fsm.OperationKind, named bool) string {
 	if p := s.w.newest().Sync.Target(); p.K == 0 || kind == fsm.Switchover && !p.Has(s.old.id) {
 		return fmt.Sprintf("opened with %d of %v, not with the primary before", p.K, p.S)
 	}
-	if why := s.w.converge(1, 10*time.Second); why != "" { // the old primary streams, and is in the synchronous set
+	// The old primary must be streaming and in the synchronous set.
+	if why := s.w.converge(1, 10*time.Second); why != "" {
 		return why
 	}
 	if g := s.w.newest(); g.Lease.Holder != op.To {
@@ -207,7 +212,7 @@ func fails(clients []*client) (all []string) {
 	return all
 }
 
-// strikes are the faults of TestSwitchoverPhases. Each is repaired after a while.
+// phaseFaults are the faults of TestSwitchoverPhases. Each is repaired after a while.
 var strikes = []struct {
 	name string
 	at   func(s *scene)
@@ -228,8 +233,9 @@ var strikes = []struct {
 	{"old primary stands still", func(s *scene) { s.freezeMachine(s.old) }},
 }
 
-// TestSwitchoverPhases strikes when any node's state first shows a phase, or a moment later. Each fault meets each phase once, in one kind of
-// work and one group; with MATRIARCH_SIM_PHASE_SEEDS all are played, so often.
+// TestSwitchoverPhases injects a fault when an operation enters a phase, or shortly afterwards. By default, each pair
+// of fault and phase runs once, with one kind of operation and one cluster layout. With MATRIARCH_SIM_PHASE_SEEDS, all
+// combinations run with that many seeds.
 func TestSwitchoverPhases(t *testing.T) {
 	type play struct {
 		kind  fsm.OperationKind

@@ -17,7 +17,7 @@ const (
 func (m *machine) raftDir() string   { return filepath.Join(m.w.dir, m.name) }
 func (m *machine) raftStore() string { return filepath.Join(m.raftDir(), "raft.db") }
 
-// watermarkFile is empty in a world without the rule, so that a node cannot tell that its log has lost entries.
+// watermarkFile returns "" if ruleRaftLog is removed, so that a node cannot detect that its Raft log has lost entries.
 func (m *machine) watermarkFile() string {
 	if m.w.lacks(ruleRaftLog) {
 		return ""
@@ -25,7 +25,7 @@ func (m *machine) watermarkFile() string {
 	return m.raftDir() + ".applied"
 }
 
-// copyRaftLog keeps a copy of the store of a machine whose agent has ended.
+// copyRaftLog saves a copy of the Raft store of a machine whose agent has exited.
 func (m *machine) copyRaftLog() {
 	data, err := os.ReadFile(m.raftStore())
 	m.w.mu.Lock()
@@ -55,8 +55,9 @@ func (m *machine) damageRaftLog(damage raftDamage) {
 	}
 }
 
-// loseRaftLog cuts a machine's power and takes its Raft log, provided that the cluster can heal by itself afterwards.
-// It leaves out older copies: the watermark does not reveal a copy that is missing only unapplied entries or a vote.
+// loseRaftLog cuts a machine's power and destroys its Raft log, provided that the cluster can recover automatically. It
+// never restores an older copy, because the watermark does not reveal a copy that is missing only unapplied entries or
+// a vote.
 func (n *nemesis) loseRaftLog(m *machine) {
 	if !n.take(m, "power cut") {
 		return

@@ -36,7 +36,7 @@ func (s *scene) voteWithoutLog() string {
 	return ""
 }
 
-// TestVoterWithoutLog plays the schedule with each kind of damage.
+// TestVoterWithoutLog runs the schedule with each kind of damage.
 func TestVoterWithoutLog(t *testing.T) {
 	for seed := range uint64(3) {
 		if why := (mutation{sizes: []int{3}, play: (*scene).voteWithoutLog}).perform(t, seed, ""); why != "" {

@@ -7,9 +7,9 @@ import (
 	"matriarch/fsm"
 )
 
-// Recipes are sequences that random faults hit too seldom: each is the schedule of a way in which careless versions lose writes.
+// This file has sequences of faults that rarely occur by chance. Each would make a naive implementation lose writes.
 
-// lease is the newest lease of a group that any running node knows.
+// lease returns the newest epoch of a group that any running node knows, and the primary of that epoch.
 func (w *World) lease(id fsm.GroupID) (fsm.Epoch, *machine) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -25,7 +25,7 @@ func (w *World) lease(id fsm.GroupID) (fsm.Epoch, *machine) {
 	return g.Epoch, w.byID(g.LastHolder)
 }
 
-// cast gives the primary of a group and its standbys in random order.
+// primaryAndStandbys returns the primary of a group, and its standbys in random order.
 func (n *nemesis) cast(id fsm.GroupID) (p *machine, standbys []*machine) {
 	_, p = n.w.lease(id)
 	n.w.mu.Lock()
@@ -39,7 +39,8 @@ func (n *nemesis) cast(id fsm.GroupID) (p *machine, standbys []*machine) {
 	return p, standbys
 }
 
-// nextHolder waits for the next Grant.
+// awaitNextPrimary waits until the lease is granted for a later epoch, and returns the new primary. It returns nil on
+// timeout.
 func (n *nemesis) nextHolder(id fsm.GroupID, after fsm.Epoch, within time.Duration) *machine {
 	for end := time.Now().Add(within); time.Now().Before(end) && pause(n.ctx, 5*time.Millisecond) == nil; {
 		if e, m := n.w.lease(id); after.Less(e) {
@@ -49,14 +50,15 @@ func (n *nemesis) nextHolder(id fsm.GroupID, after fsm.Epoch, within time.Durati
 	return nil
 }
 
-// laggard slows the stream to one standby, which stays connected.
+// delayReplication temporarily delays the WAL stream to one standby, which stays connected.
 func (n *nemesis) laggard(p, s *machine) {
 	n.w.note("FAULT the stream from %s to %s lags", p.name, s.name)
 	n.w.net.SetDelay(p.pgHost, s.pgHost, n.w.draw(700*time.Millisecond, 2500*time.Millisecond))
 	n.later(n.w.draw(4*time.Second, 20*time.Second), func() { n.w.net.SetDelay(p.pgHost, s.pgHost, 500*time.Microsecond) })
 }
 
-// twice takes the primary, and then the next holder just after its Grant, perhaps with a standby behind both.
+// failSuccessivePrimaries fails the primary, and then up to two successors just after they are granted the lease. One
+// standby may lag behind.
 func (n *nemesis) twice(id fsm.GroupID) {
 	p, standbys := n.cast(id)
 	if p == nil || slices.Contains(standbys, nil) {
@@ -87,7 +89,8 @@ func (n *nemesis) twice(id fsm.GroupID) {
 	}
 }
 
-// sicken keeps the primary's disk from answering until another holds the lease, and longer, and perhaps takes part in that amiss.
+// hangPrimaryUntilFailover hangs the primary's disk until some time after a failover, and may inject a fault on the new
+// primary.
 func (n *nemesis) sicken(id fsm.GroupID) {
 	p, standbys := n.cast(id)
 	if p == nil || len(standbys) == 0 {
@@ -115,20 +118,22 @@ func (n *nemesis) sicken(id fsm.GroupID) {
 	n.free(p)
 }
 
-// shrink takes the standby that confirms, waits for the set to shrink to the one that lags, and takes the primary.
+// shrinkSyncSet fails the standby that acknowledges commits, waits for the synchronous set to shrink to the lagging
+// standby, and then fails the primary.
 func (n *nemesis) shrink(id fsm.GroupID) {
 	p, standbys := n.cast(id)
 	if p == nil || len(standbys) < 2 {
 		return
 	}
 	behind := standbys[0]
-	for lag := 2 * time.Second; lag <= 6*time.Second; lag += 2 * time.Second { // step by step, or the standby would give up
+	// The delay grows in steps, so that the walreceiver does not time out.
+	for lag := 2 * time.Second; lag <= 6*time.Second; lag += 2 * time.Second {
 		n.w.net.SetDelay(p.pgHost, behind.pgHost, lag)
 		_ = pause(n.ctx, 2200*time.Millisecond)
 	}
 	n.later(n.w.draw(6*time.Second, 20*time.Second), func() { n.w.net.SetDelay(p.pgHost, behind.pgHost, 500*time.Microsecond) })
 	n.w.note("FAULT the stream from %s to %s lags by seconds", p.name, behind.name)
-	if n.w.chance(0.5) { // the primary notices at once
+	if n.w.chance(0.5) { // The primary notices this immediately.
 		n.killPostgres(standbys[1])
 		_ = pause(n.ctx, 10*time.Millisecond)
 	}
@@ -137,8 +142,8 @@ func (n *nemesis) shrink(id fsm.GroupID) {
 	n.powerCut(p, n.w.draw(8*time.Second, 20*time.Second))
 }
 
-// lateThaw stops the primary's machine with its clocks until another has been granted the lease, and lets it go on about then. Nothing
-// can keep such a machine from writing; what it acknowledges must not be lost all the same.
+// freezePrimaryWithClocks freezes the primary's machine and its clocks until shortly after another node is granted the
+// lease. Nothing can prevent such a machine from accepting writes, but the writes that it acknowledges must survive.
 func (n *nemesis) lateThaw(id fsm.GroupID) {
 	p, _ := n.cast(id)
 	if p == nil || !n.take(p, "everything stops, the clocks too") {
@@ -154,7 +159,7 @@ func (n *nemesis) lateThaw(id fsm.GroupID) {
 	n.free(p)
 }
 
-// onPhase tells when any node's state first shows a phase of the group's planned work.
+// onPhase returns a channel that is closed when any node first sees the group's operation in the given phase.
 func (n *nemesis) onPhase(id fsm.GroupID, phase fsm.OperationPhase) <-chan struct{} {
 	hit := make(chan struct{})
 	n.w.mu.Lock()
@@ -171,7 +176,8 @@ func (n *nemesis) onPhase(id fsm.GroupID, phase fsm.OperationPhase) <-chan struc
 	return hit
 }
 
-// handover asks for planned work, takes part in it amiss, and perhaps the next holder, too.
+// disruptOperation requests a planned operation and injects faults during one of its phases, and possibly on the new
+// primary.
 func (n *nemesis) handover(id fsm.GroupID) {
 	p, standbys := n.cast(id)
 	if p == nil || len(standbys) == 0 {

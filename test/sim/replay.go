@@ -9,9 +9,10 @@ import (
 	"matriarch/internal/agent"
 )
 
-// A standby flushes what it receives, and replays it when it can: sessions that read there may be in the way, or a delay that was asked for.
+// A standby flushes WAL on receipt and replays it later. Conflicting read-only sessions or a configured apply delay can
+// block the replay.
 
-// hold keeps replay from going on. The mutex is held.
+// blockReplay blocks replay for the given time. The mutex is held.
 func (p *proc) hold(long time.Duration, reader bool) {
 	if p.primary {
 		return
@@ -19,7 +20,8 @@ func (p *proc) hold(long time.Duration, reader bool) {
 	p.held, p.reader = time.Now().Add(long), reader
 }
 
-// waits says what replay waits for; a server that is set up as primary has no delay. The mutex is held.
+// replayBlocker describes what blocks replay, or returns "". The apply delay does not affect a server that is
+// configured as a primary. The mutex is held.
 func (p *proc) waits() string {
 	switch {
 	case !time.Now().Before(p.held):
@@ -32,7 +34,7 @@ func (p *proc) waits() string {
 	return "a delay"
 }
 
-// UnblockReplay ends the sessions that are in the way.
+// UnblockReplay terminates the sessions that block replay.
 func (h executor) UnblockReplay(ctx context.Context) error {
 	if err := h.enter(ctx, 1, 10); err != nil {
 		return err
@@ -45,7 +47,7 @@ func (h executor) UnblockReplay(ctx context.Context) error {
 	return err
 }
 
-// FindWALEnd does not ask how far replay has come.
+// FindWALEnd returns the end of the flushed WAL, regardless of the replay position.
 func (h executor) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	if err := h.enter(ctx, 0, 10); err != nil {
 		return agent.WALEnd{}, err
@@ -66,8 +68,8 @@ func (h executor) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	return agent.WALEnd{Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(), ReplayBlocker: p.waits()}, nil
 }
 
-// stray leads replay away from what was flushed, once, when the machine is told to: with another branch of the history in a WAL archive,
-// recovery may take that one where it leaves ours. The mutex is held.
+// maybeDivergeReplay makes replay abandon the flushed WAL, once, if the machine's divergeReplay is set. This simulates
+// a WAL archive that contains another timeline, which recovery may follow from its fork point. The mutex is held.
 func (p *proc) stray() {
 	d := p.s.dir
 	if !p.m.astray {
@@ -85,12 +87,13 @@ func (p *proc) stray() {
 	p.w.noteLocked("%s: replay goes on with timeline %d of an archive", p.m.name, d.tl)
 }
 
-// named: there is a name in synchronous_standby_names. Only a primary whose commits wait for no standby has none.
+// hasSyncNames reports whether synchronous_standby_names is non-empty. It is empty only on a primary whose commits wait
+// for no standby.
 func named(c decide.Conf) bool {
 	return c.Upstream != "" || c.Epoch.IsZero() || c.Sync.K > 0
 }
 
-// ActivateSyncCommit waits until the checkpointer has told the backends of the names.
+// ActivateSyncCommit waits until the checkpointer has published synchronous_standby_names to the backends.
 func (h executor) ActivateSyncCommit(ctx context.Context) error {
 	if err := h.enter(ctx, 1, 5); err != nil {
 		return err
@@ -103,9 +106,9 @@ func (h executor) ActivateSyncCommit(ctx context.Context) error {
 	return p.query(ctx, func() bool { return p.defVer >= p.turned })
 }
 
-// tap adds a walsender of a program that fetches the log and never answers. The mutex is held.
+// addSilentSender adds a walsender for a program that fetches WAL and never replies. The mutex is held.
 func (p *proc) tap() {
-	s := &sender{flushed: math.MaxInt} // a stop does not wait for it
+	s := &sender{flushed: math.MaxInt} // A shutdown does not wait for this walsender.
 	s.cancel = func() { delete(p.senders, s) }
 	p.senders[s] = true
 }

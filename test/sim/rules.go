@@ -12,9 +12,10 @@ import (
 	"matriarch/fsm"
 )
 
-// rule is one of the rules that keep writes, or keep them going. A World can live without one: the removal is in the seams between the product and the
-// model (what an agent or a leader is shown of the state, what its hands and its sentinel do, how its proposals are sent), so that
-// the product has no switch for it. See docs/adr/0033.
+// rule identifies a rule that protects the durability or availability of writes. A World can remove one rule. The
+// removal is implemented at the interfaces between the product and the model, so the product needs no switch for it. It
+// changes the state that an agent or leader sees, the behavior of the executor or sentinel, or how proposals are sent.
+// See docs/adr/0033.
 type rule string
 
 const (
@@ -46,14 +47,14 @@ const (
 	ruleUnknownWAL  rule = "unknown WAL at the end of maintenance"
 )
 
-// lacks reports whether this world has to do without a rule. It is fixed before anything runs.
+// isRemoved reports whether this world runs without the rule. The result never changes during a simulation.
 func (w *World) lacks(r rule) bool { return w.without == r }
 
-// leaderState is what a leader is shown.
+// leaderState returns the cluster state as the leader sees it, after any mutation.
 func (p *process) leaderState(s *fsm.State) *fsm.State {
 	w := p.m.w
 	if old := p.behind.Load(); old != nil {
-		return old // it leads without having applied what was committed before its term
+		return old // The leader has not applied the entries that were committed before its term.
 	}
 	if w.lacks(ruleFlushed) {
 		return withoutFlushPositions(s)
@@ -89,7 +90,7 @@ func (p *process) leaderState(s *fsm.State) *fsm.State {
 	})
 }
 
-// agentState is what a node's agent is shown.
+// agentState returns the cluster state as the agent sees it, after any mutation.
 func (p *process) agentState(s *fsm.State) *fsm.State {
 	switch {
 	case p.m.w.lacks(ruleRevoke):
@@ -118,7 +119,8 @@ func changed(s *fsm.State, change func(fsm.Group) fsm.Group) *fsm.State {
 	return &c
 }
 
-// stall keeps a node from applying what is committed until the answer is called. Without the Barrier it would lead all the same.
+// stallApply prevents a node from applying committed entries until the returned function is called. If ruleBarrier is
+// removed, the node can act as leader with its outdated state.
 func (p *process) stall() (goOn func()) {
 	if p.m.w.lacks(ruleBarrier) {
 		p.behind.Store(p.node.State())
@@ -128,7 +130,7 @@ func (p *process) stall() (goOn func()) {
 	return p.slow.open
 }
 
-// standAt lets a process apply what comes after this state, now or once its log goes on.
+// awaitApplyGate blocks while the application of Raft log entries is stalled. It starts a stall when s reaches stopAt.
 func (p *process) standAt(s *fsm.State) {
 	if p.stopAt != 0 && s.Index >= p.stopAt {
 		p.stopAt = 0
@@ -137,17 +139,17 @@ func (p *process) standAt(s *fsm.State) {
 	p.slow.pass()
 }
 
-// leaderClock is the clock that leases are timed with on the leader.
+// leaderClock reads the clock with which the leader times leases.
 func (p *process) leaderClock() lease.Stamp {
 	p.gate.pass()
 	now := p.m.clock()
 	if p.m.w.lacks(ruleFullTTL) && calledBy("newTerm") {
-		return now.Add(-ttl) // what is held when a term begins is over
+		return now.Add(-ttl) // Every lease appears expired when a Raft term begins.
 	}
 	return now
 }
 
-// calledBy reports whether a function of that name is the caller's caller, or near.
+// calledBy reports whether a function with the given name is among the six nearest callers of the calling function.
 func calledBy(name string) bool {
 	pcs := make([]uintptr, 6)
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(3, pcs)])
@@ -162,7 +164,7 @@ func calledBy(name string) bool {
 	}
 }
 
-// asked is a keepalive as it reaches the leader, judged its answer.
+// mutateKeepalive returns a keepalive as it reaches the leader, after any mutation.
 func (p *process) asked(b lease.Keepalive) lease.Keepalive {
 	if l := p.node.State().Groups[b.Group].Lease; p.m.w.lacks(ruleInstance) && l.Holder == b.Node {
 		b.Instance = l.Instance
@@ -175,12 +177,12 @@ func (p *process) judged(b lease.Keepalive, a lease.KeepaliveAnswer) lease.Keepa
 		a.Held, a.Lease.Revoked, a.Lease.Early = true, false, false
 	}
 	if p.m.w.lacks(ruleFresh) {
-		a.Index = 0 // any state will do
+		a.Index = 0 // The agent accepts a state of any age.
 	}
 	return a
 }
 
-// releaseAny gives back whatever lease the group has by the time it gets through, which is what a Release without an epoch would do.
+// releaseAny releases whichever lease the group has when the command is delivered, as a Release without an epoch would.
 func (p *process) releaseAny(ctx context.Context, c fsm.Release) (fsm.Result, error) {
 	for {
 		c.Epoch, _ = p.m.w.lease(c.Group)
@@ -193,7 +195,7 @@ func (p *process) releaseAny(ctx context.Context, c fsm.Release) (fsm.Result, er
 	}
 }
 
-// until is the deadline that the sentinel is told.
+// mutateDeadline returns the deadline that the sentinel receives, after any mutation.
 func (w *World) until(t lease.Stamp) lease.Stamp {
 	if w.lacks(ruleMargin) {
 		return t.Add(lease.Margin)
@@ -201,7 +203,8 @@ func (w *World) until(t lease.Stamp) lease.Stamp {
 	return t
 }
 
-// grantedUnbound: without promises a standby leaves its primary when it is granted the lease, and not before. The mutex is held.
+// detachOnGrant applies if rulePromise is removed. A standby then detaches from its primary only when it is granted the
+// lease. The mutex is held.
 func (s *server) grantedUnbound(p *proc) {
 	a := s.m.agent
 	if !s.w.lacks(rulePromise) || a == nil || s.conf.Upstream == "" || a.node.State().Groups[s.m.group].Lease.Holder != s.m.id {
@@ -214,7 +217,8 @@ func (s *server) grantedUnbound(p *proc) {
 	}
 }
 
-// bound is the record of who made which timeline. Without the binding a number is as good as another.
+// mutateLineage returns the record of which epoch created each timeline. If ruleTimeline is removed, any timeline with
+// the right number appears to belong to the right epoch.
 func (s *server) bound(made map[fsm.Timeline]fsm.Epoch) map[fsm.Timeline]fsm.Epoch {
 	if a := s.m.agent; s.w.lacks(ruleTimeline) && a != nil {
 		for _, g := range a.node.State().Groups[s.m.group].Grants {

@@ -9,10 +9,11 @@ import (
 	"matriarch/fsm"
 )
 
-// Schedules for TestMutations. Each leads to the one moment that a rule is for; what breaks there is found by the checks that every
-// simulation has, twin and hungHolder excepted.
+// This file has the schedules of TestMutations. Each creates the situation that one rule protects against. The general
+// checks of the simulation detect the failure, except in renewFromSecondSentinel and hangPrimaryDisk, which have their
+// own checks.
 
-// soon polls every millisecond.
+// eventually reports whether ok becomes true in time. It calls ok every millisecond, with the mutex held.
 func (s *scene) soon(within time.Duration, ok func() bool) bool {
 	for end := time.Now().Add(within); time.Now().Before(end); {
 		s.w.mu.Lock()
@@ -28,17 +29,18 @@ func (s *scene) soon(within time.Duration, ok func() bool) bool {
 	return false
 }
 
-// down switches a machine off for a fixed time.
+// powerOffFor powers a machine off for a fixed time.
 func (s *scene) down(m *machine, long time.Duration) { s.powerCut(m, long) }
 
-// away cuts a machine off until the answer is called.
+// disconnect isolates a machine until the returned function is called.
 func (s *scene) away(m *machine) (back func()) {
 	s.take(m, "cut off")
 	s.isolate(m, true)
 	return func() { s.isolate(m, false); s.free(m) }
 }
 
-// asleep stops the agent of a machine, not its sentinel and server, until the answer is called.
+// suspendAgent suspends a machine's agent until the returned function is called. The sentinel and the server keep
+// running.
 func (s *scene) asleep(m *machine) (wake func()) {
 	p := m.agent
 	s.w.note("FAULT %s: the agent stops", m.name)
@@ -63,8 +65,8 @@ func (s *scene) group0() []*machine {
 	return out
 }
 
-// secondBeginner: a group's first data directory is being made when leader and maker are lost, and whoever leads next has applied
-// nothing for a while.
+// loseLeaderDuringInitDB fails the Raft leader and the node that is initializing a new group. The next leader has
+// applied no Raft log entries for a while.
 func (s *scene) secondBeginner() string {
 	w, leader := s.w, s.w.leader()
 	others := []*machine{s.old, s.to}
@@ -122,7 +124,7 @@ func (s *scene) secondBeginner() string {
 	return ""
 }
 
-// newLeader: the primary is cut off, and the leader dies.
+// isolatePrimaryAndKillLeader isolates the primary and restarts the Raft leader's agent.
 func (s *scene) newLeader() string {
 	back := s.away(s.old)
 	leader := s.w.leader()
@@ -134,7 +136,8 @@ func (s *scene) newLeader() string {
 	return ""
 }
 
-// lateRelease: a holder cut off gives its lease back, and is heard when another holds the next epoch and its agent is asleep.
+// deliverLateRelease delivers an isolated primary's Release after another node holds the next epoch, while that node's
+// agent is suspended.
 func (s *scene) lateRelease() string {
 	before, _ := s.w.lease(0)
 	back := s.away(s.old)
@@ -158,7 +161,8 @@ func (s *scene) lateRelease() string {
 	return ""
 }
 
-// twin: another process with the primary's identity, as of a machine's copy, asks to renew its lease.
+// renewFromSecondSentinel sends keepalives with the primary's identity but another sentinel instance, as a cloned
+// machine would.
 func (s *scene) twin() string {
 	e, m := s.w.lease(0)
 	for range 20 {
@@ -176,7 +180,7 @@ func (s *scene) twin() string {
 	return ""
 }
 
-// failedOver: an operator wants another primary.
+// requestFailover submits an operator's failover to the candidate.
 func (s *scene) failedOver() string {
 	if err := s.submit(s.to, 0, fsm.Operation{Kind: fsm.Failover, To: s.to.id, By: fsm.UserAuthor("test"), At: time.Now()}); err != nil {
 		return "refused: " + err.Error()
@@ -185,15 +189,17 @@ func (s *scene) failedOver() string {
 	return ""
 }
 
-// shrunk: the standby that confirms is lost, the set shrinks to one that lags by seconds, and the primary is lost.
+// shrinkToLaggingStandby fails the standby that acknowledges commits, so that the synchronous set shrinks to a standby
+// that lags by seconds. Then it fails the primary.
 func (s *scene) shrunk() string {
 	_, standbys := s.cast(0)
 	behind, confirms := standbys[0], standbys[1]
-	for lag := 2 * time.Second; lag <= 8*time.Second; lag += 2 * time.Second { // step by step, or the standby would give up
+	// The delay grows in steps, so that the walreceiver does not time out.
+	for lag := 2 * time.Second; lag <= 8*time.Second; lag += 2 * time.Second {
 		s.lag(s.old, behind, lag)
 		_ = pause(s.ctx, 2200*time.Millisecond)
 	}
-	s.killPostgres(confirms) // the primary notices at once
+	s.killPostgres(confirms) // The primary notices this immediately.
 	_ = pause(s.ctx, 10*time.Millisecond)
 	s.down(confirms, 30*time.Second)
 	for range 4000 {
@@ -208,7 +214,8 @@ func (s *scene) shrunk() string {
 	return ""
 }
 
-// passedOn: the primary is lost, and its successor just after its Grant; the third has been behind all the time.
+// loseSuccessorAfterGrant fails the primary, and then its successor just after the successor is granted the lease. The
+// third node lags throughout.
 func (s *scene) passedOn() string {
 	_, standbys := s.cast(0)
 	behind := standbys[0]
@@ -226,10 +233,10 @@ func (s *scene) passedOn() string {
 	return ""
 }
 
-// sleeper: the primary's machine stands still, with its clocks, until another has the lease, and goes on without its agent. The other
-// standby has promised, and its agent falls asleep then.
+// thawFormerPrimary freezes the primary's machine and its clocks until another node has the lease, and then resumes the
+// server without its agent. The other standby has promised the new epoch, and its agent is suspended at the grant.
 func (s *scene) sleeper() string {
-	for range 12 { // whoever leads must not fall asleep
+	for range 12 { // Move Raft leadership out of the group, because the leader must not be suspended.
 		l := s.w.leader()
 		if l.group != s.old.group {
 			break
@@ -282,7 +289,8 @@ func (s *scene) sleeper() string {
 	return ""
 }
 
-// sameNumber: two successors of one primary, of which the first does not live to tell, number their timelines alike.
+// reuseTimelineNumber makes two successors of one primary choose the same timeline number. The first is isolated before
+// it can report its timeline.
 func (s *scene) sameNumber() string {
 	before, _ := s.w.lease(0)
 	s.down(s.old, 30*time.Second)
@@ -296,7 +304,8 @@ func (s *scene) sameNumber() string {
 	return ""
 }
 
-// seenTooSoon: the primary's last writes are on one standby alone, which takes over, is read, and is lost before the others have them.
+// readBeforeReplication leaves the primary's last writes on only one standby. That standby is promoted, serves a read,
+// and fails before the others have the writes.
 func (s *scene) seenTooSoon() string {
 	members := s.group0()
 	ahead := s.to
@@ -324,7 +333,7 @@ func (s *scene) seenTooSoon() string {
 	return ""
 }
 
-// glance has a client read from a server as soon as that lets it, for a moment.
+// readOnce reads from a server as soon as it accepts clients, and stops trying after 800 ms.
 func (s *scene) glance(at *machine) {
 	c := &client{w: s.w, host: "c0", group: 0}
 	for end := time.Now().Add(800 * time.Millisecond); time.Now().Before(end); {
@@ -336,7 +345,8 @@ func (s *scene) glance(at *machine) {
 	c.drop()
 }
 
-// readAtTheEnd: the primary stops in order with writes that only its successor has. They are read there, and both are lost.
+// readAfterCleanShutdown shuts the primary down cleanly with writes that only its successor has. A client reads them on
+// the successor, and then both nodes fail.
 func (s *scene) readAtTheEnd() string {
 	members, ahead := s.group0(), s.to
 	slow := func(d time.Duration) {
@@ -364,7 +374,8 @@ func (s *scene) readAtTheEnd() string {
 	return ""
 }
 
-// deadAgent: nobody but the sentinel watches the lease, and PostgreSQL takes its time to end.
+// suspendPrimaryAgent suspends the primary's agent, so that only the sentinel enforces the lease while PostgreSQL is
+// slow to exit.
 func (s *scene) deadAgent() string {
 	wake := s.asleep(s.old)
 	_ = pause(s.ctx, 9*time.Second)
@@ -372,7 +383,8 @@ func (s *scene) deadAgent() string {
 	return ""
 }
 
-// alone takes both standbys of the primary away, the first for a while only, and waits until commits wait for nobody.
+// loseBothStandbys powers off both standbys, and waits until commits wait for no standby. It returns the first standby,
+// which restarts after the given time.
 func (s *scene) alone(first time.Duration) (back *machine, why string) {
 	_, standbys := s.cast(0)
 	s.down(standbys[0], first)
@@ -383,7 +395,7 @@ func (s *scene) alone(first time.Duration) (back *machine, why string) {
 	return standbys[0], ""
 }
 
-// pairs waits for the pairs in force of the first group.
+// awaitSyncSets reports whether the active synchronous sets of group 0 satisfy ok in time.
 func (s *scene) pairs(within time.Duration, ok func([]fsm.SyncSet) bool) bool {
 	for end := time.Now().Add(within); time.Now().Before(end) && pause(s.ctx, time.Millisecond) == nil; {
 		if ok(s.w.newest().Sync.Sets) {
@@ -393,7 +405,8 @@ func (s *scene) pairs(within time.Duration, ok func([]fsm.SyncSet) bool) bool {
 	return false
 }
 
-// backInTime: a primary that was alone gets a standby back in the middle of a long checkpoint. Its agent is restarted, then the machine is lost.
+// rejoinDuringCheckpoint lets a standby rejoin a lone primary during a long checkpoint. The primary's agent restarts,
+// and then its machine fails.
 func (s *scene) backInTime() string {
 	back, why := s.alone(25 * time.Second)
 	if why != "" {
@@ -413,7 +426,8 @@ func (s *scene) backInTime() string {
 	return ""
 }
 
-// yesterday: the agent of a primary is restarted, and its copy of the state stands where the primary was alone. Then the machine is lost.
+// restartWithStaleState restarts the primary's agent with an outdated cluster state, in which the primary has no
+// synchronous standby. Then the primary's machine fails.
 func (s *scene) yesterday() string {
 	back, why := s.alone(12 * time.Second)
 	if why != "" {
@@ -423,7 +437,7 @@ func (s *scene) yesterday() string {
 	if !s.pairs(40*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 && p[0].Has(back.id) }) {
 		return "the standby does not come back"
 	}
-	s.lag(s.old, back, 5*time.Second) // it does not stream again meanwhile
+	s.lag(s.old, back, 5*time.Second) // The standby must not resume streaming meanwhile.
 	s.killPostgres(back)
 	s.old.agent.kill()
 	s.old.stopAt = alone
@@ -435,7 +449,8 @@ func (s *scene) yesterday() string {
 	return ""
 }
 
-// led: of two standbys one is behind; the other has everything on disk, not replayed, and its replay takes another branch.
+// divergeDuringReplay fails the primary while one standby lags. The other standby has flushed all WAL but not replayed
+// it, and its replay follows another timeline.
 func (s *scene) led() string {
 	_, standbys := s.cast(0)
 	ahead, behind := standbys[0], standbys[1]
@@ -453,7 +468,8 @@ func (s *scene) led() string {
 	return ""
 }
 
-// restored: of two standbys one is behind; the other, which has everything, gets an older copy of its data directory as the primary is lost.
+// restoreOlderDataDir fails the primary while one standby lags. At the same time, the data directory of the up-to-date
+// standby is replaced by an older copy.
 func (s *scene) restored() string {
 	_, standbys := s.cast(0)
 	ahead, behind := standbys[0], standbys[1]
@@ -472,13 +488,13 @@ func (s *scene) restored() string {
 	return ""
 }
 
-// maintained begins the maintenance of the first group and waits until its primary is left alone.
+// enterMaintenance puts group 0 in maintenance mode and waits until fencing is suspended on its primary.
 func (s *scene) maintained() bool {
 	s.maintenance(s.ctx, fsm.MaintenanceSet{Group: 0, On: true, For: time.Hour, By: fsm.UserAuthor("anna")})
 	return s.soon(10*time.Second, func() bool { return s.old.sentinel.free })
 }
 
-// released ends it, and returns at the moment when it is over.
+// leaveMaintenance ends maintenance mode, and returns as soon as the cluster state shows the end.
 func (s *scene) released() bool {
 	s.maintenance(s.ctx, fsm.MaintenanceSet{Group: 0, By: fsm.UserAuthor("anna")})
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end) && pause(s.ctx, time.Millisecond) == nil; {
@@ -489,7 +505,7 @@ func (s *scene) released() bool {
 	return false
 }
 
-// givenBack: after the maintenance the primary's agent stops.
+// suspendAgentAfterMaintenance suspends the primary's agent just after maintenance mode ends.
 func (s *scene) givenBack() string {
 	if !s.maintained() || !s.released() || !s.pairs(10*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 }) {
 		return "no maintenance"
@@ -500,7 +516,8 @@ func (s *scene) givenBack() string {
 	return ""
 }
 
-// restartedByHand: after its restart commits wait for nobody for a while. Just after the maintenance the machine is lost.
+// restartPrimaryManually restarts the primary in maintenance mode, so that its commits briefly wait for no standby. The
+// machine fails just after maintenance mode ends.
 func (s *scene) restartedByHand() string {
 	_, standbys := s.cast(0)
 	if !s.maintained() {

@@ -12,21 +12,21 @@ import (
 	"matriarch/internal/agent"
 )
 
-// sentinel models the parent of PostgreSQL. Guarded by World.mu.
+// sentinel models the parent process of PostgreSQL. It is guarded by World.mu.
 type sentinel struct {
 	m         *machine
 	instance  string
 	dead      bool
-	frozen    chan struct{} // closed at the thaw; nil: runs
+	frozen    chan struct{} // closed when the sentinel resumes; nil while it runs
 	deadlines map[fsm.Epoch]lease.Stamp
 	newest    fsm.Epoch
 	promoted  fsm.Epoch // the newest epoch under which this sentinel has run a primary
 	renounced map[fsm.Epoch]bool
 	events    chan struct{}
 	exit      string
-	free      bool // it leaves the server alone
+	free      bool // Fencing is suspended for maintenance mode.
 
-	beforeHold func() // runs once, with the mutex held, just before the next Hold takes effect
+	beforeHold func() // runs once, with the mutex held, before the next ResumeFencing takes effect
 }
 
 func nudge(c chan struct{}) {
@@ -36,7 +36,7 @@ func nudge(c chan struct{}) {
 	}
 }
 
-// newSentinel starts one; what an earlier one left of PostgreSQL is killed before. The mutex is held.
+// newSentinel starts a sentinel. It first kills any server that an earlier sentinel started. The mutex is held.
 func newSentinel(m *machine) *sentinel {
 	if p := m.server.proc; p != nil && !p.byHand {
 		p.kill("left over from an earlier sentinel")
@@ -50,7 +50,7 @@ func newSentinel(m *machine) *sentinel {
 	return s
 }
 
-// left is how long the epoch's deadline is away by the earlier clock. The mutex is held.
+// timeLeft returns the time until the epoch's deadline, by the clock that reaches it first. The mutex is held.
 func (s *sentinel) left(e fsm.Epoch) time.Duration {
 	until, ok := s.deadlines[e]
 	if !ok {
@@ -60,7 +60,8 @@ func (s *sentinel) left(e fsm.Epoch) time.Duration {
 	return min(until.Raw-now.Raw, until.Boot-now.Boot)
 }
 
-// watch fences: softly a second before the deadline, for good at the deadline.
+// watch enforces the deadline. It requests an immediate shutdown one second before the deadline, and kills the server
+// at the deadline.
 func (s *sentinel) watch() {
 	var soft, overdue *proc
 	for {
@@ -100,7 +101,8 @@ func (s *sentinel) watch() {
 	}
 }
 
-// end kills for good. From the deadline to the last effect of the last process takes a moment, less than lease.Margin.
+// killAfter kills the server after wait, which simulates the time until its last process has no more effect. For
+// fencing, that time is less than lease.Margin.
 func (s *sentinel) end(p *proc, wait time.Duration) {
 	if pause(p.ctx, wait) != nil {
 		return
@@ -112,7 +114,7 @@ func (s *sentinel) end(p *proc, wait time.Duration) {
 	}
 }
 
-// quit is an immediate shutdown: it takes a moment, and backends may go on until then.
+// quit performs an immediate shutdown. It takes a moment, during which backends may keep running.
 func (p *proc) quit(why string) {
 	if p.w.chance(p.w.hangs) {
 		p.w.note("%s: does not end when told to: %s", p.m.name, why)
@@ -128,7 +130,7 @@ func (p *proc) quit(why string) {
 	}
 }
 
-// die ends the sentinel; PostgreSQL gets SIGQUIT by the parent-death signal. The mutex is held.
+// die terminates the sentinel. PostgreSQL receives SIGQUIT as its parent-death signal. The mutex is held.
 func (s *sentinel) die() {
 	if s.dead {
 		return
@@ -154,7 +156,7 @@ func (s *sentinel) thaw() {
 	}
 }
 
-// port is the agent's connection to whichever sentinel runs on its machine.
+// sentinelClient is the agent's connection to the current sentinel of its machine.
 type port struct {
 	m *machine
 	g *gate
@@ -162,7 +164,7 @@ type port struct {
 
 var _ agent.Sentinel = port{}
 
-// call reaches the sentinel with the mutex held, when it answers.
+// call waits until the sentinel responds, and runs f with the mutex held.
 func (c port) call(ctx context.Context, f func(s *sentinel) error) error {
 	c.g.pass()
 	defer c.g.pass()
@@ -295,8 +297,8 @@ func (c port) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 // adoptionGrace is how long the real sentinel lets an adopted primary run without a deadline.
 const adoptionGrace = 2 * time.Second
 
-// Adopt watches a server that a person started. Outside maintenance the sentinel runs only one primary per epoch, so
-// it stops a second one after adoptionGrace.
+// Adopt supervises a server that an operator started. Outside maintenance mode the sentinel runs only one primary per
+// epoch, so it stops a second one after adoptionGrace.
 func (c port) Adopt(ctx context.Context, _ fsm.Epoch) error {
 	return c.call(ctx, func(s *sentinel) error {
 		p := c.m.server.proc
@@ -341,7 +343,7 @@ func (c port) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp)
 	})
 }
 
-// Replace starts another sentinel and touches no server.
+// Replace starts a new sentinel, and leaves a manually started server running.
 func (c port) Replace(ctx context.Context) error {
 	c.g.pass()
 	defer c.g.pass()
@@ -360,7 +362,7 @@ func (c port) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) e
 		old, ok := s.deadlines[e]
 		switch {
 		case e.Less(s.newest), ok && (until.Raw < old.Raw || until.Boot < old.Boot):
-			return nil // it has a later one
+			return nil // The sentinel already has a later deadline.
 		}
 		s.deadlines[e], s.newest = until, e
 		return nil
@@ -373,7 +375,7 @@ func (c port) Events() <-chan struct{} {
 	return c.m.sentinel.events
 }
 
-// KillAndReplace kills without the sentinel's help and starts another.
+// KillAndReplace kills the server without the sentinel's help, and starts a new sentinel.
 func (c port) KillAndReplace(ctx context.Context) error {
 	c.g.pass()
 	defer c.g.pass()

@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// server is one PostgreSQL: its files, and its processes while it runs. Guarded by World.mu.
+// server is one PostgreSQL instance: its files and, while it runs, its processes. It is guarded by World.mu.
 type server struct {
 	w    *World
 	m    *machine
@@ -24,17 +24,17 @@ type server struct {
 	lineage     map[fsm.Timeline]fsm.Epoch
 	word        time.Duration
 	unfinished  string
-	reclone     bool // a clone has begun, and the data directory is whole
+	reclone     bool // A clone has started, and the old data directory is still intact.
 	credentials map[fsm.Epoch]bool
-	older       bool // the data directory is, as the node's record tells
+	older       bool // The node's record shows that the data directory is an older copy.
 	aside       int
-	copies      int // how often the data directory was taken from another server
+	copies      int // the number of clones and rewinds
 	free        uint64
-	writes      fsm.Epoch // whoever starts it by hand gets a primary of this epoch; zero: a standby
+	writes      fsm.Epoch // A manual start yields a primary of this epoch, or a standby if it is zero.
 
-	hasLostWAL  bool // a fault took WAL away, and the server has not caught up since
+	hasLostWAL  bool // A fault destroyed WAL, and the server has not caught up since.
 	expectedWAL int  // how many records the server knows that it had before its WAL was damaged; 0: no damage
-	isAbandoned bool // an operator has named another primary, and no longer starts this one by hand
+	isAbandoned bool // An operator has named another primary, and no longer starts this server.
 }
 
 // proc is one run of the server.
@@ -44,31 +44,31 @@ type proc struct {
 	s       *server
 	ctx     context.Context
 	cancel  context.CancelFunc
-	cond    *sync.Cond // everything of this run; on World.mu
+	cond    *sync.Cond // signals any change to this run; uses World.mu
 	parent  *sentinel
 	pid     int
-	dead    bool          // it does nothing any more; processes may be left while their disk hangs
-	gone    chan struct{} // closed when none is left
-	why     string        // it ended
-	asleep  bool          // a process waits for a disk that hangs, and nothing interrupts it
-	flights []*flight     // what such processes were writing
+	dead    bool          // The run has ended, although processes may remain blocked on a hung disk.
+	gone    chan struct{} // closed when the last process has exited
+	why     string        // why the run ended
+	asleep  bool          // A process is in uninterruptible sleep on a hung disk.
+	flights []*flight     // the writes of such processes
 	ready   bool          // answers connections
 	primary bool
-	epoch   fsm.Epoch // of the promotion
-	byHand  bool      // a person started it
+	epoch   fsm.Epoch // the epoch of the promotion
+	byHand  bool      // An operator started the server.
 
-	stopping    bool            // a fast stop has begun
-	sessions    context.Context // all but walsenders that stream
+	stopping    bool            // A fast shutdown has started.
+	sessions    context.Context // the context of all sessions except streaming walsenders
 	endSessions context.CancelFunc
 
-	conf     decide.Conf // as postmaster and new sessions have it
-	version  int         // of conf
-	defined  bool        // what the checkpointer has told the backends: commits wait
+	conf     decide.Conf // as the postmaster and new sessions see it
+	version  int         // incremented by every reload
+	defined  bool        // Commits wait for standbys, as last published by the checkpointer.
 	defVer   int
-	turned   int // the version since which there are names, or none
+	turned   int // the version at which hasSyncNames last changed
 	replayed int
-	held     time.Time // replay stands still until then
-	reader   bool      // because of a session; else of a delay, which a primary's settings end
+	held     time.Time // Replay is blocked until this time.
+	reader   bool      // A session blocks replay. Otherwise it is an apply delay, which a primary's settings cancel.
 	receiver *receiver
 	senders  map[*sender]bool
 	synced   int // commits up to here are released
@@ -81,14 +81,14 @@ var (
 	errPrimary = errors.New("it is not a standby")
 )
 
-// start begins a run, always as a standby. The mutex is held.
+// start starts the server, always in recovery. The mutex is held.
 func (s *server) start(parent *sentinel) *proc {
 	ctx, cancel := context.WithCancel(s.w.ctx)
 	s.w.lastID++
 	p := &proc{
 		w: s.w, m: s.m, s: s, ctx: ctx, cancel: cancel, cond: sync.NewCond(&s.w.mu), parent: parent, pid: int(s.w.lastID), gone: make(chan struct{}),
 		conf: s.conf, defined: named(s.conf), senders: map[*sender]bool{}, visible: map[uint64]bool{},
-		replayed: max(s.dir.ended, s.w.rng.IntN(len(s.dir.wal)+1)), // a stop cleanly leaves nothing to replay
+		replayed: max(s.dir.ended, s.w.rng.IntN(len(s.dir.wal)+1)), // A clean shutdown leaves nothing to replay.
 	}
 	p.sessions, p.endSessions = context.WithCancel(ctx)
 	s.proc = p
@@ -100,7 +100,8 @@ func (s *server) start(parent *sentinel) *proc {
 	return p
 }
 
-// kill ends the run at once, but for processes that wait for the disk: they are not there before it answers. The mutex is held.
+// kill ends the run immediately. Processes that are blocked on a hung disk remain until the disk responds. The mutex is
+// held.
 func (p *proc) kill(why string) {
 	if p.dead {
 		return
@@ -119,7 +120,7 @@ func (p *proc) kill(why string) {
 	p.vanish()
 }
 
-// vanish is the end of the last process. The mutex is held.
+// reap records the exit of the last process. The mutex is held.
 func (p *proc) vanish() {
 	if p.s.proc == p {
 		p.s.proc = nil
@@ -129,7 +130,8 @@ func (p *proc) vanish() {
 	close(p.gone)
 }
 
-// await waits until ok, the end of the run or of ctx. The mutex is held, and the machine not frozen when it returns nil.
+// await waits until ok is true and the machine is not frozen. It returns an error if the run ends or ctx is canceled
+// first. The mutex is held.
 func (p *proc) await(ctx context.Context, ok func() bool) error {
 	stop := context.AfterFunc(ctx, func() {
 		p.w.mu.Lock()
@@ -152,7 +154,7 @@ func (p *proc) await(ctx context.Context, ok func() bool) error {
 
 func always() bool { return true }
 
-// recovery is the startup process: it replays, opens the port, and keeps a walreceiver.
+// recovery simulates the startup process. It opens the port, replays WAL and keeps a walreceiver running.
 func (p *proc) recovery() {
 	if pause(p.ctx, p.w.draw(10*time.Millisecond, 150*time.Millisecond)) != nil {
 		return
@@ -190,7 +192,8 @@ func (p *proc) recovery() {
 			p.replayed = min(n, p.replayed+1+p.w.rng.IntN(50))
 			p.cond.Broadcast()
 		}
-		switch r := p.receiver; { // it looks at its settings only when it has nothing to replay, and not always then
+		// The startup process checks its settings only when it has nothing to replay, and not always then.
+		switch r := p.receiver; {
 		case p.replayed < n:
 		case r == nil:
 			p.fork(p.conf)
@@ -205,7 +208,7 @@ func (p *proc) recovery() {
 	}
 }
 
-// between draws milliseconds; the mutex is held.
+// randMillis returns a random duration of lo to hi milliseconds. The mutex is held.
 func (p *proc) between(lo, hi int) time.Duration {
 	return p.w.between(time.Duration(lo)*time.Millisecond, time.Duration(hi)*time.Millisecond)
 }
@@ -223,7 +226,7 @@ func (p *proc) accept(ln net.Listener) {
 	}
 }
 
-// hello opens every connection.
+// hello is the first message on every connection.
 type hello struct {
 	kind  string // replication, backup, client
 	node  fsm.NodeID
@@ -291,7 +294,7 @@ func (p *proc) commit(ctx context.Context, value uint64) error {
 	return nil
 }
 
-// write and read are what a client's session asks; they are answered by themselves.
+// A client sends a write or a read, and receives a result.
 type (
 	write  struct{ value uint64 }
 	read   struct{}
@@ -301,7 +304,7 @@ type (
 	}
 )
 
-// session serves one client. A read shows what is committed and released.
+// session serves one client. A read returns the values whose commits no longer wait for a standby.
 func (p *proc) session(c net.Conn) {
 	stop := context.AfterFunc(p.sessions, func() { _ = c.Close() })
 	defer stop()
@@ -331,8 +334,8 @@ func (p *proc) session(c net.Conn) {
 	}
 }
 
-// look fills in what is visible. Reads of an open primary are linearizable while nobody fails over before the lease ends: all that was
-// acknowledged anywhere must be there.
+// readVisible adds the visible values to res. Without early failover or stopped clocks, reads on an open primary are
+// linearizable, so it checks that every acknowledged value is visible.
 func (p *proc) look(res *result) {
 	g := p.w.group(p.m.group)
 	have := 0
@@ -352,13 +355,13 @@ func (p *proc) look(res *result) {
 	}
 }
 
-// backup sends a copy of the data directory, as it is at the end.
+// backup sends a base backup, which contains the data directory as of the end of the backup.
 func (p *proc) backup(c net.Conn) {
 	if pause(p.sessions, p.w.draw(50*time.Millisecond, 1500*time.Millisecond)) != nil {
 		return
 	}
 	p.w.mu.Lock()
-	if p.query(p.sessions, p.flushes) != nil { // it begins with a checkpoint
+	if p.query(p.sessions, p.flushes) != nil { // A base backup starts with a checkpoint.
 		p.w.mu.Unlock()
 		return
 	}

@@ -12,7 +12,8 @@ import (
 	"matriarch/internal/agent"
 )
 
-// set makes a configuration known to the running server: at once to the postmaster, later to its children. The mutex is held.
+// reload applies a configuration to the running server. The postmaster sees it immediately, and its children later. The
+// mutex is held.
 func (p *proc) set(c decide.Conf) {
 	before := named(p.conf)
 	p.conf = c
@@ -24,7 +25,7 @@ func (p *proc) set(c decide.Conf) {
 		s.next, s.lag = &c, p.w.rng.IntN(2)
 	}
 	v, wait := p.version, p.between(0, 60)
-	if p.w.checkpoint > 0 || p.w.rng.IntN(8) == 0 { // the checkpointer is in the middle of one
+	if p.w.checkpoint > 0 || p.w.rng.IntN(8) == 0 { // A checkpoint is in progress.
 		wait = max(p.w.checkpoint, p.between(60, 3000))
 	}
 	p.w.background.Go(func() {
@@ -76,8 +77,8 @@ func (h executor) Configure(ctx context.Context, _ agent.Topology, c decide.Conf
 	return nil
 }
 
-// endReceiver ends the walreceiver and waits until its process is gone. One may be forked a moment later by a request that was made
-// with the old settings. The mutex is held.
+// endReceiver terminates the walreceiver and waits for it to exit. A request from before the reload may still start
+// another walreceiver with the old settings. The mutex is held.
 func (h executor) endReceiver(ctx context.Context, p *proc, before decide.Conf) error {
 	if r := p.receiver; r != nil {
 		r.cancel()
@@ -116,7 +117,7 @@ func (h executor) PrepareStart(ctx context.Context, _ agent.Topology, c decide.C
 	return nil
 }
 
-// RepairRoles has nothing to do: these servers have no roles.
+// RepairRoles does nothing, because the model has no roles.
 func (h executor) RepairRoles(context.Context) error { return nil }
 
 func (h executor) PromiseEpoch(ctx context.Context, _ agent.Topology, e fsm.Epoch) error {
@@ -151,7 +152,8 @@ func (h executor) PromiseEpoch(ctx context.Context, _ agent.Topology, e fsm.Epoc
 	return nil
 }
 
-// empty is a promise that binds nobody: the walreceiver ends, and another will follow as before. The mutex is held.
+// restartReceiver replaces PromiseEpoch if rulePromise is removed. It terminates the walreceiver, but a new one starts
+// with the same settings. The mutex is held.
 func (h executor) empty(ctx context.Context) error {
 	p, err := h.answering(ctx)
 	if err != nil || p.receiver == nil {
@@ -176,7 +178,7 @@ func (h executor) SetPledge(length time.Duration) error {
 	return nil
 }
 
-// InstallRestoredCopy is never asked for: nobody restores here.
+// InstallRestoredCopy is never called, because the simulation performs no restores.
 func (h executor) InstallRestoredCopy(context.Context, string) error { return nil }
 
 func (h executor) SetMaintenanceIndex(maintenance uint64) error {
@@ -237,8 +239,8 @@ func (h executor) EnsureMemberSlots(ctx context.Context, r agent.Topology) error
 	return nil
 }
 
-// PassSyncBarrier waits until every walsender that may release commits goes by the settings in force, and then until K of S have flushed what is there at
-// that time.
+// PassSyncBarrier waits until every walsender that can release commits has reloaded the configuration. It then waits
+// until K standbys of the synchronous set have flushed all WAL up to that point.
 func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decide.Conf) error {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return err

@@ -17,8 +17,9 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// TestSeeds runs MATRIARCH_SIM_SEEDS seeds (200; with -short 20) from MATRIARCH_SIM_FROM (0) on, each in a bubble of its own, or the one of MATRIARCH_SIM_SEED with its
-// whole trace.
+// TestSeeds runs one simulation with random faults for each seed. MATRIARCH_SIM_SEEDS sets the number of seeds (200 by
+// default, 20 with -short), and MATRIARCH_SIM_FROM sets the first seed (0 by default). MATRIARCH_SIM_SEED runs a single
+// seed and logs its whole trace.
 func TestSeeds(t *testing.T) {
 	if one := os.Getenv("MATRIARCH_SIM_SEED"); one != "" {
 		seed, err := strconv.ParseUint(one, 10, 64)
@@ -74,7 +75,7 @@ func bubble(t *testing.T, seed uint64, verbose bool) {
 	})
 }
 
-// scratch is in memory where that can be had: the logs are small and written often.
+// scratchDir returns a temporary directory, in memory if possible, because the Raft logs are small and written often.
 func scratch(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "matriarch-sim-")
 	if err != nil {
@@ -99,7 +100,7 @@ func keepTrace(t *testing.T, w *World, why string) {
 	t.Logf("trace: %s", name)
 }
 
-// live is one cluster's life: cluster, faults, healing. It returns what went wrong.
+// simulate creates a cluster, and twice injects and repairs faults. It returns the failure, or "" if there is none.
 func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string) {
 	defer func() {
 		w.stop(cancel)
@@ -150,7 +151,7 @@ func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string
 	return w.broken
 }
 
-// form makes the machines and joins them to the first.
+// createCluster creates the machines, bootstraps the first and joins the others.
 func (w *World) form(ctx context.Context, groups []int) error {
 	w.mu.Lock()
 	var machines []*machine
@@ -198,7 +199,7 @@ func (w *World) form(ctx context.Context, groups []int) error {
 			c = w.vary(c.Group)
 		}
 		w.mu.Unlock()
-		if w.seed%4 == 1 { // seeds of early failover and of the lease alone are among the others
+		if w.seed%4 == 1 { // The other seeds cover early failover, and the lease without failsafe mode.
 			c.Values["failsafe"] = "true"
 		}
 		if err := w.set(ctx, first, c); err != nil {
@@ -208,7 +209,8 @@ func (w *World) form(ctx context.Context, groups []int) error {
 	return nil
 }
 
-// converge waits until every group has an open primary, all members stream, and the synchronous set is whole.
+// converge waits until every group has an open primary, all standbys are streaming, and the synchronous set is
+// complete. On timeout, it returns the unmet condition.
 func (w *World) converge(groups int, within time.Duration) (why string) {
 	for deadline := time.Now().Add(within); time.Now().Before(deadline); {
 		time.Sleep(200 * time.Millisecond)
@@ -266,7 +268,7 @@ func (w *World) unwell(groups int) string {
 	return ""
 }
 
-// writable waits until each client has an acknowledgement.
+// awaitClientSuccess waits until each client has completed another request.
 func (w *World) writable(clients []*client) string {
 	since := time.Now()
 	for time.Since(since) < 20*time.Second {
@@ -281,7 +283,7 @@ func (w *World) writable(clients []*client) string {
 	return "no write is acknowledged after the faults"
 }
 
-// stop ends everything in the bubble.
+// stop terminates all goroutines of the simulation.
 func (w *World) stop(cancel context.CancelFunc) {
 	for _, m := range w.machines {
 		w.mu.Lock()
@@ -318,5 +320,5 @@ func (w *World) stop(cancel context.CancelFunc) {
 		w.net.Kill(h)
 	}
 	w.background.Wait()
-	time.Sleep(10 * time.Second) // the gossip library's last probes run into their time limits
+	time.Sleep(10 * time.Second) // Let the last probes of the gossip library time out.
 }

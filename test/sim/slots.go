@@ -7,7 +7,7 @@ import (
 	"matriarch/internal/agent"
 )
 
-// Permanent slots and the room on disk are no part of the model.
+// The model omits permanent slots and disk space.
 
 func (h executor) ReconcileSlots(context.Context, agent.Topology, fsm.Node) ([]fsm.Command, error) {
 	return nil, nil
@@ -19,5 +19,5 @@ func (h executor) WritesShutdownCheckpoint(context.Context) bool { return false 
 
 func (h executor) CheckCloneSpace(context.Context, fsm.Node, agent.CloneOptions) error { return nil }
 
-// TrimWAL is never asked for: a delay here is no setting that the agent sees.
+// TrimWAL is never called, because the agent does not see the model's apply delay as a setting.
 func (h executor) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error { return nil }

@@ -8,15 +8,16 @@ import (
 	"matriarch/fsm"
 )
 
-// A fast stop, as SIGINT to the postmaster makes it: sessions end at once and nobody new is let in; a primary then writes its last
-// record, the shutdown checkpoint, and ends once every walsender is gone or has heard that its standby has flushed it.
+// This file models a fast shutdown (SIGINT to the postmaster). Sessions are terminated and new connections are refused.
+// A primary then writes the shutdown checkpoint, and exits once every walsender has exited or its standby has flushed
+// that record.
 
 var errStopping = errors.New("the database system is shutting down")
 
-// fastStopLimit is the sentinel's: then it kills.
+// fastStopLimit is how long the sentinel waits for a fast shutdown before it kills the server.
 const fastStopLimit = 30 * time.Second
 
-// halt begins a fast stop. The mutex is held.
+// startFastShutdown starts a fast shutdown. The mutex is held.
 func (p *proc) halt() {
 	if p.stopping || p.dead {
 		return
@@ -33,7 +34,7 @@ func (p *proc) halt() {
 	p.w.background.Go(func() { p.parent.insist(p) })
 }
 
-// insist kills a server that has not stopped in time.
+// killIfStillRunning kills a server that has not stopped within fastStopLimit.
 func (s *sentinel) insist(p *proc) {
 	if pause(p.ctx, fastStopLimit) != nil {
 		return
@@ -57,7 +58,8 @@ func (s *sentinel) insist(p *proc) {
 	}
 }
 
-// shutdown ends the server. PostgreSQL marks its control file with the last record, before the walsenders are waited for.
+// shutdown completes a fast shutdown. Like PostgreSQL, it records the shutdown checkpoint in the control file before it
+// waits for the walsenders.
 func (p *proc) shutdown() {
 	if pause(p.ctx, p.w.draw(5*time.Millisecond, 300*time.Millisecond)) != nil {
 		return
@@ -92,7 +94,7 @@ func (p *proc) shutdown() {
 	}
 }
 
-// query waits as a session does, which ends when a stop begins. The mutex is held.
+// query waits in a session until ok is true. It fails when a shutdown starts. The mutex is held.
 func (p *proc) query(ctx context.Context, ok func() bool) error {
 	if err := p.await(ctx, func() bool { return p.stopping || ok() }); err != nil {
 		return err

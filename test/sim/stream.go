@@ -12,16 +12,16 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// sender is a walsender: it goes by its own copy of the settings until it has read them anew.
+// sender is a walsender. It uses its own copy of the configuration until it processes a reload.
 type sender struct {
 	node    fsm.NodeID
 	epoch   fsm.Epoch
 	conf    decide.Conf
-	next    *decide.Conf // reloaded, not read yet
-	lag     int          // replies until it is read: 0 or 1
+	next    *decide.Conf // a reload that the walsender has not processed yet
+	lag     int          // the replies that precede the reload: 0 or 1
 	flushed int
 	relayed bool // it serves a cascading standby
-	replies int  // how many came
+	replies int  // the number of replies received
 	cancel  context.CancelFunc
 }
 
@@ -30,9 +30,9 @@ func (s *sender) votes() bool { return s.conf.Epoch == s.epoch && s.conf.Sync.Ha
 type batch struct {
 	recs    []record
 	from    int
-	prev    uint64 // id of the record before
+	prev    uint64 // the id of the preceding record
 	history []fork
-	epoch   fsm.Epoch // of the server
+	epoch   fsm.Epoch // the epoch of the sending server
 }
 
 type reply struct{ flushed int }
@@ -108,7 +108,7 @@ func (p *proc) slotBusy(id fsm.NodeID) bool {
 	return false
 }
 
-// newWAL waits until there is more than sent, or a keepalive is due. The mutex is held.
+// awaitNewWAL waits until there are more than sent records, or a keepalive is due. The mutex is held.
 func (p *proc) newWAL(ctx context.Context, sent int) error {
 	tctx, cancel := context.WithTimeout(ctx, statusEvery)
 	defer cancel()
@@ -119,7 +119,8 @@ func (p *proc) newWAL(ctx context.Context, sent int) error {
 	return err
 }
 
-// replies takes a standby's confirmations. The first after a reload may still be judged by the old settings.
+// processReplies processes a standby's replies. The first reply after a reload may still be evaluated with the old
+// configuration.
 func (p *proc) replies(ctx context.Context, c net.Conn, s *sender) {
 	defer s.cancel()
 	for ctx.Err() == nil {
@@ -145,7 +146,8 @@ func (p *proc) replies(ctx context.Context, c net.Conn, s *sender) {
 	}
 }
 
-// release lets commits go, as one walsender sees it. The mutex is held.
+// releaseCommits releases the waiting commits that are replicated according to the configuration of s. The mutex is
+// held.
 func (p *proc) release(s *sender) {
 	if !p.primary || !s.votes() {
 		return
@@ -160,9 +162,9 @@ func (p *proc) release(s *sender) {
 	if k == 0 || len(voters) < k {
 		return
 	}
-	if s.conf.Order == nil { // ANY k: the k that are furthest
+	if s.conf.Order == nil { // ANY k: the k standbys with the most WAL
 		slices.SortFunc(voters, func(a, b *sender) int { return b.flushed - a.flushed })
-	} else { // FIRST k: those connected that stand first
+	} else { // FIRST k: the first k connected standbys in the list
 		at := func(x *sender) int { return slices.Index(s.conf.Order, x.node) }
 		slices.SortFunc(voters, func(a, b *sender) int { return at(a) - at(b) })
 	}
@@ -173,14 +175,14 @@ func (p *proc) release(s *sender) {
 	p.synced = max(p.synced, least)
 }
 
-// receiver is a walreceiver, with the settings it was forked with.
+// receiver is a walreceiver, with the configuration at its start.
 type receiver struct {
 	conf      decide.Conf
 	cancel    context.CancelFunc
 	streaming bool
 }
 
-// fork starts a walreceiver if the settings name an upstream. The mutex is held.
+// startReceiver starts a walreceiver if the configuration names an upstream. The mutex is held.
 func (p *proc) fork(conf decide.Conf) {
 	if conf.Upstream == "" || p.receiver != nil || p.primary || p.stopping {
 		return
@@ -191,7 +193,7 @@ func (p *proc) fork(conf decide.Conf) {
 	p.w.background.Go(func() {
 		why := p.follow(ctx, r)
 		cancel()
-		_ = pause(p.ctx, p.w.draw(0, 30*time.Millisecond)) // a process takes its time to end
+		_ = pause(p.ctx, p.w.draw(0, 30*time.Millisecond)) // The process takes a moment to exit.
 		p.w.mu.Lock()
 		defer p.w.mu.Unlock()
 		if why != p.m.lastReceiver {
@@ -205,7 +207,8 @@ func (p *proc) fork(conf decide.Conf) {
 	})
 }
 
-// follow logs in with the credential of its epoch and streams until something ends it.
+// streamWAL connects with the credential of the walreceiver's epoch and streams WAL. It returns the reason why
+// streaming ended.
 func (p *proc) follow(ctx context.Context, r *receiver) string {
 	if err := pause(ctx, p.w.draw(0, 20*time.Millisecond)); err != nil {
 		return "terminated"
@@ -262,9 +265,12 @@ func (p *proc) follow(ctx context.Context, r *receiver) string {
 	}
 }
 
-// flush writes what arrived. PostgreSQL may not notice another history of the same numbers; the checker does. Where the upstream is primary in
-// a newer epoch than is followed here, the agent has not heard of it yet or does not run. Nobody counts on such a standby, and it is cloned
-// when the agent comes to it: until then each record's link to the one before has to do.
+// flush writes a batch of received WAL. PostgreSQL may not detect a different history with the same timeline numbers,
+// so flush reports it as a violation.
+//
+// The exception is an upstream that is the primary of a newer epoch than this standby follows. The standby's agent has
+// then not seen that epoch, or is not running. No commit depends on such a standby, and its agent will clone it. Until
+// then, only the link from each record to its predecessor protects it.
 func (p *proc) flush(ctx context.Context, r *receiver, b batch) error {
 	if p.w.chance(0.3) {
 		if err := pause(ctx, p.w.draw(0, 20*time.Millisecond)); err != nil {
@@ -287,7 +293,7 @@ func (p *proc) flush(ctx context.Context, r *receiver, b batch) error {
 	}
 	err := p.write(p.ctx, func() {
 		d.append(b.recs, b.history)
-		p.s.older = false // a batch is all that the primary has
+		p.s.older = false // A batch extends to the end of the upstream's WAL.
 		p.s.hasLostWAL, p.s.expectedWAL = false, 0
 	})
 	p.cond.Broadcast()

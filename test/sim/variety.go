@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 )
 
-// usualSettings returns the settings of a quorum group in which syncCount standbys confirm a commit.
+// defaultGroupSettings returns the settings of a quorum group in which syncCount standbys acknowledge a commit.
 func (w *World) usualSettings(id fsm.GroupID, syncCount int) fsm.GroupSet {
 	return fsm.GroupSet{Group: id, Values: fsm.SettingValues{
 		"mode": "quorum", "early_failover": fmt.Sprint(w.early), "strict": "false",
@@ -18,7 +18,8 @@ func (w *World) usualSettings(id fsm.GroupID, syncCount int) fsm.GroupSet {
 	}}
 }
 
-// vary draws how a group replicates. Half of the groups are as a cluster makes them: quorum, one standby confirms. The mutex is held.
+// randomGroupSettings returns random replication settings. Half of the results are the defaults: quorum mode with one
+// synchronous standby. The mutex is held.
 func (w *World) vary(id fsm.GroupID) fsm.GroupSet {
 	c := w.usualSettings(id, 1)
 	if w.rng.IntN(2) == 0 {
@@ -31,21 +32,23 @@ func (w *World) vary(id fsm.GroupID) fsm.GroupSet {
 		c.Values["mode"] = "on"
 	}
 	c.Values["on_crash"] = []string{"stay", "failover", "failover"}[w.rng.IntN(3)]
-	able := 0 // standbys that may confirm, whoever is primary
+	able := 0 // the members that can be synchronous standbys
 	for _, m := range w.machines {
 		if m.group == id && !m.tags.NoSync {
 			able++
 		}
 	}
 	c.Values["synchronous_node_count"] = fmt.Sprint(1 + w.rng.IntN(max(able-1, 1)))
-	c.Values["strict"] = fmt.Sprint(w.rng.IntN(3) == 0 && able > 1) // where nobody can confirm it would wait for ever
+	// Without a possible synchronous standby, strict mode would block commits forever.
+	c.Values["strict"] = fmt.Sprint(w.rng.IntN(3) == 0 && able > 1)
 	if w.rng.IntN(3) == 0 {
 		c.Values["maximum_lag_on_syncnode"] = fmt.Sprint(lsnStep * (10 + w.rng.IntN(60)))
 	}
 	return c
 }
 
-// tag draws a machine's tags; the first of a group has none, so that somebody may be primary and somebody confirm. The mutex is held.
+// randomTags returns random tags for a new machine. The first machine of a group has only a failover priority, so that
+// the group always has a possible primary and a possible synchronous standby. The mutex is held.
 func (w *World) tag(group fsm.GroupID) fsm.Tags {
 	t := fsm.Tags{FailoverPriority: w.rng.IntN(3)}
 	if !slices.ContainsFunc(w.machines, func(m *machine) bool { return m.group == group }) || w.plain {
@@ -63,7 +66,7 @@ func (w *World) tag(group fsm.GroupID) fsm.Tags {
 	return t
 }
 
-// set proposes a group's settings through a node.
+// setGroup submits a group's settings through a node.
 func (w *World) set(ctx context.Context, via *machine, c fsm.GroupSet) error {
 	p := via.agent
 	if p == nil {
@@ -82,7 +85,7 @@ func (w *World) set(ctx context.Context, via *machine, c fsm.GroupSet) error {
 	return nil
 }
 
-// tune changes parameters of the group's servers, which all have to read them.
+// changeParameters changes a parameter of the group, which makes all its servers reload.
 func (w *World) tune(ctx context.Context, via *machine, id fsm.GroupID) error {
 	p := via.agent
 	if p == nil {
@@ -95,7 +98,7 @@ func (w *World) tune(ctx context.Context, via *machine, id fsm.GroupID) error {
 	return err
 }
 
-// resettle changes a group's settings while things break, as an operator does who does not know.
+// changeSettings changes a group's settings and parameters, like an operator who is unaware of the faults.
 func (n *nemesis) resettle(id fsm.GroupID) {
 	n.w.mu.Lock()
 	c := n.w.vary(id)
@@ -108,7 +111,7 @@ func (n *nemesis) resettle(id fsm.GroupID) {
 	})
 }
 
-// lossy marks groups that have been asynchronous: what they acknowledged may be lost. The mutex is held.
+// markAsyncGroups marks the groups that are asynchronous, because they may lose acknowledged writes. The mutex is held.
 func (w *World) lossy(s *fsm.State) {
 	for id, g := range s.Groups {
 		if t := w.group(id); g.Mode == fsm.Off && !t.lossy {

@@ -7,20 +7,20 @@ import (
 	"matriarch/fsm"
 )
 
-// record is one commit in the log. Equal positions with different ids are different histories.
+// record is one WAL record. Different ids at the same position indicate different histories.
 type record struct {
 	id    uint64
 	tl    fsm.Timeline
-	value uint64 // 0: the server's own
+	value uint64 // 0 if the record is not a client's commit
 }
 
-// fork is where a timeline was left, as a number of records.
+// fork is the end of a timeline, as a number of records.
 type fork struct {
 	tl  fsm.Timeline
 	end int
 }
 
-// dataDir is what is on disk. Everything in it is flushed.
+// dataDir is a data directory. All its contents are flushed.
 type dataDir struct {
 	systemID string
 	wal      []record
@@ -29,7 +29,8 @@ type dataDir struct {
 	known    fsm.Timeline // highest number of a timeline whose history file is here
 	slots    map[fsm.NodeID]bool
 	relays   map[fsm.NodeID]fsm.Epoch // slots of cascading standbys
-	ended    int                      // records at a stop cleanly as primary, until the next start; 0: any other end
+	// the number of records after a primary's clean shutdown, until the next start; otherwise 0
+	ended int
 }
 
 func (d *dataDir) clone() *dataDir {
@@ -46,7 +47,7 @@ const (
 
 func lsn(n int) fsm.LSN { return fsm.LSN(lsnBase + lsnStep*n) }
 
-// append adds records whose timelines may be newer than ours, with their history.
+// append adds records, and adopts their history if they are on a newer timeline.
 func (d *dataDir) append(recs []record, history []fork) {
 	for _, r := range recs {
 		if r.tl != d.tl {
@@ -63,8 +64,8 @@ func (d *dataDir) append(recs []record, history []fork) {
 	}
 }
 
-// serves reports whether a standby that has n records, the last on timeline tl, may stream from here. PostgreSQL compares
-// numbers; it does not know whose they are.
+// serves reports whether a standby with n records, the last on timeline tl, can stream from this directory. Like
+// PostgreSQL, it compares only timeline numbers, regardless of which server created a timeline.
 func (d *dataDir) serves(tl fsm.Timeline, n int) bool {
 	if tl == d.tl {
 		return n <= len(d.wal)
@@ -77,7 +78,8 @@ func (d *dataDir) serves(tl fsm.Timeline, n int) bool {
 	return false
 }
 
-// rewindable reports whether pg_rewind sees anything to do: it compares histories by numbers and positions.
+// sameByNumbers reports whether pg_rewind would consider the two histories equal. It compares only timeline numbers and
+// positions.
 func (d *dataDir) sameByNumbers(o *dataDir) bool {
 	return d.tl == o.tl && slices.Equal(d.history, o.history)
 }

@@ -13,7 +13,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// TestWayOut loses members of a group for long. It gets a primary again, by itself or by the command that the reason for its waiting names.
+// TestSuggestedCommandRestoresPrimary powers off members of a group for a long time. It checks that the group gets a
+// primary again, either automatically or through the command that the leader suggests.
 func TestWayOut(t *testing.T) {
 	seeds := uint64(6)
 	if soak.Enabled() {
@@ -27,7 +28,8 @@ func TestWayOut(t *testing.T) {
 var command = regexp.MustCompile(
 	`'matriarch failover(?: --group 0)? --candidate (\S+) (--accept-data-loss|--trust)'`)
 
-// wayOut loses one or two of the members, the primary among them or not, while a standby is behind, or comes back with an older copy of its data.
+// loseMembersAndRecover powers off one or two members, possibly including the primary. One standby may lag, or return
+// with an older copy of its data directory.
 func (s *scene) wayOut() string {
 	const long = 4 * time.Minute
 	w, rng := s.w, rand.New(rand.NewPCG(s.w.seed, 0)) //nolint:gosec // replayable on purpose
@@ -70,7 +72,7 @@ func (s *scene) wayOut() string {
 	return fmt.Sprintf("no primary, asked for: %q: %s", asked, reason)
 }
 
-// reason is why the group is as it is, by the leader; empty while there is none.
+// leaderReason returns the reason for the leader's latest decision about group 0, or "" if there is no leader.
 func (s *scene) reason() string {
 	if p := s.w.leader().agent; p != nil {
 		return p.cond.Decisions()[0].Reason
@@ -78,7 +80,7 @@ func (s *scene) reason() string {
 	return ""
 }
 
-// follow does as the reason says.
+// runSuggestedFailover submits the failover that the leader suggested.
 func (s *scene) follow(name string, trust bool) string {
 	w := s.w
 	w.mu.Lock()

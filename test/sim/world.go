@@ -16,63 +16,68 @@ import (
 	"matriarch/transport/transporttest"
 )
 
-// World is one cluster with its clients. Its mutex guards every model in it; nothing blocks while holding it except by conditions.
+// World is one simulated cluster with its clients. Its mutex guards all models. Code that holds the mutex may block
+// only on a condition variable.
 type World struct {
 	seed  uint64
 	dir   string
 	net   *transporttest.FakeNet
 	ca    *pki.CA
 	began time.Time
-	ctx   context.Context // of everything in the bubble
+	ctx   context.Context // the root context of the simulation
 
-	mu         sync.Mutex
-	early      bool          // groups fail over before the end of a lease: a primary cut off may write what nobody acknowledges, and show the past
-	without    rule          // the one that does not hold here
-	sickly     bool          // PostgreSQL's disks hang often, and a group may be taken from an unhealthy primary again soon
-	cascade    bool          // see replicateFrom
-	zoned      bool          // machines have zones, and synchronous_zone_preference is other
-	plain      bool          // nodes without tags, groups as a cluster makes them
-	confirm    int           // of plain groups: synchronous_node_count
-	ttl        time.Duration // of its leases; 0: the short one
-	liars      bool          // clocks may stand still: then nothing keeps two servers from writing, but nothing acknowledged may be lost
+	mu sync.Mutex
+	// Failover may precede lease expiry, so an isolated primary may accept unacknowledged writes and serve stale reads.
+	early   bool
+	without rule // the safety rule that a mutation test removes
+	// Data disks hang often, and the cooldown between failovers from unhealthy primaries is short.
+	sickly  bool
+	cascade bool          // see replicateFrom
+	zoned   bool          // machines have zones, and synchronous_zone_preference is other
+	plain   bool          // Nodes have no tags except a failover priority, and groups use defaultGroupSettings.
+	confirm int           // synchronous_node_count if defaultConfig is set
+	ttl     time.Duration // the lease TTL; 0 selects the constant ttl
+	// Clocks may stop. Two servers can then accept writes, but acknowledged writes must still survive.
+	liars      bool
 	rng        *rand.Rand
-	refork     float64                      // how often a walreceiver is forked by a request made with old settings
-	brisk      bool                         // promotions take no time
-	quickest   time.Duration                // from the end of a lease to the end of the last process, at least
-	hangs      float64                      // how often PostgreSQL does not end on SIGQUIT
-	unfit      float64                      // how often a sentinel will not promote
-	overshoot  time.Duration                // at most, from the end of a lease to the end of the last process
-	checkpoint time.Duration                // how long the checkpointer takes to read its settings, at least; 0: seldom long
-	refusals   float64                      // how often planned work is refused
-	watching   []func(next *fsm.State) bool // called for every new state of any node, until they answer true
+	refork     float64       // the probability that a walreceiver starts with outdated settings
+	brisk      bool          // promotions take no time
+	quickest   time.Duration // the minimum time from lease expiry to the exit of the last process
+	hangs      float64       // the probability that PostgreSQL ignores SIGQUIT
+	unfit      float64       // the probability that a sentinel refuses to promote
+	overshoot  time.Duration // the maximum time from lease expiry to the exit of the last process
+	checkpoint time.Duration // the checkpointer's minimum reload delay; with 0, long delays are rare
+	refusals   float64       // the probability that a step of a planned operation is refused
+	// Each watcher is called for every new state on any node, until it returns true.
+	watching   []func(next *fsm.State) bool
 	machines   []*machine
 	groups     map[fsm.GroupID]*groupTruth
 	lines      []string
 	broken     string // the first violation
 	frames     map[uint64]any
 	lastID     uint64
-	states     map[uint64]string // by index, of whichever node applied it first
+	states     map[uint64]string // serialized cluster states by Raft index, for comparison between nodes
 	background sync.WaitGroup
 }
 
-// place is a server, as what a client got from it was.
+// origin identifies the server and the epoch that answered a client.
 type place struct {
 	node  string
 	epoch fsm.Epoch
 }
 
-// groupTruth is what the checker knows of a group.
+// groupRecord is the checker's record of what really happened in a group.
 type groupTruth struct {
 	id      fsm.GroupID
 	writers map[*proc]bool   // servers that accept writes
 	acked   map[uint64]place // values whose commit was acknowledged, and where
 	seen    map[uint64]place // values that a reader saw, and where first
 	opened  int              // how often a server opened for clients
-	lossy   bool             // it has been asynchronous: then acknowledged and seen prove nothing
+	lossy   bool             // The group has been asynchronous, so values in acked and seen may be lost.
 
-	held   *held    // clients wait
-	asking int      // statements under way
-	row    *machine // where the rows point since the newest pause ended, and how often they were written
+	held   *held    // the current client pause, or nil
+	asking int      // the number of statements in progress
+	row    *machine // the primary that the Citus metadata has named since the last pause
 	rows   int
 }
 
@@ -91,10 +96,10 @@ func newWorld(ctx context.Context, seed uint64, dir string) (*World, error) {
 
 const clusterID = "0c0c0c0c-0000-4000-8000-000000000002"
 
-// ttl is the length of a lease, shorter than the default, so that more of them end.
+// ttl is the lease TTL. It is shorter than the default, so that more leases expire.
 const ttl = 5 * time.Second
 
-// note writes one line of the trace.
+// logf appends one line to the trace.
 func (w *World) note(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -119,12 +124,12 @@ func (w *World) violated() string {
 	return w.broken
 }
 
-// between draws a duration; the mutex is held.
+// randDurationLocked returns a random duration from lo to hi. The mutex is held.
 func (w *World) between(lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(w.rng.Int64N(int64(hi-lo)+1))
 }
 
-// draw is between without the mutex.
+// randDuration locks the mutex and returns a random duration from lo to hi.
 func (w *World) draw(lo, hi time.Duration) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -137,7 +142,7 @@ func (w *World) chance(p float64) bool {
 	return w.rng.Float64() < p
 }
 
-// pause sleeps unless ctx ends.
+// sleep waits for d, and returns an error if ctx is canceled first.
 func pause(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -149,7 +154,7 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// send and receive carry Go values over connections of the fake network: what travels is a handle.
+// send passes a Go value over a connection of the fake network. Only a handle is transmitted, which receive resolves.
 func (w *World) send(c net.Conn, v any) error {
 	w.mu.Lock()
 	w.lastID++
@@ -184,7 +189,8 @@ func (w *World) group(id fsm.GroupID) *groupTruth {
 	return g
 }
 
-// judgeWriters is called after every change of who accepts writes. The mutex is held.
+// checkSingleWriter checks that at most one server of m's group accepts writes. It is called whenever a server starts
+// or stops accepting writes. The mutex is held.
 func (w *World) judgeWriters(m *machine) {
 	g := w.group(m.group)
 	for _, o := range w.machines {
@@ -208,7 +214,7 @@ func (w *World) judgeWriters(m *machine) {
 	}
 }
 
-// judgeHistory checks that a server has everything that was acknowledged or seen, in the epochs that are asked for. The mutex is
+// checkHistory checks that a server has every value that was acknowledged or read in the selected epochs. The mutex is
 // held.
 func (w *World) judgeHistory(p *proc, when string, asked func(fsm.Epoch) bool) {
 	g := w.group(p.m.group)
@@ -233,8 +239,9 @@ func (w *World) judgeHistory(p *proc, when string, asked func(fsm.Epoch) bool) {
 	}
 }
 
-// judgeOpening checks a server that lets clients in. Before the end of its lease one of an older epoch may still do so where another may
-// be elected meanwhile: it shows the past, and what it writes nobody acknowledges.
+// checkHistoryOnOpen checks the history of a server that starts to accept clients. With early failover or stopped
+// clocks, the primary of an older epoch may still open after its successor was elected. It serves stale reads and its
+// writes are never acknowledged, so it need not have the values of later epochs.
 func (w *World) judgeOpening(p *proc) {
 	w.judgeHistory(p, "as it opens", func(e fsm.Epoch) bool { return !w.early && !w.liars || !p.epoch.Less(e) })
 }
@@ -243,7 +250,7 @@ func everyEpoch(fsm.Epoch) bool { return true }
 
 func m0(g *groupTruth) int { return int(g.id) }
 
-// known is the newest state that any node has.
+// latestState returns the newest cluster state that any running node has.
 func (w *World) known() *fsm.State {
 	w.mu.Lock()
 	defer w.mu.Unlock()
