@@ -25,23 +25,26 @@ var table string
 
 const module = "matriarch/"
 
+// finalActions are the actions of `go test -json` that report a test's result.
+var finalActions = []string{"pass", "fail", "skip"}
+
 type situation struct {
 	id, what string
 	tests    []string
 }
 
 func main() {
-	tests := flag.Bool("tests", false, "print a pattern for the tests that play the cases")
-	packages := flag.Bool("packages", false, "print their packages")
+	tests := flag.Bool("tests", false, "print a pattern for the tests that cover the cases")
+	packages := flag.Bool("packages", false, "print the packages of those tests")
 	flag.Parse()
 	cases, err := parse(table)
 	switch {
 	case err != nil:
 	case *tests:
-		fmt.Fprintf(os.Stdout, "^(%s)$\n", strings.Join(names(cases, func(t string) string { _, test := split(t); top, _, _ := strings.Cut(test, "/"); return top }), "|"))
+		fmt.Fprintf(os.Stdout, "^(%s)$\n", strings.Join(names(cases, topLevelTest), "|"))
 		return
 	case *packages:
-		fmt.Fprintln(os.Stdout, strings.Join(names(cases, func(t string) string { pkg, _ := split(t); return "./" + pkg }), " "))
+		fmt.Fprintln(os.Stdout, strings.Join(names(cases, packagePath), " "))
 		return
 	default:
 		err = judge(cases, flag.Args())
@@ -67,6 +70,17 @@ func parse(table string) (out []situation, err error) {
 func split(test string) (pkg, name string) {
 	i := strings.Index(test, "/Test")
 	return test[:i], test[i+1:]
+}
+
+func topLevelTest(test string) string {
+	_, name := split(test)
+	top, _, _ := strings.Cut(name, "/")
+	return top
+}
+
+func packagePath(test string) string {
+	pkg, _ := split(test)
+	return "./" + pkg
 }
 
 func names(cases []situation, of func(test string) string) (out []string) {
@@ -99,7 +113,7 @@ func judge(cases []situation, files []string) error {
 		}
 		switch {
 		case strings.HasSuffix(result, ":"):
-			result += " not played"
+			result += " not run"
 			bad++
 		case result != "pass":
 			bad++
@@ -110,9 +124,9 @@ func judge(cases []situation, files []string) error {
 		return err
 	}
 	if bad > 0 {
-		return fmt.Errorf("%d of %d cases do not end as they should", bad, len(cases))
+		return fmt.Errorf("%d of %d cases did not pass", bad, len(cases))
 	}
-	fmt.Fprintf(os.Stdout, "all %d cases end as they should\n", len(cases))
+	fmt.Fprintf(os.Stdout, "all %d cases passed\n", len(cases))
 	return nil
 }
 
@@ -126,7 +140,7 @@ func read(file string, results map[string]string) error {
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
 		var e struct{ Action, Package, Test string }
-		if json.Unmarshal(lines.Bytes(), &e) != nil || e.Test == "" || !slices.Contains([]string{"pass", "fail", "skip"}, e.Action) {
+		if json.Unmarshal(lines.Bytes(), &e) != nil || e.Test == "" || !slices.Contains(finalActions, e.Action) {
 			continue
 		}
 		results[strings.TrimPrefix(e.Package, module)+"/"+e.Test] = e.Action

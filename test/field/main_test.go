@@ -28,9 +28,11 @@ func TestCasesNameTests(t *testing.T) {
 					sources[pkg] += string(b)
 				}
 			}
-			top, chapter, _ := strings.Cut(name, "/")
-			if !strings.Contains(sources[pkg], "func "+top+"(") || !strings.Contains(sources[pkg], `"`+strings.ReplaceAll(chapter, "_", " ")+`"`) && chapter != "" {
-				t.Errorf("%s: there is no %s", c.id, test)
+			top, subtest, _ := strings.Cut(name, "/")
+			hasTest := strings.Contains(sources[pkg], "func "+top+"(")
+			hasSubtest := subtest == "" || strings.Contains(sources[pkg], `"`+strings.ReplaceAll(subtest, "_", " ")+`"`)
+			if !hasTest || !hasSubtest {
+				t.Errorf("case %s: test %s does not exist", c.id, test)
 			}
 		}
 	}
@@ -38,13 +40,16 @@ func TestCasesNameTests(t *testing.T) {
 
 func TestJudge(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "results")
-	lines := `{"Action":"pass","Package":"matriarch/a","Test":"TestOne"}` + "\nnot JSON\n" + `{"Action":"fail","Package":"matriarch/a","Test":"TestTwo"}` + "\n"
+	lines := `{"Action":"pass","Package":"matriarch/a","Test":"TestOne"}` + "\nnot JSON\n" +
+		`{"Action":"fail","Package":"matriarch/a","Test":"TestTwo"}` + "\n"
 	if err := os.WriteFile(file, []byte(lines), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for tests, good := range map[string]bool{"a/TestOne": true, "a/TestOne a/TestTwo": false, "a/TestOne b/TestNever": false} {
-		if err := judge([]situation{{"X1", "it happens", strings.Fields(tests)}}, []string{file}); (err == nil) != good {
-			t.Errorf("%s: %v", tests, err)
+	wantPass := map[string]bool{"a/TestOne": true, "a/TestOne a/TestTwo": false, "a/TestOne b/TestNever": false}
+	for tests, want := range wantPass {
+		cases := []situation{{"X1", "an example", strings.Fields(tests)}}
+		if err := judge(cases, []string{file}); (err == nil) != want {
+			t.Errorf("%s: got error %v, want success: %t", tests, err, want)
 		}
 	}
 }

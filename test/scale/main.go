@@ -53,11 +53,11 @@ func main() {
 }
 
 func run() error {
-	sizes := flag.String("nodes", "100,300,1000", "sizes, one after another")
+	sizes := flag.String("nodes", "100,300,1000", "comma-separated cluster sizes, measured sequentially")
 	out := flag.String("out", "scale-out", "directory for results.json")
-	window := flag.Duration("window", 30*time.Second, "how long a quiet cluster is measured")
-	profile := flag.String("profile", "", "directory for processor profiles of the quiet cluster")
-	child := flag.String("child", "", "for this program's own use")
+	window := flag.Duration("window", 30*time.Second, "how long to measure the idle cluster")
+	profile := flag.String("profile", "", "directory for CPU profiles of the idle cluster")
+	child := flag.String("child", "", "internal: run as a child process")
 	flag.Parse()
 	if *child != "" {
 		return serve(*child)
@@ -66,7 +66,7 @@ func run() error {
 	for s := range strings.SplitSeq(*sizes, ",") {
 		n, err := strconv.Atoi(strings.TrimSpace(s))
 		if err != nil || n < 2*voters {
-			return fmt.Errorf("-nodes %q: want numbers from %d, with commas", *sizes, 2*voters)
+			return fmt.Errorf("-nodes %q: want comma-separated numbers of at least %d", *sizes, 2*voters)
 		}
 		f, err := measure(n, *window, *profile)
 		if err != nil {
@@ -87,10 +87,14 @@ func run() error {
 
 func show(w *os.File, all []figures) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "nodes\tgroups\tleader: CPU\tmemory\ttraffic\ttick median\tp99\tother node: CPU\tgrant after one failure\tafter many: median\tlongest\tleader lost, leases renewed: median\tlast\texpired\t")
+	fmt.Fprintln(t, "nodes\tgroups\tleader: CPU\tmemory\ttraffic\ttick median\tp99\tother node: CPU\t"+
+		"grant after one failure\tafter many: median\tlongest\t"+
+		"leader lost, leases renewed: median\tlast\texpired\t")
 	for _, f := range all {
-		fmt.Fprintf(t, "%d\t%d\t%.1f ms/s\t%.0f MB\t%.0f kB/s\t%.1f ms\t%.1f ms\t%.1f ms/s\t%.0f ms\t%d: %.0f ms\t%.0f ms\t%.0f ms\t%.0f ms\t%d\t\n", f.Nodes, f.Groups, f.CPU, f.Memory, f.Bytes,
-			f.TickMedian, f.TickP99, f.Node, f.One, f.Many.Lost, f.Many.Median, f.Many.Max, f.Renewed.Median, f.Renewed.Max, f.Renewed.Lost)
+		fmt.Fprintf(t, "%d\t%d\t%.1f ms/s\t%.0f MB\t%.0f kB/s\t", f.Nodes, f.Groups, f.CPU, f.Memory, f.Bytes)
+		fmt.Fprintf(t, "%.1f ms\t%.1f ms\t%.1f ms/s\t", f.TickMedian, f.TickP99, f.Node)
+		fmt.Fprintf(t, "%.0f ms\t%d: %.0f ms\t%.0f ms\t", f.One, f.Many.Lost, f.Many.Median, f.Many.Max)
+		fmt.Fprintf(t, "%.0f ms\t%.0f ms\t%d\t\n", f.Renewed.Median, f.Renewed.Max, f.Renewed.Lost)
 	}
 	_ = t.Flush()
 }
@@ -123,19 +127,19 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 		return f, err
 	}
 	defer leader.end()
-	if err := leader.ask("enrol", nil, nil); err != nil {
+	if err := leader.ask("join", nil, nil); err != nil {
 		return f, err
 	}
-	few, err := begin(p, 1, voters)
+	otherVoters, err := begin(p, 1, voters)
 	if err != nil {
 		return f, err
 	}
-	defer few.end()
-	plain, err := begin(p, voters, lender)
+	defer otherVoters.end()
+	nonVoters, err := begin(p, voters, lender)
 	if err != nil {
 		return f, err
 	}
-	defer plain.end()
+	defer nonVoters.end()
 	rest, err := begin(p, lender, n)
 	if err != nil {
 		return f, err
@@ -146,11 +150,17 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 	}
 
 	var at, others usage
-	if err := errors.Join(plain.ask("begin", nil, nil), rest.ask("begin", nil, nil), leader.ask("begin", nil, nil)); err != nil {
+	err = errors.Join(nonVoters.ask("begin", nil, nil), rest.ask("begin", nil, nil), leader.ask("begin", nil, nil))
+	if err != nil {
 		return f, err
 	}
 	<-time.After(window)
-	if err := errors.Join(leader.ask("usage", nil, &at), plain.ask("usage", nil, &others), rest.ask("usage", nil, nil)); err != nil {
+	err = errors.Join(
+		leader.ask("usage", nil, &at),
+		nonVoters.ask("usage", nil, &others),
+		rest.ask("usage", nil, nil),
+	)
+	if err != nil {
 		return f, err
 	}
 	f.CPU, f.Memory, f.Bytes, f.Node = at.CPU, at.Memory, at.Bytes, others.CPU/2
@@ -181,7 +191,7 @@ func warmUp(leader, rest *process, n int) error {
 	}
 	for from := lender + 1; from < n; from += wave {
 		fmt.Fprintf(os.Stderr, "%d of %d nodes are ready\r", from, n)
-		if err := errors.Join(leader.ask("release", from, nil), rest.ask("wean", from, nil)); err != nil {
+		if err := errors.Join(leader.ask("release", from, nil), rest.ask("use-own-peers", from, nil)); err != nil {
 			return err
 		}
 	}

@@ -47,7 +47,8 @@ func address(i int) string { return fmt.Sprintf("127.77.%d.%d:7400", i/250, i%25
 
 func (p plan) member(i int) fsm.Node {
 	return fsm.Node{
-		ID: nodeID(i), Name: fmt.Sprint("n", i+1), Group: fsm.GroupID(p.group(i)), Peer: address(i), Postgres: fmt.Sprintf("127.77.%d.%d:5432", i/250, i%250+1),
+		ID: nodeID(i), Name: fmt.Sprint("n", i+1), Group: fsm.GroupID(p.group(i)), Peer: address(i),
+		Postgres: fmt.Sprintf("127.77.%d.%d:5432", i/250, i%250+1),
 		Protocol: fsm.Protocol, Tags: fsm.Tags{NeverVoter: i >= voters},
 	}
 }
@@ -101,7 +102,12 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	if h.worlds[m.Group] == nil {
 		h.worlds[m.Group] = &world{servers: map[fsm.NodeID]*server{}}
 	}
-	n := &node{h: h, id: m.ID, server: h.worlds[m.Group].add(m.ID), wire: &wire{bytes: &h.bytes, open: map[net.Conn]bool{}}}
+	n := &node{
+		h:      h,
+		id:     m.ID,
+		server: h.worlds[m.Group].add(m.ID),
+		wire:   &wire{bytes: &h.bytes, open: map[net.Conn]bool{}},
+	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	mux, err := transport.Listen(n.wire, m.Peer, transport.ServerConfig{
 		Identity: identity, ClusterSize: func() int { return h.Nodes }, // All nodes dial from one address.
@@ -118,7 +124,8 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		dir = h.Memory
 	}
 	c := consensus.Config{
-		ID: m.ID, Name: m.Name, Advertise: m.Peer, Dir: filepath.Join(dir, m.Name), Seeds: map[fsm.NodeID]string{}, Mux: mux, Dialer: dialer, RPC: rpc, Client: n.client,
+		ID: m.ID, Name: m.Name, Advertise: m.Peer, Dir: filepath.Join(dir, m.Name),
+		Seeds: map[fsm.NodeID]string{}, Mux: mux, Dialer: dialer, RPC: rpc, Client: n.client,
 		Clock: clock, Log: log, OnChange: n.changed,
 		Lead: func(ctx context.Context, l consensus.Leadership) { n.duties.Run(ctx, leadership{l}) },
 	}
@@ -146,18 +153,22 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	n.agent = agent.New(agent.Config{
 		Self: m.ID, Control: control{n}, Sentinel: sentinel{pg}, Peers: peers{n.client}, Clock: clock, Log: log,
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
-		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
+		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
+		Probe: pg.Probe, CheckDisks: pg.Disks,
 		Hooks: &hooks.Runner{},
 	})
-	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, e fsm.Epoch) (decide.Recruit, error) {
+	onRecruit := func(ctx context.Context, _ transport.Peer, e fsm.Epoch) (decide.Recruit, error) {
 		return n.agent.Recruit(ctx, e)
-	})
-	transport.Register(rpc, peer.Pledge.Name, func(ctx context.Context, _ transport.Peer, r decide.PledgeRequest) (struct{}, error) {
+	}
+	onPledge := func(ctx context.Context, _ transport.Peer, r decide.PledgeRequest) (struct{}, error) {
 		return struct{}{}, n.agent.Pledge(ctx, r)
-	})
-	transport.Register(rpc, "probe", func(_ context.Context, _ transport.Peer, primary fsm.NodeID) (decide.Probe, error) {
+	}
+	onProbe := func(_ context.Context, _ transport.Peer, primary fsm.NodeID) (decide.Probe, error) {
 		return n.server.w.probe(primary), nil
-	})
+	}
+	transport.Register(rpc, "recruit", onRecruit)
+	transport.Register(rpc, peer.Pledge.Name, onPledge)
+	transport.Register(rpc, "probe", onProbe)
 	ctx, stop := context.WithCancel(h.ctx)
 	n.stop = stop
 	go func() { _ = rpc.Serve(mux.Listener(transport.KindRPC)) }()
@@ -236,7 +247,7 @@ func (h *host) enrol() error {
 		res, err := h.first.consensus.Submit(ctx, fsm.Join{Node: h.member(i), Token: "t"})
 		cancel()
 		if err != nil || !res.OK {
-			return fmt.Errorf("node %d joins: %s %w", i+1, res.Reason, err)
+			return fmt.Errorf("join node %d: %s %w", i+1, res.Reason, err)
 		}
 	}
 	return until("all nodes are in Raft", func() bool { return len(h.first.consensus.Status().Suffrage) == h.Nodes })

@@ -83,7 +83,7 @@ func (c *process) ask(do string, arg, into any) error {
 		return err
 	}
 	if !c.out.Scan() {
-		return fmt.Errorf("%s: the process has ended", do)
+		return fmt.Errorf("%s: the child process has exited", do)
 	}
 	var got answer
 	if err := json.Unmarshal(c.out.Bytes(), &got); err != nil {
@@ -161,14 +161,14 @@ func (h *host) do(r request) (any, error) {
 			return nil, err
 		}
 		return nil, h.start()
-	case "enrol":
+	case "join":
 		return nil, h.enrol()
-	case "release", "wean":
+	case "release", "use-own-peers":
 		var from int
 		if err := json.Unmarshal(r.Arg, &from); err != nil {
 			return nil, err
 		}
-		if r.Do == "wean" {
+		if r.Do == "use-own-peers" {
 			return nil, h.wean(from)
 		}
 		h.release(from)
@@ -215,7 +215,7 @@ func (h *host) do(r request) (any, error) {
 		}
 		return h.granted(which)
 	}
-	return nil, errors.New("what is " + r.Do + "?")
+	return nil, errors.New("unknown request " + r.Do)
 }
 
 // cpuSample is the CPU time of this process at one instant.
@@ -273,7 +273,7 @@ func (h *host) kill(which []holding) (time.Time, error) {
 	for _, w := range which {
 		n := h.nodes[w.Node]
 		if n == nil {
-			return at, fmt.Errorf("node %s is not here", w.Node)
+			return at, fmt.Errorf("node %s does not run in this process", w.Node)
 		}
 		n.off()
 	}
@@ -296,7 +296,7 @@ func (h *host) granted(which []holding) (out []time.Time, err error) {
 				break
 			}
 			if time.Now().After(deadline) {
-				return nil, fmt.Errorf("group %d has no other holder after %s", w.Group, patience)
+				return nil, fmt.Errorf("group %d has no new primary after %s", w.Group, patience)
 			}
 			<-time.After(time.Millisecond)
 		}

@@ -75,7 +75,7 @@ func (s *server) source() *server {
 	return nil
 }
 
-var errDown = errors.New("the server does not run")
+var errDown = errors.New("the server is not running")
 
 func (s *server) Observe(_ context.Context, r agent.Topology) agent.Observation {
 	s.w.mu.Lock()
@@ -87,7 +87,13 @@ func (s *server) Observe(_ context.Context, r agent.Topology) agent.Observation 
 	if up != nil {
 		s.tl, s.lsn = up.tl, up.lsn
 	}
-	o := agent.Observation{PG: decide.Postgres{Reachable: true, InRecovery: !s.primary, Timeline: s.tl, LSN: s.lsn, ReplayComplete: up == nil, Streaming: up != nil}, Conf: s.conf, ReceiveLSN: s.lsn, Version: 150000}
+	o := agent.Observation{
+		PG: decide.Postgres{
+			Reachable: true, InRecovery: !s.primary, Timeline: s.tl, LSN: s.lsn,
+			ReplayComplete: up == nil, Streaming: up != nil,
+		},
+		Conf: s.conf, ReceiveLSN: s.lsn, Version: 150000,
+	}
 	if !s.primary {
 		return o
 	}

@@ -52,7 +52,8 @@ func (h *host) wean(from int) error {
 	index := h.first.consensus.State().Index
 	for i := from; i < min(from+wave, h.Nodes); i++ {
 		n := h.nodes[nodeID(i)]
-		if err := until(fmt.Sprintf("node %d has the state", i+1), func() bool { return n.consensus.State().Index >= index }); err != nil {
+		hasCaughtUp := func() bool { return n.consensus.State().Index >= index }
+		if err := until(fmt.Sprintf("node %d has the state", i+1), hasCaughtUp); err != nil {
 			return err
 		}
 		n.borrows.Store(false)
@@ -63,7 +64,7 @@ func (h *host) wean(from int) error {
 func until(what string, ok func() bool) error {
 	for end := time.Now().Add(patience); !ok(); <-time.After(50 * time.Millisecond) {
 		if time.Now().After(end) {
-			return fmt.Errorf("wait until %s: not within %s", what, patience)
+			return fmt.Errorf("wait until %s: timed out after %s", what, patience)
 		}
 	}
 	return nil

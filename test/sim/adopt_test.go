@@ -13,11 +13,11 @@ func TestPrimaryStartedByHandAsMaintenanceEnds(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			act(t, seed, []int{3}, func(s *scene) string {
 				if !s.maintained() {
-					return "no maintenance"
+					return "maintenance mode did not start"
 				}
 				s.old.stopByHand()
 				if !s.soon(10*time.Second, func() bool { return s.old.server.proc == nil }) {
-					return "the primary does not stop"
+					return "the primary did not stop"
 				}
 				_ = pause(s.ctx, 2*time.Second)
 				s.w.mu.Lock()
@@ -27,7 +27,7 @@ func TestPrimaryStartedByHandAsMaintenanceEnds(t *testing.T) {
 				}
 				s.w.mu.Unlock()
 				if !s.released() {
-					return "the maintenance does not end"
+					return "maintenance mode did not end"
 				}
 				return s.w.converge(1, 60*time.Second)
 			})

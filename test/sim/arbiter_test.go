@@ -13,20 +13,35 @@ import (
 // TestArbiter runs two servers and an arbiter, with either server as Raft leader. It powers off each node and cuts each
 // link in turn, and checks that writes continue and that the primary changes at most once.
 func TestArbiter(t *testing.T) {
-	const away = 4 * ttl
-	faults := map[string]func(s *scene, arbiter *machine) (mend func()){
-		"primary lost":                 func(s *scene, _ *machine) func() { s.down(s.old, away); return func() {} },
-		"standby lost":                 func(s *scene, _ *machine) func() { s.down(s.to, away); return func() {} },
-		"arbiter lost":                 func(s *scene, arbiter *machine) func() { s.down(arbiter, away); return func() {} },
-		"servers cut":                  func(s *scene, _ *machine) func() { return s.parted(s.old, s.to) },
-		"primary cut from the arbiter": func(s *scene, arbiter *machine) func() { return s.parted(s.old, arbiter) },
-		"primary lost, the arbiter knows more than the standby": func(s *scene, _ *machine) func() {
+	const outage = 4 * ttl
+	faults := map[string]func(s *scene, arbiter *machine) (repair func()){
+		"primary lost": func(s *scene, _ *machine) func() {
+			s.down(s.old, outage)
+			return func() {}
+		},
+		"standby lost": func(s *scene, _ *machine) func() {
+			s.down(s.to, outage)
+			return func() {}
+		},
+		"arbiter lost": func(s *scene, arbiter *machine) func() {
+			s.down(arbiter, outage)
+			return func() {}
+		},
+		"link between servers cut": func(s *scene, _ *machine) func() {
+			return s.parted(s.old, s.to)
+		},
+		"primary-arbiter link cut": func(s *scene, arbiter *machine) func() {
+			return s.parted(s.old, arbiter)
+		},
+		"primary lost, standby's Raft log behind the arbiter's": func(s *scene, _ *machine) func() {
 			heal := s.parted(s.old, s.to)
 			_ = pause(s.ctx, 300*time.Millisecond)
-			s.down(s.old, away)
+			s.down(s.old, outage)
 			return heal
 		},
-		"standby cut from the arbiter": func(s *scene, arbiter *machine) func() { return s.parted(s.to, arbiter) },
+		"standby-arbiter link cut": func(s *scene, arbiter *machine) func() {
+			return s.parted(s.to, arbiter)
+		},
 	}
 	for name, fault := range faults {
 		for seed, leader := range []string{"primary", "standby"} {
@@ -40,21 +55,21 @@ func TestArbiter(t *testing.T) {
 						return why
 					}
 					before, _ := s.w.lease(0)
-					mend := fault(s, arbiter)
-					_ = pause(s.ctx, away-ttl)
+					repair := fault(s, arbiter)
+					_ = pause(s.ctx, outage-ttl)
 					had := s.acked()
 					_ = pause(s.ctx, ttl/2)
 					if s.acked() == had {
-						return "no write is acknowledged"
+						return "no write was acknowledged"
 					}
 					_ = pause(s.ctx, ttl/2)
-					mend()
+					repair()
 					_ = pause(s.ctx, 3*ttl)
 					if n := s.changes(before); n > 1 {
 						return fmt.Sprintf("the primary changed %d times", n)
 					}
 					if s.w.leader() == arbiter {
-						return "the arbiter keeps leading"
+						return "the arbiter is still the Raft leader"
 					}
 					return ""
 				})
@@ -66,9 +81,9 @@ func TestArbiter(t *testing.T) {
 // TestDistantArbiterKeepsPrimary powers off the standby for a long time, so that every Raft commit needs the arbiter.
 // It checks that the primary retains its lease although the arbiter has high latency and a slow disk.
 func TestFarArbiter(t *testing.T) {
-	away := 3 * time.Minute
+	outage := 3 * time.Minute
 	if soak.Enabled() {
-		away = time.Hour
+		outage = time.Hour
 	}
 	for seed, leader := range []string{"primary", "standby"} {
 		t.Run("the "+leader+" leads", func(t *testing.T) {
@@ -86,12 +101,12 @@ func TestFarArbiter(t *testing.T) {
 					s.w.net.SetDelay(arbiter.host, m.host, 80*time.Millisecond)
 				}
 				before, _ := s.w.lease(0)
-				s.down(s.to, away)
-				_ = pause(s.ctx, away-ttl)
+				s.down(s.to, outage)
+				_ = pause(s.ctx, outage-ttl)
 				had := s.acked()
 				_ = pause(s.ctx, ttl/2)
 				if s.acked() == had {
-					return "no write is acknowledged"
+					return "no write was acknowledged"
 				}
 				if now, _ := s.w.lease(0); now != before {
 					return fmt.Sprintf("epoch %s became %s", before, now)
@@ -120,9 +135,10 @@ func (s *scene) third() (*machine, string) {
 	if err := m.startAgent(nil); err != nil {
 		return nil, err.Error()
 	}
-	for by.Status().Suffrage[m.id] != "voter" || by.Status().Suffrage[s.to.id] != "voter" || by.Status().Suffrage[s.old.id] != "voter" {
+	isVoter := func(m *machine) bool { return by.Status().Suffrage[m.id] == "voter" }
+	for !isVoter(m) || !isVoter(s.to) || !isVoter(s.old) {
 		if pause(ctx, 100*time.Millisecond) != nil {
-			return nil, fmt.Sprintf("the three do not vote: %v", by.Status().Suffrage)
+			return nil, fmt.Sprintf("not all three nodes became voters: %v", by.Status().Suffrage)
 		}
 	}
 	// The leader sees the change first. A new voter shortens its timeouts within a second.
@@ -136,19 +152,19 @@ func (s *scene) lead(m *machine) string {
 		if by := s.w.leader(); by == m {
 			return ""
 		} else if _, err := by.agent.node.TransferLeader(m.id); err != nil {
-			s.w.note("asked again: %v", err)
+			s.w.note("retrying the leadership transfer: %v", err)
 		}
 		_ = pause(s.ctx, 500*time.Millisecond)
 	}
-	return m.name + " never leads"
+	return m.name + " did not become the Raft leader"
 }
 
 // cutBetween cuts the link between two machines until the returned function is called.
 func (s *scene) parted(a, b *machine) (heal func()) {
-	s.w.note("FAULT %s and %s do not reach each other", a.name, b.name)
+	s.w.note("FAULT %s and %s cannot reach each other", a.name, b.name)
 	both := func(on bool) { s.cut(a, b, on); s.cut(b, a, on) }
 	both(true)
-	return func() { both(false); s.w.note("MENDED %s and %s reach each other", a.name, b.name) }
+	return func() { both(false); s.w.note("REPAIRED %s and %s can reach each other", a.name, b.name) }
 }
 
 // countPrimaryChanges returns how often the primary of group 0 has changed since an epoch.

@@ -21,9 +21,9 @@ func (s *scene) cascade() string {
 	relay, leaf := s.w.machines[1], s.w.machines[2]
 	streams := func(from *machine) bool {
 		return s.soon(time.Minute, func() bool {
-			confirms := leaf.agent.node.State().Groups[0].Sync.Has(leaf.id)
+			isSync := leaf.agent.node.State().Groups[0].Sync.Has(leaf.id)
 			r := leaf.server.proc.receiver
-			return r != nil && r.streaming && source(r.conf) == from.id && confirms == (from == s.old)
+			return r != nil && r.streaming && source(r.conf) == from.id && isSync == (from == s.old)
 		})
 	}
 	cut := func() func() {
@@ -31,21 +31,21 @@ func (s *scene) cascade() string {
 		return func() { s.link(relay.pgHost, leaf.pgHost, false) }
 	}
 	if !streams(relay) {
-		return "it does not stream from its relay"
+		return "the cascading standby is not streaming from its upstream"
 	}
 	for i, fault := range []func() func(){cut, func() func() { return s.away(relay) }} {
 		repair := fault()
 		fellBack := streams(s.old)
 		repair()
 		if !fellBack || !streams(relay) {
-			return fmt.Sprintf("fault %d: fell back to the primary: %t; it did not return to its relay", i, fellBack)
+			return fmt.Sprintf("fault %d: the standby did not fall back and return (fell back: %t)", i, fellBack)
 		}
 	}
 	epoch, _ := s.w.lease(0)
 	defer s.asleep(leaf)()
 	defer s.away(s.old)()
 	if s.nextHolder(0, epoch, time.Minute) == nil {
-		return "no failover"
+		return "no failover happened"
 	}
 	return s.w.writable(s.clients)
 }

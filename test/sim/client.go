@@ -30,7 +30,7 @@ const (
 	goOnLimit     = 3 * time.Second  // how long to retry refused connections after a pause
 )
 
-var errRefused = errors.New("not let in")
+var errRefused = errors.New("connection refused")
 
 // execute runs a query, after waiting for any client pause to end. If the metadata has changed, it connects to the
 // primary that the metadata names, and retries while that server refuses connections.

@@ -40,7 +40,8 @@ func (m *machine) diskBack() {
 	for _, f := range p.flights[:landed] {
 		f.land()
 	}
-	p.w.noteLocked("%s: the last process of PostgreSQL is gone, %d of %d writes under way are on the disk", m.name, landed, len(p.flights))
+	p.w.noteLocked("%s: the last PostgreSQL process exited, %d of %d pending writes reached the disk",
+		m.name, landed, len(p.flights))
 	p.vanish()
 }
 
@@ -75,7 +76,7 @@ func (p *proc) write(ctx context.Context, land func()) error {
 // hangRaftDisk blocks writes to one node's Raft log.
 func (n *nemesis) hungLog(m *machine) {
 	p := m.agent
-	if p == nil || !n.take(m, "the disk of its Raft log hangs") {
+	if p == nil || !n.take(m, "the Raft log disk hangs") {
 		return
 	}
 	p.disk.shut()
@@ -85,9 +86,9 @@ func (n *nemesis) hungLog(m *machine) {
 // hangWALDisk blocks WAL flushes, briefly or until the server counts as unhealthy. Then the disk recovers, or the
 // machine is powered off.
 func (n *nemesis) hungDisk(m *machine) {
-	what, whole := "the disk of PostgreSQL's log hangs", n.w.chance(0.3)
+	what, whole := "the WAL disk hangs", n.w.chance(0.3)
 	if whole {
-		what = "the disk of PostgreSQL hangs"
+		what = "all PostgreSQL disks hang"
 	}
 	if !n.take(m, what) {
 		return
@@ -99,7 +100,7 @@ func (n *nemesis) hungDisk(m *machine) {
 	}
 	if n.w.chance(0.3) {
 		wait := n.awhile()
-		n.later(long, func() { n.w.note("FAULT %s: switched off", m.name); n.off(m, wait) })
+		n.later(long, func() { n.w.note("FAULT %s: powered off", m.name); n.off(m, wait) })
 		return
 	}
 	n.later(long, func() { n.mend(m); n.free(m) })

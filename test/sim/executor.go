@@ -122,7 +122,17 @@ func (h executor) Local() (decide.Local, error) {
 	h.s.w.mu.Lock()
 	defer h.leave()
 	s := h.s
-	l := decide.Local{HasData: s.dir != nil, Promise: s.promise, Lineage: s.bound(maps.Clone(s.lineage)), Unfinished: s.unfinished, RewindFailed: s.unfinished == "unfinished rewind", CloneInterrupted: s.reclone, Pledge: s.word, MaintenanceNumber: s.free, IsOlderCopy: s.older && !s.w.lacks(ruleAge)}
+	l := decide.Local{
+		HasData:           s.dir != nil,
+		Promise:           s.promise,
+		Lineage:           s.bound(maps.Clone(s.lineage)),
+		Unfinished:        s.unfinished,
+		RewindFailed:      s.unfinished == "unfinished rewind",
+		CloneInterrupted:  s.reclone,
+		Pledge:            s.word,
+		MaintenanceNumber: s.free,
+		IsOlderCopy:       s.older && !s.w.lacks(ruleAge),
+	}
 	if s.dir != nil {
 		l.SystemID = s.dir.systemID
 	}
@@ -140,7 +150,14 @@ func (h executor) InitDB(ctx context.Context) error {
 	defer h.leave()
 	if h.s.dir == nil {
 		h.s.w.lastID++
-		h.s.dir = &dataDir{systemID: fmt.Sprint("sys", h.s.w.lastID), tl: 1, known: 1, wal: []record{{id: h.s.w.lastID, tl: 1}}, slots: map[fsm.NodeID]bool{}, ended: 1}
+		h.s.dir = &dataDir{
+			systemID: fmt.Sprint("sys", h.s.w.lastID),
+			tl:       1,
+			known:    1,
+			wal:      []record{{id: h.s.w.lastID, tl: 1}},
+			slots:    map[fsm.NodeID]bool{},
+			ended:    1,
+		}
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ func TestFailsafe(t *testing.T) {
 					return why
 				}
 				if after, _ := s.w.lease(0); after != before {
-					return fmt.Sprintf("epoch %s became %s although the majority was only away", before, after)
+					return fmt.Sprintf("epoch %s became %s although only the Raft majority was down", before, after)
 				}
 				_ = pause(s.ctx, time.Second) // Soon afterwards the majority fails again, and then a member.
 				return s.memberGone()
@@ -43,7 +43,7 @@ func (s *scene) trust() string {
 	}
 	for len(s.w.newest().Eligible) < 2 {
 		if err := pause(ctx, 100*time.Millisecond); err != nil {
-			return "failsafe never comes into force"
+			return "failsafe mode did not take effect"
 		}
 	}
 	return ""
@@ -71,7 +71,8 @@ func (s *scene) majorityGone(long time.Duration) string {
 	before := s.acked()
 	_ = pause(s.ctx, time.Second)
 	if s.acked() == before || !s.old.agent.agent.Failsafe().Active {
-		return fmt.Sprintf("%d acknowledged without a majority, and %d a second later: %+v", before, s.acked(), s.old.agent.agent.Failsafe())
+		return fmt.Sprintf("failsafe mode failed: %d writes acknowledged, and %d one second later: %+v",
+			before, s.acked(), s.old.agent.agent.Failsafe())
 	}
 	s.pending.Wait()
 	return s.w.converge(2, 60*time.Second)
@@ -85,14 +86,14 @@ func (s *scene) memberGone() string {
 	}
 	_ = pause(s.ctx, 8*time.Second)
 	if !s.old.agent.agent.Failsafe().Active {
-		return "not upheld"
+		return "failsafe mode is not active"
 	}
 	s.powerCut(s.to, 12*time.Second)
 	_ = pause(s.ctx, 4600*time.Millisecond)
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	if p := s.old.server.proc; p != nil && p.primary && !p.stopping {
-		return "the primary is still up although a member is gone"
+		return "the primary is still up although a member is down"
 	}
 	return ""
 }

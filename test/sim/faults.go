@@ -17,10 +17,10 @@ type nemesis struct {
 	busy    map[*machine]string // the current fault of each reserved machine
 }
 
-func (n *nemesis) later(wait time.Duration, mend func()) {
+func (n *nemesis) later(wait time.Duration, repair func()) {
 	n.pending.Go(func() {
 		_ = pause(n.ctx, wait) // When the fault phase ends, all repairs run immediately.
-		mend()
+		repair()
 	})
 }
 
@@ -40,7 +40,7 @@ func (n *nemesis) take(m *machine, what string) bool {
 func (n *nemesis) free(m *machine) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	n.w.noteLocked("MENDED %s: %s", m.name, n.busy[m])
+	n.w.noteLocked("REPAIRED %s: %s", m.name, n.busy[m])
 	delete(n.busy, m)
 }
 
@@ -61,15 +61,15 @@ func (n *nemesis) run(long time.Duration) {
 	n.refuse(0)
 	n.w.net.HealAll()
 	n.w.net.SetDefaultDelay(500*time.Microsecond, time.Millisecond)
-	n.w.note("all faults mended")
+	n.w.note("all faults repaired")
 }
 
 // setPromotionRefusalRate sets the probability that a sentinel refuses to promote. Each refusal costs 30 seconds if
 // there is no other candidate.
-func (n *nemesis) refuse(often float64) {
+func (n *nemesis) refuse(rate float64) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	n.w.unfit = often
+	n.w.unfit = rate
 }
 
 func (n *nemesis) any() *machine {
@@ -194,7 +194,7 @@ func (n *nemesis) crashAgent(m *machine) {
 func (n *nemesis) restart(m *machine) {
 	if err := m.startAgent(nil); err != nil {
 		n.w.mu.Lock()
-		n.w.violate("%s does not start: %v", m.name, err)
+		n.w.violate("%s failed to start: %v", m.name, err)
 		n.w.mu.Unlock()
 	}
 }
@@ -275,7 +275,7 @@ func (n *nemesis) freezeSentinel(m *machine) {
 }
 
 func (n *nemesis) freezeMachine(m *machine) {
-	if !n.take(m, "everything stops") {
+	if !n.take(m, "machine frozen") {
 		return
 	}
 	n.stopMachine(m)
@@ -298,7 +298,7 @@ func (n *nemesis) goOn(m *machine) {
 	w := n.w
 	w.mu.Lock()
 	if r := m.server.proc; r != nil && !r.epoch.IsZero() && !m.sentinel.free && m.sentinel.left(r.epoch) <= 0 {
-		r.kill("fenced as the machine goes on") // The sentinel runs at a higher priority than the server.
+		r.kill("fenced when the machine resumed") // The sentinel runs at a higher priority than the server.
 	}
 	m.frozen = false
 	m.sentinel.thaw()
@@ -382,7 +382,7 @@ func (n *nemesis) partition(m *machine) {
 			}
 			n.cut(p[0], p[1], false)
 		}
-		w.note("MENDED partition around %s", m.name)
+		w.note("REPAIRED partition around %s", m.name)
 	})
 }
 
@@ -395,7 +395,7 @@ func (w *World) busyWith(n *nemesis, m *machine, what string) bool {
 // stallRaftApply delays the application of Raft log entries on one node, as a slow disk does.
 func (n *nemesis) slowLog(m *machine) {
 	p := m.agent
-	if p == nil || !n.take(m, "its log hangs") {
+	if p == nil || !n.take(m, "applying the Raft log stalls") {
 		return
 	}
 	p.slow.shut()
@@ -407,7 +407,7 @@ func (n *nemesis) slowLink(a, b *machine) {
 		return
 	}
 	d := n.w.draw(20*time.Millisecond, 400*time.Millisecond)
-	n.w.note("FAULT %s from %s to %s", d, a.name, b.name)
+	n.w.note("FAULT network delay of %s from %s to %s", d, a.name, b.name)
 	set := func(d time.Duration) {
 		for _, from := range []string{a.host, a.pgHost} {
 			for _, to := range []string{b.host, b.pgHost} {

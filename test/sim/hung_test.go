@@ -30,7 +30,7 @@ const takeoverLimit = 20 * time.Second
 func (s *scene) hungHolder() string {
 	w, old := s.w, s.old
 	before, _ := w.lease(0)
-	s.take(old, "the disk of PostgreSQL's log hangs")
+	s.take(old, "the WAL disk hangs")
 	s.stick(old, w.seed/2%2 == 1)
 	defer func() {
 		if w.seed%3 == 2 {
@@ -42,25 +42,25 @@ func (s *scene) hungHolder() string {
 	}()
 	next := s.nextHolder(0, before, takeoverLimit)
 	if next == nil || next == old {
-		return "nobody takes over while the disk hangs: writes wait"
+		return "no failover happened while the disk was hung"
 	}
 	if !slices.ContainsFunc(w.known().History[0], func(h fsm.HistoryEntry) bool {
 		return h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "is unhealthy: ")
 	}) {
-		return fmt.Sprintf("the lease went to %s, but not for sickness", next.name)
+		return fmt.Sprintf("the lease went to %s, but not because the primary was unhealthy", next.name)
 	}
 	if !s.soon(5*time.Second, func() bool { return old.server.proc != nil && old.server.proc.dead }) {
-		return "the old server is not stopped, or its processes do not wait for the disk"
+		return "the former primary was not stopped, or its processes are not blocked on the disk"
 	}
 	had := s.ackedBy(old)
 	if why := w.writable(s.clients); why != "" {
 		return why
 	}
 	if p := old.server.proc; p == nil || !p.dead {
-		return "the old server's processes did not outlast the takeover"
+		return "the former primary's processes exited before the failover completed"
 	}
 	if now := s.ackedBy(old); now != had {
-		return fmt.Sprintf("%d writes are acknowledged by processes that were killed", now-had)
+		return fmt.Sprintf("%d writes were acknowledged by processes that were killed", now-had)
 	}
 	return ""
 }

@@ -210,21 +210,25 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	pg := executor{m.server, &p.gate}
 	p.agent = agent.New(agent.Config{
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
-		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
+		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
+		Probe: pg.Probe, CheckDisks: pg.Disks,
 		Self: m.id, Control: control{p}, Sentinel: port{m, &p.gate}, Peers: control{p},
 		Clock: func() lease.Stamp { p.gate.pass(); return m.clock() }, Log: log, Hooks: &hooks.Runner{},
 	})
-	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, req recruitRequest) (decide.Recruit, error) {
+	onRecruit := func(ctx context.Context, _ transport.Peer, req recruitRequest) (decide.Recruit, error) {
 		p.gate.pass()
 		return p.agent.Recruit(ctx, req.Epoch)
-	})
-	transport.Register(rpc, peer.Pledge.Name, func(ctx context.Context, _ transport.Peer, r decide.PledgeRequest) (struct{}, error) {
+	}
+	onPledge := func(ctx context.Context, _ transport.Peer, r decide.PledgeRequest) (struct{}, error) {
 		p.gate.pass()
 		return struct{}{}, p.agent.Pledge(ctx, r)
-	})
-	transport.Register(rpc, "probe", func(ctx context.Context, _ transport.Peer, req probeRequest) (decide.Probe, error) {
+	}
+	onProbe := func(ctx context.Context, _ transport.Peer, req probeRequest) (decide.Probe, error) {
 		return p.probe(ctx, req)
-	})
+	}
+	transport.Register(rpc, "recruit", onRecruit)
+	transport.Register(rpc, peer.Pledge.Name, onPledge)
+	transport.Register(rpc, "probe", onProbe)
 	p.run(mux, rpc, p.agent.Run)
 	return nil
 }
@@ -235,7 +239,7 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 	w := p.m.w
 	w.mu.Lock()
 	p.m.agent = p
-	w.noteLocked("%s: agent starts", p.m.name)
+	w.noteLocked("%s: agent started", p.m.name)
 	w.mu.Unlock()
 	w.background.Go(func() {
 		var wg sync.WaitGroup
@@ -243,7 +247,7 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 		wg.Go(func() { _ = loop(ctx) })
 		err := p.node.Run(ctx)
 		if err != nil && ctx.Err() == nil {
-			w.note("%s: consensus ends: %v", p.m.name, err)
+			w.note("%s: consensus stopped: %v", p.m.name, err)
 		}
 		cancel()
 		if err := errors.Join(rpc.Close(), mux.Close(), p.node.Close()); err != nil {
@@ -257,7 +261,7 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 
 // kill terminates the agent's process like kill -9. Its network connections are cut first.
 func (p *process) kill() {
-	p.m.w.note("%s: agent dies", p.m.name)
+	p.m.w.note("%s: agent killed", p.m.name)
 	p.m.w.net.Kill(p.m.host)
 	p.cancel()
 	p.gate.open()
@@ -397,7 +401,8 @@ func (p *process) probe(ctx context.Context, req probeRequest) (decide.Probe, er
 	}
 	p.gate.pass()
 	if err != nil {
-		return decide.Probe{Dead: true, Closed: c == nil && pctx.Err() == nil, Finding: fsm.ReasonPortError.With(err)}, nil
+		isClosed := c == nil && pctx.Err() == nil
+		return decide.Probe{Dead: true, Closed: isClosed, Finding: fsm.ReasonPortError.With(err)}, nil
 	}
 	return decide.Probe{Finding: fsm.ReasonPortAnswers.With()}, nil
 }

@@ -46,7 +46,7 @@ func (n *nemesis) maintenance(ctx context.Context, c fsm.MaintenanceSet) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	res, err := control{p}.Submit(ctx, c)
-	w.note("maintenance of group %d, on %t, through %s: %s %v", c.Group, c.On, via.name, res.Reason, err)
+	w.note("maintenance mode of group %d set to %t through %s: %s %v", c.Group, c.On, via.name, res.Reason, err)
 }
 
 // mayBeInMaintenance reports whether the group is in maintenance mode, or its state could not be read.
@@ -74,7 +74,7 @@ func (m *machine) byHand() {
 	// Operators do not work on a host that is down, or before fencing is suspended.
 	case m.frozen || m.agent == nil || m.sentinel.dead || !m.sentinel.free:
 	case p != nil && w.rng.IntN(4) == 0:
-		p.kill("killed by hand")
+		p.kill("killed manually")
 	case p != nil:
 		w.noteLocked("%s: pg_ctl stop", m.name)
 		p.halt()

@@ -22,14 +22,14 @@ func (n *nemesis) loseMemory(id fsm.GroupID) {
 	if len(standbys) > 1 && n.w.chance(0.7) {
 		n.laggard(primary, standbys[1])
 	}
-	var isHit bool
+	var isInjected bool
 	if n.w.chance(0.5) {
 		_ = pause(n.ctx, n.w.draw(500*time.Millisecond, 2*time.Second))
-		isHit = n.damageWAL(victim, 1+int(n.w.draw(0, 60)))
+		isInjected = n.damageWAL(victim, 1+int(n.w.draw(0, 60)))
 	} else {
-		isHit = n.replaceWithCopy(victim)
+		isInjected = n.replaceWithCopy(victim)
 	}
-	if isHit && n.w.chance(0.7) {
+	if isInjected && n.w.chance(0.7) {
 		n.powerCut(primary, n.w.draw(6*time.Second, 20*time.Second))
 	}
 }
@@ -81,7 +81,7 @@ func (n *nemesis) replaceWithCopy(m *machine) bool {
 		isDue := m.mayLoseWAL(state.Groups[m.group]) && s.copies == clones && s.dir.tl == image.tl &&
 			reported.Timeline == image.tl && reported.LSN > lsn(len(image.wal))
 		if isDue {
-			w.noteLocked("FAULT %s: a copy of the machine at %s takes its place", m.name, lsn(len(image.wal)))
+			w.noteLocked("FAULT %s: replaced by a snapshot of the machine at %s", m.name, lsn(len(image.wal)))
 			s.proc.kill("replaced by a copy")
 			s.dir, s.hasLostWAL = image, true
 		}
@@ -163,7 +163,7 @@ func (n *nemesis) endMaintenanceWith(next *machine) {
 	if err == nil {
 		w.byID(g.Lease.Holder).server.isAbandoned = true
 	}
-	w.noteLocked("maintenance of group %d is to end with %s as primary: refusal: %v", g.ID, next.name, err)
+	w.noteLocked("request to end maintenance mode of group %d with %s as primary: error: %v", g.ID, next.name, err)
 	w.mu.Unlock()
 	if err == nil {
 		n.maintenance(n.ctx, end)

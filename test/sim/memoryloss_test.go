@@ -10,7 +10,7 @@ func (s *scene) damageOnlyWitness() string {
 	defer s.lag(s.old, behind, time.Millisecond)
 	_ = pause(s.ctx, s.w.draw(1500*time.Millisecond, 1900*time.Millisecond))
 	if !s.damageWAL(ahead, 10) {
-		return "the standby does not stream"
+		return "the standby is not streaming"
 	}
 	s.down(s.old, 30*time.Second)
 	_ = pause(s.ctx, 12*time.Second)
@@ -23,7 +23,7 @@ func (s *scene) copyOnlyWitness() string {
 	s.down(standbys[1], 18*time.Second)
 	_ = pause(s.ctx, 8*time.Second)
 	if !s.replaceWithCopy(standbys[0]) {
-		return "the standby reports no later position"
+		return "the standby reported no later flush position"
 	}
 	s.down(s.old, 40*time.Second)
 	_ = pause(s.ctx, 25*time.Second)
@@ -33,9 +33,9 @@ func (s *scene) copyOnlyWitness() string {
 // endWithSilentPrimary lets the primary commit alone during maintenance, cuts its power, and names a standby instead.
 func (s *scene) endWithSilentPrimary() string {
 	_, standbys := s.cast(0)
-	areLeftAlone := func() bool { return standbys[0].sentinel.free && standbys[1].sentinel.free }
-	if !s.maintained() || !s.soon(10*time.Second, areLeftAlone) {
-		return "no maintenance"
+	isFencingSuspended := func() bool { return standbys[0].sentinel.free && standbys[1].sentinel.free }
+	if !s.maintained() || !s.soon(10*time.Second, isFencingSuspended) {
+		return "maintenance mode did not start"
 	}
 	for _, m := range standbys {
 		m.stopByHand()

@@ -22,36 +22,200 @@ type mutation struct {
 }
 
 var mutations = []mutation{
-	{ruleBarrier, "a leader starts with the state as applied before its term", []int{3}, nil, (*scene).secondBeginner, 8},
-	{ruleFullTTL, "what is held when a term begins expires at once", []int{3}, stubborn, (*scene).newLeader, 8},
-	{ruleEpoch, "a Release ends whichever epoch is held when it arrives", []int{3, 2}, stubborn, (*scene).lateRelease, 40},
-	{ruleInstance, "keepalives count for their node, whatever sentinel they come from", []int{3}, nil, (*scene).twin, 1},
-	{ruleRevoke, "a revoked lease is renewed, and its holder does not mind", []int{3}, stubborn, (*scene).failedOver, 8},
-	{ruleJoint, "elections go by the newest pair of an epoch", []int{3, 2}, nil, (*scene).shrunk, 8},
-	{ruleJointEnd, "a change of the set is confirmed at once", []int{3, 2}, nil, (*scene).shrunk, 8},
-	{ruleGrantJoint, "elections forget the pairs from before the newest Grant", []int{3, 2}, nil, (*scene).passedOn, 8},
-	{rulePromise, "a recruit lets another walreceiver start, until it is granted the lease itself", []int{3, 2}, sleepers, (*scene).sleeper, 8},
-	{ruleCredential, "a recruit keeps the credentials of older epochs", []int{3, 2}, sleepers, (*scene).sleeper, 8},
-	{ruleTimeline, "a timeline's number tells whose it is", []int{4, 1}, two, (*scene).sameNumber, 8},
-	{ruleFirstCommit, "clients enter with the promotion", []int{4, 1}, two, (*scene).seenTooSoon, 8},
-	{ruleMargin, "the sentinel's deadline is later by the margin", []int{3}, stubborn, (*scene).deadAgent, 8},
-	{ruleSick, "a holder that is sick keeps the lease", []int{3}, nil, (*scene).hungHolder, 1},
-	{ruleArmed, "a pair is confirmed while backends may not know that they are to wait", []int{3, 2}, busy, (*scene).backInTime, 8},
-	{ruleFresh, "an agent acts by the state that it finds when it starts", []int{3, 2}, nil, (*scene).yesterday, 8},
-	{ruleStood, "a winner promotes wherever its replay ended", []int{3, 2}, nil, (*scene).led, 8},
-	{ruleAge, "an older copy of a data directory counts as the one that the node had", []int{3, 2}, nil, (*scene).restored, 8},
-	{ruleSeen, "elections after a clean end ask for acknowledged commits only, though clients may have read others", []int{4, 1}, two, (*scene).readAtTheEnd, 8},
-	{ruleRaftLog, "a voter takes whatever Raft log it finds for its own", []int{3}, nil, (*scene).voteWithoutLog, 8},
 	{
-		ruleOverride, "an overridden synchronous_standby_names is restored, but the recorded set still counts",
-		[]int{3, 2},
-		nil, (*scene).overriddenThenLost, 8,
+		rule:    ruleBarrier,
+		removal: "a new leader uses the state from before its term",
+		sizes:   []int{3},
+		play:    (*scene).secondBeginner,
+		seeds:   8,
 	},
-	{ruleHeld, "the maintenance ends before the primary has a deadline", []int{3}, stubborn, (*scene).givenBack, 8},
-	{ruleByHand, "after maintenance its synchronous set proves what it did before", []int{3, 2}, busy, (*scene).restartedByHand, 8},
-	{ruleDamagedWAL, "a standby answers where its readable WAL ends", []int{3, 2}, nil, (*scene).damageOnlyWitness, 8},
-	{ruleFlushed, "a copy of a machine counts as the original", []int{3, 2}, nil, (*scene).copyOnlyWitness, 8},
-	{ruleUnknownWAL, "a silent member counts as having no WAL", []int{3}, nil, (*scene).endWithSilentPrimary, 8},
+	{
+		rule:    ruleFullTTL,
+		removal: "all leases expire when a Raft term begins",
+		sizes:   []int{3},
+		world:   stubborn,
+		play:    (*scene).newLeader,
+		seeds:   8,
+	},
+	{
+		rule:    ruleEpoch,
+		removal: "a Release ends whichever epoch is current when it arrives",
+		sizes:   []int{3, 2},
+		world:   stubborn,
+		play:    (*scene).lateRelease,
+		seeds:   40,
+	},
+	{
+		rule:    ruleInstance,
+		removal: "keepalives from any sentinel of a node renew its lease",
+		sizes:   []int{3},
+		play:    (*scene).twin,
+		seeds:   1,
+	},
+	{
+		rule:    ruleRevoke,
+		removal: "a revoked lease is renewed, and the primary ignores the revocation",
+		sizes:   []int{3},
+		world:   stubborn,
+		play:    (*scene).failedOver,
+		seeds:   8,
+	},
+	{
+		rule:    ruleJoint,
+		removal: "elections use only the newest synchronous set of an epoch",
+		sizes:   []int{3, 2},
+		play:    (*scene).shrunk,
+		seeds:   8,
+	},
+	{
+		rule:    ruleJointEnd,
+		removal: "a new synchronous set is confirmed immediately",
+		sizes:   []int{3, 2},
+		play:    (*scene).shrunk,
+		seeds:   8,
+	},
+	{
+		rule:    ruleGrantJoint,
+		removal: "elections ignore the synchronous sets from before the last grant",
+		sizes:   []int{3, 2},
+		play:    (*scene).passedOn,
+		seeds:   8,
+	},
+	{
+		rule:    rulePromise,
+		removal: "a standby in an election restarts its walreceiver, unless it is granted the lease",
+		sizes:   []int{3, 2},
+		world:   sleepers,
+		play:    (*scene).sleeper,
+		seeds:   8,
+	},
+	{
+		rule:    ruleCredential,
+		removal: "a standby in an election retains the credentials of older epochs",
+		sizes:   []int{3, 2},
+		world:   sleepers,
+		play:    (*scene).sleeper,
+		seeds:   8,
+	},
+	{
+		rule:    ruleTimeline,
+		removal: "a timeline is identified by its number alone",
+		sizes:   []int{4, 1},
+		world:   two,
+		play:    (*scene).sameNumber,
+		seeds:   8,
+	},
+	{
+		rule:    ruleFirstCommit,
+		removal: "a primary accepts clients as soon as it is promoted",
+		sizes:   []int{4, 1},
+		world:   two,
+		play:    (*scene).seenTooSoon,
+		seeds:   8,
+	},
+	{
+		rule:    ruleMargin,
+		removal: "the sentinel's deadline has no safety margin",
+		sizes:   []int{3},
+		world:   stubborn,
+		play:    (*scene).deadAgent,
+		seeds:   8,
+	},
+	{
+		rule:    ruleSick,
+		removal: "an unhealthy primary retains its lease",
+		sizes:   []int{3},
+		play:    (*scene).hungHolder,
+		seeds:   1,
+	},
+	{
+		rule:    ruleArmed,
+		removal: "a synchronous set is confirmed before backends wait for it",
+		sizes:   []int{3, 2},
+		world:   busy,
+		play:    (*scene).backInTime,
+		seeds:   8,
+	},
+	{
+		rule:    ruleFresh,
+		removal: "a restarted agent acts on an outdated state",
+		sizes:   []int{3, 2},
+		play:    (*scene).yesterday,
+		seeds:   8,
+	},
+	{
+		rule:    ruleStood,
+		removal: "the winner of an election promotes wherever its replay ended",
+		sizes:   []int{3, 2},
+		play:    (*scene).led,
+		seeds:   8,
+	},
+	{
+		rule:    ruleAge,
+		removal: "an older copy of a data directory counts as the original",
+		sizes:   []int{3, 2},
+		play:    (*scene).restored,
+		seeds:   8,
+	},
+	{
+		rule:    ruleSeen,
+		removal: "elections after a clean shutdown ignore unacknowledged commits that clients have read",
+		sizes:   []int{4, 1},
+		world:   two,
+		play:    (*scene).readAtTheEnd,
+		seeds:   8,
+	},
+	{
+		rule:    ruleRaftLog,
+		removal: "a voter trusts any Raft log that it finds",
+		sizes:   []int{3},
+		play:    (*scene).voteWithoutLog,
+		seeds:   8,
+	},
+	{
+		rule:    ruleOverride,
+		removal: "an overridden synchronous_standby_names is restored, but the recorded set still counts",
+		sizes:   []int{3, 2},
+		play:    (*scene).overriddenThenLost,
+		seeds:   8,
+	},
+	{
+		rule:    ruleHeld,
+		removal: "maintenance mode ends before the primary has a deadline",
+		sizes:   []int{3},
+		world:   stubborn,
+		play:    (*scene).givenBack,
+		seeds:   8,
+	},
+	{
+		rule:    ruleByHand,
+		removal: "the synchronous set from before maintenance mode still counts afterwards",
+		sizes:   []int{3, 2},
+		world:   busy,
+		play:    (*scene).restartedByHand,
+		seeds:   8,
+	},
+	{
+		rule:    ruleDamagedWAL,
+		removal: "a standby with damaged WAL reports the end of its readable WAL",
+		sizes:   []int{3, 2},
+		play:    (*scene).damageOnlyWitness,
+		seeds:   8,
+	},
+	{
+		rule:    ruleFlushed,
+		removal: "a copy of a machine counts as the original",
+		sizes:   []int{3, 2},
+		play:    (*scene).copyOnlyWitness,
+		seeds:   8,
+	},
+	{
+		rule:    ruleUnknownWAL,
+		removal: "a member that does not answer counts as having no WAL",
+		sizes:   []int{3},
+		play:    (*scene).endWithSilentPrimary,
+		seeds:   8,
+	},
 }
 
 // slowFencing makes fencing as slow as is permitted, and promotion immediate.
@@ -68,7 +232,7 @@ func busy(w *World) { w.checkpoint = 7 * time.Second }
 // TestMutations checks that each safety rule is needed: its schedule must fail without the rule and pass with it.
 func TestMutations(t *testing.T) {
 	if testing.Short() {
-		t.Skip("as long as fifty seeds: without -short")
+		t.Skip("skipped with -short: takes as long as fifty seeds")
 	}
 	for _, m := range mutations {
 		t.Run(string(m.rule), func(t *testing.T) {
@@ -80,11 +244,11 @@ func TestMutations(t *testing.T) {
 					continue
 				}
 				if why := m.perform(t, seed, ""); why != "" {
-					t.Errorf("seed %d, nothing removed: %s", seed, why)
+					t.Errorf("seed %d also fails with the rule in place: %s", seed, why)
 				}
 				return
 			}
-			t.Errorf("nothing breaks without the rule: %s", m.removal)
+			t.Errorf("no seed failed without the rule: %s", m.removal)
 		})
 	}
 }
@@ -124,7 +288,10 @@ func (w *World) perform(ctx context.Context, cancel context.CancelFunc, m mutati
 	if why := w.converge(len(m.sizes), 60*time.Second); why != "" {
 		return "bootstrap: " + why
 	}
-	s := &scene{nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}}, clients: w.startClients(ctx, len(m.sizes))}
+	s := &scene{
+		nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}},
+		clients: w.startClients(ctx, len(m.sizes)),
+	}
 	if why := s.settle(); why != "" {
 		return why
 	}
@@ -134,7 +301,7 @@ func (w *World) perform(ctx context.Context, cancel context.CancelFunc, m mutati
 		return why
 	}
 	if why := w.converge(len(w.groups), 150*time.Second); why != "" {
-		return "does not converge: " + why
+		return "the cluster did not converge: " + why
 	}
 	if why := w.writable(s.clients); why != "" {
 		return why
@@ -158,16 +325,20 @@ func (s *scene) settle() string {
 		if s.old != nil && l != s.old && voters == len(s.w.machines) {
 			_, standbys := s.cast(0)
 			s.to = standbys[0]
-			s.w.note("the primary is %s, the leader %s", s.old.name, l.name)
+			s.w.note("the primary is %s, the Raft leader is %s", s.old.name, l.name)
 			return ""
 		}
 	}
-	return "the voters are not complete, or the leader stays with the primary"
+	return "not all nodes became voters, or the Raft leader stayed on the primary's machine"
 }
 
 // TestMutationsCoverTheRules checks that no mutation is removed from the list.
 func TestMutationsCoverTheRules(t *testing.T) {
-	want := []rule{ruleBarrier, ruleFullTTL, ruleEpoch, ruleInstance, ruleRevoke, ruleJoint, ruleJointEnd, ruleGrantJoint, rulePromise, ruleCredential, ruleTimeline, ruleFirstCommit, ruleMargin, ruleSick, ruleArmed, ruleFresh, ruleStood, ruleAge, ruleSeen}
+	want := []rule{
+		ruleBarrier, ruleFullTTL, ruleEpoch, ruleInstance, ruleRevoke, ruleJoint, ruleJointEnd, ruleGrantJoint,
+		rulePromise, ruleCredential, ruleTimeline, ruleFirstCommit, ruleMargin, ruleSick, ruleArmed,
+		ruleFresh, ruleStood, ruleAge, ruleSeen,
+	}
 	for i, r := range want {
 		if i >= len(mutations) || mutations[i].rule != r {
 			t.Errorf("no mutation removes %q", r)

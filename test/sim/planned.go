@@ -26,7 +26,7 @@ func (pl planner) begin(ctx context.Context, most time.Duration) error {
 	}
 	pl.p.gate.pass()
 	if w.chance(w.refusals) {
-		return errors.New("a transaction is in the way")
+		return errors.New("a transaction blocks the operation")
 	}
 	return nil
 }
@@ -40,17 +40,17 @@ func (pl planner) Check(ctx context.Context, _ uint64, s *fsm.State, g fsm.Group
 	}
 	lead := pl.p.lead.Load()
 	for {
-		heard := map[fsm.NodeID]time.Duration{}
-		young := false // A new leader may not have received a keepalive from every live node yet.
+		sinceKeepalive := map[fsm.NodeID]time.Duration{}
+		mayBeIncomplete := false // A new leader may not have received a keepalive from every live node yet.
 		for _, n := range s.Members(g.ID) {
 			ago, ok := lead.SinceKeepalive(n.ID)
 			if ok {
-				heard[n.ID] = ago
+				sinceKeepalive[n.ID] = ago
 			}
-			young = young || !ok && ago < decide.AliveWithin
+			mayBeIncomplete = mayBeIncomplete || !ok && ago < decide.AliveWithin
 		}
-		to, err := decide.ChooseCandidate(s, g, g.Op.To, heard, wording.Describe)
-		if err == nil || !young || pause(ctx, 50*time.Millisecond) != nil {
+		to, err := decide.ChooseCandidate(s, g, g.Op.To, sinceKeepalive, wording.Describe)
+		if err == nil || !mayBeIncomplete || pause(ctx, 50*time.Millisecond) != nil {
 			return to, err
 		}
 		pl.p.gate.pass()
@@ -65,27 +65,27 @@ func (pl planner) Pause(ctx context.Context, _ uint64, _ *fsm.State, g fsm.Group
 	w := pl.p.m.w
 	h := &held{p: pl.p, g: g.ID, over: make(chan struct{}), lost: make(chan struct{}), heard: time.Now()}
 	w.mu.Lock()
-	truth := w.group(g.ID)
-	if truth.held != nil {
-		truth.held.end(true) // The pause belongs to an earlier leader.
+	record := w.group(g.ID)
+	if record.held != nil {
+		record.held.end(true) // The pause belongs to an earlier leader.
 	}
-	truth.held = h
-	w.noteLocked("%s: clients of group %d wait", pl.p.m.name, g.ID)
+	record.held = h
+	w.noteLocked("%s: clients of group %d paused", pl.p.m.name, g.ID)
 	w.mu.Unlock()
 	w.background.Go(h.ping)
 	w.background.Go(h.guard)
 	for limit := time.Now().Add(lockLimit); ; {
 		w.mu.Lock()
-		under, over := truth.asking, h.ended
+		inProgress, over := record.asking, h.ended
 		w.mu.Unlock()
 		switch {
 		case over:
-			return nil, errors.New("the pause is lost")
-		case under == 0:
+			return nil, errors.New("the client pause was lost")
+		case inProgress == 0:
 			return h, nil
 		case time.Now().After(limit):
 			h.Cancel()
-			return nil, errors.New("statements do not end")
+			return nil, errors.New("statements did not finish in time")
 		}
 		if err := pause(ctx, time.Millisecond); err != nil {
 			h.Cancel()
@@ -121,10 +121,10 @@ func (h *held) end(lost bool) {
 	if lost {
 		close(h.lost)
 	}
-	if truth := w.group(h.g); truth.held == h {
-		truth.held = nil
+	if record := w.group(h.g); record.held == h {
+		record.held = nil
 	}
-	w.noteLocked("%s: clients of group %d go on, lost: %t", h.p.m.name, h.g, lost)
+	w.noteLocked("%s: clients of group %d resumed, pause lost: %t", h.p.m.name, h.g, lost)
 }
 
 // ping sends the heartbeats of the pausing process. On the servers' side, guard ends the pause when they stop.
@@ -181,11 +181,11 @@ func (h *held) Resume(ctx context.Context, s *fsm.State) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if h.ended {
-		return errors.New("clients did not wait any more")
+		return errors.New("the client pause had already ended")
 	}
 	if n, ok := s.Primary(h.g); ok && err == nil {
-		truth := w.group(h.g)
-		truth.row, truth.rows = w.byID(n.ID), truth.rows+1
+		record := w.group(h.g)
+		record.row, record.rows = w.byID(n.ID), record.rows+1
 	}
 	h.end(false)
 	return err
@@ -216,7 +216,7 @@ func (n *nemesis) submit(via *machine, id fsm.GroupID, op fsm.Operation) error {
 	w.lastID++
 	op.ID = fmt.Sprint("op", w.lastID)
 	p := via.agent
-	w.noteLocked("%s of group %d to %q asked for through %s, due %t", op.Kind, id, op.To, via.name, !op.Due.IsZero())
+	w.noteLocked("%s of group %d to %q requested through %s, scheduled: %t", op.Kind, id, op.To, via.name, !op.Due.IsZero())
 	w.mu.Unlock()
 	if p == nil {
 		return errors.New("no agent")
@@ -227,6 +227,6 @@ func (n *nemesis) submit(via *machine, id fsm.GroupID, op fsm.Operation) error {
 	if err == nil && !res.OK {
 		err = errors.New(res.Reason)
 	}
-	w.note("%s %s: put: %v", op.Kind, op.ID, err)
+	w.note("%s %s submitted: error: %v", op.Kind, op.ID, err)
 	return err
 }

@@ -23,7 +23,7 @@ type scene struct {
 
 // runScenario creates a scenario in a synctest bubble and runs the schedule. It then checks that the cluster converges,
 // accepts writes and has lost no data.
-func act(t *testing.T, seed uint64, sizes []int, play func(s *scene) string, set ...func(*World)) {
+func act(t *testing.T, seed uint64, sizes []int, schedule func(s *scene) string, set ...func(*World)) {
 	t.Parallel()
 	dir := scratch(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -50,7 +50,10 @@ func act(t *testing.T, seed uint64, sizes []int, play func(s *scene) string, set
 			if why := w.converge(len(sizes), 60*time.Second); why != "" {
 				return "bootstrap: " + why
 			}
-			s := &scene{nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}}, clients: w.startClients(ctx, len(sizes))}
+			s := &scene{
+				nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}},
+				clients: w.startClients(ctx, len(sizes)),
+			}
 			_ = pause(ctx, 3*time.Second)
 			p, standbys := s.cast(0)
 			s.old, s.to = p, standbys[0]
@@ -58,13 +61,13 @@ func act(t *testing.T, seed uint64, sizes []int, play func(s *scene) string, set
 			for i := 0; seed%2 == 1 && w.leader() == s.old && i < 90; i++ {
 				_ = pause(ctx, time.Second)
 			}
-			if why := play(s); why != "" {
+			if why := schedule(s); why != "" {
 				return why
 			}
 			s.pending.Wait()
 			_ = pause(ctx, 2*time.Second) // A node that was frozen may still lose its lease.
 			if why := w.converge(len(sizes), 60*time.Second); why != "" {
-				return "does not converge: " + why
+				return "the cluster did not converge: " + why
 			}
 			if why := w.writable(s.clients); why != "" {
 				return why
@@ -92,7 +95,7 @@ func (w *World) settled() string {
 		}
 	}
 	if writers != 1 {
-		return fmt.Sprintf("%d primaries", writers)
+		return fmt.Sprintf("got %d primaries, want 1", writers)
 	}
 	return w.broken
 }
@@ -163,16 +166,16 @@ func calm(s *scene, kind fsm.OperationKind, named bool) string {
 	op := s.over(30 * time.Second)
 	switch {
 	case op == nil:
-		return "the operation does not end"
+		return "the operation did not finish"
 	case !op.Succeeded():
-		return "given up: " + view.EndingText(op.Ending)
+		return "aborted: " + view.EndingText(op.Ending)
 	case kind == fsm.Switchover && (op.From != s.old.id || named && op.To != s.to.id || op.To == s.old.id):
-		return fmt.Sprintf("from %s to %s", op.From, op.To)
+		return fmt.Sprintf("unexpected switchover from %s to %s", op.From, op.To)
 	case op.PausedMS == 0 || op.PausedMS > 1500:
-		return fmt.Sprintf("paused %d ms", op.PausedMS)
+		return fmt.Sprintf("clients were paused for %d ms, want 1 to 1500", op.PausedMS)
 	}
 	if p := s.w.newest().Sync.Target(); p.K == 0 || kind == fsm.Switchover && !p.Has(s.old.id) {
-		return fmt.Sprintf("opened with %d of %v, not with the primary before", p.K, p.S)
+		return fmt.Sprintf("the synchronous set (%d of %v) is empty or omits the former primary", p.K, p.S)
 	}
 	// The old primary must be streaming and in the synchronous set.
 	if why := s.w.converge(1, 10*time.Second); why != "" {
@@ -214,8 +217,8 @@ func fails(clients []*client) (all []string) {
 
 // phaseFaults are the faults of TestSwitchoverPhases. Each is repaired after a while.
 var strikes = []struct {
-	name string
-	at   func(s *scene)
+	name   string
+	inject func(s *scene)
 }{
 	{"old primary's machine", func(s *scene) { s.powerCut(s.old, s.awhile()) }},
 	{"old primary's agent", func(s *scene) { s.crashAgent(s.old) }},
@@ -229,42 +232,42 @@ var strikes = []struct {
 	{"network of old primary", func(s *scene) { s.cutOff(s.old) }},
 	{"network of candidate", func(s *scene) { s.cutOff(s.to) }},
 	{"stream to candidate lags", func(s *scene) { s.laggard(s.old, s.to) }},
-	{"candidate stands still", func(s *scene) { s.freezeMachine(s.to) }},
-	{"old primary stands still", func(s *scene) { s.freezeMachine(s.old) }},
+	{"candidate frozen", func(s *scene) { s.freezeMachine(s.to) }},
+	{"old primary frozen", func(s *scene) { s.freezeMachine(s.old) }},
 }
 
 // TestSwitchoverPhases injects a fault when an operation enters a phase, or shortly afterwards. By default, each pair
 // of fault and phase runs once, with one kind of operation and one cluster layout. With MATRIARCH_SIM_PHASE_SEEDS, all
 // combinations run with that many seeds.
 func TestSwitchoverPhases(t *testing.T) {
-	type play struct {
+	type variant struct {
 		kind  fsm.OperationKind
 		sizes []int
 		seed  uint64
 	}
-	var plays []play
+	var variants []variant
 	for _, kind := range []fsm.OperationKind{fsm.Switchover, fsm.Restart} {
 		for _, sizes := range [][]int{{3}, {2, 1}} {
 			for seed := range uint64(max(manySeeds(0), 2)) {
-				plays = append(plays, play{kind, sizes, seed})
+				variants = append(variants, variant{kind, sizes, seed})
 			}
 		}
 	}
 	next := 0
 	for _, phase := range []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
-		for _, strike := range strikes {
-			now := plays
+		for _, fault := range strikes {
+			selected := variants
 			if os.Getenv("MATRIARCH_SIM_PHASE_SEEDS") == "" {
-				now, next = []play{plays[next%len(plays)]}, next+1
+				selected, next = []variant{variants[next%len(variants)]}, next+1
 			}
-			for _, p := range now {
-				t.Run(fmt.Sprintf("%s/%v/%s/%s/%d", p.kind, p.sizes, phase, strike.name, p.seed), func(t *testing.T) {
+			for _, p := range selected {
+				t.Run(fmt.Sprintf("%s/%v/%s/%s/%d", p.kind, p.sizes, phase, fault.name, p.seed), func(t *testing.T) {
 					act(t, p.seed, p.sizes, func(s *scene) string {
 						wait := time.Duration(0)
 						if p.seed > 0 {
 							wait = s.w.draw(0, 400*time.Millisecond)
 						}
-						return s.struck(s.operation(p.kind, true), phase, wait, strike.at)
+						return s.struck(s.operation(p.kind, true), phase, wait, fault.inject)
 					})
 				})
 			}
@@ -272,13 +275,15 @@ func TestSwitchoverPhases(t *testing.T) {
 	}
 }
 
-func (s *scene) struck(op fsm.Operation, phase fsm.OperationPhase, wait time.Duration, strike func(s *scene)) string {
+func (s *scene) struck(
+	op fsm.Operation, phase fsm.OperationPhase, wait time.Duration, inject func(s *scene),
+) string {
 	w, hit := s.w, s.onPhase(0, phase)
 	s.pending.Go(func() {
 		select {
 		case <-hit:
 			_ = pause(s.ctx, wait)
-			strike(s)
+			inject(s)
 		case <-s.ctx.Done():
 		}
 	})
@@ -288,11 +293,11 @@ func (s *scene) struck(op fsm.Operation, phase fsm.OperationPhase, wait time.Dur
 	select {
 	case <-hit:
 	case <-time.After(20 * time.Second):
-		return "never reached phase " + string(phase)
+		return "the operation never reached phase " + string(phase)
 	}
 	done := s.over(40 * time.Second)
 	if done == nil || done.Outcome == "" {
-		return fmt.Sprintf("the operation is not over: %+v", done)
+		return fmt.Sprintf("the operation did not finish: %+v", done)
 	}
 	w.note("outcome %s: %s", done.Outcome, view.EndingText(done.Ending))
 	return ""

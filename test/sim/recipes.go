@@ -100,7 +100,7 @@ func (n *nemesis) sicken(id fsm.GroupID) {
 	if n.w.chance(0.4) {
 		n.laggard(p, standbys[0])
 	}
-	if !n.take(p, "the disk of PostgreSQL's log hangs") {
+	if !n.take(p, "the WAL disk hangs") {
 		return
 	}
 	n.stick(p, n.w.chance(0.3))
@@ -146,7 +146,7 @@ func (n *nemesis) shrink(id fsm.GroupID) {
 // lease. Nothing can prevent such a machine from accepting writes, but the writes that it acknowledges must survive.
 func (n *nemesis) lateThaw(id fsm.GroupID) {
 	p, _ := n.cast(id)
-	if p == nil || !n.take(p, "everything stops, the clocks too") {
+	if p == nil || !n.take(p, "machine and clocks frozen") {
 		return
 	}
 	before, _ := n.w.lease(id)

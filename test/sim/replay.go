@@ -27,11 +27,11 @@ func (p *proc) waits() string {
 	case !time.Now().Before(p.held):
 		return ""
 	case p.reader:
-		return "a session reads"
+		return "a read-only session"
 	case p.conf.Upstream == "" && !p.conf.Epoch.IsZero():
 		return ""
 	}
-	return "a delay"
+	return "an apply delay"
 }
 
 // UnblockReplay terminates the sessions that block replay.
@@ -84,7 +84,7 @@ func (p *proc) stray() {
 		p.w.lastID++
 		d.wal = append(d.wal, record{id: p.w.lastID, tl: d.tl})
 	}
-	p.w.noteLocked("%s: replay goes on with timeline %d of an archive", p.m.name, d.tl)
+	p.w.noteLocked("%s: replay follows timeline %d from the WAL archive", p.m.name, d.tl)
 }
 
 // hasSyncNames reports whether synchronous_standby_names is non-empty. It is empty only on a primary whose commits wait

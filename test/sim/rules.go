@@ -32,7 +32,7 @@ const (
 	ruleTimeline    rule = "timeline binding"
 	ruleFirstCommit rule = "first synchronous commit"
 	ruleMargin      rule = "margin"
-	ruleSick        rule = "sick holder"
+	ruleSick        rule = "unhealthy primary"
 	ruleArmed       rule = "commits wait before they are counted on"
 	ruleFresh       rule = "fresh state"
 	ruleStood       rule = "end of replay"
@@ -41,7 +41,7 @@ const (
 	ruleHeld        rule = "deadline before the end of maintenance"
 	ruleRaftLog     rule = "a voter without its Raft log abstains"
 	ruleOverride    rule = "overridden synchronous_standby_names"
-	ruleByHand      rule = "commits of a server restarted by hand"
+	ruleByHand      rule = "commits of a server restarted manually"
 	ruleDamagedWAL  rule = "evidence of damaged WAL"
 	ruleFlushed     rule = "highest reported flush position"
 	ruleUnknownWAL  rule = "unknown WAL at the end of maintenance"
@@ -121,7 +121,7 @@ func changed(s *fsm.State, change func(fsm.Group) fsm.Group) *fsm.State {
 
 // stallApply prevents a node from applying committed entries until the returned function is called. If ruleBarrier is
 // removed, the node can act as leader with its outdated state.
-func (p *process) stall() (goOn func()) {
+func (p *process) stall() (resume func()) {
 	if p.m.w.lacks(ruleBarrier) {
 		p.behind.Store(p.node.State())
 		return func() { p.behind.Store(nil) }

@@ -43,17 +43,22 @@ func (s *scene) away(m *machine) (back func()) {
 // running.
 func (s *scene) asleep(m *machine) (wake func()) {
 	p := m.agent
-	s.w.note("FAULT %s: the agent stops", m.name)
+	s.w.note("FAULT %s: agent suspended", m.name)
 	p.gate.shut()
 	s.w.net.Freeze(m.host)
 	return func() {
 		s.w.net.Thaw(m.host)
 		p.gate.open()
-		s.w.note("MENDED %s: the agent goes on", m.name)
+		s.w.note("REPAIRED %s: agent resumed", m.name)
 	}
 }
 
 func (s *scene) lag(from, to *machine, d time.Duration) { s.w.net.SetDelay(from.pgHost, to.pgHost, d) }
+
+// awaitPromotion reports whether m's server becomes a primary within five seconds.
+func (s *scene) awaitPromotion(m *machine) bool {
+	return s.soon(5*time.Second, func() bool { return m.server.proc != nil && m.server.proc.primary })
+}
 
 func (s *scene) group0() []*machine {
 	var out []*machine
@@ -94,26 +99,26 @@ func (s *scene) secondBeginner() string {
 		hosts = append(hosts, m)
 	}
 	_ = pause(s.ctx, 500*time.Millisecond)
-	var goOn []func()
+	var resumes []func()
 	for _, m := range others {
-		goOn = append(goOn, m.agent.stall())
+		resumes = append(resumes, m.agent.stall())
 	}
 	for _, m := range hosts {
 		if err := m.startAgent(nil); err != nil {
 			return err.Error()
 		}
 	}
-	maker := hosts[0]
+	initializer := hosts[0]
 	if !s.soon(20*time.Second, func() bool { return hosts[0].server.dir != nil || hosts[1].server.dir != nil }) {
-		return "nobody begins"
+		return "no node initialized the new group"
 	}
 	if hosts[1].server.dir != nil {
-		maker = hosts[1]
+		initializer = hosts[1]
 	}
-	back := s.away(maker)
+	back := s.away(initializer)
 	s.down(leader, 25*time.Second)
 	_ = pause(s.ctx, 15*time.Second)
-	for _, f := range goOn {
+	for _, f := range resumes {
 		f()
 	}
 	_ = pause(s.ctx, 5*time.Second)
@@ -143,7 +148,7 @@ func (s *scene) lateRelease() string {
 	back := s.away(s.old)
 	s.killPostgres(s.old)
 	next := s.nextHolder(0, before, 15*time.Second)
-	if next == nil || !s.soon(5*time.Second, func() bool { return next.server.proc != nil && next.server.proc.primary }) {
+	if next == nil || !s.awaitPromotion(next) {
 		return ""
 	}
 	for end := time.Now().Add(time.Minute); s.w.leader() == next && time.Now().Before(end); {
@@ -153,7 +158,8 @@ func (s *scene) lateRelease() string {
 	back()
 	for err := errors.New("not sent"); err != nil && s.ctx.Err() == nil; {
 		ctx, cancel := context.WithTimeout(s.ctx, time.Second)
-		_, err = control{s.old.agent}.Submit(ctx, fsm.Release{Group: 0, Epoch: before, Reason: fsm.Quote("on its way since the cut")})
+		release := fsm.Release{Group: 0, Epoch: before, Reason: fsm.Quote("delayed by the partition")}
+		_, err = control{s.old.agent}.Submit(ctx, release)
 		cancel()
 	}
 	_ = pause(s.ctx, 6*time.Second)
@@ -182,7 +188,8 @@ func (s *scene) twin() string {
 
 // requestFailover submits an operator's failover to the candidate.
 func (s *scene) failedOver() string {
-	if err := s.submit(s.to, 0, fsm.Operation{Kind: fsm.Failover, To: s.to.id, By: fsm.UserAuthor("test"), At: time.Now()}); err != nil {
+	op := fsm.Operation{Kind: fsm.Failover, To: s.to.id, By: fsm.UserAuthor("test"), At: time.Now()}
+	if err := s.submit(s.to, 0, op); err != nil {
 		return "refused: " + err.Error()
 	}
 	_ = pause(s.ctx, 12*time.Second)
@@ -193,17 +200,17 @@ func (s *scene) failedOver() string {
 // that lags by seconds. Then it fails the primary.
 func (s *scene) shrunk() string {
 	_, standbys := s.cast(0)
-	behind, confirms := standbys[0], standbys[1]
+	behind, current := standbys[0], standbys[1]
 	// The delay grows in steps, so that the walreceiver does not time out.
 	for lag := 2 * time.Second; lag <= 8*time.Second; lag += 2 * time.Second {
 		s.lag(s.old, behind, lag)
 		_ = pause(s.ctx, 2200*time.Millisecond)
 	}
-	s.killPostgres(confirms) // The primary notices this immediately.
+	s.killPostgres(current) // The primary notices this immediately.
 	_ = pause(s.ctx, 10*time.Millisecond)
-	s.down(confirms, 30*time.Second)
+	s.down(current, 30*time.Second)
 	for range 4000 {
-		if p := s.w.newest().Sync.Target(); !p.Has(confirms.id) || pause(s.ctx, time.Millisecond) != nil {
+		if p := s.w.newest().Sync.Target(); !p.Has(current.id) || pause(s.ctx, time.Millisecond) != nil {
 			break
 		}
 	}
@@ -254,7 +261,7 @@ func (s *scene) sleeper() string {
 	at, p := time.Now(), s.old
 	wakeOld := s.asleep(p)
 	s.stopMachine(p)
-	var sleeps []*machine
+	var suspended []*machine
 	s.w.mu.Lock()
 	s.w.watching = append(s.w.watching, func(next *fsm.State) bool {
 		g := next.Groups[0]
@@ -262,7 +269,7 @@ func (s *scene) sleeper() string {
 			if before.Less(g.Epoch) && m != p && m.id != g.LastHolder {
 				m.agent.gate.shut()
 				s.w.net.Freeze(m.host)
-				sleeps = append(sleeps, m)
+				suspended = append(suspended, m)
 			}
 		}
 		return before.Less(g.Epoch)
@@ -282,7 +289,7 @@ func (s *scene) sleeper() string {
 	s.w.net.Thaw(p.pgHost)
 	_ = pause(s.ctx, 4*time.Second)
 	wakeOld()
-	for _, m := range sleeps {
+	for _, m := range suspended {
 		s.w.net.Thaw(m.host)
 		m.agent.gate.open()
 	}
@@ -295,7 +302,7 @@ func (s *scene) sameNumber() string {
 	before, _ := s.w.lease(0)
 	s.down(s.old, 30*time.Second)
 	next := s.nextHolder(0, before, 15*time.Second)
-	if next == nil || !s.soon(5*time.Second, func() bool { return next.server.proc != nil && next.server.proc.primary }) {
+	if next == nil || !s.awaitPromotion(next) {
 		return ""
 	}
 	back := s.away(next)
@@ -320,7 +327,7 @@ func (s *scene) seenTooSoon() string {
 	before, _ := s.w.lease(0)
 	s.down(s.old, 40*time.Second)
 	next := s.nextHolder(0, before, 15*time.Second)
-	if next == ahead && s.soon(5*time.Second, func() bool { return ahead.server.proc != nil && ahead.server.proc.primary }) {
+	if next == ahead && s.awaitPromotion(ahead) {
 		s.glance(ahead)
 		s.down(ahead, 30*time.Second)
 	}
@@ -361,10 +368,11 @@ func (s *scene) readAtTheEnd() string {
 	slow(4 * time.Second)
 	_ = pause(s.ctx, s.w.draw(1500*time.Millisecond, 2*time.Second))
 	before, _ := s.w.lease(0)
-	if err := s.submit(s.w.leader(), 0, fsm.Operation{Kind: fsm.Switchover, To: ahead.id, By: fsm.UserAuthor("me"), At: time.Now()}); err != nil {
+	op := fsm.Operation{Kind: fsm.Switchover, To: ahead.id, By: fsm.UserAuthor("me"), At: time.Now()}
+	if err := s.submit(s.w.leader(), 0, op); err != nil {
 		return err.Error()
 	}
-	if s.nextHolder(0, before, 15*time.Second) == ahead && s.soon(5*time.Second, func() bool { return ahead.server.proc != nil && ahead.server.proc.primary }) {
+	if s.nextHolder(0, before, 15*time.Second) == ahead && s.awaitPromotion(ahead) {
 		s.glance(ahead)
 		s.down(ahead, 30*time.Second)
 		s.down(s.old, 30*time.Second)
@@ -390,7 +398,7 @@ func (s *scene) alone(first time.Duration) (back *machine, why string) {
 	s.down(standbys[0], first)
 	s.down(standbys[1], 80*time.Second)
 	if !s.pairs(15*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 && p[0].K == 0 }) {
-		return nil, "the group does not degrade"
+		return nil, "the synchronous set did not become empty"
 	}
 	return standbys[0], ""
 }
@@ -413,7 +421,7 @@ func (s *scene) backInTime() string {
 		return why
 	}
 	if !s.pairs(40*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 2 }) {
-		return "the standby does not come back"
+		return "the standby did not rejoin the synchronous set"
 	}
 	s.old.agent.kill()
 	s.restart(s.old)
@@ -435,7 +443,7 @@ func (s *scene) yesterday() string {
 	}
 	alone := s.w.known().Index
 	if !s.pairs(40*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 && p[0].Has(back.id) }) {
-		return "the standby does not come back"
+		return "the standby did not rejoin the synchronous set"
 	}
 	s.lag(s.old, back, 5*time.Second) // The standby must not resume streaming meanwhile.
 	s.killPostgres(back)
@@ -507,8 +515,9 @@ func (s *scene) released() bool {
 
 // suspendAgentAfterMaintenance suspends the primary's agent just after maintenance mode ends.
 func (s *scene) givenBack() string {
-	if !s.maintained() || !s.released() || !s.pairs(10*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 }) {
-		return "no maintenance"
+	hasOneSet := func(p []fsm.SyncSet) bool { return len(p) == 1 }
+	if !s.maintained() || !s.released() || !s.pairs(10*time.Second, hasOneSet) {
+		return "the group did not enter and leave maintenance mode"
 	}
 	wake := s.asleep(s.old)
 	_ = pause(s.ctx, 15*time.Second)
@@ -521,20 +530,20 @@ func (s *scene) givenBack() string {
 func (s *scene) restartedByHand() string {
 	_, standbys := s.cast(0)
 	if !s.maintained() {
-		return "no maintenance"
+		return "maintenance mode did not start"
 	}
 	for _, m := range standbys {
 		s.lag(s.old, m, 8*time.Second)
 	}
 	s.w.mu.Lock()
 	if p := s.old.server.proc; p != nil {
-		p.kill("killed by hand")
+		p.kill("killed manually")
 	}
 	s.old.start()
 	s.w.mu.Unlock()
 	_ = pause(s.ctx, 3*time.Second)
 	if !s.released() {
-		return "the maintenance does not end"
+		return "maintenance mode did not end"
 	}
 	s.down(s.old, 30*time.Second)
 	_ = pause(s.ctx, 12*time.Second)

@@ -42,7 +42,13 @@ func newSentinel(m *machine) *sentinel {
 		p.kill("left over from an earlier sentinel")
 	}
 	m.w.lastID++
-	s := &sentinel{m: m, instance: fmt.Sprintf("%s.%d-%d", m.name, m.boots, m.w.lastID), deadlines: map[fsm.Epoch]lease.Stamp{}, renounced: map[fsm.Epoch]bool{}, events: make(chan struct{}, 1)}
+	s := &sentinel{
+		m:         m,
+		instance:  fmt.Sprintf("%s.%d-%d", m.name, m.boots, m.w.lastID),
+		deadlines: map[fsm.Epoch]lease.Stamp{},
+		renounced: map[fsm.Epoch]bool{},
+		events:    make(chan struct{}, 1),
+	}
 	if p := m.server.proc; p != nil && !p.byHand {
 		p.parent = s
 	}
@@ -68,7 +74,8 @@ func (s *sentinel) watch() {
 		s.m.w.mu.Lock()
 		stopped := s.frozen
 		wait := 100 * time.Millisecond
-		if p := s.m.server.proc; stopped == nil && !s.dead && !s.free && p != nil && !p.dead && p.parent == s && !p.epoch.IsZero() {
+		isFencing := stopped == nil && !s.dead && !s.free
+		if p := s.m.server.proc; isFencing && p != nil && !p.dead && p.parent == s && !p.epoch.IsZero() {
 			left := s.left(p.epoch)
 			switch {
 			case left <= 0 && overdue != p:
@@ -117,7 +124,7 @@ func (s *sentinel) end(p *proc, wait time.Duration) {
 // quit performs an immediate shutdown. It takes a moment, during which backends may keep running.
 func (p *proc) quit(why string) {
 	if p.w.chance(p.w.hangs) {
-		p.w.note("%s: does not end when told to: %s", p.m.name, why)
+		p.w.note("%s: PostgreSQL ignored SIGQUIT: %s", p.m.name, why)
 		return
 	}
 	if pause(p.ctx, p.w.draw(5*time.Millisecond, 300*time.Millisecond)) != nil {
@@ -224,7 +231,7 @@ func (c port) Start(ctx context.Context) error {
 	return c.call(ctx, func(s *sentinel) error {
 		switch {
 		case c.m.server.proc != nil:
-			return errors.New("PostgreSQL runs already")
+			return errors.New("PostgreSQL is already running")
 		case c.m.server.dir == nil || c.m.server.unfinished != "":
 			return errors.New("no data directory that may be started")
 		}
@@ -242,7 +249,7 @@ func (c port) Stop(ctx context.Context, immediate bool) error {
 			return nil
 		}
 		if immediate && !p.dead {
-			c.m.w.background.Go(func() { p.quit("stopped at once") })
+			c.m.w.background.Go(func() { p.quit("immediate shutdown") })
 		} else {
 			p.halt()
 		}
@@ -265,13 +272,13 @@ func (c port) Promote(ctx context.Context, e fsm.Epoch) error {
 		p := c.m.server.proc
 		switch {
 		case p == nil || p.dead || p.parent != s || !p.ready:
-			return errors.New("PostgreSQL does not run")
+			return errors.New("PostgreSQL is not running")
 		case p.epoch == e:
 			return nil
 		case !p.epoch.IsZero():
-			return errors.New("it is primary under another epoch")
+			return errors.New("the server is primary under another epoch")
 		case s.renounced[e]:
-			return fmt.Errorf("%w: epoch %s is renounced", agent.ErrEpochRefused, e)
+			return fmt.Errorf("%w: epoch %s was refused earlier", agent.ErrEpochRefused, e)
 		case c.m.w.rng.Float64() < c.m.w.unfit:
 			c.m.w.noteLocked("%s: refuses to promote under epoch %s", c.m.name, e)
 			return agent.ErrIneligible
@@ -393,7 +400,7 @@ func (c port) KillAndReplace(ctx context.Context) error {
 		}
 	}
 	c.m.sentinel = newSentinel(c.m)
-	c.m.w.noteLocked("%s: another sentinel, %s", c.m.name, c.m.sentinel.instance)
+	c.m.w.noteLocked("%s: started new sentinel %s", c.m.name, c.m.sentinel.instance)
 	return nil
 }
 

@@ -78,7 +78,7 @@ type proc struct {
 
 var (
 	errGone    = errors.New("the server is gone")
-	errPrimary = errors.New("it is not a standby")
+	errPrimary = errors.New("the server is not a standby")
 )
 
 // start starts the server, always in recovery. The mutex is held.
@@ -86,7 +86,8 @@ func (s *server) start(parent *sentinel) *proc {
 	ctx, cancel := context.WithCancel(s.w.ctx)
 	s.w.lastID++
 	p := &proc{
-		w: s.w, m: s.m, s: s, ctx: ctx, cancel: cancel, cond: sync.NewCond(&s.w.mu), parent: parent, pid: int(s.w.lastID), gone: make(chan struct{}),
+		w: s.w, m: s.m, s: s, ctx: ctx, cancel: cancel, cond: sync.NewCond(&s.w.mu), parent: parent,
+		pid: int(s.w.lastID), gone: make(chan struct{}),
 		conf: s.conf, defined: named(s.conf), senders: map[*sender]bool{}, visible: map[uint64]bool{},
 		replayed: max(s.dir.ended, s.w.rng.IntN(len(s.dir.wal)+1)), // A clean shutdown leaves nothing to replay.
 	}
@@ -107,13 +108,13 @@ func (p *proc) kill(why string) {
 		return
 	}
 	p.dead, p.why = true, why
-	p.w.noteLocked("%s: PostgreSQL ends: %s", p.m.name, why)
+	p.w.noteLocked("%s: PostgreSQL stopped: %s", p.m.name, why)
 	p.cancel()
 	p.w.net.Kill(p.m.pgHost)
 	p.w.judgeWriters(p.m)
 	p.cond.Broadcast()
 	if p.asleep && p.m.hung != nil {
-		p.w.noteLocked("%s: processes are left, which wait for the disk", p.m.name)
+		p.w.noteLocked("%s: processes remain blocked on the disk", p.m.name)
 		nudge(p.parent.events)
 		return
 	}
@@ -351,7 +352,8 @@ func (p *proc) look(res *result) {
 		}
 	}
 	if have != len(g.acked) && !p.w.liars && !p.w.early && !g.lossy {
-		p.w.violate("group %d: a reader on %s (epoch %s) sees %d of %d acknowledged values", p.m.group, p.m.name, p.epoch, have, len(g.acked))
+		p.w.violate("group %d: a reader on %s (epoch %s) sees %d of %d acknowledged values",
+			p.m.group, p.m.name, p.epoch, have, len(g.acked))
 	}
 }
 
@@ -390,7 +392,8 @@ func (p *proc) promote(e fsm.Epoch) {
 		err := pause(p.ctx, wait)
 		p.w.mu.Lock()
 		d := p.s.dir
-		if err != nil || p.query(p.ctx, func() bool { return p.replayed == len(d.wal) }) != nil || p.flushed(p.ctx) != nil || p.stopping {
+		isReplayed := func() bool { return p.replayed == len(d.wal) }
+		if err != nil || p.query(p.ctx, isReplayed) != nil || p.flushed(p.ctx) != nil || p.stopping {
 			return
 		}
 		if r := p.receiver; r != nil {

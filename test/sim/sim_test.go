@@ -123,7 +123,7 @@ func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string
 	if why := w.converge(len(groups), 60*time.Second); why != "" {
 		return "bootstrap: " + why
 	}
-	w.note("formed")
+	w.note("cluster created")
 	clients := w.startClients(ctx, len(groups))
 	for round := range 2 {
 		n := &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}}
@@ -132,7 +132,7 @@ func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string
 			return why
 		}
 		if why := w.converge(len(groups), 120*time.Second); why != "" {
-			return fmt.Sprintf("round %d: does not converge: %s", round, why)
+			return fmt.Sprintf("round %d: the cluster did not converge: %s", round, why)
 		}
 		if why := w.writable(clients); why != "" {
 			return why
@@ -146,7 +146,7 @@ func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string
 				w.judgeHistory(p, "at the end", everyEpoch)
 			}
 		}
-		w.noteLocked("group %d: %d acknowledged, opened %d times", m0(g), len(g.acked), g.opened)
+		w.noteLocked("group %d: %d acknowledged, opened %d times", int(g.id), len(g.acked), g.opened)
 	}
 	return w.broken
 }
@@ -176,7 +176,8 @@ func (w *World) form(ctx context.Context, groups []int) error {
 	}
 	first := machines[0]
 	err := first.startAgent(&fsm.Bootstrap{
-		ClusterID: clusterID, Incarnation: 1, Settings: settings, Node: first.node(), Token: &fsm.Token{ID: "t", Uses: len(machines) + 2},
+		ClusterID: clusterID, Incarnation: 1, Settings: settings, Node: first.node(),
+		Token: &fsm.Token{ID: "t", Uses: len(machines) + 2},
 	})
 	if err != nil {
 		return err
@@ -243,19 +244,19 @@ func (w *World) unwell(groups int) string {
 			return fmt.Sprintf("group %d is not open: %+v", g, st.Lease)
 		}
 		if st.Op != nil || st.Scheduled != nil {
-			return fmt.Sprintf("group %d has planned work left: %+v %+v", g, st.Op, st.Scheduled)
+			return fmt.Sprintf("group %d has an unfinished operation: %+v %+v", g, st.Op, st.Scheduled)
 		}
 		for _, m := range w.machines {
 			p := m.server.proc
 			switch {
 			case m.group != id:
 			case p == nil:
-				return m.name + " does not run"
+				return m.name + " is not running"
 			case m.id == st.Lease.Holder && (!p.primary || p.conf.Phase != decide.Open):
-				return m.name + " is the holder, but not open"
+				return m.name + " holds the lease but is not open"
 			case m.id == st.Lease.Holder:
 			case p.receiver == nil || !p.receiver.streaming:
-				return m.name + " does not stream"
+				return m.name + " is not streaming"
 			case w.excludedByZone(m, st):
 				if st.Sync.Target().Has(m.id) {
 					return m.name + " is synchronous in the primary's zone"
@@ -280,7 +281,7 @@ func (w *World) writable(clients []*client) string {
 			return ""
 		}
 	}
-	return "no write is acknowledged after the faults"
+	return "no write was acknowledged after the faults"
 }
 
 // stop terminates all goroutines of the simulation.

@@ -23,7 +23,7 @@ func (p *proc) halt() {
 		return
 	}
 	p.stopping = true
-	p.w.noteLocked("%s: fast stop begins", p.m.name)
+	p.w.noteLocked("%s: fast shutdown started", p.m.name)
 	p.endSessions()
 	if r := p.receiver; r != nil && !p.primary {
 		r.cancel()
@@ -54,7 +54,7 @@ func (s *sentinel) insist(p *proc) {
 		}
 	}
 	if !s.dead {
-		p.kill("killed, as it did not stop")
+		p.kill("killed after the shutdown timed out")
 	}
 }
 
@@ -90,7 +90,7 @@ func (p *proc) shutdown() {
 		return len(p.senders) == 0
 	}
 	if p.await(p.ctx, gone) == nil {
-		p.kill("stopped in good order")
+		p.kill("clean shutdown")
 	}
 }
 

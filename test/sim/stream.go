@@ -84,9 +84,15 @@ func (p *proc) walsender(c net.Conn, h hello) {
 			_ = c.Close()
 			return
 		}
-		b := batch{recs: slices.Clone(p.s.dir.wal[min(sent, len(p.s.dir.wal)):]), from: sent, history: append(slices.Clone(p.s.dir.history), fork{p.s.dir.tl, 0}), epoch: p.epoch}
+		b := batch{
+			recs:    slices.Clone(p.s.dir.wal[min(sent, len(p.s.dir.wal)):]),
+			from:    sent,
+			history: append(slices.Clone(p.s.dir.history), fork{p.s.dir.tl, 0}),
+			epoch:   p.epoch,
+		}
 		if relayed && len(b.recs) > 0 && h.epoch.Less(p.conf.Epoch) && ctx.Err() == nil {
-			p.w.violate("group %d: %s, in epoch %s, relays WAL to a standby of epoch %s", p.m.group, p.m.name, p.conf.Epoch, h.epoch)
+			p.w.violate("group %d: %s, in epoch %s, relays WAL to a standby of epoch %s",
+				p.m.group, p.m.name, p.conf.Epoch, h.epoch)
 		}
 		if sent > 0 {
 			b.prev = p.s.dir.wal[sent-1].id
@@ -197,7 +203,7 @@ func (p *proc) fork(conf decide.Conf) {
 		p.w.mu.Lock()
 		defer p.w.mu.Unlock()
 		if why != p.m.lastReceiver {
-			p.w.noteLocked("%s: walreceiver of epoch %s from %s ends: %s", p.m.name, conf.Epoch, conf.Upstream, why)
+			p.w.noteLocked("%s: walreceiver of epoch %s from %s exited: %s", p.m.name, conf.Epoch, conf.Upstream, why)
 		}
 		p.m.lastReceiver = why
 		if p.receiver == r {
@@ -236,17 +242,17 @@ func (p *proc) follow(ctx context.Context, r *receiver) string {
 	if p.w.send(c, h) != nil {
 		return "connection lost"
 	}
-	heard := time.Now()
+	lastMessage := time.Now()
 	for {
 		v, err := p.w.receive(c, statusEvery)
 		switch {
 		case ctx.Err() != nil:
 			return "terminated"
-		case errors.Is(err, os.ErrDeadlineExceeded) && time.Since(heard) < receiverTimeout:
+		case errors.Is(err, os.ErrDeadlineExceeded) && time.Since(lastMessage) < receiverTimeout:
 		case err != nil:
 			return "connection lost"
 		default:
-			heard = time.Now()
+			lastMessage = time.Now()
 			b, ok := v.(batch)
 			if !ok {
 				return v.(refusal).why
@@ -288,7 +294,8 @@ func (p *proc) flush(ctx context.Context, r *receiver, b batch) error {
 		if r.conf.Epoch.Less(b.epoch) {
 			return errGone
 		}
-		p.w.violate("group %d: %s streams from %s, whose history is another one (timeline %d, %d records)", p.m.group, p.m.name, r.conf.Upstream, d.tl, len(d.wal))
+		p.w.violate("group %d: %s streams from %s, which has a different history (timeline %d, %d records)",
+			p.m.group, p.m.name, r.conf.Upstream, d.tl, len(d.wal))
 		return errGone
 	}
 	err := p.write(p.ctx, func() {

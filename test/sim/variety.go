@@ -55,9 +55,11 @@ func (w *World) tag(group fsm.GroupID) fsm.Tags {
 		return t
 	}
 	t.SyncPriority = w.rng.IntN(3)
-	others := slices.ContainsFunc(w.machines, func(m *machine) bool { return m.group == group && (m.tags.NoSync || m.tags.NoFailover) })
+	hasRestrictedMember := slices.ContainsFunc(w.machines, func(m *machine) bool {
+		return m.group == group && (m.tags.NoSync || m.tags.NoFailover)
+	})
 	switch dice := w.rng.IntN(16); {
-	case others:
+	case hasRestrictedMember:
 	case dice == 0:
 		t.NoFailover = true
 	case dice == 1:
@@ -89,12 +91,13 @@ func (w *World) set(ctx context.Context, via *machine, c fsm.GroupSet) error {
 func (w *World) tune(ctx context.Context, via *machine, id fsm.GroupID) error {
 	p := via.agent
 	if p == nil {
-		return fmt.Errorf("tune group %d: %s has no agent", id, via.name)
+		return fmt.Errorf("change the parameters of group %d: %s has no agent", id, via.name)
 	}
 	sctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	base := p.node.State().Cluster.Parameters.Revision
-	_, err := control{p}.Submit(sctx, fsm.ParametersPut{Scope: fsm.GroupScope(id), Base: base, Parameters: fsm.Parameters{Values: map[string]string{"sim.revision": fmt.Sprint(base)}}})
+	parameters := fsm.Parameters{Values: map[string]string{"sim.revision": fmt.Sprint(base)}}
+	_, err := control{p}.Submit(sctx, fsm.ParametersPut{Scope: fsm.GroupScope(id), Base: base, Parameters: parameters})
 	return err
 }
 
@@ -106,7 +109,7 @@ func (n *nemesis) resettle(id fsm.GroupID) {
 	via := n.any()
 	n.pending.Go(func() {
 		if err := errors.Join(n.w.set(n.ctx, via, c), n.w.tune(n.ctx, via, id)); err != nil {
-			n.w.note("not set: %v", err)
+			n.w.note("could not change the settings: %v", err)
 		}
 	})
 }
@@ -116,7 +119,7 @@ func (w *World) lossy(s *fsm.State) {
 	for id, g := range s.Groups {
 		if t := w.group(id); g.Mode == fsm.Off && !t.lossy {
 			t.lossy = true
-			w.noteLocked("group %d may lose what it acknowledged from now on", id)
+			w.noteLocked("group %d is asynchronous and may lose acknowledged writes", id)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func (s *scene) wayOut() string {
 	before, asked, reason := s.acked(), "", ""
 	for end := time.Now().Add(long - 30*time.Second); time.Now().Before(end) && pause(s.ctx, time.Second) == nil; {
 		if g := w.newest(); g.IsOpen() && s.acked() > before+5 {
-			w.note("it goes on, asked for: %q", asked)
+			w.note("writes resumed, command used: %q", asked)
 			return ""
 		}
 		reason = s.reason()
@@ -69,7 +69,7 @@ func (s *scene) wayOut() string {
 			before = s.acked()
 		}
 	}
-	return fmt.Sprintf("no primary, asked for: %q: %s", asked, reason)
+	return fmt.Sprintf("the group has no primary, command used: %q, reason: %s", asked, reason)
 }
 
 // leaderReason returns the reason for the leader's latest decision about group 0, or "" if there is no leader.
@@ -89,7 +89,7 @@ func (s *scene) follow(name string, trust bool) string {
 	w.mu.Unlock()
 	ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
 	defer cancel()
-	op := fsm.Operation{ID: "way out", Kind: fsm.Failover, To: w.machines[i].id, Trust: trust, AcceptLoss: !trust, By: fsm.UserAuthor("ann")}
+	op := fsm.Operation{ID: "suggested failover", Kind: fsm.Failover, To: w.machines[i].id, Trust: trust, AcceptLoss: !trust, By: fsm.UserAuthor("ann")}
 	res, err := control{w.leader().agent}.Submit(ctx, fsm.OperationPut{Group: 0, Operation: op})
 	if err != nil || !res.OK {
 		return fmt.Sprintf("refused: %s %v", res.Reason, err)

@@ -216,7 +216,7 @@ func (w *World) judgeWriters(m *machine) {
 
 // checkHistory checks that a server has every value that was acknowledged or read in the selected epochs. The mutex is
 // held.
-func (w *World) judgeHistory(p *proc, when string, asked func(fsm.Epoch) bool) {
+func (w *World) judgeHistory(p *proc, when string, includes func(fsm.Epoch) bool) {
 	g := w.group(p.m.group)
 	if g.lossy {
 		return
@@ -226,14 +226,16 @@ func (w *World) judgeHistory(p *proc, when string, asked func(fsm.Epoch) bool) {
 		have[r.value] = true
 	}
 	for v, at := range g.acked {
-		if !have[v] && asked(at.epoch) {
-			w.violate("group %d, %s: %s, epoch %s, does not have %d, which was acknowledged by %s in epoch %s", m0(g), when, p.m.name, p.epoch, v, at.node, at.epoch)
+		if !have[v] && includes(at.epoch) {
+			w.violate("group %d, %s: %s, epoch %s, does not have %d, which was acknowledged by %s in epoch %s",
+				int(g.id), when, p.m.name, p.epoch, v, at.node, at.epoch)
 			return
 		}
 	}
 	for v, at := range g.seen {
-		if !have[v] && asked(at.epoch) {
-			w.violate("group %d, %s: %s, epoch %s, does not have %d, which a reader saw on %s in epoch %s", m0(g), when, p.m.name, p.epoch, v, at.node, at.epoch)
+		if !have[v] && includes(at.epoch) {
+			w.violate("group %d, %s: %s, epoch %s, does not have %d, which a reader saw on %s in epoch %s",
+				int(g.id), when, p.m.name, p.epoch, v, at.node, at.epoch)
 			return
 		}
 	}
@@ -243,12 +245,10 @@ func (w *World) judgeHistory(p *proc, when string, asked func(fsm.Epoch) bool) {
 // clocks, the primary of an older epoch may still open after its successor was elected. It serves stale reads and its
 // writes are never acknowledged, so it need not have the values of later epochs.
 func (w *World) judgeOpening(p *proc) {
-	w.judgeHistory(p, "as it opens", func(e fsm.Epoch) bool { return !w.early && !w.liars || !p.epoch.Less(e) })
+	w.judgeHistory(p, "on opening", func(e fsm.Epoch) bool { return !w.early && !w.liars || !p.epoch.Less(e) })
 }
 
 func everyEpoch(fsm.Epoch) bool { return true }
-
-func m0(g *groupTruth) int { return int(g.id) }
 
 // latestState returns the newest cluster state that any running node has.
 func (w *World) known() *fsm.State {
