@@ -29,8 +29,8 @@ const module = "matriarch/"
 var finalActions = []string{"pass", "fail", "skip"}
 
 type situation struct {
-	id, what string
-	tests    []string
+	id, description string
+	tests           []string
 }
 
 func main() {
@@ -41,13 +41,13 @@ func main() {
 	switch {
 	case err != nil:
 	case *tests:
-		fmt.Fprintf(os.Stdout, "^(%s)$\n", strings.Join(names(cases, topLevelTest), "|"))
+		fmt.Fprintf(os.Stdout, "^(%s)$\n", strings.Join(uniqueNames(cases, topLevelTest), "|"))
 		return
 	case *packages:
-		fmt.Fprintln(os.Stdout, strings.Join(names(cases, packagePath), " "))
+		fmt.Fprintln(os.Stdout, strings.Join(uniqueNames(cases, packagePath), " "))
 		return
 	default:
-		err = judge(cases, flag.Args())
+		err = report(cases, flag.Args())
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "field:", err)
@@ -83,7 +83,7 @@ func packagePath(test string) string {
 	return "./" + pkg
 }
 
-func names(cases []situation, of func(test string) string) (out []string) {
+func uniqueNames(cases []situation, of func(test string) string) (out []string) {
 	for _, c := range cases {
 		for _, t := range c.tests {
 			out = append(out, of(t))
@@ -95,10 +95,10 @@ func names(cases []situation, of func(test string) string) (out []string) {
 
 // report prints the result of each case, from files with the output of `go test -json`. It returns an error unless all
 // cases passed.
-func judge(cases []situation, files []string) error {
+func report(cases []situation, files []string) error {
 	results := map[string]string{}
 	for _, file := range files {
-		if err := read(file, results); err != nil {
+		if err := readResults(file, results); err != nil {
 			return err
 		}
 	}
@@ -118,7 +118,7 @@ func judge(cases []situation, files []string) error {
 		case result != "pass":
 			bad++
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\n", c.id, c.what, result)
+		fmt.Fprintf(w, "%s\t%s\t%s\n", c.id, c.description, result)
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -130,7 +130,7 @@ func judge(cases []situation, files []string) error {
 	return nil
 }
 
-func read(file string, results map[string]string) error {
+func readResults(file string, results map[string]string) error {
 	f, err := os.Open(file)
 	if err != nil {
 		return err

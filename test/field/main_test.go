@@ -9,7 +9,7 @@ import (
 
 // TestCasesNameExistingTests checks that every test and subtest in cases.tsv exists, so that a rename cannot leave a
 // case uncovered.
-func TestCasesNameTests(t *testing.T) {
+func TestCasesNameExistingTests(t *testing.T) {
 	cases, err := parse(table)
 	if err != nil {
 		t.Fatal(err)
@@ -38,7 +38,7 @@ func TestCasesNameTests(t *testing.T) {
 	}
 }
 
-func TestJudge(t *testing.T) {
+func TestReport(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "results")
 	lines := `{"Action":"pass","Package":"matriarch/a","Test":"TestOne"}` + "\nnot JSON\n" +
 		`{"Action":"fail","Package":"matriarch/a","Test":"TestTwo"}` + "\n"
@@ -48,7 +48,7 @@ func TestJudge(t *testing.T) {
 	wantPass := map[string]bool{"a/TestOne": true, "a/TestOne a/TestTwo": false, "a/TestOne b/TestNever": false}
 	for tests, want := range wantPass {
 		cases := []situation{{"X1", "an example", strings.Fields(tests)}}
-		if err := judge(cases, []string{file}); (err == nil) != want {
+		if err := report(cases, []string{file}); (err == nil) != want {
 			t.Errorf("%s: got error %v, want success: %t", tests, err, want)
 		}
 	}

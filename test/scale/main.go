@@ -20,26 +20,26 @@ import (
 const (
 	clusterID = "0c0c0c0c-0000-4000-8000-00000000005c"
 	voters    = 5  // nodes 1 to 5, each alone in its group
-	rack      = 50 // the number of primaries that fail simultaneously
+	rackSize  = 50 // the number of primaries that fail simultaneously
 )
 
 // results holds the measurements for one cluster size.
-type figures struct {
-	Nodes      int     `json:"nodes"`
-	Groups     int     `json:"groups"`
-	CPU        float64 `json:"leader_cpu_ms_per_s"`
-	Memory     float64 `json:"leader_memory_mb"`
-	Bytes      float64 `json:"leader_kb_per_s"`
-	TickMedian float64 `json:"tick_median_ms"`
-	TickP99    float64 `json:"tick_p99_ms"`
-	Node       float64 `json:"node_cpu_ms_per_s"` // the average of the non-voters that are measured
-	One        float64 `json:"grant_after_one_ms"`
-	Many       spread  `json:"grant_after_many_ms"`
-	Renewed    spread  `json:"renewed_after_leader_ms"`
-	Load       string  `json:"load"`
+type results struct {
+	Nodes      int       `json:"nodes"`
+	Groups     int       `json:"groups"`
+	CPU        float64   `json:"leader_cpu_ms_per_s"`
+	Memory     float64   `json:"leader_memory_mb"`
+	Bytes      float64   `json:"leader_kb_per_s"`
+	TickMedian float64   `json:"tick_median_ms"`
+	TickP99    float64   `json:"tick_p99_ms"`
+	Node       float64   `json:"node_cpu_ms_per_s"` // the average of the non-voters that are measured
+	One        float64   `json:"grant_after_one_ms"`
+	Many       latencies `json:"grant_after_many_ms"`
+	Renewed    latencies `json:"renewed_after_leader_ms"`
+	Load       string    `json:"load"`
 }
 
-type spread struct {
+type latencies struct {
 	Lost   int     `json:"lost"`
 	Median float64 `json:"median"`
 	Max    float64 `json:"max"`
@@ -62,7 +62,7 @@ func run() error {
 	if *child != "" {
 		return serve(*child)
 	}
-	var all []figures
+	var all []results
 	for s := range strings.SplitSeq(*sizes, ",") {
 		n, err := strconv.Atoi(strings.TrimSpace(s))
 		if err != nil || n < 2*voters {
@@ -73,7 +73,7 @@ func run() error {
 			return fmt.Errorf("%d nodes: %w", n, err)
 		}
 		all = append(all, f)
-		show(os.Stdout, all)
+		printResults(os.Stdout, all)
 	}
 	if err := os.MkdirAll(*out, 0o755); err != nil {
 		return err
@@ -85,7 +85,7 @@ func run() error {
 	return os.WriteFile(filepath.Join(*out, "results.json"), append(b, '\n'), 0o644)
 }
 
-func show(w *os.File, all []figures) {
+func printResults(w *os.File, all []results) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "nodes\tgroups\tleader: CPU\tmemory\ttraffic\ttick median\tp99\tother node: CPU\t"+
 		"grant after one failure\tafter many: median\tlongest\t"+
@@ -101,7 +101,7 @@ func show(w *os.File, all []figures) {
 
 // measure creates a cluster of n nodes and measures it while idle, after the failure of one primary, after the failure
 // of a rack, and after the failure of the Raft leader.
-func measure(n int, window time.Duration, profile string) (f figures, err error) {
+func measure(n int, window time.Duration, profile string) (f results, err error) {
 	dir, err := os.MkdirTemp("", "matriarch-scale-")
 	if err != nil {
 		return f, err
@@ -121,44 +121,44 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 		return f, err
 	}
 	p := plan{Nodes: n, Dir: dir, Memory: memory, Cert: ca.CertPEM(), Key: key, Profile: profile}
-	f = figures{Nodes: n, Groups: p.groups()}
-	leader, err := begin(p, 0, 1)
+	f = results{Nodes: n, Groups: p.groups()}
+	leader, err := startProcess(p, 0, 1)
 	if err != nil {
 		return f, err
 	}
-	defer leader.end()
-	if err := leader.ask("join", nil, nil); err != nil {
+	defer leader.kill()
+	if err := leader.call("join", nil, nil); err != nil {
 		return f, err
 	}
-	otherVoters, err := begin(p, 1, voters)
+	otherVoters, err := startProcess(p, 1, voters)
 	if err != nil {
 		return f, err
 	}
-	defer otherVoters.end()
-	nonVoters, err := begin(p, voters, lender)
+	defer otherVoters.kill()
+	nonVoters, err := startProcess(p, voters, lender)
 	if err != nil {
 		return f, err
 	}
-	defer nonVoters.end()
-	rest, err := begin(p, lender, n)
+	defer nonVoters.kill()
+	rest, err := startProcess(p, lender, n)
 	if err != nil {
 		return f, err
 	}
-	defer rest.end()
+	defer rest.kill()
 	if err := warmUp(leader, rest, n); err != nil {
 		return f, err
 	}
 
 	var at, others usage
-	err = errors.Join(nonVoters.ask("begin", nil, nil), rest.ask("begin", nil, nil), leader.ask("begin", nil, nil))
+	err = errors.Join(nonVoters.call("begin", nil, nil), rest.call("begin", nil, nil), leader.call("begin", nil, nil))
 	if err != nil {
 		return f, err
 	}
 	<-time.After(window)
 	err = errors.Join(
-		leader.ask("usage", nil, &at),
-		nonVoters.ask("usage", nil, &others),
-		rest.ask("usage", nil, nil),
+		leader.call("usage", nil, &at),
+		nonVoters.call("usage", nil, &others),
+		rest.call("usage", nil, nil),
 	)
 	if err != nil {
 		return f, err
@@ -168,56 +168,56 @@ func measure(n int, window time.Duration, profile string) (f figures, err error)
 	if b, err := os.ReadFile("/proc/loadavg"); err == nil {
 		f.Load, _, _ = strings.Cut(string(b), " ")
 	}
-	one, err := lose(leader, rest, 1)
+	one, err := failPrimaries(leader, rest, 1)
 	if err != nil {
 		return f, err
 	}
 	f.One = one.Median
-	if f.Many, err = lose(leader, rest, rack); err != nil {
+	if f.Many, err = failPrimaries(leader, rest, rackSize); err != nil {
 		return f, err
 	}
-	if err := errors.Join(leader.ask("open", nil, nil), rest.ask("collect", nil, nil)); err != nil {
+	if err := errors.Join(leader.call("open", nil, nil), rest.call("collect", nil, nil)); err != nil {
 		return f, err
 	}
-	leader.end()
-	err = rest.ask("renewed", nil, &f.Renewed)
+	leader.kill()
+	err = rest.call("renewed", nil, &f.Renewed)
 	return f, err
 }
 
 // warmUp returns when all groups are open and every node runs on its own Raft peer.
 func warmUp(leader, rest *process, n int) error {
-	if err := leader.ask("settled", nil, nil); err != nil {
+	if err := leader.call("settled", nil, nil); err != nil {
 		return err
 	}
-	for from := lender + 1; from < n; from += wave {
+	for from := lender + 1; from < n; from += snapshotBatch {
 		fmt.Fprintf(os.Stderr, "%d of %d nodes are ready\r", from, n)
-		if err := errors.Join(leader.ask("release", from, nil), rest.ask("use-own-peers", from, nil)); err != nil {
+		if err := errors.Join(leader.call("release", from, nil), rest.call("use-own-peers", from, nil)); err != nil {
 			return err
 		}
 	}
 	fmt.Fprintln(os.Stderr)
-	return leader.ask("settled", nil, nil)
+	return leader.call("settled", nil, nil)
 }
 
 // failPrimaries powers off up to most primaries simultaneously, and measures the time until each group has granted a
 // new lease.
-func lose(leader, rest *process, most int) (spread, error) {
-	var held []holding
-	if err := errors.Join(rest.ask("collect", nil, nil), leader.ask("holders", nil, &held)); err != nil {
-		return spread{}, err
+func failPrimaries(leader, rest *process, most int) (latencies, error) {
+	var held []heldLease
+	if err := errors.Join(rest.call("collect", nil, nil), leader.call("holders", nil, &held)); err != nil {
+		return latencies{}, err
 	}
 	held = held[:min(most, len(held))]
 	var at time.Time
-	if err := rest.ask("kill", held, &at); err != nil {
-		return spread{}, err
+	if err := rest.call("kill", held, &at); err != nil {
+		return latencies{}, err
 	}
 	var again []time.Time
-	if err := leader.ask("granted", held, &again); err != nil {
-		return spread{}, err
+	if err := leader.call("granted", held, &again); err != nil {
+		return latencies{}, err
 	}
 	slices.SortFunc(again, time.Time.Compare)
 	ms := func(t time.Time) float64 { return float64(t.Sub(at)) / float64(time.Millisecond) }
-	return spread{Lost: len(held), Median: ms(again[len(again)/2]), Max: ms(again[len(again)-1])}, nil
+	return latencies{Lost: len(held), Median: ms(again[len(again)/2]), Max: ms(again[len(again)-1])}, nil
 }
 
 // plan describes the cluster to every child process.

@@ -27,17 +27,17 @@ import (
 
 // node is one node: its Raft peer, its agent and its leader component.
 type node struct {
-	h         *host
-	id        fsm.NodeID
-	server    *server
-	consensus *consensus.Node
-	agent     *agent.Agent
-	duties    *leader.Leader
-	client    *transport.Client
-	wire      *wire
-	stop      context.CancelFunc
-	borrows   atomic.Bool  // see warmup.go
-	renewal   atomic.Int64 // when the last successful keepalive was sent, in nanoseconds since startTime
+	h           *host
+	id          fsm.NodeID
+	server      *server
+	consensus   *consensus.Node
+	agent       *agent.Agent
+	leader      *leader.Leader
+	client      *transport.Client
+	network     *meteredNetwork
+	stop        context.CancelFunc
+	borrowsPeer atomic.Bool  // see warmup.go
+	renewal     atomic.Int64 // when the last successful keepalive was sent, in nanoseconds since startTime
 }
 
 func nodeID(i int) fsm.NodeID { return fsm.NodeID(fmt.Sprintf("00000000-0000-4000-8000-%012d", i+1)) }
@@ -78,7 +78,7 @@ func (h *host) start() error {
 		if h.first == nil {
 			h.first = n
 		}
-		if err := h.keepUp(i); err != nil {
+		if err := h.throttleStart(i); err != nil {
 			return err
 		}
 	}
@@ -103,22 +103,22 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		h.worlds[m.Group] = &world{servers: map[fsm.NodeID]*server{}}
 	}
 	n := &node{
-		h:      h,
-		id:     m.ID,
-		server: h.worlds[m.Group].add(m.ID),
-		wire:   &wire{bytes: &h.bytes, open: map[net.Conn]bool{}},
+		h:       h,
+		id:      m.ID,
+		server:  h.worlds[m.Group].add(m.ID),
+		network: &meteredNetwork{bytes: &h.bytes, open: map[net.Conn]bool{}},
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
-	mux, err := transport.Listen(n.wire, m.Peer, transport.ServerConfig{
+	mux, err := transport.Listen(n.network, m.Peer, transport.ServerConfig{
 		Identity: identity, ClusterSize: func() int { return h.Nodes }, // All nodes dial from one address.
 	})
 	if err != nil {
 		return nil, err
 	}
-	dialer := &transport.Dialer{Network: n.wire, Identity: identity}
+	dialer := &transport.Dialer{Network: n.network, Identity: identity}
 	rpc := transport.NewRPCServer(nil)
 	n.client = transport.NewClient(dialer)
-	n.duties = leader.New(leader.Config{Recruiter: recruiter{n}, Log: log})
+	n.leader = leader.New(leader.Config{Recruiter: recruiter{n}, Log: log})
 	dir := h.Dir
 	if i >= voters {
 		dir = h.Memory
@@ -126,20 +126,20 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	c := consensus.Config{
 		ID: m.ID, Name: m.Name, Advertise: m.Peer, Dir: filepath.Join(dir, m.Name),
 		Seeds: map[fsm.NodeID]string{}, Mux: mux, Dialer: dialer, RPC: rpc, Client: n.client,
-		Clock: clock, Log: log, OnChange: n.changed,
-		Lead: func(ctx context.Context, l consensus.Leadership) { n.duties.Run(ctx, leadership{l}) },
+		Clock: clock, Log: log, OnChange: n.onStateChange,
+		Lead: func(ctx context.Context, l consensus.Leadership) { n.leader.Run(ctx, leadership{l}) },
 	}
 	for s := range h.Nodes {
 		c.Seeds[nodeID(s)] = address(s)
 	}
 	if i == 0 {
 		c.OnTick, c.Timing = h.tick, consensus.Timing{SnapshotEvery: time.Second, SnapshotThreshold: 256}
-		c.Dialer = &transport.Dialer{Network: gated{n.wire, h.gates}, Identity: identity}
+		c.Dialer = &transport.Dialer{Network: gatedNetwork{n.network, h.gates}, Identity: identity}
 	}
 	if i > lender {
 		// In a real cluster, each host would do this work on its own CPU.
-		c.Apply, c.Volatile, c.Timing.SnapshotEvery = h.shared.apply, true, time.Hour
-		n.borrows.Store(true)
+		c.Apply, c.Volatile, c.Timing.SnapshotEvery = h.cache.apply, true, time.Hour
+		n.borrowsPeer.Store(true)
 	}
 	if n.consensus, err = consensus.Open(c); err != nil {
 		return nil, errors.Join(err, mux.Close())
@@ -179,7 +179,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 
 // applyCache stores the newest results of fsm.Apply, which are the same on every node. The cost of fsm.Apply is
 // measured on nodes that do not use the cache.
-type shared struct {
+type applyCache struct {
 	known sync.Map // maps a Raft index to an applied; a thousand nodes would contend for a mutex
 }
 
@@ -188,7 +188,7 @@ type applied struct {
 	fsm.Result
 }
 
-func (s *shared) apply(prev *fsm.State, index uint64, data []byte) (*fsm.State, fsm.Result) {
+func (s *applyCache) apply(prev *fsm.State, index uint64, data []byte) (*fsm.State, fsm.Result) {
 	v, ok := s.known.Load(index)
 	if !ok {
 		next, res := fsm.Apply(prev, index, data)
@@ -200,27 +200,27 @@ func (s *shared) apply(prev *fsm.State, index uint64, data []byte) (*fsm.State, 
 }
 
 func clock() lease.Stamp {
-	t := time.Since(born)
+	t := time.Since(startTime)
 	return lease.Stamp{Raw: t, Boot: t}
 }
 
-var born = time.Now()
+var startTime = time.Now()
 
 // powerOff stops the node and its server, and cuts its connections.
-func (n *node) off() {
-	n.server.off()
-	n.wire.cut()
+func (n *node) powerOff() {
+	n.server.powerOff()
+	n.network.cut()
 	n.stop()
 }
 
 // onStateChange notifies the agent and the leader component. On the first node, it also records when leases are
 // granted.
-func (n *node) changed(prev, next *fsm.State) {
+func (n *node) onStateChange(prev, next *fsm.State) {
 	if n.agent != nil {
 		n.agent.StateChanged(prev, next)
 	}
 	if n.h.From < lender { // The remaining nodes never lead, and are not measured.
-		n.duties.StateChanged(prev, next)
+		n.leader.StateChanged(prev, next)
 	}
 	if n.id != nodeID(0) || !fsm.StateChanged(prev, next) {
 		return
@@ -241,28 +241,28 @@ func (h *host) tick(took time.Duration) {
 }
 
 // joinAll joins all nodes to the cluster.
-func (h *host) enrol() error {
+func (h *host) joinAll() error {
 	for i := 1; i < h.Nodes; i++ {
-		ctx, cancel := context.WithTimeout(h.ctx, patience)
+		ctx, cancel := context.WithTimeout(h.ctx, waitTimeout)
 		res, err := h.first.consensus.Submit(ctx, fsm.Join{Node: h.member(i), Token: "t"})
 		cancel()
 		if err != nil || !res.OK {
 			return fmt.Errorf("join node %d: %s %w", i+1, res.Reason, err)
 		}
 	}
-	return until("all nodes are in Raft", func() bool { return len(h.first.consensus.Status().Suffrage) == h.Nodes })
+	return waitUntil("all nodes are in Raft", func() bool { return len(h.first.consensus.Status().Suffrage) == h.Nodes })
 }
 
 // awaitAllGroups waits until ok is true for every group.
-func (h *host) allGroups(ok func(*fsm.State, fsm.GroupID) bool) error {
-	return until("all groups are open", func() bool {
+func (h *host) awaitAllGroups(ok func(*fsm.State, fsm.GroupID) bool) error {
+	return waitUntil("all groups are open", func() bool {
 		s := h.first.consensus.State()
 		return !slices.ContainsFunc(s.GroupIDs(), func(g fsm.GroupID) bool { return !ok(s, g) })
 	})
 }
 
 // isGroupReady reports whether a group has an open primary and, if it has two nodes, a synchronous standby.
-func whole(s *fsm.State, id fsm.GroupID) bool {
+func isGroupReady(s *fsm.State, id fsm.GroupID) bool {
 	g := s.Groups[id]
 	return g.IsOpen() && (len(s.Members(id)) == 1 || g.Sync.Target().K > 0 && !g.Sync.IsJoint())
 }
@@ -300,7 +300,7 @@ func (r recruiter) Probe(ctx context.Context, to, primary fsm.Node) (p decide.Pr
 }
 
 // meteredNetwork is a TCP network that counts bytes and can be cut.
-type wire struct {
+type meteredNetwork struct {
 	transport.TCP
 	dead  atomic.Bool
 	bytes *atomic.Int64
@@ -311,7 +311,7 @@ type wire struct {
 
 var errCut = errors.New("the host is off")
 
-func (w *wire) Dial(ctx context.Context, addr string) (net.Conn, error) {
+func (w *meteredNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if w.dead.Load() {
 		return nil, errCut
 	}
@@ -319,14 +319,14 @@ func (w *wire) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return w.count(c, err)
 }
 
-func (w *wire) Listen(addr string) (net.Listener, error) {
+func (w *meteredNetwork) Listen(addr string) (net.Listener, error) {
 	l, err := w.TCP.Listen(addr)
 	return listener{l, w}, err
 }
 
 type listener struct {
 	net.Listener
-	w *wire
+	w *meteredNetwork
 }
 
 func (l listener) Accept() (net.Conn, error) {
@@ -334,7 +334,7 @@ func (l listener) Accept() (net.Conn, error) {
 	return l.w.count(c, err)
 }
 
-func (w *wire) count(c net.Conn, err error) (net.Conn, error) {
+func (w *meteredNetwork) count(c net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -343,38 +343,38 @@ func (w *wire) count(c net.Conn, err error) (net.Conn, error) {
 	if w.dead.Load() {
 		return nil, errors.Join(errCut, c.Close())
 	}
-	x := &counted{c, w}
+	x := &meteredConn{c, w}
 	w.open[x] = true
 	return x, nil
 }
 
-func (w *wire) cut() {
+func (w *meteredNetwork) cut() {
 	w.dead.Store(true)
 	w.omu.Lock()
 	defer w.omu.Unlock()
 	for c := range w.open {
-		_ = c.(*counted).Conn.Close()
+		_ = c.(*meteredConn).Conn.Close()
 	}
 }
 
-type counted struct {
+type meteredConn struct {
 	net.Conn
-	w *wire
+	w *meteredNetwork
 }
 
-func (c *counted) Read(b []byte) (int, error) {
+func (c *meteredConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.w.bytes.Add(int64(n))
 	return n, err
 }
 
-func (c *counted) Write(b []byte) (int, error) {
+func (c *meteredConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	c.w.bytes.Add(int64(n))
 	return n, err
 }
 
-func (c *counted) Close() error {
+func (c *meteredConn) Close() error {
 	c.w.omu.Lock()
 	delete(c.w.open, c)
 	c.w.omu.Unlock()

@@ -31,7 +31,7 @@ type process struct {
 }
 
 // assignment is the first request to a child process. The child runs the nodes in the range [From, To).
-type order struct {
+type assignment struct {
 	plan
 	From, To int
 }
@@ -46,7 +46,7 @@ type answer struct {
 	Value json.RawMessage `json:",omitempty"`
 }
 
-func begin(p plan, from, to int) (*process, error) {
+func startProcess(p plan, from, to int) (*process, error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -66,15 +66,15 @@ func begin(p plan, from, to int) (*process, error) {
 	if err := c.cmd.Start(); err != nil {
 		return nil, err
 	}
-	return c, c.ask("start", order{p, from, to}, nil)
+	return c, c.call("start", assignment{p, from, to}, nil)
 }
 
-func (c *process) end() {
+func (c *process) kill() {
 	_ = c.cmd.Process.Kill()
 	_ = c.cmd.Wait()
 }
 
-func (c *process) ask(do string, arg, into any) error {
+func (c *process) call(do string, arg, into any) error {
 	a, err := json.Marshal(arg)
 	if err == nil {
 		err = json.NewEncoder(c.in).Encode(request{do, a})
@@ -100,20 +100,20 @@ func (c *process) ask(do string, arg, into any) error {
 
 // host runs the nodes of one process.
 type host struct {
-	order
+	assignment
 	ca     *pki.CA
 	ctx    context.Context //nolint:containedctx // of the process
 	worlds map[fsm.GroupID]*world
 	bytes  atomic.Int64
 	nodes  map[fsm.NodeID]*node
 	first  *node
-	shared shared
+	cache  applyCache
 	gates  map[string]chan struct{} // by address; see gated
 
 	mu     sync.Mutex
 	ticks  []time.Duration
 	grants map[fsm.GroupID]grant // the newest grant of each group, and when it was observed
-	since  mark
+	since  cpuSample
 }
 
 type grant struct {
@@ -121,7 +121,7 @@ type grant struct {
 	at    time.Time
 }
 
-type holding struct {
+type heldLease struct {
 	Group fsm.GroupID
 	Node  fsm.NodeID
 	Epoch fsm.Epoch
@@ -139,7 +139,7 @@ func serve(name string) error {
 		err := json.Unmarshal(in.Bytes(), &r)
 		var v any
 		if err == nil {
-			v, err = h.do(r)
+			v, err = h.handle(r)
 		}
 		var a answer
 		if err != nil {
@@ -154,39 +154,39 @@ func serve(name string) error {
 	return in.Err()
 }
 
-func (h *host) do(r request) (any, error) {
+func (h *host) handle(r request) (any, error) {
 	switch r.Do {
 	case "start":
-		if err := json.Unmarshal(r.Arg, &h.order); err != nil {
+		if err := json.Unmarshal(r.Arg, &h.assignment); err != nil {
 			return nil, err
 		}
 		return nil, h.start()
 	case "join":
-		return nil, h.enrol()
+		return nil, h.joinAll()
 	case "release", "use-own-peers":
 		var from int
 		if err := json.Unmarshal(r.Arg, &from); err != nil {
 			return nil, err
 		}
 		if r.Do == "use-own-peers" {
-			return nil, h.wean(from)
+			return nil, h.useOwnPeers(from)
 		}
 		h.release(from)
 		return nil, nil
 	case "settled":
-		return nil, h.allGroups(whole)
+		return nil, h.awaitAllGroups(isGroupReady)
 	case "collect": // Garbage collection of the shared heap stalls all nodes simultaneously, unlike on real hosts.
 		runtime.GC()
 		<-time.After(2 * time.Second) // Let keepalives return to their normal interval.
 		return nil, nil
 	case "open":
-		return nil, h.allGroups(func(s *fsm.State, g fsm.GroupID) bool { return s.Groups[g].IsOpen() })
+		return nil, h.awaitAllGroups(func(s *fsm.State, g fsm.GroupID) bool { return s.Groups[g].IsOpen() })
 	case "renewed":
-		return h.renewed(), nil
+		return h.measureRenewals(), nil
 	case "begin":
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.ticks, h.since = nil, now()
+		h.ticks, h.since = nil, sampleCPU()
 		h.bytes.Store(0)
 		if h.Profile != "" {
 			f, err := os.Create(filepath.Join(h.Profile, fmt.Sprintf("nodes-%d-%d.pprof", h.From+1, h.To)))
@@ -203,31 +203,31 @@ func (h *host) do(r request) (any, error) {
 	case "holders":
 		return h.holders(), nil
 	case "kill":
-		var which []holding
+		var which []heldLease
 		if err := json.Unmarshal(r.Arg, &which); err != nil {
 			return nil, err
 		}
 		return h.kill(which)
 	case "granted":
-		var which []holding
+		var which []heldLease
 		if err := json.Unmarshal(r.Arg, &which); err != nil {
 			return nil, err
 		}
-		return h.granted(which)
+		return h.awaitGrants(which)
 	}
 	return nil, errors.New("unknown request " + r.Do)
 }
 
 // cpuSample is the CPU time of this process at one instant.
-type mark struct {
+type cpuSample struct {
 	at  time.Time
 	cpu time.Duration
 }
 
-func now() mark {
+func sampleCPU() cpuSample {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
-	return mark{time.Now(), time.Duration(u.Utime.Nano() + u.Stime.Nano())}
+	return cpuSample{time.Now(), time.Duration(u.Utime.Nano() + u.Stime.Nano())}
 }
 
 // usage is the resource usage of a process since the measurement started.
@@ -241,7 +241,7 @@ type usage struct {
 func (h *host) usage() usage {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	t := now()
+	t := sampleCPU()
 	seconds := t.at.Sub(h.since.at).Seconds()
 	u := usage{
 		CPU: float64((t.cpu - h.since.cpu).Milliseconds()) / seconds, Bytes: float64(h.bytes.Load()) / 1000 / seconds,
@@ -258,33 +258,33 @@ func (h *host) usage() usage {
 }
 
 // holders lists the leases of the groups in the last process that can fail over.
-func (h *host) holders() (out []holding) {
+func (h *host) holders() (out []heldLease) {
 	s := h.first.consensus.State()
 	for _, id := range s.GroupIDs() {
 		if g := s.Groups[id]; g.IsOpen() && int(id) > h.group(lender) && g.Sync.Target().K > 0 {
-			out = append(out, holding{id, g.Lease.Holder, g.Epoch})
+			out = append(out, heldLease{id, g.Lease.Holder, g.Epoch})
 		}
 	}
 	return out
 }
 
-func (h *host) kill(which []holding) (time.Time, error) {
+func (h *host) kill(which []heldLease) (time.Time, error) {
 	at := time.Now()
 	for _, w := range which {
 		n := h.nodes[w.Node]
 		if n == nil {
 			return at, fmt.Errorf("node %s does not run in this process", w.Node)
 		}
-		n.off()
+		n.powerOff()
 	}
 	return at, nil
 }
 
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 // awaitGrants waits until each group has a newer lease, and returns the times of the grants.
-func (h *host) granted(which []holding) (out []time.Time, err error) {
-	deadline := time.Now().Add(patience)
+func (h *host) awaitGrants(which []heldLease) (out []time.Time, err error) {
+	deadline := time.Now().Add(waitTimeout)
 	for _, w := range which {
 		for {
 			h.mu.Lock()
@@ -292,11 +292,11 @@ func (h *host) granted(which []holding) (out []time.Time, err error) {
 			h.mu.Unlock()
 			if w.Epoch.Less(g.epoch) {
 				out = append(out, g.at)
-				h.explain(w.Group, deadline.Add(-patience), g.at)
+				h.explain(w.Group, deadline.Add(-waitTimeout), g.at)
 				break
 			}
 			if time.Now().After(deadline) {
-				return nil, fmt.Errorf("group %d has no new primary after %s", w.Group, patience)
+				return nil, fmt.Errorf("group %d has no new primary after %s", w.Group, waitTimeout)
 			}
 			<-time.After(time.Millisecond)
 		}
@@ -306,30 +306,30 @@ func (h *host) granted(which []holding) (out []time.Time, err error) {
 
 // measureRenewals measures how long the primaries of this process take to renew their leases, starting now. The
 // result's Lost counts the primaries that did not renew within the lease TTL.
-func (h *host) renewed() spread {
-	s, from := h.first.consensus.State(), time.Since(born)
+func (h *host) measureRenewals() latencies {
+	s, from := h.first.consensus.State(), time.Since(startTime)
 	var waiting []*node
 	for _, g := range s.Groups {
-		if n := h.nodes[g.Lease.Holder]; n != nil && !n.wire.dead.Load() {
+		if n := h.nodes[g.Lease.Holder]; n != nil && !n.network.dead.Load() {
 			waiting = append(waiting, n)
 		}
 	}
 	var took []time.Duration
-	for ; len(waiting) > 0 && time.Since(born)-from < s.Cluster.Settings.TTL; <-time.After(10 * time.Millisecond) {
+	for ; len(waiting) > 0 && time.Since(startTime)-from < s.Cluster.Settings.TTL; <-time.After(10 * time.Millisecond) {
 		waiting = slices.DeleteFunc(waiting, func(n *node) bool {
 			done := time.Duration(n.renewal.Load()) > from
 			if done {
-				took = append(took, time.Since(born)-from)
+				took = append(took, time.Since(startTime)-from)
 			}
 			return done
 		})
 	}
-	return spread{Lost: len(waiting), Median: percentile(took, 0.5), Max: percentile(took, 1)}
+	return latencies{Lost: len(waiting), Median: percentile(took, 0.5), Max: percentile(took, 1)}
 }
 
 // explain prints the leader's decisions about a group whose grant came late.
 func (h *host) explain(g fsm.GroupID, lost, granted time.Time) {
-	for _, d := range h.first.duties.Decisions()[g].Past {
+	for _, d := range h.first.leader.Decisions()[g].Past {
 		if granted.Sub(lost) > 5*time.Second && d.At.After(lost) {
 			fmt.Fprintf(os.Stderr, "group %d after %d ms: %s %s\n", g, d.At.Sub(lost).Milliseconds(), d.Rule, d.Reason)
 		}

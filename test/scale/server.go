@@ -60,7 +60,7 @@ func (w *world) probe(primary fsm.NodeID) decide.Probe {
 	return decide.Probe{Dead: true, Finding: fsm.ReasonPortTimeout.With(0)}
 }
 
-func (s *server) off() {
+func (s *server) powerOff() {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
 	s.dead, s.up, s.primary = true, false, false

@@ -16,24 +16,24 @@ import (
 // create all groups a thousand times within minutes. The agents of the last process therefore start by borrowing the
 // state of one Raft peer. Each node's own peer then receives a snapshot, and only then does the measurement start.
 const (
-	lender = voters + 2 // the first node of the last process, whose Raft peer the others borrow
-	making = 60         // the number of groups that are created concurrently
-	wave   = 10         // the number of nodes that receive their snapshots concurrently
+	lender        = voters + 2 // the first node of the last process, whose Raft peer the others borrow
+	groupBatch    = 60         // the number of groups that are created concurrently
+	snapshotBatch = 10         // the number of nodes that receive their snapshots concurrently
 )
 
 // throttleStart delays the start of further nodes while too many groups are not ready.
-func (h *host) keepUp(i int) error {
-	g := fsm.GroupID(h.group(i) - making)
-	return until(fmt.Sprintf("group %d is open", g), func() bool { return g < 0 || whole(h.first.consensus.State(), g) })
+func (h *host) throttleStart(i int) error {
+	g := fsm.GroupID(h.group(i) - groupBatch)
+	return waitUntil(fmt.Sprintf("group %d is open", g), func() bool { return g < 0 || isGroupReady(h.first.consensus.State(), g) })
 }
 
 // gatedNetwork blocks the leader's connections to the nodes that still borrow a Raft peer.
-type gated struct {
+type gatedNetwork struct {
 	transport.Network
 	gates map[string]chan struct{}
 }
 
-func (g gated) Dial(ctx context.Context, addr string) (net.Conn, error) {
+func (g gatedNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if gate, ok := g.gates[addr]; ok {
 		<-gate
 	}
@@ -42,29 +42,29 @@ func (g gated) Dial(ctx context.Context, addr string) (net.Conn, error) {
 
 // release lets the leader connect to the batch of nodes that starts at from.
 func (h *host) release(from int) {
-	for i := from; i < min(from+wave, h.Nodes); i++ {
+	for i := from; i < min(from+snapshotBatch, h.Nodes); i++ {
 		close(h.gates[address(i)])
 	}
 }
 
 // useOwnPeers switches the agents of the batch that starts at from to their own Raft peers, once those have caught up.
-func (h *host) wean(from int) error {
+func (h *host) useOwnPeers(from int) error {
 	index := h.first.consensus.State().Index
-	for i := from; i < min(from+wave, h.Nodes); i++ {
+	for i := from; i < min(from+snapshotBatch, h.Nodes); i++ {
 		n := h.nodes[nodeID(i)]
 		hasCaughtUp := func() bool { return n.consensus.State().Index >= index }
-		if err := until(fmt.Sprintf("node %d has the state", i+1), hasCaughtUp); err != nil {
+		if err := waitUntil(fmt.Sprintf("node %d has the state", i+1), hasCaughtUp); err != nil {
 			return err
 		}
-		n.borrows.Store(false)
+		n.borrowsPeer.Store(false)
 	}
 	return nil
 }
 
-func until(what string, ok func() bool) error {
-	for end := time.Now().Add(patience); !ok(); <-time.After(50 * time.Millisecond) {
+func waitUntil(what string, ok func() bool) error {
+	for end := time.Now().Add(waitTimeout); !ok(); <-time.After(50 * time.Millisecond) {
 		if time.Now().After(end) {
-			return fmt.Errorf("wait until %s: timed out after %s", what, patience)
+			return fmt.Errorf("wait until %s: timed out after %s", what, waitTimeout)
 		}
 	}
 	return nil
@@ -74,7 +74,7 @@ func until(what string, ok func() bool) error {
 type control struct{ n *node }
 
 func (c control) peer() *consensus.Node {
-	if c.n.borrows.Load() {
+	if c.n.borrowsPeer.Load() {
 		return c.n.h.first.consensus
 	}
 	return c.n.consensus
@@ -89,8 +89,8 @@ func (c control) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error
 }
 
 func (c control) Keepalive(ctx context.Context, k lease.Keepalive) (ans lease.KeepaliveAnswer, err error) {
-	if !c.n.borrows.Load() {
-		sent := time.Since(born)
+	if !c.n.borrowsPeer.Load() {
+		sent := time.Since(startTime)
 		if ans, err = c.n.consensus.Keepalive(ctx, k); ans.Held {
 			c.n.renewal.Store(int64(sent))
 		}

@@ -14,58 +14,58 @@ import (
 // link in turn, and checks that writes continue and that the primary changes at most once.
 func TestArbiter(t *testing.T) {
 	const outage = 4 * ttl
-	faults := map[string]func(s *scene, arbiter *machine) (repair func()){
-		"primary lost": func(s *scene, _ *machine) func() {
-			s.down(s.old, outage)
+	faults := map[string]func(s *scenario, arbiter *machine) (repair func()){
+		"primary lost": func(s *scenario, _ *machine) func() {
+			s.powerOffFor(s.primary, outage)
 			return func() {}
 		},
-		"standby lost": func(s *scene, _ *machine) func() {
-			s.down(s.to, outage)
+		"standby lost": func(s *scenario, _ *machine) func() {
+			s.powerOffFor(s.candidate, outage)
 			return func() {}
 		},
-		"arbiter lost": func(s *scene, arbiter *machine) func() {
-			s.down(arbiter, outage)
+		"arbiter lost": func(s *scenario, arbiter *machine) func() {
+			s.powerOffFor(arbiter, outage)
 			return func() {}
 		},
-		"link between servers cut": func(s *scene, _ *machine) func() {
-			return s.parted(s.old, s.to)
+		"link between servers cut": func(s *scenario, _ *machine) func() {
+			return s.cutBetween(s.primary, s.candidate)
 		},
-		"primary-arbiter link cut": func(s *scene, arbiter *machine) func() {
-			return s.parted(s.old, arbiter)
+		"primary-arbiter link cut": func(s *scenario, arbiter *machine) func() {
+			return s.cutBetween(s.primary, arbiter)
 		},
-		"primary lost, standby's Raft log behind the arbiter's": func(s *scene, _ *machine) func() {
-			heal := s.parted(s.old, s.to)
-			_ = pause(s.ctx, 300*time.Millisecond)
-			s.down(s.old, outage)
+		"primary lost, standby's Raft log behind the arbiter's": func(s *scenario, _ *machine) func() {
+			heal := s.cutBetween(s.primary, s.candidate)
+			_ = sleep(s.ctx, 300*time.Millisecond)
+			s.powerOffFor(s.primary, outage)
 			return heal
 		},
-		"standby-arbiter link cut": func(s *scene, arbiter *machine) func() {
-			return s.parted(s.to, arbiter)
+		"standby-arbiter link cut": func(s *scenario, arbiter *machine) func() {
+			return s.cutBetween(s.candidate, arbiter)
 		},
 	}
 	for name, fault := range faults {
 		for seed, leader := range []string{"primary", "standby"} {
 			t.Run(name+", the "+leader+" leads", func(t *testing.T) {
-				act(t, uint64(seed), []int{2}, func(s *scene) string {
-					arbiter, why := s.third()
+				runScenario(t, uint64(seed), []int{2}, func(s *scenario) string {
+					arbiter, why := s.addArbiter()
 					if why != "" {
 						return why
 					}
-					if why := s.lead(map[string]*machine{"primary": s.old, "standby": s.to}[leader]); why != "" {
+					if why := s.makeLeader(map[string]*machine{"primary": s.primary, "standby": s.candidate}[leader]); why != "" {
 						return why
 					}
 					before, _ := s.w.lease(0)
 					repair := fault(s, arbiter)
-					_ = pause(s.ctx, outage-ttl)
-					had := s.acked()
-					_ = pause(s.ctx, ttl/2)
-					if s.acked() == had {
+					_ = sleep(s.ctx, outage-ttl)
+					had := s.countAcked()
+					_ = sleep(s.ctx, ttl/2)
+					if s.countAcked() == had {
 						return "no write was acknowledged"
 					}
-					_ = pause(s.ctx, ttl/2)
+					_ = sleep(s.ctx, ttl/2)
 					repair()
-					_ = pause(s.ctx, 3*ttl)
-					if n := s.changes(before); n > 1 {
+					_ = sleep(s.ctx, 3*ttl)
+					if n := s.countPrimaryChanges(before); n > 1 {
 						return fmt.Sprintf("the primary changed %d times", n)
 					}
 					if s.w.leader() == arbiter {
@@ -80,32 +80,32 @@ func TestArbiter(t *testing.T) {
 
 // TestDistantArbiterKeepsPrimary powers off the standby for a long time, so that every Raft commit needs the arbiter.
 // It checks that the primary retains its lease although the arbiter has high latency and a slow disk.
-func TestFarArbiter(t *testing.T) {
+func TestDistantArbiterKeepsPrimary(t *testing.T) {
 	outage := 3 * time.Minute
 	if soak.Enabled() {
 		outage = time.Hour
 	}
 	for seed, leader := range []string{"primary", "standby"} {
 		t.Run("the "+leader+" leads", func(t *testing.T) {
-			act(t, uint64(seed), []int{2}, func(s *scene) string {
-				arbiter, why := s.third()
+			runScenario(t, uint64(seed), []int{2}, func(s *scenario) string {
+				arbiter, why := s.addArbiter()
 				if why != "" {
 					return why
 				}
-				if why := s.lead(map[string]*machine{"primary": s.old, "standby": s.to}[leader]); why != "" {
+				if why := s.makeLeader(map[string]*machine{"primary": s.primary, "standby": s.candidate}[leader]); why != "" {
 					return why
 				}
 				// The round trip takes 80 ms for the network and 80 ms for the disk.
-				for _, m := range []*machine{s.old, s.to} {
+				for _, m := range []*machine{s.primary, s.candidate} {
 					s.w.net.SetDelay(m.host, arbiter.host, 80*time.Millisecond)
 					s.w.net.SetDelay(arbiter.host, m.host, 80*time.Millisecond)
 				}
 				before, _ := s.w.lease(0)
-				s.down(s.to, outage)
-				_ = pause(s.ctx, outage-ttl)
-				had := s.acked()
-				_ = pause(s.ctx, ttl/2)
-				if s.acked() == had {
+				s.powerOffFor(s.candidate, outage)
+				_ = sleep(s.ctx, outage-ttl)
+				had := s.countAcked()
+				_ = sleep(s.ctx, ttl/2)
+				if s.countAcked() == had {
 					return "no write was acknowledged"
 				}
 				if now, _ := s.w.lease(0); now != before {
@@ -119,7 +119,7 @@ func TestFarArbiter(t *testing.T) {
 }
 
 // addArbiter joins an arbiter and waits until all three nodes are voters.
-func (s *scene) third() (*machine, string) {
+func (s *scenario) addArbiter() (*machine, string) {
 	s.w.mu.Lock()
 	m, err := s.w.addMachine(fsm.NoGroup)
 	s.w.mu.Unlock()
@@ -136,40 +136,40 @@ func (s *scene) third() (*machine, string) {
 		return nil, err.Error()
 	}
 	isVoter := func(m *machine) bool { return by.Status().Suffrage[m.id] == "voter" }
-	for !isVoter(m) || !isVoter(s.to) || !isVoter(s.old) {
-		if pause(ctx, 100*time.Millisecond) != nil {
+	for !isVoter(m) || !isVoter(s.candidate) || !isVoter(s.primary) {
+		if sleep(ctx, 100*time.Millisecond) != nil {
 			return nil, fmt.Sprintf("not all three nodes became voters: %v", by.Status().Suffrage)
 		}
 	}
 	// The leader sees the change first. A new voter shortens its timeouts within a second.
-	_ = pause(ctx, 2*time.Second)
+	_ = sleep(ctx, 2*time.Second)
 	return m, ""
 }
 
 // makeLeader transfers Raft leadership to m.
-func (s *scene) lead(m *machine) string {
+func (s *scenario) makeLeader(m *machine) string {
 	for range 100 {
 		if by := s.w.leader(); by == m {
 			return ""
 		} else if _, err := by.agent.node.TransferLeader(m.id); err != nil {
-			s.w.note("retrying the leadership transfer: %v", err)
+			s.w.logf("retrying the leadership transfer: %v", err)
 		}
-		_ = pause(s.ctx, 500*time.Millisecond)
+		_ = sleep(s.ctx, 500*time.Millisecond)
 	}
 	return m.name + " did not become the Raft leader"
 }
 
 // cutBetween cuts the link between two machines until the returned function is called.
-func (s *scene) parted(a, b *machine) (heal func()) {
-	s.w.note("FAULT %s and %s cannot reach each other", a.name, b.name)
-	both := func(on bool) { s.cut(a, b, on); s.cut(b, a, on) }
+func (s *scenario) cutBetween(a, b *machine) (heal func()) {
+	s.w.logf("FAULT %s and %s cannot reach each other", a.name, b.name)
+	both := func(on bool) { s.setMachineLinksCut(a, b, on); s.setMachineLinksCut(b, a, on) }
 	both(true)
-	return func() { both(false); s.w.note("REPAIRED %s and %s can reach each other", a.name, b.name) }
+	return func() { both(false); s.w.logf("REPAIRED %s and %s can reach each other", a.name, b.name) }
 }
 
 // countPrimaryChanges returns how often the primary of group 0 has changed since an epoch.
-func (s *scene) changes(since fsm.Epoch) (n int) {
-	grants := s.w.newest().Grants
+func (s *scenario) countPrimaryChanges(since fsm.Epoch) (n int) {
+	grants := s.w.latestGroup().Grants
 	for i := 1; i < len(grants); i++ {
 		if since.Less(grants[i].Epoch) && grants[i].Holder != grants[i-1].Holder {
 			n++

@@ -12,37 +12,37 @@ import (
 
 // client finds its group's primary as a multi-host driver does, and uses the connection until it breaks.
 type client struct {
-	w     *World
-	host  string
-	group fsm.GroupID
-	next  int
-	conn  net.Conn
-	value uint64
-	rows  int // the group's metadataVersion at the last request
-	acked int
-	last  time.Time // the time of the last acknowledgement
-	fails []string  // the errors received, with their times
+	w               *World
+	host            string
+	group           fsm.GroupID
+	next            int
+	conn            net.Conn
+	value           uint64
+	metadataVersion int // the group's metadataVersion at the last request
+	acked           int
+	lastAck         time.Time // the time of the last acknowledgement
+	failures        []string  // the errors received, with their times
 }
 
 const (
-	clientTimeout = 2 * time.Second
-	waitLimit     = 25 * time.Second // the longest wait for the end of a client pause
-	goOnLimit     = 3 * time.Second  // how long to retry refused connections after a pause
+	clientTimeout  = 2 * time.Second
+	waitLimit      = 25 * time.Second // the longest wait for the end of a client pause
+	reconnectLimit = 3 * time.Second  // how long to retry refused connections after a pause
 )
 
 var errRefused = errors.New("connection refused")
 
 // execute runs a query, after waiting for any client pause to end. If the metadata has changed, it connects to the
 // primary that the metadata names, and retries while that server refuses connections.
-func (c *client) ask(ctx context.Context, q any) (result, error) {
-	aim := c.enter(ctx)
-	defer c.leave()
+func (c *client) execute(ctx context.Context, q any) (result, error) {
+	aim := c.beginStatement(ctx)
+	defer c.endStatement()
 	if aim != nil {
-		c.drop()
+		c.disconnect()
 	}
-	for limit := time.Now().Add(goOnLimit); ; {
-		res, err := c.try(ctx, aim, q)
-		if aim == nil || !errors.Is(err, errRefused) || time.Now().After(limit) || pause(ctx, 10*time.Millisecond) != nil {
+	for limit := time.Now().Add(reconnectLimit); ; {
+		res, err := c.executeOnce(ctx, aim, q)
+		if aim == nil || !errors.Is(err, errRefused) || time.Now().After(limit) || sleep(ctx, 10*time.Millisecond) != nil {
 			return res, err
 		}
 	}
@@ -50,43 +50,43 @@ func (c *client) ask(ctx context.Context, q any) (result, error) {
 
 // beginStatement waits for the end of a client pause. It returns the new primary if the metadata has changed since the
 // last call, and nil otherwise.
-func (c *client) enter(ctx context.Context) *machine {
+func (c *client) beginStatement(ctx context.Context) *machine {
 	w := c.w
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	g := w.group(c.group)
 	wctx, cancel := context.WithTimeout(ctx, waitLimit)
 	defer cancel()
-	for h := g.held; h != nil && wctx.Err() == nil; h = g.held {
+	for h := g.pause; h != nil && wctx.Err() == nil; h = g.pause {
 		w.mu.Unlock()
 		select {
-		case <-h.over:
+		case <-h.done:
 		case <-wctx.Done():
 		}
 		w.mu.Lock()
 	}
-	g.asking++
-	if c.rows == g.rows {
+	g.activeStatements++
+	if c.metadataVersion == g.metadataVersion {
 		return nil
 	}
-	c.rows = g.rows
-	return g.row
+	c.metadataVersion = g.metadataVersion
+	return g.metadataPrimary
 }
 
-func (c *client) leave() {
+func (c *client) endStatement() {
 	c.w.mu.Lock()
 	defer c.w.mu.Unlock()
-	c.w.group(c.group).asking--
+	c.w.group(c.group).activeStatements--
 }
 
-func (c *client) drop() {
+func (c *client) disconnect() {
 	if c.conn != nil {
 		_ = c.conn.Close()
 		c.conn = nil
 	}
 }
 
-func (c *client) try(ctx context.Context, aim *machine, q any) (result, error) {
+func (c *client) executeOnce(ctx context.Context, aim *machine, q any) (result, error) {
 	if c.conn == nil {
 		if err := c.connect(ctx, aim); err != nil {
 			return result{}, fmt.Errorf("%w: %w", errRefused, err)
@@ -107,7 +107,7 @@ func (c *client) try(ctx context.Context, aim *machine, q any) (result, error) {
 		err = res.err
 	}
 	if err != nil {
-		c.drop()
+		c.disconnect()
 	}
 	return res, err
 }
@@ -140,20 +140,20 @@ func (c *client) connect(ctx context.Context, to *machine) error {
 
 // run repeatedly writes a new value or reads all values, until ctx is canceled.
 func (c *client) run(ctx context.Context, every time.Duration, writes bool) {
-	defer c.drop()
-	for pause(ctx, every) == nil {
+	defer c.disconnect()
+	for sleep(ctx, every) == nil {
 		var q any = read{}
 		if writes {
 			c.value++
 			q = write{c.value}
 		}
-		_, err := c.ask(ctx, q)
+		_, err := c.execute(ctx, q)
 		c.w.mu.Lock()
 		if err == nil {
 			c.acked++
-			c.last = time.Now()
+			c.lastAck = time.Now()
 		} else if ctx.Err() == nil {
-			c.fails = append(c.fails, fmt.Sprintf("%.3f %s: %v", time.Since(c.w.began).Seconds(), c.host, err))
+			c.failures = append(c.failures, fmt.Sprintf("%.3f %s: %v", time.Since(c.w.startTime).Seconds(), c.host, err))
 		}
 		c.w.mu.Unlock()
 	}

@@ -23,7 +23,7 @@ type executor struct {
 // enter waits while the agent is suspended, sleeps for lo to hi milliseconds, and locks the mutex unless it fails.
 func (h executor) enter(ctx context.Context, lo, hi int) error {
 	h.g.pass()
-	if err := pause(ctx, h.s.w.draw(time.Duration(lo)*time.Millisecond, time.Duration(hi)*time.Millisecond)); err != nil {
+	if err := sleep(ctx, h.s.w.randDuration(time.Duration(lo)*time.Millisecond, time.Duration(hi)*time.Millisecond)); err != nil {
 		return err
 	}
 	h.g.pass()
@@ -37,7 +37,7 @@ func (h executor) leave() {
 }
 
 // awaitServer waits until the server answers queries. The mutex is held.
-func (h executor) answering(ctx context.Context) (*proc, error) {
+func (h executor) awaitServer(ctx context.Context) (*proc, error) {
 	p := h.s.proc
 	if p == nil || !p.ready {
 		return nil, errors.New("connection refused")
@@ -50,25 +50,25 @@ func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observati
 		return agent.Observation{PG: decide.Postgres{UnreachableReason: err.Error()}}
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
+	p, err := h.awaitServer(ctx)
 	if err != nil {
 		return agent.Observation{PG: decide.Postgres{UnreachableReason: err.Error()}, Conf: h.s.conf}
 	}
-	h.s.grantedUnbound(p)
+	h.s.detachOnGrant(p)
 	d := h.s.dir
 	o := agent.Observation{
 		PG:   decide.Postgres{Reachable: true, InRecovery: !p.primary, Timeline: p.timeline(), LSN: lsn(p.replayed)},
-		Conf: p.conf, ReceiveLSN: lsn(len(d.wal)), Version: 150004, SetAsidePaths: make([]string, h.s.aside),
+		Conf: p.conf, ReceiveLSN: lsn(len(d.wal)), Version: 150004, SetAsidePaths: make([]string, h.s.setAsideCount),
 		Flushed: fsm.WALPosition{Timeline: d.tl, LSN: lsn(len(d.wal))},
 	}
 	if !p.primary {
-		o.PG.ReplayComplete, o.PG.ReplayObstacle = p.replayed == len(d.wal) && p.receiver == nil, p.waits()
+		o.PG.ReplayComplete, o.PG.ReplayObstacle = p.replayed == len(d.wal) && p.receiver == nil, p.replayBlocker()
 		o.PG.Streaming = p.receiver != nil && p.receiver.streaming
 		o.PG.SlotsOutdated = !maps.Equal(d.relays, relaySlots(r))
 		return o
 	}
 	o.PG.LSN = lsn(len(d.wal))
-	o.PG.SyncOverridden = !p.w.lacks(ruleOverride) && !slices.ContainsFunc(r.Group.Sync.Sets, p.conf.Sync.Equal)
+	o.PG.SyncOverridden = !p.w.isRemoved(ruleOverride) && !slices.ContainsFunc(r.Group.Sync.Sets, p.conf.Sync.Equal)
 	o.PG.SlotsOutdated = !maps.Equal(d.slots, wantedSlots(r))
 	for _, n := range r.Members {
 		if n.ID == r.Self {
@@ -125,13 +125,13 @@ func (h executor) Local() (decide.Local, error) {
 	l := decide.Local{
 		HasData:           s.dir != nil,
 		Promise:           s.promise,
-		Lineage:           s.bound(maps.Clone(s.lineage)),
+		Lineage:           s.mutateLineage(maps.Clone(s.lineage)),
 		Unfinished:        s.unfinished,
 		RewindFailed:      s.unfinished == "unfinished rewind",
-		CloneInterrupted:  s.reclone,
-		Pledge:            s.word,
-		MaintenanceNumber: s.free,
-		IsOlderCopy:       s.older && !s.w.lacks(ruleAge),
+		CloneInterrupted:  s.cloneInterrupted,
+		Pledge:            s.pledge,
+		MaintenanceNumber: s.maintenanceNumber,
+		IsOlderCopy:       s.isOlderCopy && !s.w.isRemoved(ruleAge),
 	}
 	if s.dir != nil {
 		l.SystemID = s.dir.systemID
@@ -141,7 +141,7 @@ func (h executor) Local() (decide.Local, error) {
 }
 
 func (h executor) InitDB(ctx context.Context) error {
-	if err := h.onDisk(ctx); err != nil {
+	if err := h.awaitDisk(ctx); err != nil {
 		return err
 	}
 	if err := h.enter(ctx, 100, 1000); err != nil {
@@ -151,12 +151,12 @@ func (h executor) InitDB(ctx context.Context) error {
 	if h.s.dir == nil {
 		h.s.w.lastID++
 		h.s.dir = &dataDir{
-			systemID: fmt.Sprint("sys", h.s.w.lastID),
-			tl:       1,
-			known:    1,
-			wal:      []record{{id: h.s.w.lastID, tl: 1}},
-			slots:    map[fsm.NodeID]bool{},
-			ended:    1,
+			systemID:        fmt.Sprint("sys", h.s.w.lastID),
+			tl:              1,
+			maxTimeline:     1,
+			wal:             []record{{id: h.s.w.lastID, tl: 1}},
+			slots:           map[fsm.NodeID]bool{},
+			cleanShutdownAt: 1,
 		}
 	}
 	return nil
@@ -171,28 +171,28 @@ func (h executor) IdentifySystem(ctx context.Context) (string, fsm.Timeline, err
 }
 
 // fetch copies the data directory of another server.
-func (h executor) fetch(ctx context.Context, from fsm.Node, e fsm.Epoch) (copied, error) {
+func (h executor) fetch(ctx context.Context, from fsm.Node, e fsm.Epoch) (baseBackup, error) {
 	s := h.s
 	s.w.mu.Lock()
 	up := s.w.byID(from.ID)
 	s.w.mu.Unlock()
 	c, err := s.w.net.Host(s.m.pgHost).Dial(ctx, up.pgHost+":5432")
 	if err != nil {
-		return copied{}, err
+		return baseBackup{}, err
 	}
 	defer func() { _ = c.Close() }()
 	stop := context.AfterFunc(ctx, func() { _ = c.Close() })
 	defer stop()
 	if err := s.w.send(c, hello{kind: "backup", node: s.m.id, epoch: e}); err != nil {
-		return copied{}, err
+		return baseBackup{}, err
 	}
 	v, err := s.w.receive(c, 10*time.Second)
 	if err != nil {
-		return copied{}, err
+		return baseBackup{}, err
 	}
-	msg, ok := v.(copied)
+	msg, ok := v.(baseBackup)
 	if !ok {
-		return copied{}, errors.New(v.(refusal).why)
+		return baseBackup{}, errors.New(v.(refusal).why)
 	}
 	return msg, nil
 }
@@ -204,7 +204,7 @@ func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm
 		return fsm.HealthCheck{Failed: true, Text: err.Error()}
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
+	p, err := h.awaitServer(ctx)
 	if err != nil {
 		return fsm.HealthCheck{Failed: true, Text: err.Error()}
 	}
@@ -213,7 +213,7 @@ func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm
 	h.g.pass()
 	h.s.w.mu.Lock()
 	if primary {
-		err = p.flushed(ctx) // The backend remains blocked after the caller times out.
+		err = p.awaitFlush(ctx) // The backend remains blocked after the caller times out.
 	}
 	if err != nil {
 		return fsm.HealthCheck{Failed: true, Connected: true, Text: err.Error()}
@@ -222,7 +222,7 @@ func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm
 }
 
 // awaitDisk waits until the disk responds.
-func (h executor) onDisk(ctx context.Context) error {
+func (h executor) awaitDisk(ctx context.Context) error {
 	h.s.w.mu.Lock()
 	hung := h.s.m.hung
 	h.s.w.mu.Unlock()
@@ -230,7 +230,7 @@ func (h executor) onDisk(ctx context.Context) error {
 		return nil
 	}
 	select {
-	case <-hung.over:
+	case <-hung.done:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -243,8 +243,8 @@ func (h executor) Disks() []fsm.Disk {
 	h.s.w.mu.Lock()
 	hung := h.s.m.hung
 	h.s.w.mu.Unlock()
-	if hung != nil && hung.whole {
-		<-hung.over
+	if hung != nil && hung.allFiles {
+		<-hung.done
 	}
 	h.g.pass()
 	return nil
@@ -263,39 +263,39 @@ func (h executor) Clone(ctx context.Context, from agent.RebuildSource, _ agent.C
 	if h.s.dir == nil || h.s.unfinished != "" {
 		h.s.unfinished = "unfinished clone"
 	} else {
-		h.s.reclone = true // The old directory stays intact until the clone is complete.
+		h.s.cloneInterrupted = true // The old directory stays intact until the clone is complete.
 	}
 	h.leave()
 	got, err := h.fetch(ctx, from.Node, from.Epoch)
 	if err == nil {
-		err = h.onDisk(ctx)
+		err = h.awaitDisk(ctx)
 	}
 	h.g.pass()
 	h.s.w.mu.Lock()
 	defer h.leave()
 	if err != nil {
-		h.s.reclone = h.s.reclone && ctx.Err() != nil // Only an interrupted clone is resumed.
+		h.s.cloneInterrupted = h.s.cloneInterrupted && ctx.Err() != nil // Only an interrupted clone is resumed.
 		return fmt.Errorf("clone: %w", err)
 	}
 	if h.s.dir != nil {
-		h.s.aside++
+		h.s.setAsideCount++
 	}
-	h.take(got.dir, from.Lineage)
+	h.replaceDataDir(got.dir, from.Lineage)
 	return nil
 }
 
 // replaceDataDir installs the result of a clone or rewind.
-func (h executor) take(d *dataDir, lineage map[fsm.Timeline]fsm.Epoch) {
-	h.s.copies++
-	h.s.older, h.s.writes = false, fsm.Epoch{}
+func (h executor) replaceDataDir(d *dataDir, lineage map[fsm.Timeline]fsm.Epoch) {
+	h.s.rebuildCount++
+	h.s.isOlderCopy, h.s.primaryEpoch = false, fsm.Epoch{}
 	h.s.hasLostWAL, h.s.expectedWAL = false, 0
 	h.s.lineage = maps.Clone(lineage)
 	d.slots, d.relays = map[fsm.NodeID]bool{}, nil
 	if d != h.s.dir {
-		d.ended = 0
+		d.cleanShutdownAt = 0
 	}
-	h.s.dir, h.s.unfinished, h.s.reclone = d, "", false
-	h.s.w.noteLocked("%s: data directory copied, timeline %d at %s", h.s.m.name, d.tl, lsn(len(d.wal)))
+	h.s.dir, h.s.unfinished, h.s.cloneInterrupted = d, "", false
+	h.s.w.logfLocked("%s: data directory copied, timeline %d at %s", h.s.m.name, d.tl, lsn(len(d.wal)))
 }
 
 func (h executor) Rewind(ctx context.Context, from agent.RebuildSource, _ fsm.LSN) error {
@@ -309,7 +309,7 @@ func (h executor) Rewind(ctx context.Context, from agent.RebuildSource, _ fsm.LS
 	h.leave()
 	got, err := h.fetch(ctx, from.Node, from.Epoch)
 	if err == nil {
-		err = h.onDisk(ctx)
+		err = h.awaitDisk(ctx)
 	}
 	h.g.pass()
 	if err != nil {
@@ -321,7 +321,7 @@ func (h executor) Rewind(ctx context.Context, from agent.RebuildSource, _ fsm.LS
 	h.s.w.mu.Lock()
 	h.s.unfinished = "unfinished rewind"
 	h.leave()
-	if err := pause(ctx, h.s.w.draw(10*time.Millisecond, 500*time.Millisecond)); err != nil {
+	if err := sleep(ctx, h.s.w.randDuration(10*time.Millisecond, 500*time.Millisecond)); err != nil {
 		return err
 	}
 	h.g.pass()
@@ -330,6 +330,6 @@ func (h executor) Rewind(ctx context.Context, from agent.RebuildSource, _ fsm.LS
 	if h.s.dir.sameByNumbers(got.dir) { // "no rewind required"
 		got.dir = h.s.dir
 	}
-	h.take(got.dir, from.Lineage)
+	h.replaceDataDir(got.dir, from.Lineage)
 	return nil
 }

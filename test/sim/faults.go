@@ -19,28 +19,28 @@ type nemesis struct {
 
 func (n *nemesis) later(wait time.Duration, repair func()) {
 	n.pending.Go(func() {
-		_ = pause(n.ctx, wait) // When the fault phase ends, all repairs run immediately.
+		_ = sleep(n.ctx, wait) // When the fault phase ends, all repairs run immediately.
 		repair()
 	})
 }
 
 // reserve reserves a machine for one fault, and returns false if it is already reserved. This prevents combinations of
 // faults that only a watchdog could fence.
-func (n *nemesis) take(m *machine, what string) bool {
+func (n *nemesis) reserve(m *machine, what string) bool {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	if n.busy[m] != "" {
 		return false
 	}
 	n.busy[m] = what
-	n.w.noteLocked("FAULT %s: %s", m.name, what)
+	n.w.logfLocked("FAULT %s: %s", m.name, what)
 	return true
 }
 
-func (n *nemesis) free(m *machine) {
+func (n *nemesis) release(m *machine) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	n.w.noteLocked("REPAIRED %s: %s", m.name, n.busy[m])
+	n.w.logfLocked("REPAIRED %s: %s", m.name, n.busy[m])
 	delete(n.busy, m)
 }
 
@@ -49,38 +49,38 @@ func (n *nemesis) run(long time.Duration) {
 	ctx, cancel := context.WithTimeout(n.ctx, long)
 	defer cancel()
 	n.ctx = ctx
-	n.refuse(0.05)
-	for pause(ctx, n.w.draw(200*time.Millisecond, 5*time.Second)) == nil && n.w.violated() == "" {
-		n.one()
+	n.setPromotionRefusalRate(0.05)
+	for sleep(ctx, n.w.randDuration(200*time.Millisecond, 5*time.Second)) == nil && n.w.firstViolation() == "" {
+		n.injectRandomFault()
 	}
 	<-ctx.Done()
 	n.pending.Wait()
 	for _, m := range n.w.machines { // A request for maintenance mode may have taken effect late.
 		n.endMaintenance(m.group)
 	}
-	n.refuse(0)
+	n.setPromotionRefusalRate(0)
 	n.w.net.HealAll()
 	n.w.net.SetDefaultDelay(500*time.Microsecond, time.Millisecond)
-	n.w.note("all faults repaired")
+	n.w.logf("all faults repaired")
 }
 
 // setPromotionRefusalRate sets the probability that a sentinel refuses to promote. Each refusal costs 30 seconds if
 // there is no other candidate.
-func (n *nemesis) refuse(rate float64) {
+func (n *nemesis) setPromotionRefusalRate(rate float64) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	n.w.unfit = rate
+	n.w.promotionRefusalRate = rate
 }
 
-func (n *nemesis) any() *machine {
+func (n *nemesis) randomMachine() *machine {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	return n.w.machines[n.w.rng.IntN(len(n.w.machines))]
 }
 
 // pickTarget picks a random machine, with a bias toward primaries and the Raft leader.
-func (n *nemesis) target() *machine {
-	m := n.any()
+func (n *nemesis) pickTarget() *machine {
+	m := n.randomMachine()
 	if n.w.chance(0.5) {
 		return m
 	}
@@ -97,44 +97,44 @@ func (n *nemesis) target() *machine {
 	return m
 }
 
-func (n *nemesis) one() {
-	w, m := n.w, n.target()
+func (n *nemesis) injectRandomFault() {
+	w, m := n.w, n.pickTarget()
 	if w.chance(0.25) {
-		n.plan(m.group)
+		n.requestOperation(m.group)
 	}
 	if w.chance(0.08) {
-		n.resettle(m.group)
+		n.changeSettings(m.group)
 	}
 	if w.chance(0.04) {
 		// An empty value would lose commits if the host failed before the agent noticed, so this one blocks them.
 		m.overrideSync(fsm.NewSyncSet(1, "unknown"))
 	}
 	if w.chance(0.06) {
-		n.pending.Go(func() { n.maintain(m.group) })
+		n.pending.Go(func() { n.runMaintenance(m.group) })
 	}
 	if w.chance(0.08) {
 		n.loseRaftLog(m)
 	}
 	if w.chance(0.15) {
-		n.pending.Go(func() { n.loseMemory(m.group) })
+		n.pending.Go(func() { n.loseStandbyWAL(m.group) })
 		return
 	}
 	if w.chance(0.4) {
-		recipe := n.twice
+		recipe := n.failSuccessivePrimaries
 		switch {
-		case w.liars && w.chance(0.5):
-			recipe = n.lateThaw
-		case w.sickly && w.chance(0.4):
-			recipe = n.sicken
+		case w.clocksMayStop && w.chance(0.5):
+			recipe = n.freezePrimaryWithClocks
+		case w.frequentDiskHangs && w.chance(0.4):
+			recipe = n.hangPrimaryUntilFailover
 		case w.chance(0.3):
-			recipe = n.shrink
+			recipe = n.shrinkSyncSet
 		case w.chance(0.5):
-			recipe = n.handover
+			recipe = n.disruptOperation
 		}
 		n.pending.Go(func() { recipe(m.group) })
 		return
 	}
-	dice := int(w.draw(0, 99))
+	dice := int(w.randDuration(0, 99))
 	switch {
 	case dice < 12:
 		n.crashAgent(m)
@@ -143,28 +143,28 @@ func (n *nemesis) one() {
 	case dice < 30:
 		n.killPostgres(m)
 	case dice < 45:
-		n.powerCut(m, w.draw(100*time.Millisecond, 15*time.Second))
+		n.powerCut(m, w.randDuration(100*time.Millisecond, 15*time.Second))
 	case dice < 53:
 		n.freezeAgent(m)
 	case dice < 60:
 		n.freezeSentinel(m)
 	case dice < 68:
 		n.freezeMachine(m)
-	case dice < 88 && (dice < 80 || !w.sickly):
+	case dice < 88 && (dice < 80 || !w.frequentDiskHangs):
 		n.partition(m)
 	case dice < 90:
-		n.hungDisk(m)
+		n.hangWALDisk(m)
 	case dice < 92:
-		n.slowLog(m)
+		n.stallRaftApply(m)
 	case dice < 94:
-		n.hungLog(m)
+		n.hangRaftDisk(m)
 	case dice < 96:
-		n.hungDisk(m)
+		n.hangWALDisk(m)
 	case dice < 98:
-		n.slowLink(m, n.any())
+		n.slowLink(m, n.randomMachine())
 	default:
 		for _, o := range w.machines {
-			n.powerCut(o, w.draw(100*time.Millisecond, 8*time.Second))
+			n.powerCut(o, w.randDuration(100*time.Millisecond, 8*time.Second))
 		}
 	}
 }
@@ -173,21 +173,21 @@ func (n *nemesis) killPostgres(m *machine) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	if p := m.server.proc; p != nil {
-		n.w.noteLocked("FAULT %s: kill -9 of the postmaster", m.name)
+		n.w.logfLocked("FAULT %s: kill -9 of the postmaster", m.name)
 		p.kill("killed")
 	}
 }
 
 func (n *nemesis) crashAgent(m *machine) {
-	if !n.take(m, "kill -9 of the agent") {
+	if !n.reserve(m, "kill -9 of the agent") {
 		return
 	}
-	wait := n.w.draw(50*time.Millisecond, 8*time.Second)
+	wait := n.w.randDuration(50*time.Millisecond, 8*time.Second)
 	n.pending.Go(func() {
 		m.agent.kill()
-		_ = pause(n.ctx, wait)
+		_ = sleep(n.ctx, wait)
 		n.restart(m)
-		n.free(m)
+		n.release(m)
 	})
 }
 
@@ -200,24 +200,24 @@ func (n *nemesis) restart(m *machine) {
 }
 
 func (n *nemesis) killSentinel(m *machine) {
-	if !n.take(m, "kill -9 of the sentinel") {
+	if !n.reserve(m, "kill -9 of the sentinel") {
 		return
 	}
 	n.w.mu.Lock()
 	m.sentinel.die()
 	n.w.mu.Unlock()
-	n.later(0, func() { n.free(m) })
+	n.later(0, func() { n.release(m) })
 }
 
 // powerCut stops all processes of a machine immediately, drops its traffic in flight, and restarts it after wait.
 func (n *nemesis) powerCut(m *machine, wait time.Duration) {
-	if n.take(m, "power cut") {
-		n.off(m, wait)
+	if n.reserve(m, "power cut") {
+		n.powerCutReserved(m, wait)
 	}
 }
 
 // powerCutReserved cuts the power of a reserved machine, and releases the machine after its restart.
-func (n *nemesis) off(m *machine, wait time.Duration) { n.switchOff(m, wait, func() {}) }
+func (n *nemesis) powerCutReserved(m *machine, wait time.Duration) { n.switchOff(m, wait, func() {}) }
 
 // switchOff cuts the power of a reserved machine, calls whileOff once its agent has exited, and restarts it.
 func (n *nemesis) switchOff(m *machine, wait time.Duration, whileOff func()) {
@@ -231,55 +231,55 @@ func (n *nemesis) switchOff(m *machine, wait time.Duration, whileOff func()) {
 	if p := m.server.proc; p != nil {
 		p.kill("power cut")
 	}
-	m.diskBack()
+	m.recoverDisk()
 	w.mu.Unlock()
 	n.pending.Go(func() {
 		m.agent.kill()
 		w.net.Kill(m.pgHost)
 		whileOff()
-		_ = pause(n.ctx, wait)
+		_ = sleep(n.ctx, wait)
 		n.isolate(m, false)
 		n.restart(m)
-		n.free(m)
+		n.release(m)
 	})
 }
 
 func (n *nemesis) freezeAgent(m *machine) {
-	if !n.take(m, "SIGSTOP of the agent") {
+	if !n.reserve(m, "SIGSTOP of the agent") {
 		return
 	}
 	p := m.agent
 	p.gate.shut()
 	n.w.net.Freeze(m.host)
-	n.later(n.w.draw(200*time.Millisecond, 9*time.Second), func() {
+	n.later(n.w.randDuration(200*time.Millisecond, 9*time.Second), func() {
 		n.w.net.Thaw(m.host)
 		p.gate.open()
-		n.free(m)
+		n.release(m)
 	})
 }
 
 func (n *nemesis) freezeSentinel(m *machine) {
-	if !n.take(m, "SIGSTOP of the sentinel") {
+	if !n.reserve(m, "SIGSTOP of the sentinel") {
 		return
 	}
 	n.w.mu.Lock()
 	s := m.sentinel
 	s.freeze()
 	n.w.mu.Unlock()
-	n.later(n.w.draw(200*time.Millisecond, 9*time.Second), func() {
+	n.later(n.w.randDuration(200*time.Millisecond, 9*time.Second), func() {
 		n.w.mu.Lock()
 		s.thaw()
 		n.w.mu.Unlock()
-		n.free(m)
+		n.release(m)
 	})
 }
 
 func (n *nemesis) freezeMachine(m *machine) {
-	if !n.take(m, "machine frozen") {
+	if !n.reserve(m, "machine frozen") {
 		return
 	}
 	n.stopMachine(m)
-	n.later(n.w.draw(200*time.Millisecond, 9*time.Second), func() { n.goOn(m); n.free(m) })
+	n.later(n.w.randDuration(200*time.Millisecond, 9*time.Second), func() { n.resumeMachine(m); n.release(m) })
 }
 
 func (n *nemesis) stopMachine(m *machine) {
@@ -291,13 +291,13 @@ func (n *nemesis) stopMachine(m *machine) {
 	defer w.mu.Unlock()
 	m.frozen = true
 	m.sentinel.freeze()
-	w.judgeWriters(m)
+	w.checkSingleWriter(m)
 }
 
-func (n *nemesis) goOn(m *machine) {
+func (n *nemesis) resumeMachine(m *machine) {
 	w := n.w
 	w.mu.Lock()
-	if r := m.server.proc; r != nil && !r.epoch.IsZero() && !m.sentinel.free && m.sentinel.left(r.epoch) <= 0 {
+	if r := m.server.proc; r != nil && !r.epoch.IsZero() && !m.sentinel.fencingSuspended && m.sentinel.timeLeft(r.epoch) <= 0 {
 		r.kill("fenced when the machine resumed") // The sentinel runs at a higher priority than the server.
 	}
 	m.frozen = false
@@ -305,7 +305,7 @@ func (n *nemesis) goOn(m *machine) {
 	if r := m.server.proc; r != nil {
 		r.cond.Broadcast()
 	}
-	w.judgeWriters(m)
+	w.checkSingleWriter(m)
 	w.mu.Unlock()
 	w.net.Thaw(m.host)
 	w.net.Thaw(m.pgHost)
@@ -317,19 +317,19 @@ func (n *nemesis) goOn(m *machine) {
 func (n *nemesis) isolate(m *machine, on bool) {
 	for _, o := range n.w.machines {
 		if o != m {
-			n.cut(m, o, on)
-			n.cut(o, m, on)
+			n.setMachineLinksCut(m, o, on)
+			n.setMachineLinksCut(o, m, on)
 		}
 	}
 	for _, g := range []string{"c", "r"} {
 		other := fmt.Sprint(g, int(m.group))
 		for _, l := range [][2]string{{m.pgHost, other}, {other, m.pgHost}} {
-			n.link(l[0], l[1], on)
+			n.setLinkCut(l[0], l[1], on)
 		}
 	}
 }
 
-func (n *nemesis) link(from, to string, cut bool) {
+func (n *nemesis) setLinkCut(from, to string, cut bool) {
 	if cut {
 		n.w.net.Cut(from, to)
 	} else {
@@ -337,10 +337,10 @@ func (n *nemesis) link(from, to string, cut bool) {
 	}
 }
 
-func (n *nemesis) cut(a, b *machine, on bool) {
+func (n *nemesis) setMachineLinksCut(a, b *machine, on bool) {
 	for _, from := range []string{a.host, a.pgHost} {
 		for _, to := range []string{b.host, b.pgHost} {
-			n.link(from, to, on)
+			n.setLinkCut(from, to, on)
 		}
 	}
 }
@@ -348,7 +348,7 @@ func (n *nemesis) cut(a, b *machine, on bool) {
 // partition cuts a random set of links: all links of one machine, the links between two halves, a single direction of
 // one link, all but the links of a ring, or the outgoing links of one machine.
 func (n *nemesis) partition(m *machine) {
-	w, kind := n.w, int(n.w.draw(0, 4))
+	w, kind := n.w, int(n.w.randDuration(0, 4))
 	size := len(w.machines)
 	var pairs [][2]*machine
 	for i, a := range w.machines {
@@ -371,43 +371,43 @@ func (n *nemesis) partition(m *machine) {
 			}
 		}
 	}
-	w.note("FAULT partition of kind %d around %s", kind, m.name)
+	w.logf("FAULT partition of kind %d around %s", kind, m.name)
 	for _, p := range pairs {
-		n.cut(p[0], p[1], true)
+		n.setMachineLinksCut(p[0], p[1], true)
 	}
-	n.later(w.draw(300*time.Millisecond, 12*time.Second), func() {
+	n.later(w.randDuration(300*time.Millisecond, 12*time.Second), func() {
 		for _, p := range pairs {
-			if n.w.busyWith(n, p[0], "power cut") || n.w.busyWith(n, p[1], "power cut") {
+			if n.w.hasFault(n, p[0], "power cut") || n.w.hasFault(n, p[1], "power cut") {
 				continue
 			}
-			n.cut(p[0], p[1], false)
+			n.setMachineLinksCut(p[0], p[1], false)
 		}
-		w.note("REPAIRED partition around %s", m.name)
+		w.logf("REPAIRED partition around %s", m.name)
 	})
 }
 
-func (w *World) busyWith(n *nemesis, m *machine, what string) bool {
+func (w *World) hasFault(n *nemesis, m *machine, what string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return n.busy[m] == what
 }
 
 // stallRaftApply delays the application of Raft log entries on one node, as a slow disk does.
-func (n *nemesis) slowLog(m *machine) {
+func (n *nemesis) stallRaftApply(m *machine) {
 	p := m.agent
-	if p == nil || !n.take(m, "applying the Raft log stalls") {
+	if p == nil || !n.reserve(m, "applying the Raft log stalls") {
 		return
 	}
-	p.slow.shut()
-	n.later(n.w.draw(200*time.Millisecond, 3*time.Second), func() { p.slow.open(); n.free(m) })
+	p.applyGate.shut()
+	n.later(n.w.randDuration(200*time.Millisecond, 3*time.Second), func() { p.applyGate.open(); n.release(m) })
 }
 
 func (n *nemesis) slowLink(a, b *machine) {
 	if a == b {
 		return
 	}
-	d := n.w.draw(20*time.Millisecond, 400*time.Millisecond)
-	n.w.note("FAULT network delay of %s from %s to %s", d, a.name, b.name)
+	d := n.w.randDuration(20*time.Millisecond, 400*time.Millisecond)
+	n.w.logf("FAULT network delay of %s from %s to %s", d, a.name, b.name)
 	set := func(d time.Duration) {
 		for _, from := range []string{a.host, a.pgHost} {
 			for _, to := range []string{b.host, b.pgHost} {
@@ -416,5 +416,5 @@ func (n *nemesis) slowLink(a, b *machine) {
 		}
 	}
 	set(d)
-	n.later(n.w.draw(time.Second, 10*time.Second), func() { set(500 * time.Microsecond) })
+	n.later(n.w.randDuration(time.Second, 10*time.Second), func() { set(500 * time.Microsecond) })
 }

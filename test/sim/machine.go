@@ -31,23 +31,23 @@ type machine struct {
 	group    fsm.GroupID
 	host     string
 	pgHost   string
-	raw      float64 // the rates of the raw clock and the boot clock
-	boot     float64
+	rawRate  float64 // the rates of the raw clock and the boot clock
+	bootRate float64
 	boots    int // power cuts so far
 	identity *transport.NodeTLS
 
 	raftCopy      []byte   // raft.db as copyRaftLog found it
 	raftLogLostBy *process // the last agent before the Raft log was lost; nil once the log has been seen complete
 
-	server       *server
-	sentinel     *sentinel
-	agent        *process
-	frozen       bool         // The whole machine is suspended.
-	hung         *hang        // nil while PostgreSQL's disk responds
-	lost         atomic.Int64 // the nanoseconds that the clocks missed while they were stopped
-	tags         fsm.Tags
-	lastReceiver string
-	astray       bool // see maybeDivergeReplay
+	server           *server
+	sentinel         *sentinel
+	agent            *process
+	frozen           bool         // The whole machine is suspended.
+	hung             *diskHang    // nil while PostgreSQL's disk responds
+	missedTime       atomic.Int64 // the nanoseconds that the clocks missed while they were stopped
+	tags             fsm.Tags
+	lastReceiverExit string
+	divergeReplay    bool // see maybeDivergeReplay
 	// The next agent stops applying Raft log entries at this index, until applyGate is opened. Zero means no limit.
 	stopAt uint64
 }
@@ -67,9 +67,9 @@ func (w *World) addMachine(group fsm.GroupID) (*machine, error) {
 	m := &machine{
 		w: w, id: fsm.NodeID(fmt.Sprintf("00000000-0000-4000-8000-%012d", n)), name: fmt.Sprint("n", n), group: group,
 		host: fmt.Sprint("n", n), pgHost: fmt.Sprint("p", n),
-		raw: 1 + (w.rng.Float64()*2-1)*lease.Drift/1000, boot: 1 + (w.rng.Float64()*2-1)*0.02,
+		rawRate: 1 + (w.rng.Float64()*2-1)*lease.Drift/1000, bootRate: 1 + (w.rng.Float64()*2-1)*0.02,
 	}
-	m.tags = w.tag(group)
+	m.tags = w.randomTags(group)
 	m.tags.ReplicateFrom = w.replicateFrom(m.name)
 	m.server = &server{w: w, m: m, lineage: map[fsm.Timeline]fsm.Epoch{}, credentials: map[fsm.Epoch]bool{}}
 	w.machines = append(w.machines, m)
@@ -97,8 +97,8 @@ func (m *machine) node() fsm.Node {
 
 // clock reads both clocks, which have different offsets and rates.
 func (m *machine) clock() lease.Stamp {
-	e := float64(time.Since(m.w.began) - time.Duration(m.lost.Load()))
-	return lease.Stamp{Raw: time.Hour + time.Duration(e*m.raw), Boot: 2*time.Hour + time.Duration(e*m.boot)}
+	e := float64(time.Since(m.w.startTime) - time.Duration(m.missedTime.Load()))
+	return lease.Stamp{Raw: time.Hour + time.Duration(e*m.rawRate), Boot: 2*time.Hour + time.Duration(e*m.bootRate)}
 }
 
 // gate blocks the goroutines of a process at their next step while it is shut, as SIGSTOP would.
@@ -138,21 +138,21 @@ func (g *gate) open() {
 
 // process is one run of the agent with its Raft peer.
 type process struct {
-	m      *machine
-	gate   gate
-	slow   gate // delays the application of log entries
-	disk   gate // delays writes to the Raft log
-	node   *consensus.Node
-	agent  *agent.Agent // nil on an arbiter
-	cond   *leader.Leader
-	leads  atomic.Bool
-	behind atomic.Pointer[fsm.State] // see stallApply
-	stopAt uint64                    // see machine
-	lead   atomic.Pointer[leadership]
-	ctx    context.Context
-	client *transport.Client
-	cancel context.CancelFunc
-	done   chan struct{}
+	m          *machine
+	gate       gate
+	applyGate  gate // delays the application of log entries
+	diskGate   gate // delays writes to the Raft log
+	node       *consensus.Node
+	agent      *agent.Agent // nil on an arbiter
+	leader     *leader.Leader
+	leads      atomic.Bool
+	staleState atomic.Pointer[fsm.State] // see stallApply
+	stopAt     uint64                    // see machine
+	lead       atomic.Pointer[leadership]
+	ctx        context.Context
+	client     *transport.Client
+	cancel     context.CancelFunc
+	done       chan struct{}
 }
 
 // startAgent starts the agent's process. If first is not nil, it also bootstraps the cluster.
@@ -160,7 +160,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	w := m.w
 	p := &process{m: m, done: make(chan struct{}), stopAt: m.stopAt}
 	m.stopAt = 0
-	log := slog.New(lines{w: w, who: m.name})
+	log := slog.New(traceHandler{w: w, node: m.name})
 	network := w.net.Host(m.host)
 	mux, err := transport.Listen(network, m.host+":7400", transport.ServerConfig{Identity: m.identity})
 	if err != nil {
@@ -173,11 +173,11 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	for _, o := range w.machines {
 		seeds[o.id] = o.host + ":7400"
 	}
-	p.cond = leader.New(leader.Config{Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
+	p.leader = leader.New(leader.Config{Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
 	p.node, err = consensus.Open(consensus.Config{
 		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds,
 		Mux: mux, Dialer: dialer, RPC: rpc,
-		Client: p.client, Clock: p.leaderClock, Log: log, OnChange: p.changed, OnWrite: p.disk.pass,
+		Client: p.client, Clock: p.leaderClock, Log: log, OnChange: p.onStateChange, OnWrite: p.diskGate.pass,
 		WatermarkFile: m.watermarkFile(),
 		Lead: func(ctx context.Context, l consensus.Leadership) {
 			if m.group == fsm.NoGroup {
@@ -186,7 +186,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 			p.lead.Store(&leadership{l, p})
 			p.leads.Store(true)
 			defer p.leads.Store(false)
-			p.cond.Run(ctx, leadership{l, p})
+			p.leader.Run(ctx, leadership{l, p})
 		},
 	})
 	if err != nil {
@@ -212,7 +212,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
 		Probe: pg.Probe, CheckDisks: pg.Disks,
-		Self: m.id, Control: control{p}, Sentinel: port{m, &p.gate}, Peers: control{p},
+		Self: m.id, Control: control{p}, Sentinel: sentinelClient{m, &p.gate}, Peers: control{p},
 		Clock: func() lease.Stamp { p.gate.pass(); return m.clock() }, Log: log, Hooks: &hooks.Runner{},
 	})
 	onRecruit := func(ctx context.Context, _ transport.Peer, req recruitRequest) (decide.Recruit, error) {
@@ -239,7 +239,7 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 	w := p.m.w
 	w.mu.Lock()
 	p.m.agent = p
-	w.noteLocked("%s: agent started", p.m.name)
+	w.logfLocked("%s: agent started", p.m.name)
 	w.mu.Unlock()
 	w.background.Go(func() {
 		var wg sync.WaitGroup
@@ -247,11 +247,11 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 		wg.Go(func() { _ = loop(ctx) })
 		err := p.node.Run(ctx)
 		if err != nil && ctx.Err() == nil {
-			w.note("%s: consensus stopped: %v", p.m.name, err)
+			w.logf("%s: consensus stopped: %v", p.m.name, err)
 		}
 		cancel()
 		if err := errors.Join(rpc.Close(), mux.Close(), p.node.Close()); err != nil {
-			w.note("%s: %v", p.m.name, err)
+			w.logf("%s: %v", p.m.name, err)
 		}
 		p.client.Close()
 		wg.Wait()
@@ -261,12 +261,12 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 
 // kill terminates the agent's process like kill -9. Its network connections are cut first.
 func (p *process) kill() {
-	p.m.w.note("%s: agent killed", p.m.name)
+	p.m.w.logf("%s: agent killed", p.m.name)
 	p.m.w.net.Kill(p.m.host)
 	p.cancel()
 	p.gate.open()
-	p.slow.open()
-	p.disk.open()
+	p.applyGate.open()
+	p.diskGate.open()
 	<-p.done
 	p.m.w.mu.Lock()
 	p.m.agent = nil
@@ -277,8 +277,8 @@ func (p *process) kill() {
 const compareEvery = 64
 
 // onStateChange checks the invariants after each Raft log entry, and notifies the agent and the leader.
-func (p *process) changed(prev, next *fsm.State) {
-	p.standAt(next)
+func (p *process) onStateChange(prev, next *fsm.State) {
+	p.awaitApplyGate(next)
 	w := p.m.w
 	w.mu.Lock()
 	if err := fsm.CheckInvariants(prev, next); err != nil && prev.Index > 0 && next.Index-prev.Index < 5 {
@@ -291,13 +291,13 @@ func (p *process) changed(prev, next *fsm.State) {
 		}
 		w.states[next.Index] = string(b)
 	}
-	w.lossy(next)
-	w.watching = slices.DeleteFunc(w.watching, func(seen func(*fsm.State) bool) bool { return seen(next) })
+	w.markAsyncGroups(next)
+	w.watchers = slices.DeleteFunc(w.watchers, func(seen func(*fsm.State) bool) bool { return seen(next) })
 	w.mu.Unlock()
 	if p.agent != nil {
 		p.agent.StateChanged(prev, next)
 	}
-	p.cond.StateChanged(prev, next)
+	p.leader.StateChanged(prev, next)
 }
 
 // control implements agent.Control.
@@ -308,7 +308,7 @@ func (c control) State() *fsm.State { c.p.gate.pass(); return c.p.agentState(c.p
 func (c control) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	c.p.gate.pass()
 	defer c.p.gate.pass()
-	if r, ok := cmd.(fsm.Release); ok && c.p.m.w.lacks(ruleEpoch) {
+	if r, ok := cmd.(fsm.Release); ok && c.p.m.w.isRemoved(ruleEpoch) {
 		return c.p.releaseAny(ctx, r)
 	}
 	return c.p.node.Submit(ctx, cmd)
@@ -323,9 +323,9 @@ func (c control) Read(ctx context.Context) (*fsm.State, error) {
 func (c control) Keepalive(ctx context.Context, b lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	c.p.gate.pass()
 	defer c.p.gate.pass()
-	b = c.p.asked(b)
+	b = c.p.mutateKeepalive(b)
 	a, err := c.p.node.Keepalive(ctx, b)
-	return c.p.judged(b, a), err
+	return c.p.mutateKeepaliveAnswer(b, a), err
 }
 
 func (c control) SinceLeaderContact() time.Duration {
@@ -408,26 +408,28 @@ func (p *process) probe(ctx context.Context, req probeRequest) (decide.Probe, er
 }
 
 // traceHandler is a slog handler that writes to the trace.
-type lines struct {
-	w    *World
-	who  string
-	with string
+type traceHandler struct {
+	w     *World
+	node  string
+	attrs string
 }
 
-func (l lines) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelInfo }
+func (l traceHandler) Enabled(_ context.Context, level slog.Level) bool {
+	return level >= slog.LevelInfo
+}
 
-func (l lines) Handle(_ context.Context, r slog.Record) error {
-	text := l.with
+func (l traceHandler) Handle(_ context.Context, r slog.Record) error {
+	text := l.attrs
 	r.Attrs(func(a slog.Attr) bool { text += fmt.Sprintf(" %s=%v", a.Key, a.Value); return true })
-	l.w.note("%s: [%s] %s%s", l.who, r.Level, r.Message, text)
+	l.w.logf("%s: [%s] %s%s", l.node, r.Level, r.Message, text)
 	return nil
 }
 
-func (l lines) WithAttrs(as []slog.Attr) slog.Handler {
+func (l traceHandler) WithAttrs(as []slog.Attr) slog.Handler {
 	for _, a := range as {
-		l.with += fmt.Sprintf(" %s=%v", a.Key, a.Value)
+		l.attrs += fmt.Sprintf(" %s=%v", a.Key, a.Value)
 	}
 	return l
 }
 
-func (l lines) WithGroup(string) slog.Handler { return l }
+func (l traceHandler) WithGroup(string) slog.Handler { return l }

@@ -9,14 +9,14 @@ import (
 
 // runMaintenance puts a group in maintenance mode and simulates operators who stop and start PostgreSQL manually,
 // unaware of other faults.
-func (n *nemesis) maintain(id fsm.GroupID) {
+func (n *nemesis) runMaintenance(id fsm.GroupID) {
 	w := n.w
-	n.maintenance(n.ctx, fsm.MaintenanceSet{Group: id, On: true, For: time.Hour, By: fsm.UserAuthor("nemesis")})
-	for end := time.Now().Add(w.draw(time.Second, 20*time.Second)); time.Now().Before(end); {
-		if m := n.any(); m.group == id && w.chance(0.5) {
-			m.byHand()
+	n.submitMaintenance(n.ctx, fsm.MaintenanceSet{Group: id, On: true, For: time.Hour, By: fsm.UserAuthor("nemesis")})
+	for end := time.Now().Add(w.randDuration(time.Second, 20*time.Second)); time.Now().Before(end); {
+		if m := n.randomMachine(); m.group == id && w.chance(0.5) {
+			m.toggleManually()
 		}
-		if pause(n.ctx, w.draw(100*time.Millisecond, 4*time.Second)) != nil {
+		if sleep(n.ctx, w.randDuration(100*time.Millisecond, 4*time.Second)) != nil {
 			break
 		}
 	}
@@ -29,14 +29,14 @@ func (n *nemesis) maintain(id fsm.GroupID) {
 // endMaintenance repeats its request until the group is known to be out of maintenance mode. The caller may not know
 // whether the mode ever started.
 func (n *nemesis) endMaintenance(id fsm.GroupID) {
-	for n.maintained(id) && pause(n.w.ctx, time.Second) == nil {
-		n.maintenance(n.w.ctx, fsm.MaintenanceSet{Group: id, By: fsm.UserAuthor("nemesis")})
+	for n.mayBeInMaintenance(id) && sleep(n.w.ctx, time.Second) == nil {
+		n.submitMaintenance(n.w.ctx, fsm.MaintenanceSet{Group: id, By: fsm.UserAuthor("nemesis")})
 	}
 }
 
 // submitMaintenance submits a request to start or end maintenance mode through a random node.
-func (n *nemesis) maintenance(ctx context.Context, c fsm.MaintenanceSet) {
-	w, via := n.w, n.any()
+func (n *nemesis) submitMaintenance(ctx context.Context, c fsm.MaintenanceSet) {
+	w, via := n.w, n.randomMachine()
 	w.mu.Lock()
 	p := via.agent
 	w.mu.Unlock()
@@ -46,12 +46,12 @@ func (n *nemesis) maintenance(ctx context.Context, c fsm.MaintenanceSet) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	res, err := control{p}.Submit(ctx, c)
-	w.note("maintenance mode of group %d set to %t through %s: %s %v", c.Group, c.On, via.name, res.Reason, err)
+	w.logf("maintenance mode of group %d set to %t through %s: %s %v", c.Group, c.On, via.name, res.Reason, err)
 }
 
 // mayBeInMaintenance reports whether the group is in maintenance mode, or its state could not be read.
-func (n *nemesis) maintained(id fsm.GroupID) bool {
-	w, via := n.w, n.any()
+func (n *nemesis) mayBeInMaintenance(id fsm.GroupID) bool {
+	w, via := n.w, n.randomMachine()
 	w.mu.Lock()
 	p := via.agent
 	w.mu.Unlock()
@@ -65,37 +65,37 @@ func (n *nemesis) maintained(id fsm.GroupID) bool {
 }
 
 // toggleManually stops or starts PostgreSQL as an operator would with pg_ctl.
-func (m *machine) byHand() {
+func (m *machine) toggleManually() {
 	w := m.w
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := m.server
 	switch p := s.proc; {
 	// Operators do not work on a host that is down, or before fencing is suspended.
-	case m.frozen || m.agent == nil || m.sentinel.dead || !m.sentinel.free:
+	case m.frozen || m.agent == nil || m.sentinel.dead || !m.sentinel.fencingSuspended:
 	case p != nil && w.rng.IntN(4) == 0:
 		p.kill("killed manually")
 	case p != nil:
-		w.noteLocked("%s: pg_ctl stop", m.name)
-		p.halt()
-	case s.dir != nil && s.unfinished == "" && (!s.isAbandoned || s.writes.IsZero()):
+		w.logfLocked("%s: pg_ctl stop", m.name)
+		p.startFastShutdown()
+	case s.dir != nil && s.unfinished == "" && (!s.isAbandoned || s.primaryEpoch.IsZero()):
 		m.start()
 	}
 }
 
 // start starts PostgreSQL without a sentinel. The mutex is held.
 func (m *machine) start() {
-	m.w.noteLocked("%s: pg_ctl start", m.name)
-	m.server.start(&sentinel{m: m, dead: true, events: make(chan struct{}, 1)}).byHand = true
+	m.w.logfLocked("%s: pg_ctl start", m.name)
+	m.server.start(&sentinel{m: m, dead: true, events: make(chan struct{}, 1)}).startedManually = true
 }
 
 // resumeAsPrimary makes a restarted primary writable again, on the same timeline. Commits wait for no standby until the
 // checkpointer has published synchronous_standby_names to the backends. Commits that were waiting before the stop
 // become visible. The mutex is held.
-func (p *proc) goOn() {
-	p.epoch, p.primary, p.defined = p.s.writes, true, false
-	p.replayed, p.all = len(p.s.dir.wal), len(p.s.dir.wal)
-	p.w.noteLocked("%s: writable again under epoch %s, timeline %d", p.m.name, p.epoch, p.s.dir.tl)
-	p.w.judgeWriters(p.m)
-	p.set(p.conf)
+func (p *proc) resumeAsPrimary() {
+	p.epoch, p.primary, p.syncDefined = p.s.primaryEpoch, true, false
+	p.replayed, p.visibleUpTo = len(p.s.dir.wal), len(p.s.dir.wal)
+	p.w.logfLocked("%s: writable again under epoch %s, timeline %d", p.m.name, p.epoch, p.s.dir.tl)
+	p.w.checkSingleWriter(p.m)
+	p.reload(p.conf)
 }

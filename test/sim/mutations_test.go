@@ -12,222 +12,224 @@ import (
 // for shrinkToLaggingStandby and loseSuccessorAfterGrant, the schedules occur too rarely in TestSeeds. Each schedule
 // derives its timing from the seed.
 type mutation struct {
-	rule    rule
-	removal string
-	sizes   []int
-	world   func(w *World)
-	play    func(s *scene) string
+	rule      rule
+	removal   string
+	sizes     []int
+	configure func(w *World)
+	schedule  func(s *scenario) string
 	// Seeds 1 to this number are tried. A seed does not fail in every run, because Raft's timeouts are random.
 	seeds uint64
 }
 
 var mutations = []mutation{
 	{
-		rule:    ruleBarrier,
-		removal: "a new leader uses the state from before its term",
-		sizes:   []int{3},
-		play:    (*scene).secondBeginner,
-		seeds:   8,
+		rule:     ruleBarrier,
+		removal:  "a new leader uses the state from before its term",
+		sizes:    []int{3},
+		schedule: (*scenario).loseLeaderDuringInitDB,
+		seeds:    8,
 	},
 	{
-		rule:    ruleFullTTL,
-		removal: "all leases expire when a Raft term begins",
-		sizes:   []int{3},
-		world:   stubborn,
-		play:    (*scene).newLeader,
-		seeds:   8,
+		rule:      ruleFullTTL,
+		removal:   "all leases expire when a Raft term begins",
+		sizes:     []int{3},
+		configure: slowFencing,
+		schedule:  (*scenario).isolatePrimaryAndKillLeader,
+		seeds:     8,
 	},
 	{
-		rule:    ruleEpoch,
-		removal: "a Release ends whichever epoch is current when it arrives",
-		sizes:   []int{3, 2},
-		world:   stubborn,
-		play:    (*scene).lateRelease,
-		seeds:   40,
+		rule:      ruleEpoch,
+		removal:   "a Release ends whichever epoch is current when it arrives",
+		sizes:     []int{3, 2},
+		configure: slowFencing,
+		schedule:  (*scenario).deliverLateRelease,
+		seeds:     40,
 	},
 	{
-		rule:    ruleInstance,
-		removal: "keepalives from any sentinel of a node renew its lease",
-		sizes:   []int{3},
-		play:    (*scene).twin,
-		seeds:   1,
+		rule:     ruleInstance,
+		removal:  "keepalives from any sentinel of a node renew its lease",
+		sizes:    []int{3},
+		schedule: (*scenario).renewFromSecondSentinel,
+		seeds:    1,
 	},
 	{
-		rule:    ruleRevoke,
-		removal: "a revoked lease is renewed, and the primary ignores the revocation",
-		sizes:   []int{3},
-		world:   stubborn,
-		play:    (*scene).failedOver,
-		seeds:   8,
+		rule:      ruleRevoke,
+		removal:   "a revoked lease is renewed, and the primary ignores the revocation",
+		sizes:     []int{3},
+		configure: slowFencing,
+		schedule:  (*scenario).requestFailover,
+		seeds:     8,
 	},
 	{
-		rule:    ruleJoint,
-		removal: "elections use only the newest synchronous set of an epoch",
-		sizes:   []int{3, 2},
-		play:    (*scene).shrunk,
-		seeds:   8,
+		rule:     ruleJoint,
+		removal:  "elections use only the newest synchronous set of an epoch",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).shrinkToLaggingStandby,
+		seeds:    8,
 	},
 	{
-		rule:    ruleJointEnd,
-		removal: "a new synchronous set is confirmed immediately",
-		sizes:   []int{3, 2},
-		play:    (*scene).shrunk,
-		seeds:   8,
+		rule:     ruleJointEnd,
+		removal:  "a new synchronous set is confirmed immediately",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).shrinkToLaggingStandby,
+		seeds:    8,
 	},
 	{
-		rule:    ruleGrantJoint,
-		removal: "elections ignore the synchronous sets from before the last grant",
-		sizes:   []int{3, 2},
-		play:    (*scene).passedOn,
-		seeds:   8,
+		rule:     ruleGrantJoint,
+		removal:  "elections ignore the synchronous sets from before the last grant",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).loseSuccessorAfterGrant,
+		seeds:    8,
 	},
 	{
-		rule:    rulePromise,
-		removal: "a standby in an election restarts its walreceiver, unless it is granted the lease",
-		sizes:   []int{3, 2},
-		world:   sleepers,
-		play:    (*scene).sleeper,
-		seeds:   8,
+		rule:      rulePromise,
+		removal:   "a standby in an election restarts its walreceiver, unless it is granted the lease",
+		sizes:     []int{3, 2},
+		configure: stoppedClocks,
+		schedule:  (*scenario).thawFormerPrimary,
+		seeds:     8,
 	},
 	{
-		rule:    ruleCredential,
-		removal: "a standby in an election retains the credentials of older epochs",
-		sizes:   []int{3, 2},
-		world:   sleepers,
-		play:    (*scene).sleeper,
-		seeds:   8,
+		rule:      ruleCredential,
+		removal:   "a standby in an election retains the credentials of older epochs",
+		sizes:     []int{3, 2},
+		configure: stoppedClocks,
+		schedule:  (*scenario).thawFormerPrimary,
+		seeds:     8,
 	},
 	{
-		rule:    ruleTimeline,
-		removal: "a timeline is identified by its number alone",
-		sizes:   []int{4, 1},
-		world:   two,
-		play:    (*scene).sameNumber,
-		seeds:   8,
+		rule:      ruleTimeline,
+		removal:   "a timeline is identified by its number alone",
+		sizes:     []int{4, 1},
+		configure: twoSyncStandbys,
+		schedule:  (*scenario).reuseTimelineNumber,
+		seeds:     8,
 	},
 	{
-		rule:    ruleFirstCommit,
-		removal: "a primary accepts clients as soon as it is promoted",
-		sizes:   []int{4, 1},
-		world:   two,
-		play:    (*scene).seenTooSoon,
-		seeds:   8,
+		rule:      ruleFirstCommit,
+		removal:   "a primary accepts clients as soon as it is promoted",
+		sizes:     []int{4, 1},
+		configure: twoSyncStandbys,
+		schedule:  (*scenario).readBeforeReplication,
+		seeds:     8,
 	},
 	{
-		rule:    ruleMargin,
-		removal: "the sentinel's deadline has no safety margin",
-		sizes:   []int{3},
-		world:   stubborn,
-		play:    (*scene).deadAgent,
-		seeds:   8,
+		rule:      ruleMargin,
+		removal:   "the sentinel's deadline has no safety margin",
+		sizes:     []int{3},
+		configure: slowFencing,
+		schedule:  (*scenario).suspendPrimaryAgent,
+		seeds:     8,
 	},
 	{
-		rule:    ruleSick,
-		removal: "an unhealthy primary retains its lease",
-		sizes:   []int{3},
-		play:    (*scene).hungHolder,
-		seeds:   1,
+		rule:     ruleUnhealthy,
+		removal:  "an unhealthy primary retains its lease",
+		sizes:    []int{3},
+		schedule: (*scenario).hangPrimaryDisk,
+		seeds:    1,
 	},
 	{
-		rule:    ruleArmed,
-		removal: "a synchronous set is confirmed before backends wait for it",
-		sizes:   []int{3, 2},
-		world:   busy,
-		play:    (*scene).backInTime,
-		seeds:   8,
+		rule:      ruleSyncActive,
+		removal:   "a synchronous set is confirmed before backends wait for it",
+		sizes:     []int{3, 2},
+		configure: busyCheckpointer,
+		schedule:  (*scenario).rejoinDuringCheckpoint,
+		seeds:     8,
 	},
 	{
-		rule:    ruleFresh,
-		removal: "a restarted agent acts on an outdated state",
-		sizes:   []int{3, 2},
-		play:    (*scene).yesterday,
-		seeds:   8,
+		rule:     ruleFresh,
+		removal:  "a restarted agent acts on an outdated state",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).restartWithStaleState,
+		seeds:    8,
 	},
 	{
-		rule:    ruleStood,
-		removal: "the winner of an election promotes wherever its replay ended",
-		sizes:   []int{3, 2},
-		play:    (*scene).led,
-		seeds:   8,
+		rule:     ruleReplayEnd,
+		removal:  "the winner of an election promotes wherever its replay ended",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).divergeDuringReplay,
+		seeds:    8,
 	},
 	{
-		rule:    ruleAge,
-		removal: "an older copy of a data directory counts as the original",
-		sizes:   []int{3, 2},
-		play:    (*scene).restored,
-		seeds:   8,
+		rule:     ruleAge,
+		removal:  "an older copy of a data directory counts as the original",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).restoreOlderDataDir,
+		seeds:    8,
 	},
 	{
-		rule:    ruleSeen,
-		removal: "elections after a clean shutdown ignore unacknowledged commits that clients have read",
-		sizes:   []int{4, 1},
-		world:   two,
-		play:    (*scene).readAtTheEnd,
-		seeds:   8,
+		rule:      ruleVisibleReads,
+		removal:   "elections after a clean shutdown ignore unacknowledged commits that clients have read",
+		sizes:     []int{4, 1},
+		configure: twoSyncStandbys,
+		schedule:  (*scenario).readAfterCleanShutdown,
+		seeds:     8,
 	},
 	{
-		rule:    ruleRaftLog,
-		removal: "a voter trusts any Raft log that it finds",
-		sizes:   []int{3},
-		play:    (*scene).voteWithoutLog,
-		seeds:   8,
+		rule:     ruleRaftLog,
+		removal:  "a voter trusts any Raft log that it finds",
+		sizes:    []int{3},
+		schedule: (*scenario).voteWithoutLog,
+		seeds:    8,
 	},
 	{
-		rule:    ruleOverride,
-		removal: "an overridden synchronous_standby_names is restored, but the recorded set still counts",
-		sizes:   []int{3, 2},
-		play:    (*scene).overriddenThenLost,
-		seeds:   8,
+		rule:     ruleOverride,
+		removal:  "an overridden synchronous_standby_names is restored, but the recorded set still counts",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).overriddenThenLost,
+		seeds:    8,
 	},
 	{
-		rule:    ruleHeld,
-		removal: "maintenance mode ends before the primary has a deadline",
-		sizes:   []int{3},
-		world:   stubborn,
-		play:    (*scene).givenBack,
-		seeds:   8,
+		rule:      ruleResumeDeadline,
+		removal:   "maintenance mode ends before the primary has a deadline",
+		sizes:     []int{3},
+		configure: slowFencing,
+		schedule:  (*scenario).suspendAgentAfterMaintenance,
+		seeds:     8,
 	},
 	{
-		rule:    ruleByHand,
-		removal: "the synchronous set from before maintenance mode still counts afterwards",
-		sizes:   []int{3, 2},
-		world:   busy,
-		play:    (*scene).restartedByHand,
-		seeds:   8,
+		rule:      ruleManualRestart,
+		removal:   "the synchronous set from before maintenance mode still counts afterwards",
+		sizes:     []int{3, 2},
+		configure: busyCheckpointer,
+		schedule:  (*scenario).restartPrimaryManually,
+		seeds:     8,
 	},
 	{
-		rule:    ruleDamagedWAL,
-		removal: "a standby with damaged WAL reports the end of its readable WAL",
-		sizes:   []int{3, 2},
-		play:    (*scene).damageOnlyWitness,
-		seeds:   8,
+		rule:     ruleDamagedWAL,
+		removal:  "a standby with damaged WAL reports the end of its readable WAL",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).damageOnlyCurrentStandby,
+		seeds:    8,
 	},
 	{
-		rule:    ruleFlushed,
-		removal: "a copy of a machine counts as the original",
-		sizes:   []int{3, 2},
-		play:    (*scene).copyOnlyWitness,
-		seeds:   8,
+		rule:     ruleFlushed,
+		removal:  "a copy of a machine counts as the original",
+		sizes:    []int{3, 2},
+		schedule: (*scenario).rollBackOnlySyncStandby,
+		seeds:    8,
 	},
 	{
-		rule:    ruleUnknownWAL,
-		removal: "a member that does not answer counts as having no WAL",
-		sizes:   []int{3},
-		play:    (*scene).endWithSilentPrimary,
-		seeds:   8,
+		rule:     ruleUnknownWAL,
+		removal:  "a member that does not answer counts as having no WAL",
+		sizes:    []int{3},
+		schedule: (*scenario).endWithSilentPrimary,
+		seeds:    8,
 	},
 }
 
 // slowFencing makes fencing as slow as is permitted, and promotion immediate.
-func stubborn(w *World) { w.hangs, w.brisk, w.quickest = 1, true, w.overshoot }
+func slowFencing(w *World) {
+	w.ignoreQuitRate, w.instantPromotion, w.minFenceDelay = 1, true, w.maxFenceDelay
+}
 
 // stoppedClocks lets a machine's clocks stop, so that its server accepts writes after its lease has expired.
-func sleepers(w *World) { w.liars, w.early, w.refork = true, true, 1 }
+func stoppedClocks(w *World) { w.clocksMayStop, w.earlyFailover, w.staleReceiverRate = true, true, 1 }
 
-func two(w *World) { w.confirm = 2 }
+func twoSyncStandbys(w *World) { w.syncCount = 2 }
 
 // busyCheckpointer simulates a checkpoint that is always in progress, which delays reloads.
-func busy(w *World) { w.checkpoint = 7 * time.Second }
+func busyCheckpointer(w *World) { w.checkpointerDelay = 7 * time.Second }
 
 // TestMutations checks that each safety rule is needed: its schedule must fail without the rule and pass with it.
 func TestMutations(t *testing.T) {
@@ -238,12 +240,12 @@ func TestMutations(t *testing.T) {
 		t.Run(string(m.rule), func(t *testing.T) {
 			t.Parallel()
 			for seed := uint64(1); seed <= m.seeds; seed++ {
-				why := m.perform(t, seed, m.rule)
+				why := m.run(t, seed, m.rule)
 				t.Logf("seed %d without %q (%s): %s", seed, m.rule, m.removal, why)
 				if why == "" {
 					continue
 				}
-				if why := m.perform(t, seed, ""); why != "" {
+				if why := m.run(t, seed, ""); why != "" {
 					t.Errorf("seed %d also fails with the rule in place: %s", seed, why)
 				}
 				return
@@ -254,8 +256,8 @@ func TestMutations(t *testing.T) {
 }
 
 // run runs the schedule in a synctest bubble and returns the failure, or "" if there is none.
-func (m mutation) perform(t *testing.T, seed uint64, without rule) (why string) {
-	dir := scratch(t)
+func (m mutation) run(t *testing.T, seed uint64, without rule) (why string) {
+	dir := scratchDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
@@ -263,57 +265,57 @@ func (m mutation) perform(t *testing.T, seed uint64, without rule) (why string) 
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.plain, w.without = true, without
-		if m.world != nil {
-			m.world(w)
+		w.defaultConfig, w.removedRule = true, without
+		if m.configure != nil {
+			m.configure(w)
 		}
-		why = w.perform(ctx, cancel, m)
+		why = w.runMutation(ctx, cancel, m)
 		if os.Getenv("MATRIARCH_SIM_TRACE") != "" || why != "" && without == "" {
-			keepTrace(t, w, why)
+			saveTrace(t, w, why)
 		}
 	})
 	return why
 }
 
-func (w *World) perform(ctx context.Context, cancel context.CancelFunc, m mutation) (why string) {
+func (w *World) runMutation(ctx context.Context, cancel context.CancelFunc, m mutation) (why string) {
 	defer func() {
 		w.stop(cancel)
-		if v := w.violated(); v != "" {
+		if v := w.firstViolation(); v != "" {
 			why = v
 		}
 	}()
-	if err := w.form(ctx, m.sizes); err != nil {
+	if err := w.createCluster(ctx, m.sizes); err != nil {
 		return err.Error()
 	}
 	if why := w.converge(len(m.sizes), 60*time.Second); why != "" {
 		return "bootstrap: " + why
 	}
-	s := &scene{
+	s := &scenario{
 		nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}},
 		clients: w.startClients(ctx, len(m.sizes)),
 	}
-	if why := s.settle(); why != "" {
+	if why := s.assignRoles(); why != "" {
 		return why
 	}
-	why = m.play(s)
+	why = m.schedule(s)
 	s.pending.Wait()
-	if why != "" || w.violated() != "" {
+	if why != "" || w.firstViolation() != "" {
 		return why
 	}
 	if why := w.converge(len(w.groups), 150*time.Second); why != "" {
 		return "the cluster did not converge: " + why
 	}
-	if why := w.writable(s.clients); why != "" {
+	if why := w.awaitClientSuccess(s.clients); why != "" {
 		return why
 	}
-	return w.settled()
+	return w.checkFinalState()
 }
 
 // assignRoles waits until all machines are voters and the Raft leader is not on the primary's machine. It then sets
 // s.primary and s.candidate.
-func (s *scene) settle() string {
+func (s *scenario) assignRoles() string {
 	for end := time.Now().Add(4 * time.Minute); time.Now().Before(end); {
-		_ = pause(s.ctx, 500*time.Millisecond)
+		_ = sleep(s.ctx, 500*time.Millisecond)
 		l := s.w.leader()
 		voters := 0
 		for _, suffrage := range l.agent.node.Status().Suffrage {
@@ -321,11 +323,11 @@ func (s *scene) settle() string {
 				voters++
 			}
 		}
-		s.old, _ = s.cast(0)
-		if s.old != nil && l != s.old && voters == len(s.w.machines) {
-			_, standbys := s.cast(0)
-			s.to = standbys[0]
-			s.w.note("the primary is %s, the Raft leader is %s", s.old.name, l.name)
+		s.primary, _ = s.primaryAndStandbys(0)
+		if s.primary != nil && l != s.primary && voters == len(s.w.machines) {
+			_, standbys := s.primaryAndStandbys(0)
+			s.candidate = standbys[0]
+			s.w.logf("the primary is %s, the Raft leader is %s", s.primary.name, l.name)
 			return ""
 		}
 	}
@@ -336,8 +338,8 @@ func (s *scene) settle() string {
 func TestMutationsCoverTheRules(t *testing.T) {
 	want := []rule{
 		ruleBarrier, ruleFullTTL, ruleEpoch, ruleInstance, ruleRevoke, ruleJoint, ruleJointEnd, ruleGrantJoint,
-		rulePromise, ruleCredential, ruleTimeline, ruleFirstCommit, ruleMargin, ruleSick, ruleArmed,
-		ruleFresh, ruleStood, ruleAge, ruleSeen,
+		rulePromise, ruleCredential, ruleTimeline, ruleFirstCommit, ruleMargin, ruleUnhealthy, ruleSyncActive,
+		ruleFresh, ruleReplayEnd, ruleAge, ruleVisibleReads,
 	}
 	for i, r := range want {
 		if i >= len(mutations) || mutations[i].rule != r {

@@ -21,11 +21,11 @@ var _ leader.Planner = planner{}
 func (pl planner) begin(ctx context.Context, most time.Duration) error {
 	w := pl.p.m.w
 	pl.p.gate.pass()
-	if err := pause(ctx, w.draw(time.Millisecond, most)); err != nil {
+	if err := sleep(ctx, w.randDuration(time.Millisecond, most)); err != nil {
 		return err
 	}
 	pl.p.gate.pass()
-	if w.chance(w.refusals) {
+	if w.chance(w.operationRefusalRate) {
 		return errors.New("a transaction blocks the operation")
 	}
 	return nil
@@ -50,7 +50,7 @@ func (pl planner) Check(ctx context.Context, _ uint64, s *fsm.State, g fsm.Group
 			mayBeIncomplete = mayBeIncomplete || !ok && ago < decide.AliveWithin
 		}
 		to, err := decide.ChooseCandidate(s, g, g.Op.To, sinceKeepalive, wording.Describe)
-		if err == nil || !mayBeIncomplete || pause(ctx, 50*time.Millisecond) != nil {
+		if err == nil || !mayBeIncomplete || sleep(ctx, 50*time.Millisecond) != nil {
 			return to, err
 		}
 		pl.p.gate.pass()
@@ -63,20 +63,20 @@ func (pl planner) Pause(ctx context.Context, _ uint64, _ *fsm.State, g fsm.Group
 		return nil, err
 	}
 	w := pl.p.m.w
-	h := &held{p: pl.p, g: g.ID, over: make(chan struct{}), lost: make(chan struct{}), heard: time.Now()}
+	h := &clientPause{p: pl.p, g: g.ID, done: make(chan struct{}), lost: make(chan struct{}), lastPing: time.Now()}
 	w.mu.Lock()
 	record := w.group(g.ID)
-	if record.held != nil {
-		record.held.end(true) // The pause belongs to an earlier leader.
+	if record.pause != nil {
+		record.pause.end(true) // The pause belongs to an earlier leader.
 	}
-	record.held = h
-	w.noteLocked("%s: clients of group %d paused", pl.p.m.name, g.ID)
+	record.pause = h
+	w.logfLocked("%s: clients of group %d paused", pl.p.m.name, g.ID)
 	w.mu.Unlock()
 	w.background.Go(h.ping)
 	w.background.Go(h.guard)
 	for limit := time.Now().Add(lockLimit); ; {
 		w.mu.Lock()
-		inProgress, over := record.asking, h.ended
+		inProgress, over := record.activeStatements, h.ended
 		w.mu.Unlock()
 		switch {
 		case over:
@@ -87,7 +87,7 @@ func (pl planner) Pause(ctx context.Context, _ uint64, _ *fsm.State, g fsm.Group
 			h.Cancel()
 			return nil, errors.New("statements did not finish in time")
 		}
-		if err := pause(ctx, time.Millisecond); err != nil {
+		if err := sleep(ctx, time.Millisecond); err != nil {
 			h.Cancel()
 			return nil, err
 		}
@@ -95,60 +95,60 @@ func (pl planner) Pause(ctx context.Context, _ uint64, _ *fsm.State, g fsm.Group
 }
 
 const (
-	lockLimit = time.Second
-	pingEvery = 400 * time.Millisecond
-	deadMan   = 2 * time.Second // Clients resume when the pausing process has been silent for this long.
+	lockLimit         = time.Second
+	pingEvery         = 400 * time.Millisecond
+	pauseSilenceLimit = 2 * time.Second // Clients resume when the pausing process has been silent for this long.
 )
 
 // clientPause implements leader.Pause. It is guarded by World.mu.
-type held struct {
-	p     *process
-	g     fsm.GroupID
-	heard time.Time
-	ended bool
-	over  chan struct{}
-	lost  chan struct{}
+type clientPause struct {
+	p        *process
+	g        fsm.GroupID
+	lastPing time.Time
+	ended    bool
+	done     chan struct{}
+	lost     chan struct{}
 }
 
 // end resumes the clients. The mutex is held.
-func (h *held) end(lost bool) {
+func (h *clientPause) end(lost bool) {
 	if h.ended {
 		return
 	}
 	h.ended = true
-	close(h.over)
+	close(h.done)
 	w := h.p.m.w
 	if lost {
 		close(h.lost)
 	}
-	if record := w.group(h.g); record.held == h {
-		record.held = nil
+	if record := w.group(h.g); record.pause == h {
+		record.pause = nil
 	}
-	w.noteLocked("%s: clients of group %d resumed, pause lost: %t", h.p.m.name, h.g, lost)
+	w.logfLocked("%s: clients of group %d resumed, pause lost: %t", h.p.m.name, h.g, lost)
 }
 
 // ping sends the heartbeats of the pausing process. On the servers' side, guard ends the pause when they stop.
-func (h *held) ping() {
+func (h *clientPause) ping() {
 	w := h.p.m.w
 	for {
 		h.p.gate.pass()
 		w.mu.Lock()
 		ended := h.ended
 		if h.p.ctx.Err() == nil {
-			h.heard = time.Now()
+			h.lastPing = time.Now()
 		}
 		w.mu.Unlock()
-		if ended || pause(h.p.ctx, pingEvery) != nil {
+		if ended || sleep(h.p.ctx, pingEvery) != nil {
 			return
 		}
 	}
 }
 
-func (h *held) guard() {
+func (h *clientPause) guard() {
 	w := h.p.m.w
-	for pause(w.ctx, pingEvery/4) == nil {
+	for sleep(w.ctx, pingEvery/4) == nil {
 		w.mu.Lock()
-		if time.Since(h.heard) > deadMan {
+		if time.Since(h.lastPing) > pauseSilenceLimit {
 			h.end(true)
 		}
 		ended := h.ended
@@ -160,11 +160,11 @@ func (h *held) guard() {
 }
 
 // Ended implements leader.Pause.
-func (h *held) Ended() []metadata.Blocker { return nil }
+func (h *clientPause) Ended() []metadata.Blocker { return nil }
 
-func (h *held) Lost() <-chan struct{} { return h.lost }
+func (h *clientPause) Lost() <-chan struct{} { return h.lost }
 
-func (h *held) Cancel() {
+func (h *clientPause) Cancel() {
 	h.p.gate.pass()
 	w := h.p.m.w
 	w.mu.Lock()
@@ -173,10 +173,10 @@ func (h *held) Cancel() {
 }
 
 // Resume points the clients to the current primary and ends the pause.
-func (h *held) Resume(ctx context.Context, s *fsm.State) error {
+func (h *clientPause) Resume(ctx context.Context, s *fsm.State) error {
 	h.p.gate.pass()
 	w := h.p.m.w
-	err := pause(ctx, w.draw(time.Millisecond, 30*time.Millisecond))
+	err := sleep(ctx, w.randDuration(time.Millisecond, 30*time.Millisecond))
 	h.p.gate.pass()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -185,7 +185,7 @@ func (h *held) Resume(ctx context.Context, s *fsm.State) error {
 	}
 	if n, ok := s.Primary(h.g); ok && err == nil {
 		record := w.group(h.g)
-		record.row, record.rows = w.byID(n.ID), record.rows+1
+		record.metadataPrimary, record.metadataVersion = w.byID(n.ID), record.metadataVersion+1
 	}
 	h.end(false)
 	return err
@@ -193,20 +193,20 @@ func (h *held) Resume(ctx context.Context, s *fsm.State) error {
 
 // requestOperation requests a switchover or restart through a random node, like an operator who is unaware of the
 // faults.
-func (n *nemesis) plan(id fsm.GroupID) {
+func (n *nemesis) requestOperation(id fsm.GroupID) {
 	w := n.w
-	_, standbys := n.cast(id)
+	_, standbys := n.primaryAndStandbys(id)
 	op := fsm.Operation{Kind: fsm.Switchover, By: fsm.UserAuthor("nemesis"), At: time.Now()}
-	switch dice := w.draw(0, 9); {
+	switch dice := w.randDuration(0, 9); {
 	case dice < 3:
 		op.Kind = fsm.Restart
 	case dice < 6 && len(standbys) > 0:
 		op.To = standbys[0].id
 	}
 	if w.chance(0.25) {
-		op.Due = time.Now().Add(w.draw(0, 3*time.Second))
+		op.Due = time.Now().Add(w.randDuration(0, 3*time.Second))
 	}
-	n.pending.Go(func() { _ = n.submit(n.any(), id, op) })
+	n.pending.Go(func() { _ = n.submit(n.randomMachine(), id, op) })
 }
 
 // submit submits an operation through the given node.
@@ -216,7 +216,7 @@ func (n *nemesis) submit(via *machine, id fsm.GroupID, op fsm.Operation) error {
 	w.lastID++
 	op.ID = fmt.Sprint("op", w.lastID)
 	p := via.agent
-	w.noteLocked("%s of group %d to %q requested through %s, scheduled: %t", op.Kind, id, op.To, via.name, !op.Due.IsZero())
+	w.logfLocked("%s of group %d to %q requested through %s, scheduled: %t", op.Kind, id, op.To, via.name, !op.Due.IsZero())
 	w.mu.Unlock()
 	if p == nil {
 		return errors.New("no agent")
@@ -227,6 +227,6 @@ func (n *nemesis) submit(via *machine, id fsm.GroupID, op fsm.Operation) error {
 	if err == nil && !res.OK {
 		err = errors.New(res.Reason)
 	}
-	w.note("%s %s submitted: error: %v", op.Kind, op.ID, err)
+	w.logf("%s %s submitted: error: %v", op.Kind, op.ID, err)
 	return err
 }

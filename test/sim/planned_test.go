@@ -15,17 +15,17 @@ import (
 )
 
 // scenario is a healthy cluster with clients, on which a test runs a schedule of faults or operations.
-type scene struct {
+type scenario struct {
 	*nemesis
-	old, to *machine // the initial primary, and the standby that a switchover would select
-	clients []*client
+	primary, candidate *machine // the initial primary, and the standby that a switchover would select
+	clients            []*client
 }
 
 // runScenario creates a scenario in a synctest bubble and runs the schedule. It then checks that the cluster converges,
 // accepts writes and has lost no data.
-func act(t *testing.T, seed uint64, sizes []int, schedule func(s *scene) string, set ...func(*World)) {
+func runScenario(t *testing.T, seed uint64, sizes []int, schedule func(s *scenario) string, set ...func(*World)) {
 	t.Parallel()
-	dir := scratch(t)
+	dir := scratchDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
@@ -37,45 +37,45 @@ func act(t *testing.T, seed uint64, sizes []int, schedule func(s *scene) string,
 			defer func() {
 				w.stop(cancel)
 				if why == "" {
-					why = w.violated()
+					why = w.firstViolation()
 				}
 			}()
-			w.early, w.plain = seed%2 == 0, true
+			w.earlyFailover, w.defaultConfig = seed%2 == 0, true
 			for _, f := range set {
 				f(w)
 			}
-			if err := w.form(ctx, sizes); err != nil {
+			if err := w.createCluster(ctx, sizes); err != nil {
 				return err.Error()
 			}
 			if why := w.converge(len(sizes), 60*time.Second); why != "" {
 				return "bootstrap: " + why
 			}
-			s := &scene{
+			s := &scenario{
 				nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}},
 				clients: w.startClients(ctx, len(sizes)),
 			}
-			_ = pause(ctx, 3*time.Second)
-			p, standbys := s.cast(0)
-			s.old, s.to = p, standbys[0]
+			_ = sleep(ctx, 3*time.Second)
+			p, standbys := s.primaryAndStandbys(0)
+			s.primary, s.candidate = p, standbys[0]
 			// Raft leadership moves off the primary's host after a while.
-			for i := 0; seed%2 == 1 && w.leader() == s.old && i < 90; i++ {
-				_ = pause(ctx, time.Second)
+			for i := 0; seed%2 == 1 && w.leader() == s.primary && i < 90; i++ {
+				_ = sleep(ctx, time.Second)
 			}
 			if why := schedule(s); why != "" {
 				return why
 			}
 			s.pending.Wait()
-			_ = pause(ctx, 2*time.Second) // A node that was frozen may still lose its lease.
+			_ = sleep(ctx, 2*time.Second) // A node that was frozen may still lose its lease.
 			if why := w.converge(len(sizes), 60*time.Second); why != "" {
 				return "the cluster did not converge: " + why
 			}
-			if why := w.writable(s.clients); why != "" {
+			if why := w.awaitClientSuccess(s.clients); why != "" {
 				return why
 			}
-			return w.settled()
+			return w.checkFinalState()
 		}()
 		if why != "" || os.Getenv("MATRIARCH_SIM_TRACE") != "" {
-			keepTrace(t, w, why)
+			saveTrace(t, w, why)
 		}
 		if why != "" {
 			t.Errorf("seed %d: %s", seed, why)
@@ -84,24 +84,24 @@ func act(t *testing.T, seed uint64, sizes []int, schedule func(s *scene) string,
 }
 
 // checkFinalState checks that group 0 has exactly one primary, and that it has all acknowledged and read values.
-func (w *World) settled() string {
+func (w *World) checkFinalState() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	writers := 0
 	for _, m := range w.machines {
 		if p := m.server.proc; p != nil && p.primary && m.group == 0 {
-			w.judgeHistory(p, "at the end", everyEpoch)
+			w.checkHistory(p, "at the end", everyEpoch)
 			writers++
 		}
 	}
 	if writers != 1 {
 		return fmt.Sprintf("got %d primaries, want 1", writers)
 	}
-	return w.broken
+	return w.violation
 }
 
 // latestGroup returns group 0 from the newest cluster state.
-func (w *World) newest() fsm.Group { return w.known().Groups[0] }
+func (w *World) latestGroup() fsm.Group { return w.latestState().Groups[0] }
 
 func (w *World) leader() *machine {
 	w.mu.Lock()
@@ -115,9 +115,9 @@ func (w *World) leader() *machine {
 }
 
 // awaitOperation waits for the operation to finish and returns it. It returns nil on timeout.
-func (s *scene) over(within time.Duration) *fsm.Operation {
-	for end := time.Now().Add(within); time.Now().Before(end) && pause(s.ctx, 20*time.Millisecond) == nil; {
-		if g := s.w.newest(); g.Op == nil && g.LastOp != nil {
+func (s *scenario) awaitOperation(within time.Duration) *fsm.Operation {
+	for end := time.Now().Add(within); time.Now().Before(end) && sleep(s.ctx, 20*time.Millisecond) == nil; {
+		if g := s.w.latestGroup(); g.Op == nil && g.LastOp != nil {
 			return g.LastOp
 		}
 	}
@@ -126,7 +126,7 @@ func (s *scene) over(within time.Duration) *fsm.Operation {
 
 // seedCount returns how many seeds a test runs: MATRIARCH_SIM_PHASE_SEEDS if it is set, 1 with -short, and few
 // otherwise.
-func manySeeds(few int) int {
+func seedCount(few int) int {
 	if n, err := strconv.Atoi(os.Getenv("MATRIARCH_SIM_PHASE_SEEDS")); err == nil {
 		return n
 	}
@@ -136,10 +136,10 @@ func manySeeds(few int) int {
 	return few
 }
 
-func (s *scene) operation(kind fsm.OperationKind, named bool) fsm.Operation {
+func (s *scenario) operation(kind fsm.OperationKind, named bool) fsm.Operation {
 	op := fsm.Operation{Kind: kind, By: fsm.UserAuthor("test"), At: time.Now()}
 	if kind == fsm.Switchover && named {
-		op.To = s.to.id
+		op.To = s.candidate.id
 	}
 	return op
 }
@@ -149,91 +149,91 @@ func (s *scene) operation(kind fsm.OperationKind, named bool) fsm.Operation {
 func TestSwitchoverWithoutFaults(t *testing.T) {
 	for _, kind := range []fsm.OperationKind{fsm.Switchover, fsm.Restart} {
 		for _, sizes := range [][]int{{3}, {2, 1}, {3, 2}} {
-			for seed := range manySeeds(2) {
+			for seed := range seedCount(2) {
 				t.Run(fmt.Sprintf("%s/%v/%d", kind, sizes, seed), func(t *testing.T) {
-					act(t, uint64(seed), sizes, func(s *scene) string { return calm(s, kind, seed%2 == 0) })
+					runScenario(t, uint64(seed), sizes, func(s *scenario) string { return checkFaultFreeOperation(s, kind, seed%2 == 0) })
 				})
 			}
 		}
 	}
 }
 
-func calm(s *scene, kind fsm.OperationKind, named bool) string {
-	before, copies := fails(s.clients), s.w.copies()
-	if err := s.submit(s.any(), 0, s.operation(kind, named)); err != nil {
+func checkFaultFreeOperation(s *scenario, kind fsm.OperationKind, named bool) string {
+	before, copies := clientErrors(s.clients), s.w.countRebuilds()
+	if err := s.submit(s.randomMachine(), 0, s.operation(kind, named)); err != nil {
 		return "refused: " + err.Error()
 	}
-	op := s.over(30 * time.Second)
+	op := s.awaitOperation(30 * time.Second)
 	switch {
 	case op == nil:
 		return "the operation did not finish"
 	case !op.Succeeded():
 		return "aborted: " + view.EndingText(op.Ending)
-	case kind == fsm.Switchover && (op.From != s.old.id || named && op.To != s.to.id || op.To == s.old.id):
+	case kind == fsm.Switchover && (op.From != s.primary.id || named && op.To != s.candidate.id || op.To == s.primary.id):
 		return fmt.Sprintf("unexpected switchover from %s to %s", op.From, op.To)
 	case op.PausedMS == 0 || op.PausedMS > 1500:
 		return fmt.Sprintf("clients were paused for %d ms, want 1 to 1500", op.PausedMS)
 	}
-	if p := s.w.newest().Sync.Target(); p.K == 0 || kind == fsm.Switchover && !p.Has(s.old.id) {
+	if p := s.w.latestGroup().Sync.Target(); p.K == 0 || kind == fsm.Switchover && !p.Has(s.primary.id) {
 		return fmt.Sprintf("the synchronous set (%d of %v) is empty or omits the former primary", p.K, p.S)
 	}
 	// The old primary must be streaming and in the synchronous set.
 	if why := s.w.converge(1, 10*time.Second); why != "" {
 		return why
 	}
-	if g := s.w.newest(); g.Lease.Holder != op.To {
+	if g := s.w.latestGroup(); g.Lease.Holder != op.To {
 		return fmt.Sprintf("the primary is %s, not %s", g.Lease.Holder, op.To)
 	}
-	if why := s.w.writable(s.clients); why != "" {
+	if why := s.w.awaitClientSuccess(s.clients); why != "" {
 		return why
 	}
-	if now := s.w.copies(); now > copies {
+	if now := s.w.countRebuilds(); now > copies {
 		return "a data directory was rewound or cloned"
 	}
-	if now := fails(s.clients); len(now) > len(before) {
+	if now := clientErrors(s.clients); len(now) > len(before) {
 		return fmt.Sprintf("clients saw errors: %v", now[len(before):])
 	}
 	return ""
 }
 
-func (w *World) copies() (n int) {
+func (w *World) countRebuilds() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, m := range w.machines {
-		n += m.server.copies
+		n += m.server.rebuildCount
 	}
 	return n
 }
 
-func fails(clients []*client) (all []string) {
+func clientErrors(clients []*client) (all []string) {
 	clients[0].w.mu.Lock()
 	defer clients[0].w.mu.Unlock()
 	for _, c := range clients {
-		all = append(all, c.fails...)
+		all = append(all, c.failures...)
 	}
 	slices.Sort(all)
 	return all
 }
 
 // phaseFaults are the faults of TestSwitchoverPhases. Each is repaired after a while.
-var strikes = []struct {
+var phaseFaults = []struct {
 	name   string
-	inject func(s *scene)
+	inject func(s *scenario)
 }{
-	{"old primary's machine", func(s *scene) { s.powerCut(s.old, s.awhile()) }},
-	{"old primary's agent", func(s *scene) { s.crashAgent(s.old) }},
-	{"old primary's sentinel", func(s *scene) { s.killSentinel(s.old) }},
-	{"old primary's postmaster", func(s *scene) { s.killPostgres(s.old) }},
-	{"candidate's machine", func(s *scene) { s.powerCut(s.to, s.awhile()) }},
-	{"candidate's postmaster", func(s *scene) { s.killPostgres(s.to) }},
-	{"candidate's agent", func(s *scene) { s.crashAgent(s.to) }},
-	{"leader's agent", func(s *scene) { s.crashAgent(s.w.leader()) }},
-	{"leader's machine", func(s *scene) { s.powerCut(s.w.leader(), s.awhile()) }},
-	{"network of old primary", func(s *scene) { s.cutOff(s.old) }},
-	{"network of candidate", func(s *scene) { s.cutOff(s.to) }},
-	{"stream to candidate lags", func(s *scene) { s.laggard(s.old, s.to) }},
-	{"candidate frozen", func(s *scene) { s.freezeMachine(s.to) }},
-	{"old primary frozen", func(s *scene) { s.freezeMachine(s.old) }},
+	{"old primary's machine", func(s *scenario) { s.powerCut(s.primary, s.randomOutage()) }},
+	{"old primary's agent", func(s *scenario) { s.crashAgent(s.primary) }},
+	{"old primary's sentinel", func(s *scenario) { s.killSentinel(s.primary) }},
+	{"old primary's postmaster", func(s *scenario) { s.killPostgres(s.primary) }},
+	{"candidate's machine", func(s *scenario) { s.powerCut(s.candidate, s.randomOutage()) }},
+	{"candidate's postmaster", func(s *scenario) { s.killPostgres(s.candidate) }},
+	{"candidate's agent", func(s *scenario) { s.crashAgent(s.candidate) }},
+	{"leader's agent", func(s *scenario) { s.crashAgent(s.w.leader()) }},
+	{"leader's machine", func(s *scenario) { s.powerCut(s.w.leader(), s.randomOutage()) }},
+	{"network of old primary", func(s *scenario) { s.cutOff(s.primary) }},
+	{"network of candidate", func(s *scenario) { s.cutOff(s.candidate) }},
+	{"stream to candidate lags", func(s *scenario) { s.delayReplication(s.primary, s.candidate) }},
+	{"candidate frozen", func(s *scenario) { s.freezeMachine(s.candidate) }},
+	{"old primary frozen", func(s *scenario) { s.freezeMachine(s.primary) }},
 }
 
 // TestSwitchoverPhases injects a fault when an operation enters a phase, or shortly afterwards. By default, each pair
@@ -248,26 +248,26 @@ func TestSwitchoverPhases(t *testing.T) {
 	var variants []variant
 	for _, kind := range []fsm.OperationKind{fsm.Switchover, fsm.Restart} {
 		for _, sizes := range [][]int{{3}, {2, 1}} {
-			for seed := range uint64(max(manySeeds(0), 2)) {
+			for seed := range uint64(max(seedCount(0), 2)) {
 				variants = append(variants, variant{kind, sizes, seed})
 			}
 		}
 	}
 	next := 0
 	for _, phase := range []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
-		for _, fault := range strikes {
+		for _, fault := range phaseFaults {
 			selected := variants
 			if os.Getenv("MATRIARCH_SIM_PHASE_SEEDS") == "" {
 				selected, next = []variant{variants[next%len(variants)]}, next+1
 			}
 			for _, p := range selected {
 				t.Run(fmt.Sprintf("%s/%v/%s/%s/%d", p.kind, p.sizes, phase, fault.name, p.seed), func(t *testing.T) {
-					act(t, p.seed, p.sizes, func(s *scene) string {
+					runScenario(t, p.seed, p.sizes, func(s *scenario) string {
 						wait := time.Duration(0)
 						if p.seed > 0 {
-							wait = s.w.draw(0, 400*time.Millisecond)
+							wait = s.w.randDuration(0, 400*time.Millisecond)
 						}
-						return s.struck(s.operation(p.kind, true), phase, wait, fault.inject)
+						return s.injectAtPhase(s.operation(p.kind, true), phase, wait, fault.inject)
 					})
 				})
 			}
@@ -275,19 +275,19 @@ func TestSwitchoverPhases(t *testing.T) {
 	}
 }
 
-func (s *scene) struck(
-	op fsm.Operation, phase fsm.OperationPhase, wait time.Duration, inject func(s *scene),
+func (s *scenario) injectAtPhase(
+	op fsm.Operation, phase fsm.OperationPhase, wait time.Duration, inject func(s *scenario),
 ) string {
 	w, hit := s.w, s.onPhase(0, phase)
 	s.pending.Go(func() {
 		select {
 		case <-hit:
-			_ = pause(s.ctx, wait)
+			_ = sleep(s.ctx, wait)
 			inject(s)
 		case <-s.ctx.Done():
 		}
 	})
-	if err := s.submit(s.old, 0, op); err != nil {
+	if err := s.submit(s.primary, 0, op); err != nil {
 		return "refused: " + err.Error()
 	}
 	select {
@@ -295,10 +295,10 @@ func (s *scene) struck(
 	case <-time.After(20 * time.Second):
 		return "the operation never reached phase " + string(phase)
 	}
-	done := s.over(40 * time.Second)
+	done := s.awaitOperation(40 * time.Second)
 	if done == nil || done.Outcome == "" {
 		return fmt.Sprintf("the operation did not finish: %+v", done)
 	}
-	w.note("outcome %s: %s", done.Outcome, view.EndingText(done.Ending))
+	w.logf("outcome %s: %s", done.Outcome, view.EndingText(done.Ending))
 	return ""
 }

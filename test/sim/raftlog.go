@@ -19,7 +19,7 @@ func (m *machine) raftStore() string { return filepath.Join(m.raftDir(), "raft.d
 
 // watermarkFile returns "" if ruleRaftLog is removed, so that a node cannot detect that its Raft log has lost entries.
 func (m *machine) watermarkFile() string {
-	if m.w.lacks(ruleRaftLog) {
+	if m.w.isRemoved(ruleRaftLog) {
 		return ""
 	}
 	return m.raftDir() + ".applied"
@@ -40,7 +40,7 @@ func (m *machine) copyRaftLog() {
 func (m *machine) damageRaftLog(damage raftDamage) {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
-	m.w.noteLocked("FAULT %s: %s", m.name, damage)
+	m.w.logfLocked("FAULT %s: %s", m.name, damage)
 	var err error
 	switch damage {
 	case raftDirDeleted:
@@ -59,18 +59,18 @@ func (m *machine) damageRaftLog(damage raftDamage) {
 // never restores an older copy, because the watermark does not reveal a copy that is missing only unapplied entries or
 // a vote.
 func (n *nemesis) loseRaftLog(m *machine) {
-	if !n.take(m, "power cut") {
+	if !n.reserve(m, "power cut") {
 		return
 	}
 	if !n.w.reserveRaftLogLoss(m) {
-		n.free(m)
+		n.release(m)
 		return
 	}
 	damage := raftDirDeleted
 	if n.w.chance(0.5) {
 		damage = raftStoreEmptied
 	}
-	n.switchOff(m, n.awhile(), func() { m.damageRaftLog(damage) })
+	n.switchOff(m, n.randomOutage(), func() { m.damageRaftLog(damage) })
 }
 
 // reserveRaftLogLoss reports whether a majority of intact voters remains if the victim loses its log, and if so records

@@ -13,20 +13,20 @@ import (
 // block the replay.
 
 // blockReplay blocks replay for the given time. The mutex is held.
-func (p *proc) hold(long time.Duration, reader bool) {
+func (p *proc) blockReplay(long time.Duration, reader bool) {
 	if p.primary {
 		return
 	}
-	p.held, p.reader = time.Now().Add(long), reader
+	p.replayBlockedUntil, p.blockedByReader = time.Now().Add(long), reader
 }
 
 // replayBlocker describes what blocks replay, or returns "". The apply delay does not affect a server that is
 // configured as a primary. The mutex is held.
-func (p *proc) waits() string {
+func (p *proc) replayBlocker() string {
 	switch {
-	case !time.Now().Before(p.held):
+	case !time.Now().Before(p.replayBlockedUntil):
 		return ""
-	case p.reader:
+	case p.blockedByReader:
 		return "a read-only session"
 	case p.conf.Upstream == "" && !p.conf.Epoch.IsZero():
 		return ""
@@ -40,9 +40,9 @@ func (h executor) UnblockReplay(ctx context.Context) error {
 		return err
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
-	if err == nil && p.reader {
-		p.held = time.Time{}
+	p, err := h.awaitServer(ctx)
+	if err == nil && p.blockedByReader {
+		p.replayBlockedUntil = time.Time{}
 	}
 	return err
 }
@@ -53,7 +53,7 @@ func (h executor) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 		return agent.WALEnd{}, err
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
+	p, err := h.awaitServer(ctx)
 	if err != nil {
 		return agent.WALEnd{}, err
 	}
@@ -65,31 +65,31 @@ func (h executor) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	}
 	d := h.s.dir
 	timeline := d.wal[len(d.wal)-1].tl
-	return agent.WALEnd{Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(), ReplayBlocker: p.waits()}, nil
+	return agent.WALEnd{Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(), ReplayBlocker: p.replayBlocker()}, nil
 }
 
 // maybeDivergeReplay makes replay abandon the flushed WAL, once, if the machine's divergeReplay is set. This simulates
 // a WAL archive that contains another timeline, which recovery may follow from its fork point. The mutex is held.
-func (p *proc) stray() {
+func (p *proc) maybeDivergeReplay() {
 	d := p.s.dir
-	if !p.m.astray {
+	if !p.m.divergeReplay {
 		return
 	}
-	p.m.astray = false
+	p.m.divergeReplay = false
 	d.history = append(d.history, fork{d.tl, p.replayed})
-	d.known++
-	d.tl = d.known
+	d.maxTimeline++
+	d.tl = d.maxTimeline
 	d.wal = d.wal[:p.replayed:p.replayed]
 	for range 500 {
 		p.w.lastID++
 		d.wal = append(d.wal, record{id: p.w.lastID, tl: d.tl})
 	}
-	p.w.noteLocked("%s: replay follows timeline %d from the WAL archive", p.m.name, d.tl)
+	p.w.logfLocked("%s: replay follows timeline %d from the WAL archive", p.m.name, d.tl)
 }
 
 // hasSyncNames reports whether synchronous_standby_names is non-empty. It is empty only on a primary whose commits wait
 // for no standby.
-func named(c decide.Conf) bool {
+func hasSyncNames(c decide.Conf) bool {
 	return c.Upstream != "" || c.Epoch.IsZero() || c.Sync.K > 0
 }
 
@@ -99,15 +99,15 @@ func (h executor) ActivateSyncCommit(ctx context.Context) error {
 		return err
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
-	if err != nil || p.w.lacks(ruleArmed) {
+	p, err := h.awaitServer(ctx)
+	if err != nil || p.w.isRemoved(ruleSyncActive) {
 		return err
 	}
-	return p.query(ctx, func() bool { return p.defVer >= p.turned })
+	return p.query(ctx, func() bool { return p.syncDefinedVersion >= p.syncNamesVersion })
 }
 
 // addSilentSender adds a walsender for a program that fetches WAL and never replies. The mutex is held.
-func (p *proc) tap() {
+func (p *proc) addSilentSender() {
 	s := &sender{flushed: math.MaxInt} // A shutdown does not wait for this walsender.
 	s.cancel = func() { delete(p.senders, s) }
 	p.senders[s] = true

@@ -19,51 +19,51 @@ import (
 type rule string
 
 const (
-	ruleBarrier     rule = "barrier"
-	ruleFullTTL     rule = "full TTL for a new leader"
-	ruleEpoch       rule = "epoch check"
-	ruleInstance    rule = "instance check"
-	ruleRevoke      rule = "Revoke"
-	ruleJoint       rule = "joint phase"
-	ruleJointEnd    rule = "barrier of the joint phase"
-	ruleGrantJoint  rule = "Grant as joint phase"
-	rulePromise     rule = "promise"
-	ruleCredential  rule = "credential"
-	ruleTimeline    rule = "timeline binding"
-	ruleFirstCommit rule = "first synchronous commit"
-	ruleMargin      rule = "margin"
-	ruleSick        rule = "unhealthy primary"
-	ruleArmed       rule = "commits wait before they are counted on"
-	ruleFresh       rule = "fresh state"
-	ruleStood       rule = "end of replay"
-	ruleAge         rule = "age of the data directory"
-	ruleSeen        rule = "what clients read after a clean end"
-	ruleHeld        rule = "deadline before the end of maintenance"
-	ruleRaftLog     rule = "a voter without its Raft log abstains"
-	ruleOverride    rule = "overridden synchronous_standby_names"
-	ruleByHand      rule = "commits of a server restarted manually"
-	ruleDamagedWAL  rule = "evidence of damaged WAL"
-	ruleFlushed     rule = "highest reported flush position"
-	ruleUnknownWAL  rule = "unknown WAL at the end of maintenance"
+	ruleBarrier        rule = "barrier"
+	ruleFullTTL        rule = "full TTL for a new leader"
+	ruleEpoch          rule = "epoch check"
+	ruleInstance       rule = "instance check"
+	ruleRevoke         rule = "Revoke"
+	ruleJoint          rule = "joint phase"
+	ruleJointEnd       rule = "barrier of the joint phase"
+	ruleGrantJoint     rule = "Grant as joint phase"
+	rulePromise        rule = "promise"
+	ruleCredential     rule = "credential"
+	ruleTimeline       rule = "timeline binding"
+	ruleFirstCommit    rule = "first synchronous commit"
+	ruleMargin         rule = "margin"
+	ruleUnhealthy      rule = "unhealthy primary"
+	ruleSyncActive     rule = "commits wait before they are counted on"
+	ruleFresh          rule = "fresh state"
+	ruleReplayEnd      rule = "end of replay"
+	ruleAge            rule = "age of the data directory"
+	ruleVisibleReads   rule = "what clients read after a clean end"
+	ruleResumeDeadline rule = "deadline before the end of maintenance"
+	ruleRaftLog        rule = "a voter without its Raft log abstains"
+	ruleOverride       rule = "overridden synchronous_standby_names"
+	ruleManualRestart  rule = "commits of a server restarted manually"
+	ruleDamagedWAL     rule = "evidence of damaged WAL"
+	ruleFlushed        rule = "highest reported flush position"
+	ruleUnknownWAL     rule = "unknown WAL at the end of maintenance"
 )
 
 // isRemoved reports whether this world runs without the rule. The result never changes during a simulation.
-func (w *World) lacks(r rule) bool { return w.without == r }
+func (w *World) isRemoved(r rule) bool { return w.removedRule == r }
 
 // leaderState returns the cluster state as the leader sees it, after any mutation.
 func (p *process) leaderState(s *fsm.State) *fsm.State {
 	w := p.m.w
-	if old := p.behind.Load(); old != nil {
+	if old := p.staleState.Load(); old != nil {
 		return old // The leader has not applied the entries that were committed before its term.
 	}
-	if w.lacks(ruleFlushed) {
+	if w.isRemoved(ruleFlushed) {
 		return withoutFlushPositions(s)
 	}
-	if w.lacks(ruleSick) {
-		return changed(s, func(g fsm.Group) fsm.Group { g.KeepUnhealthy = true; return g })
+	if w.isRemoved(ruleUnhealthy) {
+		return mapGroups(s, func(g fsm.Group) fsm.Group { g.KeepUnhealthy = true; return g })
 	}
-	if w.lacks(ruleSeen) {
-		return changed(s, func(g fsm.Group) fsm.Group {
+	if w.isRemoved(ruleVisibleReads) {
+		return mapGroups(s, func(g fsm.Group) fsm.Group {
 			if g.Shutdown != nil {
 				end := *g.Shutdown
 				end.VisibleSince, g.Shutdown = fsm.Epoch{}, &end
@@ -71,19 +71,19 @@ func (p *process) leaderState(s *fsm.State) *fsm.State {
 			return g
 		})
 	}
-	if w.lacks(ruleByHand) {
-		return changed(s, func(g fsm.Group) fsm.Group {
+	if w.isRemoved(ruleManualRestart) {
+		return mapGroups(s, func(g fsm.Group) fsm.Group {
 			if g.Sync.IsJoint() {
 				g.Sync.Sets = slices.DeleteFunc(slices.Clone(g.Sync.Sets), fsm.SyncSet{}.Equal)
 			}
 			return g
 		})
 	}
-	if !w.lacks(ruleJoint) && !w.lacks(ruleGrantJoint) {
+	if !w.isRemoved(ruleJoint) && !w.isRemoved(ruleGrantJoint) {
 		return s
 	}
-	return changed(s, func(g fsm.Group) fsm.Group {
-		if byGrant := g.Sync.Confirmed != g.Epoch; g.Sync.IsJoint() && byGrant == w.lacks(ruleGrantJoint) {
+	return mapGroups(s, func(g fsm.Group) fsm.Group {
+		if byGrant := g.Sync.Confirmed != g.Epoch; g.Sync.IsJoint() && byGrant == w.isRemoved(ruleGrantJoint) {
 			g.Sync.Sets = []fsm.SyncSet{g.Sync.Target()}
 		}
 		return g
@@ -93,13 +93,13 @@ func (p *process) leaderState(s *fsm.State) *fsm.State {
 // agentState returns the cluster state as the agent sees it, after any mutation.
 func (p *process) agentState(s *fsm.State) *fsm.State {
 	switch {
-	case p.m.w.lacks(ruleRevoke):
-		return changed(s, func(g fsm.Group) fsm.Group {
+	case p.m.w.isRemoved(ruleRevoke):
+		return mapGroups(s, func(g fsm.Group) fsm.Group {
 			g.Lease.Revoked, g.Lease.Early = false, false
 			return g
 		})
-	case p.m.w.lacks(ruleStood):
-		return changed(s, func(g fsm.Group) fsm.Group {
+	case p.m.w.isRemoved(ruleReplayEnd):
+		return mapGroups(s, func(g fsm.Group) fsm.Group {
 			g.Grants = slices.Clone(g.Grants)
 			for i := range g.Grants {
 				g.Grants[i].ElectedLSN = 0
@@ -110,7 +110,7 @@ func (p *process) agentState(s *fsm.State) *fsm.State {
 	return s
 }
 
-func changed(s *fsm.State, change func(fsm.Group) fsm.Group) *fsm.State {
+func mapGroups(s *fsm.State, change func(fsm.Group) fsm.Group) *fsm.State {
 	c := *s
 	c.Groups = maps.Clone(s.Groups)
 	for id, g := range c.Groups {
@@ -121,29 +121,29 @@ func changed(s *fsm.State, change func(fsm.Group) fsm.Group) *fsm.State {
 
 // stallApply prevents a node from applying committed entries until the returned function is called. If ruleBarrier is
 // removed, the node can act as leader with its outdated state.
-func (p *process) stall() (resume func()) {
-	if p.m.w.lacks(ruleBarrier) {
-		p.behind.Store(p.node.State())
-		return func() { p.behind.Store(nil) }
+func (p *process) stallApply() (resume func()) {
+	if p.m.w.isRemoved(ruleBarrier) {
+		p.staleState.Store(p.node.State())
+		return func() { p.staleState.Store(nil) }
 	}
-	p.slow.shut()
-	return p.slow.open
+	p.applyGate.shut()
+	return p.applyGate.open
 }
 
 // awaitApplyGate blocks while the application of Raft log entries is stalled. It starts a stall when s reaches stopAt.
-func (p *process) standAt(s *fsm.State) {
+func (p *process) awaitApplyGate(s *fsm.State) {
 	if p.stopAt != 0 && s.Index >= p.stopAt {
 		p.stopAt = 0
-		p.slow.shut()
+		p.applyGate.shut()
 	}
-	p.slow.pass()
+	p.applyGate.pass()
 }
 
 // leaderClock reads the clock with which the leader times leases.
 func (p *process) leaderClock() lease.Stamp {
 	p.gate.pass()
 	now := p.m.clock()
-	if p.m.w.lacks(ruleFullTTL) && calledBy("newTerm") {
+	if p.m.w.isRemoved(ruleFullTTL) && calledBy("newTerm") {
 		return now.Add(-ttl) // Every lease appears expired when a Raft term begins.
 	}
 	return now
@@ -165,18 +165,18 @@ func calledBy(name string) bool {
 }
 
 // mutateKeepalive returns a keepalive as it reaches the leader, after any mutation.
-func (p *process) asked(b lease.Keepalive) lease.Keepalive {
-	if l := p.node.State().Groups[b.Group].Lease; p.m.w.lacks(ruleInstance) && l.Holder == b.Node {
+func (p *process) mutateKeepalive(b lease.Keepalive) lease.Keepalive {
+	if l := p.node.State().Groups[b.Group].Lease; p.m.w.isRemoved(ruleInstance) && l.Holder == b.Node {
 		b.Instance = l.Instance
 	}
 	return b
 }
 
-func (p *process) judged(b lease.Keepalive, a lease.KeepaliveAnswer) lease.KeepaliveAnswer {
-	if l := a.Lease; p.m.w.lacks(ruleRevoke) && l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch {
+func (p *process) mutateKeepaliveAnswer(b lease.Keepalive, a lease.KeepaliveAnswer) lease.KeepaliveAnswer {
+	if l := a.Lease; p.m.w.isRemoved(ruleRevoke) && l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch {
 		a.Held, a.Lease.Revoked, a.Lease.Early = true, false, false
 	}
-	if p.m.w.lacks(ruleFresh) {
+	if p.m.w.isRemoved(ruleFresh) {
 		a.Index = 0 // The agent accepts a state of any age.
 	}
 	return a
@@ -196,8 +196,8 @@ func (p *process) releaseAny(ctx context.Context, c fsm.Release) (fsm.Result, er
 }
 
 // mutateDeadline returns the deadline that the sentinel receives, after any mutation.
-func (w *World) until(t lease.Stamp) lease.Stamp {
-	if w.lacks(ruleMargin) {
+func (w *World) mutateDeadline(t lease.Stamp) lease.Stamp {
+	if w.isRemoved(ruleMargin) {
 		return t.Add(lease.Margin)
 	}
 	return t
@@ -205,13 +205,13 @@ func (w *World) until(t lease.Stamp) lease.Stamp {
 
 // detachOnGrant applies if rulePromise is removed. A standby then detaches from its primary only when it is granted the
 // lease. The mutex is held.
-func (s *server) grantedUnbound(p *proc) {
+func (s *server) detachOnGrant(p *proc) {
 	a := s.m.agent
-	if !s.w.lacks(rulePromise) || a == nil || s.conf.Upstream == "" || a.node.State().Groups[s.m.group].Lease.Holder != s.m.id {
+	if !s.w.isRemoved(rulePromise) || a == nil || s.conf.Upstream == "" || a.node.State().Groups[s.m.group].Lease.Holder != s.m.id {
 		return
 	}
 	s.conf = s.conf.Detached()
-	p.set(s.conf)
+	p.reload(s.conf)
 	if p.receiver != nil {
 		p.receiver.cancel()
 	}
@@ -219,8 +219,8 @@ func (s *server) grantedUnbound(p *proc) {
 
 // mutateLineage returns the record of which epoch created each timeline. If ruleTimeline is removed, any timeline with
 // the right number appears to belong to the right epoch.
-func (s *server) bound(made map[fsm.Timeline]fsm.Epoch) map[fsm.Timeline]fsm.Epoch {
-	if a := s.m.agent; s.w.lacks(ruleTimeline) && a != nil {
+func (s *server) mutateLineage(made map[fsm.Timeline]fsm.Epoch) map[fsm.Timeline]fsm.Epoch {
+	if a := s.m.agent; s.w.isRemoved(ruleTimeline) && a != nil {
 		for _, g := range a.node.State().Groups[s.m.group].Grants {
 			if g.Timeline != 0 {
 				made[g.Timeline] = g.Epoch

@@ -14,22 +14,22 @@ import (
 
 // sentinel models the parent process of PostgreSQL. It is guarded by World.mu.
 type sentinel struct {
-	m         *machine
-	instance  string
-	dead      bool
-	frozen    chan struct{} // closed when the sentinel resumes; nil while it runs
-	deadlines map[fsm.Epoch]lease.Stamp
-	newest    fsm.Epoch
-	promoted  fsm.Epoch // the newest epoch under which this sentinel has run a primary
-	renounced map[fsm.Epoch]bool
-	events    chan struct{}
-	exit      string
-	free      bool // Fencing is suspended for maintenance mode.
+	m                *machine
+	instance         string
+	dead             bool
+	frozen           chan struct{} // closed when the sentinel resumes; nil while it runs
+	deadlines        map[fsm.Epoch]lease.Stamp
+	newest           fsm.Epoch
+	promoted         fsm.Epoch // the newest epoch under which this sentinel has run a primary
+	refusedEpochs    map[fsm.Epoch]bool
+	events           chan struct{}
+	exit             string
+	fencingSuspended bool // Fencing is suspended for maintenance mode.
 
-	beforeHold func() // runs once, with the mutex held, before the next ResumeFencing takes effect
+	beforeResume func() // runs once, with the mutex held, before the next ResumeFencing takes effect
 }
 
-func nudge(c chan struct{}) {
+func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
@@ -38,18 +38,18 @@ func nudge(c chan struct{}) {
 
 // newSentinel starts a sentinel. It first kills any server that an earlier sentinel started. The mutex is held.
 func newSentinel(m *machine) *sentinel {
-	if p := m.server.proc; p != nil && !p.byHand {
+	if p := m.server.proc; p != nil && !p.startedManually {
 		p.kill("left over from an earlier sentinel")
 	}
 	m.w.lastID++
 	s := &sentinel{
-		m:         m,
-		instance:  fmt.Sprintf("%s.%d-%d", m.name, m.boots, m.w.lastID),
-		deadlines: map[fsm.Epoch]lease.Stamp{},
-		renounced: map[fsm.Epoch]bool{},
-		events:    make(chan struct{}, 1),
+		m:             m,
+		instance:      fmt.Sprintf("%s.%d-%d", m.name, m.boots, m.w.lastID),
+		deadlines:     map[fsm.Epoch]lease.Stamp{},
+		refusedEpochs: map[fsm.Epoch]bool{},
+		events:        make(chan struct{}, 1),
 	}
-	if p := m.server.proc; p != nil && !p.byHand {
+	if p := m.server.proc; p != nil && !p.startedManually {
 		p.parent = s
 	}
 	m.w.background.Go(s.watch)
@@ -57,7 +57,7 @@ func newSentinel(m *machine) *sentinel {
 }
 
 // timeLeft returns the time until the epoch's deadline, by the clock that reaches it first. The mutex is held.
-func (s *sentinel) left(e fsm.Epoch) time.Duration {
+func (s *sentinel) timeLeft(e fsm.Epoch) time.Duration {
 	until, ok := s.deadlines[e]
 	if !ok {
 		return 0
@@ -74,13 +74,13 @@ func (s *sentinel) watch() {
 		s.m.w.mu.Lock()
 		stopped := s.frozen
 		wait := 100 * time.Millisecond
-		isFencing := stopped == nil && !s.dead && !s.free
+		isFencing := stopped == nil && !s.dead && !s.fencingSuspended
 		if p := s.m.server.proc; isFencing && p != nil && !p.dead && p.parent == s && !p.epoch.IsZero() {
-			left := s.left(p.epoch)
+			left := s.timeLeft(p.epoch)
 			switch {
 			case left <= 0 && overdue != p:
 				overdue = p
-				s.m.w.background.Go(func() { s.end(p, s.m.w.draw(s.m.w.quickest, s.m.w.overshoot)) })
+				s.m.w.background.Go(func() { s.killAfter(p, s.m.w.randDuration(s.m.w.minFenceDelay, s.m.w.maxFenceDelay)) })
 			case left <= 0:
 				left = time.Second
 			case left <= time.Second && soft != p:
@@ -102,7 +102,7 @@ func (s *sentinel) watch() {
 				return
 			}
 		}
-		if pause(s.m.w.ctx, wait) != nil {
+		if sleep(s.m.w.ctx, wait) != nil {
 			return
 		}
 	}
@@ -110,8 +110,8 @@ func (s *sentinel) watch() {
 
 // killAfter kills the server after wait, which simulates the time until its last process has no more effect. For
 // fencing, that time is less than lease.Margin.
-func (s *sentinel) end(p *proc, wait time.Duration) {
-	if pause(p.ctx, wait) != nil {
+func (s *sentinel) killAfter(p *proc, wait time.Duration) {
+	if sleep(p.ctx, wait) != nil {
 		return
 	}
 	p.w.mu.Lock()
@@ -123,11 +123,11 @@ func (s *sentinel) end(p *proc, wait time.Duration) {
 
 // quit performs an immediate shutdown. It takes a moment, during which backends may keep running.
 func (p *proc) quit(why string) {
-	if p.w.chance(p.w.hangs) {
-		p.w.note("%s: PostgreSQL ignored SIGQUIT: %s", p.m.name, why)
+	if p.w.chance(p.w.ignoreQuitRate) {
+		p.w.logf("%s: PostgreSQL ignored SIGQUIT: %s", p.m.name, why)
 		return
 	}
-	if pause(p.ctx, p.w.draw(5*time.Millisecond, 300*time.Millisecond)) != nil {
+	if sleep(p.ctx, p.w.randDuration(5*time.Millisecond, 300*time.Millisecond)) != nil {
 		return
 	}
 	p.w.mu.Lock()
@@ -144,10 +144,10 @@ func (s *sentinel) die() {
 	}
 	s.dead = true
 	s.thaw()
-	if p := s.m.server.proc; p != nil && p.parent == s && !p.byHand {
+	if p := s.m.server.proc; p != nil && p.parent == s && !p.startedManually {
 		s.m.w.background.Go(func() { p.quit("its sentinel died") })
 	}
-	nudge(s.events)
+	notify(s.events)
 }
 
 func (s *sentinel) freeze() {
@@ -164,18 +164,18 @@ func (s *sentinel) thaw() {
 }
 
 // sentinelClient is the agent's connection to the current sentinel of its machine.
-type port struct {
+type sentinelClient struct {
 	m *machine
 	g *gate
 }
 
-var _ agent.Sentinel = port{}
+var _ agent.Sentinel = sentinelClient{}
 
 // call waits until the sentinel responds, and runs f with the mutex held.
-func (c port) call(ctx context.Context, f func(s *sentinel) error) error {
+func (c sentinelClient) call(ctx context.Context, f func(s *sentinel) error) error {
 	c.g.pass()
 	defer c.g.pass()
-	if err := pause(ctx, time.Millisecond); err != nil {
+	if err := sleep(ctx, time.Millisecond); err != nil {
 		return err
 	}
 	for {
@@ -200,16 +200,16 @@ func (c port) call(ctx context.Context, f func(s *sentinel) error) error {
 	}
 }
 
-func (c port) Instance() string {
+func (c sentinelClient) Instance() string {
 	c.g.pass()
 	c.m.w.mu.Lock()
 	defer c.m.w.mu.Unlock()
 	return c.m.sentinel.instance
 }
 
-func (c port) Ping(ctx context.Context) (st decide.Sentinel, err error) {
+func (c sentinelClient) Ping(ctx context.Context) (st decide.Sentinel, err error) {
 	err = c.call(ctx, func(s *sentinel) error {
-		st = decide.Sentinel{Connected: true, Exit: fsm.Quote(s.exit), InMaintenance: s.free}
+		st = decide.Sentinel{Connected: true, Exit: fsm.Quote(s.exit), InMaintenance: s.fencingSuspended}
 		if p := c.m.server.proc; p != nil && p.parent == s {
 			st.Postmaster, st.ChildrenRemain, st.Primary, st.Epoch = p.pid, p.dead, !p.epoch.IsZero(), p.epoch
 		}
@@ -218,7 +218,7 @@ func (c port) Ping(ctx context.Context) (st decide.Sentinel, err error) {
 	return st, err
 }
 
-func (c port) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
+func (c sentinelClient) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	c.g.pass()
 	c.m.w.mu.Lock()
 	defer c.m.w.mu.Unlock()
@@ -227,7 +227,7 @@ func (c port) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	return s.newest, until, ok
 }
 
-func (c port) Start(ctx context.Context) error {
+func (c sentinelClient) Start(ctx context.Context) error {
 	return c.call(ctx, func(s *sentinel) error {
 		switch {
 		case c.m.server.proc != nil:
@@ -235,13 +235,13 @@ func (c port) Start(ctx context.Context) error {
 		case c.m.server.dir == nil || c.m.server.unfinished != "":
 			return errors.New("no data directory that may be started")
 		}
-		c.m.server.reclone = false
+		c.m.server.cloneInterrupted = false
 		c.m.server.start(s)
 		return nil
 	})
 }
 
-func (c port) Stop(ctx context.Context, immediate bool) error {
+func (c sentinelClient) Stop(ctx context.Context, immediate bool) error {
 	var p *proc
 	err := c.call(ctx, func(s *sentinel) error {
 		if p = c.m.server.proc; p == nil || p.parent != s {
@@ -251,7 +251,7 @@ func (c port) Stop(ctx context.Context, immediate bool) error {
 		if immediate && !p.dead {
 			c.m.w.background.Go(func() { p.quit("immediate shutdown") })
 		} else {
-			p.halt()
+			p.startFastShutdown()
 		}
 		return nil
 	})
@@ -267,7 +267,7 @@ func (c port) Stop(ctx context.Context, immediate bool) error {
 	return err
 }
 
-func (c port) Promote(ctx context.Context, e fsm.Epoch) error {
+func (c sentinelClient) Promote(ctx context.Context, e fsm.Epoch) error {
 	return c.call(ctx, func(s *sentinel) error {
 		p := c.m.server.proc
 		switch {
@@ -277,12 +277,12 @@ func (c port) Promote(ctx context.Context, e fsm.Epoch) error {
 			return nil
 		case !p.epoch.IsZero():
 			return errors.New("the server is primary under another epoch")
-		case s.renounced[e]:
+		case s.refusedEpochs[e]:
 			return fmt.Errorf("%w: epoch %s was refused earlier", agent.ErrEpochRefused, e)
-		case c.m.w.rng.Float64() < c.m.w.unfit:
-			c.m.w.noteLocked("%s: refuses to promote under epoch %s", c.m.name, e)
+		case c.m.w.rng.Float64() < c.m.w.promotionRefusalRate:
+			c.m.w.logfLocked("%s: refuses to promote under epoch %s", c.m.name, e)
 			return agent.ErrIneligible
-		case s.left(e) <= 0:
+		case s.timeLeft(e) <= 0:
 			return fmt.Errorf("no valid deadline for epoch %s", e)
 		}
 		s.promoted = e
@@ -291,12 +291,12 @@ func (c port) Promote(ctx context.Context, e fsm.Epoch) error {
 	})
 }
 
-func (c port) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
+func (c sentinelClient) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 	return c.call(ctx, func(s *sentinel) error {
 		if p := c.m.server.proc; p != nil && p.epoch == e {
 			return fmt.Errorf("epoch %s is promoted already", e)
 		}
-		s.renounced[e] = true
+		s.refusedEpochs[e] = true
 		return nil
 	})
 }
@@ -306,16 +306,16 @@ const adoptionGrace = 2 * time.Second
 
 // Adopt supervises a server that an operator started. Outside maintenance mode the sentinel runs only one primary per
 // epoch, so it stops a second one after adoptionGrace.
-func (c port) Adopt(ctx context.Context, _ fsm.Epoch) error {
+func (c sentinelClient) Adopt(ctx context.Context, _ fsm.Epoch) error {
 	return c.call(ctx, func(s *sentinel) error {
 		p := c.m.server.proc
 		if p == nil || p.dead {
 			return errors.New("nothing to adopt")
 		}
 		p.parent = s
-		if epoch := p.s.writes; !epoch.IsZero() && !s.free {
+		if epoch := p.s.primaryEpoch; !epoch.IsZero() && !s.fencingSuspended {
 			if !s.promoted.Less(epoch) {
-				s.m.w.background.Go(func() { s.end(p, adoptionGrace) })
+				s.m.w.background.Go(func() { s.killAfter(p, adoptionGrace) })
 			}
 			s.promoted = epoch
 		}
@@ -323,38 +323,38 @@ func (c port) Adopt(ctx context.Context, _ fsm.Epoch) error {
 	})
 }
 
-func (c port) SuspendFencing(ctx context.Context) error {
+func (c sentinelClient) SuspendFencing(ctx context.Context) error {
 	return c.call(ctx, func(s *sentinel) error {
-		s.free = true
+		s.fencingSuspended = true
 		return nil
 	})
 }
 
-func (c port) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
+func (c sentinelClient) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	return c.call(ctx, func(s *sentinel) error {
-		if run := s.beforeHold; run != nil {
-			s.beforeHold = nil
+		if run := s.beforeResume; run != nil {
+			s.beforeResume = nil
 			run()
 		}
-		if s.m.w.lacks(ruleHeld) {
+		if s.m.w.isRemoved(ruleResumeDeadline) {
 			until = until.Add(time.Hour)
 		}
 		if !e.IsZero() {
 			s.deadlines[e], s.newest = until, e
-			if p := s.m.server.proc; s.free && p != nil && p.parent == s && p.primary {
+			if p := s.m.server.proc; s.fencingSuspended && p != nil && p.parent == s && p.primary {
 				s.promoted = e
 			}
 		}
-		s.free = false
+		s.fencingSuspended = false
 		return nil
 	})
 }
 
 // Replace starts a new sentinel, and leaves a manually started server running.
-func (c port) Replace(ctx context.Context) error {
+func (c sentinelClient) Replace(ctx context.Context) error {
 	c.g.pass()
 	defer c.g.pass()
-	if err := pause(ctx, c.m.w.draw(time.Millisecond, 20*time.Millisecond)); err != nil {
+	if err := sleep(ctx, c.m.w.randDuration(time.Millisecond, 20*time.Millisecond)); err != nil {
 		return err
 	}
 	c.m.w.mu.Lock()
@@ -363,8 +363,8 @@ func (c port) Replace(ctx context.Context) error {
 	return nil
 }
 
-func (c port) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
-	until = c.m.w.until(until)
+func (c sentinelClient) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
+	until = c.m.w.mutateDeadline(until)
 	return c.call(ctx, func(s *sentinel) error {
 		old, ok := s.deadlines[e]
 		switch {
@@ -376,17 +376,17 @@ func (c port) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) e
 	})
 }
 
-func (c port) Events() <-chan struct{} {
+func (c sentinelClient) Events() <-chan struct{} {
 	c.m.w.mu.Lock()
 	defer c.m.w.mu.Unlock()
 	return c.m.sentinel.events
 }
 
 // KillAndReplace kills the server without the sentinel's help, and starts a new sentinel.
-func (c port) KillAndReplace(ctx context.Context) error {
+func (c sentinelClient) KillAndReplace(ctx context.Context) error {
 	c.g.pass()
 	defer c.g.pass()
-	if err := pause(ctx, c.m.w.draw(time.Millisecond, 20*time.Millisecond)); err != nil {
+	if err := sleep(ctx, c.m.w.randDuration(time.Millisecond, 20*time.Millisecond)); err != nil {
 		return err
 	}
 	c.g.pass()
@@ -400,8 +400,8 @@ func (c port) KillAndReplace(ctx context.Context) error {
 		}
 	}
 	c.m.sentinel = newSentinel(c.m)
-	c.m.w.noteLocked("%s: started new sentinel %s", c.m.name, c.m.sentinel.instance)
+	c.m.w.logfLocked("%s: started new sentinel %s", c.m.name, c.m.sentinel.instance)
 	return nil
 }
 
-func (port) IsPostmasterFrozen() bool { return false }
+func (sentinelClient) IsPostmasterFrozen() bool { return false }

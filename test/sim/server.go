@@ -20,17 +20,17 @@ type server struct {
 	proc *proc
 
 	// The node's own record, outside the data directory.
-	promise     fsm.Epoch
-	lineage     map[fsm.Timeline]fsm.Epoch
-	word        time.Duration
-	unfinished  string
-	reclone     bool // A clone has started, and the old data directory is still intact.
-	credentials map[fsm.Epoch]bool
-	older       bool // The node's record shows that the data directory is an older copy.
-	aside       int
-	copies      int // the number of clones and rewinds
-	free        uint64
-	writes      fsm.Epoch // A manual start yields a primary of this epoch, or a standby if it is zero.
+	promise           fsm.Epoch
+	lineage           map[fsm.Timeline]fsm.Epoch
+	pledge            time.Duration
+	unfinished        string
+	cloneInterrupted  bool // A clone has started, and the old data directory is still intact.
+	credentials       map[fsm.Epoch]bool
+	isOlderCopy       bool // The node's record shows that the data directory is an older copy.
+	setAsideCount     int
+	rebuildCount      int // the number of clones and rewinds
+	maintenanceNumber uint64
+	primaryEpoch      fsm.Epoch // A manual start yields a primary of this epoch, or a standby if it is zero.
 
 	hasLostWAL  bool // A fault destroyed WAL, and the server has not caught up since.
 	expectedWAL int  // how many records the server knows that it had before its WAL was damaged; 0: no damage
@@ -39,41 +39,41 @@ type server struct {
 
 // proc is one run of the server.
 type proc struct {
-	w       *World
-	m       *machine
-	s       *server
-	ctx     context.Context
-	cancel  context.CancelFunc
-	cond    *sync.Cond // signals any change to this run; uses World.mu
-	parent  *sentinel
-	pid     int
-	dead    bool          // The run has ended, although processes may remain blocked on a hung disk.
-	gone    chan struct{} // closed when the last process has exited
-	why     string        // why the run ended
-	asleep  bool          // A process is in uninterruptible sleep on a hung disk.
-	flights []*flight     // the writes of such processes
-	ready   bool          // answers connections
-	primary bool
-	epoch   fsm.Epoch // the epoch of the promotion
-	byHand  bool      // An operator started the server.
+	w               *World
+	m               *machine
+	s               *server
+	ctx             context.Context
+	cancel          context.CancelFunc
+	cond            *sync.Cond // signals any change to this run; uses World.mu
+	parent          *sentinel
+	pid             int
+	dead            bool            // The run has ended, although processes may remain blocked on a hung disk.
+	gone            chan struct{}   // closed when the last process has exited
+	exitReason      string          // why the run ended
+	blockedOnDisk   bool            // A process is in uninterruptible sleep on a hung disk.
+	pendingWrites   []*pendingWrite // the writes of such processes
+	ready           bool            // answers connections
+	primary         bool
+	epoch           fsm.Epoch // the epoch of the promotion
+	startedManually bool      // An operator started the server.
 
 	stopping    bool            // A fast shutdown has started.
 	sessions    context.Context // the context of all sessions except streaming walsenders
 	endSessions context.CancelFunc
 
-	conf     decide.Conf // as the postmaster and new sessions see it
-	version  int         // incremented by every reload
-	defined  bool        // Commits wait for standbys, as last published by the checkpointer.
-	defVer   int
-	turned   int // the version at which hasSyncNames last changed
-	replayed int
-	held     time.Time // Replay is blocked until this time.
-	reader   bool      // A session blocks replay. Otherwise it is an apply delay, which a primary's settings cancel.
-	receiver *receiver
-	senders  map[*sender]bool
-	synced   int // commits up to here are released
-	visible  map[uint64]bool
-	all      int // records up to here are visible
+	conf               decide.Conf // as the postmaster and new sessions see it
+	version            int         // incremented by every reload
+	syncDefined        bool        // Commits wait for standbys, as last published by the checkpointer.
+	syncDefinedVersion int
+	syncNamesVersion   int // the version at which hasSyncNames last changed
+	replayed           int
+	replayBlockedUntil time.Time // Replay is blocked until this time.
+	blockedByReader    bool      // A session blocks replay. Otherwise it is an apply delay, which a primary's settings cancel.
+	receiver           *receiver
+	senders            map[*sender]bool
+	synced             int // commits up to here are released
+	visible            map[uint64]bool
+	visibleUpTo        int // records up to here are visible
 }
 
 var (
@@ -88,15 +88,15 @@ func (s *server) start(parent *sentinel) *proc {
 	p := &proc{
 		w: s.w, m: s.m, s: s, ctx: ctx, cancel: cancel, cond: sync.NewCond(&s.w.mu), parent: parent,
 		pid: int(s.w.lastID), gone: make(chan struct{}),
-		conf: s.conf, defined: named(s.conf), senders: map[*sender]bool{}, visible: map[uint64]bool{},
-		replayed: max(s.dir.ended, s.w.rng.IntN(len(s.dir.wal)+1)), // A clean shutdown leaves nothing to replay.
+		conf: s.conf, syncDefined: hasSyncNames(s.conf), senders: map[*sender]bool{}, visible: map[uint64]bool{},
+		replayed: max(s.dir.cleanShutdownAt, s.w.rng.IntN(len(s.dir.wal)+1)), // A clean shutdown leaves nothing to replay.
 	}
 	p.sessions, p.endSessions = context.WithCancel(ctx)
 	s.proc = p
 	if s.w.rng.IntN(3) == 0 {
-		p.tap()
+		p.addSilentSender()
 	}
-	s.w.noteLocked("%s: PostgreSQL starts on timeline %d at %s", s.m.name, s.dir.tl, lsn(len(s.dir.wal)))
+	s.w.logfLocked("%s: PostgreSQL starts on timeline %d at %s", s.m.name, s.dir.tl, lsn(len(s.dir.wal)))
 	s.w.background.Go(p.recovery)
 	return p
 }
@@ -107,27 +107,27 @@ func (p *proc) kill(why string) {
 	if p.dead {
 		return
 	}
-	p.dead, p.why = true, why
-	p.w.noteLocked("%s: PostgreSQL stopped: %s", p.m.name, why)
+	p.dead, p.exitReason = true, why
+	p.w.logfLocked("%s: PostgreSQL stopped: %s", p.m.name, why)
 	p.cancel()
 	p.w.net.Kill(p.m.pgHost)
-	p.w.judgeWriters(p.m)
+	p.w.checkSingleWriter(p.m)
 	p.cond.Broadcast()
-	if p.asleep && p.m.hung != nil {
-		p.w.noteLocked("%s: processes remain blocked on the disk", p.m.name)
-		nudge(p.parent.events)
+	if p.blockedOnDisk && p.m.hung != nil {
+		p.w.logfLocked("%s: processes remain blocked on the disk", p.m.name)
+		notify(p.parent.events)
 		return
 	}
-	p.vanish()
+	p.reap()
 }
 
 // reap records the exit of the last process. The mutex is held.
-func (p *proc) vanish() {
+func (p *proc) reap() {
 	if p.s.proc == p {
 		p.s.proc = nil
 	}
-	p.parent.exit = p.why
-	nudge(p.parent.events)
+	p.parent.exit = p.exitReason
+	notify(p.parent.events)
 	close(p.gone)
 }
 
@@ -157,7 +157,7 @@ func always() bool { return true }
 
 // recovery simulates the startup process. It opens the port, replays WAL and keeps a walreceiver running.
 func (p *proc) recovery() {
-	if pause(p.ctx, p.w.draw(10*time.Millisecond, 150*time.Millisecond)) != nil {
+	if sleep(p.ctx, p.w.randDuration(10*time.Millisecond, 150*time.Millisecond)) != nil {
 		return
 	}
 	ln, err := p.w.net.Host(p.m.pgHost).Listen(p.m.pgHost + ":5432")
@@ -166,14 +166,14 @@ func (p *proc) recovery() {
 	}
 	p.w.background.Go(func() { p.accept(ln) })
 	p.w.mu.Lock()
-	if p.flushed(p.ctx) != nil {
+	if p.awaitFlush(p.ctx) != nil {
 		p.w.mu.Unlock()
 		return
 	}
 	p.ready = true
-	p.s.dir.ended = 0
-	if p.byHand && !p.s.writes.IsZero() {
-		p.goOn()
+	p.s.dir.cleanShutdownAt = 0
+	if p.startedManually && !p.s.primaryEpoch.IsZero() {
+		p.resumeAsPrimary()
 	}
 	p.w.mu.Unlock()
 	for {
@@ -184,11 +184,11 @@ func (p *proc) recovery() {
 			return
 		}
 		n := len(p.s.dir.wal)
-		if !p.w.plain && p.w.rng.IntN(600) == 0 {
-			p.hold(p.w.between(100*time.Millisecond, 8*time.Second), p.w.rng.IntN(2) == 0)
+		if !p.w.defaultConfig && p.w.rng.IntN(600) == 0 {
+			p.blockReplay(p.w.randDurationLocked(100*time.Millisecond, 8*time.Second), p.w.rng.IntN(2) == 0)
 		}
-		if p.replayed < n && p.w.rng.IntN(10) > 0 && p.waits() == "" {
-			p.stray()
+		if p.replayed < n && p.w.rng.IntN(10) > 0 && p.replayBlocker() == "" {
+			p.maybeDivergeReplay()
 			n = len(p.s.dir.wal)
 			p.replayed = min(n, p.replayed+1+p.w.rng.IntN(50))
 			p.cond.Broadcast()
@@ -197,21 +197,21 @@ func (p *proc) recovery() {
 		switch r := p.receiver; {
 		case p.replayed < n:
 		case r == nil:
-			p.fork(p.conf)
+			p.startReceiver(p.conf)
 		case (source(r.conf) != source(p.conf) || r.conf.Epoch != p.conf.Epoch) && p.w.rng.IntN(20) == 0:
 			r.cancel()
 		}
-		wait := p.between(5, 60)
+		wait := p.randMillis(5, 60)
 		p.w.mu.Unlock()
-		if pause(p.ctx, wait) != nil {
+		if sleep(p.ctx, wait) != nil {
 			return
 		}
 	}
 }
 
 // randMillis returns a random duration of lo to hi milliseconds. The mutex is held.
-func (p *proc) between(lo, hi int) time.Duration {
-	return p.w.between(time.Duration(lo)*time.Millisecond, time.Duration(hi)*time.Millisecond)
+func (p *proc) randMillis(lo, hi int) time.Duration {
+	return p.w.randDurationLocked(time.Duration(lo)*time.Millisecond, time.Duration(hi)*time.Millisecond)
 }
 
 func (p *proc) accept(ln net.Listener) {
@@ -250,7 +250,7 @@ func (p *proc) serve(c net.Conn) {
 		return
 	}
 	phase, stopping := p.conf.Phase, p.stopping
-	if p.primary && p.w.lacks(ruleFirstCommit) {
+	if p.primary && p.w.isRemoved(ruleFirstCommit) {
 		phase = decide.Open
 	}
 	p.w.mu.Unlock()
@@ -285,12 +285,12 @@ func (p *proc) commit(ctx context.Context, value uint64) error {
 		return err
 	}
 	p.cond.Broadcast()
-	if err := p.query(ctx, func() bool { return !p.defined || p.synced >= at }); err != nil {
+	if err := p.query(ctx, func() bool { return !p.syncDefined || p.synced >= at }); err != nil {
 		return err
 	}
 	if value != 0 {
 		p.visible[value] = true
-		p.w.group(p.m.group).acked[value] = place{p.m.name, p.epoch}
+		p.w.group(p.m.group).acked[value] = origin{p.m.name, p.epoch}
 	}
 	return nil
 }
@@ -325,7 +325,7 @@ func (p *proc) session(c net.Conn) {
 				res.err = errors.New("not a primary")
 			}
 			if res.err == nil {
-				p.look(&res)
+				p.readVisible(&res)
 			}
 			p.w.mu.Unlock()
 		}
@@ -337,21 +337,21 @@ func (p *proc) session(c net.Conn) {
 
 // readVisible adds the visible values to res. Without early failover or stopped clocks, reads on an open primary are
 // linearizable, so it checks that every acknowledged value is visible.
-func (p *proc) look(res *result) {
+func (p *proc) readVisible(res *result) {
 	g := p.w.group(p.m.group)
 	have := 0
 	for i, r := range p.s.dir.wal {
-		if r.value != 0 && (i < p.all || p.visible[r.value]) {
+		if r.value != 0 && (i < p.visibleUpTo || p.visible[r.value]) {
 			res.values = append(res.values, r.value)
 			if _, ok := g.seen[r.value]; !ok {
-				g.seen[r.value] = place{p.m.name, p.epoch}
+				g.seen[r.value] = origin{p.m.name, p.epoch}
 			}
 			if _, ok := g.acked[r.value]; ok {
 				have++
 			}
 		}
 	}
-	if have != len(g.acked) && !p.w.liars && !p.w.early && !g.lossy {
+	if have != len(g.acked) && !p.w.clocksMayStop && !p.w.earlyFailover && !g.mayLoseWrites {
 		p.w.violate("group %d: a reader on %s (epoch %s) sees %d of %d acknowledged values",
 			p.m.group, p.m.name, p.epoch, have, len(g.acked))
 	}
@@ -359,21 +359,21 @@ func (p *proc) look(res *result) {
 
 // backup sends a base backup, which contains the data directory as of the end of the backup.
 func (p *proc) backup(c net.Conn) {
-	if pause(p.sessions, p.w.draw(50*time.Millisecond, 1500*time.Millisecond)) != nil {
+	if sleep(p.sessions, p.w.randDuration(50*time.Millisecond, 1500*time.Millisecond)) != nil {
 		return
 	}
 	p.w.mu.Lock()
-	if p.query(p.sessions, p.flushes) != nil { // A base backup starts with a checkpoint.
+	if p.query(p.sessions, p.canFlush) != nil { // A base backup starts with a checkpoint.
 		p.w.mu.Unlock()
 		return
 	}
-	msg := copied{dir: p.s.dir.clone(), primary: p.primary}
+	msg := baseBackup{dir: p.s.dir.clone(), primary: p.primary}
 	p.w.mu.Unlock()
 	_ = p.w.send(c, msg)
 	_, _ = p.w.receive(c, 5*time.Second)
 }
 
-type copied struct {
+type baseBackup struct {
 	dir     *dataDir
 	primary bool
 }
@@ -384,16 +384,16 @@ func (p *proc) promote(e fsm.Epoch) {
 	p.w.background.Go(func() {
 		p.w.mu.Lock()
 		defer p.w.mu.Unlock()
-		wait := p.between(20, 250)
-		if p.w.brisk {
+		wait := p.randMillis(20, 250)
+		if p.w.instantPromotion {
 			wait = time.Millisecond
 		}
 		p.w.mu.Unlock()
-		err := pause(p.ctx, wait)
+		err := sleep(p.ctx, wait)
 		p.w.mu.Lock()
 		d := p.s.dir
 		isReplayed := func() bool { return p.replayed == len(d.wal) }
-		if err != nil || p.query(p.ctx, isReplayed) != nil || p.flushed(p.ctx) != nil || p.stopping {
+		if err != nil || p.query(p.ctx, isReplayed) != nil || p.awaitFlush(p.ctx) != nil || p.stopping {
 			return
 		}
 		if r := p.receiver; r != nil {
@@ -403,15 +403,15 @@ func (p *proc) promote(e fsm.Epoch) {
 			}
 		}
 		d.history = append(d.history, fork{d.tl, len(d.wal)})
-		p.all = len(d.wal)
-		d.tl = d.known + 1
-		d.known = d.tl
+		p.visibleUpTo = len(d.wal)
+		d.tl = d.maxTimeline + 1
+		d.maxTimeline = d.tl
 		p.w.lastID++
 		d.wal = append(d.wal, record{id: p.w.lastID, tl: d.tl})
-		p.primary, p.replayed, p.synced, p.s.older, p.s.writes = true, len(d.wal), 0, false, e
+		p.primary, p.replayed, p.synced, p.s.isOlderCopy, p.s.primaryEpoch = true, len(d.wal), 0, false, e
 		p.s.hasLostWAL, p.s.expectedWAL, p.s.isAbandoned = false, 0, false
-		p.w.noteLocked("%s: promoted under epoch %s, timeline %d at %s", p.m.name, e, d.tl, lsn(p.all))
-		p.w.judgeWriters(p.m)
+		p.w.logfLocked("%s: promoted under epoch %s, timeline %d at %s", p.m.name, e, d.tl, lsn(p.visibleUpTo))
+		p.w.checkSingleWriter(p.m)
 		p.cond.Broadcast()
 	})
 }

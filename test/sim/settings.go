@@ -14,28 +14,28 @@ import (
 
 // reload applies a configuration to the running server. The postmaster sees it immediately, and its children later. The
 // mutex is held.
-func (p *proc) set(c decide.Conf) {
-	before := named(p.conf)
+func (p *proc) reload(c decide.Conf) {
+	before := hasSyncNames(p.conf)
 	p.conf = c
 	p.version++
-	if named(c) != before {
-		p.turned = p.version
+	if hasSyncNames(c) != before {
+		p.syncNamesVersion = p.version
 	}
 	for s := range p.senders {
 		s.next, s.lag = &c, p.w.rng.IntN(2)
 	}
-	v, wait := p.version, p.between(0, 60)
-	if p.w.checkpoint > 0 || p.w.rng.IntN(8) == 0 { // A checkpoint is in progress.
-		wait = max(p.w.checkpoint, p.between(60, 3000))
+	v, wait := p.version, p.randMillis(0, 60)
+	if p.w.checkpointerDelay > 0 || p.w.rng.IntN(8) == 0 { // A checkpoint is in progress.
+		wait = max(p.w.checkpointerDelay, p.randMillis(60, 3000))
 	}
 	p.w.background.Go(func() {
-		if pause(p.ctx, wait) != nil {
+		if sleep(p.ctx, wait) != nil {
 			return
 		}
 		p.w.mu.Lock()
 		defer p.w.mu.Unlock()
-		if v > p.defVer {
-			p.defVer, p.defined = v, named(c)
+		if v > p.syncDefinedVersion {
+			p.syncDefinedVersion, p.syncDefined = v, hasSyncNames(c)
 			p.cond.Broadcast()
 		}
 	})
@@ -60,16 +60,16 @@ func (h executor) Configure(ctx context.Context, _ agent.Topology, c decide.Conf
 	if p == nil {
 		return nil
 	}
-	if err := p.query(ctx, p.m.answers); err != nil {
+	if err := p.query(ctx, p.m.dataDiskResponds); err != nil {
 		return err
 	}
 	p.endRelaying(c.Epoch)
 	opening := p.primary && c.Phase == decide.Open && p.conf.Phase != decide.Open
-	p.set(c)
+	p.reload(c)
 	if opening {
 		s.w.group(s.m.group).opened++
-		s.w.noteLocked("%s: open for clients", s.m.name)
-		s.w.judgeOpening(p)
+		s.w.logfLocked("%s: open for clients", s.m.name)
+		s.w.checkHistoryOnOpen(p)
 	}
 	if before.Upstream != "" && c.Upstream != before.Upstream || c.Epoch != before.Epoch {
 		return h.endReceiver(ctx, p, before)
@@ -86,13 +86,13 @@ func (h executor) endReceiver(ctx context.Context, p *proc, before decide.Conf) 
 			return err
 		}
 	}
-	if p.w.rng.Float64() < p.w.refork {
-		wait := p.between(0, 50)
+	if p.w.rng.Float64() < p.w.staleReceiverRate {
+		wait := p.randMillis(0, 50)
 		p.w.background.Go(func() {
-			if pause(p.ctx, wait) == nil {
+			if sleep(p.ctx, wait) == nil {
 				p.w.mu.Lock()
 				defer p.w.mu.Unlock()
-				p.fork(before)
+				p.startReceiver(before)
 			}
 		})
 	}
@@ -110,10 +110,10 @@ func (h executor) PrepareStart(ctx context.Context, _ agent.Topology, c decide.C
 		}
 		h.s.credentials[c.Epoch] = true
 		if p := h.s.proc; p != nil {
-			p.set(c)
+			p.reload(c)
 		}
 	}
-	h.s.conf, h.s.writes = c, fsm.Epoch{}
+	h.s.conf, h.s.primaryEpoch = c, fsm.Epoch{}
 	return nil
 }
 
@@ -126,27 +126,27 @@ func (h executor) PromiseEpoch(ctx context.Context, _ agent.Topology, e fsm.Epoc
 	}
 	defer h.leave()
 	s := h.s
-	if !s.m.answers() {
+	if !s.m.dataDiskResponds() {
 		return errors.New("the disk does not answer")
 	}
 	if e.Less(s.promise) {
 		return errors.New("a newer epoch is promised")
 	}
-	if s.w.lacks(rulePromise) {
-		return h.empty(ctx)
+	if s.w.isRemoved(rulePromise) {
+		return h.restartReceiver(ctx)
 	}
 	s.promise = e
-	if s.w.lacks(ruleCredential) {
+	if s.w.isRemoved(ruleCredential) {
 		e = fsm.Epoch{}
 	}
 	maps.DeleteFunc(s.credentials, func(of fsm.Epoch, _ bool) bool { return of.Less(e) })
-	p, err := h.answering(ctx)
+	p, err := h.awaitServer(ctx)
 	if err != nil {
 		return err
 	}
 	if before := p.conf; before.Upstream != "" && before.Epoch.Less(s.promise) {
 		s.conf = before.Detached()
-		p.set(s.conf)
+		p.reload(s.conf)
 		return h.endReceiver(ctx, p, before)
 	}
 	return nil
@@ -154,8 +154,8 @@ func (h executor) PromiseEpoch(ctx context.Context, _ agent.Topology, e fsm.Epoc
 
 // restartReceiver replaces PromiseEpoch if rulePromise is removed. It terminates the walreceiver, but a new one starts
 // with the same settings. The mutex is held.
-func (h executor) empty(ctx context.Context) error {
-	p, err := h.answering(ctx)
+func (h executor) restartReceiver(ctx context.Context) error {
+	p, err := h.awaitServer(ctx)
 	if err != nil || p.receiver == nil {
 		return err
 	}
@@ -174,7 +174,7 @@ func (h executor) SetPledge(length time.Duration) error {
 	h.g.pass()
 	h.s.w.mu.Lock()
 	defer h.leave()
-	h.s.word = length
+	h.s.pledge = length
 	return nil
 }
 
@@ -185,7 +185,7 @@ func (h executor) SetMaintenanceIndex(maintenance uint64) error {
 	h.g.pass()
 	h.s.w.mu.Lock()
 	defer h.leave()
-	h.s.free = maintenance
+	h.s.maintenanceNumber = maintenance
 	return nil
 }
 
@@ -194,7 +194,7 @@ func (h executor) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, 
 		return 0, 0, 0, err
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
+	p, err := h.awaitServer(ctx)
 	if err != nil {
 		return 0, 0, 0, err
 	}
@@ -224,9 +224,9 @@ func (h executor) EnsureMemberSlots(ctx context.Context, r agent.Topology) error
 		return err
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
+	p, err := h.awaitServer(ctx)
 	if err == nil {
-		err = p.query(ctx, p.m.answers)
+		err = p.query(ctx, p.m.dataDiskResponds)
 	}
 	if err != nil {
 		return err
@@ -246,13 +246,13 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 		return err
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
-	if err != nil || c.Sync.K == 0 || p.w.lacks(ruleJointEnd) {
+	p, err := h.awaitServer(ctx)
+	if err != nil || c.Sync.K == 0 || p.w.isRemoved(ruleJointEnd) {
 		return err
 	}
 	before := map[*sender]int{}
 	for s := range p.senders {
-		if s.votes() || slices.ContainsFunc(r.Group.Sync.Sets, func(p fsm.SyncSet) bool { return p.Has(s.node) }) {
+		if s.isSynchronous() || slices.ContainsFunc(r.Group.Sync.Sets, func(p fsm.SyncSet) bool { return p.Has(s.node) }) {
 			before[s] = s.replies
 		}
 	}
@@ -262,17 +262,17 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 		p.cond.Broadcast()
 		return len(h.s.dir.wal)
 	}
-	if err := p.query(ctx, p.flushes); err != nil {
+	if err := p.query(ctx, p.canFlush); err != nil {
 		return err
 	}
-	for !h.reloaded(p, before) {
+	for !h.haveSendersReloaded(p, before) {
 		mark()
 		p.w.mu.Unlock()
-		err := pause(ctx, 10*time.Millisecond)
+		err := sleep(ctx, 10*time.Millisecond)
 		h.g.pass()
 		p.w.mu.Lock()
 		if err == nil {
-			err = p.query(ctx, p.flushes)
+			err = p.query(ctx, p.canFlush)
 		}
 		if err != nil {
 			return err
@@ -290,7 +290,7 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 	})
 }
 
-func (h executor) reloaded(p *proc, before map[*sender]int) bool {
+func (h executor) haveSendersReloaded(p *proc, before map[*sender]int) bool {
 	for s := range p.senders {
 		if had, ok := before[s]; ok && s.replies < had+2 {
 			return false
@@ -303,7 +303,7 @@ func (h executor) MakeFirstCommit(ctx context.Context, _ fsm.Epoch) error {
 	h.g.pass()
 	defer h.g.pass()
 	h.s.w.mu.Lock()
-	p, err := h.answering(ctx)
+	p, err := h.awaitServer(ctx)
 	h.s.w.mu.Unlock()
 	if err != nil {
 		return err
@@ -316,9 +316,9 @@ func (h executor) EnsureRolesAndDatabases(ctx context.Context, _ agent.Topology)
 		return err
 	}
 	defer h.leave()
-	p, err := h.answering(ctx)
+	p, err := h.awaitServer(ctx)
 	if err != nil {
 		return err
 	}
-	return p.query(ctx, p.flushes)
+	return p.query(ctx, p.canFlush)
 }

@@ -26,7 +26,7 @@ func TestSeeds(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		bubble(t, seed, true)
+		runSeed(t, seed, true)
 		return
 	}
 	seeds := 200
@@ -51,13 +51,13 @@ func TestSeeds(t *testing.T) {
 	for seed := from; seed < from+seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			bubble(t, uint64(seed), false)
+			runSeed(t, uint64(seed), false)
 		})
 	}
 }
 
-func bubble(t *testing.T, seed uint64, verbose bool) {
-	dir := scratch(t)
+func runSeed(t *testing.T, seed uint64, verbose bool) {
+	dir := scratchDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
@@ -65,9 +65,9 @@ func bubble(t *testing.T, seed uint64, verbose bool) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		why := w.live(ctx, cancel)
+		why := w.simulate(ctx, cancel)
 		if why != "" || verbose {
-			keepTrace(t, w, why)
+			saveTrace(t, w, why)
 		}
 		if why != "" {
 			t.Errorf("seed %d: %s\nreplay: MATRIARCH_SIM_SEED=%d go test -run TestSeeds -v ./test/sim", seed, why, seed)
@@ -76,7 +76,7 @@ func bubble(t *testing.T, seed uint64, verbose bool) {
 }
 
 // scratchDir returns a temporary directory, in memory if possible, because the Raft logs are small and written often.
-func scratch(t *testing.T) string {
+func scratchDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "matriarch-sim-")
 	if err != nil {
 		return t.TempDir()
@@ -85,12 +85,12 @@ func scratch(t *testing.T) string {
 	return dir
 }
 
-func keepTrace(t *testing.T, w *World, why string) {
+func saveTrace(t *testing.T, w *World, why string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	name := filepath.Join(t.ArtifactDir(), fmt.Sprintf("seed-%d.log", w.seed))
-	_ = os.WriteFile(name, []byte(strings.Join(w.lines, "\n")+"\n"), 0o600)
-	tail := w.lines
+	_ = os.WriteFile(name, []byte(strings.Join(w.trace, "\n")+"\n"), 0o600)
+	tail := w.trace
 	if why != "" && os.Getenv("MATRIARCH_SIM_SEED") == "" {
 		tail = tail[max(0, len(tail)-40):]
 	}
@@ -101,40 +101,40 @@ func keepTrace(t *testing.T, w *World, why string) {
 }
 
 // simulate creates a cluster, and twice injects and repairs faults. It returns the failure, or "" if there is none.
-func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string) {
+func (w *World) simulate(ctx context.Context, cancel context.CancelFunc) (why string) {
 	defer func() {
 		w.stop(cancel)
 		if why == "" {
-			why = w.violated()
+			why = w.firstViolation()
 		}
 	}()
-	w.liars, w.early = w.seed%5 == 4, w.seed%2 == 0
-	w.refusals, w.hangs = 0.05, 0.1
-	w.sickly = w.seed%7 == 3
+	w.clocksMayStop, w.earlyFailover = w.seed%5 == 4, w.seed%2 == 0
+	w.operationRefusalRate, w.ignoreQuitRate = 0.05, 0.1
+	w.frequentDiskHangs = w.seed%7 == 3
 	w.cascade = w.seed%3 == 2
 	w.zoned = w.seed%11 < 3
 	groups := []int{3}
 	if w.seed%8 == 7 {
 		groups = []int{3, 2}
 	}
-	if err := w.form(ctx, groups); err != nil {
+	if err := w.createCluster(ctx, groups); err != nil {
 		return err.Error()
 	}
 	if why := w.converge(len(groups), 60*time.Second); why != "" {
 		return "bootstrap: " + why
 	}
-	w.note("cluster created")
+	w.logf("cluster created")
 	clients := w.startClients(ctx, len(groups))
 	for round := range 2 {
 		n := &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}}
 		n.run(24 * time.Second)
-		if why := w.violated(); why != "" {
+		if why := w.firstViolation(); why != "" {
 			return why
 		}
 		if why := w.converge(len(groups), 120*time.Second); why != "" {
 			return fmt.Sprintf("round %d: the cluster did not converge: %s", round, why)
 		}
-		if why := w.writable(clients); why != "" {
+		if why := w.awaitClientSuccess(clients); why != "" {
 			return why
 		}
 	}
@@ -143,16 +143,16 @@ func (w *World) live(ctx context.Context, cancel context.CancelFunc) (why string
 	for _, g := range w.groups {
 		for _, m := range w.machines {
 			if p := m.server.proc; p != nil && p.primary && m.group == g.id {
-				w.judgeHistory(p, "at the end", everyEpoch)
+				w.checkHistory(p, "at the end", everyEpoch)
 			}
 		}
-		w.noteLocked("group %d: %d acknowledged, opened %d times", int(g.id), len(g.acked), g.opened)
+		w.logfLocked("group %d: %d acknowledged, opened %d times", int(g.id), len(g.acked), g.opened)
 	}
-	return w.broken
+	return w.violation
 }
 
 // createCluster creates the machines, bootstraps the first and joins the others.
-func (w *World) form(ctx context.Context, groups []int) error {
+func (w *World) createCluster(ctx context.Context, groups []int) error {
 	w.mu.Lock()
 	var machines []*machine
 	for g, n := range groups {
@@ -168,7 +168,7 @@ func (w *World) form(ctx context.Context, groups []int) error {
 	w.mu.Unlock()
 	settings := fsm.DefaultSettings()
 	settings.Citus, settings.TTL = false, cmp.Or(w.ttl, ttl)
-	if w.sickly {
+	if w.frequentDiskHangs {
 		settings.UnhealthyCooldown = 15 * time.Second
 	}
 	if w.zoned {
@@ -195,15 +195,15 @@ func (w *World) form(ctx context.Context, groups []int) error {
 	}
 	for g := range groups {
 		w.mu.Lock()
-		c := w.usualSettings(fsm.GroupID(g), max(w.confirm, 1))
-		if !w.plain {
-			c = w.vary(c.Group)
+		c := w.defaultGroupSettings(fsm.GroupID(g), max(w.syncCount, 1))
+		if !w.defaultConfig {
+			c = w.randomGroupSettings(c.Group)
 		}
 		w.mu.Unlock()
 		if w.seed%4 == 1 { // The other seeds cover early failover, and the lease without failsafe mode.
 			c.Values["failsafe"] = "true"
 		}
-		if err := w.set(ctx, first, c); err != nil {
+		if err := w.setGroup(ctx, first, c); err != nil {
 			return err
 		}
 	}
@@ -215,14 +215,14 @@ func (w *World) form(ctx context.Context, groups []int) error {
 func (w *World) converge(groups int, within time.Duration) (why string) {
 	for deadline := time.Now().Add(within); time.Now().Before(deadline); {
 		time.Sleep(200 * time.Millisecond)
-		if why = w.unwell(groups); why == "" || w.violated() != "" {
+		if why = w.checkConverged(groups); why == "" || w.firstViolation() != "" {
 			return ""
 		}
 	}
 	return why
 }
 
-func (w *World) unwell(groups int) string {
+func (w *World) checkConverged(groups int) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for g := range groups {
@@ -270,12 +270,12 @@ func (w *World) unwell(groups int) string {
 }
 
 // awaitClientSuccess waits until each client has completed another request.
-func (w *World) writable(clients []*client) string {
+func (w *World) awaitClientSuccess(clients []*client) string {
 	since := time.Now()
 	for time.Since(since) < 20*time.Second {
 		time.Sleep(100 * time.Millisecond)
 		w.mu.Lock()
-		all := !slices.ContainsFunc(clients, func(c *client) bool { return !c.last.After(since) })
+		all := !slices.ContainsFunc(clients, func(c *client) bool { return !c.lastAck.After(since) })
 		w.mu.Unlock()
 		if all {
 			return ""
@@ -289,7 +289,7 @@ func (w *World) stop(cancel context.CancelFunc) {
 	for _, m := range w.machines {
 		w.mu.Lock()
 		m.frozen = false
-		m.diskBack()
+		m.recoverDisk()
 		if m.sentinel != nil {
 			m.sentinel.thaw()
 		}
@@ -300,8 +300,8 @@ func (w *World) stop(cancel context.CancelFunc) {
 		w.mu.Unlock()
 		if a != nil {
 			a.gate.open()
-			a.slow.open()
-			a.disk.open()
+			a.applyGate.open()
+			a.diskGate.open()
 		}
 	}
 	w.net.HealAll()

@@ -25,7 +25,7 @@ type sender struct {
 	cancel  context.CancelFunc
 }
 
-func (s *sender) votes() bool { return s.conf.Epoch == s.epoch && s.conf.Sync.Has(s.node) }
+func (s *sender) isSynchronous() bool { return s.conf.Epoch == s.epoch && s.conf.Sync.Has(s.node) }
 
 type batch struct {
 	recs    []record
@@ -72,11 +72,11 @@ func (p *proc) walsender(c net.Conn, h hello) {
 	p.w.mu.Unlock()
 	stop := context.AfterFunc(ctx, func() { _ = c.Close() })
 	defer stop()
-	p.w.background.Go(func() { p.replies(ctx, c, s) })
+	p.w.background.Go(func() { p.processReplies(ctx, c, s) })
 	sent := h.have
 	for {
 		p.w.mu.Lock()
-		err := p.newWAL(ctx, sent)
+		err := p.awaitNewWAL(ctx, sent)
 		if err != nil {
 			delete(p.senders, s)
 			p.cond.Broadcast()
@@ -115,7 +115,7 @@ func (p *proc) slotBusy(id fsm.NodeID) bool {
 }
 
 // awaitNewWAL waits until there are more than sent records, or a keepalive is due. The mutex is held.
-func (p *proc) newWAL(ctx context.Context, sent int) error {
+func (p *proc) awaitNewWAL(ctx context.Context, sent int) error {
 	tctx, cancel := context.WithTimeout(ctx, statusEvery)
 	defer cancel()
 	err := p.await(tctx, func() bool { return len(p.s.dir.wal) > sent })
@@ -127,7 +127,7 @@ func (p *proc) newWAL(ctx context.Context, sent int) error {
 
 // processReplies processes a standby's replies. The first reply after a reload may still be evaluated with the old
 // configuration.
-func (p *proc) replies(ctx context.Context, c net.Conn, s *sender) {
+func (p *proc) processReplies(ctx context.Context, c net.Conn, s *sender) {
 	defer s.cancel()
 	for ctx.Err() == nil {
 		v, err := p.w.receive(c, senderTimeout)
@@ -146,7 +146,7 @@ func (p *proc) replies(ctx context.Context, c net.Conn, s *sender) {
 		s.lag = 0
 		s.flushed = max(s.flushed, r.flushed)
 		s.replies++
-		p.release(s)
+		p.releaseCommits(s)
 		p.cond.Broadcast()
 		p.w.mu.Unlock()
 	}
@@ -154,13 +154,13 @@ func (p *proc) replies(ctx context.Context, c net.Conn, s *sender) {
 
 // releaseCommits releases the waiting commits that are replicated according to the configuration of s. The mutex is
 // held.
-func (p *proc) release(s *sender) {
-	if !p.primary || !s.votes() {
+func (p *proc) releaseCommits(s *sender) {
+	if !p.primary || !s.isSynchronous() {
 		return
 	}
 	var voters []*sender
 	for o := range p.senders {
-		if o.votes() {
+		if o.isSynchronous() {
 			voters = append(voters, o)
 		}
 	}
@@ -189,7 +189,7 @@ type receiver struct {
 }
 
 // startReceiver starts a walreceiver if the configuration names an upstream. The mutex is held.
-func (p *proc) fork(conf decide.Conf) {
+func (p *proc) startReceiver(conf decide.Conf) {
 	if conf.Upstream == "" || p.receiver != nil || p.primary || p.stopping {
 		return
 	}
@@ -197,15 +197,15 @@ func (p *proc) fork(conf decide.Conf) {
 	r := &receiver{conf: conf, cancel: cancel}
 	p.receiver = r
 	p.w.background.Go(func() {
-		why := p.follow(ctx, r)
+		why := p.streamWAL(ctx, r)
 		cancel()
-		_ = pause(p.ctx, p.w.draw(0, 30*time.Millisecond)) // The process takes a moment to exit.
+		_ = sleep(p.ctx, p.w.randDuration(0, 30*time.Millisecond)) // The process takes a moment to exit.
 		p.w.mu.Lock()
 		defer p.w.mu.Unlock()
-		if why != p.m.lastReceiver {
-			p.w.noteLocked("%s: walreceiver of epoch %s from %s exited: %s", p.m.name, conf.Epoch, conf.Upstream, why)
+		if why != p.m.lastReceiverExit {
+			p.w.logfLocked("%s: walreceiver of epoch %s from %s exited: %s", p.m.name, conf.Epoch, conf.Upstream, why)
 		}
-		p.m.lastReceiver = why
+		p.m.lastReceiverExit = why
 		if p.receiver == r {
 			p.receiver = nil
 		}
@@ -215,8 +215,8 @@ func (p *proc) fork(conf decide.Conf) {
 
 // streamWAL connects with the credential of the walreceiver's epoch and streams WAL. It returns the reason why
 // streaming ended.
-func (p *proc) follow(ctx context.Context, r *receiver) string {
-	if err := pause(ctx, p.w.draw(0, 20*time.Millisecond)); err != nil {
+func (p *proc) streamWAL(ctx context.Context, r *receiver) string {
+	if err := sleep(ctx, p.w.randDuration(0, 20*time.Millisecond)); err != nil {
 		return "terminated"
 	}
 	p.w.mu.Lock()
@@ -279,7 +279,7 @@ func (p *proc) follow(ctx context.Context, r *receiver) string {
 // then, only the link from each record to its predecessor protects it.
 func (p *proc) flush(ctx context.Context, r *receiver, b batch) error {
 	if p.w.chance(0.3) {
-		if err := pause(ctx, p.w.draw(0, 20*time.Millisecond)); err != nil {
+		if err := sleep(ctx, p.w.randDuration(0, 20*time.Millisecond)); err != nil {
 			return err
 		}
 	}
@@ -300,7 +300,7 @@ func (p *proc) flush(ctx context.Context, r *receiver, b batch) error {
 	}
 	err := p.write(p.ctx, func() {
 		d.append(b.recs, b.history)
-		p.s.older = false // A batch extends to the end of the upstream's WAL.
+		p.s.isOlderCopy = false // A batch extends to the end of the upstream's WAL.
 		p.s.hasLostWAL, p.s.expectedWAL = false, 0
 	})
 	p.cond.Broadcast()

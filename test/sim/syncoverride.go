@@ -10,8 +10,8 @@ func (m *machine) overrideSync(pair fsm.SyncSet) {
 	if p == nil || p.dead || !p.primary {
 		return
 	}
-	m.w.noteLocked("FAULT %s: synchronous_standby_names is set to %d of %v", m.name, pair.K, pair.S)
+	m.w.logfLocked("FAULT %s: synchronous_standby_names is set to %d of %v", m.name, pair.K, pair.S)
 	c := p.conf
 	c.Sync, c.Order = pair, nil
-	p.set(c)
+	p.reload(c)
 }

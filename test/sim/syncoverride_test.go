@@ -8,17 +8,17 @@ import (
 
 // overriddenThenLost empties synchronous_standby_names while the standbys lag. The agent restores the setting, and the
 // primary's host is lost before the standbys have received the commits that did not wait.
-func (s *scene) overriddenThenLost() string {
-	_, standbys := s.cast(0)
+func (s *scenario) overriddenThenLost() string {
+	_, standbys := s.primaryAndStandbys(0)
 	for _, m := range standbys {
-		s.lag(s.old, m, 8*time.Second)
+		s.setReplicationDelay(s.primary, m, 8*time.Second)
 	}
-	s.old.overrideSync(fsm.SyncSet{})
-	_ = pause(s.ctx, time.Second)
-	s.down(s.old, 30*time.Second)
-	_ = pause(s.ctx, 12*time.Second)
+	s.primary.overrideSync(fsm.SyncSet{})
+	_ = sleep(s.ctx, time.Second)
+	s.powerOffFor(s.primary, 30*time.Second)
+	_ = sleep(s.ctx, 12*time.Second)
 	for _, m := range standbys {
-		s.lag(s.old, m, time.Millisecond)
+		s.setReplicationDelay(s.primary, m, time.Millisecond)
 	}
 	return ""
 }

@@ -22,15 +22,15 @@ type fork struct {
 
 // dataDir is a data directory. All its contents are flushed.
 type dataDir struct {
-	systemID string
-	wal      []record
-	tl       fsm.Timeline // of the last record
-	history  []fork       // of tl, oldest first
-	known    fsm.Timeline // highest number of a timeline whose history file is here
-	slots    map[fsm.NodeID]bool
-	relays   map[fsm.NodeID]fsm.Epoch // slots of cascading standbys
+	systemID    string
+	wal         []record
+	tl          fsm.Timeline // of the last record
+	history     []fork       // of tl, oldest first
+	maxTimeline fsm.Timeline // highest number of a timeline whose history file is here
+	slots       map[fsm.NodeID]bool
+	relays      map[fsm.NodeID]fsm.Epoch // slots of cascading standbys
 	// the number of records after a primary's clean shutdown, until the next start; otherwise 0
-	ended int
+	cleanShutdownAt int
 }
 
 func (d *dataDir) clone() *dataDir {
@@ -51,7 +51,7 @@ func lsn(n int) fsm.LSN { return fsm.LSN(lsnBase + lsnStep*n) }
 func (d *dataDir) append(recs []record, history []fork) {
 	for _, r := range recs {
 		if r.tl != d.tl {
-			d.tl, d.known = r.tl, max(d.known, r.tl)
+			d.tl, d.maxTimeline = r.tl, max(d.maxTimeline, r.tl)
 			d.history = nil
 			for _, f := range history {
 				if f.tl == r.tl {

@@ -19,41 +19,41 @@ import (
 // World is one simulated cluster with its clients. Its mutex guards all models. Code that holds the mutex may block
 // only on a condition variable.
 type World struct {
-	seed  uint64
-	dir   string
-	net   *transporttest.FakeNet
-	ca    *pki.CA
-	began time.Time
-	ctx   context.Context // the root context of the simulation
+	seed      uint64
+	dir       string
+	net       *transporttest.FakeNet
+	ca        *pki.CA
+	startTime time.Time
+	ctx       context.Context // the root context of the simulation
 
 	mu sync.Mutex
 	// Failover may precede lease expiry, so an isolated primary may accept unacknowledged writes and serve stale reads.
-	early   bool
-	without rule // the safety rule that a mutation test removes
+	earlyFailover bool
+	removedRule   rule // the safety rule that a mutation test removes
 	// Data disks hang often, and the cooldown between failovers from unhealthy primaries is short.
-	sickly  bool
-	cascade bool          // see replicateFrom
-	zoned   bool          // machines have zones, and synchronous_zone_preference is other
-	plain   bool          // Nodes have no tags except a failover priority, and groups use defaultGroupSettings.
-	confirm int           // synchronous_node_count if defaultConfig is set
-	ttl     time.Duration // the lease TTL; 0 selects the constant ttl
+	frequentDiskHangs bool
+	cascade           bool          // see replicateFrom
+	zoned             bool          // machines have zones, and synchronous_zone_preference is other
+	defaultConfig     bool          // Nodes have no tags except a failover priority, and groups use defaultGroupSettings.
+	syncCount         int           // synchronous_node_count if defaultConfig is set
+	ttl               time.Duration // the lease TTL; 0 selects the constant ttl
 	// Clocks may stop. Two servers can then accept writes, but acknowledged writes must still survive.
-	liars      bool
-	rng        *rand.Rand
-	refork     float64       // the probability that a walreceiver starts with outdated settings
-	brisk      bool          // promotions take no time
-	quickest   time.Duration // the minimum time from lease expiry to the exit of the last process
-	hangs      float64       // the probability that PostgreSQL ignores SIGQUIT
-	unfit      float64       // the probability that a sentinel refuses to promote
-	overshoot  time.Duration // the maximum time from lease expiry to the exit of the last process
-	checkpoint time.Duration // the checkpointer's minimum reload delay; with 0, long delays are rare
-	refusals   float64       // the probability that a step of a planned operation is refused
+	clocksMayStop        bool
+	rng                  *rand.Rand
+	staleReceiverRate    float64       // the probability that a walreceiver starts with outdated settings
+	instantPromotion     bool          // promotions take no time
+	minFenceDelay        time.Duration // the minimum time from lease expiry to the exit of the last process
+	ignoreQuitRate       float64       // the probability that PostgreSQL ignores SIGQUIT
+	promotionRefusalRate float64       // the probability that a sentinel refuses to promote
+	maxFenceDelay        time.Duration // the maximum time from lease expiry to the exit of the last process
+	checkpointerDelay    time.Duration // the checkpointer's minimum reload delay; with 0, long delays are rare
+	operationRefusalRate float64       // the probability that a step of a planned operation is refused
 	// Each watcher is called for every new state on any node, until it returns true.
-	watching   []func(next *fsm.State) bool
+	watchers   []func(next *fsm.State) bool
 	machines   []*machine
-	groups     map[fsm.GroupID]*groupTruth
-	lines      []string
-	broken     string // the first violation
+	groups     map[fsm.GroupID]*groupRecord
+	trace      []string
+	violation  string // the first violation
 	frames     map[uint64]any
 	lastID     uint64
 	states     map[uint64]string // serialized cluster states by Raft index, for comparison between nodes
@@ -61,32 +61,32 @@ type World struct {
 }
 
 // origin identifies the server and the epoch that answered a client.
-type place struct {
+type origin struct {
 	node  string
 	epoch fsm.Epoch
 }
 
 // groupRecord is the checker's record of what really happened in a group.
-type groupTruth struct {
-	id      fsm.GroupID
-	writers map[*proc]bool   // servers that accept writes
-	acked   map[uint64]place // values whose commit was acknowledged, and where
-	seen    map[uint64]place // values that a reader saw, and where first
-	opened  int              // how often a server opened for clients
-	lossy   bool             // The group has been asynchronous, so values in acked and seen may be lost.
+type groupRecord struct {
+	id            fsm.GroupID
+	writers       map[*proc]bool    // servers that accept writes
+	acked         map[uint64]origin // values whose commit was acknowledged, and where
+	seen          map[uint64]origin // values that a reader saw, and where first
+	opened        int               // how often a server opened for clients
+	mayLoseWrites bool              // The group has been asynchronous, so values in acked and seen may be lost.
 
-	held   *held    // the current client pause, or nil
-	asking int      // the number of statements in progress
-	row    *machine // the primary that the Citus metadata has named since the last pause
-	rows   int
+	pause            *clientPause // the current client pause, or nil
+	activeStatements int          // the number of statements in progress
+	metadataPrimary  *machine     // the primary that the Citus metadata has named since the last pause
+	metadataVersion  int
 }
 
 func newWorld(ctx context.Context, seed uint64, dir string) (*World, error) {
 	w := &World{
-		seed: seed, dir: dir, ctx: ctx, net: transporttest.NewFakeNet(), began: time.Now(), rng: rand.New(rand.NewPCG(seed, 2)),
-		groups: map[fsm.GroupID]*groupTruth{}, frames: map[uint64]any{}, states: map[uint64]string{},
+		seed: seed, dir: dir, ctx: ctx, net: transporttest.NewFakeNet(), startTime: time.Now(), rng: rand.New(rand.NewPCG(seed, 2)),
+		groups: map[fsm.GroupID]*groupRecord{}, frames: map[uint64]any{}, states: map[uint64]string{},
 	}
-	w.overshoot, w.refork = lease.Margin*8/10, 0.25
+	w.maxFenceDelay, w.staleReceiverRate = lease.Margin*8/10, 0.25
 	w.net.Seed(seed)
 	w.net.SetDefaultDelay(500*time.Microsecond, time.Millisecond)
 	ca, err := pki.NewCA(clusterID, time.Now())
@@ -100,40 +100,40 @@ const clusterID = "0c0c0c0c-0000-4000-8000-000000000002"
 const ttl = 5 * time.Second
 
 // logf appends one line to the trace.
-func (w *World) note(format string, args ...any) {
+func (w *World) logf(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.noteLocked(format, args...)
+	w.logfLocked(format, args...)
 }
 
-func (w *World) noteLocked(format string, args ...any) {
-	w.lines = append(w.lines, fmt.Sprintf("%9.3f ", time.Since(w.began).Seconds())+fmt.Sprintf(format, args...))
+func (w *World) logfLocked(format string, args ...any) {
+	w.trace = append(w.trace, fmt.Sprintf("%9.3f ", time.Since(w.startTime).Seconds())+fmt.Sprintf(format, args...))
 }
 
 // violate records the first violation. The mutex is held.
 func (w *World) violate(format string, args ...any) {
-	w.noteLocked("VIOLATION "+format, args...)
-	if w.broken == "" {
-		w.broken = fmt.Sprintf(format, args...)
+	w.logfLocked("VIOLATION "+format, args...)
+	if w.violation == "" {
+		w.violation = fmt.Sprintf(format, args...)
 	}
 }
 
-func (w *World) violated() string {
+func (w *World) firstViolation() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.broken
+	return w.violation
 }
 
 // randDurationLocked returns a random duration from lo to hi. The mutex is held.
-func (w *World) between(lo, hi time.Duration) time.Duration {
+func (w *World) randDurationLocked(lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(w.rng.Int64N(int64(hi-lo)+1))
 }
 
 // randDuration locks the mutex and returns a random duration from lo to hi.
-func (w *World) draw(lo, hi time.Duration) time.Duration {
+func (w *World) randDuration(lo, hi time.Duration) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.between(lo, hi)
+	return w.randDurationLocked(lo, hi)
 }
 
 func (w *World) chance(p float64) bool {
@@ -143,7 +143,7 @@ func (w *World) chance(p float64) bool {
 }
 
 // sleep waits for d, and returns an error if ctx is canceled first.
-func pause(ctx context.Context, d time.Duration) error {
+func sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -180,10 +180,10 @@ func (w *World) receive(c net.Conn, within time.Duration) (any, error) {
 	return v, nil
 }
 
-func (w *World) group(id fsm.GroupID) *groupTruth {
+func (w *World) group(id fsm.GroupID) *groupRecord {
 	g := w.groups[id]
 	if g == nil {
-		g = &groupTruth{id: id, writers: map[*proc]bool{}, acked: map[uint64]place{}, seen: map[uint64]place{}}
+		g = &groupRecord{id: id, writers: map[*proc]bool{}, acked: map[uint64]origin{}, seen: map[uint64]origin{}}
 		w.groups[id] = g
 	}
 	return g
@@ -191,7 +191,7 @@ func (w *World) group(id fsm.GroupID) *groupTruth {
 
 // checkSingleWriter checks that at most one server of m's group accepts writes. It is called whenever a server starts
 // or stops accepting writes. The mutex is held.
-func (w *World) judgeWriters(m *machine) {
+func (w *World) checkSingleWriter(m *machine) {
 	g := w.group(m.group)
 	for _, o := range w.machines {
 		if o.group == m.group && o.server.proc != nil {
@@ -209,16 +209,16 @@ func (w *World) judgeWriters(m *machine) {
 			names = append(names, fmt.Sprintf("%s (epoch %s, timeline %d)", p.m.name, p.epoch, p.s.dir.tl))
 		}
 	}
-	if len(names) > 1 && !w.liars && !w.early {
+	if len(names) > 1 && !w.clocksMayStop && !w.earlyFailover {
 		w.violate("group %d has %d servers that accept writes: %v", m.group, len(names), names)
 	}
 }
 
 // checkHistory checks that a server has every value that was acknowledged or read in the selected epochs. The mutex is
 // held.
-func (w *World) judgeHistory(p *proc, when string, includes func(fsm.Epoch) bool) {
+func (w *World) checkHistory(p *proc, when string, includes func(fsm.Epoch) bool) {
 	g := w.group(p.m.group)
-	if g.lossy {
+	if g.mayLoseWrites {
 		return
 	}
 	have := make(map[uint64]bool, len(p.s.dir.wal))
@@ -244,14 +244,14 @@ func (w *World) judgeHistory(p *proc, when string, includes func(fsm.Epoch) bool
 // checkHistoryOnOpen checks the history of a server that starts to accept clients. With early failover or stopped
 // clocks, the primary of an older epoch may still open after its successor was elected. It serves stale reads and its
 // writes are never acknowledged, so it need not have the values of later epochs.
-func (w *World) judgeOpening(p *proc) {
-	w.judgeHistory(p, "on opening", func(e fsm.Epoch) bool { return !w.early && !w.liars || !p.epoch.Less(e) })
+func (w *World) checkHistoryOnOpen(p *proc) {
+	w.checkHistory(p, "on opening", func(e fsm.Epoch) bool { return !w.earlyFailover && !w.clocksMayStop || !p.epoch.Less(e) })
 }
 
 func everyEpoch(fsm.Epoch) bool { return true }
 
 // latestState returns the newest cluster state that any running node has.
-func (w *World) known() *fsm.State {
+func (w *World) latestState() *fsm.State {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var s *fsm.State

@@ -26,7 +26,7 @@ func (w *World) lease(id fsm.GroupID) (fsm.Epoch, *machine) {
 }
 
 // primaryAndStandbys returns the primary of a group, and its standbys in random order.
-func (n *nemesis) cast(id fsm.GroupID) (p *machine, standbys []*machine) {
+func (n *nemesis) primaryAndStandbys(id fsm.GroupID) (p *machine, standbys []*machine) {
 	_, p = n.w.lease(id)
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -41,8 +41,8 @@ func (n *nemesis) cast(id fsm.GroupID) (p *machine, standbys []*machine) {
 
 // awaitNextPrimary waits until the lease is granted for a later epoch, and returns the new primary. It returns nil on
 // timeout.
-func (n *nemesis) nextHolder(id fsm.GroupID, after fsm.Epoch, within time.Duration) *machine {
-	for end := time.Now().Add(within); time.Now().Before(end) && pause(n.ctx, 5*time.Millisecond) == nil; {
+func (n *nemesis) awaitNextPrimary(id fsm.GroupID, after fsm.Epoch, within time.Duration) *machine {
+	for end := time.Now().Add(within); time.Now().Before(end) && sleep(n.ctx, 5*time.Millisecond) == nil; {
 		if e, m := n.w.lease(id); after.Less(e) {
 			return m
 		}
@@ -51,22 +51,22 @@ func (n *nemesis) nextHolder(id fsm.GroupID, after fsm.Epoch, within time.Durati
 }
 
 // delayReplication temporarily delays the WAL stream to one standby, which stays connected.
-func (n *nemesis) laggard(p, s *machine) {
-	n.w.note("FAULT the stream from %s to %s lags", p.name, s.name)
-	n.w.net.SetDelay(p.pgHost, s.pgHost, n.w.draw(700*time.Millisecond, 2500*time.Millisecond))
-	n.later(n.w.draw(4*time.Second, 20*time.Second), func() { n.w.net.SetDelay(p.pgHost, s.pgHost, 500*time.Microsecond) })
+func (n *nemesis) delayReplication(p, s *machine) {
+	n.w.logf("FAULT the stream from %s to %s lags", p.name, s.name)
+	n.w.net.SetDelay(p.pgHost, s.pgHost, n.w.randDuration(700*time.Millisecond, 2500*time.Millisecond))
+	n.later(n.w.randDuration(4*time.Second, 20*time.Second), func() { n.w.net.SetDelay(p.pgHost, s.pgHost, 500*time.Microsecond) })
 }
 
 // failSuccessivePrimaries fails the primary, and then up to two successors just after they are granted the lease. One
 // standby may lag behind.
-func (n *nemesis) twice(id fsm.GroupID) {
-	p, standbys := n.cast(id)
+func (n *nemesis) failSuccessivePrimaries(id fsm.GroupID) {
+	p, standbys := n.primaryAndStandbys(id)
 	if p == nil || slices.Contains(standbys, nil) {
 		return
 	}
 	if n.w.chance(0.5) {
-		n.laggard(p, standbys[0])
-		_ = pause(n.ctx, n.w.draw(500*time.Millisecond, 2*time.Second))
+		n.delayReplication(p, standbys[0])
+		_ = sleep(n.ctx, n.w.randDuration(500*time.Millisecond, 2*time.Second))
 	}
 	before, _ := n.w.lease(id)
 	if n.w.chance(0.5) {
@@ -76,52 +76,52 @@ func (n *nemesis) twice(id fsm.GroupID) {
 		}
 		n.w.mu.Unlock()
 	} else {
-		n.powerCut(p, n.w.draw(6*time.Second, 20*time.Second))
+		n.powerCut(p, n.w.randDuration(6*time.Second, 20*time.Second))
 	}
-	for range 1 + int(n.w.draw(0, 1)) {
-		next := n.nextHolder(id, before, 9*time.Second)
+	for range 1 + int(n.w.randDuration(0, 1)) {
+		next := n.awaitNextPrimary(id, before, 9*time.Second)
 		if next == nil {
 			return
 		}
 		before, _ = n.w.lease(id)
-		_ = pause(n.ctx, n.w.draw(0, 600*time.Millisecond))
-		n.powerCut(next, n.w.draw(6*time.Second, 18*time.Second))
+		_ = sleep(n.ctx, n.w.randDuration(0, 600*time.Millisecond))
+		n.powerCut(next, n.w.randDuration(6*time.Second, 18*time.Second))
 	}
 }
 
 // hangPrimaryUntilFailover hangs the primary's disk until some time after a failover, and may inject a fault on the new
 // primary.
-func (n *nemesis) sicken(id fsm.GroupID) {
-	p, standbys := n.cast(id)
+func (n *nemesis) hangPrimaryUntilFailover(id fsm.GroupID) {
+	p, standbys := n.primaryAndStandbys(id)
 	if p == nil || len(standbys) == 0 {
 		return
 	}
 	before, _ := n.w.lease(id)
 	if n.w.chance(0.4) {
-		n.laggard(p, standbys[0])
+		n.delayReplication(p, standbys[0])
 	}
-	if !n.take(p, "the WAL disk hangs") {
+	if !n.reserve(p, "the WAL disk hangs") {
 		return
 	}
-	n.stick(p, n.w.chance(0.3))
-	next := n.nextHolder(id, before, 20*time.Second)
+	n.startDiskHang(p, n.w.chance(0.3))
+	next := n.awaitNextPrimary(id, before, 20*time.Second)
 	if next != nil && n.w.chance(0.5) {
-		_ = pause(n.ctx, n.w.draw(0, 600*time.Millisecond))
-		n.hurt(next)
+		_ = sleep(n.ctx, n.w.randDuration(0, 600*time.Millisecond))
+		n.injectNodeFault(next)
 	}
-	_ = pause(n.ctx, n.w.draw(0, 6*time.Second))
+	_ = sleep(n.ctx, n.w.randDuration(0, 6*time.Second))
 	if n.w.chance(0.3) {
-		n.off(p, n.awhile())
+		n.powerCutReserved(p, n.randomOutage())
 		return
 	}
-	n.mend(p)
-	n.free(p)
+	n.endDiskHang(p)
+	n.release(p)
 }
 
 // shrinkSyncSet fails the standby that acknowledges commits, waits for the synchronous set to shrink to the lagging
 // standby, and then fails the primary.
-func (n *nemesis) shrink(id fsm.GroupID) {
-	p, standbys := n.cast(id)
+func (n *nemesis) shrinkSyncSet(id fsm.GroupID) {
+	p, standbys := n.primaryAndStandbys(id)
 	if p == nil || len(standbys) < 2 {
 		return
 	}
@@ -129,34 +129,34 @@ func (n *nemesis) shrink(id fsm.GroupID) {
 	// The delay grows in steps, so that the walreceiver does not time out.
 	for lag := 2 * time.Second; lag <= 6*time.Second; lag += 2 * time.Second {
 		n.w.net.SetDelay(p.pgHost, behind.pgHost, lag)
-		_ = pause(n.ctx, 2200*time.Millisecond)
+		_ = sleep(n.ctx, 2200*time.Millisecond)
 	}
-	n.later(n.w.draw(6*time.Second, 20*time.Second), func() { n.w.net.SetDelay(p.pgHost, behind.pgHost, 500*time.Microsecond) })
-	n.w.note("FAULT the stream from %s to %s lags by seconds", p.name, behind.name)
+	n.later(n.w.randDuration(6*time.Second, 20*time.Second), func() { n.w.net.SetDelay(p.pgHost, behind.pgHost, 500*time.Microsecond) })
+	n.w.logf("FAULT the stream from %s to %s lags by seconds", p.name, behind.name)
 	if n.w.chance(0.5) { // The primary notices this immediately.
 		n.killPostgres(standbys[1])
-		_ = pause(n.ctx, 10*time.Millisecond)
+		_ = sleep(n.ctx, 10*time.Millisecond)
 	}
-	n.powerCut(standbys[1], n.w.draw(8*time.Second, 20*time.Second))
-	_ = pause(n.ctx, n.w.draw(2*time.Second, 4*time.Second))
-	n.powerCut(p, n.w.draw(8*time.Second, 20*time.Second))
+	n.powerCut(standbys[1], n.w.randDuration(8*time.Second, 20*time.Second))
+	_ = sleep(n.ctx, n.w.randDuration(2*time.Second, 4*time.Second))
+	n.powerCut(p, n.w.randDuration(8*time.Second, 20*time.Second))
 }
 
 // freezePrimaryWithClocks freezes the primary's machine and its clocks until shortly after another node is granted the
 // lease. Nothing can prevent such a machine from accepting writes, but the writes that it acknowledges must survive.
-func (n *nemesis) lateThaw(id fsm.GroupID) {
-	p, _ := n.cast(id)
-	if p == nil || !n.take(p, "machine and clocks frozen") {
+func (n *nemesis) freezePrimaryWithClocks(id fsm.GroupID) {
+	p, _ := n.primaryAndStandbys(id)
+	if p == nil || !n.reserve(p, "machine and clocks frozen") {
 		return
 	}
 	before, _ := n.w.lease(id)
 	at := time.Now()
 	n.stopMachine(p)
-	n.nextHolder(id, before, 12*time.Second)
-	_ = pause(n.ctx, n.w.draw(0, 700*time.Millisecond))
-	p.lost.Add(int64(time.Since(at)))
-	n.goOn(p)
-	n.free(p)
+	n.awaitNextPrimary(id, before, 12*time.Second)
+	_ = sleep(n.ctx, n.w.randDuration(0, 700*time.Millisecond))
+	p.missedTime.Add(int64(time.Since(at)))
+	n.resumeMachine(p)
+	n.release(p)
 }
 
 // onPhase returns a channel that is closed when any node first sees the group's operation in the given phase.
@@ -164,12 +164,12 @@ func (n *nemesis) onPhase(id fsm.GroupID, phase fsm.OperationPhase) <-chan struc
 	hit := make(chan struct{})
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	n.w.watching = append(n.w.watching, func(next *fsm.State) bool {
+	n.w.watchers = append(n.w.watchers, func(next *fsm.State) bool {
 		op := next.Groups[id].Op
 		if !op.BlocksClients() || op.Phase != phase {
 			return false
 		}
-		n.w.noteLocked("group %d: phase %s", id, phase)
+		n.w.logfLocked("group %d: phase %s", id, phase)
 		close(hit)
 		return true
 	})
@@ -178,19 +178,19 @@ func (n *nemesis) onPhase(id fsm.GroupID, phase fsm.OperationPhase) <-chan struc
 
 // disruptOperation requests a planned operation and injects faults during one of its phases, and possibly on the new
 // primary.
-func (n *nemesis) handover(id fsm.GroupID) {
-	p, standbys := n.cast(id)
+func (n *nemesis) disruptOperation(id fsm.GroupID) {
+	p, standbys := n.primaryAndStandbys(id)
 	if p == nil || len(standbys) == 0 {
 		return
 	}
 	phases := []fsm.OperationPhase{fsm.Pause, fsm.Demote, fsm.Demote, fsm.Promote, fsm.Promote, fsm.Resume}
 	before, _ := n.w.lease(id)
-	hit := n.onPhase(id, phases[n.w.draw(0, 5)])
+	hit := n.onPhase(id, phases[n.w.randDuration(0, 5)])
 	if n.w.chance(0.4) {
-		n.laggard(p, standbys[0])
+		n.delayReplication(p, standbys[0])
 	}
 	for again := 0; again < 5; again++ {
-		n.plan(id)
+		n.requestOperation(id)
 		select {
 		case <-hit:
 			again = 5
@@ -199,26 +199,28 @@ func (n *nemesis) handover(id fsm.GroupID) {
 			return
 		}
 	}
-	_ = pause(n.ctx, n.w.draw(0, 300*time.Millisecond))
+	_ = sleep(n.ctx, n.w.randDuration(0, 300*time.Millisecond))
 	for _, m := range append([]*machine{p}, standbys...) {
 		if n.w.chance(0.4) {
-			n.hurt(m)
+			n.injectNodeFault(m)
 		}
 	}
 	if n.w.chance(0.5) {
-		if next := n.nextHolder(id, before, 9*time.Second); next != nil {
-			_ = pause(n.ctx, n.w.draw(0, 600*time.Millisecond))
-			n.hurt(next)
+		if next := n.awaitNextPrimary(id, before, 9*time.Second); next != nil {
+			_ = sleep(n.ctx, n.w.randDuration(0, 600*time.Millisecond))
+			n.injectNodeFault(next)
 		}
 	}
 }
 
-func (n *nemesis) awhile() time.Duration { return n.w.draw(500*time.Millisecond, 9*time.Second) }
+func (n *nemesis) randomOutage() time.Duration {
+	return n.w.randDuration(500*time.Millisecond, 9*time.Second)
+}
 
-func (n *nemesis) hurt(m *machine) {
-	switch n.w.draw(0, 7) {
+func (n *nemesis) injectNodeFault(m *machine) {
+	switch n.w.randDuration(0, 7) {
 	case 0, 1:
-		n.powerCut(m, n.awhile())
+		n.powerCut(m, n.randomOutage())
 	case 2:
 		n.crashAgent(m)
 	case 3:
@@ -235,9 +237,9 @@ func (n *nemesis) hurt(m *machine) {
 }
 
 func (n *nemesis) cutOff(m *machine) {
-	if !n.take(m, "cut off") {
+	if !n.reserve(m, "cut off") {
 		return
 	}
 	n.isolate(m, true)
-	n.later(n.awhile(), func() { n.isolate(m, false); n.free(m) })
+	n.later(n.randomOutage(), func() { n.isolate(m, false); n.release(m) })
 }

@@ -11,17 +11,17 @@ import (
 )
 
 // defaultGroupSettings returns the settings of a quorum group in which syncCount standbys acknowledge a commit.
-func (w *World) usualSettings(id fsm.GroupID, syncCount int) fsm.GroupSet {
+func (w *World) defaultGroupSettings(id fsm.GroupID, syncCount int) fsm.GroupSet {
 	return fsm.GroupSet{Group: id, Values: fsm.SettingValues{
-		"mode": "quorum", "early_failover": fmt.Sprint(w.early), "strict": "false",
+		"mode": "quorum", "early_failover": fmt.Sprint(w.earlyFailover), "strict": "false",
 		"synchronous_node_count": fmt.Sprint(syncCount), "maximum_lag_on_syncnode": "0",
 	}}
 }
 
 // randomGroupSettings returns random replication settings. Half of the results are the defaults: quorum mode with one
 // synchronous standby. The mutex is held.
-func (w *World) vary(id fsm.GroupID) fsm.GroupSet {
-	c := w.usualSettings(id, 1)
+func (w *World) randomGroupSettings(id fsm.GroupID) fsm.GroupSet {
+	c := w.defaultGroupSettings(id, 1)
 	if w.rng.IntN(2) == 0 {
 		return c
 	}
@@ -49,9 +49,9 @@ func (w *World) vary(id fsm.GroupID) fsm.GroupSet {
 
 // randomTags returns random tags for a new machine. The first machine of a group has only a failover priority, so that
 // the group always has a possible primary and a possible synchronous standby. The mutex is held.
-func (w *World) tag(group fsm.GroupID) fsm.Tags {
+func (w *World) randomTags(group fsm.GroupID) fsm.Tags {
 	t := fsm.Tags{FailoverPriority: w.rng.IntN(3)}
-	if !slices.ContainsFunc(w.machines, func(m *machine) bool { return m.group == group }) || w.plain {
+	if !slices.ContainsFunc(w.machines, func(m *machine) bool { return m.group == group }) || w.defaultConfig {
 		return t
 	}
 	t.SyncPriority = w.rng.IntN(3)
@@ -69,7 +69,7 @@ func (w *World) tag(group fsm.GroupID) fsm.Tags {
 }
 
 // setGroup submits a group's settings through a node.
-func (w *World) set(ctx context.Context, via *machine, c fsm.GroupSet) error {
+func (w *World) setGroup(ctx context.Context, via *machine, c fsm.GroupSet) error {
 	p := via.agent
 	if p == nil {
 		return fmt.Errorf("set group %d: %s has no agent", c.Group, via.name)
@@ -83,12 +83,12 @@ func (w *World) set(ctx context.Context, via *machine, c fsm.GroupSet) error {
 	if err != nil {
 		return fmt.Errorf("set group %d: %w", c.Group, err)
 	}
-	w.note("group %d: %v", c.Group, c.Values)
+	w.logf("group %d: %v", c.Group, c.Values)
 	return nil
 }
 
 // changeParameters changes a parameter of the group, which makes all its servers reload.
-func (w *World) tune(ctx context.Context, via *machine, id fsm.GroupID) error {
+func (w *World) changeParameters(ctx context.Context, via *machine, id fsm.GroupID) error {
 	p := via.agent
 	if p == nil {
 		return fmt.Errorf("change the parameters of group %d: %s has no agent", id, via.name)
@@ -102,24 +102,24 @@ func (w *World) tune(ctx context.Context, via *machine, id fsm.GroupID) error {
 }
 
 // changeSettings changes a group's settings and parameters, like an operator who is unaware of the faults.
-func (n *nemesis) resettle(id fsm.GroupID) {
+func (n *nemesis) changeSettings(id fsm.GroupID) {
 	n.w.mu.Lock()
-	c := n.w.vary(id)
+	c := n.w.randomGroupSettings(id)
 	n.w.mu.Unlock()
-	via := n.any()
+	via := n.randomMachine()
 	n.pending.Go(func() {
-		if err := errors.Join(n.w.set(n.ctx, via, c), n.w.tune(n.ctx, via, id)); err != nil {
-			n.w.note("could not change the settings: %v", err)
+		if err := errors.Join(n.w.setGroup(n.ctx, via, c), n.w.changeParameters(n.ctx, via, id)); err != nil {
+			n.w.logf("could not change the settings: %v", err)
 		}
 	})
 }
 
 // markAsyncGroups marks the groups that are asynchronous, because they may lose acknowledged writes. The mutex is held.
-func (w *World) lossy(s *fsm.State) {
+func (w *World) markAsyncGroups(s *fsm.State) {
 	for id, g := range s.Groups {
-		if t := w.group(id); g.Mode == fsm.Off && !t.lossy {
-			t.lossy = true
-			w.noteLocked("group %d is asynchronous and may lose acknowledged writes", id)
+		if t := w.group(id); g.Mode == fsm.Off && !t.mayLoseWrites {
+			t.mayLoseWrites = true
+			w.logfLocked("group %d is asynchronous and may lose acknowledged writes", id)
 		}
 	}
 }

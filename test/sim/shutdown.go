@@ -18,25 +18,25 @@ var errStopping = errors.New("the database system is shutting down")
 const fastStopLimit = 30 * time.Second
 
 // startFastShutdown starts a fast shutdown. The mutex is held.
-func (p *proc) halt() {
+func (p *proc) startFastShutdown() {
 	if p.stopping || p.dead {
 		return
 	}
 	p.stopping = true
-	p.w.noteLocked("%s: fast shutdown started", p.m.name)
+	p.w.logfLocked("%s: fast shutdown started", p.m.name)
 	p.endSessions()
 	if r := p.receiver; r != nil && !p.primary {
 		r.cancel()
 	}
-	p.w.judgeWriters(p.m)
+	p.w.checkSingleWriter(p.m)
 	p.cond.Broadcast()
 	p.w.background.Go(p.shutdown)
-	p.w.background.Go(func() { p.parent.insist(p) })
+	p.w.background.Go(func() { p.parent.killIfStillRunning(p) })
 }
 
 // killIfStillRunning kills a server that has not stopped within fastStopLimit.
-func (s *sentinel) insist(p *proc) {
-	if pause(p.ctx, fastStopLimit) != nil {
+func (s *sentinel) killIfStillRunning(p *proc) {
+	if sleep(p.ctx, fastStopLimit) != nil {
 		return
 	}
 	p.w.mu.Lock()
@@ -61,13 +61,13 @@ func (s *sentinel) insist(p *proc) {
 // shutdown completes a fast shutdown. Like PostgreSQL, it records the shutdown checkpoint in the control file before it
 // waits for the walsenders.
 func (p *proc) shutdown() {
-	if pause(p.ctx, p.w.draw(5*time.Millisecond, 300*time.Millisecond)) != nil {
+	if sleep(p.ctx, p.w.randDuration(5*time.Millisecond, 300*time.Millisecond)) != nil {
 		return
 	}
 	p.w.mu.Lock()
 	defer p.w.mu.Unlock()
-	written := func() bool { return p.flushes() && len(p.flights) == 0 }
-	if p.flushed(p.ctx) != nil || p.await(p.ctx, written) != nil {
+	written := func() bool { return p.canFlush() && len(p.pendingWrites) == 0 }
+	if p.awaitFlush(p.ctx) != nil || p.await(p.ctx, written) != nil {
 		return
 	}
 	if !p.primary {
@@ -78,8 +78,8 @@ func (p *proc) shutdown() {
 	p.w.lastID++
 	d.wal = append(d.wal, record{id: p.w.lastID, tl: d.tl})
 	at := len(d.wal)
-	d.ended = at
-	p.w.noteLocked("%s: shutdown checkpoint on timeline %d at %s, %d walsenders", p.m.name, d.tl, lsn(at-1), len(p.senders))
+	d.cleanShutdownAt = at
+	p.w.logfLocked("%s: shutdown checkpoint on timeline %d at %s, %d walsenders", p.m.name, d.tl, lsn(at-1), len(p.senders))
 	p.cond.Broadcast()
 	gone := func() bool {
 		for s := range p.senders {
@@ -114,10 +114,10 @@ func (h executor) ReadShutdownState(ctx context.Context) (fsm.Timeline, fsm.LSN,
 	if d == nil {
 		return 0, 0, false, errors.New("no data directory")
 	}
-	if d.ended == 0 {
+	if d.cleanShutdownAt == 0 {
 		return d.tl, 0, false, nil
 	}
-	return d.tl, lsn(d.ended - 1), true, nil
+	return d.tl, lsn(d.cleanShutdownAt - 1), true, nil
 }
 
 func (h executor) EndSenders(ctx context.Context) error {

@@ -13,24 +13,24 @@ import (
 // always recover without an operator once all machines are back.
 
 // loseStandbyWAL makes a standby lose WAL that it has acknowledged, and often powers off the primary at the same time.
-func (n *nemesis) loseMemory(id fsm.GroupID) {
-	primary, standbys := n.cast(id)
+func (n *nemesis) loseStandbyWAL(id fsm.GroupID) {
+	primary, standbys := n.primaryAndStandbys(id)
 	if primary == nil || len(standbys) == 0 {
 		return
 	}
 	victim := standbys[0]
 	if len(standbys) > 1 && n.w.chance(0.7) {
-		n.laggard(primary, standbys[1])
+		n.delayReplication(primary, standbys[1])
 	}
 	var isInjected bool
 	if n.w.chance(0.5) {
-		_ = pause(n.ctx, n.w.draw(500*time.Millisecond, 2*time.Second))
-		isInjected = n.damageWAL(victim, 1+int(n.w.draw(0, 60)))
+		_ = sleep(n.ctx, n.w.randDuration(500*time.Millisecond, 2*time.Second))
+		isInjected = n.damageWAL(victim, 1+int(n.w.randDuration(0, 60)))
 	} else {
 		isInjected = n.replaceWithCopy(victim)
 	}
 	if isInjected && n.w.chance(0.7) {
-		n.powerCut(primary, n.w.draw(6*time.Second, 20*time.Second))
+		n.powerCut(primary, n.w.randDuration(6*time.Second, 20*time.Second))
 	}
 }
 
@@ -44,7 +44,7 @@ func (m *machine) mayLoseWAL(g fsm.Group) bool {
 
 // damageWAL crashes a standby and makes its last records unreadable. The standby can detect how far its WAL reached.
 func (n *nemesis) damageWAL(m *machine, records int) bool {
-	w, state := n.w, n.w.known()
+	w, state := n.w, n.w.latestState()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if state == nil || !m.mayLoseWAL(state.Groups[m.group]) {
@@ -53,7 +53,7 @@ func (n *nemesis) damageWAL(m *machine, records int) bool {
 	s, d := m.server, m.server.dir
 	firstOfTimeline := slices.IndexFunc(d.wal, func(r record) bool { return r.tl == d.tl })
 	readable := max(len(d.wal)-records, firstOfTimeline+1)
-	w.noteLocked("FAULT %s: its WAL is damaged from %s to %s", m.name, lsn(readable), lsn(len(d.wal)))
+	w.logfLocked("FAULT %s: its WAL is damaged from %s to %s", m.name, lsn(readable), lsn(len(d.wal)))
 	s.proc.kill("damaged WAL")
 	s.hasLostWAL, s.expectedWAL = true, max(s.expectedWAL, len(d.wal))
 	d.wal = slices.Clone(d.wal[:readable])
@@ -69,25 +69,25 @@ func (n *nemesis) replaceWithCopy(m *machine) bool {
 		w.mu.Unlock()
 		return false
 	}
-	image, clones := s.dir.clone(), s.copies
+	image, clones := s.dir.clone(), s.rebuildCount
 	w.mu.Unlock()
-	for end := time.Now().Add(10 * time.Second); time.Now().Before(end) && pause(n.ctx, 100*time.Millisecond) == nil; {
-		state := w.known()
+	for end := time.Now().Add(10 * time.Second); time.Now().Before(end) && sleep(n.ctx, 100*time.Millisecond) == nil; {
+		state := w.latestState()
 		if state == nil {
 			continue
 		}
 		reported := state.Nodes[m.id].Report.Flushed
 		w.mu.Lock()
-		isDue := m.mayLoseWAL(state.Groups[m.group]) && s.copies == clones && s.dir.tl == image.tl &&
+		isDue := m.mayLoseWAL(state.Groups[m.group]) && s.rebuildCount == clones && s.dir.tl == image.tl &&
 			reported.Timeline == image.tl && reported.LSN > lsn(len(image.wal))
 		if isDue {
-			w.noteLocked("FAULT %s: replaced by a snapshot of the machine at %s", m.name, lsn(len(image.wal)))
+			w.logfLocked("FAULT %s: replaced by a snapshot of the machine at %s", m.name, lsn(len(image.wal)))
 			s.proc.kill("replaced by a copy")
 			s.dir, s.hasLostWAL = image, true
 		}
 		w.mu.Unlock()
 		if isDue {
-			n.powerCut(m, w.draw(100*time.Millisecond, 2*time.Second))
+			n.powerCut(m, w.randDuration(100*time.Millisecond, 2*time.Second))
 			return true
 		}
 	}
@@ -97,7 +97,7 @@ func (n *nemesis) replaceWithCopy(m *machine) bool {
 // walExtent is the server's own evidence of a loss of WAL. The mutex is held.
 func (s *server) walExtent() fsm.WALExtent {
 	var extent fsm.WALExtent
-	if s.expectedWAL != 0 && !s.w.lacks(ruleDamagedWAL) {
+	if s.expectedWAL != 0 && !s.w.isRemoved(ruleDamagedWAL) {
 		extent.Expected = lsn(s.expectedWAL)
 	}
 	return extent
@@ -107,38 +107,38 @@ func (s *server) walExtent() fsm.WALExtent {
 // without its standbys. It then asks to end the maintenance with another primary.
 func (n *nemesis) abandonPrimary(id fsm.GroupID) {
 	w := n.w
-	primary, standbys := n.cast(id)
+	primary, standbys := n.primaryAndStandbys(id)
 	if primary == nil || len(standbys) == 0 {
 		return
 	}
 	if w.chance(0.5) {
 		for _, m := range standbys {
-			m.stopByHand()
+			m.stopManually()
 		}
-		_ = pause(n.ctx, w.draw(time.Second, 4*time.Second))
+		_ = sleep(n.ctx, w.randDuration(time.Second, 4*time.Second))
 	}
 	if w.chance(0.5) {
-		n.powerCut(primary, w.draw(4*time.Second, 12*time.Second))
+		n.powerCut(primary, w.randDuration(4*time.Second, 12*time.Second))
 	} else {
-		primary.stopByHand()
+		primary.stopManually()
 	}
-	_ = pause(n.ctx, w.draw(500*time.Millisecond, 2*time.Second))
+	_ = sleep(n.ctx, w.randDuration(500*time.Millisecond, 2*time.Second))
 	n.endMaintenanceWith(standbys[0])
 }
 
 // stopManually runs pg_ctl stop if the server is running and fencing is suspended.
-func (m *machine) stopByHand() {
+func (m *machine) stopManually() {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
-	if p := m.server.proc; p != nil && !m.frozen && !m.sentinel.dead && m.sentinel.free {
-		m.w.noteLocked("%s: pg_ctl stop", m.name)
-		p.halt()
+	if p := m.server.proc; p != nil && !m.frozen && !m.sentinel.dead && m.sentinel.fencingSuspended {
+		m.w.logfLocked("%s: pg_ctl stop", m.name)
+		p.startFastShutdown()
 	}
 }
 
 // endMaintenanceWith does what a node does for 'maintenance end --primary' without --accept-data-loss.
 func (n *nemesis) endMaintenanceWith(next *machine) {
-	w, state := n.w, n.w.known()
+	w, state := n.w, n.w.latestState()
 	if state == nil || state.Groups[next.group].Maintenance == nil {
 		return
 	}
@@ -154,7 +154,7 @@ func (n *nemesis) endMaintenanceWith(next *machine) {
 			return
 		case !m.sentinel.dead && m.agent != nil && !m.frozen:
 			summaries[m.id] = m.server.summarizeWAL()
-		case w.lacks(ruleUnknownWAL):
+		case w.isRemoved(ruleUnknownWAL):
 			summaries[m.id] = decide.WALSummary{SystemID: g.SystemID, Timeline: 1, IsStandby: true}
 			state = withoutFlushPositions(state)
 		}
@@ -163,10 +163,10 @@ func (n *nemesis) endMaintenanceWith(next *machine) {
 	if err == nil {
 		w.byID(g.Lease.Holder).server.isAbandoned = true
 	}
-	w.noteLocked("request to end maintenance mode of group %d with %s as primary: error: %v", g.ID, next.name, err)
+	w.logfLocked("request to end maintenance mode of group %d with %s as primary: error: %v", g.ID, next.name, err)
 	w.mu.Unlock()
 	if err == nil {
-		n.maintenance(n.ctx, end)
+		n.submitMaintenance(n.ctx, end)
 	}
 }
 
@@ -178,8 +178,8 @@ func (s *server) summarizeWAL() decide.WALSummary {
 	}
 	summary := decide.WALSummary{
 		SystemID: d.systemID, Timeline: d.tl, Lineage: decide.Local{Lineage: s.lineage}.LineageOf(d.tl),
-		End: lsn(len(d.wal)), Extent: s.walExtent(), IsOlderCopy: s.older,
-		IsWritable: s.proc != nil && !s.writes.IsZero(), IsStandby: s.writes.IsZero(),
+		End: lsn(len(d.wal)), Extent: s.walExtent(), IsOlderCopy: s.isOlderCopy,
+		IsWritable: s.proc != nil && !s.primaryEpoch.IsZero(), IsStandby: s.primaryEpoch.IsZero(),
 	}
 	for _, f := range d.history {
 		summary.Forks = append(summary.Forks, decide.TimelineEnd{Timeline: f.tl, LSN: lsn(f.end)})
