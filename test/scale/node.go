@@ -68,7 +68,10 @@ func (h *host) start() error {
 		if i == 0 {
 			settings := fsm.DefaultSettings()
 			settings.Citus, settings.LeaderAvoid = false, false // Leadership must stay on the measured node.
-			first = &fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: settings, Node: h.member(0), Token: &fsm.Token{ID: "t", Uses: h.Nodes}}
+			first = &fsm.Bootstrap{
+				ClusterID: clusterID, Incarnation: 1, Settings: settings, Node: h.member(0),
+				Token: &fsm.Token{ID: "t", Uses: h.Nodes},
+			}
 		}
 		n, err := h.add(i, first)
 		if err != nil {
@@ -250,7 +253,9 @@ func (h *host) joinAll() error {
 			return fmt.Errorf("join node %d: %s %w", i+1, res.Reason, err)
 		}
 	}
-	return waitUntil("all nodes are in Raft", func() bool { return len(h.first.consensus.Status().Suffrage) == h.Nodes })
+	return waitUntil("all nodes are in Raft", func() bool {
+		return len(h.first.consensus.Status().Suffrage) == h.Nodes
+	})
 }
 
 // awaitAllGroups waits until ok is true for every group.

@@ -131,7 +131,10 @@ type heldLease struct {
 func serve(name string) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	h := &host{ctx: ctx, worlds: map[fsm.GroupID]*world{}, nodes: map[fsm.NodeID]*node{}, grants: map[fsm.GroupID]grant{}}
+	h := &host{
+		ctx: ctx, worlds: map[fsm.GroupID]*world{}, nodes: map[fsm.NodeID]*node{},
+		grants: map[fsm.GroupID]grant{},
+	}
 	in := bufio.NewScanner(os.Stdin)
 	in.Buffer(nil, 16<<20)
 	for in.Scan() {

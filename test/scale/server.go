@@ -114,7 +114,10 @@ func (s *server) senders(r agent.Topology) (out []decide.Sender) {
 func (s *server) Local() (decide.Local, error) {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
-	return decide.Local{HasData: s.systemID != "", SystemID: s.systemID, Promise: s.promise, Lineage: maps.Clone(s.lineage)}, nil
+	return decide.Local{
+		HasData: s.systemID != "", SystemID: s.systemID, Promise: s.promise,
+		Lineage: maps.Clone(s.lineage),
+	}, nil
 }
 
 func (s *server) InitDB(context.Context) error {

@@ -24,7 +24,9 @@ const (
 // throttleStart delays the start of further nodes while too many groups are not ready.
 func (h *host) throttleStart(i int) error {
 	g := fsm.GroupID(h.group(i) - groupBatch)
-	return waitUntil(fmt.Sprintf("group %d is open", g), func() bool { return g < 0 || isGroupReady(h.first.consensus.State(), g) })
+	return waitUntil(fmt.Sprintf("group %d is open", g), func() bool {
+		return g < 0 || isGroupReady(h.first.consensus.State(), g)
+	})
 }
 
 // gatedNetwork blocks the leader's connections to the nodes that still borrow a Raft peer.

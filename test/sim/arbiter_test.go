@@ -51,7 +51,8 @@ func TestArbiter(t *testing.T) {
 					if why != "" {
 						return why
 					}
-					if why := s.makeLeader(map[string]*machine{"primary": s.primary, "standby": s.candidate}[leader]); why != "" {
+					machines := map[string]*machine{"primary": s.primary, "standby": s.candidate}
+					if why := s.makeLeader(machines[leader]); why != "" {
 						return why
 					}
 					before, _ := s.w.lease(0)
@@ -92,7 +93,8 @@ func TestDistantArbiterKeepsPrimary(t *testing.T) {
 				if why != "" {
 					return why
 				}
-				if why := s.makeLeader(map[string]*machine{"primary": s.primary, "standby": s.candidate}[leader]); why != "" {
+				machines := map[string]*machine{"primary": s.primary, "standby": s.candidate}
+				if why := s.makeLeader(machines[leader]); why != "" {
 					return why
 				}
 				// The round trip takes 80 ms for the network and 80 ms for the disk.

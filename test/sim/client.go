@@ -35,14 +35,15 @@ var errRefused = errors.New("connection refused")
 // execute runs a query, after waiting for any client pause to end. If the metadata has changed, it connects to the
 // primary that the metadata names, and retries while that server refuses connections.
 func (c *client) execute(ctx context.Context, q any) (result, error) {
-	aim := c.beginStatement(ctx)
+	target := c.beginStatement(ctx)
 	defer c.endStatement()
-	if aim != nil {
+	if target != nil {
 		c.disconnect()
 	}
 	for limit := time.Now().Add(reconnectLimit); ; {
-		res, err := c.executeOnce(ctx, aim, q)
-		if aim == nil || !errors.Is(err, errRefused) || time.Now().After(limit) || sleep(ctx, 10*time.Millisecond) != nil {
+		res, err := c.executeOnce(ctx, target, q)
+		if target == nil || !errors.Is(err, errRefused) || time.Now().After(limit) ||
+			sleep(ctx, 10*time.Millisecond) != nil {
 			return res, err
 		}
 	}
@@ -86,9 +87,9 @@ func (c *client) disconnect() {
 	}
 }
 
-func (c *client) executeOnce(ctx context.Context, aim *machine, q any) (result, error) {
+func (c *client) executeOnce(ctx context.Context, target *machine, q any) (result, error) {
 	if c.conn == nil {
-		if err := c.connect(ctx, aim); err != nil {
+		if err := c.connect(ctx, target); err != nil {
 			return result{}, fmt.Errorf("%w: %w", errRefused, err)
 		}
 	}
@@ -153,7 +154,8 @@ func (c *client) run(ctx context.Context, every time.Duration, writes bool) {
 			c.acked++
 			c.lastAck = time.Now()
 		} else if ctx.Err() == nil {
-			c.failures = append(c.failures, fmt.Sprintf("%.3f %s: %v", time.Since(c.w.startTime).Seconds(), c.host, err))
+			c.failures = append(c.failures,
+				fmt.Sprintf("%.3f %s: %v", time.Since(c.w.startTime).Seconds(), c.host, err))
 		}
 		c.w.mu.Unlock()
 	}

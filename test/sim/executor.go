@@ -23,7 +23,8 @@ type executor struct {
 // enter waits while the agent is suspended, sleeps for lo to hi milliseconds, and locks the mutex unless it fails.
 func (h executor) enter(ctx context.Context, lo, hi int) error {
 	h.g.pass()
-	if err := sleep(ctx, h.s.w.randDuration(time.Duration(lo)*time.Millisecond, time.Duration(hi)*time.Millisecond)); err != nil {
+	delay := h.s.w.randDuration(time.Duration(lo)*time.Millisecond, time.Duration(hi)*time.Millisecond)
+	if err := sleep(ctx, delay); err != nil {
 		return err
 	}
 	h.g.pass()

@@ -297,7 +297,8 @@ func (n *nemesis) stopMachine(m *machine) {
 func (n *nemesis) resumeMachine(m *machine) {
 	w := n.w
 	w.mu.Lock()
-	if r := m.server.proc; r != nil && !r.epoch.IsZero() && !m.sentinel.fencingSuspended && m.sentinel.timeLeft(r.epoch) <= 0 {
+	if r := m.server.proc; r != nil && !r.epoch.IsZero() && !m.sentinel.fencingSuspended &&
+		m.sentinel.timeLeft(r.epoch) <= 0 {
 		r.kill("fenced when the machine resumed") // The sentinel runs at a higher priority than the server.
 	}
 	m.frozen = false

@@ -54,7 +54,9 @@ func (n *nemesis) awaitNextPrimary(id fsm.GroupID, after fsm.Epoch, within time.
 func (n *nemesis) delayReplication(p, s *machine) {
 	n.w.logf("FAULT the stream from %s to %s lags", p.name, s.name)
 	n.w.net.SetDelay(p.pgHost, s.pgHost, n.w.randDuration(700*time.Millisecond, 2500*time.Millisecond))
-	n.later(n.w.randDuration(4*time.Second, 20*time.Second), func() { n.w.net.SetDelay(p.pgHost, s.pgHost, 500*time.Microsecond) })
+	n.later(n.w.randDuration(4*time.Second, 20*time.Second), func() {
+		n.w.net.SetDelay(p.pgHost, s.pgHost, 500*time.Microsecond)
+	})
 }
 
 // failSuccessivePrimaries fails the primary, and then up to two successors just after they are granted the lease. One
@@ -131,7 +133,9 @@ func (n *nemesis) shrinkSyncSet(id fsm.GroupID) {
 		n.w.net.SetDelay(p.pgHost, behind.pgHost, lag)
 		_ = sleep(n.ctx, 2200*time.Millisecond)
 	}
-	n.later(n.w.randDuration(6*time.Second, 20*time.Second), func() { n.w.net.SetDelay(p.pgHost, behind.pgHost, 500*time.Microsecond) })
+	n.later(n.w.randDuration(6*time.Second, 20*time.Second), func() {
+		n.w.net.SetDelay(p.pgHost, behind.pgHost, 500*time.Microsecond)
+	})
 	n.w.logf("FAULT the stream from %s to %s lags by seconds", p.name, behind.name)
 	if n.w.chance(0.5) { // The primary notices this immediately.
 		n.killPostgres(standbys[1])

@@ -216,7 +216,8 @@ func (n *nemesis) submit(via *machine, id fsm.GroupID, op fsm.Operation) error {
 	w.lastID++
 	op.ID = fmt.Sprint("op", w.lastID)
 	p := via.agent
-	w.logfLocked("%s of group %d to %q requested through %s, scheduled: %t", op.Kind, id, op.To, via.name, !op.Due.IsZero())
+	w.logfLocked("%s of group %d to %q requested through %s, scheduled: %t", op.Kind, id, op.To, via.name,
+		!op.Due.IsZero())
 	w.mu.Unlock()
 	if p == nil {
 		return errors.New("no agent")

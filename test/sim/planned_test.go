@@ -151,7 +151,9 @@ func TestSwitchoverWithoutFaults(t *testing.T) {
 		for _, sizes := range [][]int{{3}, {2, 1}, {3, 2}} {
 			for seed := range seedCount(2) {
 				t.Run(fmt.Sprintf("%s/%v/%d", kind, sizes, seed), func(t *testing.T) {
-					runScenario(t, uint64(seed), sizes, func(s *scenario) string { return checkFaultFreeOperation(s, kind, seed%2 == 0) })
+					runScenario(t, uint64(seed), sizes, func(s *scenario) string {
+						return checkFaultFreeOperation(s, kind, seed%2 == 0)
+					})
 				})
 			}
 		}
@@ -169,7 +171,8 @@ func checkFaultFreeOperation(s *scenario, kind fsm.OperationKind, named bool) st
 		return "the operation did not finish"
 	case !op.Succeeded():
 		return "aborted: " + view.EndingText(op.Ending)
-	case kind == fsm.Switchover && (op.From != s.primary.id || named && op.To != s.candidate.id || op.To == s.primary.id):
+	case kind == fsm.Switchover &&
+		(op.From != s.primary.id || named && op.To != s.candidate.id || op.To == s.primary.id):
 		return fmt.Sprintf("unexpected switchover from %s to %s", op.From, op.To)
 	case op.PausedMS == 0 || op.PausedMS > 1500:
 		return fmt.Sprintf("clients were paused for %d ms, want 1 to 1500", op.PausedMS)

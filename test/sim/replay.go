@@ -65,7 +65,10 @@ func (h executor) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	}
 	d := h.s.dir
 	timeline := d.wal[len(d.wal)-1].tl
-	return agent.WALEnd{Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(), ReplayBlocker: p.replayBlocker()}, nil
+	return agent.WALEnd{
+		Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(),
+		ReplayBlocker: p.replayBlocker(),
+	}, nil
 }
 
 // maybeDivergeReplay makes replay abandon the flushed WAL, once, if the machine's divergeReplay is set. This simulates

@@ -173,7 +173,8 @@ func (p *process) mutateKeepalive(b lease.Keepalive) lease.Keepalive {
 }
 
 func (p *process) mutateKeepaliveAnswer(b lease.Keepalive, a lease.KeepaliveAnswer) lease.KeepaliveAnswer {
-	if l := a.Lease; p.m.w.isRemoved(ruleRevoke) && l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch {
+	if l := a.Lease; p.m.w.isRemoved(ruleRevoke) && l.Holder == b.Node && l.Instance == b.Instance &&
+		l.Epoch == b.Epoch {
 		a.Held, a.Lease.Revoked, a.Lease.Early = true, false, false
 	}
 	if p.m.w.isRemoved(ruleFresh) {
@@ -207,7 +208,8 @@ func (w *World) mutateDeadline(t lease.Stamp) lease.Stamp {
 // lease. The mutex is held.
 func (s *server) detachOnGrant(p *proc) {
 	a := s.m.agent
-	if !s.w.isRemoved(rulePromise) || a == nil || s.conf.Upstream == "" || a.node.State().Groups[s.m.group].Lease.Holder != s.m.id {
+	if !s.w.isRemoved(rulePromise) || a == nil || s.conf.Upstream == "" ||
+		a.node.State().Groups[s.m.group].Lease.Holder != s.m.id {
 		return
 	}
 	s.conf = s.conf.Detached()

@@ -80,7 +80,9 @@ func (s *sentinel) watch() {
 			switch {
 			case left <= 0 && overdue != p:
 				overdue = p
-				s.m.w.background.Go(func() { s.killAfter(p, s.m.w.randDuration(s.m.w.minFenceDelay, s.m.w.maxFenceDelay)) })
+				s.m.w.background.Go(func() {
+					s.killAfter(p, s.m.w.randDuration(s.m.w.minFenceDelay, s.m.w.maxFenceDelay))
+				})
 			case left <= 0:
 				left = time.Second
 			case left <= time.Second && soft != p:

@@ -68,12 +68,13 @@ type proc struct {
 	syncNamesVersion   int // the version at which hasSyncNames last changed
 	replayed           int
 	replayBlockedUntil time.Time // Replay is blocked until this time.
-	blockedByReader    bool      // A session blocks replay. Otherwise it is an apply delay, which a primary's settings cancel.
-	receiver           *receiver
-	senders            map[*sender]bool
-	synced             int // commits up to here are released
-	visible            map[uint64]bool
-	visibleUpTo        int // records up to here are visible
+	// A session blocks replay. Otherwise it is an apply delay, which a primary's settings cancel.
+	blockedByReader bool
+	receiver        *receiver
+	senders         map[*sender]bool
+	synced          int // commits up to here are released
+	visible         map[uint64]bool
+	visibleUpTo     int // records up to here are visible
 }
 
 var (
@@ -89,7 +90,8 @@ func (s *server) start(parent *sentinel) *proc {
 		w: s.w, m: s.m, s: s, ctx: ctx, cancel: cancel, cond: sync.NewCond(&s.w.mu), parent: parent,
 		pid: int(s.w.lastID), gone: make(chan struct{}),
 		conf: s.conf, syncDefined: hasSyncNames(s.conf), senders: map[*sender]bool{}, visible: map[uint64]bool{},
-		replayed: max(s.dir.cleanShutdownAt, s.w.rng.IntN(len(s.dir.wal)+1)), // A clean shutdown leaves nothing to replay.
+		// A clean shutdown leaves nothing to replay.
+		replayed: max(s.dir.cleanShutdownAt, s.w.rng.IntN(len(s.dir.wal)+1)),
 	}
 	p.sessions, p.endSessions = context.WithCancel(ctx)
 	s.proc = p

@@ -252,7 +252,8 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 	}
 	before := map[*sender]int{}
 	for s := range p.senders {
-		if s.isSynchronous() || slices.ContainsFunc(r.Group.Sync.Sets, func(p fsm.SyncSet) bool { return p.Has(s.node) }) {
+		if s.isSynchronous() ||
+			slices.ContainsFunc(r.Group.Sync.Sets, func(p fsm.SyncSet) bool { return p.Has(s.node) }) {
 			before[s] = s.replies
 		}
 	}

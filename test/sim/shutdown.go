@@ -79,7 +79,8 @@ func (p *proc) shutdown() {
 	d.wal = append(d.wal, record{id: p.w.lastID, tl: d.tl})
 	at := len(d.wal)
 	d.cleanShutdownAt = at
-	p.w.logfLocked("%s: shutdown checkpoint on timeline %d at %s, %d walsenders", p.m.name, d.tl, lsn(at-1), len(p.senders))
+	p.w.logfLocked("%s: shutdown checkpoint on timeline %d at %s, %d walsenders", p.m.name, d.tl, lsn(at-1),
+		len(p.senders))
 	p.cond.Broadcast()
 	gone := func() bool {
 		for s := range p.senders {

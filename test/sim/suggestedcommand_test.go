@@ -21,7 +21,9 @@ func TestSuggestedCommandRestoresPrimary(t *testing.T) {
 		seeds = 60
 	}
 	for seed := range seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { runScenario(t, seed, []int{3, 3}, (*scenario).loseMembersAndRecover) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			runScenario(t, seed, []int{3, 3}, (*scenario).loseMembersAndRecover)
+		})
 	}
 }
 
@@ -89,7 +91,10 @@ func (s *scenario) runSuggestedFailover(name string, trust bool) string {
 	w.mu.Unlock()
 	ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
 	defer cancel()
-	op := fsm.Operation{ID: "suggested failover", Kind: fsm.Failover, To: w.machines[i].id, Trust: trust, AcceptLoss: !trust, By: fsm.UserAuthor("ann")}
+	op := fsm.Operation{
+		ID: "suggested failover", Kind: fsm.Failover, To: w.machines[i].id, Trust: trust,
+		AcceptLoss: !trust, By: fsm.UserAuthor("ann"),
+	}
 	res, err := control{w.leader().agent}.Submit(ctx, fsm.OperationPut{Group: 0, Operation: op})
 	if err != nil || !res.OK {
 		return fmt.Sprintf("refused: %s %v", res.Reason, err)

@@ -143,7 +143,10 @@ func (n *nemesis) endMaintenanceWith(next *machine) {
 		return
 	}
 	g := state.Groups[next.group]
-	end := fsm.MaintenanceSet{Group: g.ID, Primary: next.id, Number: g.Maintenance.Number, By: fsm.UserAuthor("nemesis")}
+	end := fsm.MaintenanceSet{
+		Group: g.ID, Primary: next.id, Number: g.Maintenance.Number,
+		By: fsm.UserAuthor("nemesis"),
+	}
 	summaries := map[fsm.NodeID]decide.WALSummary{}
 	w.mu.Lock()
 	for _, m := range w.machines {

@@ -33,7 +33,9 @@ func (s *scenario) rollBackOnlySyncStandby() string {
 // endWithSilentPrimary lets the primary commit alone during maintenance, cuts its power, and names a standby instead.
 func (s *scenario) endWithSilentPrimary() string {
 	_, standbys := s.primaryAndStandbys(0)
-	isFencingSuspended := func() bool { return standbys[0].sentinel.fencingSuspended && standbys[1].sentinel.fencingSuspended }
+	isFencingSuspended := func() bool {
+		return standbys[0].sentinel.fencingSuspended && standbys[1].sentinel.fencingSuspended
+	}
 	if !s.enterMaintenance() || !s.eventually(10*time.Second, isFencingSuspended) {
 		return "maintenance mode did not start"
 	}

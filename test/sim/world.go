@@ -32,11 +32,12 @@ type World struct {
 	removedRule   rule // the safety rule that a mutation test removes
 	// Data disks hang often, and the cooldown between failovers from unhealthy primaries is short.
 	frequentDiskHangs bool
-	cascade           bool          // see replicateFrom
-	zoned             bool          // machines have zones, and synchronous_zone_preference is other
-	defaultConfig     bool          // Nodes have no tags except a failover priority, and groups use defaultGroupSettings.
-	syncCount         int           // synchronous_node_count if defaultConfig is set
-	ttl               time.Duration // the lease TTL; 0 selects the constant ttl
+	cascade           bool // see replicateFrom
+	zoned             bool // machines have zones, and synchronous_zone_preference is other
+	// Nodes have no tags except a failover priority, and groups use defaultGroupSettings.
+	defaultConfig bool
+	syncCount     int           // synchronous_node_count if defaultConfig is set
+	ttl           time.Duration // the lease TTL; 0 selects the constant ttl
 	// Clocks may stop. Two servers can then accept writes, but acknowledged writes must still survive.
 	clocksMayStop        bool
 	rng                  *rand.Rand
@@ -83,7 +84,8 @@ type groupRecord struct {
 
 func newWorld(ctx context.Context, seed uint64, dir string) (*World, error) {
 	w := &World{
-		seed: seed, dir: dir, ctx: ctx, net: transporttest.NewFakeNet(), startTime: time.Now(), rng: rand.New(rand.NewPCG(seed, 2)),
+		seed: seed, dir: dir, ctx: ctx, net: transporttest.NewFakeNet(), startTime: time.Now(),
+		rng:    rand.New(rand.NewPCG(seed, 2)),
 		groups: map[fsm.GroupID]*groupRecord{}, frames: map[uint64]any{}, states: map[uint64]string{},
 	}
 	w.maxFenceDelay, w.staleReceiverRate = lease.Margin*8/10, 0.25
@@ -245,7 +247,9 @@ func (w *World) checkHistory(p *proc, when string, includes func(fsm.Epoch) bool
 // clocks, the primary of an older epoch may still open after its successor was elected. It serves stale reads and its
 // writes are never acknowledged, so it need not have the values of later epochs.
 func (w *World) checkHistoryOnOpen(p *proc) {
-	w.checkHistory(p, "on opening", func(e fsm.Epoch) bool { return !w.earlyFailover && !w.clocksMayStop || !p.epoch.Less(e) })
+	w.checkHistory(p, "on opening", func(e fsm.Epoch) bool {
+		return !w.earlyFailover && !w.clocksMayStop || !p.epoch.Less(e)
+	})
 }
 
 func everyEpoch(fsm.Epoch) bool { return true }
