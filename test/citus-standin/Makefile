@@ -1,6 +1,6 @@
 # Builds the stand-in extension and installs it where PG_CONFIG points.
 #   make install [PG_CONFIG=/path/to/pg_config] [DESTDIR=/staging]
-# A real Citus is never overwritten: then this says so and does nothing.
+# If a real Citus is installed, this prints a notice and changes nothing.
 
 MODULE_big = citus
 OBJS = $(patsubst %.c,%.o,$(sort $(wildcard src/*.c)))
@@ -24,7 +24,7 @@ all install uninstall clean:
 else
 include $(PGXS)
 
-# By rename, and only what differs: servers may be running with what is there.
+# Only changed files are replaced, and atomically, because running servers may be using them.
 INSTALL_SHLIB = sh ./install.sh 755
 INSTALL_DATA = sh ./install.sh 644
 

@@ -1,7 +1,7 @@
--- Matriarch test stand-in for Citus: what a manager of nodes sees of Citus 13.2, and a way for rows to
--- reach the shard they belong to. README.md says what is missing.
+-- Matriarch's test stand-in for Citus. It provides the parts of Citus 13.2 that Matriarch uses, and routes rows to
+-- their shards. README.md lists the limitations.
 
--- Types ------------------------------------------------------------------------------------------------
+-- Types
 
 CREATE SCHEMA citus;
 GRANT USAGE ON SCHEMA citus TO PUBLIC;
@@ -14,7 +14,7 @@ CREATE TYPE citus.shard_transfer_mode AS ENUM ('auto', 'force_logical', 'block_w
 CREATE TYPE pg_catalog.citus_job_status AS ENUM ('scheduled', 'running', 'finished', 'cancelling', 'cancelled', 'failing', 'failed');
 CREATE TYPE pg_catalog.citus_task_status AS ENUM ('blocked', 'runnable', 'running', 'done', 'cancelling', 'error', 'unscheduled', 'cancelled');
 
--- Catalog: made in schema citus, moved to pg_catalog at the end -----------------------------------------
+-- Catalog tables. They are created in the schema citus, and then moved to pg_catalog.
 
 CREATE SEQUENCE citus.pg_dist_node_nodeid_seq MAXVALUE 4294967296 NO CYCLE;
 CREATE SEQUENCE citus.pg_dist_groupid_seq MAXVALUE 4294967296 NO CYCLE;
@@ -106,7 +106,7 @@ CREATE TABLE citus.pg_dist_cleanup (
     record_id bigint PRIMARY KEY, operation_id bigint NOT NULL, object_type int NOT NULL, object_name text NOT NULL,
     node_group_id int NOT NULL, policy_type int NOT NULL);
 
--- The plans of the stand-in count shards, whichever strategy is named.
+-- The stand-in's rebalance plans count shards, regardless of the strategy.
 CREATE FUNCTION pg_catalog.citus_shard_cost_1(shardid bigint) RETURNS real LANGUAGE sql IMMUTABLE STRICT AS 'SELECT 1.0::real';
 CREATE FUNCTION pg_catalog.citus_shard_cost_by_disk_size(shardid bigint) RETURNS real LANGUAGE sql IMMUTABLE STRICT AS 'SELECT 1.0::real';
 CREATE FUNCTION pg_catalog.citus_node_capacity_1(nodeid int) RETURNS real LANGUAGE sql IMMUTABLE STRICT AS 'SELECT 1.0::real';
@@ -119,8 +119,8 @@ INSERT INTO citus.pg_dist_rebalance_strategy VALUES
     ('by_shard_count', false, 'citus_shard_cost_1', 'citus_node_capacity_1', 'citus_shard_allowed_on_node_true', 0, 0, 0),
     ('by_disk_size', true, 'citus_shard_cost_by_disk_size', 'citus_node_capacity_1', 'citus_shard_allowed_on_node_true', 0.1, 0.01, 0.5);
 
--- Connections to other nodes -----------------------------------------------------------------------------
--- The libraries of two contrib extensions are used directly, so that CREATE EXTENSION citus needs nothing else.
+-- Connections to other nodes. These functions call the libraries of dblink and postgres_fdw directly, so that CREATE
+-- EXTENSION citus needs no other extension.
 
 CREATE FUNCTION citus_standin.fdw_handler() RETURNS fdw_handler LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'citus_standin_fdw_handler';
 CREATE FUNCTION citus_standin.fdw_validator(text[], oid) RETURNS void LANGUAGE c STRICT AS '$libdir/postgres_fdw', 'postgres_fdw_validator';
@@ -137,7 +137,7 @@ CREATE FUNCTION citus_standin.request_sync() RETURNS void LANGUAGE c AS 'MODULE_
 CREATE FUNCTION citus_standin.local_group() RETURNS int LANGUAGE sql STABLE AS
     'SELECT groupid FROM pg_catalog.pg_dist_local_group';
 
--- node_options lists the libpq keywords that lead to a node, credentials excepted.
+-- node_options lists the libpq options for connecting to a node, without credentials.
 CREATE FUNCTION citus_standin.node_options(node int) RETURNS TABLE (keyword text, value text) LANGUAGE sql STABLE AS $$
     SELECT DISTINCT ON (o.keyword) o.keyword, o.value FROM (
         SELECT 1, k.keyword, k.value FROM pg_catalog.pg_dist_poolinfo p, citus_standin.keywords(p.poolinfo) k WHERE p.nodeid = node
@@ -149,31 +149,32 @@ CREATE FUNCTION citus_standin.node_options(node int) RETURNS TABLE (keyword text
         ) v(keyword, value) WHERE n.nodeid = node
     ) o(rank, keyword, value) ORDER BY o.keyword, o.rank $$;
 
--- node_credentials lists what pg_dist_authinfo holds for a role on a node; the node's own row wins over 0.
+-- node_credentials lists a role's options in pg_dist_authinfo. The node's own row overrides the row of node 0.
 CREATE FUNCTION citus_standin.node_credentials(node int, role name) RETURNS TABLE (keyword text, value text) LANGUAGE sql STABLE AS $$
     SELECT DISTINCT ON (k.keyword) k.keyword, k.value
     FROM pg_catalog.pg_dist_authinfo a, citus_standin.keywords(a.authinfo) k
     WHERE a.rolename = role AND a.nodeid IN (0, node) ORDER BY k.keyword, a.nodeid = 0
     $$;
 
--- conninfo leads to a node, as the present user. A statement may take as long as timeout says.
+-- conninfo returns the current user's connection string for a node. The timeout limits each statement.
 CREATE FUNCTION citus_standin.conninfo(node int, timeout text DEFAULT '10s') RETURNS text LANGUAGE sql STABLE AS $$
     SELECT string_agg(format('%s=''%s''', keyword, replace(replace(value, '\', '\\'), '''', '\''')), ' ')
     FROM (SELECT * FROM citus_standin.node_options(node)
           UNION ALL SELECT * FROM citus_standin.node_credentials(node, current_user)
           UNION ALL VALUES ('user', current_user::text), ('options', '-c statement_timeout=' || timeout)) o $$;
 
--- reach fails when a node does not answer, and can be cancelled while it waits: what a worker does first that holds locks.
+-- reach raises an error if a node does not respond. It can be canceled while it waits, so a background worker that
+-- holds locks calls it before connecting.
 CREATE FUNCTION citus_standin.reach(node int) RETURNS void LANGUAGE sql AS $$
     SELECT citus_standin.reach(citus_standin.conninfo(node),
         (1000 * extract(epoch FROM current_setting('citus.node_connection_timeout')::interval))::int) $$;
 
--- run executes commands on a node, all or none.
+-- run executes commands on a node in one transaction.
 CREATE FUNCTION citus_standin.run(node int, commands text) RETURNS void LANGUAGE sql AS
     'SELECT citus_standin.dblink_exec(citus_standin.conninfo(node), commands)';
 
--- refresh_servers makes the foreign servers lead where pg_dist_node does: one for each group's primary, one with an empty
--- table for each secondary. Sessions drop a connection whose server has changed when their next transaction begins.
+-- refresh_servers updates the foreign servers to match pg_dist_node. Each primary has a foreign server, and each
+-- secondary has one with an empty table. If a server has changed, a session reconnects in its next transaction.
 CREATE FUNCTION citus_standin.refresh_servers() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     node record;
@@ -207,7 +208,7 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- refresh_mapping gives a role its credentials on a node. They are replaced only when they differ.
+-- refresh_mapping sets a role's credentials for a node, unless they are unchanged.
 CREATE FUNCTION citus_standin.refresh_mapping(node int, server name, role name) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     want text[];
@@ -241,7 +242,7 @@ CREATE TRIGGER pg_dist_node_trigger BEFORE INSERT OR UPDATE ON citus.pg_dist_nod
     FOR EACH ROW EXECUTE FUNCTION citus_standin.check_node_row();
 CREATE TRIGGER refresh_servers AFTER INSERT OR UPDATE ON citus.pg_dist_node
     FOR EACH STATEMENT EXECUTE FUNCTION citus_standin.refresh_servers();
--- Citus goes by the rows however they were written, also in a restored copy that has not loaded the library.
+-- Citus uses the rows regardless of how they were written, even if a restored copy had not loaded the library.
 ALTER TABLE citus.pg_dist_node ENABLE ALWAYS TRIGGER refresh_servers;
 CREATE TRIGGER refresh_servers AFTER INSERT OR UPDATE OR DELETE ON citus.pg_dist_authinfo
     FOR EACH STATEMENT EXECUTE FUNCTION citus_standin.refresh_servers();

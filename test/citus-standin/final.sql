@@ -1,4 +1,4 @@
--- Views and privileges ------------------------------------------------------------------------------------
+-- Views and privileges
 
 CREATE VIEW citus.citus_nodes AS
     SELECT nodename, nodeport,
@@ -6,7 +6,7 @@ CREATE VIEW citus.citus_nodes AS
 CREATE VIEW citus.citus_shards AS
     SELECT s.logicalrelid AS table_name, s.shardid, s.logicalrelid::text || '_' || s.shardid AS shard_name,
         CASE p.partmethod WHEN 'h' THEN 'distributed' ELSE 'reference' END AS citus_table_type,
-        p.colocationid AS colocation_id, n.nodename, n.nodeport, 0::bigint AS shard_size  -- not asked for
+        p.colocationid AS colocation_id, n.nodename, n.nodeport, 0::bigint AS shard_size  -- not measured
     FROM citus.pg_dist_shard s JOIN citus.pg_dist_partition p USING (logicalrelid) JOIN citus.pg_dist_placement l USING (shardid)
     JOIN citus.pg_dist_node n ON n.groupid = l.groupid AND n.noderole = 'primary';
 CREATE VIEW citus.pg_dist_shard_placement AS
@@ -14,7 +14,7 @@ CREATE VIEW citus.pg_dist_shard_placement AS
     FROM citus.pg_dist_placement l JOIN citus.pg_dist_node n ON n.groupid = l.groupid AND n.noderole = 'primary';
 CREATE VIEW public.citus_tables AS
     SELECT p.logicalrelid AS table_name, CASE p.partmethod WHEN 'h' THEN 'distributed' ELSE 'reference' END AS citus_table_type,
-        coalesce(p.partkey, '<none>') AS distribution_column, p.colocationid AS colocation_id, '0 bytes'::text AS table_size,  -- not asked for
+        coalesce(p.partkey, '<none>') AS distribution_column, p.colocationid AS colocation_id, '0 bytes'::text AS table_size,  -- not measured
         (SELECT count(*) FROM citus.pg_dist_shard s WHERE s.logicalrelid = p.logicalrelid) AS shard_count,
         pg_get_userbyid(c.relowner) AS table_owner, 'heap'::name AS access_method
     FROM citus.pg_dist_partition p JOIN pg_catalog.pg_class c ON c.oid = p.logicalrelid;

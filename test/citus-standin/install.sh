@@ -1,4 +1,5 @@
-# install.sh MODE FILE... DESTINATION: like install(1), but each file appears at once, and one that is there already stays.
+# install.sh MODE FILE... DESTINATION works like install(1), but replaces each file atomically, and skips files that are
+# unchanged.
 set -eu
 mode=$1
 shift

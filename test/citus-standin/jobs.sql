@@ -1,6 +1,7 @@
--- Rebalancing, as a plan, at once, and as a background job ------------------------------------------------
+-- Rebalancing: the plan, the synchronous form and the background job
 
--- next_move picks one shard of a table: first off a node that shall have none, then from the fullest to the emptiest.
+-- next_move picks a shard of the table to move. It first empties nodes that should have no shards, and then moves
+-- shards from the fullest node to the emptiest.
 CREATE FUNCTION citus_standin.next_move(shards bigint[], at int[], targets int[], drain_only bool, OUT shard int, OUT target int) LANGUAGE plpgsql AS $$
 DECLARE
     emptiest record;
@@ -50,7 +51,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- elsewhere runs a command on this node in a transaction of its own. Like Citus it finds itself by citus.local_hostname.
+-- elsewhere runs a command on this node in a separate transaction. Like Citus, it connects to citus.local_hostname.
 CREATE FUNCTION citus_standin.elsewhere(command text) RETURNS void LANGUAGE sql AS $$
     SELECT citus_standin.dblink_exec(citus_standin.conninfo(citus_coordinator_nodeid(), '0')
             || format(' host=%s port=%s', current_setting('citus.local_hostname'), current_setting('port')),
@@ -85,7 +86,7 @@ CREATE FUNCTION pg_catalog.citus_rebalance_start(rebalance_strategy name DEFAULT
 DECLARE
     job bigint := citus_standin.running_rebalance();
     task bigint;
-    last jsonb := '{}';  -- the last task of each table: those of one table wait for each other
+    last jsonb := '{}';  -- the last task of each table; the tasks of one table run in sequence
     move record;
     moves int := 0;
 BEGIN
@@ -118,7 +119,7 @@ BEGIN
     RETURN job;
 END $$;
 
--- What the worker does ------------------------------------------------------------------------------------
+-- Functions of the background worker
 
 -- update_job derives a job's state from its tasks.
 CREATE FUNCTION citus_standin.update_job(job bigint) RETURNS void LANGUAGE sql AS $$
@@ -132,14 +133,14 @@ CREATE FUNCTION citus_standin.update_job(job bigint) RETURNS void LANGUAGE sql A
         FROM pg_catalog.pg_dist_background_task WHERE job_id = job) t
     WHERE j.job_id = job $$;
 
--- reset_tasks gives back what a worker that is gone was at.
+-- reset_tasks requeues the tasks of a background worker that has exited.
 CREATE FUNCTION citus_standin.reset_tasks() RETURNS bigint LANGUAGE sql AS $$
     UPDATE pg_catalog.pg_dist_background_task SET status = 'cancelled', pid = NULL WHERE status = 'cancelling';
     UPDATE pg_catalog.pg_dist_background_task SET status = 'runnable', pid = NULL WHERE status = 'running';
     SELECT citus_standin.update_job(job_id) FROM pg_catalog.pg_dist_background_job WHERE state IN ('scheduled', 'running', 'cancelling', 'failing');
     SELECT 0::bigint $$;
 
--- claim_task picks the next task: 0 when one has to wait for its time, -1 when there is none.
+-- claim_task picks the next task. It returns 0 if a task is not due yet, and -1 if there is no task.
 CREATE FUNCTION citus_standin.claim_task() RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     task record;
@@ -157,7 +158,7 @@ BEGIN
     RETURN CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_dist_background_task WHERE status IN ('blocked', 'runnable')) THEN 0 ELSE -1 END;
 END $$;
 
--- run_task runs a task; one that fails is tried again after 5 s, 30 times.
+-- run_task runs a task. A failed task is retried every 5 s, up to 30 times.
 CREATE FUNCTION citus_standin.run_task(task bigint) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     t record;
@@ -183,7 +184,7 @@ BEGIN
     RETURN 0;
 END $$;
 
--- What the user sees of jobs -------------------------------------------------------------------------------
+-- Job functions for users
 
 CREATE FUNCTION pg_catalog.citus_job_list() RETURNS TABLE (job_id bigint, state citus_job_status, job_type name, description text,
     started_at timestamptz, finished_at timestamptz) LANGUAGE sql AS $$

@@ -1,11 +1,11 @@
--- Moving shards ------------------------------------------------------------------------------------------
--- A move happens in one transaction on each node: copied on the target, turned into a foreign table everywhere else. The
--- other nodes' are prepared; the record that this node writes of each decides, as in Citus, what becomes of it.
+-- Shard moves. A move runs one transaction on each node: the target copies the shard, and every other node turns it
+-- into a foreign table. The remote transactions are prepared. As in Citus, this node's record of each prepared
+-- transaction decides whether it commits.
 
 CREATE FUNCTION citus_standin.mark_move(shard bigint, target int) RETURNS void LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'citus_standin_mark_move';
 CREATE FUNCTION citus_standin.fill(target regclass, query text) RETURNS void LANGUAGE c STRICT AS 'MODULE_PATHNAME', 'citus_standin_fill';
 
--- shard is what a move has to know of one. A shard has one placement.
+-- shard returns the details that a move needs about a shard. Each shard has one placement.
 CREATE FUNCTION citus_standin.shard(id bigint, OUT parent regclass, OUT sch text, OUT tab text, OUT name text, OUT full_name text,
     OUT grp int, OUT bounds text, OUT source int) LANGUAGE sql STABLE AS $$
     SELECT s.logicalrelid, n.nspname, c.relname, format('%I', c.relname || '_' || id), format('%I.%I', n.nspname, c.relname || '_' || id), p.groupid,
@@ -39,7 +39,8 @@ BEGIN
     END IF;
 END $$;
 
--- move_commands is a node's part. No node reads the shard but the target, nobody writes it, all statements on the table wait.
+-- move_commands returns one node's commands for a move. They run while all statements on the table are blocked, and
+-- only the target reads the shard.
 CREATE FUNCTION citus_standin.move_commands(shard bigint, grp int, source_group int, target_group int) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     s record;
@@ -65,7 +66,7 @@ BEGIN
         || format('ALTER TABLE %I.%I ATTACH PARTITION %s %s;', s.sch, s.tab, s.full_name, s.bounds) || switch;
 END $$;
 
--- on_node runs a part of the move: here, or in the transaction that the move has open on the node.
+-- on_node runs a part of the move, either locally or in the move's open transaction on another node.
 CREATE FUNCTION citus_standin.on_node(node int, commands text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     IF node = (SELECT nodeid FROM pg_catalog.pg_dist_node WHERE groupid = citus_standin.local_group() AND noderole = 'primary') THEN
@@ -78,9 +79,10 @@ END $$;
 CREATE FUNCTION citus_standin.end_move_connections() RETURNS void LANGUAGE sql AS $$
     SELECT citus_standin.dblink_disconnect(c) FROM unnest(citus_standin.dblink_get_connections()) c WHERE c LIKE 'citus\_standin\_move\_%' $$;
 
--- lock_everywhere ends with a transaction open on every other node and the shard's table locked on all. A statement on one
--- node needs locks on others, so it is all or none, again and again: no node would see a deadlock. The connections are made
--- before: a statement that begins between two locks, and needs both, makes the attempt fail.
+-- lock_everywhere opens a transaction on every other node, and locks the shard's table on all nodes. A statement on one
+-- node needs locks on other nodes, and no node would detect such a deadlock. Each attempt therefore takes all locks or
+-- none, and is retried. The connections are opened first, because a statement that starts between two locks and needs
+-- both makes the attempt fail.
 CREATE FUNCTION citus_standin.lock_everywhere(shard bigint) RETURNS void LANGUAGE plpgsql SET lock_timeout = '200ms' AS $$
 DECLARE
     s record;
@@ -102,7 +104,7 @@ BEGIN
                 PERFORM citus_standin.dblink_exec(format('citus_standin_move_%s', node), 'BEGIN');
                 PERFORM citus_standin.dblink_exec(format('citus_standin_move_%s', node), lock_table);
             END LOOP;
-            -- Statements are over by now; this is for those who use the shard by its own name.
+            -- Statements on the table have finished. This lock blocks direct access to the shard.
             PERFORM citus_standin.on_node(s.source, format('LOCK TABLE ONLY %s IN EXCLUSIVE MODE', s.full_name));
             RETURN;
         EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
@@ -116,7 +118,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- switch_shard moves the rows. What it leaves on other nodes is prepared; see finish_prepared.
+-- switch_shard moves the rows. It leaves prepared transactions on the other nodes; see finish_prepared.
 CREATE FUNCTION citus_standin.switch_shard(shard bigint, target int) RETURNS void LANGUAGE plpgsql SET client_min_messages = warning AS $$
 DECLARE
     s record;
@@ -133,7 +135,7 @@ BEGIN
             AND (groupid = 0 OR nodeid = ANY (others)) ORDER BY groupid DESC LOOP
         PERFORM citus_standin.on_node(node.nodeid, citus_standin.move_commands(shard, node.groupid, s.grp, target_group));
     END LOOP;
-    LOCK TABLE pg_catalog.pg_dist_transaction IN SHARE UPDATE EXCLUSIVE MODE;  -- no recovery until it is known what becomes of these
+    LOCK TABLE pg_catalog.pg_dist_transaction IN SHARE UPDATE EXCLUSIVE MODE;  -- blocks recovery until the move ends
     FOR node IN SELECT * FROM citus_standin.metadata_nodes() LOOP
         gid := format('citus_0_%s_%s_%s', pg_backend_pid(), pg_current_xact_id(), node.nodeid);
         INSERT INTO pg_catalog.pg_dist_transaction VALUES (node.groupid, gid, pg_current_xact_id());
@@ -201,10 +203,10 @@ BEGIN
     PERFORM citus_move_shard_placement(shard_id, source, target, shard_transfer_mode);
 END $$;
 
--- Nothing is ever left: what a broken move did is rolled back.
+-- There is nothing to clean up, because a failed move is rolled back.
 CREATE PROCEDURE pg_catalog.citus_cleanup_orphaned_resources() LANGUAGE sql AS 'DELETE FROM pg_catalog.pg_dist_cleanup';
 
--- shard_size is 0 bytes for a shard that is not there, or whose node does not answer.
+-- shard_size returns 0 bytes if the shard does not exist or its node does not respond.
 CREATE FUNCTION citus_standin.shard_size(node int, shard text) RETURNS bigint LANGUAGE plpgsql AS $$
 BEGIN
     RETURN (SELECT size FROM citus_standin.dblink(citus_standin.conninfo(node, '1s'), format(

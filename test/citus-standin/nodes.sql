@@ -1,6 +1,6 @@
--- Copying pg_dist_node -----------------------------------------------------------------------------------
+-- Metadata sync
 
--- node_commands rebuilds pg_dist_node on another node.
+-- node_commands returns the commands that rebuild pg_dist_node on another node.
 CREATE FUNCTION citus_standin.node_commands() RETURNS text LANGUAGE sql AS $$
     SELECT 'DELETE FROM pg_catalog.pg_dist_node; INSERT INTO pg_catalog.pg_dist_node SELECT * FROM json_populate_recordset(NULL::pg_catalog.pg_dist_node, '
         || quote_literal(json_agg(n)) || ');' FROM pg_catalog.pg_dist_node n $$;
@@ -15,14 +15,14 @@ CREATE FUNCTION citus_standin.unsynced() RETURNS bool LANGUAGE sql AS $$
     SELECT citus_standin.local_group() = 0
         AND EXISTS (SELECT FROM pg_catalog.pg_dist_node WHERE hasmetadata AND isactive AND NOT metadatasynced AND noderole = 'primary' AND groupid <> 0) $$;
 
--- pending_work tells what there is to do for the workers of this database: 1 copy the metadata, 2 run tasks.
+-- pending_work returns the work for this database's background workers: 1 to sync the metadata, 2 to run tasks.
 CREATE FUNCTION citus_standin.pending_work() RETURNS bigint LANGUAGE sql AS $$
     SELECT citus_standin.unsynced()::int::bigint
         + CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_dist_background_task WHERE status IN ('blocked', 'runnable', 'running', 'cancelling'))
             THEN 2 ELSE 0 END $$;
 
--- sync_metadata copies the rows to each node that lacks them and tells whether all have them now. Like Citus' daemon it
--- holds off changes of the rows meanwhile, and gives way to one that is under way.
+-- sync_metadata copies pg_dist_node to each node that is out of sync, and returns whether all nodes are now in sync.
+-- Like the Citus daemon, it blocks changes to the rows meanwhile, and yields to a change in progress.
 CREATE FUNCTION citus_standin.sync_metadata() RETURNS bool LANGUAGE plpgsql AS $$
 DECLARE
     node record;
@@ -47,11 +47,11 @@ BEGIN
     RETURN NOT citus_standin.unsynced();
 END $$;
 
--- push copies the rows to every metadata node now, for changes that may not be asynchronous.
+-- push copies pg_dist_node to every metadata node immediately, for changes that must be synchronous.
 CREATE FUNCTION citus_standin.push() RETURNS void LANGUAGE sql AS $$
     SELECT citus_standin.run(nodeid, citus_standin.node_commands()) FROM citus_standin.metadata_nodes() $$;
 
--- Node functions -----------------------------------------------------------------------------------------
+-- Node functions
 
 CREATE FUNCTION pg_catalog.citus_version() RETURNS text LANGUAGE sql STABLE STRICT AS $$
     SELECT 'Citus 13.2-standin (Matriarch test stand-in, not Citus) on PostgreSQL ' || current_setting('server_version') $$;
@@ -74,7 +74,8 @@ BEGIN
     END IF;
 END $$;
 
--- begin_change is how every change of the set of nodes begins: on the coordinator, alone, all in sync.
+-- begin_change starts a change to the set of nodes. The change must run on the coordinator, exclusively, and with all
+-- nodes in sync.
 CREATE FUNCTION citus_standin.begin_change() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     node record;
@@ -142,7 +143,7 @@ BEGIN
     IF node.isactive AND node.hasmetadata THEN
         RETURN node.nodeid;
     END IF;
-    LOCK TABLE pg_catalog.pg_dist_placement IN SHARE ROW EXCLUSIVE MODE;  -- no shard moves while the node learns where they are
+    LOCK TABLE pg_catalog.pg_dist_placement IN SHARE ROW EXCLUSIVE MODE;  -- blocks shard moves meanwhile
     UPDATE pg_catalog.pg_dist_node SET isactive = true, hasmetadata = true, metadatasynced = true WHERE nodeid = node.nodeid;
     PERFORM citus_standin.run(node.nodeid, format('UPDATE pg_catalog.pg_dist_local_group SET groupid = %s;', node.groupid)
         || citus_standin.node_commands()
@@ -174,14 +175,14 @@ BEGIN
     RETURN citus_add_node($1, $2, grp, 'secondary', $5);
 END $$;
 
--- pause_group takes the shard locks of a group, and ends their holders after the cooldown (ms) if forced. As in Citus a
--- pause of any group stops writes to reference tables.
+-- pause_group takes the shard locks of a group. If forced, it terminates the lock holders after the cooldown (ms). As
+-- in Citus, pausing any group blocks writes to reference tables.
 CREATE FUNCTION citus_standin.pause_group(grp int, force bool, cooldown int) RETURNS void LANGUAGE sql AS $$
     SELECT citus_standin.lock_shards(array_agg(DISTINCT s.shardid), CASE WHEN force THEN cooldown ELSE -1 END)
     FROM pg_catalog.pg_dist_placement p JOIN pg_catalog.pg_dist_shard s USING (shardid)
     WHERE p.groupid = grp OR s.shardminvalue IS NULL HAVING count(*) > 0 $$;
 
--- end_blockers ends who is in the way of a session; -1 when that session is gone.
+-- end_blockers terminates the sessions that block a session. It returns -1 if that session has ended.
 CREATE FUNCTION citus_standin.end_blockers(waiter int) RETURNS bigint LANGUAGE sql AS $$
     SELECT CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_stat_activity WHERE pid = waiter)
         THEN (SELECT count(pg_terminate_backend(pid)) FROM unnest(pg_blocking_pids(waiter)) pid WHERE pid > 0) ELSE -1 END $$;
@@ -197,7 +198,7 @@ BEGIN
     PERFORM citus_standin.pause_group(grp, force, lock_cooldown);
 END $$;
 
--- Works on every node, for that node's copy; the coordinator's reaches the others after the commit.
+-- This works on any node, and changes the local rows. The coordinator's rows are synced after the commit.
 CREATE FUNCTION pg_catalog.citus_update_node(node_id int, new_node_name text, new_node_port int,
     force bool DEFAULT false, lock_cooldown int DEFAULT 10000) RETURNS void LANGUAGE plpgsql STRICT AS $$
 DECLARE
@@ -220,7 +221,7 @@ BEGIN
     PERFORM citus_standin.request_sync();
 END $$;
 
--- leaving_node finds a node and refuses it while its group holds the only placement of a shard.
+-- leaving_node returns a node's row, or raises an error if its group has the only placement of a shard.
 CREATE FUNCTION citus_standin.leaving_node(name text, port int) RETURNS int LANGUAGE plpgsql AS $$
 DECLARE
     node pg_catalog.pg_dist_node;
@@ -282,7 +283,7 @@ EXCEPTION WHEN OTHERS THEN
     RETURN false;
 END $$;
 
--- check_connections asks a node for its connections to all others; unknown when it does not answer.
+-- check_connections asks a node to connect to all other nodes. The result is NULL if the node does not respond.
 CREATE FUNCTION citus_standin.check_connections(node int) RETURNS TABLE (name text, port int, ok bool) LANGUAGE plpgsql AS $$
 BEGIN
     RETURN QUERY SELECT * FROM citus_standin.dblink(citus_standin.conninfo(node), $q$
@@ -302,8 +303,8 @@ CREATE FUNCTION pg_catalog.citus_check_cluster_node_health(OUT from_nodename tex
 CREATE FUNCTION pg_catalog.start_metadata_sync_to_all_nodes() RETURNS bool LANGUAGE sql STRICT AS $$
     SELECT citus_standin.push(); UPDATE pg_catalog.pg_dist_node SET metadatasynced = true WHERE hasmetadata; SELECT true $$;
 
--- Finishes the prepared transactions that this node began elsewhere. Like Citus it believes that what the
--- other server does not list was finished, which is wrong while that server is in recovery.
+-- This resolves the transactions that this node prepared on other nodes. Like Citus, it assumes that a transaction has
+-- finished if the other server does not list it. That is wrong while the other server is in recovery.
 CREATE FUNCTION pg_catalog.recover_prepared_transactions() RETURNS int LANGUAGE plpgsql STRICT AS $$
 DECLARE
     node record;
@@ -330,8 +331,8 @@ BEGIN
     RETURN recovered;
 END $$;
 
--- finish_prepared commits what this node prepared elsewhere and has a record of, right after its own commit. What it
--- cannot reach is left to recover_prepared_transactions.
+-- finish_prepared runs after a local commit, and commits the recorded transactions that this node prepared on other
+-- nodes. It leaves unreachable nodes to recover_prepared_transactions.
 CREATE FUNCTION citus_standin.finish_prepared() RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     prepared record;

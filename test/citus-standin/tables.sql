@@ -1,8 +1,8 @@
--- Tables -------------------------------------------------------------------------------------------------
--- A distributed table is a table partitioned by hash, of the same shape on every node. The partition
--- "<table>_<shardid>" is a plain table in the group that holds the shard and a foreign table everywhere else.
+-- A distributed table is a hash-partitioned table with the same definition on every node. The partition
+-- "<table>_<shardid>" is a plain table in the group that holds the shard, and a foreign table elsewhere.
 
--- table_commands makes the table and its metadata on a node of a group; constraints go to the group's own shards.
+-- table_commands returns the commands that create a table and its metadata on a node. Only the shards of the node's own
+-- group get the constraints.
 CREATE FUNCTION citus_standin.table_commands(rel regclass, grp int, constraints text DEFAULT '') RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     part pg_catalog.pg_dist_partition;
@@ -45,7 +45,7 @@ BEGIN
     END IF;
 END $$;
 
--- publish_table makes the table on the other nodes and takes it away there again when that fails half way.
+-- publish_table creates the table on the other nodes. If one node fails, it drops the table from them again.
 CREATE FUNCTION citus_standin.publish_table(rel regclass, constraints text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM citus_standin.run(nodeid, citus_standin.table_commands(rel, groupid, constraints)) FROM citus_standin.metadata_nodes();
@@ -96,7 +96,8 @@ BEGIN
     EXECUTE format('DROP TABLE %I.%I', sch, old);
 END $$;
 
--- place_shards writes the metadata of a new distributed table; its shards go round the groups that take shards.
+-- place_shards writes the metadata of a new distributed table. It assigns the shards round-robin to the groups that
+-- accept shards.
 CREATE FUNCTION citus_standin.place_shards(rel regclass, distribution_column text, shards int) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     groups int[] := (SELECT array_agg(groupid ORDER BY groupid) FROM pg_catalog.pg_dist_node
@@ -123,7 +124,7 @@ BEGIN
     PERFORM citus_standin.publish_table(table_name, '');
 END $$;
 
--- Citus takes "any"; a value without a type needs a cast here.
+-- Citus accepts the type "any". Here, an untyped value needs a cast.
 CREATE FUNCTION pg_catalog.get_shard_id_for_distribution_column(table_name regclass, distribution_value anyelement DEFAULT NULL::text) RETURNS bigint
     LANGUAGE plpgsql AS $$
 DECLARE
@@ -138,7 +139,7 @@ BEGIN
     RETURN found;
 END $$;
 
--- forget_dropped follows DROP TABLE: the metadata goes, and the coordinator drops the table on the other nodes.
+-- forget_dropped deletes the metadata after DROP TABLE. The coordinator also drops the table on the other nodes.
 CREATE FUNCTION citus_standin.forget_dropped() RETURNS event_trigger LANGUAGE plpgsql AS $$
 DECLARE
     gone record;

@@ -1,7 +1,6 @@
 /*
- * Stand-in for the Citus extension: the loader's rules and the hook before
- * each statement. routing.c has locks and addresses, workers.c the background
- * workers; everything else is SQL.
+ * Stand-in for the Citus extension. This file has the load-time checks and the hook that runs before each statement.
+ * routing.c has the locks and the routing, and workers.c has the background workers. Everything else is written in SQL.
  */
 #include "postgres.h"
 
@@ -26,7 +25,7 @@ PGDLLEXPORT void _PG_init(void);
 static ExecutorStart_hook_type next_executor_start = NULL;
 static bool session_greeted = false;	/* first statement already seen */
 
-/* The first statement of a session resumes what a restart broke off. */
+/* The first statement of a session resumes the work that a restart interrupted. */
 static void
 GreetSession(void)
 {

@@ -13,7 +13,7 @@
 /* settings.c */
 extern int	MetadataSyncRetryInterval;	/* ms before an unreachable node is tried again */
 extern int	UseSecondaryNodes;	/* 0 never, 1 always */
-extern char *ClusterName;		/* whose secondaries a session reads */
+extern char *ClusterName;		/* the node cluster whose secondaries a session reads */
 extern void DefineSettings(void);
 
 /* workers.c */

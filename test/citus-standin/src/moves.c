@@ -1,5 +1,5 @@
 /*
- * What a shard move cannot do in SQL.
+ * The parts of a shard move that cannot be written in SQL.
  */
 #include "postgres.h"
 
@@ -16,7 +16,7 @@
 PG_FUNCTION_INFO_V1(citus_standin_mark_move);
 PG_FUNCTION_INFO_V1(citus_standin_fill);
 
-/* Shows in pg_locks, for get_rebalance_progress, that a shard is on its way to a node. Ends with the transaction. */
+/* Takes a lock until the transaction ends, so that get_rebalance_progress can see the shard's move in pg_locks. */
 Datum
 citus_standin_mark_move(PG_FUNCTION_ARGS)
 {
@@ -28,9 +28,8 @@ citus_standin_mark_move(PG_FUNCTION_ARGS)
 }
 
 /*
- * Fills a table that this transaction has made, which has no indexes yet, with
- * the rows of a query. They are frozen, so that a transaction that was there
- * before the move finds them in their new place.
+ * Fills a table with the rows of a query. The table must have been created in this transaction, and must have no
+ * indexes. The rows are frozen, so that they are visible to transactions that started before the move.
  */
 Datum
 citus_standin_fill(PG_FUNCTION_ARGS)

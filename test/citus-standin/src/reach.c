@@ -1,7 +1,6 @@
 /*
- * A first knock at another node. The library that the rows travel with
- * connects without looking at interrupts; a backend that waits there for a
- * silent node could not be ended, and neither could what it holds.
+ * An interruptible connection check. The library that transfers the rows ignores interrupts while it connects. A
+ * backend that waited there for an unresponsive node could not be terminated, and would keep its locks.
  */
 #include "postgres.h"
 
@@ -15,7 +14,7 @@
 
 PG_FUNCTION_INFO_V1(citus_standin_reach);
 
-/* Waits until the connection stands or cannot; false after the time. */
+/* Waits until the connection succeeds or fails. Returns false on timeout. */
 static bool
 Wait(PGconn *conn, TimestampTz end)
 {
@@ -40,7 +39,7 @@ Wait(PGconn *conn, TimestampTz end)
 	return true;
 }
 
-/* Connects and lets go again; an error when nobody answers within the given time in ms. */
+/* Connects and disconnects. Raises an error if the node does not respond within the timeout (ms). */
 Datum
 citus_standin_reach(PG_FUNCTION_ARGS)
 {

@@ -1,8 +1,7 @@
 /*
- * What happens between a statement and the shards: the locks a manager pauses
- * with, and the choice between primaries and secondaries. The rows themselves
- * travel through postgres_fdw, whose routine is wrapped here so that locks are
- * taken before an address is looked up.
+ * Routes statements to shards: takes the locks that a pause relies on, and chooses between primaries and secondaries.
+ * postgres_fdw transfers the rows. Its FdwRoutine is wrapped here, so that locks are taken before an address is looked
+ * up.
  */
 #include "postgres.h"
 
@@ -29,10 +28,13 @@
 
 PG_FUNCTION_INFO_V1(citus_standin_fdw_handler);
 
-static FdwRoutine postgres_fdw;	/* what is wrapped */
-static bool asking = false;		/* a question of ours is no distributed statement */
+static FdwRoutine postgres_fdw;	/* the wrapped routine */
+static bool asking = false;		/* true during an internal query, which is not distributed */
 
-/* Answers a question by the newest rows, 0 without one. It changes nothing, so it may be asked within a statement. */
+/*
+ * Runs a query on the latest snapshot, and returns 0 if there is no row. The query is read-only, so it can run within
+ * another statement.
+ */
 static int64
 Ask(const char *sql, Oid type, Datum argument)
 {
@@ -57,7 +59,7 @@ Ask(const char *sql, Oid type, Datum argument)
 	return isnull ? 0 : answer;
 }
 
-/* The shard that a partition or a reference table is, 0 for anything else. */
+/* Returns the shard ID of a partition or a reference table, or 0 for any other relation. */
 static int64
 ShardOf(Oid relation)
 {
@@ -68,7 +70,7 @@ ShardOf(Oid relation)
 			   OIDOID, ObjectIdGetDatum(relation));
 }
 
-/* Another node's statement on a shard was locked where it entered. */
+/* A statement from another node has already taken its locks on that node. */
 static bool
 IsInternalSession(void)
 {
@@ -87,9 +89,8 @@ IsDistributed(RangeTblEntry *rte)
 }
 
 /*
- * A distributed statement holds AccessShare on pg_dist_node to the end of its
- * transaction and looks addresses up only after that: whoever holds the table
- * in ACCESS EXCLUSIVE mode pauses them all.
+ * A distributed statement holds an AccessShare lock on pg_dist_node until its transaction ends, and looks up addresses
+ * only after it has the lock. An ACCESS EXCLUSIVE lock on that table therefore pauses all distributed statements.
  */
 static void
 LockNodes(void)
@@ -100,7 +101,7 @@ LockNodes(void)
 		LockRelationOid(nodes, AccessShareLock);
 }
 
-/* Refuses or locks a write to a shard or reference table. */
+/* Rejects a write to a shard or reference table, or takes the lock for it. */
 static void
 BeforeWrite(Oid relation)
 {
@@ -146,7 +147,7 @@ BeforeDistributed(QueryDesc *query)
 	}
 }
 
-/* Rows routed into a partition, by INSERT or COPY, come here before the connection is made. */
+/* Called when INSERT or COPY routes rows into a partition, before the connection is opened. */
 static void
 BeginInsert(ModifyTableState *state, ResultRelInfo *target)
 {
@@ -166,7 +167,7 @@ Truncate(List *relations, DropBehavior behavior, bool restart)
 	postgres_fdw.ExecForeignTruncate(relations, behavior, restart);
 }
 
-/* An empty foreign table that leads to a secondary of the group that a shard's foreign table leads to. */
+/* Returns an empty foreign table on a secondary of the group that holds the given shard. */
 static Oid
 AtSecondary(Oid shard)
 {
@@ -190,8 +191,8 @@ AtSecondary(Oid shard)
 }
 
 /*
- * postgres_fdw finds the server of a scan by the relation in the range table
- * and uses it for nothing else, so a stand-in relation leads it elsewhere.
+ * postgres_fdw uses the relation in the range table only to find the server of a scan. Substituting another relation
+ * therefore redirects the scan.
  */
 static void
 BeginScan(ForeignScanState *scan, int eflags)

@@ -1,6 +1,6 @@
 /*
- * The settings that a manager of Citus writes. Those marked "no effect" exist
- * so that a server configured for Citus starts with the stand-in as well.
+ * The Citus parameters that Matriarch sets. Those marked "no effect" exist so that a server configured for Citus also
+ * starts with the stand-in.
  */
 #include "postgres.h"
 

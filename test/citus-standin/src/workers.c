@@ -1,7 +1,6 @@
 /*
- * Background workers: one copies pg_dist_node to the other nodes and finishes
- * what was prepared there, one runs the tasks of background jobs, one ends the
- * sessions in the way of a forced lock.
+ * The background workers. The first syncs pg_dist_node to the other nodes and commits the transactions prepared there.
+ * The second runs the tasks of background jobs. The third terminates the sessions that block a forced lock.
  */
 #include "postgres.h"
 
@@ -30,17 +29,17 @@ PG_FUNCTION_INFO_V1(citus_standin_request_sync);
 PG_FUNCTION_INFO_V1(citus_standin_request_jobs);
 PG_FUNCTION_INFO_V1(citus_standin_lock_shards);
 
-/* What the helper of a forced lock has to know. */
+/* The arguments of the worker that enforces a forced lock. */
 typedef struct ForcedLock
 {
 	int			waiter;			/* pid of the session that wants the lock */
-	int			cooldown;		/* ms that the holders have left */
+	int			cooldown;		/* ms before the lock holders are terminated */
 } ForcedLock;
 
-static bool sync_requested = false; /* by this transaction */
+static bool sync_requested = false; /* set if this transaction requested a sync */
 static bool jobs_requested = false;
 
-/* Starts a worker for this database; false when no slot is left. */
+/* Starts a worker for this database. Returns false if no worker slot is free. */
 static bool
 StartWorker(const char *name, const char *entry, int restart, const ForcedLock *lock,
 			BackgroundWorkerHandle **handle)
@@ -70,14 +69,14 @@ StartSync(void)
 	StartWorker("Citus Metadata Sync Daemon", "citus_standin_sync_main", BGW_NEVER_RESTART, NULL, NULL);
 }
 
-/* Comes back after a pg_terminate_backend, as the tasks are not done. */
+/* This worker restarts after pg_terminate_backend, because its tasks are unfinished. */
 static void
 StartJobs(void)
 {
 	StartWorker("Citus Background Task Queue Monitor", "citus_standin_jobs_main", 1, NULL, NULL);
 }
 
-/* Workers start after the commit, so that they see what they were started for. */
+/* Workers start after the commit, so that they see the transaction's changes. */
 static void
 AfterTransaction(XactEvent event, void *arg)
 {
@@ -112,7 +111,7 @@ citus_standin_request_jobs(PG_FUNCTION_ARGS)
 	PG_RETURN_VOID();
 }
 
-/* Runs a statement that returns one bigint, by default 0; needs an open transaction. */
+/* Runs a statement that returns one bigint, which defaults to 0. Requires an open transaction. */
 static int64
 AskSql(const char *sql)
 {
@@ -162,7 +161,7 @@ BeginWorker(Datum database, const char *name)
 	pgstat_report_appname(name);
 }
 
-/* Waits the whole time: a worker's latch is set for reasons of the server, too. */
+/* Sleeps for the full duration, even if the server sets the worker's latch. */
 static void
 Pause(int ms)
 {
@@ -179,9 +178,8 @@ Pause(int ms)
 }
 
 /*
- * Copies until every node is in sync. The lock makes it the only one of its
- * database; the question after giving it up catches a change that came while
- * another worker found the lock taken.
+ * Syncs the metadata until every node is in sync. A lock allows only one such worker per database. The check after
+ * releasing the lock catches a change whose own worker found the lock taken.
  */
 void
 citus_standin_sync_main(Datum database)
@@ -198,7 +196,7 @@ citus_standin_sync_main(Datum database)
 	} while (AskInTransaction("SELECT citus_standin.pending_work()") & 1);
 }
 
-/* Runs tasks one after the other until no job of the database has any left. */
+/* Runs tasks in sequence until no job in the database has any left. */
 void
 citus_standin_jobs_main(Datum database)
 {
@@ -224,7 +222,9 @@ citus_standin_jobs_main(Datum database)
 	} while (AskInTransaction("SELECT citus_standin.pending_work()") & 2);
 }
 
-/* After the cooldown, ends whoever is in the way of the waiter, until that stops this worker or is gone. */
+/*
+ * After the cooldown, terminates the sessions that block the waiter, until the waiter stops this worker or exits.
+ */
 void
 citus_standin_helper_main(Datum database)
 {
@@ -254,8 +254,8 @@ StartHelper(int cooldown)
 }
 
 /*
- * Locks shards against writes to the end of the transaction, in the given
- * order. A cooldown of 0 ms or more ends the holders after it.
+ * Locks shards against writes, in the given order, until the transaction ends. With a cooldown of 0 ms or more, the
+ * current lock holders are terminated after the cooldown.
  */
 Datum
 citus_standin_lock_shards(PG_FUNCTION_ARGS)
