@@ -214,7 +214,7 @@ func TestExternalInterference(t *testing.T) {
 		p.Start()
 		execOnSocket(t, late, "ALTER SYSTEM RESET recovery_min_apply_delay", "SELECT pg_reload_conf()")
 		c.WaitHealthy()
-	}}, cluster.Subtest{Name: "pg_receivewal hangs", Run: func(t *testing.T) {
+	}}, cluster.Subtest{Name: "a WAL streaming client hangs", Run: func(t *testing.T) {
 		for _, n := range nodes {
 			startFrozenReceiver(t, n)
 		}
