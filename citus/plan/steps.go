@@ -213,10 +213,13 @@ func AsRowUpdates(steps []Step) []Step {
 	return steps
 }
 
-// RecordSequenceBlocks is the step that stores on the coordinator how far a worker group's sequences have advanced, so
-// that the group repeats no value after Citus restarts them. The group's range of values is divided into 256 blocks,
-// and the field Blocks gives the highest used block of each sequence. Sequences that exist only on the worker are
-// skipped, because Citus never restarts them.
+// RecordSequenceBlocks is the step that stores on the coordinator how far a worker group's sequences have advanced.
+// Citus restarts a worker's sequences when it syncs the metadata to that worker again, and the record prevents repeated
+// values.
+//
+// Each worker group has its own range of sequence values, which Matriarch divides into 256 blocks. The field Blocks
+// gives the highest used block of each sequence. Sequences that exist only on the worker are skipped, because Citus
+// never restarts them.
 type RecordSequenceBlocks struct {
 	Group  fsm.GroupID
 	Blocks SequenceBlocks

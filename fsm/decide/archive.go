@@ -86,7 +86,8 @@ func (v ArchiveView) group() fsm.Group { return v.State.Groups[v.State.Nodes[v.S
 
 func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().InHistory(v.File); return all }
 
-// isRecordedPrimary reports whether this node holds the lease, and the cluster state has the timeline of its promotion.
+// isRecordedPrimary reports whether this node holds the lease and has been promoted, and the new timeline is already
+// recorded in the cluster state.
 func (v ArchiveView) isRecordedPrimary() bool {
 	g := v.group()
 	return g.Lease.Holder == v.Self && g.IsPromotedIn(g.Lease.Epoch)

@@ -188,8 +188,9 @@ func (f GroupFacts) lastPrimaryCanReturn() bool {
 	return f.Group.Op == nil && unpromotedHolder(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
 }
 
-// inFailoverCooldown reports whether the election should prefer the node that was primary last, to prevent flapping.
-// That is so if the group has failed over within FailoverCooldown and that node can become primary again.
+// inFailoverCooldown reports whether the election should prefer the most recent lease holder over another change of
+// primary, to prevent flapping. That is so if the group has failed over within FailoverCooldown, and that node can
+// become primary again.
 func (f GroupFacts) inFailoverCooldown() bool {
 	return f.changedPrimaryRecently() && f.lastPrimaryCanReturn()
 }

@@ -26,8 +26,8 @@ type Arbiter struct {
 // ArbiterReport is the constant status that an arbiter, a node without PostgreSQL, sends with its keepalives.
 var ArbiterReport = fsm.Report{State: fsm.StateRunning}
 
-// MarkRemoved notifies the arbiter that its node was removed permanently. The Raft leader's answers to keepalives may
-// be unable to report the removal.
+// MarkRemoved notifies the arbiter that its node was removed from the cluster. The arbiter cannot rely on the Raft
+// leader for this, because other nodes refuse the connections of a removed node.
 func (a *Arbiter) MarkRemoved() { a.isRemoved.Store(true) }
 
 // SinceLastRound returns how long ago Run began to send the latest keepalive, or 0 before the first keepalive.

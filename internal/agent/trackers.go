@@ -20,8 +20,9 @@ type reconnectTracker struct {
 	latestSince     time.Time
 }
 
-// update returns the generation number that PostgreSQL's configuration should have now. A new number makes Citus
-// sessions reconnect to the other groups.
+// update returns the counter that makes Citus sessions reconnect to the other groups whenever it changes in
+// PostgreSQL's configuration. The cluster state advances the counter when a group gets a new primary, and update passes
+// a new value on once decide.ShouldReconnect allows it.
 func (l *reconnectTracker) update(s *fsm.State) uint64 {
 	isFirst := l.latestSince.IsZero()
 	if latest := decide.ReconnectGeneration(s); isFirst || latest != l.latest {

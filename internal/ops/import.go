@@ -20,7 +20,8 @@ type ImportResult struct {
 	Keep   []FileKeys `json:"keep"`
 }
 
-// FileKeys lists configuration keys, and the nodes whose configuration files contain all of these keys.
+// FileKeys is one line of an import's report: some configuration keys, and the nodes whose configuration files contain
+// all of these keys.
 type FileKeys struct {
 	Nodes []string `json:"nodes"`
 	Keys  []string `json:"keys"`

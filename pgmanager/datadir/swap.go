@@ -218,11 +218,12 @@ func (d *Dir) AbandonClone() error {
 }
 
 // BeginClone durably records that a clone has begun, which directories it creates, and whether the old data directory
-// is still intact. It returns the description that will be stored in the old directory when the clone replaces it.
+// is still intact. The clone will rename the old directory. BeginClone returns the note that will be stored there,
+// which says when and why the directory was replaced.
 //
-// The caller sets isPrefix if the primary has all WAL of the old directory, which is then safe to delete later. After
-// an interrupted clone or rewind, the argument is ignored. The old directory then counts as safe to delete only if the
-// interrupted operation was a clone in the same epoch that had already recorded this.
+// The caller sets isPrefix if the old directory's WAL is a prefix of the primary's WAL, so that the directory is safe
+// to delete later. If an earlier clone or rewind was interrupted, the argument is ignored. The value is then taken from
+// the interrupted clone if that ran in the same epoch, and is false otherwise.
 func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool, l Layout) (host.SetAsideNote, error) {
 	now := time.Now().UTC()
 	n := host.SetAsideNote{At: now, ReplacedBy: up.Address(), IsPrefix: isPrefix}

@@ -101,7 +101,7 @@ func TestPatroniClients(t *testing.T) {
 		}
 	}
 	expect(next, "PATCH https:/config", `{"postgresql":{"parameters":{"work_mem":"12 apples"}}}`, 400,
-		"work_mem = 12 apples: invalid value")
+		"cannot set work_mem = 12 apples: invalid value")
 	expect(next, "PATCH https:/config", `{"postgresql":{"parameters":{"max_connections":250}}}`, 200, "{")
 	c.Eventually("a restart is pending", func() error {
 		const reason = `"pending_restart_reason":{"max_connections":{"old_value":"200","new_value":"250"}}`

@@ -78,6 +78,13 @@ func damagePage(t *testing.T, n *cluster.Node) (file string) {
 // repository which the operator creates in its place can be restored from.
 func TestMissingRepository(t *testing.T) {
 	c, p, name := backedUpAlone(t)
+	// The automatic restore test would fail while the repository is hidden, and mark the backup as unusable.
+	c.WaitState("the first restore test has ended", func(st view.Status) error {
+		if backups := st.State.Groups[0].Backups; backups.LastTest == nil {
+			return fmt.Errorf("running test: %+v", backups.RunningTest)
+		}
+		return nil
+	})
 	unhide := hideStanza(t, name)
 	wantOutput(t, p.CLI("backup", "create"), false, "cannot be read")
 	wantOutput(t, p.CLI("config", "set", "backup=pgbackrest"), false, "not confirmed")

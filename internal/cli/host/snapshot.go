@@ -202,9 +202,9 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	return nil
 }
 
-// findRestoredIdentity determines which of the nodes in a snapshot of the cluster state is this host. It normally reads
-// the node's identity from the state directory, and isSaved is true. If the directory has no identity, it looks up the
-// node name from the configuration file, and isSaved is false.
+// findRestoredIdentity finds this host among the nodes of a snapshot. It normally reads the node's identity from the
+// state directory, and isSaved is true. If that directory has no identity, it searches the snapshot for the node name
+// that the configuration file gives, and isSaved is false.
 func findRestoredIdentity(
 	cfg config.Config, snap snapshotFile, s *fsm.State,
 ) (id identity.Identity, isSaved bool, err error) {
