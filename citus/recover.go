@@ -17,7 +17,7 @@ import (
 
 // errUnproven means that a server may not have been the primary during the whole recovery of prepared transactions. The
 // recovery is then rolled back.
-var errUnproven = errors.New("a primary's address in pg_dist_node may point to a server that is in recovery")
+var errUnproven = errors.New("could not verify that the addresses in pg_dist_node point to primaries, not to standbys")
 
 // recoverPrepared makes the primary of group g commit or roll back the distributed transactions that it left prepared
 // on other nodes. It returns the number of these transactions.

@@ -44,8 +44,8 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 		!observationProvesCompleteWAL(l, o):
 		return nil
 	case !l.IsOlderCopy && checkpoint < l.Checkpoint:
-		d.host.Log.Warn("the data directory was replaced by an older copy: "+
-			"its checkpoint is behind the last one recorded on this node",
+		d.host.Log.Warn("the data directory was replaced by an older copy: its checkpoint is behind the last one "+
+			"recorded on this node, so committed transactions may be missing here",
 			"checkpoint", checkpoint.String(), "before", l.Checkpoint.String())
 		err := d.state.Update(func(l *host.LocalState) error {
 			l.IsOlderCopy, l.OlderCopyID = true, d.directoryIdentity()
@@ -66,7 +66,8 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 				return nil
 			})
 			if err != nil { // An older copy would only be detected later, so the server keeps running.
-				d.host.Log.Warn("could not record the data directory's WAL position", "error", err)
+				d.host.Log.Warn("could not record the data directory's WAL position; Matriarch may not notice if the "+
+					"directory is replaced by an older copy", "error", err)
 			}
 		}()
 	default:
@@ -135,7 +136,8 @@ func (d *lossDetector) detectShortenedPrimary(o Observation) error {
 	if o.Flushed.Timeline != l.Flushed.Timeline || o.Flushed.LSN >= l.Flushed.LSN {
 		return nil
 	}
-	d.host.Log.Warn("the primary restarted with less WAL than it had flushed before",
+	d.host.Log.Warn("the primary restarted with less WAL than it had flushed before: committed transactions may be "+
+		"missing on this node",
 		"flushed", o.Flushed.LSN.String(), "before", l.Flushed.LSN.String())
 	return d.state.Update(func(l *host.LocalState) error {
 		l.IsOlderCopy, l.ShortenedEpoch, l.Flushed.LSN = true, l.Lineage[o.Flushed.Timeline], o.Flushed.LSN
@@ -171,7 +173,8 @@ func (d *lossDetector) recordFlushed(o Observation) {
 	go func() {
 		defer func() { <-d.flushWrite }()
 		if err := d.state.SaveFlushUpdate(host.FlushUpdate{Revision: l.Revision, Record: next}); err != nil {
-			d.host.Log.Warn("could not record the flush position of the WAL", "error", err)
+			d.host.Log.Warn("could not record the flush position of the WAL; Matriarch may not notice if recent WAL "+
+				"is lost", "error", err)
 		}
 	}()
 }

@@ -20,7 +20,8 @@ const appName = "matriarch conductor term="
 
 // ErrNewerTerm means that a leader of a higher Raft term has written to the database. That leader belongs to this
 // cluster, or to the cluster from whose backup the database was restored.
-var ErrNewerTerm = errors.New("a newer Raft leader has taken over the Citus metadata")
+var ErrNewerTerm = errors.New("this node may no longer update the Citus metadata: a newer Raft leader has taken over " +
+	"the Citus metadata")
 
 // ErrRowChanged means that a pg_dist_node row changed after it was read. The next reconciliation reads the row again.
 var ErrRowChanged = errors.New("the pg_dist_node row was changed concurrently")

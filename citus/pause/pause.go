@@ -42,7 +42,7 @@ const (
 )
 
 // ErrNotHeld means that a Pause does not hold its locks yet, or no longer.
-var ErrNotHeld = errors.New("the locks that pause queries are not held")
+var ErrNotHeld = errors.New("queries are not paused: the locks on the Citus metadata are not held")
 
 // Options configures how a Pause takes its locks.
 type Options struct {

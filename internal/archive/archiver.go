@@ -153,7 +153,8 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 		}))
 	}
 	if err != nil && ctx.Err() == nil {
-		a.cfg.Log.Warn("could not mark archived WAL files as done in archive_status", "error", err)
+		a.cfg.Log.Warn("could not mark archived WAL files as done in archive_status; they stay in pg_wal "+
+			"for now", "error", err)
 	}
 }
 

@@ -41,7 +41,8 @@ func (k *AccessKeeper) Run(ctx context.Context) error {
 			reason = err.Error()
 		}
 		if reason != lastLogged && reason != "" && ctx.Err() == nil {
-			k.log.Warn("could not check or repair Matriarch's access to PostgreSQL", "reason", reason)
+			k.log.Warn("could not check or repair the roles and access that Matriarch needs to log in to PostgreSQL",
+				"reason", reason)
 		}
 		lastLogged = reason
 	}

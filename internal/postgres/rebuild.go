@@ -130,7 +130,7 @@ func (r *Rebuilder) cloneFromBackup(ctx context.Context, source rebuild.Source, 
 	archived := func() (fsm.Archived, error) {
 		g := r.group()
 		if g.Lease.Epoch != source.Epoch {
-			return fsm.Archived{}, errors.New("the primary has changed in the meantime")
+			return fsm.Archived{}, errors.New("the primary has changed since this clone started")
 		}
 		if reason := r.state().Nodes[g.Lease.Holder].Report.ArchiveError(); reason != "" {
 			return fsm.Archived{}, errors.New(reason)

@@ -203,7 +203,7 @@ func (s *Sentinel) findExitReason(at time.Time, hasErrorCode bool) string {
 // timeout does not.
 func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.Status, error) {
 	if !s.dialing.TryLock() {
-		return fence.Status{}, errors.New("another attempt to connect to the sentinel is in progress")
+		return fence.Status{}, errors.New("another attempt to connect to the sentinel (fencing process) is in progress")
 	}
 	defer s.dialing.Unlock()
 	if c := s.conn(); c != broken {
@@ -211,7 +211,8 @@ func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.S
 	}
 	select {
 	case <-s.superseded:
-		return fence.Status{}, errors.New("another Matriarch process has taken control of the sentinel")
+		return fence.Status{}, errors.New("another Matriarch process has taken control of the sentinel (fencing " +
+			"process)")
 	default:
 	}
 	err := s.dial(ctx)

@@ -55,7 +55,8 @@ func (d *Dir) ResumeSwap() (resumed bool, err error) {
 	}
 	err = d.swap(*l.Unfinished.Swap)
 	if errors.Is(err, errSwapLost) {
-		d.Host.Log.Warn("the completed clone was lost; the node must be cloned again", "error", err)
+		d.Host.Log.Warn("the completed clone was lost before it replaced the data directory; Matriarch has to clone "+
+			"again", "error", err)
 		return false, d.State.Update(func(l *host.LocalState) error {
 			l.Unfinished.Swap = nil
 			return nil

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrClosed is returned by every call on a connection that has ended.
-var ErrClosed = errors.New("the connection to the sentinel is closed")
+var ErrClosed = errors.New("the connection to the sentinel (fencing process) is closed")
 
 // eventQueueSize is how many events are buffered for a slow reader. Beyond that, the oldest events are dropped.
 const eventQueueSize = 64
@@ -43,11 +43,11 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	}
 	r, err := c.call(ctx, Request{Op: OpHello})
 	if err == nil && r.Status == nil {
-		err = errors.New("the sentinel's response contains no status")
+		err = errors.New("internal error: the sentinel's response contains no status")
 	}
 	if err != nil {
 		_ = c.Close()
-		return nil, fmt.Errorf("handshake with the sentinel on socket %s failed: %w", socket, err)
+		return nil, fmt.Errorf("handshake with the sentinel (fencing process) on socket %s failed: %w", socket, err)
 	}
 	c.version, c.initialStatus = r.Version, *r.Status
 	return c, nil
@@ -184,7 +184,7 @@ func (c *Client) callWithoutStatus(ctx context.Context, r Request) error {
 func (c *Client) callForStatus(ctx context.Context, r Request) (Status, error) {
 	resp, err := c.call(ctx, r)
 	if err == nil && resp.Status == nil {
-		err = errors.New("the sentinel's response contains no status")
+		err = errors.New("internal error: the sentinel's response contains no status")
 	}
 	if err != nil {
 		return Status{}, fmt.Errorf("sentinel request %q failed: %w", r.Op, err)

@@ -23,15 +23,16 @@ type guard struct {
 func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 	switch {
 	case d.Instance != g.instance:
-		return refuse(ErrInstance, "the lease deadline was issued for sentinel instance %s, but this is instance %s: "+
-			"a new lease is required", d.Instance, g.instance)
+		return refuse(ErrInstance, "the sentinel (fencing process) has restarted since the lease was issued, so this "+
+			"node needs a new lease to be primary (sentinel instance was %s, is now %s)", d.Instance, g.instance)
 	case d.Epoch.IsZero():
-		return refuse(ErrInvalid, "the lease deadline has no epoch")
+		return refuse(ErrInvalid, "internal error: the lease deadline has no epoch")
 	case d.Epoch.Less(g.latest.Epoch):
-		return refuse(ErrStale, "the lease deadline is for epoch %s, but the newer epoch %s is already known",
+		return refuse(ErrStale, "ignored the deadline of an outdated primary lease (lease epoch %s, latest %s)",
 			d.Epoch, g.latest.Epoch)
 	case d.Epoch == g.latest.Epoch && (d.Raw < g.latest.Raw || d.Boot < g.latest.Boot):
-		return refuse(ErrStale, "the new lease deadline for epoch %s is earlier than the current deadline", d.Epoch)
+		return refuse(ErrStale, "ignored a lease renewal that expires earlier than the current lease (lease epoch %s)",
+			d.Epoch)
 	}
 	g.latest = d
 	switch {
@@ -48,20 +49,21 @@ func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 func (g *guard) bindToEpoch(e Epoch, now Stamp) (again bool, err error) {
 	switch {
 	case e.IsZero():
-		return false, refuse(ErrInvalid, "the promotion request has no epoch")
+		return false, refuse(ErrInvalid, "internal error: the promotion request has no epoch")
 	case g.bound.Epoch == e:
 		return true, nil
 	case !g.bound.Epoch.IsZero() || g.primary:
-		return false, refuse(ErrEpoch, "PostgreSQL is already a primary in epoch %s: "+
-			"it must be restarted before it can be promoted in epoch %s", g.bound.Epoch, e)
+		return false, refuse(ErrEpoch, "cannot promote: PostgreSQL is already a primary under another lease, and "+
+			"Matriarch has not restarted it as a standby (lease epoch %s, requested %s)", g.bound.Epoch, e)
 	case g.latest.Epoch != e:
-		return false, refuse(ErrDeadline, "cannot promote: the current lease deadline is for epoch %s, not %s; "+
-			"the new deadline must be sent first", g.latest.Epoch, e)
+		return false, refuse(ErrDeadline, "cannot promote: the sentinel (fencing process) has the deadline of a "+
+			"different lease (lease epoch %s, requested %s)", g.latest.Epoch, e)
 	case !g.promoted.Less(e):
-		return false, refuse(ErrEpoch, "epoch %s was already used for a promotion: a new lease is required", e)
+		return false, refuse(ErrEpoch, "cannot promote: the lease was already used or released, so this node needs a "+
+			"new one (lease epoch %s)", e)
 	case g.latest.Left(now) <= SoftStop:
-		return false, refuse(ErrDeadline, "cannot promote: the lease of epoch %s expires in %v and must be "+
-			"renewed first", e, g.latest.Left(now))
+		return false, refuse(ErrDeadline, "cannot promote until Matriarch renews the lease: the lease (epoch %s) "+
+			"expires in %v", e, g.latest.Left(now))
 	}
 	g.bound, g.promoted = g.latest, e
 	return false, nil
@@ -71,7 +73,8 @@ func (g *guard) bindToEpoch(e Epoch, now Stamp) (again bool, err error) {
 // if the server already runs under e.
 func (g *guard) retireEpoch(e Epoch) error {
 	if g.bound.Epoch == e && !e.IsZero() {
-		return refuse(ErrEpoch, "PostgreSQL is still running as the primary of epoch %s: it must be stopped first", e)
+		return refuse(ErrEpoch, "cannot release the lease while PostgreSQL is still running as the primary (lease "+
+			"epoch %s)", e)
 	}
 	if g.promoted.Less(e) {
 		g.promoted = e
@@ -97,7 +100,8 @@ func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) er
 		g.graceEnd = &end
 	default:
 		g.primary = false
-		return refuse(ErrDeadline, "cannot adopt a running primary without a lease deadline or a grace period")
+		return refuse(ErrDeadline, "cannot supervise the running primary: this node has no valid lease, and no grace "+
+			"period to obtain one")
 	}
 	return nil
 }
@@ -111,10 +115,11 @@ func (g *guard) resumeFencing(d *Deadline, now Stamp) error {
 	if d != nil {
 		switch {
 		case d.Passed(now):
-			return refuse(ErrDeadline, "cannot resume fencing: the lease of epoch %s has expired", d.Epoch)
+			return refuse(ErrDeadline, "cannot resume fencing: the primary's lease has expired (lease epoch %s)",
+				d.Epoch)
 		case !g.bound.Epoch.IsZero() && g.bound.Epoch != d.Epoch:
-			return refuse(ErrEpoch, "cannot resume fencing: PostgreSQL is the primary of epoch %s, not %s, "+
-				"and must be stopped first", g.bound.Epoch, d.Epoch)
+			return refuse(ErrEpoch, "cannot resume fencing: PostgreSQL is still running as the primary under a "+
+				"different lease (lease epoch %s, requested %s)", g.bound.Epoch, d.Epoch)
 		}
 		if err := g.acceptDeadline(*d, now); err != nil {
 			return err

@@ -16,15 +16,15 @@ func (s *sentinel) handleRequest(in incoming) {
 	if in.ended {
 		if s.agent == in.c {
 			s.agent = nil
-			s.log.Info("agent disconnected from the sentinel")
+			s.log.Info("Matriarch disconnected from the sentinel (fencing process), which continues to run")
 		}
 		return
 	}
 	r := in.req
 	open := r.Op == OpHello || r.Op == OpPing || r.Op == OpStatus
 	if !open && in.c != s.agent {
-		s.reply(in, nil, refuse(ErrHello, "request %q is not from the current agent: the handshake is missing, "+
-			"or another agent has taken over", r.Op))
+		s.reply(in, nil, refuse(ErrHello, "the sentinel (fencing process) refused request %q: another Matriarch "+
+			"process has taken control of it, or the handshake is missing", r.Op))
 		return
 	}
 	switch r.Op {
@@ -59,7 +59,8 @@ func (s *sentinel) handleRequest(in incoming) {
 	case OpShutdown:
 		s.reply(in, nil, s.shutdown())
 	default:
-		s.reply(in, nil, refuse(ErrUnsupported, "this sentinel (version %s) does not support request %q",
+		s.reply(in, nil, refuse(ErrUnsupported, "the running sentinel (fencing process, version %s) does not support "+
+			"request %q",
 			s.cfg.Version, r.Op))
 	}
 }
@@ -72,7 +73,7 @@ func (s *sentinel) reply(in incoming, st *Status, err error) {
 		if e, ok := errors.AsType[*Error](err); ok {
 			resp.Code = e.Code
 		}
-		s.log.Info("sentinel refused a request from the agent",
+		s.log.Info("the sentinel (fencing process) refused Matriarch's request; the operation was not performed",
 			"op", string(in.req.Op), "code", string(resp.Code), "error", resp.Error)
 	}
 	in.c.send(resp)
@@ -99,7 +100,7 @@ func (s *sentinel) handleHello(in incoming) {
 		s.agent.closeAfterFlush()
 	}
 	s.agent = in.c
-	s.log.Info("agent connected to the sentinel")
+	s.log.Info("Matriarch connected to the sentinel (fencing process)")
 	st := s.status()
 	in.c.send(Response{ID: in.req.ID, Version: s.cfg.Version, Status: &st})
 }
@@ -145,14 +146,14 @@ func countChildren(pid int) int {
 
 func (s *sentinel) setDeadline(d *Deadline) error {
 	if d == nil {
-		return refuse(ErrInvalid, "the request contains no lease deadline")
+		return refuse(ErrInvalid, "internal error: the request contains no lease deadline")
 	}
 	return s.guard.acceptDeadline(*d, Clock())
 }
 
 func (s *sentinel) start(r *StartRequest) error {
 	if r == nil {
-		return refuse(ErrInvalid, "the start request has no arguments")
+		return refuse(ErrInvalid, "internal error: the start request has no arguments")
 	}
 	if s.phase != idle {
 		return refuse(ErrRunning, "PostgreSQL is already running (pid %d): stop it first", s.pm.pid)
@@ -174,10 +175,11 @@ func (s *sentinel) beginSupervising(pm *postmaster) {
 
 func (s *sentinel) adopt(r *AdoptRequest) error {
 	if r == nil {
-		return refuse(ErrInvalid, "the adopt request has no arguments")
+		return refuse(ErrInvalid, "internal error: the adopt request has no arguments")
 	}
 	if s.phase != idle {
-		return refuse(ErrRunning, "the sentinel already supervises a PostgreSQL server (pid %d)", s.pm.pid)
+		return refuse(ErrRunning, "the sentinel (fencing process) already supervises a PostgreSQL server (pid %d)",
+			s.pm.pid)
 	}
 	pm, err := adopt(*r)
 	if err != nil {
@@ -195,7 +197,7 @@ func (s *sentinel) adopt(r *AdoptRequest) error {
 	}
 	pm.watchForExit()
 	s.beginSupervising(pm)
-	s.log.Info("sentinel now supervises an already running PostgreSQL server",
+	s.log.Info("sentinel (fencing process) now supervises an already running PostgreSQL server",
 		"postmaster", pm.pid, "dir", pm.dir, "primary", s.guard.primary)
 	return nil
 }
@@ -204,7 +206,7 @@ func (s *sentinel) adopt(r *AdoptRequest) error {
 // handle the signal. The event RoleChange reports the completion.
 func (s *sentinel) promote(e *Epoch) error {
 	if e == nil {
-		return refuse(ErrInvalid, "the promotion request has no epoch")
+		return refuse(ErrInvalid, "internal error: the promotion request has no epoch")
 	}
 	if s.phase != running {
 		return refuse(ErrNotRunning, "cannot promote: PostgreSQL is not running or is shutting down")
@@ -242,8 +244,8 @@ func (s *sentinel) armWatchdog() error {
 func (s *sentinel) setWatchdog(r *WatchdogRequest) error {
 	if r == nil || !filepath.IsAbs(r.Device) ||
 		(r.Mode != WatchdogOff && r.Mode != WatchdogAutomatic && r.Mode != WatchdogRequired) {
-		return refuse(ErrInvalid, "the watchdog request needs a mode (off, automatic or required) and the absolute "+
-			"path of the device")
+		return refuse(ErrInvalid, "internal error: the watchdog request needs a mode (off, automatic or required) "+
+			"and the absolute path of the device")
 	}
 	if s.watchdog.dev == nil {
 		s.watchdog.problem = "" // A new configuration clears the last failure.
@@ -254,14 +256,14 @@ func (s *sentinel) setWatchdog(r *WatchdogRequest) error {
 
 func (s *sentinel) retireEpoch(e *Epoch) error {
 	if e == nil {
-		return refuse(ErrInvalid, "the request to retire an epoch has no epoch")
+		return refuse(ErrInvalid, "internal error: the request to retire an epoch has no epoch")
 	}
 	return s.guard.retireEpoch(*e)
 }
 
 func (s *sentinel) suspendFencing() {
 	if !s.guard.suspended {
-		s.log.Info("fencing suspended: the sentinel will not stop PostgreSQL when the lease expires")
+		s.log.Info("fencing suspended: a primary on this node will not be stopped when its lease expires")
 	}
 	s.guard.suspendFencing()
 	s.watchdog.disarm(Clock())
@@ -275,7 +277,7 @@ func (s *sentinel) resumeFencing(d *Deadline) error {
 	if err := s.guard.resumeFencing(d, now); err != nil {
 		return err
 	}
-	s.log.Info("fencing resumed: the sentinel will stop PostgreSQL if the lease expires")
+	s.log.Info("fencing resumed: a primary on this node will be stopped if its lease expires")
 	if d != nil && s.guard.primary {
 		_ = s.armWatchdog() // Status reports a failure. Stopping a running primary because of it would be worse.
 	}
@@ -284,8 +286,8 @@ func (s *sentinel) resumeFencing(d *Deadline) error {
 
 func (s *sentinel) requestStop(r *StopRequest) error {
 	if r == nil || r.TimeoutMS < 0 || (r.Mode != Fast && r.Mode != Immediate) {
-		return refuse(ErrInvalid, "the stop request needs a mode (fast or immediate) and a timeout that is "+
-			"not negative")
+		return refuse(ErrInvalid, "internal error: the stop request needs a mode (fast or immediate) and a timeout "+
+			"that is not negative")
 	}
 	if s.phase == idle || s.phase == killing {
 		return nil
@@ -320,8 +322,8 @@ func (s *sentinel) requestKill() error {
 
 func (s *sentinel) shutdown() error {
 	if s.phase != idle {
-		return refuse(ErrRunning, "cannot shut down the sentinel while PostgreSQL is running (pid %d): "+
-			"stop PostgreSQL first", s.pm.pid)
+		return refuse(ErrRunning, "cannot shut down the sentinel (fencing process) while PostgreSQL is running (pid "+
+			"%d): stop PostgreSQL first", s.pm.pid)
 	}
 	s.exiting = true
 	return nil

@@ -29,7 +29,7 @@ func harden(log *slog.Logger) {
 	}
 	for _, s := range steps {
 		if err := s.do(); err != nil {
-			log.Info("optional protection of the sentinel process is unavailable; continuing without it",
+			log.Info("an optional protection of the sentinel (fencing process) is unavailable; continuing without it",
 				"step", s.name, "error", err)
 		}
 	}

@@ -102,12 +102,12 @@ func spawn(r StartRequest) (*postmaster, error) {
 
 func checkStartRequest(as account.Account, r StartRequest) error {
 	if len(r.Argv) == 0 || !filepath.IsAbs(r.Argv[0]) || !filepath.IsAbs(r.Dir) || !filepath.IsAbs(r.LogFile) {
-		return refuse(ErrInvalid, "the start request needs absolute paths for the postgres executable, "+
-			"the data directory and the log file")
+		return refuse(ErrInvalid, "internal error: the start request needs absolute paths for the postgres "+
+			"executable, the data directory and the log file")
 	}
 	i := slices.Index(r.Argv, "-D")
 	if i < 0 || i+1 >= len(r.Argv) || filepath.Clean(r.Argv[i+1]) != filepath.Clean(r.Dir) {
-		return refuse(ErrInvalid, "the start request must include the arguments -D %s", r.Dir)
+		return refuse(ErrInvalid, "internal error: the start request must include the arguments -D %s", r.Dir)
 	}
 	if !isStandby(as, r.Dir) {
 		return refuse(ErrNotStandby,

@@ -93,7 +93,8 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	defer srv.close()
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("could not become the subreaper of PostgreSQL's processes: %w", err)
+		return fmt.Errorf("could not set PR_SET_CHILD_SUBREAPER, which is needed to supervise PostgreSQL's "+
+			"processes: %w", err)
 	}
 	harden(log)
 	bell, err := newAlarm()
@@ -148,7 +149,8 @@ func (s *sentinel) loop(ctx context.Context) {
 
 func (s *sentinel) terminate(by string) {
 	if s.phase != idle {
-		s.log.Warn("sentinel refused to exit because PostgreSQL is still running", "by", by, "postmaster", s.pm.pid)
+		s.log.Warn("sentinel (fencing process) refused to exit because PostgreSQL is still running",
+			"by", by, "postmaster", s.pm.pid)
 		return
 	}
 	s.exiting = true

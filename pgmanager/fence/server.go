@@ -65,7 +65,8 @@ func listen(path string, log *slog.Logger) (*server, error) {
 	}
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		_ = lock.Close()
-		return nil, fmt.Errorf("could not lock %s: another sentinel is already using this socket: %w", lock.Name(), err)
+		return nil, fmt.Errorf("could not lock %s: another sentinel (fencing process) is already using this socket: %w",
+			lock.Name(), err)
 	}
 	_ = os.Remove(path)
 	mask := unix.Umask(0o177)

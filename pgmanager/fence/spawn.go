@@ -42,7 +42,7 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("could not start sentinel: %w", err)
+		return fmt.Errorf("could not start sentinel (fencing process): %w", err)
 	}
 	defer log.Close()
 	cmd := exec.Command(cfg.Executable, cfg.Args...)
@@ -52,7 +52,7 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 		cmd.SysProcAttr.Credential = &syscall.Credential{}
 	}
 	if err := startWithDefaultTimerSlack(cmd.Start); err != nil {
-		return fmt.Errorf("could not start sentinel: %w", err)
+		return fmt.Errorf("could not start sentinel (fencing process): %w", err)
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }() // Wait reaps a sentinel that exits before the agent.
@@ -87,10 +87,11 @@ func awaitSentinel(ctx context.Context, cfg SpawnConfig, ended <-chan error) err
 			if _, err := Peek(ctx, cfg.Socket); err == nil {
 				return nil // Another sentinel started first and holds the lock.
 			}
-			return fmt.Errorf("could not start sentinel: %w", errors.Join(errors.New("the process exited "+
-				"immediately: see "+cfg.LogFile), exit))
+			return fmt.Errorf("could not start sentinel (fencing process): %w",
+				errors.Join(errors.New("the process exited "+
+					"immediately: see "+cfg.LogFile), exit))
 		case <-ctx.Done():
-			return fmt.Errorf("could not start sentinel: no response on socket %s (%w); see %s",
+			return fmt.Errorf("could not start sentinel (fencing process): no response on socket %s (%w); see %s",
 				cfg.Socket, err, cfg.LogFile)
 		case <-time.After(nap):
 		}

@@ -171,7 +171,7 @@ func (w *watchdog) pingIfDue(now, deadline Stamp) {
 	}
 	if err := w.dev.ping(); err != nil {
 		if w.problem == "" {
-			w.log.Error("could not ping the watchdog", "device", w.Device, "error", err)
+			w.log.Error("could not ping the watchdog: it may reset this machine", "device", w.Device, "error", err)
 		}
 		w.problem = fmt.Sprintf("could not ping the watchdog: %v", err)
 		return
@@ -199,7 +199,8 @@ func (w *watchdog) disarm(now Stamp) {
 	if err := w.dev.disarm(); err != nil {
 		w.unstoppable = true
 		w.problem = ""
-		w.log.Error("could not stop the watchdog: the sentinel keeps pinging it", "device", w.Device, "error", err)
+		w.log.Error("could not stop the watchdog: Matriarch keeps pinging it, so that the machine is not reset",
+			"device", w.Device, "error", err)
 		w.lastPing = now.Add(-pingInterval)
 		return
 	}

@@ -33,7 +33,8 @@ func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security)
 		return "", err
 	}
 	if epoch.Less(l.Promise) {
-		return "", fmt.Errorf("cannot write the replication credential for epoch %s: %w: %s",
+		return "", fmt.Errorf("cannot write the credential for replicating from an outdated primary (lease epoch "+
+			"%s): %w: %s",
 			epoch, ErrPromised, l.Promise)
 	}
 	if err := c.Host.MakeRunDirs(); err != nil {

@@ -96,7 +96,8 @@ func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 		return nil // PostgreSQL handles these cases correctly.
 	}
 	_, rest, _ := strings.Cut(string(b), "\n")
-	pm.host.Log.Info("releasing the stale lock file of an earlier server", "path", path, "pid", p.PID)
+	pm.host.Log.Info("releasing the stale lock file of an earlier server, so that PostgreSQL can start",
+		"path", path, "pid", p.PID)
 	err = pm.host.ReplaceFile(path, []byte(strconv.Itoa(noProcess)+"\n"+rest))
 	return errutil.Wrap(err, "could not release the lock file left by the previous PostgreSQL server")
 }

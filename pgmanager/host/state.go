@@ -32,7 +32,7 @@ type StateStore struct {
 
 // ErrPromised means that the requested epoch is too old: this node has durably promised to follow only the primaries of
 // a higher epoch.
-var ErrPromised = errors.New("this node has already accepted a newer epoch")
+var ErrPromised = errors.New("this node has already accepted a newer lease epoch")
 
 // ErrUnfinished means that a clone or rewind did not finish, so the data directory may be neither started nor trusted.
 var ErrUnfinished = errors.New("a clone or rewind did not finish")

@@ -135,8 +135,8 @@ func (c *Cloner) fillClone(
 		return 0, err
 	}
 	if err := c.copyUnarchivedWAL(ctx, up.Upstream, l.Dir); err != nil { // The clone is still usable.
-		c.Host.Log.Warn("could not copy the source's unarchived WAL: "+
-			"the archive has a gap if the source is lost before it archives that WAL",
+		c.Host.Log.Warn("could not copy the source's unarchived WAL: the clone is usable, but the archive will have "+
+			"a gap if the source server is lost before it archives that WAL",
 			"from", up.Address(), "error", err)
 	}
 	start, err := c.Host.ReadBackupLabel(l.Dir, "START TIMELINE")

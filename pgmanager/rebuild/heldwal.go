@@ -96,6 +96,7 @@ func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 	if back == 0 {
 		return nil
 	}
-	r.Host.Log.Info("restored WAL that the source of the rewind no longer has", "files", back, "from", from)
+	r.Host.Log.Info("put back WAL files that pg_rewind removed and that the source server no longer has",
+		"files", back, "from", from)
 	return r.Host.Account.Do(func() error { return durable.SyncDir(r.Host.WALPath()) })
 }

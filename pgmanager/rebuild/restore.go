@@ -384,7 +384,7 @@ func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan 
 					"or to a later time to drop it",
 					kind, name, before.Format(time.RFC3339))
 			}
-			r.Host.Log.Warn("the restored copy has an object whose DROP did not complete: drop it again",
+			r.Host.Log.Warn("the restored copy has an object whose DROP did not complete: drop it again manually",
 				"kind", kind, "name", name)
 			return nil
 		})

@@ -33,7 +33,7 @@ type Applier struct {
 
 // ErrUnverified means that the query that verifies a reload has failed, so it is unknown whether the server uses the
 // new settings.
-var ErrUnverified = errors.New("the effective configuration is unknown")
+var ErrUnverified = errors.New("could not verify which configuration PostgreSQL is using")
 
 // Apply writes Matriarch's PostgreSQL settings, pg_hba.conf and pg_ident.conf for a desired state, and reports whether
 // any file has changed. Each file is replaced atomically. The server loads the files at the next Reload.

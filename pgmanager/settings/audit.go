@@ -85,7 +85,8 @@ type Findings struct {
 func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpstream bool) (Findings, error) {
 	if a.Startup.startUnconfirmed.Swap(false) || a.Startup.lastGood.Load() == nil {
 		if err := a.Startup.recordGoodStart(ctx, conn, inRecovery); err != nil {
-			a.Host.Log.Warn("could not record the parameters that PostgreSQL started with", "error", err)
+			a.Host.Log.Warn("could not record the parameters that PostgreSQL started with; Matriarch cannot fall "+
+				"back to these values if a later start fails", "error", err)
 		}
 	}
 	if a.isDue(hasUpstream, time.Now()) {

@@ -106,7 +106,7 @@ func tryRules(ctx context.Context, h *host.Host, lines []string) (reason string,
 	case reason != "" || err == nil || passedConfiguration.MatchString(err.Error()):
 		return reason, nil
 	case slices.ContainsFunc(lines, func(l string) bool { return fsm.ParseAuthLine(l).ReadsFiles() }):
-		err = errors.New("the trial start of PostgreSQL failed") // The output may quote a file.
+		err = errors.New("the test start of PostgreSQL with these lines failed") // The output may quote a file.
 	}
 	return "", fmt.Errorf("could not validate the pg_hba.conf lines: %w", err)
 }
