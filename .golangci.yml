@@ -21,6 +21,7 @@ linters:
     - godot
     - govet
     - ineffassign
+    - lll
     - misspell
     - modernize
     - nilerr
@@ -34,6 +35,9 @@ linters:
     - usetesting
 
   settings:
+    lll:
+      line-length: 120
+      tab-width: 4
     # A rule with list-mode strict names everything a folder may import; tests are free of those, never of the deny rules.
     depguard:
       rules:

@@ -51,8 +51,8 @@ func orderMoves(rows []Row, target map[int]Addr) []move {
 
 func (m *mover) canStepAside(id int) bool { return !strings.HasPrefix(m.at[id].Host, movingPrefix) }
 
-// makeRoom finds another address for each row that has no target address but occupies the target address of another
-// row.
+// makeRoom plans an extra move for each pg_dist_node row that needs no change itself, but has the host and port that
+// another row must get. Two rows cannot have the same host and port.
 func (m *mover) makeRoom() {
 	for _, id := range slices.Sorted(maps.Keys(m.target)) {
 		o, taken := m.occupant(m.target[id])

@@ -214,8 +214,7 @@ func AsRowUpdates(steps []Step) []Step {
 }
 
 // RecordSequenceBlocks is the step that stores on the coordinator how far a worker group's sequences have advanced.
-// Citus restarts a worker's sequences when it syncs the metadata to that worker again, and the record prevents repeated
-// values.
+// Citus restarts a worker's sequences when the group is registered again, and this record prevents repeated values.
 //
 // Each worker group has its own range of sequence values, which Matriarch divides into 256 blocks. The field Blocks
 // gives the highest used block of each sequence. Sequences that exist only on the worker are skipped, because Citus

@@ -52,8 +52,8 @@ type Holder struct {
 	valid    bool
 }
 
-// NewHolder returns a Holder without a lease. The argument identifies the running sentinel; leases that were granted to
-// another sentinel instance are ignored.
+// NewHolder returns a Holder without a lease. A lease is granted to one run of the sentinel, the process that stops
+// PostgreSQL when the lease expires. The argument identifies the current run, and leases for any other run are ignored.
 func NewHolder(instance string) *Holder { return &Holder{instance: instance} }
 
 // Renew extends the lease after the leader has confirmed it. The argument sentAt is the time at which the confirmed

@@ -115,9 +115,9 @@ func (a Account) ReadDir(path string) (entries []fs.DirEntry, err error) {
 	return entries, err
 }
 
-// WithDirRights runs f, which creates, renames or removes entries of dir. If only root can change dir, f has this
-// process's own file permissions. Otherwise it has the account's. The caller must take dir from the node's
-// configuration, never from untrusted input.
+// WithDirRights runs f, which creates, renames or removes entries of dir. If only root can modify dir, f runs with this
+// process's own user ID. Otherwise f runs with the account's user ID, so that a symbolic link in dir cannot redirect an
+// operation of root. The caller must take dir from the node's configuration, never from untrusted input.
 func (a Account) WithDirRights(dir string, f func() error) error {
 	if decides, err := ControllingUID(dir); err == nil && decides == 0 {
 		return WithOwnRights(f)

@@ -26,8 +26,8 @@ type Arbiter struct {
 // ArbiterReport is the constant status that an arbiter, a node without PostgreSQL, sends with its keepalives.
 var ArbiterReport = fsm.Report{State: fsm.StateRunning}
 
-// MarkRemoved notifies the arbiter that its node was removed from the cluster. The arbiter cannot rely on the Raft
-// leader for this, because other nodes refuse the connections of a removed node.
+// MarkRemoved notifies the arbiter that its node was removed from the cluster. The arbiter cannot rely on the answers
+// to its keepalives for this, because a removed node may no longer reach the Raft leader.
 func (a *Arbiter) MarkRemoved() { a.isRemoved.Store(true) }
 
 // SinceLastRound returns how long ago Run began to send the latest keepalive, or 0 before the first keepalive.

@@ -14,7 +14,8 @@ import (
 // ineligibleDuration is how long a node reports that it cannot become primary after its promotion was refused.
 const ineligibleDuration = 30 * time.Second
 
-// releaser releases the lease, and remembers why a promotion was refused.
+// releaser gives up this node's lease, so that another node can become primary. If the cause was that this node could
+// not be promoted, releaser remembers the reason, and the node reports it for ineligibleDuration.
 type releaser struct {
 	*env
 	pg          ShutdownReader

@@ -96,7 +96,7 @@ func allow[C fsm.Command](allowed rpc.Caller, purpose string) rpc.Rule {
 	return rpc.Rule{Name: c.Kind(), Purpose: purpose, Allowed: allowed}
 }
 
-// allowNodes returns a permission rule that lets only nodes with a PostgreSQL propose Raft commands of type C.
+// allowNodes returns a permission rule under which only database nodes may propose Raft commands of type C.
 func allowNodes[C fsm.Command](purpose string) rpc.Rule { return allow[C](rpc.DatabaseNode, purpose) }
 
 // denyAll returns a permission rule that lets no caller propose Raft commands of type C.

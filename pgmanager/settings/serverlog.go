@@ -87,9 +87,9 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 	}
 }
 
-// FindServerLog returns the file that a server logs to, and its format: stderr, csvlog or jsonlog. Without a logging
-// collector, and before it starts, the server writes to logFile. PostgreSQL's account chooses the path, so the file
-// must be opened with the rights of that account.
+// FindServerLog returns the file that a server logs to, and its format: stderr, csvlog or jsonlog. If no logging
+// collector is running, the server writes to logFile. The path is untrusted, because PostgreSQL's account can choose
+// it, so the caller must open the file as that account.
 func FindServerLog(as account.Account, dataDir, logFile string) (path, format string) {
 	// PostgreSQL removes this file at a start without a collector.
 	b, err := as.ReadFile(filepath.Join(dataDir, "current_logfiles"), host.MaxSmallFileSize)
