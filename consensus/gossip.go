@@ -295,7 +295,7 @@ func (t *gossipNet) WriteTo([]byte, string) (time.Time, error) { return time.Tim
 // DialTimeout implements memberlist.Transport.
 func (t *gossipNet) DialTimeout(string, time.Duration) (net.Conn, error) { return nil, errUnnamed }
 
-var errUnnamed = errors.New("gossip addresses nodes by name only")
+var errUnnamed = errors.New("internal error: gossip addresses nodes by name only")
 
 // WriteToAddress implements memberlist.NodeAwareTransport. It never blocks, and drops the packet if the queue is full.
 func (t *gossipNet) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {

@@ -168,11 +168,12 @@ func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() boo
 	if s, inc := n.State(), n.cfg.Dialer.Identity.Incarnation(); s.Cluster.ID != "" && s.Cluster.Incarnation < inc {
 		o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.Recovered{Incarnation: inc}), termNumber), barrierTimeout))
 		if o.err != nil || !o.OK {
-			n.cfg.Log.Warn("could not record the recovery in the cluster state",
+			n.cfg.Log.Warn("could not record in the cluster state that it was rebuilt by 'matriarch recover'",
 				"incarnation", inc, "reason", o.Reason, "error", o.err)
 			return nil
 		}
-		n.cfg.Log.Warn("cluster state was recovered: nodes from before the recovery must join again",
+		n.cfg.Log.Warn("cluster state was rebuilt by 'matriarch recover': nodes from before the recovery must join "+
+			"again with 'matriarch join'",
 			"incarnation", inc)
 	}
 	if !stillLeads() {

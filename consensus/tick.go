@@ -206,7 +206,8 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 	case error:
 		return outcome{err: fmt.Errorf("%w: %w", errNotLeading, r)}
 	}
-	return outcome{err: fmt.Errorf("%w: applying the Raft log entry returned no result", ErrUnknownOutcome)}
+	return outcome{err: fmt.Errorf("%w: internal error: applying the Raft log entry returned no result",
+		ErrUnknownOutcome)}
 }
 
 // tick appends one Raft log entry for all keepalives in the current batch. It extends their leases without waiting for

@@ -87,7 +87,8 @@ func (n *Node) maintainLog(ctx context.Context) {
 		return
 	}
 	if err := n.advanceWatermark(ctx); err != nil {
-		n.cfg.Log.Warn("could not record the applied Raft index: an older copy of the log may go unnoticed",
+		n.cfg.Log.Warn("could not record the applied Raft index: if this node's Raft log is replaced by an older "+
+			"copy, the node may not detect it",
 			"error", err)
 	}
 }

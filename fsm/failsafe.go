@@ -25,7 +25,7 @@ func (c EligibleSet) apply(e transition) Result {
 		return res
 	}
 	if !g.IsOpen() {
-		return refuse("the primary of group %d (epoch %s) is not accepting writes yet", c.Group, c.Epoch)
+		return refuse("the primary of group %d (lease epoch %s) is not accepting writes yet", c.Group, c.Epoch)
 	}
 	if !g.Failsafe && g.Eligible == nil {
 		return refuse("failsafe mode is off in group %d", c.Group)

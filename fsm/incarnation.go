@@ -61,7 +61,8 @@ func (c Superseded) apply(e transition) Result {
 	}
 	// The proposer may not know yet that the node has been removed.
 	if n, isMember := e.Nodes[c.ID]; !isMember || n.IsArbiter() {
-		return refuse("node %s reports that the cluster was recovered, but is not a database node of this cluster",
+		return refuse("node %s reports that 'matriarch recover' has replaced this cluster, but is not a database "+
+			"node of this cluster",
 			c.Node)
 	}
 	if c.Incarnation <= e.Cluster.Superseded.Incarnation {
@@ -83,7 +84,8 @@ func (c Superseded) Validate(current uint64) error {
 	case c.Incarnation <= current:
 		return fmt.Errorf("cluster incarnation %d is not newer than the current incarnation %d", c.Incarnation, current)
 	case c.Incarnation-current > maxIncarnationStep:
-		return fmt.Errorf("cluster incarnation %d is more than %d ahead of the current incarnation %d",
+		return fmt.Errorf("recovery number %d (raised by each 'matriarch recover') is more than %d ahead of this "+
+			"cluster's number %d",
 			c.Incarnation, maxIncarnationStep, current)
 	case !NodeNamePattern.MatchString(c.Node):
 		return fmt.Errorf("invalid node name %q", c.Node)
@@ -105,8 +107,8 @@ func withLeaseRevoked(g Group) Group {
 // 'matriarch recover'.
 func (s *State) checkNotSuperseded() Result {
 	if by := s.Cluster.Superseded; by.Incarnation != 0 {
-		return refuse("this cluster was replaced by a recovered cluster (incarnation %d), in which node %s has the "+
-			"address %s",
+		return refuse("this cluster was replaced by one that 'matriarch recover' rebuilt (recovery number %d), in "+
+			"which node %s has the address %s",
 			by.Incarnation, by.Node, by.Address)
 	}
 	return done

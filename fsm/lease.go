@@ -65,7 +65,8 @@ func (c GrantLease) apply(e transition) Result {
 	case g.Epoch != c.Prev:
 		return refuse("cannot grant the lease of group %d: the current epoch is %s, not %s", c.Group, g.Epoch, c.Prev)
 	case c.Instance == "" || c.TTL <= 0:
-		return refuse("cannot grant the lease of group %d: the request has no agent instance or no ttl", c.Group)
+		return refuse("internal error: cannot grant the lease of group %d: the request has no agent instance or no ttl",
+			c.Group)
 	}
 	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
 	if res := checkSyncSet(e, g, c.SyncSet, c.Holder, g.RequiredStandbys()); !res.OK {

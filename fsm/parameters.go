@@ -139,7 +139,8 @@ func (c ParametersPut) apply(e transition) Result {
 	}
 	switch beginsTrial, n := c.Scope.IsTrial() && len(c.Parameters.Values) > 0, e.Nodes[c.Scope.Node()]; {
 	case beginsTrial == c.Parameters.Until.IsZero():
-		return refuse("an end time is required for a parameter trial, and not allowed for other parameter changes")
+		return refuse("an end time is required when parameters are tried temporarily on a standby, and not allowed " +
+			"for other parameter changes")
 	case beginsTrial && e.Groups[n.Group].Lease.Holder == n.ID:
 		return e.refuseIn(n.Group, "node %s is the primary{ of group}: parameters can be tried only on a standby",
 			n.Name)

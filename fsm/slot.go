@@ -230,7 +230,7 @@ func (SlotClearUnsafe) Kind() string { return "slot_safe" }
 func (c SlotClearUnsafe) apply(e transition) Result {
 	for _, s := range e.Groups[c.Group].Slots {
 		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
-			return refuse("slot %s was reported as unsafe again after another failover (epoch %s)",
+			return refuse("slot %s was reported as unsafe again after another failover (lease epoch %s)",
 				c.Name, s.Unsafe.Epoch).withHint(HintListSlots, "")
 		}
 	}

@@ -43,8 +43,8 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 	c, err := dialTLS(ctx, d.Network, addr, cfg, d.Timeout)
 	if err == nil && c.ConnectionState().NegotiatedProtocol != want {
 		c.raw.Close()
-		err = fmt.Errorf("%w: the peer reported a different cluster incarnation (recovery count) but did not "+
-			"send its own", ErrRefused)
+		err = fmt.Errorf("%w: the peer reported a different recovery number (raised by each 'matriarch recover') but "+
+			"did not send it", ErrRefused)
 	}
 	if other, ok := errors.AsType[*incarnationError](err); ok {
 		other.local = inc

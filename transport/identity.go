@@ -16,7 +16,7 @@ import (
 // These errors explain why a handshake failed. The errors of Dial wrap them.
 var (
 	ErrForeignCluster   = errors.New("peer belongs to another cluster")
-	ErrOtherIncarnation = errors.New("peer belongs to another incarnation of this cluster")
+	ErrOtherIncarnation = errors.New("the peer or this node is from before the last 'matriarch recover'")
 	ErrOtherNode        = errors.New("another node answers at this address")
 	ErrUntrusted        = errors.New("certificate is not valid under this cluster's CA")
 	ErrOtherCA          = errors.New("the certificate was signed by another CA")

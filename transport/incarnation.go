@@ -16,8 +16,8 @@ const otherIncarnation = 'I'
 type incarnationError struct{ local, remote uint64 }
 
 func (e *incarnationError) Error() string {
-	return fmt.Sprintf("%v: the peer has incarnation %d and this node has %d; "+
-		"'matriarch recover' raises this number, and the node with the lower number must join again",
+	return fmt.Sprintf("%v: the peer has recovery number (incarnation) %d and this node has %d; "+
+		"the node with the lower number must join again",
 		ErrOtherIncarnation, e.remote, e.local)
 }
 

@@ -81,7 +81,7 @@ type Mux struct {
 // Listen opens the node's peer port at addr and begins to accept connections. The caller must close the returned Mux.
 func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	if cfg.Identity == nil {
-		return nil, errors.New("could not open peer port: no node identity was given")
+		return nil, errors.New("internal error: could not open peer port: no node identity was given")
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -90,7 +90,7 @@ func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	cfg.MaxHandshakes = cmp.Or(cfg.MaxHandshakes, defaultMaxHandshakes)
 	ln, err := network.Listen(addr)
 	if err != nil {
-		return nil, fmt.Errorf("could not open peer port %s: %w", addr, err)
+		return nil, fmt.Errorf("could not open peer port %s (for connections from other nodes): %w", addr, err)
 	}
 	m := &Mux{
 		cfg: cfg, ln: ln, kinds: map[Kind]*kindListener{}, done: make(chan struct{}), live: map[*conn]struct{}{},

@@ -105,8 +105,8 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	wal, answered := e.summaries[n.ID]
 	switch {
 	case !answered && (!e.keepsPrimary() || tookPart):
-		return fmt.Errorf("could not check the WAL of %s, which may have commits that %s does not have. Start the "+
-			"agent of %[1]s; its PostgreSQL can stay stopped", n.Name, next)
+		return fmt.Errorf("could not check the WAL of %s, which may have commits that %s does not have. Start "+
+			"Matriarch on %[1]s; its PostgreSQL can stay stopped", n.Name, next)
 	case wal.SystemID != e.group.SystemID && wasPrimary:
 		return fmt.Errorf("%s was a primary and no longer has its data directory, which may have had commits that %s "+
 			"does not have", n.Name, next)
@@ -117,7 +117,7 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 			"PostgreSQL first", n.Name, next)
 	case e.summaries[e.next].SystemID == "":
 		return fmt.Errorf("%s is not responding or has no usable data directory, so %s may have commits that %[1]s "+
-			"does not have. Start the agent of %[1]s; its PostgreSQL can stay stopped", next, n.Name)
+			"does not have. Start Matriarch on %[1]s; its PostgreSQL can stay stopped", next, n.Name)
 	}
 	if loss := e.describeLoss(n.ID); !loss.IsZero() && (wasPrimary || !wal.IsStandby) {
 		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, e.describe(loss))

@@ -63,7 +63,8 @@ func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Res
 		cmd, err = restrictToTagChange(src.Status(ctx).State, c)
 	case fsm.SettingsPut:
 		if c.Base == nil {
-			err = rpc.Refusef("the request to change settings does not specify the revision that it is based on")
+			err = rpc.Refusef("the request to change settings does not specify the revision that it is based on, " +
+				"which is needed to detect concurrent changes")
 		}
 	case fsm.GroupSet:
 		err = checkEnoughStandbys(src.Status(ctx).State, c)

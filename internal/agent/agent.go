@@ -180,7 +180,7 @@ func (a *Agent) awaitSentinel(ctx context.Context) {
 // takes longer than fastTimeout. Run must have returned.
 func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	if err := a.sentinel.refresh(ctx); err != nil {
-		return fmt.Errorf("could not get the sentinel's status: %w", err)
+		return fmt.Errorf("could not get the status of the sentinel (PostgreSQL's supervisor process): %w", err)
 	}
 	if a.sentinel.status().Postmaster != 0 {
 		fastCtx, cancel := context.WithTimeout(ctx, fastTimeout)

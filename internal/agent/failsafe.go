@@ -134,19 +134,20 @@ func (k *failsafeKeeper) publish(s *fsm.State, f Failsafe) {
 	case f.Active == before.Active:
 	case f.Active:
 		f.Since = time.Now()
-		k.log.Warn("entering failsafe mode: the Raft leader is unreachable, but every member promised not to become " +
-			"primary, so this primary keeps running")
+		k.log.Warn("entering failsafe mode: the Raft leader is unreachable, but every member confirmed that it will " +
+			"remain a standby, so this primary keeps running")
 	case k.sentinel.status().Primary && refusals == "":
 		k.log.Warn("leaving failsafe mode: the Raft leader is reachable again", "duration",
 			fsm.FormatDuration(time.Since(before.Since)))
 	default:
-		k.log.Warn("leaving failsafe mode: not every member promised to remain a standby, so this primary stops when "+
-			"its lease expires",
+		k.log.Warn("leaving failsafe mode: not every member confirmed that it will remain a standby, so this primary "+
+			"stops when its lease expires",
 			"duration", fsm.FormatDuration(time.Since(before.Since)), "refusals", refusals)
 	}
 	if refusals != "" && !maps.Equal(f.Refusals, before.Refusals) {
-		k.log.Warn("cannot use failsafe mode: the Raft leader is unreachable, and not every member promised to "+
-			"remain a standby; unless that changes, this primary stops when its lease expires", "refusals", refusals)
+		k.log.Warn("cannot use failsafe mode: the Raft leader is unreachable, and not every member confirmed that it "+
+			"will remain a standby; unless that changes, this primary stops when its lease expires",
+			"refusals", refusals)
 	}
 	k.published.Store(&f)
 }

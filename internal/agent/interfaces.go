@@ -148,12 +148,13 @@ type ShutdownReader interface {
 // The methods of Sentinel return these errors.
 var (
 	// ErrSentinelGone means that the sentinel's process has exited, as opposed to being slow.
-	ErrSentinelGone = errors.New("the sentinel process has exited")
+	ErrSentinelGone = errors.New("the sentinel (PostgreSQL's supervisor process) has exited")
 	// ErrIneligible means that this host must not run a primary, because a required watchdog is missing.
-	ErrIneligible = errors.New("this host is not eligible to run the primary")
+	ErrIneligible = errors.New("this host cannot run the primary without the required watchdog")
 	// ErrEpochRefused means that an earlier agent process asked the sentinel never to promote the server under this
 	// epoch.
-	ErrEpochRefused = errors.New("the sentinel refuses a promotion in this epoch")
+	ErrEpochRefused = errors.New("the sentinel (fencing process) refuses a promotion in this epoch: " +
+		"this node has already declined this lease")
 )
 
 // Sentinel is the parent process of PostgreSQL. It fences a primary whose deadline has passed.

@@ -93,7 +93,8 @@ func (r *jobRunner) finish(err error) {
 			limit = maxSafetyBackoff
 		}
 		r.retryAt = time.Now().Add(min(100*time.Millisecond<<min(r.failures, 10), limit))
-		r.log.Error("agent action failed and will be retried", "action", j.name, "error", err, "retry_in",
+		r.log.Error("an action on this node failed, and Matriarch will retry it",
+			"action", j.name, "error", err, "retry_in",
 			fsm.FormatDuration(time.Until(r.retryAt)))
 	}
 	r.wakeLoop.Notify()

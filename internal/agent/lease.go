@@ -133,7 +133,8 @@ func (e *env) onLeaseExtended(ctx context.Context, epoch fsm.Epoch, until lease.
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 	if err := e.sentinel.SetDeadline(ctx, epoch, until); err != nil {
-		e.log.Warn("could not send the lease deadline to the sentinel", "epoch", epoch.String(), "error", err)
+		e.log.Warn("could not send the lease deadline to the sentinel (fencing process): if this continues, a "+
+			"primary on this node is stopped at the previous deadline", "epoch", epoch.String(), "error", err)
 	}
 	if snap := e.snapshot.Load(); snap == nil || snap.View.LeaseLeft <= 0 {
 		e.wakeLoop.Notify()

@@ -91,7 +91,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	}
 	var err error
 	if v.Local, err = a.store.Local(); err != nil {
-		a.log.Error("could not read this node's local state", "error", err)
+		a.log.Error("could not read this node's local state, will try again", "error", err)
 		v.Backoff, v.LastFailure = max(v.Backoff, idleInterval), err.Error()
 	}
 	switch old := a.observed; {

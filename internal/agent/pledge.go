@@ -107,7 +107,8 @@ func (g *pledgeGuard) give(receivedAt lease.Stamp, length time.Duration, store p
 	}
 	if g.stored < length {
 		if err := store.SetPledge(length); err != nil {
-			return fmt.Errorf("could not record the promise to remain a standby: %w", err)
+			return fmt.Errorf("could not record that this node must remain a standby while the primary is in "+
+				"failsafe mode: %w", err)
 		}
 		g.stored = length
 	}
@@ -119,7 +120,7 @@ func (g *pledgeGuard) giveInMemory(received lease.Stamp, length time.Duration) e
 	defer g.mu.Unlock()
 	switch {
 	case !g.isLoaded:
-		return errors.New("its agent has only just started")
+		return errors.New("Matriarch has only just started on it")
 	case g.promotions > 0:
 		return errors.New("it is being promoted")
 	}

@@ -61,14 +61,14 @@ func (p *promoter) promote(ctx context.Context, t Topology, x decide.Promote) er
 		return fmt.Errorf("could not record the pending promotion: %w", err)
 	}
 	if err := p.sentinel.SetDeadline(ctx, x.Epoch, until); err != nil {
-		return fmt.Errorf("could not send the lease deadline to the sentinel: %w", err)
+		return fmt.Errorf("could not send the lease deadline to the sentinel (fencing process): %w", err)
 	}
 	err := p.sentinel.Promote(ctx, x.Epoch)
 	if errors.Is(err, ErrIneligible) || errors.Is(err, ErrEpochRefused) {
 		return p.releaser.decline(ctx, t.Group.ID, x.Epoch, err)
 	}
 	if err != nil {
-		return fmt.Errorf("could not promote PostgreSQL in epoch %s: %w", x.Epoch, err)
+		return fmt.Errorf("could not promote PostgreSQL (lease epoch %s): %w", x.Epoch, err)
 	}
 	if err := p.recordPromotion(ctx, t, x); err != nil {
 		return err
@@ -135,7 +135,7 @@ func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 	// The deadline comes first. Without it, the sentinel would report a primary of another epoch, and the agent would
 	// fence that primary.
 	if err := p.sentinel.SetDeadline(ctx, e, until); err != nil {
-		return fmt.Errorf("could not send the lease deadline to the sentinel: %w", err)
+		return fmt.Errorf("could not send the lease deadline to the sentinel (fencing process): %w", err)
 	}
 	if err := p.sentinel.finishCommand(ctx, "could not adopt the running server",
 		p.sentinel.Adopt(ctx, e)); err != nil {

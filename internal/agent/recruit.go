@@ -107,14 +107,14 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 	ctx, cancel := context.WithTimeout(ctx, decide.SentinelSilence)
 	defer cancel()
 	if err := r.sentinel.refresh(ctx); err != nil {
-		return fmt.Errorf("its sentinel is not responding: %w", err)
+		return fmt.Errorf("its sentinel (fencing process) is not responding: %w", err)
 	}
 	switch status, pledgeLeft := r.sentinel.status(), r.pledge.timeLeft(r.clock()); {
 	case pledgeLeft > 0: // A promise would detach this standby from a primary that is still up.
 		return fmt.Errorf("it promised a primary in failsafe mode to remain a standby for another %s",
 			fsm.FormatDuration(pledgeLeft.Round(100*time.Millisecond)))
 	case e.N != g.Epoch.N+1:
-		return fmt.Errorf("its cluster state (epoch %s) differs from the state on which this election is based",
+		return fmt.Errorf("its cluster state (lease epoch %s) differs from the state on which this election is based",
 			g.Epoch)
 	case !local.HasData:
 		return errors.New("no data directory")
@@ -123,11 +123,11 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 	case local.SystemID != g.SystemID:
 		return errors.New("its data directory belongs to a different database cluster")
 	case e.Less(local.Promise):
-		return fmt.Errorf("it has already taken part in the election for epoch %s", local.Promise)
+		return fmt.Errorf("it has already taken part in a later election (lease epoch %s)", local.Promise)
 	case status.Primary:
-		return fmt.Errorf("it is still the primary of epoch %s", status.Epoch)
+		return fmt.Errorf("it is still the primary (lease epoch %s)", status.Epoch)
 	case g.HasHolder() && !g.Epoch.Less(e):
-		return fmt.Errorf("a primary has already been elected for epoch %s", g.Epoch)
+		return fmt.Errorf("a primary has already been elected (lease epoch %s)", g.Epoch)
 	case status.Postmaster == 0 && !local.Unmanaged:
 		return notRunningError(status)
 	}
@@ -149,7 +149,7 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 		return r.describeUnmanagedPrimary(ctx, t, rec)
 	}
 	if err := r.configurator.PromiseEpoch(ctx, t, e); err != nil {
-		return rec, fmt.Errorf("could not record its participation in the election for epoch %s: %w", e, err)
+		return rec, fmt.Errorf("could not record its participation in the election (lease epoch %s): %w", e, err)
 	}
 	end, err := r.replayer.FindWALEnd(ctx)
 	if err != nil {

@@ -75,7 +75,8 @@ func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 		return cause
 	}
 	if err := r.sentinel.RefuseEpoch(ctx, e); err != nil {
-		return fmt.Errorf("%w; could not record that this node declines the lease of epoch %s: %w", cause, e, err)
+		return fmt.Errorf("%w; could not record that this node declines to become primary (lease epoch %s): %w",
+			cause, e, err)
 	}
 	if !errors.Is(cause, ErrEpochRefused) { // A refused epoch does not keep this node from winning the next one.
 		r.lastRefusal.Store(&refusedPromotion{cause.Error(), time.Now()})

@@ -137,7 +137,7 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 		(pg.Streaming && local.LineageOf(pg.Timeline) == g.Epoch || pg.WALRemoved && conf.Upstream != "")
 	if opts.OneCopy && !opts.IsOldDataRedundant && local.HasData {
 		return job{}, errors.New("the node is not following the primary, so its data directory may have commits that " +
-			"no other node has; stop its agent, move or delete the directory manually, and start the agent again")
+			"no other node has; stop Matriarch on it, move or delete the directory manually, and start Matriarch again")
 	}
 	return job{fsm.StateCloning, priorityRoutine, copyTimeout, func(ctx context.Context) error {
 		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {

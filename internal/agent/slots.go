@@ -30,7 +30,7 @@ func (k slotKeeper) run(ctx context.Context) {
 			lastLogged = ""
 		case err.Error() != lastLogged && ctx.Err() == nil:
 			lastLogged = err.Error()
-			k.log.Warn("could not update replication slots", "error", err)
+			k.log.Warn("could not update replication slots, will try again", "error", err)
 		}
 	}
 }

@@ -93,7 +93,8 @@ func (s *starter) start(ctx context.Context, t Topology) error {
 		return ctx.Err()
 	}
 	if err := s.sentinel.refresh(ctx); err != nil {
-		return fmt.Errorf("could not get the sentinel's status after starting PostgreSQL: %w", err)
+		return fmt.Errorf("could not get the status of the sentinel (PostgreSQL's supervisor process) after starting "+
+			"PostgreSQL: %w", err)
 	}
 	status := s.sentinel.status()
 	if status.Postmaster == 0 {

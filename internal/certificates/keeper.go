@@ -122,7 +122,7 @@ func (k *Keeper) logOnce(err error) {
 	}
 	if text := err.Error(); !k.logged[text] {
 		k.logged[text] = true
-		k.cfg.Log.Warn("could not update all certificates", "error", err)
+		k.cfg.Log.Warn("could not update all certificates of this node, will try again", "error", err)
 	}
 }
 

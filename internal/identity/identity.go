@@ -67,10 +67,11 @@ func (d Dir) Load() (Identity, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return Identity{}, fmt.Errorf("could not read %s: %w", d.File(), ErrNotMember)
 	case err != nil:
-		return Identity{}, fmt.Errorf("could not read the node identity: %w", err)
+		return Identity{}, fmt.Errorf("could not read the file with this node's name and cluster ID: %w", err)
 	case id.ClusterID == "" || id.NodeID == "" || id.Name == "" || id.Incarnation == 0:
 		return Identity{}, fmt.Errorf(
-			"node identity file %s is incomplete: restore it from a backup, or empty %s and join again",
+			"file %s, which stores this node's name and cluster ID, is incomplete: restore it from a backup, or "+
+				"empty %s and join again",
 			d.File(), d)
 	}
 	return id, nil
@@ -81,9 +82,9 @@ func (d Dir) Load() (Identity, error) {
 func (d Dir) Save(id Identity) error {
 	err := account.WithOwnRights(func() error { return account.MkdirAllTraversable(string(d)) })
 	if err != nil {
-		return fmt.Errorf("could not save the node identity: %w", err)
+		return fmt.Errorf("could not save the file with this node's name and cluster ID: %w", err)
 	}
-	return wrap("could not save the node identity", writeJSON(d.File(), id))
+	return wrap("could not save the file with this node's name and cluster ID", writeJSON(d.File(), id))
 }
 
 // Peers reads the last known addresses of the other nodes. A missing file gives an empty list.
@@ -109,7 +110,8 @@ func (d Dir) supersededFile() string { return d.path("superseded.json") }
 func (d Dir) Superseded() (fsm.Superseded, error) {
 	var by fsm.Superseded
 	if err := readJSON(d.supersededFile(), &by); ignoreMissing(err) != nil {
-		return fsm.Superseded{}, fmt.Errorf("could not check whether a recovery has replaced this node's cluster: %w",
+		return fsm.Superseded{}, fmt.Errorf("could not check whether 'matriarch recover' has replaced this "+
+			"node's cluster: %w",
 			err)
 	}
 	return by, nil

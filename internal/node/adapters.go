@@ -47,7 +47,7 @@ func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRe
 // comes from the primary that it names.
 func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (_ rpc.None, err error) {
 	if string(r.Holder) != from.NodeID {
-		err = rpc.Refusef("node %s cannot request failsafe support on behalf of node %s", from.NodeID, r.Holder)
+		err = rpc.Refusef("node %s cannot send a failsafe mode request on behalf of node %s", from.NodeID, r.Holder)
 	} else if err = n.agent.Pledge(ctx, r); err != nil {
 		err = rpc.Refusef("%v", err)
 	}

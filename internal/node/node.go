@@ -383,7 +383,8 @@ func (n *node) watchSentinelTakeover(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	case <-n.sentinel.Superseded():
-		return errors.New("another matriarch process on this host has taken over the sentinel: this process is exiting")
+		return errors.New("another matriarch process on this host has taken over the sentinel (PostgreSQL's " +
+			"supervisor process): this process is exiting")
 	}
 }
 

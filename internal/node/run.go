@@ -82,7 +82,8 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	case cause.Signal == syscall.SIGINT:
 		log.Info("shutting down the node and PostgreSQL")
 	case cause.Signal != nil:
-		log.Info("agent is exiting; PostgreSQL keeps running under the sentinel", "signal", cause.String())
+		log.Info("agent is exiting; PostgreSQL keeps running under the sentinel (its supervisor process)",
+			"signal", cause.String())
 	}
 	return errors.Join(err, n.close())
 }

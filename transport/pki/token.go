@@ -92,7 +92,7 @@ func (t Token) Encode() (string, error) {
 	}
 	secret, err := tokenEncoding.DecodeString(t.Secret)
 	if err != nil || len(secret) != secretLen {
-		return "", errors.New("could not encode token: the secret is not 32 bytes in base64")
+		return "", errors.New("internal error: could not encode token: the secret is not 32 bytes in base64")
 	}
 	if t.Expires < 0 || len(t.Server) > 255 {
 		return "", errors.New(

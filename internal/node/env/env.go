@@ -94,7 +94,7 @@ func (e *Env) KnownPeers() map[fsm.NodeID]string {
 	out := map[fsm.NodeID]string{}
 	peers, err := e.Dir.Peers()
 	if err != nil {
-		e.Log.Warn("could not read the last known peers", "error", err)
+		e.Log.Warn("could not read the saved addresses of the other nodes", "error", err)
 	}
 	for _, p := range peers {
 		out[p.ID] = p.Addr

@@ -29,7 +29,8 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 	ask := func(member fsm.Node) {
 		summary, err := peer.SummarizeWAL.Send(ctx, n.Env.Router, member, rpc.None{})
 		if err != nil {
-			n.Env.Log.Warn("could not get a summary of a member's WAL", "member", member.Name, "error", err)
+			n.Env.Log.Warn("could not get a member's WAL position, which is needed to check that ending maintenance "+
+				"mode loses no commits", "member", member.Name, "error", err)
 			return
 		}
 		mu.Lock()

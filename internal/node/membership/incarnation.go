@@ -40,7 +40,7 @@ func (m *Member) Supersede(by fsm.Superseded) {
 		return
 	}
 	if err := by.Validate(m.Env.Self.Incarnation); err != nil {
-		m.Env.Log.Warn("ignoring an invalid notice that a recovery has replaced this cluster", "error", err)
+		m.Env.Log.Warn("ignoring an invalid notice that 'matriarch recover' has replaced this cluster", "error", err)
 	} else if m.superseded.CompareAndSwap(nil, &by) {
 		close(m.supersededSet)
 	}
@@ -66,7 +66,7 @@ func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 	}
 	by := *m.superseded.Load()
 	if err := e.Dir.SaveSuperseded(by); err != nil {
-		e.Log.Error("could not record that a recovery has replaced this node's cluster", "error", err)
+		e.Log.Error("could not record on disk that 'matriarch recover' has replaced this node's cluster", "error", err)
 	}
 	e.Log.Error(
 		"'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",
@@ -77,9 +77,11 @@ func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 	}
 	// Submit retries until a leader has answered, and fails only when the node stops.
 	if res, err := e.Consensus.Submit(ctx, by); err != nil {
-		e.Log.Warn("could not revoke the leases of the replaced cluster", "error", err)
+		e.Log.Warn("could not revoke the primary leases of the old cluster that 'matriarch recover' replaced: its "+
+			"primaries may still accept writes", "error", err)
 	} else if !res.OK {
-		e.Log.Warn("could not revoke the leases of the replaced cluster", "reason", res.Reason)
+		e.Log.Warn("could not revoke the primary leases of the old cluster that 'matriarch recover' replaced: its "+
+			"primaries may still accept writes", "reason", res.Reason)
 	}
 	return nil
 }

@@ -67,7 +67,8 @@ func (m *Member) MaintainRecords(ctx context.Context) error {
 		s := m.Env.State()
 		if peers := env.PeersOf(s); len(peers) > 0 {
 			if err := m.Env.Dir.SavePeers(peers); err != nil {
-				m.Env.Log.Warn("could not save the known peers", "error", err)
+				m.Env.Log.Warn("could not save the addresses of the other nodes, which this node uses to find them "+
+					"after a restart", "error", err)
 			}
 		}
 		m.announceSelf(ctx, s)
@@ -93,7 +94,8 @@ func (m *Member) describeSelf(ctx context.Context) fsm.Node {
 	}
 	self.Proxy = serverconfig.DescribeProxy(ctx, m.Env.Config)
 	if secret, err := m.Env.Dir.Secret(identity.Superuser); err != nil {
-		m.Env.Log.Warn("this node's settings cannot be compared with those of other nodes", "error", err)
+		m.Env.Log.Warn("could not read the superuser password: differences between this node's settings and those of "+
+			"other nodes will not be reported", "error", err)
 	} else {
 		self.Settings, self.SettingsKey = identity.DigestSettings(m.Env.Config.PostgreSQL, secret)
 	}
@@ -120,7 +122,8 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	defer cancel()
 	res, err := m.Env.Consensus.Submit(pctx, fsm.NodePut{Node: want})
 	if err != nil || !res.OK {
-		m.Env.Log.Warn("the cluster refused this node's configuration", "reason", wording.Refusal(res), "error", err)
+		m.Env.Log.Warn("could not record this node's configuration in the cluster state: the other nodes may still "+
+			"use the previous values", "reason", wording.Refusal(res), "error", err)
 	}
 	return !errors.Is(err, consensus.ErrNoLeader) && !errors.Is(err, consensus.ErrUnknownOutcome)
 }

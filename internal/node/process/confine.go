@@ -22,10 +22,11 @@ func Confine(cfg config.Config, file string, log *slog.Logger) error {
 	hasLandlock, err := account.Confine(rootAccessibleDirs(cfg, file))
 	switch {
 	case err != nil: // This happens with cgo, as under the race detector, and in restricted containers.
-		log.Warn("could not drop root's file access privileges", "error", err)
+		log.Warn("could not drop root's file access privileges: Matriarch continues without this restriction",
+			"error", err)
 	case !hasLandlock && os.Geteuid() == 0:
-		log.Info("this kernel does not support Landlock: the agent's file access is not restricted to the node's " +
-			"directories")
+		log.Info("this kernel does not support Landlock: Matriarch's file access is not restricted to the " +
+			"node's directories")
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ type Notifier struct {
 func NewNotifier(log *slog.Logger) Notifier {
 	within, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
-		log.Warn("could not notify systemd's watchdog", "error", err)
+		log.Warn("could not read the interval of systemd's watchdog, so Matriarch will not notify it", "error", err)
 	}
 	return Notifier{log, within / 4, &atomic.Int64{}}
 }
