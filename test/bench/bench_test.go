@@ -31,13 +31,25 @@ func TestLongestGap(t *testing.T) {
 		samples []sample
 		want    int
 	}{
-		{"begins before the event", []sample{op(-30, -20, ""), op(-10, 480, ""), op(490, 900, "")}, 500},
-		{"errors are no success", []sample{op(-5, -1, ""), op(10, 20, "08006"), op(30, 40, "08006"), op(50, 300, ""), op(310, 1000, "")}, 700},
-		{"one before the event does not count", []sample{op(-900, -800, ""), op(-400, -10, ""), op(0, 10, ""), op(10, 1000, "")}, 990},
-		{"none after the event lasts to the end", []sample{op(-20, -10, "")}, 1010},
-		{"none at all", nil, 1000},
-		{"the tail counts", []sample{op(-5, -1, ""), op(0, 100, ""), op(100, 150, "")}, 850},
-		{"what begins after the window does not", []sample{op(-5, -1, ""), op(0, 500, ""), op(500, 1000, ""), op(1000, 5000, "")}, 501},
+		{"gap starts before the event", []sample{op(-30, -20, ""), op(-10, 480, ""), op(490, 900, "")}, 500},
+		{
+			"errors do not end a gap",
+			[]sample{op(-5, -1, ""), op(10, 20, "08006"), op(30, 40, "08006"), op(50, 300, ""), op(310, 1000, "")},
+			700,
+		},
+		{
+			"gap before the event is ignored",
+			[]sample{op(-900, -800, ""), op(-400, -10, ""), op(0, 10, ""), op(10, 1000, "")},
+			990,
+		},
+		{"no success after the event", []sample{op(-20, -10, "")}, 1010},
+		{"no samples", nil, 1000},
+		{"gap at the end of the window", []sample{op(-5, -1, ""), op(0, 100, ""), op(100, 150, "")}, 850},
+		{
+			"gap after the window is ignored",
+			[]sample{op(-5, -1, ""), op(0, 500, ""), op(500, 1000, ""), op(1000, 5000, "")},
+			501,
+		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -70,17 +82,21 @@ func TestGapAtFindsTheLongestGap(t *testing.T) {
 	})
 }
 
-func TestResult(t *testing.T) {
+func TestClientResult(t *testing.T) {
 	c := &client{kind: kind{name: "insert", rows: 2}, acked: []int64{1, 3}, samples: []sample{
-		op(-2500, -2400, "57P01"), op(-2300, -1990, ""), op(-1900, -1700, ""), op(-1700, -1500, ""), op(-1500, -50, ""), op(-20, 400, ""), op(400, 410, "57P01"), op(410, 1000, ""),
+		op(-2500, -2400, "57P01"), op(-2300, -1990, ""), op(-1900, -1700, ""), op(-1700, -1500, ""), op(-1500, -50, ""),
+		op(-20, 400, ""), op(400, 410, "57P01"), op(410, 1000, ""),
 	}}
-	want := clientResult{Client: "insert", GapMS: 600, SlowestMS: 590, CalmMS: 1450, Done: 6, Errors: map[string]int{"57P01": 1}, Acked: 4}
+	want := clientResult{
+		Client: "insert", GapMS: 600, SlowestMS: 590, CalmMS: 1450, Done: 6,
+		Errors: map[string]int{"57P01": 1}, Acked: 4,
+	}
 	if diff := cmp.Diff(want, c.result(at(0), at(1000))); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestMissing(t *testing.T) {
+func TestCountsLostAndTornRows(t *testing.T) {
 	c := &client{kind: kind{rows: 2}, acked: []int64{10, 20, 30}, unknown: []int64{40, 50, 60}}
 	there := map[int64]bool{10: true, 11: true, 20: true, 50: true, 51: true, 61: true}
 	if lost, torn := c.missing(there); lost != 3 || torn != 1 {
@@ -105,7 +121,7 @@ func TestSpread(t *testing.T) {
 	}
 }
 
-func TestCode(t *testing.T) {
+func TestErrorCode(t *testing.T) {
 	for _, tt := range []struct {
 		err  error
 		want string
@@ -118,7 +134,7 @@ func TestCode(t *testing.T) {
 		{context.DeadlineExceeded, "timeout"},
 		{errors.New("strange"), "other: strange"},
 	} {
-		if got := code(tt.err); got != tt.want {
+		if got := errorCode(tt.err); got != tt.want {
 			t.Errorf("%v: %q, want %q", tt.err, got, tt.want)
 		}
 	}
@@ -129,46 +145,53 @@ func TestPauseLine(t *testing.T) {
 		`"msg":"resumed the queries that were paused for a switchover or restart",` +
 		`"lock_time":"12.5ms","stage_time":"3ms","commit_time":"1.25ms","paused_for":"1.2s"}`
 	want := []step{{"lock", 12.5}, {"rows", 3}, {"write", 1.25}, {"held", 1200}}
-	if diff := cmp.Diff(want, pauseLine([]byte(line), zero)); diff != "" {
+	if diff := cmp.Diff(want, parsePauseLine([]byte(line), zero)); diff != "" {
 		t.Error(diff)
 	}
 	for name, got := range map[string][]step{
-		"an earlier pause": pauseLine([]byte(line), zero.Add(time.Second)),
-		"another line":     pauseLine([]byte(`{"time":"2026-01-02T03:04:06Z","msg":"decided"}`), zero),
-		"no time":          pauseLine([]byte(`{"msg":"pause over","lock":"1ms"}`), zero),
+		"an earlier pause": parsePauseLine([]byte(line), zero.Add(time.Second)),
+		"another line":     parsePauseLine([]byte(`{"time":"2026-01-02T03:04:06Z","msg":"decided"}`), zero),
+		"no time":          parsePauseLine([]byte(`{"msg":"pause over","lock":"1ms"}`), zero),
 	} {
 		if got != nil {
-			t.Errorf("%s gives %v", name, got)
+			t.Errorf("%s: got %v, want nil", name, got)
 		}
 	}
 }
 
-func TestChoose(t *testing.T) {
-	got, err := choose("agent-kill, worker-switchover")
+func TestSelectScenarios(t *testing.T) {
+	got, err := selectScenarios("agent-kill, worker-switchover")
 	if err != nil || len(got) != 2 || got[0].Name != "agent-kill" || got[1].Name != "worker-switchover" {
-		t.Errorf("chose %v, %v", got, err)
+		t.Errorf("selected %v, %v", got, err)
 	}
-	if _, err := choose("worker-switchover,nothing"); err == nil || !strings.Contains(err.Error(), "there are worker-switchover,") {
-		t.Errorf("an unknown name gives %v", err)
+	_, err = selectScenarios("worker-switchover,nothing")
+	if err == nil || !strings.Contains(err.Error(), "must be one of worker-switchover,") {
+		t.Errorf("an unknown name returned %v", err)
 	}
-	if all, err := choose(""); err != nil || len(all) != len(scenarios()) {
-		t.Errorf("none named gives %d, %v", len(all), err)
+	if all, err := selectScenarios(""); err != nil || len(all) != len(scenarios()) {
+		t.Errorf("an empty list returned %d scenarios, %v", len(all), err)
 	}
 }
 
-// fakeRun has every client wait for that long at the event.
+// fakeRun returns a run in which every client has a gap of the given number of milliseconds at the event.
 func fakeRun(system string, gap int, failed string) run {
 	sc := scenarios()[0]
-	r := run{System: system, Scenario: sc.Name, At: zero, shown: 3 * time.Second, TookMS: 900, Failed: failed, Switched: switched{Steps: []step{{"check", float64(gap)}}, PausedMS: float64(gap)}}
+	r := run{
+		System: system, Scenario: sc.Name, At: zero, shown: 3 * time.Second, TookMS: 900, Failed: failed,
+		Switched: switchoverResult{Steps: []step{{"check", float64(gap)}}, PausedMS: float64(gap)},
+	}
 	for _, k := range kinds() {
-		c := client{kind: k, samples: []sample{op(-100, -90, ""), op(-20, -10, ""), op(-10, gap-10, ""), op(gap, gap+1, "08006"), op(gap+1, gap+9, ""), op(gap+9, 2999, "")}}
+		c := client{kind: k, samples: []sample{
+			op(-100, -90, ""), op(-20, -10, ""), op(-10, gap-10, ""),
+			op(gap, gap+1, "08006"), op(gap+1, gap+9, ""), op(gap+9, 2999, ""),
+		}}
 		r.samples = append(r.samples, c.samples)
 		r.Clients = append(r.Clients, c.result(r.At, r.At.Add(r.shown)))
 	}
 	return r
 }
 
-func TestSummaryLeavesFailedRunsOut(t *testing.T) {
+func TestSummaryExcludesFailedRuns(t *testing.T) {
 	res := &results{Systems: map[string]string{"matriarch": "", "patroni": ""}}
 	for _, gap := range []int{2100, 2500, 2200} {
 		res.Each = append(res.Each, fakeRun("matriarch", gap, ""))
@@ -193,16 +216,21 @@ func TestSummaryLeavesFailedRunsOut(t *testing.T) {
 		t.Errorf("ratio %v, want %v", got, want)
 	}
 	text := res.table(scs)
-	for _, want := range []string{"WORKER SWITCHOVER", "3 runs and 1 that FAILED", "3 x 08006", "check 2200 (2500)", "1.3"} {
+	for _, want := range []string{
+		"WORKER SWITCHOVER", "3 runs and 1 that FAILED", "3 x 08006", "check 2200 (2500)", "1.3",
+	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is missing in\n%s", want, text)
 		}
 	}
 }
 
-func TestPictureIsWellFormed(t *testing.T) {
+func TestChartIsWellFormed(t *testing.T) {
 	sc := scenarios()[0]
-	res := &results{Systems: map[string]string{"matriarch": "", "patroni": ""}, Each: []run{fakeRun("matriarch", 300, ""), fakeRun("patroni", 2500, "")}}
+	res := &results{
+		Systems: map[string]string{"matriarch": "", "patroni": ""},
+		Each:    []run{fakeRun("matriarch", 300, ""), fakeRun("patroni", 2500, "")},
+	}
 	dir := t.TempDir()
 	if err := drawScenario(dir, sc, res); err != nil {
 		t.Fatal(err)
@@ -224,7 +252,8 @@ func TestPictureIsWellFormed(t *testing.T) {
 			paths++
 		}
 	}
-	// Per system two lines of the event, and per lane two of the grid, the successes and the errors.
+	// Each system has two paths that mark the event. Each lane has the grid lines, one path for successes and one for
+	// errors.
 	if want := 2 * (2 + len(kinds())*(len(gridLines())+2)); paths != want {
 		t.Errorf("%d paths, want %d", paths, want)
 	}
@@ -248,7 +277,13 @@ func TestPatroniConfiguration(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"name: work1-2\n", "  group: 1\n", "  bin_dir: /opt/pg/bin\n  pgpass:", "  hosts:\n  - 127.0.78.1:2379\ncitus:", "synchronous_mode: true"} {
+	for _, want := range []string{
+		"name: work1-2\n",
+		"  group: 1\n",
+		"  bin_dir: /opt/pg/bin\n  pgpass:",
+		"  hosts:\n  - 127.0.78.1:2379\ncitus:",
+		"synchronous_mode: true",
+	} {
 		if !strings.Contains(string(b), want) {
 			t.Errorf("%q is missing in\n%s", want, b)
 		}
@@ -262,7 +297,7 @@ func TestMilestones(t *testing.T) {
 time=2026-01-01T00:00:01.25Z msg="promotion requested"
 time=2026-01-01T00:00:03Z msg="PostgreSQL exited"
 `
-	got := reached(log, time.Date(2026, 1, 1, 0, 0, 1, 0, time.UTC))
+	got := findMilestones(log, time.Date(2026, 1, 1, 0, 0, 1, 0, time.UTC))
 	if want := []step{{"promotion ordered", 250}, {"open", 800}}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}

@@ -20,30 +20,30 @@ import (
 
 const (
 	opEvery   = 15 * time.Millisecond
-	opTimeout = 10 * time.Second // a client's patience
+	opTimeout = 10 * time.Second
 	retryWait = 10 * time.Millisecond
-	perClient = 10_000_000 // numbers for the rows of one client in one run
+	perClient = 10_000_000 // row numbers reserved for one client in one run
 )
 
-// sample is one operation. Code is empty when it was answered with success; otherwise what went wrong, an SQLSTATE where there is one.
+// sample is one operation. code is empty if it succeeded, and otherwise names the error, by its SQLSTATE if it has one.
 type sample struct {
 	from, to time.Time
 	code     string
 }
 
-// client repeats one kind of operation on a connection of its own, one at a time. It goes to the next slot only after success, so that an
-// outage of one group is not hidden by operations on another. Every attempt has row numbers of its own.
+// client repeats one kind of operation sequentially on its own connection. It moves to the next slot only after a
+// success, so that operations on one group cannot hide an outage of another. Every attempt uses new row numbers.
 type client struct {
 	kind
 	workload.Session
 	slots []int
-	first int64 // of its row numbers
+	first int64 // its first row number
 
 	mu      sync.Mutex
 	samples []sample
-	inRow   int     // successes since the last error
+	streak  int     // successes since the last error
 	acked   []int64 // first row number of each acknowledged write
-	unknown []int64 // and of those whose outcome is open
+	unknown []int64 // first row number of each write with an unknown outcome
 
 	cancel context.CancelFunc
 	ended  chan struct{}
@@ -58,7 +58,7 @@ func (c *client) start(ctx context.Context) {
 	}()
 }
 
-// stop ends the client after the operation under way.
+// stop stops the client and waits for its current operation to return.
 func (c *client) stop() {
 	c.cancel()
 	<-c.ended
@@ -82,7 +82,7 @@ func (c *client) run(ctx context.Context) {
 	}
 }
 
-// attempt includes the way to a server when there is no connection.
+// attempt runs one operation and reports whether it succeeded. The recorded time includes reconnecting, if necessary.
 func (c *client) attempt(ctx context.Context, slot int, n int64) bool {
 	from := time.Now()
 	sent, err := c.Do(ctx, func(ctx context.Context, conn *pgx.Conn) error { return c.do(ctx, conn, c.slots, slot, n) })
@@ -90,23 +90,23 @@ func (c *client) attempt(ctx context.Context, slot int, n int64) bool {
 	switch {
 	case err == nil:
 	case !sent:
-		s.code = "connect: " + code(err)
+		s.code = "connect: " + errorCode(err)
 	default:
-		if s.code = code(err); c.Closed() && strings.HasPrefix(s.code, "other") {
+		if s.code = errorCode(err); c.Closed() && strings.HasPrefix(s.code, "other") {
 			s.code = "connection lost"
 		}
 	}
-	c.note(s, n, sent)
+	c.record(s, n, sent)
 	return err == nil
 }
 
-func (c *client) note(s sample, n int64, sent bool) {
+func (c *client) record(s sample, n int64, sent bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.samples = append(c.samples, s)
-	c.inRow++
+	c.streak++
 	if s.code != "" {
-		c.inRow = 0
+		c.streak = 0
 	}
 	switch {
 	case !sent || c.rows == 0:
@@ -117,34 +117,36 @@ func (c *client) note(s sample, n int64, sent bool) {
 	}
 }
 
-// steady reports whether so many operations in a row have succeeded.
-func (c *client) steady(count int) bool {
+// isSteady reports whether the last count operations all succeeded.
+func (c *client) isSteady(count int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.inRow >= count
+	return c.streak >= count
 }
 
-// restart counts successes from now on.
-func (c *client) restart() {
+// resetStreak restarts the count of consecutive successes.
+func (c *client) resetStreak() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.inRow = 0
+	c.streak = 0
 }
 
-// code names an error for the table.
-func code(err error) string {
+// errorCode returns a short name for an error, for the result table.
+func errorCode(err error) string {
 	var timeout net.Error
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	switch {
 	case ok:
 		return pg.Code
-	case errors.Is(err, pgconn.ErrReadOnlyConnection): // others were asked, too, and refused
+	case errors.Is(err, pgconn.ErrReadOnlyConnection): // the other hosts were also tried, and failed
 		return "no primary"
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded), errors.As(err, &timeout) && timeout.Timeout():
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded),
+		errors.As(err, &timeout) && timeout.Timeout():
 		return "timeout"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "refused"
-	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE), errors.Is(err, net.ErrClosed):
+	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET),
+		errors.Is(err, syscall.EPIPE), errors.Is(err, net.ErrClosed):
 		return "connection lost"
 	}
 	return "other: " + err.Error()

@@ -1,11 +1,11 @@
-// Bench measures what the clients of a seven-node cluster notice of planned work and of failures, with Matriarch and, for comparison,
-// with another manager on the same machine, servers and clients.
+// Bench measures how switchovers and failures affect the clients of a seven-node cluster. For comparison, it can repeat
+// the measurements with another HA manager on the same machine, with the same servers and clients.
 //
-// Called by: `make bench`. It drives clusters from outside: internal/demo for Matriarch (the same verbs that `matriarch demo` offers)
-// and the built program for what an operator would type.
+// It is run by `make bench`, and controls clusters only from the outside. For Matriarch it uses internal/demo (the
+// operations of `matriarch demo`) and the matriarch binary for operator commands.
 //
-// Invariants: a figure comes from runs that took place, never from a model; a run that failed is shown and counted in no median; as root
-// everything runs in network and process namespaces of its own, so that nothing outlives the program, however it ends.
+// Every number comes from actual runs, never from a model. A failed run is reported, but is excluded from the medians.
+// When run as root, everything runs in separate network and PID namespaces, so no process outlives the program.
 //
-// It must never use what a client or an operator of either system does not have, nor prefer one of them.
+// To keep the comparison fair, the benchmark uses only what is available to the clients and operators of each system.
 package main

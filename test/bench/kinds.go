@@ -9,26 +9,27 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// The groups of the cluster. Whatever happens to a worker happens to struckWorker; clients that enter through a worker enter through
-// the other one, which has nothing to do with it but its rows of the metadata.
+// These are the groups of the cluster. Every worker event targets targetWorker. Clients that connect through a worker
+// use entryWorker, which is affected only through its copy of the Citus metadata.
 const (
 	coordinator  = 0
-	struckWorker = 1
+	targetWorker = 1
 	entryWorker  = 2
 )
 
-// kind is what a client does again and again. Do works on the slot at that place; a write makes rows numbered from n.
+// kind is an operation that a client repeats. do works on the slot at index at. A write creates rows that are numbered
+// from n.
 type kind struct {
 	name  string
 	entry int           // the group whose primary it connects to
-	every time.Duration // from the beginning of one operation to that of the next; 0: at once
-	rows  int           // that one operation writes; 0: it reads
+	every time.Duration // interval between the starts of operations; 0 means no delay
+	rows  int           // rows that one operation writes; 0 for a read
 	do    func(ctx context.Context, c *pgx.Conn, slots []int, at int, n int64) error
 }
 
 const insertRow = "INSERT INTO bench_rows (slot, n) VALUES ($1, $2)"
 
-// kinds are the clients of every scenario.
+// kinds returns the clients that run in every scenario.
 func kinds() []kind {
 	return []kind{
 		{"insert via coordinator", coordinator, opEvery, 1, insert},
@@ -42,7 +43,7 @@ func kinds() []kind {
 	}
 }
 
-// busyKinds are added where transactions of 20 ms stand in the way of the pause; they know no rest.
+// busyKinds returns clients that run 20 ms transactions back to back, which delay the query pause of a switchover.
 func busyKinds() []kind {
 	return []kind{
 		{"20 ms transaction via coordinator", coordinator, 0, 2, twoShards(20 * time.Millisecond)},
@@ -50,7 +51,7 @@ func busyKinds() []kind {
 	}
 }
 
-// pick takes slots in turn; neighbours live in different groups where the extension tells where they live.
+// pick cycles through the slots. Consecutive slots are in different groups if the extension can report shard placement.
 func pick(slots []int, at int) int { return slots[at%len(slots)] }
 
 func insert(ctx context.Context, c *pgx.Conn, slots []int, at int, n int64) error {
@@ -104,7 +105,8 @@ func copyIn(ctx context.Context, c *pgx.Conn, slots []int, at int, n int64) erro
 
 const slotCount = 64
 
-// createTables makes what the clients work on and returns the slots in the order in which they are used, and what the extension calls itself.
+// createTables creates the clients' tables. It returns the slots in the order of use, and the result of
+// citus_version().
 func createTables(ctx context.Context, dsn string) (slots []int, citus string, err error) {
 	conn, err := pgx.Connect(ctx, dsn)
 	if err != nil {
@@ -132,16 +134,21 @@ func createTables(ctx context.Context, dsn string) (slots []int, citus string, e
 	return slots, citus, err
 }
 
-// slotOrder alternates between the groups; the stand-in cannot tell, and leaves them as they are.
+// slotOrder orders the slots so that they alternate between the groups. The Citus stand-in cannot report shard
+// placement, so with it they stay in numeric order.
 func slotOrder(ctx context.Context, conn *pgx.Conn) ([]int, error) {
 	var known bool
-	if err := conn.QueryRow(ctx, "SELECT to_regproc('pg_catalog.get_shard_id_for_distribution_column') IS NOT NULL").Scan(&known); err != nil {
+	const hasFunction = "SELECT to_regproc('pg_catalog.get_shard_id_for_distribution_column') IS NOT NULL"
+	if err := conn.QueryRow(ctx, hasFunction).Scan(&known); err != nil {
 		return nil, fmt.Errorf("order the slots: %w", err)
 	}
 	sql := fmt.Sprintf("SELECT i FROM generate_series(0, %d) i ORDER BY i", slotCount-1)
 	if known {
-		sql = fmt.Sprintf(`SELECT i FROM (SELECT i, p.groupid, row_number() OVER (PARTITION BY p.groupid ORDER BY i) AS place
-			FROM generate_series(0, %d) i JOIN pg_dist_placement p ON p.shardid = get_shard_id_for_distribution_column('bench_rows', i)) s ORDER BY place, groupid`, slotCount-1)
+		sql = fmt.Sprintf(`SELECT i FROM (
+			SELECT i, p.groupid, row_number() OVER (PARTITION BY p.groupid ORDER BY i) AS place
+			FROM generate_series(0, %d) i
+			JOIN pg_dist_placement p ON p.shardid = get_shard_id_for_distribution_column('bench_rows', i)
+		) s ORDER BY place, groupid`, slotCount-1)
 	}
 	rows, err := conn.Query(ctx, sql)
 	if err != nil {
@@ -154,7 +161,8 @@ func slotOrder(ctx context.Context, conn *pgx.Conn) ([]int, error) {
 	return slots, nil
 }
 
-// dirtyPages fills a table outside of Citus on one server, one row a page, after a checkpoint: that many megabytes of its buffers are dirty.
+// dirtyPages dirties the given number of megabytes of one server's buffers. It runs a checkpoint, and then fills a
+// local table with one row per page.
 func dirtyPages(ctx context.Context, dsn string, megabytes int) error {
 	conn, err := pgx.Connect(ctx, dsn)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 // load is how busy the machine was, clients and cluster included.
 type load struct {
 	Load1       float64 `json:"load1"`
-	CPUPressure float64 `json:"cpu_pressure_percent"` // of the last 10 s: some process waited for a CPU
+	CPUPressure float64 `json:"cpu_pressure_percent"` // share of the last 10 s in which a process waited for a CPU
 	IOPressure  float64 `json:"io_pressure_percent"`
 }
 
@@ -25,7 +25,7 @@ func readLoad() (l load) {
 	return l
 }
 
-// pressure is -1 where the kernel does not tell.
+// pressure returns the 10-second average of a pressure stall metric, or -1 if the kernel does not provide it.
 func pressure(of string) float64 {
 	b, err := os.ReadFile("/proc/pressure/" + of)
 	if err != nil {
@@ -38,7 +38,7 @@ func pressure(of string) float64 {
 	return avg
 }
 
-// machine describes where the figures come from.
+// machine describes the machine on which the benchmark ran.
 type machine struct {
 	CPUs     int    `json:"cpus"`
 	Kernel   string `json:"kernel"`

@@ -16,10 +16,10 @@ import (
 	"time"
 )
 
-// options come from flags; the Makefile passes its variables.
+// options holds the command-line flags, which the Makefile sets from its variables.
 type options struct {
 	exe, dir, out, pgBin string
-	members              int // of the worker group that is struck
+	members              int // the number of nodes in the target worker group
 	runs, backupGB       int
 	scenarios            []scenario
 	peers                []string
@@ -40,14 +40,14 @@ func mainErr() error {
 		return err
 	}
 	if ran, err := sandbox(); ran || err != nil {
-		if _, told := errors.AsType[*exec.ExitError](err); told {
-			os.Exit(1) //nolint:forbidigo // the inner program has said why
+		if _, reported := errors.AsType[*exec.ExitError](err); reported {
+			os.Exit(1) //nolint:forbidigo // the inner process has printed the error
 		}
 		return err
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	ctx, cancel := untilReleased(ctx)
+	ctx, cancel := parentContext(ctx)
 	defer cancel()
 	return bench(ctx, o)
 }
@@ -55,42 +55,46 @@ func mainErr() error {
 func parse(args []string) (options, error) {
 	o := options{log: os.Stderr}
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
-	f.StringVar(&o.exe, "matriarch", "bin/matriarch", "the built program")
+	f.StringVar(&o.exe, "matriarch", "bin/matriarch", "path of the matriarch binary")
 	f.StringVar(&o.dir, "dir", "/var/tmp/matriarch-bench", "directory for the clusters; removed at the end")
-	f.StringVar(&o.out, "out", "bench-out", "directory for results.json, table.txt and the pictures")
-	f.StringVar(&o.pgBin, "pg-bin", os.Getenv("MATRIARCH_PG_BIN"), "directory of PostgreSQL's programs; empty: the distribution's newest")
-	f.IntVar(&o.runs, "runs", 5, "runs of each scenario")
-	f.IntVar(&o.backupGB, "backup", 0, "instead of the scenarios: measure archiving, restore points, and a restore of so many GB")
-	f.IntVar(&o.members, "members", 2, "nodes in worker group 1")
-	names := f.String("scenarios", "", "some of them, with commas; empty: all")
-	peers := f.String("peer", "", "compare with: patroni")
-	floor := f.Bool("floor", false, "compare switchovers with the same steps by hand")
-	coord := f.String("coordinator", "", "host:port,... through which Matriarch's clients reach the coordinator's primary (a proxy); empty: its nodes")
+	f.StringVar(&o.out, "out", "bench-out", "directory for results.json, table.txt and the charts")
+	f.StringVar(&o.pgBin, "pg-bin", os.Getenv("MATRIARCH_PG_BIN"),
+		"directory of the PostgreSQL binaries (default: the newest installed version)")
+	f.IntVar(&o.runs, "runs", 5, "number of runs of each scenario")
+	f.IntVar(&o.backupGB, "backup", 0,
+		"instead of the scenarios, measure archiving, restore points, and a restore of this many GB")
+	f.IntVar(&o.members, "members", 2, "number of nodes in worker group 1")
+	names := f.String("scenarios", "", "comma-separated scenarios to run (default: all)")
+	peers := f.String("peer", "", "HA manager to compare with; only patroni is supported")
+	floor := f.Bool("floor", false, "compare switchovers with the same steps performed manually")
+	coord := f.String("coordinator", "", "comma-separated host:port addresses of a proxy through which "+
+		"Matriarch's clients reach the coordinator's primary (default: connect directly)")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
 	var err error
-	if o.scenarios, err = choose(*names); err != nil {
+	if o.scenarios, err = selectScenarios(*names); err != nil {
 		return o, err
 	}
 	if o.runs < 1 {
-		return o, fmt.Errorf("runs %d: want at least 1", o.runs)
+		return o, fmt.Errorf("invalid -runs %d: must be at least 1", o.runs)
 	}
 	comma := func(r rune) bool { return r == ',' || r == ' ' }
 	o.peers, o.coord = strings.FieldsFunc(*peers, comma), strings.FieldsFunc(*coord, comma)
 	if i := slices.IndexFunc(o.peers, func(p string) bool { return p != "patroni" }); i >= 0 {
-		return o, fmt.Errorf("there is no peer %q: there is patroni", o.peers[i])
+		return o, fmt.Errorf("unknown peer %q: only patroni is supported", o.peers[i])
 	}
 	if o.members < 2 || o.members > 9 || o.members > 2 && len(o.peers) > 0 {
-		return o, fmt.Errorf("members %d: want 2 to 9, and 2 with a peer", o.members)
+		return o, fmt.Errorf("invalid -members %d: must be 2 to 9, and exactly 2 with -peer", o.members)
 	}
 	if *floor {
-		o.peers = append(o.peers, handName)
+		o.peers = append(o.peers, manualName)
 	}
 	if o.pgBin == "" {
 		found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 		if len(found) == 0 {
-			return o, errors.New("no PostgreSQL in /usr/lib/postgresql: name its programs' directory with -pg-bin or MATRIARCH_PG_BIN")
+			return o, errors.New("PostgreSQL not found in /usr/lib/postgresql: " +
+				"specify the directory of its binaries with -pg-bin or MATRIARCH_PG_BIN")
 		}
 		o.pgBin = found[len(found)-1]
 	}
@@ -102,9 +106,9 @@ func parse(args []string) (options, error) {
 	return o, nil
 }
 
-// bench plays all scenarios with every system in turn and writes what it has, also when it was interrupted.
+// bench runs all scenarios with each system in turn. It writes the results even if it is interrupted.
 func bench(ctx context.Context, o options) error {
-	unlock, err := occupy(o.dir)
+	unlock, err := lockDirectory(o.dir)
 	if err != nil {
 		return err
 	}
@@ -120,7 +124,7 @@ func bench(ctx context.Context, o options) error {
 	for _, name := range append([]string{"matriarch"}, o.peers...) {
 		f, err := newSystem(name, o)
 		if err == nil {
-			err = playAll(ctx, o, name, f, res)
+			err = runScenarios(ctx, o, name, f, res)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
@@ -136,14 +140,15 @@ func newSystem(name string, o options) (system, error) {
 	switch name {
 	case "patroni":
 		return newPatroni(o)
-	case handName:
-		return newByHand(o), nil
+	case manualName:
+		return newManualSwitchover(o), nil
 	}
 	return newMatriarch(o), nil
 }
 
-// occupy takes the directory for us alone and throws away what an earlier run left in it.
-func occupy(dir string) (func(), error) {
+// lockDirectory creates and locks the work directory. The returned function removes the directory and releases the
+// lock.
+func lockDirectory(dir string) (func(), error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, fmt.Errorf("directory: %w", err)
 	}
@@ -153,39 +158,40 @@ func occupy(dir string) (func(), error) {
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		_ = lock.Close()
-		return nil, fmt.Errorf("another bench runs in %s: name another directory with -dir, or wait", dir)
+		return nil, fmt.Errorf("another bench is running in %s: specify another directory with -dir, or wait", dir)
 	}
 	return func() { _ = os.RemoveAll(dir); _ = lock.Close() }, nil
 }
 
-// playAll goes through the scenarios again and again, so that what changes on the machine meanwhile meets them all. A cluster in which a
-// run failed is replaced.
-func playAll(ctx context.Context, o options, name string, f system, res *results) (err error) {
+// runScenarios cycles through the scenarios, so that changes in machine load affect all of them equally. The cluster is
+// replaced after a failed run.
+func runScenarios(ctx context.Context, o options, name string, f system, res *results) (err error) {
 	defer func() { err = errors.Join(err, f.down(context.WithoutCancel(ctx))) }()
 	if res.Systems[name], err = f.describe(ctx); err != nil {
 		return err
 	}
-	var st *stage
+	var st *testCluster
 	for n := 1; n <= o.runs; n++ {
 		for _, sc := range o.scenarios {
-			if name == handName && sc.kill != "" {
+			if name == manualName && sc.kill != "" {
 				continue
 			}
 			if st == nil {
-				if st, err = newStage(ctx, o, name, f); err != nil {
+				if st, err = newTestCluster(ctx, o, name, f); err != nil {
 					return err
 				}
-				res.citus(st.citus)
+				res.setCitusVersion(st.citus)
 			}
-			r, err := st.play(ctx, sc, n)
+			r, err := st.runScenario(ctx, sc, n)
 			if err != nil {
 				r.Failed, r.Clients = err.Error(), nil
-				fmt.Fprintf(o.log, "%s, %s, run %d FAILED: %v (logs in %s)\n", name, sc.Title, n, err, keepLogs(o, f, r))
+				fmt.Fprintf(o.log, "%s, %s, run %d FAILED: %v (logs in %s)\n",
+					name, sc.Title, n, err, keepLogs(o, f, r))
 				st = nil
 			} else {
-				fmt.Fprintln(o.log, r.line(sc))
+				fmt.Fprintln(o.log, r.progressLine(sc))
 			}
-			if h, ok := f.(*byHand); ok && h.once() {
+			if h, ok := f.(*manualSwitchover); ok && h.isUsed() {
 				st = nil
 			}
 			if ctx.Err() != nil {
@@ -197,7 +203,7 @@ func playAll(ctx context.Context, o options, name string, f system, res *results
 	return nil
 }
 
-func newStage(ctx context.Context, o options, name string, f system) (*stage, error) {
+func newTestCluster(ctx context.Context, o options, name string, f system) (*testCluster, error) {
 	began := time.Now()
 	if err := f.down(ctx); err != nil {
 		return nil, err
@@ -205,7 +211,7 @@ func newStage(ctx context.Context, o options, name string, f system) (*stage, er
 	if err := f.up(ctx); err != nil {
 		return nil, fmt.Errorf("%w (logs in %s)", err, keepLogs(o, f, run{System: name, Scenario: "up"}))
 	}
-	st := &stage{system: f, name: name, lastHit: map[int]time.Time{}}
+	st := &testCluster{system: f, name: name, lastFailure: map[int]time.Time{}}
 	if name == "matriarch" {
 		st.coord = o.coord
 	}
@@ -220,7 +226,7 @@ func newStage(ctx context.Context, o options, name string, f system) (*stage, er
 	return st, nil
 }
 
-// keepLogs copies them to the results.
+// keepLogs copies the logs of a failed run to the output directory, and returns their location.
 func keepLogs(o options, f system, r run) string {
 	dir := filepath.Join(o.out, fmt.Sprintf("failed-%s-%s-%d", r.System, r.Scenario, r.N))
 	for _, file := range f.logs() {

@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// matriarch is a cluster of the built program.
+// matriarch is a cluster that runs the matriarch binary.
 type matriarch struct {
 	exe, dir, pgBin string
 	*demo.Demo
@@ -27,12 +27,14 @@ type matriarch struct {
 
 func newMatriarch(o options) *matriarch {
 	dir := filepath.Join(o.dir, "matriarch")
-	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, ExtraStandbys: o.members - 2, Out: io.Discard})}
+	cfg := demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, ExtraStandbys: o.members - 2, Out: io.Discard}
+	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(cfg)}
 }
 
-// command runs a verb as an operator would, through a node that no scenario touches.
+// command runs a matriarch command as an operator would, through a node that no scenario affects.
 func (m *matriarch) command(ctx context.Context, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, m.exe, append([]string{"--config", filepath.Join(m.dir, "work2-1", "matriarch.yml")}, args...)...)
+	config := filepath.Join(m.dir, "work2-1", "matriarch.yml")
+	cmd := exec.CommandContext(ctx, m.exe, append([]string{"--config", config}, args...)...)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -48,14 +50,14 @@ func (m *matriarch) describe(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("matriarch version: %w", err)
 	}
 	first, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
-	return first + ", default settings (a standby confirms every commit)", nil
+	return first + ", default settings (a standby acknowledges every commit)", nil
 }
 
 func (m *matriarch) up(ctx context.Context) error {
 	if _, err := m.Up(ctx, false); err != nil {
 		return err
 	}
-	return m.whole(ctx)
+	return m.waitHealthy(ctx)
 }
 
 func (m *matriarch) down(ctx context.Context) error {
@@ -80,7 +82,7 @@ func (m *matriarch) dsn(hosts []string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	how.Set("sslmode", "verify-ca") // behind a proxy is a server whose certificate names another address
+	how.Set("sslmode", "verify-ca") // a server's certificate does not contain the address of a proxy
 	return clientDSN(hosts, "", how), nil
 }
 
@@ -91,7 +93,7 @@ func (m *matriarch) list(ctx context.Context) (view.Cluster, error) {
 	}
 	var f view.Cluster
 	if err := json.Unmarshal(out, &f); err != nil {
-		return f, fmt.Errorf("read the list: %w", err)
+		return f, fmt.Errorf("parse the output of list: %w", err)
 	}
 	return f, nil
 }
@@ -109,14 +111,14 @@ func (m *matriarch) primary(ctx context.Context, group int) (string, error) {
 	return "", fmt.Errorf("group %d has no primary", group)
 }
 
-func (m *matriarch) switchover(ctx context.Context, group int) (switched, error) {
+func (m *matriarch) switchover(ctx context.Context, group int) (switchoverResult, error) {
 	out, err := m.command(ctx, "switchover", "--group", fmt.Sprint(group), "--yes", "--output", "json")
 	if err != nil {
-		return switched{}, err
+		return switchoverResult{}, err
 	}
-	var s switched
+	var s switchoverResult
 	if err := json.Unmarshal(out, &s); err != nil {
-		return s, fmt.Errorf("read the switchover: %w", err)
+		return s, fmt.Errorf("parse the output of switchover: %w", err)
 	}
 	return s, nil
 }
@@ -137,26 +139,26 @@ func (m *matriarch) freeze(ctx context.Context, node string, hold time.Duration)
 	return fmt.Errorf("node %s has no agent", node)
 }
 
-func (m *matriarch) votes(ctx context.Context, node string) (bool, error) {
+func (m *matriarch) isVoter(ctx context.Context, node string) (bool, error) {
 	f, err := m.list(ctx)
 	return slices.Contains(f.Raft.Voters, node), err
 }
 
-func (m *matriarch) lead(ctx context.Context, node string) error {
+func (m *matriarch) transferLeadership(ctx context.Context, node string) error {
 	if _, err := m.command(ctx, "transfer-leader", node); err != nil {
 		return err
 	}
-	return until(ctx, "wait for the leader", wholeWait, func(ctx context.Context) error {
+	return retryUntil(ctx, "wait for the leader", healthyTimeout, func(ctx context.Context) error {
 		f, err := m.list(ctx)
 		if err == nil && f.Raft.Leader != node {
-			err = fmt.Errorf("%s leads", f.Raft.Leader)
+			err = fmt.Errorf("the Raft leader is %s", f.Raft.Leader)
 		}
 		return err
 	})
 }
 
-func (m *matriarch) whole(ctx context.Context) error {
-	return until(ctx, "wait for the cluster", wholeWait, func(ctx context.Context) error {
+func (m *matriarch) waitHealthy(ctx context.Context) error {
+	return retryUntil(ctx, "wait for the cluster", healthyTimeout, func(ctx context.Context) error {
 		f, err := m.list(ctx)
 		switch {
 		case err != nil:
@@ -175,7 +177,7 @@ func (m *matriarch) whole(ctx context.Context) error {
 	})
 }
 
-// pauseParts reads the line that the leader writes when it lets the clients go on.
+// pauseParts parses the log line that the Raft leader writes when it resumes paused queries.
 func (m *matriarch) pauseParts(since time.Time) ([]step, error) {
 	for _, file := range m.logs() {
 		b, err := os.ReadFile(file)
@@ -183,7 +185,7 @@ func (m *matriarch) pauseParts(since time.Time) ([]step, error) {
 			return nil, fmt.Errorf("read the log: %w", err)
 		}
 		for line := range bytes.Lines(b) {
-			if parts := pauseLine(line, since); parts != nil {
+			if parts := parsePauseLine(line, since); parts != nil {
 				return parts, nil
 			}
 		}
@@ -191,7 +193,7 @@ func (m *matriarch) pauseParts(since time.Time) ([]step, error) {
 	return nil, nil
 }
 
-func pauseLine(line []byte, since time.Time) []step {
+func parsePauseLine(line []byte, since time.Time) []step {
 	if !bytes.Contains(line, []byte(`"resumed the queries that were paused for a switchover or restart"`)) {
 		return nil
 	}
@@ -206,7 +208,9 @@ func pauseLine(line []byte, since time.Time) []step {
 		return nil
 	}
 	var out []step
-	for _, p := range []struct{ name, took string }{{"lock", l.Lock}, {"rows", l.Rows}, {"write", l.Write}, {"held", l.Held}} {
+	for _, p := range []struct{ name, took string }{
+		{"lock", l.Lock}, {"rows", l.Rows}, {"write", l.Write}, {"held", l.Held},
+	} {
 		d, err := time.ParseDuration(p.took)
 		if err != nil {
 			return nil

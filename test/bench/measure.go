@@ -12,22 +12,23 @@ import (
 	"matriarch/internal/poll"
 )
 
-// clientResult is what one client of one run noticed. Durations are in milliseconds.
+// clientResult is what one client measured in one run. Durations are in milliseconds.
 type clientResult struct {
 	Client    string         `json:"client"`
 	GapMS     float64        `json:"gap_ms"`           // longest time between two successes in the window
 	SlowestMS float64        `json:"slowest_ms"`       // longest operation that succeeded in the window
-	CalmMS    float64        `json:"calm_ms"`          // longest time between two successes in the two seconds before the event
-	Done      int            `json:"done"`             // successes, of the whole run
-	Errors    map[string]int `json:"errors,omitempty"` // by SQLSTATE or what else went wrong, since the event
+	CalmMS    float64        `json:"calm_ms"`          // like GapMS, for the two seconds before the event
+	Done      int            `json:"done"`             // successful operations in the whole run
+	Errors    map[string]int `json:"errors,omitempty"` // errors since the event, by errorCode
 	Acked     int            `json:"acknowledged_rows"`
 	Lost      int            `json:"lost_rows"`
-	Torn      int            `json:"torn_writes,omitempty"` // unanswered writes of which only a part is there
+	Torn      int            `json:"torn_writes,omitempty"` // unacknowledged writes that are only partly present
 }
 
 func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// longestGap looks at the time between two successes that ends after from and begins before to; none after it lasts until to.
+// longestGap returns the longest interval between two successes that overlaps the window between from and to. If no
+// success follows, the interval ends with the window.
 func longestGap(samples []sample, from, to time.Time) time.Duration {
 	last, longest := from, time.Duration(0)
 	for _, s := range samples {
@@ -45,7 +46,7 @@ func longestGap(samples []sample, from, to time.Time) time.Duration {
 	return longest
 }
 
-// slowest is the longest successful operation that was under way in the window.
+// slowest returns the duration of the longest successful operation that overlaps the window.
 func slowest(samples []sample, from, to time.Time) time.Duration {
 	longest := time.Duration(0)
 	for _, s := range samples {
@@ -56,7 +57,7 @@ func slowest(samples []sample, from, to time.Time) time.Duration {
 	return longest
 }
 
-// result is called once the client has stopped. Errors count from the event on.
+// result summarizes the client's samples, counting only errors after the event. The caller must stop the client first.
 func (c *client) result(event, until time.Time) clientResult {
 	r := clientResult{
 		Client: c.name, GapMS: ms(longestGap(c.samples, event, until)), SlowestMS: ms(slowest(c.samples, event, until)),
@@ -75,7 +76,7 @@ func (c *client) result(event, until time.Time) clientResult {
 	return r
 }
 
-// missing counts acknowledged rows that are not there and unanswered writes of which only some rows are.
+// missing counts the acknowledged rows that are absent, and the unacknowledged writes that are only partly present.
 func (c *client) missing(there map[int64]bool) (lost, torn int) {
 	present := func(n int64) (count int) {
 		for i := range c.rows {
@@ -96,12 +97,15 @@ func (c *client) missing(there map[int64]bool) (lost, torn int) {
 	return lost, torn
 }
 
-// lateLimit is how long rows of transactions that are prepared, but not finished yet, may take to appear: Citus' own recovery looks once a
-// minute.
+// lateLimit is how long the rows of a prepared but uncommitted transaction may take to appear. Citus runs its own
+// recovery once a minute.
 const lateLimit = 100 * time.Second
 
-// countLost fills in what is missing. Acknowledged rows that appear within the limit are late, not lost; it returns how late.
-func countLost(ctx context.Context, dsn string, first int64, clients []*client, results []clientResult) (late time.Duration, err error) {
+// countLost sets Lost and Torn in the results. Acknowledged rows that appear within lateLimit count as late, not as
+// lost. It returns how long they took to appear.
+func countLost(
+	ctx context.Context, dsn string, first int64, clients []*client, results []clientResult,
+) (late time.Duration, err error) {
 	began := time.Now()
 	for {
 		there, err := rowsFrom(ctx, dsn, first)
@@ -153,7 +157,7 @@ func rowsFrom(ctx context.Context, dsn string, first int64) (map[int64]bool, err
 	return there, nil
 }
 
-// spread is the median, the least and the greatest of some figures.
+// spread is the median, minimum and maximum of N values.
 type spread struct {
 	Median float64 `json:"median"`
 	Min    float64 `json:"min"`
@@ -161,7 +165,7 @@ type spread struct {
 	N      int     `json:"n"`
 }
 
-// spreadOf takes the mean of the two in the middle when there are two.
+// spreadOf computes the spread of the values. For an even count, the median is the mean of the two middle values.
 func spreadOf(values []float64) spread {
 	if len(values) == 0 {
 		return spread{}

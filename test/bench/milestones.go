@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// milestones are the log lines that end the steps of a failover, in their order. The first match on any node counts: all share one clock here.
+// milestones are the log lines that mark the steps of a failover, in order. The earliest match on any node is used,
+// which is valid because all nodes share one clock.
 var milestones = []struct {
 	name string
 	line *regexp.Regexp
@@ -29,8 +30,9 @@ var milestones = []struct {
 
 var logTime = regexp.MustCompile(`\d{4}-\d\d-\d\dT[^" ]+`)
 
-// reached tells how many milliseconds after from each milestone was logged. Those that did not come before the last are left out.
-func reached(log string, from time.Time) (out []step) {
+// findMilestones returns how many milliseconds after from each milestone was logged. It omits those that were logged
+// after the final milestone, or not at all.
+func findMilestones(log string, from time.Time) (out []step) {
 	first := map[string]float64{}
 	for line := range strings.Lines(log) {
 		at, err := time.Parse(time.RFC3339Nano, logTime.FindString(line[:min(len(line), 60)]))
@@ -44,7 +46,7 @@ func reached(log string, from time.Time) (out []step) {
 		}
 	}
 	if gone, seen := first["last process gone"]; seen && gone < first["lease ended"] {
-		delete(first, "keepalive missed") // the agent lives: a probe was about another group
+		delete(first, "keepalive missed") // the agent is alive, so the probe was for another group
 	}
 	for _, m := range milestones {
 		if at, seen := first[m.name]; seen && at <= first["open"] {
@@ -54,8 +56,8 @@ func reached(log string, from time.Time) (out []step) {
 	return out
 }
 
-// failover reads the milestones of the failure at from.
-func (m *matriarch) failover(from time.Time) ([]step, error) {
+// failoverMilestones reads the milestones of the failure at time from out of the agent and sentinel logs.
+func (m *matriarch) failoverMilestones(from time.Time) ([]step, error) {
 	var all strings.Builder
 	for _, agent := range m.logs() {
 		for _, file := range []string{agent, filepath.Join(filepath.Dir(agent), "state", "sentinel.log")} {
@@ -66,5 +68,5 @@ func (m *matriarch) failover(from time.Time) ([]step, error) {
 			all.Write(b)
 		}
 	}
-	return reached(all.String(), from), nil
+	return findMilestones(all.String(), from), nil
 }

@@ -30,7 +30,8 @@ const (
 	etcdMembers     = 3
 )
 
-// patroni is a cluster of Debian's Patroni on three members of etcd, with the same servers and shape.
+// patroni is a cluster that runs Debian's Patroni with three etcd members. It has the same PostgreSQL version and
+// topology as the Matriarch cluster.
 type patroni struct {
 	dir, pgBin   string
 	uid, gid     int
@@ -53,11 +54,12 @@ func (n patroniNode) log() string    { return filepath.Join(n.dir, "patroni.log"
 func newPatroni(o options) (*patroni, error) {
 	for _, program := range []string{"patroni", "etcd"} {
 		if _, err := exec.LookPath(program); err != nil {
-			return nil, fmt.Errorf("%s is missing: run 'test/bench/peer.sh' (apt: patroni etcd-server etcd-client)", program)
+			return nil, fmt.Errorf("%s is missing: run 'test/bench/peer.sh' (apt: patroni etcd-server etcd-client)",
+				program)
 		}
 	}
 	if os.Getenv(insideVar) == "" {
-		return nil, errors.New("the comparison with Patroni runs as root only: it needs namespaces of its own")
+		return nil, errors.New("the comparison with Patroni requires root, because it needs its own namespaces")
 	}
 	pg, err := user.Lookup("postgres")
 	if err != nil {
@@ -72,7 +74,8 @@ func newPatroni(o options) (*patroni, error) {
 	}{{"coord", 3}, {"work1", 2}, {"work2", 2}} {
 		for i := 1; i <= g.count; i++ {
 			name := fmt.Sprintf("%s-%d", g.name, i)
-			p.nodes = append(p.nodes, patroniNode{name, group, fmt.Sprintf("127.0.78.%d", (group+1)*10+i), filepath.Join(p.dir, name)})
+			ip := fmt.Sprintf("127.0.78.%d", (group+1)*10+i)
+			p.nodes = append(p.nodes, patroniNode{name, group, ip, filepath.Join(p.dir, name)})
 		}
 	}
 	for i := 1; i <= etcdMembers; i++ {
@@ -91,11 +94,12 @@ func (p *patroni) describe(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("etcd --version: %w", err)
 	}
 	first, _, _ := strings.Cut(string(etcd), "\n")
-	return fmt.Sprintf("%s, %s (%d members); default ttl 30, loop_wait 10, retry_timeout 10; synchronous_mode on (a standby confirms every commit)", strings.TrimSpace(string(version)),
-		strings.ToLower(first), etcdMembers), nil
+	return fmt.Sprintf("%s, %s (%d members); default ttl 30, loop_wait 10, retry_timeout 10; "+
+		"synchronous_mode on (a standby acknowledges every commit)",
+		strings.TrimSpace(string(version)), strings.ToLower(first), etcdMembers), nil
 }
 
-// spawn starts a program as PostgreSQL's user; it ends with us at the latest.
+// spawn starts a program as the postgres user. The program does not outlive the sandbox.
 func (p *patroni) spawn(log string, env []string, program string, args ...string) error {
 	out, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -103,8 +107,11 @@ func (p *patroni) spawn(log string, env []string, program string, args ...string
 	}
 	defer out.Close()
 	cmd := exec.Command(program, args...) //nolint:noctx // it outlives the caller
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.Env = p.dir, out, out, append(append(os.Environ(), "HOME="+p.dir, "USER=postgres"), env...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.gid)}}
+	cmd.Dir, cmd.Stdout, cmd.Stderr = p.dir, out, out
+	cmd.Env = append(append(os.Environ(), "HOME="+p.dir, "USER=postgres"), env...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Setsid: true, Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.gid)},
+	}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", program, err)
 	}
@@ -125,17 +132,21 @@ func (p *patroni) up(ctx context.Context) error {
 	}
 	for i, e := range p.etcdEndpoint {
 		name, peer := fmt.Sprintf("etcd%d", i+1), "http://"+strings.TrimSuffix(e, ":2379")+":2380"
-		err := p.spawn(filepath.Join(p.dir, name+".log"), nil, "etcd", "--name", name, "--data-dir", filepath.Join(p.dir, name),
-			"--listen-client-urls", "http://"+e, "--advertise-client-urls", "http://"+e, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+		err := p.spawn(filepath.Join(p.dir, name+".log"), nil, "etcd",
+			"--name", name, "--data-dir", filepath.Join(p.dir, name),
+			"--listen-client-urls", "http://"+e, "--advertise-client-urls", "http://"+e,
+			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
 			"--initial-cluster", strings.Join(members, ","), "--log-level", "warn")
 		if err != nil {
 			return err
 		}
 	}
-	if err := until(ctx, "wait for etcd", wholeWait, func(ctx context.Context) error { return p.get(ctx, "http://"+p.etcdEndpoint[0]+"/health", nil) }); err != nil {
+	checkEtcd := func(ctx context.Context) error { return p.get(ctx, "http://"+p.etcdEndpoint[0]+"/health", nil) }
+	if err := retryUntil(ctx, "wait for etcd", healthyTimeout, checkEtcd); err != nil {
 		return err
 	}
-	// The first of each group makes its database, so that the roles at the beginning are the same in every run.
+	// The first node of each group starts first and initializes the database, so that every run has the same initial
+	// roles.
 	for _, first := range []bool{true, false} {
 		for _, n := range p.nodes {
 			if strings.HasSuffix(n.Name, "-1") != first {
@@ -149,11 +160,11 @@ func (p *patroni) up(ctx context.Context) error {
 			return err
 		}
 	}
-	return p.whole(ctx)
+	return p.waitHealthy(ctx)
 }
 
 func (p *patroni) waitPrimaries(ctx context.Context) error {
-	return until(ctx, "wait for the primaries", wholeWait, func(ctx context.Context) error {
+	return retryUntil(ctx, "wait for the primaries", healthyTimeout, func(ctx context.Context) error {
 		for group := range 3 {
 			if _, err := p.primary(ctx, group); err != nil {
 				return err
@@ -163,7 +174,7 @@ func (p *patroni) waitPrimaries(ctx context.Context) error {
 	})
 }
 
-// prepare writes the configurations.
+// prepare writes the configuration files.
 func (p *patroni) prepare() error {
 	for _, n := range p.nodes {
 		if err := os.MkdirAll(n.dir, 0o755); err != nil {
@@ -171,7 +182,8 @@ func (p *patroni) prepare() error {
 		}
 		var b bytes.Buffer
 		err := patroniYAML.Execute(&b, map[string]any{
-			"Node": n, "Data": n.data(), "Dir": n.dir, "Bin": p.pgBin, "Etcd": p.etcdEndpoint, "Database": database, "Password": patroniPassword,
+			"Node": n, "Data": n.data(), "Dir": n.dir, "Bin": p.pgBin,
+			"Etcd": p.etcdEndpoint, "Database": database, "Password": patroniPassword,
 		})
 		if err != nil {
 			return fmt.Errorf("patroni: %w", err)
@@ -188,7 +200,8 @@ func (p *patroni) prepare() error {
 
 func (p *patroni) down(context.Context) error {
 	err := killAll(func(pr process.Process) bool {
-		return strings.HasPrefix(pr.Cwd, p.dir) || slices.ContainsFunc(pr.Args, func(a string) bool { return strings.HasPrefix(a, p.dir) })
+		inDir := func(path string) bool { return strings.HasPrefix(path, p.dir) }
+		return inDir(pr.Cwd) || slices.ContainsFunc(pr.Args, inDir)
 	})
 	return errors.Join(err, os.RemoveAll(p.dir))
 }
@@ -207,7 +220,7 @@ func (p *patroni) dsn(hosts []string) (string, error) {
 	return clientDSN(hosts, patroniPassword, url.Values{}), nil
 }
 
-// patroniStatus is what a node's agent tells about it.
+// patroniStatus is the response of Patroni's GET /patroni.
 type patroniStatus struct {
 	State       string `json:"state"`
 	Role        string `json:"role"`
@@ -218,7 +231,7 @@ type patroniStatus struct {
 	} `json:"replication"`
 }
 
-func (s patroniStatus) leads() bool {
+func (s patroniStatus) isPrimary() bool {
 	return s.State == "running" && (s.Role == "master" || s.Role == "primary")
 }
 
@@ -252,35 +265,35 @@ func (p *patroni) primary(ctx context.Context, group int) (string, error) {
 		if n.Group != group {
 			continue
 		}
-		if s, err := p.status(ctx, n); err == nil && s.leads() {
+		if s, err := p.status(ctx, n); err == nil && s.isPrimary() {
 			return n.Name, nil
 		}
 	}
 	return "", fmt.Errorf("group %d has no primary", group)
 }
 
-// switchover asks what patronictl asks; the answer comes when it is over.
-func (p *patroni) switchover(ctx context.Context, group int) (switched, error) {
+// switchover sends the same request as patronictl. Patroni responds when the switchover is complete.
+func (p *patroni) switchover(ctx context.Context, group int) (switchoverResult, error) {
 	name, err := p.primary(ctx, group)
 	if err != nil {
-		return switched{}, err
+		return switchoverResult{}, err
 	}
 	n := p.node(name)
 	body := strings.NewReader(fmt.Sprintf(`{"leader": %q}`, name))
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+n.IP+":8008/switchover", body)
 	if err != nil {
-		return switched{}, err
+		return switchoverResult{}, err
 	}
 	res, err := p.http.Do(req)
 	if err != nil {
-		return switched{}, fmt.Errorf("switch over: %w", err)
+		return switchoverResult{}, fmt.Errorf("switch over: %w", err)
 	}
 	defer res.Body.Close()
 	text, _ := io.ReadAll(res.Body)
 	if res.StatusCode != http.StatusOK {
-		return switched{}, fmt.Errorf("switch over: %s: %s", res.Status, text)
+		return switchoverResult{}, fmt.Errorf("switch over: %s: %s", res.Status, text)
 	}
-	return switched{Outcome: strings.TrimSpace(string(text))}, nil
+	return switchoverResult{Outcome: strings.TrimSpace(string(text))}, nil
 }
 
 func (p *patroni) node(name string) patroniNode {
@@ -297,7 +310,7 @@ func (p *patroni) kill(_ context.Context, name, only string) error {
 	case "postmaster":
 		all, err := process.List(server)
 		if err != nil || len(all) == 0 {
-			return errors.Join(err, errors.New("no postmaster runs"))
+			return errors.Join(err, errors.New("no postmaster is running"))
 		}
 		return process.Signal(harness.Postmaster(all), syscall.SIGKILL)
 	}
@@ -309,17 +322,17 @@ func (p *patroni) freeze(ctx context.Context, name string, hold time.Duration) e
 	return freezeAll(ctx, hold, func(pr process.Process) bool { return slices.Contains(pr.Args, n.config()) })
 }
 
-// etcd is on none of the nodes that are hit.
-func (p *patroni) votes(context.Context, string) (bool, error) { return true, nil }
-func (p *patroni) lead(context.Context, string) error          { return nil }
+// isVoter and transferLeadership have nothing to do, because etcd does not run on the database nodes.
+func (p *patroni) isVoter(context.Context, string) (bool, error)    { return true, nil }
+func (p *patroni) transferLeadership(context.Context, string) error { return nil }
 
 func (p *patroni) start(_ context.Context, name string) error {
 	n := p.node(name)
 	return p.spawn(n.log(), []string{"PATH=" + p.pgBin + ":" + os.Getenv("PATH")}, "patroni", n.config())
 }
 
-func (p *patroni) whole(ctx context.Context) error {
-	return until(ctx, "wait for the cluster", wholeWait, func(ctx context.Context) error {
+func (p *patroni) waitHealthy(ctx context.Context) error {
+	return retryUntil(ctx, "wait for the cluster", healthyTimeout, func(ctx context.Context) error {
 		primaries := map[int]string{}
 		for _, n := range p.nodes {
 			s, err := p.status(ctx, n)
@@ -328,22 +341,22 @@ func (p *patroni) whole(ctx context.Context) error {
 				return err
 			case s.State != "running":
 				return fmt.Errorf("%s is %s", n.Name, s.State)
-			case !s.leads():
+			case !s.isPrimary():
 				continue
 			case primaries[n.Group] != "":
 				return fmt.Errorf("group %d has two primaries", n.Group)
 			}
 			primaries[n.Group] = n.IP
-			if err := s.complete(len(p.hosts(n.Group)) - 1); err != nil {
+			if err := s.checkStandbys(len(p.hosts(n.Group)) - 1); err != nil {
 				return fmt.Errorf("%s: %w", n.Name, err)
 			}
 		}
-		return p.registered(ctx, primaries)
+		return p.checkRegistered(ctx, primaries)
 	})
 }
 
-// complete reports whether all standbys stream and one confirms commits.
-func (s patroniStatus) complete(standbys int) error {
+// checkStandbys returns an error unless all standbys are streaming and at least one is synchronous.
+func (s patroniStatus) checkStandbys(standbys int) error {
 	streaming, sync := 0, 0
 	for _, r := range s.Replication {
 		if r.State == "streaming" {
@@ -354,13 +367,13 @@ func (s patroniStatus) complete(standbys int) error {
 		}
 	}
 	if streaming != standbys || sync == 0 {
-		return fmt.Errorf("%d of %d standbys stream, %d confirm", streaming, standbys, sync)
+		return fmt.Errorf("%d of %d standbys are streaming, %d are synchronous", streaming, standbys, sync)
 	}
 	return nil
 }
 
-// registered reports whether the coordinator has exactly these primaries, in sync.
-func (p *patroni) registered(ctx context.Context, primaries map[int]string) error {
+// checkRegistered returns an error unless the coordinator's pg_dist_node lists these primaries as active and synced.
+func (p *patroni) checkRegistered(ctx context.Context, primaries map[int]string) error {
 	dsn, err := p.dsn(p.hosts(coordinator))
 	if err != nil {
 		return err
@@ -370,14 +383,16 @@ func (p *patroni) registered(ctx context.Context, primaries map[int]string) erro
 		return err
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
-	rows, err := conn.Query(ctx, "SELECT groupid, nodename FROM pg_dist_node WHERE noderole = 'primary' AND isactive AND (metadatasynced OR groupid = 0)")
+	rows, err := conn.Query(ctx, `SELECT groupid, nodename FROM pg_dist_node
+		WHERE noderole = 'primary' AND isactive AND (metadatasynced OR groupid = 0)`)
 	if err != nil {
 		return err
 	}
 	found := map[int]string{}
 	var group int
 	var name string
-	if _, err := pgx.ForEachRow(rows, []any{&group, &name}, func() error { found[group] = name; return nil }); err != nil {
+	_, err = pgx.ForEachRow(rows, []any{&group, &name}, func() error { found[group] = name; return nil })
+	if err != nil {
 		return err
 	}
 	for g := range 3 {

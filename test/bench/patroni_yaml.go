@@ -2,8 +2,8 @@ package main
 
 import "text/template"
 
-// patroniYAML is a node's configuration: Patroni's defaults, one synchronous standby as in Matriarch's default, checksums and connection
-// limits as Matriarch sets them.
+// patroniYAML is the configuration file of a node. It uses Patroni's defaults, except that the synchronous standby,
+// data checksums and connection limits match Matriarch's defaults.
 var patroniYAML = template.Must(template.New("patroni.yml").Parse(`scope: bench
 namespace: /bench/
 name: {{.Node.Name}}

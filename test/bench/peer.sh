@@ -1,5 +1,5 @@
 #!/bin/bash
-# Installs what `make bench PEER=patroni` compares with, from Debian, with its services masked: nothing may start by itself.
+# Installs Debian's Patroni and etcd for `make bench PEER=patroni`. Their services are masked so that they do not start.
 set -euo pipefail
 
 say() { echo "peer: $*"; }

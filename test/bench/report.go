@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// results is what results.json holds.
+// results is the content of results.json.
 type results struct {
 	At      time.Time         `json:"at"`
 	Runs    int               `json:"runs"`
@@ -19,7 +19,7 @@ type results struct {
 	Each    []run             `json:"each"`
 }
 
-// summary is one scenario with one system, over the runs that did not fail.
+// summary aggregates the successful runs of one scenario with one system.
 type summary struct {
 	System   string          `json:"system"`
 	Scenario string          `json:"scenario"`
@@ -48,19 +48,19 @@ type clientSummary struct {
 	SlowestMS spread         `json:"slowest_ms"`
 	CalmMS    spread         `json:"calm_ms"`
 	Done      int            `json:"done"`
-	Errors    map[string]int `json:"errors,omitempty"` // of all runs together, as are those below
+	Errors    map[string]int `json:"errors,omitempty"` // summed over all runs, like the counts below
 	Acked     int            `json:"acknowledged_rows"`
 	Lost      int            `json:"lost_rows"`
 	Torn      int            `json:"torn_writes,omitempty"`
-	Ratio     float64        `json:"ratio,omitempty"` // median gap of this system over Matriarch's
+	Ratio     float64        `json:"ratio,omitempty"` // this system's median gap divided by Matriarch's
 }
 
-func (res *results) citus(version string) {
+func (res *results) setCitusVersion(version string) {
 	res.Machine.Citus = version
 	res.Machine.StandIn = strings.Contains(strings.ToLower(version), "stand")
 }
 
-func (res *results) of(system, scenario string) (ok []run, failed int) {
+func (res *results) runsOf(system, scenario string) (ok []run, failed int) {
 	for _, r := range res.Each {
 		switch {
 		case r.System != system || r.Scenario != scenario:
@@ -84,8 +84,8 @@ func spreadRuns[T any](runs []T, of func(T) float64) spread {
 func (res *results) summarise(scs []scenario) {
 	for _, sc := range scs {
 		own := map[string]float64{}
-		for _, system := range slices.Sorted(maps.Keys(res.Systems)) { // Matriarch's name comes first in the alphabet
-			runs, failed := res.of(system, sc.Name)
+		for _, system := range slices.Sorted(maps.Keys(res.Systems)) { // "matriarch" sorts first
+			runs, failed := res.runsOf(system, sc.Name)
 			if len(runs)+failed == 0 {
 				continue
 			}
@@ -95,8 +95,8 @@ func (res *results) summarise(scs []scenario) {
 				Load1:  spreadRuns(runs, func(r run) float64 { return r.Load.Load1 }),
 				CPU:    spreadRuns(runs, func(r run) float64 { return r.Load.CPUPressure }),
 			}
-			s.switched(sc, runs)
-			if sc.strikes() {
+			s.addSwitchover(sc, runs)
+			if sc.causesFailover() {
 				s.WholeMS = spreadRuns(runs, func(r run) float64 { return r.WholeMS })
 				s.Failover = summariseSteps(runs, func(r run) []step { return r.Failover })
 			}
@@ -117,8 +117,8 @@ func (res *results) summarise(scs []scenario) {
 	}
 }
 
-// switched adds what only planned work has.
-func (s *summary) switched(sc scenario, runs []run) {
+// addSwitchover adds the measurements that exist only for switchovers.
+func (s *summary) addSwitchover(sc scenario, runs []run) {
 	if sc.kill != "" || len(runs) == 0 {
 		return
 	}
@@ -130,7 +130,7 @@ func (s *summary) switched(sc scenario, runs []run) {
 	s.Pause = summariseSteps(runs, func(r run) []step { return r.Switched.Pause })
 }
 
-// summariseSteps takes their names and order from the first run that has any.
+// summariseSteps aggregates the steps of all runs. Their names and order come from the first run that has any steps.
 func summariseSteps(runs []run, of func(run) []step) (out []stepSummary) {
 	first := slices.IndexFunc(runs, func(r run) bool { return len(of(r)) > 0 })
 	if first < 0 {
@@ -165,19 +165,23 @@ func summariseClient(name string, runs []run, i int) clientSummary {
 	return c
 }
 
-// table prints everything that a reader needs to judge the figures.
+// table formats the results, with the information that a reader needs to interpret them.
 func (res *results) table(scs []scenario) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "\n%s, %d CPUs, Linux %s\n%s\nCitus: %s\n", res.At.Format(time.DateTime+" UTC"), res.Machine.CPUs, res.Machine.Kernel, res.Machine.Postgres, res.Machine.Citus)
+	fmt.Fprintf(&b, "\n%s, %d CPUs, Linux %s\n%s\nCitus: %s\n",
+		res.At.Format(time.DateTime+" UTC"), res.Machine.CPUs, res.Machine.Kernel, res.Machine.Postgres,
+		res.Machine.Citus)
 	if res.Machine.StandIn {
-		b.WriteString("NOTE: this is not Citus but its stand-in for tests: no two-phase commit, one copy of a reference table, other plans.\n")
+		b.WriteString("NOTE: these results use the Citus stand-in for tests, which has no two-phase commit, " +
+			"only one copy of a reference table, and different query plans.\n")
 	}
 	for _, system := range slices.Sorted(maps.Keys(res.Systems)) {
 		fmt.Fprintf(&b, "%s: %s\n", system, res.Systems[system])
 	}
-	fmt.Fprintf(&b, "Clients enter through the coordinator's primary or, \"via worker\", through the primary of worker group %d; what happens to a worker happens to group %d.\n",
-		entryWorker, struckWorker)
-	b.WriteString("Milliseconds. gap: longest time between two successes around the event. calm: the same in the 2 s before. slowest: longest operation (median).\n")
+	fmt.Fprintf(&b, "Clients connect to the coordinator's primary or, if marked \"via worker\", to the primary of "+
+		"worker group %d. Worker events target group %d.\n", entryWorker, targetWorker)
+	b.WriteString("Times are in milliseconds. gap: longest time between two successes around the event. " +
+		"calm: the gap in the 2 s before the event. slowest: longest operation (median).\n")
 	for _, sc := range scs {
 		res.tableOf(&b, sc)
 	}
@@ -210,38 +214,42 @@ func (res *results) tableOf(b *strings.Builder, sc scenario) {
 			if c.Torn > 0 {
 				lost += fmt.Sprintf(" +%d torn", c.Torn)
 			}
-			fmt.Fprintf(w, "%s\t%s\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%s\t%s\t  %s\n", k.name, s.System, c.GapMS.Median, c.GapMS.Min, c.GapMS.Max, c.SlowestMS.Median, c.CalmMS.Median,
+			fmt.Fprintf(w, "%s\t%s\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%s\t%s\t  %s\n",
+				k.name, s.System, c.GapMS.Median, c.GapMS.Min, c.GapMS.Max, c.SlowestMS.Median, c.CalmMS.Median,
 				c.Done, lost, ratio, errorText(c.Errors))
 		}
 	}
 	_ = w.Flush()
 	for _, s := range all {
-		fmt.Fprintf(b, "%s: %d runs%s, load %.1f to %.1f, CPU pressure %.0f to %.0f %%", s.System, s.Runs, failedText(s.Failed), s.Load1.Min, s.Load1.Max, s.CPU.Min, s.CPU.Max)
+		fmt.Fprintf(b, "%s: %d runs%s, load %.1f to %.1f, CPU pressure %.0f to %.0f %%",
+			s.System, s.Runs, failedText(s.Failed), s.Load1.Min, s.Load1.Max, s.CPU.Min, s.CPU.Max)
 		if s.TookMS.N > 0 {
 			fmt.Fprintf(b, "; the command took %.0f (%.0f to %.0f)", s.TookMS.Median, s.TookMS.Min, s.TookMS.Max)
 		}
 		if s.WholeMS.N > 0 {
-			fmt.Fprintf(b, "; redundant again after %.1f s (%.1f to %.1f)%s", s.WholeMS.Median/1000, s.WholeMS.Min/1000, s.WholeMS.Max/1000, fromStart(sc))
+			fmt.Fprintf(b, "; redundant again after %.1f s (%.1f to %.1f)%s",
+				s.WholeMS.Median/1000, s.WholeMS.Min/1000, s.WholeMS.Max/1000, fromStart(sc))
 		}
 		if s.LateMS.Max > 2000 {
-			fmt.Fprintf(b, "; last acknowledged row readable %.1f s after the cluster was whole", s.LateMS.Max/1000)
+			fmt.Fprintf(b, "; last acknowledged row readable %.1f s after the cluster was healthy", s.LateMS.Max/1000)
 		}
 		b.WriteString("\n")
 		if len(s.Steps) > 0 {
-			fmt.Fprintf(b, "  phases, median (max): %s; writes paused %.0f (%.0f)\n", stepsText(s.Steps), s.PausedMS.Median, s.PausedMS.Max)
+			fmt.Fprintf(b, "  phases, median (max): %s; writes paused %.0f (%.0f)\n",
+				stepsText(s.Steps), s.PausedMS.Median, s.PausedMS.Max)
 		}
 		if len(s.Failover) > 0 {
 			fmt.Fprintf(b, "  from the kill, median (max): %s\n", stepsText(s.Failover))
 		}
 		if len(s.Pause) > 0 {
-			fmt.Fprintf(b, "  the pause of Citus, median (max): %s\n", stepsText(s.Pause))
+			fmt.Fprintf(b, "  Citus query pause, median (max): %s\n", stepsText(s.Pause))
 		}
 	}
 }
 
 func fromStart(sc scenario) string {
 	if sc.kill == everything {
-		return " from the start of the killed node"
+		return " from the restart of the killed node"
 	}
 	return ""
 }
@@ -272,8 +280,8 @@ func errorText(errs map[string]int) string {
 	return strings.Join(out, ", ")
 }
 
-// line is the progress.
-func (r run) line(sc scenario) string {
+// progressLine formats the line that is printed after each run.
+func (r run) progressLine(sc scenario) string {
 	lost, errs := 0, 0
 	for _, c := range r.Clients {
 		lost += c.Lost
@@ -281,6 +289,7 @@ func (r run) line(sc scenario) string {
 			errs += n
 		}
 	}
-	return fmt.Sprintf("%s, %s, run %d (%s): gap of inserts %.0f ms via coordinator, %.0f ms via worker; %d errors, %d lost; load %.1f", r.System, sc.Title, r.N, r.Victim,
-		r.Clients[0].GapMS, r.Clients[1].GapMS, errs, lost, r.Load.Load1)
+	return fmt.Sprintf(
+		"%s, %s, run %d (%s): insert gap %.0f ms via coordinator, %.0f ms via worker; %d errors, %d lost; load %.1f",
+		r.System, sc.Title, r.N, r.Victim, r.Clients[0].GapMS, r.Clients[1].GapMS, errs, lost, r.Load.Load1)
 }

@@ -12,11 +12,12 @@ import (
 
 const (
 	insideVar = "MATRIARCH_BENCH_INSIDE"
-	lifeline  = 3 // descriptor of a pipe whose other end the outer program holds while it lives and wants us to go on
+	// parentPipeFD is the read end of a pipe. The outer process closes the write end when it exits or is interrupted.
+	parentPipeFD = 3
 )
 
-// sandbox runs the program again in namespaces of its own: loopback addresses that collide with nobody's, and processes that
-// end together. It reports whether it did.
+// sandbox re-executes the program in new namespaces, so that its loopback addresses cannot collide with those of other
+// programs and all its processes exit together. It reports whether it ran the inner process.
 func sandbox() (bool, error) {
 	if os.Geteuid() != 0 || os.Getenv(insideVar) != "" {
 		return false, nil
@@ -40,15 +41,15 @@ func sandbox() (bool, error) {
 	return true, nil
 }
 
-// untilReleased ends the context when the outer program has ended or let go of us.
-func untilReleased(ctx context.Context) (context.Context, context.CancelFunc) {
+// parentContext returns a context that is canceled when the outer process exits or is interrupted.
+func parentContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	if os.Getenv(insideVar) == "" {
 		return ctx, cancel
 	}
-	syscall.CloseOnExec(lifeline)
+	syscall.CloseOnExec(parentPipeFD)
 	go func() {
-		_, _ = os.NewFile(lifeline, "lifeline").Read(make([]byte, 1))
+		_, _ = os.NewFile(parentPipeFD, "lifeline").Read(make([]byte, 1))
 		cancel()
 	}()
 	return ctx, cancel

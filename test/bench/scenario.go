@@ -13,52 +13,77 @@ import (
 )
 
 const (
-	calmBefore = 2 * time.Second        // of operations before the event, to compare with
-	calmAfter  = 2 * time.Second        // at least, after it
-	steadyOps  = 30                     // successes in a row after which a client counts as undisturbed
-	outageWait = 150 * time.Second      // how long clients may be disturbed
-	respawn    = 200 * time.Millisecond // after which a service manager starts a killed agent again
-	spacing    = 31 * time.Second       // between two failures of one group: a second one so soon is another question
-	dirtyMB    = 50
+	calmBefore   = 2 * time.Second        // baseline period before the event
+	calmAfter    = 2 * time.Second        // minimum period after the event
+	steadyOps    = 30                     // consecutive successes after which a client counts as recovered
+	outageWait   = 150 * time.Second      // how long clients may take to recover
+	respawnDelay = 200 * time.Millisecond // delay before a service manager restarts a killed agent
+	// failureSpacing is the minimum time between two failures of one group. Repeated failures behave differently.
+	failureSpacing = 31 * time.Second
+	dirtyMB        = 50
 )
 
 // scenario is one event under load.
 type scenario struct {
-	Name  string
-	Title string
-	group int
-	kinds []kind
-	dirty int // megabytes to write before it
-	kill  string
-	leads bool          // the node that is hit also leads Raft, where the manager has its log in its nodes
-	hold  time.Duration // stopped by SIGSTOP for so long, and not killed
-	watch time.Duration // at least, after the event
+	Name         string
+	Title        string
+	group        int
+	kinds        []kind
+	dirty        int // megabytes of buffers to dirty before the event
+	kill         string
+	isRaftLeader bool          // make the target node the Raft leader first
+	hold         time.Duration // suspend the agent with SIGSTOP for this long instead of killing it
+	watch        time.Duration // minimum time to observe after the event
 }
 
-// What kill names for all of a node's processes, and for none.
+// These values of scenario.kill select all of a node's processes, or none.
 const everything, nothing = "node", "nothing"
 
-// strikes reports whether the group loses its primary without having been asked.
-func (sc scenario) strikes() bool { return sc.kill == "postmaster" || sc.kill == everything }
+// causesFailover reports whether the group loses its primary unexpectedly.
+func (sc scenario) causesFailover() bool { return sc.kill == "postmaster" || sc.kill == everything }
 
 func scenarios() []scenario {
 	return []scenario{
-		{Name: "worker-switchover", Title: "worker switchover", group: struckWorker},
-		{Name: "worker-switchover-dirty", Title: fmt.Sprintf("worker switchover, %d MB of dirty buffers", dirtyMB), group: struckWorker, dirty: dirtyMB},
-		{Name: "worker-switchover-busy", Title: "worker switchover under transactions of 20 ms", group: struckWorker, kinds: busyKinds()},
+		{Name: "worker-switchover", Title: "worker switchover", group: targetWorker},
+		{
+			Name: "worker-switchover-dirty", Title: fmt.Sprintf("worker switchover, %d MB of dirty buffers", dirtyMB),
+			group: targetWorker, dirty: dirtyMB,
+		},
+		{
+			Name: "worker-switchover-busy", Title: "worker switchover with 20 ms transactions", group: targetWorker,
+			kinds: busyKinds(),
+		},
 		{Name: "coordinator-switchover", Title: "coordinator switchover", group: coordinator},
-		{Name: "postmaster-kill", Title: "postmaster of a worker primary killed", group: struckWorker, kill: "postmaster"},
-		{Name: "coordinator-node-kill", Title: "node of the coordinator primary killed", group: coordinator, kill: everything},
-		{Name: "worker-node-kill", Title: "node of a worker primary killed", group: struckWorker, kill: everything},
-		{Name: "coordinator-leader-kill", Title: "node of the coordinator primary killed, which led Raft", group: coordinator, kill: everything, leads: true},
-		{Name: "worker-leader-kill", Title: "node of a worker primary killed, which led Raft", group: struckWorker, kill: everything, leads: true},
-		{Name: "agent-kill", Title: "agent of a worker primary killed, started again after 200 ms", group: struckWorker, kill: "agent", watch: 8 * time.Second},
-		{Name: "agent-stop", Title: "agent of a worker primary stopped by SIGSTOP for 2 s", group: struckWorker, kill: "agent", hold: 2 * time.Second, watch: 8 * time.Second},
+		{
+			Name: "postmaster-kill", Title: "postmaster of a worker primary killed", group: targetWorker,
+			kill: "postmaster",
+		},
+		{
+			Name: "coordinator-node-kill", Title: "node of the coordinator primary killed", group: coordinator,
+			kill: everything,
+		},
+		{Name: "worker-node-kill", Title: "node of a worker primary killed", group: targetWorker, kill: everything},
+		{
+			Name: "coordinator-leader-kill", Title: "node of the coordinator primary killed, also the Raft leader",
+			group: coordinator, kill: everything, isRaftLeader: true,
+		},
+		{
+			Name: "worker-leader-kill", Title: "node of a worker primary killed, also the Raft leader",
+			group: targetWorker, kill: everything, isRaftLeader: true,
+		},
+		{
+			Name: "agent-kill", Title: "agent of a worker primary killed, restarted after 200 ms", group: targetWorker,
+			kill: "agent", watch: 8 * time.Second,
+		},
+		{
+			Name: "agent-stop", Title: "agent of a worker primary stopped by SIGSTOP for 2 s", group: targetWorker,
+			kill: "agent", hold: 2 * time.Second, watch: 8 * time.Second,
+		},
 	}
 }
 
-// choose finds scenarios by name; none named means all.
-func choose(names string) ([]scenario, error) {
+// selectScenarios returns the named scenarios, or all of them if names is empty.
+func selectScenarios(names string) ([]scenario, error) {
 	all := scenarios()
 	if names == "" {
 		return all, nil
@@ -71,50 +96,53 @@ func choose(names string) ([]scenario, error) {
 			for _, s := range all {
 				known = append(known, s.Name)
 			}
-			return nil, fmt.Errorf("there is no scenario %q: there are %s", name, strings.Join(known, ", "))
+			return nil, fmt.Errorf("unknown scenario %q: must be one of %s", name, strings.Join(known, ", "))
 		}
 		out = append(out, all[i])
 	}
 	return out, nil
 }
 
-// run is what one event did.
+// run is the result of one event.
 type run struct {
-	System   string         `json:"system"`
-	Scenario string         `json:"scenario"`
-	N        int            `json:"n"`
-	At       time.Time      `json:"at"`
-	Victim   string         `json:"victim"`
-	Load     load           `json:"load"`
-	TookMS   float64        `json:"took_ms,omitempty"` // the command of the operator, from call to return
-	Switched switched       `json:"switched,omitzero"`
-	Failover []step         `json:"failover,omitempty"` // its milestones, from the event
-	WholeMS  float64        `json:"whole_ms,omitempty"` // until everything was redundant again: from the event, or from the start of the killed node
-	LateMS   float64        `json:"late_ms"`            // until acknowledged rows could all be read, from the cluster being whole
-	Clients  []clientResult `json:"clients,omitempty"`
-	Failed   string         `json:"failed,omitempty"` // why it counts for nothing
+	System   string           `json:"system"`
+	Scenario string           `json:"scenario"`
+	N        int              `json:"n"`
+	At       time.Time        `json:"at"`
+	Victim   string           `json:"victim"`
+	Load     load             `json:"load"`
+	TookMS   float64          `json:"took_ms,omitempty"` // duration of the operator's command
+	Switched switchoverResult `json:"switched,omitzero"`
+	Failover []step           `json:"failover,omitempty"` // milestones, relative to the event
+	// WholeMS is the time until redundancy was restored, from the event or from the restart of the killed node.
+	WholeMS float64 `json:"whole_ms,omitempty"`
+	// LateMS is the time from the cluster becoming healthy until all acknowledged rows were readable.
+	LateMS  float64        `json:"late_ms"`
+	Clients []clientResult `json:"clients,omitempty"`
+	Failed  string         `json:"failed,omitempty"` // the error, if the run failed
 
-	samples [][]sample // of the clients, for the picture
+	samples [][]sample // per client, for the chart
 	shown   time.Duration
 }
 
-// stage is a cluster with its tables.
-type stage struct {
+// testCluster is a running cluster with the benchmark's tables.
+type testCluster struct {
 	system
-	name    string
-	coord   []string // hosts that lead clients to the coordinator's primary
-	slots   []int
-	citus   string
-	runs    int64
-	lastHit map[int]time.Time
+	name        string
+	coord       []string // proxy addresses for the coordinator's primary, if any
+	slots       []int
+	citus       string
+	runs        int64
+	lastFailure map[int]time.Time
 
-	redundant <-chan time.Duration // of this run
+	redundant <-chan time.Duration // receives the recovery time of the current run
 }
 
-// play carries out one run: load, event, load again, repair, count.
-func (st *stage) play(ctx context.Context, sc scenario, n int) (r run, err error) {
+// runScenario performs one run. It starts the clients, triggers the event, waits for the clients to recover, repairs
+// the cluster and counts lost rows.
+func (st *testCluster) runScenario(ctx context.Context, sc scenario, n int) (r run, err error) {
 	r = run{System: st.name, Scenario: sc.Name, N: n}
-	if err := st.ready(ctx, sc); err != nil {
+	if err := st.prepareRun(ctx, sc); err != nil {
 		return r, err
 	}
 	if r.Victim, err = st.primary(ctx, sc.group); err != nil {
@@ -138,24 +166,24 @@ func (st *stage) play(ctx context.Context, sc scenario, n int) (r run, err error
 		}
 	}
 	defer stop()
-	if err := steady(ctx, clients, calmBefore); err != nil {
+	if err := waitSteady(ctx, clients, calmBefore); err != nil {
 		return r, fmt.Errorf("before the event: %w", err)
 	}
-	if sc.leads {
-		if err := st.lead(ctx, r.Victim); err != nil {
+	if sc.isRaftLeader {
+		if err := st.transferLeadership(ctx, r.Victim); err != nil {
 			return r, err
 		}
 	}
-	if h, ok := st.system.(*byHand); ok {
+	if h, ok := st.system.(*manualSwitchover); ok {
 		if err := h.prepare(ctx, sc.group); err != nil {
 			return r, err
 		}
 	}
 	r.Load, r.At = readLoad(), time.Now()
-	if err := st.strike(ctx, sc, &r); err != nil {
+	if err := st.triggerEvent(ctx, sc, &r); err != nil {
 		return r, err
 	}
-	err = steady(ctx, clients, max(calmAfter, sc.watch))
+	err = waitSteady(ctx, clients, max(calmAfter, sc.watch))
 	ended := time.Now()
 	stop()
 	if err != nil {
@@ -166,18 +194,19 @@ func (st *stage) play(ctx context.Context, sc scenario, n int) (r run, err error
 		r.samples = append(r.samples, c.samples)
 	}
 	r.shown = ended.Sub(r.At)
-	return r, st.settle(ctx, sc, &r, clients, first)
+	return r, st.finishRun(ctx, sc, &r, clients, first)
 }
 
-// ready waits for a cluster that has not been hit too lately, and prepares what the scenario needs.
-func (st *stage) ready(ctx context.Context, sc scenario) error {
-	if err := st.whole(ctx); err != nil {
+// prepareRun waits until the cluster is healthy and the group's last failure is long enough ago, and then prepares what
+// the scenario needs.
+func (st *testCluster) prepareRun(ctx context.Context, sc scenario) error {
+	if err := st.waitHealthy(ctx); err != nil {
 		return err
 	}
-	if hit, ok := st.lastHit[sc.group]; ok && !poll.Sleep(ctx, spacing-time.Since(hit)) {
+	if hit, ok := st.lastFailure[sc.group]; ok && !poll.Sleep(ctx, failureSpacing-time.Since(hit)) {
 		return ctx.Err()
 	}
-	if sc.leads {
+	if sc.isRaftLeader {
 		if err := st.placeVoter(ctx, sc.group); err != nil {
 			return err
 		}
@@ -192,25 +221,25 @@ func (st *stage) ready(ctx context.Context, sc scenario) error {
 	if err := dirtyPages(ctx, dsn, sc.dirty); err != nil {
 		return err
 	}
-	return st.whole(ctx)
+	return st.waitHealthy(ctx)
 }
 
-// placeVoter has a node as the group's primary that can lead; not every node has a vote.
-func (st *stage) placeVoter(ctx context.Context, group int) error {
+// placeVoter switches over if the group's primary is not a Raft voter, because only a voter can become the Raft leader.
+func (st *testCluster) placeVoter(ctx context.Context, group int) error {
 	p, err := st.primary(ctx, group)
 	if err != nil {
 		return err
 	}
-	if ok, err := st.votes(ctx, p); ok || err != nil {
+	if ok, err := st.isVoter(ctx, p); ok || err != nil {
 		return err
 	}
 	if _, err := st.switchover(ctx, group); err != nil {
 		return err
 	}
-	return st.whole(ctx)
+	return st.waitHealthy(ctx)
 }
 
-func (st *stage) clients(sc scenario, first int64) ([]*client, error) {
+func (st *testCluster) clients(sc scenario, first int64) ([]*client, error) {
 	var out []*client
 	for i, k := range append(kinds(), sc.kinds...) {
 		hosts := st.hosts(k.entry)
@@ -221,20 +250,23 @@ func (st *stage) clients(sc scenario, first int64) ([]*client, error) {
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, &client{kind: k, Session: workload.Session{DSN: dsn, Timeout: opTimeout}, slots: st.slots, first: first + int64(i)*perClient})
+		out = append(out, &client{
+			kind: k, Session: workload.Session{DSN: dsn, Timeout: opTimeout},
+			slots: st.slots, first: first + int64(i)*perClient,
+		})
 	}
 	return out, nil
 }
 
-// steady waits until every client has succeeded for a while without an error, for at least that long.
-func steady(ctx context.Context, clients []*client, least time.Duration) error {
+// waitSteady waits until every client has had steadyOps consecutive successes and the minimum time has passed.
+func waitSteady(ctx context.Context, clients []*client, least time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, outageWait)
 	defer cancel()
 	for _, c := range clients {
-		c.restart()
+		c.resetStreak()
 	}
 	for began := time.Now(); ; {
-		rough := slices.IndexFunc(clients, func(c *client) bool { return !c.steady(steadyOps) })
+		rough := slices.IndexFunc(clients, func(c *client) bool { return !c.isSteady(steadyOps) })
 		if rough < 0 && time.Since(began) >= least {
 			return nil
 		}
@@ -242,12 +274,12 @@ func steady(ctx context.Context, clients []*client, least time.Duration) error {
 			if rough < 0 {
 				return ctx.Err()
 			}
-			return fmt.Errorf("%q is still disturbed after %s: %w", clients[rough].name, outageWait, ctx.Err())
+			return fmt.Errorf("client %q has not recovered after %s: %w", clients[rough].name, outageWait, ctx.Err())
 		}
 	}
 }
 
-func (st *stage) strike(ctx context.Context, sc scenario, r *run) (err error) {
+func (st *testCluster) triggerEvent(ctx context.Context, sc scenario, r *run) (err error) {
 	defer func() { r.TookMS = ms(time.Since(r.At)) }()
 	switch sc.kill {
 	case "":
@@ -262,7 +294,7 @@ func (st *stage) strike(ctx context.Context, sc scenario, r *run) (err error) {
 		if err := st.kill(ctx, r.Victim, sc.kill); err != nil {
 			return err
 		}
-		if !poll.Sleep(ctx, respawn) {
+		if !poll.Sleep(ctx, respawnDelay) {
 			return ctx.Err()
 		}
 		return st.start(ctx, r.Victim)
@@ -272,16 +304,17 @@ func (st *stage) strike(ctx context.Context, sc scenario, r *run) (err error) {
 	if err := st.kill(ctx, r.Victim, sc.kill); err != nil {
 		return err
 	}
-	st.redundant = st.watch(ctx, r.At)
+	st.redundant = st.watchRecovery(ctx, r.At)
 	return nil
 }
 
-// watch tells how long after an instant the cluster was whole again; 0: it was not. In the first second nobody may have noticed yet.
-func (st *stage) watch(ctx context.Context, from time.Time) <-chan time.Duration {
+// watchRecovery sends the time from the given instant until the cluster is healthy again, or 0 if it does not recover.
+// It skips the first second, in which the failure may not have been detected yet.
+func (st *testCluster) watchRecovery(ctx context.Context, from time.Time) <-chan time.Duration {
 	out := make(chan time.Duration, 1)
 	go func() {
 		poll.Sleep(ctx, time.Second)
-		if err := st.whole(ctx); err != nil {
+		if err := st.waitHealthy(ctx); err != nil {
 			out <- 0
 			return
 		}
@@ -290,28 +323,28 @@ func (st *stage) watch(ctx context.Context, from time.Time) <-chan time.Duration
 	return out
 }
 
-// settle brings a killed node back and counts once the cluster is whole.
-func (st *stage) settle(ctx context.Context, sc scenario, r *run, clients []*client, first int64) error {
-	if sc.strikes() {
-		st.lastHit[sc.group] = r.At
+// finishRun restarts a killed node, waits until the cluster is healthy, and counts lost rows.
+func (st *testCluster) finishRun(ctx context.Context, sc scenario, r *run, clients []*client, first int64) error {
+	if sc.causesFailover() {
+		st.lastFailure[sc.group] = r.At
 	}
 	if sc.kill == everything {
-		st.redundant = st.watch(ctx, time.Now())
+		st.redundant = st.watchRecovery(ctx, time.Now())
 		if err := st.start(ctx, r.Victim); err != nil {
 			return err
 		}
 	}
-	if err := st.whole(ctx); err != nil {
+	if err := st.waitHealthy(ctx); err != nil {
 		return err
 	}
-	if sc.strikes() {
+	if sc.causesFailover() {
 		if r.WholeMS = ms(<-st.redundant); r.WholeMS == 0 {
-			return errors.New("the cluster was whole, but its watcher did not see that")
+			return errors.New("the cluster is healthy, but its recovery time could not be measured")
 		}
 	}
 	var err error
-	if m, ok := st.system.(*matriarch); ok && sc.strikes() {
-		if r.Failover, err = m.failover(r.At); err != nil {
+	if m, ok := st.system.(*matriarch); ok && sc.causesFailover() {
+		if r.Failover, err = m.failoverMilestones(r.At); err != nil {
 			return err
 		}
 	}

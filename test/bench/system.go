@@ -13,59 +13,64 @@ import (
 	"matriarch/internal/poll"
 )
 
-// database is the one that Citus works in.
+// database is the database in which Citus is installed.
 const database = "app"
 
-// system is a cluster of seven nodes under one manager: group 0 of three, groups 1 and 2 of two.
+// system is a seven-node cluster under one HA manager. Group 0 has three nodes, and groups 1 and 2 have two each.
 type system interface {
-	// describe names version and settings, for the reader of the figures.
+	// describe returns the manager's version and settings, for the report.
 	describe(ctx context.Context) (string, error)
-	// up makes it from nothing and waits until it is whole; down removes all of it, whatever is left of it.
+	// up creates the cluster and waits until it is healthy. down removes whatever exists of it.
 	up(ctx context.Context) error
 	down(ctx context.Context) error
-	// hosts are all nodes of a group, as host:port.
+	// hosts returns the host:port of every node of a group.
 	hosts(group int) []string
-	// dsn leads to the primary of a group, whichever of the hosts it is.
+	// dsn returns a connection string that selects the primary among the hosts.
 	dsn(hosts []string) (string, error)
 	primary(ctx context.Context, group int) (string, error)
-	// switchover returns once it is over, by the manager's own word.
-	switchover(ctx context.Context, group int) (switched, error)
-	// kill sends SIGKILL: to everything of the node, or only to its postmaster or agent. Start brings back what does not come back alone.
+	// switchover returns when the manager reports that the switchover is complete.
+	switchover(ctx context.Context, group int) (switchoverResult, error)
+	// kill sends SIGKILL to all processes of a node, or only to its postmaster or agent. start restarts the processes
+	// that do not restart automatically.
 	kill(ctx context.Context, node, only string) error
 	start(ctx context.Context, node string) error
-	// freeze stops a node's agent by SIGSTOP and lets it go on later.
+	// freeze suspends a node's agent with SIGSTOP and resumes it after hold.
 	freeze(ctx context.Context, node string, hold time.Duration) error
-	// votes says whether a node can lead the manager's log, and lead makes it do so; true and nothing where that log is elsewhere.
-	votes(ctx context.Context, node string) (bool, error)
-	lead(ctx context.Context, node string) error
-	// whole waits until every node has its place again and Citus knows all primaries.
-	whole(ctx context.Context) error
-	// pauseParts are what the logs tell of the pause of a switchover that began since then; none where they tell nothing.
+	// isVoter reports whether a node can become the Raft leader, and transferLeadership makes it the leader. For a
+	// manager with an external consensus store, isVoter returns true and transferLeadership does nothing.
+	isVoter(ctx context.Context, node string) (bool, error)
+	transferLeadership(ctx context.Context, node string) error
+	// waitHealthy waits until every node is back in its role and Citus knows all primaries.
+	waitHealthy(ctx context.Context) error
+	// pauseParts returns the logged phases of the query pause of a switchover after since, or nil if none were logged.
 	pauseParts(since time.Time) ([]step, error)
-	// logs are the files that explain a failure.
+	// logs returns the log files to save after a failure.
 	logs() []string
 }
 
-// switched is what a manager says of a switchover that is over.
-type switched struct {
+// switchoverResult is a manager's report of a completed switchover.
+type switchoverResult struct {
 	Steps    []step  `json:"steps,omitempty"`
-	Pause    []step  `json:"pause,omitempty"` // parts of the pause
+	Pause    []step  `json:"pause,omitempty"` // phases of the query pause
 	PausedMS float64 `json:"paused_ms,omitempty"`
 	Outcome  string  `json:"outcome,omitempty"`
 }
 
-// step is one of its phases.
+// step is a phase or milestone, with its time in milliseconds.
 type step struct {
 	Phase string  `json:"phase"`
 	Took  float64 `json:"ms"`
 }
 
-// wholeWait is how long a cluster may take to come together.
-const wholeWait = 3 * time.Minute
+// healthyTimeout is how long a cluster may take to become healthy.
+const healthyTimeout = 3 * time.Minute
 
-// clientDSN leads to whichever of the hosts accepts writes.
+// clientDSN returns a connection string that selects the host that accepts writes.
 func clientDSN(hosts []string, password string, how url.Values) string {
-	u := url.URL{Scheme: "postgres", User: url.UserPassword("postgres", password), Host: strings.Join(hosts, ","), Path: "/" + database}
+	u := url.URL{
+		Scheme: "postgres", User: url.UserPassword("postgres", password),
+		Host: strings.Join(hosts, ","), Path: "/" + database,
+	}
 	how.Set("target_session_attrs", "read-write")
 	how.Set("connect_timeout", "2")
 	how.Set("application_name", "bench")
@@ -73,8 +78,8 @@ func clientDSN(hosts []string, password string, how url.Values) string {
 	return u.String()
 }
 
-// until asks again and again; the last reason is part of the error.
-func until(ctx context.Context, what string, limit time.Duration, ok func(context.Context) error) error {
+// retryUntil calls ok until it succeeds. After the limit, it returns an error that wraps the last failure.
+func retryUntil(ctx context.Context, what string, limit time.Duration, ok func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var last error
@@ -87,7 +92,7 @@ func until(ctx context.Context, what string, limit time.Duration, ok func(contex
 			last = err
 		}
 		if !poll.Sleep(ctx, 300*time.Millisecond) {
-			return fmt.Errorf("%s: not within %s: %w", what, limit, last)
+			return fmt.Errorf("%s: timed out after %s: %w", what, limit, last)
 		}
 	}
 }
@@ -96,14 +101,14 @@ func killAll(match func(process.Process) bool) error {
 	return process.KillAll(func() ([]process.Process, error) { return process.List(match) })
 }
 
-// freezeAll stops processes and lets them go on later.
+// freezeAll suspends the matching processes and resumes them after hold.
 func freezeAll(ctx context.Context, hold time.Duration, match func(process.Process) bool) error {
 	all, err := process.List(match)
 	if err != nil {
 		return err
 	}
 	if len(all) == 0 {
-		return errors.New("no such process runs")
+		return errors.New("no matching process is running")
 	}
 	for _, p := range all {
 		if err := process.Signal(p.PID, syscall.SIGSTOP); err != nil {

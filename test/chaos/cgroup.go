@@ -14,10 +14,11 @@ import (
 
 const cgroupPrefix = "matriarch-chaos-"
 
-// cgroup holds all processes of a host, so that they freeze and die at one moment.
+// cgroup contains all processes of a host, so that they can be frozen or killed at the same instant.
 type cgroup string
 
-// cgroupRoot is where cgroups of version 2 are; empty: nowhere that we may make one.
+// cgroupRoot returns a cgroup v2 mount point in which this process can create cgroups that support cgroup.kill, or ""
+// if there is none.
 func cgroupRoot() string {
 	f, err := os.Open("/proc/self/mountinfo")
 	if err != nil {
@@ -64,17 +65,17 @@ func (g cgroup) kill() error {
 	return g.write("cgroup.kill", "1")
 }
 
-// start is the command line that runs a program inside. A clone straight into it would not do: some kernels kill what enters a cgroup that way
-// once cgroup.kill was used on it.
-func (g cgroup) start(args ...string) []string {
+// wrapCommand returns a command line that runs args inside the cgroup. Cloning a process directly into the cgroup does
+// not work: once cgroup.kill has been used, some kernels kill every process that enters that way.
+func (g cgroup) wrapCommand(args ...string) []string {
 	if g == "" {
 		return args
 	}
 	return append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, string(g)}, args...)
 }
 
-// dropCgroups removes those of a run that is over, and what dead runs left.
-func dropCgroups(root, run string) {
+// removeCgroups removes the cgroups of the given finished run, and those left behind by runs whose process has exited.
+func removeCgroups(root, run string) {
 	if root == "" {
 		return
 	}
@@ -86,7 +87,7 @@ func dropCgroups(root, run string) {
 		if err != nil || owner != run && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
 			continue
 		}
-		for range 100 { // the dead leave a moment after they were killed
+		for range 100 { // killed processes take a moment to leave the cgroup
 			if err := os.Remove(dir); err == nil || errors.Is(err, os.ErrNotExist) {
 				break
 			}

@@ -15,24 +15,24 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-func TestSeedFixesThePlan(t *testing.T) {
+func TestSeedDeterminesFaultPlan(t *testing.T) {
 	opt := cmp.AllowUnexported(fault{})
-	if diff := cmp.Diff(plan(7, 10*time.Minute, nil), plan(7, 10*time.Minute, nil), opt); diff != "" {
+	if diff := cmp.Diff(planFaults(7, 10*time.Minute, nil), planFaults(7, 10*time.Minute, nil), opt); diff != "" {
 		t.Error(diff)
 	}
-	if cmp.Equal(plan(7, 10*time.Minute, nil), plan(8, 10*time.Minute, nil), opt) {
-		t.Error("two seeds, one plan")
+	if cmp.Equal(planFaults(7, 10*time.Minute, nil), planFaults(8, 10*time.Minute, nil), opt) {
+		t.Error("two different seeds produced the same plan")
 	}
-	seen, frozen := map[string]bool{}, without(false, nil)
-	for _, f := range plan(1, 2*time.Hour, frozen) {
+	seen, frozen := map[string]bool{}, excludedKinds(false, nil)
+	for _, f := range planFaults(1, 2*time.Hour, frozen) {
 		seen[f.kind] = true
 		if frozen[f.kind] {
-			t.Errorf("%s was left out", f)
+			t.Errorf("%s is in the plan although its kind is excluded", f)
 		}
 	}
 	for _, k := range kinds {
 		if !seen[k.name] && !frozen[k.name] {
-			t.Errorf("%s never comes", k.name)
+			t.Errorf("%s never occurs in the plan", k.name)
 		}
 	}
 }
@@ -45,69 +45,86 @@ func TestTwoPrimaries(t *testing.T) {
 		acks []ack
 		want int
 	}{
-		"one after the other":          {[]ack{at(0, 1, 0, 5), at(1, 2, 6, 8), at(0, 3, 9, 12)}, 0},
-		"a late answer proves nothing": {[]ack{at(1, 2, 6, 8), at(0, 1, 0, 20)}, 0},
-		"the old one goes on":          {[]ack{at(0, 1, 0, 5), at(1, 2, 6, 8), at(0, 1, 9, 12)}, 1},
+		"consecutive primaries":        {[]ack{at(0, 1, 0, 5), at(1, 2, 6, 8), at(0, 3, 9, 12)}, 0},
+		"delayed acknowledgement":      {[]ack{at(1, 2, 6, 8), at(0, 1, 0, 20)}, 0},
+		"former primary still commits": {[]ack{at(0, 1, 0, 5), at(1, 2, 6, 8), at(0, 1, 9, 12)}, 1},
 		"two servers on one timeline":  {[]ack{at(0, 2, 0, 5), at(1, 2, 6, 8)}, 1},
-		"both at once, each several":   {[]ack{at(0, 1, 0, 2), at(1, 2, 1, 3), at(0, 1, 3, 4), at(0, 1, 4, 6), at(1, 2, 5, 7)}, 1},
+		"interleaved writes on two primaries": {
+			[]ack{at(0, 1, 0, 2), at(1, 2, 1, 3), at(0, 1, 3, 4), at(0, 1, 4, 6), at(1, 2, 5, 7)}, 1,
+		},
 	} {
-		if got := twoPrimaries(tt.acks); len(got) != tt.want {
+		if got := findTwoPrimaries(tt.acks); len(got) != tt.want {
 			t.Errorf("%s: %v, want %d", name, got, tt.want)
 		}
 	}
 }
 
 func TestLinearizable(t *testing.T) {
-	op := func(kind string, old, v int64, a regAnswer, from, to int64) porcupine.Operation {
-		return porcupine.Operation{Input: regOp{1, kind, old, v}, Output: a, Call: from, Return: to}
+	op := func(kind string, old, v int64, a registerResult, from, to int64) porcupine.Operation {
+		return porcupine.Operation{Input: registerOp{1, kind, old, v}, Output: a, Call: from, Return: to}
 	}
-	done := regAnswer{known: true}
-	saw := func(v int64) regAnswer { return regAnswer{known: true, v: v} }
+	done, swapped, unknown := registerResult{known: true}, registerResult{known: true, set: true}, registerResult{}
+	read := func(v, from, to int64) porcupine.Operation {
+		return op("read", 0, 0, registerResult{known: true, v: v}, from, to)
+	}
+	type history = []porcupine.Operation
 	for name, tt := range map[string]struct {
-		ops  []porcupine.Operation
+		ops  history
 		want porcupine.CheckResult
 	}{
-		"read what was written":         {[]porcupine.Operation{op("write", 0, 5, done, 0, 1), op("read", 0, 0, saw(5), 2, 3)}, porcupine.Ok},
-		"stale read":                    {[]porcupine.Operation{op("write", 0, 5, done, 0, 1), op("read", 0, 0, saw(0), 2, 3)}, porcupine.Illegal},
-		"open write shows late":         {[]porcupine.Operation{op("write", 0, 5, regAnswer{}, 0, 1), op("read", 0, 0, saw(0), 2, 3), op("read", 0, 0, saw(5), 4, 5)}, porcupine.Ok},
-		"open write shows and vanishes": {[]porcupine.Operation{op("write", 0, 5, regAnswer{}, 0, 1), op("read", 0, 0, saw(5), 2, 3), op("read", 0, 0, saw(0), 4, 5)}, porcupine.Illegal},
-		"swap from the beginning":       {[]porcupine.Operation{op("cas", 0, 5, regAnswer{known: true, set: true}, 0, 1), op("read", 0, 0, saw(5), 2, 3)}, porcupine.Ok},
-		"two swaps from one value":      {[]porcupine.Operation{op("cas", 0, 5, regAnswer{known: true, set: true}, 0, 1), op("cas", 0, 6, regAnswer{known: true, set: true}, 2, 3)}, porcupine.Illegal},
+		"read returns the written value": {history{op("write", 0, 5, done, 0, 1), read(5, 2, 3)}, porcupine.Ok},
+		"stale read":                     {history{op("write", 0, 5, done, 0, 1), read(0, 2, 3)}, porcupine.Illegal},
+		"unacknowledged write appears late": {
+			history{op("write", 0, 5, unknown, 0, 1), read(0, 2, 3), read(5, 4, 5)}, porcupine.Ok,
+		},
+		"unacknowledged write appears and disappears": {
+			history{op("write", 0, 5, unknown, 0, 1), read(5, 2, 3), read(0, 4, 5)}, porcupine.Illegal,
+		},
+		"swap from the initial value": {history{op("cas", 0, 5, swapped, 0, 1), read(5, 2, 3)}, porcupine.Ok},
+		"two swaps from the same value": {
+			history{op("cas", 0, 5, swapped, 0, 1), op("cas", 0, 6, swapped, 2, 3)}, porcupine.Illegal,
+		},
 	} {
-		if got, _ := linearizable(tt.ops, time.Minute); got != tt.want {
+		if got, _ := checkLinearizable(tt.ops, time.Minute); got != tt.want {
 			t.Errorf("%s: %s, want %s", name, got, tt.want)
 		}
 	}
 }
 
-func TestPart(t *testing.T) {
-	all := []process{{1, 0, "matriarch", "/bin/matriarch run --config x "}, {2, 1, "matriarch", "/bin/matriarch sentinel --socket y "}, {3, 2, "postgres", "postgres -D z "}, {4, 3, "postgres", "walwriter"}, {5, 3, "postgres", "app"}}
+func TestSelectProcesses(t *testing.T) {
+	all := []process{
+		{1, 0, "matriarch", "/bin/matriarch run --config x "},
+		{2, 1, "matriarch", "/bin/matriarch sentinel --socket y "},
+		{3, 2, "postgres", "postgres -D z "},
+		{4, 3, "postgres", "walwriter"},
+		{5, 3, "postgres", "app"},
+	}
 	for what, want := range map[string]int{"agent": 1, "sentinel": 2, "postmaster": 3, "backend": 5} {
-		if got := part(all, what, 3); len(got) != 1 || got[0].pid != want {
+		if got := selectProcesses(all, what, 3); len(got) != 1 || got[0].pid != want {
 			t.Errorf("%s: %v", what, got)
 		}
 	}
-	if got := part(all, "host", 0); len(got) != len(all) {
-		t.Errorf("a host is %v", got)
+	if got := selectProcesses(all, "host", 0); len(got) != len(all) {
+		t.Errorf("selected %v for the host, want all processes", got)
 	}
 }
 
 func TestMain(m *testing.M) {
-	if os.Getenv(insideVar) != "" { // this is the program inside of the sandbox of TestIncidents
+	if os.Getenv(insideVar) != "" { // TestIncidents has re-executed this binary inside the sandbox
 		main()
 		return
 	}
 	os.Exit(cluster.Main(m))
 }
 
-// TestIncidents plays the shortest of the scenarios; `make chaos SCENARIO=all` plays all.
+// TestIncidents runs the shortest scenarios. `make chaos SCENARIO=all` runs all of them.
 func TestIncidents(t *testing.T) {
 	soak.Only(t)
 	if testing.Short() {
 		t.Skip("runs a real cluster")
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("network namespaces need root; CI has it")
+		t.Skip("network namespaces require root")
 	}
 	exe := cluster.Program(t)
 	for _, name := range []string{"short-stall", "killed-while-stopping"} {
@@ -121,64 +138,74 @@ func TestIncidents(t *testing.T) {
 }
 
 func TestScenarios(t *testing.T) {
-	known := (&nemesis{f: &lab{}}).strikes()
-	maps.Copy(known, (&nemesis{}).staged())
+	known := (&nemesis{f: &lab{}}).hostInjectors()
+	maps.Copy(known, (&nemesis{}).scenarioInjectors())
 	for _, s := range scenarios {
-		played, err := scenarioNamed(s.name)
+		resolved, err := scenarioNamed(s.name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var begin time.Duration
-		for _, f := range played.faults {
+		for _, f := range resolved.faults {
 			begin += f.after
 			if known[f.kind] == nil && cutRules(f, f.node) == nil {
-				t.Errorf("%s: nobody knows how to do %q", s.name, f.kind)
+				t.Errorf("%s: fault kind %q is not implemented", s.name, f.kind)
 			}
-			if without(s.early, nil)[f.kind] {
-				t.Errorf("%s: %q only goes with early failover", s.name, f.kind)
+			if excludedKinds(s.early, nil)[f.kind] {
+				t.Errorf("%s: %q requires early failover", s.name, f.kind)
 			}
-			if !slices.ContainsFunc(s.faults, func(o fault) bool { return o.kind == f.kind && o.after == begin && o.node == f.node }) {
-				t.Errorf("%s: %s does not begin at %s", s.name, f, begin)
+			same := func(o fault) bool { return o.kind == f.kind && o.after == begin && o.node == f.node }
+			if !slices.ContainsFunc(s.faults, same) {
+				t.Errorf("%s: %s does not start at %s", s.name, f, begin)
 			}
 		}
 	}
 }
 
-func TestJudge(t *testing.T) {
-	s := scenario{gap: 5 * time.Second, stays: true}
+func TestScenarioLimits(t *testing.T) {
+	s := scenario{maxGap: 5 * time.Second, keepsPrimary: true}
 	for name, tt := range map[string]struct {
-		last       int
-		gap, stall time.Duration
-		bad        int
-		open       bool
+		last         int
+		gap, stall   time.Duration
+		violations   int
+		inconclusive bool
 	}{
-		"nothing happened":                 {h1, time.Second, time.Second, 0, false},
-		"another is primary":               {h2, time.Second, excuse - 1, 1, false},
-		"another is, on a machine stalled": {h2, time.Second, excuse, 0, true},
-		"no writes":                        {h1, 6 * time.Second, time.Second - 1, 1, false},
-		"no writes, as long as it stalled": {h1, 6 * time.Second, time.Second, 0, false},
+		"nothing happened":               {h1, time.Second, time.Second, 0, false},
+		"primary changed":                {h2, time.Second, excusableStall - 1, 1, false},
+		"primary changed during a stall": {h2, time.Second, excusableStall, 0, true},
+		"write gap too long":             {h1, 6 * time.Second, time.Second - 1, 1, false},
+		"write gap explained by a stall": {h1, 6 * time.Second, time.Second, 0, false},
 	} {
 		began := time.Unix(1000, 0)
 		l := &load{numbers: workload.LedgerOf(workload.Ack{At: began}, workload.Ack{At: began.Add(tt.gap)})}
 		l.sampler.acks = []ack{{node: h1}, {node: tt.last}}
 		v := verdict{began: began, loads: []*load{l}, stall: tt.stall}
-		if open := s.judge(&v) != nil; len(v.violations) != tt.bad || open != tt.open {
-			t.Errorf("%s: %q, left open: %t", name, v.violations, open)
+		inconclusive := s.checkLimits(&v) != nil
+		if len(v.violations) != tt.violations || inconclusive != tt.inconclusive {
+			t.Errorf("%s: violations %q, inconclusive: %t", name, v.violations, inconclusive)
 		}
 	}
 }
 
-func TestFigures(t *testing.T) {
+func TestOutageReport(t *testing.T) {
 	zero := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	ms := func(n int) time.Time { return zero.Add(time.Duration(n) * time.Millisecond) }
-	l := &load{group: 1, numbers: workload.LedgerOf(workload.Ack{At: ms(150)}, workload.Ack{At: ms(3150)}, workload.Ack{At: ms(5000)})}
-	for _, n := range []int{0, 100, 200, 1900, 2000, 2100, 9000} { // one node after the other answers
+	l := &load{
+		group:   1,
+		numbers: workload.LedgerOf(workload.Ack{At: ms(150)}, workload.Ack{At: ms(3150)}, workload.Ack{At: ms(5000)}),
+	}
+	for _, n := range []int{0, 100, 200, 1900, 2000, 2100, 9000} { // the times of the acknowledged samples
 		l.sampler.acks = append(l.sampler.acks, ack{at: ms(n)})
 	}
 	slices.Reverse(l.sampler.acks)
-	v := verdict{began: ms(150), loads: []*load{{group: 0, numbers: &workload.Ledger{}}, l}, struck: []struck{{fault{kind: "cut node", lasts: time.Second, group: 1}, ms(300), h4}}}
-	want := "cut node for 1s, 1 times: no node acknowledged writes for 1700 ms (1700 to 1700), 0 is less than 200ms; a client that waits 3s for an answer had none for 3000 ms (3000 to 3000)\n"
-	if diff := cmp.Diff(want, v.figures()); diff != "" {
+	v := verdict{
+		began:    ms(150),
+		loads:    []*load{{group: 0, numbers: &workload.Ledger{}}, l},
+		injected: []injectedFault{{fault{kind: "cut node", lasts: time.Second, group: 1}, ms(300), h4}},
+	}
+	want := "cut node for 1s, 1 times: no node acknowledged writes for 1700 ms (1700 to 1700), " +
+		"where 0 means less than 200ms; a client with a timeout of 3s got no response for 3000 ms (3000 to 3000)\n"
+	if diff := cmp.Diff(want, v.outageReport()); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -11,14 +11,16 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// twoPrimaries checks the acknowledged writes of one group. A timeline belongs to one promotion, so two nodes that acknowledge on the same one,
-// or a write on an older timeline that began after one on a newer timeline was acknowledged, are two primaries at a time.
-func twoPrimaries(acks []ack) []string {
+// findTwoPrimaries searches the acknowledged writes of one group for evidence of two simultaneous primaries. Each
+// timeline belongs to one promotion, so there are two kinds of evidence: two nodes acknowledged writes on the same
+// timeline, or a write on an older timeline started after a write on a newer timeline had been acknowledged.
+func findTwoPrimaries(acks []ack) []string {
 	var out []string
 	owner := map[uint64]int{}
 	for _, a := range acks {
 		if o, ok := owner[a.timeline]; ok && o != a.node {
-			out = append(out, fmt.Sprintf("timeline %d: %s and %s both acknowledge, the latter at %s", a.timeline, host(o), host(a.node), a.to))
+			out = append(out, fmt.Sprintf("timeline %d: both %s and %s acknowledged writes, the latter at %s",
+				a.timeline, host(o), host(a.node), a.to))
 			continue
 		}
 		owner[a.timeline] = a.node
@@ -36,18 +38,20 @@ func twoPrimaries(acks []ack) []string {
 			}
 		}
 		if a.timeline < newest.timeline {
-			out = append(out, fmt.Sprintf("%s acknowledges on timeline %d from %s to %s, after %s did on %d at %s", host(a.node), a.timeline, a.from, a.to, host(newest.node), newest.timeline, newest.to))
+			out = append(out, fmt.Sprintf(
+				"%s acknowledged a write on timeline %d (from %s to %s) after %s did so on timeline %d at %s",
+				host(a.node), a.timeline, a.from, a.to, host(newest.node), newest.timeline, newest.to))
 		}
 	}
 	return out
 }
 
-// registerModel is a register per key that begins as 0.
+// registerModel models one register per key, each with the initial value 0.
 var registerModel = porcupine.Model{
 	Partition: func(history []porcupine.Operation) [][]porcupine.Operation {
 		by := map[int64][]porcupine.Operation{}
 		for _, op := range history {
-			k := op.Input.(regOp).key
+			k := op.Input.(registerOp).key
 			by[k] = append(by[k], op)
 		}
 		var out [][]porcupine.Operation
@@ -58,7 +62,7 @@ var registerModel = porcupine.Model{
 	},
 	Init: func() any { return int64(0) },
 	Step: func(state, input, output any) (bool, any) {
-		v, op, a := state.(int64), input.(regOp), output.(regAnswer)
+		v, op, a := state.(int64), input.(registerOp), output.(registerResult)
 		switch op.kind {
 		case "read":
 			return !a.known || a.v == v, v
@@ -74,14 +78,14 @@ var registerModel = porcupine.Model{
 	DescribeOperation: func(input, output any) string { return fmt.Sprintf("%+v: %+v", input, output) },
 }
 
-// linearizable checks the registers and returns the operations on the first one that was none. What has no outcome may have happened at any
-// time later.
-func linearizable(ops []porcupine.Operation, limit time.Duration) (porcupine.CheckResult, []porcupine.Operation) {
+// checkLinearizable checks the history of every register, and returns the operations of the first register that is not
+// linearizable. An operation with an unknown outcome may have taken effect at any time after its call.
+func checkLinearizable(ops []porcupine.Operation, limit time.Duration) (porcupine.CheckResult, []porcupine.Operation) {
 	ops = slices.DeleteFunc(slices.Clone(ops), func(op porcupine.Operation) bool {
-		return !op.Output.(regAnswer).known && op.Input.(regOp).kind == "read"
+		return !op.Output.(registerResult).known && op.Input.(registerOp).kind == "read"
 	})
 	for i := range ops {
-		if !ops[i].Output.(regAnswer).known {
+		if !ops[i].Output.(registerResult).known {
 			ops[i].Return = math.MaxInt64
 			ops[i].ClientId = 1000 + i
 		}
@@ -98,12 +102,13 @@ func linearizable(ops []porcupine.Operation, limit time.Duration) (porcupine.Che
 	return worst, nil
 }
 
-// history is for people.
-func history(ops []porcupine.Operation) string {
+// formatHistory sorts the operations by call time and formats them, one per line.
+func formatHistory(ops []porcupine.Operation) string {
 	slices.SortFunc(ops, func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) })
 	var b strings.Builder
 	for _, op := range ops {
-		fmt.Fprintf(&b, "%s to %s client %d %+v: %+v\n", time.Duration(op.Call), time.Duration(op.Return), op.ClientId, op.Input, op.Output)
+		fmt.Fprintf(&b, "%s to %s client %d %+v: %+v\n", time.Duration(op.Call), time.Duration(op.Return), op.ClientId,
+			op.Input, op.Output)
 	}
 	return b.String()
 }

@@ -20,7 +20,8 @@ const (
 	setEvery    = 20 * time.Millisecond
 	regEvery    = 60 * time.Millisecond
 	sampleEvery = 100 * time.Millisecond
-	keyLife     = 4 * time.Second // then the clients of registers take a new one, so that open outcomes do not pile up
+	// keyLife is how long register clients use one key. Changing the key keeps unknown outcomes from accumulating.
+	keyLife = 4 * time.Second
 )
 
 var tables = []string{
@@ -29,39 +30,46 @@ var tables = []string{
 	"CREATE TABLE chaos_probe (node int, at timestamptz DEFAULT clock_timestamp())",
 }
 
-// add has a client write numbers to a table until ctx ends.
-func add(ctx context.Context, numbers *workload.Ledger, dsn, table string) {
-	w := workload.StartWriter(ctx, numbers, workload.Options{DSN: dsn, Interval: setEvery, Timeout: opTimeout, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
+// addNumbers inserts numbers into a table until ctx is canceled.
+func addNumbers(ctx context.Context, numbers *workload.Ledger, dsn, table string) {
+	insert := func(ctx context.Context, c *pgx.Conn, n int64) error {
 		_, err := c.Exec(ctx, "INSERT INTO "+table+" VALUES ($1)", n)
 		return err
-	}})
+	}
+	opts := workload.Options{DSN: dsn, Interval: setEvery, Timeout: opTimeout, Insert: insert}
+	w := workload.StartWriter(ctx, numbers, opts)
 	<-ctx.Done()
 	w.Stop()
 }
 
-// noticed is the least time without an acknowledgement that somebody would notice.
-const noticed = 100 * time.Millisecond
+// minNoticeableGap is the shortest time without an acknowledged write that counts as a gap.
+const minNoticeableGap = 100 * time.Millisecond
 
-// An operation on a register. Reads write, too, unless they may be plain: only what a standby has confirmed tells that this was the primary.
-type regOp struct {
+// registerOp is an operation on a register. Unless plain reads are enabled, a read also writes, because only a commit
+// that a standby has acknowledged proves that the server was still the primary.
+type registerOp struct {
 	key  int64
 	kind string // read, write or cas
 	old  int64
 	v    int64
 }
 
-// regAnswer is what the client saw; nothing when the outcome is open.
-type regAnswer struct {
+// registerResult is the response that the client received. It is not known if the operation failed or timed out.
+type registerResult struct {
 	known bool
 	v     int64 // read
 	set   bool  // cas
 }
 
 const (
-	readSQL  = "INSERT INTO chaos_register (k, v) VALUES ($1, 0) ON CONFLICT (k) DO UPDATE SET touched = chaos_register.touched + 1 RETURNING v"
+	readSQL = "INSERT INTO chaos_register (k, v) VALUES ($1, 0) ON CONFLICT (k) " +
+		"DO UPDATE SET touched = chaos_register.touched + 1 RETURNING v"
 	writeSQL = "INSERT INTO chaos_register (k, v) VALUES ($1, $2) ON CONFLICT (k) DO UPDATE SET v = excluded.v"
 	plainSQL = "SELECT coalesce((SELECT v FROM chaos_register WHERE k = $1), 0)"
-	casSQL   = `INSERT INTO chaos_register AS r (k, v) VALUES ($1, CASE WHEN $2::bigint = 0 THEN $3::bigint ELSE 0 END) ON CONFLICT (k) DO UPDATE SET v = CASE WHEN r.v = $2 THEN $3 ELSE r.v END, touched = r.touched + 1 RETURNING v = $3`
+	casSQL   = `INSERT INTO chaos_register AS r (k, v)
+		VALUES ($1, CASE WHEN $2::bigint = 0 THEN $3::bigint ELSE 0 END)
+		ON CONFLICT (k) DO UPDATE SET v = CASE WHEN r.v = $2 THEN $3 ELSE r.v END, touched = r.touched + 1
+		RETURNING v = $3`
 )
 
 // registers records the operations of a group's registers.
@@ -70,18 +78,25 @@ type registers struct {
 	ops []porcupine.Operation
 }
 
-func (r *registers) work(ctx context.Context, dsn string, client int, plain bool, began time.Time, rnd *rand.Rand) {
+func (r *registers) runClient(
+	ctx context.Context, dsn string, client int, plain bool, began time.Time, rnd *rand.Rand,
+) {
 	s := workload.Session{DSN: dsn, Timeout: opTimeout}
 	defer s.Close()
 	var unique, seen int64
 	for poll.Sleep(ctx, regEvery) {
 		unique++
-		op := regOp{key: int64(time.Since(began) / keyLife), kind: []string{"read", "write", "cas"}[rnd.IntN(3)], old: seen, v: unique*100 + int64(client) + 1}
+		op := registerOp{
+			key:  int64(time.Since(began) / keyLife),
+			kind: []string{"read", "write", "cas"}[rnd.IntN(3)],
+			old:  seen,
+			v:    unique*100 + int64(client) + 1,
+		}
 		call := time.Since(began)
-		var a regAnswer
+		var a registerResult
 		sent, err := s.Do(ctx, func(ctx context.Context, c *pgx.Conn) error {
 			call = time.Since(began)
-			return a.ask(ctx, c, op, plain)
+			return a.execute(ctx, c, op, plain)
 		})
 		switch {
 		case !sent:
@@ -92,11 +107,13 @@ func (r *registers) work(ctx context.Context, dsn string, client int, plain bool
 				seen = a.v
 			}
 		}
-		r.note(porcupine.Operation{ClientId: client, Input: op, Call: int64(call), Output: a, Return: int64(time.Since(began))})
+		r.record(porcupine.Operation{
+			ClientId: client, Input: op, Call: int64(call), Output: a, Return: int64(time.Since(began)),
+		})
 	}
 }
 
-func (a *regAnswer) ask(ctx context.Context, c *pgx.Conn, op regOp, plain bool) error {
+func (a *registerResult) execute(ctx context.Context, c *pgx.Conn, op registerOp, plain bool) error {
 	switch op.kind {
 	case "read":
 		sql := readSQL
@@ -111,22 +128,23 @@ func (a *regAnswer) ask(ctx context.Context, c *pgx.Conn, op regOp, plain bool) 
 	return c.QueryRow(ctx, casSQL, op.key, op.old, op.v).Scan(&a.set)
 }
 
-func (r *registers) note(op porcupine.Operation) {
+func (r *registers) record(op porcupine.Operation) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.ops = append(r.ops, op)
 }
 
-// ack is one write that a node has acknowledged, and the timeline it was made on.
+// ack is a write that a node acknowledged, with the timeline on which it was written.
 type ack struct {
 	node     int
 	timeline uint64
-	from, to time.Duration // since the beginning
-	at       time.Time     // when it came
+	from, to time.Duration // relative to the start of the run
+	at       time.Time     // when the acknowledgement arrived
 }
 
-// sampler tries a write on one node again and again, whatever the node is. Where the lease alone must protect, every second try writes without
-// waiting for a standby, and every other one only reads what a primary alone can tell.
+// sampler repeatedly attempts a write on each node, regardless of the node's role. When the lease alone must prevent
+// two primaries (early failover is off), it alternates between a write that does not wait for a standby and a read that
+// only a primary can answer.
 type sampler struct {
 	mu    sync.Mutex
 	acks  []ack
@@ -134,8 +152,10 @@ type sampler struct {
 }
 
 const (
-	sampleSQL = "WITH level AS MATERIALIZED (SELECT set_config('synchronous_commit', '%s', true)) INSERT INTO chaos_probe (node) SELECT %d FROM level RETURNING pg_walfile_name(pg_current_wal_insert_lsn())"
-	lookSQL   = "SELECT CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_walfile_name(pg_current_wal_insert_lsn()) END"
+	sampleSQL = "WITH level AS MATERIALIZED (SELECT set_config('synchronous_commit', '%s', true)) " +
+		"INSERT INTO chaos_probe (node) SELECT %d FROM level RETURNING pg_walfile_name(pg_current_wal_insert_lsn())"
+	readTimelineSQL = "SELECT CASE WHEN pg_is_in_recovery() THEN '' " +
+		"ELSE pg_walfile_name(pg_current_wal_insert_lsn()) END"
 )
 
 func (s *sampler) sample(ctx context.Context, dsn string, node int, began time.Time, leaseAlone bool) {
@@ -143,7 +163,7 @@ func (s *sampler) sample(ctx context.Context, dsn string, node int, began time.T
 	defer c.Close()
 	statements := []string{fmt.Sprintf(sampleSQL, "on", node)}
 	if leaseAlone {
-		statements = []string{fmt.Sprintf(sampleSQL, "local", node), lookSQL}
+		statements = []string{fmt.Sprintf(sampleSQL, "local", node), readTimelineSQL}
 	}
 	for i := 0; poll.Sleep(ctx, sampleEvery); i++ {
 		var walfile string
@@ -165,8 +185,8 @@ func (s *sampler) sample(ctx context.Context, dsn string, node int, began time.T
 	}
 }
 
-// last is the node that acknowledged most lately; the first of the group before anybody has.
-func (s *sampler) last(fallback int) int {
+// lastNode returns the node that most recently acknowledged a sample, or fallback if no node has.
+func (s *sampler) lastNode(fallback int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.acks) == 0 {

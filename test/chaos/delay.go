@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Of linux/netfilter/nfnetlink.h and nfnetlink_queue.h.
+// These constants are from linux/netfilter/nfnetlink.h and nfnetlink_queue.h.
 const (
 	queuePacket, queueVerdict, queueConfig = 3 << 8, 3<<8 | 1, 3<<8 | 2
 
@@ -21,17 +21,17 @@ const (
 
 	packetHeader, verdictHeader = 1, 2
 
-	failOpen, wholePackets = 1, 4 // what cannot be queued passes; large packets are not cut up
+	failOpen, wholePackets = 1, 4 // accept packets when the queue is full; do not segment large packets
 	accept                 = 1
 )
 
-// delayer holds back the packets that a host's firewall gives to a queue. It is for kernels without netem.
+// delayer delays the packets that a host's firewall sends to a netfilter queue. It is used on kernels without netem.
 type delayer struct {
 	fd        int
 	queue     uint16
 	delay     time.Duration
 	jitter    time.Duration
-	mu        sync.Mutex // of sending and closed
+	mu        sync.Mutex // serializes sends and guards closed
 	closed    bool
 	waitGroup sync.WaitGroup
 }
@@ -63,11 +63,11 @@ func (d *delayer) send(kind uint16, attrs ...[]byte) error {
 	return unix.Sendto(d.fd, b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 }
 
-// inNetwork runs f in a host's network. Sockets stay where they were made.
+// inNetwork runs f in the network namespace of host i. Sockets that f creates remain in that namespace.
 func inNetwork(i int, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // and never unlocked: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		ns, err := os.Open(nsFile(i))
 		if err == nil {
 			defer ns.Close()
@@ -81,29 +81,31 @@ func inNetwork(i int, f func() error) error {
 	return <-done
 }
 
-// newDelayer serves a queue of a host.
+// newDelayer starts delaying the packets in one netfilter queue of a host.
 func newDelayer(host int, queue uint16, delay, jitter time.Duration) (*delayer, error) {
 	d := &delayer{queue: queue, delay: delay, jitter: jitter}
 	err := inNetwork(host, func() (err error) {
-		if d.fd, err = unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_NETFILTER); err != nil {
+		d.fd, err = unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_NETFILTER)
+		if err != nil {
 			return err
 		}
 		return unix.Bind(d.fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 	})
 	if err != nil {
-		return nil, fmt.Errorf("queue of packets: %w", err)
+		return nil, fmt.Errorf("open packet queue: %w", err)
 	}
 	_ = unix.SetsockoptInt(d.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 16<<20)
 	err = errors.Join(
 		d.send(queueConfig, attribute(attrConfig, 1, 0, 0, 0)),
 		d.send(queueConfig, attribute(attrParams, 0, 0, 0, 40, 1)),
 		d.send(queueConfig, attribute(attrMaxLen, be32(65535)...)),
-		d.send(queueConfig, attribute(attrFlags, be32(failOpen|wholePackets)...), attribute(attrMask, be32(failOpen|wholePackets)...)),
+		d.send(queueConfig, attribute(attrFlags, be32(failOpen|wholePackets)...),
+			attribute(attrMask, be32(failOpen|wholePackets)...)),
 		unix.SetsockoptTimeval(d.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 100_000}),
 	)
 	if err != nil {
 		_ = unix.Close(d.fd)
-		return nil, fmt.Errorf("queue of packets: %w", err)
+		return nil, fmt.Errorf("configure packet queue: %w", err)
 	}
 	d.waitGroup.Go(d.serve)
 	return d, nil
@@ -114,7 +116,7 @@ func (d *delayer) close() {
 	d.closed = true
 	d.mu.Unlock()
 	d.waitGroup.Wait()
-	_ = unix.Close(d.fd) // the kernel drops what is queued; TCP sends it again
+	_ = unix.Close(d.fd) // the kernel drops the queued packets, and TCP retransmits them
 }
 
 func (d *delayer) isClosed() bool {
@@ -139,15 +141,15 @@ func (d *delayer) serve() {
 				break
 			}
 			if binary.NativeEndian.Uint16(b[4:]) == queuePacket {
-				d.hold(b[20:size])
+				d.delayPacket(b[20:size])
 			}
 			b = b[min((size+3)&^3, len(b)):]
 		}
 	}
 }
 
-// hold lets a packet go on after its time.
-func (d *delayer) hold(attrs []byte) {
+// delayPacket accepts a queued packet after the delay.
+func (d *delayer) delayPacket(attrs []byte) {
 	for a := attrs; len(a) >= 8; {
 		size := int(binary.NativeEndian.Uint16(a))
 		if size < 4 || size > len(a) {
@@ -155,7 +157,9 @@ func (d *delayer) hold(attrs []byte) {
 		}
 		if binary.NativeEndian.Uint16(a[2:])&0x7fff == packetHeader && size >= 8 {
 			verdict := append(be32(accept), a[4:8]...)
-			time.AfterFunc(d.delay+rand.N(d.jitter), func() { _ = d.send(queueVerdict, attribute(verdictHeader, verdict...)) })
+			time.AfterFunc(d.delay+rand.N(d.jitter), func() {
+				_ = d.send(queueVerdict, attribute(verdictHeader, verdict...))
+			})
 			return
 		}
 		a = a[min((size+3)&^3, len(a)):]

@@ -16,12 +16,13 @@ import (
 const (
 	dataMB, stateMB = 1600, 500
 	mountLimit      = 10 * time.Second
-	// Of linux/fs.h and fs/ext4/ext4.h: x/sys does not have them.
+	// These constants are from linux/fs.h and fs/ext4/ext4.h. Package x/sys does not define them.
 	fiFreeze, fiThaw, extShutdown = 0xC0045877, 0xC0045878, 0x8004587D
-	withoutFlush                  = 2 // what was not synced is lost, as when the power goes
+	withoutFlush                  = 2 // unsynced data is lost, as in a power failure
 )
 
-// disk is a file system of a host's own: ext4 in a file, so that it can hang, die, fill up and lose what nobody synced.
+// disk is a file system of one host. It is an ext4 image in a file, so that it can hang, fail, fill up and lose
+// unsynced data.
 type disk struct {
 	mu         sync.Mutex
 	image, dir string
@@ -29,7 +30,9 @@ type disk struct {
 
 func newDisk(image, dir string, mb int) (*disk, error) {
 	d := &disk{image: image, dir: dir}
-	err := sh(fmt.Sprintf("mkdir -p %[2]s && truncate -s %[3]dM %[1]s && mkfs.ext4 -q -m 0 -J size=8 -E lazy_itable_init=1,lazy_journal_init=1 %[1]s", image, dir, mb))
+	const script = "mkdir -p %[2]s && truncate -s %[3]dM %[1]s && " +
+		"mkfs.ext4 -q -m 0 -J size=8 -E lazy_itable_init=1,lazy_journal_init=1 %[1]s"
+	err := sh(fmt.Sprintf(script, image, dir, mb))
 	if err == nil {
 		err = d.mount()
 	}
@@ -47,13 +50,14 @@ func (d *disk) ioctl(request uintptr, arg *uint32) error {
 		return fmt.Errorf("open %s: %w", d.dir, err)
 	}
 	defer f.Close()
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(arg))); errno != 0 { //nolint:gosec // an ioctl takes a pointer
+	//nolint:gosec // an ioctl takes a pointer
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(arg))); errno != 0 {
 		return fmt.Errorf("ioctl %x on %s: %w", request, d.dir, errno)
 	}
 	return nil
 }
 
-// hang stops every write and sync; nothing is lost.
+// hang blocks all writes and syncs without losing data. It returns a function that unblocks them.
 func (d *disk) hang() (func() error, error) {
 	if err := d.ioctl(fiFreeze, new(uint32)); err != nil {
 		return nil, err
@@ -61,14 +65,15 @@ func (d *disk) hang() (func() error, error) {
 	return func() error { return d.ioctl(fiThaw, new(uint32)) }, nil
 }
 
-// die has all I/O fail from now on. What was not synced is lost.
-func (d *disk) die() error {
+// fail makes all further I/O fail. Unsynced data is lost.
+func (d *disk) fail() error {
 	how := uint32(withoutFlush)
 	return d.ioctl(extShutdown, &how)
 }
 
-// replace mounts what is left of a disk that died. Nobody may use it.
-func (d *disk) replace() error {
+// remount mounts a failed disk again, with the data that was synced. The caller must first stop the processes that use
+// it.
+func (d *disk) remount() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for deadline := time.Now().Add(mountLimit); ; {
@@ -76,7 +81,7 @@ func (d *disk) replace() error {
 		if err == nil {
 			break
 		}
-		if time.Now().After(deadline) { // a command of an operator may be reading
+		if time.Now().After(deadline) { // an operator command may still be reading from the disk
 			return fmt.Errorf("unmount %s: %w", d.dir, err)
 		}
 		time.Sleep(20 * time.Millisecond)
@@ -86,11 +91,11 @@ func (d *disk) replace() error {
 		if err == nil || time.Now().After(deadline) {
 			return err
 		}
-		time.Sleep(50 * time.Millisecond) // the kernel lets go of a loop device a moment later
+		time.Sleep(50 * time.Millisecond) // the kernel releases a loop device with a delay
 	}
 }
 
-// sync has what was done last, even if the power goes next.
+// sync flushes the file system, so that earlier changes survive a power cut.
 func (d *disk) sync() error {
 	f, err := os.Open(d.dir)
 	if err != nil {
@@ -100,7 +105,8 @@ func (d *disk) sync() error {
 	return unix.Syncfs(int(f.Fd()))
 }
 
-// fill takes all the space of a disk.
+// fill allocates all free space to the named file, and returns a function that frees it. The function is nil if the
+// disk is already full.
 func (d *disk) fill(name string) (func() error, error) {
 	file := filepath.Join(d.dir, name)
 	out, err := os.Create(file)

@@ -1,13 +1,17 @@
-// Chaos breaks a cluster of five nodes with real PostgreSQL at random for some minutes, or as in an incident that others had, and checks that it
-// kept its promises.
+// Chaos injects faults into a five-node cluster that runs real PostgreSQL, and checks that the cluster's guarantees
+// hold. The faults are either random, for a given number of minutes, or reproduce a published incident. It is run by
+// `make chaos`, `.ci/run` and TestIncidents.
 //
-// Called by: `make chaos`, `.ci/run`, and TestIncidents. Group 0, the coordinator's, has three nodes, group 1 two. Each node is a host: a network
-// namespace, two disks and a cgroup of its own, driven by the built program as an operator would. Clients add numbers to sets, directly and through the
-// coordinator, and work on registers; a sampler tries a write on every node ten times a second.
+// Group 0 (the coordinator) has three nodes, and group 1 has two. Each node is a simulated host with its own network
+// namespace, two disks and a cgroup, and is operated through the matriarch binary. Clients insert numbers into tables,
+// both directly and through the coordinator, and read and write registers. A sampler attempts a write on every node ten
+// times per second.
 //
-// Invariants: the seed alone decides which faults come in which order, how long they last and whom they aim at; who is primary at that moment
-// is not in the seed. Clients and sampler reach every node whatever is cut, so that a primary that should not acknowledge has every
-// opportunity to. Everything lives in namespaces that end with the program, however it ends; a disk that hangs is repaired first.
+// The seed alone determines the order, duration and target of the faults. It does not determine which node is the
+// primary at that moment. Partitions never affect the clients or the sampler, so a primary that must not acknowledge
+// writes has every opportunity to do so. Everything runs in namespaces that disappear when the program exits for any
+// reason. A hung disk is repaired first.
 //
-// It must never judge by what a node says of itself: what was acknowledged to clients counts, and what is in the tables at the end.
+// The safety checks do not rely on what a node reports about itself. They use only the acknowledgements that clients
+// received and the final contents of the tables.
 package main

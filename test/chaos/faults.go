@@ -6,34 +6,37 @@ import (
 	"time"
 )
 
-// fault is one thing that goes wrong, as the seed has it.
+// fault is one planned failure or operator action.
 type fault struct {
 	id    int
 	kind  string
-	after time.Duration // since the one before began
+	after time.Duration // delay from the start of the previous fault
 	lasts time.Duration
 	group int
-	aim   string // primary of the group, leader of Raft, or the node
+	aim   string // atPrimary, atLeader or atNode
 	node  int
-	split int // a bit a node: which side it is on
+	split int // one bit per node, which gives its side of a partition
 }
 
 func (f fault) String() string {
-	return fmt.Sprintf("#%d after %s: %s for %s at %s (group %d, node %s, split %05b)", f.id, f.after, f.kind, f.lasts, f.aim, f.group, host(f.node), f.split)
+	return fmt.Sprintf("#%d after %s: %s for %s at %s (group %d, node %s, split %05b)", f.id, f.after, f.kind, f.lasts,
+		f.aim, f.group, host(f.node), f.split)
 }
 
-// Who a fault may aim at.
+// A fault targets the group's primary, the Raft leader or a fixed node.
 const (
 	atPrimary = "primary"
 	atLeader  = "leader"
 	atNode    = "node"
 )
 
-// kinds of faults, and how often they come.
+// kinds lists the kinds of faults with their relative frequencies.
 var kinds = []struct {
 	name   string
 	weight int
-	frozen bool // stops server and sentinel together: only a watchdog would end what a primary commits locally when it thaws
+	// frozen marks faults that can suspend both PostgreSQL and the sentinel. Only a watchdog could prevent such a
+	// primary from committing locally when it resumes.
+	frozen bool
 	needs  string
 }{
 	{"halves", 3, false, ""},
@@ -68,17 +71,19 @@ var kinds = []struct {
 	{"remove and add", 2, false, ""},
 }
 
-// without names the kinds that a run leaves out: what the machine lacks, and what freezes unless early failover is on.
-func without(early bool, lacks map[string]bool) map[string]bool {
+// excludedKinds returns the kinds of faults that a run skips: those that need a feature that the machine does not have
+// and, unless early failover is on, those that are marked as frozen.
+func excludedKinds(early bool, missing map[string]bool) map[string]bool {
 	out := map[string]bool{}
 	for _, k := range kinds {
-		out[k.name] = k.frozen && !early || lacks[k.needs]
+		out[k.name] = k.frozen && !early || missing[k.needs]
 	}
 	return out
 }
 
-// plan draws the faults of so much time. One in four begins while the one before it lasts.
-func plan(seed uint64, total time.Duration, without map[string]bool) []fault {
+// planFaults generates random faults that fill the total duration. One in four starts without waiting for the previous
+// fault to end.
+func planFaults(seed uint64, total time.Duration, excluded map[string]bool) []fault {
 	r := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // replayable on purpose
 	sum := 0
 	for _, k := range kinds {
@@ -90,7 +95,13 @@ func plan(seed uint64, total time.Duration, without map[string]bool) []fault {
 	var out []fault
 	var at, free time.Duration
 	for id := 1; ; id++ {
-		f := fault{id: id, group: []int{0, 0, 1}[r.IntN(3)], node: r.IntN(len(groupOf)), split: 1 + r.IntN(1<<len(groupOf)-2), lasts: span(500, 8000)}
+		f := fault{
+			id:    id,
+			group: []int{0, 0, 1}[r.IntN(3)],
+			node:  r.IntN(len(groupOf)),
+			split: 1 + r.IntN(1<<len(groupOf)-2),
+			lasts: span(500, 8000),
+		}
 		f.aim = []string{atPrimary, atPrimary, atNode, atNode, atLeader}[r.IntN(5)]
 		n := r.IntN(sum)
 		for _, k := range kinds {
@@ -108,7 +119,7 @@ func plan(seed uint64, total time.Duration, without map[string]bool) []fault {
 		}
 		f.after, at = begin-at, begin
 		free = max(free, begin+f.lasts)
-		if !without[f.kind] {
+		if !excluded[f.kind] {
 			out = append(out, f)
 		}
 	}

@@ -33,8 +33,8 @@ type node struct {
 	raft, data *disk
 	cgroup     cgroup
 	mu         sync.Mutex
-	off        bool // powered off: nobody starts the agent again
-	claimed    bool // by a fault that has the disks to itself
+	off        bool // powered off, so the agent is not restarted
+	claimed    bool // a fault has exclusive use of the disks
 }
 
 func (n *node) name() string   { return host(n.i) }
@@ -69,7 +69,7 @@ func (n *node) release() {
 	n.claimed = false
 }
 
-// lab is a cluster of five nodes of the built program.
+// lab is a five-node cluster that runs the matriarch binary.
 type lab struct {
 	exe, pgBin, password string
 	citus                bool
@@ -77,7 +77,7 @@ type lab struct {
 	trace                *trace
 }
 
-// groupOf says where the nodes belong: three to group 0, two to group 1.
+// groupOf maps each node to its group.
 var groupOf = []int{0, 0, 0, 1, 1}
 
 func groups() []int { return []int{0, 1} }
@@ -104,7 +104,8 @@ func newLab(o options, m machine, tr *trace) (*lab, error) {
 func (f *lab) flags(n *node) []string {
 	at := func(port int) string { return fmt.Sprintf("%s:%d", ip(n.i), port) }
 	out := []string{
-		"--config", n.config(), "--output", "json", "--name", n.name(), "--group", fmt.Sprint(n.group), "--listen", at(peerPort), "--api", at(apiPort), "--pg-listen", at(pgPort),
+		"--config", n.config(), "--output", "json", "--name", n.name(), "--group", fmt.Sprint(n.group),
+		"--listen", at(peerPort), "--api", at(apiPort), "--pg-listen", at(pgPort),
 		"--state-dir", n.state(), "--data-dir", n.pgdata(),
 	}
 	if !f.citus {
@@ -116,7 +117,7 @@ func (f *lab) flags(n *node) []string {
 	return out
 }
 
-func inside(ctx context.Context, n *node, args ...string) *exec.Cmd {
+func commandOnHost(ctx context.Context, n *node, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nsenter", append([]string{"--net=" + nsFile(n.i)}, args...)...)
 }
 
@@ -131,23 +132,24 @@ func output(cmd *exec.Cmd) ([]byte, error) {
 	return out, nil
 }
 
-// up makes the cluster and waits until it is healthy.
+// up creates the cluster and waits until it is healthy.
 func (f *lab) up(ctx context.Context) error {
 	first := f.nodes[0]
-	out, err := output(inside(ctx, first, append([]string{f.exe, "bootstrap", "--database", "app", "--ttl", "5s"}, f.flags(first)...)...))
+	args := append([]string{f.exe, "bootstrap", "--database", "app", "--ttl", "5s"}, f.flags(first)...)
+	out, err := output(commandOnHost(ctx, first, args...))
 	if err != nil {
 		return err
 	}
 	var made struct{ Token string }
 	if err := json.Unmarshal(out, &made); err != nil {
-		return fmt.Errorf("bootstrap: read its answer: %w", err)
+		return fmt.Errorf("bootstrap: parse output: %w", err)
 	}
 	go f.supervise(ctx, first)
 	for _, n := range f.nodes[1:] {
-		n.setOff(true) // no host to ask yet
+		n.setOff(true) // it has not joined yet, so no command may be sent through it
 	}
 	for _, n := range f.nodes[1:] {
-		if err := until(ctx, time.Minute, func() error { return f.join(ctx, n, made.Token) }); err != nil {
+		if err := retryUntil(ctx, time.Minute, func() error { return f.join(ctx, n, made.Token) }); err != nil {
 			return err
 		}
 		n.setOff(false)
@@ -160,20 +162,20 @@ func (f *lab) up(ctx context.Context) error {
 	return err
 }
 
-// supervise starts the agent again and again, as systemd would.
+// supervise restarts the agent whenever it exits, as systemd would.
 func (f *lab) supervise(ctx context.Context, n *node) {
 	for ctx.Err() == nil {
 		if !n.isOff() {
 			err := f.runAgent(n)
-			f.trace.note("agent of %s ended: %v", n.name(), err)
+			f.trace.logf("agent of %s exited: %v", n.name(), err)
 		}
 		poll.Sleep(ctx, restartAfter)
 	}
 }
 
-// admit lets the superuser in from the controller, where all clients are. The pg_hba.conf line must name the
-// superuser, because a line for all users is placed after the rule that requires a certificate.
-func (n *node) admit() error {
+// allowController lets the superuser connect from the controller, where all clients run. The pg_hba.conf line must name
+// the superuser, because a line for all users is placed after the rule that requires a certificate.
+func (n *node) allowController() error {
 	cfg, err := config.Load(n.config())
 	if err != nil {
 		return err
@@ -183,7 +185,7 @@ func (n *node) admit() error {
 }
 
 func (f *lab) runAgent(n *node) error {
-	if err := n.admit(); err != nil {
+	if err := n.allowController(); err != nil {
 		return err
 	}
 	log, err := os.OpenFile(n.log(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -191,20 +193,20 @@ func (f *lab) runAgent(n *node) error {
 		return err
 	}
 	defer log.Close()
-	cmd := inside(context.Background(), n, n.cgroup.start(f.exe, "run", "--config", n.config())...)
+	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(f.exe, "run", "--config", n.config())...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return cmd.Run()
 }
 
-// ask runs a verb through the first node that answers.
-func (f *lab) ask(ctx context.Context, limit time.Duration, args ...string) ([]byte, error) {
+// runCommand runs a matriarch command on each powered-on node in turn, until it succeeds on one.
+func (f *lab) runCommand(ctx context.Context, limit time.Duration, args ...string) ([]byte, error) {
 	var errs []error
 	for _, n := range f.nodes {
 		if n.isOff() {
 			continue
 		}
-		out, err := f.askVia(ctx, n, limit, args...)
+		out, err := f.runCommandOn(ctx, n, limit, args...)
 		if err == nil {
 			return out, nil
 		}
@@ -213,41 +215,43 @@ func (f *lab) ask(ctx context.Context, limit time.Duration, args ...string) ([]b
 	return nil, errors.Join(errs...)
 }
 
-func (f *lab) askVia(ctx context.Context, n *node, limit time.Duration, args ...string) ([]byte, error) {
+func (f *lab) runCommandOn(ctx context.Context, n *node, limit time.Duration, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return output(exec.CommandContext(ctx, f.exe, append([]string{"--config", n.config()}, args...)...))
 }
 
 func (f *lab) list(ctx context.Context) (l view.Cluster, err error) {
-	out, err := f.ask(ctx, 5*time.Second, "list", "--output", "json")
+	out, err := f.runCommand(ctx, 5*time.Second, "list", "--output", "json")
 	if err != nil {
 		return l, err
 	}
 	return l, json.Unmarshal(out, &l)
 }
 
-// converge waits until everything is as it should be, and says how long that took.
+// converge waits until the cluster is healthy and no change is in progress, and returns how long that took.
 func (f *lab) converge(ctx context.Context, limit time.Duration) (time.Duration, error) {
 	began := time.Now()
-	err := until(ctx, limit, func() error {
+	err := retryUntil(ctx, limit, func() error {
 		l, err := f.list(ctx)
 		if err != nil {
 			return err
 		}
-		return whole(l, len(f.nodes))
+		return checkConverged(l, len(f.nodes))
 	})
 	return time.Since(began), err
 }
 
-func whole(l view.Cluster, nodes int) error {
+func checkConverged(l view.Cluster, nodes int) error {
 	if !l.Healthy || len(l.Members) != nodes || len(l.Groups) != len(groups()) {
-		return fmt.Errorf("%d members, %d groups; %s", len(l.Members), len(l.Groups), strings.Join(l.HealthProblems, "; "))
+		return fmt.Errorf("%d members, %d groups; %s",
+			len(l.Members), len(l.Groups), strings.Join(l.HealthProblems, "; "))
 	}
 	timelines := map[int]uint32{}
 	for _, m := range l.Members {
 		if t, ok := timelines[int(m.Group)]; ok && t != uint32(m.Timeline) {
-			return fmt.Errorf("group %d: %s is on timeline %d, another on %d", m.Group, m.Name, m.Timeline, t)
+			return fmt.Errorf("group %d: %s is on timeline %d, but another member is on %d", m.Group, m.Name,
+				m.Timeline, t)
 		}
 		timelines[int(m.Group)] = uint32(m.Timeline)
 	}
@@ -259,14 +263,22 @@ func whole(l view.Cluster, nodes int) error {
 	return nil
 }
 
-// dsn leads to whichever of the hosts accepts writes; to a single one, whatever it is.
+// dsn returns a connection string for the hosts, with attrs as target_session_attrs.
 func (f *lab) dsn(attrs string, hosts ...int) string {
 	var at []string
 	for _, i := range hosts {
 		at = append(at, fmt.Sprintf("%s:%d", ip(i), pgPort))
 	}
-	u := url.URL{Scheme: "postgres", User: url.UserPassword("postgres", f.password), Host: strings.Join(at, ","), Path: "/app"}
-	u.RawQuery = url.Values{"target_session_attrs": {attrs}, "connect_timeout": {"1"}, "sslmode": {"prefer"}, "default_query_exec_mode": {"exec"}, "application_name": {"chaos"}}.Encode()
+	u := url.URL{
+		Scheme: "postgres", User: url.UserPassword("postgres", f.password), Host: strings.Join(at, ","), Path: "/app",
+	}
+	u.RawQuery = url.Values{
+		"target_session_attrs":    {attrs},
+		"connect_timeout":         {"1"},
+		"sslmode":                 {"prefer"},
+		"default_query_exec_mode": {"exec"},
+		"application_name":        {"chaos"},
+	}.Encode()
 	return u.String()
 }
 
@@ -279,11 +291,16 @@ func members(group int) (out []int) {
 	return out
 }
 
-// saveLogs copies what explains a failure.
+// saveLogs copies the logs and state files of all nodes to a directory.
 func (f *lab) saveLogs(to string) error {
 	var errs []error
 	for _, n := range f.nodes {
-		for _, pattern := range []string{n.log(), filepath.Join(n.state(), "*.log"), filepath.Join(n.state(), "*", "*.log"), filepath.Join(n.state(), "pg", "*.json")} {
+		for _, pattern := range []string{
+			n.log(),
+			filepath.Join(n.state(), "*.log"),
+			filepath.Join(n.state(), "*", "*.log"),
+			filepath.Join(n.state(), "pg", "*.json"),
+		} {
 			files, _ := filepath.Glob(pattern)
 			for _, file := range files {
 				errs = append(errs, copyFile(file, filepath.Join(to, n.name()+"-"+filepath.Base(file))))
@@ -307,15 +324,15 @@ func copyFile(from, to string) error {
 	return errors.Join(err, out.Close())
 }
 
-// until asks every half second; the last reason is the error.
-func until(ctx context.Context, limit time.Duration, ok func() error) error {
+// retryUntil calls ok every half second until it succeeds. After the limit, it returns the last error.
+func retryUntil(ctx context.Context, limit time.Duration, ok func() error) error {
 	for deadline := time.Now().Add(limit); ; {
 		err := ok()
 		if err == nil {
 			return nil
 		}
 		if !poll.Sleep(ctx, 500*time.Millisecond) || time.Now().After(deadline) {
-			return fmt.Errorf("not within %s: %w", limit, err)
+			return fmt.Errorf("timed out after %s: %w", limit, err)
 		}
 	}
 }

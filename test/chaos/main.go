@@ -22,18 +22,19 @@ type options struct {
 	early, citus, planOnly bool
 }
 
-// init keeps the first thread in the network that it began in, since that one counts as the process's: goroutines that enter another network run
-// on other threads. A fault would stop or kill this program with the host that it seems to belong to.
+// init locks the main thread so that it stays in its original network namespace, which counts as the namespace of the
+// process. Goroutines that enter another namespace then run on other threads. Otherwise this program could appear to
+// belong to a host, and a fault would stop or kill it together with that host.
 func init() { runtime.LockOSThread() }
 
 func main() {
 	if err := mainErr(os.Args[1:]); err != nil {
-		if _, told := errors.AsType[*exec.ExitError](err); !told {
+		if _, reported := errors.AsType[*exec.ExitError](err); !reported {
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 		}
 		code := 1
 		if errors.Is(err, errStalled) {
-			code = stalled
+			code = exitStalled
 		}
 		os.Exit(code) //nolint:forbidigo // a program's main
 	}
@@ -49,27 +50,27 @@ func mainErr(args []string) error {
 		return nil
 	}
 	if o.planOnly {
-		for _, f := range plan(o.seed, o.total, without(o.early, nil)) {
+		for _, f := range planFaults(o.seed, o.total, excludedKinds(o.early, nil)) {
 			fmt.Fprintln(os.Stdout, f)
 		}
 		return nil
 	}
 	if o.scenario == "all" {
-		return playAll(args)
+		return runAllScenarios(args)
 	}
-	if ran, err := again(args); ran || err != nil {
+	if ran, err := runWithRetries(args); ran || err != nil {
 		return err
 	}
-	ctx, cancel := whileWanted()
+	ctx, cancel := parentContext()
 	defer cancel()
-	return play(ctx, o)
+	return runOnce(ctx, o)
 }
 
-// playAll plays the scenarios one after the other.
-func playAll(args []string) error {
+// runAllScenarios runs every scenario in sequence.
+func runAllScenarios(args []string) error {
 	var errs []error
 	for _, s := range scenarios {
-		_, err := again(append(slices.Clone(args), "-scenario", s.name))
+		_, err := runWithRetries(append(slices.Clone(args), "-scenario", s.name))
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
@@ -78,15 +79,18 @@ func playAll(args []string) error {
 func parse(args []string) (options, error) {
 	o := options{dir: os.Getenv(insideVar)}
 	f := flag.NewFlagSet("chaos", flag.ContinueOnError)
-	minutes := f.Float64("minutes", 2, "how long faults are made")
-	f.Uint64Var(&o.seed, "seed", 1, "of the faults")
-	early := f.String("early", "auto", "early failover: on, off, or auto: on with even seeds. Without it local writes and plain reads are checked, too, and what freezes server and sentinel together is left out")
-	f.StringVar(&o.scenario, "scenario", "", "play this incident instead of random faults; all: each of them, list: tell which there are")
-	f.BoolVar(&o.citus, "citus", true, "with Citus, and clients that enter through the coordinator")
-	f.BoolVar(&o.planOnly, "plan", false, "print the faults of the seed and end")
-	f.StringVar(&o.exe, "matriarch", "bin/matriarch", "the built program")
-	f.StringVar(&o.out, "out", "chaos-out", "directory for the trace, and for the logs of a run that failed")
-	f.StringVar(&o.pgBin, "pg-bin", os.Getenv("MATRIARCH_PG_BIN"), "directory of PostgreSQL's programs; empty: the distribution's newest")
+	minutes := f.Float64("minutes", 2, "duration of fault injection, in minutes")
+	f.Uint64Var(&o.seed, "seed", 1, "seed for the random faults")
+	early := f.String("early", "auto", "early failover: on, off, or auto (on for even seeds); when it is off, "+
+		"local writes and plain reads are also checked, and faults that suspend the sentinel are skipped")
+	f.StringVar(&o.scenario, "scenario", "",
+		`run this scenario instead of random faults; "all" runs every scenario, and "list" lists them`)
+	f.BoolVar(&o.citus, "citus", true, "use Citus, and add clients that connect through the coordinator")
+	f.BoolVar(&o.planOnly, "plan", false, "print the faults for the seed and exit")
+	f.StringVar(&o.exe, "matriarch", "bin/matriarch", "path of the matriarch binary")
+	f.StringVar(&o.out, "out", "chaos-out", "directory for the trace, and for the logs of a failed run")
+	f.StringVar(&o.pgBin, "pg-bin", os.Getenv("MATRIARCH_PG_BIN"),
+		"directory of the PostgreSQL binaries (default: the newest installed version)")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -105,7 +109,7 @@ func parse(args []string) (options, error) {
 		if err != nil {
 			return o, err
 		}
-		o.early, o.total, o.out = s.early, s.lasts(), filepath.Join(filepath.Dir(o.out), s.name)
+		o.early, o.total, o.out = s.early, s.duration(), filepath.Join(filepath.Dir(o.out), s.name)
 	}
 	var err error
 	for _, path := range []*string{&o.exe, &o.out} {
@@ -116,13 +120,13 @@ func parse(args []string) (options, error) {
 	return o, nil
 }
 
-// faults are those of the scenario, or of the seed.
+// faults returns the faults of the selected scenario or, without a scenario, those generated from the seed.
 func (o options) faults(m machine) ([]fault, scenario, error) {
 	if o.scenario == "" {
-		return plan(o.seed, o.total, without(o.early, m.lacks())), scenario{}, nil
+		return planFaults(o.seed, o.total, excludedKinds(o.early, m.missingFeatures())), scenario{}, nil
 	}
 	s, err := scenarioNamed(o.scenario)
-	leave := without(o.early, m.lacks())
+	leave := excludedKinds(o.early, m.missingFeatures())
 	for _, f := range s.faults {
 		if leave[f.kind] {
 			err = fmt.Errorf("scenario %s needs %q: %s", s.name, f.kind, m)
@@ -131,35 +135,36 @@ func (o options) faults(m machine) ([]fault, scenario, error) {
 	return s.faults, s, err
 }
 
-func (o options) what() string {
+func (o options) runName() string {
 	if o.scenario != "" {
 		return "scenario " + o.scenario
 	}
 	return fmt.Sprintf("seed %d", o.seed)
 }
 
-// trace tells what happened when.
+// trace is a timestamped log of the run, which is written to a file and to standard error.
 type trace struct {
 	mu    sync.Mutex
 	began time.Time
 	file  *os.File
 }
 
-func (t *trace) note(format string, args ...any) {
+func (t *trace) logf(format string, args ...any) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	line := fmt.Sprintf("%s %8.3fs %s\n", now.UTC().Format("15:04:05.000"), now.Sub(t.began).Seconds(), fmt.Sprintf(format, args...))
+	line := fmt.Sprintf("%s %8.3fs %s\n", now.UTC().Format("15:04:05.000"), now.Sub(t.began).Seconds(),
+		fmt.Sprintf(format, args...))
 	_, _ = t.file.WriteString(line)
 	_, _ = os.Stderr.WriteString(line)
 }
 
-// tellGap is the gap of writes from which on the logs are kept.
-const tellGap = 10 * time.Second
+// keepLogsGap is the write gap above which the logs are saved even if the run passes.
+const keepLogsGap = 10 * time.Second
 
-// play is one run, from nothing to the verdict.
-func play(ctx context.Context, o options) error {
-	if err := os.MkdirAll(o.out, 0o755); err != nil { //nolint:gosec // for people to read
+// runOnce creates a cluster, injects the faults and reports the result.
+func runOnce(ctx context.Context, o options) error {
+	if err := os.MkdirAll(o.out, 0o755); err != nil { //nolint:gosec // the results are not secret
 		return err
 	}
 	file, err := os.Create(filepath.Join(o.out, "trace.txt"))
@@ -173,7 +178,7 @@ func play(ctx context.Context, o options) error {
 		return err
 	}
 	m := thisMachine(o.dir)
-	tr.note("%s", m)
+	tr.logf("%s", m)
 	faults, s, err := o.faults(m)
 	if err != nil {
 		return err
@@ -184,24 +189,24 @@ func play(ctx context.Context, o options) error {
 	}
 	v, err := f.run(ctx, o, net, faults)
 	if err != nil {
-		v.bad("%v", err)
+		v.addViolation("%v", err)
 	}
-	unsure := s.judge(v)
-	tr.note("%s", v.summary(o, len(faults)))
+	inconclusive := s.checkLimits(v)
+	tr.logf("%s", v.summary(o, len(faults)))
 	if s.measured {
-		tr.note("%s", v.figures())
+		tr.logf("%s", v.outageReport())
 	}
 	if len(v.violations) == 0 {
-		if unsure != nil {
-			return unsure
+		if inconclusive != nil {
+			return inconclusive
 		}
-		if v.slowest() > tellGap {
+		if v.longestGap() > keepLogsGap {
 			return f.saveLogs(o.out)
 		}
 		return nil
 	}
 	for _, b := range v.violations {
-		tr.note("FAILED: %s", b)
+		tr.logf("FAILED: %s", b)
 	}
-	return errors.Join(fmt.Errorf("%s failed: see %s", o.what(), o.out), f.saveLogs(o.out))
+	return errors.Join(fmt.Errorf("%s failed: see %s", o.runName(), o.out), f.saveLogs(o.out))
 }

@@ -18,52 +18,55 @@ const (
 	rejoinLimit = 90 * time.Second
 )
 
-// removeAndAdd takes a standby out for good and has its host join anew with empty directories. What it had is set aside.
+// removeAndAdd removes a standby from the cluster. The repair function joins its host again with empty directories. The
+// old directories are renamed.
 func (n *nemesis) removeAndAdd(ctx context.Context, f fault, t int) (func() error, error) {
 	node := n.f.nodes[t]
 	if !node.claim() {
 		return nil, errBusy
 	}
-	if _, err := n.f.ask(ctx, 45*time.Second, "remove", node.name(), "--yes"); err != nil {
+	if _, err := n.f.runCommand(ctx, 45*time.Second, "remove", node.name(), "--yes"); err != nil {
 		node.release()
-		n.trace.note("remove #%d: %s", f.id, outcome(err))
+		n.trace.logf("remove #%d: %s", f.id, outcome(err))
 		return nil, nil
 	}
-	n.hold(t)
-	alone := until(ctx, leaveLimit, func() error {
+	n.disableRestart(t)
+	alone := retryUntil(ctx, leaveLimit, func() error {
 		all, err := processes(t)
 		if err == nil && len(all) > 0 {
 			err = fmt.Errorf("%d processes", len(all))
 		}
 		return err
 	})
-	n.trace.note("remove #%d: done, it ended by itself: %s", f.id, outcome(alone))
-	if err := errors.Join(end(node), node.empty()); err != nil {
+	n.trace.logf("remove #%d: done; wait for its processes to exit: %s", f.id, outcome(alone))
+	if err := errors.Join(killHost(node), node.clearDirectories()); err != nil {
 		return nil, err
 	}
 	return func() error {
 		defer node.release()
-		defer n.letGo(t)
+		defer n.enableRestart(t)
 		return n.f.rejoin(context.WithoutCancel(ctx), node)
 	}, nil
 }
 
-// empty sets aside what a node had; of the last removal only.
-func (n *node) empty() error {
+// clearDirectories renames the node's state and data directories and deletes its configuration file. Directories from
+// earlier removals are deleted.
+func (n *node) clearDirectories() error {
 	var errs []error
 	for _, dir := range []string{n.state(), n.pgdata()} {
 		old, _ := filepath.Glob(dir + ".*")
 		for _, o := range old {
 			errs = append(errs, os.RemoveAll(o))
 		}
-		if err := os.Rename(dir, dir+".removed"); !errors.Is(err, fs.ErrNotExist) { // a standby that was not cloned yet has no data
+		// A standby that has not been cloned yet has no data directory.
+		if err := os.Rename(dir, dir+".removed"); !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, err)
 		}
 	}
 	return errors.Join(append(errs, os.Remove(n.config()))...)
 }
 
-// join has a host join by any of the others.
+// join joins a host to the cluster through any other powered-on node.
 func (f *lab) join(ctx context.Context, n *node, token string) error {
 	var errs []error
 	for _, via := range f.nodes {
@@ -71,7 +74,8 @@ func (f *lab) join(ctx context.Context, n *node, token string) error {
 			continue
 		}
 		jctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-		_, err := output(inside(jctx, n, append([]string{f.exe, "join", fmt.Sprintf("%s:%d", ip(via.i), peerPort), "--token", token}, f.flags(n)...)...))
+		args := []string{f.exe, "join", fmt.Sprintf("%s:%d", ip(via.i), peerPort), "--token", token}
+		_, err := output(commandOnHost(jctx, n, append(args, f.flags(n)...)...))
 		cancel()
 		if err == nil {
 			return nil
@@ -83,9 +87,10 @@ func (f *lab) join(ctx context.Context, n *node, token string) error {
 
 func (f *lab) rejoin(ctx context.Context, n *node) error {
 	var made struct{ Token string }
-	err := until(ctx, rejoinLimit, func() error {
+	err := retryUntil(ctx, rejoinLimit, func() error {
 		if made.Token == "" {
-			out, err := f.ask(ctx, 10*time.Second, "token", "create", "--ttl", "10m", "--uses", "20", "--output", "json")
+			out, err := f.runCommand(ctx, 10*time.Second,
+				"token", "create", "--ttl", "10m", "--uses", "20", "--output", "json")
 			if err != nil {
 				return err
 			}
@@ -102,23 +107,25 @@ func (f *lab) rejoin(ctx context.Context, n *node) error {
 }
 
 const (
-	tidyEvery = time.Second
-	tidyAfter = 30 * time.Second // what is younger may still be written
+	cleanupInterval = time.Second
+	cleanupMinAge   = 30 * time.Second // newer files may still be in use
 )
 
-// tidy is the operator who looks through what was set aside: a node refuses to set more aside than fits, or than it may keep.
-func (n *nemesis) tidy(ctx context.Context) {
-	for poll.Sleep(ctx, tidyEvery) {
+// cleanSetAside periodically deletes the data that nodes have set aside (renamed), as an operator would. A node refuses
+// to set aside more data than fits on its disk or than its limit allows.
+func (n *nemesis) cleanSetAside(ctx context.Context) {
+	for poll.Sleep(ctx, cleanupInterval) {
 		for _, node := range n.f.nodes {
-			if err := node.tidy(); err != nil {
-				n.trace.note("look through what %s has set aside: %v", node.name(), err)
+			if err := node.cleanSetAside(); err != nil {
+				n.trace.logf("could not delete the data that %s has set aside: %v", node.name(), err)
 			}
 		}
 	}
 }
 
-// tidy keeps the disks from faults that have them to themselves until it is done.
-func (n *node) tidy() error {
+// cleanSetAside deletes the node's set-aside data. It holds the node's lock, so that no fault can claim the disks in
+// the meantime.
+func (n *node) cleanSetAside() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.claimed {
@@ -127,7 +134,7 @@ func (n *node) tidy() error {
 	dirs, _ := filepath.Glob(n.pgdata() + ".set-aside-*")
 	logs, _ := filepath.Glob(filepath.Join(n.state(), "pg", "set-aside", "*"))
 	for _, l := range logs {
-		if info, err := os.Stat(l); err == nil && time.Since(info.ModTime()) > tidyAfter {
+		if info, err := os.Stat(l); err == nil && time.Since(info.ModTime()) > cleanupMinAge {
 			dirs = append(dirs, l)
 		}
 	}

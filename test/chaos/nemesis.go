@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/poll"
 )
 
-// nemesis carries faults out and repairs them.
+// nemesis injects faults and repairs them.
 type nemesis struct {
 	f         *lab
 	net       *network
@@ -20,32 +20,32 @@ type nemesis struct {
 	wg        sync.WaitGroup
 	mu        sync.Mutex
 	errs      []error
-	off       map[int]int // how many faults keep a host's agent from being started
-	unplugged map[int]int // how many have its cable out
-	plain     map[string]strike
-	struck    []struck
+	off       map[int]int // per host, the number of faults that prevent its agent from restarting
+	unplugged map[int]int // per host, the number of faults that keep its link down
+	injectors map[string]injector
+	injected  []injectedFault
 }
 
-// struck is a fault that was carried out.
-type struck struct {
+// injectedFault is a fault with the time and the host at which it was injected.
+type injectedFault struct {
 	fault
 	at   time.Time
 	host int
 }
 
-// run plays the plan; in the end everything is repaired.
+// run injects the faults on schedule, and returns when all of them have been repaired.
 func (n *nemesis) run(ctx context.Context, faults []fault) error {
-	n.off, n.unplugged, n.plain = map[int]int{}, map[int]int{}, n.strikes()
-	maps.Copy(n.plain, n.staged())
+	n.off, n.unplugged, n.injectors = map[int]int{}, map[int]int{}, n.hostInjectors()
+	maps.Copy(n.injectors, n.scenarioInjectors())
 	tctx, stop := context.WithCancel(ctx)
 	defer stop()
-	go n.tidy(tctx)
+	go n.cleanSetAside(tctx)
 	for _, f := range faults {
 		if !poll.Sleep(ctx, f.after) {
 			break
 		}
 		n.wg.Go(func() {
-			if err := n.play(ctx, f); err != nil {
+			if err := n.runFault(ctx, f); err != nil {
 				n.mu.Lock()
 				defer n.mu.Unlock()
 				n.errs = append(n.errs, fmt.Errorf("fault %s: %w", f, err))
@@ -56,26 +56,26 @@ func (n *nemesis) run(ctx context.Context, faults []fault) error {
 	return errors.Join(n.errs...)
 }
 
-func (n *nemesis) play(ctx context.Context, f fault) error {
+func (n *nemesis) runFault(ctx context.Context, f fault) error {
 	target := n.target(ctx, f)
-	n.trace.note("begin %s: %s for %s, %s", fmt.Sprintf("#%d", f.id), f.kind, f.lasts, host(target))
+	n.trace.logf("begin %s: %s for %s, %s", fmt.Sprintf("#%d", f.id), f.kind, f.lasts, host(target))
 	began := time.Now()
-	mend, err := n.strike(ctx, f, target)
+	repair, err := n.inject(ctx, f, target)
 	if errors.Is(err, errBusy) {
-		n.trace.note("end   #%d: %s, %s: left out: %v", f.id, f.kind, host(target), err)
+		n.trace.logf("end   #%d: %s, %s: skipped: %v", f.id, f.kind, host(target), err)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
 	n.mu.Lock()
-	n.struck = append(n.struck, struck{f, began, target})
+	n.injected = append(n.injected, injectedFault{f, began, target})
 	n.mu.Unlock()
 	poll.Sleep(ctx, f.lasts)
-	if mend != nil {
-		err = mend()
+	if repair != nil {
+		err = repair()
 	}
-	n.trace.note("end   #%d: %s, %s", f.id, f.kind, host(target))
+	n.trace.logf("end   #%d: %s, %s", f.id, f.kind, host(target))
 	return err
 }
 
@@ -97,7 +97,7 @@ func (n *nemesis) target(ctx context.Context, f fault) int {
 	return f.node
 }
 
-// cutRules are those of faults that only concern the network between hosts.
+// cutRules returns the nftables rules for a network fault on host t, or nil for any other kind of fault.
 func cutRules(f fault, t int) []string {
 	var out []string
 	hosts := len(groupOf)
@@ -106,19 +106,19 @@ func cutRules(f fault, t int) []string {
 		for a := range hosts {
 			for b := range a {
 				if f.split>>a&1 != f.split>>b&1 {
-					out = append(out, both(a, b)...)
+					out = append(out, cutBothWays(a, b)...)
 				}
 			}
 		}
 	case "cut all":
 		for a := range hosts {
 			for b := range a {
-				out = append(out, both(a, b)...)
+				out = append(out, cutBothWays(a, b)...)
 			}
 		}
-	case "ring": // everybody sees two neighbours, which is a majority with oneself
+	case "ring": // each node reaches its two neighbours, and the three form a majority
 		for a := range hosts {
-			out = append(out, both(a, (a+2)%hosts)...)
+			out = append(out, cutBothWays(a, (a+2)%hosts)...)
 		}
 	case "cut node", "cut from", "cut to":
 		for b := range hosts {
@@ -134,7 +134,7 @@ func cutRules(f fault, t int) []string {
 	case "cut 5432":
 		out = cutPort(t, pgPort)
 	case "loss":
-		out = lose(t, 10+f.split)
+		out = lossRules(t, 10+f.split)
 	}
 	return out
 }

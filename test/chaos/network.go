@@ -15,26 +15,27 @@ import (
 	"matriarch/test/harness"
 )
 
-// network is a switch in the own namespace with one namespace a host behind it. What is cut is cut between hosts, on the switch: we reach
-// all of them, and no host sees a rule.
+// network is a bridge in this process's namespace, with one namespace per host attached to it. Partitions are rules on
+// the bridge and affect only traffic between hosts. This process can therefore reach every host, and no host sees a
+// rule.
 type network struct {
 	mu    sync.Mutex
-	rules map[int][]string // by fault
+	rules map[int][]string // by fault ID
 }
 
-// controller is our own address.
+// controller is the address of this process.
 const controller = "10.77.0.254"
 
-func ip(i int) string        { return fmt.Sprintf("10.77.0.%d", i+1) }
-func host(i int) string      { return fmt.Sprintf("h%d", i+1) }
-func swPort(i int) string    { return fmt.Sprintf("sw%d", i+1) }
-func nsFile(i int) string    { return "/run/netns/" + host(i) }
-func from(i int) string      { return "ip saddr " + ip(i) + " " }
-func to(i int) string        { return "ip daddr " + ip(i) + " " }
-func cut(a, b int) string    { return from(a) + to(b) + "drop" }
-func both(a, b int) []string { return []string{cut(a, b), cut(b, a)} }
+func ip(i int) string               { return fmt.Sprintf("10.77.0.%d", i+1) }
+func host(i int) string             { return fmt.Sprintf("h%d", i+1) }
+func swPort(i int) string           { return fmt.Sprintf("sw%d", i+1) }
+func nsFile(i int) string           { return "/run/netns/" + host(i) }
+func from(i int) string             { return "ip saddr " + ip(i) + " " }
+func to(i int) string               { return "ip daddr " + ip(i) + " " }
+func cut(a, b int) string           { return from(a) + to(b) + "drop" }
+func cutBothWays(a, b int) []string { return []string{cut(a, b), cut(b, a)} }
 
-// cutPort cuts off one TCP port: what others want of this host there, and what it wants of others.
+// cutPort returns rules that drop a host's incoming and outgoing traffic for one TCP port.
 func cutPort(i, port int) []string {
 	var out []string
 	for _, dir := range []string{from(i), to(i)} {
@@ -45,8 +46,11 @@ func cutPort(i, port int) []string {
 	return out
 }
 
-func lose(i, percent int) []string {
-	return []string{fmt.Sprintf("%snumgen random mod 100 < %d drop", from(i), percent), fmt.Sprintf("%snumgen random mod 100 < %d drop", to(i), percent)}
+func lossRules(i, percent int) []string {
+	return []string{
+		fmt.Sprintf("%snumgen random mod 100 < %d drop", from(i), percent),
+		fmt.Sprintf("%snumgen random mod 100 < %d drop", to(i), percent),
+	}
 }
 
 func sh(script string) error {
@@ -79,7 +83,8 @@ func (n *network) set(fault int, rules []string) error {
 
 func (n *network) load() error {
 	var b strings.Builder
-	b.WriteString("table bridge chaos\ndelete table bridge chaos\ntable bridge chaos {\nchain c {\ntype filter hook forward priority 0;\n")
+	b.WriteString("table bridge chaos\ndelete table bridge chaos\n" +
+		"table bridge chaos {\nchain c {\ntype filter hook forward priority 0;\n")
 	for _, rules := range n.rules {
 		b.WriteString(strings.Join(rules, "\n") + "\n")
 	}
@@ -98,17 +103,19 @@ const (
 	delayLeast, delayMore = 40 * time.Millisecond, 30 * time.Millisecond
 )
 
-// slow delays what other hosts send to this one: by netem where the kernel has it, else by a queue of packets and our own program, else it
-// makes the way narrow instead.
-func slow(i, fault int) (func() error, error) {
+// slowLink delays the packets that other hosts send to host i. It uses netem if the kernel has it, and otherwise a
+// netfilter queue that this program serves. If neither works, it limits the bandwidth instead.
+func slowLink(i, fault int) (func() error, error) {
 	unslow := func() error { return sh("tc qdisc del dev " + swPort(i) + " root") }
-	if sh(fmt.Sprintf("tc qdisc replace dev %s root netem delay %dms %dms", swPort(i), (delayLeast+delayMore/2).Milliseconds(), (delayMore/2).Milliseconds())) == nil {
+	delay, jitter := (delayLeast + delayMore/2).Milliseconds(), (delayMore / 2).Milliseconds()
+	if sh(fmt.Sprintf("tc qdisc replace dev %s root netem delay %dms %dms", swPort(i), delay, jitter)) == nil {
 		return unslow, nil
 	}
-	queue := uint16(fault)            //nolint:gosec // some dozens
-	rules := func(do string) string { // what we send passes
-		return fmt.Sprintf("nsenter --net=%[1]s iptables -w 5 %[2]s INPUT -s 10.77.0.0/24 -j NFQUEUE --queue-num %[3]d --queue-bypass\nnsenter --net=%[1]s iptables -w 5 %[2]s INPUT -s %[4]s -j ACCEPT",
-			nsFile(i), do, queue, controller)
+	queue := uint16(fault)            //nolint:gosec // fault IDs are small
+	rules := func(do string) string { // the controller's packets are not delayed
+		const iptables = "nsenter --net=%[1]s iptables -w 5 %[2]s INPUT "
+		return fmt.Sprintf(iptables+"-s 10.77.0.0/24 -j NFQUEUE --queue-num %[3]d --queue-bypass\n"+
+			iptables+"-s %[4]s -j ACCEPT", nsFile(i), do, queue, controller)
 	}
 	if d, err := newDelayer(i, queue, delayLeast, delayMore); err == nil {
 		if sh(rules("-I")) == nil {
@@ -119,13 +126,13 @@ func slow(i, fault int) (func() error, error) {
 	return unslow, sh("tc qdisc replace dev " + swPort(i) + " root tbf rate 1mbit burst 16kb latency 300ms")
 }
 
-// process is one of a host's.
+// process is a process that runs on a host.
 type process struct {
 	pid, parent int
 	name, args  string
 }
 
-// processes are those whose network is the host's, zombies left out.
+// processes returns the processes in the network namespace of host i, except zombies.
 func processes(i int) ([]process, error) {
 	var st syscall.Stat_t
 	if err := syscall.Stat(nsFile(i), &st); err != nil {
@@ -163,8 +170,9 @@ func processes(i int) ([]process, error) {
 	return out, nil
 }
 
-// part finds an agent, a sentinel, a postmaster, a backend (the one numbered so among them) or everything of a host.
-func part(all []process, what string, pick int) []process {
+// selectProcesses returns the agent, the sentinel, the postmaster, one backend (chosen by pick) or, for any other value
+// of what, all processes.
+func selectProcesses(all []process, what string, pick int) []process {
 	server := map[int]bool{}
 	for _, p := range all {
 		server[p.pid] = p.name == "postgres"

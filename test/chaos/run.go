@@ -18,49 +18,50 @@ import (
 const (
 	convergeLimit = 60 * time.Second
 	connectLimit  = 30 * time.Second
-	readLimit     = 60 * time.Second // of what is in a node's table
-	checkLimit    = 10 * time.Second // a register
+	readLimit     = 60 * time.Second // for reading a node's table
+	checkLimit    = 10 * time.Second // for checking one register
 )
 
-// load is what clients do with one group, and what they saw. Through the coordinator they only add numbers, to a distributed table.
+// load is the client workload of one group, with its recorded results. The load that goes through the coordinator only
+// inserts numbers into a distributed table.
 type load struct {
-	group     int
-	through   bool
-	numbers   *workload.Ledger
-	registers registers
-	sampler   sampler
+	group          int
+	viaCoordinator bool
+	numbers        *workload.Ledger
+	registers      registers
+	sampler        sampler
 }
 
-// verdict is what a run showed.
+// verdict is the result of a run.
 type verdict struct {
-	began      time.Time // of the clients
+	began      time.Time // when the clients started
 	loads      []*load
 	converged  time.Duration
-	struck     []struck
-	stall      time.Duration // the machine's own worst
+	injected   []injectedFault
+	stall      time.Duration // the longest stall of the test machine
 	violations []string
 }
 
-func (v *verdict) bad(format string, args ...any) {
+func (v *verdict) addViolation(format string, args ...any) {
 	v.violations = append(v.violations, fmt.Sprintf(format, args...))
 }
 
 func (l *load) String() string {
-	if l.through {
+	if l.viaCoordinator {
 		return "through the coordinator"
 	}
 	return fmt.Sprintf("group %d", l.group)
 }
 
 func (l *load) table() string {
-	if l.through {
+	if l.viaCoordinator {
 		return "chaos_distributed"
 	}
 	return "chaos_set"
 }
 
-// slowest is the longest time without an acknowledged number.
-func (v *verdict) slowest() time.Duration {
+// longestGap returns the longest time without an acknowledged insert in any load.
+func (v *verdict) longestGap() time.Duration {
 	var out time.Duration
 	for _, l := range v.loads {
 		out = max(out, l.numbers.LongestGap(v.began).Took)
@@ -70,15 +71,20 @@ func (v *verdict) slowest() time.Duration {
 
 func (v *verdict) summary(o options, faults int) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: %s, early failover %t, %d faults, converged after %s", o.what(), o.total, o.early, faults, v.converged.Round(100*time.Millisecond))
+	fmt.Fprintf(&b, "%s: %s, early failover %t, %d faults, converged after %s", o.runName(), o.total, o.early, faults,
+		v.converged.Round(100*time.Millisecond))
 	for _, l := range v.loads {
 		gap := l.numbers.LongestGap(v.began)
-		fmt.Fprintf(&b, "; %s: %d numbers acknowledged of %d, longest gap %s from %s", l, len(l.numbers.Acks()), l.numbers.Tried(), gap.Took.Round(10*time.Millisecond), gap.From.UTC().Format("15:04:05"))
-		if !l.through {
-			fmt.Fprintf(&b, ", %d operations on registers, %d of %d samples acknowledged", len(l.registers.ops), len(l.sampler.acks), l.sampler.tries)
+		fmt.Fprintf(&b, "; %s: %d numbers acknowledged of %d, longest gap %s from %s",
+			l, len(l.numbers.Acks()), l.numbers.Tried(),
+			gap.Took.Round(10*time.Millisecond), gap.From.UTC().Format("15:04:05"))
+		if !l.viaCoordinator {
+			fmt.Fprintf(&b, ", %d operations on registers, %d of %d samples acknowledged", len(l.registers.ops),
+				len(l.sampler.acks), l.sampler.tries)
 		}
 	}
-	fmt.Fprintf(&b, "; the machine stalled for %s at worst; %d violations", v.stall.Round(10*time.Millisecond), len(v.violations))
+	fmt.Fprintf(&b, "; the machine stalled for at most %s; %d violations", v.stall.Round(10*time.Millisecond),
+		len(v.violations))
 	return b.String()
 }
 
@@ -96,10 +102,12 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 		v.loads = append(v.loads, &load{group: g, numbers: &workload.Ledger{}})
 	}
 	if f.citus {
-		if err := f.exec(ctx, 0, "CREATE TABLE chaos_distributed (n bigint PRIMARY KEY)", "SELECT create_distributed_table('chaos_distributed', 'n', shard_count => 8)"); err != nil {
+		err := f.exec(ctx, 0, "CREATE TABLE chaos_distributed (n bigint PRIMARY KEY)",
+			"SELECT create_distributed_table('chaos_distributed', 'n', shard_count => 8)")
+		if err != nil {
 			return v, err
 		}
-		v.loads = append(v.loads, &load{through: true, numbers: &workload.Ledger{}})
+		v.loads = append(v.loads, &load{viaCoordinator: true, numbers: &workload.Ledger{}})
 	}
 	lctx, stopLoad := context.WithCancel(ctx)
 	defer stopLoad()
@@ -107,18 +115,19 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	var clients sync.WaitGroup
 	v.began = time.Now()
 	for _, l := range v.loads {
-		f.start(lctx, l, o, &clients)
+		f.startClients(lctx, l, o, &clients)
 	}
-	f.trace.note("up, %d faults follow", len(faults))
-	n := &nemesis{f: f, net: net, trace: f.trace, primary: func(g int) int { return v.loads[g].sampler.last(members(g)[0]) }}
+	f.trace.logf("the cluster is up; injecting %d faults", len(faults))
+	primary := func(g int) int { return v.loads[g].sampler.lastNode(members(g)[0]) }
+	n := &nemesis{f: f, net: net, trace: f.trace, primary: primary}
 	if err := n.run(ctx, faults); err != nil {
-		v.bad("nemesis: %v", err)
+		v.addViolation("nemesis: %v", err)
 	}
-	v.struck = n.struck
-	f.trace.note("everything is mended")
+	v.injected = n.injected
+	f.trace.logf("all faults are repaired")
 	took, err := f.converge(ctx, convergeLimit)
 	if v.converged = took; err != nil {
-		v.bad("convergence: %v", err)
+		v.addViolation("convergence: %v", err)
 	}
 	stopLoad()
 	clients.Wait()
@@ -131,7 +140,9 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 
 func (f *lab) prepare(ctx context.Context, group int, early bool) error {
 	if !early {
-		if _, err := f.ask(ctx, 10*time.Second, "config", "set", "--group", fmt.Sprint(group), "early_failover=false"); err != nil {
+		_, err := f.runCommand(ctx, 10*time.Second,
+			"config", "set", "--group", fmt.Sprint(group), "early_failover=false")
+		if err != nil {
 			return err
 		}
 	}
@@ -141,7 +152,7 @@ func (f *lab) prepare(ctx context.Context, group int, early bool) error {
 // exec runs statements on a group's primary.
 func (f *lab) exec(ctx context.Context, group int, statements ...string) error {
 	var conn *pgx.Conn
-	err := until(ctx, connectLimit, func() (err error) {
+	err := retryUntil(ctx, connectLimit, func() (err error) {
 		conn, err = pgx.Connect(ctx, f.dsn("read-write", members(group)...))
 		return err
 	})
@@ -157,22 +168,24 @@ func (f *lab) exec(ctx context.Context, group int, statements ...string) error {
 	return nil
 }
 
-// start has clients add numbers, three work on registers and a sampler look at each node.
-func (f *lab) start(ctx context.Context, l *load, o options, wg *sync.WaitGroup) {
+// startClients starts the clients that insert numbers and, for the load of a group, three register clients and a
+// sampler for each node.
+func (f *lab) startClients(ctx context.Context, l *load, o options, wg *sync.WaitGroup) {
 	began, dsn := f.trace.began, f.dsn("read-write", members(l.group)...)
 	adders := 1
-	if l.through {
+	if l.viaCoordinator {
 		adders = len(groups())
 	}
 	for range adders {
-		wg.Go(func() { add(ctx, l.numbers, dsn, l.table()) })
+		wg.Go(func() { addNumbers(ctx, l.numbers, dsn, l.table()) })
 	}
-	if l.through {
+	if l.viaCoordinator {
 		return
 	}
 	for c := range 3 {
 		wg.Go(func() {
-			l.registers.work(ctx, dsn, c, !o.early, began, rand.New(rand.NewPCG(o.seed, uint64(100+10*l.group+c)))) //nolint:gosec // replayable on purpose
+			rnd := rand.New(rand.NewPCG(o.seed, uint64(100+10*l.group+c))) //nolint:gosec // replayable on purpose
+			l.registers.runClient(ctx, dsn, c, !o.early, began, rnd)
 		})
 	}
 	for _, i := range members(l.group) {
@@ -180,10 +193,11 @@ func (f *lab) start(ctx context.Context, l *load, o options, wg *sync.WaitGroup)
 	}
 }
 
-// check holds what is in the tables of every node against what clients were told; a distributed one is looked at through the coordinator.
+// check compares the table on every node with the acknowledgements that clients received. A distributed table is read
+// through the coordinator. It also checks for two primaries and for linearizability.
 func (f *lab) check(ctx context.Context, l *load, v *verdict) {
 	look := map[string]string{}
-	if l.through {
+	if l.viaCoordinator {
 		look[l.String()] = f.dsn("read-write", members(l.group)...)
 	} else {
 		for _, i := range members(l.group) {
@@ -191,35 +205,36 @@ func (f *lab) check(ctx context.Context, l *load, v *verdict) {
 		}
 	}
 	for where, dsn := range look {
-		err := until(ctx, readLimit, func() error {
-			present, err := present(ctx, dsn, l.table())
+		err := retryUntil(ctx, readLimit, func() error {
+			present, err := readNumbers(ctx, dsn, l.table())
 			if err != nil {
 				return err
 			}
 			if t := l.numbers.Tally(present); t.Lost+t.Unexpected > 0 {
-				return fmt.Errorf("%d acknowledged numbers are missing (%v), %d were never added (%v)", t.Lost, t.LostNumbers[:min(t.Lost, 20)], t.Unexpected, t.UnexpectedNumbers[:min(t.Unexpected, 20)])
+				return fmt.Errorf("%d acknowledged numbers are missing (%v), %d were never added (%v)",
+					t.Lost, t.LostNumbers[:min(t.Lost, 20)], t.Unexpected, t.UnexpectedNumbers[:min(t.Unexpected, 20)])
 			}
 			return nil
 		})
 		if err != nil {
-			v.bad("%s: %v", where, err)
+			v.addViolation("%s: %v", where, err)
 		}
 	}
-	if len(l.numbers.Acks()) == 0 || !l.through && len(l.sampler.acks) == 0 {
-		v.bad("%s: nothing was ever acknowledged", l)
+	if len(l.numbers.Acks()) == 0 || !l.viaCoordinator && len(l.sampler.acks) == 0 {
+		v.addViolation("%s: nothing was ever acknowledged", l)
 	}
-	for _, s := range twoPrimaries(l.sampler.acks) {
-		v.bad("%s: %s", l, s)
+	for _, s := range findTwoPrimaries(l.sampler.acks) {
+		v.addViolation("%s: %s", l, s)
 	}
-	switch result, worst := linearizable(l.registers.ops, checkLimit); result {
+	switch result, worst := checkLinearizable(l.registers.ops, checkLimit); result {
 	case porcupine.Illegal:
-		v.bad("%s: a register is not linearizable:\n%s", l, history(worst))
+		v.addViolation("%s: a register is not linearizable:\n%s", l, formatHistory(worst))
 	case porcupine.Unknown:
-		f.trace.note("%s: registers undecided after %s", l, checkLimit)
+		f.trace.logf("%s: the linearizability check timed out after %s", l, checkLimit)
 	}
 }
 
-func present(ctx context.Context, dsn, table string) ([]int64, error) {
+func readNumbers(ctx context.Context, dsn, table string) ([]int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	conn, err := pgx.Connect(ctx, dsn)

@@ -17,30 +17,34 @@ import (
 )
 
 const (
-	// insideVar names the directory where the hosts' disks are, runVar the run, for the inner program alone.
+	// These variables are set only for the inner process. insideVar holds the directory of the hosts' disks, and runVar
+	// identifies the run.
 	insideVar = "MATRIARCH_CHAOS_INSIDE"
 	runVar    = "MATRIARCH_CHAOS_RUN"
-	// endLimit bounds how long the inner program repairs when it is told to end.
+	// endLimit is how long the inner process may spend on repairs after it is asked to exit.
 	endLimit = 30 * time.Second
 )
 
-// sandbox runs the program again as root of namespaces of its own: networks, mounts and processes end with it. The
-// inner program reads our end from its standard input, so that it can thaw the disks
-// that hang. It reports whether it did.
+// sandbox re-executes the program in new namespaces, so that its networks, mounts and processes disappear with it. The
+// inner process detects the exit of the outer one as EOF on standard input, which gives it time to thaw hung disks.
+// sandbox reports whether it ran the inner process.
 func sandbox(args []string) (bool, error) {
 	if os.Getenv(insideVar) != "" {
 		return false, nil
 	}
 	if os.Geteuid() != 0 {
-		return false, errors.New("network namespaces need root: run it as root")
+		return false, errors.New("network namespaces require root: run this program as root")
 	}
 	for _, tool := range []string{"unshare", "nsenter", "ip", "tc", "nft", "mount", "mkfs.ext4"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			return false, fmt.Errorf("%w: 'make deps' installs util-linux, iproute2, nftables and e2fsprogs", err)
 		}
 	}
-	if out, err := exec.Command("unshare", "--net", "--pid", "--mount", "--mount-proc", "--fork", "true").CombinedOutput(); err != nil { //nolint:noctx // takes milliseconds
-		return false, fmt.Errorf("this machine does not let root make network, process and mount namespaces; run it where CAP_SYS_ADMIN and CAP_NET_ADMIN are given, such as a virtual machine or a privileged container: %w: %s", err, out)
+	//nolint:noctx // takes milliseconds
+	probe := exec.Command("unshare", "--net", "--pid", "--mount", "--mount-proc", "--fork", "true")
+	if out, err := probe.CombinedOutput(); err != nil {
+		return false, fmt.Errorf("could not create network, PID and mount namespaces; run this program with "+
+			"CAP_SYS_ADMIN and CAP_NET_ADMIN, such as in a virtual machine or a privileged container: %w: %s", err, out)
 	}
 	dir, err := os.MkdirTemp("/var/tmp", "matriarch-chaos-")
 	if err != nil {
@@ -49,9 +53,10 @@ func sandbox(args []string) (bool, error) {
 	defer os.Remove(dir)
 	run := fmt.Sprint(os.Getpid())
 	root := cgroupRoot()
-	dropCgroups(root, "")
-	defer dropCgroups(root, run)
-	cmd, err := harness.Namespaces(fmt.Sprintf("mkdir -p /run/netns && mount -t tmpfs -o size=1m tmpfs /run/netns && mount -t tmpfs -o size=10g,mode=755 tmpfs %s", dir), args...)
+	removeCgroups(root, "")
+	defer removeCgroups(root, run)
+	cmd, err := harness.Namespaces("mkdir -p /run/netns && mount -t tmpfs -o size=1m tmpfs /run/netns && "+
+		"mount -t tmpfs -o size=10g,mode=755 tmpfs "+dir, args...)
 	if err != nil {
 		return false, err
 	}
@@ -61,7 +66,7 @@ func sandbox(args []string) (bool, error) {
 		return false, err
 	}
 	cmd.Env = append(os.Environ(), insideVar+"="+dir, runVar+"="+run)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a key pressed ends us, and we end it
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Ctrl-C reaches only the outer process
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	defer context.AfterFunc(ctx, func() { _ = stdin.Close() })()
@@ -71,22 +76,23 @@ func sandbox(args []string) (bool, error) {
 	return true, nil
 }
 
-// whileWanted ends with the outer program, which holds the other end of our standard input.
-func whileWanted() (context.Context, context.CancelFunc) {
+// parentContext returns a context that is canceled when the outer process exits or closes this process's standard
+// input.
+func parentContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		cancel()
 		time.Sleep(endLimit)
-		os.Exit(1) //nolint:forbidigo // nobody may outlive the outer program for long
+		os.Exit(1) //nolint:forbidigo // the inner process must not outlive the outer one for long
 	}()
 	return ctx, cancel
 }
 
-// machine is what this one offers to a run.
+// machine describes the features that the test machine provides.
 type machine struct {
 	run     string
-	cgroups string // empty: none
+	cgroups string // the cgroup root, or empty if cgroups are unavailable
 	loops   bool
 }
 
@@ -100,28 +106,29 @@ func thisMachine(dir string) machine {
 	return m
 }
 
-// lacks names what faults need and this machine has not.
-func (m machine) lacks() map[string]bool {
+// missingFeatures reports, for each feature that some faults need, whether it is unavailable.
+func (m machine) missingFeatures() map[string]bool {
 	return map[string]bool{"cgroups": m.cgroups == "", "disks": !m.loops}
 }
 
 func (m machine) String() string {
 	var out []string
-	for what, missing := range m.lacks() {
+	for what, missing := range m.missingFeatures() {
 		if missing {
 			out = append(out, "no "+what)
 		}
 	}
 	if len(out) == 0 {
-		return "this machine has all that faults need"
+		return "this machine supports all kinds of faults"
 	}
-	return "this machine has " + strings.Join(out, " and ") + " for faults that need them: they are left out"
+	return "this machine has " + strings.Join(out, " and ") + "; faults that need them are skipped"
 }
 
-// disk makes a host's; in memory alone where there are no loop devices.
+// disk creates a disk for a host. It falls back to tmpfs if loop devices are unavailable.
 func (m machine) disk(dir string, mb int) (*disk, error) {
 	if m.loops {
 		return newDisk(dir+".img", dir, mb)
 	}
-	return &disk{dir: dir}, sh(fmt.Sprintf("mkdir -p %[1]s && mount -t tmpfs -o size=%[2]dm,mode=755 tmpfs %[1]s", dir, mb))
+	const script = "mkdir -p %[1]s && mount -t tmpfs -o size=%[2]dm,mode=755 tmpfs %[1]s"
+	return &disk{dir: dir}, sh(fmt.Sprintf(script, dir, mb))
 }

@@ -11,16 +11,19 @@ import (
 )
 
 const (
-	// excuse is the stall of the machine that, with the one that a scenario makes, may rightly cost a primary its role.
-	excuse = 300 * time.Millisecond
-	// plays is how often a scenario is played when such a stall took its demand away; stalled is how the inner program tells.
-	plays   = 3
-	stalled = 3
+	// excusableStall is the shortest stall of the test machine that, added to a scenario's own stall, can legitimately
+	// cause a failover.
+	excusableStall = 300 * time.Millisecond
+	// maxAttempts is how many times a scenario is run if such stalls make its result inconclusive.
+	maxAttempts = 3
+	// exitStalled is the exit code with which the inner process reports an inconclusive run.
+	exitStalled = 3
 )
 
-var errStalled = errors.New("the machine stalled: this run shows nothing")
+var errStalled = errors.New("the machine stalled: this run is inconclusive")
 
-// worstStall tells, when ctx has ended, by how much this machine was late at worst: its nodes were, too.
+// worstStall measures the longest scheduling delay of the test machine, which also affects the nodes. It sends the
+// result when ctx is canceled.
 func worstStall(ctx context.Context) <-chan time.Duration {
 	const every = 50 * time.Millisecond
 	out := make(chan time.Duration, 1)
@@ -34,32 +37,35 @@ func worstStall(ctx context.Context) <-chan time.Duration {
 	return out
 }
 
-// again plays in a sandbox until a run shows something. A machine that is never calm enough leaves the demand open; what else was seen held.
-func again(args []string) (ran bool, err error) {
-	for range plays {
+// runWithRetries runs the program in a sandbox until the result is conclusive. If every attempt stalls, it returns no
+// error: one requirement remains unverified, but all other checks passed.
+func runWithRetries(args []string) (ran bool, err error) {
+	for range maxAttempts {
 		ran, err = sandbox(args)
-		if e, ok := errors.AsType[*exec.ExitError](err); !ok || e.ExitCode() != stalled {
+		if e, ok := errors.AsType[*exec.ExitError](err); !ok || e.ExitCode() != exitStalled {
 			return ran, err
 		}
 	}
 	return ran, nil
 }
 
-// judge adds to a verdict what only this scenario demands, or says which demand the machine's own stall took away.
-func (s scenario) judge(v *verdict) error {
-	if gap := v.slowest(); s.gap > 0 && gap > s.gap+v.stall {
-		v.bad("no write was acknowledged for %s, %s are allowed and %s that the machine stalled", gap, s.gap, v.stall)
+// checkLimits adds violations of the scenario's own requirements to the verdict. It returns errStalled if a stall of
+// the test machine may explain an unexpected change of primary.
+func (s scenario) checkLimits(v *verdict) error {
+	if gap := v.longestGap(); s.maxGap > 0 && gap > s.maxGap+v.stall {
+		v.addViolation("no write was acknowledged for %s; the limit is %s plus a machine stall of %s", gap, s.maxGap,
+			v.stall)
 	}
 	for _, l := range v.loads {
 		acks := l.sampler.acks
-		if !s.stays || len(acks) == 0 || acks[0].node == acks[len(acks)-1].node {
+		if !s.keepsPrimary || len(acks) == 0 || acks[0].node == acks[len(acks)-1].node {
 			continue
 		}
 		moved := fmt.Sprintf("%s: %s is primary instead of %s", l, host(acks[len(acks)-1].node), host(acks[0].node))
-		if v.stall >= excuse {
+		if v.stall >= excusableStall {
 			return fmt.Errorf("%w: %s, after %s", errStalled, moved, v.stall)
 		}
-		v.bad("%s", moved)
+		v.addViolation("%s", moved)
 	}
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// recap is the end of a playbook's output, summed over the hosts.
+// recap is a playbook's PLAY RECAP, summed over all hosts.
 type recap struct{ changed, unreachable, failed int }
 
 var recapLine = regexp.MustCompile(`(?m)^\S+\s+: ok=\d+\s+changed=(\d+)\s+unreachable=(\d+)\s+failed=(\d+)`)
@@ -27,11 +27,33 @@ func readRecap(out string) (r recap) {
 	return r
 }
 
-// inventory writes the hosts as operators would name them.
-func (b *bed) inventory(name string, hosts []*host, extra ...string) (string, error) {
+// inventoryVars and inventoryHost are format strings for the parts of an inventory file.
+const (
+	inventoryVars = `matriarch:
+  vars:
+    ansible_user: root
+    ansible_ssh_private_key_file: %[1]s/key
+    ansible_ssh_common_args: %[2]q
+    matriarch_binary: %[1]s/matriarch
+    matriarch_postgresql_source: installed
+    matriarch_config:
+      postgresql:
+        hba: ["host all all 10.77.0.254/32 scram-sha-256"]
+`
+	inventoryHost = `    %s:
+      ansible_host: %s
+      matriarch_group: %d
+      matriarch_zone: zone-%d
+      matriarch_postgresql_version: %d
+      matriarch_citus_source: %s
+      matriarch_arbiter: %t
+`
+)
+
+// inventory writes an Ansible inventory of the hosts and returns its path.
+func (b *testbed) inventory(name string, hosts []*host, extra ...string) (string, error) {
 	var t strings.Builder
-	fmt.Fprintf(&t, "matriarch:\n  vars:\n    ansible_user: root\n    ansible_ssh_private_key_file: %[1]s/key\n    ansible_ssh_common_args: %[2]q\n    matriarch_binary: %[1]s/matriarch\n    matriarch_postgresql_source: installed\n    matriarch_config:\n      postgresql:\n        hba: [\"host all all 10.77.0.254/32 scram-sha-256\"]\n",
-		b.dir, strings.Join(b.sshFlags(), " "))
+	fmt.Fprintf(&t, inventoryVars, b.dir, strings.Join(b.sshFlags(), " "))
 	for _, line := range extra {
 		fmt.Fprintf(&t, "    %s\n", line)
 	}
@@ -43,21 +65,28 @@ func (b *bed) inventory(name string, hosts []*host, extra ...string) (string, er
 		} else if b.citus {
 			citus = "installed"
 		}
-		fmt.Fprintf(&t, "    %s:\n      ansible_host: %s\n      matriarch_group: %d\n      matriarch_zone: zone-%d\n      matriarch_postgresql_version: %d\n      matriarch_citus_source: %s\n      matriarch_arbiter: %t\n",
-			h.name, h.ip(), h.group, h.n%3, major, citus, h.arbiter)
+		fmt.Fprintf(&t, inventoryHost, h.name, h.ip(), h.group, h.n%3, major, citus, h.arbiter)
 	}
 	path := filepath.Join(b.dir, name+".yml")
 	return path, os.WriteFile(path, []byte(t.String()), 0o600)
 }
 
-// play runs a playbook; its output is kept in a file.
-func (b *bed) play(ctx context.Context, inventory, playbook string, args ...string) (recap, error) {
-	b.begun++
+// runPlaybook runs a playbook and saves its output in a file.
+func (b *testbed) runPlaybook(ctx context.Context, inventory, playbook string, args ...string) (recap, error) {
+	b.playbookRuns++
 	args = append([]string{"-i", inventory, filepath.Join("deploy/ansible", playbook+".yml")}, args...)
 	cmd := exec.CommandContext(ctx, "ansible-playbook", args...)
-	cmd.Env = append(os.Environ(), "LC_ALL=C.UTF-8", "ANSIBLE_CONFIG=deploy/ansible/ansible.cfg", "ANSIBLE_HOME="+b.dir+"/ansible", "ANSIBLE_LOCAL_TEMP="+b.dir+"/ansible/tmp",
-		"ANSIBLE_SSH_CONTROL_PATH_DIR="+b.dir+"/cp", "ANSIBLE_NOCOLOR=1", "ANSIBLE_FORKS=8", "PYTHONDONTWRITEBYTECODE=1")
-	log := filepath.Join(b.out, fmt.Sprintf("%02d-%s.txt", b.begun, playbook))
+	cmd.Env = append(os.Environ(),
+		"LC_ALL=C.UTF-8",
+		"ANSIBLE_CONFIG=deploy/ansible/ansible.cfg",
+		"ANSIBLE_HOME="+b.dir+"/ansible",
+		"ANSIBLE_LOCAL_TEMP="+b.dir+"/ansible/tmp",
+		"ANSIBLE_SSH_CONTROL_PATH_DIR="+b.dir+"/cp",
+		"ANSIBLE_NOCOLOR=1",
+		"ANSIBLE_FORKS=8",
+		"PYTHONDONTWRITEBYTECODE=1",
+	)
+	log := filepath.Join(b.out, fmt.Sprintf("%02d-%s.txt", b.playbookRuns, playbook))
 	file, err := os.OpenFile(log, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return recap{}, err
@@ -83,18 +112,19 @@ func firstFailure(out string) string {
 	return ""
 }
 
-// plain runs a playbook that must succeed on every host.
-func (b *bed) plain(ctx context.Context, inventory, playbook string, args ...string) (recap, error) {
-	r, err := b.play(ctx, inventory, playbook, args...)
+// runPlaybookOK runs a playbook and returns an error unless it succeeds on every host.
+func (b *testbed) runPlaybookOK(ctx context.Context, inventory, playbook string, args ...string) (recap, error) {
+	r, err := b.runPlaybook(ctx, inventory, playbook, args...)
 	if err == nil && r.unreachable+r.failed > 0 {
-		err = errors.New("hosts failed")
+		err = errors.New("some hosts failed or were unreachable")
 	}
 	return r, err
 }
 
-// secrets looks for anything in the playbooks' output that must not be there.
-func (b *bed) secrets(ctx context.Context, from *host) error {
-	list, err := from.ssh(ctx, "find /var/lib/matriarch/secrets /var/lib/matriarch/pg/pass -type f -size -2k 2>/dev/null | while read f; do head -c 200 $f | head -1; done")
+// checkNoSecretsInOutput searches the saved playbook output for tokens and for the secrets stored on a host.
+func (b *testbed) checkNoSecretsInOutput(ctx context.Context, from *host) error {
+	list, err := from.ssh(ctx, "find /var/lib/matriarch/secrets /var/lib/matriarch/pg/pass -type f -size -2k "+
+		"2>/dev/null | while read f; do head -c 200 $f | head -1; done")
 	if err != nil {
 		return err
 	}
@@ -113,7 +143,7 @@ func (b *bed) secrets(ctx context.Context, from *host) error {
 		err = errors.Join(err, rerr)
 		for _, w := range words {
 			if strings.Contains(string(text), w) {
-				err = errors.Join(err, fmt.Errorf("%s holds a secret", file))
+				err = errors.Join(err, fmt.Errorf("%s contains a secret", file))
 			}
 		}
 	}

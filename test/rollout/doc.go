@@ -1,10 +1,13 @@
-// Command rollout tries what operators do, on machines that look like theirs: systemd hosts in containers, behind a switch of their own,
-// reached by ssh and Ansible.
+// Command rollout tests operational procedures on realistic hosts: containers that run systemd, are attached to a
+// private bridge, and are managed through ssh and Ansible.
 //
-// Called by: make rollout, and .ci/run in the reduced form. It needs root, systemd-nspawn, mmdebstrap and Ansible (deploy/deps-rollout.sh).
+// It is run by `make rollout`, and by .ci/run with -reduced. It requires root, systemd-nspawn, mmdebstrap and Ansible
+// (see deploy/deps-rollout.sh).
 //
-// tree.sh builds the file trees, host.sh boots one host on an overlay of one. Everything runs in namespaces of networks, mounts and processes
-// (sandbox.go), which end with the program; cgroups and overlays are removed after that. Steps are in steps.go, one function each.
+// tree.sh builds the root file systems, and host.sh boots a host on an overlay of one of them. Everything runs in
+// network, mount and PID namespaces (sandbox.go) that disappear when the program exits. Cgroups and overlays are
+// removed afterwards. steps.go lists the steps, each of which is one function.
 //
-// It must never touch the machine's own services, network or files outside its cache, its work directory and -out.
+// The program does not touch the test machine's own services or network, or any file outside its cache, its work
+// directory and the -out directory.
 package main

@@ -29,7 +29,7 @@ type options struct {
 
 func main() {
 	if err := mainErr(); err != nil {
-		if _, told := errors.AsType[*exec.ExitError](err); !told {
+		if _, reported := errors.AsType[*exec.ExitError](err); !reported {
 			fmt.Fprintln(os.Stderr, "rollout:", err)
 		}
 		os.Exit(1) //nolint:forbidigo // a program's main
@@ -39,10 +39,11 @@ func main() {
 func mainErr() error {
 	o := options{dir: os.Getenv(insideVar)}
 	f := flag.NewFlagSet("rollout", flag.ContinueOnError)
-	f.StringVar(&o.out, "out", "rollout-out", "directory for the output of playbooks, and for the logs of a run that failed")
-	f.BoolVar(&o.reduced, "reduced", false, "three hosts: installation, repetition, upgrade, stop, power cut")
-	f.BoolVar(&o.arbiter, "arbiter", false, "the third host is an arbiter; with -reduced")
-	f.StringVar(&o.only, "only", "", "names of steps, with commas, besides those that make the cluster; also of those that the form leaves out")
+	f.StringVar(&o.out, "out", "rollout-out", "directory for playbook output, and for the logs of a failed run")
+	f.BoolVar(&o.reduced, "reduced", false, "use three hosts, and only install, reinstall, upgrade, stop and cut power")
+	f.BoolVar(&o.arbiter, "arbiter", false, "make the third host an arbiter (use with -reduced)")
+	f.StringVar(&o.only, "only", "",
+		"comma-separated steps to run after the cluster is created; may include steps that are normally skipped")
 	if err := f.Parse(os.Args[1:]); err != nil {
 		return err
 	}
@@ -51,9 +52,9 @@ func mainErr() error {
 		return err
 	}
 	if o.dir == "" {
-		return outside(o)
+		return runInSandbox(o)
 	}
-	b, err := newBed(o)
+	b, err := newTestbed(o)
 	if err != nil {
 		return err
 	}
@@ -61,7 +62,7 @@ func mainErr() error {
 	err = b.run(context.Background(), o)
 	b.table.print(os.Stdout, time.Since(began))
 	if err != nil {
-		b.save(context.Background())
+		b.saveLogs(context.Background())
 	}
 	return err
 }
@@ -73,20 +74,21 @@ func (o options) suites() []string {
 	return []string{"bookworm", "trixie"}
 }
 
-// wants reports whether a step that others do not need is to be done.
+// wants reports whether an optional step is selected.
 func (o options) wants(st step) bool {
 	if o.only != "" {
 		return slices.Contains(strings.Split(o.only, ","), st.name)
 	}
-	return st.form == always || st.form == full && !o.reduced
+	return st.scope == always || st.scope == full && !o.reduced
 }
 
-// table is what is printed at the end.
+// table is the summary that is printed at the end of a run.
 type table struct{ rows [][3]string }
 
-func (t *table) row(what string, took time.Duration, says string) {
-	t.rows = append(t.rows, [3]string{what, fmt.Sprintf("%.1f s", took.Seconds()), says})
-	fmt.Fprintf(os.Stderr, "%s  %-28s %7.1f s  %s\n", time.Now().UTC().Format("15:04:05"), what, took.Seconds(), says)
+func (t *table) row(what string, took time.Duration, summary string) {
+	t.rows = append(t.rows, [3]string{what, fmt.Sprintf("%.1f s", took.Seconds()), summary})
+	fmt.Fprintf(os.Stderr, "%s  %-28s %7.1f s  %s\n", time.Now().UTC().Format("15:04:05"), what, took.Seconds(),
+		summary)
 }
 
 func (t *table) print(w io.Writer, total time.Duration) {

@@ -13,16 +13,17 @@ import (
 	"matriarch/test/harness"
 )
 
-// insideVar names the work directory, for the inner program alone.
+// insideVar holds the work directory. It is set only for the inner process.
 const insideVar = "MATRIARCH_ROLLOUT_INSIDE"
 
 const prefix = "matriarch-rollout-"
 
-func root() error {
+func checkPrerequisites() error {
 	if os.Geteuid() != 0 {
-		return errors.New("container hosts need root: run it as root")
+		return errors.New("container hosts require root: run this program as root")
 	}
-	for _, tool := range []string{"systemd-nspawn", "mmdebstrap", "ansible-playbook", "ssh", "ssh-keygen", "unshare", "ip"} {
+	tools := []string{"systemd-nspawn", "mmdebstrap", "ansible-playbook", "ssh", "ssh-keygen", "unshare", "ip"}
+	for _, tool := range tools {
 		if _, err := exec.LookPath(tool); err != nil {
 			return fmt.Errorf("%w: run deploy/deps-rollout.sh", err)
 		}
@@ -30,22 +31,23 @@ func root() error {
 	return nil
 }
 
-// outside prepares what needs the machine's network and runs the program again in namespaces of its own.
-func outside(o options) error {
-	if err := root(); err != nil {
+// runInSandbox builds the root file systems and binaries, which needs network access, and then re-executes the program
+// in new namespaces.
+func runInSandbox(o options) error {
+	if err := checkPrerequisites(); err != nil {
 		return err
 	}
-	sweep()
+	removeLeftovers()
 	dir, err := os.MkdirTemp("/var/tmp", prefix)
 	if err != nil {
 		return err
 	}
-	defer sweep()
-	if err := os.Chmod(dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's user passes through it
+	defer removeLeftovers()
+	if err := os.Chmod(dir, 0o755); err != nil { //nolint:gosec // the postgres user must traverse it
 		return err
 	}
 	for _, suite := range o.suites() {
-		out, err := exec.Command("test/rollout/tree.sh", suite).Output() //nolint:noctx // ends with us
+		out, err := exec.Command("test/rollout/tree.sh", suite).Output() //nolint:noctx // no context exists here
 		if err != nil {
 			return fmt.Errorf("build the tree of %s: %w", suite, err)
 		}
@@ -54,14 +56,17 @@ func outside(o options) error {
 		}
 	}
 	for name, version := range map[string]string{"matriarch": oldVersion, "matriarch-new": newVersion} {
-		build := exec.Command("go", "build", "-buildvcs=false", "-ldflags", "-s -w -X matriarch/internal/version.Number="+version, //nolint:noctx // ends with us
+		//nolint:noctx // no context exists here
+		build := exec.Command("go", "build", "-buildvcs=false",
+			"-ldflags", "-s -w -X matriarch/internal/version.Number="+version,
 			"-o", filepath.Join(dir, name), "./cmd/matriarch")
 		build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
 		if err := build.Run(); err != nil {
 			return fmt.Errorf("build version %s: %w", version, err)
 		}
 	}
-	cmd, err := harness.Namespaces("mkdir -p /run/netns && mount -t tmpfs -o size=1m tmpfs /run/netns && mount -t cgroup2 cgroup2 /sys/fs/cgroup", os.Args[1:]...)
+	cmd, err := harness.Namespaces("mkdir -p /run/netns && mount -t tmpfs -o size=1m tmpfs /run/netns && "+
+		"mount -t cgroup2 cgroup2 /sys/fs/cgroup", os.Args[1:]...)
 	if err != nil {
 		return err
 	}
@@ -70,7 +75,7 @@ func outside(o options) error {
 	return cmd.Run()
 }
 
-// cgroupRoot is where the machine keeps the unified hierarchy.
+// cgroupRoot returns the mount point of the unified cgroup hierarchy.
 func cgroupRoot() string {
 	if _, err := os.Stat("/sys/fs/cgroup/unified/cgroup.procs"); err == nil {
 		return "/sys/fs/cgroup/unified"
@@ -78,23 +83,24 @@ func cgroupRoot() string {
 	return "/sys/fs/cgroup"
 }
 
-// sweep removes what this run, or one that was killed, left behind. What is in use stays.
-func sweep() {
+// removeLeftovers removes the cgroups and work directories of this run and of killed runs, unless they are in use.
+func removeLeftovers() {
 	groups, _ := filepath.Glob(filepath.Join(cgroupRoot(), prefix+"*"))
 	for _, g := range groups {
-		if events, err := os.ReadFile(filepath.Join(g, "cgroup.events")); err == nil && strings.Contains(string(events), "populated 0") {
+		events, err := os.ReadFile(filepath.Join(g, "cgroup.events"))
+		if err == nil && strings.Contains(string(events), "populated 0") {
 			removeCgroup(g)
 		}
 	}
 	dirs, _ := filepath.Glob("/var/tmp/" + prefix + "*")
 	for _, d := range dirs {
-		if _, err := os.Stat(filepath.Join(cgroupRoot(), filepath.Base(d))); err != nil { // nothing runs on it
+		if _, err := os.Stat(filepath.Join(cgroupRoot(), filepath.Base(d))); err != nil { // no process uses it
 			_ = os.RemoveAll(d)
 		}
 	}
 }
 
-// removeCgroup removes an empty cgroup with all below it.
+// removeCgroup removes an empty cgroup and its descendants.
 func removeCgroup(dir string) {
 	var all []string
 	_ = filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {

@@ -11,56 +11,57 @@ import (
 	"time"
 )
 
-// aim is the longest gap that an upgrade may make, on a quiet machine.
-const aim = 250 * time.Millisecond
+// upgradeGapTarget is the target for the longest write gap during an upgrade on an idle machine. Exceeding it is
+// reported, but is not a failure.
+const upgradeGapTarget = 250 * time.Millisecond
 
-// scene is a run: the bed with one cluster on it, and the writers.
-type scene struct {
-	*bed
+// session is the state of one run: the testbed, the cluster on it, and the writers.
+type session struct {
+	*testbed
 	o       options
 	inv     string
-	nodes   []*host // of the cluster
+	nodes   []*host // the members of the cluster
 	writers []*writer
 
 	upgraded bool
-	new      *host // made, and not yet a node
+	new      *host // booted, but not yet a member
 }
 
-// nothing says that no process of Matriarch's is left on a host.
-const nothing = `test -z "$(pgrep -x postgres; pgrep -x matriarch)"`
+// noProcessesScript succeeds if no Matriarch or PostgreSQL process is running on the host.
+const noProcessesScript = `test -z "$(pgrep -x postgres; pgrep -x matriarch)"`
 
-// step is one row of the table.
+// step is one test step, and one row of the summary table.
 type step struct {
-	name string
-	form form
-	do   func(context.Context) (string, error)
+	name  string
+	scope stepScope
+	do    func(context.Context) (string, error)
 }
 
-// form is where a step belongs.
-type form int
+// stepScope determines which runs include a step.
+type stepScope int
 
 const (
-	always form = iota
-	full        // not in the reduced form
-	named       // only when -only names it
+	always stepScope = iota
+	full             // skipped with -reduced
+	named            // only when -only names it
 )
 
-func (b *bed) run(ctx context.Context, o options) error {
-	s := &scene{bed: b, o: o}
-	must := []step{{"hosts boot", always, s.bootAll}, {"check mode", full, s.checkMode}, {"site", always, s.site}}
+func (b *testbed) run(ctx context.Context, o options) error {
+	s := &session{testbed: b, o: o}
+	setup := []step{{"hosts boot", always, s.bootAll}, {"check mode", full, s.checkMode}, {"site", always, s.site}}
 	steps := []step{
 		{"lint", always, s.lint},
-		{"site without a host", full, s.siteWithout},
+		{"site without a host", full, s.siteWithoutHost},
 		{"site again", always, s.siteAgain},
 		{"check mode again", named, s.checkAgain},
 		{"hardening", full, s.hardening},
-		{"writers", always, s.write},
+		{"writers", always, s.startWriters},
 		{"upgrade to no program", full, s.upgradeBroken},
 		{"upgrade-matriarch", always, s.upgrade},
 		{"upgrade again", named, s.upgradeAgain},
-		{"upgrade-postgres-minor", full, s.minor},
+		{"upgrade-postgres-minor", full, s.upgradeMinor},
 		{"systemctl restart", full, s.restartAll},
-		{"rotate-certificates", full, s.rotate},
+		{"rotate-certificates", full, s.rotateCertificates},
 		{"add-node that fails", full, s.addNodeFails},
 		{"add-node", full, s.addNode},
 		{"remove-node", full, s.removeNode},
@@ -71,25 +72,27 @@ func (b *bed) run(ctx context.Context, o options) error {
 		{"hung agent of a primary", full, s.hungPrimary},
 		{"stop all in any order", full, s.stopAll},
 		{"backup and restore", full, s.restore},
-		{"data", always, s.check},
-		{"secrets in output", always, func(ctx context.Context) (string, error) { return "none", s.secrets(ctx, s.nodes[0]) }},
+		{"data", always, s.checkData},
+		{"secrets in output", always, func(ctx context.Context) (string, error) {
+			return "none", s.checkNoSecretsInOutput(ctx, s.nodes[0])
+		}},
 		{"uninstall", full, s.uninstall},
-		{"site after uninstall", named, s.siteAfter},
+		{"site after uninstall", named, s.siteAfterUninstall},
 		{"trixie", full, s.trixie},
 	}
 	var errs []error
-	for i, st := range append(must, steps...) {
-		needed := st.form == always && i < len(must) || st.name == "writers"
+	for i, st := range append(setup, steps...) {
+		needed := st.scope == always && i < len(setup) || st.name == "writers"
 		if !needed && !o.wants(st) {
 			continue
 		}
 		began := time.Now()
-		says, err := st.do(ctx)
+		summary, err := st.do(ctx)
 		if err != nil {
-			says = "FAILED: " + err.Error()
+			summary = "FAILED: " + err.Error()
 			errs = append(errs, fmt.Errorf("%s: %w", st.name, err))
 		}
-		b.table.row(st.name, time.Since(began), says)
+		b.table.row(st.name, time.Since(began), summary)
 		if err != nil && needed {
 			break
 		}
@@ -97,7 +100,7 @@ func (b *bed) run(ctx context.Context, o options) error {
 	return errors.Join(errs...)
 }
 
-func (s *scene) bootAll(ctx context.Context) (string, error) {
+func (s *session) bootAll(ctx context.Context) (string, error) {
 	groups := map[string]int{"coord-1": 0, "coord-2": 0, "coord-3": 0}
 	names := []string{"coord-1", "coord-2", "coord-3"}
 	if !s.o.reduced {
@@ -107,21 +110,22 @@ func (s *scene) bootAll(ctx context.Context) (string, error) {
 		}
 	}
 	for _, n := range names {
-		s.nodes = append(s.nodes, s.add(n, "bookworm", groups[n]))
+		s.nodes = append(s.nodes, s.addHost(n, "bookworm", groups[n]))
 	}
 	s.nodes[2].arbiter = s.o.arbiter
-	if err := each(s.nodes, (*host).lay); err != nil {
+	if err := inParallel(s.nodes, (*host).provision); err != nil {
 		return "", err
 	}
 	var err error
 	if s.inv, err = s.inventory("inventory", s.nodes); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("%d hosts", len(s.nodes)), each(s.nodes, func(h *host) error { return h.boot(ctx) })
+	return fmt.Sprintf("%d hosts", len(s.nodes)), inParallel(s.nodes, func(h *host) error { return h.boot(ctx) })
 }
 
-func (s *scene) lint(ctx context.Context) (string, error) {
-	cmd := exec.CommandContext(ctx, "bash", "-c", "cd deploy/ansible && yamllint . && ansible-lint --offline -q --nocolor *.yml roles/matriarch")
+func (s *session) lint(ctx context.Context) (string, error) {
+	const script = "cd deploy/ansible && yamllint . && ansible-lint --offline -q --nocolor *.yml roles/matriarch"
+	cmd := exec.CommandContext(ctx, "bash", "-c", script)
 	cmd.Env = append(os.Environ(), "LC_ALL=C.UTF-8", "ANSIBLE_HOME="+s.dir+"/ansible")
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -130,23 +134,23 @@ func (s *scene) lint(ctx context.Context) (string, error) {
 	return "clean", err
 }
 
-func (s *scene) checkMode(ctx context.Context) (string, error) {
-	if _, err := s.plain(ctx, s.inv, "site", "--check"); err != nil {
+func (s *session) checkMode(ctx context.Context) (string, error) {
+	if _, err := s.runPlaybookOK(ctx, s.inv, "site", "--check"); err != nil {
 		return "", err
 	}
 	out, err := s.nodes[0].ssh(ctx, "ls /usr/bin/matriarch /var/lib/matriarch 2>/dev/null | wc -l")
 	if err == nil && out != "0" {
-		err = errors.New("it changed something")
+		err = errors.New("check mode changed the host")
 	}
 	return "nothing changed", err
 }
 
-func (s *scene) site(ctx context.Context) (string, error) {
-	r, err := s.plain(ctx, s.inv, "site")
+func (s *session) site(ctx context.Context) (string, error) {
+	r, err := s.runPlaybookOK(ctx, s.inv, "site")
 	if err != nil {
 		return "", err
 	}
-	if err := s.healthy(ctx, s.nodes[0]); err != nil {
+	if err := s.waitHealthy(ctx, s.nodes[0]); err != nil {
 		return "", err
 	}
 	f, err := s.status(ctx, s.nodes[0])
@@ -162,72 +166,76 @@ func (s *scene) site(ctx context.Context) (string, error) {
 	return fmt.Sprintf("changed=%d, %d arbiters", r.changed, arbiters), err
 }
 
-// hardening is what systemd thinks of the unit: 0 is closed, 10 is open.
-func (s *scene) hardening(ctx context.Context) (string, error) {
+// hardening reports the unit's exposure score from systemd-analyze, which ranges from 0 (locked down) to 10
+// (unprotected).
+func (s *session) hardening(ctx context.Context) (string, error) {
 	out, err := s.nodes[0].ssh(ctx, "systemd-analyze security --no-pager --threshold=40 matriarch.service | tail -n 1")
 	return strings.Trim(out, "→ "), err
 }
 
-func unchanged(r recap, err error) (string, error) {
+func expectUnchanged(r recap, err error) (string, error) {
 	if err == nil && r.changed > 0 {
 		err = fmt.Errorf("changed=%d", r.changed)
 	}
 	return "changed=0", err
 }
 
-func (s *scene) siteAgain(ctx context.Context) (string, error) {
-	return unchanged(s.plain(ctx, s.inv, "site"))
+func (s *session) siteAgain(ctx context.Context) (string, error) {
+	return expectUnchanged(s.runPlaybookOK(ctx, s.inv, "site"))
 }
 
-func (s *scene) checkAgain(ctx context.Context) (string, error) {
-	return unchanged(s.plain(ctx, s.inv, "site", "--check", "--diff"))
+func (s *session) checkAgain(ctx context.Context) (string, error) {
+	return expectUnchanged(s.runPlaybookOK(ctx, s.inv, "site", "--check", "--diff"))
 }
 
-// siteWithout plays site while one host is gone: the others are served. The step after it plays it once more, with all.
-func (s *scene) siteWithout(ctx context.Context) (string, error) {
+// siteWithoutHost runs site.yml while one host is down, which must not affect the other hosts. The next step runs it
+// again with all hosts.
+func (s *session) siteWithoutHost(ctx context.Context) (string, error) {
 	gone := s.nodes[len(s.nodes)-1]
 	if err := gone.powerCut(); err != nil {
 		return "", err
 	}
-	r, err := s.play(ctx, s.inv, "site")
+	r, err := s.runPlaybook(ctx, s.inv, "site")
 	if err == nil || r.unreachable != 1 || r.failed != 0 || r.changed != 0 {
-		return "", fmt.Errorf("want one host unreachable and the others well, not %+v (%w)", r, err)
+		return "", fmt.Errorf("got %+v, want one unreachable host and no failures or changes (%w)", r, err)
 	}
-	return "one unreachable, others changed=0", errors.Join(gone.boot(ctx), s.healthy(ctx, s.nodes[0]))
+	return "one unreachable, others changed=0", errors.Join(gone.boot(ctx), s.waitHealthy(ctx, s.nodes[0]))
 }
 
-func (s *scene) write(ctx context.Context) (string, error) {
+func (s *session) startWriters(ctx context.Context) (string, error) {
 	groups := []int{0}
 	if !s.o.reduced {
 		groups = []int{0, 1}
 	}
 	for _, g := range groups {
-		w, err := s.bed.write(ctx, s.nodes[0], g)
+		w, err := s.testbed.startWriter(ctx, s.nodes[0], g)
 		if err != nil {
 			return "", err
 		}
 		s.writers = append(s.writers, w)
-		if err := w.writesAgain(ctx); err != nil {
+		if err := w.waitForWrite(ctx); err != nil {
 			return "", err
 		}
 	}
-	return fmt.Sprintf("groups %v, one write in %s", groups, writeEvery), nil
+	return fmt.Sprintf("groups %v, one write every %s", groups, writeEvery), nil
 }
 
-// measured does something while the writers write.
-func (s *scene) measured(ctx context.Context, do func() error) (longest time.Duration, failed int, says string, err error) {
+// measureWrites runs do, and returns the writers' longest gap, their number of failed writes, and a summary.
+func (s *session) measureWrites(
+	ctx context.Context, do func() error,
+) (longest time.Duration, failed int, summary string, err error) {
 	for _, w := range s.writers {
-		w.measure()
+		w.startMeasurement()
 	}
 	if err = do(); err != nil {
 		return
 	}
 	var parts []string
 	for _, w := range s.writers {
-		if err = w.writesAgain(ctx); err != nil {
+		if err = w.waitForWrite(ctx); err != nil {
 			return
 		}
-		gap, n, first := w.seen()
+		gap, n, first := w.measurement()
 		longest, failed = max(longest, gap), failed+n
 		part := fmt.Sprintf("group %d: gap %d ms, %d errors", w.group, gap.Milliseconds(), n)
 		if n > 0 {
@@ -238,35 +246,37 @@ func (s *scene) measured(ctx context.Context, do func() error) (longest time.Dur
 	return longest, failed, strings.Join(parts, "; "), nil
 }
 
-// upgradeBroken plays the upgrade with a file that is no program: it ends at the first node, which still runs what it ran.
-func (s *scene) upgradeBroken(ctx context.Context) (string, error) {
+// upgradeBroken runs the upgrade with an invalid binary. The playbook must stop at the first node, which must keep
+// running the old version.
+func (s *session) upgradeBroken(ctx context.Context) (string, error) {
 	broken := filepath.Join(s.dir, "broken")
 	if err := os.WriteFile(broken, []byte("#!/bin/false\n"), 0o600); err != nil {
 		return "", err
 	}
-	_, failed, says, err := s.measured(ctx, func() error {
-		return s.untouched(ctx, func() error {
-			r, err := s.play(ctx, s.inv, "upgrade-matriarch", "-e", "matriarch_binary="+broken)
+	_, failed, summary, err := s.measureWrites(ctx, func() error {
+		return s.expectUndisturbed(ctx, func() error {
+			r, err := s.runPlaybook(ctx, s.inv, "upgrade-matriarch", "-e", "matriarch_binary="+broken)
 			if err == nil || r.failed != 1 || r.changed != 0 {
-				return fmt.Errorf("want one host failed and nothing changed, not %+v (%w)", r, err)
+				return fmt.Errorf("got %+v, want one failed host and no changes (%w)", r, err)
 			}
 			_, err = s.nodes[0].ssh(ctx, "matriarch version")
-			return errors.Join(err, s.healthy(ctx, s.nodes[0]))
+			return errors.Join(err, s.waitHealthy(ctx, s.nodes[0]))
 		})
 	})
 	if err == nil && failed > 0 {
-		err = errors.New(says)
+		err = errors.New(summary)
 	}
-	return "ends at the first node, nothing changed; " + says, err
+	return "stopped at the first node, nothing changed; " + summary, err
 }
 
-func (s *scene) upgrade(ctx context.Context) (string, error) {
-	longest, failed, says, err := s.measured(ctx, func() error {
-		_, err := s.plain(ctx, s.inv, "upgrade-matriarch", "-e", "matriarch_binary="+filepath.Join(s.dir, "matriarch-new"))
+func (s *session) upgrade(ctx context.Context) (string, error) {
+	longest, failed, summary, err := s.measureWrites(ctx, func() error {
+		binary := filepath.Join(s.dir, "matriarch-new")
+		_, err := s.runPlaybookOK(ctx, s.inv, "upgrade-matriarch", "-e", "matriarch_binary="+binary)
 		return err
 	})
 	if err != nil {
-		return says, err
+		return summary, err
 	}
 	s.upgraded = true
 	f, err := s.status(ctx, s.nodes[0])
@@ -276,52 +286,54 @@ func (s *scene) upgrade(ctx context.Context) (string, error) {
 		}
 	}
 	if failed > 0 {
-		err = errors.Join(err, errors.New(says))
+		err = errors.Join(err, errors.New(summary))
 	}
-	if longest > aim {
-		says += fmt.Sprintf(" (aim: %d ms)", aim.Milliseconds())
+	if longest > upgradeGapTarget {
+		summary += fmt.Sprintf(" (target: %d ms)", upgradeGapTarget.Milliseconds())
 	}
-	return says, err
+	return summary, err
 }
 
-func (s *scene) upgradeAgain(ctx context.Context) (string, error) {
-	return unchanged(s.plain(ctx, s.inv, "upgrade-matriarch", "-e", "matriarch_binary="+filepath.Join(s.dir, "matriarch-new")))
+func (s *session) upgradeAgain(ctx context.Context) (string, error) {
+	binary := filepath.Join(s.dir, "matriarch-new")
+	return expectUnchanged(s.runPlaybookOK(ctx, s.inv, "upgrade-matriarch", "-e", "matriarch_binary="+binary))
 }
 
-// minor gives every host PostgreSQL's program as a new minor version does, and plays the upgrade: each server runs the new one afterwards,
-// and a repetition leaves them alone.
-func (s *scene) minor(ctx context.Context) (string, error) {
-	if err := each(s.nodes, func(h *host) error {
+// upgradeMinor replaces the postgres binary on every host, as a minor version upgrade does, and runs the playbook.
+// Every server must then run the new binary, and a second run must change nothing.
+func (s *session) upgradeMinor(ctx context.Context) (string, error) {
+	if err := inParallel(s.nodes, func(h *host) error {
 		_, err := h.ssh(ctx, "cd /usr/lib/postgresql/15/bin && cp -p postgres postgres.new && mv postgres.new postgres")
 		return err
 	}); err != nil {
 		return "", err
 	}
-	_, _, says, err := s.measured(ctx, func() error {
-		_, err := s.plain(ctx, s.inv, "upgrade-postgres-minor")
+	_, _, summary, err := s.measureWrites(ctx, func() error {
+		_, err := s.runPlaybookOK(ctx, s.inv, "upgrade-postgres-minor")
 		return err
 	})
 	if err != nil {
-		return says, err
+		return summary, err
 	}
 	for _, h := range s.nodes {
-		now, err := s.self(ctx, h)
+		now, err := s.nodeState(ctx, h)
 		if err == nil {
 			_, err = h.ssh(ctx, fmt.Sprintf("! readlink /proc/%d/exe | grep -q deleted", now.Postmaster))
 		}
 		if err != nil {
-			return says, fmt.Errorf("%s runs the old program: %w", h.name, err)
+			return summary, fmt.Errorf("%s still runs the old binary: %w", h.name, err)
 		}
 	}
-	return says, s.untouched(ctx, func() error {
-		_, err := unchanged(s.plain(ctx, s.inv, "upgrade-postgres-minor"))
+	return summary, s.expectUndisturbed(ctx, func() error {
+		_, err := expectUnchanged(s.runPlaybookOK(ctx, s.inv, "upgrade-postgres-minor"))
 		return err
 	})
 }
 
-// restart restarts a node's agent by hand, and waits until the server's process and its lease are known to be what they were.
-func (s *scene) restart(ctx context.Context, h *host) (took time.Duration, err error) {
-	before, err := s.self(ctx, h)
+// restart restarts a node's agent with systemctl, and waits until the new agent reports the same postmaster and lease
+// as the old one.
+func (s *session) restart(ctx context.Context, h *host) (took time.Duration, err error) {
+	before, err := s.nodeState(ctx, h)
 	if err != nil {
 		return 0, err
 	}
@@ -330,18 +342,19 @@ func (s *scene) restart(ctx context.Context, h *host) (took time.Duration, err e
 		return 0, err
 	}
 	took = time.Since(began)
-	return took, s.until(ctx, 30*time.Second, h.name+" has the process and the lease that it had", func() error {
-		after, err := s.self(ctx, h)
-		if err == nil && (after.served() != before.served() || after.Processes.Agent == before.Processes.Agent) {
-			err = fmt.Errorf("%s, and was %s", after.served(), before.served())
+	return took, s.waitFor(ctx, 30*time.Second, h.name+" has the same postmaster and lease", func() error {
+		after, err := s.nodeState(ctx, h)
+		if err == nil &&
+			(after.serverState() != before.serverState() || after.Processes.Agent == before.Processes.Agent) {
+			err = fmt.Errorf("now %s, previously %s", after.serverState(), before.serverState())
 		}
 		return err
 	})
 }
 
-func (s *scene) restartAll(ctx context.Context) (string, error) {
+func (s *session) restartAll(ctx context.Context) (string, error) {
 	var longest time.Duration
-	_, failed, says, err := s.measured(ctx, func() error {
+	_, failed, summary, err := s.measureWrites(ctx, func() error {
 		for _, h := range s.nodes {
 			took, err := s.restart(ctx, h)
 			if err != nil {
@@ -352,15 +365,15 @@ func (s *scene) restartAll(ctx context.Context) (string, error) {
 		return nil
 	})
 	if err == nil && failed > 0 {
-		err = errors.New(says)
+		err = errors.New(summary)
 	}
-	return fmt.Sprintf("%s; longest restart %.1f s", says, longest.Seconds()), err
+	return fmt.Sprintf("%s; longest restart %.1f s", summary, longest.Seconds()), err
 }
 
-// other is a node that is not the one about to go.
-func (s *scene) other(but *host) *host {
+// otherNode returns the first node that is not the excluded one.
+func (s *session) otherNode(excluded *host) *host {
 	for _, h := range s.nodes {
-		if h != but {
+		if h != excluded {
 			return h
 		}
 	}

@@ -1,10 +1,10 @@
 #!/bin/bash
-# Builds the file tree that container hosts are overlays of, once for each recipe, and prints its path.
+# Builds the root file system that container hosts use as the lower layer of their overlay, and prints its path.
 #
 #   tree.sh bookworm|trixie
 #
-# Trees live in $MATRIARCH_ROLLOUT_CACHE (default /var/cache/matriarch-rollout), named by a hash of what they are made from; older ones of
-# the same kind are removed.
+# The result is cached in $MATRIARCH_ROLLOUT_CACHE (default /var/cache/matriarch-rollout) under a hash of this script,
+# the suite and the package list. Older trees of the same suite are removed.
 set -euo pipefail
 umask 022
 
@@ -12,27 +12,29 @@ suite=$1
 case $suite in
 bookworm) major=15 ;;
 trixie) major=17 ;;
-*) echo "tree: no recipe for $suite" >&2; exit 2 ;;
+*) echo "tree: unsupported suite $suite" >&2; exit 2 ;;
 esac
-packages=systemd,systemd-sysv,dbus,openssh-server,python3,python3-apt,sudo,iproute2,ca-certificates,procps,postgresql-$major
+packages=systemd,systemd-sysv,dbus,openssh-server,python3,python3-apt,sudo,iproute2,ca-certificates,procps
+packages+=,postgresql-$major
 cache=${MATRIARCH_ROLLOUT_CACHE:-/var/cache/matriarch-rollout}
 hash=$(cat "$0" <(echo "$suite $packages") | sha256sum | cut -c1-12)
 tree=$cache/$suite-$hash
 
 mirror() {
   local found
-  found=$(grep -hm1 -oP '^(URIs: |deb )\s*\Khttps?://\S+' /etc/apt/sources.list.d/debian.sources /etc/apt/sources.list 2>/dev/null | head -1) || true
+  found=$(grep -hm1 -oP '^(URIs: |deb )\s*\Khttps?://\S+' \
+    /etc/apt/sources.list.d/debian.sources /etc/apt/sources.list 2>/dev/null | head -1) || true
   echo "${found:-http://deb.debian.org/debian}"
 }
 
 if [ ! -d "$tree" ]; then
   mkdir -p "$cache"
   find "$cache" -maxdepth 1 -name "$suite-*" ! -name "*.lock" -exec rm -rf --one-file-system {} +
-  # Root's own mount namespace keeps what apt mounts in the tree out of the machine's.
+  # A private mount namespace hides the mounts that apt creates in the tree from the test machine.
   unshare -m --propagation private nice -n 10 mmdebstrap --quiet --mode=root --variant=minbase --include="$packages" \
     --aptopt='Acquire::Check-Valid-Until "false"' "$suite" "$tree.new" "$(mirror)" >&2
   rm -f "$tree.new"/etc/ssh/ssh_host_*
-  : >"$tree.new/etc/machine-id" # each host makes its own
+  : >"$tree.new/etc/machine-id" # each host generates its own
   mv "$tree.new" "$tree"
 fi
 echo "$tree"

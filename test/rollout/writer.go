@@ -13,26 +13,29 @@ import (
 
 const (
 	writeEvery = 10 * time.Millisecond
-	writeLimit = 2 * time.Second // of one write: what a dead host costs besides
+	writeLimit = 2 * time.Second // the timeout of one write, which a dead host adds to the gap
 	password   = "rollout-0123456789"
 )
 
-// writer inserts numbers into a table of one group, as a client with a list of hosts does.
+// writer inserts numbers into a table of one group, using a multi-host connection string.
 type writer struct {
 	*workload.Writer
 	group  int
 	dsn    string
-	window time.Time // when the present measurement began
+	window time.Time // when the current measurement started
 }
 
-// write starts a writer on a group; its role and table are made on the primary.
-func (b *bed) write(ctx context.Context, from *host, group int) (*writer, error) {
+// startWriter creates a role and a table on a group's primary, and starts a writer that uses them.
+func (b *testbed) startWriter(ctx context.Context, from *host, group int) (*writer, error) {
 	p, err := b.primary(ctx, from, group)
 	if err != nil {
 		return nil, err
 	}
-	sql := fmt.Sprintf("CREATE ROLE rollout LOGIN PASSWORD '%s'; CREATE TABLE rollout (n bigint PRIMARY KEY, at timestamptz DEFAULT clock_timestamp()); GRANT ALL ON rollout TO rollout;", password)
-	_, err = p.ssh(ctx, fmt.Sprintf(`cd /tmp; PGOPTIONS='-c citus.enable_ddl_propagation=off' setpriv --reuid postgres --regid postgres --init-groups psql -v ON_ERROR_STOP=1 -q -d app <<'X'
+	sql := fmt.Sprintf(`CREATE ROLE rollout LOGIN PASSWORD '%s';
+CREATE TABLE rollout (n bigint PRIMARY KEY, at timestamptz DEFAULT clock_timestamp());
+GRANT ALL ON rollout TO rollout;`, password)
+	_, err = p.ssh(ctx, fmt.Sprintf(`cd /tmp; PGOPTIONS='-c citus.enable_ddl_propagation=off' \
+setpriv --reuid postgres --regid postgres --init-groups psql -v ON_ERROR_STOP=1 -q -d app <<'X'
 SET client_min_messages = error;
 %s
 X`, sql))
@@ -45,21 +48,23 @@ X`, sql))
 			hosts, ports = append(hosts, h.ip()), append(ports, "5432")
 		}
 	}
-	dsn := fmt.Sprintf("host=%s port=%s user=rollout password=%s dbname=app target_session_attrs=read-write connect_timeout=1 default_query_exec_mode=exec",
+	dsn := fmt.Sprintf("host=%s port=%s user=rollout password=%s dbname=app "+
+		"target_session_attrs=read-write connect_timeout=1 default_query_exec_mode=exec",
 		strings.Join(hosts, ","), strings.Join(ports, ","), password)
-	return &writer{group: group, dsn: dsn, window: time.Now(), Writer: workload.StartWriter(ctx, &workload.Ledger{}, workload.Options{
-		DSN: dsn, Interval: writeEvery, Timeout: writeLimit, Insert: func(ctx context.Context, c *pgx.Conn, n int64) error {
-			_, err := c.Exec(ctx, "INSERT INTO rollout (n) VALUES ($1)", n)
-			return err
-		},
-	})}, nil
+	insert := func(ctx context.Context, c *pgx.Conn, n int64) error {
+		_, err := c.Exec(ctx, "INSERT INTO rollout (n) VALUES ($1)", n)
+		return err
+	}
+	opts := workload.Options{DSN: dsn, Interval: writeEvery, Timeout: writeLimit, Insert: insert}
+	return &writer{
+		group: group, dsn: dsn, window: time.Now(), Writer: workload.StartWriter(ctx, &workload.Ledger{}, opts),
+	}, nil
 }
 
-// measure begins a new measurement.
-func (w *writer) measure() { w.window = time.Now() }
+func (w *writer) startMeasurement() { w.window = time.Now() }
 
-// seen is the longest time without an acknowledgement and the errors of this measurement.
-func (w *writer) seen() (gap time.Duration, failed int, first string) {
+// measurement returns the longest write gap, the number of failed writes, and the first error since startMeasurement.
+func (w *writer) measurement() (gap time.Duration, failed int, first string) {
 	failures := w.Failures(w.window)
 	if len(failures) > 0 {
 		first = failures[0].Err.Error()
@@ -67,17 +72,17 @@ func (w *writer) seen() (gap time.Duration, failed int, first string) {
 	return w.LongestGap(w.window).Took, len(failures), first
 }
 
-// writesAgain waits for an acknowledgement from now on.
-func (w *writer) writesAgain(ctx context.Context) error {
+// waitForWrite waits until the next write is acknowledged.
+func (w *writer) waitForWrite(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if err := w.WaitAck(ctx, 1); err != nil {
-		return fmt.Errorf("group %d takes no writes: %w", w.group, err)
+		return fmt.Errorf("group %d does not accept writes: %w", w.group, err)
 	}
 	return nil
 }
 
-// check ends the writer and looks for every acknowledged number.
+// check stops the writer and verifies that every acknowledged number is in the table.
 func (w *writer) check(ctx context.Context) (string, error) {
 	w.Stop()
 	conn, err := pgx.Connect(ctx, w.dsn)

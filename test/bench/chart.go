@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Sizes in pixels. Latency is logarithmic from 1 ms to 100 s.
+// Sizes are in pixels. The latency axis is logarithmic, from 1 ms to 100 s.
 const (
 	laneHeight, laneGap      = 64, 8
 	panelWidth, panelGap     = 640, 40
@@ -26,7 +26,7 @@ const (
 type svgLane struct {
 	Name        string
 	Y           int
-	Done, Wrong string // paths: a line from beginning to end of each operation, at the height of its latency
+	Done, Wrong string // SVG paths of the successful and the failed operations
 	Gap         string
 }
 
@@ -34,7 +34,7 @@ type svgPanel struct {
 	X            int
 	Title        string
 	Lanes        []svgLane
-	Seen         float64 // width of the time that was recorded
+	Seen         float64 // width of the recorded period
 	Event, Ended float64
 	Ticks        []svgTick
 }
@@ -44,11 +44,12 @@ type svgTick struct {
 	Text string
 }
 
-// drawScenario writes NAME.svg: one panel a system, of the run whose inserts through the coordinator had the median gap.
+// drawScenario writes NAME.svg with one panel per system. Each panel shows the run with the median gap for inserts
+// through the coordinator.
 func drawScenario(out string, sc scenario, res *results) error {
 	var shown []run
 	for _, system := range slices.Sorted(maps.Keys(res.Systems)) {
-		if runs, _ := res.of(system, sc.Name); len(runs) > 0 {
+		if runs, _ := res.runsOf(system, sc.Name); len(runs) > 0 {
 			slices.SortFunc(runs, func(a, b run) int { return int(a.Clients[0].GapMS - b.Clients[0].GapMS) })
 			shown = append(shown, runs[(len(runs)-1)/2])
 		}
@@ -63,20 +64,25 @@ func drawScenario(out string, sc scenario, res *results) error {
 	var b strings.Builder
 	lanes := len(panels[0].Lanes)
 	err := svg.Execute(&b, map[string]any{
-		"Title": sc.Title, "Panels": panels, "Lanes": panels[0].Lanes, "H": laneHeight, "PW": panelWidth, "Top": topMargin, "Bottom": topMargin + lanes*(laneHeight+laneGap) - laneGap,
-		"Width": leftMargin + len(panels)*(panelWidth+panelGap) - panelGap + rightBlank, "Height": topMargin + lanes*(laneHeight+laneGap) + bottomMargin,
-		"Left": leftMargin - 8, "Grid": gridLines(), "Citus": res.Machine.Citus, "StandIn": res.Machine.StandIn,
+		"Title": sc.Title, "Panels": panels, "Lanes": panels[0].Lanes, "H": laneHeight, "PW": panelWidth,
+		"Top":    topMargin,
+		"Bottom": topMargin + lanes*(laneHeight+laneGap) - laneGap,
+		"Width":  leftMargin + len(panels)*(panelWidth+panelGap) - panelGap + rightBlank,
+		"Height": topMargin + lanes*(laneHeight+laneGap) + bottomMargin,
+		"Left":   leftMargin - 8,
+		"Grid":   gridLines(), "Citus": res.Machine.Citus, "StandIn": res.Machine.StandIn,
 	})
 	if err != nil {
-		return fmt.Errorf("picture: %w", err)
+		return fmt.Errorf("draw chart: %w", err)
 	}
 	if err := os.WriteFile(filepath.Join(out, sc.Name+".svg"), []byte(b.String()), 0o644); err != nil {
-		return fmt.Errorf("picture: %w", err)
+		return fmt.Errorf("write chart: %w", err)
 	}
 	return nil
 }
 
-// timeShown reaches to the end of the longest gap of all, so that the panels have one scale.
+// timeShown returns the length of the time axis. It covers the longest gap of every run, so that all panels share one
+// scale.
 func timeShown(runs []run) time.Duration {
 	longest := leastShown
 	for _, r := range runs {
@@ -89,7 +95,7 @@ func timeShown(runs []run) time.Duration {
 	return longest + shownAfter
 }
 
-// gapAt is longestGap with its beginning.
+// gapAt returns the start and the length of the longest gap in the window.
 func gapAt(samples []sample, from, to time.Time) (time.Time, time.Duration) {
 	gap := longestGap(samples, from, to)
 	last := from
@@ -108,7 +114,10 @@ func gapAt(samples []sample, from, to time.Time) (time.Time, time.Duration) {
 func panel(r run, sc scenario, x int, until time.Duration) svgPanel {
 	scale := float64(panelWidth) / (until + shownBefore).Seconds()
 	at := func(t time.Time) float64 { return float64(x) + (t.Sub(r.At)+shownBefore).Seconds()*scale }
-	p := svgPanel{X: x, Title: fmt.Sprintf("%s, run %d", r.System, r.N), Event: at(r.At), Seen: min(panelWidth, at(r.At.Add(r.shown))-float64(x))}
+	p := svgPanel{
+		X: x, Title: fmt.Sprintf("%s, run %d", r.System, r.N), Event: at(r.At),
+		Seen: min(panelWidth, at(r.At.Add(r.shown))-float64(x)),
+	}
 	if sc.kill == "" {
 		p.Ended = at(r.At.Add(time.Duration(r.TookMS * float64(time.Millisecond))))
 	}
@@ -144,13 +153,13 @@ func total(m map[string]int) (n int) {
 	return n
 }
 
-// height is the y of a latency in a lane.
+// height returns the y coordinate of a latency in the lane that starts at top.
 func height(top int, d time.Duration) float64 {
 	share := math.Log10(max(1, ms(d))) / decades
 	return float64(top+laneHeight) - min(1, share)*laneHeight
 }
 
-// ticks are at round seconds, not too many.
+// ticks returns a few ticks for the time axis, at round intervals.
 func ticks(x int, scale float64, until time.Duration) []svgTick {
 	every := 0.1
 	for _, e := range []float64{0.2, 0.5, 1, 2, 5, 10, 20, 60} {
@@ -178,10 +187,12 @@ func gridLines() []gridLine {
 var svg = template.Must(template.New("svg").Funcs(template.FuncMap{
 	"add": func(a, b int) int { return a + b },
 	"at":  func(y int, dy float64) float64 { return float64(y) + dy },
-}).Parse(`<svg xmlns="http://www.w3.org/2000/svg" width="{{.Width}}" height="{{.Height}}" viewBox="0 0 {{.Width}} {{.Height}}" font-family="sans-serif" font-size="12" fill="#222">
+}).Parse(`<svg xmlns="http://www.w3.org/2000/svg" width="{{.Width}}" height="{{.Height}}"
+  viewBox="0 0 {{.Width}} {{.Height}}" font-family="sans-serif" font-size="12" fill="#222">
 <rect width="100%" height="100%" fill="#fff"/>
 <text x="16" y="26" font-size="17" font-weight="bold">{{.Title}}</text>
-<text x="16" y="46" fill="#666">Each operation is a line from its beginning to its end, at the height of its latency (logarithmic).{{if .StandIn}} Not Citus but its stand-in.{{end}}</text>
+<text x="16" y="46" fill="#666">Each operation is a line from its start to its end, at the height of its latency
+  (logarithmic).{{if .StandIn}} Measured with the Citus stand-in.{{end}}</text>
 {{- range $l := .Lanes}}
 <text x="{{$.Left}}" y="{{add $l.Y 13}}" text-anchor="end">{{$l.Name}}</text>
 {{- range $g := $.Grid}}
@@ -206,7 +217,9 @@ var svg = template.Must(template.New("svg").Funcs(template.FuncMap{
 <text x="{{printf "%.1f" $t.At}}" y="{{add $.Bottom 16}}" text-anchor="middle" fill="#666">{{$t.Text}}</text>
 {{- end}}
 {{- end}}
-<text x="{{add .Left 8}}" y="{{add .Bottom 36}}" fill="#666">Time from the event (dashed). Dotted: the command has returned. Red: errors.</text>
-<text x="{{add .Left 8}}" y="{{add .Bottom 52}}" fill="#666">The figure in a lane is its longest time between two successes.</text>
+<text x="{{add .Left 8}}" y="{{add .Bottom 36}}"
+  fill="#666">Time since the event (dashed line). Dotted line: the command returned. Red: errors.</text>
+<text x="{{add .Left 8}}" y="{{add .Bottom 52}}"
+  fill="#666">The number in a lane is its longest time between two successes.</text>
 </svg>
 `))

@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm"
 )
 
-// self is what a node says of its own processes and lease.
-type self struct {
+// nodeState is a node's own report of its processes and its lease.
+type nodeState struct {
 	Postmaster int       `json:"postmaster"`
 	Epoch      fsm.Epoch `json:"epoch"`
 	Writable   bool      `json:"writable"`
@@ -20,9 +20,9 @@ type self struct {
 	} `json:"processes"`
 }
 
-func (b *bed) self(ctx context.Context, h *host) (self, error) {
+func (b *testbed) nodeState(ctx context.Context, h *host) (nodeState, error) {
 	var st struct {
-		Self self `json:"self"`
+		Self nodeState `json:"self"`
 	}
 	out, err := h.ssh(ctx, "matriarch --output json status "+h.name)
 	if err == nil {
@@ -31,17 +31,17 @@ func (b *bed) self(ctx context.Context, h *host) (self, error) {
 	return st.Self, err
 }
 
-// served is how a node serves: neither may change where nothing is to be noticed.
-func (s self) served() string {
+// serverState formats the values that must not change during an operation that is transparent to clients.
+func (s nodeState) serverState() string {
 	return fmt.Sprintf("postmaster %d, epoch %s, writable %t", s.Postmaster, s.Epoch, s.Writable)
 }
 
-// untouched does something during which no process of any node may end, and no lease.
-func (s *scene) untouched(ctx context.Context, do func() error) error {
-	look := func() (map[string]self, error) {
-		all := map[string]self{}
+// expectUndisturbed runs do, and returns an error if the agent, the postmaster or the lease of any node has changed.
+func (s *session) expectUndisturbed(ctx context.Context, do func() error) error {
+	readAll := func() (map[string]nodeState, error) {
+		all := map[string]nodeState{}
 		for _, h := range s.nodes {
-			now, err := s.self(ctx, h)
+			now, err := s.nodeState(ctx, h)
 			if err != nil {
 				return nil, err
 			}
@@ -49,28 +49,28 @@ func (s *scene) untouched(ctx context.Context, do func() error) error {
 		}
 		return all, nil
 	}
-	before, err := look()
+	before, err := readAll()
 	if err != nil {
 		return err
 	}
 	if err := do(); err != nil {
 		return err
 	}
-	after, err := look()
+	after, err := readAll()
 	if err == nil && !maps.Equal(before, after) {
-		err = fmt.Errorf("a process or a lease changed: %v, and was %v", after, before)
+		err = fmt.Errorf("a process or a lease changed: now %v, previously %v", after, before)
 	}
 	return err
 }
 
-// certificate is what tells one issue from another.
+// certificate identifies an issued certificate.
 type certificate struct {
 	Fingerprint string `json:"fingerprint"`
 	Issuer      string `json:"issuer"`
 }
 
-// certificates are those of all nodes, by node and use.
-func (b *bed) certificates(ctx context.Context, from *host) (map[string]certificate, error) {
+// certificates returns the certificates of all nodes, keyed by node name and use.
+func (b *testbed) certificates(ctx context.Context, from *host) (map[string]certificate, error) {
 	var nodes []struct {
 		Node    string `json:"node"`
 		Signing string `json:"signing"`
@@ -87,11 +87,11 @@ func (b *bed) certificates(ctx context.Context, from *host) (map[string]certific
 	all := map[string]certificate{}
 	for _, n := range nodes {
 		if n.Old != "" {
-			err = errors.Join(err, fmt.Errorf("%s still trusts the CA before", n.Node))
+			err = errors.Join(err, fmt.Errorf("%s still trusts the previous CA", n.Node))
 		}
 		for _, c := range n.Certs {
 			if c.Issuer != n.Signing {
-				err = errors.Join(err, fmt.Errorf("%s: the certificate for %s is of another CA", n.Node, c.Use))
+				err = errors.Join(err, fmt.Errorf("%s: the certificate for %s was issued by another CA", n.Node, c.Use))
 			}
 			all[n.Node+" "+c.Use] = c.certificate
 		}
@@ -99,16 +99,17 @@ func (b *bed) certificates(ctx context.Context, from *host) (map[string]certific
 	return all, err
 }
 
-// rotate issues all certificates anew, then replaces the CA. Nobody notices: no process ends, no lease, no write.
-func (s *scene) rotate(ctx context.Context) (string, error) {
+// rotateCertificates reissues all certificates and then replaces the CA. No process may restart, no lease may change,
+// and no write may fail.
+func (s *session) rotateCertificates(ctx context.Context) (string, error) {
 	before, err := s.certificates(ctx, s.nodes[0])
 	if err != nil {
 		return "", err
 	}
-	_, failed, says, err := s.measured(ctx, func() error {
+	_, failed, summary, err := s.measureWrites(ctx, func() error {
 		for _, args := range [][]string{nil, {"-e", "matriarch_rotate_ca=true"}} {
-			err := s.untouched(ctx, func() error {
-				_, err := s.plain(ctx, s.inv, "rotate-certificates", args...)
+			err := s.expectUndisturbed(ctx, func() error {
+				_, err := s.runPlaybookOK(ctx, s.inv, "rotate-certificates", args...)
 				return err
 			})
 			if err != nil {
@@ -119,19 +120,19 @@ func (s *scene) rotate(ctx context.Context) (string, error) {
 				return err
 			}
 			if len(now) != 4*len(s.nodes) {
-				return fmt.Errorf("want four certificates of each node, not %d of all", len(now))
+				return fmt.Errorf("got %d certificates in total, want four per node", len(now))
 			}
 			for what, c := range now {
 				if c.Fingerprint == before[what].Fingerprint || (c.Issuer == before[what].Issuer) != (args == nil) {
-					return fmt.Errorf("%s is %v, and was %v", what, c, before[what])
+					return fmt.Errorf("certificate %s is now %v, previously %v", what, c, before[what])
 				}
 			}
 			before = now
 		}
-		return s.healthy(ctx, s.nodes[0])
+		return s.waitHealthy(ctx, s.nodes[0])
 	})
 	if err == nil && failed > 0 {
-		err = errors.New(says)
+		err = errors.New(summary)
 	}
-	return fmt.Sprintf("%d certificates anew, twice, the second time of another CA; %s", len(before), says), err
+	return fmt.Sprintf("reissued %d certificates twice, the second time with a new CA; %s", len(before), summary), err
 }

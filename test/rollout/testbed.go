@@ -11,35 +11,35 @@ import (
 	"time"
 )
 
-// bed is the switch, the hosts behind it and what is known of them.
-type bed struct {
+// testbed is a network bridge with the container hosts that are attached to it.
+type testbed struct {
 	dir, out, cgroup string
 	citus            bool
 	hosts            []*host
 	table            table
-	begun            int // playbooks
+	playbookRuns     int // numbers the output files
 }
 
-func newBed(o options) (*bed, error) {
-	b := &bed{dir: o.dir, out: o.out, cgroup: filepath.Join("/sys/fs/cgroup", filepath.Base(o.dir))}
+func newTestbed(o options) (*testbed, error) {
+	b := &testbed{dir: o.dir, out: o.out, cgroup: filepath.Join("/sys/fs/cgroup", filepath.Base(o.dir))}
 	_, err := os.Stat("/usr/share/postgresql/15/extension/citus.control")
 	b.citus = err == nil
 	return b, sh(`rm -rf %[1]s; mkdir -p %[1]s %[2]s/hosts; ssh-keygen -q -t ed25519 -N "" -f %[2]s/key
 ip link add br0 type bridge; ip addr add 10.77.0.254/24 dev br0; ip link set br0 up`, o.out, o.dir)
 }
 
-func (b *bed) add(name, suite string, group int) *host {
-	h := &host{bed: b, name: name, n: len(b.hosts) + 1, suite: suite, group: group}
+func (b *testbed) addHost(name, suite string, group int) *host {
+	h := &host{testbed: b, name: name, n: len(b.hosts) + 1, suite: suite, group: group}
 	b.hosts = append(b.hosts, h)
 	return h
 }
 
-func (b *bed) named(name string) *host {
+func (b *testbed) hostNamed(name string) *host {
 	return b.hosts[slices.IndexFunc(b.hosts, func(h *host) bool { return h.name == name })]
 }
 
-// each does something on all hosts at the same time.
-func each(hosts []*host, do func(*host) error) error {
+// inParallel calls do for all hosts concurrently, and returns the error of the first host in the list that failed.
+func inParallel(hosts []*host, do func(*host) error) error {
 	var wg sync.WaitGroup
 	errs := make([]error, len(hosts))
 	for i, h := range hosts {
@@ -54,16 +54,16 @@ func each(hosts []*host, do func(*host) error) error {
 	return nil
 }
 
-// until repeats a look until it has no objection.
-func (b *bed) until(ctx context.Context, limit time.Duration, what string, look func() error) error {
+// waitFor calls check until it succeeds or the limit expires.
+func (b *testbed) waitFor(ctx context.Context, limit time.Duration, what string, check func() error) error {
 	end := time.Now().Add(limit)
 	for {
-		err := look()
+		err := check()
 		if err == nil {
 			return nil
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("waited %s: %s: %w", limit, what, err)
+			return fmt.Errorf("timed out after %s waiting until %s: %w", limit, what, err)
 		}
 		select {
 		case <-ctx.Done():
@@ -73,7 +73,7 @@ func (b *bed) until(ctx context.Context, limit time.Duration, what string, look 
 	}
 }
 
-// status is what `matriarch status` says, as far as it is needed here.
+// status holds the fields of `matriarch status` that this program uses.
 type status struct {
 	Healthy  bool     `json:"healthy"`
 	Problems []string `json:"health_problems"`
@@ -91,7 +91,7 @@ type group struct {
 	Epoch   string `json:"epoch"`
 }
 
-func (b *bed) status(ctx context.Context, from *host) (f status, err error) {
+func (b *testbed) status(ctx context.Context, from *host) (f status, err error) {
 	out, err := from.ssh(ctx, "matriarch --output json status")
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &f)
@@ -99,34 +99,36 @@ func (b *bed) status(ctx context.Context, from *host) (f status, err error) {
 	return f, err
 }
 
-func (b *bed) healthy(ctx context.Context, from *host) error {
-	return b.until(ctx, 3*time.Minute, "the cluster is healthy", func() error {
+func (b *testbed) waitHealthy(ctx context.Context, from *host) error {
+	return b.waitFor(ctx, 3*time.Minute, "the cluster is healthy", func() error {
 		f, err := b.status(ctx, from)
 		if err == nil && !f.Healthy {
-			err = fmt.Errorf("troubles: %q", f.Problems)
+			err = fmt.Errorf("problems: %q", f.Problems)
 		}
 		return err
 	})
 }
 
-// primary is the host that has a group's lease.
-func (b *bed) primary(ctx context.Context, from *host, group int) (*host, error) {
+// primary returns the host that holds a group's lease.
+func (b *testbed) primary(ctx context.Context, from *host, group int) (*host, error) {
 	f, err := b.status(ctx, from)
 	if err != nil {
 		return nil, err
 	}
 	for _, g := range f.Groups {
 		if g.ID == group && g.Primary != "" {
-			return b.named(g.Primary), nil
+			return b.hostNamed(g.Primary), nil
 		}
 	}
 	return nil, fmt.Errorf("group %d has no primary", group)
 }
 
-// save keeps the hosts' logs of a run that failed.
-func (b *bed) save(ctx context.Context) {
-	_ = each(b.hosts, func(h *host) error {
-		log, err := h.ssh(ctx, "journalctl --no-pager -o short-precise -n 2000; echo; cat /var/lib/matriarch/sentinel.log /var/lib/matriarch/postgresql.log | tail -500; matriarch list; matriarch explain")
+// saveLogs saves the logs of all hosts after a failed run.
+func (b *testbed) saveLogs(ctx context.Context) {
+	_ = inParallel(b.hosts, func(h *host) error {
+		log, err := h.ssh(ctx, "journalctl --no-pager -o short-precise -n 2000; echo; "+
+			"cat /var/lib/matriarch/sentinel.log /var/lib/matriarch/postgresql.log | tail -500; "+
+			"matriarch list; matriarch explain")
 		return os.WriteFile(filepath.Join(b.out, h.name+".log"), []byte(fmt.Sprintf("%s\n%v\n", log, err)), 0o644)
 	})
 }

@@ -22,38 +22,43 @@ import (
 	"matriarch/internal/view"
 )
 
-// handName comes after Matriarch's in the alphabet, as every system that is compared with it.
-const handName = "steps by hand"
+// manualName names the manual switchover in reports. Like the name of every system that is compared with Matriarch, it
+// must sort after "matriarch".
+const manualName = "steps by hand"
 
-// byHand is the floor under every switchover: a cluster that Matriarch made, whose programs are stopped, and the steps that nobody can leave out. It
-// keeps no promise: nothing is fenced, and no standby confirms what the new primary commits. Each cluster serves for one event.
-type byHand struct {
+// manualSwitchover measures the lower bound for any switchover. It suspends the agents and sentinels of a cluster that
+// Matriarch created, and performs only the unavoidable steps. It is not safe: nothing is fenced, and no standby
+// acknowledges the new primary's commits. Each cluster can be used for only one switchover.
+type manualSwitchover struct {
 	*matriarch
 	group    int
 	from, to demo.NodeStatus
 	next     *pgx.Conn         // the server that takes over
 	others   map[int]*pgx.Conn // primaries of the other groups
-	over     bool
+	used     bool
 }
 
-func newByHand(o options) *byHand { return &byHand{matriarch: newMatriarch(o)} }
-
-func (b *byHand) describe(context.Context) (string, error) {
-	return "stop, promote by signal, swap the rows; no standby confirms commits afterwards", nil
+func newManualSwitchover(o options) *manualSwitchover {
+	return &manualSwitchover{matriarch: newMatriarch(o)}
 }
 
-// once: the cluster has to be replaced after an event.
-func (b *byHand) once() bool { return b.over }
+func (b *manualSwitchover) describe(context.Context) (string, error) {
+	return "stop, promote by signal, update pg_dist_node; no synchronous standby afterwards", nil
+}
 
-func (b *byHand) up(ctx context.Context) error {
-	b.over = false
+// isUsed reports whether the cluster has had its switchover and must be replaced.
+func (b *manualSwitchover) isUsed() bool { return b.used }
+
+func (b *manualSwitchover) up(ctx context.Context) error {
+	b.used = false
 	return b.matriarch.up(ctx)
 }
 
-// whole finishes the prepared transactions that the event left: no leader does it here.
-func (b *byHand) whole(ctx context.Context) error {
-	if !b.over {
-		return b.matriarch.whole(ctx)
+// waitHealthy waits until the cluster is healthy. After the switchover it only recovers leftover prepared transactions,
+// because no Raft leader is running to do so.
+func (b *manualSwitchover) waitHealthy(ctx context.Context) error {
+	if !b.used {
+		return b.matriarch.waitHealthy(ctx)
 	}
 	dsn, err := b.dsn(b.hosts(coordinator))
 	if err != nil {
@@ -69,8 +74,9 @@ func (b *byHand) whole(ctx context.Context) error {
 
 var syncNames = regexp.MustCompile(`(?m)^(synchronous_standby_names|default_transaction_read_only) = .*$`)
 
-// prepare does everything that can be done before clients notice: sessions, settings, and no program that would take part.
-func (b *byHand) prepare(ctx context.Context, group int) error {
+// prepare does everything that is possible before clients are affected. It opens sessions, suspends the agents and
+// sentinels, and changes the new primary's parameters.
+func (b *manualSwitchover) prepare(ctx context.Context, group int) error {
 	all, err := b.Status(ctx)
 	if err != nil {
 		return err
@@ -116,17 +122,21 @@ func (b *byHand) prepare(ctx context.Context, group int) error {
 	if err := os.WriteFile(file, syncNames.ReplaceAll(text, []byte("# $0")), 0o644); err != nil {
 		return err
 	}
-	return errors.Join(process.Signal(b.to.Pids.Postmaster, syscall.SIGHUP), until(ctx, "new settings", wholeWait, func(ctx context.Context) error {
+	reloaded := func(ctx context.Context) error {
 		var names string
 		if err := b.next.QueryRow(ctx, "SHOW synchronous_standby_names").Scan(&names); err != nil || names != "" {
-			return fmt.Errorf("they are %q: %w", names, err)
+			return fmt.Errorf("synchronous_standby_names is %q: %w", names, err)
 		}
 		return nil
-	}))
+	}
+	return errors.Join(
+		process.Signal(b.to.Pids.Postmaster, syscall.SIGHUP),
+		retryUntil(ctx, "wait for the configuration reload", healthyTimeout, reloaded),
+	)
 }
 
-// checkpoint leaves the shutdown little to write, as Matriarch's switchover does.
-func (b *byHand) checkpoint(ctx context.Context) error {
+// checkpoint runs a checkpoint so that the shutdown has little to write, as Matriarch's switchover does.
+func (b *manualSwitchover) checkpoint(ctx context.Context) error {
 	c, err := b.open(ctx, b.from)
 	if err != nil {
 		return err
@@ -135,7 +145,7 @@ func (b *byHand) checkpoint(ctx context.Context) error {
 	return errors.Join(err, c.Close(ctx))
 }
 
-func (b *byHand) open(ctx context.Context, n demo.NodeStatus) (*pgx.Conn, error) {
+func (b *manualSwitchover) open(ctx context.Context, n demo.NodeStatus) (*pgx.Conn, error) {
 	dsn, err := b.dsn([]string{n.Postgres})
 	if err != nil {
 		return nil, err
@@ -144,13 +154,13 @@ func (b *byHand) open(ctx context.Context, n demo.NodeStatus) (*pgx.Conn, error)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", n.Name, err)
 	}
-	_, err = c.Exec(ctx, "SELECT count(*) FROM pg_dist_node") // it loads what its next statement needs
+	_, err = c.Exec(ctx, "SELECT count(*) FROM pg_dist_node") // warm up the session's caches
 	return c, err
 }
 
-// switchover is what an operator with quick fingers would do.
-func (b *byHand) switchover(ctx context.Context, _ int) (s switched, err error) {
-	b.over = true
+// switchover stops the primary, promotes the standby and updates the Citus metadata, as fast as possible.
+func (b *manualSwitchover) switchover(ctx context.Context, _ int) (s switchoverResult, err error) {
+	b.used = true
 	defer b.close(ctx)
 	began := time.Now()
 	did := func(phase string) {
@@ -160,7 +170,7 @@ func (b *byHand) switchover(ctx context.Context, _ int) (s switched, err error) 
 	if err := process.Signal(b.from.Pids.Postmaster, syscall.SIGINT); err != nil {
 		return s, err
 	}
-	if err := soon(ctx, "the end of "+b.from.Name, func() (bool, error) {
+	if err := pollFast(ctx, "the shutdown of "+b.from.Name, func() (bool, error) {
 		_, err := os.Stat(filepath.Join(b.from.DataDir, "postmaster.pid"))
 		return errors.Is(err, os.ErrNotExist), nil
 	}); err != nil {
@@ -173,7 +183,7 @@ func (b *byHand) switchover(ctx context.Context, _ int) (s switched, err error) 
 	if err := process.Signal(b.to.Pids.Postmaster, syscall.SIGUSR1); err != nil {
 		return s, err
 	}
-	if err := soon(ctx, "the promotion of "+b.to.Name, func() (bool, error) {
+	if err := pollFast(ctx, "the promotion of "+b.to.Name, func() (bool, error) {
 		var standby bool
 		err := b.next.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&standby)
 		return !standby, err
@@ -181,13 +191,14 @@ func (b *byHand) switchover(ctx context.Context, _ int) (s switched, err error) 
 		return s, err
 	}
 	did("promote")
-	err = b.swap(ctx)
+	err = b.updateMetadata(ctx)
 	did("rows")
 	return s, err
 }
 
-// swap leads Citus to the new primary, on every server at once. Its row as a standby is in the way.
-func (b *byHand) swap(ctx context.Context) error {
+// updateMetadata points pg_dist_node to the new primary, on all primaries concurrently. It first deletes the row that
+// lists that server as a secondary, which would conflict.
+func (b *manualSwitchover) updateMetadata(ctx context.Context) error {
 	host, text, err := net.SplitHostPort(b.to.Postgres)
 	if err != nil {
 		return err
@@ -203,8 +214,10 @@ func (b *byHand) swap(ctx context.Context) error {
 		wg.Go(func() {
 			err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 				batch := &pgx.Batch{}
-				batch.Queue("DELETE FROM pg_dist_node WHERE nodename = $1 AND nodeport = $2::int AND noderole = 'secondary'", host, port)
-				batch.Queue("UPDATE pg_dist_node SET nodename = $1, nodeport = $2::int WHERE groupid = $3::int AND noderole = 'primary'", host, port, b.group)
+				batch.Queue(`DELETE FROM pg_dist_node
+					WHERE nodename = $1 AND nodeport = $2::int AND noderole = 'secondary'`, host, port)
+				batch.Queue(`UPDATE pg_dist_node SET nodename = $1, nodeport = $2::int
+					WHERE groupid = $3::int AND noderole = 'primary'`, host, port, b.group)
 				return tx.SendBatch(ctx, batch).Close()
 			})
 			mu.Lock()
@@ -223,26 +236,26 @@ func values(m map[int]*pgx.Conn) (out []*pgx.Conn) {
 	return out
 }
 
-func (b *byHand) close(ctx context.Context) {
+func (b *manualSwitchover) close(ctx context.Context) {
 	for _, c := range append(values(b.others), b.next) {
 		_ = c.Close(context.WithoutCancel(ctx))
 	}
 }
 
-// soon polls for what takes some milliseconds.
-func soon(ctx context.Context, what string, ok func() (bool, error)) error {
+// pollFast calls ok every millisecond until it returns true or an error, for at most ten seconds.
+func pollFast(ctx context.Context, what string, ok func() (bool, error)) error {
 	for end := time.Now().Add(10 * time.Second); ; {
 		done, err := ok()
 		switch {
 		case done || err != nil:
 			return err
 		case time.Now().After(end):
-			return fmt.Errorf("%s takes too long", what)
+			return fmt.Errorf("timed out waiting for %s", what)
 		case !poll.Sleep(ctx, time.Millisecond):
 			return ctx.Err()
 		}
 	}
 }
 
-// pauseParts: nobody pauses anything.
-func (b *byHand) pauseParts(time.Time) ([]step, error) { return nil, nil }
+// pauseParts returns no steps, because a manual switchover does not pause queries.
+func (b *manualSwitchover) pauseParts(time.Time) ([]step, error) { return nil, nil }

@@ -1,0 +1,252 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
+)
+
+// injector injects a fault on host t and returns a function that repairs it. The function is nil if no repair is
+// needed.
+type injector func(ctx context.Context, f fault, t int) (repair func() error, err error)
+
+// errBusy means that the host already has a fault that cannot be combined with the new one.
+var errBusy = errors.New("the host already has a conflicting fault")
+
+// killTimeout limits the wait for a host's processes to exit. A process that is blocked on a hung disk exits only after
+// the disk resumes.
+const killTimeout = 20 * time.Second
+
+// hostInjectors returns the injectors for all random faults that are not nftables rules.
+func (n *nemesis) hostInjectors() map[string]injector {
+	node := func(t int) *node { return n.f.nodes[t] }
+	kill := func(_ context.Context, f fault, t int) (func() error, error) {
+		all, err := processes(t)
+		if err != nil {
+			return nil, err
+		}
+		_, what, _ := strings.Cut(f.kind, " ")
+		return nil, signalAll(selectProcesses(all, what, f.split), syscall.SIGKILL)
+	}
+	stop := func(_ context.Context, f fault, t int) (func() error, error) {
+		_, what, _ := strings.Cut(f.kind, " ")
+		return suspendProcesses(t, what)
+	}
+	return map[string]injector{
+		"kill postmaster": kill, "kill backend": kill, "kill agent": kill, "kill sentinel": kill,
+		"stop agent": stop, "stop sentinel": stop, "stop postmaster": stop, "stop host": stop,
+		"kill host": func(_ context.Context, _ fault, t int) (func() error, error) {
+			return func() error { return n.powerOn(t) }, n.powerOff(t)
+		},
+		"freeze host": func(_ context.Context, _ fault, t int) (func() error, error) {
+			return node(t).cgroup.freeze()
+		},
+		"slow link": func(_ context.Context, f fault, t int) (func() error, error) { return slowLink(t, f.id) },
+		"full disk": n.exclusive(n.fullDisk),
+		"full Raft disk": n.exclusive(func(f fault, t int) (func() error, error) {
+			return node(t).raft.fill(fmt.Sprintf("ballast-%d", f.id))
+		}),
+		"disk hangs":      n.exclusive(func(_ fault, t int) (func() error, error) { return node(t).data.hang() }),
+		"Raft disk hangs": n.exclusive(func(_ fault, t int) (func() error, error) { return node(t).raft.hang() }),
+		"disk dies":       n.exclusive(n.diskDies),
+		"power cut":       n.exclusive(n.powerCut),
+		"remove and add":  n.removeAndAdd,
+		"switchover": n.operatorCommand(func(f fault) []string {
+			return []string{"switchover", "--group", fmt.Sprint(f.group), "--yes", "--wait", "30s"}
+		}),
+		"restart": n.operatorCommand(func(f fault) []string {
+			return []string{"restart", "--group", fmt.Sprint(f.group), "--yes", "--wait", "30s"}
+		}),
+		"reinit": n.operatorCommand(func(f fault) []string {
+			return []string{"reinit", host(f.node), "--yes"}
+		}),
+		"transfer leader": n.operatorCommand(func(f fault) []string {
+			return []string{"transfer-leader", host(f.node)}
+		}),
+	}
+}
+
+func (n *nemesis) inject(ctx context.Context, f fault, t int) (func() error, error) {
+	if rules := cutRules(f, t); rules != nil {
+		return func() error { return n.net.set(f.id, nil) }, n.net.set(f.id, rules)
+	}
+	s, ok := n.injectors[f.kind]
+	if !ok {
+		return nil, errors.New("unknown kind")
+	}
+	return s(ctx, f, t)
+}
+
+// exclusive wraps a disk fault so that a host has at most one at a time. Each such fault restores the disks before the
+// next one starts.
+func (n *nemesis) exclusive(s func(f fault, t int) (func() error, error)) injector {
+	return func(_ context.Context, f fault, t int) (func() error, error) {
+		node := n.f.nodes[t]
+		if !node.claim() {
+			return nil, errBusy
+		}
+		repair, err := s(f, t)
+		if err != nil || repair == nil {
+			node.release()
+			return nil, err
+		}
+		return func() error { defer node.release(); return repair() }, nil
+	}
+}
+
+// operatorCommand returns an injector that runs a matriarch command concurrently with other faults. The cluster may
+// refuse the command.
+func (n *nemesis) operatorCommand(args func(f fault) []string) injector {
+	return func(ctx context.Context, f fault, _ int) (func() error, error) {
+		n.wg.Go(func() {
+			_, err := n.f.runCommandOn(ctx, n.f.nodes[f.node], 40*time.Second, args(f)...)
+			n.trace.logf("%s #%d: %s", strings.Join(args(f), " "), f.id, outcome(err))
+		})
+		return nil, nil
+	}
+}
+
+func outcome(err error) string {
+	if err == nil {
+		return "done"
+	}
+	text, _, more := strings.Cut(err.Error(), "\n")
+	if more {
+		text += " ..."
+	}
+	return text
+}
+
+// walSwitchInterval is how often a group with a full disk is forced to start a new WAL segment, which uses up its
+// preallocated segments.
+const walSwitchInterval = 400 * time.Millisecond
+
+// fullDisk fills the host's data disk and makes the group's primary write more WAL, which the standbys also receive.
+func (n *nemesis) fullDisk(f fault, t int) (func() error, error) {
+	empty, err := n.f.nodes[t].data.fill(fmt.Sprintf("ballast-%d", f.id))
+	if empty == nil || err != nil {
+		return nil, err
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	n.wg.Go(func() {
+		s := workload.Session{DSN: n.f.dsn("read-write", members(groupOf[t])...), Timeout: opTimeout}
+		defer s.Close()
+		for poll.Sleep(ctx, walSwitchInterval) {
+			_, _ = s.Do(ctx, func(ctx context.Context, c *pgx.Conn) error {
+				_, err := c.Exec(ctx, "INSERT INTO chaos_probe (node) VALUES (-1); SELECT pg_switch_wal()",
+					pgx.QueryExecModeSimpleProtocol)
+				return err
+			})
+		}
+	})
+	return func() error { stop(); return empty() }, nil
+}
+
+// diskDies makes all I/O on PostgreSQL's disk fail. The repair powers the host off, remounts the disk with its synced
+// data, and powers the host on.
+func (n *nemesis) diskDies(_ fault, t int) (func() error, error) {
+	data := n.f.nodes[t].data
+	return func() error {
+		return errors.Join(n.powerOff(t), data.remount(), n.powerOn(t))
+	}, data.fail()
+}
+
+// powerCut kills a host and discards its unsynced data.
+func (n *nemesis) powerCut(_ fault, t int) (func() error, error) {
+	node := n.f.nodes[t]
+	return func() error {
+		return errors.Join(node.data.remount(), node.raft.remount(), n.powerOn(t))
+	}, n.powerOff(t, node.data, node.raft)
+}
+
+// powerOff kills a host. It takes the link down first, so that peers do not see the connections close. The given disks
+// lose their unsynced data.
+func (n *nemesis) powerOff(t int, lose ...*disk) error {
+	n.disableRestart(t)
+	n.mu.Lock()
+	n.unplugged[t]++
+	n.mu.Unlock()
+	node := n.f.nodes[t]
+	if err := link(t, "down"); err != nil {
+		return err
+	}
+	for _, d := range lose {
+		if err := d.fail(); err != nil {
+			return err
+		}
+	}
+	return killHost(node)
+}
+
+// killHost kills all processes of a host and waits for them to exit.
+func killHost(n *node) error {
+	if err := n.cgroup.kill(); err != nil {
+		return err
+	}
+	for deadline := time.Now().Add(killTimeout); ; time.Sleep(time.Millisecond) {
+		all, err := processes(n.i)
+		if err != nil || len(all) == 0 {
+			return err
+		}
+		if err := signalAll(all, syscall.SIGKILL); err != nil {
+			return err
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("%d processes of %s are still running: %s", len(all), n.name(), all[0].args)
+		}
+	}
+}
+
+func (n *nemesis) powerOn(t int) error {
+	n.mu.Lock()
+	n.unplugged[t]--
+	last := n.unplugged[t] == 0
+	n.mu.Unlock()
+	var err error
+	if last {
+		err = link(t, "up")
+	}
+	n.enableRestart(t)
+	return err
+}
+
+// suspendProcesses sends SIGSTOP to the selected processes, and returns a function that resumes them. It makes two
+// passes, because a process may have been forked during the first.
+func suspendProcesses(t int, what string) (func() error, error) {
+	var stopped []process
+	for range 2 {
+		all, err := processes(t)
+		if err != nil {
+			return nil, err
+		}
+		stopped = selectProcesses(all, what, 0)
+		if err := signalAll(stopped, syscall.SIGSTOP); err != nil {
+			return nil, err
+		}
+	}
+	return func() error {
+		all, err := processes(t)
+		if err != nil {
+			return err
+		}
+		there := map[int]bool{}
+		for _, p := range all {
+			there[p.pid] = true
+		}
+		var errs []error
+		for _, p := range stopped {
+			if there[p.pid] {
+				errs = append(errs, signalAll([]process{p}, syscall.SIGCONT))
+			}
+		}
+		return errors.Join(errs...)
+	}, nil
+}
