@@ -54,7 +54,7 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 			if !m.ProceedIfAuditFails {
 				return err
 			}
-			l.Log.Warn("executing a request that is not recorded in the history",
+			l.Log.Warn("a request was not recorded in the history ('matriarch history'): executing it anyway",
 				"call", m.Name, "by", wording.Author(l.By), "error", errors.Unwrap(err))
 		}
 	}

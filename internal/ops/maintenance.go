@@ -134,8 +134,8 @@ func (r *Runner) PlanMaintenanceBegin(
 	for _, server := range servers {
 		switch {
 		case server.Primary && server.isAgentSilent():
-			return nil, fmt.Errorf("the agent on the primary %s is unreachable: nothing was changed; start the agent "+
-				"first, or the primary would stop without a failover", server.Node)
+			return nil, fmt.Errorf("the Matriarch agent on the primary %s is unreachable: nothing was changed; "+
+				"start the agent first, or the primary would stop without a failover", server.Node)
 		case server.job != "":
 			return nil, fmt.Errorf("node %s is busy (%s): nothing was changed; wait until it has finished",
 				server.Node, server.job)
@@ -195,8 +195,8 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 // argument isChosen is true if an operator has selected that server explicitly.
 func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 	if !slices.ContainsFunc(all, func(s Server) bool { return s.Node == name && !s.isAgentSilent() }) {
-		return fmt.Errorf("the agent on the primary %s is unreachable. Start it; if the host is lost, choose the new "+
-			"primary with --primary", name)
+		return fmt.Errorf("the Matriarch agent on the primary %s is unreachable. Start it; if the host is lost, "+
+			"choose the new primary with --primary", name)
 	}
 	for _, s := range all {
 		switch {

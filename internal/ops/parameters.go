@@ -255,7 +255,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Parameters.Revision, By: r.By})
 	}
 	if err != nil {
-		return fmt.Errorf("%w\ncould not end the trial: %w", restartErr, err)
+		return fmt.Errorf("%w\ncould not end the trial and restore the previous parameters: %w", restartErr, err)
 	}
 	return fmt.Errorf("%w\nthe trial has ended", restartErr)
 }

@@ -63,7 +63,8 @@ func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 		return err == nil && (r.minStateIndex == 0 || st.State != nil && st.State.Index >= r.minStateIndex), err
 	})
 	if err != nil && st.State != nil {
-		return view.Status{}, fmt.Errorf("node %s has not applied the last change to the cluster state yet: %w",
+		return view.Status{}, fmt.Errorf("could not read the outcome, because node %s has not applied the last "+
+			"change to the cluster state yet: %w",
 			st.Name, err)
 	}
 	return st, err

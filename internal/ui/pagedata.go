@@ -214,7 +214,7 @@ func (p *pageData) newCard(g view.Group) groupCard {
 	case !g.Open || g.CommitsBlocked || slices.ContainsFunc(p.cluster.Problems, isReadOnly):
 		c.State, c.Tone = noWrites, "down"
 	case grade == view.Down:
-		c.State, c.Tone = "X writes in doubt", "down"
+		c.State, c.Tone = "X may not accept writes", "down"
 	case grade == view.Risk:
 		c.State, c.Tone = "! at risk", "risk"
 	}

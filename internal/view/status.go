@@ -230,7 +230,8 @@ func (st Status) Writable() (bool, string) {
 	case !self.Writable || !self.Postgres.Reachable || self.Postgres.InRecovery:
 		return false, "PostgreSQL is not writable yet"
 	case self.Epoch != g.Epoch || !g.IsOpen():
-		return false, fmt.Sprintf("the first synchronous commit of epoch %s is not complete yet", g.Epoch)
+		return false, fmt.Sprintf("the new primary has not completed its first synchronous commit yet "+
+			"(lease epoch %s)", g.Epoch)
 	}
 	return true, ""
 }

@@ -55,7 +55,8 @@ func newSummary(st Status, c Cluster) Summary {
 	})
 	switch {
 	case st.Superseded != nil:
-		s.Headline = fmt.Sprintf("Superseded: 'matriarch recover' has replaced this cluster with incarnation %d",
+		s.Headline = fmt.Sprintf("Superseded: 'matriarch recover' has replaced this cluster with a new one "+
+			"(incarnation %d)",
 			st.Superseded.Incarnation)
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
 		s.Headline = "No Raft leader: " + st.DescribeLogLoss()

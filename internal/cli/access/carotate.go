@@ -46,13 +46,15 @@ func caCommand(f *cmdutil.Factory) *cli.Command {
 
 func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	if c.Bool("force") && c.Bool("abandon") {
-		return cmdutil.Usagef("--abandon cannot be used with --force, because it requires all nodes")
+		return cmdutil.Usagef("--abandon cannot be used with --force, because all nodes must answer to abandon " +
+			"a rotation")
 	}
 	r, closeClient := f.NewRunner(nil), func() {}
 	defer func() { closeClient() }()
 	o := credentials.CARotationOptions{Force: c.Bool("force"), KeepUsers: c.Bool("keep-users")}
 	o.OnRemoveUser = func(u fsm.User) {
-		fmt.Fprintf(f.Err, "removing user %s; if you recognize the user and the role, run afterwards:\n    %s\n",
+		fmt.Fprintf(f.Err, "removing user %s; if this user and role are legitimate, add the user again after "+
+			"the rotation:\n    %s\n",
 			ops.EscapeUnprintable(u.Name), ops.UserAddCommand(u, f.Now()))
 	}
 	o.Reconnect = func() error { // Each call reads this host's present certificate and CAs.
@@ -116,7 +118,8 @@ func describeRotation(rotation *credentials.CARotation) string {
 	s := rotation.State
 	text := fmt.Sprintf("The CA of cluster %s is replaced on all nodes, and all tokens are revoked.", s.Cluster.ID)
 	if users := len(slices.DeleteFunc(slices.Collect(maps.Values(s.Users)), rotation.KeepsUser)); users > 0 {
-		text += fmt.Sprintf(" Users are removed (%d); in a routine rotation, --keep-users keeps them.", users)
+		text += fmt.Sprintf(" Matriarch's users are removed (%d), but not PostgreSQL's roles; if no secret has "+
+			"leaked, keep them with --keep-users.", users)
 	}
 	return text
 }

@@ -48,9 +48,10 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 		case isDryRun:
 			fmt.Fprintln(w, "nothing was changed")
 		case endsTrial && p.NeedsRestart():
-			fmt.Fprintln(w, "PostgreSQL restarts on that standby to restore the previous values")
+			fmt.Fprintln(w, "Matriarch restarts PostgreSQL on that standby to restore the previous values")
 		case p.TrialNode != "" && !endsTrial:
-			fmt.Fprintf(w, "the trial ends at %s, or earlier with 'matriarch config try --end --node %s'\n",
+			fmt.Fprintf(w, "the values are temporary: the trial ends at %s, or earlier with "+
+				"'matriarch config try --end --node %s'\n",
 				render.Time(p.TrialEnd),
 				p.TrialNode)
 		case p.NeedsRestart():

@@ -146,7 +146,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 		return errors.Join(fmt.Errorf("could not write the configuration file: %w", err), m.remove(dir))
 	}
 	for _, g := range data.origin.Awaited {
-		f.Note(fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g,
+		f.Note(fmt.Sprintf("restore worker group %d next: after you start this node, run %s", g,
 			wording.JoinHint(data.origin, g)))
 	}
 	return m.print(f, cfg.Node.Group)

@@ -317,7 +317,8 @@ func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) er
 	}
 	aside := fmt.Sprintf("%s.incarnation-%d-%s", raftDir, id.Incarnation, time.Now().UTC().Format("20060102T150405"))
 	if err := os.Rename(raftDir, aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("could not rename the Raft directory of incarnation %d: %w", id.Incarnation, err)
+		return fmt.Errorf("could not rename the Raft directory from before 'matriarch recover' "+
+			"(incarnation %d): %w", id.Incarnation, err)
 	}
 	return nil
 }
@@ -326,7 +327,7 @@ func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) er
 // the state directory. It writes identity.json last, because that file makes the host a member.
 func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin, res transport.JoinResponse) error {
 	if cfg.Node.Arbiter && (len(res.CAKeyPEM) > 0 || len(res.Secrets) > 0) {
-		return errors.New("the cluster answered with its secrets, which an arbiter must not have: " +
+		return errors.New("the cluster sent its secrets to this host, but an arbiter must not have them: " +
 			"nothing was written; upgrade matriarch on every node")
 	}
 	if err := identity.ApplyJoinSettings(cfg, res.Settings); err != nil {

@@ -90,7 +90,8 @@ func stopRecoveryIfDryRun(f *cmdutil.Factory, name string, incarnation uint64) e
 		return nil
 	}
 	fmt.Fprintf(f.Out, "Dry run: nothing was changed. Without --dry-run:\n"+
-		"Node %s becomes the only Raft voter, in incarnation %d. All other nodes must join again.\n", name, incarnation)
+		"Node %s becomes the only Raft voter, in incarnation %d of the cluster (each recovery starts a new one).\n"+
+		"All other nodes must join again.\n", name, incarnation)
 	return cmdutil.ExitCode(0)
 }
 
@@ -108,8 +109,9 @@ func findNewestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Ide
 		by = logged
 	}
 	if by.Incarnation > id.Incarnation {
-		fmt.Fprintf(f.Err, "warning: this cluster was already recovered, as incarnation %d with node %s. If you "+
-			"continue, you replace that recovered cluster too.\nTo join it instead, %s\n",
+		fmt.Fprintf(f.Err, "warning: this cluster was already recovered with 'matriarch recover' "+
+			"(incarnation %d, on node %s). If you continue, you replace that recovered cluster "+
+			"too.\nTo join it instead, %s\n",
 			by.Incarnation, by.Node, view.RejoinHint(by))
 	}
 	return max(id.Incarnation, by.Incarnation), nil
@@ -167,8 +169,8 @@ func confirmName(f *cmdutil.Factory, name, typed string) error {
 	}
 	if typed == "" {
 		fmt.Fprintf(f.Out, "\n"+
-			"Changes of the cluster state that only the lost nodes had are lost, and this node's uncommitted Raft "+
-			"log entries become committed.\nType the name of this node (%s) to continue: ",
+			"Any change to the cluster state that reached only the lost nodes will be lost. This node's uncommitted "+
+			"Raft log entries become committed.\nType the name of this node (%s) to continue: ",
 			name)
 		line, err := bufio.NewReader(f.In).ReadString('\n')
 		if err != nil && line == "" {

@@ -89,7 +89,8 @@ func explainNodeOrCluster(c *cli.Context, f *cmdutil.Factory, st view.Status) er
 func buildNodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, error) {
 	self := nodeStatus.Self
 	if self == nil {
-		return explanation{}, fmt.Errorf("the agent on node %s has just started and has made no decision yet", n.Name)
+		return explanation{}, fmt.Errorf("the Matriarch agent on node %s has just started and has made no "+
+			"decision yet: try again shortly", n.Name)
 	}
 	return explanation{
 		Subject: n.Name, Answer: describeNode(n, nodeStatus), Rule: self.Rule, Name: self.Name,

@@ -209,11 +209,12 @@ func failsafeText(failsafe *agent.Failsafe, s *fsm.State) string {
 		parts = append(parts, fmt.Sprintf("on, %s %s", failsafe.Rule, failsafe.Name))
 	}
 	for _, id := range slices.Sorted(maps.Keys(failsafe.Refusals)) {
-		parts = append(parts, fmt.Sprintf("%s did not promise to remain a standby: %s", s.Name(id),
-			failsafe.Refusals[id]))
+		parts = append(parts, fmt.Sprintf("%s did not agree to remain a standby, which failsafe mode requires: %s",
+			s.Name(id), failsafe.Refusals[id]))
 	}
 	if failsafe.PledgeLeft > 0 {
-		parts = append(parts, fmt.Sprintf("promised not to become primary for another %s",
+		parts = append(parts, fmt.Sprintf("this node will not become primary for another %s, so that the current "+
+			"primary can keep running",
 			failsafe.PledgeLeft.Round(100*time.Millisecond)))
 	}
 	return strings.Join(parts, "\n")

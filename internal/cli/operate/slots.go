@@ -166,7 +166,7 @@ func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView
 		g := st.State.Groups[m.Group]
 		own, err := cl.StatusOf(ctx, st.State.Nodes[m.ID])
 		if err == nil && own.Self == nil {
-			err = errors.New("the agent is still starting")
+			err = errors.New("the Matriarch agent is still starting")
 		}
 		if err != nil {
 			v.Notes = append(v.Notes, fmt.Sprintf("%s: %v", m.Name, err))

@@ -62,8 +62,8 @@ func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 
 func finishUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if u := view.NewUpgrade(st.State); u.IsUnfinished() {
-		effect := fmt.Sprintf("The cluster switches from protocol version %d to %d. Nodes cannot be downgraded "+
-			"afterwards.", u.ClusterVersion, u.CommonVersion)
+		effect := fmt.Sprintf("The cluster switches from version %d to %d of Matriarch's node-to-node protocol. "+
+			"Nodes cannot be downgraded afterwards.", u.ClusterVersion, u.CommonVersion)
 		if err := f.StopIfDryRun(c.Context, effect, fsm.ProtocolSet{Version: u.CommonVersion}); err != nil {
 			return err
 		}

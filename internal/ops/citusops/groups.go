@@ -74,8 +74,8 @@ func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan
 		refusal = fmt.Sprintf("there is no group %d: %s; to create it, run 'matriarch join --group %[1]d'",
 			o.Group, view.GroupNames(view.NewCluster(st)))
 	case !g.Retired:
-		refusal = fmt.Sprintf("group %d was not removed, so Matriarch registers it automatically: see 'matriarch "+
-			"citus status'", g.ID)
+		refusal = fmt.Sprintf("group %d was not removed, so there is no need to add it back: Matriarch "+
+			"registers it automatically; see 'matriarch citus status'", g.ID)
 	default:
 		return ReturnPlan{view.MissingSlotWarnings(st.State, o.Group), r, o}, nil
 	}

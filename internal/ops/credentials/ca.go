@@ -105,7 +105,7 @@ func CheckCARotation(ctx context.Context, r *ops.Runner, s *fsm.State, o CARotat
 func fetchArbiterCertificates(ctx context.Context, r *ops.Runner, n fsm.Node, renew bool) (certificates.Report, error) {
 	report, err := admin.Certificates.Send(ctx, r.Client, n, admin.CertificatesRequest{Renew: renew})
 	if err != nil {
-		err = fmt.Errorf("the call to arbiter %s failed: %q", ops.EscapeUnprintable(n.Name), err.Error())
+		err = fmt.Errorf("could not get the certificates of arbiter %s: %q", ops.EscapeUnprintable(n.Name), err.Error())
 	}
 	return report, err
 }
@@ -194,9 +194,9 @@ func checkAccessUnchanged(s *fsm.State, reviewed []ops.AccessItem) error {
 	if changes == "" {
 		return nil
 	}
-	return fmt.Errorf("items that grant access or run code changed after they were listed:%s\nIf no operator changed "+
-		"them, an attacker still has access, also to a new CA's key: see docs/security.md#when-a-secret-leaks. "+
-		"Then run the command again", changes)
+	return fmt.Errorf("the following items changed after they were listed for your review, and they can grant "+
+		"access or run code:%s\nIf no operator changed them, an attacker still has access, and could steal "+
+		"a new CA's key too: see docs/security.md#when-a-secret-leaks. Then run the command again", changes)
 }
 
 // FindUnfinished looks for an earlier CA rotation that was not completed. It returns the fingerprint of that rotation's
@@ -215,8 +215,8 @@ func (c *CARotation) FindUnfinished() (string, fsm.Node, error) {
 		}
 	}
 	if len(staged) > 1 {
-		return "", fsm.Node{}, ops.Refusef("%d different rotations are unfinished: make sure that no operator is "+
-			"running one, then run 'matriarch ca rotate --abandon'", len(staged))
+		return "", fsm.Node{}, ops.Refusef("%d different CA rotations are unfinished: make sure that no operator "+
+			"is running one, then run 'matriarch ca rotate --abandon'", len(staged))
 	}
 	for fingerprint, n := range staged {
 		return fingerprint, n, nil

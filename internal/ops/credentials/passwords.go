@@ -81,7 +81,8 @@ func installPasswords(ctx context.Context, c ops.Client, passwords map[string]st
 		err = ask(admin.KeysRequest{Do: admin.KeysCommit})
 	}
 	if err != nil {
-		return fmt.Errorf("the nodes now have both the old and the new passwords: %w", err)
+		return fmt.Errorf("the change of passwords is incomplete, so the nodes now have both the old and the new "+
+			"passwords: %w", err)
 	}
 	if err := ask(admin.KeysRequest{Do: admin.KeysExport}); err != nil {
 		return fmt.Errorf("could not verify the new passwords: %w", err)

@@ -150,9 +150,11 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	"archive-failing": {fsm.ArchiveFailing: "{{$1}}"},
 	"": {
 		fsm.WatchdogEnabled: "{{$1}}, {{$2}}{{if $3}}: {{$3}}{{else if $4}}: the watchdog cannot be disarmed " +
-			"(nowayout), so the host reboots when the sentinel exits; load the driver with nowayout=0{{end}}",
-		fsm.StartFails:        "PostgreSQL fails to start",
-		fsm.AsideLimitReached: "the node has reached the limit on retained former data directories",
+			"(nowayout), so the host reboots when the sentinel (fencing process) exits; load the driver with " +
+			"nowayout=0{{end}}",
+		fsm.StartFails: "PostgreSQL fails to start",
+		fsm.AsideLimitReached: "the node has reached the limit on retained former data directories (kept under " +
+			"another name when they were replaced)",
 	},
 	"node-unhealthy": {
 		fsm.FaultDiskHangs: "{{if $1}}PostgreSQL processes do not exit: they are blocked on a hung disk, or are " +

@@ -8,16 +8,16 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"no_rule": "no rule matched",
 
 	// These reasons are about a node's server.
-	"killing_after_silence": "the sentinel has not responded for %s and the lease has expired: killing all " +
-		"PostgreSQL processes",
-	"sentinel_gone": "the sentinel process has exited: killing any remaining PostgreSQL processes and " +
-		"starting a new sentinel",
+	"killing_after_silence": "the sentinel (fencing process) has not responded for %s and the lease has " +
+		"expired: killing all PostgreSQL processes",
+	"sentinel_gone": "the sentinel (fencing process) has exited: killing any remaining PostgreSQL processes " +
+		"and starting a new sentinel",
 	"writable_without_lease":  "PostgreSQL is still writable, but its lease (epoch %s) has expired",
-	"writable_in_other_epoch": "PostgreSQL is writable in epoch %s, but the lease is %s",
-	"awaiting_leader_answer": "PostgreSQL is the primary of epoch %s; waiting for the Raft leader to respond and " +
-		"for the local cluster state to catch up",
-	"awaiting_newer_state": "PostgreSQL is the primary of epoch %s; waiting for the local cluster state, which is " +
-		"at epoch %s, to catch up",
+	"writable_in_other_epoch": "PostgreSQL is writable under the lease of epoch %s, but the lease is now %s",
+	"awaiting_leader_answer": "PostgreSQL is the primary (lease epoch %s); waiting for the Raft leader to " +
+		"respond and for the local cluster state to catch up",
+	"awaiting_newer_state": "PostgreSQL is the primary (lease epoch %s); waiting for the local cluster state, " +
+		"which is at epoch %s, to catch up",
 	"maintenance_over":   "maintenance mode has ended: Matriarch manages PostgreSQL again",
 	"no_process_left":    "releasing the lease because all PostgreSQL processes have exited: %s",
 	"not_running":        "PostgreSQL is not running",
@@ -29,12 +29,13 @@ var decisionFormats = map[fsm.ReasonCode]string{
 		"node joins the recovered cluster",
 	"stepping_down":       "a %s was requested by %s: shutting down PostgreSQL cleanly",
 	"stopping_to_release": "the lease of epoch %s is %s: stopping PostgreSQL to release the lease",
-	"grant_used_up":       "PostgreSQL was already promoted once in epoch %s: stopping it to release the lease",
-	"job_running":         "action in progress: %s",
-	"removed_stopping":    "this node was removed from the cluster: stopping PostgreSQL",
-	"removed":             "this node was removed from the cluster permanently",
-	"awaiting_state":      "waiting to receive the cluster state",
-	"backing_off":         "retrying in %s after this error: %s",
+	"grant_used_up": "PostgreSQL was already promoted once under this lease (epoch %s), and needs a new " +
+		"election to be promoted again: stopping it to release the lease",
+	"job_running":      "action in progress: %s",
+	"removed_stopping": "this node was removed from the cluster: stopping PostgreSQL",
+	"removed":          "this node was removed from the cluster permanently",
+	"awaiting_state":   "waiting to receive the cluster state",
+	"backing_off":      "retrying in %s after this error: %s",
 	"killing_frozen": "a PostgreSQL server that Matriarch did not start is suspended by a signal and cannot " +
 		"respond: killing it",
 	"foreign_data": "the data directory belongs to a different database cluster: its system identifier is " +
@@ -46,7 +47,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"cloning":               "%s: cloning from %s",
 	"watching_standby":      "monitoring a standby that Matriarch did not start",
 	"awaiting_clone_source": "this node has no usable data (%s); waiting for a primary to clone from",
-	"adopting":              "adopting the running server as the primary of epoch %s",
+	"adopting":              "adopting the running server as the primary (lease epoch %s)",
 	"awaiting_adoption":     "waiting for the lease before adopting the running PostgreSQL server; the lease is %s",
 	"repairing_roles": "PostgreSQL rejects all of Matriarch's logins, and there is no primary to repair the " +
 		"roles: restarting PostgreSQL to repair them",
@@ -58,15 +59,16 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"server_unreachable": "PostgreSQL is not responding: %s",
 	"raising_limits": "replay stopped at %s because a parameter such as max_connections is lower than on the " +
 		"primary: restarting with the primary's values",
-	"recording_timeline": "recording the new timeline of epoch %s in the cluster state",
+	"recording_timeline": "recording the new timeline in the cluster state (lease epoch %s)",
 	"restoring_sync":     "synchronous_standby_names was changed outside Matriarch: restoring it",
 	"slots_block_sync": "too few standbys are streaming to acknowledge commits: updating the members' replication " +
 		"slots",
-	"confirming_sync":   "waiting until the new synchronous_standby_names is in effect: %s",
-	"making_eligible":   "failsafe mode is enabled: recording all known members as eligible for failover",
+	"confirming_sync": "waiting until the new synchronous_standby_names is in effect: %s",
+	"making_eligible": "failsafe mode is enabled: recording the members that this primary knows, because " +
+		"only they may be promoted in a failover",
 	"reconciling_slots": "updating the members' replication slots",
 	"ensuring_roles":    "checking roles and databases",
-	"primary_running":   "running as primary in epoch %s on timeline %s; the lease is valid for %s; %s",
+	"primary_running":   "running as primary in lease epoch %s on timeline %s; the lease is valid for %s; %s",
 
 	// These reasons are about a standby.
 	"trimming_wal": "this node has WAL on timeline %s up to %s, but primary %s left that timeline at " +
@@ -74,14 +76,14 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"leaving_promoted_relay": "timeline %s is not in the primary's history: disconnecting from %s",
 	"leaving_to_rewind": "this node is on timeline %s at LSN %s, but the primary left that timeline at %s: " +
 		"disconnecting from %s to rewind",
-	"leaving_ended_epoch": "epoch %s has ended: disconnecting from the former primary %s",
+	"leaving_ended_epoch": "the primary's lease (epoch %s) has ended: disconnecting from the former primary %s",
 	"configuring_delayed": "applying the configuration while replay is delayed",
 	"replaying_delayed": "replaying local WAL with recovery_min_apply_delay (at %s of %s) before following " +
 		"the primary",
 	"replay_held_up": "replay is blocked at %s: %s; streaming resumes when replay has finished",
 	"replaying":      "replaying local WAL, at LSN %s",
-	"cloning_foreign_timeline": "this node's timeline %s (created in epoch %s) is not in the primary's history: " +
-		"cloning from %s; the old data directory is renamed, not deleted",
+	"cloning_foreign_timeline": "this node's timeline %s (created in lease epoch %s) is not in the primary's " +
+		"history: cloning from %s; the old data directory is renamed, not deleted",
 	"cloning_unrecorded_timeline": "Matriarch has no record of this node's timeline %s, and cannot verify that it is " +
 		"in the primary's history: cloning from %s; the old data directory is renamed, not deleted",
 	"rewinding": "this node is on timeline %s at LSN %s, but primary %s left that timeline at %s " +
@@ -93,19 +95,21 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"leaving_abandoned_timeline": "timeline %s was abandoned: restarting to follow timeline %s of %s",
 	"keeping_cascade_slots":      "updating replication slots: a standby needs slots only for its cascading standbys",
 	"copying_slots":              "restarting to load the logical slots copied from %s",
-	"ending_trial":               "the trial of new parameters has ended: restarting with the previous values",
-	"streaming":                  "streaming from %s, epoch %s, timeline %s, at %s",
-	"replaying_archive":          "replaying WAL from the archive, epoch %s, timeline %s, at %s",
-	"connecting":                 "connecting to %s, epoch %s, at %s",
-	"fetching_removed_wal":       "%s; restoring WAL that the upstream server has removed from the archive",
+	"ending_trial": "the trial of new parameters ('matriarch config try') has ended: restarting " +
+		"with the previous values",
+	"streaming":         "streaming from %s, epoch %s, timeline %s, at %s",
+	"replaying_archive": "replaying WAL from the archive, epoch %s, timeline %s, at %s",
+	"connecting":        "connecting to %s, epoch %s, at %s",
+	"fetching_removed_wal": "%s; the upstream server no longer has the needed WAL: reading it from " +
+		"the archive",
 	"no_primary_to_follow": "there is no primary to follow: this node is on timeline %s at LSN %s, and the " +
 		"lease is %s",
 	"data_is_older_copy": "%s; the data directory was replaced by an older copy: restore the newer " +
 		"directory if it still exists, because it may have commits that no other member has",
 
 	// These reasons are about a group's lease and elections.
-	"cluster_superseded": "'matriarch recover' has replaced this cluster with incarnation %s: the old " +
-		"cluster elects no primary",
+	"cluster_superseded": "'matriarch recover' has replaced this cluster with a new one (incarnation %s): " +
+		"the old cluster elects no primary",
 	"may_initialise":   "%s was chosen to create the first data directory",
 	"initialising":     "waiting for %s to create the first data directory",
 	"no_initialiser":   "a member",
@@ -125,7 +129,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"awaiting_last_primary": "automatic_failover is off: waiting until %s returns with every acknowledged " +
 		"commit; to promote another member, enable automatic_failover or fail over manually%s",
 	"no_electable_recruit": "%s member{s} answered, but none can become primary (each is tagged nofailover, " +
-		"is on an unrecorded timeline, or is behind a member that cannot be promoted)%s%s",
+		"is on a timeline that Matriarch has no record of, or is behind a member that cannot be promoted)%s%s",
 
 	// These reasons are about early failover.
 	"asking_standbys":        "asking its standbys whether they can reach it",
@@ -137,12 +141,13 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"asynchronous":           "replication is asynchronous",
 	"single_member":          "there is only one member",
 	"sync_unknown":           "the synchronous standbys are unknown",
-	"recent_early_failover":  "the last early failover was only %s ago",
+	"recent_early_failover":  "the last early failover (before the lease expired) was only %s ago",
 	"too_few_standbys_up":    "too few standbys are up: %s",
 	"no_standby_confirms":    "no standby is synchronous",
 
 	// These reasons are about maintenance.
-	"replacing_sentinel": "the sentinel process has exited: starting a new one without touching PostgreSQL",
+	"replacing_sentinel": "the sentinel (fencing process) has exited: starting a new one without touching " +
+		"PostgreSQL",
 	"last_known_maintenance": "not managing PostgreSQL: maintenance mode was on when this node last had contact with " +
 		"the cluster",
 	"watching_manual_start": "monitoring a PostgreSQL server that was started manually",
@@ -150,18 +155,18 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"under_maintenance":     "maintenance mode was started by %s: Matriarch is not managing PostgreSQL%s",
 
 	// These reasons are about promotion.
-	"replaying_without_delay": "elected primary for epoch %s: replaying WAL without delay before promotion, at %s " +
-		"of %s",
-	"unblocking_replay": "elected primary for epoch %s, but replay is blocked at %s of %s: %s; unblocking " +
+	"replaying_without_delay": "elected primary for lease epoch %s: replaying WAL without delay before " +
+		"promotion, at %s of %s",
+	"unblocking_replay": "elected primary for lease epoch %s, but replay is blocked at %s of %s: %s; unblocking " +
 		"replay",
-	"replaying_for_promotion": "elected primary for epoch %s: replaying WAL before promotion, at %s",
-	"declining_grant": "elected primary for epoch %s with WAL up to %s, but replay ended at %s on timeline " +
+	"replaying_for_promotion": "elected primary for lease epoch %s: replaying WAL before promotion, at %s",
+	"declining_grant": "elected primary for lease epoch %s with WAL up to %s, but replay ended at %s on timeline " +
 		"%s: releasing the lease",
-	"bound_by_pledge": "elected primary for epoch %s, but this node promised a primary in failsafe mode to " +
-		"remain a standby for another %s",
+	"bound_by_pledge": "elected primary for lease epoch %s, but the former primary may still be running in " +
+		"failsafe mode: promotion waits for another %s",
 	"promoting": "this node holds the lease of epoch %s (valid for %s): promoting at LSN %s",
-	"awaiting_first_keepalive": "elected primary for epoch %s: waiting for the Raft leader to acknowledge the first " +
-		"lease renewal",
+	"awaiting_first_keepalive": "elected primary for lease epoch %s: waiting for the Raft leader to acknowledge " +
+		"the first lease renewal",
 
 	// These reasons are about a restore.
 	"stopping_for_swap":          "the restored data directory is ready: stopping PostgreSQL to switch to it",
@@ -187,10 +192,11 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"recently_unhealthy":       "it was unhealthy %s ago",
 
 	// These reasons are about the candidates of a switchover.
-	"already_primary":         "it is already the primary",
-	"no_postgres":             "it does not run PostgreSQL",
-	"tagged_nofailover":       "it is tagged nofailover",
-	"not_made_eligible":       "the primary has not yet recorded it as eligible for failover",
+	"already_primary":   "it is already the primary",
+	"no_postgres":       "it does not run PostgreSQL",
+	"tagged_nofailover": "it is tagged nofailover",
+	"not_made_eligible": "in failsafe mode only members that the primary knows can be promoted, and " +
+		"the primary has not yet recorded it as eligible",
 	"not_promotable":          "it cannot be promoted",
 	"candidate_unhealthy":     "it is unhealthy: %s",
 	"agent_silent":            "its agent is not responding",
@@ -206,39 +212,40 @@ var decisionFormats = map[fsm.ReasonCode]string{
 
 	// These reasons are about failsafe mode, in which a standby promises the primary not to be promoted.
 	"pledge_other_group":     "it is not a standby in group %s",
-	"pledge_invalid":         "%s is not a valid duration for a promise to remain a standby",
+	"pledge_invalid":         "internal error: it was asked to remain a standby for the invalid duration %s",
 	"pledge_promoting":       "it is being promoted",
 	"pledge_writable":        "its own PostgreSQL is writable or is being promoted (epoch %s)",
-	"pledge_newer_epoch":     "it has seen the newer epoch %s",
-	"pledge_epoch_over":      "epoch %s has ended",
+	"pledge_newer_epoch":     "it knows of a newer primary lease (epoch %s)",
+	"pledge_epoch_over":      "the primary's lease (epoch %s) has ended",
 	"pledge_leader_alive":    "it had contact with the Raft leader %s ago",
-	"pledge_sentinel_silent": "its sentinel is not responding",
-	"pledge_given":           "it promises to remain a standby for %s",
+	"pledge_sentinel_silent": "its sentinel (fencing process) is not responding",
+	"pledge_given":           "it will remain a standby for %s, so the primary can keep running",
 
 	// These reasons are about a manual failover.
 	"start_a_member": "; start a member that has a copy of the data",
 
 	// These reasons are about the state of a node.
-	"by_following":              "following",
-	"by_rewinding":              "rewinding to",
-	"clone_interrupted":         "a clone was interrupted",
-	"no_data_directory":         "no data directory",
-	"last_exit":                 " (it last exited with: %s)",
-	"lease_free":                "not held by any node (last epoch: %s)",
-	"lease_revoked":             "revoked (epoch %s, held by %s)",
-	"lease_of_earlier_sentinel": "held by a previous sentinel process of this node (epoch %s)",
-	"lease_held":                "held by %s (epoch %s)",
-	"admits_readers":            "only read-only clients can connect",
-	"admits_members":            "only read-only clients and other nodes can connect",
-	"admits_all":                "all clients can connect",
-	"commits_wait":              "commits wait for %s of the standbys %s",
-	"commits_do_not_wait":       "commits do not wait for a standby",
-	"standby_configuration":     "applying the standby configuration: %s",
-	"no_upstream":               "no upstream server",
-	"upstream":                  "replicating from %s",
-	"via_relay":                 "%s through %s",
-	"via_archive":               "%s through the WAL archive",
-	"configuration":             "applying the configuration: %s; %s; %s",
+	"by_following":      "following",
+	"by_rewinding":      "rewinding to",
+	"clone_interrupted": "a clone was interrupted",
+	"no_data_directory": "no data directory",
+	"last_exit":         " (it last exited with: %s)",
+	"lease_free":        "not held by any node (last epoch: %s)",
+	"lease_revoked":     "revoked (epoch %s, held by %s)",
+	"lease_of_earlier_sentinel": "held by this node from before its sentinel (fencing process) restarted " +
+		"(epoch %s)",
+	"lease_held":            "held by %s (epoch %s)",
+	"admits_readers":        "only read-only clients can connect",
+	"admits_members":        "only read-only clients and other nodes can connect",
+	"admits_all":            "all clients can connect",
+	"commits_wait":          "commits wait for %s of the standbys %s",
+	"commits_do_not_wait":   "commits do not wait for a standby",
+	"standby_configuration": "applying the standby configuration: %s",
+	"no_upstream":           "no upstream server",
+	"upstream":              "replicating from %s",
+	"via_relay":             "%s through %s",
+	"via_archive":           "%s through the WAL archive",
+	"configuration":         "applying the configuration: %s; %s; %s",
 
 	// These reasons are about the voters.
 	"voter_added":        "the cluster should have %s Raft voter{s} but has %s: %s becomes a voter",

@@ -18,7 +18,8 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonRemark: " (%s)",
 	fsm.ReasonAbout:  "%s: %s",
 
-	fsm.ReasonRecruiting: "{group} has no primary after epoch %s: starting an election among %s member{s}",
+	fsm.ReasonRecruiting: "{group} has no primary (last lease epoch: %s): starting an election among %s " +
+		"member{s}",
 	fsm.ReasonElected: "%s was elected at LSN %s on timeline %s: %s; %s member{s} " +
 		"answered; " + electedSyncSet,
 	fsm.ReasonBestRecruit:  "it is the best candidate",
@@ -27,8 +28,8 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonSyncSetUnknown: "the synchronous standbys are unknown because the cluster state was rebuilt: " +
 		"every member must answer, or an operator must choose the node whose data to trust (matriarch failover " +
 		"--candidate NODE --trust)",
-	fsm.ReasonVisibleWALMissing: "the members that answered are missing WAL from the primary of epoch %s, and " +
-		"clients may have read those changes",
+	fsm.ReasonVisibleWALMissing: "the members that answered are missing WAL from an earlier primary " +
+		"(lease epoch %s), and clients may have read those changes",
 	fsm.ReasonNoSyncStandby: "only the last primary is known to have every acknowledged commit, because no " +
 		"standby was synchronous",
 	fsm.ReasonStandbysMissing: "a commit may exist on only %s of the %s synchronous standby{s}, and %s did not " +
@@ -40,8 +41,8 @@ var reasonFormats = map[fsm.ReasonCode]string{
 		"of %s, which exceeds maximum_lag (%s)",
 	fsm.ReasonOldTimeline: "it is still on timeline %s, but the setting check_timeline requires the newest " +
 		"timeline",
-	fsm.ReasonNotEligible: "it joined without the knowledge of the last primary, which may still be running " +
-		"in failsafe mode",
+	fsm.ReasonNotEligible: "the last primary does not know that this member joined, and may still be " +
+		"accepting writes in failsafe mode",
 	fsm.ReasonOlderCopy: "its data directory was replaced by an older copy, and may be missing commits " +
 		"that it acknowledged; restore the newer directory if it still exists",
 	fsm.ReasonWALDamaged: "its WAL is damaged or missing: it is readable up to %s, but previously reached %s",
