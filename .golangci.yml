@@ -1,4 +1,4 @@
-# The linters are few and each has a reason; the import rules below are the architecture (docs/design.md, "Packages").
+# The import rules below enforce the architecture that docs/design.md describes under "Packages".
 version: "2"
 
 run:
@@ -38,7 +38,7 @@ linters:
     lll:
       line-length: 120
       tab-width: 4
-    # A rule with list-mode strict names everything a folder may import; tests are free of those, never of the deny rules.
+    # A rule with list-mode strict lists everything that a package may import. Tests are exempt from those lists.
     depguard:
       rules:
         pure:
@@ -243,7 +243,7 @@ linters:
           list-mode: lax
           files: ["$all", "!**/internal/cli/host/run.go"]
           deny:
-            - { pkg: matriarch/internal/node$, desc: "internal/node puts the daemon together; only the run command starts it" }
+            - { pkg: matriarch/internal/node$, desc: "only the run command starts the daemon" }
         tests:
           list-mode: lax
           files: [$all]
@@ -252,7 +252,7 @@ linters:
             - { pkg: github.com/onsi, desc: "tests use the standard library, go-cmp and rapid" }
             - { pkg: io/ioutil, desc: "deprecated: use io and os" }
 
-    # Which path may break which pattern: see exclusions.rules, matched by the first word of the message.
+    # The section exclusions.rules exempts some paths from these patterns, by the first word of the message.
     forbidigo:
       analyze-types: true
       forbid:
@@ -304,7 +304,7 @@ linters:
       key-naming-case: snake
       forbidden-keys: [err, time, level, msg, source]
     usetesting:
-      # PostgreSQL's own user must be able to enter the directory, which it is not in t.TempDir().
+      # PostgreSQL's own user must be able to enter test directories, and t.TempDir() does not allow that.
       os-mkdir-temp: false
 
   exclusions:

@@ -34,9 +34,10 @@ func (s WALScanner) FindExtent() fsm.WALExtent {
 	return extent
 }
 
-// FindRecordsBehindGap searches the LSN range [from, to) for valid records that were written after the last complete
-// record, and so indicate a gap in the WAL. It returns the end of the first run of such records, or 0 if there is none.
-// It ignores the pages of recycled files, whose address or timeline does not match the history.
+// FindRecordsBehindGap searches the LSN range [from, to) for valid records. The range lies beyond the point at which
+// the WAL stops being readable, so such records show that WAL in between was lost. It returns the end of the first run
+// of such records, or 0 if there is none. It ignores a page whose address or timeline does not match the history,
+// because that page is left over in a recycled file.
 func (s WALScanner) FindRecordsBehindGap(history History, from, to fsm.LSN) fsm.LSN {
 	buf := make([]byte, s.page)
 	for page := from - from%s.page; page < to; page += s.page {
