@@ -238,7 +238,7 @@ func TestExternalInterference(t *testing.T) {
 		mustRun(t, nodes[0], "config", "set", "--group", "0", "automatic_failover=false")
 		p := c.WaitPrimary(0)
 		p.Signal(cluster.Postmaster, syscall.SIGINT)
-		c.WaitState("another epoch", func(st view.Status) error {
+		c.WaitState("the same node is primary", func(st view.Status) error {
 			if g := st.State.Groups[0]; !g.IsOpen() || g.Lease.Holder != p.ID() {
 				return fmt.Errorf("the lease: %+v", g.Lease)
 			}

@@ -320,7 +320,7 @@ func TestUnhealthyDisk(t *testing.T) {
 	})
 	runFault("suddenly full", "disk_full", "the disk of "+d.mountPoint+" is full", func() {
 		d.fill(0)
-		go faulty.SwitchWAL() // the next segment does not fit
+		go faulty.WriteWALUntilError() // the next segment does not fit
 	}, func() { d.freeSpace() })
 	runFault("hangs", "disk_hangs", "PostgreSQL processes do not exit: they are blocked on a hung disk", func() {
 		// The background job thaws the disk even if this test is killed. A process that accesses a frozen file system

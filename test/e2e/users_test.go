@@ -50,7 +50,7 @@ func TestUsers(t *testing.T) {
 		refused(anna("list"), "no such file")
 		line := invite("anna", "--role", "operator", "--for", "90d")
 		wantSuccess(anna(line...))
-		refused(cluster.Laptop(t, t.TempDir())(line...), "was already used")
+		refused(cluster.Laptop(t, t.TempDir())(line...), "it was used, revoked")
 		refused(c.NewNode("n4", 0).JoinOnly(invite("ben", "--role", "admin")[3], n1.Peer()), "for 'matriarch login'")
 		file := filepath.Join(home, ".config/matriarch/default.json")
 		if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {

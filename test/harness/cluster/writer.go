@@ -104,9 +104,9 @@ func (n *Node) Exec(database string, statements ...string) {
 	}
 }
 
-// SwitchWAL writes up to 1 GB of WAL and stops at the first error. A server exits when it has no space for a new
+// WriteWALUntilError writes up to 1 GB of WAL and stops at the first error. A server exits when it has no space for a new
 // segment.
-func (n *Node) SwitchWAL() {
+func (n *Node) WriteWALUntilError() {
 	for range 1000 {
 		const emit = "SELECT pg_logical_emit_message(false, 'test', repeat('x', 1000000))::text"
 		if _, err := Query[string](n, "postgres", emit); err != nil {
