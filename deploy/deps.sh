@@ -123,10 +123,12 @@ apt_install() {
   local dropin=/etc/postgresql-common/createcluster.d/matriarch-deps.conf output status=0
   say "installing with apt-get: $*"
   as_root mkdir -p "$(dirname "$dropin")"
+  trap 'as_root rm -f "$dropin"; exit 1' INT TERM
   echo "create_main_cluster = false" | as_root tee "$dropin" >/dev/null
   output=$(as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" 2>&1) ||
     status=$?
   as_root rm -f "$dropin"
+  trap - INT TERM
   ((status == 0)) || tail -20 <<<"$output" >&2
   return $status
 }

@@ -25,7 +25,8 @@ func CheckInvariants(prev, next *State) error {
 				id, p.Lease.Epoch, g.Lease.Epoch)
 		case p.HasHolder() && g.HasHolder() && p.Lease.Epoch == g.Lease.Epoch &&
 			(p.Lease.Holder != g.Lease.Holder || p.Lease.Instance != g.Lease.Instance && p.Maintenance == nil):
-			return fmt.Errorf("the primary of group %d changed within epoch %s", id, g.Lease.Epoch)
+			return fmt.Errorf("internal error: group %d got a new primary without a new lease epoch (%s)",
+				id, g.Lease.Epoch)
 		case p.Maintenance != nil && g.Maintenance != nil && p.Lease != g.Lease:
 			return fmt.Errorf("group %d: the lease changed during maintenance", id)
 		case p.SystemID != "" && p.SystemID != g.SystemID:

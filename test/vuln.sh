@@ -9,8 +9,7 @@ skip() {
   exit 0
 }
 
-output=$(GOBIN=$PWD/.cache go -C tools install golang.org/x/vuln/cmd/govulncheck 2>&1) ||
-  skip "could not build govulncheck: $output"
+GOBIN=$PWD/.cache go -C tools install golang.org/x/vuln/cmd/govulncheck || exit
 output=$(timeout 300 .cache/govulncheck ./... 2>&1)
 status=$?
 echo "$output"

@@ -54,7 +54,7 @@ const (
 	SlotDrop        SlotAction = "drop"
 	SlotAdvance     SlotAction = "advance" // Advance a standby's slot to SlotStep.To.
 	SlotCopy        SlotAction = "copy"    // Copy the primary's slot, which requires a restart.
-	SlotCreated     SlotAction = "made"    // Record that the slot exists.
+	SlotCreated     SlotAction = "created" // Record that the slot exists.
 	SlotClearUnsafe SlotAction = "safe"    // Record that the unsafe slot is dropped.
 	SlotReady       SlotAction = "ready"   // Record that the standby's copy of the slot is usable.
 	SlotReport      SlotAction = "report"  // Only report a condition.

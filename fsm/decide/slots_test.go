@@ -79,7 +79,7 @@ func TestPlanSlots(t *testing.T) {
 		{
 			"primary, just created",
 			SlotView{Primary: true, Wanted: wants(cdc), Local: observed(slot(cdc, 5))},
-			"S250 made cdc",
+			"S250 created cdc",
 		},
 		{
 			"primary, creation waits for transactions",

@@ -34,7 +34,8 @@ type Snapshot struct {
 	Observed  Observation
 	Decisions []Decision // oldest first
 
-	isAlternating bool // The newest decision only repeats the one before the previous decision.
+	// isAlternating is true while two rules keep taking turns. Their repetitions are left out of Decisions and the log.
+	isAlternating bool
 }
 
 // Decision is an entry in the agent's decision history. An entry is added whenever a different rule starts to match.

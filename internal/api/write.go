@@ -10,6 +10,7 @@ import (
 	"io"
 	"mime"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -180,7 +181,25 @@ func explainJSONError(err error) error {
 	case mismatch.Field == "":
 		return badRequestf("expected a JSON object, but found a JSON %s", mismatch.Value)
 	}
-	return badRequestf("key %q must be a JSON %s, not a JSON %s", mismatch.Field, mismatch.Type.Kind(), mismatch.Value)
+	return badRequestf("key %q must be a JSON %s, not a JSON %s",
+		mismatch.Field, jsonTypeName(mismatch.Type.Kind()), mismatch.Value)
+}
+
+// jsonTypeName returns the name of the JSON type from which a Go value of the given kind is decoded.
+func jsonTypeName(kind reflect.Kind) string {
+	switch kind {
+	case reflect.String:
+		return "string"
+	case reflect.Bool:
+		return "boolean"
+	case reflect.Struct, reflect.Map:
+		return "object"
+	case reflect.Slice, reflect.Array:
+		return "array"
+	case reflect.Float32, reflect.Float64:
+		return "number"
+	}
+	return "integer"
 }
 
 // decodeRequiredBody decodes a JSON request body. It rejects an empty body and unknown keys.

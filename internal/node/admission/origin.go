@@ -78,8 +78,9 @@ func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r tra
 	for _, l := range coordinator.RestrictTo(g) {
 		if row := l.Workers[g].Addr; isServedElsewhere(ctx, row, at) {
 			return rpc.Refusef("the coordinator's pg_dist_node lists group %d at %s, where a server is running, "+
-				"but %s is at %s: adopt the listed server; if both are the same server, "+
-				"specify the listed address with --pg-listen, or change the row with citus_update_node",
+				"but the joining node %s is at %s: run this command on the host of the listed server. If both "+
+				"addresses lead to one server, give the listed address with --pg-listen, or change the row with "+
+				"citus_update_node",
 				g, row, r.Name, at)
 		}
 	}

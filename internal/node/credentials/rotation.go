@@ -57,7 +57,7 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 	if err != nil {
 		return admin.KeysAnswer{}, err
 	}
-	m.Env.Log.Info("keys", "asked", r.Do)
+	m.Env.Log.Info("carried out a request about certificates or passwords", "request", r.Do)
 	if a.Report, err = m.Keeper.Show(); err != nil {
 		return admin.KeysAnswer{}, err
 	}

@@ -59,6 +59,7 @@ matriarch_ttl: 20s
 # Use the same parameters on all members of a group.
 matriarch_config: {}
 # Cluster settings, as accepted by `matriarch config set`, for example { ttl: 6s }. Other settings are not changed.
+# Write each value as `matriarch config show` prints it (7d, not 168h), or the task reports a change on every run.
 matriarch_cluster_settings: {}
 
 # Kernel settings, written to /etc/sysctl.d/60-matriarch.conf. They are not applied in a container, where they belong to
