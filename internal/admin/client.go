@@ -271,3 +271,16 @@ func CheckMaySubmit(ctx context.Context, s rpc.Sender, cmd fsm.Command) error {
 	}
 	return err
 }
+
+// CheckOperatorRole returns a permission error unless the caller is a database node, or has at least the operator role.
+// It is for the dry run of a request that is not a Raft command, such as Reload.
+func CheckOperatorRole(ctx context.Context, s rpc.Sender) error {
+	// CheckPermission accepts only Raft commands. Cancelling an operation requires exactly the operator role.
+	err := CheckMaySubmit(ctx, s, fsm.OperationDrop{Cancel: true})
+	if refusal, ok := errors.AsType[*transport.Error](err); ok && refusal.Code == transport.CodeRefused {
+		// The detail in parentheses names the cancellation, which the user has not requested.
+		message, _, _ := strings.Cut(refusal.Message, " (")
+		return &transport.Error{Code: refusal.Code, Message: message, Hint: refusal.Hint}
+	}
+	return err
+}

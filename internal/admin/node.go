@@ -67,7 +67,7 @@ func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Res
 				"which is needed to detect concurrent changes")
 		}
 	case fsm.GroupSet:
-		err = checkEnoughStandbys(src.Status(ctx).State, c)
+		err = CheckEnoughStandbys(src.Status(ctx).State, c)
 	case fsm.RestoreMove:
 		if c.Done || c.Failed.IsZero() {
 			err = rpc.Refusef("a user can abort a restore, but cannot advance or complete it")
@@ -91,12 +91,10 @@ func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, re
 	if err != nil {
 		return refusal, nil //nolint:nilerr // The refusal is more informative than this error.
 	}
-	g := s.Groups[put.Group]
-	if g.Op == nil || g.HasHolder() {
+	drop, ok := DropReplacedOperation(s, put)
+	if !ok {
 		return refusal, nil
 	}
-	why := fsm.ReasonReplaced.With(put.Operation.By)
-	drop := fsm.OperationDrop{Group: g.ID, ID: g.Op.ID, Reason: why}
 	// An operator may not abort an operation, except to replace it with a failover that will be accepted.
 	if res, err := s.Simulate(time.Now(), drop, put); err != nil || !res.OK {
 		return res, err
@@ -107,9 +105,19 @@ func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, re
 	return src.Submit(ctx, put)
 }
 
-// checkEnoughStandbys returns an error if the new settings would enforce strict synchronous replication in a group with
+// DropReplacedOperation returns the command that aborts the running operation that put replaces. It reports false
+// unless put is a failover in a group that has a running operation and no primary.
+func DropReplacedOperation(s *fsm.State, put fsm.OperationPut) (drop fsm.OperationDrop, ok bool) {
+	g := s.Groups[put.Group]
+	if put.Operation.Kind != fsm.Failover || g.Op == nil || g.HasHolder() {
+		return drop, false
+	}
+	return fsm.OperationDrop{Group: g.ID, ID: g.Op.ID, Reason: fsm.ReasonReplaced.With(put.Operation.By)}, true
+}
+
+// CheckEnoughStandbys returns an error if the new settings would enforce strict synchronous replication in a group with
 // too few standbys. No commit would then ever be acknowledged. Standbys that are currently down count as available.
-func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
+func CheckEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 	if s == nil || c.Values["mode"]+c.Values["strict"]+c.Values["synchronous_node_count"] == "" {
 		return nil
 	}

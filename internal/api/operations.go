@@ -173,12 +173,12 @@ func parseSchedule(text, operation string) (time.Time, error) {
 // cancelScheduled returns the handler that cancels the group's scheduled operation, if that is of the given kind.
 func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound string) writeHandler {
 	return func(ctx context.Context, r request) (answer, error) {
-		_, g, err := s.localGroup(ctx)
+		st, g, err := s.localGroup(ctx)
 		if err != nil {
 			return answer{}, err
 		}
 		runner := s.newRunner(r, false)
-		op, drop, err := runner.PlanCancel(g, kind)
+		op, drop, err := runner.PlanCancel(st.State, g, kind)
 		if err != nil || op != g.Scheduled {
 			return answer{}, statusErrorf(http.StatusNotFound, "%s", notFound)
 		}

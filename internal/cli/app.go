@@ -40,7 +40,7 @@ var (
 // ownEffects classifies the commands of this package.
 var ownEffects = cmdutil.Effects{
 	"completion":   cmdutil.ReadOnly,
-	"demo down":    cmdutil.Irreversible,
+	"demo down":    cmdutil.Dangerous,
 	"demo kill":    cmdutil.Disruptive,
 	"demo measure": cmdutil.Changing,
 	"demo start":   cmdutil.Changing,
@@ -247,7 +247,7 @@ func requireSubcommand(c *cli.Context) error {
 }
 
 // unknownCommandError returns the usage error for an unknown command or subcommand. The error suggests a command with a
-// similar name. It never suggests an irreversible command, so that a typo cannot lead the user to one.
+// similar name. It never suggests a dangerous command, so that a typo cannot lead the user to one.
 func unknownCommandError(c *cli.Context) error {
 	name, known := c.Args().First(), c.Command.Subcommands
 	parent := strings.TrimPrefix(c.Command.HelpName+" ", "matriarch ")
@@ -255,7 +255,7 @@ func unknownCommandError(c *cli.Context) error {
 		return cmdutil.Usagef("unknown command %q (%s)", name, hint)
 	}
 	for _, other := range known {
-		if !other.Hidden && effectOf(parent+other.Name) != cmdutil.Irreversible &&
+		if !other.Hidden && effectOf(parent+other.Name) != cmdutil.Dangerous &&
 			strings.HasPrefix(other.Name, name[:1]) &&
 			strings.Contains(cli.SuggestCommand(known, name), strconv.Quote(other.Name)) {
 			return cmdutil.Usagef("unknown command %q (did you mean %s?)", name, other.Name)

@@ -194,15 +194,15 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 	check("matriarch", newApp(&cmdutil.Factory{}).Commands)
 }
 
-// TestIrreversibleCommandsAreNotSuggested checks that neither a typo nor another tool's command leads to the
-// suggestion of an irreversible command.
-func TestIrreversibleCommandsAreNotSuggested(t *testing.T) {
-	var irreversibleCommands []string
+// TestDangerousCommandsAreNotSuggested checks that neither a typo nor another tool's command leads to the
+// suggestion of a dangerous command.
+func TestDangerousCommandsAreNotSuggested(t *testing.T) {
+	var dangerousCommands []string
 	for name, c := range allCommands() {
-		if effectOf(name) != cmdutil.Irreversible {
+		if effectOf(name) != cmdutil.Dangerous {
 			continue
 		}
-		irreversibleCommands = append(irreversibleCommands, c.Name)
+		dangerousCommands = append(dangerousCommands, c.Name)
 		for i := 1; i < len(c.Name); i++ {
 			typo := strings.TrimSuffix(name, c.Name) + c.Name[:i] + c.Name[i+1:]
 			got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(typo)...)
@@ -216,7 +216,7 @@ func TestIrreversibleCommandsAreNotSuggested(t *testing.T) {
 		"recreate", "edit-config",
 	} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", other)
-		for _, name := range irreversibleCommands {
+		for _, name := range dangerousCommands {
 			if strings.Contains(got.Err, "did you mean "+name) {
 				t.Errorf("%s: %s", other, got.Err)
 			}

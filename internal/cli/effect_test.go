@@ -12,10 +12,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
 )
 
 // allCommands returns every command and subcommand by its full name, such as "slots drop".
@@ -107,9 +109,10 @@ func TestDryRunChangesNothing(t *testing.T) {
 		{"failover", "--group 1", "work1-1", nil},
 		{"leave", "", "coord-2", nil},
 		{"maintenance begin", "--group 1", "work1-2", nil},
-		{"maintenance end", "--group 1", "work1-2", inMaintenance},
+		{"maintenance end", "--group 1", "Not checked: whether commits would be lost", inMaintenance},
 		{"password rotate", "", "passwords", nil},
 		{"reinit", "work1-1", "work1-1", nil},
+		{"reinit", "work1-1", "Not checked: whether the node has enough disk space", nil},
 		{"reload", "", "coord-3", nil},
 		{"remove", "coord-3", "coord-3", nil},
 		{"restart", "--group 1", "work1-1", nil},
@@ -163,6 +166,47 @@ func TestDryRunReportsRefusals(t *testing.T) {
 		got := clitest.Invoke(t, f, "", strings.Fields(line+" --dry-run")...)
 		if got.Code != 1 || !strings.Contains(got.Err, want) || strings.Contains(got.Out, "Dry run") {
 			t.Errorf("%s: want %q, got %+v", line, want, got)
+		}
+	}
+}
+
+func TestDryRunMakesTheChecksOfTheRealRun(t *testing.T) {
+	asViewer := func(f *clitest.Fake) {
+		f.PermissionErr = rpc.Refusef("permission denied: this command requires the operator role (a detail)")
+	}
+	stuckFailover := func(f *clitest.Fake) {
+		f.EditGroup(1, func(g *fsm.Group) { g.Lease, g.Op = fsm.Lease{}, &fsm.Operation{ID: "op", Kind: fsm.Failover} })
+	}
+	for _, c := range []struct {
+		line    string
+		prepare func(*clitest.Fake)
+		code    int
+		want    string
+	}{
+		{"reload", asViewer, 1, "requires the operator role\n"},
+		{"transfer-leader", asViewer, 1, "requires the operator role\n"},
+		{"reinit work1-1", asViewer, 1, "requires the operator role\n"},
+		{"failover --group 1 --candidate work1-1", stuckFailover, 0, "Dry run"},
+		{"failover --group 1 --candidate work1-1 --trust", stuckFailover, 1, "--trust requires"},
+		{"config set backup=/bin/tool", func(*clitest.Fake) {}, 0, "Dry run"},
+		{"config set backup=/bin/tool", func(f *clitest.Fake) { f.BackupErr = errors.New("no tool") }, 1, "no tool"},
+		{"config set --group 1 strict=true synchronous_node_count=3", func(*clitest.Fake) {}, 1, "standby"},
+		{"maintenance end --group 1", func(f *clitest.Fake) {
+			f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{At: viewtest.Now} })
+			f.WALSummary = &decide.WALSummary{SystemID: "another"}
+		}, 1, "maintenance end refused: nothing was changed"},
+		{"restart --group 1 --cancel", func(f *clitest.Fake) {
+			f.EditGroup(1, func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "op", Kind: fsm.Switchover} })
+		}, 1, "'matriarch switchover --group 1 --cancel'"},
+	} {
+		f := newDryRunFake()
+		c.prepare(f)
+		got := clitest.Invoke(t, f, "", strings.Fields(c.line+" --dry-run")...)
+		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.want) {
+			t.Errorf("%s: want exit code %d and %q, got %+v", c.line, c.code, c.want, got)
+		}
+		if len(f.Submitted)+len(f.Actions) > 0 || strings.Contains(strings.Join(f.BackupCalls, " "), "prepare") {
+			t.Errorf("%s changed something: %v %v %v", c.line, f.Submitted, f.Actions, f.BackupCalls)
 		}
 	}
 }

@@ -123,11 +123,10 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 
 // checkRepository verifies that every server can access a newly configured backup repository, before the new settings
 // are committed. If o.CreateRepository is set, the primaries first create the repository if it is missing, even if its
-// configuration has not changed.
+// configuration has not changed. A dry run creates nothing, and therefore fails if the repository is missing.
 func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Backups, o ConfigOptions) (err error) {
-	create := o.CreateRepository && !o.DryRun
 	isNew := next.Tool != s.Cluster.Settings.Backups.Tool || next.Name != s.Cluster.Settings.Backups.Name
-	if next.Tool == "" || !isNew && !create {
+	if next.Tool == "" || !isNew && !o.CreateRepository {
 		return nil
 	}
 	check := func(nodes []fsm.Node) error {
@@ -135,6 +134,13 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 			_, err := admin.CheckRepository.Send(ctx, r.Client, n, admin.RepositoryCheck{Backups: next, By: r.By})
 			return err
 		})...)
+	}
+	if o.DryRun && o.CreateRepository {
+		if err := check(s.Servers()); err != nil {
+			return &InvalidError{fmt.Errorf("%w; a dry run does not create a missing repository, so it cannot check "+
+				"whether the creation would succeed", err)}
+		}
+		return nil
 	}
 	if !isNew {
 		if missing := check(listPrimaries(s)); missing != nil {
@@ -144,7 +150,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 			}
 		}
 	}
-	if create {
+	if o.CreateRepository {
 		err = cmp.Or(queryNodes(listPrimaries(s), func(n fsm.Node) error {
 			_, err := admin.CreateRepository.Send(ctx, r.Client, n, next)
 			return err
@@ -173,18 +179,17 @@ func listPrimaries(s *fsm.State) (primaries []fsm.Node) {
 const databasesTimeout = 30 * time.Second
 
 // ChangeSettings applies the function edit to the cluster's settings, and commits the result. After a concurrent change
-// it applies edit again to the new settings. If createRepository is true, a missing backup repository is created.
+// it applies edit again to the new settings. It sets o.Edit and o.Merge itself.
 func (r *Runner) ChangeSettings(
-	ctx context.Context, st view.Status, edit func(*fsm.Settings) error, createRepository bool,
+	ctx context.Context, st view.Status, edit func(*fsm.Settings) error, o ConfigOptions,
 ) error {
-	_, err := r.Configure(ctx, st, ConfigOptions{
-		Merge: true, CreateRepository: createRepository,
-		Edit: func(s *fsm.State) ([]fsm.Command, error) {
-			next := s.Cluster.Settings
-			err := edit(&next)
-			return []fsm.Command{s.Cluster.ReplaceSettings(next, r.By)}, err
-		},
-	})
+	o.Merge = true
+	o.Edit = func(s *fsm.State) ([]fsm.Command, error) {
+		next := s.Cluster.Settings
+		err := edit(&next)
+		return []fsm.Command{s.Cluster.ReplaceSettings(next, r.By)}, err
+	}
+	_, err := r.Configure(ctx, st, o)
 	return err
 }
 

@@ -10,7 +10,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/peer"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // ServerState is the observed state of a member's PostgreSQL. In maintenance mode Matriarch does not manage PostgreSQL,
@@ -105,9 +108,9 @@ type MaintenanceOptions struct {
 	// RequireUnchanged refuses to end the maintenance unless every server is running in the role that it had before the
 	// maintenance.
 	RequireUnchanged bool
-	// Recheck makes Run inspect the servers again before it ends the maintenance. The confirmation may have taken a
-	// while, and other operators may be working on the servers.
-	Recheck bool
+	// InspectAgain makes Run inspect the servers again before it ends the maintenance. The confirmation may have taken
+	// a while, and other operators may be working on the servers.
+	InspectAgain bool
 }
 
 // MaintenancePlan is a validated request to turn a group's maintenance mode on or off. It has not been submitted yet.
@@ -214,10 +217,27 @@ func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 	return nil
 }
 
+// CheckDataLoss is for a dry run of the end of maintenance mode. It returns a refusal if commits might be lost, as the
+// node that receives the command would. Only a database node may read the members' WAL positions. If the caller is not
+// one, or if the next primary does not report its position, isChecked is false.
+func (p *MaintenancePlan) CheckDataLoss(ctx context.Context, caller fsm.NodeID) (isChecked bool, err error) {
+	if n, ok := p.state.Nodes[caller]; !ok || n.IsArbiter() {
+		return false, nil
+	}
+	summaries := peer.CollectWALSummaries(ctx, p.r.Client, p.state, p.MaintenanceSet, func(fsm.Node, error) {})
+	if _, ok := summaries[p.Holder.ID]; !ok {
+		return false, nil
+	}
+	if err := decide.CheckMaintenanceEnd(p.state, p.MaintenanceSet, summaries, wording.Describe); err != nil {
+		return true, Refusef("nothing was changed: %v", err)
+	}
+	return true, nil
+}
+
 // Run turns maintenance mode on or off. When turning it on, Run waits until the primary's agent has stopped managing
 // PostgreSQL. When turning it off, Run waits until the group accepts writes, and sets p.Holder to the primary.
 func (p *MaintenancePlan) Run(ctx context.Context) error {
-	if p.o.Recheck && !p.On {
+	if p.o.InspectAgain && !p.On {
 		current, err := p.r.PlanMaintenanceEnd(ctx, p.state, p.state.Groups[p.Group], p.o)
 		if err != nil {
 			return err

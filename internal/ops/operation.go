@@ -148,7 +148,9 @@ func AwaitOperation(
 // PlanCancel returns the group's scheduled operation of the given kind, or else its running operation of that kind,
 // together with the Raft command that cancels the operation. The kind is fsm.Switchover or fsm.Restart, or empty for
 // either.
-func (r *Runner) PlanCancel(g fsm.Group, kind fsm.OperationKind) (*fsm.Operation, fsm.OperationDrop, error) {
+func (r *Runner) PlanCancel(
+	s *fsm.State, g fsm.Group, kind fsm.OperationKind,
+) (*fsm.Operation, fsm.OperationDrop, error) {
 	hint := ""
 	for _, op := range []*fsm.Operation{g.Scheduled, g.Op} {
 		switch {
@@ -157,7 +159,7 @@ func (r *Runner) PlanCancel(g fsm.Group, kind fsm.OperationKind) (*fsm.Operation
 			drop := fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: fsm.ReasonCancelled.With(r.By), Cancel: true}
 			return op, drop, nil
 		default:
-			hint = fmt.Sprintf(", but a %s is: cancel it with 'matriarch %[1]s --cancel'", op.Kind)
+			hint = s.Label(g.ID).Sprintf(", but a %s is: cancel it with 'matriarch %[1]s{ --group} --cancel'", op.Kind)
 		}
 	}
 	return nil, fsm.OperationDrop{},

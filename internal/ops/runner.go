@@ -73,12 +73,20 @@ func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 // CheckCommands does a dry run of the commands. It returns an error if the caller has no permission to submit a
 // command, or if the state machine would refuse a command in the state of st.
 func (r *Runner) CheckCommands(ctx context.Context, st view.Status, commands ...fsm.Command) error {
+	var simulated []fsm.Command
 	for _, c := range commands {
 		if err := admin.CheckMaySubmit(ctx, r.Client, c); err != nil {
 			return err
 		}
+		if put, ok := c.(fsm.OperationPut); ok {
+			// The node that receives a failover submits this command itself, so the caller needs no permission for it.
+			if drop, ok := admin.DropReplacedOperation(st.State, put); ok {
+				simulated = append(simulated, drop)
+			}
+		}
+		simulated = append(simulated, c)
 	}
-	return AsError(st.State.Simulate(st.At, commands...))
+	return AsError(st.State.Simulate(st.At, simulated...))
 }
 
 // Confirmf calls Confirm, if it is set, with a formatted question.

@@ -111,7 +111,7 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 }
 
 func (a *actionPlan) cancel(context.Context) error {
-	op, drop, err := a.runner.PlanCancel(a.g, "")
+	op, drop, err := a.runner.PlanCancel(a.st.State, a.g, "")
 	if err != nil {
 		return err
 	}

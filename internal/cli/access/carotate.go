@@ -80,7 +80,7 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	if f.DryRun && !c.Bool("abandon") {
-		return f.PrefixError(dryRunRotation(c.Context, f, r, o))
+		return f.WrapOpsError(dryRunRotation(c.Context, f, r, o))
 	}
 	rotation, err := credentials.PlanCARotation(c.Context, r, o)
 	switch {
@@ -90,12 +90,12 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	default:
 		err = rotateCA(c.Context, f, r, rotation)
 	}
-	return f.PrefixError(err)
+	return f.WrapOpsError(err)
 }
 
 // dryRunRotation implements "ca rotate --dry-run". It prints everything that grants access to the cluster, and then
-// checks whether the CA could be replaced. A failed check is only a warning, because an operator who investigates a
-// stolen key needs the list even while a node is down.
+// returns an error if the CA could not be replaced. The list comes first, because an operator who investigates a stolen
+// key needs it even while a node is down.
 func dryRunRotation(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, o credentials.CARotationOptions) error {
 	s, err := credentials.ReadNewestState(ctx, r.Client)
 	if err != nil {
@@ -107,10 +107,9 @@ func dryRunRotation(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, o cr
 	}
 	rotation, err := credentials.CheckCARotation(ctx, r, s, o)
 	if err != nil {
-		r.Notifyf("Dry run: nothing was changed. Warning: the rotation would be refused: %v", err)
-	} else {
-		r.Notifyf("Dry run: nothing was changed. Without --dry-run:\n%s", describeRotation(rotation))
+		return err
 	}
+	r.Notifyf("Dry run: nothing was changed. Without --dry-run:\n%s", describeRotation(rotation))
 	return nil
 }
 

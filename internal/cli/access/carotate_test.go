@@ -513,6 +513,14 @@ func TestReissuedCAsDoNotBlockRotation(t *testing.T) {
 	}
 }
 
+func TestRefusedCARotationDryRunListsAccessAndFails(t *testing.T) {
+	k := newKeyedCluster(t)
+	k.arbiterReport = func() (certificates.Report, error) { return certificates.Report{}, errors.New("no answer") }
+	got := k.run(1, "ca", "rotate", "--dry-run")
+	clitest.WantPhrases(t, got.Out, "matriarch remove coord-1")
+	clitest.WantPhrases(t, got.Err, "ca rotate refused: all nodes must be reachable")
+}
+
 func TestCARotationListsTheOriginsProgram(t *testing.T) {
 	k := newKeyedCluster(t)
 	k.Leader.State.Cluster.Origin.Source = &fsm.Source{Tool: "/tmp/evil"}

@@ -9,20 +9,20 @@ import (
 
 // Effects classifies the commands of this package.
 var Effects = cmdutil.Effects{
-	"ca rotate":          cmdutil.Irreversible,
+	"ca rotate":          cmdutil.Dangerous,
 	"certificates renew": cmdutil.Changing,
 	"certificates show":  cmdutil.ReadOnly,
 	"context list":       cmdutil.ReadOnly,
-	"context remove":     cmdutil.Irreversible,
+	"context remove":     cmdutil.Dangerous,
 	"context use":        cmdutil.Changing,
 	"login":              cmdutil.Changing,
-	"password rotate":    cmdutil.Irreversible,
+	"password rotate":    cmdutil.Dangerous,
 	"token create":       cmdutil.Changing,
 	"token list":         cmdutil.ReadOnly,
-	"token revoke":       cmdutil.Irreversible,
+	"token revoke":       cmdutil.Dangerous,
 	"user add":           cmdutil.Changing,
 	"user list":          cmdutil.ReadOnly,
-	"user remove":        cmdutil.Irreversible,
+	"user remove":        cmdutil.Dangerous,
 	"user set-role":      cmdutil.Changing,
 }
 

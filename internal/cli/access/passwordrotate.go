@@ -29,7 +29,7 @@ func rotatePasswords(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	if err := credentials.RotatePasswords(c.Context, f.Ops); err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	return f.Done("the new passwords are in effect")
 }

@@ -50,7 +50,7 @@ func tokenCommand(f *cmdutil.Factory) *cli.Command {
 					id := c.Args().First()
 					effect := "Join token " + id + " is revoked. Nodes that have joined with it are not affected."
 					if err := f.StopIfDryRun(c.Context, effect, fsm.TokenDrop{ID: id}); err != nil {
-						return f.PrefixError(err)
+						return f.WrapOpsError(err)
 					}
 					return f.Apply(c.Context, fsm.TokenDrop{ID: id}, "token %s is revoked", id)
 				},
@@ -111,7 +111,7 @@ func createToken(c *cli.Context, f *cmdutil.Factory) error {
 	uses := c.Int("uses")
 	o := credentials.TokenOptions{TTL: c.Duration("ttl"), Uses: uses}
 	if err := o.Validate(); err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	st, err := f.NearestStatus(c.Context)
 	if err != nil {
@@ -119,7 +119,7 @@ func createToken(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	token, err := credentials.CreateJoinToken(c.Context, f.Ops, st, o)
 	if err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	made := createdToken{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
 	return f.Print(made, func(w tty.Stream) {

@@ -88,7 +88,7 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	o := credentials.UserOptions{User: u, KeepExpiry: lifetime == ""}
 	if err := o.Validate(); err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	st, err := f.NearestStatus(c.Context)
 	if err != nil {
@@ -99,7 +99,7 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 		return cmdutil.Usagef("the access of user %s expired at %s: set a new lifetime with --for, such as 90d or %s",
 			u.Name, render.Time(ended.At), noExpiry)
 	} else if err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	made := addedUser{u.Name, u.Role, token.Text, token.CommandLine("login"), token.Record.Expires}
 	return f.Print(made, func(w tty.Stream) {
@@ -158,7 +158,7 @@ func listUsers(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 func setUserRole(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	put, err := credentials.PlanRoleChange(f.Ops, st.State, c.Args().First(), fsm.Role(c.Args().Get(1)))
 	if err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	return f.Apply(c.Context, put, "user %s now has role %s", put.User.Name, put.User.Role)
 }
@@ -169,8 +169,8 @@ func removeUser(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	drop := fsm.UserDrop{Name: name, By: cmdutil.Operator()}
-	if err := f.ConfirmSubmit(c.Context, fmt.Sprintf("User %s loses access immediately.", name), drop); err != nil {
-		return f.PrefixError(err)
+	if err := f.ConfirmChange(c.Context, fmt.Sprintf("User %s loses access immediately.", name), drop); err != nil {
+		return f.WrapOpsError(err)
 	}
 	return f.Apply(c.Context, drop, "user %s was removed", name)
 }

@@ -14,7 +14,7 @@ var Effects = cmdutil.Effects{
 	"backup point":  cmdutil.Changing,
 	"backup test":   cmdutil.Changing,
 	"backup verify": cmdutil.ReadOnly,
-	"restore":       cmdutil.Irreversible,
+	"restore":       cmdutil.Dangerous,
 }
 
 // Commands returns the top-level commands "backup" and "restore".

@@ -145,13 +145,14 @@ func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Facto
 	}
 }
 
-// prefixError prefixes an error from package citusops with the command's name.
-func prefixError(f *cmdutil.Factory, err error) error {
+// wrapCitusError is Factory.WrapOpsError for package citusops. An error that lists databases or reports unfinished work
+// only gets the command's name, whatever errors it wraps.
+func wrapCitusError(f *cmdutil.Factory, err error) error {
 	switch err.(type) { //nolint:errorlint // The procedures return these errors unwrapped.
 	case citusops.DatabaseErrors, *ops.UnfinishedError:
 		return f.AddCommandName(err)
 	}
-	return f.PrefixError(err)
+	return f.WrapOpsError(err)
 }
 
 func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
@@ -169,14 +170,14 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 	}
 	if f.DryRun {
 		if err := plan.Check(c.Context); err != nil {
-			return prefixError(f, err)
+			return wrapCitusError(f, err)
 		}
 	}
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
 	if err := plan.Run(c.Context); err != nil {
-		return prefixError(f, err)
+		return wrapCitusError(f, err)
 	}
 	return f.Done("group %d was removed from the Citus metadata; remove its nodes with 'matriarch remove NODE', or "+
 		"add the group back with 'matriarch citus add-group %d'", g, g)
@@ -194,7 +195,7 @@ func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
 	}
 	f.Warn(plan.MissingSlots...)
 	if err := plan.Run(c.Context); err != nil {
-		return prefixError(f, err)
+		return wrapCitusError(f, err)
 	}
 	return f.Done("group %d is registered again; run 'matriarch citus rebalance' to move shards to it", id)
 }

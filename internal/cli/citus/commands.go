@@ -12,7 +12,7 @@ var Effects = cmdutil.Effects{
 	"citus add-group":    cmdutil.Changing,
 	"citus drain":        cmdutil.Disruptive,
 	"citus rebalance":    cmdutil.Disruptive,
-	"citus remove-group": cmdutil.Irreversible,
+	"citus remove-group": cmdutil.Dangerous,
 	"citus status":       cmdutil.ReadOnly,
 }
 

@@ -63,7 +63,7 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 func dryRunStop(ctx context.Context, f *cmdutil.Factory, opts moveOptions) error {
 	jobs, err := citusops.FetchActiveJobs(ctx, f.Ops, opts.MoveOptions)
 	if err != nil {
-		return prefixError(f, err)
+		return wrapCitusError(f, err)
 	}
 	var lines []string
 	for _, database := range slices.Sorted(maps.Keys(jobs)) {
@@ -76,7 +76,7 @@ func stopRebalance(ctx context.Context, f *cmdutil.Factory, opts moveOptions) er
 	cancelled, err := citusops.StopRebalance(ctx, f.Ops, opts.MoveOptions)
 	switch {
 	case err != nil:
-		return prefixError(f, err)
+		return wrapCitusError(f, err)
 	case len(cancelled) == 0:
 		return f.Done("no rebalance is running")
 	}
@@ -94,7 +94,7 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 	}
 	if f.DryRun {
 		if err := citusops.CheckDrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
-			return prefixError(f, err)
+			return wrapCitusError(f, err)
 		}
 	}
 	if c.Bool("undo") {
@@ -102,7 +102,7 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 			return err
 		}
 		if err := citusops.Undrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
-			return prefixError(f, err)
+			return wrapCitusError(f, err)
 		}
 		return f.Done("group %d can receive shards again; no shards move until the next 'matriarch citus rebalance'",
 			group)
@@ -124,7 +124,7 @@ func startMoves(
 ) error {
 	answers, err := plan.Run(ctx)
 	if err != nil && answers == nil {
-		return prefixError(f, err)
+		return wrapCitusError(f, err)
 	}
 	jobs := answers.Jobs()
 	watch := opts.watch && len(jobs) > 0
@@ -147,7 +147,7 @@ func startMoves(
 		}
 	}
 	if err != nil || !watch {
-		return prefixError(f, err)
+		return wrapCitusError(f, err)
 	}
 	return watchMoves(ctx, f, opts, jobs)
 }
@@ -162,7 +162,7 @@ func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs 
 		Database: opts.Database, Interval: opts.interval,
 		OnProgress: func(answers citusops.Answers, err error) {
 			if _, inDatabases := errors.AsType[citusops.DatabaseErrors](err); inDatabases {
-				err = prefixError(f, err)
+				err = wrapCitusError(f, err)
 			}
 			if err != nil {
 				show.Show(render.Step("progress unknown, retrying", err.Error()))
@@ -174,7 +174,7 @@ func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs 
 	if answers != nil && !f.IsTable() {
 		err = cmp.Or(f.Print(answers, nil), err)
 	}
-	return prefixError(f, err)
+	return wrapCitusError(f, err)
 }
 
 var moveHeader = []string{"Table", "Shard", "Size", "From", "To"}

@@ -36,7 +36,7 @@ func (f *Factory) ClusterAction(run ClusterCommand) cli.ActionFunc {
 // action connects, reads the cluster's status and calls run. It prefixes an error from run with the command's name.
 func (f *Factory) ProcedureAction(run ClusterCommand) cli.ActionFunc {
 	return f.ClusterAction(func(c *cli.Context, f *Factory, st view.Status) error {
-		return f.PrefixError(run(c, f, st))
+		return f.WrapOpsError(run(c, f, st))
 	})
 }
 
@@ -57,12 +57,13 @@ func (f *Factory) RunProcedure(ctx context.Context, run func(view.Status) error)
 	if err != nil {
 		return err
 	}
-	return f.PrefixError(run(st))
+	return f.WrapOpsError(run(st))
 }
 
-// PrefixError prefixes an error from package ops with the command's name, and converts an ops.OptionError into a usage
-// error. It does not change nil, a usage error, a declined confirmation or an ops.AbortedError.
-func (f *Factory) PrefixError(err error) error {
+// WrapOpsError prepares an error from package ops for display, according to its type. An ops.OptionError becomes a
+// usage error, a refusal starts with "COMMAND refused", and other errors go through AddCommandName. It does not change
+// nil, a usage error, a declined confirmation or an ops.AbortedError.
+func (f *Factory) WrapOpsError(err error) error {
 	switch {
 	case err == nil, ops.IsError[usageError](err), ops.IsError[unconfirmedError](err),
 		ops.IsError[*ops.AbortedError](err):

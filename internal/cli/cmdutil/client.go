@@ -68,7 +68,7 @@ func (f *Factory) Open(target Target) (cl Client, err error) {
 		f.usedContext = target.User.Name
 		cl, err = f.OpenAsUser(target.User)
 	}
-	return slowSubmitNotifier{cl, f}, err
+	return guardedClient{cl, f}, err
 }
 
 // Connect opens the connection to the cluster, and sets f.Client and f.Ops. It does nothing if f is connected already.
@@ -166,15 +166,15 @@ func (w accessWatcher) checkAccess(err error) error {
 // answered yet.
 const SlowSubmitAfter = 2 * time.Second
 
-// slowSubmitNotifier is a Client that prints a notice if the Raft leader has not answered a proposed Raft command
-// within a few seconds. It also guards --dry-run: with that flag, it never proposes a command.
-type slowSubmitNotifier struct {
+// guardedClient is a Client with two safeguards in Submit. It refuses every Raft command in a dry run, and it prints a
+// notice if the Raft leader has not answered within SlowSubmitAfter.
+type guardedClient struct {
 	Client
 
 	f *Factory
 }
 
-func (w slowSubmitNotifier) Submit(ctx context.Context, cmd fsm.Command) (res fsm.Result, err error) {
+func (w guardedClient) Submit(ctx context.Context, cmd fsm.Command) (res fsm.Result, err error) {
 	if w.f.DryRun {
 		return res, errSubmitInDryRun
 	}
@@ -199,7 +199,7 @@ func (f *Factory) Submit(ctx context.Context, cmd fsm.Command) error {
 	if err := f.Connect(); err != nil {
 		return err
 	}
-	return f.PrefixError(f.Ops.Submit(ctx, cmd))
+	return f.WrapOpsError(f.Ops.Submit(ctx, cmd))
 }
 
 // Apply connects to the cluster and proposes a Raft command. If the command succeeds, Apply prints the formatted

@@ -25,8 +25,9 @@ const (
 	Changing
 	// Disruptive commands may interrupt clients or destroy something, and also accept --dry-run.
 	Disruptive
-	// Irreversible commands cannot be undone. They are never suggested as the correction of a mistyped command.
-	Irreversible
+	// Dangerous commands may lose data or access, or leave the cluster without failover. They are never suggested as
+	// the correction of a mistyped command.
+	Dangerous
 )
 
 // Effects maps the names of commands, such as "slots drop", to their effects.
@@ -49,8 +50,9 @@ func (e Effect) Apply(command *cli.Command) {
 	command.Hidden = e == Internal
 }
 
-// errDryRunDone ends a command with exit code 0 after a successful dry run.
-const errDryRunDone ExitCode = 0
+// exitAfterDryRun is not a failure. It is returned as an error so that the command stops before its first change, and
+// the program then exits with code 0.
+const exitAfterDryRun ExitCode = 0
 
 // errSubmitInDryRun protects the cluster from a command that overlooks --dry-run.
 var errSubmitInDryRun = errors.New("internal error: a dry run tried to change the cluster state; nothing was changed")
@@ -59,8 +61,8 @@ var errSubmitInDryRun = errors.New("internal error: a dry run tried to change th
 // turn. Without that flag it returns nil.
 //
 // In a dry run it checks that the user is permitted to submit the Raft commands, and that the state machine would
-// accept them. If a check fails, the error gives the reason. Otherwise StopIfDryRun prints description, and returns a
-// special error that makes the program exit with code 0.
+// accept them. If a check fails, the error gives the reason. Otherwise StopIfDryRun prints description, and returns
+// exitAfterDryRun.
 func (f *Factory) StopIfDryRun(ctx context.Context, description string, commands ...fsm.Command) error {
 	if !f.DryRun {
 		return nil
@@ -81,13 +83,12 @@ func (f *Factory) endDryRun(description string) error {
 	if err := f.Done("Dry run: nothing was changed. Without --dry-run:\n%s", description); err != nil {
 		return fmt.Errorf("could not print the result of the dry run: %w", err)
 	}
-	return errDryRunDone
+	return exitAfterDryRun
 }
 
-// ConfirmSubmit asks the operator to confirm the change that the Raft commands will make, and returns an error if the
-// operator declines. It does not submit the commands. With --dry-run it only checks the commands, prints the question,
-// and returns an error that ends the program.
-func (f *Factory) ConfirmSubmit(ctx context.Context, question string, commands ...fsm.Command) error {
+// ConfirmChange is Confirm for a change that consists of Raft commands. It returns nil if the caller may go on to
+// submit them. With --dry-run it calls StopIfDryRun instead, which checks the commands.
+func (f *Factory) ConfirmChange(ctx context.Context, question string, commands ...fsm.Command) error {
 	if f.DryRun {
 		return f.StopIfDryRun(ctx, question, commands...)
 	}

@@ -147,9 +147,11 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 		"secrets: run the command on a database node", f.Command)
 }
 
-// Confirm prints a question, and returns an error unless the operator types expectedAnswer. With --yes it asks nothing
-// and succeeds. Without --yes it fails if standard input is not a terminal. With --dry-run it only prints the question,
-// and returns a special error that makes the program exit with code 0.
+// Confirm returns nil if the command may go on to make its change: the operator has typed expectedAnswer in reply to
+// the question, or has given --yes. Without --yes it fails if standard input is not a terminal.
+//
+// A dry run never goes on. Confirm then prints the question as the description of the change, and returns
+// exitAfterDryRun.
 func (f *Factory) Confirm(expectedAnswer, question string) error {
 	if f.DryRun {
 		return f.endDryRun(question)

@@ -9,10 +9,12 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/ops"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -170,15 +172,11 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 		return strings.HasPrefix(a, "backup=") || strings.HasPrefix(a, "backup_name=")
 	})
 	return f.RunProcedure(c.Context, func(st view.Status) error {
-		if f.DryRun {
-			next := st.State.Cluster.Settings
-			if err := assign(&next); err != nil {
-				return err
-			}
-			put := st.State.Cluster.ReplaceSettings(next, f.Ops.By)
-			return f.StopIfDryRun(c.Context, "These settings change: "+strings.Join(args, " "), put)
+		o := ops.ConfigOptions{DryRun: f.DryRun, CreateRepository: namesRepository}
+		if err := f.Ops.ChangeSettings(c.Context, st, assign, o); err != nil {
+			return err
 		}
-		if err := f.Ops.ChangeSettings(c.Context, st, assign, namesRepository); err != nil {
+		if err := f.StopIfDryRun(c.Context, "These settings change: "+strings.Join(args, " ")); err != nil {
 			return err
 		}
 		return f.Done("set %s", strings.Join(args, " "))
@@ -205,6 +203,11 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		if !c.IsSet("group") {
 			set.Group = cmdutil.GroupOrFirst(c, st.State)
+		}
+		if f.DryRun { // Otherwise the node that receives the change makes this check.
+			if err := admin.CheckEnoughStandbys(st.State, set); err != nil {
+				return err
+			}
 		}
 		label := st.State.Label(set.Group)
 		effect := label.Sprintf("These settings{ of group} change: %s", strings.Join(c.Args().Slice(), " "))

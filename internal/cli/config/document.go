@@ -95,7 +95,7 @@ func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return fmt.Errorf("%w; your edits are saved in %s", err, file)
 	}
-	if f.DryRun {
+	if f.DryRun && !d.isEmpty() {
 		f.Note("your edits are saved in " + file + ": apply them with 'matriarch config apply --replace FILE', " +
 			"for the same servers")
 		return nil
@@ -137,7 +137,7 @@ func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
 		text, err = os.ReadFile(file)
 	}
 	if err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	d, err := readDocument(text)
 	if err == nil && d.isEmpty() {
@@ -145,7 +145,7 @@ func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
 			"with --replace", file)
 	}
 	if err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	return patchScope(c, f, d.patch(c.Bool("replace")))
 }

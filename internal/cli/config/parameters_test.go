@@ -377,3 +377,12 @@ func TestDryRunOfEditAndRollbackSubmitsNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestDryRunOfEmptyEditSuggestsNothing(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	t.Setenv("VISUAL", "sed -i d")
+	got := clitest.Invoke(t, newParameterFake(t), "", "config", "edit", "--dry-run")
+	if got.Code != 0 || !strings.Contains(got.Out, "the file is empty") || strings.Contains(got.Err, "--replace") {
+		t.Errorf("%+v", got)
+	}
+}

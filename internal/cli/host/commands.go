@@ -11,14 +11,14 @@ import (
 var Effects = cmdutil.Effects{
 	"bootstrap":        cmdutil.Changing,
 	"join":             cmdutil.Changing,
-	"recover":          cmdutil.Irreversible,
+	"recover":          cmdutil.Dangerous,
 	"run":              cmdutil.Changing,
 	"sentinel":         cmdutil.Internal,
 	"snapshot inspect": cmdutil.ReadOnly,
-	"snapshot restore": cmdutil.Irreversible,
+	"snapshot restore": cmdutil.Dangerous,
 	"snapshot save":    cmdutil.ReadOnly,
 	"stop":             cmdutil.Internal,
-	"uninstall":        cmdutil.Irreversible,
+	"uninstall":        cmdutil.Dangerous,
 	"wal":              cmdutil.Internal,
 }
 

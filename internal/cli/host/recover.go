@@ -161,12 +161,10 @@ func printGroups(w io.Writer, groups []groupSummary) {
 }
 
 // confirmName returns an error unless the operator confirms a disaster recovery by typing the node's name. The argument
-// typed is the value of --confirm. If it is not empty, it is used as the answer and there is no prompt. If it is empty,
-// --yes skips the confirmation.
+// typed is the value of --confirm. If it is not empty, it is used as the answer and there is no prompt.
+//
+// --yes does not replace the name, which also stops a script that runs on the wrong host or on all hosts.
 func confirmName(f *cmdutil.Factory, name, typed string) error {
-	if typed == "" && f.AssumeYes {
-		return nil
-	}
 	if typed == "" {
 		fmt.Fprintf(f.Out, "\n"+
 			"Any change to the cluster state that reached only the lost nodes will be lost. This node's uncommitted "+
@@ -174,7 +172,8 @@ func confirmName(f *cmdutil.Factory, name, typed string) error {
 			name)
 		line, err := bufio.NewReader(f.In).ReadString('\n')
 		if err != nil && line == "" {
-			return f.AddCommandName(errors.New("no confirmation was given: nothing was changed"))
+			return f.AddCommandName(errors.New("no confirmation was given: nothing was changed; type the node's " +
+				"name, or use --confirm NAME (--yes does not replace it)"))
 		}
 		typed = strings.TrimSpace(line)
 	}

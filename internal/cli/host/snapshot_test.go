@@ -152,6 +152,12 @@ func TestSnapshotRestore(t *testing.T) {
 		!strings.Contains(got.Out, "in incarnation 2") {
 		t.Errorf("dry run: %+v", got)
 	}
+	for _, flags := range [][]string{{"--yes"}, {"--yes", "--confirm", "coord-1"}} {
+		if got := runRestore(t, dir, uuids[1], "coord-2", file, "", flags...); got.Code != 1 ||
+			!strings.Contains(got.Err, "nothing was changed") {
+			t.Errorf("%v replaced the node's name: %+v", flags, got)
+		}
+	}
 	if _, err := os.Stat(dir); err == nil {
 		t.Error("an unconfirmed restore or a dry run wrote something")
 	}

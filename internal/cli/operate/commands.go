@@ -9,22 +9,22 @@ import (
 
 // Effects classifies the commands of this package.
 var Effects = cmdutil.Effects{
-	"failover":           cmdutil.Irreversible,
-	"leave":              cmdutil.Irreversible,
-	"maintenance begin":  cmdutil.Irreversible,
-	"maintenance end":    cmdutil.Irreversible,
+	"failover":           cmdutil.Dangerous,
+	"leave":              cmdutil.Dangerous,
+	"maintenance begin":  cmdutil.Dangerous,
+	"maintenance end":    cmdutil.Dangerous,
 	"maintenance status": cmdutil.ReadOnly,
-	"reinit":             cmdutil.Irreversible,
+	"reinit":             cmdutil.Dangerous,
 	"reload":             cmdutil.Disruptive,
-	"remove":             cmdutil.Irreversible,
+	"remove":             cmdutil.Dangerous,
 	"restart":            cmdutil.Disruptive,
 	"slots add":          cmdutil.Changing,
-	"slots drop":         cmdutil.Irreversible,
+	"slots drop":         cmdutil.Dangerous,
 	"slots list":         cmdutil.ReadOnly,
-	"slots reset":        cmdutil.Irreversible,
+	"slots reset":        cmdutil.Dangerous,
 	"switchover":         cmdutil.Disruptive,
 	"transfer-leader":    cmdutil.Disruptive,
-	"upgrade finish":     cmdutil.Irreversible,
+	"upgrade finish":     cmdutil.Dangerous,
 	"upgrade status":     cmdutil.ReadOnly,
 }
 

@@ -30,7 +30,7 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.DurationFlag("wait", "how long to wait for the result", time.Minute),
 		},
 		Before: func(c *cli.Context) error {
-			return f.PrefixError(readFailoverFlags(c, fsm.NodeID(c.String("candidate"))).Validate())
+			return f.WrapOpsError(readFailoverFlags(c, fsm.NodeID(c.String("candidate"))).Validate())
 		},
 		Action: groupAction(f, failover),
 	}
@@ -53,16 +53,15 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) e
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
-	if g.Op == nil || g.HasHolder() { // Otherwise the failover replaces the operation, which a simulation cannot do.
-		if err := f.StopIfDryRun(c.Context, failoverQuestion(st, g, plan.Operation), plan.OperationPut); err != nil {
-			return err
-		}
+	question := failoverQuestion(st, g, plan.Operation)
+	if err := f.StopIfDryRun(c.Context, question, plan.OperationPut); err != nil {
+		return err
 	}
 	word := "yes"
 	if plan.Operation.Trust || plan.Operation.AcceptLoss { // A "yes" typed out of habit must not give up commits.
 		word = to.Name
 	}
-	if err := f.Confirm(word, failoverQuestion(st, g, plan.Operation)); err != nil {
+	if err := f.Confirm(word, question); err != nil {
 		return err
 	}
 	began := time.Now()

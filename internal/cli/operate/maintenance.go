@@ -72,7 +72,7 @@ func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.
 	question := st.State.Label(g.ID).Sprintf("{Group: }Matriarch will not manage PostgreSQL until you run 'matriarch "+
 		"maintenance end{ --group}'. If %s fails in that time, there is no failover.",
 		cmp.Or(plan.Holder.Name, "the primary"))
-	if err = f.ConfirmSubmit(c.Context, question, plan.MaintenanceSet); err == nil {
+	if err = f.ConfirmChange(c.Context, question, plan.MaintenanceSet); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {
@@ -88,7 +88,8 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Gr
 		return err
 	}
 	o := ops.MaintenanceOptions{
-		Primary: primary, AcceptLoss: c.Bool("accept-data-loss"), Timeout: c.Duration("wait"), Recheck: !f.AssumeYes,
+		Primary: primary, AcceptLoss: c.Bool("accept-data-loss"), Timeout: c.Duration("wait"),
+		InspectAgain: !f.AssumeYes, // The servers may change while the prompt waits. With --yes there is no prompt.
 	}
 	plan, err := f.Ops.PlanMaintenanceEnd(c.Context, st.State, g, o)
 	if err != nil {
@@ -97,7 +98,18 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Gr
 	if plan.Primary != "" {
 		f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	}
-	if err = f.ConfirmSubmit(c.Context, endQuestion(st.State.Label(g.ID), plan), plan.MaintenanceSet); err == nil {
+	question := endQuestion(st.State.Label(g.ID), plan)
+	if f.DryRun && !plan.AcceptLoss {
+		isChecked, err := plan.CheckDataLoss(c.Context, f.Client.Self().NodeID)
+		if err != nil {
+			return err
+		}
+		if !isChecked {
+			question += "\nNot checked: whether commits would be lost. A dry run can check this only on a database " +
+				"node, and only if the next primary reports its WAL position."
+		}
+	}
+	if err = f.ConfirmChange(c.Context, question, plan.MaintenanceSet); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {

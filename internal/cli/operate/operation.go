@@ -1,12 +1,14 @@
 package operate
 
 import (
+	"context"
 	"fmt"
-	"time"
+	"slices"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/progress"
@@ -32,7 +34,7 @@ func groupAction(
 // cancelOperation implements "switchover --cancel" and "restart --cancel". It cancels the group's scheduled or running
 // switchover or restart, respectively.
 func cancelOperation(c *cli.Context, f *cmdutil.Factory, s *fsm.State, g fsm.Group) error {
-	op, drop, err := f.Ops.PlanCancel(g, fsm.OperationKind(c.Command.Name))
+	op, drop, err := f.Ops.PlanCancel(s, g, fsm.OperationKind(c.Command.Name))
 	if err == nil {
 		err = f.StopIfDryRun(c.Context, fmt.Sprintf("The %s is cancelled.", op.Kind), drop)
 	}
@@ -124,28 +126,11 @@ func nameOr(s *fsm.State, id fsm.NodeID, fallback string) string {
 	return s.Name(id)
 }
 
-// parseSchedule parses the value of --at, and returns it in UTC. The value is a future timestamp, or a time of day that
-// stands for its next occurrence. An empty value gives the zero time.
-func parseSchedule(at string, now time.Time) (time.Time, error) {
-	if at == "" {
-		return time.Time{}, nil
+// checkMayOperate returns an error if the caller's role does not permit operator requests to the target nodes. It is
+// for dry runs. A node, even an arbiter, may always send such a request to itself.
+func checkMayOperate(ctx context.Context, f *cmdutil.Factory, targets ...fsm.Node) error {
+	if !slices.ContainsFunc(targets, func(n fsm.Node) bool { return n.ID != f.Client.Self().NodeID }) {
+		return nil
 	}
-	if t, ok := render.ParseTime(at, now.Location()); ok {
-		at = t.Format(time.RFC3339)
-	}
-	if t, err := time.Parse(time.RFC3339, at); err == nil {
-		if !t.After(now) {
-			return t, fmt.Errorf("--at %s is in the past: the current time is %s", at, render.Time(now))
-		}
-		return t.UTC(), nil
-	}
-	clock, err := time.Parse("15:04", at)
-	if err != nil {
-		return clock, cmdutil.Usagef("--at %q is not a time: use 2026-03-01T03:00:00Z or 03:00", at)
-	}
-	t := time.Date(now.Year(), now.Month(), now.Day(), clock.Hour(), clock.Minute(), 0, 0, now.Location())
-	if !t.After(now) {
-		t = t.AddDate(0, 0, 1)
-	}
-	return t.UTC(), nil
+	return admin.CheckOperatorRole(ctx, f.Client)
 }

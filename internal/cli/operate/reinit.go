@@ -53,9 +53,18 @@ func reinit(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	o := agent.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}
 	plan, err := f.Ops.PlanReinit(s, n, o)
-	if err == nil {
-		err = f.Ops.Confirm(reinitQuestion(s, n, plan.Source, o.OneCopy))
+	if err != nil {
+		return err
 	}
+	question := reinitQuestion(s, n, plan.Source, o.OneCopy)
+	if f.DryRun {
+		if err := checkMayOperate(c.Context, f, n); err != nil {
+			return err
+		}
+		return f.StopIfDryRun(c.Context, question+"\nNot checked: whether the node has enough disk space, and whether "+
+			"its old data can be replaced safely. The node checks both before it starts the clone.")
+	}
+	err = f.Ops.Confirm(question)
 	if err == nil {
 		err = plan.Run(c.Context)
 	}

@@ -42,22 +42,26 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return f.Done("configuration reloaded on %s", strings.Join(reloaded, ", "))
 }
 
-// dryRunReload implements "reload --dry-run", which only checks that the given nodes answer. An empty list means all
-// nodes.
+// dryRunReload implements "reload --dry-run", which only checks the caller's role and that the given nodes answer. An
+// empty list means all nodes.
 func dryRunReload(c *cli.Context, f *cmdutil.Factory, s *fsm.State, nodes []fsm.Node) error {
 	if len(nodes) == 0 {
 		for _, id := range s.NodeIDs() {
 			nodes = append(nodes, s.Nodes[id])
 		}
 	}
+	if err := checkMayOperate(c.Context, f, nodes...); err != nil {
+		return f.WrapOpsError(err)
+	}
 	var names []string
 	for _, n := range nodes {
 		if _, err := f.Client.StatusOf(c.Context, n); err != nil {
-			return f.PrefixError(err)
+			return f.WrapOpsError(err)
 		}
 		names = append(names, n.Name)
 	}
 	return f.StopIfDryRun(c.Context, fmt.Sprintf("The configuration file is reloaded on %s. Clients of a node's "+
-		"proxy must reconnect. To check a file first, run 'matriarch config validate' on its host.",
+		"proxy must reconnect.\nNot checked: whether the files are valid. Run 'matriarch config validate' on "+
+		"each host.",
 		strings.Join(names, ", ")))
 }

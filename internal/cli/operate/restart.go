@@ -120,6 +120,6 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 			return o, cmdutil.Usagef("--older-than %q is not a PostgreSQL version, such as 15.18", v)
 		}
 	}
-	o.At, err = parseSchedule(c.String("at"), f.Now())
+	o.At, err = cmdutil.ParseSchedule(c.String("at"), f.Now())
 	return o, err
 }

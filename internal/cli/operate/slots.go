@@ -76,11 +76,11 @@ func addSlot(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	st, err := f.Client.Cluster(c.Context)
 	if err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	g := cmdutil.GroupOrFirst(c, st.State)
 	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	if p, _ := st.State.Primary(g); s.Type == fsm.Logical && p.Report.PGVersion < fsm.FailoverSlotsVersion {
 		f.Ops.Notifyf("before PostgreSQL 17, each standby restarts to copy a logical slot, at most once a minute: " +
@@ -98,7 +98,7 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	effect := fmt.Sprintf("Replication slot %s is dropped on the primary and on all standbys, as soon as no client "+
 		"uses it. Changes that its consumer has not read are lost.", s.Name)
 	if err := f.StopIfDryRun(c.Context, effect, drop); err != nil {
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	}
 	return f.Apply(c.Context, drop, "slot %s%s will be dropped once no client uses it",
 		s.Name, st.State.Label(id).Expand("{ of group}"))
@@ -252,12 +252,12 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	o := ops.SlotResetOptions{Group: id, Slot: s, Keep: c.Bool("keep"), Timeout: c.Duration("wait")}
 	if f.DryRun {
-		return f.PrefixError(dryRunSlotReset(c.Context, f, st.State, o))
+		return f.WrapOpsError(dryRunSlotReset(c.Context, f, st.State, o))
 	}
 	ofGroup := st.State.Label(id).Expand("{ of group}")
 	switch err := ops.ResetSlot(c.Context, f.Ops, st.State, o); {
 	case err != nil:
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	case o.Keep:
 		return f.Done("slot %s%s is kept, and is no longer reported as unsafe", s.Name, ofGroup)
 	case !s.IsUnsafe():

@@ -56,7 +56,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group)
 	o := ops.SwitchoverOptions{
 		Candidate: to.ID, Force: c.Bool("force"), WaitMoves: c.Duration("wait-moves"), Timeout: c.Duration("wait"),
 	}
-	if o.At, err = parseSchedule(c.String("at"), f.Now()); err != nil {
+	if o.At, err = cmdutil.ParseSchedule(c.String("at"), f.Now()); err != nil {
 		return err
 	}
 	plan, err := f.Ops.PlanSwitchover(g, o)

@@ -213,7 +213,7 @@ func TestCancelAppliesOnlyToTheNamedOperation(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditGroup(1, func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "r", Kind: fsm.Restart, Due: viewtest.Now} })
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--cancel")
-	if got.Code != 1 || !strings.Contains(got.Err, "'matriarch restart --cancel'") || len(f.Submitted) > 0 {
+	if got.Code != 1 || !strings.Contains(got.Err, "'matriarch restart --group 1 --cancel'") || len(f.Submitted) > 0 {
 		t.Errorf("switchover --cancel: %+v, submitted %v", got, f.Submitted)
 	}
 	if got := clitest.Invoke(t, f, "", "restart", "--group", "1", "--cancel"); got.Code != 0 || len(f.Submitted) != 1 {

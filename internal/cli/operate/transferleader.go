@@ -32,8 +32,11 @@ func transferLeader(c *cli.Context, f *cmdutil.Factory, st view.Status) (err err
 	}
 	if f.DryRun {
 		candidates, err := ops.ListLeaderCandidates(st, to.ID)
+		if err == nil {
+			err = checkMayOperate(c.Context, f, st.State.Nodes[st.Raft.Leader])
+		}
 		if err != nil {
-			return f.PrefixError(err)
+			return f.WrapOpsError(err)
 		}
 		return f.StopIfDryRun(c.Context, fmt.Sprintf("%s becomes the Raft leader, if its Raft log is up to date. "+
 			"No primary changes.", strings.Join(candidates, " or ")))
@@ -41,7 +44,7 @@ func transferLeader(c *cli.Context, f *cmdutil.Factory, st view.Status) (err err
 	newLeader, err := ops.TransferLeader(c.Context, f.Client, st, to.ID)
 	switch {
 	case err != nil:
-		return f.PrefixError(err)
+		return f.WrapOpsError(err)
 	case to.ID == st.Raft.Leader:
 		return f.Done("node %s is already the Raft leader", to.Name)
 	}

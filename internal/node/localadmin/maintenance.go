@@ -3,13 +3,11 @@ package localadmin
 import (
 	"context"
 	"fmt"
-	"sync"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/peer"
 	"matriarch/internal/view/wording"
-	"matriarch/transport/rpc"
 )
 
 // endMaintenance takes a group out of maintenance mode. It first asks the group's members where their WAL ends, and
@@ -24,28 +22,10 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 	if g.Maintenance == nil {
 		return fsm.Result{Reason: s.Label(end.Group).Expand("{group} is not in maintenance mode")}, nil
 	}
-	var mu sync.Mutex
-	summaries := map[fsm.NodeID]decide.WALSummary{}
-	ask := func(member fsm.Node) {
-		summary, err := peer.SummarizeWAL.Send(ctx, n.Env.Router, member, rpc.None{})
-		if err != nil {
-			n.Env.Log.Warn("could not get a member's WAL position, which is needed to check that ending maintenance "+
-				"mode loses no commits", "member", member.Name, "error", err)
-			return
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		summaries[member.ID] = summary
-	}
-	next := end.NextPrimary(g)
-	var others sync.WaitGroup
-	for _, member := range s.Members(end.Group) {
-		if member.ID != next {
-			others.Go(func() { ask(member) })
-		}
-	}
-	others.Wait()
-	ask(s.Nodes[next])
+	summaries := peer.CollectWALSummaries(ctx, n.Env.Router, s, end, func(member fsm.Node, err error) {
+		n.Env.Log.Warn("could not get a member's WAL position, which is needed to check that ending maintenance "+
+			"mode loses no commits", "member", member.Name, "error", err)
+	})
 	if err := decide.CheckMaintenanceEnd(s, end, summaries, wording.Describe); err != nil {
 		return fsm.Result{Reason: "nothing was changed: " + err.Error()}, nil //nolint:nilerr // A refusal is a Result.
 	}

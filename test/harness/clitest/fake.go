@@ -9,9 +9,11 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/agent"
 	"matriarch/internal/identity"
+	"matriarch/internal/peer"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -31,6 +33,9 @@ type Fake struct {
 	OnCluster    func(n int) view.Status // replaces Leader in the n-th call of Cluster
 	ClusterCalls int
 	ClusterErr   error
+
+	PermissionErr error              // the result of every permission check
+	WALSummary    *decide.WALSummary // the WAL that every node reports; nil for no answer
 
 	StatusOfErr error
 	Actions     []string
@@ -111,7 +116,12 @@ func (f *Fake) Submit(_ context.Context, r fsm.Command) (fsm.Result, error) {
 func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
 	switch m.Name {
 	case admin.CheckPermission.Name:
-		return nil
+		return f.PermissionErr
+	case peer.SummarizeWAL.Name:
+		if f.WALSummary == nil {
+			return errors.New("no answer")
+		}
+		return rpctest.Answer(resp, *f.WALSummary, nil)
 	case admin.Status.Name:
 		st, err := f.StatusOf(ctx, n)
 		return rpctest.Answer(resp, st, err)
