@@ -92,7 +92,7 @@ func grantTo(id NodeID, prev uint64, s ...NodeID) GrantLease {
 }
 
 // seq returns base followed by more commands, without modifying base.
-func seq(base []Command, more ...Command) []Command { return seq(base, more...) }
+func seq(base []Command, more ...Command) []Command { return append(slices.Clip(base), more...) }
 
 // with returns a copy of v that f has changed.
 func with[T any](v T, f func(*T)) T { f(&v); return v }

@@ -4,9 +4,11 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
-# These packages run without the race detector, which would make them several times slower. The first group starts no
-# goroutines. The second runs real PostgreSQL, a browser or the simulation. Package account does not work with cgo.
-plain=(./deploy/... ./docs/... ./fsm/... ./internal/cli ./internal/config ./internal/view/...)
+# These packages run without the race detector, which would make them several times slower. The first group is not
+# concurrent. The second runs real PostgreSQL, a browser or the simulation. Package account does not work with cgo.
+plain=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,rollout,scale})
+plain+=(./internal/{authz,bundle,config,doctor,identity,redact,serverconfig,view}/...)
+plain+=(./cmd/... ./internal/cli ./internal/cli/{access,backup,citus,cmdutil,config,host,operate,render})
 plain+=(./citus/... ./internal/backup ./pgmanager/... ./test/citus-standin ./test/page ./test/sim)
 plain+=(./internal/account)
 mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/e2e)")
@@ -21,8 +23,10 @@ run_stage() {
 
 rm -f .cache/test-*.json
 CGO_ENABLED=1 run_stage race -race "${race[@]}"
-run_stage plain "${plain[@]}"
-run_stage clusters ./test/e2e
+# These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.
+jobs=$(($(nproc) + 1))
+run_stage plain -p $jobs "${plain[@]}"
+run_stage clusters -parallel $jobs ./test/e2e
 echo "The tests took $SECONDS s. The ten slowest:"
 cat .cache/test-*.json | .cache/gotestsum tool slowest --num 10
 exit $status

@@ -8,7 +8,6 @@ import (
 
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // wantRefusal checks that a command has failed, and that its error output contains the given text.
@@ -69,7 +68,6 @@ func legacyCitus(t *testing.T, c *cluster.Cluster) (coord, w3, w7 *legacy) {
 
 // TestAdoptCitus checks that a Citus cluster can be adopted one server at a time, and serves clients between the steps.
 func TestAdoptCitus(t *testing.T) {
-	soak.Only(t)
 	needsCitus(t)
 	t.Parallel()
 	c := cluster.New(t)

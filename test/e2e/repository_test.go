@@ -77,6 +77,7 @@ func damagePage(t *testing.T, n *cluster.Node) (file string) {
 // TestMissingRepository checks that no backup creates a repository, that its backups return with it, and that a
 // repository which the operator creates in its place can be restored from.
 func TestMissingRepository(t *testing.T) {
+	soak.Only(t)
 	c, p, name := backedUpAlone(t)
 	// The automatic restore test would fail while the repository is hidden, and mark the backup as unusable.
 	c.WaitState("the first restore test has ended", func(st view.Status) error {

@@ -95,6 +95,27 @@ func deleteAccounts(t *testing.T, p *cluster.Node) string {
 	return before.UTC().Format(time.RFC3339Nano)
 }
 
+// TestRestoreAndCloneFromBackup is the short form of TestRestore and TestStandbyFromBackup. It undoes a DELETE on a
+// primary and its standby, and then clones the standby from a backup.
+func TestRestoreAndCloneFromBackup(t *testing.T) {
+	c, primary, _ := backedUpAlone(t)
+	c.Join(0, "n2")
+	c.WaitHealthy()
+	primary.Exec(cluster.Database, "CREATE TABLE accounts AS SELECT n FROM generate_series(1, 1000) n")
+	runAndCapture(c, primary, "restore", "--to", deleteAccounts(t, primary), "--yes")
+	c.WaitHealthy()
+	for _, n := range c.Nodes {
+		waitQueryResult(c, n, cluster.Database, "SELECT count(*) FROM accounts", 1000)
+	}
+
+	primary = c.WaitPrimary(0)
+	standby := others(c.Nodes, primary)[0]
+	runWithRetry(c, primary, "backup", "create")
+	runAndCapture(c, primary, "reinit", standby.Name, "--from-backup", "--wait", "--yes")
+	waitCloned(c, standby, "backup ")
+	waitQueryResult(c, standby, cluster.Database, "SELECT count(*) FROM accounts", 1000)
+}
+
 // TestRestoreTargets restores to a named restore point, to a time at which the group was idle, and to "latest" after
 // all data directories are lost. If a WAL segment is missing, the restore must name it and change nothing.
 func TestRestoreTargets(t *testing.T) {

@@ -183,7 +183,7 @@ func TestSwitchover(t *testing.T) {
 			}
 			at = time.Now()
 			r := p.CLI("restart", "--group", "0", "--yes")
-			endsWithPrimary := strings.HasSuffix(strings.TrimSpace(r.Out), "primary of group 0")
+			endsWithPrimary := strings.HasSuffix(strings.TrimSpace(r.Out), p.Name+", the primary")
 			if r.Code == 0 && (strings.Count(r.Out, "restarted") != 3 || !endsWithPrimary) {
 				t.Fatalf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}

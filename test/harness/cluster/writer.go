@@ -104,8 +104,8 @@ func (n *Node) Exec(database string, statements ...string) {
 	}
 }
 
-// WriteWALUntilError writes up to 1 GB of WAL and stops at the first error. A server exits when it has no space for a new
-// segment.
+// WriteWALUntilError writes up to 1 GB of WAL and stops at the first error. A server exits when it has no space for a
+// new segment.
 func (n *Node) WriteWALUntilError() {
 	for range 1000 {
 		const emit = "SELECT pg_logical_emit_message(false, 'test', repeat('x', 1000000))::text"
