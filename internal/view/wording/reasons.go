@@ -41,7 +41,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 		"of %s, which exceeds maximum_lag (%s)",
 	fsm.ReasonOldTimeline: "it is still on timeline %s, but the setting check_timeline requires the newest " +
 		"timeline",
-	fsm.ReasonNotEligible: "the last primary does not know that this member joined, and may still be " +
+	fsm.ReasonNotEligible: "the last primary is not aware that this member joined, and may still be " +
 		"accepting writes in failsafe mode",
 	fsm.ReasonOlderCopy: "its data directory was replaced by an older copy, and may be missing commits " +
 		"that it acknowledged; restore the newer directory if it still exists",
