@@ -293,7 +293,7 @@ func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
 	case g.Lease.Holder == st.Node:
 		return answer{}, statusErrorf(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
 	}
-	plan, err := s.newRunner(r, false).PlanReinit(st.State, st.State.Nodes[st.Node], agent.ReinitRequest{})
+	plan, err := s.newRunner(r, false).PlanReinit(ctx, st.State, st.State.Nodes[st.Node], agent.ReinitRequest{})
 	if err == nil {
 		err = plan.Run(ctx)
 	}

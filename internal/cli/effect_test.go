@@ -49,6 +49,28 @@ func TestEveryCommandHasTheFlagsOfItsEffect(t *testing.T) {
 	}
 }
 
+func TestCommandsThatWriteFilesAcceptYes(t *testing.T) {
+	for _, name := range []string{"snapshot save", "support-bundle"} {
+		if effectOf(name) != cmdutil.Changing {
+			t.Errorf("%s has effect %d", name, effectOf(name))
+		}
+	}
+}
+
+func TestUsageOfGroupFlagNamesTheGroup(t *testing.T) {
+	for name, c := range allCommands() {
+		for _, flag := range c.Flags {
+			f, ok := flag.(*cli.IntFlag)
+			if !ok || !slices.Equal(f.Names(), []string{"group", "g"}) {
+				continue
+			}
+			if !strings.Contains(f.Usage, "group `G`") && !strings.Contains(f.Usage, "`GROUP`") {
+				t.Errorf("%s: the usage of --group is %q", name, f.Usage)
+			}
+		}
+	}
+}
+
 func TestHelpListsEveryPublicCommandOnce(t *testing.T) {
 	help := clitest.Invoke(t, clitest.NewFake(), "", "--help").Out
 	for _, c := range newApp(&cmdutil.Factory{}).Commands {
@@ -174,6 +196,7 @@ func TestDryRunMakesTheChecksOfTheRealRun(t *testing.T) {
 	asViewer := func(f *clitest.Fake) {
 		f.PermissionErr = rpc.Refusef("permission denied: this command requires the operator role (a detail)")
 	}
+	standbyDown := func(f *clitest.Fake) { delete(f.Nodes, viewtest.Work1) }
 	stuckFailover := func(f *clitest.Fake) {
 		f.EditGroup(1, func(g *fsm.Group) { g.Lease, g.Op = fsm.Lease{}, &fsm.Operation{ID: "op", Kind: fsm.Failover} })
 	}
@@ -183,6 +206,8 @@ func TestDryRunMakesTheChecksOfTheRealRun(t *testing.T) {
 		code    int
 		want    string
 	}{
+		{"restart --group 1", standbyDown, 1, "work1-1: connection refused"},
+		{"reinit work1-1", standbyDown, 1, "work1-1: connection refused"},
 		{"reload", asViewer, 1, "requires the operator role\n"},
 		{"transfer-leader", asViewer, 1, "requires the operator role\n"},
 		{"reinit work1-1", asViewer, 1, "requires the operator role\n"},

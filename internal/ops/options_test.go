@@ -28,7 +28,7 @@ func TestInvalidOptions(t *testing.T) {
 		"loss and trust":           failover(FailoverOptions{Candidate: n.ID, AcceptLoss: true, Trust: true}),
 		"maintenance without time": errorOf(r.PlanMaintenanceBegin(ctx, st.State, g, MaintenanceOptions{})),
 		"trial without time":       r.BeginTrial(ctx, st, n, TrialOptions{}),
-		"two sources":              errorOf(r.PlanReinit(st.State, n, twoSources)),
+		"two sources":              errorOf(r.PlanReinit(ctx, st.State, n, twoSources)),
 	} {
 		if !IsError[OptionError](err) {
 			t.Errorf("%s: got %v, want an OptionError", name, err)
@@ -74,7 +74,8 @@ func TestRestartRequirements(t *testing.T) {
 		if tc.want != nil && !errors.Is(err, tc.want) || tc.want == nil && !IsError[*RefusedError](err) {
 			t.Errorf("%s: got %v", name, err)
 		}
-		if err := plan(RestartOptions{}); err != nil {
+		// A standby whose agent does not respond cannot be restarted with any options.
+		if err := plan(RestartOptions{}); (err != nil) != (tc.dead != "") {
 			t.Errorf("%s, without the option: %v", name, err)
 		}
 	}

@@ -26,8 +26,8 @@ type ReinitPlan struct {
 }
 
 // PlanReinit validates a request to clone the standby n again, and determines the node or backup that the data will
-// come from.
-func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
+// come from. It returns an error if n does not respond.
+func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
 	if o.From != "" && o.FromBackup {
 		return nil, BadOptionf("use either --from or --from-backup, not both")
 	}
@@ -42,6 +42,9 @@ func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*R
 	} else if o.FromBackup {
 		return nil, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
 			"or omit --from-backup", n.Name, rule.Name)
+	}
+	if _, err := r.fetchStatus(ctx, n); err != nil {
+		return nil, err
 	}
 	return p, nil
 }

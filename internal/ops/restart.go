@@ -38,7 +38,7 @@ type RestartOptions struct {
 	RequireUnpaused bool
 	// RequireUnscheduled refuses the restart with ErrAlreadyScheduled if a group has a scheduled restart.
 	RequireUnscheduled bool
-	// RequireHealthy refuses the restart if a server does not answer, or if a group has no primary or has a running
+	// RequireHealthy refuses the restart if PostgreSQL does not answer, or if a group has no primary or has a running
 	// operation. Without the option, an operator can restart a standby in order to repair such a group.
 	RequireHealthy bool
 
@@ -131,6 +131,12 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
 		if err := p.checkServer(n, group); err != nil {
 			return nil, err
+		}
+		// The Raft leader restarts a primary, but a standby's agent must answer this client.
+		if !p.isPrimary(n) {
+			if _, err := r.fetchStatus(ctx, n); err != nil {
+				return nil, fmt.Errorf("nothing was restarted: %w", err)
+			}
 		}
 	}
 	return p, nil

@@ -179,6 +179,9 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	if failure, ok := failureWording[e.Kind]; ok && !e.Ending.Succeeded() {
 		template = failure
 	}
+	if e.Kind == fsm.EventGranted && e.Reason.Code == fsm.ReasonElected {
+		template = "{reason}" // This reason already says which node was elected.
+	}
 	when := func(condition bool, text string) string {
 		if condition {
 			return text

@@ -59,7 +59,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 		missing.Step = NextStep{Advice: "bring a primary back first"}
 	}
 	if missing != nil && g.Backups.Run != nil {
-		missing.Reaction = "is creating a backup now"
+		missing.Reaction = "creates a backup"
 		missing.Step = NextStep{"to watch the progress", "matriarch backup list{ --group}"}
 	}
 	switch b := g.Backups.Last; {

@@ -76,6 +76,13 @@ func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 	return time.Time{} // The history does not reach back that far.
 }
 
+// Every election starts with too few answers, so that state is normal for electionUsualTime. A restore discards data,
+// and is suggested only if the state has lasted for electionStuckAfter although every member responds.
+const (
+	electionUsualTime  = 5 * time.Second
+	electionStuckAfter = time.Minute
+)
+
 // explainElection completes the problem p, which says that a group has no primary. It fills in what Matriarch is doing
 // and what the operator should do, depending on what the election of a new primary is waiting for.
 func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
@@ -84,6 +91,14 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		isSync := slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool { return p.Has(id) })
 		return isSync || id == g.LastHolder || g.Sync.Unknown
 	})
+	isOnlyPrimaryMissing := len(missing) == 0 || slices.Equal(missing, []string{s.Name(g.LastHolder)})
+	allRespond := len(f.silentMembers(g.ID, func(fsm.NodeID) bool { return true })) == 0
+	var waited time.Duration // how long the current rule has matched
+	if n := len(plan.Past); n > 0 {
+		waited = f.st.At.Sub(plan.Past[n-1].At)
+	} else if !p.Since.IsZero() {
+		waited = f.st.At.Sub(p.Since)
+	}
 	switch {
 	case f.hasNoUsableData(g):
 		p.Reaction = "cannot elect a primary: every member has no data directory, or its PostgreSQL does not start"
@@ -91,10 +106,16 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	case g.AutoFailoverOff && g.Op == nil:
 		p.Reaction = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
 		p.Step = NextStep{"start " + s.Name(g.LastHolder) + ", or", "matriarch failover{ --group}"}
+	case plan.Class == decide.ClassNoQuorum && isOnlyPrimaryMissing && waited < electionUsualTime:
+		p.Reaction = "waits for the members to answer: an election is in progress"
+		p.Step = NextStep{Advice: "wait: an election usually takes a few seconds"}
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:
 		p.Reaction = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "),
 			plan.Rule)
 		p.Step = NextStep{Advice: "start " + strings.Join(missing, " and ")}
+	case plan.Class == decide.ClassNoQuorum && (!allRespond || waited < electionStuckAfter):
+		p.Reaction = "waits until enough members have answered for a safe election (" + plan.Rule + ")"
+		p.Step = NextStep{"if this persists", "matriarch explain{ --group}"}
 	case plan.Class == decide.ClassNoQuorum:
 		p.Reaction = "promotes no member, because each may be missing acknowledged commits (" + plan.Rule + ")"
 		p.Step = NextStep{

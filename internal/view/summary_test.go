@@ -116,3 +116,32 @@ func TestRestoreCountsAsPlannedChange(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreIsSuggestedOnlyForStuckElection(t *testing.T) {
+	for name, tc := range map[string]struct {
+		waited time.Duration
+		silent fsm.NodeID
+		want   string
+	}{
+		"just started":                 {time.Second / 2, "", "wait: an election"},
+		"just started, primary silent": {time.Second / 2, viewtest.Work2, "wait: an election"},
+		"slow":                         {20 * time.Second, "", "if this persists"},
+		"stuck, primary silent":        {time.Hour, viewtest.Work2, "start work1-2"},
+		"stuck, other member silent":   {time.Hour, viewtest.Work1, "if this persists"},
+		"stuck, all respond":           {time.Hour, "", "if the data or WAL of every member is lost"},
+	} {
+		st := viewtest.NoPrimary()
+		viewtest.ChangeGroup(&st, 1, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
+		st.SinceKeepalive[viewtest.Work1], st.SinceKeepalive[viewtest.Work2] = 0, 0
+		if tc.silent != "" {
+			st.SinceKeepalive[tc.silent] = time.Hour
+		}
+		plan := st.LeaderDecisions[1]
+		plan.Past = append(plan.Past, plan)
+		plan.Past[0].At = st.At.Add(-tc.waited)
+		st.LeaderDecisions[1] = plan
+		if got := problemOf(st, "no-primary").Next; !strings.HasPrefix(got, tc.want) {
+			t.Errorf("%s: got %q, want %q", name, got, tc.want)
+		}
+	}
+}

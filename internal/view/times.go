@@ -11,6 +11,11 @@ func Time(t time.Time, zone *time.Location) string {
 	return t.In(cmp.Or(zone, time.Local)).Format("2006-01-02 15:04:05 MST")
 }
 
+// ExactTime is like Time, but includes any fraction of a second, to PostgreSQL's precision of a microsecond.
+func ExactTime(t time.Time, zone *time.Location) string {
+	return t.In(cmp.Or(zone, time.Local)).Format("2006-01-02 15:04:05.999999 MST")
+}
+
 // Span formats an age or a duration, rounded down: "12 s", "5 min", "2 h", "3 days".
 func Span(d time.Duration) string {
 	const day = 24 * time.Hour

@@ -29,7 +29,7 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 					"Example:\n" +
 					"   matriarch backup create --group 1 --full",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("only this group"), cmdutil.BoolFlag("full", "create a full backup instead of "+
+					cmdutil.GroupFlag("only group `G`"), cmdutil.BoolFlag("full", "create a full backup instead of "+
 						"an incremental one"),
 				},
 			},
@@ -37,7 +37,7 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 				Name: "list", Usage: "list the backups and the time range that can be restored",
 				Action:      f.ProcedureAction(listBackups),
 				Description: "Example:\n   matriarch backup list --output json",
-				Flags:       []cli.Flag{cmdutil.GroupFlag("only this group"), cmdutil.GridFlag(backupHeader)},
+				Flags:       []cli.Flag{cmdutil.GroupFlag("only group `G`"), cmdutil.GridFlag(backupHeader)},
 			},
 			{
 				Name: "point", Usage: "create a named restore point", ArgsUsage: "NAME",
@@ -53,13 +53,13 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 					"for a second copy of the data. To schedule tests, set restore_test_every.\n" +
 					"Example:\n" +
 					"   matriarch backup test --group 0",
-				Flags: []cli.Flag{cmdutil.GroupFlag("only this group")},
+				Flags: []cli.Flag{cmdutil.GroupFlag("only group `G`")},
 			},
 			{
 				Name: "verify", Usage: "check all backups and archived WAL for damage",
 				Action:      f.ProcedureAction(verifyBackups),
 				Description: "The check may take as long as a backup.\nExample:\n   matriarch backup verify --group 0",
-				Flags:       []cli.Flag{cmdutil.GroupFlag("only this group")},
+				Flags:       []cli.Flag{cmdutil.GroupFlag("only group `G`")},
 			},
 		},
 	}

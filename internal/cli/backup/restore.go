@@ -28,7 +28,7 @@ func restoreCommand(f *cmdutil.Factory) *cli.Command {
 			"   matriarch restore --to before-migration\n" +
 			"   matriarch restore --to latest",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("restore only this group; the groups of a Citus cluster can only be restored together"),
+			cmdutil.GroupFlag("restore only group `G`; the groups of a Citus cluster can only be restored together"),
 			cmdutil.StringFlag("to",
 				"restore to `TARGET`: a time (2026-12-21 02:10:30, optionally with a zone such as +01, "+
 					"CET or Europe/Paris), the name of a restore point, or latest"),
@@ -110,7 +110,7 @@ func describeRestore(s *fsm.State, plan []fsm.RestorePart, now time.Time) string
 		what = fmt.Sprintf("All %d groups", len(plan))
 	}
 	lines := []string{
-		fmt.Sprintf("%s will be restored to %s, which is %s ago.", what, view.Time(r.To, now.Location()),
+		fmt.Sprintf("%s will be restored to %s, which is %s ago.", what, view.ExactTime(r.To, now.Location()),
 			fsm.FormatDuration(now.Sub(r.To).Round(time.Second))),
 	}
 	if r.Point != "" {

@@ -129,3 +129,11 @@ func TestMergeDiscardedPeriods(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestRestorePlanShowsFractionOfSecond(t *testing.T) {
+	to := viewtest.Now.Add(-time.Hour).UTC().Format(time.DateTime) + ".123 UTC"
+	got := clitest.Invoke(t, newRestorableFake(), "", "restore", "--group", "1", "--to", to, "--dry-run")
+	if got.Code != 0 || !strings.Contains(got.Out, ".123 ") {
+		t.Errorf("%+v", got)
+	}
+}

@@ -17,11 +17,11 @@ type Effect int
 
 // These are the effects of commands. Each effect after Changing includes the effects before it.
 const (
-	// ReadOnly commands change nothing. They may write a file that the operator asks for.
+	// ReadOnly commands change nothing.
 	ReadOnly Effect = iota + 1
 	// Internal commands are run by Matriarch, PostgreSQL, systemd or the package build. The help does not list them.
 	Internal
-	// Changing commands change something, and accept --yes.
+	// Changing commands change something or write a file, and accept --yes.
 	Changing
 	// Disruptive commands may interrupt clients or destroy something, and also accept --dry-run.
 	Disruptive

@@ -50,8 +50,9 @@ func (v *durationValue) Set(text string) error {
 func (v *durationValue) String() string { return time.Duration(*v).String() }
 
 // GroupFlag returns the flag --group, which selects a group by its number.
+// The usage must contain the placeholder, as in "show only group `G`".
 func GroupFlag(usage string) cli.Flag {
-	return &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: usage + " `G`", Value: -1, DefaultText: "none"}
+	return &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: usage, Value: -1, DefaultText: "none"}
 }
 
 // Group returns the value of --group, or nil if the flag was not given.

@@ -16,7 +16,7 @@ var Effects = cmdutil.Effects{
 	"sentinel":         cmdutil.Internal,
 	"snapshot inspect": cmdutil.ReadOnly,
 	"snapshot restore": cmdutil.Dangerous,
-	"snapshot save":    cmdutil.ReadOnly,
+	"snapshot save":    cmdutil.Changing,
 	"stop":             cmdutil.Internal,
 	"uninstall":        cmdutil.Dangerous,
 	"wal":              cmdutil.Internal,

@@ -1,4 +1,4 @@
-// Package inspect has the commands that read the state of the cluster or of this host, and change nothing.
+// Package inspect has the commands that read the state of the cluster or of this host, and change neither.
 package inspect
 
 import (
@@ -17,7 +17,7 @@ var Effects = cmdutil.Effects{
 	"psql":           cmdutil.ReadOnly,
 	"runbook":        cmdutil.ReadOnly,
 	"status":         cmdutil.ReadOnly,
-	"support-bundle": cmdutil.ReadOnly,
+	"support-bundle": cmdutil.Changing,
 	"topology":       cmdutil.ReadOnly,
 	"ui":             cmdutil.ReadOnly,
 	"version":        cmdutil.ReadOnly,

@@ -27,7 +27,7 @@ func explainCommand(f *cmdutil.Factory) *cli.Command {
 			"it explains this node unless --group is given.\n" +
 			"Example:\n   matriarch explain\n   matriarch explain work1-2\n   matriarch explain --group 1",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("explain failover and the choice of primary in Citus group"),
+			cmdutil.GroupFlag("explain failover and the choice of primary in Citus group `G`"),
 			cmdutil.ColumnsFlag(recentColumns.Names()),
 		},
 		Action: func(c *cli.Context) error {

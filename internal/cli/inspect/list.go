@@ -18,7 +18,7 @@ func listCommand(f *cmdutil.Factory) *cli.Command {
 			"Terminals that are 120 or 200 characters wide show more columns. Piped output has the full table.\n" +
 			"Example:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("show only Citus group"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
+			cmdutil.GroupFlag("show only Citus group `G`"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
 			&cli.BoolFlag{
 				Name: "watch", Aliases: []string{"W"},
 				Usage: "refresh full-screen until q is pressed; if piped, print a line for each change",

@@ -26,7 +26,7 @@ import (
 
 func connectionFlags() []cli.Flag {
 	return []cli.Flag{
-		cmdutil.GroupFlag("connect to Citus group"),
+		cmdutil.GroupFlag("connect to Citus group `G`"),
 		cmdutil.BoolFlag("standby", "connect to a standby, or to the primary if there is none"),
 		cmdutil.StringFlag("node", "connect to the server of this `NODE`, whatever its role"),
 	}

@@ -23,7 +23,7 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			"that have them are lost. The prompt estimates how many bytes are lost.\nExample:\n   matriarch failover " +
 			"--group 1 --candidate work1-2",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("the group"),
+			cmdutil.GroupFlag("the group `G`"),
 			cmdutil.StringFlag("candidate", "the `NODE` to promote (default: the best standby)"),
 			cmdutil.BoolFlag("trust", "accept the candidate's data as authoritative"),
 			cmdutil.BoolFlag("accept-data-loss", "promote the candidate even if it is missing acknowledged commits"),

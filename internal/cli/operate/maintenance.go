@@ -31,7 +31,7 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Returns when the primary's node has stopped managing its PostgreSQL.\nExample:\n" +
 					"   matriarch maintenance begin --group 1 --for 2h",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("the group"), wait,
+					cmdutil.GroupFlag("the group `G`"), wait,
 					cmdutil.DurationFlag("for",
 						"raise an alert if maintenance mode lasts longer than this `TIME`; only 'maintenance end' "+
 							"ends it", 4*time.Hour),
@@ -45,7 +45,7 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 					"that, start the primary first.\nExample:\n   matriarch maintenance end --group 1\n   matriarch " +
 					"maintenance end --group 1 --primary work1-2",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("the group"), wait,
+					cmdutil.GroupFlag("the group `G`"), wait,
 					cmdutil.BoolFlag("accept-data-loss",
 						"continue even if another server may have commits that the next primary does not have"),
 					cmdutil.StringFlag("primary",

@@ -52,7 +52,7 @@ func reinit(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	o := agent.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}
-	plan, err := f.Ops.PlanReinit(s, n, o)
+	plan, err := f.Ops.PlanReinit(c.Context, s, n, o)
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 			"matriarch restart --group 1 --node work1-2\n   matriarch restart --all --pending\n   matriarch restart " +
 			"--group 1 --role primary --at 03:00",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("the group"),
+			cmdutil.GroupFlag("the group `G`"),
 			cmdutil.StringFlag("node", "restart only this `NODE`"),
 			cmdutil.BoolFlag("all", "restart the whole cluster, standbys first"),
 			cmdutil.BoolFlag("pending", "restart only servers with a parameter change that is pending a restart"),

@@ -26,7 +26,7 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 			"connected.\nExample:\n   matriarch switchover --group 1\n   matriarch switchover --group 1 --candidate " +
 			"work1-2 --at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("the group"),
+			cmdutil.GroupFlag("the group `G`"),
 			cmdutil.StringFlag("candidate", "the `NODE` to promote (default: the best standby)"),
 			cmdutil.StringFlag("at",
 				"schedule the switchover for this `TIME`, such as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, "+
