@@ -98,7 +98,7 @@ func (g Group) Replication() Replication {
 // String lists the settings by the names that operators use.
 func (r Replication) String() string {
 	if r.Mode == Off {
-		return "off"
+		return "asynchronous"
 	}
 	text := fmt.Sprintf("%s, synchronous_node_count %d", r.Mode, r.SyncCount)
 	if r.Strict {

@@ -130,7 +130,7 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"default_mode", "quorum", choiceValue(&s.DefaultMode, Quorum, On, Off),
-			"replication mode of new groups: quorum, on or off",
+			"initial value of the setting mode: quorum, on or off",
 		},
 		{
 			"failover_zone_preference", "none", choiceValue(&s.FailoverZone, "same", "other", "none"),

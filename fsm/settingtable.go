@@ -34,6 +34,11 @@ func (t SettingTable) Values() SettingValues {
 	return values
 }
 
+// Has reports whether the table defines a setting with this key.
+func (t SettingTable) Has(key string) bool {
+	return slices.ContainsFunc(t, func(s Setting) bool { return s.Key == key })
+}
+
 // Set parses and validates a value, and stores it in the setting's field. After an error the field is unchanged.
 func (t SettingTable) Set(key, value string) error {
 	var keys []string

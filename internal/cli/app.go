@@ -63,9 +63,9 @@ func effectOf(name string) cmdutil.Effect {
 // replacementHints maps commands of other tools, such as patronictl, to a hint that names the equivalent matriarch
 // command.
 var replacementHints = map[string]string{
-	"pause": "use 'matriarch maintenance begin' to stop managing PostgreSQL, or 'matriarch config set --group N " +
+	"pause": "use 'matriarch maintenance begin' to stop managing PostgreSQL, or 'matriarch config set " +
 		"automatic_failover=false' to turn off only automatic failover",
-	"resume": "use 'matriarch maintenance end', or 'matriarch config set --group N automatic_failover=true'",
+	"resume": "use 'matriarch maintenance end', or 'matriarch config set automatic_failover=true'",
 	"query":  "use 'matriarch psql' to run queries on the primary",
 
 	"maintenance start": "'matriarch maintenance begin'",

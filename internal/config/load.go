@@ -69,14 +69,9 @@ func (c Config) Save(path string) error {
 	}
 	var b bytes.Buffer
 	b.WriteString("# Matriarch configuration file for this node. See docs/configuration.md for all settings.\n")
-	var doc yaml.Node
-	if err := doc.Encode(c); err != nil {
-		return fmt.Errorf("could not save configuration file %s: %w", path, err)
-	}
-	shortenDurations(&doc, reflect.ValueOf(c))
 	enc := yaml.NewEncoder(&b)
 	enc.SetIndent(2)
-	if err := errors.Join(enc.Encode(&doc), enc.Close()); err != nil {
+	if err := errors.Join(enc.Encode(c), enc.Close()); err != nil {
 		return fmt.Errorf("could not save configuration file %s: %w", path, err)
 	}
 	if err := durable.WritePrivateFile(path, b.Bytes()); err != nil {
@@ -84,6 +79,17 @@ func (c Config) Save(path string) error {
 			"is writable and has free space", err, filepath.Dir(path))
 	}
 	return nil
+}
+
+// MarshalYAML implements yaml.Marshaler. It writes durations as an operator does, such as 365d.
+func (c Config) MarshalYAML() (any, error) {
+	type withoutMarshaler Config
+	var doc yaml.Node
+	if err := doc.Encode(withoutMarshaler(c)); err != nil {
+		return nil, err
+	}
+	shortenDurations(&doc, reflect.ValueOf(c))
+	return &doc, nil
 }
 
 // shortenDurations rewrites the durations in n, the YAML encoding of v, from forms such as 8760h0m0s to 365d.

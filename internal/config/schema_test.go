@@ -192,3 +192,10 @@ func TestHelpTablesHaveNoUnknownKeys(t *testing.T) {
 		}
 	}
 }
+
+func TestMarshalShortensDurations(t *testing.T) {
+	text, err := yaml.Marshal(Default().Complete())
+	if err != nil || !strings.Contains(string(text), "lifetime: 365d") || strings.Contains(string(text), "m0s") {
+		t.Errorf("%v:\n%s", err, text)
+	}
+}

@@ -23,6 +23,8 @@ func checkConfiguration(f Facts, r *report) {
 			"%s exists, but state directory %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
 	case f.Config.Node.Arbiter:
 		r.ok("%s is valid: node %s, an arbiter", f.ConfigFile, f.Config.Node.Name)
+	case !f.Config.Citus.Enabled && f.Config.Node.Group == 0:
+		r.ok("%s is valid: node %s", f.ConfigFile, f.Config.Node.Name)
 	default:
 		r.ok("%s is valid: node %s, group %d", f.ConfigFile, f.Config.Node.Name, f.Config.Node.Group)
 	}

@@ -322,3 +322,12 @@ func TestRemediesOfCertificates(t *testing.T) {
 		}
 	}
 }
+
+func TestConfigurationOmitsGroupWithoutCitus(t *testing.T) {
+	f, r := healthyFacts(), &report{}
+	f.Config.Citus.Enabled, f.Config.Node.Group = false, 0
+	checkConfiguration(f, r)
+	if got := r.findings[0].Message; !strings.HasSuffix(got, "is valid: node "+f.Config.Node.Name) {
+		t.Error(got)
+	}
+}

@@ -68,7 +68,7 @@ func TestEventText(t *testing.T) {
 			Kind: fsm.EventReplication, Before: quorum,
 			After: fsm.Replication{Mode: fsm.On, SyncCount: 2, Strict: true, SyncLag: 9},
 		},
-		"replication is off; it was quorum, synchronous_node_count 1, requested by ann": {
+		"replication is asynchronous; it was quorum, synchronous_node_count 1, requested by ann": {
 			Kind: fsm.EventReplication, Before: quorum, After: fsm.Replication{Mode: fsm.Off},
 			By: fsm.UserAuthor("ann"),
 		},

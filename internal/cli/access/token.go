@@ -124,8 +124,9 @@ func createToken(c *cli.Context, f *cmdutil.Factory) error {
 	made := createdToken{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
 	return f.Print(made, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s\n\n"+
-			"Run this on the new host, with --name and --group. The token is valid until %s for %s; revoke it "+
+			"Run this on the new host, with %s. The token is valid until %s for %s; revoke it "+
 			"with: matriarch token revoke %s\n",
-			made.Join, render.Time(made.Expires), cmdutil.Count(uses, "host"), made.ID)
+			made.Join, cmdutil.JoinFlags(st.State.ShowsGroups()),
+			render.Time(made.Expires), cmdutil.Count(uses, "host"), made.ID)
 	})
 }

@@ -129,6 +129,14 @@ func (f *Factory) PrintRestart(res ops.StandbyRestart) {
 	}
 }
 
+// JoinFlags names the flags that the operator must add to a printed join command.
+func JoinFlags(hasGroups bool) string {
+	if hasGroups {
+		return "--name and --group"
+	}
+	return "--name"
+}
+
 // Count returns a number with a noun whose plural is regular, such as "1 host" or "2 hosts".
 func Count(n int, noun string) string {
 	if n != 1 {

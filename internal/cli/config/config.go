@@ -151,15 +151,16 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	if c.IsSet("workers") || c.IsSet("node") {
 		return cmdutil.Usagef("--workers and --node apply only to PostgreSQL parameters (-p) and access rules")
 	}
-	if c.IsSet("group") || isGroupSetting(c.Args().First()) {
+	args := c.Args().Slice()
+	if err := checkSettingKeys(args, c.IsSet("group")); err != nil {
+		return err
+	}
+	if c.IsSet("group") || isGroupSetting(args[0]) {
 		return setGroupSettings(c, f)
 	}
-	args := c.Args().Slice()
 	assign := func(s *fsm.Settings) error {
 		for _, a := range args {
-			if isGroupSetting(a) {
-				return cmdutil.Usagef("cannot combine %s with %s: set them in separate commands", a, args[0])
-			} else if err := fsm.ClusterSettings(s).Assign(a); err != nil {
+			if err := fsm.ClusterSettings(s).Assign(a); err != nil {
 				return cmdutil.Usagef("%v", err)
 			}
 		}
@@ -183,10 +184,36 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	})
 }
 
-// isGroupSetting reports whether a KEY=VALUE argument is valid for a group, but not for the whole cluster.
+// checkSettingKeys returns a usage error if a KEY=VALUE argument names no setting, or if the arguments mix cluster
+// settings with group settings or with --group. It does not check the values.
+func checkSettingKeys(args []string, hasGroupFlag bool) error {
+	for _, a := range args {
+		isClusterSetting := fsm.ClusterSettings(&fsm.Settings{}).Has(settingKey(a))
+		switch {
+		case !strings.Contains(a, "="):
+			return cmdutil.Usagef("invalid setting %q: use KEY=VALUE, such as ttl=5s", a)
+		case !isClusterSetting && !isGroupSetting(a):
+			return cmdutil.Usagef("unknown setting %q: for a PostgreSQL parameter, use -p %s; for the list of "+
+				"settings, see 'matriarch config set --help'", settingKey(a), a)
+		case isGroupSetting(a) != isGroupSetting(args[0]):
+			return cmdutil.Usagef("cannot combine %s with %s: cluster settings and replication settings must be set "+
+				"in separate commands", a, args[0])
+		case hasGroupFlag && !isGroupSetting(a):
+			return cmdutil.Usagef("%s is a cluster setting: omit --group", settingKey(a))
+		}
+	}
+	return nil
+}
+
+func settingKey(assignment string) string {
+	key, _, _ := strings.Cut(assignment, "=")
+	return strings.TrimSpace(key)
+}
+
+// isGroupSetting reports whether the key of a KEY=VALUE argument is one that fsm.GroupSet.Assign accepts.
 func isGroupSetting(assignment string) bool {
-	return fsm.ClusterSettings(new(fsm.DefaultSettings())).Assign(assignment) != nil &&
-		new(fsm.GroupSet).Assign(assignment) == nil
+	key := settingKey(assignment)
+	return key == "paused" || fsm.GroupSettings(&fsm.Group{}).Has(key)
 }
 
 // setGroupSettings implements config set for the settings of a group. --group is optional if there is only one group.
@@ -210,6 +237,10 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 			}
 		}
 		label := st.State.Label(set.Group)
+		if fsm.Mode(set.Values["mode"]) == fsm.Off {
+			f.Warn(label.Expand("with mode=off, replication is asynchronous: a failover{ of group} can lose " +
+				"acknowledged commits"))
+		}
 		effect := label.Sprintf("These settings{ of group} change: %s", strings.Join(c.Args().Slice(), " "))
 		if err := f.StopIfDryRun(c.Context, effect, set); err != nil {
 			return err

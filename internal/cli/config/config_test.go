@@ -107,3 +107,29 @@ func TestSettingsAreSimulatedFirst(t *testing.T) {
 		t.Errorf("%+v, calls %v, submitted %v", got, f.BackupCalls, f.Submitted)
 	}
 }
+
+func TestConfigSetExplainsInvalidArguments(t *testing.T) {
+	for args, want := range map[string]string{
+		"strict=yes":                    "invalid value for strict",
+		"mode=of":                       "invalid value for mode",
+		"synchronous_node_count=two":    "invalid value for synchronous_node_count",
+		"strict=true ttl=30s --dry-run": "must be set in separate commands",
+		"ttl=30s strict=true":           "must be set in separate commands",
+		"--group 1 ttl=30s":             "omit --group",
+		"work_mem=4MB":                  "use -p work_mem=4MB",
+	} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("config set "+args)...)
+		if got.Code != 2 || !strings.Contains(got.Err, want) {
+			t.Errorf("%s: %+v", args, got)
+		}
+	}
+}
+
+func TestModeOffWarnsOfDataLoss(t *testing.T) {
+	for args, warns := range map[string]bool{"mode=off": true, "mode=off --dry-run": true, "mode=on": false} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("config set --group 1 "+args)...)
+		if got.Code != 0 || strings.Contains(got.Out, "can lose acknowledged commits") != warns {
+			t.Errorf("%s: %+v", args, got)
+		}
+	}
+}

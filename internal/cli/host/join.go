@@ -152,7 +152,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
 	result := map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": f.ConfigFile}
 	return f.Print(result, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s has joined cluster %s\nconfiguration  %s\nstart it with  matriarch run --config %[3]s\n",
-			describeNode(cfg.Node), res.ClusterID, f.ConfigFile)
+			describeNode(cfg.Node, cfg.Citus.Enabled), res.ClusterID, f.ConfigFile)
 	})
 }
 
@@ -212,9 +212,12 @@ func prepareInitialData(
 	return inspectAdoptedData(ctx, f, cfg, opts.group, true)
 }
 
-func describeNode(n config.Node) string {
+func describeNode(n config.Node, hasCitus bool) string {
 	if n.Arbiter {
 		return n.Name + ", an arbiter,"
+	}
+	if !hasCitus && n.Group == 0 {
+		return n.Name
 	}
 	return fmt.Sprintf("%s of group %d", n.Name, n.Group)
 }
@@ -245,7 +248,8 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 			opts.group != nil && (cfg.Node.Group != old.Node.Group || old.Node.Arbiter) {
 			return "", fmt.Errorf("this host is already node %s and cannot become %s: nothing was changed; remove "+
 				"it with 'matriarch remove %s' first, then join with an empty state directory",
-				describeNode(old.Node), strings.TrimSuffix(describeNode(cfg.Node), ","), old.Node.Name)
+				describeNode(old.Node, old.Citus.Enabled),
+				strings.TrimSuffix(describeNode(cfg.Node, old.Citus.Enabled), ","), old.Node.Name)
 		}
 		*cfg = old
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/test/harness/clitest"
 )
@@ -58,5 +59,12 @@ func TestJoinAsArbiterRefusesServerFlags(t *testing.T) {
 		if got.Code != 2 || !strings.Contains(got.Err, "--"+flag+" cannot be used with --arbiter") {
 			t.Errorf("%s: %+v", flag, got)
 		}
+	}
+}
+
+func TestDescribeNodeOmitsGroupWithoutCitus(t *testing.T) {
+	n := config.Node{Name: "n2"}
+	if plain, citus := describeNode(n, false), describeNode(n, true); plain != "n2" || citus != "n2 of group 0" {
+		t.Errorf("without Citus: %q, with Citus: %q", plain, citus)
 	}
 }
