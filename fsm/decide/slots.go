@@ -135,8 +135,10 @@ var slotRules = []slotRule{
 		"S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
 		SlotReport, "", fsm.SlotCreationWaits,
 	},
-	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated,
-		"the slot exists on the primary", ""},
+	{
+		"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated,
+		"the slot exists on the primary", "",
+	},
 	{
 		"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover },
 		SlotReport, "", fsm.SlotWithoutFailover,
@@ -171,10 +173,14 @@ var slotRules = []slotRule{
 	},
 	// A copy of the slot is useless until its consumer has advanced to WAL that this standby has.
 	{"S338", func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }, "", "", ""},
-	{"S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate,
-		"the slot exists on the primary but not on this standby", ""},
-	{"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy,
-		"the slot exists on the primary but not on this standby", ""},
+	{
+		"S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate,
+		"the slot exists on the primary but not on this standby", "",
+	},
+	{
+		"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy,
+		"the slot exists on the primary but not on this standby", "",
+	},
 	{"S360", slotCase.copyBecameUsable, SlotReady, "the primary retains the catalog rows that the slot needs", ""},
 	{
 		"S370", func(c slotCase) bool { return !c.Local.Active && c.advanceTarget() > c.Local.position() }, SlotAdvance,

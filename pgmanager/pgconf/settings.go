@@ -70,8 +70,10 @@ var forbidden = map[string]struct {
 	"include_dir":       {why: "include directives belong in postgresql.conf"},
 	"include_if_exists": {why: "include directives belong in postgresql.conf"},
 	"fsync":             {why: "with fsync off, a crash loses acknowledged writes", safe: new("on")},
-	"full_page_writes": {why: "with full_page_writes off, a crash can leave torn pages, and pg_rewind refuses to run",
-		safe: new("on")},
+	"full_page_writes": {
+		why:  "with full_page_writes off, a crash can leave torn pages, and pg_rewind refuses to run",
+		safe: new("on"),
+	},
 	"data_sync_retry": {
 		why: "after a failed fsync, PostgreSQL would keep running although data may have been lost", safe: new("off"),
 	},

@@ -155,8 +155,10 @@ func notLeaderError(s *fsm.State, raft consensus.Status) error {
 			Hint: "try again in a few seconds; `matriarch list` on a node shows the leader",
 		}
 	}
-	return &transport.Error{Code: transport.CodeNotLeader, Message: "another node is the Raft leader",
-		Leader: raft.LeaderAddr}
+	return &transport.Error{
+		Code: transport.CodeNotLeader, Message: "another node is the Raft leader",
+		Leader: raft.LeaderAddr,
+	}
 }
 
 // checkHost refuses a host whose clock, Matriarch version or PostgreSQL version does not fit the cluster.
