@@ -154,14 +154,14 @@ func isWorded(r fsm.Reason) bool {
 	probe := r.Code.With(slices.Repeat([]any{mark}, len(r.Args)+1)...)
 	text := wording.Describe(probe)
 	switch {
-	case strings.Contains(text, "does not know"):
+	case strings.Contains(text, "unknown to this version"):
 		return false
 	case r.Code == "" || r.Code == fsm.ReasonAuthor:
 		return true
 	case r.Code != fsm.ReasonList && strings.Count(text, mark) != len(r.Args):
 		// A condition always has four arguments, and need not show them.
 		text = wording.Condition(fsm.Condition{Code: fsm.ConditionCode(r.Code)}).Sentence
-		return !strings.Contains(text, "does not know")
+		return !strings.Contains(text, "unknown to this version")
 	}
 	return !slices.ContainsFunc(r.Args, func(arg fsm.Reason) bool { return !isWorded(arg) })
 }

@@ -29,7 +29,8 @@ func TestEveryReasonHasWording(t *testing.T) {
 		}
 		code := fsm.ReasonCode(m[2])
 		for _, r := range []fsm.Reason{code.With(), code.With(1, 2, 3, 4, 5, 6, 7, 8, 9)} {
-			if text := wording.Describe(r); strings.Contains(text, "%") || strings.Contains(text, "does not know") {
+			if text := wording.Describe(r); strings.Contains(text, "%") ||
+				strings.Contains(text, "unknown to this version") {
 				t.Errorf("%s: %s", code, text)
 			}
 		}
