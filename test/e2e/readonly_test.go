@@ -28,5 +28,5 @@ func TestReadOnlyServers(t *testing.T) {
 	for _, node := range []string{p.Name, standby.Name} {
 		mustRun(t, p, "psql", "--node", node, "--", "-c", "ALTER SYSTEM RESET "+name, "-c", reload)
 	}
-	c.Eventually("the problem is resolved", func() error { return checkListOutput(t, p, name+" is on by", false) })
+	c.Eventually("the problem is resolved", func() error { return checkListOutput(t, p, name+" is on", false) })
 }
