@@ -69,8 +69,8 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		return res, err
 	}
 	for i, c := range commands {
-		// A group's settings are submitted first. The receiving node may refuse them for too few standbys, which the
-		// dry run below cannot foresee, and nothing else must have changed by then.
+		// A group's settings are submitted first. The receiving node may refuse them for too few standbys, and in
+		// that case nothing else must have changed.
 		if set, ok := c.(fsm.GroupSet); ok {
 			set.By = r.By
 			commands = slices.Concat([]fsm.Command{set}, commands[:i], commands[i+1:])

@@ -91,7 +91,7 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		isSync := slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool { return p.Has(id) })
 		return isSync || id == g.LastHolder || g.Sync.Unknown
 	})
-	isOnlyPrimaryMissing := len(missing) == 0 || slices.Equal(missing, []string{s.Name(g.LastHolder)})
+	allStandbysRespond := len(missing) == 0 || slices.Equal(missing, []string{s.Name(g.LastHolder)})
 	allRespond := len(f.silentMembers(g.ID, func(fsm.NodeID) bool { return true })) == 0
 	var waited time.Duration // how long the current rule has matched
 	if n := len(plan.Past); n > 0 {
@@ -106,7 +106,7 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	case g.AutoFailoverOff && g.Op == nil:
 		p.Reaction = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
 		p.Step = NextStep{"start " + s.Name(g.LastHolder) + ", or", "matriarch failover{ --group}"}
-	case plan.Class == decide.ClassNoQuorum && isOnlyPrimaryMissing && waited < electionUsualTime:
+	case plan.Class == decide.ClassNoQuorum && allStandbysRespond && waited < electionUsualTime:
 		p.Reaction = "waits for the members to answer: an election is in progress"
 		p.Step = NextStep{Advice: "wait: an election usually takes a few seconds"}
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:

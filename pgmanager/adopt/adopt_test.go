@@ -374,8 +374,8 @@ func TestAdoptedRules(t *testing.T) {
 	n.Maintain()
 	o := n.Observe()
 	problems := strings.Join(view.AccessProblems(o.Conditions), "")
-	if !strings.Contains(problems, `"host all all all" are rejected`) || !strings.Contains(problems, "former") ||
-		pgconf.FindExposure(o.Rules, "", proxies).Code != "" {
+	if !strings.Contains(problems, `"host all all all" are rejected`) ||
+		strings.Contains(problems, "previous access rules") || pgconf.FindExposure(o.Rules, "", proxies).Code != "" {
 		t.Errorf("after the restart: %q, %v", problems, o.Rules)
 	}
 }

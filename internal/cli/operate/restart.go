@@ -73,6 +73,11 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	case len(plan.Servers) == 0:
 		return f.Done("nothing to restart")
 	}
+	if f.DryRun {
+		if err := checkMayOperate(c.Context, f, plan.Servers...); err != nil {
+			return err
+		}
+	}
 	when, effect := "", "Sessions on a standby are terminated. Commits wait while no other synchronous standby is "+
 		"running."
 	if !o.At.IsZero() {
