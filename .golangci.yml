@@ -300,7 +300,6 @@ linters:
     sloglint:
       no-mixed-args: true
       static-msg: true
-      msg-style: lowercased
       key-naming-case: snake
       forbidden-keys: [err, time, level, msg, source]
     usetesting:

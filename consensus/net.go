@@ -16,7 +16,7 @@ import (
 )
 
 // errStalled is returned instead of sending AppendEntries while the leader's own log write hangs.
-var errStalled = errors.New("Raft message was not sent: a write to this node's Raft log is stalled, " +
+var errStalled = errors.New("message was not sent: a write to this node's Raft log is stalled, " +
 	"so another node must become the Raft leader")
 
 // network is Raft's transport. It embeds the concrete type NetworkTransport instead of the interface raft.Transport.

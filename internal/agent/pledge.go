@@ -120,7 +120,7 @@ func (g *pledgeGuard) giveInMemory(received lease.Stamp, length time.Duration) e
 	defer g.mu.Unlock()
 	switch {
 	case !g.isLoaded:
-		return errors.New("Matriarch has only just started on it")
+		return errors.New("its agent has only just started")
 	case g.promotions > 0:
 		return errors.New("it is being promoted")
 	}

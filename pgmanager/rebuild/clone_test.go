@@ -234,7 +234,7 @@ func TestSetAsideLimit(t *testing.T) {
 	}
 	before, err := s.State.Read()
 	s.Must(err)
-	if err := clone(true); !errors.Is(err, datadir.ErrSetAsideLimit) || !strings.Contains(err.Error(), "2 allowed") {
+	if err := clone(true); !errors.Is(err, datadir.ErrSetAsideLimit) || !strings.Contains(err.Error(), "limit: 2") {
 		t.Fatalf("a third clone: %v", err)
 	}
 	if err := s.Cloner.CheckSpace(s.Ctx(), sourceFor(p, s)); !errors.Is(err, datadir.ErrSetAsideLimit) {

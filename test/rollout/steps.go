@@ -208,7 +208,7 @@ func (s *session) startWriters(ctx context.Context) (string, error) {
 		groups = []int{0, 1}
 	}
 	for _, g := range groups {
-		w, err := s.testbed.startWriter(ctx, s.nodes[0], g)
+		w, err := s.startWriter(ctx, s.nodes[0], g)
 		if err != nil {
 			return "", err
 		}

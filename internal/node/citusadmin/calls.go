@@ -62,7 +62,7 @@ func (adm *Admin) handleCall(
 ) ([]admin.CitusAnswer, error) {
 	state := adm.Env.State()
 	if adm.Citus == nil || !state.Cluster.Settings.Citus {
-		return nil, errors.New("Citus is not enabled in this cluster: see the settings citus and citus.enabled in " +
+		return nil, errors.New("this cluster does not use Citus: see the settings citus and citus.enabled in " +
 			"'matriarch config show'")
 	}
 	ws, err := selectDatabases(state, r.Database)
