@@ -190,7 +190,8 @@ func TestReportsQuoteNoValues(t *testing.T) {
 			t.Errorf("a value is quoted:\n%s", all)
 		}
 	}
-	for _, name := range []string{"event_source", "session_preload_libraries", "recovery_target", "would not start"} {
+	names := []string{"event_source", "session_preload_libraries", "recovery_target", "would fail to restart"}
+	for _, name := range names {
 		check(name)
 	}
 	p.Stop(syscall.SIGINT)

@@ -193,8 +193,7 @@ func checkSettingKeys(args []string, hasGroupFlag bool) error {
 		case !strings.Contains(a, "="):
 			return cmdutil.Usagef("invalid setting %q: use KEY=VALUE, such as ttl=5s", a)
 		case !isClusterSetting && !isGroupSetting(a):
-			return cmdutil.Usagef("unknown setting %q: for a PostgreSQL parameter, use -p %s; for the list of "+
-				"settings, see 'matriarch config set --help'", settingKey(a), a)
+			return cmdutil.Usagef("unknown setting %q: for a PostgreSQL parameter, use -p %s", settingKey(a), a)
 		case isGroupSetting(a) != isGroupSetting(args[0]):
 			return cmdutil.Usagef("cannot combine %s with %s: cluster settings and replication settings must be set "+
 				"in separate commands", a, args[0])

@@ -155,7 +155,11 @@ func summarizeGroups(s *fsm.State) (groups []groupSummary) {
 
 func printGroups(w io.Writer, groups []groupSummary) {
 	for _, g := range groups {
-		fmt.Fprintf(w, "  group %d: last primary %s, epoch %s, members %s\n", g.ID, g.Primary, g.Epoch,
+		prefix := ""
+		if len(groups) > 1 {
+			prefix = fmt.Sprintf("group %d: ", g.ID)
+		}
+		fmt.Fprintf(w, "  %slast primary %s, epoch %s, members %s\n", prefix, g.Primary, g.Epoch,
 			strings.Join(g.Members, " "))
 	}
 }
