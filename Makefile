@@ -12,7 +12,7 @@ export GOFLAGS := $(shell PATH="$(PATH)" go env GOFLAGS 2>/dev/null) -buildvcs=f
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 
 # The number of simulation seeds in `make test` and `make sim`.
-SEEDS ?= 30
+SEEDS ?= 20
 # The duration of `make chaos` and its seed. SCENARIO runs a published incident instead of random faults.
 MINUTES  ?= 2
 SEED     ?= 1

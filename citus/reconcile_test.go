@@ -57,6 +57,7 @@ func TestRegister(t *testing.T) {
 }
 
 func TestWorkerFailover(t *testing.T) {
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
@@ -129,6 +130,7 @@ func TestIdleWriterDoesNotBlockFailover(t *testing.T) {
 }
 
 func TestManualEditIsRepaired(t *testing.T) {
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(20)
@@ -226,6 +228,7 @@ func TestPromotedCoordinatorDoesNotSyncStaleRows(t *testing.T) {
 }
 
 func TestNewGroup(t *testing.T) {
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.CreateItems(50)
@@ -354,6 +357,7 @@ func TestNewAddressIsPublishedBeforeConnecting(t *testing.T) {
 // daemon keeps retrying that worker, and locks pg_dist_node meanwhile. The wrong address is an IP address, because
 // resolving a name would stall PostgreSQL on a machine without a name server.
 func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '5s'")
 	dead := f.Servers[2]

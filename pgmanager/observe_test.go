@@ -131,6 +131,7 @@ func TestObservationIsPlannedOnce(t *testing.T) {
 // crashed in the middle of a record that continues in the next WAL segment. It requests that segment, which the new
 // primary has not started yet.
 func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	pid := pgtest.Value[int](p, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'")
@@ -174,6 +175,7 @@ func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
 // TestServerLog checks that the server uses the configured logging parameters, that a clone retains the old log, and
 // that an unwritable log directory does not prevent a start.
 func TestServerLog(t *testing.T) {
+	soak.Only(t)
 	enableCollector := func(c *host.Config) {
 		c.Parameters["logging_collector"], c.Parameters["log_destination"] = "on", "csvlog"
 	}

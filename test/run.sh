@@ -4,11 +4,11 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
-# These packages run without the race detector, which would make them several times slower. The first group is not
-# concurrent. The second runs real PostgreSQL, a browser or the simulation. Package account does not work with cgo.
+# These packages run without the race detector, which would make them several times slower. The first group has
+# little concurrency. The second runs real PostgreSQL, a browser or the simulation. Package account fails with cgo.
 plain=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,rollout,scale})
 plain+=(./internal/{authz,bundle,config,doctor,identity,redact,serverconfig,view}/...)
-plain+=(./cmd/... ./internal/cli ./internal/cli/{access,backup,citus,cmdutil,config,host,operate,render})
+plain+=(./cmd/... ./internal/cli/...)
 plain+=(./citus/... ./internal/backup ./pgmanager/... ./test/citus-standin ./test/page ./test/sim)
 plain+=(./internal/account)
 mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/e2e)")

@@ -97,6 +97,7 @@ func TestPauseOfWorkerSwitchover(t *testing.T) {
 // TestPauseOfCoordinatorSwitchover checks that the workers' clients continue while a coordinator without shards is
 // down. Only writes to reference tables wait.
 func TestPauseOfCoordinatorSwitchover(t *testing.T) {
+	soak.Only(t)
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE towns (id int PRIMARY KEY)",

@@ -98,6 +98,7 @@ func TestAdoptStopped(t *testing.T) {
 }
 
 func TestAdoptRunning(t *testing.T) {
+	soak.Only(t)
 	n := pgtest.NewForeignNode(t, "synchronous_standby_names = ''")
 	n.StartUnmanaged()
 	n.SQLAsOwner(applicationSQL)

@@ -130,6 +130,7 @@ func sqlIn(n *pgtest.Node, database string, statements ...string) {
 // TestRecoverySettingsComeFromWAL raises every limit after the backup, uses it, and lowers it again. Neither the backup
 // nor the present configuration has the settings that the replay needs.
 func TestRecoverySettingsComeFromWAL(t *testing.T) {
+	soak.Only(t)
 	const createOrigins = `SELECT pg_replication_origin_advance('o' || i, '0/1')
 		FROM generate_series($1::int, $2::int) i WHERE pg_replication_origin_create('o' || i) > 0`
 	b := newBackedUp(t, func(p *pgtest.Node) { p.SQL(createOrigins, 1, 11) })

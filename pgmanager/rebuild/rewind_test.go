@@ -96,6 +96,7 @@ func savedWALContains(t *testing.T, n *pgtest.Node, text string) bool {
 // TestRewindKeepsWAL makes the rewound server replay from the redo point of a long checkpoint. That WAL has to survive
 // both the crash recovery before the rewind and pg_rewind itself, although the new primary has recycled it.
 func TestRewindKeepsWAL(t *testing.T) {
+	soak.Only(t)
 	a := pgtest.Primary(t)
 	a.SQL("ALTER SYSTEM SET wal_keep_size = 0")
 	a.SQL("ALTER SYSTEM SET checkpoint_timeout = '1h'")

@@ -31,6 +31,7 @@ func (f cluster) checkRowCounts(want int) {
 }
 
 func TestMove(t *testing.T) {
+	soak.Only(t)
 	f := newCluster(t)
 	c, one, two := f.Session("app"), f.nodeID(1), f.nodeID(2)
 	shard := get[int64](t, c, "SELECT get_shard_id_for_distribution_column('t', $1::int)", f.keyOnGroup(1))

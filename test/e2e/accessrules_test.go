@@ -14,6 +14,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/soak"
 )
 
 // awaitLogin waits until the server at addr admits the role app, or rejects it by a line of pg_hba.conf.
@@ -36,6 +37,7 @@ func awaitLogin(c *cluster.Cluster, addr string, admitted bool) {
 
 // TestAccessRules breaks a line of pg_hba.conf, and exposes another one through a proxy.
 func TestAccessRules(t *testing.T) {
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags, c.Proxy = []string{"--no-citus"}, true

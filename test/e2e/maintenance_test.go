@@ -17,6 +17,7 @@ import (
 // TestMaintenance checks that Matriarch does not stop, start or promote any server while an operator works on a group
 // in maintenance mode.
 func TestMaintenance(t *testing.T) {
+	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	standbys := others(nodes, p)

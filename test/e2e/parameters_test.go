@@ -19,6 +19,7 @@ import (
 // TestParameters checks that one command sets PostgreSQL parameters on all servers, without editing a file or
 // restarting an agent.
 func TestParameters(t *testing.T) {
+	soak.Only(t)
 	c, nodes := startThreeNodes(t)
 	set := func(n *cluster.Node, args ...string) string {
 		t.Helper()

@@ -92,6 +92,7 @@ func TestSwitchoverByKeyboard(t *testing.T) {
 
 // TestPageWarnsAboutStaleData checks the warnings about stale data, with the browser's wall clock set an hour ahead.
 func TestPageWarnsAboutStaleData(t *testing.T) {
+	soak.Only(t)
 	s := openSite(t, "healthy")
 	s.AddInitScript(`{ const D = Date; Date = class extends D { static now() { return D.now() + 36e5 } ` +
 		`constructor(...a) { super(...a.length ? a : [Date.now()]) } } }`)
