@@ -246,10 +246,11 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 	if old, err := f.LoadConfig(); err == nil { // Manual edits of the configuration since the first join are kept.
 		if opts.hasName && cfg.Node.Name != old.Node.Name || cfg.Node.Arbiter && !old.Node.Arbiter ||
 			opts.group != nil && (cfg.Node.Group != old.Node.Group || old.Node.Arbiter) {
+			showsGroups := old.Citus.Enabled || cfg.Node.Group != old.Node.Group
 			return "", fmt.Errorf("this host is already node %s and cannot become %s: nothing was changed; remove "+
 				"it with 'matriarch remove %s' first, then join with an empty state directory",
-				describeNode(old.Node, old.Citus.Enabled),
-				strings.TrimSuffix(describeNode(cfg.Node, old.Citus.Enabled), ","), old.Node.Name)
+				describeNode(old.Node, showsGroups),
+				strings.TrimSuffix(describeNode(cfg.Node, showsGroups), ","), old.Node.Name)
 		}
 		*cfg = old
 	}
