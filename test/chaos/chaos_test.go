@@ -1,9 +1,12 @@
 package main
 
 import (
+	"errors"
 	"maps"
 	"os"
+	"os/exec"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -130,7 +133,9 @@ func TestIncidents(t *testing.T) {
 	for _, name := range []string{"short-stall", "killed-while-stopping"} {
 		t.Run(name, func(t *testing.T) {
 			out := t.ArtifactDir()
-			if err := mainErr([]string{"-scenario", name, "-matriarch", exe, "-out", out}); err != nil {
+			if err := mainErr([]string{"-scenario", name, "-matriarch", exe, "-out", out}); errors.Is(err, errStalled) {
+				t.Skip(err)
+			} else if err != nil {
 				t.Errorf("%v: its trace and logs are in %s", err, out)
 			}
 		})
@@ -207,5 +212,21 @@ func TestOutageReport(t *testing.T) {
 		"where 0 means less than 200ms; a client with a timeout of 3s got no response for 3000 ms (3000 to 3000)\n"
 	if diff := cmp.Diff(want, v.outageReport()); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestRunFailsIfEveryAttemptIsInconclusive(t *testing.T) {
+	stalled := exec.CommandContext(t.Context(), "sh", "-c", "exit "+strconv.Itoa(exitStalled)).Run()
+	for stalls, want := range map[int]error{0: nil, maxAttempts - 1: nil, maxAttempts: errStalled} {
+		attempts := 0
+		_, err := runWithRetries(func([]string) (bool, error) {
+			if attempts++; attempts <= stalls {
+				return true, stalled
+			}
+			return true, nil
+		}, nil)
+		if !errors.Is(err, want) {
+			t.Errorf("%d inconclusive attempts: got %v, want %v", stalls, err, want)
+		}
 	}
 }

@@ -29,11 +29,12 @@ func init() { runtime.LockOSThread() }
 
 func main() {
 	if err := mainErr(os.Args[1:]); err != nil {
-		if _, reported := errors.AsType[*exec.ExitError](err); !reported {
+		_, hasInnerFailed := errors.AsType[*exec.ExitError](err)
+		if !hasInnerFailed { // Otherwise the inner process has printed the error.
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 		}
 		code := 1
-		if errors.Is(err, errStalled) {
+		if errors.Is(err, errStalled) && !hasInnerFailed {
 			code = exitStalled
 		}
 		os.Exit(code) //nolint:forbidigo // a program's main
@@ -58,7 +59,7 @@ func mainErr(args []string) error {
 	if o.scenario == "all" {
 		return runAllScenarios(args)
 	}
-	if ran, err := runWithRetries(args); ran || err != nil {
+	if ran, err := runWithRetries(sandbox, args); ran || err != nil {
 		return err
 	}
 	ctx, cancel := parentContext()
@@ -70,7 +71,7 @@ func mainErr(args []string) error {
 func runAllScenarios(args []string) error {
 	var errs []error
 	for _, s := range scenarios {
-		_, err := runWithRetries(append(slices.Clone(args), "-scenario", s.name))
+		_, err := runWithRetries(sandbox, append(slices.Clone(args), "-scenario", s.name))
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)

@@ -16,7 +16,7 @@ const (
 	excusableStall = 300 * time.Millisecond
 	// maxAttempts is how many times a scenario is run if such stalls make its result inconclusive.
 	maxAttempts = 3
-	// exitStalled is the exit code with which the inner process reports an inconclusive run.
+	// exitStalled is the exit code with which the program, and its inner process, report an inconclusive run.
 	exitStalled = 3
 )
 
@@ -37,16 +37,16 @@ func worstStall(ctx context.Context) <-chan time.Duration {
 	return out
 }
 
-// runWithRetries runs the program in a sandbox until the result is conclusive. If every attempt stalls, it returns no
-// error: one requirement remains unverified, but all other checks passed.
-func runWithRetries(args []string) (ran bool, err error) {
+// runWithRetries calls run, which runs the program in a sandbox, until the result is conclusive. If every attempt
+// stalls, it returns an error that wraps errStalled: one requirement remains unverified, but all other checks passed.
+func runWithRetries(run func(args []string) (bool, error), args []string) (ran bool, err error) {
 	for range maxAttempts {
-		ran, err = sandbox(args)
+		ran, err = run(args)
 		if e, ok := errors.AsType[*exec.ExitError](err); !ok || e.ExitCode() != exitStalled {
 			return ran, err
 		}
 	}
-	return ran, nil
+	return ran, fmt.Errorf("%w (all %d attempts)", errStalled, maxAttempts)
 }
 
 // checkLimits adds violations of the scenario's own requirements to the verdict. It returns errStalled if a stall of

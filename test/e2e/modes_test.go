@@ -125,7 +125,7 @@ func TestModes(t *testing.T) {
 
 func setGroupSettings(t *testing.T, c *cluster.Cluster, group int, args ...string) {
 	t.Helper()
-	r := c.Nodes[0].CLI(append([]string{"config", "set", "--group", fmt.Sprint(group)}, args...)...)
+	r := c.Nodes[0].CLI(append([]string{"config", "set", "--yes", "--group", fmt.Sprint(group)}, args...)...)
 	if r.Code != 0 {
 		t.Fatalf("%v: %s%s", args, r.Out, r.Err)
 	}

@@ -167,11 +167,15 @@ func (s *session) site(ctx context.Context) (string, error) {
 }
 
 // hardening reports the unit's exposure score from systemd-analyze, which ranges from 0 (locked down) to 10
-// (unprotected).
+// (unprotected). It fails if the score is above 4.0.
 func (s *session) hardening(ctx context.Context) (string, error) {
-	out, err := s.nodes[0].ssh(ctx, "systemd-analyze security --no-pager --threshold=40 matriarch.service | tail -n 1")
+	out, err := s.nodes[0].ssh(ctx, hardeningScript)
 	return strings.Trim(out, "→ "), err
 }
+
+// hardeningScript prints the line with the score, and exits with the code of systemd-analyze.
+const hardeningScript = "set -o pipefail; " +
+	"systemd-analyze security --no-pager --threshold=40 matriarch.service | tail -n 1"
 
 func expectUnchanged(r recap, err error) (string, error) {
 	if err == nil && r.changed > 0 {

@@ -237,8 +237,9 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		label := st.State.Label(set.Group)
 		if fsm.Mode(set.Values["mode"]) == fsm.Off {
-			f.Warn(label.Expand("with mode=off, replication is asynchronous: a failover{ of group} can lose " +
-				"acknowledged commits"))
+			if err := confirmAsynchronous(c, f, st, set); err != nil {
+				return err
+			}
 		}
 		effect := label.Sprintf("These settings{ of group} change: %s", strings.Join(c.Args().Slice(), " "))
 		if err := f.StopIfDryRun(c.Context, effect, set); err != nil {
@@ -252,4 +253,19 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		return f.Done("set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
 	})
+}
+
+// confirmAsynchronous warns that mode=off can lose commits, and asks the operator to confirm the change. It does not
+// ask in a dry run, if the mode is already off, or if the cluster would refuse the change.
+func confirmAsynchronous(c *cli.Context, f *cmdutil.Factory, st view.Status, set fsm.GroupSet) error {
+	label := st.State.Label(set.Group)
+	f.Warn(label.Expand("with mode=off, replication is asynchronous: a failover{ of group} can lose acknowledged " +
+		"commits"))
+	if f.DryRun || st.State.Groups[set.Group].Mode == fsm.Off {
+		return nil
+	}
+	if err := f.Ops.CheckCommands(c.Context, st, set); err != nil {
+		return err
+	}
+	return f.Confirm("yes", label.Expand("Commits{ of group} will no longer wait for a standby."))
 }

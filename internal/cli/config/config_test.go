@@ -127,9 +127,31 @@ func TestConfigSetExplainsInvalidArguments(t *testing.T) {
 
 func TestModeOffWarnsOfDataLoss(t *testing.T) {
 	for args, warns := range map[string]bool{"mode=off": true, "mode=off --dry-run": true, "mode=on": false} {
-		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("config set --group 1 "+args)...)
+		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("config set --yes --group 1 "+args)...)
 		if got.Code != 0 || strings.Contains(got.Out, "can lose acknowledged commits") != warns {
 			t.Errorf("%s: %+v", args, got)
+		}
+	}
+}
+
+func TestModeOffRequiresConfirmation(t *testing.T) {
+	for _, c := range []struct {
+		before       fsm.Mode
+		args, answer string
+		submitted    int
+	}{
+		{fsm.Quorum, "mode=off", "", 0},
+		{fsm.Quorum, "mode=off", "no\n", 0},
+		{fsm.Quorum, "mode=off", "yes\n", 1},
+		{fsm.Quorum, "mode=off --yes", "", 1},
+		{fsm.Quorum, "mode=on", "", 1},
+		{fsm.Off, "mode=off", "", 1},
+	} {
+		f := clitest.NewFake()
+		f.EditGroup(1, func(g *fsm.Group) { g.Mode = c.before })
+		got := clitest.Invoke(t, f, c.answer, strings.Fields("config set --group 1 "+c.args)...)
+		if len(f.Submitted) != c.submitted || (got.Code == 0) != (c.submitted == 1) {
+			t.Errorf("%+v: got %+v, submitted %v", c, got, f.Submitted)
 		}
 	}
 }

@@ -9,7 +9,7 @@
 
 - name: Change a setting
   ansible.builtin.command:
-    argv: [matriarch, --config, "{{ matriarch_config_file }}", config, set, "{{ item.key }}={{ item.value }}"]
+    argv: [matriarch, --config, "{{ matriarch_config_file }}", config, set, --yes, "{{ item.key }}={{ item.value }}"]
   loop: "{{ matriarch_cluster_settings | dict2items }}"
   changed_when: true
   when: (matriarch_current_settings.stdout | from_json).cluster[item.key] | default('') != item.value | string
