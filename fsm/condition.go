@@ -81,6 +81,10 @@ const (
 	SubscriptionsAsync  ConditionCode = "subscriptions_async"   // subscriptions
 )
 
+// PreparedRestored means that a primary still has prepared transactions that a point-in-time restore brought back. Its
+// argument is the number of prepared transactions in the restored data.
+const PreparedRestored ConditionCode = "prepared_restored"
+
 // These conditions keep a standby from following its primary, or are failures that recur on a primary. A report has at
 // most one of them.
 const (

@@ -64,6 +64,7 @@ const (
 	ReasonReceiverActive    ReasonCode = "receiver_active" // milliseconds
 	ReasonNodeStopping      ReasonCode = "node_stopping"
 	ReasonServerEnded       ReasonCode = "server_ended"
+	ReasonStoppedCleanly    ReasonCode = "stopped_cleanly"
 )
 
 // These codes are sent by the sentinel, and say how a server has ended.

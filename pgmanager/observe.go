@@ -63,6 +63,9 @@ type Observation struct {
 	Senders []Sender
 	Slots   []Slot
 
+	// OldestPrepared is when the oldest prepared transaction was prepared. It is nil if there is no such transaction.
+	OldestPrepared *time.Time
+
 	SystemID        string
 	Version         pgconf.Version
 	PostmasterStart time.Time
@@ -230,7 +233,7 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.InRecovery, &o.ReceiveLSN, &o.ReplayLSN, &o.CurrentLSN, &r.flush,
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
-		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots)
+		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared)
 	if err != nil {
 		return o, err
 	}

@@ -41,5 +41,6 @@ SELECT
      'retained', coalesce((CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - l.restart_lsn)::int8, 0),
      'wal', CASE WHEN to_jsonb(l) ->> 'invalidation_reason' IS NOT NULL OR (to_jsonb(l) ->> 'conflicting')::bool THEN 'lost'
        ELSE coalesce(l.wal_status, '') END) ORDER BY l.slot_name)
-   FROM pg_replication_slots l)
+   FROM pg_replication_slots l),
+  (SELECT min(x.prepared) FROM pg_prepared_xact() x)
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

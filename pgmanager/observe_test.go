@@ -114,6 +114,22 @@ func TestTimelineOfAStandby(t *testing.T) {
 	}
 }
 
+func TestObservationHasOldestPreparedTransaction(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("ALTER SYSTEM SET max_prepared_transactions = 5")
+	p.Stop(syscall.SIGINT)
+	p.Start()
+	p.Promote()
+	p.SQL("BEGIN; PREPARE TRANSACTION 'x'")
+	if o := p.Observe(); o.OldestPrepared == nil || time.Since(*o.OldestPrepared).Abs() > time.Minute {
+		t.Errorf("with a prepared transaction: %v", o.OldestPrepared)
+	}
+	p.SQL("ROLLBACK PREPARED 'x'")
+	if o := p.Observe(); !o.Reachable || o.OldestPrepared != nil {
+		t.Errorf("without a prepared transaction: %+v", o)
+	}
+}
+
 func TestObservationIsPlannedOnce(t *testing.T) {
 	p := pgtest.Primary(t)
 	for range 10 {

@@ -55,7 +55,7 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 		return newShortJob(fsm.StateStarting, bind1(a.starter.start, t))
 	case decide.Release:
 		return newShortJob(fsm.StateReleasing, func(ctx context.Context) error {
-			return a.releaser.release(ctx, t.Group.ID, x.Epoch, v.Sentinel.Exit)
+			return a.releaser.release(ctx, t.Group.ID, x.Epoch, explainPrimaryExit(v, t.Group.Lease))
 		})
 	case decide.DeclineGrant:
 		return newShortJob(fsm.StateReleasing, bind(a.releaser.declineIfReplayIncomplete, t, x))

@@ -38,6 +38,18 @@ func (r *releaser) promotionObstacle() fsm.Condition {
 	return reason
 }
 
+// explainPrimaryExit returns how the primary that held the lease ended, or the zero Reason if that is unknown.
+//
+// A node that stops without a Raft majority cannot release its lease. After its restart, it may start PostgreSQL as a
+// standby, and then stop that standby with an immediate shutdown in order to release the lease. The new sentinel's last
+// exit then describes the standby, and not the primary.
+func explainPrimaryExit(v decide.View, l fsm.Lease) fsm.Reason {
+	if l.Instance != v.Instance && v.Local.StoppedAsPrimary {
+		return fsm.ReasonStoppedCleanly.With()
+	}
+	return v.Sentinel.Exit
+}
+
 // release releases the lease, and reports the position of the shutdown checkpoint if PostgreSQL has stopped cleanly. It
 // returns nil if the state machine refuses the command, because a refusal means that the lease is already free.
 func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, reason fsm.Reason) error {
@@ -45,10 +57,14 @@ func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 	if err := r.overrides.recordPending(ctx, group, e); err != nil {
 		return err
 	}
-	cmd := fsm.Release{Group: group, Epoch: e, Reason: reason.Or(fsm.ReasonServerEnded.With())}
+	cmd := fsm.Release{Group: group, Epoch: e, Reason: reason}
 	if err := r.addCleanShutdown(ctx, &cmd); err != nil {
 		r.log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)
 	}
+	if cmd.LSN != 0 {
+		cmd.Reason = cmd.Reason.Or(fsm.ReasonStoppedCleanly.With())
+	}
+	cmd.Reason = cmd.Reason.Or(fsm.ReasonServerEnded.With())
 	_, err := r.control.propose(ctx, cmd)
 	return wrapError("could not release the lease", err)
 }

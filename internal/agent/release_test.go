@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 // TestWinnerFinishesReplayOrReleasesLease checks that the winner of an election is configured as primary, unblocks its
@@ -90,4 +91,25 @@ type refusingHooks struct{ noHooks }
 
 func (refusingHooks) PrePromote(context.Context, Topology, fsm.Epoch) error {
 	return errors.New("hook pre_promote: exit status 1")
+}
+
+// TestReleaseAfterRestartDescribesThePrimary covers a restarted node that still has the lease of its previous sentinel,
+// and has stopped a standby with an immediate shutdown.
+func TestReleaseAfterRestartDescribesThePrimary(t *testing.T) {
+	immediate := fsm.ReasonShutDown.With("immediate")
+	for _, tc := range []struct {
+		leaseInstance    string
+		stoppedAsPrimary bool
+		want             fsm.ReasonCode
+	}{
+		{"previous", true, fsm.ReasonStoppedCleanly},
+		{"previous", false, fsm.ReasonShutDown},
+		{"current", true, fsm.ReasonShutDown},
+	} {
+		var v decide.View
+		v.Instance, v.Sentinel.Exit, v.Local.StoppedAsPrimary = "current", immediate, tc.stoppedAsPrimary
+		if got := explainPrimaryExit(v, fsm.Lease{Instance: tc.leaseInstance}); got.Code != tc.want {
+			t.Errorf("%+v: got %v", tc, got)
+		}
+	}
 }

@@ -85,7 +85,7 @@ func TestStepDown(t *testing.T) {
 				b.t.Errorf("calls %v", b.calls)
 			}
 			b.assertOrder("stop immediate=false", "ended",
-				"submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} Timeline:2 LSN:0/63}")
+				"submit-release {Group:0 Epoch:1.1 Reason:{Code:stopped_cleanly Args:[] Value:} Timeline:2 LSN:0/63}")
 		})
 	})
 	t.Run("on a timeline of another epoch", func(t *testing.T) {

@@ -87,7 +87,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t.Group)
 	out.PG.SlotsOutdated = memberSlotsDiffer(memberSlots(t), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgconf.SlotPrefix)...)
-	out.Conditions.Add(checkSubscriptions(t, o), failing)
+	out.Conditions.Add(checkSubscriptions(t, o), checkRestoredPrepared(t.Group, o), failing)
 	return out
 }
 
@@ -156,6 +156,20 @@ func checkSubscriptions(t agent.Topology, o pgmanager.Observation) fsm.Condition
 		return fsm.Condition{}
 	}
 	return fsm.SubscriptionsAsync.With(strings.Join(o.AsyncSubscriptions, ", "))
+}
+
+// checkRestoredPrepared returns a condition while the primary has a prepared transaction that the group's last restore
+// brought back. The client of such a transaction has usually finished it after the restore's target time, and will not
+// do so again.
+func checkRestoredPrepared(g fsm.Group, o pgmanager.Observation) fsm.Condition {
+	if len(g.PastRestores) == 0 || o.OldestPrepared == nil {
+		return fsm.Condition{}
+	}
+	last := g.PastRestores[len(g.PastRestores)-1]
+	if last.Fork == nil || last.Fork.Prepared == 0 || !o.OldestPrepared.Before(last.From) {
+		return fsm.Condition{}
+	}
+	return fsm.PreparedRestored.With(last.Fork.Prepared)
 }
 
 // memberSenders returns, for every other member of the group, whether it streams from this primary and how far it lags.

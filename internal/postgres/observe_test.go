@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"testing"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
@@ -57,6 +58,28 @@ func TestMemberSenders(t *testing.T) {
 		}
 		if got[1].Streaming && got[1].Lag != 10 {
 			t.Errorf("%s: lag %d, want 10", name, got[1].Lag)
+		}
+	}
+}
+
+func TestRestoredPreparedTransactionsAreReportedUntilFinished(t *testing.T) {
+	ended := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+	before, after := ended.Add(-time.Minute), ended.Add(time.Minute)
+	restored := []fsm.PastRestore{{From: ended, Fork: &fsm.Fork{Prepared: 20}}}
+	for name, tc := range map[string]struct {
+		restores []fsm.PastRestore
+		oldest   *time.Time
+		want     fsm.Condition
+	}{
+		"still prepared":         {restored, &before, fsm.PreparedRestored.With(20)},
+		"all finished":           {restored, nil, fsm.Condition{}},
+		"prepared after restore": {restored, &after, fsm.Condition{}},
+		"none restored":          {[]fsm.PastRestore{{From: ended, Fork: &fsm.Fork{}}}, &before, fsm.Condition{}},
+		"no restore":             {nil, &before, fsm.Condition{}},
+	} {
+		o := pgmanager.Observation{OldestPrepared: tc.oldest}
+		if got := checkRestoredPrepared(fsm.Group{PastRestores: tc.restores}, o); got != tc.want {
+			t.Errorf("%s: got %v, want %v", name, got, tc.want)
 		}
 	}
 }

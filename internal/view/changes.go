@@ -141,7 +141,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 // isRequestedStop reports whether a primary released its lease because Matriarch was asked to stop the server. The
 // argument r is the recorded reason for the release. The result is false for a crash and for fencing by the sentinel.
 func isRequestedStop(r fsm.Reason) bool {
-	return r.Code == fsm.ReasonNodeStopping || r.Code == fsm.ReasonShutDown ||
+	return r.Code == fsm.ReasonNodeStopping || r.Code == fsm.ReasonShutDown || r.Code == fsm.ReasonStoppedCleanly ||
 		slices.ContainsFunc(r.Args, isRequestedStop)
 }
 

@@ -80,6 +80,7 @@ func TestCleanShutdownIsNotAnUnplannedFailover(t *testing.T) {
 	}{
 		{fsm.ReasonNodeStopping.With(), fsm.CauseHasAllWAL, view.CleanShutdown},
 		{fsm.ReasonRemark.With(fsm.ReasonShutDown.With("immediate")), fsm.CauseHasAllWAL, view.CleanShutdown},
+		{fsm.ReasonStoppedCleanly.With(), fsm.CauseHasAllWAL, view.CleanShutdown},
 		{fsm.ReasonShutDown.With("immediate"), fsm.CauseFirstCommit, view.Unplanned},
 		{fsm.ReasonLeaseEnds.With("1.2", "1s"), fsm.CauseHasAllWAL, view.Unplanned},
 	} {

@@ -287,6 +287,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{Command: "matriarch status {node}"},
 	},
 	{
+		"prepared-restored", Note, "node-warning", "does not commit or roll back an application's transactions",
+		NextStep{"list them", "matriarch psql --node {node} -- -c 'TABLE pg_prepared_xacts'"},
+	},
+	{
 		"prepared-transaction", Note, "citus-metadata", "resolves only Citus's own, in the managed databases",
 		NextStep{Command: "matriarch citus status"},
 	},

@@ -447,6 +447,12 @@ var problemCases = []struct {
 		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) })),
 	},
 	{
+		"prepared-restored",
+		"work1-2: the last restore brought back prepared transactions (20), and at least one of them still holds " +
+			"its locks",
+		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.PreparedRestored.With(20)) })),
+	},
+	{
 		"prepared-transaction",
 		citusview.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second,
 		statusWith(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} }),

@@ -75,8 +75,8 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) e
 func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	text := "Clients can write again as soon as the new primary has replayed its WAL."
 	if g.HasHolder() {
-		text = fmt.Sprintf("Open transactions will be aborted. Clients wait about 2s, or up to %s longer if %s is "+
-			"unreachable.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
+		text = fmt.Sprintf("Open transactions will be aborted. Clients get errors for about 2 s, or up to %s longer "+
+			"if %s is unreachable.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
 	}
 	if op.Trust {
 		text += fmt.Sprintf(" Commits that %s does not have will be lost.", st.State.Name(op.To))

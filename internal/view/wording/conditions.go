@@ -91,6 +91,10 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 			"PostgreSQL is restarted",
 	},
 	"certificate-expires": {fsm.CertificatesExpire: "{{$1}}"},
+	"prepared-restored": {
+		fsm.PreparedRestored: "the last restore brought back prepared transactions ({{$1}}), and at least one of " +
+			"them still holds its locks",
+	},
 	"slots": {
 		fsm.SlotNameTaken: "slot {{$1}}: a different slot with this name already exists on this server; drop " +
 			"that slot, or choose another name",
@@ -110,7 +114,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.UnmanagedSlotLost: "slot {{$1}}, which Matriarch does not manage, has lost the WAL that it needs",
 		fsm.UnmanagedSlotIdle: "slot {{$1}}, which Matriarch does not manage, is not in use and retains WAL",
 		fsm.SlotCopiesMissing: "this standby has no usable copy of replication slot {{$1}}, so a failover to it " +
-			"would lose the slot; copying may have to wait until the slot's consumer advances",
+			"would lose the slot; copying is retried automatically, can take a minute or more, and may have to wait " +
+			"until the slot's consumer advances",
 		fsm.SubscriptionsAsync: "a failover may lose rows of subscription {{$1}}, because its commits do not wait " +
 			"for a standby; run ALTER SUBSCRIPTION ... SET (synchronous_commit = on)",
 	},

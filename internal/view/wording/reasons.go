@@ -60,6 +60,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonReceiverActive:    "received a message from the primary %s ms ago",
 	fsm.ReasonNodeStopping:      "the node is being stopped",
 	fsm.ReasonServerEnded:       "PostgreSQL has exited",
+	fsm.ReasonStoppedCleanly:    "PostgreSQL was shut down cleanly",
 
 	fsm.ReasonExited:          "the postmaster exited without a stop request from Matriarch",
 	fsm.ReasonShutDown:        "Matriarch stopped PostgreSQL (%s shutdown)",
