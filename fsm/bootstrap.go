@@ -55,9 +55,9 @@ func (c Claim) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	switch {
 	case !ok || !e.IsMember(c.Node, c.Group):
-		return refuse("cannot initialize group %d: node %s is not a member", c.Group, c.Node)
+		return e.refuseIn(c.Group, "cannot initialize {group}: node %s is not a member", c.Node)
 	case g.SystemID != "":
-		return refuse("group %d is already initialized", c.Group)
+		return e.refuseIn(c.Group, "{group} is already initialized")
 	}
 	g.ClaimedBy = c.Node
 	return e.store(g)
@@ -83,10 +83,10 @@ func (c Initialised) apply(e transition) Result {
 	case g.SystemID == c.SystemID && g.SystemID != "":
 		return done
 	case g.SystemID != "":
-		return refuse("group %d has system identifier %s; the data directory of %s has %s and belongs to another "+
-			"database cluster", c.Group, g.SystemID, e.Name(c.Node), c.SystemID)
+		return e.refuseIn(c.Group, "{group} has system identifier %s; the data directory of %s has %s and belongs to "+
+			"another database cluster", g.SystemID, e.Name(c.Node), c.SystemID)
 	case g.ClaimedBy != c.Node:
-		return refuse("group %d can only be initialized by node %s", c.Group, e.Name(g.ClaimedBy))
+		return e.refuseIn(c.Group, "{group} can only be initialized by node %s", e.Name(g.ClaimedBy))
 	}
 	g.SystemID, g.LastHolder = c.SystemID, c.Node
 	stopAwaitingGroup(e, c.Group)
@@ -162,8 +162,8 @@ func checkAwaitedGroup(e transition, n Node) Result {
 	}
 	for _, first := range e.Members(n.Group) {
 		if first.ID != n.ID {
-			return refuse("group %d is waiting for the data of node %s: start matriarch there, then join this host "+
-				"with an empty data directory", n.Group, first.Name)
+			return e.refuseIn(n.Group, "{group} is waiting for the data of node %s: start matriarch there, then join "+
+				"this host with an empty data directory", first.Name)
 		}
 	}
 	return done

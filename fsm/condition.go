@@ -100,7 +100,7 @@ const (
 // These conditions say why a standby does not cascade from its relay. The relay is the standby that the tag
 // replicatefrom names.
 const (
-	RelayUnknown         ConditionCode = "relay_unknown" // group
+	RelayUnknown         ConditionCode = "relay_unknown"
 	RelayCycle           ConditionCode = "relay_cycle"
 	RelaySilent          ConditionCode = "relay_silent"        // relay
 	RelayNotStreaming    ConditionCode = "relay_not_streaming" // relay

@@ -21,22 +21,22 @@ func (EligibleSet) Kind() string { return "eligible_set" }
 // to clients, because only then have the members' promises to earlier primaries certainly expired.
 func (c EligibleSet) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
+	if res := checkLeaseHolder(e, g, c.Epoch); !res.OK {
 		return res
 	}
 	if !g.IsOpen() {
-		return refuse("the primary of group %d (lease epoch %s) is not accepting writes yet", c.Group, c.Epoch)
+		return e.refuseIn(c.Group, "the primary{ of group} (lease epoch %s) is not accepting writes yet", c.Epoch)
 	}
 	if !g.Failsafe && g.Eligible == nil {
-		return refuse("failsafe mode is off in group %d", c.Group)
+		return e.refuseIn(c.Group, "failsafe mode is off{ in group}")
 	}
 	nodes := NewSyncSet(0, append(slices.Clone(c.Nodes), g.Eligible...)...).S
 	if !slices.Contains(nodes, g.Lease.Holder) {
-		return refuse("the failover candidates of group %d must include its primary", c.Group)
+		return e.refuseIn(c.Group, "the failover candidates of {group} must include its primary")
 	}
 	for _, id := range nodes {
 		if !e.IsMember(id, c.Group) {
-			return refuse("node %s is not a member of group %d", e.Name(id), c.Group)
+			return e.refuseIn(c.Group, "node %s is not a member of {group}", e.Name(id))
 		}
 	}
 	g.Eligible = nodes

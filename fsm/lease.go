@@ -53,20 +53,22 @@ func (c GrantLease) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	switch {
 	case !e.IsMember(c.Holder, c.Group):
-		return refuse("cannot grant the lease of group %d: node %s is not a member", c.Group, c.Holder)
+		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: node %s is not a member", c.Holder)
 	case g.SystemID == "":
-		return refuse("cannot grant the lease of group %d: the group is not initialized", c.Group)
+		return e.refuseIn(c.Group, "cannot grant the lease: {group} is not initialized")
 	case g.HasHolder() && !g.Lease.Early:
-		return refuse("cannot grant the lease of group %d: node %s still holds it (epoch %s)",
-			c.Group, e.Name(g.Lease.Holder), g.Lease.Epoch)
+		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: node %s still holds it (epoch %s)",
+			e.Name(g.Lease.Holder), g.Lease.Epoch)
 	case !g.MayHoldLease(c.Holder):
-		return refuse("cannot grant the lease of group %d: the last primary may still be running in failsafe mode "+
-			"and does not know node %s, so only %s can be promoted", c.Group, e.Name(c.Holder), e.JoinNames(g.Eligible))
+		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: the last primary may still be running in "+
+			"failsafe mode and does not know node %s, so only %s can be promoted",
+			e.Name(c.Holder), e.JoinNames(g.Eligible))
 	case g.Epoch != c.Prev:
-		return refuse("cannot grant the lease of group %d: the current epoch is %s, not %s", c.Group, g.Epoch, c.Prev)
+		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: the current epoch is %s, not %s",
+			g.Epoch, c.Prev)
 	case c.Instance == "" || c.TTL <= 0:
-		return refuse("internal error: cannot grant the lease of group %d: the request has no agent instance or no ttl",
-			c.Group)
+		return e.refuseIn(c.Group,
+			"internal error: cannot grant the lease{ of group}: the request has no agent instance or no ttl")
 	}
 	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
 	if res := checkSyncSet(e, g, c.SyncSet, c.Holder, g.RequiredStandbys()); !res.OK {
@@ -206,7 +208,7 @@ func (c Revoke) apply(e transition) Result {
 	}
 	switch {
 	case c.Early && (g.Mode == Off || g.EarlyFailoverOff):
-		return refuse("group %d cannot fail over before the primary's lease expires", c.Group)
+		return e.refuseIn(c.Group, "{group} cannot fail over before the primary's lease expires")
 	case g.Lease.Revoked:
 		g.Lease.Early = g.Lease.Early || c.Early
 		return e.store(g)
@@ -229,18 +231,18 @@ func (c Revoke) apply(e transition) Result {
 func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 	g := e.Groups[id]
 	if !g.HasHolder() || g.Lease.Epoch != epoch {
-		return refuse("group %d has no lease of epoch %s", id, epoch)
+		return e.refuseIn(id, "{group} has no lease of epoch %s", epoch)
 	}
 	return g.checkNotInMaintenance(e.State)
 }
 
 // checkLeaseHolder returns a refusal unless the group's lease has the given epoch and is not revoked.
-func checkLeaseHolder(g Group, epoch Epoch) Result {
+func checkLeaseHolder(e transition, g Group, epoch Epoch) Result {
 	switch {
 	case !g.HasHolder() || g.Lease.Epoch != epoch:
-		return refuse("group %d has no lease of epoch %s", g.ID, epoch)
+		return e.refuseIn(g.ID, "{group} has no lease of epoch %s", epoch)
 	case g.Lease.Revoked:
-		return refuse("the lease of group %d (epoch %s) is revoked", g.ID, epoch)
+		return e.refuseIn(g.ID, "the lease{ of group} (epoch %s) is revoked", epoch)
 	}
 	return done
 }

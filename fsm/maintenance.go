@@ -117,8 +117,8 @@ func (MaintenanceOver) Kind() string { return "maintenance_over" }
 func (c MaintenanceOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if m := g.Maintenance; m == nil || m.Number != c.Number || !m.Ending {
-		return refuse("the end of maintenance mode was not requested for group %d (maintenance number %d)",
-			c.Group, c.Number)
+		return e.refuseIn(c.Group, "the end of maintenance mode was not requested for {group} (maintenance number %d)",
+			c.Number)
 	}
 	g.Maintenance = nil
 	// A server that was restarted or reconfigured manually may have acknowledged commits without a standby.
@@ -150,7 +150,7 @@ func endMaintenance(e transition, g Group, c MaintenanceSet) Result {
 		return e.store(g, Event{Kind: EventMaintenanceEnding, Node: g.Lease.Holder, By: c.By})
 	}
 	if !e.IsMember(c.Primary, g.ID) {
-		return refuse("node %s is not a member of group %d", e.Name(c.Primary), g.ID)
+		return e.refuseIn(g.ID, "node %s is not a member of {group}", e.Name(c.Primary))
 	}
 	was := g.Lease.Holder
 	g.Maintenance, g.Lease, g.Eligible, g.Sync.Unknown = nil, Lease{}, nil, true

@@ -160,7 +160,7 @@ func checkCandidate(e transition, g Group, op Operation) Result {
 	switch n := e.Nodes[op.To]; {
 	case op.To == "":
 	case !e.IsMember(op.To, g.ID):
-		return refuse("node %s is not a member of group %d", e.Name(op.To), g.ID)
+		return e.refuseIn(g.ID, "node %s is not a member of {group}", e.Name(op.To))
 	case op.Kind == Switchover && n.Tags.ForbidPromotion():
 		return refuse("node %s cannot become primary, because it is tagged nofailover", n.Name)
 	}
@@ -220,8 +220,8 @@ func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	}
 	for _, id := range e.GroupIDs() {
 		if o := e.Groups[id].Op; o.BlocksClients() {
-			return refuse("a %s of group %d is in progress, and only one switchover or restart can run in the "+
-				"cluster at a time", o.Kind, id)
+			return e.refuseIn(id, "a %s{ of group} is in progress, and only one switchover or restart can run in the "+
+				"cluster at a time", o.Kind)
 		}
 	}
 	return done
@@ -250,18 +250,19 @@ func (c OperationMove) apply(e transition) Result {
 	}
 	switch {
 	case g.Op == nil || g.Op.ID != c.ID:
-		return refuse("the operation is not in progress in group %d", c.Group)
+		return e.refuseIn(c.Group, "the operation is not in progress{ in group}")
 	case !g.Op.BlocksClients() || g.Op.Phase != c.From:
-		return refuse("the %s of group %d is in phase %s, not %s", g.Op.Kind, c.Group, g.Op.Phase, c.From)
+		return e.refuseIn(c.Group, "the %s{ of group} is in phase %s, not %s", g.Op.Kind, g.Op.Phase, c.From)
 	case g.Op.Epoch != g.Epoch:
-		return refuse("the %s of group %d started under a previous primary (epoch %s)", g.Op.Kind, c.Group, g.Op.Epoch)
+		return e.refuseIn(c.Group, "the %s{ of group} started under a previous primary (epoch %s)",
+			g.Op.Kind, g.Op.Epoch)
 	}
 	op := *g.Op
 	if op.To == "" {
 		op.To = c.Node
 	}
 	if !e.IsMember(op.To, g.ID) {
-		return refuse("the candidate is not a member of group %d", c.Group)
+		return e.refuseIn(c.Group, "the candidate is not a member of {group}")
 	}
 	op.Steps = append(slices.Clone(op.Steps), c.Steps...)
 	op.PausedMS = max(op.PausedMS, c.PausedMS)
@@ -280,7 +281,7 @@ func (c OperationMove) apply(e transition) Result {
 // failed.
 func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	if g.Scheduled == nil || g.Scheduled.ID != c.ID {
-		return refuse("the operation is not scheduled in group %d", c.Group)
+		return e.refuseIn(c.Group, "the operation is not scheduled{ in group}")
 	}
 	op := *g.Scheduled
 	g.Scheduled = nil
@@ -315,7 +316,7 @@ func (c OperationDrop) apply(e transition) Result {
 		recordOperationEnd(e, &g, *g.Scheduled, EventOperationUnplanned, end)
 		g.Scheduled = nil
 	case g.Op == nil || g.Op.ID != c.ID:
-		return refuse("the operation is not in progress in group %d", c.Group)
+		return e.refuseIn(c.Group, "the operation is not in progress{ in group}")
 	case c.Cancel && g.Op.IsIrreversible():
 		return e.refuseIn(c.Group, "the %s{ of group} is in phase %s, and can no longer be cancelled",
 			g.Op.Kind, g.Op.Phase)

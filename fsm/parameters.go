@@ -160,8 +160,8 @@ func (c ParametersPut) apply(e transition) Result {
 		return refuse("%s", err)
 	}
 	if b, err := json.Marshal(c.Parameters); err != nil || len(b) > maxParameters {
-		return refuse("the parameters and access rules are too large: the limit is %d kB each for the cluster, a "+
-			"group or a node", maxParameters>>10)
+		return refuse("the parameters and access rules are too large: the limit is %d kB for each scope, such as "+
+			"the cluster or a node", maxParameters>>10)
 	}
 	if was.Equal(c.Parameters) {
 		return done

@@ -184,9 +184,9 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"backup_name", "", textValue(&s.Backups.Name, repositoryName.MatchString,
-				"letters, digits, hyphens, underscores and dots, with %g once for the group's number"),
-			"name of a group in the backup repository, where %g is the group's number; empty: a name unique to this " +
-				"cluster",
+				"letters, digits, hyphens, underscores and dots, with %g once (0, or with Citus the group's number)"),
+			"name in the backup repository, where %g is 0 (with Citus, the group's number); empty: a name unique to " +
+				"this cluster",
 		},
 		{
 			"backup_at", "01:00", textValue(&s.Backups.At, isBackupTime, "a time of day such as 01:30, or off"),
@@ -233,8 +233,8 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"citus_pause", "full", choiceValue(&s.CitusPause, "full", "group", off),
-			"which Citus queries wait during a switchover: full (all, so none fails), group (writes to the group's " +
-				"shards) or off",
+			"with Citus, which queries wait during a switchover: full (all, so none fails), group (writes to the " +
+				"group's shards) or off",
 		},
 		{
 			"pause_lock_timeout", "5s", durationValue(&s.PauseLockTimeout, 500*time.Millisecond, time.Minute),
@@ -286,8 +286,7 @@ func GroupSettings(g *Group) SettingTable {
 		},
 		{
 			"failsafe", "false", boolValue(&g.Failsafe),
-			"true: without a Raft majority, the primary keeps running as long as it can reach every member of its " +
-				"group",
+			"true: without a Raft majority, the primary keeps running as long as it can reach all its standbys",
 		},
 		{
 			"on_crash", "failover", switchValue(&g.StayOnCrash, "stay", "failover"),

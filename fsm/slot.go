@@ -192,7 +192,7 @@ func changeSlot(e transition, id GroupID, name string, change func(*Slot)) Resul
 	}
 	i := slices.IndexFunc(g.Slots, func(s Slot) bool { return s.Name == name && !s.Dropped })
 	if i < 0 {
-		return refuse("slot %s is not a permanent slot of group %d", name, id)
+		return e.refuseIn(id, "slot %s is not a permanent slot{ of group}", name)
 	}
 	g.Slots = slices.Clone(g.Slots)
 	change(&g.Slots[i])

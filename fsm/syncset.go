@@ -80,19 +80,20 @@ func appendSyncSet(pairs []SyncSet, p SyncSet) []SyncSet {
 func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, minK int) Result {
 	waits := g.IsStrict() && p.K >= minK
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
-		return refuse("invalid synchronous set for group %d: commits cannot wait for %d of %d standbys",
-			g.ID, p.K, len(p.S))
+		return e.refuseIn(g.ID, "invalid synchronous set for {group}: commits cannot wait for %d of %d standbys",
+			p.K, len(p.S))
 	}
 	switch {
 	case g.Mode == Off && p.K > 0:
-		return refuse("group %d replicates asynchronously, so it cannot have synchronous standbys", g.ID)
+		return e.refuseIn(g.ID, "{group} replicates asynchronously, so it cannot have synchronous standbys")
 	case g.IsStrict() && p.K < minK:
-		return refuse("group %d is in strict mode: the number of standbys that acknowledge a commit must be at least "+
-			"%d, not %d", g.ID, minK, p.K)
+		return e.refuseIn(g.ID, "{group} is in strict mode: the number of standbys that acknowledge a commit must be "+
+			"at least %d, not %d", minK, p.K)
 	}
 	for _, id := range p.S {
 		if !e.IsMember(id, g.ID) || id == holder {
-			return refuse("node %s cannot be a synchronous standby of %s in group %d", e.Name(id), e.Name(holder), g.ID)
+			return e.refuseIn(g.ID, "node %s cannot be a synchronous standby of %s{ in group}",
+				e.Name(id), e.Name(holder))
 		}
 	}
 	return done
@@ -112,7 +113,7 @@ func (SyncPropose) Kind() string { return "sync_propose" }
 
 func (c SyncPropose) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
+	if res := checkLeaseHolder(e, g, c.Epoch); !res.OK {
 		return res
 	}
 	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
@@ -130,9 +131,9 @@ func (c SyncPropose) apply(e transition) Result {
 	}
 	isStandby := func(id NodeID) bool { return e.IsMember(id, g.ID) && id != g.Lease.Holder }
 	if p := g.NextSyncSetTowards(c.SyncSet, isStandby); !p.Equal(c.SyncSet) {
-		return refuse("cannot change the synchronous set of group %d directly to %d of %d standbys: it must be %d of "+
-			"%d first, so that no acknowledged commit can be lost",
-			c.Group, c.SyncSet.K, len(c.SyncSet.S), p.K, len(p.S))
+		return e.refuseIn(c.Group, "cannot change the synchronous set{ of group} directly to %d of %d standbys: "+
+			"it must be %d of %d first, so that no acknowledged commit can be lost",
+			c.SyncSet.K, len(c.SyncSet.S), p.K, len(p.S))
 	}
 	g.Sync.Sets, g.Sync.ProposalIndex = appendSyncSet(g.Sync.Sets, c.SyncSet), e.index
 	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Reason: c.Reason})
@@ -191,19 +192,21 @@ func (SyncConfirm) Kind() string { return "sync_confirm" }
 
 func (c SyncConfirm) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
+	if res := checkLeaseHolder(e, g, c.Epoch); !res.OK {
 		return res
 	}
 	switch {
 	case !g.Sync.Target().Equal(NewSyncSet(c.SyncSet.K, c.SyncSet.S...)):
-		return refuse("cannot activate a synchronous set for group %d that differs from the proposed set", c.Group)
+		return e.refuseIn(c.Group, "cannot activate a synchronous set for {group} that differs from the proposed set")
 	case c.ProposalIndex != 0 && c.ProposalIndex != g.Sync.ProposalIndex:
-		return refuse("cannot activate the synchronous set of group %d: it was proposed again in the meantime", c.Group)
+		return e.refuseIn(c.Group,
+			"cannot activate the synchronous set{ of group}: it was proposed again in the meantime")
 	case c.SyncSet.K > len(c.SyncSet.S):
-		return refuse("cannot activate the synchronous set of group %d: commits cannot wait for %d of %d standbys",
-			c.Group, c.SyncSet.K, len(c.SyncSet.S))
+		return e.refuseIn(c.Group,
+			"cannot activate the synchronous set{ of group}: commits cannot wait for %d of %d standbys",
+			c.SyncSet.K, len(c.SyncSet.S))
 	case !g.IsPromotedIn(c.Epoch):
-		return refuse("the primary of group %d (epoch %s) has not recorded its promotion yet", c.Group, c.Epoch)
+		return e.refuseIn(c.Group, "the primary{ of group} (epoch %s) has not recorded its promotion yet", c.Epoch)
 	}
 	opened := g.IsOpen()
 	g.Sync = SyncState{Sets: []SyncSet{g.Sync.Target()}, Confirmed: c.Epoch, ProposalIndex: g.Sync.ProposalIndex}
@@ -230,7 +233,7 @@ func (SyncOverridden) Kind() string { return "sync_overridden" }
 func (c SyncOverridden) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok || c.Epoch.IsZero() || g.Epoch != c.Epoch {
-		return refuse("the current epoch of group %d is not %s", c.Group, c.Epoch)
+		return e.refuseIn(c.Group, "the current epoch{ of group} is not %s", c.Epoch)
 	}
 	if g.Sync.Target().K == 0 {
 		return done

@@ -123,21 +123,21 @@ func (c Promoted) apply(e transition) Result {
 	last, _ := g.LastGrant()
 	switch {
 	case last.Epoch != c.Epoch || c.Epoch.IsZero():
-		return refuse("the current epoch of group %d is not %s", c.Group, c.Epoch)
+		return e.refuseIn(c.Group, "the current epoch{ of group} is not %s", c.Epoch)
 	case c.Timeline == 0:
-		return refuse("the promotion record of group %d has no timeline", c.Group)
+		return e.refuseIn(c.Group, "the promotion record{ of group} has no timeline")
 	case last.Timeline == c.Timeline:
 		return done
 	case last.Timeline != 0:
-		return refuse("the promotion in group %d (epoch %s) created timeline %d, not %d",
-			c.Group, c.Epoch, last.Timeline, c.Timeline)
+		return e.refuseIn(c.Group, "the promotion{ in group} (epoch %s) created timeline %d, not %d",
+			c.Epoch, last.Timeline, c.Timeline)
 	}
 	g.Grants = slices.Clone(g.Grants)
 	last.Timeline, last.Parent, last.Fork = c.Timeline, c.Parent, c.Fork
 	g.Grants[len(g.Grants)-1] = last
 	e.record(g, Event{Kind: EventPromoted, Node: last.Holder, Timeline: c.Timeline, Parent: c.Parent, LSN: c.Fork})
 	markUnsafeSlots(e, &g)
-	if c.Armed && checkLeaseHolder(g, c.Epoch).OK &&
+	if c.Armed && checkLeaseHolder(e, g, c.Epoch).OK &&
 		g.Shutdown.isContainedOnSameTimeline(c.Parent, last.From, last.ElectedLSN) {
 		end := *g.Shutdown
 		if !end.Epoch.Less(end.VisibleSince) {

@@ -61,6 +61,9 @@ type JoinRequest struct {
 
 // String describes the request for logs, without the token's secret.
 func (r JoinRequest) String() string {
+	if r.Group == 0 { // This is the only group without Citus.
+		return fmt.Sprintf("join of %s (%s) by token %s", r.Name, r.NodeID, r.TokenID)
+	}
 	return fmt.Sprintf("join of %s (%s) to group %d by token %s", r.Name, r.NodeID, r.Group, r.TokenID)
 }
 

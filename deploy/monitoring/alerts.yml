@@ -2,6 +2,7 @@
 # README.md for how to use this file.
 # The code, grade, next step and runbook of each alert match those in 'matriarch status'. The grades "down" and "risk"
 # have the severity "page", and the grade "note" has the severity "ticket".
+# Metrics do not show whether a cluster uses Citus, so a summary names only worker groups, and never group 0.
 # The links point to the Raft leader, because the affected node may be down.
 groups:
   - name: matriarch
@@ -47,9 +48,11 @@ groups:
         for: 30s
         labels: { severity: page, code: no-primary, grade: down }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} is not accepting writes"
-          description: "The group has no primary, or its primary is not accepting clients yet."
-          next: "if this persists: matriarch explain --group {{ $labels.group }}"
+          summary: "{{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} is not accepting writes"
+          description: "There is no primary, or the primary is not accepting clients yet."
+          next: "if this persists: matriarch explain
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook no-primary
           page: *group_page
       - alert: MatriarchCommitsWait
@@ -57,34 +60,41 @@ groups:
         for: 15s
         labels: { severity: page, code: commits-wait, grade: down }
         annotations:
-          summary: "Commits in group {{ $labels.group }} are waiting for a synchronous standby"
-          description: "The group is in strict synchronous mode, and too few of its standbys are streaming."
-          next: "bring a standby back, or: matriarch config set --group {{ $labels.group }} strict=false"
+          summary: "Commits in {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} are waiting for a synchronous standby"
+          description: "Strict synchronous mode is on, and too few standbys are streaming."
+          next: "bring a standby back, or: matriarch config set strict=false
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook commits-wait
           page: *group_page
       - alert: MatriarchPrimaryChanged
         expr: max by (scope, group) (increase(matriarch_failovers_total[10m])) > 0
         labels: { severity: ticket, code: primary-changed, grade: note }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has a new primary"
+          summary: "{{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} has a new primary"
           description: "A switchover, a failover or a restart took place. 'matriarch history' shows which."
-          next: "find the cause: matriarch history --group {{ $labels.group }}"
+          next: "find the cause: matriarch history
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook after-failover
           page: *group_page
       - alert: MatriarchPrimaryFlaps
         expr: max by (scope, group, member) (matriarch_problem{code="primary-flaps"}) == 1
         labels: { severity: page, code: primary-flaps, grade: risk }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} repeatedly loses its primary"
-          description: "The group lost its primary more than four times in the last hour."
-          next: "find the cause: matriarch history --group {{ $labels.group }}"
+          summary: "{{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} repeatedly loses its primary"
+          description: "The primary was lost more than four times in the last hour."
+          next: "find the cause: matriarch history
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook after-failover
           page: *group_page
       - alert: MatriarchSlotUnsafe
         expr: max by (scope, group, member) (matriarch_problem{code="slot-unsafe"}) == 1
         labels: { severity: page, code: slot-unsafe, grade: risk }
         annotations:
-          summary: "A logical replication slot of group {{ $labels.group }} of {{ $labels.scope }} is unsafe"
+          summary: "A logical replication slot of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} is unsafe"
           description: "The slot's consumer may have skipped changes after a failover.
             'matriarch slots list' shows the slot."
           next: "resynchronize the consumer: matriarch runbook unsafe-slot"
@@ -95,10 +105,12 @@ groups:
         for: 1m
         labels: { severity: page, code: degraded, grade: risk }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has too few synchronous standbys"
+          summary: "{{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} has too few synchronous standbys"
           description: "Commits wait for fewer standbys than configured. If the primary's disk fails,
             commits may be lost."
-          next: "bring the standbys back: matriarch list --group {{ $labels.group }}"
+          next: "bring the standbys back: matriarch list
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchNotStreaming
@@ -182,9 +194,11 @@ groups:
         for: 1h
         labels: { severity: ticket, code: paused, grade: note }
         annotations:
-          summary: "automatic_failover of group {{ $labels.group }} of {{ $labels.scope }} has been off for an hour"
+          summary: "automatic_failover of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} has been off for an hour"
           description: "If the primary fails, Matriarch will not promote a standby."
-          next: "matriarch config set --group {{ $labels.group }} automatic_failover=true"
+          next: "matriarch config set automatic_failover=true
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook paused
           page: *group_page
       - alert: MatriarchMaintenanceForgotten
@@ -193,9 +207,12 @@ groups:
         for: 1m
         labels: { severity: ticket, code: maintenance-overdue, grade: note }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} is still in maintenance mode after the planned end"
+          summary: "{{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} is still in maintenance mode
+            after the planned end"
           description: "In maintenance mode, Matriarch does not manage PostgreSQL and does not fail over."
-          next: "if the work is done: matriarch maintenance end --group {{ $labels.group }}"
+          next: "if the work is done: matriarch maintenance end
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook maintenance
           page: *group_page
       - alert: MatriarchArchiveBehind
@@ -211,9 +228,11 @@ groups:
         expr: matriarch_group_archive_missing_segments > 0
         labels: { severity: page, code: archive-gap, grade: risk }
         annotations:
-          summary: "WAL of group {{ $labels.group }} of {{ $labels.scope }} is missing from the archive"
+          summary: "WAL of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} is missing from the archive"
           description: "A restore cannot replay WAL past the gap. 'matriarch backup list' shows the missing segments."
-          next: "copy the missing WAL into the archive, or: matriarch backup create --group {{ $labels.group }} --full"
+          next: "copy the missing WAL into the archive, or: matriarch backup create --full
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchRepositoryUnusable
@@ -221,20 +240,24 @@ groups:
         for: 5m
         labels: { severity: page, code: repository-unusable, grade: risk }
         annotations:
-          summary: "A backup repository of group {{ $labels.group }} of {{ $labels.scope }} cannot be used"
+          summary: "A backup repository of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} cannot be used"
           description: "No backup in that repository can be restored. 'matriarch backup list' shows why."
-          next: "repair the mount or the configuration, then: matriarch backup verify --group {{ $labels.group }}"
+          next: "repair the mount or the configuration, then: matriarch backup verify
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook archive-behind
           page: *group_page
       - alert: MatriarchChecksumErrors
         expr: max by (scope, group, member) (matriarch_problem{code="checksum-errors"}) == 1
         labels: { severity: page, code: checksum-errors, grade: risk }
         annotations:
-          summary: "A backup of group {{ $labels.group }} of {{ $labels.scope }} found pages with wrong checksums"
+          summary: "A backup of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} found pages with wrong checksums"
           description: "Data is damaged on the node from which the backup was taken.
             'matriarch status' lists the files."
           next: "switch over from {{ $labels.member }}, then:
-            matriarch backup create --group {{ $labels.group }} --full"
+            matriarch backup create --full
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchNoBackup
@@ -242,9 +265,11 @@ groups:
         for: 1h
         labels: { severity: ticket, code: no-backup, grade: note }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no usable backup"
+          summary: "{{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} has no usable backup"
           description: "No backup was ever taken, or WAL is missing since the last backup. See 'matriarch backup list'."
-          next: "matriarch backup create --group {{ $labels.group }}"
+          next: "matriarch backup create
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchBackupTooOld
@@ -252,27 +277,33 @@ groups:
         for: 1h
         labels: { severity: ticket, code: no-backup, grade: note }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has no backup from the last 36 hours"
+          summary: "{{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} has no backup from the last 36 hours"
           description: "A restore would have more WAL to replay and take longer. See 'matriarch backup list'."
-          next: "matriarch backup create --group {{ $labels.group }}"
+          next: "matriarch backup create
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchBackupFailed
         expr: matriarch_group_backup_failed == 1
         labels: { severity: ticket, code: backup-failed, grade: note }
         annotations:
-          summary: "The last backup of group {{ $labels.group }} of {{ $labels.scope }} failed"
+          summary: "The last backup of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} failed"
           description: "The backup is retried after 15 minutes. 'matriarch backup list' shows why it failed."
-          next: "fix the cause, then: matriarch backup create --group {{ $labels.group }}"
+          next: "fix the cause, then: matriarch backup create
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchRestoreTestFailed
         expr: matriarch_group_restore_test_failed == 1
         labels: { severity: ticket, code: restore-test-failed, grade: note }
         annotations:
-          summary: "The last restore test of group {{ $labels.group }} of {{ $labels.scope }} failed"
-          description: "The group's backups may not be restorable. 'matriarch backup list' shows why the test failed."
-          next: "matriarch backup verify --group {{ $labels.group }}"
+          summary: "The last restore test of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} failed"
+          description: "The backups may not be restorable. 'matriarch backup list' shows why the test failed."
+          next: "matriarch backup verify
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook no-backup
           page: *group_page
       - alert: MatriarchSetAside
@@ -303,7 +334,8 @@ groups:
         annotations:
           summary: "{{ $labels.name }} needs a restart of PostgreSQL"
           description: "A changed parameter takes effect only after a restart."
-          next: "matriarch restart --group G --pending"
+          next: "matriarch restart --pending
+            (with Citus, add --group G)"
           runbook: matriarch runbook restart-pending
           page: *node_page
       - alert: MatriarchClientsWait
@@ -313,7 +345,8 @@ groups:
         annotations:
           summary: "Clients waiting at the proxy of {{ $labels.name }}: {{ $value }}"
           description: "No server with the requested role (primary or standby) is accepting connections."
-          next: "if this persists: matriarch explain --group G"
+          next: "if this persists: matriarch explain
+            (with Citus, add --group G)"
           runbook: matriarch runbook no-primary
           page: *node_page
       - alert: MatriarchPrimarySilent
@@ -321,9 +354,10 @@ groups:
         for: 10s
         labels: { severity: page, code: primary-silent, grade: down }
         annotations:
-          summary: "{{ $labels.member }}, the primary of group {{ $labels.group }} of {{ $labels.scope }},
+          summary: "{{ $labels.member }}, the primary of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }},
             is not sending keepalives"
-          description: "The group may not be accepting writes."
+          description: "The primary may not be accepting writes."
           next: "check the host of {{ $labels.member }}"
           runbook: matriarch runbook node-down
           page: *group_page
@@ -332,8 +366,9 @@ groups:
         for: 15s
         labels: { severity: page, code: primary-unhealthy, grade: down }
         annotations:
-          summary: "{{ $labels.member }}, the primary of group {{ $labels.group }} of {{ $labels.scope }}, is unhealthy"
-          description: "The group may not be accepting writes, and no standby has been promoted."
+          summary: "{{ $labels.member }}, the primary of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }}, is unhealthy"
+          description: "The primary may not be accepting writes, and no standby has been promoted."
           next: "repair the host: matriarch status {{ $labels.member }}"
           runbook: matriarch runbook unhealthy-host
           page: *group_page
@@ -353,9 +388,11 @@ groups:
         labels: { severity: page, code: primary-stopped, grade: down }
         annotations:
           summary: "PostgreSQL is stopped on {{ $labels.member }},
-            the primary of group {{ $labels.group }} of {{ $labels.scope }}"
-          description: "The group is in maintenance mode, so Matriarch does not start PostgreSQL."
-          next: "start PostgreSQL, or: matriarch maintenance end --group {{ $labels.group }}"
+            the primary of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }}"
+          description: "Maintenance mode is on, so Matriarch does not start PostgreSQL."
+          next: "start PostgreSQL, or: matriarch maintenance end
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook maintenance
           page: *group_page
       - alert: MatriarchTwoPrimaries
@@ -363,11 +400,14 @@ groups:
         for: 10s
         labels: { severity: page, code: two-primaries, grade: down }
         annotations:
-          summary: "Group {{ $labels.group }} of {{ $labels.scope }} has two primaries: {{ $labels.member }} was
+          summary: "{{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} has two primaries:
+            {{ $labels.member }} was
             manually made writable"
           description: "The writes on one of the two servers will be lost."
           next: "stop one server, and name the other:
-            matriarch maintenance end --group {{ $labels.group }} --primary NODE"
+            matriarch maintenance end --primary NODE
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook maintenance
           page: *group_page
       - alert: MatriarchUnfenced
@@ -386,7 +426,7 @@ groups:
         labels: { severity: page, code: arbiter-leads, grade: risk }
         annotations:
           summary: "The arbiter {{ $labels.member }} is the Raft leader"
-          description: "No group can elect a primary while an arbiter is the Raft leader."
+          description: "No primary can be elected while an arbiter is the Raft leader."
           next: "start the voters that have a database"
           runbook: matriarch runbook lost-majority
           page: *group_page
@@ -405,9 +445,11 @@ groups:
         for: 5m
         labels: { severity: page, code: sync-unknown, grade: risk }
         annotations:
-          summary: "The synchronous standbys of group {{ $labels.group }} of {{ $labels.scope }} are unknown"
-          description: "A failover would require every member of the group to be reachable."
-          next: "if this persists: matriarch explain --group {{ $labels.group }}"
+          summary: "The synchronous standbys of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} are unknown"
+          description: "A failover would require every member to be reachable."
+          next: "if this persists: matriarch explain
+            (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook lost-majority
           page: *group_page
       - alert: MatriarchSyncOverridden
@@ -415,8 +457,9 @@ groups:
         for: 1m
         labels: { severity: page, code: sync-overridden, grade: risk }
         annotations:
-          summary: "synchronous_standby_names was overridden in group {{ $labels.group }} of {{ $labels.scope }}"
-          description: "Standbys may be missing acknowledged commits, so the group cannot fail over."
+          summary: "synchronous_standby_names was overridden in {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }}"
+          description: "Standbys may be missing acknowledged commits, so no failover is possible."
           next: "if this persists: matriarch explain {{ $labels.member }}"
           runbook: matriarch runbook node-does-not-stream
           page: *group_page
@@ -453,7 +496,8 @@ groups:
         for: 5m
         labels: { severity: page, code: sync-changing, grade: risk }
         annotations:
-          summary: "The synchronous standbys of group {{ $labels.group }} of {{ $labels.scope }} have been changing for
+          summary: "The synchronous standbys of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} have been changing for
             five minutes"
           description: "A failover would require members of both the old and the new synchronous set."
           next: "if this persists: matriarch explain {{ $labels.member }}"

@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/monitoring"
+	"matriarch/test/harness/viewtest"
 )
 
 var update = flag.Bool("update", false, "write the table of docs/problems.md")
@@ -72,9 +73,25 @@ func TestAlertsMatchProblemKinds(t *testing.T) {
 	}
 }
 
-// nextStep returns the advice for a kind of problem as it is worded in a Citus cluster, with G as the group's number.
+// nextStep returns the advice for a kind of problem as it is worded without Citus. If its command needs --group with
+// Citus, a remark says so, with G as the group's number.
 func nextStep(k view.ProblemKind) string {
-	return strings.ReplaceAll(fsm.GroupLabel("G").Expand(k.Next.String()), "{number}", "G")
+	next := strings.ReplaceAll(fsm.GroupLabel("").Expand(k.Next.String()), "{number}", "G")
+	if strings.Contains(k.Next.String(), "{ --group}") {
+		next += " (with Citus, add --group G)"
+	}
+	return next
+}
+
+func TestAlertsMentionGroupsOnlyWithCitus(t *testing.T) {
+	withCitus := regexp.MustCompile(`\(with Citus, [^)]*\)|\{\{- if gt \$labels\.group .*?\{\{ end \}\}`)
+	for _, a := range mustAlerts(t) {
+		for _, key := range []string{"summary", "description", "next"} {
+			if text := withCitus.ReplaceAllString(a.Annotations[key], ""); viewtest.GroupWords.MatchString(text) {
+				t.Errorf("%s: %s: %s", a.Name, key, text)
+			}
+		}
+	}
 }
 
 func TestRunbooksNameTheirAlerts(t *testing.T) {

@@ -45,9 +45,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, code: primary-changed, grade: note, scope: c, group: "1" }
             exp_annotations:
-              summary: Group 1 of c has a new primary
+              summary: c (group 1) has a new primary
               description: "A switchover, a failover or a restart took place. 'matriarch history' shows which."
-              next: "find the cause: matriarch history --group 1"
+              next: "find the cause: matriarch history (with Citus, add --group 1)"
               runbook: matriarch runbook after-failover
               page: /ui/group/1
   - name: a running standby is not streaming
@@ -109,9 +109,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, code: backup-failed, grade: note, scope: c, name: n1, group: "0" }
             exp_annotations:
-              summary: The last backup of group 0 of c failed
+              summary: The last backup of c failed
               description: "The backup is retried after 15 minutes. 'matriarch backup list' shows why it failed."
-              next: "fix the cause, then: matriarch backup create --group 0"
+              next: "fix the cause, then: matriarch backup create (with Citus, add --group 0)"
               runbook: matriarch runbook no-backup
               page: /ui/group/0
       - eval_time: 20m
@@ -119,10 +119,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, code: restore-test-failed, grade: note, scope: c, name: n1, group: "1" }
             exp_annotations:
-              summary: The last restore test of group 1 of c failed
-              description: "The group's backups may not be restorable.
+              summary: The last restore test of c (group 1) failed
+              description: "The backups may not be restorable.
                 'matriarch backup list' shows why the test failed."
-              next: "matriarch backup verify --group 1"
+              next: "matriarch backup verify (with Citus, add --group 1)"
               runbook: matriarch runbook no-backup
               page: /ui/group/1
       - { eval_time: 15m, alertname: MatriarchArchiveBehind, exp_alerts: [] }
@@ -143,9 +143,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, code: no-backup, grade: note, scope: c, name: n1, group: "1" }
             exp_annotations:
-              summary: "Group 1 of c has no backup from the last 36 hours"
+              summary: "c (group 1) has no backup from the last 36 hours"
               description: "A restore would have more WAL to replay and take longer. See 'matriarch backup list'."
-              next: "matriarch backup create --group 1"
+              next: "matriarch backup create (with Citus, add --group 1)"
               runbook: matriarch runbook no-backup
               page: /ui/group/1
   - name: a segment is deleted and restored, and a group has never had a backup
@@ -161,10 +161,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: archive-gap, grade: risk, scope: c, name: n1, group: "0" }
             exp_annotations:
-              summary: WAL of group 0 of c is missing from the archive
+              summary: WAL of c is missing from the archive
               description: "A restore cannot replay WAL past the gap.
                 'matriarch backup list' shows the missing segments."
-              next: "copy the missing WAL into the archive, or: matriarch backup create --group 0 --full"
+              next: "copy the missing WAL into the archive, or: matriarch backup create --full
+                (with Citus, add --group 0)"
               runbook: matriarch runbook no-backup
               page: /ui/group/0
       - { eval_time: 11m, alertname: MatriarchArchiveGap, exp_alerts: [] }
@@ -175,10 +176,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, code: no-backup, grade: note, scope: c, name: n1, group: "1" }
             exp_annotations:
-              summary: Group 1 of c has no usable backup
+              summary: c (group 1) has no usable backup
               description: "No backup was ever taken, or WAL is missing since the last backup.
                 See 'matriarch backup list'."
-              next: "matriarch backup create --group 1"
+              next: "matriarch backup create (with Citus, add --group 1)"
               runbook: matriarch runbook no-backup
               page: /ui/group/1
   - name: links lead to the group's page on the Raft leader
@@ -250,7 +251,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: slot-unsafe, grade: risk, scope: c, group: "1" }
             exp_annotations:
-              summary: "A logical replication slot of group 1 of c is unsafe"
+              summary: "A logical replication slot of c (group 1) is unsafe"
               description: "The slot's consumer may have skipped changes after a failover.
                 'matriarch slots list' shows the slot."
               next: "resynchronize the consumer: matriarch runbook unsafe-slot"
@@ -262,9 +263,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: repository-unusable, grade: risk, scope: c, group: "1" }
             exp_annotations:
-              summary: "A backup repository of group 1 of c cannot be used"
+              summary: "A backup repository of c (group 1) cannot be used"
               description: "No backup in that repository can be restored. 'matriarch backup list' shows why."
-              next: "repair the mount or the configuration, then: matriarch backup verify --group 1"
+              next: "repair the mount or the configuration, then: matriarch backup verify (with Citus, add --group 1)"
               runbook: matriarch runbook archive-behind
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchRepositoryUnusable, exp_alerts: [] }
@@ -273,10 +274,10 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: checksum-errors, grade: risk, scope: c, group: "1", member: n1 }
             exp_annotations:
-              summary: "A backup of group 1 of c found pages with wrong checksums"
+              summary: "A backup of c (group 1) found pages with wrong checksums"
               description: "Data is damaged on the node from which the backup was taken.
                 'matriarch status' lists the files."
-              next: "switch over from n1, then: matriarch backup create --group 1 --full"
+              next: "switch over from n1, then: matriarch backup create --full (with Citus, add --group 1)"
               runbook: matriarch runbook no-backup
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchChecksumErrors, exp_alerts: [] }
@@ -296,8 +297,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, code: sync-overridden, grade: risk, scope: c, group: "1", member: n1 }
             exp_annotations:
-              summary: "synchronous_standby_names was overridden in group 1 of c"
-              description: "Standbys may be missing acknowledged commits, so the group cannot fail over."
+              summary: "synchronous_standby_names was overridden in c (group 1)"
+              description: "Standbys may be missing acknowledged commits, so no failover is possible."
               next: "if this persists: matriarch explain n1"
               runbook: matriarch runbook node-does-not-stream
               page: http://b:8008/ui/group/1

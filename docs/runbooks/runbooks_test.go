@@ -50,3 +50,20 @@ func TestLinksLeadToRunbooks(t *testing.T) {
 		}
 	}
 }
+
+// TestGroupsAreMentionedOnlyWithCitus checks that no paragraph mentions groups before the words "with Citus". It skips
+// the runbooks for problems that only a Citus cluster can have.
+func TestGroupsAreMentionedOnlyWithCitus(t *testing.T) {
+	groupWord := regexp.MustCompile(`\b(groups?|coordinators?)\b`)
+	for _, name := range Names() {
+		if name == "citus-metadata" || name == "no-restore-point" {
+			continue
+		}
+		text, _ := Text(name)
+		for paragraph := range strings.SplitSeq(strings.ToLower(text), "\n\n") {
+			if general, _, _ := strings.Cut(paragraph, "with citus"); groupWord.MatchString(general) {
+				t.Errorf("%s: %s", name, paragraph)
+			}
+		}
+	}
+}

@@ -53,7 +53,7 @@ func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 	n, known := f.memberNamed(name)
 	switch {
 	case !known:
-		return "", fsm.RelayUnknown.With(f.Group.ID)
+		return "", fsm.RelayUnknown.With()
 	case n.ID == f.Group.Lease.Holder:
 		return "", fsm.Condition{}
 	case f.isInRelayCycle():

@@ -126,10 +126,10 @@ func TestRelay(t *testing.T) {
 		{"the tag is removed", standby(cascading, replicates("b", "")), "", false, fsm.Condition{}},
 		{"the tag names the primary", standby(cascading, replicates("b", "n-a")), "", false, fsm.Condition{}},
 		{"commits still wait for it", standby(cascading, withSyncSet(1, "b", "c")), "", true, fsm.Condition{}},
-		{"unknown", standby(cascading, replicates("b", "n-x")), "", false, fsm.RelayUnknown.With(0)},
+		{"unknown", standby(cascading, replicates("b", "n-x")), "", false, fsm.RelayUnknown.With()},
 		{
 			"of another group",
-			standby(cascading, withNode("c", func(n *fsm.Node) { n.Group = 1 })), "", false, fsm.RelayUnknown.With(0),
+			standby(cascading, withNode("c", func(n *fsm.Node) { n.Group = 1 })), "", false, fsm.RelayUnknown.With(),
 		},
 		{"a cycle", standby(cascading, replicates("c", "n-b")), "", false, fsm.RelayCycle.With()},
 		{

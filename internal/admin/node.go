@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -135,9 +134,9 @@ func CheckEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 		return nil
 	}
 	return rpc.RefuseWithHint(
-		fmt.Sprintf(
-			"group %d has too few standbys that can acknowledge a commit: it has %d, and each commit would wait for %d",
-			g.ID, standbys, g.RequiredStandbys()),
+		s.Label(g.ID).Sprintf(
+			"{group} has too few standbys that can acknowledge a commit: it has %d, and each commit would wait for %d",
+			standbys, g.RequiredStandbys()),
 		"add standbys first, or choose a smaller synchronous_node_count")
 }
 

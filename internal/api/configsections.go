@@ -114,8 +114,8 @@ func mergeParameters(values, effective map[string]string, v any) error {
 		current, isSet := effective[name]
 		switch text, err := parseScalar(key, value); {
 		case value == nil && isSet && !isInScope:
-			return badRequestf("cannot remove parameter %s, because it is set at another level (cluster, workers, "+
-				"group or node): 'matriarch config show' shows where, and 'matriarch config set -p %[1]s=null' "+
+			return badRequestf("cannot remove parameter %s, because it is set at another level (such as the "+
+				"cluster or a node): 'matriarch config show' shows where, and 'matriarch config set -p %[1]s=null' "+
 				"removes it", name)
 		case value == nil:
 			delete(values, name)

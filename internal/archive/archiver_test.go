@@ -330,8 +330,8 @@ func TestUploadConflict(t *testing.T) {
 		gap        fsm.LSN
 		wantLog    string
 	}{
-		{"history file of the current timeline", "00000002.history", exitFailure, 0, "matriarch restart --group 0"},
-		{"segment of the current timeline", name(2, 4), exitFailure, 0, "matriarch restart --group 0"},
+		{"history file of the current timeline", "00000002.history", exitFailure, 0, "'matriarch restart'"},
+		{"segment of the current timeline", name(2, 4), exitFailure, 0, "'matriarch restart'"},
 		{"segment of an earlier timeline", name(1, 2), 0, 3 * size, "cannot be restored"},
 		{"partial segment of an earlier timeline", name(1, 3) + ".partial", 0, 0, "already has a different file"},
 	} {

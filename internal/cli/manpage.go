@@ -10,9 +10,9 @@ import (
 	"matriarch/internal/tty"
 )
 
-const manDescription = `One binary runs on every host of a PostgreSQL and Citus cluster. It elects one primary per
-group, fails over, switches over and maintains the Citus metadata. All commands that look at a cluster or change it work
-on any of its hosts.
+const manDescription = `One binary runs on every host of a PostgreSQL cluster. It elects the primary, fails over and
+switches over. With Citus, it does so for each group, and maintains the Citus metadata. All commands that inspect or
+change a cluster work on any of its hosts.
 
 The exit status is 0 on success, 1 after a refusal or failure, and 2 for a wrong command line.`
 

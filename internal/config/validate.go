@@ -194,7 +194,8 @@ func (ps *validationErrors) checkNode(n Node) {
 	switch from := n.Tags.ReplicateFrom; {
 	case from == "":
 	case !fsm.NodeNamePattern.MatchString(from) || from == n.Name:
-		ps.add("node.tags.replicatefrom", "%q must be the name of another member of the group", from)
+		ps.add("node.tags.replicatefrom", "%q must be the name of another member (with Citus, of this group)",
+			from)
 	case n.Tags.NoStream:
 		ps.add("node.tags.replicatefrom", "cannot be combined with the nostream tag, "+
 			"which disables streaming replication: remove one of the two tags")

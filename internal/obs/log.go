@@ -1,9 +1,12 @@
 package obs
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"iter"
 	"log/slog"
+	"slices"
 	"strings"
 
 	"matriarch/internal/tty"
@@ -35,4 +38,40 @@ func lowercaseLevel(groups []string, a slog.Attr) slog.Attr {
 		return slog.String(a.Key, strings.ToLower(a.Value.String()))
 	}
 	return a
+}
+
+// WithoutCitusTerms returns a logger for a cluster without Citus. It omits the attribute group=0, and writes the
+// proxy's listener=coordinator as listener=primary. It retains any other group number, because a cluster that has
+// several groups must distinguish them.
+func WithoutCitusTerms(log *slog.Logger) *slog.Logger { return slog.New(citusFilter{log.Handler()}) }
+
+// citusFilter is a slog.Handler that passes all attributes through filterCitusTerms.
+type citusFilter struct{ slog.Handler }
+
+func (h citusFilter) Handle(ctx context.Context, r slog.Record) error {
+	filtered := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
+	filtered.AddAttrs(filterCitusTerms(r.Attrs)...)
+	return h.Handler.Handle(ctx, filtered)
+}
+
+func (h citusFilter) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return citusFilter{h.Handler.WithAttrs(filterCitusTerms(slices.Values(attrs)))}
+}
+
+func (h citusFilter) WithGroup(name string) slog.Handler {
+	return citusFilter{h.Handler.WithGroup(name)}
+}
+
+// filterCitusTerms compares values as text, because callers log a group's number as an int or as an fsm.GroupID.
+func filterCitusTerms(attrs iter.Seq[slog.Attr]) (out []slog.Attr) {
+	for a := range attrs {
+		switch {
+		case a.Key == "group" && a.Value.String() == "0":
+		case a.Key == "listener" && a.Value.String() == "coordinator":
+			out = append(out, slog.String(a.Key, "primary"))
+		default:
+			out = append(out, a)
+		}
+	}
+	return out
 }

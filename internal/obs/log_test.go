@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"matriarch/fsm"
 )
 
 type options struct{ level, format string }
@@ -61,6 +63,28 @@ func TestNewLoggerRejectsInvalidOptions(t *testing.T) {
 		_, err := NewLogger(os.Stderr, o.level, o.format)
 		if err == nil || !strings.HasPrefix(err.Error(), "invalid log ") {
 			t.Errorf("%+v: %v", o, err)
+		}
+	}
+}
+
+func TestLogWithoutCitusDoesNotMentionGroups(t *testing.T) {
+	for _, format := range []string{"json", "text"} {
+		var b bytes.Buffer
+		log, err := NewLogger(&b, "info", format)
+		if err != nil {
+			t.Fatal(err)
+		}
+		log = WithoutCitusTerms(log)
+		log.With("listener", "coordinator").Info("session started", "group", 0, "node", "n1")
+		log.With("group", fsm.GroupID(0), "node", "n1").WithGroup("raft").Info("lease expired", "group", 0)
+		events := Events{Log: log, Metrics: NewMetrics("c", "n1", "1")}
+		events.Emit(t.Context(), Event{Kind: Promoted, Node: "n1", Message: "promoted"})
+		got := b.String()
+		if strings.Contains(got, "group") || strings.Contains(got, "coordinator") || strings.Count(got, "n1") != 3 {
+			t.Errorf("%s: want three lines with the node and without a group, got:\n%s", format, got)
+		}
+		if log.Info("lease expired", "group", fsm.GroupID(1)); !strings.Contains(b.String(), "group") {
+			t.Errorf("%s: group 1 is missing:\n%s", format, b.String())
 		}
 	}
 }

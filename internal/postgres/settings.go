@@ -73,7 +73,8 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSlots bool) (*host.Upstream, error) {
 	n, ok := t.Member(streamSource(c))
 	if !ok {
-		return nil, fmt.Errorf("cannot stream from node %s: it is not a member of this node's group", streamSource(c))
+		return nil, fmt.Errorf("cannot stream from node %s: it does not replicate the same data as this node",
+			streamSource(c))
 	}
 	up := &host.Upstream{
 		AppName: pgconf.AppName(t.Self, c.Epoch), Slot: pgconf.SlotName(t.Self), Epoch: c.Epoch,

@@ -26,7 +26,7 @@ const (
 func (k Kind) describe() string {
 	switch k {
 	case Coordinator:
-		return "the coordinator's primary"
+		return "the primary"
 	case Worker:
 		return "a worker's primary"
 	case Standby:

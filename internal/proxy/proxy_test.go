@@ -246,7 +246,7 @@ func TestWaitLimit(t *testing.T) {
 		wantErr string
 	}{
 		"no server": {
-			nil, false, limit, "waited 50ms for the coordinator's primary, but none is available",
+			nil, false, limit, "waited 50ms for the primary, but none is available",
 		},
 		"no server, SSL request": {nil, true, limit, "but none is available"},
 		"does not listen":        {[]Target{stopped.target(1)}, false, longLimit, "connection refused"},

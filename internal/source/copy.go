@@ -88,7 +88,11 @@ func (c *Copier) CopyCoordinator(
 // there are several groups, it first chooses a restore point that all groups have.
 func (c *Copier) planRestore(ctx context.Context, groups map[fsm.GroupID]*groupArchive, target Target) (err error) {
 	if target.Name != "" || len(groups) > 1 {
-		c.Printf("looking for the restore point in the WAL of groups %v", slices.Sorted(maps.Keys(groups)))
+		if len(groups) > 1 {
+			c.Printf("looking for the restore point in the WAL of groups %v", slices.Sorted(maps.Keys(groups)))
+		} else {
+			c.Printf("looking for the restore point in the WAL")
+		}
 		if c.From.Point, err = findCommonPoint(ctx, slices.Collect(maps.Values(groups)), target); err != nil {
 			return err
 		}

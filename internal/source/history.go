@@ -135,12 +135,11 @@ func (g *groupArchive) describeEnd(ctx context.Context, tl fsm.Timeline) string 
 func (g *groupArchive) warnIfSuperseded(ctx context.Context) string {
 	all, err := g.listHistories(ctx, g.backups)
 	if err != nil { // Only warn, because naming a timeline is also how to bypass a damaged history file.
-		return fmt.Sprintf("could not look for newer timelines of group %d: %v", g.id, err)
+		return fmt.Sprintf("could not look for newer timelines of %s: %v", g.name, err)
 	}
 	if newest := all[len(all)-1].Timeline; newest > g.history.Timeline {
-		return fmt.Sprintf("the restore of group %d ends on timeline %d, but the archive has a newer timeline: "+
-			"to follow it, use --timeline %[1]d=%[3]d",
-			g.id, g.history.Timeline, newest)
+		return fmt.Sprintf("the restore of %s ends on timeline %d, but the archive has a newer timeline: "+
+			"to follow it, use --timeline %d=%d", g.name, g.history.Timeline, g.id, newest)
 	}
 	return ""
 }

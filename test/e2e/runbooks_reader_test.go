@@ -52,7 +52,7 @@ func followRunbook(c *cluster.Cluster, name string, steps func(*testing.T, *oper
 	text, _ := runbooks.Text(name)
 	for i, part := range strings.Split(text, "```\n") {
 		if i%2 == 1 {
-			o.blocks = append(o.blocks, part)
+			o.blocks = append(o.blocks, addGroupFlags(text, part))
 		}
 	}
 	c.Run(name, func(t *testing.T) {
@@ -61,6 +61,21 @@ func followRunbook(c *cluster.Cluster, name string, steps func(*testing.T, *oper
 			t.Errorf("these commands were not run:\n%s", strings.Join(o.blocks[o.done:], "\n"))
 		}
 	})
+}
+
+// groupAdvice matches the sentence in which a runbook lists the commands that need --group with Citus.
+var groupAdvice = regexp.MustCompile("add\\s`--group G`\\sto\\s([^.]+)\\.")
+
+// addGroupFlags adds --group G to those commands of a block that the runbook's text lists for a Citus cluster.
+func addGroupFlags(text, block string) string {
+	for _, advice := range groupAdvice.FindAllStringSubmatch(text, -1) {
+		for i, command := range strings.Split(advice[1], "`") {
+			if i%2 == 1 {
+				block = strings.ReplaceAll(block, "matriarch "+command, "matriarch "+command+" --group G")
+			}
+		}
+	}
+	return block
 }
 
 // with sets the value of a placeholder.

@@ -27,17 +27,17 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Waits until the backup has finished. Without --full the backup is incremental, " +
 					"unless a full backup is due.\n" +
 					"Example:\n" +
-					"   matriarch backup create --group 1 --full",
+					"   matriarch backup create --full",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("only group `G`"), cmdutil.BoolFlag("full", "create a full backup instead of "+
-						"an incremental one"),
+					cmdutil.GroupFlag("with Citus, only group `G`"),
+					cmdutil.BoolFlag("full", "create a full backup instead of an incremental one"),
 				},
 			},
 			{
 				Name: "list", Usage: "list the backups and the time range that can be restored",
 				Action:      f.ProcedureAction(listBackups),
 				Description: "Example:\n   matriarch backup list --output json",
-				Flags:       []cli.Flag{cmdutil.GroupFlag("only group `G`"), cmdutil.GridFlag(backupHeader)},
+				Flags:       []cli.Flag{cmdutil.GroupFlag("with Citus, only group `G`"), cmdutil.GridFlag(backupHeader)},
 			},
 			{
 				Name: "point", Usage: "create a named restore point", ArgsUsage: "NAME",
@@ -52,14 +52,14 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "The test runs on a streaming standby, or else on the primary, and needs disk space " +
 					"for a second copy of the data. To schedule tests, set restore_test_every.\n" +
 					"Example:\n" +
-					"   matriarch backup test --group 0",
-				Flags: []cli.Flag{cmdutil.GroupFlag("only group `G`")},
+					"   matriarch backup test",
+				Flags: []cli.Flag{cmdutil.GroupFlag("with Citus, only group `G`")},
 			},
 			{
 				Name: "verify", Usage: "check all backups and archived WAL for damage",
 				Action:      f.ProcedureAction(verifyBackups),
-				Description: "The check may take as long as a backup.\nExample:\n   matriarch backup verify --group 0",
-				Flags:       []cli.Flag{cmdutil.GroupFlag("only group `G`")},
+				Description: "The check may take as long as a backup.\nExample:\n   matriarch backup verify",
+				Flags:       []cli.Flag{cmdutil.GroupFlag("with Citus, only group `G`")},
 			},
 		},
 	}

@@ -28,7 +28,7 @@ func restoreCommand(f *cmdutil.Factory) *cli.Command {
 			"   matriarch restore --to before-migration\n" +
 			"   matriarch restore --to latest",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("restore only group `G`; the groups of a Citus cluster can only be restored together"),
+			cmdutil.GroupFlag("with Citus, the group `G`; a cluster of several groups can only be restored as a whole"),
 			cmdutil.StringFlag("to",
 				"restore to `TARGET`: a time (2026-12-21 02:10:30, optionally with a zone such as +01, "+
 					"CET or Europe/Paris), the name of a restore point, or latest"),

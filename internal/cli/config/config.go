@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -47,13 +48,13 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 				Name: "set", Usage: "change cluster settings, PostgreSQL parameters or access rules",
 				ArgsUsage: "[KEY=VALUE ...]",
 				Description: "Use -p for PostgreSQL parameters. Every server validates them before anything " +
-					"changes:\n   matriarch config set -p work_mem=64MB -p jit=null --workers\nCluster " +
+					"changes:\n   matriarch config set -p work_mem=64MB -p jit=null\nCluster " +
 					"settings:\n" + settingsHelp(fsm.ClusterSettings(&fsm.Settings{})) +
 					"Replication and failover settings (with Citus, add --group):\n" +
 					settingsHelp(fsm.GroupSettings(&fsm.Group{})) +
 					"Example:\n   matriarch config set ttl=6s degrade_after=3s\n" +
-					"   matriarch config set --group 2 mode=off\n   matriarch config set --group 1 mode=on " +
-					"strict=true synchronous_node_count=2",
+					"   matriarch config set mode=on strict=true synchronous_node_count=2\n" +
+					"With Citus:\n   matriarch config set --group 2 mode=off",
 				Flags: append(scopeFlags(),
 					parameterFlag(),
 					&cli.GenericFlag{
@@ -105,6 +106,10 @@ type configView struct {
 	Node       map[string]any               `json:"node,omitempty"`
 }
 
+// citusDefaults matches the YAML lines of node.group, proxy.standby.groups and proxy.worker if they have their default
+// values. Without Citus, the text form of config show omits these lines.
+var citusDefaults = regexp.MustCompile(`(?m)^ +(group: 0|groups: coordinator|worker:\n +listen: "")\n`)
+
 func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 	at, err := f.Target()
 	if err != nil {
@@ -121,6 +126,9 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 		if text, err = yaml.Marshal(at.Node); err == nil {
 			err = yaml.Unmarshal(text, &v.Node)
 		}
+		if !st.State.ShowsGroups() {
+			text = citusDefaults.ReplaceAll(text, nil)
+		}
 		if err != nil {
 			return fmt.Errorf("could not format the node's configuration: %w", err)
 		}
@@ -128,7 +136,9 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 	return f.Print(v, func(w tty.Stream) {
 		var rows [][]string
 		for _, s := range settings {
-			rows = append(rows, []string{s.Key, s.Get(), s.Default, wording.SettingHelp(s)})
+			if st.State.ShowsGroups() || !strings.HasPrefix(s.Key, "citus_") {
+				rows = append(rows, []string{s.Key, s.Get(), s.Default, wording.SettingHelp(s)})
+			}
 		}
 		render.Grid(w, settingHeader, rows)
 		renderParameters(w, st.State)

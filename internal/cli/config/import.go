@@ -15,9 +15,9 @@ import (
 func importCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "import", Usage: "move PostgreSQL parameters from the nodes' configuration files into the cluster state",
-		Description: "Parameters that are identical in the files of all nodes are set for the cluster. Parameters " +
-			"that are identical within a group are set for that group. The command then lists the keys that you " +
-			"can remove from the files. The values that PostgreSQL uses do not change.\n" +
+		Description: "Parameters that are identical in the files of all nodes are set for the cluster. With Citus, " +
+			"parameters that are identical within a group are set for that group. The command then lists the keys " +
+			"that you can remove from the files. The values that PostgreSQL uses do not change.\n" +
 			"Example:\n   matriarch config import --dry-run",
 		Flags:  []cli.Flag{dryRunFlag(), forceFlag()},
 		Action: f.ProcedureAction(importParameters),

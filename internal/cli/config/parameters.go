@@ -76,8 +76,8 @@ func parameterFlag() cli.Flag {
 // scopeFlags returns the flags that select the servers for which parameters are set.
 func scopeFlags() []cli.Flag {
 	return []cli.Flag{
-		cmdutil.GroupFlag("apply only to the servers of group `G`"),
-		cmdutil.BoolFlag("workers", "apply only to the servers of the Citus worker groups"),
+		cmdutil.GroupFlag("with Citus, apply only to the servers of group `G`"),
+		cmdutil.BoolFlag("workers", "with Citus, apply only to the servers of the worker groups"),
 		cmdutil.StringFlag("node", "apply only to this `NODE`"),
 	}
 }

@@ -35,10 +35,10 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 		Usage: "create a new cluster with this host as its first node",
 		Description: "Generates the cluster's CA and passwords, writes the configuration file, and prints the " +
 			"command with which other hosts join.\n" +
-			"Example: matriarch bootstrap --name coord-1 --advertise 10.0.0.11:7400",
+			"Example: matriarch bootstrap --name db1 --advertise 10.0.0.11:7400",
 		Flags: append(append(hostFlags(&cfg), fromBackupFlags()...),
 			&cli.StringSliceFlag{
-				Name: "database", Usage: "`NAME` of a database to create in every group; repeatable",
+				Name: "database", Usage: "`NAME` of a database to create (with Citus, in every group); repeatable",
 				Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...),
 			},
 			cmdutil.DurationFlag("ttl", "`TIME` after which a primary's lease expires unless it is renewed",

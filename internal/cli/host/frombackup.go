@@ -31,8 +31,8 @@ import (
 func fromBackupFlags() []cli.Flag {
 	return []cli.Flag{
 		cmdutil.StringFlag("from-backup",
-			"create the cluster from another cluster's backups: the `NAME` (stanza) of its group 0 in the "+
-				"repository, or its backup_name with %g"),
+			"create the cluster from another cluster's backups: its `NAME` (stanza) in the repository (with Citus, "+
+				"that of group 0), or its backup_name with %g"),
 		&cli.StringFlag{
 			Name: "to", Usage: "with --from-backup: restore to this `TIME`, restore point name, or latest",
 			Value: fsm.Latest,
@@ -44,8 +44,8 @@ func fromBackupFlags() []cli.Flag {
 		},
 		&cli.StringSliceFlag{
 			Name: "timeline",
-			Usage: "with --from-backup: the `GROUP=TIMELINE` to follow if the archive has diverging timelines; " +
-				"repeatable",
+			Usage: "with --from-backup: the timeline to follow if the archive has diverging timelines, as " +
+				"`0=TIMELINE`. With Citus, repeat it with each group's number in place of 0",
 		},
 	}
 }
@@ -65,21 +65,22 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 	}
 	if c.Bool("adopt") || c.Int("group") != 0 {
 		return opts, cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group: " +
-			"it creates group 0 in an empty data directory")
+			"it creates the first node (with Citus, of group 0) in an empty data directory")
 	}
 	if stem, ok := strings.CutSuffix(opts.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
 		opts.from.Name = stem + "%g"
 	}
 	if opts.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", opts.from.Name) != nil {
-		return opts, cmdutil.Usagef("invalid --from-backup %q: give the name of group 0, "+
-			"such as matriarch-67bcb861-0, or a name with %%g for the group number; 'pgbackrest info' lists the names",
+		return opts, cmdutil.Usagef("invalid --from-backup %q: give a name that ends in 0, "+
+			"such as matriarch-67bcb861-0, or a name with %%g in place of the 0; 'pgbackrest info' lists the names",
 			c.String("from-backup"))
 	}
 	for _, pair := range c.StringSlice("timeline") {
 		var g fsm.GroupID
 		var tl fsm.Timeline
 		if _, err := fmt.Sscanf(pair+"\n", "%d=%d\n", &g, &tl); err != nil || tl == 0 {
-			return opts, cmdutil.Usagef("invalid --timeline %q: expected GROUP=TIMELINE, such as 0=12", pair)
+			return opts, cmdutil.Usagef("invalid --timeline %q: expected 0=TIMELINE, such as 0=12 "+
+				"(with Citus, GROUP=TIMELINE)", pair)
 		}
 		opts.timelines[g] = tl
 	}

@@ -29,8 +29,8 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 	pg, proxy := &cfg.PostgreSQL, &cfg.Proxy
 	return []cli.Flag{
 		setting(&cfg.Node.Name, "name", "name of this node, unique in the cluster", "the host's name"),
-		&cli.IntFlag{Name: "group", Usage: "Citus group of this node: 0 is the coordinator, and 1, 2, 3 ... are " +
-			"workers"},
+		&cli.IntFlag{Name: "group", Usage: "with Citus, the group of this node: 0 is the coordinator, and 1, 2, 3 " +
+			"and so on are workers"},
 		setting(&cfg.Node.Zone, "zone", "failure zone of this node; Raft voters are spread across zones", ""),
 		setting(&cfg.Listen, "listen", "`HOST:PORT` on which to listen for the other nodes", ""),
 		setting(&cfg.Advertise, "advertise", "`HOST:PORT` at which the other nodes reach this node",
@@ -38,11 +38,11 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 		setting(&cfg.API.Listen, "api", "`HOST:PORT` of the REST API", ""),
 		setting(&pg.Listen, "pg-listen", "`HOST:PORT` of PostgreSQL", ""),
 		setting(&proxy.Coordinator.Listen, "proxy-coordinator",
-			"`HOST:PORT` through which clients reach the coordinator's primary", "off"),
+			"`HOST:PORT` through which clients reach the primary (with Citus, the coordinator's)", "off"),
 		setting(&proxy.Worker.Listen, "proxy-worker",
-			"`HOST:PORT` through which clients reach any worker's primary", "off"),
+			"with Citus, `HOST:PORT` through which clients reach any worker's primary", "off"),
 		setting(&proxy.Standby.Listen, "proxy-standby",
-			"`HOST:PORT` through which clients reach the coordinator's standbys", "off"),
+			"`HOST:PORT` through which clients reach the standbys (with Citus, the coordinator's)", "off"),
 		setting(&pg.BinDir, "pg-bin", "`DIR` of PostgreSQL's programs", "the distribution's"),
 		setting(&cfg.StateDir, "state-dir", "`DIR` for Matriarch's state on this host", ""),
 		setting(&pg.DataDir, "data-dir", "PostgreSQL's data `DIR`", "pgdata in the state directory"),

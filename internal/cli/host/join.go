@@ -39,19 +39,21 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 		ArgsUsage: "[ADDRESS]",
 		Description: "Verifies the cluster's CA against the fingerprint in the token, obtains a certificate, and " +
 			"writes the configuration file. It is safe to run the command again.\n" +
-			"Example: matriarch join 10.0.0.11:7400 --token mt1.... --name work1-1 --group 1\n" +
-			"         matriarch join 10.0.0.11:7400 --token mt1.... --arbiter --zone c",
+			"Example: matriarch join 10.0.0.11:7400 --token mt1.... --name db2\n" +
+			"         matriarch join 10.0.0.11:7400 --token mt1.... --arbiter --zone c\n" +
+			"With Citus:\n   matriarch join 10.0.0.11:7400 --token mt1.... --name work1-1 --group 1",
 		Flags: slices.Concat([]cli.Flag{
 			cmdutil.BoolFlag("arbiter",
 				"join as an arbiter, which only votes in Raft and has neither PostgreSQL nor the cluster's "+
 					"secrets; use it as the third host beside two database hosts"),
 			cmdutil.BoolFlag("adopt",
-				"take over the existing Citus worker in the data directory, running or stopped; its group is read "+
-					"from the Citus metadata"),
+				"with Citus, take over the existing worker in the data directory, running or stopped; its group is "+
+					"read from the Citus metadata"),
 			cmdutil.BoolFlag("from-backup",
-				"restore the first node of --group from a backup, in a cluster created with 'bootstrap --from-backup'"),
+				"with Citus, restore the first node of --group from a backup, in a cluster created with "+
+					"'bootstrap --from-backup'"),
 			cmdutil.BoolFlag("rebalance",
-				"move shards to this node's group once it is registered with Citus; otherwise run 'matriarch citus "+
+				"with Citus, move shards to this node's group once it is registered; otherwise run 'matriarch citus "+
 					"rebalance' later"),
 		}, cmdutil.TokenFlags("join token, the `TOKEN` that bootstrap or 'matriarch token create' printed"),
 			hostFlags(&cfg)),

@@ -24,9 +24,9 @@ func recoverCommand(f *cmdutil.Factory) *cli.Command {
 		Description: "Stop matriarch on this host first, and make sure that the lost nodes stay off. This node " +
 			"becomes the only Raft voter of a new incarnation of the cluster, and every other node must join " +
 			"again.\n" +
-			"Afterwards Matriarch does not know which standbys were synchronous. A group therefore gets a primary " +
-			"only when all its members are back, or when you name the node whose data to trust (matriarch failover " +
-			"--group G --candidate N --trust).\n" +
+			"Afterwards Matriarch does not know which standbys were synchronous. It therefore elects a primary " +
+			"only when all members are back, or when you name the node whose data to trust (matriarch failover " +
+			"--candidate N --trust). With Citus, this applies to each group: add --group G.\n" +
 			"Run the command on the node with the highest Raft term and index, which 'recover --dry-run' shows.\n" +
 			"Example: matriarch recover --config /etc/matriarch/matriarch.yml",
 		Flags: []cli.Flag{

@@ -33,5 +33,8 @@ func runNode(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
+	if !cfg.Citus.Enabled {
+		log = obs.WithoutCitusTerms(log)
+	}
 	return node.Run(c.Context, cfg, f.ConfigFile, log)
 }

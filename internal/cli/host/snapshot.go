@@ -49,8 +49,9 @@ func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 					"every host first.\n" +
 					"The setting node.name of this host must name a node of the snapshot. The old Raft directory " +
 					"is renamed, and PostgreSQL's data is not changed. All other nodes must join again.\n" +
-					"A group gets a primary only when all its members are back, or when you name the node whose " +
-					"data to trust (matriarch failover --group G --candidate N --trust).\n" +
+					"A primary is elected only when all members are back, or when you name the node whose " +
+					"data to trust (matriarch failover --candidate N --trust). With Citus, this applies to each " +
+					"group: add --group G.\n" +
 					"Example:\n   matriarch snapshot restore /root/matriarch.snapshot",
 				Flags: []cli.Flag{cmdutil.StringFlag("confirm", "confirm with this node's `NAME`, instead of "+
 					"typing it at the prompt")},

@@ -74,10 +74,10 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, ops.JoinForShell(plain.Start))
 		if plain.Standby {
 			fmt.Fprintln(w, "The server was a standby when it stopped, and will start as a standby. Use 'pg_ctl "+
-				"promote' to make it accept writes, on only one host of the group.")
+				"promote' to make it accept writes, on only one host (with Citus, one in each group).")
 		}
-		fmt.Fprintln(w, "To prevent matriarch from starting PostgreSQL, run on every host of the group: systemctl "+
-			"disable matriarch")
+		fmt.Fprintln(w, "To prevent matriarch from starting PostgreSQL, run on every host (with Citus, of this "+
+			"group): systemctl disable matriarch")
 		fmt.Fprintln(w, "New writes exist only on this host. To return to Matriarch, start it here first, and on "+
 			"the other hosts only after 'matriarch list' shows this host as primary.\n"+
 			"Otherwise another host takes over without these writes, which then remain only in a renamed data "+
@@ -120,13 +120,13 @@ func whyWritesMayBeMissing(s *fsm.State, nodeID fsm.NodeID) string {
 	alone := func(p fsm.SyncSet) bool { return p.K == 0 }
 	switch {
 	case g.LastHolder == "":
-		return "its group has never had a primary"
+		return "no primary has ever been elected"
 	case g.LastHolder != nodeID:
 		return fmt.Sprintf("%s was the last primary: run the command there", s.Name(g.LastHolder))
 	case len(s.Members(g.ID)) == 1:
 		return ""
 	case g.Maintenance != nil:
-		return "its group is in maintenance mode, so another server may have been promoted manually"
+		return "maintenance mode is on, so another server may have been promoted manually"
 	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.Sync.Sets, alone):
 		return "this node was the primary when it last had contact with the cluster, but another member may have " +
 			"taken over since (if none has, this is the right host)"

@@ -23,11 +23,11 @@ func explainCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "explain", Usage: "show what Matriarch is doing on a node, and why", ArgsUsage: "[NODE]",
 		Description: "Every decision is the first matching rule of a table. Shows the current rule, its reason, " +
-			"and earlier decisions.\nWithout NODE, it explains failover and the choice of primary; with Citus, " +
+			"and earlier decisions.\nWithout NODE, it explains failover and the choice of primary. With Citus, " +
 			"it explains this node unless --group is given.\n" +
-			"Example:\n   matriarch explain\n   matriarch explain work1-2\n   matriarch explain --group 1",
+			"Example:\n   matriarch explain\n   matriarch explain db2\nWith Citus:\n   matriarch explain --group 1",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("explain failover and the choice of primary in Citus group `G`"),
+			cmdutil.GroupFlag("with Citus, explain failover and the choice of primary in group `G`"),
 			cmdutil.ColumnsFlag(recentColumns.Names()),
 		},
 		Action: func(c *cli.Context) error {

@@ -23,7 +23,7 @@ func historyCommand(f *cmdutil.Factory) *cli.Command {
 			"The last 100 events are retained (with Citus, for each group).\n" +
 			"JSON and YAML output always includes every event.\nExample:\n   matriarch history --all",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("show only Citus group `G`"), historyColumnsFlag(),
+			cmdutil.GroupFlag("with Citus, show only group `G`"), historyColumnsFlag(),
 			cmdutil.BoolFlag("all", "show every event: leases, promotions, the synchronous set, settings, requests"),
 		},
 		Action: f.Action(showHistory),

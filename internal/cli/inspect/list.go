@@ -16,9 +16,9 @@ func listCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "list", Usage: "show all members with role, state and lag",
 		Description: "Shows the cluster as the Raft leader knows it, or as another node does if there is no leader.\n" +
 			"Terminals that are 120 or 200 characters wide show more columns. Piped output has the full table.\n" +
-			"Example:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
+			"Example:\n   matriarch list --watch\n   matriarch list --output json",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("show only Citus group `G`"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
+			cmdutil.GroupFlag("with Citus, show only group `G`"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
 			&cli.BoolFlag{
 				Name: "watch", Aliases: []string{"W"},
 				Usage: "refresh full-screen until q is pressed; if piped, print a line for each change",

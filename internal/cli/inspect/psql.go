@@ -26,7 +26,7 @@ import (
 
 func connectionFlags() []cli.Flag {
 	return []cli.Flag{
-		cmdutil.GroupFlag("connect to Citus group `G`"),
+		cmdutil.GroupFlag("with Citus, connect to group `G`"),
 		cmdutil.BoolFlag("standby", "connect to a standby, or to the primary if there is none"),
 		cmdutil.StringFlag("node", "connect to the server of this `NODE`, whatever its role"),
 	}
@@ -37,7 +37,7 @@ func dsnCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "dsn", Usage: "print the connection string of the primary", ArgsUsage: "[DATABASE]",
 		Description: "The string lists the primary and its standbys, so it stays valid after a failover. " +
 			"Any program that uses libpq accepts it.\n" +
-			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn --group 1 app) user=anna\"",
+			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn app) user=anna\"",
 		Flags:  connectionFlags(),
 		Action: f.Action(printDSN),
 	}
@@ -50,7 +50,7 @@ func psqlCommand(f *cmdutil.Factory) *cli.Command {
 			"with the role's own password. From elsewhere it connects as psql itself would, " +
 			"and needs network access to PostgreSQL.\n" +
 			"Example:\n   matriarch psql\n" +
-			"   matriarch psql --group 1 --standby app -- -c 'SELECT count(*) FROM orders'",
+			"   matriarch psql --standby app -- -c 'SELECT count(*) FROM orders'",
 		Flags: append(connectionFlags(),
 			&cli.StringFlag{Name: "user", Aliases: []string{"U"}, Usage: "connect as this `ROLE`"}),
 		Action: f.Action(execPsql),

@@ -20,7 +20,7 @@ func topologyCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "topology", Usage: "show replication as a tree",
 		Description: "Shows each primary and the standbys that stream from it.\nExample:\n" +
 			"   matriarch topology",
-		Flags:  []cli.Flag{cmdutil.GroupFlag("show only Citus group `G`")},
+		Flags:  []cli.Flag{cmdutil.GroupFlag("with Citus, show only group `G`")},
 		Action: func(c *cli.Context) error { return printView(c, f, renderTopology) },
 	}
 }

@@ -21,9 +21,9 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			"when the synchronous standbys are unknown: the candidate's data is kept, even if other nodes have " +
 			"more.\n--accept-data-loss promotes a candidate that is missing acknowledged commits, when the nodes " +
 			"that have them are lost. The prompt estimates how many bytes are lost.\nExample:\n   matriarch failover " +
-			"--group 1 --candidate work1-2",
+			"--candidate db2\nWith Citus:\n   matriarch failover --group 1 --candidate work1-2",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("the group `G`"),
+			cmdutil.GroupFlag("with Citus, the group `G`"),
 			cmdutil.StringFlag("candidate", "the `NODE` to promote (default: the best standby)"),
 			cmdutil.BoolFlag("trust", "accept the candidate's data as authoritative"),
 			cmdutil.BoolFlag("accept-data-loss", "promote the candidate even if it is missing acknowledged commits"),

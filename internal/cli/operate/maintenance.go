@@ -24,14 +24,14 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 		Description: "In maintenance mode, Matriarch does not stop, start, promote or clone any server, and there is " +
 			"no failover. You may stop and start PostgreSQL manually, restart and upgrade agents, and lose the Raft " +
 			"majority.\nTo disable only failover, run: matriarch config set automatic_failover=false\nExample:\n   " +
-			"matriarch maintenance begin --group 1 --for 2h\n   matriarch maintenance end --group 1",
+			"matriarch maintenance begin --for 2h\n   matriarch maintenance end",
 		Subcommands: []*cli.Command{
 			{
 				Name: "begin", Usage: "start maintenance mode: stop managing the PostgreSQL servers",
 				Description: "Returns when the primary's node has stopped managing its PostgreSQL.\nExample:\n" +
-					"   matriarch maintenance begin --group 1 --for 2h",
+					"   matriarch maintenance begin --for 2h",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("the group `G`"), wait,
+					cmdutil.GroupFlag("with Citus, the group `G`"), wait,
 					cmdutil.DurationFlag("for",
 						"raise an alert if maintenance mode lasts longer than this `TIME`; only 'maintenance end' "+
 							"ends it", 4*time.Hour),
@@ -42,10 +42,10 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 				Name: "end", Usage: "end maintenance mode: manage the PostgreSQL servers again",
 				Description: "Shows each server's role first. A running primary stays primary, and stopped servers " +
 					"are started. If the primary is stopped, a standby may be promoted in its place: to prevent " +
-					"that, start the primary first.\nExample:\n   matriarch maintenance end --group 1\n   matriarch " +
-					"maintenance end --group 1 --primary work1-2",
+					"that, start the primary first.\nExample:\n   matriarch maintenance end\n   matriarch " +
+					"maintenance end --primary db2",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("the group `G`"), wait,
+					cmdutil.GroupFlag("with Citus, the group `G`"), wait,
 					cmdutil.BoolFlag("accept-data-loss",
 						"continue even if another server may have commits that the next primary does not have"),
 					cmdutil.StringFlag("primary",

@@ -26,8 +26,8 @@ func removeCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "remove", Usage: "remove a node from the cluster permanently", ArgsUsage: "NODE",
 		Description: "The node's identity can never be used again, but its host may join again with an empty state " +
-			"directory.\nA primary cannot be removed: switch over first. To remove the last node of a Citus group, " +
-			"first run 'matriarch citus remove-group'.\nExample:\n   matriarch remove work1-2",
+			"directory.\nA primary cannot be removed: switch over first. With Citus, to remove the last node of a " +
+			"group, first run 'matriarch citus remove-group'.\nExample:\n   matriarch remove db2",
 		Action: func(c *cli.Context) error { return removeNode(c.Context, f, c.Args().First()) },
 	}
 }

@@ -20,11 +20,11 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "restart", Usage: "restart PostgreSQL, which terminates its sessions",
 		Description: "Standbys restart one at a time, each after the previous one is streaming again. Then the " +
-			"primary restarts, and writes pause as in a switchover.\nExample:\n   matriarch restart --group 1\n   " +
-			"matriarch restart --group 1 --node work1-2\n   matriarch restart --all --pending\n   matriarch restart " +
-			"--group 1 --role primary --at 03:00",
+			"primary restarts, and writes pause as in a switchover.\nExample:\n   matriarch restart\n   " +
+			"matriarch restart --node db2\n   matriarch restart --all --pending\n   matriarch restart " +
+			"--role primary --at 03:00\nWith Citus:\n   matriarch restart --group 1",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("the group `G`"),
+			cmdutil.GroupFlag("with Citus, the group `G`"),
 			cmdutil.StringFlag("node", "restart only this `NODE`"),
 			cmdutil.BoolFlag("all", "restart the whole cluster, standbys first"),
 			cmdutil.BoolFlag("pending", "restart only servers with a parameter change that is pending a restart"),

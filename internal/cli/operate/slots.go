@@ -21,11 +21,12 @@ import (
 
 func slotsCommand(f *cmdutil.Factory) *cli.Command {
 	group := &cli.IntFlag{
-		Name: "group", Aliases: []string{"g"}, Usage: "the Citus `GROUP` of the slot (default: 0, the coordinator)",
+		Name: "group", Aliases: []string{"g"},
+		Usage: "with Citus, the `GROUP` of the slot (default: 0, the coordinator)",
 	}
 	owningGroup := &cli.IntFlag{
-		Name: "group", Aliases: []string{"g"}, Usage: "the Citus `GROUP` of the slot (default: the only group that " +
-			"has the slot)",
+		Name: "group", Aliases: []string{"g"},
+		Usage: "with Citus, the `GROUP` of the slot (default: the only group that has the slot)",
 	}
 	return &cli.Command{
 		Name: "slots", Usage: "show and change replication slots that survive a failover",
@@ -41,7 +42,7 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "add", Usage: "create a permanent slot, or make an existing slot permanent", ArgsUsage: "NAME",
-				Description: "Example:\n   matriarch slots add archive --type physical --group 1",
+				Description: "Example:\n   matriarch slots add archive --type physical",
 				Flags: []cli.Flag{
 					group,
 					&cli.StringFlag{Name: "type", Usage: "physical or logical", Value: string(fsm.Physical)},
@@ -54,7 +55,7 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "drop", Usage: "drop a permanent slot everywhere, once no client uses it", ArgsUsage: "NAME",
-				Description: "Example:\n   matriarch slots drop archive --group 1",
+				Description: "Example:\n   matriarch slots drop archive",
 				Flags:       []cli.Flag{owningGroup},
 				Action:      f.ClusterAction(dropSlot),
 			},

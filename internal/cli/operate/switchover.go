@@ -23,10 +23,11 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 			"standby is promoted. If the switchover is refused or aborted before the primary stops, nothing " +
 			"changes.\nSessions on the old primary are terminated (SQLSTATE 57P01) and must reconnect. With Citus, " +
 			"clients of the whole cluster wait; in a worker's switchover, sessions on the coordinator stay " +
-			"connected.\nExample:\n   matriarch switchover --group 1\n   matriarch switchover --group 1 --candidate " +
-			"work1-2 --at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
+			"connected.\nExample:\n   matriarch switchover\n" +
+			"   matriarch switchover --candidate db2 --at 2026-03-01T03:00:00Z\n   matriarch switchover --cancel\n" +
+			"With Citus:\n   matriarch switchover --group 1",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("the group `G`"),
+			cmdutil.GroupFlag("with Citus, the group `G`"),
 			cmdutil.StringFlag("candidate", "the `NODE` to promote (default: the best standby)"),
 			cmdutil.StringFlag("at",
 				"schedule the switchover for this `TIME`, such as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, "+

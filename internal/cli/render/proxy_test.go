@@ -2,6 +2,7 @@ package render
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -24,7 +25,7 @@ func TestRenderProxy(t *testing.T) {
 				{Name: "c2", Addr: "10.0.0.2:5432", Draining: true},
 			},
 		},
-	})
+	}, true)
 	want := `  proxy coordinator at 10.0.0.1:6433: 3 sessions, 1 waiting, 20 accepted, ` +
 		`1 refused (limit), 4 refused (no_server), 5 cancel requests, ` +
 		`2 terminated because their server changed its role
@@ -34,5 +35,13 @@ func TestRenderProxy(t *testing.T) {
 `
 	if diff := cmp.Diff(want, b.String()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func TestProxyWithoutCitusLeadsToPrimary(t *testing.T) {
+	var b strings.Builder
+	Proxy(tty.Of(&b), []proxy.ListenerStats{{Kind: proxy.Coordinator, Addr: "10.0.0.1:6433"}}, false)
+	if !strings.HasPrefix(b.String(), "  proxy primary at 10.0.0.1:6433: ") {
+		t.Error(b.String())
 	}
 }

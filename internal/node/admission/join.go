@@ -176,8 +176,8 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
 		if have := m.Report.PGVersion / 10000; have != 0 && r.PGVersion != 0 && have != r.PGVersion {
-			return rpc.Refusef("the new host has PostgreSQL %d, but group %d runs %d (on %s): "+
-				"all members need the same major version; select it with --pg-bin", r.PGVersion, r.Group, have, m.Name)
+			return rpc.Refusef(s.Label(m.Group).Expand("the new host has PostgreSQL %d, but {group} runs %d (on %s): "+
+				"all members need the same major version; select it with --pg-bin"), r.PGVersion, have, m.Name)
 		}
 	}
 	return checkDataDir(s, r)
@@ -189,27 +189,26 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	g := fsm.GroupID(r.Group)
-	id := s.Groups[g].SystemID
+	id, label := s.Groups[g].SystemID, g.Label(s.ShowsGroups() || g != 0)
 	switch {
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
 	case (r.CitusTopology != nil || r.Point != "") && id != "":
-		return rpc.Refusef("group %d already has data: join additional hosts with an empty data directory and "+
-			"--group %[1]d, and they will clone it", g)
+		return rpc.Refusef("%s", label.Expand("{group} already has data: join additional hosts with an empty data "+
+			"directory, and they will clone it: matriarch join{ --group}"))
 	case r.CitusTopology != nil:
 		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted "+
 			"coordinator: it belongs to another Citus cluster", r.Name, g)
 	case r.SystemID == "" || r.SystemID == id:
 		return nil
 	case id != "":
-		return rpc.Refusef("the new host's data directory has system identifier %s, but group %d has %s: "+
+		return rpc.Refusef(label.Expand("the new host's data directory has system identifier %s, but {group} has %s: "+
 			"the directory belongs to another database cluster; move the directory away, "+
-			"and this host will clone the group's data", r.SystemID, g, id)
+			"and this host will clone the data"), r.SystemID, id)
 	case !known:
-		return rpc.Refusef("group %d has no data yet, but the new host's data directory holds a database cluster "+
-			"(system identifier %s): move the directory away, or adopt it as a new cluster with `matriarch bootstrap "+
-			"--adopt`",
-			g, r.SystemID)
+		return rpc.Refusef(label.Expand("{group} has no data yet, but the new host's data directory holds a database "+
+			"cluster (system identifier %s): move the directory away, or adopt it as a new cluster with "+
+			"`matriarch bootstrap --adopt`"), r.SystemID)
 	}
 	return nil
 }

@@ -133,7 +133,7 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 			"the repository, and run 'matriarch reinit {{$2}}' if the segment is lost",
 	},
 	"upstream-unused": {
-		fsm.RelayUnknown:      "group {{or $1 0}} has no member with that name",
+		fsm.RelayUnknown:      "no member that replicates the same data has that name",
 		fsm.RelayCycle:        "the replicatefrom tags form a cycle",
 		fsm.RelaySilent:       "{{$1}} is not responding",
 		fsm.RelayNotStreaming: "{{$1}} is not streaming",
