@@ -37,7 +37,9 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 				Name: "list", Usage: "list the backups and the time range that can be restored",
 				Action:      f.ProcedureAction(listBackups),
 				Description: "Example:\n   matriarch backup list --output json",
-				Flags:       []cli.Flag{cmdutil.GroupFlag("with Citus, only group `G`"), cmdutil.GridFlag(backupHeader)},
+				Flags: []cli.Flag{
+					cmdutil.GroupFlag("with Citus, only group `G`"), cmdutil.GridFlag(backupHeader),
+				},
 			},
 			{
 				Name: "point", Usage: "create a named restore point", ArgsUsage: "NAME",
