@@ -32,16 +32,21 @@ const seeLogHint = "see the log of the node that handled the request"
 type Error struct {
 	Code    string `json:"code"`
 	Message string `json:"message"`
+	Detail  string `json:"detail,omitempty"` // secondary facts, such as the request that was refused
 	Hint    string `json:"hint,omitempty"`   // what the operator can do
 	Leader  string `json:"leader,omitempty"` // with CodeNotLeader: host:port of the leader's peer port
 }
 
-// Error returns the message and the hint in one line.
+// Error returns the message, the detail and the hint in one line.
 func (e *Error) Error() string {
-	if e.Hint == "" {
-		return e.Message
+	text := e.Message
+	if e.Detail != "" {
+		text += " (" + e.Detail + ")"
 	}
-	return e.Message + ": " + e.Hint
+	if e.Hint != "" {
+		text += ": " + e.Hint
+	}
+	return text
 }
 
 // wireError converts err to the form in which the caller receives it.

@@ -277,11 +277,8 @@ func CheckMaySubmit(ctx context.Context, s rpc.Sender, cmd fsm.Command) error {
 func CheckOperatorRole(ctx context.Context, s rpc.Sender) error {
 	// CheckPermission accepts only Raft commands. Cancelling an operation requires exactly the operator role.
 	err := CheckMaySubmit(ctx, s, fsm.OperationDrop{Cancel: true})
-	refusal, ok := errors.AsType[*transport.Error](err)
-	if !ok || refusal.Code != transport.CodeRefused || !strings.HasPrefix(refusal.Message, "permission denied: ") {
-		return err
+	if refusal, ok := errors.AsType[*transport.Error](err); ok {
+		refusal.Detail = "" // The detail names the cancellation, which the user has not requested.
 	}
-	// The detail in parentheses names the cancellation, which the user has not requested.
-	message, _, _ := strings.Cut(refusal.Message, " (")
-	return &transport.Error{Code: refusal.Code, Message: message, Hint: refusal.Hint}
+	return err
 }

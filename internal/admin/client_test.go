@@ -382,19 +382,12 @@ type refusingSender struct{ err error }
 func (s refusingSender) Send(context.Context, fsm.Node, *rpc.Method, any, any) error { return s.err }
 
 func TestCheckOperatorRoleReportsTheCauseOfARefusal(t *testing.T) {
-	const (
-		needsRole = "permission denied: this command requires the operator role"
-		isArbiter = "permission denied: an arbiter may not make this request"
-		isRemoved = "this node was removed from the cluster permanently"
-	)
-	for want, refusal := range map[string]error{
-		needsRole:                        rpc.Refusef(needsRole + " (cancel an operation)"),
-		isArbiter + ": use another host": rpc.RefuseWithHint(isArbiter+" (cancel an operation)", "use another host"),
-		isRemoved:                        rpc.Refusef(isRemoved),
-		"another cause (a detail)":       rpc.Refusef("another cause (a detail)"),
-	} {
-		if err := admin.CheckOperatorRole(t.Context(), refusingSender{refusal}); err == nil || err.Error() != want {
-			t.Errorf("got %v, want %q", err, want)
-		}
+	refusal := &transport.Error{
+		Code: transport.CodeRefused, Message: "permission denied: an arbiter may not make this request",
+		Detail: "cancel an operation", Hint: "use another host",
+	}
+	const want = "permission denied: an arbiter may not make this request: use another host"
+	if err := admin.CheckOperatorRole(t.Context(), refusingSender{refusal}); err == nil || err.Error() != want {
+		t.Errorf("got %v, want %q", err, want)
 	}
 }

@@ -111,6 +111,6 @@ func permissionError(caller, allowed rpc.Caller, detail string) error {
 	default:
 		e.Message = "this version of matriarch has no permission rule that allows the request"
 	}
-	e.Message = fmt.Sprintf("permission denied: %s (%s)", e.Message, detail)
+	e.Message, e.Detail = "permission denied: "+e.Message, detail
 	return e
 }

@@ -179,7 +179,7 @@ func TestSettings(t *testing.T) {
 			}
 			listen("0.0.0.0:6499")
 			c.Eventually("list reports the pending change", func() error {
-				return checkListOutput(t, n, "postgresql.listen is", true)
+				return checkListOutput(t, n, "cannot change postgresql.listen", true)
 			})
 			listen(was)
 		}

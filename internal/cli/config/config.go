@@ -2,7 +2,6 @@ package config
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -106,9 +105,35 @@ type configView struct {
 	Node       map[string]any               `json:"node,omitempty"`
 }
 
-// citusDefaults matches the YAML lines of node.group, proxy.standby.groups and proxy.worker if they have their default
-// values. Without Citus, the text form of config show omits these lines.
-var citusDefaults = regexp.MustCompile(`(?m)^ +(group: 0|groups: coordinator|worker:\n +listen: "")\n`)
+// citusKeys lists the paths of the keys in a node's configuration file that matter only with Citus.
+var citusKeys = [][]string{{"node", "group"}, {"proxy", "worker"}, {"proxy", "standby", "groups"}}
+
+// formatNodeConfig returns a node's configuration as YAML. It omits citusKeys unless showsGroups is set.
+func formatNodeConfig(cfg config.Config, showsGroups bool) ([]byte, error) {
+	var document yaml.Node
+	if err := document.Encode(cfg); err != nil {
+		return nil, err
+	}
+	if !showsGroups {
+		for _, path := range citusKeys {
+			deleteKey(&document, path)
+		}
+	}
+	return yaml.Marshal(&document)
+}
+
+// deleteKey removes the key at path from a YAML mapping, whose content alternates between keys and values.
+func deleteKey(mapping *yaml.Node, path []string) {
+	for i := 0; i < len(mapping.Content); i += 2 {
+		switch {
+		case mapping.Content[i].Value != path[0]:
+		case len(path) == 1:
+			mapping.Content = slices.Delete(mapping.Content, i, i+2)
+		default:
+			deleteKey(mapping.Content[i+1], path[1:])
+		}
+	}
+}
 
 func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 	at, err := f.Target()
@@ -123,11 +148,8 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 	v := configView{Cluster: settings.Values(), PostgreSQL: st.State.Cluster.Parameters.Scopes}
 	var text []byte
 	if at.User == nil {
-		if text, err = yaml.Marshal(at.Node); err == nil {
+		if text, err = formatNodeConfig(at.Node, st.State.ShowsGroups()); err == nil {
 			err = yaml.Unmarshal(text, &v.Node)
-		}
-		if !st.State.ShowsGroups() {
-			text = citusDefaults.ReplaceAll(text, nil)
 		}
 		if err != nil {
 			return fmt.Errorf("could not format the node's configuration: %w", err)
