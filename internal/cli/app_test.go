@@ -310,6 +310,8 @@ func checkCommand(line string) error {
 		word := words[0]
 		key, _, setting := strings.Cut(word, "=")
 		switch {
+		case word == "--": // The remaining words belong to another program.
+			return nil
 		case word[0] == '-':
 			if !slices.ContainsFunc(flags, func(f cli.Flag) bool {
 				return slices.Contains(f.Names(), strings.TrimLeft(key, "-"))

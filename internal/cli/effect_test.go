@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
-	"matriarch/transport/rpc"
+	"matriarch/transport"
 )
 
 // allCommands returns every command and subcommand by its full name, such as "slots drop".
@@ -194,7 +194,10 @@ func TestDryRunReportsRefusals(t *testing.T) {
 
 func TestDryRunMakesTheChecksOfTheRealRun(t *testing.T) {
 	asViewer := func(f *clitest.Fake) {
-		f.PermissionErr = rpc.Refusef("permission denied: this command requires the operator role (a detail)")
+		f.PermissionErr = &transport.Error{
+			Code: transport.CodeRefused, Message: "permission denied: this command requires the operator role",
+			Detail: "cancel an operation",
+		}
 	}
 	standbyDown := func(f *clitest.Fake) { delete(f.Nodes, viewtest.Work1) }
 	stuckFailover := func(f *clitest.Fake) {
