@@ -63,7 +63,8 @@ type Observation struct {
 	Senders []Sender
 	Slots   []Slot
 
-	// OldestPrepared is when the oldest prepared transaction was prepared. It is nil if there is no such transaction.
+	// OldestPrepared is when the oldest prepared transaction, other than Citus' own, was prepared. It is nil if there
+	// is no such transaction.
 	OldestPrepared *time.Time
 
 	SystemID        string

@@ -61,7 +61,7 @@ type JoinRequest struct {
 
 // String describes the request for logs, without the token's secret.
 func (r JoinRequest) String() string {
-	if r.Group == 0 { // This is the only group without Citus.
+	if r.Group == 0 { // Without Citus, every node is in group 0.
 		return fmt.Sprintf("join of %s (%s) by token %s", r.Name, r.NodeID, r.TokenID)
 	}
 	return fmt.Sprintf("join of %s (%s) to group %d by token %s", r.Name, r.NodeID, r.Group, r.TokenID)

@@ -161,7 +161,7 @@ func ResolveCloneSource(s *fsm.State, targetID, sourceID fsm.NodeID) (fsm.Node, 
 		return source, errors.New("there is no primary that accepts clients, so this node may have the last copy of " +
 			"the data")
 	case !ok || source.Group != group:
-		return source, errors.New("the source node does not replicate the same data as this node")
+		return source, errors.New("the source node is neither the primary nor a standby of the same primary")
 	case sourceID == targetID:
 		return source, errors.New("a node cannot be cloned from itself")
 	case sourceID != g.Lease.Holder && !source.Report.StreamsIn(g.Epoch):

@@ -73,7 +73,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSlots bool) (*host.Upstream, error) {
 	n, ok := t.Member(streamSource(c))
 	if !ok {
-		return nil, fmt.Errorf("cannot stream from node %s: it does not replicate the same data as this node",
+		return nil, fmt.Errorf("cannot stream from node %s: it is neither the primary nor one of its standbys",
 			streamSource(c))
 	}
 	up := &host.Upstream{

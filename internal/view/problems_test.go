@@ -448,8 +448,8 @@ var problemCases = []struct {
 	},
 	{
 		"prepared-restored",
-		"work1-2: the last restore brought back prepared transactions (20), and at least one of them still holds " +
-			"its locks",
+		"work1-2: at least one of the prepared transactions that the last restore brought back (20 in all) still " +
+			"holds its locks",
 		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.PreparedRestored.With(20)) })),
 	},
 	{

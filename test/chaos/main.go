@@ -29,12 +29,12 @@ func init() { runtime.LockOSThread() }
 
 func main() {
 	if err := mainErr(os.Args[1:]); err != nil {
-		_, hasInnerFailed := errors.AsType[*exec.ExitError](err)
-		if !hasInnerFailed { // Otherwise the inner process has printed the error.
+		_, innerFailed := errors.AsType[*exec.ExitError](err)
+		if !innerFailed { // Otherwise the inner process has printed the error.
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 		}
 		code := 1
-		if errors.Is(err, errStalled) && !hasInnerFailed {
+		if errors.Is(err, errStalled) && !innerFailed {
 			code = exitStalled
 		}
 		os.Exit(code) //nolint:forbidigo // a program's main

@@ -18,7 +18,8 @@ func TestCommandsWithoutCitusDoNotMentionGroups(t *testing.T) {
 		"slots list", "slots add cdc --type physical --wait 0", "maintenance status", "maintenance begin",
 		"maintenance end", "switchover", "switchover --dry-run", "switchover --cancel", "failover", "restart",
 		"reinit work1-1", "remove work1-1", "remove work1-2", "config set automatic_failover=false",
-		"config set mode=off", "config set mode=off --yes", "token create", "pause", "resume", "config set strict=true synchronous_node_count=5",
+		"config set mode=off", "config set mode=off --yes", "token create", "pause", "resume",
+		"config set strict=true synchronous_node_count=5",
 	}
 	for name, st := range viewtest.States() {
 		st = viewtest.WithoutCitus(st)

@@ -63,7 +63,7 @@ func TestReinit(t *testing.T) {
 			"from another group",
 			"",
 			[]string{"coord-2", "--from", "work1-1", "--yes"},
-			nil, "", "does not replicate the same data",
+			nil, "", "is neither the primary nor a standby",
 		},
 		{"unknown node", "", []string{"unknown", "--yes"}, nil, "", `there is no node "unknown": nodes are coord-1`},
 		{

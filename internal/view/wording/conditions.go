@@ -92,8 +92,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	},
 	"certificate-expires": {fsm.CertificatesExpire: "{{$1}}"},
 	"prepared-restored": {
-		fsm.PreparedRestored: "the last restore brought back prepared transactions ({{$1}}), and at least one of " +
-			"them still holds its locks",
+		fsm.PreparedRestored: "at least one of the prepared transactions that the last restore brought back " +
+			"({{$1}} in all) still holds its locks",
 	},
 	"slots": {
 		fsm.SlotNameTaken: "slot {{$1}}: a different slot with this name already exists on this server; drop " +
@@ -133,7 +133,7 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 			"the repository, and run 'matriarch reinit {{$2}}' if the segment is lost",
 	},
 	"upstream-unused": {
-		fsm.RelayUnknown:      "no member that replicates the same data has that name",
+		fsm.RelayUnknown:      "no standby of the same primary has that name",
 		fsm.RelayCycle:        "the replicatefrom tags form a cycle",
 		fsm.RelaySilent:       "{{$1}} is not responding",
 		fsm.RelayNotStreaming: "{{$1}} is not streaming",

@@ -9,10 +9,7 @@
 
 - name: Change a setting
   ansible.builtin.command:
-    # The inventory counts as the confirmation of mode=off. Every other question still makes the task fail.
-    argv: >-
-      {{ ['matriarch', '--config', matriarch_config_file, 'config', 'set', item.key ~ '=' ~ item.value]
-         + (['--yes'] if item.key == 'mode' else []) }}
+    argv: [matriarch, --config, "{{ matriarch_config_file }}", config, set, "{{ item.key }}={{ item.value }}"]
   loop: "{{ matriarch_cluster_settings | dict2items }}"
   changed_when: true
   when: (matriarch_current_settings.stdout | from_json).cluster[item.key] | default('') != item.value | string
