@@ -52,7 +52,7 @@ func scrapeAllMetrics(t *testing.T) map[string][][]string {
 	m.CountFailover(1)
 	obs.Events{Log: slog.New(slog.DiscardHandler), Metrics: m}.Emit(t.Context(), obs.Event{Kind: obs.Promoted})
 	st := viewtest.Status(viewtest.Coord1)
-	st.Proxy = []proxy.ListenerStats{{Kind: proxy.Coordinator, Refused: map[proxy.Reason]uint64{"full": 1}}}
+	st.Proxy = []proxy.ListenerStats{{Kind: proxy.Primary, Refused: map[proxy.Reason]uint64{"full": 1}}}
 	st.Self.Slots = []decide.ObservedSlot{{Name: "cdc", Type: fsm.Logical}}
 	s := api.New(api.Config{
 		Source: fixedStatusNode{st: st}, Metrics: m, Log: slog.New(slog.DiscardHandler),

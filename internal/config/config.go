@@ -118,7 +118,7 @@ type Citus struct {
 // Proxy configures the node's TCP proxy, which routes clients to a primary or to standbys. The connection limits apply
 // to each listener separately.
 type Proxy struct {
-	Coordinator    ProxyListener `yaml:"coordinator"`
+	Primary        ProxyListener `yaml:"primary"`
 	Worker         ProxyListener `yaml:"worker"`
 	Standby        ProxyStandby  `yaml:"standby"`
 	MaxConnections int           `yaml:"max_connections"`
@@ -140,12 +140,12 @@ type ProxyStandby struct {
 	MaxLagBytes int    `yaml:"max_lag_bytes"`
 }
 
-// Listeners returns the listen addresses of the enabled proxy ports, under the keys "coordinator", "worker" and
+// Listeners returns the listen addresses of the enabled proxy ports, under the keys "primary", "worker" and
 // "standby".
 func (p Proxy) Listeners() map[string]string {
 	out := map[string]string{}
 	for kind, addr := range map[string]string{
-		"coordinator": p.Coordinator.Listen, "worker": p.Worker.Listen, "standby": p.Standby.Listen,
+		"primary": p.Primary.Listen, "worker": p.Worker.Listen, "standby": p.Standby.Listen,
 	} {
 		if addr != "" {
 			out[kind] = addr

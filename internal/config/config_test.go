@@ -93,7 +93,7 @@ postgresql:
   parameters: {work_mem: 64MB, max_connections: 300, jit: off}
   hba: ["host all all 10.0.0.0/8 scram-sha-256"]
 citus: {enabled: false}
-proxy: {coordinator: {listen: ":6433"}, wait_limit: 1m, proxy_protocol: true}
+proxy: {primary: {listen: ":6433"}, wait_limit: 1m, proxy_protocol: true}
 `))
 	if err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ proxy: {coordinator: {listen: ":6433"}, wait_limit: 1m, proxy_protocol: true}
 	want.PostgreSQL.Parameters = map[string]string{"work_mem": "64MB", "max_connections": "300", "jit": "off"}
 	want.PostgreSQL.HBA = []string{"host all all 10.0.0.0/8 scram-sha-256"}
 	want.Citus.Enabled = false
-	want.Proxy.Coordinator.Listen, want.Proxy.WaitLimit, want.Proxy.ProxyProtocol = ":6433", time.Minute, true
+	want.Proxy.Primary.Listen, want.Proxy.WaitLimit, want.Proxy.ProxyProtocol = ":6433", time.Minute, true
 	if diff := cmp.Diff(want.Complete(), got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
@@ -170,8 +170,8 @@ func TestSchemaErrors(t *testing.T) {
 			},
 		},
 		"address for a proxy section": {
-			"proxy: {coordinator: 0.0.0.0:6433}",
-			[]string{`FILE:1: proxy.coordinator: expected keys and values, found "0.0.0.0:6433"`},
+			"proxy: {primary: 0.0.0.0:6433}",
+			[]string{`FILE:1: proxy.primary: expected keys and values, found "0.0.0.0:6433"`},
 		},
 		"text for mapping": {"node: n1", []string{`FILE:1: node: expected keys and values, found "n1"`}},
 		"list for text":    {"listen: [a]", []string{"FILE:1: listen: expected a string, found a list"}},

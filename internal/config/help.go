@@ -100,7 +100,7 @@ var helpTexts = map[string]string{
 
 	"citus.enabled": "Load the Citus extension and maintain its metadata. Must be the same on all nodes.",
 
-	"proxy.coordinator.listen": "Address and port of the proxy to the primary (with Citus, the coordinator's " +
+	"proxy.primary.listen": "Address and port of the proxy to the primary (with Citus, the coordinator's " +
 		"primary). If empty, this proxy port is disabled.",
 	"proxy.worker.listen": "Address and port of the proxy to the primary of any Citus worker. If empty, this proxy " +
 		"port is disabled.",

@@ -136,7 +136,7 @@ citus:
   # Load the Citus extension and maintain its metadata. Must be the same on all nodes.
   enabled: true
 proxy:
-  coordinator:
+  primary:
     # Address and port of the proxy to the primary (with Citus, the coordinator's primary). If empty, this proxy
     # port is disabled.
     listen: ""

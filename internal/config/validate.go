@@ -237,7 +237,7 @@ func (ps *validationErrors) checkAddresses(c Config) {
 		{"listen", c.Listen},
 		{"api.listen", c.API.Listen},
 		{"postgresql.listen", c.PostgreSQL.Listen},
-		{"proxy.coordinator.listen", c.Proxy.Coordinator.Listen},
+		{"proxy.primary.listen", c.Proxy.Primary.Listen},
 		{"proxy.worker.listen", c.Proxy.Worker.Listen},
 		{"proxy.standby.listen", c.Proxy.Standby.Listen},
 	}

@@ -31,7 +31,7 @@ func TestValidateAccepts(t *testing.T) {
 		},
 		"longest name": func(c *Config) { c.Node.Name = strings.Repeat("a", 40) },
 		"all proxies": func(c *Config) {
-			c.Proxy.Coordinator.Listen, c.Proxy.Worker.Listen, c.Proxy.Standby.Listen = ":6433", ":6434", ":6435"
+			c.Proxy.Primary.Listen, c.Proxy.Worker.Listen, c.Proxy.Standby.Listen = ":6433", ":6434", ":6435"
 		},
 		"priority 0": func(c *Config) { c.Node.Tags.FailoverPriority = 0 },
 	} {
@@ -105,8 +105,8 @@ func TestValidateRefuses(t *testing.T) {
 		"postgresql on api's port": {func(c *Config) { c.PostgreSQL.Listen = c.API.Listen }, "postgresql.listen: "},
 		"proxy without port":       {func(c *Config) { c.Proxy.Worker.Listen = "10.0.0.1" }, "proxy.worker.listen: "},
 		"proxy on PostgreSQL's port": {
-			func(c *Config) { c.Proxy.Coordinator.Listen = "127.0.0.1:5432" },
-			"proxy.coordinator.listen: 127.0.0.1:5432 is already used by postgresql.listen",
+			func(c *Config) { c.Proxy.Primary.Listen = "127.0.0.1:5432" },
+			"proxy.primary.listen: 127.0.0.1:5432 is already used by postgresql.listen",
 		},
 		"two proxies on one port": {
 			func(c *Config) { c.Proxy.Worker.Listen, c.Proxy.Standby.Listen = ":6434", ":6434" },

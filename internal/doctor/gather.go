@@ -189,7 +189,7 @@ func gatherPorts(m Machine, cfg config.Config) []Port {
 	if !cfg.Node.Arbiter {
 		out = append(out, Port{Key: "postgresql.listen", Addr: cfg.PostgreSQL.Listen})
 	}
-	for _, kind := range []string{"coordinator", "worker", "standby"} {
+	for _, kind := range []string{"primary", "worker", "standby"} {
 		if addr, ok := cfg.Proxy.Listeners()[kind]; ok {
 			out = append(out, Port{Key: "proxy." + kind + ".listen", Addr: addr})
 		}

@@ -40,9 +40,8 @@ func lowercaseLevel(groups []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// WithoutCitusTerms returns a logger for a cluster without Citus. It omits the attribute group=0, and writes the
-// proxy's listener=coordinator as listener=primary. It retains any other group number, because a cluster that has
-// several groups must distinguish them.
+// WithoutCitusTerms returns a logger for a cluster without Citus. It omits the attribute group=0. It retains any
+// other group number, because a cluster that has several groups must distinguish them.
 func WithoutCitusTerms(log *slog.Logger) *slog.Logger { return slog.New(citusFilter{log.Handler()}) }
 
 // citusFilter is a slog.Handler that passes all attributes through filterCitusTerms.
@@ -65,11 +64,7 @@ func (h citusFilter) WithGroup(name string) slog.Handler {
 // filterCitusTerms compares values as text, because callers log a group's number as an int or as an fsm.GroupID.
 func filterCitusTerms(attrs iter.Seq[slog.Attr]) (out []slog.Attr) {
 	for a := range attrs {
-		switch {
-		case a.Key == "group" && a.Value.String() == "0":
-		case a.Key == "listener" && a.Value.String() == "coordinator":
-			out = append(out, slog.String(a.Key, "primary"))
-		default:
+		if a.Key != "group" || a.Value.String() != "0" {
 			out = append(out, a)
 		}
 	}

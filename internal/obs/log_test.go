@@ -75,12 +75,12 @@ func TestLogWithoutCitusDoesNotMentionGroups(t *testing.T) {
 			t.Fatal(err)
 		}
 		log = WithoutCitusTerms(log)
-		log.With("listener", "coordinator").Info("session started", "group", 0, "node", "n1")
+		log.Info("session started", "group", 0, "node", "n1")
 		log.With("group", fsm.GroupID(0), "node", "n1").WithGroup("raft").Info("lease expired", "group", 0)
 		events := Events{Log: log, Metrics: NewMetrics("c", "n1", "1")}
 		events.Emit(t.Context(), Event{Kind: Promoted, Node: "n1", Message: "promoted"})
 		got := b.String()
-		if strings.Contains(got, "group") || strings.Contains(got, "coordinator") || strings.Count(got, "n1") != 3 {
+		if strings.Contains(got, "group") || strings.Count(got, "n1") != 3 {
 			t.Errorf("%s: want three lines with the node and without a group, got:\n%s", format, got)
 		}
 		if log.Info("lease expired", "group", fsm.GroupID(1)); !strings.Contains(b.String(), "group") {

@@ -14,10 +14,10 @@ import (
 
 func TestSilentClientCannotExceedItsLimit(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
+	src.set(Primary, a.target(1))
 	const perClient, maxConns = 2, 2 * maxExcessConns
 	p := start(t, src, Listener{
-		Kind: Coordinator, MaxConns: maxConns, MaxPerClient: perClient, ProxyProtocol: true, StartupTimeout: time.Hour,
+		Kind: Primary, MaxConns: maxConns, MaxPerClient: perClient, ProxyProtocol: true, StartupTimeout: time.Hour,
 	})
 	for range maxConns {
 		dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.1")))

@@ -17,15 +17,15 @@ type Kind string
 
 // The kinds of listeners. The values appear in metric labels, so they must not change.
 const (
-	Coordinator Kind = "coordinator" // the primary of group 0, the Citus coordinator
-	Worker      Kind = "worker"      // the primary of any worker group
-	Standby     Kind = "standby"     // any standby that may serve read-only queries
+	Primary Kind = "primary" // the primary; with Citus, the coordinator's
+	Worker  Kind = "worker"  // the primary of any worker group
+	Standby Kind = "standby" // any standby that may serve read-only queries
 )
 
 // describe returns the kind as a noun phrase for error messages, such as "a worker's primary".
 func (k Kind) describe() string {
 	switch k {
-	case Coordinator:
+	case Primary:
 		return "the primary"
 	case Worker:
 		return "a worker's primary"
@@ -132,9 +132,9 @@ func (c Listener) withDefaults() Listener {
 // openListener validates the configuration of one listener and opens its port.
 func openListener(c Listener, cfg Config) (*listener, error) {
 	switch {
-	case c.Kind != Coordinator && c.Kind != Worker && c.Kind != Standby:
+	case c.Kind != Primary && c.Kind != Worker && c.Kind != Standby:
 		return nil, fmt.Errorf("cannot open a proxy port: unknown kind %q; use %s, %s or %s",
-			c.Kind, Coordinator, Worker,
+			c.Kind, Primary, Worker,
 			Standby)
 	case c.MaxConns < 0 || c.MaxPerClient < 0 || c.WaitLimit < 0 || c.ConnectTimeout < 0 || c.StartupTimeout < 0 ||
 		cfg.UserTimeout < 0:

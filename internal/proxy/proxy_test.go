@@ -37,9 +37,9 @@ import (
 
 func TestFollowsTheRole(t *testing.T) {
 	src, a, b := newSource(), newBackend(t, "a"), newBackend(t, "b")
-	src.set(Coordinator, a.target(1))
+	src.set(Primary, a.target(1))
 	src.set(Standby, b.target(0))
-	p := start(t, src, Listener{Kind: Coordinator}, Listener{Kind: Standby})
+	p := start(t, src, Listener{Kind: Primary}, Listener{Kind: Standby})
 	first, reader := dial(t, p, 0), dial(t, p, 1)
 	if got := first.session(); got != "a" {
 		t.Fatalf("coordinator: got %s", got)
@@ -49,7 +49,7 @@ func TestFollowsTheRole(t *testing.T) {
 	}
 	first.echo("hello")
 
-	src.set(Coordinator, b.target(2))
+	src.set(Primary, b.target(2))
 	first.waitClosed()
 	eventually(t, "a has no session", func() bool { n, _, _ := a.count(); return n == 0 })
 	reader.echo("still there")
@@ -65,11 +65,11 @@ func TestFollowsTheRole(t *testing.T) {
 
 func TestAnotherEpochEndsTheSession(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary})
 	c := dial(t, p, 0)
 	c.session()
-	src.set(Coordinator, a.target(2))
+	src.set(Primary, a.target(2))
 	c.waitClosed()
 	if got := dial(t, p, 0).session(); got != "a" {
 		t.Fatalf("got %s", got)
@@ -80,8 +80,8 @@ func TestAnotherEpochEndsTheSession(t *testing.T) {
 // directions.
 func TestRoleLossDuringTransfer(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary})
 	c := dial(t, p, 0)
 	c.session()
 	var wg sync.WaitGroup
@@ -97,7 +97,7 @@ func TestRoleLossDuringTransfer(t *testing.T) {
 		}
 	})
 	eventually(t, "bytes flow", func() bool { return p.Stats()[0].ToClient > 10_000 })
-	src.set(Coordinator)
+	src.set(Primary)
 	wg.Wait()
 	c.waitClosed()
 	eventually(t, "the server has no connection", func() bool {
@@ -112,8 +112,8 @@ func TestRoleLossWithUnreadData(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	deaf := make(chan struct{})
 	a.setBehavior(false, deaf)
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary})
 	c := dial(t, p, 0)
 	c.session()
 	c.SetWriteDeadline(time.Now().Add(500 * time.Millisecond))
@@ -122,7 +122,7 @@ func TestRoleLossWithUnreadData(t *testing.T) {
 			break // all buffers are full
 		}
 	}
-	src.set(Coordinator)
+	src.set(Primary)
 	c.waitClosed()
 	time.Sleep(100 * time.Millisecond) // A reset would follow the EOF immediately.
 	if got := tcpState(t, c.TCPConn); got != unix.BPF_TCP_CLOSE_WAIT {
@@ -153,17 +153,17 @@ func tcpState(t *testing.T, c *net.TCPConn) (state uint8) {
 func TestRoleLossDuringStartup(t *testing.T) {
 	src, a, b := newSource(), newBackend(t, "a"), newBackend(t, "b")
 	b.setBehavior(true, nil)
-	src.set(Coordinator, a.target(1))
+	src.set(Primary, a.target(1))
 	p := start(t, src, Listener{
-		Kind: Coordinator, StartupTimeout: time.Hour, ConnectTimeout: time.Hour, WaitLimit: time.Hour,
+		Kind: Primary, StartupTimeout: time.Hour, ConnectTimeout: time.Hour, WaitLimit: time.Hour,
 	})
 	slow := dial(t, p, 0).send(sslRequest)
 	slow.read(1)
-	src.set(Coordinator, b.target(2))
+	src.set(Primary, b.target(2))
 	eventually(t, "a has no connection", func() bool { n, _, _ := a.count(); return n == 0 })
 	slow.send(startupPacket())
 	eventually(t, "b has the connection", func() bool { n, _, _ := b.count(); return n == 1 })
-	src.set(Coordinator, a.target(3))
+	src.set(Primary, a.target(3))
 	if got := slow.readOutcome(); got != "a" {
 		t.Fatalf("got %s", got)
 	}
@@ -204,7 +204,7 @@ func TestStoppingServerGetsNoSession(t *testing.T) {
 
 func TestWaitingClientsGetThrough(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	p := start(t, src, Listener{Kind: Coordinator})
+	p := start(t, src, Listener{Kind: Primary})
 	const n = 20
 	var clients []client
 	for i := range n {
@@ -217,7 +217,7 @@ func TestWaitingClientsGetThrough(t *testing.T) {
 		clients = append(clients, c)
 	}
 	eventually(t, "all wait", func() bool { return p.Stats()[0].Waiting == n })
-	src.set(Coordinator, a.target(1))
+	src.set(Primary, a.target(1))
 	for i, c := range clients {
 		if i%2 == 0 {
 			if got := c.read(1); got[0] != 'N' {
@@ -253,8 +253,8 @@ func TestWaitLimit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			src := newSource()
-			src.set(Coordinator, tc.targets...)
-			p := start(t, src, Listener{Kind: Coordinator, WaitLimit: tc.limit})
+			src.set(Primary, tc.targets...)
+			p := start(t, src, Listener{Kind: Primary, WaitLimit: tc.limit})
 			begin, c := time.Now(), dial(t, p, 0)
 			if tc.ssl {
 				if got := c.send(sslRequest).read(1); got[0] != 'N' {
@@ -326,11 +326,11 @@ func TestUnreachableServerIsSkipped(t *testing.T) {
 func TestRoleLossAbortsDial(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	dead := Target{Node: "dead", Name: "dead", Addr: "192.0.2.1:5432"}
-	src.set(Coordinator, dead)
+	src.set(Primary, dead)
 	dialling := make(chan struct{}, 1)
 	p, err := New(Config{
 		Listeners: []Listener{
-			{Kind: Coordinator, Addr: "127.0.0.1:0", ConnectTimeout: time.Hour, WaitLimit: time.Hour},
+			{Kind: Primary, Addr: "127.0.0.1:0", ConnectTimeout: time.Hour, WaitLimit: time.Hour},
 		},
 		Source: src, Log: slog.New(slog.DiscardHandler),
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -352,7 +352,7 @@ func TestRoleLossAbortsDial(t *testing.T) {
 	defer cancel()
 	c := dial(t, p, 0).send(startupPacket())
 	<-dialling
-	src.set(Coordinator, a.target(2))
+	src.set(Primary, a.target(2))
 	if got := c.readOutcome(); got != "a" {
 		t.Fatalf("got %s", got)
 	}
@@ -382,8 +382,8 @@ func TestCancelReachesEveryServer(t *testing.T) {
 	draining := b.target(1)
 	draining.Draining = true
 	src.set(Worker, a.target(1), draining)
-	src.set(Coordinator, other.target(1))
-	p := start(t, src, Listener{Kind: Worker}, Listener{Kind: Coordinator})
+	src.set(Primary, other.target(1))
+	p := start(t, src, Listener{Kind: Worker}, Listener{Kind: Primary})
 	dial(t, p, 0).send(cancelPacket(7)).waitClosed()
 	c := dial(t, p, 0).send(sslRequest) // libpq 17 with sslmode=prefer
 	c.read(1)
@@ -405,8 +405,8 @@ func TestCancelReachesEveryServer(t *testing.T) {
 
 func TestLimits(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator, MaxConns: 2})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary, MaxConns: 2})
 	held := []client{dial(t, p, 0), dial(t, p, 0)}
 	for _, c := range held {
 		c.session()
@@ -431,7 +431,7 @@ func TestLimits(t *testing.T) {
 }
 
 func TestFarTooManyConnections(t *testing.T) {
-	p := start(t, newSource(), Listener{Kind: Coordinator, MaxConns: 1})
+	p := start(t, newSource(), Listener{Kind: Primary, MaxConns: 1})
 	for range 1 + maxExcessConns {
 		dial(t, p, 0)
 	}
@@ -443,8 +443,8 @@ func TestFarTooManyConnections(t *testing.T) {
 
 func TestClientLimitUsesProxyHeaderAddress(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator, MaxPerClient: 1, ProxyProtocol: true})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary, MaxPerClient: 1, ProxyProtocol: true})
 	session := func(addr string) (client, string) {
 		c := dial(t, p, 0).send(header(0x21, 0x11, tcp4(addr)))
 		return c, c.session()
@@ -474,8 +474,8 @@ func TestClientLimitUsesProxyHeaderAddress(t *testing.T) {
 
 func TestSilentAndBrokenClients(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator, StartupTimeout: 2 * time.Second})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary, StartupTimeout: 2 * time.Second})
 	silent, check := dial(t, p, 0), dial(t, p, 0)
 	check.Close()
 	bad := []string{
@@ -502,7 +502,7 @@ func TestSilentAndBrokenClients(t *testing.T) {
 }
 
 func TestHangupWhileWaitingFreesSlot(t *testing.T) {
-	p := start(t, newSource(), Listener{Kind: Coordinator, WaitLimit: time.Hour})
+	p := start(t, newSource(), Listener{Kind: Primary, WaitLimit: time.Hour})
 	c := dial(t, p, 0).send(startupPacket())
 	eventually(t, "the client waits", func() bool { return p.Stats()[0].Waiting == 1 })
 	c.Close()
@@ -513,8 +513,8 @@ func TestHangupWhileWaitingFreesSlot(t *testing.T) {
 
 func TestHalfClose(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary})
 	c := dial(t, p, 0)
 	c.session()
 	c.send([]byte("last words"))
@@ -526,8 +526,8 @@ func TestHalfClose(t *testing.T) {
 
 func TestServerThatClosesEndsTheSession(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary})
 	c := dial(t, p, 0)
 	c.session()
 	a.stop()
@@ -543,10 +543,10 @@ func TestPortInUse(t *testing.T) {
 	defer l.Close()
 	cfg := Config{Source: newSource(), Log: slog.New(slog.DiscardHandler), Listeners: []Listener{
 		{Kind: Worker, Addr: "127.0.0.1:0"},
-		{Kind: Coordinator, Addr: l.Addr().String(), Setting: "proxy.coordinator.listen"},
+		{Kind: Primary, Addr: l.Addr().String(), Setting: "proxy.primary.listen"},
 	}}
 	_, err = New(cfg)
-	if err == nil || !strings.Contains(err.Error(), "proxy.coordinator.listen") ||
+	if err == nil || !strings.Contains(err.Error(), "proxy.primary.listen") ||
 		!strings.Contains(err.Error(), "address already in use") {
 		t.Errorf("got %v", err)
 	}
@@ -560,10 +560,10 @@ func TestPortInUse(t *testing.T) {
 // remains.
 func TestRunLeavesNothing(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
+	src.set(Primary, a.target(1))
 	before := runtime.NumGoroutine()
 	p, err := New(Config{Source: src, Log: slog.New(slog.DiscardHandler), Listeners: []Listener{
-		{Kind: Coordinator, Addr: "127.0.0.1:0"},
+		{Kind: Primary, Addr: "127.0.0.1:0"},
 		{Kind: Worker, Addr: "127.0.0.1:0", WaitLimit: time.Hour, StartupTimeout: time.Hour},
 	}})
 	if err != nil {
@@ -596,8 +596,8 @@ func TestRunLeavesNothing(t *testing.T) {
 // not those of splice.
 func TestRelayUsesSplice(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
-	src.set(Coordinator, a.target(1))
-	p := start(t, src, Listener{Kind: Coordinator})
+	src.set(Primary, a.target(1))
+	p := start(t, src, Listener{Kind: Primary})
 	c := dial(t, p, 0)
 	c.session()
 	c.SetDeadline(time.Now().Add(time.Minute)) // A busy machine needs more than the default timeout.
@@ -772,8 +772,8 @@ func connect(t *testing.T, p *Proxy, i int, sslmode string) *pgx.Conn {
 func TestPostgres(t *testing.T) {
 	pg := startPostgres(t)
 	src, other := newSource(), newBackend(t, "other")
-	src.set(Coordinator, pg.target(1))
-	p := start(t, src, Listener{Kind: Coordinator}, Listener{Kind: Worker})
+	src.set(Primary, pg.target(1))
+	p := start(t, src, Listener{Kind: Primary}, Listener{Kind: Worker})
 
 	for _, sslmode := range []string{"disable", "prefer", "require"} {
 		t.Run("query/"+sslmode, func(t *testing.T) {
@@ -860,7 +860,7 @@ func checkRestart(t *testing.T, pg *postgres, p *Proxy, src *source) {
 	c := connect(t, p, 0, "disable")
 	draining := pg.target(1)
 	draining.Draining = true
-	src.set(Coordinator, draining)
+	src.set(Primary, draining)
 	eventually(t, "it drains", func() bool { return p.listeners[0].balancer.listTargets()[0].Draining })
 	pg.run("pg_ctl", "-D", pg.data, "-m", "fast", "-w", "stop")
 	_, err := c.Exec(t.Context(), "select 1")
@@ -870,7 +870,7 @@ func checkRestart(t *testing.T, pg *postgres, p *Proxy, src *source) {
 	}
 	// The first client's server is listed before it listens. The second client requires encryption, which hides the
 	// error "starting up" from the proxy, so its server is listed only after the start.
-	src.set(Coordinator, pg.target(2))
+	src.set(Primary, pg.target(2))
 	src.set(Worker)
 	got := make(chan error)
 	for i, sslmode := range []string{"disable", "require"} {

@@ -26,7 +26,7 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	cfg = cfg.Complete()
 	standby, groups := cfg.Proxy.Standby.Listen != "", cfg.Proxy.Standby.Groups
 	p := fsm.Proxy{
-		RoutesToCoordinator: cfg.Proxy.Coordinator.Listen != "" || standby && groups != "workers",
+		RoutesToCoordinator: cfg.Proxy.Primary.Listen != "" || standby && groups != "workers",
 		RoutesToWorkers:     cfg.Proxy.Worker.Listen != "" || standby && groups != "coordinator",
 	}
 	if !p.RoutesToCoordinator && !p.RoutesToWorkers {

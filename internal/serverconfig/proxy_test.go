@@ -29,7 +29,7 @@ func TestFindOwnExposure(t *testing.T) {
 		cfg.Advertise, cfg.PostgreSQL.Advertise = c.address+":7400", c.address+":5432"
 		cfg.PostgreSQL.HBA = []string{c.line}
 		if c.edit == nil {
-			cfg.Proxy.Coordinator.Listen = ":1"
+			cfg.Proxy.Primary.Listen = ":1"
 		} else {
 			c.edit(&cfg.Proxy)
 		}

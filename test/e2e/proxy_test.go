@@ -175,7 +175,7 @@ func checkProxyRouting(t *testing.T, c *cluster.Cluster, group []*cluster.Node, 
 		return nil
 	})
 	r := p.CLI("status", entry.Name)
-	if !strings.Contains(r.Out, "proxy coordinator at "+entry.ToCoordinator()+": 1 sessions") {
+	if !strings.Contains(r.Out, "proxy primary at "+entry.ToCoordinator()+": 1 sessions") {
 		t.Errorf("unexpected output of status:\n%s", r.Out)
 	}
 	resp, err := http.Get("http://" + entry.API() + "/metrics")

@@ -71,9 +71,8 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 // serverOnlyFlags names the flags of "matriarch join" that apply only to a node with PostgreSQL. They are refused
 // together with --arbiter.
 var serverOnlyFlags = []string{
-	"adopt", "from-backup",
-	"rebalance", "group", "pg-listen", "proxy-coordinator", "proxy-worker", "proxy-standby", "pg-bin", "data-dir",
-	"wal-dir", "tablespace-map", "pg-user", "tag", "no-citus",
+	"adopt", "from-backup", "rebalance", "group", "pg-listen", "proxy-primary", "proxy-coordinator", "proxy-worker",
+	"proxy-standby", "pg-bin", "data-dir", "wal-dir", "tablespace-map", "pg-user", "tag", "no-citus",
 }
 
 const joinTimeout = 30 * time.Second

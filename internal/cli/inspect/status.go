@@ -183,7 +183,7 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 		w.Linef("  slot %s (%s, %s): %s, WAL %s, retains %s", x.Name, x.Type,
 			view.SlotKind(s.Groups[m.Group], x.Name), use, cmp.Or(x.WALStatus, "none"), progress.Size(x.Retained))
 	}
-	render.Proxy(w, v.Proxy, s.ShowsGroups())
+	render.Proxy(w, v.Proxy)
 }
 
 func leaseText(self *view.Self) string {

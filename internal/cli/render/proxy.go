@@ -10,15 +10,10 @@ import (
 	"matriarch/internal/tty"
 )
 
-// Proxy prints the connection counters and the backend servers of each listener of a node's client proxy. Unless
-// showsGroups is true, the coordinator listener is called "primary".
-func Proxy(w tty.Stream, listeners []proxy.ListenerStats, showsGroups bool) {
+// Proxy prints the connection counters and the backend servers of each listener of a node's client proxy.
+func Proxy(w tty.Stream, listeners []proxy.ListenerStats) {
 	for _, l := range listeners {
-		name := string(l.Kind)
-		if l.Kind == proxy.Coordinator && !showsGroups {
-			name = "primary"
-		}
-		w.Linef("  proxy %s at %s: %s", name, l.Addr, strings.Join(formatProxyCounters(l), ", "))
+		w.Linef("  proxy %s at %s: %s", l.Kind, l.Addr, strings.Join(formatProxyCounters(l), ", "))
 		for _, s := range l.Servers {
 			draining := ""
 			if s.Draining {

@@ -2,7 +2,6 @@ package render
 
 import (
 	"bytes"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -15,7 +14,7 @@ func TestRenderProxy(t *testing.T) {
 	var b bytes.Buffer
 	Proxy(tty.Of(&b), []proxy.ListenerStats{
 		{
-			Kind: proxy.Coordinator, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, RoleLost: 2,
+			Kind: proxy.Primary, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, RoleLost: 2,
 			Cancels: 5,
 			Refused: map[proxy.Reason]uint64{"no_server": 4, "limit": 1},
 			Servers: []proxy.ServerStats{{Name: "c1", Addr: "10.0.0.1:5432", Sessions: 3}},
@@ -25,8 +24,8 @@ func TestRenderProxy(t *testing.T) {
 				{Name: "c2", Addr: "10.0.0.2:5432", Draining: true},
 			},
 		},
-	}, true)
-	want := `  proxy coordinator at 10.0.0.1:6433: 3 sessions, 1 waiting, 20 accepted, ` +
+	})
+	want := `  proxy primary at 10.0.0.1:6433: 3 sessions, 1 waiting, 20 accepted, ` +
 		`1 refused (limit), 4 refused (no_server), 5 cancel requests, ` +
 		`2 terminated because their server changed its role
     to c1 at 10.0.0.1:5432: 3 sessions
@@ -35,13 +34,5 @@ func TestRenderProxy(t *testing.T) {
 `
 	if diff := cmp.Diff(want, b.String()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
-	}
-}
-
-func TestProxyWithoutCitusLeadsToPrimary(t *testing.T) {
-	var b strings.Builder
-	Proxy(tty.Of(&b), []proxy.ListenerStats{{Kind: proxy.Coordinator, Addr: "10.0.0.1:6433"}}, false)
-	if !strings.HasPrefix(b.String(), "  proxy primary at 10.0.0.1:6433: ") {
-		t.Error(b.String())
 	}
 }

@@ -52,7 +52,7 @@ func (p *Proxy) OnStateChange() { p.targets.onStateChange() }
 func proxyListeners(p config.Proxy) []proxy.Listener {
 	var out []proxy.Listener
 	addrs := p.Listeners()
-	for _, kind := range []proxy.Kind{proxy.Coordinator, proxy.Worker, proxy.Standby} {
+	for _, kind := range []proxy.Kind{proxy.Primary, proxy.Worker, proxy.Standby} {
 		if addr := addrs[string(kind)]; addr != "" {
 			out = append(out, proxy.Listener{
 				Kind: kind, Addr: addr, Setting: fmt.Sprintf("proxy.%s.listen", kind),

@@ -174,7 +174,7 @@ func (ts *targets) isStale(s *fsm.State, st consensus.Status) (bool, time.Durati
 func (ts *targets) computeTargets(
 	s *fsm.State, stale bool, now time.Time,
 ) (map[proxy.Kind][]proxy.Target, time.Duration) {
-	lists := map[proxy.Kind][]proxy.Target{proxy.Coordinator: nil, proxy.Worker: nil, proxy.Standby: nil}
+	lists := map[proxy.Kind][]proxy.Target{proxy.Primary: nil, proxy.Worker: nil, proxy.Standby: nil}
 	open, next := map[primaryID]time.Time{}, time.Hour
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
@@ -188,7 +188,7 @@ func (ts *targets) computeTargets(
 			}
 			kind := proxy.Worker
 			if id == 0 {
-				kind = proxy.Coordinator
+				kind = proxy.Primary
 			}
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,

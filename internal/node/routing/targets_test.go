@@ -73,7 +73,7 @@ func newTestTargets(standby config.ProxyStandby) *targets {
 // formatTargets formats the target lists as text, with draining servers in parentheses.
 func formatTargets(lists map[proxy.Kind][]proxy.Target) string {
 	text := ""
-	for _, k := range []proxy.Kind{proxy.Coordinator, proxy.Worker, proxy.Standby} {
+	for _, k := range []proxy.Kind{proxy.Primary, proxy.Worker, proxy.Standby} {
 		for _, t := range lists[k] {
 			if t.Draining {
 				text += "(" + t.Name + ") "
@@ -188,8 +188,8 @@ func TestTargetsHaveNodeAndAddress(t *testing.T) {
 	ts := newTestTargets(config.ProxyStandby{Groups: "coordinator"})
 	lists, _ := ts.computeTargets(newCitusState(), false, time.Unix(1000, 0))
 	want := map[proxy.Kind][]proxy.Target{
-		proxy.Coordinator: {{Node: "c1", Name: "c1", Addr: "c1:5432", Epoch: currentEpoch}},
-		proxy.Worker:      {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: currentEpoch}},
+		proxy.Primary: {{Node: "c1", Name: "c1", Addr: "c1:5432", Epoch: currentEpoch}},
+		proxy.Worker:  {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: currentEpoch}},
 		proxy.Standby: {
 			{Node: "c1", Name: "c1", Addr: "c1:5432", Draining: true},
 			{Node: "c2", Name: "c2", Addr: "c2:5432"},
@@ -207,14 +207,14 @@ func TestPrimaryGetsClientsAfterGracePeriod(t *testing.T) {
 	r, at := newTestTargets(config.ProxyStandby{Groups: "coordinator"}), time.Unix(1000, 0)
 	silent := newCitusState(editReport("c1", func(r *fsm.Report) { r.Open = false }))
 	lists, next := r.computeTargets(silent, false, at)
-	if !lists[proxy.Coordinator][0].Draining || next != openGrace {
+	if !lists[proxy.Primary][0].Draining || next != openGrace {
 		t.Errorf("at first: %s, next check after %s", formatTargets(lists), next)
 	}
 	lists, next = r.computeTargets(silent, false, at.Add(700*time.Millisecond))
-	if !lists[proxy.Coordinator][0].Draining || next != openGrace-700*time.Millisecond {
+	if !lists[proxy.Primary][0].Draining || next != openGrace-700*time.Millisecond {
 		t.Errorf("after 700 ms: %s, next check after %s", formatTargets(lists), next)
 	}
-	if lists, _ = r.computeTargets(silent, false, at.Add(openGrace)); lists[proxy.Coordinator][0].Draining {
+	if lists, _ = r.computeTargets(silent, false, at.Add(openGrace)); lists[proxy.Primary][0].Draining {
 		t.Errorf("after %s: %s", openGrace, formatTargets(lists))
 	}
 	r.computeTargets(newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })), false,
@@ -339,7 +339,7 @@ func TestTargetsFollowStateAndLeaderContact(t *testing.T) {
 				got = true
 			default:
 			}
-			now := formatTargets(map[proxy.Kind][]proxy.Target{proxy.Coordinator: r.Targets(proxy.Coordinator)})
+			now := formatTargets(map[proxy.Kind][]proxy.Target{proxy.Primary: r.Targets(proxy.Primary)})
 			if got != wantChange || now != want+"| | | " {
 				t.Errorf("%s: changed %t, %s", what, got, now)
 			}

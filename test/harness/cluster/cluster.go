@@ -145,7 +145,7 @@ func (n *Node) HostFlags() []string {
 		flags = append(flags, "--data-dir", n.DataDir())
 	}
 	if n.c.Proxy {
-		flags = append(flags, "--proxy-coordinator", n.ToCoordinator(), "--proxy-worker", n.ToWorker(),
+		flags = append(flags, "--proxy-primary", n.ToCoordinator(), "--proxy-worker", n.ToWorker(),
 			"--proxy-standby", n.ToStandby())
 	}
 	return append(flags, n.c.Flags...)
