@@ -42,5 +42,5 @@ SELECT
      'wal', CASE WHEN to_jsonb(l) ->> 'invalidation_reason' IS NOT NULL OR (to_jsonb(l) ->> 'conflicting')::bool THEN 'lost'
        ELSE coalesce(l.wal_status, '') END) ORDER BY l.slot_name)
    FROM pg_replication_slots l),
-  (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE NOT starts_with(x.gid, 'citus_'))
+  (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$')
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

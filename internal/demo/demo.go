@@ -97,7 +97,7 @@ func (d *Demo) setupFlags(n Node) []string {
 	f := []string{
 		"--config", n.configFile(), "--output", "json", "--name", n.Name, "--group", fmt.Sprint(n.Group),
 		"--listen", n.peerAddr(), "--api", n.apiAddr(), "--pg-listen", n.postgresAddr(),
-		"--proxy-coordinator", n.addr(proxyCoordinator), "--proxy-worker", n.addr(proxyWorker),
+		"--proxy-primary", n.addr(proxyCoordinator), "--proxy-worker", n.addr(proxyWorker),
 		"--proxy-standby", n.addr(proxyStandby),
 		"--state-dir", n.stateDir(), "--data-dir", n.dataDir(), "--zone", "zone" + n.Name[len(n.Name)-1:],
 	}

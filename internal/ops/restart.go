@@ -135,8 +135,8 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		// The Raft leader restarts a primary, but a standby's agent must answer this client.
 		if !p.isPrimary(n) {
 			if _, err := r.fetchStatus(ctx, n); err != nil {
-				return nil, fmt.Errorf("nothing was restarted, because node %s is not responding: start matriarch "+
-					"there, or leave the node out (%w)", n.Name, err)
+				return nil, fmt.Errorf("nothing was restarted, because node %s did not report its state (%w); if the "+
+					"node is down, start it, or name only the other servers with --node", n.Name, err)
 			}
 		}
 	}

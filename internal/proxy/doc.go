@@ -1,5 +1,5 @@
 // Package proxy lets clients reach a PostgreSQL server of the right role through any node. It has one listener for the
-// coordinator's primary, one for the primary of any worker group, and one for standbys.
+// primary (with Citus, the coordinator's), one for the primary of any worker group, and one for standbys.
 //
 // Package internal/node runs a Proxy beside the agent, and implements Source over the replicated state. Roles come only
 // from the Source: the proxy never queries a server for its role. The Source also decides how long a node that is cut
@@ -18,7 +18,7 @@
 // A cancel request identifies a session only by process ID and secret key, so the proxy does not know which server has
 // the session. It sends the request to every listed server. An encrypted cancel request (libpq 17, pgx) looks like a
 // new session and reaches only one server. If the listener has several servers, that may be the wrong server, which
-// ignores the request. On the coordinator's listener, cancel requests always work.
+// ignores the request. On the primary's listener, cancel requests always work.
 //
 // PostgreSQL sees the proxy's address as the client's, in pg_hba.conf and in pg_stat_activity. Rules by client address
 // therefore do not work behind the proxy. PostgreSQL does not understand the PROXY protocol, so the proxy sends no

@@ -118,7 +118,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		}
 		if len(out) == 0 || out[len(out)-1].Done {
 			out = append(out, newChange(s, g, h, kind, by))
-			wasStopped = h.Kind == fsm.EventReleased && isCleanStop(h.Reason)
+			wasStopped = h.Kind == fsm.EventReleased && isOrderlyStop(h.Reason)
 		}
 		c := &out[len(out)-1]
 		c.Steps = append(c.Steps, newStep(s, g, h.Event))
@@ -138,11 +138,11 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	return out
 }
 
-// isCleanStop reports whether a primary released its lease because its server was shut down cleanly. The
-// argument r is the recorded reason for the release. The result is false for a crash and for an immediate shutdown.
-func isCleanStop(r fsm.Reason) bool {
+// isOrderlyStop reports whether a primary released its lease because Matriarch was asked to stop the server,
+// or found it shut down cleanly. The argument r is the recorded reason for the release. A crash is not orderly.
+func isOrderlyStop(r fsm.Reason) bool {
 	return r.Code == fsm.ReasonNodeStopping || r.Code == fsm.ReasonShutDown || r.Code == fsm.ReasonStoppedCleanly ||
-		slices.ContainsFunc(r.Args, isCleanStop)
+		slices.ContainsFunc(r.Args, isOrderlyStop)
 }
 
 // markAborted reclassifies an unfinished switchover or restart as an unplanned change of primary, because the operation
