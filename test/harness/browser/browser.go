@@ -59,7 +59,8 @@ func Open(t *testing.T, addr string) *Tab {
 	_ = conn.Close()
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.ExecPath(path), chromedp.DisableGPU, chromedp.WSURLReadTimeout(timeout),
-		chromedp.Flag("no-sandbox", os.Geteuid() == 0),
+		// The sandbox refuses root, and needs user namespaces that many hosts deny. Only local test pages are loaded.
+		chromedp.NoSandbox,
 		chromedp.Flag("disable-quic", true),
 		chromedp.Flag("disable-component-update", true),
 		chromedp.Flag("no-proxy-server", true),
