@@ -31,8 +31,11 @@ func createRepository() (remove func(), err error) {
 			return nil, fmt.Errorf("%w: %s", err, out)
 		}
 	}
-	// A test configures its own stanza with a file in the include path.
-	for name, v := range map[string]string{"REPO1_PATH": dir, "START_FAST": "y", "CONFIG_INCLUDE_PATH": dir} {
+	// The host's configuration file is not used, and an ordinary user may not read it. A test configures its own stanza
+	// with a file in the include path.
+	for name, v := range map[string]string{
+		"REPO1_PATH": dir, "START_FAST": "y", "CONFIG": os.DevNull, "CONFIG_INCLUDE_PATH": dir,
+	} {
 		if err := os.Setenv("PGBACKREST_"+name, v); err != nil {
 			return nil, err
 		}
