@@ -31,10 +31,11 @@ func createRepository() (remove func(), err error) {
 			return nil, fmt.Errorf("%w: %s", err, out)
 		}
 	}
-	// The host's configuration file is not used, and an ordinary user may not read it. A test configures its own stanza
+	// An ordinary user may not read the configuration file and the spool of the host. A test configures its own stanza
 	// with a file in the include path.
 	for name, v := range map[string]string{
 		"REPO1_PATH": dir, "START_FAST": "y", "CONFIG": os.DevNull, "CONFIG_INCLUDE_PATH": dir,
+		"SPOOL_PATH": filepath.Join(dir, "spool"),
 	} {
 		if err := os.Setenv("PGBACKREST_"+name, v); err != nil {
 			return nil, err
