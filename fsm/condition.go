@@ -134,7 +134,8 @@ const (
 	FaultSessionsHang ConditionCode = "hangs"
 	FaultWALHangs     ConditionCode = "wal_hangs"
 	FaultNoSpace      ConditionCode = "no_space"
-	FaultIOError      ConditionCode = "io_error" // path, if known
+	FaultIOError      ConditionCode = "io_error"   // path, if known
+	FaultUnreadable   ConditionCode = "unreadable" // error
 	FaultOutOfMemory  ConditionCode = "out_of_memory"
 	FaultRefuses      ConditionCode = "refuses"
 	FaultShuttingDown ConditionCode = "shutting_down"
@@ -146,7 +147,7 @@ var (
 	// Faults lists the conditions that make a node unhealthy.
 	Faults = []ConditionCode{
 		FaultDiskHangs, FaultReadOnly, FaultStopped, FaultSessionsHang, FaultWALHangs, FaultNoSpace, FaultIOError,
-		FaultOutOfMemory, FaultRefuses, FaultShuttingDown, FaultDiskFull,
+		FaultUnreadable, FaultOutOfMemory, FaultRefuses, FaultShuttingDown, FaultDiskFull,
 	}
 	// StartBlockers lists the conditions that would make the next start of PostgreSQL fail.
 	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge}

@@ -91,8 +91,10 @@ type Report struct {
 	Open          bool       `json:"open,omitempty"`           // The pg_hba.conf in force admits clients.
 	InMaintenance bool       `json:"in_maintenance,omitempty"` // PostgreSQL is unmanaged because of a maintenance.
 
-	Conditions  Conditions `json:"conditions,omitempty"`
-	UnhealthyAt time.Time  `json:"unhealthy_at,omitzero"` // when the node last had a fault; Apply sets it
+	Conditions Conditions `json:"conditions,omitempty"`
+	// Clients says whether an ordinary client can use this server. Only a primary that accepts clients sets it.
+	Clients     ClientProbe `json:"clients,omitzero"`
+	UnhealthyAt time.Time   `json:"unhealthy_at,omitzero"` // when the node last had a fault; Apply sets it
 
 	Parameters     uint64 `json:"parameters,omitempty"` // the revision of parameters that PostgreSQL has read
 	PendingRestart bool   `json:"pending_restart,omitempty"`

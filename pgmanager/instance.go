@@ -40,6 +40,7 @@ type Instance struct {
 	Adopter      *adopt.Adopter
 	loss         *lossDetector
 	Monitor      *Monitor
+	ClientProbe  *ClientProbe
 	Starter      *Starter
 	Roles        *Roles
 	Server       *Server
@@ -90,6 +91,7 @@ func Assemble(h *host.Host) *Instance {
 	pg.Monitor = &Monitor{
 		host: h, sessions: pg.Sessions, wal: pg.WAL, auditor: pg.Auditor, staging: pg.Staging, loss: pg.loss,
 	}
+	pg.ClientProbe = &ClientProbe{host: h, sessions: pg.Sessions}
 	pg.Starter = &Starter{
 		host: h, state: pg.State, wal: pg.WAL, data: pg.Data, unlogged: pg.Unlogged, files: pg.Settings,
 		startup: pg.Startup, applier: pg.Applier, rewinder: pg.Rewinder, loss: pg.loss,

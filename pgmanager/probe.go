@@ -9,10 +9,11 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 )
 
-// Probe runs a health check: it opens a new session on the Unix socket, as a client would, and runs a statement. On a
+// Probe runs a health check: it opens a new superuser session on the Unix socket, and runs a statement. On a
 // primary the statement commits a WAL record without waiting for standbys. Probe calls onConnected once the session is
 // open. Only ctx limits its duration.
 func (m *Monitor) Probe(ctx context.Context, isPrimary bool, onConnected func()) fsm.HealthCheck {
@@ -43,6 +44,9 @@ func newHealthCheck(err error, connected bool) fsm.HealthCheck {
 	t := fsm.HealthCheck{Failed: true, Connected: connected, Text: err.Error(), Errno: datadir.ErrnoName(err)}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		t.Code, t.Text = pg.Code, fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
+	}
+	if pgsql.IsFileAccessDenied(err) {
+		t.Errno = "EACCES"
 	}
 	return t
 }

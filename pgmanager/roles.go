@@ -71,6 +71,7 @@ func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, k
 			{r.host.Superuser, "SUPERUSER LOGIN CONNECTION LIMIT -1", pw.Superuser, keepSuper},
 			{pgconf.ManagerRole, "SUPERUSER LOGIN CONNECTION LIMIT -1", pw.Superuser, keepOthers},
 			{r.host.ReplicationUser, "LOGIN REPLICATION CONNECTION LIMIT -1", pw.Replication, keepOthers},
+			{pgconf.ProbeRole, "LOGIN CONNECTION LIMIT -1", pw.Probe(), keepOthers},
 		} {
 			was, err := ensureRole(ctx, c, want)
 			if err != nil {
@@ -130,11 +131,12 @@ func ensureRole(ctx context.Context, c *pgx.Conn, r role) (defects string, err e
 	err = c.QueryRow(ctx, `SELECT coalesce(rolpassword, ''), concat_ws(', ',
 			CASE WHEN NOT rolcanlogin THEN 'NOLOGIN' END,
 			CASE WHEN $2 AND NOT rolsuper THEN 'NOSUPERUSER'
-				WHEN NOT (rolsuper OR rolreplication) THEN 'NOREPLICATION' END,
+				WHEN $4 AND NOT (rolsuper OR rolreplication) THEN 'NOREPLICATION' END,
 			CASE WHEN NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
 			CASE WHEN NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END)
 		FROM pg_authid WHERE rolname = $1`,
-		r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keepsPassword).Scan(&stored, &defects)
+		r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keepsPassword,
+		strings.Contains(r.attributes, "REPLICATION")).Scan(&stored, &defects)
 	command := "ALTER"
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
@@ -169,8 +171,9 @@ func ensureRole(ctx context.Context, c *pgx.Conn, r role) (defects string, err e
 }
 
 const (
-	duplicateDatabase = "42P04"
-	uniqueViolation   = "23505"
+	duplicateDatabase     = "42P04"
+	uniqueViolation       = "23505"
+	insufficientPrivilege = "42501"
 )
 
 // EnsureDatabase creates a database if it is missing, and records the name in a table. A recorded database is never

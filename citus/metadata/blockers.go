@@ -40,7 +40,7 @@ const heldLocks = `SELECT DISTINCT coalesce(a.datname, p.database, current_datab
 		coalesce(a.query ~* ('citus_(move|copy)_shard_placement|citus_split_shard|' ||
 			'isolate_tenant|rebalance_table_shards|citus_drain_node|citus_schema_move'), false),
 		coalesce(a.backend_type, ''),
-		coalesce(a.usename IN (current_user, '` + pgconf.ManagerRole + `')
+		coalesce(a.usename IN (current_user, '` + pgconf.ManagerRole + `', '` + pgconf.ProbeRole + `')
 			AND a.application_name LIKE 'matriarch%', false),
 		coalesce(a.xact_start, p.prepared),
 		extract(epoch FROM statement_timestamp() - coalesce(a.xact_start, p.prepared))::float8

@@ -523,6 +523,26 @@ groups:
           next: "fix the cause, then: matriarch backup point NAME"
           runbook: matriarch runbook no-restore-point
           page: *group_page
+      - alert: MatriarchClientsFail
+        expr: max by (scope, group, member) (matriarch_problem{code="clients-fail"}) == 1
+        for: 15s
+        labels: { severity: page, code: clients-fail, grade: down }
+        annotations:
+          summary: "A test client fails on {{ $labels.member }}"
+          description: "An ordinary role cannot log in or commit, or with Citus cannot query a worker."
+          next: "remove the cause of the error: matriarch runbook clients-fail"
+          runbook: matriarch runbook clients-fail
+          page: *group_page
+      - alert: MatriarchHealthUnknown
+        expr: max by (scope, group, member) (matriarch_problem{code="health-unknown"}) == 1
+        for: 30s
+        labels: { severity: page, code: health-unknown, grade: down }
+        annotations:
+          summary: "No test client has succeeded on {{ $labels.member }} recently"
+          description: "Matriarch has no proof that clients can use this primary."
+          next: "if this persists: matriarch status {{ $labels.member }}"
+          runbook: matriarch runbook clients-fail
+          page: *group_page
       - alert: MatriarchReadOnly
         expr: max by (scope, group, member) (matriarch_problem{code="read-only"}) == 1
         for: 30s

@@ -41,6 +41,15 @@ func (s HealthSigns) checkFailedWith(sqlState, errno, message string) bool {
 		(sqlState != "" && t.Code == sqlState || t.Errno == errno || message != "" && strings.Contains(t.Text, message))
 }
 
+// cannotReadFiles reports whether PostgreSQL refused the health check's session because it could not open or read its
+// own files. These are the SQLSTATE classes 58 (system error) and XX (internal error, which includes corruption), and a
+// denied file access. If the damage was replicated, the standbys report the same fault, and none of them is promoted.
+func (s HealthSigns) cannotReadFiles() bool {
+	t := s.Check
+	return t.Failed && !t.Connected && !s.Hangs &&
+		(strings.HasPrefix(t.Code, "58") || strings.HasPrefix(t.Code, "XX") || t.Code != "" && t.Errno == "EACCES")
+}
+
 // findDisk returns the path of the first disk that matches, or an empty string.
 func (s HealthSigns) findDisk(matches func(fsm.Disk) bool) string {
 	for _, d := range s.Disks {
@@ -84,6 +93,8 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 		return fsm.FaultReadOnly.With()
 	case s.checkFailedWith("58030", "EIO", "Input/output error"):
 		return fsm.FaultIOError.With()
+	case s.cannotReadFiles():
+		return fsm.FaultUnreadable.With(s.Check.Text)
 	case s.checkFailedWith("53200", "ENOMEM", "could not fork"):
 		return fsm.FaultOutOfMemory.With()
 	case s.Primary && s.Check.Failed && s.Check.Code == "57P03":

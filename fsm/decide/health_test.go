@@ -102,6 +102,10 @@ func TestDiagnose(t *testing.T) {
 		{"permission denied is not a disk fault", up(checked(failedWith("42501", "", "permission denied"))), "", ""},
 		{"I/O error, by errno", up(disks(fsm.Disk{Path: "/d", Errno: "EIO"})), "", fsm.FaultIOError},
 		{"I/O error, by SQLSTATE", up(checked(failedWith("58030", "", "could not read block"))), "", fsm.FaultIOError},
+		{"a file is not readable", up(checked(failedWith("42501", "EACCES", ""))), "", fsm.FaultUnreadable},
+		{"a file is missing", up(checked(failedWith("58P01", "", ""))), "", fsm.FaultUnreadable},
+		{"a file is corrupt", up(checked(failedWith("XX001", "", ""))), "", fsm.FaultUnreadable},
+		{"the socket is not accessible", up(checked(failedWith("", "EACCES", ""))), "", ""},
 		{"out of memory", up(checked(failedWith("53200", "", "out of memory"))), "", fsm.FaultOutOfMemory},
 		{
 			"out of processes",

@@ -48,6 +48,8 @@ type Config struct {
 	// directory and of pg_wal. The health checker calls both.
 	Probe      func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
 	CheckDisks func() []fsm.Disk
+	// ProbeAsClient uses one database of a primary as an application would. If it is nil, no client probe runs.
+	ProbeAsClient health.ClientProbeFunc
 
 	// The remaining fields are optional. None of the functions may block.
 	AfterReload bool // The agent was restarted to read its configuration again.
@@ -77,6 +79,7 @@ type Agent struct {
 	renewer  *leaseRenewer
 	failsafe *failsafeKeeper
 	health   *health.Checker
+	clients  *health.ClientProber
 
 	// These parts carry out actions.
 	starter     *starter
@@ -119,11 +122,13 @@ func New(cfg Config) *Agent {
 		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
 	}
 	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), opened: poll.NewSignal()}
+	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, renewer.opened.Notify, cfg.Log)
 	overrides := &syncOverrideTracker{env: e, pg: cfg.Configurator}
 	release := &releaser{env: e, pg: cfg.Shutdown, replayer: cfg.Replayer, overrides: overrides}
 	return &Agent{
 		env: e, cfg: cfg, requests: make(chan func(context.Context)),
-		renewer: renewer, health: checker, stopper: stop, overrides: overrides, releaser: release,
+		renewer: renewer, health: checker, clients: renewer.clients,
+		stopper: stop, overrides: overrides, releaser: release,
 		failsafe:    &failsafeKeeper{env: e, peers: cfg.Peers},
 		starter:     &starter{env: e, pg: cfg.Configurator, shutdown: cfg.Shutdown},
 		rebuilder:   &rebuilder{env: e, pg: cfg.Rebuilder, stopper: stop},
@@ -153,6 +158,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	wg.Go(func() { a.sentinel.run(ctx, a.control, a.wakeLoop) })
 	wg.Go(func() { a.failsafe.run(ctx) })
 	wg.Go(func() { a.health.Run(ctx) })
+	if a.cfg.ProbeAsClient != nil {
+		wg.Go(func() { a.clients.Run(ctx) })
+	}
 	wg.Go(func() { slotKeeper{a.env, a.cfg.Slots}.run(ctx) })
 	err := a.loop(ctx)
 	cancel()

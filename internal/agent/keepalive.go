@@ -18,8 +18,9 @@ const finalRenewalTimeout = time.Second
 type leaseRenewer struct {
 	*env
 	health       *health.Checker
+	clients      *health.ClientProber
 	stateChanged poll.Signal // signals a state change, which may have granted a lease to this node
-	opened       poll.Signal // signals that PostgreSQL now admits clients, which some clients are waiting to learn
+	opened       poll.Signal // signals that PostgreSQL now admits clients, or that the client probe has a new result
 	isRemoved    atomic.Bool // The node was removed from the cluster.
 }
 
@@ -80,6 +81,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	if snap := r.snapshot.Load(); snap != nil {
 		k.Report = r.health.AddToReport(snap.Report) // The snapshot's health is stale if the main loop hangs on a disk.
 	}
+	k.Report.Clients = r.clients.Result()
 	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.
 	l, status := s.Groups[n.Group].Lease, r.sentinel.status()
 	if l.Holder == r.self && l.Instance == instance && status.Connected && status.SinceAnswer < decide.SentinelSilence {

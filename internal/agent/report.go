@@ -6,6 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent/health"
 )
 
 // slowStartAfter is the time after which a start of PostgreSQL is reported as slow. PostgreSQL waits forever if WAL is
@@ -52,11 +53,28 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 		r.State = fsm.StatePromoting
 	}
 	r = a.health.AddToReport(addRouteToReport(r, v, a.failure(v)))
+	a.clients.SetTarget(clientTarget(v, g, r))
+	r.Clients = a.clients.Result()
 	var replayed, end fsm.LSN
 	if a.cfg.RecoveryProgress != nil {
 		replayed, end = a.cfg.RecoveryProgress()
 	}
 	return a.progress.AddToReport(time.Now(), r, v.State.Nodes[g.Lease.Holder].Report.Replay, replayed, end)
+}
+
+// clientTarget returns what the client probe is to test, given the node's group and its report. The result is zero
+// unless the node's server is the group's primary and should accept clients. It does not depend on whether the server
+// answers the agent, because the probe must then quote the error that clients get.
+func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget {
+	isRunningPrimary := v.Sentinel.Primary && v.Sentinel.Epoch == g.Epoch || r.InMaintenance
+	if g.Lease.Holder != v.Self || !g.IsOpen() || !isRunningPrimary {
+		return health.ClientTarget{}
+	}
+	databases := v.State.Cluster.Settings.Databases
+	if len(databases) == 0 {
+		databases = []string{"postgres"}
+	}
+	return health.ClientTarget{Epoch: g.Epoch, Postmaster: v.Sentinel.Postmaster, Databases: databases}
 }
 
 // conditions returns the warnings for the node's status report: those from the last observation of PostgreSQL, and

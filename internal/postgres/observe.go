@@ -91,6 +91,11 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	return out
 }
 
+// ProbeAsClient uses one database of the local primary as an application would. It is a health.ClientProbeFunc.
+func (ob *Observer) ProbeAsClient(ctx context.Context, database string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
+	return ob.pg.ClientProbe.Run(ctx, database, pgconf.Security(ob.linkSecurity()), onStep)
+}
+
 func (ob *Observer) addStandbyFacts(
 	ctx context.Context, t agent.Topology, o pgmanager.Observation, out *agent.Observation,
 ) {

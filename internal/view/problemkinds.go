@@ -16,6 +16,8 @@ const (
 	problemPrimarySilent      ProblemCode = "primary-silent"
 	problemPrimaryUnhealthy   ProblemCode = "primary-unhealthy"
 	problemPrimaryOpening     ProblemCode = "primary-opening"
+	problemClientsFail        ProblemCode = "clients-fail"
+	problemHealthUnknown      ProblemCode = "health-unknown"
 	problemTwoPrimaries       ProblemCode = "two-primaries"
 	problemSlowRaft           ProblemCode = "slow-raft"
 	problemPrimaryFlaps       ProblemCode = "primary-flaps"
@@ -99,6 +101,14 @@ var ProblemKinds = []ProblemKind{
 	{
 		problemPrimaryUnhealthy, Down, "unhealthy-host", "switches over to a healthy standby",
 		NextStep{"repair the host", "matriarch status {node}"},
+	},
+	{
+		problemClientsFail, Down, "clients-fail", "keeps probing, and does not fail over",
+		NextStep{"remove the cause of the error", "{runbook}"},
+	},
+	{
+		problemHealthUnknown, Down, "clients-fail", "waits for the result of the next client probe",
+		NextStep{"if this persists", "matriarch status {node}"},
 	},
 
 	{

@@ -128,6 +128,7 @@ func findProblems(st Status, c Cluster) []Problem {
 			f.checkMember(m)
 		}
 	}
+	f.checkClients()
 	if st.Superseded != nil { // The other problems follow from this one, and their hints would mislead.
 		f.found = f.found[:1]
 	}
@@ -165,9 +166,10 @@ func (f *problemFinder) isDown(g fsm.GroupID) bool {
 }
 
 // MayStillAcceptWrites reports whether the problem is only a suspected write outage: the primary sends no keepalives,
-// or is unhealthy. Such a problem has the highest severity, although clients may still be able to write.
+// is unhealthy, or has no recent client probe. Such a problem has the highest severity, although clients may still be
+// able to write.
 func (p Problem) MayStillAcceptWrites() bool {
-	return p.Code == problemPrimarySilent || p.Code == problemPrimaryUnhealthy
+	return p.Code == problemPrimarySilent || p.Code == problemPrimaryUnhealthy || p.Code == problemHealthUnknown
 }
 
 // slowTick is the duration above which a Raft commit is reported as slow. The Prometheus alert MatriarchSlowTick uses

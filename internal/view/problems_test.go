@@ -148,6 +148,19 @@ var problemCases = []struct {
 		"primary work1-2 of group 1 is not responding", 4 * time.Second, statusWith(silenceNode(viewtest.Work2)),
 	},
 	{
+		"clients-fail", "a test client fails on work1-2: could not log in to database app: some error (XX000)", 0,
+		statusWith(failProbe(viewtest.Work2, fsm.ProbeLogin, "some error (XX000)")),
+	},
+	{
+		"clients-fail",
+		"a test client fails on work1-2: could not commit a transaction in database app: the server does not answer", 0,
+		statusWith(failProbe(viewtest.Work2, fsm.ProbeWrite, "")),
+	},
+	{
+		"health-unknown", "work1-2 has no recent result of a test client", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} })),
+	},
+	{
 		"primary-stopped",
 		"PostgreSQL is stopped on work1-2, the primary of group 1", 0,
 		statusWith(startFrom(viewtest.Maintenance), editPrimary(func(r *fsm.Report) { r.State = "stopped" })),

@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/base64"
+	"encoding/hex"
 	"fmt"
 	"strconv"
 	"strings"
@@ -19,6 +20,12 @@ import (
 type Passwords struct {
 	Superuser, Replication, alternate string
 	IsStaged                          bool // a rotation is under way, so the roles may already have the next passwords
+}
+
+// Probe returns the password of pgconf.ProbeRole. It is derived from the superuser's password, so that every node knows
+// it and a password rotation replaces it.
+func (p Passwords) Probe() string {
+	return hex.EncodeToString(mac([]byte(p.Superuser), pgconf.ProbeRole))
 }
 
 // Passwords returns the current passwords of the superuser and the replication role.

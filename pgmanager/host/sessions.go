@@ -86,6 +86,37 @@ func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx
 	return s.Connect(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
 }
 
+// ConnectAsClient opens a session of pgconf.ProbeRole in a database of the local server, over TCP. The session gets the
+// settings of the server and the database, as an application's does. Only search_path is fixed, so that the session
+// runs no code of the database's owner. Only ctx limits the login. The caller closes the session.
+func (s *Sessions) ConnectAsClient(
+	ctx context.Context, database string, security pgconf.Security, onNotice pgconn.NoticeHandler,
+) (*pgx.Conn, error) {
+	server, pw := Upstream{Host: s.Host.Address, Port: s.Host.Port}, s.Passwords()
+	if security.UsesCertificates() {
+		server.Security = pgconf.Both
+	}
+	cfg, err := s.ConnConfigAs(server, pgconf.ProbeRole, pw.Probe(), s.Host.TLSFilePaths().Superuser)
+	if err != nil {
+		return nil, err
+	}
+	cfg.Host, cfg.Database, cfg.ConnectTimeout, cfg.OnNotice = s.Host.loopbackAddress(), database, 0, onNotice
+	for _, fallback := range cfg.Fallbacks {
+		fallback.Host = cfg.Host
+	}
+	cfg.RuntimeParams = map[string]string{
+		"application_name": "matriarch client probe", "search_path": "pg_catalog, pg_temp",
+	}
+	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec
+	KeepOnCancel(cfg)
+	c, err := pgx.ConnectConfig(ctx, cfg)
+	if pgsql.State(err) == invalidPassword && pw.alternate != "" {
+		cfg.Password = Passwords{Superuser: pw.alternate}.Probe()
+		return pgx.ConnectConfig(ctx, cfg)
+	}
+	return c, err
+}
+
 // loopbackAddress returns a TCP address of the local server: the first entry of listen_addresses, or the loopback
 // address if that entry is a wildcard. No other host can answer at this address.
 func (c Config) loopbackAddress() string {
@@ -154,7 +185,7 @@ const (
 // IsLoginRefused reports whether a server has refused the role or its password.
 func IsLoginRefused(err error) bool {
 	code := pgsql.State(err)
-	return code == refusedLogin || code == invalidPassword || code == noPrivilege
+	return code == refusedLogin || code == invalidPassword || code == noPrivilege && !pgsql.IsFileAccessDenied(err)
 }
 
 func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {

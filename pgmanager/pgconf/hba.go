@@ -60,6 +60,9 @@ type HBA struct {
 // client certificate.
 const ManagerRole = "matriarch_manager"
 
+// ProbeRole is the role of the client probe. It has no privileges beyond those of PUBLIC, except to connect.
+const ProbeRole = "matriarch_probe"
+
 // LinkRole is a group role without login or privileges. Citus may connect between nodes as any member of this role,
 // authenticated only by the node's certificate.
 const LinkRole = "matriarch_links"
@@ -197,6 +200,9 @@ func RenderHBA(h HBA) []byte {
 			member(QuoteIdent(h.SlotDatabase), QuoteIdent(h.ReplicationUser), true, h.Standbys)
 		}
 		member("all", QuoteIdent(h.Superuser), !mayMatchSuperuser, h.Nodes)
+		for _, l := range h.probeLines() {
+			line(l)
+		}
 	}
 	if h.OmitClientRules {
 		return []byte(b.String())
@@ -213,6 +219,25 @@ func RenderHBA(h HBA) []byte {
 		line("hostssl", "all", QuoteIdent(h.Superuser), "all", "cert")
 	}
 	return []byte(b.String())
+}
+
+// probeLines returns the pg_hba.conf lines for ProbeRole. The role logs in from this host with its password. With Citus
+// it also logs in from the other nodes, in the same way as an application's role.
+func (h HBA) probeLines() (lines []string) {
+	role := QuoteIdent(ProbeRole)
+	for _, n := range h.Nodes {
+		switch {
+		case !h.CitusLinks:
+		case h.Security.UsesCertificates():
+			lines = append(lines, "hostssl all "+role+" "+hbaAddress(n)+" trust clientcert=verify-ca")
+		default:
+			lines = append(lines, "host all "+role+" "+hbaAddress(n)+" scram-sha-256")
+		}
+	}
+	if len(h.Nodes) > 0 { // A server that was released from the cluster has no probe.
+		lines = append(lines, "host all "+role+" samehost scram-sha-256")
+	}
+	return lines
 }
 
 // replicationRejectLines returns pg_hba.conf lines that reject replication clients from outside the cluster until the

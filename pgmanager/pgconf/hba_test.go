@@ -2,6 +2,7 @@ package pgconf
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -86,10 +87,36 @@ func TestRenderHBA(t *testing.T) {
 				Nodes:    []string{"10.0.0.1", "fd00::1", "10.1.0.0/16", "db1.example"},
 				Standbys: []string{"10.0.0.1"}, Security: tc.security, CitusLinks: tc.links, Lines: tc.lines,
 			})), "\n")
-			if diff := cmp.Diff(tc.want, got); diff != "" {
+			if diff := cmp.Diff(tc.want, withoutProbeLines(got)); diff != "" {
 				t.Error(diff)
 			}
 		})
+	}
+}
+
+var probeLine = regexp.MustCompile(`(?m)^.*matriarch_probe.*\n`)
+
+func withoutProbeLines(hba string) string { return probeLine.ReplaceAllString(hba, "") }
+
+func TestProbeLogsInOnlyFromNodes(t *testing.T) {
+	const local = "host all \"matriarch_probe\" samehost scram-sha-256\n"
+	for _, tc := range []struct {
+		hba  HBA
+		want string
+	}{
+		{HBA{Phase: Closed, CitusLinks: true}, ""},
+		{HBA{Phase: Members, OmitClientRules: true}, local},
+		{HBA{Phase: Open, Security: Required, Lines: []string{"host all all all reject"}}, local},
+		{HBA{Phase: Open, CitusLinks: true}, "host all \"matriarch_probe\" 10.0.0.1/32 scram-sha-256\n" + local},
+		{
+			HBA{Phase: Open, CitusLinks: true, Security: Required},
+			"hostssl all \"matriarch_probe\" 10.0.0.1/32 trust clientcert=verify-ca\n" + local,
+		},
+	} {
+		tc.hba.Nodes = []string{"10.0.0.1"}
+		if got := strings.Join(probeLine.FindAllString(string(RenderHBA(tc.hba)), -1), ""); got != tc.want {
+			t.Errorf("%+v: got\n%s", tc.hba, got)
+		}
 	}
 }
 
@@ -156,7 +183,7 @@ func TestClosedByDefault(t *testing.T) {
 				Standbys: []string{"10.0.0.1"}, Security: Required,
 				Lines: tc.lines, ClosedByDefault: true, NoTLS: tc.noTLS, CitusLinks: tc.links,
 			})), "\n")
-			if diff := cmp.Diff(tc.want, got); diff != "" {
+			if diff := cmp.Diff(tc.want, withoutProbeLines(got)); diff != "" {
 				t.Error(diff)
 			}
 		})

@@ -2,6 +2,7 @@ package pgconf
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 
 	"matriarch/fsm"
@@ -86,7 +87,8 @@ func (s WALScanner) FindLastCommit(maxBytes fsm.LSN) fsm.LSN {
 // invalid record. It skips transactions that wrote only Matriarch's logical messages, such as health probes.
 func (s WALScanner) findLastCommitIn(from, to fsm.LSN) (commit fsm.LSN, ok bool) {
 	wroteOnlyProbe := map[uint32]bool{}
-	const prefixSize = 96 // enough for the header, and for the prefix of a logical message
+	topLevel := map[uint32]uint32{} // by subtransaction, in which the client probe writes its message
+	const prefixSize = 96           // enough for the header, and for the prefix of a logical message
 	s.prefix = new(make([]byte, 0, prefixSize))
 	for at := from; at < to; {
 		*s.prefix = (*s.prefix)[:0]
@@ -98,12 +100,17 @@ func (s WALScanner) findLastCommitIn(from, to fsm.LSN) (commit fsm.LSN, ok bool)
 			continue
 		}
 		r := walRecord{prefix: *s.prefix}
-		if r.resourceManager() != rmTransaction {
-			onlyProbe, seen := wroteOnlyProbe[r.xid()]
+		switch {
+		case r.resourceManager() != rmTransaction:
+			xid := cmp.Or(topLevel[r.xid()], r.xid())
+			onlyProbe, seen := wroteOnlyProbe[xid]
 			isProbe := r.resourceManager() == rmLogicalMessage && bytes.Contains(r.prefix, []byte("matriarch\x00"))
-			wroteOnlyProbe[r.xid()] = isProbe && (onlyProbe || !seen)
-		} else if r.is(rmTransaction, xactCommit) && !wroteOnlyProbe[r.xid()] ||
-			r.is(rmTransaction, xactPrepare, xactCommitPrepared) {
+			wroteOnlyProbe[xid] = isProbe && (onlyProbe || !seen)
+		case r.is(rmTransaction, xactAssignment): // The record begins with the ID of the top-level transaction.
+			data, _ := r.mainData()
+			topLevel[r.xid()] = binary.NativeEndian.Uint32(data[:])
+		case r.is(rmTransaction, xactCommit) && !wroteOnlyProbe[r.xid()],
+			r.is(rmTransaction, xactPrepare, xactCommitPrepared):
 			commit = end
 		}
 	}

@@ -20,6 +20,7 @@ const (
 
 	xactCommit, xactPrepare, xactAbort    = 0x00, 0x10, 0x20
 	xactCommitPrepared, xactAbortPrepared = 0x30, 0x40
+	xactAssignment                        = 0x50
 
 	heapDelete, heapUpdate, heapHotUpdate, heapInplace = 0x10, 0x20, 0x40, 0x70
 

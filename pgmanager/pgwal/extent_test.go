@@ -149,6 +149,7 @@ func TestWALLoss(t *testing.T) {
 // TestSummarizeWALFindsLastCommit checks that Matriarch's own transactions do not count as commits of clients.
 func TestSummarizeWALFindsLastCommit(t *testing.T) {
 	p := pgtest.Primary(t)
+	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
 	p.SQL("SELECT pg_switch_wal()")
 	p.SQL("CREATE TABLE public.t (a int)")
 	for _, statement := range []string{
@@ -163,6 +164,9 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 		_, err := p.Server.MarkWAL(p.Ctx())
 		p.Must(err)
 		p.Monitor.Probe(p.Ctx(), true, func() {})
+		if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgconf.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
+			t.Fatalf("the client probe failed: %+v", f)
+		}
 		s, err := p.WAL.Summarize(p.Ctx())
 		if err != nil || s.LastCommit <= before || s.LastCommit > after || s.End <= after {
 			t.Errorf("%s committed in (%s, %s]: %+v, %v", statement, before, after, s, err)

@@ -156,12 +156,12 @@ CREATE FUNCTION citus_standin.node_credentials(node int, role name) RETURNS TABL
     WHERE a.rolename = role AND a.nodeid IN (0, node) ORDER BY k.keyword, a.nodeid = 0
     $$;
 
--- conninfo returns the current user's connection string for a node. The timeout limits each statement.
-CREATE FUNCTION citus_standin.conninfo(node int, timeout text DEFAULT '10s') RETURNS text LANGUAGE sql STABLE AS $$
+-- conninfo returns a role's connection string for a node. The timeout limits each statement.
+CREATE FUNCTION citus_standin.conninfo(node int, timeout text DEFAULT '10s', role name DEFAULT current_user) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT string_agg(format('%s=''%s''', keyword, replace(replace(value, '\', '\\'), '''', '\''')), ' ')
     FROM (SELECT * FROM citus_standin.node_options(node)
-          UNION ALL SELECT * FROM citus_standin.node_credentials(node, current_user)
-          UNION ALL VALUES ('user', current_user::text), ('options', '-c statement_timeout=' || timeout)) o $$;
+          UNION ALL SELECT * FROM citus_standin.node_credentials(node, role)
+          UNION ALL VALUES ('user', role::text), ('options', '-c statement_timeout=' || timeout)) o $$;
 
 -- reach raises an error if a node does not respond. It can be canceled while it waits, so a background worker that
 -- holds locks calls it before connecting.

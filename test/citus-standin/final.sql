@@ -33,6 +33,7 @@ BEGIN
     END LOOP;
 END $$;
 GRANT EXECUTE ON FUNCTION citus_standin.unsynced(), citus_standin.pending_work(), citus_standin.local_group(), citus_standin.forget_dropped() TO PUBLIC;
+GRANT EXECUTE ON FUNCTION citus_standin.query_as TO PUBLIC;
 GRANT SELECT ON pg_catalog.pg_dist_node, pg_catalog.pg_dist_local_group, pg_catalog.pg_dist_node_metadata, pg_catalog.pg_dist_poolinfo,
     pg_catalog.pg_dist_partition, pg_catalog.pg_dist_shard, pg_catalog.pg_dist_placement, pg_catalog.pg_dist_transaction,
     pg_catalog.pg_dist_background_job, pg_catalog.pg_dist_background_task, pg_catalog.pg_dist_background_task_depend,

@@ -351,3 +351,29 @@ BEGIN
     END LOOP;
     RETURN finished;
 END $$;
+
+-- query_as runs a query on a node as a role of which the session's user is a member. It is SECURITY DEFINER because
+-- dblink refuses an ordinary role's login by certificate, and because it reads pg_dist_authinfo.
+CREATE FUNCTION citus_standin.query_as(role name, host text, port int, command text, OUT success bool, OUT result text)
+    LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    target text := citus_standin.conninfo(citus_standin.node_at(host, port), '10s', role);
+    detail text;
+BEGIN
+    IF NOT pg_has_role(session_user, role, 'MEMBER') THEN
+        RAISE EXCEPTION 'permission denied to connect as %', role;
+    END IF;
+    BEGIN
+        SELECT true, r.value INTO success, result FROM citus_standin.dblink(target, command) AS r(value text);
+    EXCEPTION WHEN OTHERS THEN
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+        SELECT false, concat_ws(': ', SQLERRM, nullif(detail, '')) INTO success, result;
+    END;
+END $$;
+
+-- master_run_on_worker runs one query on each node as the current user, and returns the results. It runs them in
+-- sequence, and only on nodes that are in pg_dist_node.
+CREATE FUNCTION pg_catalog.master_run_on_worker(names text[], ports int[], commands text[], parallel bool,
+    OUT node_name text, OUT node_port int, OUT success bool, OUT result text) RETURNS SETOF record LANGUAGE sql STRICT AS $$
+    SELECT n.name, n.port, r.success, r.result
+    FROM unnest(names, ports, commands) n(name, port, command), citus_standin.query_as(current_user, n.name, n.port, n.command) r $$;

@@ -176,6 +176,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 			"directory and pg_wal",
 		fsm.FaultIOError: "{{if $1}}the file system of {{$1}} returns{{else}}reading or writing PostgreSQL's " +
 			"files fails with{{end}} input/output errors; check the disk and the kernel log",
+		fsm.FaultUnreadable: "PostgreSQL cannot read its own files: {{$1}}; check the ownership and permissions of " +
+			"the data directory, and the disk",
 		fsm.FaultOutOfMemory: "new connections fail because the host is out of memory or processes; check the " +
 			"kernel log for the OOM killer, and check what else runs on the host",
 		fsm.FaultRefuses: "PostgreSQL refuses connections; see its log for the reason",

@@ -1,6 +1,11 @@
 package wording
 
-import "matriarch/fsm"
+import (
+	"cmp"
+	"fmt"
+
+	"matriarch/fsm"
+)
 
 // InconclusiveReason describes a health check that failed without showing that the server is unhealthy, for example
 // because all connections were in use. It returns "" for a successful check.
@@ -17,4 +22,18 @@ func InconclusiveReason(t fsm.HealthCheck) string {
 			"at its next start"
 	}
 	return t.Text
+}
+
+// ProbeFailure says at which step a client probe failed, and quotes the error.
+func ProbeFailure(f fsm.ProbeFailure) string {
+	step := "log in to"
+	switch {
+	case f.Step == fsm.ProbeWrite:
+		step = "commit a transaction in"
+	case f.Step == fsm.ProbeWorkers && f.Worker != 0:
+		step = fmt.Sprintf("query group %d in", f.Worker)
+	case f.Step == fsm.ProbeWorkers:
+		step = "query the workers in"
+	}
+	return fmt.Sprintf("could not %s database %s: %s", step, f.Database, cmp.Or(f.Error, "the server does not answer"))
 }

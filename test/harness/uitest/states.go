@@ -74,6 +74,7 @@ func (c *Cluster) Elect(to fsm.NodeID) {
 		r := fsm.Report{
 			State: fsm.StateRunning, Role: fsm.RolePrimary, Rule: "R250", Epoch: e, Timeline: tl, Replay: 64 << 20,
 			Open: true, Archived: fsm.Archived{Timeline: tl, LSN: 64 << 20, To: c.Now},
+			Clients: fsm.ClientProbe{Epoch: e},
 		}
 		if n.ID != to {
 			at := r.Replay - fsm.LSN(len(syncSet.S))*1200<<10

@@ -58,7 +58,7 @@ func State() *fsm.State {
 			PGVersion: 150020, Rule: "R400",
 		}
 		if n.role == fsm.RolePrimary {
-			r.State, r.Receive = fsm.StateRunning, 0
+			r.State, r.Receive, r.Clients = fsm.StateRunning, 0, fsm.ClientProbe{Epoch: Epoch}
 		}
 		s.Nodes[n.id] = fsm.Node{
 			ID: n.id, Name: string(n.id[3:]), Group: n.group, Peer: host + ":7400", Postgres: host + ":5432",

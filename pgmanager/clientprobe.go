@@ -1,0 +1,201 @@
+package pgmanager
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"matriarch/fsm"
+	"matriarch/internal/pgsql"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// ClientProbe uses the local primary as an application would, through the ordinary role pgconf.ProbeRole.
+type ClientProbe struct {
+	host     *host.Host
+	sessions *host.Sessions
+}
+
+// statementLimit is the time after which the statements of a client probe are cancelled. The login has no limit,
+// because it cannot be cancelled.
+const statementLimit = 30 * time.Second
+
+// Run logs in to a database over TCP and commits a transaction. On a Citus coordinator it then queries every worker.
+// Run calls onStep before each step, and returns the zero value if all steps succeed. The argument security is how
+// nodes authenticate to each other. If the probe's own access is incomplete, Run repairs it for the next call.
+func (p *ClientProbe) Run(
+	ctx context.Context, database string, security pgconf.Security, onStep func(fsm.ProbeStep),
+) fsm.ProbeFailure {
+	failure := fsm.ProbeFailure{Database: database}
+	err := p.runSteps(ctx, database, security, func(step fsm.ProbeStep) {
+		failure.Step = step
+		onStep(step)
+	})
+	if err == nil {
+		return fsm.ProbeFailure{}
+	}
+	failure.Error = describeFailure(err)
+	if w, ok := errors.AsType[*workerError](err); ok {
+		failure.Worker = w.group
+	}
+	var repairErr error
+	switch {
+	case failure.Step == fsm.ProbeLogin && pgsql.State(err) == insufficientPrivilege:
+		repairErr = p.grantConnect(ctx, database)
+	case failure.Worker != 0 && !p.host.UsesCertificates(security):
+		repairErr = p.storeWorkerPassword(ctx, database)
+	}
+	if repairErr != nil {
+		p.host.Log.Debug("could not repair the access of the client probe", "error", repairErr)
+	}
+	return failure
+}
+
+func (p *ClientProbe) runSteps(
+	ctx context.Context, database string, security pgconf.Security, onStep func(fsm.ProbeStep),
+) error {
+	onStep(fsm.ProbeLogin)
+	var warning string
+	c, err := p.sessions.ConnectAsClient(ctx, database, security, func(_ *pgconn.PgConn, n *pgconn.Notice) {
+		warning = n.Message
+	})
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(c)
+	ctx, cancel := context.WithTimeout(ctx, statementLimit)
+	defer cancel()
+	onStep(fsm.ProbeWrite)
+	if err := p.checkWritable(ctx, c); err != nil {
+		return err
+	}
+	// A commit whose wait for the standbys is cancelled still reports success.
+	if _, err := c.Exec(ctx, writeSQL); err != nil || ctx.Err() != nil || !p.host.Citus || database == host.MaintenanceDB {
+		return errors.Join(err, ctx.Err())
+	}
+	onStep(fsm.ProbeWorkers)
+	err = queryWorkers(ctx, c)
+	if w, ok := errors.AsType[*workerError](err); ok && !w.wasReached {
+		// master_run_on_worker does not say why a connection failed, but this function sends the cause as a warning.
+		warning = ""
+		if _, err := c.Exec(ctx, "SELECT count(*) FROM get_global_active_transactions()"); err == nil && warning != "" {
+			w.message += "; " + warning
+		}
+	}
+	return err
+}
+
+// writeSQL needs a transaction ID, writes WAL, and waits for its commit as the session's synchronous_commit demands. It
+// uses no table, because a table would appear in the user's dumps and publications. The message is rolled back, so that
+// the consumers of logical slots do not receive it.
+const writeSQL = `BEGIN; SAVEPOINT probe; SELECT pg_logical_emit_message(true, 'matriarch', 'client probe'::text);
+	ROLLBACK TO probe; COMMIT`
+
+// checkWritable returns an error if the session's settings forbid writes to tables. They do not affect writeSQL.
+func (p *ClientProbe) checkWritable(ctx context.Context, c *pgx.Conn) error {
+	required := [][2]string{{"transaction_read_only", "off"}}
+	if p.host.Citus {
+		required = append(required, [][2]string{
+			{"citus.use_secondary_nodes", "never"}, {"citus.cluster_name", "default"},
+		}...)
+	}
+	for _, setting := range required {
+		var value string
+		if err := c.QueryRow(ctx, "SHOW "+setting[0]).Scan(&value); err != nil {
+			return err
+		}
+		if value != setting[1] {
+			return fmt.Errorf("%s is %q in new sessions, and writes require %q", setting[0], value, setting[1])
+		}
+	}
+	return nil
+}
+
+// workersSQL runs a query on the primary of every worker group, through Citus' own connections and poolers. It returns
+// no rows on a worker. Its parameter is the query.
+const workersSQL = `WITH workers AS (
+		SELECT groupid, nodename, nodeport FROM pg_dist_node
+		WHERE groupid > 0 AND noderole = 'primary' AND isactive AND (SELECT groupid = 0 FROM pg_dist_local_group))
+	SELECT w.groupid, r.success, r.result
+	FROM (SELECT array_agg(nodename) AS names, array_agg(nodeport) AS ports, array_agg($1::text) AS queries
+			FROM workers HAVING count(*) > 0) a,
+		master_run_on_worker(a.names, a.ports, a.queries, true) r
+		JOIN workers w ON (w.nodename, w.nodeport) = (r.node_name, r.node_port)
+	ORDER BY w.groupid`
+
+// writableGroupSQL returns a worker's group number if the worker accepts writes, and -1 otherwise. Every name is
+// qualified, because the search_path of Citus' connections is not under Matriarch's control.
+const writableGroupSQL = `SELECT CASE WHEN pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool
+	THEN -1 ELSE groupid END FROM pg_catalog.pg_dist_local_group`
+
+// workerError means that a Citus coordinator could not use a worker.
+type workerError struct {
+	group      fsm.GroupID
+	wasReached bool
+	message    string
+}
+
+func (e *workerError) Error() string { return e.message }
+
+// queryWorkers makes a Citus coordinator query every worker, and returns the first failure. It does nothing on a worker.
+func queryWorkers(ctx context.Context, c *pgx.Conn) error {
+	var (
+		group     fsm.GroupID
+		succeeded bool
+		result    string
+	)
+	rows, _ := c.Query(ctx, workersSQL, writableGroupSQL)
+	_, err := pgx.ForEachRow(rows, []any{&group, &succeeded, &result}, func() error {
+		switch {
+		case !succeeded:
+			return &workerError{group, false, result}
+		case result != fmt.Sprint(int(group)):
+			return &workerError{group, true, "the server that answered is read-only, or belongs to another group"}
+		}
+		return nil
+	})
+	return err
+}
+
+// grantConnect lets the probe's role connect to a database that is closed to PUBLIC. It grants nothing unless another
+// ordinary role may connect, because the probe must fail if every application is locked out.
+func (p *ClientProbe) grantConnect(ctx context.Context, database string) error {
+	return p.sessions.WithConn(ctx, "grant CONNECT on database "+database, func(c *pgx.Conn) error {
+		var isNeeded bool
+		err := c.QueryRow(ctx, `SELECT NOT has_database_privilege($1::name, $2::text, 'CONNECT') AND EXISTS (
+				SELECT FROM pg_roles WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(oid, $2, 'CONNECT'))`,
+			pgconf.ProbeRole, database).Scan(&isNeeded)
+		if err == nil && isNeeded {
+			_, err = c.Exec(ctx, "GRANT CONNECT ON DATABASE "+pgconf.QuoteIdent(database)+" TO "+pgconf.ProbeRole)
+		}
+		return err
+	})
+}
+
+// storeWorkerPassword stores the probe's password in pg_dist_authinfo, for a cluster whose nodes do not use
+// certificates. The password travels as COPY data, so that it appears in no statement.
+func (p *ClientProbe) storeWorkerPassword(ctx context.Context, database string) error {
+	want := "password=" + p.sessions.Passwords().Probe()
+	return p.sessions.InDatabase(ctx, "update pg_dist_authinfo", database, func(c *pgx.Conn) error {
+		return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+			const ownRow = " FROM pg_dist_authinfo WHERE nodeid = 0 AND rolename = '" + pgconf.ProbeRole + "'"
+			var stored string
+			err := tx.QueryRow(ctx, "SELECT coalesce(min(authinfo), '')"+ownRow).Scan(&stored)
+			if err != nil || stored == want {
+				return err
+			}
+			if _, err := tx.Exec(ctx, "SET LOCAL log_error_verbosity = terse; DELETE"+ownRow); err != nil {
+				return err
+			}
+			row := strings.NewReader("0\t" + pgconf.ProbeRole + "\t" + want + "\n")
+			_, err = tx.Conn().PgConn().CopyFrom(ctx, row, "COPY pg_dist_authinfo (nodeid, rolename, authinfo) FROM STDIN")
+			return err
+		})
+	})
+}
