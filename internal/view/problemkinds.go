@@ -10,6 +10,7 @@ const (
 	ProblemNoLeader       ProblemCode = "no-leader"
 	ProblemStaleState     ProblemCode = "stale-state"
 	ProblemReadOnly       ProblemCode = "read-only"
+	ProblemHealthUnknown  ProblemCode = "health-unknown"
 	ProblemRestartPending ProblemCode = "restart-pending"
 
 	problemPrimaryChanged     ProblemCode = "primary-changed"
@@ -17,7 +18,6 @@ const (
 	problemPrimaryUnhealthy   ProblemCode = "primary-unhealthy"
 	problemPrimaryOpening     ProblemCode = "primary-opening"
 	problemClientsFail        ProblemCode = "clients-fail"
-	problemHealthUnknown      ProblemCode = "health-unknown"
 	problemTwoPrimaries       ProblemCode = "two-primaries"
 	problemSlowRaft           ProblemCode = "slow-raft"
 	problemPrimaryFlaps       ProblemCode = "primary-flaps"
@@ -107,7 +107,7 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"remove the cause of the error", "{runbook}"},
 	},
 	{
-		problemHealthUnknown, Down, "clients-fail", "waits for the result of the next client probe",
+		ProblemHealthUnknown, Down, "clients-fail", "waits for the result of the next client probe",
 		NextStep{"if this persists", "matriarch status {node}"},
 	},
 

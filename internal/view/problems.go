@@ -169,7 +169,7 @@ func (f *problemFinder) isDown(g fsm.GroupID) bool {
 // is unhealthy, or has no recent client probe. Such a problem has the highest severity, although clients may still be
 // able to write.
 func (p Problem) MayStillAcceptWrites() bool {
-	return p.Code == problemPrimarySilent || p.Code == problemPrimaryUnhealthy || p.Code == problemHealthUnknown
+	return p.Code == problemPrimarySilent || p.Code == problemPrimaryUnhealthy || p.Code == ProblemHealthUnknown
 }
 
 // slowTick is the duration above which a Raft commit is reported as slow. The Prometheus alert MatriarchSlowTick uses

@@ -20,7 +20,7 @@ func (f *problemFinder) checkClients() {
 		probe := f.st.reportOf(primary).Clients
 		switch _, silent := f.st.Silence(primary.ID); {
 		case silent || probe.Epoch != s.Groups[g.ID].Epoch:
-			f.add(problemHealthUnknown, g.ID, g.Primary, "%s has no recent result of a test client", g.Primary)
+			f.add(ProblemHealthUnknown, g.ID, g.Primary, "%s has no recent result of a test client", g.Primary)
 		case probe.Failure.Step == fsm.ProbeWorkers && g.ID == 0:
 			workerFailure = probe.Failure
 		case !probe.Failure.IsZero():

@@ -157,7 +157,7 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 		text = label.Sprintf("{Group} is not accepting writes: %s is read-only", p.Node)
 	case problemClientsFail:
 		text = label.Sprintf("{Group} is not serving clients: a test client fails on %s", p.Node)
-	case problemHealthUnknown:
+	case ProblemHealthUnknown:
 		text = label.Sprintf("{Group} may not be accepting writes: no test client has succeeded on %s recently", p.Node)
 	case problemPrimarySilent:
 		text = label.Sprintf("{Group} may not be accepting writes: %s is not responding", p.Node)

@@ -118,6 +118,24 @@ func TestCitus(t *testing.T) {
 		})
 	})
 
+	c.Run("status --check needs a client that reaches every worker", func(*testing.T) {
+		expectCheck := func(code int, text string) {
+			c.Eventually("status --check says "+text, func() error {
+				if r := a1.CLI("status", "--check"); r.Code != code || !strings.Contains(r.Out, text) {
+					return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
+				}
+				return nil
+			})
+		}
+		expectCheck(0, "All groups accept writes")
+		// The worker's own probe still works, and so does every superuser.
+		const privilege = " SELECT ON pg_dist_local_group "
+		a1.Exec("app", "SET citus.enable_ddl_propagation = off", "REVOKE"+privilege+"FROM PUBLIC")
+		expectCheck(1, "could not query group 1 in database app")
+		a1.Exec("app", "SET citus.enable_ddl_propagation = off", "GRANT"+privilege+"TO PUBLIC")
+		expectCheck(0, "All groups accept writes")
+	})
+
 	c.Run("a manually changed row is repaired", func(t *testing.T) {
 		coord := c.WaitPrimary(0)
 		const portQuery = "SELECT nodeport FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'"

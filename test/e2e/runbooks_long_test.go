@@ -206,6 +206,17 @@ func TestRunbooksForOutages(t *testing.T) {
 		o.waitResolved("paused")
 		startAgain(p)
 	})
+	followRunbook(c, "clients-fail", func(t *testing.T, o *operator) {
+		p := c.WaitPrimary(1)
+		p.Exec("postgres", "ALTER DATABASE app CONNECTION LIMIT 0")
+		o.waitProblem("clients-fail")
+		o.runNext(at, "too many connections for database")
+		p.Exec("postgres", "ALTER DATABASE app CONNECTION LIMIT -1")
+		o.waitResolved("clients-fail")
+		if now := c.WaitPrimary(1); now != p {
+			t.Errorf("%s has replaced %s, although a failover cannot remove the limit", now.Name, p.Name)
+		}
+	})
 	followRunbook(c, "commits-wait", func(t *testing.T, o *operator) {
 		mustRun(t, at, "config", "set", "--group", "1", "strict=true")
 		p := c.WaitPrimary(1)

@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
 	"matriarch/internal/tty"
@@ -74,8 +76,31 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return cmp.Or(err, cmdutil.FailIf(v.Error != ""))
 }
 
+// firstProbeWait is how long status waits for a new primary's first client probe.
+const firstProbeWait = 2 * time.Second
+
+// awaitClientProbes returns a newer status if st says only that some primary's health is unknown. That is normal for a
+// moment after a switchover or restart, and a script that runs status --check next should get the probe's result.
+func awaitClientProbes(ctx context.Context, f *cmdutil.Factory, st view.Status) view.Status {
+	isPending := func() bool {
+		problems := view.NewCluster(st).Problems
+		return len(problems) > 0 && problems[0].Code == view.ProblemHealthUnknown
+	}
+	if !isPending() {
+		return st
+	}
+	_ = poll.Within(ctx, firstProbeWait, func(ctx context.Context) (bool, error) { // After a timeout, st stays unknown.
+		if newer, err := f.LeaderStatus(ctx); err == nil {
+			st = newer
+		}
+		return !isPending(), nil
+	})
+	return st
+}
+
 // showClusterStatus prints the status of all groups. With --check, it fails unless every group accepts writes safely.
 func showClusterStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	st = awaitClientProbes(c.Context, f, st)
 	cluster := view.NewCluster(st)
 	err := f.Print(cluster, func(w tty.Stream) {
 		w.PrintSummaryAndDetails(func(w tty.Stream) {

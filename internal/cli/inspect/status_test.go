@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -48,6 +49,23 @@ func TestOutputDuringOutage(t *testing.T) {
 		if got := clitest.Invoke(t, f, "", strings.Fields(c.args)...); !strings.HasPrefix(got.Out, c.first) ||
 			!strings.Contains(got.Out, c.has) {
 			t.Errorf("%s: %+v", c.args, got)
+		}
+	}
+}
+
+func TestCheckWaitsForTheFirstClientProbe(t *testing.T) {
+	unknown := viewtest.Healthy()
+	viewtest.ChangeNode(&unknown, viewtest.Work2, func(n *fsm.Node) { n.Report.Clients = fsm.ClientProbe{} })
+	for unknownAnswers, wantCode := range map[int]int{2: 0, math.MaxInt: 1} {
+		f := clitest.NewFake()
+		f.OnCluster = func(n int) view.Status {
+			if n <= unknownAnswers {
+				return unknown
+			}
+			return viewtest.Healthy()
+		}
+		if got := clitest.Invoke(t, f, "", "status", "--check"); got.Code != wantCode {
+			t.Errorf("%d answers without a result: %+v", unknownAnswers, got)
 		}
 	}
 }

@@ -141,6 +141,9 @@ func (c *Cluster) groupProblems(st view.Status, g fsm.Group) (bad []string) {
 		add("no writable primary with a stable synchronous set")
 		return bad
 	}
+	if !g.Retired && st.State.Nodes[g.Lease.Holder].Report.Clients.Epoch != g.Epoch {
+		add("the primary has no result of a client probe")
+	}
 	others := 0
 	for _, m := range st.State.Members(g.ID) {
 		n := c.byID(m.ID)
