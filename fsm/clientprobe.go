@@ -1,8 +1,8 @@
 package fsm
 
-// ClientProbe is the result of a primary's latest client probe. In that probe, an ordinary role logs in to every managed
-// database and commits a transaction. On a Citus coordinator it also queries every worker. The zero value means that
-// there is no recent result. No failover depends on a ClientProbe, because a database's owner can make the probe fail.
+// ClientProbe is the result of a primary's latest client probe. In that probe, an ordinary role logs in to every
+// managed database and commits a transaction. On a Citus coordinator it also queries every worker. The zero value means
+// that there is no recent result. No failover depends on the result, because a database's owner can make a probe fail.
 type ClientProbe struct {
 	Epoch   Epoch        `json:"epoch"`            // the epoch of the primary that was probed
 	Failure ProbeFailure `json:"failure,omitzero"` // zero if every step succeeded

@@ -76,10 +76,16 @@ func (p *ClientProbe) runSteps(
 		return err
 	}
 	// A commit whose wait for the standbys is cancelled still reports success.
-	if _, err := c.Exec(ctx, writeSQL); err != nil || ctx.Err() != nil || !p.host.Citus || database == host.MaintenanceDB {
+	if _, err := c.Exec(ctx, writeSQL); err != nil || ctx.Err() != nil || !p.host.Citus {
 		return errors.Join(err, ctx.Err())
 	}
 	onStep(fsm.ProbeWorkers)
+	if database == host.MaintenanceDB { // It is also probed if no database is managed, and then need not have Citus.
+		found, err := c.Exec(ctx, "SELECT FROM pg_extension WHERE extname = 'citus'")
+		if err != nil || found.RowsAffected() == 0 {
+			return err
+		}
+	}
 	err = queryWorkers(ctx, c)
 	if w, ok := errors.AsType[*workerError](err); ok && !w.wasReached {
 		// master_run_on_worker does not say why a connection failed, but this function sends the cause as a warning.
@@ -143,7 +149,7 @@ type workerError struct {
 
 func (e *workerError) Error() string { return e.message }
 
-// queryWorkers makes a Citus coordinator query every worker, and returns the first failure. It does nothing on a worker.
+// queryWorkers makes a Citus coordinator query every worker, and returns the first failure. On a worker it is a no-op.
 func queryWorkers(ctx context.Context, c *pgx.Conn) error {
 	var (
 		group     fsm.GroupID
@@ -169,7 +175,8 @@ func (p *ClientProbe) grantConnect(ctx context.Context, database string) error {
 	return p.sessions.WithConn(ctx, "grant CONNECT on database "+database, func(c *pgx.Conn) error {
 		var isNeeded bool
 		err := c.QueryRow(ctx, `SELECT NOT has_database_privilege($1::name, $2::text, 'CONNECT') AND EXISTS (
-				SELECT FROM pg_roles WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(oid, $2, 'CONNECT'))`,
+				SELECT FROM pg_roles
+				WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(oid, $2, 'CONNECT'))`,
 			pgconf.ProbeRole, database).Scan(&isNeeded)
 		if err == nil && isNeeded {
 			_, err = c.Exec(ctx, "GRANT CONNECT ON DATABASE "+pgconf.QuoteIdent(database)+" TO "+pgconf.ProbeRole)
@@ -194,7 +201,8 @@ func (p *ClientProbe) storeWorkerPassword(ctx context.Context, database string) 
 				return err
 			}
 			row := strings.NewReader("0\t" + pgconf.ProbeRole + "\t" + want + "\n")
-			_, err = tx.Conn().PgConn().CopyFrom(ctx, row, "COPY pg_dist_authinfo (nodeid, rolename, authinfo) FROM STDIN")
+			const copyRow = "COPY pg_dist_authinfo (nodeid, rolename, authinfo) FROM STDIN"
+			_, err = tx.Conn().PgConn().CopyFrom(ctx, row, copyRow)
 			return err
 		})
 	})

@@ -78,7 +78,8 @@ func TestClientProbe(t *testing.T) {
 		ALTER DATABASE app SET search_path = public, pg_catalog`)
 	inApp("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')")
 	expectSuccess("with a hostile search_path")
-	if got := inApp("SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)"); strings.Contains(got, "message") {
+	const changes = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)"
+	if got := inApp(changes); strings.Contains(got, "message") {
 		t.Errorf("the slot has received:\n%s", got)
 	}
 

@@ -38,5 +38,6 @@ func (f *problemFinder) checkClients() {
 
 func (f *problemFinder) addProbeFailure(g fsm.GroupID, failure fsm.ProbeFailure) {
 	primary := f.st.State.Name(f.st.State.Groups[g].Lease.Holder)
-	f.add(problemClientsFail, g, primary, "a test client fails on %s", primary).withDetail(wording.ProbeFailure(failure))
+	f.add(problemClientsFail, g, primary, "a test client fails on %s", primary).
+		withDetail(wording.ProbeFailure(failure))
 }

@@ -45,16 +45,18 @@ func withClientProber(t *testing.T, body func(*clientFixture)) {
 	})
 }
 
+func (f *clientFixture) setProbe(probe ClientProbeFunc) { f.probe.Store(&probe) }
+
 // failWith makes the probes of the failures' databases fail.
 func (f *clientFixture) failWith(failures ...fsm.ProbeFailure) {
-	f.probe.Store(new(ClientProbeFunc(func(_ context.Context, database string, _ func(fsm.ProbeStep)) fsm.ProbeFailure {
+	f.setProbe(func(_ context.Context, database string, _ func(fsm.ProbeStep)) fsm.ProbeFailure {
 		for _, failure := range failures {
 			if failure.Database == database {
 				return failure
 			}
 		}
 		return fsm.ProbeFailure{}
-	})))
+	})
 }
 
 func (f *clientFixture) expectAfter(d time.Duration, want fsm.ClientProbe) {
@@ -83,11 +85,11 @@ func TestLastingProbeFailureIsReported(t *testing.T) {
 func TestHangingClientProbeIsReportedAndNotRepeated(t *testing.T) {
 	withClientProber(t, func(f *clientFixture) {
 		release, before := make(chan struct{}), f.probes.Load()
-		f.probe.Store(new(ClientProbeFunc(func(_ context.Context, _ string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
+		f.setProbe(func(_ context.Context, _ string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
 			onStep(fsm.ProbeWrite)
 			<-release
 			return fsm.ProbeFailure{}
-		})))
+		})
 		hangs := fsm.ClientProbe{Epoch: firstEpoch, Failure: fsm.ProbeFailure{Database: "app", Step: fsm.ProbeWrite}}
 		f.expectAfter(clientProbeInterval+clientProbeTimeout, hangs)
 		f.expectAfter(time.Hour, hangs)
@@ -102,10 +104,10 @@ func TestHangingClientProbeIsReportedAndNotRepeated(t *testing.T) {
 func TestOldSuccessProvesNothing(t *testing.T) {
 	withClientProber(t, func(f *clientFixture) {
 		// No single database reaches its timeout, but the round takes too long.
-		f.probe.Store(new(ClientProbeFunc(func(context.Context, string, func(fsm.ProbeStep)) fsm.ProbeFailure {
+		f.setProbe(func(context.Context, string, func(fsm.ProbeStep)) fsm.ProbeFailure {
 			time.Sleep(clientProbeTimeout - time.Second)
 			return fsm.ProbeFailure{}
-		})))
+		})
 		f.expectAfter(maxSuccessAge+time.Millisecond, fsm.ClientProbe{})
 		f.expectAfter(time.Second, probeSuccess)
 	})
