@@ -98,6 +98,7 @@ linters:
             - matriarch/transport
             - matriarch/consensus
             - matriarch/internal/account$
+            - matriarch/internal/jobwatch$
             - matriarch/internal/limit$
             - matriarch/internal/poll$
         lease:

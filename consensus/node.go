@@ -15,10 +15,11 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/internal/jobwatch"
 	"matriarch/transport"
 )
 
-// Config configures a Node. Seeds, Contacts, Log, Timing and the functions are optional.
+// Config configures a Node. Seeds, Contacts, Log, Jobs, Timing and the functions are optional.
 type Config struct {
 	ID        fsm.NodeID
 	Name      string                // for display
@@ -37,6 +38,7 @@ type Config struct {
 	Client *transport.Client
 	Clock  lease.Clock // the clock for all lease deadlines
 	Log    *slog.Logger
+	Jobs   *jobwatch.Tracker
 	Timing Timing
 
 	// Apply applies one log entry to a state, and defaults to fsm.Apply. Simulated nodes in one process may share its
@@ -274,7 +276,8 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 			err = errors.Join(err, n.net.Close())
 		}
 	}()
-	if rf, err = raft.NewRaft(c, termGuard{n.machine}, logs, n.store, n.snaps, n.net); err != nil {
+	snaps := watchedSnapshots{n.snaps, n.cfg.Jobs}
+	if rf, err = raft.NewRaft(c, termGuard{n.machine}, logs, n.store, snaps, n.net); err != nil {
 		return nil, fmt.Errorf("could not start Raft in %s: %w", n.cfg.Dir, err)
 	}
 	rf.RegisterObserver(raft.NewObserver(nil, false, n.observeLeader))

@@ -156,7 +156,11 @@ func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 		case <-ctx.Done():
 		}
 	}()
-	return askLeader(ctx, n, keepaliveCall, k)
+	answer, err := askLeader(ctx, n, keepaliveCall, k)
+	if err == nil {
+		n.store.health.recordAnswer(n.State().Index, answer.Index)
+	}
+	return answer, err
 }
 
 // Read waits until this node's state includes everything that was committed when Read was called, and returns it.

@@ -6,7 +6,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/internal/jobwatch"
 )
 
 // snapshots wraps Raft's file snapshot store so that each operation runs with access to Matriarch's own files. Raft
@@ -58,3 +60,51 @@ func (s sink) Close() error { return account.WithOwnRights(s.SnapshotSink.Close)
 
 // Cancel implements raft.SnapshotSink.
 func (s sink) Cancel() error { return account.WithOwnRights(s.SnapshotSink.Cancel) }
+
+// watchedSnapshots records whether snapshots can be written. The library only logs a failure, and the Raft log then
+// grows without limit.
+type watchedSnapshots struct {
+	raft.SnapshotStore
+	jobs *jobwatch.Tracker
+}
+
+// Create implements raft.SnapshotStore.
+func (s watchedSnapshots) Create(
+	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
+	out, err := s.SnapshotStore.Create(v, index, term, c, at, t)
+	if err != nil {
+		s.jobs.Record(fsm.JobRaftSnapshot, err)
+		return nil, err
+	}
+	return &watchedSink{SnapshotSink: out, jobs: s.jobs}, nil
+}
+
+type watchedSink struct {
+	raft.SnapshotSink
+	jobs      *jobwatch.Tracker
+	hasFailed bool // Closing a sink again succeeds, which must not count as a written snapshot.
+}
+
+// Write implements io.Writer.
+func (s *watchedSink) Write(p []byte) (int, error) {
+	n, err := s.SnapshotSink.Write(p)
+	if err != nil {
+		s.recordResult(err)
+	}
+	return n, err
+}
+
+// Close implements io.Closer.
+func (s *watchedSink) Close() error {
+	err := s.SnapshotSink.Close()
+	s.recordResult(err)
+	return err
+}
+
+func (s *watchedSink) recordResult(err error) {
+	if !s.hasFailed {
+		s.hasFailed = err != nil
+		s.jobs.Record(fsm.JobRaftSnapshot, err)
+	}
+}

@@ -46,6 +46,7 @@ type store struct {
 	*raftboltdb.BoltStore
 	write  func([]*raft.Log) error // writes to the log; tests replace it to simulate a slow disk
 	writes writeTimer
+	health logHealth
 
 	heldTerm uint64 // the term of a vote whose candidate is not stored yet; only Raft's main goroutine writes it
 	// fatal, once set, receives the error of a failed write of the term or vote. exitOnError then ends Raft's main
@@ -106,7 +107,9 @@ func (s *store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l})
 // StoreLogs implements raft.LogStore.
 func (s *store) StoreLogs(logs []*raft.Log) error {
 	defer s.writes.begin()()
-	return s.write(logs)
+	err := s.write(logs)
+	s.health.recordWrite(err)
+	return err
 }
 
 // SetUint64 implements raft.StableStore.

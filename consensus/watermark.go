@@ -7,8 +7,11 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/internal/poll"
 )
 
 // watermark is the highest log index that this node has applied, kept in a file outside the Raft directory. A log that
@@ -68,6 +71,7 @@ func (n *Node) advanceWatermark(ctx context.Context) error {
 				return err
 			}
 			w.index = index
+			n.cfg.Jobs.Record(fsm.JobRaftWatermark, nil)
 		}
 		select {
 		case <-applied:
@@ -86,9 +90,19 @@ func (n *Node) maintainLog(ctx context.Context) {
 		}
 		return
 	}
-	if err := n.advanceWatermark(ctx); err != nil {
-		n.cfg.Log.Warn("could not record the applied Raft index: if this node's Raft log is replaced by an older "+
-			"copy, the node may not detect it",
-			"error", err)
+	const retryDelay = 10 * time.Second
+	for isRetry := false; ; isRetry = true {
+		err := n.advanceWatermark(ctx)
+		if err == nil {
+			return
+		}
+		if !isRetry {
+			n.cfg.Log.Warn("could not record the applied Raft index: if this node's Raft log is replaced by an "+
+				"older copy, the node may not detect it", "error", err)
+		}
+		n.cfg.Jobs.Record(fsm.JobRaftWatermark, err)
+		if !poll.Sleep(ctx, retryDelay) {
+			return
+		}
 	}
 }

@@ -81,6 +81,30 @@ const (
 	SubscriptionsAsync  ConditionCode = "subscriptions_async"   // subscriptions
 )
 
+// These conditions mean that a replication slot without a consumer endangers the server, or will be lost. Their
+// arguments are the slot, and whether it belongs to a member.
+const (
+	SlotFillsDisk    ConditionCode = "slot_fills_disk"
+	SlotNearLimit    ConditionCode = "slot_near_limit"
+	SlotBlocksVacuum ConditionCode = "slot_blocks_vacuum"
+)
+
+// These conditions are the stages of a wraparound on a primary. Their arguments are the oldest database, whether the
+// IDs are multixact IDs, and the kind and name of the object that blocks VACUUM, if one is known.
+const (
+	IDsOld       ConditionCode = "ids_old"
+	IDsNearLimit ConditionCode = "ids_near_limit"
+	IDsExhausted ConditionCode = "ids_exhausted"
+)
+
+// These conditions concern the node itself and not its PostgreSQL, so an arbiter reports them too.
+const (
+	RaftLogUnwritable ConditionCode = "raft_log_unwritable" // directory, error
+	RaftLogHangs      ConditionCode = "raft_log_hangs"      // directory
+	RaftLogBehind     ConditionCode = "raft_log_behind"
+	JobFails          ConditionCode = "job_fails" // Job, error
+)
+
 // PreparedRestored means that a primary still has prepared transactions that a point-in-time restore brought back. Its
 // argument is the number of prepared transactions in the restored data.
 const PreparedRestored ConditionCode = "prepared_restored"
@@ -151,6 +175,8 @@ var (
 	}
 	// StartBlockers lists the conditions that would make the next start of PostgreSQL fail.
 	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge}
+	// RaftLogFaults lists the conditions in which a node's Raft log does not follow the leader's.
+	RaftLogFaults = []ConditionCode{RaftLogUnwritable, RaftLogHangs, RaftLogBehind}
 )
 
 // With returns a condition with the given arguments. A zero value, such as false or nil, becomes an empty argument.

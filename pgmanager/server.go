@@ -33,6 +33,13 @@ type Server struct {
 // ErrNotConfirmed means that a commit is on the local disk, but was not confirmed by the synchronous standbys.
 var ErrNotConfirmed = errors.New("the synchronous standbys have not acknowledged the commit")
 
+// ErrNoTransactionIDs means that PostgreSQL refuses to assign transaction IDs, in order to prevent a wraparound.
+var ErrNoTransactionIDs = errors.New("PostgreSQL cannot assign transaction IDs")
+
+// programLimitExceeded is the SQLSTATE with which PostgreSQL refuses a transaction ID. The small logical messages of
+// this file can exceed no other limit.
+const programLimitExceeded = "54000"
+
 // AwaitPromotion waits until PostgreSQL removes standby.signal, which is one of the last steps of a promotion, or until
 // the timeout. It polls the file because SQL queries would slow the promotion down.
 func (s *Server) AwaitPromotion(ctx context.Context, timeout time.Duration) {
@@ -68,7 +75,8 @@ func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fs
 // promotion would not be enough, because a primary that Matriarch took over while it was running is never promoted.
 //
 // FirstCommit waits for the synchronous standbys until ctx ends. If the wait is interrupted after the local commit, the
-// error wraps ErrNotConfirmed.
+// error wraps ErrNotConfirmed. If the server cannot commit at all, the error wraps ErrNoTransactionIDs, and the
+// timeline has been recorded.
 func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN, err error) {
 	defer errutil.WrapResult(&err, "the first commit after the promotion (epoch %s) failed", epoch)
 	c, release, err := s.sessions.Borrow(ctx)
@@ -90,6 +98,9 @@ func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN,
 	const mark = `SELECT pg_logical_emit_message(true, 'matriarch', $1::text),
 		set_config('synchronous_commit', 'on', true), set_config('application_name', 'matriarch first commit', true)`
 	if _, err := tx.Exec(ctx, mark, epoch.String()); err != nil {
+		if pgsql.State(err) == programLimitExceeded {
+			err = fmt.Errorf("%w: %w", ErrNoTransactionIDs, err)
+		}
 		return 0, errors.Join(err, tx.Rollback(ctx))
 	}
 	delete(c.PgConn().CustomData(), host.WarnedKey) // A session may begin with a warning, such as one about collations.
@@ -138,9 +149,12 @@ const pollInterval = 2 * time.Millisecond
 
 // MarkWAL commits a small WAL record on a primary without waiting for standbys, and returns an LSN at or after the
 // record. Standbys acknowledge new WAL at once, so a caller can promptly see which standbys have reached that LSN.
+//
+// If the server cannot assign transaction IDs, the WAL writer flushes the record later, and the LSN may precede the
+// record. The LSN still includes all WAL that was flushed before the call, and hence every acknowledged commit.
 func (s *Server) MarkWAL(ctx context.Context) (lsn fsm.LSN, err error) {
 	err = s.sessions.WithConn(ctx, "write a marker record to the WAL", func(c *pgx.Conn) error {
-		if err := writeMark(ctx, c); err != nil {
+		if err := writeMark(ctx, c, "barrier"); err != nil {
 			return err
 		}
 		return c.QueryRow(ctx, currentLSNSQL).Scan(&lsn)
@@ -148,11 +162,17 @@ func (s *Server) MarkWAL(ctx context.Context) (lsn fsm.LSN, err error) {
 	return lsn, err
 }
 
-func writeMark(ctx context.Context, c *pgx.Conn) error {
+// writeMark writes a logical message to the WAL. It prefers a transactional message, because PostgreSQL flushes the
+// WAL immediately only for a commit that has a transaction ID.
+func writeMark(ctx context.Context, c *pgx.Conn, content string) error {
 	if _, err := c.Exec(ctx, "SET synchronous_commit = local"); err != nil {
 		return err
 	}
-	_, err := c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'matriarch', 'barrier')")
+	const emit = "SELECT pg_logical_emit_message($1, 'matriarch', $2::text)"
+	_, err := c.Exec(ctx, emit, true, content)
+	if pgsql.State(err) == programLimitExceeded {
+		_, err = c.Exec(ctx, emit, false, content)
+	}
 	return err
 }
 
@@ -211,9 +231,10 @@ func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
 
 // SwitchWAL commits a transaction, switches to a new WAL segment, and returns the timeline and end of the old segment.
 // Once the old segment is archived, that commit proves that a point-in-time restore can reach the time of the call.
+// A server that cannot assign transaction IDs switches segments without a commit.
 func (s *Server) SwitchWAL(ctx context.Context) (tl fsm.Timeline, endLSN fsm.LSN, err error) {
 	err = s.sessions.WithConn(ctx, "switch to a new WAL segment", func(c *pgx.Conn) error {
-		if _, err := c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'matriarch', 'restore')"); err != nil {
+		if err := writeMark(ctx, c, "restore"); err != nil {
 			return err
 		}
 		// The first 32 bits of a segment's name are its timeline.

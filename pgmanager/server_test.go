@@ -2,19 +2,24 @@ package pgmanager_test
 
 import (
 	"errors"
+	"os"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/forecast"
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/soak"
+	"matriarch/test/harness/wraparound"
 )
 
 func TestPromotionPoint(t *testing.T) {
@@ -101,6 +106,45 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 			return
 		case <-time.After(20 * time.Millisecond):
 		}
+	}
+}
+
+// TestPrimaryWithoutTransactionIDs checks that the steps of a promotion work on a server that refuses transaction IDs,
+// and that the wraparound is measured.
+func TestPrimaryWithoutTransactionIDs(t *testing.T) {
+	p := pgtest.Primary(t)
+	if s, err := forecast.Measure(p.Ctx(), p.Instance); err != nil || s.CheckWraparound() != nil ||
+		s.Blocker.Kind != "" || s.SlotWALLimit >= 0 || s.FreeBytes <= 0 {
+		t.Fatalf("a new server: %+v, %v", s, err)
+	}
+	p.SQL(wraparound.CreateSlotSQL)
+	p.Stop(syscall.SIGINT)
+	dir, err := os.Stat(p.Host.DataDir)
+	p.Must(err)
+	var account *syscall.SysProcAttr
+	if owner := dir.Sys().(*syscall.Stat_t); os.Getuid() == 0 {
+		account = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}}
+	}
+	wraparound.Exhaust(t, p.Host.Tools.Dir, p.Host.DataDir, account)
+	p.Start()
+	p.Promote()
+
+	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(2)); !errors.Is(err, pgmanager.ErrNoTransactionIDs) {
+		t.Errorf("first commit: %v", err)
+	}
+	before := p.Observe().Flushed.LSN
+	if at, err := p.Server.MarkWAL(p.Ctx()); err != nil || at < before {
+		t.Errorf("the mark is at %s, but %s was flushed: %v", at, before, err)
+	}
+	p.Eventually("flushes the mark", func(o pgmanager.Observation) bool { return o.Flushed.LSN > before })
+	_, _, err = p.Server.SwitchWAL(p.Ctx())
+	p.Must(err)
+	p.Must(p.Roles.Ensure(p.Ctx()))
+
+	s, err := forecast.Measure(p.Ctx(), p.Instance)
+	want := fsm.Conditions{fsm.IDsExhausted.With(s.Transactions.Database, false, "slot", "old")}
+	if err != nil || !slices.Equal(s.CheckWraparound(), want) || !slices.Equal(s.OldSlots, []string{"old"}) {
+		t.Errorf("%+v, %v", s, err)
 	}
 }
 

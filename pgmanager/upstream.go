@@ -42,7 +42,7 @@ func SwitchRemoteWAL(ctx context.Context, s *host.Sessions, primary host.Upstrea
 	defer pgsql.Close(c)
 	_, err = c.Exec(ctx, "SELECT pg_switch_wal() WHERE pg_current_wal_lsn() < $1::pg_lsn", lsn.String())
 	if err == nil {
-		err = writeMark(ctx, c) // The new segment begins only with the next record.
+		err = writeMark(ctx, c, "switch") // The new segment begins only with the next record.
 	}
 	return errutil.Wrap(err, "could not switch to a new WAL segment on %s", primary.Address())
 }
@@ -85,6 +85,18 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 		WHERE build.name = 'PKGLIBDIR' AND NOT file.isdir)`
 	err = c.QueryRow(ctx, query, name).Scan(&found)
 	return found, errutil.Wrap(err, "could not check whether library %s is installed on %s", name, server.Address())
+}
+
+// HasDatabase reports whether a server has a database of the given name that allows connections.
+func HasDatabase(ctx context.Context, s *host.Sessions, server host.Upstream, name string) (found bool, err error) {
+	c, err := s.ConnectTo(ctx, server)
+	if err != nil {
+		return false, err
+	}
+	defer pgsql.Close(c)
+	const query = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1 AND datallowconn)"
+	err = c.QueryRow(ctx, query, name).Scan(&found)
+	return found, errutil.Wrap(err, "could not check whether database %s exists on %s", name, server.Address())
 }
 
 // UpstreamSlots describes the replication slots of a primary. A standby uses this information to keep its own copies of

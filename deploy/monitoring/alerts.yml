@@ -100,6 +100,64 @@ groups:
           next: "resynchronize the consumer: matriarch runbook unsafe-slot"
           runbook: matriarch runbook unsafe-slot
           page: *group_page
+      - alert: MatriarchSlotRetainsWAL
+        expr: max by (scope, group, member) (matriarch_problem{code="slot-retains-wal"}) == 1
+        for: 5m
+        labels: { severity: page, code: slot-retains-wal, grade: risk }
+        annotations:
+          summary: "An unused replication slot on {{ $labels.member }} retains too much"
+          description: "The slot may fill the disk, be lost, or hold back VACUUM. 'matriarch status' names it."
+          next: "start the slot's consumer, or drop the slot: matriarch runbook slot-retains-wal"
+          runbook: matriarch runbook slot-retains-wal
+          page: *group_page
+      - alert: MatriarchOldTransactionIDs
+        expr: max by (scope, group, member) (matriarch_problem{code="old-transaction-ids"}) == 1
+        for: 1h
+        labels: { severity: ticket, code: old-transaction-ids, grade: note }
+        annotations:
+          summary: "{{ $labels.member }} is falling behind in freezing old rows"
+          description: "A database is much older than autovacuum should allow. 'matriarch status' names it."
+          next: "remove what holds back VACUUM, then run VACUUM: matriarch runbook wraparound"
+          runbook: matriarch runbook wraparound
+          page: *group_page
+      - alert: MatriarchWraparoundNear
+        expr: max by (scope, group, member) (matriarch_problem{code="wraparound-near"}) == 1
+        labels: { severity: page, code: wraparound-near, grade: risk }
+        annotations:
+          summary: "{{ $labels.member }} is approaching a wraparound"
+          description: "PostgreSQL will refuse writes unless the oldest database is vacuumed."
+          next: "remove what holds back VACUUM, then run VACUUM: matriarch runbook wraparound"
+          runbook: matriarch runbook wraparound
+          page: *group_page
+      - alert: MatriarchWraparound
+        expr: max by (scope, group, member) (matriarch_problem{code="wraparound"}) == 1
+        labels: { severity: page, code: wraparound, grade: down }
+        annotations:
+          summary: "{{ $labels.member }} refuses writes to prevent a wraparound"
+          description: "No transaction IDs or multixact IDs are left. A failover does not help."
+          next: "remove what holds back VACUUM, then run VACUUM: matriarch runbook wraparound"
+          runbook: matriarch runbook wraparound
+          page: *group_page
+      - alert: MatriarchRaftLog
+        expr: max by (scope, group, member) (matriarch_problem{code="raft-log"}) == 1
+        for: 1m
+        labels: { severity: page, code: raft-log, grade: risk }
+        annotations:
+          summary: "{{ $labels.member }} cannot keep its Raft log up to date"
+          description: "The node acts on an old cluster state, and does not count towards the Raft majority."
+          next: "check the disk of raft_dir on {{ $labels.member }}: matriarch doctor"
+          runbook: matriarch runbook raft-log
+          page: *group_page
+      - alert: MatriarchJobFails
+        expr: max by (scope, group, member) (matriarch_problem{code="job-fails"}) == 1
+        for: 10m
+        labels: { severity: ticket, code: job-fails, grade: note }
+        annotations:
+          summary: "A background job on {{ $labels.member }} keeps failing"
+          description: "'matriarch status' names the job and quotes the error."
+          next: "fix the cause of the error: matriarch runbook job-fails"
+          runbook: matriarch runbook job-fails
+          page: *group_page
       - alert: MatriarchDegraded
         expr: matriarch_group_degraded == 1
         for: 1m

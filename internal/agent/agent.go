@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
+	"matriarch/internal/jobwatch"
 	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 )
@@ -52,6 +53,7 @@ type Config struct {
 	ProbeAsClient health.ClientProbeFunc
 
 	// The remaining fields are optional. None of the functions may block.
+	Jobs        *jobwatch.Tracker
 	AfterReload bool // The agent was restarted to read its configuration again.
 	// OnDecision is called when a decision comes from a different rule than the previous decision.
 	OnDecision func(decide.Plan)
@@ -161,7 +163,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if a.cfg.ProbeAsClient != nil {
 		wg.Go(func() { a.clients.Run(ctx) })
 	}
-	wg.Go(func() { slotKeeper{a.env, a.cfg.Slots}.run(ctx) })
+	wg.Go(func() { slotKeeper{a.env, a.cfg.Slots, a.cfg.Jobs}.run(ctx) })
 	err := a.loop(ctx)
 	cancel()
 	if a.jobs.current != nil {

@@ -120,6 +120,7 @@ type Promoter interface {
 	// required number of synchronous standbys have flushed the primary's current WAL.
 	PassSyncBarrier(ctx context.Context, t Topology, c decide.Conf) error
 	// MakeFirstCommit commits the first transaction of an epoch, and waits for the synchronous standbys to confirm it.
+	// It must follow PassSyncBarrier, because a server without transaction IDs skips the commit.
 	MakeFirstCommit(ctx context.Context, e fsm.Epoch) error
 	// EnsureRolesAndDatabases creates the roles and databases that the group must have.
 	EnsureRolesAndDatabases(ctx context.Context, t Topology) error

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/jobwatch"
 	"matriarch/internal/poll"
 )
 
@@ -19,13 +20,16 @@ const slotInterval = 2 * time.Second
 // runs in the background, so it delays no decision. It sends no query if there are no such slots.
 type slotKeeper struct {
 	*env
-	pg SlotManager
+	pg   SlotManager
+	jobs *jobwatch.Tracker
 }
 
 func (k slotKeeper) run(ctx context.Context) {
 	lastLogged := ""
 	for poll.Sleep(ctx, slotInterval) {
-		switch err := k.reconcile(ctx); {
+		err := k.reconcile(ctx)
+		k.jobs.Record(fsm.JobSlots, err)
+		switch {
 		case err == nil:
 			lastLogged = ""
 		case err.Error() != lastLogged && ctx.Err() == nil:

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
+	"matriarch/internal/jobwatch"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgwal"
@@ -59,6 +60,7 @@ type Config struct {
 	// Store returns the configured archive, or nil if archiving is off. canFetch reports whether it supports Get.
 	Store func(*fsm.State) (store Store, canFetch bool, err error)
 	Log   *slog.Logger
+	Jobs  *jobwatch.Tracker
 }
 
 // Archiver serves the archive_command and restore_command of this node's server.
@@ -127,6 +129,7 @@ func (a *Archiver) maintainBacklog(ctx context.Context) {
 
 func (a *Archiver) measureBacklog() {
 	u, err := a.cfg.WAL.Unarchived()
+	a.cfg.Jobs.Record(fsm.JobArchiveBacklog, err)
 	if err != nil {
 		a.cfg.Log.Warn("could not measure the WAL that is waiting to be archived", "error", err)
 		return
@@ -152,6 +155,7 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 			return err != nil || name == busy || !all || !g.Archived.Has(f.Timeline, f.End)
 		}))
 	}
+	a.cfg.Jobs.Record(fsm.JobArchiveStatus, err)
 	if err != nil && ctx.Err() == nil {
 		a.cfg.Log.Warn("could not mark archived WAL files as done in archive_status; they stay in pg_wal "+
 			"for now", "error", err)

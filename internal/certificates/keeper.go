@@ -11,7 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/identity"
+	"matriarch/internal/jobwatch"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/settings"
 	"matriarch/transport"
@@ -44,6 +46,7 @@ type Config struct {
 	Removed         func() (uuids []string, known bool) // removed nodes; known is false until the state is loaded
 	Issue           IssueFunc                           // nil: this node has the CA's key
 	Log             *slog.Logger
+	Jobs            *jobwatch.Tracker
 }
 
 // Keeper issues and renews a node's certificates. It is safe for concurrent use.
@@ -133,6 +136,7 @@ func (k *Keeper) Ensure(ctx context.Context) error {
 	defer k.mu.Unlock()
 	err := k.ensure(ctx, time.Now(), false)
 	k.logOnce(errors.Join(err, k.refused))
+	k.cfg.Jobs.Record(fsm.JobCertificates, errors.Join(err, k.refused))
 	if r, err := k.show(); err == nil {
 		ends := map[string]time.Time{useCA: r.Expires}
 		for _, c := range r.Certs {

@@ -9,6 +9,7 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/node/env"
 	"matriarch/internal/peer"
 	"matriarch/pgmanager/fence"
 	"matriarch/transport"
@@ -16,7 +17,16 @@ import (
 )
 
 // control adapts the local Raft node to the interface agent.Control.
-type control struct{ *consensus.Node }
+type control struct {
+	*consensus.Node
+	env *env.Env
+}
+
+// Keepalive sends a keepalive whose report includes the conditions of the Raft log and of the background jobs.
+func (c control) Keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
+	k.Report = c.env.AddNodeConditions(k.Report)
+	return c.Node.Keepalive(ctx, k)
+}
 
 // SinceLeaderContact returns the time since the last contact with a Raft leader. It is 0 on the leader, and negative if
 // there has been no contact.

@@ -210,7 +210,7 @@ func (n *node) wireArbiter(base localadmin.BaseNode) error {
 	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
 		return err
 	}
-	n.arbiter.Control = control{e.Consensus}
+	n.arbiter.Control = control{e.Consensus, e}
 	n.credentials = credentials.NewForArbiter(e)
 	n.registerExpiryMetrics(certificates.Uses(false))
 	n.join = (&admission.Admitter{Env: e}).NewServer()
@@ -274,7 +274,7 @@ func (n *node) openPeerPort() (err error) {
 		Seeds: e.KnownPeers(), Contacts: e.Config.Peers,
 		Mux: e.Mux, Dialer: e.Dialer, RPC: n.rpc, Client: e.Client, Clock: clock, Log: e.Log,
 		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead,
-		WatermarkFile: e.Dir.WatermarkFile(),
+		WatermarkFile: e.Dir.WatermarkFile(), Jobs: &e.Jobs,
 	})
 	e.IsRaftOpen.Store(err == nil)
 	e.Mux.Recheck() // Until now, the removed nodes were unknown.
@@ -316,15 +316,15 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	}
 	n.postgres = postgres.New(postgres.Config{
 		Self: e.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: e.Log,
-		State: e.Consensus.State, LinkSecurity: e.LinkSecurity, OpenBackup: n.backups.OpenBackup,
+		State: e.Consensus.State, LinkSecurity: e.LinkSecurity, OpenBackup: n.backups.OpenBackup, Jobs: &e.Jobs,
 	})
 	pg := n.postgres
 	n.shards = &shardguard.Guard{
 		Self: e.Self.NodeID, State: e.State, Log: e.Log, Citus: n.citus, Postgres: pg.Observer,
 	}
 	n.agent = agent.New(agent.Config{
-		Self: e.Self.NodeID, Control: control{e.Consensus}, Sentinel: n.sentinel,
-		Peers: peers{e.Router}, Clock: clock,
+		Self: e.Self.NodeID, Control: control{e.Consensus, e}, Sentinel: n.sentinel,
+		Peers: peers{e.Router}, Clock: clock, Jobs: &e.Jobs,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,

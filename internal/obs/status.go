@@ -3,6 +3,7 @@ package obs
 import (
 	"cmp"
 	"math"
+	"slices"
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy"
@@ -57,6 +58,19 @@ func collectSelf(e emitter, self view.Self) {
 			self.Report.Conditions.Has(fault),
 			"1 if this node's PostgreSQL or disks are unhealthy for the given reason, else 0.")
 	}
+	e.boolGauge("matriarch_raft_log_failing", self.Report.Conditions.Has(fsm.RaftLogFaults...),
+		"1 if this node cannot write its Raft log or stays behind the Raft leader, else 0.")
+	for _, job := range fsm.Jobs {
+		isFailing := slices.ContainsFunc(self.Report.Conditions, func(c fsm.Condition) bool {
+			return c.Code == fsm.JobFails && c.Args[0] == string(job)
+		})
+		e.withLabel("kind", string(job)).boolGauge("matriarch_job_failing", isFailing,
+			"1 if this background job of the node has been failing for at least a minute, else 0.")
+	}
+	e.gauge("matriarch_transaction_id_age", float64(self.TransactionIDAge),
+		"Age of the oldest unfrozen transaction ID in any database, 0 if unknown. Writes stop near 2^31.")
+	e.gauge("matriarch_multixact_id_age", float64(self.MultixactIDAge),
+		"Age of the oldest unfrozen multixact ID in any database, 0 if unknown. Shared row locks fail near 2^31.")
 	for _, s := range self.Slots {
 		slot := e.withLabel("slot", s.Name).withLabel("type", string(s.Type))
 		slot.boolGauge("matriarch_replication_slot_active", s.Active, "1 if a client uses the slot, else 0.")

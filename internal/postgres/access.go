@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/jobwatch"
 	"matriarch/internal/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
@@ -26,6 +27,7 @@ type AccessKeeper struct {
 	server
 	conf      *Configurator
 	superuser string
+	jobs      *jobwatch.Tracker
 	problem   atomic.Pointer[fsm.Condition] // the result of the last check
 }
 
@@ -35,8 +37,8 @@ func (k *AccessKeeper) Run(ctx context.Context) error {
 	for poll.Sleep(ctx, accessCheckInterval) {
 		problem, err := k.checkAndRepair(ctx)
 		k.problem.Store(&problem)
+		k.jobs.Record(fsm.JobAccess, err)
 		reason := problem.String()
-		// An error is only logged, because a restart also causes one. The next login shows whether it persists.
 		if err != nil {
 			reason = err.Error()
 		}

@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/forecast"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 )
@@ -17,12 +18,13 @@ import (
 // agent.Observer.
 type Observer struct {
 	server
-	archive Archive
-	conf    *Configurator
-	slots   *SlotManager
-	access  *AccessKeeper
-	stall   stallDetector
-	walEnd  atomic.Pointer[cachedWALEnd]
+	archive  Archive
+	conf     *Configurator
+	slots    *SlotManager
+	access   *AccessKeeper
+	stall    stallDetector
+	forecast *forecast.Sampler
+	walEnd   atomic.Pointer[cachedWALEnd]
 }
 
 // Local returns the facts that the node has stored on its own disk, and the state of its data directory. It does not
@@ -77,6 +79,13 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		return out
 	}
 	out.Slots, out.Flushed, out.SyncResets = translateSlots(o.Slots), o.Flushed, o.SyncResets
+	ob.forecast.Refresh(ctx)
+	if sample := ob.forecast.Latest(); sample != nil {
+		out.Conditions.Add(sample.CheckSlots(out.Slots)...)
+		if !o.InRecovery { // The ages are the same on every member, and only the primary can vacuum.
+			out.Conditions.Add(sample.CheckWraparound()...)
+		}
+	}
 	if o.InRecovery {
 		ob.addStandbyFacts(ctx, t, o, &out)
 		return out

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/forecast"
+	"matriarch/internal/jobwatch"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -25,6 +27,7 @@ type Config struct {
 	Sentinel *Sentinel
 	Archive  Archive
 	Log      *slog.Logger
+	Jobs     *jobwatch.Tracker
 	// State returns this node's copy of the replicated state.
 	State func() *fsm.State
 	// LinkSecurity returns how connections to other servers authenticate now.
@@ -53,21 +56,24 @@ type Adapters struct {
 	Promoter     *Promoter
 	Slots        *SlotManager
 	Access       *AccessKeeper
+	Forecast     *forecast.Sampler
 }
 
 // New returns the implementations of the agent's interfaces for one PostgreSQL server.
 func New(cfg Config) Adapters {
 	s := server{cfg.Instance, cfg.Sentinel, cfg.LinkSecurity, cfg.Log}
-	slots := &SlotManager{server: s, creating: map[string]bool{}}
+	slots := &SlotManager{server: s, creating: map[string]bool{}, createErrors: map[string]error{}}
 	conf := &Configurator{server: s, slots: slots}
 	slots.conf = conf
-	access := &AccessKeeper{server: s, conf: conf, superuser: s.pg.Host.Superuser}
+	access := &AccessKeeper{server: s, conf: conf, superuser: s.pg.Host.Superuser, jobs: cfg.Jobs}
+	sampler := &forecast.Sampler{PG: s.pg, Jobs: cfg.Jobs}
 	return Adapters{
 		Configurator: conf, Slots: slots, Access: access, Replayer: &Replayer{s}, Promoter: &Promoter{s, slots},
 		Observer: &Observer{
 			server: s, archive: cfg.Archive, conf: conf, slots: slots, access: access,
-			stall: stallDetector{server: s},
+			stall: stallDetector{server: s}, forecast: sampler,
 		},
+		Forecast: sampler,
 		Rebuilder: &Rebuilder{
 			server: s, conf: conf, self: cfg.Self, state: cfg.State, openBackup: cfg.OpenBackup,
 		},

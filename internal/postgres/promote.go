@@ -147,9 +147,16 @@ func countFlushed(standbys []fsm.NodeID, e fsm.Epoch, o pgmanager.Observation, t
 }
 
 // MakeFirstCommit commits a first transaction on the newly promoted primary of epoch e, and waits until the synchronous
-// standbys have acknowledged the commit.
+// standbys have acknowledged the commit. The caller must have passed PassSyncBarrier.
+//
+// A server that cannot assign transaction IDs makes no commit. It must open nevertheless, to serve reads and to be
+// vacuumed. That is safe, because the barrier has shown that the standbys have every commit that the server can show.
 func (p *Promoter) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	_, err := p.pg.Server.FirstCommit(ctx, e)
+	if errors.Is(err, pgmanager.ErrNoTransactionIDs) {
+		p.log.Warn("opening the primary without a first commit: see 'matriarch runbook wraparound'", "reason", err)
+		return nil
+	}
 	return err
 }
 

@@ -36,9 +36,10 @@ type SlotManager struct {
 	missing       []string          // the logical slots to copy at the next start
 	missingSince  time.Time
 	lastCopy      time.Time
-	creating      map[string]bool // the logical slots whose creation waits for open transactions
-	databases     []string        // the databases last seen on this primary, or nil if they are unknown
-	lostOnPrimary []string        // the logical slots that the primary has lost
+	creating      map[string]bool  // the logical slots whose creation waits for open transactions
+	createErrors  map[string]error // the result of the last attempt to create each logical slot
+	databases     []string         // the databases last seen on this primary, or nil if they are unknown
+	lostOnPrimary []string         // the logical slots that the primary has lost
 }
 
 // ReconcileSlots creates, advances and drops the group's permanent slots, which are the replication slots that must
@@ -196,7 +197,7 @@ func (m *SlotManager) executeSlotSteps(
 		switch s.Do {
 		case decide.SlotCreate:
 			if s.Slot.Type == fsm.Logical {
-				m.createLogicalSlot(agentCtx, s)
+				errs = append(errs, m.createLogicalSlot(agentCtx, s))
 				continue
 			}
 			err = m.pg.Slots.Create(ctx, s.Slot)
@@ -230,24 +231,26 @@ func (m *SlotManager) logStep(s decide.SlotStep) {
 }
 
 // createLogicalSlot creates a logical slot in the background, without a timeout. The creation waits for all open
-// transactions, and would start over if it were interrupted.
-func (m *SlotManager) createLogicalSlot(ctx context.Context, s decide.SlotStep) {
+// transactions, and would start over if it were interrupted. It returns the error of the previous attempt, if any.
+func (m *SlotManager) createLogicalSlot(ctx context.Context, s decide.SlotStep) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	previousErr := m.createErrors[s.Slot.Name]
 	if m.creating[s.Slot.Name] {
-		return
+		return previousErr
 	}
 	m.creating[s.Slot.Name] = true
 	go func() {
-		if err := m.pg.Slots.Create(ctx, s.Slot); err == nil {
+		err := m.pg.Slots.Create(ctx, s.Slot)
+		if err == nil {
 			m.logStep(s)
-		} else if ctx.Err() == nil {
-			m.log.Warn("could not create a logical replication slot", "error", err)
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		delete(m.creating, s.Slot.Name)
+		m.createErrors[s.Slot.Name] = err
 	}()
+	return previousErr
 }
 
 // setMissing records the logical slots that have to be copied from the primary.
@@ -345,6 +348,15 @@ func (m *SlotManager) HasLibrary(ctx context.Context, n fsm.Node, name string) (
 		return false, err
 	}
 	return pgmanager.HasLibrary(ctx, m.pg.Sessions, up, name)
+}
+
+// HasDatabase reports whether a node's server has a database that allows connections.
+func (m *SlotManager) HasDatabase(ctx context.Context, n fsm.Node, name string) (bool, error) {
+	up, err := m.upstreamFor(n)
+	if err != nil {
+		return false, err
+	}
+	return pgmanager.HasDatabase(ctx, m.pg.Sessions, up, name)
 }
 
 // translateSlots converts slots from pgmanager's type to the type of package decide.

@@ -16,6 +16,10 @@ var problemPredicates = map[ProblemCode]string{
 	"cannot-promote":      " cannot become primary",
 	"watchdog-failed":     " cannot use its watchdog",
 	"certificate-expires": " has certificates that expire within 14 days",
+	"old-transaction-ids": " is falling behind in freezing old rows",
+	"wraparound-near":     " is approaching a wraparound, at which PostgreSQL refuses writes",
+	problemWraparound:     " refuses writes to prevent a wraparound",
+	"raft-log":            " cannot keep its Raft log up to date",
 }
 
 // readOnlyEffect precedes the sentence of a read-only condition.
@@ -96,6 +100,10 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		switch {
 		case isListed[problem]:
 			continue
+		case problem == problemWraparound && (m.Role != RolePrimary || m.Silent):
+			continue // The report is outdated, and must not mark the group as down.
+		case c.Code == fsm.UnmanagedSlotIdle && isEndangering(r, c.Args[0]):
+			continue
 		case problem == ProblemReadOnly && m.Role == RolePrimary:
 			detail = readOnlyEffect + detail
 			// A database that Matriarch does not manage may be read-only on purpose.
@@ -113,4 +121,11 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		p := f.addForMember(m, problem, "%s%s", m.Name, predicate).withDetail(detail)
 		p.Step = cmp.Or(NextStep{Advice: row.Hint}, p.Step)
 	}
+}
+
+// isEndangering reports whether a slot is already listed under the problem slot-retains-wal.
+func isEndangering(r fsm.Report, slot string) bool {
+	return slices.ContainsFunc(r.Conditions, func(c fsm.Condition) bool {
+		return c.Args[0] == slot && wording.BelongsTo(c.Code, "slot-retains-wal")
+	})
 }

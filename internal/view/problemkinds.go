@@ -19,6 +19,7 @@ const (
 	problemPrimaryOpening     ProblemCode = "primary-opening"
 	problemClientsFail        ProblemCode = "clients-fail"
 	problemTwoPrimaries       ProblemCode = "two-primaries"
+	problemWraparound         ProblemCode = "wraparound"
 	problemSlowRaft           ProblemCode = "slow-raft"
 	problemPrimaryFlaps       ProblemCode = "primary-flaps"
 	problemSyncOverridden     ProblemCode = "sync-overridden"
@@ -87,6 +88,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"start PostgreSQL, or", "matriarch maintenance end{ --group}"},
 	},
 	{
+		problemWraparound, Down, "wraparound", "serves reads, and does not fail over: every member has the same IDs",
+		NextStep{"remove what holds back VACUUM, then run VACUUM", "{runbook}"},
+	},
+	{
 		"commits-wait", Down, "commits-wait", "blocks commits until enough standbys acknowledge them",
 		NextStep{"bring a standby back, or", "matriarch config set{ --group} strict=false"},
 	},
@@ -143,6 +148,18 @@ var ProblemKinds = []ProblemKind{
 	{
 		"node-unhealthy", Risk, "unhealthy-host", "prefers other members in a failover",
 		NextStep{"repair the host", "matriarch status {node}"},
+	},
+	{
+		"raft-log", Risk, "raft-log", "retries; the node does not count towards the Raft majority until it catches up",
+		NextStep{"check the disk of raft_dir on {node}", "matriarch doctor"},
+	},
+	{
+		"wraparound-near", Risk, "wraparound", "does not run VACUUM, and a failover would not help",
+		NextStep{"remove what holds back VACUUM, then run VACUUM", "{runbook}"},
+	},
+	{
+		"slot-retains-wal", Risk, "slot-retains-wal", "never drops a slot of another program",
+		NextStep{"start the slot's consumer, or drop the slot", "{runbook}"},
 	},
 	{
 		"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed",
@@ -287,6 +304,14 @@ var ProblemKinds = []ProblemKind{
 	{
 		"action-fails", Note, "node-warning", "retries",
 		NextStep{Command: "matriarch explain {node}"},
+	},
+	{
+		"job-fails", Note, "job-fails", "retries the job",
+		NextStep{"fix the cause of the error", "{runbook}"},
+	},
+	{
+		"old-transaction-ids", Note, "wraparound", "does not run VACUUM",
+		NextStep{"remove what holds back VACUUM, then run VACUUM", "{runbook}"},
 	},
 	{
 		"slots", Note, "node-warning", "does not repair this automatically",

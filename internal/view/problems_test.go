@@ -454,6 +454,45 @@ var problemCases = []struct {
 		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) })),
 	},
 	{
+		"slot-retains-wal",
+		"work1-1: slot x is not in use on this server, and retains at least half as much WAL as there is free disk " +
+			"space",
+		0, statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.SlotFillsDisk.With("x")) })),
+	},
+	{
+		"old-transaction-ids",
+		"work1-2 is falling behind in freezing old rows: database app has the oldest multixact IDs and needs a VACUUM",
+		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.IDsOld.With("app", true)) })),
+	},
+	{
+		"wraparound-near",
+		"work1-2 is approaching a wraparound, at which PostgreSQL refuses writes: database app has the oldest " +
+			`transaction IDs and needs a VACUUM, which is held back by prepared transaction "x"`,
+		0, statusWith(editPrimary(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.IDsNearLimit.With("app", false, "prepared", "x"))
+		})),
+	},
+	{
+		"wraparound",
+		"work1-2 refuses writes to prevent a wraparound: database app has the oldest transaction IDs and needs a " +
+			"VACUUM, which is held back by replication slot x",
+		0, statusWith(editPrimary(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.IDsExhausted.With("app", false, "slot", "x"))
+		})),
+	},
+	{
+		"raft-log",
+		"work1-1 cannot keep its Raft log up to date: could not write to /raft: no space", 0,
+		statusWith(editStandby(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.RaftLogUnwritable.With("/raft", "no space"))
+		})),
+	},
+	{
+		"job-fails",
+		"work1-1: updating the certificates keeps failing: why", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.JobFails.With("certificates", "why")) })),
+	},
+	{
 		"login",
 		"work1-2: the Unix socket /s was removed: local programs cannot connect through it until PostgreSQL " +
 			"is restarted",

@@ -117,6 +117,10 @@ type Self struct {
 	// it will remain a standby.
 	Failsafe *agent.Failsafe `json:"failsafe,omitempty"`
 
+	// TransactionIDAge and MultixactIDAge are the ages of the server's oldest database. They are 0 if unknown.
+	TransactionIDAge int64 `json:"transaction_id_age,omitempty"`
+	MultixactIDAge   int64 `json:"multixact_id_age,omitempty"`
+
 	Slots []decide.ObservedSlot `json:"slots,omitempty"` // replication slots of this server
 	// Databases repeats the cluster setting "databases", once this primary has created all the databases.
 	Databases []string `json:"databases,omitempty"`

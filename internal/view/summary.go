@@ -159,6 +159,8 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 		text = label.Sprintf("{Group} is not serving clients: a test client fails on %s", p.Node)
 	case ProblemHealthUnknown:
 		text = label.Sprintf("{Group} may not be accepting writes: no test client has succeeded on %s recently", p.Node)
+	case problemWraparound:
+		text = label.Expand("{Group} is not accepting writes: PostgreSQL is preventing a wraparound")
 	case problemPrimarySilent:
 		text = label.Sprintf("{Group} may not be accepting writes: %s is not responding", p.Node)
 	case problemPrimaryUnhealthy:

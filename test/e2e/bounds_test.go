@@ -154,6 +154,7 @@ func TestBadSlotChangesNothing(t *testing.T) {
 	for _, bad := range []struct{ name, database, plugin, refusal string }{
 		{"path", "postgres", filepath.Join(c.Dir, "canary.so"), "not a plain name"},
 		{"missing", "postgres", "no_such_plugin", "is not installed on n1"},
+		{"nowhere", "no_such_database", "pgoutput", "does not exist on n1"},
 		{"newline", "postgres\nforged", "pgoutput", "control character"},
 	} {
 		r := add(bad.name, bad.database, bad.plugin, "--wait", "1s")

@@ -39,16 +39,21 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 			}
 			made, epoch, checked = last.ID, g.Epoch, time.Time{}
 		}
-		if !jobs.Env.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil ||
-			time.Since(checked) < foreignCheckInterval {
+		if !jobs.Env.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil {
+			jobs.Env.Jobs.Record(fsm.JobArchiveCheck, nil)
+			return false, nil
+		}
+		if time.Since(checked) < foreignCheckInterval {
 			return false, nil
 		}
 		if _, canFetch, _ := jobs.tools.Store(s); !canFetch && len(g.Backups.Foreign) == 0 {
 			checked = time.Now()
+			jobs.Env.Jobs.Record(fsm.JobArchiveCheck, nil)
 			return false, nil
 		}
 		list := time.Since(listed) >= gapCheckInterval
 		err := jobs.checkArchive(ctx, list, nil)
+		jobs.Env.Jobs.Record(fsm.JobArchiveCheck, err)
 		if checked = time.Now(); err == nil && list {
 			listed = checked
 		}

@@ -36,8 +36,8 @@ func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{pg: pg, self: e.Self.NodeID}}
 	jobs.Archiver = archive.New(archive.Config{
 		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(pg.Host.Config), State: e.State,
-		AwaitCurrentState: e.CatchUp,
-		WAL:               pg.WAL, Staging: pg.Staging, Local: pg.State.Read, Store: jobs.tools.Store, Log: e.Log,
+		AwaitCurrentState: e.CatchUp, Jobs: &e.Jobs,
+		WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read, Store: jobs.tools.Store, Log: e.Log,
 	})
 	jobs.handleCalls(e.Router)
 	return jobs

@@ -41,7 +41,7 @@ func NewForArbiter(e *env.Env) *Manager {
 	m := &Manager{Env: e}
 	m.Keeper = certificates.New(certificates.Config{
 		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Lifetime: e.Config.Certificates.Lifetime, Issue: m.requestCertificate,
-		Log: e.Log,
+		Log: e.Log, Jobs: &e.Jobs,
 	})
 	admin.Certificates.Handle(e.Router, m.describeCertificates)
 	return m
@@ -55,7 +55,7 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	cfg := certificates.Config{
 		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Host: server.Address, Hosts: ServerNames(e.Config),
 		Superuser: server.Superuser, ReplicationUser: server.ReplicationUser, Lifetime: c.Lifetime,
-		Removed: m.removedNodes, Log: e.Log,
+		Removed: m.removedNodes, Log: e.Log, Jobs: &e.Jobs,
 		OperatorFiles: certificates.OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
 	if server.TLS {

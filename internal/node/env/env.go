@@ -5,6 +5,7 @@ package env
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -12,13 +13,14 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/jobwatch"
 	"matriarch/internal/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
 
 // Env is the identity of a node and its access to the rest of the cluster. Package node fills it in while it starts,
-// and does not change it afterwards, except for the atomic fields.
+// and does not change it afterwards, except for Jobs and the atomic fields.
 type Env struct {
 	Config config.Config
 	Dir    identity.Dir
@@ -31,6 +33,9 @@ type Env struct {
 	Client    *transport.Client
 	Router    *rpc.Router
 	Consensus *consensus.Node
+
+	// Jobs receives the results of the node's background jobs.
+	Jobs jobwatch.Tracker
 
 	// IsRaftOpen is true once Consensus is set. The peer port accepts connections before that.
 	IsRaftOpen atomic.Bool
@@ -58,6 +63,17 @@ func (e *Env) GroupState() fsm.Group { return e.State().Groups[e.Group()] }
 func (e *Env) IsPrimary(s *fsm.State) bool {
 	g := s.Groups[e.Group()]
 	return g.IsOpen() && g.Lease.Holder == e.Self.NodeID
+}
+
+// AddNodeConditions returns a copy of r with the current conditions of this node's Raft log and background jobs. They
+// bypass the agent's main loop, which an arbiter does not have, and which may hang on the same disk as the Raft log.
+func (e *Env) AddNodeConditions(r fsm.Report) fsm.Report {
+	r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), func(c fsm.Condition) bool {
+		return c.Code == fsm.JobFails || slices.Contains(fsm.RaftLogFaults, c.Code)
+	})
+	r.Conditions.Add(e.Consensus.CheckLog())
+	r.Conditions.Add(e.Jobs.Conditions()...)
+	return r
 }
 
 // LastSeen returns how long ago each node sent a keepalive. It returns nil unless this node is the Raft leader.

@@ -26,7 +26,7 @@ func (n *Arbiter) Status(context.Context) view.Status {
 	st.Self = &view.Self{
 		Age: n.Agent.SinceLastRound(st.At), Rule: "-", Name: "arbiter", Since: startedAt,
 		Reason: "this node is an arbiter: it votes for the Raft leader and runs no PostgreSQL",
-		Report: agent.ArbiterReport, Processes: view.Processes{Agent: os.Getpid()},
+		Report: n.Env.AddNodeConditions(agent.ArbiterReport), Processes: view.Processes{Agent: os.Getpid()},
 	}
 	return st
 }

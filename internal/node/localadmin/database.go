@@ -101,6 +101,10 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	if f := n.Agent.Failsafe(); f.On || f.Active || f.PledgeLeft > 0 {
 		st.Self.Failsafe = &f
 	}
+	st.Self.Report = n.Env.AddNodeConditions(st.Self.Report)
+	if sample := n.Postgres.Forecast.Latest(); sample != nil && st.Self.Postgres.Reachable {
+		st.Self.TransactionIDAge, st.Self.MultixactIDAge = sample.Transactions.Age, sample.Multixacts.Age
+	}
 	st.Self.Cloned = n.Postgres.Rebuilder.LastClone()
 	return st
 }
@@ -108,7 +112,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 // Submit checks an operator's command against the running servers, and then proposes it to the Raft leader.
 func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	for _, check := range []func(context.Context, fsm.Command) error{
-		n.Citus.CheckPoolPort, n.checkSlotPlugin, n.Shards.CheckCommand,
+		n.Citus.CheckPoolPort, n.checkLogicalSlot, n.Shards.CheckCommand,
 	} {
 		if err := check(ctx, c); err != nil {
 			return fsm.Result{}, err

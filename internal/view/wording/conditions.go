@@ -1,6 +1,7 @@
 package wording
 
 import (
+	"cmp"
 	"strings"
 	"sync"
 	"text/template"
@@ -21,6 +22,10 @@ const (
 	libraryMissing  = "clients cannot log in: library {{$1}} in session_preload_libraries is not installed on this host"
 	libraryHint     = "); install the library or correct the parameter. A superuser can log in with PGOPTIONS='-c " +
 		"session_preload_libraries='"
+	oldestIDs = "database {{$1}} has the oldest {{if $2}}multixact{{else}}transaction{{end}} IDs and needs a VACUUM" +
+		`{{if $3}}, which is held back by {{if eq $3 "slot"}}replication slot {{$4}}{{else if eq $3 "prepared"}}` +
+		`prepared transaction {{printf "%q" $4}}{{else}}the session with process ID {{$4}}{{end}}{{end}}`
+	unusedSlot = "slot {{$1}}{{if $2}}, which belongs to a standby,{{end}} is not in use on this server, and "
 )
 
 // conditionSentences holds the message for each condition that a node can report. The outer key is the view.ProblemCode
@@ -119,6 +124,21 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.SubscriptionsAsync: "a failover may lose rows of subscription {{$1}}, because its commits do not wait " +
 			"for a standby; run ALTER SUBSCRIPTION ... SET (synchronous_commit = on)",
 	},
+	"slot-retains-wal": {
+		fsm.SlotFillsDisk: unusedSlot + "retains at least half as much WAL as there is free disk space",
+		fsm.SlotNearLimit: unusedSlot + "retains at least half of max_slot_wal_keep_size, beyond which the slot is " +
+			"lost",
+		fsm.SlotBlocksVacuum: unusedSlot + "has held back VACUUM for more than autovacuum_freeze_max_age transactions",
+	},
+	"old-transaction-ids": {fsm.IDsOld: oldestIDs},
+	"wraparound-near":     {fsm.IDsNearLimit: oldestIDs},
+	"wraparound":          {fsm.IDsExhausted: oldestIDs},
+	"raft-log": {
+		fsm.RaftLogUnwritable: "could not write to {{$1}}: {{$2}}",
+		fsm.RaftLogHangs:      "a write to {{$1}} is not completing: the disk is hung or overloaded",
+		fsm.RaftLogBehind:     "the node reaches the Raft leader, but is at least 30 s behind it",
+	},
+	"job-fails": {fsm.JobFails: "{{describeJob $1}} keeps failing: {{$2}}"},
 	"action-fails": {
 		fsm.ReplayPaused: "WAL replay is paused: run SELECT pg_wal_replay_resume() on this standby",
 		fsm.ActionFailed: "{{$1}}",
@@ -188,6 +208,19 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	},
 }
 
+// jobPhrases holds the name of each background job, as the subject of a sentence.
+var jobPhrases = map[fsm.Job]string{
+	fsm.JobAccess:         "checking and repairing Matriarch's database roles",
+	fsm.JobArchiveBacklog: "measuring the unarchived WAL",
+	fsm.JobArchiveCheck:   "checking the WAL archive",
+	fsm.JobArchiveStatus:  "marking WAL files as archived",
+	fsm.JobCertificates:   "updating the certificates",
+	fsm.JobForecast:       "measuring the age of transaction IDs",
+	fsm.JobRaftSnapshot:   "writing a Raft snapshot",
+	fsm.JobRaftWatermark:  "recording the applied Raft index",
+	fsm.JobSlots:          "updating the replication slots",
+}
+
 // conditionHints holds specific advice for some conditions. It replaces the default advice for the condition's kind of
 // problem.
 var conditionHints = map[fsm.ConditionCode]string{
@@ -221,6 +254,7 @@ var parsedConditions = sync.OnceValue(func() map[fsm.ConditionCode]conditionTemp
 	// escape quotes a name for use as a quoted SQL identifier within a single-quoted shell argument.
 	funcs := template.FuncMap{
 		"escape": strings.NewReplacer(`"`, `""`, `'`, `'\''`).Replace, "whyForbidden": pgconf.WhyForbidden,
+		"describeJob": func(job string) string { return cmp.Or(jobPhrases[fsm.Job(job)], "the job "+job) },
 	}
 	parse := func(text string) *template.Template {
 		return template.Must(template.New("").Funcs(funcs).Parse(arguments + text))

@@ -2,14 +2,15 @@ package localadmin
 
 import (
 	"context"
+	"slices"
 
 	"matriarch/fsm"
 	"matriarch/transport/rpc"
 )
 
-// checkSlotPlugin refuses a logical slot whose output plugin the group's primary does not have. A group without a
-// primary is not checked: its slots are created later.
-func (n *DatabaseNode) checkSlotPlugin(ctx context.Context, c fsm.Command) error {
+// checkLogicalSlot refuses a logical slot whose output plugin or database the group's primary does not have. A group
+// without a primary is not checked: its slots are created later.
+func (n *DatabaseNode) checkLogicalSlot(ctx context.Context, c fsm.Command) error {
 	put, ok := c.(fsm.SlotPut)
 	if !ok || put.Slot.Type != fsm.Logical || put.Slot.Check() != nil {
 		return nil //nolint:nilerr // The state machine refuses an invalid slot.
@@ -26,6 +27,17 @@ func (n *DatabaseNode) checkSlotPlugin(ctx context.Context, c fsm.Command) error
 		return rpc.Refusef("nothing was changed: output plugin %q is not installed on %s: install its package on all "+
 			"members of %s, or use pgoutput", put.Slot.Plugin, primary.Name,
 			n.Env.State().Label(put.Group).Expand("{group}"))
+	}
+	database := put.Slot.Database
+	if slices.Contains(n.Env.State().Cluster.Settings.Databases, database) { // The primary may be about to create it.
+		return nil
+	}
+	switch exists, err := n.Postgres.Slots.HasDatabase(ctx, primary, database); {
+	case err != nil:
+		return rpc.Refusef("nothing was changed: %v", err)
+	case !exists:
+		return rpc.Refusef("nothing was changed: database %q does not exist on %s, or does not allow connections: "+
+			"create the database first", database, primary.Name)
 	}
 	return nil
 }

@@ -1,0 +1,24 @@
+package fsm
+
+// Job identifies a background job that a node repeats. It is an argument of the condition JobFails, and the value of a
+// metric label.
+type Job string
+
+// These are the jobs whose failures have no condition of their own.
+const (
+	JobAccess         Job = "access"          // checks and repairs Matriarch's roles and logins
+	JobArchiveBacklog Job = "archive_backlog" // measures the WAL that waits to be archived
+	JobArchiveCheck   Job = "archive_check"   // looks for gaps and foreign timelines in the WAL archive
+	JobArchiveStatus  Job = "archive_status"  // marks the WAL files that the primary has archived
+	JobCertificates   Job = "certificates"    // renews and loads certificates
+	JobForecast       Job = "forecast"        // measures the age of transaction IDs and the limits of slots
+	JobRaftSnapshot   Job = "raft_snapshot"   // writes Raft snapshots
+	JobRaftWatermark  Job = "raft_watermark"  // records the applied Raft index
+	JobSlots          Job = "slots"           // creates, advances and drops permanent replication slots
+)
+
+// Jobs lists all jobs.
+var Jobs = []Job{
+	JobAccess, JobArchiveBacklog, JobArchiveCheck, JobArchiveStatus, JobCertificates, JobForecast, JobRaftSnapshot,
+	JobRaftWatermark, JobSlots,
+}
