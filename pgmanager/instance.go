@@ -108,7 +108,7 @@ func Assemble(h *host.Host) *Instance {
 // New validates the configuration, creates the Instance that manages the configured server, and loads its saved state
 // from disk. New writes nothing.
 func New(cfg host.Config, log *slog.Logger) (*Instance, error) {
-	if err := errors.Join(cfg.Validate(), settings.FromConfig(cfg, settings.Desired{}).Validate()); err != nil {
+	if err := ValidateConfig(cfg); err != nil {
 		return nil, fmt.Errorf("invalid PostgreSQL configuration: %w", err)
 	}
 	h, err := host.New(cfg, log)
@@ -121,6 +121,11 @@ func New(cfg host.Config, log *slog.Logger) (*Instance, error) {
 	}
 	pg.Startup.LoadLastGoodStart()
 	return pg, nil
+}
+
+// ValidateConfig returns the errors for which New refuses a configuration on any host.
+func ValidateConfig(cfg host.Config) error {
+	return errors.Join(cfg.Validate(), settings.FromConfig(cfg, settings.Desired{}).Validate())
 }
 
 // Close closes the long-lived SQL sessions and waits for background writes of the local state. Each wait has a short

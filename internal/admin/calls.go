@@ -34,6 +34,13 @@ var CheckPermission = rpc.Declare(rpc.Call[fsm.Envelope, rpc.None]{
 	Purpose: "check whether a command is allowed", Allowed: rpc.ViewerLevel,
 })
 
+// CheckCommand is the RPC that runs the checks which the receiving node makes before it submits the given Raft command.
+// It changes nothing.
+var CheckCommand = rpc.Declare(rpc.Call[fsm.Envelope, rpc.None]{
+	Name: "check_command", Timeout: Submit.Timeout, Command: decodeCommand, SkipAudit: true,
+	Purpose: "dry run of a command that the caller may submit", Allowed: rpc.ViewerLevel,
+})
+
 // Status is the RPC that returns a node's status, including its copy of the replicated state.
 var Status = rpc.Declare(rpc.Call[rpc.None, view.Status]{
 	Name: "status", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not query node %s: %w; " +
@@ -92,10 +99,15 @@ var Support = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
 })
 
 // RestartStandby is the RPC that begins a restart of a node's PostgreSQL, which must be a standby.
-var RestartStandby = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
+var RestartStandby = rpc.Declare(rpc.Call[RestartRequest, rpc.None]{
 	Name: "restart_standby", Timeout: shortTimeout, ErrorFormat: "%s: %w",
 	Purpose: "restart a standby", Allowed: rpc.OperatorLevel, Audit: fsm.AuditRestart, AuditNamesNode: true,
 })
+
+// RestartRequest asks a standby to restart PostgreSQL.
+type RestartRequest struct {
+	Force bool `json:"force,omitempty"` // Force restarts even during a switchover or a restart of the primary.
+}
 
 // Reinit is the RPC that makes a standby start to replace its data directory with a new clone.
 var Reinit = rpc.Declare(rpc.Call[agent.ReinitRequest, rpc.None]{
@@ -196,6 +208,8 @@ type CitusCall = rpc.Call[CitusRequest, []CitusAnswer]
 // on every node, for one database after another.
 const citusWorkTimeout = 3 * time.Minute
 
+const citusDrainName = "citus_drain"
+
 // These RPCs only read from Citus. Any node with a PostgreSQL can answer them.
 var (
 	CitusStatus = rpc.Declare(CitusCall{
@@ -206,7 +220,12 @@ var (
 		Purpose: "read the progress of a rebalance", Allowed: rpc.ViewerLevel,
 	})
 	CitusPlan = rpc.Declare(CitusCall{
-		Name: "citus_plan", Timeout: citusWorkTimeout, Purpose: "dry run of a rebalance", Allowed: rpc.OperatorLevel,
+		Name: "citus_plan", Timeout: citusWorkTimeout,
+		Purpose: "dry run of a worker group's removal", Allowed: rpc.AdminLevel,
+		Exceptions: []rpc.Exception[CitusRequest]{{
+			Purpose: "dry run of a rebalance", Allowed: rpc.OperatorLevel,
+			If: func(_ rpc.Request, r CitusRequest) bool { return r.DryRunOf == "" || r.DryRunOf == citusDrainName },
+		}},
 	})
 )
 
@@ -216,7 +235,7 @@ var (
 	CitusRebalance = declareCitusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel,
 		fsm.AuditCitusRebalance)
 	CitusStop    = declareCitusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
-	CitusDrain   = declareCitusChange("citus_drain", "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
+	CitusDrain   = declareCitusChange(citusDrainName, "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
 	CitusUndrain = declareCitusChange("citus_undrain", "allow shards on a drained worker group again",
 		rpc.OperatorLevel,
 		fsm.AuditCitusUndrain)

@@ -362,7 +362,8 @@ func TestUserCallsGoThroughOneRelay(t *testing.T) {
 	if err != nil || st.Name != "coord-1" {
 		t.Fatalf("the leader's status comes from %q: %v", st.Name, err)
 	}
-	if _, err := admin.RestartStandby.Send(t.Context(), c, st.State.Nodes[viewtest.Work1], rpc.None{}); err != nil {
+	standby := st.State.Nodes[viewtest.Work1]
+	if _, err := admin.RestartStandby.Send(t.Context(), c, standby, admin.RestartRequest{}); err != nil {
 		t.Error(err)
 	}
 	if res, err := c.Submit(t.Context(), fsm.TokenDrop{}); err != nil || !res.OK {

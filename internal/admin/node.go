@@ -54,9 +54,23 @@ func Serve(r *rpc.Router, n Node) {
 	})
 }
 
-// CheckAndSubmit validates an operator's Raft command and then submits it. A command that fails the validation gives an
-// error. A command that the state machine refuses gives a Result that is not OK.
-func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err error) {
+// ServeCheckCommand registers the handler of the RPC CheckCommand. The function checkServers runs the checks that
+// n.Submit makes against the running servers.
+func ServeCheckCommand(r *rpc.Router, n Node, checkServers func(context.Context, fsm.Command) error) {
+	CheckCommand.Handle(r, func(ctx context.Context, req fsm.Envelope) (rpc.None, error) {
+		cmd, err := decodeCommand(req)
+		if err == nil {
+			cmd, err = validateCommand(ctx, n, cmd)
+		}
+		if err == nil {
+			err = checkServers(ctx, cmd)
+		}
+		return rpc.None{}, err
+	})
+}
+
+// validateCommand checks an operator's Raft command against the node's state, and returns the command to submit.
+func validateCommand(ctx context.Context, src Node, cmd fsm.Command) (_ fsm.Command, err error) {
 	switch c := cmd.(type) {
 	case fsm.NodePut:
 		cmd, err = restrictToTagChange(src.Status(ctx).State, c)
@@ -72,7 +86,13 @@ func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Res
 			err = rpc.Refusef("a user can abort a restore, but cannot advance or complete it")
 		}
 	}
-	if err != nil {
+	return cmd, err
+}
+
+// CheckAndSubmit validates an operator's Raft command and then submits it. A command that fails the validation gives an
+// error. A command that the state machine refuses gives a Result that is not OK.
+func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err error) {
+	if cmd, err = validateCommand(ctx, src, cmd); err != nil {
 		return res, err
 	}
 	res, err = src.Submit(ctx, cmd)

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
@@ -20,6 +21,19 @@ import (
 // ignoredKeys are settings of Patroni that have no equivalent in Matriarch. A request may include them, and they have
 // no effect.
 var ignoredKeys = []string{"loop_wait", "retry_timeout", "use_pg_rewind", "use_slots"}
+
+// formerKeys maps the names that Patroni used before version 3 to its present names.
+var formerKeys = map[string]string{"master_start_timeout": "primary_start_timeout"}
+
+// renameFormerKeys replaces Patroni's former names in a request. As in Patroni, the present name takes precedence.
+func renameFormerKeys(doc map[string]any) {
+	for former, present := range formerKeys {
+		if v, isGiven := doc[former]; isGiven && doc[present] == nil {
+			doc[present] = v
+		}
+		delete(doc, former)
+	}
+}
 
 // patroniKey describes the Matriarch setting that corresponds to one key of Patroni's dynamic configuration.
 type patroniKey struct {
@@ -112,6 +126,7 @@ func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 	if len(doc) == 0 {
 		return answer{}, badRequestf("the request contains no settings")
 	}
+	renameFormerKeys(doc)
 	if _, _, err := s.localGroup(ctx); err != nil {
 		return answer{}, err
 	}
@@ -167,14 +182,16 @@ func nullMissingKeys(doc, current map[string]any) {
 }
 
 // buildCommands returns the Raft commands that apply doc, the JSON body of a request to /config. Keys that already have
-// the requested value are skipped.
-func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) (commands []fsm.Command, err error) {
+// the requested value are skipped. The error lists all invalid keys, and the commands then cover the other keys.
+func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) (commands []fsm.Command, _ error) {
+	var errs []error
 	g := s.Groups[n.Group]
 	set, groupSet := s.Cluster.Settings, fsm.GroupSet{Group: g.ID}
 	keys, defaults := patroniKeys(set, g), patroniKeys(fsm.DefaultSettings(), set.NewGroup(g.ID))
 	for _, name := range slices.Sorted(maps.Keys(doc)) {
 		v := doc[name]
 		var more []fsm.Command
+		var err error
 		switch key, isPatroniKey := keys[name]; {
 		case name == "pause" && g.Maintenance != nil && v != true:
 			const inMaintenance = "{group} is in maintenance mode, started by %s: " +
@@ -194,10 +211,7 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 			err = badRequestf("unknown setting %q: GET /config lists all settings, with those that Patroni does not "+
 				"have under \"matriarch\"", name)
 		}
-		if err != nil {
-			return nil, err
-		}
-		commands = append(commands, more...)
+		commands, errs = append(commands, more...), append(errs, err)
 	}
 	if !reflect.DeepEqual(set, s.Cluster.Settings) {
 		commands = append(commands, s.Cluster.ReplaceSettings(set, by))
@@ -205,7 +219,7 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 	if groupSet.Values != nil {
 		commands = append(commands, groupSet)
 	}
-	return commands, nil
+	return commands, objection.Join(errs...)
 }
 
 // setValue assigns v to the Matriarch setting that corresponds to the Patroni key k, unless the setting has that value
@@ -237,23 +251,20 @@ func (k patroniKey) setValue(set *fsm.Settings, groupSet *fsm.GroupSet, name str
 // the settings for which Patroni has no key.
 func applyMatriarchSection(set *fsm.Settings, v any) error {
 	section, err := parseObject("matriarch", v)
+	errs := []error{err}
 	for _, name := range slices.Sorted(maps.Keys(section)) {
 		v := section[name]
 		if value, isKnown := matriarchSection(fsm.DefaultSettings())[name]; v == nil && isKnown {
 			v = value
 		}
 		text, err := parseScalar("matriarch."+name, v)
-		if err != nil {
-			return err
-		}
-		if value, isKnown := matriarchSection(*set)[name]; isKnown && text == value {
-			continue
-		}
-		if err := fsm.ClusterSettings(set).Set(name, text); err != nil {
-			return badRequestf("matriarch: %w", err)
+		if value, isKnown := matriarchSection(*set)[name]; err != nil || isKnown && text == value {
+			errs = append(errs, err)
+		} else if err := fsm.ClusterSettings(set).Set(name, text); err != nil {
+			errs = append(errs, badRequestf("matriarch: %w", err))
 		}
 	}
-	return err
+	return objection.Join(errs...)
 }
 
 // parseScalar returns a decoded JSON string, number or boolean as text. Any other value is an error, which mentions the

@@ -263,3 +263,50 @@ func TestConfigUpdatesInPatroniFormat(t *testing.T) {
 		}
 	})
 }
+
+func TestRefusedRequestChangesNothingAndListsAllErrors(t *testing.T) {
+	const badPlugin = `"slots":{"s":{"type":"logical","database":"app","plugin":"no_such_plugin"}}`
+	for _, tc := range []struct {
+		path, body string
+		want       []string
+	}{
+		{"/config", `{"synchronous_mode":true,` + badPlugin + `}`, []string{"no_such_plugin"}},
+		{
+			"/config", `{"ttl":1,"tll":30,"failsafe_mode":"maybe","master_start_timeout":"x"}`,
+			[]string{"4 errors", "for ttl", `"tll"`, "failsafe_mode", "primary_start_timeout"},
+		},
+		{
+			"/config", `{"failsafe_mode":true,"matriarch":{"a":1,"b":2},"slots":{"A":{},"B":{},"c":1}}`,
+			[]string{"5 errors", `setting "a"`, `setting "b"`, `name "A"`, `name "B"`, "slots.c"},
+		},
+		{
+			"/config",
+			`{"ttl":1,"postgresql":{"x":1,"pg_hba":["host all"],"parameters":{"no_such":1,"a":[]}},` + badPlugin + `}`,
+			[]string{"6 errors", "for ttl", "postgresql.x", "host all", "set no_such", "a must be", "no_such_plugin"},
+		},
+		{"/restart", `{"role":"boss","timeout":0,"when":1}`, []string{"3 errors", "role", "Timeout", "when"}},
+	} {
+		s, w := newTestServer(Access{Writes: true})
+		method := map[string]string{"/config": "PATCH", "/restart": "POST"}[tc.path]
+		got := sendRequest(t, s, "192.0.2.1", method, tc.path, tc.body, "Authorization", basicAdmin)
+		if got.Code/100 != 4 || len(w.commands) > 0 {
+			t.Errorf("%s: status %d, submitted %v", tc.body, got.Code, w.commands)
+		}
+		for _, want := range tc.want {
+			if !strings.Contains(got.Body.String(), want) {
+				t.Errorf("%s: %q is missing in: %s", tc.body, want, got.Body)
+			}
+		}
+	}
+}
+
+func TestConfigAcceptsFormerKeyOfPatroni(t *testing.T) {
+	for _, method := range []string{"PATCH", "PUT"} {
+		s, w := newTestServer(Access{Writes: true})
+		got := sendRequest(t, s, "192.0.2.1", method, "/config", `{"master_start_timeout":45}`,
+			"Authorization", basicAdmin)
+		if wait := w.st.State.Cluster.Settings.RestartWait; got.Code != http.StatusOK || wait != 45*time.Second {
+			t.Errorf("%s: status %d, restart_wait %s: %s", method, got.Code, wait, got.Body)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/objection"
 )
 
 // patroniSlot is one permanent replication slot in the section "slots" of Patroni's configuration.
@@ -76,7 +77,9 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 	old, effective := s.Cluster.Parameters.Scopes[scope], effectiveParameters(s, n.ID)
 	next := fsm.Parameters{Values: map[string]string{}, HBA: old.HBA, Ident: old.Ident}
 	maps.Copy(next.Values, old.Values)
+	var errs []error
 	for _, k := range slices.Sorted(maps.Keys(section)) {
+		var err error
 		switch {
 		case slices.Contains(ignoredKeys, k):
 		case k == "parameters":
@@ -88,16 +91,14 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 		default:
 			err = badRequestf("unknown key postgresql.%s: use parameters, pg_hba or pg_ident", k)
 		}
-		if err != nil {
-			return nil, err
-		}
+		errs = append(errs, err)
 	}
-	if next.Equal(old) {
-		return nil, nil
+	if err = objection.Join(errs...); next.Equal(old) {
+		return nil, err
 	}
 	return []fsm.Command{
 		fsm.ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: next, By: by},
-	}, nil
+	}, err
 }
 
 // mergeParameters copies the parameters from v, the section "postgresql.parameters" of a request, into the first map.
@@ -108,24 +109,25 @@ func mergeParameters(values, effective map[string]string, v any) error {
 	if v == nil {
 		clear(values)
 	}
-	for key, value := range section {
-		name := strings.ToLower(key)
+	errs := []error{err}
+	for _, key := range slices.Sorted(maps.Keys(section)) {
+		name, value := strings.ToLower(key), section[key]
 		_, isInScope := values[name]
 		current, isSet := effective[name]
 		switch text, err := parseScalar(key, value); {
 		case value == nil && isSet && !isInScope:
-			return badRequestf("cannot remove parameter %s, because it is set at another level (such as the "+
-				"cluster or a node): 'matriarch config show' shows where, and 'matriarch config set -p %[1]s=null' "+
-				"removes it", name)
+			errs = append(errs, badRequestf("cannot remove parameter %s, because it is set at another level (such as "+
+				"the cluster or a node): 'matriarch config show' shows where, and 'matriarch config set -p "+
+				"%[1]s=null' removes it", name))
 		case value == nil:
 			delete(values, name)
 		case err != nil:
-			return err
+			errs = append(errs, err)
 		case !isSet || current != text:
 			values[name] = text
 		}
 	}
-	return err
+	return objection.Join(errs...)
 }
 
 // parseLines converts the JSON list v to lines of pg_hba.conf or pg_ident.conf. If these lines are already in effect
@@ -138,7 +140,7 @@ func parseLines(name string, v any, old, effective []string) (lines []string, _ 
 		}
 	}
 	if !isList && v != nil || len(lines) < len(items) {
-		return nil, badRequestf("postgresql.%s must be an array of strings", name)
+		return old, badRequestf("postgresql.%s must be an array of strings", name)
 	}
 	if slices.Equal(lines, effective) {
 		return old, nil
@@ -150,7 +152,7 @@ func parseLines(name string, v any, old, effective []string) (lines []string, _ 
 // permanent replication slot of the group, and a slot whose value is null is dropped.
 func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
 	section, err := parseObject("slots", v)
-	present := slotsView(g)
+	present, errs := slotsView(g), []error{err}
 	if v == nil {
 		section = map[string]any{}
 		nullMissingKeys(section, present)
@@ -159,7 +161,8 @@ func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
 		var want patroniSlot
 		b, _ := json.Marshal(section[name])
 		if err := decodeBody(b, &want); err != nil {
-			return nil, fmt.Errorf("slots.%s: %w", name, err)
+			errs = append(errs, fmt.Errorf("slots.%s: %w", name, err))
+			continue
 		}
 		switch want.Type = cmp.Or(want.Type, fsm.Physical); {
 		case section[name] != nil && present[name] != want:
@@ -169,5 +172,5 @@ func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
 			commands = append(commands, fsm.SlotDrop{Group: g.ID, Name: name})
 		}
 	}
-	return commands, err
+	return commands, objection.Join(errs...)
 }

@@ -13,6 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
@@ -235,34 +236,36 @@ func parseRestart(r request) (o ops.RestartOptions, err error) {
 		return o, err
 	}
 	o.Timeout = restartTimeout
+	var errs []error
 	for _, key := range slices.Sorted(maps.Keys(body)) {
 		switch text := fmt.Sprint(body[key]); key {
 		case "schedule":
 			if o.At, err = parseSchedule(text, "restart"); err != nil {
-				return o, err
+				errs = append(errs, err)
 			}
 		case "role":
 			o.SkipPrimaries, o.SkipStandbys = text != "primary" && text != "master", text != "replica"
 			if o.SkipPrimaries && o.SkipStandbys && text != "standby_leader" {
-				return o, badRequestf("PostgreSQL role should be either primary, standby_leader, or replica")
+				errs = append(errs,
+					badRequestf("PostgreSQL role should be either primary, standby_leader, or replica"))
 			}
 		case "postgres_version":
 			if o.OlderThan, err = pgconf.ParseVersion(text); err != nil {
-				return o, badRequestf("%w", err)
+				errs = append(errs, badRequestf("%w", err))
 			}
 		case "timeout":
 			if o.Timeout, err = time.ParseDuration(strings.TrimSuffix(text, "s") + "s"); err != nil || o.Timeout <= 0 {
-				return o, badRequestf("Timeout should be a positive number of seconds")
+				errs = append(errs, badRequestf("Timeout should be a positive number of seconds"))
 			}
 		case "restart_pending": // Patroni ignores the value.
 			o.OnlyPending = true
 		case "force":
 			o.Force = text == "true"
 		default:
-			return o, badRequestf("Unknown filter for the scheduled restart: %s", key)
+			errs = append(errs, badRequestf("Unknown filter for the scheduled restart: %s", key))
 		}
 	}
-	return o, nil
+	return o, objection.Join(errs...)
 }
 
 // reload answers POST /reload, which makes this node reload its configuration file. As in Patroni, the response does

@@ -17,7 +17,6 @@ import (
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
 	"matriarch/test/harness/viewtest"
-	"matriarch/transport/rpc"
 )
 
 // serveFrom returns a setup function that makes the node with the given ID receive the request. If change is not nil,
@@ -412,7 +411,7 @@ func TestNewBackupToolCreatesNoRepository(t *testing.T) {
 	if _, err := admin.CreateRepository.Send(t.Context(), client, other, fsm.Backups{}); err == nil {
 		t.Error("the API may create a repository")
 	}
-	if _, err := admin.RestartStandby.Send(t.Context(), client, other, rpc.None{}); err == nil {
+	if _, err := admin.RestartStandby.Send(t.Context(), client, other, admin.RestartRequest{}); err == nil {
 		t.Error("the API may restart another node")
 	}
 }

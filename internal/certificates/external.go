@@ -27,7 +27,7 @@ func (k *Keeper) loadExternal(
 	installed pghost.TLSFiles, clusterCAs []byte, now time.Time,
 ) (use externalFiles, validationErr error) {
 	before := externalFiles{installed.ServerCert, installed.ServerKey, pki.ExternalCAs(installed.CA)}
-	cas, caErr := k.loadExternalCAs(now)
+	cas, caErr := k.cfg.OperatorFiles.loadCAs(now)
 	if caErr != nil {
 		cas, caErr = before.cas, fmt.Errorf("certificates.ca_file: %w; the previous CA certificate stays in use", caErr)
 	}
@@ -35,7 +35,7 @@ func (k *Keeper) loadExternal(
 		return externalFiles{cas: cas}, caErr
 	}
 	trusted := func(cas []byte) []byte { return bytes.Join([][]byte{clusterCAs, cas}, nil) }
-	cert, key, err := k.loadExternalPair(trusted(cas), now)
+	cert, key, err := k.cfg.OperatorFiles.loadPair(trusted(cas), k.cfg.Host, now)
 	if err == nil {
 		return externalFiles{cert, key, cas}, caErr
 	}
@@ -50,11 +50,26 @@ func (k *Keeper) loadExternal(
 	return externalFiles{before.cert, before.key, cas}, validationErr
 }
 
-func (k *Keeper) loadExternalCAs(now time.Time) ([]byte, error) {
-	if k.cfg.OperatorFiles.CAFile == "" {
+// Check returns the errors for which a Keeper would refuse the files. The argument host is the server's address.
+func (f OperatorFiles) Check(clusterCAs []byte, host string, now time.Time) []error {
+	cas, err := f.loadCAs(now)
+	if err != nil { // The server certificate cannot be verified without its CA.
+		return []error{fmt.Errorf("certificates.ca_file: %w", err)}
+	}
+	if f.CertFile == "" {
+		return nil
+	}
+	if _, _, err := f.loadPair(bytes.Join([][]byte{clusterCAs, cas}, nil), host, now); err != nil {
+		return []error{fmt.Errorf("certificates.cert_file and key_file: %w", err)}
+	}
+	return nil
+}
+
+func (f OperatorFiles) loadCAs(now time.Time) ([]byte, error) {
+	if f.CAFile == "" {
 		return nil, nil
 	}
-	cas, err := account.ReadConfigured(k.cfg.OperatorFiles.CAFile, maxPEMSize)
+	cas, err := account.ReadConfigured(f.CAFile, maxPEMSize)
 	if err != nil {
 		return nil, err
 	}
@@ -62,16 +77,16 @@ func (k *Keeper) loadExternalCAs(now time.Time) ([]byte, error) {
 	return cas, pki.CheckCAs(cas, now)
 }
 
-func (k *Keeper) loadExternalPair(cas []byte, now time.Time) (cert, key []byte, err error) {
-	if cert, err = account.ReadConfigured(k.cfg.OperatorFiles.CertFile, maxPEMSize); err != nil {
+func (f OperatorFiles) loadPair(cas []byte, host string, now time.Time) (cert, key []byte, err error) {
+	if cert, err = account.ReadConfigured(f.CertFile, maxPEMSize); err != nil {
 		return nil, nil, err
 	}
-	if key, err = account.ReadConfigured(k.cfg.OperatorFiles.KeyFile, maxPEMSize); err != nil {
+	if key, err = account.ReadConfigured(f.KeyFile, maxPEMSize); err != nil {
 		return nil, nil, err
 	}
 	if err := pki.CheckKeyPair(cert, key); err != nil { // Perhaps only one of the two has been replaced so far.
 		return nil, nil, err
 	}
 	cert = pki.ExtractCertificates(cert)
-	return cert, key, pki.VerifyServerCertificate(cert, cas, k.cfg.Host, now)
+	return cert, key, pki.VerifyServerCertificate(cert, cas, host, now)
 }

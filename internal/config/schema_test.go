@@ -23,6 +23,9 @@ Each node has one YAML configuration file, which ` + "`--config`" + ` selects.
 ` + "`matriarch bootstrap` and `matriarch join` create the file with mode 0600, and `matriarch config validate`" + `
 checks it. A key that is not listed here is an error.
 
+A reload refuses the same errors. A starting agent only logs those that it can run with, such as a missing hook program,
+an expired certificate or a parameter that PostgreSQL rejects.
+
 The file describes only this node. Cluster-wide settings, such as lease times and durability, are in the cluster state.
 Secrets are never in the file: they are in ` + "`<state_dir>/secrets`" + ` (directory mode 0700, file mode 0600).
 

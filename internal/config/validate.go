@@ -436,24 +436,32 @@ const (
 	maxHandoverTimeout = time.Minute      // The systemd unit's TimeoutStopSec allows no more.
 )
 
-func (ps *validationErrors) checkHooksAndLimits(c Config) {
-	p := c.Hooks.Patroni
-	for _, h := range []struct {
-		path    string
-		command []string
-	}{
-		{"hooks.pre_promote", c.Hooks.PrePromote},
-		{"hooks.fence_command", c.Hooks.FenceCommand},
-		{"hooks.on_role_change", c.Hooks.OnRoleChange},
-		{"hooks.before_stop", c.Hooks.BeforeStop},
+// HookCommand is the command of one hook, with the hook's key in the configuration file.
+type HookCommand struct {
+	Key     string
+	Command []string
+}
+
+// Commands returns the hooks that are configured.
+func (h Hooks) Commands() []HookCommand {
+	p := h.Patroni
+	return slices.DeleteFunc([]HookCommand{
+		{"hooks.pre_promote", h.PrePromote},
+		{"hooks.fence_command", h.FenceCommand},
+		{"hooks.on_role_change", h.OnRoleChange},
+		{"hooks.before_stop", h.BeforeStop},
 		{"hooks.patroni.on_start", p.OnStart},
 		{"hooks.patroni.on_stop", p.OnStop},
 		{"hooks.patroni.on_restart", p.OnRestart},
 		{"hooks.patroni.on_reload", p.OnReload},
 		{"hooks.patroni.on_role_change", p.OnRoleChange},
-	} {
-		if len(h.command) > 0 && !isCleanAbsolutePath(h.command[0]) {
-			ps.add(h.path, "%q must start with the absolute path of a program", strings.Join(h.command, " "))
+	}, func(c HookCommand) bool { return len(c.Command) == 0 })
+}
+
+func (ps *validationErrors) checkHooksAndLimits(c Config) {
+	for _, h := range c.Hooks.Commands() {
+		if !isCleanAbsolutePath(h.Command[0]) {
+			ps.add(h.Key, "%q must start with the absolute path of a program", strings.Join(h.Command, " "))
 		}
 	}
 	if d := c.Hooks.Timeout; d < minHookTimeout || d > maxHookTimeout {

@@ -33,6 +33,8 @@ import (
 // examples holds a request for each rule that shares its name with other rules, by the rule's purpose. The other rules
 // are tested with an empty object. SELF stands for the id of the caller.
 var examples = map[string]string{
+	"dry run of a rebalance":                                                   `{}`,
+	"dry run of a worker group's removal":                                      `{"dry_run_of":"citus_remove_group"}`,
 	"validate a change of allow-listed parameters":                             `{"values":{"work_mem":"8MB"}}`,
 	"validate other parameters or access rules":                                `{"hba":["include /etc/shadow"]}`,
 	"check the configured backup repository":                                   `{}`,
@@ -79,7 +81,9 @@ func TestPermissionTable(t *testing.T) {
 		t.Fatalf("the declared calls are\n%v\nbut the node registers\n%v", listed, fixture.calls)
 	}
 
-	commandCalls := []string{admin.Submit.Name, admin.CheckPermission.Name, consensus.Propose.Name}
+	commandCalls := []string{
+		admin.Submit.Name, admin.CheckPermission.Name, admin.CheckCommand.Name, consensus.Propose.Name,
+	}
 	allowedCallers := map[string]rpc.Caller{}
 	for _, rule := range callRules {
 		if slices.Contains(commandCalls, rule.Name) {
@@ -102,7 +106,7 @@ func TestPermissionTable(t *testing.T) {
 			}) {
 				allowed = 0
 			}
-			for _, call := range []string{admin.Submit.Name, admin.CheckPermission.Name} {
+			for _, call := range []string{admin.Submit.Name, admin.CheckPermission.Name, admin.CheckCommand.Name} {
 				fixture.expect(c, rule, call, json.RawMessage(data), allowed&allowedCallers[call])
 			}
 		}

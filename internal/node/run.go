@@ -13,8 +13,8 @@ import (
 
 	"matriarch/internal/agent"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
 	"matriarch/internal/node/membership"
+	"matriarch/internal/node/preflight"
 	"matriarch/internal/node/process"
 	"matriarch/internal/node/switchover"
 	"matriarch/internal/serverconfig"
@@ -44,8 +44,12 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := process.SetTimerSlack(); err != nil {
 		log.Debug("could not set the timer slack", "error", err)
 	}
-	if err := identity.CheckDirectories(cfg); err != nil {
-		return err
+	checked := preflight.Check(ctx, cfg, preflight.Options{})
+	if len(checked.Fatal) > 0 {
+		return fmt.Errorf("%s: %w", file, checked.Err())
+	}
+	for _, defect := range checked.Defects {
+		log.Error("part of the configuration cannot take effect: see 'matriarch config validate'", "error", defect)
 	}
 	started := serverconfig.WithRunningLocation(ctx, cfg)
 	pendingRestart := process.PendingRestart(started, cfg)
@@ -114,7 +118,7 @@ func (n *node) handleSignals(
 		if first != syscall.SIGHUP {
 			break
 		}
-		if err := process.CheckReloadable(n.Env.Config, file); err != nil {
+		if err := process.CheckReloadable(ctx, n.Env.Config, file); err != nil {
 			n.Env.Log.Error("could not reload the configuration: the node keeps the current one", "error", err)
 			first = nil
 		}

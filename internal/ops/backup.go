@@ -88,9 +88,22 @@ func (r *Runner) runJobs(
 	ctx context.Context, o BackupOptions, title string, begin func(g fsm.Group, id string) fsm.Command,
 ) (failures error) {
 	ids := map[fsm.GroupID]string{}
+	var commands []fsm.Command
 	for _, g := range o.Groups {
 		ids[g.ID] = uuid.NewString()
-		if err := r.Submit(ctx, begin(g, ids[g.ID])); err != nil {
+		commands = append(commands, begin(g, ids[g.ID]))
+	}
+	if len(commands) > 1 { // No job starts if the job of another group would be refused.
+		st, err := readCluster(ctx, r)
+		if err == nil {
+			err = r.CheckCommands(ctx, st, commands...)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, c := range commands {
+		if err := r.Submit(ctx, c); err != nil {
 			return err
 		}
 	}

@@ -10,12 +10,15 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/objection"
 	"matriarch/internal/view"
+	"matriarch/transport/rpc"
 )
 
 // ConfigOptions describes a change of settings, parameters or slots.
 type ConfigOptions struct {
-	// Edit returns the commands that make the change in the given state.
+	// Edit returns the commands that make the change in the given state. If part of the request is invalid, Edit
+	// returns the error together with the commands for the other parts, so that their errors are reported too.
 	Edit func(*fsm.State) ([]fsm.Command, error)
 	// Merge makes Configure call Edit again with the new state after a concurrent change. Without Merge, a concurrent
 	// change causes a refusal.
@@ -64,40 +67,23 @@ const maxConflictRetries = 50
 
 func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
 	res := ConfigResult{Base: st.State, Index: st.State.Index}
-	commands, err := o.Edit(st.State)
-	if err != nil {
-		return res, err
-	}
+	commands, editErr := o.Edit(st.State)
 	for i, c := range commands {
-		// A group's settings are submitted first. The receiving node may refuse them for too few standbys, and in
-		// that case nothing else must have changed.
+		// A group's settings are submitted first. The receiving node checks the number of standbys again, and if it
+		// refuses the settings, nothing else must have changed.
 		if set, ok := c.(fsm.GroupSet); ok {
 			set.By = r.By
 			commands = slices.Concat([]fsm.Command{set}, commands[:i], commands[i+1:])
 		}
 	}
-	if err := r.CheckCommands(ctx, st, commands...); err != nil {
-		if IsError[*RefusedError](err) {
-			err = &InvalidError{err}
-		}
+	var err error
+	if res.Parameters, err = r.checkChange(ctx, st, commands, editErr, o); err != nil || o.DryRun {
 		return res, err
 	}
-	for _, c := range commands {
-		switch c := c.(type) {
-		case fsm.ParametersPut:
-			res.Parameters, err = r.validateParameters(ctx, st, c, o)
-		case fsm.SettingsPut:
-			err = r.checkRepository(ctx, st.State, c.Settings.Backups, o)
-		}
-		if err != nil {
-			return res, err
-		}
-	}
-	if o.DryRun {
-		return res, nil
-	}
-	for _, c := range commands {
-		if err := r.Submit(ctx, c); err != nil {
+	for i, c := range commands {
+		if err := r.Submit(ctx, c); err != nil && i > 0 {
+			return res, fmt.Errorf("only part of the change was saved, so repeat the request: %w", err)
+		} else if err != nil {
 			return res, err
 		}
 		res.Index = max(res.Index, r.minStateIndex)
@@ -121,6 +107,41 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 	return res, err
 }
 
+// checkChange runs every check that could refuse one of the commands, and returns all objections together with editErr.
+// It asks for confirmation and creates a backup repository only if there is no other objection.
+func (r *Runner) checkChange(
+	ctx context.Context, st view.Status, commands []fsm.Command, editErr error, o ConfigOptions,
+) (report *ParameterReport, err error) {
+	accepted, refusals, err := r.simulateEach(ctx, st, commands)
+	if err != nil {
+		return nil, err
+	}
+	objections := []error{editErr}
+	for _, refusal := range refusals {
+		objections = append(objections, &InvalidError{refusal})
+	}
+	for _, c := range accepted {
+		env, err := fsm.Wrap(c)
+		if err == nil {
+			_, err = admin.CheckCommand.Send(ctx, r.Client, rpc.Nearest, env)
+		}
+		objections = append(objections, err)
+	}
+	for _, c := range accepted {
+		if put, ok := c.(fsm.ParametersPut); ok {
+			o.skipQuestions = o.skipQuestions || cmp.Or(objections...) != nil
+			report, err = r.validateParameters(ctx, st, put, o)
+			objections = append(objections, err)
+		}
+	}
+	for _, c := range accepted {
+		if put, ok := c.(fsm.SettingsPut); ok && (!o.CreateRepository || cmp.Or(objections...) == nil) {
+			objections = append(objections, r.checkRepository(ctx, st.State, put.Settings.Backups, o))
+		}
+	}
+	return report, joinInvalid(objections)
+}
+
 // checkRepository verifies that every server can access a newly configured backup repository, before the new settings
 // are committed. If o.CreateRepository is set, the primaries first create the repository if it is missing, even if its
 // configuration has not changed. A dry run creates nothing, and therefore fails if the repository is missing.
@@ -130,7 +151,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		return nil
 	}
 	check := func(nodes []fsm.Node) error {
-		return cmp.Or(queryNodes(nodes, func(n fsm.Node) error {
+		return objection.Join(queryNodes(nodes, func(n fsm.Node) error {
 			_, err := admin.CheckRepository.Send(ctx, r.Client, n, admin.RepositoryCheck{Backups: next, By: r.By})
 			return err
 		})...)

@@ -1,12 +1,15 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/objection"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 	"matriarch/transport"
@@ -48,6 +51,21 @@ type InvalidError struct{ Err error }
 func (e *InvalidError) Error() string { return "nothing was changed: " + e.Err.Error() }
 
 func (e *InvalidError) Unwrap() error { return e.Err }
+
+// joinInvalid combines the objections to a change of the configuration. It returns a single objection unchanged, and
+// several objections as one InvalidError.
+func joinInvalid(objections []error) error {
+	objections = slices.DeleteFunc(slices.Clone(objections), func(err error) bool { return err == nil })
+	if len(objections) <= 1 {
+		return cmp.Or(objections...)
+	}
+	for i, err := range objections {
+		if invalid, ok := errors.AsType[*InvalidError](err); ok {
+			objections[i] = invalid.Err
+		}
+	}
+	return &InvalidError{objection.Join(objections...)}
+}
 
 // UnfinishedError reports that a procedure has stopped waiting, after a timeout or a cancellation. The requested work
 // continues in the cluster.

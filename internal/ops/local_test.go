@@ -20,7 +20,8 @@ import (
 func TestLocalAuthorizesEverything(t *testing.T) {
 	denied := errors.New("denied")
 	l := Local{Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return denied }}
-	if _, err := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, rpc.None{}); !errors.Is(err, denied) {
+	request := admin.RestartRequest{}
+	if _, err := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, request); !errors.Is(err, denied) {
 		t.Errorf("call: %v", err)
 	}
 	if _, err := l.Submit(t.Context(), fsm.NodeRemove{Node: "a"}); !errors.Is(err, denied) {
@@ -58,7 +59,7 @@ func TestLocalAuditsRequestsBeforeSendingThem(t *testing.T) {
 	l := Local{Node: node, By: by, Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return nil }}
 	drop := fsm.SlotDrop{Name: "cdc"}
 	_, statusErr := admin.Status.Send(t.Context(), l, rpc.Nearest, rpc.None{})
-	_, restartErr := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, rpc.None{})
+	_, restartErr := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, admin.RestartRequest{})
 	_, dropErr := l.Submit(t.Context(), drop)
 	want := []any{
 		admin.Status.Name,
@@ -78,7 +79,7 @@ func TestLocalWithoutRaftLeaderOnlyReloads(t *testing.T) {
 		var log strings.Builder
 		l := Local{Node: node, Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return nil }}
 		l.Log = slog.New(slog.NewTextHandler(&log, nil))
-		_, restartErr := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, rpc.None{})
+		_, restartErr := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, admin.RestartRequest{})
 		_, reloadErr := admin.Reload.Send(t.Context(), l, rpc.Nearest, rpc.None{})
 		if restartErr == nil || reloadErr != nil || !reflect.DeepEqual(node.events, []any{admin.Reload.Name}) {
 			t.Errorf("restart: %v; reload: %v; calls: %v", restartErr, reloadErr, node.events)

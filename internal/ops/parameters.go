@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/objection"
+	"matriarch/internal/restartorder"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 )
@@ -60,16 +62,18 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 			next.HBA = append([]string{line}, next.HBA...)
 		}
 	}
+	var missing []error
 	for _, line := range patch.DropHBA {
 		if !slices.Contains(next.HBA, line) {
-			return next, fmt.Errorf("access rule %q does not exist: 'matriarch config show' lists the rules", line)
+			missing = append(missing,
+				fmt.Errorf("access rule %q does not exist: 'matriarch config show' lists the rules", line))
 		}
 		next.HBA = Subtract(next.HBA, []string{line})
 	}
 	if slices.Equal(next.HBA, []string{fsm.DefaultLine}) {
 		next.HBA = nil
 	}
-	return next, nil
+	return next, objection.Join(missing...)
 }
 
 // ChangeParameters applies a patch to the PostgreSQL parameters of a scope, such as the cluster or a group. Every
@@ -101,11 +105,11 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 		Edit: func(s *fsm.State) ([]fsm.Command, error) {
 			t := s.Cluster.Parameters
 			next, err := e.apply(t.Scopes[e.scope])
-			if err != nil || next.Equal(t.Scopes[e.scope]) {
+			if next.Equal(t.Scopes[e.scope]) {
 				return nil, err
 			}
 			put := fsm.ParametersPut{Scope: e.scope, Base: t.Revision, Undoes: e.undoes, Parameters: next, By: r.By}
-			return []fsm.Command{put}, nil
+			return []fsm.Command{put}, err
 		},
 	})
 	switch {
@@ -148,10 +152,15 @@ func (r *Runner) awaitParameters(
 }
 
 // applyEdits commits several edits of parameters one after the other. Each edit starts from the state that the previous
-// edit has left.
+// edit has left. All edits are validated before the first is committed.
 func (r *Runner) applyEdits(
 	ctx context.Context, st view.Status, edits []parameterEdit, o ParameterOptions,
 ) (err error) {
+	if len(edits) > 1 {
+		if err := r.checkEdits(ctx, st, edits, o.Force); err != nil {
+			return err
+		}
+	}
 	for _, e := range edits {
 		if err = r.putParameters(ctx, st, e, o); err == nil {
 			st, err = readCluster(ctx, r)
@@ -161,6 +170,20 @@ func (r *Runner) applyEdits(
 		}
 	}
 	return nil
+}
+
+// checkEdits does a dry run of consecutive edits, and returns the objections to all of them.
+func (r *Runner) checkEdits(ctx context.Context, st view.Status, edits []parameterEdit, force bool) error {
+	var objections []error
+	for _, e := range edits {
+		err := r.putParameters(ctx, st, e,
+			ParameterOptions{DryRun: true, Force: force, OnChange: func(*ParameterReport) {}})
+		if objections = append(objections, err); err == nil {
+			next, _ := e.apply(st.State.Cluster.Parameters.Scopes[e.scope]) // The dry run has shown that this succeeds.
+			st.State = st.State.WithParameters(e.scope, next)
+		}
+	}
+	return joinInvalid(objections)
 }
 
 // RollbackPlan is a rollback of the PostgreSQL parameters to an earlier revision. It has not been committed yet.
@@ -238,7 +261,9 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		o.OnChange(report)
 		return nil
 	case report.NeedsRestart():
-		err = r.Confirmf("PostgreSQL will restart on %s now, and again when the trial ends.", n.Name)
+		if err = restartorder.CheckStandby(st.State, n.Group); err == nil {
+			err = r.Confirmf("PostgreSQL will restart on %s now, and again when the trial ends.", n.Name)
+		}
 	}
 	if err == nil {
 		err = r.putParameters(ctx, st, newReplacingEdit(scope, next), ParameterOptions{OnChange: o.OnChange})
@@ -246,7 +271,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	if err != nil || !report.NeedsRestart() {
 		return err
 	}
-	restart, restartErr := r.restartStandby(ctx, n, o.Timeout)
+	restart, restartErr := r.restartStandby(ctx, n, false, o.Timeout)
 	if restartErr == nil {
 		o.OnRestart(restart)
 		return nil

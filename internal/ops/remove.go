@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
+	"matriarch/internal/objection"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -39,11 +40,11 @@ type RemovalPlan struct {
 // commits, or leave Raft without a majority.
 func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptions) (*RemovalPlan, error) {
 	err := checkMajority(ctx, r, st, o.Node)
-	if err == nil && !o.Node.IsArbiter() {
-		err = r.checkGroupWithout(ctx, st.State, o.Node)
-	}
 	if err == nil {
 		err = r.checkWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, o.Node) })
+	}
+	if !o.Node.IsArbiter() {
+		err = objection.Join(r.checkGroupWithout(ctx, st.State, o.Node), err)
 	}
 	if err != nil {
 		return nil, err

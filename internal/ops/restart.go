@@ -11,10 +11,11 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/objection"
+	"matriarch/internal/restartorder"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/transport/rpc"
 )
 
 // RestartOptions selects the servers to restart, and describes their restart.
@@ -27,7 +28,8 @@ type RestartOptions struct {
 	OlderThan     pgconf.Version // OlderThan, if not zero, selects only servers that run an older PostgreSQL version.
 
 	At time.Time // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
-	// Force terminates blocking transactions, and restarts a server even if another server has failed to start.
+	// Force terminates blocking transactions. It also restarts a server even if another server has failed to start, and
+	// overrides the rules of package restartorder.
 	Force   bool
 	Timeout time.Duration // for each server
 	// NoWait makes Run return without waiting until the standby streams again. It is meant for the restart of a single
@@ -114,6 +116,9 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 			return nil, ErrStandbyScheduled
 		case lowersLimits:
 			p.lateStandbys = append(p.lateStandbys, n)
+			if p.mustTryParameters(n, members) {
+				p.Servers = append(p.Servers, n)
+			}
 		default:
 			p.Servers = append(p.Servers, n)
 		}
@@ -122,25 +127,49 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		return p, nil
 	}
 	p.Servers = slices.Concat(p.Servers, primaries, p.lateStandbys)
+	var objections []error
 	for _, n := range p.Servers {
-		if o.RequireHealthy {
-			if self := r.fetchSelf(ctx, n); self == nil || !self.Postgres.Reachable {
-				return nil, Refusef("node %s or its PostgreSQL is not responding", n.Name)
-			}
-		}
-		group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
-		if err := p.checkServer(n, group); err != nil {
-			return nil, err
-		}
-		// The Raft leader restarts a primary, but a standby's agent must answer this client.
-		if !p.isPrimary(n) {
-			if _, err := r.fetchStatus(ctx, n); err != nil {
-				return nil, fmt.Errorf("nothing was restarted, because node %s did not report its state (%w); if the "+
-					"node is down, start it, or name only the other servers with --node", n.Name, err)
-			}
-		}
+		objections = append(objections, p.checkRestart(ctx, n, members))
+	}
+	if err := objection.Join(objections...); err != nil {
+		return nil, err
 	}
 	return p, nil
+}
+
+// mustTryParameters reports whether the standby n must also restart before its primary, although that primary lowers
+// limits and therefore restarts before its standbys. One standby must first start with the other new values.
+func (p *RestartPlan) mustTryParameters(n fsm.Node, members []fsm.Node) bool {
+	primary := members[slices.IndexFunc(members, func(m fsm.Node) bool { return m.Group == n.Group && p.isPrimary(m) })]
+	return !p.o.SkipPrimaries && n.Report.IsFollowing() &&
+		!slices.ContainsFunc(p.Servers, func(m fsm.Node) bool { return m.Group == n.Group }) &&
+		len(restartorder.FindUntried(primary.Report, []fsm.Report{n.Report})) > 0
+}
+
+// checkRestart returns an error if the restart of n would be refused or unsafe. The argument members lists the nodes of
+// all selected groups.
+func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fsm.Node) error {
+	if p.o.RequireHealthy {
+		if self := p.r.fetchSelf(ctx, n); self == nil || !self.Postgres.Reachable {
+			return Refusef("node %s or its PostgreSQL is not responding", n.Name)
+		}
+	}
+	group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
+	if err := p.checkServer(n, group); err != nil {
+		return err
+	}
+	// The Raft leader restarts a primary, but a standby's agent must answer this client.
+	if !p.isPrimary(n) {
+		if _, err := p.r.fetchStatus(ctx, n); err != nil {
+			return fmt.Errorf("nothing was restarted, because node %s did not report its state (%w); if the "+
+				"node is down, start it, or name only the other servers with --node", n.Name, err)
+		}
+	} else if len(p.Servers) > 1 { // The state machine's refusal would otherwise come after other restarts.
+		put := p.planPrimaryRestart(n).OperationPut
+		put.Operation.OverridesFailoverOff = true // The receiving node sets this.
+		return AsError(p.state.Simulate(p.r.Now(), put))
+	}
+	return nil
 }
 
 func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.state.Groups[n.Group].Lease.Holder == n.ID }
@@ -161,9 +190,10 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 			wording.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
 	case p.o.Force:
 		return nil
-	case !p.isPrimary(n) && g.Op.BlocksClients() && g.Op.Phase != fsm.Resume:
-		return p.state.Label(g.ID).Errorf("a %s{ of group} is in progress: nothing was restarted; wait until it "+
-			"finishes", g.Op.Kind)
+	case !p.isPrimary(n):
+		if err := restartorder.CheckStandby(p.state, g.ID); err != nil {
+			return err
+		}
 	}
 	hasStreamingStandby := slices.ContainsFunc(members, func(m fsm.Node) bool {
 		return m.ID != n.ID && m.Report.State == fsm.StateStreaming
@@ -203,7 +233,7 @@ func (p *RestartPlan) Run(ctx context.Context) (err error) {
 		case p.isPrimary(n):
 			err = p.restartPrimary(ctx, n)
 		case p.o.NoWait:
-			err = p.r.beginStandbyRestart(ctx, n)
+			err = p.r.beginStandbyRestart(ctx, n, p.o.Force)
 		case i >= len(p.Servers)-len(p.lateStandbys):
 			err = p.restartWithLowerLimits(ctx, n)
 		default:
@@ -216,10 +246,14 @@ func (p *RestartPlan) Run(ctx context.Context) (err error) {
 	return nil
 }
 
-func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
+func (p *RestartPlan) planPrimaryRestart(n fsm.Node) *OperationPlan {
 	op := p.r.planOperation(p.state.Groups[n.Group], fsm.Restart, p.o.Timeout)
 	op.Operation.Force, op.Operation.Due, op.OnStep = p.o.Force, p.o.At, p.o.OnStep
-	res, err := op.Run(ctx)
+	return op
+}
+
+func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
+	res, err := p.planPrimaryRestart(n).Run(ctx)
 	if err != nil {
 		return err
 	}
@@ -290,7 +324,7 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 }
 
 func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
-	res, err := p.r.restartStandby(ctx, n, p.o.Timeout)
+	res, err := p.r.restartStandby(ctx, n, p.o.Force, p.o.Timeout)
 	switch {
 	case err != nil && len(p.Servers) > 1:
 		err = fmt.Errorf("%w; the servers after it were not restarted (order: %s)",
@@ -301,19 +335,20 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 	return err
 }
 
-// beginStandbyRestart asks a standby's agent to restart PostgreSQL. It does not check whether the restart is safe, and
-// does not wait for the restart.
-func (r *Runner) beginStandbyRestart(ctx context.Context, n fsm.Node) error {
-	_, err := admin.RestartStandby.Send(ctx, r.Client, n, rpc.None{})
+// beginStandbyRestart asks a standby's agent to restart PostgreSQL. It does not wait for the restart.
+func (r *Runner) beginStandbyRestart(ctx context.Context, n fsm.Node, force bool) error {
+	_, err := admin.RestartStandby.Send(ctx, r.Client, n, admin.RestartRequest{Force: force})
 	return err
 }
 
 // restartStandby asks a standby's agent to restart PostgreSQL, and waits until the standby streams again.
-func (r *Runner) restartStandby(ctx context.Context, n fsm.Node, timeout time.Duration) (StandbyRestart, error) {
+func (r *Runner) restartStandby(
+	ctx context.Context, n fsm.Node, force bool, timeout time.Duration,
+) (StandbyRestart, error) {
 	began := time.Now()
 	before, err := r.fetchStatus(ctx, n)
 	if err == nil {
-		err = r.beginStandbyRestart(ctx, n)
+		err = r.beginStandbyRestart(ctx, n, force)
 	}
 	if err != nil {
 		return StandbyRestart{}, err

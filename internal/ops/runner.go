@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/objection"
 	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
@@ -71,22 +73,40 @@ func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 }
 
 // CheckCommands does a dry run of the commands. It returns an error if the caller has no permission to submit a
-// command, or if the state machine would refuse a command in the state of st.
+// command. Otherwise it returns the refusals of all commands that the state machine would refuse in the state of st.
 func (r *Runner) CheckCommands(ctx context.Context, st view.Status, commands ...fsm.Command) error {
-	var simulated []fsm.Command
+	_, refusals, err := r.simulateEach(ctx, st, commands)
+	return cmp.Or(err, objection.Join(refusals...))
+}
+
+// maxRefusals bounds the work for a request with very many invalid parts.
+const maxRefusals = 20
+
+// simulateEach applies the commands to a copy of the state, and continues without those that are refused. The result
+// err reports a missing permission or a failed call.
+func (r *Runner) simulateEach(
+	ctx context.Context, st view.Status, commands []fsm.Command,
+) (accepted []fsm.Command, refusals []error, err error) {
+	var applied []fsm.Command
 	for _, c := range commands {
 		if err := admin.CheckMaySubmit(ctx, r.Client, c); err != nil {
-			return err
+			return nil, nil, err
 		}
+		next := slices.Clone(applied)
 		if put, ok := c.(fsm.OperationPut); ok {
 			// The node that receives a failover submits this command itself, so the caller needs no permission for it.
 			if drop, ok := admin.DropReplacedOperation(st.State, put); ok {
-				simulated = append(simulated, drop)
+				next = append(next, drop)
 			}
 		}
-		simulated = append(simulated, c)
+		next = append(next, c)
+		if refusal := AsError(st.State.Simulate(st.At, next...)); refusal == nil {
+			applied, accepted = next, append(accepted, c)
+		} else if refusals = append(refusals, refusal); len(refusals) == maxRefusals {
+			break
+		}
 	}
-	return AsError(st.State.Simulate(st.At, simulated...))
+	return accepted, refusals, nil
 }
 
 // Confirmf calls Confirm, if it is set, with a formatted question.

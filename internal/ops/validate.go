@@ -3,7 +3,6 @@ package ops
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -12,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/objection"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
@@ -62,11 +62,14 @@ func (r *Runner) validateParameters(
 ) (*ParameterReport, error) {
 	s, old, next := st.State, st.State.Cluster.Parameters.Scopes[put.Scope], put.Parameters
 	newHBA := addedLines(old.HBA, next.HBA)
-	if err := errors.Join(
+	badLines := objection.Join(
 		pgconf.ValidateHBALines("", newHBA),
 		pgconf.ValidateIdentLines("", addedLines(old.Ident, next.Ident)),
-	); err != nil {
-		return nil, &InvalidError{err}
+	)
+	if badLines != nil { // The servers still validate the values.
+		if next.HBA, next.Ident = old.HBA, old.Ident; next.Equal(old) {
+			return nil, &InvalidError{badLines}
+		}
 	}
 	report := &ParameterReport{
 		Scope: wording.ScopeName(s, put.Scope), TrialEnd: next.Until, Changes: []ParameterChange{},
@@ -107,7 +110,7 @@ func (r *Runner) validateParameters(
 	if exposure != "" {
 		report.Warnings = append(report.Warnings, exposure)
 	}
-	switch refusals := report.collectRefusals(); {
+	switch refusals := objection.Join(badLines, report.collectRefusals()); {
 	case refusals != nil:
 		return nil, &InvalidError{refusals}
 	case unvalidated != nil && !o.Force:
@@ -144,15 +147,16 @@ func (p *ParameterReport) addChanges(node string, changes []settings.Change) {
 	slices.SortStableFunc(p.Changes, func(a, b ParameterChange) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// collectRefusals returns an error for each value that a server has refused.
-func (p *ParameterReport) collectRefusals() (refusals NodeErrors) {
+// collectRefusals returns an error that lists the values that servers have refused.
+func (p *ParameterReport) collectRefusals() error {
+	var refusals []error
 	for _, c := range p.Changes {
 		if c.Refused != "" {
 			refusals = append(refusals, fmt.Errorf("cannot set %s = %s: %s (on %s)", c.Name, c.New, c.Refused,
 				strings.Join(c.Nodes, ", ")))
 		}
 	}
-	return refusals
+	return objection.Join(refusals...)
 }
 
 // listScopeNodes returns the database nodes that receive the parameters of a scope.

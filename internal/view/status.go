@@ -111,6 +111,8 @@ type Self struct {
 	SetAside      []string           `json:"set_aside,omitempty"` // the data that was renamed instead of deleted
 	Cloned        *agent.CloneResult `json:"cloned,omitempty"`    // the last clone since the agent started
 	Postgres      Postgres           `json:"postgres"`
+	// IsRestarting is set if the standby has accepted a request to restart, and PostgreSQL has not stopped yet.
+	IsRestarting bool `json:"is_restarting,omitempty"`
 	// NeedsClone is set if the node has no data directory, or an incomplete one.
 	NeedsClone bool `json:"needs_clone,omitempty"`
 	// Failsafe is nil if failsafe mode is off, unless the node is still bound by an earlier promise to its primary that

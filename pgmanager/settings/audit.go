@@ -84,6 +84,9 @@ type Findings struct {
 // The agent calls it at each poll of the server, and passes its monitoring session as conn.
 func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpstream bool) (Findings, error) {
 	if a.Startup.startUnconfirmed.Swap(false) || a.Startup.lastGood.Load() == nil {
+		if len(a.last.PendingRestart) > 0 { // The primary's restart may be waiting for the audit of this start.
+			a.polls = 0
+		}
 		if err := a.Startup.recordGoodStart(ctx, conn, inRecovery); err != nil {
 			a.Host.Log.Warn("could not record the parameters that PostgreSQL started with; Matriarch cannot fall "+
 				"back to these values if a later start fails", "error", err)

@@ -73,7 +73,23 @@ var fatalMessage = regexp.MustCompile(`FATAL: +([^;]+)`)
 // its configuration or only later.
 func runTrialServer(
 	ctx context.Context, h *host.Host, settings map[string]string, hba []string, onLine func(string),
-) (err error) {
+) error {
+	return withTrialDirectory(h, settings, hba, func(dir string) error {
+		args := []string{"-D", dir}
+		for _, s := range []string{
+			"listen_addresses=", "unix_socket_directories=.", "shared_buffers=128kB", "huge_pages=off", "lc_messages=C",
+			"log_destination=stderr", "log_min_messages=log", "log_line_prefix=",
+		} {
+			args = append(args, "-c", s)
+		}
+		_, err := h.Run(ctx, host.Command{Name: "postgres", Args: args, OnLine: onLine, QuotesValues: true})
+		return err
+	})
+}
+
+// withTrialDirectory calls use with a temporary data directory that has the given parameters and pg_hba.conf lines and
+// the server's control file, but no data.
+func withTrialDirectory(h *host.Host, settings map[string]string, hba []string, use func(string) error) (err error) {
 	// PostgreSQL's defaults, in the data directory
 	all := map[string]string{"ssl_cert_file": "server.crt", "ssl_key_file": "server.key"}
 	maps.Copy(all, settings)
@@ -119,15 +135,7 @@ func runTrialServer(
 	if err != nil {
 		return err
 	}
-	args := []string{"-D", dir}
-	for _, s := range []string{
-		"listen_addresses=", "unix_socket_directories=.", "shared_buffers=128kB", "huge_pages=off", "lc_messages=C",
-		"log_destination=stderr", "log_min_messages=log", "log_line_prefix=",
-	} {
-		args = append(args, "-c", s)
-	}
-	_, err = h.Run(ctx, host.Command{Name: "postgres", Args: args, OnLine: onLine, QuotesValues: true})
-	return err
+	return use(dir)
 }
 
 // tryParameter validates one setting with postgres -C. It returns PostgreSQL's reason if the setting is refused, and ""

@@ -86,6 +86,9 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 			}
 			out = append(out, ch)
 		}
+		if err := v.validateMemory(ctx, c, out, next); err != nil {
+			return err
+		}
 		return v.validateStart(ctx, c, out, next)
 	})
 	if err != nil {

@@ -79,6 +79,18 @@ func TestClusterParameters(t *testing.T) {
 	if diff := cmp.Diff(want, changes, same, cmpopts.EquateEmpty()); diff != "" {
 		t.Error(diff)
 	}
+	t.Run("shared memory", func(t *testing.T) {
+		if p.Host.Tools.Version.Major() < 15 {
+			t.Skip("this version cannot compute the size of its shared memory")
+		}
+		changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{
+			Parameters: map[string]string{"max_files_per_process": "500", "max_locks_per_transaction": "1000000000"},
+		})
+		if err != nil || len(changes) != 2 || changes[0].Refused != "" ||
+			!strings.Contains(changes[1].Refused, "shared memory") {
+			t.Errorf("%+v, %v", changes, err)
+		}
+	})
 	c, err := p.Sessions.Connect(p.Ctx())
 	p.Must(err)
 	defer pgsql.Close(c)

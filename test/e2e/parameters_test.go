@@ -7,8 +7,10 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -340,6 +342,44 @@ func TestLoweredLimits(t *testing.T) {
 		})
 	}
 	w.Check()
+}
+
+// TestPrimaryRestartsAfterAStandby checks that the primary is never the first server to start with a new value, even if
+// all servers are asked to restart simultaneously, or if a lower limit makes the primary restart before the standbys.
+func TestPrimaryRestartsAfterAStandby(t *testing.T) {
+	soak.Only(t)
+	c, nodes := startThreeNodes(t)
+	p := c.WaitPrimary(0)
+	mustRun(t, p, "config", "set", "-p", "max_files_per_process=900")
+	if r := p.CLI("restart", "--node", p.Name, "--yes"); r.Code == 0 ||
+		!strings.Contains(r.Err, "no standby has started with the new value of max_files_per_process") {
+		t.Errorf("the primary alone: %+v", r)
+	}
+	results := make([]cluster.Result, len(nodes))
+	var all sync.WaitGroup
+	for i, n := range nodes {
+		all.Go(func() { results[i] = n.CLI("restart", "--node", n.Name, "--yes") })
+	}
+	all.Wait()
+	c.WaitHealthy()
+	var first *cluster.Node
+	var earliest time.Time
+	for i, n := range nodes {
+		at, err := cluster.Query[time.Time](n, "postgres", "SELECT pg_postmaster_start_time()")
+		t.Logf("%s started at %s (%v): %+v", n.Name, at, err, results[i])
+		if results[i].Code == 0 && (first == nil || at.Before(earliest)) {
+			first, earliest = n, at
+		}
+	}
+	if first == p {
+		t.Error("the primary restarted first")
+	}
+	mustRun(t, p, "config", "set", "-p", "max_files_per_process=800", "-p", "max_connections=150")
+	mustRun(t, p, "restart", "--pending", "--yes")
+	for _, n := range nodes {
+		waitSetting(c, n, "max_files_per_process", "800")
+		waitSetting(c, n, "max_connections", "150")
+	}
 }
 
 // TestLoggingCollector runs PostgreSQL with logging_collector. The agent must still detect why a standby receives no

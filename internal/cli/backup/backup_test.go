@@ -52,6 +52,7 @@ func TestBackupCreate(t *testing.T) {
 	for _, tc := range []struct {
 		name, args, failed string
 		gone               bool // The backup disappears, as after a change of primary.
+		isRunning          bool // Group 1 has a backup in progress.
 		refuse             string
 		want               []string
 		code               int
@@ -60,6 +61,10 @@ func TestBackupCreate(t *testing.T) {
 		{
 			name: "all groups", args: "backup create", want: []string{"0", "1 full"},
 			wantText: "group 1: backup done in 2m",
+		},
+		{
+			name: "one of the groups is busy", args: "backup create", isRunning: true, code: 1,
+			wantText: "a backup of group 1",
 		},
 		{
 			name: "full backup of one group", args: "backup create --group 1 --full", want: []string{"1 full"},
@@ -82,6 +87,9 @@ func TestBackupCreate(t *testing.T) {
 			f := clitest.BackedUp()
 			// The newest backup is usable.
 			f.EditGroup(0, func(g *fsm.Group) { g.Backups.Catalog = g.Backups.Catalog[:2] })
+			if !tc.isRunning {
+				f.EditGroup(1, func(g *fsm.Group) { g.Backups.Run = nil })
+			}
 			var requested []string
 			f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 				b := r.(fsm.BackupBegin)

@@ -1,7 +1,9 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -14,6 +16,8 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/node/preflight"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
@@ -32,7 +36,8 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 		Subcommands: append(parameterCommands(f), []*cli.Command{
 			{
 				Name: "validate", Usage: "check a node's configuration file", ArgsUsage: "[FILE]",
-				Description: "Reports every error with its line number and a hint.\n" +
+				Description: "Runs the agent's own checks, and reports every error. On the node's host, it also " +
+					"checks files, programs and addresses, and has PostgreSQL check the parameters.\n" +
 					"Example:\n   matriarch config validate /etc/matriarch/matriarch.yml",
 				Action: f.Action(validateFile),
 			},
@@ -81,16 +86,20 @@ func settingsHelp(table fsm.SettingTable) string {
 
 func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	file, load := f.ConfigFile, identity.LoadConfig
-	// A named file may be in any directory, because validation runs no program that the file names.
+	// A named file may be in any directory, as Ansible's temporary copy is. It is therefore not trusted.
 	if c.Args().Present() {
 		file, load = c.Args().First(), config.Load
 	}
 	cfg, err := load(file)
 	if err != nil {
-		return err
+		return objection.Join(err, preflight.CheckValues(cfg))
 	}
-	if err := pgconf.ValidateHBALines("postgresql.hba", cfg.PostgreSQL.HBA); err != nil {
-		return err
+	res := preflight.Check(c.Context, cfg, preflight.Options{IsUntrusted: c.Args().Present(), MayBeElsewhere: true})
+	for _, what := range res.Unchecked {
+		f.Note("not checked: " + what)
+	}
+	if err := res.Err(); err != nil {
+		return fmt.Errorf("%s: %w", file, err)
 	}
 	f.Note(pgconf.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA)...)
 	f.Note(pgconf.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...)
@@ -100,9 +109,10 @@ func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 
 // configView is the result of config show.
 type configView struct {
-	Cluster    map[string]string            `json:"cluster"`
-	PostgreSQL map[fsm.Scope]fsm.Parameters `json:"postgresql,omitempty"`
-	Node       map[string]any               `json:"node,omitempty"`
+	Cluster    map[string]string                 `json:"cluster"`
+	Groups     map[fsm.GroupID]fsm.SettingValues `json:"groups"`
+	PostgreSQL map[fsm.Scope]fsm.Parameters      `json:"postgresql,omitempty"`
+	Node       map[string]any                    `json:"node,omitempty"`
 }
 
 // citusKeys lists the paths of the keys in a node's configuration file that matter only with Citus.
@@ -146,6 +156,10 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	settings := fsm.ClusterSettings(&st.State.Cluster.Settings)
 	v := configView{Cluster: settings.Values(), PostgreSQL: st.State.Cluster.Parameters.Scopes}
+	v.Groups = map[fsm.GroupID]fsm.SettingValues{}
+	for id, g := range st.State.Groups {
+		v.Groups[id] = fsm.GroupSettings(&g).Values()
+	}
 	var text []byte
 	if at.User == nil {
 		if text, err = formatNodeConfig(at.Node, st.State.ShowsGroups()); err == nil {
@@ -162,6 +176,9 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 				rows = append(rows, []string{s.Key, s.Get(), s.Default, wording.SettingHelp(s)})
 			}
 		}
+		for _, s := range fsm.GroupSettings(new(st.State.Cluster.Settings.NewGroup(0))) {
+			rows = append(rows, []string{s.Key, formatGroupValues(v.Groups, s.Key), s.Get(), wording.SettingHelp(s)})
+		}
 		render.Grid(w, settingHeader, rows)
 		renderParameters(w, st.State)
 		if text != nil {
@@ -169,6 +186,26 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 			fmt.Fprintf(w, "%s", text)
 		}
 	})
+}
+
+// formatGroupValues returns the value of a group setting. If the groups differ, it lists the groups of each value, as
+// in "quorum (group 0, 2), off (group 1)".
+func formatGroupValues(groups map[fsm.GroupID]fsm.SettingValues, key string) string {
+	var values []string
+	groupsOf := map[string][]string{}
+	for _, id := range slices.Sorted(maps.Keys(groups)) {
+		value := groups[id][key]
+		if groupsOf[value] == nil {
+			values = append(values, value)
+		}
+		groupsOf[value] = append(groupsOf[value], fmt.Sprint(id))
+	}
+	if len(values) > 1 {
+		for i, value := range values {
+			values[i] = fmt.Sprintf("%s (group %s)", value, strings.Join(groupsOf[value], ", "))
+		}
+	}
+	return strings.Join(values, ", ")
 }
 
 var settingHeader = []string{"Setting", "Value", "Default", "Meaning"}
@@ -184,7 +221,7 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 		return cmdutil.Usagef("--workers and --node apply only to PostgreSQL parameters (-p) and access rules")
 	}
 	args := c.Args().Slice()
-	if err := checkSettingKeys(args, c.IsSet("group")); err != nil {
+	if err := checkAssignments(args, c.IsSet("group")); err != nil {
 		return err
 	}
 	if c.IsSet("group") || isGroupSetting(args[0]) {
@@ -197,9 +234,6 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 			}
 		}
 		return nil
-	}
-	if err := assign(new(fsm.DefaultSettings())); err != nil { // A usage error needs no cluster.
-		return err
 	}
 	namesRepository := slices.ContainsFunc(args, func(a string) bool {
 		return strings.HasPrefix(a, "backup=") || strings.HasPrefix(a, "backup_name=")
@@ -216,22 +250,36 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	})
 }
 
-// checkSettingKeys returns a usage error if a KEY=VALUE argument names no setting, or if the arguments mix cluster
-// settings with group settings or with --group. It does not check the values.
-func checkSettingKeys(args []string, hasGroupFlag bool) error {
+// checkAssignments returns a usage error that lists the KEY=VALUE arguments that name no setting, have an invalid
+// value, or mix cluster settings with group settings or with --group.
+func checkAssignments(args []string, hasGroupFlag bool) error {
+	var errs []error
+	first := "" // the first argument that names a setting
 	for _, a := range args {
-		isClusterSetting := fsm.ClusterSettings(&fsm.Settings{}).Has(settingKey(a))
+		settings := fsm.ClusterSettings(new(fsm.DefaultSettings()))
 		switch {
 		case !strings.Contains(a, "="):
-			return cmdutil.Usagef("invalid setting %q: use KEY=VALUE, such as ttl=5s", a)
-		case !isClusterSetting && !isGroupSetting(a):
-			return cmdutil.Usagef("unknown setting %q: for a PostgreSQL parameter, use -p %s", settingKey(a), a)
-		case isGroupSetting(a) != isGroupSetting(args[0]):
-			return cmdutil.Usagef("cannot combine %s with %s: cluster settings and replication settings must be set "+
-				"in separate commands", a, args[0])
-		case hasGroupFlag && !isGroupSetting(a):
-			return cmdutil.Usagef("%s is a cluster setting: omit --group", settingKey(a))
+			errs = append(errs, fmt.Errorf("invalid setting %q: use KEY=VALUE, such as ttl=5s", a))
+			continue
+		case isGroupSetting(a):
+			errs = append(errs, new(fsm.GroupSet).Assign(a))
+		case settings.Has(settingKey(a)):
+			errs = append(errs, settings.Assign(a))
+		default:
+			errs = append(errs,
+				fmt.Errorf("unknown setting %q: for a PostgreSQL parameter, use -p %s", settingKey(a), a))
+			continue
 		}
+		switch first = cmp.Or(first, a); {
+		case isGroupSetting(a) != isGroupSetting(first):
+			errs = append(errs, fmt.Errorf("cannot combine %s with %s: cluster settings and replication settings "+
+				"must be set in separate commands", a, first))
+		case hasGroupFlag && !isGroupSetting(a):
+			errs = append(errs, fmt.Errorf("%s is a cluster setting: omit --group", settingKey(a)))
+		}
+	}
+	if err := objection.Join(errs...); err != nil {
+		return cmdutil.Usagef("%v", err)
 	}
 	return nil
 }

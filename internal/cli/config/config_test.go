@@ -155,3 +155,11 @@ func TestModeOffRequiresConfirmation(t *testing.T) {
 		}
 	}
 }
+
+func TestShowIncludesGroupSettings(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditGroup(0, func(g *fsm.Group) { g.Mode = fsm.On })
+	f.EditGroup(1, func(g *fsm.Group) { g.Mode = fsm.Off })
+	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "config", "show").Out, "on (group 0), off (group 1)", "strict")
+	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "config", "show", "--output", "json").Out, `"mode": "off"`)
+}

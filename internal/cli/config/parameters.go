@@ -1,6 +1,7 @@
 package config
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
@@ -8,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
@@ -117,28 +119,42 @@ func parseScope(c *cli.Context, s *fsm.State) (fsm.Scope, error) {
 	case 0:
 		return fsm.ClusterScope, nil
 	case 1:
-		return out[0], nil
+		return out[0], checkScopeHasServers(c, s, out[0])
 	}
 	return "", cmdutil.Usagef("choose one of --group, --workers and --node")
+}
+
+// checkScopeHasServers refuses --workers and --group if they can select no server. A scope that has parameters stays
+// editable, so that they can be removed.
+func checkScopeHasServers(c *cli.Context, s *fsm.State, scope fsm.Scope) error {
+	switch id := fsm.GroupID(c.Int("group")); {
+	case !s.Cluster.Parameters.Scopes[scope].Equal(fsm.Parameters{}):
+	case scope == fsm.WorkersScope && !s.ShowsGroups():
+		return errors.New("this cluster has no workers, because it does not use Citus: omit --workers")
+	case c.IsSet("group") && len(s.Members(id)) == 0:
+		return fmt.Errorf("group %d does not exist: see 'matriarch list'", id)
+	}
+	return nil
 }
 
 // parseAssignments parses the values of all -p NAME=VALUE flags. NAME=null gives a nil value, which removes the
 // parameter.
 func parseAssignments(c *cli.Context) (map[string]*string, error) {
 	set := map[string]*string{}
+	var errs []error
 	for _, a := range repeatedValues(c, "p") {
 		name, value, ok := strings.Cut(a, "=")
 		name = strings.ToLower(strings.TrimSpace(name))
 		if !ok || name == "" {
-			return nil, cmdutil.Usagef("invalid argument -p %q: use NAME=VALUE, or NAME=null to remove the parameter",
-				a)
+			errs = append(errs,
+				cmdutil.Usagef("invalid argument -p %q: use NAME=VALUE, or NAME=null to remove the parameter", a))
 		}
 		set[name] = nil
 		if value = strings.TrimSpace(value); value != "null" {
 			set[name] = &value
 		}
 	}
-	return set, nil
+	return set, objection.Join(errs...)
 }
 
 // readParameterOptions returns the options that all commands which change PostgreSQL parameters share: --dry-run,

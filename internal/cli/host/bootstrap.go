@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops/credentials"
 	"matriarch/internal/tty"
 	"matriarch/internal/view/wording"
@@ -74,12 +75,10 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (
 		hostOptions: common, settings: fsm.DefaultSettings(), hasDatabases: c.IsSet("database"),
 		tokenTTL: c.Duration("token-ttl"), tokenUses: c.Int("token-uses"),
 	}
-	if err != nil {
-		return opts, err
-	}
+	errs := []error{err}
 	settings := &opts.settings
 	if err := fsm.ClusterSettings(settings).Set("databases", strings.Join(c.StringSlice("database"), ",")); err != nil {
-		return opts, cmdutil.Usagef("--database: %v", err)
+		errs = append(errs, cmdutil.Usagef("--database: %v", err))
 	}
 	settings.TTL = c.Duration("ttl")
 	if opts.adopt { // The server's present clients keep their access.
@@ -90,33 +89,35 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (
 	} else if c.IsSet("to") || c.IsSet("backup-tool") || c.IsSet("timeline") {
 		err = cmdutil.Usagef("--to, --backup-tool and --timeline need --from-backup")
 	}
-	return opts, err
+	return opts, objection.Join(append(errs, err)...)
 }
 
 // checkBootstrap returns an error unless this host can become the first node. It changes nothing.
-func checkBootstrap(configFile string, opts bootstrapOptions) error {
+func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOptions) error {
 	if err := checkNotMember(identity.Dir(opts.cfg.StateDir)); err != nil {
 		return err
 	}
-	if free, err := config.IsUnconfigured(configFile); err != nil {
-		return err
-	} else if !free {
-		return fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
+	free, fileErr := config.IsUnconfigured(configFile)
+	if fileErr == nil && !free {
+		fileErr = fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
 			configFile)
 	}
-	if _, err := checkHost(opts.cfg, opts.adopt); err != nil {
-		return err
-	}
-	if ttl := opts.settings.TTL; ttl < fsm.MinTTL {
+	_, hostErr := checkHost(ctx, opts.cfg, opts.adopt)
+	pg := opts.cfg.Complete().PostgreSQL
+	return objection.Join(fileErr, hostErr, checkTTL(opts.settings.TTL),
+		checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt))
+}
+
+func checkTTL(ttl time.Duration) error {
+	if ttl < fsm.MinTTL {
 		return fmt.Errorf("--ttl %s is too short: it must be at least %s, or a change of the Raft leader would "+
 			"stop every primary", fsm.FormatDuration(ttl), fsm.FormatDuration(fsm.MinTTL))
 	}
-	pg := opts.cfg.Complete().PostgreSQL
-	return checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt)
+	return fsm.ClusterSettings(&fsm.Settings{}).Set("ttl", ttl.String())
 }
 
 func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) error {
-	if err := checkBootstrap(f.ConfigFile, opts); err != nil {
+	if err := checkBootstrap(ctx, f.ConfigFile, opts); err != nil {
 		return err
 	}
 	cfg, dir := opts.cfg, identity.Dir(opts.cfg.StateDir)

@@ -2,6 +2,7 @@ package host
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,6 +17,8 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/node/preflight"
+	"matriarch/internal/objection"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 )
@@ -77,10 +80,7 @@ type hostOptions struct {
 // that needed no parsing. readHostFlags adds the tags, the tablespace map and the advertised address, and makes the
 // paths absolute.
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
-	err := identity.CheckNewConfigFile(f.ConfigFile)
-	if err == nil {
-		err = completeConfig(c, &cfg)
-	}
+	err := objection.Join(identity.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
 	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt")}, err
 }
 
@@ -95,10 +95,12 @@ func completeConfig(c *cli.Context, cfg *config.Config) error {
 		}
 		cfg.Node.Name, _, _ = strings.Cut(strings.ToLower(name), ".")
 	}
+	var errs []error
 	for _, pair := range c.StringSlice("tablespace-map") {
 		from, to, ok := strings.Cut(pair, "=")
 		if !ok {
-			return fmt.Errorf("invalid --tablespace-map %s: use OLD=NEW", pair)
+			errs = append(errs, fmt.Errorf("invalid --tablespace-map %s: use OLD=NEW", pair))
+			continue
 		}
 		if pg.TablespaceMap == nil {
 			pg.TablespaceMap = map[string]string{}
@@ -119,10 +121,7 @@ func completeConfig(c *cli.Context, cfg *config.Config) error {
 	if st, err := os.Stat(systemSocketDir); err == nil && st.IsDir() && cfg.StateDir == config.Default().StateDir {
 		pg.SocketDir = systemSocketDir
 	}
-	if err := applyTags(&cfg.Node.Tags, c.StringSlice("tag")); err != nil {
-		return err
-	}
-	return chooseAdvertise(cfg)
+	return objection.Join(append(errs, applyTags(&cfg.Node.Tags, c.StringSlice("tag")), chooseAdvertise(cfg))...)
 }
 
 func applyTags(t *config.Tags, tags []string) error {
@@ -131,21 +130,23 @@ func applyTags(t *config.Tags, tags []string) error {
 		"clonefrom": &t.CloneFrom, "nostream": &t.NoStream, "replicatefrom": &t.ReplicateFrom,
 		"failover_priority": &t.FailoverPriority, "sync_priority": &t.SyncPriority,
 	}
+	var errs []error
 	for _, tag := range tags {
 		key, value, ok := strings.Cut(tag, "=")
 		if !ok || key == "" {
-			return fmt.Errorf("invalid tag %q: use KEY=VALUE", tag)
+			errs = append(errs, fmt.Errorf("invalid tag %q: use KEY=VALUE", tag))
+			continue
 		}
 		switch field := known[key].(type) {
 		case *bool:
 			if *field = value == "true"; !*field && value != "false" {
-				return fmt.Errorf("tag %s must be true or false, not %q", key, value)
+				errs = append(errs, fmt.Errorf("tag %s must be true or false, not %q", key, value))
 			}
 		case *string:
 			*field = value
 		case *int:
 			if _, err := fmt.Sscanf(value, "%d", field); err != nil {
-				return fmt.Errorf("tag %s: %q is not a number", key, value)
+				errs = append(errs, fmt.Errorf("tag %s: %q is not a number", key, value))
 			}
 		default:
 			if t.User == nil {
@@ -154,7 +155,7 @@ func applyTags(t *config.Tags, tags []string) error {
 			t.User[key] = value
 		}
 	}
-	return nil
+	return objection.Join(errs...)
 }
 
 // chooseAdvertise sets cfg.Advertise to this host's first global unicast address, if the node listens on all interfaces
@@ -183,11 +184,19 @@ func chooseAdvertise(cfg *config.Config) error {
 // checkHost verifies that a node with the configuration cfg could run on this host, and returns PostgreSQL's programs.
 // The error lists all problems, such as ports that are in use. If adopt is true, PostgreSQL's port may be in use.
 // Nothing is changed.
-func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
+func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools, error) {
 	full := cfg.Complete()
 	full.Node.ID = "00000000-0000-4000-8000-000000000000" // The real id is generated later.
-	tools, err := findTools(full)
-	errs := []error{full.Validate(), err}
+	var tools pghost.Tools
+	err := full.Validate()
+	errs := []error{err}
+	if err == nil {
+		res := preflight.Check(ctx, full, preflight.Options{IsNewNode: true})
+		tools, err = res.Tools, res.Err()
+	} else {
+		tools, err = findTools(full)
+	}
+	errs = append(errs, err)
 	ports := [][2]string{{"--listen", full.Listen}, {"--api", full.API.Listen}}
 	for kind, addr := range full.Proxy.Listeners() {
 		ports = append(ports, [2]string{"--proxy-" + kind, addr})
@@ -206,7 +215,7 @@ func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 		errs = append(errs, ln.Close())
 	}
 	errs = append(errs, cmp.Or(identity.CheckDirectories(full), checkWritable(full.StateDir)))
-	return tools, errors.Join(errs...)
+	return tools, objection.Join(errs...)
 }
 
 // findTools returns PostgreSQL's programs, or none for an arbiter.

@@ -23,6 +23,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/objection"
 	"matriarch/internal/tty"
 	"matriarch/internal/version"
 	"matriarch/pgmanager/datadir"
@@ -88,27 +89,27 @@ type joinOptions struct {
 
 func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts joinOptions, err error) {
 	opts = joinOptions{hasName: c.IsSet("name"), fromBackup: c.Bool("from-backup"), rebalance: c.Bool("rebalance")}
+	var errs []error
 	for _, name := range serverOnlyFlags {
 		if c.Bool("arbiter") && c.IsSet(name) {
-			return opts, cmdutil.Usagef("--%s cannot be used with --arbiter, because an arbiter has no PostgreSQL",
-				name)
+			errs = append(errs,
+				cmdutil.Usagef("--%s cannot be used with --arbiter, because an arbiter has no PostgreSQL", name))
 		}
 	}
 	if c.Bool("adopt") && opts.fromBackup {
-		return opts, cmdutil.Usagef("--adopt and --from-backup cannot be used together: --adopt takes existing " +
-			"data, and --from-backup needs an empty data directory")
+		errs = append(errs, cmdutil.Usagef("--adopt and --from-backup cannot be used together: --adopt takes "+
+			"existing data, and --from-backup needs an empty data directory"))
 	}
-	if opts.token, err = cmdutil.ReadToken(c); err != nil {
-		return opts, err
+	opts.token, err = cmdutil.ReadToken(c)
+	if opts.addr = cmp.Or(c.Args().First(), opts.token.Server); err == nil && opts.addr == "" {
+		err = cmdutil.Usagef("join needs the address of a node of the cluster")
 	}
-	if opts.addr = cmp.Or(c.Args().First(), opts.token.Server); opts.addr == "" {
-		return opts, cmdutil.Usagef("join needs the address of a node of the cluster")
-	}
+	errs = append(errs, err)
 	opts.hostOptions, err = readHostFlags(c, f, cfg)
 	if old, err := f.LoadConfig(); err == nil && !c.IsSet("state-dir") {
 		opts.cfg.StateDir = old.StateDir // A repeated join need not name the directory again.
 	}
-	return opts, err
+	return opts, objection.Join(append(errs, err)...)
 }
 
 func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
@@ -120,7 +121,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
 	}
 	var tools pghost.Tools
 	if knownID == "" {
-		tools, err = checkHost(cfg, opts.adopt)
+		tools, err = checkHost(ctx, cfg, opts.adopt)
 	} else { // The node may be running, and then its own ports are in use.
 		tools, err = findTools(cfg)
 	}

@@ -233,3 +233,17 @@ func TestRestartWithLowerLimitsDoesNotWaitForStoppedStandby(t *testing.T) {
 		}
 	})
 }
+
+// TestOneStandbyTriesParametersBeforeLimitsAreLowered checks that the primary is not the first server to start with a
+// new shared_buffers, although a lower limit makes it restart before the standbys.
+func TestOneStandbyTriesParametersBeforeLimitsAreLowered(t *testing.T) {
+	f := clitest.NewFake()
+	for _, n := range f.Leader.State.Members(0) {
+		f.EditNode(n.ID, func(n *fsm.Node) {
+			n.Report.PendingRestart, n.Report.LowersLimits = true, n.ID == viewtest.Coord1
+			n.Report.Conditions = fsm.Conditions{fsm.RestartPending.With("shared_buffers")}
+		})
+	}
+	got := clitest.Invoke(t, f, "", "restart", "--group", "0", "--dry-run")
+	clitest.WantPhrases(t, got.Out+got.Err, "coord-2, then coord-1, then coord-2, then coord-3")
+}

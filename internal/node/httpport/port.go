@@ -1,6 +1,7 @@
 package httpport
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -8,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
@@ -120,6 +122,25 @@ func apiNames(cfg config.Config) []string {
 		names = append(names, full)
 	}
 	return names
+}
+
+// CheckFiles reads the credentials and certificates that the API settings name, and returns an error for each that the
+// port could not use.
+func CheckFiles(a config.API) (errs []error) {
+	_, tokenErr := apiCredentials(config.API{TokenFile: a.TokenFile})
+	_, passwordErr := apiCredentials(config.API{PasswordFile: a.PasswordFile})
+	errs = []error{tokenErr, passwordErr}
+	if a.CertFile != "" {
+		_, expired, err := (&tlsFiles{pair: pgconf.KeyPair{Cert: a.CertFile, Key: a.KeyFile}}).load()
+		if err = cmp.Or(err, expired); err != nil {
+			errs = append(errs, fmt.Errorf("api.cert_file and key_file: %w", err))
+		}
+	}
+	if a.ClientCAFile != "" {
+		_, err := loadClientCAs(a.ClientCAFile)
+		errs = append(errs, err)
+	}
+	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
 // minTokenLength is the least number of characters in the API token. A shorter token could be guessed.

@@ -87,13 +87,21 @@ func (f *tlsFiles) load() (cfg *tls.Config, expired, err error) {
 	if f.ca == "" {
 		return cfg, expired, nil
 	}
-	b, err := account.ReadConfigured(f.ca, maxSecretBytes)
-	if err != nil {
-		return nil, nil, fmt.Errorf("could not load api.client_ca_file: %w", err)
+	if cfg.ClientCAs, err = loadClientCAs(f.ca); err != nil {
+		return nil, nil, err
 	}
-	cfg.ClientCAs, cfg.ClientAuth = x509.NewCertPool(), tls.VerifyClientCertIfGiven
-	if !cfg.ClientCAs.AppendCertsFromPEM(b) {
-		return nil, nil, errors.New("api.client_ca_file contains no certificate")
-	}
+	cfg.ClientAuth = tls.VerifyClientCertIfGiven
 	return cfg, expired, nil
+}
+
+func loadClientCAs(file string) (*x509.CertPool, error) {
+	b, err := account.ReadConfigured(file, maxSecretBytes)
+	if err != nil {
+		return nil, fmt.Errorf("could not load api.client_ca_file: %w", err)
+	}
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM(b) {
+		return nil, errors.New("api.client_ca_file contains no certificate")
+	}
+	return pool, nil
 }

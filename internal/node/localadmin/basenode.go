@@ -71,8 +71,8 @@ func (n *BaseNode) Snapshot(ctx context.Context) (*fsm.State, error) {
 	return n.Env.Consensus.Read(ctx)
 }
 
-func (n *BaseNode) reload(context.Context, rpc.None) error {
-	if err := process.CheckReloadable(n.Env.Config, n.ConfigFile); err != nil {
+func (n *BaseNode) reload(ctx context.Context, _ rpc.None) error {
+	if err := process.CheckReloadable(ctx, n.Env.Config, n.ConfigFile); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
 	return syscall.Kill(os.Getpid(), syscall.SIGHUP)

@@ -44,15 +44,15 @@ type DatabaseNode struct {
 	Proxy    *routing.Proxy // nil without a proxy
 
 	problemStarts atomic.Pointer[map[string]time.Time] // when each problem began
+	restart       restartMark
 }
 
 // HandleCalls registers the handlers of the operators' RPCs. Components such as backups and Citus register their own.
 func (n *DatabaseNode) HandleCalls() {
 	r := n.Env.Router
 	n.handleCommonCalls(n)
-	admin.RestartStandby.Handle(r, func(ctx context.Context, _ rpc.None) (rpc.None, error) {
-		return rpc.None{}, n.Agent.Restart(ctx)
-	})
+	admin.ServeCheckCommand(r, n, n.checkAgainstServers)
+	admin.RestartStandby.Handle(r, rpc.NoAnswer(n.restartStandby))
 	admin.Reinit.Handle(r, rpc.NoAnswer(n.reinit))
 	admin.UnloggedTables.Handle(r, rpc.NoRequest(n.listUnloggedTables))
 	admin.ValidateParameters.Handle(r, n.validateParameters)
@@ -105,18 +105,27 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	if sample := n.Postgres.Forecast.Latest(); sample != nil && st.Self.Postgres.Reachable {
 		st.Self.TransactionIDAge, st.Self.MultixactIDAge = sample.Transactions.Age, sample.Multixacts.Age
 	}
+	st.Self.IsRestarting = n.restart.covers(st.Self.Postmaster, st.At)
 	st.Self.Cloned = n.Postgres.Rebuilder.LastClone()
 	return st
 }
 
-// Submit checks an operator's command against the running servers, and then proposes it to the Raft leader.
-func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+// checkAgainstServers returns an error if the running servers show that an operator's command must not be submitted.
+func (n *DatabaseNode) checkAgainstServers(ctx context.Context, c fsm.Command) error {
 	for _, check := range []func(context.Context, fsm.Command) error{
 		n.Citus.CheckPoolPort, n.checkLogicalSlot, n.Shards.CheckCommand,
 	} {
 		if err := check(ctx, c); err != nil {
-			return fsm.Result{}, err
+			return err
 		}
+	}
+	return nil
+}
+
+// Submit checks an operator's command against the running servers, and then proposes it to the Raft leader.
+func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	if err := n.checkAgainstServers(ctx, c); err != nil {
+		return fsm.Result{}, err
 	}
 	if set, ok := c.(fsm.MaintenanceSet); ok && !set.On && !set.AcceptLoss {
 		return n.endMaintenance(ctx, set)

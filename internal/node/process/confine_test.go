@@ -46,7 +46,7 @@ func TestReloadRefusesFileThatOthersCanChange(t *testing.T) {
 	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Chown(file, 4711, 0)); err != nil {
 		t.Fatal(err)
 	}
-	if err := CheckReloadable(config.Default(), file); err == nil ||
+	if err := CheckReloadable(t.Context(), config.Default(), file); err == nil ||
 		!strings.Contains(err.Error(), "modified by uid 4711") {
 		t.Errorf("got %v, want an error about the file's owner", err)
 	}

@@ -1,28 +1,30 @@
 package process
 
 import (
-	"errors"
+	"context"
 	"fmt"
 
 	"matriarch/internal/account"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/node/preflight"
+	"matriarch/internal/objection"
 )
 
 // CheckReloadable returns an error if the configuration file is invalid, or if it changes a setting that cannot be
 // reloaded while PostgreSQL runs.
-func CheckReloadable(current config.Config, file string) error {
+func CheckReloadable(ctx context.Context, current config.Config, file string) error {
 	var next config.Config
 	err := account.WithOwnRights(func() (err error) {
 		next, err = identity.LoadConfig(file)
 		return err
 	})
 	if err != nil {
-		return err
+		return objection.Join(err, preflight.CheckValues(next))
 	}
-	return errors.Join(errors.Join(PendingRestart(current.Complete(), next.Complete())...),
-		pgconf.ValidateHBALines("postgresql.hba", next.PostgreSQL.HBA), identity.CheckDirectories(next))
+	current = current.Complete()
+	res := preflight.Check(ctx, next, preflight.Options{Running: &current})
+	return objection.Join(append(PendingRestart(current, next), res.Err())...)
 }
 
 // PendingRestart compares two configurations, and returns an error for each change that takes effect only after a

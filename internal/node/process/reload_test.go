@@ -32,7 +32,7 @@ func TestCheckReloadable(t *testing.T) {
 		if err := next.Save(file); err != nil {
 			t.Fatal(err)
 		}
-		err := CheckReloadable(current, file)
+		err := CheckReloadable(t.Context(), current, file)
 		if tc.want == "" && err != nil || tc.want != "" && (err == nil || !strings.Contains(err.Error(), tc.want)) {
 			t.Errorf("%s: %v, want %q", name, err, tc.want)
 		}
@@ -40,7 +40,7 @@ func TestCheckReloadable(t *testing.T) {
 	if err := os.WriteFile(file, []byte("nothing: known\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := CheckReloadable(current, file); err == nil {
+	if err := CheckReloadable(t.Context(), current, file); err == nil {
 		t.Error("an invalid file was accepted for a reload")
 	}
 }

@@ -49,6 +49,11 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 			return "", err
 		}
 	}
+	if g.Op.Kind == fsm.Restart && !g.Op.Force {
+		if err := pl.awaitRestartOrder(ctx, g); err != nil {
+			return "", err
+		}
+	}
 	if err := pl.checkpointBoth(ctx, s, g.Lease.Holder, to); err != nil {
 		return "", err
 	}

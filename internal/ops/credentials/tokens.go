@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/transport"
@@ -75,13 +76,14 @@ func issueToken(
 
 // Validate returns an OptionError for options that no cluster would accept.
 func (o TokenOptions) Validate() error {
-	switch {
-	case o.TTL < time.Minute || o.TTL > 365*24*time.Hour:
-		return ops.BadOptionf("--ttl %s must be between 1m and 365d", fsm.FormatDuration(o.TTL))
-	case o.Uses < 1 || o.Uses > 10000:
-		return ops.BadOptionf("--uses %d must be between 1 and 10000", o.Uses)
+	var errs []error
+	if o.TTL < time.Minute || o.TTL > 365*24*time.Hour {
+		errs = append(errs, ops.BadOptionf("--ttl %s must be between 1m and 365d", fsm.FormatDuration(o.TTL)))
 	}
-	return nil
+	if o.Uses < 1 || o.Uses > 10000 {
+		errs = append(errs, ops.BadOptionf("--uses %d must be between 1 and 10000", o.Uses))
+	}
+	return objection.Join(errs...)
 }
 
 // CreateJoinToken generates a join token, and stores its hash in the cluster. The joining node will contact the node

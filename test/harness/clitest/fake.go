@@ -35,6 +35,7 @@ type Fake struct {
 	ClusterErr   error
 
 	PermissionErr error              // the result of every permission check
+	CheckErr      error              // the result of every node's check of a command
 	WALSummary    *decide.WALSummary // the WAL that every node reports; nil for no answer
 
 	StatusOfErr error
@@ -117,6 +118,8 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 	switch m.Name {
 	case admin.CheckPermission.Name:
 		return f.PermissionErr
+	case admin.CheckCommand.Name:
+		return f.CheckErr
 	case peer.SummarizeWAL.Name:
 		if f.WALSummary == nil {
 			return errors.New("no answer")

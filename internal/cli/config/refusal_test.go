@@ -1,0 +1,80 @@
+package config
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
+)
+
+func TestRefusedCommandChangesNothingAndListsAllErrors(t *testing.T) {
+	withoutCitus := func(f *clitest.Fake) {
+		f.Leader.State.Cluster.Settings.Citus = false
+		delete(f.Leader.State.Groups, 1)
+	}
+	// The first scope of the import is valid, and the second is not.
+	filesWithTypo := func(f *clitest.Fake) {
+		f.FileParameters = map[fsm.NodeID]fsm.Parameters{}
+		for id, n := range f.Leader.State.Nodes {
+			values := map[string]string{"work_mem": "8MB"}
+			if n.Group == 1 {
+				values["wrk_mem"] = "8MB"
+			}
+			f.FileParameters[id] = fsm.Parameters{Values: values}
+		}
+	}
+	for _, tc := range []struct {
+		args    string
+		prepare func(*clitest.Fake)
+		want    []string
+	}{
+		{"config set ttl=1s tll=5s degrade_after=x", nil, []string{"3 errors", "for ttl", `"tll"`, "degrade_after"}},
+		{"config set --group 1 mode=sync strict=yes ttl=5s", nil, []string{"3 errors", "mode", "strict", "combine"}},
+		{"config set ttl=5s mode=on -p work_mem=8MB", nil, []string{"use two commands"}},
+		{"config set -p a -p b", nil, []string{"2 errors", `-p "a"`, `-p "b"`}},
+		{
+			"config set -p work_mem=8MB -p wrk_mem=1 --add-hba nonsense --drop-hba x --drop-hba y", nil,
+			[]string{"4 errors", "set wrk_mem", "nonsense", `rule "x"`, `rule "y"`},
+		},
+		{"config set --workers -p work_mem=8MB", withoutCitus, []string{"omit --workers"}},
+		{"config set --group 7 -p work_mem=null", nil, []string{"group 7 does not exist"}},
+		{"config set --group 7 strict=true", withoutCitus, []string{"group 7 does not exist"}},
+		{"config import", filesWithTypo, []string{"set wrk_mem"}},
+		{
+			"config set backup=pgbackrest citus_pool_port=6432",
+			func(f *clitest.Fake) { f.CheckErr = rpc.Refusef("no pool answers") },
+			[]string{"no pool answers"},
+		},
+		{"token create --ttl 1s --uses 0", nil, []string{"2 errors", "--ttl", "--uses"}},
+		{
+			"restart --yes --all --role primary --at 03:00",
+			func(f *clitest.Fake) {
+				f.EditGroup(1, func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "x", Kind: fsm.Switchover} })
+			},
+			[]string{"already has a switchover scheduled"},
+		},
+		{
+			"restart --yes --all",
+			func(f *clitest.Fake) {
+				delete(f.Nodes, viewtest.Coord2)
+				delete(f.Nodes, viewtest.Coord3)
+			},
+			[]string{"2 errors", "node coord-2 did not", "node coord-3 did not"},
+		},
+	} {
+		t.Run(tc.args, func(t *testing.T) {
+			f := newParameterFake(t)
+			if tc.prepare != nil {
+				tc.prepare(f)
+			}
+			got := clitest.Invoke(t, f, "", strings.Fields(tc.args)...)
+			if got.Code == 0 || len(f.Submitted)+len(f.Actions)+len(f.BackupCalls) > 0 {
+				t.Errorf("exit %d, submitted %v, actions %v %v", got.Code, f.Submitted, f.Actions, f.BackupCalls)
+			}
+			clitest.WantPhrases(t, got.Err, tc.want...)
+		})
+	}
+}

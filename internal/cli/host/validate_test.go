@@ -1,0 +1,151 @@
+package host_test
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/node/process"
+	"matriarch/internal/serverconfig"
+	"matriarch/test/harness/clitest"
+)
+
+// newLocalNode returns the configuration of a node whose state directory is on this host.
+func newLocalNode(t *testing.T) config.Config {
+	t.Helper()
+	if _, err := serverconfig.FindBinDir(""); err != nil {
+		t.Skip(err)
+	}
+	cfg := config.Default()
+	cfg.Node.ID, cfg.Node.Name = "0ccccccc-0000-4000-8000-000000000001", "n1"
+	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = "127.0.0.1:7400", "127.0.0.1:8008", "127.0.0.1:5432"
+	cfg.StateDir, cfg.PostgreSQL.DataDir = t.TempDir(), "/nonexistent/pgdata"
+	cfg.PostgreSQL.SocketDir = "/nonexistent/run"
+	if err := os.WriteFile(identity.Dir(cfg.StateDir).File(), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return cfg
+}
+
+// writeUnchecked writes a configuration file without validating it.
+func writeUnchecked(t *testing.T, cfg config.Config) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "matriarch.yml")
+	text, err := yaml.Marshal(cfg)
+	if err == nil {
+		err = os.WriteFile(file, text, 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+func runReal(t *testing.T, args ...string) (int, string) {
+	t.Helper()
+	var out strings.Builder
+	return clitest.RunReal(t.Context(), append([]string{"matriarch"}, args...), nil, &out, &out), out.String()
+}
+
+// TestValidateReloadAndRunAgree gives each invalid file to config validate and to a reload. It also gives the file to
+// run, if the error is one with which the agent cannot start.
+func TestValidateReloadAndRunAgree(t *testing.T) {
+	good := newLocalNode(t)
+	parameter := func(name, value string) func(*config.Config) {
+		return func(c *config.Config) { c.PostgreSQL.Parameters = map[string]string{name: value} }
+	}
+	const stopsAgent, isLogged = true, false
+	for _, tc := range []struct {
+		want    string
+		isFatal bool
+		change  func(*config.Config)
+	}{
+		{"log.level", stopsAgent, func(c *config.Config) { c.Log.Level = "loud" }},
+		{"node.tags.sync_priority", stopsAgent, func(c *config.Config) { c.Node.Tags.SyncPriority = -1 }},
+		{"parameter fsync: cannot be set", stopsAgent, parameter("fsync", "off")},
+		{"parameter wal_level: cannot be changed", stopsAgent, parameter("wal_level", "replica")},
+		{"parameter max_replication_slots", stopsAgent, parameter("max_replication_slots", "10")},
+		{"parameter max_connections", stopsAgent, parameter("max_connections", "5")},
+		{"is inside data_dir", stopsAgent, func(c *config.Config) {
+			c.PostgreSQL.DataDir, c.PostgreSQL.LogFile = c.StateDir+"/pg", "/nonexistent/log"
+		}},
+		{"could not find the OS user", stopsAgent, func(c *config.Config) { c.PostgreSQL.User = "no_such_user" }},
+		{"does not contain", stopsAgent, func(c *config.Config) { c.PostgreSQL.BinDir = "/nonexistent/bin" }},
+		{"api.listen", stopsAgent, func(c *config.Config) { c.API.Listen = "192.0.2.1:8008" }},
+		{"proxy.primary.listen", stopsAgent, func(c *config.Config) { c.Proxy.Primary.Listen = "192.0.2.1:5000" }},
+		{"parameters.wrk_mem: PostgreSQL rejects", isLogged, parameter("wrk_mem", "1MB")},
+		{"parameters.work_mem: PostgreSQL rejects", isLogged, parameter("work_mem", "12 apples")},
+		{"library that is not installed", isLogged, parameter("shared_preload_libraries", "no_such_library")},
+		{"postgresql.hba", isLogged, func(c *config.Config) { c.PostgreSQL.HBA = []string{"host all all"} }},
+		{"hooks.pre_promote", isLogged, func(c *config.Config) { c.Hooks.PrePromote = []string{"/nonexistent/x"} }},
+		{"not an executable", isLogged, func(c *config.Config) { c.Hooks.BeforeStop = []string{"/etc/passwd"} }},
+		{"api.token_file", isLogged, func(c *config.Config) { c.API.TokenFile = "/nonexistent/token" }},
+		{"api.client_ca_file", isLogged, func(c *config.Config) { c.API.ClientCAFile = "/etc/passwd" }},
+		{"api.cert_file", isLogged, func(c *config.Config) { c.API.CertFile, c.API.KeyFile = "/no/crt", "/no/key" }},
+		{"certificates.ca_file", isLogged, func(c *config.Config) { c.Certificates.CAFile = "/nonexistent/ca" }},
+		{"sentinel.watchdog_device", isLogged, func(c *config.Config) {
+			c.Sentinel.Watchdog, c.Sentinel.WatchdogDevice = "required", "/nonexistent/watchdog"
+		}},
+	} {
+		cfg := good
+		tc.change(&cfg)
+		file := writeUnchecked(t, cfg)
+		code, out := runReal(t, "config", "validate", file)
+		if code != 1 || !strings.Contains(out, tc.want) {
+			t.Errorf("config validate: exit %d, want %q: %s", code, tc.want, out)
+			continue // An agent must not start inside the test.
+		}
+		if err := process.CheckReloadable(t.Context(), good, file); !strings.Contains(fmt.Sprint(err), tc.want) {
+			t.Errorf("reload: %v, want %q", err, tc.want)
+		}
+		if tc.isFatal {
+			if code, out := runReal(t, "--config", file, "run"); code != 1 || !strings.Contains(out, tc.want) {
+				t.Errorf("run: exit %d, want %q: %s", code, tc.want, out)
+			}
+		}
+	}
+	good.PostgreSQL.Parameters = map[string]string{"work_mem": "8MB", "archive_command": "true", "app.tenant": "x"}
+	file := writeUnchecked(t, good)
+	if code, out := runReal(t, "config", "validate", file); code != 0 {
+		t.Errorf("a valid file: exit %d: %s", code, out)
+	}
+	if err := process.CheckReloadable(t.Context(), good, file); err != nil {
+		t.Errorf("the reload of a valid file: %v", err)
+	}
+}
+
+func TestReloadRefusesPortInUse(t *testing.T) {
+	running := newLocalNode(t)
+	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	next := running
+	next.API.Listen = ln.Addr().String()
+	if err := process.CheckReloadable(t.Context(), running, writeUnchecked(t, next)); err == nil {
+		t.Error("a port that is in use was accepted")
+	}
+}
+
+func TestValidateSaysWhatItHasNotChecked(t *testing.T) {
+	cfg := newLocalNode(t)
+	cfg.PostgreSQL.BinDir = t.TempDir()
+	if err := os.Chmod(cfg.PostgreSQL.BinDir, 0o777); err != nil { //nolint:gosec // the mode under test
+		t.Fatal(err)
+	}
+	for _, want := range []string{"not checked: PostgreSQL's programs", "not checked: files, programs"} {
+		if code, out := runReal(t, "config", "validate", writeUnchecked(t, cfg)); code != 0 ||
+			!strings.Contains(out, want) {
+			t.Errorf("exit %d, want %q: %s", code, want, out)
+		}
+		cfg.StateDir = "/nonexistent/state"
+	}
+}

@@ -1,0 +1,235 @@
+// Package preflight decides whether a node can run with a configuration. The commands config validate, bootstrap, join,
+// reload and run all call Check, so they reach the same verdict. Check changes nothing, and calls the code with which
+// the agent's components read the configuration.
+package preflight
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"matriarch/internal/account"
+	"matriarch/internal/certificates"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/node/httpport"
+	"matriarch/internal/objection"
+	"matriarch/internal/serverconfig"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/fence"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
+)
+
+// Options describes the situation in which a configuration is checked. The zero value is for an agent that starts.
+type Options struct {
+	// IsUntrusted means that another account may have written the file. Check then runs only programs that root owns.
+	IsUntrusted bool
+	// MayBeElsewhere skips the checks of the host unless the host has the node's state directory.
+	MayBeElsewhere bool
+	// IsNewNode skips the data directory and the listen addresses, for which bootstrap and join have stricter checks.
+	IsNewNode bool
+	// Running is the configuration of the agent that calls Check before a reload.
+	Running *config.Config
+}
+
+// Result lists what Check has found.
+type Result struct {
+	// Fatal lists the errors with which the agent cannot start.
+	Fatal []error
+	// Defects lists the values that cannot take effect, such as a missing hook program. Every command refuses them,
+	// except that a starting agent only logs them: an expired certificate must not keep a node down after a reboot.
+	Defects []error
+	// Unchecked describes the checks that could not run, each with the reason.
+	Unchecked []string
+	// Tools are PostgreSQL's programs, if Check has found them.
+	Tools host.Tools
+}
+
+// Err returns all errors and defects as one error, or nil.
+func (r Result) Err() error { return objection.Join(slices.Concat(r.Fatal, r.Defects)...) }
+
+// CheckValues checks the PostgreSQL parameters and access rules as far as that is possible if other settings are
+// invalid. A caller adds the result to the errors of config.Load, and calls Check only if there are none.
+func CheckValues(cfg config.Config) error {
+	pg, err := toServerConfig(cfg)
+	if err == nil {
+		err = settings.FromConfig(pg, settings.Desired{}).Validate()
+	} else {
+		err = nil // config.Load reports the invalid address.
+	}
+	return objection.Join(err, pgconf.ValidateHBALines("postgresql.hba", cfg.PostgreSQL.HBA))
+}
+
+// toServerConfig uses placeholders for the passwords, which are not part of the configuration file.
+func toServerConfig(cfg config.Config) (host.Config, error) {
+	return serverconfig.WithPasswords(cfg, "unused", "unused")
+}
+
+// Check checks a configuration that config.Validate accepts, and whose derived values are filled in.
+func Check(ctx context.Context, cfg config.Config, o Options) Result {
+	c := checker{cfg: cfg, o: o}
+	pg, err := toServerConfig(cfg)
+	if !cfg.Node.Arbiter {
+		if err == nil {
+			err = pgmanager.ValidateConfig(pg)
+		}
+		c.addFatal(err)
+		c.addDefect(pgconf.ValidateHBALines("postgresql.hba", pg.HBA))
+	}
+	if o.MayBeElsewhere && !identity.Dir(cfg.StateDir).Exists() {
+		c.skip("files, programs, addresses and PostgreSQL's verdict on the parameters, because this account finds "+
+			"no node in %s", cfg.StateDir)
+		return c.Result
+	}
+	c.addFatal(identity.CheckDirectories(cfg))
+	c.checkAddresses()
+	c.addFileDefect(httpport.CheckFiles(cfg.API))
+	if !cfg.Node.Arbiter {
+		c.checkCertificates(pg.Address)
+		c.checkWatchdog()
+		c.checkPostgreSQL(ctx, pg)
+	}
+	return c.Result
+}
+
+type checker struct {
+	Result
+
+	cfg config.Config
+	o   Options
+}
+
+func (c *checker) addFatal(err error) {
+	if err != nil {
+		c.Fatal = append(c.Fatal, err)
+	}
+}
+
+func (c *checker) addDefect(err error) {
+	if err != nil {
+		c.Defects = append(c.Defects, err)
+	}
+}
+
+func (c *checker) skip(format string, args ...any) {
+	c.Unchecked = append(c.Unchecked, fmt.Sprintf(format, args...))
+}
+
+// addFileDefect records the errors from reading configured files. A running agent can read only the directories of its
+// present configuration, so a file that it may not read is not a defect.
+func (c *checker) addFileDefect(errs []error) {
+	for _, err := range errs {
+		if c.o.Running != nil && errors.Is(err, fs.ErrPermission) {
+			c.skip("a file that the running agent may not read (%v)", err)
+		} else {
+			c.addDefect(err)
+		}
+	}
+}
+
+// listenAddresses returns the agent's own listen addresses, each as a key and its value.
+func listenAddresses(cfg config.Config) [][2]string {
+	all := [][2]string{{"listen", cfg.Listen}, {"api.listen", cfg.API.Listen}}
+	for kind, address := range cfg.Proxy.Listeners() {
+		all = append(all, [2]string{"proxy." + kind + ".listen", address})
+	}
+	return all
+}
+
+// checkAddresses checks that the listen addresses belong to this host. Before a reload, it also checks that new ports
+// are free. In other situations the node itself may be using them.
+func (c *checker) checkAddresses() {
+	if c.o.IsNewNode {
+		return
+	}
+	for _, l := range listenAddresses(c.cfg) {
+		ip, port, _ := net.SplitHostPort(l[1])
+		hasPort := func(old [2]string) bool { _, p, _ := net.SplitHostPort(old[1]); return p == port }
+		if c.o.Running == nil || slices.ContainsFunc(listenAddresses(*c.o.Running), hasPort) {
+			port = "0"
+		}
+		ln, err := net.Listen("tcp", net.JoinHostPort(ip, port)) //nolint:noctx // Listening does not block.
+		if err != nil {
+			c.addFatal(config.ListenError(err, l[0], l[1]))
+			continue
+		}
+		c.addFatal(ln.Close())
+	}
+	if c.o.Running == nil {
+		c.skip("whether the ports are free, because the node itself may be using them")
+	}
+}
+
+func (c *checker) checkCertificates(address string) {
+	own := c.cfg.Certificates
+	if own.CertFile == "" && own.CAFile == "" {
+		return
+	}
+	clusterCAs, _ := identity.Dir(c.cfg.StateDir).TrustedCAs() // A new node has none.
+	files := certificates.OperatorFiles{CertFile: own.CertFile, KeyFile: own.KeyFile, CAFile: own.CAFile}
+	c.addFileDefect(files.Check(clusterCAs, address, time.Now()))
+}
+
+// checkWatchdog does not open the device, because that would arm the watchdog.
+func (c *checker) checkWatchdog() {
+	s := c.cfg.Sentinel
+	if fence.WatchdogMode(s.Watchdog) != fence.WatchdogRequired {
+		return
+	}
+	if _, err := os.Stat(s.WatchdogDevice); errors.Is(err, fs.ErrNotExist) {
+		c.addDefect(fmt.Errorf("sentinel.watchdog_device: %s does not exist, so this node could never become "+
+			"primary: load a watchdog driver, or change sentinel.watchdog", s.WatchdogDevice))
+	}
+}
+
+func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
+	as, err := host.AccountFor(pg.User, pg.DataDir)
+	if c.addFatal(err); err != nil {
+		return
+	}
+	c.checkHooks(as)
+	if c.o.IsUntrusted && pg.BinDir != "" && !isRootsProgram(filepath.Join(pg.BinDir, "postgres")) {
+		c.skip("PostgreSQL's programs, its data directory and its verdict on the parameters, because an account "+
+			"other than root can change %s: specify the file with --config to check them", pg.BinDir)
+		return
+	}
+	h, err := host.New(pg, slog.New(slog.DiscardHandler))
+	if c.addFatal(err); err != nil {
+		return
+	}
+	c.Tools = h.Tools
+	if !c.o.IsNewNode { // A starting agent first completes an interrupted clone, and then repeats this check.
+		c.addDefect(h.CheckDataDirIfPresent())
+	}
+	refusals, err := settings.ValidateNodeParameters(ctx, h)
+	if c.Defects = append(c.Defects, refusals...); err != nil {
+		c.skip("PostgreSQL's verdict on the parameters (%v)", err)
+	}
+}
+
+func isRootsProgram(path string) bool {
+	uid, err := account.ControllingUID(path)
+	return err == nil && uid == 0 && account.CheckOnlyRootCanChange(path) == nil
+}
+
+// checkHooks checks that the hooks' programs exist for PostgreSQL's account, which runs them.
+func (c *checker) checkHooks(as account.Account) {
+	for _, h := range c.cfg.Hooks.Commands() {
+		st, err := as.Stat(h.Command[0])
+		if err == nil && (!st.Mode().IsRegular() || st.Mode()&0o111 == 0) {
+			err = errors.New("it is not an executable file")
+		}
+		if err != nil {
+			c.addDefect(fmt.Errorf("%s: user %s cannot run %s: %w", h.Key, as.Name, h.Command[0], err))
+		}
+	}
+}

@@ -1,0 +1,55 @@
+package switchover
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/poll"
+	"matriarch/internal/restartorder"
+	"matriarch/transport/rpc"
+)
+
+const (
+	// restartOrderTimeout is how long a primary's restart waits for standbys that are restarting.
+	restartOrderTimeout = 10 * time.Second
+	// statusTimeout keeps a dead member from delaying the restart for long.
+	statusTimeout = 2 * time.Second
+)
+
+// awaitRestartOrder waits until restartorder.CheckPrimary permits the restart of the group's primary. After a timeout
+// it returns the last objection.
+func (pl Planner) awaitRestartOrder(ctx context.Context, g fsm.Group) error {
+	for end := time.Now().Add(restartOrderTimeout); ; {
+		s := pl.Env.State()
+		standbys := slices.DeleteFunc(slices.Clone(s.Members(g.ID)), func(n fsm.Node) bool {
+			return n.ID == g.Lease.Holder
+		})
+		servers := pl.fetchServers(ctx, append([]fsm.Node{s.Nodes[g.Lease.Holder]}, standbys...))
+		err := restartorder.CheckPrimary(s, servers[0], servers[1:])
+		if err == nil || time.Now().After(end) || !poll.Sleep(ctx, 5*poll.Interval) {
+			return err
+		}
+	}
+}
+
+// fetchServers asks the nodes for their reports, because the reports in the cluster state may predate a restart.
+func (pl Planner) fetchServers(ctx context.Context, nodes []fsm.Node) []restartorder.Server {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	servers := make([]restartorder.Server, len(nodes))
+	var all sync.WaitGroup
+	for i, n := range nodes {
+		all.Go(func() {
+			servers[i].Node = n.ID
+			if st, err := admin.Status.Send(ctx, pl.Env.Router, n, rpc.None{}); err == nil && st.Self != nil {
+				servers[i].Report, servers[i].IsRestarting = st.Self.Report, st.Self.IsRestarting
+			}
+		})
+	}
+	all.Wait()
+	return servers
+}

@@ -1,0 +1,60 @@
+package restartorder
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/test/harness/viewtest"
+)
+
+func TestCheckPrimary(t *testing.T) {
+	s := viewtest.Status(viewtest.Coord1).State.WithParameters(fsm.ClusterScope, fsm.Parameters{})
+	server := func(state fsm.NodeState, conditions ...fsm.Condition) Server {
+		report := fsm.Report{State: state, Conditions: conditions, Parameters: s.Cluster.Parameters.Revision}
+		return Server{Node: viewtest.Coord2, Report: report}
+	}
+	pending := fsm.RestartPending.With("max_connections")
+	unchanged, changed := server(fsm.StateRunning), server(fsm.StateRunning, pending)
+	streaming, waiting := server(fsm.StateStreaming), server(fsm.StateStreaming, pending)
+	starting, down := server(fsm.StateStarting), Server{Node: viewtest.Coord3}
+	stopping, outdated := streaming, streaming
+	stopping.IsRestarting, outdated.Report.Parameters = true, 0
+	const untried, last = "no standby has started with the new value of max_connections", "no server would be left"
+	for name, tc := range map[string]struct {
+		primary  Server
+		standbys []Server
+		want     string
+	}{
+		"no change":                    {unchanged, []Server{streaming}, "<nil>"},
+		"no change, standby down":      {unchanged, []Server{down}, "<nil>"},
+		"no standby":                   {changed, nil, "<nil>"},
+		"one standby has the value":    {changed, []Server{waiting, streaming}, "<nil>"},
+		"no standby has restarted":     {changed, []Server{waiting, waiting}, untried},
+		"standby is still starting":    {changed, []Server{waiting, starting}, untried},
+		"standby down":                 {changed, []Server{down}, untried},
+		"standby has an old revision":  {changed, []Server{outdated}, untried},
+		"primary has an old revision":  {outdated, []Server{streaming}, "has not read the latest parameters"},
+		"all restart simultaneously":   {unchanged, []Server{stopping, starting}, last},
+		"one standby keeps on running": {unchanged, []Server{stopping, streaming}, "<nil>"},
+		"standby has fallen back": {
+			changed, []Server{server(fsm.StateStreaming, fsm.Condition{Code: fsm.SettingsReverted})}, untried,
+		},
+	} {
+		tc.primary.Node = viewtest.Coord1
+		if got := fmt.Sprint(CheckPrimary(s, tc.primary, tc.standbys)); !strings.Contains(got, tc.want) {
+			t.Errorf("%s: got %q, want %q", name, got, tc.want)
+		}
+	}
+}
+
+func TestStandbyDoesNotRestartTogetherWithPrimary(t *testing.T) {
+	s := viewtest.Status(viewtest.Coord1).State
+	g := s.Groups[0]
+	g.Op = &fsm.Operation{Kind: fsm.Restart, Phase: fsm.Check}
+	s.Groups[0] = g
+	if own, other := CheckStandby(s, 0), CheckStandby(s, 1); own == nil || other != nil {
+		t.Errorf("the restarting group: %v; another group: %v", own, other)
+	}
+}
