@@ -29,6 +29,13 @@ var logDamages = []logDamage{
 	{"store truncated beside a snapshot", LogMissing, func(p *peer, _ []byte) error {
 		return os.Truncate(storePath(p), 0)
 	}},
+	{"damaged store set aside", LogMissing, func(p *peer, _ []byte) error {
+		if err := os.Truncate(storePath(p), 9); err != nil {
+			return err
+		}
+		_, err := SetAsideDamaged(p.dir, time.Now())
+		return err
+	}},
 	{"older copy", LogOutdated, func(p *peer, older []byte) error { return os.WriteFile(storePath(p), older, 0o600) }},
 }
 

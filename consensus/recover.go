@@ -16,12 +16,20 @@ import (
 // of its log. Among several surviving nodes, the one with the greatest (term, index) has the most recent state. Inspect
 // changes nothing.
 func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
-	b, snaps, err := openStopped(dir, true)
+	snaps, hasStore, err := openStopped(dir)
 	if err != nil {
 		return nil, 0, 0, err
 	}
-	defer func() { err = errors.Join(err, b.Close()) }()
-	m, last, err := replay(b, snaps)
+	var logs raft.LogStore = raft.NewInmemStore()
+	if hasStore {
+		b, err := openBolt(dir, true)
+		if err != nil {
+			return nil, 0, 0, err
+		}
+		defer b.Close() //nolint:errcheck // It is only read.
+		logs = b
+	}
+	m, last, err := replay(logs, snaps)
 	if err != nil {
 		return nil, 0, 0, fmt.Errorf("could not inspect the Raft state in %s: %w", dir, err)
 	}
@@ -32,10 +40,15 @@ func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
 // increment the incarnation (the count of such recoveries) in the node's identity. The new incarnation enters the
 // replicated state when the node first leads. All other nodes must join again.
 func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
-	b, snaps, err := openStopped(dir, false)
+	snaps, _, err := openStopped(dir)
 	if err != nil {
 		return nil, err
 	}
+	bolt, err := openBolt(dir, false)
+	if err != nil {
+		return nil, err
+	}
+	b := newStore(bolt)
 	defer func() { err = errors.Join(err, b.Close()) }()
 	var broken error
 	m := fsm.NewMachine(fsm.Apply, func(_, _ *fsm.State) {}, func(err error) { broken = err })
@@ -71,20 +84,20 @@ func markLogComplete(b *store, snaps raft.SnapshotStore) error {
 	return errors.Join(b.BoltStore.SetUint64(keyCurrentTerm, term), b.saveRequiredEntry(entryID{}))
 }
 
-func openStopped(dir string, readOnly bool) (*store, raft.SnapshotStore, error) {
-	if _, err := os.Stat(filepath.Join(dir, storeFile)); err != nil {
-		return nil, nil, fmt.Errorf("%w: there is no Raft state in %s: specify the state directory of a node that "+
+// openStopped verifies a stopped node's directory, and opens its snapshots. hasStore is false if the directory has only
+// snapshots, as it does after SetAsideDamaged.
+func openStopped(dir string) (snaps raft.SnapshotStore, hasStore bool, err error) {
+	if hasStore, err = verifyDir(dir); err != nil {
+		return nil, false, err
+	}
+	if _, err := os.Stat(filepath.Join(dir, snapshotDir)); err != nil && !hasStore {
+		return nil, false, fmt.Errorf("%w: there is no Raft state in %s: specify the state directory of a node that "+
 			"was a member of the cluster", err, dir)
 	}
-	b, err := openBolt(dir, readOnly)
-	if err != nil {
-		return nil, nil, err
+	if snaps, err = openSnapshots(dir, hclog.NewNullLogger()); err != nil {
+		return nil, false, storeError(dir, err)
 	}
-	snaps, err := openSnapshots(dir, hclog.NewNullLogger())
-	if err != nil {
-		return nil, nil, errors.Join(storeError(dir, err), b.Close())
-	}
-	return newStore(b), snaps, nil
+	return snaps, hasStore, nil
 }
 
 // replay applies the newest readable snapshot and all later entries to a new state machine. The machine stops without

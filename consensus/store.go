@@ -58,6 +58,9 @@ func openStore(dir string) (*store, error) {
 	if err := account.WithOwnRights(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
 		return nil, storeError(dir, err)
 	}
+	if err := Verify(dir); err != nil {
+		return nil, err
+	}
 	b, err := openBolt(dir, false)
 	if err != nil {
 		return nil, err
@@ -67,6 +70,7 @@ func openStore(dir string) (*store, error) {
 
 func newStore(b *raftboltdb.BoltStore) *store { return &store{BoltStore: b, write: b.StoreLogs} }
 
+// openBolt opens the store, which the caller must have verified: bbolt panics on a damaged file.
 func openBolt(dir string, readOnly bool) (b *raftboltdb.BoltStore, err error) {
 	err = account.WithOwnRights(func() error {
 		b, err = raftboltdb.New(raftboltdb.Options{
@@ -94,9 +98,6 @@ func storeError(dir string, err error) error {
 		remedy = ": free some space on that file system"
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
 		remedy = ": the directory must be writable for this user"
-	case errors.Is(err, berrors.ErrInvalid), errors.Is(err, berrors.ErrChecksum),
-		errors.Is(err, berrors.ErrVersionMismatch):
-		remedy = ": the file is damaged: remove this node, empty its state directory and join again"
 	}
 	return fmt.Errorf("could not open Raft store in %s: %w%s", dir, err, remedy)
 }

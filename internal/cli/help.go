@@ -24,7 +24,7 @@ var helpSections = []struct {
 		[]string{"bootstrap", "token", "join", "run", "reinit", "upgrade", "remove", "leave", "uninstall"},
 	},
 	{"Troubleshoot", []string{"doctor", "runbook", "support-bundle"}},
-	{"Recover from disaster", []string{"snapshot", "recover"}},
+	{"Recover from disaster", []string{"snapshot", "recover", "reset-raft"}},
 	{"Other", []string{"demo", "completion", "version"}},
 }
 

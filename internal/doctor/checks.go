@@ -57,6 +57,19 @@ func checkPostgreSQL(f Facts, r *report) {
 	r.okIfEmpty("PostgreSQL %s in %s; all programs have that version", server, p.Dir)
 }
 
+func checkRaftStore(f Facts, r *report) {
+	switch s := f.RaftStore; {
+	case s.Damage != "":
+		r.fail("run 'matriarch reset-raft', which keeps PostgreSQL's data", "%s", s.Damage)
+	case s.Err != "":
+		r.warn("run 'matriarch doctor' as the user that runs the agent", "%s", s.Err)
+	case s.InUse:
+		r.ok("the agent verified the Raft store when it started")
+	default:
+		r.ok("no damage found in %s", f.Config.RaftDir)
+	}
+}
+
 func checkCitus(f Facts, r *report) {
 	c := f.Citus
 	if !f.Config.Citus.Enabled {

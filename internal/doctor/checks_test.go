@@ -104,6 +104,9 @@ var faults = []struct {
 	{"configuration", Fail, "belongs to no cluster", func(f *Facts) { f.IsMember = false }},
 	{"configuration", Fail, "permission denied", func(f *Facts) { f.ConfigErr = "permission denied" }},
 	{"configuration", OK, "does not exist yet", func(f *Facts) { f.Configured, f.IsMember = false, false }},
+	{"raft-store", Fail, "raft.db: page 7", func(f *Facts) { f.RaftStore.Damage = "/raft/raft.db: page 7" }},
+	{"raft-store", Warn, "permission denied", func(f *Facts) { f.RaftStore.Err = "permission denied" }},
+	{"raft-store", OK, "when it started", func(f *Facts) { f.RaftStore.InUse = true }},
 	{"sites", Warn, "is a Raft voter", func(f *Facts) { f.Locations = []NodeLocation{{Name: "a"}, {Name: "b"}} }},
 	{"sites", Warn, "loss of zone a", func(f *Facts) { f.ZoneWarnings = []ZoneWarning{{"loss of zone a", "spread"}} }},
 	{"sites", Warn, "shares its host with b", func(f *Facts) {

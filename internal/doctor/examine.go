@@ -47,6 +47,7 @@ func Checks() []Check {
 		{"disk-space", "enough free space and inodes", checkDiskSpace, false},
 		{"disk-fsync", "fsync latency", checkFsyncLatency, false},
 		{"disk-shared", "the Raft log is on a separate disk", checkSharedDisk, true},
+		{"raft-store", "the Raft log and its snapshots are not damaged", checkRaftStore, false},
 		{"ports", "the ports are free, or in use by this node", checkPorts, false},
 		{"sites", "a Raft majority survives the loss of one site", checkSites, false},
 		{"reachability", "the other nodes' ports can be reached", checkReachability, false},

@@ -78,6 +78,13 @@ type Disk struct {
 	Err                 string
 }
 
+// RaftStore is the result of verifying the node's Raft directory.
+type RaftStore struct {
+	InUse  bool   // An agent is using the store, which therefore cannot be verified.
+	Damage string // names the damaged file and its defect
+	Err    string
+}
+
 // Port is the result of trying to listen on a configured address. Key is the setting that names the address.
 type Port struct {
 	Key, Addr string

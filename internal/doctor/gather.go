@@ -44,6 +44,7 @@ type Request struct {
 
 	AccessProblems []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes
 
+	RaftStore    RaftStore
 	ZoneWarnings []ZoneWarning
 	// FindBinDir returns the directory of PostgreSQL's programs. The argument binDir is the configured directory, and
 	// may be empty. The caller supplies the function so that this package need not import pgmanager.

@@ -49,6 +49,10 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	s, index, term, err := consensus.Inspect(cfg.RaftDir)
+	if damage := new(consensus.DamageError); errors.As(err, &damage) {
+		return fmt.Errorf("%s; nothing was changed; run 'matriarch recover' on another node, or run 'matriarch "+
+			"reset-raft' here first, which leaves only the last intact Raft snapshot", damage.Describe())
+	}
 	if err != nil {
 		return err
 	}

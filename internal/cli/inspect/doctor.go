@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
@@ -84,6 +85,9 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	for _, addr := range opts.peers {
 		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: addr, Service: "the --peer port", Addr: addr})
 	}
+	if q.ConfigErr == "" {
+		q.RaftStore = verifyRaftStore(q.Config.RaftDir)
+	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		addClusterFacts(ctx, f, &q)
 		exposure := wording.Describe(serverconfig.FindOwnExposure(ctx, q.Config))
@@ -92,6 +96,19 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 		}
 	}
 	return q
+}
+
+func verifyRaftStore(dir string) (s doctor.RaftStore) {
+	var damage *consensus.DamageError
+	switch err := consensus.Verify(dir); {
+	case errors.As(err, &damage):
+		s.Damage = damage.Describe()
+	case errors.Is(err, consensus.ErrRunning):
+		s.InUse = true
+	case err != nil:
+		s.Err = err.Error()
+	}
+	return s
 }
 
 // addClusterFacts queries this node and the other nodes, and adds their addresses, clock offsets and warnings to the

@@ -1,0 +1,271 @@
+package consensus
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/go-msgpack/v2/codec"
+	"github.com/hashicorp/raft"
+	berrors "go.etcd.io/bbolt/errors"
+
+	"matriarch/consensus/boltfile"
+	"matriarch/internal/account"
+)
+
+// These names are defined by the Raft library and by raft-boltdb.
+const (
+	snapshotDir  = "snapshots"
+	stableBucket = "conf"
+	logBucket    = "logs"
+)
+
+// lockRetryInterval is the time between two attempts to lock the store.
+const lockRetryInterval = 50 * time.Millisecond
+
+// DamageError means that a Raft directory cannot be used, because a file in it is damaged. SetAsideDamaged resolves it.
+type DamageError struct {
+	Path   string
+	Defect error
+}
+
+// Describe returns the message without the remedy.
+func (e *DamageError) Describe() string {
+	return fmt.Sprintf("the Raft store is damaged: %s: %v", e.Path, e.Defect)
+}
+
+func (e *DamageError) Error() string {
+	return e.Describe() + "; run 'matriarch reset-raft' on this host, which keeps PostgreSQL's data"
+}
+
+// Verify returns a *DamageError if the Raft directory of a stopped node is damaged, and ErrRunning if the node is
+// running. A missing or empty directory is not damaged. The store has no checksums, so Verify does not detect a change
+// that leaves an entry well-formed.
+func Verify(dir string) error {
+	_, err := verifyDir(dir)
+	return err
+}
+
+// verifyDir is Verify, and also reports whether the store has been initialized.
+func verifyDir(dir string) (isInitialized bool, err error) {
+	err = withLockedStore(dir, syscall.LOCK_SH, func(file *os.File) error {
+		c, err := checkDir(dir, file)
+		if isInitialized = c.isInitialized; err == nil && c.damage != nil {
+			return c.damage
+		}
+		return err
+	})
+	return isInitialized, err
+}
+
+// SetAside describes the result of SetAsideDamaged.
+type SetAside struct {
+	Dir         string // the directory that now contains the files
+	HasSnapshot bool   // An intact snapshot remains, from which Recover can rebuild the state.
+}
+
+// SetAsideDamaged moves a stopped node's store and its unreadable snapshots into a new subdirectory of dir, which may
+// be a mount point. It returns an error if nothing is damaged. The node then starts with a missing log, and so does not
+// vote until a leader has refilled the log (decision record 15).
+func SetAsideDamaged(dir string, now time.Time) (result SetAside, err error) {
+	err = withLockedStore(dir, syscall.LOCK_EX, func(file *os.File) error {
+		c, err := checkDir(dir, file)
+		if err != nil {
+			return err
+		}
+		if c.damage == nil {
+			return fmt.Errorf("the Raft store in %s is not damaged: nothing was changed", dir)
+		}
+		var names []string
+		for _, id := range c.unreadableSnapshots {
+			names = append(names, filepath.Join(snapshotDir, id))
+		}
+		if file != nil { // The store is moved last, because its lock keeps the agent from starting.
+			names = append(names, storeFile)
+		}
+		aside := "damaged-" + now.UTC().Format("20060102T150405")
+		result = SetAside{Dir: filepath.Join(dir, aside), HasSnapshot: c.snapshot != nil}
+		if err := moveInto(dir, aside, names); err != nil {
+			return fmt.Errorf("could not move the damaged Raft store to %s: %w", result.Dir, err)
+		}
+		return nil
+	})
+	return result, err
+}
+
+// moveInto creates the subdirectory to, and moves files into it. All paths are relative to dir, and cannot leave it.
+// The renames need no fsync: if a crash undoes them, the damage is reported again.
+func moveInto(dir, to string, names []string) error {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if err := root.Mkdir(to, 0o700); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := root.Rename(name, filepath.Join(to, filepath.Base(name))); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// withLockedStore calls f while it holds the lock that bbolt uses. The file is nil if the store does not exist.
+func withLockedStore(dir string, mode int, f func(*os.File) error) error {
+	var file *os.File
+	err := account.WithOwnRights(func() (err error) {
+		file, err = os.Open(filepath.Join(dir, storeFile))
+		return err
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		return f(nil)
+	}
+	if err != nil {
+		return storeError(dir, err)
+	}
+	defer file.Close()
+	for deadline := time.Now().Add(lockWait); ; time.Sleep(lockRetryInterval) {
+		switch err := syscall.Flock(int(file.Fd()), mode|syscall.LOCK_NB); {
+		case err == nil:
+			// A child process that is being started may share the descriptor, so closing it is not enough.
+			defer syscall.Flock(int(file.Fd()), syscall.LOCK_UN) //nolint:errcheck // Closing also unlocks.
+			return f(file)
+		case !errors.Is(err, syscall.EWOULDBLOCK):
+			return storeError(dir, err)
+		case time.Now().After(deadline):
+			return storeError(dir, berrors.ErrTimeout)
+		}
+	}
+}
+
+// dirCheck is the result of checking a Raft directory.
+type dirCheck struct {
+	damage              *DamageError       // nil if Raft can start
+	snapshot            *raft.SnapshotMeta // the newest readable snapshot, or nil
+	unreadableSnapshots []string
+	isInitialized       bool // The store has its buckets.
+}
+
+// checkDir checks the snapshots, the store, and that the log continues where the newest readable snapshot ends.
+func checkDir(dir string, file *os.File) (c dirCheck, err error) {
+	snapshotDamage, err := c.checkSnapshots(dir)
+	if err != nil {
+		return c, storeError(dir, err)
+	}
+	var indexes []uint64
+	if file != nil {
+		if indexes, c.isInitialized, err = checkStoreFile(file); err != nil {
+			c.damage = &DamageError{file.Name(), err}
+			return c, nil
+		}
+	}
+	next := uint64(1)
+	if c.snapshot != nil {
+		next = c.snapshot.Index + 1
+	}
+	for _, index := range indexes { // Entries that precede the snapshot may have gaps.
+		if index == next {
+			next++
+		}
+	}
+	hasGap := len(indexes) > 0 && indexes[len(indexes)-1] >= next
+	switch {
+	case snapshotDamage != nil && (hasGap || c.snapshot == nil):
+		c.damage = snapshotDamage
+	case hasGap:
+		defect := fmt.Errorf("entry %d is neither in %s nor in a readable snapshot", next, storeFile)
+		c.damage = &DamageError{dir, defect}
+	}
+	return c, nil
+}
+
+// checkSnapshots verifies the checksum of each snapshot, and returns the damage of the newest unreadable one.
+func (c *dirCheck) checkSnapshots(dir string) (damage *DamageError, err error) {
+	err = account.WithOwnRights(func() error {
+		_, err := os.Stat(filepath.Join(dir, snapshotDir))
+		return err
+	})
+	if errors.Is(err, fs.ErrNotExist) { // Opening the snapshot store would create the directory.
+		return nil, nil
+	}
+	snaps, err := openSnapshots(dir, hclog.NewNullLogger())
+	if err != nil {
+		return nil, err
+	}
+	list, err := snaps.List()
+	for _, meta := range slices.Backward(list) {
+		_, r, err := snaps.Open(meta.ID)
+		if errors.Is(err, fs.ErrPermission) {
+			return nil, err
+		}
+		if err != nil {
+			damage = &DamageError{filepath.Join(dir, snapshotDir, meta.ID), err}
+			c.unreadableSnapshots = append(c.unreadableSnapshots, meta.ID)
+			continue
+		}
+		_ = r.Close() // It was only read.
+		c.snapshot = meta
+	}
+	return damage, err
+}
+
+// checkStoreFile verifies the pages and values of the store, and returns the indexes of its entries in ascending order.
+// A store is not initialized if a crash interrupted its creation.
+func checkStoreFile(file *os.File) (indexes []uint64, isInitialized bool, err error) {
+	info, err := file.Stat()
+	if err != nil || info.Size() == 0 {
+		return nil, false, err
+	}
+	buckets, err := boltfile.Walk(file, info.Size(), func(bucket string, key, value []byte) error {
+		if bucket != logBucket {
+			return checkStableValue(key, value)
+		}
+		if len(key) != 8 {
+			return fmt.Errorf("a log entry has the invalid key %x", key)
+		}
+		index := binary.BigEndian.Uint64(key)
+		if indexes = append(indexes, index); !isWellFormedEntry(index, value) {
+			return fmt.Errorf("log entry %d cannot be decoded", index)
+		}
+		return nil
+	})
+	if err == nil && len(buckets) > 0 && !slices.Equal(buckets, []string{stableBucket, logBucket}) {
+		err = fmt.Errorf("it has the unexpected buckets %q", buckets)
+	}
+	return indexes, len(buckets) > 0, err
+}
+
+// checkStableValue checks the size of one value of the stable store. A newer version may have added other keys.
+func checkStableValue(key, value []byte) error {
+	if k, size := string(key), len(value); k == string(keyCurrentTerm) && size != 8 ||
+		k == string(keyVote) && size < 8 || k == string(keyRequired) && size != 16 {
+		return fmt.Errorf("the value of %s has the invalid size %d", key, size)
+	}
+	return nil
+}
+
+// isWellFormedEntry reports whether a value of the log bucket is the entry with the given index, and can be decoded.
+func isWellFormedEntry(index uint64, value []byte) bool {
+	var l raft.Log
+	if codec.NewDecoderBytes(value, new(codec.MsgpackHandle)).Decode(&l) != nil || l.Index != index {
+		return false
+	}
+	switch l.Type {
+	case raft.LogCommand:
+		return json.Valid(l.Data)
+	case raft.LogConfiguration:
+		return codec.NewDecoderBytes(l.Data, new(codec.MsgpackHandle)).Decode(new(raft.Configuration)) == nil
+	default:
+		return l.Type == raft.LogNoop || l.Type == raft.LogBarrier
+	}
+}

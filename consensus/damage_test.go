@@ -1,0 +1,142 @@
+package consensus
+
+import (
+	"bytes"
+	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"matriarch/fsm"
+)
+
+const damageMarker = "marker"
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// writeRaftDir creates a directory with a snapshot at index 10 and the entries from 11 to 99. The store has branch
+// pages, overflow pages and an inline bucket.
+func writeRaftDir(t *testing.T) (dir string, content []byte) {
+	t.Helper()
+	dir, s := t.TempDir(), fsm.NewState()
+	s.Index = 10
+	must(t, Restore(dir, "a", s))
+	st := reopen(t, nil, dir)
+	var logs []*raft.Log
+	for i := uint64(11); i < 100; i++ {
+		data := `{"` + damageMarker + `":"` + strings.Repeat("x", 50+int(i/99)*9000) + `"}`
+		logs = append(logs, &raft.Log{Index: i, Term: 1, Type: raft.LogCommand, Data: []byte(data)})
+	}
+	must(t, errors.Join(st.StoreLogs(logs), st.Close()))
+	content, err := os.ReadFile(filepath.Join(dir, storeFile))
+	must(t, err)
+	return dir, content
+}
+
+// TestDamageIsReportedAndSetAside checks that every reader of a damaged directory names the file and the remedy, and
+// that the remedy works without deleting anything.
+func TestDamageIsReportedAndSetAside(t *testing.T) {
+	page := os.Getpagesize()
+	editStore := func(edit func([]byte) []byte) func(string, []byte) (string, error) {
+		return func(dir string, content []byte) (string, error) {
+			path := filepath.Join(dir, storeFile)
+			return path, os.WriteFile(path, edit(content), 0o600)
+		}
+	}
+	editSnapshot := func(name string) func(string, []byte) (string, error) {
+		return func(dir string, _ []byte) (string, error) {
+			found, _ := filepath.Glob(filepath.Join(dir, snapshotDir, "*", name))
+			return dir, os.WriteFile(found[0], []byte("garbage"), 0o600)
+		}
+	}
+	for name, c := range map[string]struct {
+		damage      func(dir string, content []byte) (path string, err error)
+		hasSnapshot bool
+	}{
+		"truncated":            {editStore(func(b []byte) []byte { return b[:4*page] }), true},
+		"truncated to 9 bytes": {editStore(func(b []byte) []byte { return b[:9] }), true},
+		"first meta page":      {editStore(func(b []byte) []byte { clear(b[:page]); return b }), true},
+		"second meta page":     {editStore(func(b []byte) []byte { clear(b[page : 2*page]); return b }), true},
+		"data pages":           {editStore(func(b []byte) []byte { clear(b[2*page:]); return b }), true},
+		"entry": {editStore(func(b []byte) []byte {
+			return bytes.ReplaceAll(b, []byte(damageMarker), make([]byte, len(damageMarker)))
+		}), true},
+		"snapshot":          {editSnapshot("state.bin"), false},
+		"snapshot metadata": {editSnapshot("meta.json"), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir, content := writeRaftDir(t)
+			path, err := c.damage(dir, content)
+			must(t, err)
+			damaged, err := os.ReadFile(filepath.Join(dir, storeFile))
+			must(t, err)
+			_, openErr := openStore(dir)
+			_, _, _, inspectErr := Inspect(dir)
+			_, recoverErr := Recover(dir, "a")
+			for _, err := range []error{Verify(dir), openErr, inspectErr, recoverErr} {
+				if _, ok := errors.AsType[*DamageError](err); !ok || !strings.Contains(err.Error(), path) ||
+					!strings.Contains(err.Error(), "matriarch reset-raft") {
+					t.Fatalf("got %v", err)
+				}
+			}
+			aside, err := SetAsideDamaged(dir, time.Now())
+			must(t, err)
+			kept, err := os.ReadFile(filepath.Join(aside.Dir, storeFile))
+			if err != nil || !bytes.Equal(kept, damaged) || aside.HasSnapshot != c.hasSnapshot {
+				t.Errorf("%+v, %v", aside, err)
+			}
+			must(t, Verify(dir))
+			if _, err := Recover(dir, "a"); (err == nil) != c.hasSnapshot { // This is how the only voter continues.
+				t.Errorf("recovery from the remaining snapshot: %v", err)
+			}
+		})
+	}
+}
+
+func TestSetAsideRefusals(t *testing.T) {
+	dir, _ := writeRaftDir(t)
+	if _, err := SetAsideDamaged(dir, time.Now()); err == nil || !strings.Contains(err.Error(), "is not damaged") {
+		t.Errorf("intact store: %v", err)
+	}
+	s := reopen(t, nil, dir)
+	defer s.Close()
+	if _, err := SetAsideDamaged(dir, time.Now()); !errors.Is(err, ErrRunning) {
+		t.Errorf("store in use: %v", err)
+	}
+}
+
+// TestVerifiedStoreNeverPanics changes random bytes, mostly in the headers of pages. bbolt must be able to open and
+// read every store that passes the verification.
+func TestVerifiedStoreNeverPanics(t *testing.T) {
+	dir, intact := writeRaftDir(t)
+	random, page := rand.New(rand.NewPCG(1, 1)), os.Getpagesize()
+	used, detected := len(bytes.TrimRight(intact, "\x00"))/page+1, 0
+	for range 400 {
+		content := slices.Clone(intact)
+		for range 1 + random.IntN(3) {
+			content[random.IntN(used)*page+random.IntN(16<<random.IntN(9))] ^= 1 << random.IntN(8)
+		}
+		must(t, os.WriteFile(filepath.Join(dir, storeFile), content, 0o600))
+		_, _, _, err := Inspect(dir)
+		if _, ok := errors.AsType[*DamageError](err); ok {
+			detected++
+			continue
+		}
+		must(t, err)
+		must(t, reopen(t, nil, dir).Close())
+	}
+	if detected == 0 || detected == 400 {
+		t.Errorf("%d of 400 changes were detected", detected)
+	}
+}
