@@ -127,6 +127,9 @@ type Sender struct {
 // that directory.
 type Local struct {
 	HasData bool
+	// Damage says why the control file or PG_VERSION is unusable, and is only displayed. HasData is then true, because
+	// the directory may still have the only copy of some commits, and SystemID is empty.
+	Damage  string
 	Promise fsm.Epoch                  // The node follows no epoch below Promise.
 	Lineage map[fsm.Timeline]fsm.Epoch // Lineage maps each local timeline to the epoch that created it.
 	// Unfinished describes an interrupted clone or rewind that left no startable data. It is only displayed.
@@ -148,6 +151,9 @@ type Local struct {
 	// StoppedAsPrimary is set if the server has followed no other server since its clean shutdown as a primary.
 	StoppedAsPrimary bool
 }
+
+// HasUsableData reports whether PostgreSQL can be started on the data directory.
+func (l Local) HasUsableData() bool { return l.HasData && l.Unfinished == "" && l.Damage == "" }
 
 // LineageOf returns the epoch in which one of this node's timelines was created. If the timeline has no record, the
 // result is the epoch of the node's last attempted promotion, which the agent stores beforehand under timeline 0. Such

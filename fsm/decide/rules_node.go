@@ -188,6 +188,14 @@ var startingRules = []NodeRule{
 	).withClass(ClassNeedsOperator),
 	installCopyRule,
 	rule(
+		"R139", "data directory is damaged, waiting for an operator",
+		"PostgreSQL cannot start without its control file and PG_VERSION; an operator repairs them or requests a clone",
+		func(f Facts) bool {
+			return f.Local.Damage != "" && !f.Running && !f.Local.Unmanaged && !(f.Local.CloneInterrupted && f.CanClone)
+		},
+		func(f Facts) (Action, fsm.Reason) { return nil, because("damaged_data", f.Local.Damage, f.Node.Name) },
+	).withClass(ClassDamagedData),
+	rule(
 		"R140", "create the first data directory", "the Raft leader chose this node, and no other, to run initdb",
 		func(f Facts) bool { return !f.Local.HasData && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self },
 		func(f Facts) (Action, fsm.Reason) {
@@ -197,7 +205,7 @@ var startingRules = []NodeRule{
 	rule(
 		"R142", "record the system identifier", "every member's data directory must have this identifier",
 		func(f Facts) bool {
-			return f.Local.HasData && f.Local.Unfinished == "" && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self
+			return f.Local.HasUsableData() && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			return RecordSystemID{}, because("recording_system_id", f.Local.SystemID)

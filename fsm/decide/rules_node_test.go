@@ -448,6 +448,7 @@ var nodeExamples = []nodeExample{
 		"after a failure",
 		"R126", standby(func(v *View) { v.Backoff, v.LastFailure = time.Second, "starting: no disk" }), nil,
 	},
+	{"damaged control file", "R139", standby(damageControlFile), nil},
 	{"foreign data", "R130", standby(func(v *View) { v.Local.SystemID, v.Sentinel.Postmaster = "other", 0 }), nil},
 	{"foreign data running", "R130", standby(func(v *View) { v.Local.SystemID = "other" }), StopPG{}},
 	{
@@ -932,4 +933,8 @@ func primaryConf(phase Phase, standbys ...fsm.NodeID) Conf {
 // cIsMissingFor returns the reason for removing node c from the synchronous set.
 func cIsMissingFor(duration string) fsm.Reason {
 	return fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With(duration))
+}
+
+func damageControlFile(v *View) {
+	v.Local.Damage, v.Local.SystemID, v.Sentinel.Postmaster = "pg_control is damaged", "", 0
 }

@@ -50,7 +50,8 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.RepairRoles:
 		return job{fsm.StateRepairingRoles, priorityFence, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
 	case decide.StepDown:
-		return job{fsm.StateSteppingDown, priorityRoutine, slowActionTimeout, a.stopper.stepDown}
+		run := bind1(a.stopper.stepDown, a.observed.ConsumerPIDs)
+		return job{fsm.StateSteppingDown, priorityRoutine, slowActionTimeout, run}
 	case decide.StartPG:
 		return newShortJob(fsm.StateStarting, bind1(a.starter.start, t))
 	case decide.Release:

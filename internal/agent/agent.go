@@ -42,6 +42,8 @@ type Config struct {
 	Shutdown     ShutdownReader
 	// TerminateWALSenders terminates every walsender, because a fast shutdown waits for the walsenders.
 	TerminateWALSenders func(context.Context) error
+	// TerminateConsumers terminates the walsenders that Observation.ConsumerPIDs lists.
+	TerminateConsumers func(ctx context.Context, pids []int) error
 	// RepairRoles restores the login of Matriarch's superuser roles. The server must be stopped. The repair writes WAL
 	// that no other server has.
 	RepairRoles func(context.Context) error
@@ -116,7 +118,7 @@ func New(cfg Config) *Agent {
 	}
 	stop := &stopper{
 		env: e, pg: cfg.Shutdown, terminateWALSenders: cfg.TerminateWALSenders, repair: cfg.RepairRoles,
-		hooks: cfg.Hooks,
+		terminateConsumers: cfg.TerminateConsumers, hooks: cfg.Hooks,
 	}
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,

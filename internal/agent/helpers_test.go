@@ -108,7 +108,8 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 		b.agent = New(Config{
 			Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 			Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
-			Probe: pg.Probe, CheckDisks: pg.Disks,
+			TerminateConsumers: func(ctx context.Context, pids []int) error { return pg.call(ctx, "expel %v", pids) },
+			Probe:              pg.Probe, CheckDisks: pg.Disks,
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} },
 			Log:   slog.New(slog.DiscardHandler), Hooks: noHooks{},
@@ -283,7 +284,7 @@ func (p fakePostgres) WritesShutdownCheckpoint(context.Context) bool { return p.
 
 func (p fakePostgres) CopyProgress() (copied, size int64) { return 0, 0 }
 
-func (p fakePostgres) Rewind(ctx context.Context, from RebuildSource, _ fsm.LSN) error {
+func (p fakePostgres) Rewind(ctx context.Context, _ Topology, from RebuildSource, _ fsm.LSN) error {
 	return p.call(ctx, "rewind %s %s", from.Node.ID, from.Epoch)
 }
 

@@ -85,7 +85,7 @@ type Rebuilder interface {
 	// CheckCloneSpace returns an error if a clone of the member would not fit. It changes nothing.
 	CheckCloneSpace(ctx context.Context, from fsm.Node, opts CloneOptions) error
 	// Rewind discards the changes after fork, where the source's timeline branched off.
-	Rewind(ctx context.Context, from RebuildSource, fork fsm.LSN) error
+	Rewind(ctx context.Context, t Topology, from RebuildSource, fork fsm.LSN) error
 	// CopyProgress returns the copied and the total bytes of the running clone or rewind. It returns zeros if neither
 	// is running.
 	CopyProgress() (copied, total int64)

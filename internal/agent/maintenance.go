@@ -39,7 +39,7 @@ func (m *maintenanceSwitch) begin(ctx context.Context, t Topology, number uint64
 	}
 	local, err := m.store.Local()
 	isStopped := m.sentinel.status().Postmaster == 0 && !local.Unmanaged
-	if err == nil && g.Lease.Holder != m.self && isStopped && local.HasData && local.Unfinished == "" {
+	if err == nil && g.Lease.Holder != m.self && isStopped && local.HasUsableData() {
 		// If the operator starts a former primary, it must come up as a standby.
 		if err := m.pg.PrepareStart(ctx, t, decide.Conf{Phase: decide.Closed, AsyncIfPromoted: true}); err != nil {
 			return fmt.Errorf("could not prepare the data directory for a manual start: %w", err)

@@ -18,6 +18,9 @@ type Observation struct {
 	Conditions fsm.Conditions
 	Slots      []decide.ObservedSlot
 
+	// ConsumerPIDs lists a primary's walsenders that serve no member, such as those of logical replication.
+	ConsumerPIDs []int
+
 	Flushed    fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 	Archived   fsm.Archived    // how much of a primary's WAL is archived
 	ReceiveLSN fsm.LSN

@@ -70,13 +70,18 @@ func (r *rebuilder) confirmInitClaim(ctx context.Context, t Topology) error {
 }
 
 // confirmPrimary checks in the latest committed state that the group's primary is still the primary of epoch e, and
-// accepts clients. With strict synchronous replication a completed promotion is enough, because the primary may need
-// this standby before it can accept clients.
+// may be copied.
 func (r *rebuilder) confirmPrimary(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {
 	return r.control.confirmDecision(ctx, group, func(s *fsm.State, g fsm.Group) bool {
-		_, isPromoted := s.PromotedPrimary(g.ID)
-		return g.Epoch == e && (g.IsOpen() || isPromoted && g.IsStrict())
+		return g.Epoch == e && mayCloneFromPrimary(s, g)
 	})
+}
+
+// mayCloneFromPrimary reports whether the group has a primary that accepts clients. With strict synchronous replication
+// a completed promotion is enough, because the primary may need a new standby before it can accept clients.
+func mayCloneFromPrimary(s *fsm.State, g fsm.Group) bool {
+	_, isPromoted := s.PromotedPrimary(g.ID)
+	return g.IsOpen() || isPromoted && g.IsStrict()
 }
 
 // confirmAndStop checks that the group's primary is still the primary of epoch e, and then stops the local server if it
@@ -123,7 +128,8 @@ func (r *rebuilder) rewind(ctx context.Context, v decide.View, x decide.Rewind) 
 			}
 		}
 	}()
-	err := r.pg.Rewind(ctx, RebuildSource{v.State.Nodes[x.From], x.Epoch, g.TimelineEpochs()}, x.Fork)
+	from := RebuildSource{v.State.Nodes[x.From], x.Epoch, g.TimelineEpochs()}
+	err := r.pg.Rewind(ctx, r.control.topology(v.State), from, x.Fork)
 	_ = r.sentinel.refresh(ctx) // The rewind starts the server. If this ping fails, the monitor catches up.
 	return err
 }

@@ -88,7 +88,7 @@ func (r *recruiter) checkMayCancel(j *job) error {
 // election cancels such a clone, because the directory may be the only copy of the data.
 func (r *recruiter) hasIntactData() bool {
 	local, err := r.store.Local()
-	return err == nil && local.HasData && local.Unfinished == ""
+	return err == nil && local.HasUsableData()
 }
 
 func notRunningError(status decide.Sentinel) error {
@@ -120,6 +120,8 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 		return errors.New("no data directory")
 	case local.Unfinished != "":
 		return errors.New(local.Unfinished)
+	case local.Damage != "":
+		return errors.New(local.Damage)
 	case local.SystemID != g.SystemID:
 		return errors.New("its data directory belongs to a different database cluster")
 	case e.Less(local.Promise):

@@ -53,6 +53,10 @@ func TestRecruitRefusals(t *testing.T) {
 			"no data", func(b *fixture) { b.local, b.sentinel.Postmaster = decide.Local{}, 0; b.hooks["clone"] = hang },
 			epochN(2), "in progress: creating replica",
 		},
+		{
+			"damaged control file", func(b *fixture) { b.local.Damage, b.sentinel.Postmaster = "is damaged", 0 },
+			epochN(2), "is damaged",
+		},
 		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "in progress"},
 		{
 			"already answered for a later epoch",

@@ -73,7 +73,7 @@ func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 // does so only if the server wrote that checkpoint as primary under this lease.
 func (r *releaser) addCleanShutdown(ctx context.Context, cmd *fsm.Release) error {
 	local, err := r.store.Local()
-	if err != nil || !local.HasData || local.Unfinished != "" || local.Unmanaged {
+	if err != nil || !local.HasUsableData() || local.Unmanaged {
 		return err
 	}
 	tl, last, ok, err := r.pg.ReadShutdownState(ctx)

@@ -104,6 +104,8 @@ func (a *Agent) failure(v decide.View) fsm.Condition {
 	switch {
 	case v.Sentinel.Primary:
 		isFailing = time.Since(a.jobs.retryAt) < maxBackoff
+	case v.Local.Damage != "" && v.Sentinel.Postmaster == 0 && v.Job == "" && v.Backoff == 0:
+		return fsm.ActionFailed.With(v.Local.Damage)
 	case !v.PG.Reachable && v.Sentinel.ExitMessage != "":
 		return fsm.ServerExited.With(v.Sentinel.ExitMessage)
 	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && !started.IsZero() && time.Since(started) > slowStartAfter:

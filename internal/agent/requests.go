@@ -157,7 +157,7 @@ func ResolveCloneSource(s *fsm.State, targetID, sourceID fsm.NodeID) (fsm.Node, 
 	switch {
 	case g.Lease.Holder == targetID:
 		return source, errors.New("the node is the primary; switch over first")
-	case !g.IsOpen():
+	case !mayCloneFromPrimary(s, g):
 		return source, errors.New("there is no primary that accepts clients, so this node may have the last copy of " +
 			"the data")
 	case !ok || source.Group != group:

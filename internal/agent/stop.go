@@ -14,6 +14,8 @@ import (
 const (
 	beforeStopHookTimeout = 5 * time.Second
 	shutdownPollInterval  = 250 * time.Millisecond
+	// consumerGrace is how long the walsenders that serve no member may take to finish.
+	consumerGrace = 100 * time.Millisecond
 	// senderGrace is how long walsenders may wait for their standbys to confirm the shutdown checkpoint.
 	senderGrace = time.Second
 	// senderTimeout is when walsenders are terminated even though the shutdown checkpoint is not written yet. A
@@ -32,6 +34,7 @@ type stopper struct {
 	*env
 	pg                  ShutdownReader
 	terminateWALSenders func(context.Context) error // terminates every walsender
+	terminateConsumers  func(ctx context.Context, pids []int) error
 	repair              func(context.Context) error // restores the login of Matriarch's superusers
 	hooks               Hooks
 	stopsInProgress     atomic.Int32
@@ -97,13 +100,15 @@ func (s *stopper) killAll(ctx context.Context) error {
 		s.sentinel.KillAndReplace(ctx))
 }
 
-// stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint.
-func (s *stopper) stepDown(ctx context.Context) error {
+// stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint. The
+// argument consumers lists the walsenders that serve no member.
+func (s *stopper) stepDown(ctx context.Context, consumers []int) error {
 	hookCtx, cancelHook := context.WithTimeout(ctx, beforeStopHookTimeout)
 	s.runBeforeStopHook(hookCtx)
 	cancelHook()
 	sendersCtx, cancelSenders := context.WithCancel(ctx)
 	defer cancelSenders()
+	go s.terminateSlowConsumers(sendersCtx, consumers)
 	go s.terminateSlowSenders(sendersCtx)
 	fastCtx, cancel := context.WithTimeout(ctx, fastShutdownTimeout)
 	defer cancel()
@@ -127,6 +132,18 @@ func (s *stopper) awaitRestartCheckpoint(ctx context.Context) bool {
 	defer cancel()
 	go s.terminateSlowSenders(ctx)
 	return s.stop(ctx, false) == nil
+}
+
+// terminateSlowConsumers terminates the listed walsenders unless they finish promptly. PostgreSQL writes the shutdown
+// checkpoint only after every logical consumer has confirmed all WAL, which some consumers never do. A consumer loses
+// nothing, because it resumes at the position that it last confirmed.
+func (s *stopper) terminateSlowConsumers(ctx context.Context, pids []int) {
+	if len(pids) == 0 || !poll.Sleep(ctx, consumerGrace) {
+		return
+	}
+	if err := s.terminateConsumers(ctx, pids); err != nil && ctx.Err() == nil {
+		s.log.Warn("could not terminate the WAL consumers that delay the shutdown", "error", err)
+	}
 }
 
 // terminateSlowSenders terminates the walsenders that delay a shutdown. It first waits for the shutdown checkpoint,

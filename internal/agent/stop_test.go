@@ -119,6 +119,19 @@ func TestStepDown(t *testing.T) {
 			}
 		})
 	})
+	t.Run("delayed by a consumer that never confirms", func(t *testing.T) {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.obs.ConsumerPIDs, b.hooks["stop"] = []int{7}, hang
+		}, func(b *fixture) {
+			demote(b)
+			time.Sleep(2 * consumerGrace)
+			b.assertOrder("stop immediate=false", "expel [7]")
+			if b.count("end") != 0 {
+				b.t.Errorf("the members' walsenders were terminated too: %v", b.calls)
+			}
+		})
+	})
 	t.Run("delayed until the timeout", func(t *testing.T) {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)

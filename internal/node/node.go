@@ -327,7 +327,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Peers: peers{e.Router}, Clock: clock, Jobs: &e.Jobs,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
-		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
+		TerminateConsumers: n.pg.Host.Postmaster.TerminateWALSendersByPID,
+		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
 		ProbeAsClient: pg.Observer.ProbeAsClient,
 		Rebuilder:     shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusadmin.AddressInvalidator{

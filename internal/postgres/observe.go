@@ -2,6 +2,8 @@ package postgres
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -34,9 +36,10 @@ func (ob *Observer) Local() (decide.Local, error) {
 	if err != nil {
 		return decide.Local{}, err
 	}
+	data := ob.pg.Host.IdentifyData()
 	local := decide.Local{
-		HasData: ob.pg.Host.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge,
-		MaintenanceNumber: l.MaintenanceIndex, IsOlderCopy: l.IsOlderCopy,
+		HasData: data.SystemID != "" || data.Damage != nil, SystemID: data.SystemID, Promise: l.Promise,
+		Lineage: l.Lineage, Pledge: l.Pledge, MaintenanceNumber: l.MaintenanceIndex, IsOlderCopy: l.IsOlderCopy,
 		StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
 	}
 	if l.Unfinished != nil && l.Unfinished.OldDataIntact {
@@ -47,10 +50,8 @@ func (ob *Observer) Local() (decide.Local, error) {
 			local.Unfinished += " (" + l.Unfinished.Error + ")"
 		}
 	}
-	if local.HasData {
-		if local.SystemID, err = ob.pg.Host.ReadSystemID(); err != nil {
-			return local, err
-		}
+	if data.Damage != nil && local.Unfinished == "" {
+		local.Damage = "the data directory is damaged: " + data.Damage.Error()
 	}
 	if pid, ok := ob.pg.Host.Postmaster.Running(); ok && pid != ob.sentinel.Status().Postmaster {
 		local.Unmanaged, local.Frozen, local.Writable = true, isFrozen(pid), !ob.pg.Host.HasStandbySignal()
@@ -92,7 +93,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	}
 	archived, failing := ob.archive.Report()
 	out.Archived = archived
-	out.PG.Senders = memberSenders(t, o)
+	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t.Group)
 	out.PG.SlotsOutdated = memberSlotsDiffer(memberSlots(t), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgconf.SlotPrefix)...)
@@ -202,6 +203,16 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 	return senders
 }
 
+// listConsumerPIDs returns the PIDs of the walsenders that do not use the slot of a member.
+func listConsumerPIDs(t agent.Topology, o pgmanager.Observation) (pids []int) {
+	for _, s := range o.Senders {
+		if !slices.ContainsFunc(t.Members, func(n fsm.Node) bool { return s.SlotName == pgconf.SlotName(n.ID) }) {
+			pids = append(pids, s.PID)
+		}
+	}
+	return pids
+}
+
 // findSender returns the walsender that streams to the member id. The walsender must have the member's application name
 // for epoch e, and use the member's slot. Only one walsender can use a slot, so no member counts twice.
 func findSender(id fsm.NodeID, e fsm.Epoch, o pgmanager.Observation) (pgmanager.Sender, bool) {
@@ -220,6 +231,9 @@ func (ob *Observer) SummarizeWAL(ctx context.Context) (decide.WALSummary, error)
 	local, err := ob.Local()
 	if err != nil || !local.HasData || local.Unfinished != "" {
 		return decide.WALSummary{}, err
+	}
+	if local.Damage != "" { // Unlike a member without data, this member may have commits that no other member has.
+		return decide.WALSummary{}, errors.New(local.Damage)
 	}
 	wal, err := ob.pg.WAL.Summarize(ctx)
 	if err != nil {

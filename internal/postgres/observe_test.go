@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -81,5 +82,16 @@ func TestRestoredPreparedTransactionsAreReportedUntilFinished(t *testing.T) {
 		if got := checkRestoredPrepared(fsm.Group{PastRestores: tc.restores}, o); got != tc.want {
 			t.Errorf("%s: got %v, want %v", name, got, tc.want)
 		}
+	}
+}
+
+func TestListConsumerPIDs(t *testing.T) {
+	catchingUp := sender(other, epoch(2))
+	catchingUp.PID, catchingUp.State = 1, "catchup"
+	o := pgmanager.Observation{Senders: []pgmanager.Sender{
+		catchingUp, {PID: 2, SlotName: "cdc"}, {PID: 3, AppName: pgconf.AppName(third, epoch(2))},
+	}}
+	if got := listConsumerPIDs(testTopology(), o); !slices.Equal(got, []int{2, 3}) {
+		t.Errorf("got %v", got)
 	}
 }

@@ -16,7 +16,6 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
-	"matriarch/pgmanager/settings"
 )
 
 // repositoryTimeout is how long a clone waits for a backup repository that hangs.
@@ -171,7 +170,7 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 
 // Rewind discards the local changes after the position fork, where the source's timeline branched off. It then starts
 // the server, and waits until the server is consistent.
-func (r *Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
+func (r *Rebuilder) Rewind(ctx context.Context, t agent.Topology, from agent.RebuildSource, fork fsm.LSN) error {
 	up, err := r.upstreamFor(from.Node)
 	if err != nil {
 		return err
@@ -180,7 +179,7 @@ func (r *Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork f
 	defer r.progress.Store(nil)
 	catchUp := func(ctx context.Context) error {
 		r.progress.Store(nil)
-		return r.catchUpAfterRewind(ctx, from.Node.ID, up)
+		return r.catchUpAfterRewind(ctx, t, from.Node.ID, up)
 	}
 	return r.pg.Rewinder.Rewind(ctx, up, fork, catchUp, r.setProgress)
 }
@@ -188,13 +187,19 @@ func (r *Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork f
 // catchUpAfterRewind starts a rewound server, and waits until it has replayed enough WAL to be consistent. Meanwhile
 // the server streams under a special application name, so that it never counts as a synchronous standby. If this step
 // fails, catchUpAfterRewind stops the server, because its data is unusable.
-func (r *Rebuilder) catchUpAfterRewind(ctx context.Context, from fsm.NodeID, up host.Upstream) (err error) {
+func (r *Rebuilder) catchUpAfterRewind(
+	ctx context.Context, t agent.Topology, from fsm.NodeID, up host.Upstream,
+) (err error) {
 	up.AppName = "matriarch_rewound"
 	if up.PassFile, err = r.pg.Credentials.WriteCredential(up.Epoch, up.Security); err != nil {
 		return err
 	}
+	desired, err := r.conf.prepareSettings(t, decide.Conf{Phase: decide.Closed}) // as for an ordinary start
+	if err != nil {
+		return err
+	}
+	desired.Upstream = &up
 	start := func() error {
-		desired := settings.Desired{Phase: pgconf.Closed, Upstream: &up, Security: up.Security}
 		if _, err := r.pg.Applier.Apply(desired); err != nil {
 			return err
 		}

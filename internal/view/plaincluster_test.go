@@ -48,6 +48,20 @@ func TestGroupWithoutDataIsAdvisedToRestore(t *testing.T) {
 	}
 }
 
+func TestDamagedStandbyIsAdvisedToReinit(t *testing.T) {
+	damaged := editStandby(func(r *fsm.Report) {
+		*r = fsm.Report{State: fsm.StateStopped, RuleClass: decide.ClassDamagedData}
+	})
+	if p := problemOf(statusWith(damaged), "not-streaming"); !strings.HasPrefix(p.Step.Command, "matriarch reinit w") {
+		t.Errorf("with a primary: %+v", p)
+	}
+	for _, p := range view.NewCluster(statusWith(startFrom(viewtest.NoPrimary), damaged)).Problems {
+		if strings.Contains(p.Step.Command, "reinit") {
+			t.Errorf("without a primary: %+v", p)
+		}
+	}
+}
+
 func TestReasonsForNotStreaming(t *testing.T) {
 	for want, change := range map[string]func(*fsm.Report){
 		"former primary work1-1 has not rejoined": func(r *fsm.Report) {

@@ -146,7 +146,8 @@ func (f *problemFinder) hasNoUsableData(g fsm.Group) bool {
 	mayHaveData := func(n fsm.Node) bool {
 		_, silent := f.st.Silence(n.ID)
 		r := f.st.reportOf(n)
-		return silent || r.RuleClass != decide.ClassNoData && !r.Conditions.Has(fsm.StartFails)
+		return silent || r.RuleClass != decide.ClassNoData && r.RuleClass != decide.ClassDamagedData &&
+			!r.Conditions.Has(fsm.StartFails)
 	}
 	return g.SystemID != "" && !g.HasHolder() && g.Restore == nil && len(members) > 0 &&
 		!slices.ContainsFunc(members, mayHaveData)

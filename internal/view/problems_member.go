@@ -106,6 +106,11 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 			p.Reaction = "does not change its data directory until you decide"
 		case f.hasNoUsableData(g):
 			p.Reaction, p.Step = "cannot rebuild {node}, because there is no primary to clone", restoreStep
+		case n.Report.RuleClass == decide.ClassDamagedData:
+			p.Reaction = "does not change its data directory until you decide"
+			if g.HasHolder() { // Otherwise the directory may have the only copy of some commits.
+				p.Step = NextStep{"repair the file, or clone the node again", "matriarch reinit " + m.Name}
+			}
 		case m.isRebuilding():
 			p.Step = m.rebuildHint()
 		}

@@ -23,18 +23,49 @@ func (h *Host) HasData() bool {
 	return h.Exists(h.DataDir+"/PG_VERSION") && h.Exists(h.DataDir+"/global/pg_control")
 }
 
+// DataIdentity is what the files PG_VERSION and global/pg_control say about the data directory. It is zero if neither
+// file exists.
+type DataIdentity struct {
+	SystemID string // empty unless both files are intact
+	Damage   error  // why PostgreSQL could not start with these files
+}
+
+// IdentifyData reads and verifies the two files that identify the database cluster in the data directory. While the
+// server runs, a concurrent write can make pg_control appear damaged for a moment.
+func (h *Host) IdentifyData() DataIdentity {
+	versionPath, controlPath := h.DataPath("PG_VERSION"), h.DataPath("global", "pg_control")
+	version, versionErr := h.ReadSmallFile(versionPath)
+	control, controlErr := h.ReadSmallFile(controlPath)
+	if errors.Is(versionErr, fs.ErrNotExist) && errors.Is(controlErr, fs.ErrNotExist) {
+		return DataIdentity{}
+	}
+	if err := cmp.Or(controlErr, versionErr); err != nil {
+		return DataIdentity{Damage: err}
+	}
+	if _, err := pgconf.ParseVersion(string(version)); err != nil {
+		return DataIdentity{Damage: fmt.Errorf("%s contains no version number", versionPath)}
+	}
+	id, ok := pgconf.ParseSystemID(control)
+	if !ok {
+		return DataIdentity{Damage: fmt.Errorf("%s has no valid checksum (size: %d)", controlPath, len(control))}
+	}
+	return DataIdentity{SystemID: id}
+}
+
 // CheckDataDirIfPresent returns an error if PostgreSQL would refuse the owner, the mode or the version of the data
-// directory. An empty or missing directory is accepted.
+// directory. An empty or missing directory is accepted. So is a damaged one, because the agent must run to replace it.
 func (h *Host) CheckDataDirIfPresent() error {
 	empty, err := IsEmptyDir(h.Account, h.DataDir)
 	if empty {
 		return nil
 	}
+	if err == nil && h.IdentifyData().Damage != nil {
+		return h.checkOwnerAndMode()
+	}
 	return cmp.Or(h.CheckDataDir(), err) // The first error explains why the account cannot read the directory.
 }
 
-// CheckDataDir returns an error if PostgreSQL would refuse the owner, the mode or the version of the data directory.
-func (h *Host) CheckDataDir() error {
+func (h *Host) checkOwnerAndMode() error {
 	st, err := h.Account.Stat(h.DataDir)
 	if err != nil {
 		return fmt.Errorf("could not check the data directory: %w", err)
@@ -47,6 +78,14 @@ func (h *Host) CheckDataDir() error {
 	if perm := st.Mode().Perm(); perm&^0o750 != 0 {
 		return fmt.Errorf("data directory %s has mode %04o, but PostgreSQL requires 0700 or 0750: run 'chmod 0700 %s'",
 			h.DataDir, perm, h.DataDir)
+	}
+	return nil
+}
+
+// CheckDataDir returns an error if PostgreSQL would refuse the owner, the mode or the version of the data directory.
+func (h *Host) CheckDataDir() error {
+	if err := h.checkOwnerAndMode(); err != nil {
+		return err
 	}
 	if _, err := h.Account.Stat(h.DataPath("PG_VERSION")); err != nil {
 		return fmt.Errorf("data directory %s contains no PostgreSQL cluster: %w", h.DataDir, err)

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -122,24 +123,32 @@ const terminatePollInterval = 2 * time.Millisecond
 // automatically. To stop the standby from acknowledging commits, the caller must therefore first clear primary_conninfo
 // and remove the files with which the standby logs in.
 func (pm *Postmaster) TerminateWALReceiver(ctx context.Context) error {
-	return pm.terminateChildren(ctx, "walreceiver")
+	return pm.terminateChildren(ctx, "walreceiver", spareNone)
 }
 
 // TerminateWALSenders terminates all walsenders with signals, without using SQL. This speeds up a fast shutdown, which
 // otherwise waits until the walsenders have sent all WAL.
 func (pm *Postmaster) TerminateWALSenders(ctx context.Context) error {
-	return pm.terminateChildren(ctx, "walsender")
+	return pm.terminateChildren(ctx, "walsender", spareNone)
 }
 
-// terminateChildren sends SIGTERM to the postmaster's children of one kind, such as "walsender", until none is left. It
-// repeats the signal, because a walsender with a full socket buffer blocks while sending its error message.
-func (pm *Postmaster) terminateChildren(ctx context.Context, kind string) (err error) {
+// TerminateWALSendersByPID terminates the listed walsenders. It ignores a PID that is not a walsender of this server.
+func (pm *Postmaster) TerminateWALSendersByPID(ctx context.Context, pids []int) error {
+	return pm.terminateChildren(ctx, "walsender", func(pid int) bool { return !slices.Contains(pids, pid) })
+}
+
+func spareNone(int) bool { return false }
+
+// terminateChildren sends SIGTERM to the postmaster's children of one kind, such as "walsender", until only those are
+// left for which isSpared is true. It repeats the signal, because a walsender with a full socket buffer blocks while
+// sending its error message.
+func (pm *Postmaster) terminateChildren(ctx context.Context, kind string, isSpared func(pid int) bool) (err error) {
 	defer errutil.WrapResult(&err, "could not terminate the %s process", kind)
 	tick := time.NewTicker(terminatePollInterval)
 	defer tick.Stop()
 	for {
 		pids, err := pm.FindChildren(kind)
-		if err != nil || len(pids) == 0 {
+		if pids = slices.DeleteFunc(pids, isSpared); err != nil || len(pids) == 0 {
 			return err
 		}
 		for _, pid := range pids {

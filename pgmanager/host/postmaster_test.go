@@ -32,6 +32,10 @@ func TestTerminateWALSendersUnblocksShutdown(t *testing.T) {
 	if _, ok := p.Host.Postmaster.Running(); !ok {
 		t.Skip("the shutdown did not wait for the frozen standby")
 	}
+	p.Must(p.Host.Postmaster.TerminateWALSendersByPID(p.Ctx(), []int{rec.PID})) // This is not a walsender.
+	if left, err := p.Host.Postmaster.FindChildren("walsender"); err != nil || len(left) == 0 {
+		t.Errorf("a walsender that was not listed has exited: %v", err)
+	}
 	p.Must(p.Host.Postmaster.TerminateWALSenders(p.Ctx()))
 	server := p.Cmd
 	p.Stop(syscall.SIGINT)

@@ -114,15 +114,39 @@ func (r *controlReader) lsn(key string) fsm.LSN {
 }
 
 // WithSystemID returns a copy of the content of pg_control with a new system identifier and an updated CRC. It returns
-// nil if the content has no valid CRC. The CRC's offset differs between PostgreSQL versions, so it is searched for.
+// nil if the content has no valid CRC.
 func WithSystemID(control []byte, id uint64) []byte {
-	for end := 8; end+4 <= len(control); end += 4 {
-		if crc32.Checksum(control[:end], castagnoli) == binary.NativeEndian.Uint32(control[end:]) {
-			out := slices.Clone(control)
-			binary.NativeEndian.PutUint64(out, id)
-			binary.NativeEndian.PutUint32(out[end:], crc32.Checksum(out[:end], castagnoli))
-			return out
+	end, ok := findControlCRC(control)
+	if !ok {
+		return nil
+	}
+	out := slices.Clone(control)
+	binary.NativeEndian.PutUint64(out, id)
+	binary.NativeEndian.PutUint32(out[end:], crc32.Checksum(out[:end], castagnoli))
+	return out
+}
+
+// ParseSystemID returns the system identifier in the content of pg_control. It reports false if the content has no
+// valid CRC.
+func ParseSystemID(control []byte) (string, bool) {
+	if _, ok := findControlCRC(control); !ok {
+		return "", false
+	}
+	return strconv.FormatUint(binary.NativeEndian.Uint64(control), 10), true
+}
+
+// maxControlDataSize is PostgreSQL's PG_CONTROL_MAX_SAFE_SIZE. The rest of the file is padding.
+const maxControlDataSize = 512
+
+// findControlCRC returns the offset of the valid CRC in the content of pg_control. The offset differs between
+// PostgreSQL versions, so it is searched for.
+func findControlCRC(control []byte) (offset int, ok bool) {
+	var crc uint32
+	for end := 4; end+4 <= min(len(control), maxControlDataSize); end += 4 {
+		crc = crc32.Update(crc, castagnoli, control[end-4:end])
+		if end >= 8 && crc == binary.NativeEndian.Uint32(control[end:]) {
+			return end, true
 		}
 	}
-	return nil
+	return 0, false
 }

@@ -144,7 +144,7 @@ func (s *server) Clone(_ context.Context, from agent.RebuildSource, _ agent.Clon
 	return nil
 }
 
-func (s *server) Rewind(ctx context.Context, from agent.RebuildSource, _ fsm.LSN) error {
+func (s *server) Rewind(ctx context.Context, _ agent.Topology, from agent.RebuildSource, _ fsm.LSN) error {
 	return s.Clone(ctx, from, agent.CloneOptions{})
 }
 

@@ -299,7 +299,7 @@ func (h executor) replaceDataDir(d *dataDir, lineage map[fsm.Timeline]fsm.Epoch)
 	h.s.w.logfLocked("%s: data directory copied, timeline %d at %s", h.s.m.name, d.tl, lsn(len(d.wal)))
 }
 
-func (h executor) Rewind(ctx context.Context, from agent.RebuildSource, _ fsm.LSN) error {
+func (h executor) Rewind(ctx context.Context, _ agent.Topology, from agent.RebuildSource, _ fsm.LSN) error {
 	if err := h.enter(ctx, 0, 20); err != nil {
 		return err
 	}

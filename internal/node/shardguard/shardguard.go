@@ -39,11 +39,11 @@ type Rebuilder struct {
 }
 
 // Rewind rewinds the data directory, unless Citus keeps the shards of another group in it.
-func (g Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
+func (g Rebuilder) Rewind(ctx context.Context, t agent.Topology, from agent.RebuildSource, fork fsm.LSN) error {
 	if err := g.Guard.CheckLocalData(ctx); err != nil {
 		return err
 	}
-	return g.Rebuilder.Rewind(ctx, from, fork)
+	return g.Rebuilder.Rewind(ctx, t, from, fork)
 }
 
 // Clone replaces the data directory, unless Citus keeps the shards of another group in it.
