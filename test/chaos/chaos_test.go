@@ -145,6 +145,7 @@ func TestIncidents(t *testing.T) {
 func TestScenarios(t *testing.T) {
 	known := (&nemesis{f: &lab{}}).hostInjectors()
 	maps.Copy(known, (&nemesis{}).scenarioInjectors())
+	maps.Copy(known, (&nemesis{}).clientInjectors())
 	for _, s := range scenarios {
 		resolved, err := scenarioNamed(s.name)
 		if err != nil {

@@ -13,5 +13,6 @@
 // reason. A hung disk is repaired first.
 //
 // The safety checks do not rely on what a node reports about itself. They use only the acknowledgements that clients
-// received and the final contents of the tables.
+// received and the final contents of the tables. An oracle checks the nodes' reports in turn: it compares
+// 'status --check' on every host with the experience of an ordinary client.
 package main

@@ -55,6 +55,12 @@ func (n *node) isOff() bool {
 	return n.off
 }
 
+func (n *node) isClaimed() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.claimed
+}
+
 func (n *node) claim() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -173,14 +179,17 @@ func (f *lab) supervise(ctx context.Context, n *node) {
 	}
 }
 
-// allowController lets the superuser connect from the controller, where all clients run. The pg_hba.conf line must name
-// the superuser, because a line for all users is placed after the rule that requires a certificate.
+// allowController lets the superuser and the ordinary role connect from the controller, where all clients run. The
+// first line must name the superuser, because a line for all users is placed after the rule that requires a
+// certificate.
 func (n *node) allowController() error {
 	cfg, err := config.Load(n.config())
 	if err != nil {
 		return err
 	}
-	cfg.PostgreSQL.HBA = []string{"host all postgres " + controller + "/32 scram-sha-256"}
+	cfg.PostgreSQL.HBA = []string{
+		"host all postgres " + controller + "/32 scram-sha-256", "host all all " + controller + "/32 scram-sha-256",
+	}
 	return cfg.Save(n.config())
 }
 
@@ -263,15 +272,18 @@ func checkConverged(l view.Cluster, nodes int) error {
 	return nil
 }
 
-// dsn returns a connection string for the hosts, with attrs as target_session_attrs.
+// dsn returns the superuser's connection string for the managed database on the hosts, with attrs as
+// target_session_attrs.
 func (f *lab) dsn(attrs string, hosts ...int) string {
+	return f.dsnFor(url.UserPassword("postgres", f.password), "app", attrs, hosts...)
+}
+
+func (f *lab) dsnFor(user *url.Userinfo, database, attrs string, hosts ...int) string {
 	var at []string
 	for _, i := range hosts {
 		at = append(at, fmt.Sprintf("%s:%d", ip(i), pgPort))
 	}
-	u := url.URL{
-		Scheme: "postgres", User: url.UserPassword("postgres", f.password), Host: strings.Join(at, ","), Path: "/app",
-	}
+	u := url.URL{Scheme: "postgres", User: user, Host: strings.Join(at, ","), Path: "/" + database}
 	u.RawQuery = url.Values{
 		"target_session_attrs":    {attrs},
 		"connect_timeout":         {"1"},

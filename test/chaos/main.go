@@ -10,13 +10,14 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 )
 
 type options struct {
 	exe, dir, out, pgBin   string
-	scenario               string
+	scenario, only         string
 	total                  time.Duration
 	seed                   uint64
 	early, citus, planOnly bool
@@ -86,6 +87,7 @@ func parse(args []string) (options, error) {
 		"local writes and plain reads are also checked, and faults that suspend the sentinel are skipped")
 	f.StringVar(&o.scenario, "scenario", "",
 		`run this scenario instead of random faults; "all" runs every scenario, and "list" lists them`)
+	f.StringVar(&o.only, "only", "", "inject only these kinds of the scenario's faults, separated by commas")
 	f.BoolVar(&o.citus, "citus", true, "use Citus, and add clients that connect through the coordinator")
 	f.BoolVar(&o.planOnly, "plan", false, "print the faults for the seed and exit")
 	f.StringVar(&o.exe, "matriarch", "bin/matriarch", "path of the matriarch binary")
@@ -106,11 +108,13 @@ func parse(args []string) (options, error) {
 	o.total = time.Duration(*minutes * float64(time.Minute))
 	o.out = filepath.Join(o.out, fmt.Sprintf("seed-%d", o.seed))
 	if o.scenario != "" && o.scenario != "list" && o.scenario != "all" {
-		s, err := scenarioNamed(o.scenario)
+		s, err := o.selectScenario()
 		if err != nil {
 			return o, err
 		}
 		o.early, o.total, o.out = s.early, s.duration(), filepath.Join(filepath.Dir(o.out), s.name)
+	} else if o.only != "" {
+		return o, errors.New("-only requires the name of one scenario")
 	}
 	var err error
 	for _, path := range []*string{&o.exe, &o.out} {
@@ -121,12 +125,20 @@ func parse(args []string) (options, error) {
 	return o, nil
 }
 
+func (o options) selectScenario() (scenario, error) {
+	s, err := scenarioNamed(o.scenario)
+	if err != nil || o.only == "" {
+		return s, err
+	}
+	return s.only(strings.Split(o.only, ","))
+}
+
 // faults returns the faults of the selected scenario or, without a scenario, those generated from the seed.
 func (o options) faults(m machine) ([]fault, scenario, error) {
 	if o.scenario == "" {
 		return planFaults(o.seed, o.total, excludedKinds(o.early, m.missingFeatures())), scenario{}, nil
 	}
-	s, err := scenarioNamed(o.scenario)
+	s, err := o.selectScenario()
 	leave := excludedKinds(o.early, m.missingFeatures())
 	for _, f := range s.faults {
 		if leave[f.kind] {

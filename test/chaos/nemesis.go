@@ -37,6 +37,7 @@ type injectedFault struct {
 func (n *nemesis) run(ctx context.Context, faults []fault) error {
 	n.off, n.unplugged, n.injectors = map[int]int{}, map[int]int{}, n.hostInjectors()
 	maps.Copy(n.injectors, n.scenarioInjectors())
+	maps.Copy(n.injectors, n.clientInjectors())
 	tctx, stop := context.WithCancel(ctx)
 	defer stop()
 	go n.cleanSetAside(tctx)

@@ -183,6 +183,8 @@ func selectProcesses(all []process, what string, pick int) []process {
 			return !strings.Contains(p.args, " run --config ")
 		case "sentinel":
 			return !strings.Contains(p.args, " sentinel ")
+		case "walreceiver":
+			return p.name != "postgres" || !strings.Contains(p.args, " walreceiver ")
 		case "postmaster":
 			return p.name != "postgres" || server[p.parent]
 		case "backend":

@@ -109,6 +109,10 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 		}
 		v.loads = append(v.loads, &load{viaCoordinator: true, numbers: &workload.Ledger{}})
 	}
+	health := &oracle{lab: f}
+	if err := health.prepare(ctx); err != nil {
+		return v, err
+	}
 	lctx, stopLoad := context.WithCancel(ctx)
 	defer stopLoad()
 	stall := worstStall(lctx)
@@ -117,6 +121,7 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	for _, l := range v.loads {
 		f.startClients(lctx, l, o, &clients)
 	}
+	health.start(lctx, &clients)
 	f.trace.logf("the cluster is up; injecting %d faults", len(faults))
 	primary := func(g int) int { return v.loads[g].sampler.lastNode(members(g)[0]) }
 	n := &nemesis{f: f, net: net, trace: f.trace, primary: primary}
@@ -129,8 +134,13 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	if v.converged = took; err != nil {
 		v.addViolation("convergence: %v", err)
 	}
+	if err := health.awaitClient(ctx); err != nil {
+		v.addViolation("%v", err)
+	}
 	stopLoad()
+	ended := time.Now()
 	clients.Wait()
+	health.judge(v, ended)
 	v.stall = <-stall
 	for _, l := range v.loads {
 		f.check(ctx, l, v)

@@ -137,6 +137,11 @@ var scenarios = []scenario{
 		faults: outageRounds(10),
 	},
 	{
+		name: "client-faults", early: true,
+		incident: "not a real incident: long faults that stop clients, to test whether 'status --check' notices them",
+		faults:   clientFaultRounds(),
+	},
+	{
 		name: "everything-loses-power", early: false,
 		incident: "not a real incident: all hosts lose power, and their unsynced data, at the same time",
 		faults: []fault{
@@ -162,6 +167,20 @@ func scenarioNamed(name string) (scenario, error) {
 		begin := s.faults[j].after
 		s.faults[j].id, s.faults[j].after, last = j+1, begin-last, begin
 	}
+	return s, nil
+}
+
+// only returns the scenario with just the faults of the given kinds. Each keeps its delay from the previous fault,
+// except that the first starts when the scenario's first fault would.
+func (s scenario) only(kinds []string) (scenario, error) {
+	for _, kind := range kinds {
+		if !slices.ContainsFunc(s.faults, func(f fault) bool { return f.kind == kind }) {
+			return s, fmt.Errorf("scenario %s has no fault %q", s.name, kind)
+		}
+	}
+	first := s.faults[0].after
+	s.faults = slices.DeleteFunc(slices.Clone(s.faults), func(f fault) bool { return !slices.Contains(kinds, f.kind) })
+	s.faults[0].after = first
 	return s, nil
 }
 
