@@ -140,3 +140,34 @@ func TestVerifiedStoreNeverPanics(t *testing.T) {
 		t.Errorf("%d of 400 changes were detected", detected)
 	}
 }
+
+// TestIntactStoreIsNeverRefused appends entries, and deletes them from both ends as Raft does.
+func TestIntactStoreIsNeverRefused(t *testing.T) {
+	dir, random := t.TempDir(), rand.New(rand.NewPCG(1, 1))
+	first, next := uint64(1), uint64(1)
+	for range 30 {
+		s, err := openBolt(dir, false) // There are no snapshots, so only the file is verified.
+		must(t, err)
+		var logs []*raft.Log
+		for range random.IntN(400) {
+			data := `"` + strings.Repeat("x", random.IntN(1<<random.IntN(14))) + `"`
+			logs, next = append(logs, &raft.Log{Index: next, Term: 1, Data: []byte(data)}), next+1
+		}
+		must(t, s.StoreLogs(logs))
+		if cut := first + random.Uint64N(next-first+1); random.IntN(2) == 0 {
+			must(t, s.DeleteRange(first, cut-1))
+			first = cut
+		} else {
+			must(t, s.DeleteRange(cut, next))
+			next = cut
+		}
+		must(t, s.Close())
+		file, err := os.Open(filepath.Join(dir, storeFile))
+		must(t, err)
+		indexes, _, err := checkStoreFile(file)
+		must(t, errors.Join(err, file.Close()))
+		if uint64(len(indexes)) != next-first {
+			t.Fatalf("%d entries, want those from %d to %d", len(indexes), first, next-1)
+		}
+	}
+}

@@ -92,4 +92,13 @@ func TestResolveCloneSource(t *testing.T) {
 			t.Errorf("%s from %q: %s, %v; want %q", c.self, c.from, got.ID, err, c.want)
 		}
 	}
+	// A strict primary may accept no clients until its only standby has been cloned.
+	for _, isStrict := range []bool{false, true} {
+		g := s.Groups[0]
+		g.Sync.Confirmed, g.Strict = fsm.Epoch{}, isStrict
+		s.Groups[0] = g
+		if _, err := ResolveCloneSource(s, "b", ""); (err == nil) != isStrict {
+			t.Errorf("primary not open, strict %t: %v", isStrict, err)
+		}
+	}
 }
