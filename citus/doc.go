@@ -10,6 +10,7 @@
 //     so a former leader writes nothing.
 //   - The first transaction of a new session with the coordinator corrects the rows, under a lock that keeps Citus'
 //     maintenance daemon from copying old rows to the workers.
+//   - A transaction never waits for a stronger lock on pg_dist_node than it holds, or it could deadlock with DDL.
 //   - Prepared transactions are recovered only from primaries on the expected timeline, which is checked before the
 //     recovery and again before its commit. Citus would otherwise forget commits that a standby does not list.
 //   - Nodes are added and removed only while every metadata node is in sync. An unreachable node delays no other.

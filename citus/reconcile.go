@@ -223,20 +223,22 @@ func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) err
 }
 
 // write runs f in a transaction on a group's primary, with pg_dist_node locked. It fails if a leader of a higher Raft
-// term has written there. The commit waits for synchronous standbys only if durable is set.
-func (r *round) write(ctx context.Context, g fsm.GroupID, durable bool, f func(context.Context, pgx.Tx) error) error {
+// term has written there. See metadata.Dialer.Write for changesMembers.
+func (r *round) write(
+	ctx context.Context, g fsm.GroupID, changesMembers bool, f func(context.Context, pgx.Tx) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	s, err := r.session(ctx, r.want.PrimaryEndpoints()[g])
 	if err != nil {
 		return err
 	}
-	return r.Dialer.Write(ctx, s, durable, func(tx pgx.Tx) error { return f(ctx, tx) })
+	return r.Dialer.Write(ctx, s, changesMembers, func(tx pgx.Tx) error { return f(ctx, tx) })
 }
 
 // applyInTransaction applies steps on a group's primary, in one transaction.
-func (r *round) applyInTransaction(ctx context.Context, g fsm.GroupID, durable bool, steps ...plan.Step) error {
-	err := r.write(ctx, g, durable, func(ctx context.Context, tx pgx.Tx) error {
+func (r *round) applyInTransaction(ctx context.Context, g fsm.GroupID, changesMembers bool, steps ...plan.Step) error {
+	err := r.write(ctx, g, changesMembers, func(ctx context.Context, tx pgx.Tx) error {
 		return metadata.Apply(ctx, tx, true, steps...)
 	})
 	return metadata.Wrap(err, "could not update the Citus metadata on group %d", g)

@@ -107,7 +107,7 @@ func (p *Pool) withTablesLocked(ctx context.Context, remaining []participant, f 
 	if len(remaining) == 0 {
 		return f()
 	}
-	return p.Dialer.Transaction(ctx, remaining[0].Session, false, func(tx pgx.Tx) error {
+	return p.Dialer.WithMembersFixed(ctx, remaining[0].Session, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "LOCK TABLE pg_dist_partition IN EXCLUSIVE MODE"); err != nil {
 			return fmt.Errorf("could not lock pg_dist_partition on group %d (a transaction may be distributing or "+
 				"dropping a table): %w",

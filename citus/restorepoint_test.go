@@ -32,4 +32,16 @@ func TestCreateRestorePoint(t *testing.T) {
 	if err := point(time.Minute); err != nil {
 		t.Error(err)
 	}
+	t.Run("a new session of the leader spares read-only sessions", func(t *testing.T) {
+		reader, closeReader, err := f.Pool.Dialer.DialOnce(t.Context(), f.Want().PrimaryEndpoints()[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer closeReader()
+		f.Pool.Close()
+		f.ReconcileUntilSynced()
+		if err := reader.QueryRow(t.Context(), "SELECT 1").Scan(new(int)); err != nil {
+			t.Error(err)
+		}
+	})
 }

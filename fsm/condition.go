@@ -43,12 +43,13 @@ const (
 	RestartPending        ConditionCode = "restart_pending" // parameter, value, pending value, values are visible
 )
 
-// These conditions say where default_transaction_read_only is switched on.
+// These conditions say where default_transaction_read_only is switched on. If a condition names a parameter, that
+// parameter instead makes Citus read from standbys.
 const (
 	ReadOnlyByDatabase    ConditionCode = "read_only_by_database" // database
 	ReadOnlyByRole        ConditionCode = "read_only_by_role"
-	ReadOnlyByFile        ConditionCode = "read_only_by_file"         // file, line
-	ReadOnlyByAlterSystem ConditionCode = "read_only_by_alter_system" // file, line
+	ReadOnlyByFile        ConditionCode = "read_only_by_file"         // file, line, parameter
+	ReadOnlyByAlterSystem ConditionCode = "read_only_by_alter_system" // file, line, parameter
 	ReadOnlyByParameter   ConditionCode = "read_only_by_parameter"    // from cluster
 )
 

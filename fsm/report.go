@@ -147,8 +147,8 @@ func (r Report) IsReadOnly() bool {
 	return r.IsReadOnlyLocally() || r.Conditions.Has(ReadOnlyByDatabase, ReadOnlyByRole)
 }
 
-// IsReadOnlyLocally reports whether the server's own configuration files turn default_transaction_read_only on.
-// Settings of databases and roles do not count, because they are the same on every member.
+// IsReadOnlyLocally reports whether the server's own configuration files turn default_transaction_read_only on, or make
+// Citus read from standbys. Settings of databases and roles do not count, because they are the same on every member.
 func (r Report) IsReadOnlyLocally() bool {
 	return r.Conditions.Has(ReadOnlyByFile, ReadOnlyByAlterSystem, ReadOnlyByParameter)
 }

@@ -3,6 +3,7 @@ package metadata
 import (
 	"context"
 	"crypto/sha256"
+	"crypto/tls"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -92,11 +93,29 @@ func HashAuthinfo(authinfo string) string {
 // Dialer opens sessions as the superuser, with the credentials that Citus uses between nodes. It is safe for
 // concurrent use.
 type Dialer struct {
-	cfg Config
+	cfg     Config
+	editTLS func(*tls.Config) // may be nil
 	// TimeoutFactor multiplies every timeout for a server's answer. It is 1 except in tests.
 	TimeoutFactor time.Duration
 	// LockWait is the lock_timeout of new sessions.
 	LockWait time.Duration
+}
+
+// User returns the name of the superuser.
+func (d *Dialer) User() string { return d.cfg.User }
+
+// WithSecurity returns a copy of the Dialer that uses the given authentication mode.
+func (d *Dialer) WithSecurity(how pgconf.Security) *Dialer {
+	other := *d
+	other.cfg.Security = func() pgconf.Security { return how }
+	return &other
+}
+
+// WithTLS returns a copy of the Dialer that calls edit for each connection that authenticates by certificate.
+func (d *Dialer) WithTLS(edit func(*tls.Config)) *Dialer {
+	other := *d
+	other.editTLS = edit
+	return &other
 }
 
 // DialOnce opens a short-lived session for reading. Unlike the Raft leader's sessions, it is not labeled with a Raft
@@ -153,6 +172,7 @@ func (d *Dialer) Dial(
 		"lock_timeout":                        strconv.FormatInt(d.LockWait.Milliseconds(), 10),
 		"idle_in_transaction_session_timeout": "5s", // releases what a frozen leader has locked
 		"citus.use_secondary_nodes":           "never",
+		"citus.cluster_name":                  plan.DefaultCluster,
 		"citus.enable_ddl_propagation":        "on",
 		"citus.enable_metadata_sync":          "on",
 		"citus.propagate_set_commands":        "none",
@@ -183,6 +203,9 @@ func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, e
 	})
 	if err != nil {
 		return nil, err
+	}
+	if how.UsesCertificates() && d.editTLS != nil {
+		d.editTLS(cfg.TLSConfig)
 	}
 	cfg.User, cfg.Password, cfg.Database, cfg.ConnectTimeout = d.cfg.User, "", database, d.Scale(ConnectTimeout)
 	if how.AllowsPasswords() {

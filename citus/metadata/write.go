@@ -27,11 +27,12 @@ var ErrNewerTerm = errors.New("this node may no longer update the Citus metadata
 var ErrRowChanged = errors.New("the pg_dist_node row was changed concurrently")
 
 // EndOlderSessions terminates the sessions that leaders of lower Raft terms have left on a server, and returns the
-// number of these sessions.
+// number of these sessions. It spares the sessions with term 0, which only read and belong to no leader.
 func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) {
 	const end = `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
 		WHERE application_name LIKE $1 || '%' AND substr(application_name, length($1) + 1) ~ '^[0-9]{1,18}$'
-		AND substr(application_name, length($1) + 1)::bigint < $2 AND pid <> pg_backend_pid()`
+		AND substr(application_name, length($1) + 1)::bigint BETWEEN 1 AND $2::bigint - 1
+		AND pid <> pg_backend_pid()`
 	var n int
 	err := q.QueryRow(ctx, end, appName, int64(term)).Scan(&n)
 	return n, Wrap(err, "terminating the sessions of former Raft leaders")
@@ -70,31 +71,49 @@ func queue(b *pgx.Batch, description string, checkRows func(rows int64) error, s
 	}
 }
 
+// lockMode is the mode in which a transaction locks pg_dist_node. A transaction never waits for a stronger mode later,
+// because Citus' DDL first takes ROW SHARE and then SHARE, and the two would deadlock (decision record 107).
+type lockMode string
+
+const (
+	// keepMembers only prevents that nodes are added or removed. It blocks no client.
+	keepMembers lockMode = "ROW SHARE"
+	// changeRows allows direct changes of rows. It blocks the creation of reference tables and functions.
+	changeRows lockMode = "SHARE ROW EXCLUSIVE"
+	// changeMembers is the mode that Citus' node management functions need. It also blocks other DDL, and writes to
+	// reference tables.
+	changeMembers lockMode = "EXCLUSIVE"
+)
+
+func (m lockMode) statement() string {
+	return "LOCK TABLE pg_catalog.pg_dist_node IN " + string(m) + " MODE"
+}
+
 // LockRows locks pg_dist_node against changes by other transactions. If the lock is not granted quickly, LockRows
 // terminates Citus' metadata sync daemon, which restarts after the commit. That is necessary because the daemon holds a
 // conflicting lock almost continuously (5 s of every 5.5 s) while it retries an unreachable node.
-func LockRows(ctx context.Context, tx pgx.Tx) error {
+func LockRows(ctx context.Context, tx pgx.Tx) error { return lockNodes(ctx, tx, changeRows) }
+
+func lockNodes(ctx context.Context, tx pgx.Tx, mode lockMode) error {
 	const endDaemon = `SELECT pg_cancel_backend(pid), pg_terminate_backend(pid) FROM pg_locks
 		JOIN pg_stat_activity USING (pid)
 		WHERE locktype = 'relation' AND relation = 'pg_catalog.pg_dist_node'::regclass AND granted
 		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND application_name = 'Citus Metadata Sync Daemon' AND backend_type <> 'client backend'`
-	err := tryLock(ctx, tx)
+	err := tryLock(ctx, tx, mode)
 	if pgsql.State(err) != lockNotAvailable {
 		return err
 	}
 	if _, err := tx.Exec(ctx, endDaemon); err != nil {
 		return err
 	}
-	_, err = tx.Exec(ctx, lockNodesSQL)
+	_, err = tx.Exec(ctx, mode.statement())
 	return err
 }
 
-const lockNodesSQL = `LOCK TABLE pg_catalog.pg_dist_node IN SHARE ROW EXCLUSIVE MODE`
-
 // tryLock waits 300 ms for the lock on pg_dist_node. The transaction stays usable after a failure.
-func tryLock(ctx context.Context, tx pgx.Tx) error {
-	const try = "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + lockNodesSQL +
+func tryLock(ctx context.Context, tx pgx.Tx, mode lockMode) error {
+	try := "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + mode.statement() +
 		"; SET LOCAL lock_timeout TO DEFAULT; RELEASE SAVEPOINT try"
 	_, err := tx.Exec(ctx, try, pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
@@ -122,6 +141,10 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 		if err := queueShardLocks(ctx, tx, b, steps); err != nil {
 			return err
 		}
+		// citus_update_node would wait for this lock, and could deadlock with DDL. The new savepoint hides the first
+		// one, so the shards stay locked after a failure.
+		queue(b, "locking pg_dist_node", nil, "SAVEPOINT shards")
+		queue(b, "locking pg_dist_node", nil, changeMembers.statement()+" NOWAIT")
 	}
 	for _, s := range steps {
 		if err := queueStep(b, s, force); err != nil {
@@ -131,7 +154,8 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 	if err := tx.SendBatch(ctx, b).Close(); !force || pgsql.State(err) != lockNotAvailable {
 		return err
 	}
-	// A session could not be terminated. The other sessions need the new address anyway, so update the rows directly.
+	// A session could not be terminated, or is running DDL. The other sessions need the new address anyway, so update
+	// the rows directly.
 	if _, err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT shards", pgx.QueryExecModeSimpleProtocol); err != nil {
 		return err
 	}
@@ -263,16 +287,26 @@ func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
 // Write runs f in a transaction that has locked pg_dist_node. It returns ErrNewerTerm if a leader of a higher Raft term
 // than the session's has written to the database. After a lock wait, the error names the blocking transactions.
 //
-// The commit waits for synchronous standbys only if durable is set. Address changes need no durability, because every
-// reconciliation derives the addresses from the replicated state again.
-func (d *Dialer) Write(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
-	return d.withBlockersInError(ctx, s.Conn, func() error { return d.Transaction(ctx, s, durable, f) })
+// The caller must set changesMembers if f adds, activates or removes a node, or sets one of its properties. Write then
+// takes the lock that Citus needs for that, and the commit waits for synchronous standbys. Address changes need no
+// durability, because every reconciliation derives the addresses from the replicated state again.
+func (d *Dialer) Write(ctx context.Context, s *Session, changesMembers bool, f func(pgx.Tx) error) error {
+	mode := changeRows
+	if changesMembers {
+		mode = changeMembers
+	}
+	return d.withBlockersInError(ctx, s.Conn, func() error { return d.transaction(ctx, s, mode, f) })
 }
 
-// Transaction runs f in a transaction that has locked pg_dist_node, and commits. It returns ErrNewerTerm if a leader of
-// a higher Raft term than the session's has written to the database. The commit waits for synchronous standbys only if
-// durable is set. Unlike Write, it does not look for blocking transactions to name in the error.
-func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
+// WithMembersFixed runs f in a transaction during which no node can be added or removed, and no other leader can write
+// metadata. It returns ErrNewerTerm if a leader of a higher Raft term than the session's has written to the database.
+// Unlike Write, it blocks no client, and does not look for blocking transactions to name in the error.
+func (d *Dialer) WithMembersFixed(ctx context.Context, s *Session, f func(pgx.Tx) error) error {
+	return d.transaction(ctx, s, keepMembers, f)
+}
+
+// transaction runs f in a transaction that has locked pg_dist_node and recorded the session's Raft term, and commits.
+func (d *Dialer) transaction(ctx context.Context, s *Session, mode lockMode, f func(pgx.Tx) error) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
 		return fmt.Errorf("starting a transaction: %w", err)
@@ -285,16 +319,16 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 	if s.Fresh {
 		// The lock must be the first statement: a query wakes the maintenance daemon, which must find pg_dist_node
 		// locked. If a former leader holds the lock, its session is terminated next.
-		_ = tryLock(ctx, tx)
+		_ = tryLock(ctx, tx, mode)
 		if _, err := EndOlderSessions(ctx, tx, s.Term); err != nil {
 			return err
 		}
 	}
-	if err := LockRows(ctx, tx); err != nil {
+	if err := lockNodes(ctx, tx, mode); err != nil {
 		return fmt.Errorf("locking pg_dist_node: %w", err)
 	}
 	level := "local"
-	if durable {
+	if mode == changeMembers {
 		level = "on"
 	}
 	b := &pgx.Batch{}

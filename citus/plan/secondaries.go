@@ -37,9 +37,22 @@ const clusterTag = "nodecluster"
 // standby has stopped advancing.
 const maxReportSkew = 15 * time.Second
 
+// silentAfter is how long a node may send no keepalive before its last status report counts as outdated.
+const silentAfter = 3 * time.Second
+
+// SilentNodes lists the nodes whose status reports are outdated. The cluster state cannot show that, because an
+// unchanged report is not written again. The argument sinceKeepalive has the time since each node's last keepalive to
+// the present Raft leader. A node that has sent none is silent.
+func SilentNodes(s *fsm.State, sinceKeepalive map[fsm.NodeID]time.Duration) []fsm.NodeID {
+	return slices.DeleteFunc(s.NodeIDs(), func(id fsm.NodeID) bool {
+		ago, ok := sinceKeepalive[id]
+		return ok && ago <= silentAfter
+	})
+}
+
 // listSecondaries lists the standbys of a group that are candidates for reads, with their availability, sorted by
-// address.
-func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, error) {
+// address. A silent standby is unavailable, whatever it last reported.
+func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node, silent []fsm.NodeID) ([]Secondary, error) {
 	out := []Secondary{}
 	var lagging []int
 	serving := false
@@ -53,7 +66,7 @@ func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, 
 		}
 		nodeCluster := cmp.Or(n.Tags.User[clusterTag], DefaultCluster)
 		x := Secondary{Addr: addr, NodeCluster: nodeCluster, Availability: Unavailable}
-		if n.Report.StreamsIn(g.Epoch) {
+		if n.Report.StreamsIn(g.Epoch) && !slices.Contains(silent, n.ID) {
 			x.Availability = availabilityByLag(primary.Report, n.Report, s.Cluster.Settings.CitusSecondaryLag)
 			if x.Availability == Unavailable {
 				lagging = append(lagging, len(out))

@@ -72,6 +72,16 @@ func TestWantStandbys(t *testing.T) {
 			[]fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Tags.NoLoadBalance = true })},
 			[]Secondary{},
 		},
+		{
+			"silent on an idle cluster",
+			[]fsm.Node{streaming("a", 100*mb, 0), streaming("silent", 100*mb, 0)},
+			[]Secondary{standby("a", Serving), standby("silent", Unavailable)},
+		},
+		{
+			"a lagging standby is better than one without any keepalive",
+			[]fsm.Node{streaming("a", 50*mb, time.Second), streaming("unheard", 100*mb, 0)},
+			[]Secondary{standby("a", Uncertain), standby("unheard", Unavailable)},
+		},
 		{"node cluster", []fsm.Node{tagged}, []Secondary{{Addr: addr("a"), NodeCluster: "reader"}}},
 	}
 	for _, tt := range tests {
@@ -88,7 +98,8 @@ func TestWantStandbys(t *testing.T) {
 			for _, n := range tt.nodes {
 				s.Nodes[n.ID] = n
 			}
-			w, err := Want(s, "app")
+			sinceKeepalive := map[fsm.NodeID]time.Duration{"a": time.Second, "b": 0, "silent": 2 * silentAfter}
+			w, err := Want(s, "app", SilentNodes(s, sinceKeepalive)...)
 			if d := cmp.Diff(tt.want, w.Secondaries[1]); err != nil || d != "" {
 				t.Errorf("%v (-want +got):\n%s", err, d)
 			}

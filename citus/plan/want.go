@@ -58,11 +58,11 @@ type Wanted struct {
 	Recover     bool                        // whether to recover prepared transactions; set by Reconcile
 }
 
-// WantAll returns the desired Citus metadata of every database in the cluster's settings.
-func WantAll(s *fsm.State) ([]Wanted, error) {
+// WantAll returns the desired Citus metadata of every database in the cluster's settings. See Want for silent.
+func WantAll(s *fsm.State, silent ...fsm.NodeID) ([]Wanted, error) {
 	var out []Wanted
 	for _, db := range s.Cluster.Settings.Databases {
-		w, err := Want(s, db)
+		w, err := Want(s, db, silent...)
 		if err != nil {
 			return nil, fmt.Errorf("database %s: %w", db, err)
 		}
@@ -71,8 +71,9 @@ func WantAll(s *fsm.State) ([]Wanted, error) {
 	return out, nil
 }
 
-// Want derives the desired Citus metadata of one database from the replicated state.
-func Want(s *fsm.State, database string) (Wanted, error) {
+// Want derives the desired Citus metadata of one database from the replicated state. A caller that writes or
+// compares the rows of standbys must pass the result of SilentNodes.
+func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 	set := s.Cluster.Settings
 	w := Wanted{
 		Database: database, Databases: set.Databases, Primaries: map[fsm.GroupID]Primary{},
@@ -109,7 +110,7 @@ func Want(s *fsm.State, database string) (Wanted, error) {
 		if w.Secondaries == nil {
 			continue
 		}
-		if w.Secondaries[id], err = listSecondaries(s, g, n); err != nil {
+		if w.Secondaries[id], err = listSecondaries(s, g, n, silent); err != nil {
 			return Wanted{}, err
 		}
 	}

@@ -299,6 +299,19 @@ var Keys = rpc.Declare(rpc.Call[KeysRequest, KeysAnswer]{
 	Audit: fsm.AuditKeyRotation,
 })
 
+// CitusCheckPooler is the RPC that tests whether a node's connection pooler is ready for the next step of a CA
+// rotation. It succeeds if the cluster has no poolers.
+var CitusCheckPooler = rpc.Declare(rpc.Call[PoolerRequest, rpc.None]{
+	Name: "citus_check_pooler", Timeout: 15 * time.Second, ErrorFormat: "%s: %w",
+	Purpose: "test the connection pool with a new CA", Allowed: rpc.AdminLevel,
+})
+
+// PoolerRequest says what a connection pooler must do to pass a test.
+type PoolerRequest struct {
+	CA          string `json:"ca"`                     // the fingerprint of the CA whose clients it must accept
+	MustPresent bool   `json:"must_present,omitempty"` // It must also present a certificate from that CA.
+}
+
 // Snapshot is the RPC that returns the newest committed replicated state, including the hashes of secrets, in the
 // format of fsm.WriteSnapshot.
 var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{

@@ -144,7 +144,8 @@ func (l *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (Metada
 	out.UnlistedDatabases = l.closeUnlistedDatabases(databases)
 	var errs []error
 	for _, db := range databases {
-		want, err := plan.Want(lead.State(), db)
+		s := lead.State()
+		want, err := plan.Want(s, db, silentNodes(s, lead)...)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -167,6 +168,17 @@ func (l *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (Metada
 		out.Error, out.Synced = err.Error(), false
 	}
 	return out, nil
+}
+
+// silentNodes lists the nodes that send no keepalives to this leader.
+func silentNodes(s *fsm.State, lead Leadership) []fsm.NodeID {
+	since := make(map[fsm.NodeID]time.Duration, len(s.Nodes))
+	for id := range s.Nodes {
+		if ago, ok := lead.SinceKeepalive(id); ok {
+			since[id] = ago
+		}
+	}
+	return plan.SilentNodes(s, since)
 }
 
 // closeUnlistedDatabases closes the sessions with databases that are no longer in the settings. It returns all such

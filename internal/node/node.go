@@ -182,7 +182,7 @@ func (n *node) wireServices() {
 	a := n.admin
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
 	a.Backups, a.Shards, a.Proxy = n.backups, n.shards, n.proxy
-	a.Citus = &citusadmin.Admin{Env: e, Citus: n.citus}
+	a.Citus = &citusadmin.Admin{Env: e, Citus: n.citus, Keeper: n.credentials.Keeper}
 	n.join = (&admission.Admitter{Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
 
 	a.HandleCalls()

@@ -25,10 +25,13 @@ type Promoter struct {
 // PreparePromotion prepares this standby for its promotion. It drops the logical slots that were not completely
 // synchronized from the primary, because their consumers would miss changes. If this server was itself the primary and
 // was shut down cleanly, PreparePromotion also restores the contents of its unlogged tables, which recovery would
-// reset.
+// reset. It terminates the sessions that read from Citus secondaries, because they could never write.
 func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error {
 	if err := p.slots.dropIncompleteSlotCopies(ctx, t); err != nil {
 		return fmt.Errorf("incomplete copies of logical replication slots were not dropped: %w", err)
+	}
+	if err := p.pg.Applier.TerminateSecondaryReaders(ctx); err != nil { // The other clients still need a primary.
+		p.pg.Host.Log.Warn("existing sessions may be unable to write after the promotion", "error", err)
 	}
 	return p.pg.Server.ReinstateUnlogged(ctx)
 }

@@ -43,7 +43,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		Security: pgconf.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),
 		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.FetchFromArchive,
 		Parameters: logicalSlotParameters(c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
-		LinkGeneration: c.ReconnectGeneration,
+		LinkGeneration: c.ReconnectGeneration, IsStandby: staysStandby(t, c),
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
 	s.Cluster.Node, s.Cluster.Incarnation, s.Cluster.Index = t.Self, t.Incarnation, t.Index
@@ -66,6 +66,12 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		s.Upstream, err = cf.prepareUpstream(t, c, s.SlotSync)
 	}
 	return s, err
+}
+
+// staysStandby reports whether c is the configuration of a standby that neither the agent nor an operator is about to
+// promote. Such a standby has no upstream just after its start, and during an election.
+func staysStandby(t agent.Topology, c decide.Conf) bool {
+	return !c.AsyncIfPromoted && (c.Upstream != "" || c.Epoch.IsZero() && t.Group.Lease.Holder != t.Self)
 }
 
 // prepareUpstream writes the walreceiver's password file, and returns the parameters for primary_conninfo and

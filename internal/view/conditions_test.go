@@ -84,6 +84,10 @@ func TestReadOnly(t *testing.T) {
 	}{
 		{alterSystem, "read-only", "psql --node work1-2 -- -c 'ALTER SYSTEM RESET", true},
 		{fsm.ReadOnlyByFile.With("/etc/my.conf", 3), "read-only", "remove /etc/my.conf line 3", true},
+		{
+			fsm.ReadOnlyByAlterSystem.With("/data/postgresql.auto.conf", 3, "citus.cluster_name"), "read-only",
+			`RESET "citus.cluster_name"'`, true,
+		},
 		{fsm.ReadOnlyByParameter.With(false), "read-only", "correct the parameter", true},
 		{fsm.ReadOnlyByRole.With(), "read-only", "READ WRITE; ALTER ROLE ALL RESET", false},
 		{fsm.ReadOnlyByDatabase.With("app"), "read-only", `DATABASE "app" RESET`, false},

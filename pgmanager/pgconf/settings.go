@@ -37,6 +37,7 @@ type Settings struct {
 	TLS              *TLS              // nil leaves PostgreSQL's ssl to the user
 	Security         Security          // how Citus authenticates to other nodes
 	ReadOnly         bool              // turns default_transaction_read_only on
+	IsStandby        bool              // the server is not about to be promoted; see IsStandbyOnly
 	ArchiveCommand   string            // archive_command, which passes WAL to the agent; empty if WAL is not archived
 	RestoreCommand   string            // restore_command of a standby that is missing WAL; empty if it only streams
 	NoStream         bool              // the standby gets all WAL through RestoreCommand
@@ -156,6 +157,30 @@ func (s Settings) fixed() map[string]string {
 func (s Settings) IsReserved(name string) bool {
 	_, ok := s.fixed()[name]
 	return ok || slices.Contains(commandLineOnly, name)
+}
+
+// StandbyOnlyDefaults has the default values of the parameters that make Citus read from standbys. With any other value,
+// a primary cannot write to distributed tables. A session keeps the values with which it started, even after a reload.
+var StandbyOnlyDefaults = map[string]string{"citus.use_secondary_nodes": "never", "citus.cluster_name": "default"}
+
+// IsStandbyOnly reports whether a parameter's value would keep the clients of a primary from writing through Citus.
+// Matriarch applies such a value only while the server is a standby. The name must be in lower case.
+func IsStandbyOnly(name, value string) bool {
+	if name == "citus.use_secondary_nodes" { // The values of an enum are not case-sensitive.
+		value = strings.ToLower(value)
+	}
+	harmless, ok := StandbyOnlyDefaults[name]
+	return ok && value != harmless
+}
+
+// HasStandbyOnlyParameters reports whether one of the user's parameters applies only while the server is a standby.
+func (s Settings) HasStandbyOnlyParameters() bool {
+	for name, value := range s.normalizedParameters() {
+		if IsStandbyOnly(name, value) {
+			return true
+		}
+	}
+	return false
 }
 
 // discardWAL is an archive_command that lets PostgreSQL recycle its WAL.
@@ -286,7 +311,7 @@ func (s Settings) Managed() map[string]string {
 		"logging_collector": "off",
 	}
 	for k, v := range s.normalizedParameters() {
-		if forbidden[k].why == "" && namePattern.MatchString(k) {
+		if forbidden[k].why == "" && namePattern.MatchString(k) && (s.IsStandby || !IsStandbyOnly(k, v)) {
 			m[k] = v
 		}
 	}

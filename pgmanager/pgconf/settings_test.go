@@ -326,3 +326,25 @@ func TestLinkGenerationChangesNodeConninfo(t *testing.T) {
 		t.Error("citus.node_conninfo is set without Citus")
 	}
 }
+
+// TestStandbyOnlyParameters checks that the values which make Citus read from standbys never apply to a primary.
+func TestStandbyOnlyParameters(t *testing.T) {
+	for _, c := range []struct {
+		name, value string
+		onPrimary   bool
+	}{
+		{"citus.use_secondary_nodes", "Always", false},
+		{"citus.use_secondary_nodes", "Never", true},
+		{"citus.cluster_name", "reports", false},
+		{"citus.cluster_name", "Default", false},
+		{"citus.cluster_name", "default", true},
+	} {
+		for _, isStandby := range []bool{true, false} {
+			s := Settings{Citus: true, IsStandby: isStandby, Parameters: map[string]string{c.name: c.value}}
+			_, isApplied := s.Managed()[c.name]
+			if isApplied != (isStandby || c.onPrimary) || s.HasStandbyOnlyParameters() == c.onPrimary {
+				t.Errorf("%s = %s, standby %v: applied is %v", c.name, c.value, isStandby, isApplied)
+			}
+		}
+	}
+}

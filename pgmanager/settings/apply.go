@@ -25,6 +25,7 @@ type Applier struct {
 	Access   *AccessRules
 
 	isOpen            atomic.Bool               // the last Apply had the phase Open
+	hadReaders        atomic.Bool               // see TerminateSecondaryReaders
 	passwordless      atomic.Bool               // see IsPasswordless
 	reloaded          atomic.Bool               // the server has read its files since the last audit
 	reloadSignalledAt atomic.Pointer[time.Time] // when Reload last sent SIGHUP
@@ -49,6 +50,10 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	}
 	s := a.Files.Effective(w)
 	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // An adopted server keeps accepting writes.
+	s.IsStandby = s.IsStandby && (record.HBAFile == "" || w.Upstream != nil)
+	if s.IsStandby && s.HasStandbyOnlyParameters() {
+		a.hadReaders.Store(true)
+	}
 	hba := a.Files.memberRules(w)
 	// An invalid line of the user's may have made the last start fail, so the next start omits these lines.
 	hba.OmitClientRules = w.Phase == pgconf.Closed && a.Startup.startUnconfirmed.Load() &&

@@ -48,7 +48,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 		}
 	}
 	for _, check := range []func(context.Context, *pgx.Conn) (fsm.Conditions, error){
-		a.checkSessionLibraries, a.checkReadOnly, a.checkOverridden, a.checkCollations,
+		a.checkSessionLibraries, a.checkReadOnly, a.checkStandbyOnly, a.checkOverridden, a.checkCollations,
 	} {
 		more, err := check(ctx, c)
 		if err != nil {
@@ -136,6 +136,32 @@ func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Condi
 	if pgconf.SameValue(a.Files.Effective(Desired{}).Parameters[name], "on") {
 		out.Add(fsm.ReadOnlyByParameter.With(a.Files.isClusterParameter(name)))
 	}
+	return out, err
+}
+
+// checkStandbyOnly returns a condition for each line of the user's files that makes Citus read from standbys. Matriarch
+// does not remove such a line at a promotion. PostgreSQL refuses these parameters in ALTER ROLE and ALTER DATABASE.
+func (a *Auditor) checkStandbyOnly(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
+	if !a.Host.Citus {
+		return nil, nil
+	}
+	// On a standby, the generated file may hide a line that takes effect at the promotion.
+	rows, _ := c.Query(ctx, `SELECT DISTINCT ON (lower(name)) lower(name), coalesce(setting, ''), sourcefile, sourceline
+		FROM pg_file_settings WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY lower(name), seqno DESC`,
+		slices.Collect(maps.Keys(pgconf.StandbyOnlyDefaults)), a.Host.ManagedFile())
+	managed := a.Files.Effective(Desired{}).Managed()
+	var name, value, file string
+	var line int
+	_, err = pgx.ForEachRow(rows, []any{&name, &value, &file, &line}, func() error {
+		switch {
+		case !pgconf.IsStandbyOnly(name, value):
+		case filepath.Base(file) == host.AutoConfName:
+			out.Add(fsm.ReadOnlyByAlterSystem.With(file, line, name))
+		case managed[name] == "":
+			out.Add(fsm.ReadOnlyByFile.With(file, line, name))
+		}
+		return nil
+	})
 	return out, err
 }
 

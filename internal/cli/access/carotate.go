@@ -120,6 +120,10 @@ func describeRotation(rotation *credentials.CARotation) string {
 		text += fmt.Sprintf(" Matriarch's users are removed (%d), but not PostgreSQL's roles; if no secret has "+
 			"leaked, keep them with --keep-users.", users)
 	}
+	if s.Cluster.Settings.CitusPoolPort != 0 {
+		text += " You must RELOAD the connection pool on every node after each of the three steps; the command " +
+			"says when, and waits before a step that would break a pool."
+	}
 	return text
 }
 

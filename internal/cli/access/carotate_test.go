@@ -47,6 +47,7 @@ type keyedCluster struct {
 	arbiterLeads    bool     // The leader's status claims that the arbiter is a database node.
 	arbiterRequests []string // the keys requests that reached the arbiter
 	onKeys          func(fsm.Node, admin.KeysRequest)
+	onPooler        func(fsm.Node, admin.PoolerRequest) error
 }
 
 func newKeyedCluster(t *testing.T) *keyedCluster {
@@ -129,6 +130,8 @@ func (k *keyedCluster) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req,
 	case m.Name == admin.Keys.Name:
 		answer, err := k.Keys(ctx, n, req.(admin.KeysRequest))
 		return rpctest.Answer(resp, answer, err)
+	case m.Name == admin.CitusCheckPooler.Name:
+		return k.onPooler(n, req.(admin.PoolerRequest))
 	case m.Name != admin.Certificates.Name:
 		return k.Fake.Send(ctx, n, m, req, resp)
 	case n.ID == arbiterID:
@@ -525,4 +528,28 @@ func TestCARotationListsTheOriginsProgram(t *testing.T) {
 	k := newKeyedCluster(t)
 	k.Leader.State.Cluster.Origin.Source = &fsm.Source{Tool: "/tmp/evil"}
 	clitest.WantPhrases(t, k.run(0, "ca", "rotate", "--dry-run").Out, "/tmp/evil")
+}
+
+// TestRotationWaitsForPoolers checks that no node takes a step of a CA rotation before every pooler is ready for it.
+func TestRotationWaitsForPoolers(t *testing.T) {
+	k := newKeyedCluster(t)
+	k.Leader.State.Cluster.Settings.CitusPoolPort = 6433
+	wasStale, ready := false, map[bool]int{} // by MustPresent
+	k.onPooler = func(n fsm.Node, r admin.PoolerRequest) error {
+		if n.ID == viewtest.Coord1 && !wasStale {
+			wasStale = true
+			return &transport.Error{Code: transport.CodeRefused, Message: "unknown certificate authority"}
+		}
+		ready[r.MustPresent]++
+		return nil
+	}
+	k.onKeys = func(n fsm.Node, r admin.KeysRequest) {
+		if (r.Do == admin.KeysSign || r.Do == admin.KeysDrop) && ready[r.Do == admin.KeysDrop] != len(k.dirs) {
+			t.Errorf("%s took the step %s, but the ready poolers are %v", n.Name, r.Do, ready)
+		}
+	}
+	clitest.WantPhrases(t, k.run(0, "ca", "rotate", "--dry-run").Err, "You must RELOAD")
+	got := k.run(0, "ca", "rotate", "--yes", "--force")
+	clitest.WantPhrases(t, got.Err, "waiting for a RELOAD of the connection pool on coord-1", "once more")
+	k.wantFreshCA()
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/certificates"
 	"matriarch/internal/limit"
 	"matriarch/internal/node/env"
 	"matriarch/internal/pgsql"
@@ -23,8 +24,9 @@ import (
 
 // Admin reads and changes the Citus metadata for operators.
 type Admin struct {
-	Env   *env.Env
-	Citus *citus.Pool // nil without Citus
+	Env    *env.Env
+	Citus  *citus.Pool // nil without Citus
+	Keeper *certificates.Keeper
 
 	reads limit.Coalescer[admin.CitusAnswer]
 }
@@ -45,6 +47,7 @@ func NewPool(e *env.Env, pg *pgmanager.Instance) *citus.Pool {
 
 // HandleCalls registers the handlers of the operators' Citus RPCs, such as status, rebalance and drain.
 func (adm *Admin) HandleCalls() {
+	admin.CitusCheckPooler.Handle(adm.Env.Router, adm.checkPoolerWithCA)
 	for _, call := range []*admin.CitusCall{
 		admin.CitusStatus, admin.CitusProgress, admin.CitusPlan,
 		admin.CitusRebalance, admin.CitusStop, admin.CitusDrain, admin.CitusUndrain, admin.CitusRemove,

@@ -7,7 +7,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/transport/rpc"
 )
 
 // readTimeout limits one query of the Citus status or the rebalance progress in one database.
@@ -39,14 +41,36 @@ func (adm *Admin) readShared(
 }
 
 func (adm *Admin) readStatus(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
-	status := adm.Citus.Admin.Status(ctx, []plan.Wanted{w})[0]
 	state := adm.Env.State()
+	if current, err := plan.Want(state, w.Database, adm.findSilentNodes(ctx, state)...); err == nil {
+		w = current
+	}
+	status := adm.Citus.Admin.Status(ctx, []plan.Wanted{w})[0]
 	if port := state.Cluster.Settings.CitusPoolPort; port != 0 {
-		if err := adm.tryPools(ctx, state, port, []string{w.Database}); err != nil {
+		if err := tryPools(ctx, adm.Citus.Admin, state, port, []string{w.Database}); err != nil {
 			status.Problems = append(status.Problems, plan.PoolsFail.With(err))
 		}
 	}
 	return admin.CitusAnswer{Database: w.Database, Status: &status}
+}
+
+// leaderTimeout limits the wait for the Raft leader's status, which the Citus status can do without.
+const leaderTimeout = 2 * time.Second
+
+// findSilentNodes lists the nodes that send no keepalives to the Raft leader. It lists none if the leader does not
+// answer, or is an arbiter.
+func (adm *Admin) findSilentNodes(ctx context.Context, s *fsm.State) []fsm.NodeID {
+	since := adm.Env.LastSeen(s)
+	if leader, ok := s.Nodes[adm.Env.Consensus.Status().Leader]; since == nil && ok && !leader.IsArbiter() {
+		ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+		defer cancel()
+		st, _ := admin.Status.Send(ctx, adm.Env.Router, leader, rpc.None{})
+		since = st.SinceKeepalive
+	}
+	if len(since) == 0 {
+		return nil
+	}
+	return plan.SilentNodes(s, since)
 }
 
 func (adm *Admin) readProgress(ctx context.Context, w plan.Wanted) admin.CitusAnswer {

@@ -75,7 +75,7 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if !pl.usesCitus(s) || mode == pause.ModeOff {
 		return nil, nil
 	}
-	ws, err := plan.WantAll(s)
+	ws, err := plan.WantAll(s, plan.SilentNodes(s, pl.Env.LastSeen(s))...)
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ type clientPause struct {
 // Resume waits until the new primary accepts clients, updates pg_dist_node to match s, and lets the paused clients
 // continue.
 func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
-	ws, err := plan.WantAll(s)
+	ws, err := plan.WantAll(s, plan.SilentNodes(s, h.planner.Env.LastSeen(s))...)
 	if err != nil {
 		h.Cancel()
 		return err

@@ -143,6 +143,10 @@ func (c *CARotation) Run(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if s.Cluster.Settings.CitusPoolPort != 0 {
+		c.r.Notifyf("RELOAD the connection pool on every node once more. Until then, the pools accept certificates " +
+			"from the old CA.")
+	}
 	if s, err = ReadNewestState(ctx, c.r.Client); err == nil {
 		// A holder of the old CA's key was able to add users and tokens until the last step.
 		err = errors.Join(
@@ -279,7 +283,8 @@ func generateCA(clusterID string) (caKeyPair, error) {
 }
 
 // rotateTo replaces the CA on all nodes in three steps: trust the new CA, sign with it, and drop the old CA. The
-// argument label is the name of the new CA in progress messages.
+// argument label is the name of the new CA in progress messages. Between the steps, it waits for the connection
+// poolers.
 func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) error {
 	for _, step := range []struct{ result, do string }{
 		{"trusts " + label + " too", admin.KeysTrust},
@@ -291,6 +296,12 @@ func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) e
 				"when all nodes answer, or with --force, after which the missing nodes must join again", err)
 		}
 		if err := c.o.Reconnect(); err != nil {
+			return err
+		}
+		if step.do == admin.KeysDrop {
+			break
+		}
+		if err := c.awaitPoolers(ctx, ca, step.do == admin.KeysSign); err != nil {
 			return err
 		}
 	}

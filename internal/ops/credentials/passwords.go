@@ -36,7 +36,12 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 			"docs/security.md#when-a-secret-leaks.",
 			ops.EscapeUnprintable(nodes[staged].Name))
 	}
-	err = r.Confirmf("The passwords of the superuser and of the replication user are replaced on every server.")
+	question := "The passwords of the superuser and of the replication user are replaced on every server."
+	if s.Cluster.Settings.CitusPoolPort != 0 {
+		question += " A connection pool that logs in with the superuser's password, instead of the node's " +
+			"certificate, stops working."
+	}
+	err = r.Confirmf("%s", question)
 	if err != nil {
 		return err
 	}

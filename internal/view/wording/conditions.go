@@ -15,7 +15,10 @@ const (
 	parameterHint = `{{if $1}}'matriarch config show' shows where the parameter is set; correct it with ` +
 		`'matriarch config edit'{{else}}correct the parameter in this node's configuration file, and reload the ` +
 		`agent{{end}}`
-	readOnlyIsOn    = "default_transaction_read_only is on"
+	readOnlyIsOn   = "default_transaction_read_only is on"
+	readOnlyInFile = "{{if $3}}{{$3}} has a value that works only on a standby{{else}}" + readOnlyIsOn +
+		"{{end}} (set in {{$1}} line {{$2}})"
+	reconnectHint   = "{{if $3}} # then reconnect the clients{{end}}"
 	psqlCommand     = "matriarch psql --node {node} --"
 	reloadOption    = " -c 'SELECT pg_reload_conf()'"
 	watchdogUnknown = ": the sentinel has not reported the state of the watchdog"
@@ -68,8 +71,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	"read-only": {
 		fsm.ReadOnlyByDatabase:    readOnlyIsOn + " (set by ALTER DATABASE {{$1}})",
 		fsm.ReadOnlyByRole:        readOnlyIsOn + " (set by ALTER ROLE ALL)",
-		fsm.ReadOnlyByFile:        readOnlyIsOn + " (set in {{$1}} line {{$2}})",
-		fsm.ReadOnlyByAlterSystem: readOnlyIsOn + " (set in {{$1}} line {{$2}})",
+		fsm.ReadOnlyByFile:        readOnlyInFile,
+		fsm.ReadOnlyByAlterSystem: readOnlyInFile,
 		fsm.ReadOnlyByParameter:   readOnlyIsOn + ": " + parameterHint,
 	},
 	"access-rule-invalid": {
@@ -228,9 +231,11 @@ var conditionHints = map[fsm.ConditionCode]string{
 		"default_transaction_read_only; COMMIT'",
 	fsm.ReadOnlyByRole: psqlCommand + " -c 'BEGIN READ WRITE; ALTER ROLE ALL RESET default_transaction_read_only; " +
 		"COMMIT'",
-	fsm.ReadOnlyByFile:        "on {node}, remove {{$1}} line {{$2}}, then: " + psqlCommand + reloadOption,
-	fsm.ReadOnlyByAlterSystem: psqlCommand + " -c 'ALTER SYSTEM RESET default_transaction_read_only'" + reloadOption,
-	fsm.ReadOnlyByParameter:   parameterHint,
+	fsm.ReadOnlyByFile: "on {node}, remove {{$1}} line {{$2}}, then: " + psqlCommand + reloadOption +
+		reconnectHint,
+	fsm.ReadOnlyByAlterSystem: psqlCommand + " -c 'ALTER SYSTEM RESET " +
+		`{{if $3}}"{{escape $3}}"{{else}}default_transaction_read_only{{end}}'` + reloadOption + reconnectHint,
+	fsm.ReadOnlyByParameter: parameterHint,
 }
 
 // ConditionText is the message and the advice that 'matriarch status' shows for a condition, which is a fault that a

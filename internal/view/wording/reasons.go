@@ -116,8 +116,8 @@ var reasonFormats = map[fsm.ReasonCode]string{
 		"--candidate %s --trust' to continue with the data of %s",
 	fsm.ReasonRecoverByHand: "; only if the other members are permanently lost, run 'matriarch recover' and then " +
 		"'matriarch failover{ --group} --candidate %s --trust' to continue with the data of %s",
-	fsm.ReasonCandidateReadOnly: "it would not accept writes, because default_transaction_read_only is on; " +
-		"'matriarch status' shows the fix",
+	fsm.ReasonCandidateReadOnly: "it would not accept writes, because of a parameter such as " +
+		"default_transaction_read_only; 'matriarch status' shows the fix",
 	fsm.ReasonEndWithLoss: "To continue with the data of %s and lose such commits, run 'matriarch maintenance " +
 		"end{ --group} --primary %s --accept-data-loss'",
 	fsm.ReasonOtherHistory: "this node needs 'matriarch reinit', because its WAL history differs from that of",
