@@ -159,8 +159,8 @@ func (s Settings) IsReserved(name string) bool {
 	return ok || slices.Contains(commandLineOnly, name)
 }
 
-// StandbyOnlyDefaults has the default values of the parameters that make Citus read from standbys. With any other value,
-// a primary cannot write to distributed tables. A session keeps the values with which it started, even after a reload.
+// StandbyOnlyDefaults has the defaults of the parameters that make Citus read from standbys. With any other value, a
+// primary cannot write to distributed tables. A session keeps the values with which it started, even after a reload.
 var StandbyOnlyDefaults = map[string]string{"citus.use_secondary_nodes": "never", "citus.cluster_name": "default"}
 
 // IsStandbyOnly reports whether a parameter's value would keep the clients of a primary from writing through Citus.
