@@ -110,6 +110,10 @@ const (
 // argument is the number of prepared transactions in the restored data.
 const PreparedRestored ConditionCode = "prepared_restored"
 
+// ForeignData means that an operator has replaced the data directory, in maintenance mode, with that of a different
+// database cluster. Its arguments are the directory's system identifier and the group's.
+const ForeignData ConditionCode = "foreign_data_directory"
+
 // These conditions keep a standby from following its primary, or are failures that recur on a primary. A report has at
 // most one of them.
 const (

@@ -153,6 +153,9 @@ func (r Report) IsReadOnlyLocally() bool {
 	return r.Conditions.Has(ReadOnlyByFile, ReadOnlyByAlterSystem, ReadOnlyByParameter)
 }
 
+// HasForeignData reports whether the node's data directory belongs to a different database cluster.
+func (r Report) HasForeignData() bool { return r.Conditions.Has(ForeignData) }
+
 // ArchiveError returns the error that keeps a primary from archiving WAL. It is empty if archiving works.
 func (r Report) ArchiveError() string { return r.Conditions.Find(ArchiveFailing).Args[0] }
 

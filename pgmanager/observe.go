@@ -213,6 +213,7 @@ type observedRow struct {
 	minRecovery   fsm.Timeline
 	flush         fsm.LSN
 	segmentSize   uint64
+	sources       settings.Sources
 }
 
 func (m *Monitor) query(ctx context.Context) (Observation, error) {
@@ -234,11 +235,12 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.InRecovery, &o.ReceiveLSN, &o.ReplayLSN, &o.CurrentLSN, &r.flush,
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
-		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared)
+		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
+		&r.sources.LoadedAt, &r.sources.ReadOnlyDefaults)
 	if err != nil {
 		return o, err
 	}
-	if o.Findings, err = m.auditor.Audit(ctx, session.Conn, o.InRecovery, o.Conninfo != ""); err != nil {
+	if o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.sources, o.InRecovery, o.Conninfo != ""); err != nil {
 		return o, err
 	}
 	if err := m.fillPosition(&o, r); err != nil {

@@ -42,5 +42,12 @@ SELECT
      'wal', CASE WHEN to_jsonb(l) ->> 'invalidation_reason' IS NOT NULL OR (to_jsonb(l) ->> 'conflicting')::bool THEN 'lost'
        ELSE coalesce(l.wal_status, '') END) ORDER BY l.slot_name)
    FROM pg_replication_slots l),
-  (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$')
+  (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$'),
+  pg_conf_load_time(),
+  -- Database owners control these names and values, so none may cause an error: a name can have any encoding.
+  (SELECT json_agg(json_build_object('on', split_part(x, '=', 2) ~* '^(on|[ty1])',
+     'database', encode(replace(coalesce(d.datname::text, ''), E'\\', E'\\\\')::bytea, 'base64'))
+     ORDER BY g.setdatabase)
+   FROM pg_db_role_setting g LEFT JOIN pg_database d ON d.oid = g.setdatabase, unnest(g.setconfig) x
+   WHERE g.setrole = 0 AND starts_with(x, 'default_transaction_read_only='))
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

@@ -453,6 +453,20 @@ groups:
             (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook maintenance
           page: *group_page
+      - alert: MatriarchForeignData
+        expr: max by (scope, group, member) (matriarch_problem{code="foreign-data"}) == 1
+        for: 1m
+        labels: { severity: page, code: foreign-data, grade: down }
+        annotations:
+          summary: "{{ $labels.member }}, the primary of {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }},
+            has the data of a different database cluster"
+          description: "Its data directory was replaced in maintenance mode."
+          next: "restore the former data directory, or stop PostgreSQL on {{ $labels.member }} and name another member:
+            matriarch maintenance end --primary NODE
+            (with Citus, add --group {{ $labels.group }})"
+          runbook: matriarch runbook maintenance
+          page: *group_page
       - alert: MatriarchTwoPrimaries
         expr: max by (scope, group, member) (matriarch_problem{code="two-primaries"}) == 1
         for: 10s

@@ -569,6 +569,16 @@ var clusterExamples = []struct {
 		"C195", election(held, switchover(fsm.Resume, Work{})), "StartWork{Phase:resume}",
 	},
 	{
+		"the new primary has not confirmed that it is open", "C195",
+		election(held, switchover(fsm.Resume, Work{NotOpen: fsm.Quote("no answer"), Elapsed: MaxPause})),
+		"StartWork{Phase:resume}",
+	},
+	{
+		"the new primary never confirms that it is open", "C193",
+		election(held, switchover(fsm.Resume, Work{NotOpen: fsm.Quote("no answer"), Elapsed: MaxPause + 1})),
+		"DropOperation{ID:o Reason:phase resume timed out after 20s; no answer}",
+	},
+	{
 		"resumed",
 		"C198", election(held, switchover(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})),
 		"MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 142 ms}",

@@ -13,6 +13,7 @@ type Work struct {
 	Busy       bool          // The phase's work is running.
 	Ready      bool          // The phase's work has succeeded.
 	Refusal    fsm.Reason    // Refusal says why the phase's work has failed.
+	NotOpen    fsm.Reason    // NotOpen says why the new primary has not confirmed that it accepts clients.
 	Candidate  fsm.NodeID    // Candidate is the member that the Check phase has chosen.
 	Paused     time.Duration // Paused is how long clients have waited.
 	Terminated []fsm.Reason  // Terminated lists the transactions that were ended because they blocked the pause.
@@ -36,6 +37,9 @@ const (
 	// RestartGrace is how long a restarting primary whose agent is alive may take before another member takes over. A
 	// server with much memory starts slowly.
 	RestartGrace = 15 * time.Second
+	// MaxPause limits how long a switchover or restart keeps clients waiting. An error is better for clients than an
+	// endless wait.
+	MaxPause = 20 * time.Second
 )
 
 // plannedRules advance a switchover or a restart through its phases. The operation can be rolled back only in the Check
@@ -120,7 +124,20 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, f.explainPhase() },
 	),
 	rule(
-		"C195", "resume clients", "update pg_dist_node first, then resume waiting clients",
+		"C193", "new primary did not confirm that it accepts clients",
+		"the operation must neither report a success nor block other switchovers and restarts",
+		func(f GroupFacts) bool {
+			return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume && !f.Work.NotOpen.IsZero() &&
+				f.Work.Elapsed > MaxPause
+		},
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			why := fsm.ReasonList.With(fsm.ReasonPhaseTimeout.With(fsm.Resume, MaxPause), f.Work.NotOpen)
+			return f.dropOperation(f.Group.Op, why)
+		},
+	),
+	rule(
+		"C195", "resume clients",
+		"wait until the new primary accepts clients, update pg_dist_node, and then resume waiting clients",
 		func(f GroupFacts) bool {
 			return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready &&
 				f.Work.Refusal.IsZero()
@@ -135,6 +152,30 @@ var plannedRules = []ClusterRule{
 			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Reason: why}, why
 		},
 	),
+}
+
+// PauseStep says what the Raft leader does with the clients that an aborted switchover or restart has paused.
+type PauseStep int
+
+// These are the steps for the pause of an aborted operation.
+const (
+	KeepPause   PauseStep = iota // The clients keep waiting, because the group has no primary for them.
+	ResumePause                  // The leader writes the new primary's address to pg_dist_node, and ends the pause.
+	CancelPause                  // The leader ends the pause, and leaves pg_dist_node unchanged.
+)
+
+// PauseAfterAbort decides how long clients keep waiting after their switchover or restart was aborted. The pause began
+// in the epoch pausedIn, and has lasted for pausedFor. Any member may be the next primary, including the former one.
+func PauseAfterAbort(g fsm.Group, pausedIn fsm.Epoch, pausedFor time.Duration) PauseStep {
+	switch {
+	case pausedFor > MaxPause:
+		return CancelPause
+	case !g.IsOpen() || g.Lease.Revoked:
+		return KeepPause
+	case g.Epoch == pausedIn: // The primary has never stopped.
+		return CancelPause
+	}
+	return ResumePause
 }
 
 // isNextScheduled reports whether a group's scheduled switchover or restart is the next to begin. That is so if no

@@ -17,6 +17,9 @@ type Observation struct {
 	Version    int
 	Conditions fsm.Conditions
 	Slots      []decide.ObservedSlot
+	At         time.Time // when the query returned; the agent sets it, and makes no query while an action runs
+	// IsReadOnly means that a primary has default_transaction_read_only on in every managed database.
+	IsReadOnly bool
 
 	// ConsumerPIDs lists a primary's walsenders that serve no member, such as those of logical replication.
 	ConsumerPIDs []int
@@ -138,7 +141,8 @@ func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnI
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if a.observed = a.cfg.Observer.Observe(ctx, a.control.topology(s)); a.observed.PG.Reachable {
+	a.observed = a.cfg.Observer.Observe(ctx, a.control.topology(s))
+	if a.observed.At = time.Now(); a.observed.PG.Reachable {
 		a.starter.onServerReachable()
 	}
 }

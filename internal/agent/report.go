@@ -78,7 +78,7 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 }
 
 // conditions returns the warnings for the node's status report: those from the last observation of PostgreSQL, and
-// those about the watchdog, promotion, certificates, failed starts and fencing.
+// those about the watchdog, promotion, certificates, failed starts, fencing and a replaced data directory.
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
@@ -93,6 +93,11 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	}
 	if v.Sentinel.Adopted && !v.Sentinel.InMaintenance {
 		found.Add(fsm.WeakFence.With())
+	}
+	// Outside maintenance mode, the agent runs no server on such a directory.
+	own, wanted := v.Local.SystemID, a.control.group(v.State).SystemID
+	if v.Sentinel.InMaintenance && own != "" && wanted != "" && own != wanted {
+		found.Add(fsm.ForeignData.With(own, wanted))
 	}
 	return found
 }

@@ -41,11 +41,11 @@ func withoutQuery(passes func(view.Status) bool) healthCheck {
 	return func(st view.Status, _ url.Values) (bool, error) { return passes(st), nil }
 }
 
-// orPrimary returns a health check that passes on a writable primary, and on any other node that passes the given
-// check.
+// orPrimary returns a health check that passes on an open primary, even a read-only one, and on any other node that
+// passes the given check.
 func orPrimary(check healthCheck) healthCheck {
 	return func(st view.Status, q url.Values) (bool, error) {
-		if isWritable(st) {
+		if isOpenPrimary(st) {
 			return true, nil
 		}
 		return check(st, q)
@@ -74,6 +74,11 @@ func isWritable(st view.Status) bool {
 	return ok
 }
 
+func isOpenPrimary(st view.Status) bool {
+	ok, _ := st.IsOpenPrimary()
+	return ok
+}
+
 // holdsLease reports whether this node holds its group's lease, whatever the state of PostgreSQL. The lease corresponds
 // to Patroni's leader lock.
 func holdsLease(st view.Status) bool {
@@ -90,7 +95,7 @@ func isRunning(st view.Status) bool { return st.Self != nil && st.Self.Postgres.
 func checkStandby(st view.Status, q url.Values) (bool, error) {
 	n, ok := st.OwnNode()
 	switch wantedState := q.Get("replication_state"); {
-	case !ok, !isRunning(st), !st.Self.Postgres.InRecovery, n.Tags.NoLoadBalance,
+	case !ok, !isRunning(st), !st.Self.Postgres.InRecovery, n.Tags.NoLoadBalance, st.Self.Report.HasForeignData(),
 		!ownGroup(st).IsCurrentTimeline(st.Self.Report.Timeline), // A restore has discarded the standby's timeline.
 		wantedState != "" && wantedState != replicationState(st.Self),
 		st.Self.Report.Delay != "" && q.Get("lag") == "": // A delayed standby serves only clients that accept a lag.

@@ -40,6 +40,9 @@ func TestHealthChecks(t *testing.T) {
 			"/replica", "/read-only", "/quorum", "/synchronous", "/sync",
 			"/read-only-quorum", "/read-only-sync", "/readiness",
 		}),
+		"read-only": slices.Concat(alive,
+			[]string{"/leader", "/read-only", "/read-only-sync", "/read-only-quorum", "/readiness"}),
+		"foreign data":      slices.Concat(alive, []string{"/leader"}),
 		"async":             alive, // 16 MiB behind
 		"async, balanced":   slices.Concat(alive, []string{"/replica", "/read-only", "/asynchronous", "/async"}),
 		"granted, not open": slices.Concat(alive, []string{"/leader"}),

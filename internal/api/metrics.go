@@ -11,8 +11,9 @@ func patroniMetrics(st view.Status) obs.Patroni {
 	_, isMember := st.OwnNode()
 	g := ownGroup(st)
 	p := obs.Patroni{
-		Version: patroniVersionNumber, ConsensusSeen: lastSeen(st), State: postgresState(st), Primary: isWritable(st),
-		ClusterUnlocked: isMember && !g.HasHolder(), Paused: g.IsPaused(), PostgresRunning: isRunning(st),
+		Version: patroniVersionNumber, ConsensusSeen: lastSeen(st), State: postgresState(st),
+		Primary: isOpenPrimary(st), ClusterUnlocked: isMember && !g.HasHolder(), Paused: g.IsPaused(),
+		PostgresRunning: isRunning(st),
 	}
 	if st.Self == nil {
 		return p

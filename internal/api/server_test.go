@@ -93,6 +93,9 @@ func sampleStatuses() map[string]view.Status {
 				g.Lease.Holder, g.Epoch, g.Sync.Confirmed = viewtest.Coord2, next, next
 			})
 		}),
+		"read-only": statusWith(viewtest.Coord1, func(st *view.Status) { st.Self.Postgres.ReadOnly = true }),
+		"foreign data": statusWith(viewtest.Coord1,
+			func(st *view.Status) { st.Self.Report.Conditions.Add(fsm.ForeignData.With("1", "2")) }),
 		"other epoch": statusWith(viewtest.Coord1, func(st *view.Status) { st.Self.Epoch.N-- }),
 		"primary dead": statusWith(viewtest.Coord1,
 			func(st *view.Status) { st.Self.Postgres.Reachable, st.Self.Postmaster = false, 0 }),

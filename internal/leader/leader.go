@@ -146,7 +146,7 @@ func (l *Leader) Run(ctx context.Context, lead Leadership) {
 	t := &term{
 		Leader: l, leadership: lead, began: time.Now(), results: make(chan func()),
 		elections: map[fsm.GroupID]*election{}, operations: map[fsm.GroupID]*operationState{},
-		probes: map[fsm.GroupID]*holderProbes{},
+		probes: map[fsm.GroupID]*holderProbes{}, abortedPauses: map[fsm.GroupID]*heldPause{},
 	}
 	l.stopwatch.onTermBegin(t.began)
 	t.run(ctx)
@@ -164,6 +164,8 @@ type term struct {
 	results    chan func() // handlers for the results of background calls
 	began      time.Time
 	wg         sync.WaitGroup
+
+	abortedPauses map[fsm.GroupID]*heldPause // the pauses whose switchover or restart was aborted
 }
 
 func (t *term) run(ctx context.Context) {
@@ -227,6 +229,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		}
 		v := t.groupView(s, g, t.elections[id])
 		v.Work = t.trackOperation(g).progress()
+		t.trackAbortedPause(ctx, s, g)
 		if pl := g.Scheduled; pl != nil && !time.Now().Before(pl.Due) {
 			v.Due, v.Overdue = true, time.Since(pl.Due)
 		}
@@ -256,7 +259,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		if timed, ok := t.stopwatch.takeTiming(s, id); ok {
 			t.wg.Go(func() { t.commit(ctx, timed) }) // Elections must not wait for this commit.
 		}
-		busy = busy || t.elections[id] != nil || t.operations[id] != nil ||
+		busy = busy || t.elections[id] != nil || t.operations[id] != nil || t.abortedPauses[id] != nil ||
 			p.Class == decide.ClassHolderDead || p.Class == decide.ClassProbing
 	}
 	t.decisions.Store(&plans)
@@ -280,7 +283,8 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 // action, and its primary accepts clients and sends keepalives.
 func (t *term) isIdle(g fsm.Group, last Decision) bool {
 	if last.Class != decide.ClassHeld || time.Since(last.At) >= idleDecideInterval ||
-		!g.IsSyncEstablished() || g.Lease.Revoked || g.Op != nil {
+		!g.IsSyncEstablished() || g.Lease.Revoked || g.Op != nil ||
+		t.operations[g.ID] != nil || t.abortedPauses[g.ID] != nil {
 		return false
 	}
 	ago, isSeen := t.leadership.SinceKeepalive(g.Lease.Holder)

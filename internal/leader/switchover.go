@@ -3,6 +3,7 @@ package leader
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -39,9 +40,6 @@ type Pause interface {
 const (
 	phaseTimeout  = 3 * time.Minute // The leader's rules abort a phase before phaseTimeout.
 	resumeTimeout = 5 * time.Second
-	// maxPause limits how long a switchover or restart keeps clients waiting. An error is better for clients than an
-	// endless wait.
-	maxPause = 20 * time.Second
 )
 
 // operationState is what the leader knows about a running switchover or restart.
@@ -53,8 +51,7 @@ type operationState struct {
 	phaseBegan    time.Time          // when this leader first saw the phase
 	steps         []fsm.Step         // the finished phases that have not been proposed yet
 	proposedPhase fsm.OperationPhase // the last phase whose duration was proposed
-	pause         Pause
-	pausedAt      time.Time
+	pause         *heldPause         // nil unless clients are waiting
 }
 
 // finishStep appends the current phase and its duration to w.steps.
@@ -63,11 +60,12 @@ func (w *operationState) finishStep() {
 }
 
 // trackOperation returns the state of the group's switchover or restart, or nil if none is running. It resets the state
-// when the phase changes. It lets paused clients continue if the operation has ended or takes too long.
+// when the phase changes. It lets paused clients continue if the operation takes too long. If the operation is
+// aborted, its pause passes to trackAbortedPause.
 func (t *term) trackOperation(g fsm.Group) *operationState {
 	w := t.operations[g.ID]
 	if w != nil && (!g.Op.BlocksClients() || g.Op.ID != w.op) {
-		t.cancelPause(w)
+		t.keepAbortedPause(g.ID, w.pause)
 		delete(t.operations, g.ID)
 		w = nil
 	}
@@ -84,21 +82,12 @@ func (t *term) trackOperation(g fsm.Group) *operationState {
 		}
 		w.Phase, w.phaseBegan, w.Busy, w.Ready, w.Refusal = g.Op.Phase, time.Now(), false, false, fsm.Reason{}
 	}
-	if w.pause != nil && (isPauseLost(w.pause) || time.Since(w.pausedAt) > maxPause) {
+	if w.pause != nil && (w.pause.isLost() || w.pause.age() > decide.MaxPause) {
 		t.cfg.Log.Warn("paused clients were resumed before the switchover or restart finished, and may see errors",
-			"group", int(g.ID), "after", fsm.FormatDuration(time.Since(w.pausedAt)))
+			"group", int(g.ID), "after", fsm.FormatDuration(w.pause.age()))
 		t.cancelPause(w)
 	}
 	return w
-}
-
-func isPauseLost(p Pause) bool {
-	select {
-	case <-p.Lost():
-		return true
-	default:
-		return false
-	}
 }
 
 // cancelPause lets the clients continue, if the operation has paused them.
@@ -107,7 +96,7 @@ func (t *term) cancelPause(w *operationState) {
 		return
 	}
 	p := w.pause
-	w.pause, w.Paused = nil, time.Since(w.pausedAt)
+	w.pause, w.Paused = nil, p.age()
 	t.wg.Go(p.Cancel)
 }
 
@@ -118,7 +107,7 @@ func (w *operationState) progress() decide.Work {
 	v := w.Work
 	v.Elapsed = time.Since(w.phaseBegan)
 	if w.pause != nil {
-		v.Paused = time.Since(w.pausedAt)
+		v.Paused = w.pause.age()
 	}
 	return v
 }
@@ -146,10 +135,8 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 			candidate, err = planner.Check(workCtx, term, s, g)
 		case phase == fsm.Pause:
 			pause, err = planner.Pause(workCtx, term, s, g)
-		case phase == fsm.Resume && held != nil:
-			resumeCtx, cancel := context.WithTimeout(workCtx, resumeTimeout)
-			err = held.Resume(resumeCtx, s)
-			cancel()
+		case phase == fsm.Resume:
+			err = t.resumeClients(workCtx, s, g.ID, held)
 		}
 		if !t.runInLoop(ctx, func() { t.onWorkDone(g, phase, candidate, pause, err) }) && pause != nil {
 			pause.Cancel()
@@ -167,25 +154,33 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 		}
 		return
 	}
-	w.Busy, w.Ready = false, err == nil
+	w.Busy, w.Ready, w.NotOpen = false, err == nil, fsm.Reason{}
+	t.wake.Notify()
+	if errors.Is(err, errNotOpen) { // The clients keep waiting, and the rules repeat the phase's work.
+		w.NotOpen = quoteError(err)
+		return
+	}
 	if typed, ok := err.(fsm.Describable); ok { // Unwrapping would lose the text of a wrapper.
 		w.Refusal = typed.AsReason()
 	} else if err != nil {
-		// Errors of libraries can have several lines.
-		w.Refusal = fsm.Quote(strings.Join(strings.Fields(err.Error()), " "))
+		w.Refusal = quoteError(err)
 	}
-	t.wake.Notify()
 	w.Candidate = cmp.Or(candidate, w.Candidate)
 	if pause != nil {
-		w.pause, w.pausedAt = pause, time.Now()
+		w.pause = &heldPause{Pause: pause, epoch: g.Epoch, began: time.Now()}
 		for _, b := range pause.Ended() {
 			w.Terminated = append(w.Terminated, sessionReason(b.LockHolder))
 		}
 	}
 	if phase == fsm.Resume && w.pause != nil {
-		w.Paused, w.pause = time.Since(w.pausedAt), nil
+		w.Paused, w.pause = w.pause.age(), nil
 		t.wakeMetadata.Notify()
 	}
+}
+
+// quoteError returns an error's text on one line. Errors of libraries can have several lines.
+func quoteError(err error) fsm.Reason {
+	return fsm.Quote(strings.Join(strings.Fields(err.Error()), " "))
 }
 
 // sessionReason describes, for the group's history, a session that was terminated because it held a lock.
@@ -218,5 +213,8 @@ func (t *term) proposeNextPhase(ctx context.Context, g fsm.Group, a decide.MoveO
 func (t *term) cancelAllPauses() {
 	for _, w := range t.operations {
 		t.cancelPause(w)
+	}
+	for _, p := range t.abortedPauses {
+		t.wg.Go(p.Cancel)
 	}
 }

@@ -100,6 +100,21 @@ func (e NodeErrors) HasRefusal() bool {
 type AbortedError struct {
 	Group     fsm.GroupLabel
 	Operation fsm.Operation
+	Primary   string // the name of the group's open primary after the abort; empty if it has none
+}
+
+func newAbortedError(s *fsm.State, id fsm.GroupID, op fsm.Operation) *AbortedError {
+	e := &AbortedError{Group: s.Label(id), Operation: op}
+	if n, isOpen := s.Primary(id); isOpen && !s.Groups[id].Lease.Revoked {
+		e.Primary = n.Name
+	}
+	return e
+}
+
+// hasInterruptedWrites reports whether a switchover or restart had told the primary to stop, or was aborted because the
+// primary lost its lease.
+func (e *AbortedError) hasInterruptedWrites() bool {
+	return e.Operation.IsIrreversible() || e.Operation.BlocksClients() && e.Operation.Cause != ""
 }
 
 func (e *AbortedError) Error() string {
@@ -107,8 +122,12 @@ func (e *AbortedError) Error() string {
 	if op.Kind == fsm.Failover {
 		return "failover was aborted: " + reason
 	}
-	if op.IsIrreversible() {
-		reason += ". The primary was already shutting down, so clients may have seen errors: see 'matriarch status'"
+	switch {
+	case !e.hasInterruptedWrites():
+	case e.Primary == "":
+		reason += ". Writes were interrupted, and there is no new primary yet: see 'matriarch status'"
+	default:
+		reason += ". Writes were interrupted, and " + e.Primary + " is the primary now"
 	}
 	return e.Group.Sprintf("%s{ of group} was aborted: %s", op.Kind, reason)
 }

@@ -36,6 +36,8 @@ type Server struct {
 	State    ServerState  `json:"state"`
 	Timeline fsm.Timeline `json:"timeline,omitempty"`
 	LSN      fsm.LSN      `json:"lsn,omitempty"`
+	// HasForeignData means that the data directory belongs to a different database cluster.
+	HasForeignData bool `json:"foreign_data,omitempty"`
 
 	job fsm.NodeState // a clone or a rewind that is running
 }
@@ -54,6 +56,9 @@ func (all Servers) String() string {
 		line := fmt.Sprintf("  %s: %s", s.Node, s.State)
 		if s.Timeline != 0 {
 			line += fmt.Sprintf(", timeline %d at %s", s.Timeline, s.LSN)
+		}
+		if s.HasForeignData {
+			line += ", with the data of a different database cluster"
 		}
 		if s.Primary {
 			line += " (primary when maintenance mode started)"
@@ -76,6 +81,7 @@ func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) 
 				server.job = self.Job
 			}
 			server.State, server.Timeline, server.LSN = ServerWritable, self.Report.Timeline, self.Report.Replay
+			server.HasForeignData = self.Report.HasForeignData()
 			if !self.Postgres.Reachable {
 				server.State = ServerStopped
 			} else if self.Postgres.InRecovery {
@@ -235,7 +241,7 @@ func (p *MaintenancePlan) CheckDataLoss(ctx context.Context, caller fsm.NodeID) 
 }
 
 // Run turns maintenance mode on or off. When turning it on, Run waits until the primary's agent has stopped managing
-// PostgreSQL. When turning it off, Run waits until the group accepts writes, and sets p.Holder to the primary.
+// PostgreSQL. When turning it off, Run waits until a primary is open, and sets p.Holder to the primary.
 func (p *MaintenancePlan) Run(ctx context.Context) error {
 	if p.o.InspectAgain && !p.On {
 		current, err := p.r.PlanMaintenanceEnd(ctx, p.state, p.state.Groups[p.Group], p.o)
@@ -257,17 +263,18 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 			p.Holder.Name, group.Expand("matriarch maintenance end{ --group}"))
 	}
 	state := "its state is unknown"
-	err := p.r.awaitCluster(ctx, p.o.Timeout, func(st view.Status) (isWritable bool) {
+	err := p.r.awaitCluster(ctx, p.o.Timeout, func(st view.Status) (isOpen bool) {
 		// If all servers were stopped, a different server may start first and become the primary.
-		if n, isOpen := st.State.Primary(p.Group); isOpen {
+		if n, ok := st.State.Primary(p.Group); ok {
 			p.Holder = n
 		}
 		own, err := p.r.fetchStatus(ctx, p.Holder)
-		if err == nil && own.Self != nil && own.State.Groups[p.Group].Maintenance == nil {
-			state = own.Self.Reason
-			isWritable, _ = own.Writable()
+		if err != nil || own.Self == nil {
+			return false
 		}
-		return isWritable
+		state = own.Self.Reason
+		isOpen, _ = own.IsOpenPrimary()
+		return isOpen && own.State.Groups[p.Group].Maintenance == nil
 	})
 	return orUnfinished(err, "the end of maintenance mode was requested, but %s has no primary that accepts writes "+
 		"yet: %s: %s", group.Expand("{group}"), p.Holder.Name, state)

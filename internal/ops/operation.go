@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
@@ -37,7 +38,8 @@ func (r *Runner) planOperation(g fsm.Group, kind fsm.OperationKind, timeout time
 	return &OperationPlan{OperationPut: put, r: r, before: g, timeout: timeout}
 }
 
-// Run submits the operation and waits for its end. It does not wait for a scheduled operation.
+// Run submits the operation and waits for its end. It does not wait for a scheduled operation. If a switchover or
+// restart is aborted after the primary has stopped, Run also waits for the next primary, so that the error can name it.
 func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	if err := p.r.Submit(ctx, p.OperationPut); err != nil || !p.Operation.Due.IsZero() {
 		return OperationResult{Operation: p.Operation}, err
@@ -49,7 +51,12 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 		return st, nil
 	}
 	res, err := AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
-	if abort, isAborted := errors.AsType[*AbortedError](err); isAborted && p.awaitsElection {
+	abort, isAborted := errors.AsType[*AbortedError](err)
+	if isAborted && abort.hasInterruptedWrites() {
+		abort = awaitPrimaryAfterAbort(ctx, read, &res)
+		err = abort
+	}
+	if isAborted && p.awaitsElection {
 		err = nil
 		if p.before.Epoch.Less(res.Group.Epoch) {
 			read = func() (view.Status, error) { return readCluster(ctx, p.r) }
@@ -70,6 +77,23 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 		res.PrimaryAfter = OtherPrimary
 	}
 	return res, err
+}
+
+// awaitPrimaryAfterAbort waits until the group of an aborted switchover or restart has a primary again, but no longer
+// than its clients would wait. It updates res, and returns the abort with the new primary's name.
+func awaitPrimaryAfterAbort(ctx context.Context, read func() (view.Status, error), res *OperationResult) *AbortedError {
+	ctx, cancel := context.WithTimeout(ctx, decide.MaxPause)
+	defer cancel()
+	id := res.Group.ID
+	abort := newAbortedError(res.State, id, res.Operation)
+	for abort.Primary == "" && poll.Sleep(ctx, poll.Interval) {
+		// A node that lags may still show the primary from before the operation.
+		if st, _ := read(); st.State != nil && st.State.Index >= res.State.Index {
+			res.State, res.Group = st.State, st.State.Groups[id]
+			abort = newAbortedError(res.State, id, res.Operation)
+		}
+	}
+	return abort
 }
 
 // PrimaryAfter says which node is the primary after a switchover, failover or restart: none, the same node as before,
@@ -132,7 +156,7 @@ func AwaitOperation(
 		case op.Kind == fsm.Failover && before.Epoch.Less(g.Epoch):
 			return g.IsOpen(), nil
 		case hasEnded && !res.Operation.Succeeded():
-			return false, &AbortedError{st.State.Label(g.ID), res.Operation}
+			return false, newAbortedError(st.State, g.ID, res.Operation)
 		}
 		return hasEnded, nil
 	})

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"reflect"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -94,4 +95,29 @@ func TestEarlierElectionIsNotTheResultOfFailover(t *testing.T) {
 			t.Errorf("got %v, want an UnfinishedError", err)
 		}
 	})
+}
+
+func TestAbortNamesTheNextPrimary(t *testing.T) {
+	for want, electedAfter := range map[string]time.Duration{
+		"Writes were interrupted, and coord-3 is the primary now":  5 * time.Second,
+		"Writes were interrupted, and there is no new primary yet": time.Hour,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			read := func() (view.Status, error) {
+				st := viewtest.Status(viewtest.Coord1)
+				viewtest.ChangeGroup(&st, 0, func(g *fsm.Group) {
+					if g.Lease.Holder = ""; time.Since(began) > electedAfter {
+						g.Lease.Holder = viewtest.Coord3
+					}
+				})
+				return st, nil
+			}
+			st, _ := read()
+			res := OperationResult{Operation: fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Promote}, State: st.State}
+			if err := awaitPrimaryAfterAbort(t.Context(), read, &res); !strings.Contains(err.Error(), want) {
+				t.Errorf("got %q, want %q", err, want)
+			}
+		})
+	}
 }

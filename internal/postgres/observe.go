@@ -92,7 +92,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		return out
 	}
 	archived, failing := ob.archive.Report()
-	out.Archived = archived
+	out.Archived, out.IsReadOnly = archived, o.ReadOnly.AppliesToAll(t.Databases)
 	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t.Group)
 	out.PG.SlotsOutdated = memberSlotsDiffer(memberSlots(t), o)

@@ -50,8 +50,8 @@ type Group struct {
 	Strict    bool        `json:"strict,omitempty"`
 	SyncCount int         `json:"synchronous_node_count"`
 	SyncLag   int64       `json:"maximum_lag_on_syncnode,omitempty"` // bytes; 0: no limit
-	// CommitsBlocked means that the group is in strict synchronous mode and has fewer streaming standbys than a commit
-	// needs.
+	// CommitsBlocked means that the group is in strict synchronous mode and that fewer standbys than a commit needs are
+	// known to be streaming.
 	CommitsBlocked bool `json:"commits_blocked,omitempty"`
 	Paused         bool `json:"paused,omitempty"`
 
@@ -203,12 +203,25 @@ func commitsWait(st Status, g fsm.Group) bool {
 	}
 	target, n := g.Sync.Target(), 0
 	for _, id := range target.S {
-		_, silent := st.Silence(id)
-		if r := st.State.Nodes[id].Report; r.StreamsIn(g.Epoch) && !silent {
+		if st.isKnownToStream(g, id) {
 			n++
 		}
 	}
 	return n < target.K
+}
+
+// isKnownToStream reports whether there is present evidence that a standby streams from the group's primary. The
+// standby's report counts only while the standby sends keepalives, because a dead node's last report never changes.
+func (st Status) isKnownToStream(g fsm.Group, id fsm.NodeID) bool {
+	if st.hasNoRaftLeader() && st.Node == g.Lease.Holder && st.Self != nil { // No report arrives without a leader.
+		return slices.ContainsFunc(st.Self.Postgres.Senders, func(s Sender) bool { return s.Node == id && s.Streaming })
+	}
+	_, isSilent := st.Silence(id)
+	if len(st.SinceKeepalive) > 0 { // A follower may have fetched these times from the leader.
+		ago, isSeen := st.SinceKeepalive[id]
+		isSilent = isSilent || !isSeen || ago > silentAfter
+	}
+	return !isSilent && st.reportOf(st.State.Nodes[id]).StreamsIn(g.Epoch)
 }
 
 func describeSyncSet(s *fsm.State, g fsm.Group, p fsm.SyncSet) string {

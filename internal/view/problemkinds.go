@@ -20,6 +20,7 @@ const (
 	problemClientsFail        ProblemCode = "clients-fail"
 	problemTwoPrimaries       ProblemCode = "two-primaries"
 	problemWraparound         ProblemCode = "wraparound"
+	problemForeignData        ProblemCode = "foreign-data"
 	problemSlowRaft           ProblemCode = "slow-raft"
 	problemPrimaryFlaps       ProblemCode = "primary-flaps"
 	problemSyncOverridden     ProblemCode = "sync-overridden"
@@ -82,6 +83,13 @@ var ProblemKinds = []ProblemKind{
 	{
 		problemPrimarySilent, Down, "node-down", "fails over, at the latest when the primary's lease expires",
 		NextStep{Advice: "check the host of {node}"},
+	},
+	{
+		problemForeignData, Down, "maintenance", "sends no clients to {node}, and stays in maintenance mode",
+		NextStep{
+			"restore the former data directory, or stop PostgreSQL on {node} and name another member",
+			"matriarch maintenance end{ --group} --primary NODE",
+		},
 	},
 	{
 		"primary-stopped", Down, "maintenance", "starts no server during maintenance",

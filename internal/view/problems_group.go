@@ -34,7 +34,13 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	case g.Primary == "" || raw.Lease.Revoked:
 		p := f.addAboutGroup("no-primary", g.ID, "has no primary")
 		p.Since = lost
+		if g.Primary != "" { // The list of members shows the node as the primary until its lease has ended.
+			p.withDetail(g.Primary + " is being replaced, because its lease was revoked")
+		}
 		f.explainElection(p, raw)
+	case g.CommitsBlocked && f.st.hasNoRaftLeader() && f.st.Node != raw.Lease.Holder:
+		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and may be waiting for a standby: without a Raft "+
+			"leader, only %s knows which standbys are streaming", g.Primary)
 	case g.CommitsBlocked && !g.Open:
 		p := f.addAboutGroup("commits-wait", g.ID,
 			"is in strict mode and waiting for a standby: %s accepts clients once %s acknowledged its first commit",

@@ -45,9 +45,14 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 	case f.st.IsUnfenced(n):
 		p = f.addForMember(m, "unfenced",
 			"former primary %s is not responding, and may still accept writes that will be lost", m.Name)
-	case m.Role == RolePrimary && g.Maintenance == nil && !g.Lease.Revoked:
+	case m.Role == RolePrimary && !g.Lease.Revoked:
 		p = f.addForMember(m, "primary-silent", "primary %s{ of group} is not responding", m.Name)
 		switch {
+		case g.Maintenance != nil:
+			p.Reaction = "does not fail over during maintenance, and cannot tell whether PostgreSQL runs on {node}"
+			p.Step = NextStep{
+				"start {node}; if its host is lost", "matriarch maintenance end{ --group} --primary NODE",
+			}
 		case isFailoverImpossible(f.st, g):
 			p.Reaction = "waits for {node}: the running standbys may be missing acknowledged commits"
 			p.Step = NextStep{Advice: "start {node}"}
@@ -64,8 +69,16 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 }
 
 func (f *problemFinder) checkPrimary(m Member, n fsm.Node, g fsm.Group) {
-	if m.State == fsm.StateStopped && g.Maintenance != nil {
+	switch {
+	case g.Maintenance == nil:
+	case n.Report.HasForeignData():
+		f.addForMember(m, problemForeignData, "%s, the primary{ of group}", m.Name).
+			withDetail(describeProblem(n.Report.Conditions, problemForeignData))
+	case m.State == fsm.StateStopped:
 		f.addForMember(m, "primary-stopped", "PostgreSQL is stopped on %s, the primary{ of group}", m.Name)
+	case n.Report.Role == fsm.RoleStandby:
+		p := f.addForMember(m, "primary-stopped", "PostgreSQL runs as a standby on %s, the primary{ of group}", m.Name)
+		p.Reaction, p.Step.Advice = "promotes no server during maintenance", ""
 	}
 	mustRenew := g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive()
 	if self := f.st.Self; mustRenew && m.ID == f.st.Node && self != nil {
@@ -84,6 +97,10 @@ func (f *problemFinder) checkPrimary(m Member, n fsm.Node, g fsm.Group) {
 
 func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	switch {
+	case n.Report.HasForeignData():
+		p := f.addForMember(m, "not-streaming", "node %s is not streaming", m.Name).
+			withDetail(describeProblem(n.Report.Conditions, problemForeignData))
+		p.Reaction = "does not change its data directory until you decide"
 	case n.Report.Role == fsm.RolePrimary && g.Maintenance != nil:
 		f.addForMember(m, "two-primaries", "%s was promoted manually, in addition to the primary{ of group}", m.Name)
 		// The standby is configured not to stream.
@@ -92,7 +109,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	case m.State == fsm.StateRunning && m.Failure == "" && f.hasNoUpstream(g): // The primary has the problem.
 	case m.State == fsm.StateRunning && n.Report.Role == fsm.RolePrimary: // The report predates the failover.
 		f.addForMember(m, "not-streaming", "former primary %s has not rejoined as a standby yet", m.Name).
-			withDetail(m.Failure)
+			withDetail(m.Failure).Reaction = "rejoins {node} as a standby as soon as it can"
 	case m.State != fsm.StateStreaming:
 		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"
@@ -132,7 +149,8 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 // hasNoUpstream reports whether the standbys of a group have no primary to stream from, as far as this node knows.
 func (f *problemFinder) hasNoUpstream(g fsm.Group) bool {
 	_, silent := f.st.Silence(g.Lease.Holder)
-	return f.st.Raft.Leader == "" || !g.HasHolder() || g.Lease.Revoked || silent && g.Maintenance == nil
+	return f.st.Raft.Leader == "" || !g.HasHolder() || g.Lease.Revoked || silent ||
+		f.st.State.Nodes[g.Lease.Holder].Report.HasForeignData()
 }
 
 func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {

@@ -133,7 +133,10 @@ var problemCases = []struct {
 		"group 1 is not initialised", 0, statusWith(editGroup1(func(g *fsm.Group) { g.SystemID = "" })),
 	},
 	{"no-primary", "group 1 has no primary", 12 * time.Second, viewtest.NoPrimary()},
-	{"no-primary", "group 1 has no primary", 0, statusWith(editGroup1(func(g *fsm.Group) { g.Lease.Revoked = true }))},
+	{
+		"no-primary", "group 1 has no primary: work1-2 is being replaced, because its lease was revoked", 0,
+		statusWith(editGroup1(func(g *fsm.Group) { g.Lease.Revoked = true })),
+	},
 	{
 		"no-primary", "group 1 has no primary", 7 * time.Second,
 		statusWith(startFrom(viewtest.NoPrimary), func(st *view.Status) {
@@ -159,6 +162,18 @@ var problemCases = []struct {
 	{
 		"health-unknown", "work1-2 has no recent result of a test client", 0,
 		statusWith(editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} })),
+	},
+	{
+		"foreign-data",
+		"work1-2, the primary of group 1: the data directory belongs to a different database cluster (system " +
+			"identifier 1 instead of 2)", 0,
+		statusWith(startFrom(viewtest.Maintenance),
+			editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.ForeignData.With("1", "2")) })),
+	},
+	{
+		"primary-stopped",
+		"PostgreSQL runs as a standby on work1-2, the primary of group 1", 0,
+		statusWith(startFrom(viewtest.Maintenance), editPrimary(func(r *fsm.Report) { r.Role = fsm.RoleStandby })),
 	},
 	{
 		"primary-stopped",
@@ -786,5 +801,42 @@ func TestProblemStartTimes(t *testing.T) {
 func TestTimeHasItsZone(t *testing.T) {
 	if got := view.Time(viewtest.Now, time.FixedZone("CET", 3600)); got != "2026-03-01 13:00:00 CET" {
 		t.Error(got)
+	}
+}
+
+func TestSilentPrimaryInMaintenanceNeedsOperator(t *testing.T) {
+	s := view.NewCluster(statusWith(startFrom(viewtest.Maintenance), silenceNode(viewtest.Work2))).Summary
+	const want = "Group 1 may not be accepting writes: work1-2 is not responding (for 4 s). Failover is off: " +
+		"you must act"
+	if s.Grade != view.Down || s.Headline != want || !strings.Contains(s.Next, "maintenance end --group 1 --primary") {
+		t.Errorf("%+v", s)
+	}
+}
+
+// TestOldReportDoesNotUnblockCommits uses a strict group whose only standby last reported that it is streaming.
+func TestOldReportDoesNotUnblockCommits(t *testing.T) {
+	loseLeader := func(st *view.Status) { st.Raft.Leader, st.Raft.LastContact = "", time.Minute }
+	for name, c := range map[string]struct {
+		askedNode fsm.NodeID
+		change    edit
+		want      bool
+	}{
+		"a follower, and the standby is alive": {viewtest.Coord2, func(*view.Status) {}, false},
+		"a follower with the leader's keepalive times": {viewtest.Coord2, func(st *view.Status) {
+			st.SinceKeepalive = map[fsm.NodeID]time.Duration{viewtest.Work1: time.Minute}
+		}, true},
+		"no leader": {viewtest.Coord2, loseLeader, true},
+		"no leader, and the primary has no sender": {viewtest.Work2, loseLeader, true},
+		"no leader, and the primary has a sender": {viewtest.Work2, func(st *view.Status) {
+			loseLeader(st)
+			st.Self.Postgres.Senders = []view.Sender{{Node: viewtest.Work1, Streaming: true}}
+		}, false},
+	} {
+		st := viewtest.Status(c.askedNode)
+		viewtest.ChangeGroup(&st, 1, func(g *fsm.Group) { g.Strict = true })
+		c.change(&st)
+		if got := view.NewCluster(st).Groups[1].CommitsBlocked; got != c.want {
+			t.Errorf("%s: CommitsBlocked is %t", name, got)
+		}
 	}
 }

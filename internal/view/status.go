@@ -145,6 +145,9 @@ type Postgres struct {
 	// write).
 	Phase   string   `json:"phase,omitempty"`
 	Senders []Sender `json:"senders,omitempty"`
+	// ReadOnly means that a primary has default_transaction_read_only on in every managed database.
+	ReadOnly bool          `json:"read_only,omitempty"`
+	Age      time.Duration `json:"age_ns,omitempty"` // the time since this observation
 
 	Replay agent.Replay `json:"replay,omitzero"` // of a standby
 }
@@ -199,6 +202,10 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	s.Postgres = Postgres{
 		Reachable: v.PG.Reachable, UnreachableReason: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery,
 		Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
+		ReadOnly: snap.Observed.IsReadOnly,
+	}
+	if at := snap.Observed.At; !at.IsZero() {
+		s.Postgres.Age = max(now.Sub(at), 0)
 	}
 	for _, x := range v.PG.Senders {
 		sender := Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.MissingFor}
@@ -217,10 +224,32 @@ func (st Status) OwnNode() (fsm.Node, bool) {
 	return n, ok
 }
 
-// Writable reports whether clients may write on this node. That requires a valid lease, a PostgreSQL server that was
-// promoted under that lease, and a completed first synchronous commit after the promotion. If clients may not write,
-// the string gives the reason.
+// maxObservationAge is how long an observation of PostgreSQL counts as evidence that a primary accepts writes. The
+// agent does not observe the server while an action runs, and an ordinary action may take 10 s.
+const maxObservationAge = 15 * time.Second
+
+// Writable reports whether clients can write on this node: it is the open primary, is not about to shut down, and was
+// recently observed not to be read-only. If clients cannot write, the string gives the reason.
 func (st Status) Writable() (bool, string) {
+	if isOpen, why := st.IsOpenPrimary(); !isOpen {
+		return false, why
+	}
+	g := st.State.Groups[st.State.Nodes[st.Node].Group]
+	switch pg := st.Self.Postgres; {
+	case g.Op.IsDemoting(g.Epoch):
+		return false, fmt.Sprintf("PostgreSQL is shutting down for a %s", g.Op.Kind)
+	case pg.ReadOnly:
+		return false, "default_transaction_read_only is on"
+	case pg.Age > maxObservationAge:
+		return false, "the agent last queried PostgreSQL " + Span(pg.Age) + " ago"
+	}
+	return true, ""
+}
+
+// IsOpenPrimary reports whether this node is a primary that admits clients, although it may be read-only. That requires
+// a valid lease, a PostgreSQL server with the group's data that was promoted under that lease, and a completed first
+// synchronous commit after the promotion. Otherwise the string gives the reason.
+func (st Status) IsOpenPrimary() (bool, string) {
 	n, ok := st.OwnNode()
 	if !ok {
 		return false, "the node is not a member of the cluster, or has no copy of its state yet"
@@ -233,6 +262,8 @@ func (st Status) Writable() (bool, string) {
 		return false, "the primary's lease is not confirmed or has expired"
 	case g.Lease.Revoked:
 		return false, "the primary's lease was revoked"
+	case self.Report.HasForeignData():
+		return false, wording.Describe(self.Report.Conditions.Find(fsm.ForeignData))
 	case !self.Writable || !self.Postgres.Reachable || self.Postgres.InRecovery:
 		return false, "PostgreSQL is not writable yet"
 	case self.Epoch != g.Epoch || !g.IsOpen():

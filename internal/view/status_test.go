@@ -33,6 +33,10 @@ func TestWritableRequiresAllPreconditions(t *testing.T) {
 			"sentinel": func() { st.Self.Writable = false },
 			"down":     func() { st.Self.Postgres.Reachable = false },
 			"recovery": func() { st.Self.Postgres.InRecovery = true },
+			"readonly": func() { st.Self.Postgres.ReadOnly = true },
+			"stale":    func() { st.Self.Postgres.Age = time.Minute },
+			"demoting": func() { g.Op = &fsm.Operation{Kind: fsm.Restart, Phase: fsm.Demote, Epoch: g.Epoch} },
+			"foreign":  func() { st.Self.Report.Conditions.Add(fsm.ForeignData.With("1", "2")) },
 		}
 		names := rapid.SampledFrom(slices.Sorted(maps.Keys(broken)))
 		for _, name := range rapid.SliceOfNDistinct(names, 1, 4, rapid.ID).Draw(t, "broken") {

@@ -28,6 +28,9 @@ type Auditor struct {
 	polls       int
 	hadUpstream bool      // the server had an upstream at the last observation
 	detachedAt  time.Time // when the current session saw the server lose its upstream
+	sources     Sources   // from the last observation
+	hasChanged  bool      // sources has changed since the last audit
+	readOnly    readOnlyWatch
 }
 
 const (
@@ -49,9 +52,9 @@ const auditSQL = `SELECT
       AND u.subname !~ '^citus_shard_(move|split)_subscription_')`
 
 // isDue reports whether the server's settings should be checked now. It is called once for each poll of the server. A
-// check is due periodically, and after each reload. The check after a reload is postponed until the server accepts
-// writes, so that it does not prolong a failover. For the same reason, no check is due just after a standby has lost
-// its upstream.
+// check is due periodically, and after each reload or other change of the Sources. The check after a change is
+// postponed until the server accepts writes, so that it does not prolong a failover. For the same reason, no check is
+// due just after a standby has lost its upstream.
 func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 	if a.hadUpstream && !hasUpstream {
 		a.detachedAt = now
@@ -62,7 +65,7 @@ func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 	}
 	periodic := a.polls%auditEvery == 0
 	a.polls++
-	return a.Applier.isOpen.Load() && a.Applier.reloaded.Swap(false) || periodic
+	return a.Applier.isOpen.Load() && (a.Applier.reloaded.Swap(false) || a.hasChanged) || periodic
 }
 
 // Findings is the result of checking a running server's settings. Most fields come from the last periodic audit, and
@@ -75,6 +78,7 @@ type Findings struct {
 	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
 	// been in force between two observations.
 	SyncResets uint64
+	ReadOnly   ReadOnly // on a primary, always as recent as the observation
 
 	Conditions fsm.Conditions
 	Rules      []pgconf.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
@@ -82,7 +86,9 @@ type Findings struct {
 
 // Audit returns the results of the latest check of the server's settings, and first repeats the check if one is due.
 // The agent calls it at each poll of the server, and passes its monitoring session as conn.
-func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpstream bool) (Findings, error) {
+func (a *Auditor) Audit(
+	ctx context.Context, conn *pgx.Conn, sources Sources, inRecovery, hasUpstream bool,
+) (Findings, error) {
 	if a.Startup.startUnconfirmed.Swap(false) || a.Startup.lastGood.Load() == nil {
 		if len(a.last.PendingRestart) > 0 { // The primary's restart may be waiting for the audit of this start.
 			a.polls = 0
@@ -92,12 +98,20 @@ func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpst
 				"back to these values if a later start fails", "error", err)
 		}
 	}
+	a.sources, a.hasChanged = sources, a.hasChanged || !sources.equal(a.sources)
 	if a.isDue(hasUpstream, time.Now()) {
 		if err := a.refresh(ctx, conn, inRecovery); err != nil {
 			return Findings{}, err
 		}
+		a.hasChanged = false
 	}
 	found := a.last
+	if !inRecovery {
+		if err := a.readOnly.update(ctx, conn, sources.LoadedAt); err != nil {
+			return Findings{}, err
+		}
+		found.ReadOnly = ReadOnly{ByFiles: a.readOnly.isOn, Defaults: sources.ReadOnlyDefaults}
+	}
 	found.Stale, found.SyncResets = a.Applier.reloaded.Load(), a.Applier.syncResets.Load()
 	found.Conditions = slices.Clone(found.Conditions)
 	found.Conditions.Add(a.Startup.lastGood.Load().revertedSettings(a.Host.Config))

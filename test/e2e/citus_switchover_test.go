@@ -77,6 +77,44 @@ func TestCitusSwitchoverSurvivesNodeLoss(t *testing.T) {
 	t.Logf("acknowledged %d", len(w.Acks()))
 }
 
+// TestCitusClientsOutlastFailedSwitchover checks that clients keep waiting, and see no error, if the candidate fails
+// after the primary was told to stop.
+func TestCitusClientsOutlastFailedSwitchover(t *testing.T) {
+	soak.Only(t)
+	needsCitus(t)
+	c := withWorkers(t)
+	a1, coord, old := c.Named("a1"), c.WaitPrimary(0), c.WaitPrimary(2)
+	to := others([]*cluster.Node{c.Named("b1"), c.Named("b2")}, old)[0]
+	if c.Status().Raft.Leader == to.ID() { // The pause would end with the Raft leader.
+		mustRun(t, a1, "transfer-leader", "--yes")
+	}
+	waitMetadataInSync(c, a1)
+	coord.Exec("app", "CREATE TABLE facts (id bigint)",
+		"SELECT create_distributed_table('facts', 'id', shard_count => 4)")
+	conn, err := coord.Connect(t.Context(), "app")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+
+	asked := make(chan cluster.Result, 1)
+	go func() { asked <- a1.CLI("switchover", "--group", "2", "--candidate", to.Name, "--yes") }()
+	seen := waitPhase(a1, 2, fsm.Demote, nil)
+	to.PowerOff()
+	if seen != string(fsm.Demote) {
+		t.Skipf("the candidate was powered off too late, in phase %s", seen)
+	}
+	if _, err := conn.Exec(t.Context(), "INSERT INTO facts SELECT generate_series(1, 100)"); err != nil {
+		t.Errorf("a write during the failed switchover: %v", err)
+	}
+	if r := <-asked; r.Code == 0 || !strings.Contains(r.Err, old.Name+" is the primary now") {
+		t.Errorf("%+v", r)
+	}
+	to.Start()
+	c.WaitHealthy()
+	waitMetadataInSync(c, a1)
+}
+
 // waitPhase waits until the node reports that the group's operation has reached or passed the phase. It returns the
 // phase that it saw, "over" if the operation has finished, or "none" after 20 seconds.
 func waitPhase(n *cluster.Node, g fsm.GroupID, phase fsm.OperationPhase, before *fsm.Operation) string {

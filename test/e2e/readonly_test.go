@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 
@@ -24,6 +25,11 @@ func TestReadOnlyServers(t *testing.T) {
 	}
 	execOnSocket(t, p, "ALTER SYSTEM SET "+name+" = on", "ALTER DATABASE app SET "+name+" = on", reload)
 	waitListContains(c, p, "X The cluster is not accepting writes")
+	for path, want := range map[string]int{"/primary": http.StatusServiceUnavailable, "/read-only": http.StatusOK} {
+		if got := httpStatus(t, p, path); got != want {
+			t.Errorf("GET %s: %d, want %d", path, got, want)
+		}
+	}
 	mustRun(t, p, "psql", "--", "-c", `BEGIN READ WRITE; ALTER DATABASE "app" RESET `+name+"; COMMIT")
 	for _, node := range []string{p.Name, standby.Name} {
 		mustRun(t, p, "psql", "--node", node, "--", "-c", "ALTER SYSTEM RESET "+name, "-c", reload)

@@ -199,6 +199,42 @@ func checkFaultFreeOperation(s *scenario, kind fsm.OperationKind, named bool) st
 	return ""
 }
 
+// TestAbortedSwitchoverKeepsClientsWaiting checks that clients see no error if the candidate of a switchover or restart
+// fails after the primary was told to stop.
+func TestAbortedSwitchoverKeepsClientsWaiting(t *testing.T) {
+	for _, kind := range []fsm.OperationKind{fsm.Switchover, fsm.Restart} {
+		for seed := range seedCount(2) {
+			t.Run(fmt.Sprintf("%s/%d", kind, seed), func(t *testing.T) {
+				// With an odd seed, the primary is not the Raft leader.
+				runScenario(t, uint64(2*seed+1), []int{3}, func(s *scenario) string {
+					if _, standbys := s.primaryAndStandbys(0); s.candidate == s.w.leader() {
+						s.candidate = standbys[1] // The pause would end with the Raft leader.
+					}
+					victim, phase := s.candidate, fsm.Demote
+					if kind == fsm.Restart {
+						victim, phase = s.primary, fsm.Promote
+					}
+					before := clientErrors(s.clients)
+					fail := func(s *scenario) { s.powerCut(victim, 10*time.Second) }
+					if why := s.injectAtPhase(s.operation(kind, true), phase, 0, fail); why != "" {
+						return why
+					}
+					if s.w.latestGroup().LastOp.Succeeded() {
+						return "the operation succeeded without its candidate"
+					}
+					if why := s.w.awaitClientSuccess(s.clients); why != "" {
+						return why
+					}
+					if now := clientErrors(s.clients); len(now) > len(before) {
+						return fmt.Sprintf("clients saw errors: %v", now[len(before):])
+					}
+					return ""
+				})
+			})
+		}
+	}
+}
+
 func (w *World) countRebuilds() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

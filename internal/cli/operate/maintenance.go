@@ -72,14 +72,22 @@ func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.
 	question := st.State.Label(g.ID).Sprintf("{Group: }Matriarch will not manage PostgreSQL until you run 'matriarch "+
 		"maintenance end{ --group}'. If %s fails in that time, there is no failover.",
 		cmp.Or(plan.Holder.Name, "the primary"))
+	done := st.State.Label(g.ID).Sprintf("{group} is in maintenance mode: PostgreSQL on %s and its "+
+		"standbys is not managed until you run 'matriarch maintenance end{ --group}'", plan.Holder.Name)
+	if m := g.Maintenance; m != nil && !m.Ending {
+		change := fmt.Sprintf("from %s to %s from now", render.Time(m.Until), fsm.FormatDuration(o.For))
+		question = st.State.Label(g.ID).Sprintf("{Group} is already in maintenance mode, started by %s. Its expected "+
+			"end moves %s.", wording.Author(m.By), change)
+		done = st.State.Label(g.ID).Sprintf("{group} was already in maintenance mode, started by %s: its expected "+
+			"end has moved %s", wording.Author(m.By), change)
+	}
 	if err = f.ConfirmChange(c.Context, question, plan.MaintenanceSet); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {
 		return err
 	}
-	return f.Done("%s", st.State.Label(g.ID).Sprintf("{group} is in maintenance mode: PostgreSQL on %s and its "+
-		"standbys is not managed until you run 'matriarch maintenance end{ --group}'", plan.Holder.Name))
+	return f.Done("%s", done)
 }
 
 func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {

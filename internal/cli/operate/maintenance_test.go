@@ -26,3 +26,14 @@ func TestMaintenanceModeRefusesRestartAndRemove(t *testing.T) {
 		}
 	}
 }
+
+func TestRepeatedMaintenanceBeginSaysSo(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditGroup(0, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna")} })
+	got := clitest.Invoke(t, f, "", "maintenance", "begin", "--group", "0", "--for", "2h", "--dry-run")
+	for _, want := range []string{"already in maintenance mode, started by anna", "to 2h from now"} {
+		if got.Code != 0 || !strings.Contains(got.Out+got.Err, want) {
+			t.Errorf("%+v, want %q", got, want)
+		}
+	}
+}

@@ -193,7 +193,7 @@ func (ts *targets) computeTargets(
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
 				Draining: stale && (!ts.isCaughtUp || !ts.isFailsafeActive(id)) || isOpening ||
-					g.Op.IsDemoting(g.Epoch),
+					g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
 			})
 		}
 		if ts.standby.Groups == "all" || (id == 0) == (ts.standby.Groups == "coordinator") {

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/leader"
+	"matriarch/internal/node/env"
 	"matriarch/internal/poll"
 	"matriarch/internal/view/citusview"
 )
@@ -106,31 +107,25 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 				err)
 		}
 	}()
-	return clientPause{h, pl, g.ID}, nil
+	return clientPause{h, pl.Env}, nil
 }
 
 // clientPause holds the locks that keep Citus clients waiting during a switchover or restart. It implements
 // leader.Pause.
 type clientPause struct {
 	*pause.Pause
-	planner Planner
-	group   fsm.GroupID
+	env *env.Env
 }
 
-// Resume waits until the new primary accepts clients, updates pg_dist_node to match s, and lets the paused clients
-// continue.
+// Resume updates pg_dist_node to match s, and lets the paused clients continue.
 func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
-	ws, err := plan.WantAll(s, plan.SilentNodes(s, h.planner.Env.LastSeen(s))...)
+	ws, err := plan.WantAll(s, plan.SilentNodes(s, h.env.LastSeen(s))...)
 	if err != nil {
 		h.Cancel()
 		return err
 	}
-	if err := h.planner.WaitOpen(ctx, s, h.group); err != nil {
-		h.planner.Env.Log.Warn("resuming clients, although the new primary may not accept them yet",
-			"group", int(h.group), "error", err)
-	}
 	t, err := h.Pause.Resume(ctx, ws)
-	h.planner.Env.Log.Info("resumed the queries that were paused for a switchover or restart",
+	h.env.Log.Info("resumed the queries that were paused for a switchover or restart",
 		"lock_time", fsm.FormatDuration(t.Lock), "stage_time", fsm.FormatDuration(t.Rows), "commit_time",
 		fsm.FormatDuration(t.Write), "paused_for", fsm.FormatDuration(t.Held))
 	return err

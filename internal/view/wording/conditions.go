@@ -75,6 +75,10 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.ReadOnlyByAlterSystem: readOnlyInFile,
 		fsm.ReadOnlyByParameter:   readOnlyIsOn + ": " + parameterHint,
 	},
+	"foreign-data": {
+		fsm.ForeignData: "the data directory belongs to a different database cluster (system identifier {{$1}} " +
+			"instead of {{$2}})",
+	},
 	"access-rule-invalid": {
 		fsm.HBALineInvalid: `{{with $1}}clients that match "{{.}}"{{else}}all clients{{end}} are rejected unless an ` +
 			`earlier line allows them, because the line {{printf "%q" $2}} of pg_hba.conf is invalid ({{$3}})`,

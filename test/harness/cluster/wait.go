@@ -157,7 +157,7 @@ func (c *Cluster) groupProblems(st view.Status, g fsm.Group) (bad []string) {
 		}
 		self := own.Self
 		if m.ID == g.Lease.Holder {
-			if ok, why := own.Writable(); !ok || self.Epoch != g.Epoch || self.Job != "" {
+			if ok, why := own.IsOpenPrimary(); !ok || self.Epoch != g.Epoch || self.Job != "" {
 				add("%s is primary of epoch %s: %s %s", m.Name, self.Epoch, why, self.Job)
 			} else if self.LeaseLeft < g.Lease.TTL/2 { // The lease may expire before a new leader renews it.
 				add("the lease of %s was not renewed recently; %s are left", m.Name, self.LeaseLeft)
