@@ -60,7 +60,7 @@ linters:
             - { pkg: log/slog$, desc: "pure package: return data, let the caller log" }
         citus-plan:
           list-mode: strict
-          files: ["**/citus/plan/*.go", "!$test"]
+          files: ["**/citus/plan/*.go", "**/citus/upgrade/*.go", "!$test"]
           allow:
             - $gostd
             - matriarch/fsm$
@@ -311,7 +311,7 @@ linters:
     generated: strict
     presets: [std-error-handling, common-false-positives]
     rules:
-      - { linters: [forbidigo], text: "pure package", path-except: ^(fsm|pgmanager/pgconf|citus/plan)/ }
+      - { linters: [forbidigo], text: "pure package", path-except: ^(fsm|pgmanager/pgconf|citus/plan|citus/upgrade)/ }
       - { linters: [forbidigo], text: "pure package", path: _test\.go$ }
       - { linters: [forbidigo], text: "sleep:|exit:|context:|print:", path: _test\.go$ }
       - { linters: [forbidigo], text: "sleep:|exit:|context:", path: ^test/harness/pgtest/ }

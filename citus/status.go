@@ -118,6 +118,9 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 		d.Differences = append(d.Differences, s.Difference())
 	}
 	for _, g := range want.Groups() {
+		if a := seen[g]; a.HasVersionMismatch() {
+			d.Problems = append(d.Problems, plan.VersionMismatch.With(g, a.Library, a.Package, a.Extension))
+		}
 		d.Nodes = append(d.Nodes, nodeStatus(g, want.Primaries[g].Addr, seen, failed[g]))
 		if want.IsRetired(g) {
 			continue

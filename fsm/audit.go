@@ -26,6 +26,7 @@ const (
 	AuditCitusDrain         AuditKind = "citus_drain"
 	AuditCitusUndrain       AuditKind = "citus_undrain"
 	AuditCitusRemove        AuditKind = "citus_remove"
+	AuditCitusUpdate        AuditKind = "citus_update"
 	AuditCertificateRenewal AuditKind = "certificate_renewal"
 	AuditKeyRotation        AuditKind = "key_rotation"
 	AuditSnapshot           AuditKind = "snapshot"

@@ -117,6 +117,8 @@ type Report struct {
 	Rate     int64         `json:"rate,omitempty"`      // the speed of the clone, rewind or replay, in bytes per second
 	TimeLeft time.Duration `json:"time_left,omitempty"` // the estimated remaining time of that work; 0 if unknown
 
+	Citus CitusVersions `json:"citus,omitzero"`
+
 	// Archived is how far a primary has archived its WAL.
 	Archived Archived `json:"archived,omitzero"`
 	// Flushed is how far the node's WAL is durable. Apply keeps the highest position that the node has ever reported.

@@ -34,6 +34,7 @@ const observeServer = `SELECT pg_is_in_recovery(),
 	CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1,
 		8))::bit(32)::bigint END,
 	coalesce((SELECT extversion FROM pg_extension WHERE extname = 'citus'), ''),
+	coalesce(current_setting('citus.version', true), ''),
 	to_regclass('matriarch.conductor') IS NOT NULL AND to_regclass('matriarch.sequence_blocks') IS NOT NULL,
 	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch
 		FROM clock_timestamp() - prepared)::bigint AS seconds
@@ -60,7 +61,8 @@ type nodeCache struct {
 func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, error) {
 	var a plan.Actual
 	var tl int64
-	if err := q.QueryRow(ctx, observeServer).Scan(&a.InRecovery, &tl, &a.Extension, &a.Ready, &a.Prepared); err != nil {
+	err := q.QueryRow(ctx, observeServer).Scan(&a.InRecovery, &tl, &a.Extension, &a.Library, &a.Ready, &a.Prepared)
+	if err != nil {
 		return plan.Actual{}, fmt.Errorf("reading the server's recovery state and extensions: %w", err)
 	}
 	a.Timeline = fsm.Timeline(tl)
@@ -79,7 +81,6 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		return plan.Actual{}, fmt.Errorf("reading pg_dist_local_group: %w", err)
 	}
 	if digest != before.digest {
-		var err error
 		if before.rows, err = Collect(ctx, q, nodeColumns, observeNodes); err != nil {
 			return plan.Actual{}, fmt.Errorf("reading pg_dist_node: %w", err)
 		}
@@ -162,5 +163,13 @@ func (d *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint)
 		return plan.Actual{}, err
 	}
 	defer pgsql.Close(c)
-	return d.ObserveSession(ctx, &Session{Conn: c})
+	a, err := d.ObserveSession(ctx, &Session{Conn: c})
+	if err != nil {
+		return a, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, d.Scale(ObserveTimeout))
+	defer cancel()
+	const available = "SELECT coalesce((SELECT default_version FROM pg_available_extensions WHERE name = 'citus'), '')"
+	err = c.QueryRow(ctx, available).Scan(&a.Package)
+	return a, Wrap(err, "reading the version of the Citus package")
 }

@@ -135,6 +135,9 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 		return nil
 	}
 	b := &pgx.Batch{}
+	if slices.ContainsFunc(steps, changesAddress) {
+		queue(b, "disabling version checks", nil, skipVersionChecksSQL)
+	}
 	force = force && slices.ContainsFunc(steps, func(s plan.Step) bool { _, ok := s.(plan.UpdateNode); return ok })
 	if force {
 		queue(b, "locking shards", nil, "SAVEPOINT shards")
@@ -160,6 +163,18 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 		return err
 	}
 	return Apply(ctx, tx, false, plan.AsRowUpdates(slices.Clone(steps))...)
+}
+
+// skipVersionChecksSQL lets a transaction change or lock pg_dist_node although the versions of Citus differ on the
+// server. A change of primary must work then, because an upgrade consists of such changes.
+const skipVersionChecksSQL = "SET LOCAL citus.enable_version_checks = off"
+
+func changesAddress(step plan.Step) bool {
+	switch step.(type) {
+	case plan.UpdateNode, plan.UpdateRow:
+		return true
+	}
+	return false
 }
 
 // lockNotAvailable is the SQLSTATE of a lock timeout.

@@ -62,7 +62,7 @@ func Check(
 		}
 		c.checkServers()
 		c.checkRows()
-		if failed[0] == nil && c.seen[0].Extension != "" {
+		if failed[0] == nil && c.seen[0].Extension != "" && !c.hasVersionMismatch() {
 			c.checkMoves(pool.Admin.MovesRunning(ctx, w))
 		}
 		if i := slices.IndexFunc(c.refusals, func(r Refusal) bool { return r.Kind == RefusalUnsynced }); i >= 0 {
@@ -82,6 +82,12 @@ type checker struct {
 
 func (c *checker) refuse(kind RefusalKind, g fsm.GroupID, findings ...plan.Finding) {
 	c.refusals = append(c.refusals, Refusal{Kind: kind, Database: c.want.Database, Group: g, Findings: findings})
+}
+
+// hasVersionMismatch reports whether Citus refuses to work on a primary because its versions differ. Citus then
+// finishes no metadata sync and no shard move, so waiting for either would prevent the restart that is the remedy.
+func (c *checker) hasVersionMismatch() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(c.seen)), plan.Actual.HasVersionMismatch)
 }
 
 func (c *checker) checkServers() {
@@ -105,7 +111,7 @@ func (c *checker) checkRows() {
 			if want := c.want.Primaries[g].Addr; ok && !want.IsZero() && row.Addr != want {
 				c.refuse(RefusalRows, on, plan.AddressStale.With(row.NodeID, g, row.Addr, on, want))
 			}
-			if ok && on == 0 && g != 0 && row.HasMetadata && !row.Synced {
+			if ok && on == 0 && g != 0 && row.HasMetadata && !row.Synced && !c.hasVersionMismatch() {
 				c.refuse(RefusalUnsynced, g, plan.Unsynced.With(g))
 			}
 		}

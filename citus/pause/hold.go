@@ -111,7 +111,7 @@ func (p *Pause) begin(ctx context.Context, s *participant) error {
 	s.tx = tx
 	const settings = `SELECT set_config('lock_timeout', $1, true),
 		set_config('idle_in_transaction_session_timeout', $2, true),
-		set_config('synchronous_commit', 'local', true)`
+		set_config('synchronous_commit', 'local', true), set_config('citus.enable_version_checks', 'off', true)`
 	lockTimeout := fmt.Sprintf("%dms", attemptTimeout.Milliseconds())
 	idleTimeout := fmt.Sprintf("%dms", p.pool.Dialer.Scale(idleSessionTimeout).Milliseconds())
 	if _, err := tx.Exec(ctx, settings, lockTimeout, idleTimeout); err != nil {

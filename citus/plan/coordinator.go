@@ -18,7 +18,8 @@ func (d *differ) diffCoordinator() {
 	d.repairRoles()
 	for _, m := range orderMoves(d.coordinatorRows, d.wantedAddresses()) {
 		i := d.index(m.id)
-		if g := d.coordinatorRows[i].Group; g == 0 {
+		// The library's citus_update_node is not safe on the catalog of another version.
+		if g := d.coordinatorRows[i].Group; g == 0 || c.HasVersionMismatch() {
 			d.add(UpdateRow{Node: 0, NodeID: m.id, From: m.from, To: m.to})
 		} else {
 			d.add(UpdateNode{NodeID: m.id, Group: g, From: m.from, To: m.to})

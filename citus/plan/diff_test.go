@@ -81,6 +81,14 @@ func TestDiff(t *testing.T) {
 			UpdateRow{Node: 1, NodeID: 2, From: addr("w1"), To: addr("w1b")},
 			UpdateRow{Node: 2, NodeID: 2, From: addr("w1"), To: addr("w1b")},
 		}},
+		{"worker moved, library rejects the extension", func(w *Wanted, a map[fsm.GroupID]Actual) {
+			w.Primaries[1] = Primary{Addr: addr("w1b"), Timeline: 1}
+			edit(a, 0, func(a *Actual) { a.Library = "14.0.1" })
+		}, []Step{
+			UpdateRow{Node: 0, NodeID: 2, From: addr("w1"), To: addr("w1b")},
+			UpdateRow{Node: 1, NodeID: 2, From: addr("w1"), To: addr("w1b")},
+			UpdateRow{Node: 2, NodeID: 2, From: addr("w1"), To: addr("w1b")},
+		}},
 		{"coordinator moved", func(w *Wanted, _ map[fsm.GroupID]Actual) {
 			w.Primaries[0] = Primary{Addr: addr("d"), Timeline: 1}
 		}, []Step{

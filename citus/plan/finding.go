@@ -49,6 +49,7 @@ const (
 	DatabaseDropped      FindingCode = "database_dropped"    // group, address, database
 	WrongLocalGroup      FindingCode = "wrong_local_group"   // group, the server's own group number
 	MetadataLost         FindingCode = "metadata_lost"       // group, nodeid
+	VersionMismatch      FindingCode = "version_mismatch"    // group, library, package, extension
 	MemberIsClone        FindingCode = "member_is_clone"     // nodeid, member, its group, host, port
 	MemberHasShards      FindingCode = "member_has_shards"   // nodeid, member, its group, the row's group
 	ForeignClone         FindingCode = "foreign_clone"       // nodeid, address, group, host, port

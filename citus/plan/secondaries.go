@@ -66,7 +66,7 @@ func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node, silent []fsm.N
 		}
 		nodeCluster := cmp.Or(n.Tags.User[clusterTag], DefaultCluster)
 		x := Secondary{Addr: addr, NodeCluster: nodeCluster, Availability: Unavailable}
-		if n.Report.StreamsIn(g.Epoch) && !slices.Contains(silent, n.ID) {
+		if n.Report.StreamsIn(g.Epoch) && !slices.Contains(silent, n.ID) && !s.HasCitusMismatch(g.ID, n.Report) {
 			x.Availability = availabilityByLag(primary.Report, n.Report, s.Cluster.Settings.CitusSecondaryLag)
 			if x.Availability == Unavailable {
 				lagging = append(lagging, len(out))

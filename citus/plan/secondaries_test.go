@@ -63,6 +63,13 @@ func TestWantStandbys(t *testing.T) {
 			[]Secondary{standby("a", Unavailable)},
 		},
 		{
+			"the Citus library rejects the package",
+			[]fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) {
+				n.Report.Citus = fsm.CitusVersions{Library: "12.1.9", Package: "13.2-1"}
+			})},
+			[]Secondary{standby("a", Unavailable)},
+		},
+		{
 			"delayed",
 			[]fsm.Node{with(streaming("a", 100*mb, 0), func(n *fsm.Node) { n.Report.Delay = "1h" })},
 			[]Secondary{},

@@ -236,6 +236,26 @@ groups:
           next: "matriarch citus status"
           runbook: matriarch runbook citus-metadata
           page: *group_page
+      - alert: MatriarchCitusVersion
+        expr: max by (scope, group, member) (matriarch_problem{code="citus-version"}) == 1
+        for: 30s
+        labels: { severity: page, code: citus-version, grade: down }
+        annotations:
+          summary: "Distributed queries fail on {{ $labels.member }}, because its versions of Citus differ"
+          description: "The loaded Citus library does not fit the extension or the installed package."
+          next: "matriarch upgrade citus"
+          runbook: matriarch runbook citus-version
+          page: *group_page
+      - alert: MatriarchCitusUpgradeUnfinished
+        expr: max by (scope, group) (matriarch_problem{code="citus-upgrade"}) == 1
+        for: 1h
+        labels: { severity: ticket, code: citus-upgrade, grade: note }
+        annotations:
+          summary: "An upgrade of Citus in {{ $labels.scope }} has been unfinished for an hour"
+          description: "The servers have different versions of Citus. Distributed queries may fail after a failover."
+          next: "matriarch upgrade citus"
+          runbook: matriarch runbook citus-version
+          page: *group_page
       - alert: MatriarchCertificateExpires
         expr: matriarch_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h

@@ -56,7 +56,7 @@ func TestLinksLeadToRunbooks(t *testing.T) {
 func TestGroupsAreMentionedOnlyWithCitus(t *testing.T) {
 	groupWord := regexp.MustCompile(`\b(groups?|coordinators?)\b`)
 	for _, name := range Names() {
-		if name == "citus-metadata" || name == "no-restore-point" {
+		if strings.HasPrefix(name, "citus-") || name == "no-restore-point" {
 			continue
 		}
 		text, _ := Text(name)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/upgrade"
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/authz"
@@ -272,6 +273,27 @@ type CitusAnswer struct {
 	Progress *citus.Progress       `json:"progress,omitempty"`
 	Status   *citus.DatabaseStatus `json:"status,omitempty"`
 }
+
+// CitusVersions is the RPC that reads the versions of Citus on a node's server, and on a primary in every database.
+var CitusVersions = rpc.Declare(rpc.Call[rpc.None, upgrade.Installation]{
+	Name: "citus_versions", Timeout: time.Minute, ErrorFormat: "%s: %w",
+	Purpose: "read the versions of Citus for an upgrade", Allowed: rpc.AdminLevel,
+})
+
+// CitusUpdate is the RPC that makes a primary update the extensions of Citus to the installed package's version, in
+// every database. The request is the version that the package must have.
+var CitusUpdate = rpc.Declare(rpc.Call[fsm.CitusVersion, rpc.None]{
+	Name: "citus_update", Timeout: 30 * time.Minute, ErrorFormat: "%s: %w",
+	NoAnswerHint: "'matriarch upgrade citus --dry-run'",
+	Purpose:      "update the Citus extension", Allowed: rpc.AdminLevel,
+	Audit: fsm.AuditCitusUpdate, AuditNamesNode: true,
+})
+
+// CitusFinishUpgrade is the RPC that makes the coordinator's primary call citus_finish_citus_upgrade in every database.
+var CitusFinishUpgrade = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
+	Name: "citus_finish_upgrade", Timeout: 30 * time.Minute, ErrorFormat: "%s: %w",
+	Purpose: "finish an upgrade of Citus", Allowed: rpc.AdminLevel, Audit: fsm.AuditCitusUpdate, AuditNamesNode: true,
+})
 
 // Certificates is the RPC that describes a node's certificates, and optionally renews them first. Neither the request
 // nor the answer holds a secret.

@@ -64,6 +64,9 @@ type Config struct {
 	OnRound func()
 	// CheckCertificateExpiry returns a condition if certificates expire soon, and otherwise the zero Condition.
 	CheckCertificateExpiry func() fsm.Condition
+	// CitusVersions returns the versions of Citus that were last read from the given postmaster, without waiting. It
+	// also gets the rest of the node's report, and the node's group.
+	CitusVersions func(postmaster int, r fsm.Report, g fsm.Group) fsm.CitusVersions
 	// IsSuperseded reports whether the cluster was recovered without this node, so that the node's Raft state is
 	// obsolete.
 	IsSuperseded func() bool

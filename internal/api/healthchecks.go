@@ -97,6 +97,7 @@ func checkStandby(st view.Status, q url.Values) (bool, error) {
 	switch wantedState := q.Get("replication_state"); {
 	case !ok, !isRunning(st), !st.Self.Postgres.InRecovery, n.Tags.NoLoadBalance, st.Self.Report.HasForeignData(),
 		!ownGroup(st).IsCurrentTimeline(st.Self.Report.Timeline), // A restore has discarded the standby's timeline.
+		st.State.HasCitusMismatch(n.Group, st.Self.Report),
 		wantedState != "" && wantedState != replicationState(st.Self),
 		st.Self.Report.Delay != "" && q.Get("lag") == "": // A delayed standby serves only clients that accept a lag.
 		return false, nil

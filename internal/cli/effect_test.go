@@ -11,6 +11,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/citus/upgrade"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
@@ -145,6 +146,11 @@ func TestDryRunChangesNothing(t *testing.T) {
 		{"switchover", "--group 1 --cancel", "is cancelled", scheduled(fsm.Switchover)},
 		{"token revoke", "abc", "abc is revoked", nil},
 		{"transfer-leader", "", "becomes the Raft leader", nil},
+		{"upgrade citus", "", "restart standby work1-1", func(f *clitest.Fake) {
+			f.Citus = map[fsm.NodeID]upgrade.Installation{
+				viewtest.Work1: {CitusVersions: fsm.CitusVersions{Library: "13.2.2", Package: "14.0-1"}},
+			}
+		}},
 		{"upgrade finish", "", "", nil},
 		{"user remove", "anna", "anna loses access", nil},
 	} {

@@ -30,6 +30,7 @@ import (
 	"matriarch/internal/node/admission"
 	"matriarch/internal/node/backupjob"
 	"matriarch/internal/node/citusadmin"
+	"matriarch/internal/node/citusversion"
 	"matriarch/internal/node/credentials"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/httpport"
@@ -81,6 +82,7 @@ type node struct {
 	leader       *leader.Leader
 	admin        *localadmin.DatabaseNode
 	disconnector *citusadmin.Disconnector
+	versions     *citusversion.Monitor
 	citus        *citus.Pool    // also nil without Citus
 	proxy        *routing.Proxy // also nil without a proxy
 }
@@ -145,6 +147,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 	}
 	n.admin = &localadmin.DatabaseNode{BaseNode: base, PG: n.pg}
 	n.disconnector = citusadmin.NewDisconnector(e, n.pg)
+	n.versions = citusversion.NewMonitor(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
@@ -187,6 +190,7 @@ func (n *node) wireServices() {
 
 	a.HandleCalls()
 	a.Citus.HandleCalls()
+	n.versions.HandleCalls()
 	n.member.HandleCalls()
 	n.http.HandleCalls()
 	switchover.HandleCalls(e.Router, n.pg)
@@ -338,6 +342,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Hooks:        hooks.New(ctx, e.Config.Hooks, obs.Scope(e.Self.ClusterID), n.pg.Host, e.Log),
 		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CheckCertificateExpiry: n.credentials.CheckExpiry,
+		CitusVersions: n.versions.Versions,
 	})
 	return nil
 }
@@ -358,7 +363,7 @@ func (n *node) run(ctx context.Context) error {
 	g.Go(func() error { return n.member.WatchForRemoval(ctx, n.agent.MarkRemoved) })
 	startLoops(ctx, g, n.admin.TrackProblems, n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin,
 		n.postgres.Access.Run, n.backups.Archiver.Run, n.backups.WatchArchive, n.backups.RunBackups,
-		n.backups.RunRestores, n.watchSentinelTakeover)
+		n.backups.RunRestores, n.watchSentinelTakeover, n.versions.Run)
 	if n.proxy != nil {
 		n.proxy.Start(ctx, g)
 	}

@@ -121,6 +121,7 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditCitusDrain:         "citus drain",
 	fsm.AuditCitusUndrain:       "citus undrain",
 	fsm.AuditCitusRemove:        "removal of a worker group",
+	fsm.AuditCitusUpdate:        "update of the Citus extension",
 	fsm.AuditCertificateRenewal: "renewal of certificates",
 	fsm.AuditKeyRotation:        "rotation of certificates or passwords",
 	fsm.AuditSnapshot:           "snapshot of the cluster state",

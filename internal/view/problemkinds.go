@@ -18,6 +18,7 @@ const (
 	problemPrimaryUnhealthy   ProblemCode = "primary-unhealthy"
 	problemPrimaryOpening     ProblemCode = "primary-opening"
 	problemClientsFail        ProblemCode = "clients-fail"
+	problemCitusVersion       ProblemCode = "citus-version"
 	problemTwoPrimaries       ProblemCode = "two-primaries"
 	problemWraparound         ProblemCode = "wraparound"
 	problemForeignData        ProblemCode = "foreign-data"
@@ -110,6 +111,10 @@ var ProblemKinds = []ProblemKind{
 	{
 		ProblemReadOnly, Down, "settings", "does not change the parameter, and does not fail over",
 		NextStep{"reset default_transaction_read_only with the command in", "matriarch status"},
+	},
+	{
+		problemCitusVersion, Down, "citus-version", "upgrades Citus only on request",
+		NextStep{Command: "matriarch upgrade citus"},
 	},
 	{
 		problemPrimaryUnhealthy, Down, "unhealthy-host", "switches over to a healthy standby",
@@ -376,6 +381,10 @@ var ProblemKinds = []ProblemKind{
 	{
 		"arbiter-idle", Note, "unfinished-work", "makes the arbiter a Raft voter once there are three nodes",
 		NextStep{Advice: "join a second host with a database"},
+	},
+	{
+		"citus-upgrade", Note, "citus-version", "upgrades Citus only on request",
+		NextStep{Command: "matriarch upgrade citus"},
 	},
 	{
 		"upgrade-open", Note, "unfinished-work", "keeps new features off, so that you can still downgrade",

@@ -120,6 +120,7 @@ func findProblems(st Status, c Cluster) []Problem {
 	f.checkCitus()
 	f.checkRestorePoints()
 	f.checkUpgrade()
+	f.checkCitusVersions()
 	for _, g := range c.Groups {
 		f.checkGroup(g)
 	}

@@ -603,6 +603,23 @@ var problemCases = []struct {
 		}),
 	},
 	{
+		"citus-version",
+		"distributed queries fail on work1-2: Citus library 13.2.2 is loaded, but database app has version 12.1-1 of " +
+			"extension citus", 0,
+		statusWith(editPrimary(func(r *fsm.Report) {
+			r.Citus = fsm.CitusVersions{Library: "13.2.2", Package: "13.2-1"}.WithExtensions(
+				fsm.CitusExtension{Database: "app", Name: "citus", Version: "12.1-1", Available: "13.2-1"})
+		})),
+	},
+	{
+		"citus-upgrade",
+		"an upgrade of Citus is not finished: on work1-1, Citus package 13.2-1 is installed, but PostgreSQL still " +
+			"runs library 12.1.9", 0,
+		statusWith(editStandby(func(r *fsm.Report) {
+			r.Citus = fsm.CitusVersions{Library: "12.1.9", Package: "13.2-1"}
+		})),
+	},
+	{
 		"upgrade-open",
 		"the upgrade is not finished: every node supports protocol version 1, but the cluster still uses 0", 0,
 		statusWith(func(st *view.Status) { st.State.Cluster.ActiveProtocol = 0 }),

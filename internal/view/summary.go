@@ -163,6 +163,8 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 		text = label.Expand("{Group} is not accepting writes: PostgreSQL is preventing a wraparound")
 	case problemForeignData:
 		text = label.Sprintf("{Group} is not accepting writes: %s has the data of a different database cluster", p.Node)
+	case problemCitusVersion:
+		text = label.Sprintf("{Group} refuses distributed queries: the versions of Citus differ on %s", p.Node)
 	case problemPrimarySilent:
 		text = label.Sprintf("{Group} may not be accepting writes: %s is not responding", p.Node)
 	case problemPrimaryUnhealthy:

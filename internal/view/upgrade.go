@@ -1,6 +1,12 @@
 package view
 
-import "matriarch/fsm"
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+)
 
 // Upgrade describes the progress of a rolling upgrade.
 type Upgrade struct {
@@ -39,4 +45,53 @@ func (f *problemFinder) checkUpgrade() {
 			"the upgrade is not finished: every node supports protocol version %d, but the cluster still uses %d",
 			u.CommonVersion, u.ClusterVersion)
 	}
+}
+
+// checkCitusVersions adds a problem for each primary that refuses distributed queries because its versions of Citus
+// differ. If there is no such primary, it adds one note for all other differences.
+func (f *problemFinder) checkCitusVersions() {
+	var details []string
+	var packages []fsm.CitusVersion
+	isDown := false
+	for _, m := range f.cluster.Members {
+		r := f.st.reportOf(f.st.State.Nodes[m.ID])
+		if m.Silent || r.Citus.Package == "" {
+			continue
+		}
+		packages = append(packages, r.Citus.Package)
+		switch detail := describeCitusVersions(r.Citus); {
+		case m.Role == RolePrimary && r.Citus.IsMismatched():
+			f.addForMember(m, problemCitusVersion, "distributed queries fail on %s", m.Name).withDetail(detail)
+			isDown = true
+		case detail != "":
+			details = append(details, fmt.Sprintf("on %s, %s", m.Name, detail))
+		case f.st.State.HasCitusMismatch(m.Group, r):
+			details = append(details, fmt.Sprintf("standby %s refuses distributed queries, because its library %s "+
+				"does not fit the extension", m.Name, r.Citus.Library))
+		}
+	}
+	slices.SortFunc(packages, fsm.CitusVersion.Compare)
+	if packages = slices.Compact(packages); len(packages) > 1 {
+		details = append(details, fmt.Sprintf("the hosts have packages from %s to %s", packages[0],
+			packages[len(packages)-1]))
+	}
+	const maxDetails = 3
+	if len(details) > maxDetails {
+		details = append(details[:maxDetails], fmt.Sprintf("and %d more", len(details)-maxDetails))
+	}
+	if !isDown && len(details) > 0 {
+		f.addForCluster("citus-upgrade", "an upgrade of Citus is not finished").withDetail(strings.Join(details, "; "))
+	}
+}
+
+// describeCitusVersions says which versions of Citus differ on one server. It returns "" if they agree.
+func describeCitusVersions(v fsm.CitusVersions) string {
+	switch e := v.Extension; {
+	case v.NeedsRestart() && (v.RejectsPackage() || !v.RejectsExtension()):
+		return fmt.Sprintf("Citus package %s is installed, but PostgreSQL still runs library %s", v.Package, v.Library)
+	case v.RejectsExtension() || e.IsOutdated():
+		return fmt.Sprintf("Citus library %s is loaded, but database %s has version %s of extension %s",
+			v.Library, e.Database, e.Version, e.Name)
+	}
+	return ""
 }

@@ -24,6 +24,7 @@ var Effects = cmdutil.Effects{
 	"slots reset":        cmdutil.Dangerous,
 	"switchover":         cmdutil.Disruptive,
 	"transfer-leader":    cmdutil.Disruptive,
+	"upgrade citus":      cmdutil.Disruptive,
 	"upgrade finish":     cmdutil.Dangerous,
 	"upgrade status":     cmdutil.ReadOnly,
 }

@@ -18,8 +18,8 @@ import (
 
 func upgradeCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "upgrade", Usage: "show or finish an upgrade of Matriarch itself",
-		Description: "Until the upgrade is finished, nodes may run different versions of Matriarch, and may be " +
+		Name: "upgrade", Usage: "show or finish an upgrade of Matriarch, or upgrade Citus",
+		Description: "Until an upgrade of Matriarch is finished, nodes may run different versions, and may be " +
 			"downgraded.\nExample:\n   matriarch upgrade status",
 		Subcommands: []*cli.Command{
 			{
@@ -35,6 +35,7 @@ func upgradeCommand(f *cmdutil.Factory) *cli.Command {
 					"The command is refused while a node runs an older binary.\nExample:\n   matriarch upgrade finish",
 				Action: f.ProcedureAction(finishUpgrade),
 			},
+			upgradeCitusCommand(f),
 		},
 	}
 }

@@ -52,6 +52,8 @@ var sentences = map[plan.FindingCode]string{
 	plan.MetadataLost: "the primary of group $1 is registered in pg_dist_node but has no Citus metadata: restore it, " +
 		"or have Matriarch reactivate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = $2 on " +
 		"the coordinator",
+	plan.VersionMismatch: "distributed queries fail on the primary of group $1, which has Citus library $2, package " +
+		"$3 and extension $4: 'matriarch upgrade citus' loads the package and runs ALTER EXTENSION citus UPDATE",
 	plan.MemberIsClone: "pg_dist_node row $1 registers $2, a member of group $3, as a Citus clone: do not promote " +
 		"it; " +
 		"run SELECT citus_remove_clone_node('$4', $5) on the coordinator",

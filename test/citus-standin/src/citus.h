@@ -14,6 +14,8 @@
 extern int	MetadataSyncRetryInterval;	/* ms before an unreachable node is tried again */
 extern int	UseSecondaryNodes;	/* 0 never, 1 always */
 extern char *ClusterName;		/* the node cluster whose secondaries a session reads */
+extern char *LibraryVersion;
+extern bool EnableVersionChecks;
 extern void DefineSettings(void);
 
 /* workers.c */

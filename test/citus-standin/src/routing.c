@@ -18,6 +18,7 @@
 #include "foreign/foreign.h"
 #include "parser/parsetree.h"
 #include "storage/lmgr.h"
+#include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/inval.h"
 #include "utils/lsyscache.h"
@@ -124,6 +125,21 @@ BeforeWrite(Oid relation)
 	AcceptInvalidationMessages();	/* addresses may have changed meanwhile */
 }
 
+/* Rejects the statement if the library and the extension have different major versions. */
+static void
+CheckVersion(void)
+{
+	static bool known_compatible = false;
+
+	if (known_compatible || !EnableVersionChecks)
+		return;
+	if (Ask("SELECT count(*) FROM pg_catalog.pg_extension WHERE extname = 'citus' "
+			"AND split_part(extversion, '.', 1) <> split_part($1, '.', 1)",
+			TEXTOID, CStringGetTextDatum(LibraryVersion)) > 0)
+		ereport(ERROR, (errmsg("loaded Citus library version differs from installed extension version")));
+	known_compatible = true;
+}
+
 void
 BeforeDistributed(QueryDesc *query)
 {
@@ -135,8 +151,14 @@ BeforeDistributed(QueryDesc *query)
 		return;
 	foreach(cell, plan->rtable)
 		distributed = distributed || IsDistributed(lfirst_node(RangeTblEntry, cell));
+	foreach(cell, plan->resultRelations)
+	{
+		if (rt_fetch(lfirst_int(cell), plan->rtable)->relid == get_relname_relid("pg_dist_node", PG_CATALOG_NAMESPACE))
+			CheckVersion();
+	}
 	if (!distributed)
 		return;
+	CheckVersion();
 	LockNodes();
 	foreach(cell, plan->resultRelations)
 	{

@@ -13,6 +13,8 @@
 int			MetadataSyncRetryInterval = 5000;
 int			UseSecondaryNodes = 0;
 char	   *ClusterName = NULL;
+char	   *LibraryVersion = NULL;
+bool		EnableVersionChecks = true;
 
 static char *NodeConninfo = NULL;
 static char *LocalHostname = NULL;
@@ -69,6 +71,7 @@ DefineSettings(void)
 {
 	Text("citus.node_conninfo", "libpq keywords of every connection between nodes.",
 		 &NodeConninfo, "sslmode=prefer", PGC_SIGHUP);
+	Text("citus.version", "Version of the loaded library.", &LibraryVersion, "13.2.2", PGC_INTERNAL);
 	Text("citus.local_hostname", "Own address.", &LocalHostname, "localhost", PGC_SUSET);
 	Text("citus.cluster_name", "Whose secondaries this session reads from.", &ClusterName, "default", PGC_SU_BACKEND);
 	Text("citus.main_db", "Main database (no effect).", &MainDb, "", PGC_POSTMASTER);
@@ -99,6 +102,7 @@ DefineSettings(void)
 		   &MaxTaskExecutorsPerNode, 1, 1, PGC_SIGHUP, 0);
 	Number("citus_standin.task_delay", "Time that a shard move takes before it copies, for tests.",
 		   &TaskDelay, 0, 0, PGC_USERSET, GUC_UNIT_MS);
+	Flag("citus.enable_version_checks", "Refuse an extension of another major version.", &EnableVersionChecks, true);
 	Flag("citus.enable_ddl_propagation", "Propagate DDL (no effect: only DROP TABLE is).",
 		 &EnableDdlPropagation, true);
 	Flag("citus.enable_create_database_propagation", "Propagate CREATE DATABASE (no effect).",

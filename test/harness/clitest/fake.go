@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/citus/upgrade"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
@@ -49,7 +50,8 @@ type Fake struct {
 	FileParameters map[fsm.NodeID]fsm.Parameters // the parameters in each node's own file
 	OnValidate     func(fsm.Node, fsm.Parameters) ([]settings.Change, error)
 	OnCitus        func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error)
-	CitusWrites    []string // the names of the calls that change Citus metadata
+	Citus          map[fsm.NodeID]upgrade.Installation // Other nodes have Citus 13.2.
+	CitusWrites    []string                            // the names of the calls that change Citus metadata
 
 	mu             sync.Mutex // guards BackupCalls
 	BackupCalls    []string   // the node and the name of each call to a backup tool
@@ -186,6 +188,12 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 	case admin.CitusStatus.Name, admin.CitusProgress.Name, admin.CitusPlan.Name:
 		answers, err := f.OnCitus(n.ID, m.Name, req.(admin.CitusRequest))
 		return rpctest.Answer(resp, answers, err)
+	case admin.CitusVersions.Name:
+		in, ok := f.Citus[n.ID]
+		if !ok {
+			in.Library, in.Package = "13.2.2", "13.2-1"
+		}
+		return rpctest.Answer(resp, in, nil)
 	case admin.Reload.Name:
 		st := f.Nodes[n.ID]
 		st.AgentStarted = st.AgentStarted.Add(time.Second)

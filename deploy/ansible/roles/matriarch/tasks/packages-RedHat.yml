@@ -27,4 +27,5 @@
       + ([[], ['citus%s_%s' % (matriarch_citus_version | replace('.', ''),
       matriarch_postgresql_version)]][(matriarch_citus_source == 'citus') | int]) }}"
     state: "{{ matriarch_packages_state | default('present') }}"
+    allowerasing: "{{ matriarch_packages_replace | default(false) }}" # Each Citus release conflicts with the others.
   when: matriarch_postgresql_source != 'installed' or matriarch_citus_source == 'citus'

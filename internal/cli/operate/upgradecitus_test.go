@@ -1,0 +1,49 @@
+package operate
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/citus"
+	"matriarch/citus/upgrade"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
+)
+
+func TestUpgradeCitus(t *testing.T) {
+	installation := func(library, installed fsm.CitusVersion) upgrade.Installation {
+		return upgrade.Installation{CitusVersions: fsm.CitusVersions{Library: library, Package: installed}}
+	}
+	for _, c := range []struct {
+		name     string
+		standby  upgrade.Installation
+		isMoving bool
+		code     int
+		want     string
+	}{
+		{"no new package", installation("13.2.2", "13.2-1"), true, 0, "install the new package on work1-1, "},
+		{"one new package", installation("14.0.1", "14.0-1"), false, 0, "Install the package of Citus 14.0-1 on "},
+		{"a downgrade", installation("13.2.2", "12.1-1"), false, 1, "cannot downgrade Citus"},
+		{"a shard move", installation("13.2.2", "14.0-1"), true, 1, "shards are moving in database app"},
+		{"no confirmation", installation("13.2.2", "14.0-1"), false, 1, "restart standby work1-1"},
+	} {
+		f := clitest.BackedUp()
+		f.Citus = map[fsm.NodeID]upgrade.Installation{viewtest.Work1: c.standby}
+		f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			progress := &citus.Progress{}
+			if c.isMoving {
+				progress.Moves = []citus.Move{{State: "moving"}}
+			}
+			return []admin.CitusAnswer{{Database: "app", Progress: progress}}, nil
+		}
+		got := clitest.Invoke(t, f, "no\n", "upgrade", "citus")
+		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.want) {
+			t.Errorf("%s: want exit code %d and %q, got %+v", c.name, c.code, c.want, got)
+		}
+		if len(f.Submitted)+len(f.Actions) > 0 {
+			t.Errorf("%s changed something: %v %v", c.name, f.Submitted, f.Actions)
+		}
+	}
+}
