@@ -44,6 +44,7 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 		delete(p.sessions, at)
 		delete(p.recovery, at.Database)
 		delete(p.published, at.Database)
+		delete(p.jobChecks, at.Database)
 		delete(p.absences, at.Database)
 		left = append(left, at.Database)
 	}

@@ -38,10 +38,25 @@ func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions,
 		shard_transfer_mode := $3::citus.shard_transfer_mode)`
 	var job *int64
 	mode := cmp.Or(o.Mode, "auto")
-	if err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode).Scan(&job); err != nil || job == nil {
+	err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode).Scan(&job)
+	const featureNotSupported = "0A000" // A table has no replica identity.
+	if mode == "auto" && pgsql.State(err) == featureNotSupported {
+		return 0, fmt.Errorf("%w; use --mode block_writes, or --mode force_logical, with which UPDATE and DELETE "+
+			"fail on that table during the move", err)
+	}
+	if err != nil || job == nil {
 		return 0, err
 	}
 	return *job, nil
+}
+
+// startDrain starts the job that moves the shards away from group g, which must no longer accept shards.
+func startDrain(ctx context.Context, q metadata.Querier, g fsm.GroupID, o RebalanceOptions) (int64, error) {
+	job, err := startRebalance(ctx, q, o, true)
+	if err == nil && job == 0 {
+		err = checkNoReplicasLeft(ctx, q, g)
+	}
+	return job, err
 }
 
 // listSoleShards lists the shards that only group g stores, as one line of text for each table.
@@ -112,17 +127,26 @@ func (adm *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Want
 }
 
 // Drain stops Citus from placing shards of one database on a group, and starts a job that moves the group's shards
-// away. It returns the job's id, or 0 if no shard has to move.
+// away. It returns the job's id, or 0 if no shard has to move. If the job cannot start, Drain restores the group's
+// previous setting.
 func (adm *Admin) Drain(
 	ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, o RebalanceOptions,
 ) (job int64, err error) {
 	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
-		err := adm.setShouldHaveShards(ctx, s, g, false)
+		before, err := metadata.Observe(ctx, s)
 		if err == nil {
-			job, err = startRebalance(ctx, s, o, true)
+			err = adm.setShouldHaveShards(ctx, s, g, false)
 		}
-		if err == nil && job == 0 {
-			err = checkNoReplicasLeft(ctx, s, g)
+		if err != nil {
+			return err
+		}
+		job, err = startDrain(ctx, s, g, o)
+		if row, _ := before.PrimaryRow(g); err == nil || !row.TakesShards {
+			return err
+		}
+		if undoErr := adm.Undrain(context.WithoutCancel(ctx), term, want, g); undoErr != nil {
+			return fmt.Errorf("%w; the group no longer receives new shards: run 'matriarch citus drain %d --undo'",
+				err, g)
 		}
 		return err
 	})
@@ -135,24 +159,6 @@ func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g 
 		return adm.setShouldHaveShards(ctx, s, g, true)
 	})
 	return metadata.Wrap(err, "could not allow new shards on group %d in database %s", g, want.Database)
-}
-
-// CheckRegistered returns an error unless pg_dist_node has a row for the primary of group g in every database, which
-// Drain and Undrain require. It changes nothing, so any node may call it.
-func (adm *Admin) CheckRegistered(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
-	for _, want := range wants {
-		err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) error {
-			a, err := metadata.Observe(ctx, s)
-			if _, ok := a.PrimaryRow(g); err == nil && !ok {
-				return fmt.Errorf("group %d is not registered in database %s", g, want.Database)
-			}
-			return err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // setShouldHaveShards sets the column shouldhaveshards in all pg_dist_node rows of group g. It includes the rows of
@@ -210,11 +216,14 @@ func (adm *Admin) CheckRemovable(ctx context.Context, wants []plan.Wanted, g fsm
 	if err != nil {
 		return fmt.Errorf("could not check whether group %d has shards: %w", g, err)
 	}
-	if len(held) > 0 {
-		return fmt.Errorf("group %d %w: %s; drain it first with 'matriarch citus drain %[1]d'",
-			g, ErrHasShards, strings.Join(held, "; "))
+	if len(held) == 0 {
+		return nil
 	}
-	return nil
+	remedy := fmt.Sprintf("drain it first with 'matriarch citus drain %d'", g)
+	if wants[0].Primaries[g].Addr.IsZero() {
+		remedy = noPrimaryError(g).Error()
+	}
+	return fmt.Errorf("group %d %w: %s; %s", g, ErrHasShards, strings.Join(held, "; "), remedy)
 }
 
 // listInAllDatabases calls list for group g in each database of the coordinator, and prefixes each entry with the
@@ -269,10 +278,17 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 func (adm *Admin) onCoordinator(
 	ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error,
 ) error {
-	at := want.Primaries[0]
-	if at.Addr.IsZero() {
+	if want.Primaries[0].Addr.IsZero() {
 		return errors.New("the coordinator has no primary: try again after the failover")
 	}
+	return adm.onPrimary(ctx, term, want, 0, f)
+}
+
+// onPrimary is like onCoordinator, for the primary of any group.
+func (adm *Admin) onPrimary(
+	ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, f func(context.Context, *metadata.Session) error,
+) error {
+	at := want.Primaries[g]
 	ctx, cancel := context.WithTimeout(ctx, adminRequestTimeout)
 	defer cancel()
 	c, err := adm.Dialer.Dial(ctx, term, at.Addr, want.Database, time.Second)
@@ -285,9 +301,8 @@ func (adm *Admin) onCoordinator(
 		return err
 	}
 	if a.Extension == "" || plan.IsWrongServer(at, a) {
-		return fmt.Errorf("the server at %s is not the coordinator's primary, or database %s does not have the citus "+
-			"extension yet: try again",
-			at.Addr, want.Database)
+		return fmt.Errorf("the server at %s is not the primary of group %d, or database %s does not have the citus "+
+			"extension yet: try again", at.Addr, g, want.Database)
 	}
 	return f(ctx, &metadata.Session{Conn: c, Term: term})
 }

@@ -140,6 +140,9 @@ func TestDrain(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	if err := f.Pool.Admin.CheckDrain(ctx, f.Wants(), 2, citus.RebalanceOptions{}); err != nil {
+		t.Error(err)
+	}
 	job, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{})
 	if err != nil || job == 0 {
 		t.Fatalf("job %d, %v", job, err)

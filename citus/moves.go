@@ -36,6 +36,8 @@ type Job struct {
 	Finished    *time.Time     `json:"finished,omitempty"`
 	Tasks       map[string]int `json:"tasks"`            // the number of tasks by state: blocked, running, done, ...
 	Errors      []plan.Finding `json:"errors,omitempty"` // of failed or retried tasks
+	// AwaitsRetry means that no task is running, and that each runnable task has failed and waits for its next attempt.
+	AwaitsRetry bool `json:"awaits_retry,omitempty"`
 }
 
 // These are the values of Citus' types citus_job_status and citus_task_status that callers check for.
@@ -77,11 +79,15 @@ func moveColumns(m *Move) []any {
 }
 
 func newestJob(ctx context.Context, q metadata.Querier) (*Job, error) {
-	const sql = `SELECT job_id, state::text, coalesce(description, ''), started_at, finished_at, coalesce(details, '{}')
-		FROM citus_rebalance_status() ORDER BY job_id DESC LIMIT 1`
+	const sql = `SELECT job_id, state::text, coalesce(description, ''), started_at, finished_at,
+			coalesce(details, '{}'),
+			(SELECT coalesce(bool_and(status = 'runnable' AND coalesce(not_before > now(), false)), false)
+			FROM pg_dist_background_task t
+			WHERE t.job_id = j.job_id AND status IN ('runnable', 'running', 'cancelling'))
+		FROM citus_rebalance_status() j ORDER BY job_id DESC LIMIT 1`
 	var j Job
 	var details []byte
-	err := q.QueryRow(ctx, sql).Scan(&j.ID, &j.State, &j.Description, &j.Started, &j.Finished, &details)
+	err := q.QueryRow(ctx, sql).Scan(&j.ID, &j.State, &j.Description, &j.Started, &j.Finished, &details, &j.AwaitsRetry)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return nil, nil
 	}
@@ -145,6 +151,10 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 // MovesRunning returns one diagnostic for each unfinished shard move in a database, and one for an active rebalance
 // job. Such work holds locks that would keep a switchover from pausing clients. Any node may call MovesRunning, not
 // only the Raft leader.
+//
+// A job that only waits for a retry holds no locks, and does not count. Its retry may begin during the switchover. If
+// the move gets its locks first, the switchover waits for them or is aborted before it stops the primary. Otherwise the
+// move waits, or fails as it would in a failover, and Citus retries it. A failed move leaves the shard at its source.
 func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]plan.Finding, error) {
 	g, err := adm.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background
@@ -155,7 +165,7 @@ func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]plan.Fi
 		return nil, err
 	}
 	var out []plan.Finding
-	if g.Job != nil && g.Job.Active() {
+	if g.Job != nil && g.Job.Active() && !g.Job.AwaitsRetry {
 		done, all := g.Job.Done()
 		out = append(out, plan.JobActive.With(g.Job.ID, want.Database, g.Job.State, done, all))
 	}

@@ -24,6 +24,7 @@ type Pool struct {
 	term       uint64
 	recovery   map[string]lastRecovery // by database
 	published  map[string]string       // by database: the primaries whose addresses were last written
+	jobChecks  map[string]jobCheck     // by database
 	absences   plan.Absences
 	sessionsMu sync.Mutex // guards sessions among the goroutines of one reconciliation round
 	sessions   map[plan.Endpoint]*metadata.Session
@@ -46,7 +47,7 @@ func NewPool(cfg metadata.Config) *Pool {
 	return &Pool{
 		Dialer: dialer, Admin: Admin{Dialer: dialer, RecoverEvery: time.Minute},
 		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]lastRecovery{},
-		published: map[string]string{}, absences: plan.Absences{},
+		published: map[string]string{}, absences: plan.Absences{}, jobChecks: map[string]jobCheck{},
 	}
 }
 

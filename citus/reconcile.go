@@ -28,6 +28,8 @@ type Report struct {
 	Prepared    []plan.Prepared `json:"-"`      // old prepared transactions of any database
 	Recovered   int             `json:"-"`      // the number of prepared transactions resolved
 	Rows        []RowStatus     `json:"rows"`
+	FailingJobs []FailingJob    `json:"failing_jobs,omitempty"`
+	Error       string          `json:"error,omitempty"` // the text of the error that Reconcile returned
 }
 
 // RowStatus compares the wanted address of one server with its row in the coordinator's pg_dist_node.
@@ -74,7 +76,12 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 		return r.report, ErrPaused
 	}
 	r.fillReport(ctx, steps)
-	return r.report, errors.Join(r.errs...)
+	r.report.FailingJobs = r.findFailingJobs(ctx)
+	err := errors.Join(r.errs...)
+	if err != nil {
+		r.report.Error = err.Error()
+	}
+	return r.report, err
 }
 
 // round holds the state of one pass that reconciles the Citus metadata of one database.

@@ -37,8 +37,7 @@ func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID)
 	if err != nil || len(tables) == 0 {
 		return err
 	}
-	return fmt.Errorf("the group no longer receives new shards, but still %w that cannot move to any other group: "+
-		"%s; "+replicasHint,
+	return fmt.Errorf("the group %w that cannot move to any other group: %s; "+replicasHint,
 		ErrHasReplicas, strings.Join(tables, "; "), g)
 }
 

@@ -116,6 +116,11 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	}
 	for _, s := range plan.Diff(want, seen) {
 		d.Differences = append(d.Differences, s.Difference())
+		if add, ok := s.(plan.AddNode); ok { // The group waits for no other group, so only an error can delay it.
+			d.Waits = slices.DeleteFunc(d.Waits, func(f plan.Finding) bool {
+				return f.Code == plan.RowAwaitsSync && slices.Equal(f.Args, plan.RowAwaitsSync.With(add.Group).Args)
+			})
+		}
 	}
 	for _, g := range want.Groups() {
 		if a := seen[g]; a.HasVersionMismatch() {

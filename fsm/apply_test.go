@@ -69,6 +69,7 @@ var (
 	workerOpened = seq(members, TokenPut{Token{ID: "t2", Uses: 1}}, Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
 		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)},
 		Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
+	workerLost   = seq(workerOpened, Join{node("w2", 1), "t2"}, Expire{1, ep(1)}, GroupSet{Group: 1, Lost: true})
 	leaseExpired = seq(withSyncSet, Expire{0, ep(1)})
 )
 
@@ -194,6 +195,17 @@ func TestApplyRefusals(t *testing.T) {
 			seq(workerOpened, Join{node("w2", 1), "t2"}, GroupSet{Group: 1, Retired: new(true)}),
 			NodeRemove{Node: "w"},
 			"is the primary of group",
+		},
+		{"abandon a group with a primary", workerOpened, GroupSet{Group: 1, Lost: true}, "has not expired"},
+		{"abandon the coordinator", leaseExpired, GroupSet{Group: 0, Lost: true}, "it is the coordinator"},
+		{"add a lost group again", workerLost, GroupSet{Group: 1, Retired: new(false)}, "data was abandoned"},
+		{
+			"grant the lease of a lost group", workerLost,
+			GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: time.Second, Prev: ep(1)}, "data was abandoned",
+		},
+		{
+			"remove the last node of a lost group too early", seq(workerLost, NodeRemove{Node: "w"}),
+			NodeRemove{Node: "w2"}, "is not finished",
 		},
 		{"retire the coordinator", opened, GroupSet{Group: 0, Retired: new(true)}, "cannot retire group 0"},
 		{"remove a synchronous standby", withSyncSet, NodeRemove{Node: "b"}, "is a synchronous standby"},
@@ -634,6 +646,12 @@ func TestApplyEffects(t *testing.T) {
 			seq(workerOpened, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"}),
 			func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} },
 			[]any{"n-w", []GroupID{0}},
+		},
+		{
+			"all nodes of a lost group",
+			seq(workerLost, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"}, NodeRemove{Node: "w2"}),
+			func(s *State) any { return s.GroupIDs() },
+			[]GroupID{0},
 		},
 		{
 			"retired and reinstated",

@@ -77,6 +77,7 @@ const (
 	SlotWithoutFailover ConditionCode = "slot_without_failover" // slot
 	SlotUnreserved      ConditionCode = "slot_unreserved"       // slot
 	UnmanagedSlotLost   ConditionCode = "unmanaged_slot_lost"   // slot
+	MoveSlotUnused      ConditionCode = "move_slot_unused"      // slot
 	UnmanagedSlotIdle   ConditionCode = "unmanaged_slot_idle"   // slot
 	SlotCopiesMissing   ConditionCode = "slot_copies_missing"   // slots
 	SubscriptionsAsync  ConditionCode = "subscriptions_async"   // subscriptions

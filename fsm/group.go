@@ -39,6 +39,9 @@ type Group struct {
 	FailedOverEarly bool `json:"failed_over_early,omitempty"`
 	// Retired means that the group has left the Citus metadata, so that even its last member may be removed.
 	Retired bool `json:"retired,omitempty"`
+	// Lost means that an operator has abandoned the group's data, so the group never gets a primary again. The group
+	// becomes Retired once it has left the Citus metadata.
+	Lost bool `json:"lost,omitempty"`
 	// Eligible lists the members that may be granted the lease. Nil means all members. The list is set in failsafe
 	// mode, in which a primary without a Raft majority relies on each listed member's promise not to promote.
 	Eligible []NodeID `json:"eligible,omitempty"`

@@ -16,8 +16,10 @@ type GroupSet struct {
 	Values SettingValues `json:"values,omitempty"` // The keys are those of GroupSettings.
 	// Retired, if true, removes a worker group from the Citus metadata. If false, it adds the group again. Before
 	// retiring a group, the proposer must have checked that the group has no shards.
-	Retired *bool  `json:"retired,omitempty"`
-	By      Author `json:"by,omitzero"`
+	Retired *bool `json:"retired,omitempty"`
+	// Lost, if true, abandons the data of a worker group that has no primary. This cannot be undone.
+	Lost bool   `json:"lost,omitempty"`
+	By   Author `json:"by,omitzero"`
 }
 
 // Kind implements Command.
@@ -63,6 +65,16 @@ func (c GroupSet) apply(e transition) Result {
 	if c.Retired != nil && *c.Retired && c.Group == 0 {
 		return refuse("cannot retire group 0, because it is the coordinator")
 	}
+	if c.Retired != nil && !*c.Retired && g.Lost {
+		return refuse("cannot add group %d again, because its data was abandoned", c.Group)
+	}
+	if c.Lost && !g.Lost {
+		if err := g.CheckCanBeLost(); err != nil {
+			return refuse("%v", err)
+		}
+		g.Lost = true
+		e.record(g, Event{Kind: EventDataAbandoned, By: c.By})
+	}
 	for key := range c.Values {
 		e.recordAuthor(GroupKey(c.Group, key), c.By)
 	}
@@ -80,6 +92,26 @@ func (c GroupSet) apply(e transition) Result {
 		e.recordSwitch(g, g.Retired, EventRetired, EventReinstated, c.By)
 	}
 	return e.store(g)
+}
+
+// CheckCanBeLost returns an error if the group's state does not allow an operator to abandon its data.
+func (g Group) CheckCanBeLost() error {
+	var reason string
+	switch {
+	case g.ID == 0:
+		reason = "it is the coordinator"
+	case g.SystemID == "":
+		reason = "it has no data yet"
+	case g.Restore != nil:
+		reason = "a restore is in progress"
+	case g.Maintenance != nil:
+		reason = "it is in maintenance mode, in which its primary may run without an agent"
+	case g.HasHolder():
+		reason = "the lease of its primary has not expired yet"
+	default:
+		return nil
+	}
+	return fmt.Errorf("cannot abandon the data of group %d: %s", g.ID, reason)
 }
 
 // Replication holds the settings that say how a group replicates.

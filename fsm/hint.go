@@ -35,7 +35,8 @@ const (
 	HintListPoints         HintCode = "list_points"
 	HintListSlots          HintCode = "list_slots"
 	HintRemoveUsers        HintCode = "remove_users"
-	HintRetireGroup        HintCode = "retire_group" // group
+	HintRemoveLostGroup    HintCode = "remove_lost_group" // group
+	HintRetireGroup        HintCode = "retire_group"      // group
 	HintRevokeTokens       HintCode = "revoke_tokens"
 )
 

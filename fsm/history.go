@@ -38,6 +38,7 @@ const (
 	EventFailoverOn     EventKind = "automatic_failover_on"
 	EventFailoverOff    EventKind = "automatic_failover_off"
 	EventRetired        EventKind = "retired"
+	EventDataAbandoned  EventKind = "data_abandoned"
 	EventReinstated     EventKind = "reinstated"
 	EventSlotAdded      EventKind = "slot_added"
 	EventSlotReset      EventKind = "slot_reset"

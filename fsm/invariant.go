@@ -44,6 +44,9 @@ func checkGroupInvariants(s *State, g Group) error {
 		if n, ok := s.Nodes[g.Lease.Holder]; !ok || n.Group != g.ID {
 			return fmt.Errorf("lease holder %s is not a member of the group", g.Lease.Holder)
 		}
+		if g.Lost {
+			return fmt.Errorf("node %s holds the lease, although the group's data was abandoned", g.Lease.Holder)
+		}
 		if g.Lease.Epoch != g.Epoch {
 			return fmt.Errorf("the lease has epoch %s, but the group has epoch %s", g.Lease.Epoch, g.Epoch)
 		}

@@ -56,6 +56,8 @@ func (c GrantLease) apply(e transition) Result {
 		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: node %s is not a member", c.Holder)
 	case g.SystemID == "":
 		return e.refuseIn(c.Group, "cannot grant the lease: {group} is not initialized")
+	case g.Lost:
+		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: its data was abandoned")
 	case g.HasHolder() && !g.Lease.Early:
 		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: node %s still holds it (epoch %s)",
 			e.Name(g.Lease.Holder), g.Lease.Epoch)

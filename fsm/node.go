@@ -189,6 +189,11 @@ type NodeRemove struct {
 	ExpectedRemovedCount *int `json:"expected_removed_count,omitempty"`
 }
 
+// mayHaveOnlyCopy reports whether an election may need the member, as the last primary or as a synchronous standby.
+func (g Group) mayHaveOnlyCopy(n NodeID) bool {
+	return g.LastHolder == n || slices.ContainsFunc(g.allSyncSets(), func(p SyncSet) bool { return p.Has(n) })
+}
+
 // Kind implements Command.
 func (NodeRemove) Kind() string { return "node_remove" }
 
@@ -203,6 +208,10 @@ func (c NodeRemove) apply(e transition) Result {
 	case c.ExpectedRemovedCount != nil && *c.ExpectedRemovedCount != len(e.Removed):
 		return refuseConflict("another node was removed at the same time: repeat the removal of %s", n.Name)
 	case only && g.Retired: // A retired group may lose its last member.
+	case only && g.Lost:
+		return refuse("node %s is the only node of group %d, whose removal from the Citus metadata is not finished",
+			n.Name, n.Group).withHint(HintRemoveLostGroup, n.Group)
+	case g.Lost: // No election will need the member.
 	case only && g.SystemID != "" && n.Group != 0:
 		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first",
 			n.Name, n.Group).withHint(HintRetireGroup, n.Group)
@@ -210,6 +219,9 @@ func (c NodeRemove) apply(e transition) Result {
 		return e.refuseIn(n.Group, "node %s is the only database node{ of group}, whose data would be lost", n.Name)
 	case g.Lease.Holder == c.Node:
 		return e.refuseIn(n.Group, "node %s is the primary{ of group}: switch over to another node first", n.Name)
+	case n.Group != 0 && !g.HasHolder() && g.SystemID != "" && g.mayHaveOnlyCopy(c.Node):
+		return refuse("node %s may have the only copy of commits of group %d, which has no primary", n.Name,
+			n.Group).withHint(HintRemoveLostGroup, n.Group)
 	case slices.ContainsFunc(g.allSyncSets(), func(p SyncSet) bool { return p.Has(c.Node) }):
 		return e.refuseIn(n.Group, "node %s is a synchronous standby{ of group}: stop it and wait until the primary "+
 			"has removed it from synchronous_standby_names", n.Name)

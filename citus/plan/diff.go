@@ -299,7 +299,7 @@ func (d *differ) allCopiesInSync() bool {
 		if r.Group == 0 || !r.IsPrimary() || !r.HasMetadata || d.isInactive(r) {
 			continue
 		}
-		if d.want.IsRetired(r.Group) && r.Synced {
+		if d.want.IsRetired(r.Group) && r.Synced && !slices.Contains(d.want.Lost, r.Group) {
 			continue
 		}
 		if _, ok := d.usable(r.Group); !ok || !r.Synced {

@@ -54,6 +54,7 @@ type Wanted struct {
 	Standbys    map[Addr]Member             // all members that hold no lease, registered or not
 	PoolPort    int                         // of the connection pooler on every node; 0 if there is none
 	Retired     []fsm.GroupID               // groups whose rows must be removed, even if in Primaries
+	Lost        []fsm.GroupID               // the retired groups whose data was abandoned
 	Origin      fsm.Origin                  // names the groups yet to be adopted or restored, whose rows stay
 	Recover     bool                        // whether to recover prepared transactions; set by Reconcile
 }
@@ -84,7 +85,10 @@ func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 	}
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
-		if g.Retired {
+		if g.Lost {
+			w.Lost = append(w.Lost, id)
+		}
+		if g.Retired || g.Lost {
 			w.Retired = append(w.Retired, id)
 			continue
 		}

@@ -256,6 +256,17 @@ groups:
           next: "matriarch upgrade citus"
           runbook: matriarch runbook citus-version
           page: *group_page
+      - alert: MatriarchCitusJobFails
+        expr: max by (scope) (matriarch_problem{code="citus-job-fails"}) == 1
+        for: 1m
+        labels: { severity: ticket, code: citus-job-fails, grade: note }
+        annotations:
+          summary: "A rebalance or drain in {{ $labels.scope }} keeps failing"
+          description: "A task of a Citus background job has failed repeatedly. 'matriarch status' shows the error."
+          next: "correct the cause, or cancel the job and repeat it with --mode block_writes:
+            matriarch citus rebalance --stop"
+          runbook: matriarch runbook citus-metadata
+          page: *group_page
       - alert: MatriarchCertificateExpires
         expr: matriarch_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h

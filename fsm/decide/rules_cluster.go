@@ -90,6 +90,11 @@ var beginRules = []ClusterRule{
 // electionRules revoke the lease for a requested failover, and elect a primary once the lease may be granted again.
 var electionRules = []ClusterRule{
 	rule(
+		"C199", "the data was abandoned", "the shards were recreated elsewhere, so no member becomes primary again",
+		func(f GroupFacts) bool { return f.Group.Lost },
+		func(GroupFacts) (ClusterAction, fsm.Reason) { return nil, because("data_abandoned") },
+	),
+	rule(
 		"C200", "revoke the lease for a requested failover",
 		"the lease is no longer renewed: the primary stops and releases it, or it expires",
 		func(f GroupFacts) bool {

@@ -399,6 +399,7 @@ var clusterExamples = []struct {
 		"revoked early, quorum",
 		"C400", election(held, edit(revokedEarly), afterAMinute, equalStandbys), "GrantLease{To:b {1 [c]}}",
 	},
+	{"the data was abandoned", "C199", election(func(v *GroupView) { v.Group.Lost = true }), ""},
 	{"failover off, the primary is down", "C230", election(failoverOff, equalStandbys, silent(time.Hour)), ""},
 	{"failover off, the primary was restarted manually", "C300", election(failoverOff, noAnswers), "RecruitAll"},
 	{

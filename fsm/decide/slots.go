@@ -27,6 +27,9 @@ type ObservedSlot struct {
 // IsLost reports whether WAL that the slot needs has been removed.
 func (s ObservedSlot) IsLost() bool { return s.WALStatus == "lost" }
 
+// MayBeOrphaned reports whether a standby may have to drop the slot, although it is not a permanent slot.
+func (s ObservedSlot) MayBeOrphaned() bool { return !s.Synced && (s.Failover || isCitusSlot(s.Name)) }
+
 // SlotView holds all inputs for planning the permanent replication slots of one server. A standby keeps a copy of each
 // of the primary's permanent slots, so that the slots survive a failover.
 type SlotView struct {
@@ -43,6 +46,8 @@ type SlotView struct {
 	CatalogXmins  map[string]uint32
 	Ready         []string // Ready names the local slot copies that are known to work after a promotion.
 	LostOnPrimary []string // LostOnPrimary lists the logical slots that the primary has lost.
+	// CitusIsCopying means that Citus is copying shards from this server. The move's slots are inactive meanwhile.
+	CitusIsCopying bool
 }
 
 // SlotAction says what a SlotStep does with a replication slot.
@@ -210,8 +215,9 @@ func PlanSlots(v SlotView) []SlotStep {
 	return append(out, v.orphanedSlots()...)
 }
 
-// orphanedSlots returns the steps that drop failover slots which a standby still has from its time as primary.
-// PostgreSQL cannot synchronize the new primary's slot while a local slot has the same name.
+// orphanedSlots returns the steps that drop slots which a standby still has from its time as primary. A failover slot
+// keeps PostgreSQL from synchronizing the new primary's slot of the same name. The slot of a shard move would retain
+// WAL forever, because Citus cleans up only on the current primary.
 func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Local {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
@@ -220,6 +226,11 @@ func (v SlotView) orphanedSlots() (out []SlotStep) {
 				Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
 				Reason: "the failover slot is left from this node's time as primary, and blocks copying the new " +
 					"primary's slot",
+			})
+		} else if !v.Primary && isCitusSlot(s.Name) && !s.Synced && !s.Active {
+			out = append(out, SlotStep{
+				Do: SlotDrop, Rule: "S410", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
+				Reason: "the slot is left from a shard move during this node's time as primary",
 			})
 		}
 	}
@@ -364,7 +375,11 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	}
 	for _, s := range v.Local {
 		switch {
-		case s.Temporary || isCitusSlot(s.Name):
+		case s.Temporary:
+		case isCitusSlot(s.Name):
+			if !s.Active && !v.CitusIsCopying {
+				found.Add(fsm.MoveSlotUnused.With(s.Name))
+			}
 		case s.WALStatus == "unreserved":
 			found.Add(fsm.SlotUnreserved.With(s.Name))
 		case strings.HasPrefix(s.Name, memberPrefix):
@@ -378,7 +393,7 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	return found
 }
 
-// isCitusSlot reports whether Citus created the slot for a shard move. Citus also drops such slots.
+// isCitusSlot reports whether Citus created the slot for a shard move or split.
 func isCitusSlot(name string) bool {
 	return strings.HasPrefix(name, "citus_shard_move_") || strings.HasPrefix(name, "citus_shard_split_")
 }

@@ -220,6 +220,11 @@ func TestPlanSlots(t *testing.T) {
 			"S400 drop cdc",
 		},
 		{
+			"standby, slot of a shard move from its time as primary",
+			SlotView{Version: pg15, Local: observed(slot(fsm.Slot{Name: "citus_shard_split_slot_5_10_6"}, 5))},
+			"S410 drop citus_shard_split_slot_5_10_6",
+		},
+		{
 			"standby, unmanaged slot",
 			SlotView{Version: pg17, Local: observed(slot(cdc, 5)), OnPrimary: observed(slot(cdc, 9))},
 			"",
@@ -273,6 +278,10 @@ func TestSlotConditions(t *testing.T) {
 		fsm.SlotMissing.With("cdc"), fsm.SlotUnreserved.With("archive"), fsm.UnmanagedSlotIdle.With("left"),
 		fsm.UnmanagedSlotLost.With("gone"),
 	}
+	if got := CheckPrimarySlots(v, "m_"); !slices.Contains(got, fsm.MoveSlotUnused.With("citus_shard_move_slot_1")) {
+		t.Errorf("got %q, want the unused slot of a shard move", got)
+	}
+	v.CitusIsCopying = true
 	if got := CheckPrimarySlots(v, "m_"); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -324,7 +333,7 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 			switch s.Do {
 			case SlotDrop:
 				if here.Active || here.Synced && !v.Primary ||
-					!wanted && (v.Primary || !here.Failover || there == nil) {
+					!wanted && (v.Primary || !isCitusSlot(here.Name) && (!here.Failover || there == nil)) {
 					t.Fatalf("%+v of %+v", s, here)
 				}
 			case SlotAdvance:

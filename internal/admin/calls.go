@@ -259,8 +259,10 @@ type CitusRequest struct {
 	// DropCopies allows the removal of a group to drop those of its shard placements that have a replica in another
 	// group.
 	DropCopies bool `json:"drop_copies,omitempty"`
-	// DryRunOf makes CitusPlan run the checks of CitusDrain or CitusRemove, instead of planning a rebalance. It holds
-	// the name of that RPC.
+	// LostGroups makes CitusRemove remove these groups without their data.
+	LostGroups []fsm.GroupID `json:"lost_groups,omitempty"`
+	// DryRunOf makes CitusPlan run the checks of CitusDrain, CitusUndrain or CitusRemove, instead of planning a
+	// rebalance. It holds the name of that RPC.
 	DryRunOf string `json:"dry_run_of,omitempty"`
 }
 
@@ -272,6 +274,7 @@ type CitusAnswer struct {
 	Moves    []citus.Move          `json:"moves,omitempty"`
 	Progress *citus.Progress       `json:"progress,omitempty"`
 	Status   *citus.DatabaseStatus `json:"status,omitempty"`
+	Loss     *citus.Loss           `json:"loss,omitempty"`
 }
 
 // CitusVersions is the RPC that reads the versions of Citus on a node's server, and on a primary in every database.

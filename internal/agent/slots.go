@@ -48,11 +48,9 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	}
 	v, g := snap.View, k.control.group(s)
 	primary, isOpen := s.Primary(g.ID)
-	hasUnsynced := slices.ContainsFunc(snap.Observed.Slots, func(x decide.ObservedSlot) bool {
-		return x.Failover && !x.Synced
-	})
+	mayHaveOrphans := slices.ContainsFunc(snap.Observed.Slots, decide.ObservedSlot.MayBeOrphaned)
 	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool { return n.Tags.ReplicateFrom != "" })
-	if !isOpen || len(g.Slots) == 0 && !hasCascade && (!hasUnsynced || primary.ID == k.self) {
+	if !isOpen || len(g.Slots) == 0 && !hasCascade && (!mayHaveOrphans || primary.ID == k.self) {
 		return nil
 	}
 	isCurrent := (v.PG.Streaming || v.Conf.NoStream) && v.Conf.Epoch == g.Epoch

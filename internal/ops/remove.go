@@ -140,6 +140,8 @@ func hasRaftLeader(ctx context.Context, r *Runner, voter fsm.Node) bool {
 func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node) error {
 	g, group := s.Groups[n.Group], s.Label(n.Group)
 	switch isLast := len(s.Members(g.ID)) == 1; {
+	case g.Lost: // The state machine keeps the last member until the group has left the Citus metadata.
+		return nil
 	case isLast && g.Retired:
 		if err := r.checkSlotsRead(ctx, s, n); err != nil {
 			return err
@@ -149,6 +151,8 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 		if g.ID != 0 && s.Cluster.Settings.Citus {
 			remedy = fmt.Sprintf(": first run 'matriarch citus drain %d' and 'matriarch citus remove-group %[1]d'",
 				g.ID)
+			remedy += fmt.Sprintf(", or if the group is lost permanently, 'matriarch citus remove-group %d "+
+				"--accept-data-loss'", g.ID)
 		}
 		return refuseIn(group, "node %s is the only database node{ of group}, whose data would be lost%s",
 			n.Name, remedy)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -84,6 +85,10 @@ func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	return decide.SlotView{
 		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Local: translateSlots(o.Slots),
 		Replayed: o.ReplayLSN,
+		// Citus keeps the replication connection that created the slots open and idle while it copies.
+		CitusIsCopying: slices.ContainsFunc(o.Senders, func(s pgmanager.Sender) bool {
+			return s.State == "startup" && strings.HasPrefix(s.AppName, "citus_")
+		}),
 	}
 }
 

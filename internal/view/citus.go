@@ -63,6 +63,21 @@ type CitusStatus struct {
 	Differences []string    `json:"differences,omitempty"`
 	Problems    []string    `json:"problems,omitempty"`
 	Waits       []string    `json:"waits,omitempty"`
+	RepairError string      `json:"repair_error,omitempty"` // why the Raft leader's last reconciliation failed
+}
+
+// AddRepairErrors copies the Raft leader's last errors from st to the databases that are not in sync.
+func AddRepairErrors(databases []CitusStatus, st Status) {
+	if st.Metadata == nil {
+		return
+	}
+	for _, report := range st.Metadata.Rows {
+		for i, d := range databases {
+			if d.Database == report.Database && !d.InSync() {
+				databases[i].RepairError = strings.ReplaceAll(report.Error, "\n", "; ")
+			}
+		}
+	}
 }
 
 // CitusNode holds the pg_dist_node rows that were read from one primary, or an error message if the read failed.

@@ -62,6 +62,19 @@ func TestDamagedStandbyIsAdvisedToReinit(t *testing.T) {
 	}
 }
 
+func TestLostWorkerGroupNamesTheWayOut(t *testing.T) {
+	const command = "matriarch citus remove-group 1 --accept-data-loss"
+	st := viewtest.NoPrimary()
+	st.At = st.At.Add(time.Hour)
+	if p := problemOf(st, "no-primary"); p.Step.Command != command {
+		t.Errorf("after an hour: %+v", p)
+	}
+	st = statusWith(startFrom(viewtest.NoPrimary), editGroup1(func(g *fsm.Group) { g.Lost = true }))
+	if p := problemOf(st, "no-primary"); p.Step.Command != command {
+		t.Errorf("after an interrupted removal: %+v", p)
+	}
+}
+
 func TestReasonsForNotStreaming(t *testing.T) {
 	for want, change := range map[string]func(*fsm.Report){
 		"former primary work1-1 has not rejoined": func(r *fsm.Report) {

@@ -339,6 +339,13 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"list them", "matriarch psql --node {node} -- -c 'TABLE pg_prepared_xacts'"},
 	},
 	{
+		"citus-job-fails", Note, "citus-metadata", "lets Citus retry the task",
+		NextStep{
+			"correct the cause, or cancel the job and repeat it with --mode block_writes",
+			"matriarch citus rebalance --stop",
+		},
+	},
+	{
 		"prepared-transaction", Note, "citus-metadata", "resolves only Citus's own, in the managed databases",
 		NextStep{Command: "matriarch citus status"},
 	},

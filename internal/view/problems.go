@@ -125,7 +125,7 @@ func findProblems(st Status, c Cluster) []Problem {
 		f.checkGroup(g)
 	}
 	for _, m := range c.Members {
-		if !st.hasNoRaftLeader() || m.ID == st.Node {
+		if (!st.hasNoRaftLeader() || m.ID == st.Node) && (m.Silent || !st.State.Groups[m.Group].Lost) {
 			f.checkMember(m)
 		}
 	}
@@ -237,6 +237,16 @@ func (f *problemFinder) checkCitus() {
 	for _, x := range md.Prepared {
 		f.add("prepared-transaction", x.Group, "", "%s", citusview.DescribePrepared(x)).
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
+	}
+	for _, database := range md.Rows {
+		for _, job := range database.FailingJobs {
+			p := f.addForCluster("citus-job-fails", "a task of Citus job %d in database %s has failed %d times",
+				job.ID, database.Database, job.Failures).withDetail(strings.Join(strings.Fields(job.Error), " "))
+			if job.Aborted {
+				p.Reaction = "does not restart the job, which Citus has aborted"
+				p.Step = NextStep{"correct the cause or choose another --mode, then start the job again", "{runbook}"}
+			}
+		}
 	}
 	for _, db := range md.UnlistedDatabases {
 		f.addForCluster("database-unlisted", "database %s is no longer listed in the setting \"databases\"", db)

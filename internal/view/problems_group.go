@@ -3,6 +3,7 @@ package view
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +15,10 @@ import (
 
 func (f *problemFinder) checkGroup(g Group) {
 	raw := f.st.State.Groups[g.ID]
+	if raw.Lost {
+		f.addLostGroup(raw)
+		return
+	}
 	if f.checkWrites(g, raw) {
 		f.checkDurability(g, raw)
 	}
@@ -23,6 +28,42 @@ func (f *problemFinder) checkGroup(g Group) {
 	f.checkArchive(raw)
 	f.checkBackups(raw)
 	f.checkSettings(raw)
+}
+
+// addLostGroup adds the only problem of a group whose data was abandoned: the next step of its removal.
+func (f *problemFinder) addLostGroup(g fsm.Group) {
+	var p *Problem
+	if g.Retired {
+		p = f.addAboutGroup("retired", g.ID, "is retired: its data was abandoned")
+		p.Step = NextStep{"for each of its nodes", "matriarch remove NODE"}
+	} else {
+		p = f.addAboutGroup("no-primary", g.ID, "has no primary: its data was abandoned, and its removal is pending")
+		p.Step = NextStep{"unless it is still running, repeat", removeLostGroupCommand}
+	}
+	p.Reaction, p.Since = "promotes none of its members", f.st.lastEvent(g.ID, fsm.EventDataAbandoned, "").At
+}
+
+const removeLostGroupCommand = "matriarch citus remove-group {number} --accept-data-loss"
+
+// offerLostGroupRemoval adds the last resort to the next step of a worker group that has no primary, and in which
+// no responding member has data.
+func (f *problemFinder) offerLostGroupRemoval(p *Problem, g fsm.Group) {
+	_, hasData := decide.FindRespondingDataHolder(f.st.State, g.ID, func(id fsm.NodeID) time.Duration {
+		if _, silent := f.st.Silence(id); silent {
+			return math.MaxInt64
+		}
+		return 0
+	})
+	if hasData || g.CheckCanBeLost() != nil || f.st.hasNoRaftLeader() {
+		return
+	}
+	switch {
+	case p.Step == restoreStep:
+		p.Step.Advice = "without a backup, the last resort is '" + removeLostGroupCommand + "'; but first " +
+			restoreStep.Advice
+	case f.st.At.Sub(p.Since) >= electionStuckAfter: // The hosts may only be rebooting before that.
+		p.Step = NextStep{p.Step.String() + "; only if the data is lost permanently", removeLostGroupCommand}
+	}
 }
 
 // checkWrites adds a problem if the group cannot accept writes. It returns true if the group accepts writes.
@@ -38,6 +79,7 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 			p.withDetail(g.Primary + " is being replaced, because its lease was revoked")
 		}
 		f.explainElection(p, raw)
+		f.offerLostGroupRemoval(p, raw)
 	case g.CommitsBlocked && f.st.hasNoRaftLeader() && f.st.Node != raw.Lease.Holder:
 		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and may be waiting for a standby: without a Raft "+
 			"leader, only %s knows which standbys are streaming", g.Primary)

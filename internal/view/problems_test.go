@@ -276,6 +276,13 @@ var problemCases = []struct {
 		"citus-metadata",
 		"Citus metadata is not in sync", 0, statusWith(func(st *view.Status) { st.Metadata.Synced = false }),
 	},
+	{
+		"citus-job-fails", "a task of Citus job 7 in database app has failed 3 times: ERROR: no luck", 0,
+		statusWith(func(st *view.Status) {
+			jobs := []citus.FailingJob{{ID: 7, Failures: 3, Error: "ERROR:\n no luck"}}
+			st.Metadata.Rows = []citus.Report{{Database: "app", FailingJobs: jobs}}
+		}),
+	},
 	{"citus-metadata", "Citus metadata is not in sync: a; b", 0, statusWith(func(st *view.Status) {
 		st.Metadata = &leader.MetadataReport{
 			Differences: []plan.Finding{{Code: "a"}}, Waits: []plan.Finding{{Code: "b"}},

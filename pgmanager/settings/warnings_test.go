@@ -25,7 +25,10 @@ func TestWarnings(t *testing.T) {
 	p.SQL("ALTER SUBSCRIPTION loose ENABLE")
 	p.SQL("CREATE SUBSCRIPTION citus_shard_move_subscription_10_6 CONNECTION 'host=nowhere.invalid' PUBLICATION p " +
 		"WITH (connect = false, slot_name = 'move')")
+	p.SQL("CREATE ROLE citus_shard_move_subscription_role_10_6 SUPERUSER")
+	p.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 OWNER TO citus_shard_move_subscription_role_10_6")
 	p.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 ENABLE")
+	p.SQL("ALTER SUBSCRIPTION loose RENAME TO citus_shard_move_subscription_1_1") // The name alone hides nothing.
 	p.SQL("ALTER DATABASE template1 SET default_transaction_read_only = t")
 	if p.Host.Tools.Version.Major() >= 15 {
 		p.SQL("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' " +
@@ -34,7 +37,8 @@ func TestWarnings(t *testing.T) {
 	}
 	for deadline := time.Now().Add(pgtest.Timeout); ; <-time.After(100 * time.Millisecond) {
 		o := p.Observe()
-		hasAsync := slices.Equal(o.AsyncSubscriptions, []string{"loose in database postgres"})
+		hasAsync := slices.Equal(o.AsyncSubscriptions,
+			[]string{"citus_shard_move_subscription_1_1 in database postgres"})
 		warnings := view.SettingWarnings(o.Conditions)
 		hasCollation := p.Host.Tools.Version.Major() < 15 || slices.ContainsFunc(warnings, func(w string) bool {
 			return strings.Contains(w, "sorted") && strings.Contains(w, "of another host")

@@ -59,14 +59,20 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 				Action: withGroupArgument(f, drainGroup),
 			},
 			{
-				Name: "remove-group", Usage: "remove a drained worker group from the Citus metadata",
-				ArgsUsage: "GROUP",
+				Name: "remove-group", Usage: "remove a drained or lost worker group from the Citus metadata",
+				ArgsUsage: "GROUP...",
 				Description: "Fails if the group has the only copy of a shard. The group's nodes keep running until " +
 					"you remove\neach of them with 'matriarch remove'. Data directories are not deleted.\n" +
-					"Example:\n   matriarch citus remove-group 2",
-				Flags: []cli.Flag{cmdutil.BoolFlag("drop-copies",
-					"discard this group's copies of shards that also exist on other groups")},
-				Action: withGroupArgument(f, removeGroup),
+					"--accept-data-loss removes groups that are lost permanently, and recreates their shards empty.\n" +
+					"Example:\n   matriarch citus remove-group 2\n" +
+					"   matriarch citus remove-group 2 --accept-data-loss --dry-run",
+				Flags: []cli.Flag{
+					cmdutil.BoolFlag("drop-copies",
+						"discard this group's copies of shards that also exist on other groups"),
+					cmdutil.BoolFlag("accept-data-loss",
+						"abandon the shards of groups in which no responding member has data"),
+				},
+				Action: f.Action(removeGroups),
 			},
 			{
 				Name: "add-group", Usage: "add a removed worker group back to the Citus metadata", ArgsUsage: "GROUP",
@@ -136,13 +142,20 @@ func readMoveFlags(c *cli.Context) (opts moveOptions, err error) {
 // run.
 func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Factory, fsm.GroupID) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
-		group, err := strconv.Atoi(c.Args().First())
-		if err != nil || group < 0 {
-			return cmdutil.Usagef("GROUP %q must be a number: 'matriarch list' shows the group numbers",
-				c.Args().First())
+		group, err := parseGroup(c.Args().First())
+		if err != nil {
+			return err
 		}
-		return run(c, f, fsm.GroupID(group))
+		return run(c, f, group)
 	}
+}
+
+func parseGroup(arg string) (fsm.GroupID, error) {
+	group, err := strconv.Atoi(arg)
+	if err != nil || group < 0 {
+		return 0, cmdutil.Usagef("GROUP %q must be a number: 'matriarch list' shows the group numbers", arg)
+	}
+	return fsm.GroupID(group), nil
 }
 
 // wrapCitusError is Factory.WrapOpsError for package citusops. An error that lists databases or reports unfinished work
@@ -153,6 +166,28 @@ func wrapCitusError(f *cmdutil.Factory, err error) error {
 		return f.AddCommandName(err)
 	}
 	return f.WrapOpsError(err)
+}
+
+// removeGroups implements "citus remove-group". Lost groups must be removed together, because a removal updates the
+// metadata on every other group.
+func removeGroups(c *cli.Context, f *cmdutil.Factory) error {
+	var groups []fsm.GroupID
+	for _, arg := range c.Args().Slice() {
+		group, err := parseGroup(arg)
+		if err != nil {
+			return err
+		}
+		groups = append(groups, group)
+	}
+	switch {
+	case len(groups) == 0:
+		return cmdutil.Usagef("GROUP is missing")
+	case c.Bool("accept-data-loss"):
+		return removeLostGroups(c, f, groups)
+	case len(groups) > 1:
+		return cmdutil.Usagef("unexpected argument %q: only --accept-data-loss removes several groups", c.Args().Get(1))
+	}
+	return removeGroup(c, f, groups[0])
 }
 
 func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {

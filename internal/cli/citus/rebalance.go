@@ -93,7 +93,7 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 		return err
 	}
 	if f.DryRun {
-		if err := citusops.CheckDrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
+		if err := citusops.CheckDrain(c.Context, f.Ops, group, opts.MoveOptions, c.Bool("undo")); err != nil {
 			return wrapCitusError(f, err)
 		}
 	}

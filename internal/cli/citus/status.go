@@ -39,6 +39,11 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 		inSync = inSync && a.Status.InSync()
 		prepared = plan.MergePrepared(prepared, a.Status.Prepared)
 	}
+	if !inSync {
+		if st, err := f.Client.Cluster(c.Context); err == nil { // The findings are useful without the leader too.
+			view.AddRepairErrors(all, st)
+		}
+	}
 	err = f.Print(all, func(w tty.Stream) {
 		for _, d := range all {
 			if d.InSync() {
@@ -135,6 +140,9 @@ func renderDifferences(w tty.Stream, d view.CitusStatus) {
 	}
 	for _, x := range d.Differences {
 		w.PlainItem("  - ", "to be repaired: "+x)
+	}
+	if d.RepairError != "" {
+		w.Item(tty.Yellow, "  ! ", "the last repair failed: "+d.RepairError+"; see 'matriarch runbook citus-metadata'")
 	}
 }
 

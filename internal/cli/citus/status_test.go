@@ -111,3 +111,15 @@ func TestCitusStatusReportsEachFactOnce(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestCitusStatusShowsTheLeadersError(t *testing.T) {
+	d := brokenStatus()
+	f := clitest.NewFake()
+	f.Leader.Metadata.Rows = []citus.Report{{Database: d.Database, Error: "invalid role OID: 25531"}}
+	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		return statusAnswers(d), nil
+	}
+	if got := clitest.Invoke(t, f, "", "citus", "status").Out; !strings.Contains(got, "invalid role OID: 25531") {
+		t.Error(got)
+	}
+}

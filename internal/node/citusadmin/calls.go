@@ -16,7 +16,6 @@ import (
 	"matriarch/internal/limit"
 	"matriarch/internal/node/env"
 	"matriarch/internal/pgsql"
-	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport/rpc"
@@ -79,7 +78,7 @@ func (adm *Admin) handleCall(
 		return adm.readShared(ctx, ws, call.Name, adm.readProgress)
 	case admin.CitusPlan:
 		if r.DryRunOf != "" {
-			return nil, adm.dryRun(ctx, ws, r)
+			break
 		}
 		return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
 			a.Moves, err = adm.Citus.Admin.Plan(ctx, w, r.Options)
@@ -94,8 +93,19 @@ func (adm *Admin) handleCall(
 	if _, ok := state.Groups[r.Group]; !ok {
 		return nil, fmt.Errorf("there is no group %d", r.Group)
 	}
-	if call == admin.CitusRemove {
+	switch {
+	case call == admin.CitusPlan && len(r.LostGroups) > 0:
+		_, answers, err := adm.findLoss(ctx, l, r.LostGroups)
+		return answers, err
+	case call == admin.CitusPlan:
+		return nil, adm.checkRequest(ctx, ws, r.DryRunOf, r)
+	case call == admin.CitusRemove && len(r.LostGroups) > 0:
+		return adm.removeLostGroups(ctx, l, r.LostGroups)
+	case call == admin.CitusRemove:
 		return nil, explainLeaderChange(adm.removeGroup(ctx, l, r.Group, r.DropCopies))
+	}
+	if err := adm.checkRequest(ctx, ws, call.Name, r); err != nil {
+		return nil, explainLeaderChange(err)
 	}
 	return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
 		switch call {
@@ -182,28 +192,35 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 }
 
 func (adm *Admin) checkRemoval(ctx context.Context, ws []plan.Wanted, g fsm.GroupID, dropCopies bool) error {
+	if adm.Env.State().Groups[g].Lost {
+		return fmt.Errorf("the data of group %d was abandoned: run 'matriarch citus remove-group %[1]d "+
+			"--accept-data-loss'", g)
+	}
 	err := adm.Citus.Admin.CheckRemovable(ctx, ws, g)
-	if err == nil && !dropCopies {
-		err = adm.Citus.Admin.CheckNoReplicas(ctx, ws, g)
+	if err == nil { // The remedy for shards, a drain, reports these objections itself.
+		err = adm.Citus.Admin.CheckReadyForRemoval(ctx, ws, g)
+	}
+	if !dropCopies && g != 0 {
+		err = errors.Join(err, adm.Citus.Admin.CheckNoReplicas(ctx, ws, g))
 	}
 	return err
 }
 
-// dryRun checks whether the requested removal or drain of a Citus worker group would be allowed. It changes nothing.
-func (adm *Admin) dryRun(ctx context.Context, ws []plan.Wanted, r admin.CitusRequest) error {
-	if _, ok := adm.Env.State().Groups[r.Group]; !ok {
-		return fmt.Errorf("there is no group %d", r.Group)
-	}
-	if r.DryRunOf == admin.CitusRemove.Name {
+// checkRequest returns the objections of all databases to the RPC with the given name. It changes nothing.
+func (adm *Admin) checkRequest(ctx context.Context, ws []plan.Wanted, name string, r admin.CitusRequest) error {
+	switch name {
+	case admin.CitusRemove.Name:
 		return adm.checkRemoval(ctx, ws, r.Group, r.DropCopies)
+	case admin.CitusDrain.Name:
+		return adm.Citus.Admin.CheckDrain(ctx, ws, r.Group, r.Options)
+	case admin.CitusUndrain.Name:
+		return adm.Citus.Admin.CheckUndrain(ctx, ws, r.Group)
+	case admin.CitusRebalance.Name:
+		return adm.Citus.Admin.CheckRebalance(ctx, ws, r.Options)
 	}
-	return adm.Citus.Admin.CheckRegistered(ctx, ws, r.Group)
+	return nil
 }
 
 func (adm *Admin) setRetired(ctx context.Context, g fsm.GroupID, retired bool) error {
-	res, err := adm.Env.Consensus.Submit(ctx, fsm.GroupSet{Group: g, Retired: &retired})
-	if err == nil && !res.OK {
-		err = errors.New(wording.Refusal(res))
-	}
-	return err
+	return adm.submit(ctx, fsm.GroupSet{Group: g, Retired: &retired})
 }

@@ -50,6 +50,29 @@ func (p RemovePlan) Check(ctx context.Context) error {
 	return err
 }
 
+// LostGroupsPlan is a validated request to remove worker groups whose data is lost.
+type LostGroupsPlan struct {
+	Losses Answers // what each database loses
+
+	r       *ops.Runner
+	request admin.CitusRequest
+}
+
+// PlanRemoveLostGroups asks the Raft leader what would be lost with the given groups, of which there must be at least
+// one. The leader refuses while a member of these groups responds and has data.
+func PlanRemoveLostGroups(ctx context.Context, r *ops.Runner, groups []fsm.GroupID) (LostGroupsPlan, error) {
+	request := admin.CitusRequest{Group: groups[0], LostGroups: groups}
+	dryRun := request
+	dryRun.DryRunOf = admin.CitusRemove.Name
+	losses, err := callLeader(ctx, r, admin.CitusPlan, dryRun)
+	return LostGroupsPlan{losses, r, request}, err
+}
+
+// Run removes the groups from the Citus metadata and recreates their shards empty. It returns what was lost.
+func (p LostGroupsPlan) Run(ctx context.Context) (Answers, error) {
+	return callLeader(ctx, p.r, admin.CitusRemove, p.request)
+}
+
 // ReturnOptions are the options of PlanReturnGroup.
 type ReturnOptions struct {
 	Group   fsm.GroupID
@@ -73,6 +96,9 @@ func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan
 	case !ok:
 		refusal = fmt.Sprintf("there is no group %d: %s; to create it, run 'matriarch join --group %[1]d'",
 			o.Group, view.GroupNames(view.NewCluster(st)))
+	case g.Lost:
+		refusal = fmt.Sprintf("cannot add group %d again, because its data was abandoned: remove its nodes with "+
+			"'matriarch remove NODE', then join new nodes", g.ID)
 	case !g.Retired:
 		refusal = fmt.Sprintf("group %d was not removed, so there is no need to add it back: Matriarch "+
 			"registers it automatically; see 'matriarch citus status'", g.ID)

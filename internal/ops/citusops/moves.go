@@ -139,10 +139,13 @@ func (p MovePlan) Run(ctx context.Context) (Answers, error) {
 	return callLeader(ctx, p.r, p.call, p.request)
 }
 
-// CheckDrain is the dry run both of draining a worker group's shards and of undoing a drain. It returns an error if the
-// request would be refused, and changes nothing.
-func CheckDrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions) error {
-	request := admin.CitusRequest{Database: o.Database, Group: id, DryRunOf: admin.CitusDrain.Name}
+// CheckDrain is the dry run of draining a worker group's shards, or of undoing a drain if undo is set. It returns an
+// error if the request would be refused, and changes nothing.
+func CheckDrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions, undo bool) error {
+	request := admin.CitusRequest{Database: o.Database, Group: id, Options: o.Transfer, DryRunOf: admin.CitusDrain.Name}
+	if undo {
+		request.DryRunOf = admin.CitusUndrain.Name
+	}
 	_, err := callLeader(ctx, r, admin.CitusPlan, request)
 	return err
 }

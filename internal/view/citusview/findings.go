@@ -91,8 +91,9 @@ var sentences = map[plan.FindingCode]string{
 	plan.AddressStale:      "pg_dist_node row $1 of group $2 points to $3 on group $4; expected $5",
 	plan.Unsynced:          "the Citus metadata of group $1 is not in sync",
 	plan.MovesUnknown:      "cannot determine whether shards are moving: $1",
-	plan.JobActive:         "rebalance job $1 of database $2 is $3, $4 of $5 moves done",
-	plan.ShardMoving:       "shard $1 of table $2 in database $3 is moving from $4 to $5",
+	plan.JobActive: "rebalance job $1 of database $2 is $3, $4 of $5 moves done ('matriarch citus rebalance " +
+		"--stop' cancels it)",
+	plan.ShardMoving: "shard $1 of table $2 in database $3 is moving from $4 to $5",
 }
 
 // Describe returns the English message for one result of a Citus metadata check, such as a wrong pg_dist_node row. The

@@ -125,6 +125,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.SlotUnreserved:    "slot {{$1}}: the WAL that it needs is about to be removed (max_slot_wal_keep_size)",
 		fsm.UnmanagedSlotLost: "slot {{$1}}, which Matriarch does not manage, has lost the WAL that it needs",
 		fsm.UnmanagedSlotIdle: "slot {{$1}}, which Matriarch does not manage, is not in use and retains WAL",
+		fsm.MoveSlotUnused: "slot {{$1}} retains WAL, but no shard move uses it; if Citus does not drop it within a " +
+			"minute, run SELECT pg_drop_replication_slot('{{$1}}')",
 		fsm.SlotCopiesMissing: "this standby has no usable copy of replication slot {{$1}}, so a failover to it " +
 			"would lose the slot; copying is retried automatically, can take a minute or more, and may have to wait " +
 			"until the slot's consumer advances",

@@ -113,6 +113,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 		"the old cluster elects no primary",
 	"may_initialise":   "%s was chosen to create the first data directory",
 	"initialising":     "waiting for %s to create the first data directory",
+	"data_abandoned":   "an operator has removed the group with --accept-data-loss",
 	"no_initialiser":   "a member",
 	"awaiting_release": "the lease of epoch %s was revoked: waiting until %s releases it or it expires",
 	"holder_not_seen": "%s holds the lease of epoch %s; no heartbeat since this node became Raft leader " +

@@ -33,8 +33,10 @@ var hintTexts = map[fsm.HintCode]string{
 	fsm.HintListDefects:    "; 'matriarch backup list' shows why",
 	fsm.HintListPoints: "; 'matriarch backup list' shows the restore points, and a time has the form " +
 		"2026-12-21 02:10:30",
-	fsm.HintListSlots:    "; see 'matriarch slots list'",
-	fsm.HintRemoveUsers:  "; remove unused ones with 'matriarch user remove'",
+	fsm.HintListSlots:   "; see 'matriarch slots list'",
+	fsm.HintRemoveUsers: "; remove unused ones with 'matriarch user remove'",
+	fsm.HintRemoveLostGroup: "; if the group is lost permanently, run 'matriarch citus remove-group {} " +
+		"--accept-data-loss'",
 	fsm.HintRetireGroup:  " (matriarch citus remove-group {})",
 	fsm.HintRevokeTokens: "; revoke unused ones with 'matriarch token revoke'",
 }

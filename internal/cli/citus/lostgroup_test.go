@@ -1,0 +1,34 @@
+package citus
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/test/harness/clitest"
+)
+
+func TestRemoveLostGroupsNamesTheShards(t *testing.T) {
+	for _, c := range []struct {
+		flag, typed  string
+		code, writes int
+	}{{"--dry-run", "", 0, 0}, {"", "yes\n", 1, 0}, {"", "lose data\n", 0, 1}, {"--yes", "", 0, 1}} {
+		f := clitest.NewFake()
+		f.OnCitus = func(_ fsm.NodeID, _ string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			if !slices.Equal(r.LostGroups, []fsm.GroupID{1, 2}) {
+				t.Errorf("request %+v", r)
+			}
+			loss := citus.Loss{Shards: []citus.TableShards{{Table: "public.d", Shards: []int64{102009, 102011}}}}
+			return []admin.CitusAnswer{{Database: "app", Loss: &loss}}, nil
+		}
+		got := clitest.Invoke(t, f, c.typed, strings.Fields("citus remove-group 1 2 --accept-data-loss "+c.flag)...)
+		text := got.Out + got.Err
+		if got.Code != c.code || len(f.CitusWrites) != c.writes || !strings.Contains(text, "table public.d") ||
+			!strings.Contains(text, "102009 102011") {
+			t.Errorf("%+v: calls %v, %+v", c, f.CitusWrites, got)
+		}
+	}
+}
