@@ -117,7 +117,8 @@ bench: deps build ## measure the outages that clients see: make bench RUNS=n SCE
 	@[ -z "$(PEER)" ] || test/bench/peer.sh
 	@go build -o bin/bench ./test/bench
 	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' -coordinator '$(COORDINATOR)' -out $(OUT) \
-		$(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP))
+		$(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) \
+		$(if $(IDLE),-idle)
 
 scale: ## measure the Raft leader's load in large simulated clusters: make scale NODES=100,300,1000
 	@go build -o bin/scale ./test/scale

@@ -21,6 +21,7 @@ type options struct {
 	exe, dir, out, pgBin string
 	members              int // the number of nodes in the target worker group
 	runs, backupGB       int
+	idle                 bool
 	scenarios            []scenario
 	peers                []string
 	coord                []string
@@ -63,6 +64,7 @@ func parse(args []string) (options, error) {
 	f.IntVar(&o.runs, "runs", 5, "number of runs of each scenario")
 	f.IntVar(&o.backupGB, "backup", 0,
 		"instead of the scenarios, measure archiving, restore points, and a restore of this many GB")
+	f.BoolVar(&o.idle, "idle", false, "instead of the scenarios, measure the CPU time of idle nodes")
 	f.IntVar(&o.members, "members", 2, "number of nodes in worker group 1")
 	names := f.String("scenarios", "", "comma-separated scenarios to run (default: all)")
 	peers := f.String("peer", "", "HA manager to compare with; only patroni is supported")
@@ -115,6 +117,9 @@ func bench(ctx context.Context, o options) error {
 	defer unlock()
 	if err := os.MkdirAll(o.out, 0o755); err != nil {
 		return fmt.Errorf("results: %w", err)
+	}
+	if o.idle {
+		return benchIdle(ctx, o)
 	}
 	if o.backupGB > 0 {
 		return benchBackups(ctx, o)

@@ -13,6 +13,9 @@ import (
 	"github.com/prometheus/procfs"
 )
 
+// clockTick is the unit of the CPU times in /proc.
+const clockTick = 10 * time.Millisecond
+
 // Process describes a process, as read from /proc.
 type Process struct {
 	PID, Parent int
@@ -20,6 +23,7 @@ type Process struct {
 	Cwd         string
 	RSS         int64 // resident memory in kB
 	CPU         time.Duration
+	ReapedCPU   time.Duration // of the children that the process has waited for
 }
 
 // String returns the process id and the command line.
@@ -39,7 +43,8 @@ func List(match func(Process) bool) ([]Process, error) {
 		}
 		p := Process{
 			PID: proc.PID, Parent: stat.PPID, RSS: int64(stat.ResidentMemory()) / 1024,
-			CPU: time.Duration(stat.CPUTime() * float64(time.Second)),
+			CPU:       time.Duration(stat.CPUTime() * float64(time.Second)),
+			ReapedCPU: time.Duration(stat.CUTime+stat.CSTime) * clockTick,
 		}
 		// The process may have exited, or belong to another user.
 		p.Args, _ = proc.CmdLine()

@@ -1,0 +1,135 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"matriarch/internal/demo"
+	"matriarch/internal/demo/process"
+	"matriarch/internal/poll"
+)
+
+const (
+	// idleSettleTime lets a new cluster choose its voters and move the Raft leader away from the primaries.
+	idleSettleTime = 45 * time.Second
+	// idleSampleTime includes the periodic jobs of a node. The kernel reports CPU time in units of 10 ms.
+	idleSampleTime = time.Minute
+)
+
+// cpuUsage is the CPU time of one node's processes, with all their threads and the children that they have reaped.
+type cpuUsage struct{ agent, sentinel, postgres time.Duration }
+
+// idleNode is one node's CPU time during the sample.
+type idleNode struct {
+	name, role, raftRole string
+	cpuUsage
+}
+
+// benchIdle measures the CPU time that each node of a cluster without clients uses.
+func benchIdle(ctx context.Context, o options) (err error) {
+	m := newMatriarch(o)
+	defer func() { err = errors.Join(err, m.down(context.WithoutCancel(ctx))) }()
+	cluster, err := newTestCluster(ctx, o, "matriarch", m)
+	if err != nil {
+		return err
+	}
+	if !poll.Sleep(ctx, idleSettleTime) {
+		return ctx.Err()
+	}
+	nodes, took, err := measureIdle(ctx, m)
+	if err != nil {
+		return err
+	}
+	var text strings.Builder
+	fmt.Fprintf(&text, "CPU time of idle nodes in ms per second, over %.0f s (load average %.1f)\n%s\n\n",
+		took.Seconds(), readLoad().Load1, cluster.citus)
+	writeIdleTable(&text, nodes, took)
+	fmt.Fprint(os.Stdout, text.String())
+	return os.WriteFile(filepath.Join(o.out, "idle.txt"), []byte(text.String()), 0o644)
+}
+
+// measureIdle returns each node's CPU time during one sample, and the sample's duration. It fails unless the cluster is
+// healthy and has the same Raft leader and processes afterward.
+func measureIdle(ctx context.Context, m *matriarch) (out []idleNode, took time.Duration, err error) {
+	cluster, err := m.list(ctx)
+	if err != nil {
+		return nil, 0, err
+	}
+	nodes, err := m.Status(ctx)
+	if err != nil {
+		return nil, 0, err
+	}
+	all := func(process.Process) bool { return true }
+	before, err := process.List(all)
+	if err != nil {
+		return nil, 0, err
+	}
+	began := time.Now()
+	if !poll.Sleep(ctx, idleSampleTime) {
+		return nil, 0, ctx.Err()
+	}
+	after, err := process.List(all)
+	if err != nil {
+		return nil, 0, err
+	}
+	took = time.Since(began)
+	clusterAfter, err1 := m.list(ctx)
+	nodesAfter, err2 := m.Status(ctx)
+	if err := errors.Join(err1, err2); err != nil {
+		return nil, 0, err
+	}
+	if !clusterAfter.Healthy || clusterAfter.Raft.Leader != cluster.Raft.Leader || !slices.Equal(nodes, nodesAfter) {
+		return nil, 0, errors.New("the cluster was not idle: it became unhealthy, or a role or process changed")
+	}
+	for _, n := range nodes {
+		raftRole := "non-voter"
+		if n.Name == cluster.Raft.Leader {
+			raftRole = "leader"
+		} else if slices.Contains(cluster.Raft.Voters, n.Name) {
+			raftRole = "voter"
+		}
+		a, b := sumUsage(after, n.Pids), sumUsage(before, n.Pids)
+		used := cpuUsage{a.agent - b.agent, a.sentinel - b.sentinel, a.postgres - b.postgres}
+		out = append(out, idleNode{n.Name, n.Role, raftRole, used})
+	}
+	return out, took, nil
+}
+
+// sumUsage returns the CPU time that a node's processes have used since they started.
+func sumUsage(all []process.Process, pids demo.Pids) (u cpuUsage) {
+	for _, p := range all {
+		switch used := p.CPU + p.ReapedCPU; {
+		case p.PID == pids.Postmaster || p.Parent == pids.Postmaster:
+			u.postgres += used
+		case p.PID == pids.Sentinel:
+			u.sentinel += used
+		case p.PID == pids.Agent || p.Parent == pids.Agent:
+			u.agent += used
+		}
+	}
+	return u
+}
+
+func writeIdleTable(w io.Writer, nodes []idleNode, took time.Duration) {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "node\trole\tRaft\tagent\tsentinel\ttogether\tPostgreSQL")
+	row := func(n idleNode, seconds float64) {
+		fmt.Fprintf(table, "%s\t%s\t%s\t%.1f\t%.1f\t%.1f\t%.1f\n", n.name, n.role, n.raftRole, ms(n.agent)/seconds,
+			ms(n.sentinel)/seconds, ms(n.agent+n.sentinel)/seconds, ms(n.postgres)/seconds)
+	}
+	var sum cpuUsage
+	for _, n := range nodes {
+		row(n, took.Seconds())
+		sum = cpuUsage{sum.agent + n.agent, sum.sentinel + n.sentinel, sum.postgres + n.postgres}
+	}
+	row(idleNode{name: "average", cpuUsage: sum}, took.Seconds()*float64(len(nodes)))
+	_ = table.Flush()
+}
