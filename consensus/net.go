@@ -19,6 +19,9 @@ import (
 var errStalled = errors.New("message was not sent: a write to this node's Raft log is stalled, " +
 	"so another node must become the Raft leader")
 
+// pooledConnections is the number of idle Raft connections that are kept for each peer.
+const pooledConnections = 2
+
 // network is Raft's transport. It embeds the concrete type NetworkTransport instead of the interface raft.Transport.
 // The interface has no pre-vote method, so embedding it would silently disable pre-vote.
 type network struct {
@@ -26,9 +29,11 @@ type network struct {
 	writes       *writeTimer
 	writeTimeout time.Duration // how long a local log write may take
 	contacts     *contacts
+	heartbeats   heartbeatPacer
 	ctx          context.Context                            // ends when the node stops
 	idleInterval time.Duration                              // between messages to a non-voter; 0 disables throttling
 	voters       atomic.Pointer[map[raft.ServerID]struct{}] // nil if not known yet
+	votersMu     sync.Mutex                                 // keeps voters from being refreshed while a voter is added
 	sendLocks    sync.Map                                   // by raft.ServerID: a channel used as a mutex
 	wakeAll      signal                                     // ends the delay of all messages to non-voters
 
@@ -57,6 +62,9 @@ func (*network) EncodePeer(id raft.ServerID, _ raft.ServerAddress) []byte { retu
 func (t *network) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
+	if isHeartbeat(req) && t.hasVote(id) {
+		t.heartbeats.awaitTurn(t.ctx, id)
+	}
 	if t.writes.exceeds(t.writeTimeout) {
 		return errStalled
 	}
@@ -67,11 +75,24 @@ func (t *network) AppendEntries(
 	if !t.hasVote(id) { // heartbeats and entries share one connection
 		defer t.lockSend(id)()
 	}
+	sentAt := time.Now()
 	err := t.NetworkTransport.AppendEntries(id, target, req, resp)
-	if err == nil {
-		t.contacts.recordAnswer(id, req, resp)
+	// The pooled connections to a restarted voter are broken. The library would send the entries again only with the
+	// next entry or after Timing.Commit, and a commit may depend on them.
+	for range pooledConnections {
+		if err == nil || len(req.Entries) == 0 || !t.hasVote(id) || time.Since(sentAt) > t.heartbeats.interval {
+			break
+		}
+		err = t.NetworkTransport.AppendEntries(id, target, req, resp)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	t.contacts.recordAnswer(id, req, resp)
+	if resp.Success {
+		t.heartbeats.recordAccepted(id, sentAt)
+	}
+	return nil
 }
 
 // lockSend waits until no other message to the node is in flight. The caller must call unlock after sending its own

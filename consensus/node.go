@@ -62,7 +62,7 @@ type Config struct {
 // means the default that its comment gives.
 type Timing struct {
 	Heartbeat, Election, Lease time.Duration // Raft's timeouts: 500, 500 and 400 ms (leader lease)
-	Commit                     time.Duration // 50 ms: the longest delay until a follower learns of a commit
+	Commit                     time.Duration // 500 ms: without new entries, the commit index is sent again
 	Transport                  time.Duration // 2 s: for one message between peers
 	LogWrite                   time.Duration // 1 s: a leader whose log write takes longer stops sending
 	SnapshotEvery              time.Duration // 2 min: between checks of SnapshotThreshold
@@ -74,7 +74,7 @@ func (t Timing) withDefaults() Timing {
 	t.Heartbeat = cmp.Or(t.Heartbeat, 500*time.Millisecond)
 	t.Election = cmp.Or(t.Election, 500*time.Millisecond)
 	t.Lease = cmp.Or(t.Lease, 400*time.Millisecond)
-	t.Commit = cmp.Or(t.Commit, 50*time.Millisecond)
+	t.Commit = cmp.Or(t.Commit, 500*time.Millisecond)
 	t.Transport = cmp.Or(t.Transport, 2*time.Second)
 	t.LogWrite = cmp.Or(t.LogWrite, time.Second)
 	t.SnapshotEvery = cmp.Or(t.SnapshotEvery, 2*time.Minute)
@@ -238,11 +238,12 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	log := newLibraryLogger(n.cfg.Log, "raft")
 	n.net = &network{
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Logger: log, Stream: peers, MaxPool: 2, MaxRPCsInFlight: 1, Timeout: t.Transport,
+			Logger: log, Stream: peers, MaxPool: pooledConnections, MaxRPCsInFlight: 1, Timeout: t.Transport,
 			MsgpackUseNewTimeFormat: true,
 		}),
 		writes: &n.store.writes, writeTimeout: t.LogWrite, contacts: newContacts(),
 		ctx: peers.ctx, idleInterval: idleBeats * t.Heartbeat,
+		heartbeats: heartbeatPacer{interval: t.Lease / heartbeatsPerLease},
 	}
 	n.net.admitted = make(chan raft.RPC)
 	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)

@@ -67,7 +67,7 @@ func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) boo
 	}
 }
 
-// hasVote reports whether a node is a voter, or may be one. Messages to voters are never delayed.
+// hasVote reports whether a node is a voter, or may be one. Entries are never delayed for a voter.
 func (t *network) hasVote(id raft.ServerID) bool {
 	votes := t.voters.Load()
 	if votes == nil {
@@ -153,12 +153,12 @@ func (c *contacts) allowedDelay(
 	case p == nil || c.term != req.Term:
 		return 0, nil
 	case isHeartbeat(req): // The peer's regular message is due earlier, and serves as a heartbeat.
-		return interval + interval/2 - time.Since(p.answeredAt), nil
+		return untilDue(p.answeredAt.Add(interval/2), interval), nil
 	case p.match < req.PrevLogEntry, p.commit < max(c.lastUrgentChange, p.awaited),
 		req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
 		return 0, nil
 	}
-	if delay = interval - time.Since(p.replicatedAt); delay <= 0 {
+	if delay = untilDue(p.replicatedAt, interval); delay <= 0 {
 		// This message was built before its delay, so newer entries may be missing from it.
 		p.awaited = max(p.awaited, c.lastChange)
 	}

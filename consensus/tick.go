@@ -47,6 +47,7 @@ type term struct {
 	lessor          *lease.Lessor
 	batch           []pendingKeepalive
 	seq             uint64                    // the number of entries appended in this term
+	isNudgeDue      bool                      // no entry has been appended since the commit of a change
 	expiring        map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
 	firstKeepalives map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
 	lsnAt           map[fsm.NodeID]time.Time  // when each node's report was last replicated
@@ -84,7 +85,7 @@ type outcome struct {
 type entryDone struct {
 	seq     uint64
 	changed []fsm.GroupID // the groups that the entry changed, for announce
-	nudge   bool          // the voters should learn immediately that the entry is committed
+	nudge   bool          // the voters should learn of the commit immediately, even if no group has changed
 	expire  *fsm.GroupID  // set if the entry was the expiry of this group's lease
 	failed  bool
 }
@@ -111,6 +112,7 @@ func (t *term) run(ctx context.Context) {
 	defer window.Stop()
 	expiry := time.NewTimer(0)
 	defer expiry.Stop()
+	t.nudge(ctx, &wg) // The barrier has committed the entries of earlier terms.
 	for {
 		select {
 		case <-ctx.Done():
@@ -137,15 +139,21 @@ func (t *term) run(ctx context.Context) {
 			case s.expire != nil:
 				delete(t.expiring, *s.expire)
 			}
-			// Followers learn the commit index from the next message. Send an empty tick unless a message is due
-			// anyway.
-			if s.nudge && s.seq == t.seq && len(t.batch) == 0 {
-				t.append(ctx, &wg, encode(fsm.Tick{}), entryDone{}, func(outcome) {})
+			// Followers learn the commit index from the next entry. Send an empty tick, unless a tick is due anyway.
+			// If later entries are pending, one empty tick follows the last of them.
+			t.isNudgeDue = t.isNudgeDue || s.nudge || len(s.changed) > 0
+			if t.isNudgeDue && s.seq == t.seq && len(t.batch) == 0 {
+				t.nudge(ctx, &wg)
 			}
 		case <-expiry.C:
 		}
 		expiry.Reset(t.expire(ctx, &wg))
 	}
+}
+
+// nudge appends an empty tick, from which the followers learn the commit index.
+func (t *term) nudge(ctx context.Context, wg *sync.WaitGroup) {
+	t.append(ctx, wg, encode(fsm.Tick{}), entryDone{}, func(outcome) {})
 }
 
 // isFirstKeepalive reports whether b is the first keepalive that this leader has received for a newly granted lease.
@@ -165,6 +173,7 @@ func (t *term) isFirstKeepalive(b pendingKeepalive) bool {
 // goroutine calls onOutcome, and then sends the notification s to the leader's event loop.
 func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s entryDone, onOutcome func(outcome)) {
 	t.seq++
+	t.isNudgeDue = false
 	s.seq = t.seq
 	began := time.Now()
 	future := t.rf.ApplyLog(newEntry(data, t.number), enqueueTimeout)
@@ -274,7 +283,7 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 		t.expiring[e.Group] = time.Time{}
 		t.n.cfg.Log.Warn("expiring the primary's lease: the primary sent no keepalive in time",
 			"group", e.Group, "epoch", e.Epoch.String())
-		s := entryDone{nudge: true, changed: []fsm.GroupID{e.Group}, expire: &e.Group}
+		s := entryDone{changed: []fsm.GroupID{e.Group}, expire: &e.Group}
 		t.append(ctx, wg, encode(e), s, func(outcome) {})
 	}
 	wait, ok := t.lessor.Next(now)

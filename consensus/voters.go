@@ -12,6 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 	"matriarch/internal/view/wording"
 )
 
@@ -32,9 +33,10 @@ const (
 // maintainElectionTimeouts tracks the set of voters until ctx ends. It adjusts this node's election timeouts according
 // to whether this node is a voter.
 func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
-	tick := time.Tick(membershipInterval)
 	for {
-		refilled := n.refilled.wait()
+		// A new leader must not throttle a voter that was added since the last pass, or it would lose its leadership.
+		refilled, elected := n.refilled.wait(), n.elected.wait()
+		n.net.votersMu.Lock()
 		if f := rf.GetConfiguration(); f.Error() == nil {
 			votes := map[raft.ServerID]struct{}{}
 			for _, s := range f.Configuration().Servers {
@@ -47,11 +49,13 @@ func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 			}
 			n.setElectionTimeouts(rf, n.net.hasVote(raft.ServerID(n.cfg.ID)))
 		}
+		n.net.votersMu.Unlock()
 		select {
 		case <-ctx.Done():
 			return
 		case <-refilled:
-		case <-tick:
+		case <-elected:
+		case <-time.After(poll.UntilMultiple(membershipInterval)):
 		}
 	}
 }
@@ -79,7 +83,6 @@ func (n *Node) setElectionTimeouts(rf *raft.Raft, isVoter bool) {
 // manageMembership runs on the leader until ctx ends. It keeps the Raft configuration equal to the cluster's member
 // list, promotes and demotes voters, and moves leadership away from arbiters and lease holders.
 func (n *Node) manageMembership(ctx context.Context, t *term) {
-	tick := time.Tick(membershipInterval)
 	leases, changed := listLeases(n.State()), t.ready
 	for {
 		s := n.State()
@@ -95,7 +98,7 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick:
+		case <-time.After(poll.UntilMultiple(membershipInterval)):
 		}
 	}
 }
@@ -162,6 +165,8 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	c := decide.NextVoterChange(electors, s.Cluster.Settings.DeadVoterAfter)
 	switch id := raft.ServerID(c.Node); {
 	case c.Op == decide.AddVoter:
+		n.net.votersMu.Lock()
+		defer n.net.votersMu.Unlock()
 		n.net.voters.Store(nil) // A new voter must never be throttled.
 		n.net.wakeAll.fire()
 		added := t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout)

@@ -25,6 +25,7 @@ func TestMessagesToNonVotersAreThrottled(t *testing.T) {
 				spare = p
 			}
 		}
+		defer voter.startKeepalives(voter.State().Nodes[voter.id].Group, "i", fsm.Epoch{})()
 		time.Sleep(3 * time.Second)
 		silence := func(p *peer) (most time.Duration) {
 			for range 300 {

@@ -45,3 +45,24 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 		return true
 	}
 }
+
+// UntilMultiple returns the time until the clock next shows a multiple of the interval. The result is positive, and at
+// most the interval. Periodic loops wait for this long so that they run together: waking an idle process costs more CPU
+// time than the work of most loops.
+func UntilMultiple(interval time.Duration) time.Duration {
+	return interval - time.Duration(time.Now().UnixNano())%interval
+}
+
+// Tick waits until the clock next shows a multiple of the interval, and returns true. It returns false as soon as ctx
+// ends. The wait may be arbitrarily short, so use Sleep for a delay.
+func Tick(ctx context.Context, interval time.Duration) bool {
+	return Sleep(ctx, UntilMultiple(interval))
+}
+
+// Every calls f immediately and then after each Tick, until ctx ends. It returns ctx.Err().
+func Every(ctx context.Context, interval time.Duration, f func()) error {
+	for f(); Tick(ctx, interval); {
+		f()
+	}
+	return ctx.Err()
+}

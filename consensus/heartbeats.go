@@ -1,0 +1,47 @@
+package consensus
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"matriarch/internal/poll"
+)
+
+// heartbeatsPerLease is how many messages a voter gets at least within the leader lease.
+const heartbeatsPerLease = 3
+
+// heartbeatPacer delays the leader's heartbeats to voters. The library sends one every 50 to 100 ms, even right after
+// another message. These heartbeats would be the largest cost of an idle cluster.
+type heartbeatPacer struct {
+	interval time.Duration // the longest time between two messages to a voter; 0 disables pacing
+	sentAt   sync.Map      // by raft.ServerID: when the last message that the peer accepted was sent
+}
+
+// recordAccepted notes that a peer has accepted a message. Such a message has the effect of a heartbeat: it restarts
+// the peer's election timeout, and counts for the leader lease.
+func (p *heartbeatPacer) recordAccepted(id raft.ServerID, sentAt time.Time) {
+	p.sentAt.Store(id, sentAt)
+}
+
+// awaitTurn waits until a voter needs a heartbeat, or until ctx ends.
+func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID) {
+	for {
+		sentAt, ok := p.sentAt.Load(id)
+		if !ok {
+			return
+		}
+		if delay := untilDue(sentAt.(time.Time), p.interval); delay <= 0 || !poll.Sleep(ctx, delay) {
+			return
+		}
+	}
+}
+
+// untilDue returns the time until a message is due that follows the last one after an interval. The due time is rounded
+// down to a tenth of the interval, so that the leader wakes up only once for the messages to all peers.
+func untilDue(last time.Time, interval time.Duration) time.Duration {
+	due := last.Add(interval)
+	return time.Until(due) - due.Sub(due.Truncate(interval/10))
+}

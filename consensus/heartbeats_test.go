@@ -1,0 +1,63 @@
+package consensus
+
+import (
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+)
+
+// TestIdleVotersGetFewMessages checks that an idle leader sends a voter about three messages per leader lease.
+func TestIdleVotersGetFewMessages(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		l := h.leader()
+		defer l.startKeepalives(l.State().Nodes[l.id].Group, "i", fsm.Epoch{})()
+		time.Sleep(3 * time.Second)
+		voter, messages := others(all, l)[0].raft.Load(), 0
+		for last, began := voter.LastContact(), time.Now(); time.Since(began) < 10*time.Second; {
+			time.Sleep(time.Millisecond)
+			if at := voter.LastContact(); !at.Equal(last) {
+				last = at
+				messages++
+			}
+			if silence := time.Since(last); silence > 140*time.Millisecond {
+				t.Fatalf("the voter has had no message for %s", silence)
+			}
+		}
+		if messages > 100 {
+			t.Errorf("%d messages in 10 s, want about 80", messages)
+		}
+	})
+}
+
+// TestFollowersLearnOfChangesImmediately checks that no change waits for the next periodic message, even if another
+// entry is appended before the change is committed.
+func TestFollowersLearnOfChangesImmediately(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, 1, 1)
+		l := h.leader()
+		time.Sleep(3 * time.Second)
+		await := func(what string, isKnown func(*peer) bool) {
+			t.Helper()
+			for _, p := range all {
+				h.eventually(50*time.Millisecond, what, func() bool { return isKnown(p) })
+			}
+		}
+		k := lease.Keepalive{Node: l.id, Report: fsm.Report{State: fsm.StateStopped}}
+		if _, err := l.Keepalive(t.Context(), k); err != nil {
+			t.Fatal(err)
+		}
+		await("a changed report", func(p *peer) bool { return p.State().Nodes[l.id].Report.State == fsm.StateStopped })
+
+		write := l.store.write
+		l.store.write = func(logs []*raft.Log) error { time.Sleep(20 * time.Millisecond); return write(logs) }
+		go func() { _, _ = l.Keepalive(t.Context(), k) }() // Its tick is appended during the write of the token.
+		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
+		time.Sleep(50 * time.Millisecond)
+		await("a command", func(p *peer) bool { return p.hasToken("new") })
+	})
+}
