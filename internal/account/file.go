@@ -1,6 +1,7 @@
 package account
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -69,7 +70,12 @@ func (a Account) ReadFile(path string, limit int64) ([]byte, error) {
 
 func readAll(f *os.File, limit int64) ([]byte, error) {
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, limit+1))
+	var buf bytes.Buffer
+	if st, err := f.Stat(); err == nil { // A buffer of the right size saves reads and allocations.
+		buf.Grow(int(min(st.Size(), limit)) + bytes.MinRead)
+	}
+	_, err := buf.ReadFrom(io.LimitReader(f, limit+1))
+	b := buf.Bytes()
 	if err == nil && int64(len(b)) > limit {
 		err = &fs.PathError{Op: "read", Path: f.Name(), Err: fmt.Errorf("%w: more than %d bytes", ErrTooLarge, limit)}
 	}

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -90,7 +89,11 @@ func (c *controlPlane) propose(ctx context.Context, cmd fsm.Command) (fsm.Result
 
 // keepaliveInterval returns the default time between two keepalives.
 func (c *controlPlane) keepaliveInterval() time.Duration {
-	return lease.Interval(cmp.Or(c.State().Cluster.Settings.TTL, fsm.DefaultSettings().TTL))
+	ttl := c.State().Cluster.Settings.TTL
+	if ttl == 0 { // The state is empty until the Raft log has been read.
+		ttl = fsm.DefaultSettings().TTL
+	}
+	return lease.Interval(ttl)
 }
 
 // Topology is the part of the replicated state that a node's PostgreSQL depends on: which members it admits, whose

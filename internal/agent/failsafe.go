@@ -65,7 +65,11 @@ func (k *failsafeKeeper) run(ctx context.Context) {
 	for {
 		k.pledge.syncWithStore(k.clock, k.store)
 		k.extendLease(ctx)
-		if !poll.Sleep(ctx, k.control.keepaliveInterval()/2) {
+		interval := idleInterval
+		if f := k.status(); f.On || f.Active {
+			interval = k.control.keepaliveInterval() / 2
+		}
+		if !poll.Tick(ctx, interval) {
 			return
 		}
 	}

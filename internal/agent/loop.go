@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 	"matriarch/internal/view/wording"
 )
 
@@ -77,11 +78,11 @@ func (a *Agent) loop(ctx context.Context) error {
 
 // nextRoundIn returns how long the agent's main loop may sleep if no event arrives.
 func nextRoundIn(v decide.View, plan decide.Plan) time.Duration {
-	wait := idleInterval
+	interval := idleInterval
 	if v.Sentinel.Primary {
-		wait = primaryIdleInterval
+		interval = primaryIdleInterval
 	}
-	wait = cmp.Or(plan.Interval, wait)
+	wait := cmp.Or(plan.Interval, poll.UntilMultiple(interval))
 	if v.Backoff > 0 {
 		wait = min(wait, v.Backoff)
 	}

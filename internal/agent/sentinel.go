@@ -44,7 +44,7 @@ func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLo
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(interval):
+		case <-time.After(poll.UntilMultiple(interval)):
 		case <-m.Events():
 		}
 	}

@@ -26,7 +26,7 @@ type slotKeeper struct {
 
 func (k slotKeeper) run(ctx context.Context) {
 	lastLogged := ""
-	for poll.Sleep(ctx, slotInterval) {
+	for poll.Tick(ctx, slotInterval) {
 		err := k.reconcile(ctx)
 		k.jobs.Record(fsm.JobSlots, err)
 		switch {

@@ -118,7 +118,8 @@ func (l *Leader) rawDecisions() map[fsm.GroupID]Decision {
 func (l *Leader) MetadataReport() *MetadataReport { return l.metadataReport.Load() }
 
 const (
-	// decideInterval bounds how late a silent lease holder is noticed.
+	// decideInterval is the time between two passes while some group is not idle. It bounds how late a silent lease
+	// holder is noticed.
 	decideInterval = 100 * time.Millisecond
 	// idleDecideInterval applies to the idle groups of a large cluster.
 	idleDecideInterval = time.Second
@@ -172,9 +173,9 @@ func (t *term) run(ctx context.Context) {
 	defer t.wg.Wait()
 	defer t.cancelAllPauses()
 	for ctx.Err() == nil {
-		wait := decideInterval
-		if t.decideAllGroups(ctx) {
-			wait = busyDecideInterval
+		wait := busyDecideInterval
+		if !t.decideAllGroups(ctx) {
+			wait = max(decideInterval, t.idleTimeLeft())
 		}
 		t.handleNextEvent(ctx, time.After(wait))
 		// A pass over all groups is expensive in a large cluster, so events that arrive together are handled together.
@@ -289,6 +290,21 @@ func (t *term) isIdle(g fsm.Group, last Decision) bool {
 	}
 	ago, isSeen := t.leadership.SinceKeepalive(g.Lease.Holder)
 	return isSeen && ago < idleMaxSilence
+}
+
+// idleTimeLeft returns for how long no group needs a decision, unless the state changes. If all groups are idle, that
+// is the time until a primary could have been silent for long enough to be probed. Otherwise the result is 0 or less.
+func (t *term) idleTimeLeft() time.Duration {
+	s, decisions, left := t.leadership.State(), t.rawDecisions(), decide.ProbeAfter
+	isUnhealthy := func(n fsm.Node) bool { return !n.Report.UnhealthyAt.IsZero() }
+	for id, g := range s.Groups {
+		if !t.isIdle(g, decisions[id]) || g.Scheduled != nil || slices.ContainsFunc(s.Members(id), isUnhealthy) {
+			return 0
+		}
+		silence, _ := t.leadership.SinceKeepalive(g.Lease.Holder)
+		left = min(left, decide.ProbeAfter-silence)
+	}
+	return left
 }
 
 const maxPastDecisions = 50

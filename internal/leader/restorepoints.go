@@ -22,19 +22,25 @@ func (l *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 	defer l.restorePointError.Store(nil)
 	began := time.Now()
 	var last time.Time
-	for poll.Sleep(ctx, decideInterval) {
+	for wait := decideInterval; poll.Sleep(ctx, wait); {
 		s, now := lead.State(), time.Now()
+		wait = poll.UntilMultiple(idleDecideInterval)
 		every := s.Cluster.Settings.Backups.PointEvery
 		if every == 0 || s.Cluster.Settings.Backups.Tool == "" {
 			l.restorePointError.Store(nil)
 			continue
 		}
 		p := fsm.ScheduledPoint(now.Truncate(every).Add(every), every)
+		if p.At.After(last) {
+			wait = min(wait, max(p.From.Sub(now), decideInterval))
+		} else {
+			wait = min(wait, p.At.Sub(now)) // The time for the next point may begin immediately after this one.
+		}
 		early := now.Sub(began) < min(every, maxClockSkew) // The previous leader may have used this point's name.
 		if early || now.Before(p.From) || !p.At.After(last) || !s.NeedsCommonRestorePoint() {
 			continue
 		}
-		last = p.At
+		last, wait = p.At, decideInterval
 		why := ""
 		if _, err := WriteRestorePoint(ctx, lead, l.cfg.Citus, p); err != nil && ctx.Err() == nil {
 			why = err.Error()

@@ -18,6 +18,9 @@ import (
 // entries while the node is starting, so onStateChange skips the components that do not exist yet.
 func (n *node) onStateChange(prev, next *fsm.State) {
 	n.member.Supersede(next.Cluster.Superseded)
+	if fsm.StateChanged(prev, next) {
+		n.activity.Notify()
+	}
 	if n.agent != nil {
 		n.agent.StateChanged(prev, next)
 	}

@@ -62,7 +62,8 @@ type node struct {
 	systemd     process.Notifier
 	metrics     *obs.Metrics
 	events      obs.Events
-	startedAt   time.Time // History entries from before this time are not emitted as events.
+	startedAt   time.Time   // History entries from before this time are not emitted as events.
+	activity    poll.Signal // signals that the cluster state has changed
 	member      *membership.Member
 	credentials *credentials.Manager
 	http        *httpport.Port
@@ -94,7 +95,7 @@ func newNode(
 	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
 ) (n *node, err error) {
 	n = &node{Env: &env.Env{Config: cfg, Dir: identity.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
-	n.member = membership.New(n.Env)
+	n.member, n.activity = membership.New(n.Env), poll.NewSignal()
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.close())
@@ -410,6 +411,7 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run)
+	g.Go(func() error { process.AdaptParallelism(ctx, n.activity); return nil })
 }
 
 // releaseStartupMemory waits until startup is over, and then returns unused memory to the operating system.

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"syscall"
 	"time"
 
@@ -32,8 +31,7 @@ const (
 // program replaces itself with execve in order to read its configuration file again, unless the file is invalid or a
 // change needs a full restart.
 func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) error {
-	// The live heap is small and an idle node allocates little, so frequent collections are cheap.
-	debug.SetGCPercent(40)
+	process.TuneGarbageCollector()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	signals := make(chan os.Signal, 2)

@@ -182,7 +182,7 @@ type lagHistory struct {
 // Run samples each member's replication lag for the charts, and drops expired cache entries, until ctx ends. The
 // samples come from this node's own copy of the replicated state.
 func (s *Server) Run(ctx context.Context) error {
-	for poll.Sleep(ctx, sampleInterval) {
+	for poll.Tick(ctx, sampleInterval) {
 		s.lags.sample(view.Members(s.cfg.Source.Status(ctx)))
 		s.statuses.dropExpired(s.now())
 		s.citus.dropExpired(s.now())

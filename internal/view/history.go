@@ -170,8 +170,8 @@ func EndingText(e fsm.Ending) string {
 		return wording.Describe(e.Reason) + wording.Hint(e.Hint)
 	}
 	reason := wording.Describe(e.Reason)
-	return strings.NewReplacer("{primary}", e.Primary, "{phase}", string(e.InPhase), "{reason}", reason).
-		Replace(causeWording[e.Cause])
+	return fillPlaceholders(causeWording[e.Cause],
+		"{primary}", e.Primary, "{phase}", string(e.InPhase), "{reason}", reason)
 }
 
 // EventText returns the message for one event in a group's history. Times are shown in the given zone, or in UTC if
@@ -196,8 +196,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		stamp = Time(e.Time, zone)
 	}
 	gap := wording.Gap(*cmp.Or(e.Gap, new(fsm.WALGap)))
-	// A Replacer does not search the values that it inserts, so a value may contain braces.
-	return strings.NewReplacer(
+	return fillPlaceholders(s.Label(g).Expand(template),
 		"{node}", node, "{ to node}", when(e.Node != "" && e.Operation != fsm.Restart, " to "+node),
 		"{by}", by, "{, by}", when(by != "", ", requested by "+by),
 		"{repo}", repo, "{repo: }", when(len(s.Groups[g].Backups.Repositories) > 1, repo+": "),
@@ -209,7 +208,30 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", gap,
 		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", wording.Describe(e.Fault),
 		"{reason}", wording.Describe(e.Reason), "{rule}", ruleName(e.Rule),
-	).Replace(s.Label(g).Expand(template))
+	)
+}
+
+// fillPlaceholders replaces the placeholders in a template. Its other arguments are pairs of a placeholder in braces
+// and its value. The inserted values are not searched, so they may contain braces. A strings.Replacer does the same,
+// but building one for each event is the largest cost of a status.
+func fillPlaceholders(template string, pairs ...string) string {
+	var out strings.Builder
+	for {
+		start := strings.IndexByte(template, '{')
+		if start < 0 {
+			return out.String() + template
+		}
+		placeholder, value := "{", "{"
+		for i := 0; i < len(pairs); i += 2 {
+			if strings.HasPrefix(template[start:], pairs[i]) {
+				placeholder, value = pairs[i], pairs[i+1]
+				break
+			}
+		}
+		out.WriteString(template[:start])
+		out.WriteString(value)
+		template = template[start+len(placeholder):]
+	}
 }
 
 // HistoryEntry is an entry of a group's history, together with its English message.

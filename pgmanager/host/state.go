@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,9 +24,9 @@ type StateStore struct {
 
 	writeMu sync.Mutex // held while local.json, or a file that must agree with it, is written
 
-	readMu     sync.Mutex  // guards cachedInfo and cachedText
+	readMu     sync.Mutex  // guards cachedInfo and cached
 	cachedInfo fs.FileInfo // describes local.json when it was last read
-	cachedText []byte
+	cached     LocalState
 
 	flush flushFile
 }
@@ -123,43 +124,59 @@ func (s *StateStore) Path() string { return filepath.Join(s.Host.RunDir, "local.
 
 // Read returns the saved local state, or an empty state if none is saved. It does not wait for a concurrent update.
 func (s *StateStore) Read() (LocalState, error) {
-	l := LocalState{Lineage: map[fsm.Timeline]fsm.Epoch{}}
-	b, err := s.readText()
-	if errors.Is(err, fs.ErrNotExist) {
-		return l, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &l)
-	}
-	if err != nil {
+	l, err := s.readFile()
+	isMissing := errors.Is(err, fs.ErrNotExist)
+	if err != nil && !isMissing {
 		return LocalState{}, fmt.Errorf("could not read the node's state file %s: %w; this node's data cannot be "+
 			"trusted without it: restore the file, or remove both the file and the data directory", s.Path(), err)
 	}
 	if l.Lineage == nil {
 		l.Lineage = map[fsm.Timeline]fsm.Epoch{}
 	}
-	s.applyFlushUpdate(&l)
+	if !isMissing {
+		s.applyFlushUpdate(&l)
+	}
 	return l, nil
 }
 
-// readText returns the content of local.json. The content is cached, because every iteration of the agent's loop reads
-// it.
-func (s *StateStore) readText() ([]byte, error) {
+// readFile returns the content of local.json, which the caller may modify. The content is cached, because every
+// iteration of the agent's loop reads it several times.
+func (s *StateStore) readFile() (l LocalState, err error) {
 	s.readMu.Lock()
 	defer s.readMu.Unlock()
 	st, err := os.Stat(s.Path())
 	if err != nil {
-		return nil, err
+		return l, err
 	}
-	if was := s.cachedInfo; was != nil && os.SameFile(st, was) && st.ModTime().Equal(was.ModTime()) &&
-		st.Size() == was.Size() {
-		return s.cachedText, nil
+	if was := s.cachedInfo; was == nil || !os.SameFile(st, was) || !st.ModTime().Equal(was.ModTime()) ||
+		st.Size() != was.Size() {
+		b, err := ReadRunFile(s.Path())
+		if err == nil {
+			err = json.Unmarshal(b, &l)
+		}
+		if err != nil {
+			return LocalState{}, err
+		}
+		s.cachedInfo, s.cached = st, l
 	}
-	b, err := ReadRunFile(s.Path())
-	if err == nil {
-		s.cachedInfo, s.cachedText = st, b
+	return s.cached.clone(), nil
+}
+
+// clone returns a copy of l that shares no map, slice or pointer with l.
+func (l LocalState) clone() LocalState {
+	l.Lineage, l.IncompleteDirs = maps.Clone(l.Lineage), slices.Clone(l.IncompleteDirs)
+	if r := l.ReadySlots; r != nil {
+		l.ReadySlots = &ReadySlots{Epoch: r.Epoch, Names: slices.Clone(r.Names)}
 	}
-	return b, err
+	if l.Unfinished != nil {
+		u := *l.Unfinished
+		l.Unfinished, u.ExternalLocations = &u, maps.Clone(u.ExternalLocations)
+		if u.Swap != nil {
+			swap := *u.Swap
+			u.Swap, swap.Lineage, swap.Note.Lineage = &swap, maps.Clone(swap.Lineage), maps.Clone(swap.Note.Lineage)
+		}
+	}
+	return l
 }
 
 // Update calls f to modify the local state, and durably saves the result unless f returns an error.

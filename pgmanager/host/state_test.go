@@ -85,3 +85,34 @@ func TestRunDirBelongsToRoot(t *testing.T) {
 		t.Errorf("a link in the place of a directory: got %v, want a refusal", err)
 	}
 }
+
+// TestFailedUpdateLeavesTheCachedStateUnchanged checks that no caller shares memory with the cached state.
+func TestFailedUpdateLeavesTheCachedStateUnchanged(t *testing.T) {
+	n := pgtest.NewNode(t)
+	create := func() host.LocalState {
+		lineage := func() map[fsm.Timeline]fsm.Epoch { return map[fsm.Timeline]fsm.Epoch{1: pgtest.Epoch(1)} }
+		return host.LocalState{
+			Lineage: lineage(), IncompleteDirs: []string{"a"}, ReadySlots: &host.ReadySlots{Names: []string{"a"}},
+			Unfinished: &host.Unfinished{
+				ExternalLocations: map[string]string{"pg_wal": "a"},
+				Swap:              &host.Swap{Lineage: lineage(), Note: host.SetAsideNote{Lineage: lineage()}},
+			},
+		}
+	}
+	n.Must(n.State.Update(func(l *host.LocalState) error { *l = create(); return nil }))
+	_ = n.State.Update(func(l *host.LocalState) error {
+		u := l.Unfinished
+		l.IncompleteDirs[0], l.ReadySlots.Names[0], u.Kind, u.Swap.From = "b", "b", "b", "b"
+		clear(l.Lineage)
+		clear(u.ExternalLocations)
+		clear(u.Swap.Lineage)
+		clear(u.Swap.Note.Lineage)
+		return fs.ErrInvalid
+	})
+	got, err := n.State.Read()
+	n.Must(err)
+	got.Revision = ""
+	if diff := cmp.Diff(create(), got); diff != "" {
+		t.Error(diff)
+	}
+}

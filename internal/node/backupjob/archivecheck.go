@@ -30,7 +30,7 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	var checked, listed time.Time
 	var epoch fsm.Epoch
 	var made string
-	return poll.Until(ctx, pollInterval, func() (bool, error) {
+	return poll.Every(ctx, pollInterval, func() {
 		s := jobs.Env.State()
 		g := s.Groups[jobs.Env.Group()]
 		if last := g.Backups.Last; last != nil && (last.ID != made || g.Epoch != epoch) {
@@ -41,15 +41,15 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 		}
 		if !jobs.Env.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil {
 			jobs.Env.Jobs.Record(fsm.JobArchiveCheck, nil)
-			return false, nil
+			return
 		}
 		if time.Since(checked) < foreignCheckInterval {
-			return false, nil
+			return
 		}
 		if _, canFetch, _ := jobs.tools.Store(s); !canFetch && len(g.Backups.Foreign) == 0 {
 			checked = time.Now()
 			jobs.Env.Jobs.Record(fsm.JobArchiveCheck, nil)
-			return false, nil
+			return
 		}
 		list := time.Since(listed) >= gapCheckInterval
 		err := jobs.checkArchive(ctx, list, nil)
@@ -60,7 +60,6 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 		if err != nil && ctx.Err() == nil {
 			jobs.Env.Log.Warn("could not check the WAL archive", "error", err)
 		}
-		return false, nil
 	})
 }
 

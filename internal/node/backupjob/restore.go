@@ -27,7 +27,7 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 	if err := jobs.Env.CatchUp(ctx); err != nil {
 		return err
 	}
-	return poll.Until(ctx, pollInterval, func() (bool, error) {
+	return poll.Every(ctx, pollInterval, func() {
 		if t := jobs.assignedRestoreTest(); t != nil {
 			jobs.runRestoreTest(ctx, *t)
 		}
@@ -38,7 +38,6 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 				jobs.Env.Log.Warn("could not remove the directory of an aborted restore", "error", err)
 			}
 		}
-		return false, nil
 	})
 }
 

@@ -123,11 +123,10 @@ const pollInterval = time.Second
 
 // RunBackups runs the backups that the replicated state assigns to this node, until ctx ends.
 func (jobs *Runner) RunBackups(ctx context.Context) error {
-	return poll.Until(ctx, pollInterval, func() (bool, error) {
+	return poll.Every(ctx, pollInterval, func() {
 		if run := jobs.assignedBackup(); run != nil {
 			jobs.runBackup(ctx, *run)
 		}
-		return false, nil
 	})
 }
 

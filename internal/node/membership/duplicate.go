@@ -53,7 +53,7 @@ func (m *Member) CheckNotDuplicate(ctx context.Context, addr string) error {
 // The Raft leader replicates to only one of two such processes, so the other one has a stale cluster state. A process
 // without contact with the leader therefore asks the other nodes for the recorded address.
 func (m *Member) WatchForDuplicate(ctx context.Context) error {
-	for poll.Sleep(ctx, askInterval) {
+	for poll.Tick(ctx, askInterval) {
 		addr := m.Env.State().Nodes[m.Env.Self.NodeID].Peer
 		if silence := m.Env.Consensus.Status().LastContact; silence < 0 || silence >= maxLeaderSilence {
 			addr = m.askOwnAddress(ctx)

@@ -27,7 +27,7 @@ const (
 // node has no contact with a Raft leader. A node that was removed while it was down cannot learn of the removal from
 // its own copy of the state.
 func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
-	for poll.Sleep(ctx, askInterval) {
+	for poll.Tick(ctx, askInterval) {
 		silence := m.Env.Consensus.Status().LastContact
 		if _, member := m.Env.State().Nodes[m.Env.Self.NodeID]; member && silence >= 0 && silence < maxLeaderSilence {
 			continue

@@ -1,3 +1,3 @@
-// Package process manages the daemon as a Linux process: its file access privileges, its timer slack, its notifications
-// to systemd, and the checks before it reloads its configuration.
+// Package process manages the daemon as a Linux process: its file access privileges, its use of CPU and memory, its
+// notifications to systemd, and the checks before it reloads its configuration.
 package process
