@@ -50,7 +50,7 @@ func (n *nemesis) clientInjectors() map[string]injector {
 		"connections refused": n.alterDatabase("ALLOW_CONNECTIONS false", "ALLOW_CONNECTIONS true"),
 		"read-only database":  setParameter("default_transaction_read_only", "on"),
 		"missing library":     setParameter("session_preload_libraries", "chaos_missing"),
-		"wrong cluster name":  setParameter("citus.cluster_name", "chaos_wrong"),
+		"wrong cluster name":  n.setWrongClusterName,
 		"connections used up": n.useUpConnections,
 		"lock pg_class":       n.lockTable("pg_class"),
 		"lock pg_authid":      n.lockTable("pg_authid"),
@@ -64,19 +64,39 @@ func (n *nemesis) clientInjectors() map[string]injector {
 func (n *nemesis) alterDatabase(change, undo string) injector {
 	return func(ctx context.Context, f fault, _ int) (func() error, error) {
 		dsn := n.f.dsnFor(url.UserPassword("postgres", n.f.password), "postgres", "read-write", members(f.group)...)
-		alter := func(clause string) error {
-			return retryUntil(ctx, connectLimit, func() error {
-				ctx, cancel := context.WithTimeout(ctx, clientTimeout)
-				defer cancel()
-				conn, err := connectAndExec(ctx, dsn, "ALTER DATABASE app "+clause)
-				if err != nil {
-					return err
-				}
-				return conn.Close(ctx)
-			})
-		}
+		alter := func(clause string) error { return execWithRetries(ctx, dsn, "ALTER DATABASE app "+clause) }
 		return func() error { return alter(undo) }, alter(change)
 	}
+}
+
+// setWrongClusterName changes citus.cluster_name for one server. The parameter cannot be set for a database.
+func (n *nemesis) setWrongClusterName(ctx context.Context, _ fault, t int) (func() error, error) {
+	if !n.f.citus {
+		return nil, nil
+	}
+	dsn := n.f.dsnFor(url.UserPassword("postgres", n.f.password), "postgres", "any", t)
+	alter := func(sql string) error { return execWithRetries(ctx, dsn, sql, "SELECT pg_reload_conf()") }
+	return func() error { return alter("ALTER SYSTEM RESET citus.cluster_name") },
+		alter("ALTER SYSTEM SET citus.cluster_name = chaos_wrong")
+}
+
+// execWithRetries runs each statement in a new session, and repeats it until it succeeds.
+func execWithRetries(ctx context.Context, dsn string, statements ...string) error {
+	for _, sql := range statements {
+		err := retryUntil(ctx, connectLimit, func() error {
+			ctx, cancel := context.WithTimeout(ctx, clientTimeout)
+			defer cancel()
+			conn, err := connectAndExec(ctx, dsn, sql)
+			if err != nil {
+				return err
+			}
+			return conn.Close(ctx)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // connectAndExec runs SQL in a new session, which it returns if the SQL succeeds.

@@ -29,11 +29,15 @@ const (
 	localWriteSQL = "INSERT INTO chaos_client_local VALUES (1)"
 	// These keys are spread over the shards, so the statement writes to every group that has shards.
 	distributedWriteSQL = "INSERT INTO chaos_client_distributed VALUES (1), (2), (3), (4), (5), (6), (7), (8)"
+	// The stand-in for Citus lets only superusers write to distributed tables, so the client then calls this function.
+	standInFunctionSQL = "CREATE FUNCTION chaos_client_write() RETURNS void LANGUAGE sql SECURITY DEFINER AS '" +
+		distributedWriteSQL + "'"
 )
 
 // oracle runs an ordinary client and 'status --check' side by side, and records their results.
 type oracle struct {
 	lab          *lab
+	usesStandIn  bool
 	mu           sync.Mutex
 	observations []observation
 }
@@ -56,11 +60,28 @@ func (o *oracle) prepare(ctx context.Context) error {
 		err := o.lab.exec(ctx, 0, "CREATE TABLE chaos_client_distributed (n int)",
 			"ALTER TABLE chaos_client_distributed OWNER TO "+clientRole,
 			"SELECT create_distributed_table('chaos_client_distributed', 'n', shard_count => 4)")
+		if err == nil {
+			err = o.prepareStandIn(ctx)
+		}
 		if err != nil {
 			return err
 		}
 	}
 	return o.awaitClient(ctx)
+}
+
+// prepareStandIn determines whether the cluster runs the stand-in for Citus, and if so creates the client's function.
+func (o *oracle) prepareStandIn(ctx context.Context) error {
+	conn, err := pgx.Connect(ctx, o.lab.dsn("read-write", members(0)...))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	err = conn.QueryRow(ctx, "SELECT to_regnamespace('citus_standin') IS NOT NULL").Scan(&o.usesStandIn)
+	if err == nil && o.usesStandIn {
+		_, err = conn.Exec(ctx, standInFunctionSQL)
+	}
+	return err
 }
 
 // awaitClient waits until the client can write. It is called while no fault is in effect.
@@ -98,13 +119,18 @@ func (o *oracle) start(ctx context.Context, wg *sync.WaitGroup) {
 	}
 }
 
-// write commits in every group, in new sessions. With Citus, it does so in one transaction on the coordinator.
+// write commits in every group, in new sessions. With real Citus, it does so in one transaction on the coordinator,
+// which logs in to the workers as the client's role. Otherwise the client logs in to each group itself.
 func (o *oracle) write(ctx context.Context) error {
-	if o.lab.citus {
+	if o.lab.citus && !o.usesStandIn {
 		return o.writeToGroup(ctx, 0, localWriteSQL+"; "+distributedWriteSQL)
 	}
 	for _, g := range groups() {
-		if err := o.writeToGroup(ctx, g, localWriteSQL); err != nil {
+		sql := localWriteSQL
+		if g == 0 && o.usesStandIn {
+			sql += "; SELECT chaos_client_write()"
+		}
+		if err := o.writeToGroup(ctx, g, sql); err != nil {
 			return err
 		}
 	}
