@@ -1,6 +1,7 @@
 package pgmanager
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ type ClientProbe struct {
 }
 
 // statementLimit is the time after which the statements of a client probe are cancelled. The login has no limit,
-// because it cannot be cancelled.
+// because the server process would keep waiting, and hold its connection slot.
 const statementLimit = 30 * time.Second
 
 // Run logs in to a database over TCP and commits a transaction. On a Citus coordinator it then queries every worker.
@@ -76,8 +77,11 @@ func (p *ClientProbe) runSteps(
 		return err
 	}
 	// A commit whose wait for the standbys is cancelled still reports success.
-	if _, err := c.Exec(ctx, writeSQL); err != nil || ctx.Err() != nil || !p.host.Citus {
-		return errors.Join(err, ctx.Err())
+	if _, err := c.Exec(ctx, writeSQL); err != nil || ctx.Err() != nil {
+		return cmp.Or(err, ctx.Err())
+	}
+	if !p.host.Citus {
+		return nil
 	}
 	onStep(fsm.ProbeWorkers)
 	if database == host.MaintenanceDB { // It is also probed if no database is managed, and then need not have Citus.
@@ -87,7 +91,7 @@ func (p *ClientProbe) runSteps(
 		}
 	}
 	err = queryWorkers(ctx, c)
-	if w, ok := errors.AsType[*workerError](err); ok && !w.wasReached {
+	if w, ok := errors.AsType[*workerError](err); ok && !w.hasResult {
 		// master_run_on_worker does not say why a connection failed, but this function sends the cause as a warning.
 		warning = ""
 		if _, err := c.Exec(ctx, "SELECT count(*) FROM get_global_active_transactions()"); err == nil && warning != "" {
@@ -142,9 +146,9 @@ const writableGroupSQL = `SELECT CASE WHEN pg_catalog.current_setting('transacti
 
 // workerError means that a Citus coordinator could not use a worker.
 type workerError struct {
-	group      fsm.GroupID
-	wasReached bool
-	message    string
+	group     fsm.GroupID
+	hasResult bool // The query has succeeded, but with a wrong result.
+	message   string
 }
 
 func (e *workerError) Error() string { return e.message }

@@ -106,11 +106,11 @@ func FindMetadataLockers(
 
 // IsBackground reports whether the blocking session does background work that restarts by itself, so that Matriarch may
 // terminate the session without the operator's consent. That applies to autovacuum workers, Citus' metadata sync
-// daemon, and Matriarch's own read-only sessions.
+// daemon, Matriarch's own read-only sessions, and its client probe.
 func (b Blocker) IsBackground() bool {
 	return b.backend == "autovacuum worker" ||
 		b.backend != "client backend" && b.App == "Citus Metadata Sync Daemon" ||
-		b.isMatriarch && b.App == appName+"0"
+		b.isMatriarch && (b.App == appName+"0" || b.User == pgconf.ProbeRole)
 }
 
 // Terminate terminates the blocker's session unless it has moved on to another transaction, and reports whether it did.

@@ -128,8 +128,8 @@ func New(cfg Config) *Agent {
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,
 		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
 	}
-	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), opened: poll.NewSignal()}
-	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, renewer.opened.Notify, cfg.Log)
+	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), urgentReport: poll.NewSignal()}
+	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, renewer.urgentReport.Notify, cfg.Log)
 	overrides := &syncOverrideTracker{env: e, pg: cfg.Configurator}
 	release := &releaser{env: e, pg: cfg.Shutdown, replayer: cfg.Replayer, overrides: overrides}
 	return &Agent{

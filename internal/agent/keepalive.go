@@ -20,7 +20,7 @@ type leaseRenewer struct {
 	health       *health.Checker
 	clients      *health.ClientProber
 	stateChanged poll.Signal // signals a state change, which may have granted a lease to this node
-	opened       poll.Signal // signals that PostgreSQL now admits clients, or that the client probe has a new result
+	urgentReport poll.Signal // asks for an immediate keepalive, because clients are waiting for its report
 	isRemoved    atomic.Bool // The node was removed from the cluster.
 }
 
@@ -36,7 +36,7 @@ func (r *leaseRenewer) run(ctx context.Context) {
 			if !r.hasUnconfirmedGrant() {
 				continue
 			}
-		case <-r.opened:
+		case <-r.urgentReport:
 		case <-r.reportChanged:
 			// The keepalive is never postponed, or a node whose report keeps changing would send none.
 			if soon := time.Now().Add(r.control.keepaliveInterval() / 2); soon.Before(next) {

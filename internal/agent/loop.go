@@ -118,7 +118,7 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	switch {
 	case old != nil && old.Report.EqualIgnoringProgress(snap.Report):
 	case old != nil && snap.Report.Open && !old.Report.Open:
-		a.renewer.opened.Notify()
+		a.renewer.urgentReport.Notify()
 	default:
 		a.reportChanged.Notify()
 	}

@@ -29,7 +29,8 @@ func (f *problemFinder) checkClients() {
 	}
 	// The coordinator's queries also fail while a worker is down, and wait during a switchover.
 	isExplained := slices.ContainsFunc(f.cluster.Groups, func(g Group) bool {
-		return !g.Retired && (f.isDown(g.ID) || s.Groups[g.ID].Op.BlocksClients())
+		mayBeCause := workerFailure.Worker == 0 || workerFailure.Worker == g.ID
+		return mayBeCause && !g.Retired && (f.isDown(g.ID) || s.Groups[g.ID].Op.BlocksClients())
 	})
 	if !workerFailure.IsZero() && !isExplained {
 		f.addProbeFailure(0, workerFailure)

@@ -31,6 +31,11 @@ func TestOnlyAClientProbeProvesHealth(t *testing.T) {
 			statusWith(startFrom(viewtest.NoPrimary), failProbe(viewtest.Coord1, fsm.ProbeWorkers, "refused")),
 			[]view.ProblemCode{"no-primary"},
 		},
+		"another worker has no primary": {
+			statusWith(startFrom(viewtest.NoPrimary), failProbe(viewtest.Coord1, fsm.ProbeWorkers, "refused"),
+				editReport(viewtest.Coord1, func(r *fsm.Report) { r.Clients.Failure.Worker = 2 })),
+			[]view.ProblemCode{"no-primary", "clients-fail"},
+		},
 		"that worker's own probe fails": {
 			statusWith(failProbe(viewtest.Work2, fsm.ProbeLogin, "refused"),
 				failProbe(viewtest.Coord1, fsm.ProbeWorkers, "refused")),

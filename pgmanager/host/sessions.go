@@ -94,15 +94,16 @@ func (s *Sessions) ConnectAsClient(
 ) (*pgx.Conn, error) {
 	server, pw := Upstream{Host: s.Host.Address, Port: s.Host.Port}, s.Passwords()
 	if security.UsesCertificates() {
-		server.Security = pgconf.Both
+		server.Security = pgconf.Both // pg_hba.conf asks for the certificate or the password, depending on the address.
 	}
 	cfg, err := s.ConnConfigAs(server, pgconf.ProbeRole, pw.Probe(), s.Host.TLSFilePaths().Superuser)
 	if err != nil {
 		return nil, err
 	}
 	cfg.Host, cfg.Database, cfg.ConnectTimeout, cfg.OnNotice = s.Host.loopbackAddress(), database, 0, onNotice
-	for _, fallback := range cfg.Fallbacks {
-		fallback.Host = cfg.Host
+	// The only fallback is a connection without TLS, which would hide a failure of TLS.
+	if cfg.Fallbacks = nil; s.Host.RunsWithoutTLS() {
+		cfg.TLSConfig = nil
 	}
 	cfg.RuntimeParams = map[string]string{
 		"application_name": "matriarch client probe", "search_path": "pg_catalog, pg_temp",

@@ -222,12 +222,14 @@ func RenderHBA(h HBA) []byte {
 }
 
 // probeLines returns the pg_hba.conf lines for ProbeRole. The role logs in from this host with its password. With Citus
-// it also logs in from the other nodes, in the same way as an application's role.
+// it also logs in from the other nodes, with the credentials that Citus uses. The user's lines never admit it.
 func (h HBA) probeLines() (lines []string) {
 	role := QuoteIdent(ProbeRole)
 	for _, n := range h.Nodes {
 		switch {
 		case !h.CitusLinks:
+		case h.Security.UsesCertificates() && h.UsesManagedIdent:
+			lines = append(lines, "hostssl all "+role+" "+hbaAddress(n)+" cert map="+probeMap)
 		case h.Security.UsesCertificates():
 			lines = append(lines, "hostssl all "+role+" "+hbaAddress(n)+" trust clientcert=verify-ca")
 		default:
@@ -236,6 +238,7 @@ func (h HBA) probeLines() (lines []string) {
 	}
 	if len(h.Nodes) > 0 { // A server that was released from the cluster has no probe.
 		lines = append(lines, "host all "+role+" samehost scram-sha-256")
+		lines = append(lines, rejectRole("all", ProbeRole)...)
 	}
 	return lines
 }

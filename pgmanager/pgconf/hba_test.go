@@ -99,7 +99,8 @@ var probeLine = regexp.MustCompile(`(?m)^.*matriarch_probe.*\n`)
 func withoutProbeLines(hba string) string { return probeLine.ReplaceAllString(hba, "") }
 
 func TestProbeLogsInOnlyFromNodes(t *testing.T) {
-	const local = "host all \"matriarch_probe\" samehost scram-sha-256\n"
+	const local = "host all \"matriarch_probe\" samehost scram-sha-256\n" +
+		"local all \"matriarch_probe\" reject\nhost all \"matriarch_probe\" all reject\n"
 	for _, tc := range []struct {
 		hba  HBA
 		want string
@@ -108,6 +109,10 @@ func TestProbeLogsInOnlyFromNodes(t *testing.T) {
 		{HBA{Phase: Members, OmitClientRules: true}, local},
 		{HBA{Phase: Open, Security: Required, Lines: []string{"host all all all reject"}}, local},
 		{HBA{Phase: Open, CitusLinks: true}, "host all \"matriarch_probe\" 10.0.0.1/32 scram-sha-256\n" + local},
+		{
+			HBA{Phase: Open, CitusLinks: true, Security: Required, UsesManagedIdent: true},
+			"hostssl all \"matriarch_probe\" 10.0.0.1/32 cert map=matriarch_probe\n" + local,
+		},
 		{
 			HBA{Phase: Open, CitusLinks: true, Security: Required},
 			"hostssl all \"matriarch_probe\" 10.0.0.1/32 trust clientcert=verify-ca\n" + local,

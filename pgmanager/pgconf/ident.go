@@ -6,6 +6,9 @@ import "strings"
 // the Unix socket.
 const identMap = "matriarch"
 
+// probeMap is the name of the map that lets Citus log in as ProbeRole with the superuser's client certificate.
+const probeMap = "matriarch_probe"
+
 // RenderIdent returns the content of the generated pg_ident.conf. The file maps the given operating system accounts to
 // the database superuser, followed by the operator's own lines. Callers pass only root and PostgreSQL's account. These
 // accounts can read the data directory anyway, so the mapping gives them no new access.
@@ -16,6 +19,7 @@ func RenderIdent(superuser string, accounts, lines []string) []byte {
 	for _, a := range accounts {
 		b.WriteString(identMap + " " + QuoteIdent(a) + " " + QuoteIdent(superuser) + "\n")
 	}
+	b.WriteString(probeMap + " " + QuoteIdent(superuser) + " " + QuoteIdent(ProbeRole) + "\n")
 	for _, l := range lines {
 		b.WriteString(l + "\n")
 	}

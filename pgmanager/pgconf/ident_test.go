@@ -10,7 +10,8 @@ import (
 func TestRenderIdent(t *testing.T) {
 	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`apps "an app" app`, `include "/etc/more"`}))
 	_, got, _ = strings.Cut(got, "\n")
-	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\napps \"an app\" app\ninclude \"/etc/more\"\n"
+	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\nmatriarch_probe \"boss\" \"matriarch_probe\"\n" +
+		"apps \"an app\" app\ninclude \"/etc/more\"\n"
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}

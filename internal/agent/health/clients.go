@@ -13,8 +13,10 @@ import (
 )
 
 const (
-	// clientProbeInterval is the pause after a successful client probe.
+	// clientProbeInterval is the time between the starts of two successful client probes.
 	clientProbeInterval = 5 * time.Second
+	// minProbePause is the pause after a successful probe that took long, for example because there are many databases.
+	minProbePause = time.Second
 	// clientProbeTimeout is how long the probe of one database may take before it is reported as failed.
 	clientProbeTimeout = 5 * time.Second
 	// failureDelay is for how long client probes must fail before the failure is reported. A client would retry, too.
@@ -107,12 +109,13 @@ func (p *ClientProber) Run(ctx context.Context) {
 func (p *ClientProber) probeRepeatedly(ctx context.Context, target ClientTarget) {
 	var failingSince time.Time
 	for pause := time.Duration(0); poll.Sleep(ctx, pause); {
+		began := time.Now()
 		failure := p.probeDatabases(ctx, target)
 		if ctx.Err() != nil {
 			return
 		}
 		if failure.IsZero() {
-			failingSince, pause = time.Time{}, clientProbeInterval
+			failingSince, pause = time.Time{}, max(clientProbeInterval-time.Since(began), minProbePause)
 			p.publish(target, failure)
 			continue
 		}

@@ -103,7 +103,7 @@ func TestHangingClientProbeIsReportedAndNotRepeated(t *testing.T) {
 
 func TestOldSuccessProvesNothing(t *testing.T) {
 	withClientProber(t, func(f *clientFixture) {
-		// No single database reaches its timeout, but the round takes too long.
+		// No single database reaches its timeout, but the first slow round ends after maxSuccessAge.
 		f.setProbe(func(context.Context, string, func(fsm.ProbeStep)) fsm.ProbeFailure {
 			time.Sleep(clientProbeTimeout - time.Second)
 			return fsm.ProbeFailure{}

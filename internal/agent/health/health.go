@@ -2,7 +2,6 @@
 package health
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -101,8 +100,10 @@ func (c *Checker) Run(ctx context.Context) {
 
 // unhealthyAfter returns for how long checks must fail before the server is reported as unhealthy.
 func (c *Checker) unhealthyAfter() time.Duration {
-	// The state is empty until the Raft log has been read.
-	return cmp.Or(c.State().Cluster.Settings.UnhealthyAfter, fsm.DefaultSettings().UnhealthyAfter)
+	if limit := c.State().Cluster.Settings.UnhealthyAfter; limit > 0 {
+		return limit
+	}
+	return fsm.DefaultSettings().UnhealthyAfter // The state is empty until the Raft log has been read.
 }
 
 // startDueChecks starts a disk check and a test session, if they are due. If the first session hangs, a second session

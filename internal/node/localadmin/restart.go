@@ -39,7 +39,8 @@ func (m *restartMark) covers(pid int, now time.Time) bool {
 func (n *DatabaseNode) restartStandby(ctx context.Context, r admin.RestartRequest) (err error) {
 	n.restart.requests.Lock()
 	defer n.restart.requests.Unlock()
-	previous := n.restart.current.Swap(&markedPostmaster{n.Sentinel.Status().Postmaster, time.Now().Add(restartMarkTTL)})
+	mark := markedPostmaster{n.Sentinel.Status().Postmaster, time.Now().Add(restartMarkTTL)}
+	previous := n.restart.current.Swap(&mark)
 	defer func() {
 		if err != nil {
 			n.restart.current.Store(previous)
