@@ -37,7 +37,7 @@ func TestRunbooksForWraparound(t *testing.T) {
 	waitOpen := func(p *cluster.Node) {
 		c.Eventually(p.Name+" is open and has a confirmed synchronous standby", func() error {
 			g := c.GroupState(0)
-			if !g.IsOpen() || g.Lease.Holder != p.ID() || len(g.Sync.Sets) != 1 || g.Sync.Target().K != 1 {
+			if !g.IsOpen() || g.Lease.Holder != p.ID() || !g.IsSyncEstablished() || g.Sync.Target().K != 1 {
 				return fmt.Errorf("lease %+v, synchronous sets %+v", g.Lease, g.Sync)
 			}
 			resp, err := http.Get("http://" + p.API() + "/primary")
@@ -71,7 +71,8 @@ func TestRunbooksForWraparound(t *testing.T) {
 	for _, database := range []string{"postgres", "template1", cluster.Database} {
 		second.Exec(database, "VACUUM")
 	}
-	c.WaitHealthy()
+	second.Exec("postgres", "ALTER SYSTEM SET autovacuum_naptime = 1", "SELECT pg_reload_conf()") // for template0
+	(&operator{c: c}).waitResolved("wraparound")
 	second.Exec("postgres", "SELECT pg_current_xact_id()")
 }
 
