@@ -148,7 +148,10 @@ func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 			needsFinish = false
 		}
 		if !step.IsAction() {
-			return step, v.refusal(step)
+			if err := v.refusal(step); err != nil { // A RefusedError would claim that nothing was changed.
+				return step, errors.New("the upgrade cannot continue: " + err.Error())
+			}
+			return step, nil
 		}
 		i := slices.IndexFunc(remaining, step.IsLike)
 		switch {
@@ -157,7 +160,7 @@ func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 				"is installed; check that the package is complete", step.Servers[0].Name, step.Servers[0].Library,
 				step.Servers[0].Package)
 		case i < 0 || v.Target() != p.Target:
-			return step, ops.Refusef("the cluster has changed since the steps were confirmed: run the command again")
+			return step, errors.New("the cluster has changed since the steps were confirmed: run the command again")
 		case step.Kind == upgrade.Switchover && !needsFinish:
 			// Check all groups first, so that no refusal leaves them with different versions.
 			if err := p.awaitCandidates(ctx, v.state, remaining[i:]); err != nil {
