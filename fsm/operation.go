@@ -169,28 +169,10 @@ func checkCandidate(e transition, g Group, op Operation) Result {
 
 // beginOperation validates an operation and stores it as the group's running operation.
 func beginOperation(e transition, g Group, op Operation) Result {
-	if res := g.checkNotInMaintenance(e.State); !res.OK {
-		return res
-	}
-	if res := checkCandidate(e, g, op); !res.OK {
-		return res
-	}
-	switch {
-	case op.Trust && (!g.Sync.Unknown || op.To == ""):
-		return e.refuseIn(g.ID, "--trust requires a candidate, and applies only if 'matriarch recover' has left the "+
-			"synchronous standbys{ of group} unknown")
-	case op.AcceptLoss && (op.Kind != Failover || op.To == ""):
-		return refuse("data loss can be accepted only for a failover to a named candidate")
-	case g.Op != nil:
-		return e.refuseIn(g.ID, "{group} already has a %s in progress, requested by {by}",
-			g.Op.Kind).withAuthor(g.Op.By)
-	case g.HasHolder() && g.Lease.Holder == op.To && op.Kind != Restart:
-		return e.refuseIn(g.ID, "node %s is already the primary{ of group}", e.Name(op.To))
+	if refusals := e.OperationRefusals(g, op); len(refusals) > 0 {
+		return refusals[0]
 	}
 	if op.BlocksClients() {
-		if res := checkMayPauseClients(e, g, op); !res.OK {
-			return res
-		}
 		op.From, op.Epoch, op.Phase = g.Lease.Holder, g.Epoch, Check
 		if op.Kind == Restart {
 			op.To = op.From
@@ -203,6 +185,30 @@ func beginOperation(e transition, g Group, op Operation) Result {
 		event.Cause = CauseLossAccepted
 	}
 	return e.store(g, event)
+}
+
+// OperationRefusals returns all independent reasons for which an operation cannot begin in the group now.
+func (s *State) OperationRefusals(g Group, op Operation) []Result {
+	e := transition{State: s}
+	all := []Result{g.checkNotInMaintenance(s), checkCandidate(e, g, op)}
+	if op.Trust && (!g.Sync.Unknown || op.To == "") {
+		all = append(all, s.refuseIn(g.ID, "--trust requires a candidate, and applies only if 'matriarch recover' has "+
+			"left the synchronous standbys{ of group} unknown"))
+	}
+	if op.AcceptLoss && (op.Kind != Failover || op.To == "") {
+		all = append(all, refuse("data loss can be accepted only for a failover to a named candidate"))
+	}
+	if g.Op != nil {
+		all = append(all, s.refuseIn(g.ID, "{group} already has a %s in progress, requested by {by}", g.Op.Kind).
+			withAuthor(g.Op.By))
+	}
+	if g.HasHolder() && g.Lease.Holder == op.To && op.Kind != Restart {
+		all = append(all, s.refuseIn(g.ID, "node %s is already the primary{ of group}", s.Name(op.To)))
+	}
+	if op.BlocksClients() && g.Op == nil { // A running operation may be the reason why the primary is not open.
+		all = append(all, checkMayPauseClients(e, g, op))
+	}
+	return slices.DeleteFunc(all, func(res Result) bool { return res.OK })
 }
 
 // checkMayPauseClients returns a refusal if a switchover or restart cannot begin now. It checks that the group's

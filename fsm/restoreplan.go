@@ -17,7 +17,17 @@ type RestorePart struct {
 // PlanRestore returns the plan of a point-in-time restore for each affected group, or a refusal. The dry run and the
 // RestoreBegin command both use this plan. A refusal formats its times in the time zone of the argument now.
 func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, Result) {
-	return restorePlanner{s, now.Location()}.planRestore(c, now)
+	plan, refusals := restorePlanner{s, now.Location()}.planRestore(c, now)
+	if len(refusals) > 0 {
+		return nil, refusals[0]
+	}
+	return plan, done
+}
+
+// RestoreRefusals returns all independent refusals of a point-in-time restore. PlanRestore returns only the first.
+func (s *State) RestoreRefusals(c RestoreBegin, now time.Time) []Result {
+	_, refusals := restorePlanner{s, now.Location()}.planRestore(c, now)
+	return refusals
 }
 
 // restorePlanner plans a point-in-time restore. It formats the times in its refusals in the operator's time zone.
@@ -28,43 +38,43 @@ type restorePlanner struct {
 
 func (s restorePlanner) formatTime(t time.Time) string { return t.In(s.zone).Format(timeLayout) }
 
-func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) ([]RestorePart, Result) {
-	groups := []GroupID{c.Group}
+func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) (plan []RestorePart, refusals []Result) {
+	check := func(res Result) bool {
+		if !res.OK {
+			refusals = append(refusals, res)
+		}
+		return res.OK
+	}
 	switch _, known := s.Groups[c.Group]; {
 	case !known:
-		return nil, refuse("group %d does not exist", c.Group)
+		return nil, []Result{refuse("group %d does not exist", c.Group)}
 	case s.Cluster.Settings.Backups.Tool == "":
-		return nil, refuse("backups are off: choose a backup tool").withHint(HintChooseBackupTool, "")
+		return nil, []Result{refuse("backups are off: choose a backup tool").withHint(HintChooseBackupTool, "")}
 	case c.To.After(now):
-		return nil, refuse("restore target %s is in the future", s.formatTime(c.To))
-	case s.NeedsCommonRestorePoint() && !c.All:
-		return nil, refuse("cannot restore group %d alone: it would be inconsistent with the rest of this Citus "+
-			"cluster of %d groups; omit --group to restore all groups", c.Group, len(s.ActiveGroups()))
-	case s.NeedsCommonRestorePoint():
-		groups = s.ActiveGroups()
+		check(refuse("restore target %s is in the future", s.formatTime(c.To)))
+	}
+	groups := []GroupID{c.Group}
+	if s.NeedsCommonRestorePoint() {
+		if groups = s.ActiveGroups(); !c.All {
+			check(refuse("cannot restore group %d alone: it would be inconsistent with the rest of this Citus "+
+				"cluster of %d groups; omit --group to restore all groups", c.Group, len(groups)))
+		}
 	}
 	r, res := s.resolveRestoreTarget(c, groups, now)
-	if !res.OK {
-		return nil, res
-	}
+	hasTarget := !c.To.After(now) && check(res)
 	r.ID, r.By, r.At = c.ID, c.By, now
-	var plan []RestorePart
 	for _, id := range groups {
 		g := s.Groups[id]
 		r.Epoch, r.Node, r.GroupIsDown = g.Epoch, s.chooseRestoreNode(g, c.Silent), !g.IsOpen()
-		if res := s.checkMayRestore(g, r, c.To); !res.OK {
-			return nil, res
+		check(s.checkMayRestore(g, r))
+		if hasTarget && check(s.checkTargetInArchive(g, r, c.To)) {
+			b, res := s.chooseRestoreBackup(g, r)
+			check(res)
+			plan = append(plan, RestorePart{r, id, b})
 		}
-		b, res := s.chooseRestoreBackup(g, r)
-		if !res.OK {
-			return nil, res
-		}
-		plan = append(plan, RestorePart{r, id, b})
 	}
-	if res := s.checkSetAsideLimit(groups); !res.OK {
-		return nil, res
-	}
-	return plan, done
+	check(s.checkSetAsideLimit(groups))
+	return plan, refusals
 }
 
 // resolveRestoreTarget converts the requested time or name to a recovery target. It returns a Restore in which only the
@@ -110,10 +120,9 @@ func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
 	return best
 }
 
-// checkMayRestore returns a refusal if the group cannot be restored now. The argument requestedTime is the target time
-// that the operator gave, if any.
-func (s restorePlanner) checkMayRestore(g Group, r Restore, requestedTime time.Time) Result {
-	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
+// checkMayRestore returns a refusal if the group cannot be restored now, whatever the target.
+func (s restorePlanner) checkMayRestore(g Group, r Restore) Result {
+	switch {
 	case g.Restore != nil:
 		return s.refuseIn(g.ID, "a restore{ of group}, requested by {by}, is already in progress").
 			withAuthor(g.Restore.By).withHint(HintAbortOtherRestore, "")
@@ -121,6 +130,14 @@ func (s restorePlanner) checkMayRestore(g Group, r Restore, requestedTime time.T
 		return g.checkNotInMaintenance(s.State)
 	case r.Node == "":
 		return s.refuseIn(g.ID, "{group} has no running node that may become primary: start or join a node")
+	}
+	return done
+}
+
+// checkTargetInArchive returns a refusal if the group's WAL archive cannot reach the target. The argument requestedTime
+// is the target time that the operator gave, if any.
+func (s restorePlanner) checkTargetInArchive(g Group, r Restore, requestedTime time.Time) Result {
+	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case !s.checkNotUndone(g, requestedTime).OK:
 		return s.checkNotUndone(g, requestedTime)
 	case !s.checkNotUndone(g, r.To).OK && !r.Latest:

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -56,7 +57,7 @@ func (c SlotPut) apply(e transition) Result {
 		return refuse("group %d does not exist", c.Group)
 	}
 	if err := c.Slot.Check(); err != nil {
-		return refuse("%v", err)
+		return refuse("%s", strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
 	c.Slot.Created, c.Slot.Dropped, c.Slot.Unsafe = false, false, nil
 	slots := slices.Clone(g.Slots)
@@ -131,8 +132,12 @@ var reservedSlots = map[string]string{
 	"m_": "the slots of standbys", "citus_": "Citus", "pg_conflict_detection": "PostgreSQL",
 }
 
-// Check returns an error unless an operator may add the slot.
+// Check returns an error unless an operator may add the slot. It joins the errors of all invalid fields.
 func (s Slot) Check() error {
+	return errors.Join(s.checkName(), s.checkType(), s.checkPlugin(), s.checkDatabase())
+}
+
+func (s Slot) checkName() error {
 	if !slotName.MatchString(s.Name) {
 		return fmt.Errorf("invalid slot name %q: use 1 to 63 lower-case letters, digits and underscores", s.Name)
 	}
@@ -142,6 +147,11 @@ func (s Slot) Check() error {
 				s.Name, prefix, whose)
 		}
 	}
+	return nil
+}
+
+// checkType checks the slot's type, and the fields that the type requires or forbids.
+func (s Slot) checkType() error {
 	switch {
 	case s.Type != Physical && s.Type != Logical:
 		return fmt.Errorf("slot %s: type %q must be physical or logical", s.Name, s.Type)
@@ -149,10 +159,20 @@ func (s Slot) Check() error {
 		return fmt.Errorf("slot %s: a physical slot cannot have a database or a plugin", s.Name)
 	case s.Type == Logical && (s.Database == "" || s.Plugin == ""):
 		return fmt.Errorf("slot %s: a logical slot needs a database and a plugin, for instance pgoutput", s.Name)
-	case s.Type == Logical && !pluginName.MatchString(s.Plugin):
+	}
+	return nil
+}
+
+func (s Slot) checkPlugin() error {
+	if s.Type != Physical && s.Plugin != "" && !pluginName.MatchString(s.Plugin) {
 		return fmt.Errorf("slot %s: plugin %q is not a plain name: use up to 63 letters, digits, underscores and "+
 			"hyphens, without a directory or a suffix", s.Name, s.Plugin)
-	case len(s.Database) > maxDatabaseName:
+	}
+	return nil
+}
+
+func (s Slot) checkDatabase() error {
+	if s.Type != Physical && len(s.Database) > maxDatabaseName {
 		return fmt.Errorf("slot %s: database name %q has more than %d bytes", s.Name, s.Database, maxDatabaseName)
 	}
 	return nil

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"cmp"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -25,6 +27,14 @@ const (
 // Roles lists the roles, lowest first.
 func Roles() []Role { return []Role{Viewer, Operator, Admin} }
 
+// Check returns an error for an unknown role.
+func (r Role) Check() error {
+	if !slices.Contains(Roles(), r) {
+		return fmt.Errorf("invalid role %q: use viewer, operator or admin", r)
+	}
+	return nil
+}
+
 // Covers reports whether the role has all rights of the other role.
 func (r Role) Covers(other Role) bool {
 	return slices.Contains(Roles(), other) && slices.Index(Roles(), r) >= slices.Index(Roles(), other)
@@ -37,6 +47,14 @@ type User struct {
 	Key     string    `json:"key,omitempty"`    // Key is the hash of the public key. It is empty before the login.
 	Token   *Token    `json:"token,omitempty"`  // Token allows one login.
 	Expires time.Time `json:"expires,omitzero"` // Expires is zero if the user never expires.
+}
+
+// CheckUserName returns an error unless a user may have the name.
+func CheckUserName(name string) error {
+	if !userName.MatchString(name) {
+		return fmt.Errorf("invalid user name %q: use 1 to 63 letters, digits, dots, hyphens and underscores", name)
+	}
+	return nil
 }
 
 // UserPut is the command that adds a user, or changes a user's role and expiry. If User.Token is set, it replaces the
@@ -55,11 +73,9 @@ func (UserPut) Kind() string { return "user_put" }
 func (c UserPut) apply(e transition) Result {
 	u := c.User
 	old, known := e.Users[u.Name]
-	switch {
-	case !userName.MatchString(u.Name):
-		return refuse("invalid user name %q: use 1 to 63 letters, digits, dots, hyphens and underscores", u.Name)
-	case !slices.Contains(Roles(), u.Role):
-		return refuse("invalid role %q: use viewer, operator or admin", u.Role)
+	switch err := cmp.Or(CheckUserName(u.Name), u.Role.Check()); {
+	case err != nil:
+		return refuse("%v", err)
 	case !known && u.Token == nil:
 		return refuse("user %s does not exist", u.Name)
 	case !known && len(e.Users) >= maxUsers:

@@ -44,22 +44,22 @@ func CheckMaintenanceEnd(
 		return nil // The state machine refuses the commands that are invalid.
 	}
 	e := maintenanceEnd{s, g, next, summaries, describe}
-	err := e.checkNextPrimary()
-	if err != nil {
+	if err := e.checkNextPrimary(); err != nil {
 		return err
 	}
+	var errs []error
 	for _, n := range s.Members(g.ID) {
-		if err == nil && slices.Contains(g.Maintenance.PromotedByHand, n.ID) && summaries[n.ID].IsStandby {
-			err = fmt.Errorf("%s was promoted manually and is a standby again, so its commits may be lost", n.Name)
-		}
-		if n.ID != next && err == nil {
-			err = e.checkMember(n)
+		if slices.Contains(g.Maintenance.PromotedByHand, n.ID) && summaries[n.ID].IsStandby {
+			errs = append(errs,
+				fmt.Errorf("%s was promoted manually and is a standby again, so its commits may be lost", n.Name))
+		} else if n.ID != next {
+			errs = append(errs, e.checkMember(n))
 		}
 	}
-	if loss := e.describeLoss(next); !loss.IsZero() && err == nil {
-		err = fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), describe(loss))
+	if loss := e.describeLoss(next); !loss.IsZero() {
+		errs = append(errs, fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), describe(loss)))
 	}
-	if err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%w. %s", err, describe(fsm.ReasonEndWithLoss.With(s.Name(next), s.Label(g.ID),
 			s.Name(next))))
 	}

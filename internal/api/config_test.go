@@ -284,6 +284,10 @@ func TestRefusedRequestChangesNothingAndListsAllErrors(t *testing.T) {
 			`{"ttl":1,"postgresql":{"x":1,"pg_hba":["host all"],"parameters":{"no_such":1,"a":[]}},` + badPlugin + `}`,
 			[]string{"6 errors", "for ttl", "postgresql.x", "host all", "set no_such", "a must be", "no_such_plugin"},
 		},
+		{
+			"/config", `{"slots":{"A":{"type":"logical","plugin":"/x"}}}`,
+			[]string{`name "A"`, "needs a database", "not a plain name"},
+		},
 		{"/restart", `{"role":"boss","timeout":0,"when":1}`, []string{"3 errors", "role", "Timeout", "when"}},
 	} {
 		s, w := newTestServer(Access{Writes: true})

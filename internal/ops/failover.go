@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/objection"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 )
@@ -26,13 +27,14 @@ type FailoverOptions struct {
 
 // Validate returns an OptionError for options that no cluster would accept.
 func (o FailoverOptions) Validate() error {
-	switch {
-	case o.Trust && o.Candidate == "":
-		return BadOptionf("--trust requires --candidate: name the node whose data to trust")
-	case o.AcceptLoss && (o.Candidate == "" || o.Trust):
-		return BadOptionf("--accept-data-loss requires --candidate, and cannot be combined with --trust")
+	var errs []error
+	if o.Trust && o.Candidate == "" {
+		errs = append(errs, BadOptionf("--trust requires --candidate: name the node whose data to trust"))
 	}
-	return nil
+	if o.AcceptLoss && (o.Candidate == "" || o.Trust) {
+		errs = append(errs, BadOptionf("--accept-data-loss requires --candidate, and cannot be combined with --trust"))
+	}
+	return objection.Join(errs...)
 }
 
 // PlanFailover prepares a failover of a group. It refuses to stop a healthy primary if no standby can take over.

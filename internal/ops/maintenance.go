@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/objection"
 	"matriarch/internal/peer"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
@@ -131,24 +132,33 @@ type MaintenancePlan struct {
 	o     MaintenanceOptions
 }
 
+// ValidateBegin returns an OptionError for options with which no cluster would start maintenance mode.
+func (o MaintenanceOptions) ValidateBegin() error {
+	if o.For <= 0 {
+		return BadOptionf("--for %s must be a positive duration, such as 2h", o.For)
+	}
+	return nil
+}
+
 // PlanMaintenanceBegin prepares to put a group into maintenance mode, in which Matriarch does not manage its PostgreSQL
 // servers. It refuses if the primary's agent does not answer, or if a member is being cloned or rewound.
 func (r *Runner) PlanMaintenanceBegin(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
-	if o.For <= 0 {
-		return nil, BadOptionf("--for %s must be a positive duration, such as 2h", o.For)
-	}
+	errs := []error{o.ValidateBegin()}
 	servers := r.InspectServers(ctx, s, g)
 	for _, server := range servers {
 		switch {
 		case server.Primary && server.isAgentSilent():
-			return nil, fmt.Errorf("the Matriarch agent on the primary %s is unreachable: nothing was changed; "+
-				"start the agent first, or the primary would stop without a failover", server.Node)
+			errs = append(errs, fmt.Errorf("the Matriarch agent on the primary %s is unreachable: nothing was "+
+				"changed; start the agent first, or the primary would stop without a failover", server.Node))
 		case server.job != "":
-			return nil, fmt.Errorf("node %s is busy (%s): nothing was changed; wait until it has finished",
-				server.Node, server.job)
+			errs = append(errs, fmt.Errorf("node %s is busy (%s): nothing was changed; wait until it has finished",
+				server.Node, server.job))
 		}
+	}
+	if err := objection.Join(errs...); err != nil {
+		return nil, err
 	}
 	begin := fsm.MaintenanceSet{Group: g.ID, On: true, For: o.For, By: r.By}
 	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, s, o}, nil
@@ -162,11 +172,15 @@ func (r *Runner) PlanMaintenanceEnd(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
 	next := s.Nodes[cmp.Or(o.Primary.ID, g.Lease.Holder)]
-	switch {
-	case g.Maintenance == nil:
-		return nil, s.Label(g.ID).Errorf("{group} is not in maintenance mode: nothing was changed")
-	case o.Primary.ID != "" && next.Group != g.ID:
-		return nil, fmt.Errorf("node %s belongs to group %d: nothing was changed", next.Name, next.Group)
+	var errs []error
+	if g.Maintenance == nil {
+		errs = append(errs, s.Label(g.ID).Errorf("{group} is not in maintenance mode: nothing was changed"))
+	}
+	if o.Primary.ID != "" && next.Group != g.ID {
+		errs = append(errs, fmt.Errorf("node %s belongs to group %d: nothing was changed", next.Name, next.Group))
+	}
+	if err := objection.Join(errs...); err != nil {
+		return nil, err
 	}
 	servers := r.InspectServers(ctx, s, g)
 	if o.RequireUnchanged {
@@ -185,42 +199,44 @@ func (r *Runner) PlanMaintenanceEnd(
 }
 
 func (all Servers) checkUnchanged(g fsm.Group) error {
+	var errs []error
 	last, _ := g.LastGrant()
 	for _, s := range all {
 		switch {
 		case s.State != ServerWritable && s.State != ServerStandby:
-			return fmt.Errorf("node %s or its PostgreSQL is not responding: start it, or run 'matriarch maintenance "+
-				"end' on the command line", s.Node)
+			errs = append(errs, fmt.Errorf("node %s or its PostgreSQL is not responding: start it, or run 'matriarch "+
+				"maintenance end' on the command line", s.Node))
 		case s.Primary != (s.State == ServerWritable) || s.Timeline > last.Timeline:
-			return fmt.Errorf("the role of node %s was changed manually: run 'matriarch maintenance end' on the "+
-				"command line, where you can choose whose data to keep",
-				s.Node)
+			errs = append(errs, fmt.Errorf("the role of node %s was changed manually: run 'matriarch maintenance end' "+
+				"on the command line, where you can choose whose data to keep", s.Node))
 		}
 	}
-	return nil
+	return objection.Join(errs...)
 }
 
 // checkNextPrimary returns an error if the server with the given name must not be the primary after a maintenance. The
 // argument isChosen is true if an operator has selected that server explicitly.
 func (all Servers) checkNextPrimary(name string, isChosen bool) error {
+	var errs []error
 	if !slices.ContainsFunc(all, func(s Server) bool { return s.Node == name && !s.isAgentSilent() }) {
-		return fmt.Errorf("the Matriarch agent on the primary %s is unreachable. Start it; if the host is lost, "+
-			"choose the new primary with --primary", name)
+		errs = append(errs, fmt.Errorf("the Matriarch agent on the primary %s is unreachable. Start it; if the host "+
+			"is lost, choose the new primary with --primary", name))
 	}
 	for _, s := range all {
 		switch {
 		case s.Node == name:
 		case s.State == ServerWritable && !isChosen:
-			return fmt.Errorf("node %s was promoted manually. Choose the node whose data to keep with --primary; "+
-				"writes that exist only on the other nodes will be set aside there, outside the database", s.Node)
+			errs = append(errs, fmt.Errorf("node %s was promoted manually. Choose the node whose data to keep with "+
+				"--primary; writes that exist only on the other nodes will be set aside there, outside the database",
+				s.Node))
 		case s.Primary && s.State == ServerWritable:
-			return fmt.Errorf("node %s still accepts writes. Stop its PostgreSQL first", s.Node)
+			errs = append(errs, fmt.Errorf("node %s still accepts writes. Stop its PostgreSQL first", s.Node))
 		case s.Primary && s.State == ServerUnmanaged:
-			return fmt.Errorf("PostgreSQL is running on %s, and Matriarch cannot stop it because its agent is "+
-				"unreachable. Stop it first, or it would accept writes at the same time as %s", s.Node, name)
+			errs = append(errs, fmt.Errorf("PostgreSQL is running on %s, and Matriarch cannot stop it because its "+
+				"agent is unreachable. Stop it first, or it would accept writes at the same time as %s", s.Node, name))
 		}
 	}
-	return nil
+	return objection.Join(errs...)
 }
 
 // CheckDataLoss is for a dry run of the end of maintenance mode. It returns a refusal if commits might be lost, as the

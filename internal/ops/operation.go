@@ -11,6 +11,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
+	"matriarch/internal/objection"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
@@ -42,6 +44,10 @@ func (r *Runner) planOperation(g fsm.Group, kind fsm.OperationKind, timeout time
 // restart is aborted after the primary has stopped, Run also waits for the next primary, so that the error can name it.
 func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	if err := p.r.Submit(ctx, p.OperationPut); err != nil || !p.Operation.Due.IsZero() {
+		if IsError[*RefusedError](err) {
+			st, _ := readCluster(ctx, p.r) // Without a state, the refusal is reported alone.
+			err = addOtherRefusals(err, st.State, p.OperationPut)
+		}
 		return OperationResult{Operation: p.Operation}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
@@ -77,6 +83,27 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 		res.PrimaryAfter = OtherPrimary
 	}
 	return res, err
+}
+
+// addOtherRefusals completes the refusal of a switchover, failover or restart with the other objections in the state s.
+// The state machine reports only its first objection. The result is unchanged for any other command.
+func addOtherRefusals(refusal error, s *fsm.State, c fsm.Command) error {
+	put, isOperation := c.(fsm.OperationPut)
+	if !isOperation || s == nil || !put.Operation.Due.IsZero() {
+		return refusal
+	}
+	g, isKnown := s.Groups[put.Group]
+	if !isKnown {
+		return refusal
+	}
+	if _, isReplaced := admin.DropReplacedOperation(s, put); isReplaced {
+		g.Op = nil
+	}
+	errs := []error{refusal}
+	for _, res := range s.OperationRefusals(g, put.Operation) {
+		errs = append(errs, AsError(res, nil))
+	}
+	return objection.Join(errs...)
 }
 
 // awaitPrimaryAfterAbort waits until the group of an aborted switchover or restart has a primary again, but no longer

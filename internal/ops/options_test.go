@@ -17,7 +17,7 @@ func errorOf[T any](_ T, err error) error { return err }
 
 func TestInvalidOptions(t *testing.T) {
 	ctx, st := t.Context(), viewtest.Status(viewtest.Coord1)
-	r, g, n := &Runner{}, st.State.Groups[0], st.State.Nodes[viewtest.Coord2]
+	r, g, n := &Runner{Client: &votersClient{status: st}}, st.State.Groups[0], st.State.Nodes[viewtest.Coord2]
 	failover := func(o FailoverOptions) error { return errorOf(r.PlanFailover(ctx, st, g, o)) }
 	twoSources := agent.ReinitRequest{From: viewtest.Coord3, FromBackup: true}
 	for name, err := range map[string]error{

@@ -233,6 +233,14 @@ type TrialOptions struct {
 	OnRestart func(StandbyRestart)
 }
 
+// Validate returns an OptionError for options that no cluster would accept.
+func (o TrialOptions) Validate() error {
+	if o.For <= 0 {
+		return BadOptionf("--for %s must be positive", o.For)
+	}
+	return nil
+}
+
 // ErrEmptyTrial is returned if a trial of PostgreSQL parameters would set no parameter.
 var ErrEmptyTrial = errors.New("the trial would have no parameters left")
 
@@ -241,18 +249,21 @@ var ErrEmptyTrial = errors.New("the trial would have no parameters left")
 func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o TrialOptions) error {
 	scope := fsm.TrialScope(n.ID)
 	next, _ := ParameterPatch{Values: o.Values}.apply(st.State.Cluster.Parameters.Scopes[scope])
-	switch {
-	case o.For <= 0:
-		return BadOptionf("--for %s must be positive", o.For)
-	case st.State.Groups[n.Group].Lease.Holder == n.ID:
-		return fmt.Errorf("node %s is a primary: parameters can be tried only on a standby", n.Name)
-	case len(next.Values) == 0:
-		return ErrEmptyTrial
+	var errs []error
+	if st.State.Groups[n.Group].Lease.Holder == n.ID {
+		errs = append(errs, fmt.Errorf("node %s is a primary: parameters can be tried only on a standby", n.Name))
 	}
-	next.Until = st.At.Add(o.For).UTC().Truncate(time.Second) // The leader's clock ends the trial.
+	if len(next.Values) == 0 {
+		errs = append(errs, ErrEmptyTrial)
+	}
+	if err := objection.Join(errs...); err != nil {
+		return objection.Join(o.Validate(), err)
+	}
+	// The leader's clock ends the trial. The parameters are checked even if the duration is invalid.
+	next.Until = st.At.Add(max(o.For, time.Second)).UTC().Truncate(time.Second)
 	var report *ParameterReport
 	dryRun := ParameterOptions{DryRun: true, OnChange: func(p *ParameterReport) { report = p }}
-	err := r.putParameters(ctx, st, newReplacingEdit(scope, next), dryRun)
+	err := objection.Join(o.Validate(), r.putParameters(ctx, st, newReplacingEdit(scope, next), dryRun))
 	switch {
 	case err != nil:
 	case len(report.Unvalidated) > 0:

@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/agent"
+	"matriarch/internal/objection"
 	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
@@ -28,22 +29,24 @@ type ReinitPlan struct {
 // PlanReinit validates a request to clone the standby n again, and determines the node or backup that the data will
 // come from. It returns an error if n does not respond.
 func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
+	var errs []error
 	if o.From != "" && o.FromBackup {
-		return nil, BadOptionf("use either --from or --from-backup, not both")
+		errs = append(errs, BadOptionf("use either --from or --from-backup, not both"))
 	}
 	source, err := agent.ResolveCloneSource(s, n.ID, o.From)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", n.Name, err)
+		errs = append(errs, fmt.Errorf("%s: %w", n.Name, err))
 	}
 	p := &ReinitPlan{Source: source.Name, r: r, node: n, request: o}
 	rule, backup := decide.ChooseCloneSource(decide.SourceView{State: s, Group: n.Group, Requested: o.Options().Source})
 	if rule.Then == decide.SourceBackup {
 		p.Source = "backup " + backup.Label
-	} else if o.FromBackup {
-		return nil, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
-			"or omit --from-backup", n.Name, rule.Name)
+	} else if o.FromBackup && o.From == "" {
+		errs = append(errs, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
+			"or omit --from-backup", n.Name, rule.Name))
 	}
-	if _, err := r.fetchStatus(ctx, n); err != nil {
+	_, err = r.fetchStatus(ctx, n)
+	if err := objection.Join(append(errs, err)...); err != nil {
 		return nil, err
 	}
 	return p, nil

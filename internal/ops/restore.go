@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/objection"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
@@ -42,8 +43,16 @@ func (r *Runner) PlanRestore(ctx context.Context, st view.Status, o RestoreOptio
 	if err := admin.CheckMaySubmit(ctx, r.Client, begin); err != nil {
 		return nil, err
 	}
-	parts, res := st.State.PlanRestore(begin, r.Now())
-	return &RestorePlan{parts, r, begin}, AsError(res, nil)
+	now := r.Now()
+	parts, res := st.State.PlanRestore(begin, now)
+	if res.OK {
+		return &RestorePlan{parts, r, begin}, nil
+	}
+	var errs []error
+	for _, refusal := range st.State.RestoreRefusals(begin, now) {
+		errs = append(errs, AsError(refusal, nil))
+	}
+	return nil, objection.Join(errs...)
 }
 
 // Run begins the restore, and waits until all restored groups accept writes again. It returns the point in time to

@@ -102,7 +102,7 @@ func (r *Runner) simulateEach(
 		next = append(next, c)
 		if refusal := AsError(st.State.Simulate(st.At, next...)); refusal == nil {
 			applied, accepted = next, append(accepted, c)
-		} else if refusals = append(refusals, refusal); len(refusals) == maxRefusals {
+		} else if refusals = append(refusals, addOtherRefusals(refusal, st.State, c)); len(refusals) == maxRefusals {
 			break
 		}
 	}

@@ -30,13 +30,21 @@ type SwitchoverOptions struct {
 // other group can switch over meanwhile.
 const maxWaitMoves = 24 * time.Hour
 
+// Validate returns an OptionError for options that no cluster would accept.
+func (o SwitchoverOptions) Validate() error {
+	if o.WaitMoves < 0 || o.WaitMoves > maxWaitMoves {
+		return BadOptionf("--wait-moves %s must be between 0s and %s",
+			fsm.FormatDuration(o.WaitMoves), fsm.FormatDuration(maxWaitMoves))
+	}
+	return nil
+}
+
 // PlanSwitchover prepares a switchover of a group. The Raft leader checks the candidate when the switchover begins.
 func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPlan, error) {
-	switch {
-	case o.WaitMoves < 0 || o.WaitMoves > maxWaitMoves:
-		return nil, BadOptionf("--wait-moves %s must be between 0s and %s",
-			fsm.FormatDuration(o.WaitMoves), fsm.FormatDuration(maxWaitMoves))
-	case o.RequireUnpaused && g.IsPaused():
+	if err := o.Validate(); err != nil {
+		return nil, err
+	}
+	if o.RequireUnpaused && g.IsPaused() {
 		return nil, ErrPaused
 	}
 	p := r.planOperation(g, fsm.Switchover, o.Timeout+o.WaitMoves)

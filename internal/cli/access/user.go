@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops/credentials"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -79,15 +80,16 @@ type addedUser struct {
 // expiry time changes only if the flag --for gives a new lifetime.
 func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	u, lifetime := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}, c.String("for")
+	var lifetimeErr error
 	if lifetime != "" && lifetime != noExpiry {
 		d, err := parseLifetime(lifetime)
 		if err != nil {
-			return cmdutil.Usagef("--for: %v", err)
+			lifetimeErr = cmdutil.Usagef("--for: %v", err)
 		}
 		u.Expires = f.Now().UTC().Truncate(time.Second).Add(d)
 	}
 	o := credentials.UserOptions{User: u, KeepExpiry: lifetime == ""}
-	if err := o.Validate(); err != nil {
+	if err := objection.Join(lifetimeErr, o.Validate()); err != nil {
 		return f.WrapOpsError(err)
 	}
 	st, err := f.NearestStatus(c.Context)

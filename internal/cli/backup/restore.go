@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
@@ -49,16 +50,18 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
 		return abortRestore(c, f, st)
 	}
 	o := ops.RestoreOptions{All: !c.IsSet("group") && st.State.Cluster.Settings.Citus}
+	var groupErr error
 	if !o.All {
-		g, err := cmdutil.FindGroup(c, st)
-		if err != nil {
-			return err
-		}
+		var g fsm.Group
+		g, groupErr = cmdutil.FindGroup(c, st)
 		o.Group = g.ID
 	}
 	if to := c.String("to"); to != "" && unicode.IsLetter(rune(to[0])) {
 		o.Point = to
-	} else if o.Time, err = cmdutil.ParsePastTime(to, f.Now()); err != nil {
+	} else {
+		o.Time, err = cmdutil.ParsePastTime(to, f.Now())
+	}
+	if err := objection.Join(groupErr, err); err != nil {
 		return err
 	}
 	plan, err := f.Ops.PlanRestore(c.Context, st, o)

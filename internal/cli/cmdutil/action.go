@@ -1,6 +1,7 @@
 package cmdutil
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -38,6 +39,22 @@ func (f *Factory) ProcedureAction(run ClusterCommand) cli.ActionFunc {
 	return f.ClusterAction(func(c *cli.Context, f *Factory, st view.Status) error {
 		return f.WrapOpsError(run(c, f, st))
 	})
+}
+
+// CheckedAction is ProcedureAction for a command that can check some flags without the cluster. It passes the error of
+// checkFlags to run, which must return that error together with its own objections. If the cluster does not answer,
+// the action returns the error of checkFlags alone, if there is one.
+func (f *Factory) CheckedAction(
+	checkFlags func(*cli.Context) error, run func(c *cli.Context, f *Factory, st view.Status, flagErr error) error,
+) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		flagErr := checkFlags(c)
+		st, err := f.LeaderStatus(c.Context)
+		if err != nil {
+			return cmp.Or(f.WrapOpsError(flagErr), err)
+		}
+		return f.WrapOpsError(run(c, f, st, flagErr))
+	}
 }
 
 // NewRunner returns an ops.Runner, which carries out procedures such as a switchover through the client cl. The Runner

@@ -26,6 +26,7 @@ func TestRefusedCommandChangesNothingAndListsAllErrors(t *testing.T) {
 			f.FileParameters[id] = fsm.Parameters{Values: values}
 		}
 	}
+	withoutPrimaryAgent := func(f *clitest.Fake) { delete(f.Nodes, viewtest.Coord1) }
 	for _, tc := range []struct {
 		args    string
 		prepare func(*clitest.Fake)
@@ -64,6 +65,40 @@ func TestRefusedCommandChangesNothingAndListsAllErrors(t *testing.T) {
 			},
 			[]string{"2 errors", "node coord-2 did not", "node coord-3 did not"},
 		},
+		{"restart --all --node x --role y --older-than z --at w", nil, []string{"5 errors", "--all", "--role y"}},
+		{"restart --node x --role y", nil, []string{"2 errors", `node "x"`, "--role y"}},
+		{"switchover -g 7 --candidate x --at y --wait-moves 48h", nil, []string{"4 errors", "group 7", "--wait-moves"}},
+		{"failover -g 7 --trust --accept-data-loss", nil, []string{"3 errors", "--trust requires", "group 7"}},
+		{"failover -g 7 --candidate x", nil, []string{"2 errors", "group 7", `node "x"`}},
+		{
+			"failover -g 0 --candidate coord-1 --trust --dry-run",
+			func(f *clitest.Fake) { f.EditGroup(0, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }) },
+			[]string{"3 errors", "maintenance mode", "--trust", "already the primary"},
+		},
+		{"reinit x --from y", nil, []string{"2 errors", `node "x"`, `node "y"`}},
+		{
+			"reinit coord-1 --from coord-2 --from-backup", withoutPrimaryAgent,
+			[]string{"3 errors", "not both", "is the primary", "connection refused"},
+		},
+		{"restore -g 7 --to 1x", nil, []string{"2 errors", "group 7", "1x"}},
+		{
+			"restore -g 1 --to nowhere",
+			func(f *clitest.Fake) {
+				f.Leader.State.Cluster.Settings.Backups.Tool = "pgbackrest"
+				f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} })
+			},
+			[]string{"3 errors", "group 1 alone", `point "nowhere"`, "maintenance mode"},
+		},
+		{"maintenance begin -g 7 --for 0s", nil, []string{"2 errors", "group 7", "--for"}},
+		{"maintenance begin -g 0 --for 0s", withoutPrimaryAgent, []string{"2 errors", "--for", "unreachable"}},
+		{"maintenance end -g 7 --primary x", nil, []string{"2 errors", "group 7", `node "x"`}},
+		{"maintenance end -g 1 --primary coord-2", nil, []string{"2 errors", "not in maintenance", "to group 0"}},
+		{"user add a@b --role boss --for 1s", nil, []string{"3 errors", "user name", "--role", "--for"}},
+		{"user set-role x boss", nil, []string{"2 errors", `no user "x"`, `role "boss"`}},
+		{"config try -p a --node x --for 0s", nil, []string{"3 errors", `-p "a"`, `node "x"`, "--for"}},
+		{"config try -p work_mem=1MB --node coord-1 --for 0s", nil, []string{"2 errors", "--for", "is a primary"}},
+		{"config try -p wrk_mem=1MB --node coord-2 --for 0s", nil, []string{"2 errors", "--for", "wrk_mem"}},
+		{"slots add A --type logical --plugin /x", nil, []string{"3 errors", `name "A"`, "a database", `"/x"`}},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
 			f := newParameterFake(t)
@@ -77,4 +112,12 @@ func TestRefusedCommandChangesNothingAndListsAllErrors(t *testing.T) {
 			clitest.WantPhrases(t, got.Err, tc.want...)
 		})
 	}
+}
+
+func TestRefusalByStateMachineListsAllErrors(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditGroup(0, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} })
+	f.OnSubmit = func(c fsm.Command) (fsm.Result, error) { return f.Leader.State.Simulate(viewtest.Now, c) }
+	got := clitest.Invoke(t, f, "", "switchover", "-g", "0", "--candidate", "coord-1", "--yes")
+	clitest.WantPhrases(t, got.Err, "switchover refused: 2 errors", "maintenance mode", "already the primary")
 }

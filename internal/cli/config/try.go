@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
@@ -25,34 +26,34 @@ func tryCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("end", "end the trial now"),
 			cmdutil.DurationFlag("wait", "maximum `TIME` to wait for the restart", 3*time.Minute),
 		},
-		Action: f.Action(runTry),
+		Action: f.CheckedAction(checkTryFlags, runTry),
 	}
 }
 
-func runTry(c *cli.Context, f *cmdutil.Factory) error {
+func checkTryFlags(c *cli.Context) error {
 	set, err := parseAssignments(c)
-	switch {
-	case err != nil:
-		return err
-	case c.Bool("end") == (len(set) > 0):
-		return cmdutil.Usagef("specify either -p NAME=VALUE or --end")
+	if c.Bool("end") == (len(set) > 0) {
+		return objection.Join(err, cmdutil.Usagef("specify either -p NAME=VALUE or --end"))
 	}
+	return err
+}
+
+func runTry(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
+	set, _ := parseAssignments(c) // The error is part of flagErr.
 	o := readParameterOptions(c, f)
-	return f.RunProcedure(c.Context, func(st view.Status) error {
-		n, err := cmdutil.FindServer(st.State, c.String("node"))
-		if err != nil {
-			return err
-		}
-		if c.Bool("end") {
-			return f.Ops.EndTrial(c.Context, st, n, o)
-		}
-		err = f.Ops.BeginTrial(c.Context, st, n, ops.TrialOptions{
-			Values: set, For: c.Duration("for"), Timeout: c.Duration("wait"),
-			DryRun: o.DryRun, OnChange: o.OnChange, OnRestart: f.PrintRestart,
-		})
-		if errors.Is(err, ops.ErrEmptyTrial) {
-			return cmdutil.Usagef("%v: use --end to end the trial", err)
-		}
-		return err
-	})
+	trial := ops.TrialOptions{
+		Values: set, For: c.Duration("for"), Timeout: c.Duration("wait"),
+		DryRun: o.DryRun, OnChange: o.OnChange, OnRestart: f.PrintRestart,
+	}
+	n, err := cmdutil.FindServer(st.State, c.String("node"))
+	if err := objection.Join(flagErr, err); err != nil {
+		return objection.Join(err, trial.Validate())
+	}
+	if c.Bool("end") {
+		return f.Ops.EndTrial(c.Context, st, n, o)
+	}
+	if err = f.Ops.BeginTrial(c.Context, st, n, trial); errors.Is(err, ops.ErrEmptyTrial) {
+		return cmdutil.Usagef("%v: use --end to end the trial", err)
+	}
+	return err
 }

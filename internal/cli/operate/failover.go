@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -29,10 +30,9 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("accept-data-loss", "promote the candidate even if it is missing acknowledged commits"),
 			cmdutil.DurationFlag("wait", "how long to wait for the result", time.Minute),
 		},
-		Before: func(c *cli.Context) error {
-			return f.WrapOpsError(readFailoverFlags(c, fsm.NodeID(c.String("candidate"))).Validate())
-		},
-		Action: groupAction(f, failover),
+		Action: f.CheckedAction(func(c *cli.Context) error {
+			return readFailoverFlags(c, fsm.NodeID(c.String("candidate"))).Validate()
+		}, failover),
 	}
 }
 
@@ -43,9 +43,10 @@ func readFailoverFlags(c *cli.Context, candidate fsm.NodeID) ops.FailoverOptions
 	}
 }
 
-func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
-	to, err := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
-	if err != nil {
+func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
+	g, groupErr := cmdutil.FindGroup(c, st)
+	to, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
+	if err := objection.Join(flagErr, groupErr, nodeErr); err != nil {
 		return err
 	}
 	plan, err := f.Ops.PlanFailover(c.Context, st, g, readFailoverFlags(c, to.ID))

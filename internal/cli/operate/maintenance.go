@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -36,7 +37,7 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 						"raise an alert if maintenance mode lasts longer than this `TIME`; only 'maintenance end' "+
 							"ends it", 4*time.Hour),
 				},
-				Action: groupAction(f, beginMaintenance),
+				Action: f.ProcedureAction(beginMaintenance),
 			},
 			{
 				Name: "end", Usage: "end maintenance mode: manage the PostgreSQL servers again",
@@ -52,7 +53,7 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 						"the `NODE` whose data to keep, if another server was promoted manually or the primary's "+
 							"host is lost"),
 				},
-				Action: groupAction(f, endMaintenance),
+				Action: f.ProcedureAction(endMaintenance),
 			},
 			{
 				Name: "status", Usage: "show whether maintenance mode is on, and which servers are running",
@@ -63,8 +64,12 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
+func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	o := ops.MaintenanceOptions{For: c.Duration("for"), Timeout: c.Duration("wait")}
+	g, err := cmdutil.FindGroup(c, st)
+	if err != nil {
+		return objection.Join(err, o.ValidateBegin())
+	}
 	plan, err := f.Ops.PlanMaintenanceBegin(c.Context, st.State, g, o)
 	if err != nil {
 		return err
@@ -90,9 +95,10 @@ func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.
 	return f.Done("%s", done)
 }
 
-func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
-	primary, err := cmdutil.FindOptionalServer(st.State, c.String("primary"))
-	if err != nil {
+func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	g, groupErr := cmdutil.FindGroup(c, st)
+	primary, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("primary"))
+	if err := objection.Join(groupErr, nodeErr); err != nil {
 		return err
 	}
 	o := ops.MaintenanceOptions{

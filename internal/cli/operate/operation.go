@@ -17,24 +17,14 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// groupAction wraps run as a CLI action. The action connects, reads the cluster's status, and calls run with the group
-// that --group selects.
-func groupAction(
-	f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Factory, view.Status, fsm.Group) error,
-) cli.ActionFunc {
-	return f.ProcedureAction(func(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-		g, err := cmdutil.FindGroup(c, st)
-		if err != nil {
-			return err
-		}
-		return run(c, f, st, g)
-	})
-}
-
 // cancelOperation implements "switchover --cancel" and "restart --cancel". It cancels the group's scheduled or running
 // switchover or restart, respectively.
-func cancelOperation(c *cli.Context, f *cmdutil.Factory, s *fsm.State, g fsm.Group) error {
-	op, drop, err := f.Ops.PlanCancel(s, g, fsm.OperationKind(c.Command.Name))
+func cancelOperation(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	g, err := cmdutil.FindGroup(c, st)
+	if err != nil {
+		return err
+	}
+	op, drop, err := f.Ops.PlanCancel(st.State, g, fsm.OperationKind(c.Command.Name))
 	if err == nil {
 		err = f.StopIfDryRun(c.Context, fmt.Sprintf("The %s is cancelled.", op.Kind), drop)
 	}
@@ -44,7 +34,7 @@ func cancelOperation(c *cli.Context, f *cmdutil.Factory, s *fsm.State, g fsm.Gro
 	if err != nil {
 		return err
 	}
-	return f.Done("cancelled the %s%s", op.Kind, s.Label(g.ID).Expand("{ of group}"))
+	return f.Done("cancelled the %s%s", op.Kind, st.State.Label(g.ID).Expand("{ of group}"))
 }
 
 // operationPrinter prints the progress of a switchover or of a primary's restart.

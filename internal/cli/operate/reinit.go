@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/objection"
 	"matriarch/internal/view"
 )
 
@@ -43,12 +44,9 @@ func reinitCommand(f *cmdutil.Factory) *cli.Command {
 
 func reinit(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	s := st.State
-	n, err := cmdutil.FindServer(s, c.Args().First())
-	if err != nil {
-		return err
-	}
-	from, err := cmdutil.FindOptionalServer(s, c.String("from"))
-	if err != nil {
+	n, nodeErr := cmdutil.FindServer(s, c.Args().First())
+	from, sourceErr := cmdutil.FindOptionalServer(s, c.String("from"))
+	if err := objection.Join(nodeErr, sourceErr); err != nil {
 		return err
 	}
 	o := agent.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}

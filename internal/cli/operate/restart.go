@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
@@ -42,25 +43,23 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 			if c.NArg() == 1 {
 				return cmdutil.Usagef("to restart one node use --node %s", c.Args().First())
 			}
+			return nil
+		},
+		Action: f.CheckedAction(func(c *cli.Context) error {
 			if c.Bool("all") && (c.IsSet("group") || c.IsSet("node")) {
 				return cmdutil.Usagef("--all cannot be combined with --group or --node")
 			}
 			return nil
-		},
-		Action: f.ProcedureAction(restart),
+		}, restart),
 	}
 }
 
-func restart(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	if c.Bool("cancel") {
-		g, err := cmdutil.FindGroup(c, st)
-		if err != nil {
-			return err
-		}
-		return cancelOperation(c, f, st.State, g)
+func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
+	if c.Bool("cancel") && flagErr == nil {
+		return cancelOperation(c, f, st)
 	}
 	o, err := parseRestart(c, f, st)
-	if err != nil {
+	if err := objection.Join(flagErr, err); err != nil {
 		return err
 	}
 	plan, err := f.Ops.PlanRestart(c.Context, st.State, o)
@@ -104,27 +103,24 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 		OnlyPending: c.Bool("pending"), Force: c.Bool("force"), Timeout: c.Duration("wait"),
 		OnStep: printer.printStep, OnPrimary: printer.printOperation, OnStandby: f.PrintRestart,
 	}
+	errs := []error{err}
+	if role != "" && !o.SkipPrimaries && !o.SkipStandbys {
+		errs = append(errs, cmdutil.Usagef("invalid --role %s: use primary or standby", role))
+	}
 	switch {
-	case err != nil:
-		return o, err
-	case role != "" && !o.SkipPrimaries && !o.SkipStandbys:
-		return o, cmdutil.Usagef("invalid --role %s: use primary or standby", role)
 	case n.ID != "" && group != nil && n.Group != *group:
-		return o, fmt.Errorf("node %s belongs to group %d", n.Name, n.Group)
+		errs = append(errs, fmt.Errorf("node %s belongs to group %d", n.Name, n.Group))
 	case n.ID != "":
 		o.Groups = []fsm.GroupID{n.Group}
-	case !c.Bool("all"):
+	case group != nil || c.String("node") == "" && !c.Bool("all"):
 		g, err := cmdutil.FindGroup(c, st)
-		if err != nil {
-			return o, err
-		}
-		o.Groups = []fsm.GroupID{g.ID}
+		o.Groups, errs = []fsm.GroupID{g.ID}, append(errs, err)
 	}
 	if v := c.String("older-than"); v != "" {
 		if o.OlderThan, err = pgconf.ParseVersion(v); err != nil {
-			return o, cmdutil.Usagef("--older-than %q is not a PostgreSQL version, such as 15.18", v)
+			errs = append(errs, cmdutil.Usagef("--older-than %q is not a PostgreSQL version, such as 15.18", v))
 		}
 	}
 	o.At, err = cmdutil.ParseSchedule(c.String("at"), f.Now())
-	return o, err
+	return o, objection.Join(append(errs, err)...)
 }

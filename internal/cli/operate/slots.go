@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
@@ -69,7 +70,7 @@ func addSlot(c *cli.Context, f *cmdutil.Factory) error {
 		Name: c.Args().First(), Type: fsm.SlotType(c.String("type")), Database: c.String("database"),
 		Plugin: c.String("plugin"),
 	}
-	if err := s.Check(); err != nil {
+	if err := objection.Join(s.Check()); err != nil {
 		return cmdutil.Usagef("%v", err)
 	}
 	if err := f.Connect(); err != nil {

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
@@ -42,22 +43,22 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 				"wait up to this `TIME` for shard moves to finish (default: refuse while shards are moving)", 0),
 			cmdutil.DurationFlag("wait", "how long to wait for the result", 3*time.Minute),
 		},
-		Action: groupAction(f, switchover),
+		Action: f.ProcedureAction(switchover),
 	}
 }
 
-func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
+func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if c.Bool("cancel") {
-		return cancelOperation(c, f, st.State, g)
+		return cancelOperation(c, f, st)
 	}
-	to, err := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
-	if err != nil {
-		return err
-	}
+	g, groupErr := cmdutil.FindGroup(c, st)
+	to, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
+	at, timeErr := cmdutil.ParseSchedule(c.String("at"), f.Now())
 	o := ops.SwitchoverOptions{
-		Candidate: to.ID, Force: c.Bool("force"), WaitMoves: c.Duration("wait-moves"), Timeout: c.Duration("wait"),
+		Candidate: to.ID, At: at, Force: c.Bool("force"), WaitMoves: c.Duration("wait-moves"),
+		Timeout: c.Duration("wait"),
 	}
-	if o.At, err = cmdutil.ParseSchedule(c.String("at"), f.Now()); err != nil {
+	if err := objection.Join(groupErr, nodeErr, timeErr, o.Validate()); err != nil {
 		return err
 	}
 	plan, err := f.Ops.PlanSwitchover(g, o)

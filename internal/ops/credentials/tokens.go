@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -114,12 +113,17 @@ type AccessEndedError struct{ At time.Time }
 
 func (AccessEndedError) Error() string { return "the user's access has expired" }
 
-// Validate returns an OptionError for options that no cluster would accept.
+// Validate returns an error for options that no cluster would accept: an OptionError for the role, and a RefusedError
+// for the name.
 func (o UserOptions) Validate() error {
-	if !slices.Contains(fsm.Roles(), o.User.Role) {
-		return ops.BadOptionf("invalid --role %q: use viewer, operator or admin", o.User.Role)
+	var errs []error
+	if o.User.Role.Check() != nil {
+		errs = append(errs, ops.BadOptionf("invalid --role %q: use viewer, operator or admin", o.User.Role))
 	}
-	return nil
+	if err := fsm.CheckUserName(o.User.Name); err != nil {
+		errs = append(errs, ops.Refusef("%v", err))
+	}
+	return objection.Join(errs...)
 }
 
 // AddUser adds a user, or issues a new login token for an existing user. The login will contact the node that reported
@@ -148,10 +152,14 @@ func AddUser(ctx context.Context, r *ops.Runner, nodeStatus view.Status, o UserO
 
 // PlanRoleChange returns the command that gives an existing user another role. The user's key and expiry do not change.
 func PlanRoleChange(r *ops.Runner, s *fsm.State, name string, role fsm.Role) (fsm.UserPut, error) {
+	var errs []error
 	u, isKnown := s.Users[name]
 	if !isKnown {
-		return fsm.UserPut{}, fmt.Errorf("there is no user %q: see 'matriarch user list'", name)
+		errs = append(errs, fmt.Errorf("there is no user %q: see 'matriarch user list'", name))
+	}
+	if err := role.Check(); err != nil {
+		errs = append(errs, ops.Refusef("%v", err))
 	}
 	u.Role, u.Token = role, nil
-	return fsm.UserPut{User: u, By: r.By}, nil
+	return fsm.UserPut{User: u, By: r.By}, objection.Join(errs...)
 }
