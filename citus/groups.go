@@ -226,8 +226,8 @@ func (adm *Admin) CheckRemovable(ctx context.Context, wants []plan.Wanted, g fsm
 	return fmt.Errorf("group %d %w: %s; %s", g, ErrHasShards, strings.Join(held, "; "), remedy)
 }
 
-// listInAllDatabases calls list for group g in each database of the coordinator, and prefixes each entry with the
-// name of its database.
+// listInAllDatabases calls list for group g in each managed database on the coordinator, and prefixes each entry with
+// the name of its database.
 func (adm *Admin) listInAllDatabases(
 	ctx context.Context, wants []plan.Wanted, g fsm.GroupID,
 	list func(context.Context, metadata.Querier, fsm.GroupID) ([]string, error),

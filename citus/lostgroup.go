@@ -38,9 +38,13 @@ type TableShards struct {
 const (
 	hasSurvivingReplicaSQL = `EXISTS (SELECT FROM pg_dist_placement o
 		WHERE o.shardid = p.shardid AND o.groupid <> ALL ($1::int[]))`
-	isLostShardSQL   = `(p.groupid = ANY ($1::int[]) AND NOT ` + hasSurvivingReplicaSQL + `)`
-	isPlaceholderSQL = `(p.groupid = 0 AND EXISTS
-		(SELECT FROM pg_constraint WHERE conname = ('matriarch_lost_shard_' || p.shardid)::name))`
+	isLostShardSQL = `(p.groupid = ANY ($1::int[]) AND NOT ` + hasSurvivingReplicaSQL + `)`
+	// The constraint must be on the shard itself, because any user can give that name to a constraint of another table.
+	// Citus hides shards in pg_class, and shard_name omits the schema public.
+	isPlaceholderSQL = `(p.groupid = 0 AND EXISTS (SELECT FROM pg_constraint, pg_dist_shard s
+			JOIN pg_class c ON c.oid = s.logicalrelid, parse_ident(shard_name(s.logicalrelid, s.shardid)) parts
+		WHERE s.shardid = p.shardid AND conname = ('matriarch_lost_shard_' || p.shardid)::name
+			AND conrelid = to_regclass(format('%s.%I', c.relnamespace::regnamespace, parts[cardinality(parts)]))))`
 )
 
 // lostPreparedSQL lists the prepared transactions of the connected database that the lost groups $1 have coordinated.

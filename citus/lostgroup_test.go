@@ -36,6 +36,10 @@ func TestRemoveLostGroups(t *testing.T) {
 		"ALTER TABLE child ADD FOREIGN KEY (r) REFERENCES ref",
 		"CREATE TABLE "+longName+" (id int)", "SELECT create_distributed_table('"+longName+"', 'id')",
 		"CREATE TABLE doomed (id int)", "SELECT create_distributed_table('doomed', 'id', colocate_with => 'none')",
+		// The decoy's constraint must not make the coordinator's shard of another table count as a placeholder.
+		"CREATE TABLE kept (id int)", "SELECT citus_add_local_table_to_metadata('kept')",
+		`DO $$ BEGIN EXECUTE format('CREATE TABLE decoy (CONSTRAINT matriarch_lost_shard_%s CHECK (false))',
+			(SELECT shardid FROM pg_dist_shard WHERE logicalrelid = 'kept'::regclass)); END $$`,
 		"SET citus.enable_schema_based_sharding = on",
 		"CREATE SCHEMA a", "CREATE SCHEMA b", "CREATE SCHEMA c",
 		"CREATE TABLE a.t (id int)", "CREATE TABLE b.t (id int)", "CREATE TABLE c.t (id int)",

@@ -140,13 +140,14 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 	}
 	force = force && slices.ContainsFunc(steps, func(s plan.Step) bool { _, ok := s.(plan.UpdateNode); return ok })
 	if force {
-		queue(b, "locking shards", nil, "SAVEPOINT shards")
+		queue(b, "locking shards", nil, "SAVEPOINT before_lock")
 		if err := queueShardLocks(ctx, tx, b, steps); err != nil {
 			return err
 		}
-		// citus_update_node would wait for this lock, and could deadlock with DDL. The new savepoint hides the first
-		// one, so the shards stay locked after a failure.
-		queue(b, "locking pg_dist_node", nil, "SAVEPOINT shards")
+		// citus_update_node would wait for this lock, and could deadlock with DDL. Both savepoints have the same name
+		// on purpose: ROLLBACK TO returns to the latest one that was reached, so it undoes only the step that failed.
+		// If the shards were locked, they stay locked.
+		queue(b, "locking pg_dist_node", nil, "SAVEPOINT before_lock")
 		queue(b, "locking pg_dist_node", nil, changeMembers.statement()+" NOWAIT")
 	}
 	for _, s := range steps {
@@ -159,7 +160,7 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 	}
 	// A session could not be terminated, or is running DDL. The other sessions need the new address anyway, so update
 	// the rows directly.
-	if _, err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT shards", pgx.QueryExecModeSimpleProtocol); err != nil {
+	if _, err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT before_lock", pgx.QueryExecModeSimpleProtocol); err != nil {
 		return err
 	}
 	return Apply(ctx, tx, false, plan.AsRowUpdates(slices.Clone(steps))...)

@@ -62,7 +62,7 @@ func Check(
 		}
 		c.checkServers()
 		c.checkRows()
-		if failed[0] == nil && c.seen[0].Extension != "" && !c.hasVersionMismatch() {
+		if failed[0] == nil && c.seen[0].Extension != "" {
 			c.checkMoves(pool.Admin.MovesRunning(ctx, w))
 		}
 		if i := slices.IndexFunc(c.refusals, func(r Refusal) bool { return r.Kind == RefusalUnsynced }); i >= 0 {
@@ -85,7 +85,8 @@ func (c *checker) refuse(kind RefusalKind, g fsm.GroupID, findings ...plan.Findi
 }
 
 // hasVersionMismatch reports whether Citus refuses to work on a primary because its versions differ. Citus then
-// finishes no metadata sync and no shard move, so waiting for either would prevent the restart that is the remedy.
+// finishes no metadata sync and may refuse to list the shard moves. Neither must prevent the restart that is the
+// remedy.
 func (c *checker) hasVersionMismatch() bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(c.seen)), plan.Actual.HasVersionMismatch)
 }
@@ -118,8 +119,10 @@ func (c *checker) checkRows() {
 	}
 }
 
+// checkMoves records the running shard moves as reasons to refuse. They count during a version mismatch too, because
+// each backend caches the result of Citus' version check, so a move that has started can continue.
 func (c *checker) checkMoves(running []plan.Finding, err error) {
-	if err != nil && !errors.Is(err, context.Canceled) {
+	if err != nil && !errors.Is(err, context.Canceled) && !c.hasVersionMismatch() {
 		c.refuse(RefusalMove, 0, plan.MovesUnknown.With(err))
 	}
 	for _, m := range running {

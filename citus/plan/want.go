@@ -53,8 +53,8 @@ type Wanted struct {
 	Secondaries map[fsm.GroupID][]Secondary // nil: no standby is registered
 	Standbys    map[Addr]Member             // all members that hold no lease, registered or not
 	PoolPort    int                         // of the connection pooler on every node; 0 if there is none
-	Retired     []fsm.GroupID               // groups whose rows must be removed, even if in Primaries
-	Lost        []fsm.GroupID               // the retired groups whose data was abandoned
+	Retired     []fsm.GroupID               // retired or lost groups: their rows must go, even if in Primaries
+	Lost        []fsm.GroupID               // groups whose data was abandoned; Retired includes them
 	Origin      fsm.Origin                  // names the groups yet to be adopted or restored, whose rows stay
 	Recover     bool                        // whether to recover prepared transactions; set by Reconcile
 }

@@ -146,9 +146,13 @@ func newFacts(c Cluster) facts {
 		primaries: map[fsm.GroupID]Server{}, canSwitch: map[fsm.GroupID]bool{},
 	}
 	slices.SortFunc(f.servers, func(a, b Server) int {
-		// Of the groups, only the coordinator's has the number 0.
-		return cmp.Or(cmp.Compare(min(b.Group, 1), min(a.Group, 1)), cmp.Compare(a.Group, b.Group),
-			cmp.Compare(a.Name, b.Name))
+		switch { // The coordinator, group 0, comes last.
+		case a.Group == 0 && b.Group != 0:
+			return 1
+		case a.Group != 0 && b.Group == 0:
+			return -1
+		}
+		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Name, b.Name))
 	})
 	for _, s := range f.servers {
 		f.canSwitch[s.Group] = f.canSwitch[s.Group] || s.IsCandidate

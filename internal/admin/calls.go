@@ -209,7 +209,7 @@ type CitusCall = rpc.Call[CitusRequest, []CitusAnswer]
 // on every node, for one database after another.
 const citusWorkTimeout = 3 * time.Minute
 
-const citusDrainName = "citus_drain"
+const citusDrainName, citusUndrainName = "citus_drain", "citus_undrain"
 
 // These RPCs only read from Citus. Any node with a PostgreSQL can answer them.
 var (
@@ -225,7 +225,10 @@ var (
 		Purpose: "dry run of a worker group's removal", Allowed: rpc.AdminLevel,
 		Exceptions: []rpc.Exception[CitusRequest]{{
 			Purpose: "dry run of a rebalance", Allowed: rpc.OperatorLevel,
-			If: func(_ rpc.Request, r CitusRequest) bool { return r.DryRunOf == "" || r.DryRunOf == citusDrainName },
+			If: func(_ rpc.Request, r CitusRequest) bool {
+				return len(r.LostGroups) == 0 &&
+					(r.DryRunOf == "" || r.DryRunOf == citusDrainName || r.DryRunOf == citusUndrainName)
+			},
 		}},
 	})
 )
@@ -237,7 +240,7 @@ var (
 		fsm.AuditCitusRebalance)
 	CitusStop    = declareCitusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
 	CitusDrain   = declareCitusChange(citusDrainName, "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
-	CitusUndrain = declareCitusChange("citus_undrain", "allow shards on a drained worker group again",
+	CitusUndrain = declareCitusChange(citusUndrainName, "allow shards on a drained worker group again",
 		rpc.OperatorLevel,
 		fsm.AuditCitusUndrain)
 	CitusRemove = declareCitusChange("citus_remove_group", "remove a worker group", rpc.AdminLevel,

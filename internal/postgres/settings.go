@@ -43,7 +43,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		Security: pgconf.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),
 		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.FetchFromArchive,
 		Parameters: logicalSlotParameters(c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
-		LinkGeneration: c.ReconnectGeneration, IsStandby: staysStandby(t, c),
+		LinkGeneration: c.ReconnectGeneration, StaysStandby: staysStandby(t, c),
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
 	s.Cluster.Node, s.Cluster.Incarnation, s.Cluster.Index = t.Self, t.Incarnation, t.Index

@@ -28,7 +28,11 @@ func CheckStandby(s *fsm.State, id fsm.GroupID) error {
 }
 
 // CheckPrimary returns an error if the primary must not restart now. A primary without standbys may always restart.
+// If the primary has not answered, its report in the cluster state is used.
 func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
+	if primary.Report.State == "" {
+		primary.Report = s.Nodes[primary.Node].Report
+	}
 	var following []fsm.Report // of the standbys that run with the current parameters
 	var starting []string
 	hasFollower := false

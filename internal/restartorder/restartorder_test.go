@@ -21,6 +21,9 @@ func TestCheckPrimary(t *testing.T) {
 	starting, down := server(fsm.StateStarting), Server{Node: viewtest.Coord3}
 	stopping, outdated := streaming, streaming
 	stopping.IsRestarting, outdated.Report.Parameters = true, 0
+	recorded := s.Nodes[viewtest.Coord1]
+	recorded.Report = changed.Report
+	s.Nodes[viewtest.Coord1] = recorded
 	const untried, last = "no standby has started with the new value of max_connections", "no server would be left"
 	for name, tc := range map[string]struct {
 		primary  Server
@@ -34,6 +37,8 @@ func TestCheckPrimary(t *testing.T) {
 		"no standby has restarted":     {changed, []Server{waiting, waiting}, untried},
 		"standby is still starting":    {changed, []Server{waiting, starting}, untried},
 		"standby down":                 {changed, []Server{down}, untried},
+		"primary does not answer":      {down, []Server{waiting}, untried},
+		"no answer, value was tried":   {down, []Server{streaming}, "<nil>"},
 		"standby has an old revision":  {changed, []Server{outdated}, untried},
 		"primary has an old revision":  {outdated, []Server{streaming}, "has not read the latest parameters"},
 		"all restart simultaneously":   {unchanged, []Server{stopping, starting}, last},

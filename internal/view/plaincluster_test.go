@@ -42,6 +42,9 @@ func TestGroupWithoutDataIsAdvisedToRestore(t *testing.T) {
 			t.Errorf("%s: %+v", code, p)
 		}
 	}
+	if p := problemOf(st, "no-primary"); strings.Contains(p.Step.String(), "--accept-data-loss") {
+		t.Errorf("a member that fails to start may have data: %+v", p)
+	}
 	silenceNode(viewtest.Work2)(&st)
 	if p := problemOf(st, "no-primary"); strings.Contains(p.Next, "restore") {
 		t.Errorf("a restore is advised although a silent member may have the data: %+v", p)

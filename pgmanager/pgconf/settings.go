@@ -37,7 +37,7 @@ type Settings struct {
 	TLS              *TLS              // nil leaves PostgreSQL's ssl to the user
 	Security         Security          // how Citus authenticates to other nodes
 	ReadOnly         bool              // turns default_transaction_read_only on
-	IsStandby        bool              // the server is not about to be promoted; see IsStandbyOnly
+	StaysStandby     bool              // the server is not about to be promoted; see IsStandbyOnly
 	ArchiveCommand   string            // archive_command, which passes WAL to the agent; empty if WAL is not archived
 	RestoreCommand   string            // restore_command of a standby that is missing WAL; empty if it only streams
 	NoStream         bool              // the standby gets all WAL through RestoreCommand
@@ -311,7 +311,7 @@ func (s Settings) Managed() map[string]string {
 		"logging_collector": "off",
 	}
 	for k, v := range s.normalizedParameters() {
-		if forbidden[k].why == "" && namePattern.MatchString(k) && (s.IsStandby || !IsStandbyOnly(k, v)) {
+		if forbidden[k].why == "" && namePattern.MatchString(k) && (s.StaysStandby || !IsStandbyOnly(k, v)) {
 			m[k] = v
 		}
 	}

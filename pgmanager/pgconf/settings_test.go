@@ -340,7 +340,7 @@ func TestStandbyOnlyParameters(t *testing.T) {
 		{"citus.cluster_name", "default", true},
 	} {
 		for _, isStandby := range []bool{true, false} {
-			s := Settings{Citus: true, IsStandby: isStandby, Parameters: map[string]string{c.name: c.value}}
+			s := Settings{Citus: true, StaysStandby: isStandby, Parameters: map[string]string{c.name: c.value}}
 			_, isApplied := s.Managed()[c.name]
 			if isApplied != (isStandby || c.onPrimary) || s.HasStandbyOnlyParameters() == c.onPrimary {
 				t.Errorf("%s = %s, standby %v: applied is %v", c.name, c.value, isStandby, isApplied)

@@ -50,8 +50,8 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	}
 	s := a.Files.Effective(w)
 	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // An adopted server keeps accepting writes.
-	s.IsStandby = s.IsStandby && (record.HBAFile == "" || w.Upstream != nil)
-	if s.IsStandby && s.HasStandbyOnlyParameters() {
+	s.StaysStandby = s.StaysStandby && (record.HBAFile == "" || w.Upstream != nil)
+	if s.StaysStandby && s.HasStandbyOnlyParameters() {
 		a.hadReaders.Store(true)
 	}
 	hba := a.Files.memberRules(w)

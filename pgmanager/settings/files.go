@@ -32,7 +32,7 @@ type Files struct {
 // server (pgconf.Closed) without an upstream and without synchronous standbys.
 type Desired struct {
 	Phase          pgconf.Phase
-	IsStandby      bool              // the server is a standby, and is not about to be promoted
+	StaysStandby   bool              // the server is a standby, and is not about to be promoted
 	SyncNames      string            // the value of synchronous_standby_names
 	Upstream       *host.Upstream    // nil for none
 	Nodes          []string          // the addresses of the nodes that log in as superuser, including this one
@@ -55,7 +55,7 @@ func FromConfig(c host.Config, w Desired) pgconf.Settings {
 		DataDir: c.DataDir, LogBase: filepath.Dir(c.ServerLogFile),
 		HBAFile: c.HBAFile(), IdentFile: c.IdentFile(), SyncNames: w.SyncNames, Citus: c.Citus, Databases: w.Databases,
 		LinkGeneration: w.LinkGeneration, Security: w.Security, ReadOnly: w.Phase < pgconf.Open,
-		IsStandby: w.IsStandby, Parameters: map[string]string{},
+		StaysStandby: w.StaysStandby, Parameters: map[string]string{},
 	}
 	if c.TLS {
 		s.TLS = c.TLSFilePaths()

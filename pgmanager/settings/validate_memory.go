@@ -30,13 +30,13 @@ func (v *Validator) validateMemory(ctx context.Context, c *pgx.Conn, changes []C
 	if err != nil {
 		return err
 	}
-	// sizeWithout computes the size with all accepted changes except the named one.
-	sizeWithout := func(except string) (uint64, error) {
+	// sizeWithout computes the size with all accepted changes except the named ones.
+	sizeWithout := func(except ...string) (uint64, error) {
 		s := v.files.Effective(Desired{})
 		changed := map[string]string{}
 		for _, ch := range changes {
 			switch {
-			case ch.Name == except || ch.Refused != "":
+			case slices.Contains(except, ch.Name) || ch.Refused != "":
 			case ch.Default:
 				delete(s.Parameters, ch.Name)
 			default:
@@ -50,7 +50,7 @@ func (v *Validator) validateMemory(ctx context.Context, c *pgx.Conn, changes []C
 		maps.DeleteFunc(values, func(name, _ string) bool { return !slices.Contains(sizing, name) })
 		return computeSharedMemory(ctx, v.host, values)
 	}
-	need, err := sizeWithout("")
+	need, err := sizeWithout()
 	if err != nil || need <= hostMemory() {
 		return err
 	}
@@ -59,21 +59,41 @@ func (v *Validator) validateMemory(ctx context.Context, c *pgx.Conn, changes []C
 		why = fmt.Sprintf("PostgreSQL would need %d MB of shared memory, but this host has %d MB",
 			need>>20, hostMemory()>>20)
 	}
-	var causes []int
+	var candidates []string
+	for _, ch := range changes {
+		if isCandidate(ch) && slices.Contains(sizing, ch.Name) {
+			candidates = append(candidates, ch.Name)
+		}
+	}
+	causes, err := findMemoryCauses(candidates, need, sizeWithout)
 	for i, ch := range changes {
-		if !isCandidate(ch) || !slices.Contains(sizing, ch.Name) {
-			continue
+		if slices.Contains(causes, ch.Name) {
+			changes[i].Refused = why
 		}
-		if without, err := sizeWithout(ch.Name); err != nil {
-			return err
+	}
+	return err
+}
+
+// findMemoryCauses returns the changed parameters without which the server would need less shared memory than need. If
+// several values each overflow the computation, omitting one changes nothing, and all candidates count. None counts if
+// the server needs as much without any of them, so that an operator can still reduce an excessive size.
+func findMemoryCauses(
+	candidates []string, need uint64, sizeWithout func(...string) (uint64, error),
+) (causes []string, err error) {
+	for _, name := range candidates {
+		if without, err := sizeWithout(name); err != nil {
+			return nil, err
 		} else if without < need {
-			causes = append(causes, i)
+			causes = append(causes, name)
 		}
 	}
-	for _, i := range causes {
-		changes[i].Refused = why
+	if len(causes) > 0 || len(candidates) < 2 {
+		return causes, nil
 	}
-	return nil
+	if without, err := sizeWithout(candidates...); err != nil || without >= need {
+		return nil, err
+	}
+	return candidates, nil
 }
 
 // computeSharedMemory returns how many bytes of shared memory a server with the given parameters would need. It returns

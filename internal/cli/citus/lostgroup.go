@@ -26,9 +26,14 @@ func removeLostGroups(c *cli.Context, f *cmdutil.Factory, groups []fsm.GroupID) 
 		names = append(names, fmt.Sprint("group ", g))
 	}
 	subject := strings.Join(names, " and ")
+	unmanaged := "Citus databases that are not in the setting databases lose their shards too, but are neither " +
+		"checked nor repaired"
+	if len(plan.UnmanagedDatabases) > 0 {
+		unmanaged += ": " + strings.Join(plan.UnmanagedDatabases, ", ")
+	}
 	question := fmt.Sprintf("The data of %s will be abandoned permanently, even if a host returns. A running "+
-		"rebalance is cancelled. To keep the data, restore a backup instead: see 'matriarch restore --help'.\n%s",
-		subject, describeLoss(plan.Losses))
+		"rebalance is cancelled. To keep the data, restore a backup instead: see 'matriarch restore --help'.\n%s.\n%s",
+		subject, unmanaged, describeLoss(plan.Losses))
 	if err := f.Confirm("lose data", question); err != nil {
 		return err
 	}
@@ -63,7 +68,7 @@ func describeLoss(answers citusops.Answers) string {
 		}
 	}
 	if len(lines) == 0 {
-		return "no table loses rows"
+		return "no table of a managed database loses rows"
 	}
 	return strings.Join(lines, "\n")
 }

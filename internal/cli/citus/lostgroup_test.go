@@ -6,9 +6,11 @@ import (
 	"testing"
 
 	"matriarch/citus"
+	"matriarch/citus/upgrade"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestRemoveLostGroupsNamesTheShards(t *testing.T) {
@@ -17,6 +19,9 @@ func TestRemoveLostGroupsNamesTheShards(t *testing.T) {
 		code, writes int
 	}{{"--dry-run", "", 0, 0}, {"", "yes\n", 1, 0}, {"", "lose data\n", 0, 1}, {"--yes", "", 0, 1}} {
 		f := clitest.NewFake()
+		f.Citus = map[fsm.NodeID]upgrade.Installation{viewtest.Coord1: {Extensions: []fsm.CitusExtension{
+			{Database: "app", Name: "citus"}, {Database: "old", Name: "citus"}, {Database: "x", Name: "citus_columnar"},
+		}}}
 		f.OnCitus = func(_ fsm.NodeID, _ string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 			if !slices.Equal(r.LostGroups, []fsm.GroupID{1, 2}) {
 				t.Errorf("request %+v", r)
@@ -29,6 +34,9 @@ func TestRemoveLostGroupsNamesTheShards(t *testing.T) {
 		if got.Code != c.code || len(f.CitusWrites) != c.writes || !strings.Contains(text, "table public.d") ||
 			!strings.Contains(text, "102009 102011") {
 			t.Errorf("%+v: calls %v, %+v", c, f.CitusWrites, got)
+		}
+		if c.flag != "--yes" && !strings.Contains(text, "nor repaired: old.") {
+			t.Errorf("%+v: the unmanaged database is not named: %s", c, text)
 		}
 	}
 }

@@ -59,6 +59,8 @@ func upgradeCitus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if err := f.Ops.Confirm(citusUpgradeQuestion(plan)); err != nil {
 			return err
 		}
+	}
+	if !f.DryRun {
 		if last, err = plan.Run(f.CancelOnInterrupt(c.Context)); err != nil {
 			return err
 		}

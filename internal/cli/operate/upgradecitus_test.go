@@ -47,3 +47,14 @@ func TestUpgradeCitus(t *testing.T) {
 		}
 	}
 }
+
+// An earlier run may have been interrupted after its last action, which no version shows.
+func TestUpgradeCitusFinishesWithoutActions(t *testing.T) {
+	for flag, calls := range map[string]int{"--yes": 1, "--dry-run": 0} {
+		f := clitest.BackedUp()
+		f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) { return nil, nil }
+		if got := clitest.Invoke(t, f, "", "upgrade", "citus", flag); got.Code != 0 || len(f.CitusWrites) != calls {
+			t.Errorf("%s: calls %v, %+v", flag, f.CitusWrites, got)
+		}
+	}
+}

@@ -28,6 +28,10 @@ func checkGroupsLost(s *fsm.State, groups []fsm.GroupID, silence func(fsm.NodeID
 		case id == 0:
 			errs = append(errs, errors.New("group 0 is the coordinator and cannot be removed"))
 		case g.Lost: // An earlier attempt has decided this, and its members cannot become primary again.
+		case hasData && holder.Report.Conditions.Has(fsm.StartFails):
+			errs = append(errs, fmt.Errorf("group %d is not lost, because %s responds and may have data, although its "+
+				"PostgreSQL does not start: correct the cause, which PostgreSQL's log names; only if that data is "+
+				"unusable, stop the agent on %[2]s and repeat the command", id, holder.Name))
 		case hasData && g.Lease.Holder == holder.ID:
 			errs = append(errs, fmt.Errorf("group %d is not lost, because its primary %s responds: run 'matriarch "+
 				"citus drain %[1]d', then remove the group without --accept-data-loss", id, holder.Name))
@@ -64,8 +68,9 @@ func (adm *Admin) findLoss(
 }
 
 // removeLostGroups removes worker groups without their data, and recreates their shards empty. It is safe to repeat.
-// The groups are first marked as lost, so that no member that returns becomes primary. They are marked as retired last,
-// which allows the removal of their last nodes.
+// The groups are first marked as lost, so that no member that returns becomes primary. They are marked as retired only
+// when no placeholder is left, because that allows the removal of their last nodes, after which the command cannot be
+// repeated.
 func (adm *Admin) removeLostGroups(
 	ctx context.Context, l *env.Leadership, groups []fsm.GroupID,
 ) ([]admin.CitusAnswer, error) {
@@ -91,14 +96,14 @@ func (adm *Admin) removeLostGroups(
 	for _, w := range ws {
 		err = errors.Join(err, adm.Citus.Admin.RecreateLostShards(ctx, l.Term(), w))
 	}
-	for _, g := range lost {
-		if failed := adm.setRetired(ctx, g, true); failed != nil {
-			return nil, unfinished(errors.Join(err, failed))
-		}
-	}
 	if err != nil {
-		return nil, fmt.Errorf("the Citus metadata is repaired, but %w; correct the cause and repeat the command, or "+
-			"drop these tables", err)
+		return nil, fmt.Errorf("the Citus metadata is repaired, but %w; the removal is not finished: correct the "+
+			"cause (add a worker group if none is left) or drop these tables, and then repeat the command", err)
+	}
+	for _, g := range lost {
+		if err := adm.setRetired(ctx, g, true); err != nil {
+			return nil, unfinished(err)
+		}
 	}
 	return answers, nil
 }

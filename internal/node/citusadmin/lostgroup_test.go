@@ -11,6 +11,7 @@ import (
 )
 
 func TestCheckGroupsLost(t *testing.T) {
+	startFails := fsm.Report{Conditions: fsm.Conditions{fsm.StartFails.With()}}
 	for name, c := range map[string]struct {
 		group   fsm.Group
 		report  fsm.Report
@@ -23,6 +24,8 @@ func TestCheckGroupsLost(t *testing.T) {
 		"primary responds": {group: fsm.Group{Lease: fsm.Lease{Holder: "w"}}, want: "'matriarch citus drain 2'"},
 		"lease still held": {group: fsm.Group{Lease: fsm.Lease{Holder: "w"}}, silence: time.Hour, want: "not expired"},
 		"host returned":    {group: fsm.Group{Lost: true}, want: "<nil>"},
+		"start fails":      {report: startFails, want: "stop the agent on w"},
+		"agent stopped":    {report: startFails, silence: time.Minute, want: "<nil>"},
 	} {
 		c.group.ID, c.group.SystemID = 2, "1"
 		s := &fsm.State{

@@ -52,7 +52,10 @@ func (p RemovePlan) Check(ctx context.Context) error {
 
 // LostGroupsPlan is a validated request to remove worker groups whose data is lost.
 type LostGroupsPlan struct {
-	Losses Answers // what each database loses
+	Losses Answers // what each managed database loses
+	// UnmanagedDatabases have Citus, but are not in the setting databases, so Losses omits them. The list is empty if
+	// the coordinator could not be asked.
+	UnmanagedDatabases []string
 
 	r       *ops.Runner
 	request admin.CitusRequest
@@ -65,7 +68,30 @@ func PlanRemoveLostGroups(ctx context.Context, r *ops.Runner, groups []fsm.Group
 	dryRun := request
 	dryRun.DryRunOf = admin.CitusRemove.Name
 	losses, err := callLeader(ctx, r, admin.CitusPlan, dryRun)
-	return LostGroupsPlan{losses, r, request}, err
+	if err != nil {
+		return LostGroupsPlan{}, err
+	}
+	return LostGroupsPlan{losses, listUnmanagedDatabases(ctx, r), r, request}, nil
+}
+
+// listUnmanagedDatabases returns the coordinator's databases that have Citus but are not managed. It returns nil after
+// an error, because one unreadable database must not prevent the repair of the others.
+func listUnmanagedDatabases(ctx context.Context, r *ops.Runner) (names []string) {
+	st, err := r.Client.Cluster(ctx)
+	if err != nil {
+		return nil
+	}
+	coordinator, _ := st.State.Primary(0)
+	installation, err := admin.CitusVersions.Send(ctx, r.Client, coordinator, rpc.None{})
+	if err != nil {
+		return nil
+	}
+	for _, e := range installation.Extensions {
+		if e.Name == "citus" && !slices.Contains(st.State.Cluster.Settings.Databases, e.Database) {
+			names = append(names, e.Database)
+		}
+	}
+	return names
 }
 
 // Run removes the groups from the Citus metadata and recreates their shards empty. It returns what was lost.

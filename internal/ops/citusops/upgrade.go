@@ -132,20 +132,23 @@ func (v survey) refusal(step upgrade.Step) error {
 }
 
 // Run carries out the actions. It reads the versions again after each action, and returns the step that follows the
-// last one: upgrade.Install or upgrade.Done.
+// last one: upgrade.Install or upgrade.Done. As soon as all primaries are upgraded, it calls Citus' idempotent
+// procedure that finishes an upgrade. An earlier run may have been interrupted before that call, so Run is needed even
+// if there are no actions.
 func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
-	remaining, needsFinish := slices.Clone(p.Actions), false
+	remaining := slices.Clone(p.Actions)
+	var hasChangedPrimary, hasFinished bool
 	var previous upgrade.Step
 	for {
 		v, step, err := p.decide(ctx)
 		if err != nil {
 			return step, err
 		}
-		if needsFinish && v.ArePrimariesUpgraded() {
+		if !hasFinished && v.Target() == p.Target && v.ArePrimariesUpgraded() {
 			if err := p.finish(ctx, v.state); err != nil {
 				return step, err
 			}
-			needsFinish = false
+			hasFinished = true
 		}
 		if !step.IsAction() {
 			if err := v.refusal(step); err != nil { // A RefusedError would claim that nothing was changed.
@@ -161,7 +164,7 @@ func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 				step.Servers[0].Package)
 		case i < 0 || v.Target() != p.Target:
 			return step, errors.New("the cluster has changed since the steps were confirmed: run the command again")
-		case step.Kind == upgrade.Switchover && !needsFinish:
+		case step.Kind == upgrade.Switchover && !hasChangedPrimary:
 			// Check all groups first, so that no refusal leaves them with different versions.
 			if err := p.awaitCandidates(ctx, v.state, remaining[i:]); err != nil {
 				return step, err
@@ -171,7 +174,7 @@ func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 			return step, fmt.Errorf("%w; to continue the upgrade, run 'matriarch upgrade citus' again", err)
 		}
 		remaining, previous = slices.Delete(remaining, i, i+1), step
-		needsFinish = needsFinish || step.Kind != upgrade.RestartStandby
+		hasChangedPrimary = hasChangedPrimary || step.Kind != upgrade.RestartStandby
 	}
 }
 
@@ -185,8 +188,9 @@ func (p *UpgradePlan) decide(ctx context.Context) (v survey, step upgrade.Step, 
 		}
 		v = takeSurvey(ctx, p.r, st.State)
 		step = upgrade.Next(v.Cluster)
-		isPassing := step.Kind != p.Last.Kind && (step.Kind == upgrade.Unreachable || step.Kind == upgrade.NoPrimary)
-		return !isPassing || !p.r.Now().Before(deadline), nil
+		isTransient := step.Kind != p.Last.Kind &&
+			(step.Kind == upgrade.Unreachable || step.Kind == upgrade.NoPrimary)
+		return !isTransient || !p.r.Now().Before(deadline), nil
 	})
 	return v, step, err
 }
@@ -263,8 +267,7 @@ func (p *UpgradePlan) switchOver(ctx context.Context, s *fsm.State, step upgrade
 func (p *UpgradePlan) finish(ctx context.Context, s *fsm.State) error {
 	coordinator, _ := s.Primary(0)
 	if _, err := admin.CitusFinishUpgrade.Send(ctx, p.r.Client, coordinator, rpc.None{}); err != nil {
-		return fmt.Errorf("%w; correct the cause, run CALL citus_finish_citus_upgrade() on the coordinator, and then "+
-			"run 'matriarch upgrade citus' again", err)
+		return fmt.Errorf("%w; correct the cause, and run 'matriarch upgrade citus' again", err)
 	}
 	return nil
 }

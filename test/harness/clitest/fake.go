@@ -194,6 +194,9 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 			in.Library, in.Package = "13.2.2", "13.2-1"
 		}
 		return rpctest.Answer(resp, in, nil)
+	case admin.CitusFinishUpgrade.Name:
+		f.CitusWrites = append(f.CitusWrites, admin.CitusFinishUpgrade.Name)
+		return nil
 	case admin.Reload.Name:
 		st := f.Nodes[n.ID]
 		st.AgentStarted = st.AgentStarted.Add(time.Second)

@@ -1,0 +1,28 @@
+package pause
+
+import (
+	"errors"
+	"testing"
+
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+)
+
+func TestCheckMovesDuringVersionMismatch(t *testing.T) {
+	moving, failure := []plan.Finding{plan.ShardMoving.With(1, "t", "app", "a", "b")}, errors.New("query failed")
+	for name, tc := range map[string]struct {
+		library  fsm.CitusVersion
+		running  []plan.Finding
+		err      error
+		refusals int
+	}{
+		"query fails":                   {"13.2.2", nil, failure, 1},
+		"query fails during a mismatch": {"14.0.1", nil, failure, 0},
+		"move runs during a mismatch":   {"14.0.1", moving, nil, 1},
+	} {
+		c := checker{seen: map[fsm.GroupID]plan.Actual{1: {Extension: "13.2-1", Library: tc.library}}}
+		if c.checkMoves(tc.running, tc.err); len(c.refusals) != tc.refusals {
+			t.Errorf("%s: refusals %+v, want %d", name, c.refusals, tc.refusals)
+		}
+	}
+}
