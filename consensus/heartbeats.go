@@ -18,6 +18,8 @@ const heartbeatsPerLease = 3
 type heartbeatPacer struct {
 	interval time.Duration // the longest time between two messages to a voter; 0 disables pacing
 	sentAt   sync.Map      // by raft.ServerID: when the last message that the peer accepted was sent
+	// leadsIn reports whether this node is the Raft leader in the given term.
+	leadsIn func(term uint64) bool
 }
 
 // recordAccepted notes that a peer has accepted a message. Such a message has the effect of a heartbeat: it restarts
@@ -26,15 +28,19 @@ func (p *heartbeatPacer) recordAccepted(id raft.ServerID, sentAt time.Time) {
 	p.sentAt.Store(id, sentAt)
 }
 
-// awaitTurn waits until a voter needs a heartbeat, or until ctx ends.
-func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID) {
+// awaitTurn waits until a voter needs a heartbeat, or until ctx ends. It returns errDeposed if the leadership of the
+// given term has ended during the wait, because the heartbeat would then only delay the next election.
+func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term uint64) error {
 	for {
 		sentAt, ok := p.sentAt.Load(id)
 		if !ok {
-			return
+			return nil
 		}
 		if delay := untilDue(sentAt.(time.Time), p.interval); delay <= 0 || !poll.Sleep(ctx, delay) {
-			return
+			return nil
+		}
+		if !p.leadsIn(term) {
+			return errDeposed
 		}
 	}
 }

@@ -1,7 +1,9 @@
 package consensus
 
 import (
+	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -30,6 +32,18 @@ func TestIdleVotersGetFewMessages(t *testing.T) {
 		}
 		if messages > 100 {
 			t.Errorf("%d messages in 10 s, want about 80", messages)
+		}
+	})
+}
+
+func TestDeposedLeaderDropsDelayedHeartbeat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := heartbeatPacer{interval: time.Second, leadsIn: func(term uint64) bool { return term == 2 }}
+		for term, want := range map[uint64]error{1: errDeposed, 2: nil} {
+			p.recordAccepted("voter", time.Now())
+			if err := p.awaitTurn(t.Context(), "voter", term); !errors.Is(err, want) {
+				t.Errorf("term %d: got %v, want %v", term, err, want)
+			}
 		}
 	})
 }

@@ -99,6 +99,17 @@ func (n *Node) observeLeader(o *raft.Observation) bool {
 	return false
 }
 
+// IsLeader reports whether this node is the Raft leader, even if it is not ready to do the leader's work yet.
+func (n *Node) IsLeader() bool {
+	rf := n.raft.Load()
+	return rf != nil && rf.State() == raft.Leader
+}
+
+func (n *Node) leadsIn(term uint64) bool {
+	rf := n.raft.Load()
+	return rf != nil && rf.State() == raft.Leader && rf.CurrentTerm() == term
+}
+
 // leadWhenElected does the leader's work whenever this node is elected, until ctx ends. After each value from Raft's
 // LeaderCh, it checks Raft's state and term itself. The channel alone is not enough: it keeps only its last value, so a
 // quick loss and regain of leadership could go unnoticed.

@@ -50,9 +50,9 @@ func (h *logHealth) recordAnswer(applied, leaderIndex uint64) {
 	}
 }
 
-// CheckLog returns a condition if this node cannot write its Raft log, or stays behind the leader for another reason.
+// LogCondition returns a condition if this node cannot write its Raft log, or otherwise stays behind the leader.
 // Otherwise it returns the zero Condition. It never waits for the disk.
-func (n *Node) CheckLog() fsm.Condition {
+func (n *Node) LogCondition() fsm.Condition {
 	h := &n.store.health
 	h.mu.Lock()
 	defer h.mu.Unlock()

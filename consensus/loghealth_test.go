@@ -31,7 +31,7 @@ func TestFailingLogIsReported(t *testing.T) {
 			h.eventually(time.Minute, "the condition "+want.String(), func() bool {
 				time.Sleep(500 * time.Millisecond)
 				_, err := p.sendKeepalive(0, "i", fsm.Epoch{})
-				return err == nil && p.CheckLog() == want
+				return err == nil && p.LogCondition() == want
 			})
 		}
 		await(fsm.Condition{})
@@ -57,17 +57,17 @@ func TestLogThatStaysBehindIsReported(t *testing.T) {
 		health.recordAnswer(applied, applied+1000)
 		time.Sleep(behindAfter)
 		health.recordAnswer(applied, applied+2000)
-		if got := p.CheckLog(); got.Code != "" {
+		if got := p.LogCondition(); got.Code != "" {
 			t.Errorf("after the first answer that follows an outage: %s", got)
 		}
 		for range behindAnswers {
 			health.recordAnswer(applied, applied+2000)
 		}
-		if got := p.CheckLog(); got.Code != fsm.RaftLogBehind {
+		if got := p.LogCondition(); got.Code != fsm.RaftLogBehind {
 			t.Errorf("after many answers: %q", got)
 		}
 		health.recordAnswer(applied+1000, applied+2000)
-		if got := p.CheckLog(); got.Code != "" {
+		if got := p.LogCondition(); got.Code != "" {
 			t.Errorf("after the node has reached the index: %s", got)
 		}
 	})

@@ -19,6 +19,9 @@ import (
 var errStalled = errors.New("message was not sent: a write to this node's Raft log is stalled, " +
 	"so another node must become the Raft leader")
 
+// errDeposed is returned instead of sending a heartbeat that was delayed beyond the end of the leadership.
+var errDeposed = errors.New("heartbeat was not sent: this node is no longer the Raft leader")
+
 // pooledConnections is the number of idle Raft connections that are kept for each peer.
 const pooledConnections = 2
 
@@ -63,7 +66,9 @@ func (t *network) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	if isHeartbeat(req) && t.hasVote(id) {
-		t.heartbeats.awaitTurn(t.ctx, id)
+		if err := t.heartbeats.awaitTurn(t.ctx, id, req.Term); err != nil {
+			return err
+		}
 	}
 	if t.writes.exceeds(t.writeTimeout) {
 		return errStalled

@@ -62,7 +62,7 @@ type Config struct {
 // means the default that its comment gives.
 type Timing struct {
 	Heartbeat, Election, Lease time.Duration // Raft's timeouts: 500, 500 and 400 ms (leader lease)
-	Commit                     time.Duration // 500 ms: without new entries, the commit index is sent again
+	Commit                     time.Duration // 500 ms: the commit index is resent after once to twice this time
 	Transport                  time.Duration // 2 s: for one message between peers
 	LogWrite                   time.Duration // 1 s: a leader whose log write takes longer stops sending
 	SnapshotEvery              time.Duration // 2 min: between checks of SnapshotThreshold
@@ -243,7 +243,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 		}),
 		writes: &n.store.writes, writeTimeout: t.LogWrite, contacts: newContacts(),
 		ctx: peers.ctx, idleInterval: idleBeats * t.Heartbeat,
-		heartbeats: heartbeatPacer{interval: t.Lease / heartbeatsPerLease},
+		heartbeats: heartbeatPacer{interval: t.Lease / heartbeatsPerLease, leadsIn: n.leadsIn},
 	}
 	n.net.admitted = make(chan raft.RPC)
 	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)

@@ -44,13 +44,13 @@ type term struct {
 	done        chan struct{} // closed when the loop has ended and every entry's outcome is known
 
 	// Only the event loop uses the following fields.
-	lessor          *lease.Lessor
-	batch           []pendingKeepalive
-	seq             uint64                    // the number of entries appended in this term
-	isNudgeDue      bool                      // no entry has been appended since the commit of a change
-	expiring        map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
-	firstKeepalives map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
-	lsnAt           map[fsm.NodeID]time.Time  // when each node's report was last replicated
+	lessor              *lease.Lessor
+	batch               []pendingKeepalive
+	seq                 uint64                    // the number of entries appended in this term
+	isCommitUnannounced bool                      // no entry has been appended since the commit of a change
+	expiring            map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
+	firstKeepalives     map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
+	lsnAt               map[fsm.NodeID]time.Time  // when each node's report was last replicated
 
 	mu             sync.Mutex
 	lastKeepalives map[fsm.NodeID]ReceivedKeepalive
@@ -83,11 +83,11 @@ type outcome struct {
 
 // entryDone notifies the leader's event loop that a log entry was committed or has failed.
 type entryDone struct {
-	seq     uint64
-	changed []fsm.GroupID // the groups that the entry changed, for announce
-	nudge   bool          // the voters should learn of the commit immediately, even if no group has changed
-	expire  *fsm.GroupID  // set if the entry was the expiry of this group's lease
-	failed  bool
+	seq      uint64
+	changed  []fsm.GroupID // the groups that the entry changed, for announce
+	isUrgent bool          // the voters should learn of the commit immediately, even if no group has changed
+	expire   *fsm.GroupID  // set if the entry was the expiry of this group's lease
+	failed   bool
 }
 
 func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
@@ -112,7 +112,7 @@ func (t *term) run(ctx context.Context) {
 	defer window.Stop()
 	expiry := time.NewTimer(0)
 	defer expiry.Stop()
-	t.nudge(ctx, &wg) // The barrier has committed the entries of earlier terms.
+	t.announceCommit(ctx, &wg) // The barrier has committed the entries of earlier terms.
 	for {
 		select {
 		case <-ctx.Done():
@@ -131,7 +131,7 @@ func (t *term) run(ctx context.Context) {
 				t.tick(ctx, &wg)
 			}
 		case p := <-t.proposals:
-			t.append(ctx, &wg, p.data, entryDone{nudge: true, changed: p.changed}, func(o outcome) { p.reply <- o })
+			t.append(ctx, &wg, p.data, entryDone{isUrgent: true, changed: p.changed}, func(o outcome) { p.reply <- o })
 		case s := <-t.entriesDone:
 			switch {
 			case s.expire != nil && s.failed: // Raft refuses every entry during a leadership transfer.
@@ -141,9 +141,9 @@ func (t *term) run(ctx context.Context) {
 			}
 			// Followers learn the commit index from the next entry. Send an empty tick, unless a tick is due anyway.
 			// If later entries are pending, one empty tick follows the last of them.
-			t.isNudgeDue = t.isNudgeDue || s.nudge || len(s.changed) > 0
-			if t.isNudgeDue && s.seq == t.seq && len(t.batch) == 0 {
-				t.nudge(ctx, &wg)
+			t.isCommitUnannounced = t.isCommitUnannounced || s.isUrgent || len(s.changed) > 0
+			if t.isCommitUnannounced && s.seq == t.seq && len(t.batch) == 0 {
+				t.announceCommit(ctx, &wg)
 			}
 		case <-expiry.C:
 		}
@@ -151,8 +151,8 @@ func (t *term) run(ctx context.Context) {
 	}
 }
 
-// nudge appends an empty tick, from which the followers learn the commit index.
-func (t *term) nudge(ctx context.Context, wg *sync.WaitGroup) {
+// announceCommit appends an empty tick, from which the followers learn the commit index.
+func (t *term) announceCommit(ctx context.Context, wg *sync.WaitGroup) {
 	t.append(ctx, wg, encode(fsm.Tick{}), entryDone{}, func(outcome) {})
 }
 
@@ -173,7 +173,7 @@ func (t *term) isFirstKeepalive(b pendingKeepalive) bool {
 // goroutine calls onOutcome, and then sends the notification s to the leader's event loop.
 func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s entryDone, onOutcome func(outcome)) {
 	t.seq++
-	t.isNudgeDue = false
+	t.isCommitUnannounced = false
 	s.seq = t.seq
 	began := time.Now()
 	future := t.rf.ApplyLog(newEntry(data, t.number), enqueueTimeout)

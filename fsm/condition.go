@@ -115,6 +115,10 @@ const PreparedRestored ConditionCode = "prepared_restored"
 // database cluster. Its arguments are the directory's system identifier and the group's.
 const ForeignData ConditionCode = "foreign_data_directory"
 
+// DataDamaged means that a server is running although its control file or PG_VERSION is unusable. Its argument is the
+// error.
+const DataDamaged ConditionCode = "data_damaged"
+
 // These conditions keep a standby from following its primary, or are failures that recur on a primary. A report has at
 // most one of them.
 const (
@@ -180,7 +184,7 @@ var (
 		FaultUnreadable, FaultOutOfMemory, FaultRefuses, FaultShuttingDown, FaultDiskFull,
 	}
 	// StartBlockers lists the conditions that would make the next start of PostgreSQL fail.
-	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge}
+	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge, DataDamaged}
 	// RaftLogFaults lists the conditions in which a node's Raft log does not follow the leader's.
 	RaftLogFaults = []ConditionCode{RaftLogUnwritable, RaftLogHangs, RaftLogBehind}
 )

@@ -236,7 +236,7 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
-		&r.sources.LoadedAt, &r.sources.ReadOnlyDefaults)
+		&r.sources.LoadedAt, &r.sources.ReadOnlyForAllRoles)
 	if err != nil {
 		return o, err
 	}

@@ -44,10 +44,7 @@ SELECT
    FROM pg_replication_slots l),
   (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$'),
   pg_conf_load_time(),
-  -- Database owners control these names and values, so none may cause an error: a name can have any encoding.
-  (SELECT json_agg(json_build_object('on', split_part(x, '=', 2) ~* '^(on|[ty1])',
-     'database', encode(replace(coalesce(d.datname::text, ''), E'\\', E'\\\\')::bytea, 'base64'))
-     ORDER BY g.setdatabase)
-   FROM pg_db_role_setting g LEFT JOIN pg_database d ON d.oid = g.setdatabase, unnest(g.setconfig) x
-   WHERE g.setrole = 0 AND starts_with(x, 'default_transaction_read_only='))
+  -- Only a superuser can write this row. The other rows can be made huge by database owners and ordinary roles.
+  (SELECT x FROM unnest((SELECT setconfig FROM pg_db_role_setting WHERE setdatabase = 0 AND setrole = 0)) x
+   WHERE starts_with(x, 'default_transaction_read_only=') LIMIT 1) ~* '=(on|[ty1])'
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

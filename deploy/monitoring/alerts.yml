@@ -133,7 +133,7 @@ groups:
         expr: max by (scope, group, member) (matriarch_problem{code="wraparound"}) == 1
         labels: { severity: page, code: wraparound, grade: down }
         annotations:
-          summary: "{{ $labels.member }} refuses writes to prevent a wraparound"
+          summary: "{{ $labels.member }} refuses writes or shared row locks to prevent a wraparound"
           description: "No transaction IDs or multixact IDs are left. A failover does not help."
           next: "remove what holds back VACUUM, then run VACUUM: matriarch runbook wraparound"
           runbook: matriarch runbook wraparound
@@ -147,6 +147,17 @@ groups:
           description: "The node acts on an old cluster state, and does not count towards the Raft majority."
           next: "check the disk of raft_dir on {{ $labels.member }}: matriarch doctor"
           runbook: matriarch runbook raft-log
+          page: *group_page
+      - alert: MatriarchDamagedData
+        expr: max by (scope, group, member) (matriarch_problem{code="damaged-data"}) == 1
+        for: 1m
+        labels: { severity: page, code: damaged-data, grade: risk }
+        annotations:
+          summary: "{{ $labels.member }} would not be able to restart PostgreSQL"
+          description: "The server is running, but its pg_control or PG_VERSION is missing, unreadable or damaged."
+          next: "repair the file, or clone {{ $labels.member }} again as a standby:
+            matriarch runbook node-does-not-stream"
+          runbook: matriarch runbook node-does-not-stream
           page: *group_page
       - alert: MatriarchJobFails
         expr: max by (scope, group, member) (matriarch_problem{code="job-fails"}) == 1

@@ -128,7 +128,7 @@ type Sender struct {
 type Local struct {
 	HasData bool
 	// Damage says why the control file or PG_VERSION is unusable, and is only displayed. HasData is then true, because
-	// the directory may still have the only copy of some commits, and SystemID is empty.
+	// the directory may still have the only copy of some commits. A damaged control file leaves SystemID empty.
 	Damage  string
 	Promise fsm.Epoch                  // The node follows no epoch below Promise.
 	Lineage map[fsm.Timeline]fsm.Epoch // Lineage maps each local timeline to the epoch that created it.

@@ -58,13 +58,16 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 		},
 	),
 	rule(
-		"R028", "data directory was replaced during maintenance mode",
-		"it belongs to a different database cluster, and standbys would be cloned from it",
+		"R028", "data directory was replaced or damaged during maintenance mode",
+		"it may belong to a different database cluster, and standbys would be cloned from it",
 		func(f Facts) bool {
-			return f.Group.Maintenance.Ending && f.NamedAsHolder && f.Local.SystemID != "" &&
-				f.Local.SystemID != f.Group.SystemID
+			isForeign := f.Local.SystemID != "" && f.Local.SystemID != f.Group.SystemID
+			return f.Group.Maintenance.Ending && f.NamedAsHolder && (isForeign || f.Local.Damage != "")
 		},
 		func(f Facts) (Action, fsm.Reason) {
+			if f.Local.Damage != "" {
+				return nil, because("damaged_holder", f.Local.Damage)
+			}
 			return nil, fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.State.Label(f.Group.ID), f.Group.SystemID)
 		},
 	),

@@ -281,6 +281,10 @@ var nodeExamples = []nodeExample{
 		"the maintenance ends, and the database was replaced",
 		"R028", primary(inMaintenance, isEnding, func(v *View) { v.Local.SystemID = "other" }), nil,
 	},
+	{
+		"the maintenance ends, and the control file is damaged",
+		"R028", primary(inMaintenance, isEnding, damageControlFile), nil,
+	},
 	{"the maintenance ends", "R030", primary(inMaintenance, isEnding), EndMaintenanceAsHolder{9}},
 	{
 		"the maintenance ends, and a standby waits for the primary",

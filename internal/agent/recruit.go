@@ -120,7 +120,8 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 		return errors.New("no data directory")
 	case local.Unfinished != "":
 		return errors.New(local.Unfinished)
-	case local.Damage != "":
+	case local.Damage != "" && (local.SystemID == "" || status.Postmaster == 0):
+		// A running server does not need PG_VERSION. It may have acknowledged commits, so its answer is needed.
 		return errors.New(local.Damage)
 	case local.SystemID != g.SystemID:
 		return errors.New("its data directory belongs to a different database cluster")

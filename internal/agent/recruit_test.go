@@ -37,6 +37,20 @@ func TestRecruitCancelsRoutineJob(t *testing.T) {
 	})
 }
 
+func TestRunningStandbyWithDamagedVersionFile(t *testing.T) {
+	withAgent(t, "b", asStandby, func(b *fixture) {
+		time.Sleep(time.Second)
+		b.update(func() { b.local.Damage = "PG_VERSION is damaged" })
+		time.Sleep(3 * time.Second)
+		if got := b.agent.Snapshot().Report.Conditions; !got.Has(fsm.DataDamaged) {
+			b.t.Errorf("the damage is not reported: %v", got)
+		}
+		if _, err := b.agent.Recruit(context.Background(), epochN(2)); err != nil {
+			b.t.Error(err)
+		}
+	})
+}
+
 func TestRecruitRefusals(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
@@ -56,6 +70,10 @@ func TestRecruitRefusals(t *testing.T) {
 		{
 			"damaged control file", func(b *fixture) { b.local.Damage, b.sentinel.Postmaster = "is damaged", 0 },
 			epochN(2), "is damaged",
+		},
+		{
+			"running with a damaged control file",
+			func(b *fixture) { b.local.Damage, b.local.SystemID = "is damaged", "" }, epochN(2), "is damaged",
 		},
 		{"foreign data", func(b *fixture) { b.local.SystemID = "x"; b.hooks["stop"] = hang }, epochN(2), "in progress"},
 		{

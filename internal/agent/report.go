@@ -81,7 +81,7 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 }
 
 // conditions returns the warnings for the node's status report: those from the last observation of PostgreSQL, and
-// those about the watchdog, promotion, certificates, failed starts, fencing and a replaced data directory.
+// those about the watchdog, promotion, certificates, failed starts, fencing and the data directory.
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
@@ -96,6 +96,9 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	}
 	if v.Sentinel.Adopted && !v.Sentinel.InMaintenance {
 		found.Add(fsm.WeakFence.With())
+	}
+	if v.Local.Damage != "" && (v.Sentinel.Postmaster != 0 || v.Local.Unmanaged) { // Otherwise it is a failure.
+		found.Add(fsm.DataDamaged.With(v.Local.Damage))
 	}
 	// Outside maintenance mode, the agent runs no server on such a directory.
 	own, wanted := v.Local.SystemID, a.control.group(v.State).SystemID

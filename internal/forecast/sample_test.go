@@ -3,6 +3,7 @@ package forecast
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -60,6 +61,15 @@ func TestSlotThresholds(t *testing.T) {
 		want.Add(tc.want)
 		if got := tc.sample.CheckSlots([]slot{tc.slot}); !slices.Equal(got, want) {
 			t.Errorf("%+v with %+v: got %q, want %q", tc.slot, tc.sample, got, want)
+		}
+	}
+}
+
+func TestOldSampleExpires(t *testing.T) {
+	for age, want := range map[time.Duration]bool{2 * sampleInterval: true, 2 * maxSampleAge: false} {
+		s := Sampler{latest: &Sample{}, latestAt: time.Now().Add(-age)}
+		if got := s.Latest() != nil; got != want {
+			t.Errorf("a sample with age %s is returned: %t", age, got)
 		}
 	}
 }

@@ -18,6 +18,7 @@ const (
 	// urgentInterval applies after a failure, and near a wraparound, when an operator is waiting for the result.
 	urgentInterval = 10 * time.Second
 	sampleTimeout  = 10 * time.Second
+	maxSampleAge   = 5 * sampleInterval // An older sample may describe a problem that was solved.
 )
 
 //go:embed sample.sql
@@ -50,14 +51,18 @@ type Sampler struct {
 
 	mu        sync.Mutex
 	latest    *Sample
+	latestAt  time.Time
 	isRunning bool
 	nextAt    time.Time
 }
 
-// Latest returns the latest sample, or nil if there is none yet.
+// Latest returns the latest sample, or nil if no measurement has succeeded recently.
 func (s *Sampler) Latest() *Sample {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if time.Since(s.latestAt) > maxSampleAge {
+		return nil
+	}
 	return s.latest
 }
 
@@ -83,7 +88,7 @@ func (s *Sampler) measure(ctx context.Context) {
 		interval = urgentInterval
 	}
 	if err == nil {
-		s.latest = &sample
+		s.latest, s.latestAt = &sample, time.Now()
 	}
 	s.isRunning, s.nextAt = false, time.Now().Add(interval)
 }

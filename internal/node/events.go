@@ -53,6 +53,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 
 // lead performs the Raft leader's duties. It is called when this node becomes the leader, and ctx ends with the term.
 func (n *node) lead(ctx context.Context, l consensus.Leadership) {
+	n.activity.Notify()
 	n.metrics.CountElection()
 	if n.arbiter != nil {
 		return // An arbiter elects no primary, and transfers its leadership at once.

@@ -411,7 +411,7 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run)
-	g.Go(func() error { process.AdaptParallelism(ctx, n.activity); return nil })
+	g.Go(func() error { process.AdaptParallelism(ctx, n.activity, n.Env.Consensus.IsLeader); return nil })
 }
 
 // releaseStartupMemory waits until startup is over, and then returns unused memory to the operating system.

@@ -61,7 +61,7 @@ func (r *Runner) PlanFailover(
 		return nil, err
 	}
 	if n, ok := st.State.Nodes[o.Candidate]; ok && !isSilent(st, n.ID) {
-		if self := r.fetchSelf(ctx, n); self != nil && self.NeedsClone {
+		if self := r.fetchSelf(ctx, n); self != nil && self.HasNoUsableData {
 			return nil, Refusef("cannot fail over to node %s, because it has no complete data directory: choose "+
 				"another candidate, or recover from a backup with 'matriarch restore'", n.Name)
 		}

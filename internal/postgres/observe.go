@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/forecast"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -27,6 +28,19 @@ type Observer struct {
 	stall    stallDetector
 	forecast *forecast.Sampler
 	walEnd   atomic.Pointer[cachedWALEnd]
+	identity atomic.Pointer[host.DataIdentity] // from the last successful read of the data directory
+}
+
+// identifyData identifies the data directory. A directory that was intact keeps its identity while a shortage of
+// resources prevents the check, so that the shortage does not change any decision.
+func (ob *Observer) identifyData() (host.DataIdentity, error) {
+	data, err := ob.pg.Host.IdentifyData()
+	if err == nil {
+		ob.identity.Store(&data)
+	} else if last := ob.identity.Load(); last != nil && last.SystemID != "" && last.Damage == nil {
+		return *last, nil
+	}
+	return data, err
 }
 
 // Local returns the facts that the node has stored on its own disk, and the state of its data directory. It does not
@@ -36,7 +50,10 @@ func (ob *Observer) Local() (decide.Local, error) {
 	if err != nil {
 		return decide.Local{}, err
 	}
-	data := ob.pg.Host.IdentifyData()
+	data, err := ob.identifyData()
+	if err != nil {
+		return decide.Local{}, err
+	}
 	local := decide.Local{
 		HasData: data.SystemID != "" || data.Damage != nil, SystemID: data.SystemID, Promise: l.Promise,
 		Lineage: l.Lineage, Pledge: l.Pledge, MaintenanceNumber: l.MaintenanceIndex, IsOlderCopy: l.IsOlderCopy,

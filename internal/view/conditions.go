@@ -19,6 +19,7 @@ var problemPredicates = map[ProblemCode]string{
 	"old-transaction-ids": " is falling behind in freezing old rows",
 	"wraparound-near":     " is approaching a wraparound, at which PostgreSQL refuses writes",
 	problemWraparound:     " refuses writes to prevent a wraparound",
+	"damaged-data":        " would not be able to restart PostgreSQL",
 	"raft-log":            " cannot keep its Raft log up to date",
 }
 
@@ -102,6 +103,8 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 			continue
 		case problem == problemWraparound && (m.Role != RolePrimary || m.Silent):
 			continue // The report is outdated, and must not mark the group as down.
+		case problem == problemWraparound && hasOnlyMultixactsExhausted(r):
+			isListed[problem], predicate = true, " refuses shared row locks to prevent a wraparound"
 		case c.Code == fsm.UnmanagedSlotIdle && isEndangering(r, c.Args[0]):
 			continue
 		case problem == ProblemReadOnly && m.Role == RolePrimary:
@@ -121,6 +124,14 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		p := f.addForMember(m, problem, "%s%s", m.Name, predicate).withDetail(detail)
 		p.Step = cmp.Or(NextStep{Advice: row.Hint}, p.Step)
 	}
+}
+
+// hasOnlyMultixactsExhausted reports whether a server has no multixact IDs left, but still assigns transaction IDs. A
+// statement then fails only if it locks a row that another transaction has locked too, as foreign key checks may do.
+func hasOnlyMultixactsExhausted(r fsm.Report) bool {
+	return r.Conditions.Has(fsm.IDsExhausted) && !slices.ContainsFunc(r.Conditions, func(c fsm.Condition) bool {
+		return c.Code == fsm.IDsExhausted && c.Args[1] == ""
+	})
 }
 
 // isEndangering reports whether a slot is already listed under the problem slot-retains-wal.

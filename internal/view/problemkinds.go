@@ -167,6 +167,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"check the disk of raft_dir on {node}", "matriarch doctor"},
 	},
 	{
+		"damaged-data", Risk, "node-does-not-stream", "leaves PostgreSQL running, and refuses to restart it",
+		NextStep{"repair the file, or clone {node} again as a standby", "{runbook}"},
+	},
+	{
 		"wraparound-near", Risk, "wraparound", "does not run VACUUM, and a failover would not help",
 		NextStep{"remove what holds back VACUUM, then run VACUUM", "{runbook}"},
 	},

@@ -503,6 +503,12 @@ var problemCases = []struct {
 		})),
 	},
 	{
+		"damaged-data", "work1-1 would not be able to restart PostgreSQL: PG_VERSION is empty",
+		0, statusWith(editStandby(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.DataDamaged.With("PG_VERSION is empty"))
+		})),
+	},
+	{
 		"raft-log",
 		"work1-1 cannot keep its Raft log up to date: could not write to /raft: no space", 0,
 		statusWith(editStandby(func(r *fsm.Report) {

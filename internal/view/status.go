@@ -113,8 +113,8 @@ type Self struct {
 	Postgres      Postgres           `json:"postgres"`
 	// IsRestarting is set if the standby has accepted a request to restart, and PostgreSQL has not stopped yet.
 	IsRestarting bool `json:"is_restarting,omitempty"`
-	// NeedsClone is set if the node has no data directory, or an incomplete or damaged one.
-	NeedsClone bool `json:"needs_clone,omitempty"`
+	// HasNoUsableData is set if the node has no data directory, or an incomplete or damaged one.
+	HasNoUsableData bool `json:"no_usable_data,omitempty"`
 	// Failsafe is nil if failsafe mode is off, unless the node is still bound by an earlier promise to its primary that
 	// it will remain a standby.
 	Failsafe *agent.Failsafe `json:"failsafe,omitempty"`
@@ -184,7 +184,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 		Job: v.Job, LastFailure: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
 		Writable: v.Sentinel.Primary, Processes: p,
 		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.Observed.SetAsidePaths,
-		Slots: snap.Observed.Slots, NeedsClone: !v.Local.HasUsableData(),
+		Slots: snap.Observed.Slots, HasNoUsableData: !v.Local.HasUsableData(),
 	}
 	s.LeaseLeft = max(v.LeaseLeft-s.Age, 0)
 	if v.State != nil && !v.RolesEnsuredEpoch.IsZero() && v.RolesEnsuredEpoch == v.Sentinel.Epoch {

@@ -161,6 +161,9 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 		text = label.Sprintf("{Group} may not be accepting writes: no test client has succeeded on %s recently", p.Node)
 	case problemWraparound:
 		text = label.Expand("{Group} is not accepting writes: PostgreSQL is preventing a wraparound")
+		if hasOnlyMultixactsExhausted(st.State.Nodes[g.Lease.Holder].Report) {
+			text = label.Expand("{Group} refuses shared row locks: PostgreSQL is preventing a wraparound")
+		}
 	case problemForeignData:
 		text = label.Sprintf("{Group} is not accepting writes: %s has the data of a different database cluster", p.Node)
 	case problemCitusVersion:

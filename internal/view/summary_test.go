@@ -49,6 +49,17 @@ func TestProblemsDoNotContradictEachOther(t *testing.T) {
 	}
 }
 
+func TestWraparoundSaysWhatFails(t *testing.T) {
+	xids, multixacts := fsm.IDsExhausted.With("app"), fsm.IDsExhausted.With("app", true)
+	for want, found := range map[string]fsm.Conditions{"writes": {xids, multixacts}, "shared row locks": {multixacts}} {
+		st := statusWith(editPrimary(func(r *fsm.Report) { r.Conditions = found }))
+		headline, text := view.NewCluster(st).Summary.Headline, problemOf(st, "wraparound").Text
+		if !strings.Contains(headline, want+": PostgreSQL") || !strings.Contains(text, "refuses "+want) {
+			t.Errorf("want %q in %q and in %q", want, headline, text)
+		}
+	}
+}
+
 func TestAdviceFitsTheCause(t *testing.T) {
 	alone := editGroup1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 	interrupted := editGroup1(func(g *fsm.Group) {

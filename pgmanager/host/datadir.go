@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -11,6 +12,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
@@ -26,30 +29,52 @@ func (h *Host) HasData() bool {
 // DataIdentity is what the files PG_VERSION and global/pg_control say about the data directory. It is zero if neither
 // file exists.
 type DataIdentity struct {
-	SystemID string // empty unless both files are intact
+	SystemID string // empty unless pg_control is intact
 	Damage   error  // why PostgreSQL could not start with these files
 }
 
-// IdentifyData reads and verifies the two files that identify the database cluster in the data directory. While the
-// server runs, a concurrent write can make pg_control appear damaged for a moment.
-func (h *Host) IdentifyData() DataIdentity {
-	versionPath, controlPath := h.DataPath("PG_VERSION"), h.DataPath("global", "pg_control")
-	version, versionErr := h.ReadSmallFile(versionPath)
-	control, controlErr := h.ReadSmallFile(controlPath)
+// IdentifyData reads and verifies the two files that identify the database cluster in the data directory. It returns an
+// error if a shortage of resources prevents that, which says nothing about the files.
+func (h *Host) IdentifyData() (DataIdentity, error) {
+	return identifyData(h.DataPath("PG_VERSION"), h.DataPath("global", "pg_control"), h.ReadSmallFile)
+}
+
+func identifyData(versionPath, controlPath string, read func(string) ([]byte, error)) (DataIdentity, error) {
+	version, versionErr := read(versionPath)
+	id, controlErr := readVerifiedSystemID(controlPath, read)
 	if errors.Is(versionErr, fs.ErrNotExist) && errors.Is(controlErr, fs.ErrNotExist) {
-		return DataIdentity{}
+		return DataIdentity{}, nil
 	}
-	if err := cmp.Or(controlErr, versionErr); err != nil {
-		return DataIdentity{Damage: err}
+	for _, err := range []error{controlErr, versionErr} {
+		if errno, ok := errors.AsType[syscall.Errno](err); ok && (errno.Temporary() || errno == syscall.ENOMEM) {
+			return DataIdentity{}, fmt.Errorf("could not identify the data directory: %w", err)
+		}
 	}
-	if _, err := pgconf.ParseVersion(string(version)); err != nil {
-		return DataIdentity{Damage: fmt.Errorf("%s contains no version number", versionPath)}
+	if _, err := pgconf.ParseVersion(string(version)); err != nil && versionErr == nil {
+		versionErr = fmt.Errorf("%s contains no version number", versionPath)
 	}
-	id, ok := pgconf.ParseSystemID(control)
-	if !ok {
-		return DataIdentity{Damage: fmt.Errorf("%s has no valid checksum (size: %d)", controlPath, len(control))}
+	return DataIdentity{SystemID: id, Damage: cmp.Or(controlErr, versionErr)}, nil
+}
+
+// readVerifiedSystemID returns the system identifier in a control file that has a valid checksum. A read can overlap a
+// write by the server. Like PostgreSQL's tools, the function therefore rereads an invalid file until it stops changing.
+func readVerifiedSystemID(path string, read func(string) ([]byte, error)) (string, error) {
+	const maxReads, rereadDelay = 10, 10 * time.Millisecond
+	var previous []byte
+	for reads := 1; ; reads++ {
+		control, err := read(path)
+		if err != nil {
+			return "", err
+		}
+		if id, ok := pgconf.ParseSystemID(control); ok {
+			return id, nil
+		}
+		if reads == maxReads || bytes.Equal(control, previous) {
+			return "", fmt.Errorf("%s has no valid checksum (size: %d)", path, len(control))
+		}
+		previous = control
+		time.Sleep(rereadDelay)
 	}
-	return DataIdentity{SystemID: id}
 }
 
 // CheckDataDirIfPresent returns an error if PostgreSQL would refuse the owner, the mode or the version of the data
@@ -59,7 +84,7 @@ func (h *Host) CheckDataDirIfPresent() error {
 	if empty {
 		return nil
 	}
-	if err == nil && h.IdentifyData().Damage != nil {
+	if data, _ := h.IdentifyData(); err == nil && data.Damage != nil { // After an error, the full check applies.
 		return h.checkOwnerAndMode()
 	}
 	return cmp.Or(h.CheckDataDir(), err) // The first error explains why the account cannot read the directory.

@@ -38,20 +38,20 @@ func TestIdentifyData(t *testing.T) {
 			if err := write(control)(h.DataPath(controlFile)); err != nil {
 				t.Fatal(err)
 			}
-			if got := h.IdentifyData(); got.SystemID != "42" || got.Damage != nil {
+			if got, _ := h.IdentifyData(); got.SystemID != "42" || got.Damage != nil {
 				t.Fatalf("intact: %+v", got)
 			}
 			if err := c.damage(h.DataPath(c.file)); err != nil {
 				t.Fatal(err)
 			}
-			if got := h.IdentifyData(); got.SystemID != "" || got.Damage == nil {
+			if got, _ := h.IdentifyData(); (got.SystemID == "") != (c.file == controlFile) || got.Damage == nil {
 				t.Errorf("damaged: %+v", got)
 			}
 			if err := h.CheckDataDirIfPresent(); err != nil {
 				t.Error(err)
 			}
 			_, _ = os.Remove(h.DataPath(controlFile)), os.Remove(h.DataPath(versionFile))
-			if got := h.IdentifyData(); got.Damage != nil || h.CheckDataDirIfPresent() == nil {
+			if got, err := h.IdentifyData(); err != nil || got.Damage != nil || h.CheckDataDirIfPresent() == nil {
 				t.Errorf("a directory without a database cluster is accepted: %+v", got)
 			}
 		})

@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -80,7 +81,7 @@ type Findings struct {
 	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
 	// been in force between two observations.
 	SyncResets uint64
-	ReadOnly   ReadOnly // on a primary, always as recent as the observation
+	ReadOnly   ReadOnly // valid only on a primary
 
 	Conditions fsm.Conditions
 	Rules      []pgconf.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
@@ -112,7 +113,7 @@ func (a *Auditor) Audit(
 		if err := a.readOnly.update(ctx, conn, sources.LoadedAt); err != nil {
 			return Findings{}, err
 		}
-		found.ReadOnly = ReadOnly{ByFiles: a.readOnly.isOn, Defaults: sources.ReadOnlyDefaults}
+		found.ReadOnly.ServerWide = *cmp.Or(sources.ReadOnlyForAllRoles, &a.readOnly.isOn)
 	}
 	found.Stale, found.SyncResets = a.Applier.reloaded.Load(), a.Applier.syncResets.Load()
 	found.Conditions = slices.Clone(found.Conditions)
@@ -154,7 +155,12 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	if err := a.Startup.clearFailedSettings(ctx, conn); err != nil {
 		return err
 	}
+	readOnly, err := queryReadOnlyByDatabase(ctx, conn)
+	if err != nil {
+		return err
+	}
 	a.last = Findings{PendingRestart: pending, LowersLimits: lowers, AsyncSubscriptions: unconfirmed}
+	a.last.ReadOnly.ByDatabase = readOnly
 	a.last.Conditions = a.checkSettings(ctx, conn)
 	a.last.Conditions.Add(a.checkNextStart(ctx, conn))
 	a.last.Conditions.Add(values...)

@@ -10,46 +10,56 @@ import (
 )
 
 // Sources holds the facts about a server's settings that are cheap enough to read at every observation. A change of
-// these facts triggers the expensive checks.
+// these facts triggers the expensive checks, so only a superuser may be able to change them.
 type Sources struct {
-	LoadedAt         time.Time // when the monitoring session last loaded the configuration files
-	ReadOnlyDefaults []ReadOnlyDefault
-}
-
-// ReadOnlyDefault is a value of default_transaction_read_only that was set with ALTER DATABASE or ALTER ROLE ALL.
-type ReadOnlyDefault struct {
-	Database []byte `json:"database"` // empty for ALTER ROLE ALL
-	IsOn     bool   `json:"on"`
+	LoadedAt time.Time // when the monitoring session last loaded the configuration files
+	// ReadOnlyForAllRoles is the value of default_transaction_read_only from ALTER ROLE ALL, or nil if there is none.
+	ReadOnlyForAllRoles *bool
 }
 
 func (s Sources) equal(o Sources) bool {
-	return s.LoadedAt.Equal(o.LoadedAt) && reflect.DeepEqual(s.ReadOnlyDefaults, o.ReadOnlyDefaults)
+	return s.LoadedAt.Equal(o.LoadedAt) && reflect.DeepEqual(s.ReadOnlyForAllRoles, o.ReadOnlyForAllRoles)
 }
 
 // ReadOnly describes the value of default_transaction_read_only that a new session gets, unless its role has a value of
 // its own. The agent cannot ask its own sessions, because they override the parameter.
 type ReadOnly struct {
-	ByFiles  bool // the value in the configuration files when the server last loaded them
-	Defaults []ReadOnlyDefault
+	// ServerWide is the value from ALTER ROLE ALL, or else from the configuration files when the server last loaded
+	// them. It is as recent as the observation.
+	ServerWide bool
+	ByDatabase map[string]bool // the values from ALTER DATABASE at the last audit
 }
 
 // AppliesToAll reports whether sessions are read-only in each of the databases. Without databases, it reports the
-// server-wide value. As in PostgreSQL, ALTER DATABASE overrides ALTER ROLE ALL, which overrides the files.
+// server-wide value. As in PostgreSQL, ALTER DATABASE overrides that value.
 func (r ReadOnly) AppliesToAll(databases []string) bool {
-	isWritable := func(database string) bool {
-		for _, name := range []string{database, ""} {
-			for _, d := range r.Defaults {
-				if string(d.Database) == name {
-					return !d.IsOn
-				}
-			}
-		}
-		return !r.ByFiles
-	}
 	if len(databases) == 0 {
-		return !isWritable("")
+		return r.ServerWide
 	}
-	return !slices.ContainsFunc(databases, isWritable)
+	return !slices.ContainsFunc(databases, func(database string) bool {
+		isOn, isSet := r.ByDatabase[database]
+		return !isOn && (isSet || !r.ServerWide)
+	})
+}
+
+// unnestSetconfig is the SQL that lists the settings in a row of pg_db_role_setting. Any role can store a huge value
+// there, which would stall the monitoring session. Large rows are therefore skipped without being read.
+const unnestSetconfig = "unnest(CASE WHEN pg_column_size(setconfig) <= 16384 THEN setconfig END)"
+
+// queryReadOnlyByDatabase returns the values of default_transaction_read_only that were set with ALTER DATABASE.
+func queryReadOnlyByDatabase(ctx context.Context, c *pgx.Conn) (map[string]bool, error) {
+	// Database owners control these names and values, so none may cause an error: a name can have any encoding.
+	rows, _ := c.Query(ctx, `SELECT replace(d.datname::text, E'\\', E'\\\\')::bytea, x ~* '^[^=]*=(on|[ty1])'
+		FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, `+unnestSetconfig+` x
+		WHERE s.setrole = 0 AND starts_with(x, 'default_transaction_read_only=')`)
+	found := map[string]bool{}
+	var database []byte
+	var isOn bool
+	_, err := pgx.ForEachRow(rows, []any{&database, &isOn}, func() error {
+		found[string(database)] = isOn
+		return nil
+	})
+	return found, err
 }
 
 // readOnlyWatch remembers whether the configuration files had default_transaction_read_only on when the server last

@@ -44,8 +44,18 @@ func TestReadOnlyIsObserved(t *testing.T) {
 	p.SQL("SELECT pg_reload_conf()")
 	await(false)
 
-	checkAfter("ALTER DATABASE template1 SET"+name+" = tru", true, "template1")
+	checkAfterAudit := func(sql string, want bool, databases ...string) {
+		t.Helper()
+		p.SQL(sql)
+		p.Eventually("has audited "+sql, func(o pgmanager.Observation) bool {
+			return o.Reachable && o.ReadOnly.AppliesToAll(databases) == want
+		})
+	}
+	checkAfterAudit("ALTER DATABASE template1 SET"+name+" = tru", true, "template1")
 	checkAfter("SELECT", false, "template1", "postgres")
 	checkAfter("ALTER ROLE ALL SET"+name+" = on", true, "template1", "postgres")
-	checkAfter("ALTER DATABASE template1 SET"+name+" = off", false, "template1", "postgres")
+	checkAfterAudit("ALTER DATABASE template1 SET"+name+" = off", false, "template1", "postgres")
+	// The settings of a database are ignored once they are huge.
+	checkAfterAudit(`DO $$ BEGIN EXECUTE format('ALTER DATABASE template1 SET search_path = %s',
+		(SELECT string_agg('s' || md5(i::text), ',') FROM generate_series(1, 2000) i)); END $$`, true, "template1")
 }

@@ -87,7 +87,7 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 			WHERE lower(name) = 'session_preload_libraries' ORDER BY seqno DESC LIMIT 1)
 		UNION ALL SELECT split_part(x, '=', 2), '', 0, coalesce(rolname::text, ''), coalesce(datname::text, '')
 			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
-				LEFT JOIN pg_roles r ON r.oid = s.setrole, unnest(setconfig) x
+				LEFT JOIN pg_roles r ON r.oid = s.setrole, `+unnestSetconfig+` x
 			WHERE x LIKE 'session_preload_libraries=%') found
 		WHERE current_setting('dynamic_library_path') = '$libdir' ORDER BY rolname, datname, sourceline DESC`)
 	var value, file, role, database string
@@ -111,7 +111,7 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	rows, _ := c.Query(ctx, `SELECT coalesce(datname::text, ''), '', 0
 			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
-			WHERE setrole = 0 AND EXISTS (SELECT FROM unnest(setconfig) x
+			WHERE setrole = 0 AND EXISTS (SELECT FROM `+unnestSetconfig+` x
 				WHERE CASE WHEN x LIKE 'default_transaction_read_only=%' THEN split_part(x, '=', 2)::bool END)
 		UNION ALL SELECT '', sourcefile, sourceline FROM pg_file_settings
 			WHERE CASE WHEN lower(name) = 'default_transaction_read_only' AND applied AND sourcefile <> $1

@@ -185,7 +185,7 @@ func TestFailoverToADeadNode(t *testing.T) {
 
 func TestFailoverRefusesCandidateWithoutData(t *testing.T) {
 	f := clitest.NewFake()
-	f.Nodes[viewtest.Work1].Self.NeedsClone = true
+	f.Nodes[viewtest.Work1].Self.HasNoUsableData = true
 	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--accept-data-loss", "--yes")
 	if got.Code != 1 || !strings.Contains(got.Err, "no complete data directory") || len(f.Submitted) > 0 {
 		t.Errorf("%+v, submitted %v", got, f.Submitted)

@@ -71,7 +71,7 @@ func (e *Env) AddNodeConditions(r fsm.Report) fsm.Report {
 	r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), func(c fsm.Condition) bool {
 		return c.Code == fsm.JobFails || slices.Contains(fsm.RaftLogFaults, c.Code)
 	})
-	r.Conditions.Add(e.Consensus.CheckLog())
+	r.Conditions.Add(e.Consensus.LogCondition())
 	r.Conditions.Add(e.Jobs.Conditions()...)
 	return r
 }

@@ -20,12 +20,13 @@ const (
 // processors, the Go scheduler wakes a second thread for every timer and every message, only to find no work for it.
 //
 // The process uses all processors again when it becomes busy, or as soon as activity is signaled. A failover therefore
-// does not wait for the next reading. AdaptParallelism does nothing if the environment sets GOMAXPROCS.
-func AdaptParallelism(ctx context.Context, activity poll.Signal) {
+// does not wait for the next reading. The Raft leader is never idle, because one slow goroutine could delay its
+// heartbeats beyond the leader lease. AdaptParallelism does nothing if the environment sets GOMAXPROCS.
+func AdaptParallelism(ctx context.Context, activity poll.Signal, isRaftLeader func() bool) {
 	if os.Getenv("GOMAXPROCS") != "" {
 		return
 	}
-	watchIdleness(ctx, activity, readCPUTime, func(isIdle bool) {
+	watchIdleness(ctx, activity, isRaftLeader, readCPUTime, func(isIdle bool) {
 		if isIdle {
 			runtime.GOMAXPROCS(1)
 		} else {
@@ -35,7 +36,10 @@ func AdaptParallelism(ctx context.Context, activity poll.Signal) {
 }
 
 // watchIdleness calls onChange whenever the process becomes idle or busy, until ctx ends. The process starts as busy.
-func watchIdleness(ctx context.Context, activity poll.Signal, cpuTime func() time.Duration, onChange func(bool)) {
+func watchIdleness(
+	ctx context.Context, activity poll.Signal, isRaftLeader func() bool, cpuTime func() time.Duration,
+	onChange func(bool),
+) {
 	used, busyAt, wasIdle := cpuTime(), time.Now(), false
 	for {
 		select {
@@ -45,7 +49,7 @@ func watchIdleness(ctx context.Context, activity poll.Signal, cpuTime func() tim
 			busyAt = time.Now()
 		case <-time.After(poll.UntilMultiple(usageInterval)):
 			before := used
-			if used = cpuTime(); used-before > busyCPUTime {
+			if used = cpuTime(); used-before > busyCPUTime || isRaftLeader() {
 				busyAt = time.Now()
 			}
 		}

@@ -12,10 +12,10 @@ import (
 func TestLoadOrActivityEndsIdleness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var used atomic.Int64
-		var isIdle atomic.Bool
+		var isIdle, isLeader atomic.Bool
 		activity := poll.NewSignal()
 		cpuTime := func() time.Duration { return time.Duration(used.Load()) }
-		go watchIdleness(t.Context(), activity, cpuTime, isIdle.Store)
+		go watchIdleness(t.Context(), activity, isLeader.Load, cpuTime, isIdle.Store)
 		expect := func(after time.Duration, want bool, when string) {
 			t.Helper()
 			time.Sleep(after)
@@ -33,5 +33,9 @@ func TestLoadOrActivityEndsIdleness(t *testing.T) {
 		expect(idleAfter, true, "after the load")
 		activity.Notify()
 		expect(0, false, "after a signal")
+		isLeader.Store(true)
+		expect(2*idleAfter, false, "as the Raft leader")
+		isLeader.Store(false)
+		expect(idleAfter, true, "after the leadership")
 	})
 }

@@ -79,6 +79,7 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.ForeignData: "the data directory belongs to a different database cluster (system identifier {{$1}} " +
 			"instead of {{$2}})",
 	},
+	"damaged-data": {fsm.DataDamaged: "{{$1}}"},
 	"access-rule-invalid": {
 		fsm.HBALineInvalid: `{{with $1}}clients that match "{{.}}"{{else}}all clients{{end}} are rejected unless an ` +
 			`earlier line allows them, because the line {{printf "%q" $2}} of pg_hba.conf is invalid ({{$3}})`,

@@ -40,6 +40,8 @@ var decisionFormats = map[fsm.ReasonCode]string{
 		"respond: killing it",
 	"foreign_data": "the data directory belongs to a different database cluster: its system identifier is " +
 		"%s instead of %s; move the directory away, and this node will clone the primary",
+	"damaged_holder": "%s; repair the file, or stop PostgreSQL and name another member with " +
+		"'matriarch maintenance end --primary NODE'",
 	"damaged_data":        "%s; repair the file, or run 'matriarch reinit %s' while there is a primary",
 	"creating_data":       "no member has a data directory yet: running initdb on this node",
 	"recording_system_id": "recording system identifier %s in the cluster state",
