@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/node/access"
 	"matriarch/internal/node/backupjob"
+	"matriarch/internal/node/citusversion"
 	"matriarch/internal/node/credentials"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/httpport"
@@ -164,7 +165,8 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
 	server.admin = &localadmin.DatabaseNode{BaseNode: localadmin.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
-	credentials.New(server.Env, pg, nil)
+	server.credentials = credentials.New(server.Env, pg, nil)
+	server.versions = citusversion.NewMonitor(server.Env, pg)
 	backupjob.New(server.Env, pg, nil)
 	server.wireServices()
 	b.startConsensus(server)
