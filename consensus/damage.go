@@ -134,7 +134,9 @@ func withLockedStore(dir string, mode int, f func(*os.File) error) error {
 		return storeError(dir, err)
 	}
 	defer file.Close()
-	for deadline := time.Now().Add(lockWait); ; time.Sleep(lockRetryInterval) {
+	retry := time.NewTicker(lockRetryInterval) // flock has no timeout.
+	defer retry.Stop()
+	for deadline := time.Now().Add(lockWait); ; <-retry.C {
 		switch err := syscall.Flock(int(file.Fd()), mode|syscall.LOCK_NB); {
 		case err == nil:
 			// A child process that is being started may share the descriptor, so closing it is not enough.
@@ -166,7 +168,7 @@ func checkDir(dir string, file *os.File) (c dirCheck, err error) {
 	if file != nil {
 		if indexes, c.isInitialized, err = checkStoreFile(file); err != nil {
 			c.damage = &DamageError{file.Name(), err}
-			return c, nil
+			return c, nil //nolint:nilerr // Damage is a result, and not a failure of the check.
 		}
 	}
 	next := uint64(1)

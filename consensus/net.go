@@ -29,18 +29,29 @@ const pooledConnections = 2
 // The interface has no pre-vote method, so embedding it would silently disable pre-vote.
 type network struct {
 	*raft.NetworkTransport
-	writes       *writeTimer
-	writeTimeout time.Duration // how long a local log write may take
-	contacts     *contacts
-	heartbeats   heartbeatPacer
-	ctx          context.Context                            // ends when the node stops
-	idleInterval time.Duration                              // between messages to a non-voter; 0 disables throttling
-	voters       atomic.Pointer[map[raft.ServerID]struct{}] // nil if not known yet
-	votersMu     sync.Mutex                                 // keeps voters from being refreshed while a voter is added
-	sendLocks    sync.Map                                   // by raft.ServerID: a channel used as a mutex
-	wakeAll      signal                                     // ends the delay of all messages to non-voters
+	writes        *writeTimer
+	writeTimeout  time.Duration // how long a local log write may take
+	contacts      *contacts
+	heartbeats    heartbeatPacer
+	ctx           context.Context                            // ends when the node stops
+	idleInterval  time.Duration                              // between messages to a non-voter; 0 disables throttling
+	voters        atomic.Pointer[map[raft.ServerID]struct{}] // nil if not known yet
+	votersMu      sync.Mutex                                 // guards isAddingVoter, and is held while voters is refreshed
+	isAddingVoter bool                                       // voters must stay nil until the change has ended
+	sendLocks     sync.Map                                   // by raft.ServerID: a channel used as a mutex
+	wakeAll       signal                                     // ends the delay of all messages to non-voters
 
 	admitted chan raft.RPC // incoming messages after filterMessages; nil if nothing is filtered
+}
+
+// setAddingVoter marks the start or the end of a change that adds a voter. No peer is throttled meanwhile, because the
+// leader would lose its leadership if it throttled the new voter.
+func (t *network) setAddingVoter(isAdding bool) {
+	t.votersMu.Lock()
+	defer t.votersMu.Unlock()
+	t.isAddingVoter = isAdding
+	t.voters.Store(nil)
+	t.wakeAll.fire()
 }
 
 // Consumer implements raft.Transport.

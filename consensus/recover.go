@@ -26,7 +26,7 @@ func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
 		if err != nil {
 			return nil, 0, 0, err
 		}
-		defer b.Close() //nolint:errcheck // It is only read.
+		defer b.Close()
 		logs = b
 	}
 	m, last, err := replay(logs, snaps)

@@ -37,7 +37,7 @@ func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 		// A new leader must not throttle a voter that was added since the last pass, or it would lose its leadership.
 		refilled, elected := n.refilled.wait(), n.elected.wait()
 		n.net.votersMu.Lock()
-		if f := rf.GetConfiguration(); f.Error() == nil {
+		if f := rf.GetConfiguration(); f.Error() == nil && !n.net.isAddingVoter {
 			votes := map[raft.ServerID]struct{}{}
 			for _, s := range f.Configuration().Servers {
 				if s.Suffrage == raft.Voter {
@@ -165,10 +165,8 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	c := decide.NextVoterChange(electors, s.Cluster.Settings.DeadVoterAfter)
 	switch id := raft.ServerID(c.Node); {
 	case c.Op == decide.AddVoter:
-		n.net.votersMu.Lock()
-		defer n.net.votersMu.Unlock()
-		n.net.voters.Store(nil) // A new voter must never be throttled.
-		n.net.wakeAll.fire()
+		n.net.setAddingVoter(true)
+		defer n.net.setAddingVoter(false)
 		added := t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout)
 		n.awaitMembershipChange(t, "make node a Raft voter", c.Node, wording.Describe(c.Reason), added)
 		return true

@@ -201,11 +201,13 @@ func TestApplyRefusals(t *testing.T) {
 		{"add a lost group again", workerLost, GroupSet{Group: 1, Retired: new(false)}, "data was abandoned"},
 		{
 			"grant the lease of a lost group", workerLost,
-			GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: time.Second, Prev: ep(1)}, "data was abandoned",
+			GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: time.Second, Prev: ep(1)},
+			"data was abandoned",
 		},
 		{
 			"remove the last node of a lost group too early", seq(workerLost, NodeRemove{Node: "w"}),
-			NodeRemove{Node: "w2"}, "is not finished",
+			NodeRemove{Node: "w2"},
+			"is not finished",
 		},
 		{"retire the coordinator", opened, GroupSet{Group: 0, Retired: new(true)}, "cannot retire group 0"},
 		{"remove a synchronous standby", withSyncSet, NodeRemove{Node: "b"}, "is a synchronous standby"},

@@ -11,7 +11,7 @@ import (
 // parseCluster reads servers of the form NAME:LIBRARY/PACKAGE[/EXTENSION]. The name's first letter gives the group, and
 // a server with an extension is a primary. A standby whose name ends in x cannot take over.
 func parseCluster(text string) (c Cluster) {
-	for _, word := range strings.Fields(text) {
+	for word := range strings.FieldsSeq(text) {
 		name, versions, _ := strings.Cut(word, ":")
 		v := strings.Split(versions, "/")
 		s := Server{ID: fsm.NodeID(name), Name: name, Group: fsm.GroupID(strings.IndexByte("cab", name[0]))}

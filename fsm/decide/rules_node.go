@@ -191,7 +191,8 @@ var startingRules = []NodeRule{
 		"R139", "data directory is damaged, waiting for an operator",
 		"PostgreSQL cannot start without its control file and PG_VERSION; an operator repairs them or requests a clone",
 		func(f Facts) bool {
-			return f.Local.Damage != "" && !f.Running && !f.Local.Unmanaged && !(f.Local.CloneInterrupted && f.CanClone)
+			resumesClone := f.Local.CloneInterrupted && f.CanClone
+			return f.Local.Damage != "" && !f.Running && !f.Local.Unmanaged && !resumesClone
 		},
 		func(f Facts) (Action, fsm.Reason) { return nil, because("damaged_data", f.Local.Damage, f.Node.Name) },
 	).withClass(ClassDamagedData),

@@ -124,11 +124,13 @@ func TestRolesForRequests(t *testing.T) {
 		{"dry run of a drain", admin.CitusPlan.Name, admin.CitusRequest{DryRunOf: admin.CitusDrain.Name}, fsm.Operator},
 		{
 			"dry run of an undrain", admin.CitusPlan.Name,
-			admin.CitusRequest{DryRunOf: admin.CitusUndrain.Name}, fsm.Operator,
+			admin.CitusRequest{DryRunOf: admin.CitusUndrain.Name},
+			fsm.Operator,
 		},
 		{
 			"lost groups in the dry run of a drain", admin.CitusPlan.Name,
-			admin.CitusRequest{DryRunOf: admin.CitusDrain.Name, LostGroups: []fsm.GroupID{1}}, fsm.Admin,
+			admin.CitusRequest{DryRunOf: admin.CitusDrain.Name, LostGroups: []fsm.GroupID{1}},
+			fsm.Admin,
 		},
 		{"dry run of a removal", admin.CitusPlan.Name, admin.CitusRequest{DryRunOf: admin.CitusRemove.Name}, fsm.Admin},
 		{"node's checks of a restore", admin.CheckCommand.Name, restore, fsm.Admin},

@@ -130,12 +130,12 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 		var candidate fsm.NodeID
 		var pause Pause
 		var err error
-		switch {
-		case phase == fsm.Check:
+		switch phase {
+		case fsm.Check:
 			candidate, err = planner.Check(workCtx, term, s, g)
-		case phase == fsm.Pause:
+		case fsm.Pause:
 			pause, err = planner.Pause(workCtx, term, s, g)
-		case phase == fsm.Resume:
+		case fsm.Resume:
 			err = t.resumeClients(workCtx, s, g.ID, held)
 		}
 		if !t.runInLoop(ctx, func() { t.onWorkDone(g, phase, candidate, pause, err) }) && pause != nil {

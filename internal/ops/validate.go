@@ -118,19 +118,28 @@ func (r *Runner) validateParameters(
 			"skips them): %w", unvalidated)
 	case o.DryRun || o.skipQuestions:
 		return report, nil
-	case hasDefaultRules(old.HBA) && !hasDefaultRules(next.HBA):
+	}
+	if err := r.confirmAccessChange(report.Scope, old, next, exposure); err != nil {
+		return nil, err
+	}
+	return report, nil
+}
+
+// confirmAccessChange asks the operator before a change of the access rules that locks clients out, or that lets the
+// proxy's clients in without a password. The argument exposure describes the latter, and may be empty.
+func (r *Runner) confirmAccessChange(scope string, old, next fsm.Parameters, exposure string) error {
+	if hasDefaultRules(old.HBA) && !hasDefaultRules(next.HBA) {
 		if err := r.Confirmf("The current pg_hba.conf lines for %s will be replaced, and clients that match no new "+
-			"line will be locked out. To keep the default rules, include the line 'default'.",
-			report.Scope); err != nil {
-			return nil, err
+			"line will be locked out. To keep the default rules, include the line 'default'.", scope); err != nil {
+			return err
 		}
 	}
 	if exposure != "" {
 		if err := r.Confirmf("After this change, %s.", exposure); err != nil {
-			return nil, fmt.Errorf("%w: after this change, %s", err, exposure)
+			return fmt.Errorf("%w: after this change, %s", err, exposure)
 		}
 	}
-	return report, nil
+	return nil
 }
 
 // addChanges merges the parameter changes that one node has reported into p. The report stays sorted by parameter and

@@ -73,7 +73,7 @@ func readVerifiedSystemID(path string, read func(string) ([]byte, error)) (strin
 			return "", fmt.Errorf("%s has no valid checksum (size: %d)", path, len(control))
 		}
 		previous = control
-		time.Sleep(rereadDelay)
+		time.Sleep(rereadDelay) //nolint:forbidigo // PostgreSQL does not signal the end of its write.
 	}
 }
 

@@ -58,22 +58,7 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					"allow shards on the group again; no shards move until the next rebalance")),
 				Action: withGroupArgument(f, drainGroup),
 			},
-			{
-				Name: "remove-group", Usage: "remove a drained or lost worker group from the Citus metadata",
-				ArgsUsage: "GROUP...",
-				Description: "Fails if the group has the only copy of a shard. The group's nodes keep running until " +
-					"you remove\neach of them with 'matriarch remove'. Data directories are not deleted.\n" +
-					"--accept-data-loss removes groups that are lost permanently, and recreates their shards empty.\n" +
-					"Example:\n   matriarch citus remove-group 2\n" +
-					"   matriarch citus remove-group 2 --accept-data-loss --dry-run",
-				Flags: []cli.Flag{
-					cmdutil.BoolFlag("drop-copies",
-						"discard this group's copies of shards that also exist on other groups"),
-					cmdutil.BoolFlag("accept-data-loss",
-						"abandon the shards of groups in which no responding member has data"),
-				},
-				Action: f.Action(removeGroups),
-			},
+			removeGroupCommand(f),
 			{
 				Name: "add-group", Usage: "add a removed worker group back to the Citus metadata", ArgsUsage: "GROUP",
 				Description: "Reverses 'matriarch citus remove-group'. A new group is registered automatically when " +
@@ -86,6 +71,25 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 				Action: withGroupArgument(f, addGroup),
 			},
 		},
+	}
+}
+
+func removeGroupCommand(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "remove-group", Usage: "remove a drained or lost worker group from the Citus metadata",
+		ArgsUsage: "GROUP...",
+		Description: "Fails if the group has the only copy of a shard. The group's nodes keep running until " +
+			"you remove\neach of them with 'matriarch remove'. Data directories are not deleted.\n" +
+			"--accept-data-loss removes groups that are lost permanently, and recreates their shards empty.\n" +
+			"Example:\n   matriarch citus remove-group 2\n" +
+			"   matriarch citus remove-group 2 --accept-data-loss --dry-run",
+		Flags: []cli.Flag{
+			cmdutil.BoolFlag("drop-copies",
+				"discard this group's copies of shards that also exist on other groups"),
+			cmdutil.BoolFlag("accept-data-loss",
+				"abandon the shards of groups in which no responding member has data"),
+		},
+		Action: f.Action(removeGroups),
 	}
 }
 
