@@ -36,7 +36,7 @@ type network struct {
 	ctx           context.Context                            // ends when the node stops
 	idleInterval  time.Duration                              // between messages to a non-voter; 0 disables throttling
 	voters        atomic.Pointer[map[raft.ServerID]struct{}] // nil if not known yet
-	votersMu      sync.Mutex                                 // guards isAddingVoter, and is held while voters is refreshed
+	votersMu      sync.Mutex                                 // guards isAddingVoter and refreshes of voters
 	isAddingVoter bool                                       // voters must stay nil until the change has ended
 	sendLocks     sync.Map                                   // by raft.ServerID: a channel used as a mutex
 	wakeAll       signal                                     // ends the delay of all messages to non-voters

@@ -61,6 +61,7 @@ const (
 	IdentLineInvalid    ConditionCode = "ident_line_invalid"     // from cluster, line
 	MoreAccessRulesFail ConditionCode = "more_access_rules_fail" // number of lines
 	ProxyExposesTrust   ConditionCode = "proxy_exposes_trust"    // line, node of the proxy
+	ClientsLockedOut    ConditionCode = "clients_locked_out"     // line
 	LoginRefused        ConditionCode = "login_refused"          // message, superuser
 	SocketRemoved       ConditionCode = "socket_removed"         // path
 	CertificatesExpire  ConditionCode = "certificates_expire"    // certificates

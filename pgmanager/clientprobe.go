@@ -83,6 +83,9 @@ func (p *ClientProbe) runSteps(
 	if !p.host.Citus {
 		return nil
 	}
+	if err := checkTwoPhaseCommit(ctx, c); err != nil {
+		return err
+	}
 	onStep(fsm.ProbeWorkers)
 	if database == host.MaintenanceDB { // It is also probed if no database is managed, and then need not have Citus.
 		found, err := c.Exec(ctx, "SELECT FROM pg_extension WHERE extname = 'citus'")
@@ -123,6 +126,28 @@ func (p *ClientProbe) checkWritable(ctx context.Context, c *pgx.Conn) error {
 		if value != setting[1] {
 			return fmt.Errorf("%s is %q in new sessions, and writes require %q", setting[0], value, setting[1])
 		}
+	}
+	return nil
+}
+
+// checkTwoPhaseCommit returns an error if Citus cannot commit a transaction that writes to several groups. The probe
+// cannot try that itself, because it has no distributed table.
+func checkTwoPhaseCommit(ctx context.Context, c *pgx.Conn) error {
+	const sql = `SELECT (SELECT count(*) FROM pg_prepared_xacts) >= current_setting('max_prepared_transactions')::int,
+		(SELECT coalesce(min(pid), 0) FROM pg_locks
+			WHERE granted AND relation = to_regclass('pg_catalog.pg_dist_transaction')
+			AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+			AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock'))`
+	var isFull bool
+	var locker int
+	switch err := c.QueryRow(ctx, sql).Scan(&isFull, &locker); {
+	case err != nil:
+		return err
+	case isFull:
+		return errors.New("max_prepared_transactions is reached, so distributed transactions cannot commit")
+	case locker != 0:
+		return fmt.Errorf("process %d has locked pg_dist_transaction, so distributed transactions cannot commit",
+			locker)
 	}
 	return nil
 }

@@ -101,7 +101,7 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		switch {
 		case isListed[problem]:
 			continue
-		case problem == problemWraparound && (m.Role != RolePrimary || m.Silent):
+		case (problem == problemWraparound || problem == problemClientsFail) && (m.Role != RolePrimary || m.Silent):
 			continue // The report is outdated, and must not mark the group as down.
 		case problem == problemWraparound && hasOnlyMultixactsExhausted(r):
 			isListed[problem], predicate = true, " refuses shared row locks to prevent a wraparound"

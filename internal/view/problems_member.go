@@ -42,6 +42,9 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 	var p *Problem
 	ago, _ := f.st.Silence(m.ID)
 	switch {
+	case g.Lost:
+		p = f.addForMember(m, "node-silent", "node %s of the abandoned {group} is not responding", m.Name)
+		p.Reaction, p.Step = "never makes {node} a primary again", NextStep{Command: "matriarch remove {node}"}
 	case f.st.IsUnfenced(n):
 		p = f.addForMember(m, "unfenced",
 			"former primary %s is not responding, and may still accept writes that will be lost", m.Name)

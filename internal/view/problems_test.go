@@ -160,6 +160,13 @@ var problemCases = []struct {
 		statusWith(failProbe(viewtest.Work2, fsm.ProbeWrite, "")),
 	},
 	{
+		"clients-fail", `work1-2: the line "host all all all reject" of pg_hba.conf rejects every TCP client that a ` +
+			"later line would admit", 0,
+		statusWith(editPrimary(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.ClientsLockedOut.With("host all all all reject"))
+		})),
+	},
+	{
 		"health-unknown", "work1-2 has no recent result of a test client", 0,
 		statusWith(editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} })),
 	},

@@ -156,7 +156,7 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 	case ProblemReadOnly:
 		text = label.Sprintf("{Group} is not accepting writes: %s is read-only", p.Node)
 	case problemClientsFail:
-		text = label.Sprintf("{Group} is not serving clients: a test client fails on %s", p.Node)
+		text = label.Sprintf("{Group} is not serving clients on %s", p.Node)
 	case ProblemHealthUnknown:
 		text = label.Sprintf("{Group} may not be accepting writes: no test client has succeeded on %s recently", p.Node)
 	case problemWraparound:

@@ -58,6 +58,7 @@ func NewAccessRules(h *host.Host, sessions *host.Sessions, files *Files, startup
 // accessReport holds what the node reports about pg_hba.conf and pg_ident.conf.
 type accessReport struct {
 	Invalid fsm.Conditions // the lines that do not load
+	lockout fsm.Condition  // zero unless the rules reject every TCP client
 	rules   []pgconf.Rule
 }
 
@@ -115,18 +116,20 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	if extra := len(problems) - maxReportedLines; extra > 0 {
 		problems = append(problems[:maxReportedLines], fsm.MoreAccessRulesFail.With(extra))
 	}
-	rulesChanged := a.publishReport(problems, a.readRulesOnDisk(adopted.HBAFile))
+	rulesChanged := a.publishReport(problems, hba.FindLockout(), a.readRulesOnDisk(adopted.HBAFile))
 	return hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
 }
 
 // publishReport stores the invalid lines and the current pg_hba.conf rules for the node's status report. It returns
 // true if the rules have changed. The caller must then reload the server even if the generated file is unchanged,
 // because the change may come from an included file. The caller must hold a.mu.
-func (a *AccessRules) publishReport(invalid fsm.Conditions, rules []pgconf.Rule) (rulesChanged bool) {
+func (a *AccessRules) publishReport(
+	invalid fsm.Conditions, lockout fsm.Condition, rules []pgconf.Rule,
+) (rulesChanged bool) {
 	if a.adoptedError.Code != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
 		rules = a.loadedRules
 	}
-	old := a.report.Swap(&accessReport{Invalid: invalid, rules: rules})
+	old := a.report.Swap(&accessReport{Invalid: invalid, lockout: lockout, rules: rules})
 	if len(invalid) > 0 && (old == nil || !slices.Equal(old.Invalid, invalid)) {
 		a.host.Log.Error("PostgreSQL could not load some access rules (pg_hba.conf lines)",
 			"reason", fmt.Sprint(invalid))

@@ -120,6 +120,7 @@ func (a *Auditor) Audit(
 	found.Conditions.Add(a.Startup.lastGood.Load().revertedSettings(a.Host.Config))
 	if report := a.Access.report.Load(); report != nil {
 		found.Conditions.Add(report.Invalid...)
+		found.Conditions.Add(report.lockout)
 		found.Rules = report.rules
 	}
 	return found, nil

@@ -36,7 +36,7 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 		Subcommands: append(parameterCommands(f), []*cli.Command{
 			{
 				Name: "validate", Usage: "check a node's configuration file", ArgsUsage: "[FILE]",
-				Description: "Runs the agent's own checks, and reports every error. On the node's host, it also " +
+				Description: "Runs the agent's own checks, and lists the errors. On the node's host, it also " +
 					"checks files, programs and addresses, and has PostgreSQL check the parameters.\n" +
 					"Example:\n   matriarch config validate /etc/matriarch/matriarch.yml",
 				Action: f.Action(validateFile),

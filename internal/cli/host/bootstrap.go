@@ -97,6 +97,9 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 	if err := checkNotMember(identity.Dir(opts.cfg.StateDir)); err != nil {
 		return err
 	}
+	if err := checkWritable(opts.cfg.StateDir); err != nil { // Several other checks would fail for the same reason.
+		return err
+	}
 	free, fileErr := config.IsUnconfigured(configFile)
 	if fileErr == nil && !free {
 		fileErr = fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",

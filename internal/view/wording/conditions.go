@@ -91,6 +91,10 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 			"invalid, so clients that need this user name mapping are rejected",
 		fsm.MoreAccessRulesFail: "{{$1}} more {{if eq $1 \"1\"}}line is{{else}}lines are{{end}} invalid",
 	},
+	"clients-fail": {
+		fsm.ClientsLockedOut: `the line {{printf "%q" $1}} of pg_hba.conf rejects every TCP client that a later line ` +
+			"would admit",
+	},
 	"proxy-exposes-trust": {
 		fsm.ProxyExposesTrust: `the line {{printf "%q" $1}} of pg_hba.conf lets every client of the proxy on {{$2}} ` +
 			"log in without a password",
