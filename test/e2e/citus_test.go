@@ -128,11 +128,11 @@ func TestCitus(t *testing.T) {
 			})
 		}
 		expectCheck(0, "All groups accept writes")
-		// The worker's own probe still works, and so does every superuser.
-		const privilege = " SELECT ON pg_dist_local_group "
-		a1.Exec("app", "SET citus.enable_ddl_propagation = off", "REVOKE"+privilege+"FROM PUBLIC")
+		// Only the coordinator's connections to the workers fail, and only for the probe's role.
+		coord := c.WaitPrimary(0)
+		coord.Exec("app", "INSERT INTO pg_dist_authinfo VALUES (0, 'matriarch_probe', 'sslcert=/nonexistent')")
 		expectCheck(1, "could not query group 1 in database app")
-		a1.Exec("app", "SET citus.enable_ddl_propagation = off", "GRANT"+privilege+"TO PUBLIC")
+		coord.Exec("app", "DELETE FROM pg_dist_authinfo WHERE rolename = 'matriarch_probe'")
 		expectCheck(0, "All groups accept writes")
 	})
 

@@ -207,8 +207,11 @@ func TestAbortedSwitchoverKeepsClientsWaiting(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/%d", kind, seed), func(t *testing.T) {
 				// With an odd seed, the primary is not the Raft leader.
 				runScenario(t, uint64(2*seed+1), []int{3}, func(s *scenario) string {
-					if _, standbys := s.primaryAndStandbys(0); s.candidate == s.w.leader() {
-						s.candidate = standbys[1] // The pause would end with the Raft leader.
+					// The pause would end with the Raft leader, so the leader must be the other standby.
+					_, standbys := s.primaryAndStandbys(0)
+					s.candidate = standbys[0]
+					if why := s.makeLeader(standbys[1]); why != "" {
+						return why
 					}
 					victim, phase := s.candidate, fsm.Demote
 					if kind == fsm.Restart {
