@@ -94,7 +94,7 @@ func (p *ClientProbe) runSteps(
 		}
 	}
 	err = queryWorkers(ctx, c)
-	if w, ok := errors.AsType[*workerError](err); ok && !w.hasResult {
+	if w, ok := errors.AsType[*workerError](err); ok && !w.hasWrongResult {
 		// master_run_on_worker does not say why a connection failed, but this function sends the cause as a warning.
 		warning = ""
 		if _, err := c.Exec(ctx, "SELECT count(*) FROM get_global_active_transactions()"); err == nil && warning != "" {
@@ -171,9 +171,9 @@ const writableGroupSQL = `SELECT CASE WHEN pg_catalog.current_setting('transacti
 
 // workerError means that a Citus coordinator could not use a worker.
 type workerError struct {
-	group     fsm.GroupID
-	hasResult bool // The query has succeeded, but with a wrong result.
-	message   string
+	group          fsm.GroupID
+	hasWrongResult bool // The query has succeeded, so the connection works.
+	message        string
 }
 
 func (e *workerError) Error() string { return e.message }

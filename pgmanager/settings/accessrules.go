@@ -108,15 +108,16 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	ident := pgconf.RenderIdent(a.host.Superuser, []string{"root", a.host.Account.Name}, identMaps)
 	identChanged, identErr := a.host.UpdateRunFile(a.host.IdentFile(), ident, host.PostgresReadable)
 
+	lockout := hba.FindLockout()
 	if adopted.HBAFile != "" { // The server does not read the generated files before its next start.
-		problems, mapProblems = nil, nil
+		problems, mapProblems, lockout = nil, nil, fsm.Condition{}
 	}
 	problems.Add(mapProblems...)
 	problems.Add(a.adoptedError)
 	if extra := len(problems) - maxReportedLines; extra > 0 {
 		problems = append(problems[:maxReportedLines], fsm.MoreAccessRulesFail.With(extra))
 	}
-	rulesChanged := a.publishReport(problems, hba.FindLockout(), a.readRulesOnDisk(adopted.HBAFile))
+	rulesChanged := a.publishReport(problems, lockout, a.readRulesOnDisk(adopted.HBAFile))
 	return hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
 }
 
