@@ -119,15 +119,14 @@ func (o *oracle) start(ctx context.Context, wg *sync.WaitGroup) {
 	}
 }
 
-// write commits in every group, in new sessions. With real Citus, it does so in one transaction on the coordinator,
-// which logs in to the workers as the client's role. Otherwise the client logs in to each group itself.
+// write commits in every group, in new sessions. The client logs in to each group, because Citus accepts queries on
+// every node. With real Citus, each of these transactions also writes to all other groups.
 func (o *oracle) write(ctx context.Context) error {
-	if o.lab.citus && !o.usesStandIn {
-		return o.writeToGroup(ctx, 0, localWriteSQL+"; "+distributedWriteSQL)
-	}
 	for _, g := range groups() {
 		sql := localWriteSQL
-		if g == 0 && o.usesStandIn {
+		if o.lab.citus && !o.usesStandIn {
+			sql += "; " + distributedWriteSQL
+		} else if g == 0 && o.usesStandIn {
 			sql += "; SELECT chaos_client_write()"
 		}
 		if err := o.writeToGroup(ctx, g, sql); err != nil {
