@@ -66,9 +66,13 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 		})
 	}
 	c.WaitHealthy()
-	if sync := c.GroupState(0).Sync; sync.Overridden || sync.IsJoint() {
-		t.Errorf("after the barrier the synchronous set is %+v", sync)
-	}
+	// The agent may record the last override a second time, which starts another barrier.
+	c.WaitState("a barrier has removed the empty set", func(st view.Status) error {
+		if sync := st.State.Groups[0].Sync; sync.Overridden || sync.IsJoint() {
+			return fmt.Errorf("the synchronous set is %+v", sync)
+		}
+		return nil
+	})
 }
 
 // showSetting returns the value of a parameter in a new session.
