@@ -28,8 +28,8 @@ func (p *heartbeatPacer) recordAccepted(id raft.ServerID, sentAt time.Time) {
 	p.sentAt.Store(id, sentAt)
 }
 
-// awaitTurn waits until a voter needs a heartbeat, or until ctx ends. It returns errDeposed if the leadership of the
-// given term has ended during the wait, because the heartbeat would then only delay the next election.
+// awaitTurn waits until a voter needs a heartbeat, or until ctx ends. It returns errLeadershipEnded if the leadership
+// of the given term has ended during the wait, because the heartbeat would then only delay the next election.
 func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term uint64) error {
 	for {
 		sentAt, ok := p.sentAt.Load(id)
@@ -40,7 +40,7 @@ func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term u
 			return nil
 		}
 		if !p.leadsIn(term) {
-			return errDeposed
+			return errLeadershipEnded
 		}
 	}
 }

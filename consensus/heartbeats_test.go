@@ -36,10 +36,10 @@ func TestIdleVotersGetFewMessages(t *testing.T) {
 	})
 }
 
-func TestDeposedLeaderDropsDelayedHeartbeat(t *testing.T) {
+func TestFormerLeaderDropsDelayedHeartbeat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := heartbeatPacer{interval: time.Second, leadsIn: func(term uint64) bool { return term == 2 }}
-		for term, want := range map[uint64]error{1: errDeposed, 2: nil} {
+		for term, want := range map[uint64]error{1: errLeadershipEnded, 2: nil} {
 			p.recordAccepted("voter", time.Now())
 			if err := p.awaitTurn(t.Context(), "voter", term); !errors.Is(err, want) {
 				t.Errorf("term %d: got %v, want %v", term, err, want)

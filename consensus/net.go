@@ -19,8 +19,8 @@ import (
 var errStalled = errors.New("message was not sent: a write to this node's Raft log is stalled, " +
 	"so another node must become the Raft leader")
 
-// errDeposed is returned instead of sending a heartbeat that was delayed beyond the end of the leadership.
-var errDeposed = errors.New("heartbeat was not sent: this node is no longer the Raft leader")
+// errLeadershipEnded is returned instead of sending a heartbeat that was delayed beyond the end of the leadership.
+var errLeadershipEnded = errors.New("heartbeat was not sent: this node is no longer the Raft leader")
 
 // pooledConnections is the number of idle Raft connections that are kept for each peer.
 const pooledConnections = 2

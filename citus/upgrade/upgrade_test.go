@@ -63,7 +63,7 @@ func TestPreview(t *testing.T) {
 			"restart_standby a1, restart_standby c1, done a1 c1",
 		},
 		{
-			"all hosts got it at once", "c1:12.1/13.2/12.1 c2:12.1/13.2 a1:12.1/13.2/12.1", false,
+			"all hosts were upgraded", "c1:12.1/13.2/12.1 c2:12.1/13.2 a1:12.1/13.2/12.1", false,
 			"restart_primary a1, restart_primary c1, restart_standby c2, done c2",
 		},
 		{"only the extension is old", "c1:13.2/13.2/12.1 a1:13.2/13.2/12.1", true, "update a1, update c1, done a1 c1"},

@@ -111,8 +111,8 @@ func newAbortedError(s *fsm.State, id fsm.GroupID, op fsm.Operation) *AbortedErr
 	return e
 }
 
-// hasInterruptedWrites reports whether a switchover or restart had told the primary to stop, or was aborted because the
-// primary lost its lease.
+// hasInterruptedWrites reports whether a switchover or restart had ordered the primary to stop, or was aborted because
+// the primary lost its lease.
 func (e *AbortedError) hasInterruptedWrites() bool {
 	return e.Operation.IsIrreversible() || e.Operation.BlocksClients() && e.Operation.Cause != ""
 }

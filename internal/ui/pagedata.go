@@ -276,8 +276,8 @@ func (p *pageData) fillPublicOverview() {
 	var down []string
 	for _, c := range o.Cards {
 		if c.Tone == "down" {
-			verb := either(c.State == noWrites, "is not", "may not be")
-			down = append(down, p.cluster.Label(c.ID).Sprintf("{Group} %s accepting writes", verb))
+			negation := either(c.State == noWrites, "is not", "may not be")
+			down = append(down, p.cluster.Label(c.ID).Sprintf("{Group} %s accepting writes", negation))
 		}
 	}
 	sum := view.Summary{Headline: p.cluster.HealthyHeadline(), Stale: p.isStale()}

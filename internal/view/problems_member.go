@@ -52,7 +52,7 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 		p = f.addForMember(m, "primary-silent", "primary %s{ of group} is not responding", m.Name)
 		switch {
 		case g.Maintenance != nil:
-			p.Reaction = "does not fail over during maintenance, and cannot tell whether PostgreSQL runs on {node}"
+			p.Reaction = "does not fail over during maintenance, and cannot determine whether PostgreSQL runs on {node}"
 			p.Step = NextStep{
 				"start {node}; if its host is lost", "matriarch maintenance end{ --group} --primary NODE",
 			}

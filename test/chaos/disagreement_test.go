@@ -46,8 +46,8 @@ func TestFindDisagreements(t *testing.T) {
 	} {
 		var got []string
 		for _, d := range findDisagreements(observeTimelines(tt.timelines...)) {
-			from, verb := d.From.Sub(epoch), map[bool]string{true: "passes", false: "fails"}[d.checkPasses]
-			got = append(got, fmt.Sprintf("%s %s %.0f-%.0f", host(d.node), verb, from.Seconds(),
+			from, result := d.From.Sub(epoch), map[bool]string{true: "passes", false: "fails"}[d.checkPasses]
+			got = append(got, fmt.Sprintf("%s %s %.0f-%.0f", host(d.node), result, from.Seconds(),
 				(from+d.Took).Seconds()))
 		}
 		if !slices.Equal(got, tt.want) {

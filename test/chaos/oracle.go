@@ -191,9 +191,9 @@ func classifyFailedCheck(status view.Cluster) (result, string) {
 	}
 }
 
-// judge prints the longest disagreements, and adds a violation for each one that exceeds the limit. The client and the
-// checks must have stopped at end.
-func (o *oracle) judge(v *verdict, end time.Time) {
+// checkAgreement prints the longest disagreements, and adds a violation for each one that exceeds the limit. The
+// client and the checks must have stopped at end.
+func (o *oracle) checkAgreement(v *verdict, end time.Time) {
 	found := findDisagreements(o.observations, end)
 	o.lab.trace.logf("the ordinary client and 'status --check':\n%s",
 		formatDisagreements(found, findClientOutages(o.observations, end), v.injected))

@@ -140,7 +140,7 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	stopLoad()
 	ended := time.Now()
 	clients.Wait()
-	health.judge(v, ended)
+	health.checkAgreement(v, ended)
 	v.stall = <-stall
 	for _, l := range v.loads {
 		f.check(ctx, l, v)

@@ -78,7 +78,7 @@ func TestCitusSwitchoverSurvivesNodeLoss(t *testing.T) {
 }
 
 // TestCitusClientsOutlastFailedSwitchover checks that clients keep waiting, and see no error, if the candidate fails
-// after the primary was told to stop.
+// after the primary was ordered to stop.
 func TestCitusClientsOutlastFailedSwitchover(t *testing.T) {
 	soak.Only(t)
 	needsCitus(t)

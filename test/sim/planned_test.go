@@ -200,7 +200,7 @@ func checkFaultFreeOperation(s *scenario, kind fsm.OperationKind, named bool) st
 }
 
 // TestAbortedSwitchoverKeepsClientsWaiting checks that clients see no error if the candidate of a switchover or restart
-// fails after the primary was told to stop.
+// fails after the primary was ordered to stop.
 func TestAbortedSwitchoverKeepsClientsWaiting(t *testing.T) {
 	for _, kind := range []fsm.OperationKind{fsm.Switchover, fsm.Restart} {
 		for seed := range seedCount(2) {

@@ -61,7 +61,7 @@ func NewClientProber(probe ClientProbeFunc, onChange func(), log *slog.Logger) *
 	return &ClientProber{probe: probe, onChange: onChange, log: log, targetChanged: poll.NewSignal()}
 }
 
-// SetTarget tells the prober what to probe. A change of the target discards the result. SetTarget never blocks.
+// SetTarget sets the target of the probes. A change of the target discards the result. SetTarget never blocks.
 func (p *ClientProber) SetTarget(t ClientTarget) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
