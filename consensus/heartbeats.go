@@ -10,8 +10,9 @@ import (
 	"matriarch/internal/poll"
 )
 
-// heartbeatsPerLease is how many messages a voter gets at least within the leader lease.
-const heartbeatsPerLease = 3
+// heartbeatInterval returns the longest time between two messages to a voter. The rest of the leader lease allows for a
+// delayed message, or for one retransmission by TCP (200 ms).
+func heartbeatInterval(leaderLease time.Duration) time.Duration { return leaderLease / 2 }
 
 // heartbeatPacer delays the leader's heartbeats to voters. The library sends one every 50 to 100 ms, even right after
 // another message. These heartbeats would be the largest cost of an idle cluster.

@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 )
 
-// TestIdleVotersGetFewMessages checks that an idle leader sends a voter about three messages per leader lease.
+// TestIdleVotersGetFewMessages checks that an idle leader sends a voter about two messages per leader lease.
 func TestIdleVotersGetFewMessages(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)
@@ -26,12 +26,12 @@ func TestIdleVotersGetFewMessages(t *testing.T) {
 				last = at
 				messages++
 			}
-			if silence := time.Since(last); silence > 140*time.Millisecond {
+			if silence := time.Since(last); silence > 255*time.Millisecond {
 				t.Fatalf("the voter has had no message for %s", silence)
 			}
 		}
-		if messages > 100 {
-			t.Errorf("%d messages in 10 s, want about 80", messages)
+		if messages > 60 {
+			t.Errorf("%d messages in 10 s, want about 50", messages)
 		}
 	})
 }
@@ -69,6 +69,7 @@ func TestFollowersLearnOfChangesImmediately(t *testing.T) {
 
 		write := l.store.write
 		l.store.write = func(logs []*raft.Log) error { time.Sleep(20 * time.Millisecond); return write(logs) }
+		k.Epoch = fsm.Epoch{N: 1}
 		go func() { _, _ = l.Keepalive(t.Context(), k) }() // Its tick is appended during the write of the token.
 		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
 		time.Sleep(50 * time.Millisecond)

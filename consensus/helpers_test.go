@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,8 +35,9 @@ type harness struct {
 	started     time.Time
 	timing      Timing
 	nodes       map[fsm.NodeID]*peer
-	contacts    []string // If set, nodes are opened with these contacts and without seeds.
-	leaderAvoid bool     // the setting LeaderAvoid, which is off by default
+	contacts    []string      // If set, nodes are opened with these contacts and without seeds.
+	ttl         time.Duration // of leases; 5 s by default
+	leaderAvoid bool          // the setting LeaderAvoid, which is off by default
 	lead        func(ctx context.Context, l Leadership)
 	log         *slog.Logger
 }
@@ -243,7 +245,7 @@ func (h *harness) startCluster(groups ...fsm.GroupID) []*peer {
 		addr := h.addr(id, i)
 		if i == 0 {
 			settings := fsm.DefaultSettings()
-			settings.LeaderAvoid, settings.TTL = h.leaderAvoid, 5*time.Second
+			settings.LeaderAvoid, settings.TTL = h.leaderAvoid, cmp.Or(h.ttl, 5*time.Second)
 			out = append(out, h.bootstrap(id, addr, settings))
 			continue
 		}

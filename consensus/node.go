@@ -61,7 +61,7 @@ type Config struct {
 // Timing holds Raft's timeouts and snapshot settings, which tests and hosts with slow disks may change. A zero field
 // means the default that its comment gives.
 type Timing struct {
-	Heartbeat, Election, Lease time.Duration // Raft's timeouts: 500, 500 and 400 ms (leader lease)
+	Heartbeat, Election, Lease time.Duration // Raft's timeouts, 500 ms each; Lease is the leader lease
 	Commit                     time.Duration // 500 ms: the commit index is resent after once to twice this time
 	Transport                  time.Duration // 2 s: for one message between peers
 	LogWrite                   time.Duration // 1 s: a leader whose log write takes longer stops sending
@@ -73,7 +73,7 @@ type Timing struct {
 func (t Timing) withDefaults() Timing {
 	t.Heartbeat = cmp.Or(t.Heartbeat, 500*time.Millisecond)
 	t.Election = cmp.Or(t.Election, 500*time.Millisecond)
-	t.Lease = cmp.Or(t.Lease, 400*time.Millisecond)
+	t.Lease = cmp.Or(t.Lease, t.Heartbeat)
 	t.Commit = cmp.Or(t.Commit, 500*time.Millisecond)
 	t.Transport = cmp.Or(t.Transport, 2*time.Second)
 	t.LogWrite = cmp.Or(t.LogWrite, time.Second)
@@ -243,7 +243,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 		}),
 		writes: &n.store.writes, writeTimeout: t.LogWrite, contacts: newContacts(),
 		ctx: peers.ctx, idleInterval: idleBeats * t.Heartbeat,
-		heartbeats: heartbeatPacer{interval: t.Lease / heartbeatsPerLease, leadsIn: n.leadsIn},
+		heartbeats: heartbeatPacer{interval: heartbeatInterval(t.Lease), leadsIn: n.leadsIn},
 	}
 	n.net.admitted = make(chan raft.RPC)
 	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +21,7 @@ const (
 	tickPerNode       = 50 * time.Microsecond // widens tickWindow per node, as all nodes store every entry
 	nodesPerTurn      = 256                   // nodes that send their keepalives at the same moment
 	enqueueTimeout    = time.Second           // for Raft's main goroutine to take an entry
-	lsnReportInterval = 5 * time.Second       // how often a node's mere WAL progress is replicated
+	lsnReportInterval = 3 * time.Second       // the least time between two replicated reports of mere WAL progress
 	lsnReportSpacing  = 50 * time.Millisecond // widens lsnReportInterval per node, for large clusters
 	expireRetryDelay  = 50 * time.Millisecond // while an Expire is pending, and after a failed one
 )
@@ -51,6 +52,8 @@ type term struct {
 	expiring            map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
 	firstKeepalives     map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
 	lsnAt               map[fsm.NodeID]time.Time  // when each node's report was last replicated
+	progress            map[fsm.NodeID]fsm.Report // reports of mere WAL progress that wait for the next tick
+	tickedAt            time.Time
 
 	mu             sync.Mutex
 	lastKeepalives map[fsm.NodeID]ReceivedKeepalive
@@ -60,7 +63,6 @@ type term struct {
 type ReceivedKeepalive struct {
 	At       time.Time
 	Instance string
-	Epoch    fsm.Epoch
 	Report   fsm.Report
 }
 
@@ -97,8 +99,8 @@ func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 		keepalives:          make(chan pendingKeepalive), proposals: make(chan proposal),
 		entriesDone: make(chan entryDone), done: make(chan struct{}),
 		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{},
-		firstKeepalives: map[fsm.GroupID]fsm.Epoch{},
-		lsnAt:           map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
+		firstKeepalives: map[fsm.GroupID]fsm.Epoch{}, progress: map[fsm.NodeID]fsm.Report{},
+		lsnAt: map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
 	}
 }
 
@@ -118,6 +120,10 @@ func (t *term) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case b := <-t.keepalives:
+			if !t.noteReport(b) {
+				b.reply <- outcome{Applied: fsm.Applied{State: t.n.State()}}
+				continue
+			}
 			t.batch = append(t.batch, b)
 			switch {
 			case t.isFirstKeepalive(b): // A new primary is waiting for the answer.
@@ -149,6 +155,20 @@ func (t *term) run(ctx context.Context) {
 		}
 		expiry.Reset(t.expire(ctx, &wg))
 	}
+}
+
+// noteReport stores a report of mere WAL progress for the next tick, if that report is due. It returns true if the
+// keepalive needs a tick of its own: it renews a lease, its report has changed, or no other tick is to be expected.
+func (t *term) noteReport(b pendingKeepalive) (needsTick bool) {
+	s := t.n.State()
+	delete(t.progress, b.Node)
+	if isReportUrgent(s, b.Keepalive) {
+		return true
+	}
+	if t.isProgressDue(s, b.Keepalive) {
+		t.progress[b.Node] = b.Report
+	}
+	return !b.Epoch.IsZero() || len(t.progress) > 0 && time.Since(t.tickedAt) > lsnReportInterval
 }
 
 // announceCommit appends an empty tick, from which the followers learn the commit index.
@@ -228,17 +248,21 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 	t.lessor.SyncWithState(t.n.cfg.Clock(), s)
 	reports := map[fsm.NodeID]fsm.Report{}
 	for _, b := range batch {
-		b.Report = fsm.WithoutNewerFields(b.Report, s.Cluster.ActiveProtocol)
 		if g, ok := s.Groups[b.Group]; ok && g.Lease.Holder == b.Node {
 			t.lessor.Renew(b.received, g, b.Epoch, b.Instance)
 		}
-		if t.shouldReplicate(s, b) {
+		if isReportUrgent(s, b.Keepalive) {
 			if !b.Report.EqualIgnoringProgress(s.Nodes[b.Node].Report) {
 				changed = append(changed, b.Group)
 			}
 			reports[b.Node] = b.Report
-			t.lsnAt[b.Node] = time.Now()
 		}
+	}
+	maps.Copy(reports, t.progress) // A waiting report is its node's newest.
+	clear(t.progress)
+	t.tickedAt = time.Now()
+	for id := range reports {
+		t.lsnAt[id] = t.tickedAt
 	}
 	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), entryDone{changed: changed}, func(o outcome) {
 		for _, b := range batch {
@@ -247,26 +271,24 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 	})
 }
 
-// shouldReplicate reports whether the node's status report in a keepalive is written to the Raft log. A changed report
-// is written immediately. If only progress values such as WAL positions have changed, the report is written
-// periodically.
-func (t *term) shouldReplicate(s *fsm.State, b pendingKeepalive) bool {
-	n, known := s.Nodes[b.Node]
-	switch r := n.Report; {
-	case !known:
-		return false
-	case !b.Report.EqualIgnoringProgress(r):
-		return true
-	case b.Report.Archived != r.Archived:
-		// A backup and a restore wait for the archive.
-		if g := s.Groups[b.Group]; g.Backups.Run != nil || g.Restore != nil {
-			return true
-		}
-	case b.Report.Receive == r.Receive && b.Report.Replay == r.Replay && b.Report.Copied == r.Copied &&
-		b.Report.ToReplay == r.ToReplay && b.Report.Rate == r.Rate:
-		return false
-	}
-	return time.Since(t.lsnAt[b.Node]) >= max(lsnReportInterval, time.Duration(len(s.Nodes))*lsnReportSpacing)
+// isReportUrgent reports whether the status report in a keepalive must be written to the Raft log immediately.
+func isReportUrgent(s *fsm.State, k lease.Keepalive) bool {
+	n, isKnown := s.Nodes[k.Node]
+	g := s.Groups[k.Group]
+	isArchiveAwaited := g.Backups.Run != nil || g.Restore != nil
+	return isKnown && (!k.Report.EqualIgnoringProgress(n.Report) ||
+		isArchiveAwaited && k.Report.Archived != n.Report.Archived)
+}
+
+// isProgressDue reports whether a keepalive has new progress values, such as WAL positions, and enough time has passed
+// since the node's report was last written to the Raft log.
+func (t *term) isProgressDue(s *fsm.State, k lease.Keepalive) bool {
+	n, isKnown := s.Nodes[k.Node]
+	was, is := n.Report, k.Report
+	hasProgressed := is.Archived != was.Archived || is.Receive != was.Receive || is.Replay != was.Replay ||
+		is.Copied != was.Copied || is.ToReplay != was.ToReplay || is.Rate != was.Rate
+	interval := max(lsnReportInterval, time.Duration(len(s.Nodes))*lsnReportSpacing)
+	return isKnown && hasProgressed && time.Since(t.lsnAt[k.Node]) >= interval
 }
 
 // expire proposes an Expire for every lease whose deadline has passed, and returns the time until the next check.
@@ -296,13 +318,16 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 	return max(wait, time.Millisecond)
 }
 
-// keepalive adds k to the next batch of keepalives, waits until the batch's log entry is committed, and returns the
-// answer.
+// keepalive returns the answer to k. If k renews a lease or has a changed report, it first waits until the next tick is
+// committed.
 func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
 	b := pendingKeepalive{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
+	if active := t.n.State().Cluster.ActiveProtocol; active < fsm.Protocol {
+		b.Report = fsm.WithoutNewerFields(k.Report, active)
+	}
 	t.mu.Lock()
-	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Epoch: k.Epoch, Report: k.Report}
+	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report}
 	t.mu.Unlock()
 	o, err := sendAndWait(ctx, t, t.keepalives, b, b.reply)
 	if err != nil {
@@ -311,13 +336,15 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	return t.answer(b, o.State), nil
 }
 
-// answer builds the answer to a keepalive. The state s must be the one right after the keepalive's own log entry.
+// answer builds the answer to a keepalive. If the keepalive names a lease, the state s must be the one right after the
+// keepalive's own log entry.
 func (t *term) answer(b pendingKeepalive, s *fsm.State) lease.KeepaliveAnswer {
 	l, held := lease.Answer(s, b.Group, b.Node, b.Instance, b.Epoch)
 	_, known := s.Nodes[b.Node]
 	_, removed := s.Removed[b.Node]
+	nextIn, renewIn := t.schedule(s, b.Group)
 	return lease.KeepaliveAnswer{
-		Held: held, Lease: l, Index: s.Index, NextIn: t.nextIn(s, b.Group), Removed: removed,
+		Held: held, Lease: l, Index: s.Index, NextIn: nextIn, RenewIn: renewIn, Removed: removed,
 		Unknown: !known && !removed,
 		Term:    t.number, Time: time.Now(), Present: t.recentlySeenMembers(s, b.Group),
 	}
@@ -330,30 +357,32 @@ const presentWithin = 10 * time.Second
 func (t *term) recentlySeenMembers(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, n := range s.Members(g) {
-		if h, ok := t.lastKeepalives[n.ID]; ok && time.Since(h.At) < presentWithin {
-			out = append(out, n.ID)
+	for _, id := range s.MemberIDs(g) {
+		if h, ok := t.lastKeepalives[id]; ok && time.Since(h.At) < presentWithin {
+			out = append(out, id)
 		}
 	}
 	slices.Sort(out)
 	return out
 }
 
-// nextIn returns how long the members of a group should wait before their next keepalive. It aligns all nodes to a
-// common schedule, so that one Raft log entry serves many keepalives. In a large cluster, the groups get staggered
-// times. A single burst would take so long to process that the last nodes would seem unreachable.
-func (t *term) nextIn(s *fsm.State, g fsm.GroupID) time.Duration {
-	every := lease.Interval(s.Cluster.Settings.TTL)
-	if every <= 0 {
-		every = lease.Interval(fsm.DefaultSettings().TTL)
-	}
+// schedule returns how long the members of a group should wait before their next keepalive, and its primary before the
+// next renewal of the lease. It aligns all nodes to a common schedule, so that one Raft log entry serves many
+// keepalives. In a large cluster, the groups get staggered times. A single burst would take so long to process that the
+// last nodes would seem unreachable.
+func (t *term) schedule(s *fsm.State, g fsm.GroupID) (keepaliveIn, renewalIn time.Duration) {
+	ttl := cmp.Or(s.Cluster.Settings.TTL, fsm.DefaultSettings().TTL)
+	every := lease.Interval(ttl)
 	turns := 1 + len(s.Nodes)/nodesPerTurn
-	shift := every * time.Duration(max(int(g), 0)%turns) / time.Duration(turns)
-	in := every - (time.Since(t.ready)+shift)%every
-	if in <= every/2 {
-		in += every
+	elapsed := time.Since(t.ready) + every*time.Duration(max(int(g), 0)%turns)/time.Duration(turns)
+	untilNext := func(interval time.Duration) time.Duration {
+		in := interval - elapsed%interval
+		if in <= every/2 {
+			in += interval
+		}
+		return in
 	}
-	return in
+	return untilNext(every), untilNext(lease.RenewalInterval(ttl))
 }
 
 // propose appends an entry in this term and waits for its answer.

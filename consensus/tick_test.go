@@ -51,6 +51,7 @@ func (p *peer) startKeepalives(g fsm.GroupID, instance string, e fsm.Epoch) (sto
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		var renewAt time.Time
 		for wait := time.Duration(0); ; {
 			select {
 			case <-ctx.Done():
@@ -58,8 +59,16 @@ func (p *peer) startKeepalives(g fsm.GroupID, instance string, e fsm.Epoch) (sto
 			case <-time.After(wait):
 			}
 			wait = 100 * time.Millisecond
-			if a, err := p.sendKeepalive(g, instance, e); err == nil {
+			named := e
+			if time.Now().Before(renewAt) {
+				named = fsm.Epoch{}
+			}
+			a, err := p.sendKeepalive(g, instance, named)
+			if err == nil {
 				wait = a.NextIn
+			}
+			if a.Held {
+				renewAt = time.Now().Add(a.RenewIn - a.NextIn/2)
 			}
 		}
 	}()
@@ -327,9 +336,10 @@ func TestLeaseClock(t *testing.T) {
 	})
 }
 
-// TestIdleTicks checks that seven idle nodes share their log entries, and produce about two entries a second.
+// TestIdleTicks checks that seven idle nodes share their log entries, and produce one entry per renewal interval.
 func TestIdleTicks(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
+		h.ttl = 20 * time.Second
 		all := h.startCluster(0, 0, 0, 1, 1, 2, 2)
 		for g, p := range map[fsm.GroupID]*peer{0: all[0], 1: all[3], 2: all[5]} {
 			e := h.grant(p, g, "i")
@@ -343,8 +353,8 @@ func TestIdleTicks(t *testing.T) {
 		l := h.leader()
 		before := l.State().Index
 		time.Sleep(30 * time.Second)
-		if n := l.State().Index - before; n < 55 || n > 75 {
-			t.Errorf("%d entries in 30 s, want about 60", n)
+		if n := l.State().Index - before; n < 14 || n > 17 {
+			t.Errorf("%d entries in 30 s, want about 15", n)
 		}
 		for _, g := range l.State().Groups {
 			if !g.HasHolder() {
@@ -354,7 +364,7 @@ func TestIdleTicks(t *testing.T) {
 	})
 }
 
-// TestReports checks that a changed report is replicated immediately, and a change of WAL positions only every 5 s.
+// TestReports checks that a changed report is replicated immediately, and a change of WAL positions only later.
 func TestReports(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		p := h.startCluster(0)[0]
@@ -394,6 +404,39 @@ func TestReports(t *testing.T) {
 		}
 		if ago, ok := l.SinceKeepalive("unknown"); ok || ago > time.Since(l.t.ready) {
 			t.Errorf("an unknown node was last seen %s ago", ago)
+		}
+	})
+}
+
+// TestProgressSharesTheRenewalTicks checks that new WAL positions are replicated without log entries of their own.
+func TestProgressSharesTheRenewalTicks(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.ttl = 20 * time.Second
+		all := h.startCluster(0, 0, 0)
+		l := h.leader()
+		holder, standby := others(all, l)[0], others(all, l)[1]
+		defer holder.startKeepalives(0, "i", h.grant(holder, 0, "i"))()
+		report := fsm.Report{State: fsm.StateStreaming}
+		advance := func(steps int) {
+			for range steps {
+				report.Receive++
+				k := lease.Keepalive{Node: standby.id, Report: report}
+				if _, err := standby.Keepalive(t.Context(), k); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(700 * time.Millisecond)
+			}
+		}
+		advance(10)
+		before := l.State().Index
+		for range 40 {
+			advance(1)
+			if got := l.State().Nodes[standby.id].Report.Receive; got+8 < report.Receive {
+				t.Fatalf("the state has position %d, and the standby is at %d", got, report.Receive)
+			}
+		}
+		if n := l.State().Index - before; n > 15 {
+			t.Errorf("%d entries in 28 s, want 14", n)
 		}
 	})
 }
@@ -452,15 +495,15 @@ func TestHungLogWriteChangesLeader(t *testing.T) {
 func TestCloneProgressIsReplicatedPeriodically(t *testing.T) {
 	s := fsm.NewState()
 	s.Nodes["a"] = fsm.Node{Report: fsm.Report{State: "creating replica", Copied: 1, ToCopy: 9}}
-	var b pendingKeepalive
+	var b lease.Keepalive
 	b.Node, b.Report = "a", s.Nodes["a"].Report
 	due, early := &term{}, &term{lsnAt: map[fsm.NodeID]time.Time{"a": time.Now().Add(time.Hour)}}
-	if due.shouldReplicate(s, b) {
+	if due.isProgressDue(s, b) {
 		t.Error("the same report is replicated again")
 	}
 	b.Report.Copied++
-	if !due.shouldReplicate(s, b) || early.shouldReplicate(s, b) {
-		t.Errorf("replicated when it is due: %v, before: %v", due.shouldReplicate(s, b), early.shouldReplicate(s, b))
+	if !due.isProgressDue(s, b) || early.isProgressDue(s, b) {
+		t.Errorf("replicated when it is due: %v, before: %v", due.isProgressDue(s, b), early.isProgressDue(s, b))
 	}
 }
 

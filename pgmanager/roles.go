@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 
@@ -21,6 +22,22 @@ type Roles struct {
 	sessions *host.Sessions
 	files    *settings.Files
 	applier  *settings.Applier
+
+	verified sync.Map // by role name: the last verifiedPassword
+}
+
+// verifiedPassword is a password, and a stored SCRAM verifier that is known to match it.
+type verifiedPassword struct{ password, verifier string }
+
+// hasPassword reports whether a role's stored SCRAM verifier matches the wanted password. It remembers a match, because
+// the comparison is deliberately expensive.
+func (r *Roles) hasPassword(want role, verifier string) bool {
+	pair := verifiedPassword{want.password, verifier}
+	if last, _ := r.verified.Load(want.name); last != pair && !host.VerifierMatches(verifier, want.password) {
+		return false
+	}
+	r.verified.Store(want.name, pair)
+	return true
 }
 
 // Ensure creates or repairs Matriarch's roles with their attributes and passwords, and makes sure that the maintenance
@@ -73,7 +90,7 @@ func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, k
 			{r.host.ReplicationUser, "LOGIN REPLICATION CONNECTION LIMIT -1", pw.Replication, keepOthers},
 			{pgconf.ProbeRole, "LOGIN CONNECTION LIMIT -1", pw.Probe(), keepOthers},
 		} {
-			was, err := ensureRole(ctx, c, want)
+			was, err := r.ensureRole(ctx, c, want)
 			if err != nil {
 				return err
 			}
@@ -126,7 +143,7 @@ type role struct {
 }
 
 // ensureRole creates or repairs a role. It returns a description of what was wrong with the role, or "" if nothing was.
-func ensureRole(ctx context.Context, c *pgx.Conn, r role) (defects string, err error) {
+func (r *Roles) ensureRole(ctx context.Context, c *pgx.Conn, want role) (defects string, err error) {
 	var stored string
 	err = c.QueryRow(ctx, `SELECT coalesce(rolpassword, ''), concat_ws(', ',
 			CASE WHEN NOT rolcanlogin THEN 'NOLOGIN' END,
@@ -135,25 +152,25 @@ func ensureRole(ctx context.Context, c *pgx.Conn, r role) (defects string, err e
 			CASE WHEN NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
 			CASE WHEN NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END)
 		FROM pg_authid WHERE rolname = $1`,
-		r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keepsPassword,
-		strings.Contains(r.attributes, "REPLICATION")).Scan(&stored, &defects)
+		want.name, strings.HasPrefix(want.attributes, "SUPERUSER"), want.keepsPassword,
+		strings.Contains(want.attributes, "REPLICATION")).Scan(&stored, &defects)
 	command := "ALTER"
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		command, defects = "CREATE", "missing"
 	case err != nil:
 		return "", err
-	case !r.keepsPassword && !host.VerifierMatches(stored, r.password):
+	case !want.keepsPassword && !r.hasPassword(want, stored):
 		defects = strings.TrimPrefix(defects+", wrong password", ", ")
 	case defects == "":
 		return "", nil
 	}
-	alter := fmt.Sprintf("%s ROLE %s %s", command, pgconf.QuoteIdent(r.name), r.attributes)
-	if r.keepsPassword && command == "ALTER" {
+	alter := fmt.Sprintf("%s ROLE %s %s", command, pgconf.QuoteIdent(want.name), want.attributes)
+	if want.keepsPassword && command == "ALTER" {
 		_, err := c.Exec(ctx, alter)
 		return defects, err
 	}
-	verifier, err := host.NewVerifier(r.password)
+	verifier, err := host.NewVerifier(want.password)
 	if err != nil {
 		return "", err
 	}
@@ -161,7 +178,7 @@ func ensureRole(ctx context.Context, c *pgx.Conn, r role) (defects string, err e
 		if _, err := tx.Exec(ctx, host.VerifierTableSQL); err != nil {
 			return err
 		}
-		row := strings.NewReader(host.CopyTextEscaper.Replace(r.name) + "\t" + verifier + "\n")
+		row := strings.NewReader(host.CopyTextEscaper.Replace(want.name) + "\t" + verifier + "\n")
 		if _, err := tx.Conn().PgConn().CopyFrom(ctx, row, "COPY pg_temp.verifiers FROM STDIN"); err != nil {
 			return err
 		}

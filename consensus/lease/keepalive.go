@@ -7,22 +7,23 @@ import (
 )
 
 // Keepalive is the message that every node periodically sends to the Raft leader. It reports the node's status and
-// renews the node's lease, if the node holds one.
+// renews the lease that it names, if any.
 type Keepalive struct {
 	Node     fsm.NodeID  `json:"node"`
 	Instance string      `json:"instance"` // identifies the running sentinel of the node
 	Group    fsm.GroupID `json:"group"`
-	Epoch    fsm.Epoch   `json:"epoch"` // the epoch of the lease to renew; zero if there is none
+	Epoch    fsm.Epoch   `json:"epoch"` // the epoch of the lease to renew; zero if no renewal is due
 	Report   fsm.Report  `json:"report"`
 }
 
-// KeepaliveAnswer is the Raft leader's answer to a keepalive. The leader commits a log entry for the keepalive, and
-// takes the answer from the state right after that entry.
+// KeepaliveAnswer is the Raft leader's answer to a keepalive. If the keepalive names a lease, the leader commits a
+// log entry for it, and takes the answer from the state right after that entry.
 type KeepaliveAnswer struct {
 	Held    bool          `json:"held"`  // the sender holds the lease that it named, unrevoked
 	Lease   fsm.Lease     `json:"lease"` // the group's lease; deadlines must use its TTL
 	Index   uint64        `json:"index"`
 	NextIn  time.Duration `json:"next_in"`           // when to send the next keepalive
+	RenewIn time.Duration `json:"renew_in"`          // when to send the next keepalive that names the lease
 	Removed bool          `json:"removed"`           // the node was permanently removed from the cluster
 	Unknown bool          `json:"unknown"`           // the node is not, or not yet, in the state
 	Present []fsm.NodeID  `json:"present,omitempty"` // group members that sent a keepalive recently

@@ -39,8 +39,17 @@ func UsableDuration(ttl time.Duration) time.Duration {
 // node has failed.
 const maxInterval = 500 * time.Millisecond
 
+// maxRenewalInterval limits how much of a long lease has already passed when the Raft majority becomes unavailable.
+const maxRenewalInterval = 2 * time.Second
+
 // Interval returns the time between keepalives for a lease with the given TTL.
 func Interval(ttl time.Duration) time.Duration { return min(ttl/10, maxInterval) }
+
+// RenewalInterval returns the time between two renewals of a lease with the given TTL. It is a multiple of Interval.
+// Every renewal costs each node a write to its Raft log, so the keepalives in between only show that the node is alive.
+func RenewalInterval(ttl time.Duration) time.Duration {
+	return min(ttl/10, maxRenewalInterval).Truncate(Interval(ttl))
+}
 
 // Holder tracks until when this node may use its lease. The zero value holds no lease. A Holder is not safe for
 // concurrent use.
@@ -188,10 +197,11 @@ func (l *Lessor) Next(now Stamp) (wait time.Duration, ok bool) {
 }
 
 // Answer returns the lease of group g, and whether the sender of a keepalive holds that lease. The state s must be the
-// one right after the log entry that the leader appended for this keepalive.
+// one right after the log entry that the leader appended for this keepalive. A keepalive without an epoch needs no log
+// entry, because it never confirms a lease.
 func Answer(s *fsm.State, g fsm.GroupID, node fsm.NodeID, instance string, epoch fsm.Epoch) (fsm.Lease, bool) {
 	l := s.Groups[g].Lease
-	return l, l.Holder == node && l.Instance == instance && l.Epoch == epoch && !l.Revoked
+	return l, !epoch.IsZero() && l.Holder == node && l.Instance == instance && l.Epoch == epoch && !l.Revoked
 }
 
 // Pledge is a group member's promise to the lease holder not to become primary for some time. Such promises let the

@@ -40,6 +40,7 @@ type fixture struct {
 	sentinelSilent     bool
 	leaderSilent       bool
 	hooks              map[string]func(ctx context.Context) error // by the first word of the call
+	renewIn            time.Duration                              // in the answers to keepalives
 	keepalives         []lease.Keepalive
 	sinceLeaderContact time.Duration
 	answerPledge       func(fsm.Node, decide.PledgeRequest) error
@@ -222,14 +223,14 @@ func (p fakePeers) RequestPledge(ctx context.Context, to fsm.Node, r decide.Pled
 func (c fakeControl) Keepalive(ctx context.Context, b lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	c.mu.Lock()
 	c.keepalives = append(c.keepalives, b)
-	l, isSilent, present := c.state.Groups[0].Lease, c.leaderSilent, c.present
+	l, isSilent, present, renewIn := c.state.Groups[0].Lease, c.leaderSilent, c.present, c.renewIn
 	c.mu.Unlock()
 	if isSilent {
 		return lease.KeepaliveAnswer{}, hang(ctx)
 	}
 	return lease.KeepaliveAnswer{
 		Held: l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch, Lease: l, Index: 1,
-		NextIn: 500 * time.Millisecond, Present: present,
+		NextIn: 500 * time.Millisecond, RenewIn: renewIn, Present: present,
 	}, c.call(ctx, "keepalive")
 }
 

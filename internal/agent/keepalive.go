@@ -14,7 +14,8 @@ import (
 // finalRenewalTimeout limits how long a stopping agent tries to renew its lease.
 const finalRenewalTimeout = time.Second
 
-// leaseRenewer sends keepalives to the Raft leader. A keepalive renews the lease and carries the node's status report.
+// leaseRenewer sends keepalives to the Raft leader. Every keepalive carries the node's status report, and some also
+// renew the lease.
 type leaseRenewer struct {
 	*env
 	health       *health.Checker
@@ -22,6 +23,7 @@ type leaseRenewer struct {
 	stateChanged poll.Signal // signals a state change, which may have granted a lease to this node
 	urgentReport poll.Signal // asks for an immediate keepalive, because clients are waiting for its report
 	isRemoved    atomic.Bool // The node was removed from the cluster.
+	renewAt      time.Time   // when the next renewal is due; only the goroutine of run uses it
 }
 
 // run sends keepalives at the times that the Raft leader asks for, and earlier if the node's status has changed.
@@ -54,6 +56,7 @@ func (r *leaseRenewer) run(ctx context.Context) {
 func (r *leaseRenewer) renewBeforeExit(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, finalRenewalTimeout)
 	defer cancel()
+	r.renewAt = time.Time{}
 	for {
 		if wait, answered := r.sendKeepalive(ctx); answered || !poll.Sleep(ctx, wait) {
 			return
@@ -84,7 +87,9 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	k.Report.Clients = r.clients.Result()
 	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.
 	l, status := s.Groups[n.Group].Lease, r.sentinel.status()
-	if l.Holder == r.self && l.Instance == instance && status.Connected && status.SinceAnswer < decide.SentinelSilence {
+	holdsLease := l.Holder == r.self && l.Instance == instance && status.Connected &&
+		status.SinceAnswer < decide.SentinelSilence
+	if holdsLease && (!time.Now().Before(r.renewAt) || !r.lease.isRenewedByLeader(instance, l.Epoch, s.Index)) {
 		k.Epoch = l.Epoch
 	}
 	timeout := 2 * interval
@@ -104,6 +109,8 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	}
 	r.control.presence.update(answer.Present)
 	if answer.Held {
+		// The keepalive that is meant to renew may be sent slightly early.
+		r.renewAt = time.Now().Add(min(answer.RenewIn, lease.RenewalInterval(answer.Lease.TTL)) - interval/2)
 		if until, moved := r.lease.renew(sent, instance, answer); moved {
 			r.onLeaseExtended(ctx, answer.Lease.Epoch, until)
 		}
@@ -112,7 +119,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	if answer.NextIn > 0 && answer.NextIn <= 2*interval {
 		wait = answer.NextIn
 	}
-	if k.Epoch.IsZero() {
+	if !holdsLease {
 		wait += interval // Without a lease to renew, half the rate is enough to count as alive.
 	}
 	return wait, true

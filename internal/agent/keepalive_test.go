@@ -55,6 +55,39 @@ func TestLeaseIsNotRenewedWhileSentinelIsSilent(t *testing.T) {
 	})
 }
 
+// TestOnlyDueKeepalivesRenew checks that a primary renews its lease on the leader's schedule, but at least once in a
+// renewal interval, and with every keepalive after it has missed a renewal.
+func TestOnlyDueKeepalivesRenew(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asPrimary(b)
+		g := b.state.Groups[0]
+		g.Lease.TTL, b.renewIn = 20*time.Second, time.Hour
+		b.state.Groups[0] = g
+	}, func(b *fixture) {
+		countDuring := func(d time.Duration) (all, renewals int) {
+			b.update(func() { b.keepalives = nil })
+			time.Sleep(d)
+			b.update(func() {
+				for _, k := range b.keepalives {
+					if all++; !k.Epoch.IsZero() {
+						renewals++
+					}
+				}
+			})
+			return all, renewals
+		}
+		time.Sleep(3100 * time.Millisecond)
+		if all, renewals := countDuring(20 * time.Second); all != 40 || renewals != 10 {
+			b.t.Errorf("%d keepalives with %d renewals in 20 s, want 40 with 10", all, renewals)
+		}
+		b.update(func() { b.leaderSilent = true })
+		time.Sleep(2 * time.Second)
+		if all, renewals := countDuring(5 * time.Second); all == 0 || renewals != all {
+			b.t.Errorf("%d keepalives with %d renewals while the leader is silent", all, renewals)
+		}
+	})
+}
+
 func TestChangesDoNotStarveKeepalives(t *testing.T) {
 	withAgent(t, "a", asPrimary, func(b *fixture) {
 		for range 100 {

@@ -14,7 +14,7 @@ import (
 const (
 	// primaryPingInterval is the time between pings of the sentinel while the node holds the lease or runs a primary.
 	// It is short because a frozen sentinel cannot fence the primary.
-	primaryPingInterval = 400 * time.Millisecond
+	primaryPingInterval = primaryIdleInterval
 	idlePingInterval    = time.Second
 	pingTimeout         = 2 * time.Second
 )

@@ -23,21 +23,8 @@ func newAlarm() (*alarm, error) {
 		return nil, fmt.Errorf("could not create the lease timer: %w", err)
 	}
 	a := &alarm{fd: fd, file: os.NewFile(uintptr(fd), "alarm"), fired: make(chan struct{}, 1)}
-	go a.forwardExpiries()
+	go signalReads(a.file, a.fired)
 	return a, nil
-}
-
-func (a *alarm) forwardExpiries() {
-	var times [8]byte
-	for {
-		if _, err := a.file.Read(times[:]); err != nil {
-			return // closed
-		}
-		select {
-		case a.fired <- struct{}{}:
-		default:
-		}
-	}
 }
 
 // set arms the alarm for a time on CLOCK_BOOTTIME, and replaces the previous expiry. A time in the past fires at once.

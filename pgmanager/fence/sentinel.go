@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime"
 	"time"
 
@@ -15,7 +16,8 @@ import (
 // These are the intervals of the sentinel's event loop, which does not poll while no server runs.
 const (
 	deadlinePoll      = 100 * time.Millisecond // checks of a near deadline, or of any without an alarm
-	rolePoll          = 250 * time.Millisecond // checks of a standby's standby.signal
+	rolePoll          = 250 * time.Millisecond // checks of a standby's standby.signal without inotify
+	watchedRolePoll   = 5 * time.Second        // checks of that file while inotify watches it
 	promotePoll       = 10 * time.Millisecond  // checks of standby.signal during a promotion
 	slowKillThreshold = time.Second            // a kill that takes longer is logged
 )
@@ -52,8 +54,9 @@ type sentinel struct {
 	log *slog.Logger
 	srv *server
 
-	alarm    *alarm // nil if timerfd is unavailable
-	watchdog watchdog
+	alarm      *alarm     // nil if timerfd is unavailable
+	signalFile *fileWatch // watches standby.signal; nil if inotify is unavailable
+	watchdog   watchdog
 
 	guard              guard
 	pm                 *postmaster
@@ -102,7 +105,12 @@ func Run(ctx context.Context, cfg Config) error {
 		log.Warn("lease timer is unavailable; checking for lease expiry by polling instead", "error", err)
 	}
 	defer bell.close()
-	s := &sentinel{cfg: cfg, log: log, srv: srv, alarm: bell, childless: true}
+	signalFile, err := newFileWatch()
+	if err != nil {
+		log.Info("inotify is unavailable; checking for a manual promotion by polling instead", "error", err)
+	}
+	defer signalFile.close()
+	s := &sentinel{cfg: cfg, log: log, srv: srv, alarm: bell, signalFile: signalFile, childless: true}
 	s.guard.instance = newInstance()
 	s.watchdog = watchdog{log: log, open: cfg.openWatchdog}
 	if s.watchdog.open == nil {
@@ -136,6 +144,11 @@ func (s *sentinel) loop(ctx context.Context) {
 		case <-s.adoptedGone():
 			s.onPostmasterExit(Exit{Code: -1, Reason: s.reason})
 		case <-s.alarm.expiries():
+		case <-s.signalFile.changes():
+			// The short delay limits the work that PostgreSQL's account can cause by touching the file.
+			if now := Clock(); s.nextRoleCheck.Until(now) > promotePoll {
+				s.nextRoleCheck = now.Add(promotePoll)
+			}
 		case <-timer.C:
 		}
 		s.step(Clock())
@@ -226,7 +239,7 @@ func (s *sentinel) onPostmasterExit(e Exit) {
 	s.startKill(e.Reason)
 }
 
-// watchRole sends the promotion signal to the postmaster if the agent has requested a promotion. It also polls
+// watchRole sends the promotion signal to the postmaster if the agent has requested a promotion. It also checks
 // standby.signal to detect that the server was promoted, whether by the sentinel or by an operator. A promoted server
 // counts as a primary until it exits.
 func (s *sentinel) watchRole(now Stamp) {
@@ -237,6 +250,8 @@ func (s *sentinel) watchRole(now Stamp) {
 	if promoting := !s.guard.bound.Epoch.IsZero(); promoting {
 		every = promotePoll
 		s.orderPromotion()
+	} else if s.signalFile.arm(s.pm.as, filepath.Join(s.pm.dir, "standby.signal")) {
+		every = watchedRolePoll
 	}
 	s.nextRoleCheck = now.Add(every)
 	if isStandby(s.pm.as, s.pm.dir) {

@@ -109,11 +109,17 @@ func userArchiveCommands(own map[string]string) (archive, fetch string) {
 // Effective returns the PostgreSQL settings that Matriarch would write for a desired state. It uses the last stored
 // cluster parameters, and omits the parameters that PostgreSQL has refused.
 func (f *Files) Effective(w Desired) pgconf.Settings {
+	s := f.withAcceptedParameters(w)
+	s.Major, s.UsesManagedIdent = f.Host.Tools.Version.Major(), f.usesManagedIdent()
+	return s
+}
+
+// withAcceptedParameters returns the part of Effective that needs no file access.
+func (f *Files) withAcceptedParameters(w Desired) pgconf.Settings {
 	if g := f.cluster.Load(); g != nil {
 		w.Cluster = *g
 	}
 	s := FromConfig(f.Host.Config, w)
-	s.Major, s.UsesManagedIdent = f.Host.Tools.Version.Major(), f.usesManagedIdent()
 	f.refusedMu.Lock()
 	defer f.refusedMu.Unlock()
 	maps.DeleteFunc(s.Parameters, func(name, _ string) bool {
@@ -125,7 +131,7 @@ func (f *Files) Effective(w Desired) pgconf.Settings {
 
 // UserArchiveCommands returns the operator's archive_command and restore_command, which may be empty.
 func (f *Files) UserArchiveCommands() (push, get string) {
-	return userArchiveCommands(f.Effective(Desired{}).Parameters)
+	return userArchiveCommands(f.withAcceptedParameters(Desired{}).Parameters)
 }
 
 // LastApplied returns, by name, the settings in the configuration file that Matriarch last generated.
