@@ -2,7 +2,9 @@ package fsm
 
 import (
 	"encoding/json"
+	"maps"
 	"slices"
+	"strings"
 )
 
 func init() {
@@ -105,12 +107,28 @@ func (c Join) apply(e transition) Result {
 	if res := checkAwaitedGroup(e, c.Node); !res.OK {
 		return res
 	}
+	if res := checkNotLost(e, c.Node.Group); !known && !res.OK {
+		return res
+	}
 	if res := putNode(e, c.Node); !res.OK {
 		return res
 	}
 	if !known { // A repeated join does not use up the token.
 		t.Uses--
 		e.Tokens = cloneWith(e.Tokens, c.Token, t)
+	}
+	return done
+}
+
+// checkNotLost refuses a new member of a group whose data was abandoned. The member would wait for a primary forever,
+// and would keep the group's number from being reused.
+func checkNotLost(e transition, id GroupID) Result {
+	const reason = "cannot join group %d, because its data was abandoned: join another group, or first "
+	switch g := e.Groups[id]; {
+	case g.Lost && g.Retired:
+		return refuse(reason+"remove all of its nodes", id).withHint(HintRemoveNodes, "")
+	case g.Lost:
+		return refuse(reason+"finish its removal", id).withHint(HintRemoveLostGroup, id)
 	}
 	return done
 }
@@ -245,6 +263,10 @@ func (c NodeRemove) apply(e transition) Result {
 	e.Groups[g.ID] = g
 	if len(e.Members(n.Group)) == 0 {
 		delete(e.Groups, n.Group)
+		e.Authors = maps.Clone(e.Authors) // A new group with this number starts with default settings.
+		maps.DeleteFunc(e.Authors, func(key string, _ SettingChange) bool {
+			return strings.HasPrefix(key, GroupKey(n.Group, ""))
+		})
 	}
 	return done
 }

@@ -2,7 +2,9 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 )
@@ -44,4 +46,51 @@ func TestArbiter(t *testing.T) {
 	if d := cmp.Diff(before.Groups, s.Groups); d != "" {
 		t.Errorf("the arbiter's removal changed a group:\n%s", d)
 	}
+}
+
+// TestLostGroupNumberIsReused checks that a new group takes over the number of a lost group only after all old nodes
+// were removed, and that an old node which returns has no part in the new group.
+func TestLostGroupNumberIsReused(t *testing.T) {
+	strict := GroupSet{Group: 1, Values: values("strict", "true").Values, By: UserAuthor("me")}
+	s, _ := applyAll(t, NewState(), seq(workerLost, strict, TokenPut{Token{ID: "t3", Uses: 9}})...)
+	accept := func(commands ...Command) {
+		t.Helper()
+		var res Result
+		if s, res = applyAll(t, s, commands...); !res.OK {
+			t.Fatal(res.Reason)
+		}
+	}
+	wantRefusal := func(c Command, want string) {
+		t.Helper()
+		if _, res := applyAll(t, s, c); res.OK || !strings.Contains(res.Reason, want) {
+			t.Errorf("%s: got %+v, want a refusal with %q", c.Kind(), res, want)
+		}
+	}
+	join := Join{node("x", 1), "t3"}
+	wantRefusal(join, "finish its removal")
+	accept(Join{node("w", 1), "t3"}, NodePut{node("w", 1)}) // The former primary returns.
+	accept(GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"})
+	wantRefusal(join, "remove all of its nodes")
+
+	accept(NodeRemove{Node: "w2"}, join)
+	if diff := cmp.Diff(s.Cluster.Settings.NewGroup(1), s.Groups[1]); diff != "" {
+		t.Errorf("the new group has inherited state: %s", diff)
+	}
+	if change, ok := s.Authors[GroupKey(1, "strict")]; ok {
+		t.Errorf("a default setting of the new group has an author: %+v", change)
+	}
+	wantRefusal(Claim{1, "w"}, "member")
+	accept(Claim{1, "x"}, Initialised{1, "x", "sys2", 1})
+	grant := GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}
+	wantRefusal(grant, "is not a member")
+	grant.Holder, grant.Instance = "x", "i-x"
+	accept(grant, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
+
+	wantRefusal(Join{node("w", 1), "t3"}, "permanently removed")
+	wantRefusal(NodePut{node("w", 1)}, "is not a member")
+	wantRefusal(SyncPropose{Group: 1, Epoch: ep(1), SyncSet: NewSyncSet(1, "w2")}, "cannot be a synchronous")
+	wantRefusal(NodeRemove{Node: "w"}, "is not a member")
+	wantRefusal(GroupSet{Group: 1, Lost: true}, "has not expired")
+	wantRefusal(NodeRemove{Node: "x"}, "whose data would be lost")
+	accept(GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)})
 }

@@ -46,6 +46,16 @@ func checkGroupsLost(s *fsm.State, groups []fsm.GroupID, silence func(fsm.NodeID
 	return errors.Join(errs...)
 }
 
+// withUnfinishedGroups returns the named groups and those of an unfinished earlier removal, in ascending order. It
+// omits the groups of a finished removal: their last node can be removed at any time, and the number may then belong to
+// a new group.
+func withUnfinishedGroups(s *fsm.State, named []fsm.GroupID) []fsm.GroupID {
+	return slices.DeleteFunc(s.GroupIDs(), func(id fsm.GroupID) bool {
+		isUnfinished := s.Groups[id].Lost && !s.Groups[id].Retired
+		return !isUnfinished && !slices.Contains(named, id)
+	})
+}
+
 // findLoss checks that the groups are lost, and returns what each database loses with them. It changes nothing. The
 // returned groups include those of an unfinished earlier removal, whose metadata cannot be updated either.
 func (adm *Admin) findLoss(
@@ -56,9 +66,7 @@ func (adm *Admin) findLoss(
 	if err := checkGroupsLost(s, groups, silence); err != nil {
 		return nil, nil, err
 	}
-	lost = slices.DeleteFunc(s.GroupIDs(), func(g fsm.GroupID) bool {
-		return !s.Groups[g].Lost && !slices.Contains(groups, g)
-	})
+	lost = withUnfinishedGroups(s, groups)
 	ws, err := plan.WantAll(s)
 	for _, w := range ws {
 		loss, failed := adm.Citus.Admin.FindLoss(ctx, w, lost)

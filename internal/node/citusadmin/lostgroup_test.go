@@ -2,6 +2,7 @@ package citusadmin
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,6 +36,17 @@ func TestCheckGroupsLost(t *testing.T) {
 		err := checkGroupsLost(s, []fsm.GroupID{2}, func(fsm.NodeID) time.Duration { return c.silence })
 		if !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%s: error %v, want %q", name, err, c.want)
+		}
+	}
+}
+
+// TestFinishedRemovalIsNotRepeated checks that the removal of group 3 leaves group 1 alone. A new group could take that
+// number while the removal runs, and would be detached and retired.
+func TestFinishedRemovalIsNotRepeated(t *testing.T) {
+	s := &fsm.State{Groups: map[fsm.GroupID]fsm.Group{0: {}, 1: {Lost: true, Retired: true}, 2: {Lost: true}, 3: {}}}
+	for named, want := range map[fsm.GroupID][]fsm.GroupID{3: {2, 3}, 1: {1, 2}} {
+		if got := withUnfinishedGroups(s, []fsm.GroupID{named}); !slices.Equal(got, want) {
+			t.Errorf("the removal of group %d includes the groups %v, want %v", named, got, want)
 		}
 	}
 }

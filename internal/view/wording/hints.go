@@ -34,6 +34,7 @@ var hintTexts = map[fsm.HintCode]string{
 	fsm.HintListPoints: "; 'matriarch backup list' shows the restore points, and a time has the form " +
 		"2026-12-21 02:10:30",
 	fsm.HintListSlots:   "; see 'matriarch slots list'",
+	fsm.HintRemoveNodes: " with 'matriarch remove NODE'",
 	fsm.HintRemoveUsers: "; remove unused ones with 'matriarch user remove'",
 	fsm.HintRemoveLostGroup: "; if the group is lost permanently, run 'matriarch citus remove-group {} " +
 		"--accept-data-loss'",
