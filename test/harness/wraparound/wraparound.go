@@ -1,4 +1,4 @@
-// Package wraparound makes a PostgreSQL server run out of transaction IDs.
+// Package wraparound makes a PostgreSQL server run out of transaction IDs or multixact IDs.
 package wraparound
 
 import (
@@ -14,12 +14,25 @@ const CreateSlotSQL = "SELECT pg_create_logical_replication_slot('old', 'test_de
 // PostgreSQL's programs, and account runs them.
 func Exhaust(t *testing.T, binDir, dataDir string, account *syscall.SysProcAttr) {
 	t.Helper()
+	resetWAL(t, binDir, dataDir, account, "-x 2144600000", "pg_xact/07FD")
+}
+
+// ExhaustMultixacts moves the next multixact ID of a cleanly stopped primary beyond the limit. See Exhaust for the
+// arguments.
+func ExhaustMultixacts(t *testing.T, binDir, dataDir string, account *syscall.SysProcAttr) {
+	t.Helper()
+	resetWAL(t, binDir, dataDir, account, "-m 2144600000,1", "pg_multixact/offsets/7FD3")
+}
+
+// resetWAL runs pg_resetwal with the given options, and creates the segment that the new ID needs.
+func resetWAL(t *testing.T, binDir, dataDir string, account *syscall.SysProcAttr, options, segment string) {
+	t.Helper()
 	// pg_resetwal records wal_level = minimal, with which no standby starts. The single-user session corrects that.
-	const script = `"$0/pg_resetwal" -x 2144600000 -D . && truncate -s 256K pg_xact/07FD &&
+	const script = `"$0/pg_resetwal" $1 -D . && truncate -s 256K "$2" &&
 		"$0/postgres" --single -D . postgres </dev/null`
-	cmd := exec.CommandContext(t.Context(), "sh", "-c", script, binDir)
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", script, binDir, options, segment)
 	cmd.Dir, cmd.SysProcAttr = dataDir, account
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("could not advance the transaction ID: %v\n%s", err, out)
+		t.Fatalf("could not advance the ID: %v\n%s", err, out)
 	}
 }
