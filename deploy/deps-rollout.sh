@@ -12,6 +12,8 @@ need ansible-lint ansible-lint
 need yamllint yamllint
 need ssh openssh-client
 need ip iproute2
+need gpg gpg
+need gpg-agent gpg-agent
 # The containers run Debian, whose archive key is not installed on Ubuntu.
 [ -f /usr/share/keyrings/debian-archive-keyring.gpg ] || packages+=(debian-archive-keyring)
 if ((${#packages[@]} > 0)); then

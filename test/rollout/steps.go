@@ -72,6 +72,7 @@ func (b *testbed) run(ctx context.Context, o options) error {
 		{"hung agent of a primary", full, s.hungPrimary},
 		{"stop all in any order", full, s.stopAll},
 		{"backup and restore", full, s.restore},
+		{"upgrade-citus", full, s.upgradeCitus},
 		{"data", always, s.checkData},
 		{"secrets in output", always, func(ctx context.Context) (string, error) {
 			return "none", s.checkNoSecretsInOutput(ctx, s.nodes[0])
