@@ -156,7 +156,7 @@ func TestCitusRecoversByItselfAndLosesRows(t *testing.T) {
 	t.Parallel()
 	h, err := pgserver.ThisHost()
 	if err != nil {
-		t.Skip(err)
+		t.Skipf("needs PostgreSQL: %v", err)
 	}
 	if !h.Real {
 		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in never recovers by itself")

@@ -627,7 +627,7 @@ func bytesRead(t *testing.T) (n int64) {
 	t.Helper()
 	b, err := os.ReadFile("/proc/self/io")
 	if err != nil {
-		t.Skip(err)
+		t.Skipf("needs a kernel with I/O accounting: %v", err)
 	}
 	if _, err := fmt.Sscanf(string(b), "rchar: %d", &n); err != nil {
 		t.Fatal(err)
@@ -652,7 +652,7 @@ func startPostgres(t *testing.T) *postgres {
 		bin = "/usr/lib/postgresql/15/bin"
 	}
 	if _, err := os.Stat(filepath.Join(bin, "initdb")); err != nil {
-		t.Skip(err)
+		t.Skipf("needs PostgreSQL: %v", err)
 	}
 	dir, err := os.MkdirTemp("/tmp", "matriarch-proxy")
 	if err != nil {

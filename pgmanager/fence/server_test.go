@@ -264,7 +264,7 @@ func TestSpawnResetsTimerSlack(t *testing.T) {
 	}
 	b, err := os.ReadFile(procPath(cmd.Process.Pid, "timerslack_ns"))
 	if errors.Is(err, os.ErrPermission) {
-		t.Skip(err)
+		t.Skipf("needs the right to read the timer slack: %v", err)
 	}
 	must(t, err)
 	if got := strings.TrimSpace(string(b)); got != strconv.FormatInt(defaultTimerSlack.Nanoseconds(), 10) {

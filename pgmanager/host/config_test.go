@@ -11,7 +11,7 @@ import (
 
 func TestConfigRefusals(t *testing.T) {
 	if _, err := host.FindTools(""); err != nil {
-		t.Skip(err)
+		t.Skipf("needs PostgreSQL: %v", err)
 	}
 	dir := t.TempDir()
 	good := host.Config{

@@ -120,7 +120,8 @@ func TestMain(m *testing.M) {
 	os.Exit(cluster.Main(m))
 }
 
-// TestIncidents runs the shortest scenarios. `make chaos SCENARIO=all` runs all of them.
+// TestIncidents runs the shortest scenarios. `make chaos SCENARIO=all` runs all of them. A scenario also fails if
+// stalls of the test machine make every attempt inconclusive, because an unexpected failover then recurred each time.
 func TestIncidents(t *testing.T) {
 	soak.Only(t)
 	if testing.Short() {
@@ -133,9 +134,7 @@ func TestIncidents(t *testing.T) {
 	for _, name := range []string{"short-stall", "killed-while-stopping"} {
 		t.Run(name, func(t *testing.T) {
 			out := t.ArtifactDir()
-			if err := mainErr([]string{"-scenario", name, "-matriarch", exe, "-out", out}); errors.Is(err, errStalled) {
-				t.Skip(err)
-			} else if err != nil {
+			if err := mainErr([]string{"-scenario", name, "-matriarch", exe, "-out", out}); err != nil {
 				t.Errorf("%v: its trace and logs are in %s", err, out)
 			}
 		})

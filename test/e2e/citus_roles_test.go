@@ -14,7 +14,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
 	"matriarch/transport/pki"
@@ -139,13 +138,10 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 // superuser.
 func needsRealCitus(t *testing.T) {
 	t.Helper()
-	tools, err := host.FindTools(pgtest.Bin())
-	if err != nil {
-		t.Skip(err)
-	}
+	tools := pgtest.Tools(t)
 	share, err := exec.Command(tools.Path("pg_config"), "--sharedir").Output()
 	if err != nil {
-		t.Skip(err)
+		t.Fatal(err)
 	}
 	control, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(share)), "extension", "citus.control"))
 	if err != nil || strings.Contains(string(control), "stand-in") {

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -97,12 +98,20 @@ func TestCitusClientsOutlastFailedSwitchover(t *testing.T) {
 	}
 	defer conn.Close(t.Context())
 
+	// A fast shutdown waits for every backend, so a suspended backend holds the switchover in the Demote phase.
+	idle, err := old.Connect(t.Context(), "postgres")
+	failOn(t, err)
+	defer idle.Close(t.Context())
+	var backend int
+	failOn(t, idle.QueryRow(t.Context(), "SELECT pg_backend_pid()").Scan(&backend))
+	failOn(t, syscall.Kill(backend, syscall.SIGSTOP))
+
 	asked := make(chan cluster.Result, 1)
 	go func() { asked <- a1.CLI("switchover", "--group", "2", "--candidate", to.Name, "--yes") }()
 	seen := waitPhase(a1, 2, fsm.Demote, nil)
 	to.PowerOff()
-	if seen != string(fsm.Demote) {
-		t.Skipf("the candidate was powered off too late, in phase %s", seen)
+	if err := syscall.Kill(backend, syscall.SIGCONT); err != nil || seen != string(fsm.Demote) {
+		t.Fatalf("the primary stopped before the candidate was powered off: phase %s, error %v", seen, err)
 	}
 	if _, err := conn.Exec(t.Context(), "INSERT INTO facts SELECT generate_series(1, 100)"); err != nil {
 		t.Errorf("a write during the failed switchover: %v", err)

@@ -17,7 +17,6 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/metadata"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
 )
@@ -27,10 +26,7 @@ const factRows = 1000
 // needsCitus skips the test if neither Citus nor its stand-in is installed.
 func needsCitus(t *testing.T) {
 	t.Helper()
-	tools, err := host.FindTools(pgtest.Bin())
-	if err != nil {
-		t.Skip(err)
-	}
+	tools := pgtest.Tools(t)
 	lib, err := exec.Command(tools.Path("pg_config"), "--pkglibdir").Output()
 	if err == nil {
 		_, err = os.Stat(filepath.Join(strings.TrimSpace(string(lib)), "citus.so"))

@@ -145,7 +145,7 @@ func followSlowDiskRunbook(t *testing.T, c *cluster.Cluster, o *operator) {
 	}
 	for _, tool := range []string{"mkfs.ext4", "fsfreeze", "umount"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skip(err)
+			t.Skipf("needs the program %s: %v", tool, err)
 		}
 	}
 	n := others(c.Nodes, c.WaitPrimary(0))[0]

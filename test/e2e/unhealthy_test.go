@@ -278,7 +278,7 @@ func TestUnhealthyDisk(t *testing.T) {
 	}
 	for _, tool := range []string{"mkfs.ext4", "fsfreeze", "fallocate", "umount"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skip(err)
+			t.Skipf("needs the program %s: %v", tool, err)
 		}
 	}
 	c, nodes := startThreeNodes(t)

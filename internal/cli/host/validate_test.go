@@ -21,7 +21,7 @@ import (
 func newLocalNode(t *testing.T) config.Config {
 	t.Helper()
 	if _, err := serverconfig.FindBinDir(""); err != nil {
-		t.Skip(err)
+		t.Skipf("needs PostgreSQL: %v", err)
 	}
 	cfg := config.Default()
 	cfg.Node.ID, cfg.Node.Name = "0ccccccc-0000-4000-8000-000000000001", "n1"

@@ -66,7 +66,7 @@ func createServerLog(t *testing.T, cfg config.Config) {
 	t.Helper()
 	server, err := host.AccountFor("", cfg.PostgreSQL.DataDir)
 	if err != nil {
-		t.Skip(err)
+		t.Skipf("needs PostgreSQL's account: %v", err)
 	}
 	base := filepath.Dir(cfg.StateDir)
 	err = errors.Join(os.Chmod(filepath.Dir(base), 0o755), os.Chmod(base, 0o755), os.Chmod(cfg.StateDir, 0o755),

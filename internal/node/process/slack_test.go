@@ -11,7 +11,7 @@ import (
 func TestSetTimerSlack(t *testing.T) {
 	err := SetTimerSlack()
 	if errors.Is(err, fs.ErrPermission) {
-		t.Skip(err)
+		t.Skipf("needs the right to set the timer slack: %v", err)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -110,7 +110,7 @@ func New(t testing.TB, login Login) *Server {
 	}
 	h, err := ThisHost()
 	if err != nil {
-		t.Skip(err)
+		t.Skipf("needs PostgreSQL: %v", err)
 	}
 	dir, err := os.MkdirTemp("/tmp", "mserver")
 	if err != nil {

@@ -53,9 +53,7 @@ func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 	if testing.Short() {
 		t.Skip("needs real PostgreSQL")
 	}
-	if _, err := host.FindTools(Bin()); err != nil {
-		t.Skip(err)
-	}
+	Tools(t)
 	if _, twice := Parallel.LoadOrStore(t, true); !twice {
 		t.Parallel()
 	}
@@ -475,3 +473,17 @@ func Exists(path string) bool {
 
 // Bin returns the directory of the programs to test, from MATRIARCH_PG_BIN. It is empty for the distribution's newest.
 func Bin() string { return os.Getenv("MATRIARCH_PG_BIN") }
+
+// Tools returns the programs to test. It skips the test if PostgreSQL is not installed, but fails it if
+// MATRIARCH_PG_BIN names an unusable directory.
+func Tools(t *testing.T) host.Tools {
+	t.Helper()
+	tools, err := host.FindTools(Bin())
+	if err != nil && Bin() != "" {
+		t.Fatalf("MATRIARCH_PG_BIN: %v", err)
+	}
+	if err != nil {
+		t.Skipf("needs PostgreSQL: %v", err)
+	}
+	return tools
+}
