@@ -6,6 +6,8 @@ package fsm
 type ClientProbe struct {
 	Epoch   Epoch        `json:"epoch"`            // the epoch of the primary that was probed
 	Failure ProbeFailure `json:"failure,omitzero"` // zero if every step succeeded
+	// IsReadOnly is set if the sessions were read-only in every database.
+	IsReadOnly bool `json:"read_only,omitempty"`
 }
 
 // ProbeFailure says which step of a client probe has failed, and why.
@@ -16,6 +18,8 @@ type ProbeFailure struct {
 	Worker GroupID `json:"worker,omitempty"`
 	// Error is the error message. It is empty if the step has not finished in time. Viewers can read it.
 	Error string `json:"error,omitempty"`
+	// IsReadOnly is set if the step has failed because the session's transactions are read-only.
+	IsReadOnly bool `json:"read_only,omitempty"`
 }
 
 // IsZero reports whether there is no failure.

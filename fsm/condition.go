@@ -11,8 +11,9 @@ import (
 // that detects the fact creates the condition, which reaches the node's Report unchanged. Package wording has the
 // message for each condition.
 //
-// Decisions depend only on Code. Args are for display, and users with the viewer role can read them, so they must not
-// contain secrets. Args must not change while the fact lasts, because every change is written to the Raft log.
+// Decisions depend only on Code, and on the typed accessors in conditiondata.go. Args are otherwise for display. Users
+// with the viewer role can read them, so they must not contain secrets. Args must not change while the fact lasts,
+// because every change is written to the Raft log.
 type Condition struct {
 	Code ConditionCode `json:"code"`
 	Args [4]string     `json:"args,omitzero"`
@@ -97,7 +98,10 @@ const (
 const (
 	IDsOld       ConditionCode = "ids_old"
 	IDsNearLimit ConditionCode = "ids_near_limit"
-	IDsExhausted ConditionCode = "ids_exhausted"
+	IDsExhausted ConditionCode = "ids_exhausted" // The server assigns no transaction IDs.
+	// MultixactsExhausted means that a statement fails if it locks a row that another transaction has locked too, as
+	// foreign key checks may do.
+	MultixactsExhausted ConditionCode = "multixacts_exhausted"
 )
 
 // These conditions concern the node itself and not its PostgreSQL, so an arbiter reports them too.

@@ -144,6 +144,9 @@ func (r Report) Fault() Condition { return r.Conditions.Find(Faults...) }
 // IsUnhealthy reports whether the node reports a fault, such as a full disk or hanging WAL writes.
 func (r Report) IsUnhealthy() bool { return r.Conditions.Has(Faults...) }
 
+// CannotRestart reports whether the server is running, but would fail to start again.
+func (r Report) CannotRestart() bool { return r.Conditions.Has(StartBlockers...) }
+
 // IsReadOnly reports whether default_transaction_read_only is on for some of the server's sessions.
 func (r Report) IsReadOnly() bool {
 	return r.IsReadOnlyLocally() || r.Conditions.Has(ReadOnlyByDatabase, ReadOnlyByRole)

@@ -42,6 +42,9 @@ func (p *ClientProbe) Run(
 		return fsm.ProbeFailure{}
 	}
 	failure.Error = describeFailure(err)
+	if wrong, ok := errors.AsType[*settingError](err); ok {
+		failure.IsReadOnly = wrong.name == readOnlyParameter
+	}
 	if w, ok := errors.AsType[*workerError](err); ok {
 		failure.Worker = w.group
 	}
@@ -107,12 +110,27 @@ func (p *ClientProbe) runSteps(
 // writeSQL needs a transaction ID, writes WAL, and waits for its commit as the session's synchronous_commit demands. It
 // uses no table, because a table would appear in the user's dumps and publications. The message is rolled back, so that
 // the consumers of logical slots do not receive it.
-const writeSQL = `BEGIN; SAVEPOINT probe; SELECT pg_logical_emit_message(true, 'matriarch', 'client probe'::text);
-	ROLLBACK TO probe; COMMIT`
+//
+// The message also distinguishes the commit from a client's (see pgconf.WALScanner.FindLastCommit). An adopted server
+// may have a lower wal_level, whose WAL does not say to which transaction a savepoint belongs. Such a server has no
+// logical slots, so it gets a message outside the savepoint too.
+const writeSQL = `BEGIN; SELECT ` + emitMessage + ` WHERE current_setting('wal_level') <> 'logical';
+	SAVEPOINT probe; SELECT ` + emitMessage + `; ROLLBACK TO probe; COMMIT`
+
+const emitMessage = "pg_logical_emit_message(true, 'matriarch', 'client probe'::text)"
+
+const readOnlyParameter = "transaction_read_only"
+
+// settingError means that a parameter of the probe's session forbids writes.
+type settingError struct{ name, value, required string }
+
+func (e *settingError) Error() string {
+	return fmt.Sprintf("%s is %q in new sessions, and writes require %q", e.name, e.value, e.required)
+}
 
 // checkWritable returns an error if the session's settings forbid writes to tables. They do not affect writeSQL.
 func (p *ClientProbe) checkWritable(ctx context.Context, c *pgx.Conn) error {
-	required := [][2]string{{"transaction_read_only", "off"}}
+	required := [][2]string{{readOnlyParameter, "off"}}
 	if p.host.Citus {
 		required = append(required, [][2]string{
 			{"citus.use_secondary_nodes", "never"}, {"citus.cluster_name", "default"},
@@ -124,7 +142,7 @@ func (p *ClientProbe) checkWritable(ctx context.Context, c *pgx.Conn) error {
 			return err
 		}
 		if value != setting[1] {
-			return fmt.Errorf("%s is %q in new sessions, and writes require %q", setting[0], value, setting[1])
+			return &settingError{setting[0], value, setting[1]}
 		}
 	}
 	return nil

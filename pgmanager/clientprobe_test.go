@@ -6,9 +6,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
@@ -49,6 +53,15 @@ func TestClientProbe(t *testing.T) {
 		p.SQL(tc.cure)
 		expectSuccess("after " + tc.cure)
 	}
+
+	// The probe sees settings that are too large for the monitoring session.
+	p.SQL(`DO $$ BEGIN EXECUTE format('ALTER DATABASE app SET search_path = %s',
+		(SELECT string_agg('s' || md5(i::text), ',') FROM generate_series(1, 2000) i)); END $$`)
+	p.SQL("ALTER DATABASE app SET default_transaction_read_only = on")
+	if got := probeAsClient(p.Ctx(), p); !got.IsReadOnly {
+		t.Errorf("in a read-only database with huge settings: %+v", got)
+	}
+	p.SQL(reset)
 
 	// The probe gets CONNECT only once an application has it.
 	p.SQL("REVOKE CONNECT ON DATABASE app FROM PUBLIC")
@@ -102,12 +115,29 @@ func TestClientProbe(t *testing.T) {
 
 func TestUnreadableFilesAreAFault(t *testing.T) {
 	p := pgtest.Primary(t)
-	dir := p.Host.DataPath("global")
-	p.Must(os.Chmod(dir, 0))
-	check := p.Monitor.Probe(p.Ctx(), true, func() {})
-	p.Must(os.Chmod(dir, 0o700))
-	fault := decide.Diagnose(decide.HealthSigns{Running: true, Primary: true, Check: check}, "")
-	if fault.Code != fsm.FaultUnreadable || !strings.Contains(fault.Args[0], "could not open file") {
-		t.Errorf("the check %+v gives the fault %q", check, fault)
+	database := "base/" + pgtest.Value[string](p, "SELECT oid::text FROM pg_database WHERE datname = 'postgres'")
+	for _, name := range []string{"global", "base", database, database + "/PG_VERSION", database + "/pg_filenode.map"} {
+		path := p.Host.DataPath(name)
+		p.Must(os.Chmod(path, 0))
+		check := p.Monitor.Probe(p.Ctx(), true, func() {})
+		p.Must(os.Chmod(path, 0o700))
+		fault := decide.Diagnose(decide.HealthSigns{Running: true, Primary: true, Check: check}, "")
+		if fault.Code != fsm.FaultUnreadable || !strings.Contains(fault.Args[0], "Permission denied") {
+			t.Errorf("%s: the check %+v gives the fault %q", name, check, fault)
+		}
+	}
+
+	// A missing SQL privilege has the same SQLSTATE.
+	p.SQL("ALTER ROLE " + pgconf.ManagerRole + " NOSUPERUSER NOREPLICATION")
+	p.SQL("UPDATE pg_authid SET rolsuper = false, rolreplication = false WHERE rolname = current_user")
+	for _, replication := range []string{"", "database"} {
+		_, err := p.Sessions.Connect(p.Ctx(), func(cfg *pgx.ConnConfig) {
+			if replication != "" {
+				cfg.RuntimeParams[host.ReplicationParam] = replication
+			}
+		})
+		if pgsql.State(err) != "42501" || host.IsFileAccessDenied(err) {
+			t.Errorf("with replication=%q: %v", replication, err)
+		}
 	}
 }

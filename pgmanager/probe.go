@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
 )
 
 // Probe runs a health check: it opens a new superuser session on the Unix socket, and runs a statement. On a
@@ -45,7 +45,7 @@ func newHealthCheck(err error, connected bool) fsm.HealthCheck {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		t.Code, t.Text = pg.Code, fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
 	}
-	if pgsql.IsFileAccessDenied(err) {
+	if host.IsFileAccessDenied(err) {
 		t.Errno = "EACCES"
 	}
 	return t

@@ -219,6 +219,14 @@ func Preview(c Cluster) (actions []Step, last Step) {
 	return actions, last
 }
 
+// UpgradesAllPrimaries reports whether ArePrimariesUpgraded will be true once the actions have succeeded.
+func (c Cluster) UpgradesAllPrimaries(actions []Step) bool {
+	for _, action := range actions {
+		c = c.after(action)
+	}
+	return c.ArePrimariesUpgraded()
+}
+
 // after returns the cluster as it is once the action has succeeded.
 func (c Cluster) after(action Step) Cluster {
 	c.Servers = slices.Clone(c.Servers)

@@ -90,17 +90,21 @@ func ChooseCandidate(
 }
 
 // ChooseSwitchoverCandidate returns the next primary for a switchover: the requested member, or the best eligible
-// standby if no member is requested. It rejects a standby whose own configuration makes sessions read-only. Only a
-// failover accepts such a standby, because a failover may have no alternative.
+// standby if no member is requested. It rejects a standby whose own configuration makes sessions read-only, or that
+// could not restart. Only a failover accepts such a standby, because a failover may have no alternative.
 func ChooseSwitchoverCandidate(
 	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
 	return chooseEligible(s, g, requested, describe, func(n fsm.Node) fsm.Reason {
-		why := TakeoverObstacle(s, g, n, sinceKeepalive)
-		if why.IsZero() && n.Report.IsReadOnlyLocally() {
+		switch why := TakeoverObstacle(s, g, n, sinceKeepalive); {
+		case !why.IsZero():
+			return why
+		case n.Report.IsReadOnlyLocally():
 			return fsm.ReasonCandidateReadOnly.With()
+		case n.Report.CannotRestart():
+			return because("candidate_cannot_restart", n.Report.Conditions.Find(fsm.StartBlockers...))
 		}
-		return why
+		return fsm.Reason{}
 	})
 }
 

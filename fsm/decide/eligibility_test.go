@@ -29,6 +29,14 @@ func TestChooseCandidate(t *testing.T) {
 		return s, g, sinceKeepalive
 	}
 	onlyCIsSync := func(_ nodes, g *fsm.Group, _ ago) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} }
+	bIsDamaged := func(n nodes, _ *fsm.Group, _ ago) {
+		n["b"].Report.Conditions.Add(fsm.DataDamaged.With("PG_VERSION is empty"))
+	}
+	s, g, sinceKeepalive := setUp(bIsDamaged)
+	if to, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive, wording.Describe); err == nil ||
+		!strings.Contains(err.Error(), "PG_VERSION is empty") {
+		t.Errorf("a switchover to a standby that could not restart: %q, %v", to, err)
+	}
 	bMissesSlot := func(n nodes, _ *fsm.Group, _ ago) {
 		n["b"].Report.Conditions.Add(fsm.SlotCopiesMissing.With("cdc"))
 	}
@@ -50,6 +58,8 @@ func TestChooseCandidate(t *testing.T) {
 		},
 		{"a standby with all slots", "", bMissesSlot, "c", ""},
 		{"the requested standby, without all slots", "b", bMissesSlot, "b", ""},
+		{"a standby that could restart", "", bIsDamaged, "c", ""},
+		{"the requested standby, which could not restart", "b", bIsDamaged, "b", ""},
 		{"the primary", "a", func(nodes, *fsm.Group, ago) {}, "", "already the primary"},
 		{"archive only", "b", func(n nodes, _ *fsm.Group, _ ago) { n["b"].Tags.NoStream = true }, "", "nostream"},
 		{

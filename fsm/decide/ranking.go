@@ -13,8 +13,8 @@ import (
 //
 //  1. the newest timeline, by the epoch that created it, because an abandoned timeline may have a higher number;
 //  2. the highest LSN, because all other members can then follow without a rewind;
-//  3. a member that has not just failed to promote, then a member that is not read-only, then a member without a
-//     replay delay;
+//  3. a member that has not just failed to promote, then a member that is not read-only, then a member that could
+//     restart, then a member without a replay delay;
 //  4. the operator's preference, by failover_priority and failover_zone_preference;
 //  5. a synchronous standby;
 //  6. the first name in alphabetical order.
@@ -38,6 +38,7 @@ func RankCandidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 			cmp.Compare(b.LSN, a.LSN),
 			compareBool(a.Node != unpromotedHolder(g), b.Node != unpromotedHolder(g)),
 			compareBool(!na.Report.IsReadOnlyLocally(), !nb.Report.IsReadOnlyLocally()),
+			compareBool(!na.Report.CannotRestart(), !nb.Report.CannotRestart()),
 			compareBool(na.Report.Delay == "", nb.Report.Delay == ""),
 			compareFailoverPreference(s, g, na, nb),
 			compareBool(target.Has(a.Node), target.Has(b.Node)),
@@ -84,7 +85,8 @@ func (f GroupFacts) candidatesByClass() []Recruit {
 // bestCandidate chooses the new primary of a switchover from the eligible standbys, of which there must be at least
 // one. The WAL position matters little, because the old primary waits until the new primary has all WAL. It prefers:
 //
-//  1. a standby that is not read-only, then a standby that has copies of all permanent slots;
+//  1. a standby that is not read-only, then a standby that could restart, then a standby that has copies of all
+//     permanent slots;
 //  2. a standby that is not testing trial parameters;
 //  3. the operator's preference, by failover_priority and failover_zone_preference;
 //  4. the highest received LSN;
@@ -93,6 +95,7 @@ func bestCandidate(s *fsm.State, g fsm.Group, eligible []fsm.Node) fsm.Node {
 	return slices.MinFunc(eligible, func(a, b fsm.Node) int {
 		return cmp.Or(
 			compareBool(!a.Report.IsReadOnlyLocally(), !b.Report.IsReadOnlyLocally()),
+			compareBool(!a.Report.CannotRestart(), !b.Report.CannotRestart()),
 			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.HasTrial(a.ID), !s.HasTrial(b.ID)),
 			compareFailoverPreference(s, g, a, b),
 			cmp.Compare(b.Report.Receive, a.Report.Receive), cmp.Compare(a.Name, b.Name),

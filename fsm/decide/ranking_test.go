@@ -50,3 +50,17 @@ func TestRankCandidates(t *testing.T) {
 		}
 	}
 }
+
+func TestMemberThatCannotRestartIsLastAmongEquals(t *testing.T) {
+	s := newState(freeLease)
+	damaged := s.Nodes["b"]
+	damaged.Tags.FailoverPriority = 5
+	damaged.Report.Conditions.Add(fsm.DataDamaged.With("PG_VERSION is empty"))
+	s.Nodes["b"] = damaged
+	for lsn, want := range map[fsm.LSN]fsm.NodeID{300: "c", 301: "b"} {
+		got := RankCandidates(s, s.Groups[0], []Recruit{rec("b", lsn), rec("c", 300)})
+		if len(got) != 2 || got[0].Node != want {
+			t.Errorf("with b at %s: %+v, want %s first", lsn, got, want)
+		}
+	}
+}

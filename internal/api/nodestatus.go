@@ -79,14 +79,12 @@ type pendingChange struct {
 
 func listPendingChanges(r fsm.Report) pendingChanges {
 	out := pendingChanges{}
-	for _, c := range r.Conditions {
-		switch name, current, pending, isVisible := c.Args[0], c.Args[1], c.Args[2], c.Args[3] != ""; {
-		case c.Code != fsm.RestartPending:
-		case isVisible:
-			out[name] = pendingChange{current, cmp.Or(pending, "its default")}
-		default: // The report omits values that may be secret.
-			out[name] = pendingChange{}
+	for _, c := range r.Conditions.PendingChanges() {
+		var change pendingChange
+		if c.HasValues {
+			change = pendingChange{c.Current, cmp.Or(c.Pending, "its default")}
 		}
+		out[c.Parameter] = change
 	}
 	return out
 }

@@ -42,12 +42,12 @@ const stopAge = 1<<31 - 1 - 3_000_000 - 3
 
 // classify returns the condition code for an age, or "" if the age is normal. The thresholds divide the range between
 // the forced autovacuum and the limit, so that they suit any autovacuum_freeze_max_age. With PostgreSQL's default, they
-// are 686 million and 1.5 billion.
-func (a IDAge) classify() fsm.ConditionCode {
+// are 686 million and 1.5 billion. The argument exhausted is the code for an age at the limit.
+func (a IDAge) classify(exhausted fsm.ConditionCode) fsm.ConditionCode {
 	used, reserve := a.Age-a.FreezeMaxAge, stopAge-a.FreezeMaxAge
 	switch {
 	case a.Age >= stopAge:
-		return fsm.IDsExhausted
+		return exhausted
 	case used >= reserve*2/3:
 		return fsm.IDsNearLimit
 	case used >= reserve/4:
@@ -58,13 +58,16 @@ func (a IDAge) classify() fsm.ConditionCode {
 
 // CheckWraparound returns a condition for each kind of ID that is too old.
 func (s Sample) CheckWraparound() (found fsm.Conditions) {
-	found.Add(s.Transactions.classify().With(s.Transactions.Database, false, s.Blocker.Kind, s.Blocker.Name),
-		s.Multixacts.classify().With(s.Multixacts.Database, true))
+	xids, multixacts := s.Transactions, s.Multixacts
+	found.Add(xids.classify(fsm.IDsExhausted).With(xids.Database, false, s.Blocker.Kind, s.Blocker.Name),
+		multixacts.classify(fsm.MultixactsExhausted).With(multixacts.Database, true))
 	return found
 }
 
 // isUrgent reports whether the server is near a wraparound, or has reached it.
-func (s Sample) isUrgent() bool { return s.CheckWraparound().Has(fsm.IDsNearLimit, fsm.IDsExhausted) }
+func (s Sample) isUrgent() bool {
+	return s.CheckWraparound().Has(fsm.IDsNearLimit, fsm.IDsExhausted, fsm.MultixactsExhausted)
+}
 
 // minRetainedWAL is the WAL, in bytes, below which no slot is reported. A slot that retains less is not what fills a
 // disk.

@@ -27,7 +27,11 @@ func TestWraparoundThresholds(t *testing.T) {
 	} {
 		age := IDAge{"app", tc.age, tc.freezeMaxAge}
 		var want fsm.Conditions
-		want.Add(tc.want.With("app", false, "slot", "cdc"), tc.want.With("app", true))
+		multixacts := tc.want
+		if tc.want == fsm.IDsExhausted {
+			multixacts = fsm.MultixactsExhausted
+		}
+		want.Add(tc.want.With("app", false, "slot", "cdc"), multixacts.With("app", true))
 		got := Sample{Transactions: age, Multixacts: age, Blocker: Blocker{"slot", "cdc"}}.CheckWraparound()
 		if !slices.Equal(got, want) {
 			t.Errorf("%+v: got %q, want %q", age, got, want)

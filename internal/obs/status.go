@@ -3,7 +3,6 @@ package obs
 import (
 	"cmp"
 	"math"
-	"slices"
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy"
@@ -61,9 +60,7 @@ func collectSelf(e emitter, self view.Self) {
 	e.boolGauge("matriarch_raft_log_failing", self.Report.Conditions.Has(fsm.RaftLogFaults...),
 		"1 if this node cannot write its Raft log or stays behind the Raft leader, else 0.")
 	for _, job := range fsm.Jobs {
-		isFailing := slices.ContainsFunc(self.Report.Conditions, func(c fsm.Condition) bool {
-			return c.Code == fsm.JobFails && c.Args[0] == string(job)
-		})
+		isFailing := self.Report.Conditions.HasFailingJob(job)
 		e.withLabel("kind", string(job)).boolGauge("matriarch_job_failing", isFailing,
 			"1 if this background job of the node has been failing for at least a minute, else 0.")
 	}

@@ -185,7 +185,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():
 		return p.state.Label(g.ID).Errorf("{group} has no primary for restarted standbys to follow: nothing was " +
 			"restarted; see 'matriarch explain{ --group}', or name a standby with --node")
-	case n.Report.Conditions.Has(fsm.StartBlockers...):
+	case n.Report.CannotRestart():
 		return fmt.Errorf("%s: %s; nothing was restarted", n.Name,
 			wording.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
 	case p.o.Force:

@@ -86,6 +86,7 @@ func (r *Runner) validateParameters(
 	}
 	var unvalidated NodeErrors
 	var exposure string
+	var lockout fsm.Condition
 	for i, a := range queryNodes(nodes, func(n fsm.Node) answer {
 		p := changed.ParametersOf(n.ID, changed.RevisionOf(n.ID))
 		overridden := addOverriddenValues(&p, old, next)
@@ -106,6 +107,13 @@ func (r *Runner) validateParameters(
 		if text != wording.Describe(serverconfig.FindClusterExposure(s, n)) {
 			exposure = cmp.Or(exposure, text)
 		}
+		if found := serverconfig.FindClusterLockout(changed, n); found != serverconfig.FindClusterLockout(s, n) {
+			lockout = cmp.Or(lockout, found)
+		}
+	}
+	if lockout.Code != "" {
+		report.Warnings = append(report.Warnings, wording.Describe(lockout)+"; to remove the line, run "+
+			"'matriarch config set --drop-hba LINE' for the same servers")
 	}
 	if exposure != "" {
 		report.Warnings = append(report.Warnings, exposure)

@@ -4,7 +4,6 @@ package pgsql
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -28,11 +27,4 @@ func State(err error) string {
 		return pg.Code
 	}
 	return ""
-}
-
-// IsFileAccessDenied reports whether the operating system denied PostgreSQL access to a file. PostgreSQL gives that
-// error the same SQLSTATE as a missing SQL privilege, so only the system's message at the end distinguishes the two.
-func IsFileAccessDenied(err error) bool {
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && pg.Code == "42501" && strings.HasSuffix(pg.Message, ": Permission denied")
 }

@@ -90,11 +90,6 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		SetAsidePaths: setAside, Conditions: o.Conditions,
 	}
 	out.Conditions.Add(ob.access.checkLogin(o), pgconf.FindExposure(o.Rules, t.Self, t.Proxies))
-	if t.Group.ID != 0 { // A Citus worker may admit only the other nodes.
-		out.Conditions = slices.DeleteFunc(out.Conditions, func(c fsm.Condition) bool {
-			return c.Code == fsm.ClientsLockedOut
-		})
-	}
 	if len(setAside) > 0 && ob.pg.Data.IsSetAsideLimitReached() {
 		out.Conditions.Add(fsm.AsideLimitReached.With())
 	}

@@ -44,6 +44,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.FetchFromArchive,
 		Parameters: logicalSlotParameters(c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
 		LinkGeneration: c.ReconnectGeneration, StaysStandby: staysStandby(t, c),
+		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID),
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
 	s.Cluster.Node, s.Cluster.Incarnation, s.Cluster.Index = t.Self, t.Incarnation, t.Index

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // Server is what a member has just reported about its PostgreSQL. Report is zero if the member has not answered.
@@ -27,12 +28,30 @@ func CheckStandby(s *fsm.State, id fsm.GroupID) error {
 	return nil
 }
 
-// CheckPrimary returns an error if the primary must not restart now. A primary without standbys may always restart.
-// If the primary has not answered, its report in the cluster state is used.
-func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
-	if primary.Report.State == "" {
-		primary.Report = s.Nodes[primary.Node].Report
+// latestReport returns the server's report, or its report in the cluster state if the member has not answered.
+func (m Server) latestReport(s *fsm.State) fsm.Report {
+	if m.Report.State == "" {
+		return s.Nodes[m.Node].Report
 	}
+	return m.Report
+}
+
+// CheckStartable returns an error if the server would not start again. Not even --force overrides this rule.
+func CheckStartable(s *fsm.State, m Server) error {
+	if r := m.latestReport(s); r.CannotRestart() {
+		return fmt.Errorf("%s: %s; nothing was restarted", s.Name(m.Node),
+			wording.Describe(r.Conditions.Find(fsm.StartBlockers...)))
+	}
+	return nil
+}
+
+// CheckPrimary returns an error if the primary must not restart now. It includes CheckStartable, which is the only rule
+// for a primary without standbys. If the primary has not answered, its report in the cluster state is used.
+func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
+	if err := CheckStartable(s, primary); err != nil {
+		return err
+	}
+	primary.Report = primary.latestReport(s)
 	var following []fsm.Report // of the standbys that run with the current parameters
 	var starting []string
 	hasFollower := false
@@ -74,10 +93,8 @@ func FindUntried(primary fsm.Report, standbys []fsm.Report) []string {
 }
 
 func listPending(r fsm.Report) (names []string) {
-	for _, c := range r.Conditions {
-		if c.Code == fsm.RestartPending {
-			names = append(names, c.Args[0])
-		}
+	for _, change := range r.Conditions.PendingChanges() {
+		names = append(names, change.Parameter)
 	}
 	return names
 }

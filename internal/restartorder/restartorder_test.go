@@ -43,6 +43,10 @@ func TestCheckPrimary(t *testing.T) {
 		"primary has an old revision":  {outdated, []Server{streaming}, "has not read the latest parameters"},
 		"all restart simultaneously":   {unchanged, []Server{stopping, starting}, last},
 		"one standby keeps on running": {unchanged, []Server{stopping, streaming}, "<nil>"},
+		"primary is damaged": {
+			server(fsm.StateRunning, fsm.DataDamaged.With("PG_VERSION is empty")), nil,
+			"PG_VERSION is empty; nothing was restarted",
+		},
 		"standby has fallen back": {
 			changed, []Server{server(fsm.StateStreaming, fsm.Condition{Code: fsm.SettingsReverted})}, untried,
 		},

@@ -44,8 +44,7 @@ func DescribeFailure(r fsm.Report) string { return describeProblem(r.Conditions,
 
 // DescribeSlot says what is wrong with one replication slot. It is empty if the report does not mention the slot.
 func DescribeSlot(r fsm.Report, name string) string {
-	isUnrelated := func(c fsm.Condition) bool { return c.Args[0] != name }
-	return describeProblem(slices.DeleteFunc(slices.Clone(r.Conditions), isUnrelated), "slots")
+	return describeProblem(r.Conditions.AboutSlot(name), "slots")
 }
 
 // AccessProblems returns messages for two kinds of faults that a node can report about its access rules. Either a
@@ -105,13 +104,13 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 			continue // The report is outdated, and must not mark the group as down.
 		case problem == problemWraparound && hasOnlyMultixactsExhausted(r):
 			isListed[problem], predicate = true, " refuses shared row locks to prevent a wraparound"
-		case c.Code == fsm.UnmanagedSlotIdle && isEndangering(r, c.Args[0]):
+		case c.Code == fsm.UnmanagedSlotIdle && isEndangering(r, c.Slot()):
 			continue
 		case problem == ProblemReadOnly && m.Role == RolePrimary:
 			detail = readOnlyEffect + detail
 			// A database that Matriarch does not manage may be read-only on purpose.
 			databases := f.st.State.Cluster.Settings.Databases
-			if m.Silent || c.Code == fsm.ReadOnlyByDatabase && !slices.Contains(databases, c.Args[0]) {
+			if m.Silent || c.Code == fsm.ReadOnlyByDatabase && !slices.Contains(databases, c.ReadOnlyDatabase()) {
 				problem = "bad-setting"
 			}
 		case c.Code == fsm.ReadOnlyByDatabase || c.Code == fsm.ReadOnlyByRole:
@@ -126,17 +125,14 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 	}
 }
 
-// hasOnlyMultixactsExhausted reports whether a server has no multixact IDs left, but still assigns transaction IDs. A
-// statement then fails only if it locks a row that another transaction has locked too, as foreign key checks may do.
+// hasOnlyMultixactsExhausted reports whether a server has no multixact IDs left, but still assigns transaction IDs.
 func hasOnlyMultixactsExhausted(r fsm.Report) bool {
-	return r.Conditions.Has(fsm.IDsExhausted) && !slices.ContainsFunc(r.Conditions, func(c fsm.Condition) bool {
-		return c.Code == fsm.IDsExhausted && c.Args[1] == ""
-	})
+	return r.Conditions.Has(fsm.MultixactsExhausted) && !r.Conditions.Has(fsm.IDsExhausted)
 }
 
 // isEndangering reports whether a slot is already listed under the problem slot-retains-wal.
 func isEndangering(r fsm.Report, slot string) bool {
-	return slices.ContainsFunc(r.Conditions, func(c fsm.Condition) bool {
-		return c.Args[0] == slot && wording.BelongsTo(c.Code, "slot-retains-wal")
+	return slices.ContainsFunc(r.Conditions.AboutSlot(slot), func(c fsm.Condition) bool {
+		return wording.BelongsTo(c.Code, "slot-retains-wal")
 	})
 }

@@ -202,7 +202,8 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	s.Postgres = Postgres{
 		Reachable: v.PG.Reachable, UnreachableReason: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery,
 		Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
-		ReadOnly: snap.Observed.IsReadOnly,
+		// The observation is earlier, but only the client probe sees the settings of every database.
+		ReadOnly: snap.Observed.IsReadOnly || snap.Report.Clients.IsReadOnly,
 	}
 	if at := snap.Observed.At; !at.IsZero() {
 		s.Postgres.Age = max(now.Sub(at), 0)

@@ -70,3 +70,10 @@ func TestNewSelfAgesTheLease(t *testing.T) {
 		t.Error("NewSelf returned a value for a nil snapshot")
 	}
 }
+
+func TestClientProbeMakesPrimaryReadOnly(t *testing.T) {
+	snap := &agent.Snapshot{At: viewtest.Now, Report: fsm.Report{Clients: fsm.ClientProbe{IsReadOnly: true}}}
+	if s := view.NewSelf(snap, viewtest.Now, view.Processes{}); !s.Postgres.ReadOnly {
+		t.Errorf("%+v", s.Postgres)
+	}
+}

@@ -156,6 +156,9 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 	for len(attempts) > 0 {
 		cfg.User, cfg.Password = attempts[0].role, attempts[0].password
 		c, err := pgx.ConnectConfig(ctx, cfg)
+		if cfg.RuntimeParams[ReplicationParam] != "" && pgsql.State(err) == noPrivilege {
+			err = fmt.Errorf("%w: %w", errWalsenderRefused, err)
+		}
 		switch code := pgsql.State(err); {
 		case cfg.Database == MaintenanceDB && (code == noDatabase || code == closedDatabase):
 			cfg.Database = fallbackDB
@@ -186,7 +189,25 @@ const (
 // IsLoginRefused reports whether a server has refused the role or its password.
 func IsLoginRefused(err error) bool {
 	code := pgsql.State(err)
-	return code == refusedLogin || code == invalidPassword || code == noPrivilege && !pgsql.IsFileAccessDenied(err)
+	return code == refusedLogin || code == invalidPassword || code == noPrivilege && !IsFileAccessDenied(err)
+}
+
+// These source files and functions of PostgreSQL open files during a login, and check no SQL privileges. The exception
+// is InitPostgres, which also checks the privilege to start a walsender.
+var (
+	fileAccessSources  = []string{"fd.c", "md.c", "relmapper.c", "slru.c", "xlog.c"}
+	fileAccessRoutines = []string{"InitPostgres", "ValidatePgVersion"}
+)
+
+// errWalsenderRefused marks a missing privilege during the login of a walsender.
+var errWalsenderRefused = errors.New("could not start a walsender")
+
+// IsFileAccessDenied reports whether a login has failed because the operating system denied PostgreSQL access to a
+// file. That error has the same SQLSTATE as a missing SQL privilege, so only its origin distinguishes the two.
+func IsFileAccessDenied(err error) bool {
+	pg, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && pg.Code == noPrivilege && (slices.Contains(fileAccessSources, pg.File) ||
+		slices.Contains(fileAccessRoutines, pg.Routine) && !errors.Is(err, errWalsenderRefused))
 }
 
 func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {

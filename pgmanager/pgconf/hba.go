@@ -53,6 +53,7 @@ type HBA struct {
 	// require TLS.
 	ClosedByDefault bool
 	NoTLS           bool // the server does not support TLS
+	ExpectsClients  bool // applications connect to the server, and not only other nodes; see FindLockout
 }
 
 // ManagerRole is a second superuser role that only Matriarch's nodes use. It lets a node connect from any address even

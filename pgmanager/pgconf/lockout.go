@@ -9,8 +9,11 @@ import (
 
 // FindLockout returns a condition if the user's lines are meant to admit TCP clients, but earlier reject lines match
 // all of these clients. Otherwise it returns the zero Condition. The client probe cannot detect this situation, because
-// it has a line of its own.
+// it has a line of its own. A server that expects no clients has no lockout.
 func (h HBA) FindLockout() (found fsm.Condition) {
+	if !h.ExpectsClients {
+		return fsm.Condition{}
+	}
 	var rejecting []Rule
 	for _, rule := range ParseRules(expandDefaultLine(h.Lines, h.defaultLines())) {
 		line := rule.Line

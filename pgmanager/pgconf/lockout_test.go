@@ -19,6 +19,10 @@ func TestFindLockout(t *testing.T) {
 		"host all all 10.0.0.0/8 reject;host all all 10.1.0.0/16 md5" + defaults: false,
 	} {
 		h := HBA{Lines: strings.Split(lines, ";"), ClosedByDefault: true}
+		if got := h.FindLockout(); got.Code != "" {
+			t.Errorf("%s: got %q on a server that expects no clients", lines, got)
+		}
+		h.ExpectsClients = true
 		if got := h.FindLockout(); (got.Code != "") != want {
 			t.Errorf("%s: got %q", lines, got)
 		}

@@ -177,4 +177,14 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 	if err != nil || !s.Extent.Reaches(s.End, s.Extent.Expected) || s.LastCommit >= s.End {
 		t.Errorf("after a shutdown: %+v, %v", s, err)
 	}
+
+	p.StartUnmanaged("-c", "wal_level=replica") // An adopted server may run like this.
+	p.SQL("INSERT INTO public.t VALUES (3)")
+	after := p.Observe().Position
+	if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgconf.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
+		t.Fatalf("the client probe failed: %+v", f)
+	}
+	if s, err := p.WAL.Summarize(p.Ctx()); err != nil || s.LastCommit > after || s.End <= after {
+		t.Errorf("with wal_level=replica, the last client committed before %s: %+v, %v", after, s, err)
+	}
 }

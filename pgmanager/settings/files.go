@@ -46,6 +46,7 @@ type Desired struct {
 	Archive        string            // the backup tool that archives the WAL; empty if there is none
 	Fetch          bool              // a standby fetches from the archive the WAL that its upstream has removed
 	NoStream       bool              // a standby fetches all WAL from the archive
+	ExpectsClients bool              // access rules that reject every client are a problem
 }
 
 // FromConfig returns the PostgreSQL settings that Matriarch generates from a node's configuration and a desired state.
@@ -170,6 +171,7 @@ func (f *Files) memberRules(w Desired) pgconf.HBA {
 		Phase: w.Phase, Superuser: f.Host.Superuser, ReplicationUser: f.Host.ReplicationUser,
 		UsesManagedIdent: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, CitusLinks: f.Host.Citus,
 		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.RunsWithoutTLS(),
+		ExpectsClients: w.ExpectsClients,
 	}
 	if w.Standbys == nil {
 		h.Standbys = w.Nodes

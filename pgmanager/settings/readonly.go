@@ -43,7 +43,8 @@ func (r ReadOnly) AppliesToAll(databases []string) bool {
 }
 
 // unnestSetconfig is the SQL that lists the settings in a row of pg_db_role_setting. Any role can store a huge value
-// there, which would stall the monitoring session. Large rows are therefore skipped without being read.
+// there, which would stall the monitoring session. Large rows are therefore skipped without being read. The
+// client probe, which has a session of its own, reports their effect.
 const unnestSetconfig = "unnest(CASE WHEN pg_column_size(setconfig) <= 16384 THEN setconfig END)"
 
 // queryReadOnlyByDatabase returns the values of default_transaction_read_only that were set with ALTER DATABASE.

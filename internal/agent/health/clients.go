@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -110,13 +111,13 @@ func (p *ClientProber) probeRepeatedly(ctx context.Context, target ClientTarget)
 	var failingSince time.Time
 	for pause := time.Duration(0); poll.Sleep(ctx, pause); {
 		began := time.Now()
-		failure := p.probeDatabases(ctx, target)
+		result := p.probeDatabases(ctx, target)
 		if ctx.Err() != nil {
 			return
 		}
-		if failure.IsZero() {
+		if result.Failure.IsZero() {
 			failingSince, pause = time.Time{}, max(clientProbeInterval-time.Since(began), minProbePause)
-			p.publish(target, failure)
+			p.publish(target, result)
 			continue
 		}
 		if failingSince.IsZero() {
@@ -124,24 +125,29 @@ func (p *ClientProber) probeRepeatedly(ctx context.Context, target ClientTarget)
 		}
 		failingFor := time.Since(failingSince)
 		if pause = min(max(failingFor/4, minRetryDelay), clientProbeInterval); failingFor >= failureDelay {
-			p.publish(target, failure)
+			p.publish(target, result)
 		}
 	}
 }
 
 // probeDatabases probes each database once, and returns the first failure. A failure of the local server takes
-// precedence over a failure to query the workers, which another group's outage may explain.
-func (p *ClientProber) probeDatabases(ctx context.Context, target ClientTarget) (first fsm.ProbeFailure) {
+// precedence over a failure to query the workers, which another group's outage may explain. After a failure of the
+// local server, the probe continues only for as long as all databases are read-only.
+func (p *ClientProber) probeDatabases(ctx context.Context, target ClientTarget) fsm.ClientProbe {
+	var local, remote fsm.ProbeFailure
+	isReadOnly := len(target.Databases) > 0
 	for _, database := range target.Databases {
-		switch failure := p.probeDatabase(ctx, target, database); {
-		case failure.IsZero():
-		case failure.Step != fsm.ProbeWorkers:
-			return failure
-		case first.IsZero():
-			first = failure
+		failure := p.probeDatabase(ctx, target, database)
+		if failure.Step == fsm.ProbeWorkers {
+			remote = cmp.Or(remote, failure)
+		} else {
+			local = cmp.Or(local, failure)
+		}
+		if isReadOnly = isReadOnly && failure.IsReadOnly; !local.IsZero() && !isReadOnly {
+			break
 		}
 	}
-	return first
+	return fsm.ClientProbe{Failure: cmp.Or(local, remote), IsReadOnly: isReadOnly}
 }
 
 // probeDatabase probes one database. If the probe hangs, probeDatabase publishes a failure and keeps waiting. Abandoned
@@ -154,7 +160,8 @@ func (p *ClientProber) probeDatabase(ctx context.Context, target ClientTarget, d
 		select {
 		case step = <-steps:
 		case <-timeout:
-			p.publish(target, fsm.ProbeFailure{Database: database, Step: step})
+			hangs := fsm.ProbeFailure{Database: database, Step: step}
+			p.publish(target, fsm.ClientProbe{Failure: hangs, IsReadOnly: p.Result().IsReadOnly})
 		case failure := <-done:
 			return failure
 		}
@@ -162,8 +169,8 @@ func (p *ClientProber) probeDatabase(ctx context.Context, target ClientTarget, d
 }
 
 // publish stores the result of a probe, unless the target has changed meanwhile.
-func (p *ClientProber) publish(target ClientTarget, failure fsm.ProbeFailure) {
-	result := fsm.ClientProbe{Epoch: target.Epoch, Failure: failure}
+func (p *ClientProber) publish(target ClientTarget, result fsm.ClientProbe) {
+	result.Epoch = target.Epoch
 	p.mu.Lock()
 	before, isCurrent := p.currentResult(), target.equal(p.target)
 	if isCurrent {
@@ -173,8 +180,8 @@ func (p *ClientProber) publish(target ClientTarget, failure fsm.ProbeFailure) {
 	if !isCurrent || result == before {
 		return
 	}
-	if !failure.IsZero() {
-		p.log.Error("the client probe failed", "reason", wording.ProbeFailure(failure))
+	if !result.Failure.IsZero() {
+		p.log.Error("the client probe failed", "reason", wording.ProbeFailure(result.Failure))
 	} else if !before.Failure.IsZero() {
 		p.log.Info("the client probe succeeds again")
 	}

@@ -131,3 +131,18 @@ func TestNewTargetNeedsNewProof(t *testing.T) {
 		})
 	}
 }
+
+func TestClientProberReportsWhetherAllDatabasesAreReadOnly(t *testing.T) {
+	withClientProber(t, func(f *clientFixture) {
+		app := fsm.ProbeFailure{Database: "app", Step: fsm.ProbeWrite, Error: "read-only", IsReadOnly: true}
+		web := fsm.ProbeFailure{Database: "web", Step: fsm.ProbeWrite, Error: "read-only", IsReadOnly: true}
+		f.failWith(app)
+		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: app})
+		f.failWith(web)
+		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: web})
+		f.failWith(app, web)
+		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: app, IsReadOnly: true})
+		f.failWith()
+		f.expectAfter(time.Minute, probeSuccess)
+	})
+}

@@ -386,3 +386,22 @@ func TestDryRunOfEmptyEditSuggestsNothing(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+func TestSetWarnsOfRuleThatRejectsEveryClient(t *testing.T) {
+	for _, c := range []struct {
+		line  string
+		flags []string
+		want  bool
+	}{
+		{"host all all all reject", nil, true},
+		{"host all all all reject", []string{"--dry-run"}, true},
+		{"host all all all reject", []string{"--group", "1"}, false},
+		{"host all guest all reject", nil, false},
+	} {
+		args := append([]string{"config", "set", "--add-hba", c.line}, c.flags...)
+		got := clitest.Invoke(t, newParameterFake(t), "", args...)
+		if got.Code != 0 || strings.Contains(got.Out, "rejects every TCP client") != c.want {
+			t.Errorf("%q: %+v", args, got)
+		}
+	}
+}

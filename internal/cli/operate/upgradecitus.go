@@ -50,7 +50,7 @@ func upgradeCitus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	last := plan.Last
-	if len(plan.Actions) > 0 {
+	if len(plan.Actions) > 0 || plan.CallsFinish {
 		for _, a := range plan.Actions {
 			if a.Kind == upgrade.Switchover {
 				f.WarnOfUnloggedTables(c.Context, st, a.Servers[0].Group)
@@ -88,16 +88,25 @@ func upgradeCitus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 
 func citusUpgradeQuestion(plan *citusops.UpgradePlan) string {
 	lines := []string{fmt.Sprintf("The upgrade to Citus %s takes these steps now:", plan.Target)}
-	effect := "Sessions on a restarted standby are terminated."
+	effect := "No session is terminated."
 	for _, a := range plan.Actions {
 		lines = append(lines, "  "+describeUpgradeAction(a))
-		if a.Kind != upgrade.RestartStandby {
-			effect = "Sessions on a server that stops are terminated. Distributed queries may fail until the " +
-				"extension is updated in every group, which cannot be undone."
-		}
+		effect = "Sessions on a restarted standby are terminated."
 	}
-	if plan.Last.Kind == upgrade.Install {
-		lines = append(lines, "Then the package is needed on "+strings.Join(plan.Last.Names(), ", ")+".")
+	if slices.ContainsFunc(plan.Actions, func(a upgrade.Step) bool { return a.Kind != upgrade.RestartStandby }) {
+		effect = "Sessions on a server that stops are terminated. Distributed queries may fail until the extension " +
+			"is updated in every group, which cannot be undone."
+	}
+	if plan.CallsFinish {
+		lines = append(lines, "  call citus_finish_citus_upgrade() in every managed database; a repeated call has "+
+			"no effect")
+	}
+	switch hosts := strings.Join(plan.Last.Names(), ", "); {
+	case plan.Last.Kind == upgrade.Install:
+		lines = append(lines, "Then the package is needed on "+hosts+".")
+	case len(plan.Actions) == 0:
+		lines = append(lines, "Every server already runs that version. To upgrade, install the new package on "+
+			hosts+".")
 	}
 	return strings.Join(append(lines, effect), "\n")
 }

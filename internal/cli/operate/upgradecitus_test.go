@@ -23,7 +23,7 @@ func TestUpgradeCitus(t *testing.T) {
 		code     int
 		want     string
 	}{
-		{"no new package", installation("13.2.2", "13.2-1"), true, 0, "install the new package on work1-1, "},
+		{"no new package", installation("13.2.2", "13.2-1"), true, 1, "install the new package on work1-1, "},
 		{"one new package", installation("14.0.1", "14.0-1"), false, 0, "Install the package of Citus 14.0-1 on "},
 		{"a downgrade", installation("13.2.2", "12.1-1"), false, 1, "cannot downgrade Citus"},
 		{"a shard move", installation("13.2.2", "14.0-1"), true, 1, "shards are moving in database app"},
@@ -50,10 +50,15 @@ func TestUpgradeCitus(t *testing.T) {
 
 // An earlier run may have been interrupted after its last action, which no version shows.
 func TestUpgradeCitusFinishesWithoutActions(t *testing.T) {
-	for flag, calls := range map[string]int{"--yes": 1, "--dry-run": 0} {
+	const call = "citus_finish_citus_upgrade()"
+	for flag, want := range map[string]struct {
+		code, calls int
+		text        string
+	}{"--yes": {0, 1, "Every server runs"}, "--dry-run": {0, 0, call}, "--wait=1m": {1, 0, call}} {
 		f := clitest.BackedUp()
 		f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) { return nil, nil }
-		if got := clitest.Invoke(t, f, "", "upgrade", "citus", flag); got.Code != 0 || len(f.CitusWrites) != calls {
+		got := clitest.Invoke(t, f, "no\n", "upgrade", "citus", flag)
+		if got.Code != want.code || len(f.CitusWrites) != want.calls || !strings.Contains(got.Out+got.Err, want.text) {
 			t.Errorf("%s: calls %v, %+v", flag, f.CitusWrites, got)
 		}
 	}

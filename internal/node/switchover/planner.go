@@ -49,8 +49,8 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 			return "", err
 		}
 	}
-	if g.Op.Kind == fsm.Restart && !g.Op.Force {
-		if err := pl.awaitRestartOrder(ctx, g); err != nil {
+	if g.Op.Kind == fsm.Restart {
+		if err := pl.checkRestart(ctx, s, g); err != nil {
 			return "", err
 		}
 	}

@@ -20,6 +20,15 @@ const (
 	statusTimeout = 2 * time.Second
 )
 
+// checkRestart returns an error if the group's primary must not restart. The front end has checked the request, but
+// a scheduled restart begins much later.
+func (pl Planner) checkRestart(ctx context.Context, s *fsm.State, g fsm.Group) error {
+	if g.Op.Force {
+		return restartorder.CheckStartable(s, pl.fetchServers(ctx, []fsm.Node{s.Nodes[g.Lease.Holder]})[0])
+	}
+	return pl.awaitRestartOrder(ctx, g)
+}
+
 // awaitRestartOrder waits until restartorder.CheckPrimary permits the restart of the group's primary. After a timeout
 // it returns the last objection.
 func (pl Planner) awaitRestartOrder(ctx context.Context, g fsm.Group) error {

@@ -30,6 +30,9 @@ type UpgradePlan struct {
 	Target  fsm.CitusVersion
 	Actions []upgrade.Step // expected; Run decides again before each action
 	Last    upgrade.Step   // follows the actions
+	// CallsFinish is set if Run calls citus_finish_citus_upgrade. That may be so even if there are no actions, because
+	// Citus does not record every call, and an earlier run may have been interrupted before it.
+	CallsFinish bool
 
 	r *ops.Runner
 	o UpgradeOptions
@@ -52,7 +55,8 @@ func PlanUpgrade(ctx context.Context, r *ops.Runner, s *fsm.State, o UpgradeOpti
 	}
 	v := takeSurvey(ctx, r, s)
 	p := &UpgradePlan{Target: v.Target(), r: r, o: o}
-	if p.Actions, p.Last = upgrade.Preview(v.Cluster); len(p.Actions) == 0 {
+	p.Actions, p.Last = upgrade.Preview(v.Cluster)
+	if p.CallsFinish = v.UpgradesAllPrimaries(p.Actions); len(p.Actions) == 0 {
 		return p, v.refusal(p.Last)
 	}
 	return p, nil
@@ -131,10 +135,11 @@ func (v survey) refusal(step upgrade.Step) error {
 	return nil
 }
 
+var errClusterChanged = errors.New("the cluster has changed since the steps were confirmed: run the command again")
+
 // Run carries out the actions. It reads the versions again after each action, and returns the step that follows the
 // last one: upgrade.Install or upgrade.Done. As soon as all primaries are upgraded, it calls Citus' idempotent
-// procedure that finishes an upgrade. An earlier run may have been interrupted before that call, so Run is needed even
-// if there are no actions.
+// procedure that finishes an upgrade.
 func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 	remaining := slices.Clone(p.Actions)
 	var hasChangedPrimary, hasFinished bool
@@ -145,6 +150,9 @@ func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 			return step, err
 		}
 		if !hasFinished && v.Target() == p.Target && v.ArePrimariesUpgraded() {
+			if !p.CallsFinish {
+				return step, errClusterChanged
+			}
 			if err := p.finish(ctx, v.state); err != nil {
 				return step, err
 			}
@@ -163,7 +171,7 @@ func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 				"is installed; check that the package is complete", step.Servers[0].Name, step.Servers[0].Library,
 				step.Servers[0].Package)
 		case i < 0 || v.Target() != p.Target:
-			return step, errors.New("the cluster has changed since the steps were confirmed: run the command again")
+			return step, errClusterChanged
 		case step.Kind == upgrade.Switchover && !hasChangedPrimary:
 			// Check all groups first, so that no refusal leaves them with different versions.
 			if err := p.awaitCandidates(ctx, v.state, remaining[i:]); err != nil {

@@ -146,7 +146,7 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	},
 	"old-transaction-ids": {fsm.IDsOld: oldestIDs},
 	"wraparound-near":     {fsm.IDsNearLimit: oldestIDs},
-	"wraparound":          {fsm.IDsExhausted: oldestIDs},
+	"wraparound":          {fsm.IDsExhausted: oldestIDs, fsm.MultixactsExhausted: oldestIDs},
 	"raft-log": {
 		fsm.RaftLogUnwritable: "could not write to {{$1}}: {{$2}}",
 		fsm.RaftLogHangs:      "a write to {{$1}} is not completing: the disk is hung or overloaded",

@@ -1,0 +1,54 @@
+package fsm
+
+import "slices"
+
+// This file has the typed facts that conditions carry. No other package depends on the position of an argument.
+
+// slotConditions lists the conditions that concern one replication slot.
+var slotConditions = []ConditionCode{
+	SlotNameTaken, SlotResetBlocked, SlotDatabaseMissing, SlotMissing, SlotLost, SlotCreationWaits, SlotWithoutFailover,
+	SlotUnreserved, UnmanagedSlotLost, MoveSlotUnused, UnmanagedSlotIdle, SlotCopiesMissing, SlotFillsDisk,
+	SlotNearLimit, SlotBlocksVacuum,
+}
+
+// subjectOf returns the name of the object that the condition concerns, or "" unless it has one of the codes.
+func (c Condition) subjectOf(codes ...ConditionCode) string {
+	if !slices.Contains(codes, c.Code) {
+		return ""
+	}
+	return c.Args[0]
+}
+
+// Slot returns the replication slot that the condition concerns, or "".
+func (c Condition) Slot() string { return c.subjectOf(slotConditions...) }
+
+// ReadOnlyDatabase returns the database of the condition ReadOnlyByDatabase, and "" for other conditions.
+func (c Condition) ReadOnlyDatabase() string { return c.subjectOf(ReadOnlyByDatabase) }
+
+// AboutSlot returns the conditions that concern a replication slot.
+func (cs Conditions) AboutSlot(name string) Conditions {
+	return slices.DeleteFunc(slices.Clone(cs), func(c Condition) bool { return c.Slot() != name })
+}
+
+// HasFailingJob reports whether the list has the condition JobFails for a job.
+func (cs Conditions) HasFailingJob(job Job) bool {
+	return slices.ContainsFunc(cs, func(c Condition) bool { return Job(c.subjectOf(JobFails)) == job })
+}
+
+// PendingChange is the change of a parameter that takes effect only after a restart.
+type PendingChange struct {
+	Parameter string
+	HasValues bool   // A report omits values that may be secret.
+	Current   string // the value in the running server
+	Pending   string // empty for the default
+}
+
+// PendingChanges returns the changes that the conditions RestartPending describe.
+func (cs Conditions) PendingChanges() (changes []PendingChange) {
+	for _, c := range cs {
+		if c.Code == RestartPending {
+			changes = append(changes, PendingChange{c.Args[0], c.Args[3] != "", c.Args[1], c.Args[2]})
+		}
+	}
+	return changes
+}
