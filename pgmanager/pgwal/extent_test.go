@@ -152,6 +152,7 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
 	p.SQL("SELECT pg_switch_wal()")
 	p.SQL("CREATE TABLE public.t (a int)")
+	p.SQL("CREATE ROLE postgres SUPERUSER LOGIN") // StartUnmanaged logs in as this role.
 	for _, statement := range []string{
 		"INSERT INTO public.t VALUES (1)",
 		"SELECT pg_logical_emit_message(true, 'outbox', 'event')",
@@ -178,7 +179,9 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 		t.Errorf("after a shutdown: %+v, %v", s, err)
 	}
 
-	p.StartUnmanaged("-c", "wal_level=replica") // An adopted server may run like this.
+	// An adopted server may have a lower wal_level.
+	hba := p.WriteFile("adopted_hba.conf", "local all all trust\nhost all all all trust\n")
+	p.StartUnmanaged("-c", "wal_level=replica", "-c", "hba_file="+hba)
 	p.SQL("INSERT INTO public.t VALUES (3)")
 	after := p.Observe().Position
 	if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgconf.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
