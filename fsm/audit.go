@@ -34,6 +34,7 @@ const (
 	AuditSlotDrop           AuditKind = "slot_drop"
 	AuditSlotClearUnsafe    AuditKind = "slot_clear_unsafe"
 	AuditSettings           AuditKind = "settings"
+	AuditConfigChange       AuditKind = "config_change"
 	AuditTokenPut           AuditKind = "token_put"
 	AuditTokenDrop          AuditKind = "token_drop"
 	AuditUpgradeFinish      AuditKind = "upgrade_finish"

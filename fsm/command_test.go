@@ -174,6 +174,13 @@ func everyCommand() []Command {
 		SyncOverridden{Group: 0, Epoch: ep(1)},
 		SlotClearUnsafe{Group: 0, Name: "cdc", Epoch: ep(1)},
 		Superseded{Incarnation: 1, Node: "name-a", Address: "a:7400"},
+		ConfigChange{
+			Group:      &GroupSet{Values: SettingValues{"strict": "false"}, By: UserAuthor("me")},
+			Settings:   &SettingsPut{Settings: goldenSettings(), By: UserAuthor("me")},
+			Parameters: []ParametersPut{{Scope: WorkersScope, Parameters: Parameters{HBA: []string{DefaultLine}}}},
+			SlotDrops:  []SlotDrop{{Name: "cdc"}},
+			SlotPuts:   []SlotPut{{Slot: Slot{Name: "archive", Type: Physical}}},
+		},
 	}
 }
 

@@ -66,12 +66,12 @@ func (MaintenanceSet) Kind() string { return "maintenance_set" }
 
 func (c MaintenanceSet) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
-	m := g.Maintenance
-	switch {
-	case !ok:
+	if !ok {
 		return refuse("group %d does not exist", c.Group)
-	case !c.On && m == nil:
-		return e.refuseIn(c.Group, "{group} is not in maintenance mode")
+	}
+	switch m, refusals := g.Maintenance, e.Refusals(c); {
+	case len(refusals) > 0:
+		return refusals[0]
 	case !c.On && c.Number != 0 && c.Number != m.Number:
 		return e.refuseIn(c.Group, "maintenance mode{ of group} was ended and started again in the meantime: repeat "+
 			"the command")
@@ -81,13 +81,6 @@ func (c MaintenanceSet) apply(e transition) Result {
 		longer := *m
 		longer.Until, g.Maintenance = e.at.Add(c.For), &longer
 		return e.store(g)
-	case !g.IsOpen() || g.Lease.Revoked:
-		return e.refuseIn(c.Group, "cannot start maintenance mode: {group} has no primary that "+
-			"accepts writes").withHint(HintDisableFailover, e.Label(c.Group))
-	case g.Op != nil:
-		return e.refuseIn(c.Group, "{group} has a %s in progress, requested by {by}: wait until it finishes",
-			g.Op.Kind).
-			withAuthor(g.Op.By)
 	}
 	next := Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at.Add(c.For)}
 	if ending := g.Maintenance; ending != nil { // The members have been unmanaged without interruption.
@@ -95,6 +88,24 @@ func (c MaintenanceSet) apply(e transition) Result {
 	}
 	g.Maintenance = &next
 	return e.store(g, Event{Kind: EventMaintenanceBegun, Node: g.Lease.Holder, By: c.By})
+}
+
+func (c MaintenanceSet) preconditions(s *State, g Group) (all []Result) {
+	if !c.On && g.Maintenance == nil {
+		return []Result{s.refuseIn(c.Group, "{group} is not in maintenance mode")}
+	}
+	if !c.On || g.Maintenance != nil && !g.Maintenance.Ending {
+		return nil
+	}
+	if !g.IsOpen() || g.Lease.Revoked {
+		all = append(all, s.refuseIn(c.Group, "cannot start maintenance mode: {group} has no primary that accepts "+
+			"writes").withHint(HintDisableFailover, s.Label(c.Group)))
+	}
+	if g.Op != nil {
+		all = append(all, s.refuseIn(c.Group, "{group} has a %s in progress, requested by {by}: wait until it finishes",
+			g.Op.Kind).withAuthor(g.Op.By))
+	}
+	return all
 }
 
 // NextPrimary returns the member that will be the group's primary after the maintenance: the member that the command

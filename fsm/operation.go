@@ -131,36 +131,44 @@ func (c OperationPut) apply(e transition) Result {
 		return refuse("invalid operation %q: use failover, switchover or restart", op.Kind)
 	case g.Op != nil && g.Op.ID == op.ID || g.Scheduled != nil && g.Scheduled.ID == op.ID:
 		return done
-	case g.Restore != nil && op.BlocksClients() && op.Due.IsZero():
-		return e.refuseIn(c.Group, "{group} has a restore in progress, requested by {by}, which this operation would "+
-			"abort: wait, or cancel the restore").withAuthor(g.Restore.By).withHint(HintAbortRestore, "")
-	case op.BlocksClients() && !op.Due.IsZero():
-		return scheduleOperation(e, g, op)
 	}
-	return beginOperation(e, g, op)
-}
-
-// scheduleOperation stores an operation until it is due.
-func scheduleOperation(e transition, g Group, op Operation) Result {
-	if g.Scheduled != nil {
-		return e.refuseIn(g.ID, "{group} already has a %s scheduled for %s: cancel it first",
-			g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339))
+	if refusals := e.Refusals(c); len(refusals) > 0 {
+		return refusals[0]
 	}
-	if res := checkCandidate(e, g, op); !res.OK {
-		return res
+	if !op.isScheduled() {
+		return beginOperation(e, g, op)
 	}
 	op.Phase, op.Steps, op.Ending = "", nil, Ending{}
 	g.Scheduled = &op
 	return e.store(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
 }
 
+func (o *Operation) isScheduled() bool { return o.BlocksClients() && !o.Due.IsZero() }
+
+func (c OperationPut) preconditions(s *State, g Group) (all []Result) {
+	op := c.Operation
+	if op.isScheduled() {
+		if g.Scheduled != nil {
+			all = append(all, s.refuseIn(g.ID, "{group} already has a %s scheduled for %s: cancel it first",
+				g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339)))
+		}
+		return append(all, checkCandidate(s, g, op))
+	}
+	if g.Restore != nil && op.BlocksClients() {
+		all = append(all, s.refuseIn(g.ID, "{group} has a restore in progress, requested by {by}, which this "+
+			"operation would abort: wait, or cancel the restore").
+			withAuthor(g.Restore.By).withHint(HintAbortRestore, ""))
+	}
+	return append(all, s.operationRefusals(g, op)...)
+}
+
 // checkCandidate returns a refusal if the operation's candidate is not a member of the group, or if the tags of a
 // switchover's candidate forbid its promotion.
-func checkCandidate(e transition, g Group, op Operation) Result {
-	switch n := e.Nodes[op.To]; {
+func checkCandidate(s *State, g Group, op Operation) Result {
+	switch n := s.Nodes[op.To]; {
 	case op.To == "":
-	case !e.IsMember(op.To, g.ID):
-		return e.refuseIn(g.ID, "node %s is not a member of {group}", e.Name(op.To))
+	case !s.IsMember(op.To, g.ID):
+		return s.refuseIn(g.ID, "node %s is not a member of {group}", s.Name(op.To))
 	case op.Kind == Switchover && n.Tags.ForbidPromotion():
 		return refuse("node %s cannot become primary, because it is tagged nofailover", n.Name)
 	}
@@ -169,8 +177,11 @@ func checkCandidate(e transition, g Group, op Operation) Result {
 
 // beginOperation validates an operation and stores it as the group's running operation.
 func beginOperation(e transition, g Group, op Operation) Result {
-	if refusals := e.OperationRefusals(g, op); len(refusals) > 0 {
+	if refusals := e.operationRefusals(g, op); len(refusals) > 0 {
 		return refusals[0]
+	}
+	if g.Op != nil {
+		endOperation(e, &g, Ending{Outcome: Failed, Reason: ReasonReplaced.With(op.By)})
 	}
 	if op.BlocksClients() {
 		op.From, op.Epoch, op.Phase = g.Lease.Holder, g.Epoch, Check
@@ -187,10 +198,10 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	return e.store(g, event)
 }
 
-// OperationRefusals returns all independent reasons for which an operation cannot begin in the group now.
-func (s *State) OperationRefusals(g Group, op Operation) []Result {
+// operationRefusals returns all independent reasons for which an operation cannot begin in the group now.
+func (s *State) operationRefusals(g Group, op Operation) []Result {
 	e := transition{State: s}
-	all := []Result{g.checkNotInMaintenance(s), checkCandidate(e, g, op)}
+	all := []Result{g.checkNotInMaintenance(s), checkCandidate(s, g, op)}
 	if op.Trust && (!g.Sync.Unknown || op.To == "") {
 		all = append(all, s.refuseIn(g.ID, "--trust requires a candidate, and applies only if 'matriarch recover' has "+
 			"left the synchronous standbys{ of group} unknown"))
@@ -198,7 +209,9 @@ func (s *State) OperationRefusals(g Group, op Operation) []Result {
 	if op.AcceptLoss && (op.Kind != Failover || op.To == "") {
 		all = append(all, refuse("data loss can be accepted only for a failover to a named candidate"))
 	}
-	if g.Op != nil {
+	// A failover replaces an operation that has left the group without a primary, because the operator's request shows
+	// that the operation is stuck.
+	if g.Op != nil && (op.Kind != Failover || g.HasHolder()) {
 		all = append(all, s.refuseIn(g.ID, "{group} already has a %s in progress, requested by {by}", g.Op.Kind).
 			withAuthor(g.Op.By))
 	}

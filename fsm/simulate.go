@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -26,4 +27,21 @@ func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 		}
 	}
 	return done, nil
+}
+
+// Refusals returns all preconditions of an OperationPut or a MaintenanceSet that the state does not meet. Applying the
+// command reports only the first. The result is empty for any other command, and for a group that does not exist.
+func (s *State) Refusals(c Command) []Result {
+	var all []Result
+	switch c := c.(type) {
+	case OperationPut:
+		if g, ok := s.Groups[c.Group]; ok {
+			all = c.preconditions(s, g)
+		}
+	case MaintenanceSet:
+		if g, ok := s.Groups[c.Group]; ok {
+			all = c.preconditions(s, g)
+		}
+	}
+	return slices.DeleteFunc(all, func(res Result) bool { return res.OK })
 }

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -72,6 +71,12 @@ func ServeCheckCommand(r *rpc.Router, n Node, checkServers func(context.Context,
 // validateCommand checks an operator's Raft command against the node's state, and returns the command to submit.
 func validateCommand(ctx context.Context, src Node, cmd fsm.Command) (_ fsm.Command, err error) {
 	switch c := cmd.(type) {
+	case fsm.ConfigChange:
+		for _, part := range fsm.Parts(c) {
+			if _, err := validateCommand(ctx, src, part); err != nil {
+				return nil, err
+			}
+		}
 	case fsm.NodePut:
 		cmd, err = restrictToTagChange(src.Status(ctx).State, c)
 	case fsm.SettingsPut:
@@ -95,43 +100,7 @@ func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Res
 	if cmd, err = validateCommand(ctx, src, cmd); err != nil {
 		return res, err
 	}
-	res, err = src.Submit(ctx, cmd)
-	if put, ok := cmd.(fsm.OperationPut); ok && err == nil && !res.OK && put.Operation.Kind == fsm.Failover {
-		return replaceWithFailover(ctx, src, put, res)
-	}
-	return res, err
-}
-
-// replaceWithFailover handles a failover that was refused because another operation is running. If the group has no
-// primary, it aborts that operation and submits the failover again, because the operator's request shows that the
-// operation is stuck. Otherwise it returns the original refusal.
-func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, refusal fsm.Result) (fsm.Result, error) {
-	s, err := src.Snapshot(ctx)
-	if err != nil {
-		return refusal, nil //nolint:nilerr // The refusal is more informative than this error.
-	}
-	drop, ok := DropReplacedOperation(s, put)
-	if !ok {
-		return refusal, nil
-	}
-	// An operator may not abort an operation, except to replace it with a failover that will be accepted.
-	if res, err := s.Simulate(time.Now(), drop, put); err != nil || !res.OK {
-		return res, err
-	}
-	if res, err := src.Submit(ctx, drop); err != nil || !res.OK {
-		return res, err
-	}
-	return src.Submit(ctx, put)
-}
-
-// DropReplacedOperation returns the command that aborts the running operation that put replaces. It reports false
-// unless put is a failover in a group that has a running operation and no primary.
-func DropReplacedOperation(s *fsm.State, put fsm.OperationPut) (drop fsm.OperationDrop, ok bool) {
-	g := s.Groups[put.Group]
-	if put.Operation.Kind != fsm.Failover || g.Op == nil || g.HasHolder() {
-		return drop, false
-	}
-	return fsm.OperationDrop{Group: g.ID, ID: g.Op.ID, Reason: fsm.ReasonReplaced.With(put.Operation.By)}, true
+	return src.Submit(ctx, cmd)
 }
 
 // CheckEnoughStandbys returns an error if the new settings would enforce strict synchronous replication in a group with

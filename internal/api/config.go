@@ -143,7 +143,7 @@ func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 		nullMissingKeys(doc, patroniDocument(c.Settings, ownGroup(st), parameters))
 	}
 	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
-		Edit:   func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },
+		Edit:   func(state *fsm.State) (fsm.ConfigChange, error) { return buildChange(state, n, doc, r.by) },
 		Merge:  !isPut, // Retrying a PUT after a conflict would undo the concurrent change.
 		NoWait: true,   // Patroni answers once the configuration is stored.
 	})
@@ -181,16 +181,15 @@ func nullMissingKeys(doc, current map[string]any) {
 	}
 }
 
-// buildCommands returns the Raft commands that apply doc, the JSON body of a request to /config. Keys that already have
-// the requested value are skipped. The error lists all invalid keys, and the commands then cover the other keys.
-func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) (commands []fsm.Command, _ error) {
+// buildChange returns the Raft command that applies doc, the JSON body of a request to /config. Keys that already have
+// the requested value are skipped. The error lists all invalid keys, and the command then covers the other keys.
+func buildChange(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) (change fsm.ConfigChange, _ error) {
 	var errs []error
 	g := s.Groups[n.Group]
-	set, groupSet := s.Cluster.Settings, fsm.GroupSet{Group: g.ID}
+	set, groupSet := s.Cluster.Settings, fsm.GroupSet{Group: g.ID, By: by}
 	keys, defaults := patroniKeys(set, g), patroniKeys(fsm.DefaultSettings(), set.NewGroup(g.ID))
 	for _, name := range slices.Sorted(maps.Keys(doc)) {
 		v := doc[name]
-		var more []fsm.Command
 		var err error
 		switch key, isPatroniKey := keys[name]; {
 		case name == "pause" && g.Maintenance != nil && v != true:
@@ -202,24 +201,24 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 			err = key.setValue(&set, &groupSet, name, cmp.Or(v, defaults[name].value))
 		case slices.Contains(ignoredKeys, name):
 		case name == "postgresql":
-			more, err = buildParameterCommands(s, n, v, by)
+			change.Parameters, err = buildParameterCommands(s, n, v, by)
 		case name == "slots":
-			more, err = buildSlotCommands(g, v)
+			change.SlotPuts, change.SlotDrops, err = buildSlotCommands(g, v)
 		case name == "matriarch":
 			err = applyMatriarchSection(&set, v)
 		default:
 			err = badRequestf("unknown setting %q: GET /config lists all settings, with those that Patroni does not "+
 				"have under \"matriarch\"", name)
 		}
-		commands, errs = append(commands, more...), append(errs, err)
+		errs = append(errs, err)
 	}
 	if !reflect.DeepEqual(set, s.Cluster.Settings) {
-		commands = append(commands, s.Cluster.ReplaceSettings(set, by))
+		change.Settings = new(s.Cluster.ReplaceSettings(set, by))
 	}
 	if groupSet.Values != nil {
-		commands = append(commands, groupSet)
+		change.Group = &groupSet
 	}
-	return commands, objection.Join(errs...)
+	return change, objection.Join(errs...)
 }
 
 // setValue assigns v to the Matriarch setting that corresponds to the Patroni key k, unless the setting has that value

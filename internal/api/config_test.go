@@ -186,13 +186,13 @@ func TestConfigUpdatesInPatroniFormat(t *testing.T) {
 			"PUT",
 			`{"ttl":5}`, func(w *fakeNode) { disableFailover(w); logical(w) },
 			map[string]any{"ttl": 5.0, "pause": false, "slots": nil, "synchronous_mode": "quorum"},
-			"group_set record_request slot_drop",
+			"record_request config_change",
 		},
 		{
 			"PUT",
 			`{"ttl":30,"loop_wait":10,"postgresql":{"use_pg_rewind":true,"parameters":{"work_mem":"1MB"}}}`, nil,
 			map[string]any{"ttl": 30.0, "postgresql.parameters.work_mem": "1MB"},
-			"parameters_put record_request settings_put",
+			"record_request config_change",
 		},
 	} {
 		t.Run(tc.method+" "+tc.body, func(t *testing.T) {

@@ -65,7 +65,7 @@ func postgresqlView(p fsm.Parameters) map[string]any {
 // buildParameterCommands returns the Raft command that applies v, the section "postgresql" of a request, or no command
 // if nothing changes. A JSON null removes a parameter. A list replaces the current lines of pg_hba.conf or
 // pg_ident.conf.
-func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]fsm.Command, error) {
+func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]fsm.ParametersPut, error) {
 	if v == nil {
 		v = map[string]any{"parameters": nil, "pg_hba": nil, "pg_ident": nil}
 	}
@@ -96,9 +96,7 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 	if err = objection.Join(errs...); next.Equal(old) {
 		return nil, err
 	}
-	return []fsm.Command{
-		fsm.ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: next, By: by},
-	}, err
+	return []fsm.ParametersPut{{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: next, By: by}}, err
 }
 
 // mergeParameters copies the parameters from v, the section "postgresql.parameters" of a request, into the first map.
@@ -150,7 +148,7 @@ func parseLines(name string, v any, old, effective []string) (lines []string, _ 
 
 // buildSlotCommands returns the Raft commands that apply v, the section "slots" of a request. A listed slot becomes a
 // permanent replication slot of the group, and a slot whose value is null is dropped.
-func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
+func buildSlotCommands(g fsm.Group, v any) (puts []fsm.SlotPut, drops []fsm.SlotDrop, err error) {
 	section, err := parseObject("slots", v)
 	present, errs := slotsView(g), []error{err}
 	if v == nil {
@@ -167,10 +165,10 @@ func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
 		switch want.Type = cmp.Or(want.Type, fsm.Physical); {
 		case section[name] != nil && present[name] != want:
 			slot := fsm.Slot{Name: name, Type: want.Type, Database: want.Database, Plugin: want.Plugin}
-			commands = append(commands, fsm.SlotPut{Group: g.ID, Slot: slot})
+			puts = append(puts, fsm.SlotPut{Group: g.ID, Slot: slot})
 		case section[name] == nil && present[name] != nil:
-			commands = append(commands, fsm.SlotDrop{Group: g.ID, Name: name})
+			drops = append(drops, fsm.SlotDrop{Group: g.ID, Name: name})
 		}
 	}
-	return commands, objection.Join(errs...)
+	return puts, drops, objection.Join(errs...)
 }

@@ -141,8 +141,8 @@ func TestWriteCompletesAfterClientDisconnects(t *testing.T) {
 	r.TLS = &tls.ConnectionState{}
 	r.Header.Set("Authorization", basicAdmin)
 	s.Handler().ServeHTTP(httptest.NewRecorder(), r)
-	if len(w.commands) != 3 { // The group's settings, the history entry, and the cluster's settings.
-		t.Errorf("want 3 submitted commands, got %v", w.commands)
+	if len(w.commands) != 2 { // The history entry, and the change.
+		t.Errorf("want 2 submitted commands, got %v", w.commands)
 	}
 }
 

@@ -49,28 +49,29 @@ type primaryChange struct {
 	Force       bool   `json:"force"` // Ends blocking transactions. Patroni has no such key.
 }
 
-// check returns the error with which Patroni would refuse this switchover or failover request, or nil. The argument
-// planErr is the error from validating the request as a switchover, which the caller does for a failover too. The
-// caller passes planErr in instead of returning it, so that check can report errors in the same order as Patroni.
-func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr error) error {
-	to, isKnown := s.NodeByName(c.Candidate)
-	switch {
-	case isFailover && c.Candidate == "":
-		return badRequestf("Failover could be performed only to a specific candidate")
-	case !isFailover && c.Leader == "":
-		return badRequestf("Switchover could be performed only from a specific leader")
-	case isFailover && c.ScheduledAt != "":
-		return badRequestf("Failover can't be scheduled")
-	case errors.Is(planErr, ops.ErrPaused):
-		return badRequestf("Can't schedule switchover in the paused state")
-	case c.Leader == c.Candidate:
-		return badRequestf("Switchover target and source are the same")
-	case c.Leader != "" && c.Leader != s.Name(g.Lease.Holder):
-		return statusErrorf(http.StatusPreconditionFailed, "leader name does not match")
-	case c.Candidate != "" && (!isKnown || to.Group != g.ID):
-		return statusErrorf(http.StatusPreconditionFailed, "candidate does not exists")
+// check returns the errors with which Patroni would refuse this switchover or failover request, in Patroni's order,
+// because the first determines the status code. The argument planErr is the error from validating the request as a
+// switchover, which the caller does for a failover too.
+func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr error) (errs []error) {
+	refuseIf := func(isWrong bool, status int, text string) {
+		if isWrong {
+			errs = append(errs, statusError{status, errors.New(text)})
+		}
 	}
-	return planErr
+	const bad, failed = http.StatusBadRequest, http.StatusPreconditionFailed
+	to, isKnown := s.NodeByName(c.Candidate)
+	isPaused := errors.Is(planErr, ops.ErrPaused)
+	refuseIf(isFailover && c.Candidate == "", bad, "Failover could be performed only to a specific candidate")
+	refuseIf(!isFailover && c.Leader == "", bad, "Switchover could be performed only from a specific leader")
+	refuseIf(isFailover && c.ScheduledAt != "", bad, "Failover can't be scheduled")
+	refuseIf(isPaused && !isFailover, bad, "Can't schedule switchover in the paused state")
+	refuseIf(c.Leader != "" && c.Leader == c.Candidate, bad, "Switchover target and source are the same")
+	refuseIf(c.Leader != "" && c.Leader != s.Name(g.Lease.Holder), failed, "leader name does not match")
+	refuseIf(c.Candidate != "" && (!isKnown || to.Group != g.ID), failed, "candidate does not exists")
+	if !isPaused {
+		errs = append(errs, planErr)
+	}
+	return errs
 }
 
 // changePrimary answers POST /switchover and POST /failover. A failover request that names the current primary in
@@ -92,7 +93,14 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 		Candidate: to.ID, At: at, Force: c.Force, Timeout: switchoverTimeout,
 		RequireUnpaused: c.ScheduledAt != "", AwaitElection: true,
 	})
-	if err := cmp.Or(c.check(r.pattern == "POST /failover", st.State, g, err), scheduleErr); err != nil {
+	isFailover, kind := r.pattern == "POST /failover", fsm.Switchover
+	if isFailover && c.Leader == "" {
+		kind = fsm.Failover
+	}
+	if err := objection.Join(append(c.check(isFailover, st.State, g, err), scheduleErr)...); err != nil {
+		if c.ScheduledAt == "" {
+			err = ops.WithRefusals(err, st.State, ops.ImmediateOperation(g.ID, kind, ""))
+		}
 		return answer{}, err
 	}
 	warning := make(chan string, 1)
@@ -104,7 +112,7 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 		}
 		close(warning)
 	}()
-	if c.Leader == "" {
+	if kind == fsm.Failover {
 		current, _ := runner.Client.Cluster(ctx) // Only a read through the Raft log can fail.
 		o := ops.FailoverOptions{Candidate: to.ID, Timeout: switchoverTimeout, AwaitElection: true}
 		if plan, err = runner.PlanFailover(ctx, current, g, o); err != nil {

@@ -137,6 +137,21 @@ func TestPatroniWriteRequests(t *testing.T) {
 		{"POST /switchover", `{"leader":"work1-2"}`, nil, 412, "leader name does not match"},
 		{"POST /switchover", `{"leader":"coord-1","candidate":"unknown"}`, nil, 412, "candidate does not exists"},
 		{"POST /switchover", `{"leader":"coord-1","candidate":"work1-1"}`, nil, 412, "candidate does not exists"},
+		{
+			"POST /switchover", `{"leader":"coord-2","candidate":"unknown","scheduled_at":"1999-01-01T00:00:00Z"}`, nil,
+			412, "3 errors:\n  - leader name does not match\n  - candidate does not exists\n" +
+				"  - Cannot schedule switchover in the past",
+		},
+		{
+			"POST /switchover", `{"leader":"coord-2"}`,
+			func(w *fakeNode) {
+				g := w.st.State.Groups[0]
+				g.Op = &fsm.Operation{Kind: fsm.Restart, By: fsm.UserAuthor("ann")}
+				w.st.State.Groups[0] = g
+			},
+			412, "2 errors:\n  - leader name does not match\n" +
+				"  - group 0 already has a restart in progress, requested by ann",
+		},
 		{"POST /switchover", ``, nil, 411, "the request body must be a JSON document"},
 
 		{"POST /failover", `{"candidate":"coord-2"}`, nil, 200, `Successfully failed over to "coord-2"`},

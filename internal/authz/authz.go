@@ -51,6 +51,12 @@ func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, erro
 func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
 	rule, err := findAllowingRule(commandRules, r, c.Kind(), c)
 	switch c := c.(type) {
+	case fsm.ConfigChange:
+		for _, part := range fsm.Parts(c) {
+			if err == nil {
+				_, err = CheckCommand(r, part)
+			}
+		}
 	case fsm.NodePut:
 		rule.AuditSubject = r.State.Nodes[c.Node.ID].Name
 	case fsm.NodeRemove:

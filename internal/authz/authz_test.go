@@ -113,12 +113,19 @@ func TestRolesForRequests(t *testing.T) {
 	onTrial.OnTrial = maps.Clone(onTrial.Values)
 	restore := fsm.RestoreBegin{}
 	program := fsm.Backups{Tool: "/tmp/x"}
+	twoParts := func(name string) fsm.Command {
+		first, second := putCommand(parametersWith("work_mem", "8MB")), putCommand(parametersWith(name, "x"))
+		return fsm.ConfigChange{Parameters: []fsm.ParametersPut{first, second}}
+	}
 	for _, tc := range []struct {
 		name, call string
 		body       any
 		want       fsm.Role
 	}{
 		{"status", admin.Status.Name, struct{}{}, fsm.Viewer},
+		{"two allowed parts", admin.Submit.Name, twoParts("work_mem"), fsm.Operator},
+		{"a privileged part", admin.Submit.Name, twoParts("archive_command"), fsm.Admin},
+		{"a slot as a part", admin.Submit.Name, fsm.ConfigChange{SlotDrops: []fsm.SlotDrop{{}}}, fsm.Admin},
 		{"dry run of a switchover", admin.WouldSwitch.Name, admin.SwitchoverCheck{}, fsm.Operator},
 		{"dry run of a rebalance", admin.CitusPlan.Name, admin.CitusRequest{}, fsm.Operator},
 		{"dry run of a drain", admin.CitusPlan.Name, admin.CitusRequest{DryRunOf: admin.CitusDrain.Name}, fsm.Operator},
@@ -262,9 +269,9 @@ func TestEveryCommandHasARule(t *testing.T) {
 }
 
 func TestAdminCallCarriesOnlyUserCommands(t *testing.T) {
-	want := strings.Fields(`backup_begin group_set maintenance_set node_put node_remove operation_drop operation_put
-		parameters_put protocol_set restore_begin restore_move restore_test_begin settings_put slot_drop slot_put
-		slot_safe token_drop token_put user_drop user_put`)
+	want := strings.Fields(`backup_begin config_change group_set maintenance_set node_put node_remove operation_drop
+		operation_put parameters_put protocol_set restore_begin restore_move restore_test_begin settings_put slot_drop
+		slot_put slot_safe token_drop token_put user_drop user_put`)
 	var got []string
 	for _, kind := range fsm.CommandKinds() {
 		body := marshal(t, fsm.Envelope{Type: kind, Body: []byte("{}")})

@@ -44,6 +44,10 @@ var commandRules = []rpc.Rule{
 	allow[fsm.RestoreMove](rpc.AdminLevel, "abort or advance a restore").AuditedAs(fsm.AuditRestoreAbort),
 	allow[fsm.SettingsPut](rpc.AdminLevel, "change the cluster's settings").
 		AuditedAs(fsm.AuditSettings),
+	allowIf(rpc.OperatorLevel, "change the parameters of several scopes together, if each part is allowed",
+		func(_ rpc.Request, c fsm.ConfigChange) bool { return len(fsm.Parts(c)) == len(c.Parameters) }),
+	allow[fsm.ConfigChange](rpc.AdminLevel, "change settings, parameters and replication slots together").
+		AuditedAs(fsm.AuditConfigChange),
 	allow[fsm.TokenPut](rpc.AdminLevel, "create a join token").AuditedAs(fsm.AuditTokenPut),
 	allow[fsm.TokenDrop](rpc.AdminLevel, "revoke a join token").AuditedAs(fsm.AuditTokenDrop),
 	allow[fsm.UserPut](rpc.AdminLevel, "add or change a user"),

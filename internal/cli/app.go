@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/cli/host"
 	"matriarch/internal/cli/inspect"
 	"matriarch/internal/cli/operate"
+	"matriarch/internal/objection"
 	"matriarch/internal/tty"
 )
 
@@ -94,9 +95,20 @@ func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 		if n := len(args); n > 2 && args[n-1] == completionFlag {
 			return app.RunContext(ctx, prepareCompletion(f, app, args[:n-2], args[n-2]))
 		}
-		line := parseCommandLine(app, args)
-		if line.flagWithoutValue != "" {
-			return cmdutil.Usagef("flag %s needs a value", line.flagWithoutValue)
+		line := parseCommandLine(newApp(f), args)
+		flagErrs, hasUnknownFlag := line.dropInvalidFlags()
+		// The hook of the innermost command reports all errors of the command line together.
+		hook := &app.Before
+		if named := parseCommandLine(app, args); len(named.levels) > 1 {
+			hook = &named.command().Before
+		}
+		checkCommand := *hook
+		*hook = func(c *cli.Context) error {
+			err := checkCommand(c)
+			if hasUnknownFlag { // The flag's value cannot be distinguished from an argument.
+				err = nil
+			}
+			return objection.Join(append(flagErrs, checkFlagValues(c), err)...)
 		}
 		return app.RunContext(ctx, line.words())
 	})
@@ -125,7 +137,7 @@ func newApp(f *cmdutil.Factory) *cli.App {
 			inspect.Commands(f), operate.Commands(f),
 			[]*cli.Command{completionCommand(f), demoCommand(f), manpageCommand(f)},
 		),
-		Before: checkGlobalFlags,
+		Before: func(*cli.Context) error { return nil },
 		Action: func(c *cli.Context) error {
 			if c.Args().First() != "" {
 				return unknownCommandError(c)
@@ -138,9 +150,6 @@ func newApp(f *cmdutil.Factory) *cli.App {
 		},
 		OnUsageError: func(c *cli.Context, err error, _ bool) error {
 			f.CommandPath = c.Command.HelpName
-			if name, ok := strings.CutPrefix(err.Error(), "flag provided but not defined: -"); ok {
-				return cmdutil.Usagef("unknown flag %s", withDashes(name))
-			}
 			return cmdutil.Usagef("%v", err)
 		},
 		ExitErrHandler: func(*cli.Context, error) {},
@@ -155,14 +164,21 @@ func newApp(f *cmdutil.Factory) *cli.App {
 	return app
 }
 
-func checkGlobalFlags(c *cli.Context) error {
+// checkFlagValues checks the global flags, and the command's flags that have a check of their own.
+func checkFlagValues(c *cli.Context) error {
+	var errs []error
 	if format := c.String("output"); !slices.Contains(outputFormats, format) {
-		return cmdutil.Usagef("output %q must be table, json or yaml", format)
+		errs = append(errs, cmdutil.Usagef("output %q must be table, json or yaml", format))
 	}
 	if mode := c.String("color"); !slices.Contains(colorModes, mode) {
-		return cmdutil.Usagef("color %q must be auto, always or never", mode)
+		errs = append(errs, cmdutil.Usagef("color %q must be auto, always or never", mode))
 	}
-	return nil
+	for _, flag := range c.Command.Flags {
+		if checked, ok := flag.(cli.ActionableFlag); ok && c.IsSet(flag.Names()[0]) {
+			errs = append(errs, checked.RunAction(c))
+		}
+	}
+	return objection.Join(errs...)
 }
 
 // prepareCommand adds the common flags and hooks to a command and its subcommands. The argument fullName includes the
@@ -186,15 +202,16 @@ func prepareCommand(f *cmdutil.Factory, app *cli.App, fullName string, command *
 				return err
 			}
 		}
+		var errs []error
 		for _, name := range required {
 			if !c.IsSet(name) {
-				return cmdutil.Usagef("--%s is missing", name)
+				errs = append(errs, cmdutil.Usagef("--%s is missing", name))
 			}
 		}
-		if len(command.Subcommands) > 0 {
-			return nil
+		if len(command.Subcommands) == 0 {
+			errs = append(errs, checkArguments(command.ArgsUsage, c.Args()))
 		}
-		return checkArguments(command.ArgsUsage, c.Args())
+		return objection.Join(errs...)
 	}
 	if len(command.Subcommands) == 0 {
 		command.CustomHelpTemplate = cli.CommandHelpTemplate + globalHelp
@@ -214,15 +231,19 @@ var fixedArguments = regexp.MustCompile(`^(\[?[A-Z]+\]?( |$))*$`)
 // placeholder in brackets is optional. A command whose usage is more complex, such as "[NODE ...]", checks its
 // arguments itself.
 func checkArguments(usage string, args cli.Args) error {
-	names := strings.Fields(usage)
-	switch n := args.Len(); {
-	case !fixedArguments.MatchString(usage):
-	case n > len(names):
-		return cmdutil.Usagef("unexpected argument %q", args.Get(len(names)))
-	case n < len(names) && !strings.HasPrefix(names[n], "["):
-		return cmdutil.Usagef("%s is missing", names[n])
+	if !fixedArguments.MatchString(usage) {
+		return nil
 	}
-	return nil
+	var errs []error
+	names := strings.Fields(usage)
+	for i := range max(len(names), args.Len()) {
+		if i >= len(names) {
+			errs = append(errs, cmdutil.Usagef("unexpected argument %q", args.Get(i)))
+		} else if i >= args.Len() && !strings.HasPrefix(names[i], "[") {
+			errs = append(errs, cmdutil.Usagef("%s is missing", names[i]))
+		}
+	}
+	return objection.Join(errs...)
 }
 
 // withDashes returns a flag's name as users type it.

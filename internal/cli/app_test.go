@@ -110,7 +110,7 @@ func TestUsageErrors(t *testing.T) {
 		if got.Code != 2 || !strings.Contains(got.Err, want) || got.Out != "" {
 			t.Errorf("%q: exit code %d, stderr %q, stdout %q", args, got.Code, got.Err, got.Out)
 		}
-		if args != "" && strings.Count(got.Err, "\n") != 1 {
+		if args != "" && args != "join" && strings.Count(got.Err, "\n") != 1 { // join also checks this host.
 			t.Errorf("%q: more than one line: %q", args, got.Err)
 		}
 	}

@@ -1,10 +1,16 @@
 package cli
 
 import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
 	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/cli/cmdutil"
 )
 
 // commandLine is a command line, split into its commands, their flags and the arguments.
@@ -17,7 +23,7 @@ type commandLine struct {
 // commandLevel is the program, a command or a subcommand within a command line, together with its flags.
 type commandLevel struct {
 	command *cli.Command
-	flags   []string // the given flags that this command defines, with their values
+	flags   [][]string // the given flags that this command defines, with their values
 }
 
 // parseCommandLine splits the words of a command line into commands, flags and arguments. It assigns each flag to the
@@ -32,8 +38,8 @@ func parseCommandLine(app *cli.App, words []string) commandLine {
 		case word == "--":
 			line.arguments, i = append(line.arguments, words[i+1:]...), len(words)
 		case len(word) > 1 && word[0] == '-':
-			switch _, flag := line.findFlag(word); {
-			case flag == nil || !flag.TakesValue() || strings.Contains(word, "="):
+			switch _, definition := line.findFlag(word); {
+			case definition == nil || !definition.TakesValue() || strings.Contains(word, "="):
 				flags = append(flags, words[i:i+1])
 			case i+1 == len(words):
 				line.flagWithoutValue = word
@@ -46,9 +52,9 @@ func parseCommandLine(app *cli.App, words []string) commandLine {
 			line.arguments = append(line.arguments, word)
 		}
 	}
-	for _, flag := range flags { // A flag may precede the command that defines it.
-		owner, _ := line.findFlag(flag[0])
-		owner.flags = append(owner.flags, flag...)
+	for _, given := range flags { // A flag may precede the command that defines it.
+		owner, _ := line.findFlag(given[0])
+		owner.flags = append(owner.flags, given)
 	}
 	return line
 }
@@ -57,13 +63,12 @@ func parseCommandLine(app *cli.App, words []string) commandLine {
 func (l commandLine) command() *cli.Command { return l.levels[len(l.levels)-1].command }
 
 // findFlag looks up the flag in word, such as "--group=1", beginning with the last subcommand. It returns the command
-// that defines the flag, and the definition. For an unknown flag it returns the last subcommand and nil, so that
-// urfave/cli reports the error for that subcommand.
+// that defines the flag, and the definition. For an unknown flag it returns the last subcommand and nil.
 func (l commandLine) findFlag(word string) (*commandLevel, cli.DocGenerationFlag) {
 	name, _, _ := strings.Cut(strings.TrimLeft(word, "-"), "=")
 	for i := range slices.Backward(l.levels) {
-		for _, flag := range l.levels[i].command.Flags {
-			if definition, ok := flag.(cli.DocGenerationFlag); ok && slices.Contains(flag.Names(), name) {
+		for _, own := range l.levels[i].command.Flags {
+			if definition, ok := own.(cli.DocGenerationFlag); ok && slices.Contains(own.Names(), name) {
 				return &l.levels[i], definition
 			}
 		}
@@ -71,11 +76,39 @@ func (l commandLine) findFlag(word string) (*commandLevel, cli.DocGenerationFlag
 	return &l.levels[len(l.levels)-1], nil
 }
 
+// dropInvalidFlags removes the flags that are unknown or have an invalid value, and returns a usage error for each of
+// them. urfave/cli would report only the first. The values are stored in the flags' definitions, so the line's commands
+// must not be run afterwards.
+func (l commandLine) dropInvalidFlags() (errs []error, hasUnknown bool) {
+	for i, level := range l.levels {
+		set := flag.NewFlagSet("", flag.ContinueOnError)
+		set.SetOutput(io.Discard)
+		for _, definition := range level.command.Flags {
+			_ = definition.Apply(set) // urfave/cli reports an invalid environment variable.
+		}
+		l.levels[i].flags = slices.DeleteFunc(level.flags, func(words []string) bool {
+			err := set.Parse(words)
+			if err == nil || errors.Is(err, flag.ErrHelp) {
+				return false
+			}
+			if name, _, _ := strings.Cut(words[0], "="); set.Lookup(strings.TrimLeft(name, "-")) == nil {
+				hasUnknown, err = true, fmt.Errorf("unknown flag %s", withDashes(strings.TrimLeft(name, "-")))
+			}
+			errs = append(errs, cmdutil.Usagef("%v", err))
+			return true
+		})
+	}
+	if l.flagWithoutValue != "" {
+		errs = append(errs, cmdutil.Usagef("flag %s needs a value", l.flagWithoutValue))
+	}
+	return errs, hasUnknown
+}
+
 // words returns the command line in the order that urfave/cli requires: each command followed by its flags, and then
 // the positional arguments.
 func (l commandLine) words() (words []string) {
 	for _, level := range l.levels {
-		words = append(append(words, level.command.Name), level.flags...)
+		words = append(append(words, level.command.Name), slices.Concat(level.flags...)...)
 	}
 	if slices.ContainsFunc(l.arguments, func(s string) bool { return strings.HasPrefix(s, "-") }) {
 		words = append(words, "--")

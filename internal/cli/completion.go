@@ -57,7 +57,7 @@ func prepareCompletion(f *cmdutil.Factory, app *cli.App, typed []string, prefix 
 		}
 	}
 	line.command().BashComplete = app.BashComplete
-	args := append([]string{typed[0]}, line.levels[0].flags...)
+	args := append([]string{typed[0]}, slices.Concat(line.levels[0].flags...)...)
 	for _, level := range line.levels[1:] {
 		args = append(args, level.command.Name)
 	}

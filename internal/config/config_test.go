@@ -1,8 +1,10 @@
 package config
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -201,9 +203,8 @@ func TestSchemaErrors(t *testing.T) {
 		"not YAML": {"listen: [", []string{"FILE: yaml: line 1: did not find expected node content"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			path := writeConfigFile(t, tc.yaml)
-			_, err := Load(path)
-			if diff := cmp.Diff(tc.want, errorLines(err, path)); diff != "" {
+			_, err := Parse([]byte(tc.yaml), "FILE")
+			if diff := cmp.Diff(tc.want, errorLines(err, "FILE")); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 		})
@@ -231,6 +232,31 @@ state_dir: relative
 	}
 	if diff := cmp.Diff(want, errorLines(err, path)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func TestLoadListsErrorsOfAllKinds(t *testing.T) {
+	const base = "listen: 127.0.0.1:7400\nlog: {level: loud}\n"
+	const node = "node: {id: 0ccccccc-0000-4000-8000-000000000001, name: n1}\n"
+	for text, want := range map[string][]string{
+		node + "nonsense: 1":                 {"unknown key nonsense"},
+		node + "log: {}":                     {"log: duplicate key"},
+		"node: 5":                            {"node: expected keys"},
+		"node: {name: [a], group: -1}":       {"node.name: expected", "node.id: is missing", "node.group: -1"},
+		node + "api: {allow: [[a], b]}":      {"api.allow[0]: expected", `api.allow[1]: "b"`},
+		node + "certificates: {lifetime: 5}": {"certificates.lifetime: expected"},
+		node + "postgresql: {parameters: {a: 1, a: 2, '-': 3}}": {"parameters.a: duplicate", "parameters.-"},
+	} {
+		path := filepath.Join(t.TempDir(), "matriarch.yml")
+		if err := os.WriteFile(path, []byte(base+text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, err := Load(path)
+		got, want := fmt.Sprint(err), append(want, "log.level")
+		isMissing := func(phrase string) bool { return !strings.Contains(got, phrase) }
+		if strings.Count(got, "\n")+1 != len(want) || slices.ContainsFunc(want, isMissing) {
+			t.Errorf("%s:\ngot %s\nwant %q", text, got, want)
+		}
 	}
 }
 

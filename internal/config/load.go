@@ -31,15 +31,18 @@ func Load(path string) (Config, error) {
 	case err != nil:
 		return Config{}, fmt.Errorf("could not read the configuration file: %w", err)
 	}
-	c, lines, err := parse(data, path)
-	if err != nil {
+	c, ck, err := parse(data, path)
+	if ck == nil {
 		return Config{}, err
 	}
 	c = c.Complete()
-	var errs []error
+	errs := ck.errs
 	for _, p := range c.collectErrors() {
+		if ck.hasRejected(p.path) {
+			continue
+		}
 		at := path
-		if line := lines.lineOf(p.path); line > 0 {
+		if line := ck.lines.lineOf(p.path); line > 0 {
 			at = fmt.Sprintf("%s:%d", path, line)
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", at, p))
@@ -108,12 +111,14 @@ func shortenDurations(n *yaml.Node, v reflect.Value) {
 	}
 }
 
-func parse(data []byte, name string) (Config, lineNumbers, error) {
-	c := Default()
+// parse reads YAML over the defaults. If only keys or types are wrong, it returns the other settings and the checker
+// together with the error. After any other error the checker is nil.
+func parse(data []byte, name string) (Config, *schemaChecker, error) {
+	c, ck := Default(), &schemaChecker{file: name, lines: lineNumbers{}}
 	dec := yaml.NewDecoder(bytes.NewReader(data))
 	var doc yaml.Node
 	if err := dec.Decode(&doc); errors.Is(err, io.EOF) {
-		return c, nil, nil
+		return c, ck, nil
 	} else if err != nil {
 		return c, nil, fmt.Errorf("%s: %w", name, err)
 	}
@@ -121,10 +126,10 @@ func parse(data []byte, name string) (Config, lineNumbers, error) {
 		return c, nil, fmt.Errorf("%s contains more than one YAML document: remove the '---' line and "+
 			"everything after it", name)
 	}
-	ck := schemaChecker{file: name, lines: lineNumbers{}}
 	ck.checkMapping(doc.Content[0], reflect.TypeFor[Config](), "")
 	if len(ck.errs) > 0 {
-		return c, nil, errors.Join(ck.errs...)
+		_ = doc.Decode(&c) // The decoder skips the keys and values that ck has reported.
+		return c, ck, errors.Join(ck.errs...)
 	}
 	if ck.convertedDays {
 		var err error
@@ -139,5 +144,5 @@ func parse(data []byte, name string) (Config, lineNumbers, error) {
 	if err := strict.Decode(&c); err != nil {
 		return c, nil, fmt.Errorf("%s: %w", name, err)
 	}
-	return c, ck.lines, nil
+	return c, ck, nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -33,6 +34,8 @@ type schemaChecker struct {
 	file  string
 	lines lineNumbers
 	errs  []error
+	// wrongTypes lists the paths of the values that have a wrong type. The empty path stands for the whole file.
+	wrongTypes []string
 
 	convertedDays bool // A duration with days, which the YAML decoder cannot read, was rewritten in the document.
 }
@@ -41,25 +44,50 @@ func (ck *schemaChecker) addError(n *yaml.Node, format string, args ...any) {
 	ck.errs = append(ck.errs, fmt.Errorf("%s:%d: %s", ck.file, n.Line, fmt.Sprintf(format, args...)))
 }
 
+func (ck *schemaChecker) addTypeError(n *yaml.Node, path, expected string) {
+	ck.addError(n, "%s: expected %s, found %s", cmp.Or(path, "the file"), expected, describeNode(n))
+	ck.wrongTypes = append(ck.wrongTypes, path)
+}
+
+// hasRejected reports whether the value with the given path, or a value that contains it, has a wrong type. Further
+// errors of that value would describe its default, and not the file.
+func (ck *schemaChecker) hasRejected(path string) bool {
+	return slices.ContainsFunc(ck.wrongTypes, func(p string) bool {
+		return p == "" || p == path || strings.HasPrefix(path, p+".") || strings.HasPrefix(path, p+"[")
+	})
+}
+
+// dropDuplicateKeys reports the repeated keys of a mapping. It removes them, because the decoder would skip the whole
+// mapping.
+func (ck *schemaChecker) dropDuplicateKeys(n *yaml.Node, path string) {
+	var kept []*yaml.Node
+	seen := map[string]int{}
+	for pair := range slices.Chunk(n.Content, 2) {
+		key := pair[0]
+		if first, twice := seen[key.Value]; twice {
+			ck.addError(key, "%s: duplicate key, first defined on line %d: remove one of the two",
+				joinKeyPath(path, key.Value), first)
+			continue
+		}
+		seen[key.Value], kept = key.Line, append(kept, pair...)
+	}
+	n.Content = kept
+}
+
 func (ck *schemaChecker) checkMapping(n *yaml.Node, t reflect.Type, path string) {
 	n = resolveAlias(n)
 	if isNull(n) {
 		return
 	}
 	if n.Kind != yaml.MappingNode {
-		ck.addError(n, "%s: expected keys and values, found %s", cmp.Or(path, "the file"), describeNode(n))
+		ck.addTypeError(n, path, "keys and values")
 		return
 	}
+	ck.dropDuplicateKeys(n, path)
 	fields := fieldsOf(t, path)
-	seen := map[string]int{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, value := n.Content[i], n.Content[i+1]
 		at := joinKeyPath(path, key.Value)
-		if first, twice := seen[key.Value]; twice {
-			ck.addError(key, "%s: duplicate key, first defined on line %d: remove one of the two", at, first)
-			continue
-		}
-		seen[key.Value] = key.Line
 		ck.lines[at] = key.Line
 		f, ok := findField(fields, key.Value)
 		switch {
@@ -87,8 +115,9 @@ func (ck *schemaChecker) checkValue(n *yaml.Node, t reflect.Type, path string) {
 	}
 	switch {
 	case !hasType(n, t):
-		ck.addError(n, "%s: expected %s, found %s", path, describeType(t), describeNode(n))
+		ck.addTypeError(n, path, describeType(t))
 	case t.Kind() == reflect.Map:
+		ck.dropDuplicateKeys(n, path)
 		for i := 0; i+1 < len(n.Content); i += 2 {
 			at := path + "." + n.Content[i].Value
 			ck.lines[at] = n.Content[i].Line
@@ -98,7 +127,9 @@ func (ck *schemaChecker) checkValue(n *yaml.Node, t reflect.Type, path string) {
 		for i, item := range n.Content {
 			at := fmt.Sprintf("%s[%d]", path, i)
 			ck.lines[at] = item.Line
-			ck.checkValue(item, t.Elem(), at)
+			if ck.checkValue(item, t.Elem(), at); ck.hasRejected(at) { // The later items must keep their indexes.
+				n.Content[i] = &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str"}
+			}
 		}
 	}
 }

@@ -54,6 +54,9 @@ var examples = map[string]string{
 	"change allow-listed parameters":          `{"parameters":{"values":{"work_mem":"8MB"}}}`,
 	"change other parameters or access rules": `{"parameters":{"values":{"archive_command":"x"}}}`,
 
+	"change the parameters of several scopes together, if each part is allowed": `{"parameters":[{}]}`,
+	"change settings, parameters and replication slots together":                `{"slot_drops":[{}]}`,
+
 	"start or end maintenance mode":                                                  `{"on":true}`,
 	"choose the primary when maintenance mode ends, or accept data loss":             `{"primary":"db"}`,
 	"add a physical replication slot, or a logical slot with an allow-listed plugin": `{"slot":{"plugin":"pgoutput"}}`,

@@ -17,9 +17,9 @@ import (
 
 // ConfigOptions describes a change of settings, parameters or slots.
 type ConfigOptions struct {
-	// Edit returns the commands that make the change in the given state. If part of the request is invalid, Edit
-	// returns the error together with the commands for the other parts, so that their errors are reported too.
-	Edit func(*fsm.State) ([]fsm.Command, error)
+	// Edit returns the change for the given state. If part of the request is invalid, Edit returns the error together
+	// with the other parts, so that their errors are reported too.
+	Edit func(*fsm.State) (fsm.ConfigChange, error)
 	// Merge makes Configure call Edit again with the new state after a concurrent change. Without Merge, a concurrent
 	// change causes a refusal.
 	Merge bool
@@ -40,14 +40,13 @@ type ConfigOptions struct {
 
 // ConfigResult is the result of a change of settings, parameters or slots.
 type ConfigResult struct {
-	Base       *fsm.State       // the state that Edit was last called with
-	Index      uint64           // a Raft index at which the state includes the change
-	Parameters *ParameterReport // nil if no parameter changes
+	Base       *fsm.State                     // the state that Edit was last called with
+	Index      uint64                         // a Raft index at which the state includes the change
+	Parameters map[fsm.Scope]*ParameterReport // for each scope whose parameters change
 }
 
-// Configure changes settings, PostgreSQL parameters or replication slots. The callback o.Edit returns the Raft commands
-// for the change, and Configure validates all of them before it submits the first. The caller must pass a recent
-// status.
+// Configure validates a change of settings, PostgreSQL parameters or replication slots, and commits all its parts in
+// one Raft command. The caller must pass a recent status.
 func (r *Runner) Configure(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
 	for retries := 0; ; retries++ {
 		res, err := r.configureOnce(ctx, st, o)
@@ -67,27 +66,19 @@ const maxConflictRetries = 50
 
 func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
 	res := ConfigResult{Base: st.State, Index: st.State.Index}
-	commands, editErr := o.Edit(st.State)
-	for i, c := range commands {
-		// A group's settings are submitted first. The receiving node checks the number of standbys again, and if it
-		// refuses the settings, nothing else must have changed.
-		if set, ok := c.(fsm.GroupSet); ok {
-			set.By = r.By
-			commands = slices.Concat([]fsm.Command{set}, commands[:i], commands[i+1:])
-		}
-	}
-	var err error
-	if res.Parameters, err = r.checkChange(ctx, st, commands, editErr, o); err != nil || o.DryRun {
+	change, err := o.Edit(st.State)
+	commands := fsm.Parts(change)
+	if res.Parameters, err = r.checkChange(ctx, st, commands, err, o); err != nil || o.DryRun || len(commands) == 0 {
 		return res, err
 	}
-	for i, c := range commands {
-		if err := r.Submit(ctx, c); err != nil && i > 0 {
-			return res, fmt.Errorf("only part of the change was saved, so repeat the request: %w", err)
-		} else if err != nil {
-			return res, err
-		}
-		res.Index = max(res.Index, r.minStateIndex)
+	var command fsm.Command = change
+	if len(commands) == 1 { // A single part has a more specific permission rule and history entry.
+		command = commands[0]
 	}
+	if err := r.Submit(ctx, command); err != nil {
+		return res, err
+	}
+	res.Index = max(res.Index, r.minStateIndex)
 	if o.NoWait {
 		return res, nil
 	}
@@ -111,7 +102,7 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 // It asks for confirmation and creates a backup repository only if there is no other objection.
 func (r *Runner) checkChange(
 	ctx context.Context, st view.Status, commands []fsm.Command, editErr error, o ConfigOptions,
-) (report *ParameterReport, err error) {
+) (map[fsm.Scope]*ParameterReport, error) {
 	accepted, refusals, err := r.simulateEach(ctx, st, commands)
 	if err != nil {
 		return nil, err
@@ -127,11 +118,18 @@ func (r *Runner) checkChange(
 		}
 		objections = append(objections, err)
 	}
+	reports, edited := map[fsm.Scope]*ParameterReport{}, st
 	for _, c := range accepted {
 		if put, ok := c.(fsm.ParametersPut); ok {
 			o.skipQuestions = o.skipQuestions || cmp.Or(objections...) != nil
-			report, err = r.validateParameters(ctx, st, put, o)
-			objections = append(objections, err)
+			report, err := r.validateParameters(ctx, edited, put, o)
+			if objections = append(objections, err); err != nil {
+				continue
+			}
+			if len(reports) > 0 { // The servers also report the changes of the earlier scopes.
+				report.keepChanges(fsm.ChangedParameters(st.State.Cluster.Parameters.Scopes[put.Scope], put.Parameters))
+			}
+			reports[put.Scope], edited.State = report, edited.State.WithParameters(put.Scope, put.Parameters)
 		}
 	}
 	for _, c := range accepted {
@@ -139,7 +137,7 @@ func (r *Runner) checkChange(
 			objections = append(objections, r.checkRepository(ctx, st.State, put.Settings.Backups, o))
 		}
 	}
-	return report, joinInvalid(objections)
+	return reports, joinInvalid(objections)
 }
 
 // checkRepository verifies that every server can access a newly configured backup repository, before the new settings
@@ -205,10 +203,10 @@ func (r *Runner) ChangeSettings(
 	ctx context.Context, st view.Status, edit func(*fsm.Settings) error, o ConfigOptions,
 ) error {
 	o.Merge = true
-	o.Edit = func(s *fsm.State) ([]fsm.Command, error) {
+	o.Edit = func(s *fsm.State) (fsm.ConfigChange, error) {
 		next := s.Cluster.Settings
 		err := edit(&next)
-		return []fsm.Command{s.Cluster.ReplaceSettings(next, r.By)}, err
+		return fsm.ConfigChange{Settings: new(s.Cluster.ReplaceSettings(next, r.By))}, err
 	}
 	_, err := r.Configure(ctx, st, o)
 	return err
@@ -234,8 +232,9 @@ func (r *Runner) awaitDatabases(ctx context.Context, oldState *fsm.State, databa
 
 // ChangeGroupSettings validates and commits a change of one group's settings.
 func (r *Runner) ChangeGroupSettings(ctx context.Context, st view.Status, set fsm.GroupSet) error {
+	set.By = r.By
 	_, err := r.Configure(ctx, st, ConfigOptions{
-		Edit: func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{set}, nil },
+		Edit: func(*fsm.State) (fsm.ConfigChange, error) { return fsm.ConfigChange{Group: &set}, nil },
 	})
 	return err
 }

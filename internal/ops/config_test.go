@@ -23,17 +23,33 @@ func (c *recordingClient) Submit(_ context.Context, command fsm.Command) (fsm.Re
 	return fsm.Result{OK: true}, nil
 }
 
-func TestConfigureSubmitsGroupSettingsFirstAndInTheCallersName(t *testing.T) {
-	client, by := &recordingClient{}, fsm.Author{Name: "anna"}
+func TestConfigureSubmitsOneCommand(t *testing.T) {
 	slot := fsm.SlotPut{Group: 1, Slot: fsm.Slot{Name: "archive", Type: fsm.Physical}}
 	set := fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true"}}
-	r := &Runner{Client: client, By: by}
-	_, err := r.Configure(t.Context(), viewtest.Status(viewtest.Coord1), ConfigOptions{
-		NoWait: true,
-		Edit:   func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{slot, set}, nil },
-	})
-	set.By = by
-	if want := []fsm.Command{set, slot}; err != nil || !reflect.DeepEqual(client.commands, want) {
-		t.Errorf("submitted %+v, want %+v: %v", client.commands, want, err)
+	both := fsm.ConfigChange{Group: &set, SlotPuts: []fsm.SlotPut{slot}}
+	for name, tc := range map[string]struct {
+		change fsm.ConfigChange
+		want   []fsm.Command
+	}{
+		"no part":   {},
+		"one part":  {fsm.ConfigChange{Group: &set}, []fsm.Command{set}},
+		"two parts": {both, []fsm.Command{both}},
+	} {
+		client := &recordingClient{}
+		_, err := (&Runner{Client: client}).Configure(t.Context(), viewtest.Status(viewtest.Coord1), ConfigOptions{
+			NoWait: true, Edit: func(*fsm.State) (fsm.ConfigChange, error) { return tc.change, nil },
+		})
+		if err != nil || !reflect.DeepEqual(client.commands, tc.want) {
+			t.Errorf("%s: submitted %+v, want %+v: %v", name, client.commands, tc.want, err)
+		}
+	}
+}
+
+func TestChangeGroupSettingsSubmitsInTheCallersName(t *testing.T) {
+	client, by := &recordingClient{}, fsm.Author{Name: "anna"}
+	set := fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true"}}
+	err := (&Runner{Client: client, By: by}).ChangeGroupSettings(t.Context(), viewtest.Status(viewtest.Coord1), set)
+	if set.By = by; err != nil || !reflect.DeepEqual(client.commands, []fsm.Command{set}) {
+		t.Errorf("submitted %+v, want %+v: %v", client.commands, set, err)
 	}
 }

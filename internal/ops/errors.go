@@ -141,6 +141,29 @@ func AsError(res fsm.Result, err error) error {
 	return err
 }
 
+// CheckPreconditions returns a RefusedError for each precondition of the command c that the state s does not meet. It
+// returns nil if s is nil.
+func CheckPreconditions(s *fsm.State, c fsm.Command) error {
+	if s == nil {
+		return nil
+	}
+	var errs []error
+	for _, res := range s.Refusals(c) {
+		errs = append(errs, AsError(res, nil))
+	}
+	return objection.Join(errs...)
+}
+
+// WithRefusals completes the error of a refused request with the unmet preconditions of the command c, so that the
+// operator does not learn of them only at the next attempt. The command must omit the request's invalid arguments.
+// WithRefusals returns nil if err is nil.
+func WithRefusals(err error, s *fsm.State, c fsm.Command) error {
+	if err == nil {
+		return nil
+	}
+	return objection.Join(err, CheckPreconditions(s, c))
+}
+
 // refuseIn returns a RefusedError whose reason concerns a group. In addition to fmt's syntax, the format may
 // contain placeholders for the group's name, such as {group}.
 func refuseIn(group fsm.GroupLabel, format string, args ...any) error {

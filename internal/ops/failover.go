@@ -40,36 +40,46 @@ func (o FailoverOptions) Validate() error {
 // PlanFailover prepares a failover of a group. It refuses to stop a healthy primary if no standby can take over.
 func (r *Runner) PlanFailover(
 	ctx context.Context, st view.Status, g fsm.Group, o FailoverOptions,
-) (p *OperationPlan, err error) {
-	if err := o.Validate(); err != nil {
-		return nil, err
+) (*OperationPlan, error) {
+	to, err := r.checkFailoverCandidate(ctx, st, g, o.Candidate)
+	err = objection.Join(o.Validate(), err)
+	if err != nil {
+		return nil, WithRefusals(err, st.State, ImmediateOperation(g.ID, fsm.Failover, o.Candidate))
 	}
+	p := r.planOperation(g, fsm.Failover, o.Timeout)
+	p.Operation.To, p.Operation.Trust, p.Operation.AcceptLoss = to, o.Trust, o.AcceptLoss
+	p.awaitsElection = o.AwaitElection
+	return p, nil
+}
+
+// checkFailoverCandidate checks the requested candidate of a failover, or chooses a candidate. It returns an empty ID
+// to leave the choice to the election.
+func (r *Runner) checkFailoverCandidate(
+	ctx context.Context, st view.Status, g fsm.Group, to fsm.NodeID,
+) (_ fsm.NodeID, err error) {
 	switch {
 	case !g.HasHolder():
-	case o.Candidate == "": // Without a candidate, the primary would win the election again.
-		o.Candidate, err = r.chooseStandby(ctx, g)
+	case to == "": // Without a candidate, the primary would win the election again.
+		to, err = r.chooseStandby(ctx, g)
 	default:
 		err = r.checkWithRetries(ctx, st, func(st view.Status) error {
-			if !isSilent(st, g.Lease.Holder) && isSilent(st, o.Candidate) {
+			if !isSilent(st, g.Lease.Holder) && isSilent(st, to) {
 				return fmt.Errorf("candidate %s is unreachable, and the primary %s is healthy: nothing was changed",
-					st.State.Name(o.Candidate), st.State.Name(g.Lease.Holder))
+					st.State.Name(to), st.State.Name(g.Lease.Holder))
 			}
 			return nil
 		})
 	}
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	if n, ok := st.State.Nodes[o.Candidate]; ok && !isSilent(st, n.ID) {
+	if n, ok := st.State.Nodes[to]; ok && !isSilent(st, n.ID) {
 		if self := r.fetchSelf(ctx, n); self != nil && self.HasNoUsableData {
-			return nil, Refusef("cannot fail over to node %s, because it has no complete data directory: choose "+
+			return "", Refusef("cannot fail over to node %s, because it has no complete data directory: choose "+
 				"another candidate, or recover from a backup with 'matriarch restore'", n.Name)
 		}
 	}
-	p = r.planOperation(g, fsm.Failover, o.Timeout)
-	p.Operation.To, p.Operation.Trust, p.Operation.AcceptLoss = o.Candidate, o.Trust, o.AcceptLoss
-	p.awaitsElection = o.AwaitElection
-	return p, nil
+	return to, nil
 }
 
 // isSilent reports whether the Raft leader has no recent keepalive from a node.

@@ -71,7 +71,7 @@ func (r *Runner) ImportParameters(ctx context.Context, st view.Status, o Paramet
 		res.Keep[i].Nodes = append(res.Keep[i].Nodes, s.Name(id))
 		slices.Sort(res.Keep[i].Nodes)
 	}
-	return res, r.applyEdits(ctx, st, edits, o)
+	return res, r.putParameters(ctx, st, o, edits...)
 }
 
 // extractCommon returns the parameters that all nodes of the scope have in common, and the names of these nodes. The

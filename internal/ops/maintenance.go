@@ -145,7 +145,8 @@ func (o MaintenanceOptions) ValidateBegin() error {
 func (r *Runner) PlanMaintenanceBegin(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
-	errs := []error{o.ValidateBegin()}
+	begin := fsm.MaintenanceSet{Group: g.ID, On: true, For: o.For, By: r.By}
+	errs := []error{o.ValidateBegin(), CheckPreconditions(s, begin)}
 	servers := r.InspectServers(ctx, s, g)
 	for _, server := range servers {
 		switch {
@@ -160,7 +161,6 @@ func (r *Runner) PlanMaintenanceBegin(
 	if err := objection.Join(errs...); err != nil {
 		return nil, err
 	}
-	begin := fsm.MaintenanceSet{Group: g.ID, On: true, For: o.For, By: r.By}
 	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, s, o}, nil
 }
 

@@ -11,8 +11,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
-	"matriarch/internal/objection"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
@@ -20,6 +18,12 @@ import (
 // NewOperation returns the record of a switchover, failover or restart, with a new random ID.
 func NewOperation(kind fsm.OperationKind, by fsm.Author, now time.Time) fsm.Operation {
 	return fsm.Operation{ID: uuid.NewString(), Kind: kind, By: by, At: now.UTC().Truncate(time.Millisecond)}
+}
+
+// ImmediateOperation returns a command that stands for the immediate operation in a check of its preconditions. The
+// candidate may be empty. The command overrides the setting automatic_failover, as every operator's request does.
+func ImmediateOperation(id fsm.GroupID, kind fsm.OperationKind, to fsm.NodeID) fsm.OperationPut {
+	return fsm.OperationPut{Group: id, Operation: fsm.Operation{Kind: kind, To: to, OverridesFailoverOff: true}}
 }
 
 // OperationPlan is a validated request for a switchover, a failover or the restart of a primary. It has not been
@@ -46,7 +50,7 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	if err := p.r.Submit(ctx, p.OperationPut); err != nil || !p.Operation.Due.IsZero() {
 		if IsError[*RefusedError](err) {
 			st, _ := readCluster(ctx, p.r) // Without a state, the refusal is reported alone.
-			err = addOtherRefusals(err, st.State, p.OperationPut)
+			err = WithRefusals(err, st.State, p.OperationPut)
 		}
 		return OperationResult{Operation: p.Operation}, err
 	}
@@ -83,27 +87,6 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 		res.PrimaryAfter = OtherPrimary
 	}
 	return res, err
-}
-
-// addOtherRefusals completes the refusal of a switchover, failover or restart with the other objections in the state s.
-// The state machine reports only its first objection. The result is unchanged for any other command.
-func addOtherRefusals(refusal error, s *fsm.State, c fsm.Command) error {
-	put, isOperation := c.(fsm.OperationPut)
-	if !isOperation || s == nil || !put.Operation.Due.IsZero() {
-		return refusal
-	}
-	g, isKnown := s.Groups[put.Group]
-	if !isKnown {
-		return refusal
-	}
-	if _, isReplaced := admin.DropReplacedOperation(s, put); isReplaced {
-		g.Op = nil
-	}
-	errs := []error{refusal}
-	for _, res := range s.OperationRefusals(g, put.Operation) {
-		errs = append(errs, AsError(res, nil))
-	}
-	return objection.Join(errs...)
 }
 
 // awaitPrimaryAfterAbort waits until the group of an aborted switchover or restart has a primary again, but no longer

@@ -165,19 +165,19 @@ func TestConfigureWaits(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord1)
 	settings := st.State.Cluster.Settings
 	settings.Databases = append(settings.Databases, "more")
-	for _, c := range []fsm.Command{
-		st.State.Cluster.ReplaceSettings(settings, fsm.UserAuthor("anna")),
-		fsm.SlotPut{Slot: fsm.Slot{Name: "more", Type: fsm.Physical}},
+	for _, c := range []fsm.ConfigChange{
+		{Settings: new(st.State.Cluster.ReplaceSettings(settings, fsm.UserAuthor("anna")))},
+		{SlotPuts: []fsm.SlotPut{{Slot: fsm.Slot{Name: "more", Type: fsm.Physical}}}},
 	} {
 		for _, noWait := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
 				r := &Runner{Client: &idleClient{votersClient{status: st}}}
 				_, err := r.Configure(t.Context(), st, ConfigOptions{
-					Edit:   func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{c}, nil },
+					Edit:   func(*fsm.State) (fsm.ConfigChange, error) { return c, nil },
 					NoWait: noWait, SlotTimeout: time.Second,
 				})
 				if noWait && err != nil || !noWait && !IsError[*UnfinishedError](err) {
-					t.Errorf("%T, NoWait %t: %v", c, noWait, err)
+					t.Errorf("%+v, NoWait %t: %v", c, noWait, err)
 				}
 			})
 		}

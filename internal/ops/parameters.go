@@ -83,7 +83,7 @@ func (r *Runner) ChangeParameters(
 	ctx context.Context, st view.Status, scope fsm.Scope, patch ParameterPatch, o ParameterOptions,
 ) error {
 	edit := parameterEdit{scope: scope, apply: patch.apply, merge: !patch.Replace, needsConfirmation: true}
-	return r.putParameters(ctx, st, edit, o)
+	return r.putParameters(ctx, st, o, edit)
 }
 
 // parameterEdit describes how to compute the new PostgreSQL parameters of a scope from its current parameters.
@@ -99,30 +99,41 @@ func newReplacingEdit(scope fsm.Scope, next fsm.Parameters) parameterEdit {
 	return parameterEdit{scope: scope, apply: func(fsm.Parameters) (fsm.Parameters, error) { return next, nil }}
 }
 
-func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterEdit, o ParameterOptions) error {
+// putParameters validates edits of different scopes, and commits all of them or none.
+func (r *Runner) putParameters(ctx context.Context, st view.Status, o ParameterOptions, edits ...parameterEdit) error {
 	res, err := r.Configure(ctx, st, ConfigOptions{
-		Merge: e.merge, DryRun: o.DryRun, Force: o.Force, skipQuestions: !e.needsConfirmation,
-		Edit: func(s *fsm.State) ([]fsm.Command, error) {
+		DryRun: o.DryRun, Force: o.Force,
+		Merge:         !slices.ContainsFunc(edits, func(e parameterEdit) bool { return !e.merge }),
+		skipQuestions: !slices.ContainsFunc(edits, func(e parameterEdit) bool { return e.needsConfirmation }),
+		Edit: func(s *fsm.State) (change fsm.ConfigChange, _ error) {
+			var errs []error
 			t := s.Cluster.Parameters
-			next, err := e.apply(t.Scopes[e.scope])
-			if next.Equal(t.Scopes[e.scope]) {
-				return nil, err
+			for _, e := range edits {
+				next, err := e.apply(t.Scopes[e.scope])
+				if errs = append(errs, err); !next.Equal(t.Scopes[e.scope]) {
+					change.Parameters = append(change.Parameters, fsm.ParametersPut{
+						Scope: e.scope, Base: t.Revision, Undoes: e.undoes, Parameters: next, By: r.By,
+					})
+				}
 			}
-			put := fsm.ParametersPut{Scope: e.scope, Base: t.Revision, Undoes: e.undoes, Parameters: next, By: r.By}
-			return []fsm.Command{put}, err
+			return change, objection.Join(errs...)
 		},
 	})
-	switch {
-	case err != nil:
-	case res.Parameters == nil:
-		res.Parameters = &ParameterReport{Scope: wording.ScopeName(st.State, e.scope), IsEmpty: true}
-	case !o.DryRun:
-		err = r.awaitParameters(ctx, e.scope, res.Base.Cluster.Parameters.Revision, res.Parameters)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		o.OnChange(res.Parameters)
+	for _, e := range edits {
+		report := res.Parameters[e.scope]
+		if report == nil {
+			report = &ParameterReport{Scope: wording.ScopeName(st.State, e.scope), IsEmpty: true}
+		} else if !o.DryRun {
+			if err := r.awaitParameters(ctx, e.scope, res.Base.Cluster.Parameters.Revision, report); err != nil {
+				return err
+			}
+		}
+		o.OnChange(report)
 	}
-	return err
+	return nil
 }
 
 // awaitParameters waits until every running server of the scope has applied a change of the PostgreSQL parameters. The
@@ -149,41 +160,6 @@ func (r *Runner) awaitParameters(
 	}
 	return orUnfinished(err, "the change was saved, but no node has reported applying it yet: see 'matriarch config "+
 		"history'")
-}
-
-// applyEdits commits several edits of parameters one after the other. Each edit starts from the state that the previous
-// edit has left. All edits are validated before the first is committed.
-func (r *Runner) applyEdits(
-	ctx context.Context, st view.Status, edits []parameterEdit, o ParameterOptions,
-) (err error) {
-	if len(edits) > 1 {
-		if err := r.checkEdits(ctx, st, edits, o.Force); err != nil {
-			return err
-		}
-	}
-	for _, e := range edits {
-		if err = r.putParameters(ctx, st, e, o); err == nil {
-			st, err = readCluster(ctx, r)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// checkEdits does a dry run of consecutive edits, and returns the objections to all of them.
-func (r *Runner) checkEdits(ctx context.Context, st view.Status, edits []parameterEdit, force bool) error {
-	var objections []error
-	for _, e := range edits {
-		err := r.putParameters(ctx, st, e,
-			ParameterOptions{DryRun: true, Force: force, OnChange: func(*ParameterReport) {}})
-		if objections = append(objections, err); err == nil {
-			next, _ := e.apply(st.State.Cluster.Parameters.Scopes[e.scope]) // The dry run has shown that this succeeds.
-			st.State = st.State.WithParameters(e.scope, next)
-		}
-	}
-	return joinInvalid(objections)
 }
 
 // RollbackPlan is a rollback of the PostgreSQL parameters to an earlier revision. It has not been committed yet.
@@ -220,7 +196,7 @@ func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
 
 // Run commits the former parameters as new revisions, one for each scope.
 func (p *RollbackPlan) Run(ctx context.Context, o ParameterOptions) error {
-	return p.r.applyEdits(ctx, p.st, p.edits, o)
+	return p.r.putParameters(ctx, p.st, o, p.edits...)
 }
 
 // TrialOptions describes a trial, which sets PostgreSQL parameters on one standby for a limited time.
@@ -263,7 +239,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	next.Until = st.At.Add(max(o.For, time.Second)).UTC().Truncate(time.Second)
 	var report *ParameterReport
 	dryRun := ParameterOptions{DryRun: true, OnChange: func(p *ParameterReport) { report = p }}
-	err := objection.Join(o.Validate(), r.putParameters(ctx, st, newReplacingEdit(scope, next), dryRun))
+	err := objection.Join(o.Validate(), r.putParameters(ctx, st, dryRun, newReplacingEdit(scope, next)))
 	switch {
 	case err != nil:
 	case len(report.Unvalidated) > 0:
@@ -277,7 +253,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		}
 	}
 	if err == nil {
-		err = r.putParameters(ctx, st, newReplacingEdit(scope, next), ParameterOptions{OnChange: o.OnChange})
+		err = r.putParameters(ctx, st, ParameterOptions{OnChange: o.OnChange}, newReplacingEdit(scope, next))
 	}
 	if err != nil || !report.NeedsRestart() {
 		return err
@@ -298,5 +274,5 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 
 // EndTrial removes the temporary PostgreSQL parameters that are being tried out on the node n, before they expire.
 func (r *Runner) EndTrial(ctx context.Context, st view.Status, n fsm.Node, o ParameterOptions) error {
-	return r.putParameters(ctx, st, newReplacingEdit(fsm.TrialScope(n.ID), fsm.Parameters{}), o)
+	return r.putParameters(ctx, st, o, newReplacingEdit(fsm.TrialScope(n.ID), fsm.Parameters{}))
 }

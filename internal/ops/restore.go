@@ -114,6 +114,9 @@ func (p *RestorePlan) warnOfPreparedTransactions(s *fsm.State) {
 	}
 }
 
+// ErrNoRestore is returned if there is no restore to abort.
+var ErrNoRestore = errors.New("no restore is in progress")
+
 // AbortRestore cancels the first running restore among the groups, and returns its ID.
 func (r *Runner) AbortRestore(ctx context.Context, s *fsm.State, groups []fsm.GroupID) (string, error) {
 	for _, id := range groups {
@@ -122,5 +125,5 @@ func (r *Runner) AbortRestore(ctx context.Context, s *fsm.State, groups []fsm.Gr
 			return restore.ID, r.Submit(ctx, abort)
 		}
 	}
-	return "", errors.New("no restore is in progress")
+	return "", ErrNoRestore
 }

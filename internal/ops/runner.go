@@ -87,22 +87,14 @@ const maxRefusals = 20
 func (r *Runner) simulateEach(
 	ctx context.Context, st view.Status, commands []fsm.Command,
 ) (accepted []fsm.Command, refusals []error, err error) {
-	var applied []fsm.Command
 	for _, c := range commands {
 		if err := admin.CheckMaySubmit(ctx, r.Client, c); err != nil {
 			return nil, nil, err
 		}
-		next := slices.Clone(applied)
-		if put, ok := c.(fsm.OperationPut); ok {
-			// The node that receives a failover submits this command itself, so the caller needs no permission for it.
-			if drop, ok := admin.DropReplacedOperation(st.State, put); ok {
-				next = append(next, drop)
-			}
-		}
-		next = append(next, c)
-		if refusal := AsError(st.State.Simulate(st.At, next...)); refusal == nil {
-			applied, accepted = next, append(accepted, c)
-		} else if refusals = append(refusals, addOtherRefusals(refusal, st.State, c)); len(refusals) == maxRefusals {
+		refusal := AsError(st.State.Simulate(st.At, append(slices.Clip(accepted), c)...))
+		if refusal == nil {
+			accepted = append(accepted, c)
+		} else if refusals = append(refusals, WithRefusals(refusal, st.State, c)); len(refusals) == maxRefusals {
 			break
 		}
 	}

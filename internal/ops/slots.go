@@ -22,7 +22,9 @@ func (r *Runner) AddSlot(ctx context.Context, g fsm.GroupID, slot fsm.Slot, time
 	if err != nil {
 		return err
 	}
-	edit := func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{fsm.SlotPut{Group: g, Slot: slot}}, nil }
+	edit := func(*fsm.State) (fsm.ConfigChange, error) {
+		return fsm.ConfigChange{SlotPuts: []fsm.SlotPut{{Group: g, Slot: slot}}}, nil
+	}
 	_, err = r.Configure(ctx, st, ConfigOptions{Edit: edit, SlotTimeout: timeout})
 	// Unwrap the error, so that a refusal reads the same whether the local check or the cluster has found it.
 	if invalid, ok := errors.AsType[*InvalidError](err); ok {

@@ -44,6 +44,11 @@ type ParameterChange struct {
 	Nodes []string `json:"nodes"`
 }
 
+// keepChanges removes the changes of all parameters except the named ones.
+func (p *ParameterReport) keepChanges(names []string) {
+	p.Changes = slices.DeleteFunc(p.Changes, func(c ParameterChange) bool { return !slices.Contains(names, c.Name) })
+}
+
 // NeedsRestart reports whether one of the changes takes effect only after a restart.
 func (p *ParameterReport) NeedsRestart() bool {
 	return slices.ContainsFunc(p.Changes, func(c ParameterChange) bool {

@@ -130,6 +130,7 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditSlotDrop:           "removal of a permanent replication slot",
 	fsm.AuditSlotClearUnsafe:    "dismissal of the warning about an unsafe slot",
 	fsm.AuditSettings:           "change of the cluster's settings",
+	fsm.AuditConfigChange:       "combined change of settings, parameters or replication slots",
 	fsm.AuditTokenPut:           "creation of a join token",
 	fsm.AuditTokenDrop:          "revocation of a join token",
 	fsm.AuditUpgradeFinish:      "completion of the upgrade",

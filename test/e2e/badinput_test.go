@@ -29,17 +29,18 @@ func TestBadInput(t *testing.T) {
 			{[]string{"bootstrap", "--colour"}, 2, "--help"},
 			{[]string{"run", "--confg", "x"}, 2, "confg"},
 			{[]string{"starrt"}, 2, "starrt"},
-			{[]string{"join"}, 2, "token"},
 			{[]string{"remove"}, 2, "NODE"},
 			{[]string{"failover", "--trust"}, 2, "--candidate"},
 			{[]string{"list", "--output", "xml"}, 2, "xml"},
 			{[]string{"bootstrap", "--group", "one"}, 2, "one"},
 			{[]string{"run", "--config", "/nonexistent/matriarch.yml"}, 1, "/nonexistent/matriarch.yml"},
-			{[]string{"join", "127.0.0.1:7400", "--token", "mt1.rubbish"}, 1, "token"},
 		} {
 			t.Run(strings.Join(bad.args, " "),
 				func(t *testing.T) { wantOneLineError(t, cluster.CLI(t, bad.args...), bad.code, bad.says) })
 		}
+		host := c.NewNode("host", 0) // The command join also checks the host, so it needs valid ports and directories.
+		wantOneLineError(t, host.JoinOnly("", "127.0.0.1:7400"), 2, "token")
+		wantOneLineError(t, host.JoinOnly("mt1.rubbish", "127.0.0.1:7400"), 1, "token")
 	})
 
 	c.Run("bootstrap", func(t *testing.T) {

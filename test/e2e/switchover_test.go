@@ -123,7 +123,7 @@ func TestSwitchover(t *testing.T) {
 		for _, tc := range []struct{ args, want string }{
 			{"--candidate " + old.Name, "is already the primary"},
 			{"--candidate unknown", `there is no node "unknown"`},
-			{"--dry-run --candidate " + old.Name, "it is already the primary"},
+			{"--dry-run --candidate " + old.Name, "is already the primary"},
 		} {
 			// The Raft leader may change during the command.
 			c.Eventually("the switchover is refused: "+tc.args, func() error {

@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/objection"
 	"matriarch/transport"
 )
 
@@ -29,14 +30,14 @@ func loginCommand(f *cmdutil.Factory) *cli.Command {
 
 func login(c *cli.Context, f *cmdutil.Factory) error {
 	token, err := cmdutil.ReadToken(c)
-	if err != nil {
-		return err
-	}
 	addr := cmp.Or(c.Args().First(), token.Server)
 	saved := &cmdutil.UserContext{Name: cmp.Or(f.ContextName, "default"), ClusterID: token.ClusterID}
 	if !cmdutil.ValidContextName.MatchString(saved.Name) {
-		return cmdutil.Usagef("invalid context name %q: use 1 to 63 letters, digits, dots, dashes and underscores",
-			saved.Name)
+		err = objection.Join(err, cmdutil.Usagef("invalid context name %q: use 1 to 63 letters, digits, dots, dashes "+
+			"and underscores", saved.Name))
+	}
+	if err != nil {
+		return err
 	}
 	if old, err := cmdutil.ReadContext(saved.Name); err == nil && old.ClusterID != saved.ClusterID {
 		return fmt.Errorf("login: context %s is for cluster %s, but the token is for cluster %s: choose another "+

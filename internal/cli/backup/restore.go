@@ -2,6 +2,7 @@ package backup
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
@@ -35,19 +36,18 @@ func restoreCommand(f *cmdutil.Factory) *cli.Command {
 					"CET or Europe/Paris), the name of a restore point, or latest"),
 			cmdutil.BoolFlag("abort", "cancel a running restore and keep the current data"),
 		},
-		Before: func(c *cli.Context) error {
+		Action: f.CheckedAction(func(c *cli.Context) error {
 			if c.Bool("abort") && c.IsSet("to") {
 				return cmdutil.Usagef("--abort and --to cannot be used together")
 			}
 			return nil
-		},
-		Action: f.ProcedureAction(restore),
+		}, restore),
 	}
 }
 
-func restore(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
+func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
 	if c.Bool("abort") {
-		return abortRestore(c, f, st)
+		return abortRestore(c, f, st, flagErr)
 	}
 	o := ops.RestoreOptions{All: !c.IsSet("group") && st.State.Cluster.Settings.Citus}
 	var groupErr error
@@ -56,16 +56,17 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
 		g, groupErr = cmdutil.FindGroup(c, st)
 		o.Group = g.ID
 	}
+	var timeErr error
 	if to := c.String("to"); to != "" && unicode.IsLetter(rune(to[0])) {
 		o.Point = to
-	} else {
-		o.Time, err = cmdutil.ParsePastTime(to, f.Now())
+	} else if o.Time, timeErr = cmdutil.ParsePastTime(to, f.Now()); timeErr != nil {
+		o.Point, o.Time = fsm.Latest, time.Time{} // This target finds the objections that apply to every target.
 	}
-	if err := objection.Join(groupErr, err); err != nil {
-		return err
+	if groupErr != nil || !c.IsSet("to") {
+		return objection.Join(groupErr, timeErr)
 	}
 	plan, err := f.Ops.PlanRestore(c.Context, st, o)
-	if err != nil {
+	if err := objection.Join(timeErr, err); err != nil {
 		return err
 	}
 	for _, part := range plan.Parts {
@@ -87,10 +88,18 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
 		render.Time(to))
 }
 
-func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
 	groups := st.State.GroupIDs()
 	if g := cmdutil.Group(c); g != nil {
 		groups = []fsm.GroupID{*g}
+	}
+	_, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
+	isRestoring := func(g fsm.GroupID) bool { return st.State.Groups[g].Restore != nil }
+	if err == nil && !slices.ContainsFunc(groups, isRestoring) {
+		err = ops.ErrNoRestore
+	}
+	if err := objection.Join(flagErr, err); err != nil {
+		return err
 	}
 	for _, g := range groups {
 		if running := st.State.Groups[g].Restore; running != nil && f.DryRun {

@@ -1,6 +1,7 @@
 package citus
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/citusops"
 )
@@ -56,7 +58,7 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					"   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
 				Flags: append(moveFlags(), cmdutil.BoolFlag("undo",
 					"allow shards on the group again; no shards move until the next rebalance")),
-				Action: withGroupArgument(f, drainGroup),
+				Action: f.Action(drainGroup),
 			},
 			removeGroupCommand(f),
 			{
@@ -68,7 +70,7 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					cmdutil.DurationFlag("wait", "how long to wait for the group to appear in pg_dist_node",
 						time.Minute),
 				},
-				Action: withGroupArgument(f, addGroup),
+				Action: f.Action(addGroup),
 			},
 		},
 	}
@@ -125,33 +127,25 @@ type moveOptions struct {
 	interval time.Duration
 }
 
-func readMoveFlags(c *cli.Context) (opts moveOptions, err error) {
+func readMoveFlags(c *cli.Context) (moveOptions, error) {
+	var errs []error
 	mode, seconds := c.String("mode"), c.Float64("interval")
 	switch mode {
 	case "auto":
 		mode = ""
 	case "", "force_logical", "block_writes":
 	default:
-		return opts, cmdutil.Usagef("--mode %q must be auto, force_logical or block_writes", mode)
+		errs = append(errs, cmdutil.Usagef("--mode %q must be auto, force_logical or block_writes", mode))
 	}
 	if seconds < 0.05 || seconds > 3600 {
-		return opts, cmdutil.Usagef("--interval %v must be between 0.05 and 3600 seconds", seconds)
+		errs = append(errs, cmdutil.Usagef("--interval %v must be between 0.05 and 3600 seconds", seconds))
+	}
+	if c.Bool("plan") && c.Bool("stop") {
+		errs = append(errs, cmdutil.Usagef("--plan and --stop cannot be used together"))
 	}
 	transfer := citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}
 	request := citusops.MoveOptions{Database: c.String("database"), Transfer: transfer, AttachToActive: c.Bool("watch")}
-	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, nil
-}
-
-// withGroupArgument returns a CLI action that parses the first positional argument as a group number, and passes it to
-// run.
-func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Factory, fsm.GroupID) error) cli.ActionFunc {
-	return func(c *cli.Context) error {
-		group, err := parseGroup(c.Args().First())
-		if err != nil {
-			return err
-		}
-		return run(c, f, group)
-	}
+	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, objection.Join(errs...)
 }
 
 func parseGroup(arg string) (fsm.GroupID, error) {
@@ -172,26 +166,53 @@ func wrapCitusError(f *cmdutil.Factory, err error) error {
 	return f.WrapOpsError(err)
 }
 
+// parseGroups returns the valid arguments of "citus remove-group", and an error for the others.
+func parseGroups(c *cli.Context) (groups []fsm.GroupID, _ error) {
+	var errs []error
+	for _, arg := range c.Args().Slice() {
+		group, err := parseGroup(arg)
+		if errs = append(errs, err); err == nil {
+			groups = append(groups, group)
+		}
+	}
+	if c.NArg() == 0 {
+		errs = append(errs, cmdutil.Usagef("GROUP is missing"))
+	} else if c.NArg() > 1 && !c.Bool("accept-data-loss") {
+		errs = append(errs,
+			cmdutil.Usagef("unexpected argument %q: only --accept-data-loss removes several groups", c.Args().Get(1)))
+	}
+	return groups, objection.Join(errs...)
+}
+
 // removeGroups implements "citus remove-group". Lost groups must be removed together, because a removal updates the
 // metadata on every other group.
 func removeGroups(c *cli.Context, f *cmdutil.Factory) error {
-	var groups []fsm.GroupID
-	for _, arg := range c.Args().Slice() {
-		group, err := parseGroup(arg)
-		if err != nil {
-			return err
-		}
-		groups = append(groups, group)
-	}
+	groups, err := parseGroups(c)
 	switch {
-	case len(groups) == 0:
-		return cmdutil.Usagef("GROUP is missing")
+	case err != nil:
+		return withGroupErrors(c, f, err, groups...)
 	case c.Bool("accept-data-loss"):
 		return removeLostGroups(c, f, groups)
-	case len(groups) > 1:
-		return cmdutil.Usagef("unexpected argument %q: only --accept-data-loss removes several groups", c.Args().Get(1))
 	}
 	return removeGroup(c, f, groups[0])
+}
+
+// withGroupErrors completes a usage error with an error for each group that is not a worker group. For a valid request,
+// the Raft leader makes this check.
+func withGroupErrors(c *cli.Context, f *cmdutil.Factory, usageErr error, groups ...fsm.GroupID) error {
+	st, err := f.LeaderStatus(c.Context)
+	if err != nil {
+		return usageErr
+	}
+	errs := []error{usageErr}
+	for _, id := range groups {
+		_, err := cmdutil.ViewGroup(st, &id)
+		if id == 0 {
+			err = errors.New("group 0 is the coordinator, not a worker group")
+		}
+		errs = append(errs, err)
+	}
+	return objection.Join(errs...)
 }
 
 func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
@@ -222,7 +243,11 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 		"add the group back with 'matriarch citus add-group %d'", g, g)
 }
 
-func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
+func addGroup(c *cli.Context, f *cmdutil.Factory) error {
+	id, err := parseGroup(c.Args().First())
+	if err != nil {
+		return err
+	}
 	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err

@@ -14,10 +14,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
-	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops/citusops"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
@@ -30,9 +30,6 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 	opts, err := readMoveFlags(c)
 	if err != nil {
 		return err
-	}
-	if c.Bool("plan") && c.Bool("stop") {
-		return cmdutil.Usagef("--plan and --stop cannot be used together")
 	}
 	if err := f.Connect(); err != nil {
 		return err
@@ -83,10 +80,14 @@ func stopRebalance(ctx context.Context, f *cmdutil.Factory, opts moveOptions) er
 	return f.Done("the rebalance was cancelled; completed shard moves are not undone")
 }
 
-func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
+func drainGroup(c *cli.Context, f *cmdutil.Factory) error {
+	group, groupErr := parseGroup(c.Args().First())
 	opts, err := readMoveFlags(c)
+	if groupErr != nil {
+		return objection.Join(groupErr, err)
+	}
 	if err != nil {
-		return err
+		return withGroupErrors(c, f, err, group)
 	}
 	st, err := f.LeaderStatus(c.Context)
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/view"
 )
 
@@ -149,12 +150,13 @@ func ColumnsFlag(names []string) *cli.StringFlag {
 		Name: "columns", Usage: "show this comma-separated `LIST` of columns, regardless of the terminal's " +
 			"width: " + all,
 		Action: func(c *cli.Context, _ string) error {
+			var errs []error
 			for _, name := range parseColumns(c) {
 				if !slices.Contains(names, name) {
-					return Usagef("unknown column %q (valid columns: %s)", name, all)
+					errs = append(errs, Usagef("unknown column %q (valid columns: %s)", name, all))
 				}
 			}
-			return nil
+			return objection.Join(errs...)
 		},
 	}
 }

@@ -212,17 +212,19 @@ var settingHeader = []string{"Setting", "Value", "Default", "Meaning"}
 
 func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	if c.IsSet("p") || c.IsSet("add-hba") || c.IsSet("drop-hba") {
-		return setParameters(c, f)
-	}
-	if c.NArg() == 0 {
-		return cmdutil.Usagef("KEY=VALUE is missing")
-	}
-	if c.IsSet("workers") || c.IsSet("node") {
-		return cmdutil.Usagef("--workers and --node apply only to PostgreSQL parameters (-p) and access rules")
+		return f.CheckedAction(checkParameterFlags, setParameters)(c)
 	}
 	args := c.Args().Slice()
-	if err := checkAssignments(args, c.IsSet("group")); err != nil {
-		return err
+	errs := []error{checkAssignments(args, c.IsSet("group"))}
+	if len(args) == 0 {
+		errs = append(errs, cmdutil.Usagef("KEY=VALUE is missing"))
+	}
+	if c.IsSet("workers") || c.IsSet("node") {
+		errs = append(errs,
+			cmdutil.Usagef("--workers and --node apply only to PostgreSQL parameters (-p) and access rules"))
+	}
+	if err := objection.Join(errs...); err != nil {
+		return objection.Join(err, checkGroupExists(c, f))
 	}
 	if c.IsSet("group") || isGroupSetting(args[0]) {
 		return setGroupSettings(c, f)
@@ -248,6 +250,17 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		return f.Done("set %s", strings.Join(args, " "))
 	})
+}
+
+// checkGroupExists completes a usage error. It returns an error if the cluster answers, and does not have the group
+// that --group names.
+func checkGroupExists(c *cli.Context, f *cmdutil.Factory) (err error) {
+	if group := cmdutil.Group(c); group != nil {
+		if st, noAnswer := f.LeaderStatus(c.Context); noAnswer == nil {
+			_, err = cmdutil.ViewGroup(st, group)
+		}
+	}
+	return err
 }
 
 // checkAssignments returns a usage error that lists the KEY=VALUE arguments that name no setting, have an invalid
@@ -278,10 +291,12 @@ func checkAssignments(args []string, hasGroupFlag bool) error {
 			errs = append(errs, fmt.Errorf("%s is a cluster setting: omit --group", settingKey(a)))
 		}
 	}
-	if err := objection.Join(errs...); err != nil {
-		return cmdutil.Usagef("%v", err)
+	for i, err := range errs {
+		if err != nil {
+			errs[i] = cmdutil.Usagef("%v", err)
+		}
 	}
-	return nil
+	return objection.Join(errs...)
 }
 
 func settingKey(assignment string) string {

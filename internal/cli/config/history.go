@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -54,12 +55,9 @@ func diffRevisions(t fsm.ClusterParameters, from, to uint64) (out []string) {
 
 func showDiff(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	t := st.State.Cluster.Parameters
-	from, err := parseRevision(c, t, 0, 1)
-	if err != nil {
-		return err
-	}
-	to, err := parseRevision(c, t, 1, 0)
-	if err != nil {
+	from, fromErr := parseRevision(c, t, 0, 1)
+	to, toErr := parseRevision(c, t, 1, 0)
+	if err := objection.Join(fromErr, toErr); err != nil {
 		return err
 	}
 	diff := diffRevisions(t, from, to)

@@ -148,6 +148,7 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 		if !ok || name == "" {
 			errs = append(errs,
 				cmdutil.Usagef("invalid argument -p %q: use NAME=VALUE, or NAME=null to remove the parameter", a))
+			continue
 		}
 		set[name] = nil
 		if value = strings.TrimSpace(value); value != "null" {
@@ -178,16 +179,27 @@ func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) er
 }
 
 // setParameters implements config set with -p, --add-hba or --drop-hba.
-func setParameters(c *cli.Context, f *cmdutil.Factory) error {
-	if c.NArg() > 0 {
-		return cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or access "+
-			"rules: use two commands", c.Args().First())
-	}
-	values, err := parseAssignments(c)
-	if err != nil {
-		return err
-	}
-	return patchScope(c, f, ops.ParameterPatch{
+func setParameters(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
+	values, _ := parseAssignments(c) // The error is part of flagErr.
+	patch := ops.ParameterPatch{
 		Values: values, AddHBA: repeatedValues(c, "add-hba"), DropHBA: repeatedValues(c, "drop-hba"),
-	})
+	}
+	o := readParameterOptions(c, f)
+	if flagErr != nil { // A dry run finds the objections to the valid arguments.
+		o.DryRun, o.OnChange = true, func(*ops.ParameterReport) {}
+	}
+	scope, err := parseScope(c, st.State)
+	if err == nil {
+		err = f.Ops.ChangeParameters(c.Context, st, scope, patch, o)
+	}
+	return objection.Join(flagErr, err)
+}
+
+func checkParameterFlags(c *cli.Context) error {
+	_, err := parseAssignments(c)
+	if c.NArg() > 0 {
+		return objection.Join(cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or "+
+			"access rules: use two commands", c.Args().First()), err)
+	}
+	return err
 }

@@ -20,7 +20,7 @@ import (
 func newParameterFake(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 	t.Helper()
 	f := clitest.NewFake()
-	put := func(p fsm.ParametersPut) fsm.Result {
+	put := func(p fsm.Command) fsm.Result {
 		data, err := fsm.Encode(p, "", viewtest.Now)
 		if err != nil {
 			t.Fatal(err)
@@ -42,7 +42,7 @@ func newParameterFake(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 			t.Fatal(res.Reason)
 		}
 	}
-	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) { return put(r.(fsm.ParametersPut)), nil }
+	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) { return put(r), nil }
 	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 		var out []settings.Change
 		for name, v := range p.Values {

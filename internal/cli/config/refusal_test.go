@@ -27,6 +27,10 @@ func TestRefusedCommandChangesNothingAndListsAllErrors(t *testing.T) {
 		}
 	}
 	withoutPrimaryAgent := func(f *clitest.Fake) { delete(f.Nodes, viewtest.Coord1) }
+	inMaintenance := func(f *clitest.Fake) { f.EditGroup(0, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }) }
+	failingOver := func(f *clitest.Fake) {
+		f.EditGroup(0, func(g *fsm.Group) { g.Op, g.Lease.Revoked = &fsm.Operation{Kind: fsm.Failover}, true })
+	}
 	for _, tc := range []struct {
 		args    string
 		prepare func(*clitest.Fake)
@@ -98,6 +102,30 @@ func TestRefusedCommandChangesNothingAndListsAllErrors(t *testing.T) {
 		{"config try -p a --node x --for 0s", nil, []string{"3 errors", `-p "a"`, `node "x"`, "--for"}},
 		{"config try -p work_mem=1MB --node coord-1 --for 0s", nil, []string{"2 errors", "--for", "is a primary"}},
 		{"config try -p wrk_mem=1MB --node coord-2 --for 0s", nil, []string{"2 errors", "--for", "wrk_mem"}},
+		{"slots add A -g 7", nil, []string{"2 errors", `name "A"`, "group 7"}},
+		{"config set -g 7 --workers mode=x", nil, []string{"3 errors", "mode", "--workers", "group 7"}},
+		{"config set -p a -p wrk_mem=1 -p work_mem=8MB ttl=5s", nil, []string{"3 errors", `"a"`, "wrk_mem", "ttl"}},
+		{"config set -p a -p work_mem=8MB", nil, []string{`-p "a"`}},
+		{
+			"remove a b --yes=perhaps -o xml --color", nil,
+			[]string{"4 errors", "perhaps", "xml", "--color needs", `argument "b"`},
+		},
+		{"remove a --foo b -x", nil, []string{"2 errors", "--foo", "-x"}},
+		{"switchover -g x --wait y --yes", nil, []string{"2 errors", `"x"`, `"y"`}},
+		{"list --columns a,b --foo", nil, []string{"3 errors", `column "a"`, `column "b"`, "--foo"}},
+		{"user set-role", nil, []string{"2 errors", "NAME is missing", "ROLE is missing"}},
+		{"switchover -g 0 --candidate x", inMaintenance, []string{"2 errors", `node "x"`, "maintenance mode"}},
+		{"failover -g 0 --trust", inMaintenance, []string{"2 errors", "--trust requires", "maintenance mode"}},
+		{"maintenance begin -g 0 --for 0s", failingOver, []string{"3 errors", "--for", "no primary", "in progress"}},
+		{"maintenance end -g 0 --primary x", nil, []string{"2 errors", `node "x"`, "not in maintenance"}},
+		{"reinit coord-1 --from y", nil, []string{"2 errors", `node "y"`, "is the primary"}},
+		{"restore --abort --to x", nil, []string{"2 errors", "--abort and --to", "no restore"}},
+		{"restore --abort --to x -g 7", nil, []string{"2 errors", "--abort and --to", "group 7"}},
+		{"restore --to 1x", nil, []string{"2 errors", "1x", "backup"}},
+		{"citus remove-group x 99 0", nil, []string{"4 errors", `"x"`, "several groups", "group 99", "coordinator"}},
+		{"citus drain x --mode y --interval 0", nil, []string{"3 errors", `"x"`, `"y"`, "--interval"}},
+		{"citus drain 99 --mode y", nil, []string{"2 errors", "group 99", `"y"`}},
+		{"citus rebalance --plan --stop --mode y", nil, []string{"2 errors", "--stop", `"y"`}},
 		{"slots add A --type logical --plugin /x", nil, []string{"3 errors", `name "A"`, "a database", `"/x"`}},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
@@ -120,4 +148,15 @@ func TestRefusalByStateMachineListsAllErrors(t *testing.T) {
 	f.OnSubmit = func(c fsm.Command) (fsm.Result, error) { return f.Leader.State.Simulate(viewtest.Now, c) }
 	got := clitest.Invoke(t, f, "", "switchover", "-g", "0", "--candidate", "coord-1", "--yes")
 	clitest.WantPhrases(t, got.Err, "switchover refused: 2 errors", "maintenance mode", "already the primary")
+}
+
+func TestChangeOfSeveralScopesIsOneCommand(t *testing.T) {
+	workMem := func(scope fsm.Scope) fsm.ParametersPut {
+		return fsm.ParametersPut{Scope: scope, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": "8MB"}}}
+	}
+	f := newParameterFake(t, workMem(fsm.ClusterScope), workMem(fsm.GroupScope(1)))
+	got := clitest.Invoke(t, f, "", "config", "rollback", "0")
+	if got.Code != 0 || len(f.Submitted) != 1 || len(fsm.Parts(f.Submitted[0])) != 2 {
+		t.Errorf("%+v, submitted %+v", got, f.Submitted)
+	}
 }

@@ -32,7 +32,7 @@ func tryCommand(f *cmdutil.Factory) *cli.Command {
 
 func checkTryFlags(c *cli.Context) error {
 	set, err := parseAssignments(c)
-	if c.Bool("end") == (len(set) > 0) {
+	if c.Bool("end") == (len(set) > 0 || err != nil) {
 		return objection.Join(err, cmdutil.Usagef("specify either -p NAME=VALUE or --end"))
 	}
 	return err

@@ -51,7 +51,7 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
 			opts, err := readBootstrapFlags(c, f, cfg)
-			if err != nil {
+			if err := objection.Join(err, checkBootstrap(c.Context, f.ConfigFile, opts)); err != nil {
 				return err
 			}
 			return bootstrap(c.Context, f, opts)
@@ -75,7 +75,7 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (
 		hostOptions: common, settings: fsm.DefaultSettings(), hasDatabases: c.IsSet("database"),
 		tokenTTL: c.Duration("token-ttl"), tokenUses: c.Int("token-uses"),
 	}
-	errs := []error{err}
+	errs := []error{err, checkTTL(c.Duration("ttl"))}
 	settings := &opts.settings
 	if err := fsm.ClusterSettings(settings).Set("databases", strings.Join(c.StringSlice("database"), ",")); err != nil {
 		errs = append(errs, cmdutil.Usagef("--database: %v", err))
@@ -107,8 +107,7 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 	}
 	_, hostErr := checkHost(ctx, opts.cfg, opts.adopt)
 	pg := opts.cfg.Complete().PostgreSQL
-	return objection.Join(fileErr, hostErr, checkTTL(opts.settings.TTL),
-		checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt))
+	return objection.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt))
 }
 
 func checkTTL(ttl time.Duration) error {
@@ -120,9 +119,6 @@ func checkTTL(ttl time.Duration) error {
 }
 
 func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) error {
-	if err := checkBootstrap(ctx, f.ConfigFile, opts); err != nil {
-		return err
-	}
 	cfg, dir := opts.cfg, identity.Dir(opts.cfg.StateDir)
 	cfg.Node.ID = uuid.NewString()
 	m, err := newFirstNode(f, cfg.Complete(), opts)

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/objection"
 	"matriarch/internal/progress"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/source"
@@ -63,24 +64,25 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 		from:      fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")},
 		timelines: map[fsm.GroupID]fsm.Timeline{},
 	}
+	var errs []error
 	if c.Bool("adopt") || c.Int("group") != 0 {
-		return opts, cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group: " +
-			"it creates the first node (with Citus, of group 0) in an empty data directory")
+		errs = append(errs, cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group: "+
+			"it creates the first node (with Citus, of group 0) in an empty data directory"))
 	}
 	if stem, ok := strings.CutSuffix(opts.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
 		opts.from.Name = stem + "%g"
 	}
 	if opts.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", opts.from.Name) != nil {
-		return opts, cmdutil.Usagef("invalid --from-backup %q: give a name that ends in 0, "+
+		errs = append(errs, cmdutil.Usagef("invalid --from-backup %q: give a name that ends in 0, "+
 			"such as matriarch-67bcb861-0, or a name with %%g in place of the 0; 'pgbackrest info' lists the names",
-			c.String("from-backup"))
+			c.String("from-backup")))
 	}
 	for _, pair := range c.StringSlice("timeline") {
 		var g fsm.GroupID
 		var tl fsm.Timeline
 		if _, err := fmt.Sscanf(pair+"\n", "%d=%d\n", &g, &tl); err != nil || tl == 0 {
-			return opts, cmdutil.Usagef("invalid --timeline %q: expected 0=TIMELINE, such as 0=12 "+
-				"(with Citus, GROUP=TIMELINE)", pair)
+			errs = append(errs, cmdutil.Usagef("invalid --timeline %q: expected 0=TIMELINE, such as 0=12 "+
+				"(with Citus, GROUP=TIMELINE)", pair))
 		}
 		opts.timelines[g] = tl
 	}
@@ -91,7 +93,7 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 	default:
 		opts.to.Time, err = cmdutil.ParsePastTime(to, time.Now())
 	}
-	return opts, err
+	return opts, objection.Join(append(errs, err)...)
 }
 
 // restoreCoordinator restores the coordinator of another cluster from its backups, as the data of a new cluster's first

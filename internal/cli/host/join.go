@@ -61,10 +61,7 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
 			opts, err := readJoinFlags(c, f, cfg)
-			if err != nil {
-				return err
-			}
-			return join(c.Context, f, opts)
+			return join(c.Context, f, opts, err)
 		},
 	}
 }
@@ -112,20 +109,19 @@ func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts 
 	return opts, objection.Join(append(errs, err)...)
 }
 
-func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
+// join adds this host to the cluster. It returns flagErr, the error of readJoinFlags, together with the host's errors.
+func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr error) error {
 	cfg := opts.cfg
 	dir := identity.Dir(cfg.StateDir)
-	knownID, err := checkPreviousJoin(f, opts, &cfg)
-	if err != nil {
-		return err
-	}
+	knownID, previousErr := checkPreviousJoin(f, opts, &cfg)
 	var tools pghost.Tools
-	if knownID == "" {
-		tools, err = checkHost(ctx, cfg, opts.adopt)
-	} else { // The node may be running, and then its own ports are in use.
+	var err error
+	if dir.Exists() { // The node may be running, and then its own ports are in use.
 		tools, err = findTools(cfg)
+	} else {
+		tools, err = checkHost(ctx, cfg, opts.adopt)
 	}
-	if err != nil {
+	if err := objection.Join(flagErr, previousErr, err); err != nil {
 		return err
 	}
 	pending, err := openPendingJoin(dir)
@@ -241,7 +237,7 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 	if err != nil {
 		return "", err
 	}
-	if id.ClusterID != opts.token.ClusterID {
+	if opts.token.ClusterID != "" && id.ClusterID != opts.token.ClusterID { // An invalid token names no cluster.
 		return "", fmt.Errorf("this host is node %s of cluster %s; the token is for cluster %s: nothing was changed",
 			id.Name, id.ClusterID, opts.token.ClusterID)
 	}

@@ -149,3 +149,18 @@ func TestValidateSaysWhatItHasNotChecked(t *testing.T) {
 		cfg.StateDir = "/nonexistent/state"
 	}
 }
+
+func TestHostCommandsListAllErrors(t *testing.T) {
+	for args, want := range map[string][]string{
+		"join 127.0.0.1:1 --token x --tag y":              {"token", `tag "y"`},
+		"bootstrap --ttl 1s --from-backup x --timeline y": {"--ttl", `--from-backup "x"`, `--timeline "y"`},
+	} {
+		dir := t.TempDir()
+		code, out := runReal(t, append(strings.Fields(args), "--name", "A_B", "--state-dir", filepath.Join(dir, "s"),
+			"--config", filepath.Join(dir, "m.yml"))...)
+		clitest.WantPhrases(t, out, append(want, "node.name")...)
+		if left, _ := os.ReadDir(dir); code == 0 || len(left) > 0 {
+			t.Errorf("%s: exit code %d, created %v", args, code, left)
+		}
+	}
+}

@@ -47,6 +47,9 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error)
 	g, groupErr := cmdutil.FindGroup(c, st)
 	to, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
 	if err := objection.Join(flagErr, groupErr, nodeErr); err != nil {
+		if groupErr == nil {
+			err = ops.WithRefusals(err, st.State, ops.ImmediateOperation(g.ID, fsm.Failover, to.ID))
+		}
 		return err
 	}
 	plan, err := f.Ops.PlanFailover(c.Context, st, g, readFailoverFlags(c, to.ID))

@@ -99,6 +99,9 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	g, groupErr := cmdutil.FindGroup(c, st)
 	primary, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("primary"))
 	if err := objection.Join(groupErr, nodeErr); err != nil {
+		if groupErr == nil {
+			err = ops.WithRefusals(err, st.State, fsm.MaintenanceSet{Group: g.ID})
+		}
 		return err
 	}
 	o := ops.MaintenanceOptions{

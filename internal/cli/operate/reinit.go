@@ -46,12 +46,12 @@ func reinit(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	s := st.State
 	n, nodeErr := cmdutil.FindServer(s, c.Args().First())
 	from, sourceErr := cmdutil.FindOptionalServer(s, c.String("from"))
-	if err := objection.Join(nodeErr, sourceErr); err != nil {
-		return err
+	if nodeErr != nil {
+		return objection.Join(nodeErr, sourceErr)
 	}
 	o := agent.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}
 	plan, err := f.Ops.PlanReinit(c.Context, s, n, o)
-	if err != nil {
+	if err := objection.Join(sourceErr, err); err != nil {
 		return err
 	}
 	question := reinitQuestion(s, n, plan.Source, o.OneCopy)

@@ -52,7 +52,7 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 					cmdutil.DurationFlag("wait", "how long to wait until the slot exists on the primary",
 						15*time.Second),
 				},
-				Action: f.Action(addSlot),
+				Action: f.CheckedAction(checkNewSlot, addSlot),
 			},
 			{
 				Name: "drop", Usage: "drop a permanent slot everywhere, once no client uses it", ArgsUsage: "NAME",
@@ -65,24 +65,28 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-func addSlot(c *cli.Context, f *cmdutil.Factory) error {
-	s := fsm.Slot{
+func readNewSlot(c *cli.Context) fsm.Slot {
+	return fsm.Slot{
 		Name: c.Args().First(), Type: fsm.SlotType(c.String("type")), Database: c.String("database"),
 		Plugin: c.String("plugin"),
 	}
-	if err := objection.Join(s.Check()); err != nil {
+}
+
+func checkNewSlot(c *cli.Context) error {
+	if err := objection.Join(readNewSlot(c).Check()); err != nil {
 		return cmdutil.Usagef("%v", err)
 	}
-	if err := f.Connect(); err != nil {
-		return err
+	return nil
+}
+
+func addSlot(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
+	s, g := readNewSlot(c), cmdutil.GroupOrFirst(c, st.State)
+	if flagErr != nil {
+		_, groupErr := cmdutil.ViewGroup(st, &g)
+		return objection.Join(flagErr, groupErr)
 	}
-	st, err := f.Client.Cluster(c.Context)
-	if err != nil {
-		return f.WrapOpsError(err)
-	}
-	g := cmdutil.GroupOrFirst(c, st.State)
 	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
-		return f.WrapOpsError(err)
+		return err
 	}
 	if p, _ := st.State.Primary(g); s.Type == fsm.Logical && p.Report.PGVersion < fsm.FailoverSlotsVersion {
 		f.Ops.Notifyf("before PostgreSQL 17, each standby restarts to copy a logical slot, at most once a minute: " +

@@ -59,6 +59,9 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		Timeout: c.Duration("wait"),
 	}
 	if err := objection.Join(groupErr, nodeErr, timeErr, o.Validate()); err != nil {
+		if groupErr == nil && !c.IsSet("at") {
+			err = ops.WithRefusals(err, st.State, ops.ImmediateOperation(g.ID, fsm.Switchover, o.Candidate))
+		}
 		return err
 	}
 	plan, err := f.Ops.PlanSwitchover(g, o)

@@ -115,8 +115,10 @@ func (n *DatabaseNode) checkAgainstServers(ctx context.Context, c fsm.Command) e
 	for _, check := range []func(context.Context, fsm.Command) error{
 		n.Citus.CheckPoolPort, n.checkLogicalSlot, n.Shards.CheckCommand,
 	} {
-		if err := check(ctx, c); err != nil {
-			return err
+		for _, part := range fsm.Parts(c) {
+			if err := check(ctx, part); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

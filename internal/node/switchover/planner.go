@@ -1,6 +1,7 @@
 package switchover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,8 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
 	"matriarch/internal/node/env"
+	"matriarch/internal/objection"
+	"matriarch/internal/ops"
 	"matriarch/internal/peer"
 	"matriarch/internal/poll"
 	"matriarch/internal/view/wording"
@@ -39,14 +42,24 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 			return "", errAbortedDuringMoves
 		}
 	}
-	to := g.Lease.Holder
+	to, err := pl.checkServers(ctx, s, g)
+	if err != nil && g.Op.FromUnhealthy { // No operator waits for the list, and the failover must not be delayed.
+		return "", err
+	}
+	ctx, cancel := limitIfRefused(ctx, err)
+	defer cancel()
+	return to, objection.Join(err, pl.checkPause(ctx, term, s, g))
+}
+
+// checkServers is the part of Check that concerns the group's own servers.
+func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (to fsm.NodeID, err error) {
+	to = g.Lease.Holder
 	if g.Op.Kind == fsm.Switchover {
-		var err error
 		if to, err = pl.chooseCandidate(ctx, s, g, g.Op.To); err != nil {
 			return "", err
 		}
 		if err := checkSlotsCopied(s.Nodes[to]); err != nil && !g.Op.Force && !g.Op.FromUnhealthy {
-			return "", err
+			return "", objection.Join(err, pl.checkReportedReplay(ctx, s, g, to))
 		}
 	}
 	if g.Op.Kind == fsm.Restart {
@@ -57,7 +70,18 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if err := pl.checkpointBoth(ctx, s, g.Lease.Holder, to); err != nil {
 		return "", err
 	}
-	return to, pl.checkPause(ctx, term, s, g)
+	return to, nil
+}
+
+// refusedTimeout limits the remaining checks of an operation that is refused anyway. They only add objections.
+const refusedTimeout = 2 * time.Second
+
+// limitIfRefused returns the context for the remaining checks, which ends after refusedTimeout unless err is nil.
+func limitIfRefused(ctx context.Context, err error) (context.Context, context.CancelFunc) {
+	if err == nil {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, refusedTimeout)
 }
 
 // refusal is an error that rejects a switchover. The group's history stores its reason as a code with arguments, rather
@@ -160,6 +184,22 @@ func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLS
 	return nil
 }
 
+// checkReportedReplay returns an error unless the candidate soon replays the WAL that the primary has last reported. It
+// replaces the check after the checkpoints, if no switchover will follow.
+func (pl Planner) checkReportedReplay(ctx context.Context, s *fsm.State, g fsm.Group, to fsm.NodeID) error {
+	l := pl.Env.Leading.Load()
+	if l == nil {
+		return env.ErrNotLeader
+	}
+	last, isSeen := l.LastKeepalive(g.Lease.Holder)
+	if !isSeen {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*receiveTimeout) // A frozen node never answers.
+	defer cancel()
+	return pl.checkCandidateReplay(ctx, s.Nodes[to], last.Report.Replay)
+}
+
 // maxSilence is how long a node may go without a keepalive while it runs the checkpoint before a switchover. The
 // checkpoint may take minutes, but a live agent keeps sending keepalives.
 const maxSilence = 5 * decide.AliveWithin
@@ -204,35 +244,26 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.Node
 	}
 	s := pl.Env.State()
 	g, ok := s.Groups[q.Group]
-	switch {
-	case !ok:
+	if !ok {
 		return "", fmt.Errorf("group %d does not exist", q.Group)
-	case !g.IsOpen():
-		return "", s.Label(g.ID).Errorf("{group} has no primary that accepts connections")
-	case g.Op != nil:
-		return "", fmt.Errorf("a %s requested by %s is in progress", g.Op.Kind, wording.Author(g.Op.By))
-	case g.Maintenance != nil:
-		return "", s.Label(g.ID).Errorf("{group} is in maintenance mode: " +
-			"run 'matriarch maintenance end{ --group}' first")
 	}
-	to, err := pl.chooseCandidate(ctx, s, g, q.To)
-	switch {
-	case pl.Env.Leading.Load() != l: // A node that no longer leads receives no keepalives.
-		return "", env.ErrNotLeader
-	case err != nil:
+	// The other checks need an open primary that Matriarch manages.
+	if err := ops.CheckPreconditions(s, ops.ImmediateOperation(g.ID, fsm.Switchover, q.To)); err != nil {
 		return "", err
 	}
 	ctx, cancel := context.WithTimeout(ctx, dryRunTimeout)
 	defer cancel()
-	if last, isSeen := l.LastKeepalive(g.Lease.Holder); isSeen {
-		wait, cancel := context.WithTimeout(ctx, 2*receiveTimeout) // A frozen node never answers.
-		defer cancel()
-		if err := pl.checkCandidateReplay(wait, s.Nodes[to], last.Report.Replay); err != nil {
-			return "", err
-		}
+	to, err := pl.chooseCandidate(ctx, s, g, q.To)
+	if err == nil {
+		err = pl.checkReportedReplay(ctx, s, g, to)
 	}
-	if err := pl.checkPause(ctx, l.Term(), s, g); err != nil || q.Force {
-		return to, err
+	if pl.Env.Leading.Load() != l { // A node that no longer leads receives no keepalives.
+		return "", env.ErrNotLeader
 	}
-	return to, errors.Join(checkSlotsCopied(s.Nodes[to]), pl.checkBlockers(ctx, s, g))
+	ctx, cancelChecks := limitIfRefused(ctx, err)
+	defer cancelChecks()
+	if err = objection.Join(err, pl.checkPause(ctx, l.Term(), s, g)); q.Force || ctx.Err() != nil {
+		return to, cmp.Or(err, ctx.Err())
+	}
+	return to, objection.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkBlockers(ctx, s, g))
 }
