@@ -6,8 +6,8 @@ package fsm
 type ClientProbe struct {
 	Epoch   Epoch        `json:"epoch"`            // the epoch of the primary that was probed
 	Failure ProbeFailure `json:"failure,omitzero"` // zero if every step succeeded
-	// IsReadOnly is set if the sessions were read-only in every database.
-	IsReadOnly bool `json:"read_only,omitempty"`
+	// AllDatabasesAreReadOnly is set if there are managed databases, and each has failed with IsDatabaseReadOnly.
+	AllDatabasesAreReadOnly bool `json:"read_only,omitempty"`
 }
 
 // ProbeFailure says which step of a client probe has failed, and why.
@@ -18,8 +18,9 @@ type ProbeFailure struct {
 	Worker GroupID `json:"worker,omitempty"`
 	// Error is the error message. It is empty if the step has not finished in time. Viewers can read it.
 	Error string `json:"error,omitempty"`
-	// IsReadOnly is set if the step has failed because the session's transactions are read-only.
-	IsReadOnly bool `json:"read_only,omitempty"`
+	// IsDatabaseReadOnly is set if the step has failed because default_transaction_read_only is on for all roles in the
+	// database. It is not set if the parameter is on only for the probe's role.
+	IsDatabaseReadOnly bool `json:"read_only,omitempty"`
 }
 
 // IsZero reports whether there is no failure.

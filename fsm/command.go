@@ -42,7 +42,7 @@ const (
 	refuseBadText
 	// keepText leaves the strings unchanged. It is for commands that remove an item: a forged snapshot can contain an
 	// item with any key, and that item must be removable. The command's key is stored only in a refusal or in the
-	// history, which are both sanitized.
+	// history, which are both sanitized. ConfigChange also uses keepText, because it applies each part's own policy.
 	keepText
 )
 

@@ -1,11 +1,13 @@
 package fsm
 
-func init() { register(keepText, ConfigChange{}) } // Each part is checked by its own text policy.
+import "fmt"
+
+func init() { register(keepText, ConfigChange{}) }
 
 // ConfigChange is the command that changes settings, parameters and replication slots together. If one part is refused,
 // no part takes effect.
 type ConfigChange struct {
-	Group      *GroupSet       `json:"group,omitempty"`
+	Group      *GroupSet       `json:"group_set,omitempty"`
 	Settings   *SettingsPut    `json:"settings,omitempty"`
 	Parameters []ParametersPut `json:"parameters,omitempty"`
 	SlotDrops  []SlotDrop      `json:"slot_drops,omitempty"`
@@ -15,7 +17,29 @@ type ConfigChange struct {
 // Kind implements Command.
 func (ConfigChange) Kind() string { return "config_change" }
 
+// maxParts limits the parts of a ConfigChange, because the checks of each part are expensive.
+const maxParts = 512
+
+// CheckSize returns an error if the change has too many parts, or several parts for one scope of parameters. Call it
+// before any check of the parts.
+func (c ConfigChange) CheckSize() error {
+	if n := len(Parts(c)); n > maxParts {
+		return fmt.Errorf("the change has %d parts, and the limit is %d: split it into several changes", n, maxParts)
+	}
+	seen := map[Scope]bool{}
+	for _, put := range c.Parameters {
+		if seen[put.Scope] {
+			return fmt.Errorf("the change sets the parameters of scope %.64q more than once", put.Scope)
+		}
+		seen[put.Scope] = true
+	}
+	return nil
+}
+
 func (c ConfigChange) apply(e transition) Result {
+	if err := c.CheckSize(); err != nil {
+		return refuse("%s", err)
+	}
 	for _, part := range Parts(c) {
 		part, res := checkOrSanitizeText(part)
 		if res.OK {

@@ -17,7 +17,8 @@ func TestConfigChangeIsAtomic(t *testing.T) {
 		"valid":              {func(*ConfigChange) {}, ""},
 		"invalid last part":  {func(c *ConfigChange) { c.SlotPuts[0].Slot.Name = "A" }, `"A"`},
 		"control character":  {func(c *ConfigChange) { c.Parameters[1] = parameters(GroupScope(0), "\n") }, "control"},
-		"one scope, twice":   {func(c *ConfigChange) { c.Parameters[1].Scope = ClusterScope }, "concurrent change"},
+		"one scope, twice":   {func(c *ConfigChange) { c.Parameters[1].Scope = ClusterScope }, "more than once"},
+		"too many parts":     {func(c *ConfigChange) { c.SlotDrops = make([]SlotDrop, maxParts) }, "limit is 512"},
 		"slot of no group":   {func(c *ConfigChange) { c.SlotPuts[0].Group = 9 }, "group 9"},
 		"invalid first part": {func(c *ConfigChange) { c.Group.Values["mode"] = "x" }, "mode"},
 	} {

@@ -90,7 +90,8 @@ func (c MaintenanceSet) apply(e transition) Result {
 	return e.store(g, Event{Kind: EventMaintenanceBegun, Node: g.Lease.Holder, By: c.By})
 }
 
-func (c MaintenanceSet) preconditions(s *State, g Group) (all []Result) {
+// listRefusals returns a refusal for each precondition of the command that the group does not meet.
+func (c MaintenanceSet) listRefusals(s *State, g Group) (all []Result) {
 	if !c.On && g.Maintenance == nil {
 		return []Result{s.refuseIn(c.Group, "{group} is not in maintenance mode")}
 	}

@@ -143,16 +143,26 @@ func (c OperationPut) apply(e transition) Result {
 	return e.store(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
 }
 
+// ForestallsFailover reports whether the operation is a switchover away from a primary that is unhealthy, or whose node
+// is shutting down. If such a switchover is refused, a failover follows. The result is false for a nil operation.
+func (o *Operation) ForestallsFailover() bool {
+	return o != nil && (o.FromUnhealthy || o.By.Kind == AuthorNodeStop)
+}
+
 func (o *Operation) isScheduled() bool { return o.BlocksClients() && !o.Due.IsZero() }
 
-func (c OperationPut) preconditions(s *State, g Group) (all []Result) {
+// listRefusals returns a refusal for each precondition of the command that the group does not meet.
+func (c OperationPut) listRefusals(s *State, g Group) (all []Result) {
 	op := c.Operation
 	if op.isScheduled() {
 		if g.Scheduled != nil {
 			all = append(all, s.refuseIn(g.ID, "{group} already has a %s scheduled for %s: cancel it first",
 				g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339)))
 		}
-		return append(all, checkCandidate(s, g, op))
+		if res := checkCandidate(s, g, op); !res.OK {
+			all = append(all, res)
+		}
+		return all
 	}
 	if g.Restore != nil && op.BlocksClients() {
 		all = append(all, s.refuseIn(g.ID, "{group} has a restore in progress, requested by {by}, which this "+

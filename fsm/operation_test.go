@@ -304,3 +304,16 @@ func TestShutdownRetainsEarlierSyncSets(t *testing.T) {
 		t.Errorf("%+v %+v", res, end)
 	}
 }
+
+func TestForestallsFailover(t *testing.T) {
+	for op, want := range map[*Operation]bool{
+		nil:                                false,
+		{Kind: Switchover}:                 false,
+		{FromUnhealthy: true}:              true,
+		{By: Author{Kind: AuthorNodeStop}}: true,
+	} {
+		if got := op.ForestallsFailover(); got != want {
+			t.Errorf("%+v: got %t", op, got)
+		}
+	}
+}

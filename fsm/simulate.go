@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"errors"
-	"slices"
 	"time"
 )
 
@@ -32,16 +31,15 @@ func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 // Refusals returns all preconditions of an OperationPut or a MaintenanceSet that the state does not meet. Applying the
 // command reports only the first. The result is empty for any other command, and for a group that does not exist.
 func (s *State) Refusals(c Command) []Result {
-	var all []Result
 	switch c := c.(type) {
 	case OperationPut:
 		if g, ok := s.Groups[c.Group]; ok {
-			all = c.preconditions(s, g)
+			return c.listRefusals(s, g)
 		}
 	case MaintenanceSet:
 		if g, ok := s.Groups[c.Group]; ok {
-			all = c.preconditions(s, g)
+			return c.listRefusals(s, g)
 		}
 	}
-	return slices.DeleteFunc(all, func(res Result) bool { return res.OK })
+	return nil
 }

@@ -43,7 +43,7 @@ func (p *ClientProbe) Run(
 	}
 	failure.Error = describeFailure(err)
 	if wrong, ok := errors.AsType[*settingError](err); ok {
-		failure.IsReadOnly = wrong.name == readOnlyParameter
+		failure.IsDatabaseReadOnly = wrong.isDatabaseReadOnly
 	}
 	if w, ok := errors.AsType[*workerError](err); ok {
 		failure.Worker = w.group
@@ -112,8 +112,8 @@ func (p *ClientProbe) runSteps(
 // the consumers of logical slots do not receive it.
 //
 // The message also distinguishes the commit from a client's (see pgconf.WALScanner.FindLastCommit). An adopted server
-// may have a lower wal_level, whose WAL does not say to which transaction a savepoint belongs. Such a server has no
-// logical slots, so it gets a message outside the savepoint too.
+// may run with wal_level=replica instead of logical. Its WAL then does not say to which transaction a savepoint
+// belongs. Such a server has no logical slots, so it gets a message outside the savepoint too.
 const writeSQL = `BEGIN; SELECT ` + emitMessage + ` WHERE current_setting('wal_level') <> 'logical';
 	SAVEPOINT probe; SELECT ` + emitMessage + `; ROLLBACK TO probe; COMMIT`
 
@@ -122,7 +122,10 @@ const emitMessage = "pg_logical_emit_message(true, 'matriarch', 'client probe'::
 const readOnlyParameter = "transaction_read_only"
 
 // settingError means that a parameter of the probe's session forbids writes.
-type settingError struct{ name, value, required string }
+type settingError struct {
+	name, value, required string
+	isDatabaseReadOnly    bool // see fsm.ProbeFailure
+}
 
 func (e *settingError) Error() string {
 	return fmt.Sprintf("%s is %q in new sessions, and writes require %q", e.name, e.value, e.required)
@@ -142,10 +145,19 @@ func (p *ClientProbe) checkWritable(ctx context.Context, c *pgx.Conn) error {
 			return err
 		}
 		if value != setting[1] {
-			return &settingError{setting[0], value, setting[1]}
+			isDatabaseReadOnly := setting[0] == readOnlyParameter && isReadOnlyForAllRoles(ctx, c)
+			return &settingError{setting[0], value, setting[1], isDatabaseReadOnly}
 		}
 	}
 	return nil
+}
+
+// isReadOnlyForAllRoles reports whether default_transaction_read_only is on in the session, and was not set for the
+// session's role alone. It returns false if the query fails.
+func isReadOnlyForAllRoles(ctx context.Context, c *pgx.Conn) bool {
+	found, err := c.Exec(ctx, `SELECT FROM pg_settings
+		WHERE name = 'default_transaction_read_only' AND setting = 'on' AND source NOT IN ('user', 'database user')`)
+	return err == nil && found.RowsAffected() > 0
 }
 
 // checkTwoPhaseCommit returns an error if Citus cannot commit a transaction that writes to several groups. The probe

@@ -58,10 +58,20 @@ func TestClientProbe(t *testing.T) {
 	p.SQL(`DO $$ BEGIN EXECUTE format('ALTER DATABASE app SET search_path = %s',
 		(SELECT string_agg('s' || md5(i::text), ',') FROM generate_series(1, 2000) i)); END $$`)
 	p.SQL("ALTER DATABASE app SET default_transaction_read_only = on")
-	if got := probeAsClient(p.Ctx(), p); !got.IsReadOnly {
+	if got := probeAsClient(p.Ctx(), p); !got.IsDatabaseReadOnly {
 		t.Errorf("in a read-only database with huge settings: %+v", got)
 	}
 	p.SQL(reset)
+
+	// A setting of the probe's own role says nothing about applications, and Ensure removes it.
+	for _, scope := range []string{"", " IN DATABASE app"} {
+		p.SQL("ALTER ROLE " + pgconf.ProbeRole + scope + " SET default_transaction_read_only = on")
+		if got := probeAsClient(p.Ctx(), p); got.Step != fsm.ProbeWrite || got.IsDatabaseReadOnly {
+			t.Errorf("with a read-only role%s: %+v", scope, got)
+		}
+		p.Must(p.Roles.Ensure(p.Ctx()))
+		expectSuccess("after the role was repaired")
+	}
 
 	// The probe gets CONNECT only once an application has it.
 	p.SQL("REVOKE CONNECT ON DATABASE app FROM PUBLIC")

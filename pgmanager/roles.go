@@ -98,11 +98,30 @@ func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, k
 				r.host.Log.Info("repaired a database role that Matriarch needs", "role", want.name, "was", was)
 			}
 		}
+		if err := r.resetProbeSettings(ctx, c); err != nil {
+			return err
+		}
 		if err := r.ensureMaintenanceDB(ctx, c); err != nil || !r.host.Citus {
 			return err
 		}
 		return ensureLinkRole(ctx, c)
 	})
+}
+
+// resetProbeSettings removes the parameters that ALTER ROLE has set for pgconf.ProbeRole, in all databases. The client
+// probe must get the same settings as an application.
+func (r *Roles) resetProbeSettings(ctx context.Context, c *pgx.Conn) error {
+	const rows = "SELECT ctid FROM pg_db_role_setting WHERE setrole = '" + pgconf.ProbeRole + "'::regrole"
+	found, err := c.Exec(ctx, rows)
+	if err != nil || found.RowsAffected() == 0 {
+		return err
+	}
+	// ALTER ROLE RESET would need each database's name, and would wait for a user's open transaction.
+	deleted, err := c.Exec(ctx, "DELETE FROM pg_db_role_setting WHERE ctid IN ("+rows+" FOR UPDATE SKIP LOCKED)")
+	if deleted.RowsAffected() > 0 {
+		r.host.Log.Info("reset the parameters of a database role that Matriarch needs", "role", pgconf.ProbeRole)
+	}
+	return err
 }
 
 // ensureMaintenanceDB creates the maintenance database, or allows connections to it again.

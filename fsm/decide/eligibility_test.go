@@ -34,7 +34,7 @@ func TestChooseCandidate(t *testing.T) {
 	}
 	s, g, sinceKeepalive := setUp(bIsDamaged)
 	if to, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive, wording.Describe); err == nil ||
-		!strings.Contains(err.Error(), "PG_VERSION is empty") {
+		!strings.Contains(err.Error(), "PG_VERSION is empty") || !strings.Contains(err.Error(), "matriarch failover") {
 		t.Errorf("a switchover to a standby that could not restart: %q, %v", to, err)
 	}
 	bMissesSlot := func(n nodes, _ *fsm.Group, _ ago) {

@@ -74,9 +74,6 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 		return health.ClientTarget{}
 	}
 	databases := v.State.Cluster.Settings.Databases
-	if len(databases) == 0 {
-		databases = []string{"postgres"}
-	}
 	return health.ClientTarget{Epoch: g.Epoch, Postmaster: v.Sentinel.Postmaster, Databases: databases}
 }
 

@@ -58,16 +58,20 @@ func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr
 			errs = append(errs, statusError{status, errors.New(text)})
 		}
 	}
-	const bad, failed = http.StatusBadRequest, http.StatusPreconditionFailed
 	to, isKnown := s.NodeByName(c.Candidate)
 	isPaused := errors.Is(planErr, ops.ErrPaused)
-	refuseIf(isFailover && c.Candidate == "", bad, "Failover could be performed only to a specific candidate")
-	refuseIf(!isFailover && c.Leader == "", bad, "Switchover could be performed only from a specific leader")
-	refuseIf(isFailover && c.ScheduledAt != "", bad, "Failover can't be scheduled")
-	refuseIf(isPaused && !isFailover, bad, "Can't schedule switchover in the paused state")
-	refuseIf(c.Leader != "" && c.Leader == c.Candidate, bad, "Switchover target and source are the same")
-	refuseIf(c.Leader != "" && c.Leader != s.Name(g.Lease.Holder), failed, "leader name does not match")
-	refuseIf(c.Candidate != "" && (!isKnown || to.Group != g.ID), failed, "candidate does not exists")
+	refuseIf(isFailover && c.Candidate == "", http.StatusBadRequest,
+		"Failover could be performed only to a specific candidate")
+	refuseIf(!isFailover && c.Leader == "", http.StatusBadRequest,
+		"Switchover could be performed only from a specific leader")
+	refuseIf(isFailover && c.ScheduledAt != "", http.StatusBadRequest, "Failover can't be scheduled")
+	refuseIf(isPaused && !isFailover, http.StatusBadRequest, "Can't schedule switchover in the paused state")
+	refuseIf(c.Leader != "" && c.Leader == c.Candidate, http.StatusBadRequest,
+		"Switchover target and source are the same")
+	refuseIf(c.Leader != "" && c.Leader != s.Name(g.Lease.Holder), http.StatusPreconditionFailed,
+		"leader name does not match")
+	refuseIf(c.Candidate != "" && (!isKnown || to.Group != g.ID), http.StatusPreconditionFailed,
+		"candidate does not exists")
 	if !isPaused {
 		errs = append(errs, planErr)
 	}

@@ -52,6 +52,9 @@ func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
 	rule, err := findAllowingRule(commandRules, r, c.Kind(), c)
 	switch c := c.(type) {
 	case fsm.ConfigChange:
+		if sizeErr := c.CheckSize(); err == nil && sizeErr != nil {
+			return rpc.Rule{}, &transport.Error{Code: transport.CodeBadRequest, Message: sizeErr.Error()}
+		}
 		for _, part := range fsm.Parts(c) {
 			if err == nil {
 				_, err = CheckCommand(r, part)

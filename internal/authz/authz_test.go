@@ -114,7 +114,8 @@ func TestRolesForRequests(t *testing.T) {
 	restore := fsm.RestoreBegin{}
 	program := fsm.Backups{Tool: "/tmp/x"}
 	twoParts := func(name string) fsm.Command {
-		first, second := putCommand(parametersWith("work_mem", "8MB")), putCommand(parametersWith(name, "x"))
+		first, second := putCommand(parametersWith("work_mem", "8MB")), putCommand(fsm.Parameters{})
+		second.Scope, second.Parameters.Values = fsm.GroupScope(0), map[string]string{name: "x"}
 		return fsm.ConfigChange{Parameters: []fsm.ParametersPut{first, second}}
 	}
 	for _, tc := range []struct {
@@ -297,5 +298,15 @@ func TestOnlyRealRequestsAreAudited(t *testing.T) {
 	rule, err := authz.CheckCall(r, admin.CreateRepository.Name, marshal(t, fsm.Backups{}))
 	if err != nil || rule.Audit == "" {
 		t.Errorf("the creation of a repository is not audited: %v", err)
+	}
+}
+
+func TestOversizedChangeIsRefusedBeforeItsParts(t *testing.T) {
+	r := rpc.Request{Caller: rpc.Operator, State: stateWithSecret()}
+	for parts, want := range map[int]string{2: "more than once", 80_000: "80000 parts"} {
+		_, err := authz.CheckCommand(r, fsm.ConfigChange{Parameters: make([]fsm.ParametersPut, parts)})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%d parts: %v", parts, err)
+		}
 	}
 }

@@ -95,9 +95,11 @@ func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 		if n := len(args); n > 2 && args[n-1] == completionFlag {
 			return app.RunContext(ctx, prepareCompletion(f, app, args[:n-2], args[n-2]))
 		}
+		// dropInvalidFlags modifies the app's flags, so it gets a second app, which is discarded.
 		line := parseCommandLine(newApp(f), args)
 		flagErrs, hasUnknownFlag := line.dropInvalidFlags()
-		// The hook of the innermost command reports all errors of the command line together.
+		// The hook of the innermost command reports all errors of the command line together. The line is parsed again
+		// to find that command in the app that runs.
 		hook := &app.Before
 		if named := parseCommandLine(app, args); len(named.levels) > 1 {
 			hook = &named.command().Before
@@ -137,7 +139,7 @@ func newApp(f *cmdutil.Factory) *cli.App {
 			inspect.Commands(f), operate.Commands(f),
 			[]*cli.Command{completionCommand(f), demoCommand(f), manpageCommand(f)},
 		),
-		Before: func(*cli.Context) error { return nil },
+		Before: func(*cli.Context) error { return nil }, // Run wraps this hook if the line names no command.
 		Action: func(c *cli.Context) error {
 			if c.Args().First() != "" {
 				return unknownCommandError(c)

@@ -75,6 +75,8 @@ func TestUsageErrors(t *testing.T) {
 		"pause":                         "config set automatic_failover=false",
 		"frobnicate":                    `unknown command "frobnicate": see 'matriarch --help'`,
 		"list --foo":                    "unknown flag --foo: see 'matriarch list --help'",
+		"failover --bogus --help":       "unknown flag --bogus",
+		"-h --bogus":                    "unknown flag --bogus",
 		"list -x":                       "unknown flag -x",
 		"list extra":                    `unexpected argument "extra"`,
 		"list --output xml":             `output "xml" must be table, json or yaml`,

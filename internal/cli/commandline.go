@@ -77,8 +77,11 @@ func (l commandLine) findFlag(word string) (*commandLevel, cli.DocGenerationFlag
 }
 
 // dropInvalidFlags removes the flags that are unknown or have an invalid value, and returns a usage error for each of
-// them. urfave/cli would report only the first. The values are stored in the flags' definitions, so the line's commands
-// must not be run afterwards.
+// them. urfave/cli would report only the first. If there is an error, dropInvalidFlags also removes --help, with which
+// urfave/cli would exit successfully before the errors are reported.
+//
+// Parsing stores the values in the flags' definitions, and a flag that can be repeated would then get each value twice.
+// The line must therefore belong to an app that is never run.
 func (l commandLine) dropInvalidFlags() (errs []error, hasUnknown bool) {
 	for i, level := range l.levels {
 		set := flag.NewFlagSet("", flag.ContinueOnError)
@@ -100,6 +103,11 @@ func (l commandLine) dropInvalidFlags() (errs []error, hasUnknown bool) {
 	}
 	if l.flagWithoutValue != "" {
 		errs = append(errs, cmdutil.Usagef("flag %s needs a value", l.flagWithoutValue))
+	}
+	for i, level := range l.levels {
+		l.levels[i].flags = slices.DeleteFunc(level.flags, func(words []string) bool {
+			return len(errs) > 0 && slices.Contains(cli.HelpFlag.Names(), strings.TrimLeft(words[0], "-"))
+		})
 	}
 	return errs, hasUnknown
 }

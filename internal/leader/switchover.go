@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/objection"
 )
 
 // Planner does the parts of a switchover or restart that involve PostgreSQL. The leader calls its methods in background
@@ -160,10 +161,8 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 		w.NotOpen = quoteError(err)
 		return
 	}
-	if typed, ok := err.(fsm.Describable); ok { // Unwrapping would lose the text of a wrapper.
-		w.Refusal = typed.AsReason()
-	} else if err != nil {
-		w.Refusal = quoteError(err)
+	if err != nil {
+		w.Refusal = errorAsReason(err)
 	}
 	w.Candidate = cmp.Or(candidate, w.Candidate)
 	if pause != nil {
@@ -181,6 +180,22 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 // quoteError returns an error's text on one line. Errors of libraries can have several lines.
 func quoteError(err error) fsm.Reason {
 	return fsm.Quote(strings.Join(strings.Fields(err.Error()), " "))
+}
+
+// errorAsReason converts an error for the group's history. It retains the reason code of an error that has one, also
+// within a list of objections.
+func errorAsReason(err error) fsm.Reason {
+	if typed, ok := err.(fsm.Describable); ok { // Unwrapping would lose the text of a wrapper.
+		return typed.AsReason()
+	}
+	var reasons []any
+	for _, item := range objection.Split(err) {
+		reasons = append(reasons, errorAsReason(item))
+	}
+	if reasons == nil {
+		return quoteError(err)
+	}
+	return fsm.ReasonList.With(reasons...)
 }
 
 // sessionReason describes, for the group's history, a session that was terminated because it held a lock.

@@ -27,7 +27,7 @@ type list []error
 
 func (l *list) add(errs []error, seen map[string]bool) {
 	for _, err := range errs {
-		if items := split(err); items != nil {
+		if items := Split(err); items != nil {
 			l.add(items, seen)
 		} else if err != nil && !seen[err.Error()] {
 			*l, seen[err.Error()] = append(*l, err), true
@@ -35,9 +35,9 @@ func (l *list) add(errs []error, seen map[string]bool) {
 	}
 }
 
-// split returns the items of an error that is only a list. It returns nil for any other error, including one that adds
+// Split returns the items of an error that is only a list. It returns nil for any other error, including one that adds
 // its own text to the errors that it wraps.
-func split(err error) []error {
+func Split(err error) []error {
 	switch err := err.(type) { //nolint:errorlint // A wrapped list must keep the text of its wrapper.
 	case list:
 		return err

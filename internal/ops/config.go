@@ -126,14 +126,18 @@ func (r *Runner) checkChange(
 			if objections = append(objections, err); err != nil {
 				continue
 			}
-			if len(reports) > 0 { // The servers also report the changes of the earlier scopes.
+			// The servers compare with their running values, so their report repeats the changes of the scopes that
+			// this loop has already validated. Only this scope's own changes belong in its report.
+			if len(reports) > 0 {
 				report.keepChanges(fsm.ChangedParameters(st.State.Cluster.Parameters.Scopes[put.Scope], put.Parameters))
 			}
 			reports[put.Scope], edited.State = report, edited.State.WithParameters(put.Scope, put.Parameters)
 		}
 	}
+	// With o.CreateRepository, checkRepository may create a repository, which a refused change must not do.
+	mayCheckRepository := !o.CreateRepository || cmp.Or(objections...) == nil
 	for _, c := range accepted {
-		if put, ok := c.(fsm.SettingsPut); ok && (!o.CreateRepository || cmp.Or(objections...) == nil) {
+		if put, ok := c.(fsm.SettingsPut); ok && mayCheckRepository {
 			objections = append(objections, r.checkRepository(ctx, st.State, put.Settings.Backups, o))
 		}
 	}

@@ -202,8 +202,9 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	s.Postgres = Postgres{
 		Reachable: v.PG.Reachable, UnreachableReason: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery,
 		Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
-		// The observation is earlier, but only the client probe sees the settings of every database.
-		ReadOnly: snap.Observed.IsReadOnly || snap.Report.Clients.IsReadOnly,
+		// The agent's observation notices a change sooner than the client probe does. But it skips very large rows of
+		// pg_db_role_setting, whose effect only the client probe sees.
+		ReadOnly: snap.Observed.IsReadOnly || snap.Report.Clients.AllDatabasesAreReadOnly,
 	}
 	if at := snap.Observed.At; !at.IsZero() {
 		s.Postgres.Age = max(now.Sub(at), 0)

@@ -72,7 +72,8 @@ func TestNewSelfAgesTheLease(t *testing.T) {
 }
 
 func TestClientProbeMakesPrimaryReadOnly(t *testing.T) {
-	snap := &agent.Snapshot{At: viewtest.Now, Report: fsm.Report{Clients: fsm.ClientProbe{IsReadOnly: true}}}
+	probe := fsm.ClientProbe{AllDatabasesAreReadOnly: true}
+	snap := &agent.Snapshot{At: viewtest.Now, Report: fsm.Report{Clients: probe}}
 	if s := view.NewSelf(snap, viewtest.Now, view.Processes{}); !s.Postgres.ReadOnly {
 		t.Errorf("%+v", s.Postgres)
 	}

@@ -156,8 +156,8 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 	for len(attempts) > 0 {
 		cfg.User, cfg.Password = attempts[0].role, attempts[0].password
 		c, err := pgx.ConnectConfig(ctx, cfg)
-		if cfg.RuntimeParams[ReplicationParam] != "" && pgsql.State(err) == noPrivilege {
-			err = fmt.Errorf("%w: %w", errWalsenderRefused, err)
+		if s.isBaseDirDenied(err) {
+			err = fmt.Errorf("%w: %w", errBaseDirDenied, err)
 		}
 		switch code := pgsql.State(err); {
 		case cfg.Database == MaintenanceDB && (code == noDatabase || code == closedDatabase):
@@ -192,22 +192,31 @@ func IsLoginRefused(err error) bool {
 	return code == refusedLogin || code == invalidPassword || code == noPrivilege && !IsFileAccessDenied(err)
 }
 
-// These source files and functions of PostgreSQL open files during a login, and check no SQL privileges. The exception
-// is InitPostgres, which also checks the privilege to start a walsender.
-var (
-	fileAccessSources  = []string{"fd.c", "md.c", "relmapper.c", "slru.c", "xlog.c"}
-	fileAccessRoutines = []string{"InitPostgres", "ValidatePgVersion"}
-)
+// fileAccessSources lists source files of PostgreSQL that open files during a login, and check no SQL privileges then.
+var fileAccessSources = []string{"fd.c", "md.c", "relmapper.c", "slru.c", "xlog.c"}
 
-// errWalsenderRefused marks a missing privilege during the login of a walsender.
-var errWalsenderRefused = errors.New("could not start a walsender")
+// errBaseDirDenied marks a failed login for which isBaseDirDenied is true.
+var errBaseDirDenied = errors.New("PostgreSQL's account cannot access the directory base")
+
+// isBaseDirDenied reports whether a login has failed because PostgreSQL cannot enter the directory of its databases.
+// The error alone does not prove that: InitPostgres uses the same SQLSTATE when it refuses a role, for example during a
+// shutdown or for a walsender. isBaseDirDenied therefore tries the access itself.
+func (s *Sessions) isBaseDirDenied(loginErr error) bool {
+	pg, ok := errors.AsType[*pgconn.PgError](loginErr)
+	if !ok || pg.Code != noPrivilege || pg.Routine != "InitPostgres" {
+		return false
+	}
+	_, err := s.Host.Account.Stat(s.Host.DataPath("base/1"))
+	return errors.Is(err, fs.ErrPermission)
+}
 
 // IsFileAccessDenied reports whether a login has failed because the operating system denied PostgreSQL access to a
-// file. That error has the same SQLSTATE as a missing SQL privilege, so only its origin distinguishes the two.
+// file. That error has the same SQLSTATE as a missing SQL privilege, so only its origin distinguishes the two. A true
+// result can cause a failover, so the result is false if the origin is ambiguous.
 func IsFileAccessDenied(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Code == noPrivilege && (slices.Contains(fileAccessSources, pg.File) ||
-		slices.Contains(fileAccessRoutines, pg.Routine) && !errors.Is(err, errWalsenderRefused))
+		pg.Routine == "ValidatePgVersion" || errors.Is(err, errBaseDirDenied))
 }
 
 func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"matriarch/fsm"
@@ -636,5 +637,12 @@ func TestFakeServerGetsNoPassword(t *testing.T) {
 	}
 	if m := <-received; m != nil {
 		t.Errorf("the fake server received %T", m)
+	}
+}
+
+// PostgreSQL 14 sends this error to an ordinary role during a shutdown.
+func TestRefusalDuringShutdownIsNoFileError(t *testing.T) {
+	if host.IsFileAccessDenied(&pgconn.PgError{Code: "42501", File: "postinit.c", Routine: "InitPostgres"}) {
+		t.Error("the refusal counts as a file that PostgreSQL cannot access")
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -35,18 +36,27 @@ var RequiredPrograms = []string{"postgres", "initdb", "pg_basebackup", "pg_rewin
 
 var searchPatterns = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin"}
 
-// MissingLibraries parses a value of shared_preload_libraries and returns the libraries that are not installed. It
-// returns nil if the library directory is unknown.
+// libraryItem matches one item of a list of libraries. An item in double quotes may contain commas.
+var libraryItem = regexp.MustCompile(`"(?:[^"]|"")*"|[^,\s][^,]*`)
+
+// MissingLibraries parses a value of shared_preload_libraries or of a similar parameter, and returns the libraries that
+// are certainly not in $libdir. It skips names with a directory, and returns nil if $libdir is unknown. The caller must
+// check that dynamic_library_path has no other directory.
 func (t Tools) MissingLibraries(libraries string) (missing []string) {
 	dir := t.LibraryDir()
 	if dir == "" {
 		return nil
 	}
-	for l := range strings.SplitSeq(libraries, ",") {
-		l = strings.Trim(l, `" `)
-		_, err := os.Stat(filepath.Join(dir, l+".so"))
-		if l != "" && !strings.Contains(l, "/") && errors.Is(err, fs.ErrNotExist) {
-			missing = append(missing, l)
+	mayExist := func(file string) bool {
+		_, err := os.Stat(filepath.Join(dir, file))
+		return !errors.Is(err, fs.ErrNotExist)
+	}
+	for _, item := range libraryItem.FindAllString(libraries, -1) {
+		name := strings.Trim(strings.TrimSpace(item), `"`)
+		// PostgreSQL tries the name without and with the suffix. It looks for local_preload_libraries in plugins.
+		files := []string{name, name + ".so", "plugins/" + name, "plugins/" + name + ".so"}
+		if name != "" && !strings.ContainsAny(name, `/"`) && !slices.ContainsFunc(files, mayExist) {
+			missing = append(missing, name)
 		}
 	}
 	return missing

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"matriarch/internal/account"
@@ -54,4 +55,27 @@ func TestFindTools(t *testing.T) {
 	pgtest.Contains(t, err, "version 15", "postgresql-15", "the data directory needs version 15")
 	_, err = host.FindTools(filepath.Join(bins, "13.9"))
 	pgtest.Contains(t, err, "13.9", "14 to 18")
+}
+
+func TestMissingLibraries(t *testing.T) {
+	root := t.TempDir()
+	if err := os.MkdirAll(filepath.Join(root, "lib", "plugins"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range []string{"plpgsql.so", "a.so", "b.so", "c,d.so", "plugins/local.so"} {
+		if err := os.WriteFile(filepath.Join(root, "lib", file), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for value, want := range map[string]string{
+		``: "", `""`: "", `a.so`: "", "a ,\tb\t": "", `"a", "b.so"`: "", `"c,d"`: "", `local`: "",
+		`$libdir/a, /opt/x.so, "/opt/x,y"`: "",
+		`a, x, "y.so"`:                     "x y.so",
+		`"a,b"`:                            "a,b", // PostgreSQL takes this for one name.
+	} {
+		got := host.Tools{Dir: filepath.Join(root, "bin")}.MissingLibraries(value)
+		if strings.Join(got, " ") != want {
+			t.Errorf("%q: got %q, want %q", value, got, want)
+		}
+	}
 }

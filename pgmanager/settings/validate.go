@@ -158,8 +158,10 @@ func (v *Validator) validateParameter(
 		ch.Refused = fmt.Sprintf("PostgreSQL %d has no such parameter", v.host.Tools.Version.Major())
 		return ch, nil
 	}
+	libraryPath := cmp.Or(v.host.Parameters["dynamic_library_path"], next.Parameters["dynamic_library_path"])
+	hasOtherLibraryDirs := strings.Contains(libraryPath, ":")
 	if missing := v.host.Tools.MissingLibraries(value); strings.HasSuffix(name, "_preload_libraries") &&
-		len(missing) > 0 {
+		len(missing) > 0 && !hasOtherLibraryDirs {
 		ch.Refused = fmt.Sprintf("%s is not installed on this host", strings.Join(missing, ", "))
 		return ch, nil
 	}

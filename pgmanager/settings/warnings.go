@@ -192,8 +192,10 @@ func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition
 	var libraries string
 	err := c.QueryRow(ctx, `SELECT coalesce(setting, '') FROM pg_file_settings
 		WHERE lower(name) = 'shared_preload_libraries' AND current_setting('dynamic_library_path') = '$libdir'
+			AND NOT EXISTS (SELECT FROM pg_file_settings
+				WHERE lower(name) = 'dynamic_library_path' AND setting <> '$libdir')
 			ORDER BY seqno DESC LIMIT 1`).Scan(&libraries)
-	if err != nil { // No library is set, or dynamic_library_path is not the default.
+	if err != nil { // No library is set, or dynamic_library_path is not the default now or at the next start.
 		return fsm.Condition{}
 	}
 	missing := a.Host.Tools.MissingLibraries(libraries)

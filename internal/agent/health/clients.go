@@ -26,14 +26,17 @@ const (
 	minRetryDelay = 100 * time.Millisecond
 	// maxSuccessAge is for how long a successful probe counts as proof.
 	maxSuccessAge = 12 * time.Second
+	// fallbackDatabase is probed if no database is managed. Applications may use other databases, so it proves nothing
+	// if this database is read-only.
+	fallbackDatabase = "postgres"
 )
 
 // ClientTarget identifies the primary that is probed, and its databases. The zero value means that the local server is
 // not a primary that accepts clients.
 type ClientTarget struct {
 	Epoch      fsm.Epoch
-	Postmaster int // the process ID
-	Databases  []string
+	Postmaster int      // the process ID
+	Databases  []string // the managed databases; if there is none, fallbackDatabase is probed
 }
 
 func (t ClientTarget) equal(o ClientTarget) bool {
@@ -135,19 +138,22 @@ func (p *ClientProber) probeRepeatedly(ctx context.Context, target ClientTarget)
 // local server, the probe continues only for as long as all databases are read-only.
 func (p *ClientProber) probeDatabases(ctx context.Context, target ClientTarget) fsm.ClientProbe {
 	var local, remote fsm.ProbeFailure
-	isReadOnly := len(target.Databases) > 0
-	for _, database := range target.Databases {
+	databases, allReadOnly := target.Databases, true
+	if len(databases) == 0 {
+		databases, allReadOnly = []string{fallbackDatabase}, false
+	}
+	for _, database := range databases {
 		failure := p.probeDatabase(ctx, target, database)
 		if failure.Step == fsm.ProbeWorkers {
 			remote = cmp.Or(remote, failure)
 		} else {
 			local = cmp.Or(local, failure)
 		}
-		if isReadOnly = isReadOnly && failure.IsReadOnly; !local.IsZero() && !isReadOnly {
+		if allReadOnly = allReadOnly && failure.IsDatabaseReadOnly; !local.IsZero() && !allReadOnly {
 			break
 		}
 	}
-	return fsm.ClientProbe{Failure: cmp.Or(local, remote), IsReadOnly: isReadOnly}
+	return fsm.ClientProbe{Failure: cmp.Or(local, remote), AllDatabasesAreReadOnly: allReadOnly}
 }
 
 // probeDatabase probes one database. If the probe hangs, probeDatabase publishes a failure and keeps waiting. Abandoned
@@ -160,8 +166,7 @@ func (p *ClientProber) probeDatabase(ctx context.Context, target ClientTarget, d
 		select {
 		case step = <-steps:
 		case <-timeout:
-			hangs := fsm.ProbeFailure{Database: database, Step: step}
-			p.publish(target, fsm.ClientProbe{Failure: hangs, IsReadOnly: p.Result().IsReadOnly})
+			p.publish(target, fsm.ClientProbe{Failure: fsm.ProbeFailure{Database: database, Step: step}})
 		case failure := <-done:
 			return failure
 		}

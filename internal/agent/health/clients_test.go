@@ -134,15 +134,30 @@ func TestNewTargetNeedsNewProof(t *testing.T) {
 
 func TestClientProberReportsWhetherAllDatabasesAreReadOnly(t *testing.T) {
 	withClientProber(t, func(f *clientFixture) {
-		app := fsm.ProbeFailure{Database: "app", Step: fsm.ProbeWrite, Error: "read-only", IsReadOnly: true}
-		web := fsm.ProbeFailure{Database: "web", Step: fsm.ProbeWrite, Error: "read-only", IsReadOnly: true}
+		app := fsm.ProbeFailure{Database: "app", Step: fsm.ProbeWrite, Error: "read-only", IsDatabaseReadOnly: true}
+		web := fsm.ProbeFailure{Database: "web", Step: fsm.ProbeWrite, Error: "read-only", IsDatabaseReadOnly: true}
 		f.failWith(app)
 		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: app})
 		f.failWith(web)
 		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: web})
 		f.failWith(app, web)
-		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: app, IsReadOnly: true})
-		f.failWith()
+		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: app, AllDatabasesAreReadOnly: true})
+
+		// A probe that hangs does not show that the databases are still read-only.
+		release := make(chan struct{})
+		f.setProbe(func(context.Context, string, func(fsm.ProbeStep)) fsm.ProbeFailure {
+			<-release
+			return fsm.ProbeFailure{}
+		})
+		timedOut := fsm.ProbeFailure{Database: "app", Step: fsm.ProbeLogin}
+		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: timedOut})
+		close(release)
 		f.expectAfter(time.Minute, probeSuccess)
+
+		unmanaged := app
+		unmanaged.Database = fallbackDatabase
+		f.failWith(unmanaged)
+		f.SetTarget(ClientTarget{Epoch: firstEpoch})
+		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: unmanaged})
 	})
 }

@@ -256,7 +256,7 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 // that --group names.
 func checkGroupExists(c *cli.Context, f *cmdutil.Factory) (err error) {
 	if group := cmdutil.Group(c); group != nil {
-		if st, noAnswer := f.LeaderStatus(c.Context); noAnswer == nil {
+		if st, statusErr := f.LeaderStatus(c.Context); statusErr == nil {
 			_, err = cmdutil.ViewGroup(st, group)
 		}
 	}

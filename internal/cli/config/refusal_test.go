@@ -70,6 +70,7 @@ func TestRefusedCommandChangesNothingAndListsAllErrors(t *testing.T) {
 			[]string{"2 errors", "node coord-2 did not", "node coord-3 did not"},
 		},
 		{"restart --all --node x --role y --older-than z --at w", nil, []string{"5 errors", "--all", "--role y"}},
+		{"restart -g 0 --older-than z", inMaintenance, []string{"--older-than", "maintenance mode"}},
 		{"restart --node x --role y", nil, []string{"2 errors", `node "x"`, "--role y"}},
 		{"switchover -g 7 --candidate x --at y --wait-moves 48h", nil, []string{"4 errors", "group 7", "--wait-moves"}},
 		{"failover -g 7 --trust --accept-data-loss", nil, []string{"3 errors", "--trust requires", "group 7"}},

@@ -55,21 +55,22 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 }
 
 func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
-	if c.Bool("cancel") && flagErr == nil {
+	if c.Bool("cancel") {
+		if flagErr != nil {
+			return flagErr
+		}
 		return cancelOperation(c, f, st)
 	}
-	o, err := parseRestart(c, f, st)
-	if err := objection.Join(flagErr, err); err != nil {
+	o, parseErr := parseRestart(c, f, st)
+	plan, err := f.Ops.PlanRestart(c.Context, st.State, o)
+	if errors.Is(err, ops.ErrStandbyScheduled) {
+		err = cmdutil.Usagef("--at applies only to primaries: restart the standbys now with --role standby, then "+
+			"use --role primary --at %s", c.String("at"))
+	}
+	if err := objection.Join(flagErr, parseErr, err); err != nil {
 		return err
 	}
-	plan, err := f.Ops.PlanRestart(c.Context, st.State, o)
-	switch {
-	case errors.Is(err, ops.ErrStandbyScheduled):
-		return cmdutil.Usagef("--at applies only to primaries: restart the standbys now with --role standby, then "+
-			"use --role primary --at %s", c.String("at"))
-	case err != nil:
-		return err
-	case len(plan.Servers) == 0:
+	if len(plan.Servers) == 0 {
 		return f.Done("nothing to restart")
 	}
 	if f.DryRun {
@@ -94,12 +95,14 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	return plan.Run(f.CancelOnInterrupt(c.Context))
 }
 
+// parseRestart converts the flags to options. If it returns an error, the options omit the invalid flags, so that the
+// cluster can still be checked. They select no group if the node or the group is invalid.
 func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.RestartOptions, error) {
 	role, group := c.String("role"), cmdutil.Group(c)
 	n, err := cmdutil.FindOptionalServer(st.State, c.String("node"))
 	printer := operationPrinter{f, st.State}
 	o := ops.RestartOptions{
-		Groups: st.State.GroupIDs(), Node: n.ID, SkipPrimaries: role == "standby", SkipStandbys: role == "primary",
+		Node: n.ID, SkipPrimaries: role == "standby", SkipStandbys: role == "primary",
 		OnlyPending: c.Bool("pending"), Force: c.Bool("force"), Timeout: c.Duration("wait"),
 		OnStep: printer.printStep, OnPrimary: printer.printOperation, OnStandby: f.PrintRestart,
 	}
@@ -108,13 +111,18 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 		errs = append(errs, cmdutil.Usagef("invalid --role %s: use primary or standby", role))
 	}
 	switch {
+	case err != nil && group == nil:
 	case n.ID != "" && group != nil && n.Group != *group:
 		errs = append(errs, fmt.Errorf("node %s belongs to group %d", n.Name, n.Group))
 	case n.ID != "":
 		o.Groups = []fsm.GroupID{n.Group}
-	case group != nil || c.String("node") == "" && !c.Bool("all"):
-		g, err := cmdutil.FindGroup(c, st)
-		o.Groups, errs = []fsm.GroupID{g.ID}, append(errs, err)
+	case group == nil && c.Bool("all"):
+		o.Groups = st.State.GroupIDs()
+	default:
+		g, groupErr := cmdutil.FindGroup(c, st)
+		if errs = append(errs, groupErr); err == nil && groupErr == nil {
+			o.Groups = []fsm.GroupID{g.ID}
+		}
 	}
 	if v := c.String("older-than"); v != "" {
 		if o.OlderThan, err = pgconf.ParseVersion(v); err != nil {

@@ -43,7 +43,8 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 		}
 	}
 	to, err := pl.checkServers(ctx, s, g)
-	if err != nil && g.Op.FromUnhealthy { // No operator waits for the list, and the failover must not be delayed.
+	// Further checks would only add objections for an operator to read, and would delay the failover that follows.
+	if err != nil && g.Op.ForestallsFailover() {
 		return "", err
 	}
 	ctx, cancel := limitIfRefused(ctx, err)
@@ -110,7 +111,7 @@ func (pl Planner) chooseCandidate(
 	ctx context.Context, s *fsm.State, g fsm.Group, requestedID fsm.NodeID,
 ) (fsm.NodeID, error) {
 	choose := decide.ChooseSwitchoverCandidate
-	if g.Op != nil && g.Op.FromUnhealthy { // The Raft leader has already chosen the candidate, with the same function.
+	if g.Op.ForestallsFailover() { // After a refusal, the election would promote the same standby without a pause.
 		choose = decide.ChooseCandidate
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
@@ -184,8 +185,9 @@ func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLS
 	return nil
 }
 
-// checkReportedReplay returns an error unless the candidate soon replays the WAL that the primary has last reported. It
-// replaces the check after the checkpoints, if no switchover will follow.
+// checkReportedReplay returns an error unless the candidate soon replays the WAL up to the LSN in the primary's last
+// keepalive. A dry run and a refused switchover use it instead of checkpointBoth, because they must not cause
+// checkpoints.
 func (pl Planner) checkReportedReplay(ctx context.Context, s *fsm.State, g fsm.Group, to fsm.NodeID) error {
 	l := pl.Env.Leading.Load()
 	if l == nil {

@@ -202,7 +202,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"not_made_eligible": "in failsafe mode only members that the primary knows can be promoted, and " +
 		"the primary has not yet recorded it as eligible",
 	"not_promotable":           "it cannot be promoted",
-	"candidate_cannot_restart": "it could not restart: %s",
+	"candidate_cannot_restart": "it could not restart: %s; correct that, or promote it with 'matriarch failover'",
 	"candidate_unhealthy":      "it is unhealthy: %s",
 	"agent_silent":             "its agent is not responding",
 	"agent_silent_for":         "its agent has not responded for %s",

@@ -1,0 +1,22 @@
+package leader
+
+import (
+	"errors"
+	"reflect"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/objection"
+)
+
+type codedError struct{ fsm.Reason }
+
+func (e codedError) Error() string { return string(e.Code) }
+
+func TestListOfObjectionsRetainsReasonCodes(t *testing.T) {
+	coded := fsm.ReasonSlotsNotCopied.With("db2", "cdc")
+	got := errorAsReason(objection.Join(codedError{coded}, errors.New("no answer")))
+	if want := fsm.ReasonList.With(coded, "no answer"); !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}

@@ -1,0 +1,39 @@
+package switchover
+
+import (
+	"strings"
+	"testing"
+
+	"matriarch/citus"
+	"matriarch/citus/metadata"
+	"matriarch/fsm"
+	"matriarch/internal/node/env"
+	"matriarch/internal/objection"
+	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
+)
+
+// The test uses a restart, which has the checks of a switchover except the choice of a candidate. That choice would
+// need a Raft leader.
+func TestCheckListsFailuresOfServersAndOfCitus(t *testing.T) {
+	s := viewtest.State()
+	for id, n := range s.Nodes {
+		if n.Postgres != "" {
+			n.Postgres = "127.0.0.1:" + string('1'+rune(n.Group)) // No server listens on these ports.
+			s.Nodes[id] = n
+		}
+	}
+	g := s.Groups[1]
+	g.Op = &fsm.Operation{Kind: fsm.Restart, Force: true}
+	pool := citus.NewPool(metadata.Config{User: "postgres", Password: func() string { return "" }})
+	defer pool.Close()
+	// The router has no handlers, so the checkpoint fails.
+	pl := Planner{Env: &env.Env{Router: rpc.NewRouter(g.Lease.Holder, nil, nil)}, Citus: pool}
+
+	_, err := pl.Check(t.Context(), 1, s, g)
+	got := objection.Split(err)
+	if len(got) != 2 || !strings.Contains(got[0].Error(), "checkpoint") ||
+		!strings.Contains(got[1].Error(), "database "+s.Cluster.Settings.Databases[0]) {
+		t.Errorf("got %v, want a failed checkpoint and a failed check of Citus", err)
+	}
+}
