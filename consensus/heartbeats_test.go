@@ -69,7 +69,6 @@ func TestFollowersLearnOfChangesImmediately(t *testing.T) {
 
 		write := l.store.write
 		l.store.write = func(logs []*raft.Log) error { time.Sleep(20 * time.Millisecond); return write(logs) }
-		k.Epoch = fsm.Epoch{N: 1}
 		go func() { _, _ = l.Keepalive(t.Context(), k) }() // Its tick is appended during the write of the token.
 		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
 		time.Sleep(50 * time.Millisecond)

@@ -30,7 +30,7 @@ func TestFailingLogIsReported(t *testing.T) {
 			t.Helper()
 			h.eventually(time.Minute, "the condition "+want.String(), func() bool {
 				time.Sleep(500 * time.Millisecond)
-				_, err := p.sendKeepalive(0, "i", fsm.Epoch{N: 1}) // A renewal causes a log entry.
+				_, err := p.sendKeepalive(0, "i", fsm.Epoch{})
 				return err == nil && p.LogCondition() == want
 			})
 		}

@@ -153,7 +153,7 @@ func (c *contacts) allowedDelay(
 	case p == nil || c.term != req.Term:
 		return 0, nil
 	case isHeartbeat(req): // The peer's regular message is due earlier, and serves as a heartbeat.
-		return untilDue(p.answeredAt.Add(interval/2), interval), nil
+		return untilDue(p.answeredAt.Add(interval/10), interval), nil
 	case p.match < req.PrevLogEntry, p.commit < max(c.lastUrgentChange, p.awaited),
 		req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
 		return 0, nil

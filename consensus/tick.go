@@ -52,8 +52,6 @@ type term struct {
 	expiring            map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
 	firstKeepalives     map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
 	lsnAt               map[fsm.NodeID]time.Time  // when each node's report was last replicated
-	progress            map[fsm.NodeID]fsm.Report // reports of mere WAL progress that wait for the next tick
-	tickedAt            time.Time
 
 	mu             sync.Mutex
 	lastKeepalives map[fsm.NodeID]ReceivedKeepalive
@@ -99,8 +97,8 @@ func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 		keepalives:          make(chan pendingKeepalive), proposals: make(chan proposal),
 		entriesDone: make(chan entryDone), done: make(chan struct{}),
 		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{},
-		firstKeepalives: map[fsm.GroupID]fsm.Epoch{}, progress: map[fsm.NodeID]fsm.Report{},
-		lsnAt: map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
+		firstKeepalives: map[fsm.GroupID]fsm.Epoch{},
+		lsnAt:           map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
 	}
 }
 
@@ -120,10 +118,6 @@ func (t *term) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case b := <-t.keepalives:
-			if !t.noteReport(b) {
-				b.reply <- outcome{Applied: fsm.Applied{State: t.n.State()}}
-				continue
-			}
 			t.batch = append(t.batch, b)
 			switch {
 			case t.isFirstKeepalive(b): // A new primary is waiting for the answer.
@@ -155,20 +149,6 @@ func (t *term) run(ctx context.Context) {
 		}
 		expiry.Reset(t.expire(ctx, &wg))
 	}
-}
-
-// noteReport stores a report of mere WAL progress for the next tick, if that report is due. It returns true if the
-// keepalive needs a tick of its own: it renews a lease, its report has changed, or no other tick is to be expected.
-func (t *term) noteReport(b pendingKeepalive) (needsTick bool) {
-	s := t.n.State()
-	delete(t.progress, b.Node)
-	if isReportUrgent(s, b.Keepalive) {
-		return true
-	}
-	if t.isProgressDue(s, b.Keepalive) {
-		t.progress[b.Node] = b.Report
-	}
-	return !b.Epoch.IsZero() || len(t.progress) > 0 && time.Since(t.tickedAt) > lsnReportInterval
 }
 
 // announceCommit appends an empty tick, from which the followers learn the commit index.
@@ -251,18 +231,13 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 		if g, ok := s.Groups[b.Group]; ok && g.Lease.Holder == b.Node {
 			t.lessor.Renew(b.received, g, b.Epoch, b.Instance)
 		}
-		if isReportUrgent(s, b.Keepalive) {
+		if isReportUrgent(s, b.Keepalive) || t.isProgressDue(s, b.Keepalive) {
 			if !b.Report.EqualIgnoringProgress(s.Nodes[b.Node].Report) {
 				changed = append(changed, b.Group)
 			}
 			reports[b.Node] = b.Report
+			t.lsnAt[b.Node] = time.Now()
 		}
-	}
-	maps.Copy(reports, t.progress) // A waiting report is its node's newest.
-	clear(t.progress)
-	t.tickedAt = time.Now()
-	for id := range reports {
-		t.lsnAt[id] = t.tickedAt
 	}
 	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), entryDone{changed: changed}, func(o outcome) {
 		for _, b := range batch {
@@ -303,7 +278,7 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 			continue
 		}
 		t.expiring[e.Group] = time.Time{}
-		t.n.cfg.Log.Warn("expiring the primary's lease: the primary sent no keepalive in time",
+		t.n.cfg.Log.Warn("expiring the primary's lease: the primary did not renew it in time",
 			"group", e.Group, "epoch", e.Epoch.String())
 		s := entryDone{changed: []fsm.GroupID{e.Group}, expire: &e.Group}
 		t.append(ctx, wg, encode(e), s, func(outcome) {})
@@ -318,17 +293,21 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 	return max(wait, time.Millisecond)
 }
 
-// keepalive returns the answer to k. If k renews a lease or has a changed report, it first waits until the next tick is
-// committed.
+// keepalive returns the answer to k. It first adds k to the next tick and waits for that tick's commit if k renews a
+// lease, has an urgent report, or arrives at the time of the regular renewals.
 func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
 	b := pendingKeepalive{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
-	if active := t.n.State().Cluster.ActiveProtocol; active < fsm.Protocol {
+	s := t.n.State()
+	if active := s.Cluster.ActiveProtocol; active < fsm.Protocol {
 		b.Report = fsm.WithoutNewerFields(k.Report, active)
 	}
 	t.mu.Lock()
 	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report}
 	t.mu.Unlock()
+	if k.Epoch.IsZero() && !isReportUrgent(s, b.Keepalive) && !t.scheduleOf(s, k.Group).IsRenewalTime() {
+		return t.answer(b, s), nil
+	}
 	o, err := sendAndWait(ctx, t, t.keepalives, b, b.reply)
 	if err != nil {
 		return lease.KeepaliveAnswer{}, err
@@ -342,11 +321,11 @@ func (t *term) answer(b pendingKeepalive, s *fsm.State) lease.KeepaliveAnswer {
 	l, held := lease.Answer(s, b.Group, b.Node, b.Instance, b.Epoch)
 	_, known := s.Nodes[b.Node]
 	_, removed := s.Removed[b.Node]
-	nextIn, renewIn := t.schedule(s, b.Group)
+	schedule := t.scheduleOf(s, b.Group)
 	return lease.KeepaliveAnswer{
-		Held: held, Lease: l, Index: s.Index, NextIn: nextIn, RenewIn: renewIn, Removed: removed,
-		Unknown: !known && !removed,
-		Term:    t.number, Time: time.Now(), Present: t.recentlySeenMembers(s, b.Group),
+		Held: held, Lease: l, Index: s.Index, Removed: removed, Unknown: !known && !removed,
+		NextIn: schedule.UntilKeepalive(l.Holder == b.Node), RenewIn: schedule.UntilRenewal(),
+		Term: t.number, Time: time.Now(), Present: t.recentlySeenMembers(s, b.Group),
 	}
 }
 
@@ -366,23 +345,14 @@ func (t *term) recentlySeenMembers(s *fsm.State, g fsm.GroupID) (out []fsm.NodeI
 	return out
 }
 
-// schedule returns how long the members of a group should wait before their next keepalive, and its primary before the
-// next renewal of the lease. It aligns all nodes to a common schedule, so that one Raft log entry serves many
-// keepalives. In a large cluster, the groups get staggered times. A single burst would take so long to process that the
-// last nodes would seem unreachable.
-func (t *term) schedule(s *fsm.State, g fsm.GroupID) (keepaliveIn, renewalIn time.Duration) {
+// scheduleOf returns the schedule of a group's keepalives. All groups have the same schedule, so that one log entry
+// serves many keepalives. In a large cluster, the groups get staggered times. A single burst would take so long to
+// process that the last nodes would seem unreachable.
+func (t *term) scheduleOf(s *fsm.State, g fsm.GroupID) lease.Schedule {
 	ttl := cmp.Or(s.Cluster.Settings.TTL, fsm.DefaultSettings().TTL)
-	every := lease.Interval(ttl)
 	turns := 1 + len(s.Nodes)/nodesPerTurn
-	elapsed := time.Since(t.ready) + every*time.Duration(max(int(g), 0)%turns)/time.Duration(turns)
-	untilNext := func(interval time.Duration) time.Duration {
-		in := interval - elapsed%interval
-		if in <= every/2 {
-			in += interval
-		}
-		return in
-	}
-	return untilNext(every), untilNext(lease.RenewalInterval(ttl))
+	shift := lease.Interval(ttl) * time.Duration(max(int(g), 0)%turns) / time.Duration(turns)
+	return lease.Schedule{TTL: ttl, Elapsed: time.Since(t.ready) + shift}
 }
 
 // propose appends an entry in this term and waits for its answer.

@@ -68,7 +68,7 @@ func (p *peer) startKeepalives(g fsm.GroupID, instance string, e fsm.Epoch) (sto
 				wait = a.NextIn
 			}
 			if a.Held {
-				renewAt = time.Now().Add(a.RenewIn - a.NextIn/2)
+				renewAt = time.Now().Add(a.RenewIn - 250*time.Millisecond)
 			}
 		}
 	}()
@@ -421,22 +421,23 @@ func TestProgressSharesTheRenewalTicks(t *testing.T) {
 			for range steps {
 				report.Receive++
 				k := lease.Keepalive{Node: standby.id, Report: report}
-				if _, err := standby.Keepalive(t.Context(), k); err != nil {
+				answer, err := standby.Keepalive(t.Context(), k)
+				if err != nil {
 					t.Fatal(err)
 				}
-				time.Sleep(700 * time.Millisecond)
+				time.Sleep(answer.NextIn)
 			}
 		}
 		advance(10)
 		before := l.State().Index
 		for range 40 {
 			advance(1)
-			if got := l.State().Nodes[standby.id].Report.Receive; got+8 < report.Receive {
+			if got := l.State().Nodes[standby.id].Report.Receive; got+4 < report.Receive {
 				t.Fatalf("the state has position %d, and the standby is at %d", got, report.Receive)
 			}
 		}
-		if n := l.State().Index - before; n > 15 {
-			t.Errorf("%d entries in 28 s, want 14", n)
+		if n := l.State().Index - before; n > 21 {
+			t.Errorf("%d entries in 40 s, want 20", n)
 		}
 	})
 }

@@ -35,7 +35,7 @@ func TestMessagesToNonVotersAreThrottled(t *testing.T) {
 			return most
 		}
 		if v, s := silence(voter), silence(spare); v > 250*time.Millisecond || s < 800*time.Millisecond ||
-			s > 1500*time.Millisecond {
+			s > 1200*time.Millisecond {
 			t.Errorf("silence of up to %s towards a voter, %s towards another", v, s)
 		}
 		res := h.submit(l, fsm.GroupSet{Group: 5, Values: fsm.SettingValues{"mode": "on"}})

@@ -30,3 +30,12 @@ type KeepaliveAnswer struct {
 	Term    uint64        `json:"term"`
 	Time    time.Time     `json:"time"` // the leader's wall clock, for diagnostics only
 }
+
+// Wait returns the time until the next keepalive. That is NextIn, unless NextIn does not fit the keepalive interval
+// that the node knows.
+func (a KeepaliveAnswer) Wait(interval time.Duration) time.Duration {
+	if a.NextIn <= 0 || a.NextIn > 3*interval {
+		return interval
+	}
+	return a.NextIn
+}

@@ -35,22 +35,6 @@ func UsableDuration(ttl time.Duration) time.Duration {
 	return ttl*(1000-Drift)/(1000+Drift) - Margin
 }
 
-// maxInterval keeps keepalives frequent even if the lease TTL is long. Missing keepalives are the first sign that a
-// node has failed.
-const maxInterval = 500 * time.Millisecond
-
-// maxRenewalInterval limits how much of a long lease has already passed when the Raft majority becomes unavailable.
-const maxRenewalInterval = 2 * time.Second
-
-// Interval returns the time between keepalives for a lease with the given TTL.
-func Interval(ttl time.Duration) time.Duration { return min(ttl/10, maxInterval) }
-
-// RenewalInterval returns the time between two renewals of a lease with the given TTL. It is a multiple of Interval.
-// Every renewal costs each node a write to its Raft log, so the keepalives in between only show that the node is alive.
-func RenewalInterval(ttl time.Duration) time.Duration {
-	return min(ttl/10, maxRenewalInterval).Truncate(Interval(ttl))
-}
-
 // Holder tracks until when this node may use its lease. The zero value holds no lease. A Holder is not safe for
 // concurrent use.
 type Holder struct {

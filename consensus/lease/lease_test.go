@@ -188,14 +188,6 @@ func TestAnswer(t *testing.T) {
 
 // TestIntervalIsShortUnderLongLeases checks that the keepalive interval stays far below 2 s, after which a node counts
 // as unreachable. A node without a lease sends only half as often.
-func TestRenewalsCoincideWithKeepalives(t *testing.T) {
-	for ttl := 4 * time.Second; ttl <= 2*time.Minute; ttl += 300 * time.Millisecond {
-		if got := RenewalInterval(ttl); got < Interval(ttl) || got > ttl/10 || got%Interval(ttl) != 0 {
-			t.Errorf("TTL %s: renewals every %s, keepalives every %s", ttl, got, Interval(ttl))
-		}
-	}
-}
-
 func TestIntervalIsShortUnderLongLeases(t *testing.T) {
 	for ttl, want := range map[time.Duration]time.Duration{
 		4 * time.Second:  400 * time.Millisecond,

@@ -57,8 +57,8 @@ func (a *Arbiter) Run(ctx context.Context) error {
 			a.Log.Debug("could not send a keepalive to the Raft leader", "error", err)
 		case answer.Removed:
 			a.MarkRemoved()
-		case answer.NextIn > 0 && answer.NextIn <= 2*interval:
-			wait += answer.NextIn // Without a lease to renew, half the rate is enough to count as alive.
+		default:
+			wait = answer.Wait(interval)
 		}
 		if a.isRemoved.Load() {
 			return ErrRemoved

@@ -228,9 +228,13 @@ func (c fakeControl) Keepalive(ctx context.Context, b lease.Keepalive) (lease.Ke
 	if isSilent {
 		return lease.KeepaliveAnswer{}, hang(ctx)
 	}
+	nextIn := time.Second
+	if l.Holder == b.Node {
+		nextIn /= 2
+	}
 	return lease.KeepaliveAnswer{
 		Held: l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch, Lease: l, Index: 1,
-		NextIn: 500 * time.Millisecond, RenewIn: renewIn, Present: present,
+		NextIn: nextIn, RenewIn: renewIn, Present: present,
 	}, c.call(ctx, "keepalive")
 }
 

@@ -87,9 +87,9 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	k.Report.Clients = r.clients.Result()
 	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.
 	l, status := s.Groups[n.Group].Lease, r.sentinel.status()
-	holdsLease := l.Holder == r.self && l.Instance == instance && status.Connected &&
+	mayRenew := l.Holder == r.self && l.Instance == instance && status.Connected &&
 		status.SinceAnswer < decide.SentinelSilence
-	if holdsLease && (!time.Now().Before(r.renewAt) || !r.lease.isRenewedByLeader(instance, l.Epoch, s.Index)) {
+	if mayRenew && (!time.Now().Before(r.renewAt) || !r.lease.isRenewedByLeader(instance, l.Epoch, s.Index)) {
 		k.Epoch = l.Epoch
 	}
 	timeout := 2 * interval
@@ -109,18 +109,11 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	}
 	r.control.presence.update(answer.Present)
 	if answer.Held {
-		// The keepalive that is meant to renew may be sent slightly early.
+		// Subtracting half an interval selects the keepalive that is nearest to the scheduled renewal.
 		r.renewAt = time.Now().Add(min(answer.RenewIn, lease.RenewalInterval(answer.Lease.TTL)) - interval/2)
 		if until, moved := r.lease.renew(sent, instance, answer); moved {
 			r.onLeaseExtended(ctx, answer.Lease.Epoch, until)
 		}
 	}
-	wait = interval
-	if answer.NextIn > 0 && answer.NextIn <= 2*interval {
-		wait = answer.NextIn
-	}
-	if !holdsLease {
-		wait += interval // Without a lease to renew, half the rate is enough to count as alive.
-	}
-	return wait, true
+	return answer.Wait(interval), true
 }

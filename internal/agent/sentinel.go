@@ -14,7 +14,7 @@ import (
 const (
 	// primaryPingInterval is the time between pings of the sentinel while the node holds the lease or runs a primary.
 	// It is short because a frozen sentinel cannot fence the primary.
-	primaryPingInterval = primaryIdleInterval
+	primaryPingInterval = 500 * time.Millisecond
 	idlePingInterval    = time.Second
 	pingTimeout         = 2 * time.Second
 )

@@ -25,6 +25,8 @@ func (b *fakeCluster) Term() uint64 { return 1 }
 
 func (b *fakeCluster) State() *fsm.State { return b.state }
 
+func (*fakeCluster) LastContact() time.Time { return time.Time{} }
+
 func (b *fakeCluster) SinceKeepalive(fsm.NodeID) (time.Duration, bool) { return 0, true }
 
 func (b *fakeCluster) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {

@@ -19,6 +19,8 @@ type silentPrimaries struct {
 	probed chan fsm.GroupID
 }
 
+func (*silentPrimaries) LastContact() time.Time { return time.Time{} }
+
 func (l *silentPrimaries) SinceKeepalive(n fsm.NodeID) (time.Duration, bool) {
 	g, _ := strconv.Atoi(string(n))
 	return time.Duration(g) * time.Second, true

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -13,9 +14,11 @@ const (
 	// maxSteps limits the events that are recorded for one change of primary. Beyond the limit, an event in the middle
 	// is dropped.
 	maxSteps = 24
-	// maxEntryGap is the longest normal time between two Raft entries. After a longer gap, this node may be replaying
-	// old entries.
-	maxEntryGap = 3 * time.Second
+	// maxEntryGap is the longest time between two Raft entries that includes at most one Raft election. After a longer
+	// gap, this node may be replaying old entries.
+	maxEntryGap = lease.MaxRenewalInterval + 2500*time.Millisecond
+	// sameIncidentWithin is the time within which two failures are assumed to have the same cause.
+	sameIncidentWithin = 3 * time.Second
 	// catchUpTime is how long after a gap between Raft entries this node is assumed to apply entries as they are
 	// committed.
 	catchUpTime = time.Second
@@ -30,7 +33,7 @@ type stopwatch struct {
 	applied      []time.Time // applied holds when the last Raft entries were applied, oldest first.
 	steadySince  time.Time   // steadySince is the end of the last gap longer than maxEntryGap.
 	leadingSince time.Time   // leadingSince is zero on a follower.
-	// previousLeaderContact is the time of the previous leader's last entry, or zero if that is unknown.
+	// previousLeaderContact is when the previous leader was last known to work, or zero if that is unknown.
 	previousLeaderContact time.Time
 	signsOfLife           map[fsm.GroupID]signsOfLife
 	changes               map[fsm.GroupID]*primaryChange
@@ -132,10 +135,10 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	s, leads := w.signsOfLife[was.ID], !w.leadingSince.IsZero()
 	silent := h.Kind == fsm.EventExpired || h.Class == decide.ClassHolderDead
 	add := func(at time.Time, kind fsm.EventKind) { change.add(at, fsm.Event{Kind: kind, Node: h.Node}) }
-	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.leadingSince) < maxEntryGap)
+	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.leadingSince) < sameIncidentWithin)
 	switch {
-	case h.Kind == fsm.EventExpired && s.probe.After(s.keepalive.Add(maxEntryGap)): // PostgreSQL outlived its agent.
-		add(s.probe, fsm.EventLastProbe)
+	case h.Kind == fsm.EventExpired && s.probe.After(s.keepalive.Add(sameIncidentWithin)):
+		add(s.probe, fsm.EventLastProbe) // PostgreSQL outlived its agent.
 	case silent && !s.keepalive.IsZero():
 		add(s.keepalive, fsm.EventLastKeepalive)
 	case silent && !leads && h.Kind == fsm.EventExpired:
@@ -167,8 +170,9 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 
 // onTermBegin records that this node has become the Raft leader, and estimates when the previous leader failed. The
 // estimate is the start of the longest recent pause between applied Raft entries. The most recent pause would be wrong,
-// because a new leader first applies the entries that its predecessor left.
-func (w *stopwatch) onTermBegin(now time.Time) {
+// because a new leader first applies the entries that its predecessor left. The time lastContact, of this node's last
+// Raft contact, is more precise if it is shortly after that start. A later contact was probably with a candidate.
+func (w *stopwatch) onTermBegin(now, lastContact time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.leadingSince, w.previousLeaderContact, w.signsOfLife = now, time.Time{}, map[fsm.GroupID]signsOfLife{}
@@ -184,6 +188,8 @@ func (w *stopwatch) onTermBegin(now time.Time) {
 	since := w.previousLeaderContact.Sub(w.steadySince)
 	if since >= 0 && since < catchUpTime || len(w.applied) > 0 && w.previousLeaderContact.Equal(w.applied[0]) {
 		w.previousLeaderContact = time.Time{} // This node has just started.
+	} else if after := lastContact.Sub(w.previousLeaderContact); after > 0 && after < maxEntryGap {
+		w.previousLeaderContact = lastContact
 	}
 	for _, change := range w.changes {
 		if change.openedEpoch.IsZero() {

@@ -49,7 +49,7 @@ func (w *timedNode) elect(to fsm.NodeID, n uint64) {
 }
 
 func (w *timedNode) becomeEstablishedLeader() {
-	w.onTermBegin(w.now)
+	w.onTermBegin(w.now, time.Time{})
 	w.ticks(10)
 	w.setSignsOfLife(0, signsOfLife{keepalive: w.now})
 }
@@ -71,13 +71,20 @@ func TestStopwatch(t *testing.T) {
 		}, "0 last_keepalive, 1000 revoked C130, 1000 election_waiting C310", 1300},
 		"host lost with the Raft leader": {func(w *timedNode) {
 			w.apply(900, fsm.Tick{}) // The new leader commits the old leader's last entry.
-			w.onTermBegin(w.now)
+			w.onTermBegin(w.now, time.Time{})
 			w.apply(1000, revoke)
 		}, "0 last_leader_contact, 900 leader_elected, 1900 revoked C130", 2200},
+		"host lost with the Raft leader, long after the last renewal": {func(w *timedNode) {
+			w.wait(1900)
+			lastHeartbeat := w.now
+			w.apply(1400, fsm.Tick{})
+			w.onTermBegin(w.now, lastHeartbeat)
+			w.apply(1000, revoke)
+		}, "0 last_leader_contact, 1400 leader_elected, 2400 revoked C130", 2700},
 		"Raft leader lost in the middle": {func(w *timedNode) {
 			w.apply(500, revoke)
 			w.wait(800)
-			w.onTermBegin(w.now)
+			w.onTermBegin(w.now, time.Time{})
 		}, "0 last_keepalive, 1000 revoked C130, 1800 leader_elected", 2100},
 		"only the agent lost": {func(w *timedNode) {
 			w.becomeEstablishedLeader()
@@ -90,7 +97,7 @@ func TestStopwatch(t *testing.T) {
 		},
 		"no majority for a minute": {func(w *timedNode) {
 			w.apply(60_000, fsm.Tick{})
-			w.onTermBegin(w.now)
+			w.onTermBegin(w.now, time.Time{})
 			w.apply(100, release)
 		}, "at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
 		"stopped manually during maintenance": {func(w *timedNode) {
@@ -109,7 +116,7 @@ func TestStopwatch(t *testing.T) {
 		"all nodes restarted": {func(w *timedNode) {
 			w.applied = nil
 			w.apply(1, fsm.Tick{}, fsm.Tick{})
-			w.onTermBegin(w.now)
+			w.onTermBegin(w.now, time.Time{})
 			w.apply(1000, revoke)
 		}, "at least, 0 leader_elected, 1000 revoked C130", 1300},
 		"the log is replayed": {func(w *timedNode) { w.applied = nil; w.apply(1, revoke) }, "", 0},

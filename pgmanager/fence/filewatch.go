@@ -9,7 +9,7 @@ import (
 	"matriarch/internal/account"
 )
 
-// fileWatch uses inotify to signal that a file was deleted, renamed or replaced. A nil fileWatch never signals.
+// fileWatch uses inotify to report that a file was deleted, renamed or replaced. A nil fileWatch reports nothing.
 type fileWatch struct {
 	fd      int
 	file    *os.File // wraps fd for Go's poller
@@ -22,12 +22,12 @@ func newFileWatch() (*fileWatch, error) {
 		return nil, fmt.Errorf("could not create an inotify instance: %w", err)
 	}
 	w := &fileWatch{fd: fd, file: os.NewFile(uintptr(fd), "inotify"), changed: make(chan struct{}, 1)}
-	go signalReads(w.file, w.changed)
+	go notifyOfReads(w.file, w.changed)
 	return w, nil
 }
 
-// arm requests one signal for the next change of the file at path, and reports whether the file is now watched. The
-// path is resolved with the permissions of the given account.
+// arm requests one notification of the next change of the file at path, and reports whether the file is now watched.
+// The path is resolved with the permissions of the given account.
 func (w *fileWatch) arm(as account.Account, path string) bool {
 	// IN_ATTRIB reports an unlink even while the file is open, or has another link.
 	const events = unix.IN_ATTRIB | unix.IN_DELETE_SELF | unix.IN_MOVE_SELF | unix.IN_ONESHOT | unix.IN_DONT_FOLLOW
@@ -50,16 +50,16 @@ func (w *fileWatch) close() {
 	}
 }
 
-// signalReads reads and discards the kernel's events from file until the file is closed. After each read, it makes sure
-// that the channel signals, which must be buffered, has a value.
-func signalReads(file *os.File, signals chan<- struct{}) {
+// notifyOfReads reads and discards the kernel's events from file until the file is closed. After each read, it makes
+// sure that the channel notify, which must be buffered, has a value.
+func notifyOfReads(file *os.File, notify chan<- struct{}) {
 	var events [256]byte
 	for {
 		if _, err := file.Read(events[:]); err != nil {
 			return
 		}
 		select {
-		case signals <- struct{}{}:
+		case notify <- struct{}{}:
 		default:
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"matriarch/internal/account"
 )
 
-// TestFileWatch checks that each way of removing a file from its path is signaled. A missed signal hangs the test.
+// TestFileWatch checks that each way of removing a file from its path is reported. A missed event hangs the test.
 func TestFileWatch(t *testing.T) {
 	var as account.Account
 	for name, remove := range map[string]func(path string) error{

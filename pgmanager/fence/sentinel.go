@@ -22,6 +22,10 @@ const (
 	slowKillThreshold = time.Second            // a kill that takes longer is logged
 )
 
+// roleCheckDelay is the time from an inotify event to the check of standby.signal. It limits the work that PostgreSQL's
+// account can cause by touching the file.
+const roleCheckDelay = 20 * time.Millisecond
+
 // Config is the configuration of a sentinel process.
 type Config struct {
 	Socket  string // path of the Unix socket; Socket+".lock" is locked while Run lives
@@ -54,9 +58,9 @@ type sentinel struct {
 	log *slog.Logger
 	srv *server
 
-	alarm      *alarm     // nil if timerfd is unavailable
-	signalFile *fileWatch // watches standby.signal; nil if inotify is unavailable
-	watchdog   watchdog
+	alarm     *alarm     // nil if timerfd is unavailable
+	roleWatch *fileWatch // watches standby.signal; nil if inotify is unavailable
+	watchdog  watchdog
 
 	guard              guard
 	pm                 *postmaster
@@ -105,12 +109,12 @@ func Run(ctx context.Context, cfg Config) error {
 		log.Warn("lease timer is unavailable; checking for lease expiry by polling instead", "error", err)
 	}
 	defer bell.close()
-	signalFile, err := newFileWatch()
+	roleWatch, err := newFileWatch()
 	if err != nil {
 		log.Info("inotify is unavailable; checking for a manual promotion by polling instead", "error", err)
 	}
-	defer signalFile.close()
-	s := &sentinel{cfg: cfg, log: log, srv: srv, alarm: bell, signalFile: signalFile, childless: true}
+	defer roleWatch.close()
+	s := &sentinel{cfg: cfg, log: log, srv: srv, alarm: bell, roleWatch: roleWatch, childless: true}
 	s.guard.instance = newInstance()
 	s.watchdog = watchdog{log: log, open: cfg.openWatchdog}
 	if s.watchdog.open == nil {
@@ -144,10 +148,9 @@ func (s *sentinel) loop(ctx context.Context) {
 		case <-s.adoptedGone():
 			s.onPostmasterExit(Exit{Code: -1, Reason: s.reason})
 		case <-s.alarm.expiries():
-		case <-s.signalFile.changes():
-			// The short delay limits the work that PostgreSQL's account can cause by touching the file.
-			if now := Clock(); s.nextRoleCheck.Until(now) > promotePoll {
-				s.nextRoleCheck = now.Add(promotePoll)
+		case <-s.roleWatch.changes():
+			if now := Clock(); s.nextRoleCheck.Until(now) > roleCheckDelay {
+				s.nextRoleCheck = now.Add(roleCheckDelay)
 			}
 		case <-timer.C:
 		}
@@ -250,7 +253,7 @@ func (s *sentinel) watchRole(now Stamp) {
 	if promoting := !s.guard.bound.Epoch.IsZero(); promoting {
 		every = promotePoll
 		s.orderPromotion()
-	} else if s.signalFile.arm(s.pm.as, filepath.Join(s.pm.dir, "standby.signal")) {
+	} else if s.roleWatch.arm(s.pm.as, filepath.Join(s.pm.dir, "standby.signal")) {
 		every = watchedRolePoll
 	}
 	s.nextRoleCheck = now.Add(every)
