@@ -37,7 +37,8 @@ func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term u
 		if !ok {
 			return nil
 		}
-		if delay := untilDue(sentAt.(time.Time), p.interval); delay <= 0 || !poll.Sleep(ctx, delay) {
+		delay := untilMultiple(sentAt.(time.Time).Add(p.interval), p.interval)
+		if delay <= 0 || !poll.Sleep(ctx, delay) {
 			return nil
 		}
 		if !p.leadsIn(term) {
@@ -46,9 +47,8 @@ func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term u
 	}
 }
 
-// untilDue returns the time until a message is due that follows the last one after an interval. The due time is rounded
-// down to a tenth of the interval, so that the leader wakes up only once for the messages to all peers.
-func untilDue(last time.Time, interval time.Duration) time.Duration {
-	due := last.Add(interval)
-	return time.Until(due) - due.Sub(due.Truncate(interval/10))
+// untilMultiple returns the time until the last multiple of step that is not after latest. Messages that are due at
+// similar times are thus sent together, and the leader wakes up only once for them.
+func untilMultiple(latest time.Time, step time.Duration) time.Duration {
+	return time.Until(latest) - latest.Sub(latest.Truncate(step))
 }

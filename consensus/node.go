@@ -62,7 +62,7 @@ type Config struct {
 // means the default that its comment gives.
 type Timing struct {
 	Heartbeat, Election, Lease time.Duration // Raft's timeouts, 500 ms each; Lease is the leader lease
-	Commit                     time.Duration // 500 ms: the commit index is resent after once to twice this time
+	Commit                     time.Duration // 1 s: the commit index is resent after once to twice this time
 	Transport                  time.Duration // 2 s: for one message between peers
 	LogWrite                   time.Duration // 1 s: a leader whose log write takes longer stops sending
 	SnapshotEvery              time.Duration // 2 min: between checks of SnapshotThreshold
@@ -74,7 +74,7 @@ func (t Timing) withDefaults() Timing {
 	t.Heartbeat = cmp.Or(t.Heartbeat, 500*time.Millisecond)
 	t.Election = cmp.Or(t.Election, 500*time.Millisecond)
 	t.Lease = cmp.Or(t.Lease, t.Heartbeat)
-	t.Commit = cmp.Or(t.Commit, 500*time.Millisecond)
+	t.Commit = cmp.Or(t.Commit, time.Second)
 	t.Transport = cmp.Or(t.Transport, 2*time.Second)
 	t.LogWrite = cmp.Or(t.LogWrite, time.Second)
 	t.SnapshotEvery = cmp.Or(t.SnapshotEvery, 2*time.Minute)

@@ -148,17 +148,17 @@ func (c *contacts) allowedDelay(
 ) (delay time.Duration, expedited <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p := c.peers[fsm.NodeID(id)]
+	p, step := c.peers[fsm.NodeID(id)], interval/10
 	switch {
 	case p == nil || c.term != req.Term:
 		return 0, nil
 	case isHeartbeat(req): // The peer's regular message is due earlier, and serves as a heartbeat.
-		return untilDue(p.answeredAt.Add(interval/10), interval), nil
+		return untilMultiple(p.answeredAt.Add(interval+step), step), nil
 	case p.match < req.PrevLogEntry, p.commit < max(c.lastUrgentChange, p.awaited),
 		req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
 		return 0, nil
 	}
-	if delay = untilDue(p.replicatedAt, interval); delay <= 0 {
+	if delay = untilMultiple(p.replicatedAt.Add(interval), step); delay <= 0 {
 		// This message was built before its delay, so newer entries may be missing from it.
 		p.awaited = max(p.awaited, c.lastChange)
 	}

@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +20,7 @@ const (
 	tickPerNode       = 50 * time.Microsecond // widens tickWindow per node, as all nodes store every entry
 	nodesPerTurn      = 256                   // nodes that send their keepalives at the same moment
 	enqueueTimeout    = time.Second           // for Raft's main goroutine to take an entry
-	lsnReportInterval = 3 * time.Second       // the least time between two replicated reports of mere WAL progress
+	lsnReportInterval = 4 * time.Second       // how often a node's mere WAL progress is replicated
 	lsnReportSpacing  = 50 * time.Millisecond // widens lsnReportInterval per node, for large clusters
 	expireRetryDelay  = 50 * time.Millisecond // while an Expire is pending, and after a failed one
 )
@@ -255,15 +254,15 @@ func isReportUrgent(s *fsm.State, k lease.Keepalive) bool {
 		isArchiveAwaited && k.Report.Archived != n.Report.Archived)
 }
 
-// isProgressDue reports whether a keepalive has new progress values, such as WAL positions, and enough time has passed
-// since the node's report was last written to the Raft log.
+// isProgressDue reports whether a keepalive has new progress values, such as WAL positions, and it is time to write
+// them to the Raft log. That time is the same for all members of a group, so that their positions are comparable.
 func (t *term) isProgressDue(s *fsm.State, k lease.Keepalive) bool {
 	n, isKnown := s.Nodes[k.Node]
-	was, is := n.Report, k.Report
-	hasProgressed := is.Archived != was.Archived || is.Receive != was.Receive || is.Replay != was.Replay ||
-		is.Copied != was.Copied || is.ToReplay != was.ToReplay || is.Rate != was.Rate
+	old, r := n.Report, k.Report
+	hasProgressed := r.Archived != old.Archived || r.Receive != old.Receive || r.Replay != old.Replay ||
+		r.Copied != old.Copied || r.ToReplay != old.ToReplay || r.Rate != old.Rate
 	interval := max(lsnReportInterval, time.Duration(len(s.Nodes))*lsnReportSpacing)
-	return isKnown && hasProgressed && time.Since(t.lsnAt[k.Node]) >= interval
+	return isKnown && hasProgressed && t.scheduleOf(s, k.Group).HasComeDue(interval, time.Since(t.lsnAt[k.Node]))
 }
 
 // expire proposes an Expire for every lease whose deadline has passed, and returns the time until the next check.
@@ -294,7 +293,7 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 }
 
 // keepalive returns the answer to k. It first adds k to the next tick and waits for that tick's commit if k renews a
-// lease, has an urgent report, or arrives at the time of the regular renewals.
+// lease, has an urgent report, or is its node's first keepalive in a renewal interval.
 func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
 	b := pendingKeepalive{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
@@ -303,9 +302,12 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 		b.Report = fsm.WithoutNewerFields(k.Report, active)
 	}
 	t.mu.Lock()
+	sincePrevious := time.Since(t.lastKeepalives[k.Node].At)
 	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report}
 	t.mu.Unlock()
-	if k.Epoch.IsZero() && !isReportUrgent(s, b.Keepalive) && !t.scheduleOf(s, k.Group).IsRenewalTime() {
+	schedule := t.scheduleOf(s, k.Group)
+	isRenewalTime := schedule.HasComeDue(lease.RenewalInterval(schedule.TTL), sincePrevious)
+	if k.Epoch.IsZero() && !isRenewalTime && !isReportUrgent(s, b.Keepalive) {
 		return t.answer(b, s), nil
 	}
 	o, err := sendAndWait(ctx, t, t.keepalives, b, b.reply)
@@ -349,9 +351,13 @@ func (t *term) recentlySeenMembers(s *fsm.State, g fsm.GroupID) (out []fsm.NodeI
 // serves many keepalives. In a large cluster, the groups get staggered times. A single burst would take so long to
 // process that the last nodes would seem unreachable.
 func (t *term) scheduleOf(s *fsm.State, g fsm.GroupID) lease.Schedule {
-	ttl := cmp.Or(s.Cluster.Settings.TTL, fsm.DefaultSettings().TTL)
-	turns := 1 + len(s.Nodes)/nodesPerTurn
-	shift := lease.Interval(ttl) * time.Duration(max(int(g), 0)%turns) / time.Duration(turns)
+	ttl := s.Cluster.Settings.TTL
+	if ttl <= 0 {
+		ttl = fsm.DefaultSettings().TTL
+	}
+	number, turns := time.Duration(max(g, 0)), time.Duration(1+len(s.Nodes)/nodesPerTurn)
+	shift := lease.Interval(ttl) * (number % turns) / turns
+	shift += number * lease.RenewalInterval(ttl) // This spreads the groups' reports of progress over several ticks.
 	return lease.Schedule{TTL: ttl, Elapsed: time.Since(t.ready) + shift}
 }
 

@@ -31,9 +31,8 @@ type KeepaliveAnswer struct {
 	Time    time.Time     `json:"time"` // the leader's wall clock, for diagnostics only
 }
 
-// Wait returns the time until the next keepalive. That is NextIn, unless NextIn does not fit the keepalive interval
-// that the node knows.
-func (a KeepaliveAnswer) Wait(interval time.Duration) time.Duration {
+// NextInOr returns NextIn, or the given keepalive interval if NextIn is missing or much longer than that interval.
+func (a KeepaliveAnswer) NextInOr(interval time.Duration) time.Duration {
 	if a.NextIn <= 0 || a.NextIn > 3*interval {
 		return interval
 	}

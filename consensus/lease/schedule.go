@@ -7,7 +7,7 @@ const (
 	// node has failed.
 	maxInterval = 500 * time.Millisecond
 	// MaxRenewalInterval limits how much of a long lease has already passed when the Raft majority becomes unavailable.
-	// It is also the longest time between two log entries of an idle cluster.
+	// It is also the usual time between two log entries of an idle cluster.
 	MaxRenewalInterval = 2 * time.Second
 )
 
@@ -20,11 +20,11 @@ func RenewalInterval(ttl time.Duration) time.Duration {
 	return min(ttl/10, MaxRenewalInterval).Truncate(Interval(ttl))
 }
 
-// Schedule is a moment in the Raft leader's schedule of keepalives. Keepalives and renewals are due whenever Elapsed is
-// a multiple of their interval. A keepalive counts as punctual if it is at most half an Interval early or late.
+// Schedule computes when keepalives and renewals are due: whenever Elapsed is a multiple of their interval. A keepalive
+// that arrives up to half an Interval before such a time counts as having arrived at that time.
 type Schedule struct {
 	TTL     time.Duration // must be positive
-	Elapsed time.Duration // since the schedule began
+	Elapsed time.Duration // from the start of the schedule until now
 }
 
 // UntilKeepalive returns the time until a node's next keepalive. For a node without a lease, half the rate is enough to
@@ -39,17 +39,18 @@ func (s Schedule) UntilKeepalive(isLeaseHolder bool) time.Duration {
 // UntilRenewal returns the time until the next keepalive that should renew a lease.
 func (s Schedule) UntilRenewal() time.Duration { return s.untilNext(RenewalInterval(s.TTL)) }
 
-// IsRenewalTime reports whether a punctual renewal could arrive now.
-func (s Schedule) IsRenewalTime() bool {
-	return s.UntilRenewal() > RenewalInterval(s.TTL)-Interval(s.TTL)/2
+// HasComeDue reports whether a task with the given interval has come due since it last ran, which was ago before now.
+func (s Schedule) HasComeDue(interval, ago time.Duration) bool {
+	return ago > s.sinceDue(interval)+Interval(s.TTL)/2
 }
 
-// untilNext returns the time until the next multiple of interval. It skips a multiple for which the present keepalive
-// is punctual.
 func (s Schedule) untilNext(interval time.Duration) time.Duration {
-	wait := interval - s.Elapsed%interval
-	if wait <= Interval(s.TTL)/2 {
-		wait += interval
-	}
-	return wait
+	return interval - s.sinceDue(interval)
+}
+
+// sinceDue returns the time since a task with the given interval was last due. The result is negative if the task is
+// due within half an Interval.
+func (s Schedule) sinceDue(interval time.Duration) time.Duration {
+	early := Interval(s.TTL) / 2
+	return (s.Elapsed+early)%interval - early
 }

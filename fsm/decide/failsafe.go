@@ -135,8 +135,8 @@ const (
 	// MaxPledge is the longest time for which a member promises not to become primary. Every lease is shorter.
 	MaxPledge = 10 * time.Minute
 	// recentLeaderContact is how recent a member's contact with a Raft leader must be for the member to refuse a
-	// failsafe pledge. An idle leader contacts a non-voter at least every 1.1 s.
-	recentLeaderContact = 1200 * time.Millisecond
+	// failsafe pledge. An idle leader contacts a non-voter every 1.1 s, plus a round trip.
+	recentLeaderContact = 1500 * time.Millisecond
 )
 
 // PledgeRules decide whether a member promises its primary not to become primary. The first matching rule applies, and

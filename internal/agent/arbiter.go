@@ -58,7 +58,7 @@ func (a *Arbiter) Run(ctx context.Context) error {
 		case answer.Removed:
 			a.MarkRemoved()
 		default:
-			wait = answer.Wait(interval)
+			wait = answer.NextInOr(interval)
 		}
 		if a.isRemoved.Load() {
 			return ErrRemoved

@@ -102,6 +102,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	cancel()
 	if err != nil {
 		r.log.Debug("could not send a keepalive to the Raft leader", "error", err)
+		r.renewAt = time.Time{}
 		return interval / 5, false
 	}
 	if answer.Removed && r.isRemoved.CompareAndSwap(false, true) {
@@ -115,5 +116,5 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 			r.onLeaseExtended(ctx, answer.Lease.Epoch, until)
 		}
 	}
-	return answer.Wait(interval), true
+	return answer.NextInOr(interval), true
 }

@@ -15,8 +15,9 @@ import (
 const (
 	// idleInterval is the time between two iterations of the agent's main loop when no event arrives.
 	idleInterval = time.Second
-	// primaryIdleInterval replaces idleInterval on a primary, which must soon notice the loss of a standby.
-	primaryIdleInterval = 500 * time.Millisecond
+	// activeInterval replaces idleInterval on a primary that writes WAL, does not answer, or misses a standby. Commits
+	// may then be waiting for the agent to change the synchronous set.
+	activeInterval = 500 * time.Millisecond
 	// observeTimeout limits the status query on the lease holder, so that a hung PostgreSQL cannot delay fencing.
 	observeTimeout = 500 * time.Millisecond
 	// standbyObserveTimeout limits the status query on a node without the lease. It is longer, because a healthy server
@@ -49,7 +50,7 @@ type Decision struct {
 
 func (a *Agent) loop(ctx context.Context) error {
 	// An agent that is stopping must not act: it may not even have learned that its sentinel is alive.
-	for ctx.Err() == nil {
+	for lastLSN := fsm.LSN(0); ctx.Err() == nil; {
 		if a.cfg.OnRound != nil {
 			a.cfg.OnRound()
 		}
@@ -63,9 +64,11 @@ func (a *Agent) loop(ctx context.Context) error {
 			return ErrRemoved
 		}
 		a.act(ctx, view, plan.Action)
+		wait := nextRoundIn(view, plan, lastLSN)
+		lastLSN = view.PG.LSN
 		select {
 		case <-ctx.Done():
-		case <-time.After(nextRoundIn(view, plan)):
+		case <-time.After(wait):
 		case <-a.wakeLoop:
 		case err := <-a.jobs.done:
 			a.jobs.finish(err)
@@ -76,11 +79,13 @@ func (a *Agent) loop(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// nextRoundIn returns how long the agent's main loop may sleep if no event arrives.
-func nextRoundIn(v decide.View, plan decide.Plan) time.Duration {
+// nextRoundIn returns how long the agent's main loop may sleep if no event arrives. The argument lastLSN is the
+// server's WAL position in the previous iteration.
+func nextRoundIn(v decide.View, plan decide.Plan, lastLSN fsm.LSN) time.Duration {
 	interval := idleInterval
-	if v.Sentinel.Primary {
-		interval = primaryIdleInterval
+	isStandbyMissing := slices.ContainsFunc(v.PG.Senders, func(s decide.Sender) bool { return !s.Streaming })
+	if v.Sentinel.Primary && (v.PG.LSN != lastLSN || !v.PG.Reachable || isStandbyMissing) {
+		interval = activeInterval
 	}
 	wait := cmp.Or(plan.Interval, poll.UntilMultiple(interval))
 	if v.Backoff > 0 {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"matriarch/fsm"
@@ -104,4 +105,25 @@ func TestAlternatingDecisionsDoNotDisplaceOlderOnes(t *testing.T) {
 	if _, isAlternating = appendDecision(history, Decision{At: now, Rule: "R340"}, isAlternating); isAlternating {
 		t.Error("a new decision counts as a repetition")
 	}
+}
+
+// TestOnlyAnIdlePrimaryIsObservedLessOften checks that the agent observes a primary twice a second whenever commits may
+// depend on it.
+func TestOnlyAnIdlePrimaryIsObservedLessOften(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for name, tc := range map[string]struct {
+			pg   decide.Postgres
+			want time.Duration
+		}{
+			"idle":            {decide.Postgres{Reachable: true, LSN: 1}, idleInterval},
+			"writing":         {decide.Postgres{Reachable: true, LSN: 2}, activeInterval},
+			"not answering":   {decide.Postgres{LSN: 1}, activeInterval},
+			"missing standby": {decide.Postgres{Reachable: true, LSN: 1, Senders: []decide.Sender{{}}}, activeInterval},
+		} {
+			v := decide.View{PG: tc.pg, Sentinel: decide.Sentinel{Primary: true}}
+			if got := nextRoundIn(v, decide.Plan{}, 1); got != tc.want {
+				t.Errorf("%s: the next observation is in %s, want %s", name, got, tc.want)
+			}
+		}
+	})
 }

@@ -14,8 +14,8 @@ const (
 	// maxSteps limits the events that are recorded for one change of primary. Beyond the limit, an event in the middle
 	// is dropped.
 	maxSteps = 24
-	// maxEntryGap is the longest time between two Raft entries that includes at most one Raft election. After a longer
-	// gap, this node may be replaying old entries.
+	// maxEntryGap is the longest normal time between two Raft entries, with an allowance for one Raft election. After a
+	// longer gap, this node may be replaying old entries.
 	maxEntryGap = lease.MaxRenewalInterval + 2500*time.Millisecond
 	// sameIncidentWithin is the time within which two failures are assumed to have the same cause.
 	sameIncidentWithin = 3 * time.Second
@@ -35,6 +35,7 @@ type stopwatch struct {
 	leadingSince time.Time   // leadingSince is zero on a follower.
 	// previousLeaderContact is when the previous leader was last known to work, or zero if that is unknown.
 	previousLeaderContact time.Time
+	previousLeaderEntry   time.Time // when its last entry was applied, which is about when it last renewed a lease
 	signsOfLife           map[fsm.GroupID]signsOfLife
 	changes               map[fsm.GroupID]*primaryChange
 	// lastMaintenance says when each group was last seen under maintenance.
@@ -152,8 +153,8 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 		add(w.previousLeaderContact, fsm.EventLastLeaderContact)
 		add(w.leadingSince, fsm.EventLeaderElected)
 	case newLeader && h.Kind == fsm.EventReleased && !was.Failsafe &&
-		w.leadingSince.Sub(w.previousLeaderContact) > was.Lease.TTL-fenceMargin:
-		add(w.previousLeaderContact.Add(was.Lease.TTL-fenceMargin), fsm.EventFenced)
+		w.leadingSince.Sub(w.previousLeaderEntry) > was.Lease.TTL-fenceMargin:
+		add(w.previousLeaderEntry.Add(was.Lease.TTL-fenceMargin), fsm.EventFenced)
 		add(w.leadingSince, fsm.EventLeaderElected)
 	default: // An unhealthy primary refuses writes before it reports the fault, and a release waits for a Raft leader.
 		change.isLowerBound = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased
@@ -185,10 +186,11 @@ func (w *stopwatch) onTermBegin(now, lastContact time.Time) {
 			break
 		}
 	}
+	w.previousLeaderEntry = w.previousLeaderContact
 	since := w.previousLeaderContact.Sub(w.steadySince)
 	if since >= 0 && since < catchUpTime || len(w.applied) > 0 && w.previousLeaderContact.Equal(w.applied[0]) {
 		w.previousLeaderContact = time.Time{} // This node has just started.
-	} else if after := lastContact.Sub(w.previousLeaderContact); after > 0 && after < maxEntryGap {
+	} else if after := lastContact.Sub(w.previousLeaderEntry); after > 0 && after < sameIncidentWithin {
 		w.previousLeaderContact = lastContact
 	}
 	for _, change := range w.changes {

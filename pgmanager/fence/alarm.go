@@ -23,7 +23,7 @@ func newAlarm() (*alarm, error) {
 		return nil, fmt.Errorf("could not create the lease timer: %w", err)
 	}
 	a := &alarm{fd: fd, file: os.NewFile(uintptr(fd), "alarm"), fired: make(chan struct{}, 1)}
-	go notifyOfReads(a.file, a.fired)
+	go forwardEvents(a.file, a.fired)
 	return a, nil
 }
 

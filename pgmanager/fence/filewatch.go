@@ -22,7 +22,7 @@ func newFileWatch() (*fileWatch, error) {
 		return nil, fmt.Errorf("could not create an inotify instance: %w", err)
 	}
 	w := &fileWatch{fd: fd, file: os.NewFile(uintptr(fd), "inotify"), changed: make(chan struct{}, 1)}
-	go notifyOfReads(w.file, w.changed)
+	go forwardEvents(w.file, w.changed)
 	return w, nil
 }
 
@@ -50,9 +50,9 @@ func (w *fileWatch) close() {
 	}
 }
 
-// notifyOfReads reads and discards the kernel's events from file until the file is closed. After each read, it makes
+// forwardEvents reads and discards the kernel's events from file until the file is closed. After each read, it makes
 // sure that the channel notify, which must be buffered, has a value.
-func notifyOfReads(file *os.File, notify chan<- struct{}) {
+func forwardEvents(file *os.File, notify chan<- struct{}) {
 	var events [256]byte
 	for {
 		if _, err := file.Read(events[:]); err != nil {

@@ -109,7 +109,7 @@ func (w *World) simulate(ctx context.Context, cancel context.CancelFunc) (why st
 		}
 	}()
 	w.clocksMayStop, w.earlyFailover = w.seed%5 == 4, w.seed%2 == 0
-	if w.seed%7 == 3 {
+	if w.seed%3 == 2 {
 		w.ttl = 2 * ttl // With this TTL, only every second keepalive renews the lease.
 	}
 	w.operationRefusalRate, w.ignoreQuitRate = 0.05, 0.1
