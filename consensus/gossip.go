@@ -75,7 +75,7 @@ func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	c.BindPort, c.AdvertisePort = gossipPort, gossipPort
 	c.TCPTimeout, c.ProbeInterval, c.ProbeTimeout = gossipTimeout, probeEvery, probeTimeout
 	c.AwarenessMaxMultiplier = 1 // no probe takes longer than probeEvery
-	c.GossipInterval, c.PushPullInterval = 500*time.Millisecond, time.Minute
+	c.GossipInterval, c.PushPullInterval = time.Second, time.Minute
 	c.DisableTcpPings, c.RequireNodeNames, c.EnableCompression = true, true, false
 	c.DNSConfigPath = ""
 	c.Delegate, c.Events = g, g

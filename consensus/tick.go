@@ -22,6 +22,7 @@ const (
 	enqueueTimeout    = time.Second           // for Raft's main goroutine to take an entry
 	lsnReportInterval = 4 * time.Second       // how often a node's mere WAL progress is replicated
 	lsnReportSpacing  = 50 * time.Millisecond // widens lsnReportInterval per node, for large clusters
+	observationTime   = 10 * time.Millisecond // for an agent to observe its server
 	expireRetryDelay  = 50 * time.Millisecond // while an Expire is pending, and after a failed one
 )
 
@@ -262,7 +263,7 @@ func (t *term) isProgressDue(s *fsm.State, k lease.Keepalive) bool {
 	hasProgressed := r.Archived != old.Archived || r.Receive != old.Receive || r.Replay != old.Replay ||
 		r.Copied != old.Copied || r.ToReplay != old.ToReplay || r.Rate != old.Rate
 	interval := max(lsnReportInterval, time.Duration(len(s.Nodes))*lsnReportSpacing)
-	return isKnown && hasProgressed && t.scheduleOf(s, k.Group).HasComeDue(interval, time.Since(t.lsnAt[k.Node]))
+	return isKnown && hasProgressed && scheduleOf(s, k.Group).HasComeDue(interval, time.Since(t.lsnAt[k.Node]))
 }
 
 // expire proposes an Expire for every lease whose deadline has passed, and returns the time until the next check.
@@ -305,7 +306,7 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	sincePrevious := time.Since(t.lastKeepalives[k.Node].At)
 	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report}
 	t.mu.Unlock()
-	schedule := t.scheduleOf(s, k.Group)
+	schedule := scheduleOf(s, k.Group)
 	isRenewalTime := schedule.HasComeDue(lease.RenewalInterval(schedule.TTL), sincePrevious)
 	if k.Epoch.IsZero() && !isRenewalTime && !isReportUrgent(s, b.Keepalive) {
 		return t.answer(b, s), nil
@@ -323,7 +324,7 @@ func (t *term) answer(b pendingKeepalive, s *fsm.State) lease.KeepaliveAnswer {
 	l, held := lease.Answer(s, b.Group, b.Node, b.Instance, b.Epoch)
 	_, known := s.Nodes[b.Node]
 	_, removed := s.Removed[b.Node]
-	schedule := t.scheduleOf(s, b.Group)
+	schedule := scheduleOf(s, b.Group)
 	return lease.KeepaliveAnswer{
 		Held: held, Lease: l, Index: s.Index, Removed: removed, Unknown: !known && !removed,
 		NextIn: schedule.UntilKeepalive(l.Holder == b.Node), RenewIn: schedule.UntilRenewal(),
@@ -350,7 +351,10 @@ func (t *term) recentlySeenMembers(s *fsm.State, g fsm.GroupID) (out []fsm.NodeI
 // scheduleOf returns the schedule of a group's keepalives. All groups have the same schedule, so that one log entry
 // serves many keepalives. In a large cluster, the groups get staggered times. A single burst would take so long to
 // process that the last nodes would seem unreachable.
-func (t *term) scheduleOf(s *fsm.State, g fsm.GroupID) lease.Schedule {
+//
+// The schedule follows the wall clock, like the agents' loops, so that a keepalive carries a new observation. A step of
+// that clock only shifts the schedule.
+func scheduleOf(s *fsm.State, g fsm.GroupID) lease.Schedule {
 	ttl := s.Cluster.Settings.TTL
 	if ttl <= 0 {
 		ttl = fsm.DefaultSettings().TTL
@@ -358,7 +362,7 @@ func (t *term) scheduleOf(s *fsm.State, g fsm.GroupID) lease.Schedule {
 	number, turns := time.Duration(max(g, 0)), time.Duration(1+len(s.Nodes)/nodesPerTurn)
 	shift := lease.Interval(ttl) * (number % turns) / turns
 	shift += number * lease.RenewalInterval(ttl) // This spreads the groups' reports of progress over several ticks.
-	return lease.Schedule{TTL: ttl, Elapsed: time.Since(t.ready) + shift}
+	return lease.Schedule{TTL: ttl, Elapsed: time.Duration(time.Now().UnixNano()) - observationTime + shift}
 }
 
 // propose appends an entry in this term and waits for its answer.

@@ -498,8 +498,7 @@ func TestCloneProgressIsReplicatedPeriodically(t *testing.T) {
 	s.Nodes["a"] = fsm.Node{Report: fsm.Report{State: "creating replica", Copied: 1, ToCopy: 9}}
 	var b lease.Keepalive
 	b.Node, b.Report = "a", s.Nodes["a"].Report
-	due := &term{ready: time.Now()}
-	early := &term{ready: time.Now(), lsnAt: map[fsm.NodeID]time.Time{"a": time.Now().Add(time.Hour)}}
+	due, early := &term{}, &term{lsnAt: map[fsm.NodeID]time.Time{"a": time.Now().Add(time.Hour)}}
 	if due.isProgressDue(s, b) {
 		t.Error("the same report is replicated again")
 	}

@@ -162,7 +162,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.pledge.syncWithStore(a.clock, a.store)
 	a.awaitSentinel(ctx)
 	wg.Go(func() { a.renewer.run(ctx) })
-	wg.Go(func() { a.sentinel.run(ctx, a.control, a.wakeLoop) })
+	wg.Go(func() { a.sentinel.run(ctx, a.wakeLoop) })
 	wg.Go(func() { a.failsafe.run(ctx) })
 	wg.Go(func() { a.health.Run(ctx) })
 	if a.cfg.ProbeAsClient != nil {

@@ -15,9 +15,11 @@ import (
 const (
 	// idleInterval is the time between two iterations of the agent's main loop when no event arrives.
 	idleInterval = time.Second
-	// activeInterval replaces idleInterval on a primary that writes WAL, does not answer, or misses a standby. Commits
-	// may then be waiting for the agent to change the synchronous set.
-	activeInterval = 500 * time.Millisecond
+	// busyInterval replaces idleInterval on a primary that writes WAL, does not answer, or misses a standby. Commits
+	// may then depend on the agent to repair the synchronous set.
+	busyInterval = 500 * time.Millisecond
+	// maxIdleWAL is the number of bytes of WAL that the health probes alone write between two iterations.
+	maxIdleWAL = 512
 	// observeTimeout limits the status query on the lease holder, so that a hung PostgreSQL cannot delay fencing.
 	observeTimeout = 500 * time.Millisecond
 	// standbyObserveTimeout limits the status query on a node without the lease. It is longer, because a healthy server
@@ -84,8 +86,8 @@ func (a *Agent) loop(ctx context.Context) error {
 func nextRoundIn(v decide.View, plan decide.Plan, lastLSN fsm.LSN) time.Duration {
 	interval := idleInterval
 	isStandbyMissing := slices.ContainsFunc(v.PG.Senders, func(s decide.Sender) bool { return !s.Streaming })
-	if v.Sentinel.Primary && (v.PG.LSN != lastLSN || !v.PG.Reachable || isStandbyMissing) {
-		interval = activeInterval
+	if v.Sentinel.Primary && (v.PG.LSN > lastLSN+maxIdleWAL || !v.PG.Reachable || isStandbyMissing) {
+		interval = busyInterval
 	}
 	wait := cmp.Or(plan.Interval, poll.UntilMultiple(interval))
 	if v.Backoff > 0 {

@@ -107,21 +107,21 @@ func TestAlternatingDecisionsDoNotDisplaceOlderOnes(t *testing.T) {
 	}
 }
 
-// TestOnlyAnIdlePrimaryIsObservedLessOften checks that the agent observes a primary twice a second whenever commits may
-// depend on it.
-func TestOnlyAnIdlePrimaryIsObservedLessOften(t *testing.T) {
+// TestBusyPrimaryIsObservedMoreOften checks that the agent observes a primary twice a second whenever commits may
+// depend on the agent.
+func TestBusyPrimaryIsObservedMoreOften(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for name, tc := range map[string]struct {
 			pg   decide.Postgres
 			want time.Duration
 		}{
-			"idle":            {decide.Postgres{Reachable: true, LSN: 1}, idleInterval},
-			"writing":         {decide.Postgres{Reachable: true, LSN: 2}, activeInterval},
-			"not answering":   {decide.Postgres{LSN: 1}, activeInterval},
-			"missing standby": {decide.Postgres{Reachable: true, LSN: 1, Senders: []decide.Sender{{}}}, activeInterval},
+			"idle":            {decide.Postgres{Reachable: true, LSN: 200}, idleInterval},
+			"writing":         {decide.Postgres{Reachable: true, LSN: 4096}, busyInterval},
+			"not answering":   {decide.Postgres{}, busyInterval},
+			"missing standby": {decide.Postgres{Reachable: true, Senders: []decide.Sender{{}}}, busyInterval},
 		} {
 			v := decide.View{PG: tc.pg, Sentinel: decide.Sentinel{Primary: true}}
-			if got := nextRoundIn(v, decide.Plan{}, 1); got != tc.want {
+			if got := nextRoundIn(v, decide.Plan{}, 0); got != tc.want {
 				t.Errorf("%s: the next observation is in %s, want %s", name, got, tc.want)
 			}
 		}

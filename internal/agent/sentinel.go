@@ -12,11 +12,8 @@ import (
 )
 
 const (
-	// primaryPingInterval is the time between pings of the sentinel while the node holds the lease or runs a primary.
-	// It is short because a frozen sentinel cannot fence the primary.
-	primaryPingInterval = 500 * time.Millisecond
-	idlePingInterval    = time.Second
-	pingTimeout         = 2 * time.Second
+	pingInterval = time.Second
+	pingTimeout  = 2 * time.Second
 )
 
 // sentinelMonitor caches the sentinel's last answer, and measures for how long the sentinel has been silent.
@@ -29,7 +26,7 @@ type sentinelMonitor struct {
 
 // run pings the sentinel periodically, and at once after each event from the sentinel. It wakes the agent's main loop
 // when the status has changed, and after each ping of a sentinel that had stopped answering.
-func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLoop poll.Signal) {
+func (m *sentinelMonitor) run(ctx context.Context, wakeLoop poll.Signal) {
 	for ctx.Err() == nil {
 		before := m.status()
 		_ = m.refresh(ctx) // The main loop sees a failure as silence.
@@ -38,13 +35,9 @@ func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLo
 		if !reflect.DeepEqual(after, before) || before.SinceAnswer >= decide.SentinelSilence {
 			wakeLoop.Notify()
 		}
-		interval := idlePingInterval
-		if g := control.group(control.State()); before.Primary || g.Lease.Holder == control.self {
-			interval = primaryPingInterval
-		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(poll.UntilMultiple(interval)):
+		case <-time.After(poll.UntilMultiple(pingInterval)):
 		case <-m.Events():
 		}
 	}

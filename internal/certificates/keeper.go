@@ -89,8 +89,12 @@ const (
 // before the first call of Ensure, and never blocks.
 func (k *Keeper) Expires(use string) time.Time { return (*k.expiries.Load())[use] }
 
-// checkInterval is the longest time between two checks of the certificates.
-const checkInterval = 10 * time.Second
+const (
+	// checkInterval is the longest time between two checks of the certificates.
+	checkInterval = time.Minute
+	// shortCheckInterval applies after an error, and if the operator supplies files, which may be replaced at any time.
+	shortCheckInterval = 10 * time.Second
+)
 
 // Run periodically checks the node's certificates and renews those that are due, until ctx ends.
 func (k *Keeper) Run(ctx context.Context) error {
@@ -103,8 +107,11 @@ func (k *Keeper) Run(ctx context.Context) error {
 		case <-t.C:
 		case <-k.wake:
 		}
-		_ = k.Ensure(ctx) // Ensure logs its error.
-		t.Reset(min(checkInterval, max(k.cfg.Lifetime/20, 100*time.Millisecond)))
+		interval := checkInterval
+		if err := k.Ensure(ctx); err != nil || k.cfg.OperatorFiles != (OperatorFiles{}) { // Ensure logs its error.
+			interval = shortCheckInterval
+		}
+		t.Reset(min(interval, max(k.cfg.Lifetime/20, 100*time.Millisecond)))
 	}
 }
 

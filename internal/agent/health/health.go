@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 	"matriarch/internal/view/wording"
 )
 
@@ -122,9 +123,9 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 	case c.tracker.IsChanging():
 		c.nextCheck = now.Add(recheckInterval)
 	case c.target.isPrimary:
-		c.nextCheck = now.Add(primaryProbeInterval)
+		c.nextCheck = now.Add(poll.UntilMultiple(primaryProbeInterval))
 	default:
-		c.nextCheck = now.Add(standbyProbeInterval)
+		c.nextCheck = now.Add(poll.UntilMultiple(standbyProbeInterval))
 	}
 	if c.diskCheckBegan.IsZero() {
 		c.diskCheckBegan = now

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	usageInterval = 500 * time.Millisecond // between two readings of the process's CPU time
-	busyCPUTime   = usageInterval / 10     // A process that uses more within one interval is busy.
-	idleAfter     = 10 * time.Second       // without load and without a change of the cluster state
+	usageInterval = time.Second        // between two readings of the process's CPU time
+	busyCPUTime   = usageInterval / 10 // A process that uses more within one interval is busy.
+	idleAfter     = 10 * time.Second   // without load and without a change of the cluster state
 )
 
 // AdaptParallelism runs the process's goroutines on one processor while the node is idle, until ctx ends. With more
