@@ -36,7 +36,7 @@ func TestLeaseIsNotRenewedWhileSentinelIsSilent(t *testing.T) {
 	withAgent(t, "a", asPrimary, func(b *fixture) {
 		time.Sleep(time.Second)
 		b.update(func() { b.sentinelSilent = true })
-		time.Sleep(time.Second)
+		time.Sleep(pingInterval + decide.SentinelSilence + time.Millisecond)
 		b.mu.Lock()
 		b.keepalives = nil
 		b.mu.Unlock()
@@ -44,12 +44,12 @@ func TestLeaseIsNotRenewedWhileSentinelIsSilent(t *testing.T) {
 		b.mu.Lock()
 		for _, x := range b.keepalives {
 			if !x.Epoch.IsZero() {
-				b.t.Fatalf("renews epoch %s while the sentinel is silent", x.Epoch)
+				b.t.Errorf("renews epoch %s while the sentinel is silent", x.Epoch)
 			}
 		}
-		resets := b.callTimes["reset"]
+		resets, lastRenewal := b.callTimes["reset"], time.Second+pingInterval+decide.SentinelSilence
 		b.mu.Unlock()
-		if len(resets) == 0 || resets[0] > 6500*time.Millisecond {
+		if len(resets) == 0 || resets[0] > lastRenewal+lease.UsableDuration(5*time.Second) {
 			b.t.Fatalf("killed at %v", resets)
 		}
 	})
