@@ -10,9 +10,9 @@ import (
 	"matriarch/internal/poll"
 )
 
-// heartbeatInterval returns the longest time between two messages to a voter. The rest of the leader lease allows for a
-// delayed message, or for one retransmission by TCP (200 ms).
-func heartbeatInterval(leaderLease time.Duration) time.Duration { return leaderLease / 2 }
+// heartbeatInterval returns the longest time between two messages to a voter. The rest of the leader lease allows for
+// one retransmission by TCP (200 ms) on a link with a round trip of 100 ms.
+func heartbeatInterval(leaderLease time.Duration) time.Duration { return leaderLease * 2 / 5 }
 
 // heartbeatPacer delays the leader's heartbeats to voters. The library sends one every 50 to 100 ms, even right after
 // another message. These heartbeats would be the largest cost of an idle cluster.
@@ -37,7 +37,7 @@ func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term u
 		if !ok {
 			return nil
 		}
-		delay := untilMultiple(sentAt.(time.Time).Add(p.interval), p.interval)
+		delay := untilRoundedDown(sentAt.(time.Time).Add(p.interval), p.interval)
 		if delay <= 0 || !poll.Sleep(ctx, delay) {
 			return nil
 		}
@@ -47,8 +47,8 @@ func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term u
 	}
 }
 
-// untilMultiple returns the time until the last multiple of step that is not after latest. Messages that are due at
+// untilRoundedDown returns the time until latest, rounded down to a multiple of step. Messages that are due at
 // similar times are thus sent together, and the leader wakes up only once for them.
-func untilMultiple(latest time.Time, step time.Duration) time.Duration {
+func untilRoundedDown(latest time.Time, step time.Duration) time.Duration {
 	return time.Until(latest) - latest.Sub(latest.Truncate(step))
 }

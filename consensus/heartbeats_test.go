@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 )
 
-// TestIdleVotersGetFewMessages checks that an idle leader sends a voter about two messages per leader lease.
+// TestIdleVotersGetFewMessages checks that an idle leader sends a voter about five messages a second.
 func TestIdleVotersGetFewMessages(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)
@@ -26,12 +26,12 @@ func TestIdleVotersGetFewMessages(t *testing.T) {
 				last = at
 				messages++
 			}
-			if silence := time.Since(last); silence > 255*time.Millisecond {
+			if silence := time.Since(last); silence > 205*time.Millisecond {
 				t.Fatalf("the voter has had no message for %s", silence)
 			}
 		}
-		if messages > 60 {
-			t.Errorf("%d messages in 10 s, want about 50", messages)
+		if messages > 70 {
+			t.Errorf("%d messages in 10 s, want about 55", messages)
 		}
 	})
 }

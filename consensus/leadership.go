@@ -78,9 +78,9 @@ func (l Leadership) SinceKeepalive(id fsm.NodeID) (ago time.Duration, ok bool) {
 	return time.Since(l.t.ready), false
 }
 
-// PreviousContactTime returns when this node last followed or led before this term, or last granted a vote. The time is
+// FormerLeaderContact returns when this node last followed or led before this term, or last granted a vote. The time is
 // zero if none of that has happened since the node started.
-func (l Leadership) PreviousContactTime() time.Time { return l.t.formerLeaderContact }
+func (l Leadership) FormerLeaderContact() time.Time { return l.t.formerLeaderContact }
 
 // LastKeepalive returns the last keepalive that a node sent in this Raft term, and false if there is none. The status
 // report in the keepalive may be newer than the one in the replicated state.

@@ -153,12 +153,12 @@ func (c *contacts) allowedDelay(
 	case p == nil || c.term != req.Term:
 		return 0, nil
 	case isHeartbeat(req): // The peer's regular message is due earlier, and serves as a heartbeat.
-		return untilMultiple(p.answeredAt.Add(interval+step), step), nil
+		return untilRoundedDown(p.answeredAt.Add(interval+step), step), nil
 	case p.match < req.PrevLogEntry, p.commit < max(c.lastUrgentChange, p.awaited),
 		req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
 		return 0, nil
 	}
-	if delay = untilMultiple(p.replicatedAt.Add(interval), step); delay <= 0 {
+	if delay = untilRoundedDown(p.replicatedAt.Add(interval), step); delay <= 0 {
 		// This message was built before its delay, so newer entries may be missing from it.
 		p.awaited = max(p.awaited, c.lastChange)
 	}

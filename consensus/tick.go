@@ -348,9 +348,9 @@ func (t *term) recentlySeenMembers(s *fsm.State, g fsm.GroupID) (out []fsm.NodeI
 	return out
 }
 
-// scheduleOf returns the schedule of a group's keepalives. All groups have the same schedule, so that one log entry
-// serves many keepalives. In a large cluster, the groups get staggered times. A single burst would take so long to
-// process that the last nodes would seem unreachable.
+// scheduleOf returns the schedule of a group's keepalives. The groups renew their leases at the same moments, so that
+// one Raft log entry serves many keepalives. A large cluster has several such turns, because a single burst would take
+// so long to process that the last nodes would seem unreachable.
 //
 // The schedule follows the wall clock, like the agents' loops, so that a keepalive carries a new observation. A step of
 // that clock only shifts the schedule.
@@ -359,9 +359,9 @@ func scheduleOf(s *fsm.State, g fsm.GroupID) lease.Schedule {
 	if ttl <= 0 {
 		ttl = fsm.DefaultSettings().TTL
 	}
-	number, turns := time.Duration(max(g, 0)), time.Duration(1+len(s.Nodes)/nodesPerTurn)
-	shift := lease.Interval(ttl) * (number % turns) / turns
-	shift += number * lease.RenewalInterval(ttl) // This spreads the groups' reports of progress over several ticks.
+	groupNumber, turns := time.Duration(max(g, 0)), time.Duration(1+len(s.Nodes)/nodesPerTurn)
+	shift := lease.Interval(ttl) * (groupNumber % turns) / turns
+	shift += groupNumber * lease.RenewalInterval(ttl) // This spreads the groups' progress reports over several ticks.
 	return lease.Schedule{TTL: ttl, Elapsed: time.Duration(time.Now().UnixNano()) - observationTime + shift}
 }
 

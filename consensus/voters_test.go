@@ -34,7 +34,7 @@ func TestMessagesToNonVotersAreThrottled(t *testing.T) {
 			}
 			return most
 		}
-		if v, s := silence(voter), silence(spare); v > 250*time.Millisecond || s < 800*time.Millisecond ||
+		if v, s := silence(voter), silence(spare); v > 200*time.Millisecond || s < 800*time.Millisecond ||
 			s > 1200*time.Millisecond {
 			t.Errorf("silence of up to %s towards a voter, %s towards another", v, s)
 		}
@@ -49,7 +49,7 @@ func TestMessagesToNonVotersAreThrottled(t *testing.T) {
 			func() bool { return next.Status().Suffrage[spare.id] == "voter" })
 		time.Sleep(2 * time.Second)
 		if got := spare.raft.Load().ReloadableConfig().HeartbeatTimeout; got != 500*time.Millisecond ||
-			silence(spare) > 250*time.Millisecond {
+			silence(spare) > 200*time.Millisecond {
 			t.Errorf("the new voter gets too few heartbeats, or has the wrong heartbeat timeout %s", got)
 		}
 	})

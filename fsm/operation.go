@@ -143,9 +143,9 @@ func (c OperationPut) apply(e transition) Result {
 	return e.store(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
 }
 
-// ForestallsFailover reports whether the operation is a switchover away from a primary that is unhealthy, or whose node
-// is shutting down. If such a switchover is refused, a failover follows. The result is false for a nil operation.
-func (o *Operation) ForestallsFailover() bool {
+// ReplacesFailingPrimary reports whether the operation is a switchover away from a primary that is unhealthy, or
+// whose node is shutting down. If such a switchover is refused, a failover follows. The operation may be nil.
+func (o *Operation) ReplacesFailingPrimary() bool {
 	return o != nil && (o.FromUnhealthy || o.By.Kind == AuthorNodeStop)
 }
 

@@ -305,14 +305,14 @@ func TestShutdownRetainsEarlierSyncSets(t *testing.T) {
 	}
 }
 
-func TestForestallsFailover(t *testing.T) {
+func TestReplacesFailingPrimary(t *testing.T) {
 	for op, want := range map[*Operation]bool{
 		nil:                                false,
 		{Kind: Switchover}:                 false,
 		{FromUnhealthy: true}:              true,
 		{By: Author{Kind: AuthorNodeStop}}: true,
 	} {
-		if got := op.ForestallsFailover(); got != want {
+		if got := op.ReplacesFailingPrimary(); got != want {
 			t.Errorf("%+v: got %t", op, got)
 		}
 	}

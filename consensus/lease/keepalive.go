@@ -31,8 +31,8 @@ type KeepaliveAnswer struct {
 	Time    time.Time     `json:"time"` // the leader's wall clock, for diagnostics only
 }
 
-// NextInOr returns NextIn, or the given keepalive interval if NextIn is missing or much longer than that interval.
-func (a KeepaliveAnswer) NextInOr(interval time.Duration) time.Duration {
+// UntilNextKeepalive returns NextIn. If NextIn is missing or implausibly long, it returns the given keepalive interval.
+func (a KeepaliveAnswer) UntilNextKeepalive(interval time.Duration) time.Duration {
 	if a.NextIn <= 0 || a.NextIn > 3*interval {
 		return interval
 	}

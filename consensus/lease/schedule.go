@@ -39,9 +39,9 @@ func (s Schedule) UntilKeepalive(isLeaseHolder bool) time.Duration {
 // UntilRenewal returns the time until the next keepalive that should renew a lease.
 func (s Schedule) UntilRenewal() time.Duration { return s.untilNext(RenewalInterval(s.TTL)) }
 
-// HasComeDue reports whether a task with the given interval has come due since it last ran, which was ago before now.
-func (s Schedule) HasComeDue(interval, ago time.Duration) bool {
-	return ago > s.sinceDue(interval)+Interval(s.TTL)/2
+// HasComeDue reports whether a task with the given interval has come due since its last run.
+func (s Schedule) HasComeDue(interval, sinceLastRun time.Duration) bool {
+	return sinceLastRun > s.sinceDue(interval)+Interval(s.TTL)/2
 }
 
 func (s Schedule) untilNext(interval time.Duration) time.Duration {

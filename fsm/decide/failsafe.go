@@ -135,7 +135,8 @@ const (
 	// MaxPledge is the longest time for which a member promises not to become primary. Every lease is shorter.
 	MaxPledge = 10 * time.Minute
 	// recentLeaderContact is how recent a member's contact with a Raft leader must be for the member to refuse a
-	// failsafe pledge. An idle leader contacts a non-voter every 1.1 s, plus a round trip.
+	// failsafe pledge. An idle leader contacts a non-voter every 1.1 s, plus a round trip. With a short lease, the
+	// limit is a quarter of the pledge's length, so that pledges can begin before the lease ends.
 	recentLeaderContact = 1500 * time.Millisecond
 )
 
@@ -190,7 +191,7 @@ var PledgeRules = []PledgeRule{
 		"W70", "this node has contact with a Raft leader",
 		"a Raft majority exists without the primary, and may elect another primary",
 		func(v PledgeView) bool {
-			return v.SinceLeaderContact >= 0 && v.SinceLeaderContact < recentLeaderContact
+			return v.SinceLeaderContact >= 0 && v.SinceLeaderContact < min(recentLeaderContact, v.Request.Length/4)
 		},
 		func(v PledgeView) fsm.Reason {
 			return because("pledge_leader_alive", round(v.SinceLeaderContact))

@@ -116,6 +116,12 @@ func TestMayPledge(t *testing.T) {
 			"recent contact with a leader",
 			"W70", "300ms", func(v *PledgeView) { v.SinceLeaderContact = 300 * time.Millisecond },
 		},
+		{"a short lease leaves no time to wait", "W90", "", func(v *PledgeView) {
+			v.SinceLeaderContact = 1300 * time.Millisecond
+		}},
+		{"a non-voter of an idle cluster", "W70", "", func(v *PledgeView) {
+			v.SinceLeaderContact, v.Request.Length = 1300*time.Millisecond, 20*time.Second
+		}},
 		{"the member is the leader", "W70", "", func(v *PledgeView) { v.SinceLeaderContact = 0 }},
 		{"its sentinel is silent", "W80", "sentinel", func(v *PledgeView) { v.Sentinel.Connected = false }},
 	} {

@@ -10,7 +10,7 @@ import (
 // Node decides what a node does about its PostgreSQL. It applies the first matching rule of NodeRules.
 func Node(v View) Plan { return evaluate(NodeRules, nodeFacts(v)) }
 
-// SentinelSilence is how long a sentinel may leave a heartbeat unanswered before the agent stops renewing the lease.
+// SentinelSilence is how long a sentinel may leave a ping unanswered before the agent stops renewing the lease.
 const SentinelSilence = 500 * time.Millisecond
 
 // NodeRules is the agent's rule table. In order, its rules cover maintenance, fencing, running actions, the data

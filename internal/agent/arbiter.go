@@ -58,7 +58,7 @@ func (a *Arbiter) Run(ctx context.Context) error {
 		case answer.Removed:
 			a.MarkRemoved()
 		default:
-			wait = answer.NextInOr(interval)
+			wait = answer.UntilNextKeepalive(interval)
 		}
 		if a.isRemoved.Load() {
 			return ErrRemoved

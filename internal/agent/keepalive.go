@@ -116,5 +116,5 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 			r.onLeaseExtended(ctx, answer.Lease.Epoch, until)
 		}
 	}
-	return answer.NextInOr(interval), true
+	return answer.UntilNextKeepalive(interval), true
 }

@@ -56,6 +56,7 @@ type WALEnd struct {
 type senderTracker struct {
 	primarySince time.Time
 	lastStreamed map[fsm.NodeID]time.Time
+	updatedAt    time.Time
 }
 
 // update returns the observed walsenders, each with the time since its standby last streamed. It adds an entry for
@@ -68,7 +69,7 @@ func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
 	}
 	now := time.Now()
 	if t.primarySince.IsZero() {
-		*t = senderTracker{now, map[fsm.NodeID]time.Time{}}
+		*t = senderTracker{primarySince: now, lastStreamed: map[fsm.NodeID]time.Time{}}
 	}
 	senders := slices.Clone(v.PG.Senders)
 	for _, id := range g.Sync.Target().S {
@@ -79,9 +80,13 @@ func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
 	for i, s := range senders {
 		if s.Streaming {
 			t.lastStreamed[s.Node] = now
+		} else if last, ok := t.lastStreamed[s.Node]; ok && last.Equal(t.updatedAt) && now.Sub(last) > busyInterval {
+			// The standby left at an unknown time since the last observation. It must not be evicted too early.
+			t.lastStreamed[s.Node] = now.Add(-busyInterval)
 		}
 		senders[i].MissingFor = now.Sub(cmp.Or(t.lastStreamed[s.Node], t.primarySince))
 	}
+	t.updatedAt = now
 	return senders
 }
 

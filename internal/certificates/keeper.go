@@ -165,6 +165,7 @@ func (k *Keeper) WithLock(f func() error) error {
 func (k *Keeper) Renew(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	defer k.Wake() // After an error, Run repeats the check until it succeeds.
 	return k.ensure(ctx, time.Now(), true)
 }
 

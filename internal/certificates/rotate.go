@@ -67,5 +67,6 @@ func (k *Keeper) changeCAs(ctx context.Context, step func() error) error {
 	if err := step(); err != nil {
 		return err
 	}
+	defer k.Wake() // After an error, Run repeats the check until it succeeds.
 	return k.ensure(ctx, time.Now(), false)
 }

@@ -25,7 +25,7 @@ func (b *fakeCluster) Term() uint64 { return 1 }
 
 func (b *fakeCluster) State() *fsm.State { return b.state }
 
-func (*fakeCluster) PreviousContactTime() time.Time { return time.Time{} }
+func (*fakeCluster) FormerLeaderContact() time.Time { return time.Time{} }
 
 func (b *fakeCluster) SinceKeepalive(fsm.NodeID) (time.Duration, bool) { return 0, true }
 

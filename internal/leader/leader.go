@@ -25,8 +25,8 @@ type Leadership interface {
 	// SinceKeepalive returns the time since a node's last keepalive. The boolean is false if the node has sent none in
 	// this term; the time then counts from the Raft barrier that began the term.
 	SinceKeepalive(n fsm.NodeID) (time.Duration, bool)
-	// PreviousContactTime returns when this node last followed or led before this term, or last granted a vote.
-	PreviousContactTime() time.Time
+	// FormerLeaderContact returns when this node last followed or led before this term, or last granted a vote.
+	FormerLeaderContact() time.Time
 }
 
 // Recruiter makes the RPCs to a group's members that a failover needs.
@@ -151,7 +151,7 @@ func (l *Leader) Run(ctx context.Context, lead Leadership) {
 		elections: map[fsm.GroupID]*election{}, operations: map[fsm.GroupID]*operationState{},
 		probes: map[fsm.GroupID]*holderProbes{}, abortedPauses: map[fsm.GroupID]*heldPause{},
 	}
-	l.stopwatch.onTermBegin(t.began, lead.PreviousContactTime())
+	l.stopwatch.onTermBegin(t.began, lead.FormerLeaderContact())
 	t.run(ctx)
 	l.stopwatch.onTermEnd()
 	l.decisions.Store(nil)

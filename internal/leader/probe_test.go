@@ -19,7 +19,7 @@ type silentPrimaries struct {
 	probed chan fsm.GroupID
 }
 
-func (*silentPrimaries) PreviousContactTime() time.Time { return time.Time{} }
+func (*silentPrimaries) FormerLeaderContact() time.Time { return time.Time{} }
 
 func (l *silentPrimaries) SinceKeepalive(n fsm.NodeID) (time.Duration, bool) {
 	g, _ := strconv.Atoi(string(n))

@@ -67,6 +67,9 @@ const maxConflictRetries = 50
 func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
 	res := ConfigResult{Base: st.State, Index: st.State.Index}
 	change, err := o.Edit(st.State)
+	if sizeErr := change.CheckSize(); sizeErr != nil {
+		return res, objection.Join(err, &InvalidError{sizeErr})
+	}
 	commands := fsm.Parts(change)
 	if res.Parameters, err = r.checkChange(ctx, st, commands, err, o); err != nil || o.DryRun || len(commands) == 0 {
 		return res, err

@@ -39,23 +39,24 @@ var searchPatterns = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin"}
 // libraryItem matches one item of a list of libraries. An item in double quotes may contain commas.
 var libraryItem = regexp.MustCompile(`"(?:[^"]|"")*"|[^,\s][^,]*`)
 
-// MissingLibraries parses a value of shared_preload_libraries or of a similar parameter, and returns the libraries that
-// are certainly not in $libdir. It skips names with a directory, and returns nil if $libdir is unknown. The caller must
-// check that dynamic_library_path has no other directory.
-func (t Tools) MissingLibraries(libraries string) (missing []string) {
+// MissingLibraries parses the value of shared_preload_libraries or of a similar parameter, and returns the libraries
+// that are certainly not in $libdir. It skips names with a directory, and returns nil if $libdir is unknown. The caller
+// must check that dynamic_library_path has no other directory.
+func (t Tools) MissingLibraries(parameter, libraries string) (missing []string) {
 	dir := t.LibraryDir()
 	if dir == "" {
 		return nil
 	}
+	if parameter == "local_preload_libraries" {
+		dir = filepath.Join(dir, "plugins")
+	}
 	mayExist := func(file string) bool {
-		_, err := os.Stat(filepath.Join(dir, file))
-		return !errors.Is(err, fs.ErrNotExist)
+		st, err := os.Stat(filepath.Join(dir, file))
+		return !errors.Is(err, fs.ErrNotExist) && (err != nil || !st.IsDir())
 	}
 	for _, item := range libraryItem.FindAllString(libraries, -1) {
 		name := strings.Trim(strings.TrimSpace(item), `"`)
-		// PostgreSQL tries the name without and with the suffix. It looks for local_preload_libraries in plugins.
-		files := []string{name, name + ".so", "plugins/" + name, "plugins/" + name + ".so"}
-		if name != "" && !strings.ContainsAny(name, `/"`) && !slices.ContainsFunc(files, mayExist) {
+		if name != "" && !strings.ContainsAny(name, `/"`) && !mayExist(name) && !mayExist(name+".so") {
 			missing = append(missing, name)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -67,13 +68,18 @@ func TestMissingLibraries(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	tools := host.Tools{Dir: filepath.Join(root, "bin")}
+	if got := tools.MissingLibraries("local_preload_libraries", "local, a"); !slices.Equal(got, []string{"a"}) {
+		t.Errorf("local_preload_libraries: got %q, want a", got)
+	}
 	for value, want := range map[string]string{
-		``: "", `""`: "", `a.so`: "", "a ,\tb\t": "", `"a", "b.so"`: "", `"c,d"`: "", `local`: "",
+		``: "", `""`: "", `a.so`: "", "a ,\tb\t": "", `"a", "b.so"`: "", `"c,d"`: "",
+		`local, plugins`:                   "local plugins",
 		`$libdir/a, /opt/x.so, "/opt/x,y"`: "",
 		`a, x, "y.so"`:                     "x y.so",
 		`"a,b"`:                            "a,b", // PostgreSQL takes this for one name.
 	} {
-		got := host.Tools{Dir: filepath.Join(root, "bin")}.MissingLibraries(value)
+		got := tools.MissingLibraries("shared_preload_libraries", value)
 		if strings.Join(got, " ") != want {
 			t.Errorf("%q: got %q, want %q", value, got, want)
 		}

@@ -160,7 +160,7 @@ func (v *Validator) validateParameter(
 	}
 	libraryPath := cmp.Or(v.host.Parameters["dynamic_library_path"], next.Parameters["dynamic_library_path"])
 	hasOtherLibraryDirs := strings.Contains(libraryPath, ":")
-	if missing := v.host.Tools.MissingLibraries(value); strings.HasSuffix(name, "_preload_libraries") &&
+	if missing := v.host.Tools.MissingLibraries(name, value); strings.HasSuffix(name, "_preload_libraries") &&
 		len(missing) > 0 && !hasOtherLibraryDirs {
 		ch.Refused = fmt.Sprintf("%s is not installed on this host", strings.Join(missing, ", "))
 		return ch, nil

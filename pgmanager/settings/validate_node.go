@@ -29,7 +29,7 @@ func ValidateNodeParameters(ctx context.Context, h *host.Host) (refusals []error
 		case mayHoldSecret.MatchString(name):
 			values[name] = ""
 		case strings.HasSuffix(name, "_preload_libraries") && s.Parameters["dynamic_library_path"] == "":
-			if len(h.Tools.MissingLibraries(value)) > 0 { // The error may reach a user who must not see the value.
+			if len(h.Tools.MissingLibraries(name, value)) > 0 { // The error must not reveal the value.
 				refuse(name, "names a library that is not installed in "+h.Tools.LibraryDir())
 			}
 			fallthrough

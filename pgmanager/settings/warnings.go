@@ -93,7 +93,7 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 	var value, file, role, database string
 	var line int
 	_, err = pgx.ForEachRow(rows, []any{&value, &file, &line, &role, &database}, func() error {
-		if missing := a.Host.Tools.MissingLibraries(value); len(missing) > 0 {
+		if missing := a.Host.Tools.MissingLibraries("session_preload_libraries", value); len(missing) > 0 {
 			shown := a.Host.ReportableValue("session_preload_libraries", strings.Join(missing, ", "))
 			if file != "" {
 				out.Add(fsm.SessionLibraryMissing.With(shown, file, line))
@@ -198,7 +198,7 @@ func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition
 	if err != nil { // No library is set, or dynamic_library_path is not the default now or at the next start.
 		return fsm.Condition{}
 	}
-	missing := a.Host.Tools.MissingLibraries(libraries)
+	missing := a.Host.Tools.MissingLibraries("shared_preload_libraries", libraries)
 	if len(missing) == 0 {
 		return fsm.Condition{}
 	}

@@ -136,7 +136,8 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	if err := saveConfig(cfg, f.ConfigFile); err != nil {
 		return fmt.Errorf("could not write the configuration file: %w", err)
 	}
-	for _, lib := range tools.MissingLibraries(cfg.PostgreSQL.Parameters["shared_preload_libraries"]) {
+	const preload = "shared_preload_libraries"
+	for _, lib := range tools.MissingLibraries(preload, cfg.PostgreSQL.Parameters[preload]) {
 		f.Note("the cluster's PostgreSQL loads " + lib + ", which is not installed on this host: " +
 			"install its package first, or PostgreSQL does not start here")
 	}

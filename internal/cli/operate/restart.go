@@ -111,7 +111,7 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 		errs = append(errs, cmdutil.Usagef("invalid --role %s: use primary or standby", role))
 	}
 	switch {
-	case err != nil && group == nil:
+	case err != nil && group == nil: // Without a valid node or --group, there is no group to check.
 	case n.ID != "" && group != nil && n.Group != *group:
 		errs = append(errs, fmt.Errorf("node %s belongs to group %d", n.Name, n.Group))
 	case n.ID != "":

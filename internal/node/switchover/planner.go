@@ -44,7 +44,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	}
 	to, err := pl.checkServers(ctx, s, g)
 	// Further checks would only add objections for an operator to read, and would delay the failover that follows.
-	if err != nil && g.Op.ForestallsFailover() {
+	if err != nil && g.Op.ReplacesFailingPrimary() {
 		return "", err
 	}
 	ctx, cancel := limitIfRefused(ctx, err)
@@ -111,7 +111,7 @@ func (pl Planner) chooseCandidate(
 	ctx context.Context, s *fsm.State, g fsm.Group, requestedID fsm.NodeID,
 ) (fsm.NodeID, error) {
 	choose := decide.ChooseSwitchoverCandidate
-	if g.Op.ForestallsFailover() { // After a refusal, the election would promote the same standby without a pause.
+	if g.Op.ReplacesFailingPrimary() { // After a refusal, the election would promote the same standby without a pause.
 		choose = decide.ChooseCandidate
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
