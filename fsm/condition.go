@@ -62,7 +62,7 @@ const (
 	IdentLineInvalid    ConditionCode = "ident_line_invalid"     // from cluster, line
 	MoreAccessRulesFail ConditionCode = "more_access_rules_fail" // number of lines
 	ProxyExposesTrust   ConditionCode = "proxy_exposes_trust"    // line, node of the proxy
-	ClientsLockedOut    ConditionCode = "clients_locked_out"     // line
+	ClientsLockedOut    ConditionCode = "clients_locked_out"     // line, database, other lines reject too, IP family
 	LoginRefused        ConditionCode = "login_refused"          // message, superuser
 	SocketRemoved       ConditionCode = "socket_removed"         // path
 	CertificatesExpire  ConditionCode = "certificates_expire"    // certificates
@@ -124,12 +124,17 @@ const ForeignData ConditionCode = "foreign_data_directory"
 // error.
 const DataDamaged ConditionCode = "data_damaged"
 
+// DataDirRefused means that PostgreSQL would refuse the owner or the mode of the data directory at its next start. Its
+// argument is the error.
+const DataDirRefused ConditionCode = "data_dir_refused"
+
 // These conditions keep a standby from following its primary, or are failures that recur on a primary. A report has at
 // most one of them.
 const (
 	ActionFailed      ConditionCode = "action_failed" // error
 	ServerExited      ConditionCode = "server_exited" // message
 	StartSlow         ConditionCode = "start_slow"
+	MonitoringFails   ConditionCode = "monitoring_fails" // error
 	ReplayPaused      ConditionCode = "replay_paused"
 	TimelineAbandoned ConditionCode = "timeline_abandoned" // node
 	NoArchiveToRead   ConditionCode = "no_archive_to_read"
@@ -189,7 +194,7 @@ var (
 		FaultUnreadable, FaultOutOfMemory, FaultRefuses, FaultShuttingDown, FaultDiskFull,
 	}
 	// StartBlockers lists the conditions that would make the next start of PostgreSQL fail.
-	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge, DataDamaged}
+	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge, DataDamaged, DataDirRefused}
 	// RaftLogFaults lists the conditions in which a node's Raft log does not follow the leader's.
 	RaftLogFaults = []ConditionCode{RaftLogUnwritable, RaftLogHangs, RaftLogBehind}
 )

@@ -22,6 +22,9 @@ const (
 	StateStreaming    NodeState = "streaming"
 	StateRestarting   NodeState = "restarting"
 
+	// StateUnknown is the state of a server that has completed its start, but on which the agent's last monitoring
+	// query has failed. The server may still serve clients and receive WAL.
+	StateUnknown NodeState = "unknown"
 	// StateArchiveRecovery is the state of a healthy standby that is tagged nostream.
 	StateArchiveRecovery NodeState = "in archive recovery"
 	// StateReplaying is the state of a healthy delayed standby without a walreceiver. PostgreSQL starts the walreceiver

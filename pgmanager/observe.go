@@ -30,13 +30,14 @@ type Monitor struct {
 }
 
 // Observation is a snapshot of the local server's state, read with one SQL query. If the server does not answer, only
-// Running, PID, Reachable, Reason and Refused are set.
+// Running, PID, HasStarted, Reachable, Reason and Refused are set.
 type Observation struct {
-	Running   bool   // a postmaster runs on the data directory
-	PID       int    // the postmaster's process ID
-	Reachable bool   // the server answered the query
-	Reason    string // why the server did not answer
-	Refused   bool   // the server refuses every login of Matriarch
+	Running    bool   // a postmaster runs on the data directory
+	PID        int    // the postmaster's process ID
+	HasStarted bool   // according to postmaster.pid, the postmaster has completed its start
+	Reachable  bool   // the server answered the query
+	Reason     string // why the server did not answer
+	Refused    bool   // the server refuses every login of Matriarch
 
 	InRecovery   bool
 	Timeline     fsm.Timeline // the timeline of Position
@@ -143,7 +144,7 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	defer cancel()
 	session := &m.sessions.Monitoring
 	p, running := m.host.Postmaster.Read()
-	o := Observation{PID: p.PID, Running: running}
+	o := Observation{PID: p.PID, Running: running, HasStarted: running && p.Status != "" && p.Status != "starting"}
 	if !running {
 		o.Reason = "not running"
 		if session.TryLock() {
@@ -179,7 +180,7 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	}()
 	select {
 	case s := <-seen:
-		s.Running, s.PID, s.Reachable = o.Running, o.PID, true
+		s.Running, s.PID, s.HasStarted, s.Reachable = o.Running, o.PID, true, true
 		if p.DataDir == "" {
 			s.Conditions.Add(fsm.PIDFileChanged.With())
 		}

@@ -45,6 +45,9 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[
 	case n.Report.Cascades || n.Report.Via != "":
 		return because("tagged_replicatefrom")
 	case !n.Report.StreamsIn(g.Epoch):
+		if n.Report.Conditions.Has(fsm.DataDamaged) || n.Report.RuleClass == ClassDamagedData {
+			return because("candidate_damaged", n.Name)
+		}
 		state := n.Report.State.AsReason()
 		if n.Report.State == "" {
 			state = because("nothing_reported")
@@ -102,6 +105,8 @@ func ChooseSwitchoverCandidate(
 			return why
 		case n.Report.IsReadOnlyLocally():
 			return fsm.ReasonCandidateReadOnly.With()
+		case n.Report.Conditions.Has(fsm.DataDamaged):
+			return because("running_candidate_damaged", n.Report.Conditions.Find(fsm.DataDamaged), n.Name)
 		case n.Report.CannotRestart():
 			return because("candidate_cannot_restart", n.Report.Conditions.Find(fsm.StartBlockers...))
 		}

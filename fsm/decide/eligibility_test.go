@@ -37,6 +37,16 @@ func TestChooseCandidate(t *testing.T) {
 		!strings.Contains(err.Error(), "PG_VERSION is empty") || !strings.Contains(err.Error(), "matriarch failover") {
 		t.Errorf("a switchover to a standby that could not restart: %q, %v", to, err)
 	}
+	for _, state := range []fsm.NodeState{fsm.StateStreaming, fsm.StateUnknown} {
+		s, g, sinceKeepalive := setUp(func(n nodes, g *fsm.Group, a ago) {
+			bIsDamaged(n, g, a)
+			n["b"].Report.State = state
+		})
+		_, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive, wording.Describe)
+		if err == nil || !strings.Contains(err.Error(), "'matriarch reinit "+s.Name("b")+"'") {
+			t.Errorf("a switchover to a damaged standby in state %s: %v", state, err)
+		}
+	}
 	bMissesSlot := func(n nodes, _ *fsm.Group, _ ago) {
 		n["b"].Report.Conditions.Add(fsm.SlotCopiesMissing.With("cdc"))
 	}

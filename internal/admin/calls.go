@@ -86,6 +86,12 @@ type SwitchoverCheck struct {
 	Force bool        `json:"force,omitempty"` // The switchover would end blocking transactions.
 }
 
+// CheckDataDir is the RPC that checks the owner and the mode of a node's data directory. It returns the condition
+// fsm.DataDirRefused, or the zero Condition.
+var CheckDataDir = rpc.Declare(rpc.Call[rpc.None, fsm.Condition]{
+	Name: "check_data_dir", Purpose: "check the data directory's owner and mode", Allowed: rpc.OperatorLevel,
+})
+
 // UnloggedTables is the RPC that lists the unlogged tables of a node's PostgreSQL.
 var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []unlogged.Table]{
 	Name: "unlogged_tables", Purpose: "list the unlogged tables", Allowed: rpc.OperatorLevel,

@@ -38,6 +38,8 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 		r.State = v.Job
 	case v.Sentinel.Postmaster == 0 && !v.Local.Unmanaged:
 		r.State = fsm.StateStopped
+	case !v.PG.Reachable && o.HasStarted:
+		r.State = fsm.StateUnknown
 	case !v.PG.Reachable:
 		r.State = fsm.StateStarting
 	case v.Sentinel.Primary:
@@ -114,6 +116,8 @@ func (a *Agent) failure(v decide.View) fsm.Condition {
 		isFailing = time.Since(a.jobs.retryAt) < maxBackoff
 	case v.Local.Damage != "" && v.Sentinel.Postmaster == 0 && v.Job == "" && v.Backoff == 0:
 		return fsm.ActionFailed.With(v.Local.Damage)
+	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && a.observed.HasStarted:
+		return fsm.MonitoringFails.With(v.PG.UnreachableReason)
 	case !v.PG.Reachable && v.Sentinel.ExitMessage != "":
 		return fsm.ServerExited.With(v.Sentinel.ExitMessage)
 	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && !started.IsZero() && time.Since(started) > slowStartAfter:

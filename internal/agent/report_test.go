@@ -117,3 +117,17 @@ func TestFaultIsReportedWhileLoopHangs(t *testing.T) {
 		b.update(func() { b.diskBlocked = nil })
 	})
 }
+
+func TestStartedServerIsNotReportedAsStarting(t *testing.T) {
+	withAgent(t, "b", asStandby, func(b *fixture) {
+		time.Sleep(time.Second)
+		for hasStarted, want := range map[bool]fsm.NodeState{false: fsm.StateStarting, true: fsm.StateUnknown} {
+			b.update(func() { b.obs.PG, b.obs.HasStarted = decide.Postgres{UnreachableReason: "CRC"}, hasStarted })
+			time.Sleep(5 * time.Second)
+			r := b.agent.Snapshot().Report
+			if r.State != want || r.Conditions.Has(fsm.MonitoringFails) != hasStarted {
+				b.t.Errorf("has started %t: state %s, conditions %v", hasStarted, r.State, r.Conditions)
+			}
+		}
+	})
+}

@@ -100,7 +100,7 @@ func validateParameters(_ context.Context, n fsm.Node, p fsm.Parameters) (out []
 
 func (w *fakeNode) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) (err error) {
 	switch m.Name {
-	case admin.CheckPermission.Name:
+	case admin.CheckPermission.Name, admin.CheckDataDir.Name:
 	case admin.CheckCommand.Name:
 		c, _ := req.(fsm.Envelope).Command()
 		if put, ok := c.(fsm.SlotPut); ok && put.Slot.Plugin == "no_such_plugin" {

@@ -224,7 +224,7 @@ func (s *Server) newRunner(r request, linearizable bool) *ops.Runner {
 func (s *Server) authorizeCall(ctx context.Context, to fsm.Node, m *rpc.Method, _ any) error {
 	switch m.Name {
 	case admin.CheckPermission.Name, admin.Status.Name, admin.UnloggedTables.Name, admin.ValidateParameters.Name,
-		admin.CheckRepository.Name, admin.CheckCommand.Name:
+		admin.CheckRepository.Name, admin.CheckCommand.Name, admin.CheckDataDir.Name:
 		return nil
 	case admin.RestartStandby.Name, admin.Reinit.Name, admin.Reload.Name:
 		if to.ID == rpc.Nearest.ID || to.ID == s.cfg.Source.Status(ctx).Node {

@@ -75,11 +75,28 @@ func (r *Runner) checkFailoverCandidate(
 	}
 	if n, ok := st.State.Nodes[to]; ok && !isSilent(st, n.ID) {
 		if self := r.fetchSelf(ctx, n); self != nil && self.HasNoUsableData {
-			return "", Refusef("cannot fail over to node %s, because it has no complete data directory: choose "+
-				"another candidate, or recover from a backup with 'matriarch restore'", n.Name)
+			return "", Refusef("cannot fail over to node %s, because it has no complete data directory: %s",
+				n.Name, r.suggestRebuild(ctx, st, n))
 		}
 	}
 	return to, nil
+}
+
+// suggestRebuild returns the advice for a failover candidate without usable data. A restore discards commits, so it is
+// suggested only if every other member has answered that it has no usable data either.
+func (r *Runner) suggestRebuild(ctx context.Context, st view.Status, candidate fsm.Node) string {
+	mayHaveData := queryNodes(st.State.Members(candidate.Group), func(n fsm.Node) bool {
+		if n.ID == candidate.ID || n.Postgres == "" {
+			return false
+		}
+		self := r.fetchSelf(ctx, n)
+		return self == nil || !self.HasNoUsableData
+	})
+	if !slices.Contains(mayHaveData, true) {
+		return "no other member has one either; repair the directory, or recover from a backup with 'matriarch restore'"
+	}
+	return fmt.Sprintf("choose another candidate; while another member is the primary, 'matriarch reinit %s' clones "+
+		"the node again", candidate.Name)
 }
 
 // isSilent reports whether the Raft leader has no recent keepalive from a node.

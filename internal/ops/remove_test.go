@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/view"
 	"matriarch/test/harness/rpctest"
 	"matriarch/test/harness/viewtest"
@@ -31,7 +32,10 @@ func (c *votersClient) Submit(_ context.Context, command fsm.Command) (fsm.Resul
 	return fsm.Result{OK: true}, nil
 }
 
-func (c *votersClient) Send(_ context.Context, to fsm.Node, _ *rpc.Method, _, resp any) error {
+func (c *votersClient) Send(_ context.Context, to fsm.Node, m *rpc.Method, _, resp any) error {
+	if m.Name == admin.CheckDataDir.Name {
+		return nil
+	}
 	switch to.ID {
 	case c.dead:
 		return errors.New("connection refused")

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/transport/rpc"
 )
 
 // RestartOptions selects the servers to restart, and describes their restart.
@@ -155,7 +156,7 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 		}
 	}
 	group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
-	if err := p.checkServer(n, group); err != nil {
+	if err := p.checkServer(p.r.recheckDataDir(ctx, n), group); err != nil {
 		return err
 	}
 	// The Raft leader restarts a primary, but a standby's agent must answer this client.
@@ -172,6 +173,22 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 	return nil
 }
 
+// recheckDataDir returns n with a current result of the check of its data directory, because the result in a report is
+// as old as the last audit. It returns n unchanged if the node does not answer.
+func (r *Runner) recheckDataDir(ctx context.Context, n fsm.Node) fsm.Node {
+	ctx, cancel := context.WithTimeout(ctx, dataDirCheckTimeout)
+	defer cancel()
+	if found, err := admin.CheckDataDir.Send(ctx, r.Client, n, rpc.None{}); err == nil {
+		n.Report.Conditions = slices.DeleteFunc(slices.Clone(n.Report.Conditions),
+			func(c fsm.Condition) bool { return c.Code == fsm.DataDirRefused })
+		n.Report.Conditions.Add(found)
+	}
+	return n
+}
+
+// dataDirCheckTimeout keeps a hung disk from blocking the checks of a restart.
+const dataDirCheckTimeout = 2 * time.Second
+
 func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.state.Groups[n.Group].Lease.Holder == n.ID }
 
 // checkServer returns an error if the server n must not be restarted now. The argument members lists all nodes of n's
@@ -186,8 +203,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 		return p.state.Label(g.ID).Errorf("{group} has no primary for restarted standbys to follow: nothing was " +
 			"restarted; see 'matriarch explain{ --group}', or name a standby with --node")
 	case n.Report.CannotRestart():
-		return fmt.Errorf("%s: %s; nothing was restarted", n.Name,
-			wording.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
+		return restartorder.CheckBlockers(p.state, n.ID, n.Report.Conditions)
 	case p.o.Force:
 		return nil
 	case !p.isPrimary(n):

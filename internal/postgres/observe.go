@@ -78,6 +78,7 @@ func (ob *Observer) Local() (decide.Local, error) {
 
 // Observe queries the running server for its role, WAL positions, walsenders, slots and effective configuration.
 func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observation {
+	ob.pg.Access.SetDatabases(t.Databases)
 	o := ob.pg.Monitor.Observe(ctx)
 	setAside := ob.pg.Data.ListSetAsidePaths()
 	out := agent.Observation{
@@ -87,7 +88,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		},
 		Conf: ob.conf.effectiveConf(t, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version),
 		PendingRestart: o.PendingRestart, IsPendingStale: o.Stale, LowersLimits: o.LowersLimits,
-		SetAsidePaths: setAside, Conditions: o.Conditions,
+		SetAsidePaths: setAside, Conditions: o.Conditions, HasStarted: o.HasStarted,
 	}
 	out.Conditions.Add(ob.access.checkLogin(o), pgconf.FindExposure(o.Rules, t.Self, t.Proxies))
 	if len(setAside) > 0 && ob.pg.Data.IsSetAsideLimitReached() {

@@ -38,11 +38,26 @@ func (m Server) latestReport(s *fsm.State) fsm.Report {
 
 // CheckStartable returns an error if the server would not start again. Not even --force overrides this rule.
 func CheckStartable(s *fsm.State, m Server) error {
-	if r := m.latestReport(s); r.CannotRestart() {
-		return fmt.Errorf("%s: %s; nothing was restarted", s.Name(m.Node),
-			wording.Describe(r.Conditions.Find(fsm.StartBlockers...)))
+	return CheckBlockers(s, m.Node, m.latestReport(s).Conditions)
+}
+
+// CheckBlockers returns an error if one of the conditions would keep the node's server from starting.
+func CheckBlockers(s *fsm.State, id fsm.NodeID, conditions fsm.Conditions) error {
+	blocker, name, g := conditions.Find(fsm.StartBlockers...), s.Name(id), s.Groups[s.Nodes[id].Group]
+	var hint string
+	switch {
+	case blocker.Code == "":
+		return nil
+	case blocker.Code != fsm.DataDamaged: // The other messages include their remedy.
+	case !g.HasHolder() || len(s.Members(g.ID)) == 1: // The directory may have the only copy of some commits.
+		hint = "; repair the file first"
+	case g.Lease.Holder == id:
+		hint = s.Label(g.ID).Sprintf("; repair the file, or run 'matriarch switchover{ --group}' and then "+
+			"'matriarch reinit %s'", name)
+	default:
+		hint = fmt.Sprintf("; repair the file, or clone the node again with 'matriarch reinit %s'", name)
 	}
-	return nil
+	return fmt.Errorf("%s: %s; nothing was restarted%s", name, wording.Describe(blocker), hint)
 }
 
 // CheckPrimary returns an error if the primary must not restart now. It includes CheckStartable, which is the only rule
@@ -57,7 +72,8 @@ func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
 	hasFollower := false
 	for _, m := range standbys {
 		switch state := m.Report.State; {
-		case m.IsRestarting, state == fsm.StateRestarting, state == fsm.StateStopped, state == fsm.StateStarting:
+		case m.IsRestarting, state == fsm.StateRestarting, state == fsm.StateStopped, state == fsm.StateStarting,
+			state == fsm.StateUnknown:
 			starting = append(starting, s.Name(m.Node))
 		case m.Report.IsFollowing():
 			if hasFollower = true; m.Report.Parameters >= s.RevisionOf(m.Node) {
@@ -69,7 +85,7 @@ func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
 	switch untried := FindUntried(primary.Report, following); {
 	case len(standbys) == 0:
 	case !hasFollower && len(starting) > 0:
-		return fmt.Errorf("no server would be left running, because PostgreSQL has not started yet on %s: wait, or "+
+		return fmt.Errorf("no server would be left running, because PostgreSQL does not answer yet on %s: wait, or "+
 			"use --force", strings.Join(starting, ", "))
 	case primary.Report.State != "" && primary.Report.Parameters < s.RevisionOf(primary.Node):
 		return fmt.Errorf("the primary %s has not read the latest parameters yet: wait, or use --force", name)

@@ -67,3 +67,16 @@ func TestStandbyDoesNotRestartTogetherWithPrimary(t *testing.T) {
 		t.Errorf("the restarting group: %v; another group: %v", own, other)
 	}
 }
+
+func TestRefusalOfDamagedServerNamesRemedy(t *testing.T) {
+	s := viewtest.Status(viewtest.Coord1).State
+	for id, want := range map[fsm.NodeID]string{
+		viewtest.Coord1: "' and then 'matriarch reinit coord-1'",
+		viewtest.Coord2: "clone the node again with 'matriarch reinit coord-2'",
+	} {
+		got := fmt.Sprint(CheckBlockers(s, id, fsm.Conditions{fsm.DataDamaged.With("PG_VERSION is empty")}))
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -106,6 +106,8 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 			isListed[problem], predicate = true, " refuses shared row locks to prevent a wraparound"
 		case c.Code == fsm.UnmanagedSlotIdle && isEndangering(r, c.Slot()):
 			continue
+		case problem == ProblemReadOnly && c.Code != fsm.ReadOnlyByDatabase && f.hasProvedWrites(m, r):
+			problem, predicate = "bad-setting", " is read-only by default, but its managed databases accept writes"
 		case problem == ProblemReadOnly && m.Role == RolePrimary:
 			detail = readOnlyEffect + detail
 			// A database that Matriarch does not manage may be read-only on purpose.
@@ -122,7 +124,29 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		}
 		p := f.addForMember(m, problem, "%s%s", m.Name, predicate).withDetail(detail)
 		p.Step = cmp.Or(NextStep{Advice: row.Hint}, p.Step)
+		if problem == ProblemRestartPending {
+			p.Step = cmp.Or(f.stepBeforePendingRestart(m.Group), p.Step)
+		}
 	}
+}
+
+// hasProvedWrites reports whether m is a primary whose latest client probe has written to every managed database. It is
+// false if no database is managed, because the probe then does not know the databases of the applications.
+func (f *problemFinder) hasProvedWrites(m Member, r fsm.Report) bool {
+	s, failure := f.st.State, r.Clients.Failure
+	return m.Role == RolePrimary && !m.Silent && len(s.Cluster.Settings.Databases) > 0 &&
+		r.Clients.Epoch == s.Groups[m.Group].Epoch && (failure.IsZero() || failure.Step == fsm.ProbeWorkers)
+}
+
+// stepBeforePendingRestart returns advice if 'matriarch restart --pending' would be refused, because one of the group's
+// servers would not start again. Otherwise it returns the zero value.
+func (f *problemFinder) stepBeforePendingRestart(g fsm.GroupID) NextStep {
+	for _, n := range f.st.State.Members(g) {
+		if r := f.st.reportOf(n); r.Conditions.Has(fsm.RestartPending) && r.CannotRestart() {
+			return NextStep{Advice: "first correct the problem that would keep " + n.Name + " from restarting"}
+		}
+	}
+	return NextStep{}
 }
 
 // hasOnlyMultixactsExhausted reports whether a server has no multixact IDs left, but still assigns transaction IDs.

@@ -94,7 +94,8 @@ func TestReadOnly(t *testing.T) {
 		{fsm.ReadOnlyByDatabase.With(`o'l"d`), "bad-setting", `"o'\''l""d"`, false},
 	} {
 		set := func(r *fsm.Report) { r.Conditions.Add(c.source) }
-		if got := problemOf(statusWith(editPrimary(set)), c.code); !strings.Contains(got.Next, c.fix) {
+		got := problemOf(statusWith(editPrimary(set), failProbe(viewtest.Work2, fsm.ProbeWrite, "read-only")), c.code)
+		if !strings.Contains(got.Next, c.fix) {
 			t.Errorf("%s: %+v", c.source, got)
 		}
 		st := statusWith(editStandby(set))
@@ -135,5 +136,45 @@ func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 		if got := wording.Describe(c); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+func TestReadOnlyDefaultIsAWarningIfDatabasesAcceptWrites(t *testing.T) {
+	for _, source := range []fsm.Condition{alterSystem, fsm.ReadOnlyByRole.With(), fsm.ReadOnlyByParameter.With()} {
+		set := editPrimary(func(r *fsm.Report) { r.Conditions.Add(source) })
+		st := statusWith(set)
+		text := problemOf(st, "bad-setting").Text
+		if slices.ContainsFunc(view.NewCluster(st).Problems, view.Problem.FailsCheck) ||
+			!strings.Contains(text, "accept writes") || strings.Contains(text, "cannot write") {
+			t.Errorf("%s: %+v", source, view.NewCluster(st).Problems)
+		}
+		for name, removeProof := range map[string]edit{
+			"no probe":            editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} }),
+			"no managed database": func(st *view.Status) { st.State.Cluster.Settings.Databases = nil },
+		} {
+			if got := problemOf(statusWith(set, removeProof), "read-only"); !got.FailsCheck() {
+				t.Errorf("%s, %s: %+v", source, name, got)
+			}
+		}
+	}
+}
+
+func TestRefusedRestartIsNotSuggested(t *testing.T) {
+	st := statusWith(editStandby(func(r *fsm.Report) {
+		r.Conditions.Add(fsm.RestartPending.With("shared_preload_libraries"), fsm.PreloadLibraryMissing.With("x"))
+	}))
+	if got := problemOf(st, "restart-pending").Next; !strings.Contains(got, "keep work1-1 from restarting") {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestUnknownStateMakesNoClaimAboutStreaming(t *testing.T) {
+	got := problemOf(statusWith(editStandby(func(r *fsm.Report) {
+		r.State = fsm.StateUnknown
+		r.Conditions.Add(fsm.DataDamaged.With("no valid checksum"), fsm.MonitoringFails.With("wrong CRC"))
+	})), "not-streaming")
+	if !strings.Contains(got.Text, "may not be streaming") || !strings.Contains(got.Text, "wrong CRC") ||
+		!strings.Contains(got.Next, "matriarch reinit work1-1") {
+		t.Errorf("%+v", got)
 	}
 }

@@ -113,6 +113,12 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	case m.State == fsm.StateRunning && n.Report.Role == fsm.RolePrimary: // The report predates the failover.
 		f.addForMember(m, "not-streaming", "former primary %s has not rejoined as a standby yet", m.Name).
 			withDetail(m.Failure).Reaction = "rejoins {node} as a standby as soon as it can"
+	case m.State == fsm.StateUnknown:
+		p := f.addForMember(m, "not-streaming", "node %s may not be streaming", m.Name).withDetail(m.Failure)
+		if n.Report.Conditions.Has(fsm.DataDamaged) && g.HasHolder() && g.Maintenance == nil {
+			p.Reaction = "does not change its data directory until you decide"
+			p.Step = NextStep{"repair the file, or clone the node again", "matriarch reinit " + m.Name}
+		}
 	case m.State != fsm.StateStreaming:
 		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"

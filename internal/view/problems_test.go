@@ -229,7 +229,8 @@ var problemCases = []struct {
 	{
 		"read-only",
 		"work1-2: clients cannot write: default_transaction_read_only is on (set in /data/postgresql.auto.conf line 3)",
-		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) })),
+		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(alterSystem) }),
+			failProbe(viewtest.Work2, fsm.ProbeWrite, "read-only")),
 	},
 	{
 		"stale-state",

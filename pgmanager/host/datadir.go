@@ -85,12 +85,13 @@ func (h *Host) CheckDataDirIfPresent() error {
 		return nil
 	}
 	if data, _ := h.IdentifyData(); err == nil && data.Damage != nil { // After an error, the full check applies.
-		return h.checkOwnerAndMode()
+		return h.CheckOwnerAndMode()
 	}
 	return cmp.Or(h.CheckDataDir(), err) // The first error explains why the account cannot read the directory.
 }
 
-func (h *Host) checkOwnerAndMode() error {
+// CheckOwnerAndMode returns an error if PostgreSQL would refuse the owner or the mode of the data directory.
+func (h *Host) CheckOwnerAndMode() error {
 	st, err := h.Account.Stat(h.DataDir)
 	if err != nil {
 		return fmt.Errorf("could not check the data directory: %w", err)
@@ -109,7 +110,7 @@ func (h *Host) checkOwnerAndMode() error {
 
 // CheckDataDir returns an error if PostgreSQL would refuse the owner, the mode or the version of the data directory.
 func (h *Host) CheckDataDir() error {
-	if err := h.checkOwnerAndMode(); err != nil {
+	if err := h.CheckOwnerAndMode(); err != nil {
 		return err
 	}
 	if _, err := h.Account.Stat(h.DataPath("PG_VERSION")); err != nil {

@@ -52,8 +52,9 @@ type HBA struct {
 	// ClosedByDefault keeps lines for the user "all" from admitting Matriarch's roles, and makes the default lines
 	// require TLS.
 	ClosedByDefault bool
-	NoTLS           bool // the server does not support TLS
-	ExpectsClients  bool // applications connect to the server, and not only other nodes; see FindLockout
+	NoTLS           bool   // the server does not support TLS
+	ExpectsClients  bool   // applications connect to the server, and not only other nodes; see FindLockout
+	Address         string // the IP address or host name that the server advertises
 }
 
 // ManagerRole is a second superuser role that only Matriarch's nodes use. It lets a node connect from any address even

@@ -38,6 +38,7 @@ type AccessRules struct {
 	adoptedError fsm.Condition       // reports the invalid lines in the pg_hba.conf of an adopted server
 	loadedRules  []pgconf.Rule       // the reported rules at the last check that found no invalid line
 
+	databases       atomic.Pointer[[]string] // the managed databases; initially nil
 	report          atomic.Pointer[accessReport]
 	failedLastCheck atomic.Bool // the last periodic check left a failing line in place
 }
@@ -51,6 +52,9 @@ func NewAccessRules(h *host.Host, sessions *host.Sessions, files *Files, startup
 	}
 }
 
+// SetDatabases sets the databases to which the rules should admit clients. It takes effect at the next check.
+func (a *AccessRules) SetDatabases(names []string) { a.databases.Store(&names) }
+
 // PostgreSQL loads pg_hba.conf entirely or not at all. One invalid line would therefore block the rules for cluster
 // members, and keep the server from starting. Omitting the line could let a later line admit its clients. So Matriarch
 // writes a reject rule in its place until the line loads again (decision record 59).
@@ -58,7 +62,7 @@ func NewAccessRules(h *host.Host, sessions *host.Sessions, files *Files, startup
 // accessReport holds what the node reports about pg_hba.conf and pg_ident.conf.
 type accessReport struct {
 	Invalid fsm.Conditions // the lines that do not load
-	lockout fsm.Condition  // zero unless the rules reject every TCP client
+	lockout fsm.Condition  // zero unless the rules reject every TCP client of some database
 	rules   []pgconf.Rule
 }
 
@@ -108,7 +112,7 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	ident := pgconf.RenderIdent(a.host.Superuser, []string{"root", a.host.Account.Name}, identMaps)
 	identChanged, identErr := a.host.UpdateRunFile(a.host.IdentFile(), ident, host.PostgresReadable)
 
-	lockout := hba.FindLockout()
+	lockout := hba.FindLockout(*cmp.Or(a.databases.Load(), new([]string)))
 	if adopted.HBAFile != "" { // The server does not read the generated files before its next start.
 		problems, mapProblems, lockout = nil, nil, fsm.Condition{}
 	}

@@ -6,12 +6,14 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -32,6 +34,8 @@ type Auditor struct {
 	sources     Sources   // from the last observation
 	hasChanged  bool      // sources has changed since the last audit
 	readOnly    readOnlyWatch
+
+	dataDirFault atomic.Pointer[fsm.Condition] // the last result of CheckDataDir
 }
 
 const (
@@ -118,6 +122,9 @@ func (a *Auditor) Audit(
 	found.Stale, found.SyncResets = a.Applier.reloaded.Load(), a.Applier.syncResets.Load()
 	found.Conditions = slices.Clone(found.Conditions)
 	found.Conditions.Add(a.Startup.lastGood.Load().revertedSettings(a.Host.Config))
+	if fault := a.dataDirFault.Load(); fault != nil {
+		found.Conditions.Add(*fault)
+	}
 	if report := a.Access.report.Load(); report != nil {
 		found.Conditions.Add(report.Invalid...)
 		found.Conditions.Add(report.lockout)
@@ -165,7 +172,20 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	a.last.Conditions = a.checkSettings(ctx, conn)
 	a.last.Conditions.Add(a.checkNextStart(ctx, conn))
 	a.last.Conditions.Add(values...)
+	a.CheckDataDir()
 	return nil
+}
+
+// CheckDataDir returns a condition if PostgreSQL would refuse the owner or the mode of an existing data directory, and
+// otherwise the zero Condition. Audit reports the result until the next check. Unlike the other methods, CheckDataDir
+// is safe for concurrent use.
+func (a *Auditor) CheckDataDir() fsm.Condition {
+	var fault fsm.Condition
+	if err := a.Host.CheckOwnerAndMode(); errutil.IgnoreNotExist(err) != nil {
+		fault = fsm.DataDirRefused.With(err)
+	}
+	a.dataDirFault.Store(&fault)
+	return fault
 }
 
 // filterPending corrects PostgreSQL's list of the parameters that wait for a restart. It removes the parameters that

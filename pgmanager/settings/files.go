@@ -171,7 +171,7 @@ func (f *Files) memberRules(w Desired) pgconf.HBA {
 		Phase: w.Phase, Superuser: f.Host.Superuser, ReplicationUser: f.Host.ReplicationUser,
 		UsesManagedIdent: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, CitusLinks: f.Host.Citus,
 		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.RunsWithoutTLS(),
-		ExpectsClients: w.ExpectsClients,
+		ExpectsClients: w.ExpectsClients, Address: f.Host.Address,
 	}
 	if w.Standbys == nil {
 		h.Standbys = w.Nodes

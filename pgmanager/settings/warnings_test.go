@@ -52,6 +52,13 @@ func TestWarnings(t *testing.T) {
 			t.Fatalf("subscriptions %q, warnings %q", o.AsyncSubscriptions, warnings)
 		}
 	}
+	for _, mode := range []os.FileMode{0o777, 0o700} {
+		p.Must(os.Chmod(p.Host.DataDir, mode))
+		p.Eventually("audits the mode of the data directory", func(o pgmanager.Observation) bool {
+			p.Auditor.AuditNext()
+			return o.Reachable && o.Conditions.Has(fsm.DataDirRefused) == (mode == 0o777)
+		})
+	}
 	if got := pgtest.Value[string](p, "SHOW wal_sender_timeout"); got != "1min" {
 		t.Errorf("wal_sender_timeout is %s: only connections between members should have a shorter timeout", got)
 	}

@@ -397,6 +397,7 @@ func TestSetWarnsOfRuleThatRejectsEveryClient(t *testing.T) {
 		{"host all all all reject", []string{"--dry-run"}, true},
 		{"host all all all reject", []string{"--group", "1"}, false},
 		{"host all guest all reject", nil, false},
+		{"host app all all reject", nil, true},
 	} {
 		args := append([]string{"config", "set", "--add-hba", c.line}, c.flags...)
 		got := clitest.Invoke(t, newParameterFake(t), "", args...)

@@ -190,4 +190,12 @@ func TestFailoverRefusesCandidateWithoutData(t *testing.T) {
 	if got.Code != 1 || !strings.Contains(got.Err, "no complete data directory") || len(f.Submitted) > 0 {
 		t.Errorf("%+v, submitted %v", got, f.Submitted)
 	}
+	if !strings.Contains(got.Err, "matriarch reinit work1-1") || strings.Contains(got.Err, "matriarch restore") {
+		t.Errorf("another member has data: %s", got.Err)
+	}
+	f.Nodes[viewtest.Work2].Self.HasNoUsableData = true
+	got = clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--dry-run")
+	if !strings.Contains(got.Err, "matriarch restore") {
+		t.Errorf("no member has data: %s", got.Err)
+	}
 }

@@ -247,3 +247,18 @@ func TestOneStandbyTriesParametersBeforeLimitsAreLowered(t *testing.T) {
 	got := clitest.Invoke(t, f, "", "restart", "--group", "0", "--dry-run")
 	clitest.WantPhrases(t, got.Out+got.Err, "coord-2, then coord-1, then coord-2, then coord-3")
 }
+
+func TestRestartRechecksDataDirectory(t *testing.T) {
+	fault := fsm.DataDirRefused.With("mode 0777")
+	f := clitest.NewFake()
+	f.DataDirFaults = map[fsm.NodeID]fsm.Condition{viewtest.Coord1: fault}
+	got := clitest.Invoke(t, f, "", "restart", "--node", "coord-1", "--force", "--dry-run")
+	if got.Code != 1 || !strings.Contains(got.Err, "mode 0777") {
+		t.Errorf("before the audit has found the mode: %+v", got)
+	}
+	f = clitest.NewFake()
+	f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.Conditions.Add(fault) })
+	if got := clitest.Invoke(t, f, "", "restart", "--node", "coord-1", "--dry-run"); got.Code != 0 {
+		t.Errorf("before the audit has found the repair: %+v", got)
+	}
+}

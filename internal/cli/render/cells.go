@@ -15,7 +15,7 @@ import (
 )
 
 func raftText(r view.RaftView) string {
-	out := fmt.Sprintf("leader %s (independent of the primary), term %d, voters %s", cmp.Or(r.Leader, "none"), r.Term,
+	out := fmt.Sprintf("leader %s (not necessarily the primary), term %d, voters %s", cmp.Or(r.Leader, "none"), r.Term,
 		strings.Join(r.Voters, " "))
 	if r.SlowestTickMS > 0 {
 		out += fmt.Sprintf(", slowest commit %d ms", r.SlowestTickMS)

@@ -54,6 +54,9 @@ func (n *DatabaseNode) HandleCalls() {
 	admin.ServeCheckCommand(r, n, n.checkAgainstServers)
 	admin.RestartStandby.Handle(r, rpc.NoAnswer(n.restartStandby))
 	admin.Reinit.Handle(r, rpc.NoAnswer(n.reinit))
+	admin.CheckDataDir.Handle(r, func(context.Context, rpc.None) (fsm.Condition, error) {
+		return n.PG.Auditor.CheckDataDir(), nil
+	})
 	admin.UnloggedTables.Handle(r, rpc.NoRequest(n.listUnloggedTables))
 	admin.ValidateParameters.Handle(r, n.validateParameters)
 	admin.LocalParameters.Handle(r, func(context.Context, rpc.None) (fsm.Parameters, error) {

@@ -79,7 +79,7 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.ForeignData: "the data directory belongs to a different database cluster (system identifier {{$1}} " +
 			"instead of {{$2}})",
 	},
-	"damaged-data": {fsm.DataDamaged: "{{$1}}"},
+	"damaged-data": {fsm.DataDamaged: "{{$1}}", fsm.DataDirRefused: "{{$1}}"},
 	"access-rule-invalid": {
 		fsm.HBALineInvalid: `{{with $1}}clients that match "{{.}}"{{else}}all clients{{end}} are rejected unless an ` +
 			`earlier line allows them, because the line {{printf "%q" $2}} of pg_hba.conf is invalid ({{$3}})`,
@@ -92,8 +92,9 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.MoreAccessRulesFail: "{{$1}} more {{if eq $1 \"1\"}}line is{{else}}lines are{{end}} invalid",
 	},
 	"clients-fail": {
-		fsm.ClientsLockedOut: `the line {{printf "%q" $1}} of pg_hba.conf rejects every TCP client that a later line ` +
-			"would admit",
+		fsm.ClientsLockedOut: `{{if $1}}the line {{printf "%q" $1}} of pg_hba.conf{{if $3}}, together with other ` +
+			"lines,{{end}} rejects every TCP client that a later line would admit{{else}}no line of pg_hba.conf " +
+			"admits an ordinary TCP client{{end}}{{with $2}} to database {{.}}{{end}}{{with $4}} over {{.}}{{end}}",
 	},
 	"proxy-exposes-trust": {
 		fsm.ProxyExposesTrust: `the line {{printf "%q" $1}} of pg_hba.conf lets every client of the proxy on {{$2}} ` +
@@ -154,9 +155,10 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	},
 	"job-fails": {fsm.JobFails: "{{describeJob $1}} keeps failing: {{$2}}"},
 	"action-fails": {
-		fsm.ReplayPaused: "WAL replay is paused: run SELECT pg_wal_replay_resume() on this standby",
-		fsm.ActionFailed: "{{$1}}",
-		fsm.ServerExited: "PostgreSQL last exited with: {{$1}}",
+		fsm.ReplayPaused:    "WAL replay is paused: run SELECT pg_wal_replay_resume() on this standby",
+		fsm.ActionFailed:    "{{$1}}",
+		fsm.ServerExited:    "PostgreSQL last exited with: {{$1}}",
+		fsm.MonitoringFails: "PostgreSQL has started, but the agent's monitoring query fails: {{$1}}",
 		fsm.StartSlow: "PostgreSQL has been starting for more than a minute; if its log says that it is " +
 			"waiting for WAL, clone the node again with 'matriarch reinit'",
 		fsm.TimelineAbandoned: "this delayed standby is on an abandoned timeline, and will be cloned again when its " +
@@ -247,6 +249,7 @@ var conditionHints = map[fsm.ConditionCode]string{
 	fsm.ReadOnlyByAlterSystem: psqlCommand + " -c 'ALTER SYSTEM RESET " +
 		`{{if $3}}"{{escape $3}}"{{else}}default_transaction_read_only{{end}}'` + reloadOption + reconnectHint,
 	fsm.ReadOnlyByParameter: parameterHint,
+	fsm.DataDirRefused:      "on {node}, correct the owner or the mode of the data directory",
 }
 
 // ConditionText is the message and the advice that 'matriarch status' shows for a condition, which is a fault that a

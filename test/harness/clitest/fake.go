@@ -27,6 +27,8 @@ import (
 type Fake struct {
 	Unlogged map[fsm.NodeID][]unlogged.Table // If this is nil, every node reports that it has no unlogged tables.
 
+	DataDirFaults map[fsm.NodeID]fsm.Condition // the answers to admin.CheckDataDir
+
 	Leader       view.Status
 	Nodes        map[fsm.NodeID]view.Status // the nodes that answer StatusOf
 	Submitted    []fsm.Command
@@ -214,6 +216,8 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 			return rpctest.Answer(resp, own, nil)
 		}
 		return errors.New("ask " + n.Name + ": no answer")
+	case admin.CheckDataDir.Name:
+		return rpctest.Answer(resp, f.DataDirFaults[n.ID], nil)
 	case admin.UnloggedTables.Name:
 		if tables, ok := f.Unlogged[n.ID]; ok || f.Unlogged == nil {
 			return rpctest.Answer(resp, tables, nil)
