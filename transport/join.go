@@ -168,7 +168,7 @@ func (s *JoinServer) Close() error { return s.http.Close() }
 // error.
 func Join(ctx context.Context, network Network, addr string, token pki.Token, req JoinRequest) (JoinResponse, error) {
 	if err := checkNotExpired(token, "token create"); err != nil {
-		return JoinResponse{}, fmt.Errorf("could not join: %w", err)
+		return JoinResponse{}, unsentError{fmt.Errorf("could not join: %w", err)}
 	}
 	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
 	var res JoinResponse
@@ -180,6 +180,42 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 		return JoinResponse{}, fmt.Errorf("could not join through %s: %w", addr, err)
 	}
 	return res, nil
+}
+
+// unsentError is an error that occurred before the request was sent.
+type unsentError struct{ error }
+
+func (e unsentError) Unwrap() error { return e.error }
+
+// IsNotAdmitted reports whether an error of Join proves that the request has changed nothing: the request was not sent,
+// or the cluster has refused it. After any other error, the cluster may have recorded the node.
+func IsNotAdmitted(err error) bool {
+	_, isUnsent := errors.AsType[unsentError](err)
+	e, isAnswer := errors.AsType[*Error](err)
+	return isUnsent || isAnswer && e.Code == CodeRefused
+}
+
+// HandleJoinChecks registers the handler for a host that asks whether its join would be refused. The handler must check
+// the token's secret first, and must change nothing.
+func (s *JoinServer) HandleJoinChecks(check func(JoinRequest) error) {
+	handleTokenCall(s, "check-join", func(_ context.Context, _ net.Conn, req JoinRequest) (any, error) {
+		return struct{}{}, check(req)
+	})
+}
+
+// CheckJoin returns the reason why the cluster would refuse the request. It does not use up the token. The result is
+// nil if the cluster gives no verdict, because it is unreachable or its release does not have this call.
+func CheckJoin(ctx context.Context, network Network, addr string, token pki.Token, req JoinRequest) error {
+	if err := checkNotExpired(token, "token create"); err != nil {
+		return fmt.Errorf("could not join: %w", err)
+	}
+	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
+	addr, err := sendWithToken(ctx, network, addr, token, "/check-join", req, nil)
+	e, isAnswer := errors.AsType[*Error](err)
+	if isAnswer && e.Code == CodeRefused || errors.Is(err, ErrRefused) || errors.Is(err, ErrFingerprint) {
+		return fmt.Errorf("could not join through %s: %w", addr, err)
+	}
+	return nil
 }
 
 // checkNotExpired returns an error if the token has expired. The argument createCommand is the matriarch subcommand
@@ -230,7 +266,7 @@ func sendToOneNode(
 ) error {
 	c, err := dialJoin(ctx, network, addr, token)
 	if err != nil {
-		return err
+		return unsentError{err}
 	}
 	defer c.Close()
 	if server, _ := peerOfCert(c.ConnectionState().PeerCertificates[0]); server.IsArbiter {

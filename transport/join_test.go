@@ -47,6 +47,7 @@ func withJoinServers(t *testing.T, admit map[string]admitFunc, body func(t *test
 				t.Fatal(err)
 			}
 			s := NewJoinServer(b.logs.logger(), fn)
+			s.HandleJoinChecks(func(r JoinRequest) error { _, err := fn(t.Context(), r); return err })
 			go func() { _ = s.Serve(m.Listener(KindJoin)) }()
 			defer m.Close()
 			defer s.Close()
@@ -393,4 +394,29 @@ func TestJoinAtThePortOfTheAPI(t *testing.T) {
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "peer port") {
 		t.Error(err)
 	}
+}
+
+func TestJoinDistinguishesRefusalFromUnknownOutcome(t *testing.T) {
+	admit := func(_ context.Context, r JoinRequest) (JoinResponse, error) {
+		return JoinResponse{}, &Error{Code: r.Name, Message: "no"}
+	}
+	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
+		for _, tc := range []struct {
+			addr, code               string
+			isNotAdmitted, isRefused bool
+		}{
+			{"n1:7400", CodeRefused, true, true},
+			{"n1:7400", CodeTimeout, false, false},
+			{"n1:7400", CodeNotFound, false, false},
+			{"n9:7400", "", true, false},
+		} {
+			req := JoinRequest{Name: tc.code}
+			if _, err := b.join(t, tc.addr, b.token, req); IsNotAdmitted(err) != tc.isNotAdmitted {
+				t.Errorf("%+v: Join returned %v", tc, err)
+			}
+			if err := CheckJoin(t.Context(), b.net.Host("new"), tc.addr, b.token, req); (err != nil) != tc.isRefused {
+				t.Errorf("%+v: CheckJoin returned %v", tc, err)
+			}
+		}
+	})
 }

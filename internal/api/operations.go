@@ -82,13 +82,14 @@ func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr
 // "leader" is run as a switchover.
 func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	var c primaryChange
-	if err := decodeRequiredBody(r.body, &c); err != nil {
-		return answer{}, err
+	keyErr := decodeRequiredBody(r.body, &c)
+	if keyErr != nil && !ops.IsError[keyError](keyErr) {
+		return answer{}, keyErr
 	}
 	c.Candidate = cmp.Or(c.Candidate, c.Member)
 	st, g, err := s.localGroup(ctx)
 	if err != nil {
-		return answer{}, err
+		return answer{}, objection.Join(keyErr, err)
 	}
 	runner := s.newRunner(r, false)
 	to, _ := st.State.NodeByName(c.Candidate)
@@ -101,11 +102,16 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	if isFailover && c.Leader == "" {
 		kind = fsm.Failover
 	}
-	if err := objection.Join(append(c.check(isFailover, st.State, g, err), scheduleErr)...); err != nil {
-		if c.ScheduledAt == "" {
-			err = ops.WithRefusals(err, st.State, ops.ImmediateOperation(g.ID, kind, ""))
+	checkErr := objection.Join(c.check(isFailover, st.State, g, err)...)
+	if err := objection.Join(keyErr, checkErr, scheduleErr); err != nil {
+		put := ops.ImmediateOperation(g.ID, kind, "")
+		if to.Group == g.ID && c.Candidate != c.Leader { // Otherwise checkErr names the candidate.
+			put.Operation.To = to.ID
 		}
-		return answer{}, err
+		if scheduleErr == nil { // Without a valid time, the request is checked as if it were due now.
+			put.Operation.Due = at
+		}
+		return answer{}, ops.WithRefusals(err, st.State, put)
 	}
 	warning := make(chan string, 1)
 	go func() { // A primary that hangs must not delay its failover.
@@ -292,21 +298,21 @@ func (s *Server) reload(ctx context.Context, r request) (answer, error) {
 // reinitialize answers POST /reinitialize, which starts to replace this standby's data directory with a new clone.
 // Patroni's clients follow the progress at /patroni.
 func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
-	if err := decodeBody(r.body, &struct { // Patroni's keys are accepted, and have no effect.
+	bodyErr := decodeBody(r.body, &struct { // Patroni's keys are accepted, and have no effect.
 		Force      bool `json:"force"`
 		FromLeader bool `json:"from_leader"`
 		Documented bool `json:"from-leader"`
-	}{}); err != nil {
-		return answer{}, err
-	}
+	}{})
 	st, g, err := s.localGroup(ctx)
 	switch {
 	case err != nil:
-		return answer{}, err
 	case !g.HasHolder():
-		return answer{}, statusErrorf(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
+		err = statusErrorf(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
 	case g.Lease.Holder == st.Node:
-		return answer{}, statusErrorf(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
+		err = statusErrorf(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
+	}
+	if err := objection.Join(bodyErr, err); err != nil {
+		return answer{}, err
 	}
 	plan, err := s.newRunner(r, false).PlanReinit(ctx, st.State, st.State.Nodes[st.Node], agent.ReinitRequest{})
 	if err == nil {

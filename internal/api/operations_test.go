@@ -152,6 +152,13 @@ func TestPatroniWriteRequests(t *testing.T) {
 			412, "2 errors:\n  - leader name does not match\n" +
 				"  - group 0 already has a restart in progress, requested by ann",
 		},
+		{
+			"POST /switchover", `{"leader":"coord-2","candidate":"x","scheduled_at":"y","foo":1,"force":1}`, nil, 400,
+			"5 errors:\n  - unknown key \"foo\"\n  - key \"force\" must be a JSON boolean, not a JSON number\n" +
+				"  - leader name does not match\n  - candidate does not exists\n" +
+				"  - Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601",
+		},
+		{"POST /switchover", `{"leader":"coord-1","foo":1}`, nil, 400, `unknown key "foo"`},
 		{"POST /switchover", ``, nil, 411, "the request body must be a JSON document"},
 
 		{"POST /failover", `{"candidate":"coord-2"}`, nil, 200, `Successfully failed over to "coord-2"`},

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"mime"
 	"net/http"
 	"reflect"
@@ -17,6 +18,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -155,8 +157,34 @@ func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 }
 
 // decodeBody decodes a JSON request body. It rejects unknown keys, so that a misspelled key cannot change the request's
-// meaning. An empty body is treated as an empty object.
+// meaning. An empty body is treated as an empty object. If the body is an object, the error lists a keyError for each
+// invalid key, and the valid keys are decoded.
 func decodeBody(body []byte, into any) error {
+	err := decodeStrictly(body, into)
+	var object map[string]json.RawMessage
+	if err == nil || json.Unmarshal(body, &object) != nil {
+		return err
+	}
+	var errs []error
+	for _, key := range slices.Sorted(maps.Keys(object)) {
+		one, _ := json.Marshal(map[string]json.RawMessage{key: object[key]})
+		if err := decodeStrictly(one, into); err != nil {
+			errs = append(errs, keyError{err})
+		}
+	}
+	if len(errs) == 0 { // The map has only the last value of a repeated key.
+		return err
+	}
+	return objection.Join(errs...)
+}
+
+// keyError reports a key of a request body that is unknown or has a value of the wrong type.
+type keyError struct{ error }
+
+func (e keyError) Unwrap() error { return e.error }
+
+// decodeStrictly decodes one JSON document, and returns only the first error.
+func decodeStrictly(body []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(bytes.TrimSpace(body)))
 	d.DisallowUnknownFields()
 	d.UseNumber() // A float would print as 1.048576e+06, and cannot hold a WAL position.

@@ -18,6 +18,9 @@ type commandLine struct {
 	levels           []commandLevel // the program, then the command and its subcommands
 	arguments        []string
 	flagWithoutValue string // a flag at the end of the line whose value is missing
+	// beforeArguments lists the words that directly precede an argument. If such a word is an unknown flag, the
+	// argument may be its value.
+	beforeArguments []string
 }
 
 // commandLevel is the program, a command or a subcommand within a command line, together with its flags.
@@ -50,6 +53,7 @@ func parseCommandLine(app *cli.App, words []string) commandLine {
 			line.levels = append(line.levels, commandLevel{command: sub})
 		default:
 			line.arguments = append(line.arguments, word)
+			line.beforeArguments = append(line.beforeArguments, words[i-1])
 		}
 	}
 	for _, given := range flags { // A flag may precede the command that defines it.
@@ -78,11 +82,12 @@ func (l commandLine) findFlag(word string) (*commandLevel, cli.DocGenerationFlag
 
 // dropInvalidFlags removes the flags that are unknown or have an invalid value, and returns a usage error for each of
 // them. urfave/cli would report only the first. If there is an error, dropInvalidFlags also removes --help, with which
-// urfave/cli would exit successfully before the errors are reported.
+// urfave/cli would exit successfully before the errors are reported. The result isAmbiguous is true if an argument
+// may be the value of an unknown flag.
 //
 // Parsing stores the values in the flags' definitions, and a flag that can be repeated would then get each value twice.
 // The line must therefore belong to an app that is never run.
-func (l commandLine) dropInvalidFlags() (errs []error, hasUnknown bool) {
+func (l commandLine) dropInvalidFlags() (errs []error, isAmbiguous bool) {
 	for i, level := range l.levels {
 		set := flag.NewFlagSet("", flag.ContinueOnError)
 		set.SetOutput(io.Discard)
@@ -94,8 +99,9 @@ func (l commandLine) dropInvalidFlags() (errs []error, hasUnknown bool) {
 			if err == nil || errors.Is(err, flag.ErrHelp) {
 				return false
 			}
-			if name, _, _ := strings.Cut(words[0], "="); set.Lookup(strings.TrimLeft(name, "-")) == nil {
-				hasUnknown, err = true, fmt.Errorf("unknown flag %s", withDashes(strings.TrimLeft(name, "-")))
+			if name, _, hasValue := strings.Cut(words[0], "="); set.Lookup(strings.TrimLeft(name, "-")) == nil {
+				isAmbiguous = isAmbiguous || !hasValue && slices.Contains(l.beforeArguments, name)
+				err = fmt.Errorf("unknown flag %s", withDashes(strings.TrimLeft(name, "-")))
 			}
 			errs = append(errs, cmdutil.Usagef("%v", err))
 			return true
@@ -109,7 +115,27 @@ func (l commandLine) dropInvalidFlags() (errs []error, hasUnknown bool) {
 			return len(errs) > 0 && slices.Contains(cli.HelpFlag.Names(), strings.TrimLeft(words[0], "-"))
 		})
 	}
-	return errs, hasUnknown
+	return errs, isAmbiguous
+}
+
+// isUnfitForChecks reports whether the command's own checks would mislead. That is so if the line asks for help. It is
+// also so if a flag that selects the cluster, the group or the node has an invalid or missing value, and is therefore
+// not set in c.
+func (l commandLine) isUnfitForChecks(c *cli.Context) bool {
+	given := []string{l.flagWithoutValue}
+	for _, level := range l.levels {
+		for _, words := range level.flags {
+			given = append(given, words[0])
+		}
+	}
+	return slices.ContainsFunc(given, func(word string) bool {
+		if slices.Contains(cli.HelpFlag.Names(), strings.TrimLeft(word, "-")) {
+			return true
+		}
+		_, definition := l.findFlag(word)
+		return definition != nil && !c.IsSet(definition.Names()[0]) &&
+			slices.Contains([]string{"config", "context", "group", "node"}, definition.Names()[0])
+	})
 }
 
 // words returns the command line in the order that urfave/cli requires: each command followed by its flags, and then

@@ -18,7 +18,8 @@ import (
 )
 
 // Load reads the configuration file, fills in defaults and derived values, and validates the result. The error has one
-// line for each invalid setting, with the file's name and, where known, the line number.
+// line for each invalid setting, with the file's name and, where known, the line number. It is an *InvalidError
+// unless the file is unreadable or is not YAML.
 func Load(path string) (Config, error) {
 	data, err := os.ReadFile(path)
 	switch {
@@ -36,7 +37,7 @@ func Load(path string) (Config, error) {
 		return Config{}, err
 	}
 	c = c.Complete()
-	errs := ck.errs
+	invalid := &InvalidError{errs: ck.errs, keys: ck.wrongTypes, config: c}
 	for _, p := range c.collectErrors() {
 		if ck.hasRejected(p.path) {
 			continue
@@ -45,9 +46,9 @@ func Load(path string) (Config, error) {
 		if line := ck.lines.lineOf(p.path); line > 0 {
 			at = fmt.Sprintf("%s:%d", path, line)
 		}
-		errs = append(errs, fmt.Errorf("%s: %w", at, p))
+		invalid.add(p.path, fmt.Errorf("%s: %w", at, p))
 	}
-	return c, errors.Join(errs...)
+	return c, invalid.orNil()
 }
 
 // IsUnconfigured reports whether the configuration file is missing or has no settings, like the file that the Linux

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -54,14 +53,14 @@ func (ps *validationErrors) add(path, format string, args ...any) {
 	*ps = append(*ps, validationError{path, fmt.Sprintf(format, args...)})
 }
 
-// Validate checks the configuration with its derived values filled in. It returns one joined error that lists every
+// Validate checks the configuration with its derived values filled in. It returns an *InvalidError that lists every
 // invalid setting with its YAML path and a remedy.
 func (c Config) Validate() error {
-	var errs []error
-	for _, p := range c.Complete().collectErrors() {
-		errs = append(errs, p)
+	invalid := &InvalidError{config: c.Complete()}
+	for _, p := range invalid.config.collectErrors() {
+		invalid.add(p.path, p)
 	}
-	return errors.Join(errs...)
+	return invalid.orNil()
 }
 
 // collectErrors returns an error for each invalid setting. The caller must have filled in the derived values with

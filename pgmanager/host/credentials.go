@@ -123,12 +123,12 @@ func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.Use
 // has changed. New outgoing connections use the files immediately, but a running server needs a reload. The standby
 // keeps a separate copy of its replication client certificate for each epoch, and these copies are updated too.
 func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
-	defer errutil.WrapResult(&err, "could not install the TLS certificates")
 	c.State.writeMu.Lock() // The lock prevents rewriting a credential that DropCredentialsBelow is deleting.
 	defer c.State.writeMu.Unlock()
 	if err := c.Host.MakeRunDirs(); err != nil {
 		return false, err
 	}
+	defer errutil.WrapResult(&err, "could not install the TLS certificates")
 	for _, x := range f.withPaths(c.Host.TLSFilePaths()) {
 		one, err := c.Host.UpdateRunFile(x.path, *x.pem, PostgresOwned)
 		if err != nil {

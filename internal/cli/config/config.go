@@ -90,11 +90,12 @@ func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	if c.Args().Present() {
 		file, load = c.Args().First(), config.Load
 	}
+	o := preflight.Options{IsUntrusted: c.Args().Present(), MayBeElsewhere: true}
 	cfg, err := load(file)
 	if err != nil {
-		return objection.Join(err, preflight.CheckValues(cfg))
+		return preflight.CheckRemainder(c.Context, err, o).Err()
 	}
-	res := preflight.Check(c.Context, cfg, preflight.Options{IsUntrusted: c.Args().Present(), MayBeElsewhere: true})
+	res := preflight.Check(c.Context, cfg, o)
 	for _, what := range res.Unchecked {
 		f.Note("not checked: " + what)
 	}

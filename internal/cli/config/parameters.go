@@ -199,7 +199,7 @@ func checkParameterFlags(c *cli.Context) error {
 	_, err := parseAssignments(c)
 	if c.NArg() > 0 {
 		return objection.Join(cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or "+
-			"access rules: use two commands", c.Args().First()), err)
+			"access rules: use two commands", c.Args().First()), checkAssignments(c.Args().Slice(), false), err)
 	}
 	return err
 }

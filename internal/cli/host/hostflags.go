@@ -78,9 +78,9 @@ type hostOptions struct {
 
 // readHostFlags parses the flags that the commands bootstrap and join share. The argument cfg already holds the values
 // that needed no parsing. readHostFlags adds the tags, the tablespace map and the advertised address, and makes the
-// paths absolute.
+// paths absolute. The error includes f.FlagErr.
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
-	err := objection.Join(identity.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
+	err := objection.Join(f.FlagErr, identity.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
 	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt")}, err
 }
 
@@ -187,16 +187,14 @@ func chooseAdvertise(cfg *config.Config) error {
 func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools, error) {
 	full := cfg.Complete()
 	full.Node.ID = "00000000-0000-4000-8000-000000000000" // The real id is generated later.
-	var tools pghost.Tools
-	err := full.Validate()
-	errs := []error{err}
-	if err == nil {
-		res := preflight.Check(ctx, full, preflight.Options{IsNewNode: true})
-		tools, err = res.Tools, res.Err()
+	var res preflight.Result
+	o := preflight.Options{IsNewNode: true}
+	if err := full.Validate(); err != nil {
+		res = preflight.CheckRemainder(ctx, err, o)
 	} else {
-		tools, err = findTools(full)
+		res = preflight.Check(ctx, full, o)
 	}
-	errs = append(errs, err)
+	errs := []error{res.Err()}
 	ports := [][2]string{{"--listen", full.Listen}, {"--api", full.API.Listen}}
 	for kind, addr := range full.Proxy.Listeners() {
 		ports = append(ports, [2]string{"--proxy-" + kind, addr})
@@ -215,7 +213,7 @@ func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools
 		errs = append(errs, ln.Close())
 	}
 	errs = append(errs, cmp.Or(identity.CheckDirectories(full), checkWritable(full.StateDir)))
-	return tools, objection.Join(errs...)
+	return res.Tools, objection.Join(errs...)
 }
 
 // findTools returns PostgreSQL's programs, or none for an arbiter.

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/google/renameio/v2"
@@ -73,7 +74,10 @@ var serverOnlyFlags = []string{
 	"proxy-standby", "pg-bin", "data-dir", "wal-dir", "tablespace-map", "pg-user", "tag", "no-citus",
 }
 
-const joinTimeout = 30 * time.Second
+const (
+	joinTimeout      = 30 * time.Second
+	joinCheckTimeout = 5 * time.Second // The command has already failed.
+)
 
 type joinOptions struct {
 	hostOptions
@@ -121,16 +125,23 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	} else {
 		tools, err = checkHost(ctx, cfg, opts.adopt)
 	}
-	if err := objection.Join(flagErr, previousErr, err); err != nil {
-		return err
-	}
-	pending, err := openPendingJoin(dir)
-	if err != nil {
-		return err
-	}
+	pending, pendingErr := loadPendingJoin(dir)
 	cfg.Node.ID = cmp.Or(knownID, pending.NodeID)
-	res, err := requestMembership(ctx, f, opts, &cfg, pending, tools.Version.Major())
+	if err := objection.Join(flagErr, previousErr, err, pendingErr); err != nil {
+		if previousErr != nil || pendingErr != nil { // The node's ID is unknown.
+			return err
+		}
+		return objection.Join(err, fetchRefusal(ctx, opts, cfg, pending, tools.Version.Major()))
+	}
+	discard, err := pending.save(dir)
 	if err != nil {
+		return err
+	}
+	res, mayBeAdmitted, err := requestMembership(ctx, f, opts, &cfg, pending, tools.Version.Major())
+	if err != nil {
+		if !mayBeAdmitted {
+			discard()
+		}
 		return err
 	}
 	if err := saveConfig(cfg, f.ConfigFile); err != nil {
@@ -155,14 +166,29 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	})
 }
 
+// fetchRefusal completes the host's objections to a join with those of the cluster. It neither uses up the token nor
+// changes anything. The cluster is not asked if the request would be incomplete: --adopt and --from-backup take parts
+// of the request from data that is not prepared yet.
+func fetchRefusal(ctx context.Context, opts joinOptions, cfg config.Config, pending pendingJoin, pgMajor int) error {
+	if opts.token.ID == "" || opts.addr == "" || opts.adopt || opts.fromBackup || cfg.Validate() != nil {
+		return nil
+	}
+	req, err := newJoinRequest(cfg.Complete(), pending, pgMajor)
+	ctx, cancel := context.WithTimeout(ctx, joinCheckTimeout)
+	defer cancel()
+	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
+	return objection.Join(err, transport.CheckJoin(ctx, network, opts.addr, opts.token, req))
+}
+
 // requestMembership asks the cluster to admit this node, and saves the certificate and secrets from the response. It
-// changes an existing data directory only after the cluster has accepted the node.
+// changes an existing data directory only after the cluster has accepted the node. mayBeAdmitted is false only if this
+// attempt has certainly not added the node to the cluster.
 func requestMembership(
 	ctx context.Context, f *cmdutil.Factory, opts joinOptions, cfg *config.Config, pending pendingJoin, pgMajor int,
-) (res transport.JoinResponse, err error) {
+) (res transport.JoinResponse, mayBeAdmitted bool, err error) {
 	data, err := prepareInitialData(ctx, f, opts, cfg)
 	if err != nil {
-		return res, err
+		return res, false, err
 	}
 	req, err := newJoinRequest(cfg.Complete(), pending, pgMajor)
 	if from := data.origin.Source; from != nil {
@@ -172,25 +198,25 @@ func requestMembership(
 		req.CitusTopology, err = json.Marshal(data.topology.RestrictTo(fsm.GroupID(req.Group)))
 	}
 	if err != nil {
-		return res, err
+		return res, false, err
 	}
 	joinCtx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
 	if res, err = transport.Join(joinCtx, network, opts.addr, opts.token, req); err != nil {
-		return res, err
+		return res, !transport.IsNotAdmitted(err), err
 	}
 	localParameters := maps.Clone(cfg.PostgreSQL.Parameters)
 	if err := applyJoinResponse(identity.Dir(cfg.StateDir), cfg, pending, res); err != nil {
-		return res, err
+		return res, true, err
 	}
 	if opts.adopt { // An adopted worker keeps its own parameters, and does not get the coordinator's.
 		cfg.PostgreSQL.Parameters = localParameters
 	}
 	if err := data.installFor(f, *cfg, res.Secrets); err != nil {
-		return res, fmt.Errorf("%w; then repeat this command", err)
+		return res, true, fmt.Errorf("%w; then repeat this command", err)
 	}
-	return res, nil
+	return res, true, nil
 }
 
 // prepareInitialData obtains the data with which a joining node starts: it inspects the existing data directory for
@@ -262,11 +288,14 @@ type pendingJoin struct {
 	NodeID string `json:"node_id"`
 	Key    []byte `json:"key"`
 	CSR    []byte `json:"csr"`
+
+	isNew bool // No earlier attempt has used these values.
 }
 
 func pendingJoinFile(dir identity.Dir) string { return filepath.Join(string(dir), "join.json") }
 
-func openPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
+// loadPendingJoin returns the values of an earlier attempt, or generates new ones. It writes nothing.
+func loadPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
 	b, err := os.ReadFile(pendingJoinFile(dir))
 	switch {
 	case err == nil:
@@ -275,23 +304,44 @@ func openPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
 				pendingJoinFile(dir), err)
 		}
 		return pending, nil
-	case !errors.Is(err, fs.ErrNotExist):
+	case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
 		return pending, fmt.Errorf("could not read the state of the previous join attempt: %w", err)
 	}
-	pending.NodeID = uuid.NewString()
+	pending.NodeID, pending.isNew = uuid.NewString(), true
 	if pending.Key, pending.CSR, err = pki.NewKeyAndCSR(); err != nil {
 		return pending, fmt.Errorf("could not generate the node's key: %w", err)
 	}
-	if b, err = json.Marshal(pending); err != nil {
-		return pending, fmt.Errorf("could not encode the state of the join: %w", err)
+	return pending, nil
+}
+
+// save writes new values to the state directory. The function discard removes the file, and the directories that were
+// created for it. It keeps the file of an earlier attempt, whose outcome is unknown.
+func (p pendingJoin) save(dir identity.Dir) (discard func(), err error) {
+	if !p.isNew {
+		return func() {}, nil
+	}
+	b, err := json.Marshal(p)
+	if err != nil {
+		return nil, fmt.Errorf("could not encode the state of the join: %w", err)
+	}
+	var created []string
+	for path := pendingJoinFile(dir); ; path = filepath.Dir(path) {
+		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		created = append(created, path)
 	}
 	if err := account.MkdirAllTraversable(string(dir)); err != nil {
-		return pending, fmt.Errorf("could not create the state directory: %w", err)
+		return nil, fmt.Errorf("could not create the state directory: %w", err)
 	}
 	if err := renameio.WriteFile(pendingJoinFile(dir), b, 0o600); err != nil {
-		return pending, fmt.Errorf("could not save the state of the join: %w", err)
+		return nil, fmt.Errorf("could not save the state of the join: %w", err)
 	}
-	return pending, nil
+	return func() {
+		for _, path := range created {
+			_ = os.Remove(path) // A directory that is not empty stays.
+		}
+	}, nil
 }
 
 func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ transport.JoinRequest, err error) {

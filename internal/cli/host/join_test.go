@@ -68,3 +68,30 @@ func TestDescribeNodeOmitsGroupWithoutCitus(t *testing.T) {
 		t.Errorf("without Citus: %q, with Citus: %q", plain, citus)
 	}
 }
+
+func TestRefusedJoinDiscardsOnlyItsOwnPendingFile(t *testing.T) {
+	root := t.TempDir()
+	dir := identity.Dir(filepath.Join(root, "a", "state"))
+	attempt := func() (pendingJoin, func()) {
+		pending, err := loadPendingJoin(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		discard, err := pending.save(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return pending, discard
+	}
+	_, discard := attempt()
+	discard()
+	if left, _ := os.ReadDir(root); len(left) > 0 {
+		t.Errorf("a refused join left %v", left)
+	}
+	unanswered, _ := attempt()
+	_, discard = attempt()
+	discard()
+	if next, _ := attempt(); next.NodeID != unanswered.NodeID {
+		t.Error("a refusal discarded the node ID of an earlier attempt, whose outcome is unknown")
+	}
+}

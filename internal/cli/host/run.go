@@ -5,6 +5,7 @@ import (
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/node"
+	"matriarch/internal/node/preflight"
 	"matriarch/internal/obs"
 )
 
@@ -27,7 +28,7 @@ func runCommand(f *cmdutil.Factory) *cli.Command {
 func runNode(c *cli.Context, f *cmdutil.Factory) error {
 	cfg, err := f.LoadConfig()
 	if err != nil {
-		return err
+		return preflight.CheckRemainder(c.Context, err, preflight.Options{}).Err()
 	}
 	log, err := obs.NewLogger(f.Err, cfg.Log.Level, cfg.Log.Format)
 	if err != nil {

@@ -26,8 +26,12 @@ func newLocalNode(t *testing.T) config.Config {
 	cfg := config.Default()
 	cfg.Node.ID, cfg.Node.Name = "0ccccccc-0000-4000-8000-000000000001", "n1"
 	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = "127.0.0.1:7400", "127.0.0.1:8008", "127.0.0.1:5432"
-	cfg.StateDir, cfg.PostgreSQL.DataDir = t.TempDir(), "/nonexistent/pgdata"
-	cfg.PostgreSQL.SocketDir = "/nonexistent/run"
+	cfg.StateDir = t.TempDir()
+	for _, dir := range []string{filepath.Dir(cfg.StateDir), cfg.StateDir} { // PostgreSQL's account must reach it.
+		if err := os.Chmod(dir, 0o755); err != nil { //nolint:gosec // the mode of a real state directory
+			t.Fatal(err)
+		}
+	}
 	if err := os.WriteFile(identity.Dir(cfg.StateDir).File(), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -80,6 +84,31 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 		{"does not contain", stopsAgent, func(c *config.Config) { c.PostgreSQL.BinDir = "/nonexistent/bin" }},
 		{"api.listen", stopsAgent, func(c *config.Config) { c.API.Listen = "192.0.2.1:8008" }},
 		{"proxy.primary.listen", stopsAgent, func(c *config.Config) { c.Proxy.Primary.Listen = "192.0.2.1:5000" }},
+		{"raft_dir: /etc/passwd is not a directory", stopsAgent, func(c *config.Config) { c.RaftDir = "/etc/passwd" }},
+		{"raft_dir: cannot create", stopsAgent, func(c *config.Config) { c.RaftDir = "/etc/passwd/raft" }},
+		{"state_dir: /etc/passwd is not", stopsAgent, func(c *config.Config) { c.StateDir = "/etc/passwd" }},
+		{"log_file: cannot create", stopsAgent, func(c *config.Config) { c.PostgreSQL.LogFile = "/proc/x/y.log" }},
+		{"socket_dir: /etc/passwd is", stopsAgent, func(c *config.Config) { c.PostgreSQL.SocketDir = "/etc/passwd" }},
+		{"sentinel.socket: cannot create", stopsAgent, func(c *config.Config) { c.Sentinel.Socket = "/sys/x/s" }},
+		{"is not a socket", stopsAgent, func(c *config.Config) { c.Sentinel.Socket = identity.Dir(c.StateDir).File() }},
+		{"/x does not exist", isLogged, func(c *config.Config) { c.Sentinel.Socket = c.StateDir + "/x/s" }},
+		{"/etc is not a regular file", isLogged, func(c *config.Config) { c.PostgreSQL.LogFile = "/etc" }},
+		{"data_dir: cannot create", isLogged, func(c *config.Config) { c.PostgreSQL.DataDir = "/proc/x" }},
+		{"wal_dir: /etc/passwd is not", isLogged, func(c *config.Config) { c.PostgreSQL.WALDir = "/etc/passwd" }},
+		{"tablespace_map: cannot create", isLogged, func(c *config.Config) {
+			c.PostgreSQL.TablespaceMap = map[string]string{"/a": "/proc/x"}
+		}},
+		{"not a character device", isLogged, func(c *config.Config) {
+			c.Sentinel.Watchdog, c.Sentinel.WatchdogDevice = "required", "/etc/passwd"
+		}},
+		{"3 errors", stopsAgent, func(c *config.Config) {
+			c.Log.Level, c.Hooks.PrePromote = "loud", []string{"/nonexistent/x"}
+			parameter("work_mem", "lots")(c)
+		}},
+		{"4 errors", stopsAgent, func(c *config.Config) { // No invalid key causes a second error.
+			c.RaftDir, c.API.Listen, c.Hooks.PrePromote = "raft", "x", []string{"hook"}
+			parameter("work_mem", "lots")(c)
+		}},
 		{"parameters.wrk_mem: PostgreSQL rejects", isLogged, parameter("wrk_mem", "1MB")},
 		{"parameters.work_mem: PostgreSQL rejects", isLogged, parameter("work_mem", "12 apples")},
 		{"library that is not installed", isLogged, parameter("shared_preload_libraries", "no_such_library")},
@@ -119,6 +148,9 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 	if err := process.CheckReloadable(t.Context(), good, file); err != nil {
 		t.Errorf("the reload of a valid file: %v", err)
 	}
+	if entries, _ := os.ReadDir(good.StateDir); len(entries) != 1 {
+		t.Errorf("the checks have changed the state directory: %v", entries)
+	}
 }
 
 func TestReloadRefusesPortInUse(t *testing.T) {
@@ -150,9 +182,21 @@ func TestValidateSaysWhatItHasNotChecked(t *testing.T) {
 	}
 }
 
+func TestBootstrapWithUnknownFlagChangesNothing(t *testing.T) {
+	dir := newLocalNode(t).StateDir
+	code, out := runReal(t, "bootstrap", "--name", "n1", "--no-citus", "--state-dir", filepath.Join(dir, "s"),
+		"--config", filepath.Join(dir, "m.yml"), "--listen", "127.99.0.1:17400", "--api", "127.99.0.1:18008",
+		"--pg-listen", "127.99.0.1:15432", "--bogus")
+	if entries, _ := os.ReadDir(dir); code != 2 || len(entries) != 1 || !strings.Contains(out, "--bogus") {
+		t.Errorf("exit code %d, entries %v: %s", code, entries, out)
+	}
+}
+
 func TestHostCommandsListAllErrors(t *testing.T) {
 	for args, want := range map[string][]string{
 		"join 127.0.0.1:1 --token x --tag y":              {"token", `tag "y"`},
+		"join 127.0.0.1:1 --token x --bogus":              {"token", "--bogus"},
+		"bootstrap --pg-bin /nonexistent --bogus":         {"/nonexistent", "--bogus"},
 		"bootstrap --ttl 1s --from-backup x --timeline y": {"--ttl", `--from-backup "x"`, `--timeline "y"`},
 	} {
 		dir := t.TempDir()

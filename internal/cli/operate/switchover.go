@@ -59,10 +59,14 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		Timeout: c.Duration("wait"),
 	}
 	if err := objection.Join(groupErr, nodeErr, timeErr, o.Validate()); err != nil {
-		if groupErr == nil && !c.IsSet("at") {
-			err = ops.WithRefusals(err, st.State, ops.ImmediateOperation(g.ID, fsm.Switchover, o.Candidate))
+		if groupErr != nil {
+			return err
 		}
-		return err
+		put := ops.ImmediateOperation(g.ID, fsm.Switchover, o.Candidate)
+		if timeErr == nil { // Without a valid time, the switchover is checked as if it were due now.
+			put.Operation.Due = at
+		}
+		return ops.WithRefusals(err, st.State, put)
 	}
 	plan, err := f.Ops.PlanSwitchover(g, o)
 	if err != nil {

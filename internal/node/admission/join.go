@@ -1,8 +1,10 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -15,6 +17,7 @@ import (
 	"matriarch/internal/node/credentials"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/shardguard"
+	"matriarch/internal/objection"
 	"matriarch/internal/version"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
@@ -42,6 +45,7 @@ func (adm *Admitter) NewServer() *transport.JoinServer {
 	}
 	server := transport.NewJoinServer(adm.Env.Log, adm.admit)
 	server.HandleOrigins(adm.describeOrigin)
+	server.HandleJoinChecks(adm.listRefusals)
 	server.HandleLogins(adm.login)
 	return server
 }
@@ -70,7 +74,7 @@ func TokenHashes(e *env.Env) []string {
 func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
 	isAdmitted := adm.admitted.contains(r)
 	if err := checkJoin(adm.Env.State(), adm.Env.Consensus.Status(), r, time.Now(), isAdmitted); err != nil {
-		return none, err
+		return none, cmp.Or(adm.listRefusals(r), err)
 	}
 	if err := adm.checkAdoptedWorker(ctx, adm.Env.State(), r); err != nil {
 		return none, err
@@ -78,12 +82,7 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 	if err := adm.Shards.CheckGroupNumberFree(ctx, adm.Env.State(), fsm.GroupID(r.Group)); err != nil {
 		return none, err
 	}
-	node := fsm.Node{
-		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group),
-		Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
-		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
-	}
-	res, err := adm.Env.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
+	res, err := adm.Env.Consensus.Submit(ctx, newJoinCommand(r))
 	if err != nil {
 		return none, fmt.Errorf("could not record the new node in the cluster state: %w", err)
 	}
@@ -92,6 +91,32 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 	}
 	adm.admitted.add(r)
 	return adm.buildJoinResponse(r)
+}
+
+func newJoinCommand(r transport.JoinRequest) fsm.Join {
+	return fsm.Join{Token: r.TokenID, Node: fsm.Node{
+		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group),
+		Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
+		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
+	}}
+}
+
+// listRefusals returns the objections to a join that follow from the cluster state. It changes nothing.
+func (adm *Admitter) listRefusals(r transport.JoinRequest) error {
+	return simulateJoin(adm.Env.State(), adm.Env.Consensus.Status(), r, time.Now(), adm.admitted.contains(r))
+}
+
+// simulateJoin is checkJoin, but also lists the refusal of the state machine, such as a name that is already used.
+func simulateJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
+	if err := checkToken(s, raft, r, now, isRepeated); err != nil {
+		return err
+	}
+	hostErr := checkHost(s, r, now)
+	res, err := s.Simulate(now, newJoinCommand(r))
+	if err != nil || res.OK {
+		return cmp.Or(hostErr, err)
+	}
+	return rpc.Refusef("%v", objection.Join(hostErr, errors.New(wording.Refusal(res))))
 }
 
 // admittedRequests remembers the join requests that this node has accepted. A host that lost the answer may repeat the
@@ -125,11 +150,19 @@ func (a *admittedRequests) contains(r transport.JoinRequest) bool {
 
 // checkJoin returns an error if a host cannot join, because its token is invalid, this node is not the Raft leader, or
 // the host does not fit the cluster. isRepeated is true if the same request was accepted before.
+func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
+	if err := checkToken(s, raft, r, now, isRepeated); err != nil {
+		return err
+	}
+	return checkHost(s, r, now)
+}
+
+// checkToken returns an error if the request's token is invalid, or if this node is not the Raft leader.
 //
 // The token's secret is checked first, even if another node is the leader, so that no other error reveals anything to
 // an unauthenticated client. Such a client can get this far by replaying the proof of the token that another client
 // sent when it connected.
-func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
+func checkToken(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
 	t, known := s.Tokens[r.TokenID]
 	switch {
 	case !known || !pki.SecretMatches(r.Secret, t.Hash):
@@ -143,7 +176,7 @@ func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now
 	case t.Uses <= 0 && !isRepeated:
 		return rpc.Refusef("the join token is used up: create another with `matriarch token create` on a node")
 	}
-	return checkHost(s, r, now)
+	return nil
 }
 
 // notLeaderError returns the error that redirects a joining host to the Raft leader. If the leader is an arbiter, the
@@ -252,7 +285,10 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 		return out, err
 	}
 	if out.CertPEM, err = ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now()); err != nil {
-		return out, rpc.Refusef("could not sign the certificate request: %v", err)
+		// This is not a refusal, because the node is already recorded.
+		return out, &transport.Error{
+			Code: transport.CodeBadRequest, Message: "could not sign the certificate request: " + err.Error(),
+		}
 	}
 	out.CAPEM = ca.CertPEM()
 	if out.CAKeyPEM, err = ca.KeyPEM(); err != nil {

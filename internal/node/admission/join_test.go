@@ -97,3 +97,29 @@ func TestRedirectToLeaderRequiresToken(t *testing.T) {
 		}
 	}
 }
+
+func TestSimulatedJoinListsDuplicateName(t *testing.T) {
+	now, raft := time.Now(), consensus.Status{Leading: true}
+	s := fsm.NewState()
+	s.Cluster.ID, s.Cluster.Settings = "c", fsm.DefaultSettings()
+	s.Cluster.ActiveProtocol = fsm.Protocol
+	s.Tokens["good"] = fsm.Token{ID: "good", Hash: pki.HashSecret("s"), Expires: now.Add(time.Hour), Uses: 1}
+	s.Nodes["member"] = fsm.Node{ID: "member", Name: "n1"}
+	r := transport.JoinRequest{
+		TokenID: "good", Secret: "s", NodeID: "0ccccccc-0000-4000-8000-000000000001", Name: "n2", Now: now,
+		Commands:  fsm.Protocol,
+		Addresses: transport.Addresses{Peer: "10.0.0.2:7400", PG: "10.0.0.2:5432", API: "10.0.0.2:8008"},
+	}
+	if err := simulateJoin(s, raft, r, now, false); err != nil || len(s.Nodes) != 1 || s.Tokens["good"].Uses != 1 {
+		t.Errorf("a valid request: %v, nodes %v, tokens %v", err, s.Nodes, s.Tokens)
+	}
+	r.Name, r.Now = "n1", now.Add(time.Hour)
+	err := simulateJoin(s, raft, r, now, false)
+	if err == nil || !strings.Contains(err.Error(), "clock") || !strings.Contains(err.Error(), "n1 is already used") {
+		t.Errorf("a wrong clock and a duplicate name: %v", err)
+	}
+	r.Secret = "x"
+	if err := simulateJoin(s, raft, r, now, false); err == nil || strings.Contains(err.Error(), "n1") {
+		t.Errorf("without the secret: %v", err)
+	}
+}

@@ -4,6 +4,7 @@
 package preflight
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"matriarch/internal/account"
@@ -57,16 +59,30 @@ type Result struct {
 // Err returns all errors and defects as one error, or nil.
 func (r Result) Err() error { return objection.Join(slices.Concat(r.Fatal, r.Defects)...) }
 
-// CheckValues checks the PostgreSQL parameters and access rules as far as that is possible if other settings are
-// invalid. A caller adds the result to the errors of config.Load, and calls Check only if there are none.
-func CheckValues(cfg config.Config) error {
-	pg, err := toServerConfig(cfg)
-	if err == nil {
-		err = settings.FromConfig(pg, settings.Desired{}).Validate()
-	} else {
-		err = nil // config.Load reports the invalid address.
+// CheckRemainder completes err, an error of config.Load or Config.Validate, with the objections to the valid settings.
+// Invalid keys take their defaults, and the checks that depend on them are skipped. The result includes err.
+func CheckRemainder(ctx context.Context, err error, o Options) Result {
+	c := checker{Result: Result{Fatal: []error{err}}, o: o}
+	var ok bool
+	if c.invalid, ok = errors.AsType[*config.InvalidError](err); !ok {
+		return c.Result
 	}
-	return objection.Join(err, pgconf.ValidateHBALines("postgresql.hba", cfg.PostgreSQL.HBA))
+	fallback := config.Default()
+	fallback.Node.Name = "unused"
+	c.cfg = c.invalid.Remainder(fallback)
+	c.cfg.PostgreSQL.Advertise = cmp.Or(c.cfg.PostgreSQL.Advertise, "localhost:5432")
+	api, own := &c.cfg.API, &c.cfg.Certificates
+	if c.invalid.Rejects("api.cert_file", "api.key_file") {
+		api.CertFile, api.KeyFile = "", ""
+	}
+	if c.invalid.Rejects("api.username", "api.password_file") {
+		api.Username, api.PasswordFile = "", ""
+	}
+	if c.invalid.Rejects("certificates.cert_file", "certificates.key_file", "certificates.ca_file", "advertise",
+		"postgresql.advertise", "postgresql.listen") { // The certificate must match the CA and the address.
+		own.CertFile, own.KeyFile = "", ""
+	}
+	return c.run(ctx)
 }
 
 // toServerConfig uses placeholders for the passwords, which are not part of the configuration file.
@@ -76,24 +92,40 @@ func toServerConfig(cfg config.Config) (host.Config, error) {
 
 // Check checks a configuration that config.Validate accepts, and whose derived values are filled in.
 func Check(ctx context.Context, cfg config.Config, o Options) Result {
-	c := checker{cfg: cfg, o: o}
+	return (&checker{cfg: cfg, o: o}).run(ctx)
+}
+
+func (c *checker) run(ctx context.Context) Result {
+	cfg := c.cfg
 	pg, err := toServerConfig(cfg)
-	if !cfg.Node.Arbiter {
-		if err == nil {
+	hasServer := !cfg.Node.Arbiter && !c.invalid.Rejects("node.arbiter")
+	if hasServer {
+		switch {
+		case err != nil:
+		case c.invalid.Rejects("state_dir", "postgresql.socket_dir"):
+			err = settings.FromConfig(pg, settings.Desired{}).Validate()
+		default:
 			err = pgmanager.ValidateConfig(pg)
 		}
 		c.addFatal(err)
 		c.addDefect(pgconf.ValidateHBALines("postgresql.hba", pg.HBA))
 	}
-	if o.MayBeElsewhere && !identity.Dir(cfg.StateDir).Exists() {
+	if c.invalid.Rejects("state_dir") { // The other paths derive from it, and it identifies the node's host.
+		return c.Result
+	}
+	if c.o.MayBeElsewhere && !identity.Dir(cfg.StateDir).Exists() {
+		if _, err := checkDirectory(cfg.StateDir); errors.Is(err, errNotDirectory) || errors.Is(err, errKernelFS) {
+			c.addFatal(fmt.Errorf("state_dir: %w", err))
+		}
 		c.skip("files, programs, addresses and PostgreSQL's verdict on the parameters, because this account finds "+
 			"no node in %s", cfg.StateDir)
 		return c.Result
 	}
+	c.checkAgentPaths()
 	c.addFatal(identity.CheckDirectories(cfg))
 	c.checkAddresses()
 	c.addFileDefect(httpport.CheckFiles(cfg.API))
-	if !cfg.Node.Arbiter {
+	if hasServer {
 		c.checkCertificates(pg.Address)
 		c.checkWatchdog()
 		c.checkPostgreSQL(ctx, pg)
@@ -104,8 +136,11 @@ func Check(ctx context.Context, cfg config.Config, o Options) Result {
 type checker struct {
 	Result
 
-	cfg config.Config
-	o   Options
+	cfg     config.Config
+	o       Options
+	invalid *config.InvalidError // nil unless cfg is the remainder of an invalid configuration
+
+	isStateDirUnusable bool
 }
 
 func (c *checker) addFatal(err error) {
@@ -152,6 +187,9 @@ func (c *checker) checkAddresses() {
 		return
 	}
 	for _, l := range listenAddresses(c.cfg) {
+		if c.invalid.Rejects(l[0]) {
+			continue
+		}
 		ip, port, _ := net.SplitHostPort(l[1])
 		hasPort := func(old [2]string) bool { _, p, _ := net.SplitHostPort(old[1]); return p == port }
 		if c.o.Running == nil || slices.ContainsFunc(listenAddresses(*c.o.Running), hasPort) {
@@ -182,10 +220,14 @@ func (c *checker) checkCertificates(address string) {
 // checkWatchdog does not open the device, because that would arm the watchdog.
 func (c *checker) checkWatchdog() {
 	s := c.cfg.Sentinel
-	if fence.WatchdogMode(s.Watchdog) != fence.WatchdogRequired {
+	if fence.WatchdogMode(s.Watchdog) != fence.WatchdogRequired || c.invalid.Rejects("sentinel.watchdog_device") {
 		return
 	}
-	if _, err := os.Stat(s.WatchdogDevice); errors.Is(err, fs.ErrNotExist) {
+	switch st, err := os.Stat(s.WatchdogDevice); {
+	case err == nil && st.Mode()&fs.ModeCharDevice == 0:
+		c.addDefect(fmt.Errorf("sentinel.watchdog_device: %s is not a character device, so this node could never "+
+			"become primary: set a device such as /dev/watchdog", s.WatchdogDevice))
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
 		c.addDefect(fmt.Errorf("sentinel.watchdog_device: %s does not exist, so this node could never become "+
 			"primary: load a watchdog driver, or change sentinel.watchdog", s.WatchdogDevice))
 	}
@@ -196,7 +238,14 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 	if c.addFatal(err); err != nil {
 		return
 	}
-	c.checkHooks(as)
+	hasAccount := !c.invalid.Rejects("postgresql.user")
+	if hasAccount {
+		c.checkHooks(as)
+		c.checkServerPaths(as)
+	}
+	if c.invalid != nil && (c.invalid.Rejects("postgresql.bin_dir") || pg.Validate() != nil) {
+		return
+	}
 	if c.o.IsUntrusted && pg.BinDir != "" && !isRootsProgram(filepath.Join(pg.BinDir, "postgres")) {
 		c.skip("PostgreSQL's programs, its data directory and its verdict on the parameters, because an account "+
 			"other than root can change %s: specify the file with --config to check them", pg.BinDir)
@@ -207,7 +256,8 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 		return
 	}
 	c.Tools = h.Tools
-	if !c.o.IsNewNode { // A starting agent first completes an interrupted clone, and then repeats this check.
+	// A starting agent first completes an interrupted clone, and then repeats this check.
+	if !c.o.IsNewNode && hasAccount && !c.invalid.Rejects("postgresql.data_dir") {
 		c.addDefect(h.CheckDataDirIfPresent())
 	}
 	refusals, err := settings.ValidateNodeParameters(ctx, h)

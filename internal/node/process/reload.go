@@ -2,6 +2,7 @@ package process
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"matriarch/internal/account"
@@ -19,11 +20,16 @@ func CheckReloadable(ctx context.Context, current config.Config, file string) er
 		next, err = identity.LoadConfig(file)
 		return err
 	})
-	if err != nil {
-		return objection.Join(err, preflight.CheckValues(next))
-	}
 	current = current.Complete()
-	res := preflight.Check(ctx, next, preflight.Options{Running: &current})
+	o := preflight.Options{Running: &current}
+	if invalid, ok := errors.AsType[*config.InvalidError](err); ok {
+		return objection.Join(preflight.CheckRemainder(ctx, err, o).Err(),
+			objection.Join(PendingRestart(current, invalid.Remainder(current))...))
+	}
+	if err != nil {
+		return err
+	}
+	res := preflight.Check(ctx, next, o)
 	return objection.Join(append(PendingRestart(current, next), res.Err())...)
 }
 
