@@ -156,7 +156,7 @@ func (r *Rewinder) pgRewind(
 // restoreArgs returns the options that make pg_rewind fetch missing WAL with the restore_command, if one is configured.
 func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 	if r.Host.WALClient != "" {
-		if _, err := r.Applier.Apply(settings.Desired{Fetch: true}); err != nil {
+		if _, err := r.Applier.Apply(settings.Desired{ForRewind: true}); err != nil {
 			return nil, err
 		}
 	}

@@ -204,9 +204,9 @@ func TestRewindFetchesWAL(t *testing.T) {
 	if moved == 0 {
 		t.Fatal("no WAL segment ends before the fork")
 	}
-	a.Host.Parameters = map[string]string{"restore_command": "cp " + archive + "/%f %p"}
-	_, err = a.Applier.Apply(settings.Desired{})
-	a.Must(err)
+	client := filepath.Join(archive, "client")
+	a.Must(os.WriteFile(client, []byte("cp "+archive+`/"$2" "$3"`), 0o644)) //nolint:gosec // PostgreSQL reads it.
+	a.Host.WALClient = "sh " + client
 	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil); err != nil {
 		t.Fatal(err)
 	}

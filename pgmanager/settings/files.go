@@ -45,6 +45,7 @@ type Desired struct {
 	Cluster        ClusterParameters // the cluster's parameters; ignored if a newer state has been applied
 	Archive        string            // the backup tool that archives the WAL; empty if there is none
 	Fetch          bool              // a standby fetches from the archive the WAL that its upstream has removed
+	ForRewind      bool              // pg_rewind runs the restore_command, and refuses the placeholder %r
 	NoStream       bool              // a standby fetches all WAL from the archive
 	ExpectsClients bool              // access rules that reject every client are a problem
 }
@@ -92,7 +93,9 @@ func archiveAndRestoreCommands(c host.Config, own map[string]string, w Desired) 
 		archive += " # for " + strings.ReplaceAll(w.Archive, "%", "%%")
 	}
 	fetch = ""
-	if w.Fetch {
+	if w.ForRewind {
+		fetch = c.WALClient + " get %f %p"
+	} else if w.Fetch {
 		fetch = c.WALClient + " get %f %p %r"
 	}
 	return archive, fetch

@@ -67,7 +67,10 @@ func TestRunbooksForWraparound(t *testing.T) {
 
 	mustRun(t, first, "switchover", "--yes")
 	waitOpen(second)
-	first.Exec("postgres", "SELECT pg_drop_replication_slot('old')")
+	c.Eventually("the former primary admits the superuser, and drops the slot", func() error {
+		_, err := cluster.Query[string](first, "postgres", "SELECT pg_drop_replication_slot('old')::text")
+		return err
+	})
 	for _, database := range []string{"postgres", "template1", cluster.Database} {
 		second.Exec(database, "VACUUM")
 	}

@@ -163,6 +163,7 @@ func TestRunbooksForHosts(t *testing.T) {
 		o.runNext(at, "UTC", "clock")
 	})
 	followRunbook(c, "node-down", func(_ *testing.T, o *operator) {
+		movePrimaryTo(c, at) // A former primary may need a clone, which cannot replace the mounted pg_wal.
 		small.PowerOff()
 		o.with("NODE", o.waitProblem("node-silent").Node).runNext(at, small.Name+" is not responding")
 		o.runNext(small)

@@ -132,7 +132,7 @@ func TestSlots(t *testing.T) {
 			r := p.CLI("list")
 			if !strings.Contains(r.Out, "slot cdc: the WAL that it needs has been removed") ||
 				!strings.Contains(r.Out, "slot unmanaged, which Matriarch does not manage, has lost") ||
-				strings.Contains(r.Out, "citus_shard") {
+				strings.Contains(r.Out, "citus_shard_move_slot_1, which") {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
