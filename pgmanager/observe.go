@@ -34,7 +34,7 @@ type Monitor struct {
 type Observation struct {
 	Running    bool   // a postmaster runs on the data directory
 	PID        int    // the postmaster's process ID
-	HasStarted bool   // according to postmaster.pid, the postmaster has completed its start
+	HasStarted bool   // according to postmaster.pid, the postmaster has started and is not stopping
 	Reachable  bool   // the server answered the query
 	Reason     string // why the server did not answer
 	Refused    bool   // the server refuses every login of Matriarch
@@ -144,7 +144,8 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	defer cancel()
 	session := &m.sessions.Monitoring
 	p, running := m.host.Postmaster.Read()
-	o := Observation{PID: p.PID, Running: running, HasStarted: running && p.Status != "" && p.Status != "starting"}
+	hasStarted := running && (p.Status == "ready" || p.Status == "standby")
+	o := Observation{PID: p.PID, Running: running, HasStarted: hasStarted}
 	if !running {
 		o.Reason = "not running"
 		if session.TryLock() {

@@ -101,38 +101,20 @@ func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 		// The hook of the innermost command reports all errors of the command line together. The line is parsed again
 		// to find that command in the app that runs.
 		hook := &app.Before
-		named := parseCommandLine(app, args)
-		if len(named.levels) > 1 {
+		if named := parseCommandLine(app, args); len(named.levels) > 1 {
 			hook = &named.command().Before
 		}
 		checkCommand := *hook
 		*hook = func(c *cli.Context) error {
 			err := checkCommand(c)
 			flagErr := objection.Join(append(flagErrs, checkFlagValues(c))...)
-			switch {
-			case isAmbiguous:
+			if isAmbiguous {
 				return flagErr
-			case err == nil && flagErr != nil && canCollectObjections(f.Command) && !named.isUnfitForChecks(c):
-				return f.CollectObjections(c, flagErr)
 			}
 			return objection.Join(flagErr, err)
 		}
 		return app.RunContext(ctx, line.words())
 	})
-}
-
-// canCollectObjections reports whether a command can run its own checks without any effect, although its command line
-// has errors. See Factory.CollectObjections.
-func canCollectObjections(name string) bool {
-	switch name {
-	case "config edit", "config apply": // Their dry run waits for an editor or for standard input.
-		return false
-	case "bootstrap", "join": // They report Factory.FlagErr together with the host's errors.
-		return true
-	case "token create", "user add", "user set-role", "slots add": // They change only the cluster state.
-		return true
-	}
-	return effectOf(name) >= cmdutil.Disruptive
 }
 
 func newApp(f *cmdutil.Factory) *cli.App {

@@ -118,26 +118,6 @@ func (l commandLine) dropInvalidFlags() (errs []error, isAmbiguous bool) {
 	return errs, isAmbiguous
 }
 
-// isUnfitForChecks reports whether the command's own checks would mislead. That is so if the line asks for help. It is
-// also so if a flag that selects the cluster, the group or the node has an invalid or missing value, and is therefore
-// not set in c.
-func (l commandLine) isUnfitForChecks(c *cli.Context) bool {
-	given := []string{l.flagWithoutValue}
-	for _, level := range l.levels {
-		for _, words := range level.flags {
-			given = append(given, words[0])
-		}
-	}
-	return slices.ContainsFunc(given, func(word string) bool {
-		if slices.Contains(cli.HelpFlag.Names(), strings.TrimLeft(word, "-")) {
-			return true
-		}
-		_, definition := l.findFlag(word)
-		return definition != nil && !c.IsSet(definition.Names()[0]) &&
-			slices.Contains([]string{"config", "context", "group", "node"}, definition.Names()[0])
-	})
-}
-
 // words returns the command line in the order that urfave/cli requires: each command followed by its flags, and then
 // the positional arguments.
 func (l commandLine) words() (words []string) {

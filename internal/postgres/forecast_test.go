@@ -44,7 +44,7 @@ func TestExhaustedMultixactsAreReported(t *testing.T) {
 		t.Errorf("PostgreSQL does not refuse a multixact: %v", err)
 	}
 	s, err := forecast.Measure(p.Ctx(), p.Instance)
-	want := fsm.Conditions{fsm.IDsExhausted.With(s.Multixacts.Database, true)}
+	want := fsm.Conditions{fsm.MultixactsExhausted.With(s.Multixacts.Database, true)}
 	if got := s.CheckWraparound(); err != nil || s.Multixacts.Database == "" || !slices.Equal(got, want) {
 		t.Errorf("got %q from %+v, want %q; error %v", got, s, want, err)
 	}

@@ -1,6 +1,7 @@
 package pgconf
 
 import (
+	"iter"
 	"net/netip"
 	"slices"
 	"strings"
@@ -23,8 +24,9 @@ var encryptionsByType = map[string][]string{
 // the server's address. Otherwise it returns the zero Condition. The client probe cannot detect this situation, because
 // it has a line of its own. Without databases, a login to any database is sufficient.
 //
-// A line for a loopback address counts in both families. Rules that admit clients only through the Unix socket are no
-// lockout. A column that cannot be evaluated, such as a host name, an @file or a group, is assumed to admit a client.
+// A line for a loopback address counts in both families. Rules that admit clients only through the Unix socket, or
+// only in the other IP family, are no lockout. A column that cannot be evaluated, such as a host name, an @file or a
+// group, is assumed to admit a client.
 func (h HBA) FindLockout(databases []string) fsm.Condition {
 	if !h.ExpectsClients {
 		return fsm.Condition{}
@@ -50,7 +52,7 @@ func (h HBA) FindLockout(databases []string) fsm.Condition {
 func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 	var rejecting []Rule
 	var causes []string // the reject lines that match clients of a later line
-	var admitsSocket, hasTCPLine bool
+	var admitsSocket, admitsOtherFamily, hasTCPLine bool
 	for _, rule := range rules {
 		line := rule.Line
 		switch {
@@ -59,31 +61,36 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 			rejecting = append(rejecting, rule)
 		default:
 			isLocal := line.Word(typeColumn) == "local"
-			hasTCPLine = hasTCPLine || !isLocal && len(h.listClients(line, "")) > 0
-			for _, c := range h.listClients(line, database) {
+			for range h.listClients(line, "") {
+				hasTCPLine = hasTCPLine || !isLocal
+				break
+			}
+			for c := range h.listClients(line, database) {
 				matching := slices.DeleteFunc(slices.Clone(rejecting), func(r Rule) bool { return !c.matches(r.Line) })
 				if isLocal {
 					admitsSocket = admitsSocket || len(matching) == 0
 					continue
 				}
-				for _, sources := range h.listSources(line) {
+				networks := h.listSources(line)
+				admitsOtherFamily = admitsOtherFamily || len(networks) == 0 && len(matching) == 0
+				for _, sources := range networks {
 					labels := findCoveringRules(matching, sources)
 					if labels == nil {
 						return fsm.Condition{}
 					}
-					causes = append(causes, labels...)
+					causes = slices.Compact(append(causes, labels...))
 				}
 			}
 		}
 	}
-	if admitsSocket && !hasTCPLine {
+	if admitsSocket && !hasTCPLine || admitsOtherFamily && len(causes) == 0 {
 		return fsm.Condition{}
 	}
 	var family string
 	if families := h.listFamilies(); len(families) == 1 {
 		family = map[netip.Prefix]string{allIPv4: "IPv4", allIPv6: "IPv6"}[families[0]]
 	}
-	if causes = slices.Compact(causes); len(causes) == 0 {
+	if len(causes) == 0 {
 		return fsm.ClientsLockedOut.With("", database, false, family)
 	}
 	return fsm.ClientsLockedOut.With(causes[0], database, len(causes) > 1, family)
@@ -97,28 +104,30 @@ type clientClass struct {
 
 // listClients returns the ordinary clients that a line may admit to a database, or to any database if the name is
 // empty.
-func (h HBA) listClients(line fsm.AuthLine, database string) (clients []clientClass) {
+func (h HBA) listClients(line fsm.AuthLine, database string) iter.Seq[clientClass] {
 	encryptions := encryptionsByType[line.Word(typeColumn)]
 	if line.Word(typeColumn) == "local" {
 		encryptions = []string{""}
 	}
 	reservedRoles := []string{h.Superuser, h.ReplicationUser, ManagerRole, ProbeRole}
-	for _, d := range line[databaseColumn] {
-		if d.IsKeyword("replication") || database != "" && isLiteralName(d) && d.Text != database {
-			continue
-		}
-		if database != "" {
-			d = fsm.AuthToken{Text: database, Quoted: true}
-		}
-		for _, role := range line[userColumn] {
-			for _, encryption := range encryptions {
-				if !slices.Contains(reservedRoles, role.Text) && (!h.NoTLS || encryption != "tls") {
-					clients = append(clients, clientClass{encryption, d, role})
+	databases := slices.DeleteFunc(slices.Clone(line[databaseColumn]), func(d fsm.AuthToken) bool {
+		return d.IsKeyword("replication") || database != "" && isLiteralName(d) && d.Text != database
+	})
+	if database != "" && len(databases) > 0 {
+		databases = fsm.AuthField{{Text: database, Quoted: true}}
+	}
+	return func(yield func(clientClass) bool) {
+		for _, d := range databases {
+			for _, role := range line[userColumn] {
+				for _, encryption := range encryptions {
+					isOrdinary := !slices.Contains(reservedRoles, role.Text) && (!h.NoTLS || encryption != "tls")
+					if isOrdinary && !yield(clientClass{encryption, d, role}) {
+						return
+					}
 				}
 			}
 		}
 	}
-	return clients
 }
 
 // matches reports whether a line certainly matches all clients of the class, apart from their addresses.

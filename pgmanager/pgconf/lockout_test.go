@@ -57,13 +57,13 @@ func TestFindLockoutOfManagedDatabases(t *testing.T) {
 		{ipv4, "host all a all reject;host all a,b all md5", false},
 		// No line matches.
 		{ipv4, "local all all peer;host app all all md5", true},
-		{ipv4, "host all all ::/0 md5", true},
 		{ipv4, "host replication all all md5", true},
 		{ipv4, "local all all reject;local all all peer", true},
 		// Only local clients are intended.
 		{ipv4, "local all all peer", false},
 		{ipv4, "host all all 127.0.0.1/32 md5;host all all all reject;default", false},
 		{ipv4, "host all all ::1/128 md5;host all all all reject;default", false},
+		{ipv6, "host all all 10.0.0.0/8 md5", false}, // The server may listen in both families.
 		// These forms cannot be evaluated.
 		{ipv4, "host @names all all reject;host /^ all all reject;host sameuser all all reject;default", false},
 		{ipv4, "host all +staff all reject;host all all samenet reject;host all all .example reject;default", false},

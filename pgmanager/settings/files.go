@@ -45,7 +45,7 @@ type Desired struct {
 	Cluster        ClusterParameters // the cluster's parameters; ignored if a newer state has been applied
 	Archive        string            // the backup tool that archives the WAL; empty if there is none
 	Fetch          bool              // a standby fetches from the archive the WAL that its upstream has removed
-	ForRewind      bool              // pg_rewind runs the restore_command, and refuses the placeholder %r
+	ForRewind      bool              // the restore_command is for pg_rewind, which does not support %r
 	NoStream       bool              // a standby fetches all WAL from the archive
 	ExpectsClients bool              // access rules that reject every client are a problem
 }

@@ -26,7 +26,7 @@ func TestBadInput(t *testing.T) {
 			code int
 			says string
 		}{
-			{[]string{"run", "--colour"}, 2, "--help"},
+			{[]string{"bootstrap", "--colour"}, 2, "--help"},
 			{[]string{"run", "--confg", "x"}, 2, "confg"},
 			{[]string{"starrt"}, 2, "starrt"},
 			{[]string{"remove"}, 2, "NODE"},

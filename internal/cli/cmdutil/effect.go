@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/objection"
 )
 
 // Effect classifies a command by what it does to the cluster or the host. The effect determines the command's common
@@ -86,21 +84,6 @@ func (f *Factory) endDryRun(description string) error {
 		return fmt.Errorf("could not print the result of the dry run: %w", err)
 	}
 	return exitAfterDryRun
-}
-
-// CollectObjections completes flagErr, the errors of the command line, with the objections of the command itself. It
-// runs the command's action as a dry run, and discards the output. The caller must know that the action changes nothing
-// in a dry run, changes nothing but the cluster state, or refuses to go on if f.FlagErr is set.
-func (f *Factory) CollectObjections(c *cli.Context, flagErr error) error {
-	out, errOut := f.Out, f.Err
-	defer func() { f.Out, f.Err = out, errOut }()
-	f.Out, f.Err, f.DryRun, f.FlagErr = io.Discard, io.Discard, true, flagErr
-	_ = c.Set("dry-run", "true") // Not every command has the flag.
-	err := c.Command.Action(c)
-	if _, isExit := errors.AsType[ExitCode](err); isExit || errors.Is(err, errSubmitInDryRun) {
-		return flagErr
-	}
-	return objection.Join(flagErr, err)
 }
 
 // ConfirmChange is Confirm for a change that consists of Raft commands. It returns nil if the caller may go on to

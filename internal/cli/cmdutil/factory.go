@@ -50,9 +50,6 @@ type Factory struct {
 	AssumeYes   bool
 	DryRun      bool
 
-	// FlagErr lists the unknown and invalid flags while CollectObjections runs the command.
-	FlagErr error
-
 	// Connect sets these fields.
 	Client Client
 	Ops    *ops.Runner

@@ -78,9 +78,9 @@ type hostOptions struct {
 
 // readHostFlags parses the flags that the commands bootstrap and join share. The argument cfg already holds the values
 // that needed no parsing. readHostFlags adds the tags, the tablespace map and the advertised address, and makes the
-// paths absolute. The error includes f.FlagErr.
+// paths absolute.
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
-	err := objection.Join(f.FlagErr, identity.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
+	err := objection.Join(identity.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
 	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt")}, err
 }
 

@@ -76,7 +76,7 @@ var serverOnlyFlags = []string{
 
 const (
 	joinTimeout      = 30 * time.Second
-	joinCheckTimeout = 5 * time.Second // The command has already failed.
+	joinCheckTimeout = 5 * time.Second // for the cluster's objections to a join that the host has already refused
 )
 
 type joinOptions struct {

@@ -195,8 +195,6 @@ func TestBootstrapWithUnknownFlagChangesNothing(t *testing.T) {
 func TestHostCommandsListAllErrors(t *testing.T) {
 	for args, want := range map[string][]string{
 		"join 127.0.0.1:1 --token x --tag y":              {"token", `tag "y"`},
-		"join 127.0.0.1:1 --token x --bogus":              {"token", "--bogus"},
-		"bootstrap --pg-bin /nonexistent --bogus":         {"/nonexistent", "--bogus"},
 		"bootstrap --ttl 1s --from-backup x --timeline y": {"--ttl", `--from-backup "x"`, `--timeline "y"`},
 	} {
 		dir := t.TempDir()

@@ -267,8 +267,11 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	g := fsm.GroupID(r.Group)
 	if g == fsm.NoGroup {
 		c, err := adm.Credentials.SignForArbiter(r.CSR, r.NodeID, r.Name)
+		if err != nil {
+			return out, signingError(err)
+		}
 		out.CertPEM, out.CAPEM = c.Cert, c.CAs
-		return out, err
+		return out, nil
 	}
 	if g != 0 && len(s.Members(g)) == 1 {
 		out.Warnings = view.MissingSlotWarnings(s, g)
@@ -285,10 +288,7 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 		return out, err
 	}
 	if out.CertPEM, err = ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now()); err != nil {
-		// This is not a refusal, because the node is already recorded.
-		return out, &transport.Error{
-			Code: transport.CodeBadRequest, Message: "could not sign the certificate request: " + err.Error(),
-		}
+		return out, signingError(fmt.Errorf("could not sign the certificate request: %w", err))
 	}
 	out.CAPEM = ca.CertPEM()
 	if out.CAKeyPEM, err = ca.KeyPEM(); err != nil {
@@ -312,4 +312,10 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 // cannot check the request itself, because clients never send a token's secret to an arbiter.
 func (adm *Admitter) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
 	return transport.JoinResponse{}, notLeaderError(adm.Env.State(), adm.Env.Consensus.Status())
+}
+
+// signingError reports a failure to issue a joining node's certificate. It is not a refusal, because the node is
+// already recorded, and the host must keep its node ID for the next attempt.
+func signingError(err error) error {
+	return &transport.Error{Code: transport.CodeBadRequest, Message: err.Error()}
 }

@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -85,9 +87,9 @@ func (c *checker) isOtherAccountsNode() bool {
 	return c.o.MayBeElsewhere && os.Geteuid() != 0 && err == nil && int(account.Owner(st)) != os.Geteuid()
 }
 
-// checkOwnDirectory is checkDirectory with the permissions of a starting agent. A running agent has dropped some of
+// checkAgentDirectory is checkDirectory with the permissions of a starting agent. A running agent has dropped some of
 // root's permissions, and regains them in a reload, so a permission error is ignored if the process runs as root.
-func checkOwnDirectory(dir string) (exists bool, err error) {
+func checkAgentDirectory(dir string) (exists bool, err error) {
 	if exists, err = checkDirectory(dir); os.Geteuid() == 0 && errors.Is(err, fs.ErrPermission) {
 		return exists, nil
 	}
@@ -96,18 +98,18 @@ func checkOwnDirectory(dir string) (exists bool, err error) {
 
 // checkAgentPaths checks the directories to which the agent and the sentinel write.
 func (c *checker) checkAgentPaths() {
-	exists, err := checkOwnDirectory(c.cfg.StateDir)
+	exists, err := checkAgentDirectory(c.cfg.StateDir)
 	if !c.o.IsNewNode { // bootstrap and join name the flag --state-dir in an error of their own.
 		c.addPathError("state_dir", c.cfg.StateDir, !exists, err)
 	}
 	c.isStateDirUnusable = err != nil && !exists
-	_, err = checkOwnDirectory(c.cfg.RaftDir)
+	_, err = checkAgentDirectory(c.cfg.RaftDir)
 	c.addPathError("raft_dir", c.cfg.RaftDir, true, err)
 	if c.cfg.Node.Arbiter {
 		return
 	}
 	socket, dir := c.cfg.Sentinel.Socket, filepath.Dir(c.cfg.Sentinel.Socket)
-	exists, err = checkOwnDirectory(dir)
+	exists, err = checkAgentDirectory(dir)
 	c.addPathError("sentinel.socket", socket, !exists, err)
 	if err == nil && !exists && dir != c.cfg.StateDir && dir != c.cfg.RaftDir {
 		c.addPathError("sentinel.socket", socket, false, fmt.Errorf("directory %s does not exist: create it", dir))
@@ -119,7 +121,7 @@ func (c *checker) checkAgentPaths() {
 
 // checkServerPaths checks the paths to which PostgreSQL's account writes. The agent cannot start without the
 // directories of the socket and the log. The other errors keep only PostgreSQL from starting or from being cloned.
-func (c *checker) checkServerPaths(as account.Account) {
+func (c *checker) checkServerPaths(ctx context.Context, as account.Account) {
 	pg := c.cfg.PostgreSQL
 	exists, err := checkServerDirectory(as, pg.SocketDir)
 	if exists && err == nil && !c.o.IsNewNode { // An adoption replaces the directory with that of the existing server.
@@ -132,11 +134,29 @@ func (c *checker) checkServerPaths(as account.Account) {
 	c.addPathError("postgresql.log_file", pg.LogFile, !exists, err)
 	_, err = checkServerDirectory(as, pg.DataDir)
 	c.addPathError("postgresql.data_dir", pg.DataDir, false, err)
+	ctx, cancel := context.WithTimeout(ctx, cloneDirectoryTimeout)
+	defer cancel()
 	if pg.WALDir != "" {
-		c.addPathError("postgresql.wal_dir", pg.WALDir, false, checkDirectoryAs(as, pg.WALDir))
+		c.addPathError("postgresql.wal_dir", pg.WALDir, false, checkCloneDirectory(ctx, as, pg.WALDir))
 	}
 	for _, dir := range slices.Sorted(maps.Values(pg.TablespaceMap)) {
-		c.addPathError("postgresql.tablespace_map", dir, false, checkDirectoryAs(as, dir))
+		c.addPathError("postgresql.tablespace_map", dir, false, checkCloneDirectory(ctx, as, dir))
+	}
+}
+
+// cloneDirectoryTimeout limits the checks of the directories that only a clone or a restore needs. A hung mount must
+// not delay a restarting agent until its primary's lease expires.
+const cloneDirectoryTimeout = 3 * time.Second
+
+// checkCloneDirectory is checkDirectoryAs, but returns an error when ctx ends.
+func checkCloneDirectory(ctx context.Context, as account.Account, dir string) error {
+	done := make(chan error, 1)
+	go func() { done <- checkDirectoryAs(as, dir) }()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return fmt.Errorf("could not check %s: the file system does not respond", dir)
 	}
 }
 
@@ -158,7 +178,7 @@ func checkServerDirectory(as account.Account, dir string) (exists bool, err erro
 	}
 	exists = err == nil && st.IsDir()
 	if uid, err := account.ControllingUID(dir); err == nil && uid == 0 {
-		_, err = checkOwnDirectory(dir)
+		_, err = checkAgentDirectory(dir)
 		return exists, err
 	}
 	return exists, checkDirectoryAs(as, dir)

@@ -241,7 +241,7 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 	hasAccount := !c.invalid.Rejects("postgresql.user")
 	if hasAccount {
 		c.checkHooks(as)
-		c.checkServerPaths(as)
+		c.checkServerPaths(ctx, as)
 	}
 	if c.invalid != nil && (c.invalid.Rejects("postgresql.bin_dir") || pg.Validate() != nil) {
 		return
