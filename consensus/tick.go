@@ -349,7 +349,7 @@ func (t *term) recentlySeenMembers(s *fsm.State, g fsm.GroupID) (out []fsm.NodeI
 }
 
 // scheduleOf returns the schedule of a group's keepalives. The groups renew their leases at the same moments, so that
-// one Raft log entry serves many keepalives. A large cluster has several such turns, because a single burst would take
+// one Raft log entry serves many keepalives. In a large cluster they take turns, because a single burst would take
 // so long to process that the last nodes would seem unreachable.
 //
 // The schedule follows the wall clock, like the agents' loops, so that a keepalive carries a new observation. A step of

@@ -80,9 +80,11 @@ func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
 		}
 	}
 	for i, s := range senders {
+		last, hasStreamed := t.lastStreamed[s.Node]
+		wasStreaming := hasStreamed && last.Equal(t.updatedAt)
 		if s.Streaming {
 			t.lastStreamed[s.Node] = now
-		} else if last, ok := t.lastStreamed[s.Node]; ok && last.Equal(t.updatedAt) && now.Sub(last) > busyInterval {
+		} else if wasStreaming && now.Sub(last) > busyInterval {
 			// The standby left at an unknown time since the last observation. It must not be evicted too early.
 			t.lastStreamed[s.Node] = now.Add(-busyInterval)
 		}

@@ -110,7 +110,8 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 // failure returns a condition that says why a standby does not stream, or which action keeps failing on a primary. It
 // returns the zero Condition if nothing fails.
 func (a *Agent) failure(v decide.View) fsm.Condition {
-	isFailing, started := !v.PG.Streaming, a.starter.lastAttempt
+	isFailing := !v.PG.Streaming
+	isStartSlow := a.starter.attempts > 0 && time.Since(a.starter.lastAttempt) > slowStartAfter
 	switch {
 	case v.Sentinel.Primary:
 		isFailing = time.Since(a.jobs.retryAt) < maxBackoff
@@ -120,7 +121,7 @@ func (a *Agent) failure(v decide.View) fsm.Condition {
 		return fsm.MonitoringFails.With(v.PG.UnreachableReason)
 	case !v.PG.Reachable && v.Sentinel.ExitMessage != "":
 		return fsm.ServerExited.With(v.Sentinel.ExitMessage)
-	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && !started.IsZero() && time.Since(started) > slowStartAfter:
+	case !v.PG.Reachable && v.Sentinel.Postmaster != 0 && isStartSlow:
 		return fsm.StartSlow.With()
 	}
 	if isFailing && v.LastFailure != "" {

@@ -171,9 +171,9 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 
 // onTermBegin records that this node has become the Raft leader, and estimates when the previous leader failed. The
 // estimate is the start of the longest recent pause between applied Raft entries. The most recent pause would be wrong,
-// because a new leader first applies the entries that its predecessor left. The argument formerLeaderContact is
-// more precise if it is shortly after that start. A later contact was probably with a candidate.
-func (w *stopwatch) onTermBegin(now, formerLeaderContact time.Time) {
+// because a new leader first applies the entries that its predecessor left. The time of the last Raft message,
+// lastMessageAt, is more precise if it is shortly after that start. A later message was probably from a candidate.
+func (w *stopwatch) onTermBegin(now, lastMessageAt time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.leadingSince, w.previousLeaderContact, w.signsOfLife = now, time.Time{}, map[fsm.GroupID]signsOfLife{}
@@ -190,8 +190,8 @@ func (w *stopwatch) onTermBegin(now, formerLeaderContact time.Time) {
 	since := w.previousLeaderContact.Sub(w.steadySince)
 	if since >= 0 && since < catchUpTime || len(w.applied) > 0 && w.previousLeaderContact.Equal(w.applied[0]) {
 		w.previousLeaderContact = time.Time{} // This node has just started.
-	} else if after := formerLeaderContact.Sub(w.previousLeaderEntry); after > 0 && after < sameIncidentWithin {
-		w.previousLeaderContact = formerLeaderContact
+	} else if after := lastMessageAt.Sub(w.previousLeaderEntry); after > 0 && after < sameIncidentWithin {
+		w.previousLeaderContact = lastMessageAt
 	}
 	for _, change := range w.changes {
 		if change.openedEpoch.IsZero() {

@@ -42,7 +42,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := process.SetTimerSlack(); err != nil {
 		log.Debug("could not set the timer slack", "error", err)
 	}
-	checked := preflight.Check(ctx, cfg, preflight.Options{})
+	checked := preflight.Check(ctx, cfg, preflight.Options{IsAgentStart: true})
 	if len(checked.Fatal) > 0 {
 		return fmt.Errorf("%s: %w", file, checked.Err())
 	}

@@ -24,8 +24,8 @@ var encryptionsByType = map[string][]string{
 // the server's address. Otherwise it returns the zero Condition. The client probe cannot detect this situation, because
 // it has a line of its own. Without databases, a login to any database is sufficient.
 //
-// A line for a loopback address counts in both families. Rules that admit clients only through the Unix socket, or
-// only in the other IP family, are no lockout. A column that cannot be evaluated, such as a host name, an @file or a
+// A line for a loopback address counts in both families. There is no lockout if all lines that admit clients are for
+// the Unix socket, or for the other IP family. A column that cannot be evaluated, such as a host name, an @file or a
 // group, is assumed to admit a client.
 func (h HBA) FindLockout(databases []string) fsm.Condition {
 	if !h.ExpectsClients {
@@ -51,7 +51,7 @@ func (h HBA) FindLockout(databases []string) fsm.Condition {
 // findDatabaseLockout is FindLockout for one database, or for any database if the name is empty.
 func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 	var rejecting []Rule
-	var causes []string // the reject lines that match clients of a later line
+	var causes []string // the first two reject lines that match clients of a later line
 	var admitsSocket, admitsOtherFamily, hasTCPLine bool
 	for _, rule := range rules {
 		line := rule.Line
@@ -61,10 +61,7 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 			rejecting = append(rejecting, rule)
 		default:
 			isLocal := line.Word(typeColumn) == "local"
-			for range h.listClients(line, "") {
-				hasTCPLine = hasTCPLine || !isLocal
-				break
-			}
+			hasTCPLine = hasTCPLine || !isLocal && h.admitsOrdinaryClient(line)
 			for c := range h.listClients(line, database) {
 				matching := slices.DeleteFunc(slices.Clone(rejecting), func(r Rule) bool { return !c.matches(r.Line) })
 				if isLocal {
@@ -72,13 +69,14 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 					continue
 				}
 				networks := h.listSources(line)
-				admitsOtherFamily = admitsOtherFamily || len(networks) == 0 && len(matching) == 0
+				admitsOtherFamily = admitsOtherFamily || len(networks) == 0
 				for _, sources := range networks {
 					labels := findCoveringRules(matching, sources)
 					if labels == nil {
 						return fsm.Condition{}
 					}
 					causes = slices.Compact(append(causes, labels...))
+					causes = causes[:min(len(causes), 2)]
 				}
 			}
 		}
@@ -94,6 +92,14 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 		return fsm.ClientsLockedOut.With("", database, false, family)
 	}
 	return fsm.ClientsLockedOut.With(causes[0], database, len(causes) > 1, family)
+}
+
+// admitsOrdinaryClient reports whether a line may admit an ordinary client to some database.
+func (h HBA) admitsOrdinaryClient(line fsm.AuthLine) bool {
+	for range h.listClients(line, "") {
+		return true
+	}
+	return false
 }
 
 // clientClass is a set of clients that a line admits, regardless of their addresses.

@@ -1,7 +1,6 @@
 package preflight
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -121,7 +119,7 @@ func (c *checker) checkAgentPaths() {
 
 // checkServerPaths checks the paths to which PostgreSQL's account writes. The agent cannot start without the
 // directories of the socket and the log. The other errors keep only PostgreSQL from starting or from being cloned.
-func (c *checker) checkServerPaths(ctx context.Context, as account.Account) {
+func (c *checker) checkServerPaths(as account.Account) {
 	pg := c.cfg.PostgreSQL
 	exists, err := checkServerDirectory(as, pg.SocketDir)
 	if exists && err == nil && !c.o.IsNewNode { // An adoption replaces the directory with that of the existing server.
@@ -134,29 +132,14 @@ func (c *checker) checkServerPaths(ctx context.Context, as account.Account) {
 	c.addPathError("postgresql.log_file", pg.LogFile, !exists, err)
 	_, err = checkServerDirectory(as, pg.DataDir)
 	c.addPathError("postgresql.data_dir", pg.DataDir, false, err)
-	ctx, cancel := context.WithTimeout(ctx, cloneDirectoryTimeout)
-	defer cancel()
+	if c.o.IsAgentStart {
+		return
+	}
 	if pg.WALDir != "" {
-		c.addPathError("postgresql.wal_dir", pg.WALDir, false, checkCloneDirectory(ctx, as, pg.WALDir))
+		c.addPathError("postgresql.wal_dir", pg.WALDir, false, checkDirectoryAs(as, pg.WALDir))
 	}
 	for _, dir := range slices.Sorted(maps.Values(pg.TablespaceMap)) {
-		c.addPathError("postgresql.tablespace_map", dir, false, checkCloneDirectory(ctx, as, dir))
-	}
-}
-
-// cloneDirectoryTimeout limits the checks of the directories that only a clone or a restore needs. A hung mount must
-// not delay a restarting agent until its primary's lease expires.
-const cloneDirectoryTimeout = 3 * time.Second
-
-// checkCloneDirectory is checkDirectoryAs, but returns an error when ctx ends.
-func checkCloneDirectory(ctx context.Context, as account.Account, dir string) error {
-	done := make(chan error, 1)
-	go func() { done <- checkDirectoryAs(as, dir) }()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return fmt.Errorf("could not check %s: the file system does not respond", dir)
+		c.addPathError("postgresql.tablespace_map", dir, false, checkDirectoryAs(as, dir))
 	}
 }
 

@@ -39,6 +39,9 @@ type Options struct {
 	MayBeElsewhere bool
 	// IsNewNode skips the data directory and the listen addresses, for which bootstrap and join have stricter checks.
 	IsNewNode bool
+	// IsAgentStart skips the directories that only a clone or a restore needs. If such a mount hangs, a restarting
+	// agent must still renew its primary's lease.
+	IsAgentStart bool
 	// Running is the configuration of the agent that calls Check before a reload.
 	Running *config.Config
 }
@@ -241,7 +244,7 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 	hasAccount := !c.invalid.Rejects("postgresql.user")
 	if hasAccount {
 		c.checkHooks(as)
-		c.checkServerPaths(ctx, as)
+		c.checkServerPaths(as)
 	}
 	if c.invalid != nil && (c.invalid.Rejects("postgresql.bin_dir") || pg.Validate() != nil) {
 		return
