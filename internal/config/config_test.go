@@ -245,6 +245,7 @@ func TestLoadListsErrorsOfAllKinds(t *testing.T) {
 		"node: {name: [a], group: -1}":       {"node.name: expected", "node.id: is missing", "node.group: -1"},
 		node + "api: {allow: [[a], b]}":      {"api.allow[0]: expected", `api.allow[1]: "b"`},
 		node + "certificates: {lifetime: 5}": {"certificates.lifetime: expected"},
+
 		node + "postgresql: {parameters: {a: 1, a: 2, '-': 3}}": {"parameters.a: duplicate", "parameters.-"},
 	} {
 		path := filepath.Join(t.TempDir(), "matriarch.yml")

@@ -46,7 +46,7 @@ func (e *InvalidError) Remainder(fallback Config) Config {
 	c, values := e.config, map[string]reflect.Value{}
 	walkLeafKeys(reflect.ValueOf(fallback), "", func(f field, v reflect.Value) { values[f.path] = v })
 	walkLeafKeys(reflect.ValueOf(&c).Elem(), "", func(f field, v reflect.Value) {
-		entries, isMap := v.Interface().(map[string]string)
+		entries, isMap := reflect.TypeAssert[map[string]string](v)
 		switch {
 		case e.Rejects(f.path):
 			v.Set(values[f.path])

@@ -90,8 +90,6 @@ func (r *Runner) validateParameters(
 		err     error
 	}
 	var unvalidated NodeErrors
-	var exposure string
-	var lockout fsm.Condition
 	for i, a := range queryNodes(nodes, func(n fsm.Node) answer {
 		p := changed.ParametersOf(n.ID, changed.RevisionOf(n.ID))
 		overridden := addOverriddenValues(&p, old, next)
@@ -108,14 +106,8 @@ func (r *Runner) validateParameters(
 			}
 		}
 		report.addChanges(n.Name, a.changes)
-		text := wording.Describe(serverconfig.FindClusterExposure(changed, n))
-		if text != wording.Describe(serverconfig.FindClusterExposure(s, n)) {
-			exposure = cmp.Or(exposure, text)
-		}
-		if found := serverconfig.FindClusterLockout(changed, n); found != serverconfig.FindClusterLockout(s, n) {
-			lockout = cmp.Or(lockout, found)
-		}
 	}
+	exposure, lockout := findNewAccessProblems(s, changed, nodes)
 	if lockout.Code != "" {
 		report.Warnings = append(report.Warnings, wording.Describe(lockout)+"; to remove the line, run "+
 			"'matriarch config set --drop-hba LINE' for the same servers")
@@ -136,6 +128,21 @@ func (r *Runner) validateParameters(
 		return nil, err
 	}
 	return report, nil
+}
+
+// findNewAccessProblems compares the nodes' access rules before and after a change. It returns a warning if the change
+// admits clients without authentication, and a condition if the change rejects every client.
+func findNewAccessProblems(before, after *fsm.State, nodes []fsm.Node) (exposure string, lockout fsm.Condition) {
+	for _, n := range nodes {
+		text := wording.Describe(serverconfig.FindClusterExposure(after, n))
+		if text != wording.Describe(serverconfig.FindClusterExposure(before, n)) {
+			exposure = cmp.Or(exposure, text)
+		}
+		if found := serverconfig.FindClusterLockout(after, n); found != serverconfig.FindClusterLockout(before, n) {
+			lockout = cmp.Or(lockout, found)
+		}
+	}
+	return exposure, lockout
 }
 
 // confirmAccessChange asks the operator before a change of the access rules that locks clients out, or that lets the
