@@ -124,9 +124,9 @@ const ForeignData ConditionCode = "foreign_data_directory"
 // error.
 const DataDamaged ConditionCode = "data_damaged"
 
-// DataDirRefused means that PostgreSQL would refuse the owner or the mode of the data directory at its next start. Its
-// argument is the error.
-const DataDirRefused ConditionCode = "data_dir_refused"
+// DataDirPermissions means that PostgreSQL would refuse the owner or the mode of the data directory at its next start.
+// Its argument is the error.
+const DataDirPermissions ConditionCode = "data_dir_refused"
 
 // These conditions keep a standby from following its primary, or are failures that recur on a primary. A report has at
 // most one of them.
@@ -194,7 +194,7 @@ var (
 		FaultUnreadable, FaultOutOfMemory, FaultRefuses, FaultShuttingDown, FaultDiskFull,
 	}
 	// StartBlockers lists the conditions that would make the next start of PostgreSQL fail.
-	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge, DataDamaged, DataDirRefused}
+	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge, DataDamaged, DataDirPermissions}
 	// RaftLogFaults lists the conditions in which a node's Raft log does not follow the leader's.
 	RaftLogFaults = []ConditionCode{RaftLogUnwritable, RaftLogHangs, RaftLogBehind}
 )

@@ -25,9 +25,21 @@ func (c Condition) Slot() string { return c.subjectOf(slotConditions...) }
 // ReadOnlyDatabase returns the database of the condition ReadOnlyByDatabase, and "" for other conditions.
 func (c Condition) ReadOnlyDatabase() string { return c.subjectOf(ReadOnlyByDatabase) }
 
+// RejectingLine returns the line of pg_hba.conf that causes the condition ClientsLockedOut. It returns "" if the cause
+// is a missing line, and for other conditions.
+func (c Condition) RejectingLine() string { return c.subjectOf(ClientsLockedOut) }
+
 // AboutSlot returns the conditions that concern a replication slot.
 func (cs Conditions) AboutSlot(name string) Conditions {
 	return slices.DeleteFunc(slices.Clone(cs), func(c Condition) bool { return c.Slot() != name })
+}
+
+// WithDataDirCheck returns a copy of the list with a newer result of checking the data directory's owner and mode. The
+// result is the zero Condition if the check has passed.
+func (cs Conditions) WithDataDirCheck(result Condition) Conditions {
+	cs = slices.DeleteFunc(slices.Clone(cs), func(c Condition) bool { return c.Code == DataDirPermissions })
+	cs.Add(result)
+	return cs
 }
 
 // HasFailingJob reports whether the list has the condition JobFails for a job.

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -170,17 +171,8 @@ func putNode(e transition, n Node) Result {
 	if n.Group < 0 && !n.IsArbiter() {
 		return refuse("invalid group number %d: groups are numbered from 0 (the coordinator)", n.Group)
 	}
-	for _, id := range e.NodeIDs() {
-		o := e.Nodes[id]
-		switch {
-		case id == n.ID:
-		case o.Name == n.Name:
-			return refuse("node name %s is already used by another node (%s at %s): choose another with --name, or "+
-				"remove that node first", n.Name, o.ID, o.Peer)
-		case o.Peer == n.Peer || (n.Postgres != "" && o.Postgres == n.Postgres):
-			return refuse("peer address %s or PostgreSQL address %s is already used by node %s",
-				n.Peer, n.Postgres, o.Name)
-		}
+	if clashes := e.listClashes(n); len(clashes) > 0 {
+		return refuse("%s", strings.Join(clashes, "; "))
 	}
 	if old, ok := e.Nodes[n.ID]; ok {
 		if old.Group != n.Group {
@@ -196,6 +188,22 @@ func putNode(e transition, n Node) Result {
 		e.Groups[n.Group] = e.Cluster.Settings.NewGroup(n.Group)
 	}
 	return done
+}
+
+// listClashes returns a message for each name or address of n that another node already uses.
+func (s *State) listClashes(n Node) (clashes []string) {
+	for _, id := range s.NodeIDs() {
+		o := s.Nodes[id]
+		if id != n.ID && o.Name == n.Name {
+			clashes = append(clashes, fmt.Sprintf("node name %s is already used by another node (at %s): choose "+
+				"another with --name, or remove that node first", n.Name, o.Peer))
+		}
+		if id != n.ID && (o.Peer == n.Peer || n.Postgres != "" && o.Postgres == n.Postgres) {
+			clashes = append(clashes, fmt.Sprintf("peer address %s or PostgreSQL address %s is already used by node %s",
+				n.Peer, n.Postgres, o.Name))
+		}
+	}
+	return clashes
 }
 
 // NodeRemove is the command that removes a node permanently. It is refused if the node holds the lease, is a

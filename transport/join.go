@@ -187,9 +187,9 @@ type unsentError struct{ error }
 
 func (e unsentError) Unwrap() error { return e.error }
 
-// IsNotAdmitted reports whether an error of Join proves that the request has changed nothing: the request was not sent,
-// or the cluster has refused it. After any other error, the cluster may have recorded the node.
-func IsNotAdmitted(err error) bool {
+// ProvesNodeNotAdded reports whether an error of Join proves that the request has changed nothing: the request was not
+// sent, or the cluster has refused it. After any other error, the cluster may have recorded the node.
+func ProvesNodeNotAdded(err error) bool {
 	_, isUnsent := errors.AsType[unsentError](err)
 	e, isAnswer := errors.AsType[*Error](err)
 	return isUnsent || isAnswer && e.Code == CodeRefused

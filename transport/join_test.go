@@ -411,7 +411,7 @@ func TestJoinDistinguishesRefusalFromUnknownOutcome(t *testing.T) {
 			{"n9:7400", "", true, false},
 		} {
 			req := JoinRequest{Name: tc.code}
-			if _, err := b.join(t, tc.addr, b.token, req); IsNotAdmitted(err) != tc.isNotAdmitted {
+			if _, err := b.join(t, tc.addr, b.token, req); ProvesNodeNotAdded(err) != tc.isNotAdmitted {
 				t.Errorf("%+v: Join returned %v", tc, err)
 			}
 			if err := CheckJoin(t.Context(), b.net.Host("new"), tc.addr, b.token, req); (err != nil) != tc.isRefused {

@@ -94,8 +94,8 @@ func ChooseCandidate(
 
 // ChooseSwitchoverCandidate returns the next primary for a switchover: the requested member, or the best eligible
 // standby if no member is requested. It rejects a standby whose own configuration makes sessions read-only, or that
-// could not restart. Only a failover, or a switchover that forestalls one, accepts such a standby, because there may be
-// no alternative.
+// could not restart. Only a failover, or a switchover away from a failing primary, accepts such a standby, because
+// there may be no alternative.
 func ChooseSwitchoverCandidate(
 	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {

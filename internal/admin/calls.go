@@ -87,7 +87,7 @@ type SwitchoverCheck struct {
 }
 
 // CheckDataDir is the RPC that checks the owner and the mode of a node's data directory. It returns the condition
-// fsm.DataDirRefused, or the zero Condition.
+// fsm.DataDirPermissions, or the zero Condition.
 var CheckDataDir = rpc.Declare(rpc.Call[rpc.None, fsm.Condition]{
 	Name: "check_data_dir", Purpose: "check the data directory's owner and mode", Allowed: rpc.OperatorLevel,
 })

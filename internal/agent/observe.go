@@ -20,7 +20,8 @@ type Observation struct {
 	At         time.Time // when the query returned; the agent sets it, and makes no query while an action runs
 	// IsReadOnly means that a primary has default_transaction_read_only on in every managed database.
 	IsReadOnly bool
-	// HasStarted means that the server has completed its start, even if the query has failed. It is only for display.
+	// HasStarted means that the server has completed its start, even if the query has failed. It selects StateUnknown
+	// instead of StateStarting in the report.
 	HasStarted bool
 
 	// ConsumerPIDs lists a primary's walsenders that serve no member, such as those of logical replication.

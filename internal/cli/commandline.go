@@ -18,9 +18,9 @@ type commandLine struct {
 	levels           []commandLevel // the program, then the command and its subcommands
 	arguments        []string
 	flagWithoutValue string // a flag at the end of the line whose value is missing
-	// beforeArguments lists the words that directly precede an argument. If such a word is an unknown flag, the
+	// wordsBeforeArguments lists the words that directly precede an argument. If such a word is an unknown flag, the
 	// argument may be its value.
-	beforeArguments []string
+	wordsBeforeArguments []string
 }
 
 // commandLevel is the program, a command or a subcommand within a command line, together with its flags.
@@ -53,7 +53,7 @@ func parseCommandLine(app *cli.App, words []string) commandLine {
 			line.levels = append(line.levels, commandLevel{command: sub})
 		default:
 			line.arguments = append(line.arguments, word)
-			line.beforeArguments = append(line.beforeArguments, words[i-1])
+			line.wordsBeforeArguments = append(line.wordsBeforeArguments, words[i-1])
 		}
 	}
 	for _, given := range flags { // A flag may precede the command that defines it.
@@ -100,7 +100,7 @@ func (l commandLine) dropInvalidFlags() (errs []error, isAmbiguous bool) {
 				return false
 			}
 			if name, _, hasValue := strings.Cut(words[0], "="); set.Lookup(strings.TrimLeft(name, "-")) == nil {
-				isAmbiguous = isAmbiguous || !hasValue && slices.Contains(l.beforeArguments, name)
+				isAmbiguous = isAmbiguous || !hasValue && slices.Contains(l.wordsBeforeArguments, name)
 				err = fmt.Errorf("unknown flag %s", withDashes(strings.TrimLeft(name, "-")))
 			}
 			errs = append(errs, cmdutil.Usagef("%v", err))

@@ -31,8 +31,8 @@ func (e *InvalidError) orNil() error {
 	return e
 }
 
-// Rejects reports whether one of the keys, or the section that contains it, is invalid. The receiver may be nil.
-func (e *InvalidError) Rejects(keys ...string) bool {
+// Concerns reports whether one of the keys, or the section that contains it, is invalid. The receiver may be nil.
+func (e *InvalidError) Concerns(keys ...string) bool {
 	return e != nil && slices.ContainsFunc(e.keys, func(invalid string) bool {
 		return slices.ContainsFunc(keys, func(key string) bool {
 			return invalid == "" || key == invalid || strings.HasPrefix(key, invalid+".")
@@ -40,15 +40,16 @@ func (e *InvalidError) Rejects(keys ...string) bool {
 	})
 }
 
-// Remainder returns the configuration with each invalid key set to its value in fallback, and with derived values
-// filled in. Invalid entries of a map are removed. Invalid items of a list stay, so that the others keep their indexes.
-func (e *InvalidError) Remainder(fallback Config) Config {
+// ResetInvalidKeys returns the configuration with each invalid key set to its value in fallback, and with derived
+// values filled in. Invalid entries of a map are removed. Invalid items of a list stay, so that the others keep their
+// indexes.
+func (e *InvalidError) ResetInvalidKeys(fallback Config) Config {
 	c, values := e.config, map[string]reflect.Value{}
 	walkLeafKeys(reflect.ValueOf(fallback), "", func(f field, v reflect.Value) { values[f.path] = v })
 	walkLeafKeys(reflect.ValueOf(&c).Elem(), "", func(f field, v reflect.Value) {
 		entries, isMap := reflect.TypeAssert[map[string]string](v)
 		switch {
-		case e.Rejects(f.path):
+		case e.Concerns(f.path):
 			v.Set(values[f.path])
 		case isMap:
 			entries = maps.Clone(entries)

@@ -179,9 +179,7 @@ func (r *Runner) recheckDataDir(ctx context.Context, n fsm.Node) fsm.Node {
 	ctx, cancel := context.WithTimeout(ctx, dataDirCheckTimeout)
 	defer cancel()
 	if found, err := admin.CheckDataDir.Send(ctx, r.Client, n, rpc.None{}); err == nil {
-		n.Report.Conditions = slices.DeleteFunc(slices.Clone(n.Report.Conditions),
-			func(c fsm.Condition) bool { return c.Code == fsm.DataDirRefused })
-		n.Report.Conditions.Add(found)
+		n.Report.Conditions = n.Report.Conditions.WithDataDirCheck(found)
 	}
 	return n
 }
@@ -194,6 +192,11 @@ func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.state.Groups[n.Group
 // checkServer returns an error if the server n must not be restarted now. The argument members lists all nodes of n's
 // group, including n.
 func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
+	return objection.Join(restartorder.CheckBlockers(p.state, n.ID, n.Report.Conditions), p.checkGroupOf(n, members))
+}
+
+// checkGroupOf returns an error if the state of n's group, or of one of its members, forbids a restart of n.
+func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	g := p.state.Groups[n.Group]
 	switch {
 	case g.Maintenance != nil:
@@ -202,8 +205,6 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():
 		return p.state.Label(g.ID).Errorf("{group} has no primary for restarted standbys to follow: nothing was " +
 			"restarted; see 'matriarch explain{ --group}', or name a standby with --node")
-	case n.Report.CannotRestart():
-		return restartorder.CheckBlockers(p.state, n.ID, n.Report.Conditions)
 	case p.o.Force:
 		return nil
 	case !p.isPrimary(n):

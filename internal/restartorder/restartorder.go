@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/objection"
 	"matriarch/internal/view/wording"
 )
 
@@ -28,8 +29,8 @@ func CheckStandby(s *fsm.State, id fsm.GroupID) error {
 	return nil
 }
 
-// latestReport returns the server's report, or its report in the cluster state if the member has not answered.
-func (m Server) latestReport(s *fsm.State) fsm.Report {
+// LatestReport returns the server's report, or its report in the cluster state if the member has not answered.
+func (m Server) LatestReport(s *fsm.State) fsm.Report {
 	if m.Report.State == "" {
 		return s.Nodes[m.Node].Report
 	}
@@ -38,16 +39,24 @@ func (m Server) latestReport(s *fsm.State) fsm.Report {
 
 // CheckStartable returns an error if the server would not start again. Not even --force overrides this rule.
 func CheckStartable(s *fsm.State, m Server) error {
-	return CheckBlockers(s, m.Node, m.latestReport(s).Conditions)
+	return CheckBlockers(s, m.Node, m.LatestReport(s).Conditions)
 }
 
-// CheckBlockers returns an error if one of the conditions would keep the node's server from starting.
+// CheckBlockers returns an error for each of the conditions that would keep the node's server from starting.
 func CheckBlockers(s *fsm.State, id fsm.NodeID, conditions fsm.Conditions) error {
-	blocker, name, g := conditions.Find(fsm.StartBlockers...), s.Name(id), s.Groups[s.Nodes[id].Group]
+	var errs []error
+	for _, c := range conditions {
+		if slices.Contains(fsm.StartBlockers, c.Code) {
+			errs = append(errs, newBlockerError(s, id, c))
+		}
+	}
+	return objection.Join(errs...)
+}
+
+func newBlockerError(s *fsm.State, id fsm.NodeID, blocker fsm.Condition) error {
+	name, g := s.Name(id), s.Groups[s.Nodes[id].Group]
 	var hint string
 	switch {
-	case blocker.Code == "":
-		return nil
 	case blocker.Code != fsm.DataDamaged: // The other messages include their remedy.
 	case !g.HasHolder() || len(s.Members(g.ID)) == 1: // The directory may have the only copy of some commits.
 		hint = "; repair the file first"
@@ -66,7 +75,7 @@ func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
 	if err := CheckStartable(s, primary); err != nil {
 		return err
 	}
-	primary.Report = primary.latestReport(s)
+	primary.Report = primary.LatestReport(s)
 	var following []fsm.Report // of the standbys that run with the current parameters
 	var starting []string
 	hasFollower := false

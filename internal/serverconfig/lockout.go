@@ -4,6 +4,7 @@ import (
 	"net"
 
 	"matriarch/fsm"
+	"matriarch/internal/config"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -11,14 +12,17 @@ import (
 func ExpectsClients(id fsm.GroupID) bool { return id == 0 }
 
 // FindClusterLockout returns a condition if reject rules in the cluster state lock every TCP client out of a managed
-// database on node n. It does not know the rules in the node's configuration file, and so ignores a missing rule.
+// database on node n. The node's file may add rules, so the absence of an admitting rule is not reported. The cluster
+// state does not have the names of the superuser and the replication user, so the defaults are assumed.
 func FindClusterLockout(s *fsm.State, n fsm.Node) fsm.Condition {
 	address, _, _ := net.SplitHostPort(n.Postgres)
+	defaults := config.Default().PostgreSQL
 	found := pgconf.HBA{
 		Lines: s.ParametersOf(n.ID, s.RevisionOf(n.ID)).HBA, ClosedByDefault: s.Cluster.Settings.ClosedByDefault,
 		ExpectsClients: ExpectsClients(n.Group), Address: address,
+		Superuser: defaults.Superuser, ReplicationUser: defaults.ReplicationUser,
 	}.FindLockout(s.Cluster.Settings.Databases)
-	if rejectingLine := found.Args[0]; rejectingLine == "" {
+	if found.RejectingLine() == "" {
 		return fsm.Condition{}
 	}
 	return found

@@ -22,7 +22,7 @@ var encryptionsByType = map[string][]string{
 
 // FindLockout returns a condition if no ordinary role can log in to one of the databases over TCP, in the IP family of
 // the server's address. Otherwise it returns the zero Condition. The client probe cannot detect this situation, because
-// it has a line of its own. Without databases, a login to any database is sufficient.
+// a separate pg_hba.conf line admits the probe's role. Without databases, a login to any database is sufficient.
 //
 // A line for a loopback address counts in both families. There is no lockout if all lines that admit clients are for
 // the Unix socket, or for the other IP family. A column that cannot be evaluated, such as a host name, an @file or a
@@ -63,12 +63,14 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 			isLocal := line.Word(typeColumn) == "local"
 			hasTCPLine = hasTCPLine || !isLocal && h.admitsOrdinaryClient(line)
 			for c := range h.listClients(line, database) {
-				matching := slices.DeleteFunc(slices.Clone(rejecting), func(r Rule) bool { return !c.matches(r.Line) })
+				matching := slices.DeleteFunc(slices.Clone(rejecting), func(r Rule) bool {
+					return !c.isMatchedBy(r.Line)
+				})
 				if isLocal {
 					admitsSocket = admitsSocket || len(matching) == 0
 					continue
 				}
-				networks := h.listSources(line)
+				networks := h.listClientNetworks(line)
 				admitsOtherFamily = admitsOtherFamily || len(networks) == 0
 				for _, sources := range networks {
 					labels := findCoveringRules(matching, sources)
@@ -94,8 +96,10 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 	return fsm.ClientsLockedOut.With(causes[0], database, len(causes) > 1, family)
 }
 
-// admitsOrdinaryClient reports whether a line may admit an ordinary client to some database.
+// admitsOrdinaryClient reports whether a line may admit an ordinary client to some database. A hostssl line counts even
+// if the server has no TLS, because the line shows that TCP clients are intended.
 func (h HBA) admitsOrdinaryClient(line fsm.AuthLine) bool {
+	h.NoTLS = false
 	for range h.listClients(line, "") {
 		return true
 	}
@@ -136,8 +140,8 @@ func (h HBA) listClients(line fsm.AuthLine, database string) iter.Seq[clientClas
 	}
 }
 
-// matches reports whether a line certainly matches all clients of the class, apart from their addresses.
-func (c clientClass) matches(line fsm.AuthLine) bool {
+// isMatchedBy reports whether a line certainly matches all clients of the class, apart from their addresses.
+func (c clientClass) isMatchedBy(line fsm.AuthLine) bool {
 	contains := func(column fsm.AuthField, name fsm.AuthToken) bool {
 		return slices.ContainsFunc(column, func(t fsm.AuthToken) bool {
 			return t.IsKeyword("all") || t.Text == name.Text && isLiteralName(t) == isLiteralName(name)
@@ -165,8 +169,8 @@ func (h HBA) listFamilies() []netip.Prefix {
 	return []netip.Prefix{allIPv6}
 }
 
-// listSources returns the networks from which a TCP line may admit clients that can reach the server.
-func (h HBA) listSources(line fsm.AuthLine) []netip.Prefix {
+// listClientNetworks returns the networks from which a TCP line may admit clients that can reach the server.
+func (h HBA) listClientNetworks(line fsm.AuthLine) []netip.Prefix {
 	network, ok := ruleNetwork(line)
 	switch {
 	case line[addressColumn][0].IsKeyword("all"):

@@ -85,3 +85,12 @@ func TestFindLockoutOfManagedDatabases(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestHostsslLinesAdmitNobodyWithoutTLS(t *testing.T) {
+	for _, noTLS := range []bool{false, true} {
+		h := HBA{Lines: []string{"local all all peer", "hostssl all all all md5"}, NoTLS: noTLS, ExpectsClients: true}
+		if got := h.FindLockout([]string{"app"}); (got.Code != "") != noTLS {
+			t.Errorf("NoTLS=%t: got %q", noTLS, got)
+		}
+	}
+}

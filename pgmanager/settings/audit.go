@@ -35,7 +35,7 @@ type Auditor struct {
 	hasChanged  bool      // sources has changed since the last audit
 	readOnly    readOnlyWatch
 
-	dataDirFault atomic.Pointer[fsm.Condition] // the last result of CheckDataDir
+	dataDirFault atomic.Pointer[fsm.Condition] // the last result of RecheckDataDir
 }
 
 const (
@@ -172,17 +172,17 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	a.last.Conditions = a.checkSettings(ctx, conn)
 	a.last.Conditions.Add(a.checkNextStart(ctx, conn))
 	a.last.Conditions.Add(values...)
-	a.CheckDataDir()
+	a.RecheckDataDir()
 	return nil
 }
 
-// CheckDataDir returns a condition if PostgreSQL would refuse the owner or the mode of an existing data directory, and
-// otherwise the zero Condition. Audit reports the result until the next check. Unlike the other methods, CheckDataDir
-// is safe for concurrent use.
-func (a *Auditor) CheckDataDir() fsm.Condition {
+// RecheckDataDir returns a condition if PostgreSQL would refuse the owner or the mode of an existing data directory,
+// and otherwise the zero Condition. Audit reports the result until the next check. Unlike the other methods,
+// RecheckDataDir is safe for concurrent use.
+func (a *Auditor) RecheckDataDir() fsm.Condition {
 	var fault fsm.Condition
 	if err := a.Host.CheckOwnerAndMode(); errutil.IgnoreNotExist(err) != nil {
-		fault = fsm.DataDirRefused.With(err)
+		fault = fsm.DataDirPermissions.With(err)
 	}
 	a.dataDirFault.Store(&fault)
 	return fault

@@ -56,7 +56,7 @@ func TestWarnings(t *testing.T) {
 		p.Must(os.Chmod(p.Host.DataDir, mode))
 		p.Eventually("audits the mode of the data directory", func(o pgmanager.Observation) bool {
 			p.Auditor.AuditNext()
-			return o.Reachable && o.Conditions.Has(fsm.DataDirRefused) == (mode == 0o777)
+			return o.Reachable && o.Conditions.Has(fsm.DataDirPermissions) == (mode == 0o777)
 		})
 	}
 	if got := pgtest.Value[string](p, "SHOW wal_sender_timeout"); got != "1min" {

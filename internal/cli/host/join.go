@@ -131,7 +131,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 		if previousErr != nil || pendingErr != nil { // The node's ID is unknown.
 			return err
 		}
-		return objection.Join(err, fetchRefusal(ctx, opts, cfg, pending, tools.Version.Major()))
+		return objection.Join(err, fetchClusterObjections(ctx, opts, cfg, pending, tools.Version.Major()))
 	}
 	discard, err := pending.save(dir)
 	if err != nil {
@@ -166,10 +166,12 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	})
 }
 
-// fetchRefusal completes the host's objections to a join with those of the cluster. It neither uses up the token nor
-// changes anything. The cluster is not asked if the request would be incomplete: --adopt and --from-backup take parts
-// of the request from data that is not prepared yet.
-func fetchRefusal(ctx context.Context, opts joinOptions, cfg config.Config, pending pendingJoin, pgMajor int) error {
+// fetchClusterObjections completes the host's objections to a join with those of the cluster. It neither uses up the
+// token nor changes anything. The cluster is not asked if the request would be incomplete: --adopt and --from-backup
+// take parts of the request from data that is not prepared yet.
+func fetchClusterObjections(
+	ctx context.Context, opts joinOptions, cfg config.Config, pending pendingJoin, pgMajor int,
+) error {
 	if opts.token.ID == "" || opts.addr == "" || opts.adopt || opts.fromBackup || cfg.Validate() != nil {
 		return nil
 	}
@@ -204,7 +206,7 @@ func requestMembership(
 	defer cancel()
 	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
 	if res, err = transport.Join(joinCtx, network, opts.addr, opts.token, req); err != nil {
-		return res, !transport.IsNotAdmitted(err), err
+		return res, !transport.ProvesNodeNotAdded(err), err
 	}
 	localParameters := maps.Clone(cfg.PostgreSQL.Parameters)
 	if err := applyJoinResponse(identity.Dir(cfg.StateDir), cfg, pending, res); err != nil {

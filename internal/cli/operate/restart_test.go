@@ -249,7 +249,7 @@ func TestOneStandbyTriesParametersBeforeLimitsAreLowered(t *testing.T) {
 }
 
 func TestRestartRechecksDataDirectory(t *testing.T) {
-	fault := fsm.DataDirRefused.With("mode 0777")
+	fault := fsm.DataDirPermissions.With("mode 0777")
 	f := clitest.NewFake()
 	f.DataDirFaults = map[fsm.NodeID]fsm.Condition{viewtest.Coord1: fault}
 	got := clitest.Invoke(t, f, "", "restart", "--node", "coord-1", "--force", "--dry-run")

@@ -108,15 +108,18 @@ func (adm *Admitter) listRefusals(r transport.JoinRequest) error {
 
 // simulateJoin is checkJoin, but also lists the refusal of the state machine, such as a name that is already used.
 func simulateJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
-	if err := checkToken(s, raft, r, now, isRepeated); err != nil {
+	if err := checkTokenAndLeadership(s, raft, r, now, isRepeated); err != nil {
 		return err
 	}
-	hostErr := checkHost(s, r, now)
+	objections := checkHost(s, r, now)
 	res, err := s.Simulate(now, newJoinCommand(r))
-	if err != nil || res.OK {
-		return cmp.Or(hostErr, err)
+	if err == nil && !res.OK {
+		objections = objection.Join(objections, errors.New(wording.Refusal(res)))
 	}
-	return rpc.Refusef("%v", objection.Join(hostErr, errors.New(wording.Refusal(res))))
+	if objections != nil {
+		return rpc.Refusef("%v", objections)
+	}
+	return err
 }
 
 // admittedRequests remembers the join requests that this node has accepted. A host that lost the answer may repeat the
@@ -151,18 +154,20 @@ func (a *admittedRequests) contains(r transport.JoinRequest) bool {
 // checkJoin returns an error if a host cannot join, because its token is invalid, this node is not the Raft leader, or
 // the host does not fit the cluster. isRepeated is true if the same request was accepted before.
 func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
-	if err := checkToken(s, raft, r, now, isRepeated); err != nil {
+	if err := checkTokenAndLeadership(s, raft, r, now, isRepeated); err != nil {
 		return err
 	}
 	return checkHost(s, r, now)
 }
 
-// checkToken returns an error if the request's token is invalid, or if this node is not the Raft leader.
+// checkTokenAndLeadership returns an error if the request's token is invalid, or if this node is not the Raft leader.
 //
 // The token's secret is checked first, even if another node is the leader, so that no other error reveals anything to
 // an unauthenticated client. Such a client can get this far by replaying the proof of the token that another client
 // sent when it connected.
-func checkToken(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
+func checkTokenAndLeadership(
+	s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool,
+) error {
 	t, known := s.Tokens[r.TokenID]
 	switch {
 	case !known || !pki.SecretMatches(r.Secret, t.Hash):
@@ -196,24 +201,27 @@ func notLeaderError(s *fsm.State, raft consensus.Status) error {
 
 // checkHost refuses a host whose clock, Matriarch version or PostgreSQL version does not fit the cluster.
 func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
+	var errs []error
 	skew := now.Sub(r.Now).Abs()
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
-		return rpc.Refusef("the clock of the new host is off by %s (cluster: %s, new host: %s); "+
+		errs = append(errs, rpc.Refusef("the clock of the new host is off by %s (cluster: %s, new host: %s); "+
 			"at most %s is allowed: correct the clock (chrony, systemd-timesyncd) and join again",
-			skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
+			skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit))
 	}
 	local, joining := majorVersion(version.Number), majorVersion(r.Version)
 	if local != joining && local != "" && joining != "" {
-		return rpc.Refusef("the new host runs matriarch %s, but the cluster runs %s: install the same major version",
-			r.Version, version.Number)
+		errs = append(errs, rpc.Refusef("the new host runs matriarch %s, but the cluster runs %s: install the "+
+			"same major version", r.Version, version.Number))
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
 		if have := m.Report.PGVersion / 10000; have != 0 && r.PGVersion != 0 && have != r.PGVersion {
-			return rpc.Refusef(s.Label(m.Group).Expand("the new host has PostgreSQL %d, but {group} runs %d (on %s): "+
-				"all members need the same major version; select it with --pg-bin"), r.PGVersion, have, m.Name)
+			errs = append(errs, rpc.Refusef(s.Label(m.Group).Expand("the new host has PostgreSQL %d, but {group} "+
+				"runs %d (on %s): all members need the same major version; select it with --pg-bin"),
+				r.PGVersion, have, m.Name))
+			break
 		}
 	}
-	return checkDataDir(s, r)
+	return objection.Join(append(errs, checkDataDir(s, r))...)
 }
 
 // checkDataDir returns an error if the joining host already has a data directory, and that directory does not belong to

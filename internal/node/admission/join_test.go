@@ -118,6 +118,13 @@ func TestSimulatedJoinListsDuplicateName(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "clock") || !strings.Contains(err.Error(), "n1 is already used") {
 		t.Errorf("a wrong clock and a duplicate name: %v", err)
 	}
+	s.Nodes["member"] = fsm.Node{ID: "member", Name: "n1", Peer: r.Addresses.Peer}
+	r.SystemID = "222"
+	for _, want := range []string{"clock", "system identifier 222", "node name n1", "peer address"} {
+		if err := simulateJoin(s, raft, r, now, false); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("the objection %q is missing: %v", want, err)
+		}
+	}
 	r.Secret = "x"
 	if err := simulateJoin(s, raft, r, now, false); err == nil || strings.Contains(err.Error(), "n1") {
 		t.Errorf("without the secret: %v", err)

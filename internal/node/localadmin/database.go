@@ -55,7 +55,7 @@ func (n *DatabaseNode) HandleCalls() {
 	admin.RestartStandby.Handle(r, rpc.NoAnswer(n.restartStandby))
 	admin.Reinit.Handle(r, rpc.NoAnswer(n.reinit))
 	admin.CheckDataDir.Handle(r, func(context.Context, rpc.None) (fsm.Condition, error) {
-		return n.PG.Auditor.CheckDataDir(), nil
+		return n.PG.Auditor.RecheckDataDir(), nil
 	})
 	admin.UnloggedTables.Handle(r, rpc.NoRequest(n.listUnloggedTables))
 	admin.ValidateParameters.Handle(r, n.validateParameters)

@@ -39,6 +39,11 @@ func (m *restartMark) covers(pid int, now time.Time) bool {
 func (n *DatabaseNode) restartStandby(ctx context.Context, r admin.RestartRequest) (err error) {
 	n.restart.requests.Lock()
 	defer n.restart.requests.Unlock()
+	state, self := n.Env.State(), n.Env.Self.NodeID
+	conditions := state.Nodes[self].Report.Conditions.WithDataDirCheck(n.PG.Auditor.RecheckDataDir())
+	if err := restartorder.CheckBlockers(state, self, conditions); err != nil {
+		return err
+	}
 	mark := markedPostmaster{n.Sentinel.Status().Postmaster, time.Now().Add(restartMarkTTL)}
 	previous := n.restart.current.Swap(&mark)
 	defer func() {

@@ -64,10 +64,10 @@ func checkDirectory(dir string) (exists bool, err error) {
 // addPathError records the error of a key whose value is a path. An unusable state directory is reported only once,
 // and not for each path inside it.
 func (c *checker) addPathError(key, path string, isFatal bool, err error) {
-	if err == nil || c.invalid.Rejects(key) || c.isStateDirUnusable && strings.HasPrefix(path, c.cfg.StateDir+"/") {
+	if err == nil || c.invalid.Concerns(key) || c.isStateDirUnusable && strings.HasPrefix(path, c.cfg.StateDir+"/") {
 		return
 	}
-	if errors.Is(err, fs.ErrPermission) && c.isOtherAccountsNode() {
+	if errors.Is(err, fs.ErrPermission) && c.isOwnedByOtherAccount() {
 		c.skip("%s, because the node belongs to another account (%v)", key, err)
 		return
 	}
@@ -78,9 +78,9 @@ func (c *checker) addPathError(key, path string, isFatal bool, err error) {
 	}
 }
 
-// isOtherAccountsNode reports whether this process is unprivileged and does not own the existing node, so that its
+// isOwnedByOtherAccount reports whether this process is unprivileged and does not own the existing node, so that its
 // permissions differ from the agent's.
-func (c *checker) isOtherAccountsNode() bool {
+func (c *checker) isOwnedByOtherAccount() bool {
 	st, err := os.Stat(c.cfg.StateDir)
 	return c.o.MayBeElsewhere && os.Geteuid() != 0 && err == nil && int(account.Owner(st)) != os.Geteuid()
 }

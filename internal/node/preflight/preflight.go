@@ -39,8 +39,7 @@ type Options struct {
 	MayBeElsewhere bool
 	// IsNewNode skips the data directory and the listen addresses, for which bootstrap and join have stricter checks.
 	IsNewNode bool
-	// IsAgentStart skips the directories that only a clone or a restore needs. If such a mount hangs, a restarting
-	// agent must still renew its primary's lease.
+	// IsAgentStart skips wal_dir and tablespace_map, so that a hung mount there cannot delay the lease's renewal.
 	IsAgentStart bool
 	// Running is the configuration of the agent that calls Check before a reload.
 	Running *config.Config
@@ -62,9 +61,9 @@ type Result struct {
 // Err returns all errors and defects as one error, or nil.
 func (r Result) Err() error { return objection.Join(slices.Concat(r.Fatal, r.Defects)...) }
 
-// CheckRemainder completes err, an error of config.Load or Config.Validate, with the objections to the valid settings.
+// CheckValidKeys completes err, an error of config.Load or Config.Validate, with the objections to the valid settings.
 // Invalid keys take their defaults, and the checks that depend on them are skipped. The result includes err.
-func CheckRemainder(ctx context.Context, err error, o Options) Result {
+func CheckValidKeys(ctx context.Context, err error, o Options) Result {
 	c := checker{Result: Result{Fatal: []error{err}}, o: o}
 	var ok bool
 	if c.invalid, ok = errors.AsType[*config.InvalidError](err); !ok {
@@ -72,16 +71,16 @@ func CheckRemainder(ctx context.Context, err error, o Options) Result {
 	}
 	fallback := config.Default()
 	fallback.Node.Name = "unused"
-	c.cfg = c.invalid.Remainder(fallback)
+	c.cfg = c.invalid.ResetInvalidKeys(fallback)
 	c.cfg.PostgreSQL.Advertise = cmp.Or(c.cfg.PostgreSQL.Advertise, "localhost:5432")
 	api, own := &c.cfg.API, &c.cfg.Certificates
-	if c.invalid.Rejects("api.cert_file", "api.key_file") {
+	if c.invalid.Concerns("api.cert_file", "api.key_file") {
 		api.CertFile, api.KeyFile = "", ""
 	}
-	if c.invalid.Rejects("api.username", "api.password_file") {
+	if c.invalid.Concerns("api.username", "api.password_file") {
 		api.Username, api.PasswordFile = "", ""
 	}
-	if c.invalid.Rejects("certificates.cert_file", "certificates.key_file", "certificates.ca_file", "advertise",
+	if c.invalid.Concerns("certificates.cert_file", "certificates.key_file", "certificates.ca_file", "advertise",
 		"postgresql.advertise", "postgresql.listen") { // The certificate must match the CA and the address.
 		own.CertFile, own.KeyFile = "", ""
 	}
@@ -101,11 +100,11 @@ func Check(ctx context.Context, cfg config.Config, o Options) Result {
 func (c *checker) run(ctx context.Context) Result {
 	cfg := c.cfg
 	pg, err := toServerConfig(cfg)
-	hasServer := !cfg.Node.Arbiter && !c.invalid.Rejects("node.arbiter")
+	hasServer := !cfg.Node.Arbiter && !c.invalid.Concerns("node.arbiter")
 	if hasServer {
 		switch {
 		case err != nil:
-		case c.invalid.Rejects("state_dir", "postgresql.socket_dir"):
+		case c.invalid.Concerns("state_dir", "postgresql.socket_dir"):
 			err = settings.FromConfig(pg, settings.Desired{}).Validate()
 		default:
 			err = pgmanager.ValidateConfig(pg)
@@ -113,7 +112,7 @@ func (c *checker) run(ctx context.Context) Result {
 		c.addFatal(err)
 		c.addDefect(pgconf.ValidateHBALines("postgresql.hba", pg.HBA))
 	}
-	if c.invalid.Rejects("state_dir") { // The other paths derive from it, and it identifies the node's host.
+	if c.invalid.Concerns("state_dir") { // The other paths derive from it, and it identifies the node's host.
 		return c.Result
 	}
 	if c.o.MayBeElsewhere && !identity.Dir(cfg.StateDir).Exists() {
@@ -190,7 +189,7 @@ func (c *checker) checkAddresses() {
 		return
 	}
 	for _, l := range listenAddresses(c.cfg) {
-		if c.invalid.Rejects(l[0]) {
+		if c.invalid.Concerns(l[0]) {
 			continue
 		}
 		ip, port, _ := net.SplitHostPort(l[1])
@@ -223,7 +222,7 @@ func (c *checker) checkCertificates(address string) {
 // checkWatchdog does not open the device, because that would arm the watchdog.
 func (c *checker) checkWatchdog() {
 	s := c.cfg.Sentinel
-	if fence.WatchdogMode(s.Watchdog) != fence.WatchdogRequired || c.invalid.Rejects("sentinel.watchdog_device") {
+	if fence.WatchdogMode(s.Watchdog) != fence.WatchdogRequired || c.invalid.Concerns("sentinel.watchdog_device") {
 		return
 	}
 	switch st, err := os.Stat(s.WatchdogDevice); {
@@ -241,12 +240,12 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 	if c.addFatal(err); err != nil {
 		return
 	}
-	hasAccount := !c.invalid.Rejects("postgresql.user")
+	hasAccount := !c.invalid.Concerns("postgresql.user")
 	if hasAccount {
 		c.checkHooks(as)
 		c.checkServerPaths(as)
 	}
-	if c.invalid != nil && (c.invalid.Rejects("postgresql.bin_dir") || pg.Validate() != nil) {
+	if c.invalid != nil && (c.invalid.Concerns("postgresql.bin_dir") || pg.Validate() != nil) {
 		return
 	}
 	if c.o.IsUntrusted && pg.BinDir != "" && !isRootsProgram(filepath.Join(pg.BinDir, "postgres")) {
@@ -260,7 +259,7 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 	}
 	c.Tools = h.Tools
 	// A starting agent first completes an interrupted clone, and then repeats this check.
-	if !c.o.IsNewNode && hasAccount && !c.invalid.Rejects("postgresql.data_dir") {
+	if !c.o.IsNewNode && hasAccount && !c.invalid.Concerns("postgresql.data_dir") {
 		c.addDefect(h.CheckDataDirIfPresent())
 	}
 	refusals, err := settings.ValidateNodeParameters(ctx, h)

@@ -23,22 +23,22 @@ const (
 // checkRestart returns an error if the group's primary must not restart. The front end has checked the request, but
 // a scheduled restart begins much later.
 func (pl Planner) checkRestart(ctx context.Context, s *fsm.State, g fsm.Group) error {
-	if err := pl.checkDataDir(ctx, s, s.Nodes[g.Lease.Holder]); err != nil {
+	if err := pl.checkStartable(ctx, s, s.Nodes[g.Lease.Holder]); err != nil || g.Op.Force {
 		return err
-	}
-	if g.Op.Force {
-		return restartorder.CheckStartable(s, pl.fetchServers(ctx, []fsm.Node{s.Nodes[g.Lease.Holder]})[0])
 	}
 	return pl.awaitRestartOrder(ctx, g)
 }
 
-// checkDataDir returns an error if PostgreSQL would refuse the node's data directory now. If the node does not answer,
-// the result of its last audit applies later.
-func (pl Planner) checkDataDir(ctx context.Context, s *fsm.State, n fsm.Node) error {
+// checkStartable returns an error if the node's PostgreSQL would not start again. If the node does not answer, its last
+// report decides.
+func (pl Planner) checkStartable(ctx context.Context, s *fsm.State, n fsm.Node) error {
+	conditions := pl.fetchServers(ctx, []fsm.Node{n})[0].LatestReport(s).Conditions
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	found, _ := admin.CheckDataDir.Send(ctx, pl.Env.Router, n, rpc.None{})
-	return restartorder.CheckBlockers(s, n.ID, fsm.Conditions{found})
+	if found, err := admin.CheckDataDir.Send(ctx, pl.Env.Router, n, rpc.None{}); err == nil {
+		conditions = conditions.WithDataDirCheck(found)
+	}
+	return restartorder.CheckBlockers(s, n.ID, conditions)
 }
 
 // awaitRestartOrder waits until restartorder.CheckPrimary permits the restart of the group's primary. After a timeout

@@ -79,7 +79,7 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.ForeignData: "the data directory belongs to a different database cluster (system identifier {{$1}} " +
 			"instead of {{$2}})",
 	},
-	"damaged-data": {fsm.DataDamaged: "{{$1}}", fsm.DataDirRefused: "{{$1}}"},
+	"damaged-data": {fsm.DataDamaged: "{{$1}}", fsm.DataDirPermissions: "{{$1}}"},
 	"access-rule-invalid": {
 		fsm.HBALineInvalid: `{{with $1}}clients that match "{{.}}"{{else}}all clients{{end}} are rejected unless an ` +
 			`earlier line allows them, because the line {{printf "%q" $2}} of pg_hba.conf is invalid ({{$3}})`,
@@ -94,7 +94,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	"clients-fail": {
 		fsm.ClientsLockedOut: `{{if $1}}the line {{printf "%q" $1}} of pg_hba.conf{{if $3}}, together with other ` +
 			"lines,{{end}} rejects every TCP client that a later line would admit{{else}}no line of pg_hba.conf " +
-			"admits an ordinary TCP client{{end}}{{with $2}} to database {{.}}{{end}}{{with $4}} over {{.}}{{end}}",
+			"admits an ordinary TCP client{{end}}{{with $2}} to database {{.}}{{end}}{{with $4}} over {{.}}{{end}}" +
+			"{{if and $2 (not $1)}}; add a line, or remove an unused database from the setting databases{{end}}",
 	},
 	"proxy-exposes-trust": {
 		fsm.ProxyExposesTrust: `the line {{printf "%q" $1}} of pg_hba.conf lets every client of the proxy on {{$2}} ` +
@@ -249,7 +250,7 @@ var conditionHints = map[fsm.ConditionCode]string{
 	fsm.ReadOnlyByAlterSystem: psqlCommand + " -c 'ALTER SYSTEM RESET " +
 		`{{if $3}}"{{escape $3}}"{{else}}default_transaction_read_only{{end}}'` + reloadOption + reconnectHint,
 	fsm.ReadOnlyByParameter: parameterHint,
-	fsm.DataDirRefused:      "on {node}, correct the owner or the mode of the data directory",
+	fsm.DataDirPermissions:  "on {node}, correct the owner or the mode of the data directory",
 }
 
 // ConditionText is the message and the advice that 'matriarch status' shows for a condition, which is a fault that a
