@@ -96,6 +96,9 @@ func (p *ClientProbe) runSteps(
 			return err
 		}
 	}
+	if _, err := c.Exec(ctx, readMetadataSQL); err != nil {
+		return err
+	}
 	err = queryWorkers(ctx, c)
 	if w, ok := errors.AsType[*workerError](err); ok && !w.hasWrongResult {
 		// master_run_on_worker does not say why a connection failed, but this function sends the cause as a warning.
@@ -181,6 +184,11 @@ func checkTwoPhaseCommit(ctx context.Context, c *pgx.Conn) error {
 	}
 	return nil
 }
+
+// readMetadataSQL reads the catalogs that Citus needs to plan and commit a distributed write. It fails or waits, like
+// such a write, if a catalog is unreadable or locked.
+const readMetadataSQL = `SELECT EXISTS (TABLE pg_dist_partition), EXISTS (TABLE pg_dist_shard),
+	EXISTS (TABLE pg_dist_placement), EXISTS (TABLE pg_dist_transaction)`
 
 // workersSQL runs a query on the primary of every worker group, through Citus' own connections and poolers. It returns
 // no rows on a worker. Its parameter is the query.

@@ -155,6 +155,8 @@ func ResolveCloneSource(s *fsm.State, targetID, sourceID fsm.NodeID) (fsm.Node, 
 	sourceID = cmp.Or(sourceID, g.Lease.Holder)
 	source, ok := s.Nodes[sourceID]
 	switch {
+	case g.Lease.Holder == targetID && len(s.Members(g.ID)) == 1:
+		return source, errors.New("the node is the primary, and has no standby from which it could be cloned")
 	case g.Lease.Holder == targetID:
 		return source, errors.New("the node is the primary; switch over first")
 	case !mayCloneFromPrimary(s, g):

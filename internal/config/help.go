@@ -98,7 +98,7 @@ var helpTexts = map[string]string{
 		"Must be the same on all nodes. Where pg_hba.conf uses the cert method, a client with a certificate from " +
 		"this CA can log in as the user that the certificate names.",
 
-	"citus.enabled": "Load the Citus extension and maintain its metadata. Must be the same on all nodes.",
+	"citus.enabled": "Load the Citus extension and maintain its metadata. Cannot be changed later.",
 
 	"proxy.primary.listen": "Address and port of the proxy to the primary (with Citus, the coordinator's " +
 		"primary). If empty, this proxy port is disabled.",

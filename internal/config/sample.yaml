@@ -133,7 +133,7 @@ certificates:
   # user that the certificate names.
   ca_file: ""
 citus:
-  # Load the Citus extension and maintain its metadata. Must be the same on all nodes.
+  # Load the Citus extension and maintain its metadata. Cannot be changed later.
   enabled: true
 proxy:
   primary:

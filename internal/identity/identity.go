@@ -23,6 +23,7 @@ type Identity struct {
 	Incarnation uint64     `json:"incarnation"` // raised by each disaster recovery; checked in every handshake
 	NodeID      fsm.NodeID `json:"node_id"`
 	Name        string     `json:"name"`
+	Fixed       FixedKeys  `json:"fixed,omitzero"`
 }
 
 // Peer is another node and its last known address. A starting node uses that address only for its first contact with

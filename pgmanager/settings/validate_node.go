@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager/host"
 )
 
@@ -57,6 +58,18 @@ func ValidateNodeParameters(ctx context.Context, h *host.Host) (refusals []error
 		}
 	}
 	return refusals, nil
+}
+
+// ValidateNodeRules has PostgreSQL load the pg_hba.conf lines in the node's configuration file, and returns an error
+// for each line that it refuses. The result err means that PostgreSQL could not be asked, for example because the node
+// has no data directory yet.
+func ValidateNodeRules(ctx context.Context, h *host.Host) (refusals []error, err error) {
+	refused, err := validateRules(ctx, h, nil, h.HBA)
+	for _, c := range refused {
+		refusals = append(refusals,
+			fmt.Errorf("postgresql.hba: %q: %s", fsm.ParseAuthLine(c.New).WithoutOptions(), c.Refused))
+	}
+	return refusals, err
 }
 
 // quoteFatal returns PostgreSQL's fatal message from the error of a program, or else the whole error.

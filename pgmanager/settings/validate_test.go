@@ -337,3 +337,12 @@ func TestValidationsQueue(t *testing.T) {
 		p.Must(<-results)
 	}
 }
+
+func TestValidateNodeRules(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.Host.HBA = []string{"hostssl all all all scram-sha-256", "host all all all ldap", "default"}
+	refusals, err := settings.ValidateNodeRules(p.Ctx(), p.Host)
+	if err != nil || len(refusals) != 1 || !strings.Contains(refusals[0].Error(), "requires argument") {
+		t.Errorf("got %v, %v; want a refusal of the ldap line", refusals, err)
+	}
+}

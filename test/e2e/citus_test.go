@@ -129,6 +129,10 @@ func TestCitus(t *testing.T) {
 		coord.Exec("app", "INSERT INTO pg_dist_authinfo VALUES (0, 'matriarch_probe', 'sslcert=/nonexistent')")
 		expectCheck(1, "could not query group 1 in database app")
 		coord.Exec("app", "DELETE FROM pg_dist_authinfo WHERE rolename = 'matriarch_probe'")
+		// Every distributed query needs the catalog of shard placements.
+		coord.Exec("app", "REVOKE SELECT ON pg_dist_placement FROM PUBLIC")
+		expectCheck(1, "pg_dist_placement")
+		coord.Exec("app", "GRANT SELECT ON pg_dist_placement TO PUBLIC")
 		expectCheck(0, "All groups accept writes")
 	})
 

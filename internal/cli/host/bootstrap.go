@@ -134,7 +134,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	if err != nil {
 		return err
 	}
-	m.command.Settings.Citus = cfg.Citus.Enabled
+	m.command.Settings.Citus, m.id.Fixed = cfg.Citus.Enabled, identity.FixedKeysOf(cfg)
 	data.addToBootstrap(&m.command, opts.hasDatabases)
 	if err := m.write(dir); err != nil {
 		return err

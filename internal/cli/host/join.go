@@ -415,6 +415,7 @@ func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin
 	}
 	id := identity.Identity{
 		ClusterID: res.ClusterID, Incarnation: res.Incarnation, NodeID: fsm.NodeID(cfg.Node.ID), Name: cfg.Node.Name,
+		Fixed: identity.FixedKeysOf(*cfg),
 	}
 	if err := dir.Save(id); err != nil {
 		return err

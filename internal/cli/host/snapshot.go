@@ -221,7 +221,9 @@ func findRestoredIdentity(
 				"node.id in the configuration file to the snapshot's value; nothing was changed",
 				n.Name, n.ID, cfg.Node.ID)
 		}
-		return identity.Identity{ClusterID: snap.ClusterID, NodeID: n.ID, Name: n.Name}, false, nil
+		fixed := identity.FixedKeysOf(cfg)
+		fixed.Group, fixed.Citus = int(n.Group), s.Cluster.Settings.Citus
+		return identity.Identity{ClusterID: snap.ClusterID, NodeID: n.ID, Name: n.Name, Fixed: fixed}, false, nil
 	}
 	if id, err = dir.Load(); err != nil {
 		return id, false, err

@@ -32,7 +32,8 @@ func newLocalNode(t *testing.T) config.Config {
 			t.Fatal(err)
 		}
 	}
-	if err := os.WriteFile(identity.Dir(cfg.StateDir).File(), nil, 0o600); err != nil {
+	id := identity.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "n1", Fixed: identity.FixedKeysOf(cfg)}
+	if err := identity.Dir(cfg.StateDir).Save(id); err != nil {
 		t.Fatal(err)
 	}
 	return cfg
@@ -73,6 +74,9 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 	}{
 		{"log.level", stopsAgent, func(c *config.Config) { c.Log.Level = "loud" }},
 		{"node.tags.sync_priority", stopsAgent, func(c *config.Config) { c.Node.Tags.SyncPriority = -1 }},
+		{"citus.enabled: cannot change", stopsAgent, func(c *config.Config) { c.Citus.Enabled = !c.Citus.Enabled }},
+		{"node.group: cannot change", stopsAgent, func(c *config.Config) { c.Node.Group = 5 }},
+		{"superuser: cannot change", stopsAgent, func(c *config.Config) { c.PostgreSQL.Superuser = "other" }},
 		{"parameter fsync: cannot be set", stopsAgent, parameter("fsync", "off")},
 		{"parameter wal_level: cannot be changed", stopsAgent, parameter("wal_level", "replica")},
 		{"parameter max_replication_slots", stopsAgent, parameter("max_replication_slots", "10")},

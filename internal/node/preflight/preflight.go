@@ -10,10 +10,12 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -123,6 +125,7 @@ func (c *checker) run(ctx context.Context) Result {
 			"no node in %s", cfg.StateDir)
 		return c.Result
 	}
+	c.checkFixedKeys()
 	c.checkAgentPaths()
 	c.addFatal(identity.CheckDirectories(cfg))
 	c.checkAddresses()
@@ -170,6 +173,18 @@ func (c *checker) addFileDefect(errs []error) {
 		} else {
 			c.addDefect(err)
 		}
+	}
+}
+
+// checkFixedKeys compares the configuration with the values that the node had when it became a member.
+func (c *checker) checkFixedKeys() {
+	id, err := identity.Dir(c.cfg.StateDir).Load()
+	switch {
+	case errors.Is(err, identity.ErrNotMember):
+	case err != nil:
+		c.skip("the keys that a member must not change (%v)", err)
+	case !c.invalid.Concerns("node.group", "citus.enabled", "postgresql.superuser", "postgresql.replication_user"):
+		c.addFatal(id.Fixed.CheckUnchanged(c.cfg))
 	}
 }
 
@@ -265,6 +280,27 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 	refusals, err := settings.ValidateNodeParameters(ctx, h)
 	if c.Defects = append(c.Defects, refusals...); err != nil {
 		c.skip("PostgreSQL's verdict on the parameters (%v)", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(pg.Parameters)) {
+		if strings.Contains(name, ".") {
+			c.skip("the value of %s, which only its extension can check: prefer 'matriarch config set -p'", name)
+		}
+	}
+	c.checkAccessRules(ctx, h)
+}
+
+// checkAccessRules has PostgreSQL load the lines of postgresql.hba, unless a simpler check has already refused a line.
+func (c *checker) checkAccessRules(ctx context.Context, h *host.Host) {
+	if len(h.HBA) == 0 || c.o.IsAgentStart || c.o.IsNewNode || pgconf.ValidateHBALines("", h.HBA) != nil {
+		return
+	}
+	if c.o.IsUntrusted {
+		c.skip("PostgreSQL's verdict on postgresql.hba: specify the file with --config to check it")
+		return
+	}
+	refusals, err := settings.ValidateNodeRules(ctx, h)
+	if c.Defects = append(c.Defects, refusals...); err != nil {
+		c.skip("PostgreSQL's verdict on postgresql.hba (%v)", err)
 	}
 }
 
