@@ -89,7 +89,6 @@ func (p *ClientProbe) runSteps(
 	if err := checkTwoPhaseCommit(ctx, c); err != nil {
 		return err
 	}
-	onStep(fsm.ProbeWorkers)
 	if database == host.MaintenanceDB { // It is also probed if no database is managed, and then need not have Citus.
 		found, err := c.Exec(ctx, "SELECT FROM pg_extension WHERE extname = 'citus'")
 		if err != nil || found.RowsAffected() == 0 {
@@ -99,6 +98,7 @@ func (p *ClientProbe) runSteps(
 	if _, err := c.Exec(ctx, readMetadataSQL); err != nil {
 		return err
 	}
+	onStep(fsm.ProbeWorkers)
 	err = queryWorkers(ctx, c)
 	if w, ok := errors.AsType[*workerError](err); ok && !w.hasWrongResult {
 		// master_run_on_worker does not say why a connection failed, but this function sends the cause as a warning.

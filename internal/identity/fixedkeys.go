@@ -10,6 +10,7 @@ import (
 // FixedKeys holds the values of the configuration keys that must not change while the node is a member. For example, a
 // coordinator that no longer loads Citus would store rows in its own empty tables instead of the shards.
 type FixedKeys struct {
+	Arbiter         bool   `json:"arbiter"`
 	Group           int    `json:"group"`
 	Citus           bool   `json:"citus"`
 	Superuser       string `json:"superuser"`
@@ -18,13 +19,16 @@ type FixedKeys struct {
 
 // FixedKeysOf returns the fixed keys of a configuration.
 func FixedKeysOf(cfg config.Config) FixedKeys {
-	return FixedKeys{cfg.Node.Group, cfg.Citus.Enabled, cfg.PostgreSQL.Superuser, cfg.PostgreSQL.ReplicationUser}
+	return FixedKeys{
+		Arbiter: cfg.Node.Arbiter, Group: cfg.Node.Group, Citus: cfg.Citus.Enabled,
+		Superuser: cfg.PostgreSQL.Superuser, ReplicationUser: cfg.PostgreSQL.ReplicationUser,
+	}
 }
 
 // CheckUnchanged returns an error for each key that has another value in cfg. The zero value accepts every
-// configuration, and so does an arbiter, which uses none of the keys.
+// configuration. An arbiter only has to remain an arbiter, because it uses none of the other keys.
 func (k FixedKeys) CheckUnchanged(cfg config.Config) error {
-	if k == (FixedKeys{}) || cfg.Node.Arbiter {
+	if k == (FixedKeys{}) || k.Arbiter && cfg.Node.Arbiter {
 		return nil
 	}
 	var errs []error
@@ -34,6 +38,7 @@ func (k FixedKeys) CheckUnchanged(cfg config.Config) error {
 				"of a cluster: restore the former value", key, recorded, configured))
 		}
 	}
+	compare("node.arbiter", k.Arbiter, cfg.Node.Arbiter)
 	compare("node.group", k.Group, cfg.Node.Group)
 	compare("citus.enabled", k.Citus, cfg.Citus.Enabled)
 	compare("postgresql.superuser", k.Superuser, cfg.PostgreSQL.Superuser)

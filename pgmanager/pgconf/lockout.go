@@ -99,8 +99,9 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 // admitsOrdinaryClient reports whether a line may admit an ordinary client to some database. A hostssl line counts even
 // if the server has no TLS, because the line shows that TCP clients are intended.
 func (h HBA) admitsOrdinaryClient(line fsm.AuthLine) bool {
-	h.NoTLS = false
-	for range h.listClients(line, "") {
+	withTLS := h
+	withTLS.NoTLS = false
+	for range withTLS.listClients(line, "") {
 		return true
 	}
 	return false

@@ -345,4 +345,9 @@ func TestValidateNodeRules(t *testing.T) {
 	if err != nil || len(refusals) != 1 || !strings.Contains(refusals[0].Error(), "requires argument") {
 		t.Errorf("got %v, %v; want a refusal of the ldap line", refusals, err)
 	}
+	p.Host.HBA = []string{"host all all all ldap ldapbindpasswd=two WORDS"}
+	refusals, err = settings.ValidateNodeRules(p.Ctx(), p.Host)
+	if err != nil || len(refusals) != 1 || strings.Contains(refusals[0].Error(), "WORDS") {
+		t.Errorf("got %v, %v; want a refusal that hides the password", refusals, err)
+	}
 }

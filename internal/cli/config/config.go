@@ -93,7 +93,7 @@ func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	o := preflight.Options{IsUntrusted: c.Args().Present(), MayBeElsewhere: true}
 	cfg, err := load(file)
 	if err != nil {
-		return preflight.CheckValidKeys(c.Context, err, o).Err()
+		return preflight.CheckRemainingKeys(c.Context, err, o).Err()
 	}
 	res := preflight.Check(c.Context, cfg, o)
 	for _, what := range res.Unchecked {

@@ -190,7 +190,7 @@ func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools
 	var res preflight.Result
 	o := preflight.Options{IsNewNode: true}
 	if err := full.Validate(); err != nil {
-		res = preflight.CheckValidKeys(ctx, err, o)
+		res = preflight.CheckRemainingKeys(ctx, err, o)
 	} else {
 		res = preflight.Check(ctx, full, o)
 	}

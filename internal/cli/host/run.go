@@ -28,7 +28,7 @@ func runCommand(f *cmdutil.Factory) *cli.Command {
 func runNode(c *cli.Context, f *cmdutil.Factory) error {
 	cfg, err := f.LoadConfig()
 	if err != nil {
-		return preflight.CheckValidKeys(c.Context, err, preflight.Options{}).Err()
+		return preflight.CheckRemainingKeys(c.Context, err, preflight.Options{}).Err()
 	}
 	log, err := obs.NewLogger(f.Err, cfg.Log.Level, cfg.Log.Format)
 	if err != nil {

@@ -42,6 +42,7 @@ type Options struct {
 	// IsNewNode skips the data directory and the listen addresses, for which bootstrap and join have stricter checks.
 	IsNewNode bool
 	// IsAgentStart skips wal_dir and tablespace_map, so that a hung mount there cannot delay the lease's renewal.
+	// It also skips the trial start with postgresql.hba, as does IsNewNode.
 	IsAgentStart bool
 	// Running is the configuration of the agent that calls Check before a reload.
 	Running *config.Config
@@ -63,9 +64,9 @@ type Result struct {
 // Err returns all errors and defects as one error, or nil.
 func (r Result) Err() error { return objection.Join(slices.Concat(r.Fatal, r.Defects)...) }
 
-// CheckValidKeys completes err, an error of config.Load or Config.Validate, with the objections to the valid settings.
-// Invalid keys take their defaults, and the checks that depend on them are skipped. The result includes err.
-func CheckValidKeys(ctx context.Context, err error, o Options) Result {
+// CheckRemainingKeys completes err, an error of config.Load or Config.Validate, with the objections to the valid
+// settings. Invalid keys take their defaults, and the checks that depend on them are skipped. The result includes err.
+func CheckRemainingKeys(ctx context.Context, err error, o Options) Result {
 	c := checker{Result: Result{Fatal: []error{err}}, o: o}
 	var ok bool
 	if c.invalid, ok = errors.AsType[*config.InvalidError](err); !ok {

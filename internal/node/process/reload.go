@@ -23,7 +23,7 @@ func CheckReloadable(ctx context.Context, current config.Config, file string) er
 	current = current.Complete()
 	o := preflight.Options{Running: &current}
 	if invalid, ok := errors.AsType[*config.InvalidError](err); ok {
-		return objection.Join(preflight.CheckValidKeys(ctx, err, o).Err(),
+		return objection.Join(preflight.CheckRemainingKeys(ctx, err, o).Err(),
 			objection.Join(PendingRestart(current, invalid.ResetInvalidKeys(current))...))
 	}
 	if err != nil {
