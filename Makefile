@@ -43,7 +43,7 @@ GITLEAKS  := .cache/gitleaks
 TREE      := .cache/trees/bookworm
 
 .PHONY: help demo test check build deps fmt lint secrets vuln generate soak field sim chaos fuzz rollout \
-	bench scale gobench packages packages-test release clean deps-demo deps-soak
+	compose-test kubernetes-test bench scale gobench packages packages-test release clean deps-demo deps-soak
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -112,6 +112,14 @@ rollout: deps ## test the Ansible playbooks on systemd containers, as root: make
 	@go build -o bin/rollout ./test/rollout
 	@bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) \
 		$(if $(filter arbiter,$(FORM)),-arbiter) $(if $(STEPS),-only '$(STEPS)')
+
+compose-test: deps ## test the image and the Compose file with Podman, and lint the Helm chart, as root
+	@deploy/deps-containers.sh compose
+	@test/containers/run.sh compose
+
+kubernetes-test: deps ## test the Helm chart on a Kubernetes node of its own, as root
+	@deploy/deps-containers.sh kubernetes
+	@test/containers/run.sh kubernetes
 
 bench: deps build ## measure the outages that clients see: make bench RUNS=n SCENARIOS=a,b PEER=patroni
 	@[ -z "$(PEER)" ] || test/bench/peer.sh

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 )
@@ -33,6 +34,22 @@ type Node struct {
 	Settings    map[string]string `json:"settings,omitempty"`
 	SettingsKey string            `json:"settings_key,omitempty"`
 	Proxy       Proxy             `json:"proxy,omitzero"`
+	// SourceIPs lists the IP addresses from which the node connects. It may be empty; see SourceAddresses.
+	SourceIPs []string `json:"source_ips,omitempty"`
+}
+
+// SourceAddresses returns the addresses by which pg_hba.conf identifies the node, as host:port with a meaningless port.
+// Without SourceIPs, the node is assumed to connect from the host at which its PostgreSQL listens.
+func (n Node) SourceAddresses() (addresses []string) {
+	for _, text := range n.SourceIPs {
+		if ip, err := netip.ParseAddr(text); err == nil {
+			addresses = append(addresses, netip.AddrPortFrom(ip.WithZone(""), 0).String())
+		}
+	}
+	if len(addresses) == 0 {
+		return []string{n.Postgres}
+	}
+	return addresses
 }
 
 // IsArbiter reports whether the node only votes in Raft. An arbiter has no PostgreSQL and none of the cluster's

@@ -41,7 +41,7 @@ func (s *State) Servers() []Node {
 // delay a state change by up to a second for the nodes that the change does not affect (decision record 53).
 func (s *State) IsLarge() bool { return len(s.Nodes) >= 50 }
 
-// Addresses returns the addresses of all PostgreSQL servers, each followed by a space. The result is cached.
+// Addresses returns the SourceAddresses of all database nodes, each followed by a space. The result is cached.
 func (s *State) Addresses() string { return s.nodeIndex.build(s).addresses }
 
 // nodeIndex caches lists that are derived from State.Nodes. Successive states share one index until a node is added,
@@ -66,7 +66,7 @@ func (r *nodeIndex) build(s *State) *nodeIndex {
 			n := s.Nodes[id]
 			r.members[n.Group] = append(r.members[n.Group], id)
 			if !n.IsArbiter() {
-				addresses.WriteString(n.Postgres + " ")
+				addresses.WriteString(strings.Join(n.SourceAddresses(), " ") + " ")
 			}
 		}
 		r.addresses = addresses.String()

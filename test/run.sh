@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.." || exit
 
 # These packages run without the race detector, which would make them several times slower. The first group has
 # little concurrency. The second runs real PostgreSQL, a browser or the simulation. Package account fails with cgo.
-plain=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,rollout,scale})
+plain=(./deploy/... ./docs/... ./fsm/... ./test/{bench,containers,field,rollout,scale})
 plain+=(./internal/{authz,bundle,config,doctor,identity,redact,serverconfig,view}/...)
 plain+=(./cmd/... ./internal/cli/...)
 plain+=(./citus/... ./internal/backup ./pgmanager/... ./test/citus-standin ./test/page ./test/sim)

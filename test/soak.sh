@@ -33,6 +33,8 @@ if [ -z "${ONLY_RANDOM:-}" ]; then
   run_part packages make packages-test
   run_part rollout make rollout FORM=full
   run_part arbiter make rollout FORM=arbiter
+  run_part compose make compose-test
+  run_part kubernetes make kubernetes-test
 fi
 
 echo "Running chaos, the simulation, random backups and fuzzing for $minutes minutes. SEED=$seed repeats this run."

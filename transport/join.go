@@ -34,6 +34,8 @@ type Addresses struct {
 	Peer string `json:"peer"`
 	PG   string `json:"pg"`
 	API  string `json:"api"`
+
+	SourceIPs []string `json:"source_ips,omitempty"` // see fsm.Node
 }
 
 // JoinRequest asks the cluster to admit a host as a node. Join fills in TokenID, Secret and Protocol.

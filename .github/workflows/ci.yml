@@ -24,6 +24,7 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - name: Run the tests, the linters, the demo and a rollout
+      - uses: mamba-org/setup-micromamba@v2 # It provides Compose and Helm.
+      - name: Run the tests, the linters, the demo, a rollout and the Compose test
         # Several tests and the rollout need root. Git trusts the checkout, because sudo sets SUDO_UID to its owner.
         run: sudo env "PATH=$PATH" .ci/run

@@ -21,7 +21,7 @@ var helpSections = []struct {
 	{"Users and certificates", []string{"user", "login", "context", "certificates", "ca", "password"}},
 	{
 		"Set up and remove nodes",
-		[]string{"bootstrap", "token", "join", "run", "reinit", "upgrade", "remove", "leave", "uninstall"},
+		[]string{"bootstrap", "token", "join", "run", "container", "reinit", "upgrade", "remove", "leave", "uninstall"},
 	},
 	{"Troubleshoot", []string{"doctor", "runbook", "support-bundle"}},
 	{"Recover from disaster", []string{"snapshot", "recover", "reset-raft"}},

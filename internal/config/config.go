@@ -26,6 +26,8 @@ type Config struct {
 	Hooks    Hooks    `yaml:"hooks"`
 	Stop     Stop     `yaml:"stop"`
 	Peers    []string `yaml:"peers,omitempty"`
+
+	SourceAddresses []string `yaml:"source_addresses,omitempty"`
 }
 
 // Node holds the node's identity, group, zone and tags.

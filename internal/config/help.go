@@ -10,6 +10,8 @@ var helpTexts = map[string]string{
 		"passwords (mode 0600).",
 	"raft_dir": "Directory for the Raft log. Avoid the disk of data_dir, because a slow fsync here delays the " +
 		"renewal of leases.",
+	"source_addresses": "IP addresses from which this node connects to other nodes. If set, pg_hba.conf identifies " +
+		"the node by them instead of the host of postgresql.advertise, so that it needs no reverse DNS.",
 	"peers": "Addresses of other nodes. This node asks them for the addresses of nodes that it cannot reach, so " +
 		"that nodes find each other even if all addresses have changed. The cluster state remains authoritative.",
 

@@ -264,6 +264,11 @@ func (ps *validationErrors) checkAddresses(c Config) {
 			ps.checkAddress(a.path, a.value, false)
 		}
 	}
+	for i, address := range c.SourceAddresses {
+		if net.ParseIP(address) == nil {
+			ps.add(fmt.Sprintf("source_addresses[%d]", i), "%q is not an IP address", address)
+		}
+	}
 	for i, p := range c.Peers {
 		ps.checkAddress(fmt.Sprintf("peers[%d]", i), p, false)
 	}

@@ -45,6 +45,9 @@ func (d Dir) File() string { return d.path("identity.json") }
 // PeersFile returns the path of the file that lists the other nodes' last known addresses.
 func (d Dir) PeersFile() string { return d.path("peers.json") }
 
+// PendingJoinFile returns the path of the file that exists while a join is unfinished.
+func (d Dir) PendingJoinFile() string { return d.path("join.json") }
+
 // WatermarkFile returns the path of the file that records the last Raft log index that this node has applied.
 func (d Dir) WatermarkFile() string { return d.path("applied-index") }
 

@@ -24,6 +24,7 @@ func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 		return n
 	}
 	n.Group, n.Postgres = fsm.GroupID(cfg.Node.Group), cfg.PostgreSQL.Advertise
+	n.SourceIPs = append(n.SourceIPs, cfg.SourceAddresses...) // An empty list stays nil, as it is after decoding.
 	n.Tags = fsm.Tags{
 		NoFailover: t.NoFailover || t.FailoverPriority == 0, NoSync: t.NoSync || t.NoStream,
 		NoLoadBalance: t.NoLoadBalance, CloneFrom: t.CloneFrom, ReplicateFrom: t.ReplicateFrom, NoStream: t.NoStream,

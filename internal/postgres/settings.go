@@ -35,7 +35,7 @@ var accessPhases = map[decide.Phase]pgconf.Phase{
 func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settings.Desired, error) {
 	var members []string
 	for _, n := range t.Members {
-		members = append(members, n.Postgres)
+		members = append(members, n.SourceAddresses()...)
 	}
 	major := cf.pg.Host.Tools.Version.Major()
 	s := settings.Desired{

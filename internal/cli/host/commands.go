@@ -9,24 +9,30 @@ import (
 
 // Effects classifies the commands of this package.
 var Effects = cmdutil.Effects{
-	"bootstrap":        cmdutil.Changing,
-	"join":             cmdutil.Changing,
-	"recover":          cmdutil.Dangerous,
-	"reset-raft":       cmdutil.Dangerous,
-	"run":              cmdutil.Changing,
-	"sentinel":         cmdutil.Internal,
-	"snapshot inspect": cmdutil.ReadOnly,
-	"snapshot restore": cmdutil.Dangerous,
-	"snapshot save":    cmdutil.Changing,
-	"stop":             cmdutil.Internal,
-	"uninstall":        cmdutil.Dangerous,
-	"wal":              cmdutil.Internal,
+	"bootstrap":                cmdutil.Changing,
+	"container check-peers":    cmdutil.ReadOnly,
+	"container check-ready":    cmdutil.ReadOnly,
+	"container create-secrets": cmdutil.Changing,
+	"container gateway":        cmdutil.ReadOnly,
+	"container run":            cmdutil.Changing,
+	"join":                     cmdutil.Changing,
+	"recover":                  cmdutil.Dangerous,
+	"reset-raft":               cmdutil.Dangerous,
+	"run":                      cmdutil.Changing,
+	"sentinel":                 cmdutil.Internal,
+	"snapshot inspect":         cmdutil.ReadOnly,
+	"snapshot restore":         cmdutil.Dangerous,
+	"snapshot save":            cmdutil.Changing,
+	"stop":                     cmdutil.Internal,
+	"uninstall":                cmdutil.Dangerous,
+	"wal":                      cmdutil.Internal,
 }
 
 // Commands returns the top-level commands that create, run, recover and remove the node on this host.
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		bootstrapCommand(f),
+		containerCommand(f),
 		joinCommand(f),
 		recoverCommand(f),
 		resetRaftCommand(f),

@@ -84,7 +84,8 @@ type joinOptions struct {
 
 	addr                  string
 	token                 pki.Token
-	hasName               bool // --name was given.
+	nodeID                fsm.NodeID // the ID of a member that has lost its state directory; normally empty
+	hasName               bool       // --name was given.
 	fromBackup, rebalance bool
 }
 
@@ -126,7 +127,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 		tools, err = checkHost(ctx, cfg, opts.adopt)
 	}
 	pending, pendingErr := loadPendingJoin(dir)
-	cfg.Node.ID = cmp.Or(knownID, pending.NodeID)
+	cfg.Node.ID = cmp.Or(knownID, string(opts.nodeID), pending.NodeID)
 	if err := objection.Join(flagErr, previousErr, err, pendingErr); err != nil {
 		if previousErr != nil || pendingErr != nil { // The node's ID is unknown.
 			return err
@@ -270,7 +271,7 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 		return "", fmt.Errorf("this host is node %s of cluster %s; the token is for cluster %s: nothing was changed",
 			id.Name, id.ClusterID, opts.token.ClusterID)
 	}
-	if old, err := f.LoadConfig(); err == nil { // Manual edits of the configuration since the first join are kept.
+	if old, err := f.LoadConfig(); err == nil { // Manual edits are kept, except those of the cluster's own keys.
 		if opts.hasName && cfg.Node.Name != old.Node.Name || cfg.Node.Arbiter && !old.Node.Arbiter ||
 			opts.group != nil && (cfg.Node.Group != old.Node.Group || old.Node.Arbiter) {
 			showsGroups := old.Citus.Enabled || cfg.Node.Group != old.Node.Group
@@ -294,16 +295,14 @@ type pendingJoin struct {
 	isNew bool // No earlier attempt has used these values.
 }
 
-func pendingJoinFile(dir identity.Dir) string { return filepath.Join(string(dir), "join.json") }
-
 // loadPendingJoin returns the values of an earlier attempt, or generates new ones. It writes nothing.
 func loadPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
-	b, err := os.ReadFile(pendingJoinFile(dir))
+	b, err := os.ReadFile(dir.PendingJoinFile())
 	switch {
 	case err == nil:
 		if err := json.Unmarshal(b, &pending); err != nil {
 			return pending, fmt.Errorf("could not parse %s: %w: remove the file and join again",
-				pendingJoinFile(dir), err)
+				dir.PendingJoinFile(), err)
 		}
 		return pending, nil
 	case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
@@ -327,7 +326,7 @@ func (p pendingJoin) save(dir identity.Dir) (discard func(), err error) {
 		return nil, fmt.Errorf("could not encode the state of the join: %w", err)
 	}
 	var created []string
-	for path := pendingJoinFile(dir); ; path = filepath.Dir(path) {
+	for path := dir.PendingJoinFile(); ; path = filepath.Dir(path) {
 		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 			break
 		}
@@ -336,7 +335,7 @@ func (p pendingJoin) save(dir identity.Dir) (discard func(), err error) {
 	if err := account.MkdirAllTraversable(string(dir)); err != nil {
 		return nil, fmt.Errorf("could not create the state directory: %w", err)
 	}
-	if err := renameio.WriteFile(pendingJoinFile(dir), b, 0o600); err != nil {
+	if err := renameio.WriteFile(dir.PendingJoinFile(), b, 0o600); err != nil {
 		return nil, fmt.Errorf("could not save the state of the join: %w", err)
 	}
 	return func() {
@@ -355,8 +354,8 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 	return transport.JoinRequest{
 		NodeID: cfg.Node.ID, Name: n.Name, CSR: pending.CSR, Group: int(n.Group), Zone: n.Zone,
 		Tags: identity.TagsToWire(n.Tags), Version: version.Number, Commands: fsm.Protocol,
-		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API}, Now: time.Now(), PGVersion: pgMajor,
-		SystemID: systemID,
+		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API, SourceIPs: n.SourceIPs},
+		Now:       time.Now(), PGVersion: pgMajor, SystemID: systemID,
 	}, err
 }
 
@@ -420,7 +419,7 @@ func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin
 	if err := dir.Save(id); err != nil {
 		return err
 	}
-	if err := os.Remove(pendingJoinFile(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(dir.PendingJoinFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("could not remove the temporary state of the join: %w", err)
 	}
 	return nil

@@ -1,6 +1,7 @@
 package credentials
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +35,7 @@ func (t IssuedToken) CommandLine(command string) string {
 
 // TokenOptions describes a new token.
 type TokenOptions struct {
+	ID   string // If ID is empty, it is random. A token replaces an existing one with the same ID.
 	TTL  time.Duration
 	Uses int
 }
@@ -44,6 +46,7 @@ func NewToken(clusterID, fingerprint, addr string, now time.Time, o TokenOptions
 	now = now.UTC().Truncate(time.Second)
 	expires := now.Add(o.TTL)
 	token := pki.NewToken(clusterID, fingerprint, expires, addr)
+	token.ID = cmp.Or(o.ID, token.ID)
 	text, err := token.Encode()
 	record := fsm.Token{ID: token.ID, Hash: pki.HashSecret(token.Secret), Expires: expires, Uses: o.Uses, Created: now}
 	return IssuedToken{text, addr, record}, err
@@ -142,7 +145,8 @@ func AddUser(ctx context.Context, r *ops.Runner, nodeStatus view.Status, o UserO
 			return IssuedToken{}, AccessEndedError{u.Expires}
 		}
 	}
-	token, err := issueToken(ctx, r, nodeStatus, TokenOptions{loginTokenTTL, 1}, fsm.UserPut{User: u, By: r.By})
+	options := TokenOptions{TTL: loginTokenTTL, Uses: 1}
+	token, err := issueToken(ctx, r, nodeStatus, options, fsm.UserPut{User: u, By: r.By})
 	if err == nil {
 		u.Token = &token.Record
 		err = r.Submit(ctx, fsm.UserPut{User: u, By: r.By})

@@ -1,0 +1,105 @@
+# A Citus cluster of three coordinators and two worker groups of two. See README.md in this directory.
+name: matriarch
+
+x-container: &container
+  image: localhost/matriarch:local
+  pull_policy: never
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: [no-new-privileges]
+
+x-node: &node
+  <<: *container
+  restart: unless-stopped
+  stop_grace_period: 3m # A primary switches over, and then PostgreSQL shuts down cleanly.
+  shm_size: 1gb # Parallel queries need more than the default of 64 MB.
+  tmpfs: ["/tmp:mode=1777"]
+  depends_on:
+    secrets: {condition: service_completed_successfully}
+  healthcheck:
+    test: [CMD, matriarch, container, check-ready]
+    interval: 2s
+    timeout: 10s
+    start_period: 5m
+
+x-environment: &environment
+  MATRIARCH_PEERS: coord-1 coord-2 coord-3 work1-1 work1-2 work2-1 work2-2
+  MATRIARCH_CLUSTER_SECRET_FILE: /etc/matriarch/secrets/cluster-secret
+  MATRIARCH_APP_USER: app
+  MATRIARCH_APP_PASSWORD_FILE: /etc/matriarch/secrets/app-password
+  MATRIARCH_CLIENT_NAMES: gateway localhost 127.0.0.1
+  MATRIARCH_LOG_FORMAT: text
+
+x-secrets-volume: &secrets secrets:/etc/matriarch/secrets:ro
+
+services:
+  # This service builds the image, generates the secrets at the first start, and exits.
+  secrets:
+    <<: *container
+    build: {context: ../.., dockerfile: deploy/container/Dockerfile, args: [BASE_IMAGE]}
+    command: [container, create-secrets, /etc/matriarch/secrets]
+    volumes: ["secrets:/etc/matriarch/secrets"]
+    healthcheck: {disable: true}
+
+  # The gateway keeps the host's ports open whichever node fails. It has no state and no secrets.
+  gateway:
+    <<: *container
+    command: [container, gateway, coord-3, coord-2, coord-1]
+    restart: unless-stopped
+    healthcheck: {disable: true}
+    ports:
+      - 127.0.0.1:${PRIMARY_PORT:-6432}:6432 # the coordinator's primary
+      - 127.0.0.1:${WORKERS_PORT:-6433}:6433 # the workers' primaries
+      - 127.0.0.1:${PAGE_PORT:-8008}:8008 # the web page
+
+  coord-1:
+    <<: *node
+    hostname: coord-1
+    environment: {<<: *environment, MATRIARCH_GROUP: "0"}
+    volumes: ["coord-1:/var/lib/matriarch", *secrets]
+
+  coord-2:
+    <<: *node
+    hostname: coord-2
+    environment: {<<: *environment, MATRIARCH_GROUP: "0"}
+    volumes: ["coord-2:/var/lib/matriarch", *secrets]
+
+  coord-3:
+    <<: *node
+    hostname: coord-3
+    environment: {<<: *environment, MATRIARCH_GROUP: "0"}
+    volumes: ["coord-3:/var/lib/matriarch", *secrets]
+
+  work1-1:
+    <<: *node
+    hostname: work1-1
+    environment: {<<: *environment, MATRIARCH_GROUP: "1"}
+    volumes: ["work1-1:/var/lib/matriarch", *secrets]
+
+  work1-2:
+    <<: *node
+    hostname: work1-2
+    environment: {<<: *environment, MATRIARCH_GROUP: "1"}
+    volumes: ["work1-2:/var/lib/matriarch", *secrets]
+
+  work2-1:
+    <<: *node
+    hostname: work2-1
+    environment: {<<: *environment, MATRIARCH_GROUP: "2"}
+    volumes: ["work2-1:/var/lib/matriarch", *secrets]
+
+  work2-2:
+    <<: *node
+    hostname: work2-2
+    environment: {<<: *environment, MATRIARCH_GROUP: "2"}
+    volumes: ["work2-2:/var/lib/matriarch", *secrets]
+
+volumes:
+  secrets:
+  coord-1:
+  coord-2:
+  coord-3:
+  work1-1:
+  work1-2:
+  work2-1:
+  work2-2:

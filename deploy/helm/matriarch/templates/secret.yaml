@@ -1,0 +1,15 @@
+{{- if not .Values.existingSecret }}
+{{- $name := include "matriarch.secretName" . }}
+{{- $current := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}
+  labels: {{- include "matriarch.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep # The volumes also outlive the release, and the password belongs to their data.
+data:
+  {{- range list "cluster-secret" "app-password" }}
+  {{ . }}: {{ get $current . | default (randAlphaNum 43 | b64enc) | quote }}
+  {{- end }}
+{{- end }}

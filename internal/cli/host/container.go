@@ -1,0 +1,88 @@
+package host
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config"
+	"matriarch/internal/container"
+	"matriarch/internal/container/discovery"
+	"matriarch/transport/pki"
+)
+
+func containerCommand(f *cmdutil.Factory) *cli.Command {
+	subcommand := func(name, args, usage, example string, run func(context.Context, []string) error) *cli.Command {
+		return &cli.Command{
+			Name: name, ArgsUsage: args, Usage: usage, Before: cmdutil.RefuseContext,
+			Description: "See docs/containers.md.\nExample: matriarch container " + name + example,
+			Action: func(c *cli.Context) error {
+				ctx, stop := signal.NotifyContext(c.Context, syscall.SIGTERM, syscall.SIGINT)
+				defer stop()
+				return run(ctx, c.Args().Slice())
+			},
+		}
+	}
+	return &cli.Command{
+		Name: "container", Usage: "run a node in a container",
+		Description: "The image, the Compose file and the Helm chart run these commands.\n" +
+			"Example: matriarch container run",
+		Subcommands: []*cli.Command{
+			subcommand("run", "", "bootstrap or join if the volume is empty, and then run the node", "",
+				func(ctx context.Context, _ []string) error { return container.Run(ctx, newEnroller(f), f.Out) }),
+			subcommand("check-ready", "", "fail unless this container's node is ready", "",
+				func(ctx context.Context, _ []string) error { return container.CheckReady(ctx) }),
+			subcommand("check-peers", "", "fail if MATRIARCH_PEERS omits a member of the running cluster", "",
+				checkContainerPeers),
+			subcommand("create-secrets", "DIR", "generate the secret files that are missing in a directory",
+				" /etc/matriarch/secrets",
+				func(_ context.Context, args []string) error { return container.CreateSecrets(args[0]) }),
+			subcommand("gateway", "HOST...", "forward the ports for clients to any running node", " db1 db2 db3",
+				func(ctx context.Context, hosts []string) error {
+					return container.RunGateway(ctx, hosts, slog.New(slog.NewTextHandler(f.Out, nil)))
+				}),
+		},
+	}
+}
+
+func checkContainerPeers(ctx context.Context, _ []string) error {
+	peers, err := container.ParsePeers(os.Environ())
+	if err != nil {
+		return err
+	}
+	return container.CheckNoMemberOmitted(ctx, peers)
+}
+
+// enroller implements container.Enroller with the code of the commands bootstrap and join.
+type enroller struct{ f *cmdutil.Factory }
+
+// newEnroller returns an enroller that prints only warnings, because the commands' instructions are meant for hosts.
+func newEnroller(f *cmdutil.Factory) enroller {
+	quiet := *f
+	quiet.Out, quiet.Err, quiet.ConfigFile = io.Discard, f.Out, container.ImageVolume.ConfigFile()
+	return enroller{&quiet}
+}
+
+func (e enroller) Bootstrap(ctx context.Context, cfg config.Config, settings fsm.Settings) error {
+	opts := bootstrapOptions{hostOptions: hostOptions{cfg: cfg}, settings: settings, hasDatabases: true}
+	if err := checkBootstrap(ctx, e.f.ConfigFile, opts); err != nil {
+		return err
+	}
+	return bootstrap(ctx, e.f, opts)
+}
+
+func (e enroller) Join(ctx context.Context, cfg config.Config, invitation discovery.Invitation) error {
+	token, err := pki.ParseToken(invitation.Token)
+	if err != nil {
+		return err
+	}
+	opts := joinOptions{hostOptions: hostOptions{cfg: cfg}, addr: token.Server, token: token, nodeID: invitation.NodeID}
+	return join(ctx, e.f, opts, nil)
+}

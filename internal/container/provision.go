@@ -1,0 +1,164 @@
+package container
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/internal/ops"
+	"matriarch/internal/pgsql"
+	"matriarch/internal/poll"
+	"matriarch/internal/view"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// provisionTimeout bounds one attempt at a step, which may have to create a backup repository.
+const provisionTimeout = 2 * time.Minute
+
+// provision runs the steps that remain after the agent has started, and repeats each until it succeeds or ctx ends. The
+// container is not ready before then.
+func (e *entryPoint) provision(ctx context.Context, pgMajor int) {
+	for _, step := range []struct {
+		name string
+		run  func(context.Context, *ops.Runner, view.Status) error
+	}{
+		{"reach the cluster", e.revokeInvitation},
+		{"prepare the database", func(ctx context.Context, _ *ops.Runner, status view.Status) error {
+			return e.prepareDatabase(ctx, status.State, pgMajor)
+		}},
+		{"apply MATRIARCH_SETTINGS", e.applySettings},
+	} {
+		err := poll.Until(ctx, retryInterval, func() (bool, error) {
+			ctx, cancel := context.WithTimeout(ctx, provisionTimeout)
+			defer cancel()
+			err := e.withCluster(ctx, func(r *ops.Runner, status view.Status) error { return step.run(ctx, r, status) })
+			if err != nil {
+				e.steps.recordWait(step.name, err)
+			}
+			return err == nil, nil
+		})
+		if err != nil {
+			return
+		}
+	}
+	e.steps.finish()
+}
+
+// revokeInvitation revokes the token with which this node has joined. A rejoin does not use that token up.
+func (e *entryPoint) revokeInvitation(ctx context.Context, r *ops.Runner, status view.Status) error {
+	id := formatTokenID(e.env.Name)
+	if _, exists := status.State.Tokens[id]; !exists {
+		return nil
+	}
+	return r.Submit(ctx, fsm.TokenDrop{ID: id})
+}
+
+// applySettings makes the cluster's settings agree with the environment. Only the first peer does so, because the
+// containers have different environments during a rolling update.
+func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status view.Status) error {
+	if !e.env.isFirstPeer() {
+		return nil
+	}
+	assign := func(s *fsm.Settings) (err error) {
+		for _, assignment := range e.env.Settings {
+			err = errors.Join(err, fsm.ClusterSettings(s).Assign(assignment))
+		}
+		return err
+	}
+	current, wanted := status.State.Cluster.Settings, status.State.Cluster.Settings
+	err := assign(&wanted)
+	if err != nil || maps.Equal(fsm.ClusterSettings(&current).Values(), fsm.ClusterSettings(&wanted).Values()) {
+		return err
+	}
+	isNewRepository := wanted.Backups.Tool != current.Backups.Tool || wanted.Backups.Name != current.Backups.Name
+	if err := r.ChangeSettings(ctx, status, assign, ops.ConfigOptions{CreateRepository: isNewRepository}); err != nil {
+		return err
+	}
+	e.log.Info("changed the cluster's settings to agree with MATRIARCH_SETTINGS", "settings", e.env.Settings)
+	return nil
+}
+
+// prepareDatabase returns nil once the local server has the application's role and, on a Citus worker, is registered
+// with the coordinator. A table that is distributed earlier would get no shards on this worker.
+func (e *entryPoint) prepareDatabase(ctx context.Context, s *fsm.State, pgMajor int) error {
+	if g := s.Groups[e.env.Group]; g.Retired || g.Lost {
+		return nil
+	}
+	if !slices.Contains(s.Cluster.Settings.Databases, e.env.Database) {
+		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the cluster manages %v: correct the variable, or add the "+
+			"database with 'matriarch config set databases=...'", e.env.Database, s.Cluster.Settings.Databases)
+	}
+	pg := e.config.Load().PostgreSQL
+	session := pgconf.Session(pgMajor, map[string]string{
+		"citus.enable_ddl_propagation": "off",   // Each group creates the role itself.
+		"log_error_verbosity":          "terse", // The context of an error could quote the password.
+	})
+	conn, err := pgx.Connect(ctx, pgconf.Conninfo{
+		"host": pg.SocketDir, "port": postgresPort, "user": pg.Superuser, "dbname": e.env.Database,
+		"application_name": "matriarch entry point", "options": pgconf.Options(session),
+	}.String())
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(conn)
+	if e.env.AppUser != "" {
+		if err := ensureAppUser(ctx, conn, e.env); err != nil {
+			return fmt.Errorf("could not create role %s: %w", e.env.AppUser, err)
+		}
+	}
+	if !e.env.UsesCitus {
+		return nil
+	}
+	found, err := conn.Exec(ctx, "SELECT FROM pg_dist_node WHERE groupid = $1 AND isactive", int(e.env.Group))
+	if err == nil && found.RowsAffected() == 0 {
+		return fmt.Errorf("group %d is not registered with Citus yet: see 'matriarch citus status'", e.env.Group)
+	}
+	return err
+}
+
+// ensureAppUser creates the application's role if it is missing. With Citus it also stores the password with which the
+// role connects to other nodes. It never changes an existing password. On a standby it only checks.
+func ensureAppUser(ctx context.Context, conn *pgx.Conn, e Environment) error {
+	var isStandby, hasRole, needsAuthinfo bool
+	err := conn.QueryRow(ctx, "SELECT pg_is_in_recovery(), EXISTS (SELECT FROM pg_roles WHERE rolname = $1)",
+		e.AppUser).Scan(&isStandby, &hasRole)
+	if err == nil && e.UsesCitus {
+		err = conn.QueryRow(ctx, "SELECT NOT EXISTS (SELECT FROM pg_dist_authinfo WHERE rolename = $1)",
+			e.AppUser).Scan(&needsAuthinfo)
+	}
+	switch {
+	case err != nil || hasRole && !needsAuthinfo:
+		return err
+	case isStandby:
+		return errors.New("the primary has not created it yet")
+	}
+	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) (err error) {
+		if !hasRole {
+			err = createAppUser(ctx, tx, e)
+		}
+		if err == nil && needsAuthinfo { // COPY keeps the password out of the statement, which may be logged.
+			row := []any{0, e.AppUser, pgconf.Conninfo{"password": e.AppPassword}.String()}
+			_, err = tx.CopyFrom(ctx, pgx.Identifier{"pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"},
+				pgx.CopyFromRows([][]any{row}))
+		}
+		return err
+	})
+}
+
+func createAppUser(ctx context.Context, tx pgx.Tx, e Environment) error {
+	verifier, err := host.NewVerifier(e.AppPassword)
+	if err != nil {
+		return err
+	}
+	_, err = tx.Exec(ctx, fmt.Sprintf(`CREATE ROLE %[1]s LOGIN PASSWORD %[2]s;
+		GRANT ALL ON DATABASE %[3]s TO %[1]s; GRANT ALL ON SCHEMA public TO %[1]s`,
+		pgconf.QuoteIdent(e.AppUser), pgconf.QuoteLiteral(verifier), pgconf.QuoteIdent(e.Database)))
+	return err
+}

@@ -1,0 +1,100 @@
+#!/bin/bash
+# Usage: run.sh compose|kubernetes [COMMAND...]
+#
+# Builds the image, starts Podman or Kubernetes, and runs the tests or the given command. Everything runs in network,
+# mount and PID namespaces that end with this script. The daemons' logs remain in containers-out.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+export PATH=$PWD/.cache/conda/bin:$PATH:/usr/local/go/bin:/usr/sbin:/sbin
+platform=$1
+
+if [ -z "${SANDBOX_DIR:-}" ]; then
+  [ "$(id -u)" = 0 ] || { echo "the container tests require root" >&2; exit 1; }
+  control=$(printf '%s\n' /usr/share/postgresql/*/extension/citus.control | sort -V | tail -1)
+  [ -f "$control" ] || { echo "neither Citus nor its stand-in is installed: run 'make deps'" >&2; exit 1; }
+  PG_MAJOR=$(cut -d/ -f5 <<<"$control")
+  TREE=$(test/containers/tree.sh "$PG_MAJOR")
+  SANDBOX_DIR=$(mktemp -d /var/tmp/matriarch-containers-XXXX)
+  trap 'rm -rf --one-file-system "$SANDBOX_DIR"' EXIT
+  export PG_MAJOR TREE SANDBOX_DIR SANDBOX_LOGS=$PWD/containers-out/$platform
+  rm -rf "$SANDBOX_LOGS" && mkdir -p "$SANDBOX_LOGS" && chmod 755 "$SANDBOX_DIR"
+  go mod download # The namespace has no network.
+  CGO_ENABLED=0 go test -c -o "$SANDBOX_DIR/test" ./test/containers
+  unshare --net --mount --pid --fork --mount-proc --kill-child test/containers/run.sh "$@"
+  exit
+fi
+
+# start_daemon PROGRAM ARGUMENT... runs a program in the background, with its output in a log file.
+start_daemon() { "$@" >"$SANDBOX_LOGS/$1.log" 2>&1 & }
+
+# wait_for COMMAND... repeats a command until it succeeds, for at most two minutes.
+wait_for() {
+  local end=$((SECONDS + 120))
+  until "$@" >/dev/null 2>&1; do
+    ((SECONDS < end)) || { echo "gave up waiting for: $*; see $SANDBOX_LOGS" >&2; exit 1; }
+    sleep 0.2
+  done
+}
+
+isolate_from_host() {
+  unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
+  ip link set lo up
+  echo "nameserver 127.0.0.1" >"$SANDBOX_DIR/resolv.conf"
+  mount --bind "$SANDBOX_DIR/resolv.conf" /etc/resolv.conf
+  mount -t tmpfs tmpfs /run
+  [ -e /etc/resolv.conf ] || install -D "$SANDBOX_DIR/resolv.conf" "$(realpath -m /etc/resolv.conf)"
+  mount -t tmpfs tmpfs /dev/shm
+  mount -t tmpfs tmpfs /var/lib
+  mount -t tmpfs tmpfs /var/log
+  mount --make-rshared /
+}
+
+configure_podman() {
+  export CONTAINERS_CONF=$SANDBOX_DIR/containers.conf CONTAINERS_STORAGE_CONF=$SANDBOX_DIR/storage.conf
+  export DOCKER_HOST=unix:///run/podman.sock
+  cat >"$CONTAINERS_CONF" <<EOF
+[containers]
+default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"] # Podman's defaults can exceed the host's limits.
+log_driver = "k8s-file"
+[engine]
+runtime = "runc" # crun refuses a host that has both versions of cgroups.
+cgroup_manager = "cgroupfs"
+events_logger = "file"
+[network]
+network_backend = "netavark"
+network_config_dir = "$SANDBOX_DIR/networks"
+EOF
+  cat >"$CONTAINERS_STORAGE_CONF" <<EOF
+[storage]
+driver = "overlay"
+graphroot = "$SANDBOX_DIR/podman"
+runroot = "/run/containers/storage"
+EOF
+}
+
+# build_image runs the real Dockerfile. Its base is the tree with this machine's Citus, which may be the stand-in. The
+# same base serves as the Go image, with this machine's toolchain and caches mounted.
+build_image() {
+  (cd / && tar -c -C "$TREE" . -C / usr/lib/postgresql/"$PG_MAJOR"/lib/citus* \
+    usr/share/postgresql/"$PG_MAJOR"/extension/citus*) >"$SANDBOX_DIR/base.tar"
+  podman import --quiet --change "ENV GOMODCACHE=$(go env GOMODCACHE)" --change "ENV PATH=/usr/bin:/usr/sbin" \
+    --change 'CMD ["sleep", "infinity"]' "$SANDBOX_DIR/base.tar" localhost/base
+  podman build --network host --format docker --layers=false --ulimit nofile=4096:4096 --ulimit nproc=4096:4096 \
+    --build-arg BASE_IMAGE=localhost/base --build-arg GO_IMAGE=localhost/base \
+    -v "$(go env GOROOT):/usr/local/go:ro" -v "$(go env GOMODCACHE):$(go env GOMODCACHE):ro" \
+    -v "$(go env GOCACHE):/root/.cache/go-build" -f deploy/container/Dockerfile -t localhost/matriarch:local .
+}
+
+isolate_from_host
+configure_podman
+build_image >"$SANDBOX_LOGS/build.log"
+echo "built the image in $SECONDS s"
+if [ "$platform" = kubernetes ]; then
+  # shellcheck source=test/containers/kubernetes.sh
+  . test/containers/kubernetes.sh
+else
+  start_daemon podman system service --time 0 "$DOCKER_HOST"
+  wait_for docker-compose ls
+fi
+export SANDBOX_PLATFORM=$platform
+if (($# > 1)); then "${@:2}"; else "$SANDBOX_DIR/test" -test.v -test.timeout 40m; fi
