@@ -15,6 +15,7 @@ need_apt mmdebstrap
 need_apt /usr/lib/podman/netavark netavark
 need_apt /usr/lib/podman/aardvark-dns aardvark-dns
 need_conda docker-compose docker-compose=5
+need_conda coredns
 need_conda helm kubernetes-helm=4
 if [ "$1" = kubernetes ]; then
   need_apt containerd
@@ -23,7 +24,6 @@ if [ "$1" = kubernetes ]; then
   need_conda kube-apiserver kubernetes-server=1.34
   need_conda kubelet kubernetes-node=1.34
   need_conda kubectl kubernetes-client=1.34
-  need_conda coredns
   need_conda etcd
 fi
 

@@ -94,3 +94,12 @@ func TestLostGroupNumberIsReused(t *testing.T) {
 	wantRefusal(NodeRemove{Node: "x"}, "whose data would be lost")
 	accept(GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)})
 }
+
+func TestSourceIPsReplaceTheHostName(t *testing.T) {
+	s := NewState()
+	s.Nodes["a"] = Node{ID: "a", Postgres: "a.example:5432"}
+	s.Nodes["b"] = Node{ID: "b", Postgres: "b.example:5432", SourceIPs: []string{"192.0.2.1", "2001:db8::1", "::/0"}}
+	if got, want := s.Addresses(), "a.example:5432 192.0.2.1:0 [2001:db8::1]:0 "; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -218,3 +218,6 @@ stop:
 # Addresses of other nodes. This node asks them for the addresses of nodes that it cannot reach, so that nodes
 # find each other even if all addresses have changed. The cluster state remains authoritative.
 peers: []
+# IP addresses from which this node connects to other nodes. If set, pg_hba.conf identifies the node by them
+# instead of the host of postgresql.advertise, so that it needs no reverse DNS.
+source_addresses: []

@@ -1,1 +1,261 @@
 package containers
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/internal/demo/workload"
+	"matriarch/internal/poll"
+	"matriarch/internal/view"
+)
+
+const waitLimit = 5 * time.Minute
+
+func requirePlatform(t *testing.T, platform string) {
+	if os.Getenv("SANDBOX_PLATFORM") != platform {
+		t.Skipf("runs in 'make %s-test'", platform)
+	}
+}
+
+// tryCommand returns a command's standard output. The error includes all output.
+func tryCommand(args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitLimit)
+	defer cancel()
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%s: %w\n%s%s", strings.Join(args, " "), err, out, &stderr)
+	}
+	return strings.TrimSpace(string(out)), err
+}
+
+func runCommand(t *testing.T, args ...string) string {
+	t.Helper()
+	out, err := tryCommand(args...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return out
+}
+
+// expectRefusal checks that a command fails, and that its output contains the text want.
+func expectRefusal(t *testing.T, want string, args ...string) {
+	t.Helper()
+	_, err := tryCommand(args...)
+	if _, output, _ := strings.Cut(fmt.Sprint(err), "\n"); !strings.Contains(output, want) {
+		t.Errorf("want a failure that says %q, got: %v", want, err)
+	}
+}
+
+func eventually(t *testing.T, check func() error) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
+	defer cancel()
+	var last error
+	if poll.Until(ctx, 300*time.Millisecond, func() (bool, error) { last = check(); return last == nil, nil }) != nil {
+		t.Fatal(last)
+	}
+}
+
+// awaitOutput repeats a command until its output contains the text want.
+func awaitOutput(t *testing.T, want string, args ...string) {
+	t.Helper()
+	eventually(t, func() error {
+		if out, err := tryCommand(args...); !strings.Contains(out, want) {
+			return errors.Join(fmt.Errorf("%v did not print %q:\n%s", args, want, out), err)
+		}
+		return nil
+	})
+}
+
+// cluster is a running cluster on either platform, with a client that counts acknowledged rows.
+type cluster struct {
+	nodes       []string
+	execPrefix  func(node string) []string // the command that runs a program in a node's container
+	logsCommand func(node string) []string
+
+	id       string // the cluster ID that the nodes had at first
+	password string
+	primary  string // the address at which clients reach the coordinator's primary
+	ledger   workload.Ledger
+}
+
+func (c *cluster) command(node string, args ...string) []string {
+	return append(c.execPrefix(node), args...)
+}
+
+func (c *cluster) matriarch(t *testing.T, args ...string) string {
+	t.Helper()
+	return runCommand(t, append(c.command(c.nodes[0], "matriarch"), args...)...)
+}
+
+func (c *cluster) describe(node string) (v view.Cluster, err error) {
+	out, err := tryCommand(c.command(node, "matriarch", "--output", "json", "list")...)
+	if err == nil {
+		err = json.Unmarshal([]byte(out), &v)
+	}
+	return v, err
+}
+
+func (c *cluster) findPrimary(t *testing.T, group int) string {
+	t.Helper()
+	v, err := c.describe(c.nodes[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	return v.Groups[group].Primary
+}
+
+// awaitHealthy waits until every node is ready and sees a healthy cluster. It fails at once if it finds a second
+// cluster.
+func (c *cluster) awaitHealthy(t *testing.T) {
+	t.Helper()
+	for _, node := range c.nodes {
+		eventually(t, func() error {
+			_, notReady := tryCommand(c.command(node, "matriarch", "container", "check-ready")...)
+			v, err := c.describe(node)
+			if c.id == "" {
+				c.id = v.ClusterID
+			}
+			switch {
+			case err != nil:
+				return err
+			case v.ClusterID != c.id:
+				t.Fatalf("%s belongs to a second cluster: %s instead of %s", node, v.ClusterID, c.id)
+			case !v.Healthy || len(v.Members) != len(c.nodes) || len(v.Raft.Voters) < min(len(c.nodes), 5):
+				return fmt.Errorf("%d members, voters %v: %v", len(v.Members), v.Raft.Voters, v.HealthProblems)
+			}
+			return notReady
+		})
+	}
+}
+
+func (c *cluster) dsn(address string) string {
+	return fmt.Sprintf("postgres://app:%s@%s/app?sslmode=require&default_query_exec_mode=exec", c.password, address)
+}
+
+// query runs SQL as the application, and returns psql's output.
+func (c *cluster) query(t *testing.T, address, sql string) string {
+	t.Helper()
+	dsn, _, _ := strings.Cut(c.dsn(address), "&") // libpq does not know pgx's option.
+	return runCommand(t, "psql", "-XAt", dsn, "-c", sql)
+}
+
+// createTable creates the distributed table of the writer. With real Citus, the application's role does that itself.
+func (c *cluster) createTable(t *testing.T) {
+	t.Helper()
+	const sql = "CREATE TABLE numbers (n bigint PRIMARY KEY); " +
+		"SELECT create_distributed_table('numbers', 'n', shard_count => 6)"
+	c.password = runCommand(t, c.command(c.nodes[0], "cat", "/etc/matriarch/secrets/app-password")...)
+	t.Log(c.query(t, c.primary, "SELECT citus_version()"))
+	if c.grantAccessWithStandIn(t, 0, 1, 2) {
+		c.matriarch(t, "psql", "--", "-c", sql)
+	} else {
+		c.query(t, c.primary, sql)
+	}
+}
+
+// grantAccessWithStandIn lets the application use the superuser's tables, because only a superuser can distribute a
+// table with the stand-in. With real Citus it does nothing, and returns false.
+func (c *cluster) grantAccessWithStandIn(t *testing.T, groups ...int) bool {
+	t.Helper()
+	if c.query(t, c.primary, "SELECT to_regnamespace('citus_standin')") == "" {
+		return false
+	}
+	for _, g := range groups {
+		c.matriarch(t, "psql", "--group", fmt.Sprint(g), "--", "-c", "GRANT pg_read_all_data, pg_write_all_data TO app")
+	}
+	return true
+}
+
+// runStep runs a subtest while a client writes. Afterwards the cluster must become healthy, and have every row that was
+// ever acknowledged. runStep returns the client's errors, and ends the whole test if the step fails.
+func (c *cluster) runStep(t *testing.T, name string, step func(*testing.T)) (failures []workload.Failure) {
+	hasPassed := t.Run(name, func(t *testing.T) {
+		writer := workload.StartWriter(t.Context(), &c.ledger, workload.Options{
+			DSN: c.dsn(c.primary) + "&connect_timeout=2", Interval: 10 * time.Millisecond, Timeout: 15 * time.Second,
+			ReconnectDelay: 100 * time.Millisecond,
+			Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
+				// The query needs all shards, so the write gap includes the outage of any group.
+				_, err := conn.Exec(ctx, "SELECT FROM numbers WHERE n < 0")
+				if err == nil {
+					_, err = conn.Exec(ctx, "INSERT INTO numbers VALUES ($1)", n)
+				}
+				return err
+			},
+		})
+		defer writer.Stop()
+		awaitWrites(t, writer)
+		began := time.Now()
+		step(t)
+		c.awaitHealthy(t)
+		took := time.Since(began)
+		awaitWrites(t, writer)
+		writer.Stop()
+		failures = c.ledger.Failures(began)
+		t.Logf("healthy after %.1f s; longest write gap %.2f s; %d errors; all %d acknowledged rows are present",
+			took.Seconds(), c.ledger.LongestGap(began).Took.Seconds(), len(failures), c.checkRows(t))
+		for _, f := range failures[:min(len(failures), 3)] {
+			t.Logf("error: %v", f)
+		}
+	})
+	if !hasPassed {
+		t.FailNow()
+	}
+	return failures
+}
+
+func awaitWrites(t *testing.T, writer *workload.Writer) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
+	defer cancel()
+	if err := writer.WaitAck(ctx, 30); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// checkRows compares the table with the ledger, and returns the number of acknowledged rows.
+func (c *cluster) checkRows(t *testing.T) int {
+	t.Helper()
+	var present []int64
+	session := workload.Session{DSN: c.dsn(c.primary), Timeout: time.Minute}
+	defer session.Close()
+	eventually(t, func() error {
+		_, err := session.Do(t.Context(), func(ctx context.Context, conn *pgx.Conn) (err error) {
+			rows, _ := conn.Query(ctx, "SELECT n FROM numbers")
+			present, err = pgx.CollectRows(rows, pgx.RowTo[int64])
+			return err
+		})
+		return err
+	})
+	tally := c.ledger.Tally(present)
+	if tally.Lost > 0 || tally.Unexpected > 0 {
+		t.Fatalf("lost %v, unexpected %v", tally.LostNumbers, tally.UnexpectedNumbers)
+	}
+	return tally.Acknowledged
+}
+
+// saveLogs copies the containers' logs to the directory of the daemons' logs.
+func (c *cluster) saveLogs() {
+	for _, node := range c.nodes {
+		out, err := tryCommand(c.logsCommand(node)...)
+		os.WriteFile(filepath.Join(os.Getenv("SANDBOX_LOGS"), node+".log"), fmt.Appendln(nil, out, err), 0o644)
+	}
+}
+
+func withPrefix(prefix ...string) func(...string) []string {
+	return func(args ...string) []string { return slices.Concat(prefix, args) }
+}

@@ -24,6 +24,9 @@ if [ -z "${SANDBOX_DIR:-}" ]; then
   exit
 fi
 
+# Podman would replace a name server on a loopback address by a public one.
+readonly NAME_SERVER=10.88.255.1
+
 # start_daemon PROGRAM ARGUMENT... runs a program in the background, with its output in a log file.
 start_daemon() { "$@" >"$SANDBOX_LOGS/$1.log" 2>&1 & }
 
@@ -39,7 +42,8 @@ wait_for() {
 isolate_from_host() {
   unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
   ip link set lo up
-  echo "nameserver 127.0.0.1" >"$SANDBOX_DIR/resolv.conf"
+  ip address add $NAME_SERVER dev lo
+  echo "nameserver $NAME_SERVER" >"$SANDBOX_DIR/resolv.conf"
   mount --bind "$SANDBOX_DIR/resolv.conf" /etc/resolv.conf
   mount -t tmpfs tmpfs /run
   [ -e /etc/resolv.conf ] || install -D "$SANDBOX_DIR/resolv.conf" "$(realpath -m /etc/resolv.conf)"
@@ -85,16 +89,27 @@ build_image() {
     -v "$(go env GOCACHE):/root/.cache/go-build" -f deploy/container/Dockerfile -t localhost/matriarch:local .
 }
 
+start_podman() {
+  # Without a fixed MAC address, a bridge changes it as containers start, which interrupts their DNS for half a minute.
+  ip -oneline monitor link | while read -r _ name details; do
+    [[ $name == podman*: && $details != *02:00:00:00:00:01* ]] || continue
+    ip link set "${name%:}" address 02:00:00:00:00:01 2>/dev/null || true # The bridge may be gone already.
+  done &
+  printf '. {\n bind %s\n template ANY ANY {\n rcode NXDOMAIN\n }\n}\n' $NAME_SERVER >"$SANDBOX_DIR/Corefile"
+  start_daemon coredns -conf "$SANDBOX_DIR/Corefile"
+  start_daemon podman system service --time 0 "$DOCKER_HOST"
+  wait_for docker-compose ls
+}
+
 isolate_from_host
 configure_podman
-build_image >"$SANDBOX_LOGS/build.log"
+build_image >"$SANDBOX_LOGS/build.log" 2> >(grep -Ev '^(Getting|Copying|Writing|Storing) ' >&2)
 echo "built the image in $SECONDS s"
 if [ "$platform" = kubernetes ]; then
   # shellcheck source=test/containers/kubernetes.sh
   . test/containers/kubernetes.sh
 else
-  start_daemon podman system service --time 0 "$DOCKER_HOST"
-  wait_for docker-compose ls
+  start_podman
 fi
 export SANDBOX_PLATFORM=$platform
 if (($# > 1)); then "${@:2}"; else "$SANDBOX_DIR/test" -test.v -test.timeout 40m; fi

@@ -162,7 +162,8 @@ func TestRunbooksForHosts(t *testing.T) {
 	followRunbook(c, "clock", func(_ *testing.T, o *operator) {
 		o.runNext(at, "UTC", "clock")
 	})
-	followRunbook(c, "node-down", func(_ *testing.T, o *operator) {
+	followRunbook(c, "node-down", func(t *testing.T, o *operator) {
+		mustRun(t, at, "config", "set", "unhealthy_cooldown=1s")
 		movePrimaryTo(c, at) // A former primary may need a clone, which cannot replace the mounted pg_wal.
 		small.PowerOff()
 		o.with("NODE", o.waitProblem("node-silent").Node).runNext(at, small.Name+" is not responding")

@@ -1,0 +1,68 @@
+package discovery
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"testing"
+)
+
+type fakeMember struct{}
+
+func (fakeMember) Status() Status { return Status{Host: "127.0.0.1", ClusterID: "one"} }
+
+func (fakeMember) Invite(_ context.Context, r InvitationRequest) (Invitation, error) {
+	errs := map[string]error{"wrong": &RefusedError{"wrong group"}, "early": errors.New("no leader")}
+	return Invitation{Token: "token"}, errs[r.Name]
+}
+
+func newKey(t *testing.T, letter string) *Key {
+	key, err := DeriveKey(strings.Repeat(letter, MinSecretLength))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return key
+}
+
+func startMember(t *testing.T) (port string) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	go Serve(t.Context(), l, newKey(t, "a"), fakeMember{})
+	_, port, _ = net.SplitHostPort(l.Addr().String())
+	return port
+}
+
+func TestClientWithTheSecret(t *testing.T) {
+	c := NewClient(newKey(t, "a"), startMember(t))
+	answers := c.FetchStatuses(t.Context(), []string{"127.0.0.1", "localhost"})
+	if answers[0].ClusterID != "one" || answers[1].Err == nil || answers[1].ClusterID != "" {
+		t.Errorf("want an answer only under the container's own name, got %+v", answers)
+	}
+	for _, name := range []string{"good", "wrong", "early"} {
+		got, err := c.RequestInvitation(t.Context(), "127.0.0.1", InvitationRequest{Member: Member{Name: name}})
+		_, isRefused := errors.AsType[*RefusedError](err)
+		if (got.Token != "") != (name == "good") || isRefused != (name == "wrong") {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
+	}
+}
+
+func TestClientWithoutTheSecret(t *testing.T) {
+	port := startMember(t)
+	c := NewClient(newKey(t, "b"), port)
+	if err := c.FetchStatuses(t.Context(), []string{"127.0.0.1"})[0].Err; !errors.Is(err, ErrOtherSecret) {
+		t.Errorf("the client accepted a server with another secret: %v", err)
+	}
+	stolenCertificate := newKey(t, "a")
+	stolenCertificate.certificate.PrivateKey = newKey(t, "b").certificate.PrivateKey
+	for name, key := range map[string]*Key{"another key": newKey(t, "b"), "none": {}, "stolen": stolenCertificate} {
+		c := NewClient(key, port)
+		c.transport.TLSClientConfig.VerifyConnection = nil
+		if _, err := c.RequestInvitation(t.Context(), "127.0.0.1", InvitationRequest{}); err == nil {
+			t.Errorf("%s: the server issued a token", name)
+		}
+	}
+}

@@ -1,0 +1,40 @@
+package container
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+func TestLogFileCopiesWholeLinesAndStaysSmall(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "log")
+	writeFile(t, path, "from the previous container\n")
+	l, err := openLogFile(path)
+	must(t, err)
+	defer l.file.Close()
+	server, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
+	must(t, err)
+	defer server.Close()
+	expect := func(written, want string) {
+		t.Helper()
+		var out strings.Builder
+		server.WriteString(written)
+		if l.copyNewLines(&out); out.String() != want {
+			t.Fatalf("got %.40q, want %.40q", out.String(), want)
+		}
+	}
+	expect("one\ntw", "one\n")
+	expect("o\n", "two\n")
+	must(t, os.Truncate(path, 0))
+	expect("3\n", "3\n")
+	longLine := strings.Repeat("x", retainedLogBytes) + "\n"
+	for range 3 {
+		expect(longLine, longLine)
+	}
+	var info syscall.Stat_t
+	if must(t, syscall.Stat(path, &info)); info.Blocks*512 >= 3*retainedLogBytes {
+		t.Errorf("the file occupies %d bytes", info.Blocks*512)
+	}
+}
