@@ -62,6 +62,9 @@ func wrapAsNoLeader(err error) error {
 // State returns the newest state that this node has applied.
 func (l Leadership) State() *fsm.State { return l.t.n.State() }
 
+// Age returns how long this node has been the leader.
+func (l Leadership) Age() time.Duration { return time.Since(l.t.ready) }
+
 // SinceKeepalive returns the time since a node's last keepalive.
 //
 // If no keepalive has arrived in this Raft term, ok is false. The time then counts from the start of the term, because

@@ -15,7 +15,7 @@ func TestLimitListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := &limitListener{Listener: tcp}
+	l := limitConnections(tcp)
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		for {
@@ -56,7 +56,7 @@ func TestLimitListener(t *testing.T) {
 	}
 	_ = tcp.Close()
 	serving.Wait()
-	if l.open.Len() != 0 {
-		t.Errorf("%d closed connections are still counted", l.open.Len())
+	if l.CountOpen() != 0 {
+		t.Errorf("%d closed connections are still counted", l.CountOpen())
 	}
 }

@@ -59,7 +59,7 @@ func New(cfg Config) *Server {
 
 // Serve answers requests on l. It returns nil after Close.
 func (s *Server) Serve(l net.Listener) error {
-	l = sniffListener{&limitListener{Listener: l}, s.cfg.TLS}
+	l = sniffListener{limitConnections(l), s.cfg.TLS}
 	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("could not serve HTTP on %s: %w", l.Addr(), err)
 	}

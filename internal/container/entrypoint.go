@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/container/discovery"
+	"matriarch/internal/limit"
 	"matriarch/internal/node/preflight"
 	"matriarch/internal/objection"
 	"matriarch/internal/obs"
@@ -35,16 +36,25 @@ type Enroller interface {
 const (
 	retryInterval  = 500 * time.Millisecond
 	requestTimeout = 5 * time.Second // for one query of the cluster's status, or of the agent's health
+	// quickQueryTimeout bounds a query of other containers, where waiting for a missing one would do harm.
+	quickQueryTimeout = time.Second
+
+	// These limits on the connections to each port keep strangers from exhausting the container's memory.
+	maxConnsPerClient = 20
+	maxConns          = 200
 )
+
+var errNoLeader = errors.New("the cluster currently has no Raft leader")
 
 // entryPoint is the state of a container's first process.
 type entryPoint struct {
-	env    Environment
-	volume Volume
-	log    *slog.Logger
-	peers  *discovery.Client
-	agent  supervisor
-	steps  *pendingSteps
+	env       Environment
+	volume    Volume
+	log       *slog.Logger
+	startedAt time.Time
+	discovery *discovery.Client
+	agent     supervisor
+	startup   *waitTracker
 
 	config         atomic.Pointer[config.Config] // nil until the node is a member
 	hasSeenCluster atomic.Bool
@@ -67,8 +77,8 @@ func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 		return err
 	}
 	e := &entryPoint{
-		env: env, volume: ImageVolume, log: log, peers: discovery.NewClient(env.Key, discoveryPort),
-		steps: newPendingSteps(log),
+		env: env, volume: ImageVolume, log: log, discovery: discovery.NewClient(env.Key, discoveryPort),
+		startedAt: time.Now(), startup: newWaitTracker(log),
 	}
 	if err = e.run(ctx, enroller, out); ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil
@@ -111,6 +121,7 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 	if err := e.startServer(background, &jobs, discoveryPort, serveDiscovery); err != nil {
 		return err
 	}
+	isFirstStart := !e.volume.stateDir().Exists()
 	if err := e.ensureMember(ctx, enroller, cfg); err != nil {
 		return err
 	}
@@ -124,7 +135,7 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 		}
 		jobs.Go(func() { file.forward(background, out) })
 	}
-	jobs.Go(func() { e.provision(background, pgMajor) })
+	jobs.Go(func() { e.provision(background, pgMajor, isFirstStart) })
 	return e.superviseAgent(ctx)
 }
 
@@ -137,7 +148,8 @@ func (e *entryPoint) startServer(
 		return fmt.Errorf("%w: each node needs its own network namespace", err)
 	}
 	jobs.Go(func() {
-		if err := serve(ctx, l); ctx.Err() == nil {
+		limited := &limit.Listener{Listener: l, MaxPerClient: maxConnsPerClient, MaxTotal: maxConns}
+		if err := serve(ctx, limited); ctx.Err() == nil {
 			e.log.Error("could not serve a port of the entry point", "port", port, "error", err)
 		}
 	})
@@ -148,7 +160,7 @@ func (e *entryPoint) startServer(
 // major version.
 func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, pgMajor int, err error) {
 	// The previous holder of the lock may have changed the volume.
-	if err := objection.Join(e.volume.checkContents(e.env), e.checkPeers(ctx)); err != nil {
+	if err := objection.Join(e.volume.checkContents(e.env), e.checkVolumeMatchesCluster(ctx)); err != nil {
 		return cfg, 0, err
 	}
 	if cfg, err = buildConfig(e.env, e.volume); err != nil {
@@ -194,11 +206,13 @@ func (e *entryPoint) withCluster(ctx context.Context, use func(*ops.Runner, view
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	status, err := client.Cluster(ctx)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if !status.Raft.Leads {
-		return errors.New("the cluster currently has no Raft leader")
+	case status.Raft.Leader == "":
+		return errNoLeader
+	case !status.Raft.Leads:
+		return fmt.Errorf("the Raft leader %s does not answer", status.State.Name(status.Raft.Leader))
 	}
 	author := fsm.Author{Kind: fsm.AuthorAccount, Name: "entrypoint", Host: e.env.Name}
 	return use(&ops.Runner{Client: client, By: author, Now: time.Now}, status)

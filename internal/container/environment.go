@@ -23,19 +23,20 @@ import (
 type Environment struct {
 	Peers
 
-	Name        string
-	Host        string // the entry of Peers.Hosts that begins with Name
-	Group       fsm.GroupID
-	Zone        string
-	UsesCitus   bool
-	ClientNames []string // further host names under which clients reach the node
-	Database    string
-	AppUser     string // empty if no role is created
-	AppPassword string
-	Settings    []string // assignments of cluster settings, as KEY=VALUE
-	StopWait    time.Duration
-	LogLevel    string
-	LogFormat   string
+	Name         string
+	Host         string // the entry of Peers.Hosts that begins with Name
+	Group        fsm.GroupID
+	Zone         string
+	UsesCitus    bool
+	ClientNames  []string // further host names under which clients reach the node
+	Database     string
+	AppUser      string // empty if no role is created
+	AppPassword  string
+	Settings     []string // assignments of cluster settings, as KEY=VALUE
+	StopWait     time.Duration
+	DNSCacheTime time.Duration
+	LogLevel     string
+	LogFormat    string
 }
 
 // Peers is the part of the configuration with which containers find and authenticate each other.
@@ -74,14 +75,8 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 			"%q is neither a DNS name in lower case nor an IP address", name)
 	}
 	v.require(sqlNamePattern.MatchString(e.Database), "DATABASE", "%q must consist of a-z, 0-9 and _", e.Database)
-	settings := fsm.ClusterSettings(new(fsm.DefaultSettings()))
-	for _, assignment := range e.Settings {
-		v.addError("SETTINGS", settings.Assign(assignment))
-	}
-	var err error
-	wait := cmp.Or(v.read("STOP_WAIT"), "0s")
-	e.StopWait, err = time.ParseDuration(wait)
-	v.require(err == nil && e.StopWait >= 0, "STOP_WAIT", "%q is not a duration such as 90s", wait)
+	v.addError("SETTINGS", e.assignSettings(new(fsm.DefaultSettings())))
+	e.StopWait, e.DNSCacheTime = v.readDuration("STOP_WAIT"), v.readDuration("DNS_CACHE_TIME")
 	file := cmp.Or(v.read("CONFIG"), ImageVolume.ConfigFile())
 	v.require(file == ImageVolume.ConfigFile(), "CONFIG", "must be %s in a container", ImageVolume.ConfigFile())
 	for _, name := range slices.Sorted(maps.Keys(v.unread)) {
@@ -140,11 +135,19 @@ func (v *variables) readChoice(name string, choices ...string) string {
 	return value
 }
 
+// readDuration reads a duration whose default is zero.
+func (v *variables) readDuration(name string) time.Duration {
+	text := cmp.Or(v.read(name), "0s")
+	d, err := time.ParseDuration(text)
+	v.require(err == nil && d >= 0, name, "%q is not a duration such as 90s", text)
+	return d
+}
+
 // readFile returns the contents of the file that a required variable names, without a final line break. The result is
 // empty exactly if an error was recorded.
-func (v *variables) readFile(name, contents string) string {
+func (v *variables) readFile(name, description string) string {
 	path := v.read(name)
-	if !v.require(path != "", name, "is not set: name a file that contains %s", contents) {
+	if !v.require(path != "", name, "is not set: name a file that contains %s", description) {
 		return ""
 	}
 	if info, err := os.Stat(path); !v.require(err != nil || info.Mode().IsRegular(), name, "%s is not a file", path) {
@@ -240,4 +243,12 @@ func (e Environment) isFirstPeer() bool { return len(e.Hosts) > 0 && e.Hosts[0] 
 
 func (e Environment) listOtherHosts() []string {
 	return slices.DeleteFunc(slices.Clone(e.Hosts), func(host string) bool { return host == e.Host })
+}
+
+// assignSettings applies the assignments of MATRIARCH_SETTINGS to s.
+func (e Environment) assignSettings(s *fsm.Settings) (err error) {
+	for _, assignment := range e.Settings {
+		err = errors.Join(err, fsm.ClusterSettings(s).Assign(assignment))
+	}
+	return err
 }

@@ -1,26 +1,26 @@
 package container
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"io"
 	"log/slog"
 	"net"
+	"net/http"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"matriarch/internal/limit"
 	"matriarch/internal/poll"
 )
-
-const gatewayDialTimeout = time.Second
 
 // RunGateway forwards the ports of the proxy and the web page to the same ports of any running host, until ctx ends.
 // Compose can publish a port of only one container, so a port that a node published would fail with that node. The
 // gateway knows nothing about roles, because the proxy of each node routes to the current primaries.
 func RunGateway(ctx context.Context, hosts []string, log *slog.Logger) error {
-	g := &gateway{hosts: hosts, log: log}
+	g := &gateway{hosts: hosts, probePort: probePort, log: log}
 	servers, ctx := errgroup.WithContext(ctx)
 	for _, port := range []string{primaryProxyPort, workerProxyPort, standbyProxyPort, apiPort} {
 		servers.Go(func() error {
@@ -35,11 +35,13 @@ func RunGateway(ctx context.Context, hosts []string, log *slog.Logger) error {
 }
 
 type gateway struct {
-	hosts []string
-	log   *slog.Logger
-	// preferred is the index of the host that answered last. All connections go there, because a login to the web page
-	// is valid on only one node.
+	hosts     []string
+	probePort string
+	log       *slog.Logger
+	// preferred is the index of the host that was last found ready. All connections go there, because a login to the
+	// web page is valid on only one node.
 	preferred atomic.Int64
+	choices   limit.Coalescer[string] // lets a burst of connections share one choice of a host
 }
 
 // serve forwards the connections of l to the given port until ctx ends.
@@ -70,20 +72,32 @@ func (g *gateway) forward(ctx context.Context, client net.Conn, port string) {
 }
 
 func (g *gateway) dialAnyHost(ctx context.Context, port string) (net.Conn, error) {
+	host, err := g.choices.Do(ctx, "", g.chooseHost)
+	if err != nil {
+		return nil, err
+	}
 	dialer := net.Dialer{
-		Timeout:         gatewayDialTimeout,
+		Timeout:         quickQueryTimeout,
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 5},
 	}
-	var errs []error
-	first := int(g.preferred.Load())
+	return dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, port))
+}
+
+// chooseHost returns a host that is ready. During a failover there is none, and any host that answers will do.
+func (g *gateway) chooseHost(ctx context.Context) string {
+	first, answering := int(g.preferred.Load()), ""
 	for offset := range g.hosts {
 		i := (first + offset) % len(g.hosts)
-		conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(g.hosts[i], port))
-		if err == nil {
+		probeCtx, cancel := context.WithTimeout(ctx, quickQueryTimeout)
+		code, _, _ := getURL(probeCtx, "http://"+net.JoinHostPort(g.hosts[i], g.probePort)+"/readiness")
+		cancel()
+		if code == http.StatusOK {
 			g.preferred.Store(int64(i))
-			return conn, nil
+			return g.hosts[i]
 		}
-		errs = append(errs, err)
+		if code != 0 {
+			answering = cmp.Or(answering, g.hosts[i])
+		}
 	}
-	return nil, errors.Join(errs...)
+	return cmp.Or(answering, g.hosts[first])
 }

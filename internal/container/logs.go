@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -26,6 +27,7 @@ const (
 // to that output themselves, because a log collector that stops reading would block them.
 type logFile struct {
 	file   *os.File
+	prefix string // precedes each line, so that a client of PostgreSQL cannot forge a line of the agent
 	buffer []byte
 	copied int64 // the offset of the first byte that has not been copied
 	freed  int64 // the offset before which the file's disk space has been freed
@@ -40,7 +42,7 @@ func openLogFile(path string) (*logFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("could not create a log file: %w", err)
 	}
-	return &logFile{file: file, buffer: make([]byte, logBufferBytes)}, nil
+	return &logFile{file: file, prefix: filepath.Base(path) + ": ", buffer: make([]byte, logBufferBytes)}, nil
 }
 
 // forward copies new lines to out until ctx ends. It then copies the last lines, and closes the file.
@@ -63,11 +65,11 @@ func (l *logFile) copyNewLines(out io.Writer) {
 		if end == 0 && size < len(l.buffer) {
 			return
 		}
-		if end == 0 { // The line is longer than the buffer.
+		if end == 0 { // The line is longer than the buffer, and is split.
 			end = size
 		}
 		for line := range bytes.Lines(l.buffer[:end]) {
-			_, _ = out.Write(line) // There is nowhere to report the error.
+			fmt.Fprintf(out, "%s%s\n", l.prefix, bytes.TrimSuffix(line, []byte("\n")))
 		}
 		l.copied += int64(end)
 		l.freeDiskSpace()

@@ -25,13 +25,13 @@ func TestLogFileCopiesWholeLinesAndStaysSmall(t *testing.T) {
 			t.Fatalf("got %.40q, want %.40q", out.String(), want)
 		}
 	}
-	expect("one\ntw", "one\n")
-	expect("o\n", "two\n")
+	expect("one\ntw", "log: one\n")
+	expect("o\n", "log: two\n")
 	must(t, os.Truncate(path, 0))
-	expect("3\n", "3\n")
-	longLine := strings.Repeat("x", retainedLogBytes) + "\n"
-	for range 3 {
-		expect(longLine, longLine)
+	expect("3\n", "log: 3\n")
+	full := strings.Repeat("x", logBufferBytes)
+	for range 3 * retainedLogBytes / logBufferBytes {
+		expect(full+"rest\n", "log: "+full+"\nlog: rest\n")
 	}
 	var info syscall.Stat_t
 	if must(t, syscall.Stat(path, &info)); info.Blocks*512 >= 3*retainedLogBytes {

@@ -24,7 +24,7 @@ import (
 // ensureMember bootstraps or joins if the volume is empty. It waits for the other containers until ctx ends.
 func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg config.Config) error {
 	for !e.volume.stateDir().Exists() {
-		decision := discovery.DecideFirstStart(e.Status(), e.peers.FetchStatuses(ctx, e.env.listOtherHosts()))
+		decision := discovery.DecideFirstStart(e.Status(), e.discovery.FetchStatuses(ctx, e.env.listOtherHosts()))
 		err := decision.Reason
 		switch decision.Action {
 		case discovery.Fail:
@@ -33,6 +33,10 @@ func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg co
 			e.log.Info("creating a new cluster, because the volumes of all peers are empty")
 			settings := fsm.DefaultSettings()
 			settings.Databases = []string{e.env.Database}
+			if err := e.env.assignSettings(&settings); err != nil {
+				return err
+			}
+			settings.Backups = fsm.DefaultSettings().Backups // Creating a repository needs a running server.
 			return enroller.Bootstrap(ctx, cfg, settings)
 		case discovery.Join:
 			e.hasSeenCluster.Store(true)
@@ -41,7 +45,7 @@ func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg co
 				return err
 			}
 		}
-		e.steps.recordWait("join or create the cluster", err)
+		e.startup.recordWait("join or create the cluster", err)
 		if !poll.Sleep(ctx, retryInterval) {
 			return ctx.Err()
 		}
@@ -57,8 +61,9 @@ func isRefusal(err error) bool {
 }
 
 func (e *entryPoint) joinThrough(ctx context.Context, member string, enroller Enroller, cfg config.Config) error {
-	invitation, err := e.peers.RequestInvitation(ctx, member, discovery.InvitationRequest{
+	invitation, err := e.discovery.RequestInvitation(ctx, member, discovery.InvitationRequest{
 		Member: discovery.Member{Name: e.env.Name, Host: e.env.Host, Group: e.env.Group}, UsesCitus: e.env.UsesCitus,
+		Database: e.env.Database,
 	})
 	if err != nil {
 		return err
@@ -70,17 +75,18 @@ func (e *entryPoint) joinThrough(ctx context.Context, member string, enroller En
 	return nil
 }
 
-// checkPeers returns an error if the volume belongs to another cluster than the peers. A different secret causes only
-// a warning, because a member does not need the secret to run, and the secret is replaced one container at a time.
-func (e *entryPoint) checkPeers(ctx context.Context) error {
+// checkVolumeMatchesCluster returns an error if the volume belongs to another cluster than the peers. A different
+// secret causes only a warning, because a member does not need the secret to run, and the secret is replaced one
+// container at a time.
+func (e *entryPoint) checkVolumeMatchesCluster(ctx context.Context) error {
 	clusterID := e.Status().ClusterID
 	if clusterID == "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, retryInterval) // Peers that are down must not delay the start.
+	ctx, cancel := context.WithTimeout(ctx, quickQueryTimeout) // Peers that are down must not delay the start.
 	defer cancel()
-	answers := e.peers.FetchStatuses(ctx, e.env.listOtherHosts())
-	if hosts := discovery.ListOtherSecrets(answers); len(hosts) > 0 {
+	answers := e.discovery.FetchStatuses(ctx, e.env.listOtherHosts())
+	if hosts := discovery.ListMismatchedHosts(answers); len(hosts) > 0 {
 		e.log.Warn("some peers have a different cluster secret: this node could not rejoin through them if it lost "+
 			"its volume", "peers", hosts)
 	}
@@ -94,6 +100,7 @@ func (e *entryPoint) Status() discovery.Status {
 	status := discovery.Status{
 		Host: e.env.Host, FirstPeer: e.env.Hosts[0], ClusterID: id.ClusterID, IsStopping: e.isStopping.Load(),
 		HasSeenCluster: e.hasSeenCluster.Load() || exists(dir.File()) || exists(dir.PendingJoinFile()),
+		HasNewAddress:  time.Since(e.startedAt) < e.env.DNSCacheTime,
 	}
 	peers, _ := dir.Peers() // An empty list means that the members are unknown.
 	for _, p := range peers {
@@ -130,10 +137,13 @@ func (e *entryPoint) Invite(ctx context.Context, r discovery.InvitationRequest) 
 }
 
 // findFormerNodeID returns the ID of the member whose place the requesting container takes, or "" for a new node. It
-// returns an error if the container does not fit the cluster, or if that member is still running.
+// returns an error if the container does not fit the cluster, or if that member may still be running.
 func findFormerNodeID(status view.Status, r discovery.InvitationRequest) (fsm.NodeID, error) {
 	if usesCitus := status.State.Cluster.Settings.Citus; usesCitus != r.UsesCitus {
 		return "", &discovery.RefusedError{Reason: fmt.Sprintf("MATRIARCH_CITUS must be %t in this cluster", usesCitus)}
+	}
+	if err := checkManaged(status.State, r.Database); err != nil {
+		return "", &discovery.RefusedError{Reason: err.Error()}
 	}
 	node, isMember := status.State.NodeByName(r.Name)
 	if !isMember {
@@ -144,8 +154,13 @@ func findFormerNodeID(status view.Status, r discovery.InvitationRequest) (fsm.No
 			"and MATRIARCH_GROUP=%d: use these values or another name, or first run 'matriarch remove %[1]s'",
 			node.Name, hostOf(node.Peer), node.Group)}
 	}
-	if _, isSilent := status.Silence(node.ID); !isSilent {
-		return "", fmt.Errorf("another container is still running as node %s", node.Name)
+	silence, isKnown := status.SinceKeepalive[node.ID]
+	if !isKnown {
+		silence = status.Raft.LeadingFor
+	}
+	if ttl := status.State.Cluster.Settings.TTL; silence < ttl {
+		return "", fmt.Errorf("another container may still be running as node %s: it must have been silent for %s",
+			node.Name, fsm.FormatDuration(ttl))
 	}
 	return node.ID, nil
 }

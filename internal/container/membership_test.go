@@ -14,7 +14,9 @@ func newStatus() view.Status {
 	status := view.Status{State: fsm.NewState(), SinceKeepalive: map[fsm.NodeID]time.Duration{}}
 	status.Raft.Leads, status.Raft.Suffrage = true, map[fsm.NodeID]string{}
 	for _, id := range []fsm.NodeID{"a", "b", "c", "d", "e", "f"} {
-		status.State.Nodes[id] = fsm.Node{ID: id, Name: string(id), Peer: string(id) + ":7400"}
+		status.State.Nodes[id] = fsm.Node{
+			ID: id, Name: string(id), Peer: string(id) + ":7400", Report: fsm.Report{State: fsm.StateStreaming},
+		}
 		status.Raft.Suffrage[id], status.SinceKeepalive[id] = "voter", 0
 	}
 	status.Raft.Suffrage["f"], status.SinceKeepalive["e"] = "nonvoter", time.Minute
@@ -22,14 +24,20 @@ func newStatus() view.Status {
 }
 
 func TestFindFormerNodeID(t *testing.T) {
+	status := newStatus()
+	status.State.Cluster.Settings.TTL, status.State.Cluster.Settings.Databases = 20*time.Second, []string{"app"}
+	status.SinceKeepalive["b"] = 10 * time.Second
+	delete(status.SinceKeepalive, "c") // The Raft leader is new, and has not heard from c yet.
 	for member, want := range map[discovery.Member]string{
 		{Name: "new", Host: "new"}:       "",
 		{Name: "e", Host: "e"}:           "e",
 		{Name: "a", Host: "a"}:           "wait",
+		{Name: "b", Host: "b"}:           "wait",
+		{Name: "c", Host: "c"}:           "wait",
 		{Name: "e", Host: "e.other"}:     "refused",
 		{Name: "e", Host: "e", Group: 1}: "refused",
 	} {
-		got, err := findFormerNodeID(newStatus(), discovery.InvitationRequest{Member: member})
+		got, err := findFormerNodeID(status, discovery.InvitationRequest{Member: member, Database: "app"})
 		if isRefusal(err) {
 			got = "refused"
 		} else if err != nil {

@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -20,25 +21,26 @@ import (
 const (
 	firstWaitLogDelay = 3 * time.Second // Shorter waits are part of every start.
 	waitLogInterval   = 15 * time.Second
+	probeCacheTTL     = 500 * time.Millisecond
 )
 
-// pendingSteps tracks the step of the entry point that cannot complete yet. Only one goroutine at a time may record
+// waitTracker tracks the step of the entry point that cannot complete yet. Only one goroutine at a time may record
 // waits, but any goroutine may call checkFinished.
-type pendingSteps struct {
+type waitTracker struct {
 	log     *slog.Logger
 	step    atomic.Pointer[string] // nil once all steps have finished
 	nextLog time.Time
 }
 
-func newPendingSteps(log *slog.Logger) *pendingSteps {
-	p := &pendingSteps{log: log}
+func newWaitTracker(log *slog.Logger) *waitTracker {
+	p := &waitTracker{log: log}
 	p.step.Store(new("start"))
 	return p
 }
 
 // recordWait records that a step has to be repeated, and logs the reason from time to time. The argument step
 // completes the phrase "waiting to".
-func (p *pendingSteps) recordWait(step string, reason error) {
+func (p *waitTracker) recordWait(step string, reason error) {
 	if previous := p.step.Swap(&step); previous == nil || *previous != step {
 		p.nextLog = time.Now().Add(firstWaitLogDelay)
 	}
@@ -48,10 +50,10 @@ func (p *pendingSteps) recordWait(step string, reason error) {
 	}
 }
 
-func (p *pendingSteps) finish() { p.step.Store(nil) }
+func (p *waitTracker) finish() { p.step.Store(nil) }
 
 // checkFinished returns an error that names the pending step. It omits the reason, because probes are unauthenticated.
-func (p *pendingSteps) checkFinished() error {
+func (p *waitTracker) checkFinished() error {
 	if step := p.step.Load(); step != nil {
 		return fmt.Errorf("waiting to %s: see the container's log", *step)
 	}
@@ -72,7 +74,7 @@ func (e *entryPoint) serveProbes(ctx context.Context, l net.Listener) error {
 }
 
 // newProbeHandler returns a handler that reuses the result of check for a moment. A flood of requests could otherwise
-// exceed the agent's rate limit, fail the liveness probe, and so get the container killed.
+// exceed the agent's rate limit, and so fail the readiness probe.
 func newProbeHandler(ctx context.Context, check func(context.Context) error) http.HandlerFunc {
 	var (
 		mu        sync.Mutex
@@ -81,7 +83,7 @@ func newProbeHandler(ctx context.Context, check func(context.Context) error) htt
 	)
 	return func(w http.ResponseWriter, _ *http.Request) {
 		mu.Lock()
-		if time.Since(checkedAt) > retryInterval {
+		if time.Since(checkedAt) > probeCacheTTL {
 			result, checkedAt = check(ctx), time.Now()
 		}
 		err := result
@@ -95,56 +97,70 @@ func newProbeHandler(ctx context.Context, check func(context.Context) error) htt
 // checkLive fails only if the agent hangs, because that is all that a restart of the container cures. The agent's loop
 // keeps running during a clone, a rewind and crash recovery.
 func (e *entryPoint) checkLive(ctx context.Context) error {
-	if e.agent.isRunning() && !e.isStopping.Load() && !e.passesAgentCheck(ctx, "/liveness") {
+	if !e.agent.isRunning() || e.isStopping.Load() {
+		return nil
+	}
+	if code := e.queryAgent(ctx, "/liveness"); code == 0 || code == http.StatusServiceUnavailable {
 		return errors.New("the agent does not respond")
 	}
 	return nil
 }
 
 func (e *entryPoint) checkReady(ctx context.Context) error {
-	if err := e.steps.checkFinished(); err != nil {
+	if err := e.startup.checkFinished(); err != nil {
 		return err
 	}
-	// A standby is judged by the WAL that it has received, so that a long query does not take its proxy out of service.
-	if !e.passesAgentCheck(ctx, "/readiness?mode=write") {
+	// The generous limit on the lag keeps a bulk load from taking the proxies of all standbys out of service.
+	if e.queryAgent(ctx, "/readiness?mode=write&lag=1GB") != http.StatusOK {
 		return errors.New("the node is neither a primary nor a streaming standby: see 'matriarch status'")
 	}
 	return nil
 }
 
-// passesAgentCheck reports whether a health check of the agent passes. It tries both HTTP and HTTPS, because an
-// operator can change api.tls while the container runs.
-func (e *entryPoint) passesAgentCheck(ctx context.Context, path string) bool {
+// queryAgent returns the HTTP status of one of the agent's health checks, or 0 if the agent does not answer. It tries
+// both HTTP and HTTPS, because an operator can change api.tls while the container runs.
+func (e *entryPoint) queryAgent(ctx context.Context, path string) int {
 	location := config.LocalDialAddress(e.config.Load().API.Listen) + path
-	return getLocalURL(ctx, "http://"+location) == nil || getLocalURL(ctx, "https://"+location) == nil
+	code, _, _ := getURL(ctx, "http://"+location)
+	if code != http.StatusOK && code != http.StatusServiceUnavailable {
+		httpsCode, _, _ := getURL(ctx, "https://"+location)
+		return cmp.Or(httpsCode, code)
+	}
+	return code
 }
 
 // CheckReady returns an error unless the entry point of this container reports that its node is ready.
 func CheckReady(ctx context.Context) error {
-	return getLocalURL(ctx, "http://127.0.0.1:"+probePort+"/readiness")
+	return checkURL(ctx, "http://127.0.0.1:"+probePort+"/readiness")
 }
 
 const maxProbeBytes = 4 << 10
 
-// loopbackTransport does not verify certificates, because it connects only within the container and sends no secret.
-var loopbackTransport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
+// probeTransport does not verify certificates, because it uses HTTPS only within the container.
+var probeTransport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
 
-// getLocalURL returns an error with the response's text unless the response has the status 200.
-func getLocalURL(ctx context.Context, url string) error {
+// checkURL returns an error with the response's text unless the response has the status 200.
+func checkURL(ctx context.Context, url string) error {
+	code, text, err := getURL(ctx, url)
+	if err == nil && code != http.StatusOK {
+		return errors.New(text)
+	}
+	return err
+}
+
+// getURL returns the status and the text of a response. The status is 0 if there is no response.
+func getURL(ctx context.Context, url string) (code int, text string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return err
+		return 0, "", err
 	}
-	response, err := loopbackTransport.RoundTrip(request)
+	response, err := probeTransport.RoundTrip(request)
 	if err != nil {
-		return err
+		return 0, "", err
 	}
 	defer response.Body.Close()
-	if response.StatusCode == http.StatusOK {
-		return nil
-	}
-	text, _ := io.ReadAll(io.LimitReader(response.Body, maxProbeBytes))
-	return errors.New(strings.TrimSpace(string(text)))
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxProbeBytes))
+	return response.StatusCode, strings.TrimSpace(string(body)), err
 }

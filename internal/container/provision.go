@@ -19,36 +19,45 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// provisionTimeout bounds one attempt at a step, which may have to create a backup repository.
-const provisionTimeout = 2 * time.Minute
+const (
+	// provisionTimeout bounds one attempt at a step, which may have to create a backup repository.
+	provisionTimeout = 2 * time.Minute
+	// maxProvisionInterval is the longest time between two attempts at a step.
+	maxProvisionInterval = 3 * time.Second
+)
 
-// provision runs the steps that remain after the agent has started, and repeats each until it succeeds or ctx ends. The
-// container is not ready before then.
-func (e *entryPoint) provision(ctx context.Context, pgMajor int) {
-	for _, step := range []struct {
-		name string
-		run  func(context.Context, *ops.Runner, view.Status) error
-	}{
-		{"reach the cluster", e.revokeInvitation},
-		{"prepare the database", func(ctx context.Context, _ *ops.Runner, status view.Status) error {
-			return e.prepareDatabase(ctx, status.State, pgMajor)
-		}},
-		{"apply MATRIARCH_SETTINGS", e.applySettings},
-	} {
-		err := poll.Until(ctx, retryInterval, func() (bool, error) {
-			ctx, cancel := context.WithTimeout(ctx, provisionTimeout)
-			defer cancel()
-			err := e.withCluster(ctx, func(r *ops.Runner, status view.Status) error { return step.run(ctx, r, status) })
-			if err != nil {
-				e.steps.recordWait(step.name, err)
-			}
-			return err == nil, nil
-		})
-		if err != nil {
+// provision runs the steps that remain after the agent has started, and then lets the container become ready.
+//
+// A restarted node does not wait for the last step. If a rolling update names a new role, a standby can create that
+// role only after its promotion, and Kubernetes stops the old primary only after the standby is ready.
+func (e *entryPoint) provision(ctx context.Context, pgMajor int, isFirstStart bool) {
+	e.repeatStep(ctx, e.startup, "reach the cluster", e.revokeInvitation)
+	e.repeatStep(ctx, e.startup, "apply MATRIARCH_SETTINGS", e.applySettings)
+	waits := e.startup
+	if !isFirstStart {
+		e.startup.finish()
+		waits = newWaitTracker(e.log)
+	}
+	e.repeatStep(ctx, waits, "prepare the database", func(ctx context.Context, _ *ops.Runner, s view.Status) error {
+		return e.prepareDatabase(ctx, s.State, pgMajor)
+	})
+	waits.finish()
+}
+
+// repeatStep calls run until it succeeds or ctx ends, and records each failure in waits.
+func (e *entryPoint) repeatStep(
+	ctx context.Context, waits *waitTracker, name string, run func(context.Context, *ops.Runner, view.Status) error,
+) {
+	for began := time.Now(); ctx.Err() == nil; {
+		attemptCtx, cancel := context.WithTimeout(ctx, provisionTimeout)
+		err := e.withCluster(attemptCtx, func(r *ops.Runner, s view.Status) error { return run(attemptCtx, r, s) })
+		cancel()
+		if err == nil {
 			return
 		}
+		waits.recordWait(name, err)
+		poll.Sleep(ctx, min(retryInterval+time.Since(began)/20, maxProvisionInterval))
 	}
-	e.steps.finish()
 }
 
 // revokeInvitation revokes the token with which this node has joined. A rejoin does not use that token up.
@@ -66,22 +75,26 @@ func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status vi
 	if !e.env.isFirstPeer() {
 		return nil
 	}
-	assign := func(s *fsm.Settings) (err error) {
-		for _, assignment := range e.env.Settings {
-			err = errors.Join(err, fsm.ClusterSettings(s).Assign(assignment))
-		}
-		return err
-	}
 	current, wanted := status.State.Cluster.Settings, status.State.Cluster.Settings
-	err := assign(&wanted)
+	err := e.env.assignSettings(&wanted)
 	if err != nil || maps.Equal(fsm.ClusterSettings(&current).Values(), fsm.ClusterSettings(&wanted).Values()) {
 		return err
 	}
 	isNewRepository := wanted.Backups.Tool != current.Backups.Tool || wanted.Backups.Name != current.Backups.Name
-	if err := r.ChangeSettings(ctx, status, assign, ops.ConfigOptions{CreateRepository: isNewRepository}); err != nil {
+	options := ops.ConfigOptions{CreateRepository: isNewRepository}
+	if err := r.ChangeSettings(ctx, status, e.env.assignSettings, options); err != nil {
 		return err
 	}
 	e.log.Info("changed the cluster's settings to agree with MATRIARCH_SETTINGS", "settings", e.env.Settings)
+	return nil
+}
+
+// checkManaged returns an error unless the setting databases lists the given value of MATRIARCH_DATABASE.
+func checkManaged(s *fsm.State, database string) error {
+	if managed := s.Cluster.Settings.Databases; !slices.Contains(managed, database) {
+		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the cluster manages %v: correct the variable, or add the "+
+			"database with 'matriarch config set databases=...'", database, managed)
+	}
 	return nil
 }
 
@@ -91,9 +104,8 @@ func (e *entryPoint) prepareDatabase(ctx context.Context, s *fsm.State, pgMajor 
 	if g := s.Groups[e.env.Group]; g.Retired || g.Lost {
 		return nil
 	}
-	if !slices.Contains(s.Cluster.Settings.Databases, e.env.Database) {
-		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the cluster manages %v: correct the variable, or add the "+
-			"database with 'matriarch config set databases=...'", e.env.Database, s.Cluster.Settings.Databases)
+	if err := checkManaged(s, e.env.Database); err != nil {
+		return err
 	}
 	pg := e.config.Load().PostgreSQL
 	session := pgconf.Session(pgMajor, map[string]string{
@@ -110,7 +122,7 @@ func (e *entryPoint) prepareDatabase(ctx context.Context, s *fsm.State, pgMajor 
 	defer pgsql.Close(conn)
 	if e.env.AppUser != "" {
 		if err := ensureAppUser(ctx, conn, e.env); err != nil {
-			return fmt.Errorf("could not create role %s: %w", e.env.AppUser, err)
+			return fmt.Errorf("could not prepare role %s: %w", e.env.AppUser, err)
 		}
 	}
 	if !e.env.UsesCitus {
@@ -137,7 +149,7 @@ func ensureAppUser(ctx context.Context, conn *pgx.Conn, e Environment) error {
 	case err != nil || hasRole && !needsAuthinfo:
 		return err
 	case isStandby:
-		return errors.New("the primary has not created it yet")
+		return errors.New("the role or its row in pg_dist_authinfo is missing, and this server is a standby")
 	}
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) (err error) {
 		if !hasRole {

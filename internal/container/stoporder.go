@@ -2,17 +2,22 @@ package container
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/container/discovery"
+	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
-// awaitTurnToStop waits up to Environment.StopWait until Raft keeps its majority without this node. Kubernetes updates
-// all StatefulSets at the same time, and could otherwise stop most voters together.
+// awaitTurnToStop waits up to Environment.StopWait until the cluster can do without this node. Kubernetes updates all
+// StatefulSets at the same time, and knows neither the Raft voters nor the primaries.
 //
 // The container announces its stop before it asks the others. Of two containers that try together, at least one
 // therefore sees the other. A container that must wait withdraws its announcement for a random time.
@@ -20,65 +25,102 @@ func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
 	defer e.isStopping.Store(true)
 	ctx, cancel := context.WithTimeout(ctx, e.env.StopWait)
 	defer cancel()
-	waits := newPendingSteps(e.log) // A node that waits here stays ready.
-	for ctx.Err() == nil && e.agent.isRunning() {
+	waits := newWaitTracker(e.log) // Recording the waits in e.startup would fail the readiness probe.
+	for leaderSeenAt := time.Now(); ctx.Err() == nil && e.agent.isRunning(); {
 		e.isStopping.Store(true)
-		var objection error
-		// If the cluster does not answer, it has no majority that waiting could preserve.
-		_ = poll.Within(ctx, requestTimeout, func(ctx context.Context) (bool, error) {
-			err := e.withCluster(ctx, func(_ *ops.Runner, status view.Status) error {
-				objection = checkMajorityRemains(status, e.env.Name, e.findStayingHosts(ctx, status))
-				return nil
-			})
-			return err == nil, nil
+		err := e.withCluster(ctx, func(_ *ops.Runner, status view.Status) error {
+			return e.surveyBeforeStop(ctx, status).checkMayStop()
 		})
-		if objection == nil {
+		if !errors.Is(err, errNoLeader) {
+			leaderSeenAt = time.Now()
+		}
+		if err == nil || time.Since(leaderSeenAt) > requestTimeout { // Waiting cannot preserve a lost majority.
 			return
 		}
 		e.isStopping.Store(false)
-		waits.recordWait("stop the node", objection)
+		waits.recordWait("stop the node", err)
 		poll.Sleep(ctx, retryInterval+rand.N(2*retryInterval))
 	}
 }
 
-func listVoters(status view.Status) (voters []fsm.Node) {
-	for id, suffrage := range status.Raft.Suffrage {
-		if suffrage == "voter" {
-			voters = append(voters, status.State.Nodes[id])
-		}
-	}
-	return voters
+// stopSurvey holds the facts that decide whether a node may stop.
+type stopSurvey struct {
+	status  view.Status // of the Raft leader
+	self    fsm.Node
+	answers map[string]discovery.Answer // of the Raft voters and the members of the own group, by host
 }
 
-// findStayingHosts returns the hosts of the Raft voters whose containers confirm that they are not about to stop.
-func (e *entryPoint) findStayingHosts(ctx context.Context, status view.Status) map[string]bool {
+func (e *entryPoint) surveyBeforeStop(ctx context.Context, status view.Status) stopSurvey {
+	s := stopSurvey{status: status, answers: map[string]discovery.Answer{}}
+	s.self, _ = status.State.NodeByName(e.env.Name)
 	var hosts []string
-	for _, voter := range listVoters(status) {
-		hosts = append(hosts, hostOf(voter.Peer))
-	}
-	ctx, cancel := context.WithTimeout(ctx, retryInterval) // A long announcement would block other containers.
-	defer cancel()
-	staying := map[string]bool{}
-	for _, answer := range e.peers.FetchStatuses(ctx, hosts) {
-		staying[answer.Host] = answer.Err == nil && !answer.IsStopping
-	}
-	return staying
-}
-
-// checkMajorityRemains returns an error if the named node is a Raft voter without which too few voters would be
-// running. It returns nil for fewer than three voters, because no wait would help.
-func checkMajorityRemains(status view.Status, name string, stayingHosts map[string]bool) error {
-	voters, isVoter, remaining := listVoters(status), false, 0
-	for _, voter := range voters {
-		_, isSilent := status.Silence(voter.ID)
-		if voter.Name == name {
-			isVoter = true
-		} else if !isSilent && stayingHosts[hostOf(voter.Peer)] {
-			remaining++
+	for id, n := range status.State.Nodes {
+		if id != s.self.ID && (s.isVoter(id) || n.Group == s.self.Group) {
+			hosts = append(hosts, hostOf(n.Peer))
 		}
 	}
-	if !isVoter || len(voters) < 3 || remaining > len(voters)/2 {
+	ctx, cancel := context.WithTimeout(ctx, quickQueryTimeout) // Other containers wait while isStopping is set.
+	defer cancel()
+	for _, answer := range e.discovery.FetchStatuses(ctx, hosts) {
+		s.answers[answer.Host] = answer
+	}
+	return s
+}
+
+func (s stopSurvey) isVoter(id fsm.NodeID) bool { return s.status.Raft.Suffrage[id] == "voter" }
+
+// keepsRunning reports whether n is another node that runs, and is not about to stop. An arbiter and a container with
+// another cluster secret cannot answer, so only their keepalives count.
+func (s stopSurvey) keepsRunning(n fsm.Node) bool {
+	_, isSilent := s.status.Silence(n.ID)
+	answer := s.answers[hostOf(n.Peer)]
+	cannotAnswer := n.IsArbiter() || errors.Is(answer.Err, discovery.ErrSecretMismatch)
+	return n.ID != s.self.ID && !isSilent && (cannotAnswer || answer.Err == nil && !answer.IsStopping)
+}
+
+func (s stopSurvey) checkMayStop() error {
+	return objection.Join(s.checkMajority(), s.checkSwitchover())
+}
+
+// checkMajority returns an error if the node is a Raft voter without which too few voters would be running. It returns
+// nil for fewer than three voters, because no wait would help.
+func (s stopSurvey) checkMajority() error {
+	voters, remaining := 0, 0
+	for id, n := range s.status.State.Nodes {
+		if s.isVoter(id) {
+			voters++
+			if s.keepsRunning(n) {
+				remaining++
+			}
+		}
+	}
+	if !s.isVoter(s.self.ID) || voters < 3 || remaining > voters/2 {
 		return nil
 	}
-	return fmt.Errorf("only %d of the %d Raft voters would remain", remaining, len(voters))
+	return fmt.Errorf("only %d of the %d Raft voters would remain", remaining, voters)
+}
+
+// checkSwitchover returns an error if the node is a primary that no standby can replace yet, or a standby that its
+// stopping primary may have chosen as the next primary.
+func (s stopSurvey) checkSwitchover() error {
+	state := s.status.State
+	g, members := state.Groups[s.self.Group], state.Members(s.self.Group)
+	if primary := state.Nodes[g.Lease.Holder]; primary.ID != s.self.ID {
+		if s.answers[hostOf(primary.Peer)].IsStopping || g.Op.BlocksClients() {
+			return errors.New("the primary is switching over")
+		}
+		return nil
+	}
+	hasCandidate := len(members) == 1 || slices.ContainsFunc(members, func(n fsm.Node) bool {
+		return s.keepsRunning(n) && n.Report.State == fsm.StateStreaming && (g.Mode == fsm.Off || g.Sync.Has(n.ID))
+	})
+	if !hasCandidate {
+		return errors.New("no standby can take over")
+	}
+	for _, n := range members { // The switchover may choose any standby, and may ask any standby to confirm commits.
+		if answer := s.answers[hostOf(n.Peer)]; answer.HasNewAddress || answer.IsStopping {
+			return fmt.Errorf("standby %s is stopping, or DNS may still return its former address", n.Name)
+		}
+	}
+	return nil
 }

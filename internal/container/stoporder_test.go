@@ -1,21 +1,43 @@
 package container
 
-import "testing"
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
 
-func TestCheckMajorityRemains(t *testing.T) {
+	"matriarch/fsm"
+	"matriarch/internal/container/discovery"
+)
+
+func TestCheckMayStop(t *testing.T) {
+	var (
+		stopping    = discovery.Answer{Status: discovery.Status{IsStopping: true}}
+		justStarted = discovery.Answer{Status: discovery.Status{HasNewAddress: true}}
+		unreachable = discovery.Answer{Err: errors.New("timeout")}
+		newSecret   = discovery.Answer{Err: discovery.ErrSecretMismatch}
+	)
+	status := newStatus() // Node a is the primary, and f is its synchronous standby.
+	g := fsm.Group{Mode: fsm.Quorum, Lease: fsm.Lease{Holder: "a"}}
+	g.Sync.Sets = []fsm.SyncSet{{K: 1, S: []fsm.NodeID{"f"}}}
+	status.State.Groups[0] = g
 	for _, tc := range []struct {
-		node, staying string
-		mayStop       bool
+		self   fsm.NodeID
+		other  string
+		answer discovery.Answer
+		want   string
 	}{
-		{"a", "bcd", true},
-		{"a", "abcef", false}, // Neither the node itself, nor the silent e, nor the non-voter f counts.
-		{"f", "", true},
+		{"a", "b", discovery.Answer{}, "<nil>"},
+		{"b", "c", stopping, "only 2 of the 5"},
+		{"b", "c", unreachable, "only 2 of the 5"},
+		{"b", "c", newSecret, "<nil>"},
+		{"f", "c", stopping, "<nil>"},
+		{"f", "a", stopping, "switching over"},
+		{"a", "f", unreachable, "no standby"},
+		{"a", "f", justStarted, "former address"},
 	} {
-		staying := map[string]bool{}
-		for _, host := range tc.staying {
-			staying[string(host)] = true
-		}
-		if err := checkMajorityRemains(newStatus(), tc.node, staying); (err == nil) != tc.mayStop {
+		s := stopSurvey{status, status.State.Nodes[tc.self], map[string]discovery.Answer{tc.other: tc.answer}}
+		if err := s.checkMayStop(); !strings.Contains(fmt.Sprint(err), tc.want) {
 			t.Errorf("%+v: got %v", tc, err)
 		}
 	}

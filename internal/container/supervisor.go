@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -19,6 +22,8 @@ const (
 	maxRestartDelay = 5 * time.Second
 	// stableRunTime is how long the agent must have run for the next restart to be immediate again.
 	stableRunTime = 10 * time.Second
+	// earlyFailoverTimeout is enough for a Raft election followed by an early failover.
+	earlyFailoverTimeout = 5 * time.Second
 )
 
 // superviseAgent runs the agent until ctx ends, and then shuts the whole node down.
@@ -27,8 +32,12 @@ func (e *entryPoint) superviseAgent(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("could not find the matriarch executable: %w", err)
 	}
+	if e.awaitFailover(ctx); ctx.Err() != nil {
+		return ctx.Err()
+	}
 	stop := make(chan struct{})
 	defer context.AfterFunc(ctx, func() {
+		e.awaitAgent(context.WithoutCancel(ctx))
 		e.awaitTurnToStop(context.WithoutCancel(ctx))
 		close(stop)
 	})()
@@ -36,6 +45,32 @@ func (e *entryPoint) superviseAgent(ctx context.Context) error {
 		command: []string{program, "run", "--config", e.volume.ConfigFile()}, log: e.log, stop: stop,
 		noAgentFile: e.volume.path(noAgentFileName), onCleanExit: func() error { return e.checkNotRemoved(ctx) },
 	})
+}
+
+// awaitFailover delays the start of a node whose previous container was killed while it held the lease. The new
+// container cannot use that lease. If it answered at once, the standbys would take the primary for alive, and wait for
+// the lease to expire instead of failing over early (decision record 24).
+func (e *entryPoint) awaitFailover(ctx context.Context) {
+	client, err := admin.Open(*e.config.Load())
+	if err != nil {
+		return // The agent reports the same error.
+	}
+	defer client.Close()
+	_ = poll.Within(ctx, earlyFailoverTimeout, func(ctx context.Context) (bool, error) {
+		status, err := client.Status(ctx)
+		return err == nil && status.State.Groups[e.env.Group].Lease.Holder != client.Self().NodeID, err
+	})
+}
+
+// awaitAgent waits briefly for an agent that is restarting, because only a running agent can shut the node down
+// cleanly.
+func (e *entryPoint) awaitAgent(ctx context.Context) {
+	err := poll.Within(ctx, 2*maxRestartDelay, func(ctx context.Context) (bool, error) {
+		return exists(e.volume.path(noAgentFileName)) || e.queryAgent(ctx, "/liveness") != 0, nil
+	})
+	if err != nil {
+		e.log.Error("the agent does not respond: PostgreSQL may stop without a clean shutdown")
+	}
 }
 
 // supervisor restarts the agent whenever it exits, and reaps all orphans. It waits for every child of this process, so

@@ -78,6 +78,8 @@ type Raft struct {
 	// SlowestTick is the longest time, within the last minute, that the Raft leader took to commit one of its periodic
 	// lease renewals. Only the leader sets it.
 	SlowestTick time.Duration `json:"slowest_tick_ns"`
+	// LeadingFor is how long this database node has been the leader.
+	LeadingFor time.Duration `json:"leading_for_ns,omitzero"`
 }
 
 func (r Raft) voters() (ids []fsm.NodeID) {

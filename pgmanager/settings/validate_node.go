@@ -67,7 +67,7 @@ func ValidateNodeRules(ctx context.Context, h *host.Host) (refusals []error, err
 	refused, err := validateRules(ctx, h, nil, h.HBA)
 	for _, c := range refused {
 		line := fsm.ParseAuthLine(c.New)
-		if len(line) > line.MethodColumn()+1 { // An operator sees this error after a reload.
+		if strings.Contains(c.New, "=") { // An operator sees this error after a reload.
 			c.Refused = "PostgreSQL rejects the line; its error message is hidden, because it may quote a password"
 		}
 		refusals = append(refusals, fmt.Errorf("postgresql.hba: %q: %s", line.WithoutOptions(), c.Refused))

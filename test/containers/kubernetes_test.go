@@ -14,7 +14,7 @@ var (
 )
 
 // testValues fit the chart to a small machine, whose DNS caches answers for 5 s.
-const testValues = "image.tag=local,minReadySeconds=5,coordinator.resources.requests.memory=64Mi," +
+const testValues = "image.tag=local,dnsCacheSeconds=5,coordinator.resources.requests.memory=64Mi," +
 	"workers.resources.requests.memory=64Mi"
 
 const backupObjects = `
@@ -28,6 +28,12 @@ kind: PersistentVolumeClaim
 metadata: {name: backup}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 `
+
+// prepareBackups creates a backup repository, and returns the chart's values that use it.
+func prepareBackups(t *testing.T) string {
+	runCommand(t, "sh", "-c", `printf %s "$0" | kubectl apply -f -`, backupObjects)
+	return "backup.enabled=true,backup.configSecret=backup,backup.existingClaim=backup"
+}
 
 func findService(t *testing.T, name string) string {
 	return runCommand(t, kubectl("get", "service", name, "-o", "jsonpath={.spec.clusterIP}:{.spec.ports[0].port}")...)
@@ -102,9 +108,12 @@ func TestKubernetes(t *testing.T) {
 	})
 
 	c.runStep(t, "roll a new image, and enable backups", func(t *testing.T) {
-		runCommand(t, "sh", "-c", `printf %s "$0" | kubectl create -f -`, backupObjects)
-		runCommand(t, upgrade("image.tag=next,backup.enabled=true,backup.configSecret=backup,"+
-			"backup.existingClaim=backup")...)
+		countFailovers := func() int { return strings.Count(c.matriarch(t, "history"), " unplanned ") }
+		before := countFailovers()
+		runCommand(t, upgrade("image.tag=next,"+prepareBackups(t))...)
+		if before == 0 || countFailovers() != before {
+			t.Errorf("want failovers only from the earlier steps:\n%s", c.matriarch(t, "history"))
+		}
 		images := runCommand(t, kubectl("get", "pods", "-o", "jsonpath={.items[*].spec.containers[0].image}")...)
 		if strings.Contains(images, ":local") {
 			t.Errorf("some pods have the old image: %s", images)
@@ -146,12 +155,24 @@ func TestKubernetes(t *testing.T) {
 
 func TestKubernetesWithoutCitus(t *testing.T) {
 	requirePlatform(t, "kubernetes")
-	c := installChart(t, "plain", "citus=false,workers.groups=0", "plain-db-0", "plain-db-1", "plain-db-2")
+	values := "citus=false,workers.groups=0," + prepareBackups(t)
+	c := installChart(t, "plain", values, "plain-db-0", "plain-db-1", "plain-db-2")
 	c.password = runCommand(t, c.command(c.nodes[0], "cat", "/etc/matriarch/secrets/app-password")...)
 	c.query(t, c.primary, "CREATE TABLE numbers (n bigint PRIMARY KEY)")
 	c.runStep(t, "kill the primary's container", func(t *testing.T) {
 		const path = "jsonpath={.status.containerStatuses[0].containerID}"
 		_, id, _ := strings.Cut(runCommand(t, kubectl("get", "pod", c.findPrimary(t, 0), "-o", path)...), "://")
 		runCommand(t, "ctr", "-n", "k8s.io", "tasks", "kill", "--signal", "SIGKILL", id)
+		// The kubelet restarts the container at once. The failover must still not wait for the lease to expire.
+		c.awaitHealthy(t)
+		if history := c.matriarch(t, "history"); !strings.Contains(history, "revoked") {
+			t.Errorf("there was no early failover:\n%s", history)
+		}
+	})
+	c.runStep(t, "roll a new role and a setting", func(t *testing.T) {
+		runCommand(t, "helm", "upgrade", "plain", chart, "--reuse-values", "--wait", "--set",
+			"appUser=second,settings.backup_at=04:56")
+		awaitOutput(t, "second", c.command(c.nodes[0], "matriarch", "psql", "--", "-c", `\du`)...)
+		awaitOutput(t, "04:56", c.command(c.nodes[0], "matriarch", "config", "show")...)
 	})
 }

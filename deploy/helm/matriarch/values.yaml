@@ -1,4 +1,4 @@
-# See docs/containers.md. After the installation, citus, clusterDomain and the storage values cannot change.
+# See docs/containers.md. After the installation, citus, database, clusterDomain and the storage values cannot change.
 
 image:
   repository: localhost/matriarch # No image is published yet. Build deploy/container/Dockerfile, and push it.
@@ -61,8 +61,9 @@ antiAffinity:
   topologyKey: kubernetes.io/hostname
 
 sharedMemory: 1Gi # the limit of /dev/shm, which parallel queries use
-minReadySeconds: 30 # between two pods of a rolling update; keep it at least as long as DNS answers are cached
-stopWaitSeconds: 90 # how long a stopping pod waits for other Raft voters to return, if the majority depends on it
+dnsCacheSeconds: 30 # how long DNS answers are cached; a primary waits that long before it hands over to a new pod
+stopWaitSeconds: 90 # how long a stopping pod waits for other pods, if the Raft majority or a switchover needs them
+checkPeers: true # a hook refuses upgrades that delete a member's pod; Argo CD needs false for its first sync
 clusterDomain: cluster.local
 podAnnotations: {}
 priorityClassName: ""

@@ -271,7 +271,7 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 		return "", fmt.Errorf("this host is node %s of cluster %s; the token is for cluster %s: nothing was changed",
 			id.Name, id.ClusterID, opts.token.ClusterID)
 	}
-	if old, err := f.LoadConfig(); err == nil { // Manual edits are kept, except those of the cluster's own keys.
+	if old, err := f.LoadConfig(); err == nil { // Manual edits are kept, except of the role names and citus.enabled.
 		if opts.hasName && cfg.Node.Name != old.Node.Name || cfg.Node.Arbiter && !old.Node.Arbiter ||
 			opts.group != nil && (cfg.Node.Group != old.Node.Group || old.Node.Arbiter) {
 			showsGroups := old.Citus.Enabled || cfg.Node.Group != old.Node.Group

@@ -17,8 +17,8 @@ const MinSecretLength = 32
 
 const keyIterations = 100_000 // of PBKDF2, to slow down guesses of a secret that a person has chosen
 
-// ErrOtherSecret means that the other side of a connection does not have this container's cluster secret.
-var ErrOtherSecret = errors.New("it has a different cluster secret")
+// ErrSecretMismatch means that the other side of a connection does not have this container's cluster secret.
+var ErrSecretMismatch = errors.New("the peer has a different cluster secret")
 
 // Key is the TLS key that every container derives from the cluster secret.
 type Key struct {
@@ -54,7 +54,7 @@ func (k *Key) newTLSConfig() *tls.Config {
 		InsecureSkipVerify: true, // VerifyConnection pins the key, and TLS proves that the peer has the private key.
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if len(s.PeerCertificates) == 0 || !k.public.Equal(s.PeerCertificates[0].PublicKey) {
-				return ErrOtherSecret
+				return ErrSecretMismatch
 			}
 			return nil
 		},

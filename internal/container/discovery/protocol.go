@@ -25,6 +25,8 @@ type Status struct {
 
 	// HasSeenCluster means that the container has found a member, and may be in the middle of joining.
 	HasSeenCluster bool `json:"has_seen_cluster"`
+	// HasNewAddress means that the container has started so recently that DNS caches may have its former address.
+	HasNewAddress bool `json:"has_new_address"`
 	// IsStopping means that the container is about to stop its node.
 	IsStopping bool `json:"is_stopping"`
 	// Members lists the nodes of the cluster as they are recorded on the container's volume.
@@ -42,7 +44,8 @@ type Member struct {
 type InvitationRequest struct {
 	Member
 
-	UsesCitus bool `json:"uses_citus"`
+	UsesCitus bool   `json:"uses_citus"`
+	Database  string `json:"database"`
 }
 
 // Invitation lets one container join the cluster.

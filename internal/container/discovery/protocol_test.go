@@ -53,7 +53,7 @@ func TestClientWithTheSecret(t *testing.T) {
 func TestClientWithoutTheSecret(t *testing.T) {
 	port := startMember(t)
 	c := NewClient(newKey(t, "b"), port)
-	if err := c.FetchStatuses(t.Context(), []string{"127.0.0.1"})[0].Err; !errors.Is(err, ErrOtherSecret) {
+	if err := c.FetchStatuses(t.Context(), []string{"127.0.0.1"})[0].Err; !errors.Is(err, ErrSecretMismatch) {
 		t.Errorf("the client accepted a server with another secret: %v", err)
 	}
 	stolenCertificate := newKey(t, "a")

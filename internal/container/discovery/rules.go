@@ -33,16 +33,16 @@ type Decision struct {
 // have data, so no timeout ends the wait.
 func DecideFirstStart(self Status, others []Answer) Decision {
 	members := listHosts(others, func(a Answer) bool { return a.ClusterID != "" })
-	strangers := ListOtherSecrets(others)
+	mismatched := ListMismatchedHosts(others)
 	switch {
-	case len(countClusters(others)) > 1:
+	case len(countMembersByCluster(others)) > 1:
 		return Decision{Action: Fail, Reason: fmt.Errorf("the peers %s belong to more than one cluster: check the "+
 			"list of peers and their volumes", strings.Join(members, ", "))}
 	case len(members) > 0:
 		return Decision{Action: Join, Members: members}
-	case len(strangers) > len(others)/2:
+	case len(mismatched) > len(others)/2:
 		return Decision{Action: Fail, Reason: fmt.Errorf("this container's cluster secret differs from that of %s: "+
-			"give all containers the same secret", strings.Join(strangers, ", "))}
+			"give all containers the same secret", strings.Join(mismatched, ", "))}
 	case self.HasSeenCluster:
 		return waitBecause("a cluster exists, but none of its members answers")
 	case self.Host != self.FirstPeer:
@@ -74,13 +74,13 @@ func listHosts(answers []Answer, matches func(Answer) bool) (hosts []string) {
 	return hosts
 }
 
-// ListOtherSecrets returns the hosts that have a different cluster secret.
-func ListOtherSecrets(answers []Answer) []string {
-	return listHosts(answers, func(a Answer) bool { return errors.Is(a.Err, ErrOtherSecret) })
+// ListMismatchedHosts returns the hosts that have a different cluster secret.
+func ListMismatchedHosts(answers []Answer) []string {
+	return listHosts(answers, func(a Answer) bool { return errors.Is(a.Err, ErrSecretMismatch) })
 }
 
-// countClusters returns the number of members among the answers, by cluster ID.
-func countClusters(answers []Answer) map[string]int {
+// countMembersByCluster returns the number of members among the answers, by cluster ID.
+func countMembersByCluster(answers []Answer) map[string]int {
 	counts := map[string]int{}
 	for _, a := range answers {
 		if a.ClusterID != "" {
@@ -93,7 +93,7 @@ func countClusters(answers []Answer) map[string]int {
 // CheckSameCluster returns an error if most of the other peers belong to another cluster than this container's volume.
 // Requiring a majority keeps one wrong volume from stopping the containers that have the right volumes.
 func CheckSameCluster(clusterID string, others []Answer) error {
-	for id, count := range countClusters(others) {
+	for id, count := range countMembersByCluster(others) {
 		if id != clusterID && count > len(others)/2 {
 			return fmt.Errorf("the volume belongs to cluster %s, but the peers belong to cluster %s: mount this "+
 				"node's own volume, or an empty one", clusterID, id)

@@ -14,7 +14,7 @@ var (
 	joining   = Answer{Status: Status{FirstPeer: "a", HasSeenCluster: true}}
 	reordered = Answer{Status: Status{FirstPeer: "b"}}
 	down      = Answer{Err: errors.New("no such host")}
-	stranger  = Answer{Err: ErrOtherSecret}
+	stranger  = Answer{Err: ErrSecretMismatch}
 )
 
 func TestOnlyTheFirstOfEmptyPeersBootstraps(t *testing.T) {

@@ -42,7 +42,7 @@ type Options struct {
 	// IsNewNode skips the data directory and the listen addresses, for which bootstrap and join have stricter checks.
 	IsNewNode bool
 	// IsAgentStart skips wal_dir and tablespace_map, so that a hung mount there cannot delay the lease's renewal.
-	// It also skips the trial start with postgresql.hba, as does IsNewNode.
+	// IsAgentStart and IsNewNode both skip the trial start that checks postgresql.hba.
 	IsAgentStart bool
 	// Running is the configuration of the agent that calls Check before a reload.
 	Running *config.Config

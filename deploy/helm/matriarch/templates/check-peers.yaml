@@ -1,3 +1,4 @@
+{{- if .Values.checkPeers }}
 # This Job refuses an upgrade or a rollback that would delete the pod of a member, and with it perhaps shards. It lacks
 # the label app.kubernetes.io/name, so that no Service selects it.
 apiVersion: batch/v1
@@ -33,3 +34,4 @@ spec:
           volumeMounts: [{name: secrets, mountPath: /etc/matriarch/secrets, readOnly: true}]
       volumes:
         - {name: secrets, secret: {secretName: {{ include "matriarch.secretName" . | quote }}, defaultMode: 0440}}
+{{- end }}

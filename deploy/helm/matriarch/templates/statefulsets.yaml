@@ -14,7 +14,6 @@ spec:
   serviceName: {{ $.Release.Name }}-nodes
   replicas: {{ $values.replicas }}
   podManagementPolicy: Parallel # No pod can become ready without a Raft majority.
-  minReadySeconds: {{ $.Values.minReadySeconds }}
   selector:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
@@ -40,7 +39,7 @@ spec:
           env:
             - {name: MATRIARCH_GROUP, value: "{{ $group.number }}"}
             - {name: MATRIARCH_CITUS, value: "{{ $.Values.citus }}"}
-            # The Kubernetes node is the failure zone, so that no node gets a majority of the Raft votes.
+            # The Kubernetes node is the failure zone, so that the Raft votes are spread over the nodes.
             - {name: MATRIARCH_ZONE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: MATRIARCH_PEERS_FILE, value: /etc/matriarch/peers/peers}
             - {name: MATRIARCH_CLUSTER_SECRET_FILE, value: /etc/matriarch/secrets/cluster-secret}
@@ -49,6 +48,7 @@ spec:
             - {name: MATRIARCH_APP_PASSWORD_FILE, value: /etc/matriarch/secrets/app-password}
             - {name: MATRIARCH_CLIENT_NAMES, value: {{ include "matriarch.clientNames" $ | quote }}}
             - {name: MATRIARCH_STOP_WAIT, value: {{ $.Values.stopWaitSeconds }}s}
+            - {name: MATRIARCH_DNS_CACHE_TIME, value: {{ $.Values.dnsCacheSeconds }}s}
             - {name: MATRIARCH_LOG_LEVEL, value: {{ $.Values.logLevel }}}
             {{- if eq $group.component "coordinator" }}
             - {name: MATRIARCH_SETTINGS, value: {{ include "matriarch.settings" $ | quote }}}
