@@ -44,7 +44,7 @@ services:
   # The gateway keeps the host's ports open whichever node fails. It has no state and no secrets.
   gateway:
     <<: *container
-    command: [container, gateway, coord-3, coord-2, coord-1]
+    command: [container, gateway, coord-1, coord-2, coord-3]
     restart: unless-stopped
     healthcheck: {disable: true}
     ports:

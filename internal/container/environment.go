@@ -75,6 +75,7 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 			"%q is neither a DNS name in lower case nor an IP address", name)
 	}
 	v.require(sqlNamePattern.MatchString(e.Database), "DATABASE", "%q must consist of a-z, 0-9 and _", e.Database)
+	v.addError("DATABASE", fsm.ClusterSettings(new(fsm.DefaultSettings())).Set("databases", e.Database))
 	v.addError("SETTINGS", e.assignSettings(new(fsm.DefaultSettings())))
 	e.StopWait, e.DNSCacheTime = v.readDuration("STOP_WAIT"), v.readDuration("DNS_CACHE_TIME")
 	file := cmp.Or(v.read("CONFIG"), ImageVolume.ConfigFile())

@@ -92,7 +92,9 @@ func (g *gateway) chooseHost(ctx context.Context) string {
 		code, _, _ := getURL(probeCtx, "http://"+net.JoinHostPort(g.hosts[i], g.probePort)+"/readiness")
 		cancel()
 		if code == http.StatusOK {
-			g.preferred.Store(int64(i))
+			if g.preferred.Swap(int64(i)) != int64(i) {
+				g.log.Info("forwarding new connections to another node", "node", g.hosts[i])
+			}
 			return g.hosts[i]
 		}
 		if code != 0 {

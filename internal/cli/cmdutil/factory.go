@@ -19,6 +19,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
+	"matriarch/internal/container"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
 	"matriarch/internal/ops"
@@ -135,7 +136,15 @@ type usageError struct{ error }
 func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
 
 // LoadConfig reads the node's configuration file.
-func (f *Factory) LoadConfig() (config.Config, error) { return identity.LoadConfig(f.ConfigFile) }
+func (f *Factory) LoadConfig() (config.Config, error) {
+	cfg, err := identity.LoadConfig(f.ConfigFile)
+	if errors.Is(err, os.ErrNotExist) && f.ConfigFile == container.ImageVolume.ConfigFile() {
+		// The usual advice, to bootstrap or join, could create a second cluster.
+		return cfg, fmt.Errorf("%s: %w, because this container has not joined its cluster yet: see its log",
+			f.ConfigFile, os.ErrNotExist)
+	}
+	return cfg, err
+}
 
 // RefuseArbiter returns an error if cfg is the configuration of an arbiter. Commands that need the CA's key or the
 // passwords call it, because an arbiter has neither.

@@ -11,3 +11,6 @@
 {{- if and .Values.backup.enabled (not .Values.backup.configSecret) }}
 {{- fail "backup.enabled needs backup.configSecret, the name of a Secret with the key pgbackrest.conf" }}
 {{- end }}
+{{- if regexMatch "^(postgres|public|none|pg_.*|matriarch(_.*)?)$" .Values.appUser }}
+{{- fail (printf "appUser: the role name %s is reserved" .Values.appUser) }}
+{{- end }}
