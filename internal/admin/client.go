@@ -245,7 +245,9 @@ func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 	}
 	lctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
-	if leaderStatus, err := c.StatusOf(lctx, leader); err == nil && leaderStatus.State != nil {
+	// A former leader that has just restarted answers with an empty state.
+	leaderStatus, err := c.StatusOf(lctx, leader)
+	if err == nil && checkHasState(identity.Peer{}, leaderStatus) == nil {
 		return leaderStatus, nil
 	}
 	return st, nil

@@ -121,7 +121,6 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 	if err := e.startServer(background, &jobs, discoveryPort, serveDiscovery); err != nil {
 		return err
 	}
-	isFirstStart := !e.volume.stateDir().Exists()
 	if err := e.ensureMember(ctx, enroller, cfg); err != nil {
 		return err
 	}
@@ -135,7 +134,7 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 		}
 		jobs.Go(func() { file.forward(background, out) })
 	}
-	jobs.Go(func() { e.provision(background, pgMajor, isFirstStart) })
+	jobs.Go(func() { e.provision(background, pgMajor) })
 	return e.superviseAgent(ctx)
 }
 

@@ -74,9 +74,7 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 		v.require(hostPattern.MatchString(name) || net.ParseIP(name) != nil, "CLIENT_NAMES",
 			"%q is neither a DNS name in lower case nor an IP address", name)
 	}
-	v.require(sqlNamePattern.MatchString(e.Database), "DATABASE", "%q must consist of a-z, 0-9 and _", e.Database)
-	v.addError("DATABASE", fsm.ClusterSettings(new(fsm.DefaultSettings())).Set("databases", e.Database))
-	v.addError("SETTINGS", e.assignSettings(new(fsm.DefaultSettings())))
+	v.checkSettings(e)
 	e.StopWait, e.DNSCacheTime = v.readDuration("STOP_WAIT"), v.readDuration("DNS_CACHE_TIME")
 	file := cmp.Or(v.read("CONFIG"), ImageVolume.ConfigFile())
 	v.require(file == ImageVolume.ConfigFile(), "CONFIG", "must be %s in a container", ImageVolume.ConfigFile())
@@ -225,6 +223,15 @@ func (v *variables) readGroup(e Environment) fsm.GroupID {
 		v.require(!e.isFirstPeer(), "GROUP", "must be 0 for the first of the peers, which creates the cluster")
 	}
 	return fsm.GroupID(group)
+}
+
+func (v *variables) checkSettings(e Environment) {
+	settings := fsm.DefaultSettings()
+	err := fsm.ClusterSettings(&settings).Set("databases", e.Database)
+	v.addError("DATABASE", err)
+	v.addError("SETTINGS", e.assignSettings(&settings))
+	v.require(err != nil || slices.Contains(settings.Databases, e.Database), "DATABASE",
+		"%q must be one name, which MATRIARCH_SETTINGS includes if it sets databases", e.Database)
 }
 
 func (v *variables) readAppUser() (name, password string) {

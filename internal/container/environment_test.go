@@ -58,6 +58,8 @@ func TestParseEnvironment(t *testing.T) {
 		"CITUS=yes":                        "true, false",
 		"APP_USER=shop":                    "APP_PASSWORD_FILE",
 		"SETTINGS=ttl=soon":                "ttl",
+		"SETTINGS=databases=other":         "DATABASE",
+		"DATABASE=template0":               "reserved",
 		"STOP_WAIT=90":                     "not a duration",
 		"GRUOP=1":                          "unknown variable",
 

@@ -40,8 +40,8 @@ type gateway struct {
 	log       *slog.Logger
 	// preferred is the index of the host that was last found ready. All connections go there, because a login to the
 	// web page is valid on only one node.
-	preferred atomic.Int64
-	choices   limit.Coalescer[string] // lets a burst of connections share one choice of a host
+	preferred  atomic.Int64
+	hostChoice limit.Coalescer[string] // lets a burst of connections share one choice of a host
 }
 
 // serve forwards the connections of l to the given port until ctx ends.
@@ -58,7 +58,7 @@ func (g *gateway) serve(ctx context.Context, l net.Listener, port string) {
 
 func (g *gateway) forward(ctx context.Context, client net.Conn, port string) {
 	defer client.Close()
-	server, err := g.dialAnyHost(ctx, port)
+	server, err := g.dialChosenHost(ctx, port)
 	if err != nil {
 		g.log.Warn("could not forward a connection to any node", "error", err)
 		return
@@ -71,8 +71,8 @@ func (g *gateway) forward(ctx context.Context, client net.Conn, port string) {
 	_, _ = io.Copy(client, server)
 }
 
-func (g *gateway) dialAnyHost(ctx context.Context, port string) (net.Conn, error) {
-	host, err := g.choices.Do(ctx, "", g.chooseHost)
+func (g *gateway) dialChosenHost(ctx context.Context, port string) (net.Conn, error) {
+	host, err := g.hostChoice.Do(ctx, "", g.chooseHost)
 	if err != nil {
 		return nil, err
 	}

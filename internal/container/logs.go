@@ -9,18 +9,21 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/poll"
+	"matriarch/internal/tty"
 )
 
 const (
 	logPollInterval = 500 * time.Millisecond
 	// retainedLogBytes is how much of a forwarded log stays on the volume, for error messages and support bundles.
 	retainedLogBytes = 16 << 20
-	logBufferBytes   = 64 << 10
+	logBufferBytes   = 16 * maxLineBytes
+	maxLineBytes     = 4000 // With its prefix, a line stays below PIPE_BUF.
 )
 
 // logFile is a log of PostgreSQL or the sentinel that is copied to the container's output. These programs do not write
@@ -69,10 +72,19 @@ func (l *logFile) copyNewLines(out io.Writer) {
 			end = size
 		}
 		for line := range bytes.Lines(l.buffer[:end]) {
-			fmt.Fprintf(out, "%s%s\n", l.prefix, bytes.TrimSuffix(line, []byte("\n")))
+			l.writeLine(out, line)
 		}
 		l.copied += int64(end)
 		l.freeDiskSpace()
+	}
+}
+
+// writeLine escapes control characters, and splits a line that is too long for one atomic write to a pipe.
+func (l *logFile) writeLine(out io.Writer, line []byte) {
+	var escaped bytes.Buffer
+	_, _ = tty.Escaping(&escaped).Write(bytes.TrimSuffix(line, []byte("\n")))
+	for part := range slices.Chunk(escaped.Bytes(), maxLineBytes) {
+		fmt.Fprintf(out, "%s%s\n", l.prefix, part)
 	}
 }
 

@@ -31,7 +31,7 @@ func TestLogFileCopiesWholeLinesAndStaysSmall(t *testing.T) {
 	expect("3\n", "log: 3\n")
 	full := strings.Repeat("x", logBufferBytes)
 	for range 3 * retainedLogBytes / logBufferBytes {
-		expect(full+"rest\n", "log: "+full+"\nlog: rest\n")
+		expect(full+"rest\n", strings.Repeat("log: "+full[:maxLineBytes]+"\n", 16)+"log: rest\n")
 	}
 	var info syscall.Stat_t
 	if must(t, syscall.Stat(path, &info)); info.Blocks*512 >= 3*retainedLogBytes {

@@ -99,8 +99,8 @@ func (e *entryPoint) Status() discovery.Status {
 	id, _ := dir.Load() // If the file is unreadable, HasSeenCluster still prevents a bootstrap.
 	status := discovery.Status{
 		Host: e.env.Host, FirstPeer: e.env.Hosts[0], ClusterID: id.ClusterID, IsStopping: e.isStopping.Load(),
-		HasSeenCluster: e.hasSeenCluster.Load() || exists(dir.File()) || exists(dir.PendingJoinFile()),
-		HasNewAddress:  time.Since(e.startedAt) < e.env.DNSCacheTime,
+		HasSeenCluster:     e.hasSeenCluster.Load() || exists(dir.File()) || exists(dir.PendingJoinFile()),
+		HasStartedRecently: time.Since(e.startedAt) < e.env.DNSCacheTime,
 	}
 	peers, _ := dir.Peers() // An empty list means that the members are unknown.
 	for _, p := range peers {
@@ -142,7 +142,7 @@ func findFormerNodeID(status view.Status, r discovery.InvitationRequest) (fsm.No
 	if usesCitus := status.State.Cluster.Settings.Citus; usesCitus != r.UsesCitus {
 		return "", &discovery.RefusedError{Reason: fmt.Sprintf("MATRIARCH_CITUS must be %t in this cluster", usesCitus)}
 	}
-	if err := checkManaged(status.State, r.Database); err != nil {
+	if err := checkDatabaseIsManaged(status.State, r.Database); err != nil {
 		return "", &discovery.RefusedError{Reason: err.Error()}
 	}
 	node, isMember := status.State.NodeByName(r.Name)

@@ -11,9 +11,10 @@ import (
 	"net"
 	"net/http"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"matriarch/internal/config"
 )
@@ -77,17 +78,19 @@ func (e *entryPoint) serveProbes(ctx context.Context, l net.Listener) error {
 // exceed the agent's rate limit, and so fail the readiness probe.
 func newProbeHandler(ctx context.Context, check func(context.Context) error) http.HandlerFunc {
 	var (
-		mu        sync.Mutex
+		lock      = semaphore.NewWeighted(1)
 		result    error
 		checkedAt time.Time
 	)
-	return func(w http.ResponseWriter, _ *http.Request) {
-		mu.Lock()
+	return func(w http.ResponseWriter, r *http.Request) {
+		if lock.Acquire(r.Context(), 1) != nil { // The connection was closed.
+			return
+		}
 		if time.Since(checkedAt) > probeCacheTTL {
 			result, checkedAt = check(ctx), time.Now()
 		}
 		err := result
-		mu.Unlock()
+		lock.Release(1)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		}

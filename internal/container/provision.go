@@ -26,22 +26,27 @@ const (
 	maxProvisionInterval = 3 * time.Second
 )
 
+var errRoleNotReplicated = errors.New("this server is a standby, and lacks the role or its row in pg_dist_authinfo")
+
 // provision runs the steps that remain after the agent has started, and then lets the container become ready.
 //
-// A restarted node does not wait for the last step. If a rolling update names a new role, a standby can create that
-// role only after its promotion, and Kubernetes stops the old primary only after the standby is ready.
-func (e *entryPoint) provision(ctx context.Context, pgMajor int, isFirstStart bool) {
+// A standby becomes ready without the application's role. If a rolling update names a new role, the standby can create
+// it only after its promotion, and Kubernetes stops the old primary only after the standby is ready.
+func (e *entryPoint) provision(ctx context.Context, pgMajor int) {
+	prepare := func(ctx context.Context, _ *ops.Runner, status view.Status) error {
+		return e.prepareDatabase(ctx, status.State, pgMajor)
+	}
 	e.repeatStep(ctx, e.startup, "reach the cluster", e.revokeInvitation)
 	e.repeatStep(ctx, e.startup, "apply MATRIARCH_SETTINGS", e.applySettings)
-	waits := e.startup
-	if !isFirstStart {
-		e.startup.finish()
-		waits = newWaitTracker(e.log)
-	}
-	e.repeatStep(ctx, waits, "prepare the database", func(ctx context.Context, _ *ops.Runner, s view.Status) error {
-		return e.prepareDatabase(ctx, s.State, pgMajor)
+	e.repeatStep(ctx, e.startup, "prepare the database", func(ctx context.Context, r *ops.Runner, s view.Status) error {
+		err, g := prepare(ctx, r, s), s.State.Groups[e.env.Group]
+		if errors.Is(err, errRoleNotReplicated) && g.IsOpen() && s.State.Name(g.Lease.Holder) != e.env.Name {
+			return nil
+		}
+		return err
 	})
-	waits.finish()
+	e.startup.finish()
+	e.repeatStep(ctx, newWaitTracker(e.log), "receive or create the application's role", prepare)
 }
 
 // repeatStep calls run until it succeeds or ctx ends, and records each failure in waits.
@@ -89,8 +94,8 @@ func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status vi
 	return nil
 }
 
-// checkManaged returns an error unless the setting databases lists the given value of MATRIARCH_DATABASE.
-func checkManaged(s *fsm.State, database string) error {
+// checkDatabaseIsManaged returns an error unless the setting databases lists the given value of MATRIARCH_DATABASE.
+func checkDatabaseIsManaged(s *fsm.State, database string) error {
 	if managed := s.Cluster.Settings.Databases; !slices.Contains(managed, database) {
 		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the cluster manages %v: correct the variable, or add the "+
 			"database with 'matriarch config set databases=...'", database, managed)
@@ -104,7 +109,7 @@ func (e *entryPoint) prepareDatabase(ctx context.Context, s *fsm.State, pgMajor 
 	if g := s.Groups[e.env.Group]; g.Retired || g.Lost {
 		return nil
 	}
-	if err := checkManaged(s, e.env.Database); err != nil {
+	if err := checkDatabaseIsManaged(s, e.env.Database); err != nil {
 		return err
 	}
 	pg := e.config.Load().PostgreSQL
@@ -149,7 +154,7 @@ func ensureAppUser(ctx context.Context, conn *pgx.Conn, e Environment) error {
 	case err != nil || hasRole && !needsAuthinfo:
 		return err
 	case isStandby:
-		return errors.New("the role or its row in pg_dist_authinfo is missing, and this server is a standby")
+		return errRoleNotReplicated
 	}
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) (err error) {
 		if !hasRole {

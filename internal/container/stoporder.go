@@ -16,6 +16,8 @@ import (
 	"matriarch/internal/view"
 )
 
+const maxElectionTime = 5 * time.Second // of a Raft leader
+
 // awaitTurnToStop waits up to Environment.StopWait until the cluster can do without this node. Kubernetes updates all
 // StatefulSets at the same time, and knows neither the Raft voters nor the primaries.
 //
@@ -26,15 +28,20 @@ func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, e.env.StopWait)
 	defer cancel()
 	waits := newWaitTracker(e.log) // Recording the waits in e.startup would fail the readiness probe.
-	for leaderSeenAt := time.Now(); ctx.Err() == nil && e.agent.isRunning(); {
+	var leaderlessSince time.Time
+	for ctx.Err() == nil && e.awaitAgent(ctx) {
 		e.isStopping.Store(true)
 		err := e.withCluster(ctx, func(_ *ops.Runner, status view.Status) error {
 			return e.surveyBeforeStop(ctx, status).checkMayStop()
 		})
-		if !errors.Is(err, errNoLeader) {
-			leaderSeenAt = time.Now()
-		}
-		if err == nil || time.Since(leaderSeenAt) > requestTimeout { // Waiting cannot preserve a lost majority.
+		switch {
+		case err == nil:
+			return
+		case !errors.Is(err, errNoLeader):
+			leaderlessSince = time.Time{}
+		case leaderlessSince.IsZero():
+			leaderlessSince = time.Now()
+		case time.Since(leaderlessSince) > maxElectionTime: // Waiting cannot preserve a majority that is lost.
 			return
 		}
 		e.isStopping.Store(false)
@@ -47,7 +54,7 @@ func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
 type stopSurvey struct {
 	status  view.Status // of the Raft leader
 	self    fsm.Node
-	answers map[string]discovery.Answer // of the Raft voters and the members of the own group, by host
+	answers map[string]discovery.Answer // of the Raft voters and the members of this node's group, by host
 }
 
 func (e *entryPoint) surveyBeforeStop(ctx context.Context, status view.Status) stopSurvey {
@@ -69,9 +76,9 @@ func (e *entryPoint) surveyBeforeStop(ctx context.Context, status view.Status) s
 
 func (s stopSurvey) isVoter(id fsm.NodeID) bool { return s.status.Raft.Suffrage[id] == "voter" }
 
-// keepsRunning reports whether n is another node that runs, and is not about to stop. An arbiter and a container with
-// another cluster secret cannot answer, so only their keepalives count.
-func (s stopSurvey) keepsRunning(n fsm.Node) bool {
+// isOtherStayingNode reports whether n is another node that runs, and is not about to stop. An arbiter and a container
+// with another cluster secret cannot answer, so only their keepalives count.
+func (s stopSurvey) isOtherStayingNode(n fsm.Node) bool {
 	_, isSilent := s.status.Silence(n.ID)
 	answer := s.answers[hostOf(n.Peer)]
 	cannotAnswer := n.IsArbiter() || errors.Is(answer.Err, discovery.ErrSecretMismatch)
@@ -82,14 +89,14 @@ func (s stopSurvey) checkMayStop() error {
 	return objection.Join(s.checkMajority(), s.checkSwitchover())
 }
 
-// checkMajority returns an error if the node is a Raft voter without which too few voters would be running. It returns
-// nil for fewer than three voters, because no wait would help.
+// checkMajority returns an error if the node is a Raft voter without which too few voters would be running and
+// reachable. It returns nil for fewer than three voters, because no wait would help.
 func (s stopSurvey) checkMajority() error {
 	voters, remaining := 0, 0
 	for id, n := range s.status.State.Nodes {
 		if s.isVoter(id) {
 			voters++
-			if s.keepsRunning(n) {
+			if s.isOtherStayingNode(n) && !s.answers[hostOf(n.Peer)].HasStartedRecently {
 				remaining++
 			}
 		}
@@ -100,25 +107,28 @@ func (s stopSurvey) checkMajority() error {
 	return fmt.Errorf("only %d of the %d Raft voters would remain", remaining, voters)
 }
 
-// checkSwitchover returns an error if the node is a primary that no standby can replace yet, or a standby that its
-// stopping primary may have chosen as the next primary.
+// checkSwitchover returns an error if the node is a primary that no standby can replace yet, or a standby that may
+// become the next primary.
 func (s stopSurvey) checkSwitchover() error {
 	state := s.status.State
 	g, members := state.Groups[s.self.Group], state.Members(s.self.Group)
 	if primary := state.Nodes[g.Lease.Holder]; primary.ID != s.self.ID {
-		if s.answers[hostOf(primary.Peer)].IsStopping || g.Op.BlocksClients() {
-			return errors.New("the primary is switching over")
+		if s.answers[hostOf(primary.Peer)].IsStopping || g.Op.BlocksClients() || !g.HasHolder() {
+			return errors.New("a change of primary may need this standby")
 		}
 		return nil
 	}
-	hasCandidate := len(members) == 1 || slices.ContainsFunc(members, func(n fsm.Node) bool {
-		return s.keepsRunning(n) && n.Report.State == fsm.StateStreaming && (g.Mode == fsm.Off || g.Sync.Has(n.ID))
+	hasCandidate := slices.ContainsFunc(members, func(n fsm.Node) bool {
+		return s.isOtherStayingNode(n) && n.Report.State == fsm.StateStreaming &&
+			(g.Mode == fsm.Off || g.Sync.Has(n.ID))
 	})
-	if !hasCandidate {
+	if !hasCandidate && len(members) > 1 {
 		return errors.New("no standby can take over")
 	}
 	for _, n := range members { // The switchover may choose any standby, and may ask any standby to confirm commits.
-		if answer := s.answers[hostOf(n.Peer)]; answer.HasNewAddress || answer.IsStopping {
+		_, isSilent := s.status.Silence(n.ID)
+		isUnreachableOrStopping := n.ID != s.self.ID && !isSilent && !s.isOtherStayingNode(n)
+		if isUnreachableOrStopping || s.answers[hostOf(n.Peer)].HasStartedRecently {
 			return fmt.Errorf("standby %s is stopping, or DNS may still return its former address", n.Name)
 		}
 	}

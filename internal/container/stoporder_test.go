@@ -13,7 +13,7 @@ import (
 func TestCheckMayStop(t *testing.T) {
 	var (
 		stopping    = discovery.Answer{Status: discovery.Status{IsStopping: true}}
-		justStarted = discovery.Answer{Status: discovery.Status{HasNewAddress: true}}
+		justStarted = discovery.Answer{Status: discovery.Status{HasStartedRecently: true}}
 		unreachable = discovery.Answer{Err: errors.New("timeout")}
 		newSecret   = discovery.Answer{Err: discovery.ErrSecretMismatch}
 	)
@@ -32,7 +32,9 @@ func TestCheckMayStop(t *testing.T) {
 		{"b", "c", unreachable, "only 2 of the 5"},
 		{"b", "c", newSecret, "<nil>"},
 		{"f", "c", stopping, "<nil>"},
-		{"f", "a", stopping, "switching over"},
+		{"f", "a", stopping, "change of primary"},
+		{"a", "b", unreachable, "standby b"},
+		{"b", "c", justStarted, "only 2 of the 5"},
 		{"a", "f", unreachable, "no standby"},
 		{"a", "f", justStarted, "former address"},
 	} {

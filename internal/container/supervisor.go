@@ -37,8 +37,11 @@ func (e *entryPoint) superviseAgent(ctx context.Context) error {
 	}
 	stop := make(chan struct{})
 	defer context.AfterFunc(ctx, func() {
-		e.awaitAgent(context.WithoutCancel(ctx))
-		e.awaitTurnToStop(context.WithoutCancel(ctx))
+		ctx := context.WithoutCancel(ctx)
+		e.awaitTurnToStop(ctx)
+		if !e.awaitAgent(ctx) {
+			e.log.Warn("stopping without an agent: a PostgreSQL server that still runs gets no clean shutdown")
+		}
 		close(stop)
 	})()
 	return e.agent.run(supervisorOptions{
@@ -48,7 +51,7 @@ func (e *entryPoint) superviseAgent(ctx context.Context) error {
 }
 
 // awaitFailover delays the start of a node whose previous container was killed while it held the lease. The new
-// container cannot use that lease. If it answered at once, the standbys would take the primary for alive, and wait for
+// container cannot use that lease. If it answered at once, the standbys would consider the primary alive, and wait for
 // the lease to expire instead of failing over early (decision record 24).
 func (e *entryPoint) awaitFailover(ctx context.Context) {
 	client, err := admin.Open(*e.config.Load())
@@ -62,15 +65,14 @@ func (e *entryPoint) awaitFailover(ctx context.Context) {
 	})
 }
 
-// awaitAgent waits briefly for an agent that is restarting, because only a running agent can shut the node down
-// cleanly.
-func (e *entryPoint) awaitAgent(ctx context.Context) {
-	err := poll.Within(ctx, 2*maxRestartDelay, func(ctx context.Context) (bool, error) {
-		return exists(e.volume.path(noAgentFileName)) || e.queryAgent(ctx, "/liveness") != 0, nil
+// awaitAgent reports whether the agent responds, and waits briefly for an agent that is restarting. Only a running
+// agent can shut the node down cleanly.
+func (e *entryPoint) awaitAgent(ctx context.Context) (responds bool) {
+	_ = poll.Within(ctx, 2*maxRestartDelay, func(ctx context.Context) (bool, error) {
+		responds = e.queryAgent(ctx, "/liveness") != 0
+		return responds || exists(e.volume.path(noAgentFileName)), nil
 	})
-	if err != nil {
-		e.log.Error("the agent does not respond: PostgreSQL may stop without a clean shutdown")
-	}
+	return responds
 }
 
 // supervisor restarts the agent whenever it exits, and reaps all orphans. It waits for every child of this process, so

@@ -62,7 +62,7 @@ antiAffinity:
 
 sharedMemory: 1Gi # the limit of /dev/shm, which parallel queries use
 dnsCacheSeconds: 30 # how long DNS answers are cached; a primary waits that long before it hands over to a new pod
-stopWaitSeconds: 90 # how long a stopping pod waits for other pods, if the Raft majority or a switchover needs them
+stopWaitSeconds: 180 # how long a stopping pod waits for other pods, if the Raft majority or a switchover needs them
 checkPeers: true # a hook refuses upgrades that delete a member's pod; Argo CD needs false for its first sync
 clusterDomain: cluster.local
 podAnnotations: {}

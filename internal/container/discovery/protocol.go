@@ -25,8 +25,8 @@ type Status struct {
 
 	// HasSeenCluster means that the container has found a member, and may be in the middle of joining.
 	HasSeenCluster bool `json:"has_seen_cluster"`
-	// HasNewAddress means that the container has started so recently that DNS caches may have its former address.
-	HasNewAddress bool `json:"has_new_address"`
+	// HasStartedRecently means that the container has started so recently that DNS caches may have its former address.
+	HasStartedRecently bool `json:"has_started_recently"`
 	// IsStopping means that the container is about to stop its node.
 	IsStopping bool `json:"is_stopping"`
 	// Members lists the nodes of the cluster as they are recorded on the container's volume.
