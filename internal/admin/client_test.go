@@ -182,6 +182,27 @@ func TestClient(t *testing.T) {
 	}
 }
 
+func TestClusterIgnoresARestartedLeader(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	follower := &fakeNode{st: viewtest.Status(viewtest.Work1)}
+	leader := follower.st.State.Nodes[viewtest.Coord1]
+	leader.Peer = serveNode(t, newHostConfig(t, ca, leader.ID), &fakeNode{st: view.Status{State: fsm.NewState()}})
+	follower.st.State.Nodes[leader.ID] = leader
+	local := newHostConfig(t, ca, "n1")
+	local.Peers = []string{serveNode(t, newHostConfig(t, ca, viewtest.Work1), follower)}
+	c, err := admin.Open(local)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if st, err := c.Cluster(t.Context()); err != nil || st.Name != "work1-1" {
+		t.Errorf("got the status of %q, %v; want the follower's", st.Name, err)
+	}
+}
+
 func checkSubmit(t *testing.T, c *admin.Client, n *fakeNode) {
 	t.Helper()
 	res, err := c.Submit(t.Context(), fsm.NodeRemove{Node: "x"})

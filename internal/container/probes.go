@@ -110,6 +110,9 @@ func (e *entryPoint) checkLive(ctx context.Context) error {
 }
 
 func (e *entryPoint) checkReady(ctx context.Context) error {
+	if path := e.volume.path(noAgentFileName); !e.agent.isRunning() && exists(path) {
+		return fmt.Errorf("the agent is not started while %s exists", path)
+	}
 	if err := e.startup.checkFinished(); err != nil {
 		return err
 	}

@@ -74,3 +74,13 @@ func (p peers) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (decide.Re
 func (p peers) Probe(ctx context.Context, to, primary fsm.Node) (decide.Probe, error) {
 	return peer.Probe.Send(ctx, p, to, primary.ID)
 }
+
+// answerRecruit reports every failure to take part in an election as a refusal, which the RPC server does not log. The
+// Raft leader repeats its request many times a second, and shows the reason in 'matriarch explain'.
+func (n *node) answerRecruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error) {
+	recruit, err := n.agent.Recruit(ctx, e)
+	if err != nil {
+		return recruit, rpc.Refusef("%v", err)
+	}
+	return recruit, nil
+}

@@ -197,7 +197,7 @@ func (n *node) wireServices() {
 	switchover.HandleCalls(e.Router, n.pg)
 	admin.WouldSwitch.Handle(e.Router, planner.DryRun)
 	peer.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
-	peer.Recruit.Handle(e.Router, n.agent.Recruit)
+	peer.Recruit.Handle(e.Router, n.answerRecruit)
 	peer.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
 	peer.Pledge.HandleFrom(e.Router, n.answerPledge)
 	peer.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))

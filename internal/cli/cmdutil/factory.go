@@ -140,7 +140,7 @@ func (f *Factory) LoadConfig() (config.Config, error) {
 	cfg, err := identity.LoadConfig(f.ConfigFile)
 	if errors.Is(err, os.ErrNotExist) && f.ConfigFile == container.ImageVolume.ConfigFile() {
 		// The usual advice, to bootstrap or join, could create a second cluster.
-		return cfg, fmt.Errorf("%s: %w, because this container has not joined its cluster yet: see its log",
+		return cfg, fmt.Errorf("this container has not joined its cluster yet: see its log (%s: %w)",
 			f.ConfigFile, os.ErrNotExist)
 	}
 	return cfg, err
