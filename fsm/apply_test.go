@@ -59,7 +59,10 @@ var (
 		ClusterID: "c", Incarnation: 1, Settings: goldenSettings(), Node: node("a", 0),
 		Token: &Token{ID: "t", Uses: 3},
 	}
-	members     = []Command{boot, Join{node("b", 0), "t"}, Join{node("c", 0), "t"}, Join{node("w", 1), "t"}}
+	members = []Command{
+		boot, Join{Node: node("b", 0), Token: "t"}, Join{Node: node("c", 0), Token: "t"},
+		Join{Node: node("w", 1), Token: "t"},
+	}
 	initialized = seq(members, Claim{0, "a"}, Initialised{0, "a", "sys", 1})
 	granted     = seq(initialized, grantTo("a", 0))
 	opened      = seq(granted, Promoted{0, ep(1), 2, 1, 100, false}, confirmSync(1, SyncSet{}))
@@ -69,7 +72,8 @@ var (
 	workerOpened = seq(members, TokenPut{Token{ID: "t2", Uses: 1}}, Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
 		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)},
 		Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
-	workerLost   = seq(workerOpened, Join{node("w2", 1), "t2"}, Expire{1, ep(1)}, GroupSet{Group: 1, Lost: true})
+	workerLost = seq(workerOpened, Join{Node: node("w2", 1), Token: "t2"}, Expire{1, ep(1)},
+		GroupSet{Group: 1, Lost: true})
 	leaseExpired = seq(withSyncSet, Expire{0, ep(1)})
 )
 
@@ -135,32 +139,32 @@ func TestApplyRefusals(t *testing.T) {
 		why   string
 	}{
 		{"bootstrap twice", members, boot, "already bootstrapped"},
-		{"join with an unknown token", members, Join{node("x", 0), "nope"}, "does not exist"},
-		{"join with a used-up token", members, Join{node("x", 0), "t"}, "used up"},
+		{"join with an unknown token", members, Join{Node: node("x", 0), Token: "nope"}, "does not exist"},
+		{"join with a used-up token", members, Join{Node: node("x", 0), Token: "t"}, "used up"},
 		{
 			"join under a taken name",
 			[]Command{boot},
-			Join{with(node("x", 0), func(n *Node) { n.Name = "n-a" }), "t"},
+			Join{Node: with(node("x", 0), func(n *Node) { n.Name = "n-a" }), Token: "t"},
 			"name n-a is already used",
 		},
 		{
 			"join at a taken address",
 			[]Command{boot},
-			Join{with(node("x", 0), func(n *Node) { n.Peer = "a:7400" }), "t"},
+			Join{Node: with(node("x", 0), func(n *Node) { n.Peer = "a:7400" }), Token: "t"},
 			"is already used by node n-a",
 		},
 		{
 			"join at a taken PostgreSQL address",
 			[]Command{boot},
-			Join{with(node("x", 0), func(n *Node) { n.Postgres = "a:5432" }), "t"},
+			Join{Node: with(node("x", 0), func(n *Node) { n.Postgres = "a:5432" }), Token: "t"},
 			"is already used by node n-a",
 		},
-		{"join a negative group", []Command{boot}, Join{node("x", -2), "t"}, "numbered from 0"},
-		{"join another group", members, Join{node("b", 1), "t"}, "belongs to group 0"},
+		{"join a negative group", []Command{boot}, Join{Node: node("x", -2), Token: "t"}, "numbered from 0"},
+		{"join another group", members, Join{Node: node("b", 1), Token: "t"}, "belongs to group 0"},
 		{
 			"join after removal",
 			append(members[:3:3], NodeRemove{Node: "c"}),
-			Join{node("c", 0), "t"},
+			Join{Node: node("c", 0), Token: "t"},
 			"permanently removed",
 		},
 		{"update a non-member", members, NodePut{node("x", 0)}, "not a member"},
@@ -192,7 +196,7 @@ func TestApplyRefusals(t *testing.T) {
 		},
 		{
 			"remove the primary of a retired group of two",
-			seq(workerOpened, Join{node("w2", 1), "t2"}, GroupSet{Group: 1, Retired: new(true)}),
+			seq(workerOpened, Join{Node: node("w2", 1), Token: "t2"}, GroupSet{Group: 1, Retired: new(true)}),
 			NodeRemove{Node: "w"},
 			"is the primary of group",
 		},
@@ -442,8 +446,8 @@ func TestApplyEffects(t *testing.T) {
 			return []any{s.NodeIDs(), s.GroupIDs(), s.Tokens["t"].Uses, s.Cluster.ActiveProtocol}
 		}, []any{[]NodeID{"a"}, []GroupID{0}, 3, 1}},
 		{"a join uses the token once", members, tokenUses, 0},
-		{"a repeated join does not use the token", seq(members[:2], Join{node("b", 0), "t"}), tokenUses, 2},
-		{"a known node may join with a used-up token", seq(members, Join{node("b", 0), "t"}), tokenUses, 0},
+		{"a repeated join does not use the token", seq(members[:2], members[1]), tokenUses, 2},
+		{"a known node may join with a used-up token", seq(members, members[1]), tokenUses, 0},
 		{
 			"a group is created with its first node",
 			members, func(s *State) any { return []any{s.GroupIDs(), s.Groups[1].Mode} },

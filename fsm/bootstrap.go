@@ -21,6 +21,8 @@ type Bootstrap struct {
 	Node        Node     `json:"node"`
 	Token       *Token   `json:"token,omitempty"`
 	Origin      Origin   `json:"origin,omitzero"`
+	// Adopted has the parameters and access rules of the server that the first node takes over.
+	Adopted Parameters `json:"adopted,omitzero"`
 }
 
 // Kind implements Command.
@@ -39,7 +41,26 @@ func (c Bootstrap) apply(e transition) Result {
 			return res
 		}
 	}
-	return putNode(e, c.Node)
+	if res := putNode(e, c.Node); !res.OK {
+		return res
+	}
+	return putAdoptedParameters(e, c.Node.Group, c.Adopted)
+}
+
+// putAdoptedParameters stores the parameters and access rules of an adopted server, unless there are none. With Citus
+// they apply only to the server's group, because values such as archive_command differ between groups.
+func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
+	put := ParametersPut{
+		Scope: ClusterScope, Base: e.Cluster.Parameters.Revision, By: Author{Kind: AuthorMatriarch},
+		Parameters: Parameters{Values: adopted.Values, HBA: adopted.HBA},
+	}
+	if put.Parameters.Equal(Parameters{}) {
+		return done
+	}
+	if e.Cluster.Settings.Citus {
+		put.Scope = GroupScope(g)
+	}
+	return put.apply(e)
 }
 
 // Claim is the command that chooses the node which may create a group's first data directory.

@@ -33,7 +33,7 @@ func everyCommand() []Command {
 	}
 	return []Command{
 		boot,
-		Join{full, "t"},
+		Join{Node: full, Token: "t"},
 		NodePut{full},
 		TokenPut{Token{ID: "u", Hash: "h", Expires: testTime, Uses: 1, Created: testTime}},
 		TokenDrop{"u"},

@@ -44,7 +44,7 @@ func TestNoPrimaryFromBeforeRecovery(t *testing.T) {
 
 func TestSupersededClusterRefuses(t *testing.T) {
 	superseded, _ := applyAll(t, NewState(), seq(leaseExpired, Superseded{2, "n-a", "a:7400", "a"})...)
-	for _, c := range []Command{grantTo("b", 1), Join{node("d", 0), "t"}} {
+	for _, c := range []Command{grantTo("b", 1), Join{Node: node("d", 0), Token: "t"}} {
 		if _, res := applyAll(t, superseded, c); res.OK || !strings.Contains(res.Reason, "(recovery number 2)") {
 			t.Errorf("%s: %+v", c.Kind(), res)
 		}

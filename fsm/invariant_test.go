@@ -35,7 +35,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	host := node(string(n), home)
 	switch rapid.IntRange(0, 35).Draw(t, "kind") {
 	case 0:
-		return Join{host, "t"}
+		return Join{Node: host, Token: "t"}
 	case 1:
 		return NodePut{host}
 	case 2:

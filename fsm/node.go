@@ -104,6 +104,9 @@ func (s *State) ProxiesTo(g GroupID) []Node {
 type Join struct {
 	Node  Node   `json:"node"`
 	Token string `json:"token"` // Token is the token's id. The proposer has checked its secret and expiry.
+	// Adopted has the parameters and access rules of the Citus worker that the node takes over. They are ignored unless
+	// the cluster is waiting for the data of that worker.
+	Adopted Parameters `json:"adopted,omitzero"`
 }
 
 // Kind implements Command.
@@ -130,6 +133,11 @@ func (c Join) apply(e transition) Result {
 	}
 	if res := putNode(e, c.Node); !res.OK {
 		return res
+	}
+	if e.Cluster.Origin.AwaitsGroup(c.Node.Group) {
+		if res := putAdoptedParameters(e, c.Node.Group, c.Adopted); !res.OK {
+			return res
+		}
 	}
 	if !known { // A repeated join does not use up the token.
 		t.Uses--

@@ -13,7 +13,7 @@ import (
 func TestArbiter(t *testing.T) {
 	before := openGroup(t)
 	z := Node{ID: "z", Name: "third", Group: NoGroup, Peer: "z:7400", Protocol: Protocol}
-	s, res := applyAll(t, before, TokenPut{Token{ID: "u", Uses: 1}}, Join{z, "u"})
+	s, res := applyAll(t, before, TokenPut{Token{ID: "u", Uses: 1}}, Join{Node: z, Token: "u"})
 	if !res.OK || !s.Nodes["z"].IsArbiter() {
 		t.Fatalf("%+v", res)
 	}
@@ -66,9 +66,9 @@ func TestLostGroupNumberIsReused(t *testing.T) {
 			t.Errorf("%s: got %+v, want a refusal with %q", c.Kind(), res, want)
 		}
 	}
-	join := Join{node("x", 1), "t3"}
+	join := Join{Node: node("x", 1), Token: "t3"}
 	wantRefusal(join, "finish its removal")
-	accept(Join{node("w", 1), "t3"}, NodePut{node("w", 1)}) // The former primary returns.
+	accept(Join{Node: node("w", 1), Token: "t3"}, NodePut{node("w", 1)}) // The former primary returns.
 	accept(GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"})
 	wantRefusal(join, "remove all of its nodes")
 
@@ -86,7 +86,7 @@ func TestLostGroupNumberIsReused(t *testing.T) {
 	grant.Holder, grant.Instance = "x", "i-x"
 	accept(grant, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
 
-	wantRefusal(Join{node("w", 1), "t3"}, "permanently removed")
+	wantRefusal(Join{Node: node("w", 1), Token: "t3"}, "permanently removed")
 	wantRefusal(NodePut{node("w", 1)}, "is not a member")
 	wantRefusal(SyncPropose{Group: 1, Epoch: ep(1), SyncSet: NewSyncSet(1, "w2")}, "cannot be a synchronous")
 	wantRefusal(NodeRemove{Node: "w"}, "is not a member")

@@ -18,7 +18,7 @@ func values(kv ...string) Parameters {
 // TestParameters checks that a narrower scope overrides a wider scope, and that earlier revisions can be read.
 func TestParameters(t *testing.T) {
 	worker := Node{ID: "w", Name: "worker", Group: 1, Peer: "w:7400", Postgres: "w:5432", Protocol: Protocol}
-	s, _ := applyAll(t, NewState(), boot, Join{worker, "t"})
+	s, _ := applyAll(t, NewState(), boot, Join{Node: worker, Token: "t"})
 	put := func(scope Scope, p Parameters) {
 		t.Helper()
 		next, res := applyAll(t, s,

@@ -143,7 +143,7 @@ func TestRollingUpgrade(t *testing.T) {
 	applyAsNewBinary := func(s *State, c Command) (*State, Result) { return s.execute(c, s.Index+1, testTime) }
 	additions := []Command{futureCommand{}, sample{B: new(true)}}
 
-	s, _ := applyAll(t, NewState(), boot, Join{node("b", 0), "t"}, NodePut{upgraded("a")})
+	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"}, NodePut{upgraded("a")})
 	for _, c := range additions {
 		if res, err := s.Simulate(testTime, c); res.OK || res.Hint.Code != HintFinishUpgrade {
 			t.Errorf("%+v before the active protocol was raised: %+v, error %v", c, res, err)
@@ -180,7 +180,7 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Errorf("%+v after the active protocol was raised: %+v, %v", c, got, err)
 		}
 	}
-	for _, c := range []Command{Join{node("c", 0), "t"}, NodePut{node("b", 0)}} {
+	for _, c := range []Command{Join{Node: node("c", 0), Token: "t"}, NodePut{node("b", 0)}} {
 		if _, res := applyAll(t, s, c); res.OK || !strings.Contains(res.Reason, "release that the other nodes run") {
 			t.Errorf("%s of an old binary: %+v", c.Kind(), res)
 		}

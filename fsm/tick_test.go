@@ -42,7 +42,7 @@ func TestHealthChangesAreRecorded(t *testing.T) {
 }
 
 func TestArbiterCannotWriteToHistory(t *testing.T) {
-	s, _ := applyAll(t, NewState(), boot, Join{node("x", NoGroup), "t"})
+	s, _ := applyAll(t, NewState(), boot, Join{Node: node("x", NoGroup), Token: "t"})
 	s, res := applyAll(t, s, Tick{Reports: map[NodeID]Report{"x": {Conditions: Conditions{FaultNoSpace.With()}}}})
 	if !res.OK || len(s.History) != 0 {
 		t.Errorf("result %+v, history %+v", res, s.History)

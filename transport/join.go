@@ -59,6 +59,10 @@ type JoinRequest struct {
 	CitusTopology json.RawMessage `json:"citus_topology,omitempty"` // the Citus metadata of a worker to adopt
 	Point         string          `json:"point,omitempty"`          // the restore point of the host's restored backup
 	From          string          `json:"-"`                        // remote address as the server sees it
+
+	// These are the PostgreSQL parameters and the pg_hba.conf lines of a worker to adopt.
+	Parameters map[string]string `json:"parameters,omitempty"`
+	HBA        []string          `json:"hba,omitempty"`
 }
 
 // String describes the request for logs, without the token's secret.

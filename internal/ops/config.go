@@ -25,7 +25,7 @@ type ConfigOptions struct {
 	Merge bool
 
 	DryRun bool
-	Force  bool // Continues without servers that cannot validate parameters.
+	Force  bool // Continues although some servers cannot validate parameters, or override them.
 	// CreateRepository creates the backup repository if it is missing. Without the option, a newly configured
 	// repository must exist already.
 	CreateRepository bool
@@ -35,7 +35,8 @@ type ConfigOptions struct {
 	NoWait      bool
 	SlotTimeout time.Duration // how long to wait for a new slot
 
-	skipQuestions bool // Omits the confirmation of pg_hba.conf changes, because the caller has already asked for one.
+	skipQuestions  bool // Omits the confirmation of pg_hba.conf changes, because the caller has already asked for one.
+	allowOverrides bool // Accepts values that a node's file overrides, because an import or a rollback expects that.
 }
 
 // ConfigResult is the result of a change of settings, parameters or slots.

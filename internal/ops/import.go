@@ -56,7 +56,7 @@ func (r *Runner) ImportParameters(ctx context.Context, st view.Status, o Paramet
 			for name, v := range common.Values {
 				patch.Values[name] = &v
 			}
-			edits = append(edits, parameterEdit{scope: scope, apply: patch.apply, merge: true})
+			edits = append(edits, parameterEdit{scope: scope, apply: patch.apply, merge: true, isImport: true})
 		}
 	}
 	for _, id := range s.NodeIDs() {

@@ -88,6 +88,7 @@ func (r *Runner) ChangeParameters(
 
 // parameterEdit describes how to compute the new PostgreSQL parameters of a scope from its current parameters.
 type parameterEdit struct {
+	isImport          bool
 	scope             fsm.Scope
 	apply             func(fsm.Parameters) (fsm.Parameters, error)
 	merge             bool   // Applies the edit again after a concurrent change, instead of failing.
@@ -103,8 +104,9 @@ func newReplacingEdit(scope fsm.Scope, next fsm.Parameters) parameterEdit {
 func (r *Runner) putParameters(ctx context.Context, st view.Status, o ParameterOptions, edits ...parameterEdit) error {
 	res, err := r.Configure(ctx, st, ConfigOptions{
 		DryRun: o.DryRun, Force: o.Force,
-		Merge:         !slices.ContainsFunc(edits, func(e parameterEdit) bool { return !e.merge }),
-		skipQuestions: !slices.ContainsFunc(edits, func(e parameterEdit) bool { return e.needsConfirmation }),
+		Merge:          !slices.ContainsFunc(edits, func(e parameterEdit) bool { return !e.merge }),
+		skipQuestions:  !slices.ContainsFunc(edits, func(e parameterEdit) bool { return e.needsConfirmation }),
+		allowOverrides: slices.ContainsFunc(edits, func(e parameterEdit) bool { return e.isImport || e.undoes > 0 }),
 		Edit: func(s *fsm.State) (change fsm.ConfigChange, _ error) {
 			var errs []error
 			t := s.Cluster.Parameters

@@ -18,7 +18,7 @@ import (
 // in which it contacts no other server.
 func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (json.RawMessage, error) {
 	var databases []string
-	if strings.Contains(a.configured["shared_preload_libraries"], "citus") {
+	if a.LoadsCitus() {
 		list, err := ad.queryValue(ctx, a, host.MaintenanceDB,
 			"SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
 		if err == nil {

@@ -39,12 +39,19 @@ type Adoption struct {
 	SocketDir  string            // the first entry of unix_socket_directories; empty if it is unusable
 	Port       int               // the port that the server listens on or is configured for
 	HBA        []string          // the pg_hba.conf lines for clients, without comments; never empty
-	Parameters map[string]string // the server's existing settings that all nodes will get
+	Parameters map[string]string // the server's existing settings that all members of its group will get
 	Notes      []string          // notices for the operator, one sentence each
 	TLS        TLSFiles          // the server's certificate, if it uses one
 
 	timelineIsCurrent bool              // the control file has the current timeline
 	configured        map[string]string // the settings from the configuration files and the command line
+}
+
+// LoadsCitus reports whether the server's shared_preload_libraries includes Citus.
+func (a Adoption) LoadsCitus() bool {
+	return slices.ContainsFunc(strings.Split(a.configured["shared_preload_libraries"], ","), func(library string) bool {
+		return strings.TrimSuffix(filepath.Base(strings.Trim(library, `" `)), ".so") == "citus"
+	})
 }
 
 // TLSFiles holds the paths of the certificate, key and CA file that a server used before it was adopted.
@@ -147,7 +154,7 @@ func (ad *Adopter) adjustableSettings() []string {
 	for name, v := range base.Managed() {
 		base.Parameters = map[string]string{name: v}
 		// Citus settings are fixed, and unknown to a stopped server.
-		if base.Validate() == nil && !strings.HasPrefix(name, "citus.") {
+		if base.Validate() == nil && pgconf.WhyForbidden(name) == "" && !strings.HasPrefix(name, "citus.") {
 			out = append(out, name)
 		}
 	}
@@ -219,12 +226,17 @@ func (ad *Adopter) findConfigFile() string {
 	return ""
 }
 
+// inspectSQL describes a running server. In the object "own", a later key replaces an earlier one. The values in the
+// files replace those of pg_settings, which hides every parameter that this session overrides, and shows 0 for the TCP
+// parameters over a Unix socket.
 const inspectSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
 	'timeline', ` + host.CurrentTimelineSQL + `,
 	'bad_lines', (SELECT array_agg(line_number ORDER BY line_number) FROM pg_hba_file_rules WHERE type IS NULL),
 	'settings', (SELECT json_object_agg(name, setting) FROM pg_settings WHERE name = ANY (%s::text[])),
-	'own', (SELECT json_object_agg(lower(name), current_setting(name)) FROM pg_settings
-		WHERE source IN ('configuration file', 'command line')));
+	'own', (SELECT json_object_agg(name, value ORDER BY precedence) FROM (
+		SELECT lower(name), current_setting(name), CASE source WHEN 'command line' THEN 3 ELSE 1 END
+		FROM pg_settings WHERE source IN ('configuration file', 'command line')
+		UNION ALL SELECT lower(name), setting, 2 FROM pg_file_settings WHERE applied) s (name, value, precedence)));
 `
 
 // inspectRunning queries the settings of a running server over its Unix socket, logged in as PostgreSQL's OS user.

@@ -70,16 +70,11 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 		}
 		out = append(out, note)
 	}
-	if len(a.Parameters) > 0 {
-		out = append(out, "the server's other parameters are now in postgresql.parameters of Matriarch's "+
-			"configuration file, and are copied to every node that joins: change them in that file")
-	}
 	return out
 }
 
-// selectKeptParameters chooses which parameters of an existing server are copied into Matriarch's configuration file
-// (postgresql.parameters) when Matriarch takes the server over. If they were not copied, Matriarch's defaults would
-// override some of them, and new nodes would not get the others.
+// selectKeptParameters chooses which parameters of an existing server Matriarch keeps when it takes the server over. If
+// they were not copied, Matriarch's defaults would override some of them, and new nodes would not get the others.
 func (ad *Adopter) selectKeptParameters(values, configured map[string]string) map[string]string {
 	// Validate for this many databases, so that a value stays valid when databases are added.
 	const assumedDatabases = 16
@@ -100,8 +95,7 @@ func (ad *Adopter) selectKeptParameters(values, configured map[string]string) ma
 			Parameters: map[string]string{name: v}, Citus: ad.Host.Citus, Databases: assumedDatabases,
 		}
 		if _, kept := out[name]; kept || slices.Contains(hostSpecificSettings, name) ||
-			strings.ContainsAny(v, "\r\n") ||
-			one.Validate() != nil {
+			strings.ContainsAny(v, "\r\n") || pgconf.WhyForbidden(name) != "" || one.Validate() != nil {
 			continue
 		}
 		out[name] = v

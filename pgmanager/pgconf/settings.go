@@ -58,7 +58,7 @@ const (
 
 // forbidden lists the settings that a user may not set, because they name files or recovery targets that Matriarch
 // chooses, or endanger the data. If a user's file sets one anyway, for instance on an adopted server, Matriarch
-// overrides it with the value in the field safe.
+// overrides it with the value in the field safe. A user may set exactly that value.
 var forbidden = map[string]struct {
 	why    string
 	safe   *string // nil if no override is needed or possible
@@ -264,6 +264,7 @@ func (s Settings) ValidateParameter(name string) error {
 	switch {
 	case strings.ContainsRune(value, 0):
 		return errors.New("the value contains a zero byte")
+	case forbidden[name].safe != nil && SameValue(*forbidden[name].safe, value):
 	case forbidden[name].why != "":
 		return fmt.Errorf("cannot be set: %s; omit this parameter", forbidden[name].why)
 	case isFixed && !SameValue(fixed, value) && !slices.Contains(AgentAppliedSettings, name):

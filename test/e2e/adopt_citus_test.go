@@ -48,7 +48,7 @@ func legacyCitus(t *testing.T, c *cluster.Cluster) (coord, w3, w7 *legacy) {
 	databases := []string{"postgres", "shop"}
 	server := func(name string, group int) *legacy {
 		l := newLegacy(t, c, name, "shared_preload_libraries = citus", "citus.recover_2pc_interval = -1",
-			"citus.node_conninfo = 'sslmode=prefer'")
+			"citus.node_conninfo = 'sslmode=prefer'", fmt.Sprintf("shop.origin = %d", group))
 		l.Group = group
 		l.editFile("pg_hba.conf", func(s string) string { return "host all all 127.0.0.0/8 trust\n" + s })
 		for _, db := range databases {
@@ -131,6 +131,11 @@ func TestAdoptCitus(t *testing.T) {
 	if now := coord.psql("shop", rows); now != before || w3.PID(cluster.Postmaster) != running {
 		t.Errorf("the worker was restarted, or the rows %s became %s", before, now)
 	}
+
+	// Each group keeps its own parameters and access rules.
+	waitQueryResult(c, w3.Node, "shop", "SELECT setting::int FROM pg_file_settings WHERE name = 'shop.origin' "+
+		"AND sourcefile LIKE '%/managed.conf'", 3)
+	wantRefusal(t, coord.CLI("config", "set", "--add-hba", "host shop old all reject"), "no effect on a1, c1")
 
 	w7.stopServer(syscall.SIGINT)
 	waitOutput(c, "b1 of group 7 has joined", func() cluster.Result { return join(w7.Node) })

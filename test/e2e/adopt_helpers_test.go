@@ -147,9 +147,9 @@ func (l *legacy) stopServer(sig syscall.Signal) {
 }
 
 // adopt runs bootstrap --adopt and returns its standard error.
-func (l *legacy) adopt(c *cluster.Cluster) string {
+func (l *legacy) adopt(c *cluster.Cluster, flags ...string) string {
 	l.t.Helper()
-	r := l.BootstrapOnly("--adopt")
+	r := l.BootstrapOnly(append(flags, "--adopt")...)
 	if r.Code != 0 {
 		l.t.Fatalf("bootstrap --adopt: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}

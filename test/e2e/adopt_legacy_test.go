@@ -141,7 +141,7 @@ func TestAdoptStoppedServer(t *testing.T) {
 			w.waitOrder()
 			l.stopServer(sig)
 			before := inode(t, l.DataDir())
-			l.adopt(c)
+			l.adopt(c, "--database", "app")
 			l.Start()
 			c.WaitPrimary(0)
 			w.waitOrder()

@@ -65,7 +65,7 @@ func dryRunFlag() cli.Flag {
 }
 
 func forceFlag() cli.Flag {
-	return cmdutil.BoolFlag("force", "continue even if some servers cannot validate the change")
+	return cmdutil.BoolFlag("force", "continue even if some servers cannot validate the change, or override it")
 }
 
 func parameterFlag() cli.Flag {

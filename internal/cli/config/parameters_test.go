@@ -70,7 +70,7 @@ func newParameterFake(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 func TestSetParameters(t *testing.T) {
 	f := newParameterFake(t)
 	got := clitest.Invoke(t, f, "", "config", "set", "-p", "Work_Mem=64MB", "-p", "max_connections=300",
-		"-p", "geqo=off", "--add-hba", "host app app 10.0.0.0/8 scram-sha-256")
+		"-p", "geqo=off", "--force", "--add-hba", "host app app 10.0.0.0/8 scram-sha-256")
 	clitest.Golden(t, "config-set-parameters", got.Out)
 	if got.Code != 0 {
 		t.Fatal(got)
@@ -355,12 +355,16 @@ func TestInvalidAccessRuleIsQuotedWithoutIndex(t *testing.T) {
 	clitest.WantPhrases(t, got.Err, "matriarch: config set", `invalid pg_hba.conf line "host all all"`)
 }
 
-func TestSetWarnsOfOverrideInConfigurationFile(t *testing.T) {
+func TestSetFailsIfOverriddenInConfigurationFile(t *testing.T) {
 	f := newParameterFake(t)
 	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]settings.Change, error) {
 		return []settings.Change{{Name: "work_mem", Current: "8MB", New: "32MB", NodeValue: "8MB"}}, nil
 	}
 	got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=32MB")
+	if got.Code != 1 || len(f.Submitted) > 0 || !strings.Contains(got.Err, "would have no effect on coord-1") {
+		t.Errorf("exit %d, submitted %v: %s", got.Code, f.Submitted, got.Err)
+	}
+	got = clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=32MB", "--force")
 	clitest.WantPhrases(t, got.Out, "warning: the new value is not in effect", "work_mem on coord-1",
 		"'matriarch config import'")
 }

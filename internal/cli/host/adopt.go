@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/objection"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
@@ -28,9 +29,11 @@ const adoptedSuperuser = "matriarch"
 // initialData describes existing data with which the first node of a group starts: the data directory of a server that
 // Matriarch takes over (--adopt), or a restored backup of another cluster. The zero value means that there is none.
 type initialData struct {
-	topology  citus.Topology
-	origin    fsm.Origin
-	databases []string
+	topology   citus.Topology
+	origin     fsm.Origin
+	databases  []string
+	parameters fsm.Parameters // of an adopted server, for the cluster state
+	notes      []string       // what an adoption changes
 	// install prepares the data directory to run in the cluster. Its argument has the cluster's passwords.
 	install func(*pgmanager.Instance) error
 }
@@ -57,7 +60,7 @@ func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, secret
 // databases it contains. These databases replace the command's list of databases, or are added to that list if
 // keepDatabases is true.
 func (data initialData) addToBootstrap(first *fsm.Bootstrap, keepDatabases bool) {
-	first.Origin = data.origin
+	first.Origin, first.Adopted = data.origin, data.parameters
 	set := &first.Settings
 	if len(data.databases) > 0 && !keepDatabases {
 		set.Databases = nil
@@ -76,36 +79,52 @@ func openInstance(f *cmdutil.Factory, cfg pghost.Config) (*pgmanager.Instance, e
 	return pgmanager.New(cfg, slog.New(slog.NewTextHandler(f.Err, nil)))
 }
 
-// inspectAdoptedData inspects the existing PostgreSQL server that --adopt takes over, and copies the server's settings
-// into cfg. The server may be running or stopped. The argument wantGroup is the value of --group, or nil. isWorker is
-// true for join, and false for bootstrap.
+// inspectServer examines the server that --adopt takes over, and reads its Citus metadata. If the server does not load
+// Citus, inspectServer disables Citus in cfg.
+func inspectServer(
+	ctx context.Context, f *cmdutil.Factory, cfg *config.Config,
+) (a adopt.Adoption, topology citus.Topology, err error) {
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+	if err != nil {
+		return a, nil, err
+	}
+	m, err := openInstance(f, pgcfg)
+	if err != nil {
+		return a, nil, err
+	}
+	defer m.Close()
+	if a, err = m.Adopter.Inspect(ctx); err != nil || !cfg.Citus.Enabled {
+		return a, nil, err
+	}
+	if !a.LoadsCitus() {
+		cfg.Citus.Enabled = false
+		return inspectServer(ctx, f, cfg) // Without Citus, other parameters can be kept.
+	}
+	if topology, err = readCitusMetadata(ctx, m, a); err != nil {
+		return a, nil, fmt.Errorf("could not adopt %s: %w", pgcfg.DataDir, err)
+	}
+	return a, topology, nil
+}
+
+// inspectAdoptedData inspects the existing PostgreSQL server that --adopt takes over, and copies the settings that
+// belong to this host into cfg. The server may be running or stopped. The argument wantGroup is the value of --group,
+// or nil. isWorker is true for join, and false for bootstrap.
 func inspectAdoptedData(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, wantGroup *fsm.GroupID, isWorker bool,
 ) (data initialData, err error) {
 	cfg.PostgreSQL.Superuser = adoptedSuperuser
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+	a, topology, err := inspectServer(ctx, f, cfg)
 	if err != nil {
 		return data, err
 	}
-	m, err := openInstance(f, pgcfg)
-	if err != nil {
-		return data, err
+	data = initialData{
+		topology: topology, origin: fsm.Origin{Awaited: topology.Workers()}, databases: topology.Databases(),
+		parameters: fsm.Parameters{Values: a.Parameters, HBA: a.HBA},
 	}
-	defer m.Close()
-	a, err := m.Adopter.Inspect(ctx)
-	if err != nil {
-		return data, err
+	if err := objection.Join(adoptGroup(cfg, topology, wantGroup, isWorker), data.parameters.Validate()); err != nil {
+		return data, fmt.Errorf("could not adopt %s: %w", cfg.Complete().PostgreSQL.DataDir, err)
 	}
-	if cfg.Citus.Enabled {
-		data.topology, err = readCitusMetadata(ctx, m, a)
-	}
-	if err == nil {
-		err = adoptGroup(cfg, data.topology, wantGroup, isWorker)
-	}
-	if err != nil {
-		return data, fmt.Errorf("could not adopt %s: %w", pgcfg.DataDir, err)
-	}
-	cfg.PostgreSQL.HBA, cfg.PostgreSQL.Parameters, cfg.PostgreSQL.SocketDir = a.HBA, a.Parameters, a.SocketDir
+	cfg.PostgreSQL.SocketDir = a.SocketDir
 	if a.TLS.CertFile != "" {
 		certs := &cfg.Certificates
 		certs.CertFile, certs.KeyFile, certs.CAFile = a.TLS.CertFile, a.TLS.KeyFile, a.TLS.CAFile
@@ -114,20 +133,35 @@ func inspectAdoptedData(
 		return data, fmt.Errorf("the adopted server's settings are not valid in a Matriarch configuration file: %w",
 			err)
 	}
-	data.origin.Awaited, data.databases = data.topology.Workers(), data.topology.Databases()
-	if !isWorker && len(data.origin.Awaited) > 0 {
-		a.Notes = append(a.Notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+
-			"otherwise Citus may roll back part of a distributed transaction while an adopted server starts")
-	}
+	data.notes = listAdoptionNotes(ctx, *cfg, a, !isWorker && len(data.origin.Awaited) > 0)
 	data.install = func(m *pgmanager.Instance) error {
 		err := m.Adopter.Adopt(ctx, a)
 		if err == nil {
-			f.Note(append(a.Notes, pgconf.WarnOfWeakHBALines(a.HBA)...)...)
-			f.Note(wording.Describe(serverconfig.FindOwnExposure(ctx, *cfg)))
+			f.Note(data.notes...)
 		}
 		return err
 	}
 	return data, nil
+}
+
+// listAdoptionNotes returns what the operator must know about the adoption of a server.
+func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption, hasWorkers bool) []string {
+	notes, command := slices.Clone(a.Notes), "matriarch config set"
+	if cfg.Citus.Enabled {
+		command += fmt.Sprintf(" --group %d", cfg.Node.Group)
+	}
+	notes = append(notes, fmt.Sprintf("the server's other parameters and its pg_hba.conf lines go into the cluster "+
+		"state, which every node stores, including any passwords in them: change them with '%s'", command))
+	if hasWorkers {
+		notes = append(notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+
+			"otherwise Citus may roll back part of a distributed transaction while an adopted server starts")
+	}
+	withRules := cfg
+	withRules.PostgreSQL.HBA = a.HBA
+	if exposure := serverconfig.FindOwnExposure(ctx, withRules); exposure.Code != "" {
+		notes = append(notes, wording.Describe(exposure))
+	}
+	return append(notes, pgconf.WarnOfWeakHBALines(a.HBA)...)
 }
 
 func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Topology, err error) {

@@ -1,13 +1,16 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,6 +24,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/objection"
+	"matriarch/internal/ops"
 	"matriarch/internal/ops/credentials"
 	"matriarch/internal/tty"
 	"matriarch/internal/view/wording"
@@ -83,6 +87,12 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (
 	settings.TTL = c.Duration("ttl")
 	if opts.adopt { // The server's present clients keep their access.
 		settings.PostgresTLS, settings.ClosedByDefault = fsm.LinksOff, false
+		if !opts.hasDatabases { // An existing server gets no new database by default.
+			settings.Databases = nil
+		}
+	}
+	if c.IsSet("from-backup") && f.DryRun {
+		errs = append(errs, cmdutil.Usagef("--dry-run cannot be used with --from-backup"))
 	}
 	if c.IsSet("from-backup") {
 		opts.fromBackup, err = readFromBackupFlags(c)
@@ -136,6 +146,13 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	}
 	m.command.Settings.Citus, m.id.Fixed = cfg.Citus.Enabled, identity.FixedKeysOf(cfg)
 	data.addToBootstrap(&m.command, opts.hasDatabases)
+	// The first run of the agent could not recover from a refusal of this command.
+	if err := ops.AsError(fsm.NewState().Simulate(f.Now(), m.command)); err != nil {
+		return fmt.Errorf("cannot create the cluster: %w", err)
+	}
+	if err := f.StopIfDryRun(ctx, describeBootstrap(m.command, data.notes)); err != nil {
+		return err
+	}
 	if err := m.write(dir); err != nil {
 		return err
 	}
@@ -150,6 +167,25 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 			wording.JoinHint(data.origin, g)))
 	}
 	return m.print(f, cfg.Node.Group)
+}
+
+// describeBootstrap returns the text of a dry run. It omits the values of parameters, which may contain passwords.
+func describeBootstrap(c fsm.Bootstrap, notes []string) string {
+	kind := "PostgreSQL cluster without Citus"
+	if c.Settings.Citus {
+		kind = "Citus cluster"
+	}
+	lines := []string{
+		fmt.Sprintf("This host becomes node %s of a new %s.", c.Node.Name, kind),
+		"Managed databases: " + cmp.Or(strings.Join(c.Settings.Databases, ", "), "none"),
+	}
+	if names := slices.Sorted(maps.Keys(c.Adopted.Values)); len(names) > 0 {
+		lines = append(lines, "Parameters that keep their values: "+strings.Join(names, ", "))
+	}
+	for _, note := range notes {
+		lines = append(lines, "note: "+note)
+	}
+	return strings.Join(lines, "\n")
 }
 
 // checkDataForBootstrap requires an empty data directory for a new cluster, and a non-empty one for an adoption.

@@ -9,7 +9,7 @@ import (
 
 // Effects classifies the commands of this package.
 var Effects = cmdutil.Effects{
-	"bootstrap":                cmdutil.Changing,
+	"bootstrap":                cmdutil.Disruptive,
 	"container check-peers":    cmdutil.ReadOnly,
 	"container check-ready":    cmdutil.ReadOnly,
 	"container create-secrets": cmdutil.Changing,

@@ -194,6 +194,7 @@ func requestMembership(
 		return res, false, err
 	}
 	req, err := newJoinRequest(cfg.Complete(), pending, pgMajor)
+	req.Parameters, req.HBA = data.parameters.Values, data.parameters.HBA
 	if from := data.origin.Source; from != nil {
 		req.Point = from.Point
 	}
@@ -209,12 +210,12 @@ func requestMembership(
 	if res, err = transport.Join(joinCtx, network, opts.addr, opts.token, req); err != nil {
 		return res, !transport.ProvesNodeNotAdded(err), err
 	}
-	localParameters := maps.Clone(cfg.PostgreSQL.Parameters)
+	localParameters, localHBA := maps.Clone(cfg.PostgreSQL.Parameters), cfg.PostgreSQL.HBA
 	if err := applyJoinResponse(identity.Dir(cfg.StateDir), cfg, pending, res); err != nil {
 		return res, true, err
 	}
 	if opts.adopt { // An adopted worker keeps its own parameters, and does not get the coordinator's.
-		cfg.PostgreSQL.Parameters = localParameters
+		cfg.PostgreSQL.Parameters, cfg.PostgreSQL.HBA = localParameters, localHBA
 	}
 	if err := data.installFor(f, *cfg, res.Secrets); err != nil {
 		return res, true, fmt.Errorf("%w; then repeat this command", err)

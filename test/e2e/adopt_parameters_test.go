@@ -1,0 +1,83 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/internal/pgsql"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/pgtest"
+)
+
+// TestAdoptionKeepsParameters adopts a plain server without --no-citus. The server's parameters are in a file outside
+// the data directory, and Matriarch's own sessions override most of them.
+func TestAdoptionKeepsParameters(t *testing.T) {
+	t.Parallel()
+	c := cluster.New(t)
+	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	l := newLegacy(t, c, "n1", "include_if_exists = '../sock/site.conf'", "fsync = on")
+	want := map[string]string{
+		"TimeZone": "Europe/Berlin", "search_path": "shop, public", "statement_timeout": "1min", "work_mem": "7MB",
+		"default_transaction_isolation": "repeatable read", "tcp_keepalives_idle": "900", "shop.region": "north",
+	}
+	var conf []byte
+	for name, value := range want {
+		conf = fmt.Appendf(conf, "%s = '%s'\n", name, value)
+	}
+	l.must(os.WriteFile(filepath.Join(l.sock, "site.conf"), conf, 0o644))
+	l.psql("postgres", "SELECT pg_reload_conf()")
+
+	r := l.BootstrapOnly("--adopt", "--dry-run")
+	roles := l.psql("postgres", "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'matriarch%'")
+	if r.Code != 0 || !strings.Contains(r.Out, "without Citus") || roles != "0" {
+		t.Fatalf("the dry run exited with %d, and created %s roles:\n%s%s", r.Code, roles, r.Out, r.Err)
+	}
+	c.Adopt(l.Node) // It would be refused if the dry run had written the node's files.
+	c.WaitPrimary(0)
+	standby := c.Join(0, "n2")[0]
+	c.WaitHealthy()
+	if l.psql("postgres", "SELECT count(*) FROM pg_database WHERE datname = 'app'") != "0" {
+		t.Error("the adoption has created a database")
+	}
+
+	checkAsClient := func(n *cluster.Node) error {
+		cfg, err := pgx.ParseConfig("postgres://shop@" + n.PG() + "/shop")
+		l.must(err)
+		cfg.Password = shopPassword
+		conn, err := pgx.ConnectConfig(t.Context(), cfg)
+		defer pgsql.Close(conn)
+		for name, value := range want {
+			var got string
+			if err == nil {
+				err = conn.QueryRow(t.Context(), "SHOW "+name).Scan(&got)
+			}
+			if err == nil && got != value {
+				err = fmt.Errorf("%s is %q on %s, want %q", name, got, n.Name, value)
+			}
+		}
+		return err
+	}
+	l.must(checkAsClient(standby))
+
+	want["work_mem"] = "9MB"
+	mustRun(t, l.Node, "config", "set", "-p", "work_mem=9MB", "-p", "fsync=on")
+	for _, n := range c.Nodes {
+		c.Eventually("the new value is in effect", func() error { return checkAsClient(n) })
+	}
+
+	r = l.CLI("config", "set", "--add-hba", "host shop shop all reject")
+	if r.Code != 0 || !strings.Contains(r.Out, "require a restart") {
+		t.Fatalf("the command does not say that the adopted server needs a restart:\n%s%s", r.Out, r.Err)
+	}
+	mustRun(t, l.Node, "restart", "--all", "--pending", "--yes")
+	for _, n := range c.Nodes {
+		if err := checkAsClient(n); pgsql.State(err) != "28000" {
+			t.Errorf("%s does not reject the role: %v", n.Name, err)
+		}
+	}
+}
