@@ -60,7 +60,9 @@ var (
 		Token: &Token{ID: "t", Uses: 3},
 	}
 	members = []Command{
-		boot, Join{Node: node("b", 0), Token: "t"}, Join{Node: node("c", 0), Token: "t"},
+		boot,
+		Join{Node: node("b", 0), Token: "t"},
+		Join{Node: node("c", 0), Token: "t"},
 		Join{Node: node("w", 1), Token: "t"},
 	}
 	initialized = seq(members, Claim{0, "a"}, Initialised{0, "a", "sys", 1})

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -48,19 +49,38 @@ func (c Bootstrap) apply(e transition) Result {
 }
 
 // putAdoptedParameters stores the parameters and access rules of an adopted server, unless there are none. With Citus
-// they apply only to the server's group, because values such as archive_command differ between groups.
+// they apply only to the server's group, because values such as archive_command differ between groups. Worker groups
+// that are created later get the coordinator's libraries and access rules, since the default rules admit more clients.
 func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
-	put := ParametersPut{
-		Scope: ClusterScope, Base: e.Cluster.Parameters.Revision, By: Author{Kind: AuthorMatriarch},
-		Parameters: Parameters{Values: adopted.Values, HBA: adopted.HBA},
-	}
-	if put.Parameters.Equal(Parameters{}) {
+	switch adopted = (Parameters{Values: adopted.Values, HBA: adopted.HBA}); {
+	case adopted.Equal(Parameters{}):
 		return done
+	case !e.Cluster.Settings.Citus:
+		return putBaseline(e, ClusterScope, adopted)
+	case g == 0:
+		inherited := Parameters{Values: maps.Clone(adopted.Values), HBA: adopted.HBA}
+		maps.DeleteFunc(inherited.Values, func(name, _ string) bool { return name != "shared_preload_libraries" })
+		if res := putBaseline(e, WorkersScope, inherited); !res.OK {
+			return res
+		}
 	}
-	if e.Cluster.Settings.Citus {
-		put.Scope = GroupScope(g)
+	return putBaseline(e, GroupScope(g), adopted)
+}
+
+// putBaseline stores the parameters of a scope as if the scope had always had them, so that no rollback removes them.
+func putBaseline(e transition, scope Scope, p Parameters) Result {
+	all := &e.Cluster.Parameters
+	res := ParametersPut{Scope: scope, Base: all.Revision, Parameters: p, By: Author{Kind: AuthorMatriarch}}.apply(e)
+	if !res.OK {
+		return res
 	}
-	return put.apply(e)
+	all.Changes = slices.Clone(all.Changes)
+	for i, change := range all.Changes {
+		if change.Scope == scope {
+			all.Changes[i].Previous = all.Scopes[scope]
+		}
+	}
+	return done
 }
 
 // Claim is the command that chooses the node which may create a group's first data directory.

@@ -17,3 +17,28 @@ func TestAwaitedGroup(t *testing.T) {
 		t.Errorf("%+v; awaited before %v, after %v", res, s.Cluster.Origin.Awaited, o.Awaited)
 	}
 }
+
+func TestAdoptedParametersBelongToTheirGroup(t *testing.T) {
+	adopted := func(name string) Parameters {
+		rules := []string{"local all " + name + " peer"}
+		return Parameters{Values: map[string]string{"archive_command": name}, HBA: rules}
+	}
+	first := Bootstrap{
+		ClusterID: "c", Incarnation: 1, Settings: DefaultSettings(), Node: node("a", 0),
+		Token: &Token{ID: "t", Uses: 9}, Origin: Origin{Awaited: []GroupID{3}}, Adopted: adopted("a"),
+	}
+	first.Settings.Citus = true
+	s, _ := applyAll(t, NewState(), first, Join{Node: node("b", 3), Token: "t", Adopted: adopted("b")},
+		Join{Node: node("new", 4), Token: "t", Adopted: adopted("ignored")})
+	for id, want := range map[NodeID]Parameters{"a": adopted("a"), "b": adopted("b"), "new": {HBA: adopted("a").HBA}} {
+		if got := s.ParametersOf(id, s.RevisionOf(id)); !got.Equal(want) {
+			t.Errorf("%s has %+v, want %+v", id, got, want)
+		}
+	}
+	earliest, _ := s.Cluster.Parameters.ScopesAt(0)
+	for scope, current := range s.Cluster.Parameters.Scopes {
+		if !earliest[scope].Equal(current) {
+			t.Errorf("a rollback would change %s to %+v", scope, earliest[scope])
+		}
+	}
+}

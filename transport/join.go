@@ -92,8 +92,9 @@ type JoinResponse struct {
 	Peers       []PeerAddr        `json:"peers"`
 	ServerTime  time.Time         `json:"server_time"`
 	Settings    json.RawMessage   `json:"settings,omitempty"`
-	Rotation    *Rotation         `json:"rotation,omitempty"` // while the CA is being replaced
-	Warnings    []string          `json:"warnings,omitempty"` // for the operator who runs the join
+	Rotation    *Rotation         `json:"rotation,omitempty"`  // while the CA is being replaced
+	Warnings    []string          `json:"warnings,omitempty"`  // for the operator who runs the join
+	Libraries   string            `json:"libraries,omitempty"` // the group's shared_preload_libraries
 }
 
 // Rotation contains the additional CAs that are trusted while the cluster's CA is being replaced: the next CA and the

@@ -102,7 +102,7 @@ func newDryRunFake() *clitest.Fake {
 func TestDryRunChangesNothing(t *testing.T) {
 	// These commands need files or a special state, and have their dry runs tested elsewhere.
 	covered := []string{
-		"config apply", "config edit", "config import", "config rollback", "context remove",
+		"bootstrap", "config apply", "config edit", "config import", "config rollback", "context remove",
 		"demo down", "demo kill", "demo stop", "recover", "reset-raft", "restore", "snapshot restore", "uninstall",
 	}
 	inMaintenance := func(f *clitest.Fake) {

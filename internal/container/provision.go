@@ -39,7 +39,8 @@ func (e *entryPoint) provision(ctx context.Context, pgMajor int) {
 	e.repeatStep(ctx, e.startup, "reach the cluster", e.revokeInvitation)
 	e.repeatStep(ctx, e.startup, "apply MATRIARCH_SETTINGS", e.applySettings)
 	e.repeatStep(ctx, e.startup, "prepare the database", func(ctx context.Context, r *ops.Runner, s view.Status) error {
-		err, g := prepare(ctx, r, s), s.State.Groups[e.env.Group]
+		g := s.State.Groups[e.env.Group]
+		err := prepare(ctx, r, s)
 		if errors.Is(err, errRoleNotReplicated) && g.IsOpen() && s.State.Name(g.Lease.Holder) != e.env.Name {
 			return nil
 		}

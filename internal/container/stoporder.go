@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/view"
 )
 
-const maxElectionTime = 5 * time.Second // of a Raft leader
+const maxRaftElectionTime = 5 * time.Second
 
 // awaitTurnToStop waits up to Environment.StopWait until the cluster can do without this node. Kubernetes updates all
 // StatefulSets at the same time, and knows neither the Raft voters nor the primaries.
@@ -41,7 +41,7 @@ func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
 			leaderlessSince = time.Time{}
 		case leaderlessSince.IsZero():
 			leaderlessSince = time.Now()
-		case time.Since(leaderlessSince) > maxElectionTime: // Waiting cannot preserve a majority that is lost.
+		case time.Since(leaderlessSince) > maxRaftElectionTime: // Waiting cannot preserve a majority that is lost.
 			return
 		}
 		e.isStopping.Store(false)
@@ -76,9 +76,9 @@ func (e *entryPoint) surveyBeforeStop(ctx context.Context, status view.Status) s
 
 func (s stopSurvey) isVoter(id fsm.NodeID) bool { return s.status.Raft.Suffrage[id] == "voter" }
 
-// isOtherStayingNode reports whether n is another node that runs, and is not about to stop. An arbiter and a container
+// remainsAfterStop reports whether n is another node that runs, and is not about to stop. An arbiter and a container
 // with another cluster secret cannot answer, so only their keepalives count.
-func (s stopSurvey) isOtherStayingNode(n fsm.Node) bool {
+func (s stopSurvey) remainsAfterStop(n fsm.Node) bool {
 	_, isSilent := s.status.Silence(n.ID)
 	answer := s.answers[hostOf(n.Peer)]
 	cannotAnswer := n.IsArbiter() || errors.Is(answer.Err, discovery.ErrSecretMismatch)
@@ -96,7 +96,7 @@ func (s stopSurvey) checkMajority() error {
 	for id, n := range s.status.State.Nodes {
 		if s.isVoter(id) {
 			voters++
-			if s.isOtherStayingNode(n) && !s.answers[hostOf(n.Peer)].HasStartedRecently {
+			if s.remainsAfterStop(n) && !s.answers[hostOf(n.Peer)].HasStartedRecently {
 				remaining++
 			}
 		}
@@ -112,6 +112,9 @@ func (s stopSurvey) checkMajority() error {
 func (s stopSurvey) checkSwitchover() error {
 	state := s.status.State
 	g, members := state.Groups[s.self.Group], state.Members(s.self.Group)
+	if len(members) == 1 || g.Retired || g.Lost {
+		return nil
+	}
 	if primary := state.Nodes[g.Lease.Holder]; primary.ID != s.self.ID {
 		if s.answers[hostOf(primary.Peer)].IsStopping || g.Op.BlocksClients() || !g.HasHolder() {
 			return errors.New("a change of primary may need this standby")
@@ -119,17 +122,17 @@ func (s stopSurvey) checkSwitchover() error {
 		return nil
 	}
 	hasCandidate := slices.ContainsFunc(members, func(n fsm.Node) bool {
-		return s.isOtherStayingNode(n) && n.Report.State == fsm.StateStreaming &&
+		return s.remainsAfterStop(n) && n.Report.State == fsm.StateStreaming &&
 			(g.Mode == fsm.Off || g.Sync.Has(n.ID))
 	})
-	if !hasCandidate && len(members) > 1 {
+	if !hasCandidate {
 		return errors.New("no standby can take over")
 	}
 	for _, n := range members { // The switchover may choose any standby, and may ask any standby to confirm commits.
 		_, isSilent := s.status.Silence(n.ID)
-		isUnreachableOrStopping := n.ID != s.self.ID && !isSilent && !s.isOtherStayingNode(n)
+		isUnreachableOrStopping := n.ID != s.self.ID && !isSilent && !s.remainsAfterStop(n)
 		if isUnreachableOrStopping || s.answers[hostOf(n.Peer)].HasStartedRecently {
-			return fmt.Errorf("standby %s is stopping, or DNS may still return its former address", n.Name)
+			return fmt.Errorf("standby %s is stopping or unreachable, or DNS may return its former address", n.Name)
 		}
 	}
 	return nil

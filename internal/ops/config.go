@@ -25,7 +25,7 @@ type ConfigOptions struct {
 	Merge bool
 
 	DryRun bool
-	Force  bool // Continues although some servers cannot validate parameters, or override them.
+	Force  bool // Saves parameters that some servers cannot validate, or would not use.
 	// CreateRepository creates the backup repository if it is missing. Without the option, a newly configured
 	// repository must exist already.
 	CreateRepository bool

@@ -88,7 +88,7 @@ func (r *Runner) ChangeParameters(
 
 // parameterEdit describes how to compute the new PostgreSQL parameters of a scope from its current parameters.
 type parameterEdit struct {
-	isImport          bool
+	isImport          bool // The values come from the nodes' configuration files.
 	scope             fsm.Scope
 	apply             func(fsm.Parameters) (fsm.Parameters, error)
 	merge             bool   // Applies the edit again after a concurrent change, instead of failing.

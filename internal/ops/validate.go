@@ -116,12 +116,13 @@ func (r *Runner) validateParameters(
 	if exposure != "" {
 		report.Warnings = append(report.Warnings, exposure)
 	}
-	var overrides error
+	var surprises error
 	if !o.Force && !o.allowOverrides {
-		overrides = objection.Join(report.checkNotOverriddenByFiles(fsm.ChangedParameters(old, next)),
-			checkRulesReach(changed, nodes, newHBA))
+		names := fsm.ChangedParameters(old, next)
+		surprises = objection.Join(report.checkNotOverriddenByFiles(names), checkRulesNotDropped(s, changed, nodes),
+			checkRulesNotOverridden(changed, nodes, newHBA), checkValuesApply(changed, nodes, names, next))
 	}
-	switch refusals := objection.Join(badLines, report.collectRefusals(), overrides); {
+	switch refusals := objection.Join(badLines, report.collectRefusals(), surprises); {
 	case refusals != nil:
 		return nil, &InvalidError{refusals}
 	case unvalidated != nil && !o.Force:
@@ -192,37 +193,6 @@ func (p *ParameterReport) collectRefusals() error {
 		}
 	}
 	return objection.Join(refusals...)
-}
-
-// checkNotOverriddenByFiles returns an error for each of the named parameters whose new value a node's configuration
-// file would override.
-func (p *ParameterReport) checkNotOverriddenByFiles(names []string) error {
-	var errs []error
-	for _, c := range p.Changes {
-		if c.NodeValue != "" && c.NodeValue != c.New && !c.Default && slices.Contains(names, c.Name) {
-			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because the node's "+
-				"configuration file overrides it: remove the value from that file and run 'matriarch reload', or use "+
-				"--force", c.Name, strings.Join(c.Nodes, ", ")))
-		}
-	}
-	return objection.Join(errs...)
-}
-
-// checkRulesReach returns an error if new pg_hba.conf lines would not apply to all the given nodes, because a narrower
-// scope replaces the lines. The state must already contain the new lines.
-func checkRulesReach(s *fsm.State, nodes []fsm.Node, newLines []string) error {
-	var missed []string
-	for _, n := range nodes {
-		if len(Subtract(newLines, s.ParametersOf(n.ID, s.RevisionOf(n.ID)).HBA)) > 0 {
-			missed = append(missed, n.Name)
-		}
-	}
-	if len(missed) == 0 {
-		return nil
-	}
-	slices.Sort(missed)
-	return fmt.Errorf("the new pg_hba.conf lines would have no effect on %s, because a more specific list replaces "+
-		"them: add them to the scope that 'matriarch config show' names, or use --force", strings.Join(missed, ", "))
 }
 
 // listScopeNodes returns the database nodes that receive the parameters of a scope.

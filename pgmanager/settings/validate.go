@@ -96,15 +96,15 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 	}
 	rules, err := validateRules(ctx, v.host, now.HBA, next.HBA)
 	if err == nil && len(rules) == 0 && !slices.Equal(now.HBA, next.HBA) {
-		rules, err = v.describeIneffectiveRules(next.HBA)
+		rules, err = v.describeRuleChange(next.HBA)
 	}
 	_, mappings := checkNamedFiles(v.host, "pg_ident.conf", now.Ident, next.Ident, expandMap)
 	return slices.Concat(out, rules, mappings), err
 }
 
-// describeIneffectiveRules returns a Change if new pg_hba.conf lines would not take effect at once. The node's file may
+// describeRuleChange returns a Change if new pg_hba.conf lines would not take effect at once. The node's file may
 // override them, and an adopted server reads its original pg_hba.conf until its first restart.
-func (v *Validator) describeIneffectiveRules(lines []string) ([]Change, error) {
+func (v *Validator) describeRuleChange(lines []string) ([]Change, error) {
 	change := Change{Name: "pg_hba.conf", New: "changed rules", When: AtOnce}
 	adoption, err := host.ReadAdoptionRecord(v.host.Config)
 	switch {

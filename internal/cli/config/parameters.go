@@ -65,7 +65,7 @@ func dryRunFlag() cli.Flag {
 }
 
 func forceFlag() cli.Flag {
-	return cmdutil.BoolFlag("force", "continue even if some servers cannot validate the change, or override it")
+	return cmdutil.BoolFlag("force", "save the change even if some servers cannot validate it, or would not use it")
 }
 
 func parameterFlag() cli.Flag {

@@ -168,7 +168,7 @@ func TestOverriddenParametersAreValidated(t *testing.T) {
 			t.Errorf("%+v", got)
 		}
 	}
-	got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=2MB")
+	got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=2MB", "--force")
 	if got.Code != 0 || strings.Contains(got.Out, settings.AtOnce) ||
 		!strings.Contains(got.Out, "overridden by a more specific setting: work_mem for group 0") {
 		t.Errorf("%+v", got)
@@ -407,6 +407,24 @@ func TestSetWarnsOfRuleThatRejectsEveryClient(t *testing.T) {
 		got := clitest.Invoke(t, newParameterFake(t), "", args...)
 		if got.Code != 0 || strings.Contains(got.Out, "rejects every TCP client") != c.want {
 			t.Errorf("%q: %+v", args, got)
+		}
+	}
+}
+
+func TestChangesOfAdoptedParametersHaveNoSilentEffects(t *testing.T) {
+	const line = "host shop shop 10.0.0.0/8 md5"
+	adopted := fsm.Parameters{Values: map[string]string{"work_mem": "7MB"}, HBA: []string{line}}
+	for want, args := range map[string][]string{
+		"every server has a more specific value": {"-p", "work_mem=9MB"},
+		"a more specific list replaces them":     {"--add-hba", "host all old all reject"},
+		"admit passwords from any address":       {"--group", "0", "--drop-hba", line},
+	} {
+		f := newParameterFake(t, fsm.ParametersPut{Scope: fsm.GroupScope(0), Parameters: adopted},
+			fsm.ParametersPut{Scope: fsm.WorkersScope, Parameters: adopted})
+		f.Leader.State.Cluster.Settings.ClosedByDefault = false
+		got := clitest.Invoke(t, f, "", append([]string{"config", "set", "--yes"}, args...)...)
+		if got.Code != 1 || len(f.Submitted) > 0 || !strings.Contains(got.Err, want) {
+			t.Errorf("%v: %+v", args, got)
 		}
 	}
 }

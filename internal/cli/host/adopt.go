@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
+	"strings"
 
 	"matriarch/citus"
 	"matriarch/fsm"
@@ -14,6 +16,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/objection"
+	"matriarch/internal/redact"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
@@ -98,7 +101,7 @@ func inspectServer(
 	}
 	if !a.LoadsCitus() {
 		cfg.Citus.Enabled = false
-		return inspectServer(ctx, f, cfg) // Without Citus, other parameters can be kept.
+		return inspectServer(ctx, f, cfg) // The minimums of some parameters depend on Citus.
 	}
 	if topology, err = readCitusMetadata(ctx, m, a); err != nil {
 		return a, nil, fmt.Errorf("could not adopt %s: %w", pgcfg.DataDir, err)
@@ -134,6 +137,15 @@ func inspectAdoptedData(
 			err)
 	}
 	data.notes = listAdoptionNotes(ctx, *cfg, a, !isWorker && len(data.origin.Awaited) > 0)
+	if names := listPossibleSecrets(data.parameters); len(names) > 0 {
+		warning := fmt.Sprintf("operators and arbiters will be able to read what looks like a password in %s",
+			strings.Join(names, ", "))
+		if data.notes = append(data.notes, warning); !f.DryRun {
+			if err := f.Confirm("yes", "After the adoption, "+warning+"."); err != nil {
+				return data, fmt.Errorf("%w: %s", err, warning)
+			}
+		}
+	}
 	data.install = func(m *pgmanager.Instance) error {
 		err := m.Adopter.Adopt(ctx, a)
 		if err == nil {
@@ -144,14 +156,31 @@ func inspectAdoptedData(
 	return data, nil
 }
 
+// listPossibleSecrets returns the names of the parameters whose values may contain a secret, followed by "pg_hba.conf"
+// if one of its lines does.
+func listPossibleSecrets(p fsm.Parameters) (names []string) {
+	redactor := redact.New(nil)
+	hasSecret := func(text string) bool { return redactor.Clean(text) != text }
+	for _, name := range slices.Sorted(maps.Keys(p.Values)) {
+		// Only the name of an application's parameter can indicate a secret; password_encryption has none.
+		if value := p.Values[name]; hasSecret(value) || strings.Contains(name, ".") && hasSecret(name+"="+value) {
+			names = append(names, name)
+		}
+	}
+	if slices.ContainsFunc(p.HBA, hasSecret) {
+		names = append(names, "pg_hba.conf")
+	}
+	return names
+}
+
 // listAdoptionNotes returns what the operator must know about the adoption of a server.
 func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption, hasWorkers bool) []string {
 	notes, command := slices.Clone(a.Notes), "matriarch config set"
 	if cfg.Citus.Enabled {
 		command += fmt.Sprintf(" --group %d", cfg.Node.Group)
 	}
-	notes = append(notes, fmt.Sprintf("the server's other parameters and its pg_hba.conf lines go into the cluster "+
-		"state, which every node stores, including any passwords in them: change them with '%s'", command))
+	notes = append(notes, fmt.Sprintf("the server's parameters and pg_hba.conf lines go into the cluster state, which "+
+		"operators and arbiters can read: change them with '%s'", command))
 	if hasWorkers {
 		notes = append(notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+
 			"otherwise Citus may roll back part of a distributed transaction while an adopted server starts")

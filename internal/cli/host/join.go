@@ -149,7 +149,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 		return fmt.Errorf("could not write the configuration file: %w", err)
 	}
 	const preload = "shared_preload_libraries"
-	for _, lib := range tools.MissingLibraries(preload, cfg.PostgreSQL.Parameters[preload]) {
+	for _, lib := range tools.MissingLibraries(preload, cmp.Or(cfg.PostgreSQL.Parameters[preload], res.Libraries)) {
 		f.Note("the cluster's PostgreSQL loads " + lib + ", which is not installed on this host: " +
 			"install its package first, or PostgreSQL does not start here")
 	}

@@ -284,6 +284,8 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	if g != 0 && len(s.Members(g)) == 1 {
 		out.Warnings = view.MissingSlotWarnings(s, g)
 	}
+	id := fsm.NodeID(r.NodeID)
+	out.Libraries = s.ParametersOf(id, s.RevisionOf(id)).Values["shared_preload_libraries"]
 	var ca *pki.CA
 	var rot identity.Rotation
 	err := adm.Credentials.Keeper.WithLock(func() (err error) {

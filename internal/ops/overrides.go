@@ -1,0 +1,74 @@
+package ops
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/objection"
+)
+
+// checkNotOverriddenByFiles returns an error for each of the named parameters whose new value a node's configuration
+// file would override.
+func (p *ParameterReport) checkNotOverriddenByFiles(names []string) error {
+	var errs []error
+	for _, c := range p.Changes {
+		if c.NodeValue != "" && c.NodeValue != c.New && !c.Default && slices.Contains(names, c.Name) {
+			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because the node's "+
+				"configuration file overrides it: remove the value from that file and run 'matriarch reload', or use "+
+				"--force", c.Name, strings.Join(c.Nodes, ", ")))
+		}
+	}
+	return objection.Join(errs...)
+}
+
+// checkRulesNotOverridden returns an error if new pg_hba.conf lines would not apply to all the given nodes, because a
+// narrower scope replaces the lines. The state must already contain the new lines.
+func checkRulesNotOverridden(s *fsm.State, nodes []fsm.Node, newLines []string) error {
+	var missed []string
+	for _, n := range nodes {
+		if len(Subtract(newLines, s.ParametersOf(n.ID, s.RevisionOf(n.ID)).HBA)) > 0 {
+			missed = append(missed, n.Name)
+		}
+	}
+	if len(missed) == 0 {
+		return nil
+	}
+	slices.Sort(missed)
+	return fmt.Errorf("the new pg_hba.conf lines would have no effect on %s, because a more specific list replaces "+
+		"them: add them to the scope that 'matriarch config show' names, or use --force", strings.Join(missed, ", "))
+}
+
+// checkValuesApply returns an error for each of the named parameters whose value in next would apply to none of the
+// nodes, because narrower scopes set the parameter too. The state must already contain the new values.
+func checkValuesApply(s *fsm.State, nodes []fsm.Node, names []string, next fsm.Parameters) error {
+	var errs []error
+	for _, name := range names {
+		value, isSet := next.Values[name]
+		applies := func(n fsm.Node) bool {
+			effective := s.ParametersOf(n.ID, s.RevisionOf(n.ID))
+			_, isOnTrial := effective.OnTrial[name]
+			return effective.Values[name] == value || isOnTrial
+		}
+		if isSet && len(nodes) > 0 && !slices.ContainsFunc(nodes, applies) {
+			errs = append(errs, fmt.Errorf("the change of %s would have no effect, because every server has a more "+
+				"specific value: change the scope that 'matriarch config show' names, or use --force", name))
+		}
+	}
+	return objection.Join(errs...)
+}
+
+// checkRulesNotDropped returns an error if a change removes all access rules of a node in a cluster without
+// closed_by_default, such as an adopted one. The default rules of such a cluster admit clients from any address.
+func checkRulesNotDropped(before, after *fsm.State, nodes []fsm.Node) error {
+	for _, n := range nodes {
+		old := before.ParametersOf(n.ID, before.RevisionOf(n.ID))
+		next := after.ParametersOf(n.ID, after.RevisionOf(n.ID))
+		if !before.Cluster.Settings.ClosedByDefault && !hasDefaultRules(old.HBA) && len(next.HBA) == 0 {
+			return fmt.Errorf("the change would replace the pg_hba.conf lines of %s by the default rules, which admit "+
+				"passwords from any address: include the current lines, or the line 'default'", n.Name)
+		}
+	}
+	return nil
+}
