@@ -1,6 +1,10 @@
 package decide
 
-import "matriarch/fsm"
+import (
+	"slices"
+
+	"matriarch/fsm"
+)
 
 // ArchiveView holds the inputs of the decision about a WAL file that PostgreSQL has passed to archive_command.
 type ArchiveView struct {
@@ -62,7 +66,7 @@ var ArchiveRules = []ArchiveRule{
 		"A50", "a standby cannot compare the WAL file with the archive",
 		"most archive commands fail on an existing file, so no file is sent twice; " +
 			"after a failover the archive may have a gap",
-		func(v ArchiveView) bool { return !v.CanCompare }, Discard,
+		func(v ArchiveView) bool { return !v.CanCompare && !v.isOwnUnarchivedFile() }, Discard,
 	},
 	{
 		"A60", "waiting for the primary to archive the WAL file",
@@ -91,6 +95,22 @@ func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().InHistory(v
 func (v ArchiveView) isRecordedPrimary() bool {
 	g := v.group()
 	return g.Lease.Holder == v.Self && g.IsPromotedIn(g.Lease.Epoch)
+}
+
+// isOwnUnarchivedFile reports whether this node has written the file itself, and is or may become primary. No other
+// node has archived such a file. Every server starts as a standby, and a promotion writes its history file before the
+// timeline is recorded, so archive_command can run before the node counts as the primary.
+func (v ArchiveView) isOwnUnarchivedFile() bool {
+	g := v.group()
+	if len(g.Grants) == 0 { // An adopted server starts before its first timeline is recorded.
+		return true
+	}
+	i := slices.IndexFunc(g.Grants, func(grant fsm.Grant) bool { return grant.Timeline == v.File.Timeline })
+	if i >= 0 {
+		return g.Grants[i].Holder == v.Self && (!g.HasHolder() || g.Lease.Holder == v.Self)
+	}
+	isOlder := slices.ContainsFunc(g.Grants, func(grant fsm.Grant) bool { return grant.Timeline > v.File.Timeline })
+	return g.Lease.Holder == v.Self && !isOlder
 }
 
 // MayFetchFromArchive reports whether the standby self may restore a WAL file from the archive. The whole file must

@@ -145,3 +145,33 @@ func TestReservedTimelines(t *testing.T) {
 		t.Errorf("no group: %v", got)
 	}
 }
+
+// TestOwnWALIsKeptWithoutComparison covers an archive_command without a restore_command. Node a has written timeline 2.
+func TestOwnWALIsKeptWithoutComparison(t *testing.T) {
+	adopted := ArchiveView{State: fsm.NewState(), Self: "a", File: segment(1, 140), Enabled: true}
+	if got, rule := ArchiveVerdict(adopted); got != Keep {
+		t.Errorf("before the first timeline is recorded: got %s by rule %s", got, rule)
+	}
+	for _, tc := range []struct {
+		self, holder fsm.NodeID
+		timeline     fsm.Timeline
+		want         Verdict
+	}{
+		{"a", "", 2, Keep},     // The last primary has restarted as a standby.
+		{"a", "a", 2, Keep},    // It has been elected again.
+		{"b", "b", 3, Keep},    // The new timeline is not recorded yet.
+		{"b", "b", 2, Discard}, // The former primary may have archived the file.
+		{"b", "b", 1, Discard},
+		{"a", "b", 2, Discard},
+	} {
+		s := fsm.NewState()
+		s.Groups[0] = fsm.Group{
+			Lease:  fsm.Lease{Holder: tc.holder, Epoch: fsm.Epoch{Inc: 1, N: 1}},
+			Grants: []fsm.Grant{{Holder: "a", Timeline: 2}},
+		}
+		v := ArchiveView{State: s, Self: tc.self, File: segment(tc.timeline, 140), Enabled: true}
+		if got, rule := ArchiveVerdict(v); got != tc.want {
+			t.Errorf("%+v: got %s by rule %s", tc, got, rule)
+		}
+	}
+}

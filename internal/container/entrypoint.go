@@ -39,7 +39,7 @@ const (
 	// quickQueryTimeout bounds a query of other containers, where waiting for a missing one would do harm.
 	quickQueryTimeout = time.Second
 
-	// These limits on the connections to each port keep strangers from exhausting the container's memory.
+	// These limits on the connections to each port keep unauthenticated clients from exhausting the container's memory.
 	maxConnsPerClient = 20
 	maxConns          = 200
 )

@@ -7,14 +7,21 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/objection"
+	"matriarch/pgmanager/pgconf"
 )
 
 // checkNotOverriddenByFiles returns an error for each of the named parameters whose new value a node's configuration
-// file would override.
+// file or postgresql.auto.conf would override.
 func (p *ParameterReport) checkNotOverriddenByFiles(names []string) error {
 	var errs []error
 	for _, c := range p.Changes {
-		if c.NodeValue != "" && c.NodeValue != c.New && !c.Default && slices.Contains(names, c.Name) {
+		switch {
+		case c.Default || !slices.Contains(names, c.Name):
+		case c.AlterSystemValue != "" && !pgconf.SameValue(c.AlterSystemValue, c.New):
+			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because ALTER SYSTEM "+
+				"overrides it: run ALTER SYSTEM RESET %[1]s there, or use --force",
+				c.Name, strings.Join(c.Nodes, ", ")))
+		case c.NodeValue != "" && !pgconf.SameValue(c.NodeValue, c.New):
 			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because the node's "+
 				"configuration file overrides it: remove the value from that file and run 'matriarch reload', or use "+
 				"--force", c.Name, strings.Join(c.Nodes, ", ")))

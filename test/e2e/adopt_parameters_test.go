@@ -1,10 +1,12 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -12,6 +14,7 @@ import (
 	"matriarch/internal/pgsql"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
+	"matriarch/test/harness/soak"
 )
 
 // TestAdoptionKeepsParameters adopts a plain server without --no-citus. The server's parameters are in a file outside
@@ -80,4 +83,29 @@ func TestAdoptionKeepsParameters(t *testing.T) {
 			t.Errorf("%s does not reject the role: %v", n.Name, err)
 		}
 	}
+}
+
+// TestAdoptedArchiveHasNoGap adopts a stopped server whose archive_command has no restore_command.
+func TestAdoptedArchiveHasNoGap(t *testing.T) {
+	soak.Only(t)
+	t.Parallel()
+	c := cluster.New(t)
+	l := newLegacy(t, c, "n1", "archive_mode = on",
+		"archive_command = 'test ! -f ../../n1/sock/%f && cp %p ../../n1/sock/%f'")
+	l.stopServer(syscall.SIGINT)
+	c.Adopt(l.Node)
+	c.WaitPrimary(0)
+	c.Join(0, "n2")
+	for range 3 {
+		c.WaitHealthy()
+		switchOver(c, l.Node, "--yes")
+	}
+	c.Eventually("the archive has all history files and the first segments", func() (err error) {
+		for _, pattern := range []string{"*2.history", "*3.history", "*4.history", "*5.history", "*01", "*02", "*03"} {
+			if found, _ := filepath.Glob(filepath.Join(l.sock, pattern)); len(found) == 0 {
+				err = errors.Join(err, fmt.Errorf("%s is missing", pattern))
+			}
+		}
+		return err
+	})
 }

@@ -373,7 +373,7 @@ func TestDryRunOfEditAndRollbackSubmitsNothing(t *testing.T) {
 	f := newParameterFake(t)
 	clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=32MB")
 	t.Setenv("TMPDIR", t.TempDir())
-	t.Setenv("VISUAL", "sed -i s/32MB/64MB/")
+	t.Setenv("VISUAL", "sed -i s/32MB/48MB/")
 	for _, command := range []string{"edit", "rollback"} {
 		got := clitest.Invoke(t, f, "", "config", command, "--dry-run", "--yes")
 		if got.Code != 0 || !strings.Contains(got.Out, "nothing was changed") || len(f.Submitted) != 1 {

@@ -86,7 +86,7 @@ func Serve(ctx context.Context, l net.Listener, key *Key, h Handler) error {
 	})
 	server := &http.Server{
 		Handler: routes, TLSConfig: key.newTLSConfig(), ReadHeaderTimeout: statusTimeout, IdleTimeout: statusTimeout,
-		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug), // Strangers must not fill the log.
+		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug), // Failed handshakes must not fill the log.
 	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	if err := server.ServeTLS(l, "", ""); !errors.Is(err, http.ErrServerClosed) {

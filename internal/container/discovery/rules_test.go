@@ -8,17 +8,17 @@ import (
 )
 
 var (
-	empty     = Answer{Status: Status{FirstPeer: "a"}}
-	member    = Answer{Status: Status{FirstPeer: "a", ClusterID: "one", HasSeenCluster: true}}
-	foreign   = Answer{Status: Status{FirstPeer: "a", ClusterID: "two", HasSeenCluster: true}}
-	joining   = Answer{Status: Status{FirstPeer: "a", HasSeenCluster: true}}
-	reordered = Answer{Status: Status{FirstPeer: "b"}}
-	down      = Answer{Err: errors.New("no such host")}
-	stranger  = Answer{Err: ErrSecretMismatch}
+	empty      = Answer{Status: Status{FirstPeer: "a"}}
+	member     = Answer{Status: Status{FirstPeer: "a", ClusterID: "one", HasSeenCluster: true}}
+	foreign    = Answer{Status: Status{FirstPeer: "a", ClusterID: "two", HasSeenCluster: true}}
+	joining    = Answer{Status: Status{FirstPeer: "a", HasSeenCluster: true}}
+	reordered  = Answer{Status: Status{FirstPeer: "b"}}
+	down       = Answer{Err: errors.New("no such host")}
+	mismatched = Answer{Err: ErrSecretMismatch}
 )
 
 func TestOnlyTheFirstOfEmptyPeersBootstraps(t *testing.T) {
-	kinds := []Answer{empty, member, foreign, joining, reordered, down, stranger}
+	kinds := []Answer{empty, member, foreign, joining, reordered, down, mismatched}
 	for i, self := range []Status{
 		{Host: "a", FirstPeer: "a"}, {Host: "b", FirstPeer: "a"}, {Host: "a", FirstPeer: "a", HasSeenCluster: true},
 	} {
@@ -39,10 +39,10 @@ func TestDecideFirstStart(t *testing.T) {
 		want   Action
 	}{
 		"the only node":               {nil, Bootstrap},
-		"one member answers":          {[]Answer{down, member, stranger}, Join},
+		"one member answers":          {[]Answer{down, member, mismatched}, Join},
 		"all peers are down":          {[]Answer{down, down}, Wait},
-		"one peer has a wrong secret": {[]Answer{empty, stranger}, Wait},
-		"the own secret is wrong":     {[]Answer{stranger, stranger, down}, Fail},
+		"one peer has a wrong secret": {[]Answer{empty, mismatched}, Wait},
+		"the own secret is wrong":     {[]Answer{mismatched, mismatched, down}, Fail},
 		"two clusters":                {[]Answer{member, foreign}, Fail},
 	} {
 		if got := DecideFirstStart(Status{Host: "a", FirstPeer: "a"}, tc.others); got.Action != tc.want {
