@@ -52,7 +52,8 @@ func (c Bootstrap) apply(e transition) Result {
 // they apply only to the server's group, because values such as archive_command differ between groups. Worker groups
 // that are created later get the coordinator's libraries and access rules, since the default rules admit more clients.
 func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
-	switch adopted = (Parameters{Values: adopted.Values, HBA: adopted.HBA}); {
+	adopted = Parameters{Values: adopted.Values, HBA: adopted.HBA}
+	switch {
 	case adopted.Equal(Parameters{}):
 		return done
 	case !e.Cluster.Settings.Citus:

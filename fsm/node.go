@@ -134,7 +134,7 @@ func (c Join) apply(e transition) Result {
 	if res := putNode(e, c.Node); !res.OK {
 		return res
 	}
-	if e.Cluster.Origin.AwaitsGroup(c.Node.Group) {
+	if !known && e.Cluster.Origin.AwaitsGroup(c.Node.Group) {
 		if res := putAdoptedParameters(e, c.Node.Group, c.Adopted); !res.OK {
 			return res
 		}

@@ -64,9 +64,9 @@ var ArchiveRules = []ArchiveRule{
 	},
 	{
 		"A50", "a standby cannot compare the WAL file with the archive",
-		"most archive commands fail on an existing file, so no file is sent twice; " +
+		"most archive commands fail on an existing file, so a standby does not repeat the primary's work; " +
 			"after a failover the archive may have a gap",
-		func(v ArchiveView) bool { return !v.CanCompare && !v.isOwnUnarchivedFile() }, Discard,
+		func(v ArchiveView) bool { return !v.CanCompare && !v.mustArchiveOwnFile() }, Discard,
 	},
 	{
 		"A60", "waiting for the primary to archive the WAL file",
@@ -97,10 +97,10 @@ func (v ArchiveView) isRecordedPrimary() bool {
 	return g.Lease.Holder == v.Self && g.IsPromotedIn(g.Lease.Epoch)
 }
 
-// isOwnUnarchivedFile reports whether this node has written the file itself, and is or may become primary. No other
+// mustArchiveOwnFile reports whether this node has written the file itself, and is or may become primary. No other
 // node has archived such a file. Every server starts as a standby, and a promotion writes its history file before the
 // timeline is recorded, so archive_command can run before the node counts as the primary.
-func (v ArchiveView) isOwnUnarchivedFile() bool {
+func (v ArchiveView) mustArchiveOwnFile() bool {
 	g := v.group()
 	if len(g.Grants) == 0 { // An adopted server starts before its first timeline is recorded.
 		return true

@@ -74,7 +74,7 @@ func checkRulesNotDropped(before, after *fsm.State, nodes []fsm.Node) error {
 		next := after.ParametersOf(n.ID, after.RevisionOf(n.ID))
 		if !before.Cluster.Settings.ClosedByDefault && !hasDefaultRules(old.HBA) && len(next.HBA) == 0 {
 			return fmt.Errorf("the change would replace the pg_hba.conf lines of %s by the default rules, which admit "+
-				"passwords from any address: include the current lines, or the line 'default'", n.Name)
+				"passwords from any address: include the current lines, or use --force", n.Name)
 		}
 	}
 	return nil

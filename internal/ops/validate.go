@@ -116,13 +116,13 @@ func (r *Runner) validateParameters(
 	if exposure != "" {
 		report.Warnings = append(report.Warnings, exposure)
 	}
-	var surprises error
+	var forceableRefusals error
 	if !o.Force && !o.allowOverrides {
 		names := fsm.ChangedParameters(old, next)
-		surprises = objection.Join(report.checkNotOverriddenByFiles(names), checkRulesNotDropped(s, changed, nodes),
+		forceableRefusals = objection.Join(report.checkNotOverriddenByFiles(names), checkRulesNotDropped(s, changed, nodes),
 			checkRulesNotOverridden(changed, nodes, newHBA), checkValuesApply(changed, nodes, names, next))
 	}
-	switch refusals := objection.Join(badLines, report.collectRefusals(), surprises); {
+	switch refusals := objection.Join(badLines, report.collectRefusals(), forceableRefusals); {
 	case refusals != nil:
 		return nil, &InvalidError{refusals}
 	case unvalidated != nil && !o.Force:
