@@ -150,7 +150,7 @@ func TestSchemaErrors(t *testing.T) {
 		"key at the wrong level": {"name: n1", []string{"FILE:1: unknown key name: did you mean node?"}},
 		"several errors": {"ttl: 5\nnode:\n  group: one\n", []string{
 			"FILE:1: unknown key ttl: valid keys are node, listen, advertise, api, state_dir, raft_dir, " +
-				"postgresql, certificates, citus, proxy, log, sentinel, hooks, stop, peers",
+				"postgresql, certificates, citus, proxy, log, sentinel, hooks, stop, peers, source_addresses",
 			`FILE:3: node.group: expected an integer, found "one"`,
 		}},
 		"duplicate key": {

@@ -10,6 +10,19 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
+// checkOverrides returns an error if the next parameters of a scope would not take effect, or would let the default
+// access rules take effect. The argument report has the servers' answers.
+func checkOverrides(s *fsm.State, scope fsm.Scope, next fsm.Parameters, report *ParameterReport) error {
+	old, changed, nodes := s.Cluster.Parameters.Scopes[scope], s.WithParameters(scope, next), listScopeNodes(s, scope)
+	names := fsm.ChangedParameters(old, next)
+	return objection.Join(
+		report.checkNotOverriddenByFiles(names),
+		checkValuesApply(changed, nodes, names, next),
+		checkRulesNotOverridden(changed, nodes, addedLines(old.HBA, next.HBA)),
+		checkRulesNotDropped(s, changed, nodes),
+	)
+}
+
 // checkNotOverriddenByFiles returns an error for each of the named parameters whose new value a node's configuration
 // file or postgresql.auto.conf would override.
 func (p *ParameterReport) checkNotOverriddenByFiles(names []string) error {

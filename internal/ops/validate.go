@@ -72,7 +72,6 @@ func (r *Runner) validateParameters(
 		pgconf.ValidateIdentLines("", addedLines(old.Ident, next.Ident)),
 	)
 	if badLines != nil { // The servers still validate the values.
-		newHBA = nil
 		if next.HBA, next.Ident = old.HBA, old.Ident; next.Equal(old) {
 			return nil, &InvalidError{badLines}
 		}
@@ -118,9 +117,7 @@ func (r *Runner) validateParameters(
 	}
 	var forceableRefusals error
 	if !o.Force && !o.allowOverrides {
-		names := fsm.ChangedParameters(old, next)
-		forceableRefusals = objection.Join(report.checkNotOverriddenByFiles(names), checkRulesNotDropped(s, changed, nodes),
-			checkRulesNotOverridden(changed, nodes, newHBA), checkValuesApply(changed, nodes, names, next))
+		forceableRefusals = checkOverrides(s, put.Scope, next, report)
 	}
 	switch refusals := objection.Join(badLines, report.collectRefusals(), forceableRefusals); {
 	case refusals != nil:
