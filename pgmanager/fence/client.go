@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"matriarch/internal/account"
 )
 
@@ -169,9 +171,29 @@ func (c *Client) ResumeFencing(ctx context.Context, d *Deadline) (Status, error)
 	return c.callForStatus(ctx, Request{Op: OpResumeFencing, Deadline: d})
 }
 
-// Shutdown makes the sentinel exit. The sentinel refuses while any PostgreSQL process is running.
+// Shutdown makes the sentinel exit, and waits until its process has ended. The sentinel refuses while any PostgreSQL
+// process is running.
 func (c *Client) Shutdown(ctx context.Context) error {
-	return c.callWithoutStatus(ctx, Request{Op: OpShutdown})
+	status, err := c.Status(ctx)
+	if err != nil {
+		return err
+	}
+	pidfd, err := unix.PidfdOpen(status.SentinelPID, 0)
+	if err != nil {
+		return fmt.Errorf("could not watch the sentinel's process %d: %w", status.SentinelPID, err)
+	}
+	defer func() { _ = unix.Close(pidfd) }()
+	if err := c.callWithoutStatus(ctx, Request{Op: OpShutdown}); err != nil {
+		return err
+	}
+	const pollTimeoutMS = 100
+	for ctx.Err() == nil { // A pidfd becomes readable when its process exits.
+		ready, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, pollTimeoutMS)
+		if ready > 0 || err != nil && !errors.Is(err, unix.EINTR) {
+			return err
+		}
+	}
+	return fmt.Errorf("the sentinel's process %d has not exited: %w", status.SentinelPID, ctx.Err())
 }
 
 func (c *Client) callWithoutStatus(ctx context.Context, r Request) error {

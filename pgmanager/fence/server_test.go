@@ -167,6 +167,9 @@ func TestShutdownAndSignals(t *testing.T) {
 	}
 	must(t, r.c.Ping(t.Context()))
 	must(t, r.c.Shutdown(t.Context()))
+	if p, err := readProc(r.cmd.Process.Pid); err != nil || p.state != 'Z' {
+		t.Errorf("Shutdown returned before the sentinel had exited: state %c, %v", p.state, err)
+	}
 	must(t, r.cmd.Wait())
 	r.cmd = nil
 	if _, err := os.Stat(r.socket); !errors.Is(err, os.ErrNotExist) {

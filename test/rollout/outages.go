@@ -43,6 +43,7 @@ func (s *session) stopPrimary(ctx context.Context) (string, error) {
 	summary, err := s.measureOutage(ctx, 0, func(h *host) error {
 		began := time.Now()
 		_, err := h.ssh(ctx, "systemctl stop matriarch && "+noProcessesScript+
+			" && journalctl --sync"+
 			" && journalctl -u matriarch -o cat | grep -q 'switched over to another node before shutdown'")
 		took = time.Since(began)
 		return err

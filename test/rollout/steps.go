@@ -27,8 +27,9 @@ type session struct {
 	new      *host // booted, but not yet a member
 }
 
-// noProcessesScript succeeds if no Matriarch or PostgreSQL process is running on the host.
-const noProcessesScript = `test -z "$(pgrep -x postgres; pgrep -x matriarch)"`
+// noProcessesScript fails if a Matriarch or PostgreSQL process is running on the host, and lists such processes. It
+// ignores a process that has exited, but that systemd has not reaped yet.
+const noProcessesScript = `! pgrep --list-full --exact --runstates R,S,D,T 'postgres|matriarch' >&2`
 
 // step is one test step, and one row of the summary table.
 type step struct {
