@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/poll"
+	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
 
@@ -43,7 +44,7 @@ func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (rel
 }
 
 // reloadNode asks a node to restart its agent with the current configuration file, and waits until the restarted agent
-// answers.
+// can serve requests.
 func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 	before, err := r.fetchStatus(ctx, n)
 	if err != nil {
@@ -54,8 +55,16 @@ func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 	}
 	err = poll.Within(ctx, reloadTimeout, func(ctx context.Context) (bool, error) {
 		st, err := r.fetchStatus(ctx, n)
-		return err == nil && st.AgentStarted.After(before.AgentStarted), nil
+		return err == nil && hasReloaded(before, st), nil
 	})
-	return orUnfinished(err, "the agent on %s has not restarted to reload its configuration: see 'journalctl -u "+
+	return orUnfinished(err, "the agent on %s has not resumed its work after the reload: see 'journalctl -u "+
 		"matriarch' there", n.Name)
+}
+
+// hasReloaded reports whether a node's agent has restarted since the status before, and has caught up with the cluster
+// again. A node that had no Raft leader cannot catch up, so its restart is enough.
+func hasReloaded(before, now view.Status) bool {
+	hasCaughtUp := now.Raft.Leader != "" && now.State != nil &&
+		(before.State == nil || now.State.Index >= before.State.Index)
+	return now.AgentStarted.After(before.AgentStarted) && (hasCaughtUp || before.Raft.Leader == "")
 }
