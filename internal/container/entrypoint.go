@@ -62,7 +62,8 @@ type entryPoint struct {
 }
 
 // Run runs a node until ctx ends, and then stops the node. All logs go to out, except that the agent inherits this
-// process's standard output. If the environment or the volume is wrong, Run returns before it changes any data.
+// process's standard output. If the environment or the volume is wrong, Run returns before it changes any data. If only
+// the running cluster can show that a variable is wrong, Run stops the node cleanly and returns that error.
 func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 	hostname, hostnameErr := os.Hostname()
 	env, err := ParseEnvironment(os.Environ(), hostname)
@@ -134,8 +135,19 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 		}
 		jobs.Go(func() { file.forward(background, out) })
 	}
-	jobs.Go(func() { e.provision(background, pgMajor) })
-	return e.superviseAgent(ctx)
+	running, stopNode := context.WithCancelCause(ctx)
+	defer stopNode(nil)
+	jobs.Go(func() {
+		if err := e.provision(background, pgMajor); err != nil {
+			e.log.Error("stopping the node, because its environment is wrong", "error", err)
+			stopNode(err)
+		}
+	})
+	err = e.superviseAgent(running)
+	if cause := context.Cause(running); ops.IsError[variableError](cause) {
+		return cause
+	}
+	return err
 }
 
 // startServer opens a port, and serves it in the background until ctx ends.
@@ -169,6 +181,9 @@ func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, pgMajo
 		return cfg, 0, err
 	}
 	full := cfg.Complete()
+	if err := e.checkVariablesBeforeStart(ctx, full); err != nil {
+		return cfg, 0, err
+	}
 	result := preflight.Check(ctx, full, preflight.Options{IsAgentStart: true})
 	if len(result.Fatal) > 0 {
 		return cfg, 0, result.Err()

@@ -27,7 +27,7 @@ func TestFindFormerNodeID(t *testing.T) {
 	status := newStatus()
 	status.State.Cluster.Settings.TTL, status.State.Cluster.Settings.Databases = 20*time.Second, []string{"app"}
 	status.SinceKeepalive["b"] = 10 * time.Second
-	delete(status.SinceKeepalive, "c") // The Raft leader is new, and has not heard from c yet.
+	delete(status.SinceKeepalive, "c") // The Raft leader is new, and has no keepalive from c yet.
 	for member, want := range map[discovery.Member]string{
 		{Name: "new", Host: "new"}:       "",
 		{Name: "e", Host: "e"}:           "e",

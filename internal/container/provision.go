@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -26,44 +25,63 @@ const (
 	maxProvisionInterval = 3 * time.Second
 )
 
-var errRoleNotReplicated = errors.New("this server is a standby, and lacks the role or its row in pg_dist_authinfo")
+var errRoleNotReplicated = errors.New("this standby has not received the role or its row in pg_dist_authinfo")
 
-// provision runs the steps that remain after the agent has started, and then lets the container become ready.
+// provision runs the steps that remain after the agent has started, and then lets the container become ready. It
+// returns a variableError, or nil.
 //
 // A standby becomes ready without the application's role. If a rolling update names a new role, the standby can create
 // it only after its promotion, and Kubernetes stops the old primary only after the standby is ready.
-func (e *entryPoint) provision(ctx context.Context, pgMajor int) {
+func (e *entryPoint) provision(ctx context.Context, pgMajor int) error {
 	prepare := func(ctx context.Context, _ *ops.Runner, status view.Status) error {
 		return e.prepareDatabase(ctx, status.State, pgMajor)
 	}
-	e.repeatStep(ctx, e.startup, "reach the cluster", e.revokeInvitation)
-	e.repeatStep(ctx, e.startup, "apply MATRIARCH_SETTINGS", e.applySettings)
-	e.repeatStep(ctx, e.startup, "prepare the database", func(ctx context.Context, r *ops.Runner, s view.Status) error {
-		g := s.State.Groups[e.env.Group]
-		err := prepare(ctx, r, s)
-		if errors.Is(err, errRoleNotReplicated) && g.IsOpen() && s.State.Name(g.Lease.Holder) != e.env.Name {
-			return nil
+	var refusals refusalTimer
+	for _, s := range []step{
+		{"reach the cluster", e.revokeInvitation},
+		{"apply MATRIARCH_SETTINGS", func(ctx context.Context, r *ops.Runner, s view.Status) error {
+			if err := e.env.checkAgainstSettings(s.State.Cluster.Settings); err != nil {
+				return err
+			}
+			return refusals.classifyAttempt(s, e.applySettings(ctx, r, s), time.Now())
+		}},
+		{"prepare the database", func(ctx context.Context, r *ops.Runner, s view.Status) error {
+			g := s.State.Groups[e.env.Group]
+			err := prepare(ctx, r, s)
+			if errors.Is(err, errRoleNotReplicated) && g.IsOpen() && s.State.Name(g.Lease.Holder) != e.env.Name {
+				return nil
+			}
+			return err
+		}},
+	} {
+		if err := e.repeatStep(ctx, e.startup, s); err != nil {
+			return err
 		}
-		return err
-	})
+	}
 	e.startup.finish()
-	e.repeatStep(ctx, newWaitTracker(e.log), "receive or create the application's role", prepare)
+	return e.repeatStep(ctx, newWaitTracker(e.log), step{"receive or create the application's role", prepare})
 }
 
-// repeatStep calls run until it succeeds or ctx ends, and records each failure in waits.
-func (e *entryPoint) repeatStep(
-	ctx context.Context, waits *waitTracker, name string, run func(context.Context, *ops.Runner, view.Status) error,
-) {
+// step is a part of provisioning that may be repeated.
+type step struct {
+	name string
+	run  func(context.Context, *ops.Runner, view.Status) error
+}
+
+// repeatStep runs a step until it succeeds or ctx ends, and records each failure in waits. It gives up only for a
+// variableError, which it returns.
+func (e *entryPoint) repeatStep(ctx context.Context, waits *waitTracker, s step) error {
 	for began := time.Now(); ctx.Err() == nil; {
 		attemptCtx, cancel := context.WithTimeout(ctx, provisionTimeout)
-		err := e.withCluster(attemptCtx, func(r *ops.Runner, s view.Status) error { return run(attemptCtx, r, s) })
+		err := e.withCluster(attemptCtx, func(r *ops.Runner, st view.Status) error { return s.run(attemptCtx, r, st) })
 		cancel()
-		if err == nil {
-			return
+		if err == nil || ops.IsError[variableError](err) {
+			return err
 		}
-		waits.recordWait(name, err)
+		waits.recordWait(s.name, err)
 		poll.Sleep(ctx, min(retryInterval+time.Since(began)/20, maxProvisionInterval))
 	}
+	return nil
 }
 
 // revokeInvitation revokes the token with which this node has joined. A rejoin does not use that token up.
@@ -95,22 +113,13 @@ func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status vi
 	return nil
 }
 
-// checkDatabaseIsManaged returns an error unless the setting databases lists the given value of MATRIARCH_DATABASE.
-func checkDatabaseIsManaged(s *fsm.State, database string) error {
-	if managed := s.Cluster.Settings.Databases; !slices.Contains(managed, database) {
-		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the cluster manages %v: correct the variable, or add the "+
-			"database with 'matriarch config set databases=...'", database, managed)
-	}
-	return nil
-}
-
 // prepareDatabase returns nil once the local server has the application's role and, on a Citus worker, is registered
 // with the coordinator. A table that is distributed earlier would get no shards on this worker.
 func (e *entryPoint) prepareDatabase(ctx context.Context, s *fsm.State, pgMajor int) error {
 	if g := s.Groups[e.env.Group]; g.Retired || g.Lost {
 		return nil
 	}
-	if err := checkDatabaseIsManaged(s, e.env.Database); err != nil {
+	if err := checkDatabaseIsManaged(s.Cluster.Settings.Databases, e.env.Database); err != nil {
 		return err
 	}
 	pg := e.config.Load().PostgreSQL

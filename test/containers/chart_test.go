@@ -21,7 +21,7 @@ func TestChart(t *testing.T) {
 	} {
 		runCommand(t, "helm", "lint", "--strict", chart, "--set", values)
 		if !strings.Contains(runCommand(t, render(values)...), want) {
-			t.Errorf("%s: the manifests lack %q", values, want)
+			t.Errorf("%s: the manifests do not contain %q", values, want)
 		}
 	}
 	for values, want := range map[string]string{

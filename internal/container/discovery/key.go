@@ -15,7 +15,7 @@ import (
 // key, and can test guesses of the secret against it.
 const MinSecretLength = 32
 
-const keyIterations = 100_000 // of PBKDF2, to slow down guesses of a secret that a person has chosen
+const keyIterations = 100_000 // of PBKDF2, to slow down guesses of a weak secret
 
 // ErrSecretMismatch means that the other side of a connection does not have this container's cluster secret.
 var ErrSecretMismatch = errors.New("the peer has a different cluster secret")

@@ -1,5 +1,5 @@
 {{- if .Values.checkPeers }}
-# This Job refuses an upgrade or a rollback that would delete the pod of a member, and with it perhaps shards. It lacks
+# This Job refuses an upgrade or a rollback that would delete the pod of a member, and with it perhaps shards. It omits
 # the label app.kubernetes.io/name, so that no Service selects it.
 apiVersion: batch/v1
 kind: Job
