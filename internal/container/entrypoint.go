@@ -62,8 +62,8 @@ type entryPoint struct {
 }
 
 // Run runs a node until ctx ends, and then stops the node. All logs go to out, except that the agent inherits this
-// process's standard output. If the environment or the volume is wrong, Run returns before it changes any data. If only
-// the running cluster can show that a variable is wrong, Run stops the node cleanly and returns that error.
+// process's standard output. If the environment or the volume is wrong, Run returns before it changes any data. Refused
+// settings may be detected only after the agent has started. Run then stops the node, and returns the refusal.
 func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 	hostname, hostnameErr := os.Hostname()
 	env, err := ParseEnvironment(os.Environ(), hostname)
@@ -135,17 +135,16 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 		}
 		jobs.Go(func() { file.forward(background, out) })
 	}
-	running, stopNode := context.WithCancelCause(ctx)
+	nodeCtx, stopNode := context.WithCancelCause(ctx)
 	defer stopNode(nil)
 	jobs.Go(func() {
 		if err := e.provision(background, pgMajor); err != nil {
-			e.log.Error("stopping the node, because its environment is wrong", "error", err)
 			stopNode(err)
 		}
 	})
-	err = e.superviseAgent(running)
-	if cause := context.Cause(running); ops.IsError[variableError](cause) {
-		return cause
+	err = e.superviseAgent(nodeCtx)
+	if cause := context.Cause(nodeCtx); ops.IsError[refusedSettingsError](cause) {
+		return errors.Join(cause, err)
 	}
 	return err
 }
@@ -177,11 +176,11 @@ func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, pgMajo
 	if cfg, err = buildConfig(e.env, e.volume); err != nil {
 		return cfg, 0, err
 	}
-	if err := e.volume.restorePermissions(); err != nil {
+	full := cfg.Complete()
+	if err := e.volume.restorePermissions(); err != nil { // The node's keys are unusable until then.
 		return cfg, 0, err
 	}
-	full := cfg.Complete()
-	if err := e.checkVariablesBeforeStart(ctx, full); err != nil {
+	if err := e.checkVariablesOfMember(ctx, full); err != nil {
 		return cfg, 0, err
 	}
 	result := preflight.Check(ctx, full, preflight.Options{IsAgentStart: true})

@@ -142,7 +142,7 @@ func findFormerNodeID(status view.Status, r discovery.InvitationRequest) (fsm.No
 	if usesCitus := status.State.Cluster.Settings.Citus; usesCitus != r.UsesCitus {
 		return "", &discovery.RefusedError{Reason: fmt.Sprintf("MATRIARCH_CITUS must be %t in this cluster", usesCitus)}
 	}
-	if err := checkDatabaseIsManaged(status.State.Cluster.Settings.Databases, r.Database); err != nil {
+	if err := checkDatabaseIsManaged(status.State, r.Database); err != nil {
 		return "", &discovery.RefusedError{Reason: err.Error()}
 	}
 	node, isMember := status.State.NodeByName(r.Name)

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
+	"github.com/google/renameio/v2"
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
@@ -28,7 +30,7 @@ const (
 var errRoleNotReplicated = errors.New("this standby has not received the role or its row in pg_dist_authinfo")
 
 // provision runs the steps that remain after the agent has started, and then lets the container become ready. It
-// returns a variableError, or nil.
+// returns a refusedSettingsError, or nil.
 //
 // A standby becomes ready without the application's role. If a rolling update names a new role, the standby can create
 // it only after its promotion, and Kubernetes stops the old primary only after the standby is ready.
@@ -36,15 +38,9 @@ func (e *entryPoint) provision(ctx context.Context, pgMajor int) error {
 	prepare := func(ctx context.Context, _ *ops.Runner, status view.Status) error {
 		return e.prepareDatabase(ctx, status.State, pgMajor)
 	}
-	var refusals refusalTimer
-	for _, s := range []step{
+	for _, next := range []step{
 		{"reach the cluster", e.revokeInvitation},
-		{"apply MATRIARCH_SETTINGS", func(ctx context.Context, r *ops.Runner, s view.Status) error {
-			if err := e.env.checkAgainstSettings(s.State.Cluster.Settings); err != nil {
-				return err
-			}
-			return refusals.classifyAttempt(s, e.applySettings(ctx, r, s), time.Now())
-		}},
+		{"apply MATRIARCH_SETTINGS", e.applySettings},
 		{"prepare the database", func(ctx context.Context, r *ops.Runner, s view.Status) error {
 			g := s.State.Groups[e.env.Group]
 			err := prepare(ctx, r, s)
@@ -54,8 +50,14 @@ func (e *entryPoint) provision(ctx context.Context, pgMajor int) error {
 			return err
 		}},
 	} {
-		if err := e.repeatStep(ctx, e.startup, s); err != nil {
+		if err := e.repeatStep(ctx, e.startup, next); err != nil {
 			return err
+		}
+	}
+	databaseFile := e.volume.path(stateDirName, databaseFileName)
+	if ctx.Err() == nil { // The database exists, so later starts can rely on its name.
+		if err := renameio.WriteFile(databaseFile, []byte(e.env.Database), 0o600); err != nil {
+			e.log.Warn("could not record the value of MATRIARCH_DATABASE", "error", err)
 		}
 	}
 	e.startup.finish()
@@ -69,13 +71,13 @@ type step struct {
 }
 
 // repeatStep runs a step until it succeeds or ctx ends, and records each failure in waits. It gives up only for a
-// variableError, which it returns.
+// refusedSettingsError, which it returns.
 func (e *entryPoint) repeatStep(ctx context.Context, waits *waitTracker, s step) error {
 	for began := time.Now(); ctx.Err() == nil; {
 		attemptCtx, cancel := context.WithTimeout(ctx, provisionTimeout)
 		err := e.withCluster(attemptCtx, func(r *ops.Runner, st view.Status) error { return s.run(attemptCtx, r, st) })
 		cancel()
-		if err == nil || ops.IsError[variableError](err) {
+		if err == nil || ops.IsError[refusedSettingsError](err) {
 			return err
 		}
 		waits.recordWait(s.name, err)
@@ -96,8 +98,8 @@ func (e *entryPoint) revokeInvitation(ctx context.Context, r *ops.Runner, status
 // applySettings makes the cluster's settings agree with the environment. Only the first peer does so, because the
 // containers have different environments during a rolling update.
 func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status view.Status) error {
-	if !e.env.isFirstPeer() {
-		return nil
+	if err := e.env.checkSettings(status.State); err != nil || !e.env.isFirstPeer() {
+		return err
 	}
 	current, wanted := status.State.Cluster.Settings, status.State.Cluster.Settings
 	err := e.env.assignSettings(&wanted)
@@ -113,13 +115,22 @@ func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status vi
 	return nil
 }
 
+// checkDatabaseIsManaged returns an error unless the setting databases lists the given value of MATRIARCH_DATABASE.
+func checkDatabaseIsManaged(s *fsm.State, database string) error {
+	if managed := s.Cluster.Settings.Databases; !slices.Contains(managed, database) {
+		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the cluster manages %v: correct the variable, or add the "+
+			"database with 'matriarch config set databases=...'", database, managed)
+	}
+	return nil
+}
+
 // prepareDatabase returns nil once the local server has the application's role and, on a Citus worker, is registered
 // with the coordinator. A table that is distributed earlier would get no shards on this worker.
 func (e *entryPoint) prepareDatabase(ctx context.Context, s *fsm.State, pgMajor int) error {
 	if g := s.Groups[e.env.Group]; g.Retired || g.Lost {
 		return nil
 	}
-	if err := checkDatabaseIsManaged(s.Cluster.Settings.Databases, e.env.Database); err != nil {
+	if err := checkDatabaseIsManaged(s, e.env.Database); err != nil {
 		return err
 	}
 	pg := e.config.Load().PostgreSQL

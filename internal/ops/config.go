@@ -36,7 +36,7 @@ type ConfigOptions struct {
 	SlotTimeout time.Duration // how long to wait for a new slot
 
 	skipQuestions  bool // Omits the confirmation of pg_hba.conf changes, because the caller has already asked for one.
-	allowOverrides bool // Skips the checks in overrides.go, for an import or a rollback.
+	allowOverrides bool // Skips checkOverrides, for an import or a rollback.
 }
 
 // ConfigResult is the result of a change of settings, parameters or slots.

@@ -11,7 +11,7 @@ import (
 )
 
 // checkOverrides returns an error if the next parameters of a scope would not take effect, or would let the default
-// access rules take effect. The argument report has the servers' answers.
+// access rules take effect. report holds each server's validation result.
 func checkOverrides(s *fsm.State, scope fsm.Scope, next fsm.Parameters, report *ParameterReport) error {
 	old, changed, nodes := s.Cluster.Parameters.Scopes[scope], s.WithParameters(scope, next), listScopeNodes(s, scope)
 	names := fsm.ChangedParameters(old, next)

@@ -57,14 +57,14 @@ func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 		st, err := r.fetchStatus(ctx, n)
 		return err == nil && hasReloaded(before, st), nil
 	})
-	return orUnfinished(err, "the agent on %s has not resumed its work after the reload: see 'journalctl -u "+
+	return orUnfinished(err, "the agent on %s has not restarted and caught up with the cluster: see 'journalctl -u "+
 		"matriarch' there", n.Name)
 }
 
-// hasReloaded reports whether a node's agent has restarted since the status before, and has caught up with the cluster
+// hasReloaded reports whether a node's agent has restarted between the two statuses, and has caught up with the cluster
 // again. A node that had no Raft leader cannot catch up, so its restart is enough.
-func hasReloaded(before, now view.Status) bool {
-	hasCaughtUp := now.Raft.Leader != "" && now.State != nil &&
-		(before.State == nil || now.State.Index >= before.State.Index)
-	return now.AgentStarted.After(before.AgentStarted) && (hasCaughtUp || before.Raft.Leader == "")
+func hasReloaded(before, after view.Status) bool {
+	hasCaughtUp := after.Raft.Leader != "" && after.State != nil &&
+		(before.State == nil || after.State.Index >= before.State.Index)
+	return after.AgentStarted.After(before.AgentStarted) && (hasCaughtUp || before.Raft.Leader == "")
 }

@@ -171,9 +171,14 @@ func (c *Client) ResumeFencing(ctx context.Context, d *Deadline) (Status, error)
 	return c.callForStatus(ctx, Request{Op: OpResumeFencing, Deadline: d})
 }
 
+// exitTimeout limits the wait for a sentinel whose exit hangs, for example on the disk of its log.
+const exitTimeout = 10 * time.Second
+
 // Shutdown makes the sentinel exit, and waits until its process has ended. The sentinel refuses while any PostgreSQL
 // process is running.
 func (c *Client) Shutdown(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, exitTimeout)
+	defer cancel()
 	status, err := c.Status(ctx)
 	if err != nil {
 		return err

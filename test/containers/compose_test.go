@@ -138,7 +138,7 @@ func TestCompose(t *testing.T) {
 	c.runStep(t, "settings that the cluster refuses", func(t *testing.T) {
 		runCommand(t, compose("stop", "coord-1")...)
 		expectRefusal(t, "the cluster refuses MATRIARCH_SETTINGS", compose("run", "--rm", "--no-deps", "--use-aliases",
-			"-T", "-e", "MATRIARCH_SETTINGS=backup=pgbackrest", "coord-1")...)
+			"-T", "-e", "MATRIARCH_SETTINGS=postgresql_tls=off", "coord-1")...)
 		runCommand(t, compose("start", "coord-1")...)
 	})
 }
@@ -163,7 +163,7 @@ func testWrongConfigurations(t *testing.T, c *cluster) {
 		{ownVolume + " --user 0", "cannot run as user 0"},
 		{ownVolume + " -e MATRIARCH_NAME=work2-1", "belongs to node work2-2"},
 		{ownVolume + " -e MATRIARCH_GROUP=1", "was created with MATRIARCH_GROUP=2"},
-		{ownVolume + " -e MATRIARCH_DATABASE=ap", "MATRIARCH_DATABASE is ap"},
+		{ownVolume + " -e MATRIARCH_DATABASE=ap", "has changed from app to ap"},
 		{ownVolume + " -e MATRIARCH_GRUOP=2", "unknown variable"},
 		{ownVolume + " -e MATRIARCH_CLUSTER_SECRET_FILE=/missing", "no such file"},
 		{emptyVolume + " -e MATRIARCH_GROUP=1", "is already a member"},

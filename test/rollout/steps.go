@@ -29,7 +29,7 @@ type session struct {
 
 // noProcessesScript fails if a Matriarch or PostgreSQL process is running on the host, and lists such processes. It
 // ignores a process that has exited, but that systemd has not reaped yet.
-const noProcessesScript = `! pgrep --list-full --exact --runstates R,S,D,T 'postgres|matriarch' >&2`
+const noProcessesScript = `{ pgrep --list-full --exact --runstates R,S,D,T 'postgres|matriarch' >&2; test $? = 1; }`
 
 // step is one test step, and one row of the summary table.
 type step struct {
