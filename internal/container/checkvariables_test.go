@@ -7,7 +7,7 @@ import (
 	"matriarch/internal/ops"
 )
 
-func TestCheckDatabase(t *testing.T) {
+func TestCheckDatabaseChange(t *testing.T) {
 	for _, tc := range []struct {
 		env       Environment
 		managed   []string
@@ -20,7 +20,7 @@ func TestCheckDatabase(t *testing.T) {
 		{Environment{Database: "shop"}, []string{"app", "shop"}, false},
 		{Environment{Database: "shop", Settings: []string{"databases=app,shop"}}, nil, false},
 	} {
-		if err := tc.env.checkDatabase("app", tc.managed); (err != nil) != tc.isRefused {
+		if err := tc.env.checkDatabaseChange("app", tc.managed); (err != nil) != tc.isRefused {
 			t.Errorf("%s with %v in %v: %v", tc.env.Database, tc.env.Settings, tc.managed, err)
 		}
 	}
@@ -35,7 +35,10 @@ func TestRefusedSettingsStopOnlyTheFirstPeer(t *testing.T) {
 	}{{"a", "postgresql_tls=off", true}, {"b", "postgresql_tls=off", false}, {"a", "postgresql_tls=both", false}} {
 		env := Environment{Host: tc.host, Settings: []string{tc.setting}}
 		env.Hosts = []string{"a", "b"}
-		if err := env.checkSettings(s); ops.IsError[refusedSettingsError](err) != tc.isRefused {
+		if err := env.checkSettingsChange(acceptedVariables{Settings: env.Settings}, s); err != nil {
+			t.Errorf("unchanged settings were refused: %v", err)
+		}
+		if err := env.checkSettingsChange(acceptedVariables{}, s); ops.IsError[refusedSettingsError](err) != tc.isRefused {
 			t.Errorf("%+v: %v", tc, err)
 		}
 	}

@@ -144,6 +144,9 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 	})
 	err = e.superviseAgent(nodeCtx)
 	if cause := context.Cause(nodeCtx); ops.IsError[refusedSettingsError](cause) {
+		if errors.Is(err, context.Canceled) { // The agent had not started yet.
+			return cause
+		}
 		return errors.Join(cause, err)
 	}
 	return err
@@ -177,7 +180,7 @@ func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, pgMajo
 		return cfg, 0, err
 	}
 	full := cfg.Complete()
-	if err := e.volume.restorePermissions(); err != nil { // The node's keys are unusable until then.
+	if err := e.volume.restorePermissions(); err != nil { // The checks below refuse a group-writable key.
 		return cfg, 0, err
 	}
 	if err := e.checkVariablesOfMember(ctx, full); err != nil {

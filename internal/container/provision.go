@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/google/renameio/v2"
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
@@ -54,10 +53,9 @@ func (e *entryPoint) provision(ctx context.Context, pgMajor int) error {
 			return err
 		}
 	}
-	databaseFile := e.volume.path(stateDirName, databaseFileName)
-	if ctx.Err() == nil { // The database exists, so later starts can rely on its name.
-		if err := renameio.WriteFile(databaseFile, []byte(e.env.Database), 0o600); err != nil {
-			e.log.Warn("could not record the value of MATRIARCH_DATABASE", "error", err)
+	if ctx.Err() == nil {
+		if err := e.volume.saveAcceptedVariables(e.env); err != nil {
+			e.log.Warn("could not record the container's variables on its volume", "error", err)
 		}
 	}
 	e.startup.finish()
@@ -71,13 +69,13 @@ type step struct {
 }
 
 // repeatStep runs a step until it succeeds or ctx ends, and records each failure in waits. It gives up only for a
-// refusedSettingsError, which it returns.
+// refusedSettingsError, which it returns, and not while an operator is repairing the node.
 func (e *entryPoint) repeatStep(ctx context.Context, waits *waitTracker, s step) error {
 	for began := time.Now(); ctx.Err() == nil; {
 		attemptCtx, cancel := context.WithTimeout(ctx, provisionTimeout)
 		err := e.withCluster(attemptCtx, func(r *ops.Runner, st view.Status) error { return s.run(attemptCtx, r, st) })
 		cancel()
-		if err == nil || ops.IsError[refusedSettingsError](err) {
+		if err == nil || ops.IsError[refusedSettingsError](err) && !exists(e.volume.path(noAgentFileName)) {
 			return err
 		}
 		waits.recordWait(s.name, err)
@@ -98,7 +96,10 @@ func (e *entryPoint) revokeInvitation(ctx context.Context, r *ops.Runner, status
 // applySettings makes the cluster's settings agree with the environment. Only the first peer does so, because the
 // containers have different environments during a rolling update.
 func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status view.Status) error {
-	if err := e.env.checkSettings(status.State); err != nil || !e.env.isFirstPeer() {
+	if !e.env.isFirstPeer() {
+		return nil
+	}
+	if err := e.env.checkSettingsChange(e.volume.readAcceptedVariables(), status.State); err != nil {
 		return err
 	}
 	current, wanted := status.State.Cluster.Settings, status.State.Cluster.Settings

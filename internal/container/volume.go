@@ -30,8 +30,8 @@ const ImageVolume Volume = "/var/lib/matriarch"
 const (
 	stateDirName = "node"
 	lockFileName = "lock"
-	// This file in the state directory has the value of MATRIARCH_DATABASE with which the node last became ready.
-	databaseFileName = "database"
+	// This file in the state directory holds acceptedVariables.
+	variablesFileName = "variables.json"
 	// While this file exists, the entry point does not start the agent, so that an operator can run 'matriarch
 	// recover'.
 	noAgentFileName = "no-agent"
