@@ -38,7 +38,8 @@ func TestRefusedSettingsStopOnlyTheFirstPeer(t *testing.T) {
 		if err := env.checkSettingsChange(acceptedVariables{Settings: env.Settings}, s); err != nil {
 			t.Errorf("unchanged settings were refused: %v", err)
 		}
-		if err := env.checkSettingsChange(acceptedVariables{}, s); ops.IsError[refusedSettingsError](err) != tc.isRefused {
+		err := env.checkSettingsChange(acceptedVariables{}, s)
+		if ops.IsError[refusedSettingsError](err) != tc.isRefused {
 			t.Errorf("%+v: %v", tc, err)
 		}
 	}

@@ -46,7 +46,9 @@ func (e *entryPoint) superviseAgent(ctx context.Context) error {
 	})()
 	return e.agent.run(supervisorOptions{
 		command: []string{program, "run", "--config", e.volume.ConfigFile()}, log: e.log, stop: stop,
-		noAgentFile: e.volume.path(noAgentFileName), onCleanExit: func() error { return e.checkNotRemoved(ctx) },
+		noAgentFile: e.volume.path(noAgentFileName),
+		// A removed node must also exit while it waits for its turn to stop.
+		onCleanExit: func() error { return e.checkNotRemoved(context.WithoutCancel(ctx)) },
 	})
 }
 

@@ -129,23 +129,13 @@ func TestCompose(t *testing.T) {
 		runCommand(t, compose("up", "-d", "--no-recreate")...)
 	})
 
-	c.runStep(t, "wrong configurations", func(t *testing.T) {
-		runCommand(t, compose("stop", "work2-2")...)
-		testWrongConfigurations(t, c)
-		runCommand(t, compose("start", "work2-2")...)
-	})
-
-	c.runStep(t, "settings that the cluster refuses", func(t *testing.T) {
-		runCommand(t, compose("stop", "coord-1")...)
-		expectRefusal(t, "the cluster refuses MATRIARCH_SETTINGS", compose("run", "--rm", "--no-deps", "--use-aliases",
-			"-T", "-e", "MATRIARCH_SETTINGS=postgresql_tls=off", "coord-1")...)
-		runCommand(t, compose("start", "coord-1")...)
-	})
+	c.runStep(t, "wrong configurations", func(t *testing.T) { testWrongConfigurations(t, c) })
 }
 
-// testWrongConfigurations starts containers in the place of the stopped node work2-2. Each must fail, and none may
-// change that node's volume.
+// testWrongConfigurations starts containers in the place of a stopped node. Each must fail, and none may change the
+// volume of work2-2.
 func testWrongConfigurations(t *testing.T, c *cluster) {
+	runCommand(t, compose("stop", "work2-2")...)
 	otherSecret := filepath.Join(os.Getenv("SANDBOX_DIR"), "other-secret")
 	if err := os.WriteFile(otherSecret, []byte(strings.Repeat("x", 32)), 0o644); err != nil {
 		t.Fatal(err)
@@ -174,4 +164,11 @@ func testWrongConfigurations(t *testing.T, c *cluster) {
 	if runCommand(t, listFiles...) != before {
 		t.Error("a refused container has changed the volume")
 	}
+	runCommand(t, compose("start", "work2-2")...)
+	c.awaitHealthy(t)
+	runCommand(t, compose("stop", "coord-1")...)
+	expectRefusal(t, "the cluster refuses MATRIARCH_SETTINGS", append(run, strings.Fields("--network-alias coord-1 "+
+		"-v matriarch_coord-1:/var/lib/matriarch -e MATRIARCH_NAME=coord-1 -e MATRIARCH_GROUP=0 "+
+		"-e MATRIARCH_SETTINGS=postgresql_tls=off "+image)...)...)
+	runCommand(t, compose("start", "coord-1")...)
 }
