@@ -1,8 +1,11 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
+	"regexp"
+	"strings"
 	"time"
 )
 
@@ -10,6 +13,8 @@ func init() { register(refuseBadText, SettingsPut{}) }
 
 // Settings apply to the whole cluster and can be changed while it runs. ClusterSettings describes each field.
 type Settings struct {
+	Name string `json:"name,omitempty"` // Name may be empty; see Cluster.DisplayName.
+
 	TTL              time.Duration `json:"ttl"`
 	DeadVoterAfter   time.Duration `json:"dead_voter_after"`
 	DegradeAfter     time.Duration `json:"degrade_after"`
@@ -45,6 +50,19 @@ type Settings struct {
 	ClosedByDefault bool         `json:"closed_by_default"`
 
 	Backups Backups `json:"backups"`
+}
+
+// clusterName matches a valid value of Settings.Name. A callback must not take the name for an option or a path.
+var clusterName = regexp.MustCompile(`^(\w[\w.-]{0,62})?$`)
+
+// DisplayName returns the cluster's name, or else its short ID. Patroni calls this name the scope.
+func (c Cluster) DisplayName() string { return cmp.Or(c.Settings.Name, ShortenClusterID(c.ID)) }
+
+// ShortenClusterID returns a cluster's ID up to the first hyphen. The full ID is not published, because a client that
+// knows it can make additional kinds of requests on the port for connections between nodes.
+func ShortenClusterID(id string) string {
+	short, _, _ := strings.Cut(id, "-")
+	return short
 }
 
 // Backups are the settings for WAL archiving and base backups.
@@ -98,6 +116,11 @@ func ClusterSettings(s *Settings) SettingTable {
 		{
 			"ttl", "20s", durationValue(&s.TTL, MinTTL, time.Minute),
 			"duration of the primary's lease; a change applies from the next lease",
+		},
+		{
+			"name", "", textValue(&s.Name, clusterName.MatchString,
+				"at most 63 letters, digits, underscores, hyphens and dots, and not begin with a hyphen or a dot"),
+			"name of the cluster in status, metrics and callbacks (Patroni's scope); empty: the start of its ID",
 		},
 		{
 			"dead_voter_after", "1m", durationValue(&s.DeadVoterAfter, 5*time.Second, day),

@@ -224,3 +224,20 @@ func TestSettingsPutValidatesFieldsAndNotOnlyTheirText(t *testing.T) {
 		}
 	}
 }
+
+func TestClusterName(t *testing.T) {
+	c := Cluster{ID: "04e61c3c-1111"}
+	for _, name := range []string{"15-main", "pg_shop.prod", "Shop", strings.Repeat("a", 63)} {
+		if err := ClusterSettings(&c.Settings).Set("name", name); err != nil || c.DisplayName() != name {
+			t.Errorf("%q became %q: %v", name, c.DisplayName(), err)
+		}
+	}
+	for _, name := range []string{"-rf", "..", "a b", "a/b", "a\n", strings.Repeat("a", 64)} {
+		if ClusterSettings(&c.Settings).Set("name", name) == nil {
+			t.Errorf("%q was accepted", name)
+		}
+	}
+	if err := ClusterSettings(&c.Settings).Set("name", ""); err != nil || c.DisplayName() != "04e61c3c" {
+		t.Errorf("a cluster without a name is shown as %q: %v", c.DisplayName(), err)
+	}
+}

@@ -7,7 +7,6 @@ import (
 	"strconv"
 
 	"matriarch/fsm"
-	"matriarch/internal/obs"
 	"matriarch/internal/view"
 )
 
@@ -59,8 +58,9 @@ func clusterView(st view.Status) any {
 	c, g := view.NewCluster(st), ownGroup(st)
 	n, _ := st.OwnNode()
 	out := cluster{
-		Scope: obs.Scope(c.ClusterID), Incarnation: c.Incarnation, Raft: buildNodeStatus(st).Raft, Members: []member{},
-		Pause: g.IsPaused(),
+		Scope: st.State.Cluster.DisplayName(), Incarnation: c.Incarnation, Raft: buildNodeStatus(st).Raft,
+		Members: []member{},
+		Pause:   g.IsPaused(),
 	}
 	if st.Raft.Leads || st.Raft.Leader == "" { // A follower does not know all problems.
 		out.Problems = c.HealthProblems

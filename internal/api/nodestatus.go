@@ -134,7 +134,7 @@ func buildNodeStatus(st view.Status) nodeStatus {
 		Raft:    raftStatus{string(st.Raft.Leader), st.Raft.Term, st.Raft.State, st.Raft.Applied},
 	}
 	if st.State != nil {
-		out.Patroni.Scope = obs.Scope(st.State.Cluster.ID)
+		out.Patroni.Scope = st.State.Cluster.DisplayName()
 		out.Raft.Leader = st.State.Name(st.Raft.Leader)
 	}
 	if isMember {

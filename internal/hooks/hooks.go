@@ -21,7 +21,7 @@ type executor interface {
 // commands.
 type Runner struct {
 	cfg     config.Hooks
-	scope   string
+	scope   func() string
 	exec    executor
 	log     *slog.Logger
 	queue   chan queuedHook
@@ -38,8 +38,8 @@ type queuedHook struct {
 const maxQueued = 32
 
 // New returns a Runner, and starts a goroutine that runs queued callbacks one at a time until Drain is called.
-// Patroni-style callbacks receive the argument scope as the cluster's name.
-func New(ctx context.Context, cfg config.Hooks, scope string, run executor, log *slog.Logger) *Runner {
+// Patroni-style callbacks receive the result of scope as the cluster's name.
+func New(ctx context.Context, cfg config.Hooks, scope func() string, run executor, log *slog.Logger) *Runner {
 	h := &Runner{
 		cfg: cfg, scope: scope, exec: run, log: log, queue: make(chan queuedHook, maxQueued),
 		drained: make(chan struct{}),
@@ -99,7 +99,7 @@ func (h *Runner) Notify(t agent.Topology, event string, role fsm.ServerRole, e f
 		if role == fsm.RoleStandby {
 			role = "replica"
 		}
-		argv = slices.Concat(argv, []string{event, string(role), h.scope})
+		argv = slices.Concat(argv, []string{event, string(role), h.scope()})
 	}
 	h.enqueue(queuedHook{"patroni." + event, argv, env})
 }

@@ -94,7 +94,7 @@ func TestPrePromote(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := &fakeExecutor{env: map[string][]string{}, fails: c.fails}
-			h := New(t.Context(), c.cfg, "", r, slog.New(slog.DiscardHandler))
+			h := New(t.Context(), c.cfg, getScope, r, slog.New(slog.DiscardHandler))
 			err := h.PrePromote(t.Context(), topologyWithGrants(c.grants, c.cleanShutdown), epochOf(9))
 			if (err != nil) != c.wantErr {
 				t.Errorf("error %v", err)
@@ -117,7 +117,7 @@ func TestPrePromote(t *testing.T) {
 func TestNotify(t *testing.T) {
 	r := &fakeExecutor{env: map[string][]string{}, calls: make(chan string)}
 	cb := config.Callbacks{OnStop: []string{"/s", "x"}, OnRoleChange: []string{"/c"}}
-	h := New(t.Context(), config.Hooks{OnRoleChange: []string{"/r"}, Patroni: cb, Timeout: time.Second}, "0abc", r,
+	h := New(t.Context(), config.Hooks{OnRoleChange: []string{"/r"}, Patroni: cb, Timeout: time.Second}, getScope, r,
 		slog.New(slog.DiscardHandler))
 	topology := topologyWithGrants([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false)
 	h.Notify(topology, agent.OnStop, "primary", epochOf(9))
@@ -156,7 +156,7 @@ func TestNotify(t *testing.T) {
 // TestBeforeStop checks the environment of the before_stop hook, and that a failing hook does not prevent the shutdown.
 func TestBeforeStop(t *testing.T) {
 	r := &fakeExecutor{env: map[string][]string{}, fails: "before_stop"}
-	h := New(t.Context(), config.Hooks{BeforeStop: []string{"/b"}, Timeout: time.Second}, "", r,
+	h := New(t.Context(), config.Hooks{BeforeStop: []string{"/b"}, Timeout: time.Second}, getScope, r,
 		slog.New(slog.DiscardHandler))
 	h.BeforeStop(t.Context(), topologyWithGrants([]fsm.Grant{{Epoch: epochOf(9), Holder: "b"}}, false), "primary")
 	if e := r.env["before_stop"]; !slices.Contains(e, "MATRIARCH_ROLE=primary") ||
@@ -164,3 +164,5 @@ func TestBeforeStop(t *testing.T) {
 		t.Errorf("environment %v", e)
 	}
 }
+
+func getScope() string { return "0abc" }

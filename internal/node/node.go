@@ -120,7 +120,7 @@ func newNode(
 	if err := n.member.LoadSuperseded(); err != nil {
 		return n, err
 	}
-	n.metrics = obs.NewMetrics(obs.Scope(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
+	n.metrics = obs.NewMetrics(fsm.ShortenClusterID(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
 	n.events, n.startedAt = obs.Events{Log: log, Metrics: n.metrics}, time.Now()
 	base := localadmin.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
@@ -340,7 +340,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
-		Hooks:        hooks.New(ctx, e.Config.Hooks, obs.Scope(e.Self.ClusterID), n.pg.Host, e.Log),
+		Hooks:        hooks.New(ctx, e.Config.Hooks, e.ClusterName, n.pg.Host, e.Log),
 		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CheckCertificateExpiry: n.credentials.CheckExpiry,
 		CitusVersions: n.versions.Versions,

@@ -2,14 +2,15 @@ package obs
 
 import (
 	"net/http"
+	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -32,16 +33,8 @@ type Metrics struct {
 // They range from a commit on a fast disk to a stall in which leases expire.
 var tickBuckets = []float64{.002, .005, .01, .02, .05, .1, .2, .5, 1, 2, 5}
 
-// Scope returns the short name of a cluster for the metric label "scope": the cluster's ID up to the first hyphen. The
-// full ID is not published, because a client that knows it can make additional kinds of requests on the port for
-// connections between nodes.
-func Scope(clusterID string) string {
-	scope, _, _ := strings.Cut(clusterID, "-")
-	return scope
-}
-
-// NewMetrics returns the metrics of one node. The argument scope is the cluster's short name, name is the node's name,
-// and version is Matriarch's version.
+// NewMetrics returns the metrics of one node. The argument scope identifies the cluster while it has no name, name is
+// the node's name, and version is Matriarch's version.
 func NewMetrics(scope, name, version string) *Metrics {
 	m := &Metrics{registry: prometheus.NewRegistry()}
 	labelled := prometheus.WrapRegistererWith(prometheus.Labels{"scope": scope, "name": name}, m.registry)
@@ -74,7 +67,29 @@ func NewMetrics(scope, name, version string) *Metrics {
 
 // Handler serves the metrics in Prometheus' text format.
 func (m *Metrics) Handler() http.Handler {
-	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{})
+	return promhttp.HandlerFor(prometheus.GathererFunc(m.gatherSeries), promhttp.HandlerOpts{})
+}
+
+// gatherSeries returns all series, with the cluster's current name in the label scope. The name can change at any time,
+// whereas the registry's labels are constant.
+func (m *Metrics) gatherSeries() ([]*dto.MetricFamily, error) {
+	families, err := m.registry.Gather()
+	st := m.status.current.Load()
+	if st == nil || st.State == nil || st.State.Cluster.Settings.Name == "" {
+		return families, err
+	}
+	scope := &dto.LabelPair{Name: new("scope"), Value: new(st.State.Cluster.Settings.Name)}
+	for _, family := range families {
+		for _, series := range family.GetMetric() {
+			series.Label = slices.Clone(series.GetLabel()) // A collector may share its labels between scrapes.
+			for i, label := range series.GetLabel() {
+				if label.GetName() == scope.GetName() {
+					series.Label[i] = scope
+				}
+			}
+		}
+	}
+	return families, err
 }
 
 // CountDecision counts one decision of the rule-based decision logic. The argument rule is the ID of the rule that made

@@ -256,3 +256,17 @@ func TestPostgresStateNumbers(t *testing.T) {
 		t.Error("the numbers of the states differ from Patroni's")
 	}
 }
+
+func TestScopeFollowsClusterName(t *testing.T) {
+	m := NewMetrics("c", "n1", "v")
+	for _, step := range []struct{ name, scope string }{{"shop", "shop"}, {"15-main", "15-main"}, {"", "c"}} {
+		s := fsm.NewState()
+		s.Cluster.Settings.Name = step.name
+		m.SetStatus(view.Status{State: s})
+		for line := range strings.Lines(scrape(t, m)) {
+			if !strings.HasPrefix(line, "#") && !strings.Contains(line, `scope="`+step.scope+`"`) {
+				t.Fatalf("with the name %q: %s", step.name, line)
+			}
+		}
+	}
+}

@@ -297,3 +297,12 @@ func (p *pageData) fillPublicOverview() {
 	sum.Sign = cmp.Or(sum.Sign, sum.Grade.Sign())
 	p.Title, p.Summary, p.Body = "Overview", &sum, o
 }
+
+// ClusterName returns the cluster's name or short ID, which /patroni also shows to unauthenticated clients. It is empty
+// if the page is rendered without the cluster state.
+func (p *pageData) ClusterName() string {
+	if p.st.State == nil {
+		return ""
+	}
+	return p.st.State.Cluster.DisplayName()
+}

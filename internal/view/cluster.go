@@ -15,6 +15,7 @@ import (
 // Cluster describes the whole cluster, as 'matriarch list' and 'matriarch status' show it.
 type Cluster struct {
 	ClusterID   string    `json:"cluster_id"`
+	ClusterName string    `json:"cluster_name,omitempty"`
 	Incarnation uint64    `json:"incarnation"`
 	AnsweredBy  string    `json:"answered_by"`
 	At          time.Time `json:"at"`
@@ -124,7 +125,8 @@ func NewCluster(st Status) Cluster {
 	s := st.State
 	c := Cluster{
 		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, AnsweredBy: st.Name, At: st.At, Index: s.Index,
-		Members: Members(st), Metadata: newMetadata(st.Metadata), ShowsGroups: s.ShowsGroups(),
+		ClusterName: s.Cluster.Settings.Name,
+		Members:     Members(st), Metadata: newMetadata(st.Metadata), ShowsGroups: s.ShowsGroups(),
 		Raft: RaftView{
 			Leader: s.Name(st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.voters()),
 			SlowestTickMS: st.Raft.SlowestTick.Milliseconds(), LastContactMS: st.Raft.LastContact.Milliseconds(),
@@ -255,4 +257,12 @@ func GroupNames(cluster Cluster) string {
 		ids = append(ids, strconv.Itoa(int(g.ID)))
 	}
 	return "groups are " + strings.Join(ids, ", ")
+}
+
+// FormatTitle returns the cluster's name, if it has one, and its ID.
+func (c Cluster) FormatTitle() string {
+	if c.ClusterName == "" {
+		return c.ClusterID
+	}
+	return c.ClusterName + " (" + c.ClusterID + ")"
 }

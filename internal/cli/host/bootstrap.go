@@ -42,6 +42,7 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 			"command with which other hosts join.\n" +
 			"Example: matriarch bootstrap --name db1 --advertise 10.0.0.11:7400",
 		Flags: append(append(hostFlags(&cfg), fromBackupFlags()...),
+			cmdutil.StringFlag("cluster-name", "`NAME` of the cluster in status, metrics and callbacks"),
 			&cli.StringSliceFlag{
 				Name: "database", Usage: "`NAME` of a database to create (with Citus, in every group); repeatable",
 				Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...),
@@ -83,6 +84,9 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (
 	settings := &opts.settings
 	if err := fsm.ClusterSettings(settings).Set("databases", strings.Join(c.StringSlice("database"), ",")); err != nil {
 		errs = append(errs, cmdutil.Usagef("--database: %v", err))
+	}
+	if err := fsm.ClusterSettings(settings).Set("name", c.String("cluster-name")); err != nil {
+		errs = append(errs, cmdutil.Usagef("--cluster-name: %v", err))
 	}
 	settings.TTL = c.Duration("ttl")
 	if opts.adopt { // The server's present clients keep their access.

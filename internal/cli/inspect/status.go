@@ -140,7 +140,7 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 	render.Activity(w, cluster)
 	fmt.Fprintln(w)
 	render.ControlPlane(w, cluster)
-	w.PlainItem("Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", cluster.ClusterID, cluster.Incarnation,
+	w.PlainItem("Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", cluster.FormatTitle(), cluster.Incarnation,
 		view.Span(s.Cluster.Settings.TTL)))
 }
 

@@ -36,7 +36,7 @@ func treeLines(isLast bool) (branch, trunk string) {
 
 func renderTopology(w tty.Stream, cluster view.Cluster) {
 	if cluster.ShowsGroups {
-		fmt.Fprintf(w, "cluster %s\n", cluster.ClusterID)
+		fmt.Fprintf(w, "cluster %s\n", cluster.FormatTitle())
 	}
 	for i, g := range cluster.Groups {
 		branch, indent := treeLines(i == len(cluster.Groups)-1)
@@ -44,7 +44,7 @@ func renderTopology(w tty.Stream, cluster view.Cluster) {
 			fmt.Fprintf(w, "%sgroup %d (%s), %s\n", branch, g.ID, render.GroupKind(g), groupText(g))
 		} else {
 			indent = ""
-			fmt.Fprintf(w, "cluster %s, %s\n", cluster.ClusterID, groupText(g))
+			fmt.Fprintf(w, "cluster %s, %s\n", cluster.FormatTitle(), groupText(g))
 		}
 		members := slices.DeleteFunc(slices.Clone(cluster.Members), func(m view.Member) bool { return m.Group != g.ID })
 		if len(members) > 0 && members[0].Role == view.RolePrimary {

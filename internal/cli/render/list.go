@@ -74,7 +74,7 @@ func Members(w tty.Stream, cluster view.Cluster) {
 func renderMemberGrid(w tty.Stream, cluster view.Cluster) {
 	title, columns := "", w.Columns
 	if len(columns) == 0 {
-		title, columns = "Cluster: "+cluster.ClusterID, pipedColumns
+		title, columns = "Cluster: "+cluster.FormatTitle(), pipedColumns
 		if !cluster.ShowsGroups { // Like patronictl, which has the column only for Citus.
 			columns = columns[1:]
 		}

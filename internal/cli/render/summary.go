@@ -20,6 +20,9 @@ func Summary(w tty.Stream, cluster view.Cluster) {
 	s := cluster.Summary
 	w.Item(GradeStyle(s.Grade), strings.TrimLeft(s.Sign+" ", " "), s.Headline)
 	seen := Time(cluster.At) + " by " + cluster.AnsweredBy
+	if cluster.ClusterName != "" {
+		seen += " of cluster " + cluster.ClusterName
+	}
 	if s.Age >= time.Second {
 		seen += ", whose last contact with the Raft leader was " + view.Span(s.Age) + " earlier"
 	}

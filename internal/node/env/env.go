@@ -3,6 +3,7 @@
 package env
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -51,6 +52,11 @@ var ErrNotLeader = &transport.Error{Code: transport.CodeNotLeader, Message: "thi
 
 // State returns this node's copy of the replicated state.
 func (e *Env) State() *fsm.State { return e.Consensus.State() }
+
+// ClusterName returns the cluster's current name, or else its short ID.
+func (e *Env) ClusterName() string {
+	return cmp.Or(e.State().Cluster.Settings.Name, fsm.ShortenClusterID(e.Self.ClusterID))
+}
 
 // Group returns the id of this node's group.
 func (e *Env) Group() fsm.GroupID { return fsm.GroupID(e.Config.Node.Group) }

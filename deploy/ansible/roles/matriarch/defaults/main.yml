@@ -48,6 +48,7 @@ matriarch_data_dir: "{{ matriarch_state_dir }}/pgdata"
 matriarch_config_file: /etc/matriarch/matriarch.yml
 
 # These apply only to the first node, which creates the cluster.
+matriarch_cluster_name: ""
 matriarch_databases: [app]
 matriarch_ttl: 20s
 

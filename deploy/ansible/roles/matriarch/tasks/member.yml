@@ -39,6 +39,7 @@
   ansible.builtin.command:
     argv: "{{ ['matriarch', '--config', matriarch_config_file, '--output', 'json', 'bootstrap'] + matriarch_host_flags
       + ['--ttl', matriarch_ttl] + (['--database'] | product(matriarch_databases) | flatten)
+      + ['--cluster-name=' ~ matriarch_cluster_name]
       + ['--token-ttl', '1m', '--token-uses', '1'] }}"
     creates: "{{ matriarch_state_dir }}/identity.json"
   register: matriarch_bootstrap
