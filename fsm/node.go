@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -36,6 +37,9 @@ type Node struct {
 	Proxy       Proxy             `json:"proxy,omitzero"`
 	// SourceIPs lists the IP addresses from which the node connects. It may be empty; see SourceAddresses.
 	SourceIPs []string `json:"source_ips,omitempty"`
+	// OriginalName is the name with which a renamed node joined, and is empty for other nodes. Only the state machine
+	// sets it. Slots and application names keep this name, because a primary and its standbys must agree on them.
+	OriginalName string `json:"original_name,omitempty"`
 }
 
 // SourceAddresses returns the addresses by which pg_hba.conf identifies the node, as host:port with a meaningless port.
@@ -199,12 +203,16 @@ func putNode(e transition, n Node) Result {
 	if clashes := e.listClashes(n); len(clashes) > 0 {
 		return refuse("%s", strings.Join(clashes, "; "))
 	}
+	n.OriginalName = ""
 	if old, ok := e.Nodes[n.ID]; ok {
 		if old.Group != n.Group {
 			return refuse("node %s belongs to group %d: remove it before it joins group %d",
 				old.Name, old.Group, n.Group)
 		}
 		n.Joined, n.Report = old.Joined, old.Report
+		if original := cmp.Or(old.OriginalName, old.Name); original != n.Name {
+			n.OriginalName = original
+		}
 	} else {
 		n.Joined = e.index
 	}

@@ -103,3 +103,16 @@ func TestSourceIPsReplaceTheHostName(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestRenamedNodeKeepsOriginalName(t *testing.T) {
+	s := openGroup(t)
+	n := s.Nodes["a"]
+	first := n.Name
+	for _, step := range []struct{ name, want string }{{"second", first}, {"third", first}, {first, ""}} {
+		n.Name, n.OriginalName = step.name, "forged"
+		s, _ = applyAll(t, s, NodePut{Node: n})
+		if got := s.Nodes["a"]; got.Name != step.name || got.OriginalName != step.want {
+			t.Errorf("%s has the original name %q, want %+v", got.Name, got.OriginalName, step)
+		}
+	}
+}

@@ -20,7 +20,7 @@ func TestWALSenderIsFreedForMember(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
-	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})
 	p.Must(err)
 	up := p.Upstream(s, pgtest.Epoch(1))
 	if refusal := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up); refusal != "" {

@@ -197,7 +197,7 @@ func TestServerLog(t *testing.T) {
 	}
 	p := pgtest.Primary(t, enableCollector)
 	s := pgtest.NewNode(t, enableCollector)
-	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})
 	p.Must(err)
 	up := p.Upstream(s, pgtest.Epoch(1))
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))

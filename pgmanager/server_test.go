@@ -66,7 +66,7 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	p.Must(err)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Stop(3) // SIGQUIT
-	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})
+	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.Member(), pgtest.Epoch(1))})
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	if err := p.InterruptFirstCommit(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {

@@ -72,7 +72,7 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keptEpoch fsm.Epoch) error {
 	var names []string
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), pgconf.RelayPrefix) &&
-			!strings.HasPrefix(e.Name(), pgconf.RelaySlotName("", keptEpoch)) {
+			!strings.HasPrefix(e.Name(), pgconf.FormatRelayPrefix(keptEpoch)) {
 			names = append(names, e.Name())
 		}
 	}

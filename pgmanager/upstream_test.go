@@ -34,7 +34,7 @@ func TestKeepsWAL(t *testing.T) {
 	}
 	s.Stop(3)
 	p.Eventually("drops the slot", func(o pgmanager.Observation) bool {
-		p.Slots.Drop(p.Ctx(), pgconf.SlotName(s.ID))
+		p.Slots.Drop(p.Ctx(), pgconf.SlotName(s.Member()))
 		return o.Reachable && len(o.Slots) == 0
 	})
 	for range 4 {

@@ -128,6 +128,13 @@ func (t Topology) Member(id fsm.NodeID) (fsm.Node, bool) {
 	return fsm.Node{}, false
 }
 
+// ResolveNode returns the member with the given ID. For any other ID, it returns a node that has only that ID.
+func (t Topology) ResolveNode(id fsm.NodeID) fsm.Node {
+	n, _ := t.Member(id)
+	n.ID = id
+	return n
+}
+
 // Downstream lists the cascading standbys whose replicatefrom tag names this node. It omits the members in t.Absent.
 func (t Topology) Downstream() (ids []fsm.NodeID) {
 	self, _ := t.Member(t.Self)

@@ -144,7 +144,7 @@ func (cf *Configurator) effectiveConf(t agent.Topology, o pgmanager.Observation)
 	observed := confFromConninfo(t, o.Conninfo)
 	if streamSource(observed) == streamSource(written) &&
 		(observed.Upstream == "" || observed.Epoch == written.Epoch) &&
-		syncNames(written) == o.SyncNames {
+		syncNames(t, written) == o.SyncNames {
 		return written
 	}
 	cf.mu.Lock()

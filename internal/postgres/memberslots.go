@@ -28,7 +28,7 @@ func (m *SlotManager) EnsureMemberSlots(ctx context.Context, t agent.Topology) e
 func memberSlots(t agent.Topology) (names []string) {
 	for _, n := range t.Members {
 		if n.ID != t.Self && !slices.Contains(t.Absent, n.ID) && !t.Group.IsArchiveOnly(n) {
-			names = append(names, pgconf.SlotName(n.ID))
+			names = append(names, pgconf.SlotName(n))
 		}
 	}
 	return names
@@ -38,7 +38,7 @@ func memberSlots(t agent.Topology) (names []string) {
 // names this node.
 func relaySlots(t agent.Topology) (names []string) {
 	for _, id := range t.Downstream() {
-		names = append(names, pgconf.RelaySlotName(id, t.Group.Epoch))
+		names = append(names, pgconf.RelaySlotName(t.ResolveNode(id), t.Group.Epoch))
 	}
 	return names
 }
@@ -67,9 +67,9 @@ func (m *SlotManager) advanceIdleSlots(ctx context.Context, t agent.Topology, o 
 		if n.Tags.ReplicateFrom == "" || !n.Report.StreamsIn(t.Group.Epoch) {
 			continue
 		}
-		name, to := pgconf.SlotName(n.ID), n.Report.Receive
+		name, to := pgconf.SlotName(n), n.Report.Receive
 		if o.InRecovery {
-			name, to = pgconf.RelaySlotName(n.ID, t.Group.Epoch), min(to, o.ReplayLSN)
+			name, to = pgconf.RelaySlotName(n, t.Group.Epoch), min(to, o.ReplayLSN)
 		}
 		if slices.ContainsFunc(o.Slots, func(s pgmanager.Slot) bool {
 			return s.Name == name && !s.Active && s.RestartLSN != 0 && s.RestartLSN < to

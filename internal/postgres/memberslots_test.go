@@ -11,7 +11,7 @@ import (
 
 func TestMemberSlotsDiffer(t *testing.T) {
 	slot := func(id fsm.NodeID, active bool, status string) pgmanager.Slot {
-		return pgmanager.Slot{Name: pgconf.SlotName(id), Type: "physical", Active: active, WALStatus: status}
+		return pgmanager.Slot{Name: pgconf.SlotName(member(id)), Type: "physical", Active: active, WALStatus: status}
 	}
 	want := memberSlots(testTopology())
 	for name, tc := range map[string]struct {
@@ -46,11 +46,11 @@ func TestMemberSlotsDiffer(t *testing.T) {
 
 func TestAbsentMembersHaveNoSlot(t *testing.T) {
 	r := testTopology()
-	if got := memberSlots(r); !slices.Equal(got, []string{pgconf.SlotName(other), pgconf.SlotName(third)}) {
+	if got := memberSlots(r); !slices.Equal(got, []string{"m_db2_bbbbbbbb", "m_db3_cccccccc"}) {
 		t.Errorf("unexpected slots: %v", got)
 	}
 	r.Absent = []fsm.NodeID{third}
-	if got := memberSlots(r); !slices.Equal(got, []string{pgconf.SlotName(other)}) {
+	if got := memberSlots(r); !slices.Equal(got, []string{pgconf.SlotName(member(other))}) {
 		t.Errorf("unexpected slots with an absent member: %v", got)
 	}
 }

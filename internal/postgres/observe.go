@@ -112,7 +112,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	archived, failing := ob.archive.Report()
 	out.Archived, out.IsReadOnly = archived, o.ReadOnly.AppliesToAll(t.Databases)
 	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
-	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t.Group)
+	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t)
 	out.PG.SlotsOutdated = memberSlotsDiffer(memberSlots(t), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgconf.SlotPrefix)...)
 	out.Conditions.Add(checkSubscriptions(t, o), checkRestoredPrepared(t.Group, o), failing)
@@ -213,7 +213,7 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 			continue
 		}
 		s := decide.Sender{Node: n.ID}
-		if found, ok := findSender(n.ID, t.Group.Epoch, o); ok {
+		if found, ok := findSender(n, t.Group.Epoch, o); ok {
 			s.Streaming, s.Lag = true, int64(o.CurrentLSN)-int64(found.FlushLSN)
 		}
 		senders = append(senders, s)
@@ -224,17 +224,17 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 // listConsumerPIDs returns the PIDs of the walsenders that do not use the slot of a member.
 func listConsumerPIDs(t agent.Topology, o pgmanager.Observation) (pids []int) {
 	for _, s := range o.Senders {
-		if !slices.ContainsFunc(t.Members, func(n fsm.Node) bool { return s.SlotName == pgconf.SlotName(n.ID) }) {
+		if !slices.ContainsFunc(t.Members, func(n fsm.Node) bool { return s.SlotName == pgconf.SlotName(n) }) {
 			pids = append(pids, s.PID)
 		}
 	}
 	return pids
 }
 
-// findSender returns the walsender that streams to the member id. The walsender must have the member's application name
+// findSender returns the walsender that streams to the member n. The walsender must have the member's application name
 // for epoch e, and use the member's slot. Only one walsender can use a slot, so no member counts twice.
-func findSender(id fsm.NodeID, e fsm.Epoch, o pgmanager.Observation) (pgmanager.Sender, bool) {
-	app, slot := pgconf.AppName(id, e), pgconf.SlotName(id)
+func findSender(n fsm.Node, e fsm.Epoch, o pgmanager.Observation) (pgmanager.Sender, bool) {
+	app, slot := pgconf.AppName(n, e), pgconf.SlotName(n)
 	for _, s := range o.Senders {
 		if s.AppName == app && s.SlotName == slot && s.State == "streaming" {
 			return s, true

@@ -23,16 +23,18 @@ func testTopology() agent.Topology {
 	return agent.Topology{
 		Self: self, Group: fsm.Group{Epoch: epoch(2), Grants: []fsm.Grant{{}, {Epoch: epoch(1)}, {Epoch: epoch(2)}}},
 		Members: []fsm.Node{
-			{ID: self, Postgres: "10.0.0.1:5432"},
-			{ID: other, Postgres: "10.0.0.2:5432"},
-			{ID: third, Postgres: "10.0.0.3:5432"},
+			{ID: self, Name: "db1", Postgres: "10.0.0.1:5432"},
+			{ID: other, Name: "db2", Postgres: "10.0.0.2:5432"},
+			{ID: third, Name: "db3", Postgres: "10.0.0.3:5432"},
 		},
 	}
 }
 
+func member(id fsm.NodeID) fsm.Node { return testTopology().ResolveNode(id) }
+
 func sender(id fsm.NodeID, e fsm.Epoch) pgmanager.Sender {
 	return pgmanager.Sender{
-		AppName: pgconf.AppName(id, e), SlotName: pgconf.SlotName(id), State: "streaming", FlushLSN: 90,
+		AppName: pgconf.AppName(member(id), e), SlotName: pgconf.SlotName(member(id)), State: "streaming", FlushLSN: 90,
 	}
 }
 
@@ -40,7 +42,7 @@ func sender(id fsm.NodeID, e fsm.Epoch) pgmanager.Sender {
 // its own slot.
 func TestMemberSenders(t *testing.T) {
 	wrongSlot := sender(third, epoch(2))
-	wrongSlot.SlotName = pgconf.SlotName(other)
+	wrongSlot.SlotName = pgconf.SlotName(member(other))
 	catching := sender(third, epoch(2))
 	catching.State = "catchup"
 	for name, tc := range map[string]struct {
@@ -89,7 +91,7 @@ func TestListConsumerPIDs(t *testing.T) {
 	catchingUp := sender(other, epoch(2))
 	catchingUp.PID, catchingUp.State = 1, "catchup"
 	o := pgmanager.Observation{Senders: []pgmanager.Sender{
-		catchingUp, {PID: 2, SlotName: "cdc"}, {PID: 3, AppName: pgconf.AppName(third, epoch(2))},
+		catchingUp, {PID: 2, SlotName: "cdc"}, {PID: 3, AppName: pgconf.AppName(member(third), epoch(2))},
 	}}
 	if got := listConsumerPIDs(testTopology(), o); !slices.Equal(got, []int{2, 3}) {
 		t.Errorf("got %v", got)

@@ -74,7 +74,7 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 	}
 	lastReply, replies := map[int]time.Time{}, map[int]int{} // by the walsender's PID
 	for _, s := range o.Senders {
-		if mayReleaseCommits(t.Group, s) {
+		if mayReleaseCommits(t, s) {
 			lastReply[s.PID] = s.ReplyTime
 		}
 	}
@@ -93,11 +93,11 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 		if o, err = p.observeReachable(ctx); err != nil {
 			return err
 		}
-		if o.SyncNames != syncNames(c) {
-			return fmt.Errorf("synchronous_standby_names is %q, expected %q", o.SyncNames, syncNames(c))
+		if o.SyncNames != syncNames(t, c) {
+			return fmt.Errorf("synchronous_standby_names is %q, expected %q", o.SyncNames, syncNames(t, c))
 		}
 		isReloaded = isReloaded || haveSendersReloaded(o.Senders, lastReply, replies)
-		if target != 0 && countFlushed(c.Sync.S, t.Group.Epoch, o, target) >= c.Sync.K {
+		if target != 0 && countFlushed(t, c.Sync.S, o, target) >= c.Sync.K {
 			return nil
 		}
 		if !poll.Sleep(ctx, pollInterval) {
@@ -111,10 +111,10 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 // synchronous. It is also the case if sync_state is not "async", which covers a server that still runs with its
 // configuration from before Matriarch. The result is false for base backups, pg_receivewal and subscribers. The caller
 // must not wait for those clients, because they may never reply.
-func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
-	return s.SyncState != "async" || slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
+func mayReleaseCommits(t agent.Topology, s pgmanager.Sender) bool {
+	return s.SyncState != "async" || slices.ContainsFunc(t.Group.Sync.Sets, func(p fsm.SyncSet) bool {
 		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool {
-			return strings.EqualFold(s.AppName, pgconf.AppName(id, g.Epoch))
+			return strings.EqualFold(s.AppName, pgconf.AppName(t.ResolveNode(id), t.Group.Epoch))
 		})
 	})
 }
@@ -140,9 +140,9 @@ func haveSendersReloaded(senders []pgmanager.Sender, lastReply map[int]time.Time
 }
 
 // countFlushed returns how many of the standbys have flushed the WAL up to target.
-func countFlushed(standbys []fsm.NodeID, e fsm.Epoch, o pgmanager.Observation, target fsm.LSN) (n int) {
+func countFlushed(t agent.Topology, standbys []fsm.NodeID, o pgmanager.Observation, target fsm.LSN) (n int) {
 	for _, id := range standbys {
-		if s, ok := findSender(id, e, o); ok && s.FlushLSN >= target {
+		if s, ok := findSender(t.ResolveNode(id), t.Group.Epoch, o); ok && s.FlushLSN >= target {
 			n++
 		}
 	}

@@ -59,7 +59,9 @@ func TestMayReleaseCommits(t *testing.T) {
 			pgmanager.Sender{AppName: "walreceiver", State: "streaming", SyncState: "sync"}, true,
 		},
 	} {
-		if got := mayReleaseCommits(g, tc.s); got != tc.want {
+		topology := testTopology()
+		topology.Group = g
+		if got := mayReleaseCommits(topology, tc.s); got != tc.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}

@@ -155,7 +155,7 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 	member, memberErr := r.upstreamFor(from.Node)
 	primary, primaryErr := r.upstreamFor(s.Nodes[cmp.Or(s.Groups[from.Node.Group].Lease.Holder, from.Node.ID)])
 	member.Epoch, member.Lineage = from.Epoch, from.Lineage
-	primary.Epoch, primary.Slot = from.Epoch, pgconf.SlotName(r.self)
+	primary.Epoch, primary.Slot = from.Epoch, pgconf.SlotName(s.Nodes[r.self])
 	method := rebuild.CloneMethod{
 		Primary: &primary, RequestedSource: opts.Source, MaxRate: s.Cluster.Settings.ReplicaMaxRate,
 	}

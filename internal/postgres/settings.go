@@ -39,10 +39,10 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 	}
 	major := cf.pg.Host.Tools.Version.Major()
 	s := settings.Desired{
-		Phase: accessPhases[c.Phase], SyncNames: syncNames(c), Databases: len(t.Databases),
+		Phase: accessPhases[c.Phase], SyncNames: syncNames(t, c), Databases: len(t.Databases),
 		Security: pgconf.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),
 		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.FetchFromArchive,
-		Parameters: logicalSlotParameters(c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
+		Parameters: logicalSlotParameters(t, c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
 		LinkGeneration: c.ReconnectGeneration, StaysStandby: staysStandby(t, c),
 		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID),
 	}
@@ -83,12 +83,13 @@ func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSl
 		return nil, fmt.Errorf("cannot stream from node %s: it is neither the primary nor one of its standbys",
 			streamSource(c))
 	}
+	self := t.ResolveNode(t.Self)
 	up := &host.Upstream{
-		AppName: pgconf.AppName(t.Self, c.Epoch), Slot: pgconf.SlotName(t.Self), Epoch: c.Epoch,
+		AppName: pgconf.AppName(self, c.Epoch), Slot: pgconf.SlotName(self), Epoch: c.Epoch,
 		Security: pgconf.Security(t.Security),
 	}
 	if c.Via != "" {
-		up.Relay, up.Slot = true, pgconf.RelaySlotName(t.Self, c.Epoch)
+		up.Relay, up.Slot = true, pgconf.RelaySlotName(self, c.Epoch)
 	}
 	if syncsSlots {
 		up.Database = host.MaintenanceDB
@@ -122,7 +123,7 @@ func confFromConninfo(t agent.Topology, conninfo string) decide.Conf {
 		}
 		c := decide.Conf{Upstream: n.ID}
 		for _, g := range t.Group.Grants {
-			if pgconf.AppName(t.Self, g.Epoch) == values["application_name"] {
+			if pgconf.AppName(t.ResolveNode(t.Self), g.Epoch) == values["application_name"] {
 				c.Epoch = g.Epoch
 				if values["target_session_attrs"] == "standby" {
 					c.Upstream, c.Via = g.Holder, n.ID
@@ -139,7 +140,7 @@ func confFromConninfo(t agent.Topology, conninfo string) decide.Conf {
 // no server, so that commits block from the moment of a promotion. Setting the value at the promotion would be too
 // late. Backends wait for standbys only after the checkpointer has seen a nonempty value, and a long checkpoint can
 // delay that.
-func syncNames(c decide.Conf) string {
+func syncNames(t agent.Topology, c decide.Conf) string {
 	if c.AsyncIfPromoted {
 		return ""
 	}
@@ -150,14 +151,14 @@ func syncNames(c decide.Conf) string {
 	if c.Order != nil {
 		ids, render = c.Order, pgconf.FirstSyncNames
 	}
-	return render(c.Sync.K, standbyNames(ids, c.Epoch))
+	return render(c.Sync.K, standbyNames(t, ids, c.Epoch))
 }
 
 // standbyNames returns the application names under which the members stream from the primary of an epoch.
-func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
+func standbyNames(t agent.Topology, ids []fsm.NodeID, e fsm.Epoch) []string {
 	var names []string
 	for _, id := range ids {
-		names = append(names, pgconf.AppName(id, e))
+		names = append(names, pgconf.AppName(t.ResolveNode(id), e))
 	}
 	if len(names) == 0 { // With an empty list, commits would not wait, however many standbys are required.
 		names = []string{placeholderStandby}
@@ -166,11 +167,11 @@ func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
 }
 
 // matchesSyncSet reports whether a value of synchronous_standby_names agrees with the synchronous standbys that the
-// cluster state records for group g. While the set of synchronous standbys is being changed, both the old and the new
+// cluster state records for t.Group. While the set of synchronous standbys is being changed, both the old and the new
 // set are accepted.
-func matchesSyncSet(value string, g fsm.Group) bool {
-	return slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
-		return pgconf.SyncNamesMatch(value, p.K, standbyNames(p.S, g.Epoch))
+func matchesSyncSet(value string, t agent.Topology) bool {
+	return slices.ContainsFunc(t.Group.Sync.Sets, func(p fsm.SyncSet) bool {
+		return pgconf.SyncNamesMatch(value, p.K, standbyNames(t, p.S, t.Group.Epoch))
 	})
 }
 
@@ -197,7 +198,7 @@ func hbaHosts(addresses []string) []string {
 // logicalSlotParameters returns the PostgreSQL parameters that synchronize logical slots to the standbys. On versions
 // with failover slots, the primary also gets synchronized_standby_slots. A logical consumer then sees a commit only
 // after every standby that could become primary has the commit.
-func logicalSlotParameters(c decide.Conf, major int) map[string]string {
+func logicalSlotParameters(t agent.Topology, c decide.Conf, major int) map[string]string {
 	if !c.HasLogicalSlots || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
 		return nil
 	}
@@ -212,7 +213,7 @@ func logicalSlotParameters(c decide.Conf, major int) map[string]string {
 	default:
 		var slots []string
 		for _, id := range c.Sync.S {
-			slots = append(slots, pgconf.SlotName(id))
+			slots = append(slots, pgconf.SlotName(t.ResolveNode(id)))
 		}
 		parameters["synchronized_standby_slots"] = strings.Join(slots, ", ")
 	}

@@ -12,7 +12,8 @@ import (
 
 func TestConfFromConninfo(t *testing.T) {
 	ci := func(host string, e fsm.Epoch) string {
-		return pgconf.Conninfo{"host": host, "port": "5432", "application_name": pgconf.AppName(self, e)}.String()
+		name := pgconf.AppName(member(self), e)
+		return pgconf.Conninfo{"host": host, "port": "5432", "application_name": name}.String()
 	}
 	for name, tc := range map[string]struct {
 		in   string
@@ -43,6 +44,7 @@ func TestSyncNames(t *testing.T) {
 	}{
 		"standby": {decide.Conf{Epoch: e, Upstream: "a"}, `ANY 1 ("m_nobody")`},
 		"alone":   {decide.Conf{Epoch: e}, ""},
+		"named":   {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(1, other)}, `ANY 1 ("m_db2_bbbbbbbb_e1_2")`},
 		"any": {
 			decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(2, "b", "c")}, `ANY 2 ("m_b_e1_2", "m_c_e1_2")`,
 		},
@@ -53,7 +55,7 @@ func TestSyncNames(t *testing.T) {
 		"more than there are": {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(2, "b")}, `ANY 2 ("m_b_e1_2")`},
 		"one of no standbys":  {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(1)}, `ANY 1 ("m_nobody")`},
 	} {
-		if got := syncNames(tc.conf); got != tc.want {
+		if got := syncNames(testTopology(), tc.conf); got != tc.want {
 			t.Errorf("%s: %s, want %s", name, got, tc.want)
 		}
 	}
@@ -73,7 +75,7 @@ func TestLogicalSlotParameters(t *testing.T) {
 			"primary 17",
 			decide.Conf{Phase: decide.Open, Sync: syncSet, HasLogicalSlots: true},
 			17,
-			map[string]string{"synchronized_standby_slots": pgconf.SlotName(other) + ", " + pgconf.SlotName(third)},
+			map[string]string{"synchronized_standby_slots": "m_db2_bbbbbbbb, m_db3_cccccccc"},
 		},
 		{
 			"primary 17, no synchronous standby",
@@ -99,7 +101,7 @@ func TestLogicalSlotParameters(t *testing.T) {
 			map[string]string{"hot_standby_feedback": "on", "sync_replication_slots": "on"},
 		},
 	} {
-		if diff := cmp.Diff(tc.want, logicalSlotParameters(tc.conf, tc.major)); diff != "" {
+		if diff := cmp.Diff(tc.want, logicalSlotParameters(testTopology(), tc.conf, tc.major)); diff != "" {
 			t.Errorf("%s: %s", tc.name, diff)
 		}
 	}

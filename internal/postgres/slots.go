@@ -126,7 +126,7 @@ func (m *SlotManager) addPrimarySlots(
 	if err != nil {
 		return err
 	}
-	source, err := pgmanager.QuerySlots(ctx, m.pg.Sessions, up, pgconf.SlotName(t.Self))
+	source, err := pgmanager.QuerySlots(ctx, m.pg.Sessions, up, pgconf.SlotName(t.ResolveNode(t.Self)))
 	if err != nil {
 		return err
 	}
@@ -171,9 +171,9 @@ func (m *SlotManager) addPrimarySlots(
 func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, relay fsm.NodeID) (bool, error) {
 	below := t.Self
 	for range t.Members {
-		id, slot := relay, pgconf.RelaySlotName(below, t.Group.Epoch)
+		id, slot := relay, pgconf.RelaySlotName(t.ResolveNode(below), t.Group.Epoch)
 		if relay == "" {
-			id, slot = t.Group.Lease.Holder, pgconf.SlotName(below)
+			id, slot = t.Group.Lease.Holder, pgconf.SlotName(t.ResolveNode(below))
 		}
 		n, _ := t.Member(id)
 		up, err := m.upstreamFor(n)

@@ -161,7 +161,7 @@ func TestAbandonedTimeline(t *testing.T) {
 			next.Must(next.WAL.ReserveTimelines([]fsm.Timeline{3}))
 			next.Promote()
 			next.SQL("CREATE TABLE public.kept AS SELECT 1 AS n")
-			_, err := next.Slots.EnsureMembers(next.Ctx(), []string{pgconf.SlotName(s.ID)})
+			_, err := next.Slots.EnsureMembers(next.Ctx(), []string{pgconf.SlotName(s.Member())})
 			next.Must(err)
 			up = next.Upstream(s, pgtest.Epoch(3))
 			s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Upstream: &up})

@@ -66,7 +66,7 @@ func TestRelease(t *testing.T) {
 
 	// Matriarch manages the running server again, and a standby can connect.
 	s := pgtest.NewNode(t)
-	_, err = n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.ID)})
+	_, err = n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.Member())})
 	n.Must(err)
 	n.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
 	if why := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, n.Upstream(s, pgtest.Epoch(1))); why != "" {

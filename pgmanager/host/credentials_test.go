@@ -88,7 +88,7 @@ func startCertificatePair(t *testing.T, ca *pki.CA) (p, s *pgtest.Node) {
 	p.Must(p.Roles.Ensure(p.Ctx()))
 	s = pgtest.NewNode(t, withTLS)
 	installCertificates(s, ca)
-	_, err = p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
+	_, err = p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})
 	p.Must(err)
 	up := secureUpstream(p, s, pgconf.Required)
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))
@@ -101,8 +101,8 @@ func secureUpstream(n *pgtest.Node, s *pgtest.Node, security pgconf.Security) ho
 	pass, err := s.Credentials.WriteCredential(pgtest.Epoch(1), security)
 	s.Must(err)
 	return host.Upstream{
-		Host: n.Host.Address, Port: n.Host.Port, AppName: pgconf.AppName(s.ID, pgtest.Epoch(1)),
-		Slot: pgconf.SlotName(s.ID), PassFile: pass, Epoch: pgtest.Epoch(1), Security: security,
+		Host: n.Host.Address, Port: n.Host.Port, AppName: pgconf.AppName(s.Member(), pgtest.Epoch(1)),
+		Slot: pgconf.SlotName(s.Member()), PassFile: pass, Epoch: pgtest.Epoch(1), Security: security,
 	}
 }
 

@@ -243,7 +243,7 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 	all.Wait()
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})
+	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.Member(), pgtest.Epoch(1))})
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
 		t.Error(err)
@@ -486,7 +486,7 @@ func TestHostileDatabase(t *testing.T) {
 	p.Must(p.Slots.Drop(p.Ctx(), slot.Name))
 	s := pgtest.Clone(t, p, pgtest.Epoch(1)) // This also tests the walreceiver and pg_basebackup.
 	up := p.Upstream(s, pgtest.Epoch(1))
-	if _, err := pgmanager.QuerySlots(s.Ctx(), s.Sessions, up, pgconf.SlotName(s.ID)); err != nil {
+	if _, err := pgmanager.QuerySlots(s.Ctx(), s.Sessions, up, pgconf.SlotName(s.Member())); err != nil {
 		t.Error(err)
 	}
 	if pgtest.Value[bool](p, "SELECT is_called FROM public.caught") {

@@ -1,6 +1,7 @@
 package pgconf
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -47,28 +48,37 @@ func SyncNamesMatch(value string, k int, names []string) bool {
 
 // AppName returns the application_name with which a standby streams from the primary of an epoch. The name contains the
 // epoch, so that a walreceiver from an older epoch cannot acknowledge synchronous commits.
-func AppName(node fsm.NodeID, e fsm.Epoch) string {
-	id := strings.ReplaceAll(sanitize(string(node)), "_", "")
-	return "m_" + id[:min(len(id), 8)] + "_" + e.Suffix()
-}
+func AppName(n fsm.Node, e fsm.Epoch) string { return formatMemberName(SlotPrefix, n, "_"+e.Suffix()) }
 
 // SlotName returns the name of the physical replication slot that a standby uses on the primary.
-func SlotName(node fsm.NodeID) string {
-	n := SlotPrefix + sanitize(string(node))
-	return n[:min(len(n), MaxName)]
-}
+func SlotName(n fsm.Node) string { return formatMemberName(SlotPrefix, n, "") }
 
-// RelayPrefix begins the names of the replication slots that a standby holds for cascading standbys.
-const RelayPrefix = SlotPrefix + "via_"
+// RelayPrefix begins the names of the replication slots that a standby holds for cascading standbys. Its second
+// underscore distinguishes these slots from the slot of a member that is named "via".
+const RelayPrefix = SlotPrefix + "_via_"
+
+// FormatRelayPrefix returns the prefix of all results of RelaySlotName for an epoch.
+func FormatRelayPrefix(e fsm.Epoch) string { return RelayPrefix + e.Suffix() + "_" }
 
 // RelaySlotName returns the name of the slot that a cascading standby uses on its upstream standby. The name contains
 // the epoch, so that a walreceiver from an older epoch gets no WAL.
-func RelaySlotName(node fsm.NodeID, e fsm.Epoch) string {
-	n := RelayPrefix + e.Suffix() + "_" + sanitize(string(node))
-	return n[:min(len(n), MaxName)]
+func RelaySlotName(n fsm.Node, e fsm.Epoch) string {
+	return formatMemberName(FormatRelayPrefix(e), n, "")
 }
 
-// sanitize maps a node id to the letters that slot names allow.
+// formatMemberName puts a node's name and the start of its random ID between a prefix and a suffix. The ID identifies
+// the node, and the name only helps the reader. Only the name is therefore shortened to stay within MaxName.
+func formatMemberName(prefix string, n fsm.Node, suffix string) string {
+	id := strings.ReplaceAll(sanitize(string(n.ID)), "_", "")
+	suffix = id[:min(len(id), 8)] + suffix
+	name := strings.TrimLeft(sanitize(cmp.Or(n.OriginalName, n.Name)), "_")
+	if name == "" {
+		return prefix + suffix
+	}
+	return prefix + name[:min(len(name), MaxName-len(prefix)-len(suffix)-1)] + "_" + suffix
+}
+
+// sanitize maps a node's name or ID to the letters that slot names allow.
 func sanitize(s string) string {
 	return strings.Map(func(r rune) rune {
 		switch {

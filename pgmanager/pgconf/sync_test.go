@@ -53,23 +53,35 @@ func TestSyncNames(t *testing.T) {
 }
 
 func TestAppAndSlotNames(t *testing.T) {
-	id := fsm.NodeID("3F2504E0-4f89-11d3-9a0c-0305e82c3301")
-	if got := AppName(id, fsm.Epoch{Inc: 1, N: 17}); got != "m_3f2504e0_e1_17" {
-		t.Error(got)
-	}
-	if got := SlotName(id); got != "m_3f2504e0_4f89_11d3_9a0c_0305e82c3301" {
-		t.Error(got)
-	}
-	slot := regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
-	rapid.Check(t, func(t *rapid.T) {
-		id := fsm.NodeID(rapid.String().Draw(t, "id"))
-		e := fsm.Epoch{Inc: rapid.Uint64().Draw(t, "inc"), N: rapid.Uint64().Draw(t, "n")}
-		a, next := AppName(id, e), fsm.Epoch{Inc: e.Inc, N: e.N + 1}
-		if !slot.MatchString(a) || !strings.HasSuffix(a, e.Suffix()) || a == AppName(id, next) {
-			t.Fatal(a)
+	n, e := fsm.Node{ID: "3F2504E0-4f89-11d3-9a0c-0305e82c3301", Name: "db-2"}, fsm.Epoch{Inc: 1, N: 17}
+	for _, n := range []fsm.Node{n, {ID: n.ID, Name: "renamed", OriginalName: n.Name}} {
+		got := AppName(n, e) + " " + SlotName(n) + " " + RelaySlotName(n, e)
+		if got != "m_db_2_3f2504e0_e1_17 m_db_2_3f2504e0 m__via_e1_17_db_2_3f2504e0" {
+			t.Error(got)
 		}
-		if s := SlotName(id); !slot.MatchString(s) || !strings.HasPrefix(s, SlotPrefix) {
-			t.Fatal(s)
+	}
+	for _, name := range []string{"via", "-via", "via-e1-1"} {
+		if slot := SlotName(fsm.Node{ID: n.ID, Name: name}); strings.HasPrefix(slot, RelayPrefix) {
+			t.Errorf("%s looks like the slot of a cascading standby", slot)
+		}
+	}
+}
+
+func TestNamesDifferByNodeAndEpoch(t *testing.T) {
+	valid := regexp.MustCompile(`^m_[a-z0-9_]{1,61}$`)
+	rapid.Check(t, func(t *rapid.T) {
+		name := strings.Repeat("a", rapid.IntRange(0, 70).Draw(t, "length")) + rapid.String().Draw(t, "name")
+		a, b := fsm.Node{ID: "3f2504e0-4f89", Name: name}, fsm.Node{ID: "3f2504e1-4f89", Name: name}
+		e := fsm.Epoch{Inc: rapid.Uint64().Draw(t, "inc"), N: rapid.Uint64().Draw(t, "n")}
+		next, seen := fsm.Epoch{Inc: e.Inc, N: e.N + 1}, map[string]bool{}
+		for _, got := range []string{
+			AppName(a, e), AppName(b, e), AppName(a, next), SlotName(a), SlotName(b),
+			RelaySlotName(a, e), RelaySlotName(b, e), RelaySlotName(a, next),
+		} {
+			if !valid.MatchString(got) || seen[got] {
+				t.Fatalf("%s is invalid or not unique", got)
+			}
+			seen[got] = true
 		}
 	})
 }

@@ -67,7 +67,7 @@ func TestWALWaitsForTheArchive(t *testing.T) {
 	}
 
 	s := pgtest.NewNode(t, edit)
-	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})
 	p.Must(err)
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, false, nil))
 	copied := listReady(s)

@@ -96,7 +96,7 @@ func TestCloneKeepsTheOldDirectory(t *testing.T) {
 func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
-	slot := pgconf.SlotName(s.ID)
+	slot := pgconf.SlotName(s.Member())
 	if created, err := p.Slots.EnsureMembers(p.Ctx(), []string{slot}); err != nil ||
 		!cmp.Equal(created, []string{slot}) {
 		t.Fatalf("created slots %v: %v", created, err)
@@ -124,7 +124,7 @@ func TestCloneStreamsThroughItsSlot(t *testing.T) {
 		return len(o.Senders) == 1 && o.Senders[0].FlushLSN >= at && !o.Senders[0].ReplyTime.IsZero()
 	})
 	snd := po.Senders[0]
-	if snd.AppName != pgconf.AppName(s.ID, pgtest.Epoch(1)) || snd.SlotName != slot ||
+	if snd.AppName != pgconf.AppName(s.Member(), pgtest.Epoch(1)) || snd.SlotName != slot ||
 		snd.State != "streaming" || snd.PID == 0 || snd.BackendStart.IsZero() {
 		t.Fatalf("sender: %+v", snd)
 	}

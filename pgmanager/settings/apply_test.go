@@ -25,7 +25,7 @@ func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	p.Apply(withSyncStandby(pgconf.AppName(s.ID, pgtest.Epoch(1))))
+	p.Apply(withSyncStandby(pgconf.AppName(s.Member(), pgtest.Epoch(1))))
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	p.SQL("CREATE TABLE public.t (a int)")
 	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
@@ -143,7 +143,7 @@ func TestStandbyDoesNotStreamFromStandby(t *testing.T) {
 	p := pgtest.Primary(t)
 	through, s := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	through.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
-	if _, err := through.Slots.EnsureMembers(through.Ctx(), []string{pgconf.SlotName(s.ID)}); err != nil {
+	if _, err := through.Slots.EnsureMembers(through.Ctx(), []string{pgconf.SlotName(s.Member())}); err != nil {
 		t.Fatal(err)
 	}
 	up := through.Upstream(s, pgtest.Epoch(1))

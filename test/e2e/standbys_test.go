@@ -61,7 +61,7 @@ func TestKindsOfStandbys(t *testing.T) {
 		waitTrue(archiveOnly, "SELECT n = $1 AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver) FROM public.t", round)
 		waitTrue(delayed, "SELECT n = 0 FROM public.t")
 		waitTrue(now, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name = $1",
-			pgconf.SlotName(archiveOnly.ID()))
+			pgconf.SlotName(archiveOnly.Member()))
 	}
 	p.Exec("postgres", "CREATE TABLE public.t AS SELECT 0 AS n")
 	waitTrue(delayed, "SELECT n = 0 FROM public.t")
@@ -74,7 +74,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	}
 	waitSettled(relay, relay)
 	waitTrue(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1",
-		pgconf.SlotName(leaf.ID()), currentLSN(t, p).String())
+		pgconf.SlotName(leaf.Member()), currentLSN(t, p).String())
 	for url, want := range map[string]int{
 		leaf.API() + "/replica":    200,
 		leaf.API() + "/quorum":     503,
@@ -103,7 +103,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	w := c.Write(0)
 	w.WaitAck()
 	sender, err := cluster.Query[int](p, "postgres", "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1",
-		pgconf.SlotName(relay.ID()))
+		pgconf.SlotName(relay.Member()))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -68,6 +68,9 @@ func (n *Node) ID() fsm.NodeID {
 	return id.NodeID
 }
 
+// Member returns the record from which the names of the node's slot and WAL receiver are derived.
+func (n *Node) Member() fsm.Node { return fsm.Node{ID: n.ID(), Name: n.Name} }
+
 // CLI runs the program with the node's configuration.
 func (n *Node) CLI(args ...string) Result {
 	n.c.T.Helper()

@@ -87,6 +87,9 @@ func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 	return &Node{Instance: m, T: t, ID: id, Dir: dir}
 }
 
+// Member returns the record from which the names of the node's slot and WAL receiver are derived.
+func (n *Node) Member() fsm.Node { return fsm.Node{ID: n.ID} }
+
 // OpenDir creates a directory that PostgreSQL's account can enter, which it cannot do with t.TempDir().
 func OpenDir(t *testing.T) string {
 	t.Helper()
@@ -402,14 +405,14 @@ func (n *Node) Upstream(s *Node, e fsm.Epoch) host.Upstream {
 	s.Must(err)
 	return host.Upstream{
 		Lineage: l.Lineage, Host: n.Host.Address, Port: n.Host.Port,
-		AppName: pgconf.AppName(s.ID, e), Slot: pgconf.SlotName(s.ID), PassFile: pass, Epoch: e,
+		AppName: pgconf.AppName(s.Member(), e), Slot: pgconf.SlotName(s.Member()), PassFile: pass, Epoch: e,
 	}
 }
 
 // Follow starts n as a standby of primary and waits until it streams.
 func (n *Node) Follow(primary *Node, e fsm.Epoch) {
 	n.T.Helper()
-	_, err := primary.Slots.EnsureMembers(primary.Ctx(), []string{pgconf.SlotName(n.ID)})
+	_, err := primary.Slots.EnsureMembers(primary.Ctx(), []string{pgconf.SlotName(n.Member())})
 	primary.Must(err)
 	up := primary.Upstream(n, e)
 	if n.Cmd == nil {
@@ -426,7 +429,7 @@ func (n *Node) Follow(primary *Node, e fsm.Epoch) {
 func Clone(t *testing.T, n *Node, e fsm.Epoch) *Node {
 	t.Helper()
 	s := NewNode(t)
-	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.ID)})
+	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.Member())})
 	n.Must(err)
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: n.Upstream(s, e)}, false, nil))
 	s.Follow(n, e)
