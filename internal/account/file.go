@@ -166,6 +166,16 @@ func ReadConfigured(path string, limit int64) ([]byte, error) {
 	return as.ReadFile(path, limit)
 }
 
+// OpenConfigured opens a regular file with the permissions of the account that controls the path. As for
+// ReadConfigured, the path must come from the node's configuration file.
+func OpenConfigured(path string) (*os.File, error) {
+	as, err := controllingAccount(path)
+	if err != nil {
+		return nil, err
+	}
+	return as.Open(path)
+}
+
 // controllingAccount returns the account that can change which file a path refers to. It returns an error if several
 // accounts can.
 func controllingAccount(path string) (Account, error) {

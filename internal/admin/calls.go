@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/authz"
 	"matriarch/internal/certificates"
+	"matriarch/internal/logs"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -103,6 +104,12 @@ var Support = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
 	Name: "support", Timeout: 40 * time.Second, ToArbiter: true,
 	ErrorFormat: "could not collect files from %s: %w; run 'matriarch support-bundle --local' on that node",
 	Purpose:     "collect logs for a support bundle", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
+})
+
+// Logs is the RPC that reads a part of a node's log. Unlike Support, it removes no secrets, so it requires an admin.
+var Logs = rpc.Declare(rpc.Call[logs.Request, logs.Excerpt]{
+	Name: "logs", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not read the log of %s: %w",
+	Purpose: "read unredacted logs", Allowed: rpc.AdminLevel,
 })
 
 // RestartStandby is the RPC that begins a restart of a node's PostgreSQL, which must be a standby.

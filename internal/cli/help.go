@@ -23,7 +23,7 @@ var helpSections = []struct {
 		"Set up and remove nodes",
 		[]string{"bootstrap", "token", "join", "run", "container", "reinit", "upgrade", "remove", "leave", "uninstall"},
 	},
-	{"Troubleshoot", []string{"doctor", "runbook", "support-bundle"}},
+	{"Troubleshoot", []string{"doctor", "logs", "runbook", "support-bundle"}},
 	{"Recover from disaster", []string{"snapshot", "recover", "reset-raft"}},
 	{"Other", []string{"demo", "completion", "version"}},
 }

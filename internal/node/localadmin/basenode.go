@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/bundle"
 	"matriarch/internal/doctor"
+	"matriarch/internal/logs"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/node/process"
@@ -30,6 +31,9 @@ type BaseNode struct {
 func (n *BaseNode) handleCommonCalls(node admin.Node) {
 	admin.Serve(n.Env.Router, node)
 	admin.Support.Handle(n.Env.Router, rpc.NoRequest(n.collectSupportFiles))
+	admin.Logs.Handle(n.Env.Router, func(_ context.Context, r logs.Request) (logs.Excerpt, error) {
+		return logs.ReadExcerpt(n.Env.Config, r)
+	})
 	admin.Reload.Handle(n.Env.Router, rpc.NoAnswer(n.reload))
 	admin.TransferLeader.Handle(n.Env.Router, func(_ context.Context, to fsm.NodeID) (fsm.NodeID, error) {
 		return n.Env.Consensus.TransferLeader(to)

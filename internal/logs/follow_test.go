@@ -1,0 +1,32 @@
+package logs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"testing"
+)
+
+func TestFollowerResumesAfterFailures(t *testing.T) {
+	reads, got := 0, ""
+	f := Follower{
+		Read: func(_ context.Context, r Request) (Excerpt, error) {
+			if reads++; reads == 2 || reads == 3 {
+				return Excerpt{}, io.EOF
+			}
+			offset := r.After[0].Offset
+			return Excerpt{Text: fmt.Append(nil, offset), Next: Cursor{{Offset: offset + 1}}}, nil
+		},
+		Print: func(e Excerpt) error {
+			if got += string(e.Text); reads >= 5 {
+				return io.ErrClosedPipe
+			}
+			return nil
+		},
+		OnFailure: func(error) { got += "!" },
+	}
+	if err := f.FollowLog(t.Context(), Agent, Cursor{{Offset: 5}}); !errors.Is(err, io.ErrClosedPipe) || got != "5!67" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
