@@ -32,7 +32,7 @@ func configWithPeers(t *testing.T) string {
 func TestCompletionCandidates(t *testing.T) {
 	file := configWithPeers(t)
 	for typed, want := range map[string]string{
-		"l":                         "leave list login",
+		"l":                         "leave list login logs",
 		"st":                        "status", // stop is hidden
 		"token ":                    "list create revoke",
 		"config set --o":            "--output",

@@ -12,10 +12,12 @@ import (
 
 	"matriarch/internal/agent"
 	"matriarch/internal/config"
+	"matriarch/internal/logs"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/node/preflight"
 	"matriarch/internal/node/process"
 	"matriarch/internal/node/switchover"
+	"matriarch/internal/obs"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
 )
@@ -30,7 +32,7 @@ const (
 // Run runs the node until a signal arrives. SIGTERM leaves PostgreSQL running, and SIGINT stops it too. On SIGHUP the
 // program replaces itself with execve in order to read its configuration file again, unless the file is invalid or a
 // change needs a full restart.
-func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) error {
+func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) (err error) {
 	process.TuneGarbageCollector()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -46,6 +48,8 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if len(checked.Fatal) > 0 {
 		return fmt.Errorf("%s: %w", file, checked.Err())
 	}
+	log, closeLog := copyLogToFile(cfg, log) // A refused configuration must leave the state directory unchanged.
+	defer func() { closeLog(err) }()
 	for _, defect := range checked.Defects {
 		log.Error("part of the configuration cannot take effect: see 'matriarch config validate'", "error", defect)
 	}
@@ -88,6 +92,25 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 			"signal", cause.String())
 	}
 	return errors.Join(err, n.close())
+}
+
+// copyLogToFile returns a logger that also writes to the file that 'matriarch logs' reads. The function closeLog adds
+// the agent's final error to that file, because the command line prints the error only to standard error.
+func copyLogToFile(cfg config.Config, log *slog.Logger) (both *slog.Logger, closeLog func(error)) {
+	file := logs.NewWriter(cfg.StateDir)
+	fileLog, err := obs.NewLogger(file, cfg.Log.Level, "text")
+	if err != nil { // A validated configuration has a valid level.
+		return log, func(error) { file.Close() }
+	}
+	if !cfg.Citus.Enabled {
+		fileLog = obs.WithoutCitusTerms(fileLog)
+	}
+	return slog.New(slog.NewMultiHandler(fileLog.Handler(), log.Handler())), func(err error) {
+		if err != nil {
+			fileLog.Error("agent failed", "error", err)
+		}
+		file.Close()
+	}
 }
 
 // reloadedVariable is the environment variable that marks a process which has replaced itself with execve to reload its

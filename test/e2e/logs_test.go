@@ -13,8 +13,8 @@ import (
 	"matriarch/test/harness/soak"
 )
 
-// waitOutput waits until a command succeeds and prints the wanted text.
-func waitOutput(c *cluster.Cluster, cli func(...string) cluster.Result, command, want string) {
+// waitCommandPrints waits until a command succeeds and prints the wanted text.
+func waitCommandPrints(c *cluster.Cluster, cli func(...string) cluster.Result, command, want string) {
 	c.Eventually(command+" prints "+want, func() error {
 		if r := cli(strings.Fields(command)...); r.Code != 0 || !strings.Contains(r.Out, want) {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Out, r.Err)
@@ -32,9 +32,9 @@ func TestNamesAndLogs(t *testing.T) {
 	c.WaitHealthy()
 
 	c.Run("cluster name", func(t *testing.T) {
-		waitOutput(c, primary.CLI, "list", "15-main")
+		waitCommandPrints(c, primary.CLI, "list", "15-main")
 		mustRun(t, primary, "config", "set", "name=pg_Shop.prod")
-		waitOutput(c, primary.CLI, "status", "pg_Shop.prod")
+		waitCommandPrints(c, primary.CLI, "status", "pg_Shop.prod")
 		for _, path := range []string{"/patroni", "/cluster", "/metrics", "/ui/"} {
 			c.Eventually(path+" has the name", func() error {
 				resp, err := http.Get("http://" + standby.API() + path)
@@ -64,14 +64,14 @@ func TestNamesAndLogs(t *testing.T) {
 			t.Errorf("an operator got %+v", r)
 		}
 		admin, _ := logInUser(t, primary, "admin")
-		waitOutput(c, admin, "logs --lines 10000 via-2", "node started")
+		waitCommandPrints(c, admin, "logs --lines 10000 via-2", "node started")
 		mustRun(t, primary, "config", "set", "-p", "logging_collector=on")
 		mustRun(t, primary, "restart", "--yes", "via-2")
 		_, _ = cluster.Query[int](standby, "postgres", "SELECT 'marker\x1b[2J'::int") // The error is logged.
-		waitOutput(c, admin, "logs --source postgresql via-2", `marker\u001b[2J`)
+		waitCommandPrints(c, admin, "logs --source postgresql via-2", `marker\u001b[2J`)
 		standby.Stop()
-		waitOutput(c, standby.CLI, "logs", "agent is exiting")
+		waitCommandPrints(c, standby.CLI, "logs", "agent is exiting")
 		standby.Start()
-		waitOutput(c, primary.CLI, "logs --lines 10000 via-2", "agent is exiting")
+		waitCommandPrints(c, primary.CLI, "logs --lines 10000 via-2", "agent is exiting")
 	})
 }

@@ -1,12 +1,9 @@
 package host
 
 import (
-	"log/slog"
-
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/logs"
 	"matriarch/internal/node"
 	"matriarch/internal/node/preflight"
 	"matriarch/internal/obs"
@@ -37,18 +34,8 @@ func runNode(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	file := logs.NewWriter(cfg.StateDir)
-	defer file.Close()
-	fileLog, err := obs.NewLogger(file, cfg.Log.Level, "text")
-	if err != nil {
-		return err
-	}
-	log = slog.New(slog.NewMultiHandler(fileLog.Handler(), log.Handler()))
 	if !cfg.Citus.Enabled {
 		log = obs.WithoutCitusTerms(log)
 	}
-	if err = node.Run(c.Context, cfg, f.ConfigFile, log); err != nil {
-		fileLog.Error("agent failed", "error", err) // The caller prints the error only to standard error.
-	}
-	return err
+	return node.Run(c.Context, cfg, f.ConfigFile, log)
 }
