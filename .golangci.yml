@@ -182,7 +182,7 @@ linters:
         obs:
           list-mode: strict
           files: ["**/internal/obs/*.go", "!$test"]
-          allow: [$gostd, github.com/prometheus/client_golang, matriarch/internal/tty$, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
+          allow: [$gostd, github.com/prometheus/client_golang, github.com/prometheus/client_model, matriarch/internal/tty$, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
         ui:
           list-mode: strict
           files: ["**/internal/ui/*.go", "!$test"]

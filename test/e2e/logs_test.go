@@ -66,7 +66,7 @@ func TestNamesAndLogs(t *testing.T) {
 		admin, _ := logInUser(t, primary, "admin")
 		waitCommandPrints(c, admin, "logs --lines 10000 via-2", "node started")
 		mustRun(t, primary, "config", "set", "-p", "logging_collector=on")
-		mustRun(t, primary, "restart", "--yes", "via-2")
+		mustRun(t, primary, "restart", "--yes", "--node", "via-2")
 		_, _ = cluster.Query[int](standby, "postgres", "SELECT 'marker\x1b[2J'::int") // The error is logged.
 		waitCommandPrints(c, admin, "logs --source postgresql via-2", `marker\u001b[2J`)
 		standby.Stop()
