@@ -104,9 +104,9 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 func TestCheckPoolers(t *testing.T) {
 	soak.Only(t)
 	t.Parallel()
-	f := citustest.NewCluster(t, 0, "cluster_name = 'c1'")
+	f := citustest.NewCluster(t, 0, "cluster_name = 'shop'", "matriarch.node_name = 'c1'")
 	c1 := f.Servers[0]
-	b := c1.StartStandby() // The standby has the same cluster_name.
+	b := c1.StartStandby() // The standby has the same node name.
 	forward := func(host string, to plan.Addr) int {
 		ln, err := net.Listen("tcp", host+":0")
 		if err != nil {

@@ -14,11 +14,12 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/internal/pgsql"
+	"matriarch/pgmanager/pgconf"
 )
 
 // CheckPoolers connects to each database through the connection pooler on each node, as Citus would, and checks that
 // the pooler leads to that node's PostgreSQL. The poolers listen on poolerPort. The map servers gives the PostgreSQL
-// address of each node, keyed by its cluster_name setting. The error names at most one failure for each node.
+// address of each node, keyed by its name. The error names at most one failure for each node.
 func (adm *Admin) CheckPoolers(
 	ctx context.Context, poolerPort int, servers map[string]plan.Addr, databases []string,
 ) error {
@@ -53,7 +54,9 @@ func (adm *Admin) checkPooler(ctx context.Context, name string, at plan.Addr, da
 	}
 	defer pgsql.Close(c)
 	var found string
-	if err := c.QueryRow(ctx, "SELECT current_setting('cluster_name')").Scan(&found); err != nil {
+	const query = "SELECT coalesce(nullif(current_setting('" + pgconf.NodeNameSetting + "', true), ''), " +
+		"current_setting('cluster_name'))"
+	if err := c.QueryRow(ctx, query).Scan(&found); err != nil {
 		return fmt.Errorf("test query through the connection pool at %s failed in database %s: %w", at, database, err)
 	}
 	if found != name {

@@ -112,6 +112,11 @@ func (s *State) execute(cmd Command, index uint64, at time.Time) (*State, Result
 	if res.OK {
 		res = cmd.apply(e)
 	}
+	if res.OK {
+		if refusal := checkShortages(s, e, cmd); !refusal.OK {
+			res = refusal
+		}
+	}
 	res.Reason = messageRule.sanitize(res.Reason) // A refusal may quote the command.
 	if !res.OK {
 		return s.withIndex(index), res

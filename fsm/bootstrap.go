@@ -50,7 +50,7 @@ func (c Bootstrap) apply(e transition) Result {
 
 // putAdoptedParameters stores the parameters and access rules of an adopted server, unless there are none. With Citus
 // they apply only to the server's group, because values such as archive_command differ between groups. Worker groups
-// that are created later get the coordinator's libraries and access rules, since the default rules admit more clients.
+// that are created later get the coordinator's libraries, sslmode and access rules, since the defaults are weaker.
 func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
 	adopted = Parameters{Values: adopted.Values, HBA: adopted.HBA}
 	switch {
@@ -60,7 +60,9 @@ func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
 		return putBaseline(e, ClusterScope, adopted)
 	case g == 0:
 		inherited := Parameters{Values: maps.Clone(adopted.Values), HBA: adopted.HBA}
-		maps.DeleteFunc(inherited.Values, func(name, _ string) bool { return name != "shared_preload_libraries" })
+		maps.DeleteFunc(inherited.Values, func(name, _ string) bool {
+			return name != "shared_preload_libraries" && name != "citus.node_conninfo"
+		})
 		if res := putBaseline(e, WorkersScope, inherited); !res.OK {
 			return res
 		}

@@ -99,6 +99,17 @@ func HasDatabase(ctx context.Context, s *host.Sessions, server host.Upstream, na
 	return found, errutil.Wrap(err, "could not check whether database %s exists on %s", name, server.Address())
 }
 
+// QueryWALLevel returns the wal_level with which a server is running.
+func QueryWALLevel(ctx context.Context, s *host.Sessions, server host.Upstream) (level string, err error) {
+	c, err := s.ConnectTo(ctx, server)
+	if err != nil {
+		return "", err
+	}
+	defer pgsql.Close(c)
+	err = c.QueryRow(ctx, "SHOW wal_level").Scan(&level)
+	return level, errutil.Wrap(err, "could not read wal_level on %s", server.Address())
+}
+
 // UpstreamSlots describes the replication slots of a primary. A standby uses this information to keep its own copies of
 // the slots up to date.
 type UpstreamSlots struct {

@@ -364,6 +364,15 @@ func (m *SlotManager) HasDatabase(ctx context.Context, n fsm.Node, name string) 
 	return pgmanager.HasDatabase(ctx, m.pg.Sessions, up, name)
 }
 
+// QueryWALLevel returns the wal_level with which a node's server is running.
+func (m *SlotManager) QueryWALLevel(ctx context.Context, n fsm.Node) (string, error) {
+	up, err := m.upstreamFor(n)
+	if err != nil {
+		return "", err
+	}
+	return pgmanager.QueryWALLevel(ctx, m.pg.Sessions, up)
+}
+
 // translateSlots converts slots from pgmanager's type to the type of package decide.
 func translateSlots(slots []pgmanager.Slot) []decide.ObservedSlot {
 	out := make([]decide.ObservedSlot, 0, len(slots))

@@ -76,8 +76,6 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 // selectKeptParameters chooses which parameters of an existing server Matriarch keeps when it takes the server over. If
 // they were not copied, Matriarch's defaults would override some of them, and new nodes would not get the others.
 func (ad *Adopter) selectKeptParameters(values, configured map[string]string) map[string]string {
-	// Validate for this many databases, so that a value stays valid when databases are added.
-	const assumedDatabases = 16
 	managed := pgconf.Settings{Citus: ad.Host.Citus}.Managed()
 	out := map[string]string{}
 	for _, name := range slices.Sorted(slices.Values(ad.adjustableSettings())) {
@@ -86,13 +84,13 @@ func (ad *Adopter) selectKeptParameters(values, configured map[string]string) ma
 			continue
 		}
 		out[name] = v
-		if (pgconf.Settings{Parameters: out, Citus: ad.Host.Citus, Databases: assumedDatabases}).Validate() != nil {
+		if (pgconf.Settings{Parameters: out, Citus: ad.Host.Citus}).Validate() != nil {
 			delete(out, name)
 		}
 	}
 	for name, v := range configured {
 		one := pgconf.Settings{
-			Parameters: map[string]string{name: v}, Citus: ad.Host.Citus, Databases: assumedDatabases,
+			Parameters: map[string]string{name: v}, Citus: ad.Host.Citus,
 		}
 		if _, kept := out[name]; kept || slices.Contains(hostSpecificSettings, name) ||
 			strings.ContainsAny(v, "\r\n") || pgconf.WhyForbidden(name) != "" || one.Validate() != nil {
@@ -100,5 +98,6 @@ func (ad *Adopter) selectKeptParameters(values, configured map[string]string) ma
 		}
 		out[name] = v
 	}
+	ad.adjustImplicitParameters(out, values, configured)
 	return out
 }

@@ -15,7 +15,7 @@ import (
 // Settings holds the inputs from which Matriarch generates the managed file, the configuration file that
 // postgresql.conf includes last.
 type Settings struct {
-	Name            string // cluster_name, shown in process titles
+	Name            string // the node's name, which is the default of cluster_name
 	Major           int    // PostgreSQL's major version; if 0, only settings that all versions have are written
 	Host            string // address under which other nodes reach this PostgreSQL
 	Port            int    // TCP port, also part of the socket's name
@@ -46,9 +46,16 @@ type Settings struct {
 
 const (
 	defaultMaxConnections = 200
-	minSenders            = 10
-	minSlots              = 16
-	minWorkers            = 16
+	defaultSenders        = 10
+	defaultSlots          = 16
+	defaultWorkers        = 16
+
+	// These minimums suffice for a small group. The cluster state checks the needs of larger groups.
+	minSenders = 3
+	minSlots   = 3
+	minWorkers = 4
+
+	workersPerCitusDatabase = 4
 
 	// Citus reconnects to other nodes when the text of citus.node_conninfo changes. To force that harmlessly,
 	// LinkGeneration modulo linksRange is added to keepalives_idle, which is in seconds.
@@ -109,8 +116,8 @@ func SafeOverrides(major int) map[string]string {
 	return safe
 }
 
-// fixed returns the settings that Matriarch chooses and the user may not change. The TLS and Citus settings are
-// included only if those features are enabled.
+// fixed returns the settings that Matriarch chooses. The user's parameters affect only those in restrictedParameters.
+// The TLS and Citus settings are included only if those features are enabled.
 func (s Settings) fixed() map[string]string {
 	m := map[string]string{
 		"listen_addresses":             s.ListenAddresses,
@@ -148,12 +155,19 @@ func (s Settings) fixed() map[string]string {
 		m["citus.metadata_sync_interval"] = "2s" // After a failover, the next metadata sync waits this long.
 		m["citus.recover_2pc_interval"] = "-1"
 		m["citus.local_hostname"] = s.Host
-		m["citus.node_conninfo"] = s.nodeConninfo()
+		m["citus.node_conninfo"] = s.buildNodeConninfo(nil)
+	}
+	for name, value := range s.normalizedParameters() {
+		if _, isFixed := m[name]; isFixed && restrictedParameters[name] != nil {
+			if resolved, err := restrictedParameters[name](s, value); err == nil {
+				m[name] = resolved
+			}
+		}
 	}
 	return m
 }
 
-// IsReserved reports whether Matriarch chooses the value of the named setting, regardless of the user's parameters.
+// IsReserved reports whether Matriarch chooses the value of the named setting, or restricts the user's choice.
 func (s Settings) IsReserved(name string) bool {
 	_, ok := s.fixed()[name]
 	return ok || slices.Contains(commandLineOnly, name)
@@ -190,16 +204,6 @@ const discardWAL = "true"
 // WAL files to the agent, and the agent runs the user's archive_command and restore_command.
 var AgentAppliedSettings = []string{"archive_mode", "archive_command", "restore_command"}
 
-// nodeConninfo returns the value of citus.node_conninfo, the libpq options of connections between Citus nodes. Citus
-// does not allow user, host or port in it.
-func (s Settings) nodeConninfo() string {
-	how := "sslmode=prefer"
-	if s.Security.UsesCertificates() && s.TLS != nil {
-		how = s.TLS.ClientConninfo(s.TLS.Superuser).String()
-	}
-	return fmt.Sprintf("%s keepalives_idle=%d", how, keepalivesIdle+s.LinkGeneration%linksRange)
-}
-
 // conflictsWithManaged reports whether a setting must be removed from postgresql.auto.conf.
 func conflictsWithManaged(name string) bool {
 	if _, ok := forbidden[name]; ok {
@@ -209,17 +213,30 @@ func conflictsWithManaged(name string) bool {
 	return ok || name == "shared_preload_libraries"
 }
 
-// minimums returns, by parameter name, the lowest values that Matriarch accepts. Each value is also the parameter's
-// default.
-func (s Settings) minimums() map[string]int {
-	m := map[string]int{
-		"max_wal_senders": minSenders, "max_replication_slots": minSlots, "max_worker_processes": minWorkers,
+// capacity holds the lowest value that Matriarch accepts for a parameter, and the parameter's default.
+type capacity struct{ minimum, standard int }
+
+// capacities returns the parameters that have a minimum, by name.
+func (s Settings) capacities() map[string]capacity {
+	m := map[string]capacity{
+		"max_wal_senders":       {minSenders, defaultSenders},
+		"max_replication_slots": {minSlots, defaultSlots},
+		"max_worker_processes":  {minWorkers, defaultWorkers},
 	}
 	if s.Citus {
-		m["max_worker_processes"] = minWorkers + 4*max(s.Databases, 1)
-		m["max_prepared_transactions"] = 2 * s.maxConnections()
+		workers := workersPerCitusDatabase * max(s.Databases, 1)
+		m["max_worker_processes"] = capacity{minWorkers + workers, defaultWorkers + workers}
+		m["max_prepared_transactions"] = capacity{s.maxConnections(), 2 * s.maxConnections()}
 	}
 	return m
+}
+
+// resolve returns the effective value of the parameter, given the user's value, which may be empty.
+func (c capacity) resolve(value string) int {
+	if n, err := strconv.Atoi(value); err == nil {
+		return max(n, c.minimum)
+	}
+	return c.standard
 }
 
 func (s Settings) maxConnections() int {
@@ -259,7 +276,7 @@ func (s Settings) Validate() error {
 func (s Settings) ValidateParameter(name string) error {
 	value := s.normalizedParameters()[name]
 	fixed, isFixed := s.fixed()[name]
-	least, hasFloor := s.minimums()[name]
+	least := s.capacities()[name].minimum
 	n, err := strconv.Atoi(value)
 	switch {
 	case strings.ContainsRune(value, 0):
@@ -267,11 +284,14 @@ func (s Settings) ValidateParameter(name string) error {
 	case forbidden[name].safe != nil && SameValue(*forbidden[name].safe, value):
 	case forbidden[name].why != "":
 		return fmt.Errorf("cannot be set: %s; omit this parameter", forbidden[name].why)
+	case isFixed && restrictedParameters[name] != nil:
+		_, err := restrictedParameters[name](s, value)
+		return err
 	case isFixed && !SameValue(fixed, value) && !slices.Contains(AgentAppliedSettings, name):
 		// An equal value is accepted, because users bring it along from their former tools.
 		return errors.New("cannot be changed, because Matriarch manages this " +
 			"parameter")
-	case hasFloor && (err != nil || n < least):
+	case least > 0 && (err != nil || n < least):
 		return fmt.Errorf("%q is too low: use a number of at least %d, or omit this parameter", value, least)
 	case name == "max_connections" && value != "" && (err != nil || n < 20):
 		return fmt.Errorf("%q must be a number of at least 20", value)
@@ -319,14 +339,15 @@ func (s Settings) Managed() map[string]string {
 	if s.LogBase != "" {
 		m["log_directory"] = s.logDirectory(m["log_directory"])
 	}
-	for k, n := range s.minimums() {
-		if v, err := strconv.Atoi(m[k]); err != nil || v < n {
-			m[k] = strconv.Itoa(n)
-		}
+	for name, c := range s.capacities() {
+		m[name] = strconv.Itoa(c.resolve(m[name]))
 	}
 	safe := SafeOverrides(s.Major)
 	maps.Copy(m, safe)
 	maps.Copy(m, s.fixed())
+	if s.Citus && m["cluster_name"] != s.Name {
+		m[NodeNameSetting] = s.Name
+	}
 	if s.ReadOnly {
 		m["default_transaction_read_only"] = "on"
 	}
@@ -348,8 +369,12 @@ func citusFirst(libs string) string {
 	return strings.Join(out, ",")
 }
 
-// Minimum returns the lowest value that Matriarch accepts for a setting, or 0 if there is no limit.
-func (s Settings) Minimum(name string) int { return s.minimums()[name] }
+// Minimum returns the lowest value with which Matriarch starts a server, or 0 if the setting has no limit. Only the
+// user's parameters can lower it below Matriarch's default, because Matriarch cannot validate ALTER SYSTEM.
+func (s Settings) Minimum(name string) int {
+	c := s.capacities()[name]
+	return min(c.standard, c.resolve(s.normalizedParameters()[name]))
+}
 
 // RenderManaged returns the content of the configuration file that Matriarch generates and postgresql.conf includes.
 // The settings are sorted by name.

@@ -71,7 +71,7 @@ func TestValidate(t *testing.T) {
 		{"max_connections", "500", true, ""},
 		{"auto_explain.log_min_duration", "1s", false, ""},
 		{"max_worker_processes", "64", true, ""},
-		{"max_worker_processes", "17", true, "max_worker_processes"},
+		{"max_worker_processes", "7", true, "max_worker_processes"},
 		{"max_worker_processes", "17", false, ""},
 		{"max_prepared_transactions", "10", true, "max_prepared_transactions"},
 		{"max_connections", "lots", false, "max_connections"},

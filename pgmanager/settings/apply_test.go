@@ -162,10 +162,10 @@ func TestStandbyDoesNotStreamFromStandby(t *testing.T) {
 // TestMoreDatabasesThanWorkers checks that max_worker_processes is raised when added databases make it too low. If the
 // value were refused, the node could not be promoted.
 func TestMoreDatabasesThanWorkers(t *testing.T) {
-	n := pgtest.NewNode(t, func(c *host.Config) { c.Citus, c.Parameters["max_worker_processes"] = true, "20" })
+	n := pgtest.NewNode(t, func(c *host.Config) { c.Citus, c.Parameters["max_worker_processes"] = true, "8" })
 	_, err := n.Applier.Apply(settings.Desired{Databases: 3})
 	n.Must(err)
-	if got := n.Settings.LastApplied()["max_worker_processes"]; got != "28" {
+	if got := n.Settings.LastApplied()["max_worker_processes"]; got != "16" {
 		t.Errorf("max_worker_processes is %s", got)
 	}
 }

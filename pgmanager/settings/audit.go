@@ -154,6 +154,8 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	if pending, err = a.filterPending(ctx, conn, pending); err != nil {
 		return err
 	}
+	next, omitted := a.Files.planNextStart()
+	pending = a.Files.compareCommandLine(next, pending)
 	pending, lowers, err := a.Files.dropUnchangedLimits(ctx, conn, standby, pending)
 	if err != nil {
 		return err
@@ -171,6 +173,7 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	a.last.ReadOnly.ByDatabase = readOnly
 	a.last.Conditions = a.checkSettings(ctx, conn)
 	a.last.Conditions.Add(a.checkNextStart(ctx, conn))
+	a.last.Conditions.Add(omitted...)
 	a.last.Conditions.Add(values...)
 	a.RecheckDataDir()
 	return nil
@@ -214,7 +217,9 @@ func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string
 		FROM pg_settings s WHERE name = ANY($1) ORDER BY name`, names)
 	var name, current, pending string
 	_, err := pgx.ForEachRow(rows, []any{&name, &current, &pending}, func() error {
-		if name == identSetting || a.Host.ReportableValue(strings.ToLower(name), current) != current {
+		// The agent's session has its own value of synchronous_commit.
+		if name == identSetting || name == syncCommitSetting ||
+			a.Host.ReportableValue(strings.ToLower(name), current) != current {
 			found.Add(fsm.RestartPending.With(name))
 		} else {
 			const valuesAreVisible = true

@@ -52,9 +52,15 @@ func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]strin
 		}
 		next[l.Name] = max(v, least.Minimum(l.Name), l.Required(control))
 	}
-	// Restored or cloned data may have more replication origins than this node's configuration allows.
-	next[SlotLimit] = max(next[SlotLimit], len(f.Host.ReadReplicationOrigins(f.Host.DataDir)))
+	next[SlotLimit] = max(next[SlotLimit], f.countUsedSlots())
 	return next
+}
+
+// countUsedSlots returns the lowest max_replication_slots with which the server starts. The data directory may have
+// more replication slots or origins than this node's configuration allows, for example after a restore.
+func (f *Files) countUsedSlots() int {
+	slots, _ := f.Host.ReadSlotNames()
+	return max(len(slots), len(f.Host.ReadReplicationOrigins(f.Host.DataDir)))
 }
 
 // queryLimits returns the running server's values of max_connections and the similar limits.

@@ -19,8 +19,7 @@ const singleUserTimeout = 5 * time.Minute
 // does not wait for synchronous standbys.
 func (f *Files) RunSingleUser(ctx context.Context, sql string) error {
 	var args []string
-	origins := len(f.Host.ReadReplicationOrigins(f.Host.DataDir))
-	if origins > f.Effective(Desired{}).Minimum(SlotLimit) {
+	if f.countUsedSlots() > f.Effective(Desired{}).Minimum(SlotLimit) {
 		args = []string{"-c", SlotLimit + "=" + strconv.Itoa(f.nextLimits(pgconf.ControlData{}, nil)[SlotLimit])}
 	}
 	_, err := RunSingleUserWith(ctx, f.Host, f.Host.DataDir, f.Host.ConfigFile, host.MaintenanceDB, sql, args...)

@@ -171,7 +171,8 @@ func changedAtNextStart(ctx context.Context, c *pgx.Conn, names []string) (later
 func (s *Startup) BuildArguments(ctx context.Context) ([]string, error) {
 	fallback := s.fallbackValues(ctx)
 	args := append(host.ConfigArgs(s.Host.DataDir, mainConfFile(s.Host.Config)), host.SettingArgs(fallback)...)
-	for _, setting := range pgconf.CommandLine(s.Files.Effective(Desired{})) {
+	planned, _ := s.Files.planNextStart() // The audit reports the omitted values.
+	for _, setting := range pgconf.CommandLine(planned) {
 		args = append(args, "-c", setting.Name+"="+setting.Value)
 	}
 	control, err := s.Host.ControlData(ctx)

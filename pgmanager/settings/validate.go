@@ -143,14 +143,7 @@ func (v *Validator) validateParameter(
 	if err := c.QueryRow(ctx, system, name).Scan(&ch.AlterSystemValue); err != nil {
 		return ch, err
 	}
-	switch context {
-	case "postmaster":
-		ch.When = AtRestart
-	case "backend", "superuser-backend":
-		ch.When = ForNewSessions
-	default:
-		ch.When = AtOnce
-	}
+	ch.When = chooseEffectiveTime(name, context)
 	if slices.Contains(pgconf.AgentAppliedSettings, name) { // PostgreSQL itself shows the agent's command.
 		ch.Current, ch.AlterSystemValue, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
 	}
@@ -187,6 +180,17 @@ func (v *Validator) validateParameter(
 	}
 	ch.Refused, err = tryParameter(ctx, v.host, name, value)
 	return ch, err
+}
+
+// chooseEffectiveTime returns the value of Change.When for a parameter with the given pg_settings.context.
+func chooseEffectiveTime(name, context string) string {
+	switch {
+	case context == "postmaster", name == syncCommitSetting: // Matriarch passes the latter on the command line.
+		return AtRestart
+	case context == "backend", context == "superuser-backend":
+		return ForNewSessions
+	}
+	return AtOnce
 }
 
 // whyForbidden returns why Matriarch refuses the new value of the named parameter, or "" if it accepts the value. The
@@ -235,7 +239,7 @@ func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	if err := s.ValidateParameter(name); err != nil {
 		return err.Error()
 	}
-	return ""
+	return checkAgainstHost(v.host, name, value)
 }
 
 // reservedConnections returns the number of reserved connections and max_connections under the given parameters.

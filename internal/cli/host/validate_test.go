@@ -78,8 +78,8 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 		{"node.group: cannot change", stopsAgent, func(c *config.Config) { c.Node.Group = 5 }},
 		{"superuser: cannot change", stopsAgent, func(c *config.Config) { c.PostgreSQL.Superuser = "other" }},
 		{"parameter fsync: cannot be set", stopsAgent, parameter("fsync", "off")},
-		{"parameter wal_level: cannot be changed", stopsAgent, parameter("wal_level", "replica")},
-		{"parameter max_replication_slots", stopsAgent, parameter("max_replication_slots", "10")},
+		{"parameter wal_level: must be", stopsAgent, parameter("wal_level", "minimal")},
+		{"parameter max_replication_slots", stopsAgent, parameter("max_replication_slots", "1")},
 		{"parameter max_connections", stopsAgent, parameter("max_connections", "5")},
 		{"is inside data_dir", stopsAgent, func(c *config.Config) {
 			c.PostgreSQL.DataDir, c.PostgreSQL.LogFile = c.StateDir+"/pg", "/nonexistent/log"

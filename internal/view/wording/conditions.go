@@ -44,6 +44,10 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.LineRefused: "PostgreSQL rejects {{$1}} line {{or $2 0}}: {{$3}} {{$4}}; correct that line",
 		fsm.LineDisabled: "{{$1}} line {{$2}} was commented out because PostgreSQL rejects it; correct or " +
 			"remove that line",
+		fsm.WALLevelRaised: "wal_level = replica has no effect, because logical replication slot {{$1}} exists; " +
+			"drop the slot, or set wal_level to logical",
+		fsm.SocketDirUnusable: "directory {{$1}} in unix_socket_directories is skipped when PostgreSQL starts: " +
+			"{{$2}}; make it available to PostgreSQL's OS user, or remove it from the parameter",
 		fsm.SettingOverridden:     "{{$1}} line {{$2}}: {{$3}} = {{$4}} has no effect: {{whyForbidden $3}}",
 		fsm.SessionLibraryMissing: libraryMissing + " (set in {{$2}} line {{$3}}" + libraryHint,
 		fsm.RoleLibraryMissing: libraryMissing + ` (set by ALTER{{if or $2 (not $3)}} ROLE {{or $2 "ALL"}}{{end}}` +
