@@ -16,12 +16,13 @@ func init() {
 // Bootstrap is the first command in a cluster's Raft log. It sets the cluster's id and settings, and adds the first
 // node.
 type Bootstrap struct {
-	ClusterID   string   `json:"cluster_id"`
-	Incarnation uint64   `json:"incarnation"`
-	Settings    Settings `json:"settings"`
-	Node        Node     `json:"node"`
-	Token       *Token   `json:"token,omitempty"`
-	Origin      Origin   `json:"origin,omitzero"`
+	ClusterID   string      `json:"cluster_id"`
+	Incarnation uint64      `json:"incarnation"`
+	Settings    Settings    `json:"settings"`
+	Node        Node        `json:"node"`
+	Token       *Token      `json:"token,omitempty"`
+	Origin      Origin      `json:"origin,omitzero"`
+	Init        InitOptions `json:"init,omitzero"`
 	// Adopted has the parameters and access rules of the server that the first node takes over.
 	Adopted Parameters `json:"adopted,omitzero"`
 }
@@ -33,9 +34,12 @@ func (c Bootstrap) apply(e transition) Result {
 	if e.Cluster.ID != "" {
 		return refuse("cluster %s is already bootstrapped", e.Cluster.ID)
 	}
+	if err := c.Init.Validate(); err != nil {
+		return refuse("%s", err)
+	}
 	e.Cluster = Cluster{
 		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol,
-		Settings: c.Settings, Origin: c.Origin,
+		Settings: c.Settings, Origin: c.Origin, Init: c.Init,
 	}
 	if c.Token != nil {
 		if res := (TokenPut{*c.Token}).apply(e); !res.OK {

@@ -33,6 +33,7 @@ type Cluster struct {
 	Settings       Settings          `json:"settings"`
 	Parameters     ClusterParameters `json:"parameters,omitzero"` // Parameters has the PostgreSQL parameters.
 	Origin         Origin            `json:"origin,omitzero"`
+	Init           InitOptions       `json:"init,omitzero"`
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
 

@@ -39,7 +39,7 @@ type Rebuilder struct {
 
 // InitDB creates a new data directory with initdb.
 func (r *Rebuilder) InitDB(ctx context.Context) error {
-	_, err := r.pg.Initializer.InitDB(ctx)
+	_, err := r.pg.Initializer.InitDBWith(ctx, r.state().Cluster.Init)
 	return err
 }
 

@@ -4,10 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -23,10 +27,15 @@ type Initializer struct {
 	Data     *datadir.Dir
 }
 
-// InitDB runs initdb and returns the new cluster's system identifier. It builds the cluster next to the data directory
-// and then renames it, so an interrupted run leaves nothing that looks finished. If an earlier call has already created
-// the cluster, InitDB only returns its identifier.
+// InitDB is InitDBWith with the default options.
 func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
+	return i.InitDBWith(ctx, fsm.InitOptions{})
+}
+
+// InitDBWith runs initdb and the post-init script, and returns the new cluster's system identifier. It builds the
+// cluster next to the data directory and then renames it, so a failed run leaves nothing that looks finished. If an
+// earlier call has already created the cluster, InitDBWith only returns its identifier.
+func (i *Initializer) InitDBWith(ctx context.Context, o fsm.InitOptions) (systemID string, err error) {
 	if id, done, err := i.checkExisting(); done || err != nil {
 		return id, err
 	}
@@ -42,7 +51,7 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if err := errors.Join(i.Data.Discard(p, tmp), i.Data.CreateSibling(tmp)); err != nil {
 		return "", err
 	}
-	if err := i.CreateCluster(ctx, tmp); err != nil {
+	if err := i.CreateCluster(ctx, tmp, o); err != nil {
 		return "", err
 	}
 	if err := settings.MakeStandby(i.Host, tmp); err != nil {
@@ -83,48 +92,78 @@ func (i *Initializer) checkExisting() (id string, done bool, err error) {
 	return id, true, nil
 }
 
-func (i *Initializer) initdb(ctx context.Context, dir string) error {
+func (i *Initializer) initdb(ctx context.Context, dir string, options map[string]string) error {
 	pwfile, done, err := i.Host.WriteSecretFile(i.Sessions.Passwords().Superuser + "\n")
 	if err != nil {
 		return err
 	}
 	defer done()
-	run := func(locale string) error {
-		args := []string{
-			"-D", dir, "--username=" + i.Host.Superuser, "--pwfile=" + pwfile, "--auth=scram-sha-256",
-			"--encoding=UTF8", "--locale=" + locale, "--data-checksums",
+	args := []string{"-D", dir, "--username=" + i.Host.Superuser, "--pwfile=" + pwfile, "--auth=scram-sha-256"}
+	if i.Host.WALDir != "" {
+		args = append(args, "--waldir="+datadir.ManagedDirFor(i.Host.WALDir, "wal", host.Timestamp(time.Now())))
+	}
+	return runInitDB(ctx, i.Host, options, args...)
+}
+
+// runInitDB runs initdb with the arguments, the operator's options, and Matriarch's defaults for the other options.
+func runInitDB(ctx context.Context, h *host.Host, options map[string]string, args ...string) error {
+	run := func(defaultLocale string) error {
+		all := map[string]string{"encoding": "UTF8", "locale": defaultLocale}
+		maps.Copy(all, options)
+		flags := []string{"--data-checksums"}
+		for _, name := range slices.Sorted(maps.Keys(all)) {
+			flags = append(flags, "--"+name+"="+all[name])
 		}
-		if i.Host.WALDir != "" {
-			args = append(args, "--waldir="+datadir.ManagedDirFor(i.Host.WALDir, "wal", host.Timestamp(time.Now())))
-		}
-		_, err := i.Host.RunTool(ctx, "initdb", args...)
+		_, err := h.RunTool(ctx, "initdb", append(flags, args...)...)
 		return err
 	}
-	if err := run("C.UTF-8"); err == nil || !strings.Contains(err.Error(), "invalid locale") {
+	// initdb checks the locale before it creates any file.
+	if err := run("C.UTF-8"); err == nil || options["locale"] != "" || !strings.Contains(err.Error(), "invalid locale") {
 		return err
 	}
-	i.Host.Log.Warn("locale C.UTF-8 is not installed: running initdb with locale C")
-	if err := i.Data.CreateSibling(dir); err != nil {
-		return err
-	}
+	h.Log.Warn("a locale is not installed: running initdb with the default locale C instead of C.UTF-8")
 	return run("C")
+}
+
+// TryInitDB returns an error if initdb refuses the options on this host. It runs initdb in a temporary directory.
+func TryInitDB(ctx context.Context, h *host.Host, options map[string]string) error {
+	options = maps.Clone(options)
+	delete(options, fsm.SegmentSizeOption) // A large segment could fill the temporary directory.
+	if len(options) == 0 {
+		return nil
+	}
+	var dir string
+	err := h.Account.Do(func() (err error) {
+		dir, err = os.MkdirTemp("/tmp", "matriarch-initdb-") // The caller's TMPDIR may be private.
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("could not test the initdb options: %w", err)
+	}
+	err = runInitDB(ctx, h, options, "-D", dir, "--no-sync", "--auth=reject")
+	return errors.Join(errutil.Wrap(err, "cannot use the initdb options"), h.RemoveAll(dir))
 }
 
 // CreateCluster runs initdb in the empty directory dir. It then starts the new cluster once in single-user mode, so
 // that pg_control records this node's values of max_connections and similar parameters instead of initdb's. This
 // matters because Matriarch always starts PostgreSQL as a standby, and a standby refuses to start with lower values
-// than those in pg_control.
-func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
-	if err := i.initdb(ctx, dir); err != nil {
+// than those in pg_control. If there is a post-init script, the server for that script records the values instead.
+func (i *Initializer) CreateCluster(ctx context.Context, dir string, o fsm.InitOptions) error {
+	if err := i.initdb(ctx, dir, o.InitDB); err != nil {
 		return err
 	}
-	args := []string{"--single", "-D", dir, "-c", "shared_preload_libraries="}
+	var args []string
 	managed := pgconf.Settings{Parameters: i.Host.Parameters, Citus: i.Host.Citus}.Managed()
 	for _, l := range settings.Limits {
 		if v, ok := managed[l.Name]; ok {
 			args = append(args, "-c", l.Name+"="+v)
 		}
 	}
+	if o.PostInit != "" {
+		args = append(args, "-c", "shared_preload_libraries="+managed["shared_preload_libraries"])
+		return i.runPostInit(ctx, dir, o.PostInit, args)
+	}
+	args = append([]string{"--single", "-D", dir, "-c", "shared_preload_libraries="}, args...)
 	_, err := i.Host.RunTool(ctx, "postgres", append(args, host.MaintenanceDB)...)
 	return errutil.Wrap(err, "could not record max_connections and related parameters in pg_control")
 }

@@ -92,6 +92,8 @@ func runTrialServer(
 func withTrialDirectory(h *host.Host, settings map[string]string, hba []string, use func(string) error) (err error) {
 	// PostgreSQL's defaults, in the data directory
 	all := map[string]string{"ssl_cert_file": "server.crt", "ssl_key_file": "server.key"}
+	// PostgreSQL requires room for two WAL segments, and a segment has up to 1 GB.
+	all["min_wal_size"], all["max_wal_size"] = "2GB", "2GB"
 	maps.Copy(all, settings)
 	var conf strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(all)) {

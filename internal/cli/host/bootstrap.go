@@ -41,7 +41,7 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 		Description: "Generates the cluster's CA and passwords, writes the configuration file, and prints the " +
 			"command with which other hosts join.\n" +
 			"Example: matriarch bootstrap --name db1 --advertise 10.0.0.11:7400",
-		Flags: append(append(hostFlags(&cfg), fromBackupFlags()...),
+		Flags: append(slices.Concat(hostFlags(&cfg), fromBackupFlags(), initFlags()),
 			&cli.StringSliceFlag{
 				Name: "database", Usage: "`NAME` of a database to create (with Citus, in every group); repeatable",
 				Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...),
@@ -70,6 +70,7 @@ type bootstrapOptions struct {
 	hasDatabases bool // --database was given.
 	tokenTTL     time.Duration
 	tokenUses    int
+	init         fsm.InitOptions
 	fromBackup   *fromBackupOptions // nil without --from-backup
 }
 
@@ -99,7 +100,9 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (
 	} else if c.IsSet("to") || c.IsSet("backup-tool") || c.IsSet("timeline") {
 		err = cmdutil.Usagef("--to, --backup-tool and --timeline need --from-backup")
 	}
-	return opts, objection.Join(append(errs, err)...)
+	var initErr error
+	opts.init, initErr = readInitFlags(c)
+	return opts, objection.Join(append(errs, err, initErr)...)
 }
 
 // checkBootstrap returns an error unless this host can become the first node. It changes nothing.
@@ -115,9 +118,10 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 		fileErr = fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
 			configFile)
 	}
-	_, hostErr := checkHost(ctx, opts.cfg, opts.adopt)
+	tools, hostErr := checkHost(ctx, opts.cfg, opts.adopt)
 	pg := opts.cfg.Complete().PostgreSQL
-	return objection.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt))
+	return objection.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt),
+		checkInitOptions(ctx, pg, tools, opts.init))
 }
 
 func checkTTL(ttl time.Duration) error {
@@ -238,7 +242,7 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 		credentials.TokenOptions{TTL: opts.tokenTTL, Uses: opts.tokenUses}); err != nil {
 		return m, fmt.Errorf("could not generate the join token: %w", err)
 	}
-	m.command = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node}
+	m.command = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node, Init: opts.init}
 	if opts.tokenUses > 0 {
 		m.command.Token = &m.token.Record
 	}

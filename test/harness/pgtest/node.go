@@ -362,7 +362,7 @@ func (n *Node) CopyDB() {
 		n.Must(os.Chmod(dir, 0o755)) //nolint:gosec // PostgreSQL's account passes through it
 		template.dir = dir
 		made := n.Host.DataDir + ".template"
-		n.Must(errors.Join(n.Data.CreateSibling(made), n.Initializer.CreateCluster(n.Ctx(), made)))
+		n.Must(errors.Join(n.Data.CreateSibling(made), n.Initializer.CreateCluster(n.Ctx(), made, fsm.InitOptions{})))
 		n.Must(exec.Command("cp", "-a", made, filepath.Join(dir, "data")).Run())
 	})
 	tmp := n.Host.DataDir + ".initdb"

@@ -50,6 +50,10 @@ matriarch_config_file: /etc/matriarch/matriarch.yml
 # These apply only to the first node, which creates the cluster.
 matriarch_databases: [app]
 matriarch_ttl: 20s
+# Options of initdb, for example { locale: en_US.UTF-8, wal-segsize: 64 }. The locale must exist on all hosts.
+matriarch_initdb: {}
+# The absolute path of a script that runs once after initdb. The script must exist on all database hosts.
+matriarch_post_init: ""
 
 # Additional settings, merged into the configuration file that bootstrap or join wrote. For example:
 #   postgresql:

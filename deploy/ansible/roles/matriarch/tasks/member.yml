@@ -39,6 +39,8 @@
   ansible.builtin.command:
     argv: "{{ ['matriarch', '--config', matriarch_config_file, '--output', 'json', 'bootstrap'] + matriarch_host_flags
       + ['--ttl', matriarch_ttl] + (['--database'] | product(matriarch_databases) | flatten)
+      + (['--initdb'] | product(matriarch_initdb.items() | map('join', '=')) | flatten)
+      + (['--post-init', matriarch_post_init] if matriarch_post_init else [])
       + ['--token-ttl', '1m', '--token-uses', '1'] }}"
     creates: "{{ matriarch_state_dir }}/identity.json"
   register: matriarch_bootstrap
