@@ -31,6 +31,7 @@ const (
 	LineRefused           ConditionCode = "line_refused"             // file, line, parameter, message
 	LineDisabled          ConditionCode = "line_disabled"            // file, line
 	SettingOverridden     ConditionCode = "setting_overridden"       // file, line, parameter, value
+	SenderLimitTooLow     ConditionCode = "sender_limit_too_low"     // parameter, value, required value
 	WALLevelRaised        ConditionCode = "wal_level_raised"         // logical slot
 	SocketDirUnusable     ConditionCode = "socket_dir_unusable"      // position in the list, reason
 	SessionLibraryMissing ConditionCode = "session_library_missing"  // libraries, file, line

@@ -19,7 +19,7 @@ func TestAdoptionKeepsUsualValues(t *testing.T) {
 	l := newLegacy(t, c, "db1", "wal_level = hot_standby", "max_wal_senders = 5", "max_replication_slots = 3",
 		"max_worker_processes = 8", "cluster_name = shop", "synchronous_commit = remote_apply",
 		"unix_socket_directories = '"+sockets+"'")
-	l.adopt(c)
+	l.adopt(c, "--database", "app")
 	l.Start()
 	c.WaitPrimary(0)
 	mustRun(t, l.Node, "restart", "--all", "--yes")

@@ -33,6 +33,7 @@ func TestInvalidInitOptionsAreRefused(t *testing.T) {
 // first.
 func TestInitOptionsReachEveryGroup(t *testing.T) {
 	soak.Only(t)
+	needsCitus(t)
 	c := cluster.New(t)
 	if pgtest.Tools(t).Version.Major() < 15 {
 		t.Skip("initdb supports ICU from PostgreSQL 15 on")
@@ -77,7 +78,7 @@ func TestLargeWALSegments(t *testing.T) {
 	w := c.Write(0)
 	w.WaitAck()
 	old.FreezeSenders()
-	old.Exec("postgres", "SET synchronous_commit = local", "CREATE TABLE diverged ()")
+	old.Exec("app", "SET synchronous_commit = local", "CREATE TABLE diverged ()")
 	before := inode(t, old.DataDir())
 	old.PowerOff()
 	p := c.WaitPrimary(0, old)

@@ -44,6 +44,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.LineRefused: "PostgreSQL rejects {{$1}} line {{or $2 0}}: {{$3}} {{$4}}; correct that line",
 		fsm.LineDisabled: "{{$1}} line {{$2}} was commented out because PostgreSQL rejects it; correct or " +
 			"remove that line",
+		fsm.SenderLimitTooLow: "{{$1}} = {{$2}} in the node's configuration file is too low for the standbys, the " +
+			"permanent slots and a clone; set it to at least {{$3}}",
 		fsm.WALLevelRaised: "wal_level = replica has no effect, because logical replication slot {{$1}} exists; " +
 			"drop the slot, or set wal_level to logical",
 		fsm.SocketDirUnusable: "directory {{$1}} in unix_socket_directories is skipped when PostgreSQL starts: " +
