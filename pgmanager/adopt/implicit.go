@@ -18,7 +18,22 @@ func (ad *Adopter) adjustImplicitParameters(kept, values, configured map[string]
 	if dirs, _ := pgconf.ParseSocketDirs(kept["unix_socket_directories"]); len(dirs) < 2 {
 		delete(kept, "unix_socket_directories")
 	}
-	if _, isConfigured := configured["citus.node_conninfo"]; ad.Host.Citus && !isConfigured && values["ssl"] == "on" {
-		kept["citus.node_conninfo"] = "sslmode=require" // This is the default of Citus.
+	if ad.Host.Citus {
+		keepSSLMode(kept, values, configured)
+	}
+}
+
+// keepSSLMode keeps the sslmode of connections between Citus nodes if citus.node_conninfo is not kept as a whole.
+func keepSSLMode(kept, values, configured map[string]string) {
+	const name = "citus.node_conninfo"
+	text, isConfigured := configured[name]
+	if !isConfigured && values["ssl"] == "on" {
+		text = "sslmode=require" // This is the default of Citus.
+	}
+	all, _ := pgconf.ParseConninfo(text) // Citus refuses a value that cannot be parsed.
+	options := pgconf.Conninfo{"sslmode": all["sslmode"], "sslrootcert": all["sslrootcert"], "sslcrl": all["sslcrl"]}
+	s := pgconf.Settings{Citus: true, Parameters: map[string]string{name: options.String()}}
+	if kept[name] == "" && options["sslmode"] != "" && s.Validate() == nil {
+		kept[name] = options.String()
 	}
 }
