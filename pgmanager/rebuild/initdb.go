@@ -118,7 +118,8 @@ func runInitDB(ctx context.Context, h *host.Host, options map[string]string, arg
 		return err
 	}
 	// initdb checks the locale before it creates any file.
-	if err := run("C.UTF-8"); err == nil || options["locale"] != "" || !strings.Contains(err.Error(), "invalid locale") {
+	err := run("C.UTF-8")
+	if err == nil || options["locale"] != "" || !strings.Contains(err.Error(), "invalid locale") {
 		return err
 	}
 	h.Log.Warn("a locale is not installed: running initdb with the default locale C instead of C.UTF-8")

@@ -242,7 +242,8 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 		credentials.TokenOptions{TTL: opts.tokenTTL, Uses: opts.tokenUses}); err != nil {
 		return m, fmt.Errorf("could not generate the join token: %w", err)
 	}
-	m.command = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node, Init: opts.init}
+	m.command = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node}
+	m.command.Init = opts.init
 	if opts.tokenUses > 0 {
 		m.command.Token = &m.token.Record
 	}

@@ -22,8 +22,8 @@ func initFlags() []cli.Flag {
 			Name:  "initdb",
 			Usage: "`OPTION=VALUE` for initdb: " + strings.Join(fsm.InitDBOptionNames, ", ") + "; repeatable",
 		},
-		cmdutil.StringFlag("post-init", "absolute `PATH` of a script that runs once after initdb (with Citus, in every "+
-			"group); its argument is a connection string"),
+		cmdutil.StringFlag("post-init", "absolute `PATH` of a script that runs once after initdb (with Citus, in "+
+			"every group); its argument is a connection string"),
 	}
 }
 
@@ -33,7 +33,8 @@ func readInitFlags(c *cli.Context) (fsm.InitOptions, error) {
 		return fsm.InitOptions{}, nil
 	}
 	if c.Bool("adopt") || c.IsSet("from-backup") {
-		return fsm.InitOptions{}, cmdutil.Usagef("--initdb and --post-init cannot be used with --adopt or --from-backup")
+		return fsm.InitOptions{},
+			cmdutil.Usagef("--initdb and --post-init cannot be used with --adopt or --from-backup")
 	}
 	o := fsm.InitOptions{InitDB: map[string]string{}, PostInit: c.String("post-init")}
 	for _, option := range c.StringSlice("initdb") {
