@@ -16,12 +16,13 @@ func init() {
 // Bootstrap is the first command in a cluster's Raft log. It sets the cluster's id and settings, and adds the first
 // node.
 type Bootstrap struct {
-	ClusterID   string   `json:"cluster_id"`
-	Incarnation uint64   `json:"incarnation"`
-	Settings    Settings `json:"settings"`
-	Node        Node     `json:"node"`
-	Token       *Token   `json:"token,omitempty"`
-	Origin      Origin   `json:"origin,omitzero"`
+	ClusterID   string      `json:"cluster_id"`
+	Incarnation uint64      `json:"incarnation"`
+	Settings    Settings    `json:"settings"`
+	Node        Node        `json:"node"`
+	Token       *Token      `json:"token,omitempty"`
+	Origin      Origin      `json:"origin,omitzero"`
+	Init        InitOptions `json:"init,omitzero"`
 	// Adopted has the parameters and access rules of the server that the first node takes over.
 	Adopted Parameters `json:"adopted,omitzero"`
 }
@@ -33,9 +34,12 @@ func (c Bootstrap) apply(e transition) Result {
 	if e.Cluster.ID != "" {
 		return refuse("cluster %s is already bootstrapped", e.Cluster.ID)
 	}
+	if err := c.Init.Validate(); err != nil {
+		return refuse("%s", err)
+	}
 	e.Cluster = Cluster{
 		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol,
-		Settings: c.Settings, Origin: c.Origin,
+		Settings: c.Settings, Origin: c.Origin, Init: c.Init,
 	}
 	if c.Token != nil {
 		if res := (TokenPut{*c.Token}).apply(e); !res.OK {
@@ -50,7 +54,7 @@ func (c Bootstrap) apply(e transition) Result {
 
 // putAdoptedParameters stores the parameters and access rules of an adopted server, unless there are none. With Citus
 // they apply only to the server's group, because values such as archive_command differ between groups. Worker groups
-// that are created later get the coordinator's libraries and access rules, since the default rules admit more clients.
+// that are created later get the coordinator's libraries, sslmode and access rules, since the defaults are weaker.
 func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
 	adopted = Parameters{Values: adopted.Values, HBA: adopted.HBA}
 	switch {
@@ -60,7 +64,9 @@ func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
 		return putBaseline(e, ClusterScope, adopted)
 	case g == 0:
 		inherited := Parameters{Values: maps.Clone(adopted.Values), HBA: adopted.HBA}
-		maps.DeleteFunc(inherited.Values, func(name, _ string) bool { return name != "shared_preload_libraries" })
+		maps.DeleteFunc(inherited.Values, func(name, _ string) bool {
+			return name != "shared_preload_libraries" && name != "citus.node_conninfo"
+		})
 		if res := putBaseline(e, WorkersScope, inherited); !res.OK {
 			return res
 		}
