@@ -52,14 +52,14 @@ func (c Bootstrap) apply(e transition) Result {
 // they apply only to the server's group, because values such as archive_command differ between groups. Worker groups
 // that are created later get the coordinator's libraries and access rules, since the default rules admit more clients.
 func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
-	adopted = Parameters{Values: adopted.Values, HBA: adopted.HBA}
+	adopted = Parameters{Values: adopted.Values, HBA: adopted.HBA, Ident: adopted.Ident}
 	switch {
 	case adopted.Equal(Parameters{}):
 		return done
 	case !e.Cluster.Settings.Citus:
 		return putBaseline(e, ClusterScope, adopted)
 	case g == 0:
-		inherited := Parameters{Values: maps.Clone(adopted.Values), HBA: adopted.HBA}
+		inherited := Parameters{Values: maps.Clone(adopted.Values), HBA: adopted.HBA, Ident: adopted.Ident}
 		maps.DeleteFunc(inherited.Values, func(name, _ string) bool { return name != "shared_preload_libraries" })
 		if res := putBaseline(e, WorkersScope, inherited); !res.OK {
 			return res

@@ -63,6 +63,7 @@ type JoinRequest struct {
 	// These are the PostgreSQL parameters and the pg_hba.conf lines of a worker to adopt.
 	Parameters map[string]string `json:"parameters,omitempty"`
 	HBA        []string          `json:"hba,omitempty"`
+	Ident      []string          `json:"ident,omitempty"`
 }
 
 // String describes the request for logs, without the token's secret.

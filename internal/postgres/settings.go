@@ -22,11 +22,6 @@ import (
 // wait.
 const placeholderStandby = "m_nobody"
 
-// undelayedReplay holds the parameters that keep an apply delay and conflicting queries from delaying replay.
-var undelayedReplay = map[string]string{
-	"recovery_min_apply_delay": "0", "max_standby_streaming_delay": "0", "max_standby_archive_delay": "0",
-}
-
 var accessPhases = map[decide.Phase]pgconf.Phase{
 	decide.Closed: pgconf.Closed, decide.Members: pgconf.Members, decide.Open: pgconf.Open,
 }
@@ -56,7 +51,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 			if err := cf.pg.WAL.ReserveTimelines(decide.ReservedTimelines(t.Group)); err != nil {
 				return s, err
 			}
-			parameters := maps.Clone(undelayedReplay)
+			parameters := maps.Clone(pgconf.UndelayedReplay)
 			maps.Copy(parameters, s.Parameters)
 			s.Parameters = parameters
 		}

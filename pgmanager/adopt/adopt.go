@@ -22,16 +22,15 @@ import (
 // role, and adds pg_hba.conf lines for them if the server is running. It changes nothing else in the database. It fails
 // if a role with one of these names exists and was not created by Matriarch. After an error the server admits the same
 // clients as before. The call can be repeated.
-func (ad *Adopter) Adopt(ctx context.Context, a Adoption) error {
-	adopt := ad.adoptStopped
-	if a.Running {
-		adopt = ad.adoptRunning
+func (ad *Adopter) Adopt(ctx context.Context, a Adoption) (err error) {
+	defer errutil.WrapResult(&err, "could not adopt data directory %s", ad.Host.DataDir)
+	if !a.Running {
+		return ad.adoptStopped(ctx, a)
 	}
-	err := adopt(ctx, a)
-	if err == nil {
-		err = ad.copyIdentFile(a)
+	if err := ad.CreateRoles(ctx, a); err != nil {
+		return err
 	}
-	return errutil.Wrap(err, "could not adopt data directory %s", ad.Host.DataDir)
+	return ad.AdmitAgent(ctx, a)
 }
 
 func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
@@ -50,7 +49,7 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 		return fmt.Errorf("creating Matriarch's roles in single-user mode failed: %w", err)
 	}
 	a.HBAFile = "" // The first start already uses the generated file.
-	return ad.saveRecord(a)
+	return errors.Join(ad.saveRecord(a), ad.copyIdentFile(a))
 }
 
 // RoleComment is the COMMENT ON ROLE text that marks the roles which Matriarch created in an adopted server.
@@ -84,8 +83,8 @@ func (ad *Adopter) buildRoleSQL(loadVerifiers func(rows [][2]string) string) (st
 	return "BEGIN;\n" + host.VerifierTableSQL + ";\n" + loadVerifiers(verifiers) + b.String() + "COMMIT;\n", nil
 }
 
-// adoptRunning creates Matriarch's roles on a running server and lets the superuser log in, without a restart.
-func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
+// CreateRoles creates Matriarch's roles on a running primary, and changes no file. The call can be repeated.
+func (ad *Adopter) CreateRoles(ctx context.Context, a Adoption) error {
 	sql, err := ad.buildRoleSQL(func(rows [][2]string) string {
 		var lines strings.Builder
 		for _, r := range rows {
@@ -102,13 +101,19 @@ func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
 	if _, err := ad.Psql(ctx, a, ad.Host.SessionSettings("psql"), sql); err != nil {
 		return fmt.Errorf("creating Matriarch's roles failed: %w", err)
 	}
+	return nil
+}
+
+// AdmitAgent lets Matriarch's superuser log in to a running server, without a restart. The server must have the roles
+// that CreateRoles creates, so a standby must have replayed them. The call can be repeated.
+func (ad *Adopter) AdmitAgent(ctx context.Context, a Adoption) error {
 	if err := ad.saveRecord(a); err != nil {
 		return err
 	}
 	if err := ad.admitSuperuser(ctx, a); err != nil {
 		return errors.Join(err, ad.undoAdoption())
 	}
-	return nil
+	return ad.copyIdentFile(a)
 }
 
 const admitTimeout = 5 * time.Second

@@ -235,7 +235,7 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 			t.Errorf("the cluster parameter %s is %q, want %q", name, a.Parameters[name], v)
 		}
 	}
-	notes := strings.Join(a.Notes, "\n")
+	notes := fmt.Sprint(a.Changes)
 	for _, w := range []string{"fsync = 'off' becomes 'on'", "recovery_target_time = '2020-01-01"} {
 		if !strings.Contains(notes, w) {
 			t.Errorf("notes do not say %q: %s", w, notes)

@@ -36,7 +36,7 @@ func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (js
 		}
 		if err != nil {
 			return nil, fmt.Errorf("could not read the Citus metadata of database %s as user %s: %w",
-				db, ad.Host.Account.Name, err)
+				db, ad.loginRole(), err)
 		}
 	}
 	return json.Marshal(all)
@@ -65,7 +65,7 @@ func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query s
 	return hex.DecodeString(found[1])
 }
 
-var linkCredential = regexp.MustCompile(`\b(password|passfile|sslcert|sslkey)\s*=`)
+var linkCredential = regexp.MustCompile(`\b(password|sslpassword|passfile|sslcert|sslkey)\s*=`)
 
 // CheckCitusNodeConninfo returns an error if the server's citus.node_conninfo contains credentials. Matriarch replaces
 // that setting, after which Citus could not log in to the other nodes.

@@ -1,10 +1,12 @@
 package adopt
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -26,11 +28,17 @@ type Adopter struct {
 	Sessions *host.Sessions
 	Data     *datadir.Dir
 	Files    *settings.Files
+
+	// Login has the libpq options with which psql logs in to the running server as a superuser. The defaults are the
+	// server's Unix socket, and the name of PostgreSQL's OS user.
+	Login         pgconf.Conninfo
+	AllowsStandby bool // Inspect accepts a running standby
 }
 
 // Adoption describes an existing PostgreSQL server that Matriarch can take over. Adopter.Inspect returns it.
 type Adoption struct {
 	Running    bool
+	IsStandby  bool // see Adopter.AllowsStandby; Timeline may then be out of date
 	SystemID   string
 	Timeline   fsm.Timeline
 	ConfigFile string            // the path of postgresql.conf
@@ -39,12 +47,18 @@ type Adoption struct {
 	SocketDir  string            // the first entry of unix_socket_directories; empty if it is unusable
 	Port       int               // the port that the server listens on or is configured for
 	HBA        []string          // the pg_hba.conf lines for clients, without comments; never empty
+	Ident      []string          // the mappings in pg_ident.conf
 	Parameters map[string]string // the server's existing settings that all members of its group will get
 	Notes      []string          // notices for the operator, one sentence each
 	TLS        TLSFiles          // the server's certificate, if it uses one
 
+	Changes  []ParameterChange // the parameters that have another value under Matriarch, sorted by name
+	Dropped  []string          // the configured parameters that stay in this host's files, and that no other member gets
+	Refusals map[string]string // by parameter name, why the adoption would lose something that the operator has set
+
 	timelineIsCurrent bool              // the control file has the current timeline
 	configured        map[string]string // the settings from the configuration files and the command line
+	effective         map[string]string // the values in use, with their units
 }
 
 // LoadsCitus reports whether the server's shared_preload_libraries includes Citus.
@@ -58,22 +72,17 @@ func (a Adoption) LoadsCitus() bool {
 type TLSFiles struct{ CertFile, KeyFile, CAFile string }
 
 // findTLSFiles returns the paths of the certificate files in the server's parameters, resolved against the data
-// directory. If PostgreSQL's OS account cannot read one of the files, it returns no paths and a note for the operator.
-// The server cannot be using such a file, and the agent must not use root's permissions to reveal the file to that
-// account.
-func (ad *Adopter) findTLSFiles(values map[string]string) (t TLSFiles, notes []string) {
-	if values["ssl"] != "on" {
-		return t, nil
-	}
-	t = TLSFiles{values["ssl_cert_file"], values["ssl_key_file"], values["ssl_ca_file"]}
+// directory. If PostgreSQL's OS account cannot read one of the files, it returns an error. The server cannot be using
+// such a file, and the agent must not use root's permissions to reveal the file to that account.
+func (ad *Adopter) findTLSFiles(values map[string]string) (TLSFiles, error) {
+	t := TLSFiles{values["ssl_cert_file"], values["ssl_key_file"], values["ssl_ca_file"]}
 	for _, file := range []*string{&t.CertFile, &t.KeyFile, &t.CAFile} {
 		if *file == "" {
 			continue
 		}
 		*file = host.ResolvePath(ad.Host.DataDir, *file)
-		if err := ad.checkAdoptedFile(*file); err != nil {
-			return TLSFiles{}, []string{"the server's TLS certificate cannot be reused, " +
-				"so Matriarch will issue a new one: " + err.Error()}
+		if err := ad.CheckFile(*file); err != nil {
+			return TLSFiles{}, err
 		}
 	}
 	return t, nil
@@ -108,9 +117,16 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 		return a, err
 	}
 	a.Parameters, a.IdentFile = ad.selectKeptParameters(s, a.configured), s["ident_file"]
-	tls, without := ad.findTLSFiles(s)
-	a.TLS, a.Notes = tls, slices.Concat(a.Notes, ad.describeAdoption(a, s), ad.describeChanges(a),
-		ad.describeRewindLimits(c), without)
+	if a.Ident, err = settings.ReadIdentMaps(ad.Host.Account, a.IdentFile); err != nil {
+		return a, err
+	}
+	a.Refusals = map[string]string{}
+	ad.compareParameters(&a)
+	ad.inspectTLS(&a, s)
+	if err := a.CheckCitusNodeConninfo(); err != nil && ad.Host.Citus {
+		a.Refusals["citus.node_conninfo"] = err.Error()
+	}
+	a.Notes = slices.Concat(a.Notes, ad.describeAdoption(a, s), ad.describeRewindLimits(c))
 	return a, nil
 }
 
@@ -125,7 +141,7 @@ func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
 	switch {
 	case err != nil:
 		return err
-	case standby:
+	case standby && (!running || !ad.AllowsStandby):
 		return errStandby
 	case ad.Host.SystemID != "" && ad.Host.SystemID != c.SystemID:
 		return fmt.Errorf("%w: its system identifier is %s, expected %s",
@@ -174,6 +190,9 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	if a.configured, err = ad.readConfiguredSettings(ctx, a.ConfigFile, s); err != nil {
 		return nil, err
 	}
+	if a.effective, err = ad.readManagedValues(ctx, *a, s); err != nil {
+		return nil, err
+	}
 	a.HBAFile = s["hba_file"]
 	a.Port, _ = strconv.Atoi(s["port"])
 	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
@@ -214,7 +233,8 @@ func (ad *Adopter) findConfigFile() string {
 	dir := false
 	for word := range strings.FieldsSeq(string(b)) {
 		word = strings.Trim(word, `"`)
-		path, ok := strings.CutPrefix(strings.TrimPrefix(word, "--"), "config_file=")
+		name, path, _ := strings.Cut(strings.TrimPrefix(word, "--"), "=")
+		ok := name == "config_file" || name == "config-file"
 		if dir {
 			path, ok = filepath.Join(word, "postgresql.conf"), true
 		}
@@ -233,13 +253,16 @@ const inspectSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
 	'timeline', ` + host.CurrentTimelineSQL + `,
 	'bad_lines', (SELECT array_agg(line_number ORDER BY line_number) FROM pg_hba_file_rules WHERE type IS NULL),
 	'settings', (SELECT json_object_agg(name, setting) FROM pg_settings WHERE name = ANY (%s::text[])),
+	'effective', (SELECT json_object_agg(lower(name), CASE WHEN source = 'client' OR setting = '(disabled)'
+		THEN coalesce((SELECT f.setting FROM pg_file_settings f WHERE applied AND lower(f.name) = lower(s.name)
+			LIMIT 1), boot_val) ELSE current_setting(name) END) FROM pg_settings s),
 	'own', (SELECT json_object_agg(name, value ORDER BY precedence) FROM (
 		SELECT lower(name), current_setting(name), CASE source WHEN 'command line' THEN 3 ELSE 1 END
 		FROM pg_settings WHERE source IN ('configuration file', 'command line')
 		UNION ALL SELECT lower(name), setting, 2 FROM pg_file_settings WHERE applied) s (name, value, precedence)));
 `
 
-// inspectRunning queries the settings of a running server over its Unix socket, logged in as PostgreSQL's OS user.
+// inspectRunning queries the settings of a running server.
 func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]string, error) {
 	if err := ad.findSocket(a); err != nil {
 		return nil, err
@@ -253,18 +276,19 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		Timeline   fsm.Timeline      `json:"timeline"`
 		BadLines   []int             `json:"bad_lines"`
 		Settings   map[string]string `json:"settings"`
+		Effective  map[string]string `json:"effective"`
 		Own        map[string]string `json:"own"`
 	}
 	// Check for a superuser first, because only a superuser may set Matriarch's usual session settings.
 	super, err := ad.Psql(ctx, *a, map[string]string{"role": "none", "local_preload_libraries": ""},
 		"SHOW is_superuser;\n")
 	if err != nil {
-		return nil, ad.loginError(a, err)
+		return nil, ad.loginError(err)
 	}
 	if super != "on" {
 		return nil, fmt.Errorf("role %s of the running server is not a superuser: "+
 			"run ALTER ROLE %s SUPERUSER as a superuser, or stop the server before adopting it",
-			ad.Host.Account.Name, pgconf.QuoteIdent(ad.Host.Account.Name))
+			ad.loginRole(), pgconf.QuoteIdent(ad.loginRole()))
 	}
 	names := append(ad.adjustableSettings(), inspectedSettings...)
 	out, err := ad.Psql(ctx, *a, ad.Host.SessionSettings("psql"),
@@ -275,16 +299,18 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 	if err != nil {
 		return nil, fmt.Errorf("could not query the running server: %w", err)
 	}
-	a.configured = ans.Own
+	a.configured, a.effective, a.IsStandby = ans.Own, ans.Effective, ans.InRecovery
 	a.ConfigFile, a.HBAFile = settings.ResolveUserConf(ad.Host, ans.Settings["config_file"]), ans.Settings["hba_file"]
-	if ans.InRecovery {
+	if a.IsStandby && !ad.AllowsStandby {
 		return nil, errStandby
 	}
 	if len(ans.BadLines) > 0 {
 		return nil, fmt.Errorf("%s has errors in lines %v, so PostgreSQL cannot reload it: correct these lines",
 			a.HBAFile, ans.BadLines)
 	}
-	a.Timeline, a.timelineIsCurrent = ans.Timeline, a.Timeline == ans.Timeline
+	if !a.IsStandby {
+		a.Timeline, a.timelineIsCurrent = ans.Timeline, a.Timeline == ans.Timeline
+	}
 	return ans.Settings, nil
 }
 
@@ -296,19 +322,24 @@ func (ad *Adopter) findSocket(a *Adoption) error {
 	if p.Port == 0 {
 		return errors.New("PostgreSQL is still starting up: wait until it accepts connections, then try again")
 	}
-	if !filepath.IsAbs(p.SocketDir) {
+	if p.SocketDir == "" || strings.HasPrefix(p.SocketDir, "@") {
 		return errors.New("the running server has no Unix socket: set unix_socket_directories and restart the " +
 			"server, or stop the server before adopting it")
 	}
 	a.Port = p.Port
 	if a.SocketDir, err = ad.adoptSocketDir(p.SocketDir); err != nil {
-		return fmt.Errorf("postmaster.pid names an unusable socket directory: %w; stop the server before adopting it",
-			err)
+		return fmt.Errorf("the first directory in unix_socket_directories is unusable: %w; change the parameter and "+
+			"restart the server, or stop the server before adopting it", err)
 	}
 	return nil
 }
 
-func (ad *Adopter) loginError(a *Adoption, err error) error {
+func (ad *Adopter) loginRole() string { return cmp.Or(ad.Login["user"], ad.Host.Account.Name) }
+
+func (ad *Adopter) loginError(err error) error {
+	if ad.Login != nil {
+		return fmt.Errorf("could not log in to the running server as %s: %w; nothing was changed", ad.loginRole(), err)
+	}
 	role := pgconf.QuoteIdent(ad.Host.Account.Name)
 	return fmt.Errorf("could not log in to the running server as its OS user: %w; nothing was changed. Allow that "+
 		"user to log in (as a superuser, run CREATE ROLE %s SUPERUSER LOGIN; add 'local %s %s peer' at the top of "+
@@ -316,7 +347,7 @@ func (ad *Adopter) loginError(a *Adoption, err error) error {
 		err, role, host.MaintenanceDB, role)
 }
 
-// Psql runs SQL with psql on the running server that is being adopted, logged in as PostgreSQL's OS user. It stops at
+// Psql runs SQL with psql on the running server that is being adopted, logged in as ad.Login specifies. It stops at
 // the first error, and returns the output without column names.
 func (ad *Adopter) Psql(ctx context.Context, a Adoption, settings map[string]string, sql string) (string, error) {
 	return ad.psqlIn(ctx, a, host.MaintenanceDB, settings, sql)
@@ -330,10 +361,21 @@ func (ad *Adopter) psqlIn(
 			ad.Host.Tools.Path("psql"))
 	}
 	env := []string{"PGOPTIONS=" + pgconf.Options(settings)}
+	if ad.Login["sslpassword"] != "" { // libpq has no environment variable for this option.
+		return "", errors.New("sslpassword is not supported: store the client's key without a passphrase")
+	}
+	login := pgconf.Conninfo{}
+	maps.Copy(login, ad.Login)
+	login["host"], login["port"] = cmp.Or(login["host"], a.SocketDir), cmp.Or(login["port"], strconv.Itoa(a.Port))
+	login["user"], login["dbname"] = ad.loginRole(), database
+	if login["password"] != "" { // Every account can read the arguments of a process.
+		env = append(env, "PGPASSWORD="+login["password"])
+	}
+	delete(login, "password")
+	delete(login, "options") // It would replace PGOPTIONS.
 	out, err := ad.Host.Run(ctx, host.Command{Name: "psql", Stdin: sql, Env: env, Args: []string{
 		"-X", "-q", "-A", "-t", "-w", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse", "-v", "SHOW_CONTEXT=never",
-		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", ad.Host.Account.Name, "-d",
-		pgconf.Conninfo{"dbname": database}.String(),
+		"-d", login.String(),
 	}})
 	return strings.TrimSpace(string(out)), err
 }

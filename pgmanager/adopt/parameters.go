@@ -1,9 +1,7 @@
 package adopt
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -42,35 +40,26 @@ func (ad *Adopter) readConfiguredSettings(
 	return own, err
 }
 
-// describeChanges returns a sentence for each existing setting of the server that Matriarch overrides at the next
-// start.
-func (ad *Adopter) describeChanges(a Adoption) []string {
-	cfg := ad.Host.Config
-	cfg.SocketDir = cmp.Or(a.SocketDir, cfg.SocketDir)
-	s := settings.FromConfig(cfg, settings.Desired{})
-	s.Major = ad.Host.Tools.Version.Major()
-	managed := s.Managed()
-	overridden := pgconf.SafeOverrides(s.Major)
-	reportedElsewhere := append([]string{
-		"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name",
-		"cluster_name",
-	}, hostSpecificSettings...)
-	var out []string
-	for _, name := range slices.Sorted(maps.Keys(a.configured)) {
-		was := a.configured[name]
-		now, ok := managed[name]
-		if _, taken := a.Parameters[name]; taken || !ok || slices.Contains(reportedElsewhere, name) ||
-			pgconf.SameValue(was, now) {
-			continue
-		}
-		note := fmt.Sprintf("%s = %s becomes %s at the next start", name, pgconf.QuoteSetting(was),
-			pgconf.QuoteSetting(now))
-		if _, ok := overridden[name]; ok {
-			note += ": " + pgconf.WhyForbidden(name)
-		}
-		out = append(out, note)
+// readManagedValues returns the values that a stopped server has for the parameters that Matriarch will set. It omits
+// the parameters of extensions, which "postgres -C" does not know.
+func (ad *Adopter) readManagedValues(
+	ctx context.Context, a Adoption, known map[string]string,
+) (map[string]string, error) {
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(ad.predictValues(a))), func(name string) bool {
+		_, isKnown := known[name]
+		return isKnown || strings.Contains(name, ".")
+	})
+	values, err := ad.readSettings(ctx, a.ConfigFile, names)
+	if err != nil {
+		return nil, err
 	}
-	return out
+	maps.Copy(values, known)
+	for name, unit := range baseUnits {
+		if v := values[name]; v != "" && v != "0" && v != "-1" {
+			values[name] += unit
+		}
+	}
+	return values, nil
 }
 
 // selectKeptParameters chooses which parameters of an existing server Matriarch keeps when it takes the server over. If
@@ -99,6 +88,9 @@ func (ad *Adopter) selectKeptParameters(values, configured map[string]string) ma
 			continue
 		}
 		out[name] = v
+	}
+	if out["archive_command"] != "" && out["archive_mode"] == "" { // Matriarch would otherwise run the command.
+		out["archive_mode"] = "off"
 	}
 	return out
 }

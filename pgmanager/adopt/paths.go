@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"matriarch/internal/account"
+	"matriarch/pgmanager/host"
 )
 
 // An adoption copies paths from PostgreSQL's configuration into the node's configuration file. The database superuser
@@ -15,18 +16,23 @@ import (
 // adoptSocketDir returns the value of postgresql.socket_dir for an existing server whose socket is in dir. After a
 // reboot, root recreates that directory and gives it to PostgreSQL's OS account. So that the account cannot gain a
 // directory this way, it is an error if the account cannot already write to dir. Symbolic links are resolved if an
-// account other than root could change them.
+// account other than root could change them. A relative dir begins at the data directory.
 func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
-	if !filepath.IsAbs(dir) {
-		return "", fmt.Errorf("%q is not an absolute path", dir)
+	dataDir, err := ad.resolveLinks(ad.Host.DataDir)
+	if err != nil {
+		return "", err
 	}
-	dir = filepath.Clean(dir)
+	dir = filepath.Clean(host.ResolvePath(dataDir, dir))
+	target, err := ad.resolveLinks(dir)
+	if err != nil {
+		return "", err
+	}
+	if rel, err := filepath.Rel(dataDir, target); err == nil && filepath.IsLocal(rel) {
+		return "", fmt.Errorf("%s is inside the data directory, which a clone replaces", dir)
+	}
 	_, sure, err := account.ResolveRootOwnedLinks(dir)
 	if err == nil && !sure {
-		err = ad.Host.Account.Do(func() (err error) {
-			dir, err = filepath.EvalSymlinks(dir)
-			return err
-		})
+		dir = target
 	}
 	if err == nil {
 		err = ad.Host.CheckWritable(dir)
@@ -37,11 +43,19 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 	return dir, nil
 }
 
-// checkAdoptedFile checks the path of an existing server's certificate or key before the path goes into the node's
+func (ad *Adopter) resolveLinks(path string) (target string, err error) {
+	err = ad.Host.Account.Do(func() (err error) {
+		target, err = filepath.EvalSymlinks(path)
+		return err
+	})
+	return target, err
+}
+
+// CheckFile checks the path of an existing server's certificate or key before the path goes into the node's
 // configuration file. It returns an error if PostgreSQL's OS account cannot read the file, or if an account other than
 // root and PostgreSQL's controls the path. The agent would read the file with that other account's permissions and pass
 // the content to PostgreSQL, which could expose that account's private files.
-func (ad *Adopter) checkAdoptedFile(path string) error {
+func (ad *Adopter) CheckFile(path string) error {
 	if _, err := ad.Host.ReadConfFile(path); err != nil {
 		return fmt.Errorf("OS user %s cannot read the file: %w", ad.Host.Account.Name, err)
 	}

@@ -28,8 +28,11 @@ func TestAdoptionKeepsOnlyWritableSocketDirectory(t *testing.T) {
 	if err != nil || stopped.SocketDir != "" || !strings.Contains(notes, "permission denied") {
 		t.Errorf("a stopped server's socket directory is %q: %v, %q", stopped.SocketDir, err, stopped.Notes)
 	}
+	relative, err := filepath.Rel(n.Host.DataDir, n.Host.SocketDir)
+	n.Must(err)
 	for dir, want := range map[string]string{
 		dropIn: "", dropIn + "," + n.Host.SocketDir: "", "/proc/1/root" + n.Host.SocketDir: "", dangling: "",
+		".": "", n.Host.DataDir + "/base": "", relative: n.Host.SocketDir,
 		link: n.Host.SocketDir, rootLink: rootLink, n.Host.SocketDir: n.Host.SocketDir,
 	} {
 		pidFile := "4242\n" + n.Host.DataDir + "\n1\n5432\n" + dir + "\n*\n1 1\nready\n"
@@ -50,8 +53,8 @@ func TestAdoptionKeepsNoKeyOfThirdAccount(t *testing.T) {
 	settings := map[string]string{"ssl": "on", "ssl_cert_file": key, "ssl_key_file": key}
 	for owner, wantKept := range map[int]bool{0: true, int(n.Host.Account.UID): true, 4711: false} {
 		n.Must(os.Chown(home, owner, 0))
-		if files, notes := adopt.FindTLSFiles(n.Adopter, settings); (files.KeyFile != "") != wantKept {
-			t.Errorf("in a directory of uid %d: %+v, %v", owner, files, notes)
+		if files, err := adopt.FindTLSFiles(n.Adopter, settings); (files.KeyFile != "") != wantKept {
+			t.Errorf("in a directory of uid %d: %+v, %v", owner, files, err)
 		}
 	}
 }

@@ -183,6 +183,12 @@ func (s Settings) HasStandbyOnlyParameters() bool {
 	return false
 }
 
+// UndelayedReplay holds the parameters that keep an apply delay and conflicting queries from delaying replay. A server
+// gets them before its promotion, and keeps them while it is the primary.
+var UndelayedReplay = map[string]string{
+	"recovery_min_apply_delay": "0", "max_standby_streaming_delay": "0", "max_standby_archive_delay": "0",
+}
+
 // discardWAL is an archive_command that lets PostgreSQL recycle its WAL.
 const discardWAL = "true"
 

@@ -78,6 +78,22 @@ func ReadClientRules(as account.Account, path string) ([]string, error) {
 	return lines, nil
 }
 
+// ReadIdentMaps returns the mappings in a pg_ident.conf, which may be missing. It omits the lines that the cluster
+// state cannot store, such as include directives. These lines stay in effect on this host.
+func ReadIdentMaps(as account.Account, path string) (lines []string, err error) {
+	b, err := as.ReadFile(path, host.MaxConfSize)
+	if errutil.IgnoreNotExist(err) != nil {
+		return nil, fmt.Errorf("could not read the server's pg_ident.conf: %w", err)
+	}
+	for _, l := range splitAuthFile(string(b)) {
+		line := pgconf.RebaseAuthLine(l.text, filepath.Dir(path))
+		if (fsm.Parameters{Ident: []string{line}}).Validate() == nil {
+			lines = append(lines, line)
+		}
+	}
+	return lines, nil
+}
+
 // hbaLines splits the content of a pg_hba.conf into rules. It resolves relative paths against dir, so that the rules
 // keep their meaning in the generated file.
 func hbaLines(content, dir string) []string {

@@ -122,13 +122,13 @@ func inspectAdoptedData(
 	}
 	data = initialData{
 		topology: topology, origin: fsm.Origin{Awaited: topology.Workers()}, databases: topology.Databases(),
-		parameters: fsm.Parameters{Values: a.Parameters, HBA: a.HBA},
+		parameters: fsm.Parameters{Values: a.Parameters, HBA: a.HBA, Ident: a.Ident},
 	}
 	if err := objection.Join(adoptGroup(cfg, topology, wantGroup, isWorker), data.parameters.Validate()); err != nil {
 		return data, fmt.Errorf("could not adopt %s: %w", cfg.Complete().PostgreSQL.DataDir, err)
 	}
 	cfg.PostgreSQL.SocketDir = a.SocketDir
-	if a.TLS.CertFile != "" {
+	if a.TLS != (adopt.TLSFiles{}) {
 		certs := &cfg.Certificates
 		certs.CertFile, certs.KeyFile, certs.CAFile = a.TLS.CertFile, a.TLS.KeyFile, a.TLS.CAFile
 	}
@@ -137,12 +137,10 @@ func inspectAdoptedData(
 			err)
 	}
 	data.notes = listAdoptionNotes(ctx, *cfg, a, !isWorker && len(data.origin.Awaited) > 0)
-	if names := listPossibleSecrets(data.parameters); len(names) > 0 {
-		warning := fmt.Sprintf("operators and arbiters will be able to read what looks like a password in %s",
-			strings.Join(names, ", "))
-		if data.notes = append(data.notes, warning); !f.DryRun {
-			if err := f.Confirm("yes", "After the adoption, "+warning+"."); err != nil {
-				return data, fmt.Errorf("%w: %s", err, warning)
+	if warnings := listAdoptionWarnings(a, data.parameters); len(warnings) > 0 {
+		if data.notes = append(data.notes, warnings...); !f.DryRun {
+			if err := f.Confirm("yes", "After the adoption, "+strings.Join(warnings, ";\n")+"."); err != nil {
+				return data, fmt.Errorf("%w: %s", err, strings.Join(warnings, "; "))
 			}
 		}
 	}
@@ -154,6 +152,18 @@ func inspectAdoptedData(
 		return err
 	}
 	return data, nil
+}
+
+// listAdoptionWarnings returns the consequences of an adoption that the operator must confirm.
+func listAdoptionWarnings(a adopt.Adoption, kept fsm.Parameters) (warnings []string) {
+	for _, name := range slices.Sorted(maps.Keys(a.Refusals)) {
+		warnings = append(warnings, fmt.Sprintf("%s will not be kept (%s)", name, a.Refusals[name]))
+	}
+	if names := listPossibleSecrets(kept); len(names) > 0 {
+		warnings = append(warnings, "operators and arbiters will be able to read what looks like a password in "+
+			strings.Join(names, ", "))
+	}
+	return warnings
 }
 
 // listPossibleSecrets returns the names of the parameters whose values may contain a secret, followed by "pg_hba.conf"
@@ -175,7 +185,16 @@ func listPossibleSecrets(p fsm.Parameters) (names []string) {
 
 // listAdoptionNotes returns what the operator must know about the adoption of a server.
 func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption, hasWorkers bool) []string {
-	notes, command := slices.Clone(a.Notes), "matriarch config set"
+	var notes []string
+	for _, change := range a.Changes {
+		notes = append(notes, change.String())
+	}
+	if len(a.Dropped) > 0 {
+		notes = append(notes, "these parameters stay in this host's files, and do not go into the cluster state: "+
+			strings.Join(a.Dropped, ", "))
+	}
+	notes = append(notes, a.Notes...)
+	command := "matriarch config set"
 	if cfg.Citus.Enabled {
 		command += fmt.Sprintf(" --group %d", cfg.Node.Group)
 	}

@@ -194,7 +194,7 @@ func requestMembership(
 		return res, false, err
 	}
 	req, err := newJoinRequest(cfg.Complete(), pending, pgMajor)
-	req.Parameters, req.HBA = data.parameters.Values, data.parameters.HBA
+	req.Parameters, req.HBA, req.Ident = data.parameters.Values, data.parameters.HBA, data.parameters.Ident
 	if from := data.origin.Source; from != nil {
 		req.Point = from.Point
 	}

@@ -94,7 +94,8 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 }
 
 func newJoinCommand(r transport.JoinRequest) fsm.Join {
-	return fsm.Join{Token: r.TokenID, Adopted: fsm.Parameters{Values: r.Parameters, HBA: r.HBA}, Node: fsm.Node{
+	adopted := fsm.Parameters{Values: r.Parameters, HBA: r.HBA, Ident: r.Ident}
+	return fsm.Join{Token: r.TokenID, Adopted: adopted, Node: fsm.Node{
 		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group),
 		Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API, SourceIPs: r.Addresses.SourceIPs,
 		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,

@@ -1,0 +1,72 @@
+package adopt_test
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"matriarch/pgmanager/adopt"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/test/harness/pgtest"
+)
+
+func TestInspectListsEveryChange(t *testing.T) {
+	n := pgtest.NewForeignNode(t, "fsync = off", "archive_command = 'push s3cret'", "krb_server_keyfile = '/k'",
+		"wal_receiver_status_interval = 1", "synchronous_commit = remote_write", "work_mem = 9MB")
+	n.Edit("pg_ident.conf", func(string) string { return "# comment\nstaff anna app\n" })
+	stopped, err := n.Adopter.Inspect(n.Ctx())
+	n.Must(err)
+	n.StartUnmanaged()
+	n.SQLAsOwner(applicationSQL + "; ALTER SYSTEM RESET ALL")
+	a := n.Adopt()
+	listNames := func(a adopt.Adoption) (names []string) {
+		for _, c := range a.Changes {
+			names = append(names, c.Name)
+		}
+		return names
+	}
+	names, text := listNames(a), fmt.Sprint(a.Changes)
+	if !slices.Equal(names, listNames(stopped)) || strings.Contains(text, "s3cret") ||
+		!strings.Contains(text, "synchronous_commit = 'remote_write'") || !slices.Contains(names, "ssl") ||
+		slices.Contains(names, "work_mem") || slices.Contains(names, "wal_receiver_status_interval") {
+		t.Errorf("running: %s\nstopped: %s", text, stopped.Changes)
+	}
+	got := fmt.Sprint(a.Dropped, slices.Sorted(maps.Keys(a.Refusals)), a.Ident, a.Parameters["archive_mode"])
+	if want := "[krb_server_keyfile] [fsync] [staff anna app]off"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	const query = "SELECT json_object_agg(name, setting) FROM pg_settings WHERE context <> 'internal'"
+	before := pgtest.Value[map[string]string](n, query)
+	n.Stop(syscall.SIGINT)
+	startManaged(n, a)
+	for name, value := range pgtest.Value[map[string]string](n, query) {
+		if value != before[name] && !slices.Contains(names, name) {
+			t.Errorf("%s changed from %q to %q without notice", name, before[name], value)
+		}
+	}
+}
+
+func TestAdmitAgentOnStandbyWithPasswordLogin(t *testing.T) {
+	n := pgtest.NewForeignNode(t)
+	n.StartUnmanaged()
+	n.SQLAsOwner("CREATE ROLE app SUPERUSER LOGIN PASSWORD 'it''s'")
+	n.Adopter.Login = pgconf.Conninfo{"host": n.Host.Address, "user": "app", "password": "wrong"}
+	_, err := n.Adopter.Inspect(n.Ctx())
+	pgtest.Contains(t, err, "as app", "password authentication failed")
+	n.Adopter.Login["password"] = "it's"
+	a, err := n.Adopter.Inspect(n.Ctx())
+	n.Must(err)
+	n.Must(n.Adopter.CreateRoles(n.Ctx(), a))
+	n.Must(n.Adopter.CreateRoles(n.Ctx(), a))
+	n.Stop(syscall.SIGINT)
+	n.Must(n.Host.WriteStandbySignal(n.Host.DataDir))
+	n.StartUnmanaged()
+	n.Adopter.AllowsStandby = true
+	if a, err = n.Adopter.Inspect(n.Ctx()); err != nil || !a.IsStandby {
+		t.Fatalf("%+v: %v", a, err)
+	}
+	n.Must(n.Adopter.AdmitAgent(n.Ctx(), a))
+}
