@@ -126,7 +126,7 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	if !ok {
 		return errors.New("PostgreSQL stopped during the adoption: run the command again to adopt the stopped server")
 	}
-	if _, err := ad.Files.WriteMemberRules(settings.Desired{}); err != nil {
+	if err := ad.Files.WriteAgentRules(a.HBAFile); err != nil {
 		return err
 	}
 	if err := ad.Host.Postmaster.SendSIGHUP(pid); err != nil {
@@ -144,7 +144,7 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 }
 
 func (ad *Adopter) saveRecord(a Adoption) error {
-	rec := host.AdoptionRecord{HBAFile: a.HBAFile}
+	rec := host.AdoptionRecord{HBAFile: a.HBAFile, RulesDigest: settings.DigestRules(a.HBA)}
 	if a.ConfigFile != ad.Host.DataPath("postgresql.conf") {
 		rec.ConfigFile = a.ConfigFile
 	}

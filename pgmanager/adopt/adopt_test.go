@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -379,4 +380,46 @@ func TestAdoptedRules(t *testing.T) {
 		strings.Contains(problems, "previous access rules") || pgconf.FindExposure(o.Rules, "", proxies).Code != "" {
 		t.Errorf("after the restart: %q, %v", problems, o.Rules)
 	}
+}
+
+func TestChangedRulesApplyBeforeRestart(t *testing.T) {
+	n := pgtest.NewForeignNode(t)
+	const original = "local all all peer\nhost replication old all trust\nhost all app all trust\n" +
+		"host all bob all trust\n"
+	n.Edit("pg_hba.conf", func(string) string { return original })
+	n.StartUnmanaged()
+	n.SQLAsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN; CREATE ROLE old LOGIN REPLICATION")
+	a := n.Adopt()
+	apply := func(phase pgconf.Phase, lines []string) {
+		n.Apply(settings.Desired{Phase: phase, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: lines}})
+	}
+	for _, phase := range []pgconf.Phase{pgconf.Closed, pgconf.Members, pgconf.Open} {
+		apply(phase, append([]string{"host all app all reject"}, a.HBA...))
+		n.AwaitAdmitted("bob")
+		standby, err := pgconn.Connect(n.Ctx(),
+			fmt.Sprintf("host=%s port=%d user=old replication=true", n.Host.Address, n.Host.Port))
+		n.Must(err)
+		n.Must(standby.Close(n.Ctx()))
+	}
+	apply(pgconf.Open, a.HBA[:3])
+	n.Must(n.Adopter.AdmitAgent(n.Ctx(), a))
+	n.AwaitAdmitted("app")
+
+	n.Edit("pg_hba.conf", func(string) string { return original }) // Another program rewrites the file.
+	n.Must(n.Host.Postmaster.SignalReload())
+	n.AwaitAdmitted("app bob")
+	n.Maintain()
+	n.AwaitAdmitted("app")
+
+	n.Must(settings.RemoveMemberRules(n.Host))
+	if now, err := os.ReadFile(a.HBAFile); string(now) != original {
+		t.Errorf("the original pg_hba.conf was not restored (%v):\n%s", err, now)
+	}
+}
+
+func TestNoReloadBeforeFirstApply(t *testing.T) {
+	n := pgtest.NewForeignNode(t, "synchronous_standby_names = db2")
+	n.StartUnmanaged()
+	n.Adopt()
+	n.Must(n.Applier.ReloadIfConfigured(n.Ctx()))
 }

@@ -85,7 +85,7 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	if err != nil {
 		return p, err
 	}
-	a.HBAFile = p.HBAFile // The server may be adopted again while it runs.
+	a.HBAFile, a.RulesDigest = p.HBAFile, "" // The server may be adopted again while it runs.
 	return p, ad.Host.WriteAdoptionRecord(a)
 }
 

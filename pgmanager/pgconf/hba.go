@@ -223,6 +223,24 @@ func RenderHBA(h HBA) []byte {
 	return []byte(b.String())
 }
 
+// RenderAdoptedHBA returns the lines that precede the original lines in an adopted server's pg_hba.conf. If h.Lines is
+// not empty, the result ends with lines that reject every client, so that the original lines no longer apply. The rules
+// for clients are the same in every phase, because the server already has clients and standbys.
+func RenderAdoptedHBA(h HBA) []byte {
+	h.Phase, h.OmitClientRules = min(h.Phase, Members), true
+	members := h
+	members.Lines = nil
+	out := RenderHBA(members)
+	if len(h.Lines) == 0 {
+		return out
+	}
+	lines, _ := h.renderClientRules()
+	for _, l := range append(lines, "local "+everyDatabase+" all reject", "host "+everyDatabase+" all all reject") {
+		out = append(out, strings.NewReplacer("\n", " ", "\r", " ").Replace(l)+"\n"...)
+	}
+	return out
+}
+
 // probeLines returns the pg_hba.conf lines for ProbeRole. The role logs in from this host with its password. With Citus
 // it also logs in from the other nodes, with the credentials that Citus uses. The user's lines never admit it.
 func (h HBA) probeLines() (lines []string) {

@@ -95,9 +95,10 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	}
 	hba := *a.template
 	adopted, adoptedErr := host.ReadAdoptionRecord(a.host.Config)
+	keepsOriginal := a.files.usesOriginalRules(adopted)
 	lines, files, problems := a.replaceInvalidRules()
 	for line := range a.ruleFiles {
-		if _, loads := files[line]; !loads && policy == keepFailing && adopted.HBAFile == "" {
+		if _, loads := files[line]; !loads && policy == keepFailing && !keepsOriginal {
 			return false, errRuleFailing
 		}
 	}
@@ -114,15 +115,20 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 
 	lockout := hba.FindLockout(*cmp.Or(a.databases.Load(), new([]string)))
 	if adopted.HBAFile != "" { // The server does not read the generated files before its next start.
-		problems, mapProblems, lockout = nil, nil, fsm.Condition{}
+		mapProblems = nil
+		changed, adoptedErr = a.files.writeAdoptedBlock(adopted.HBAFile, hba, keepsOriginal)
+	}
+	var originalFile string
+	if keepsOriginal {
+		problems, lockout, originalFile = nil, fsm.Condition{}, adopted.HBAFile
 	}
 	problems.Add(mapProblems...)
 	problems.Add(a.adoptedError)
 	if extra := len(problems) - maxReportedLines; extra > 0 {
 		problems = append(problems[:maxReportedLines], fsm.MoreAccessRulesFail.With(extra))
 	}
-	rulesChanged := a.publishReport(problems, lockout, a.readRulesOnDisk(adopted.HBAFile))
-	return hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
+	rulesChanged := a.publishReport(problems, lockout, a.readRulesOnDisk(originalFile))
+	return changed || hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
 }
 
 // publishReport stores the invalid lines and the current pg_hba.conf rules for the node's status report. It returns
@@ -169,7 +175,7 @@ func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]
 // readRulesOnDisk returns the rules of the server's pg_hba.conf, with @file references and includes expanded. The rules
 // are needed only to warn about unauthenticated access, so the result is nil unless some rule admits TCP clients
 // without a password or certificate. adoptedHBA is normally empty. If Matriarch has taken over a running server that
-// still reads its original pg_hba.conf, adoptedHBA is the path of that file.
+// still uses the lines of its original pg_hba.conf, adoptedHBA is the path of that file.
 func (a *AccessRules) readRulesOnDisk(adoptedHBA string) []pgconf.Rule {
 	lines, dir := a.written, a.host.RunDir
 	if adoptedHBA != "" {

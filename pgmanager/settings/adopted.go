@@ -2,9 +2,10 @@ package settings
 
 import (
 	"bytes"
-	"errors"
+	"crypto/sha256"
 	"fmt"
 	"path/filepath"
+	"strings"
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
@@ -34,31 +35,44 @@ func WithManagedBlock(content, block []byte) []byte {
 	return bytes.Join([][]byte{[]byte(blockBegin), block, []byte(blockEnd), content}, nil)
 }
 
-// WriteMemberRules adds the access rules for cluster members to the original pg_hba.conf of an adopted server. An
-// adopted server was already running when Matriarch took it over, and reads its original file until its first restart.
-// No rules for clients are added, because the original file already has them. The method does nothing for any other
-// server.
-func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
-	a, err := host.ReadAdoptionRecord(f.Host.Config)
-	if err != nil || a.HBAFile == "" {
-		return false, err
-	}
-	w.Phase = min(w.Phase, pgconf.Members)
-	members := f.memberRules(w)
-	members.OmitClientRules = true
-	block := pgconf.RenderHBA(members)
-	return f.Host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
+// WriteAgentRules adds the rules that admit the agent to the original pg_hba.conf of an adopted server. An adopted
+// server was already running when Matriarch took it over, and reads its original file until its first restart. A block
+// that already has these rules stays as it is, because a running agent may have extended it.
+func (f *Files) WriteAgentRules(path string) error {
+	block := pgconf.RenderAdoptedHBA(f.memberRules(Desired{}))
+	agentRule := bytes.SplitAfter(block, []byte("\n"))[1] // The first line is a comment.
+	_, err := f.Host.EditFile(path, func(b []byte) []byte {
+		if bytes.HasPrefix(b, []byte(blockBegin)) && bytes.Contains(b, agentRule) {
+			return b
+		}
+		return WithManagedBlock(b, block)
+	})
+	return err
 }
 
-// applyToAdopted updates the original pg_hba.conf and postgresql.conf of an adopted server, which reads these files
-// until Matriarch first restarts it.
-func (f *Files) applyToAdopted(w Desired) (changed bool, err error) {
-	a, err := host.ReadAdoptionRecord(f.Host.Config)
-	if err != nil || a.HBAFile == "" {
-		return false, err
+// DigestRules returns a hash of pg_hba.conf lines, which may contain passwords.
+func DigestRules(lines []string) string {
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(lines, "\n"))))
+}
+
+// usesOriginalRules reports whether an adopted server's own lines decide which clients it admits. They do so while the
+// configured rules are unknown or equal to the adopted rules.
+func (f *Files) usesOriginalRules(a host.AdoptionRecord) bool {
+	configured := f.ConfiguredRules()
+	return a.HBAFile != "" && (len(configured) == 0 || DigestRules(configured) == a.RulesDigest)
+}
+
+// writeAdoptedBlock updates Matriarch's block in the original pg_hba.conf of an adopted server. The block has the rules
+// for members and, unless keepsOriginal is true, the rules for clients.
+func (f *Files) writeAdoptedBlock(path string, hba pgconf.HBA, keepsOriginal bool) (changed bool, err error) {
+	var lines []string
+	if !keepsOriginal {
+		for _, line := range hba.Lines {
+			lines = append(lines, pgconf.RebaseAuthLine(line, f.Host.RunDir))
+		}
 	}
-	changed, err = f.WriteMemberRules(w)
-	return changed, errors.Join(err, ensureInclude(f.Host, f.Host.DataDir))
+	hba.Lines = lines
+	return f.Host.EditFile(path, func(b []byte) []byte { return WithManagedBlock(b, pgconf.RenderAdoptedHBA(hba)) })
 }
 
 // rejectAll represents a pg_hba.conf that has no rules. An empty list cannot, because it selects Matriarch's default

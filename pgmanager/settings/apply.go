@@ -63,10 +63,13 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	}
 	c1, err1 := a.Access.write(&hba, replaceFailing)
 	c2, err2 := a.Host.UpdateRunFile(a.Host.ManagedFile(), pgconf.RenderManaged(s), host.PostgresReadable)
-	c3, err3 := a.Files.applyToAdopted(w)
+	var err3 error
+	if record.HBAFile != "" { // An adopted server reads the managed file only through its postgresql.conf.
+		err3 = ensureInclude(a.Host, a.Host.DataDir)
+	}
 	a.isOpen.Store(w.Phase == pgconf.Open)
 	a.passwordless.Store(a.Host.UsesCertificates(w.Security) && !w.Security.AllowsPasswords())
-	return c1 || c2 || c3, errors.Join(err1, err2, err3)
+	return c1 || c2, errors.Join(err1, err2, err3)
 }
 
 // verifiedAfterReload lists the settings on which the safety of data depends.
@@ -119,6 +122,15 @@ func (a *Applier) Reload(ctx context.Context) error {
 	ended = a.awaitReload(ctx, c, pid, before)
 	a.reloaded.Store(true)
 	return ended
+}
+
+// ReloadIfConfigured is Reload, but does nothing before the first Apply. Until then, an adopted server has its own
+// settings and reads none of Matriarch's files.
+func (a *Applier) ReloadIfConfigured(ctx context.Context) error {
+	if !a.Host.Exists(a.Host.ManagedFile()) {
+		return nil
+	}
+	return a.Reload(ctx)
 }
 
 func loadTime(ctx context.Context, c *pgx.Conn, connErr error) (t time.Time, err error) {

@@ -103,14 +103,14 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 }
 
 // describeRuleChange returns a Change if new pg_hba.conf lines would not take effect at once. The node's file may
-// override them, and an adopted server reads its original pg_hba.conf until its first restart.
+// override them, and an adopted server falls back to the default rules only at its first restart.
 func (v *Validator) describeRuleChange(lines []string) ([]Change, error) {
 	change := Change{Name: "pg_hba.conf", New: "changed rules", When: AtOnce}
 	adoption, err := host.ReadAdoptionRecord(v.host.Config)
 	switch {
 	case len(v.host.HBA) > 0 && !slices.Equal(v.host.HBA, lines):
 		change.NodeValue = "postgresql.hba"
-	case adoption.HBAFile != "":
+	case adoption.HBAFile != "" && len(lines) == 0:
 		change.When = AtRestart
 	default:
 		return nil, err

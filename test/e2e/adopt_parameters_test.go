@@ -73,11 +73,12 @@ func TestAdoptionKeepsParameters(t *testing.T) {
 		c.Eventually("the new value is in effect", func() error { return checkAsClient(n) })
 	}
 
-	r = l.CLI("config", "set", "--add-hba", "host shop shop all reject")
-	if r.Code != 0 || !strings.Contains(r.Out, "require a restart") {
-		t.Fatalf("the command does not say that the adopted server needs a restart:\n%s%s", r.Out, r.Err)
+	r = l.CLI("config", "set", "-p", "work_mem=null")
+	if !strings.Contains(r.Out, "site.conf also sets") {
+		t.Errorf("the command does not name the file that keeps the value:\n%s%s", r.Out, r.Err)
 	}
-	mustRun(t, l.Node, "restart", "--all", "--pending", "--yes")
+
+	mustRun(t, l.Node, "config", "set", "--add-hba", "host shop shop all reject")
 	for _, n := range c.Nodes {
 		if err := checkAsClient(n); pgsql.State(err) != "28000" {
 			t.Errorf("%s does not reject the role: %v", n.Name, err)

@@ -59,7 +59,7 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 		OperatorFiles: certificates.OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
 	if server.TLS {
-		cfg.Postgres, cfg.Reload = pg.Credentials, pg.Applier.Reload
+		cfg.Postgres, cfg.Reload = pg.Credentials, pg.Applier.ReloadIfConfigured
 	} else {
 		e.Log.Warn("postgresql_tls does not apply to this server, because postgresql.parameters specifies its own " +
 			"certificates: remove those parameters to use the managed certificates")
