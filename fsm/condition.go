@@ -66,6 +66,7 @@ const (
 	LoginRefused        ConditionCode = "login_refused"          // message, superuser
 	SocketRemoved       ConditionCode = "socket_removed"         // path
 	CertificatesExpire  ConditionCode = "certificates_expire"    // certificates
+	OperatorCertificate ConditionCode = "operator_certificate"   // the nodes cannot verify it
 )
 
 // Conditions of replication slots and subscriptions.

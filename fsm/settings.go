@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"time"
 )
 
@@ -341,6 +342,13 @@ func (c SettingsPut) apply(e transition) Result {
 	case from != to && from != LinksBoth && to != LinksBoth:
 		return refuse("cannot change postgresql_tls directly from %s to %s: set it to both first, or the nodes that "+
 			"change first could not connect to the others", from, to).withHint(HintChangeTLSInSteps, to)
+	}
+	for _, id := range e.NodeIDs() {
+		if old.PostgresTLS == LinksOff && c.Settings.PostgresTLS != LinksOff &&
+			slices.Contains(e.Nodes[id].Report.Conditions, OperatorCertificate.With(true)) {
+			return refuse("cannot change postgresql_tls, because the nodes could not verify the certificate of %s: it "+
+				"must be valid, name the advertised host, and be signed by a CA in certificates.ca_file", e.Name(id))
+		}
 	}
 	if err := e.Cluster.Origin.CheckBackupName(c.Settings.Backups); err != nil {
 		return refuse("%v", err)

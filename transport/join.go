@@ -96,6 +96,10 @@ type JoinResponse struct {
 	Rotation    *Rotation         `json:"rotation,omitempty"`  // while the CA is being replaced
 	Warnings    []string          `json:"warnings,omitempty"`  // for the operator who runs the join
 	Libraries   string            `json:"libraries,omitempty"` // the group's shared_preload_libraries
+
+	// OperatorCertificates names the group's members that present a certificate of the operator.
+	OperatorCertificates []string `json:"operator_certificates,omitempty"`
+	VerifiesCertificates bool     `json:"verifies_certificates,omitempty"` // postgresql_tls is not off
 }
 
 // Rotation contains the additional CAs that are trusted while the cluster's CA is being replaced: the next CA and the

@@ -84,8 +84,8 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
-	if a.cfg.CheckCertificateExpiry != nil {
-		found.Add(a.cfg.CheckCertificateExpiry())
+	if a.cfg.CheckCertificates != nil {
+		found.Add(a.cfg.CheckCertificates()...)
 	}
 	if a.starter.attempts > 2 { // The second start uses the settings that last worked.
 		found.Add(fsm.StartFails.With())

@@ -4,9 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/internal/identity"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
 )
@@ -21,10 +24,10 @@ type externalFiles struct{ cert, key, cas []byte }
 
 // loadExternal reads and validates the certificate files that the operator supplies, and returns the data to install.
 // For a file that is invalid, it returns the currently installed data instead, and validationErr says what is wrong.
-// The server certificate is also validated against the CAs that this node trusts, including the cluster's CA, so that
+// If isVerified is true, the server certificate is also validated against the CAs that this node trusts, so that
 // PostgreSQL never presents a certificate that its own node would reject.
 func (k *Keeper) loadExternal(
-	installed pghost.TLSFiles, clusterCAs []byte, now time.Time,
+	installed pghost.TLSFiles, clusterCAs []byte, isVerified bool, now time.Time,
 ) (use externalFiles, validationErr error) {
 	before := externalFiles{installed.ServerCert, installed.ServerKey, pki.ExternalCAs(installed.CA)}
 	cas, caErr := k.cfg.OperatorFiles.loadCAs(now)
@@ -35,9 +38,16 @@ func (k *Keeper) loadExternal(
 		return externalFiles{cas: cas}, caErr
 	}
 	trusted := func(cas []byte) []byte { return bytes.Join([][]byte{clusterCAs, cas}, nil) }
-	cert, key, err := k.cfg.OperatorFiles.loadPair(trusted(cas), k.cfg.Host, now)
+	cert, key, err := k.cfg.OperatorFiles.loadPair()
+	if err == nil {
+		err = k.acceptCertificate(cert, before.cert, trusted(cas), isVerified, now)
+	}
 	if err == nil {
 		return externalFiles{cert, key, cas}, caErr
+	}
+	if isVerified && k.isProvisional { // No standby could stream from a server with the previous certificate.
+		return externalFiles{cas: cas}, errors.Join(caErr,
+			fmt.Errorf("certificates.cert_file and key_file: %w; a certificate of the cluster's CA is in use", err))
 	}
 	validationErr = errors.Join(caErr,
 		fmt.Errorf("certificates.cert_file and key_file: %w; the previous certificate and key stay in use", err))
@@ -50,8 +60,56 @@ func (k *Keeper) loadExternal(
 	return externalFiles{before.cert, before.key, cas}, validationErr
 }
 
+// acceptCertificate returns an error unless the operator's certificate may replace the installed one. If the nodes do
+// not verify it, its issuer and names concern only the operator's clients.
+func (k *Keeper) acceptCertificate(cert, installed, cas []byte, isVerified bool, now time.Time) error {
+	err := pki.VerifyServerCertificate(cert, cas, k.cfg.Host, now)
+	switch {
+	case err == nil:
+		k.isProvisional = false
+		return nil
+	case isVerified:
+		return err
+	case len(installed) > 0 && !bytes.Equal(cert, installed): // An adopted server keeps even an expired certificate.
+		chain, err := pki.ParseCertificates(cert)
+		if err == nil {
+			err = pki.CheckValidity(chain[0], now)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	k.isProvisional = true
+	return nil
+}
+
+// IsVerified reports whether the nodes verified PostgreSQL's certificate when this node last had the cluster state.
+func IsVerified(dir identity.Dir) bool {
+	_, err := os.Lstat(dir.VerificationFile())
+	return err == nil
+}
+
+// recordVerification reports whether the nodes verify PostgreSQL's certificate, and saves the answer for IsVerified.
+func (k *Keeper) recordVerification() (isVerified bool, err error) {
+	if k.cfg.LinkSecurity == nil {
+		return true, nil
+	}
+	switch security, was := k.cfg.LinkSecurity(), IsVerified(k.cfg.Dir); {
+	case security == "" || was == (security != fsm.LinksOff):
+		return was, nil
+	case was:
+		return false, os.Remove(k.cfg.Dir.VerificationFile())
+	}
+	return true, os.WriteFile(k.cfg.Dir.VerificationFile(), nil, 0o600)
+}
+
+// DescribeOrigin returns the condition OperatorCertificate if PostgreSQL presents the operator's certificate, and
+// otherwise the zero Condition. It never blocks.
+func (k *Keeper) DescribeOrigin() fsm.Condition { return *k.origin.Load() }
+
 // Check returns the errors for which a Keeper would refuse the files. The argument host is the server's address.
-func (f OperatorFiles) Check(clusterCAs []byte, host string, now time.Time) []error {
+// isVerified says whether the nodes verify the certificate.
+func (f OperatorFiles) Check(clusterCAs []byte, host string, isVerified bool, now time.Time) []error {
 	cas, err := f.loadCAs(now)
 	if err != nil { // The server certificate cannot be verified without its CA.
 		return []error{fmt.Errorf("certificates.ca_file: %w", err)}
@@ -59,7 +117,11 @@ func (f OperatorFiles) Check(clusterCAs []byte, host string, now time.Time) []er
 	if f.CertFile == "" {
 		return nil
 	}
-	if _, _, err := f.loadPair(bytes.Join([][]byte{clusterCAs, cas}, nil), host, now); err != nil {
+	cert, _, err := f.loadPair()
+	if err == nil && isVerified {
+		err = pki.VerifyServerCertificate(cert, bytes.Join([][]byte{clusterCAs, cas}, nil), host, now)
+	}
+	if err != nil {
 		return []error{fmt.Errorf("certificates.cert_file and key_file: %w", err)}
 	}
 	return nil
@@ -77,7 +139,7 @@ func (f OperatorFiles) loadCAs(now time.Time) ([]byte, error) {
 	return cas, pki.CheckCAs(cas, now)
 }
 
-func (f OperatorFiles) loadPair(cas []byte, host string, now time.Time) (cert, key []byte, err error) {
+func (f OperatorFiles) loadPair() (cert, key []byte, err error) {
 	if cert, err = account.ReadConfigured(f.CertFile, maxPEMSize); err != nil {
 		return nil, nil, err
 	}
@@ -87,6 +149,5 @@ func (f OperatorFiles) loadPair(cas []byte, host string, now time.Time) (cert, k
 	if err := pki.CheckKeyPair(cert, key); err != nil { // Perhaps only one of the two has been replaced so far.
 		return nil, nil, err
 	}
-	cert = pki.ExtractCertificates(cert)
-	return cert, key, pki.VerifyServerCertificate(cert, cas, host, now)
+	return pki.ExtractCertificates(cert), key, nil
 }

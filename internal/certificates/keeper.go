@@ -47,24 +47,30 @@ type Config struct {
 	Issue           IssueFunc                           // nil: this node has the CA's key
 	Log             *slog.Logger
 	Jobs            *jobwatch.Tracker
+
+	// LinkSecurity returns the setting postgresql_tls, or "" until the state is loaded. A nil function means "on".
+	LinkSecurity func() fsm.LinkSecurity
 }
 
 // Keeper issues and renews a node's certificates. It is safe for concurrent use.
 type Keeper struct {
-	cfg         Config
-	wake        chan struct{}
-	mu          sync.Mutex
-	logged      map[string]bool // the errors that have been logged
-	refused     error           // why the certificate files from the operator are not in use
-	needsReload bool            // PostgreSQL has not reloaded its newest certificates yet
+	cfg           Config
+	wake          chan struct{}
+	mu            sync.Mutex
+	logged        map[string]bool // the errors that have been logged
+	refused       error           // why the certificate files from the operator are not in use
+	needsReload   bool            // PostgreSQL has not reloaded its newest certificates yet
+	isProvisional bool            // the server certificate was installed although the nodes cannot verify it
 
 	expiries atomic.Pointer[map[string]time.Time] // by certificate purpose; never nil
+	origin   atomic.Pointer[fsm.Condition]        // see DescribeOrigin; never nil
 }
 
 // New returns a Keeper for the node that cfg describes. It reads and writes no file.
 func New(cfg Config) *Keeper {
 	k := &Keeper{cfg: cfg, wake: make(chan struct{}, 1), logged: map[string]bool{}}
 	k.expiries.Store(&map[string]time.Time{})
+	k.origin.Store(&fsm.Condition{})
 	return k
 }
 
@@ -262,8 +268,15 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 		return false, err
 	}
 	var external externalFiles
-	external, k.refused = k.loadExternal(f, cluster, now)
+	isVerified, markErr := k.recordVerification()
+	external, err = k.loadExternal(f, cluster, isVerified, now)
+	k.refused = errors.Join(err, markErr)
 	f.CA = bytes.Join([][]byte{cluster, external.cas}, nil)
+	var origin fsm.Condition
+	if external.cert != nil {
+		origin = fsm.OperatorCertificate.With(pki.VerifyServerCertificate(external.cert, f.CA, k.cfg.Host, now) != nil)
+	}
+	k.origin.Store(&origin)
 	id := string(k.cfg.Self.NodeID)
 	for _, x := range []struct {
 		cert, key *[]byte

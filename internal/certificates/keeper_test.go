@@ -20,6 +20,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/identity"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
@@ -450,5 +451,26 @@ func TestRemovingOperatorFilesRestoresClusterCertificate(t *testing.T) {
 	}
 	if !bytes.Equal(b.server.loaded.CA, b.ca.CertPEM()) {
 		t.Error("the operator's CA is still trusted")
+	}
+}
+
+func TestUnverifiableCertificateIsKeptWhileLinksUsePasswords(t *testing.T) {
+	own := OperatorFiles{CertFile: filepath.Join(t.TempDir(), "db.crt"), KeyFile: filepath.Join(t.TempDir(), "db.key")}
+	cert, key := newOperatorCA(t, "unknown").issue("10.9.9.9", time.Now().Add(-time.Hour), time.Now().Add(time.Hour))
+	if err := errors.Join(os.WriteFile(own.CertFile, cert, 0o600), os.WriteFile(own.KeyFile, key, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	b := newFixture(t, time.Hour, own)
+	for i, step := range []struct {
+		security fsm.LinkSecurity
+		isKept   bool
+	}{{"", true}, {fsm.LinksOff, true}, {fsm.LinksOn, false}, {"", false}, {fsm.LinksOff, true}} {
+		b.cfg.LinkSecurity = func() fsm.LinkSecurity { return step.security }
+		b.mustEnsure()
+		if bytes.Equal(b.server.loaded.ServerCert, cert) != step.isKept || (b.refused == nil) != step.isKept ||
+			(b.DescribeOrigin() == fsm.OperatorCertificate.With(true)) != step.isKept ||
+			(own.Check(b.ca.CertPEM(), host, IsVerified(b.cfg.Dir), time.Now()) == nil) != step.isKept {
+			t.Errorf("step %d: origin %v, refusal %v", i, b.DescribeOrigin(), b.refused)
+		}
 	}
 }

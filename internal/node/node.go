@@ -342,7 +342,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
 		Hooks:        hooks.New(ctx, e.Config.Hooks, obs.Scope(e.Self.ClusterID), n.pg.Host, e.Log),
 		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
-		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CheckCertificateExpiry: n.credentials.CheckExpiry,
+		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CheckCertificates: n.credentials.ListConditions,
 		CitusVersions: n.versions.Versions,
 	})
 	return nil

@@ -40,7 +40,7 @@ func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
 }
 
 func TestEveryConditionHasAMessage(t *testing.T) {
-	unlisted := []fsm.ConditionCode{fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached}
+	unlisted := []fsm.ConditionCode{fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached, fsm.OperatorCertificate}
 	for _, code := range declaredCodes(t) {
 		for _, c := range []fsm.Condition{code.With("a", "b", "c", "d"), code.With()} {
 			// An unknown code and a template that fails both show the code.

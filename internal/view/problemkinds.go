@@ -366,6 +366,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{Advice: "make postgresql.parameters and postgresql.hba equal in both configuration files"},
 	},
 	{
+		"certificates-differ", Note, "settings", "issues a certificate for each node that has none of yours",
+		NextStep{"set certificates.cert_file and key_file in the node's configuration file", "matriarch reload {node}"},
+	},
+	{
 		"too-few-standbys", Note, "settings", "uses the standbys that exist, unless strict mode is on",
 		NextStep{Advice: "add a standby, or lower synchronous_node_count"},
 	},

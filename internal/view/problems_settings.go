@@ -35,7 +35,11 @@ func (f *problemFinder) checkSettings(g fsm.Group) {
 		f.addForGroup("too-few-standbys", g.ID, "synchronous_node_count is %d, but %s can acknowledge commits",
 			g.SyncCount, pluralize(have, "standby", "standbys"))
 	}
+	withOwn := ListOperatorCertificates(s, g.ID)
 	for _, n := range s.Members(g.ID) {
+		if len(withOwn) > 0 && n.Report.Role != "" && !slices.Contains(withOwn, n.Name) {
+			f.add("certificates-differ", g.ID, n.Name, "%s", DescribeMissingCertificate(n.Name, withOwn))
+		}
 		if len(n.Settings) == 0 || len(primary.Settings) == 0 || n.SettingsKey != primary.SettingsKey {
 			continue
 		}
@@ -48,6 +52,22 @@ func (f *problemFinder) checkSettings(g fsm.Group) {
 				primary.Name, n.Name, strings.Join(names, ", "))
 		}
 	}
+}
+
+// ListOperatorCertificates returns the names of the group's members that present the operator's certificate.
+func ListOperatorCertificates(s *fsm.State, g fsm.GroupID) (names []string) {
+	for _, n := range s.Members(g) {
+		if n.Report.Conditions.Has(fsm.OperatorCertificate) {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// DescribeMissingCertificate warns that a node does not present the operator's certificate, although others do.
+func DescribeMissingCertificate(node string, others []string) string {
+	return node + " has no certificate of your own, unlike " + strings.Join(others, ", ") +
+		": clients that verify the server will reject it"
 }
 
 func differingSettings(a, b map[string]string) []string {

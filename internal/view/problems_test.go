@@ -566,6 +566,10 @@ var problemCases = []struct {
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) })),
 	},
 	{
+		"certificates-differ", "work1-1 has no certificate of your own, unlike work1-2", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.OperatorCertificate.With()) })),
+	},
+	{
 		"settings-differ", "a failover from work1-2 to work1-1 would change these settings: jit", 0,
 		statusWith(func(st *view.Status) {
 			for id := range st.State.Nodes {

@@ -3,11 +3,14 @@ package adopt
 import (
 	"cmp"
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
@@ -168,6 +171,11 @@ func (ad *Adopter) inspectTLS(a *Adoption, values map[string]string) {
 		a.Refusals["ssl_cert_file"] = "Matriarch would replace the server's certificate: " + err.Error()
 		return
 	}
+	if files.CAFile != "" && !ad.hasOnlyCAs(files.CAFile) {
+		files.CAFile = ""
+		a.Refusals["ssl_ca_file"] = "the file must contain only CA certificates, and one that has not expired; " +
+			"otherwise client certificates would be rejected"
+	}
 	if a.TLS = files; ad.checkKeyPair(files) == nil {
 		return
 	}
@@ -185,4 +193,21 @@ func (ad *Adopter) checkKeyPair(files TLSFiles) error {
 	key, keyErr := ad.Host.ReadConfFile(files.KeyFile)
 	_, err := tls.X509KeyPair(cert, key)
 	return errors.Join(certErr, keyErr, err)
+}
+
+// hasOnlyCAs reports whether the node will accept a file as certificates.ca_file.
+func (ad *Adopter) hasOnlyCAs(path string) bool {
+	content, _ := ad.Host.ReadConfFile(path) // An unreadable file has no CA.
+	hasCurrent := false
+	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type != "CERTIFICATE" {
+			continue
+		}
+		cert, err := x509.ParseCertificate(block.Bytes)
+		if err != nil || !cert.IsCA {
+			return false
+		}
+		hasCurrent = hasCurrent || time.Now().Before(cert.NotAfter)
+	}
+	return hasCurrent
 }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -128,9 +129,9 @@ func inspectAdoptedData(
 		return data, fmt.Errorf("could not adopt %s: %w", cfg.Complete().PostgreSQL.DataDir, err)
 	}
 	cfg.PostgreSQL.SocketDir = a.SocketDir
-	if a.TLS != (adopt.TLSFiles{}) {
-		certs := &cfg.Certificates
-		certs.CertFile, certs.KeyFile, certs.CAFile = a.TLS.CertFile, a.TLS.KeyFile, a.TLS.CAFile
+	certs := &cfg.Certificates
+	if certs.CAFile = cmp.Or(certs.CAFile, a.TLS.CAFile); certs.CertFile == "" {
+		certs.CertFile, certs.KeyFile = a.TLS.CertFile, a.TLS.KeyFile
 	}
 	if err := cfg.Validate(); err != nil {
 		return data, fmt.Errorf("the adopted server's settings are not valid in a Matriarch configuration file: %w",
@@ -200,6 +201,10 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 	}
 	notes = append(notes, fmt.Sprintf("the server's parameters and pg_hba.conf lines go into the cluster state, which "+
 		"operators and arbiters can read: change them with '%s'", command))
+	if a.TLS.CertFile != "" {
+		notes = append(notes, "the server keeps its TLS certificate: if clients verify it, give each other host a "+
+			"certificate with 'matriarch join --cert-file FILE --key-file FILE'")
+	}
 	if hasWorkers {
 		notes = append(notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+
 			"otherwise Citus may roll back part of a distributed transaction while an adopted server starts")

@@ -107,7 +107,10 @@ func completeConfig(c *cli.Context, cfg *config.Config) error {
 		}
 		pg.TablespaceMap[filepath.Clean(from)] = filepath.Clean(to)
 	}
-	for _, path := range []*string{&cfg.StateDir, &pg.WALDir, &pg.DataDir, &pg.BinDir} {
+	own := &cfg.Certificates
+	for _, path := range []*string{
+		&cfg.StateDir, &pg.WALDir, &pg.DataDir, &pg.BinDir, &own.CertFile, &own.KeyFile, &own.CAFile,
+	} {
 		if *path == "" {
 			continue
 		}

@@ -58,7 +58,7 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 				"with Citus, move shards to this node's group once it is registered; otherwise run 'matriarch citus "+
 					"rebalance' later"),
 		}, cmdutil.TokenFlags("join token, the `TOKEN` that bootstrap or 'matriarch token create' printed"),
-			hostFlags(&cfg)),
+			hostFlags(&cfg), certificateFlags(&cfg)),
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
 			opts, err := readJoinFlags(c, f, cfg)
@@ -72,6 +72,7 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 var serverOnlyFlags = []string{
 	"adopt", "from-backup", "rebalance", "group", "pg-listen", "proxy-primary", "proxy-coordinator", "proxy-worker",
 	"proxy-standby", "pg-bin", "data-dir", "wal-dir", "tablespace-map", "pg-user", "tag", "no-citus",
+	"cert-file", "key-file", "ca-file",
 }
 
 const (
@@ -153,7 +154,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 		f.Note("the cluster's PostgreSQL loads " + lib + ", which is not installed on this host: " +
 			"install its package first, or PostgreSQL does not start here")
 	}
-	f.Warn(res.Warnings...)
+	f.Warn(append(res.Warnings, listCertificateWarnings(cfg.Complete(), res)...)...)
 	if opts.rebalance {
 		if err := os.WriteFile(dir.RebalanceFile(), nil, 0o600); err != nil {
 			return fmt.Errorf("the node has joined, but the rebalance request could not be saved: %w; run "+

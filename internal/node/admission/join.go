@@ -286,6 +286,8 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 		out.Warnings = view.MissingSlotWarnings(s, g)
 	}
 	id := fsm.NodeID(r.NodeID)
+	out.OperatorCertificates = view.ListOperatorCertificates(s, g)
+	out.VerifiesCertificates = s.Cluster.Settings.PostgresTLS != fsm.LinksOff
 	out.Libraries = s.ParametersOf(id, s.RevisionOf(id)).Values["shared_preload_libraries"]
 	var ca *pki.CA
 	var rot identity.Rotation

@@ -55,7 +55,7 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	cfg := certificates.Config{
 		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Host: server.Address, Hosts: ServerNames(e.Config),
 		Superuser: server.Superuser, ReplicationUser: server.ReplicationUser, Lifetime: c.Lifetime,
-		Removed: m.removedNodes, Log: e.Log, Jobs: &e.Jobs,
+		Removed: m.removedNodes, LinkSecurity: m.readLinkSecurity, Log: e.Log, Jobs: &e.Jobs,
 		OperatorFiles: certificates.OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
 	if server.TLS {
@@ -88,6 +88,20 @@ func (m *Manager) CheckExpiry() fsm.Condition {
 		return fsm.Condition{}
 	}
 	return fsm.CertificatesExpire.With(strings.Join(soon, ", "))
+}
+
+// ListConditions returns what the node reports about its certificates.
+func (m *Manager) ListConditions() (found fsm.Conditions) {
+	found.Add(m.CheckExpiry(), m.Keeper.DescribeOrigin())
+	return found
+}
+
+// readLinkSecurity returns the setting postgresql_tls, or "" until this node has loaded the replicated state.
+func (m *Manager) readLinkSecurity() fsm.LinkSecurity {
+	if m.Env.State().Cluster.ID == "" {
+		return ""
+	}
+	return m.Env.LinkSecurity()
 }
 
 // ServerNames returns the names and addresses under which clients reach this node's PostgreSQL.

@@ -230,9 +230,10 @@ func (c *checker) checkCertificates(address string) {
 	if own.CertFile == "" && own.CAFile == "" {
 		return
 	}
-	clusterCAs, _ := identity.Dir(c.cfg.StateDir).TrustedCAs() // A new node has none.
+	dir := identity.Dir(c.cfg.StateDir)
+	clusterCAs, _ := dir.TrustedCAs() // A new node has none.
 	files := certificates.OperatorFiles{CertFile: own.CertFile, KeyFile: own.KeyFile, CAFile: own.CAFile}
-	c.addFileDefect(files.Check(clusterCAs, address, time.Now()))
+	c.addFileDefect(files.Check(clusterCAs, address, certificates.IsVerified(dir), time.Now()))
 }
 
 // checkWatchdog does not open the device, because that would arm the watchdog.

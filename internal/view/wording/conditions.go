@@ -194,6 +194,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.WatchdogEnabled: "{{$1}}, {{$2}}{{if $3}}: {{$3}}{{else if $4}}: the watchdog cannot be disarmed " +
 			"(nowayout), so the host reboots when the sentinel (fencing process) exits; load the driver with " +
 			"nowayout=0{{end}}",
+		fsm.OperatorCertificate: "PostgreSQL presents certificates.cert_file{{if $1}}, which the nodes cannot " +
+			"verify{{end}}",
 		fsm.StartFails: "PostgreSQL fails to start",
 		fsm.AsideLimitReached: "the node has reached the limit on retained former data directories (kept under " +
 			"another name when they were replaced)",
