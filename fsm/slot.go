@@ -89,7 +89,8 @@ func (c SlotPut) apply(e transition) Result {
 	return e.store(g, event)
 }
 
-// SlotDrop is the command that marks a permanent slot as dropped, so that all members drop it.
+// SlotDrop is the command that marks a permanent slot as dropped, so that all members drop it. It also accepts an
+// unmanaged slot that a member reports as unused.
 type SlotDrop struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
@@ -99,10 +100,28 @@ type SlotDrop struct {
 func (SlotDrop) Kind() string { return "slot_drop" }
 
 func (c SlotDrop) apply(e transition) Result {
+	if e.HasUnusedSlot(c.Group, c.Name) {
+		g, slot := e.Groups[c.Group], Slot{Name: c.Name, Dropped: true}
+		if g.Slots = append(makeRoomForSlot(slices.Clone(g.Slots)), slot); len(g.Slots) > MaxSlots {
+			return e.refuseIn(c.Group, "{group} has the maximum of %d permanent slots: drop slot %s with SQL",
+				MaxSlots, c.Name)
+		}
+		return e.store(g, Event{Kind: EventSlotDropped, Slot: &slot})
+	}
 	return changeSlot(e, c.Group, c.Name, func(s *Slot) {
 		s.Dropped = true
 		e.record(e.Groups[c.Group], Event{Kind: EventSlotDropped, Slot: new(*s)})
 	})
+}
+
+// HasUnusedSlot reports whether a member of the group reports an unused slot of that name that is not permanent.
+func (s *State) HasUnusedSlot(g GroupID, name string) bool {
+	isListed := slices.ContainsFunc(s.Groups[g].Slots, func(slot Slot) bool { return slot.Name == name })
+	_, hasGroup := s.Groups[g]
+	return hasGroup && !isListed && Slot{Name: name}.checkName() == nil &&
+		slices.ContainsFunc(s.Members(g), func(n Node) bool {
+			return n.Report.Conditions.AboutSlot(name).Has(UnmanagedSlotIdle, UnmanagedSlotLost)
+		})
 }
 
 // SlotCreated is the command that records that a primary has created a permanent slot.
@@ -185,6 +204,9 @@ func (s Slot) hasSameDefinition(o Slot) bool {
 
 // String returns the slot's name and definition.
 func (s Slot) String() string {
+	if s.Type == "" { // The slot was never permanent.
+		return s.Name
+	}
 	if s.Type == Physical {
 		return s.Name + " (physical)"
 	}

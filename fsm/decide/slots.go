@@ -393,6 +393,13 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	return found
 }
 
+// CheckStandbySlots returns a condition for each unused slot of another program on a standby.
+func CheckStandbySlots(v SlotView, memberPrefix string) fsm.Conditions {
+	return slices.DeleteFunc(CheckPrimarySlots(v, memberPrefix), func(c fsm.Condition) bool {
+		return c.Code != fsm.UnmanagedSlotIdle && c.Code != fsm.UnmanagedSlotLost
+	})
+}
+
 // isCitusSlot reports whether Citus created the slot for a shard move or split.
 func isCitusSlot(name string) bool {
 	return strings.HasPrefix(name, "citus_shard_move_") || strings.HasPrefix(name, "citus_shard_split_")

@@ -52,6 +52,7 @@ type Adoption struct {
 	Notes      []string          // notices for the operator, one sentence each
 	TLS        TLSFiles          // the server's certificate, if it uses one
 
+	Slots    []fsm.Slot        // the slots that are not temporary; those of a stopped server have only a name
 	Changes  []ParameterChange // the parameters that have another value under Matriarch, sorted by name
 	Dropped  []string          // the configured parameters that stay in this host's files, and that no other member gets
 	Refusals map[string]string // by parameter name, why the adoption would lose something that the operator has set
@@ -193,6 +194,13 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	if a.effective, err = ad.readManagedValues(ctx, *a, s); err != nil {
 		return nil, err
 	}
+	slots, err := ad.Host.Account.ReadDir(ad.Host.DataPath("pg_replslot"))
+	if err != nil {
+		return nil, fmt.Errorf("could not list the replication slots: %w", err)
+	}
+	for _, slot := range slots {
+		a.Slots = append(a.Slots, fsm.Slot{Name: slot.Name()})
+	}
 	a.HBAFile = s["hba_file"]
 	a.Port, _ = strconv.Atoi(s["port"])
 	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
@@ -253,6 +261,8 @@ const inspectSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
 	'timeline', ` + host.CurrentTimelineSQL + `,
 	'bad_lines', (SELECT array_agg(line_number ORDER BY line_number) FROM pg_hba_file_rules WHERE type IS NULL),
 	'settings', (SELECT json_object_agg(name, setting) FROM pg_settings WHERE name = ANY (%s::text[])),
+	'slots', (SELECT json_agg(json_build_object('name', slot_name, 'type', slot_type, 'database', database,
+		'plugin', plugin) ORDER BY slot_name) FROM pg_replication_slots WHERE NOT temporary),
 	'effective', (SELECT json_object_agg(lower(name), CASE WHEN source = 'client' OR setting = '(disabled)'
 		THEN coalesce((SELECT f.setting FROM pg_file_settings f WHERE applied AND lower(f.name) = lower(s.name)
 			LIMIT 1), boot_val) ELSE current_setting(name) END) FROM pg_settings s),
@@ -276,6 +286,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		Timeline   fsm.Timeline      `json:"timeline"`
 		BadLines   []int             `json:"bad_lines"`
 		Settings   map[string]string `json:"settings"`
+		Slots      []fsm.Slot        `json:"slots"`
 		Effective  map[string]string `json:"effective"`
 		Own        map[string]string `json:"own"`
 	}
@@ -299,7 +310,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 	if err != nil {
 		return nil, fmt.Errorf("could not query the running server: %w", err)
 	}
-	a.configured, a.effective, a.IsStandby = ans.Own, ans.Effective, ans.InRecovery
+	a.configured, a.effective, a.Slots, a.IsStandby = ans.Own, ans.Effective, ans.Slots, ans.InRecovery
 	a.ConfigFile, a.HBAFile = settings.ResolveUserConf(ad.Host, ans.Settings["config_file"]), ans.Settings["hba_file"]
 	if a.IsStandby && !ad.AllowsStandby {
 		return nil, errStandby

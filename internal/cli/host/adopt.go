@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"matriarch/citus"
@@ -17,6 +18,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/objection"
+	"matriarch/internal/ops"
 	"matriarch/internal/redact"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/view/wording"
@@ -194,7 +196,7 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 		notes = append(notes, "these parameters stay in this host's files, and do not go into the cluster state: "+
 			strings.Join(a.Dropped, ", "))
 	}
-	notes = append(notes, a.Notes...)
+	notes = slices.Concat(notes, a.Notes, describeSlots(cfg, a.Slots))
 	command := "matriarch config set"
 	if cfg.Citus.Enabled {
 		command += fmt.Sprintf(" --group %d", cfg.Node.Group)
@@ -215,6 +217,32 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 		notes = append(notes, wording.Describe(exposure))
 	}
 	return append(notes, pgconf.WarnOfWeakHBALines(a.HBA)...)
+}
+
+// describeSlots returns a note for each replication slot of an adopted server. No slot becomes permanent by itself,
+// because the slot of a former standby would then retain WAL on every member.
+func describeSlots(cfg config.Config, slots []fsm.Slot) (notes []string) {
+	for _, slot := range slots {
+		if (fsm.Slot{Name: slot.Name, Type: fsm.Physical}).Check() != nil { // The name is reserved.
+			continue
+		}
+		args, hint := []string{slot.Name}, ""
+		if cfg.Node.Group != 0 {
+			args = append(args, "--group", strconv.Itoa(cfg.Node.Group))
+		}
+		drop := ops.JoinForShell(args)
+		switch slot.Type {
+		case fsm.Physical:
+		case fsm.Logical:
+			args = append(args, "--type", "logical", "--database", slot.Database, "--plugin", slot.Plugin)
+		default:
+			hint = " (a logical slot also needs --type, --database and --plugin)"
+		}
+		notes = append(notes, fmt.Sprintf("replication slot %s would not survive a switchover: once the node runs, "+
+			"keep it with 'matriarch slots add %s'%s, or remove it with 'matriarch slots drop %s'",
+			slot.Name, ops.JoinForShell(args), hint, drop))
+	}
+	return notes
 }
 
 func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Topology, err error) {

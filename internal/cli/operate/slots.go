@@ -55,7 +55,8 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 				Action: f.CheckedAction(checkNewSlot, addSlot),
 			},
 			{
-				Name: "drop", Usage: "drop a permanent slot everywhere, once no client uses it", ArgsUsage: "NAME",
+				Name: "drop", Usage: "drop a permanent or unused slot everywhere, once no client uses it",
+				ArgsUsage:   "NAME",
 				Description: "Example:\n   matriarch slots drop archive",
 				Flags:       []cli.Flag{owningGroup},
 				Action:      f.ClusterAction(dropSlot),
@@ -96,9 +97,17 @@ func addSlot(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 }
 
 func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	id, s, err := findSlot(c, st.State)
+	id, s, err := findSlot(c, st.State, true)
 	if err != nil {
 		return err
+	}
+	if st.State.HasUnusedSlot(id, s.Name) {
+		for _, row := range fetchSlots(c.Context, f.Client, st).Slots {
+			if row.Group == id && row.Name == s.Name && row.Active {
+				return fmt.Errorf("slot %s is in use on %s: stop its consumer first, or make the slot permanent with "+
+					"'matriarch slots add'", s.Name, row.Node)
+			}
+		}
 	}
 	drop := fsm.SlotDrop{Group: id, Name: s.Name}
 	effect := fmt.Sprintf("Replication slot %s is dropped on the primary and on all standbys, as soon as no client "+
@@ -111,10 +120,15 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 }
 
 // findSlot returns the permanent replication slot that the command's first argument names, and the slot's group.
-// Without --group, it is an error if several groups have a slot of that name.
-func findSlot(c *cli.Context, s *fsm.State) (g fsm.GroupID, slot fsm.Slot, err error) {
+// Without --group, it is an error if several groups have a slot of that name. If acceptsUnused is true, the slot
+// may also be an unused slot of another program.
+func findSlot(c *cli.Context, s *fsm.State, acceptsUnused bool) (g fsm.GroupID, slot fsm.Slot, err error) {
 	name, group, found := c.Args().First(), cmdutil.Group(c), 0
 	for _, id := range s.GroupIDs() {
+		if acceptsUnused && (group == nil || id == *group) && s.HasUnusedSlot(id, name) {
+			g, slot = id, fsm.Slot{Name: name}
+			found++
+		}
 		for _, x := range s.Groups[id].Slots {
 			if x.Name == name && !x.Dropped && (group == nil || id == *group) {
 				g, slot = id, x
@@ -252,7 +266,7 @@ func slotResetCommand(f *cmdutil.Factory, group cli.Flag) *cli.Command {
 }
 
 func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	id, s, err := findSlot(c, st.State)
+	id, s, err := findSlot(c, st.State, false)
 	if err != nil {
 		return err
 	}

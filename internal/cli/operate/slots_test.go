@@ -106,3 +106,18 @@ func TestSlotsList(t *testing.T) {
 		t.Errorf("status:\n%s", got.Out)
 	}
 }
+
+func TestSlotsDropUnmanagedSlot(t *testing.T) {
+	for isActive, want := range map[bool]string{false: "db2 is dropped on the primary", true: "is in use on coord-1"} {
+		f := clitest.NewFake()
+		f.EditNode(viewtest.Coord2, func(n *fsm.Node) {
+			standby := decide.SlotView{Local: []decide.ObservedSlot{{Name: "db2"}}}
+			n.Report.Conditions = decide.CheckStandbySlots(standby, "m_")
+		})
+		f.Nodes[viewtest.Coord1].Self.Slots = []decide.ObservedSlot{{Name: "db2", Active: isActive}}
+		got := clitest.Invoke(t, f, "", "slots", "drop", "db2", "--dry-run")
+		if !strings.Contains(got.Out+got.Err, want) || (got.Code != 0) != isActive {
+			t.Errorf("%+v, want %q", got, want)
+		}
+	}
+}
