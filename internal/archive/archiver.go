@@ -59,8 +59,10 @@ type Config struct {
 	AwaitCurrentState func(context.Context) error
 	// Store returns the configured archive, or nil if archiving is off. canFetch reports whether it supports Get.
 	Store func(*fsm.State) (store Store, canFetch bool, err error)
-	Log   *slog.Logger
-	Jobs  *jobwatch.Tracker
+	// RestoreStore returns the archive that standbys read while archiving is off, or nil. The function may be nil.
+	RestoreStore func() Store
+	Log          *slog.Logger
+	Jobs         *jobwatch.Tracker
 }
 
 // Archiver serves the archive_command and restore_command of this node's server.

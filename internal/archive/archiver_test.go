@@ -559,3 +559,13 @@ func TestOldStateDropsNoWAL(t *testing.T) {
 		}
 	})
 }
+
+func TestStandbyFetchesWhileArchivingIsOff(t *testing.T) {
+	r := newFixture(t, "b")
+	r.cfg.Store = func(*fsm.State) (Store, bool, error) { return nil, false, nil }
+	r.cfg.RestoreStore = func() Store { return fakeStore{get: func(context.Context, string) error { return nil }} }
+	got := r.get(t.Context(), request{Name: "000000010000000000000001", Path: "pg_wal/RECOVERYXLOG"})
+	if got != (response{}) || !r.CanFetchWAL() {
+		t.Errorf("got %+v", got)
+	}
+}

@@ -18,6 +18,15 @@ type missingSegment struct {
 	isRepeated bool // the segment was requested a second time
 }
 
+// findStandbyStore returns the archive from which a standby fetches WAL.
+func (a *Archiver) findStandbyStore() (store Store, canFetch bool, err error) {
+	if store, canFetch, err = a.cfg.Store(a.cfg.State()); store != nil || err != nil || a.cfg.RestoreStore == nil {
+		return store, canFetch, err
+	}
+	store = a.cfg.RestoreStore()
+	return store, store != nil, nil
+}
+
 // get handles a request from the restore_command of a standby.
 func (a *Archiver) get(ctx context.Context, r request) response {
 	f, err := a.parseFileName(ctx, r.Name)
@@ -25,7 +34,7 @@ func (a *Archiver) get(ctx context.Context, r request) response {
 	if err := errors.Join(err, perr); err != nil {
 		return response{exitFailure, err.Error()}
 	}
-	store, canFetch, err := a.cfg.Store(a.cfg.State())
+	store, canFetch, err := a.findStandbyStore()
 	local, lerr := a.cfg.Local()
 	if err := errors.Join(err, lerr); err != nil {
 		return response{exitFailure, err.Error()}
@@ -170,7 +179,7 @@ func (a *Archiver) recordMissing(name string, f fsm.WALFile) {
 
 // CanFetchWAL reports whether this server can read WAL from the archive.
 func (a *Archiver) CanFetchWAL() bool {
-	store, canFetch, err := a.cfg.Store(a.cfg.State())
+	store, canFetch, err := a.findStandbyStore()
 	return err == nil && store != nil && canFetch
 }
 

@@ -74,7 +74,7 @@ func TestAdoptStopped(t *testing.T) {
 			}
 			notes := strings.Join(a.Notes, "\n")
 			if !strings.Contains(notes, "postgresql.auto.conf: wal_receiver_status_interval") ||
-				strings.Contains(notes, "weak") {
+				!strings.Contains(notes, "will become synchronous") || strings.Contains(notes, "weak") {
 				t.Errorf("notes: %s", notes)
 			}
 			c, err := n.Host.ControlData(n.Ctx())

@@ -35,6 +35,9 @@ func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []stri
 	if names := values["synchronous_standby_names"]; names != "" {
 		add("Matriarch will replace synchronous_standby_names = %s and choose the synchronous standbys itself; "+
 			"commits will not wait for any standby until a standby has joined this cluster", pgconf.QuoteSetting(names))
+	} else {
+		add("replication will become synchronous: once a standby has joined, commits wait for it; " +
+			"to prevent that, run 'matriarch config set synchronous_mode=off' first")
 	}
 	if p, err := ad.Data.Locate(); err == nil {
 		if err := ad.Host.Account.Do(func() error { return datadir.CheckNoMounts(p.Path) }); err != nil {

@@ -73,9 +73,10 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 		return p, err
 	}
 	more = append(more, ad.standaloneArchiveSettings()...)
-	more = append(more, pgconf.Setting{Name: "hba_file", Value: p.HBAFile})
+	more = append(more, pgconf.Setting{Name: "hba_file", Value: p.HBAFile},
+		pgconf.Setting{Name: "synchronous_standby_names"}) // An adopted server's own file may name standbys.
 	_, err = ad.Host.EditFile(ad.Host.ConfigFile, func(b []byte) []byte {
-		text, _ := pgconf.WithoutManaged(b, managed, more...)
+		text, _ := pgconf.WithoutManaged(b, ad.restoreReplayDelays(managed), more...)
 		return text
 	})
 	if err != nil {
@@ -87,6 +88,21 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	}
 	a.HBAFile, a.RulesDigest = p.HBAFile, "" // The server may be adopted again while it runs.
 	return p, ad.Host.WriteAdoptionRecord(a)
+}
+
+// restoreReplayDelays returns the managed file with the operator's values in place of pgconf.UndelayedReplay, which
+// would cancel queries if the server became a standby.
+func (ad *Adopter) restoreReplayDelays(managed []byte) (out []byte) {
+	own := ad.Files.Effective(settings.Desired{}).Parameters
+	for _, s := range pgconf.ParseFile(managed) {
+		if _, isOverridden := pgconf.UndelayedReplay[s.Name]; isOverridden {
+			if s.Value = own[s.Name]; s.Value == "" {
+				continue
+			}
+		}
+		out = fmt.Appendf(out, "%s = %s\n", s.Name, pgconf.QuoteSetting(s.Value))
+	}
+	return out
 }
 
 // standaloneArchiveSettings returns the settings that make PostgreSQL run the operator's archive_command and

@@ -22,7 +22,11 @@ func TestRelease(t *testing.T) {
 	n.Must(err)
 	n.SQL("SELECT pg_create_physical_replication_slot('users_own')")
 	n.SQL("CREATE TABLE public.t (a int)")
-	n.Apply(settings.Desired{Phase: pgconf.Open, SyncNames: pgconf.SyncNames(1, []string{"gone"})})
+	n.Edit("postgresql.conf", func(old string) string { return "synchronous_standby_names = former\n" + old })
+	n.Host.Parameters["max_standby_archive_delay"] = "7s"
+	n.Apply(settings.Desired{
+		Phase: pgconf.Open, SyncNames: pgconf.SyncNames(1, []string{"gone"}), Parameters: pgconf.UndelayedReplay,
+	})
 	if _, err := n.Adopter.Release(n.Ctx()); !errors.Is(err, host.ErrRunning) {
 		t.Fatalf("releasing a running server: got %v, want ErrRunning", err)
 	}
@@ -57,6 +61,12 @@ func TestRelease(t *testing.T) {
 	const settingsSQL = "SELECT current_setting('synchronous_standby_names') || current_setting('max_connections')"
 	if got := pgtest.Value[string](n, settingsSQL); got != "40" {
 		t.Errorf("settings: %s", got)
+	}
+
+	for name, want := range map[string]string{"max_standby_archive_delay": "7s", "max_standby_streaming_delay": "30s"} {
+		if got := pgtest.Value[string](n, "SHOW "+name); got != want {
+			t.Errorf("%s is %s, want %s", name, got, want)
+		}
 	}
 
 	const archiveSQL = "SELECT current_setting('archive_mode') || ' ' || current_setting('archive_command')"

@@ -101,11 +101,11 @@ func archiveAndRestoreCommands(c host.Config, own map[string]string, w Desired) 
 	return archive, fetch
 }
 
-// userArchiveCommands returns the operator's archive_command and restore_command. Both are empty if archive_mode is
-// off.
+// userArchiveCommands returns the operator's archive_command and restore_command. The former is empty if archive_mode
+// is off.
 func userArchiveCommands(own map[string]string) (archive, fetch string) {
 	if mode, set := own["archive_mode"]; set && pgconf.SameValue(mode, "off") {
-		return "", ""
+		return "", own["restore_command"]
 	}
 	return own["archive_command"], own["restore_command"]
 }

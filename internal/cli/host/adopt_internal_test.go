@@ -1,10 +1,15 @@
 package host
 
 import (
+	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"matriarch/fsm"
+	"matriarch/internal/config"
 )
 
 func TestListPossibleSecrets(t *testing.T) {
@@ -21,6 +26,22 @@ func TestListPossibleSecrets(t *testing.T) {
 		want := append([]string{"app.jwt_secret", "archive_command"}, more...)
 		if got := listPossibleSecrets(p); !slices.Equal(got, want) {
 			t.Errorf("%s: got %v, want %v", line, got, want)
+		}
+	}
+}
+
+func TestAdoptionOfPatroniServerPointsToTakeover(t *testing.T) {
+	patroni := httptest.NewServer(nil)
+	defer patroni.Close()
+	cfg := config.Default()
+	cfg.StateDir, cfg.PostgreSQL.DataDir, cfg.API.Listen = t.TempDir(), t.TempDir(), patroni.Listener.Addr().String()
+	for _, file := range []string{"other.json", "patroni.dynamic.json"} {
+		if err := os.WriteFile(filepath.Join(cfg.PostgreSQL.DataDir, file), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, err := checkHost(t.Context(), cfg, true)
+		if err == nil || strings.Contains(err.Error(), "matriarch takeover") == (file == "other.json") {
+			t.Errorf("with %s: %v", file, err)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/urfave/cli/v2"
 
@@ -209,6 +210,11 @@ func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools
 	}
 	for _, l := range ports {
 		ln, err := net.Listen("tcp", l[1]) //nolint:noctx // only tests whether the port is free
+		if adopt && l[0] == "--api" && errors.Is(err, syscall.EADDRINUSE) && hasPatroniFile(full.PostgreSQL.DataDir) {
+			errs = append(errs, fmt.Errorf("the server is managed by Patroni, and %s is in use: leave Patroni "+
+				"running, and use 'matriarch takeover' instead of --adopt", l[1]))
+			continue
+		}
 		if err != nil {
 			errs = append(errs, config.ListenError(err, l[0], l[1]))
 			continue
@@ -217,6 +223,11 @@ func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools
 	}
 	errs = append(errs, cmp.Or(identity.CheckDirectories(full), checkWritable(full.StateDir)))
 	return res.Tools, objection.Join(errs...)
+}
+
+func hasPatroniFile(dataDir string) bool {
+	_, err := os.Lstat(filepath.Join(dataDir, "patroni.dynamic.json"))
+	return err == nil
 }
 
 // findTools returns PostgreSQL's programs, or none for an arbiter.

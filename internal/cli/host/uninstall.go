@@ -36,6 +36,9 @@ func uninstallCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
+const patroniWarning = "Do not start Patroni on the stopped servers: it may promote a standby that is missing " +
+	"acknowledged writes. To return to Patroni, run 'matriarch takeover undo' while the nodes are running."
+
 func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 	cfg, err := loadServerConfig(f)
 	if err != nil {
@@ -61,7 +64,7 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 	question := fmt.Sprintf("PostgreSQL in %s will be configured to run without Matriarch, and commits will not "+
 		"wait for any standby. If you return to Matriarch later, the other members are cloned again.",
 		cfg.PostgreSQL.DataDir)
-	if err := f.Confirm("yes", question); err != nil {
+	if err := f.Confirm("yes", question+"\n"+patroniWarning); err != nil {
 		return err
 	}
 	plain, err := m.Adopter.Release(c.Context)
@@ -82,6 +85,7 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 			"the other hosts only after 'matriarch list' shows this host as primary.\n"+
 			"Otherwise another host takes over without these writes, which then remain only in a renamed data "+
 			"directory here.")
+		fmt.Fprintln(w, patroniWarning)
 	})
 }
 

@@ -38,6 +38,7 @@ func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(pg.Host.Config), State: e.State,
 		AwaitCurrentState: e.CatchUp, Jobs: &e.Jobs,
 		WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read, Store: jobs.tools.Store, Log: e.Log,
+		RestoreStore: jobs.tools.RestoreStore,
 	})
 	jobs.handleCalls(e.Router)
 	return jobs

@@ -81,3 +81,12 @@ func (c *toolCache) Store(s *fsm.State) (archive.Store, bool, error) {
 	}
 	return archive.Commands{Archive: push, Restore: get, DataDir: c.pg.Host.DataDir, Runner: c.pg.Host}, get != "", nil
 }
+
+// RestoreStore returns the archive that the operator's restore_command reads, or nil if there is no such command.
+func (c *toolCache) RestoreStore() archive.Store {
+	_, get := c.pg.Settings.UserArchiveCommands()
+	if get == "" {
+		return nil
+	}
+	return archive.Commands{Restore: get, DataDir: c.pg.Host.DataDir, Runner: c.pg.Host}
+}
