@@ -146,6 +146,8 @@ func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 		Edit:   func(state *fsm.State) (fsm.ConfigChange, error) { return buildChange(state, n, doc, r.by) },
 		Merge:  !isPut, // Retrying a PUT after a conflict would undo the concurrent change.
 		NoWait: true,   // Patroni answers once the configuration is stored.
+
+		HasNoForceFlag: true,
 	})
 	if err != nil {
 		return answer{}, explainConfigError(err)
@@ -161,7 +163,7 @@ func explainConfigError(err error) error {
 		return badRequestf("%w", invalid.Err)
 	case unvalidated.HasRefusal():
 		return badRequestf("%w", unvalidated)
-	case isUnvalidated: // The text of err recommends --force, which a request cannot use.
+	case isUnvalidated:
 		return fmt.Errorf("nothing was changed, because not every server could validate the parameters: %w",
 			unvalidated)
 	}

@@ -24,8 +24,9 @@ type ConfigOptions struct {
 	// change causes a refusal.
 	Merge bool
 
-	DryRun bool
-	Force  bool // Saves parameters that some servers cannot validate, or would not use.
+	DryRun         bool
+	Force          bool // Saves parameters that some servers cannot validate, or would not use.
+	HasNoForceFlag bool // The operator cannot set Force, so errors do not suggest it.
 	// CreateRepository creates the backup repository if it is missing. Without the option, a newly configured
 	// repository must exist already.
 	CreateRepository bool

@@ -23,6 +23,18 @@ func checkOverrides(s *fsm.State, scope fsm.Scope, next fsm.Parameters, report *
 	)
 }
 
+// suggestForce adds to each refusal in err that --force overrides it.
+func suggestForce(err error) error {
+	items := slices.Clone(objection.Split(err))
+	if items == nil && err != nil {
+		items = []error{err}
+	}
+	for i, item := range items {
+		items[i] = fmt.Errorf("%w, or use --force", item)
+	}
+	return objection.Join(items...)
+}
+
 // checkNotOverriddenByFiles returns an error for each of the named parameters whose new value a node's configuration
 // file or postgresql.auto.conf would override.
 func (p *ParameterReport) checkNotOverriddenByFiles(names []string) error {
@@ -32,12 +44,12 @@ func (p *ParameterReport) checkNotOverriddenByFiles(names []string) error {
 		case c.Default || !slices.Contains(names, c.Name):
 		case c.AlterSystemValue != "" && !pgconf.SameValue(c.AlterSystemValue, c.New):
 			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because ALTER SYSTEM "+
-				"overrides it: run ALTER SYSTEM RESET %[1]s there, or use --force",
+				"overrides it: run ALTER SYSTEM RESET %[1]s there",
 				c.Name, strings.Join(c.Nodes, ", ")))
 		case c.NodeValue != "" && !pgconf.SameValue(c.NodeValue, c.New):
 			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because the node's "+
-				"configuration file overrides it: remove the value from that file and run 'matriarch reload', or use "+
-				"--force", c.Name, strings.Join(c.Nodes, ", ")))
+				"configuration file overrides it: remove the value from that file and run 'matriarch reload'",
+				c.Name, strings.Join(c.Nodes, ", ")))
 		}
 	}
 	return objection.Join(errs...)
@@ -57,7 +69,7 @@ func checkRulesNotOverridden(s *fsm.State, nodes []fsm.Node, newLines []string) 
 	}
 	slices.Sort(missed)
 	return fmt.Errorf("the new pg_hba.conf lines would have no effect on %s, because a more specific list replaces "+
-		"them: add them to the scope that 'matriarch config show' names, or use --force", strings.Join(missed, ", "))
+		"them: add them to the scope that 'matriarch config show' names", strings.Join(missed, ", "))
 }
 
 // checkValuesApply returns an error for each of the named parameters whose value in next would apply to none of the
@@ -73,7 +85,7 @@ func checkValuesApply(s *fsm.State, nodes []fsm.Node, names []string, next fsm.P
 		}
 		if isSet && len(nodes) > 0 && !slices.ContainsFunc(nodes, applies) {
 			errs = append(errs, fmt.Errorf("the change of %s would have no effect, because every server has a more "+
-				"specific value: change the scope that 'matriarch config show' names, or use --force", name))
+				"specific value: change the scope that 'matriarch config show' names", name))
 		}
 	}
 	return objection.Join(errs...)
@@ -87,7 +99,7 @@ func checkRulesNotDropped(before, after *fsm.State, nodes []fsm.Node) error {
 		next := after.ParametersOf(n.ID, after.RevisionOf(n.ID))
 		if !before.Cluster.Settings.ClosedByDefault && !hasDefaultRules(old.HBA) && len(next.HBA) == 0 {
 			return fmt.Errorf("the change would replace the pg_hba.conf lines of %s by the default rules, which admit "+
-				"passwords from any address: include the current lines, or use --force", n.Name)
+				"passwords from any address: include the current lines", n.Name)
 		}
 	}
 	return nil

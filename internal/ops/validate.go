@@ -108,23 +108,21 @@ func (r *Runner) validateParameters(
 		report.addChanges(n.Name, a.changes)
 	}
 	exposure, lockout := findNewAccessProblems(s, changed, nodes)
-	if lockout.Code != "" {
-		report.Warnings = append(report.Warnings, wording.Describe(lockout)+"; to remove the line, run "+
-			"'matriarch config set --drop-hba LINE' for the same servers")
-	}
-	if exposure != "" {
-		report.Warnings = append(report.Warnings, exposure)
-	}
+	report.addAccessWarnings(exposure, lockout)
 	var forceableRefusals error
 	if !o.Force && !o.allowOverrides {
 		forceableRefusals = checkOverrides(s, put.Scope, next, report)
+	}
+	forceHint := ""
+	if !o.HasNoForceFlag && !put.Scope.IsTrial() {
+		forceableRefusals, forceHint = suggestForce(forceableRefusals), " (--force skips them)"
 	}
 	switch refusals := objection.Join(badLines, report.collectRefusals(), forceableRefusals); {
 	case refusals != nil:
 		return nil, &InvalidError{refusals}
 	case unvalidated != nil && !o.Force:
-		return nil, fmt.Errorf("nothing was changed, because some servers could not validate the change (--force "+
-			"skips them): %w", unvalidated)
+		return nil, fmt.Errorf("nothing was changed, because some servers could not validate the change%s: %w",
+			forceHint, unvalidated)
 	case o.DryRun || o.skipQuestions:
 		return report, nil
 	}
@@ -132,6 +130,16 @@ func (r *Runner) validateParameters(
 		return nil, err
 	}
 	return report, nil
+}
+
+func (p *ParameterReport) addAccessWarnings(exposure string, lockout fsm.Condition) {
+	if lockout.Code != "" {
+		p.Warnings = append(p.Warnings, wording.Describe(lockout)+"; to remove the line, run "+
+			"'matriarch config set --drop-hba LINE' for the same servers")
+	}
+	if exposure != "" {
+		p.Warnings = append(p.Warnings, exposure)
+	}
 }
 
 // findNewAccessProblems compares the nodes' access rules before and after a change. It returns a warning if the change

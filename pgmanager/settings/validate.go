@@ -47,13 +47,14 @@ const (
 // Change describes the effect of one changed parameter on this server.
 type Change struct {
 	Name             string `json:"name"`
-	Current          string `json:"current"`                // the effective value
-	New              string `json:"new"`                    // the new value
-	Default          bool   `json:"default,omitempty"`      // the parameter is reset, and New is empty
-	When             string `json:"when,omitempty"`         // AtOnce, ForNewSessions or AtRestart
-	Refused          string `json:"refused,omitempty"`      // why it cannot be set here
-	NodeValue        string `json:"node_value,omitempty"`   // the value in the node's file, which takes precedence
-	AlterSystemValue string `json:"alter_system,omitempty"` // the value from ALTER SYSTEM, which takes precedence
+	Current          string `json:"current"`                 // the effective value
+	New              string `json:"new"`                     // the new value
+	Default          bool   `json:"default,omitempty"`       // the parameter is reset, and New is empty
+	When             string `json:"when,omitempty"`          // AtOnce, ForNewSessions or AtRestart
+	Refused          string `json:"refused,omitempty"`       // why it cannot be set here
+	NodeValue        string `json:"node_value,omitempty"`    // the value in the node's file, which takes precedence
+	AlterSystemValue string `json:"alter_system,omitempty"`  // the value from ALTER SYSTEM, which takes precedence
+	FallbackFile     string `json:"fallback_file,omitempty"` // the file whose value applies after a reset
 }
 
 // ValidateParameters reports what the parameters would change on this server. It changes nothing. It returns an error
@@ -155,7 +156,8 @@ func (v *Validator) validateParameter(
 		ch.Current, ch.AlterSystemValue, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
 	}
 	if !set {
-		return ch, nil
+		ch.FallbackFile, err = v.findFallbackFile(ctx, c, name)
+		return ch, err
 	}
 	if ch.Refused = cmp.Or(v.whyForbidden(name, next.Parameters),
 		checkInputFile(v.host, name, value)); ch.Refused != "" {
@@ -187,6 +189,20 @@ func (v *Validator) validateParameter(
 	}
 	ch.Refused, err = tryParameter(ctx, v.host, name, value)
 	return ch, err
+}
+
+// findFallbackFile returns the name of the user's configuration file whose value applies if the cluster does not set a
+// parameter, or "".
+func (v *Validator) findFallbackFile(ctx context.Context, c *pgx.Conn, name string) (file string, err error) {
+	s := FromConfig(v.host.Config, Desired{})
+	s.Major = v.host.Tools.Version.Major()
+	if _, isManaged := s.Managed()[name]; isManaged {
+		return "", nil
+	}
+	err = c.QueryRow(ctx, `SELECT coalesce((SELECT regexp_replace(sourcefile, '.*/', '') FROM pg_file_settings
+		WHERE lower(name) = $1 AND sourcefile <> $2 ORDER BY seqno DESC LIMIT 1), '')`,
+		name, v.host.ManagedFile()).Scan(&file)
+	return file, err
 }
 
 // whyForbidden returns why Matriarch refuses the new value of the named parameter, or "" if it accepts the value. The

@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"bytes"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
@@ -8,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -108,5 +111,73 @@ func TestAdoptedArchiveHasNoGap(t *testing.T) {
 			}
 		}
 		return err
+	})
+}
+
+// TestAdoptionSurvivesSwitchover adopts a synchronous primary that has slots, a restore_command without archiving, and
+// a certificate that the nodes cannot verify.
+func TestAdoptionSurvivesSwitchover(t *testing.T) {
+	soak.Only(t)
+	t.Parallel()
+	c := cluster.New(t)
+	l := newLegacy(t, c, "n1", "restore_command = 'touch ../../n1/sock/restored; false'")
+	cert, key := newOperatorCA(t, "site").issue("10.9.9.9", time.Now().Add(-time.Hour), time.Now().AddDate(1, 0, 0))
+	certFile, keyFile := filepath.Join(l.sock, "db.crt"), filepath.Join(l.sock, "db.key")
+	for path, content := range map[string][]byte{certFile: cert, keyFile: key} {
+		l.psql("postgres", "COPY (SELECT) TO '"+path+"'") // PostgreSQL's account must own the key.
+		l.must(errors.Join(os.WriteFile(path, content, 0o600), os.Chmod(path, 0o600)))
+	}
+	l.editFile("postgresql.conf", func(old string) string {
+		return fmt.Sprintf("%sssl = on\nssl_cert_file = '%s'\nssl_key_file = '%s'\nsynchronous_standby_names = db2\n",
+			old, certFile, keyFile)
+	})
+	l.psql("postgres", "SELECT pg_reload_conf()",
+		"SELECT pg_create_physical_replication_slot(n, true) FROM unnest('{dr_site,db2}'::name[]) n")
+	if notes := l.adopt(c); !strings.Contains(notes, "'matriarch slots add dr_site'") {
+		t.Errorf("the notes do not name the slot:\n%s", notes)
+	}
+	l.Start()
+	c.WaitPrimary(0)
+	mustRun(t, l.Node, "slots", "add", "dr_site")
+	n2 := c.NewNode("n2", 0)
+	if r := n2.JoinOnly("--cert-file", certFile, "--key-file", keyFile); r.Code != 0 || r.Err != "" {
+		t.Fatalf("%+v", r)
+	}
+	n2.Start()
+	c.WaitHealthy()
+	switchOver(c, l.Node, "--yes")
+	c.WaitHealthy()
+	want, _ := pem.Decode(cert)
+	for _, n := range c.Nodes {
+		if !bytes.Equal(servedCertificate(t, n.PG(), c.Nodes).Raw, want.Bytes) {
+			t.Errorf("%s presents another certificate", n.Name)
+		}
+	}
+	wantRefusal(t, l.CLI("config", "set", "postgresql_tls=both"), "could not verify the certificate")
+	mustRun(t, l.Node, "reload")
+
+	awaitOutput := func(text string, isWanted bool, args ...string) {
+		t.Helper()
+		c.Eventually(fmt.Sprintf("%q in the output is %t", text, isWanted), func() error {
+			if r := l.CLI(args...); r.Out == "" || strings.Contains(r.Out, text) != isWanted {
+				return fmt.Errorf("%s%s", r.Out, r.Err)
+			}
+			return nil
+		})
+	}
+	awaitOutput("n1: slot db2, which Matriarch does not manage", true, "slots", "list")
+	mustRun(t, l.Node, "slots", "drop", "db2")
+	awaitOutput(`"db2"`, false, "slots", "list", "--output", "json")
+
+	n3 := c.NewNode("n3", 0)
+	if r := n3.JoinOnly("--tag", "nostream=true"); !strings.Contains(r.Err, "n3 has no certificate of your own") {
+		t.Errorf("%+v", r)
+	}
+	n3.Start()
+	awaitOutput("n3 has no certificate of your own", true, "status")
+	c.Eventually("the restore_command has run, and the new primary has the slot", func() error {
+		_, restoreErr := os.Stat(filepath.Join(l.sock, "restored"))
+		_, slotErr := os.Stat(filepath.Join(n2.DataDir(), "pg_replslot", "dr_site"))
+		return errors.Join(restoreErr, slotErr)
 	})
 }

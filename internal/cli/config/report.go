@@ -65,6 +65,10 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 func warnOfOverrides(w tty.Stream, changes []ops.ParameterChange) {
 	var items []string
 	for _, c := range changes {
+		if c.FallbackFile != "" && c.AlterSystemValue == "" {
+			w.Linef("note: %s also sets %s on %s, so PostgreSQL's default does not apply: remove the line there, or "+
+				"set a value", c.FallbackFile, c.Name, strings.Join(c.Nodes, ", "))
+		}
 		if c.NodeValue != "" && c.NodeValue != c.New && c.AlterSystemValue == "" {
 			items = append(items, c.Name+" on "+strings.Join(c.Nodes, ", "))
 		}
@@ -89,6 +93,9 @@ func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
 		next, when := cmp.Or(c.New, "''"), c.When
 		if c.Default {
 			next = "the default"
+		}
+		if c.FallbackFile != "" {
+			next = "as in " + c.FallbackFile
 		}
 		switch {
 		case c.AlterSystemValue != "" && c.AlterSystemValue != c.New:
