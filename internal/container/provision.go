@@ -108,7 +108,7 @@ func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status vi
 		return err
 	}
 	isNewRepository := wanted.Backups.Tool != current.Backups.Tool || wanted.Backups.Name != current.Backups.Name
-	options := ops.ConfigOptions{CreateRepository: isNewRepository}
+	options := ops.ConfigOptions{CreateRepository: isNewRepository, HasNoForceFlag: true}
 	if err := r.ChangeSettings(ctx, status, e.env.assignSettings, options); err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 
 // VerificationFile returns the path of an empty file that exists while the nodes verify PostgreSQL's certificate, that
 // is, unless postgresql_tls is off. It makes that fact known before the node has loaded the cluster state.
-func (d Dir) VerificationFile() string { return d.path("verifies-certificates") }
+func (d Dir) VerificationFile() string { return d.path("tls/verified-by-nodes") }
 
 // CertFile returns the path of the node's certificate.
 func (d Dir) CertFile() string { return d.path("tls/node.crt") }

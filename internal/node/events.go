@@ -39,9 +39,10 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 	if len(prev.Users) != len(next.Users) {
 		n.Env.Mux.Recheck() // This closes the connections of a removed user.
 	}
-	if was, is := prev.Cluster, next.Cluster; n.credentials != nil &&
-		(was.ID != is.ID || was.Settings.PostgresTLS != is.Settings.PostgresTLS) {
-		n.credentials.Keeper.Wake()
+	if was, is := prev.Cluster, next.Cluster; was.ID != is.ID || was.Settings.PostgresTLS != is.Settings.PostgresTLS {
+		if n.credentials != nil {
+			n.credentials.Keeper.Wake()
+		}
 	}
 	if len(prev.Removed) != len(next.Removed) {
 		n.Env.Mux.Recheck()

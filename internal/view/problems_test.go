@@ -566,7 +566,8 @@ var problemCases = []struct {
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) })),
 	},
 	{
-		"certificates-differ", "work1-1 has no certificate of your own, unlike work1-2", 0,
+		"certificates-differ",
+		"work1-1 has no certificate of your own, unlike work1-2: clients that verify the server will reject it", 0,
 		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.OperatorCertificate.With()) })),
 	},
 	{

@@ -37,7 +37,7 @@ func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []stri
 			"commits will not wait for any standby until a standby has joined this cluster", pgconf.QuoteSetting(names))
 	} else {
 		add("replication will become synchronous: once a standby has joined, commits wait for it; " +
-			"to prevent that, run 'matriarch config set synchronous_mode=off' first")
+			"to prevent that, run 'matriarch config set mode=off' first")
 	}
 	if p, err := ad.Data.Locate(); err == nil {
 		if err := ad.Host.Account.Do(func() error { return datadir.CheckNoMounts(p.Path) }); err != nil {

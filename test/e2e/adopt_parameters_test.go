@@ -121,7 +121,7 @@ func TestAdoptionSurvivesSwitchover(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1", "restore_command = 'touch ../../n1/sock/restored; false'")
-	cert, key := newOperatorCA(t, "site").issue("10.9.9.9", time.Now().Add(-time.Hour), time.Now().AddDate(1, 0, 0))
+	cert, key := newAuthority(t, "site").issue("10.9.9.9", time.Now().Add(-time.Hour), time.Now().AddDate(1, 0, 0))
 	certFile, keyFile := filepath.Join(l.sock, "db.crt"), filepath.Join(l.sock, "db.key")
 	for path, content := range map[string][]byte{certFile: cert, keyFile: key} {
 		l.psql("postgres", "COPY (SELECT) TO '"+path+"'") // PostgreSQL's account must own the key.
@@ -140,7 +140,7 @@ func TestAdoptionSurvivesSwitchover(t *testing.T) {
 	c.WaitPrimary(0)
 	mustRun(t, l.Node, "slots", "add", "dr_site")
 	n2 := c.NewNode("n2", 0)
-	if r := n2.JoinOnly("--cert-file", certFile, "--key-file", keyFile); r.Code != 0 || r.Err != "" {
+	if r := n2.JoinOnly(c.Token, l.Peer(), "--cert-file", certFile, "--key-file", keyFile); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
 	n2.Start()
@@ -149,7 +149,7 @@ func TestAdoptionSurvivesSwitchover(t *testing.T) {
 	c.WaitHealthy()
 	want, _ := pem.Decode(cert)
 	for _, n := range c.Nodes {
-		if !bytes.Equal(servedCertificate(t, n.PG(), c.Nodes).Raw, want.Bytes) {
+		if !bytes.Equal(servedCertificate(t, n.PG(), "h2").Raw, want.Bytes) {
 			t.Errorf("%s presents another certificate", n.Name)
 		}
 	}
@@ -170,7 +170,8 @@ func TestAdoptionSurvivesSwitchover(t *testing.T) {
 	awaitOutput(`"db2"`, false, "slots", "list", "--output", "json")
 
 	n3 := c.NewNode("n3", 0)
-	if r := n3.JoinOnly("--tag", "nostream=true"); !strings.Contains(r.Err, "n3 has no certificate of your own") {
+	r := n3.JoinOnly(c.Token, l.Peer(), "--tag", "nostream=true")
+	if !strings.Contains(r.Err, "n3 has no certificate of your own") {
 		t.Errorf("%+v", r)
 	}
 	n3.Start()

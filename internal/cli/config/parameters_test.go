@@ -428,3 +428,16 @@ func TestChangesOfAdoptedParametersHaveNoSilentEffects(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyCommandsWithForceSuggestIt(t *testing.T) {
+	f := newParameterFake(t)
+	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]settings.Change, error) {
+		return []settings.Change{{Name: "work_mem", New: "32MB", AlterSystemValue: "8MB"}}, nil
+	}
+	for command, hasForce := range map[string]bool{"set": true, "try": false} {
+		got := clitest.Invoke(t, f, "", "config", command, "--node", "coord-2", "-p", "work_mem=32MB")
+		if !strings.Contains(got.Err, "ALTER SYSTEM RESET") || strings.Contains(got.Err, "--force") != hasForce {
+			t.Errorf("%s: %s", command, got.Err)
+		}
+	}
+}
