@@ -4,12 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
-	"matriarch/internal/identity"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
 )
@@ -83,24 +81,16 @@ func (k *Keeper) acceptCertificate(cert, installed, cas []byte, isVerified bool,
 	return nil
 }
 
-// IsVerified reports whether the nodes verified PostgreSQL's certificate when this node last had the cluster state.
-func IsVerified(dir identity.Dir) bool {
-	_, err := os.Lstat(dir.VerificationFile())
-	return err == nil
-}
-
-// recordVerification reports whether the nodes verify PostgreSQL's certificate, and saves the answer for IsVerified.
+// recordVerification reports whether the nodes verify PostgreSQL's certificate, and saves the answer.
 func (k *Keeper) recordVerification() (isVerified bool, err error) {
 	if k.cfg.LinkSecurity == nil {
 		return true, nil
 	}
-	switch security, was := k.cfg.LinkSecurity(), IsVerified(k.cfg.Dir); {
-	case security == "" || was == (security != fsm.LinksOff):
+	security, was := k.cfg.LinkSecurity(), k.cfg.Dir.RequiresVerification()
+	if isVerified = security != fsm.LinksOff; security == "" || isVerified == was {
 		return was, nil
-	case was:
-		return false, os.Remove(k.cfg.Dir.VerificationFile())
 	}
-	return true, os.WriteFile(k.cfg.Dir.VerificationFile(), nil, 0o600)
+	return isVerified, k.cfg.Dir.SaveVerification(isVerified)
 }
 
 // DescribeOrigin returns the condition OperatorCertificate if PostgreSQL presents the operator's certificate, and

@@ -469,7 +469,7 @@ func TestUnverifiableCertificateIsKeptWhileLinksUsePasswords(t *testing.T) {
 		b.mustEnsure()
 		if bytes.Equal(b.server.loaded.ServerCert, cert) != step.isKept || (b.refused == nil) != step.isKept ||
 			(b.DescribeOrigin() == fsm.OperatorCertificate.With(true)) != step.isKept ||
-			(own.Check(b.ca.CertPEM(), host, IsVerified(b.cfg.Dir), time.Now()) == nil) != step.isKept {
+			(own.Check(b.ca.CertPEM(), host, b.cfg.Dir.RequiresVerification(), time.Now()) == nil) != step.isKept {
 			t.Errorf("step %d: origin %v, refusal %v", i, b.DescribeOrigin(), b.refused)
 		}
 	}

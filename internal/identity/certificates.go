@@ -10,10 +10,6 @@ import (
 	"matriarch/transport/pki"
 )
 
-// VerificationFile returns the path of an empty file that exists while the nodes verify PostgreSQL's certificate, that
-// is, unless postgresql_tls is off. It makes that fact known before the node has loaded the cluster state.
-func (d Dir) VerificationFile() string { return d.path("tls/verified-by-nodes") }
-
 // CertFile returns the path of the node's certificate.
 func (d Dir) CertFile() string { return d.path("tls/node.crt") }
 
@@ -46,6 +42,23 @@ func (d Dir) OldCAKeyFile() string { return d.path("tls/old.key") }
 func (d Dir) tlsDir() string { return d.path("tls") }
 
 func (d Dir) pendingFile() string { return d.path("tls/renewed.pem") }
+
+func (d Dir) verificationFile() string { return d.path("tls/verified-by-nodes") }
+
+// SaveVerification records whether the nodes verify PostgreSQL's certificate, which they do unless postgresql_tls is
+// off. A starting node needs that fact before it has loaded the cluster state.
+func (d Dir) SaveVerification(isVerified bool) error {
+	if isVerified {
+		return writeFile(d.verificationFile(), nil)
+	}
+	return remove(d.verificationFile())
+}
+
+// RequiresVerification returns the last argument of SaveVerification, and false on a new node.
+func (d Dir) RequiresVerification() bool {
+	_, err := readFile(d.verificationFile())
+	return err == nil
+}
 
 // Material holds a node's certificate and private key, the trusted CA certificates and the CA's private key, all in
 // PEM. CAKey may be empty.

@@ -54,7 +54,7 @@ type Adoption struct {
 
 	Slots    []fsm.Slot        // the slots that are not temporary; those of a stopped server have only a name
 	Changes  []ParameterChange // the parameters that have another value under Matriarch, sorted by name
-	Dropped  []string          // the configured parameters that stay in this host's files, and that no other member gets
+	Dropped  []string          // the configured parameters that stay only in this host's files
 	Refusals map[string]string // by parameter name, why the adoption would lose something that the operator has set
 
 	timelineIsCurrent bool              // the control file has the current timeline

@@ -233,7 +233,7 @@ func (c *checker) checkCertificates(address string) {
 	dir := identity.Dir(c.cfg.StateDir)
 	clusterCAs, _ := dir.TrustedCAs() // A new node has none.
 	files := certificates.OperatorFiles{CertFile: own.CertFile, KeyFile: own.KeyFile, CAFile: own.CAFile}
-	c.addFileDefect(files.Check(clusterCAs, address, certificates.IsVerified(dir), time.Now()))
+	c.addFileDefect(files.Check(clusterCAs, address, dir.RequiresVerification(), time.Now()))
 }
 
 // checkWatchdog does not open the device, because that would arm the watchdog.
