@@ -63,6 +63,7 @@ type JoinRequest struct {
 	// These are the PostgreSQL parameters and the pg_hba.conf lines of a worker to adopt.
 	Parameters map[string]string `json:"parameters,omitempty"`
 	HBA        []string          `json:"hba,omitempty"`
+	Ident      []string          `json:"ident,omitempty"`
 }
 
 // String describes the request for logs, without the token's secret.
@@ -95,6 +96,10 @@ type JoinResponse struct {
 	Rotation    *Rotation         `json:"rotation,omitempty"`  // while the CA is being replaced
 	Warnings    []string          `json:"warnings,omitempty"`  // for the operator who runs the join
 	Libraries   string            `json:"libraries,omitempty"` // the group's shared_preload_libraries
+
+	// OperatorCertificates names the group's members that present a certificate of the operator.
+	OperatorCertificates []string `json:"operator_certificates,omitempty"`
+	VerifiesCertificates bool     `json:"verifies_certificates,omitempty"` // postgresql_tls is not off
 }
 
 // Rotation contains the additional CAs that are trusted while the cluster's CA is being replaced: the next CA and the

@@ -43,6 +43,23 @@ func (d Dir) tlsDir() string { return d.path("tls") }
 
 func (d Dir) pendingFile() string { return d.path("tls/renewed.pem") }
 
+func (d Dir) verificationFile() string { return d.path("tls/verified-by-nodes") }
+
+// SaveVerification records whether the nodes verify PostgreSQL's certificate, which they do unless postgresql_tls is
+// off. A starting node needs that fact before it has loaded the cluster state.
+func (d Dir) SaveVerification(isVerified bool) error {
+	if isVerified {
+		return writeFile(d.verificationFile(), nil)
+	}
+	return remove(d.verificationFile())
+}
+
+// RequiresVerification returns the last argument of SaveVerification, and false on a new node.
+func (d Dir) RequiresVerification() bool {
+	_, err := readFile(d.verificationFile())
+	return err == nil
+}
+
 // Material holds a node's certificate and private key, the trusted CA certificates and the CA's private key, all in
 // PEM. CAKey may be empty.
 type Material struct {

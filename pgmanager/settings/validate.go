@@ -47,13 +47,14 @@ const (
 // Change describes the effect of one changed parameter on this server.
 type Change struct {
 	Name             string `json:"name"`
-	Current          string `json:"current"`                // the effective value
-	New              string `json:"new"`                    // the new value
-	Default          bool   `json:"default,omitempty"`      // the parameter is reset, and New is empty
-	When             string `json:"when,omitempty"`         // AtOnce, ForNewSessions or AtRestart
-	Refused          string `json:"refused,omitempty"`      // why it cannot be set here
-	NodeValue        string `json:"node_value,omitempty"`   // the value in the node's file, which takes precedence
-	AlterSystemValue string `json:"alter_system,omitempty"` // the value from ALTER SYSTEM, which takes precedence
+	Current          string `json:"current"`                 // the effective value
+	New              string `json:"new"`                     // the new value
+	Default          bool   `json:"default,omitempty"`       // the parameter is reset, and New is empty
+	When             string `json:"when,omitempty"`          // AtOnce, ForNewSessions or AtRestart
+	Refused          string `json:"refused,omitempty"`       // why it cannot be set here
+	NodeValue        string `json:"node_value,omitempty"`    // the value in the node's file, which takes precedence
+	AlterSystemValue string `json:"alter_system,omitempty"`  // the value from ALTER SYSTEM, which takes precedence
+	FallbackFile     string `json:"fallback_file,omitempty"` // the file whose value applies after a reset
 }
 
 // ValidateParameters reports what the parameters would change on this server. It changes nothing. It returns an error
@@ -103,14 +104,14 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 }
 
 // describeRuleChange returns a Change if new pg_hba.conf lines would not take effect at once. The node's file may
-// override them, and an adopted server reads its original pg_hba.conf until its first restart.
+// override them, and an adopted server falls back to the default rules only at its first restart.
 func (v *Validator) describeRuleChange(lines []string) ([]Change, error) {
 	change := Change{Name: "pg_hba.conf", New: "changed rules", When: AtOnce}
 	adoption, err := host.ReadAdoptionRecord(v.host.Config)
 	switch {
 	case len(v.host.HBA) > 0 && !slices.Equal(v.host.HBA, lines):
 		change.NodeValue = "postgresql.hba"
-	case adoption.HBAFile != "":
+	case adoption.HBAFile != "" && len(lines) == 0:
 		change.When = AtRestart
 	default:
 		return nil, err
@@ -148,7 +149,8 @@ func (v *Validator) validateParameter(
 		ch.Current, ch.AlterSystemValue, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
 	}
 	if !set {
-		return ch, nil
+		ch.FallbackFile, err = v.findFallbackFile(ctx, c, name)
+		return ch, err
 	}
 	if ch.Refused = cmp.Or(v.whyForbidden(name, next.Parameters),
 		checkInputFile(v.host, name, value)); ch.Refused != "" {
@@ -191,6 +193,20 @@ func chooseEffectiveTime(name, context string) string {
 		return ForNewSessions
 	}
 	return AtOnce
+}
+
+// findFallbackFile returns the name of the user's configuration file whose value applies if the cluster does not set a
+// parameter, or "".
+func (v *Validator) findFallbackFile(ctx context.Context, c *pgx.Conn, name string) (file string, err error) {
+	s := FromConfig(v.host.Config, Desired{})
+	s.Major = v.host.Tools.Version.Major()
+	if _, isManaged := s.Managed()[name]; isManaged {
+		return "", nil
+	}
+	err = c.QueryRow(ctx, `SELECT coalesce((SELECT regexp_replace(sourcefile, '.*/', '') FROM pg_file_settings
+		WHERE lower(name) = $1 AND sourcefile <> $2 ORDER BY seqno DESC LIMIT 1), '')`,
+		name, v.host.ManagedFile()).Scan(&file)
+	return file, err
 }
 
 // whyForbidden returns why Matriarch refuses the new value of the named parameter, or "" if it accepts the value. The

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"matriarch/citus"
@@ -16,6 +18,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/objection"
+	"matriarch/internal/ops"
 	"matriarch/internal/redact"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/view/wording"
@@ -122,27 +125,25 @@ func inspectAdoptedData(
 	}
 	data = initialData{
 		topology: topology, origin: fsm.Origin{Awaited: topology.Workers()}, databases: topology.Databases(),
-		parameters: fsm.Parameters{Values: a.Parameters, HBA: a.HBA},
+		parameters: fsm.Parameters{Values: a.Parameters, HBA: a.HBA, Ident: a.Ident},
 	}
 	if err := objection.Join(adoptGroup(cfg, topology, wantGroup, isWorker), data.parameters.Validate()); err != nil {
 		return data, fmt.Errorf("could not adopt %s: %w", cfg.Complete().PostgreSQL.DataDir, err)
 	}
 	cfg.PostgreSQL.SocketDir = a.SocketDir
-	if a.TLS.CertFile != "" {
-		certs := &cfg.Certificates
-		certs.CertFile, certs.KeyFile, certs.CAFile = a.TLS.CertFile, a.TLS.KeyFile, a.TLS.CAFile
+	certs := &cfg.Certificates
+	if certs.CAFile = cmp.Or(certs.CAFile, a.TLS.CAFile); certs.CertFile == "" {
+		certs.CertFile, certs.KeyFile = a.TLS.CertFile, a.TLS.KeyFile
 	}
 	if err := cfg.Validate(); err != nil {
 		return data, fmt.Errorf("the adopted server's settings are not valid in a Matriarch configuration file: %w",
 			err)
 	}
 	data.notes = listAdoptionNotes(ctx, *cfg, a, !isWorker && len(data.origin.Awaited) > 0)
-	if names := listPossibleSecrets(data.parameters); len(names) > 0 {
-		warning := fmt.Sprintf("operators and arbiters will be able to read what looks like a password in %s",
-			strings.Join(names, ", "))
-		if data.notes = append(data.notes, warning); !f.DryRun {
-			if err := f.Confirm("yes", "After the adoption, "+warning+"."); err != nil {
-				return data, fmt.Errorf("%w: %s", err, warning)
+	if warnings := listAdoptionWarnings(a, data.parameters); len(warnings) > 0 {
+		if data.notes = append(data.notes, warnings...); !f.DryRun {
+			if err := f.Confirm("yes", "After the adoption, "+strings.Join(warnings, ";\n")+"."); err != nil {
+				return data, fmt.Errorf("%w: %s", err, strings.Join(warnings, "; "))
 			}
 		}
 	}
@@ -154,6 +155,18 @@ func inspectAdoptedData(
 		return err
 	}
 	return data, nil
+}
+
+// listAdoptionWarnings returns the consequences of an adoption that the operator must confirm.
+func listAdoptionWarnings(a adopt.Adoption, kept fsm.Parameters) (warnings []string) {
+	for _, name := range slices.Sorted(maps.Keys(a.Refusals)) {
+		warnings = append(warnings, fmt.Sprintf("%s will not be kept (%s)", name, a.Refusals[name]))
+	}
+	if names := listPossibleSecrets(kept); len(names) > 0 {
+		warnings = append(warnings, "operators and arbiters will be able to read what looks like a password in "+
+			strings.Join(names, ", "))
+	}
+	return warnings
 }
 
 // listPossibleSecrets returns the names of the parameters whose values may contain a secret, followed by "pg_hba.conf"
@@ -175,12 +188,25 @@ func listPossibleSecrets(p fsm.Parameters) (names []string) {
 
 // listAdoptionNotes returns what the operator must know about the adoption of a server.
 func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption, hasWorkers bool) []string {
-	notes, command := slices.Clone(a.Notes), "matriarch config set"
+	var notes []string
+	for _, change := range a.Changes {
+		notes = append(notes, change.String())
+	}
+	if len(a.Dropped) > 0 {
+		notes = append(notes, "these parameters stay in this host's files, and do not go into the cluster state: "+
+			strings.Join(a.Dropped, ", "))
+	}
+	notes = slices.Concat(notes, a.Notes, describeSlots(cfg, a.Slots))
+	command := "matriarch config set"
 	if cfg.Citus.Enabled {
 		command += fmt.Sprintf(" --group %d", cfg.Node.Group)
 	}
 	notes = append(notes, fmt.Sprintf("the server's parameters and pg_hba.conf lines go into the cluster state, which "+
 		"operators and arbiters can read: change them with '%s'", command))
+	if a.TLS.CertFile != "" {
+		notes = append(notes, "the server keeps its TLS certificate: if clients verify it, give each other host a "+
+			"certificate with 'matriarch join --cert-file FILE --key-file FILE'")
+	}
 	if hasWorkers {
 		notes = append(notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+
 			"otherwise Citus may roll back part of a distributed transaction while an adopted server starts")
@@ -191,6 +217,32 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 		notes = append(notes, wording.Describe(exposure))
 	}
 	return append(notes, pgconf.WarnOfWeakHBALines(a.HBA)...)
+}
+
+// describeSlots returns a note for each replication slot of an adopted server. No slot becomes permanent by itself,
+// because the slot of a former standby would then retain WAL on every member.
+func describeSlots(cfg config.Config, slots []fsm.Slot) (notes []string) {
+	for _, slot := range slots {
+		if (fsm.Slot{Name: slot.Name, Type: fsm.Physical}).Check() != nil { // The name is reserved.
+			continue
+		}
+		args, hint := []string{slot.Name}, ""
+		if cfg.Node.Group != 0 {
+			args = append(args, "--group", strconv.Itoa(cfg.Node.Group))
+		}
+		drop := ops.JoinForShell(args)
+		switch slot.Type {
+		case fsm.Physical:
+		case fsm.Logical:
+			args = append(args, "--type", "logical", "--database", slot.Database, "--plugin", slot.Plugin)
+		default:
+			hint = " (a logical slot also needs --type, --database and --plugin)"
+		}
+		notes = append(notes, fmt.Sprintf("replication slot %s would not survive a switchover: once the node runs, "+
+			"keep it with 'matriarch slots add %s'%s, or remove it with 'matriarch slots drop %s'",
+			slot.Name, ops.JoinForShell(args), hint, drop))
+	}
+	return notes
 }
 
 func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Topology, err error) {
