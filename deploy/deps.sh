@@ -96,6 +96,9 @@ find_missing() {
   [ "$PURPOSE" != demo ] || return 0
 
   has pgbackrest || need "pgBackRest, for the backup tests" pgbackrest
+  has patroni || need "Patroni, for the takeover tests" patroni python3-etcd
+  has etcd || need "etcd, for the takeover tests" etcd-server
+  has haproxy || need "HAProxy, for the takeover tests" haproxy
   has pgrep || need "ps and pgrep" procps
   has ip || need "ip, for the fault tests" iproute2
   has nft || need "nft, for the fault tests" nftables
@@ -140,6 +143,12 @@ install_missing() {
   as_root apt-get update -qq || die "apt-get update failed: check the network and /etc/apt/sources.list.d"
   resolve_postgres_package
   apt_install "${PACKAGES[@]}" || die "apt-get install failed"
+  local package
+  for package in "${PACKAGES[@]}"; do # The tests start their own instances of these services.
+    if [[ $package =~ ^(patroni|etcd-server|haproxy)$ && -d /run/systemd/system ]]; then
+      as_root systemctl disable --now --quiet "${package%-server}" || true
+    fi
+  done
 }
 
 # run_standin_make [as_root] TARGET runs make in the stand-in's directory, and prints the output only after an error.

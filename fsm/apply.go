@@ -110,6 +110,9 @@ func (s *State) execute(cmd Command, index uint64, at time.Time) (*State, Result
 	}
 	cmd, res := checkOrSanitizeText(cmd)
 	if res.OK {
+		res = s.checkTakeoverAllows(cmd)
+	}
+	if res.OK {
 		res = cmd.apply(e)
 	}
 	if res.OK {

@@ -28,6 +28,7 @@ const (
 	AuditCitusRemove        AuditKind = "citus_remove"
 	AuditCitusUpdate        AuditKind = "citus_update"
 	AuditCertificateRenewal AuditKind = "certificate_renewal"
+	AuditTakeoverStep       AuditKind = "takeover_step"
 	AuditKeyRotation        AuditKind = "key_rotation"
 	AuditSnapshot           AuditKind = "snapshot"
 	AuditSlotPut            AuditKind = "slot_put"

@@ -25,6 +25,8 @@ type Bootstrap struct {
 	Init        InitOptions `json:"init,omitzero"`
 	// Adopted has the parameters and access rules of the server that the first node takes over.
 	Adopted Parameters `json:"adopted,omitzero"`
+	// PatroniScope names the Patroni cluster that this cluster will take over, if any.
+	PatroniScope string `json:"patroni_scope,omitempty"`
 }
 
 // Kind implements Command.
@@ -40,6 +42,9 @@ func (c Bootstrap) apply(e transition) Result {
 	e.Cluster = Cluster{
 		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol,
 		Settings: c.Settings, Origin: c.Origin, Init: c.Init,
+	}
+	if c.PatroniScope != "" {
+		e.Cluster.Takeover = Takeover{Stage: TakeoverPrepared, Scope: c.PatroniScope}
 	}
 	if c.Token != nil {
 		if res := (TokenPut{*c.Token}).apply(e); !res.OK {

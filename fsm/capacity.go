@@ -71,7 +71,7 @@ func (s *State) findParameter(n Node, name string) string {
 // checkShortages refuses a join, a new slot or a change of parameters if it causes or increases a shortage.
 func checkShortages(before *State, e transition, cmd Command) Result {
 	switch cmd.(type) {
-	case Bootstrap, Join, ParametersPut, SlotPut, ConfigChange:
+	case Bootstrap, Join, ParametersPut, SlotPut, ConfigChange, TakeoverMove:
 	default:
 		return done
 	}

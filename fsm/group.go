@@ -54,6 +54,8 @@ type Group struct {
 	LastHolder NodeID    `json:"last_holder"` // LastHolder received the newest lease grant, or initialised the group.
 	Sync       SyncState `json:"sync"`
 	Grants     []Grant   `json:"grants"` // oldest first
+	// InheritedSync is nil once the group has left the synchronous standbys that it had under Patroni.
+	InheritedSync *InheritedSync `json:"inherited_sync,omitempty"`
 	// Shutdown is where the last primary shut down cleanly. It is cleared when a later primary's synchronous set is
 	// confirmed.
 	Shutdown  *CleanShutdown `json:"shutdown,omitempty"`
@@ -76,8 +78,8 @@ type Group struct {
 func (g Group) RequiredStandbys() int { return max(g.SyncCount, 1) }
 
 // IsStrict reports whether the group blocks commits while too few synchronous standbys are connected. A group that is
-// not strict lowers the number of required standbys instead.
-func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off }
+// not strict lowers the number of required standbys instead. While InheritedSync blocks the commits, the recorded set may be empty.
+func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off && g.InheritedSync == nil }
 
 // IsPaused reports whether the group is under maintenance or has automatic failover off. Patroni calls both a pause.
 func (g Group) IsPaused() bool { return g.AutoFailoverOff || g.Maintenance != nil }

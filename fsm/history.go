@@ -59,6 +59,7 @@ const (
 	EventMaintenanceEnding       EventKind = "maintenance_ending"
 	EventMaintenanceFailover     EventKind = "maintenance_failover" // The maintenance ended with another primary.
 	EventMaintenanceEnded        EventKind = "maintenance_ended"
+	EventTakeover                EventKind = "takeover" // Subject is the new stage.
 	EventUserSet                 EventKind = "user_set"
 	EventUserLoggedIn            EventKind = "user_logged_in"
 	EventUserRemoved             EventKind = "user_removed"

@@ -82,6 +82,9 @@ func (c GrantLease) apply(e transition) Result {
 	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
 	g.LastHolder = c.Holder
+	if c.SyncSet.K > 0 { // Elections may rely on the set, so commits must wait for exactly its standbys.
+		g.InheritedSync = nil
+	}
 	// The old synchronous standby sets stay in force until the new set is confirmed. Otherwise a second failover could
 	// elect a node that satisfies neither the old nor the new set.
 	if g.Shutdown != nil && g.Shutdown.Epoch == c.Prev {

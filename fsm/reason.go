@@ -80,11 +80,12 @@ const (
 
 // These codes explain a change of the synchronous set.
 const (
-	ReasonSyncStep       ReasonCode = "sync_step"  // K, nodes, reason
-	ReasonSyncOff        ReasonCode = "sync_off"   // former K, former nodes
-	ReasonSyncCount      ReasonCode = "sync_count" // K, nodes, former K, replication
-	ReasonSyncJoin       ReasonCode = "sync_join"  // node, bytes
-	ReasonSyncLeave      ReasonCode = "sync_leave" // node, reason
+	ReasonSyncStep       ReasonCode = "sync_step"      // K, nodes, reason
+	ReasonSyncOff        ReasonCode = "sync_off"       // former K, former nodes
+	ReasonSyncCount      ReasonCode = "sync_count"     // K, nodes, former K, replication
+	ReasonSyncInherited  ReasonCode = "sync_inherited" // K, nodes
+	ReasonSyncJoin       ReasonCode = "sync_join"      // node, bytes
+	ReasonSyncLeave      ReasonCode = "sync_leave"     // node, reason
 	ReasonNotMember      ReasonCode = "not_member"
 	ReasonStandbyMissing ReasonCode = "standby_missing" // duration
 	ReasonStandbyLags    ReasonCode = "standby_lags"    // bytes, maximum_lag_on_syncnode

@@ -22,6 +22,8 @@ const (
 	StateStreaming    NodeState = "streaming"
 	StateRestarting   NodeState = "restarting"
 
+	// StateStandingBy is the state of a node whose server Patroni manages.
+	StateStandingBy NodeState = "standing by"
 	// StateUnknown is the state of a server that has completed its start, but on which the agent's last monitoring
 	// query has failed. The server may still serve clients and receive WAL.
 	StateUnknown NodeState = "unknown"

@@ -34,6 +34,7 @@ type Cluster struct {
 	Parameters     ClusterParameters `json:"parameters,omitzero"` // Parameters has the PostgreSQL parameters.
 	Origin         Origin            `json:"origin,omitzero"`
 	Init           InitOptions       `json:"init,omitzero"`
+	Takeover       Takeover          `json:"takeover,omitzero"`
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
 

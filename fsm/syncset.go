@@ -117,6 +117,8 @@ func (c SyncPropose) apply(e transition) Result {
 		return res
 	}
 	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
+	wasInherited := g.InheritedSync != nil
+	g.InheritedSync = nil
 	least := g.RequiredStandbys() // An intermediate set may have the lowest K of the sets in force.
 	for _, p := range g.Sync.Sets {
 		if p.K > 0 {
@@ -126,7 +128,7 @@ func (c SyncPropose) apply(e transition) Result {
 	if res := checkSyncSet(e, g, c.SyncSet, g.Lease.Holder, least); !res.OK {
 		return res
 	}
-	if g.Sync.Target().Equal(c.SyncSet) {
+	if g.Sync.Target().Equal(c.SyncSet) && !wasInherited {
 		return done
 	}
 	isStandby := func(id NodeID) bool { return e.IsMember(id, g.ID) && id != g.Lease.Holder }

@@ -11,7 +11,7 @@ plain+=(./internal/{authz,bundle,config,doctor,identity,redact,serverconfig,view
 plain+=(./cmd/... ./internal/cli/...)
 plain+=(./citus/... ./internal/backup ./pgmanager/... ./test/citus-standin ./test/page ./test/sim)
 plain+=(./internal/account)
-mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/e2e)")
+mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/e2e ./test/takeover)")
 
 status=0
 
@@ -26,7 +26,7 @@ CGO_ENABLED=1 run_stage race -race "${race[@]}"
 # These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.
 jobs=$(($(nproc) + 1))
 run_stage plain -p $jobs "${plain[@]}"
-run_stage clusters -parallel $jobs ./test/e2e
+run_stage clusters -parallel $jobs -p 1 ./test/e2e ./test/takeover
 echo "The tests took $SECONDS s. The ten slowest:"
 cat .cache/test-*.json | .cache/gotestsum tool slowest --num 10
 exit $status

@@ -57,6 +57,7 @@ type JoinRequest struct {
 	PGVersion     int             `json:"pg_version"`               // major, 0 without PostgreSQL
 	SystemID      string          `json:"system_id,omitempty"`      // of an existing data directory
 	CitusTopology json.RawMessage `json:"citus_topology,omitempty"` // the Citus metadata of a worker to adopt
+	PatroniScope  string          `json:"patroni_scope,omitempty"`  // the Patroni cluster of the host
 	Point         string          `json:"point,omitempty"`          // the restore point of the host's restored backup
 	From          string          `json:"-"`                        // remote address as the server sees it
 

@@ -140,7 +140,9 @@ const (
 // is an ancestor of the primary's timeline, the returned LSN is the fork point.
 func CompareHistory(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, timelineEpoch fsm.Epoch) (Relation, fsm.LSN) {
 	for _, gr := range g.Grants {
-		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == timelineEpoch && lsn <= gr.ElectedLSN {
+		// The zero epoch means that the node has no record, so its timeline may only share the number.
+		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == timelineEpoch && lsn <= gr.ElectedLSN &&
+			!timelineEpoch.IsZero() {
 			timelineEpoch = gr.Epoch
 		}
 	}
@@ -230,7 +232,7 @@ func (f Facts) wantPrimaryConf() Conf {
 	target := f.Group.Sync.Target()
 	c := f.withClusterSettings(Conf{
 		Phase: Closed, Sync: target, Order: SyncOrder(f.State, f.Group, target.S),
-		Epoch: f.Epoch,
+		Epoch: f.Epoch, InheritedSync: f.Group.InheritedSync,
 	})
 	switch {
 	case f.Group.IsOpen():
@@ -384,7 +386,8 @@ func (f Facts) couldBePrimary() bool { return f.Primary || f.NamedAsHolder }
 // followsEndedEpoch reports whether the standby must be detached from a primary whose epoch has ended. The next primary
 // of a switchover is exempt while no node holds the lease, because the election is about to detach it anyway.
 func (f Facts) followsEndedEpoch() bool {
-	if !f.IsMember || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
+	if !f.IsMember || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch ||
+		f.streamsUnderPatroniName() {
 		return false
 	}
 	return f.Group.HasHolder() || !f.Group.Op.BlocksClients() || f.Group.Op.To != f.Self

@@ -121,6 +121,8 @@ type Sender struct {
 	Streaming  bool
 	Lag        int64         // Lag is the number of bytes that the standby has not flushed yet.
 	MissingFor time.Duration // MissingFor is the time since the standby was last seen streaming.
+	// UsesPatroniName means that the standby streams under its name in Group.InheritedSync, so it is not missing.
+	UsesPatroniName bool `json:",omitempty"`
 }
 
 // Local holds a node's local facts: what is in its data directory, and the durable records that the agent keeps outside
@@ -186,6 +188,8 @@ const (
 type Conf struct {
 	Phase Phase
 	Sync  fsm.SyncSet
+	// InheritedSync, if not nil, replaces Sync in synchronous_standby_names during a takeover from Patroni.
+	InheritedSync *fsm.InheritedSync
 	// Order lists the standbys of Sync.S by priority, for FIRST in synchronous_standby_names. Nil means ANY.
 	Order               []fsm.NodeID
 	Epoch               fsm.Epoch  // Epoch is the epoch of the standby names in Sync, or of the upstream.
@@ -220,6 +224,6 @@ func (c Conf) Equal(o Conf) bool {
 // primary. The other fields stay the same, because changing them would make Citus sessions reconnect.
 func (c Conf) Detached() Conf {
 	c.Upstream, c.Epoch, c.Sync, c.Order, c.FetchFromArchive = "", fsm.Epoch{}, fsm.SyncSet{}, nil, false
-	c.Via, c.NoStream, c.FetchHistory = "", false, false
+	c.Via, c.NoStream, c.FetchHistory, c.InheritedSync = "", false, false, nil
 	return c
 }

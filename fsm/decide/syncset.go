@@ -20,7 +20,7 @@ const (
 // more standbys, the set consists of all candidates instead, and commits wait until enough of them have connected.
 func InitialSyncSet(g fsm.Group, followers, candidates []fsm.NodeID) fsm.SyncSet {
 	switch k := g.RequiredStandbys(); {
-	case g.Mode == fsm.Off:
+	case g.Mode == fsm.Off, g.InheritedSync != nil:
 		return fsm.SyncSet{}
 	case g.IsStrict() && len(followers) < k:
 		return fsm.NewSyncSet(k, candidates...)
@@ -35,6 +35,9 @@ func InitialSyncSet(g fsm.Group, followers, candidates []fsm.NodeID) fsm.SyncSet
 // is false if no change is needed. The result may be an intermediate set, because it is unsafe to change the list of
 // standbys and the number of required acknowledgments in one step.
 func (f Facts) nextSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
+	if f.Group.InheritedSync != nil {
+		return f.replaceInheritedSync()
+	}
 	p, why, ok := f.targetSyncChange()
 	if !ok {
 		return p, why, ok

@@ -12,9 +12,10 @@ import (
 )
 
 // Arbiter is the agent of a node without PostgreSQL. It sends keepalives so that the Raft leader knows that the node is
-// alive, and learns from the answers when the node was removed.
+// alive, and learns from the answers when the node was removed. A database node runs it too, while Patroni manages its server.
 type Arbiter struct {
 	Self    fsm.NodeID
+	Report  fsm.Report // sent with every keepalive
 	Control Control
 	Log     *slog.Logger
 	OnRound func() // If not nil, OnRound is called before every keepalive.
@@ -49,7 +50,7 @@ func (a *Arbiter) Run(ctx context.Context) error {
 		wait := interval
 		sendCtx, cancel := context.WithTimeout(ctx, 2*interval)
 		answer, err := a.Control.Keepalive(sendCtx, lease.Keepalive{
-			Node: a.Self, Group: fsm.NoGroup, Report: ArbiterReport,
+			Node: a.Self, Group: fsm.NoGroup, Report: a.Report,
 		})
 		cancel()
 		switch {

@@ -83,7 +83,7 @@ func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
 	for i, s := range senders {
 		last, hasStreamed := t.lastStreamed[s.Node]
 		wasStreaming := hasStreamed && last.Equal(t.updatedAt)
-		if s.Streaming {
+		if s.Streaming || s.UsesPatroniName {
 			t.lastStreamed[s.Node] = now
 		} else if wasStreaming && now.Sub(last) > busyInterval {
 			// The standby left at an unknown time since the last observation. It must not be evicted too early.

@@ -141,7 +141,8 @@ func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 		p.sentinel.Adopt(ctx, e)); err != nil {
 		return err
 	}
-	return p.configurator.Configure(ctx, t, decide.Conf{Phase: decide.Members, Epoch: e})
+	conf := decide.Conf{Phase: decide.Members, Epoch: e, InheritedSync: t.Group.InheritedSync}
+	return p.configurator.Configure(ctx, t, conf)
 }
 
 // confirmSyncSet completes a change of the synchronous standbys. It applies the new synchronous_standby_names, waits

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/limit"
 	"matriarch/internal/obs"
+	"matriarch/internal/takeover"
 )
 
 // Config configures a Server.
@@ -22,6 +23,8 @@ type Config struct {
 	Log     *slog.Logger
 	Access  Access
 	TLS     *tls.Config // for HTTPS on the same port. If nil, no credential is accepted.
+	// InterimRole, if not nil, returns the role of a server that is being handed over from or to Patroni.
+	InterimRole func() (takeover.Role, bool)
 }
 
 const (
@@ -65,6 +68,9 @@ func (s *Server) Serve(l net.Listener) error {
 	}
 	return nil
 }
+
+// DisableKeepAlives closes each connection as soon as it is idle.
+func (s *Server) DisableKeepAlives() { s.http.SetKeepAlivesEnabled(false) }
 
 // Close closes the listener and all connections.
 func (s *Server) Close() error { return s.http.Close() }
@@ -122,6 +128,10 @@ func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 		if err != nil {
 			writeError(w, http.StatusBadRequest, "bad_request", err.Error(), "")
 			return
+		}
+		if !pass && s.cfg.InterimRole != nil {
+			role, isInterim := s.cfg.InterimRole()
+			pass = isInterim && passesInInterim(r.URL.Path, role, st)
 		}
 		code := http.StatusServiceUnavailable
 		if pass {

@@ -21,6 +21,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 	if fsm.StateChanged(prev, next) {
 		n.activity.Notify()
 	}
+	n.leaderGate.OnStateChange(prev, next)
 	if n.agent != nil {
 		n.agent.StateChanged(prev, next)
 	}
@@ -66,7 +67,7 @@ func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 	term := &env.Leadership{Leadership: l}
 	n.Env.Leading.Store(term)
 	defer n.Env.Leading.Store(nil)
-	n.leader.Run(ctx, term)
+	n.leaderGate.Run(ctx, l.State, func(ctx context.Context) { n.leader.Run(ctx, term) })
 }
 
 func (n *node) onNodeDecision(p decide.Plan) {

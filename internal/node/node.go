@@ -41,11 +41,13 @@ import (
 	"matriarch/internal/node/routing"
 	"matriarch/internal/node/shardguard"
 	"matriarch/internal/node/switchover"
+	"matriarch/internal/node/takeoverjob"
 	"matriarch/internal/obs"
 	"matriarch/internal/peer"
 	"matriarch/internal/poll"
 	"matriarch/internal/postgres"
 	"matriarch/internal/serverconfig"
+	"matriarch/internal/takeover"
 	"matriarch/internal/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
@@ -64,6 +66,7 @@ type node struct {
 	events      obs.Events
 	startedAt   time.Time   // History entries from before this time are not emitted as events.
 	activity    poll.Signal // signals that the cluster state has changed
+	leaderGate  takeoverjob.LeaderGate
 	member      *membership.Member
 	credentials *credentials.Manager
 	http        *httpport.Port
@@ -74,6 +77,7 @@ type node struct {
 	arbiter *agent.Arbiter // nil on a database node
 
 	// These parts are nil on an arbiter.
+	takeover     *takeoverjob.Job
 	pg           *pgmanager.Instance
 	sentinel     *postgres.Sentinel
 	postgres     postgres.Adapters
@@ -95,7 +99,7 @@ func newNode(
 	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
 ) (n *node, err error) {
 	n = &node{Env: &env.Env{Config: cfg, Dir: identity.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
-	n.member, n.activity = membership.New(n.Env), poll.NewSignal()
+	n.member, n.activity, n.leaderGate = membership.New(n.Env), poll.NewSignal(), takeoverjob.NewLeaderGate()
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.close())
@@ -146,13 +150,16 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 	if err := n.openManager(pgcfg); err != nil {
 		return err
 	}
-	n.admin = &localadmin.DatabaseNode{BaseNode: base, PG: n.pg}
+	if n.takeover, err = takeoverjob.Open(e, n.pg); err != nil {
+		return err
+	}
+	n.admin = &localadmin.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
 	n.disconnector = citusadmin.NewDisconnector(e, n.pg)
 	n.versions = citusversion.NewMonitor(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
-	n.credentials = credentials.New(e, n.pg, n.member.Refresh)
+	n.credentials = credentials.New(e, n.pg, n.member.Refresh, n.takeover.IsManaging)
 	n.registerExpiryMetrics(certificates.Uses(pgcfg.TLS))
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
@@ -192,6 +199,8 @@ func (n *node) wireServices() {
 	a.HandleCalls()
 	a.Citus.HandleCalls()
 	n.versions.HandleCalls()
+	n.takeover.Port, n.takeover.Sentinel = n.http, n.sentinel
+	n.takeover.HandleCalls()
 	n.member.HandleCalls()
 	n.http.HandleCalls()
 	switchover.HandleCalls(e.Router, n.pg)
@@ -210,7 +219,9 @@ func (n *node) wireArbiter(base localadmin.BaseNode) error {
 	if err := credentials.CheckNoSecrets(e.Dir); err != nil {
 		return err
 	}
-	n.arbiter = &agent.Arbiter{Self: e.Self.NodeID, Log: e.Log, OnRound: n.systemd.ResetWatchdog}
+	n.arbiter = &agent.Arbiter{
+		Self: e.Self.NodeID, Report: agent.ArbiterReport, Log: e.Log, OnRound: n.systemd.ResetWatchdog,
+	}
 	local := &localadmin.Arbiter{BaseNode: base, Agent: n.arbiter}
 	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
 		return err
@@ -254,7 +265,14 @@ func (n *node) openManager(cfg host.Config) (err error) {
 
 // openPorts opens the HTTP port and the peer port. It tries both, so that one error names every port that is in use.
 func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
-	n.http, err = httpport.Open(n.Env, local, n.metrics, cert)
+	var interimRole func() (takeover.Role, bool)
+	if n.takeover != nil {
+		interimRole = n.takeover.InterimRole
+	}
+	n.http, err = httpport.New(n.Env, local, n.metrics, cert, interimRole)
+	if err == nil && (n.takeover == nil || n.takeover.OwnsPort()) {
+		err = n.http.Bind()
+	}
 	return errors.Join(err, n.openPeerPort())
 }
 
@@ -361,10 +379,19 @@ func (n *node) run(ctx context.Context) error {
 		startLoops(ctx, g, n.arbiter.Run)
 		return ignoreError(g.Wait(), context.Canceled)
 	}
-	g.Go(func() error { return n.member.WatchForRemoval(ctx, n.agent.MarkRemoved) })
-	startLoops(ctx, g, n.admin.TrackProblems, n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin,
-		n.postgres.Access.Run, n.backups.Archiver.Run, n.backups.WatchArchive, n.backups.RunBackups,
-		n.backups.RunRestores, n.watchSentinelTakeover, n.versions.Run)
+	idleAgent := &agent.Arbiter{
+		Self: n.Env.Self.NodeID, Report: fsm.Report{State: fsm.StateStandingBy}, Log: n.Env.Log,
+		Control: control{n.Env.Consensus, n.Env}, OnRound: n.systemd.ResetWatchdog,
+	}
+	markRemoved := func() { n.agent.MarkRemoved(); idleAgent.MarkRemoved() }
+	g.Go(func() error { return n.member.WatchForRemoval(ctx, markRemoved) })
+	startLoops(ctx, g, n.admin.TrackProblems, n.watchSentinelTakeover, n.takeover.WhileNotManaging(idleAgent.Run))
+	for _, loop := range []takeoverjob.Loop{
+		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
+		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run,
+	} {
+		startLoops(ctx, g, n.takeover.WhileManaging(loop))
+	}
 	if n.proxy != nil {
 		n.proxy.Start(ctx, g)
 	}
@@ -375,7 +402,7 @@ func (n *node) run(ctx context.Context) error {
 	})
 	g.Go(func() error {
 		defer endRaft() // Raft outlives the agent, so that the agent's last commands are still committed.
-		err := n.agent.Run(ctx)
+		err := n.takeover.WhileManaging(n.agent.Run)(ctx)
 		if s, ok := errors.AsType[signalError](context.Cause(ctx)); ok && s.Signal == syscall.SIGINT {
 			err = errors.Join(ignoreError(err, context.Canceled), n.stopPostgres())
 		}
@@ -431,6 +458,9 @@ const releaseMemoryAfter = 15 * time.Second
 func (n *node) stopPostgres() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
+	if !n.takeover.IsManaging() { // The server belongs to Patroni.
+		return n.sentinel.Dismiss(ctx)
+	}
 	if err := n.agent.Stop(ctx, cleanShutdownTimeout); err != nil {
 		n.Env.Log.Warn("could not shut down cleanly", "error", err)
 	}

@@ -85,6 +85,8 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 		err = errors.Join(err, n.stopDuplicate(ctx))
 	case n.arbiter != nil:
 		log.Info("arbiter is shutting down", "signal", cause.String())
+	case !n.takeover.IsManaging():
+		log.Info("node is shutting down; it does not manage PostgreSQL, and leaves it running")
 	case cause.Signal == syscall.SIGINT:
 		log.Info("shutting down the node and PostgreSQL")
 	case cause.Signal != nil:
@@ -144,7 +146,7 @@ func (n *node) handleSignals(
 			first = nil
 		}
 	}
-	if first == syscall.SIGINT {
+	if first == syscall.SIGINT && (n.takeover == nil || n.takeover.IsManaging()) {
 		n.systemd.Stopping("shutting down; a primary switches over first")
 		hctx, cancel := context.WithTimeout(ctx, n.Env.Config.Stop.HandoverTimeout)
 		go func() {

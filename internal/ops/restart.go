@@ -26,6 +26,7 @@ type RestartOptions struct {
 	SkipPrimaries bool
 	SkipStandbys  bool
 	OnlyPending   bool           // OnlyPending selects only servers that have a parameter change which needs a restart.
+	OnlyAdopted   bool           // OnlyAdopted selects only servers that Matriarch did not start.
 	OlderThan     pgconf.Version // OlderThan, if not zero, selects only servers that run an older PostgreSQL version.
 
 	At time.Time // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
@@ -109,6 +110,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 			return nil, Refusef("node %s or its PostgreSQL is not responding", n.Name)
 		case n.Postgres == "":
 		case o.OnlyPending && !n.Report.PendingRestart && !lowersLimits:
+		case o.OnlyAdopted && !n.Report.Conditions.Has(fsm.WeakFence):
 		case o.OlderThan != 0 && (version == 0 || version >= o.OlderThan):
 		case isPrimary && o.SkipPrimaries, !isPrimary && o.SkipStandbys:
 		case isPrimary:

@@ -218,6 +218,11 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 		if found, ok := findSender(n, t.Group.Epoch, o); ok {
 			s.Streaming, s.Lag = true, int64(o.CurrentLSN)-int64(found.FlushLSN)
 		}
+		if inherited := t.Group.InheritedSync; inherited != nil && inherited.Names[n.ID] != "" {
+			s.UsesPatroniName = slices.ContainsFunc(o.Senders, func(sender pgmanager.Sender) bool {
+				return sender.AppName == inherited.Names[n.ID]
+			})
+		}
 		senders = append(senders, s)
 	}
 	return senders

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"matriarch/consensus/lease"
@@ -124,6 +125,21 @@ func (s *Sentinel) Close() error { return s.conn().Close() }
 
 // Shutdown makes the sentinel exit. PostgreSQL must have stopped.
 func (s *Sentinel) Shutdown(ctx context.Context) error { return s.conn().Shutdown(ctx) }
+
+// Dismiss ends the sentinel of a server that Patroni manages, without affecting that server. A sentinel that is the
+// postmaster's parent keeps running, because the postmaster would exit with it.
+func (s *Sentinel) Dismiss(ctx context.Context) error {
+	status, err := s.conn().Status(ctx)
+	switch {
+	case err != nil:
+		return err
+	case status.Postmaster == 0:
+		return s.Shutdown(ctx)
+	case status.Adopted && status.FencingSuspended: // The sentinel refuses a shutdown while the server runs.
+		return syscall.Kill(status.SentinelPID, syscall.SIGKILL)
+	}
+	return nil
+}
 
 // Instance returns the unique ID of the running sentinel process. A lease is tied to this ID, so a restarted sentinel
 // cannot use the lease of its predecessor.

@@ -142,6 +142,10 @@ func syncNames(t agent.Topology, c decide.Conf) string {
 	if isPrimary := c.Upstream == "" && !c.Epoch.IsZero(); !isPrimary {
 		return pgconf.SyncNames(1, []string{placeholderStandby})
 	}
+	if inherited := c.InheritedSync; inherited != nil { // Each standby counts under its former and its new name.
+		names := standbyNames(t, slices.Sorted(maps.Keys(inherited.Names)), c.Epoch)
+		return pgconf.SyncNames(inherited.K, append(names, slices.Sorted(maps.Values(inherited.Names))...))
+	}
 	ids, render := c.Sync.S, pgconf.SyncNames
 	if c.Order != nil {
 		ids, render = c.Order, pgconf.FirstSyncNames

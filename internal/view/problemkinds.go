@@ -28,6 +28,8 @@ const (
 	problemSlotUnsafe         ProblemCode = "slot-unsafe"
 	problemDurabilityDiffers  ProblemCode = "durability-differs"
 	problemNoBackup           ProblemCode = "no-backup"
+	problemNotManaging        ProblemCode = "not-managing"
+	problemTakeoverIncomplete ProblemCode = "takeover-incomplete"
 	problemPaused             ProblemCode = "paused"
 	problemMaintenance        ProblemCode = "maintenance"
 	problemMaintenanceOverdue ProblemCode = "maintenance-overdue"
@@ -129,6 +131,14 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"if this persists", "matriarch status {node}"},
 	},
 
+	{
+		problemTakeoverIncomplete, Risk, "takeover", "waits for an operator",
+		NextStep{"unless it is still running, repeat", "matriarch takeover begin"},
+	},
+	{
+		problemNotManaging, Risk, "takeover", "neither observes nor changes PostgreSQL",
+		NextStep{"when all hosts are prepared", "matriarch takeover begin"},
+	},
 	{
 		ProblemStaleState, Risk, "lost-majority", "shows this node's copy of the cluster state",
 		NextStep{"on another host", "matriarch status"},
@@ -376,6 +386,10 @@ var ProblemKinds = []ProblemKind{
 	{
 		ProblemRestartPending, Note, "restart-pending", "restarts PostgreSQL only on request",
 		NextStep{Command: "matriarch restart{ --group} --pending"},
+	},
+	{
+		"takeover-unfinished", Note, "takeover", "manages the servers that Patroni started",
+		NextStep{"when a restart is convenient", "matriarch takeover finish"},
 	},
 	{
 		"weak-fence", Note, "weak-fence", "has to search for PostgreSQL's processes in order to stop them",

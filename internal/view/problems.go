@@ -130,6 +130,9 @@ func findProblems(st Status, c Cluster) []Problem {
 		}
 	}
 	f.checkClients()
+	if f.checkTakeover(); !st.State.Cluster.Takeover.Stage.AllowsLeases() && st.Superseded == nil {
+		f.found = slices.DeleteFunc(f.found, func(p *Problem) bool { return !p.isRelevantWithoutServers() })
+	}
 	if st.Superseded != nil { // The other problems follow from this one, and their hints would mislead.
 		f.found = f.found[:1]
 	}

@@ -58,6 +58,8 @@ func newSummary(st Status, c Cluster) Summary {
 		s.Headline = fmt.Sprintf("Superseded: 'matriarch recover' has replaced this cluster with a new one "+
 			"(incarnation %d)",
 			st.Superseded.Incarnation)
+	case p.Code == problemNotManaging || p.Code == problemTakeoverIncomplete:
+		s.Headline = strings.ToUpper(p.Headline[:1]) + p.Headline[1:]
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
 		s.Headline = "No Raft leader: " + st.DescribeLogLoss()
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":

@@ -62,6 +62,12 @@ type Adoption struct {
 	effective         map[string]string // the values in use, with their units
 }
 
+// IsConfigured reports whether the server's files or its command line set a parameter.
+func (a Adoption) IsConfigured(name string) bool {
+	_, isSet := a.configured[name]
+	return isSet
+}
+
 // LoadsCitus reports whether the server's shared_preload_libraries includes Citus.
 func (a Adoption) LoadsCitus() bool {
 	return slices.ContainsFunc(strings.Split(a.configured["shared_preload_libraries"], ","), func(library string) bool {

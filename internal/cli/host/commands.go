@@ -24,6 +24,11 @@ var Effects = cmdutil.Effects{
 	"snapshot restore":         cmdutil.Dangerous,
 	"snapshot save":            cmdutil.Changing,
 	"stop":                     cmdutil.Internal,
+	"takeover begin":           cmdutil.Disruptive,
+	"takeover check":           cmdutil.ReadOnly,
+	"takeover finish":          cmdutil.Disruptive,
+	"takeover prepare":         cmdutil.Changing,
+	"takeover undo":            cmdutil.Dangerous,
 	"uninstall":                cmdutil.Dangerous,
 	"wal":                      cmdutil.Internal,
 }
@@ -40,6 +45,7 @@ func Commands(f *cmdutil.Factory) []*cli.Command {
 		sentinelCommand(),
 		snapshotCommand(f),
 		stopCommand(),
+		takeoverCommand(f),
 		uninstallCommand(f),
 		walCommand(f),
 	}

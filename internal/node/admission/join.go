@@ -233,6 +233,8 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	g := fsm.GroupID(r.Group)
 	id, label := s.Groups[g].SystemID, g.Label(s.ShowsGroups() || g != 0)
 	switch {
+	case g != fsm.NoGroup && (r.PatroniScope != "" || !known && !s.Cluster.Takeover.Stage.ManagesAllServers()):
+		return checkJoinsTakeover(s.Cluster.Takeover, r)
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
 	case (r.CitusTopology != nil || r.Point != "") && id != "":

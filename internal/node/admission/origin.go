@@ -105,3 +105,17 @@ func isServedElsewhere(ctx context.Context, workerAddr, joiningAddr plan.Addr) b
 	}
 	return err == nil
 }
+
+// checkJoinsTakeover returns an error unless a host belongs to the Patroni cluster whose takeover is being prepared.
+func checkJoinsTakeover(t fsm.Takeover, r transport.JoinRequest) error {
+	switch {
+	case r.PatroniScope == "":
+		return rpc.Refusef("the cluster is taking over from Patroni: run 'matriarch takeover prepare' on a host of " +
+			"Patroni, and join a new host after 'matriarch takeover begin'")
+	case t.Stage != fsm.TakeoverPrepared:
+		return rpc.Refusef("the cluster is not preparing a takeover from Patroni")
+	case r.PatroniScope != t.Scope:
+		return rpc.Refusef("the host belongs to Patroni's cluster %q, but the token is for %q", r.PatroniScope, t.Scope)
+	}
+	return nil
+}

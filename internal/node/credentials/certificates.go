@@ -48,8 +48,8 @@ func NewForArbiter(e *env.Env) *Manager {
 }
 
 // New returns the Manager of a database node, and registers its RPC handlers. Before PostgreSQL starts, the caller must
-// call Ensure on the Manager's Keeper, which installs PostgreSQL's certificates.
-func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
+// call Ensure on the Manager's Keeper, which installs PostgreSQL's certificates. The server is reloaded only while isManaging returns true.
+func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func(), isManaging func() bool) *Manager {
 	m := &Manager{Env: e, pg: pg, onPasswordChange: onPasswordChange}
 	c, server := e.Config.Certificates, pg.Host
 	cfg := certificates.Config{
@@ -59,7 +59,12 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 		OperatorFiles: certificates.OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
 	if server.TLS {
-		cfg.Postgres, cfg.Reload = pg.Credentials, pg.Applier.ReloadIfConfigured
+		cfg.Postgres, cfg.Reload = pg.Credentials, func(ctx context.Context) error {
+			if !isManaging() {
+				return nil
+			}
+			return pg.Applier.ReloadIfConfigured(ctx)
+		}
 	} else {
 		e.Log.Warn("postgresql_tls does not apply to this server, because postgresql.parameters specifies its own " +
 			"certificates: remove those parameters to use the managed certificates")

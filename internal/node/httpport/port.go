@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -22,6 +23,7 @@ import (
 	"matriarch/internal/node/credentials"
 	"matriarch/internal/node/env"
 	"matriarch/internal/obs"
+	"matriarch/internal/takeover"
 	"matriarch/internal/ui"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport/pki"
@@ -31,26 +33,27 @@ import (
 type Port struct {
 	Env *env.Env
 
-	api      *api.Server
-	listener net.Listener
-	https    *tls.Config
-	page     *ui.Server // nil if api.ui is off
+	api   *api.Server
+	https *tls.Config
+	page  *ui.Server // nil if api.ui is off
+
+	mu       sync.Mutex      // guards the following fields
+	listener net.Listener    // nil while the port is unbound
+	group    *errgroup.Group // nil until Start
 }
 
-// Open starts to listen on the HTTP port; Start then serves it. HTTPS uses nodeCert unless the configuration names
-// another certificate.
-func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, nodeCert pgconf.KeyPair) (_ *Port, err error) {
+// New returns a port that is not bound yet. HTTPS uses nodeCert unless the configuration names another certificate.
+// The argument interimRole may be nil; see api.Config.
+func New(
+	e *env.Env, s admin.Node, metrics *obs.Metrics, nodeCert pgconf.KeyPair, interimRole func() (takeover.Role, bool),
+) (*Port, error) {
 	p := &Port{Env: e}
-	p.listener, err = net.Listen("tcp", e.Config.API.Listen) //nolint:noctx // Listening does not block.
-	if err != nil {
-		return nil, config.ListenError(err, "api.listen", e.Config.API.Listen)
-	}
 	access, err := apiAccess(e.Config)
 	if err != nil {
-		return nil, errors.Join(err, p.listener.Close())
+		return nil, err
 	}
 	access.Revoked = p.isRevoked
-	cfg := api.Config{Source: s, Metrics: metrics, Log: e.Log, Access: access}
+	cfg := api.Config{Source: s, Metrics: metrics, Log: e.Log, Access: access, InterimRole: interimRole}
 	p.https = newTLSConfig(e.Config.API, nodeCert, e.Log)
 	page := e.Config.API.UI != "off"
 	switch {
@@ -72,19 +75,57 @@ func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Env.Router, p.issueLoginL
 // Start serves the port in goroutines that it adds to g. To make all of them return, the caller must both call Close
 // and cancel ctx.
 func (p *Port) Start(ctx context.Context, g *errgroup.Group) {
-	g.Go(func() error { return p.api.Serve(p.listener) })
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.group = g
+	p.serveIfReady()
 	if p.page != nil {
 		g.Go(func() error { return p.page.Run(ctx) })
 	}
 }
 
+// Bind starts to listen, unless the port is bound already.
+func (p *Port) Bind() (err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.listener != nil {
+		return nil
+	}
+	p.listener, err = net.Listen("tcp", p.Env.Config.API.Listen) //nolint:noctx // Listening does not block.
+	if err != nil {
+		return config.ListenError(err, "api.listen", p.Env.Config.API.Listen)
+	}
+	p.serveIfReady()
+	return nil
+}
+
+// serveIfReady serves the listener once both Bind and Start have been called. The caller holds p.mu.
+func (p *Port) serveIfReady() {
+	if l := p.listener; l != nil && p.group != nil {
+		p.group.Go(func() error {
+			if err := p.api.Serve(l); !errors.Is(err, net.ErrClosed) {
+				return err
+			}
+			return nil
+		})
+	}
+}
+
+// Unbind frees the port for Patroni.
+func (p *Port) Unbind() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.listener != nil {
+		_ = p.listener.Close() // The server may have closed the listener already.
+	}
+	p.listener = nil
+	p.api.DisableKeepAlives() // A client that kept its connection would never reach Patroni.
+}
+
 // Close closes the port and its connections. It may be called more than once.
 func (p *Port) Close() error {
-	err := p.api.Close()
-	if closeErr := p.listener.Close(); !errors.Is(closeErr, net.ErrClosed) {
-		err = errors.Join(err, closeErr)
-	}
-	return err
+	defer p.Unbind()
+	return p.api.Close()
 }
 
 // apiAccess returns which clients may use the HTTP port, according to the configuration file.

@@ -42,10 +42,14 @@ type DatabaseNode struct {
 	Citus    *citusadmin.Admin
 	Shards   *shardguard.Guard
 	Proxy    *routing.Proxy // nil without a proxy
+	// IsManaging is false while Patroni manages the server.
+	IsManaging func() bool
 
 	problemStarts atomic.Pointer[map[string]time.Time] // when each problem began
 	restart       restartMark
 }
+
+var errNotManaging = rpc.Refusef("Matriarch does not manage this server: see 'matriarch runbook takeover'")
 
 // HandleCalls registers the handlers of the operators' RPCs. Components such as backups and Citus register their own.
 func (n *DatabaseNode) HandleCalls() {
@@ -96,6 +100,9 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 		}
 	} else {
 		st.SilentMembers = n.Agent.MissingMembers()
+	}
+	if !n.IsManaging() {
+		return st
 	}
 	sentinel := n.Sentinel.Status()
 	st.Self = view.NewSelf(n.Agent.Snapshot(), st.At, view.Processes{
@@ -153,6 +160,9 @@ func (n *DatabaseNode) listUnloggedTables(ctx context.Context) ([]unlogged.Table
 }
 
 func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters) ([]settings.Change, error) {
+	if !n.IsManaging() {
+		return nil, errNotManaging
+	}
 	if err := pgconf.ValidateIdentLines("ident", p.Ident); err != nil {
 		return nil, err
 	}
@@ -162,6 +172,9 @@ func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters)
 // reinit handles an operator's request to clone this standby again. The slow checks run here, so that they do not block
 // the agent's main loop.
 func (n *DatabaseNode) reinit(ctx context.Context, r agent.ReinitRequest) error {
+	if !n.IsManaging() {
+		return errNotManaging
+	}
 	src, err := agent.ResolveCloneSource(n.Env.State(), n.Env.Self.NodeID, r.From)
 	if err != nil {
 		return err

@@ -37,6 +37,9 @@ func (m *restartMark) covers(pid int, now time.Time) bool {
 // state, and the Raft leader reads the mark after the primary's restart has entered that state. Of two simultaneous
 // requests, at least one therefore sees the other.
 func (n *DatabaseNode) restartStandby(ctx context.Context, r admin.RestartRequest) (err error) {
+	if !n.IsManaging() {
+		return errNotManaging
+	}
 	n.restart.requests.Lock()
 	defer n.restart.requests.Unlock()
 	state, self := n.Env.State(), n.Env.Self.NodeID

@@ -74,6 +74,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonSyncOff: "synchronous replication was turned off: commits no longer wait for %s of the standbys " +
 		"%s",
 	fsm.ReasonSyncCount:      "commits now wait for %s of the standbys %s instead of %s (replication: %s)",
+	fsm.ReasonSyncInherited:  "commits wait for %s of the standbys %s instead of Patroni's standby names",
 	fsm.ReasonSyncJoin:       "%s becomes a synchronous standby: it is streaming, and is %s byte{s} behind",
 	fsm.ReasonSyncLeave:      "%s is no longer a synchronous standby: %s",
 	fsm.ReasonNotMember:      "it is not a member",

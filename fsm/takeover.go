@@ -1,0 +1,181 @@
+package fsm
+
+import (
+	"maps"
+	"slices"
+)
+
+func init() { register(refuseBadText, TakeoverMove{}) }
+
+// TakeoverStage says how far the takeover of a Patroni cluster has come (decision 113). It is empty in a cluster that
+// did not come from Patroni.
+type TakeoverStage string
+
+// These are the stages of a takeover, in their usual order.
+const (
+	TakeoverPrepared TakeoverStage = "prepared" // Patroni manages the servers, and the nodes stand by.
+	TakeoverStopping TakeoverStage = "stopping" // Patroni is being paused and stopped.
+	TakeoverAdopting TakeoverStage = "adopting" // No Patroni runs, and the nodes adopt their servers one by one.
+	TakeoverBegun    TakeoverStage = "begun"    // Matriarch manages all servers, but may not have restarted them.
+	TakeoverFinished TakeoverStage = "finished"
+	TakeoverUndoing  TakeoverStage = "undoing"
+	TakeoverUndone   TakeoverStage = "undone" // Patroni manages the servers again. This stage is final.
+)
+
+var nextTakeoverStages = map[TakeoverStage][]TakeoverStage{
+	TakeoverPrepared: {TakeoverStopping, TakeoverUndoing},
+	TakeoverStopping: {TakeoverAdopting, TakeoverPrepared, TakeoverUndoing},
+	TakeoverAdopting: {TakeoverBegun, TakeoverUndoing},
+	TakeoverBegun:    {TakeoverFinished, TakeoverUndoing},
+	TakeoverFinished: {TakeoverUndoing},
+	TakeoverUndoing:  {TakeoverUndone},
+}
+
+// AllowsLeases reports whether Matriarch may elect primaries and write the Citus metadata in this stage.
+func (s TakeoverStage) AllowsLeases() bool { return s == TakeoverAdopting || s.ManagesAllServers() }
+
+// ManagesAllServers reports whether every node manages its server in this stage.
+func (s TakeoverStage) ManagesAllServers() bool {
+	return s == "" || s == TakeoverBegun || s == TakeoverFinished
+}
+
+// Takeover is the state of the takeover of a Patroni cluster.
+type Takeover struct {
+	Stage      TakeoverStage `json:"stage"`
+	Scope      string        `json:"scope"`                 // Patroni's name of the cluster
+	UndoneFrom TakeoverStage `json:"undone_from,omitempty"` // the stage in which the undo began
+	Revision   uint64        `json:"revision,omitempty"`    // the revision of the parameters that came from Patroni
+}
+
+// InheritedSync keeps commits synchronous while standbys still stream under Patroni's names. It applies while the
+// group's newest synchronous set is empty, so elections do not rely on it.
+type InheritedSync struct {
+	K     int               `json:"k"`     // how many standbys acknowledge a commit
+	Names map[NodeID]string `json:"names"` // each standby's application_name under Patroni
+}
+
+// TakeoverPlan is everything that the cluster state receives from Patroni and its servers.
+type TakeoverPlan struct {
+	Settings SettingValues   `json:"settings"`
+	Groups   []TakeoverGroup `json:"groups"`
+}
+
+// TakeoverGroup describes one group of a Patroni cluster.
+type TakeoverGroup struct {
+	Primary    Initialised   `json:"primary"`
+	Settings   SettingValues `json:"settings"`
+	Parameters Parameters    `json:"parameters"`
+	// NodeParameters has the parameters whose values differ between the members.
+	NodeParameters map[NodeID]Parameters `json:"node_parameters,omitempty"`
+	Slots          []Slot                `json:"slots,omitempty"`
+	Sync           *InheritedSync        `json:"sync,omitempty"` // nil if commits wait for no standby
+}
+
+// TakeoverMove is the command that advances a takeover from one stage to the next.
+type TakeoverMove struct {
+	From TakeoverStage `json:"from"`
+	To   TakeoverStage `json:"to"`
+	Plan TakeoverPlan  `json:"plan,omitzero"` // only for TakeoverAdopting
+	By   Author        `json:"by"`
+}
+
+// Kind implements Command.
+func (TakeoverMove) Kind() string { return "takeover_move" }
+
+func (c TakeoverMove) apply(e transition) Result {
+	t := &e.Cluster.Takeover
+	if t.Stage != c.From || !slices.Contains(nextTakeoverStages[c.From], c.To) {
+		return refuse("the takeover cannot go from stage %q to %q: its stage is %q", c.From, c.To, t.Stage)
+	}
+	t.Stage = c.To
+	e.recordForCluster(Event{Kind: EventTakeover, Subject: string(c.To), By: c.By})
+	switch c.To {
+	case TakeoverAdopting:
+		return c.Plan.apply(e)
+	case TakeoverUndoing:
+		t.UndoneFrom = c.From
+		return freezeLeases(e, c.By)
+	default:
+		return done
+	}
+}
+
+func (p TakeoverPlan) apply(e transition) Result {
+	for _, key := range slices.Sorted(maps.Keys(p.Settings)) {
+		if err := ClusterSettings(&e.Cluster.Settings).Set(key, p.Settings[key]); err != nil {
+			return refuse("%v", err)
+		}
+	}
+	e.Cluster.SettingsRevision++
+	for _, g := range p.Groups {
+		if res := g.apply(e); !res.OK {
+			return res
+		}
+	}
+	for _, id := range e.GroupIDs() {
+		if e.Groups[id].SystemID == "" { // The Raft leader would let any member initialize the group.
+			return refuse("the takeover names no primary for group %d", id)
+		}
+	}
+	e.Cluster.Takeover.Revision = e.Cluster.Parameters.Revision
+	return done
+}
+
+func (p TakeoverGroup) apply(e transition) Result {
+	id := p.Primary.Group
+	commands := []Command{Claim{id, p.Primary.Node}, p.Primary}
+	for _, slot := range p.Slots {
+		commands = append(commands, SlotPut{Group: id, Slot: slot})
+	}
+	for _, c := range commands {
+		if res := c.apply(e); !res.OK {
+			return res
+		}
+	}
+	g := e.Groups[id]
+	if err := (GroupSet{Values: p.Settings}).SetValues(&g); err != nil {
+		return refuse("%v", err)
+	}
+	g.InheritedSync = p.Sync
+	e.store(g)
+	for _, node := range slices.Sorted(maps.Keys(p.NodeParameters)) {
+		if res := putBaseline(e, NodeScope(node), p.NodeParameters[node]); !res.OK {
+			return res
+		}
+	}
+	return putAdoptedParameters(e, id, p.Parameters)
+}
+
+// freezeLeases puts every group that has ever had a lease into maintenance mode. The primaries then keep running while
+// their agents hand them back to Patroni.
+func freezeLeases(e transition, by Author) Result {
+	for _, id := range e.GroupIDs() {
+		g := e.Groups[id]
+		switch {
+		case g.Epoch.IsZero():
+			continue
+		case g.Maintenance != nil: // An operator may have promoted a standby.
+			return g.checkNotInMaintenance(e.State)
+		case !g.IsOpen() || g.Lease.Revoked || g.Op != nil || g.Restore != nil:
+			return e.refuseIn(id, "{group} has no primary, or a change of primary or a restore is in progress")
+		}
+		if res := (MaintenanceSet{Group: id, On: true, By: by}).apply(e); !res.OK {
+			return res
+		}
+	}
+	return done
+}
+
+// checkTakeoverAllows refuses the commands that would act on servers which Patroni manages or is about to manage.
+func (s *State) checkTakeoverAllows(c Command) Result {
+	stage := s.Cluster.Takeover.Stage
+	switch c.(type) {
+	case Claim, Initialised, GrantLease, OperationPut, MaintenanceSet, MaintenanceOver, RestoreBegin, BackupBegin,
+		ConfigChange, SettingsPut, GroupSet, ParametersPut, SlotPut:
+		if !stage.AllowsLeases() {
+			return refuse("Matriarch does not manage the servers, because the takeover from Patroni is in stage %q",
+				stage)
+		}
+	}
+	return done
+}

@@ -1,0 +1,90 @@
+package host
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops/takeoverops"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+func takeoverCommand(f *cmdutil.Factory) *cli.Command {
+	timeout := cmdutil.DurationFlag("timeout", "give up if one step takes longer than `TIME`", 3*time.Minute)
+	return &cli.Command{
+		Name:  "takeover",
+		Usage: "move a running Patroni cluster to Matriarch, or give it back",
+		Description: "Run check and prepare on every host, and start matriarch there. Then run begin once, and finish " +
+			"when a restart is convenient. Every step can be repeated.\n" +
+			"Example: matriarch takeover check /etc/patroni/config.yml",
+		Subcommands: []*cli.Command{
+			takeoverCheckCommand(f), takeoverPrepareCommand(f),
+			{
+				Name:  "begin",
+				Usage: "stop Patroni on all hosts, and manage the running servers",
+				Description: "No server restarts, and sessions stay connected.\n" +
+					"Example: matriarch takeover begin --dry-run",
+				Flags: []cli.Flag{
+					&cli.StringSliceFlag{Name: "clone", Usage: "replace the data of the standby `NODE`; repeatable"},
+					cmdutil.BoolFlag("no-majority", "accept fewer than three nodes, which cannot fail over"), timeout,
+				},
+				Action: f.ProcedureAction(beginTakeover),
+			},
+			{
+				Name:  "finish",
+				Usage: "restart the servers that Patroni started",
+				Description: "Standbys restart first, and each primary keeps its role. Until then, fencing is weaker.\n" +
+					"Example: matriarch takeover finish",
+				Flags: []cli.Flag{timeout}, Action: f.ProcedureAction(finishTakeover),
+			},
+			{
+				Name:  "undo",
+				Usage: "give the running servers back to Patroni",
+				Description: "Works in every stage, also after failovers. It needs Patroni's files and its store.\n" +
+					"Example: matriarch takeover undo --dry-run",
+				Flags: []cli.Flag{timeout}, Action: f.ProcedureAction(undoTakeover),
+			},
+		},
+	}
+}
+
+func readTakeoverOptions(c *cli.Context) takeoverops.Options {
+	return takeoverops.Options{
+		Timeout: c.Duration("timeout"), Clones: c.StringSlice("clone"), AllowNoMajority: c.Bool("no-majority"),
+	}
+}
+
+func beginTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	if err := takeoverops.Begin(c.Context, f.Ops, st, readTakeoverOptions(c)); err != nil {
+		return err
+	}
+	return f.Done("Matriarch manages cluster %s. When a restart is convenient, run: matriarch takeover finish",
+		st.State.Cluster.Takeover.Scope)
+}
+
+func finishTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	if err := takeoverops.Finish(c.Context, f.Ops, st, readTakeoverOptions(c)); err != nil {
+		return err
+	}
+	return f.Done("The takeover is finished. Keep Patroni's files and its store for as long as you may want to go back.")
+}
+
+func undoTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	toRestart, err := takeoverops.Undo(c.Context, f.Ops, st, readTakeoverOptions(c))
+	if err != nil {
+		return err
+	}
+	scope := st.State.Cluster.Takeover.Scope
+	return f.Print(map[string][]string{"restart_with_patroni": append([]string{}, toRestart...)}, func(w tty.Stream) {
+		w.Linef("Patroni manages cluster %s.", scope)
+		if len(toRestart) > 0 {
+			w.Linef("The servers that Matriarch started need its state directory until their next restart. Run:")
+			fmt.Fprintf(w, "  patronictl restart %s %s\n", scope, strings.Join(toRestart, " "))
+		}
+		w.Linef("To remove Matriarch from the hosts, see 'matriarch runbook takeover'.")
+	})
+}

@@ -1,0 +1,307 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/google/renameio/v2"
+	"github.com/google/uuid"
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config"
+	"matriarch/internal/identity"
+	"matriarch/internal/node/preflight"
+	"matriarch/internal/objection"
+	"matriarch/internal/ops"
+	"matriarch/internal/patroni"
+	"matriarch/internal/takeover"
+	"matriarch/internal/tty"
+	pghost "matriarch/pgmanager/host"
+	"matriarch/transport"
+)
+
+// takeoverFlags returns the flags for the keys of a node's configuration that Patroni's configuration does not give.
+func takeoverFlags(cfg *config.Config) []cli.Flag {
+	names := []string{"zone", "listen", "state-dir", "pg-user", "pg-bin"}
+	return append(slices.DeleteFunc(hostFlags(cfg), func(f cli.Flag) bool { return !slices.Contains(names, f.Names()[0]) }),
+		&cli.StringFlag{
+			Name: "advertise", Usage: "`HOST:PORT` at which the other nodes reach this node", Destination: &cfg.Advertise,
+			DefaultText: "the host of postgresql.connect_address",
+		},
+		cmdutil.StringFlag("pg-listen", "`HOST:PORT` of PostgreSQL, if Patroni lists several addresses"))
+}
+
+func takeoverCheckCommand(f *cmdutil.Factory) *cli.Command {
+	cfg := config.Default()
+	return &cli.Command{
+		Name: "check", ArgsUsage: "PATRONI_CONFIG", Flags: takeoverFlags(&cfg), Before: cmdutil.RefuseContext,
+		Usage: "list what a takeover would keep, change, drop or refuse on this host",
+		Description: "Changes nothing. PATRONI_CONFIG is the file or directory on the command line of the running " +
+			"Patroni. The exit code is 1 if anything is refused.\n" +
+			"Example: matriarch takeover check /etc/patroni/config.yml",
+		Action: func(c *cli.Context) error {
+			_, findings, err := checkPatroniHost(c, f, cfg)
+			var rows [][]string
+			for _, x := range findings {
+				rows = append(rows, []string{string(x.Verdict), string(x.Source), x.Key, x.Detail})
+			}
+			if len(rows) > 0 {
+				err = errors.Join(err, f.PrintGrid(findings, []string{"VERDICT", "SOURCE", "KEY", "DETAIL"}, rows))
+			}
+			if err == nil && f.IsTable() {
+				return f.Done("This host can be taken over.")
+			}
+			return err
+		},
+	}
+}
+
+// checkPatroniHost surveys this host, and returns all objections to its takeover. On a host that is prepared already,
+// the node's configuration file replaces cfg.
+func checkPatroniHost(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (*takeover.Host, takeover.Findings, error) {
+	if c.NArg() != 1 {
+		return nil, nil, cmdutil.Usagef("name Patroni's configuration file")
+	}
+	cfg, record, err := loadPreparedHost(f, cfg)
+	if err != nil {
+		return nil, nil, err
+	}
+	as, err := pghost.AccountFor(cfg.PostgreSQL.User, "/")
+	if err != nil {
+		return nil, nil, err
+	}
+	cfg.PostgreSQL.User, cfg.PostgreSQL.Superuser = as.Name, adoptedSuperuser
+	record.Phase, record.PGListen = takeover.StandingBy, cmp.Or(c.String("pg-listen"), record.PGListen)
+	if record.Service, err = patroni.FindService(c.Context, as, c.Args().First()); err != nil {
+		return nil, nil, err
+	}
+	h, err := takeover.OpenHost(c.Context, as, record, cfg, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	s, err := h.Survey(c.Context, takeover.SurveyRequest{WithParameters: true, WithStore: true})
+	if s.ServerError != "" {
+		err = errors.New(s.ServerError)
+	} else if err == nil {
+		err = objection.Join(s.Parameters.Validate(), checkTranslatedConfig(c.Context, h.Config))
+	}
+	for _, name := range listPossibleSecrets(s.Parameters) {
+		f.Note(name + " seems to contain a password, which Matriarch's operators and arbiters will be able to read")
+	}
+	if err := objection.Join(s.Findings.Err(), err, s.CheckPatroni()); err != nil {
+		return nil, s.Findings, fmt.Errorf("this host cannot be taken over: %w", err)
+	}
+	return h, s.Findings, nil
+}
+
+// loadPreparedHost returns the configuration and the record of an earlier prepare, or else cfg and an empty record.
+func loadPreparedHost(f *cmdutil.Factory, cfg config.Config) (_ config.Config, record takeover.Record, err error) {
+	isNew, err := config.IsUnconfigured(f.ConfigFile)
+	if err == nil && !isNew {
+		cfg, err = f.LoadConfig()
+	}
+	if err == nil {
+		cfg.StateDir, err = filepath.Abs(cfg.StateDir)
+	}
+	if err == nil {
+		record, err = takeover.ReadRecord(cfg.StateDir)
+	}
+	switch {
+	case err != nil || record.Phase == takeover.StandingBy:
+	case record.Phase == takeover.Returned:
+		err = errors.New("this host still has the files of a takeover that was undone: see 'matriarch runbook takeover'")
+	case record.HasPatroni():
+		err = errors.New("the takeover of this host has already begun: see 'matriarch status'")
+	case !isNew:
+		err = fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
+			f.ConfigFile)
+	default:
+		err = objection.Join(checkNotMember(identity.Dir(cfg.StateDir)), identity.CheckNewConfigFile(f.ConfigFile))
+	}
+	return cfg, record, err
+}
+
+// checkTranslatedConfig returns an error unless a node could run with cfg. Patroni and PostgreSQL use their ports, so
+// only the peer port is tested.
+func checkTranslatedConfig(ctx context.Context, cfg config.Config) error {
+	full := cfg.Complete()
+	full.Node.ID = uuid.NewString()
+	if err := full.Validate(); err != nil {
+		return err
+	}
+	full.API.PasswordFile = "" // The file does not exist yet.
+	errs := []error{preflight.Check(ctx, full, preflight.Options{IsNewNode: true}).Err(), identity.CheckDirectories(full)}
+	if !identity.Dir(cfg.StateDir).Exists() {
+		l, err := new(net.ListenConfig).Listen(ctx, "tcp", full.Listen)
+		if err != nil {
+			return objection.Join(append(errs, config.ListenError(err, "--listen", full.Listen))...)
+		}
+		errs = append(errs, l.Close())
+	}
+	return objection.Join(errs...)
+}
+
+func takeoverPrepareCommand(f *cmdutil.Factory) *cli.Command {
+	cfg := config.Default()
+	return &cli.Command{
+		Name: "prepare", ArgsUsage: "PATRONI_CONFIG", Before: cmdutil.RefuseContext,
+		Usage: "make this host a Matriarch node that stands by beside Patroni",
+		Description: "Writes Matriarch's configuration file from Patroni's, and changes nothing in PostgreSQL. On the " +
+			"first host it creates the cluster, and prints the command for the other hosts.\n" +
+			"Example: matriarch takeover prepare /etc/patroni/config.yml",
+		Flags: slices.Concat([]cli.Flag{cmdutil.StringFlag("join", "`HOST:PORT` of the host that was prepared first")},
+			cmdutil.TokenFlags("the `TOKEN` that the first host printed"), takeoverFlags(&cfg)),
+		Action: func(c *cli.Context) error {
+			h, _, err := checkPatroniHost(c, f, cfg)
+			if err != nil {
+				return err
+			}
+			return prepareHost(c, f, h)
+		},
+	}
+}
+
+// prepareHost writes the node's files. The record comes before the identity, so that a node never runs without it, and
+// the configuration file comes last.
+func prepareHost(c *cli.Context, f *cmdutil.Factory, h *takeover.Host) (err error) {
+	dir := identity.Dir(h.Config.StateDir)
+	result := preparedHost{Config: f.ConfigFile, isRepeated: dir.Exists()}
+	switch {
+	case result.isRepeated:
+		err = saveTakeoverFiles(c.Context, h)
+	case c.IsSet("join") || c.IsSet("token") || c.IsSet("token-file"):
+		err = joinTakeover(c, h)
+	default:
+		result.Token, err = bootstrapTakeover(c.Context, f, h)
+		result.Join = ops.JoinForShell([]string{
+			"matriarch", "takeover", "prepare", h.Record.Service.ConfigPath, "--join", h.Config.Complete().Advertise,
+			"--token", result.Token,
+		})
+	}
+	if err != nil {
+		return err
+	}
+	id, err := dir.Load()
+	if err != nil {
+		return err
+	}
+	if token, err := cmdutil.ReadToken(c); err == nil && token.ClusterID != id.ClusterID {
+		return fmt.Errorf("this host was prepared for another cluster than the token's: stop matriarch, and delete %s "+
+			"and %s", dir, f.ConfigFile)
+	}
+	h.Config.Node.ID, result.Node = string(id.NodeID), id.Name
+	if err := saveConfig(h.Config, f.ConfigFile); err != nil {
+		return fmt.Errorf("could not write the configuration file: %w", err)
+	}
+	return f.Print(result, result.render)
+}
+
+// preparedHost is the result of takeover prepare.
+type preparedHost struct {
+	Node   string `json:"node"`
+	Config string `json:"config"`
+	Token  string `json:"token,omitempty"`
+	Join   string `json:"join,omitempty"` // the command for the other hosts
+
+	isRepeated bool
+}
+
+func (p preparedHost) render(w tty.Stream) {
+	fmt.Fprintf(w, "%s is prepared, and Patroni still manages PostgreSQL\nconfiguration  %s\n", p.Node, p.Config)
+	if p.isRepeated {
+		fmt.Fprintln(w, "restart it with  systemctl restart matriarch\n'matriarch token create' gives a new token")
+		return
+	}
+	fmt.Fprintln(w, "start it with  systemctl enable --now matriarch")
+	if p.Join != "" {
+		fmt.Fprintf(w, "\nthen, on every other host, within 24 hours:\n  %s\n", p.Join)
+	}
+}
+
+func bootstrapTakeover(ctx context.Context, f *cmdutil.Factory, h *takeover.Host) (token string, err error) {
+	if h.Config.Node.Group != 0 {
+		return "", errors.New("this host is a Citus worker: prepare a host of the coordinator first, and then run the " +
+			"command that it prints")
+	}
+	const tokenUses = 1000
+	opts := bootstrapOptions{settings: fsm.DefaultSettings(), tokenTTL: 24 * time.Hour, tokenUses: tokenUses}
+	s, scope := &opts.settings, h.Effective["scope"]
+	s.Name, s.Citus, s.Databases = scope, h.Config.Citus.Enabled, nil
+	s.PostgresTLS, s.ClosedByDefault = fsm.LinksOff, false // The present clients keep their access.
+	h.Config.Node.ID = uuid.NewString()
+	first, err := newFirstNode(f, h.Config.Complete(), opts)
+	if err != nil {
+		return "", err
+	}
+	first.id.Fixed, first.command.PatroniScope = identity.FixedKeysOf(h.Config), scope
+	if err := ops.AsError(fsm.NewState().Simulate(f.Now(), first.command)); err != nil {
+		return "", fmt.Errorf("cannot create the cluster: %w", err)
+	}
+	if err := saveTakeoverFiles(ctx, h); err != nil {
+		return "", err
+	}
+	return first.token.Text, first.write(identity.Dir(h.Config.StateDir))
+}
+
+func joinTakeover(c *cli.Context, h *takeover.Host) error {
+	dir := identity.Dir(h.Config.StateDir)
+	token, err := cmdutil.ReadToken(c)
+	pending, pendingErr := loadPendingJoin(dir)
+	if err := cmp.Or(err, pendingErr); err != nil {
+		return err
+	}
+	h.Config.Node.ID = pending.NodeID
+	request, err := newJoinRequest(h.Config.Complete(), pending, h.Adopter.Host.Tools.Version.Major())
+	if err != nil {
+		return err
+	}
+	request.PatroniScope = h.Effective["scope"]
+	discard, err := pending.save(dir)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(c.Context, joinTimeout)
+	defer cancel()
+	network := transport.TCP{Source: transport.SourceOf(h.Config.Listen)}
+	response, err := transport.Join(ctx, network, cmp.Or(c.String("join"), token.Server), token, request)
+	if err != nil {
+		if transport.ProvesNodeNotAdded(err) {
+			discard()
+		}
+		return err
+	}
+	if err := saveTakeoverFiles(c.Context, h); err != nil {
+		return err
+	}
+	return applyJoinResponse(dir, &h.Config, pending, response)
+}
+
+// saveTakeoverFiles writes the record of the takeover, the password of the REST API, and the drop-ins for systemd.
+func saveTakeoverFiles(ctx context.Context, h *takeover.Host) error {
+	server, stateDir := h.Adopter.Host, h.Config.StateDir
+	var adoption pghost.AdoptionRecord // The node must know the path of postgresql.conf when it starts.
+	serverDirs := []string{filepath.Dir(server.DataDir)}
+	if h.Record.ConfFile != server.DataPath("postgresql.conf") {
+		adoption.ConfigFile, serverDirs = h.Record.ConfFile, append(serverDirs, filepath.Dir(h.Record.ConfFile))
+	}
+	if err := server.WriteAdoptionRecord(adoption); err != nil {
+		return err
+	}
+	if password := h.Effective["restapi.authentication.password"]; password != "" && h.Config.API.PasswordFile != "" {
+		if err := renameio.WriteFile(h.Config.API.PasswordFile, []byte(password), 0o600); err != nil {
+			return fmt.Errorf("could not save the password of the REST API: %w", err)
+		}
+	}
+	if err := h.Record.Service.InstallDropIns(ctx, takeover.MarkerFile(stateDir), serverDirs...); err != nil {
+		return err
+	}
+	return h.Record.Save(stateDir)
+}

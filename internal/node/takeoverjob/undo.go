@@ -1,0 +1,229 @@
+package takeoverjob
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/patroni"
+	"matriarch/internal/poll"
+	"matriarch/internal/takeover"
+	"matriarch/pgmanager/adopt"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/settings"
+)
+
+// startPatroni gives the running server and the HTTP port back to Patroni.
+func (r stepRunner) startPatroni(ctx context.Context) error {
+	h := r.host
+	if r.IsManaging() {
+		if err := r.stopAgent(ctx); err != nil {
+			return err
+		}
+	}
+	mustStart := h.Status == nil && r.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared
+	if mustStart && h.Record.WasManaged && h.Record.Phase != takeover.Returned {
+		if err := r.restoreConfiguration(ctx); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(settings.RemoveMemberRules(r.pg.Host),
+		host.RemoveRunFile(takeover.MarkerFile(r.env.Config.StateDir))); err != nil {
+		return err
+	}
+	if mustStart {
+		if err := r.launchPatroni(ctx); err != nil {
+			return err
+		}
+	}
+	h.Record.Role = takeover.Role{}
+	return r.enterPhase(takeover.Returned)
+}
+
+// stopAgent ends all jobs that manage the server. Fencing is suspended first, or the sentinel would stop a primary
+// whose lease is no longer renewed. That is safe, because the state machine grants no lease during an undo.
+func (r stepRunner) stopAgent(ctx context.Context) error {
+	g, self := r.state.Groups[r.env.Group()], r.env.Self.NodeID
+	pid, isRunning := r.pg.Host.Postmaster.Running()
+	if !isRunning && g.HasHolder() {
+		return errServerStopped
+	}
+	if g.HasHolder() {
+		err := poll.Until(ctx, poll.Interval, func() (bool, error) { return r.Sentinel.Status().FencingSuspended, nil })
+		if err != nil {
+			return fmt.Errorf("the agent has not entered maintenance mode: %w", err)
+		}
+	}
+	r.host.Record.Role = takeover.Role{Postmaster: pid, IsPrimary: g.LastHolder == self, IsSynchronous: g.Sync.Has(self)}
+	if err := r.enterPhase(takeover.Released); err != nil {
+		return err
+	}
+	r.endManaging()
+	r.managingLoops.Lock()
+	defer r.managingLoops.Unlock()
+	return nil
+}
+
+var errServerStopped = errors.New("PostgreSQL is not running, and Patroni must find it running: start it with pg_ctl")
+
+// restoreConfiguration makes the server use Patroni's postgresql.conf again, without interrupting replication.
+func (r stepRunner) restoreConfiguration(ctx context.Context) error {
+	server, record := r.pg.Host, r.host.Record
+	if err := r.Sentinel.SuspendFencing(ctx); err != nil { // A group without a lease is not in maintenance mode.
+		return err
+	}
+	var upstream []pgconf.Setting
+	if _, isRunning := server.Postmaster.Running(); isRunning && server.HasStandbySignal() {
+		for _, name := range []string{"primary_conninfo", "primary_slot_name"} {
+			value, err := r.host.RunSQL(ctx, "SHOW "+name+";\n")
+			if err != nil {
+				return err
+			}
+			upstream = append(upstream, pgconf.Setting{Name: name, Value: value})
+		}
+	} else if r.state.Groups[r.env.Group()].HasHolder() {
+		if !isRunning {
+			return errServerStopped
+		}
+		if _, err := r.host.RunSQL(ctx, r.buildPrimarySQL()); err != nil {
+			return err
+		}
+	} else if !server.Exists(server.ManagedFile()) {
+		return nil // The agent was still waiting for its first lease, and has configured nothing.
+	}
+	_, err := server.EditFile(record.ConfFile, func([]byte) []byte { return restoreConf(record.Conf, upstream) })
+	if err != nil {
+		return err
+	}
+	archiveCommand, _ := r.pg.Settings.UserArchiveCommands()
+	err = server.WriteRunFile(server.ManagedFile(), buildLastManagedFile(archiveCommand), host.PostgresReadable)
+	return errors.Join(err, server.Postmaster.SignalReload())
+}
+
+// buildPrimarySQL returns the statements that let standbys return to Patroni's names without stalling or weakening
+// commits. A starting Patroni empties synchronous_standby_names for a while, so ALTER SYSTEM pins a value that has both
+// names of each standby.
+func (r stepRunner) buildPrimarySQL() string {
+	var sql strings.Builder
+	var patroniNames, ownNames []string
+	usesSlots := r.host.Effective["postgresql.use_slots"] == "" || r.host.Effective.IsTrue("postgresql.use_slots")
+	for _, n := range r.state.Members(r.env.Group()) {
+		if n.ID == r.env.Self.NodeID || r.members[n.ID] == "" {
+			continue
+		}
+		if usesSlots {
+			fmt.Fprintf(&sql, "SELECT pg_create_physical_replication_slot(%s, true) WHERE NOT EXISTS (SELECT FROM "+
+				"pg_replication_slots WHERE slot_name = %[1]s);\n", pgconf.QuoteLiteral(patroni.SlotName(r.members[n.ID])))
+		}
+		if takeover.MayBeSynchronous(n) {
+			patroniNames = append(patroniNames, r.members[n.ID])
+			ownNames = append(ownNames, pgconf.AppName(n, r.state.Groups[n.Group].Epoch))
+		}
+	}
+	if policy := r.host.Policy.NewGroup(); policy.Mode != fsm.Off && len(ownNames) > 0 {
+		names := pgconf.FirstSyncNames(min(policy.RequiredStandbys(), len(ownNames)), append(patroniNames, ownNames...))
+		fmt.Fprintf(&sql, "ALTER SYSTEM SET synchronous_standby_names = %s;\n", pgconf.QuoteLiteral(names))
+	}
+	return sql.String()
+}
+
+// restoreConf returns Patroni's saved postgresql.conf, with upstream in the place of the settings that belonged to the
+// server's role at that time.
+func restoreConf(saved []byte, upstream []pgconf.Setting) (conf []byte) {
+	roleSettings := []string{"synchronous_standby_names", "primary_conninfo", "primary_slot_name"}
+	kept := slices.DeleteFunc(pgconf.ParseFile(saved), func(s pgconf.Setting) bool {
+		return slices.Contains(roleSettings, s.Name)
+	})
+	conf = []byte("# Restored by 'matriarch takeover undo'. Patroni will overwrite this file.\n")
+	for _, s := range append(kept, upstream...) {
+		conf = fmt.Appendf(conf, "%s = %s\n", s.Name, pgconf.QuoteSetting(s.Value))
+	}
+	return conf
+}
+
+// buildLastManagedFile returns the settings of a server that Matriarch started, for the time until Patroni restarts it.
+// Such a server has archive_mode=always, so it needs an archive_command, which must archive only on a primary.
+func buildLastManagedFile(archiveCommand string) []byte {
+	command := "true"
+	if archiveCommand != "" {
+		command = "test -f standby.signal && exit 0; " + archiveCommand
+	}
+	return []byte("archive_command = " + pgconf.QuoteSetting(command) + "\n")
+}
+
+// launchTimeout limits how long the node answers health checks for a Patroni that is starting.
+const launchTimeout = 30 * time.Second
+
+// launchPatroni starts Patroni, and gives up the HTTP port as late as possible. If that was too late, Patroni exits,
+// and is started once more. If Patroni does not come up, the node answers health checks again.
+func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
+	service, as := r.host.Record.Service, r.host.Account
+	logFile := filepath.Join(r.env.Config.StateDir, "patroni.log")
+	for range 2 {
+		if err = service.Start(ctx, as, logFile); err != nil {
+			break
+		}
+		launchCtx, cancel := context.WithTimeout(ctx, launchTimeout)
+		err = service.AwaitFirstSocket(launchCtx, as)
+		if cancel(); err != nil {
+			break
+		}
+		r.Port.Unbind()
+		_ = poll.Until(ctx, poll.Interval, func() (bool, error) {
+			_, err = r.host.Client.FetchStatus(ctx)
+			return err == nil || !service.IsRunning(as), nil
+		})
+		if err == nil || service.IsRunning(as) {
+			return err
+		}
+	}
+	if service.Unit != "" {
+		logFile = "'journalctl -u " + service.Unit + "'"
+	}
+	return errors.Join(fmt.Errorf("%w: see %s", err, logFile), r.Port.Bind())
+}
+
+// unpinSync removes the pinned synchronous_standby_names as soon as Patroni has written its own value.
+func (r stepRunner) unpinSync(ctx context.Context) error {
+	const isWaitingSQL = `SELECT bool_and(sourcefile LIKE '%/postgresql.auto.conf') FROM pg_file_settings
+		WHERE name = 'synchronous_standby_names' AND setting NOT IN ('', '*');` + "\n"
+	err := poll.Until(ctx, 3*poll.Interval, func() (bool, error) {
+		isWaiting, err := r.host.RunSQL(ctx, isWaitingSQL)
+		return isWaiting != "t", err
+	})
+	if err != nil {
+		return fmt.Errorf("synchronous_standby_names is still missing from Patroni's postgresql.conf: %w", err)
+	}
+	_, err = r.host.RunSQL(ctx, "ALTER SYSTEM RESET synchronous_standby_names;\nSELECT pg_reload_conf();\n")
+	return err
+}
+
+func (r stepRunner) resumePatroni(ctx context.Context) error {
+	return r.host.Client.SetPause(ctx, false)
+}
+
+// removeAccess drops Matriarch's slots, and disables its roles. The roles are not dropped, because they may own
+// objects in any database.
+func (r stepRunner) removeAccess(ctx context.Context) error {
+	server := r.pg.Host
+	if r.host.Record.WasManaged {
+		if err := r.dropSlots(ctx, "starts_with(slot_name, "+pgconf.QuoteLiteral(pgconf.SlotPrefix)+")"); err != nil {
+			return err
+		}
+	}
+	_, err := r.host.RunSQL(ctx, fmt.Sprintf(`SET citus.enable_ddl_propagation = off;
+		SELECT format('ALTER ROLE %%I NOLOGIN NOSUPERUSER NOREPLICATION PASSWORD NULL', rolname) FROM pg_roles
+		WHERE NOT pg_is_in_recovery() AND (rolname IN (%s, %s) OR rolname IN (%s, %s) AND
+			shobj_description(oid, 'pg_authid') = %s) \gexec`+"\n",
+		pgconf.QuoteLiteral(pgconf.ManagerRole), pgconf.QuoteLiteral(pgconf.ProbeRole),
+		pgconf.QuoteLiteral(server.Superuser), pgconf.QuoteLiteral(server.ReplicationUser),
+		pgconf.QuoteLiteral(adopt.RoleComment)))
+	r.pg.Sessions.Close()
+	return err
+}

@@ -1,0 +1,52 @@
+package takeoverops
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/ops"
+	"matriarch/internal/view"
+)
+
+// Finish restarts each server that Patroni started, so that the sentinel becomes its parent process. Standbys restart
+// first, and each primary keeps its role.
+func Finish(ctx context.Context, r *ops.Runner, st view.Status, o Options) error {
+	p, err := newProcedure(ctx, r, st, o)
+	if err != nil || p.stage() == fsm.TakeoverFinished {
+		return err
+	}
+	if p.stage() != fsm.TakeoverBegun {
+		return ops.Refusef("the takeover is in stage %q: 'matriarch status' shows the next command", p.stage())
+	}
+	plan, err := p.PlanRestart(ctx, p.state, ops.RestartOptions{
+		Groups: p.state.GroupIDs(), OnlyAdopted: true, RequireHealthy: true, Timeout: o.Timeout,
+		OnStandby: func(res ops.StandbyRestart) { p.Notifyf("restarted the standby %s", res.Node.Name) },
+		OnPrimary: func(id fsm.GroupID, _ fsm.Operation) {
+			p.Notifyf("restarted the primary %s", p.state.Name(p.state.Groups[id].Lease.Holder))
+		},
+	})
+	if err != nil {
+		return err
+	}
+	question := "No server needs a restart. The takeover will be recorded as finished."
+	if names := plan.ServerNames(); len(names) > 0 {
+		question = "PostgreSQL will restart on " + strings.Join(names, ", then ") + ". A restart ends the server's sessions."
+	}
+	if err := p.Confirmf("%s", question); err != nil {
+		return err
+	}
+	if err := plan.Run(ctx); err != nil {
+		return err
+	}
+	err = p.awaitState(ctx, func(view.Status) error {
+		return expect(!slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool {
+			return n.Report.Conditions.Has(fsm.WeakFence)
+		}), "a server has not been restarted: see 'matriarch status'")
+	})
+	if err != nil {
+		return err
+	}
+	return p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverFinished})
+}

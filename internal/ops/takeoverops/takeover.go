@@ -1,0 +1,178 @@
+// Package takeoverops has the procedures that move a Patroni cluster to Matriarch and back (decision 113). Each
+// procedure continues from the stage in the cluster state, so it can be interrupted and repeated.
+package takeoverops
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/objection"
+	"matriarch/internal/ops"
+	"matriarch/internal/poll"
+	"matriarch/internal/takeover"
+	"matriarch/internal/view"
+)
+
+// Options are the options of all procedures.
+type Options struct {
+	Timeout time.Duration // for each wait
+	Clones  []string      // the names of the standbys whose data Begin replaces
+	// AllowNoMajority lets Begin proceed with fewer than three nodes, which cannot fail over.
+	AllowNoMajority bool
+}
+
+// procedure is one run of Begin, Finish or Undo.
+type procedure struct {
+	*ops.Runner
+	Options
+	state *fsm.State
+	hosts takeover.Surveys // the newest surveys of the database nodes that answered
+}
+
+func newProcedure(ctx context.Context, r *ops.Runner, st view.Status, o Options) (*procedure, error) {
+	switch {
+	case o.Timeout <= 0:
+		return nil, ops.BadOptionf("--timeout must be positive")
+	case st.State.Cluster.Takeover.Stage == "":
+		return nil, ops.Refusef("this cluster was not created by 'matriarch takeover prepare'")
+	}
+	return &procedure{Runner: r, Options: o, state: st.State}, admin.CheckMaySubmit(ctx, r.Client, fsm.TakeoverMove{})
+}
+
+func (p *procedure) stage() fsm.TakeoverStage { return p.state.Cluster.Takeover.Stage }
+
+// enterStage commits the next stage, and waits until p.state shows it.
+func (p *procedure) enterStage(ctx context.Context, move fsm.TakeoverMove) error {
+	move.From, move.By = p.stage(), p.By
+	if err := p.Submit(ctx, move); err != nil {
+		return err
+	}
+	return p.awaitState(ctx, func(view.Status) error {
+		if p.stage() != move.To {
+			return fmt.Errorf("the takeover is in stage %q, not %q", p.stage(), move.To)
+		}
+		return nil
+	})
+}
+
+// retry calls check until it succeeds or the timeout expires, and returns the last error.
+func (p *procedure) retry(ctx context.Context, check func() error) (err error) {
+	waitErr := poll.Within(ctx, p.Timeout, func(context.Context) (bool, error) {
+		err = check()
+		return err == nil, nil
+	})
+	if err == nil {
+		return waitErr
+	}
+	return err
+}
+
+// awaitState refreshes p.state until check succeeds.
+func (p *procedure) awaitState(ctx context.Context, check func(view.Status) error) error {
+	return p.retry(ctx, func() error {
+		st, err := p.Client.Cluster(ctx)
+		if err != nil {
+			return err
+		}
+		if st.State.Index >= p.state.Index {
+			p.state = st.State
+		}
+		return check(st)
+	})
+}
+
+// callEach calls f for all items concurrently, and joins the errors.
+func callEach[T any](items []T, f func(int, T) error) error {
+	errs := make([]error, len(items))
+	var calls sync.WaitGroup
+	for i, item := range items {
+		calls.Go(func() { errs[i] = f(i, item) })
+	}
+	calls.Wait()
+	return objection.Join(errs...)
+}
+
+// survey returns the surveys of the nodes that answer, and the errors of the others.
+func (p *procedure) survey(ctx context.Context, r takeover.SurveyRequest, nodes ...fsm.Node) (takeover.Surveys, error) {
+	all := make(takeover.Surveys, len(nodes))
+	err := callEach(nodes, func(i int, n fsm.Node) (err error) {
+		if all[i], err = admin.TakeoverSurvey.Send(ctx, p.Client, n, r); err == nil {
+			all[i].Node = n
+		}
+		return err
+	})
+	return all.Select(func(s takeover.Survey) bool { return s.Node.ID != "" }), err
+}
+
+// awaitHosts surveys each of the hosts until check accepts its survey.
+func (p *procedure) awaitHosts(ctx context.Context, check func(takeover.Survey) error, hosts ...takeover.Survey) error {
+	return callEach(hosts, func(_ int, host takeover.Survey) error {
+		return p.retry(ctx, func() error {
+			surveys, err := p.survey(ctx, takeover.SurveyRequest{}, host.Node)
+			if err == nil {
+				err = check(surveys[0])
+			}
+			if err != nil {
+				poll.Sleep(ctx, 2*poll.Interval) // A survey runs psql, and queries Patroni's store.
+			}
+			return err
+		})
+	})
+}
+
+// runStep carries out a step on the hosts concurrently.
+func (p *procedure) runStep(ctx context.Context, step takeover.Step, hosts ...takeover.Survey) error {
+	return callEach(hosts, func(_ int, host takeover.Survey) error {
+		request := takeover.StepRequest{Step: step, Members: p.hosts.InGroup(host.Node.Group).MemberNames()}
+		_, err := admin.TakeoverStep.Send(ctx, p.Client, host.Node, request)
+		return err
+	})
+}
+
+func runsPatroni(s takeover.Survey) bool { return s.Patroni != nil }
+
+// requestPause pauses or resumes each group through one of its running Patronis.
+func (p *procedure) requestPause(ctx context.Context, isPaused bool) error {
+	step := takeover.ResumePatroni
+	if isPaused {
+		step = takeover.PausePatroni
+	}
+	return callEach(p.state.GroupIDs(), func(_ int, id fsm.GroupID) (err error) {
+		for _, host := range p.hosts.InGroup(id).Select(runsPatroni) {
+			if err = p.runStep(ctx, step, host); err == nil {
+				break
+			}
+		}
+		return err
+	})
+}
+
+// setPause pauses or resumes all groups, and waits until every running Patroni has noticed.
+func (p *procedure) setPause(ctx context.Context, isPaused bool) error {
+	if err := p.requestPause(ctx, isPaused); err != nil {
+		return err
+	}
+	return p.awaitHosts(ctx, func(s takeover.Survey) error {
+		return expect(runsPatroni(s) && s.Patroni.IsPaused == isPaused, "Patroni on %s has not seen pause: %t",
+			s.Node.Name, isPaused)
+	}, p.hosts.Select(runsPatroni)...)
+}
+
+// expect returns a formatted error unless the condition is true.
+func expect(condition bool, format string, args ...any) error {
+	if condition {
+		return nil
+	}
+	return fmt.Errorf(format, args...)
+}
+
+func refuseIfError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return ops.Refusef("nothing was changed: %v", err)
+}

@@ -1,0 +1,85 @@
+package takeover
+
+import "strings"
+
+// keyRule gives the verdict about some of Patroni's keys, whatever their values are.
+type keyRule struct {
+	keys    string // separated by blanks; each also covers the keys below it
+	verdict Verdict
+	detail  string
+}
+
+// postgresqlRules cover the section postgresql, which both the file and the dynamic configuration can have.
+var postgresqlRules = []keyRule{
+	{"postgresql.pg_hba postgresql.pg_ident", Kept, "the lines in the server's file go into the cluster state"},
+	{"postgresql.custom_conf", Kept, "postgresql.conf still includes the file"},
+	{"postgresql.callbacks", Kept, "hooks.patroni; the role is always called primary, never master"},
+	{"postgresql.pre_promote postgresql.before_stop", Changed, "becomes a hook, which hooks.timeout limits to 10s"},
+	{"postgresql.basebackup.max-rate", Kept, "replica_max_rate"},
+	{"postgresql.basebackup.waldir", Kept, "postgresql.wal_dir"},
+	{"postgresql.use_pg_rewind", Dropped, "a diverged server is always rewound, and its WAL is saved first"},
+	{"postgresql.use_slots", Dropped, "every standby has a replication slot"},
+	{
+		"postgresql.remove_data_directory_on_rewind_failure postgresql.remove_data_directory_on_diverged_timelines",
+		Dropped, "the server is cloned, and its data is renamed; see the setting rewind_failure",
+	},
+	{
+		"postgresql.create_replica_methods postgresql.basebackup postgresql.pgbackrest postgresql.wal_g " +
+			"postgresql.wal_e", Dropped, "clones use pg_basebackup; see the setting replica_sources",
+	},
+	{
+		"postgresql.authentication postgresql.pgpass postgresql.use_unix_socket postgresql.use_unix_socket_repl",
+		Dropped, "Matriarch has its own roles; Patroni's roles remain",
+	},
+	{"postgresql.bin_name", Refused, "PostgreSQL's programs must have their usual names"},
+}
+
+// localRules cover Patroni's configuration file. The first rule that covers a key applies.
+var localRules = append([]keyRule{
+	{"scope", Kept, "the cluster's name"},
+	{"name", Kept, "node.name"},
+	{"citus.group", Kept, "node.group"},
+	{"citus.database", Kept, "databases"},
+	{"tags", Kept, "node.tags"},
+	{"restapi.listen restapi.connect_address restapi.certfile restapi.keyfile", Kept, "api"},
+	{"restapi.cafile restapi.verify_client", Changed, "health checks need no client certificate"},
+	{"restapi.authentication", Changed, "works only over HTTPS, and changes need api.writes: on"},
+	{"restapi.allowlist restapi.allowlist_include_members", Dropped, "the API accepts no changes; see api.writes"},
+	{"restapi.keyfile_password", Refused, "use an unencrypted key"},
+	{"postgresql.listen postgresql.connect_address postgresql.data_dir postgresql.bin_dir", Kept, "postgresql"},
+	{"postgresql.config_dir", Kept, "postgresql.conf stays in that directory"},
+	{"watchdog.mode watchdog.device", Changed, "sentinel.watchdog; armed from the next promotion or restart on"},
+	{"log.level", Kept, "log.level"},
+	{"log", Dropped, "Matriarch logs to standard error, which is the journal under systemd"},
+	{"bootstrap", Dropped, "applies only to a new cluster"},
+	{"ctl", Dropped, "see 'matriarch login'"},
+	{"namespace etcd etcd3 consul zookeeper exhibitor", Dropped, "only 'takeover undo' still needs the store"},
+	{"raft", Refused, "this store stops together with Patroni, so there would be no safe way back"},
+	{"kubernetes", Refused, "stopping Patroni would stop its pod"},
+}, postgresqlRules...)
+
+// dynamicRules cover the configuration in Patroni's store.
+var dynamicRules = append([]keyRule{
+	{"synchronous_mode", Kept, "mode"},
+	{"synchronous_mode_strict", Kept, "strict"},
+	{"synchronous_node_count maximum_lag_on_syncnode member_slots_ttl", Kept, "the setting of the same name"},
+	{"maximum_lag_on_failover", Kept, "maximum_lag"},
+	{"failsafe_mode", Kept, "failsafe"},
+	{"primary_start_timeout master_start_timeout", Changed, "restart_wait; a synchronous group waits at most 10s"},
+	{"slots", Kept, "a permanent slot"},
+	{"ignore_slots", Dropped, "Matriarch leaves all other slots alone"},
+	{"ttl loop_wait retry_timeout", Dropped, "Matriarch has its own timing; see the setting ttl"},
+	{"pause", Dropped, "the takeover pauses Patroni"},
+	{"standby_cluster", Refused, "Matriarch has no standby clusters"},
+}, postgresqlRules...)
+
+func findRule(rules []keyRule, key string) keyRule {
+	for _, rule := range rules {
+		for path := range strings.FieldsSeq(rule.keys) {
+			if key == path || strings.HasPrefix(key, path+".") {
+				return rule
+			}
+		}
+	}
+	return keyRule{key, Dropped, "Matriarch has no such setting"}
+}

@@ -1,0 +1,27 @@
+package view
+
+import "matriarch/fsm"
+
+// checkTakeover reports a takeover from Patroni that has not been finished.
+func (f *problemFinder) checkTakeover() {
+	switch f.st.State.Cluster.Takeover.Stage {
+	case fsm.TakeoverPrepared:
+		f.addForCluster(problemNotManaging, "Patroni manages the servers, and the takeover is prepared")
+	case fsm.TakeoverStopping, fsm.TakeoverAdopting:
+		f.addForCluster(problemTakeoverIncomplete, "the takeover from Patroni is incomplete: failover is off")
+	case fsm.TakeoverBegun:
+		f.addForCluster("takeover-unfinished", "the takeover from Patroni is not finished")
+	case fsm.TakeoverUndoing:
+		f.addForCluster(problemTakeoverIncomplete, "the return to Patroni is incomplete: failover may be off").
+			Step.Command = "matriarch takeover undo"
+	case fsm.TakeoverUndone:
+		f.addForCluster(problemNotManaging, "Patroni manages the servers, because the takeover was undone").
+			Step = NextStep{"remove Matriarch from the hosts", "{runbook}"}
+	case fsm.TakeoverFinished:
+	}
+}
+
+// isRelevantWithoutServers reports whether a problem is meaningful while the nodes do not observe their servers.
+func (p Problem) isRelevantWithoutServers() bool {
+	return p.Runbook == "takeover" || p.Code == "node-silent" || p.Code == ProblemStaleState
+}
