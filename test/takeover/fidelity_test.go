@@ -13,7 +13,6 @@ import (
 
 	"matriarch/internal/takeover"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/soak"
 )
 
@@ -103,7 +102,7 @@ func TestCertificatesSlotsAndRulesSurviveSwitchovers(t *testing.T) {
 	l := startLab(t, labOptions{dynamic: synchronous + "slots: {dr_site: {type: physical}}", local: issueCertificate})
 	first, walDir := l.members[0], l.makeDir(filepath.Join(l.Dir, "received"))
 	l.query(first, "CREATE ROLE legacy LOGIN PASSWORD 'super-secret'")
-	l.spawn(walDir+".out", l.asPostgres(filepath.Join(pgtest.Bin(), "pg_receivewal"), "-D", walDir, "--slot", "dr_site",
+	l.spawn(walDir+".out", l.asPostgres(l.tools.Path("pg_receivewal"), "-D", walDir, "--slot", "dr_site",
 		"-d", "postgres://replicator:replication-secret@"+l.haproxy))
 	l.prepare()
 	l.begin()

@@ -18,6 +18,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/internal/demo/workload"
+	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
 )
@@ -29,6 +30,7 @@ type lab struct {
 	*cluster.Cluster
 	members       []*cluster.Node
 	etcd, haproxy string // addresses
+	tools host.Tools
 	writer        *workload.Writer
 }
 
@@ -93,7 +95,7 @@ func (l *lab) must(err error) {
 func startLab(t *testing.T, o labOptions) *lab {
 	t.Helper()
 	t.Parallel()
-	l := &lab{Cluster: cluster.New(t)}
+	l := &lab{Cluster: cluster.New(t), tools: pgtest.Tools(t)}
 	if l.DataSubdir = "patroni"; o.groups == nil {
 		o.groups = []int{0, 0, 0}
 	}
@@ -167,7 +169,7 @@ func (l *lab) makeDir(path string) string {
 
 func (l *lab) writePatroniFile(n *cluster.Node, o labOptions) {
 	values := strings.NewReplacer("{name}", n.Name, "{etcd}", l.etcd, "{api}", n.API(), "{pg}", n.PG(),
-		"{dir}", l.makeDir(patroniDir(n)), "{bin}", pgtest.Bin(), "{group}", fmt.Sprint(n.Group),
+		"{dir}", l.makeDir(patroniDir(n)), "{bin}", l.tools.Dir, "{group}", fmt.Sprint(n.Group),
 		"{archive}", l.makeDir(l.archiveDir(n.Group)))
 	parse := func(text string) map[string]any {
 		document := map[string]any{}
@@ -379,7 +381,7 @@ func (l *lab) startNode(n *cluster.Node) {
 // takeover runs a subcommand of takeover on the last member.
 func (l *lab) takeover(args ...string) {
 	l.T.Helper()
-	l.run(l.members[len(l.members)-1], slices.Concat([]string{"takeover"}, args, []string{"--yes"})...)
+	l.run(l.members[len(l.members)-1], slices.Concat([]string{"takeover"}, args, []string{"--yes", "--timeout", "60s"})...)
 }
 
 func (l *lab) awaitHealthy() {
