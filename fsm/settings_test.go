@@ -84,7 +84,7 @@ func TestInvalidSettingsAreRefused(t *testing.T) {
 	for _, bad := range []string{
 		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB",
 		"leader_avoid=perhaps", "databases=,", "databases=a,a",
-		"databases=postgres", "databases=a;b", "default_mode=sync", "degrade_after=1ms",
+		"databases=template1", "databases=a;b", "default_mode=sync", "degrade_after=1ms",
 		"backup=barman", "backup=backup.sh", "backup=", "backup_name=shop", "backup_name=%g-%g", "backup_name=%x-%g",
 		"backup_name=a/%g", "backup_at=25:00", "backup_at=1", "backup_at=",
 		"backup_full_every=1m", "backup_keep=0", "backup_keep=many", "restore_test_every=1s",

@@ -274,7 +274,7 @@ func parseDatabases(v string) ([]string, error) {
 		case !databaseName.MatchString(name):
 			return nil, fmt.Errorf("database name %q must have 1 to 63 lower-case letters, digits and underscores, "+
 				"and not start with a digit", name)
-		case name == "postgres" || name == "template0" || name == "template1":
+		case name == "template0" || name == "template1":
 			return nil, fmt.Errorf("database %s is reserved by PostgreSQL: choose another name", name)
 		case slices.Contains(out, name):
 			return nil, fmt.Errorf("database %s is listed twice", name)

@@ -177,7 +177,8 @@ func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.C
 	if err == nil {
 		err = p.pg.PassSyncBarrier(ctx, t, x.Conf)
 	}
-	if err != nil || t.Group.IsOpen() {
+	// Standbys that still log in as Patroni's role can connect only to an open primary, so no commit may wait for them.
+	if err != nil || t.Group.IsOpen() || t.Group.InheritedSync != nil {
 		return wrapError("could not verify that the synchronous standbys have all WAL", err)
 	}
 	return wrapError("could not complete the first commit after promotion", p.pg.MakeFirstCommit(ctx, x.Epoch))

@@ -11,6 +11,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"matriarch/internal/account"
@@ -30,6 +31,9 @@ type Status struct {
 	IsPaused          bool     `json:"pause"` // This member has seen the pause.
 	HasPendingRestart bool     `json:"pending_restart"`
 	Members           []Member `json:"members"`
+	Program           struct {
+		Version string `json:"version"`
+	} `json:"patroni"`
 
 	ScheduledRestart    json.RawMessage `json:"scheduled_restart,omitempty"`
 	ScheduledSwitchover json.RawMessage `json:"scheduled_switchover,omitempty"`
@@ -52,6 +56,10 @@ func (s Status) Leader() string {
 	}
 	return ""
 }
+
+// ManagesCitusSecondaries reports whether Patroni keeps rows for standbys in pg_dist_node. It supports Citus since
+// version 3, and these rows since version 4.
+func (s Status) ManagesCitusSecondaries() bool { return !strings.HasPrefix(s.Program.Version, "3.") }
 
 // FetchStatus combines the answers to GET /cluster and GET /patroni.
 func (c Client) FetchStatus(ctx context.Context) (s Status, err error) {

@@ -1,7 +1,6 @@
 package takeover
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -17,11 +16,12 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 	verdicts := map[string]keyRule{}
 	set := func(name string, verdict Verdict, detail string) { verdicts[name] = keyRule{name, verdict, detail} }
 	for key := range keys {
-		if name, isParameter := cutParameterName(key); isParameter && a.IsConfigured(name) {
-			set(name, Kept, "")
-		} else if isParameter {
+		if name, isParameter := cutParameterName(key); isParameter {
 			set(name, Dropped, "Patroni does not apply it to this server")
 		}
+	}
+	for _, name := range a.ListConfigured() {
+		set(name, Kept, "")
 	}
 	for _, name := range a.Dropped {
 		set(name, Dropped, "remains in this host's postgresql.conf, but does not go into the cluster state")
@@ -30,7 +30,7 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 		set(name, Kept, "")
 	}
 	for _, c := range a.Changes {
-		set(c.Name, Changed, strings.TrimSuffix(fmt.Sprintf("%q becomes %q: %s", c.Old, c.New, c.Reason), ": "))
+		set(c.Name, Changed, c.Describe())
 	}
 	for _, name := range []string{"primary_conninfo", "primary_slot_name", "synchronous_standby_names"} {
 		set(name, Changed, "standbys stream under names that begin with "+pgconf.SlotPrefix+" and the node's name")

@@ -103,8 +103,9 @@ const (
 
 // These steps give a cluster back to Patroni.
 const (
-	StartPatroni  Step = "start Patroni"
-	UnpinSync     Step = "let Patroni choose the synchronous standbys"
-	ResumePatroni Step = "resume Patroni"
-	RemoveAccess  Step = "remove Matriarch's slots and logins"
+	StartPatroni      Step = "start Patroni"
+	UnpinSync         Step = "let Patroni choose the synchronous standbys"
+	RemoveSecondaries Step = "remove the standbys from pg_dist_node"
+	ResumePatroni     Step = "resume Patroni"
+	RemoveAccess      Step = "remove Matriarch's slots and logins"
 )

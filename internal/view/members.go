@@ -15,7 +15,8 @@ const (
 	RolePrimary       = "Primary"
 	RoleQuorumStandby = "Quorum Standby" // in the synchronous set
 	RoleStandby       = "Standby"
-	RoleArbiter       = "Arbiter" // it has no PostgreSQL, and no group
+	RoleArbiter       = "Arbiter"   // it has no PostgreSQL, and no group
+	RoleUnmanaged     = "Unmanaged" // Patroni manages the server.
 )
 
 // silentAfter is how long a node may send no keepalive before it is shown as silent.
@@ -73,7 +74,7 @@ func Members(st Status) []Member {
 		out = append(out, newMember(st, s.Nodes[id]))
 	}
 	arbitersLast := map[string]int{RoleArbiter: 1}
-	byRole := map[string]int{RolePrimary: 0, RoleQuorumStandby: 1, RoleStandby: 2}
+	byRole := map[string]int{RolePrimary: 0, RoleQuorumStandby: 1, RoleStandby: 2, RoleUnmanaged: 3}
 	slices.SortFunc(out, func(a, b Member) int {
 		return cmp.Or(arbitersLast[a.Role]-arbitersLast[b.Role], cmp.Compare(a.Group, b.Group),
 			byRole[a.Role]-byRole[b.Role], cmp.Compare(a.Name, b.Name))
@@ -171,6 +172,8 @@ func roleOf(g fsm.Group, n fsm.Node) string {
 	switch {
 	case n.IsArbiter():
 		return RoleArbiter
+	case n.Report.State == fsm.StateStandingBy:
+		return RoleUnmanaged
 	case g.Lease.Holder == n.ID:
 		return RolePrimary
 	case g.Sync.Target().Has(n.ID) && !g.Sync.Unknown:

@@ -1,6 +1,10 @@
 package view
 
-import "matriarch/fsm"
+import (
+	"slices"
+
+	"matriarch/fsm"
+)
 
 // checkTakeover reports a takeover from Patroni that has not been finished.
 func (f *problemFinder) checkTakeover() {
@@ -11,6 +15,10 @@ func (f *problemFinder) checkTakeover() {
 		f.addForCluster(problemTakeoverIncomplete, "the takeover from Patroni is incomplete: failover is off")
 	case fsm.TakeoverBegun:
 		f.addForCluster("takeover-unfinished", "the takeover from Patroni is not finished")
+		f.found = slices.DeleteFunc(f.found, func(p *Problem) bool { // 'takeover finish' solves these problems.
+			n, _ := f.st.State.NodeByName(p.Node)
+			return n.Report.Conditions.Has(fsm.WeakFence) && (p.Code == "weak-fence" || p.Code == ProblemRestartPending)
+		})
 	case fsm.TakeoverUndoing:
 		f.addForCluster(problemTakeoverIncomplete, "the return to Patroni is incomplete: failover may be off").
 			Step.Command = "matriarch takeover undo"

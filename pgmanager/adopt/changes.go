@@ -21,9 +21,17 @@ import (
 type ParameterChange struct{ Name, Old, New, Reason string }
 
 // String returns the change as a sentence for the operator.
-func (c ParameterChange) String() string {
-	return fmt.Sprintf("%s = %s becomes %s: %s", c.Name, pgconf.QuoteSetting(c.Old), pgconf.QuoteSetting(c.New),
-		c.Reason)
+func (c ParameterChange) String() string { return c.Name + " = " + c.Describe() }
+
+// Describe returns both values and the reason, without the parameter's name.
+func (c ParameterChange) Describe() string {
+	quote := func(value string) string {
+		if value == hiddenValue || value == defaultValue || value == chosenValue {
+			return value
+		}
+		return pgconf.QuoteSetting(value)
+	}
+	return fmt.Sprintf("%s becomes %s: %s", quote(c.Old), quote(c.New), c.Reason)
 }
 
 // These texts stand for values in a ParameterChange.

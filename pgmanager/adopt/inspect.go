@@ -62,10 +62,9 @@ type Adoption struct {
 	effective         map[string]string // the values in use, with their units
 }
 
-// IsConfigured reports whether the server's files or its command line set a parameter.
-func (a Adoption) IsConfigured(name string) bool {
-	_, isSet := a.configured[name]
-	return isSet
+// ListConfigured returns the names of the parameters that the server's files or its command line set.
+func (a Adoption) ListConfigured() []string {
+	return slices.Sorted(maps.Keys(a.configured))
 }
 
 // LoadsCitus reports whether the server's shared_preload_libraries includes Citus.

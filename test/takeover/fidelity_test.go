@@ -79,6 +79,7 @@ func TestOnlyListedParametersChange(t *testing.T) {
 	l.begin()
 	l.takeover("finish")
 	l.run(l.members[2], "reinit", "db3", "--yes")
+	l.awaitClone(l.members[2])
 	l.awaitHealthy()
 	for _, n := range l.members {
 		for name, value := range l.readParameters(n) {
@@ -102,8 +103,10 @@ func TestCertificatesSlotsAndRulesSurviveSwitchovers(t *testing.T) {
 	l := startLab(t, labOptions{dynamic: synchronous + "slots: {dr_site: {type: physical}}", local: issueCertificate})
 	first, walDir := l.members[0], l.makeDir(filepath.Join(l.Dir, "received"))
 	l.query(first, "CREATE ROLE legacy LOGIN PASSWORD 'super-secret'")
-	l.spawn(walDir+".out", l.asPostgres(l.tools.Path("pg_receivewal"), "-D", walDir, "--slot", "dr_site",
-		"-d", "postgres://replicator:replication-secret@"+l.haproxy))
+	// pg_receivewal exits if HAProxy leads it to a standby, so it is restarted as a service would be.
+	l.spawn(walDir+".out", l.asPostgres("sh", "-c", `while :; do "$0" "$@"; sleep 1; done`, l.tools.Path("pg_receivewal"), "-D", walDir, "--slot", "dr_site",
+		"-d", "postgres://replicator:replication-secret@"+l.haproxy+"?target_session_attrs=primary"))
+	l.awaitValue(first, "t", "SELECT active FROM pg_replication_slots WHERE slot_name = 'dr_site'")
 	l.prepare()
 	l.begin()
 	l.must(l.connectVerified(first, "legacy"))
@@ -114,7 +117,10 @@ func TestCertificatesSlotsAndRulesSurviveSwitchovers(t *testing.T) {
 		segment := l.query(primary, "SELECT pg_walfile_name(pg_switch_wal())")
 		l.Eventually("the slot's consumer receives "+segment, func() error { // It would stop at a gap.
 			_, err := os.Stat(filepath.Join(walDir, segment))
-			return err
+			if log, _ := os.ReadFile(walDir + ".out"); err != nil {
+				return fmt.Errorf("%w: %s", err, log)
+			}
+			return nil
 		})
 		for _, n := range l.members {
 			l.must(l.connectVerified(n, "postgres"))

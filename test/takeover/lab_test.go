@@ -17,7 +17,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.yaml.in/yaml/v3"
 
+	"matriarch/fsm"
 	"matriarch/internal/demo/workload"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
@@ -30,7 +32,7 @@ type lab struct {
 	*cluster.Cluster
 	members       []*cluster.Node
 	etcd, haproxy string // addresses
-	tools host.Tools
+	tools         host.Tools
 	writer        *workload.Writer
 }
 
@@ -386,13 +388,40 @@ func (l *lab) takeover(args ...string) {
 
 func (l *lab) awaitHealthy() {
 	l.T.Helper()
-	l.WaitHealthy()
+	l.WaitState("all standbys stream", func(st view.Status) error {
+		for _, n := range st.State.Servers() {
+			g := st.State.Groups[n.Group]
+			isSynchronous := g.Mode != fsm.Off && !n.Tags.NoSync
+			if !g.IsOpen() || g.Op != nil || g.Sync.IsJoint() ||
+				n.ID != g.Lease.Holder && (!n.Report.StreamsIn(g.Epoch) || g.Sync.Has(n.ID) != isSynchronous) {
+				return fmt.Errorf("%s is %s", n.Name, n.Report.State)
+			}
+		}
+		return nil
+	})
 	l.Eventually("status --check passes", func() error {
 		if r := l.Leader().CLI("status", "--check"); r.Code != 0 {
 			return fmt.Errorf("%s%s", r.Out, r.Err)
 		}
 		return nil
 	})
+}
+
+// awaitClone waits until a standby has set its data aside, and streams again.
+func (l *lab) awaitClone(n *cluster.Node) {
+	l.T.Helper()
+	l.Eventually(n.Name+" sets its data aside", func() error {
+		if !wasCloned(n) {
+			return os.ErrNotExist
+		}
+		return nil
+	})
+	l.awaitValue(n, "streaming", "SELECT status FROM pg_stat_wal_receiver")
+}
+
+func wasCloned(n *cluster.Node) bool {
+	aside, _ := filepath.Glob(n.DataDir() + "*set-aside*")
+	return len(aside) > 0
 }
 
 func (l *lab) switchOver(to *cluster.Node) {
@@ -445,8 +474,8 @@ func (l *lab) expectNoLoss(clones ...*cluster.Node) {
 		l.T.Errorf("%d of %d acknowledged rows are lost", tally.Lost, tally.Acknowledged)
 	}
 	for _, n := range l.members {
-		if aside, _ := filepath.Glob(n.DataDir() + "*set-aside*"); (len(aside) > 0) != slices.Contains(clones, n) {
-			l.T.Errorf("former data directories of %s: %v", n.Name, aside)
+		if wasCloned(n) != slices.Contains(clones, n) {
+			l.T.Errorf("%s was cloned: %t", n.Name, wasCloned(n))
 		}
 	}
 }

@@ -46,7 +46,10 @@ func TestManual(t *testing.T) {
 			l.startNode(first)
 		case line == "takeover undo --dry-run":
 			for _, row := range table {
-				if run(first, row[1]); row[1] != "maintenance begin" {
+				if run(first, row[1]); strings.HasPrefix(row[1], "reinit") {
+					l.awaitClone(l.members[2])
+				}
+				if row[1] != "maintenance begin" {
 					l.awaitHealthy()
 				}
 			}

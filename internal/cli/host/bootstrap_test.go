@@ -17,7 +17,7 @@ import (
 // TestBootstrapRefusesInvalidDatabaseNames checks that bootstrap refuses such names before it writes anything.
 func TestBootstrapRefusesInvalidDatabaseNames(t *testing.T) {
 	for name, want := range map[string]string{
-		"My-App": "must have 1 to 63 lower-case letters", "postgres": "reserved by PostgreSQL",
+		"My-App": "must have 1 to 63 lower-case letters", "template1": "reserved by PostgreSQL",
 		"a,a": "is listed twice",
 	} {
 		dir := t.TempDir()

@@ -49,12 +49,13 @@ func takeoverCheckCommand(f *cmdutil.Factory) *cli.Command {
 			"Example: matriarch takeover check /etc/patroni/config.yml",
 		Action: func(c *cli.Context) error {
 			_, findings, err := checkPatroniHost(c, f, cfg)
-			var rows [][]string
+			table := tty.Table{Header: []string{"VERDICT", "SOURCE", "KEY", "DETAIL"}}
 			for _, x := range findings {
-				rows = append(rows, []string{string(x.Verdict), string(x.Source), x.Key, x.Detail})
+				cells := []string{string(x.Verdict), string(x.Source), x.Key, x.Detail}
+				table.Rows = append(table.Rows, tty.Row{Cells: cells})
 			}
-			if len(rows) > 0 {
-				err = errors.Join(err, f.PrintGrid(findings, []string{"VERDICT", "SOURCE", "KEY", "DETAIL"}, rows))
+			if len(findings) > 0 {
+				err = errors.Join(err, f.Print(findings, func(w tty.Stream) { w.Table(table) }))
 			}
 			if err == nil && f.IsTable() {
 				return f.Done("This host can be taken over.")

@@ -168,16 +168,17 @@ var steps = map[takeover.Step]struct {
 	run    func(stepRunner, context.Context) error
 	stages stages
 }{
-	takeover.CreateRoles:      {stepRunner.createRoles, stages{fsm.TakeoverPrepared, fsm.TakeoverStopping}},
-	takeover.PausePatroni:     {stepRunner.pausePatroni, stages{fsm.TakeoverStopping}},
-	takeover.StopPatroni:      {stepRunner.stopPatroni, stages{fsm.TakeoverStopping}},
-	takeover.AdoptServer:      {stepRunner.adoptServer, stages{fsm.TakeoverAdopting}},
-	takeover.CloneServer:      {stepRunner.cloneServer, stages{fsm.TakeoverAdopting}},
-	takeover.DropPatroniSlots: {stepRunner.dropPatroniSlots, stages{fsm.TakeoverAdopting}},
-	takeover.StartPatroni:     {stepRunner.startPatroni, stages{fsm.TakeoverUndoing}},
-	takeover.UnpinSync:        {stepRunner.unpinSync, stages{fsm.TakeoverUndoing}},
-	takeover.ResumePatroni:    {stepRunner.resumePatroni, stages{fsm.TakeoverStopping, fsm.TakeoverUndoing}},
-	takeover.RemoveAccess:     {stepRunner.removeAccess, stages{fsm.TakeoverUndoing}},
+	takeover.CreateRoles:       {stepRunner.createRoles, stages{fsm.TakeoverPrepared, fsm.TakeoverStopping}},
+	takeover.PausePatroni:      {stepRunner.pausePatroni, stages{fsm.TakeoverStopping}},
+	takeover.StopPatroni:       {stepRunner.stopPatroni, stages{fsm.TakeoverStopping}},
+	takeover.AdoptServer:       {stepRunner.adoptServer, stages{fsm.TakeoverAdopting}},
+	takeover.CloneServer:       {stepRunner.cloneServer, stages{fsm.TakeoverAdopting}},
+	takeover.DropPatroniSlots:  {stepRunner.dropPatroniSlots, stages{fsm.TakeoverAdopting}},
+	takeover.StartPatroni:      {stepRunner.startPatroni, stages{fsm.TakeoverUndoing}},
+	takeover.UnpinSync:         {stepRunner.unpinSync, stages{fsm.TakeoverUndoing}},
+	takeover.RemoveSecondaries: {stepRunner.removeSecondaries, stages{fsm.TakeoverUndoing}},
+	takeover.ResumePatroni:     {stepRunner.resumePatroni, stages{fsm.TakeoverStopping, fsm.TakeoverUndoing}},
+	takeover.RemoveAccess:      {stepRunner.removeAccess, stages{fsm.TakeoverUndoing}},
 }
 
 // runStep completes a step even if the caller disconnects, so that the HTTP port is not left unbound.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -28,6 +29,11 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 		}
 	}
 	mustStart := h.Status == nil && r.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared
+	if _, isRunning := r.pg.Host.Postmaster.Running(); isRunning && mustStart && h.Record.Role.IsPrimary {
+		if _, err := h.RunSQL(ctx, r.buildPrimarySQL()); err != nil {
+			return err
+		}
+	}
 	if mustStart && h.Record.WasManaged && h.Record.Phase != takeover.Returned {
 		if err := r.restoreConfiguration(ctx); err != nil {
 			return err
@@ -42,7 +48,7 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 			return err
 		}
 	}
-	h.Record.Role = takeover.Role{}
+	h.Record.Role.Postmaster = 0 // Patroni answers the health checks now.
 	return r.enterPhase(takeover.Returned)
 }
 
@@ -91,9 +97,6 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 		if !isRunning {
 			return errServerStopped
 		}
-		if _, err := r.host.RunSQL(ctx, r.buildPrimarySQL()); err != nil {
-			return err
-		}
 	} else if !server.Exists(server.ManagedFile()) {
 		return nil // The agent was still waiting for its first lease, and has configured nothing.
 	}
@@ -110,6 +113,10 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 // commits. A starting Patroni empties synchronous_standby_names for a while, so ALTER SYSTEM pins a value that has both
 // names of each standby.
 func (r stepRunner) buildPrimarySQL() string {
+	if !r.state.Groups[r.env.Group()].HasHolder() { // The standbys never left Patroni's names.
+		return `SELECT format('ALTER SYSTEM SET %s = %L', name, setting) FROM pg_settings
+			WHERE name = 'synchronous_standby_names' AND setting <> '' \gexec` + "\n"
+	}
 	var sql strings.Builder
 	var patroniNames, ownNames []string
 	usesSlots := r.host.Effective["postgresql.use_slots"] == "" || r.host.Effective.IsTrue("postgresql.use_slots")
@@ -201,6 +208,22 @@ func (r stepRunner) unpinSync(ctx context.Context) error {
 		return fmt.Errorf("synchronous_standby_names is still missing from Patroni's postgresql.conf: %w", err)
 	}
 	_, err = r.host.RunSQL(ctx, "ALTER SYSTEM RESET synchronous_standby_names;\nSELECT pg_reload_conf();\n")
+	return err
+}
+
+// removeSecondaries deletes the standbys' rows from pg_dist_node in every database. A Patroni that does not know these
+// rows could not record a failover, because Citus refuses two rows with the same address.
+func (r stepRunner) removeSecondaries(ctx context.Context) error {
+	var addresses []string
+	for _, n := range r.state.Servers() {
+		name, port, _ := net.SplitHostPort(n.Postgres) // The state machine has validated the address.
+		addresses = append(addresses, "("+pgconf.QuoteLiteral(name)+", "+pgconf.QuoteLiteral(port)+")")
+	}
+	a, err := r.host.Adopter.Inspect(ctx)
+	if err == nil {
+		_, err = r.host.Adopter.QueryCitus(ctx, a, `SELECT count(citus_remove_node(nodename, nodeport)) FROM pg_dist_node
+			WHERE noderole = 'secondary' AND (nodename, nodeport::text) IN (`+strings.Join(addresses, ", ")+")")
+	}
 	return err
 }
 

@@ -79,6 +79,9 @@ func (p *procedure) replacePatroni(ctx context.Context) error {
 	if err := p.Confirmf("%s", p.describePlan(plan)); err != nil {
 		return err
 	}
+	if err := p.awaitState(ctx, checkVoters); err != nil {
+		return refuseIfError(err)
+	}
 	if err := p.createRoles(ctx, plan); err != nil {
 		return err
 	}
@@ -99,6 +102,17 @@ func (p *procedure) replacePatroni(ctx context.Context) error {
 		return err
 	}
 	return p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverAdopting, Plan: plan})
+}
+
+// checkVoters returns an error while nodes that have just joined are not Raft voters yet.
+func checkVoters(st view.Status) error {
+	voters := 0
+	for _, suffrage := range st.Raft.Suffrage {
+		if suffrage == "voter" {
+			voters++
+		}
+	}
+	return expect(voters >= 3 || len(st.State.Nodes) < 3, "only %d nodes are Raft voters: see 'matriarch list'", voters)
 }
 
 func (p *procedure) describePlan(plan fsm.TakeoverPlan) string {

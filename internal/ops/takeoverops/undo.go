@@ -69,6 +69,14 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 	if err != nil || p.stage() == fsm.TakeoverUndoing {
 		return err
 	}
+	// An interrupted begin may have stopped only some members of a group.
+	stillRunning := p.hosts.Select(func(s takeover.Survey) bool {
+		primary, wasStopped := p.findPrimaryToReturn(s.Node.Group)
+		return wasStopped && !runsPatroni(primary) && runsPatroni(s) && p.stage() == fsm.TakeoverStopping
+	})
+	if err := p.runStep(ctx, takeover.StopPatroni, stillRunning...); err != nil {
+		return err
+	}
 	if hasMemberEntries {
 		p.Notifyf("waiting until the stopped members have expired from Patroni's store")
 		err = p.retry(ctx, func() error {
@@ -82,16 +90,31 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 	return p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverUndoing})
 }
 
-// checkStore returns an error unless each group whose primary Matriarch manages is still paused in Patroni's store. A
+// findPrimaryToReturn returns a group's primary. The boolean is false if the takeover never stopped that host's
+// Patroni, or if the primary failed before Matriarch adopted it.
+func (p *procedure) findPrimaryToReturn(id fsm.GroupID) (takeover.Survey, bool) {
+	g := p.state.Groups[id]
+	for _, s := range p.hosts.InGroup(id) {
+		if g.Lease.Holder == s.Node.ID || !g.HasHolder() && s.WasLeader && s.Server.IsPrimary {
+			return s, true
+		}
+	}
+	return takeover.Survey{}, false
+}
+
+// checkStore returns an error unless each group whose primary runs without Patroni is still paused in Patroni's store. A
 // Patroni that is not paused would trust the store's outdated leader and synchronous standbys.
 func (p *procedure) checkStore(ctx context.Context) (hasMemberEntries bool, _ error) {
 	var primaries []fsm.Node
-	for _, host := range p.hosts {
-		if p.state.Groups[host.Node.Group].Lease.Holder == host.Node.ID && host.Patroni == nil {
+	for _, id := range p.state.GroupIDs() {
+		if host, wasStopped := p.findPrimaryToReturn(id); wasStopped && !runsPatroni(host) {
 			primaries = append(primaries, host.Node)
 		}
 	}
 	surveys, err := p.survey(ctx, takeover.SurveyRequest{WithStore: true}, primaries...)
+	if err != nil { // Some versions of patronictl fail on an empty store.
+		return false, fmt.Errorf("%w; if the store was resumed or emptied, see 'matriarch runbook takeover'", err)
+	}
 	for _, s := range surveys {
 		hasMemberEntries = hasMemberEntries || s.Store.MemberCount > 0
 		err = objection.Join(err, expect(s.Store.IsPaused, "Patroni's store was resumed or emptied for the group of "+
@@ -162,6 +185,14 @@ func (p *procedure) returnServers(ctx context.Context) error {
 	if p.hosts, err = p.survey(ctx, takeover.SurveyRequest{}, nodes...); err != nil {
 		return err
 	}
+	coordinator := p.hosts.InGroup(0).Select(func(s takeover.Survey) bool {
+		return s.Server.IsPrimary && runsPatroni(s) && !s.Patroni.ManagesCitusSecondaries()
+	})
+	if p.state.Cluster.Settings.Citus {
+		if err := p.runStep(ctx, takeover.RemoveSecondaries, coordinator...); err != nil {
+			return err
+		}
+	}
 	if p.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared { // Otherwise a pause is an operator's.
 		p.Notifyf("resuming Patroni")
 		if err := p.setPause(ctx, false); err != nil {
@@ -176,19 +207,23 @@ func (p *procedure) returnServers(ctx context.Context) error {
 // no other member, so it replaces the outdated synchronous standbys in the store.
 func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 	g, members := p.state.Groups[id], p.hosts.InGroup(id)
-	if !g.HasHolder() { // The store is still correct.
+	primary, wasStopped := p.findPrimaryToReturn(id)
+	if !wasStopped { // The store is still correct.
 		return p.runStep(ctx, takeover.StartPatroni, members...)
 	}
 	if !slices.ContainsFunc(members, func(s takeover.Survey) bool { return s.Patroni == nil || s.Patroni.IsPaused }) {
 		return nil // An earlier attempt has resumed the group.
 	}
-	primary := members.Find(g.Lease.Holder)
-	standbys := members.Select(func(s takeover.Survey) bool { return s.Node.ID != g.Lease.Holder })
+	standbys := members.Select(func(s takeover.Survey) bool { return s.Node.ID != primary.Node.ID })
 	for _, host := range append(takeover.Surveys{primary}, standbys...) {
 		if err := p.runStep(ctx, takeover.StartPatroni, host); err != nil {
 			return err
 		}
-		if err := p.awaitHosts(ctx, func(s takeover.Survey) error { return checkReturned(s, primary) }, host); err != nil {
+		if !g.HasHolder() && !host.Server.IsPrimary && host.Server.UpstreamHost == "" {
+			continue // The standby had failed under Patroni.
+		}
+		err := p.awaitHosts(ctx, func(s takeover.Survey) error { return checkReturned(s, primary) }, host)
+		if err != nil {
 			return err
 		}
 		p.Notifyf("started Patroni on %s", host.Node.Name)
@@ -197,7 +232,9 @@ func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 		return err
 	}
 	isSynchronous := primary.Policy.NewGroup().Mode != fsm.Off &&
-		slices.ContainsFunc(standbys, func(s takeover.Survey) bool { return takeover.MayBeSynchronous(s.Node) })
+		slices.ContainsFunc(standbys, func(s takeover.Survey) bool {
+			return takeover.MayBeSynchronous(s.Node) && (g.HasHolder() || s.Server.UpstreamHost != "")
+		})
 	return p.awaitHosts(ctx, func(s takeover.Survey) error {
 		if err := checkReturned(s, primary); err != nil || !isSynchronous {
 			return err
