@@ -42,8 +42,10 @@ func Finish(ctx context.Context, r *ops.Runner, st view.Status, o Options) error
 	}
 	err = p.awaitState(ctx, func(view.Status) error {
 		return expect(!slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool {
-			return n.Report.Conditions.Has(fsm.WeakFence)
-		}), "a server has not been restarted: see 'matriarch status'")
+			g := p.state.Groups[n.Group]
+			mustStream := g.Lease.Holder != n.ID && !g.IsArchiveOnly(n)
+			return n.Report.Conditions.Has(fsm.WeakFence) || mustStream && !n.Report.StreamsIn(g.Epoch)
+		}), "a server has not been restarted, or is not streaming yet: see 'matriarch status'")
 	})
 	if err != nil {
 		return err
