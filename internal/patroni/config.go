@@ -38,10 +38,12 @@ func ParseConfig(text []byte) (Config, error) {
 	return c, nil
 }
 
+// nodeCost is the number of bytes that each YAML node counts for, besides its key and its value.
+const nodeCost = 100
+
 // addNode adds the scalars below n. It stops when the budget, in bytes, is used up, because aliases can form a cycle.
 func (c Config) addNode(key string, n *yaml.Node, budget *int) {
-	const nodeCost = 100
-	if *budget -= nodeCost + len(key) + len(n.Value); *budget < 0 {
+	if *budget -= nodeCost + len(key) + len(n.Value) + len(n.Content); *budget < 0 {
 		return
 	}
 	switch {
@@ -52,23 +54,41 @@ func (c Config) addNode(key string, n *yaml.Node, budget *int) {
 	case n.Kind == yaml.ScalarNode:
 		c[key] = n.Value
 	case n.Kind == yaml.MappingNode:
-		for pair := range slices.Chunk(n.Content, 2) {
-			child := strings.TrimPrefix(key+"."+pair[0].Value, ".")
-			if pair[0].Tag == "!!merge" {
-				child = key
-			}
-			c.addNode(child, pair[1], budget)
-		}
+		c.addMapping(key, n, map[string]bool{}, budget)
 	default:
 		var items []string
 		for _, item := range n.Content {
-			if c.addNode(key, item, budget); item.Kind == yaml.ScalarNode {
+			if c.addNode(key, item, budget); *budget >= 0 && item.Kind == yaml.ScalarNode {
 				items = append(items, item.Value)
 			}
 		}
 		if len(items) > 0 {
 			c[key] = strings.Join(items, "\n")
 		}
+	}
+}
+
+// addMapping adds those keys of a mapping, or of a list of merged mappings, that are not in seen. As in Patroni, a
+// repeated key has its last value, and a merge (<<) replaces no key.
+func (c Config) addMapping(key string, n *yaml.Node, seen map[string]bool, budget *int) {
+	n = cmp.Or(n.Alias, n)
+	if *budget -= nodeCost + len(n.Content); *budget < 0 {
+		return
+	}
+	merged := n.Content
+	if n.Kind == yaml.MappingNode {
+		merged = nil
+		for i := len(n.Content) - 2; i >= 0 && *budget >= 0; i -= 2 {
+			if name, value := n.Content[i], n.Content[i+1]; name.Tag == "!!merge" {
+				merged = append(merged, value)
+			} else if !seen[name.Value] {
+				seen[name.Value] = true
+				c.addNode(strings.TrimPrefix(key+"."+name.Value, "."), value, budget)
+			}
+		}
+	}
+	for _, mapping := range merged {
+		c.addMapping(key, mapping, seen, budget)
 	}
 }
 
@@ -130,6 +150,8 @@ func (c Config) applyEnvironment(environment []string) {
 			c["postgresql.authentication."+section+"."+key] = value
 		case (section == "restapi" || section == "ctl") && (key == "username" || key == "password"):
 			c[section+".authentication."+key] = value
+		case section == "postgresql" && strings.HasPrefix(key, "bin_") && key != "bin_dir":
+			c["postgresql.bin_name."+strings.TrimPrefix(key, "bin_")] = value
 		default:
 			c[section+"."+key] = value
 		}
