@@ -19,6 +19,8 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 	for key := range keys {
 		if name, isParameter := cutParameterName(key); isParameter && a.IsConfigured(name) {
 			set(name, Kept, "")
+		} else if isParameter && name == "wal_keep_segments" {
+			set(name, Dropped, "Patroni has converted it to wal_keep_size, unless that parameter is set too")
 		} else if isParameter {
 			set(name, Dropped, "Patroni does not apply it to this server")
 		}

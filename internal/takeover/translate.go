@@ -53,7 +53,8 @@ type translator struct {
 // each key except PostgreSQL's parameters. If pgListen is not empty, it replaces Patroni's postgresql.listen.
 func Translate(base config.Config, local, dynamic patroni.Config, pgListen string) Translation {
 	t := translator{dynamic: dynamic, exceptions: map[string]keyRule{}}
-	t.Config, t.Effective = base, maps.Clone(dynamic)
+	t.Config, t.Effective = base, patroni.Config{}
+	maps.Copy(t.Effective, dynamic) // The map dynamic is nil if Patroni has exited before the takeover began.
 	maps.DeleteFunc(t.Effective, func(key, _ string) bool { return !strings.HasPrefix(key, "postgresql.") })
 	maps.Copy(t.Effective, local)
 	t.translateIdentity()

@@ -1,0 +1,117 @@
+package takeover
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/patroni"
+)
+
+// newSurveys describes a strict group whose primary a has the standbys b and c.
+func newSurveys() (all Surveys) {
+	for _, name := range []string{"a", "b", "c"} {
+		all = append(all, Survey{
+			Node: fsm.Node{ID: fsm.NodeID(name), Name: name, Postgres: name + ":5432"}, Member: name, Phase: StandingBy,
+			Policy: Policy{
+				Group: fsm.SettingValues{"mode": "on", "strict": "true"}, Slots: []fsm.Slot{{Name: "b"}, {Name: "cdc"}},
+			},
+			Patroni: &patroni.Status{Members: []patroni.Member{{Name: "a", Role: "leader"}, {Name: "b"}, {Name: "c"}}},
+			Server:  Server{SystemID: "7", Timeline: 2, History: "h", UpstreamHost: "a", UpstreamPort: "5432"},
+		})
+	}
+	all[0].Server = Server{
+		SystemID: "7", Timeline: 2, History: "h", IsPrimary: true, Senders: []string{"b", "c"}, FreeSlots: 2,
+		FreeSenders: 1,
+	}
+	return all
+}
+
+func planOneGroup(all Surveys, clones ...string) (fsm.TakeoverPlan, error) {
+	return BuildPlan(&fsm.State{Groups: map[fsm.GroupID]fsm.Group{0: {}}}, all, clones)
+}
+
+// expectError expects no error if want is empty.
+func expectError(t *testing.T, err error, want string) {
+	t.Helper()
+	if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %q", err, want)
+	}
+}
+
+func TestBuildPlanRefusals(t *testing.T) {
+	for want, edit := range map[string]func(Surveys){
+		"":                      func(Surveys) {},
+		"b: fsync":              func(s Surveys) { s[1].Findings.add(Refused, Parameter, "fsync", "") },
+		"is not running":        func(s Surveys) { s[1].Patroni = nil },
+		"is scheduled":          func(s Surveys) { s[1].Patroni.ScheduledRestart = []byte("{}") },
+		"pending_restart":       func(s Surveys) { s[1].Patroni.HasPendingRestart = true },
+		"a reinit is running":   func(s Surveys) { s[1].Patroni.Members[1].State = "creating replica" },
+		"member d has no":       func(s Surveys) { s[0].Patroni.Members[2].Name = "d" },
+		"no prepared host":      func(s Surveys) { s[1].Patroni.Members[0].Name = "c" },
+		"a: down":               func(s Surveys) { s[0].ServerError = "down" },
+		"--clone c":             func(s Surveys) { s[2].Server.History = "other" },
+		"pg_hba.conf differs":   func(s Surveys) { s[2].Parameters.HBA = []string{"host all all all trust"} },
+		"max_replication_slots": func(s Surveys) { s[0].Server.FreeSlots = 1 },
+		"max_wal_senders":       func(s Surveys) { s[0].Server.FreeSenders = 0 },
+		"strict needs 1":        func(s Surveys) { s[1].Node.Tags.NoSync, s[0].Server.Senders = true, []string{"b"} },
+		"worker groups [1]":     func(s Surveys) { s[0].WorkerGroups = []fsm.GroupID{1} },
+	} {
+		all := newSurveys()
+		edit(all)
+		_, err := planOneGroup(all)
+		expectError(t, err, want)
+	}
+}
+
+func TestPlanOmitsClonesAndMemberSlots(t *testing.T) {
+	all := newSurveys()
+	all[2].Server.History = "other"
+	all[0].Patroni, all[0].Phase, all[0].WasLeader = nil, PatroniStopped, true // An earlier begin was interrupted.
+	plan, err := planOneGroup(all, "c")
+	if diff := cmp.Diff([]fsm.TakeoverGroup{{
+		Primary: fsm.Initialised{Node: "a", SystemID: "7", Timeline: 2}, Settings: all[0].Policy.Group,
+		NodeParameters: map[fsm.NodeID]fsm.Parameters{}, Slots: []fsm.Slot{{Name: "cdc"}},
+		Sync: &fsm.InheritedSync{K: 1, Names: map[fsm.NodeID]string{"b": "b"}},
+	}}, plan.Groups); err != nil || diff != "" {
+		t.Error(err, diff)
+	}
+}
+
+func TestProveHistoryOfCascadingStandby(t *testing.T) {
+	for want, edit := range map[string]func(upstream *Survey){
+		"":                    func(*Survey) {},
+		"b: down":             func(b *Survey) { b.ServerError = "down" },
+		"different database":  func(b *Survey) { b.Server.SystemID = "8" },
+		"b accepts writes":    func(b *Survey) { b.Server.IsPrimary = true },
+		"b is not streaming":  func(b *Survey) { b.Server.UpstreamHost = "" },
+		"timeline 1 of b":     func(b *Survey) { b.Server.Timeline = 1 },
+		"timeline 2 of b":     func(b *Survey) { b.Server.History = "other" },
+		"streams from a:6432": func(b *Survey) { b.Server.UpstreamPort = "6432" },
+		"circle":              func(b *Survey) { b.Server.UpstreamHost = "c" },
+	} {
+		all := newSurveys()
+		all[2].Server.UpstreamHost = "b"
+		edit(&all[1])
+		expectError(t, all.ProveHistory(all[2], all[0]), want)
+	}
+}
+
+func TestSplitParameters(t *testing.T) {
+	type values = map[string]string
+	all, ident := newSurveys(), []string{"staff alice postgres"}
+	all[0].Parameters = fsm.Parameters{Values: values{"same": "1", "differs": "1", "only_a": "1"}, Ident: ident}
+	all[1].Parameters = fsm.Parameters{Values: values{"same": "1", "differs": "2", "only_b": ""}}
+	all[2].ServerError = "down"
+	group, got := splitParameters(all, all[0])
+	got["group"] = group
+	if diff := cmp.Diff(map[fsm.NodeID]fsm.Parameters{
+		"group": {Values: values{"same": "1", "differs": "1"}},
+		"a":     {Values: values{"only_a": "1"}, Ident: ident},
+		"b":     {Values: values{"differs": "2", "only_b": ""}},
+	}, got); diff != "" {
+		t.Error(diff)
+	}
+}
