@@ -181,6 +181,7 @@ func everyCommand() []Command {
 			SlotDrops:  []SlotDrop{{Name: "cdc"}},
 			SlotPuts:   []SlotPut{{Slot: Slot{Name: "archive", Type: Physical}}},
 		},
+		planTakeover(),
 	}
 }
 

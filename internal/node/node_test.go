@@ -168,7 +168,7 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
 	server.admin = &localadmin.DatabaseNode{BaseNode: localadmin.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
-	server.credentials = credentials.New(server.Env, pg, nil)
+	server.credentials = credentials.New(server.Env, pg, nil, func() bool { return true })
 	server.versions = citusversion.NewMonitor(server.Env, pg)
 	backupjob.New(server.Env, pg, nil)
 	server.wireServices()

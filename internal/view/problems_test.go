@@ -132,6 +132,15 @@ var problemCases = []struct {
 		"not-initialised",
 		"group 1 is not initialised", 0, statusWith(editGroup1(func(g *fsm.Group) { g.SystemID = "" })),
 	},
+	{
+		"not-managing", "Patroni manages the servers, and the takeover is prepared", 0,
+		statusWith(enterStage(fsm.TakeoverPrepared)),
+	},
+	{
+		"takeover-incomplete", "the takeover from Patroni is incomplete: failover is off", 0,
+		statusWith(enterStage(fsm.TakeoverAdopting)),
+	},
+	{"takeover-unfinished", "the takeover from Patroni is not finished", 0, statusWith(enterStage(fsm.TakeoverBegun))},
 	{"no-primary", "group 1 has no primary", 12 * time.Second, viewtest.NoPrimary()},
 	{
 		"no-primary", "group 1 has no primary: work1-2 is being replaced, because its lease was revoked", 0,

@@ -1,0 +1,126 @@
+package fsm
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// planTakeover returns the command that adopts a strict group with the primary a and the standby b.
+func planTakeover(edits ...func(*TakeoverGroup)) TakeoverMove {
+	g := TakeoverGroup{
+		Primary: Initialised{0, "a", "sys", 1}, Settings: SettingValues{"mode": "on", "strict": "true"},
+		Parameters: values("work_mem", "1MB"), NodeParameters: map[NodeID]Parameters{"b": values("work_mem", "2MB")},
+		Slots: []Slot{{Name: "offsite", Type: Physical}},
+		Sync:  &InheritedSync{K: 1, Names: map[NodeID]string{"b": "db2"}},
+	}
+	for _, edit := range edits {
+		edit(&g)
+	}
+	return TakeoverMove{
+		From: TakeoverStopping, To: TakeoverAdopting, By: UserAuthor("me"),
+		Plan: TakeoverPlan{Settings: SettingValues{"name": "shop"}, Groups: []TakeoverGroup{g}},
+	}
+}
+
+// These sequences lead through the stages of a takeover.
+var (
+	takeoverPrepared = []Command{
+		with(boot, func(b *Bootstrap) { b.PatroniScope = "shop" }), Join{Node: node("b", 0), Token: "t"},
+	}
+	takeoverStopping = seq(takeoverPrepared, TakeoverMove{From: TakeoverPrepared, To: TakeoverStopping})
+	takeoverAdopting = seq(takeoverStopping, planTakeover())
+	takeoverOpened   = seq(takeoverAdopting,
+		grantTo("a", 0), Promoted{0, ep(1), 2, 1, 100, false}, confirmSync(1, SyncSet{}))
+	undoAdoption = TakeoverMove{From: TakeoverAdopting, To: TakeoverUndoing}
+)
+
+func TestTakeoverStages(t *testing.T) {
+	next := map[TakeoverStage][]TakeoverStage{
+		"": nil, "prepared": {"stopping", "undoing"}, "stopping": {"prepared", "adopting", "undoing"},
+		"adopting": {"begun", "undoing"}, "begun": {"finished", "undoing"}, "finished": {"undoing"},
+		"undoing": {"undone"}, "undone": nil,
+	}
+	for from, allowed := range next {
+		for to := range next {
+			s, _ := applyAll(t, NewState(), takeoverPrepared...)
+			s.Cluster.Takeover.Stage = from
+			s, res := applyAll(t, s, TakeoverMove{From: from, To: to, Plan: planTakeover().Plan})
+			if res.OK != slices.Contains(allowed, to) || res.OK && s.Cluster.Takeover.Stage != to {
+				t.Errorf("from %q to %q: %+v", from, to, res)
+			}
+		}
+	}
+}
+
+func TestTakeoverRefusals(t *testing.T) {
+	const unmanaged = "does not manage the servers"
+	undoing := seq(takeoverOpened, undoAdoption)
+	for name, c := range map[string]struct {
+		setup   []Command
+		command Command
+		want    string
+	}{
+		"outdated stage":          {takeoverPrepared, undoAdoption, `its stage is "prepared"`},
+		"initdb beside Patroni":   {takeoverPrepared, Claim{0, "a"}, unmanaged},
+		"setting before the plan": {takeoverStopping, setGroup("mode", "off"), unmanaged},
+		"unplanned group": {
+			seq(takeoverStopping, Join{Node: node("w", 1), Token: "t"}), planTakeover(), "no primary for group 1",
+		},
+		"invalid setting": {
+			takeoverStopping, planTakeover(func(g *TakeoverGroup) { g.Settings["mode"] = "often" }), "often",
+		},
+		"strict without inherited standbys": {
+			seq(takeoverStopping, planTakeover(func(g *TakeoverGroup) { g.Sync = nil })), grantTo("a", 0), "strict",
+		},
+		"strict with an empty set":  {takeoverOpened, proposeSync(1, SyncSet{}), "strict"},
+		"undo during a promotion":   {seq(takeoverAdopting, grantTo("a", 0)), undoAdoption, "no primary"},
+		"undo in maintenance":       {seq(takeoverOpened, MaintenanceSet{On: true}), undoAdoption, "maintenance"},
+		"grant during an undo":      {seq(takeoverAdopting, undoAdoption), grantTo("a", 0), unmanaged},
+		"failover during an undo":   {undoing, failoverTo("b", true), unmanaged},
+		"maintenance end requested": {undoing, MaintenanceSet{}, unmanaged},
+		"maintenance end reported":  {undoing, MaintenanceOver{}, unmanaged},
+	} {
+		before, _ := applyAll(t, NewState(), c.setup...)
+		after, res := applyAll(t, NewState(), seq(c.setup, c.command)...)
+		if res.OK || !strings.Contains(res.Reason, c.want) || after.Cluster.Takeover != before.Cluster.Takeover {
+			t.Errorf("%s: got %+v, want %q", name, res, c.want)
+		}
+	}
+}
+
+func TestTakeoverPlanEntersState(t *testing.T) {
+	s, _ := applyAll(t, NewState(), takeoverAdopting...)
+	if g := s.Groups[0]; g.SystemID != "sys" || g.LastHolder != "a" || !g.Strict || len(g.Slots) != 1 ||
+		s.Cluster.Settings.Name != "shop" {
+		t.Errorf("group %+v, name %q", g, s.Cluster.Settings.Name)
+	}
+	for id, want := range map[NodeID]string{"a": "1MB", "b": "2MB"} {
+		if got := s.findParameter(s.Nodes[id], "work_mem"); got != want {
+			t.Errorf("work_mem of %s is %q, want %s", id, got, want)
+		}
+	}
+}
+
+func TestUndoBeginsMaintenance(t *testing.T) {
+	s, res := applyAll(t, NewState(), seq(takeoverOpened, undoAdoption)...)
+	if s.Groups[0].Maintenance == nil || s.Cluster.Takeover.UndoneFrom != TakeoverAdopting {
+		t.Errorf("%+v: %+v", res, s.Cluster.Takeover)
+	}
+}
+
+func TestFirstSyncSetEndsInheritedSync(t *testing.T) {
+	for name, c := range map[string]struct {
+		commands []Command
+		hasEnded bool
+	}{
+		"empty set": {takeoverOpened, false},
+		"proposal":  {seq(takeoverOpened, proposeSync(1, NewSyncSet(1, "b"))), true},
+		"grant":     {seq(takeoverAdopting, grantTo("a", 0, "b")), true},
+	} {
+		s, res := applyAll(t, NewState(), c.commands...)
+		if g := s.Groups[0]; !res.OK || (g.InheritedSync == nil) != c.hasEnded || g.IsStrict() != c.hasEnded {
+			t.Errorf("%s: %+v, inherited %v", name, res, g.InheritedSync)
+		}
+	}
+}
