@@ -544,6 +544,26 @@ groups:
           next: "start the voters that have a database"
           runbook: matriarch runbook lost-majority
           page: *group_page
+      - alert: MatriarchTakeoverIncomplete
+        expr: max by (scope, group) (matriarch_problem{code="takeover-incomplete"}) == 1
+        for: 5m
+        labels: { severity: page, code: takeover-incomplete, grade: risk }
+        annotations:
+          summary: "The takeover from Patroni, or its undo, is incomplete"
+          description: "Neither Patroni nor Matriarch may fail over. If 'matriarch status' shows an undo, repeat that."
+          next: "unless it is still running, repeat: matriarch takeover begin"
+          runbook: matriarch runbook takeover
+          page: *group_page
+      - alert: MatriarchNotManaging
+        expr: max by (scope, group) (matriarch_problem{code="not-managing"}) == 1
+        for: 24h
+        labels: { severity: page, code: not-managing, grade: risk }
+        annotations:
+          summary: "Matriarch has been standing by for a day"
+          description: "Patroni manages the servers, because the takeover has not begun or was undone."
+          next: "when all hosts are prepared: matriarch takeover begin"
+          runbook: matriarch runbook takeover
+          page: *group_page
       - alert: MatriarchSuperseded
         expr: max by (scope, group, member) (matriarch_problem{code="superseded"}) == 1
         for: 1m

@@ -104,6 +104,7 @@ func TestDryRunChangesNothing(t *testing.T) {
 	covered := []string{
 		"bootstrap", "config apply", "config edit", "config import", "config rollback", "context remove",
 		"demo down", "demo kill", "demo stop", "recover", "reset-raft", "restore", "snapshot restore", "uninstall",
+		"takeover begin", "takeover finish", "takeover undo",
 	}
 	inMaintenance := func(f *clitest.Fake) {
 		f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{At: viewtest.Now} })

@@ -23,6 +23,7 @@ var helpSections = []struct {
 		"Set up and remove nodes",
 		[]string{"bootstrap", "token", "join", "run", "container", "reinit", "upgrade", "remove", "leave", "uninstall"},
 	},
+	{"Move from Patroni", []string{"takeover"}},
 	{"Troubleshoot", []string{"doctor", "logs", "runbook", "support-bundle"}},
 	{"Recover from disaster", []string{"snapshot", "recover", "reset-raft"}},
 	{"Other", []string{"demo", "completion", "version"}},

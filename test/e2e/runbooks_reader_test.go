@@ -31,6 +31,9 @@ func TestEveryRunbookIsFollowed(t *testing.T) {
 		tests = append(tests, text...)
 	}
 	for _, name := range runbooks.Names() {
+		if name == "takeover" { // This runbook needs Patroni: see TestRunbook in test/takeover.
+			continue
+		}
 		if call := fmt.Sprintf("followRunbook(c, %q", name); !strings.Contains(string(tests), call) {
 			t.Errorf("no test follows the runbook %s: call %s, ...)", name, call)
 		}
