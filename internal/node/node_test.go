@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/node/httpport"
 	"matriarch/internal/node/localadmin"
 	"matriarch/internal/node/membership"
+	"matriarch/internal/node/takeoverjob"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/transport"
@@ -171,6 +172,9 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.credentials = credentials.New(server.Env, pg, nil, func() bool { return true })
 	server.versions = citusversion.NewMonitor(server.Env, pg)
 	backupjob.New(server.Env, pg, nil)
+	server.Env.Config.StateDir = t.TempDir()
+	server.takeover, err = takeoverjob.Open(server.Env, pg)
+	b.must(err)
 	server.wireServices()
 	b.startConsensus(server)
 	b.calls = slices.Sorted(slices.Values(server.rpc.Calls()))
