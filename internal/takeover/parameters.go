@@ -16,7 +16,9 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 	verdicts := map[string]keyRule{}
 	set := func(name string, verdict Verdict, detail string) { verdicts[name] = keyRule{name, verdict, detail} }
 	for key := range keys {
-		if name, isParameter := cutParameterName(key); isParameter {
+		if name, isParameter := cutParameterName(key); isParameter && name == "wal_keep_segments" {
+			set(name, Dropped, "Patroni has converted it to wal_keep_size, unless that parameter is set too")
+		} else if isParameter {
 			set(name, Dropped, "Patroni does not apply it to this server")
 		}
 	}
