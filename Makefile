@@ -107,11 +107,11 @@ chaos: deps build ## inject faults into five real nodes, as root: make chaos MIN
 fuzz: ## fuzz every parser of external input: make fuzz FUZZTIME=20s
 	@test/fuzz.sh $(FUZZTIME)
 
-rollout: deps ## test the Ansible playbooks on systemd containers, as root: make rollout FORM=reduced|arbiter|full
+rollout: deps ## test the Ansible playbooks in containers, as root: make rollout FORM=reduced|arbiter|takeover|full
 	@deploy/deps-rollout.sh
 	@go build -o bin/rollout ./test/rollout
 	@bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) \
-		$(if $(filter arbiter,$(FORM)),-arbiter) $(if $(STEPS),-only '$(STEPS)')
+		$(if $(filter arbiter takeover,$(FORM)),-$(FORM)) $(if $(STEPS),-only '$(STEPS)')
 
 compose-test: deps ## test the image and the Compose file with Podman, and lint the Helm chart, as root
 	@deploy/deps-containers.sh compose

@@ -33,6 +33,7 @@ if [ -z "${ONLY_RANDOM:-}" ]; then
   run_part packages make packages-test
   run_part rollout make rollout FORM=full
   run_part arbiter make rollout FORM=arbiter
+  run_part takeover make rollout FORM=takeover
   run_part compose make compose-test
   run_part kubernetes make kubernetes-test
 fi

@@ -20,7 +20,7 @@
     - name: Group the hosts into the Raft leader and its followers
       ansible.builtin.group_by:
         key: "matriarch_upgrade_{{ 'leader' if (matriarch_cluster_status.stdout
-          | from_json).raft.leader == inventory_hostname else 'follower' }}"
+          | from_json).raft.leader == matriarch_name else 'follower' }}"
       changed_when: false
 
 - name: Upgrade the Raft followers, one at a time

@@ -18,7 +18,7 @@
 
     - name: Group the hosts into primaries and standbys
       ansible.builtin.group_by:
-        key: "matriarch_minor_{{ 'none' if not matriarch_server else 'primary' if inventory_hostname in
+        key: "matriarch_minor_{{ 'none' if not matriarch_server else 'primary' if matriarch_name in
           ((matriarch_cluster_status.stdout | from_json).groups | map(attribute='primary') | list) else 'standby' }}"
       changed_when: false
 

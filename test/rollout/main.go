@@ -24,6 +24,7 @@ type options struct {
 	dir, out string
 	reduced  bool
 	arbiter  bool
+	takeover bool
 	only     string
 }
 
@@ -42,6 +43,7 @@ func mainErr() error {
 	f.StringVar(&o.out, "out", "rollout-out", "directory for playbook output, and for the logs of a failed run")
 	f.BoolVar(&o.reduced, "reduced", false, "use three hosts, and only install, reinstall, upgrade, stop and cut power")
 	f.BoolVar(&o.arbiter, "arbiter", false, "make the third host an arbiter (use with -reduced)")
+	f.BoolVar(&o.takeover, "takeover", false, "take over a Patroni cluster, and give it back")
 	f.StringVar(&o.only, "only", "",
 		"comma-separated steps to run after the cluster is created; may include steps that are normally skipped")
 	if err := f.Parse(os.Args[1:]); err != nil {
@@ -59,7 +61,11 @@ func mainErr() error {
 		return err
 	}
 	began := time.Now()
-	err = b.run(context.Background(), o)
+	run := b.run
+	if o.takeover {
+		run = b.runTakeover
+	}
+	err = run(context.Background(), o)
 	b.table.print(os.Stdout, time.Since(began))
 	if err != nil {
 		b.saveLogs(context.Background())
@@ -68,6 +74,9 @@ func mainErr() error {
 }
 
 func (o options) suites() []string {
+	if o.takeover {
+		return []string{patroniSuite}
+	}
 	if o.reduced && !strings.Contains(o.only, "trixie") {
 		return []string{"bookworm"}
 	}

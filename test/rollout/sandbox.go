@@ -47,7 +47,11 @@ func runInSandbox(o options) error {
 		return err
 	}
 	for _, suite := range o.suites() {
-		out, err := exec.Command("test/rollout/tree.sh", suite).Output() //nolint:noctx // no context exists here
+		script := "test/rollout/tree.sh"
+		if suite == patroniSuite {
+			script = "test/rollout/patroni-tree.sh"
+		}
+		out, err := exec.Command(script, suite).Output() //nolint:noctx // no context exists here
 		if err != nil {
 			return fmt.Errorf("build the tree of %s: %w", suite, err)
 		}

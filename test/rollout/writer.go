@@ -31,26 +31,34 @@ func (b *testbed) startWriter(ctx context.Context, from *host, group int) (*writ
 	if err != nil {
 		return nil, err
 	}
+	if err := createWriterTable(ctx, p); err != nil {
+		return nil, err
+	}
+	var hosts []string
+	for _, h := range b.hosts {
+		if h.group == group && h.suite == "bookworm" {
+			hosts = append(hosts, h.ip())
+		}
+	}
+	return connectWriter(ctx, group, hosts), nil
+}
+
+func createWriterTable(ctx context.Context, primary *host) error {
 	sql := fmt.Sprintf(`CREATE ROLE rollout LOGIN PASSWORD '%s';
 CREATE TABLE rollout (n bigint PRIMARY KEY, at timestamptz DEFAULT clock_timestamp());
 GRANT ALL ON rollout TO rollout;`, password)
-	_, err = p.ssh(ctx, fmt.Sprintf(`cd /tmp; PGOPTIONS='-c citus.enable_ddl_propagation=off' \
+	_, err := primary.ssh(ctx, fmt.Sprintf(`cd /tmp; PGOPTIONS='-c citus.enable_ddl_propagation=off' \
 setpriv --reuid postgres --regid postgres --init-groups psql -v ON_ERROR_STOP=1 -q -d app <<'X'
 SET client_min_messages = error;
 %s
 X`, sql))
-	if err != nil {
-		return nil, err
-	}
-	var hosts, ports []string
-	for _, h := range b.hosts {
-		if h.group == group && h.suite == "bookworm" {
-			hosts, ports = append(hosts, h.ip()), append(ports, "5432")
-		}
-	}
-	dsn := fmt.Sprintf("host=%s port=%s user=rollout password=%s dbname=app "+
+	return err
+}
+
+func connectWriter(ctx context.Context, group int, hosts []string) *writer {
+	dsn := fmt.Sprintf("host=%s port=5432 user=rollout password=%s dbname=app "+
 		"target_session_attrs=read-write connect_timeout=1 default_query_exec_mode=exec",
-		strings.Join(hosts, ","), strings.Join(ports, ","), password)
+		strings.Join(hosts, ","), password)
 	insert := func(ctx context.Context, c *pgx.Conn, n int64) error {
 		_, err := c.Exec(ctx, "INSERT INTO rollout (n) VALUES ($1)", n)
 		return err
@@ -58,7 +66,7 @@ X`, sql))
 	opts := workload.Options{DSN: dsn, Interval: writeEvery, Timeout: writeLimit, Insert: insert}
 	return &writer{
 		group: group, dsn: dsn, window: time.Now(), Writer: workload.StartWriter(ctx, &workload.Ledger{}, opts),
-	}, nil
+	}
 }
 
 func (w *writer) startMeasurement() { w.window = time.Now() }

@@ -76,3 +76,14 @@ matriarch_unit_drop_in: ""
 
 # How long to wait for a node to become healthy, in seconds.
 matriarch_wait: 300
+
+# These apply only to takeover.yml. The first is the file or directory on the command line of the running Patroni.
+matriarch_patroni_config: /etc/patroni/config.yml
+# Additional flags of `takeover check` and `takeover prepare`, for example [--pg-listen, "0.0.0.0:5432"].
+matriarch_takeover_flags: []
+# Additional flags of `takeover begin`, for example [--clone, db3].
+matriarch_takeover_begin_flags: []
+# Whether to stop after Matriarch is installed and all hosts are checked.
+matriarch_takeover_check_only: false
+# Whether to run `takeover finish`, which restarts every server once.
+matriarch_takeover_finish: false

@@ -20,3 +20,7 @@
     matriarch_member: "{{ matriarch_identity_file.content is defined }}"
     matriarch_cluster: "{{ (matriarch_identity_file.content | b64decode | from_json).cluster_id
       if matriarch_identity_file.content is defined else '' }}"
+    matriarch_is_coordinator: "{{ matriarch_group | int == 0 }}"
+    # A node that was taken over has Patroni's member name, which may differ from the host's name.
+    matriarch_name: "{{ (matriarch_identity_file.content | b64decode | from_json).name
+      if matriarch_identity_file.content is defined else inventory_hostname }}"

@@ -17,7 +17,10 @@
     mode: "0600"
     validate: matriarch config validate %s
   register: matriarch_config_written
-  when: matriarch_current_config.content is defined and (matriarch_member or not ansible_check_mode)
+  when:
+    - matriarch_current_config.content is defined and (matriarch_member or not ansible_check_mode)
+    # A file that was translated from Patroni's changes only if the inventory sets one of its keys.
+    - not matriarch_phase or [matriarch_config, matriarch_tags, matriarch_zone] | select | list | length > 0
 
 # If the node was already running, its agent must restart. site.yml restarts the agents one at a time.
 - name: Record whether the agent needs a restart

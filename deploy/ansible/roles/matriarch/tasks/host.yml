@@ -1,7 +1,8 @@
 ---
+# A host that came from Patroni keeps its PostgreSQL packages and units.
 - name: Prepare PostgreSQL
   ansible.builtin.include_tasks: postgresql.yml
-  when: matriarch_server
+  when: matriarch_server and not matriarch_phase
 
 - name: Install Matriarch
   ansible.builtin.include_tasks: program.yml

@@ -28,7 +28,7 @@
       ansible.builtin.command:
         argv: [matriarch, --config, "{{ matriarch_config_file }}", switchover, --group, "{{ matriarch_group }}", --yes]
       changed_when: true
-      when: inventory_hostname in ((matriarch_cluster_status.stdout | from_json).groups | map(attribute='primary')
+      when: matriarch_name in ((matriarch_cluster_status.stdout | from_json).groups | map(attribute='primary')
         | list)
 
     - name: Wait until the former primary is a healthy standby
@@ -36,7 +36,7 @@
 
     - name: Restart the standby
       ansible.builtin.command:
-        argv: [matriarch, --config, "{{ matriarch_config_file }}", restart, --node, "{{ inventory_hostname }}", --yes]
+        argv: [matriarch, --config, "{{ matriarch_config_file }}", restart, --node, "{{ matriarch_name }}", --yes]
       changed_when: true
 
     - name: Wait until the cluster is healthy again

@@ -5,7 +5,7 @@
 
 - name: Read the node's status before the restart
   ansible.builtin.command: &self
-    argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status, "{{ inventory_hostname }}"]
+    argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status, "{{ matriarch_name }}"]
   register: matriarch_before
   changed_when: false
   check_mode: false
@@ -39,7 +39,7 @@
     fail_msg: "The restart of the agent affected PostgreSQL or its lease.
       Postmaster PID: {{ was.postmaster }} before, {{ now.postmaster }} now.
       Epoch: {{ was.epoch }} before, {{ now.epoch }} now.
-      The cluster is healthy. Check 'matriarch history' and the log of {{ inventory_hostname }} before you continue."
+      The cluster is healthy. Check 'matriarch history' and the log of {{ matriarch_name }} before you continue."
     quiet: true
   vars:
     was: "{{ (matriarch_before.stdout | from_json).self }}"

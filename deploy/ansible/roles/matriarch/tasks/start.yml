@@ -8,7 +8,7 @@
 
 - name: Wait until this node is ready
   ansible.builtin.command:
-    argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status, "{{ inventory_hostname }}"]
+    argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status, "{{ matriarch_name }}"]
   register: matriarch_status
   until:
     - matriarch_status.rc == 0

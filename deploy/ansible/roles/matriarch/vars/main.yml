@@ -12,8 +12,25 @@ matriarch_server_flags: "{{ ['--group', matriarch_group | string,
   + (['--no-citus'] if matriarch_citus_source == 'none' else []) }}"
 
 # The settings that are merged into the configuration file that bootstrap or join wrote.
-matriarch_config_wanted: "{{ {'node': {'zone': matriarch_zone, 'tags': matriarch_tags}}
+matriarch_config_wanted: "{{ {'node': {'tags': matriarch_tags}}
+  | combine({'node': {'zone': matriarch_zone}} if matriarch_zone or not matriarch_phase else {}, recursive=true)
   | combine(matriarch_config, recursive=true) }}"
 
 # Matches the distributions' PostgreSQL units: postgresql.service, postgresql@17-main.service, postgresql-17.service.
 matriarch_distribution_units: ^postgresql(@.+|-[0-9]+)?\.service$
+
+# The arguments of takeover check and takeover prepare. Everything else comes from Patroni's configuration.
+matriarch_takeover_args: "{{ [matriarch_patroni_config, '--listen', '0.0.0.0:%s' % matriarch_peer_port,
+  '--advertise', ('[%s]:%s' if ':' in matriarch_address else '%s:%s') % (matriarch_address, matriarch_peer_port),
+  '--state-dir', matriarch_state_dir] + (['--zone', matriarch_zone] if matriarch_zone | length > 0 else [])
+  + matriarch_takeover_flags }}"
+matriarch_prepare_command: "{{ ['matriarch', '--config', matriarch_config_file, 'takeover', 'prepare']
+  + matriarch_takeover_args }}"
+
+# The hosts that can run the commands of a takeover: first the prepared hosts, and then the coordinator's hosts.
+matriarch_takeover_candidates: "{{ (matriarch_database_hosts | map('extract', hostvars) | selectattr('matriarch_member')
+  | map(attribute='inventory_hostname') | list)
+  + (matriarch_database_hosts | map('extract', hostvars) | selectattr('matriarch_is_coordinator')
+  | map(attribute='inventory_hostname') | list) }}"
+matriarch_database_hosts: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_server')
+  | map(attribute='inventory_hostname') | list }}"
