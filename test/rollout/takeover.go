@@ -234,7 +234,9 @@ func (s *patroniSession) rebootHost(ctx context.Context, h *host) error {
 func (s *patroniSession) rebootUnderMatriarch(ctx context.Context) (string, error) {
 	return "only Matriarch starts", runUntilError(
 		func() error { return s.rebootHost(ctx, s.servers[0]) },
-		func() error { return s.awaitScript(ctx, psql+"-c 'TABLE pg_stat_wal_receiver' | grep streaming", s.servers[0]) },
+		func() error {
+			return s.awaitScript(ctx, psql+"-c 'TABLE pg_stat_wal_receiver' | grep streaming", s.servers[0])
+		},
 		func() error { return checkScript(ctx, onlyMatriarchScript, s.servers...) })
 }
 
@@ -255,7 +257,9 @@ func (s *patroniSession) runOtherPlaybooks(ctx context.Context) (string, error) 
 			_, err := s.runPlaybookOK(ctx, s.inv, "upgrade-matriarch", "-e", "matriarch_binary="+s.dir+"/matriarch-new")
 			return err
 		},
-		func() error { return checkScript(ctx, "systemctl is-enabled postgresql && diff >&2"+files, s.servers...) })
+		func() error {
+			return checkScript(ctx, "systemctl is-enabled postgresql && diff >&2"+files, s.servers...)
+		})
 }
 
 func (s *patroniSession) undoTakeover(ctx context.Context) (string, error) {

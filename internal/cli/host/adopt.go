@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -206,6 +207,11 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 	if a.TLS.CertFile != "" {
 		notes = append(notes, "the server keeps its TLS certificate: if clients verify it, give each other host a "+
 			"certificate with 'matriarch join --cert-file FILE --key-file FILE'")
+	}
+	if strings.HasPrefix(a.ConfigFile, "/etc/") {
+		notes = append(notes, "Matriarch must edit postgresql.conf, but its systemd unit cannot write to /etc: before "+
+			"you start it, run 'systemctl edit matriarch', and add the lines [Service] and ReadWritePaths="+
+			filepath.Dir(a.ConfigFile))
 	}
 	if hasWorkers {
 		notes = append(notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+

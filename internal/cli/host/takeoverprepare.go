@@ -94,6 +94,9 @@ func checkPatroniHost(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (*t
 	} else if err == nil {
 		err = objection.Join(s.Parameters.Validate(), checkTranslatedConfig(c.Context, h.Config))
 	}
+	if sentinel := h.Config.Sentinel; sentinel.Watchdog != "off" {
+		err = objection.Join(err, record.Service.CheckWatchdogAccess(sentinel.WatchdogDevice))
+	}
 	for _, name := range listPossibleSecrets(s.Parameters) {
 		f.Note(name + " seems to contain a password, which Matriarch's operators and arbiters will be able to read")
 	}

@@ -13,4 +13,4 @@
   ansible.builtin.include_tasks: "packages-{{ ansible_facts.os_family }}.yml"
   vars:
     matriarch_packages_replace: true
-  when: inventory_hostname in (matriarch_citus_upgrade.stdout | from_json).next_hosts
+  when: matriarch_name in (matriarch_citus_upgrade.stdout | from_json).next_hosts

@@ -1,4 +1,11 @@
 ---
+- name: Check that the node has the name of its host
+  ansible.builtin.assert:
+    that: matriarch_name == inventory_hostname or matriarch_node not in [matriarch_name, inventory_hostname]
+    fail_msg: "This node kept its name from Patroni. Use 'matriarch remove {{ matriarch_name }}' instead."
+    quiet: true
+  any_errors_fatal: true
+
 - name: Choose the member that runs the commands
   ansible.builtin.set_fact:
     matriarch_command_host: "{{ ansible_play_hosts | reject('eq', matriarch_node) | map('extract', hostvars)

@@ -15,7 +15,7 @@
     - name: Restore the cluster state
       ansible.builtin.command:
         argv: [matriarch, --config, "{{ matriarch_config_file }}", snapshot, restore,
-               --confirm, "{{ inventory_hostname }}", "{{ matriarch_remote_snapshot }}"]
+               --confirm, "{{ matriarch_name }}", "{{ matriarch_remote_snapshot }}"]
       changed_when: true
   always:
     - name: Remove the snapshot from the host
