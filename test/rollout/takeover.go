@@ -93,7 +93,7 @@ func checkScript(ctx context.Context, script string, hosts ...*host) error {
 }
 
 func (s *patroniSession) awaitScript(ctx context.Context, script string, hosts ...*host) error {
-	return s.waitFor(ctx, 2*time.Minute, "a script succeeds", func() error { return checkScript(ctx, script, hosts...) })
+	return s.waitFor(ctx, 2*time.Minute, "a check passes", func() error { return checkScript(ctx, script, hosts...) })
 }
 
 // awaitPatroni waits until Patroni has a leader and a synchronous standby, and HAProxy reaches the leader.
@@ -119,6 +119,7 @@ func (s *patroniSession) startPatroni(ctx context.Context) (_ string, err error)
 		func() error { return checkScript(ctx, patroniHostScript, s.proxy, leader) },
 		func() error { return s.awaitScript(ctx, psql+"-c 'CREATE DATABASE app'", leader) },
 		func() error { return createWriterTable(ctx, leader) },
+		func() error { return checkScript(ctx, psql+"-c CHECKPOINT", leader) }, // The clone's checkpoint is spread.
 		func() error { return checkScript(ctx, patroniHostScript, s.servers[1]) },
 		func() error { return s.awaitPatroni(ctx) },
 		func() error { return s.awaitScript(ctx, watchdogArmedScript, leader) })
