@@ -142,13 +142,14 @@ func runUntilError(actions ...func() error) error {
 // writePatroniInventory leaves PostgreSQL's variables at their defaults. The hosts reach no package repository, so a
 // playbook fails if it tries to install PostgreSQL.
 func (s *patroniSession) writePatroniInventory() (string, error) {
-	text := fmt.Sprintf("[matriarch:vars]\nansible_user=root\nansible_ssh_common_args=%q\n"+
+	var text strings.Builder
+	fmt.Fprintf(&text, "[matriarch:vars]\nansible_user=root\nansible_ssh_common_args=%q\n"+
 		"matriarch_binary=%s/matriarch\n[matriarch]\n", strings.Join(s.sshFlags(), " "), s.dir)
 	for _, h := range s.nodes {
-		text += fmt.Sprintf("%s ansible_host=%s matriarch_arbiter=%t\n", h.name, h.ip(), h.arbiter)
+		fmt.Fprintf(&text, "%s ansible_host=%s matriarch_arbiter=%t\n", h.name, h.ip(), h.arbiter)
 	}
 	path := filepath.Join(s.dir, "inventory")
-	return path, os.WriteFile(path, []byte(text), 0o600)
+	return path, os.WriteFile(path, []byte(text.String()), 0o600)
 }
 
 // expectNoOutage runs the actions, and returns an error if a write fails or a postmaster changes meanwhile.
