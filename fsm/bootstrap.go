@@ -75,6 +75,8 @@ func putAdoptedParameters(e transition, g GroupID, adopted Parameters) Result {
 		if res := putBaseline(e, WorkersScope, inherited); !res.OK {
 			return res
 		}
+	case len(adopted.Ident) == 0 && len(e.Cluster.Parameters.Scopes[WorkersScope].Ident) > 0:
+		adopted.Ident = []string{"# no mappings"} // An empty list would inherit the coordinator's.
 	}
 	return putBaseline(e, GroupScope(g), adopted)
 }

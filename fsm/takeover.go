@@ -91,6 +91,7 @@ func (c TakeoverMove) apply(e transition) Result {
 	e.recordForCluster(Event{Kind: EventTakeover, Subject: string(c.To), By: c.By})
 	switch c.To {
 	case TakeoverAdopting:
+		e.Tokens = map[string]Token{} // All hosts have joined, so their token is no longer needed.
 		return c.Plan.apply(e)
 	case TakeoverUndoing:
 		t.UndoneFrom = c.From

@@ -27,7 +27,7 @@ func (f Facts) replaceInheritedSync() (fsm.SyncSet, fsm.Reason, bool) {
 }
 
 // streamsUnderPatroniName reports whether this standby streams from the current primary with Patroni's settings, and
-// has a proven history. It can then switch to its own name without a pause for replay, for which commits would wait.
+// has a proven history. Such a standby need not be detached first, which would block synchronous commits.
 func (f Facts) streamsUnderPatroniName() bool {
 	return f.State.Cluster.Takeover.Stage == fsm.TakeoverAdopting && f.Conf.Epoch.IsZero() && f.PG.Streaming &&
 		f.CanFollow && f.Conf.Upstream == f.Group.Lease.Holder && f.Local.LineageOf(f.PG.Timeline) == f.Epoch

@@ -236,6 +236,16 @@ func ControllingUID(path string) (uid uint32, err error) {
 	return w.uid, err
 }
 
+// CheckControls returns an error if an account other than a and root could replace the file at an absolute path. A process that was not started by root has no separate accounts, and accepts every path.
+func (a Account) CheckControls(path string) error {
+	w, err := resolvePath(path)
+	if err == nil && a.UID != uint32(os.Getuid()) && (w.uid != 0 && w.uid != a.UID || w.writableFile) {
+		return fmt.Errorf("only root and user %s may be able to change %s, but other users can change %s", a.Name, path,
+			w.at)
+	}
+	return err
+}
+
 // ResolveRootOwnedLinks resolves the symbolic links in an absolute path if only root controls the links and directories
 // that lead to the target. The target itself may have any owner. Otherwise it returns the path unchanged, and resolved
 // is false.

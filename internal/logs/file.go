@@ -37,10 +37,11 @@ type logFile struct {
 
 // chunk holds consecutive lines of one file.
 type chunk struct {
-	text      []byte
-	end       Position
-	modified  time.Time
-	isPartial bool // The chunk does not have all the text that the caller wants.
+	text       []byte
+	end        Position
+	modified   time.Time
+	omitsStart bool // The file has earlier lines.
+	hasMore    bool // Later lines can be read at once.
 }
 
 // readTail reads the end of a file.
@@ -52,7 +53,7 @@ func (l logFile) readTail(path string) (chunk, error) {
 	defer f.Close()
 	start := max(0, info.Size()-maxChunkBytes)
 	c, err := readChunk(f, info, start)
-	if c.isPartial = start > 0; c.isPartial { // The first line may be incomplete.
+	if c.omitsStart = start > 0; c.omitsStart { // The first line may be incomplete.
 		_, c.text, _ = bytes.Cut(c.text, []byte("\n"))
 	}
 	return c, err
@@ -69,7 +70,7 @@ func (l logFile) readAfter(p Position) (chunk, error) {
 		return readChunk(f, info, p.Offset)
 	}
 	if c := l.readRotated(p); len(c.text) > 0 {
-		c.isPartial = true
+		c.hasMore = true
 		return c, nil
 	}
 	return readChunk(f, info, 0)
@@ -123,7 +124,7 @@ func readChunk(f *os.File, info fs.FileInfo, offset int64) (chunk, error) {
 		text = text[:end]
 	}
 	end := computePosition(f, info, offset+int64(len(text)))
-	return chunk{text: text, end: end, modified: info.ModTime(), isPartial: isFull}, nil
+	return chunk{text: text, end: end, modified: info.ModTime(), hasMore: isFull}, nil
 }
 
 // isIn reports whether the position refers to the present content of the file.

@@ -114,7 +114,7 @@ func readNewLines(files []logFile, after Cursor) (Excerpt, error) {
 		} else if err != nil {
 			return Excerpt{}, err
 		}
-		out.Text, out.Next[i], out.HasMore = append(out.Text, c.text...), c.end, out.HasMore || c.isPartial
+		out.Text, out.Next[i], out.HasMore = append(out.Text, c.text...), c.end, out.HasMore || c.hasMore
 	}
 	return out, nil
 }
@@ -140,7 +140,7 @@ func readLastLines(files []logFile, count int) (out Excerpt, err error) {
 	slices.SortStableFunc(chunks, func(a, b chunk) int { return a.modified.Compare(b.modified) })
 	var lines [][]byte
 	for _, c := range chunks {
-		if c.isPartial { // Earlier lines would be followed by a gap.
+		if c.omitsStart { // Earlier lines would be followed by a gap.
 			lines, out.IsTruncated = nil, true
 		}
 		lines = slices.AppendSeq(lines, bytes.Lines(c.text))

@@ -9,9 +9,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"matriarch/internal/account"
@@ -28,7 +30,7 @@ type Client struct {
 
 // Status is what a running Patroni reports about itself and its group.
 type Status struct {
-	IsPaused          bool     `json:"pause"` // This member has seen the pause.
+	IsPaused          bool     `json:"pause"` // The REST API has seen the pause; see PauseState.
 	HasPendingRestart bool     `json:"pending_restart"`
 	Members           []Member `json:"members"`
 	Program           struct {
@@ -85,16 +87,6 @@ func (c Client) FetchDynamicConfig(ctx context.Context) (Config, error) {
 	return ParseConfig(body)
 }
 
-// SetPause pauses or resumes the group. It does not wait until the members have noticed.
-func (c Client) SetPause(ctx context.Context, isPaused bool) error {
-	body := `{"pause": null}`
-	if isPaused {
-		body = `{"pause": true}`
-	}
-	_, err := c.call(ctx, http.MethodPatch, "/config", []byte(body))
-	return err
-}
-
 // CheckMayPause returns an error unless Patroni accepts a change of its configuration from this client. The request
 // removes a key that does not exist, so Patroni writes nothing.
 func (c Client) CheckMayPause(ctx context.Context) error {
@@ -123,7 +115,8 @@ func (c Client) call(ctx context.Context, method, path string, body []byte) ([]b
 		request.SetBasicAuth(user, c.Config["restapi.authentication.password"])
 	}
 	client := http.Client{
-		Timeout: requestTimeout, Transport: &http.Transport{TLSClientConfig: tlsConfig, DisableKeepAlives: true},
+		Timeout:       requestTimeout,
+		Transport:     &http.Transport{DialContext: dialThisHost, TLSClientConfig: tlsConfig, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	response, err := client.Do(request)
@@ -135,6 +128,19 @@ func (c Client) call(ctx context.Context, method, path string, body []byte) ([]b
 		return nil, fmt.Errorf("the request %s %s to Patroni failed with status %s", method, path, response.Status)
 	}
 	return io.ReadAll(io.LimitReader(response.Body, maxDocumentSize))
+}
+
+// dialThisHost refuses the addresses of other hosts, because PostgreSQL's account can choose the address.
+func dialThisHost(ctx context.Context, network, address string) (net.Conn, error) {
+	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error {
+		ip, _, _ := net.SplitHostPort(resolved)
+		probe, err := new(net.ListenConfig).ListenPacket(ctx, "udp", net.JoinHostPort(ip, "0"))
+		if err != nil {
+			return fmt.Errorf("%s is not an address of this host: %w", ip, err)
+		}
+		return probe.Close()
+	}}
+	return dialer.DialContext(ctx, network, address)
 }
 
 // buildTLSConfig returns nil if the API uses plain HTTP. Otherwise the server must present exactly the certificate in

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/account"
+	"matriarch/internal/limit"
 	"matriarch/internal/poll"
 )
 
@@ -113,7 +114,11 @@ func (s Service) Stop(ctx context.Context, as account.Account) error {
 		}
 	}
 	if p, isRunning := s.findProcess(as); isRunning {
-		if err := unix.Kill(p.PID, unix.SIGTERM); err != nil && !errors.Is(err, unix.ESRCH) {
+		process, err := os.FindProcess(p.PID) // Unlike its ID, the handle cannot pass to another account's process.
+		if err == nil && as.OwnsProcess(p.PID) {
+			err = process.Signal(unix.SIGTERM)
+		}
+		if err != nil && !errors.Is(err, os.ErrProcessDone) {
 			return fmt.Errorf("could not terminate Patroni's process %d: %w", p.PID, err)
 		}
 	}
@@ -200,9 +205,12 @@ func (s Service) runPatronictl(ctx context.Context, as account.Account, args ...
 	if dir == "" {
 		program = []string{"patronictl"}
 	}
-	out, err := s.buildCommand(ctx, as, slices.Concat(program, []string{"-c", s.ConfigPath}, args)).Output()
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		lines := strings.Split(strings.TrimSpace(string(exit.Stderr)), "\n")
+	var stderr strings.Builder
+	cmd := s.buildCommand(ctx, as, slices.Concat(program, []string{"-c", s.ConfigPath}, args))
+	cmd.Stderr = &limit.OutputWriter{To: &stderr, Name: "standard error", MaxMB: 1, Stop: func() {}}
+	out, err := limit.CommandOutput(cmd, maxDocumentSize>>20)
+	if err != nil && stderr.Len() > 0 {
+		lines := strings.Split(strings.TrimSpace(stderr.String()), "\n")
 		err = fmt.Errorf("%w: %s", err, lines[len(lines)-1])
 	}
 	if err != nil {

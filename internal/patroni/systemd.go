@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -38,11 +39,29 @@ func findUnit(ctx context.Context, p procfs.Proc) (string, error) {
 			return "", err
 		case mainPID == strconv.Itoa(p.PID):
 			return unit, checkNoStopCommand(ctx, unit)
-		case strings.Contains(unit, "patroni"):
+		case strings.Contains(unit, "patroni") || isWrappedBy(p, mainPID):
 			return "", fmt.Errorf("the main process of %s is not Patroni: let its start script use exec", unit)
 		}
 	}
 	return "", nil
+}
+
+// isWrappedBy reports whether the process with the given ID started p, directly or through shells, su or sudo.
+func isWrappedBy(p procfs.Proc, pid string) bool {
+	for {
+		stat, err := p.Stat()
+		if err != nil || strconv.Itoa(stat.PPID) == pid {
+			return err == nil
+		}
+		if p, err = procfs.NewProc(stat.PPID); err != nil {
+			return false
+		}
+		program, _ := p.Comm()
+		if !slices.Contains([]string{"sh", "bash", "dash", "su", "sudo", "runuser"}, program) &&
+			!strings.HasSuffix(program, ".sh") {
+			return false
+		}
+	}
 }
 
 func checkNoStopCommand(ctx context.Context, unit string) error {

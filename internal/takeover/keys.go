@@ -43,7 +43,7 @@ var localRules = append([]keyRule{
 	{"tags", Kept, "node.tags"},
 	{"restapi.listen restapi.connect_address restapi.certfile restapi.keyfile", Kept, "api"},
 	{"restapi.cafile restapi.verify_client", Changed, "health checks need no client certificate"},
-	{"restapi.authentication", Changed, "works only over HTTPS, and changes need api.writes: on"},
+	{"restapi.authentication", Changed, "allows only reads, over HTTPS; choose a new one for api.writes"},
 	{"restapi.allowlist restapi.allowlist_include_members", Dropped, "the API accepts no changes; see api.writes"},
 	{"restapi.keyfile_password", Refused, "use an unencrypted key"},
 	{"postgresql.listen postgresql.connect_address postgresql.data_dir postgresql.bin_dir", Kept, "postgresql"},
@@ -69,7 +69,7 @@ var dynamicRules = append([]keyRule{
 	{"slots", Kept, "a permanent slot"},
 	{"ignore_slots", Dropped, "Matriarch leaves all other slots alone"},
 	{"ttl loop_wait retry_timeout", Dropped, "Matriarch has its own timing; see the setting ttl"},
-	{"pause", Dropped, "the takeover pauses Patroni"},
+	{"pause matriarch_pause_confirmed", Dropped, "the takeover pauses Patroni"},
 	{"standby_cluster", Refused, "Matriarch has no standby clusters"},
 }, postgresqlRules...)
 

@@ -50,7 +50,7 @@ func MayBeSynchronous(n fsm.Node) bool { return !n.Tags.NoSync && n.Tags.Replica
 // nothing (decision 5). The standby must have the same history file, and stream from the primary or from another
 // proven standby.
 func (all Surveys) ProveHistory(standby, primary Survey) error {
-	for range all {
+	for range all { // This loop follows the upstreams. More hops than members means a cycle.
 		own, wanted, name := standby.Server, primary.Server, standby.Node.Name
 		address := net.JoinHostPort(own.UpstreamHost, own.UpstreamPort)
 		i := slices.IndexFunc(all, func(s Survey) bool { return strings.EqualFold(s.Node.Postgres, address) })
@@ -120,6 +120,7 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 		g, err := planGroup(members, kept, primary)
 		plan.Groups, errs = append(plan.Groups, g), append(errs, err, checkStandbys(members, kept, primary))
 		if id != 0 {
+			errs = append(errs, checkClusterSettings(plan.Settings, primary))
 			continue
 		}
 		plan.Settings = maps.Clone(primary.Policy.Cluster)
@@ -134,6 +135,21 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 	return plan, objection.Join(errs...)
 }
 
+// checkClusterSettings returns an error if a worker has its own value of a setting that applies to the whole cluster.
+func checkClusterSettings(coordinator fsm.SettingValues, worker Survey) error {
+	var errs []error
+	for _, s := range [][2]string{
+		{"maximum_lag", "maximum_lag_on_failover"}, {"member_slots_ttl", "member_slots_ttl"},
+		{"restart_wait", "primary_start_timeout"}, {"replica_max_rate", "postgresql.basebackup.max-rate"},
+	} {
+		if setting, key := s[0], s[1]; coordinator != nil && coordinator[setting] != worker.Policy.Cluster[setting] {
+			errs = append(errs, fmt.Errorf("%s differs between %s and the coordinator, but Matriarch has one value "+
+				"for all groups: make the values equal", key, worker.Node.Name))
+		}
+	}
+	return objection.Join(errs...)
+}
+
 // findPrimary returns the member that accepts writes. Every running Patroni must name that member as its leader, except
 // that the leader lock expires once the member's Patroni has been stopped.
 func findPrimary(members Surveys) (Survey, error) {
@@ -143,7 +159,7 @@ func findPrimary(members Surveys) (Survey, error) {
 			return m.Patroni != nil && m.Patroni.Leader() != candidate.Member &&
 				(m.Patroni.Leader() != "" || candidate.Patroni != nil)
 		})
-		if !isDisputed && (candidate.Patroni != nil || candidate.WasLeader) {
+		if !isDisputed && (candidate.Patroni != nil || candidate.WasPrimaryAtHandover) {
 			return candidate, nil
 		}
 	}

@@ -45,6 +45,8 @@ type Record struct {
 	Role Role `json:"role,omitzero"`
 	// WasManaged means that the agent may have changed the server's configuration.
 	WasManaged bool `json:"was_managed,omitempty"`
+	// IsSyncPinned means that an undo may have set synchronous_standby_names with ALTER SYSTEM.
+	IsSyncPinned bool `json:"is_sync_pinned,omitempty"`
 }
 
 // Role is the role of one postmaster, as a load balancer needs to know it.
@@ -68,8 +70,8 @@ func ReadRecord(stateDir string) (Record, error) {
 	return r, nil
 }
 
-// HasPatroni reports whether the host came from a Patroni cluster.
-func (r Record) HasPatroni() bool { return r.Service.ConfigPath != "" }
+// CameFromPatroni reports whether the host came from a Patroni cluster.
+func (r Record) CameFromPatroni() bool { return r.Service.ConfigPath != "" }
 
 // Save durably writes the record.
 func (r Record) Save(stateDir string) error {
@@ -95,6 +97,7 @@ type Step string
 const (
 	CreateRoles      Step = "create the roles"
 	PausePatroni     Step = "pause Patroni"
+	ConfirmPause     Step = "confirm the pause"
 	StopPatroni      Step = "stop Patroni"
 	AdoptServer      Step = "adopt the server" // The caller has proved the history of a standby.
 	CloneServer      Step = "clone the server"

@@ -37,16 +37,21 @@ type SurveyRequest struct {
 
 // Survey describes one host of a Patroni cluster.
 type Survey struct {
-	Node      fsm.Node        `json:"-"` // The receiver fills this in.
-	Member    string          `json:"member"`
-	Phase     Phase           `json:"phase"`
-	Policy    Policy          `json:"policy"`
-	Patroni   *patroni.Status `json:"patroni,omitempty"` // nil if Patroni is stopped
-	WasLeader bool            `json:"was_leader"`        // when Patroni was stopped
-	Store     patroni.Store   `json:"store"`
+	Node    fsm.Node        `json:"-"` // The receiver fills this in.
+	Member  string          `json:"member"`
+	Phase   Phase           `json:"phase"`
+	Policy  Policy          `json:"policy"`
+	Patroni *patroni.Status `json:"patroni,omitempty"` // nil if Patroni is stopped
+	Store   patroni.Store   `json:"store"`
 
-	Server      Server `json:"server"`
-	ServerError string `json:"server_error,omitempty"` // why Server is empty
+	SavedPause   patroni.PauseState `json:"saved_pause"`
+	IsSyncPinned bool               `json:"is_sync_pinned"` // see Record
+	// WasPrimaryAtHandover means that the server was the primary when Patroni or the agent stopped managing it.
+	WasPrimaryAtHandover bool `json:"was_primary_at_handover"`
+
+	Server          Server `json:"server"`
+	ServerError     string `json:"server_error,omitempty"` // why Server is empty
+	IsServerStopped bool   `json:"is_server_stopped"`
 
 	Findings     Findings       `json:"findings,omitempty"`
 	Parameters   fsm.Parameters `json:"parameters"`
@@ -169,14 +174,15 @@ func (h *Host) ReadServer(ctx context.Context) (s Server, err error) {
 // also completes h.Config and h.Record with the server's paths.
 func (h *Host) Survey(ctx context.Context, r SurveyRequest) (s Survey, err error) {
 	s = Survey{Member: h.Effective["name"], Phase: h.Record.Phase, Policy: h.Policy, Patroni: h.Status}
-	s.WasLeader = h.Record.Role.IsPrimary
+	s.WasPrimaryAtHandover, s.IsSyncPinned = h.Record.Role.IsPrimary, h.Record.IsSyncPinned
+	s.SavedPause = h.Client.ReadSavedPauseState()
 	if r.WithStore {
 		if s.Store, err = h.Record.Service.ReadStore(ctx, h.Account); err != nil {
 			return s, err
 		}
 	}
 	if _, isRunning := h.Adopter.Host.Postmaster.Running(); !isRunning {
-		s.ServerError = "PostgreSQL is not running"
+		s.IsServerStopped, s.ServerError = true, "PostgreSQL is not running"
 		return s, nil
 	}
 	if r.WithParameters {
@@ -212,6 +218,7 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 	classifyParameters(s, a, h.Effective)
 	classifySlots(s, h.Adopter.Host.Tools.Version)
 	h.checkAccess(ctx, &s.Findings)
+	h.Config.PostgreSQL.WALDir = h.Effective[walKey]
 	s.Findings.sort()
 	if !h.Config.Citus.Enabled || !s.Server.IsPrimary {
 		return nil
@@ -224,6 +231,8 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 	s.Databases, s.WorkerGroups = topology.Databases(), topology.Workers()
 	return err
 }
+
+const walKey = "postgresql.basebackup.waldir"
 
 // checkAccess refuses a Patroni that cannot be paused, and paths that PostgreSQL's account has no right to. That
 // account can often edit Patroni's file, whereas root trusts the node's file.
@@ -240,12 +249,18 @@ func (h *Host) checkAccess(ctx context.Context, findings *Findings) {
 			}
 		}
 	}
-	const walKey = "postgresql.basebackup.waldir"
 	dirs := map[string]string{"postgresql.config_dir": filepath.Dir(h.Record.ConfFile), walKey: h.Effective[walKey]}
 	for key, dir := range dirs {
 		if info, err := h.Account.Stat(dir); dir != "" && (err != nil || account.Owner(info) != h.Account.UID) {
 			findings.add(Refused, LocalFile, key, "%s must be a directory that user %s owns", dir, h.Account.Name)
 		}
 	}
-	h.Config.PostgreSQL.WALDir = h.Effective[walKey]
+	if dir := h.Effective["postgresql.bin_dir"]; dir != "" {
+		if err := h.Account.CheckControls(dir); err != nil {
+			findings.add(Refused, LocalFile, "postgresql.bin_dir", "%v", err)
+		}
+	}
+	if dir := filepath.Dir(h.Config.PostgreSQL.DataDir); dir == "/etc" || dir == "/usr" || dir == "/home" {
+		findings.add(Refused, LocalFile, "postgresql.data_dir", "Matriarch would need write access to all of %s", dir)
+	}
 }

@@ -56,6 +56,7 @@ func Translate(base config.Config, local, dynamic patroni.Config, pgListen strin
 	t.Config, t.Effective = base, patroni.Config{}
 	maps.Copy(t.Effective, dynamic)
 	maps.DeleteFunc(t.Effective, func(key, _ string) bool { return !strings.HasPrefix(key, "postgresql.") })
+	t.dropHiddenKeys(local)
 	maps.Copy(t.Effective, local)
 	t.translateIdentity()
 	t.translateServer(pgListen)
@@ -65,11 +66,34 @@ func Translate(base config.Config, local, dynamic patroni.Config, pgListen strin
 	t.translateWatchdog()
 	t.translatePolicy()
 	t.translateSlots()
+	t.addDefaultFindings()
 	t.addFindings(LocalFile, local, localRules)
 	t.addFindings(DynamicConfig, dynamic, dynamicRules)
 	t.Findings.sort()
 	t.Findings = slices.Compact(t.Findings)
 	return t.Translation
+}
+
+// dropHiddenKeys removes the dynamic keys that Patroni ignores. Below postgresql, a section in the file replaces the
+// whole dynamic section, except for the parameters.
+func (t *translator) dropHiddenKeys(local patroni.Config) {
+	for key := range t.Effective {
+		section := strings.Join(strings.Split(key, ".")[:2], ".")
+		if _, isLocal := local[key]; !isLocal && section != "postgresql.parameters" && len(local.Section(section)) > 0 {
+			delete(t.Effective, key)
+			t.setVerdict(key, Dropped, "Patroni ignores it too, because the file has %s", section)
+		}
+	}
+}
+
+// addDefaultFindings reports the defaults of Patroni that differ from Matriarch's.
+func (t *translator) addDefaultFindings() {
+	if t.Effective["watchdog.mode"] == "" {
+		t.Findings.add(Changed, LocalFile, "watchdog.mode", "the default, automatic, becomes off; see sentinel.watchdog")
+	}
+	if t.dynamic["primary_start_timeout"] == "" && t.dynamic["master_start_timeout"] == "" {
+		t.Findings.add(Changed, DynamicConfig, "primary_start_timeout", "the default of 300s becomes that of restart_wait")
+	}
 }
 
 func (t *translator) setVerdict(key string, verdict Verdict, format string, args ...any) {
@@ -102,8 +126,8 @@ func cutParameterName(key string) (name string, isParameter bool) {
 
 var notInNodeName = regexp.MustCompile(`[^a-z0-9-]`)
 
-// respellMemberName returns the node name for a member of Patroni.
-func respellMemberName(member string) string {
+// toNodeName returns the node name for a member of Patroni.
+func toNodeName(member string) string {
 	const maxLength = 40
 	if len(member) > maxLength { // The name is usually a host's full DNS name.
 		member, _, _ = strings.Cut(member, ".")
@@ -113,7 +137,7 @@ func respellMemberName(member string) string {
 
 func (t *translator) translateIdentity() {
 	c, node := t.Effective, &t.Config.Node
-	if node.Name = respellMemberName(c["name"]); node.Name != c["name"] {
+	if node.Name = toNodeName(c["name"]); node.Name != c["name"] {
 		t.setVerdict("name", Changed, "node.name is %s, because it can contain only a-z, 0-9 and hyphens", node.Name)
 	}
 	if t.Config.Citus.Enabled = c["citus.group"] != ""; t.Config.Citus.Enabled {
@@ -179,7 +203,7 @@ func (t *translator) translateTags() {
 	tags := config.Tags{
 		NoFailover: c.IsTrue("nofailover"), NoLoadBalance: c.IsTrue("noloadbalance"), CloneFrom: c.IsTrue("clonefrom"),
 		NoSync: c.IsTrue("nosync") || c["sync_priority"] == "0", NoStream: c.IsTrue("nostream"),
-		ReplicateFrom: respellMemberName(c["replicatefrom"]), SyncPriority: t.parseInt("tags.sync_priority", 0),
+		ReplicateFrom: toNodeName(c["replicatefrom"]), SyncPriority: t.parseInt("tags.sync_priority", 0),
 		FailoverPriority: max(t.parseInt("tags.failover_priority", 1), 0),
 	}
 	for key := range strings.FieldsSeq("nofailover noloadbalance clonefrom nosync nostream replicatefrom " +
@@ -247,13 +271,14 @@ func (t *translator) translatePolicy() {
 	if cmp.Or(d["primary_start_timeout"], d["master_start_timeout"]) != "0" { // Patroni's default is 300 s.
 		p.Group["on_crash"] = "stay"
 	}
+	slotTTL := strings.Replace(d["member_slots_ttl"], "min", "m", 1) // Go calls minutes m.
 	const rateKey = "postgresql.basebackup.max-rate"
 	for _, s := range []struct{ key, setting, value string }{
 		{"scope", "name", t.Effective["scope"]},
 		{"maximum_lag_on_failover", "maximum_lag", d["maximum_lag_on_failover"]},
 		{"master_start_timeout", "restart_wait", addDefaultUnit(d["master_start_timeout"], "s")},
 		{"primary_start_timeout", "restart_wait", addDefaultUnit(d["primary_start_timeout"], "s")},
-		{"member_slots_ttl", "member_slots_ttl", addDefaultUnit(strings.TrimSuffix(d["member_slots_ttl"], "in"), "s")},
+		{"member_slots_ttl", "member_slots_ttl", addDefaultUnit(slotTTL, "s")},
 		{rateKey, "replica_max_rate", rateUnits.Replace(addDefaultUnit(t.Effective[rateKey], "k"))},
 	} {
 		t.storeSetting(p.Cluster, fsm.ClusterSettings(&fsm.Settings{}).Set, s.key, s.setting, s.value)

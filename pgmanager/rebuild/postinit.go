@@ -23,6 +23,9 @@ const (
 // server down. Only PostgreSQL's OS account and root can connect to the server.
 func (i *Initializer) runPostInit(ctx context.Context, dir, script string, serverArgs []string) error {
 	h, hba := i.Host, filepath.Join(dir, "post_init_hba.conf")
+	if err := h.Account.CheckControls(script); err != nil {
+		return fmt.Errorf("cannot run the post-init script: %w", err)
+	}
 	if err := errors.Join(h.MakeRunDirs(), h.ReplaceFile(hba, []byte("local all all trust\n"))); err != nil {
 		return err
 	}

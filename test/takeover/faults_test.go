@@ -112,7 +112,8 @@ func TestPrimaryKilledAtEachStep(t *testing.T) {
 			l.Leader()
 			l.expectRefusal(l.members[2], old.Name, "takeover", "begin", "--yes")
 			if !hasLease { // Patroni can fail over without the lost host.
-				l.expectRefusal(l.members[2], "undo is incomplete", "takeover", "undo", "--yes")
+				l.expectRefusal(l.members[2], "--fenced db1", "takeover", "undo", "--yes")
+				l.expectRefusal(l.members[2], "undo is incomplete", "takeover", "undo", "--yes", "--fenced", "db1")
 				l.awaitWrite()
 			}
 			l.expectAtMostOnePrimary()
@@ -127,6 +128,17 @@ func TestPrimaryKilledAtEachStep(t *testing.T) {
 			l.expectNoLoss()
 		})
 	}
+}
+
+func TestUndoAfterResumeByHand(t *testing.T) {
+	soak.Only(t)
+	l := startLab(t, labOptions{dynamic: synchronous})
+	l.prepare()
+	l.begin()
+	l.interrupt("undo", "started Patroni on db3")
+	l.patronictl(l.members[0], "resume", "--wait")
+	l.undo(true)
+	l.expectNoLoss()
 }
 
 func TestDivergedStandbyWithTheSameTimeline(t *testing.T) {

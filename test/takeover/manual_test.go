@@ -16,7 +16,7 @@ func TestManual(t *testing.T) {
 	l := startLab(t, labOptions{dynamic: synchronous})
 	page, err := os.ReadFile("../../docs/from-patroni.md")
 	l.must(err)
-	procedure := regexp.MustCompile(`(?m)^    matriarch (.*)$`).FindAllStringSubmatch(string(page), -1)
+	procedure := regexp.MustCompile(`(?m)^    (?:MATRIARCH_TOKEN=\S+ )?matriarch (.*)$`).FindAllStringSubmatch(string(page), -1)
 	table := regexp.MustCompile("(?m)\\| `matriarch (.*)` \\|$").FindAllStringSubmatch(string(page), -1)
 	first := l.members[0]
 	run := func(n *cluster.Node, line string) string {
@@ -38,7 +38,7 @@ func TestManual(t *testing.T) {
 		switch line := match[1]; {
 		case strings.Contains(line, "--join"):
 			for _, n := range l.members[1:] {
-				run(n, line)
+				run(n, line+" --token mt1...") // Parallel tests share their environment.
 				l.startNode(n)
 			}
 		case strings.Contains(line, "prepare"):

@@ -60,6 +60,8 @@ func checkInitOptions(ctx context.Context, pg config.PostgreSQL, tools pghost.To
 	isExecutable := []string{"/bin/sh", "-c", `test -f "$0" && test -x "$0"`, o.PostInit}
 	if o.PostInit != "" && h.RunHook(ctx, "post_init", isExecutable, nil) != nil {
 		err = fmt.Errorf("post-init script %s is missing, or OS user %s cannot execute it", o.PostInit, as.Name)
+	} else if o.PostInit != "" {
+		err = as.CheckControls(o.PostInit)
 	}
 	return objection.Join(err, rebuild.TryInitDB(ctx, h, o.InitDB))
 }

@@ -46,7 +46,11 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 				Usage: "give the running servers back to Patroni",
 				Description: "Works in every stage, also after failovers. It needs Patroni's files and its store.\n" +
 					"Example: matriarch takeover undo --dry-run",
-				Flags: []cli.Flag{timeout}, Action: f.ProcedureAction(undoTakeover),
+				Flags: []cli.Flag{
+					&cli.StringSliceFlag{Name: "fenced", Usage: "confirm that PostgreSQL is stopped on the lost `NODE`"},
+					timeout,
+				},
+				Action: f.ProcedureAction(undoTakeover),
 			},
 		},
 	}
@@ -55,6 +59,7 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 func readTakeoverOptions(c *cli.Context) takeoverops.Options {
 	return takeoverops.Options{
 		Timeout: c.Duration("timeout"), Clones: c.StringSlice("clone"), AllowNoMajority: c.Bool("no-majority"),
+		Fenced: c.StringSlice("fenced"),
 	}
 }
 

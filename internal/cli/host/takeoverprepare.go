@@ -122,7 +122,7 @@ func loadPreparedHost(f *cmdutil.Factory, cfg config.Config) (_ config.Config, r
 	case err != nil || record.Phase == takeover.StandingBy:
 	case record.Phase == takeover.Returned:
 		err = errors.New("this host still has the files of a takeover that was undone: see 'matriarch runbook takeover'")
-	case record.HasPatroni():
+	case record.CameFromPatroni():
 		err = errors.New("the takeover of this host has already begun: see 'matriarch status'")
 	case !isNew:
 		err = fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
@@ -185,9 +185,9 @@ func prepareHost(c *cli.Context, f *cmdutil.Factory, h *takeover.Host) (err erro
 		err = joinTakeover(c, h)
 	default:
 		result.Token, err = bootstrapTakeover(c.Context, f, h)
-		result.Join = ops.JoinForShell([]string{
+		// Other accounts can read a command's arguments, but not its environment.
+		result.Join = "MATRIARCH_TOKEN=" + result.Token + " " + ops.JoinForShell([]string{
 			"matriarch", "takeover", "prepare", h.Record.Service.ConfigPath, "--join", h.Config.Complete().Advertise,
-			"--token", result.Token,
 		})
 	}
 	if err != nil {

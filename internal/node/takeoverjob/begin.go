@@ -23,14 +23,21 @@ func (r stepRunner) createRoles(ctx context.Context) error {
 	return r.host.Adopter.CreateRoles(ctx, a)
 }
 
-func (r stepRunner) pausePatroni(ctx context.Context) error { return r.host.Client.SetPause(ctx, true) }
+func (r stepRunner) pausePatroni(ctx context.Context) error {
+	return r.host.Client.SetPauseState(ctx, patroni.PauseRequested)
+}
 
-// stopPatroni replaces a paused Patroni as the owner of the HTTP port. It first saves everything that cannot be read
+func (r stepRunner) confirmPause(ctx context.Context) error {
+	return r.host.Client.SetPauseState(ctx, patroni.PauseConfirmed)
+}
+
+// stopPatroni stops a paused Patroni, and binds its HTTP port. It first saves everything that cannot be read
 // without Patroni.
 func (r stepRunner) stopPatroni(ctx context.Context) (err error) {
 	h, server := r.host, r.pg.Host
 	if h.Status != nil {
-		if !h.Status.IsPaused || !h.Dynamic.IsTrue("pause") {
+		postmaster, isRunning := server.Postmaster.Running()
+		if !h.Dynamic.IsTrue("pause") || isRunning && h.Client.ReadSavedPauseState() != patroni.PauseConfirmed {
 			return errors.New("the member is not paused, and would stop PostgreSQL")
 		}
 		name := h.Effective["name"]
@@ -40,7 +47,7 @@ func (r stepRunner) stopPatroni(ctx context.Context) (err error) {
 				return m.Name == name && m.IsSynchronous()
 			}),
 		}
-		h.Record.Role.Postmaster, _ = server.Postmaster.Running()
+		h.Record.Role.Postmaster = postmaster
 		if h.Record.Conf, err = server.ReadConfFile(h.Record.ConfFile); err != nil {
 			return err
 		}
@@ -48,7 +55,7 @@ func (r stepRunner) stopPatroni(ctx context.Context) (err error) {
 			return err
 		}
 	} else if h.Record.Phase == takeover.StandingBy {
-		return errors.New("the process has exited unexpectedly: start it")
+		return errors.New("the Patroni process is not running: start it")
 	}
 	if err := server.WriteRunFile(takeover.MarkerFile(r.env.Config.StateDir), nil, host.AgentOnly); err != nil {
 		return err

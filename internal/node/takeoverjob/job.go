@@ -37,17 +37,17 @@ type Job struct {
 	stepMu sync.Mutex // Steps run one at a time.
 
 	// These contexts end when the node begins and ceases to manage its server.
-	beforeManaging, beforeRelease context.Context
-	beginManaging, endManaging    context.CancelFunc
-	managingLoops                 sync.RWMutex // Each loop that manages the server holds a read lock.
+	managingStarted, managingEnded context.Context
+	beginManaging, endManaging     context.CancelFunc
+	managingLoops                  sync.RWMutex // Each loop that manages the server holds a read lock.
 }
 
 // Open reads the node's record of the takeover.
 func Open(e *env.Env, pg *pgmanager.Instance) (*Job, error) {
 	record, err := takeover.ReadRecord(e.Config.StateDir)
 	j := &Job{env: e, pg: pg}
-	j.beforeManaging, j.beginManaging = context.WithCancel(context.Background())
-	j.beforeRelease, j.endManaging = context.WithCancel(context.Background())
+	j.managingStarted, j.beginManaging = context.WithCancel(context.Background())
+	j.managingEnded, j.endManaging = context.WithCancel(context.Background())
 	if j.record.Store(&record); j.IsManaging() {
 		j.beginManaging()
 	}
@@ -68,11 +68,19 @@ func (j *Job) OwnsPort() bool {
 // The boolean is false at other times, and if the server has stopped or changed its role.
 func (j *Job) InterimRole() (takeover.Role, bool) {
 	r := j.record.Load()
-	if r.Role.Postmaster == 0 || j.IsManaging() && j.env.State().Cluster.Takeover.Stage != fsm.TakeoverAdopting {
+	if r.Role.Postmaster == 0 || j.IsManaging() && !j.isAdopting() {
 		return r.Role, false
 	}
 	pid, _ := j.pg.Host.Postmaster.Running()
 	return r.Role, pid == r.Role.Postmaster && j.pg.Host.HasStandbySignal() != r.Role.IsPrimary
+}
+
+// isAdopting reports whether the agent has yet to report its server as an open primary or a streaming standby.
+func (j *Job) isAdopting() bool {
+	s := j.env.State()
+	n := s.Nodes[j.env.Self.NodeID]
+	isAdopted := n.Report.Open && (n.Report.Role == fsm.RolePrimary || n.Report.StreamsIn(s.Groups[n.Group].Epoch))
+	return s.Cluster.Takeover.Stage == fsm.TakeoverAdopting && !isAdopted
 }
 
 // Loop is a job of the node that runs until its context ends.
@@ -84,12 +92,12 @@ func (j *Job) WhileManaging(loop Loop) Loop {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-j.beforeManaging.Done():
+		case <-j.managingStarted.Done():
 		}
 		j.managingLoops.RLock()
-		err := runUntil(ctx, j.beforeRelease, loop)
+		err := runUntil(ctx, j.managingEnded, loop)
 		j.managingLoops.RUnlock()
-		if j.beforeRelease.Err() != nil {
+		if j.managingEnded.Err() != nil {
 			<-ctx.Done() // The node stays in Raft.
 			return nil
 		}
@@ -101,26 +109,26 @@ func (j *Job) WhileManaging(loop Loop) Loop {
 // must return nil when its context ends.
 func (j *Job) WhileNotManaging(loop Loop) Loop {
 	return func(ctx context.Context) error {
-		if err := runUntil(ctx, j.beforeManaging, loop); err != nil {
+		if err := runUntil(ctx, j.managingStarted, loop); err != nil {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-j.beforeRelease.Done():
+		case <-j.managingEnded.Done():
 			return loop(ctx)
 		}
 	}
 }
 
 // runUntil runs loop until one of two contexts ends.
-func runUntil(ctx, period context.Context, loop Loop) error {
-	if period.Err() != nil {
-		return nil //nolint:nilerr // The period is over.
+func runUntil(ctx, stop context.Context, loop Loop) error {
+	if stop.Err() != nil {
+		return nil //nolint:nilerr // The loop must not start.
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(period, cancel)()
+	defer context.AfterFunc(stop, cancel)()
 	return loop(ctx)
 }
 
@@ -131,7 +139,7 @@ func (j *Job) HandleCalls() {
 }
 
 func (j *Job) openHost(ctx context.Context) (*takeover.Host, error) {
-	if !j.record.Load().HasPatroni() {
+	if !j.record.Load().CameFromPatroni() {
 		return nil, errors.New("this node did not come from Patroni: remove it with 'matriarch remove'")
 	}
 	return takeover.OpenHost(ctx, j.pg.Host.Account, *j.record.Load(), j.env.Config, j.pg.Adopter)
@@ -170,6 +178,7 @@ var steps = map[takeover.Step]struct {
 }{
 	takeover.CreateRoles:       {stepRunner.createRoles, stages{fsm.TakeoverPrepared, fsm.TakeoverStopping}},
 	takeover.PausePatroni:      {stepRunner.pausePatroni, stages{fsm.TakeoverStopping}},
+	takeover.ConfirmPause:      {stepRunner.confirmPause, stages{fsm.TakeoverStopping}},
 	takeover.StopPatroni:       {stepRunner.stopPatroni, stages{fsm.TakeoverStopping}},
 	takeover.AdoptServer:       {stepRunner.adoptServer, stages{fsm.TakeoverAdopting}},
 	takeover.CloneServer:       {stepRunner.cloneServer, stages{fsm.TakeoverAdopting}},

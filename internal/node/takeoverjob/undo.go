@@ -1,6 +1,7 @@
 package takeoverjob
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,7 +31,11 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 	}
 	mustStart := h.Status == nil && r.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared
 	if _, isRunning := r.pg.Host.Postmaster.Running(); isRunning && mustStart && h.Record.Role.IsPrimary {
-		if _, err := h.RunSQL(ctx, r.buildPrimarySQL()); err != nil {
+		h.Record.IsSyncPinned = true
+		if err := r.enterPhase(r.record.Load().Phase); err != nil {
+			return err
+		}
+		if _, err := h.RunSQL(ctx, r.buildSlotAndPinSQL()); err != nil {
 			return err
 		}
 	}
@@ -105,20 +110,24 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 		return err
 	}
 	archiveCommand, _ := r.pg.Settings.UserArchiveCommands()
-	err = server.WriteRunFile(server.ManagedFile(), buildLastManagedFile(archiveCommand), host.PostgresReadable)
+	patronis := r.host.Effective.Section("postgresql.parameters")
+	if patronis.IsTrue("archive_mode") || patronis["archive_mode"] == "always" {
+		archiveCommand = cmp.Or(patronis["archive_command"], archiveCommand)
+	}
+	err = server.WriteRunFile(server.ManagedFile(), buildPostUndoSettings(archiveCommand), host.PostgresReadable)
 	return errors.Join(err, server.Postmaster.SignalReload())
 }
 
-// buildPrimarySQL returns the statements that let standbys return to Patroni's names without stalling or weakening
+// buildSlotAndPinSQL returns the statements that let standbys return to Patroni's names without stalling or weakening
 // commits. A starting Patroni empties synchronous_standby_names for a while, so ALTER SYSTEM pins a value that has both
 // names of each standby.
-func (r stepRunner) buildPrimarySQL() string {
+func (r stepRunner) buildSlotAndPinSQL() string {
 	if !r.state.Groups[r.env.Group()].HasHolder() { // The standbys never left Patroni's names.
 		return `SELECT format('ALTER SYSTEM SET %s = %L', name, setting) FROM pg_settings
 			WHERE name = 'synchronous_standby_names' AND setting <> '' \gexec` + "\n"
 	}
 	var sql strings.Builder
-	var patroniNames, ownNames []string
+	var patroniNames, matriarchNames []string
 	usesSlots := r.host.Effective["postgresql.use_slots"] == "" || r.host.Effective.IsTrue("postgresql.use_slots")
 	for _, n := range r.state.Members(r.env.Group()) {
 		if n.ID == r.env.Self.NodeID || r.members[n.ID] == "" {
@@ -130,11 +139,11 @@ func (r stepRunner) buildPrimarySQL() string {
 		}
 		if takeover.MayBeSynchronous(n) {
 			patroniNames = append(patroniNames, r.members[n.ID])
-			ownNames = append(ownNames, pgconf.AppName(n, r.state.Groups[n.Group].Epoch))
+			matriarchNames = append(matriarchNames, pgconf.AppName(n, r.state.Groups[n.Group].Epoch))
 		}
 	}
-	if policy := r.host.Policy.NewGroup(); policy.Mode != fsm.Off && len(ownNames) > 0 {
-		names := pgconf.FirstSyncNames(min(policy.RequiredStandbys(), len(ownNames)), append(patroniNames, ownNames...))
+	if policy := r.host.Policy.NewGroup(); policy.Mode != fsm.Off && len(matriarchNames) > 0 {
+		names := pgconf.FirstSyncNames(min(policy.RequiredStandbys(), len(matriarchNames)), append(patroniNames, matriarchNames...))
 		fmt.Fprintf(&sql, "ALTER SYSTEM SET synchronous_standby_names = %s;\n", pgconf.QuoteLiteral(names))
 	}
 	return sql.String()
@@ -154,9 +163,9 @@ func restoreConf(saved []byte, upstream []pgconf.Setting) (conf []byte) {
 	return conf
 }
 
-// buildLastManagedFile returns the settings of a server that Matriarch started, for the time until Patroni restarts it.
+// buildPostUndoSettings returns the settings of a server that Matriarch started, for the time until Patroni restarts it.
 // Such a server has archive_mode=always, so it needs an archive_command, which must archive only on a primary.
-func buildLastManagedFile(archiveCommand string) []byte {
+func buildPostUndoSettings(archiveCommand string) []byte {
 	command := "true"
 	if archiveCommand != "" {
 		command = "test -f standby.signal && exit 0; " + archiveCommand
@@ -196,10 +205,11 @@ func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
 	return errors.Join(fmt.Errorf("%w: see %s", err, logFile), r.Port.Bind())
 }
 
-// unpinSync removes the pinned synchronous_standby_names as soon as Patroni has written its own value.
+// unpinSync removes the pinned synchronous_standby_names as soon as Patroni has written its own value, or at once if no synchronous standby is connected.
 func (r stepRunner) unpinSync(ctx context.Context) error {
-	const isWaitingSQL = `SELECT bool_and(sourcefile LIKE '%/postgresql.auto.conf') FROM pg_file_settings
-		WHERE name = 'synchronous_standby_names' AND setting NOT IN ('', '*');` + "\n"
+	const isWaitingSQL = `SELECT bool_and(sourcefile LIKE '%/postgresql.auto.conf')
+		AND EXISTS (SELECT FROM pg_stat_replication WHERE sync_state <> 'async')
+		FROM pg_file_settings WHERE name = 'synchronous_standby_names' AND setting NOT IN ('', '*');` + "\n"
 	err := poll.Until(ctx, 3*poll.Interval, func() (bool, error) {
 		isWaiting, err := r.host.RunSQL(ctx, isWaitingSQL)
 		return isWaiting != "t", err
@@ -208,7 +218,11 @@ func (r stepRunner) unpinSync(ctx context.Context) error {
 		return fmt.Errorf("synchronous_standby_names is still missing from Patroni's postgresql.conf: %w", err)
 	}
 	_, err = r.host.RunSQL(ctx, "ALTER SYSTEM RESET synchronous_standby_names;\nSELECT pg_reload_conf();\n")
-	return err
+	if err != nil {
+		return err
+	}
+	r.host.Record.IsSyncPinned = false
+	return r.enterPhase(r.host.Record.Phase)
 }
 
 // removeSecondaries deletes the standbys' rows from pg_dist_node in every database. A Patroni that does not know these
@@ -228,7 +242,7 @@ func (r stepRunner) removeSecondaries(ctx context.Context) error {
 }
 
 func (r stepRunner) resumePatroni(ctx context.Context) error {
-	return r.host.Client.SetPause(ctx, false)
+	return r.host.Client.SetPauseState(ctx, patroni.Resumed)
 }
 
 // removeAccess drops Matriarch's slots, and disables its roles. The roles are not dropped, because they may own

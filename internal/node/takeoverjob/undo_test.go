@@ -27,7 +27,7 @@ func TestLastManagedFileArchivesOnlyOnPrimary(t *testing.T) {
 		command, file string
 		exitCode      int
 	}{{"", "PG_VERSION", 0}, {"true; exit '3'", "PG_VERSION", 3}, {"true; exit '3'", "standby.signal", 0}} {
-		setting := pgconf.ParseFile(buildLastManagedFile(c.command))[0]
+		setting := pgconf.ParseFile(buildPostUndoSettings(c.command))[0]
 		shell := exec.CommandContext(t.Context(), "sh", "-c", setting.Value)
 		shell.Dir = t.TempDir()
 		if err := os.WriteFile(shell.Dir+"/"+c.file, nil, 0o600); err != nil {

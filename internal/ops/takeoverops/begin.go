@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/patroni"
 	"matriarch/internal/takeover"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
@@ -65,8 +66,8 @@ func (p *procedure) checkFirstAttempt() error {
 	}
 	isPaused := slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool { return s.Patroni != nil && s.Patroni.IsPaused })
 	return objection.Join(
-		expect(!isPaused, "Patroni is paused, perhaps for maintenance: run 'patronictl resume' first"),
-		expect(len(p.state.Nodes) >= 3 || p.AllowNoMajority, "a failover needs three nodes, because Patroni's store no "+
+		errorUnless(!isPaused, "Patroni is paused, perhaps for maintenance: run 'patronictl resume' first"),
+		errorUnless(len(p.state.Nodes) >= 3 || p.AllowNoMajority, "a failover needs three nodes, because Patroni's store no "+
 			"longer votes: add one with 'matriarch join --arbiter', or accept this with --no-majority"))
 }
 
@@ -76,6 +77,7 @@ func (p *procedure) replacePatroni(ctx context.Context) error {
 	if err := refuseIfError(objection.Join(err, p.checkFirstAttempt())); err != nil {
 		return err
 	}
+	p.warnOfUnknownSlots(plan)
 	if err := p.Confirmf("%s", p.describePlan(plan)); err != nil {
 		return err
 	}
@@ -112,7 +114,22 @@ func checkVoters(st view.Status) error {
 			voters++
 		}
 	}
-	return expect(voters >= 3 || len(st.State.Nodes) < 3, "only %d nodes are Raft voters: see 'matriarch list'", voters)
+	return errorUnless(voters >= 3 || len(st.State.Nodes) < 3, "only %d nodes are Raft voters: see 'matriarch list'", voters)
+}
+
+// warnOfUnknownSlots names the slots that are neither permanent nor a member's. Such a slot may be the only trace of a
+// member that is down.
+func (p *procedure) warnOfUnknownSlots(plan fsm.TakeoverPlan) {
+	for _, g := range plan.Groups {
+		primary := p.hosts.Find(g.Primary.Node)
+		for _, name := range primary.Server.Slots {
+			if !slices.ContainsFunc(g.Slots, func(s fsm.Slot) bool { return s.Name == name }) &&
+				!slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool { return patroni.SlotName(s.Member) == name }) {
+				p.Notifyf("Warning: slot %s on %s will not survive a switchover. If it belongs to a member that is "+
+					"down, start and prepare that member first.", name, primary.Node.Name)
+			}
+		}
+	}
 }
 
 func (p *procedure) describePlan(plan fsm.TakeoverPlan) string {
@@ -159,7 +176,7 @@ func (p *procedure) createRoles(ctx context.Context, plan fsm.TakeoverPlan) erro
 			return err
 		}
 		return p.awaitHosts(ctx, func(s takeover.Survey) error {
-			return expect(s.Server.LSN >= after[0].Server.LSN, "standby %s has not replayed Matriarch's roles", s.Node.Name)
+			return errorUnless(s.Server.LSN >= after[0].Server.LSN, "standby %s has not replayed Matriarch's roles", s.Node.Name)
 		}, p.listKeptMembers(g.Primary.Group)...)
 	})
 }
@@ -169,7 +186,7 @@ func (p *procedure) createRoles(ctx context.Context, plan fsm.TakeoverPlan) erro
 func (p *procedure) pausePatroni(ctx context.Context) error {
 	p.Notifyf("pausing Patroni")
 	before := p.hosts
-	err := p.setPause(ctx, true)
+	err := p.enterPauseStates(ctx, patroni.PauseRequested, patroni.PauseConfirmed)
 	if err == nil {
 		_, err = p.buildPlan(ctx)
 	}
@@ -177,7 +194,7 @@ func (p *procedure) pausePatroni(ctx context.Context) error {
 		return err
 	}
 	p.hosts = before
-	if resumeErr := p.requestPause(ctx, false); resumeErr != nil {
+	if resumeErr := p.sendPauseState(ctx, patroni.Resumed); resumeErr != nil {
 		return errors.Join(err, resumeErr)
 	}
 	return errors.Join(fmt.Errorf("%w; Patroni was resumed, and still manages the cluster", err),
@@ -225,7 +242,7 @@ func (p *procedure) adoptGroup(ctx context.Context, id fsm.GroupID) error {
 	}
 	return p.awaitState(ctx, func(view.Status) error {
 		g := p.state.Groups[id]
-		return expect(g.InheritedSync == nil && !g.Sync.IsJoint(), "%s has not confirmed its synchronous standbys, "+
+		return errorUnless(g.InheritedSync == nil && !g.Sync.IsJoint(), "%s has not confirmed its synchronous standbys, "+
 			"which needs a checkpoint: see 'matriarch explain %[1]s'", primary.Name)
 	})
 }
@@ -235,7 +252,7 @@ func (p *procedure) awaitPrimary(ctx context.Context, id fsm.GroupID) (primary f
 	err = p.awaitState(ctx, func(view.Status) error {
 		var isOpen bool
 		primary, isOpen = p.state.Primary(id)
-		return expect(isOpen && primary.Report.Open, "the primary %s has not been adopted: see 'matriarch explain %[1]s'",
+		return errorUnless(isOpen && primary.Report.Open, "the primary %s has not been adopted: see 'matriarch explain %[1]s'",
 			p.state.Name(p.state.Groups[id].LastHolder))
 	})
 	if err != nil {
@@ -243,7 +260,7 @@ func (p *procedure) awaitPrimary(ctx context.Context, id fsm.GroupID) (primary f
 	}
 	return primary, p.awaitHosts(ctx, func(s takeover.Survey) error {
 		own := slices.DeleteFunc(s.Server.Slots, func(name string) bool { return !strings.HasPrefix(name, pgconf.SlotPrefix) })
-		return expect(len(own) >= len(p.state.Members(id))-1, "%s has not created the standbys' slots: see "+
+		return errorUnless(len(own) >= len(p.state.Members(id))-1, "%s has not created the standbys' slots: see "+
 			"'matriarch explain %[1]s'", primary.Name)
 	}, p.hosts.Find(primary.ID))
 }
@@ -267,7 +284,7 @@ func (p *procedure) adoptStandby(ctx context.Context, standby takeover.Survey, p
 		}
 	}
 	return p.awaitState(ctx, func(view.Status) error {
-		return expect(p.state.Nodes[id].Report.StreamsIn(p.state.Groups[primary.Group].Epoch),
+		return errorUnless(p.state.Nodes[id].Report.StreamsIn(p.state.Groups[primary.Group].Epoch),
 			"standby %s is not streaming under Matriarch: see 'matriarch explain %[1]s'", name)
 	})
 }

@@ -41,7 +41,7 @@ func Finish(ctx context.Context, r *ops.Runner, st view.Status, o Options) error
 		return err
 	}
 	err = p.awaitState(ctx, func(view.Status) error {
-		return expect(!slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool {
+		return errorUnless(!slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool {
 			g := p.state.Groups[n.Group]
 			mustStream := g.Lease.Holder != n.ID && !g.IsArchiveOnly(n)
 			return n.Report.Conditions.Has(fsm.WeakFence) || mustStream && !n.Report.StreamsIn(g.Epoch)

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/patroni"
 	"matriarch/internal/poll"
 	"matriarch/internal/takeover"
 	"matriarch/internal/view"
@@ -21,6 +22,7 @@ import (
 type Options struct {
 	Timeout time.Duration // for each wait
 	Clones  []string      // the names of the standbys whose data Begin replaces
+	Fenced  []string      // the names of the unreachable nodes whose servers the operator has stopped, for Undo
 	// AllowNoMajority lets Begin proceed with fewer than three nodes, which cannot fail over.
 	AllowNoMajority bool
 }
@@ -135,12 +137,12 @@ func (p *procedure) runStep(ctx context.Context, step takeover.Step, hosts ...ta
 
 func runsPatroni(s takeover.Survey) bool { return s.Patroni != nil }
 
-// requestPause pauses or resumes each group through one of its running Patronis.
-func (p *procedure) requestPause(ctx context.Context, isPaused bool) error {
-	step := takeover.ResumePatroni
-	if isPaused {
-		step = takeover.PausePatroni
-	}
+// sendPauseState writes the state of each group through one of its running Patronis.
+func (p *procedure) sendPauseState(ctx context.Context, state patroni.PauseState) error {
+	step := map[patroni.PauseState]takeover.Step{
+		patroni.Resumed: takeover.ResumePatroni, patroni.PauseRequested: takeover.PausePatroni,
+		patroni.PauseConfirmed: takeover.ConfirmPause,
+	}[state]
 	return callEach(p.state.GroupIDs(), func(_ int, id fsm.GroupID) (err error) {
 		for _, host := range p.hosts.InGroup(id).Select(runsPatroni) {
 			if err = p.runStep(ctx, step, host); err == nil {
@@ -151,19 +153,26 @@ func (p *procedure) requestPause(ctx context.Context, isPaused bool) error {
 	})
 }
 
-// setPause pauses or resumes all groups, and waits until every running Patroni has noticed.
-func (p *procedure) setPause(ctx context.Context, isPaused bool) error {
-	if err := p.requestPause(ctx, isPaused); err != nil {
-		return err
+// enterPauseStates takes all groups through the given states. After each, it waits for every running Patroni.
+func (p *procedure) enterPauseStates(ctx context.Context, states ...patroni.PauseState) error {
+	for _, state := range states {
+		if err := p.sendPauseState(ctx, state); err != nil {
+			return err
+		}
+		err := p.awaitHosts(ctx, func(s takeover.Survey) error {
+			hasSaved := s.SavedPause == state || s.IsServerStopped // A stopped server may have no data directory.
+			return errorUnless(runsPatroni(s) && s.Patroni.IsPaused == (state != patroni.Resumed) && hasSaved,
+				"Patroni on %s has not reached the state %q", s.Node.Name, state)
+		}, p.hosts.Select(runsPatroni)...)
+		if err != nil {
+			return err
+		}
 	}
-	return p.awaitHosts(ctx, func(s takeover.Survey) error {
-		return expect(runsPatroni(s) && s.Patroni.IsPaused == isPaused, "Patroni on %s has not seen pause: %t",
-			s.Node.Name, isPaused)
-	}, p.hosts.Select(runsPatroni)...)
+	return nil
 }
 
-// expect returns a formatted error unless the condition is true.
-func expect(condition bool, format string, args ...any) error {
+// errorUnless returns a formatted error unless the condition is true.
+func errorUnless(condition bool, format string, args ...any) error {
 	if condition {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package takeoverops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,10 +35,13 @@ func Undo(ctx context.Context, r *ops.Runner, st view.Status, o Options) (toRest
 	if p.stage() == fsm.TakeoverUndone {
 		return toRestart, unreachable
 	}
-	if unreachable != nil && p.hasGrantedLease() {
-		return nil, ops.Refusef("%v: start every node, or remove a lost one with 'matriarch remove'", unreachable)
+	if err := p.checkUnreachableNodes(); err != nil {
+		return nil, refuseIfError(objection.Join(unreachable, err))
 	}
 	if err := p.beginUndo(ctx); err != nil {
+		return nil, err
+	}
+	if err := p.checkUnreachableNodes(); err != nil { // A lease may have been granted meanwhile.
 		return nil, err
 	}
 	if err := objection.Join(p.returnServers(ctx), unreachable); err != nil {
@@ -46,10 +50,29 @@ func Undo(ctx context.Context, r *ops.Runner, st view.Status, o Options) (toRest
 	return toRestart, p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverUndone})
 }
 
-// hasGrantedLease reports whether Matriarch has managed a primary. From then on, Patroni's store may name the wrong
-// leader and the wrong synchronous standbys.
-func (p *procedure) hasGrantedLease() bool {
-	return slices.ContainsFunc(p.state.GroupIDs(), func(id fsm.GroupID) bool { return !p.state.Groups[id].Epoch.IsZero() })
+// checkUnreachableNodes returns an error unless Patroni can safely resume without the nodes that gave no survey. Once a
+// group has had a lease, Patroni's store may name the wrong leader and the wrong synchronous standbys. Before that, a
+// missing node may run a primary that nothing would stop.
+func (p *procedure) checkUnreachableNodes() error {
+	var errs []error
+	for _, name := range p.Fenced {
+		_, exists := p.state.NodeByName(name)
+		errs = append(errs, errorUnless(exists, "--fenced %s does not name a node", name))
+	}
+	for _, n := range p.state.Servers() {
+		switch s := p.hosts.Find(n.ID); {
+		case cmp.Or(p.state.Cluster.Takeover.UndoneFrom, p.stage()) == fsm.TakeoverPrepared:
+		case s.WasPrimaryAtHandover && !runsPatroni(s) && s.ServerError != "" && !s.IsServerStopped:
+			errs = append(errs, fmt.Errorf("%s: %s", n.Name, s.ServerError))
+		case s.Node.ID != "":
+		case !p.state.Groups[n.Group].Epoch.IsZero():
+			errs = append(errs, fmt.Errorf("%s is needed: start every node, or see 'matriarch runbook takeover'", n.Name))
+		case !slices.Contains(p.Fenced, n.Name):
+			errs = append(errs, fmt.Errorf("PostgreSQL on %s may still accept writes: start that node, or make sure "+
+				"that its server is stopped and add --fenced %[1]s", n.Name))
+		}
+	}
+	return objection.Join(errs...)
 }
 
 func (p *procedure) beginUndo(ctx context.Context) error {
@@ -71,9 +94,14 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 	}
 	// An interrupted begin may have stopped only some members of a group.
 	stillRunning := p.hosts.Select(func(s takeover.Survey) bool {
-		primary, wasStopped := p.findPrimaryToReturn(s.Node.Group)
-		return wasStopped && !runsPatroni(primary) && runsPatroni(s) && p.stage() == fsm.TakeoverStopping
+		primary, isFound := p.findPrimaryToReturn(s.Node.Group)
+		return isFound && !runsPatroni(primary) && runsPatroni(s) && p.stage() == fsm.TakeoverStopping
 	})
+	if len(stillRunning) > 0 {
+		if err := p.enterPauseStates(ctx, patroni.PauseRequested, patroni.PauseConfirmed); err != nil {
+			return err
+		}
+	}
 	if err := p.runStep(ctx, takeover.StopPatroni, stillRunning...); err != nil {
 		return err
 	}
@@ -81,10 +109,10 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 		p.Notifyf("waiting until the stopped members have expired from Patroni's store")
 		err = p.retry(ctx, func() error {
 			hasMemberEntries, err := p.checkStore(ctx)
-			return errors.Join(err, expect(!hasMemberEntries, "Patroni's store still lists members: stop every Patroni"))
+			return errors.Join(err, errorUnless(!hasMemberEntries, "Patroni's store still lists members: stop every Patroni"))
 		})
 		if err != nil {
-			return refuseIfError(err)
+			return err
 		}
 	}
 	return p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverUndoing})
@@ -95,7 +123,7 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 func (p *procedure) findPrimaryToReturn(id fsm.GroupID) (takeover.Survey, bool) {
 	g := p.state.Groups[id]
 	for _, s := range p.hosts.InGroup(id) {
-		if g.Lease.Holder == s.Node.ID || !g.HasHolder() && s.WasLeader && s.Server.IsPrimary {
+		if g.Lease.Holder == s.Node.ID || !g.HasHolder() && s.WasPrimaryAtHandover && s.Server.IsPrimary {
 			return s, true
 		}
 	}
@@ -107,7 +135,7 @@ func (p *procedure) findPrimaryToReturn(id fsm.GroupID) (takeover.Survey, bool) 
 func (p *procedure) checkStore(ctx context.Context) (hasMemberEntries bool, _ error) {
 	var primaries []fsm.Node
 	for _, id := range p.state.GroupIDs() {
-		if host, wasStopped := p.findPrimaryToReturn(id); wasStopped && !runsPatroni(host) {
+		if host, isFound := p.findPrimaryToReturn(id); isFound && !runsPatroni(host) {
 			primaries = append(primaries, host.Node)
 		}
 	}
@@ -117,7 +145,7 @@ func (p *procedure) checkStore(ctx context.Context) (hasMemberEntries bool, _ er
 	}
 	for _, s := range surveys {
 		hasMemberEntries = hasMemberEntries || s.Store.MemberCount > 0
-		err = objection.Join(err, expect(s.Store.IsPaused, "Patroni's store was resumed or emptied for the group of "+
+		err = objection.Join(err, errorUnless(s.Store.IsPaused, "Patroni's store was resumed or emptied for the group of "+
 			"%s, so Patroni could promote the wrong server: see 'matriarch runbook takeover'", s.Node.Name))
 	}
 	return hasMemberEntries, err
@@ -138,7 +166,7 @@ func (p *procedure) checkServers() error {
 			needed := p.hosts.InGroup(g.ID).Select(func(s takeover.Survey) bool {
 				return s.Node.ID != host.Node.ID && !slices.Contains(host.Server.Slots, patroni.SlotName(s.Member))
 			})
-			errs = append(errs, expect(host.Server.FreeSlots >= len(needed), "max_replication_slots on %s is too low, "+
+			errs = append(errs, errorUnless(host.Server.FreeSlots >= len(needed), "max_replication_slots on %s is too low, "+
 				"because each standby briefly has two slots", host.Node.Name))
 		}
 	}
@@ -171,8 +199,8 @@ func (p *procedure) listChangesSinceTakeover() []string {
 // returnServers starts every Patroni, and then resumes all groups. The coordinator comes last, because its Patroni
 // writes pg_dist_node according to the workers' entries in the store.
 func (p *procedure) returnServers(ctx context.Context) error {
-	ids := p.state.GroupIDs()
-	for _, groups := range [][]fsm.GroupID{ids[1:], ids[:1]} {
+	workers := p.state.GroupIDs()[1:]
+	for _, groups := range [][]fsm.GroupID{workers, {0}} {
 		if err := callEach(groups, func(_ int, id fsm.GroupID) error { return p.returnGroup(ctx, id) }); err != nil {
 			return err
 		}
@@ -193,11 +221,17 @@ func (p *procedure) returnServers(ctx context.Context) error {
 			return err
 		}
 	}
-	if p.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared { // Otherwise a pause is an operator's.
+	// A prepared takeover has never paused Patroni, so it keeps an operator's pause.
+	if p.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared {
 		p.Notifyf("resuming Patroni")
-		if err := p.setPause(ctx, false); err != nil {
+		if err := p.enterPauseStates(ctx, patroni.Resumed); err != nil {
 			return err
 		}
+	}
+	// A value is still pinned if an earlier attempt was interrupted, and the group was resumed or lost its primary.
+	pinned := p.hosts.Select(func(s takeover.Survey) bool { return s.IsSyncPinned })
+	if err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.UnpinSync, pinned...) }); err != nil {
+		return err
 	}
 	return p.runStep(ctx, takeover.RemoveAccess,
 		p.hosts.Select(func(s takeover.Survey) bool { return s.ServerError == "" })...)
@@ -207,8 +241,8 @@ func (p *procedure) returnServers(ctx context.Context) error {
 // no other member, so it replaces the outdated synchronous standbys in the store.
 func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 	g, members := p.state.Groups[id], p.hosts.InGroup(id)
-	primary, wasStopped := p.findPrimaryToReturn(id)
-	if !wasStopped { // The store is still correct.
+	primary, isFound := p.findPrimaryToReturn(id)
+	if !isFound { // The store is still correct.
 		return p.runStep(ctx, takeover.StartPatroni, members...)
 	}
 	if !slices.ContainsFunc(members, func(s takeover.Survey) bool { return s.Patroni == nil || s.Patroni.IsPaused }) {
@@ -239,7 +273,7 @@ func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 		if err := checkReturned(s, primary); err != nil || !isSynchronous {
 			return err
 		}
-		return expect(s.Server.SyncNames != "" && slices.ContainsFunc(s.Patroni.Members, patroni.Member.IsSynchronous),
+		return errorUnless(s.Server.SyncNames != "" && slices.ContainsFunc(s.Patroni.Members, patroni.Member.IsSynchronous),
 			"Patroni on %s has not chosen a synchronous standby", s.Node.Name)
 	}, primary)
 }
@@ -250,8 +284,8 @@ func checkReturned(s, primary takeover.Survey) error {
 	case s.Patroni == nil || s.Patroni.Leader() != primary.Member:
 		return fmt.Errorf("the Patroni on %s does not name %s as its leader", s.Node.Name, primary.Member)
 	case s.Node.ID == primary.Node.ID:
-		return expect(s.Server.IsPrimary, "PostgreSQL on %s is not running as a primary: start it with pg_ctl", s.Node.Name)
+		return errorUnless(s.Server.IsPrimary, "PostgreSQL on %s is not running as a primary: start it with pg_ctl", s.Node.Name)
 	}
-	return expect(s.Server.UpstreamHost != "" && !strings.HasPrefix(s.Server.SlotName, pgconf.SlotPrefix),
+	return errorUnless(s.Server.UpstreamHost != "" && !strings.HasPrefix(s.Server.SlotName, pgconf.SlotPrefix),
 		"standby %s is not streaming with Patroni's settings: see Patroni's log", s.Node.Name)
 }
