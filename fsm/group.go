@@ -78,7 +78,8 @@ type Group struct {
 func (g Group) RequiredStandbys() int { return max(g.SyncCount, 1) }
 
 // IsStrict reports whether the group blocks commits while too few synchronous standbys are connected. A group that is
-// not strict lowers the number of required standbys instead. While InheritedSync blocks the commits, the recorded set may be empty.
+// not strict lowers the number of required standbys instead. While InheritedSync blocks the commits, the recorded set
+// may be empty.
 func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off && g.InheritedSync == nil }
 
 // IsPaused reports whether the group is under maintenance or has automatic failover off. Patroni calls both a pause.

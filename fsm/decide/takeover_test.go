@@ -16,7 +16,9 @@ func newTakeoverFacts() Facts {
 		Grants:        []fsm.Grant{{Epoch: epoch, Holder: "a", Timeline: 3, ElectedLSN: 100, ContinuesTimeline: true}},
 	}}
 	f.State.Cluster.Takeover.Stage = fsm.TakeoverAdopting
-	f.State.Nodes = map[fsm.NodeID]fsm.Node{"a": {ID: "a"}, "b": {ID: "b"}, "c": {ID: "c", Tags: fsm.Tags{NoSync: true}}}
+	f.State.Nodes = map[fsm.NodeID]fsm.Node{
+		"a": {ID: "a"}, "b": {ID: "b"}, "c": {ID: "c", Tags: fsm.Tags{NoSync: true}},
+	}
 	return f
 }
 

@@ -236,7 +236,8 @@ func ControllingUID(path string) (uid uint32, err error) {
 	return w.uid, err
 }
 
-// CheckControls returns an error if an account other than a and root could replace the file at an absolute path. A process that was not started by root has no separate accounts, and accepts every path.
+// CheckControls returns an error if an account other than a and root could replace the file at an absolute path. A
+// process that was not started by root has no separate accounts, and accepts every path.
 func (a Account) CheckControls(path string) error {
 	w, err := resolvePath(path)
 	if err == nil && a.UID != uint32(os.Getuid()) && (w.uid != 0 && w.uid != a.UID || w.writableFile) {

@@ -12,7 +12,8 @@ import (
 )
 
 // Arbiter is the agent of a node without PostgreSQL. It sends keepalives so that the Raft leader knows that the node is
-// alive, and learns from the answers when the node was removed. A database node runs it too, while Patroni manages its server.
+// alive, and learns from the answers when the node was removed. A database node runs it too, while Patroni manages its
+// server.
 type Arbiter struct {
 	Self    fsm.NodeID
 	Report  fsm.Report // sent with every keepalive

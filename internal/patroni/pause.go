@@ -35,7 +35,8 @@ func (c Client) SetPauseState(ctx context.Context, state PauseState) error {
 // ReadSavedPauseState returns the state that this member saved at the end of its last cycle. An unreadable file counts
 // as Resumed.
 func (c Client) ReadSavedPauseState() PauseState {
-	text, _ := c.Account.ReadFile(filepath.Join(c.Config["postgresql.data_dir"], "patroni.dynamic.json"), maxDocumentSize)
+	text, _ := c.Account.ReadFile(filepath.Join(c.Config["postgresql.data_dir"], "patroni.dynamic.json"),
+		maxDocumentSize)
 	switch saved, _ := ParseConfig(text); {
 	case !saved.IsTrue("pause"):
 		return Resumed

@@ -64,7 +64,8 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 // classifySlots refuses replication slots that would make the takeover restart a server or disturb Citus.
 func classifySlots(s *Survey, version pgconf.Version) {
 	for _, slot := range s.Policy.Slots {
-		if slot.Type == fsm.Logical && version < fsm.FailoverSlotsVersion && !slices.Contains(s.Server.Slots, slot.Name) {
+		if slot.Type == fsm.Logical && version < fsm.FailoverSlotsVersion &&
+			!slices.Contains(s.Server.Slots, slot.Name) {
 			s.Findings.add(Refused, DynamicConfig, "slots."+slot.Name, "this server has no copy of the slot yet, and "+
 				"would need a restart for it: wait until Patroni has created the copy")
 		}

@@ -139,8 +139,10 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 func checkClusterSettings(coordinator fsm.SettingValues, worker Survey) error {
 	var errs []error
 	for _, s := range [][2]string{
-		{"maximum_lag", "maximum_lag_on_failover"}, {"member_slots_ttl", "member_slots_ttl"},
-		{"restart_wait", "primary_start_timeout"}, {"replica_max_rate", "postgresql.basebackup.max-rate"},
+		{"maximum_lag", "maximum_lag_on_failover"},
+		{"member_slots_ttl", "member_slots_ttl"},
+		{"restart_wait", "primary_start_timeout"},
+		{"replica_max_rate", "postgresql.basebackup.max-rate"},
 	} {
 		if setting, key := s[0], s[1]; coordinator != nil && coordinator[setting] != worker.Policy.Cluster[setting] {
 			errs = append(errs, fmt.Errorf("%s differs between %s and the coordinator, but Matriarch has one value "+
@@ -244,7 +246,10 @@ func splitParameters(members Surveys, primary Survey) (group fsm.Parameters, nod
 	group, nodes = primary.Parameters, map[fsm.NodeID]fsm.Parameters{}
 	group.Values = maps.Clone(group.Values)
 	for _, m := range members {
-		maps.DeleteFunc(group.Values, func(name, _ string) bool { _, isSet := m.Parameters.Values[name]; return !isSet })
+		maps.DeleteFunc(group.Values, func(name, _ string) bool {
+			_, isSet := m.Parameters.Values[name]
+			return !isSet
+		})
 		if !haveSameRules(m.Parameters.Ident, primary.Parameters.Ident) {
 			group.Ident = nil
 		}

@@ -69,7 +69,8 @@ func TestBuildPlanRefusals(t *testing.T) {
 func TestPlanOmitsClonesAndMemberSlots(t *testing.T) {
 	all := newSurveys()
 	all[2].Server.History = "other"
-	all[0].Patroni, all[0].Phase, all[0].WasPrimaryAtHandover = nil, PatroniStopped, true // An earlier begin was interrupted.
+	// An earlier begin was interrupted.
+	all[0].Patroni, all[0].Phase, all[0].WasPrimaryAtHandover = nil, PatroniStopped, true
 	plan, err := planOneGroup(all, "c")
 	if diff := cmp.Diff([]fsm.TakeoverGroup{{
 		Primary: fsm.Initialised{Node: "a", SystemID: "7", Timeline: 2}, Settings: all[0].Policy.Group,

@@ -89,10 +89,12 @@ func (t *translator) dropHiddenKeys(local patroni.Config) {
 // addDefaultFindings reports the defaults of Patroni that differ from Matriarch's.
 func (t *translator) addDefaultFindings() {
 	if t.Effective["watchdog.mode"] == "" {
-		t.Findings.add(Changed, LocalFile, "watchdog.mode", "the default, automatic, becomes off; see sentinel.watchdog")
+		t.Findings.add(Changed, LocalFile, "watchdog.mode",
+			"the default, automatic, becomes off; see sentinel.watchdog")
 	}
 	if t.dynamic["primary_start_timeout"] == "" && t.dynamic["master_start_timeout"] == "" {
-		t.Findings.add(Changed, DynamicConfig, "primary_start_timeout", "the default of 300s becomes that of restart_wait")
+		t.Findings.add(Changed, DynamicConfig, "primary_start_timeout",
+			"the default of 300s becomes that of restart_wait")
 	}
 }
 
@@ -241,7 +243,9 @@ var watchdogDevice = regexp.MustCompile(`^/dev/watchdog\d*$`)
 
 func (t *translator) translateWatchdog() {
 	c, sentinel := t.Effective.Section("watchdog"), &t.Config.Sentinel
-	modes := map[string]string{"auto": "automatic", "automatic": "automatic", "require": "required", "required": "required"}
+	modes := map[string]string{
+		"auto": "automatic", "automatic": "automatic", "require": "required", "required": "required",
+	}
 	sentinel.Watchdog = cmp.Or(modes[strings.ToLower(c["mode"])], "off")
 	switch {
 	case sentinel.Watchdog == "off":

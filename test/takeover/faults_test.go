@@ -144,7 +144,8 @@ func TestUndoAfterResumeByHand(t *testing.T) {
 func TestDivergedStandbyWithTheSameTimeline(t *testing.T) {
 	soak.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous, local: func(_ *lab, n *cluster.Node) string {
-		return map[string]string{"db3": "tags: {nosync: true, nofailover: true}\npostgresql: {use_pg_rewind: false}"}[n.Name]
+		return map[string]string{"db3": "tags: {nosync: true, nofailover: true}\npostgresql: {use_pg_rewind: " +
+			"false}"}[n.Name]
 	}})
 	l.prepare()
 	diverged := l.members[2]
@@ -209,7 +210,9 @@ func TestPatroniStartedByAccident(t *testing.T) {
 	}
 	removeInclude()
 	l.WaitState("the override is recorded", func(st view.Status) error {
-		if slices.ContainsFunc(st.State.History[0], func(h fsm.HistoryEntry) bool { return h.Kind == fsm.EventSyncOverridden }) {
+		if slices.ContainsFunc(st.State.History[0], func(h fsm.HistoryEntry) bool {
+			return h.Kind == fsm.EventSyncOverridden
+		}) {
 			return nil
 		}
 		return os.ErrNotExist

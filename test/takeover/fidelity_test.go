@@ -41,7 +41,8 @@ func issueCertificate(l *lab, n *cluster.Node) string {
 	}
 	l.runAsPostgres(append(request, "-subj", "/CN="+n.Name, "-keyout", server+".key", "-out", server+".crt",
 		"-CA", ca+".crt", "-CAkey", ca+".key", "-addext", "subjectAltName=IP:"+n.IP)...)
-	return fmt.Sprintf(`postgresql: {parameters: {ssl: "on", ssl_cert_file: %s.crt, ssl_key_file: %[1]s.key}}`+"\n", server)
+	return fmt.Sprintf(`postgresql: {parameters: {ssl: "on", ssl_cert_file: %s.crt, ssl_key_file: %[1]s.key}}`+"\n",
+		server)
 }
 
 func (l *lab) connectVerified(n *cluster.Node, user string) error {
@@ -104,7 +105,8 @@ func TestCertificatesSlotsAndRulesSurviveSwitchovers(t *testing.T) {
 	first, walDir := l.members[0], l.makeDir(filepath.Join(l.Dir, "received"))
 	l.query(first, "CREATE ROLE legacy LOGIN PASSWORD 'super-secret'")
 	// pg_receivewal exits if HAProxy leads it to a standby, so it is restarted as a service would be.
-	l.spawn(walDir+".out", l.asPostgres("sh", "-c", `while :; do "$0" "$@"; sleep 1; done`, l.tools.Path("pg_receivewal"), "-D", walDir, "--slot", "dr_site",
+	l.spawn(walDir+".out", l.asPostgres("sh", "-c", `while :; do "$0" "$@"; sleep 1; done`,
+		l.tools.Path("pg_receivewal"), "-D", walDir, "--slot", "dr_site",
 		"-d", "postgres://replicator:replication-secret@"+l.haproxy+"?target_session_attrs=primary"))
 	l.awaitValue(first, "t", "SELECT active FROM pg_replication_slots WHERE slot_name = 'dr_site'")
 	l.prepare()
@@ -124,7 +126,8 @@ func TestCertificatesSlotsAndRulesSurviveSwitchovers(t *testing.T) {
 		})
 		for _, n := range l.members {
 			l.must(l.connectVerified(n, "postgres"))
-			if err := l.connectVerified(n, "legacy"); err == nil || !strings.Contains(err.Error(), "rejects connection") {
+			if err := l.connectVerified(n, "legacy"); err == nil ||
+				!strings.Contains(err.Error(), "rejects connection") {
 				t.Errorf("the rejected user on %s: %v", n.Name, err)
 			}
 			l.awaitValue(n, "dr_site",

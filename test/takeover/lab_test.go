@@ -247,7 +247,8 @@ func (l *lab) awaitPatroni(isSynchronous bool) {
 	l.T.Helper()
 	for _, n := range l.members {
 		if primary := l.awaitMember(n.Group, "/primary"); n != primary {
-			l.awaitValue(primary, "streaming", "SELECT state FROM pg_stat_replication WHERE application_name = $1", n.Name)
+			l.awaitValue(primary, "streaming", "SELECT state FROM pg_stat_replication WHERE application_name = $1",
+				n.Name)
 			if l.awaitHTTP(n.API(), "/replica"); isSynchronous {
 				l.awaitMember(n.Group, "/sync", "/quorum")
 			}
@@ -383,7 +384,8 @@ func (l *lab) startNode(n *cluster.Node) {
 // takeover runs a subcommand of takeover on the last member.
 func (l *lab) takeover(args ...string) {
 	l.T.Helper()
-	l.run(l.members[len(l.members)-1], slices.Concat([]string{"takeover"}, args, []string{"--yes", "--timeout", "60s"})...)
+	l.run(l.members[len(l.members)-1],
+		slices.Concat([]string{"takeover"}, args, []string{"--yes", "--timeout", "60s"})...)
 }
 
 func (l *lab) awaitHealthy() {
@@ -458,7 +460,8 @@ func (l *lab) expectUnnoticed(name string, action func()) {
 	if after := listPostmasters(); !maps.Equal(before, after) || l.awaitMember(0, "/primary") != primary {
 		l.T.Errorf("%s: the primary or the postmasters have changed: %v, then %v", name, before, after)
 	}
-	if l.query(primary, "SELECT count(DISTINCT is_synchronous) FROM public.numbers WHERE n >= $1 - 1", firstRow) != "1" {
+	if l.query(primary, "SELECT count(DISTINCT is_synchronous) FROM public.numbers WHERE n >= $1 - 1",
+		firstRow) != "1" {
 		l.T.Errorf("%s: only some commits waited for a standby", name)
 	}
 }
@@ -469,7 +472,8 @@ func (l *lab) expectNoLoss(clones ...*cluster.Node) {
 	l.awaitWrite()
 	l.writer.Stop()
 	var present []int64
-	l.must(yaml.Unmarshal([]byte(l.query(l.awaitMember(0, "/primary"), "SELECT json_agg(n) FROM public.numbers")), &present))
+	l.must(yaml.Unmarshal([]byte(l.query(l.awaitMember(0, "/primary"), "SELECT json_agg(n) FROM public.numbers")),
+		&present))
 	if tally := l.writer.Tally(present); tally.Lost > 0 {
 		l.T.Errorf("%d of %d acknowledged rows are lost", tally.Lost, tally.Acknowledged)
 	}

@@ -125,7 +125,8 @@ func TestAsynchronousClusterStaysAsynchronous(t *testing.T) {
 	l.prepare()
 	l.begin()
 	l.takeover("finish")
-	if names := l.query(l.members[0], "SHOW synchronous_standby_names"); names != "" || l.GroupState(0).Mode != fsm.Off {
+	if names := l.query(l.members[0], "SHOW synchronous_standby_names"); names != "" ||
+		l.GroupState(0).Mode != fsm.Off {
 		t.Errorf("mode %s, synchronous_standby_names %q", l.GroupState(0).Mode, names)
 	}
 	l.undo(false)
@@ -237,7 +238,8 @@ func TestUndoAfterFinishWithAnotherPrimary(t *testing.T) {
 	l.expectArchiving(unnamed)
 	for _, n := range l.members {
 		log, _ := os.ReadFile(filepath.Join(n.Dir, "postgresql.log"))
-		if l.must(l.connectVerified(n, "postgres")); len(log) == 0 || strings.Contains(string(log), `parameter "ssl" `) {
+		if l.must(l.connectVerified(n, "postgres")); len(log) == 0 ||
+			strings.Contains(string(log), `parameter "ssl" `) {
 			t.Errorf("ssl was changed on %s:\n%s", n.Name, log)
 		}
 	}

@@ -18,8 +18,8 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "takeover",
 		Usage: "move a running Patroni cluster to Matriarch, or give it back",
-		Description: "Run check and prepare on every host, and start matriarch there. Then run begin once, and finish " +
-			"when a restart is convenient. Every step can be repeated.\n" +
+		Description: "Run check and prepare on every host, and start matriarch there. Then run begin once, " +
+			"and finish when a restart is convenient. Every step can be repeated.\n" +
 			"Example: matriarch takeover check /etc/patroni/config.yml",
 		Subcommands: []*cli.Command{
 			takeoverCheckCommand(f), takeoverPrepareCommand(f),
@@ -37,8 +37,8 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 			{
 				Name:  "finish",
 				Usage: "restart the servers that Patroni started",
-				Description: "Standbys restart first, and each primary keeps its role. Until then, fencing is weaker.\n" +
-					"Example: matriarch takeover finish",
+				Description: "Standbys restart first, and each primary keeps its role. Until then, fencing is " +
+					"weaker.\nExample: matriarch takeover finish",
 				Flags: []cli.Flag{timeout}, Action: f.ProcedureAction(finishTakeover),
 			},
 			{
@@ -47,7 +47,9 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Works in every stage, also after failovers. It needs Patroni's files and its store.\n" +
 					"Example: matriarch takeover undo --dry-run",
 				Flags: []cli.Flag{
-					&cli.StringSliceFlag{Name: "fenced", Usage: "confirm that PostgreSQL is stopped on the lost `NODE`"},
+					&cli.StringSliceFlag{
+						Name: "fenced", Usage: "confirm that PostgreSQL is stopped on the lost `NODE`",
+					},
 					timeout,
 				},
 				Action: f.ProcedureAction(undoTakeover),
@@ -75,7 +77,8 @@ func finishTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err := takeoverops.Finish(c.Context, f.Ops, st, readTakeoverOptions(c)); err != nil {
 		return err
 	}
-	return f.Done("The takeover is finished. Keep Patroni's files and its store for as long as you may want to go back.")
+	return f.Done("The takeover is finished. Keep Patroni's files and its store for as long as you may want " +
+		"to go back.")
 }
 
 func undoTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {

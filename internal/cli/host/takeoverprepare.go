@@ -31,9 +31,12 @@ import (
 // takeoverFlags returns the flags for the keys of a node's configuration that Patroni's configuration does not give.
 func takeoverFlags(cfg *config.Config) []cli.Flag {
 	names := []string{"zone", "listen", "state-dir", "pg-user", "pg-bin"}
-	return append(slices.DeleteFunc(hostFlags(cfg), func(f cli.Flag) bool { return !slices.Contains(names, f.Names()[0]) }),
+	return append(slices.DeleteFunc(hostFlags(cfg), func(f cli.Flag) bool {
+		return !slices.Contains(names, f.Names()[0])
+	}),
 		&cli.StringFlag{
-			Name: "advertise", Usage: "`HOST:PORT` at which the other nodes reach this node", Destination: &cfg.Advertise,
+			Name: "advertise", Usage: "`HOST:PORT` at which the other nodes reach this node",
+			Destination: &cfg.Advertise,
 			DefaultText: "the host of postgresql.connect_address",
 		},
 		cmdutil.StringFlag("pg-listen", "`HOST:PORT` of PostgreSQL, if Patroni lists several addresses"))
@@ -67,7 +70,9 @@ func takeoverCheckCommand(f *cmdutil.Factory) *cli.Command {
 
 // checkPatroniHost surveys this host, and returns all objections to its takeover. On a host that is prepared already,
 // the node's configuration file replaces cfg.
-func checkPatroniHost(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (*takeover.Host, takeover.Findings, error) {
+func checkPatroniHost(
+	c *cli.Context, f *cmdutil.Factory, cfg config.Config,
+) (*takeover.Host, takeover.Findings, error) {
 	if c.NArg() != 1 {
 		return nil, nil, cmdutil.Usagef("name Patroni's configuration file")
 	}
@@ -121,7 +126,8 @@ func loadPreparedHost(f *cmdutil.Factory, cfg config.Config) (_ config.Config, r
 	switch {
 	case err != nil || record.Phase == takeover.StandingBy:
 	case record.Phase == takeover.Returned:
-		err = errors.New("this host still has the files of a takeover that was undone: see 'matriarch runbook takeover'")
+		err = errors.New("this host still has the files of a takeover that was undone: see 'matriarch runbook " +
+			"takeover'")
 	case record.CameFromPatroni():
 		err = errors.New("the takeover of this host has already begun: see 'matriarch status'")
 	case !isNew:
@@ -142,7 +148,9 @@ func checkTranslatedConfig(ctx context.Context, cfg config.Config) error {
 		return err
 	}
 	full.API.PasswordFile = "" // The file does not exist yet.
-	errs := []error{preflight.Check(ctx, full, preflight.Options{IsNewNode: true}).Err(), identity.CheckDirectories(full)}
+	errs := []error{
+		preflight.Check(ctx, full, preflight.Options{IsNewNode: true}).Err(), identity.CheckDirectories(full),
+	}
 	if !identity.Dir(cfg.StateDir).Exists() {
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", full.Listen)
 		if err != nil {
@@ -158,8 +166,8 @@ func takeoverPrepareCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "prepare", ArgsUsage: "PATRONI_CONFIG", Before: cmdutil.RefuseContext,
 		Usage: "make this host a Matriarch node that stands by beside Patroni",
-		Description: "Writes Matriarch's configuration file from Patroni's, and changes nothing in PostgreSQL. On the " +
-			"first host it creates the cluster, and prints the command for the other hosts.\n" +
+		Description: "Writes Matriarch's configuration file from Patroni's, and changes nothing in " +
+			"PostgreSQL. On the first host it creates the cluster, and prints the command for the other hosts.\n" +
 			"Example: matriarch takeover prepare /etc/patroni/config.yml",
 		Flags: slices.Concat([]cli.Flag{cmdutil.StringFlag("join", "`HOST:PORT` of the host that was prepared first")},
 			cmdutil.TokenFlags("the `TOKEN` that the first host printed"), takeoverFlags(&cfg)),
@@ -232,8 +240,9 @@ func (p preparedHost) render(w tty.Stream) {
 
 func bootstrapTakeover(ctx context.Context, f *cmdutil.Factory, h *takeover.Host) (token string, err error) {
 	if h.Config.Node.Group != 0 {
-		return "", errors.New("this host is a Citus worker: prepare a host of the coordinator first, and then run the " +
-			"command that it prints")
+		return "",
+			errors.New("this host is a Citus worker: prepare a host of the coordinator first, and then run the " +
+				"command that it prints")
 	}
 	const tokenUses = 1000
 	opts := bootstrapOptions{settings: fsm.DefaultSettings(), tokenTTL: 24 * time.Hour, tokenUses: tokenUses}

@@ -48,7 +48,8 @@ func NewForArbiter(e *env.Env) *Manager {
 }
 
 // New returns the Manager of a database node, and registers its RPC handlers. Before PostgreSQL starts, the caller must
-// call Ensure on the Manager's Keeper, which installs PostgreSQL's certificates. The server is reloaded only while isManaging returns true.
+// call Ensure on the Manager's Keeper, which installs PostgreSQL's certificates. The server is reloaded only while
+// isManaging returns true.
 func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func(), isManaging func() bool) *Manager {
 	m := &Manager{Env: e, pg: pg, onPasswordChange: onPasswordChange}
 	c, server := e.Config.Certificates, pg.Host

@@ -71,7 +71,9 @@ func (r stepRunner) stopAgent(ctx context.Context) error {
 			return fmt.Errorf("the agent has not entered maintenance mode: %w", err)
 		}
 	}
-	r.host.Record.Role = takeover.Role{Postmaster: pid, IsPrimary: g.LastHolder == self, IsSynchronous: g.Sync.Has(self)}
+	r.host.Record.Role = takeover.Role{
+		Postmaster: pid, IsPrimary: g.LastHolder == self, IsSynchronous: g.Sync.Has(self),
+	}
 	if err := r.enterPhase(takeover.Released); err != nil {
 		return err
 	}
@@ -135,7 +137,8 @@ func (r stepRunner) buildSlotAndPinSQL() string {
 		}
 		if usesSlots {
 			fmt.Fprintf(&sql, "SELECT pg_create_physical_replication_slot(%s, true) WHERE NOT EXISTS (SELECT FROM "+
-				"pg_replication_slots WHERE slot_name = %[1]s);\n", pgconf.QuoteLiteral(patroni.SlotName(r.members[n.ID])))
+				"pg_replication_slots WHERE slot_name = %[1]s);\n",
+				pgconf.QuoteLiteral(patroni.SlotName(r.members[n.ID])))
 		}
 		if takeover.MayBeSynchronous(n) {
 			patroniNames = append(patroniNames, r.members[n.ID])
@@ -143,7 +146,8 @@ func (r stepRunner) buildSlotAndPinSQL() string {
 		}
 	}
 	if policy := r.host.Policy.NewGroup(); policy.Mode != fsm.Off && len(matriarchNames) > 0 {
-		names := pgconf.FirstSyncNames(min(policy.RequiredStandbys(), len(matriarchNames)), append(patroniNames, matriarchNames...))
+		names := pgconf.FirstSyncNames(min(policy.RequiredStandbys(), len(matriarchNames)),
+			append(patroniNames, matriarchNames...))
 		fmt.Fprintf(&sql, "ALTER SYSTEM SET synchronous_standby_names = %s;\n", pgconf.QuoteLiteral(names))
 	}
 	return sql.String()
@@ -163,8 +167,8 @@ func restoreConf(saved []byte, upstream []pgconf.Setting) (conf []byte) {
 	return conf
 }
 
-// buildPostUndoSettings returns the settings of a server that Matriarch started, for the time until Patroni restarts it.
-// Such a server has archive_mode=always, so it needs an archive_command, which must archive only on a primary.
+// buildPostUndoSettings returns the settings of a server that Matriarch started, for the time until Patroni restarts
+// it. Such a server has archive_mode=always, so it needs an archive_command, which must archive only on a primary.
 func buildPostUndoSettings(archiveCommand string) []byte {
 	command := "true"
 	if archiveCommand != "" {
@@ -205,7 +209,8 @@ func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
 	return errors.Join(fmt.Errorf("%w: see %s", err, logFile), r.Port.Bind())
 }
 
-// unpinSync removes the pinned synchronous_standby_names as soon as Patroni has written its own value, or at once if no synchronous standby is connected.
+// unpinSync removes the pinned synchronous_standby_names as soon as Patroni has written its own value, or at once if no
+// synchronous standby is connected.
 func (r stepRunner) unpinSync(ctx context.Context) error {
 	const isWaitingSQL = `SELECT bool_and(sourcefile LIKE '%/postgresql.auto.conf')
 		AND EXISTS (SELECT FROM pg_stat_replication WHERE sync_state <> 'async')
@@ -235,7 +240,8 @@ func (r stepRunner) removeSecondaries(ctx context.Context) error {
 	}
 	a, err := r.host.Adopter.Inspect(ctx)
 	if err == nil {
-		_, err = r.host.Adopter.QueryCitus(ctx, a, `SELECT count(citus_remove_node(nodename, nodeport)) FROM pg_dist_node
+		_, err = r.host.Adopter.QueryCitus(ctx, a,
+			`SELECT count(citus_remove_node(nodename, nodeport)) FROM pg_dist_node
 			WHERE noderole = 'secondary' AND (nodename, nodeport::text) IN (`+strings.Join(addresses, ", ")+")")
 	}
 	return err

@@ -64,11 +64,14 @@ func (p *procedure) checkFirstAttempt() error {
 	if p.stage() != fsm.TakeoverPrepared {
 		return nil
 	}
-	isPaused := slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool { return s.Patroni != nil && s.Patroni.IsPaused })
+	isPaused := slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool {
+		return s.Patroni != nil && s.Patroni.IsPaused
+	})
 	return objection.Join(
 		errorUnless(!isPaused, "Patroni is paused, perhaps for maintenance: run 'patronictl resume' first"),
-		errorUnless(len(p.state.Nodes) >= 3 || p.AllowNoMajority, "a failover needs three nodes, because Patroni's store no "+
-			"longer votes: add one with 'matriarch join --arbiter', or accept this with --no-majority"))
+		errorUnless(len(p.state.Nodes) >= 3 || p.AllowNoMajority,
+			"a failover needs three nodes, because Patroni's store no "+
+				"longer votes: add one with 'matriarch join --arbiter', or accept this with --no-majority"))
 }
 
 // replacePatroni pauses and stops every Patroni, and stores its configuration in the cluster state.
@@ -114,7 +117,8 @@ func checkVoters(st view.Status) error {
 			voters++
 		}
 	}
-	return errorUnless(voters >= 3 || len(st.State.Nodes) < 3, "only %d nodes are Raft voters: see 'matriarch list'", voters)
+	return errorUnless(voters >= 3 || len(st.State.Nodes) < 3, "only %d nodes are Raft voters: see 'matriarch list'",
+		voters)
 }
 
 // warnOfUnknownSlots names the slots that are neither permanent nor a member's. Such a slot may be the only trace of a
@@ -124,7 +128,9 @@ func (p *procedure) warnOfUnknownSlots(plan fsm.TakeoverPlan) {
 		primary := p.hosts.Find(g.Primary.Node)
 		for _, name := range primary.Server.Slots {
 			if !slices.ContainsFunc(g.Slots, func(s fsm.Slot) bool { return s.Name == name }) &&
-				!slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool { return patroni.SlotName(s.Member) == name }) {
+				!slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool {
+					return patroni.SlotName(s.Member) == name
+				}) {
 				p.Notifyf("Warning: slot %s on %s will not survive a switchover. If it belongs to a member that is "+
 					"down, start and prepare that member first.", name, primary.Node.Name)
 			}
@@ -176,7 +182,8 @@ func (p *procedure) createRoles(ctx context.Context, plan fsm.TakeoverPlan) erro
 			return err
 		}
 		return p.awaitHosts(ctx, func(s takeover.Survey) error {
-			return errorUnless(s.Server.LSN >= after[0].Server.LSN, "standby %s has not replayed Matriarch's roles", s.Node.Name)
+			return errorUnless(s.Server.LSN >= after[0].Server.LSN, "standby %s has not replayed Matriarch's roles",
+				s.Node.Name)
 		}, p.listKeptMembers(g.Primary.Group)...)
 	})
 }
@@ -190,7 +197,9 @@ func (p *procedure) pausePatroni(ctx context.Context) error {
 	if err == nil {
 		_, err = p.buildPlan(ctx)
 	}
-	if err == nil || slices.ContainsFunc(before, func(s takeover.Survey) bool { return s.Phase != takeover.StandingBy }) {
+	if err == nil || slices.ContainsFunc(before, func(s takeover.Survey) bool {
+		return s.Phase != takeover.StandingBy
+	}) {
 		return err
 	}
 	p.hosts = before
@@ -206,7 +215,9 @@ func (p *procedure) adoptServers(ctx context.Context) (err error) {
 	if p.hosts, err = p.survey(ctx, takeover.SurveyRequest{}, p.state.Servers()...); err != nil {
 		return err
 	}
-	primaries := p.hosts.Select(func(s takeover.Survey) bool { return p.state.Groups[s.Node.Group].LastHolder == s.Node.ID })
+	primaries := p.hosts.Select(func(s takeover.Survey) bool {
+		return p.state.Groups[s.Node.Group].LastHolder == s.Node.ID
+	})
 	if err := p.runStep(ctx, takeover.AdoptServer, primaries...); err != nil {
 		return err
 	}
@@ -242,8 +253,9 @@ func (p *procedure) adoptGroup(ctx context.Context, id fsm.GroupID) error {
 	}
 	return p.awaitState(ctx, func(view.Status) error {
 		g := p.state.Groups[id]
-		return errorUnless(g.InheritedSync == nil && !g.Sync.IsJoint(), "%s has not confirmed its synchronous standbys, "+
-			"which needs a checkpoint: see 'matriarch explain %[1]s'", primary.Name)
+		return errorUnless(g.InheritedSync == nil && !g.Sync.IsJoint(),
+			"%s has not confirmed its synchronous standbys, "+
+				"which needs a checkpoint: see 'matriarch explain %[1]s'", primary.Name)
 	})
 }
 
@@ -252,14 +264,17 @@ func (p *procedure) awaitPrimary(ctx context.Context, id fsm.GroupID) (primary f
 	err = p.awaitState(ctx, func(view.Status) error {
 		var isOpen bool
 		primary, isOpen = p.state.Primary(id)
-		return errorUnless(isOpen && primary.Report.Open, "the primary %s has not been adopted: see 'matriarch explain %[1]s'",
+		return errorUnless(isOpen && primary.Report.Open,
+			"the primary %s has not been adopted: see 'matriarch explain %[1]s'",
 			p.state.Name(p.state.Groups[id].LastHolder))
 	})
 	if err != nil {
 		return primary, err
 	}
 	return primary, p.awaitHosts(ctx, func(s takeover.Survey) error {
-		own := slices.DeleteFunc(s.Server.Slots, func(name string) bool { return !strings.HasPrefix(name, pgconf.SlotPrefix) })
+		own := slices.DeleteFunc(s.Server.Slots, func(name string) bool {
+			return !strings.HasPrefix(name, pgconf.SlotPrefix)
+		})
 		return errorUnless(len(own) >= len(p.state.Members(id))-1, "%s has not created the standbys' slots: see "+
 			"'matriarch explain %[1]s'", primary.Name)
 	}, p.hosts.Find(primary.ID))

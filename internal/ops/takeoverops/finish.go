@@ -32,7 +32,8 @@ func Finish(ctx context.Context, r *ops.Runner, st view.Status, o Options) error
 	}
 	question := "No server needs a restart. The takeover will be recorded as finished."
 	if names := plan.ServerNames(); len(names) > 0 {
-		question = "PostgreSQL will restart on " + strings.Join(names, ", then ") + ". A restart ends the server's sessions."
+		question = "PostgreSQL will restart on " + strings.Join(names, ", then ") +
+			". A restart ends the server's sessions."
 	}
 	if err := p.Confirmf("%s", question); err != nil {
 		return err

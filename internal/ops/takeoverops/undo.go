@@ -66,7 +66,8 @@ func (p *procedure) checkUnreachableNodes() error {
 			errs = append(errs, fmt.Errorf("%s: %s", n.Name, s.ServerError))
 		case s.Node.ID != "":
 		case !p.state.Groups[n.Group].Epoch.IsZero():
-			errs = append(errs, fmt.Errorf("%s is needed: start every node, or see 'matriarch runbook takeover'", n.Name))
+			errs = append(errs,
+				fmt.Errorf("%s is needed: start every node, or see 'matriarch runbook takeover'", n.Name))
 		case !slices.Contains(p.Fenced, n.Name):
 			errs = append(errs, fmt.Errorf("PostgreSQL on %s may still accept writes: start that node, or make sure "+
 				"that its server is stopped and add --fenced %[1]s", n.Name))
@@ -109,7 +110,8 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 		p.Notifyf("waiting until the stopped members have expired from Patroni's store")
 		err = p.retry(ctx, func() error {
 			hasMemberEntries, err := p.checkStore(ctx)
-			return errors.Join(err, errorUnless(!hasMemberEntries, "Patroni's store still lists members: stop every Patroni"))
+			return errors.Join(err,
+				errorUnless(!hasMemberEntries, "Patroni's store still lists members: stop every Patroni"))
 		})
 		if err != nil {
 			return err
@@ -130,8 +132,8 @@ func (p *procedure) findPrimaryToReturn(id fsm.GroupID) (takeover.Survey, bool) 
 	return takeover.Survey{}, false
 }
 
-// checkStore returns an error unless each group whose primary runs without Patroni is still paused in Patroni's store. A
-// Patroni that is not paused would trust the store's outdated leader and synchronous standbys.
+// checkStore returns an error unless each group whose primary runs without Patroni is still paused in Patroni's store.
+// A Patroni that is not paused would trust the store's outdated leader and synchronous standbys.
 func (p *procedure) checkStore(ctx context.Context) (hasMemberEntries bool, _ error) {
 	var primaries []fsm.Node
 	for _, id := range p.state.GroupIDs() {
@@ -145,8 +147,9 @@ func (p *procedure) checkStore(ctx context.Context) (hasMemberEntries bool, _ er
 	}
 	for _, s := range surveys {
 		hasMemberEntries = hasMemberEntries || s.Store.MemberCount > 0
-		err = objection.Join(err, errorUnless(s.Store.IsPaused, "Patroni's store was resumed or emptied for the group of "+
-			"%s, so Patroni could promote the wrong server: see 'matriarch runbook takeover'", s.Node.Name))
+		err = objection.Join(err,
+			errorUnless(s.Store.IsPaused, "Patroni's store was resumed or emptied for the group of "+
+				"%s, so Patroni could promote the wrong server: see 'matriarch runbook takeover'", s.Node.Name))
 	}
 	return hasMemberEntries, err
 }
@@ -166,8 +169,9 @@ func (p *procedure) checkServers() error {
 			needed := p.hosts.InGroup(g.ID).Select(func(s takeover.Survey) bool {
 				return s.Node.ID != host.Node.ID && !slices.Contains(host.Server.Slots, patroni.SlotName(s.Member))
 			})
-			errs = append(errs, errorUnless(host.Server.FreeSlots >= len(needed), "max_replication_slots on %s is too low, "+
-				"because each standby briefly has two slots", host.Node.Name))
+			errs = append(errs,
+				errorUnless(host.Server.FreeSlots >= len(needed), "max_replication_slots on %s is too low, "+
+					"because each standby briefly has two slots", host.Node.Name))
 		}
 	}
 	return objection.Join(errs...)
@@ -273,7 +277,8 @@ func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 		if err := checkReturned(s, primary); err != nil || !isSynchronous {
 			return err
 		}
-		return errorUnless(s.Server.SyncNames != "" && slices.ContainsFunc(s.Patroni.Members, patroni.Member.IsSynchronous),
+		return errorUnless(s.Server.SyncNames != "" &&
+			slices.ContainsFunc(s.Patroni.Members, patroni.Member.IsSynchronous),
 			"Patroni on %s has not chosen a synchronous standby", s.Node.Name)
 	}, primary)
 }
@@ -284,7 +289,8 @@ func checkReturned(s, primary takeover.Survey) error {
 	case s.Patroni == nil || s.Patroni.Leader() != primary.Member:
 		return fmt.Errorf("the Patroni on %s does not name %s as its leader", s.Node.Name, primary.Member)
 	case s.Node.ID == primary.Node.ID:
-		return errorUnless(s.Server.IsPrimary, "PostgreSQL on %s is not running as a primary: start it with pg_ctl", s.Node.Name)
+		return errorUnless(s.Server.IsPrimary, "PostgreSQL on %s is not running as a primary: start it with pg_ctl",
+			s.Node.Name)
 	}
 	return errorUnless(s.Server.UpstreamHost != "" && !strings.HasPrefix(s.Server.SlotName, pgconf.SlotPrefix),
 		"standby %s is not streaming with Patroni's settings: see Patroni's log", s.Node.Name)
