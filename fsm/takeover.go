@@ -94,7 +94,7 @@ func (c TakeoverMove) apply(e transition) Result {
 		e.Tokens = map[string]Token{} // All hosts have joined, so their token is no longer needed.
 		return c.Plan.apply(e)
 	case TakeoverUndoing:
-		t.UndoneFrom = c.From
+		t.UndoneFrom, e.Tokens = c.From, map[string]Token{}
 		return freezeLeases(e, c.By)
 	default:
 		return done

@@ -129,9 +129,9 @@ func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 			writeError(w, http.StatusBadRequest, "bad_request", err.Error(), "")
 			return
 		}
-		if !pass && s.cfg.InterimRole != nil {
+		if s.cfg.InterimRole != nil {
 			role, isInterim := s.cfg.InterimRole()
-			pass = isInterim && passesInInterim(r.URL.Path, role, st)
+			pass = pass || isInterim && passesInInterim(r.URL.Path, role, st)
 		}
 		code := http.StatusServiceUnavailable
 		if pass {

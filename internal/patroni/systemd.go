@@ -46,7 +46,9 @@ func findUnit(ctx context.Context, p procfs.Proc) (string, error) {
 	return "", nil
 }
 
-// isWrappedBy reports whether the process with the given ID started p, directly or through shells, su or sudo.
+var wrappers = []string{"sh", "bash", "dash", "su", "sudo", "runuser", "timeout", "flock"}
+
+// isWrappedBy reports whether the process with the given ID started p, directly or through wrappers.
 func isWrappedBy(p procfs.Proc, pid string) bool {
 	for {
 		stat, err := p.Stat()
@@ -56,9 +58,8 @@ func isWrappedBy(p procfs.Proc, pid string) bool {
 		if p, err = procfs.NewProc(stat.PPID); err != nil {
 			return false
 		}
-		program, _ := p.Comm()
-		if !slices.Contains([]string{"sh", "bash", "dash", "su", "sudo", "runuser"}, program) &&
-			!strings.HasSuffix(program, ".sh") {
+		args, _ := p.CmdLine() // A script's first argument is its interpreter.
+		if len(args) == 0 || !slices.Contains(wrappers, filepath.Base(args[0])) {
 			return false
 		}
 	}
@@ -99,18 +100,18 @@ func (s Service) InstallDropIns(ctx context.Context, markerFile string, serverDi
 	if s.Unit == "" {
 		return nil
 	}
-	writable := "[Service]\n"
+	writable := []string{"[Service]\n"}
 	for _, path := range append(serverDirs, markerFile) {
 		if !plainPath.MatchString(path) {
 			return fmt.Errorf("path %q cannot be used in a systemd unit: avoid blanks and special characters", path)
 		}
 		top, _, _ := strings.Cut(path[1:], "/")
 		if isProtected := top == "etc" || top == "usr" || top == "home"; isProtected && path != markerFile {
-			writable += "ReadWritePaths=-" + path + "\n"
+			writable = append(writable, "ReadWritePaths=-"+path+"\n")
 		}
 	}
 	for unit, content := range map[string]string{
-		"matriarch.service": writable,
+		"matriarch.service": strings.Join(writable, ""),
 		s.Unit: "[Unit]\nConditionPathExists=!" + markerFile + "\n\n[Service]\nKillMode=process\n" +
 			"RuntimeDirectoryPreserve=yes\n",
 	} {

@@ -79,7 +79,9 @@ func Translate(base config.Config, local, dynamic patroni.Config, pgListen strin
 func (t *translator) dropHiddenKeys(local patroni.Config) {
 	for key := range t.Effective {
 		section := strings.Join(strings.Split(key, ".")[:2], ".")
-		if _, isLocal := local[key]; !isLocal && section != "postgresql.parameters" && len(local.Section(section)) > 0 {
+		_, isLocal := local[key]
+		_, isEmptied := local[section]
+		if !isLocal && section != "postgresql.parameters" && (isEmptied || len(local.Section(section)) > 0) {
 			delete(t.Effective, key)
 			t.setVerdict(key, Dropped, "Patroni ignores it too, because the file has %s", section)
 		}

@@ -16,7 +16,8 @@ func TestManual(t *testing.T) {
 	l := startLab(t, labOptions{dynamic: synchronous})
 	page, err := os.ReadFile("../../docs/from-patroni.md")
 	l.must(err)
-	procedure := regexp.MustCompile(`(?m)^    (?:MATRIARCH_TOKEN=\S+ )?matriarch (.*)$`).FindAllStringSubmatch(string(page), -1)
+	procedure := regexp.MustCompile(`(?m)^    (?:MATRIARCH_TOKEN=\S+ )?matriarch (.*)$`).
+		FindAllStringSubmatch(string(page), -1)
 	table := regexp.MustCompile("(?m)\\| `matriarch (.*)` \\|$").FindAllStringSubmatch(string(page), -1)
 	first := l.members[0]
 	run := func(n *cluster.Node, line string) string {

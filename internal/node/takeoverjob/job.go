@@ -31,10 +31,11 @@ type Job struct {
 	Port     Port
 	Sentinel *postgres.Sentinel
 
-	env    *env.Env
-	pg     *pgmanager.Instance
-	record atomic.Pointer[takeover.Record]
-	stepMu sync.Mutex // Steps run one at a time.
+	env        *env.Env
+	pg         *pgmanager.Instance
+	record     atomic.Pointer[takeover.Record]
+	stepMu     sync.Mutex  // Steps run one at a time.
+	wasAdopted atomic.Bool // see isAdopting
 
 	// These contexts end when the node begins and ceases to manage its server.
 	managingStarted, managingEnded context.Context
@@ -79,8 +80,10 @@ func (j *Job) InterimRole() (takeover.Role, bool) {
 func (j *Job) isAdopting() bool {
 	s := j.env.State()
 	n := s.Nodes[j.env.Self.NodeID]
-	isAdopted := n.Report.Open && (n.Report.Role == fsm.RolePrimary || n.Report.StreamsIn(s.Groups[n.Group].Epoch))
-	return s.Cluster.Takeover.Stage == fsm.TakeoverAdopting && !isAdopted
+	if n.Report.Open && (n.Report.Role == fsm.RolePrimary || n.Report.StreamsIn(s.Groups[n.Group].Epoch)) {
+		j.wasAdopted.Store(true)
+	}
+	return s.Cluster.Takeover.Stage == fsm.TakeoverAdopting && !j.wasAdopted.Load()
 }
 
 // Loop is a job of the node that runs until its context ends.
@@ -99,7 +102,7 @@ func (j *Job) WhileManaging(loop Loop) Loop {
 		j.managingLoops.RUnlock()
 		if j.managingEnded.Err() != nil {
 			<-ctx.Done() // The node stays in Raft.
-			return nil
+			return nil   //nolint:nilerr // The loop was cancelled on purpose.
 		}
 		return err
 	}
@@ -124,7 +127,7 @@ func (j *Job) WhileNotManaging(loop Loop) Loop {
 // runUntil runs loop until one of two contexts ends.
 func runUntil(ctx, stop context.Context, loop Loop) error {
 	if stop.Err() != nil {
-		return nil //nolint:nilerr // The loop must not start.
+		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -112,9 +112,9 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 		return err
 	}
 	archiveCommand, _ := r.pg.Settings.UserArchiveCommands()
-	patronis := r.host.Effective.Section("postgresql.parameters")
-	if patronis.IsTrue("archive_mode") || patronis["archive_mode"] == "always" {
-		archiveCommand = cmp.Or(patronis["archive_command"], archiveCommand)
+	parameters := r.host.Effective.Section("postgresql.parameters")
+	if parameters.IsTrue("archive_mode") || parameters["archive_mode"] == "always" {
+		archiveCommand = cmp.Or(parameters["archive_command"], archiveCommand)
 	}
 	err = server.WriteRunFile(server.ManagedFile(), buildPostUndoSettings(archiveCommand), host.PostgresReadable)
 	return errors.Join(err, server.Postmaster.SignalReload())
@@ -130,7 +130,7 @@ func (r stepRunner) buildSlotAndPinSQL() string {
 	}
 	var sql strings.Builder
 	var patroniNames, matriarchNames []string
-	usesSlots := r.host.Effective["postgresql.use_slots"] == "" || r.host.Effective.IsTrue("postgresql.use_slots")
+	usesSlots := r.host.Dynamic["postgresql.use_slots"] == "" || r.host.Dynamic.IsTrue("postgresql.use_slots")
 	for _, n := range r.state.Members(r.env.Group()) {
 		if n.ID == r.env.Self.NodeID || r.members[n.ID] == "" {
 			continue
@@ -209,12 +209,13 @@ func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
 	return errors.Join(fmt.Errorf("%w: see %s", err, logFile), r.Port.Bind())
 }
 
-// unpinSync removes the pinned synchronous_standby_names as soon as Patroni has written its own value, or at once if no
-// synchronous standby is connected.
+// unpinSync removes the pinned synchronous_standby_names as soon as Patroni has written its own value. Without a
+// synchronous standby, Patroni writes '*' in strict mode, and otherwise nothing.
 func (r stepRunner) unpinSync(ctx context.Context) error {
-	const isWaitingSQL = `SELECT bool_and(sourcefile LIKE '%/postgresql.auto.conf')
-		AND EXISTS (SELECT FROM pg_stat_replication WHERE sync_state <> 'async')
-		FROM pg_file_settings WHERE name = 'synchronous_standby_names' AND setting NOT IN ('', '*');` + "\n"
+	isWaitingSQL := fmt.Sprintf(`SELECT bool_and(sourcefile LIKE '%%/postgresql.auto.conf') FROM pg_file_settings,
+		(SELECT count(*) > 0 AS has_standby FROM pg_stat_replication WHERE sync_state <> 'async') s
+		WHERE name = 'synchronous_standby_names' AND setting <> '' AND NOT pg_is_in_recovery()
+		AND CASE WHEN has_standby THEN setting <> '*' ELSE %t END;`+"\n", r.host.Policy.NewGroup().IsStrict())
 	err := poll.Until(ctx, 3*poll.Interval, func() (bool, error) {
 		isWaiting, err := r.host.RunSQL(ctx, isWaitingSQL)
 		return isWaiting != "t", err

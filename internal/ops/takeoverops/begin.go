@@ -65,7 +65,7 @@ func (p *procedure) checkFirstAttempt() error {
 		return nil
 	}
 	isPaused := slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool {
-		return s.Patroni != nil && s.Patroni.IsPaused
+		return runsPatroni(s) && (s.Patroni.IsPaused || s.SavedPause != patroni.Resumed)
 	})
 	return objection.Join(
 		errorUnless(!isPaused, "Patroni is paused, perhaps for maintenance: run 'patronictl resume' first"),

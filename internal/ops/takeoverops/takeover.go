@@ -137,7 +137,7 @@ func (p *procedure) runStep(ctx context.Context, step takeover.Step, hosts ...ta
 
 func runsPatroni(s takeover.Survey) bool { return s.Patroni != nil }
 
-// sendPauseState writes the state of each group through one of its running Patronis.
+// sendPauseState writes the state of each group through one of its running Patroni processes.
 func (p *procedure) sendPauseState(ctx context.Context, state patroni.PauseState) error {
 	step := map[patroni.PauseState]takeover.Step{
 		patroni.Resumed: takeover.ResumePatroni, patroni.PauseRequested: takeover.PausePatroni,

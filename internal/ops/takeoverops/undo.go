@@ -62,7 +62,7 @@ func (p *procedure) checkUnreachableNodes() error {
 	for _, n := range p.state.Servers() {
 		switch s := p.hosts.Find(n.ID); {
 		case cmp.Or(p.state.Cluster.Takeover.UndoneFrom, p.stage()) == fsm.TakeoverPrepared:
-		case s.WasPrimaryAtHandover && !runsPatroni(s) && s.ServerError != "" && !s.IsServerStopped:
+		case s.WasPrimaryAtHandover && s.ServerError != "" && !s.IsServerStopped:
 			errs = append(errs, fmt.Errorf("%s: %s", n.Name, s.ServerError))
 		case s.Node.ID != "":
 		case !p.state.Groups[n.Group].Epoch.IsZero():
@@ -98,10 +98,10 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 		primary, isFound := p.findPrimaryToReturn(s.Node.Group)
 		return isFound && !runsPatroni(primary) && runsPatroni(s) && p.stage() == fsm.TakeoverStopping
 	})
-	if len(stillRunning) > 0 {
-		if err := p.enterPauseStates(ctx, patroni.PauseRequested, patroni.PauseConfirmed); err != nil {
-			return err
-		}
+	forRunning := *p
+	forRunning.hosts = stillRunning
+	if err := forRunning.enterPauseStates(ctx, patroni.PauseRequested, patroni.PauseConfirmed); err != nil {
+		return err
 	}
 	if err := p.runStep(ctx, takeover.StopPatroni, stillRunning...); err != nil {
 		return err
@@ -241,8 +241,8 @@ func (p *procedure) returnServers(ctx context.Context) error {
 		p.hosts.Select(func(s takeover.Survey) bool { return s.ServerError == "" })...)
 }
 
-// returnGroup starts the paused Patronis of one group, the primary's first. That Patroni takes the leader lock and sees
-// no other member, so it replaces the outdated synchronous standbys in the store.
+// returnGroup starts the paused Patroni processes of one group, the primary's first. That Patroni takes the leader lock
+// and sees no other member, so it replaces the outdated synchronous standbys in the store.
 func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 	g, members := p.state.Groups[id], p.hosts.InGroup(id)
 	primary, isFound := p.findPrimaryToReturn(id)
