@@ -7,8 +7,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops"
 	"matriarch/internal/ops/takeoverops"
+	"matriarch/internal/takeover"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -69,6 +72,9 @@ func beginTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err := takeoverops.Begin(c.Context, f.Ops, st, readTakeoverOptions(c)); err != nil {
 		return err
 	}
+	if st.State.Cluster.Takeover.Stage == fsm.TakeoverFinished {
+		return f.Done("The takeover is already finished.")
+	}
 	return f.Done("Matriarch manages cluster %s. When a restart is convenient, run: matriarch takeover finish",
 		st.State.Cluster.Takeover.Scope)
 }
@@ -91,8 +97,19 @@ func undoTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		w.Linef("Patroni manages cluster %s.", scope)
 		if len(toRestart) > 0 {
 			w.Linef("The servers that Matriarch started need its state directory until their next restart. Run:")
-			fmt.Fprintf(w, "  patronictl restart %s %s\n", scope, strings.Join(toRestart, " "))
+			fmt.Fprintf(w, "  patronictl -c %s restart %s %s\n", findPatroniConfig(f), scope,
+				strings.Join(toRestart, " "))
 		}
 		w.Linef("To remove Matriarch from the hosts, see 'matriarch runbook takeover'.")
 	})
+}
+
+// findPatroniConfig returns the path of Patroni's configuration on this host as a shell word, or a placeholder.
+func findPatroniConfig(f *cmdutil.Factory) string {
+	if cfg, err := f.LoadConfig(); err == nil {
+		if record, err := takeover.ReadRecord(cfg.StateDir); err == nil && record.CameFromPatroni() {
+			return ops.JoinForShell([]string{record.Service.ConfigPath})
+		}
+	}
+	return "FILE"
 }

@@ -229,7 +229,8 @@ type preparedHost struct {
 func (p preparedHost) render(w tty.Stream) {
 	fmt.Fprintf(w, "%s is prepared, and Patroni still manages PostgreSQL\nconfiguration  %s\n", p.Node, p.Config)
 	if p.isRepeated {
-		fmt.Fprintln(w, "restart it with  systemctl restart matriarch\n'matriarch token create' gives a new token")
+		fmt.Fprintln(w, "restart it with  systemctl restart matriarch\n'matriarch token create' gives a new token "+
+			"for 'takeover prepare --join'")
 		return
 	}
 	fmt.Fprintln(w, "start it with  systemctl enable --now matriarch")

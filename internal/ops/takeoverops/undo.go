@@ -67,7 +67,8 @@ func (p *procedure) checkUnreachableNodes() error {
 		case s.Node.ID != "":
 		case !p.state.Groups[n.Group].Epoch.IsZero():
 			errs = append(errs,
-				fmt.Errorf("%s is needed: start every node, or see 'matriarch runbook takeover'", n.Name))
+				fmt.Errorf("%s is needed, even with --fenced, because Matriarch has adopted its primary: start every "+
+					"node, or see 'matriarch runbook takeover'", n.Name))
 		case !slices.Contains(p.Fenced, n.Name):
 			errs = append(errs, fmt.Errorf("PostgreSQL on %s may still accept writes: start that node, or make sure "+
 				"that its server is stopped and add --fenced %[1]s", n.Name))
