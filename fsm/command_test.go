@@ -182,6 +182,7 @@ func everyCommand() []Command {
 			SlotPuts:   []SlotPut{{Slot: Slot{Name: "archive", Type: Physical}}},
 		},
 		planTakeover(),
+		TakeoverPromote{Lost: "a", Successor: "b"},
 	}
 }
 

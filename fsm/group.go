@@ -56,6 +56,8 @@ type Group struct {
 	Grants     []Grant   `json:"grants"` // oldest first
 	// InheritedSync is nil once the group has left the synchronous standbys that it had under Patroni.
 	InheritedSync *InheritedSync `json:"inherited_sync,omitempty"`
+	// UndoSuccessor is the standby that the undo of a takeover has chosen to replace a lost primary.
+	UndoSuccessor NodeID `json:"undo_successor,omitempty"`
 	// Shutdown is where the last primary shut down cleanly. It is cleared when a later primary's synchronous set is
 	// confirmed.
 	Shutdown  *CleanShutdown `json:"shutdown,omitempty"`

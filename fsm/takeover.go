@@ -1,11 +1,12 @@
 package fsm
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 )
 
-func init() { register(refuseBadText, TakeoverMove{}) }
+func init() { register(refuseBadText, TakeoverMove{}, TakeoverPromote{}) }
 
 // TakeoverStage says how far the takeover of a Patroni cluster has come (decision 113). It is empty in a cluster that
 // did not come from Patroni.
@@ -75,7 +76,8 @@ type TakeoverGroup struct {
 type TakeoverMove struct {
 	From TakeoverStage `json:"from"`
 	To   TakeoverStage `json:"to"`
-	Plan TakeoverPlan  `json:"plan,omitzero"` // only for TakeoverAdopting
+	Plan TakeoverPlan  `json:"plan,omitzero"`  // only for TakeoverAdopting
+	Lost []NodeID      `json:"lost,omitempty"` // only for TakeoverUndoing: the nodes that the operator has fenced
 	By   Author        `json:"by"`
 }
 
@@ -95,7 +97,7 @@ func (c TakeoverMove) apply(e transition) Result {
 		return c.Plan.apply(e)
 	case TakeoverUndoing:
 		t.UndoneFrom, e.Tokens = c.From, map[string]Token{}
-		return freezeLeases(e, c.By)
+		return c.freezeLeases(e)
 	default:
 		return done
 	}
@@ -149,22 +151,50 @@ func (p TakeoverGroup) apply(e transition) Result {
 
 // freezeLeases puts every group that has ever had a lease into maintenance mode. The primaries then keep running while
 // their agents hand them back to Patroni.
-func freezeLeases(e transition, by Author) Result {
+func (c TakeoverMove) freezeLeases(e transition) Result {
 	for _, id := range e.GroupIDs() {
 		g := e.Groups[id]
+		hasPrimary := g.IsOpen() && !g.Lease.Revoked
 		switch {
-		case g.Epoch.IsZero():
+		case !g.HasHadLease():
 			continue
 		case g.Maintenance != nil: // An operator may have promoted a standby.
 			return g.checkNotInMaintenance(e.State)
-		case !g.IsOpen() || g.Lease.Revoked || g.Op != nil || g.Restore != nil:
+		case !hasPrimary && !slices.Contains(c.Lost, g.LastHolder) || g.Op != nil || g.Restore != nil:
 			return e.refuseIn(id, "{group} has no primary, or a change of primary or a restore is in progress")
 		}
-		if res := (MaintenanceSet{Group: id, On: true, By: by}).apply(e); !res.OK {
-			return res
-		}
+		g.Maintenance = &Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at}
+		e.store(g, Event{Kind: EventMaintenanceBegun, Node: g.LastHolder, By: c.By})
 	}
 	return done
+}
+
+// HasHadLease reports whether Matriarch has ever granted the group's lease.
+func (g Group) HasHadLease() bool { return !g.Epoch.IsZero() }
+
+// PrimaryForPatroni returns the member that the undo of a takeover makes Patroni's leader.
+func (g Group) PrimaryForPatroni() NodeID { return cmp.Or(g.UndoSuccessor, g.LastHolder) }
+
+// TakeoverPromote is the command that names the standby which an undo promotes in the place of a lost primary.
+type TakeoverPromote struct {
+	Lost      NodeID `json:"lost"`
+	Successor NodeID `json:"successor"`
+}
+
+// Kind implements Command.
+func (TakeoverPromote) Kind() string { return "takeover_promote" }
+
+func (c TakeoverPromote) apply(e transition) Result {
+	successor, exists := e.Nodes[c.Successor]
+	g := e.Groups[successor.Group]
+	switch {
+	case e.Cluster.Takeover.Stage != TakeoverUndoing:
+		return refuse("the takeover is not being undone")
+	case !exists || successor.IsArbiter() || g.PrimaryForPatroni() != c.Lost:
+		return refuse("%s is not the primary of %s", e.Name(c.Lost), e.Name(c.Successor))
+	}
+	g.UndoSuccessor = c.Successor
+	return e.store(g)
 }
 
 // checkTakeoverAllows refuses the commands that would act on servers which Patroni manages or is about to manage.

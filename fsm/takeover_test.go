@@ -78,6 +78,10 @@ func TestTakeoverRefusals(t *testing.T) {
 		"undo in maintenance":       {seq(takeoverOpened, MaintenanceSet{On: true}), undoAdoption, "maintenance"},
 		"grant during an undo":      {seq(takeoverAdopting, undoAdoption), grantTo("a", 0), unmanaged},
 		"failover during an undo":   {undoing, failoverTo("b", true), unmanaged},
+		"successor without an undo": {takeoverOpened, TakeoverPromote{"a", "b"}, "not being undone"},
+		"second successor": {
+			seq(undoing, TakeoverPromote{"a", "b"}), TakeoverPromote{"a", "a"}, "not the primary",
+		},
 		"maintenance end requested": {undoing, MaintenanceSet{}, unmanaged},
 		"maintenance end reported":  {undoing, MaintenanceOver{}, unmanaged},
 	} {
@@ -122,5 +126,13 @@ func TestFirstSyncSetEndsInheritedSync(t *testing.T) {
 		if g := s.Groups[0]; !res.OK || (g.InheritedSync == nil) != c.hasEnded || g.IsStrict() != c.hasEnded {
 			t.Errorf("%s: %+v, inherited %v", name, res, g.InheritedSync)
 		}
+	}
+}
+
+func TestUndoWithLostPrimary(t *testing.T) {
+	undo := with(undoAdoption, func(c *TakeoverMove) { c.Lost = []NodeID{"a"} })
+	s, res := applyAll(t, NewState(), seq(takeoverAdopting, grantTo("a", 0), undo, TakeoverPromote{"a", "b"})...)
+	if g := s.Groups[0]; g.Maintenance == nil || g.PrimaryForPatroni() != "b" {
+		t.Errorf("%+v: %+v", res, g)
 	}
 }

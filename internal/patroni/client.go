@@ -84,7 +84,11 @@ func (c Client) FetchDynamicConfig(ctx context.Context) (Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ParseConfig(body)
+	dynamic, err := ParseConfig(body)
+	if mode := dynamic[suspendedModeKey]; mode != "" { // A call of ResetSyncKey is running, or was interrupted.
+		dynamic["synchronous_mode"] = mode
+	}
+	return dynamic, err
 }
 
 // CheckMayPause returns an error unless Patroni accepts a change of its configuration from this client. The request

@@ -35,13 +35,19 @@ func (c Client) SetPauseState(ctx context.Context, state PauseState) error {
 // ReadSavedPauseState returns the state that this member saved at the end of its last cycle. An unreadable file counts
 // as Resumed.
 func (c Client) ReadSavedPauseState() PauseState {
-	text, _ := c.Account.ReadFile(filepath.Join(c.Config["postgresql.data_dir"], "patroni.dynamic.json"),
-		maxDocumentSize)
-	switch saved, _ := ParseConfig(text); {
+	switch saved := c.readSavedConfig(); {
 	case !saved.IsTrue("pause"):
 		return Resumed
 	case saved.IsTrue(confirmationKey):
 		return PauseConfirmed
 	}
 	return PauseRequested
+}
+
+// readSavedConfig returns the dynamic configuration of this member's last cycle, or nil if the file is unreadable.
+func (c Client) readSavedConfig() Config {
+	text, _ := c.Account.ReadFile(filepath.Join(c.Config["postgresql.data_dir"], "patroni.dynamic.json"),
+		maxDocumentSize)
+	saved, _ := ParseConfig(text)
+	return saved
 }

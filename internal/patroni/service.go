@@ -180,8 +180,8 @@ type Store struct {
 	MemberCount int  `json:"member_count"` // A stopped member's entry remains for Patroni's ttl.
 }
 
-// ReadStore queries the store with patronictl, which needs no running Patroni.
-func (s Service) ReadStore(ctx context.Context, as account.Account) (Store, error) {
+// ReadStore queries the store with patronictl, which needs no running Patroni. Without Citus, group is 0.
+func (s Service) ReadStore(ctx context.Context, as account.Account, group int) (Store, error) {
 	text, err := s.runPatronictl(ctx, as, "show-config")
 	if err != nil {
 		return Store{}, err
@@ -190,10 +190,12 @@ func (s Service) ReadStore(ctx context.Context, as account.Account) (Store, erro
 	if err != nil || !dynamic.IsTrue("pause") {
 		return Store{}, err
 	}
-	var members []json.RawMessage
+	type member struct{ Group int }
+	var members []member
 	if text, err = s.runPatronictl(ctx, as, "list", "--format", "json"); err == nil {
 		err = json.NewDecoder(bytes.NewReader(text)).Decode(&members)
 	}
+	members = slices.DeleteFunc(members, func(m member) bool { return m.Group != group })
 	return Store{IsPaused: true, MemberCount: len(members)}, err
 }
 

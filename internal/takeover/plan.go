@@ -53,7 +53,7 @@ func (all Surveys) ProveHistory(standby, primary Survey) error {
 	for range all { // This loop follows the upstreams. More hops than members means a cycle.
 		own, wanted, name := standby.Server, primary.Server, standby.Node.Name
 		address := net.JoinHostPort(own.UpstreamHost, own.UpstreamPort)
-		i := slices.IndexFunc(all, func(s Survey) bool { return strings.EqualFold(s.Node.Postgres, address) })
+		i := all.indexOfUpstream(own)
 		switch {
 		case standby.ServerError != "":
 			return fmt.Errorf("%s: %s", name, standby.ServerError)

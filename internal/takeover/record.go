@@ -106,7 +106,9 @@ const (
 
 // These steps give a cluster back to Patroni.
 const (
+	PromoteServer     Step = "promote the server"
 	StartPatroni      Step = "start Patroni"
+	ResetSyncKey      Step = "reset Patroni's /sync key"
 	UnpinSync         Step = "let Patroni choose the synchronous standbys"
 	RemoveSecondaries Step = "remove the standbys from pg_dist_node"
 	ResumePatroni     Step = "resume Patroni"

@@ -46,6 +46,7 @@ type Survey struct {
 
 	SavedPause   patroni.PauseState `json:"saved_pause"`
 	IsSyncPinned bool               `json:"is_sync_pinned"` // see Record
+	WasManaged   bool               `json:"was_managed"`    // see Record
 	// WasPrimaryAtHandover means that the server was the primary when Patroni or the agent stopped managing it.
 	WasPrimaryAtHandover bool `json:"was_primary_at_handover"`
 
@@ -63,13 +64,14 @@ type Survey struct {
 type Server struct {
 	SystemID  string       `json:"system_id"`
 	IsPrimary bool         `json:"is_primary"`
-	Timeline  fsm.Timeline `json:"timeline"` // the timeline that the server writes or streams
+	Timeline  fsm.Timeline `json:"timeline"` // the newest timeline of which the server has WAL
 	History   string       `json:"history"`  // a digest of that timeline's history file
 	LSN       fsm.LSN      `json:"lsn"`      // the end of the flushed WAL, or on a standby of the replayed WAL
 
-	UpstreamHost string `json:"upstream_host"` // empty unless the server streams
-	UpstreamPort string `json:"upstream_port"`
-	SlotName     string `json:"slot_name"` // the slot through which the server streams
+	UpstreamHost    string `json:"upstream_host"` // empty unless the server streams
+	UpstreamPort    string `json:"upstream_port"`
+	SlotName        string `json:"slot_name"`          // the slot through which the server streams
+	IsWaitingForWAL bool   `json:"is_waiting_for_wal"` // The standby has replayed all its WAL.
 
 	SyncNames   string   `json:"sync_names"`
 	Senders     []string `json:"senders"` // the application names of the streaming standbys
@@ -86,6 +88,8 @@ const serverSQL = `SELECT json_build_object(
 		'pg_wal/' || lpad(upper(to_hex(timeline)), 8, '0') || '.history', 0, 1048576, true)), 'hex'),
 	'lsn', CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0',
 	'upstream_host', r.sender_host, 'upstream_port', r.sender_port::text, 'slot_name', r.slot_name,
+	'is_waiting_for_wal', EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup'
+		AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')),
 	'sync_names', current_setting('synchronous_standby_names'),
 	'senders', (SELECT json_agg(application_name) FROM pg_stat_replication WHERE state = 'streaming'),
 	'slots', (SELECT json_agg(slot_name) FROM pg_replication_slots WHERE NOT temporary),
@@ -93,7 +97,8 @@ const serverSQL = `SELECT json_build_object(
 	'free_senders', current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
 	'uses_state_dir', current_setting('hba_file') = %s)
 FROM (SELECT) one_row LEFT JOIN pg_stat_wal_receiver r ON r.status = 'streaming',
-	LATERAL (SELECT coalesce(r.received_tli, ` + host.CurrentTimelineSQL + `) AS timeline) t;
+	LATERAL (SELECT coalesce(r.received_tli, nullif(` + host.CurrentTimelineSQL + `, 0),
+		(SELECT max(('x' || name)::bit(32)::int8) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$')) AS timeline) t;
 `
 
 // Host gives access to Patroni and its server on this host. It logs in to the server as Patroni's superuser, which
@@ -175,9 +180,9 @@ func (h *Host) ReadServer(ctx context.Context) (s Server, err error) {
 func (h *Host) Survey(ctx context.Context, r SurveyRequest) (s Survey, err error) {
 	s = Survey{Member: h.Effective["name"], Phase: h.Record.Phase, Policy: h.Policy, Patroni: h.Status}
 	s.WasPrimaryAtHandover, s.IsSyncPinned = h.Record.Role.IsPrimary, h.Record.IsSyncPinned
-	s.SavedPause = h.Client.ReadSavedPauseState()
+	s.SavedPause, s.WasManaged = h.Client.ReadSavedPauseState(), h.Record.WasManaged
 	if r.WithStore {
-		if s.Store, err = h.Record.Service.ReadStore(ctx, h.Account); err != nil {
+		if s.Store, err = h.Record.Service.ReadStore(ctx, h.Account, h.Config.Node.Group); err != nil {
 			return s, err
 		}
 	}

@@ -113,7 +113,7 @@ func TestPrimaryKilledAtEachStep(t *testing.T) {
 			l.expectRefusal(l.members[2], old.Name, "takeover", "begin", "--yes")
 			if !hasLease { // Patroni can fail over without the lost host.
 				l.expectRefusal(l.members[2], "--fenced db1", "takeover", "undo", "--yes")
-				l.expectRefusal(l.members[2], "undo is incomplete", "takeover", "undo", "--yes", "--fenced", "db1")
+				l.takeover("undo", "--fenced", "db1")
 				l.awaitWrite()
 			}
 			l.expectAtMostOnePrimary()
@@ -125,6 +125,63 @@ func TestPrimaryKilledAtEachStep(t *testing.T) {
 				l.awaitPatroni(true)
 			}
 			l.expectAtMostOnePrimary()
+			l.expectNoLoss()
+		})
+	}
+}
+
+// undoWithout gives the cluster back while a host is down, and then lets that host rejoin under Patroni.
+func (l *lab) undoWithout(lost *cluster.Node, flags ...string) {
+	l.T.Helper()
+	l.Leader()
+	l.expectRefusal(l.members[len(l.members)-1], "--fenced "+lost.Name, "takeover", "undo", "--yes")
+	l.takeover(append([]string{"undo", "--fenced", lost.Name}, flags...)...)
+	l.awaitWrite()
+	l.startNode(lost)
+	l.takeover("undo")
+	l.awaitPatroni(true)
+	l.expectNoTraces()
+}
+
+func TestUndoReplacesLostPrimary(t *testing.T) {
+	soak.Only(t)
+	t.Parallel()
+	for _, step := range []string{"adopted the primary", "started Patroni on db1", "started Patroni on db3"} {
+		t.Run(step, func(t *testing.T) {
+			l := startLab(t, labOptions{dynamic: synchronous + "synchronous_mode_strict: true"})
+			if l.prepare(); slices.Contains(beginSteps, step) {
+				l.interrupt("begin", step)
+			} else {
+				l.begin()
+				l.interrupt("undo", step)
+			}
+			l.members[0].PowerOff()
+			l.undoWithout(l.members[0])
+			l.awaitValue(l.members[0], "t", "SELECT bool_and(is_synchronous) FROM public.numbers")
+			l.switchOverWithPatroni(0)
+			l.expectNoLoss()
+		})
+	}
+}
+
+func TestUndoReplacesLostCitusPrimary(t *testing.T) {
+	soak.Only(t)
+	t.Parallel()
+	for name, index := range map[string]int{"coordinator": 0, "worker": 2} {
+		t.Run(name, func(t *testing.T) {
+			l := startLab(t, labOptions{
+				groups: []int{0, 0, 1, 1}, dynamic: synchronous, local: func(l *lab, n *cluster.Node) string {
+					return issueCertificate(l, n) + "citus: {database: postgres, group: {group}}"
+				},
+			})
+			l.prepare()
+			l.begin()
+			l.interrupt("undo", "started Patroni on db3")
+			lost := l.members[index]
+			lost.PowerOff()
+			l.Leader()
+			l.expectRefusal(l.members[1], "--accept-data-loss", "takeover", "undo", "--yes", "--fenced", lost.Name)
+			l.undoWithout(lost, "--accept-data-loss")
 			l.expectNoLoss()
 		})
 	}

@@ -34,6 +34,11 @@ func (l *lab) undo(isSynchronous bool) {
 			n.Interrupt()
 		}
 	})
+	l.expectNoTraces()
+}
+
+func (l *lab) expectNoTraces() {
+	l.T.Helper()
 	for _, n := range l.members {
 		l.awaitValue(n, "", `SELECT slot_name FROM pg_replication_slots WHERE slot_name LIKE 'm\_%'
 			UNION SELECT rolname FROM pg_roles WHERE rolname LIKE 'matriarch%' AND rolcanlogin
@@ -194,10 +199,23 @@ func TestFailoverBeforeFinish(t *testing.T) {
 	old.PowerOff()
 	l.WaitPrimary(0, old)
 	l.awaitWrite()
-	l.expectRefusal(l.members[1], "start every node", "takeover", "undo", "--yes")
 	l.startNode(old)
 	l.awaitHealthy()
 	l.undo(true)
+	l.expectNoLoss()
+}
+
+func TestUndoWithoutFormerPrimary(t *testing.T) {
+	soak.Only(t)
+	l := startLab(t, labOptions{dynamic: synchronous})
+	l.prepare()
+	l.takeover("begin")
+	l.takeover("finish")
+	old := l.members[0]
+	old.PowerOff()
+	l.WaitPrimary(0, old)
+	l.awaitWrite()
+	l.undoWithout(old)
 	l.expectNoLoss()
 }
 

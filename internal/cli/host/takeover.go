@@ -51,7 +51,10 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 					"Example: matriarch takeover undo --dry-run",
 				Flags: []cli.Flag{
 					&cli.StringSliceFlag{
-						Name: "fenced", Usage: "confirm that PostgreSQL is stopped on the lost `NODE`",
+						Name: "fenced", Usage: "confirm that the host of the lost `NODE` is powered off",
+					},
+					&cli.BoolFlag{
+						Name: "accept-data-loss", Usage: "replace a lost primary even if its standbys may lack commits",
 					},
 					timeout,
 				},
@@ -64,7 +67,7 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 func readTakeoverOptions(c *cli.Context) takeoverops.Options {
 	return takeoverops.Options{
 		Timeout: c.Duration("timeout"), Clones: c.StringSlice("clone"), AllowNoMajority: c.Bool("no-majority"),
-		Fenced: c.StringSlice("fenced"),
+		Fenced: c.StringSlice("fenced"), AcceptDataLoss: c.Bool("accept-data-loss"),
 	}
 }
 

@@ -182,15 +182,17 @@ var steps = map[takeover.Step]struct {
 	takeover.CreateRoles:       {stepRunner.createRoles, stages{fsm.TakeoverPrepared, fsm.TakeoverStopping}},
 	takeover.PausePatroni:      {stepRunner.pausePatroni, stages{fsm.TakeoverStopping}},
 	takeover.ConfirmPause:      {stepRunner.confirmPause, stages{fsm.TakeoverStopping}},
-	takeover.StopPatroni:       {stepRunner.stopPatroni, stages{fsm.TakeoverStopping}},
+	takeover.StopPatroni:       {stepRunner.stopPatroni, stages{fsm.TakeoverStopping, fsm.TakeoverUndoing}},
 	takeover.AdoptServer:       {stepRunner.adoptServer, stages{fsm.TakeoverAdopting}},
 	takeover.CloneServer:       {stepRunner.cloneServer, stages{fsm.TakeoverAdopting}},
 	takeover.DropPatroniSlots:  {stepRunner.dropPatroniSlots, stages{fsm.TakeoverAdopting}},
-	takeover.StartPatroni:      {stepRunner.startPatroni, stages{fsm.TakeoverUndoing}},
-	takeover.UnpinSync:         {stepRunner.unpinSync, stages{fsm.TakeoverUndoing}},
+	takeover.PromoteServer:     {stepRunner.promoteServer, stages{fsm.TakeoverUndoing}},
+	takeover.StartPatroni:      {stepRunner.startPatroni, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},
+	takeover.ResetSyncKey:      {stepRunner.resetSyncKey, stages{fsm.TakeoverUndoing}},
+	takeover.UnpinSync:         {stepRunner.unpinSync, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},
 	takeover.RemoveSecondaries: {stepRunner.removeSecondaries, stages{fsm.TakeoverUndoing}},
 	takeover.ResumePatroni:     {stepRunner.resumePatroni, stages{fsm.TakeoverStopping, fsm.TakeoverUndoing}},
-	takeover.RemoveAccess:      {stepRunner.removeAccess, stages{fsm.TakeoverUndoing}},
+	takeover.RemoveAccess:      {stepRunner.removeAccess, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},
 }
 
 // runStep completes a step even if the caller disconnects, so that the HTTP port is not left unbound.

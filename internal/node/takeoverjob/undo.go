@@ -24,18 +24,16 @@ import (
 // startPatroni gives the running server and the HTTP port back to Patroni.
 func (r stepRunner) startPatroni(ctx context.Context) error {
 	h := r.host
-	if r.IsManaging() {
-		if err := r.stopAgent(ctx); err != nil {
-			return err
-		}
-	}
 	mustStart := h.Status == nil && r.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared
-	if _, isRunning := r.pg.Host.Postmaster.Running(); isRunning && mustStart && h.Record.Role.IsPrimary {
-		h.Record.IsSyncPinned = true
-		if err := r.enterPhase(r.record.Load().Phase); err != nil {
-			return err
-		}
-		if _, err := h.RunSQL(ctx, r.buildSlotAndPinSQL()); err != nil {
+	_, isRunning := r.pg.Host.Postmaster.Running()
+	if mustStart && !isRunning && r.becomesPatroniLeader() {
+		return errors.New("PostgreSQL is not running, and Patroni must find the primary running: start it with pg_ctl")
+	}
+	if err := r.stopAgent(ctx); err != nil {
+		return err
+	}
+	if mustStart && isRunning && h.Record.Role.IsPrimary {
+		if err := r.pinSync(ctx); err != nil {
 			return err
 		}
 	}
@@ -57,22 +55,59 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 	return r.enterPhase(takeover.Returned)
 }
 
+// becomesPatroniLeader reports whether this server is a primary that Matriarch has yet to give back.
+func (r stepRunner) becomesPatroniLeader() bool {
+	g := r.state.Groups[r.env.Group()]
+	return r.state.Cluster.Takeover.Stage == fsm.TakeoverUndoing && g.HasHadLease() &&
+		g.PrimaryForPatroni() == r.env.Self.NodeID
+}
+
+// promoteServer promotes the successor of a lost primary. Its commits wait for a standby from the start.
+func (r stepRunner) promoteServer(ctx context.Context) error {
+	if r.state.Groups[r.env.Group()].UndoSuccessor != r.env.Self.NodeID {
+		return errors.New("the server is not the successor of a lost primary")
+	}
+	if err := r.stopAgent(ctx); err != nil {
+		return err
+	}
+	r.host.Record.Role.IsPrimary = true
+	if err := r.pinSync(ctx); err != nil {
+		return err
+	}
+	// Without the checkpoint, pg_rewind would not notice the new timeline.
+	isPromoted, err := r.host.RunSQL(ctx, "SELECT pg_reload_conf() AND pg_promote();\nCHECKPOINT;\n")
+	if err == nil && isPromoted != "t" {
+		return errors.New("the server is still in recovery: see its log")
+	}
+	return err
+}
+
+// pinSync records that synchronous_standby_names is pinned, and then pins it.
+func (r stepRunner) pinSync(ctx context.Context) error {
+	r.host.Record.IsSyncPinned = true
+	if err := r.enterPhase(r.record.Load().Phase); err != nil {
+		return err
+	}
+	_, err := r.host.RunSQL(ctx, r.buildSlotAndPinSQL())
+	return err
+}
+
 // stopAgent ends all jobs that manage the server. Fencing is suspended first, or the sentinel would stop a primary
 // whose lease is no longer renewed. That is safe, because the state machine grants no lease during an undo.
 func (r stepRunner) stopAgent(ctx context.Context) error {
-	g, self := r.state.Groups[r.env.Group()], r.env.Self.NodeID
-	pid, isRunning := r.pg.Host.Postmaster.Running()
-	if !isRunning && g.HasHolder() {
-		return errServerStopped
+	if !r.IsManaging() {
+		return nil
 	}
-	if g.HasHolder() {
+	g, self := r.state.Groups[r.env.Group()], r.env.Self.NodeID
+	pid, _ := r.pg.Host.Postmaster.Running()
+	if g.HasHadLease() {
 		err := poll.Until(ctx, poll.Interval, func() (bool, error) { return r.Sentinel.Status().FencingSuspended, nil })
 		if err != nil {
 			return fmt.Errorf("the agent has not entered maintenance mode: %w", err)
 		}
 	}
 	r.host.Record.Role = takeover.Role{
-		Postmaster: pid, IsPrimary: g.LastHolder == self, IsSynchronous: g.Sync.Has(self),
+		Postmaster: pid, IsPrimary: g.PrimaryForPatroni() == self, IsSynchronous: g.Sync.Has(self),
 	}
 	if err := r.enterPhase(takeover.Released); err != nil {
 		return err
@@ -82,8 +117,6 @@ func (r stepRunner) stopAgent(ctx context.Context) error {
 	defer r.managingLoops.Unlock()
 	return nil
 }
-
-var errServerStopped = errors.New("PostgreSQL is not running, and Patroni must find it running: start it with pg_ctl")
 
 // restoreConfiguration makes the server use Patroni's postgresql.conf again, without interrupting replication.
 func (r stepRunner) restoreConfiguration(ctx context.Context) error {
@@ -99,10 +132,6 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 				return err
 			}
 			upstream = append(upstream, pgconf.Setting{Name: name, Value: value})
-		}
-	} else if r.state.Groups[r.env.Group()].HasHolder() {
-		if !isRunning {
-			return errServerStopped
 		}
 	} else if !server.Exists(server.ManagedFile()) {
 		return nil // The agent was still waiting for its first lease, and has configured nothing.
@@ -124,7 +153,7 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 // commits. A starting Patroni empties synchronous_standby_names for a while, so ALTER SYSTEM pins a value that has both
 // names of each standby.
 func (r stepRunner) buildSlotAndPinSQL() string {
-	if !r.state.Groups[r.env.Group()].HasHolder() { // The standbys never left Patroni's names.
+	if !r.state.Groups[r.env.Group()].HasHadLease() { // The standbys never left Patroni's names.
 		return `SELECT format('ALTER SYSTEM SET %s = %L', name, setting) FROM pg_settings
 			WHERE name = 'synchronous_standby_names' AND setting <> '' \gexec` + "\n"
 	}
@@ -149,6 +178,8 @@ func (r stepRunner) buildSlotAndPinSQL() string {
 		names := pgconf.FirstSyncNames(min(policy.RequiredStandbys(), len(matriarchNames)),
 			append(patroniNames, matriarchNames...))
 		fmt.Fprintf(&sql, "ALTER SYSTEM SET synchronous_standby_names = %s;\n", pgconf.QuoteLiteral(names))
+	} else if policy.IsStrict() {
+		sql.WriteString("ALTER SYSTEM SET synchronous_standby_names = '*';\n")
 	}
 	return sql.String()
 }
@@ -209,9 +240,20 @@ func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
 	return errors.Join(fmt.Errorf("%w: see %s", err, logFile), r.Port.Bind())
 }
 
+// resetSyncKey does nothing once synchronous_standby_names is unpinned, because an earlier attempt has reset the key.
+func (r stepRunner) resetSyncKey(ctx context.Context) error {
+	if !r.host.Record.IsSyncPinned || r.host.Policy.NewGroup().Mode == fsm.Off {
+		return nil
+	}
+	return r.host.Client.ResetSyncKey(ctx)
+}
+
 // unpinSync removes the pinned synchronous_standby_names as soon as Patroni has written its own value. Without a
 // synchronous standby, Patroni writes '*' in strict mode, and otherwise nothing.
 func (r stepRunner) unpinSync(ctx context.Context) error {
+	if err := r.host.Client.RestoreSynchronousMode(ctx); err != nil {
+		return err
+	}
 	isWaitingSQL := fmt.Sprintf(`SELECT bool_and(sourcefile LIKE '%%/postgresql.auto.conf') FROM pg_file_settings,
 		(SELECT count(*) > 0 AS has_standby FROM pg_stat_replication WHERE sync_state <> 'async') s
 		WHERE name = 'synchronous_standby_names' AND setting <> '' AND NOT pg_is_in_recovery()
@@ -234,18 +276,33 @@ func (r stepRunner) unpinSync(ctx context.Context) error {
 // removeSecondaries deletes the standbys' rows from pg_dist_node in every database. A Patroni that does not know these
 // rows could not record a failover, because Citus refuses two rows with the same address.
 func (r stepRunner) removeSecondaries(ctx context.Context) error {
-	var addresses []string
+	a, err := r.host.Adopter.Inspect(ctx)
+	if err != nil {
+		return err
+	}
+	// The function citus_remove_node contacts every primary in pg_dist_node, so Patroni must first record the successor
+	// of a lost primary. The successor's old row prevents that, and is therefore removed only on this server.
 	for _, n := range r.state.Servers() {
+		if r.state.Groups[n.Group].UndoSuccessor == n.ID {
+			sql := buildRemovalSQL(n) + " AND set_config('citus.enable_metadata_sync', 'off', true) = 'off'"
+			if _, err := r.host.Adopter.QueryCitus(ctx, a, sql); err != nil {
+				return err
+			}
+		}
+	}
+	_, err = r.host.Adopter.QueryCitus(ctx, a, buildRemovalSQL(r.state.Servers()...))
+	return err
+}
+
+// buildRemovalSQL returns a query that removes the rows which list the given nodes as secondaries.
+func buildRemovalSQL(nodes ...fsm.Node) string {
+	var addresses []string
+	for _, n := range nodes {
 		name, port, _ := net.SplitHostPort(n.Postgres) // The state machine has validated the address.
 		addresses = append(addresses, "("+pgconf.QuoteLiteral(name)+", "+pgconf.QuoteLiteral(port)+")")
 	}
-	a, err := r.host.Adopter.Inspect(ctx)
-	if err == nil {
-		_, err = r.host.Adopter.QueryCitus(ctx, a,
-			`SELECT count(citus_remove_node(nodename, nodeport)) FROM pg_dist_node
-			WHERE noderole = 'secondary' AND (nodename, nodeport::text) IN (`+strings.Join(addresses, ", ")+")")
-	}
-	return err
+	return "SELECT count(citus_remove_node(nodename, nodeport)) FROM pg_dist_node WHERE noderole = 'secondary' " +
+		"AND (nodename, nodeport::text) IN (" + strings.Join(addresses, ", ") + ")"
 }
 
 func (r stepRunner) resumePatroni(ctx context.Context) error {

@@ -13,7 +13,6 @@ import (
 	"matriarch/internal/patroni"
 	"matriarch/internal/takeover"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/pgconf"
 )
 
 // Begin stops Patroni on all hosts, and makes Matriarch manage the running servers. It restarts no server.
@@ -272,9 +271,7 @@ func (p *procedure) awaitPrimary(ctx context.Context, id fsm.GroupID) (primary f
 		return primary, err
 	}
 	return primary, p.awaitHosts(ctx, func(s takeover.Survey) error {
-		own := slices.DeleteFunc(s.Server.Slots, func(name string) bool {
-			return !strings.HasPrefix(name, pgconf.SlotPrefix)
-		})
+		own := slices.DeleteFunc(s.Server.Slots, func(name string) bool { return !isMatriarchSlot(name) })
 		return errorUnless(len(own) >= len(p.state.Members(id))-1, "%s has not created the standbys' slots: see "+
 			"'matriarch explain %[1]s'", primary.Name)
 	}, p.hosts.Find(primary.ID))

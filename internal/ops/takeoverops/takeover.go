@@ -23,6 +23,8 @@ type Options struct {
 	Timeout time.Duration // for each wait
 	Clones  []string      // the names of the standbys whose data Begin replaces
 	Fenced  []string      // the names of the unreachable nodes whose servers the operator has stopped, for Undo
+	// AcceptDataLoss lets Undo replace a lost primary whose last commits may not have reached a standby.
+	AcceptDataLoss bool
 	// AllowNoMajority lets Begin proceed with fewer than three nodes, which cannot fail over.
 	AllowNoMajority bool
 }
@@ -108,6 +110,19 @@ func (p *procedure) survey(ctx context.Context, r takeover.SurveyRequest, nodes 
 		return err
 	})
 	return all.Select(func(s takeover.Survey) bool { return s.Node.ID != "" }), err
+}
+
+// refreshSurveys surveys the hosts that have answered before. It is an error if one of them no longer answers.
+func (p *procedure) refreshSurveys(ctx context.Context) error {
+	var nodes []fsm.Node
+	for _, host := range p.hosts {
+		nodes = append(nodes, host.Node)
+	}
+	hosts, err := p.survey(ctx, takeover.SurveyRequest{}, nodes...)
+	if err == nil {
+		p.hosts = hosts
+	}
+	return err
 }
 
 // awaitHosts surveys each of the hosts until check accepts its survey.

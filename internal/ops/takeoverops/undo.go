@@ -1,7 +1,6 @@
 package takeoverops
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +14,6 @@ import (
 	"matriarch/internal/patroni"
 	"matriarch/internal/takeover"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/pgconf"
 )
 
 // Undo gives the running servers back to Patroni. It returns Patroni's names of the members that Matriarch started.
@@ -25,72 +23,53 @@ func Undo(ctx context.Context, r *ops.Runner, st view.Status, o Options) (toRest
 	if err != nil {
 		return nil, err
 	}
-	var unreachable error
-	p.hosts, unreachable = p.survey(ctx, takeover.SurveyRequest{}, p.state.Servers()...)
+	if err := p.surveyForUndo(ctx); err != nil {
+		return nil, err
+	}
+	if p.stage() == fsm.TakeoverUndone {
+		err = p.Confirmf("Patroni will be started on every host that the undo has missed.")
+	} else {
+		err = p.beginUndo(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if p.stage() == fsm.TakeoverUndoing {
+		err = p.returnServers(ctx)
+	}
+	if err == nil {
+		err = p.returnLateHosts(ctx)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w\nThe undo is incomplete: remove the cause, and repeat this command", err)
+	}
+	for _, id := range p.listLostNodes() {
+		p.Notifyf("Warning: %s did not answer. If its host comes back, repeat this command.", p.state.Name(id))
+	}
 	for _, host := range p.hosts {
 		if host.Server.UsesStateDir {
 			toRestart = append(toRestart, host.Member)
 		}
 	}
-	if p.stage() == fsm.TakeoverUndone {
-		return toRestart, unreachable
-	}
-	if err := p.checkUnreachableNodes(); err != nil {
-		return nil, refuseIfError(objection.Join(unreachable, err))
-	}
-	if err := p.beginUndo(ctx); err != nil {
-		return nil, err
-	}
-	if err := p.checkUnreachableNodes(); err != nil { // A lease may have been granted meanwhile.
-		return nil, err
-	}
-	if err := objection.Join(p.returnServers(ctx), unreachable); err != nil {
-		return nil, fmt.Errorf("%w\nThe undo is incomplete: remove the cause, and repeat this command", err)
-	}
-	return toRestart, p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverUndone})
+	return toRestart, nil
 }
 
-// checkUnreachableNodes returns an error unless Patroni can safely resume without the nodes that gave no survey. Once a
-// group has had a lease, Patroni's store may name the wrong leader and the wrong synchronous standbys. Before that, a
-// missing node may run a primary that nothing would stop.
-func (p *procedure) checkUnreachableNodes() error {
-	var errs []error
-	for _, name := range p.Fenced {
-		_, exists := p.state.NodeByName(name)
-		errs = append(errs, errorUnless(exists, "--fenced %s does not name a node", name))
-	}
-	for _, n := range p.state.Servers() {
-		switch s := p.hosts.Find(n.ID); {
-		case cmp.Or(p.state.Cluster.Takeover.UndoneFrom, p.stage()) == fsm.TakeoverPrepared:
-		case s.WasPrimaryAtHandover && s.ServerError != "" && !s.IsServerStopped:
-			errs = append(errs, fmt.Errorf("%s: %s", n.Name, s.ServerError))
-		case s.Node.ID != "":
-		case !p.state.Groups[n.Group].Epoch.IsZero():
-			errs = append(errs,
-				fmt.Errorf("%s is needed, even with --fenced, because Matriarch has adopted its primary: start every "+
-					"node, or see 'matriarch runbook takeover'", n.Name))
-		case !slices.Contains(p.Fenced, n.Name):
-			errs = append(errs, fmt.Errorf("PostgreSQL on %s may still accept writes: start that node, or make sure "+
-				"that its server is stopped and add --fenced %[1]s", n.Name))
-		}
-	}
-	return objection.Join(errs...)
-}
-
+// beginUndo checks the preconditions, asks for confirmation, and enters the stage fsm.TakeoverUndoing.
 func (p *procedure) beginUndo(ctx context.Context) error {
+	move := fsm.TakeoverMove{From: p.stage(), To: fsm.TakeoverUndoing, Lost: p.listLostNodes()}
 	hasMemberEntries, err := p.checkStore(ctx)
 	if p.stage() != fsm.TakeoverUndoing {
-		err = objection.Join(err, p.checkServers(),
-			ops.AsError(p.state.Simulate(p.Now(), fsm.TakeoverMove{From: p.stage(), To: fsm.TakeoverUndoing})))
+		err = objection.Join(err, p.checkServers(), ops.AsError(p.state.Simulate(p.Now(), move)))
 	}
-	if err != nil {
-		return refuseIfError(err)
+	successors, successorErr := p.describeSuccessors(ctx)
+	if err := refuseIfError(objection.Join(err, successorErr)); err != nil {
+		return err
 	}
 	if lost := p.listChangesSinceTakeover(); len(lost) > 0 {
 		p.Notifyf("Warning: Patroni does not get these changes: %s.", strings.Join(lost, ", "))
 	}
-	err = p.Confirmf("Patroni will manage cluster %s, and Matriarch will no longer do so. No server restarts.",
-		p.state.Cluster.Takeover.Scope)
+	err = p.Confirmf("Patroni will manage cluster %s, and Matriarch will no longer do so. No server restarts.%s",
+		p.state.Cluster.Takeover.Scope, successors)
 	if err != nil || p.stage() == fsm.TakeoverUndoing {
 		return err
 	}
@@ -108,25 +87,34 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 		return err
 	}
 	if hasMemberEntries {
-		p.Notifyf("waiting until the stopped members have expired from Patroni's store")
-		err = p.retry(ctx, func() error {
-			hasMemberEntries, err := p.checkStore(ctx)
-			return errors.Join(err,
-				errorUnless(!hasMemberEntries, "Patroni's store still lists members: stop every Patroni"))
-		})
-		if err != nil {
+		if err := p.awaitMemberExpiry(ctx); err != nil {
 			return err
 		}
 	}
-	return p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverUndoing})
+	return p.enterStage(ctx, move)
 }
 
-// findPrimaryToReturn returns a group's primary. The boolean is false if the takeover never stopped that host's
-// Patroni, or if the primary failed before Matriarch adopted it.
+func (p *procedure) awaitMemberExpiry(ctx context.Context) error {
+	p.Notifyf("waiting until the stopped members have expired from Patroni's store")
+	return p.retry(ctx, func() error {
+		hasMemberEntries, err := p.checkStore(ctx)
+		return errors.Join(err,
+			errorUnless(!hasMemberEntries, "Patroni's store still lists members: stop every Patroni"))
+	})
+}
+
+// findPrimaryToReturn returns a group's primary. The boolean is false if the primary is lost, if it failed before
+// Matriarch adopted it, or if a Patroni that is not paused manages it.
 func (p *procedure) findPrimaryToReturn(id fsm.GroupID) (takeover.Survey, bool) {
-	g := p.state.Groups[id]
-	for _, s := range p.hosts.InGroup(id) {
-		if g.Lease.Holder == s.Node.ID || !g.HasHolder() && s.WasPrimaryAtHandover && s.Server.IsPrimary {
+	g, members := p.state.Groups[id], p.hosts.InGroup(id)
+	if slices.ContainsFunc(members, func(s takeover.Survey) bool {
+		return s.Server.IsPrimary && runsResumedPatroni(s)
+	}) {
+		return takeover.Survey{}, false
+	}
+	for _, s := range members {
+		if g.HasHadLease() && g.PrimaryForPatroni() == s.Node.ID ||
+			!g.HasHadLease() && s.WasPrimaryAtHandover && s.Server.IsPrimary {
 			return s, true
 		}
 	}
@@ -161,7 +149,7 @@ func (p *procedure) checkServers() error {
 	for _, host := range p.hosts {
 		g := p.state.Groups[host.Node.Group]
 		switch {
-		case !g.HasHolder():
+		case !g.HasHolder() || p.needsSuccessor(g.ID):
 		case host.ServerError != "":
 			errs = append(errs, fmt.Errorf("%s: %s", host.Node.Name, host.ServerError))
 		case g.Lease.Holder != host.Node.ID:
@@ -204,25 +192,29 @@ func (p *procedure) listChangesSinceTakeover() []string {
 // returnServers starts every Patroni, and then resumes all groups. The coordinator comes last, because its Patroni
 // writes pg_dist_node according to the workers' entries in the store.
 func (p *procedure) returnServers(ctx context.Context) error {
+	if err := p.refreshSurveys(ctx); err != nil { // A failover may have come before the undo.
+		return err
+	}
+	for _, id := range p.state.GroupIDs() {
+		if err := p.replaceLostPrimary(ctx, id); err != nil {
+			return err
+		}
+	}
 	workers := p.state.GroupIDs()[1:]
 	for _, groups := range [][]fsm.GroupID{workers, {0}} {
 		if err := callEach(groups, func(_ int, id fsm.GroupID) error { return p.returnGroup(ctx, id) }); err != nil {
 			return err
 		}
 	}
-	var nodes []fsm.Node
-	for _, host := range p.hosts {
-		nodes = append(nodes, host.Node)
-	}
-	var err error
-	if p.hosts, err = p.survey(ctx, takeover.SurveyRequest{}, nodes...); err != nil {
+	if err := p.refreshSurveys(ctx); err != nil {
 		return err
 	}
 	coordinator := p.hosts.InGroup(0).Select(func(s takeover.Survey) bool {
 		return s.Server.IsPrimary && runsPatroni(s) && !s.Patroni.ManagesCitusSecondaries()
 	})
 	if p.state.Cluster.Settings.Citus {
-		if err := p.runStep(ctx, takeover.RemoveSecondaries, coordinator...); err != nil {
+		err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.RemoveSecondaries, coordinator...) })
+		if err != nil {
 			return err
 		}
 	}
@@ -233,35 +225,48 @@ func (p *procedure) returnServers(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := p.removeTraces(ctx, p.hosts.Select(func(s takeover.Survey) bool {
+		return s.ServerError == ""
+	})); err != nil {
+		return err
+	}
+	return p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverUndone})
+}
+
+// removeTraces removes Matriarch's settings, slots and logins from servers that Patroni manages again.
+func (p *procedure) removeTraces(ctx context.Context, hosts takeover.Surveys) error {
 	// A value is still pinned if an earlier attempt was interrupted, and the group was resumed or lost its primary.
-	pinned := p.hosts.Select(func(s takeover.Survey) bool { return s.IsSyncPinned })
+	pinned := hosts.Select(func(s takeover.Survey) bool { return s.IsSyncPinned })
 	if err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.UnpinSync, pinned...) }); err != nil {
 		return err
 	}
-	return p.runStep(ctx, takeover.RemoveAccess,
-		p.hosts.Select(func(s takeover.Survey) bool { return s.ServerError == "" })...)
+	return p.runStep(ctx, takeover.RemoveAccess, hosts...)
 }
 
 // returnGroup starts the paused Patroni processes of one group, the primary's first. That Patroni takes the leader lock
 // and sees no other member, so it replaces the outdated synchronous standbys in the store.
 func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
-	g, members := p.state.Groups[id], p.hosts.InGroup(id)
+	g := p.state.Groups[id]
+	members := p.hosts.InGroup(id).Select(func(s takeover.Survey) bool {
+		return !s.IsServerStopped || !g.HasHadLease() // The function returnLateHosts handles the other members.
+	})
 	primary, isFound := p.findPrimaryToReturn(id)
-	if !isFound { // The store is still correct.
+	if !isFound { // The store is correct.
 		return p.runStep(ctx, takeover.StartPatroni, members...)
-	}
-	if !slices.ContainsFunc(members, func(s takeover.Survey) bool { return s.Patroni == nil || s.Patroni.IsPaused }) {
-		return nil // An earlier attempt has resumed the group.
 	}
 	standbys := members.Select(func(s takeover.Survey) bool { return s.Node.ID != primary.Node.ID })
 	for _, host := range append(takeover.Surveys{primary}, standbys...) {
 		if err := p.runStep(ctx, takeover.StartPatroni, host); err != nil {
 			return err
 		}
-		if !g.HasHolder() && !host.Server.IsPrimary && host.Server.UpstreamHost == "" {
+		if !g.HasHadLease() && !host.Server.IsPrimary && host.Server.UpstreamHost == "" {
 			continue // The standby had failed under Patroni.
 		}
 		err := p.awaitHosts(ctx, func(s takeover.Survey) error { return checkReturned(s, primary) }, host)
+		if mayBeNewPrimary := g.Epoch.N > 1 || g.UndoSuccessor != ""; err == nil && mayBeNewPrimary &&
+			host.Node.ID == primary.Node.ID {
+			err = p.runStep(ctx, takeover.ResetSyncKey, host)
+		}
 		if err != nil {
 			return err
 		}
@@ -272,7 +277,7 @@ func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 	}
 	isSynchronous := primary.Policy.NewGroup().Mode != fsm.Off &&
 		slices.ContainsFunc(standbys, func(s takeover.Survey) bool {
-			return takeover.MayBeSynchronous(s.Node) && (g.HasHolder() || s.Server.UpstreamHost != "")
+			return takeover.MayBeSynchronous(s.Node) && (g.HasHadLease() || s.Server.UpstreamHost != "")
 		})
 	return p.awaitHosts(ctx, func(s takeover.Survey) error {
 		if err := checkReturned(s, primary); err != nil || !isSynchronous {
@@ -293,6 +298,6 @@ func checkReturned(s, primary takeover.Survey) error {
 		return errorUnless(s.Server.IsPrimary, "PostgreSQL on %s is not running as a primary: start it with pg_ctl",
 			s.Node.Name)
 	}
-	return errorUnless(s.Server.UpstreamHost != "" && !strings.HasPrefix(s.Server.SlotName, pgconf.SlotPrefix),
+	return errorUnless(s.Server.UpstreamHost != "" && !isMatriarchSlot(s.Server.SlotName),
 		"standby %s is not streaming with Patroni's settings: see Patroni's log", s.Node.Name)
 }

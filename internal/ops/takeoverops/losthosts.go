@@ -1,0 +1,171 @@
+package takeoverops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/objection"
+	"matriarch/internal/ops"
+	"matriarch/internal/takeover"
+	"matriarch/internal/view"
+	"matriarch/pgmanager/pgconf"
+)
+
+// surveyForUndo surveys all database nodes. A node that does not answer may run a primary that nothing would stop, so
+// the operator must have named it as fenced.
+func (p *procedure) surveyForUndo(ctx context.Context) error {
+	for _, name := range p.Fenced {
+		if n, exists := p.state.NodeByName(name); !exists || n.IsArbiter() {
+			return ops.BadOptionf("--fenced %s does not name a database node", name)
+		}
+	}
+	var surveyErr error
+	p.hosts, surveyErr = p.survey(ctx, takeover.SurveyRequest{}, p.state.Servers()...)
+	if p.stage() == fsm.TakeoverUndone ||
+		cmp.Or(p.state.Cluster.Takeover.UndoneFrom, p.stage()) == fsm.TakeoverPrepared {
+		return nil // Patroni decides about the primaries.
+	}
+	var errs []error
+	for _, n := range p.state.Servers() {
+		switch s := p.hosts.Find(n.ID); {
+		case s.WasPrimaryAtHandover && s.ServerError != "" && !s.IsServerStopped:
+			errs = append(errs, fmt.Errorf("%s: %s", n.Name, s.ServerError))
+		case s.Node.ID == "" && !slices.Contains(p.Fenced, n.Name):
+			errs = append(errs, fmt.Errorf("PostgreSQL on %s may still accept writes: start that node, or make sure "+
+				"that its host is powered off and add --fenced %[1]s", n.Name))
+		}
+	}
+	if len(errs) == 0 {
+		return nil
+	}
+	return refuseIfError(objection.Join(surveyErr, objection.Join(errs...)))
+}
+
+// listLostNodes returns the database nodes that gave no survey.
+func (p *procedure) listLostNodes() (lost []fsm.NodeID) {
+	for _, n := range p.state.Servers() {
+		if p.hosts.Find(n.ID).Node.ID == "" {
+			lost = append(lost, n.ID)
+		}
+	}
+	return lost
+}
+
+func runsResumedPatroni(s takeover.Survey) bool { return runsPatroni(s) && !s.Patroni.IsPaused }
+
+// needsSuccessor reports whether the undo must promote a standby of a group. Once a group has had a lease, Patroni's
+// store may name the wrong synchronous standbys, so the choice cannot be left to Patroni.
+func (p *procedure) needsSuccessor(id fsm.GroupID) bool {
+	g := p.state.Groups[id]
+	return g.HasHadLease() && slices.Contains(p.listLostNodes(), g.PrimaryForPatroni()) &&
+		!slices.ContainsFunc(p.hosts.InGroup(id), runsResumedPatroni)
+}
+
+// chooseSuccessor waits until the standbys of a lost primary have replayed their WAL, and returns the best one.
+func (p *procedure) chooseSuccessor(ctx context.Context, id fsm.GroupID) (successor takeover.Survey, _ error) {
+	err := p.retry(ctx, func() (err error) {
+		if err = p.refreshSurveys(ctx); err == nil {
+			successor, err = p.hosts.InGroup(id).ChooseSuccessor()
+		}
+		return err
+	})
+	if err != nil {
+		return successor, fmt.Errorf("cannot replace the primary %s: %w (see 'matriarch runbook takeover')",
+			p.state.Name(p.state.Groups[id].PrimaryForPatroni()), err)
+	}
+	return successor, nil
+}
+
+// describeSuccessors returns a sentence for each lost primary, or the reason why it cannot be replaced.
+func (p *procedure) describeSuccessors(ctx context.Context) (string, error) {
+	var text strings.Builder
+	for _, id := range p.state.GroupIDs() {
+		if !p.needsSuccessor(id) {
+			continue
+		}
+		lost := p.state.Name(p.state.Groups[id].PrimaryForPatroni())
+		if p.stage().ManagesAllServers() {
+			return "", fmt.Errorf("the primary %s has not been replaced yet: see 'matriarch status'", lost)
+		}
+		if !p.AcceptDataLoss && !p.hosts.InGroup(id).HaveAllCommits(p.state, p.state.Groups[id]) {
+			return "", fmt.Errorf("%s may have acknowledged commits that no remaining standby has: start the lost "+
+				"hosts, or add --accept-data-loss", lost)
+		}
+		p.Notifyf("comparing the WAL of the standbys of %s", lost)
+		successor, err := p.chooseSuccessor(ctx, id)
+		if err != nil {
+			return "", err
+		}
+		fmt.Fprintf(&text, " %s has the most WAL, and will replace the primary %s.", successor.Node.Name, lost)
+	}
+	return text.String(), nil
+}
+
+// replaceLostPrimary promotes a standby if the primary of a group is lost. It records the successor first, so that no
+// later attempt gives the former primary to Patroni.
+func (p *procedure) replaceLostPrimary(ctx context.Context, id fsm.GroupID) error {
+	if p.needsSuccessor(id) {
+		// The successor's Patroni must be the first to start: see returnGroup.
+		if err := p.runStep(ctx, takeover.StopPatroni, p.hosts.InGroup(id).Select(runsPatroni)...); err != nil {
+			return err
+		}
+		successor, err := p.chooseSuccessor(ctx, id)
+		if err != nil {
+			return err
+		}
+		lost := p.state.Groups[id].PrimaryForPatroni()
+		if err := p.Submit(ctx, fsm.TakeoverPromote{Lost: lost, Successor: successor.Node.ID}); err != nil {
+			return err
+		}
+		err = p.awaitState(ctx, func(view.Status) error {
+			return errorUnless(p.state.Groups[id].UndoSuccessor == successor.Node.ID, "the successor was not recorded")
+		})
+		if err != nil {
+			return err
+		}
+	}
+	successor := p.hosts.Find(p.state.Groups[id].UndoSuccessor)
+	if successor.Node.ID == "" || slices.ContainsFunc(p.hosts.InGroup(id), func(s takeover.Survey) bool {
+		return s.Server.IsPrimary || runsPatroni(s)
+	}) {
+		return nil
+	}
+	if err := p.awaitMemberExpiry(ctx); err != nil {
+		return err
+	}
+	if err := p.runStep(ctx, takeover.PromoteServer, successor); err != nil {
+		return err
+	}
+	p.Notifyf("promoted %s", successor.Node.Name)
+	return p.refreshSurveys(ctx)
+}
+
+// returnLateHosts completes the undo on the hosts that were lost, or whose servers were stopped. Patroni has been
+// resumed by now, so it starts these servers as standbys.
+func (p *procedure) returnLateHosts(ctx context.Context) error {
+	if err := p.refreshSurveys(ctx); err != nil {
+		return err
+	}
+	late := p.hosts.Select(func(s takeover.Survey) bool {
+		return s.Phase != takeover.Returned || s.IsSyncPinned ||
+			s.WasManaged && slices.ContainsFunc(s.Server.Slots, isMatriarchSlot)
+	})
+	if err := p.runStep(ctx, takeover.StartPatroni, late...); err != nil {
+		return err
+	}
+	late = late.Select(func(s takeover.Survey) bool { return s.WasManaged || s.IsSyncPinned })
+	err := p.awaitHosts(ctx, func(s takeover.Survey) error {
+		return errorUnless(s.Server.UpstreamHost != "" || runsPatroni(s) && s.Patroni.Leader() == s.Member,
+			"Patroni manages %s, but its server is not streaming yet: see Patroni's log", s.Node.Name)
+	}, late...)
+	if err != nil {
+		return err
+	}
+	return p.removeTraces(ctx, late)
+}
+
+func isMatriarchSlot(name string) bool { return strings.HasPrefix(name, pgconf.SlotPrefix) }

@@ -1,0 +1,59 @@
+package takeover
+
+import (
+	"testing"
+
+	"matriarch/fsm"
+)
+
+func TestChooseSuccessor(t *testing.T) {
+	for _, c := range []struct {
+		edit            func(b, c *Survey)
+		want, wantError string
+	}{
+		{func(_, c *Survey) { c.Server.LSN++ }, "c", ""},
+		{func(b, _ *Survey) { b.Node.Tags.NoFailover = true }, "c", ""},
+		{func(b, _ *Survey) { b.Node.Tags.NoFailover, b.Server.LSN = true, 1 }, "b", ""},
+		{func(_, c *Survey) { c.Server.UpstreamHost = "b" }, "b", ""},
+		{func(_, c *Survey) { c.Server.UpstreamHost = "a" }, "", "still connected to a"},
+		{func(_, c *Survey) { c.Server.IsWaitingForWAL = false }, "", "not replayed"},
+		{func(_, c *Survey) { c.Server.History = "other" }, "", "different timelines"},
+		{func(_, c *Survey) { c.Server.IsPrimary = true }, "", "by hand"},
+		{func(_, c *Survey) { c.ServerError = "down" }, "", "c: down"},
+	} {
+		standbys := newSurveys()[1:]
+		for i := range standbys {
+			standbys[i].Server.UpstreamHost, standbys[i].Server.IsWaitingForWAL = "", true
+		}
+		c.edit(&standbys[0], &standbys[1])
+		got, err := standbys.ChooseSuccessor()
+		if expectError(t, err, c.wantError); err == nil && got.Member != c.want {
+			t.Errorf("got %s, want %s", got.Member, c.want)
+		}
+	}
+}
+
+func TestHaveAllCommits(t *testing.T) {
+	all, s := newSurveys(), fsm.NewState()
+	for _, host := range all {
+		s.Nodes[host.Node.ID] = host.Node
+	}
+	onB := fsm.NewSyncSet(1, "b")
+	for name, c := range map[string]struct {
+		sets      []fsm.SyncSet
+		inherited *fsm.InheritedSync
+		hosts     Surveys
+		want      bool
+	}{
+		"synchronous":     {[]fsm.SyncSet{onB}, nil, all[1:], true},
+		"inherited":       {[]fsm.SyncSet{{}}, &fsm.InheritedSync{K: 1}, all[1:], true},
+		"unconfirmed set": {[]fsm.SyncSet{{}, onB}, nil, all[1:], false},
+		"removed standby": {[]fsm.SyncSet{fsm.NewSyncSet(1, "b", "d")}, nil, all[1:], false},
+		"second loss":     {[]fsm.SyncSet{onB}, nil, all[1:2], false},
+	} {
+		g := fsm.Group{LastHolder: "a", Sync: fsm.SyncState{Sets: c.sets}, InheritedSync: c.inherited}
+		if got := c.hosts.HaveAllCommits(s, g); got != c.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}
