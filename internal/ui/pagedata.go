@@ -130,7 +130,7 @@ func (p *pageData) fillSummary() {
 		if p.grade(g.ID) == view.Down {
 			p.DownGroup = g.ID
 		}
-		if !g.Paused && g.Maintenance == nil && !g.HasNoSuccessor {
+		if !g.Paused && g.Maintenance == nil && !g.HasNoSuccessor && !g.InTakeover {
 			automatic++
 		}
 	}
@@ -209,7 +209,7 @@ func (p *pageData) newCard(g view.Group) groupCard {
 	}
 	isReadOnly := func(t view.Problem) bool { return t.Group == g.ID && t.Code == view.ProblemReadOnly }
 	switch grade := p.grade(g.ID); {
-	case p.isStale():
+	case p.isStale(), g.IsUnmanaged:
 		c.State, c.Tone = "? unknown", "old"
 	case !g.Open || g.CommitsBlocked || slices.ContainsFunc(p.cluster.Problems, isReadOnly):
 		c.State, c.Tone = noWrites, "down"

@@ -2,6 +2,7 @@ package view
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -55,6 +56,11 @@ type Group struct {
 	// known to be streaming.
 	CommitsBlocked bool `json:"commits_blocked,omitempty"`
 	Paused         bool `json:"paused,omitempty"`
+	// InTakeover means that a takeover from Patroni is incomplete or was undone, so failover cannot be relied on.
+	InTakeover bool `json:"in_takeover,omitempty"`
+	// IsUnmanaged means that Matriarch has not adopted the primary from Patroni, or has returned the primary. Open then
+	// does not say whether clients can write.
+	IsUnmanaged bool `json:"unmanaged,omitempty"`
 
 	Archive     *Archive         `json:"archive,omitempty"`     // nil: its WAL is not archived
 	Restore     *fsm.Restore     `json:"restore,omitempty"`     // nil if no restore is in progress
@@ -154,7 +160,9 @@ func newGroup(st Status, g fsm.Group) Group {
 		Sync: describeSyncSet(s, g, g.Sync.Target()), Paused: g.AutoFailoverOff, Retired: g.Retired,
 		Maintenance: g.Maintenance,
 		Restore:     g.Restore,
-		Degraded: g.Mode != fsm.Off && g.IsOpen() &&
+		InTakeover:  !s.Cluster.Takeover.Stage.ManagesAllServers(),
+		IsUnmanaged: !s.Cluster.Takeover.Stage.AllowsLeases() || isAwaitingAdoption(st, g),
+		Degraded: g.Mode != fsm.Off && g.IsOpen() && g.InheritedSync == nil &&
 			g.Sync.Target().K < min(g.RequiredStandbys(), countDirectStandbys(s, g)),
 		Strict: g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, CommitsBlocked: commitsWait(st, g),
 		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Scheduled),
@@ -166,6 +174,9 @@ func newGroup(st Status, g fsm.Group) Group {
 		v.Failsafe = "on, but the primary has not applied it yet"
 	case g.Failsafe:
 		v.Failsafe = "on"
+	}
+	if inherited := g.InheritedSync; inherited != nil {
+		v.Sync = describeSyncSet(s, g, fsm.SyncSet{K: inherited.K, S: slices.Sorted(maps.Keys(inherited.Names))})
 	}
 	if g.Sync.IsJoint() {
 		for _, p := range g.Sync.Sets {

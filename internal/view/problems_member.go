@@ -27,6 +27,8 @@ func (f *problemFinder) checkMember(m Member) {
 	switch {
 	case m.Silent:
 		f.addSilentMember(m, n, g)
+	case m.Role == RoleUnmanaged && !f.st.State.Cluster.Takeover.Stage.ManagesAllServers():
+	case !g.HasHolder() && m.ID == g.LastHolder && isAwaitingAdoption(f.st, g): // The node is not a former primary.
 	case m.Role == RolePrimary:
 		f.checkPrimary(m, n, g)
 	case n.Postgres != "":

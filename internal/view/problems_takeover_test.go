@@ -35,3 +35,34 @@ func TestProblemsInEachTakeoverStage(t *testing.T) {
 		}
 	}
 }
+
+func TestAdoptionIsAnOutageOnlyIfThePrimaryFails(t *testing.T) {
+	firstLease := editGroup1(func(g *fsm.Group) {
+		g.Epoch.N, g.LastHolder, g.Sync.Sets = 1, viewtest.Work2, []fsm.SyncSet{{}}
+		g.InheritedSync = &fsm.InheritedSync{K: 1, Names: map[fsm.NodeID]string{viewtest.Work1: "a"}}
+	})
+	noProbe := editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} })
+	noLease := editGroup1(func(g *fsm.Group) { g.Epoch, g.Lease = fsm.Epoch{}, fsm.Lease{} })
+	opening := editGroup1(func(g *fsm.Group) { g.Lease = fsm.Lease{Holder: viewtest.Work2} })
+	standBy := func(r *fsm.Report) { *r = fsm.Report{State: fsm.StateStandingBy} }
+	for name, c := range map[string]struct {
+		edits  []edit
+		isDown bool
+	}{
+		"standing by":  {[]edit{noLease, editPrimary(standBy)}, false},
+		"no lease yet": {[]edit{noLease}, false},
+		"opening":      {[]edit{opening}, false},
+		"no probe yet": {nil, false},
+		"silent":       {[]edit{noLease, editPrimary(standBy), silenceNode(viewtest.Work2)}, true},
+		"stopped":      {[]edit{opening, editPrimary(func(r *fsm.Report) { r.State = fsm.StateStopped })}, true},
+		"lease ended":  {[]edit{editGroup1(func(g *fsm.Group) { g.Lease = fsm.Lease{} })}, true},
+		"second lease": {[]edit{opening, editGroup1(func(g *fsm.Group) { g.Epoch.N = 2 })}, true},
+	} {
+		edits := append([]edit{enterStage(fsm.TakeoverAdopting), firstLease, noProbe, editStandby(standBy)}, c.edits...)
+		got := view.NewCluster(statusWith(edits...))
+		if (got.Summary.Grade == view.Down) != c.isDown || got.Groups[1].IsUnmanaged == c.isDown ||
+			!c.isDown && len(got.HealthProblems) != 1 {
+			t.Errorf("%s: %s: %q", name, got.Summary.Headline, got.HealthProblems)
+		}
+	}
+}

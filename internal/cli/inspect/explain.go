@@ -152,6 +152,8 @@ func buildGroupExplanation(st view.Status, cluster view.Cluster, v view.Group) e
 		e.Answer = cluster.Summary.Sign + " " + cluster.Summary.Headline
 	case cluster.Summary.Stale:
 		e.Answer = label.Expand("It is unknown whether {group} accepts writes: this status is stale.")
+	case v.IsUnmanaged:
+		e.Answer = label.Expand("It is unknown whether {group} accepts writes: Matriarch does not manage its primary.")
 	case render.ServesWrites(cluster, v):
 		e.Answer = label.Sprintf("{Group: }%s accepts writes.", v.Primary)
 		if st.Raft.Leads {

@@ -83,7 +83,7 @@ func worstGrade(cluster view.Cluster, match func(view.Problem) bool) view.Grade 
 // ServesWrites reports whether a group is known to accept writes.
 func ServesWrites(cluster view.Cluster, g view.Group) bool {
 	worst := worstGrade(cluster, func(t view.Problem) bool { return t.Group == g.ID })
-	return g.Open && !cluster.Summary.Stale && worst != view.Down
+	return g.Open && !g.IsUnmanaged && !cluster.Summary.Stale && worst != view.Down
 }
 
 // AreWritesUncertain reports whether the group's most severe problem makes it impossible to determine if the group
@@ -96,7 +96,7 @@ func AreWritesUncertain(cluster view.Cluster, g view.Group) bool {
 // WritesText returns a short text that says whether clients can write to a group, and the colour for that text.
 func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 	switch {
-	case cluster.Summary.Stale:
+	case cluster.Summary.Stale, g.IsUnmanaged:
 		return "state unknown", tty.Yellow
 	case ServesWrites(cluster, g):
 		return "accepts writes", tty.Plain
@@ -110,6 +110,8 @@ func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 // standby could be promoted, and otherwise a text that begins with "OFF".
 func AutoFailoverText(g view.Group) string {
 	switch {
+	case g.InTakeover:
+		return "OFF (takeover)"
 	case g.Maintenance != nil:
 		return "OFF (maintenance)"
 	case g.Paused:
