@@ -333,3 +333,25 @@ func reportConfinedAccess(dir string) {
 		fmt.Println("confined")
 	}
 }
+
+func TestCheckControlsBelowOwnDirectory(t *testing.T) {
+	dir, userDir := makeTestDirs(t)
+	t.Chdir(userDir)
+	if err := errors.Join(
+		os.WriteFile("own", nil, 0o600), os.Chown("own", int(testUser.UID), -1),
+		os.WriteFile("foreign", nil, 0o600), os.Chown("foreign", int(testUser.UID)+1, -1),
+		os.WriteFile("writable", nil, 0o600), unix.Chmod("writable", 0o666),
+		os.Mkdir("shared", 0o700), unix.Chmod("shared", 0o777),
+		os.Symlink(dir, "safe"), os.Symlink("shared", "unsafe"),
+	); err != nil {
+		t.Fatal(err)
+	}
+	for path, isAccepted := range map[string]bool{
+		".": true, "own": true, "safe/secret": true,
+		"foreign": false, "writable": false, "shared/x": false, "unsafe/x": false,
+	} {
+		if err := testUser.CheckControls(filepath.Join(userDir, path)); (err == nil) != isAccepted {
+			t.Errorf("%s: got %v", path, err)
+		}
+	}
+}

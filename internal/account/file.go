@@ -239,8 +239,15 @@ func ControllingUID(path string) (uid uint32, err error) {
 // CheckControls returns an error if an account other than a and root could replace the file at an absolute path. A
 // process that was not started by root has no separate accounts, and accepts every path.
 func (a Account) CheckControls(path string) error {
-	w, err := resolvePath(path)
-	if err == nil && a.UID != uint32(os.Getuid()) && (w.uid != 0 && w.uid != a.UID || w.writableFile) {
+	if a.UID == uint32(os.Getuid()) {
+		return nil
+	}
+	var w pathWalk
+	err := a.Do(func() (err error) { // Under systemd, root cannot enter the account's private directories.
+		w, err = walkPath(path, a.UID)
+		return err
+	})
+	if err == nil && (w.uid != 0 || w.writableFile) {
 		return fmt.Errorf("only root and user %s may be able to change %s, but other users can change %s", a.Name, path,
 			w.at)
 	}
@@ -272,17 +279,18 @@ type pathWalk struct {
 }
 
 func resolvePath(path string) (w pathWalk, err error) {
-	w, err = walkPath(path)
+	w, err = walkPath(path, 0)
 	if errors.Is(err, fs.ErrPermission) { // A directory on the path is accessible only to root.
 		err = WithOwnRights(func() error {
-			w, err = walkPath(path)
+			w, err = walkPath(path, 0)
 			return err
 		})
 	}
 	return w, err
 }
 
-func walkPath(path string) (pathWalk, error) {
+// walkPath resolves a path, and treats the files of trustedUID like those of root.
+func walkPath(path string, trustedUID uint32) (pathWalk, error) {
 	// The resolved prefix contains no symbolic link, so its parent is the directory that the kernel would use for "..".
 	// Cleaning the path beforehand would resolve ".." wrongly.
 	at, rest, links := "/", path, 0
@@ -295,7 +303,7 @@ func walkPath(path string) (pathWalk, error) {
 			return pathWalk{}, &fs.PathError{Op: "stat", Path: at, Err: err}
 		}
 		switch kind := st.Mode & unix.S_IFMT; {
-		case st.Uid != 0:
+		case st.Uid != 0 && st.Uid != trustedUID:
 			return pathWalk{uid: st.Uid, at: at, link: kind == unix.S_IFLNK, rest: rest}, nil
 		case kind == unix.S_IFLNK:
 			if links++; links > maxLinks {

@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
 	"syscall"
@@ -137,14 +138,28 @@ func (c Client) call(ctx context.Context, method, path string, body []byte) ([]b
 // dialThisHost refuses the addresses of other hosts, because PostgreSQL's account can choose the address.
 func dialThisHost(ctx context.Context, network, address string) (net.Conn, error) {
 	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error {
-		ip, _, _ := net.SplitHostPort(resolved)
-		probe, err := new(net.ListenConfig).ListenPacket(ctx, "udp", net.JoinHostPort(ip, "0"))
-		if err != nil {
-			return fmt.Errorf("%s is not an address of this host: %w", ip, err)
-		}
-		return probe.Close()
+		return checkLocalAddress(resolved)
 	}}
 	return dialer.DialContext(ctx, network, address)
+}
+
+// checkLocalAddress returns an error unless the IP address in IP:PORT is a loopback address or that of an interface. A
+// successful bind would prove nothing, because hosts with a virtual IP address often set ip_nonlocal_bind.
+func checkLocalAddress(address string) error {
+	parsed, err := netip.ParseAddrPort(address)
+	if err != nil || parsed.Addr().IsLoopback() || parsed.Addr().IsUnspecified() {
+		return err
+	}
+	local, err := net.InterfaceAddrs()
+	if err != nil {
+		return fmt.Errorf("could not list the addresses of this host: %w", err)
+	}
+	for _, a := range local {
+		if network, ok := a.(*net.IPNet); ok && network.IP.Equal(parsed.Addr().AsSlice()) {
+			return nil
+		}
+	}
+	return fmt.Errorf("%s is not an address of this host", parsed.Addr())
 }
 
 // buildTLSConfig returns nil if the API uses plain HTTP. Otherwise the server must present exactly the certificate in
