@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
+	"matriarch/internal/config"
 	"matriarch/internal/patroni"
 )
 
@@ -114,5 +115,29 @@ func TestSplitParameters(t *testing.T) {
 		"b":     {Values: values{"differs": "2", "only_b": ""}},
 	}, got); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestPlanRefusesClusterSettingsThatDifferBetweenGroups(t *testing.T) {
+	planTwoGroups := func(coordinatorKeys, workerKeys patroni.Config) error {
+		coordinator, worker := newSurveys(), newSurveys()
+		for i := range worker {
+			worker[i].Node.Group = 1
+		}
+		coordinator[0].WorkerGroups = []fsm.GroupID{1}
+		coordinator[0].Policy = Translate(config.Default(), nil, coordinatorKeys, "").Policy
+		worker[0].Policy = Translate(config.Default(), nil, workerKeys, "").Policy
+		state := &fsm.State{Groups: map[fsm.GroupID]fsm.Group{0: {}, 1: {}}}
+		_, err := BuildPlan(state, append(coordinator, worker...), nil)
+		return err
+	}
+	for key, value := range map[string]string{
+		"maximum_lag_on_failover": "4194304", "member_slots_ttl": "45min", "primary_start_timeout": "77",
+		"postgresql.basebackup.max-rate": "10M",
+	} {
+		keys := patroni.Config{key: value}
+		expectError(t, planTwoGroups(keys, keys), "")
+		expectError(t, planTwoGroups(nil, keys), key+" differs")
+		expectError(t, planTwoGroups(keys, nil), key+" differs")
 	}
 }

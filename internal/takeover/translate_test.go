@@ -94,3 +94,22 @@ func TestTranslateRefusesValuesByKey(t *testing.T) {
 		}
 	}
 }
+
+func TestLocalSectionHidesDynamicKeys(t *testing.T) {
+	const callback, parameter = "postgresql.callbacks.on_role_change", "postgresql.parameters.work_mem"
+	for _, c := range []struct{ localKey, localValue, want string }{
+		{"postgresql.parameters.jit", "off", "/bin/dynamic"},
+		{callback, "/bin/local", "/bin/local"},
+		{"postgresql.callbacks.on_start", "/bin/local", ""},
+		{"postgresql.callbacks", "", ""},
+	} {
+		got := Translate(config.Default(), patroni.Config{c.localKey: c.localValue},
+			patroni.Config{callback: "/bin/dynamic", parameter: "8MB"}, "")
+		isDropped := slices.ContainsFunc(got.Findings, func(f Finding) bool {
+			return f.Key == callback && f.Verdict == Dropped
+		})
+		if got.Effective[callback] != c.want || got.Effective[parameter] != "8MB" || isDropped != (c.want == "") {
+			t.Errorf("with %s: got %v and %v", c.localKey, got.Effective, got.Findings)
+		}
+	}
+}

@@ -105,12 +105,8 @@ func startLab(t *testing.T, o labOptions) *lab {
 		l.members = append(l.members, l.NewNode(fmt.Sprint("db", i+1), group))
 	}
 	t.Cleanup(l.logPatroniIfFailed)
-	ip := l.members[0].IP
-	l.etcd, l.haproxy = ip+":23790", ip+":15000"
-	l.spawn(filepath.Join(l.Dir, "etcd.out"), exec.Command("etcd", "--enable-v2", "--data-dir", l.Dir+"/etcd",
-		"--listen-client-urls", "http://"+l.etcd, "--advertise-client-urls", "http://"+l.etcd,
-		"--listen-peer-urls", "http://"+ip+":23800"))
-	l.awaitHTTP(l.etcd, "/health")
+	l.haproxy = l.members[0].IP + ":15000"
+	l.startEtcd()
 	for i, n := range l.members {
 		l.writePatroniFile(n, o)
 		if l.startPatroni(n); slices.Index(o.groups, n.Group) == i {
@@ -120,6 +116,16 @@ func startLab(t *testing.T, o labOptions) *lab {
 	l.awaitPatroni(strings.Contains(o.dynamic, "synchronous_mode"))
 	l.startClient(slices.Max(o.groups) > 0)
 	return l
+}
+
+// startEtcd starts Patroni's store at the first member's address, and waits until the store answers.
+func (l *lab) startEtcd() {
+	ip := l.members[0].IP
+	l.etcd = ip + ":23790"
+	l.spawn(filepath.Join(l.Dir, "etcd.out"), exec.Command("etcd", "--enable-v2", "--data-dir", l.Dir+"/etcd",
+		"--listen-client-urls", "http://"+l.etcd, "--advertise-client-urls", "http://"+l.etcd,
+		"--listen-peer-urls", "http://"+ip+":23800"))
+	l.awaitHTTP(l.etcd, "/health")
 }
 
 // spawn starts a program, which the cluster's cleanup ends. The returned channel is closed when the program exits.
@@ -227,7 +233,7 @@ func (l *lab) awaitHTTP(address, path string) {
 	l.Eventually(address+path+" answers", func() error { return checkHTTP(address, path) })
 }
 
-// awaitMember returns the first member of a group that passes one of the health checks, whoever answers them.
+// awaitMember returns the first member of a group that passes one of the health checks of Patroni or Matriarch.
 func (l *lab) awaitMember(group int, paths ...string) (found *cluster.Node) {
 	l.T.Helper()
 	l.Eventually(fmt.Sprint("a member passes ", paths), func() error {

@@ -7,8 +7,6 @@ import (
 	"errors"
 	"net/http"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -28,12 +26,9 @@ func startSample(t *testing.T, name string) (*lab, *cluster.Node, patroni.Config
 	l := &lab{Cluster: cluster.New(t), tools: pgtest.Tools(t)}
 	l.DataSubdir = "patroni"
 	n := l.NewNode("db1", 0)
-	l.members, l.etcd = []*cluster.Node{n}, n.IP+":23790"
+	l.members = []*cluster.Node{n}
 	t.Cleanup(l.logPatroniIfFailed)
-	l.spawn(filepath.Join(l.Dir, "etcd.out"), exec.Command("etcd", "--enable-v2", "--data-dir", l.Dir+"/etcd",
-		"--listen-client-urls", "http://"+l.etcd, "--advertise-client-urls", "http://"+l.etcd,
-		"--listen-peer-urls", "http://"+n.IP+":23800"))
-	l.awaitHTTP(l.etcd, "/health")
+	l.startEtcd()
 	text, err := os.ReadFile("../../internal/takeover/testdata/" + name + ".yml")
 	l.must(err)
 	keys, err := patroni.ParseConfig(text) // Both parsers read only the first document.
