@@ -313,7 +313,7 @@ func (m firstNode) print(f *cmdutil.Factory, group int) error {
 			node += fmt.Sprintf(", group %d", group)
 		}
 		fmt.Fprintf(w, "cluster %s is ready to run; its first node is %s\n", m.id.ClusterID, node)
-		fmt.Fprintf(w, "configuration  %s\nstart it with  matriarch run --config %[1]s\n\n", f.ConfigFile)
+		fmt.Fprintf(w, "configuration  %s\nstart it with  %s\n\n", f.ConfigFile, chooseStartCommand(f.ConfigFile))
 		fmt.Fprintf(w, "on every other host (%s, until %s; add %s):\n  %s\n",
 			cmdutil.Count(m.token.Record.Uses, "use"), render.Time(m.token.Record.Expires),
 			cmdutil.JoinFlags(m.command.Settings.Citus), result.Join)

@@ -163,8 +163,9 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	}
 	result := map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": f.ConfigFile}
 	return f.Print(result, func(w tty.Stream) {
-		fmt.Fprintf(w, "%s has joined cluster %s\nconfiguration  %s\nstart it with  matriarch run --config %[3]s\n",
-			describeNode(cfg.Node, cfg.Citus.Enabled), res.ClusterID, f.ConfigFile)
+		fmt.Fprintf(w, "%s has joined cluster %s\nconfiguration  %s\nstart it with  %s\n",
+			describeNode(cfg.Node, cfg.Citus.Enabled), res.ClusterID, f.ConfigFile,
+			chooseStartCommand(f.ConfigFile))
 	})
 }
 

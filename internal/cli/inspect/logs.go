@@ -22,8 +22,8 @@ func logsCommand(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch logs\n   matriarch logs --source postgresql --follow db2",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "source", Usage: "`PROGRAM` whose log is shown: agent or postgresql", Value: "agent"},
-			&cli.IntFlag{Name: "lines", Usage: "show the last `N` lines", Value: 100},
-			cmdutil.BoolFlag("follow", "keep showing new lines until interrupted"),
+			&cli.IntFlag{Name: "lines", Aliases: []string{"n"}, Usage: "show the last `N` lines", Value: 100},
+			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep showing new lines until interrupted"},
 		},
 		Action: f.Action(showLog),
 	}
