@@ -100,8 +100,12 @@ func checkCitus(f Facts, r *report) {
 }
 
 func checkUnits(f Facts, r *report) {
+	if f.IsPatroniRunning {
+		r.fail("make sure that Patroni is paused, or it will stop PostgreSQL when it exits; then stop Patroni",
+			"Patroni is running, although Matriarch manages this server")
+	}
 	if len(f.Units) == 0 {
-		r.ok("systemd was not found: make sure that nothing else starts PostgreSQL")
+		r.okIfEmpty("systemd was not found: make sure that nothing else starts PostgreSQL")
 		return
 	}
 	for _, u := range slices.Sorted(maps.Keys(f.Units)) {
@@ -491,6 +495,9 @@ func checkWatchdog(f Facts, r *report) {
 	case w.NoWayOut:
 		need("load the driver with nowayout=0: otherwise a clean stop of PostgreSQL would reset the machine",
 			"the watchdog driver %s cannot be disarmed (nowayout)", w.Identity)
+	case w.IsDeniedToUnit && f.Units["matriarch"] == "enabled":
+		device := f.Config.Sentinel.WatchdogDevice
+		need(fmt.Sprintf(watchdogDeniedRemedy, device), watchdogDeniedMessage, device)
 	default:
 		r.ok("%s: %s, %s", mode, f.Config.Sentinel.WatchdogDevice, w.Identity)
 	}

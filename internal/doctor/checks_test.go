@@ -137,6 +137,7 @@ var faults = []struct {
 	{"citus", OK, "enabled is false", func(f *Facts) { f.Citus, f.Config.Citus.Enabled = Citus{}, false }},
 	{"units", Warn, "postgresql is enabled", func(f *Facts) { f.Units["postgresql"] = "enabled" }},
 	{"units", Warn, "will not start", func(f *Facts) { f.Units["matriarch"] = "disabled" }},
+	{"units", Fail, "Patroni is running", func(f *Facts) { f.IsPatroniRunning = true }},
 	{"units", OK, "systemd was not found", func(f *Facts) { f.Units = nil }},
 	{"clock", Warn, "not synchronized", func(f *Facts) { f.Clock.Synced = false }},
 	{"clock", Warn, "jumped by -2s", func(f *Facts) { f.Clock.Jump = -2 * time.Second }},
@@ -194,6 +195,12 @@ var faults = []struct {
 	}},
 	{"watchdog", Fail, "/dev/watchdog does not exist", func(f *Facts) {
 		f.Config.Sentinel.Watchdog, f.Watchdog = "required", Watchdog{}
+	}},
+	{"watchdog", Warn, "cannot open watchdog device /dev/watchdog,", func(f *Facts) {
+		f.Config.Sentinel.Watchdog, f.Watchdog.IsDeniedToUnit = "automatic", true
+	}},
+	{"watchdog", OK, "automatic", func(f *Facts) {
+		f.Config.Sentinel.Watchdog, f.Watchdog.IsDeniedToUnit, f.Units = "automatic", true, nil
 	}},
 	{"watchdog", Fail, "nowayout", func(f *Facts) {
 		f.Config.Sentinel.Watchdog, f.Watchdog.NoWayOut = "required", true

@@ -129,6 +129,8 @@ type Watchdog struct {
 	Exists   bool
 	Identity string
 	NoWayOut bool
+
+	IsDeniedToUnit bool // see CheckWatchdogAccess
 }
 
 // FilePermissions contains the actual and the required owner and mode of a file or directory that must be private.

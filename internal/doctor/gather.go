@@ -44,6 +44,8 @@ type Request struct {
 
 	AccessProblems []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes
 
+	IsPatroniRunning bool // The Patroni from which the agent took over the server is running again.
+
 	RaftStore    RaftStore
 	ZoneWarnings []ZoneWarning
 	// FindBinDir returns the directory of PostgreSQL's programs. The argument binDir is the configured directory, and
@@ -531,6 +533,7 @@ func gatherWatchdog(m Machine, device string) Watchdog {
 	sys := "/sys/class/watchdog/" + name + "/"
 	return Watchdog{
 		Exists: err == nil, Identity: readValue(m, sys+"identity"), NoWayOut: readValue(m, sys+"nowayout") == "1",
+		IsDeniedToUnit: CheckWatchdogAccess(device) != nil,
 	}
 }
 

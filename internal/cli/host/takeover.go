@@ -1,6 +1,8 @@
 package host
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -71,8 +73,39 @@ func readTakeoverOptions(c *cli.Context) takeoverops.Options {
 	}
 }
 
+// runInterruptibly runs a procedure that asks for confirmation, and returns errInterrupted if Ctrl-C or SIGTERM ends
+// the procedure afterwards. Until the confirmation nothing has changed, so these signals simply end the process.
+func runInterruptibly(
+	ctx context.Context, f *cmdutil.Factory, errInterrupted error, run func(context.Context, *ops.Runner) error,
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	runner := *f.Ops
+	runner.Confirm = func(question string) error {
+		err := f.Ops.Confirmf("%s", question)
+		if err == nil {
+			context.AfterFunc(f.CancelOnInterrupt(ctx), cancel)
+		}
+		return err
+	}
+	err := run(ctx, &runner)
+	if err != nil && ctx.Err() != nil {
+		return errInterrupted
+	}
+	return err
+}
+
+var (
+	errBeginInterrupted = errors.New("interrupted, and automatic failover may be off: repeat this command, or run " +
+		"'matriarch takeover undo'")
+	errUndoInterrupted = errors.New("interrupted, and automatic failover may be off: repeat this command")
+)
+
 func beginTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	if err := takeoverops.Begin(c.Context, f.Ops, st, readTakeoverOptions(c)); err != nil {
+	err := runInterruptibly(c.Context, f, errBeginInterrupted, func(ctx context.Context, r *ops.Runner) error {
+		return takeoverops.Begin(ctx, r, st, readTakeoverOptions(c))
+	})
+	if err != nil {
 		return err
 	}
 	if st.State.Cluster.Takeover.Stage == fsm.TakeoverFinished {
@@ -91,7 +124,11 @@ func finishTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 }
 
 func undoTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	toRestart, err := takeoverops.Undo(c.Context, f.Ops, st, readTakeoverOptions(c))
+	var toRestart []string
+	err := runInterruptibly(c.Context, f, errUndoInterrupted, func(ctx context.Context, r *ops.Runner) (err error) {
+		toRestart, err = takeoverops.Undo(ctx, r, st, readTakeoverOptions(c))
+		return err
+	})
 	if err != nil {
 		return err
 	}

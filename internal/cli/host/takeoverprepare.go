@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
+	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
 	"matriarch/internal/node/preflight"
 	"matriarch/internal/objection"
@@ -39,19 +41,25 @@ func takeoverFlags(cfg *config.Config) []cli.Flag {
 			Destination: &cfg.Advertise,
 			DefaultText: "the host of postgresql.connect_address",
 		},
-		cmdutil.StringFlag("pg-listen", "`HOST:PORT` of PostgreSQL, if Patroni lists several addresses"))
+		cmdutil.StringFlag("pg-listen", "`HOST:PORT` of PostgreSQL, if Patroni lists several addresses"),
+		cmdutil.StringFlag("expect-digest", "refuse a configuration whose digest is not the one in `FILE`"))
 }
 
 func takeoverCheckCommand(f *cmdutil.Factory) *cli.Command {
 	cfg := config.Default()
 	return &cli.Command{
-		Name: "check", ArgsUsage: "PATRONI_CONFIG", Flags: takeoverFlags(&cfg), Before: cmdutil.RefuseContext,
+		Name: "check", ArgsUsage: "PATRONI_CONFIG", Before: cmdutil.RefuseContext,
+		Flags: append(takeoverFlags(&cfg),
+			cmdutil.StringFlag("save-digest", "write a digest of the accepted configuration to `FILE`")),
 		Usage: "list what a takeover would keep, change, drop or refuse on this host",
 		Description: "Changes nothing. PATRONI_CONFIG is the file or directory on the command line of the running " +
 			"Patroni. The exit code is 1 if anything is refused.\n" +
 			"Example: matriarch takeover check /etc/patroni/config.yml",
 		Action: func(c *cli.Context) error {
-			_, findings, err := checkPatroniHost(c, f, cfg)
+			h, findings, err := checkPatroniHost(c, f, cfg)
+			if err == nil && c.IsSet("save-digest") {
+				err = saveConfigDigest(c.String("save-digest"), h.Record.ConfigDigest)
+			}
 			table := tty.Table{Header: []string{"VERDICT", "SOURCE", "KEY", "DETAIL"}}
 			for _, x := range findings {
 				cells := []string{string(x.Verdict), string(x.Source), x.Key, x.Detail}
@@ -98,9 +106,12 @@ func checkPatroniHost(
 		err = errors.New(s.ServerError)
 	} else if err == nil {
 		err = objection.Join(s.Parameters.Validate(), checkTranslatedConfig(c.Context, h.Config))
+		if c.IsSet("expect-digest") {
+			err = objection.Join(err, checkConfigDigest(c.String("expect-digest"), h.Record.ConfigDigest))
+		}
 	}
-	if sentinel := h.Config.Sentinel; sentinel.Watchdog != "off" {
-		err = objection.Join(err, record.Service.CheckWatchdogAccess(sentinel.WatchdogDevice))
+	if sentinel := h.Config.Sentinel; sentinel.Watchdog != "off" && record.Service.Unit != "" {
+		err = objection.Join(err, doctor.CheckWatchdogAccess(sentinel.WatchdogDevice))
 	}
 	for _, name := range listPossibleSecrets(s.Parameters) {
 		f.Note(name + " seems to contain a password, which Matriarch's operators and arbiters will be able to read")
@@ -109,6 +120,27 @@ func checkPatroniHost(
 		return nil, s.Findings, fmt.Errorf("this host cannot be taken over: %w", err)
 	}
 	return h, s.Findings, nil
+}
+
+func saveConfigDigest(file, digest string) error {
+	if err := renameio.WriteFile(file, []byte(digest+"\n"), 0o600); err != nil {
+		return fmt.Errorf("--save-digest: %w", err)
+	}
+	return nil
+}
+
+// checkConfigDigest returns an error unless an earlier check saved the same digest. PostgreSQL's account can often edit
+// Patroni's configuration after the operator has reviewed that check.
+func checkConfigDigest(file, digest string) error {
+	saved, err := os.ReadFile(file)
+	if err != nil {
+		return fmt.Errorf("--expect-digest: %w", err)
+	}
+	if string(saved) != digest+"\n" {
+		return fmt.Errorf("the configuration has changed since the check that wrote %s: review the change, and "+
+			"repeat that check", file)
+	}
+	return nil
 }
 
 // loadPreparedHost returns the configuration and the record of an earlier prepare, or else cfg and an empty record.

@@ -11,11 +11,13 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
+	"matriarch/internal/account"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
 	"matriarch/internal/serverconfig"
+	"matriarch/internal/takeover"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
@@ -87,6 +89,7 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	}
 	if q.ConfigErr == "" {
 		q.RaftStore = verifyRaftStore(q.Config.RaftDir)
+		q.IsPatroniRunning = isPatroniRunningAfterTakeover(q.Config)
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		addClusterFacts(ctx, f, &q)
@@ -96,6 +99,15 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 		}
 	}
 	return q
+}
+
+func isPatroniRunningAfterTakeover(cfg config.Config) bool {
+	record, err := takeover.ReadRecord(cfg.StateDir)
+	if err != nil || !record.CameFromPatroni() || record.Phase != takeover.Managed {
+		return false
+	}
+	as, err := account.LookupName(cfg.PostgreSQL.User) // 'takeover prepare' always sets the user.
+	return err == nil && record.Service.IsRunning(as)
 }
 
 func verifyRaftStore(dir string) (s doctor.RaftStore) {

@@ -25,7 +25,13 @@ matriarch_takeover_args: "{{ [matriarch_patroni_config, '--listen', '0.0.0.0:%s'
   '--state-dir', matriarch_state_dir] + (['--zone', matriarch_zone] if matriarch_zone | length > 0 else [])
   + matriarch_takeover_flags }}"
 matriarch_prepare_command: "{{ ['matriarch', '--config', matriarch_config_file, 'takeover', 'prepare']
-  + matriarch_takeover_args }}"
+  + ['--expect-digest', matriarch_digest_file] + matriarch_takeover_args }}"
+
+# A host is prepared only with the configuration that was checked. A run that only checks binds later runs.
+matriarch_reviewed_digest_file: /var/lib/matriarch-takeover.digest
+matriarch_digest_file: "{{ matriarch_reviewed_digest_file
+  if matriarch_takeover_check_only | bool or matriarch_reviewed_digest.stat.exists
+  else '/run/matriarch-takeover.digest' }}"
 
 # The hosts that can run the commands of a takeover: first the prepared hosts, and then the coordinator's hosts.
 matriarch_takeover_candidates: "{{ (matriarch_database_hosts | map('extract', hostvars) | selectattr('matriarch_member')

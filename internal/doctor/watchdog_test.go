@@ -1,4 +1,4 @@
-package patroni
+package doctor
 
 import (
 	"errors"
@@ -22,7 +22,7 @@ func TestCheckWatchdogAccess(t *testing.T) {
 		if err := errors.Join(os.Chown(device, tc.uid, tc.gid), os.Chmod(device, tc.mode)); err != nil {
 			t.Fatal(err)
 		}
-		if err := (Service{Unit: "patroni.service"}).CheckWatchdogAccess(device); (err == nil) != tc.isUsable {
+		if err := CheckWatchdogAccess(device); (err == nil) != tc.isUsable {
 			t.Errorf("%+v: got %v", tc, err)
 		}
 	}

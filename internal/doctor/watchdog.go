@@ -1,4 +1,4 @@
-package patroni
+package doctor
 
 import (
 	"fmt"
@@ -8,11 +8,18 @@ import (
 	"matriarch/internal/account"
 )
 
+// These formats take the path of the device.
+const (
+	watchdogDeniedMessage = "matriarch.service cannot open watchdog device %[1]s, which belongs to another user"
+	watchdogDeniedRemedy  = "run 'chgrp root %[1]s; chmod g+w %[1]s', and do the same in the udev rule that sets " +
+		"its owner"
+)
+
 // CheckWatchdogAccess returns an error if Matriarch's unit could not open a watchdog device. Patroni's manual gives the
 // device to PostgreSQL's account, and root in that unit cannot override file permissions. The device is not opened.
-func (s Service) CheckWatchdogAccess(device string) error {
+func CheckWatchdogAccess(device string) error {
 	info, _ := os.Stat(device) // Another check reports a missing device.
-	if s.Unit == "" || info == nil || info.Mode()&fs.ModeCharDevice == 0 || account.Owner(info) == 0 {
+	if info == nil || info.Mode()&fs.ModeCharDevice == 0 || account.Owner(info) == 0 {
 		return nil
 	}
 	writeBit := fs.FileMode(0o002)
@@ -22,6 +29,5 @@ func (s Service) CheckWatchdogAccess(device string) error {
 	if info.Mode()&writeBit != 0 {
 		return nil
 	}
-	return fmt.Errorf("matriarch.service cannot open watchdog device %s, which belongs to another user: run 'chgrp "+
-		"root %[1]s; chmod g+w %[1]s', and do the same in the udev rule that sets its owner", device)
+	return fmt.Errorf(watchdogDeniedMessage+": "+watchdogDeniedRemedy, device)
 }
