@@ -182,7 +182,7 @@ func everyCommand() []Command {
 			SlotPuts:   []SlotPut{{Slot: Slot{Name: "archive", Type: Physical}}},
 		},
 		planTakeover(),
-		TakeoverPromote{Lost: "a", Successor: "b"},
+		TakeoverSuccessorSet{Lost: "a", Successor: "b"},
 	}
 }
 

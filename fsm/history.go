@@ -60,6 +60,8 @@ const (
 	EventMaintenanceFailover     EventKind = "maintenance_failover" // The maintenance ended with another primary.
 	EventMaintenanceEnded        EventKind = "maintenance_ended"
 	EventTakeover                EventKind = "takeover" // Subject is the new stage.
+	EventUndoSuccessor           EventKind = "undo_successor"
+	EventUndoLossAccepted        EventKind = "undo_loss_accepted"
 	EventUserSet                 EventKind = "user_set"
 	EventUserLoggedIn            EventKind = "user_logged_in"
 	EventUserRemoved             EventKind = "user_removed"

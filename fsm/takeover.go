@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-func init() { register(refuseBadText, TakeoverMove{}, TakeoverPromote{}) }
+func init() { register(refuseBadText, TakeoverMove{}, TakeoverSuccessorSet{}) }
 
 // TakeoverStage says how far the takeover of a Patroni cluster has come (decision 113). It is empty in a cluster that
 // did not come from Patroni.
@@ -77,7 +77,7 @@ type TakeoverMove struct {
 	From TakeoverStage `json:"from"`
 	To   TakeoverStage `json:"to"`
 	Plan TakeoverPlan  `json:"plan,omitzero"`  // only for TakeoverAdopting
-	Lost []NodeID      `json:"lost,omitempty"` // only for TakeoverUndoing: the nodes that the operator has fenced
+	Lost []NodeID      `json:"lost,omitempty"` // only for TakeoverUndoing: the nodes that do not answer
 	By   Author        `json:"by"`
 }
 
@@ -175,26 +175,32 @@ func (g Group) HasHadLease() bool { return !g.Epoch.IsZero() }
 // PrimaryForPatroni returns the member that the undo of a takeover makes Patroni's leader.
 func (g Group) PrimaryForPatroni() NodeID { return cmp.Or(g.UndoSuccessor, g.LastHolder) }
 
-// TakeoverPromote is the command that names the standby which an undo promotes in the place of a lost primary.
-type TakeoverPromote struct {
-	Lost      NodeID `json:"lost"`
-	Successor NodeID `json:"successor"`
+// TakeoverSuccessorSet is the command that names the standby which an undo promotes in the place of a lost primary.
+type TakeoverSuccessorSet struct {
+	Lost           NodeID `json:"lost"`
+	Successor      NodeID `json:"successor"`
+	MayLoseCommits bool   `json:"may_lose_commits,omitempty"` // The operator has accepted data loss.
+	By             Author `json:"by"`
 }
 
 // Kind implements Command.
-func (TakeoverPromote) Kind() string { return "takeover_promote" }
+func (TakeoverSuccessorSet) Kind() string { return "takeover_successor_set" }
 
-func (c TakeoverPromote) apply(e transition) Result {
+func (c TakeoverSuccessorSet) apply(e transition) Result {
 	successor, exists := e.Nodes[c.Successor]
 	g := e.Groups[successor.Group]
 	switch {
 	case e.Cluster.Takeover.Stage != TakeoverUndoing:
 		return refuse("the takeover is not being undone")
-	case !exists || successor.IsArbiter() || g.PrimaryForPatroni() != c.Lost:
-		return refuse("%s is not the primary of %s", e.Name(c.Lost), e.Name(c.Successor))
+	case !exists || successor.IsArbiter() || g.PrimaryForPatroni() != c.Lost || c.Successor == c.Lost:
+		return refuse("%s is not the primary of the standby %s", e.Name(c.Lost), e.Name(c.Successor))
 	}
 	g.UndoSuccessor = c.Successor
-	return e.store(g)
+	event := Event{Kind: EventUndoSuccessor, Node: c.Successor, By: c.By}
+	if c.MayLoseCommits {
+		event.Kind = EventUndoLossAccepted
+	}
+	return e.store(g, event)
 }
 
 // checkTakeoverAllows refuses the commands that would act on servers which Patroni manages or is about to manage.

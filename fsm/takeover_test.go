@@ -73,14 +73,17 @@ func TestTakeoverRefusals(t *testing.T) {
 		"strict without inherited standbys": {
 			seq(takeoverStopping, planTakeover(func(g *TakeoverGroup) { g.Sync = nil })), grantTo("a", 0), "strict",
 		},
-		"strict with an empty set":  {takeoverOpened, proposeSync(1, SyncSet{}), "strict"},
-		"undo during a promotion":   {seq(takeoverAdopting, grantTo("a", 0)), undoAdoption, "no primary"},
-		"undo in maintenance":       {seq(takeoverOpened, MaintenanceSet{On: true}), undoAdoption, "maintenance"},
-		"grant during an undo":      {seq(takeoverAdopting, undoAdoption), grantTo("a", 0), unmanaged},
-		"failover during an undo":   {undoing, failoverTo("b", true), unmanaged},
-		"successor without an undo": {takeoverOpened, TakeoverPromote{"a", "b"}, "not being undone"},
+		"strict with an empty set": {takeoverOpened, proposeSync(1, SyncSet{}), "strict"},
+		"undo during a promotion":  {seq(takeoverAdopting, grantTo("a", 0)), undoAdoption, "no primary"},
+		"undo in maintenance":      {seq(takeoverOpened, MaintenanceSet{On: true}), undoAdoption, "maintenance"},
+		"grant during an undo":     {seq(takeoverAdopting, undoAdoption), grantTo("a", 0), unmanaged},
+		"failover during an undo":  {undoing, failoverTo("b", true), unmanaged},
+		"successor without an undo": {
+			takeoverOpened, TakeoverSuccessorSet{Lost: "a", Successor: "b"}, "not being undone",
+		},
 		"second successor": {
-			seq(undoing, TakeoverPromote{"a", "b"}), TakeoverPromote{"a", "a"}, "not the primary",
+			seq(undoing, TakeoverSuccessorSet{Lost: "a", Successor: "b"}),
+			TakeoverSuccessorSet{Lost: "a", Successor: "a"}, "not the primary",
 		},
 		"maintenance end requested": {undoing, MaintenanceSet{}, unmanaged},
 		"maintenance end reported":  {undoing, MaintenanceOver{}, unmanaged},
@@ -131,7 +134,8 @@ func TestFirstSyncSetEndsInheritedSync(t *testing.T) {
 
 func TestUndoWithLostPrimary(t *testing.T) {
 	undo := with(undoAdoption, func(c *TakeoverMove) { c.Lost = []NodeID{"a"} })
-	s, res := applyAll(t, NewState(), seq(takeoverAdopting, grantTo("a", 0), undo, TakeoverPromote{"a", "b"})...)
+	s, res := applyAll(t, NewState(),
+		seq(takeoverAdopting, grantTo("a", 0), undo, TakeoverSuccessorSet{Lost: "a", Successor: "b"})...)
 	if g := s.Groups[0]; g.Maintenance == nil || g.PrimaryForPatroni() != "b" {
 		t.Errorf("%+v: %+v", res, g)
 	}

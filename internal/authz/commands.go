@@ -48,7 +48,7 @@ var commandRules = []rpc.Rule{
 		func(_ rpc.Request, c fsm.ConfigChange) bool { return len(fsm.Parts(c)) == len(c.Parameters) }),
 	allow[fsm.ConfigChange](rpc.AdminLevel, "change settings, parameters and replication slots together").
 		AuditedAs(fsm.AuditConfigChange),
-	allow[fsm.TakeoverPromote](rpc.AdminLevel, "replace a lost primary while a takeover is undone"),
+	allow[fsm.TakeoverSuccessorSet](rpc.AdminLevel, "replace a lost primary while a takeover is undone"),
 	allow[fsm.TakeoverMove](rpc.AdminLevel, "advance or undo the takeover of a Patroni cluster"),
 	allow[fsm.TokenPut](rpc.AdminLevel, "create a join token").AuditedAs(fsm.AuditTokenPut),
 	allow[fsm.TokenDrop](rpc.AdminLevel, "revoke a join token").AuditedAs(fsm.AuditTokenDrop),

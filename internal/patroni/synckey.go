@@ -21,9 +21,14 @@ const (
 // turn synchronous_mode off for one cycle. The caller must therefore have pinned synchronous_standby_names.
 func (c Client) ResetSyncKey(ctx context.Context) error {
 	dynamic, err := c.FetchDynamicConfig(ctx)
-	for cycle := 0; cycle < 2 && err == nil; cycle++ {
+	for cycle := 0; cycle < 2 && err == nil; cycle++ { // The second patch proves that a whole cycle has run.
 		err = c.patchAndAwaitCycle(ctx, strconv.Itoa(cycle), fmt.Sprintf(`{"synchronous_mode": false, %q: %q, %q: %d}`,
 			suspendedModeKey, dynamic["synchronous_mode"], cycleKey, cycle))
+	}
+	if ctx.Err() != nil { // The mode must be restored even after a timeout.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+		defer cancel()
 	}
 	return errors.Join(err, c.RestoreSynchronousMode(ctx))
 }

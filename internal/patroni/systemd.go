@@ -59,7 +59,7 @@ func isWrappedBy(p procfs.Proc, pid string) bool {
 			return false
 		}
 		args, _ := p.CmdLine() // A script's first argument is its interpreter.
-		if len(args) == 0 || !slices.Contains(wrappers, filepath.Base(args[0])) {
+		if len(args) == 0 || !slices.Contains(wrappers, strings.TrimPrefix(filepath.Base(args[0]), "-")) {
 			return false
 		}
 	}

@@ -54,6 +54,7 @@ var localRules = append([]keyRule{
 	{"bootstrap", Dropped, "applies only to a new cluster"},
 	{"ctl", Dropped, "see 'matriarch login'"},
 	{"namespace etcd etcd3 consul zookeeper exhibitor", Dropped, "only 'takeover undo' still needs the store"},
+	{"matriarch_synchronous_mode", Refused, "an undo was interrupted: move this value to synchronous_mode"},
 	{"raft", Refused, "this store stops together with Patroni, so there would be no safe way back"},
 	{"kubernetes", Refused, "stopping Patroni would stop its pod"},
 }, postgresqlRules...)

@@ -24,17 +24,17 @@ func (all Surveys) ChooseSuccessor() (Survey, error) {
 		case s.ServerError != "":
 			return s, fmt.Errorf("%s: %s", name, s.ServerError)
 		case own.IsPrimary:
-			return s, fmt.Errorf("%s was promoted by hand", name)
+			return s, fmt.Errorf("%s is already running as a primary", name)
 		case own.UpstreamHost != "" && all.indexOfUpstream(own) < 0:
 			return s, fmt.Errorf("%s is still connected to %s: stop that server, or wait for wal_receiver_timeout",
 				name, own.UpstreamHost)
-		case !own.IsWaitingForWAL:
+		case !own.HasReplayedAllWAL:
 			return s, fmt.Errorf("%s has not replayed all its WAL", name)
 		case own.SystemID != first.SystemID || own.Timeline != first.Timeline || own.History != first.History:
 			return s, fmt.Errorf("%s and %s are on different timelines", all[0].Node.Name, name)
 		}
 	}
-	rankByTag := map[bool]int{false: 1, true: 0}
+	rankByTag := map[bool]int{false: 1, true: 0} // On a tie, a standby without the tag nofailover wins.
 	return slices.MaxFunc(all, func(a, b Survey) int {
 		return cmp.Or(cmp.Compare(a.Server.LSN, b.Server.LSN),
 			rankByTag[a.Node.Tags.NoFailover]-rankByTag[b.Node.Tags.NoFailover])
@@ -49,7 +49,9 @@ func (all Surveys) indexOfUpstream(standby Server) int {
 
 // HaveAllCommits reports whether every commit that the primary of g acknowledged has reached one of the surveyed hosts.
 func (all Surveys) HaveAllCommits(s *fsm.State, g fsm.Group) bool {
-	if g.Sync.Unknown || g.Sync.Overridden || g.Maintenance != nil && !g.Strict {
+	isStrictUnderBoth := g.Strict &&
+		!slices.ContainsFunc(all, func(host Survey) bool { return !host.Policy.NewGroup().IsStrict() })
+	if g.Sync.Unknown || g.Sync.Overridden || g.Maintenance != nil && !isStrictUnderBoth {
 		return false // The primary may have stopped waiting for its standbys, without a record in the cluster state.
 	}
 	sets := g.Sync.Sets

@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"strconv"
 	"testing"
 
 	"matriarch/fsm"
@@ -16,14 +17,14 @@ func TestChooseSuccessor(t *testing.T) {
 		{func(b, _ *Survey) { b.Node.Tags.NoFailover, b.Server.LSN = true, 1 }, "b", ""},
 		{func(_, c *Survey) { c.Server.UpstreamHost = "b" }, "b", ""},
 		{func(_, c *Survey) { c.Server.UpstreamHost = "a" }, "", "still connected to a"},
-		{func(_, c *Survey) { c.Server.IsWaitingForWAL = false }, "", "not replayed"},
+		{func(_, c *Survey) { c.Server.HasReplayedAllWAL = false }, "", "not replayed"},
 		{func(_, c *Survey) { c.Server.History = "other" }, "", "different timelines"},
-		{func(_, c *Survey) { c.Server.IsPrimary = true }, "", "by hand"},
+		{func(_, c *Survey) { c.Server.IsPrimary = true }, "", "already running"},
 		{func(_, c *Survey) { c.ServerError = "down" }, "", "c: down"},
 	} {
 		standbys := newSurveys()[1:]
 		for i := range standbys {
-			standbys[i].Server.UpstreamHost, standbys[i].Server.IsWaitingForWAL = "", true
+			standbys[i].Server.UpstreamHost, standbys[i].Server.HasReplayedAllWAL = "", true
 		}
 		c.edit(&standbys[0], &standbys[1])
 		got, err := standbys.ChooseSuccessor()
@@ -54,6 +55,17 @@ func TestHaveAllCommits(t *testing.T) {
 		g := fsm.Group{LastHolder: "a", Sync: fsm.SyncState{Sets: c.sets}, InheritedSync: c.inherited}
 		if got := c.hosts.HaveAllCommits(s, g); got != c.want {
 			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}
+
+func TestCommitsDuringUndoNeedStrictModeOfBothManagers(t *testing.T) {
+	for _, c := range [][2]bool{{true, true}, {true, false}, {false, true}} {
+		standbys := newSurveys()[1:]
+		standbys[0].Policy.Group["strict"] = strconv.FormatBool(c[0])
+		g := fsm.Group{Strict: c[1], Maintenance: &fsm.Maintenance{}, InheritedSync: &fsm.InheritedSync{K: 1}}
+		if got := standbys.HaveAllCommits(fsm.NewState(), g); got != (c[0] && c[1]) {
+			t.Errorf("strict under Patroni and Matriarch %v: got %t", c, got)
 		}
 	}
 }

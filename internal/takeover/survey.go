@@ -68,10 +68,10 @@ type Server struct {
 	History   string       `json:"history"`  // a digest of that timeline's history file
 	LSN       fsm.LSN      `json:"lsn"`      // the end of the flushed WAL, or on a standby of the replayed WAL
 
-	UpstreamHost    string `json:"upstream_host"` // empty unless the server streams
-	UpstreamPort    string `json:"upstream_port"`
-	SlotName        string `json:"slot_name"`          // the slot through which the server streams
-	IsWaitingForWAL bool   `json:"is_waiting_for_wal"` // The standby has replayed all its WAL.
+	UpstreamHost      string `json:"upstream_host"` // empty unless the server streams
+	UpstreamPort      string `json:"upstream_port"`
+	SlotName          string `json:"slot_name"` // the slot through which the server streams
+	HasReplayedAllWAL bool   `json:"has_replayed_all_wal"`
 
 	SyncNames   string   `json:"sync_names"`
 	Senders     []string `json:"senders"` // the application names of the streaming standbys
@@ -88,7 +88,7 @@ const serverSQL = `SELECT json_build_object(
 		'pg_wal/' || lpad(upper(to_hex(timeline)), 8, '0') || '.history', 0, 1048576, true)), 'hex'),
 	'lsn', CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END - '0/0',
 	'upstream_host', r.sender_host, 'upstream_port', r.sender_port::text, 'slot_name', r.slot_name,
-	'is_waiting_for_wal', EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup'
+	'has_replayed_all_wal', EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup'
 		AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')),
 	'sync_names', current_setting('synchronous_standby_names'),
 	'senders', (SELECT json_agg(application_name) FROM pg_stat_replication WHERE state = 'streaming'),

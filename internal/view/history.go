@@ -67,6 +67,8 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventOperationBegun:          {"operation", "{operation}{ to node} requested by {by}{cause}"},
 	fsm.EventOperationEnded:          {"operation", "{ending}"},
 	fsm.EventTakeover:                {"takeover", "the takeover from Patroni entered the stage {subject}{, by}"},
+	fsm.EventUndoSuccessor:           {"takeover", "the undo promotes {node}, because the primary is lost{, by}"},
+	fsm.EventUndoLossAccepted:        {"takeover", "the undo promotes {node}, and data loss was accepted{, by}"},
 	fsm.EventMaintenanceBegun:        {"maintenance", "maintenance mode is on: PostgreSQL is not managed{, by}"},
 	fsm.EventMaintenanceLossAccepted: {"maintenance", "maintenance is ending, and data loss was accepted{, by}"},
 	fsm.EventMaintenanceEnding:       {"maintenance", "maintenance is ending{, by}"},

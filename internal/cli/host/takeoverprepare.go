@@ -42,7 +42,7 @@ func takeoverFlags(cfg *config.Config) []cli.Flag {
 			DefaultText: "the host of postgresql.connect_address",
 		},
 		cmdutil.StringFlag("pg-listen", "`HOST:PORT` of PostgreSQL, if Patroni lists several addresses"),
-		cmdutil.StringFlag("expect-digest", "refuse a configuration whose digest is not the one in `FILE`"))
+		cmdutil.StringFlag("expect-digest", "refuse if the node's file would not match the digest in `FILE`"))
 }
 
 func takeoverCheckCommand(f *cmdutil.Factory) *cli.Command {

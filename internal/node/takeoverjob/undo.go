@@ -26,7 +26,7 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 	h := r.host
 	mustStart := h.Status == nil && r.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared
 	_, isRunning := r.pg.Host.Postmaster.Running()
-	if mustStart && !isRunning && r.becomesPatroniLeader() {
+	if mustStart && !isRunning && r.isPrimaryToReturn() {
 		return errors.New("PostgreSQL is not running, and Patroni must find the primary running: start it with pg_ctl")
 	}
 	if err := r.stopAgent(ctx); err != nil {
@@ -55,8 +55,8 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 	return r.enterPhase(takeover.Returned)
 }
 
-// becomesPatroniLeader reports whether this server is a primary that Matriarch has yet to give back.
-func (r stepRunner) becomesPatroniLeader() bool {
+// isPrimaryToReturn reports whether this server is a primary that Matriarch has yet to give back.
+func (r stepRunner) isPrimaryToReturn() bool {
 	g := r.state.Groups[r.env.Group()]
 	return r.state.Cluster.Takeover.Stage == fsm.TakeoverUndoing && g.HasHadLease() &&
 		g.PrimaryForPatroni() == r.env.Self.NodeID
@@ -75,7 +75,8 @@ func (r stepRunner) promoteServer(ctx context.Context) error {
 		return err
 	}
 	// Without the checkpoint, pg_rewind would not notice the new timeline.
-	isPromoted, err := r.host.RunSQL(ctx, "SELECT pg_reload_conf() AND pg_promote();\nCHECKPOINT;\n")
+	isPromoted, err := r.host.RunSQL(ctx,
+		"SELECT NOT pg_is_in_recovery() OR pg_reload_conf() AND pg_promote();\nCHECKPOINT;\n")
 	if err == nil && isPromoted != "t" {
 		return errors.New("the server is still in recovery: see its log")
 	}
@@ -240,7 +241,8 @@ func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
 	return errors.Join(fmt.Errorf("%w: see %s", err, logFile), r.Port.Bind())
 }
 
-// resetSyncKey does nothing once synchronous_standby_names is unpinned, because an earlier attempt has reset the key.
+// resetSyncKey makes Patroni delete its outdated /sync key. It does nothing once synchronous_standby_names is unpinned,
+// because an earlier attempt has reset the key.
 func (r stepRunner) resetSyncKey(ctx context.Context) error {
 	if !r.host.Record.IsSyncPinned || r.host.Policy.NewGroup().Mode == fsm.Off {
 		return nil
@@ -254,12 +256,13 @@ func (r stepRunner) unpinSync(ctx context.Context) error {
 	if err := r.host.Client.RestoreSynchronousMode(ctx); err != nil {
 		return err
 	}
-	isWaitingSQL := fmt.Sprintf(`SELECT bool_and(sourcefile LIKE '%%/postgresql.auto.conf') FROM pg_file_settings,
+	lacksPatroniValueSQL := fmt.Sprintf(`SELECT bool_and(sourcefile LIKE '%%/postgresql.auto.conf')
+		FROM pg_file_settings,
 		(SELECT count(*) > 0 AS has_standby FROM pg_stat_replication WHERE sync_state <> 'async') s
 		WHERE name = 'synchronous_standby_names' AND setting <> '' AND NOT pg_is_in_recovery()
 		AND CASE WHEN has_standby THEN setting <> '*' ELSE %t END;`+"\n", r.host.Policy.NewGroup().IsStrict())
 	err := poll.Until(ctx, 3*poll.Interval, func() (bool, error) {
-		isWaiting, err := r.host.RunSQL(ctx, isWaitingSQL)
+		isWaiting, err := r.host.RunSQL(ctx, lacksPatroniValueSQL)
 		return isWaiting != "t", err
 	})
 	if err != nil {
@@ -280,8 +283,9 @@ func (r stepRunner) removeSecondaries(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The function citus_remove_node contacts every primary in pg_dist_node, so Patroni must first record the successor
-	// of a lost primary. The successor's old row prevents that, and is therefore removed only on this server.
+	// The function citus_remove_node contacts every primary, so Patroni must first record the successor of a lost
+	// primary. Citus refuses two rows with one address, so the successor's secondary row is removed first, without
+	// metadata sync.
 	for _, n := range r.state.Servers() {
 		if r.state.Groups[n.Group].UndoSuccessor == n.ID {
 			sql := buildRemovalSQL(n) + " AND set_config('citus.enable_metadata_sync', 'off', true) = 'off'"

@@ -3,6 +3,7 @@ package takeoverops
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"matriarch/internal/takeover"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/transport"
 )
 
 // surveyForUndo surveys all database nodes. A node that does not answer may run a primary that nothing would stop, so
@@ -25,15 +27,22 @@ func (p *procedure) surveyForUndo(ctx context.Context) error {
 	}
 	var surveyErr error
 	p.hosts, surveyErr = p.survey(ctx, takeover.SurveyRequest{}, p.state.Servers()...)
+	// A node that refuses is not lost.
+	if slices.ContainsFunc(append(objection.Split(surveyErr), surveyErr), isRefusal) {
+		return refuseIfError(surveyErr)
+	}
 	if p.stage() == fsm.TakeoverUndone ||
 		cmp.Or(p.state.Cluster.Takeover.UndoneFrom, p.stage()) == fsm.TakeoverPrepared {
-		return nil // Patroni decides about the primaries.
+		return nil // Patroni manages failover, so no host needs fencing.
 	}
 	var errs []error
 	for _, n := range p.state.Servers() {
-		switch s := p.hosts.Find(n.ID); {
+		switch s, g := p.hosts.Find(n.ID), p.state.Groups[n.Group]; {
 		case s.WasPrimaryAtHandover && s.ServerError != "" && !s.IsServerStopped:
 			errs = append(errs, fmt.Errorf("%s: %s", n.Name, s.ServerError))
+		case s.Server.IsPrimary && g.HasHadLease() && n.ID != g.PrimaryForPatroni() && !runsResumedPatroni(s):
+			errs = append(errs, fmt.Errorf("%s accepts writes, but the primary is %s: stop PostgreSQL on %[1]s", n.Name,
+				p.state.Name(g.PrimaryForPatroni())))
 		case s.Node.ID == "" && !slices.Contains(p.Fenced, n.Name):
 			errs = append(errs, fmt.Errorf("PostgreSQL on %s may still accept writes: start that node, or make sure "+
 				"that its host is powered off and add --fenced %[1]s", n.Name))
@@ -43,6 +52,11 @@ func (p *procedure) surveyForUndo(ctx context.Context) error {
 		return nil
 	}
 	return refuseIfError(objection.Join(surveyErr, objection.Join(errs...)))
+}
+
+func isRefusal(err error) bool {
+	answer, isAnswer := errors.AsType[*transport.Error](err)
+	return isAnswer && answer.Code == transport.CodeRefused
 }
 
 // listLostNodes returns the database nodes that gave no survey.
@@ -80,8 +94,20 @@ func (p *procedure) chooseSuccessor(ctx context.Context, id fsm.GroupID) (succes
 	return successor, nil
 }
 
-// describeSuccessors returns a sentence for each lost primary, or the reason why it cannot be replaced.
-func (p *procedure) describeSuccessors(ctx context.Context) (string, error) {
+// checkDataLoss reports whether the successor of a lost primary may lack commits. That is an error, unless the operator
+// has accepted it.
+func (p *procedure) checkDataLoss(id fsm.GroupID) (mayLoseCommits bool, _ error) {
+	g := p.state.Groups[id]
+	if p.hasBegunUndo { // The primary was lost before the maintenance mode of the undo began.
+		g.Maintenance = nil
+	}
+	mayLoseCommits = !p.hosts.InGroup(id).HaveAllCommits(p.state, g)
+	return mayLoseCommits, errorUnless(!mayLoseCommits || p.AcceptDataLoss, "%s may have acknowledged commits that no "+
+		"remaining standby has: start the lost hosts, or add --accept-data-loss", p.state.Name(g.PrimaryForPatroni()))
+}
+
+// checkSuccessors returns a sentence for each lost primary, or the reason why it cannot be replaced.
+func (p *procedure) checkSuccessors(ctx context.Context) (string, error) {
 	var text strings.Builder
 	for _, id := range p.state.GroupIDs() {
 		if !p.needsSuccessor(id) {
@@ -91,9 +117,9 @@ func (p *procedure) describeSuccessors(ctx context.Context) (string, error) {
 		if p.stage().ManagesAllServers() {
 			return "", fmt.Errorf("the primary %s has not been replaced yet: see 'matriarch status'", lost)
 		}
-		if !p.AcceptDataLoss && !p.hosts.InGroup(id).HaveAllCommits(p.state, p.state.Groups[id]) {
-			return "", fmt.Errorf("%s may have acknowledged commits that no remaining standby has: start the lost "+
-				"hosts, or add --accept-data-loss", lost)
+		mayLoseCommits, err := p.checkDataLoss(id)
+		if err != nil {
+			return "", err
 		}
 		p.Notifyf("comparing the WAL of the standbys of %s", lost)
 		successor, err := p.chooseSuccessor(ctx, id)
@@ -101,6 +127,9 @@ func (p *procedure) describeSuccessors(ctx context.Context) (string, error) {
 			return "", err
 		}
 		fmt.Fprintf(&text, " %s has the most WAL, and will replace the primary %s.", successor.Node.Name, lost)
+		if mayLoseCommits {
+			text.WriteString(" Acknowledged commits may be lost.")
+		}
 	}
 	return text.String(), nil
 }
@@ -117,8 +146,13 @@ func (p *procedure) replaceLostPrimary(ctx context.Context, id fsm.GroupID) erro
 		if err != nil {
 			return err
 		}
-		lost := p.state.Groups[id].PrimaryForPatroni()
-		if err := p.Submit(ctx, fsm.TakeoverPromote{Lost: lost, Successor: successor.Node.ID}); err != nil {
+		c := fsm.TakeoverSuccessorSet{
+			Lost: p.state.Groups[id].PrimaryForPatroni(), Successor: successor.Node.ID, By: p.By,
+		}
+		if c.MayLoseCommits, err = p.checkDataLoss(id); err != nil {
+			return err
+		}
+		if err := p.Submit(ctx, c); err != nil {
 			return err
 		}
 		err = p.awaitState(ctx, func(view.Status) error {
@@ -129,9 +163,7 @@ func (p *procedure) replaceLostPrimary(ctx context.Context, id fsm.GroupID) erro
 		}
 	}
 	successor := p.hosts.Find(p.state.Groups[id].UndoSuccessor)
-	if successor.Node.ID == "" || slices.ContainsFunc(p.hosts.InGroup(id), func(s takeover.Survey) bool {
-		return s.Server.IsPrimary || runsPatroni(s)
-	}) {
+	if successor.Node.ID == "" || slices.ContainsFunc(p.hosts.InGroup(id), runsPatroni) {
 		return nil
 	}
 	if err := p.awaitMemberExpiry(ctx); err != nil {
@@ -144,28 +176,43 @@ func (p *procedure) replaceLostPrimary(ctx context.Context, id fsm.GroupID) erro
 	return p.refreshSurveys(ctx)
 }
 
-// returnLateHosts completes the undo on the hosts that were lost, or whose servers were stopped. Patroni has been
+// returnSkippedHosts completes the undo on the hosts that were lost, or whose servers were stopped. Patroni has been
 // resumed by now, so it starts these servers as standbys.
-func (p *procedure) returnLateHosts(ctx context.Context) error {
+func (p *procedure) returnSkippedHosts(ctx context.Context) error {
 	if err := p.refreshSurveys(ctx); err != nil {
 		return err
 	}
-	late := p.hosts.Select(func(s takeover.Survey) bool {
+	skipped := p.hosts.Select(func(s takeover.Survey) bool {
 		return s.Phase != takeover.Returned || s.IsSyncPinned ||
 			s.WasManaged && slices.ContainsFunc(s.Server.Slots, isMatriarchSlot)
 	})
-	if err := p.runStep(ctx, takeover.StartPatroni, late...); err != nil {
+	if err := p.runStep(ctx, takeover.StartPatroni, skipped...); err != nil {
 		return err
 	}
-	late = late.Select(func(s takeover.Survey) bool { return s.WasManaged || s.IsSyncPinned })
+	skipped = skipped.Select(func(s takeover.Survey) bool { return s.WasManaged || s.IsSyncPinned })
 	err := p.awaitHosts(ctx, func(s takeover.Survey) error {
 		return errorUnless(s.Server.UpstreamHost != "" || runsPatroni(s) && s.Patroni.Leader() == s.Member,
 			"Patroni manages %s, but its server is not streaming yet: see Patroni's log", s.Node.Name)
-	}, late...)
+	}, skipped...)
 	if err != nil {
 		return err
 	}
-	return p.removeTraces(ctx, late)
+	return p.unpinSyncAndRemoveAccess(ctx, skipped)
 }
 
 func isMatriarchSlot(name string) bool { return strings.HasPrefix(name, pgconf.SlotPrefix) }
+
+// awaitLeaders waits until Patroni has a running primary in every group, which may need a failover.
+func (p *procedure) awaitLeaders(ctx context.Context) error {
+	isLeader := func(s takeover.Survey) bool {
+		return s.Server.IsPrimary && runsPatroni(s) && s.Patroni.Leader() == s.Member
+	}
+	return p.retry(ctx, func() error {
+		err := p.refreshSurveys(ctx)
+		for _, id := range p.state.GroupIDs() {
+			err = cmp.Or(err, errorUnless(slices.ContainsFunc(p.hosts.InGroup(id), isLeader),
+				"Patroni has no running leader%s: see 'patronictl list'", p.state.Label(id).Expand("{ of group}")))
+		}
+		return err
+	})
+}

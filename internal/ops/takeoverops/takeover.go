@@ -22,7 +22,7 @@ import (
 type Options struct {
 	Timeout time.Duration // for each wait
 	Clones  []string      // the names of the standbys whose data Begin replaces
-	Fenced  []string      // the names of the unreachable nodes whose servers the operator has stopped, for Undo
+	Fenced  []string      // the names of the unreachable nodes whose hosts are powered off, for Undo
 	// AcceptDataLoss lets Undo replace a lost primary whose last commits may not have reached a standby.
 	AcceptDataLoss bool
 	// AllowNoMajority lets Begin proceed with fewer than three nodes, which cannot fail over.
@@ -33,8 +33,9 @@ type Options struct {
 type procedure struct {
 	*ops.Runner
 	Options
-	state *fsm.State
-	hosts takeover.Surveys // the newest surveys of the database nodes that answered
+	state        *fsm.State
+	hosts        takeover.Surveys // the newest surveys of the database nodes that answered
+	hasBegunUndo bool             // This run has entered the stage fsm.TakeoverUndoing.
 }
 
 func newProcedure(ctx context.Context, r *ops.Runner, st view.Status, o Options) (*procedure, error) {

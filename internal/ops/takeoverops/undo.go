@@ -38,7 +38,7 @@ func Undo(ctx context.Context, r *ops.Runner, st view.Status, o Options) (toRest
 		err = p.returnServers(ctx)
 	}
 	if err == nil {
-		err = p.returnLateHosts(ctx)
+		err = p.returnSkippedHosts(ctx)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w\nThe undo is incomplete: remove the cause, and repeat this command", err)
@@ -61,12 +61,12 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 	if p.stage() != fsm.TakeoverUndoing {
 		err = objection.Join(err, p.checkServers(), ops.AsError(p.state.Simulate(p.Now(), move)))
 	}
-	successors, successorErr := p.describeSuccessors(ctx)
+	successors, successorErr := p.checkSuccessors(ctx)
 	if err := refuseIfError(objection.Join(err, successorErr)); err != nil {
 		return err
 	}
-	if lost := p.listChangesSinceTakeover(); len(lost) > 0 {
-		p.Notifyf("Warning: Patroni does not get these changes: %s.", strings.Join(lost, ", "))
+	if changes := p.listChangesSinceTakeover(); len(changes) > 0 {
+		p.Notifyf("Warning: Patroni does not get these changes: %s.", strings.Join(changes, ", "))
 	}
 	err = p.Confirmf("Patroni will manage cluster %s, and Matriarch will no longer do so. No server restarts.%s",
 		p.state.Cluster.Takeover.Scope, successors)
@@ -91,6 +91,7 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 			return err
 		}
 	}
+	p.hasBegunUndo = true
 	return p.enterStage(ctx, move)
 }
 
@@ -124,13 +125,16 @@ func (p *procedure) findPrimaryToReturn(id fsm.GroupID) (takeover.Survey, bool) 
 // checkStore returns an error unless each group whose primary runs without Patroni is still paused in Patroni's store.
 // A Patroni that is not paused would trust the store's outdated leader and synchronous standbys.
 func (p *procedure) checkStore(ctx context.Context) (hasMemberEntries bool, _ error) {
-	var primaries []fsm.Node
+	var readers []fsm.Node
 	for _, id := range p.state.GroupIDs() {
 		if host, isFound := p.findPrimaryToReturn(id); isFound && !runsPatroni(host) {
-			primaries = append(primaries, host.Node)
+			readers = append(readers, host.Node)
+		} else if standbys := p.hosts.InGroup(id); p.needsSuccessor(id) && len(standbys) > 0 &&
+			!runsPatroni(standbys[0]) {
+			readers = append(readers, standbys[0].Node)
 		}
 	}
-	surveys, err := p.survey(ctx, takeover.SurveyRequest{WithStore: true}, primaries...)
+	surveys, err := p.survey(ctx, takeover.SurveyRequest{WithStore: true}, readers...)
 	if err != nil { // Some versions of patronictl fail on an empty store.
 		return false, fmt.Errorf("%w; if the store was resumed or emptied, see 'matriarch runbook takeover'", err)
 	}
@@ -224,8 +228,11 @@ func (p *procedure) returnServers(ctx context.Context) error {
 		if err := p.enterPauseStates(ctx, patroni.Resumed); err != nil {
 			return err
 		}
+		if err := p.awaitLeaders(ctx); err != nil {
+			return err
+		}
 	}
-	if err := p.removeTraces(ctx, p.hosts.Select(func(s takeover.Survey) bool {
+	if err := p.unpinSyncAndRemoveAccess(ctx, p.hosts.Select(func(s takeover.Survey) bool {
 		return s.ServerError == ""
 	})); err != nil {
 		return err
@@ -233,8 +240,8 @@ func (p *procedure) returnServers(ctx context.Context) error {
 	return p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverUndone})
 }
 
-// removeTraces removes Matriarch's settings, slots and logins from servers that Patroni manages again.
-func (p *procedure) removeTraces(ctx context.Context, hosts takeover.Surveys) error {
+// unpinSyncAndRemoveAccess removes Matriarch's settings, slots and logins from servers that Patroni manages again.
+func (p *procedure) unpinSyncAndRemoveAccess(ctx context.Context, hosts takeover.Surveys) error {
 	// A value is still pinned if an earlier attempt was interrupted, and the group was resumed or lost its primary.
 	pinned := hosts.Select(func(s takeover.Survey) bool { return s.IsSyncPinned })
 	if err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.UnpinSync, pinned...) }); err != nil {
@@ -248,10 +255,10 @@ func (p *procedure) removeTraces(ctx context.Context, hosts takeover.Surveys) er
 func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 	g := p.state.Groups[id]
 	members := p.hosts.InGroup(id).Select(func(s takeover.Survey) bool {
-		return !s.IsServerStopped || !g.HasHadLease() // The function returnLateHosts handles the other members.
+		return !s.IsServerStopped || !g.HasHadLease() // The function returnSkippedHosts handles the other members.
 	})
 	primary, isFound := p.findPrimaryToReturn(id)
-	if !isFound { // The store is correct.
+	if !isFound { // Patroni's leader and /sync keys are current, so the order of the starts does not matter.
 		return p.runStep(ctx, takeover.StartPatroni, members...)
 	}
 	standbys := members.Select(func(s takeover.Survey) bool { return s.Node.ID != primary.Node.ID })
