@@ -113,6 +113,7 @@ func checkUnits(f Facts, r *report) {
 		case u == "matriarch" && f.IsMember && state != "enabled":
 			r.warn("systemctl enable matriarch", "systemd unit matriarch is %s: the node will not start after a "+
 				"reboot", state)
+		case u == "patroni" && f.CameFromPatroni: // A drop-in controls this unit, and an undo needs it enabled.
 		case u != "matriarch" && state == "enabled" && !f.Config.Node.Arbiter:
 			r.warn("systemctl disable "+u,
 				"systemd unit %s is enabled: it may start a PostgreSQL that Matriarch does not manage", u)

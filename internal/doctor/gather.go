@@ -44,6 +44,7 @@ type Request struct {
 
 	AccessProblems []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes
 
+	CameFromPatroni  bool
 	IsPatroniRunning bool // The Patroni from which the agent took over the server is running again.
 
 	RaftStore    RaftStore

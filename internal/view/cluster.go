@@ -175,7 +175,9 @@ func newGroup(st Status, g fsm.Group) Group {
 	case g.Failsafe:
 		v.Failsafe = "on"
 	}
-	if inherited := g.InheritedSync; inherited != nil {
+	if !s.Cluster.Takeover.Stage.AllowsLeases() { // Only Patroni knows the primary and its synchronous standbys.
+		v.Primary, v.Sync = "", "unknown"
+	} else if inherited := g.InheritedSync; inherited != nil {
 		v.Sync = describeSyncSet(s, g, fsm.SyncSet{K: inherited.K, S: slices.Sorted(maps.Keys(inherited.Names))})
 	}
 	if g.Sync.IsJoint() {

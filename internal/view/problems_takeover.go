@@ -28,7 +28,7 @@ func (f *problemFinder) checkTakeover() {
 			Step.Command = "matriarch takeover undo"
 	case fsm.TakeoverUndone:
 		f.addForCluster(problemNotManaging, "Patroni manages the servers, because the takeover was undone").
-			Step = NextStep{"remove Matriarch from the hosts", "{runbook}"}
+			Step = NextStep{"follow the runbook to remove Matriarch", "{runbook}"}
 	case fsm.TakeoverFinished:
 	}
 }

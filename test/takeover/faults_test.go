@@ -141,6 +141,7 @@ func (l *lab) undoWithout(lost *cluster.Node, flags ...string) {
 	l.takeover("undo")
 	l.awaitPatroni(true)
 	l.expectNoTraces()
+	l.awaitValue(lost, filepath.Join(lost.DataDir(), "pg_hba.conf"), "SHOW hba_file")
 }
 
 func TestUndoReplacesLostPrimary(t *testing.T) {

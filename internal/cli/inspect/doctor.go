@@ -89,7 +89,9 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	}
 	if q.ConfigErr == "" {
 		q.RaftStore = verifyRaftStore(q.Config.RaftDir)
-		q.IsPatroniRunning = isPatroniRunningAfterTakeover(q.Config)
+		record, _ := takeover.ReadRecord(q.Config.StateDir) // The agent reports an unreadable record.
+		q.CameFromPatroni = record.CameFromPatroni()
+		q.IsPatroniRunning = isPatroniRunningAfterTakeover(q.Config, record)
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		addClusterFacts(ctx, f, &q)
@@ -101,9 +103,8 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	return q
 }
 
-func isPatroniRunningAfterTakeover(cfg config.Config) bool {
-	record, err := takeover.ReadRecord(cfg.StateDir)
-	if err != nil || !record.CameFromPatroni() || record.Phase != takeover.Managed {
+func isPatroniRunningAfterTakeover(cfg config.Config, record takeover.Record) bool {
+	if !record.CameFromPatroni() || record.Phase != takeover.Managed {
 		return false
 	}
 	as, err := account.LookupName(cfg.PostgreSQL.User) // 'takeover prepare' always sets the user.

@@ -118,7 +118,12 @@ func groupColumns(cluster view.Cluster) tty.Columns[view.Group] {
 	return tty.Columns[view.Group]{
 		{Header: "Group", Right: true, Cell: func(g view.Group) string { return fmt.Sprint(g.ID) }},
 		{Header: "State", Cell: func(g view.Group) string { text, _ := render.WritesText(cluster, g); return text }},
-		{Header: "Primary", Cell: func(g view.Group) string { return cmp.Or(g.Primary, "none") }},
+		{Header: "Primary", Cell: func(g view.Group) string {
+			if g.IsUnmanaged {
+				return "unknown"
+			}
+			return cmp.Or(g.Primary, "none")
+		}},
 		{Header: "Epoch", MinWidth: 120, Cell: func(g view.Group) string { return g.Epoch }},
 		{Header: "Commits wait for", Cell: commitsText},
 		{Header: "Automatic failover", Cell: render.AutoFailoverText},

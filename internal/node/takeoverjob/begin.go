@@ -104,10 +104,8 @@ func (r stepRunner) cloneServer(ctx context.Context) error {
 	if r.state.Groups[r.env.Group()].LastHolder == r.env.Self.NodeID {
 		return errors.New("the server is the primary")
 	}
-	if _, isRunning := r.pg.Host.Postmaster.Running(); isRunning { // The server may not have Matriarch's roles.
-		if _, err := r.pg.Host.RunTool(ctx, "pg_ctl", "stop", "-m", "fast", "-D", r.pg.Host.DataDir); err != nil {
-			return err
-		}
+	if err := r.stopServer(ctx); err != nil {
+		return err
 	}
 	err := r.pg.State.Update(func(l *host.LocalState) error {
 		l.Unfinished = &host.Unfinished{Kind: "clone", OldDataIntact: true}
@@ -117,6 +115,14 @@ func (r stepRunner) cloneServer(ctx context.Context) error {
 		return err
 	}
 	return r.startAgent(map[fsm.Timeline]fsm.Epoch{0: unprovenEpoch})
+}
+
+// stopServer stops PostgreSQL if it runs. It uses pg_ctl, because the server may not have Matriarch's roles.
+func (r stepRunner) stopServer(ctx context.Context) (err error) {
+	if _, isRunning := r.pg.Host.Postmaster.Running(); isRunning {
+		_, err = r.pg.Host.RunTool(ctx, "pg_ctl", "stop", "-m", "fast", "-D", r.pg.Host.DataDir)
+	}
+	return err
 }
 
 func (r stepRunner) startAgent(lineage map[fsm.Timeline]fsm.Epoch) error {

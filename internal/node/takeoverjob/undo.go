@@ -32,7 +32,12 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 	if err := r.stopAgent(ctx); err != nil {
 		return err
 	}
-	if mustStart && isRunning && h.Record.Role.IsPrimary {
+	if mustStart && r.record.Load().Phase == takeover.Released && r.state.Cluster.Takeover.Stage == fsm.TakeoverUndone {
+		// The agent of a host that was lost may have started the server with a pg_hba.conf that admits no client.
+		if err := r.stopServer(ctx); err != nil {
+			return err
+		}
+	} else if mustStart && isRunning && h.Record.Role.IsPrimary {
 		if err := r.pinSync(ctx); err != nil {
 			return err
 		}

@@ -103,7 +103,8 @@ func (p *procedure) checkDataLoss(id fsm.GroupID) (mayLoseCommits bool, _ error)
 	}
 	mayLoseCommits = !p.hosts.InGroup(id).HaveAllCommits(p.state, g)
 	return mayLoseCommits, errorUnless(!mayLoseCommits || p.AcceptDataLoss, "%s may have acknowledged commits that no "+
-		"remaining standby has: start the lost hosts, or add --accept-data-loss", p.state.Name(g.PrimaryForPatroni()))
+		"remaining standby has: start the lost hosts, or add --accept-data-loss (see 'matriarch runbook takeover')",
+		p.state.Name(g.PrimaryForPatroni()))
 }
 
 // checkSuccessors returns a sentence for each lost primary, or the reason why it cannot be replaced.
@@ -197,7 +198,7 @@ func (p *procedure) returnSkippedHosts(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return p.unpinSyncAndRemoveAccess(ctx, skipped)
+	return errors.Join(p.unpinSyncAndRemoveAccess(ctx, skipped), p.refreshSurveys(ctx))
 }
 
 func isMatriarchSlot(name string) bool { return strings.HasPrefix(name, pgconf.SlotPrefix) }

@@ -96,7 +96,7 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 }
 
 func (p *procedure) awaitMemberExpiry(ctx context.Context) error {
-	p.Notifyf("waiting until the stopped members have expired from Patroni's store")
+	p.Notifyf("waiting until the stopped members have expired from Patroni's store, for up to its ttl")
 	return p.retry(ctx, func() error {
 		hasMemberEntries, err := p.checkStore(ctx)
 		return errors.Join(err,
@@ -254,8 +254,9 @@ func (p *procedure) unpinSyncAndRemoveAccess(ctx context.Context, hosts takeover
 // and sees no other member, so it replaces the outdated synchronous standbys in the store.
 func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 	g := p.state.Groups[id]
+	// The function returnSkippedHosts handles stopped servers, and a replaced primary.
 	members := p.hosts.InGroup(id).Select(func(s takeover.Survey) bool {
-		return !s.IsServerStopped || !g.HasHadLease() // The function returnSkippedHosts handles the other members.
+		return !g.HasHadLease() || !s.IsServerStopped && (g.UndoSuccessor == "" || s.Node.ID != g.LastHolder)
 	})
 	primary, isFound := p.findPrimaryToReturn(id)
 	if !isFound { // Patroni's leader and /sync keys are current, so the order of the starts does not matter.
