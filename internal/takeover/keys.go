@@ -54,7 +54,6 @@ var localRules = append([]keyRule{
 	{"bootstrap", Dropped, "applies only to a new cluster"},
 	{"ctl", Dropped, "see 'matriarch login'"},
 	{"namespace etcd etcd3 consul zookeeper exhibitor", Dropped, "only 'takeover undo' still needs the store"},
-	{"matriarch_synchronous_mode", Refused, "an undo was interrupted: move this value to synchronous_mode"},
 	{"raft", Refused, "this store stops together with Patroni, so there would be no safe way back"},
 	{"kubernetes", Refused, "stopping Patroni would stop its pod"},
 }, postgresqlRules...)
@@ -70,6 +69,7 @@ var dynamicRules = append([]keyRule{
 	{"slots", Kept, "a permanent slot"},
 	{"ignore_slots", Dropped, "Matriarch leaves all other slots alone"},
 	{"ttl loop_wait retry_timeout", Dropped, "Matriarch has its own timing; see the setting ttl"},
+	{"matriarch_synchronous_mode", Refused, "an undo was interrupted: move this value to synchronous_mode"},
 	{"pause matriarch_pause_confirmed", Dropped, "the takeover pauses Patroni"},
 	{"standby_cluster", Refused, "Matriarch has no standby clusters"},
 }, postgresqlRules...)

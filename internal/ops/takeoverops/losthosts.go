@@ -41,7 +41,8 @@ func (p *procedure) surveyForUndo(ctx context.Context) error {
 		case s.WasPrimaryAtHandover && s.ServerError != "" && !s.IsServerStopped:
 			errs = append(errs, fmt.Errorf("%s: %s", n.Name, s.ServerError))
 		case s.Server.IsPrimary && g.HasHadLease() && n.ID != g.PrimaryForPatroni() && !runsResumedPatroni(s):
-			errs = append(errs, fmt.Errorf("%s accepts writes, but the primary is %s: stop PostgreSQL on %[1]s", n.Name,
+			errs = append(errs, fmt.Errorf("%s accepts writes, but the undo expects the primary %s: see 'matriarch "+
+				"runbook takeover'", n.Name,
 				p.state.Name(g.PrimaryForPatroni())))
 		case s.Node.ID == "" && !slices.Contains(p.Fenced, n.Name):
 			errs = append(errs, fmt.Errorf("PostgreSQL on %s may still accept writes: start that node, or make sure "+
@@ -139,10 +140,6 @@ func (p *procedure) checkSuccessors(ctx context.Context) (string, error) {
 // later attempt gives the former primary to Patroni.
 func (p *procedure) replaceLostPrimary(ctx context.Context, id fsm.GroupID) error {
 	if p.needsSuccessor(id) {
-		// The successor's Patroni must be the first to start: see returnGroup.
-		if err := p.runStep(ctx, takeover.StopPatroni, p.hosts.InGroup(id).Select(runsPatroni)...); err != nil {
-			return err
-		}
 		successor, err := p.chooseSuccessor(ctx, id)
 		if err != nil {
 			return err
@@ -163,9 +160,26 @@ func (p *procedure) replaceLostPrimary(ctx context.Context, id fsm.GroupID) erro
 			return err
 		}
 	}
-	successor := p.hosts.Find(p.state.Groups[id].UndoSuccessor)
-	if successor.Node.ID == "" || slices.ContainsFunc(p.hosts.InGroup(id), runsPatroni) {
+	return p.promoteSuccessor(ctx, p.state.Groups[id])
+}
+
+// promoteSuccessor promotes the recorded successor, unless Patroni manages it as a primary already.
+func (p *procedure) promoteSuccessor(ctx context.Context, g fsm.Group) error {
+	members, successor := p.hosts.InGroup(g.ID), p.hosts.Find(g.UndoSuccessor)
+	if successor.Node.ID == "" || successor.Server.IsPrimary && runsPatroni(successor) ||
+		slices.ContainsFunc(members, runsResumedPatroni) {
 		return nil
+	}
+	for _, s := range members { // The former primary may have run again since an interrupted attempt.
+		if s.Node.ID != g.LastHolder && s.Server.LSN > successor.Server.LSN {
+			return fmt.Errorf("%s now has more WAL than %s: see 'matriarch runbook takeover'", s.Node.Name,
+				successor.Node.Name)
+		}
+	}
+	// The successor's Patroni must be the first to start: see returnGroup.
+	if err := errors.Join(p.runStep(ctx, takeover.StopPatroni, members.Select(runsPatroni)...),
+		p.refreshSurveys(ctx)); err != nil {
+		return err
 	}
 	if err := p.awaitMemberExpiry(ctx); err != nil {
 		return err
@@ -211,8 +225,10 @@ func (p *procedure) awaitLeaders(ctx context.Context) error {
 	return p.retry(ctx, func() error {
 		err := p.refreshSurveys(ctx)
 		for _, id := range p.state.GroupIDs() {
-			err = cmp.Or(err, errorUnless(slices.ContainsFunc(p.hosts.InGroup(id), isLeader),
-				"Patroni has no running leader%s: see 'patronictl list'", p.state.Label(id).Expand("{ of group}")))
+			members := p.hosts.InGroup(id)
+			err = cmp.Or(err, errorUnless(len(members) == 0 || slices.ContainsFunc(members, isLeader),
+				"Patroni has no running leader%s: see 'patronictl list' and 'patronictl failover'",
+				p.state.Label(id).Expand("{ of group}")))
 		}
 		return err
 	})

@@ -254,9 +254,13 @@ func (p *procedure) unpinSyncAndRemoveAccess(ctx context.Context, hosts takeover
 // and sees no other member, so it replaces the outdated synchronous standbys in the store.
 func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 	g := p.state.Groups[id]
-	// The function returnSkippedHosts handles stopped servers, and a replaced primary.
+	// The function returnSkippedHosts handles stopped servers, and hosts that have come back.
 	members := p.hosts.InGroup(id).Select(func(s takeover.Survey) bool {
-		return !g.HasHadLease() || !s.IsServerStopped && (g.UndoSuccessor == "" || s.Node.ID != g.LastHolder)
+		wasLost := s.Node.ID == g.LastHolder
+		if g.UndoSuccessor == "" {
+			wasLost = s.Phase == takeover.Managed && !s.Node.Report.Open && s.Server.UpstreamHost == ""
+		}
+		return !g.HasHadLease() || !s.IsServerStopped && !wasLost
 	})
 	primary, isFound := p.findPrimaryToReturn(id)
 	if !isFound { // Patroni's leader and /sync keys are current, so the order of the starts does not matter.
