@@ -36,6 +36,7 @@ type Config struct {
 	PGBin         string // directory of PostgreSQL's programs; empty means the distribution's
 	Out           io.Writer
 	ExtraStandbys int                           // additional standbys in worker group 1, which has one by default
+	IsPlain       bool                          // The cluster has only the three nodes of group 0, and no Citus.
 	PrintCluster  func(io.Writer, view.Cluster) // prints the cluster's nodes as a table
 }
 
@@ -64,6 +65,9 @@ func (d *Demo) Nodes() []Node {
 			name := fmt.Sprintf("%s-%d", g.name, i)
 			ip := fmt.Sprintf("127.0.77.%d", (group+1)*10+i)
 			out = append(out, Node{name, group, ip, filepath.Join(d.cfg.Dir, name)})
+		}
+		if d.cfg.IsPlain {
+			break
 		}
 	}
 	return out
@@ -97,9 +101,13 @@ func (d *Demo) setupFlags(n Node) []string {
 	f := []string{
 		"--config", n.configFile(), "--output", "json", "--name", n.Name, "--group", fmt.Sprint(n.Group),
 		"--listen", n.peerAddr(), "--api", n.apiAddr(), "--pg-listen", n.postgresAddr(),
-		"--proxy-primary", n.addr(proxyCoordinator), "--proxy-worker", n.addr(proxyWorker),
-		"--proxy-standby", n.addr(proxyStandby),
+		"--proxy-primary", n.addr(proxyCoordinator), "--proxy-standby", n.addr(proxyStandby),
 		"--state-dir", n.stateDir(), "--data-dir", n.dataDir(), "--zone", "zone" + n.Name[len(n.Name)-1:],
+	}
+	if d.cfg.IsPlain {
+		f = append(f, "--no-citus")
+	} else {
+		f = append(f, "--proxy-worker", n.addr(proxyWorker))
 	}
 	if d.cfg.PGBin != "" {
 		f = append(f, "--pg-bin", d.cfg.PGBin)

@@ -129,7 +129,7 @@ func (d *Demo) waitHealthy(ctx context.Context, start time.Time) (time.Duration,
 		if len(f.HealthProblems) > 0 {
 			last = strings.Join(f.HealthProblems, "; ")
 		}
-		healthy := f.Healthy && len(f.Members) == len(d.Nodes()) && len(f.Groups) == 3
+		healthy := f.Healthy && len(f.Members) == len(d.Nodes())
 		p.show(formatProgress(f, len(d.Nodes()), healthy))
 		return healthy, nil
 	})

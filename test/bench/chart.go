@@ -122,7 +122,7 @@ func panel(r run, sc scenario, x int, until time.Duration) svgPanel {
 		p.Ended = at(r.At.Add(time.Duration(r.TookMS * float64(time.Millisecond))))
 	}
 	p.Ticks = ticks(x, scale, until)
-	for i, k := range append(kinds(), sc.kinds...) {
+	for i, k := range sc.listKinds() {
 		l := svgLane{Name: k.name, Y: topMargin + i*(laneHeight+laneGap)}
 		var done, wrong strings.Builder
 		for _, s := range r.samples[i] {

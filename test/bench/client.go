@@ -39,6 +39,8 @@ type client struct {
 	slots []int
 	first int64 // its first row number
 
+	gate sync.Mutex // held during each operation, and by a manual switchover
+
 	mu      sync.Mutex
 	samples []sample
 	streak  int     // successes since the last error
@@ -85,6 +87,8 @@ func (c *client) run(ctx context.Context) {
 // attempt runs one operation and reports whether it succeeded. The recorded time includes reconnecting, if necessary.
 func (c *client) attempt(ctx context.Context, slot int, n int64) bool {
 	from := time.Now()
+	c.gate.Lock()
+	defer c.gate.Unlock()
 	sent, err := c.Do(ctx, func(ctx context.Context, conn *pgx.Conn) error { return c.do(ctx, conn, c.slots, slot, n) })
 	s := sample{from: from, to: time.Now()}
 	switch {

@@ -21,7 +21,7 @@ type options struct {
 	exe, dir, out, pgBin string
 	members              int // the number of nodes in the target worker group
 	runs, backupGB       int
-	idle                 bool
+	idle, load, proxy    bool
 	scenarios            []scenario
 	peers                []string
 	coord                []string
@@ -65,6 +65,8 @@ func parse(args []string) (options, error) {
 	f.IntVar(&o.backupGB, "backup", 0,
 		"instead of the scenarios, measure archiving, restore points, and a restore of this many GB")
 	f.BoolVar(&o.idle, "idle", false, "instead of the scenarios, measure the CPU time of idle nodes")
+	f.BoolVar(&o.load, "load", false, "instead of the scenarios, measure a cluster without Citus under pgbench")
+	f.BoolVar(&o.proxy, "proxy", false, "instead of the scenarios, compare the proxy with HAProxy and PgBouncer")
 	f.IntVar(&o.members, "members", 2, "number of nodes in worker group 1")
 	names := f.String("scenarios", "", "comma-separated scenarios to run (default: all)")
 	peers := f.String("peer", "", "HA manager to compare with; only patroni is supported")
@@ -120,6 +122,12 @@ func bench(ctx context.Context, o options) error {
 	}
 	if o.idle {
 		return benchIdle(ctx, o)
+	}
+	if o.load {
+		return benchLoad(ctx, o)
+	}
+	if o.proxy {
+		return benchProxy(ctx, o)
 	}
 	if o.backupGB > 0 {
 		return benchBackups(ctx, o)

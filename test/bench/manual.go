@@ -35,6 +35,7 @@ type manualSwitchover struct {
 	from, to demo.NodeStatus
 	next     *pgx.Conn         // the server that takes over
 	others   map[int]*pgx.Conn // primaries of the other groups
+	clients  []*client
 	used     bool
 }
 
@@ -43,7 +44,7 @@ func newManualSwitchover(o options) *manualSwitchover {
 }
 
 func (b *manualSwitchover) describe(context.Context) (string, error) {
-	return "stop, promote by signal, update pg_dist_node; no synchronous standby afterwards", nil
+	return "hold the clients, stop, promote by signal, update pg_dist_node; no synchronous standby afterwards", nil
 }
 
 // isUsed reports whether the cluster has had its switchover and must be replaced.
@@ -167,6 +168,8 @@ func (b *manualSwitchover) switchover(ctx context.Context, _ int) (s switchoverR
 		s.Steps = append(s.Steps, step{phase, ms(time.Since(began))})
 		began = time.Now()
 	}
+	defer b.holdClients()()
+	did("hold")
 	if err := process.Signal(b.from.Pids.Postmaster, syscall.SIGINT); err != nil {
 		return s, err
 	}
@@ -194,6 +197,21 @@ func (b *manualSwitchover) switchover(ctx context.Context, _ int) (s switchoverR
 	err = b.updateMetadata(ctx)
 	did("rows")
 	return s, err
+}
+
+// holdClients lets all clients finish their operations, and makes them wait until release is called. Clients that
+// retried instead would take CPU time from the shutdown and the promotion.
+func (b *manualSwitchover) holdClients() (release func()) {
+	var held sync.WaitGroup
+	for _, c := range b.clients {
+		held.Go(c.gate.Lock)
+	}
+	held.Wait()
+	return func() {
+		for _, c := range b.clients {
+			c.gate.Unlock()
+		}
+	}
 }
 
 // updateMetadata points pg_dist_node to the new primary, on all primaries concurrently. It first deletes the row that
@@ -257,5 +275,5 @@ func pollFast(ctx context.Context, what string, ok func() (bool, error)) error {
 	}
 }
 
-// pauseParts returns no steps, because a manual switchover does not pause queries.
+// pauseParts returns no steps, because a manual switchover takes no lock.
 func (b *manualSwitchover) pauseParts(time.Time) ([]step, error) { return nil, nil }

@@ -28,12 +28,14 @@ type matriarch struct {
 func newMatriarch(o options) *matriarch {
 	dir := filepath.Join(o.dir, "matriarch")
 	cfg := demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, ExtraStandbys: o.members - 2, Out: io.Discard}
+	cfg.IsPlain = o.load || o.proxy
 	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(cfg)}
 }
 
-// command runs a matriarch command as an operator would, through a node that no scenario affects.
+// command runs a matriarch command as an operator would, through a node that no Citus scenario affects.
 func (m *matriarch) command(ctx context.Context, args ...string) ([]byte, error) {
-	config := filepath.Join(m.dir, "work2-1", "matriarch.yml")
+	nodes := m.Nodes()
+	config := filepath.Join(m.dir, nodes[len(nodes)-2].Name, "matriarch.yml")
 	cmd := exec.CommandContext(ctx, m.exe, append([]string{"--config", config}, args...)...)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
@@ -231,3 +233,25 @@ func (m *matriarch) logs() []string {
 }
 
 func exists(file string) bool { _, err := os.Stat(file); return err == nil }
+
+// listProxies returns the addresses of the nodes' proxies for the primary.
+func (m *matriarch) listProxies() (addresses []string) {
+	for _, n := range m.Nodes() {
+		addresses = append(addresses, n.IP+":6433")
+	}
+	return addresses
+}
+
+// applyParameters sets parameters of PostgreSQL, and restarts all servers.
+func (m *matriarch) applyParameters(ctx context.Context, parameters map[string]string) error {
+	args := []string{"config", "set", "--yes"}
+	for name, value := range parameters {
+		args = append(args, "-p", name+"="+value)
+	}
+	for _, command := range [][]string{args, {"restart", "--all", "--yes"}} {
+		if _, err := m.command(ctx, command...); err != nil {
+			return err
+		}
+	}
+	return m.waitHealthy(ctx)
+}

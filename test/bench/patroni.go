@@ -34,6 +34,7 @@ const (
 // topology as the Matriarch cluster.
 type patroni struct {
 	dir, pgBin   string
+	isLoaded     bool // The cluster is the one of benchLoad.
 	uid, gid     int
 	nodes        []patroniNode
 	http         *http.Client
@@ -76,6 +77,9 @@ func newPatroni(o options) (*patroni, error) {
 			name := fmt.Sprintf("%s-%d", g.name, i)
 			ip := fmt.Sprintf("127.0.78.%d", (group+1)*10+i)
 			p.nodes = append(p.nodes, patroniNode{name, group, ip, filepath.Join(p.dir, name)})
+		}
+		if p.isLoaded = o.load; p.isLoaded {
+			break
 		}
 	}
 	for i := 1; i <= etcdMembers; i++ {
@@ -165,7 +169,7 @@ func (p *patroni) up(ctx context.Context) error {
 
 func (p *patroni) waitPrimaries(ctx context.Context) error {
 	return retryUntil(ctx, "wait for the primaries", healthyTimeout, func(ctx context.Context) error {
-		for group := range 3 {
+		for group := range p.nodes[len(p.nodes)-1].Group + 1 {
 			if _, err := p.primary(ctx, group); err != nil {
 				return err
 			}
@@ -184,6 +188,7 @@ func (p *patroni) prepare() error {
 		err := patroniYAML.Execute(&b, map[string]any{
 			"Node": n, "Data": n.data(), "Dir": n.dir, "Bin": p.pgBin,
 			"Etcd": p.etcdEndpoint, "Database": database, "Password": patroniPassword,
+			"IsLoaded": p.isLoaded, "LoadParameters": loadParameters,
 		})
 		if err != nil {
 			return fmt.Errorf("patroni: %w", err)
@@ -350,6 +355,9 @@ func (p *patroni) waitHealthy(ctx context.Context) error {
 			if err := s.checkStandbys(len(p.hosts(n.Group)) - 1); err != nil {
 				return fmt.Errorf("%s: %w", n.Name, err)
 			}
+		}
+		if p.isLoaded && primaries[0] != "" {
+			return nil
 		}
 		return p.checkRegistered(ctx, primaries)
 	})

@@ -15,9 +15,11 @@ etcd3:
 {{- range .Etcd}}
   - {{.}}
 {{- end}}
+{{- if not .IsLoaded}}
 citus:
   group: {{.Node.Group}}
   database: {{.Database}}
+{{- end}}
 bootstrap:
   dcs:
     ttl: 30
@@ -31,7 +33,13 @@ bootstrap:
       parameters:
         max_connections: 200
         max_prepared_transactions: 400
+{{- if .IsLoaded}}
+{{- range $name, $value := .LoadParameters}}
+        {{$name}}: {{$value}}
+{{- end}}
+{{- else}}
         wal_keep_size: 128MB
+{{- end}}
   initdb:
   - encoding: UTF8
   - locale: C.UTF-8

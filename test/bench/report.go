@@ -100,7 +100,7 @@ func (res *results) summarise(scs []scenario) {
 				s.WholeMS = spreadRuns(runs, func(r run) float64 { return r.WholeMS })
 				s.Failover = summariseSteps(runs, func(r run) []step { return r.Failover })
 			}
-			for i, k := range append(kinds(), sc.kinds...) {
+			for i, k := range sc.listKinds() {
 				if len(runs) == 0 {
 					break
 				}
@@ -201,7 +201,7 @@ func (res *results) tableOf(b *strings.Builder, sc scenario) {
 	fmt.Fprintf(b, "\n%s\n", strings.ToUpper(sc.Title))
 	w := tabwriter.NewWriter(b, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "client\tsystem\tgap median\tmin\tmax\tslowest\tcalm\tops\tlost\tratio\t  errors")
-	for i, k := range append(kinds(), sc.kinds...) {
+	for i, k := range sc.listKinds() {
 		for _, s := range all {
 			if i >= len(s.Clients) {
 				continue

@@ -29,7 +29,8 @@ type scenario struct {
 	Title        string
 	group        int
 	kinds        []kind
-	dirty        int // megabytes of buffers to dirty before the event
+	hasOneWriter bool // only the first of the usual clients runs
+	dirty        int  // megabytes of buffers to dirty before the event
 	kill         string
 	isRaftLeader bool          // make the target node the Raft leader first
 	hold         time.Duration // suspend the agent with SIGSTOP for this long instead of killing it
@@ -42,6 +43,13 @@ const everything, nothing = "node", "nothing"
 // causesFailover reports whether the group loses its primary unexpectedly.
 func (sc scenario) causesFailover() bool { return sc.kill == "postmaster" || sc.kill == everything }
 
+func (sc scenario) listKinds() []kind {
+	if sc.hasOneWriter {
+		return kinds()[:1]
+	}
+	return append(kinds(), sc.kinds...)
+}
+
 func scenarios() []scenario {
 	return []scenario{
 		{Name: "worker-switchover", Title: "worker switchover", group: targetWorker},
@@ -52,6 +60,10 @@ func scenarios() []scenario {
 		{
 			Name: "worker-switchover-busy", Title: "worker switchover with 20 ms transactions", group: targetWorker,
 			kinds: busyKinds(),
+		},
+		{
+			Name: "worker-switchover-single", Title: "worker switchover, one writer", group: targetWorker,
+			hasOneWriter: true,
 		},
 		{Name: "coordinator-switchover", Title: "coordinator switchover", group: coordinator},
 		{
@@ -178,6 +190,7 @@ func (st *testCluster) runScenario(ctx context.Context, sc scenario, n int) (r r
 		if err := h.prepare(ctx, sc.group); err != nil {
 			return r, err
 		}
+		h.clients = clients
 	}
 	r.Load, r.At = readLoad(), time.Now()
 	if err := st.triggerEvent(ctx, sc, &r); err != nil {
@@ -241,7 +254,7 @@ func (st *testCluster) placeVoter(ctx context.Context, group int) error {
 
 func (st *testCluster) clients(sc scenario, first int64) ([]*client, error) {
 	var out []*client
-	for i, k := range append(kinds(), sc.kinds...) {
+	for i, k := range sc.listKinds() {
 		hosts := st.hosts(k.entry)
 		if k.entry == coordinator && len(st.coord) > 0 {
 			hosts = st.coord

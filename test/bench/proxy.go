@@ -1,0 +1,138 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"syscall"
+)
+
+// route is one way from pgbench to the primary.
+type route struct{ name, address string }
+
+func (r route) dsn() string { return "postgres://bench:bench@" + r.address + "/bench?sslmode=require" }
+
+const haproxyConfig = `defaults
+ mode tcp
+ timeout connect 4s
+ timeout client 30m
+ timeout server 30m
+listen primary
+ bind 127.0.77.1:5000
+ server primary 127.0.77.11:6432
+`
+
+const pgbouncerConfig = `[databases]
+bench = host=127.0.77.11 port=6432
+[pgbouncer]
+listen_addr = 127.0.77.1
+listen_port = 5001
+unix_socket_dir =
+auth_type = scram-sha-256
+auth_file = users.txt
+server_tls_sslmode = require
+client_tls_sslmode = require
+client_tls_cert_file = matriarch/coord-1/state/pg/tls/server.crt
+client_tls_key_file = matriarch/coord-1/state/pg/tls/server.key
+`
+
+// benchProxy compares the proxy's throughput with HAProxy's and PgBouncer's. All connections use TLS and SCRAM.
+func benchProxy(ctx context.Context, o options) (err error) {
+	m := newMatriarch(o)
+	defer func() { err = errors.Join(err, m.down(context.WithoutCancel(ctx))) }()
+	ctx, stopPeers := context.WithCancel(ctx)
+	defer stopPeers()
+	routes := []route{
+		{"HAProxy", "127.0.77.1:5000"},
+		{"PgBouncer", "127.0.77.1:5001"},
+		{"Matriarch, pass", m.listProxies()[1]},
+	}
+	if err := createProxyCluster(ctx, o, m); err != nil {
+		return err
+	}
+	if err := startPeerProxies(ctx, o.dir); err != nil {
+		return err
+	}
+	if _, err := o.runTool(ctx, "pgbench", "-i", "-s", "5", routes[2].dsn()); err != nil {
+		return err
+	}
+	file, err := os.Create(filepath.Join(o.out, "proxy.txt"))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	out := io.MultiWriter(file, os.Stdout)
+	return compareRoutes(ctx, o, routes, out)
+}
+
+func createProxyCluster(ctx context.Context, o options, m *matriarch) error {
+	if err := errors.Join(m.down(ctx), m.up(ctx)); err != nil {
+		return err
+	}
+	dsn, err := m.dsn(m.hosts(coordinator))
+	if err == nil {
+		_, err = o.runTool(ctx, "psql", "-c", "CREATE ROLE bench LOGIN PASSWORD 'bench'",
+			"-c", "CREATE DATABASE bench OWNER bench", dsn)
+	}
+	if err == nil {
+		_, err = m.command(ctx, "config", "set", "--yes", "--add-hba", "hostssl bench bench 127.0.0.0/8 scram-sha-256")
+	}
+	return err
+}
+
+// startPeerProxies runs HAProxy and PgBouncer until ctx ends. Like Matriarch's processes, each has its own session,
+// because the kernel may divide CPU time between sessions.
+func startPeerProxies(ctx context.Context, dir string) error {
+	var errs []error
+	for name, text := range map[string]string{
+		"haproxy.cfg": haproxyConfig, "pgbouncer.ini": pgbouncerConfig, "users.txt": `"bench" "bench"` + "\n",
+	} {
+		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
+	}
+	pgbouncer := []string{"pgbouncer", "pgbouncer.ini"}
+	if os.Geteuid() == 0 {
+		pgbouncer = append(pgbouncer, "-u", "postgres")
+	}
+	for _, args := range [][]string{{"haproxy", "-db", "-n", "100", "-f", "haproxy.cfg"}, pgbouncer} {
+		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+		cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Setsid: true}
+		errs = append(errs, cmd.Start())
+		go func() { _ = cmd.Wait() }()
+	}
+	return errors.Join(errs...)
+}
+
+var tpsLine = regexp.MustCompile(`(?m)^tps = ([\d.]+)`)
+
+// compareRoutes measures the routes in shuffled order, and divides each result by the first route's in the same run.
+func compareRoutes(ctx context.Context, o options, routes []route, out io.Writer) error {
+	tps := make([][]float64, len(routes))
+	for range o.runs {
+		for _, i := range rand.Perm(len(routes)) {
+			text, err := o.runTool(ctx, "pgbench", "-n", "-S", "-M", "prepared", "-c", "8", "-T", "2", routes[i].dsn())
+			match := tpsLine.FindStringSubmatch(text)
+			if err != nil || match == nil {
+				return errors.Join(fmt.Errorf("no result for %s", routes[i].name), err)
+			}
+			value, _ := strconv.ParseFloat(match[1], 64)
+			tps[i] = append(tps[i], value)
+		}
+	}
+	for i, r := range routes {
+		var ratios []float64
+		for run, value := range tps[i] {
+			ratios = append(ratios, value/tps[0][run])
+		}
+		s := spreadOf(ratios)
+		fmt.Fprintf(out, "%-16s %6.0f tps, %.2f (%.2f-%.2f) times %s in %d runs\n", r.name, spreadOf(tps[i]).Median,
+			s.Median, s.Min, s.Max, routes[0].name, s.N)
+	}
+	return nil
+}
