@@ -30,7 +30,7 @@ var (
 )
 
 // attach finds a server that accepts the client's session, waiting for up to WaitLimit. On success, the startup packets
-// have been forwarded and the proxy holds no buffered bytes, so the kernel can copy the rest of the session.
+// have been forwarded and the proxy holds no buffered bytes, so it can relay the rest of the session.
 func (v *clientConn) attach() (*assignment, *net.TCPConn, error) {
 	waitDeadline := time.Now().Add(v.l.WaitLimit)
 	waitTimer := time.NewTimer(v.l.WaitLimit)

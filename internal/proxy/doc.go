@@ -7,7 +7,7 @@
 //
 // A session has three phases. First, the proxy reads the client's startup packets, up to the first encrypted byte or
 // the server's first response. Second, it finds a server that accepts the packets, waiting for up to WaitLimit. Third,
-// the kernel copies between the two sockets with splice(2), and the proxy sees no more data. A client therefore
+// it copies bytes between the two sockets without interpreting them. A client therefore
 // experiences a switchover as one slow connection attempt:
 //   - If no server is listed, or no server responds, the client waits.
 //   - If a server responds with SQLSTATE 57P03 (starting or stopping), the client waits too. The same applies to 28000

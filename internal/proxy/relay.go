@@ -9,6 +9,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -62,22 +63,29 @@ func relaySession(ctx context.Context, client, server *net.TCPConn, n *counters)
 	return nil
 }
 
-// relay copies from src to dst with splice(2) until src reaches EOF, and adds the number of bytes to n. It starts a
-// splice only when data is available, so an idle session holds no pipe. A pipe costs two file descriptors, and memory
-// that counts against a per-user limit.
+// relayBuffers holds the buffers of the relays that have data, so an idle session needs none.
+var relayBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
+
+// relay copies from src to dst until src reaches EOF, and adds the number of bytes to n.
 func relay(dst, src *net.TCPConn, n *atomic.Uint64) error {
-	raw, err := src.SyscallConn()
-	if err != nil {
-		return err
+	from, to := newRawConn(src), newRawConn(dst)
+	var buffer *[64 << 10]byte
+	var size int
+	var errno syscall.Errno
+	tryRead := func(fd uintptr) bool {
+		buffer = relayBuffers.Get().(*[64 << 10]byte)
+		if size, errno = callSocket(unix.SYS_RECVFROM, fd, buffer[:]); errno == unix.EAGAIN {
+			relayBuffers.Put(buffer)
+		}
+		return errno != unix.EAGAIN
 	}
 	for {
-		ready, err := waitReadable(raw)
-		if err != nil || ready == 0 {
-			return err
+		if err := from.raw.Read(tryRead); err != nil || size == 0 {
+			return joinErrno(err, errno)
 		}
-		moved, err := io.CopyN(dst, src, int64(ready)) // splice(2)
-		n.Add(uint64(moved))
-		if err != nil {
+		written, err := to.Write(buffer[:size])
+		relayBuffers.Put(buffer)
+		if n.Add(uint64(written)); err != nil {
 			return err
 		}
 	}
