@@ -38,13 +38,13 @@ func (n Node) findPids(all []process.Process) Pids {
 	return out
 }
 
-// filterProcesses returns the node's processes: its agent and sentinel, the processes whose working directory is its
-// data directory, and all of their descendants.
+// filterProcesses returns the node's processes: its agent, sentinel and proxies, the processes whose working directory
+// is its data directory, and all of their descendants.
 func (n Node) filterProcesses(all []process.Process) []process.Process {
 	ids := n.findPids(all)
 	in := map[int]bool{}
 	for _, p := range all {
-		if p.PID == ids.Agent || p.PID == ids.Sentinel || p.Cwd == n.dataDir() {
+		if p.PID == ids.Agent || p.PID == ids.Sentinel || n.isProxy(p) || p.Cwd == n.dataDir() {
 			in[p.PID] = true
 		}
 	}
@@ -57,6 +57,10 @@ func (n Node) filterProcesses(all []process.Process) []process.Process {
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(all), func(p process.Process) bool { return !in[p.PID] })
+}
+
+func (n Node) isProxy(p process.Process) bool {
+	return len(p.Args) > 3 && p.Args[1] == "proxy" && filepath.Dir(p.Args[3]) == filepath.Join(n.stateDir(), "proxy")
 }
 
 // killAll kills the node's processes until none is left.

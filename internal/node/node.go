@@ -164,7 +164,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
 	}
-	if n.proxy, err = routing.Open(e, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
+	if n.proxy, err = routing.Open(ctx, e, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
 		return err
 	}
 	if err := n.bootstrapIfPending(); err != nil {

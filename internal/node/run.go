@@ -74,6 +74,11 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 		return errors.Join(err, n.close(), reexec())
 	}
 	n.systemd.Stopping("ends")
+	isFinal := cause.Signal == syscall.SIGINT || errors.Is(err, agent.ErrRemoved) ||
+		errors.Is(err, membership.ErrDuplicate)
+	if isFinal && n.proxy != nil {
+		n.proxy.Shutdown(context.WithoutCancel(ctx))
+	}
 	switch {
 	case errors.Is(err, agent.ErrRemoved):
 		log.Warn("node is shutting down", "reason", err.Error())

@@ -1,7 +1,7 @@
 // Package proxy lets clients reach a PostgreSQL server of the right role through any node. It has one listener for the
 // primary (with Citus, the coordinator's), one for the primary of any worker group, and one for standbys.
 //
-// Package internal/node runs a Proxy beside the agent, and implements Source over the replicated state. Roles come only
+// Package daemon runs a Proxy in a process of its own, whose Source is fed by the agent. Roles come only
 // from the Source: the proxy never queries a server for its role. The Source also decides how long a node that is cut
 // off from the Raft leader trusts its old state, by listing either no server or the last servers that it knew.
 //
@@ -32,8 +32,7 @@
 //   - A client is attached only to a server that is listed for the listener's kind at that moment.
 //   - The accept loop never waits for a client or a server. Every connection counts against MaxConns, even while it
 //     waits for a server.
-//   - When Run returns, every connection is closed and no goroutine is left. A restart of the agent therefore ends
-//     proxied sessions.
+//   - When Run returns, every connection is closed and no goroutine is left.
 //
 // The proxy must never decide which node is the primary, send bytes of its own to a server, or store or log the content
 // of a startup packet.

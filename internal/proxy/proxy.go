@@ -6,8 +6,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
 )
@@ -75,6 +79,7 @@ type Listener struct {
 // Config contains the listeners, dependencies and TCP options of a Proxy.
 type Config struct {
 	Listeners []Listener
+	Ports     []*os.File // the open port of each listener, which the caller closes; if nil, New opens them
 	Source    Source
 	Log       *slog.Logger
 	// Dial connects to a server, and must return a *net.TCPConn. The default is net.Dialer.DialContext.
@@ -92,6 +97,7 @@ type Config struct {
 type Proxy struct {
 	cfg       Config
 	listeners []*listener
+	isRetired atomic.Bool
 }
 
 // New validates the configuration and opens the listening ports. Clients are not served until Run is called.
@@ -100,8 +106,12 @@ func New(cfg Config) (*Proxy, error) {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
 	p := &Proxy{cfg: cfg}
-	for _, c := range cfg.Listeners {
-		l, err := openListener(c.withDefaults(), cfg)
+	for i, c := range cfg.Listeners {
+		listen := c.withDefaults().listen
+		if cfg.Ports != nil {
+			listen = func() (net.Listener, error) { return net.FileListener(cfg.Ports[i]) }
+		}
+		l, err := openListener(c.withDefaults(), cfg, listen)
 		if err != nil {
 			p.closeListeners()
 			return nil, err
@@ -130,7 +140,7 @@ func (c Listener) withDefaults() Listener {
 }
 
 // openListener validates the configuration of one listener and opens its port.
-func openListener(c Listener, cfg Config) (*listener, error) {
+func openListener(c Listener, cfg Config, listen func() (net.Listener, error)) (*listener, error) {
 	switch {
 	case c.Kind != Primary && c.Kind != Worker && c.Kind != Standby:
 		return nil, fmt.Errorf("cannot open a proxy port: unknown kind %q; use %s, %s or %s",
@@ -141,17 +151,47 @@ func openListener(c Listener, cfg Config) (*listener, error) {
 		return nil, fmt.Errorf("cannot open the %s proxy port (%s): a connection limit or timeout is negative",
 			c.Kind, c.Setting)
 	}
-	l, err := net.Listen("tcp", c.Addr)
+	l, err := listen()
 	if err != nil {
-		return nil, fmt.Errorf("could not open the %s proxy port: %w; set %s to another address, or stop the program "+
-			"that uses the port", c.Kind, err,
-			c.Setting)
+		return nil, err
 	}
 	return &listener{
 		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
 		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(),
 		clients: newClientCounter(c.MaxPerClient),
 	}, nil
+}
+
+func (c Listener) listen() (net.Listener, error) {
+	l, err := net.Listen("tcp", c.Addr)
+	if err != nil {
+		return nil, fmt.Errorf("could not open the %s proxy port: %w; set %s to another address, or stop the program "+
+			"that uses the port", c.Kind, err, c.Setting)
+	}
+	return l, nil
+}
+
+// OpenPort opens the listener's port for Config.Ports of another process.
+func (c Listener) OpenPort() (*os.File, error) {
+	l, err := c.listen()
+	if err != nil {
+		return nil, err
+	}
+	defer l.Close()
+	// TCPListener.File would make the socket blocking whenever a process inherits it, also for the other processes.
+	raw, _ := l.(*net.TCPListener).SyscallConn()
+	var fd int
+	_ = raw.Control(func(original uintptr) { fd, err = unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0) })
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), c.Addr), nil
+}
+
+// Retire closes the ports. Run returns when the last session has ended.
+func (p *Proxy) Retire() {
+	p.isRetired.Store(true)
+	p.closeListeners()
 }
 
 func (p *Proxy) closeListeners() {
@@ -170,12 +210,14 @@ func (p *Proxy) Run(ctx context.Context) error {
 	errs := make([]error, len(p.listeners))
 	for i, l := range p.listeners {
 		wg.Go(func() {
-			defer cancel()
-			errs[i] = l.run(ctx)
+			if err := l.run(ctx); !p.isRetired.Load() {
+				errs[i] = err
+				cancel()
+			}
 		})
 	}
-	wg.Go(func() { p.watchSource(ctx) })
-	<-ctx.Done()
+	go func() { wg.Wait(); cancel() }()
+	p.watchSource(ctx)
 	p.closeListeners()
 	wg.Wait()
 	return errors.Join(errs...)

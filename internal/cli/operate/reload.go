@@ -16,8 +16,8 @@ import (
 func reloadCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "reload", Usage: "reload the nodes' configuration files", ArgsUsage: "[NODE ...]",
-		Description: "Reloads the named nodes, or all nodes, one at a time. PostgreSQL keeps running, but clients of " +
-			"the node's proxy must reconnect. A file that fails 'config validate' is not applied.\nExample:\n   " +
+		Description: "Reloads the named nodes, or all nodes, one at a time. PostgreSQL keeps running, and clients of " +
+			"the node's proxy stay connected. A file that fails 'config validate' is not applied.\nExample:\n   " +
 			"matriarch reload work1-1",
 		Action: f.ClusterAction(reloadNodes),
 	}
@@ -61,7 +61,7 @@ func dryRunReload(c *cli.Context, f *cmdutil.Factory, s *fsm.State, nodes []fsm.
 		names = append(names, n.Name)
 	}
 	return f.StopIfDryRun(c.Context, fmt.Sprintf("The configuration file is reloaded on %s. Clients of a node's "+
-		"proxy must reconnect.\nNot checked: whether the files are valid. Run 'matriarch config validate' on "+
+		"proxy stay connected.\nNot checked: whether the files are valid. Run 'matriarch config validate' on "+
 		"each host.",
 		strings.Join(names, ", ")))
 }

@@ -3,6 +3,7 @@ package routing
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 
 	"golang.org/x/sync/errgroup"
 
@@ -11,21 +12,18 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/node/env"
 	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/daemon"
 )
 
 // Proxy is a node's TCP proxy for PostgreSQL clients, together with the lists of servers that it routes to.
 type Proxy struct {
-	*proxy.Proxy
+	*daemon.Supervisor
 	targets *targets
 }
 
-// Open starts to listen on the proxy's ports; Start then serves them. It returns nil if no port is configured. The
-// function failsafeStatus returns the status of failsafe mode on this node.
-func Open(e *env.Env, failsafeStatus func() agent.Failsafe) (*Proxy, error) {
-	listeners := proxyListeners(e.Config.Proxy)
-	if len(listeners) == 0 {
-		return nil, nil
-	}
+// Open takes over or starts the proxy process, which gets its routes after Start. It returns nil if there is no such
+// process. The function failsafeStatus returns the status of failsafe mode on this node.
+func Open(ctx context.Context, e *env.Env, failsafeStatus func() agent.Failsafe) (*Proxy, error) {
 	// This node knows that failsafe mode keeps a primary up if it is that primary, or has promised that primary not to
 	// take over.
 	upheld := func(g fsm.GroupID) bool {
@@ -36,11 +34,17 @@ func Open(e *env.Env, failsafeStatus func() agent.Failsafe) (*Proxy, error) {
 		return f.Active || f.PledgeLeft > 0
 	}
 	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)
-	p, err := proxy.New(proxy.Config{Listeners: listeners, Source: r, Log: e.Log})
-	return &Proxy{p, r}, err
+	p, err := daemon.Open(ctx, filepath.Join(e.Config.StateDir, "proxy"), daemon.Config{
+		Listeners: proxyListeners(e.Config.Proxy), ClusterID: e.Self.ClusterID,
+		LogLevel: e.Config.Log.Level, LogFormat: e.Config.Log.Format,
+	}, r, e.Log)
+	if err != nil || !p.HasProcesses() {
+		return nil, err
+	}
+	return &Proxy{p, r}, nil
 }
 
-// Start serves clients in goroutines of g until ctx ends.
+// Start supervises the proxy process in goroutines of g until ctx ends.
 func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return p.targets.run(ctx) })
 	g.Go(func() error { return p.Run(ctx) })

@@ -3,8 +3,7 @@ package routing
 import (
 	"cmp"
 	"context"
-	"maps"
-	"slices"
+	"reflect"
 	"sync"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/daemon"
 )
 
 const (
@@ -31,7 +31,7 @@ const (
 	maxReportSkew = 15 * time.Second
 )
 
-// targets computes from the cluster state which servers the proxy routes to. It implements proxy.Source.
+// targets computes from the cluster state which servers the proxy routes to.
 //
 // A node that has had no contact with a Raft leader for a lease TTL may have missed a change of primary. The proxy
 // still keeps its existing sessions, which is safe because a replaced primary has been fenced by then. New sessions to
@@ -49,8 +49,8 @@ type targets struct {
 	wake             chan struct{}
 
 	mu      sync.Mutex
-	lists   map[proxy.Kind][]proxy.Target
-	changed chan struct{} // closed when lists change
+	routes  daemon.Routes
+	changed chan struct{} // closed when the routes change
 
 	reading sync.Mutex // lets concurrent connections share one read
 	readAt  time.Time  // when the last read began
@@ -85,18 +85,11 @@ func (ts *targets) onStateChange() {
 	}
 }
 
-// Targets returns the servers to which a listener of kind k routes its clients.
-func (ts *targets) Targets(k proxy.Kind) []proxy.Target {
+// Routes returns the current routes, and a channel that is closed at their next change.
+func (ts *targets) Routes() (daemon.Routes, <-chan struct{}) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	return ts.lists[k]
-}
-
-// Changed returns a channel that is closed at the next change of the target servers.
-func (ts *targets) Changed() <-chan struct{} {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
-	return ts.changed
+	return ts.routes, ts.changed
 }
 
 // Stopping reports whether the primary t is being stopped or has lost its lease. During a switchover or restart, it
@@ -134,7 +127,11 @@ func (ts *targets) run(ctx context.Context) error {
 		s := ts.state()
 		stale, next := ts.isStale(s, ts.status())
 		lists, soon := ts.computeTargets(s, stale, time.Now())
-		ts.publish(lists)
+		if ts.isCaughtUp { // Until then, the proxy process keeps the former agent's routes.
+			ts.publish(daemon.Routes{
+				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,
+			})
+		}
 		select {
 		case <-ctx.Done():
 			return nil
@@ -144,13 +141,13 @@ func (ts *targets) run(ctx context.Context) error {
 	}
 }
 
-func (ts *targets) publish(lists map[proxy.Kind][]proxy.Target) {
+func (ts *targets) publish(routes daemon.Routes) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if maps.EqualFunc(ts.lists, lists, slices.Equal[[]proxy.Target]) {
+	if ts.routes.Index = routes.Index; reflect.DeepEqual(ts.routes, routes) {
 		return
 	}
-	ts.lists = lists
+	ts.routes = routes
 	close(ts.changed)
 	ts.changed = make(chan struct{})
 }

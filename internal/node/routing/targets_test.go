@@ -330,7 +330,7 @@ func TestTargetsFollowStateAndLeaderContact(t *testing.T) {
 		synctest.Wait()
 		step := func(what string, wantChange bool, want string, f func()) {
 			t.Helper()
-			changed := r.Changed()
+			_, changed := r.Routes()
 			f()
 			synctest.Wait()
 			got := false
@@ -339,7 +339,8 @@ func TestTargetsFollowStateAndLeaderContact(t *testing.T) {
 				got = true
 			default:
 			}
-			now := formatTargets(map[proxy.Kind][]proxy.Target{proxy.Primary: r.Targets(proxy.Primary)})
+			routes, _ := r.Routes()
+			now := formatTargets(map[proxy.Kind][]proxy.Target{proxy.Primary: routes.Targets[proxy.Primary]})
 			if got != wantChange || now != want+"| | | " {
 				t.Errorf("%s: changed %t, %s", what, got, now)
 			}

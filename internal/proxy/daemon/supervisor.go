@@ -1,0 +1,298 @@
+package daemon
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"matriarch/internal/account"
+	"matriarch/internal/poll"
+	"matriarch/internal/proxy"
+)
+
+const (
+	callTimeout  = 10 * time.Second
+	respawnDelay = 200 * time.Millisecond
+)
+
+// Agent answers the questions of the proxy processes.
+type Agent interface {
+	// Routes returns the current routes, and a channel that is closed when they change.
+	Routes() (Routes, <-chan struct{})
+	// Stopping implements that method of proxy.Source.
+	Stopping(context.Context, proxy.Target) bool
+}
+
+// Supervisor keeps one proxy process running, and supplies it and all retired processes with routes.
+type Supervisor struct {
+	dir     string
+	config  Config
+	agent   Agent
+	log     *slog.Logger
+	ports   []*os.File // The ports stay open while a crashed process is replaced.
+	current *process   // nil if no port is configured; only Open and Run use it
+
+	mu        sync.Mutex
+	processes []*process
+}
+
+// process is the agent's handle of a proxy process.
+type process struct {
+	*link
+	config Config
+	stats  atomic.Pointer[[]proxy.ListenerStats]
+}
+
+// Open connects to the running proxy processes, whose sockets are in dir. Unless one of them has this configuration
+// and runs this executable, it starts a new one. It retires all others.
+func Open(ctx context.Context, dir string, config Config, agent Agent, log *slog.Logger) (*Supervisor, error) {
+	s := &Supervisor{dir: dir, config: config, agent: agent, log: log}
+	var sockets []string
+	err := account.WithOwnRights(func() error {
+		var exe syscall.Stat_t
+		err := syscall.Stat("/proc/self/exe", &exe)
+		s.config.Program = fmt.Sprint(exe.Ino, exe.Size, exe.Mtim)
+		entries, _ := os.ReadDir(dir) // A node that never had a proxy has no directory.
+		for _, entry := range entries {
+			sockets = append(sockets, filepath.Join(dir, entry.Name()))
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("could not identify the executable: %w", err)
+	}
+	s.ports = make([]*os.File, len(config.Listeners))
+	for _, socket := range sockets {
+		if err := s.adoptProcess(ctx, socket); err != nil {
+			log.Warn("could not take over a proxy process", "socket", socket, "error", err)
+		}
+	}
+	if s.current != nil || len(config.Listeners) == 0 {
+		return s, nil
+	}
+	return s, s.startProcess(ctx)
+}
+
+// adoptProcess connects to a process that an earlier agent started, and keeps those of its ports that are still needed.
+func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	p, ports, err := s.connect(ctx, socket)
+	if errors.Is(err, syscall.ECONNREFUSED) { // The process has exited.
+		return account.WithOwnRights(func() error { return os.Remove(socket) })
+	} else if err != nil {
+		return err
+	}
+	for i, wanted := range s.config.Listeners {
+		at := slices.IndexFunc(p.config.Listeners, func(l proxy.Listener) bool { return l.Addr == wanted.Addr })
+		if at >= 0 && at < len(ports) && s.ports[i] == nil {
+			s.ports[i], ports[at] = ports[at], nil
+		}
+	}
+	switch closeFiles(ports); {
+	case s.current == nil && len(s.ports) > 0 && reflect.DeepEqual(p.config, s.config):
+		s.current = p
+	case p.config.ClusterID != s.config.ClusterID:
+		_, err = shutDown.call(ctx, p.link, none{})
+	default:
+		_, err = retire.call(ctx, p.link, none{})
+	}
+	if errors.Is(err, errLinkClosed) { // A process without sessions exits at once.
+		return nil
+	}
+	return err
+}
+
+// connect opens the link to a process, and begins to send it the routes. The caller closes the ports.
+func (s *Supervisor) connect(ctx context.Context, socket string) (p *process, ports []*os.File, err error) {
+	var conn *net.UnixConn
+	if err := account.WithOwnRights(func() (err error) {
+		conn, err = net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
+		return err
+	}); err != nil {
+		return nil, nil, err
+	}
+	if ports, err = receivePorts(conn); err != nil {
+		return nil, nil, errors.Join(err, conn.Close())
+	}
+	p = &process{link: newLink(conn)}
+	go p.serve(context.WithoutCancel(ctx), s.buildHandlers(p))
+	if p.config, err = describe.call(ctx, p.link, none{}); err != nil {
+		closeFiles(ports)
+		return nil, nil, errors.Join(err, conn.Close())
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.processes = append(s.processes, p)
+	go s.sendRoutes(context.WithoutCancel(ctx), p)
+	return p, ports, nil
+}
+
+func (s *Supervisor) buildHandlers(p *process) handlers {
+	all := handlers{}
+	checkStopping.handle(all, func(ctx context.Context, t proxy.Target) (bool, error) {
+		return s.agent.Stopping(ctx, t), nil
+	})
+	reportStats.handle(all, func(_ context.Context, stats []proxy.ListenerStats) (none, error) {
+		p.stats.Store(&stats)
+		return none{}, nil
+	})
+	return all
+}
+
+// sendRoutes sends every change of the routes. It forgets the process when its link ends.
+func (s *Supervisor) sendRoutes(ctx context.Context, p *process) {
+	for {
+		routes, changed := s.agent.Routes()
+		var retry <-chan time.Time
+		if routes.Targets != nil {
+			if _, err := setRoutes.call(ctx, p.link, routes); err != nil { // This node is still catching up.
+				retry = time.After(poll.Interval)
+			}
+		}
+		select {
+		case <-retry:
+		case <-changed:
+		case <-p.closed:
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.processes = slices.DeleteFunc(s.processes, func(other *process) bool { return other == p })
+			return
+		}
+	}
+}
+
+// startProcess opens the missing ports, and starts the current process.
+func (s *Supervisor) startProcess(ctx context.Context) (err error) {
+	for i, l := range s.config.Listeners {
+		if s.ports[i] == nil {
+			if s.ports[i], err = l.OpenPort(); err != nil {
+				return err
+			}
+		}
+	}
+	socket, control, err := s.createSocket()
+	if err != nil {
+		return fmt.Errorf("could not create the socket of the proxy process: %w", err)
+	}
+	config, _ := json.Marshal(s.config)
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), "/proc/self/exe", "proxy", "--socket", socket)
+	cmd.Args[0], cmd.Dir, cmd.Env = os.Args[0], "/", []string{"GOMAXPROCS=" + os.Getenv("GOMAXPROCS")}
+	cmd.Stdin, cmd.Stderr, cmd.ExtraFiles = bytes.NewReader(config), os.Stderr, append([]*os.File{control}, s.ports...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if os.Geteuid() == 0 { // The process drops root itself, so its account never has a chance to trace it.
+		cmd.SysProcAttr.Credential = &syscall.Credential{}
+	}
+	if err := errors.Join(cmd.Start(), control.Close()); err != nil {
+		return fmt.Errorf("could not start the proxy process: %w", err)
+	}
+	go func() { _ = cmd.Wait(); _ = account.WithOwnRights(func() error { return os.Remove(socket) }) }()
+	p, ports, err := s.connect(ctx, socket)
+	if closeFiles(ports); err != nil {
+		_ = cmd.Process.Kill()
+		return err
+	}
+	s.current = p
+	return nil
+}
+
+// createSocket creates a listening Unix socket under the first free number.
+func (s *Supervisor) createSocket() (path string, socket *os.File, err error) {
+	err = account.WithOwnRights(func() error {
+		if err := os.MkdirAll(s.dir, 0o700); err != nil {
+			return err
+		}
+		for number := 1; ; number++ {
+			path = filepath.Join(s.dir, strconv.Itoa(number))
+			l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
+			if errors.Is(err, syscall.EADDRINUSE) {
+				continue
+			} else if err != nil {
+				return err
+			}
+			l.SetUnlinkOnClose(false)
+			socket, err = l.File()
+			return errors.Join(err, l.Close())
+		}
+	})
+	return path, socket, err
+}
+
+// Run replaces the current process whenever it exits, until ctx ends. The processes keep running afterwards.
+func (s *Supervisor) Run(ctx context.Context) error {
+	for delay := respawnDelay; s.current != nil; poll.Sleep(ctx, delay) {
+		select {
+		case <-ctx.Done():
+		case <-s.current.closed:
+		}
+		if ctx.Err() != nil {
+			break
+		}
+		s.log.Error("the proxy process has exited, and its sessions have ended: starting a new one")
+		delay = respawnDelay
+		if err := s.startProcess(ctx); err != nil {
+			s.log.Error("could not start the proxy process", "error", err)
+			delay = callTimeout
+		}
+	}
+	return nil
+}
+
+func (s *Supervisor) listProcesses() []*process {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.processes)
+}
+
+// HasProcesses reports whether a port is configured, or a retired process still has sessions.
+func (s *Supervisor) HasProcesses() bool { return len(s.ports)+len(s.listProcesses()) > 0 }
+
+// Shutdown ends all proxy processes and their sessions. Run must have returned.
+func (s *Supervisor) Shutdown(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	closeFiles(s.ports)
+	for _, p := range s.listProcesses() {
+		_, _ = shutDown.call(ctx, p.link, none{}) // The process may exit before it answers.
+		select {
+		case <-p.closed:
+		case <-ctx.Done():
+			s.log.Warn("a proxy process has not exited")
+		}
+	}
+}
+
+// Stats returns the last statistics of each configured port. The sessions of retired processes count as active.
+func (s *Supervisor) Stats() (all []proxy.ListenerStats) {
+	for _, l := range s.config.Listeners {
+		sum, active := proxy.ListenerStats{Kind: l.Kind, Addr: l.Addr}, 0
+		for _, p := range s.listProcesses() {
+			for _, stats := range *cmp.Or(p.stats.Load(), new([]proxy.ListenerStats)) {
+				if stats.Kind != l.Kind {
+					continue
+				}
+				if active += stats.Active; reflect.DeepEqual(p.config, s.config) {
+					sum = stats
+				}
+			}
+		}
+		sum.Active = active
+		all = append(all, sum)
+	}
+	return all
+}
