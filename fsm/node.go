@@ -85,6 +85,7 @@ type Proxy struct {
 	Sources             []string `json:"sources,omitempty"`
 	RoutesToCoordinator bool     `json:"coordinator,omitempty"` // The proxy routes to servers of group 0.
 	RoutesToWorkers     bool     `json:"workers,omitempty"`     // The proxy routes to servers of the other groups.
+	MovesSessions       bool     `json:"moves_sessions,omitempty"`
 }
 
 // RoutesTo reports whether the proxy routes clients to servers of the given group.

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/certificates"
 	"matriarch/internal/logs"
+	"matriarch/internal/proxy"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -77,6 +78,12 @@ type PageLink struct {
 // WouldSwitch is the RPC for the dry run of a switchover. The Raft leader returns the node that would become primary.
 var WouldSwitch = rpc.Declare(rpc.Call[SwitchoverCheck, fsm.NodeID]{
 	Name: "would_switch", Purpose: "dry run of a switchover", Allowed: rpc.OperatorLevel,
+})
+
+// ListUnmovable is the RPC that lists the sessions of a node's proxy which a switchover of the group would end.
+var ListUnmovable = rpc.Declare(rpc.Call[fsm.GroupID, proxy.HoldResult]{
+	Name: "list_unmovable", Timeout: 7 * time.Second,
+	Purpose: "list the sessions that a switchover would end", Allowed: rpc.OperatorLevel,
 })
 
 // SwitchoverCheck describes the switchover for which a dry run is requested. If To is empty, the Raft leader chooses

@@ -123,6 +123,7 @@ type Proxy struct {
 	Primary        ProxyListener `yaml:"primary"`
 	Worker         ProxyListener `yaml:"worker"`
 	Standby        ProxyStandby  `yaml:"standby"`
+	Mode           string        `yaml:"mode" values:"pass move"`
 	MaxConnections int           `yaml:"max_connections"`
 	MaxPerClient   int           `yaml:"max_per_client"`
 	WaitLimit      time.Duration `yaml:"wait_limit"`
@@ -141,6 +142,9 @@ type ProxyStandby struct {
 	Groups      string `yaml:"groups" values:"coordinator workers all"`
 	MaxLagBytes int    `yaml:"max_lag_bytes"`
 }
+
+// MovesSessions reports whether the ports for primaries move their sessions in a switchover or restart.
+func (p Proxy) MovesSessions() bool { return p.Mode == "move" }
 
 // Listeners returns the listen addresses of the enabled proxy ports, under the keys "primary", "worker" and
 // "standby".
@@ -215,6 +219,7 @@ func Default() Config {
 
 		Citus: Citus{Enabled: true},
 		Proxy: Proxy{
+			Mode:    "pass",
 			Standby: ProxyStandby{Groups: "coordinator", MaxLagBytes: 16 << 20}, MaxConnections: 1000,
 			WaitLimit: 10 * time.Second, ConnectTimeout: 3 * time.Second,
 		},

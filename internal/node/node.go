@@ -164,7 +164,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
 	}
-	if n.proxy, err = routing.Open(ctx, e, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
+	if n.proxy, err = routing.Open(ctx, e, n.pg, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
 		return err
 	}
 	if err := n.bootstrapIfPending(); err != nil {
@@ -203,6 +203,7 @@ func (n *node) wireServices() {
 	n.takeover.HandleCalls()
 	n.member.HandleCalls()
 	n.http.HandleCalls()
+	routing.HandleCalls(e, n.pg, n.proxy)
 	switchover.HandleCalls(e.Router, n.pg)
 	admin.WouldSwitch.Handle(e.Router, planner.DryRun)
 	peer.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)

@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -59,4 +60,28 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 func (p *OperationPlan) FetchCandidate(ctx context.Context) (fsm.NodeID, error) {
 	question := admin.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
 	return CallLeader(ctx, p.r.Client, admin.WouldSwitch, question)
+}
+
+// DescribeUnmovableSessions returns a line for each session that the proxies in mode move would end, each after a
+// newline.
+func (p *OperationPlan) DescribeUnmovableSessions(ctx context.Context, s *fsm.State) string {
+	var text []byte
+	for _, n := range s.ProxiesTo(p.Group) {
+		if !n.Proxy.MovesSessions {
+			continue
+		}
+		result, err := admin.ListUnmovable.Send(ctx, p.r.Client, n, p.Group)
+		if err != nil {
+			text = fmt.Appendf(text, "\nAll sessions through %s may end: %v", n.Name, err)
+		}
+		for _, u := range result.Unmovable {
+			text = fmt.Appendf(text, "\nWould end: process %d (user %q, database %q, from %s through %s): %s", u.PID,
+				u.User, u.Database, u.Client, n.Name, u.Reason)
+		}
+		if result.Unlisted > 0 {
+			text = fmt.Appendf(text, "\nWould end: %d more through %s, such as logins without SCRAM", result.Unlisted,
+				n.Name)
+		}
+	}
+	return string(text)
 }

@@ -7,6 +7,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/login"
 	"matriarch/transport/rpc"
 )
 
@@ -89,4 +91,22 @@ var WaitOpen = rpc.Declare(rpc.Call[fsm.Epoch, rpc.None]{
 // SummarizeWAL asks a member which WAL it has.
 var SummarizeWAL = rpc.Declare(rpc.Call[rpc.None, decide.WALSummary]{
 	Name: "summarize_wal", Timeout: 3 * time.Second, Purpose: "describe the node's WAL", Allowed: rpc.DatabaseNode,
+})
+
+// HoldSessions makes a node's proxy count, park or release the sessions of a primary.
+var HoldSessions = rpc.Declare(rpc.Call[proxy.HoldRequest, proxy.HoldResult]{
+	Name: "hold_sessions", Timeout: 7 * time.Second,
+	Purpose: "hold the proxy's sessions for a switchover", Allowed: rpc.DatabaseNode,
+})
+
+// ReadVerifier asks a server's node for the SCRAM verifier of a client's role.
+var ReadVerifier = rpc.Declare(rpc.Call[proxy.VerifierRequest, login.Verifier]{
+	Name: "read_verifier", Timeout: 3 * time.Second,
+	Purpose: "read a role's SCRAM verifier for a proxy", Allowed: rpc.DatabaseNode,
+})
+
+// CancelQuery passes a client's cancel key to a node's proxy. The answer says whether that proxy has the session.
+var CancelQuery = rpc.Declare(rpc.Call[[]byte, bool]{
+	Name: "cancel_query", Timeout: 2 * time.Second,
+	Purpose: "cancel a query of another proxy's client", Allowed: rpc.DatabaseNode,
 })

@@ -29,9 +29,8 @@ var (
 	errClientGone = fmt.Errorf("%w: the client disconnected while waiting for a server", errClient)
 )
 
-// attach finds a server that accepts the client's session, waiting for up to WaitLimit. On success, the startup packets
-// have been forwarded and the proxy holds no buffered bytes, so it can relay the rest of the session.
-func (v *clientConn) attach() (*assignment, *net.TCPConn, error) {
+// attach calls try for one server after the other until it succeeds, waiting for up to WaitLimit.
+func (v *clientConn) attach(try func(s *assignment, waitDeadline time.Time) error) (*assignment, error) {
 	waitDeadline := time.Now().Add(v.l.WaitLimit)
 	waitTimer := time.NewTimer(v.l.WaitLimit)
 	defer waitTimer.Stop()
@@ -40,13 +39,13 @@ func (v *clientConn) attach() (*assignment, *net.TCPConn, error) {
 	for {
 		s, changed := v.l.balancer.assign(v.ctx, tried)
 		if s != nil {
-			server, err := v.tryServer(s, waitDeadline)
+			err := try(s, waitDeadline)
 			if err == nil {
-				return s, server, nil
+				return s, nil
 			}
 			s.release()
 			if v.ctx.Err() != nil || errors.Is(err, errClient) || errors.Is(err, errIsCancel) {
-				return nil, nil, err
+				return nil, err
 			}
 			tried[s.key()] = true
 			if last == nil || time.Now().Before(waitDeadline) {
@@ -67,12 +66,12 @@ func (v *clientConn) attach() (*assignment, *net.TCPConn, error) {
 		}
 		switch timedOut, err := v.waitForRetry(changed, retry, waitTimer.C); {
 		case err != nil:
-			return nil, nil, err
+			return nil, err
 		case timedOut && last != nil:
-			return nil, nil, fmt.Errorf("%w: the proxy waited %s for %s; last error: %w",
+			return nil, fmt.Errorf("%w: the proxy waited %s for %s; last error: %w",
 				errNoServer, fsm.FormatDuration(v.l.WaitLimit), v.l.Kind.describe(), last)
 		case timedOut:
-			return nil, nil, fmt.Errorf("%w: the proxy waited %s for %s, but none is available",
+			return nil, fmt.Errorf("%w: the proxy waited %s for %s, but none is available",
 				errNoServer, fsm.FormatDuration(v.l.WaitLimit), v.l.Kind.describe())
 		}
 		clear(tried)
@@ -151,8 +150,7 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 			if err != nil {
 				return err
 			}
-			if a.state == stateCannotConnectNow ||
-				a.state == stateInvalidAuthorization && time.Since(s.listedAt) < hbaGracePeriod {
+			if s.isTemporary(a.state) {
 				return errors.New(a.message)
 			}
 			return v.sendToClient(a.raw)
@@ -169,6 +167,12 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 			}
 		}
 	}
+}
+
+// isTemporary reports whether the server may soon accept a client that it has refused with this SQLSTATE.
+func (s *assignment) isTemporary(state string) bool {
+	return state == stateCannotConnectNow || state == stateInvalidAuthorization &&
+		time.Since(s.listedAt) < hbaGracePeriod
 }
 
 func (v *clientConn) sendToClient(b []byte) error {

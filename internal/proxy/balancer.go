@@ -89,13 +89,17 @@ func (r *balancer) setTargets(targets []Target) map[Target]int {
 // and draining servers, which keep their sessions but get no new ones. If no server remains, assign returns nil and a
 // channel that is closed when the list of servers changes.
 func (r *balancer) assign(ctx context.Context, avoid map[targetKey]bool) (*assignment, <-chan struct{}) {
+	return r.assignExcept(ctx, func(t Target) bool { return avoid[t.key()] })
+}
+
+func (r *balancer) assignExcept(ctx context.Context, avoid func(Target) bool) (*assignment, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	best := -1
 	for i := range r.targets {
 		i = (i + r.nextIndex) % len(r.targets)
 		t := r.targets[i]
-		if t.Draining || avoid[t.key()] {
+		if t.Draining || avoid(t) {
 			continue
 		}
 		if best < 0 || len(r.assignments[t.key()]) < len(r.assignments[r.targets[best].key()]) {

@@ -5,6 +5,9 @@
 // from the Source: the proxy never queries a server for its role. The Source also decides how long a node that is cut
 // off from the Raft leader trusts its old state, by listing either no server or the last servers that it knew.
 //
+// A listener with MovesSessions terminates TLS, and uses the packages login and session. The following paragraphs
+// describe the sessions that pass through instead.
+//
 // A session has three phases. First, the proxy reads the client's startup packets, up to the first encrypted byte or
 // the server's first response. Second, it finds a server that accepts the packets, waiting for up to WaitLimit. Third,
 // it copies bytes between the two sockets without interpreting them. A client therefore
@@ -34,6 +37,5 @@
 //     waits for a server.
 //   - When Run returns, every connection is closed and no goroutine is left.
 //
-// The proxy must never decide which node is the primary, send bytes of its own to a server, or store or log the content
-// of a startup packet.
+// The proxy must never decide which node is the primary, present a client certificate, or log a query or a key.
 package proxy

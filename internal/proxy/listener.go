@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"runtime/debug"
 	"sync"
 	"time"
 
@@ -43,6 +44,10 @@ type listener struct {
 	clients     *clientCounter
 	cancels     limit.Semaphores // limits concurrent cancel requests, by server address
 	count       counters
+
+	moveSource MoveSource
+	holds      *holds
+	verifiers  verifierCache
 }
 
 // run accepts clients until ctx ends, and returns when all their connections are closed. It returns an error only if
@@ -89,7 +94,15 @@ func (l *listener) run(ctx context.Context) error {
 
 // serve handles one client connection and then closes it. overLimit means that the connection exceeds MaxConns.
 func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool) {
-	v := &clientConn{l: l, ctx: ctx, client: conn, clientAddr: conn.RemoteAddr().(*net.TCPAddr).AddrPort()}
+	v := &clientConn{
+		l: l, ctx: ctx, client: conn, stream: conn, clientAddr: conn.RemoteAddr().(*net.TCPAddr).AddrPort(),
+	}
+	defer closeGracefully(conn)
+	defer func() {
+		if cause := recover(); cause != nil { // Malformed input must not end the other sessions.
+			l.log.Error("a proxy connection failed unexpectedly", "cause", cause, "stack", string(debug.Stack()))
+		}
+	}()
 	err := l.setTCPOptions(conn)
 	if err == nil {
 		stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(expiredDeadline) })
@@ -99,7 +112,6 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool)
 	if err != nil {
 		l.log.Debug("proxy connection closed with an error", "client", v.clientAddr.String(), "error", err)
 	}
-	closeGracefully(conn)
 }
 
 // setTCPOptions enables TCP keepalives and the configured TCP_USER_TIMEOUT, so that the kernel detects a dead peer.
@@ -121,6 +133,7 @@ type clientConn struct {
 	l          *listener
 	ctx        context.Context
 	client     *net.TCPConn
+	stream     net.Conn       // client, or the TLS connection on top of it
 	clientAddr netip.AddrPort // the client's address, taken from the PROXY header if there is one
 	packet     packet         // the latest startup packet from the client, which has no response yet
 }
@@ -159,6 +172,16 @@ func (v *clientConn) run(overLimit bool) error {
 	if err := v.readNextPacket(); err != nil {
 		return v.countStartupFailure(err)
 	}
+	serve := v.passThrough
+	if v.l.MovesSessions && v.packet.packetKind != wantCancel && !v.packet.asksForGSS() {
+		if certificates := v.l.moveSource.Certificates(v.ctx); certificates != nil {
+			movable := &movableConn{clientConn: v}
+			if err := movable.acceptTLS(certificates); err != nil {
+				return v.countStartupFailure(err)
+			}
+			serve = func() error { return movable.run(certificates) }
+		}
+	}
 	switch {
 	case v.packet.packetKind == wantCancel:
 		return v.forwardCancel()
@@ -172,14 +195,24 @@ func (v *clientConn) run(overLimit bool) error {
 				v.clientAddr.Addr(), v.l.MaxPerClient),
 			"Increase proxy.max_per_client, or use a connection pool.")
 	}
-	s, server, err := v.attach()
+	return serve()
+}
+
+const noServerHint = "Try again. Run 'matriarch status' to see why no server is available."
+
+// passThrough attaches the client to a server, and copies their bytes.
+func (v *clientConn) passThrough() error {
+	var server *net.TCPConn
+	s, err := v.attach(func(s *assignment, waitDeadline time.Time) (err error) {
+		server, err = v.tryServer(s, waitDeadline)
+		return err
+	})
 	switch {
 	case errors.Is(err, errIsCancel):
 		return v.forwardCancel()
 	case errors.Is(err, errNoServer):
 		return errors.Join(err,
-			v.refuse(RefusedNoServer, stateCannotConnectNow, err.Error(),
-				"Try again. Run 'matriarch status' to see why no server is available."))
+			v.refuse(RefusedNoServer, stateCannotConnectNow, err.Error(), noServerHint))
 	case errors.Is(err, errClient):
 		return v.countStartupFailure(err)
 	case err != nil:
@@ -226,7 +259,7 @@ func (v *clientConn) refuse(reason Reason, sqlState, message, hint string) error
 			return v.forwardCancel()
 		case wantSession:
 			v.l.count.addRefusal(reason)
-			_, err := v.client.Write(errorResponse(sqlState, message, hint))
+			_, err := v.stream.Write(errorResponse(sqlState, message, hint))
 			return err
 		case wantTLS:
 			v.l.count.addRefusal(reason)
@@ -246,34 +279,41 @@ func (v *clientConn) refuse(reason Reason, sqlState, message, hint string) error
 	return nil
 }
 
-// forwardCancel forwards a cancel request to every server of the listener. It waits until the servers have processed
-// the request, because the client takes the closing of its connection as confirmation.
+// forwardCancel forwards a cancel request to a movable session's backend, or else to every server of the listener. It
+// waits until the servers have processed the request, because the client takes the closing of its connection as
+// confirmation.
 func (v *clientConn) forwardCancel() error {
 	v.l.count.cancels.Add(1)
-	ctx, cancel := context.WithTimeout(v.ctx, v.l.ConnectTimeout)
-	defer cancel()
+	key := v.packet.raw[packetHeaderLen:]
+	if v.l.MovesSessions && (v.l.cancelMovable(v.ctx, key) || v.l.moveSource.BroadcastCancel(v.ctx, key)) {
+		return nil
+	}
 	var wg sync.WaitGroup
 	for _, t := range v.l.balancer.listTargets() {
-		wg.Go(func() {
-			var server *net.TCPConn
-			release, err := v.l.cancels.Acquire(ctx, t.Addr, maxCancelsPerServer)
-			if err == nil {
-				defer release()
-				server, err = v.l.connect(ctx, t.Addr)
-			}
-			if err != nil {
-				v.l.log.Debug("could not forward a cancel request", "node", t.Name, "error", err)
-				return
-			}
-			defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(expiredDeadline) })()
-			if _, err = server.Write(v.packet.raw); err == nil {
-				_, _ = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
-			}
-			_ = server.Close()
-		})
+		wg.Go(func() { v.l.sendCancel(v.ctx, t.Addr, v.packet.raw) })
 	}
 	wg.Wait()
 	return nil
+}
+
+func (l *listener) sendCancel(ctx context.Context, address string, request []byte) {
+	ctx, cancel := context.WithTimeout(ctx, l.ConnectTimeout)
+	defer cancel()
+	var server *net.TCPConn
+	release, err := l.cancels.Acquire(ctx, address, maxCancelsPerServer)
+	if err == nil {
+		defer release()
+		server, err = l.connect(ctx, address)
+	}
+	if err != nil {
+		l.log.Debug("could not forward a cancel request", "server", address, "error", err)
+		return
+	}
+	defer server.Close()
+	defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(expiredDeadline) })()
+	if _, err = server.Write(request); err == nil {
+		_, _ = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
+	}
 }
 
 // clientCounter counts the open connections from each client IP address, to enforce MaxPerClient.

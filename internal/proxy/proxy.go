@@ -50,6 +50,12 @@ type Target struct {
 	// Draining means that the server keeps its sessions but gets no new sessions. A server drains when it is about to
 	// stop, lags too far behind, or has the tag noloadbalance.
 	Draining bool
+
+	// The following fields are set only for a primary.
+	Group     fsm.GroupID
+	Operation string // the ID of the group's running switchover or restart
+	ResultOf  string // the ID of the switchover or restart that has promoted the server; empty after a failover
+	IsOpening bool   // The server may still be read-only.
 }
 
 // Source supplies the proxy with the PostgreSQL servers that currently have each role.
@@ -74,14 +80,16 @@ type Listener struct {
 	ConnectTimeout time.Duration // limit on one connection attempt and on the server's response; default 3 s
 	StartupTimeout time.Duration // how long a client may take to send each startup packet; default 10 s
 	ProxyProtocol  bool          // every connection must begin with a PROXY protocol version 2 header
+	MovesSessions  bool          // see package session
 }
 
 // Config contains the listeners, dependencies and TCP options of a Proxy.
 type Config struct {
-	Listeners []Listener
-	Ports     []*os.File // the open port of each listener, which the caller closes; if nil, New opens them
-	Source    Source
-	Log       *slog.Logger
+	Listeners  []Listener
+	Ports      []*os.File // the open port of each listener, which the caller closes; if nil, New opens them
+	Source     Source
+	MoveSource MoveSource
+	Log        *slog.Logger
 	// Dial connects to a server, and must return a *net.TCPConn. The default is net.Dialer.DialContext.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// UserTimeout sets TCP_USER_TIMEOUT on client and server connections: how long sent data may stay unacknowledged
@@ -158,7 +166,7 @@ func openListener(c Listener, cfg Config, listen func() (net.Listener, error)) (
 	return &listener{
 		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
 		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(),
-		clients: newClientCounter(c.MaxPerClient),
+		clients: newClientCounter(c.MaxPerClient), moveSource: cfg.MoveSource, holds: newHolds(),
 	}, nil
 }
 
@@ -241,9 +249,10 @@ func (p *Proxy) watchSource(ctx context.Context) {
 func (p *Proxy) refreshTargets() {
 	for _, l := range p.listeners {
 		for t, n := range l.balancer.setTargets(p.cfg.Source.Targets(l.Kind)) {
-			l.log.Info("closed the proxy sessions to a server whose role has changed", "node", t.Name, "epoch",
+			l.log.Info("closed the proxy's connections to a server whose role has changed", "node", t.Name, "epoch",
 				t.Epoch.String(),
 				"sessions", n)
 		}
+		l.holds.releaseRolledBack(l.balancer.listTargets())
 	}
 }

@@ -1,10 +1,13 @@
 package proxy
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 )
 
 // packetKind is the type of request in a client's startup packet.
@@ -65,9 +68,39 @@ func readPacket(r io.Reader) (packet, error) {
 	return p, nil
 }
 
+func (p packet) asksForGSS() bool { return binary.BigEndian.Uint32(p.raw[4:]) == codeGSS }
+
+// startupParameters is what the proxy needs to know of a StartupMessage, which the server receives unchanged.
+type startupParameters struct {
+	user, database string
+	isReplication  bool
+}
+
+// parseStartup reads a StartupMessage of any minor version as PostgreSQL does.
+func parseStartup(raw []byte) (p startupParameters, _ error) {
+	const maxNameLength = 63
+	fields := strings.Split(string(raw[packetHeaderLen:]), "\x00")
+	if binary.BigEndian.Uint16(raw[4:]) != 3 || len(fields)%2 != 0 {
+		return p, errMalformed
+	}
+	for pair := range slices.Chunk(fields, 2) {
+		switch value := strings.Clone(pair[1][:min(len(pair[1]), maxNameLength)]); pair[0] {
+		case "user":
+			p.user = value
+		case "database":
+			p.database = value
+		case "replication":
+			p.isReplication = true
+		}
+	}
+	p.database = cmp.Or(p.database, p.user)
+	return p, nil
+}
+
 // The SQLSTATE codes that the proxy sends to clients or recognizes in a server's response.
 const (
 	stateCannotConnectNow     = "57P03" // cannot_connect_now
+	stateConnectionFailure    = "08006" // connection_failure
 	stateTooManyConnections   = "53300" // too_many_connections
 	stateInvalidAuthorization = "28000" // invalid_authorization_specification: no entry in pg_hba.conf
 )

@@ -32,6 +32,7 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	if !p.RoutesToCoordinator && !p.RoutesToWorkers {
 		return p
 	}
+	p.MovesSessions = cfg.Proxy.MovesSessions()
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	for _, advertised := range []string{cfg.Advertise, cfg.PostgreSQL.Advertise} {

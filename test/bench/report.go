@@ -289,7 +289,6 @@ func (r run) progressLine(sc scenario) string {
 			errs += n
 		}
 	}
-	return fmt.Sprintf(
-		"%s, %s, run %d (%s): insert gap %.0f ms via coordinator, %.0f ms via worker; %d errors, %d lost; load %.1f",
-		r.System, sc.Title, r.N, r.Victim, r.Clients[0].GapMS, r.Clients[1].GapMS, errs, lost, r.Load.Load1)
+	return fmt.Sprintf("%s, %s, run %d (%s): insert gap %.0f ms; %d errors, %d lost; load %.1f",
+		r.System, sc.Title, r.N, r.Victim, r.Clients[0].GapMS, errs, lost, r.Load.Load1)
 }

@@ -49,6 +49,7 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 			"with Citus, `HOST:PORT` through which clients reach any worker's primary", "off"),
 		setting(&proxy.Standby.Listen, "proxy-standby",
 			"`HOST:PORT` through which clients reach the standbys (with Citus, the coordinator's)", "off"),
+		setting(&proxy.Mode, "proxy-mode", "`MODE` of the proxy: pass, or move to keep sessions in a switchover", ""),
 		setting(&pg.BinDir, "pg-bin", "`DIR` of PostgreSQL's programs", "the distribution's"),
 		setting(&cfg.StateDir, "state-dir", "`DIR` for Matriarch's state on this host", ""),
 		setting(&pg.DataDir, "data-dir", "PostgreSQL's data `DIR`", "pgdata in the state directory"),

@@ -71,7 +71,7 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 // together with --arbiter.
 var serverOnlyFlags = []string{
 	"adopt", "from-backup", "rebalance", "group", "pg-listen", "proxy-primary", "proxy-coordinator", "proxy-worker",
-	"proxy-standby", "pg-bin", "data-dir", "wal-dir", "tablespace-map", "pg-user", "tag", "no-citus",
+	"proxy-standby", "proxy-mode", "pg-bin", "data-dir", "wal-dir", "tablespace-map", "pg-user", "tag", "no-citus",
 	"cert-file", "key-file", "ca-file",
 }
 

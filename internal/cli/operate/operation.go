@@ -96,7 +96,11 @@ func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, forc
 	if ms > 0 {
 		text = s.Label(g.ID).Sprintf("Writes paused for about %.2fs in the last %s{ of group}", float64(ms)/1000, kind)
 	}
-	text += ". Sessions on the primary are terminated and must reconnect; new connections wait if they use " +
+	sessions := ". Sessions"
+	if slices.ContainsFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return n.Proxy.MovesSessions }) {
+		sessions = ". Proxies in mode move keep their sessions where possible. Other sessions"
+	}
+	text += sessions + " on the primary are terminated and must reconnect; new connections wait if they use " +
 		"Matriarch's proxy, and fail otherwise."
 	if limit := s.Cluster.Settings.PauseLockTimeout; force {
 		text += " --force terminates blocking transactions."

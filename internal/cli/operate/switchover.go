@@ -90,7 +90,8 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
 			st.State.Label(g.ID).Expand("{group}"), nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
-			describeClientPause(st.State, g, fsm.Switchover, o.Force))
+			describeClientPause(st.State, g, fsm.Switchover, o.Force)+plan.DescribeUnmovableSessions(c.Context,
+				st.State))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
+	"matriarch/pgmanager"
 )
 
 // Proxy is a node's TCP proxy for PostgreSQL clients, together with the lists of servers that it routes to.
@@ -23,7 +24,9 @@ type Proxy struct {
 
 // Open takes over or starts the proxy process, which gets its routes after Start. It returns nil if there is no such
 // process. The function failsafeStatus returns the status of failsafe mode on this node.
-func Open(ctx context.Context, e *env.Env, failsafeStatus func() agent.Failsafe) (*Proxy, error) {
+func Open(
+	ctx context.Context, e *env.Env, pg *pgmanager.Instance, failsafeStatus func() agent.Failsafe,
+) (*Proxy, error) {
 	// This node knows that failsafe mode keeps a primary up if it is that primary, or has promised that primary not to
 	// take over.
 	upheld := func(g fsm.GroupID) bool {
@@ -34,10 +37,11 @@ func Open(ctx context.Context, e *env.Env, failsafeStatus func() agent.Failsafe)
 		return f.Active || f.PledgeLeft > 0
 	}
 	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)
+	r.readCertificates = (&certificateReader{env: e, pg: pg}).read
 	p, err := daemon.Open(ctx, filepath.Join(e.Config.StateDir, "proxy"), daemon.Config{
 		Listeners: proxyListeners(e.Config.Proxy), ClusterID: e.Self.ClusterID,
 		LogLevel: e.Config.Log.Level, LogFormat: e.Config.Log.Format,
-	}, r, e.Log)
+	}, proxyAgent{r, e}, e.Log)
 	if err != nil || !p.HasProcesses() {
 		return nil, err
 	}
@@ -61,7 +65,8 @@ func proxyListeners(p config.Proxy) []proxy.Listener {
 			out = append(out, proxy.Listener{
 				Kind: kind, Addr: addr, Setting: fmt.Sprintf("proxy.%s.listen", kind),
 				MaxConns: p.MaxConnections, MaxPerClient: p.MaxPerClient,
-				WaitLimit: p.WaitLimit, ConnectTimeout: p.ConnectTimeout, ProxyProtocol: p.ProxyProtocol,
+				MovesSessions: p.MovesSessions() && kind != proxy.Standby,
+				WaitLimit:     p.WaitLimit, ConnectTimeout: p.ConnectTimeout, ProxyProtocol: p.ProxyProtocol,
 			})
 		}
 	}

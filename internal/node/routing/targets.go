@@ -45,6 +45,7 @@ type targets struct {
 	read             func(context.Context) (*fsm.State, error) // reads the newest state from the Raft leader
 	status           func() consensus.Status
 	isFailsafeActive func(fsm.GroupID) bool // reports whether this node knows that failsafe mode keeps the primary up
+	readCertificates func(*fsm.State) proxy.CertificateFiles
 	standby          config.ProxyStandby
 	wake             chan struct{}
 
@@ -73,7 +74,8 @@ func newTargets(
 ) *targets {
 	return &targets{
 		state: state, read: read, status: status, isFailsafeActive: isUpheld, standby: standby,
-		wake: make(chan struct{}, 1), changed: make(chan struct{}), lagging: map[fsm.NodeID]bool{},
+		readCertificates: func(*fsm.State) (none proxy.CertificateFiles) { return none },
+		wake:             make(chan struct{}, 1), changed: make(chan struct{}), lagging: map[fsm.NodeID]bool{},
 	}
 }
 
@@ -130,6 +132,7 @@ func (ts *targets) run(ctx context.Context) error {
 		if ts.isCaughtUp { // Until then, the proxy process keeps the former agent's routes.
 			ts.publish(daemon.Routes{
 				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,
+				Certificates: ts.readCertificates(s),
 			})
 		}
 		select {
@@ -179,17 +182,19 @@ func (ts *targets) computeTargets(
 			p := primaryID{n.ID, g.Epoch}
 			open[p] = cmp.Or(ts.openSince[p], now)
 			wait := openGrace - now.Sub(open[p])
-			isOpening := wait > 0 && (!n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch)
-			if isOpening {
+			isOpening := !n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch
+			if isOpening && wait > 0 {
 				next = min(next, wait)
 			}
 			kind := proxy.Worker
 			if id == 0 {
 				kind = proxy.Primary
 			}
+			running, resultOf := findOperations(g)
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
-				Draining: stale && (!ts.isCaughtUp || !ts.isFailsafeActive(id)) || isOpening ||
+				Group: id, Operation: running, ResultOf: resultOf, IsOpening: isOpening,
+				Draining: stale && (!ts.isCaughtUp || !ts.isFailsafeActive(id)) || isOpening && wait > 0 ||
 					g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
 			})
 		}
@@ -199,6 +204,20 @@ func (ts *targets) computeTargets(
 	}
 	ts.openSince = open
 	return lists, next
+}
+
+// findOperations returns the IDs for Target.Operation and Target.ResultOf. Only its own clean shutdown and promotion
+// carry an operation into the next epoch (decision 22).
+func findOperations(g fsm.Group) (running, resultOf string) {
+	if last := g.LastOp; last.BlocksClients() && last.Succeeded() && last.Epoch == g.Epoch {
+		resultOf = last.ID
+	}
+	if g.Op.BlocksClients() {
+		if running = g.Op.ID; g.Op.Epoch == g.Epoch && g.Op.IsIrreversible() && g.Op.Phase != fsm.Demote {
+			resultOf = running
+		}
+	}
+	return running, resultOf
 }
 
 // readerTargets lists a group's running servers for the read-only listener. Only standbys that stream and do not lag

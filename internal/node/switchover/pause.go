@@ -68,18 +68,20 @@ func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) 
 	return pause.CheckBlockers(ctx, pl.Citus, ws, g.ID, mode)
 }
 
-// Pause blocks the distributed queries of Citus clients for a switchover or restart, by taking a lock on pg_dist_node.
-// The result releases the lock. The result is nil if the cluster does not use Citus, or if the setting citus_pause is
-// off.
+// Pause holds the proxies' movable sessions. It then blocks the distributed queries of Citus clients for a switchover
+// or restart, by taking a lock on pg_dist_node. The result releases the lock. The result is nil if the cluster does not
+// use Citus, or if the setting citus_pause is off.
 func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (leader.Pause, error) {
 	mode := pause.Mode(s.Cluster.Settings.CitusPause)
 	if !pl.usesCitus(s) || mode == pause.ModeOff {
+		pl.holdSessions(ctx, s, g)
 		return nil, nil
 	}
 	ws, err := plan.WantAll(s, plan.SilentNodes(s, pl.Env.LastSeen(s))...)
 	if err != nil {
 		return nil, err
 	}
+	pl.holdSessions(ctx, s, g) // Their transactions could not end behind the lock.
 	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, pause.Options{
 		Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force,
 	})

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/login"
 )
 
 // The agent calls these methods.
@@ -18,12 +19,17 @@ const (
 	setRoutes method[Routes, none] = "set_routes"
 	retire    method[none, none]   = "retire"
 	shutDown  method[none, none]   = "shut_down"
+
+	holdSessions method[proxy.HoldRequest, proxy.HoldResult] = "hold_sessions"
+	cancelQuery  method[[]byte, bool]                        = "cancel_query"
 )
 
 // The proxy process calls these methods.
 const (
-	checkStopping method[proxy.Target, bool]          = "check_stopping"
-	reportStats   method[[]proxy.ListenerStats, none] = "report_stats"
+	checkStopping   method[proxy.Target, bool]                    = "check_stopping"
+	reportStats     method[[]proxy.ListenerStats, none]           = "report_stats"
+	fetchVerifier   method[proxy.VerifierRequest, login.Verifier] = "fetch_verifier"
+	broadcastCancel method[[]byte, bool]                          = "broadcast_cancel"
 )
 
 // Config is everything that is fixed for the life of a proxy process. The process reads it from standard input.
@@ -43,6 +49,8 @@ type Routes struct {
 	Targets     map[proxy.Kind][]proxy.Target `json:"targets"`
 	// TTL is how long the proxy accepts new clients without an agent.
 	TTL time.Duration `json:"ttl"`
+	// Certificates is empty if all sessions pass through.
+	Certificates proxy.CertificateFiles `json:"certificates,omitzero"`
 }
 
 func (r Routes) isOlderThan(other Routes) bool {

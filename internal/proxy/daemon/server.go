@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"matriarch/internal/account"
+	"matriarch/internal/limit"
 	"matriarch/internal/poll"
 	"matriarch/internal/proxy"
 )
@@ -29,16 +30,18 @@ const (
 	statsInterval = 500 * time.Millisecond
 )
 
-// server is the proxy process. It implements proxy.Source.
+// server is the proxy process. It implements proxy.Source and proxy.MoveSource.
 type server struct {
 	proxy *proxy.Proxy
+	slots limit.Semaphores
 	agent atomic.Pointer[link] // nil while no agent is connected
 
-	mu      sync.Mutex
-	config  Config
-	ports   []*os.File
-	routes  Routes
-	changed chan struct{}
+	mu           sync.Mutex
+	config       Config
+	ports        []*os.File
+	routes       Routes
+	certificates *proxy.Certificates
+	changed      chan struct{}
 	// orphanedAt is when the agent that sent the routes disconnected, or zero.
 	orphanedAt time.Time
 }
@@ -72,7 +75,9 @@ func Serve(ctx context.Context, stdin io.Reader, newLogger func(Config) (*slog.L
 	for i := range s.config.Listeners {
 		s.ports = append(s.ports, os.NewFile(uintptr(controlFD+1+i), "proxy port"))
 	}
-	s.proxy, err = proxy.New(proxy.Config{Listeners: s.config.Listeners, Ports: s.ports, Source: s, Log: log})
+	s.proxy, err = proxy.New(proxy.Config{
+		Listeners: s.config.Listeners, Ports: s.ports, Source: s, MoveSource: s, Log: log,
+	})
 	if err != nil {
 		return err
 	}
@@ -97,6 +102,7 @@ func (s *server) buildHandlers(stop func()) handlers {
 		if r.isOlderThan(s.routes) || s.agent.Load() == nil {
 			return none{}, errors.New("the routes are outdated")
 		}
+		s.useCertificates(r.Certificates)
 		s.routes, s.orphanedAt = r, time.Time{}
 		s.announceChange()
 		return none{}, nil
@@ -106,6 +112,10 @@ func (s *server) buildHandlers(stop func()) handlers {
 		defer s.mu.Unlock()
 		s.closePorts()
 		return none{}, nil
+	})
+	holdSessions.handle(all, s.proxy.Hold)
+	cancelQuery.handle(all, func(ctx context.Context, key []byte) (bool, error) {
+		return s.proxy.Cancel(ctx, key), nil
 	})
 	shutDown.handle(all, func(context.Context, none) (none, error) { stop(); return none{}, nil })
 	return all
@@ -190,6 +200,10 @@ func (s *server) Changed() <-chan struct{} {
 }
 
 func (s *server) Stopping(ctx context.Context, t proxy.Target) bool {
+	isSteady := func(now proxy.Target) bool { return now.Node == t.Node && now.Epoch == t.Epoch && now.Operation == "" }
+	if t.Epoch.IsZero() || slices.ContainsFunc(append(s.Targets(proxy.Primary), s.Targets(proxy.Worker)...), isSteady) {
+		return false // Outside a switchover, clients need not wait for an agent that may be frozen.
+	}
 	isStopping, _ := checkStopping.call(ctx, s.agent.Load(), t) // Without an agent, the routes apply.
 	return isStopping
 }

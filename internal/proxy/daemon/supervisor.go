@@ -23,6 +23,7 @@ import (
 	"matriarch/internal/account"
 	"matriarch/internal/poll"
 	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/login"
 )
 
 const (
@@ -36,6 +37,9 @@ type Agent interface {
 	Routes() (Routes, <-chan struct{})
 	// Stopping implements that method of proxy.Source.
 	Stopping(context.Context, proxy.Target) bool
+	// FetchVerifier and BroadcastCancel implement these methods of proxy.MoveSource.
+	FetchVerifier(context.Context, proxy.VerifierRequest) (login.Verifier, error)
+	BroadcastCancel(ctx context.Context, key []byte) (bool, error)
 }
 
 // Supervisor keeps one proxy process running, and supplies it and all retired processes with routes.
@@ -148,6 +152,8 @@ func (s *Supervisor) buildHandlers(p *process) handlers {
 	checkStopping.handle(all, func(ctx context.Context, t proxy.Target) (bool, error) {
 		return s.agent.Stopping(ctx, t), nil
 	})
+	fetchVerifier.handle(all, s.agent.FetchVerifier)
+	broadcastCancel.handle(all, s.agent.BroadcastCancel)
 	reportStats.handle(all, func(_ context.Context, stats []proxy.ListenerStats) (none, error) {
 		p.stats.Store(&stats)
 		return none{}, nil

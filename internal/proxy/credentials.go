@@ -1,0 +1,96 @@
+package proxy
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"sync"
+
+	"matriarch/fsm"
+	"matriarch/internal/proxy/login"
+)
+
+// MoveSource supplies what the listeners with MovesSessions need.
+type MoveSource interface {
+	// Certificates returns nil if sessions must pass through instead.
+	Certificates(context.Context) *Certificates
+	// FetchVerifier returns a random verifier if the role has none with that salt.
+	FetchVerifier(context.Context, VerifierRequest) (login.Verifier, error)
+	// BroadcastCancel offers a cancel key to the other proxies, and reports whether one of them has the session.
+	BroadcastCancel(ctx context.Context, key []byte) bool
+}
+
+// VerifierRequest asks for a role's SCRAM verifier on one node.
+type VerifierRequest struct {
+	Node fsm.NodeID `json:"node"`
+	Role []byte     `json:"role"` // in the server's encoding
+	Salt string     `json:"salt"`
+}
+
+// Certificates holds the node's server certificate and the CAs of the other servers. It has no client certificate,
+// which would let any client log in as the node.
+type Certificates struct {
+	server tls.Certificate
+	cas    *x509.CertPool
+}
+
+// CertificateFiles is the PEM form of Certificates.
+type CertificateFiles struct{ Cert, Key, CAs string }
+
+// Parse decodes the files.
+func (f CertificateFiles) Parse() (*Certificates, error) {
+	pair, err := tls.X509KeyPair([]byte(f.Cert), []byte(f.Key))
+	c := &Certificates{pair, x509.NewCertPool()}
+	if err != nil || !c.cas.AppendCertsFromPEM([]byte(f.CAs)) {
+		return nil, errors.Join(errors.New("invalid certificate files"), err)
+	}
+	return c, nil
+}
+
+// alpnProtocol must be negotiated in a TLS handshake that comes without an SSLRequest.
+const alpnProtocol = "postgresql"
+
+func (c *Certificates) buildConfigForClients() *tls.Config {
+	return &tls.Config{
+		Certificates: []tls.Certificate{c.server}, NextProtos: []string{alpnProtocol}, MinVersion: tls.VersionTLS12,
+		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
+	}
+}
+
+func (c *Certificates) buildConfigForServer(address string) *tls.Config {
+	host, _, _ := net.SplitHostPort(address)
+	return &tls.Config{
+		RootCAs: c.cas, ServerName: host, MinVersion: tls.VersionTLS12, DynamicRecordSizingDisabled: true,
+	}
+}
+
+// verifierCache holds the verifiers of successful logins, so that these roles can log in while an agent restarts.
+type verifierCache struct {
+	mu        sync.Mutex
+	verifiers map[[2]string]login.Verifier // by role and salt
+}
+
+const maxCachedVerifiers = 10000
+
+func (c *verifierCache) find(
+	ctx context.Context, source MoveSource, r VerifierRequest, matchesProof func(login.Verifier) bool,
+) (login.Verifier, error) {
+	key := [2]string{string(r.Role), r.Salt}
+	c.mu.Lock()
+	v := c.verifiers[key]
+	if c.mu.Unlock(); matchesProof(v) {
+		return v, nil
+	}
+	v, err := source.FetchVerifier(ctx, r)
+	if err == nil && matchesProof(v) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.verifiers == nil || len(c.verifiers) >= maxCachedVerifiers {
+			c.verifiers = map[[2]string]login.Verifier{}
+		}
+		c.verifiers[key] = v
+	}
+	return v, err
+}

@@ -1,0 +1,92 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"matriarch/internal/poll"
+	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/login"
+)
+
+// maxClientRequests limits each kind of request that unauthenticated clients can cause. Together they stay below
+// maxHandlers, so they cannot delay the other messages on the link.
+const maxClientRequests = 8
+
+func (s *server) Certificates(ctx context.Context) (c *proxy.Certificates) {
+	_ = poll.Within(ctx, callTimeout, func(context.Context) (bool, error) { // A new process waits for its routes.
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		c = s.certificates
+		return s.routes.Targets != nil, nil
+	})
+	return c
+}
+
+// useCertificates keeps the former certificates if the files were read in the middle of a renewal. The caller holds
+// s.mu.
+func (s *server) useCertificates(files proxy.CertificateFiles) {
+	if files == s.routes.Certificates {
+		return
+	}
+	if parsed, err := files.Parse(); err == nil || files == (proxy.CertificateFiles{}) {
+		s.certificates = parsed
+	}
+}
+
+// FetchVerifier retries until ctx ends, because either node's agent may be restarting.
+func (s *server) FetchVerifier(ctx context.Context, r proxy.VerifierRequest) (v login.Verifier, err error) {
+	for {
+		release, err := s.slots.Acquire(ctx, string(fetchVerifier), maxClientRequests)
+		if err != nil {
+			return v, err
+		}
+		v, err = fetchVerifier.call(ctx, s.agent.Load(), r)
+		if release(); err == nil || !poll.Sleep(ctx, poll.Interval) {
+			return v, err
+		}
+	}
+}
+
+func (s *server) BroadcastCancel(ctx context.Context, key []byte) bool {
+	waitCtx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	release, err := s.slots.Acquire(waitCtx, string(broadcastCancel), maxClientRequests)
+	if err != nil {
+		return false
+	}
+	defer release()
+	isFound, _ := broadcastCancel.call(ctx, s.agent.Load(), key) // The caller falls back to the servers.
+	return isFound
+}
+
+// Hold sends a request to all proxy processes of the node, and combines their answers.
+func (s *Supervisor) Hold(ctx context.Context, r proxy.HoldRequest) (sum proxy.HoldResult, _ error) {
+	processes := s.listProcesses()
+	results, errs := make([]proxy.HoldResult, len(processes)), make([]error, len(processes))
+	var calls sync.WaitGroup
+	for i, p := range processes {
+		calls.Go(func() {
+			if results[i], errs[i] = holdSessions.call(ctx, p.link, r); errors.Is(errs[i], errLinkClosed) {
+				errs[i] = nil // The process has exited.
+			}
+		})
+	}
+	calls.Wait()
+	for _, result := range results {
+		sum.Add(result)
+	}
+	return sum, errors.Join(errs...)
+}
+
+// Cancel offers a cancel key to all proxy processes of the node, and reports whether one of them has the session.
+func (s *Supervisor) Cancel(ctx context.Context, key []byte) (bool, error) {
+	for _, p := range s.listProcesses() {
+		if isFound, _ := cancelQuery.call(ctx, p.link, key); isFound {
+			return true, nil
+		}
+	}
+	return false, nil
+}

@@ -1,0 +1,232 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/poll"
+	"matriarch/internal/proxy/session"
+)
+
+const (
+	// attemptTime is how long parked sessions wait for the transactions of the others.
+	attemptTime = 250 * time.Millisecond
+	// probeTime is how long the proxy waits for its own queries, which take longer with more sessions.
+	probeTime    = 5 * time.Second
+	holdInterval = time.Millisecond
+	maxListed    = 100
+)
+
+// HoldAction is what a HoldRequest asks for.
+type HoldAction string
+
+// These are the actions.
+const (
+	CountBusy HoldAction = "count_busy" // Count the sessions that have been busy for longer than an attempt would last.
+	Park      HoldAction = "park"       // Park as many sessions as possible, and count the busy ones.
+	Release   HoldAction = "release"
+	Inspect   HoldAction = "inspect" // List the sessions that could not move.
+)
+
+// HoldRequest concerns the sessions of one group's primary. A hold ends by itself when its operation is rolled back.
+type HoldRequest struct {
+	Action    HoldAction    `json:"action"`
+	Group     fsm.GroupID   `json:"group"`
+	Operation string        `json:"operation,omitempty"` // the ID of the switchover or restart
+	Limit     time.Duration `json:"limit,omitempty"`     // the longest duration of the hold
+}
+
+// HoldResult is the answer to a HoldRequest.
+type HoldResult struct {
+	Busy      int                `json:"busy"`
+	Unmovable []UnmovableSession `json:"unmovable,omitempty"`
+	Unlisted  int                `json:"unlisted,omitempty"` // further unmovable sessions, also those that pass through
+}
+
+// Add merges another result into r.
+func (r *HoldResult) Add(other HoldResult) {
+	listed := min(len(other.Unmovable), maxListed-len(r.Unmovable))
+	r.Busy, r.Unlisted = r.Busy+other.Busy, r.Unlisted+other.Unlisted+len(other.Unmovable)-listed
+	r.Unmovable = append(r.Unmovable, other.Unmovable[:listed]...)
+}
+
+// UnmovableSession describes a session that a switchover would end.
+type UnmovableSession struct {
+	Client   string `json:"client"`
+	User     string `json:"user"`
+	Database string `json:"database"`
+	PID      uint32 `json:"pid"`
+	Reason   string `json:"reason"`
+}
+
+// holds tracks the movable sessions of one listener, and the holds on their servers.
+type holds struct {
+	mu       sync.Mutex
+	sessions map[*movableConn]targetKey
+	active   map[targetKey]hold
+}
+
+type hold struct {
+	*session.Hold
+	cancel context.CancelFunc
+}
+
+func newHolds() *holds {
+	return &holds{sessions: map[*movableConn]targetKey{}, active: map[targetKey]hold{}}
+}
+
+// register records a session's server, and returns that server's hold, or nil.
+func (all *holds) register(c *movableConn, key targetKey) *session.Hold {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.sessions[c] = key
+	c.session.SetHold(all.active[key].Hold)
+	return all.active[key].Hold
+}
+
+func (all *holds) unregister(c *movableConn) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	delete(all.sessions, c)
+}
+
+func (all *holds) list(keep func(*movableConn, targetKey) bool) (found []*movableConn) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for c, key := range all.sessions {
+		if keep(c, key) {
+			found = append(found, c)
+		}
+	}
+	return found
+}
+
+// begin holds the sessions of a server, unless a switchover or restart holds them already.
+func (all *holds) begin(key targetKey, operation string, limit time.Duration) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if old := all.active[key]; old.Hold != nil && old.Operation != "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	h := hold{session.NewHold(ctx, operation), cancel}
+	all.replace(key, h)
+	context.AfterFunc(ctx, func() { all.releaseIf(key, func(current hold) bool { return current.Hold == h.Hold }) })
+}
+
+func (all *holds) releaseIf(key targetKey, isOver func(hold) bool) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if h, exists := all.active[key]; exists && isOver(h) {
+		all.replace(key, hold{})
+		delete(all.active, key)
+	}
+}
+
+// replace ends a server's hold, and gives its sessions the next one. The caller holds all.mu.
+func (all *holds) replace(key targetKey, next hold) {
+	if old, exists := all.active[key]; exists {
+		old.cancel()
+	}
+	all.active[key] = next
+	for c, at := range all.sessions {
+		if at == key {
+			c.session.SetHold(next.Hold)
+		}
+	}
+}
+
+// releaseRolledBack ends the holds of the servers that have remained the primary after their operation.
+func (all *holds) releaseRolledBack(targets []Target) {
+	for _, t := range targets {
+		all.releaseIf(t.key(), func(h hold) bool { return h.Operation != "" && h.Operation != t.Operation })
+	}
+}
+
+// survey counts the sessions of a server that have been busy for at least the given time, and those being probed.
+func (all *holds) survey(key targetKey, minBusy time.Duration) (r HoldResult, probing, total int) {
+	sessions := all.list(func(_ *movableConn, at targetKey) bool { return at == key })
+	for _, c := range sessions {
+		switch status := c.session.Status(); {
+		case status.Obstacle != "" && minBusy == 0:
+			r.Add(HoldResult{Unmovable: []UnmovableSession{c.describe(status.PID, status.Obstacle)}})
+		case status.BusyFor > minBusy && (status.IsHeld || minBusy > 0):
+			r.Add(HoldResult{Busy: 1, Unmovable: []UnmovableSession{c.describe(status.PID, session.BusyObstacle)}})
+		case status.IsHeld && status.Phase != session.Parked:
+			probing++
+		}
+	}
+	return r, probing, len(sessions)
+}
+
+// Hold carries out a request of the Raft leader, or of a dry run.
+func (p *Proxy) Hold(ctx context.Context, r HoldRequest) (HoldResult, error) {
+	for _, l := range p.listeners {
+		if l.Kind == Primary && r.Group == 0 || l.Kind == Worker && r.Group != 0 {
+			return l.hold(ctx, r)
+		}
+	}
+	return HoldResult{}, nil
+}
+
+func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, err error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	defer cancel()
+	t, err := l.balancer.awaitTarget(ctx, func(t Target) bool {
+		return t.Group == r.Group && t.Operation == r.Operation
+	})
+	if err != nil {
+		return result, errors.New("the proxy knows no such primary, or another operation is running")
+	}
+	isOwn := func(h hold) bool { return h.Operation == r.Operation }
+	switch r.Action {
+	case CountBusy:
+		result, _, _ = l.holds.survey(t.key(), attemptTime)
+		return result, nil
+	case Release:
+		l.holds.releaseIf(t.key(), isOwn)
+		return result, nil
+	case Inspect:
+		r.Limit = probeTime
+		defer l.holds.releaseIf(t.key(), isOwn)
+	case Park:
+	}
+	l.holds.begin(t.key(), r.Operation, r.Limit)
+	l.holds.releaseRolledBack(l.balancer.listTargets())
+	for began := time.Now(); ; {
+		result, probing, total := l.holds.survey(t.key(), 0)
+		isLate := time.Since(began) > attemptTime
+		isDone := probing == 0 && (result.Busy == 0 || isLate)
+		if isDone || !poll.Sleep(ctx, holdInterval*time.Duration(1+total/50)) {
+			result.Unlisted += probing + max(0, l.balancer.countSessions(t.key())-total)
+			return result, nil
+		}
+	}
+}
+
+// awaitTarget waits until a matching target is listed.
+func (r *balancer) awaitTarget(ctx context.Context, matches func(Target) bool) (Target, error) {
+	for {
+		r.mu.Lock()
+		targets, changed := r.targets, r.changed
+		r.mu.Unlock()
+		if i := slices.IndexFunc(targets, matches); i >= 0 {
+			return targets[i], nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return Target{}, ctx.Err()
+		}
+	}
+}
+
+func (r *balancer) countSessions(key targetKey) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.assignments[key])
+}

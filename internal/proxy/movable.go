@@ -1,0 +1,268 @@
+package proxy
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
+	"matriarch/internal/proxy/wire"
+)
+
+// movableConn is a client whose TLS ends at the proxy, so that its session can move. It implements session.Route.
+type movableConn struct {
+	*clientConn
+	usesTLS    bool
+	startup    startupParameters
+	session    *session.Session
+	credential *login.Credential
+	assigned   *assignment
+}
+
+// countingConn counts a client's bytes. It first returns the bytes that were read ahead.
+type countingConn struct {
+	net.Conn
+	in            io.Reader
+	read, written *atomic.Uint64
+}
+
+func (c countingConn) Read(p []byte) (int, error) {
+	n, err := c.in.Read(p)
+	c.read.Add(uint64(n))
+	return n, err
+}
+
+func (c countingConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	c.written.Add(uint64(n))
+	return n, err
+}
+
+// acceptTLS completes the handshake that the client has asked for, if any, and reads the packet that follows.
+func (c *movableConn) acceptTLS(certificates *Certificates) (err error) {
+	raw, isDirect := newRawConn(c.client), c.packet.packetKind == wantTLS
+	counted := countingConn{raw, raw, &c.l.count.toServer, &c.l.count.toClient}
+	if c.stream = counted; c.packet.packetKind == wantSession {
+		return nil
+	}
+	if isDirect {
+		counted.in = io.MultiReader(bytes.NewReader(c.packet.raw), raw)
+	} else if err := c.sendToClient([]byte{'S'}); err != nil {
+		return err
+	}
+	conn := tls.Server(counted, certificates.buildConfigForClients())
+	c.stream, c.usesTLS = conn, true
+	if c.packet, err = readPacket(conn); err != nil {
+		return err
+	}
+	if kind := c.packet.packetKind; kind != wantSession && kind != wantCancel ||
+		isDirect && conn.ConnectionState().NegotiatedProtocol != alpnProtocol {
+		return errMalformed
+	}
+	return nil
+}
+
+// run logs the client in, and relays its session.
+func (c *movableConn) run(certificates *Certificates) (err error) {
+	if c.startup, err = parseStartup(c.packet.raw); err != nil {
+		return c.countStartupFailure(err)
+	}
+	c.session = session.New(c.stream, c.startup.user, c.startup.database)
+	defer c.l.holds.unregister(c)
+	var server *login.Server
+	c.assigned, err = c.attach(func(s *assignment, waitDeadline time.Time) (err error) {
+		if server, err = c.tryServer(s, waitDeadline); err != nil {
+			c.l.holds.unregister(c)
+		}
+		return err
+	})
+	if err != nil {
+		return c.reportLoginFailure(err)
+	}
+	defer func() { c.assigned.release() }()
+	defer server.Close()
+	err = c.logIn(server, certificates)
+	defer c.credential.Clear()
+	if err != nil && !errors.Is(err, login.ErrOtherMethod) {
+		return c.reportLoginFailure(err)
+	}
+	c.l.count.active.Add(1)
+	defer c.l.count.active.Add(-1)
+	if err != nil || c.startup.isReplication {
+		c.l.holds.unregister(c)
+		return copyBothWays(c.assigned.ctx, c.stream, server)
+	}
+	err = c.session.Run(c.ctx, session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}, c)
+	if errors.Is(context.Cause(c.assigned.ctx), errRoleLost) {
+		c.l.count.roleLost.Add(1)
+	}
+	return err
+}
+
+// tryServer sends the startup packet to a server. If the server's sessions are held, it first waits for the outcome.
+func (c *movableConn) tryServer(s *assignment, waitDeadline time.Time) (*login.Server, error) {
+	ctx, cancel := context.WithDeadline(s.ctx, c.attemptDeadline(waitDeadline))
+	defer cancel()
+	if h := c.l.holds.register(c, s.key()); h != nil && h.Operation != "" {
+		c.l.holds.unregister(c)
+		select {
+		case <-h.Context.Done():
+		case <-ctx.Done():
+		}
+		return nil, errStopping
+	}
+	if c.l.source.Stopping(ctx, s.Target) {
+		return nil, errStopping
+	}
+	server, err := c.startLogin(ctx, s.Addr)
+	if refusal, isRefused := errors.AsType[login.Refusal](err); isRefused && !s.isTemporary(refusal.AsError().Code) {
+		err = fmt.Errorf("%w: %w", errClient, err)
+	}
+	return server, err
+}
+
+// startLogin connects to a server, with TLS exactly if the client uses it. The connection has the deadline of ctx.
+func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Server, error) {
+	var config *tls.Config
+	if c.usesTLS {
+		certificates := c.l.moveSource.Certificates(ctx)
+		if certificates == nil {
+			return nil, errors.New("the proxy no longer moves sessions")
+		}
+		config = certificates.buildConfigForServer(address)
+	}
+	tcp, err := c.l.connect(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	deadline, _ := ctx.Deadline()
+	_ = tcp.SetDeadline(deadline)
+	server, err := login.Start(newRawConn(tcp), config, c.packet.raw)
+	if err != nil {
+		_ = tcp.Close()
+	}
+	return server, err
+}
+
+func (c *movableConn) logIn(server *login.Server, certificates *Certificates) (err error) {
+	ctx, cancel := context.WithTimeout(c.assigned.ctx, c.l.StartupTimeout)
+	defer cancel()
+	_ = server.SetDeadline(time.Time{})
+	setDeadline(c.ctx, c.client, time.Time{})
+	defer context.AfterFunc(ctx, func() { _, _ = c.client.SetDeadline(expiredDeadline), server.Close() })()
+	client := login.Client{Conn: c.stream}
+	client.FindVerifier = func(salt string, matchesProof func(login.Verifier) bool) (login.Verifier, error) {
+		request := VerifierRequest{Node: c.assigned.Node, Role: []byte(c.startup.user), Salt: salt}
+		return c.l.verifiers.find(ctx, c.l.moveSource, request, matchesProof)
+	}
+	if c.usesTLS {
+		client.Certificate = certificates.server.Leaf
+	}
+	c.credential, err = client.LogIn(server)
+	return err
+}
+
+// reportLoginFailure sends the client PostgreSQL's own error if there is one, and returns err.
+func (c *movableConn) reportLoginFailure(err error) error {
+	setDeadline(c.ctx, c.client, time.Now().Add(lingerTime))
+	switch refusal, isRefused := errors.AsType[login.Refusal](err); {
+	case errors.Is(err, errNoServer):
+		c.l.count.addRefusal(RefusedNoServer)
+		_, _ = c.stream.Write(errorResponse(stateCannotConnectNow, err.Error(), noServerHint))
+	case isRefused:
+		_, _ = c.stream.Write(refusal.Message)
+	default:
+		_ = wire.Write(c.stream, wire.NewFatal(stateConnectionFailure, "the proxy could not complete the login", ""))
+	}
+	return err
+}
+
+// copyBothWays relays a session that cannot move, until either side or ctx ends.
+func copyBothWays(ctx context.Context, client, server net.Conn) error {
+	stop := func() { _, _ = client.SetDeadline(expiredDeadline), server.Close() }
+	defer context.AfterFunc(ctx, stop)()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		_, _ = io.Copy(server, client)
+		_ = server.SetReadDeadline(time.Now().Add(lingerTime))
+	}()
+	_, err := io.Copy(client, server)
+	stop()
+	<-ended
+	return err
+}
+
+func (c *movableConn) describe(pid uint32, reason string) UnmovableSession {
+	return UnmovableSession{c.clientAddr.String(), c.startup.user, c.startup.database, pid, reason}
+}
+
+// IsStopping implements session.Route.
+func (c *movableConn) IsStopping(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.l.ConnectTimeout)
+	defer cancel()
+	return c.assigned.ctx.Err() != nil || c.l.source.Stopping(ctx, c.assigned.Target)
+}
+
+// AwaitSuccessor implements session.Route.
+func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) error {
+	old := c.assigned
+	t, err := c.l.balancer.awaitTarget(ctx, func(t Target) bool {
+		return t.Group == old.Group && old.Epoch.Less(t.Epoch) && !t.Draining && !t.IsOpening
+	})
+	if err != nil {
+		return errors.New("there was no new primary in time")
+	}
+	if t.ResultOf != operation {
+		return errors.New("the switchover or restart has turned into a failover")
+	}
+	next, _ := c.l.balancer.assignExcept(c.ctx, func(other Target) bool { return other.key() != t.key() })
+	if next == nil {
+		return errRoleLost
+	}
+	old.release()
+	c.assigned = next
+	c.l.holds.register(c, next.key())
+	return nil
+}
+
+// LogIn implements session.Route.
+func (c *movableConn) LogIn(ctx context.Context) (session.Server, error) {
+	server, err := c.startLogin(ctx, c.assigned.Addr)
+	if err != nil {
+		return session.Server{}, err
+	}
+	if err = cmp.Or(c.credential.Repeat(server), server.SetDeadline(time.Time{})); err != nil {
+		_ = server.Close()
+	}
+	return session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}, err
+}
+
+// Cancel cancels the query of the movable session whose client has this process ID and secret key. It reports whether
+// there is such a session.
+func (p *Proxy) Cancel(ctx context.Context, key []byte) (isFound bool) {
+	for _, l := range p.listeners {
+		isFound = isFound || l.cancelMovable(ctx, key)
+	}
+	return isFound
+}
+
+func (l *listener) cancelMovable(ctx context.Context, key []byte) (isFound bool) {
+	found := l.holds.list(func(c *movableConn, _ targetKey) bool { return c.session.HasCancelKey(key) })
+	for _, c := range found {
+		c.session.Cancel(func(address string, key []byte) {
+			header := binary.BigEndian.AppendUint32(nil, uint32(packetHeaderLen+len(key)))
+			l.sendCancel(ctx, address, append(binary.BigEndian.AppendUint32(header, codeCancel), key...))
+		})
+	}
+	return len(found) > 0
+}

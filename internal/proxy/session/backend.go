@@ -1,0 +1,158 @@
+package session
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"matriarch/internal/proxy/wire"
+)
+
+const (
+	// maxStateSize limits what the proxy reads from a backend in one batch, in bytes.
+	maxStateSize = 8 << 20
+	// ownStatement is the name of the proxy's statement. A simple query would destroy the client's unnamed statement.
+	ownStatement = "matriarch proxy"
+)
+
+// obstacle is a reason why a session cannot move. After any other error, the session cannot even continue.
+type obstacle string
+
+func (o obstacle) Error() string { return string(o) }
+
+// backend sends the proxy's own requests to an idle backend.
+type backend struct {
+	in  io.Reader
+	out io.Writer
+	// onAsync receives the ParameterStatus, BackendKeyData and NotificationResponse messages.
+	onAsync func(wire.Message) error
+}
+
+// request is a series of messages that ends with a Sync.
+type request []pgproto3.Message
+
+// response is what the server sends for one request.
+type response struct {
+	rows           [][]string // A NULL is an empty string.
+	parameterTypes []uint32
+	columns        []byte // the RowDescription or NoData message
+	err            *pgconn.PgError
+}
+
+func newQuery(sql string, args ...string) request {
+	bind := &pgproto3.Bind{PreparedStatement: ownStatement}
+	for _, arg := range args {
+		bind.Parameters = append(bind.Parameters, []byte(arg))
+	}
+	return request{closeOwnStatement, &pgproto3.Parse{Name: ownStatement, Query: sql}, bind, &pgproto3.Execute{}}
+}
+
+var closeOwnStatement = &pgproto3.Close{ObjectType: 'S', Name: ownStatement}
+
+// run sends the requests as a pipeline, and returns their responses.
+func (b backend) run(requests ...request) ([]response, error) {
+	messages := []pgproto3.Message{closeOwnStatement}
+	for _, r := range requests {
+		messages = append(append(messages, r...), &pgproto3.Sync{})
+	}
+	written := make(chan error, 1)
+	go func() { written <- wire.Write(b.out, append(messages, closeOwnStatement, &pgproto3.Sync{})...) }()
+	if err := b.awaitCloseComplete(); err != nil {
+		return nil, err
+	}
+	responses, budget := make([]response, len(requests)+1), maxStateSize
+	for i := range responses {
+		if err := b.readResponse(&responses[i], &budget); err != nil {
+			return nil, err
+		}
+	}
+	if err := <-written; err != nil || budget < 0 {
+		return nil, cmp.Or(err, error(obstacle(fmt.Sprintf("its state exceeds %d MB", maxStateSize>>20))))
+	}
+	return responses[:len(requests)], nil
+}
+
+// awaitCloseComplete verifies that the backend was idle: its next answer must be to the proxy's first message.
+func (b backend) awaitCloseComplete() error {
+	m, err := b.readAnswer()
+	if err == nil && m.Type() != '3' {
+		return errors.New("the server was still answering the client")
+	}
+	return err
+}
+
+// readAnswer returns the next message that is not asynchronous. A fatal ErrorResponse becomes an error.
+func (b backend) readAnswer() (wire.Message, error) {
+	for {
+		m, err := wire.Read(b.in, maxStateSize)
+		if err != nil {
+			return nil, err
+		}
+		switch m.Type() {
+		case 'N':
+		case 'S', 'K', 'A':
+			if err := b.onAsync(m); err != nil {
+				return nil, err
+			}
+		default:
+			if m.Type() == 'E' && m.AsError().SeverityUnlocalized != "ERROR" {
+				return nil, m.AsError()
+			}
+			return m, nil
+		}
+	}
+}
+
+// readResponse reads up to a ReadyForQuery. It discards the messages once the budget, in bytes, is negative.
+func (b backend) readResponse(r *response, budget *int) error {
+	for {
+		m, err := b.readAnswer()
+		if err != nil || m.Type() == 'Z' {
+			return err
+		}
+		if *budget -= len(m); *budget < 0 {
+			continue
+		}
+		switch m.Type() {
+		case 'E':
+			r.err = m.AsError()
+		case 'T', 'n':
+			r.columns = m
+		case 't':
+			var description pgproto3.ParameterDescription
+			err = description.Decode(m.Body())
+			r.parameterTypes = description.ParameterOIDs
+		case 'D':
+			var row pgproto3.DataRow
+			err = row.Decode(m.Body())
+			values := make([]string, rowWidth)
+			for i := range min(rowWidth, len(row.Values)) {
+				values[i] = string(row.Values[i])
+			}
+			r.rows = append(r.rows, values)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// rowWidth is the highest number of columns in the proxy's queries.
+const rowWidth = 3
+
+// query runs one statement. If the statement fails, the error is an obstacle that names only the SQLSTATE, because
+// operators see it and the message may contain data.
+func (b backend) query(sql string, args ...string) ([][]string, error) {
+	responses, err := b.run(newQuery(sql, args...))
+	if err != nil {
+		return nil, err
+	}
+	if failure := responses[0].err; failure != nil {
+		return nil, obstacle("reading its state failed with SQLSTATE " + failure.Code)
+	}
+	return responses[0].rows, nil
+}

@@ -1,0 +1,64 @@
+package session
+
+// progress follows the message types of both directions, in order to know when a session is idle. Where the protocol
+// is ambiguous, it errs toward a busy session.
+type progress struct {
+	unanswered      int  // requests that will get a ReadyForQuery
+	isInBatch       bool // Messages of the extended protocol have not been followed by a Sync.
+	isInTransaction bool
+
+	isCopyingIn bool
+	// lastWasExecute and syncsAfterExecute find the Sync that libpq sends before it knows of a COPY. The server ignores
+	// it.
+	lastWasExecute    bool
+	syncsAfterExecute int
+
+	unconfirmedParses int
+	// isUnnamedNew means that the unnamed statement was replaced since the server last answered everything.
+	isUnnamedNew bool
+	// isUnnamedInDoubt means that the server may have skipped that Parse after an error.
+	isUnnamedInDoubt bool
+}
+
+func (p *progress) isIdle() bool { return p.unanswered == 0 && !p.isInBatch && !p.isInTransaction }
+
+// mayDelay reports whether a client's message can wait without keeping the session from becoming idle.
+func (p *progress) mayDelay(messageType byte) bool {
+	if p.isInBatch || p.unanswered == 0 {
+		return p.isIdle()
+	}
+	continuesCopy := messageType == 'd' || messageType == 'c' || messageType == 'f' || messageType == 'H' ||
+		messageType == 'S'
+	return !continuesCopy
+}
+
+func (p *progress) onClientMessage(messageType byte) {
+	switch messageType {
+	case 'Q', 'F': // Query, FunctionCall
+		p.unanswered, p.isInBatch, p.lastWasExecute = p.unanswered+1, false, false
+	case 'S': // Sync
+		p.unanswered, p.isInBatch, p.syncsAfterExecute = p.unanswered+1, false, p.syncsAfterExecute+1
+	case 'E': // Execute
+		p.isInBatch, p.lastWasExecute, p.syncsAfterExecute = true, true, 0
+	case 'P': // Parse
+		p.isInBatch, p.unconfirmedParses = true, p.unconfirmedParses+1
+	case 'c', 'f': // CopyDone, CopyFail
+		if p.isCopyingIn && p.lastWasExecute {
+			p.unanswered, p.isInBatch = max(0, p.unanswered-p.syncsAfterExecute), true
+		}
+		p.isCopyingIn = false
+	case 'd', 'H': // CopyData, Flush
+	default:
+		p.isInBatch = true
+	}
+}
+
+func (p *progress) onReadyForQuery(status byte) {
+	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
+	if p.unanswered == 0 && !p.isInBatch {
+		if p.isUnnamedNew {
+			p.isUnnamedInDoubt = p.unconfirmedParses != 0
+		}
+		p.unconfirmedParses, p.isUnnamedNew = 0, false
+	}
+}

@@ -1,0 +1,298 @@
+package session
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"matriarch/internal/poll"
+	"matriarch/internal/proxy/wire"
+)
+
+const (
+	bufferSize = 16 << 10
+	// maxExaminedSize is how much of a client's message is in memory at a time.
+	maxExaminedSize = 256 << 10
+	// farewellTimeout is how long a client may take to receive the last messages.
+	farewellTimeout = time.Second
+
+	stateAdminShutdown = "57P01"
+)
+
+// Server is a connection to PostgreSQL that has just sent AuthenticationOk.
+type Server struct {
+	net.Conn
+	Address string
+	// Lifetime ends when the server loses its role, or the proxy stops.
+	Lifetime context.Context
+}
+
+// Route connects a session to the primaries of one group.
+type Route interface {
+	// IsStopping reports whether the current server has been ordered to stop.
+	IsStopping(ctx context.Context) bool
+	// AwaitSuccessor waits for the primary that results from the given switchover or restart.
+	AwaitSuccessor(ctx context.Context, operation string) error
+	// LogIn repeats the client's login on that primary.
+	LogIn(ctx context.Context) (Server, error)
+}
+
+// Session is a client's session. One goroutine forwards the client's messages. The other forwards the server's, and
+// does all the work of a parked session.
+type Session struct {
+	client         net.Conn
+	user, database string
+	requests       requests
+	toServer       *bufio.Writer
+	toClient       *bufio.Writer
+	fromServer     *bufio.Reader
+
+	// Only the server's goroutine uses these fields.
+	isAwaitingHeader    bool
+	isFarewellPointless bool // The client has received a fatal error, or half of a message.
+	stopWatching        func() bool
+
+	clientIsWaiting poll.Signal
+	isHeld          atomic.Bool // saves the lock while hold is nil
+
+	mu                   sync.Mutex
+	changed              *sync.Cond
+	server               Server
+	clientKey, serverKey []byte // the cancel keys of the first and the current backend
+	progress             progress
+	busySince            time.Time
+	isSending            bool  // Part of what the client has sent may not have reached the server.
+	hasDelayedMessage    bool  // A message of the client waits.
+	cancels              int   // cancel requests that are on their way
+	hold                 *Hold // nil once the hold has let the session go
+	lastHold             *Hold // the argument of SetHold
+	parkedBy             *Hold
+	phase                Phase
+	obstacle             string // from the last hold
+	hasEnded             bool
+}
+
+// New returns a session that is busy with its login.
+func New(client net.Conn, user, database string) *Session {
+	s := &Session{
+		client: client, user: user, database: database, busySince: time.Now(), progress: progress{unanswered: 1},
+		clientIsWaiting: poll.NewSignal(),
+	}
+	s.changed = sync.NewCond(&s.mu)
+	return s
+}
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
+
+// Run relays the session until it ends, and closes the server's connection. The caller closes the client's.
+func (s *Session) Run(ctx context.Context, first Server, route Route) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s.toClient, s.toServer = bufio.NewWriterSize(s.client, bufferSize), bufio.NewWriterSize(nil, bufferSize)
+	s.useServer(first)
+	var forwarding sync.WaitGroup
+	forwarding.Go(func() {
+		defer func() {
+			// Malformed input ends only this session. After a failed write, the server's last message is still to be
+			// read.
+			if recover() != nil || !s.isSending || s.toServer.Flush() == nil {
+				cancel()
+				s.update(func() { s.hasEnded = true })
+			}
+		}()
+		_ = s.forwardRequests()
+	})
+	defer func() {
+		s.update(func() { s.hasEnded = true })
+		s.stopWatching()
+		_, _ = s.server.Close(), s.client.SetReadDeadline(time.Now())
+		forwarding.Wait()
+	}()
+	err = s.forwardResponses(ctx, route)
+	s.sendFarewell(err)
+	return err
+}
+
+// useServer makes the session use a connection, and closes the former one. The client's goroutine must be waiting.
+func (s *Session) useServer(server Server) {
+	if s.stopWatching != nil {
+		s.stopWatching()
+		_ = s.server.Close()
+	}
+	s.update(func() { s.server = server })
+	s.toServer.Reset(server)
+	s.fromServer = bufio.NewReaderSize(readerFunc(s.readServer), bufferSize)
+	s.stopWatching = context.AfterFunc(server.Lifetime, func() {
+		s.update(func() {
+			if s.phase < Parked && s.server.Conn == server.Conn { // The client may have stopped reading.
+				_ = s.client.SetWriteDeadline(time.Now().Add(farewellTimeout))
+			}
+		})
+		_ = server.Close()
+	})
+}
+
+// update changes the session under its lock, and wakes both goroutines.
+func (s *Session) update(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+	s.wake()
+}
+
+// wake lets both goroutines look at the session again. The caller holds s.mu.
+func (s *Session) wake() {
+	s.changed.Broadcast()
+	if s.server.Conn != nil {
+		_ = s.server.SetReadDeadline(time.Unix(1, 0))
+	}
+}
+
+// errWoken interrupts the wait for the server's next message.
+var errWoken = errors.New("the session has changed")
+
+// readServer flushes the client's buffer before it waits for the server.
+func (s *Session) readServer(p []byte) (int, error) {
+	if err := s.toClient.Flush(); err != nil {
+		return 0, err
+	}
+	for {
+		n, err := s.server.Read(p)
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return n, err
+		}
+		s.mu.Lock()
+		_ = s.server.SetReadDeadline(time.Time{})
+		hasEnded := s.hasEnded
+		s.mu.Unlock()
+		switch {
+		case hasEnded:
+			return n, io.EOF
+		case s.isAwaitingHeader:
+			return n, errWoken
+		case n > 0:
+			return n, nil
+		}
+	}
+}
+
+func (s *Session) peekServerHeader() ([]byte, error) {
+	s.isAwaitingHeader = true
+	defer func() { s.isAwaitingHeader = false }()
+	return s.fromServer.Peek(wire.HeaderSize)
+}
+
+func (s *Session) forwardResponses(ctx context.Context, route Route) error {
+	for {
+		if hold := s.tryPark(); hold != nil {
+			if err := s.waitOutHold(ctx, hold, route); err != nil {
+				return err
+			}
+			continue
+		}
+		header, err := s.peekServerHeader()
+		if err == nil {
+			err = s.forwardResponse(header)
+		}
+		if err != nil && !errors.Is(err, errWoken) {
+			return err
+		}
+	}
+}
+
+// forwardResponse forwards the server's message that begins with the given header.
+func (s *Session) forwardResponse(header []byte) error {
+	messageType := header[0]
+	size, err := wire.ParseSize(header)
+	if err != nil {
+		return err
+	}
+	if messageType == 'Z' || messageType == '1' || messageType == 'G' || messageType == 'K' || messageType == 'E' {
+		m, err := s.fromServer.Peek(min(size, bufferSize))
+		if err == nil {
+			err = s.recordResponse(m)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if err = copyBytes(s.toClient, s.fromServer, size); err != nil {
+		s.isFarewellPointless = true
+	}
+	return err
+}
+
+// recordResponse returns an error for a shutdown's message if the client should get the session's obstacle instead.
+func (s *Session) recordResponse(m wire.Message) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch m.Type() {
+	case 'Z':
+		s.progress.onReadyForQuery(m[len(m)-1])
+		if s.changed.Broadcast(); !s.progress.isInTransaction && !s.progress.isIdle() { // A pipeline makes progress.
+			s.busySince = time.Now()
+		}
+	case '1':
+		s.progress.unconfirmedParses--
+	case 'G':
+		s.progress.isCopyingIn = true
+	case 'K':
+		s.clientKey, s.serverKey = slices.Clone(m.Body()), slices.Clone(m.Body())
+	case 'E':
+		failure := m.AsError()
+		if failure.Code == stateAdminShutdown && failure.SeverityUnlocalized == "FATAL" && s.isInSwitchover() {
+			return failure
+		}
+		s.isFarewellPointless = failure.SeverityUnlocalized == "FATAL"
+	}
+	return nil
+}
+
+// sendFarewell explains to the client why the proxy ends its session. After a crash of the server it sends nothing.
+func (s *Session) sendFarewell(cause error) {
+	s.mu.Lock()
+	var detail string
+	switch {
+	case s.isFarewellPointless:
+	case s.phase != Running:
+		detail = fmt.Sprintf("The session could not move to the new primary: %v.", cause)
+	case s.isInSwitchover():
+		detail = "The session could not move to the new primary: " + cmp.Or(s.obstacle, BusyObstacle) + "."
+	case s.server.Lifetime.Err() != nil && s.progress.unanswered == 0:
+		detail = "The server is no longer the primary, or the proxy is shutting down."
+	}
+	s.mu.Unlock()
+	_ = s.client.SetWriteDeadline(time.Now().Add(farewellTimeout))
+	if detail != "" {
+		_ = wire.Write(s.toClient,
+			wire.NewFatal(stateAdminShutdown, "terminating connection due to administrator command", detail))
+	}
+	_ = s.toClient.Flush()
+}
+
+// copyBytes copies the next size bytes.
+func copyBytes(to *bufio.Writer, from *bufio.Reader, size int) error {
+	for size > 0 {
+		part, err := from.Peek(max(1, min(size, from.Buffered())))
+		if err == nil {
+			_, err = to.Write(part)
+		}
+		if err != nil {
+			return err
+		}
+		discarded, _ := from.Discard(len(part))
+		size -= discarded
+	}
+	return nil
+}

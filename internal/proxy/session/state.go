@@ -1,0 +1,203 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+)
+
+// qualify makes SQL independent of the session's search_path. It expands "@" to the schema pg_catalog, and "[=]" to
+// that schema's operator.
+var qualify = strings.NewReplacer("@", "pg_catalog.", "[=]", "OPERATOR(pg_catalog.=)", "[>]", "OPERATOR(pg_catalog.>)",
+	"[~]", "OPERATOR(pg_catalog.~*)").Replace
+
+// settingsSQL returns rows of a kind, a name and a value. Its argument lists the names that pg_settings may hide.
+var settingsSQL = qualify(`WITH listed AS (SELECT name, setting, source FROM @pg_settings)
+SELECT CASE WHEN source [=] 'session' THEN 'set' ELSE 'inherited' END, name, setting FROM listed
+	WHERE source [=] ANY ('{session,client,user,database,"database user",global}')
+	AND NOT name [=] ANY ('{transaction_isolation,transaction_read_only,transaction_deferrable}')
+UNION ALL SELECT 'hidden', n, @current_setting(n, true) FROM @unnest(@string_to_array($1, ' ')) n
+	WHERE @current_setting(n, true) IS NOT NULL AND NOT n [=] ANY (SELECT @lower(name) FROM listed)`)
+
+// stateSQL adds the prepared statements and the obstacles.
+var stateSQL = settingsSQL + qualify(`
+UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, statement FROM @pg_prepared_statement()
+UNION ALL SELECT 'obstacle', 'it has temporary objects', '' WHERE @pg_my_temp_schema() [>] 0 AND EXISTS (
+	SELECT FROM @pg_depend WHERE refclassid [=] '@pg_namespace'::@regclass AND refobjid [=] @pg_my_temp_schema())
+UNION ALL SELECT 'obstacle', 'it holds an advisory lock', ''
+	WHERE EXISTS (SELECT FROM @pg_lock_status() WHERE locktype [=] 'advisory' AND pid [=] @pg_backend_pid())
+UNION ALL SELECT 'obstacle', 'it has a cursor WITH HOLD', '' WHERE EXISTS (SELECT FROM @pg_cursor() WHERE is_holdable)
+UNION ALL SELECT 'obstacle', 'it uses LISTEN', '' WHERE EXISTS (SELECT FROM @pg_listening_channels())`)
+
+// definitionsSQL returns the catalog, the OID and the text of the database's objects that may set a parameter. The
+// numbers are the OIDs of current_setting and set_config, and the last OID that initdb assigns.
+var definitionsSQL = qualify(strings.ReplaceAll(`
+SELECT 'pg_proc', oid, prosrc FROM @pg_proc WHERE oid [>] 16383 AND prosrc [~] 'set(_config|ting|[[:>:]])'
+UNION ALL SELECT 'pg_proc', oid, @pg_get_function_sqlbody(oid) FROM @pg_proc WHERE oid [>] 16383 AND prosqlbody CALLS
+UNION ALL SELECT 'pg_policy', oid, @concat(@pg_get_expr(polqual, polrelid), @pg_get_expr(polwithcheck, polrelid))
+	FROM @pg_policy WHERE polqual CALLS OR polwithcheck CALLS
+UNION ALL SELECT 'pg_rewrite', oid, @pg_get_ruledef(oid) FROM @pg_rewrite WHERE oid [>] 16383 AND ev_action CALLS
+UNION ALL SELECT 'pg_attrdef', oid, @pg_get_expr(adbin, adrelid) FROM @pg_attrdef WHERE adbin CALLS
+UNION ALL SELECT 'pg_constraint', oid, @pg_get_constraintdef(oid) FROM @pg_constraint WHERE conbin CALLS
+UNION ALL SELECT 'pg_trigger', oid, @pg_get_triggerdef(oid) FROM @pg_trigger WHERE tgqual CALLS`,
+	" CALLS", `::@text [~] ':funcid (2077|2078|3294) '`))
+
+// state is everything that moves with a session.
+type state struct {
+	hiddenNames string // the argument of settingsSQL
+	settings    []setting
+	statements  []statement
+}
+
+type setting struct{ kind, name, value string }
+
+type statement struct {
+	name, sql string
+	isFromSQL bool
+	described response
+}
+
+// readDatabaseNames returns the names of the parameters that the database's functions and expressions use.
+func readDatabaseNames(b backend) ([]string, error) {
+	rows, err := b.query(definitionsSQL)
+	var names parameterNames
+	for _, row := range rows {
+		if names.scanUnbound([]byte(row[2])); names.isIncomplete {
+			return nil,
+				obstacle(fmt.Sprintf("object %s in %s may set a parameter with a computed name", row[1], row[0]))
+		}
+	}
+	return slices.Collect(maps.Keys(names.known)), err
+}
+
+// singlePrepare matches a query string that has nothing but one PREPARE. PostgreSQL records the whole string.
+var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
+
+// readState reads the state of an idle session.
+func readState(b backend, r *requests, databaseNames []string, isUnnamedInDoubt bool) (s state, _ error) {
+	if r.names.isIncomplete {
+		return s, obstacle("it may have set a parameter with a computed name")
+	}
+	names := slices.AppendSeq(append([]string{"session_authorization", "role"}, databaseNames...),
+		maps.Keys(r.names.known))
+	slices.Sort(names)
+	s.hiddenNames = strings.Join(slices.Compact(names), " ")
+	rows, err := b.query(stateSQL, s.hiddenNames)
+	if err != nil {
+		return s, err
+	}
+	for _, row := range rows {
+		switch kind, name, text := row[0], row[1], row[2]; {
+		case kind == "obstacle":
+			return s, obstacle(name)
+		case kind == "prepare" && !singlePrepare.MatchString(text):
+			return s, obstacle("it sent a PREPARE together with other SQL")
+		case kind != "prepare" && kind != "parse":
+			s.settings = append(s.settings, setting{kind, name, text})
+		case name != ownStatement:
+			s.statements = append(s.statements, statement{name: name, sql: text, isFromSQL: kind == "prepare"})
+		}
+	}
+	if r.hasUnnamed {
+		s.statements = append(s.statements, statement{sql: string(r.unnamed)})
+	}
+	err = s.describeStatements(b, isUnnamedInDoubt || r.isUnnamedTooLong)
+	return s, err
+}
+
+// describeStatements records the types of each statement, and omits the statements that no longer work.
+func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
+	var requests []request
+	for _, st := range s.statements {
+		requests = append(requests, request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}})
+	}
+	responses, err := b.run(requests...)
+	for i, r := range responses {
+		if s.statements[i].described = r; r.err != nil && !isBrokenStatement(r.err) {
+			return obstacle("describing a prepared statement failed with SQLSTATE " + r.err.Code)
+		}
+		if r.err == nil && s.statements[i].name == "" && isUnnamedUnknown {
+			return obstacle("its unnamed statement is too long, or followed an error")
+		}
+	}
+	s.statements = slices.DeleteFunc(s.statements, func(st statement) bool { return st.described.err != nil })
+	return err
+}
+
+// isBrokenStatement reports whether an error means that a statement does not exist, or no longer fits the schema. The
+// client gets an error for its next use, with or without a move.
+func isBrokenStatement(err *pgconn.PgError) bool {
+	return slices.Contains([]string{"26000", "0A000", "3F000", "42P01", "42703", "42704", "42804", "42883"}, err.Code)
+}
+
+var (
+	setSQL = qualify("SELECT @set_config($1, $2, false)")
+	// setIfDifferentSQL needs no privilege for a value that the session has merely inherited.
+	setIfDifferentSQL = setSQL + qualify(" WHERE (@current_setting($1, true) [=] $2) IS NOT TRUE")
+)
+
+// restoreOrder puts the encoding of the other values first, and gives up the login role's privileges last.
+var restoreOrder = map[string]int{"client_encoding": -1, "session_authorization": 1, "role": 2}
+
+// restore gives a new backend the state, and verifies the result.
+func (s state) restore(b backend) error {
+	slices.SortStableFunc(s.settings, func(a, b setting) int {
+		return cmp.Compare(restoreOrder[a.name], restoreOrder[b.name])
+	})
+	var requests []request
+	wanted := map[string]string{}
+	for _, p := range s.settings {
+		if wanted[p.name] = p.value; p.kind == "set" {
+			requests = append(requests, newQuery(setSQL, p.name, p.value))
+		} else if p.kind == "hidden" {
+			requests = append(requests, newQuery(setIfDifferentSQL, p.name, p.value))
+		}
+	}
+	responses, err := b.run(append(requests, newQuery(settingsSQL, s.hiddenNames))...)
+	if err != nil {
+		return err
+	}
+	for _, r := range responses {
+		if r.err != nil {
+			return fmt.Errorf("a parameter could not be restored: %w", r.err)
+		}
+	}
+	restored := map[string]string{}
+	for _, row := range responses[len(requests)].rows {
+		restored[row[1]] = row[2]
+	}
+	if !maps.Equal(wanted, restored) {
+		return obstacle("the parameters of its role or database have changed since its login")
+	}
+	return s.restoreStatements(b)
+}
+
+func (s state) restoreStatements(b backend) error {
+	var requests []request
+	for _, st := range s.statements {
+		prepare := request{&pgproto3.Parse{Name: st.name, Query: st.sql, ParameterOIDs: st.described.parameterTypes}}
+		if st.isFromSQL {
+			prepare = newQuery(st.sql)
+		}
+		requests = append(requests, append(prepare, &pgproto3.Describe{ObjectType: 'S', Name: st.name}))
+	}
+	responses, err := b.run(requests...)
+	for i, r := range responses {
+		switch before := s.statements[i].described; {
+		// Describe did not reveal on the old server that a statement without a result was broken.
+		case r.err != nil && isBrokenStatement(r.err) && bytes.HasPrefix(before.columns, []byte("n")):
+		case r.err != nil:
+			return fmt.Errorf("a prepared statement could not be restored: %w", r.err)
+		case !bytes.Equal(r.columns, before.columns) || !slices.Equal(r.parameterTypes, before.parameterTypes):
+			return obstacle("the types of a prepared statement have changed")
+		}
+	}
+	return err
+}

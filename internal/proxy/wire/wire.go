@@ -1,0 +1,81 @@
+// Package wire reads and writes the framed messages of PostgreSQL's protocol, with bounded memory.
+package wire
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+)
+
+// HeaderSize is the number of bytes of a message's type and length.
+const HeaderSize = 5
+
+// ErrMalformed means that a peer has violated the protocol.
+var ErrMalformed = errors.New("malformed protocol message")
+
+// Message is a whole message, including its header.
+type Message []byte
+
+// Type returns the byte that names the message.
+func (m Message) Type() byte { return m[0] }
+
+// Body returns the bytes after the header.
+func (m Message) Body() []byte { return m[HeaderSize:] }
+
+// AsError decodes an ErrorResponse.
+func (m Message) AsError() *pgconn.PgError {
+	var response pgproto3.ErrorResponse
+	_ = response.Decode(m.Body()) // The fields of a malformed message stay empty.
+	return pgconn.ErrorResponseToPgError(&response)
+}
+
+// ParseSize returns the size of a whole message, given its header.
+func ParseSize(header []byte) (int, error) {
+	length := binary.BigEndian.Uint32(header[1:])
+	if length < 4 || length >= math.MaxInt32 {
+		return 0, fmt.Errorf("%w: type %q has length %d", ErrMalformed, header[0], length)
+	}
+	return int(length) + 1, nil
+}
+
+// Read reads one message of at most maxSize bytes, and nothing beyond it.
+func Read(r io.Reader, maxSize int) (Message, error) {
+	m := make(Message, HeaderSize)
+	if _, err := io.ReadFull(r, m); err != nil {
+		return nil, err
+	}
+	size, err := ParseSize(m)
+	if err != nil {
+		return nil, err
+	}
+	if size > maxSize {
+		return nil, fmt.Errorf("%w: type %q has more than %d bytes", ErrMalformed, m[0], maxSize)
+	}
+	m = append(m, make([]byte, size-HeaderSize)...)
+	_, err = io.ReadFull(r, m.Body())
+	return m, err
+}
+
+// Write sends messages with one write.
+func Write(w io.Writer, messages ...pgproto3.Message) (err error) {
+	var encoded []byte
+	for _, m := range messages {
+		if encoded, err = m.Encode(encoded); err != nil {
+			return err
+		}
+	}
+	_, err = w.Write(encoded)
+	return err
+}
+
+// NewFatal returns the error message that ends a session.
+func NewFatal(sqlState, text, detail string) *pgproto3.ErrorResponse {
+	return &pgproto3.ErrorResponse{
+		Severity: "FATAL", SeverityUnlocalized: "FATAL", Code: sqlState, Message: text, Detail: detail,
+	}
+}
