@@ -53,7 +53,11 @@ func TestCancelRequestsAreBoundedPerServer(t *testing.T) {
 		p.refreshTargets()
 		var wg sync.WaitGroup
 		for range 100 {
-			wg.Go(func() { _ = (&clientConn{l: p.listeners[0], ctx: t.Context()}).forwardCancel() })
+			wg.Go(func() {
+				_ = (&clientConn{
+					packet: packet{raw: make([]byte, minCancelLen)}, l: p.listeners[0], ctx: t.Context(),
+				}).forwardCancel()
+			})
 		}
 		synctest.Wait()
 		if dialing.Load() != 2*32 {

@@ -99,7 +99,7 @@ func (c *movableConn) run(certificates *Certificates) (err error) {
 	defer c.l.count.active.Add(-1)
 	if err != nil || c.startup.isReplication {
 		c.l.holds.unregister(c)
-		return copyBothWays(c.assigned.ctx, c.stream, server)
+		return relayUnmovable(c.assigned.ctx, c.stream, server)
 	}
 	err = c.session.Run(c.ctx, session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}, c)
 	if errors.Is(context.Cause(c.assigned.ctx), errRoleLost) {
@@ -186,8 +186,8 @@ func (c *movableConn) reportLoginFailure(err error) error {
 	return err
 }
 
-// copyBothWays relays a session that cannot move, until either side or ctx ends.
-func copyBothWays(ctx context.Context, client, server net.Conn) error {
+// relayUnmovable relays a session that cannot move, until either side or ctx ends.
+func relayUnmovable(ctx context.Context, client, server net.Conn) error {
 	stop := func() { _, _ = client.SetDeadline(expiredDeadline), server.Close() }
 	defer context.AfterFunc(ctx, stop)()
 	ended := make(chan struct{})

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/jackc/pgx/v5/pgproto3"
 )
 
 func TestReadPacket(t *testing.T) {
@@ -85,6 +87,20 @@ func FuzzReadAnswer(f *testing.F) {
 		a, err := readResponse(r)
 		if used := len(in) - r.Len(); err == nil && !bytes.Equal(a.raw, in[:used]) {
 			t.Errorf("read %d bytes, kept %d: the client would miss some", used, len(a.raw))
+		}
+	})
+}
+
+// FuzzParseStartup checks that the proxy reads the same role as pgproto3 does.
+func FuzzParseStartup(f *testing.F) {
+	f.Add("user\x00a\x00database\x00b\x00user\x00c\x00\x00")
+	f.Fuzz(func(t *testing.T, parameters string) {
+		raw := []byte("\x00\x00\x00\x00\x00\x03\x00\x00" + parameters)
+		var m pgproto3.StartupMessage
+		if p, err := parseStartup(raw); m.Decode(raw[4:]) == nil {
+			if user := m.Parameters["user"]; err != nil || p.user != user[:min(len(user), 63)] {
+				t.Errorf("got %+v and %v, want %q", p, err, user)
+			}
 		}
 	})
 }

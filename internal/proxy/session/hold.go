@@ -62,18 +62,19 @@ type sharedNames struct {
 
 // Status is a snapshot of a session during a hold.
 type Status struct {
-	Phase    Phase
-	IsHeld   bool          // The hold has not let the session go.
-	BusyFor  time.Duration // 0 if the session is idle
-	Obstacle string
-	PID      uint32 // of the current backend
+	Phase           Phase
+	IsHeld          bool          // The hold has not let the session go.
+	BusyFor         time.Duration // 0 if the session is idle
+	Obstacle        string
+	IsClientWaiting bool   // The hold delays a message of the client.
+	PID             uint32 // of the current backend
 }
 
 // Status returns the session's status.
 func (s *Session) Status() Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	status := Status{Phase: s.phase, IsHeld: s.hold != nil, Obstacle: s.obstacle}
+	status := Status{Phase: s.phase, IsHeld: s.hold != nil, Obstacle: s.obstacle, IsClientWaiting: s.hasDelayedMessage}
 	if s.phase == Parked && s.parkedBy != s.hold { // The session is about to leave an earlier hold.
 		status.Phase = Probing
 	}

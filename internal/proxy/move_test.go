@@ -1,0 +1,307 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+)
+
+const stateSchema = `CREATE ROLE other ROLE app; CREATE ROLE trusted LOGIN;
+CREATE TABLE documents AS SELECT unnest('{a,b,b}'::text[]) AS tenant;
+ALTER TABLE documents ENABLE ROW LEVEL SECURITY;
+CREATE POLICY own ON documents USING (tenant = current_setting('app.tenant', true));
+CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql AS $$SELECT set_config('app.tenant', t, false)$$;
+CREATE FUNCTION take_lock() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(7)';
+CREATE TABLE log (id int GENERATED ALWAYS AS IDENTITY, note text); GRANT ALL ON log_id_seq TO app;`
+
+// stateCases has the statements that give a session its state, separated by " | ", and a query for after the move.
+var stateCases = []struct{ options, before, after, want string }{
+	{"channel_binding=require", "SET work_mem = '7MB'", "SHOW work_mem", "7MB"},
+	{"sslmode=disable", "SET search_path = a, \"B c\"", "SHOW search_path", `a, "B c"`},
+	{"sslnegotiation=direct", "SET ROLE other", "SELECT session_user || current_user", "appother"},
+	{"max_protocol_version=3.2", "SET TIME ZONE 'Asia/Tokyo'", "SHOW timezone", "Asia/Tokyo"},
+	{"user=trusted", "SET default_transaction_read_only = on", "SHOW transaction_read_only", "on"},
+	{"user=postgres", "SET log_statement = ddl | SET SESSION AUTHORIZATION app | SET ROLE other",
+		"SELECT session_user || current_user || current_setting('log_statement')", "appotherddl"},
+	{"options=-cwork_mem=5MB", "SET work_mem = '9MB'", "RESET work_mem; SHOW work_mem", "5MB"},
+	{"", "SET client_encoding = latin1 | SET my.name = '\xe4'", "SHOW my.name", "\xe4"},
+	{"", "SET my.empty = ''", "SELECT current_setting('my.empty', true) IS NULL", "f"},
+	{"", "SELECT 1", "SELECT current_setting('app.tenant', true) IS NULL", "t"},
+	{"", "SET app.tenant = b", "SELECT count(*) FROM documents", "2"},
+	{"", "SELECT enter('a')", "SELECT count(*) FROM documents", "1"},
+	{"", "SELECT '" + strings.Repeat("x", 600<<10) + "'; SET my.late = 1", "SHOW my.late", "1"},
+	{"", "SELECT set_config('my.' || 'x', '1', false)", "SHOW my.x", notMoved + "it may have set a parameter"},
+	{"", "PREPARE p(int) AS SELECT $1 + 1", "EXECUTE p(1)", "2"},
+	{"", "PREPARE p AS SELECT 1; INSERT INTO log (note) VALUES ('once')", "EXECUTE p", notMoved + "it sent a PREPARE"},
+	{"", "CREATE TEMP TABLE t ()", "TABLE t", notMoved + "it has temporary objects"},
+	{"", "CREATE FUNCTION pg_temp.f() RETURNS int RETURN 1", "SELECT 1", notMoved + "it has temporary objects"},
+	{"", "SELECT take_lock()", "SELECT 1", notMoved + "it holds an advisory lock"},
+	{"", "DECLARE c CURSOR WITH HOLD FOR SELECT 1", "FETCH c", notMoved + "it has a cursor"},
+	{"", "LISTEN news", "SELECT 1", notMoved + "it uses LISTEN"},
+	{"", "BEGIN", "COMMIT", notMoved + "it is in a transaction"},
+	{"", "CREATE TEMP TABLE t () | DROP TABLE t | SELECT pg_advisory_lock(8), pg_advisory_unlock(8) | LISTEN n | " +
+		"UNLISTEN n | DECLARE c CURSOR WITH HOLD FOR SELECT 1 | CLOSE c", "SELECT 1", "1"},
+	{"", "INSERT INTO log DEFAULT VALUES", "SELECT lastval()", "SQLSTATE 55000"},
+}
+
+func TestSessionMovesWithItsStateOrEnds(t *testing.T) {
+	l := startMoveLab(t, stateSchema)
+	var conns []*pgconn.PgConn
+	for _, c := range stateCases {
+		conns = append(conns, l.connect(c.options, strings.Split(c.before, " | ")...))
+	}
+	bound := l.connect("")
+	l.must(bound.ExecParams(t.Context(), "SELECT set_config($1, $2, false)", [][]byte{[]byte("my.bound"), []byte("x")},
+		nil, nil, nil).Read().Err)
+	predicted := l.hold(Inspect).Unmovable
+	for range 2 {
+		l.park()
+		l.switchOver()
+		l.expect("a bound name", l.query(bound, "SHOW my.bound"), "x")
+	}
+	for i, c := range stateCases {
+		isPredicted := slices.ContainsFunc(predicted, func(u UnmovableSession) bool { return u.PID == conns[i].PID() })
+		if isPredicted != strings.HasPrefix(c.want, notMoved) {
+			t.Errorf("%.80s: the dry run names the session: %t", c.before, isPredicted)
+		}
+		l.expect(fmt.Sprintf("%.80s", c.before), l.query(conns[i], c.after), c.want)
+	}
+	l.expect("rows beside a PREPARE", l.runAsSuperuser("SELECT count(note) FROM log"), "1")
+}
+
+func TestPreparedStatementsMove(t *testing.T) {
+	l := startMoveLab(t, "CREATE TABLE changed AS SELECT 1 AS n; CREATE TABLE dropped (n int)")
+	conn := l.connect("")
+	statements := map[string][2]string{
+		"named": {"SELECT 1", "1"}, "": {"SELECT 2", "2"}, "changed": {"TABLE changed", "SQLSTATE"},
+		"dropped": {"TABLE dropped", "SQLSTATE"}, "insert": {"INSERT INTO dropped VALUES (1)", "SQLSTATE"},
+	}
+	for name, s := range statements {
+		_, err := conn.Prepare(t.Context(), name, s[0], nil)
+		l.must(err)
+	}
+	l.runAsSuperuser("ALTER TABLE changed ALTER n TYPE float4; DROP TABLE dropped")
+	l.park()
+	l.switchOver()
+	for name, s := range statements {
+		l.expect(s[0], describeResult(conn.ExecPrepared(t.Context(), name, nil, nil, nil).Read()), s[1])
+	}
+	l.expect("the statements", l.query(conn, "SELECT string_agg(name, ',') FROM pg_prepared_statements"), "named")
+}
+
+// exchange sends messages, and reads the answers up to the first one of type T.
+func exchange[T pgproto3.BackendMessage](l *moveLab, conn *pgconn.PgConn, messages ...pgproto3.FrontendMessage) {
+	l.t.Helper()
+	for _, m := range messages {
+		conn.Frontend().Send(m)
+	}
+	for l.must(conn.Frontend().Flush()); ; {
+		m, err := conn.ReceiveMessage(l.t.Context())
+		l.must(err)
+		if _, isLast := m.(T); isLast {
+			return
+		}
+	}
+}
+
+func TestSessionIsNotParkedMidway(t *testing.T) {
+	l := startMoveLab(t, "CREATE TABLE numbers (n int)")
+	const copyIn = "COPY numbers FROM STDIN"
+	type messages = []pgproto3.FrontendMessage
+	row, sync, done := &pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.Sync{}, &pgproto3.CopyDone{}
+	simple := messages{&pgproto3.Query{String: copyIn}}
+	extended := messages{&pgproto3.Parse{Query: copyIn}, &pgproto3.Bind{}, &pgproto3.Execute{}, sync}
+	remaining := map[*pgconn.PgConn]messages{}
+	for _, c := range [][2]messages{
+		{simple, {row, done}}, {simple, {row, &pgproto3.CopyFail{}}}, {extended, {row, done, sync}},
+		{extended, {&pgproto3.CopyData{Data: []byte("x\n")}, done, sync}},
+	} {
+		conn := l.connect("")
+		exchange[*pgproto3.CopyInResponse](l, conn, c[0]...)
+		remaining[conn] = c[1]
+	}
+	flushed := l.connect("")
+	exchange[*pgproto3.CommandComplete](l, flushed, &pgproto3.Parse{Query: "INSERT INTO numbers VALUES (1)"},
+		&pgproto3.Bind{}, &pgproto3.Execute{}, &pgproto3.Flush{})
+	remaining[flushed] = messages{sync}
+	remaining[l.connect("", "BEGIN", "INSERT INTO numbers VALUES (1)")] = messages{&pgproto3.Query{String: "COMMIT"}}
+	if busy := l.park().Busy; busy != len(remaining) {
+		t.Errorf("%d sessions are busy, want %d", busy, len(remaining))
+	}
+	for conn, rest := range remaining {
+		exchange[*pgproto3.ReadyForQuery](l, conn, rest...)
+	}
+	l.park()
+	l.switchOver()
+	for conn := range remaining {
+		l.expect("rows", l.query(conn, "SELECT count(*) FROM numbers"), "4")
+	}
+}
+
+func TestEndlessPipelineMovesBetweenTransactions(t *testing.T) {
+	l := startMoveLab(t, "CREATE TABLE numbers (n int)")
+	conn := l.connect("")
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	counted := make(chan int)
+	go func() { // The client always has several unanswered queries.
+		sent := 0
+		for answered := 0; ctx.Err() == nil || answered < sent; {
+			for ; sent-answered < 8 && ctx.Err() == nil; sent++ {
+				conn.Frontend().Send(&pgproto3.Query{String: "INSERT INTO numbers VALUES (1)"})
+			}
+			_ = conn.Frontend().Flush()
+			m, err := conn.ReceiveMessage(t.Context())
+			if _, isReady := m.(*pgproto3.ReadyForQuery); isReady {
+				answered++
+			} else if err != nil {
+				t.Error(err)
+				break
+			}
+		}
+		counted <- sent
+	}()
+	for range 3 {
+		before := l.runAsSuperuser("SELECT count(*) FROM numbers")
+		l.server.Eventually("the pipeline is parked", func(context.Context) bool {
+			return l.runAsSuperuser("SELECT count(*) FROM numbers") != before && l.park().Busy == 0
+		})
+		l.switchOver()
+	}
+	stop()
+	sent := <-counted
+	l.expect("rows", l.runAsSuperuser("SELECT count(*) FROM numbers"), fmt.Sprint(sent))
+}
+
+func TestPostgreSQLDecidesEveryLogin(t *testing.T) {
+	l := startMoveLab(t, `CREATE ROLE expired LOGIN PASSWORD 'secret' VALID UNTIL '2001-01-01';
+		CREATE ROLE disabled PASSWORD 'secret'; CREATE ROLE encrypted LOGIN PASSWORD 'secret';
+		CREATE ROLE certified LOGIN PASSWORD 'secret'; CREATE ROLE legacy LOGIN PASSWORD 'secret'`)
+	l.connect("")
+	l.connect("user=legacy", "SELECT 1")
+	for options, want := range map[string]string{
+		"password=wrong":                 `password authentication failed for user "app"`,
+		"user=unknown":                   `password authentication failed for user "unknown"`,
+		"user=expired":                   `password authentication failed for user "expired"`,
+		"user=legacy password=wrong":     `password authentication failed for user "legacy"`,
+		"user=disabled":                  `role "disabled" is not permitted to log in`,
+		"user=encrypted sslmode=disable": "pg_hba.conf rejects connection",
+		"user=certified":                 "requires a valid client certificate",
+	} {
+		_, err := l.tryConnect(options)
+		log, _ := os.ReadFile(filepath.Join(l.server.Dir, "log"))
+		if !strings.Contains(fmt.Sprint(err), want) || !strings.Contains(string(log), want) {
+			t.Errorf("%s: got %v, want %q there and in the server's log", options, err, want)
+		}
+	}
+}
+
+func TestFailedRestoreEndsTheSession(t *testing.T) {
+	l := startMoveLab(t, `CREATE FUNCTION escalate() RETURNS text SECURITY DEFINER
+		RETURN set_config('session_replication_role', 'replica', false)`)
+	conns := map[string]*pgconn.PgConn{"a privileged parameter": l.connect("", "SELECT escalate()")}
+	for i, change := range []string{"PASSWORD 'new'", "NOLOGIN", "CONNECTION LIMIT 0"} {
+		l.runAsSuperuser(fmt.Sprintf("CREATE ROLE r%d LOGIN PASSWORD 'secret'", i))
+		conns[change] = l.connect(fmt.Sprint("user=r", i))
+		l.runAsSuperuser(fmt.Sprintf("ALTER ROLE r%d %s", i, change))
+	}
+	l.park()
+	l.switchOver()
+	for name, conn := range conns {
+		l.expect(name, l.query(conn, "SELECT 1"), notMoved)
+	}
+}
+
+// awaitHeldQuery waits until the proxy delays a client's message.
+func (l *moveLab) awaitHeldQuery() {
+	l.server.Eventually("a query is held", func(context.Context) bool {
+		return l.proxy.listeners[0].holds.list(func(c *movableConn, _ targetKey) bool {
+			return c.session.Status().IsClientWaiting
+		}) != nil
+	})
+}
+
+func TestCancelBeforeDuringAndAfterMove(t *testing.T) {
+	l := startMoveLab(t, "")
+	const sleep = "SELECT pg_sleep(100)"
+	for _, options := range []string{"", "sslmode=disable"} {
+		conn := l.connect(options)
+		for _, moment := range []string{"before", "during", "after"} {
+			if moment == "during" {
+				l.park()
+			}
+			result, cancelled := l.queryLater(conn, sleep), make(chan error, 1)
+			if moment == "during" {
+				l.awaitHeldQuery()
+				go func() { cancelled <- conn.CancelRequest(t.Context()) }()
+				l.switchOver()
+			} else {
+				l.awaitActive(sleep)
+				cancelled <- conn.CancelRequest(t.Context())
+			}
+			l.must(<-cancelled)
+			l.expect(moment, <-result, "SQLSTATE 57014")
+			l.expect("the next query", l.query(conn, "SELECT 1"), "1")
+		}
+	}
+}
+
+func TestRollbackKeepsTheBackend(t *testing.T) {
+	l := startMoveLab(t, "")
+	conn, terminated := l.connect(""), l.connect("")
+	l.park()
+	result := l.queryLater(conn, "SELECT pg_backend_pid()")
+	l.awaitHeldQuery()
+	l.runAsSuperuser(fmt.Sprintf("SELECT pg_terminate_backend(%d)", terminated.PID()))
+	l.expect("a held session that was terminated", l.query(terminated, "SELECT 1"), "SQLSTATE 57P01")
+	l.target.Operation = ""
+	l.set(Primary, l.target)
+	l.expect("the backend", <-result, fmt.Sprint(conn.PID()))
+}
+
+func TestFailoverEndsHeldSessions(t *testing.T) {
+	l := startMoveLab(t, "CREATE TABLE numbers (n int)")
+	conn := l.connect("")
+	l.park()
+	result := l.queryLater(conn, "INSERT INTO numbers VALUES (1)")
+	l.restart(syscall.SIGQUIT)
+	l.target.ResultOf = ""
+	l.set(Primary, l.target)
+	l.expect("the held query", <-result, notMoved)
+	l.expect("rows", l.runAsSuperuser("SELECT count(*) FROM numbers"), "0")
+}
+
+func TestSessionWaitsForAnOpenPrimaryUntilTheHoldEnds(t *testing.T) {
+	l := startMoveLab(t, "")
+	conn := l.connect("")
+	l.target.Operation = "brief"
+	l.set(Primary, l.target)
+	_, err := l.proxy.Hold(t.Context(), HoldRequest{Action: Park, Operation: "brief", Limit: 5 * time.Second})
+	l.must(err)
+	l.restart(syscall.SIGINT)
+	l.target.IsOpening = true
+	l.set(Primary, l.target)
+	l.expect("the held query", l.query(conn, "SELECT 1"), notMoved+"there was no new primary in time")
+}
+
+func TestMalformedMessageEndsOnlyItsSession(t *testing.T) {
+	l := startMoveLab(t, "")
+	other := l.connect("")
+	for _, message := range []string{"Q\x00\x00\x00\x00", "P\xff\xff\xff\xff", "?\x00\x00\x00\x04"} {
+		conn := l.connect("sslmode=disable").Conn()
+		_, _ = io.WriteString(conn, message)
+		_, err := io.ReadAll(conn)
+		l.must(err)
+	}
+	l.expect("the other session", l.query(other, "SELECT 1"), "1")
+}
