@@ -105,22 +105,20 @@ func (c *loadedCluster) create(ctx context.Context) error {
 	if err := errors.Join(c.down(ctx), c.up(ctx)); err != nil {
 		return err
 	}
-	hosts := c.hosts(coordinator)
+	dsn, err := c.dsn(c.hosts(coordinator))
+	c.clientDSN = strings.Replace(dsn, "/"+database+"?", "/postgres?", 1)
 	if m, ok := c.system.(*matriarch); ok {
-		if err := m.applyParameters(ctx, loadParameters); err != nil {
-			return err
-		}
-		hosts = m.listProxies()
+		c.clientDSN = buildBenchDSN(m.listProxies()...)
+		err = errors.Join(m.prepareProxies(ctx, c.options, c.proxyMode, c.proxyMode, c.proxyMode),
+			m.applyParameters(ctx, loadParameters))
 	}
-	dsn, err := c.dsn(hosts)
 	if err != nil {
 		return err
 	}
-	c.clientDSN = strings.Replace(dsn, "/"+database+"?", "/postgres?", 1)
 	if _, err := c.runTool(ctx, "pgbench", "-i", "-I", "dtGp", "-s", loadScale, c.clientDSN); err != nil {
 		return err
 	}
-	_, err = c.runTool(ctx, "psql", "-c", "CREATE TABLE numbers (n bigint)", "-c", "CHECKPOINT", c.clientDSN)
+	_, err = c.runTool(ctx, "psql", "-c", "CREATE TABLE numbers (n bigint)", c.clientDSN)
 	return err
 }
 
@@ -166,6 +164,11 @@ func (c *loadedCluster) measure(ctx context.Context, e loadEvent) (gap time.Dura
 	waitCtx, cancel := context.WithTimeout(ctx, outageWait)
 	defer cancel()
 	err = errors.Join(err, writer.WaitAck(waitCtx, steadyOps))
+	if _, isMatriarch := c.system.(*matriarch); isMatriarch && c.proxyMode == "move" && !e.killsHost {
+		for _, failure := range writer.Failures(began) {
+			err = errors.Join(err, failure.Err)
+		}
+	}
 	gap = writer.LongestGap(began).Took
 	if stopLoad(); err == nil && e.killsHost {
 		err = c.start(ctx, victim)

@@ -22,6 +22,7 @@ type options struct {
 	members              int // the number of nodes in the target worker group
 	runs, backupGB       int
 	idle, load, proxy    bool
+	proxyMode            string
 	scenarios            []scenario
 	peers                []string
 	coord                []string
@@ -67,6 +68,7 @@ func parse(args []string) (options, error) {
 	f.BoolVar(&o.idle, "idle", false, "instead of the scenarios, measure the CPU time of idle nodes")
 	f.BoolVar(&o.load, "load", false, "instead of the scenarios, measure a cluster without Citus under pgbench")
 	f.BoolVar(&o.proxy, "proxy", false, "instead of the scenarios, compare the proxy with HAProxy and PgBouncer")
+	f.StringVar(&o.proxyMode, "proxy-mode", "move", "with -load, the mode of the proxies: move or pass")
 	f.IntVar(&o.members, "members", 2, "number of nodes in worker group 1")
 	names := f.String("scenarios", "", "comma-separated scenarios to run (default: all)")
 	peers := f.String("peer", "", "HA manager to compare with; only patroni is supported")

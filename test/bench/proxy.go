@@ -11,13 +11,20 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 	"syscall"
+	"time"
+
+	"matriarch/internal/config"
 )
 
 // route is one way from pgbench to the primary.
 type route struct{ name, address string }
 
-func (r route) dsn() string { return "postgres://bench:bench@" + r.address + "/bench?sslmode=require" }
+// buildBenchDSN returns the connection string of an ordinary role.
+func buildBenchDSN(addresses ...string) string {
+	return "postgres://bench:bench@" + strings.Join(addresses, ",") + "/bench?sslmode=require"
+}
 
 const haproxyConfig = `defaults
  mode tcp
@@ -52,15 +59,19 @@ func benchProxy(ctx context.Context, o options) (err error) {
 	routes := []route{
 		{"HAProxy", "127.0.77.1:5000"},
 		{"PgBouncer", "127.0.77.1:5001"},
-		{"Matriarch, pass", m.listProxies()[1]},
+		{"Matriarch, pass", m.listProxies()[2]},
+		{"Matriarch, move", m.listProxies()[1]},
 	}
-	if err := createProxyCluster(ctx, o, m); err != nil {
+	if err := errors.Join(m.down(ctx), m.up(ctx)); err != nil {
+		return err
+	}
+	if err := m.prepareProxies(ctx, o, "move", "move", "pass"); err != nil {
 		return err
 	}
 	if err := startPeerProxies(ctx, o.dir); err != nil {
 		return err
 	}
-	if _, err := o.runTool(ctx, "pgbench", "-i", "-s", "5", routes[2].dsn()); err != nil {
+	if _, err := o.runTool(ctx, "pgbench", "-i", "-s", "5", buildBenchDSN(routes[2].address)); err != nil {
 		return err
 	}
 	file, err := os.Create(filepath.Join(o.out, "proxy.txt"))
@@ -69,11 +80,29 @@ func benchProxy(ctx context.Context, o options) (err error) {
 	}
 	defer file.Close()
 	out := io.MultiWriter(file, os.Stdout)
-	return compareRoutes(ctx, o, routes, out)
+	if err := compareRoutes(ctx, o, routes, out, "queries/s", o.measureQueries); err != nil {
+		return err
+	}
+	if err := compareRoutes(ctx, o, routes, out, "MB/s of COPY", o.measureCopy); err != nil {
+		return err
+	}
+	stopPeers()
+	return measurePauses(ctx, o, m, out)
 }
 
-func createProxyCluster(ctx context.Context, o options, m *matriarch) error {
-	if err := errors.Join(m.down(ctx), m.up(ctx)); err != nil {
+// prepareProxies sets the mode of each node's proxy, and creates the role and the database of buildBenchDSN.
+func (m *matriarch) prepareProxies(ctx context.Context, o options, modes ...string) error {
+	for i, n := range m.Nodes() {
+		file := filepath.Join(m.dir, n.Name, "matriarch.yml")
+		cfg, err := config.Load(file)
+		if cfg.Proxy.Mode = modes[i]; err == nil {
+			err = cfg.Save(file)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if _, err := m.command(ctx, "reload"); err != nil {
 		return err
 	}
 	dsn, err := m.dsn(m.hosts(coordinator))
@@ -111,28 +140,46 @@ func startPeerProxies(ctx context.Context, dir string) error {
 
 var tpsLine = regexp.MustCompile(`(?m)^tps = ([\d.]+)`)
 
+func (o options) measureQueries(ctx context.Context, dsn string) (float64, error) {
+	text, err := o.runTool(ctx, "pgbench", "-n", "-S", "-M", "prepared", "-c", "8", "-T", "2", dsn)
+	match := tpsLine.FindStringSubmatch(text)
+	if err != nil || match == nil {
+		return 0, errors.Join(errors.New("pgbench gave no result"), err)
+	}
+	return strconv.ParseFloat(match[1], 64)
+}
+
+func (o options) measureCopy(ctx context.Context, dsn string) (float64, error) {
+	const megabytes = 100
+	began := time.Now()
+	_, err := o.runTool(ctx, "psql", "-o", os.DevNull, "-c",
+		fmt.Sprintf("COPY (SELECT repeat('x', 999) FROM generate_series(1, %d)) TO STDOUT", megabytes*1000), dsn)
+	return megabytes / time.Since(began).Seconds(), err
+}
+
 // compareRoutes measures the routes in shuffled order, and divides each result by the first route's in the same run.
-func compareRoutes(ctx context.Context, o options, routes []route, out io.Writer) error {
-	tps := make([][]float64, len(routes))
+func compareRoutes(
+	ctx context.Context, o options, routes []route, out io.Writer, unit string,
+	measure func(ctx context.Context, dsn string) (float64, error),
+) error {
+	rates := make([][]float64, len(routes))
 	for range o.runs {
 		for _, i := range rand.Perm(len(routes)) {
-			text, err := o.runTool(ctx, "pgbench", "-n", "-S", "-M", "prepared", "-c", "8", "-T", "2", routes[i].dsn())
-			match := tpsLine.FindStringSubmatch(text)
-			if err != nil || match == nil {
-				return errors.Join(fmt.Errorf("no result for %s", routes[i].name), err)
+			rate, err := measure(ctx, buildBenchDSN(routes[i].address))
+			if err != nil {
+				return fmt.Errorf("%s: %w", routes[i].name, err)
 			}
-			value, _ := strconv.ParseFloat(match[1], 64)
-			tps[i] = append(tps[i], value)
+			rates[i] = append(rates[i], rate)
 		}
 	}
 	for i, r := range routes {
 		var ratios []float64
-		for run, value := range tps[i] {
-			ratios = append(ratios, value/tps[0][run])
+		for run, value := range rates[i] {
+			ratios = append(ratios, value/rates[0][run])
 		}
 		s := spreadOf(ratios)
-		fmt.Fprintf(out, "%-16s %6.0f tps, %.2f (%.2f-%.2f) times %s in %d runs\n", r.name, spreadOf(tps[i]).Median,
-			s.Median, s.Min, s.Max, routes[0].name, s.N)
+		fmt.Fprintf(out, "%-16s %6.0f %s, %.2f (%.2f-%.2f) times %s in %d runs\n", r.name, spreadOf(rates[i]).Median,
+			unit, s.Median, s.Min, s.Max, routes[0].name, s.N)
 	}
 	return nil
 }
