@@ -118,14 +118,6 @@ func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN,
 
 const currentLSNSQL = "SELECT (pg_current_wal_lsn() - '0/0')::int8"
 
-// StartFreshSegment switches a primary to a new WAL segment unless the current segment is nearly empty. A standby that
-// reconnects streams its current segment again from the beginning, so an empty segment makes reconnecting faster.
-func (s *Server) StartFreshSegment(ctx context.Context) error {
-	return s.sessions.Exec(ctx, "start a new WAL segment", `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
-		WHEN (pg_current_wal_lsn() - '0/0') % (SELECT setting::int8 FROM pg_settings WHERE name = 'wal_segment_size')
-			> 65536 THEN pg_switch_wal() END`)
-}
-
 // Checkpoint runs a checkpoint, or a restartpoint on a standby, and waits for its end.
 func (s *Server) Checkpoint(ctx context.Context) error {
 	return s.sessions.Exec(ctx, "run a checkpoint", "CHECKPOINT")

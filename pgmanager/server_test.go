@@ -227,24 +227,3 @@ func splitStatements(s string) (out []string) {
 	}
 	return out
 }
-
-// TestStartFreshSegment checks that StartFreshSegment switches away from a used WAL segment, but not from a nearly
-// empty one.
-func TestStartFreshSegment(t *testing.T) {
-	p := pgtest.Primary(t)
-	p.SQL("CREATE TABLE public.t AS SELECT repeat('x', 100) FROM generate_series(1, 10000)")
-	const segment = 16 << 20
-	at := func() fsm.LSN { return p.Observe().CurrentLSN }
-	if at()%segment < 65536 {
-		t.Fatalf("the segment is nearly empty before the switch: %s", at())
-	}
-	p.Must(p.Server.StartFreshSegment(p.Ctx()))
-	first := at()
-	if first%segment > 65536 {
-		t.Errorf("still at %s", first)
-	}
-	p.Must(p.Server.StartFreshSegment(p.Ctx()))
-	if next := at(); next/segment != first/segment {
-		t.Errorf("switched from %s to %s although the segment was nearly empty", first, next)
-	}
-}

@@ -249,7 +249,7 @@ func (p *Proxy) watchSource(ctx context.Context) {
 func (p *Proxy) refreshTargets() {
 	for _, l := range p.listeners {
 		for t, n := range l.balancer.setTargets(p.cfg.Source.Targets(l.Kind)) {
-			l.log.Info("closed the proxy's connections to a server whose role has changed", "node", t.Name, "epoch",
+			l.log.Info("a server's role has changed, so its proxy sessions move or end", "node", t.Name, "epoch",
 				t.Epoch.String(),
 				"sessions", n)
 		}

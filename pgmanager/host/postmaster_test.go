@@ -112,7 +112,7 @@ func TestReadShutdownState(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
-	p.Must(p.Server.StartFreshSegment(p.Ctx()))
+	p.SQL("SELECT pg_switch_wal()")
 	p.Stop(syscall.SIGINT)
 	tl, last, ok, err := p.Host.ReadShutdownState(p.Ctx())
 	p.Must(err)

@@ -235,7 +235,7 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 	var all sync.WaitGroup
 	for range 3 {
 		all.Go(func() {
-			if err := p.Server.StartFreshSegment(p.Ctx()); err != nil {
+			if err := p.Server.Checkpoint(p.Ctx()); err != nil {
 				t.Error(err)
 			}
 		})

@@ -86,7 +86,6 @@ func benchProxy(ctx context.Context, o options) (err error) {
 	if err := compareRoutes(ctx, o, routes, out, "MB/s of COPY", o.measureCopy); err != nil {
 		return err
 	}
-	stopPeers()
 	return measurePauses(ctx, o, m, out)
 }
 

@@ -26,9 +26,6 @@ func HandleCalls(r *rpc.Router, pg *pgmanager.Instance) {
 
 // checkpoint runs a checkpoint, or a restartpoint on a standby, and returns the server's WAL position.
 func (p participant) checkpoint(ctx context.Context) (at peer.Position, err error) {
-	if err := p.pg.Server.StartFreshSegment(ctx); err != nil {
-		return at, err
-	}
 	p.pg.Startup.CheckFiles(ctx) // The former primary restarts while clients wait.
 	if err := p.pg.Server.Checkpoint(ctx); err != nil {
 		return at, err

@@ -68,10 +68,33 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 			return "", err
 		}
 	}
-	if err := pl.checkpointBoth(ctx, s, g.Lease.Holder, to); err != nil {
-		return "", err
+	checkpoint := func() error { return pl.checkpointBoth(ctx, s, g.Lease.Holder, to) }
+	if g.Op.ReplacesFailingPrimary() {
+		return to, checkpoint()
 	}
-	return to, nil
+	return to, repeatCheckpoint(checkpoint)
+}
+
+const (
+	// shortCheckpoint is the duration below which another checkpoint would gain little.
+	shortCheckpoint = 150 * time.Millisecond
+	// checkpointBudget keeps the repeated checkpoints well within the time limit of the check phase.
+	checkpointBudget = time.Minute
+)
+
+// repeatCheckpoint runs checkpoints for as long as each is clearly shorter than the one before. The shutdown must write
+// the buffers that clients have dirtied during the last checkpoint, so that checkpoint should be short.
+func repeatCheckpoint(checkpoint func() error) error {
+	deadline, previous := time.Now().Add(checkpointBudget), checkpointBudget
+	for {
+		began := time.Now()
+		err := checkpoint()
+		took := time.Since(began)
+		if err != nil || took < shortCheckpoint || took > previous*3/4 || took > time.Until(deadline) {
+			return err
+		}
+		previous = took
+	}
 }
 
 // refusedTimeout limits the remaining checks of an operation that is refused anyway. They only add objections.

@@ -55,6 +55,9 @@ var closeOwnStatement = &pgproto3.Close{ObjectType: 'S', Name: ownStatement}
 
 // run sends the requests as a pipeline, and returns their responses.
 func (b backend) run(requests ...request) ([]response, error) {
+	if len(requests) == 0 {
+		return nil, nil
+	}
 	messages := []pgproto3.Message{closeOwnStatement}
 	for _, r := range requests {
 		messages = append(append(messages, r...), &pgproto3.Sync{})
