@@ -80,7 +80,8 @@ func (c *verifierCache) find(
 	key := [2]string{string(r.Role), r.Salt}
 	c.mu.Lock()
 	v := c.verifiers[key]
-	if c.mu.Unlock(); matchesProof(v) {
+	c.mu.Unlock()
+	if matchesProof(v) {
 		return v, nil
 	}
 	v, err := source.FetchVerifier(ctx, r)

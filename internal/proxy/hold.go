@@ -13,10 +13,12 @@ import (
 )
 
 const (
-	// attemptTime is how long parked sessions wait for the transactions of the others.
-	attemptTime = 250 * time.Millisecond
-	// probeTime is how long the proxy waits for its own queries, which take longer with more sessions.
-	probeTime    = 5 * time.Second
+	// transactionWait is how long parked sessions wait for the transactions of the others.
+	transactionWait = 250 * time.Millisecond
+	// loginWait is how long a login may take before a hold ignores it. Its client is not authenticated yet.
+	loginWait = time.Second
+	// probeTimeout is how long the proxy waits for its own queries, which take longer with more sessions.
+	probeTimeout = 5 * time.Second
 	holdInterval = time.Millisecond
 	maxListed    = 100
 )
@@ -65,6 +67,8 @@ type UnmovableSession struct {
 
 // holds tracks the movable sessions of one listener, and the holds on their servers.
 type holds struct {
+	inspecting sync.Mutex
+
 	mu       sync.Mutex
 	sessions map[*movableConn]targetKey
 	active   map[targetKey]hold
@@ -147,20 +151,38 @@ func (all *holds) releaseRolledBack(targets []Target) {
 	}
 }
 
-// survey counts the sessions of a server that have been busy for at least the given time, and those being probed.
-func (all *holds) survey(key targetKey, minBusy time.Duration) (r HoldResult, probing, total int) {
-	sessions := all.list(func(_ *movableConn, at targetKey) bool { return at == key })
-	for _, c := range sessions {
-		switch status := c.session.Status(); {
-		case status.Obstacle != "" && minBusy == 0:
-			r.Add(HoldResult{Unmovable: []UnmovableSession{c.describe(status.PID, status.Obstacle)}})
-		case status.BusyFor > minBusy && (status.IsHeld || minBusy > 0):
-			r.Add(HoldResult{Busy: 1, Unmovable: []UnmovableSession{c.describe(status.PID, session.BusyObstacle)}})
-		case status.IsHeld && status.Phase != session.Parked:
-			probing++
+func (all *holds) listSessions(key targetKey) []*movableConn {
+	return all.list(func(_ *movableConn, at targetKey) bool { return at == key })
+}
+
+// countLongBusy counts the sessions of a server that have been busy for longer than transactionWait.
+func (all *holds) countLongBusy(key targetKey) (count int) {
+	for _, c := range all.listSessions(key) {
+		if status := c.session.Status(); status.BusyFor > transactionWait && !status.IsLoggingIn {
+			count++
 		}
 	}
-	return r, probing, len(sessions)
+	return count
+}
+
+// listUnparked describes the held sessions that are not parked. The boolean is true if some will be parked soon.
+func listUnparked(sessions []*movableConn) (r HoldResult, isPending bool) {
+	for _, c := range sessions {
+		status := c.session.Status()
+		switch {
+		case !status.IsHeld || status.Phase == session.Parked:
+		case status.IsLoggingIn:
+			isPending = isPending || status.BusyFor < loginWait
+		case status.BusyFor > 0:
+			r.Busy, status.Obstacle = r.Busy+1, session.BusyObstacle
+		default:
+			isPending, status.Obstacle = true, session.SlowProbeObstacle
+		}
+		if status.Obstacle != "" {
+			r.Add(HoldResult{Unmovable: []UnmovableSession{c.describe(status.PID, status.Obstacle)}})
+		}
+	}
+	return r, isPending
 }
 
 // Hold carries out a request of the Raft leader, or of a dry run.
@@ -174,7 +196,7 @@ func (p *Proxy) Hold(ctx context.Context, r HoldRequest) (HoldResult, error) {
 }
 
 func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, err error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	t, err := l.balancer.awaitTarget(ctx, func(t Target) bool {
 		return t.Group == r.Group && t.Operation == r.Operation
@@ -185,24 +207,27 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	isOwn := func(h hold) bool { return h.Operation == r.Operation }
 	switch r.Action {
 	case CountBusy:
-		result, _, _ = l.holds.survey(t.key(), attemptTime)
-		return result, nil
+		return HoldResult{Busy: l.holds.countLongBusy(t.key())}, nil
 	case Release:
 		l.holds.releaseIf(t.key(), isOwn)
 		return result, nil
 	case Inspect:
-		r.Limit = probeTime
+		if !l.holds.inspecting.TryLock() {
+			return result, errors.New("another dry run is in progress")
+		}
+		defer l.holds.inspecting.Unlock()
+		r.Limit = 2 * probeTimeout
 		defer l.holds.releaseIf(t.key(), isOwn)
 	case Park:
 	}
 	l.holds.begin(t.key(), r.Operation, r.Limit)
 	l.holds.releaseRolledBack(l.balancer.listTargets())
 	for began := time.Now(); ; {
-		result, probing, total := l.holds.survey(t.key(), 0)
-		isLate := time.Since(began) > attemptTime
-		isDone := probing == 0 && (result.Busy == 0 || isLate)
-		if isDone || !poll.Sleep(ctx, holdInterval*time.Duration(1+total/50)) {
-			result.Unlisted += probing + max(0, l.balancer.countSessions(t.key())-total)
+		sessions := l.holds.listSessions(t.key())
+		result, isPending := listUnparked(sessions)
+		isDone := !isPending && (result.Busy == 0 || time.Since(began) > transactionWait)
+		if isDone || !poll.Sleep(ctx, holdInterval*time.Duration(1+len(sessions)/20)) {
+			result.Unlisted += max(0, l.balancer.countSessions(t.key())-len(sessions))
 			return result, nil
 		}
 	}

@@ -251,7 +251,8 @@ func (v *clientConn) countStartupFailure(err error) error {
 }
 
 // refuse counts a refusal and sends the client an ErrorResponse. It declines requests for encryption, because the proxy
-// does not terminate TLS. A client that requires encryption therefore disconnects without seeing the error.
+// does not terminate TLS in mode pass. A client that requires encryption therefore disconnects without seeing the
+// error.
 func (v *clientConn) refuse(reason Reason, sqlState, message, hint string) error {
 	for range 3 { // A client may request TLS once and GSSAPI once before its StartupMessage.
 		switch v.packet.packetKind {

@@ -51,6 +51,12 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"", "BEGIN", "COMMIT", notMoved + "it is in a transaction"},
 	{"", "CREATE TEMP TABLE t () | DROP TABLE t | SELECT pg_advisory_lock(8), pg_advisory_unlock(8) | LISTEN n | " +
 		"UNLISTEN n | DECLARE c CURSOR WITH HOLD FOR SELECT 1 | CLOSE c", "SELECT 1", "1"},
+	{"options=-cplpgsql.print_strict_params=true", "DO 'BEGIN END'", "SHOW plpgsql.print_strict_params", "on"},
+	{"", "SET search_path = information_schema | PREPARE p AS TABLE tables | RESET search_path", "", notMoved},
+	// The following sessions must not keep the others from moving.
+	{"", "CREATE FUNCTION pg_temp.f(x text) RETURNS text RETURN set_config(x, x, false)", "", notMoved},
+	{"", "CREATE TEMP VIEW v AS SELECT current_setting('a.b') | BEGIN | DROP VIEW v", "", notMoved},
+	{"", "PREPARE p AS SELECT '" + strings.Repeat("x", 9<<20) + "'", "", notMoved + "its state exceeds"},
 	{"", "INSERT INTO log DEFAULT VALUES", "SELECT lastval()", "SQLSTATE 55000"},
 }
 
@@ -304,4 +310,19 @@ func TestMalformedMessageEndsOnlyItsSession(t *testing.T) {
 		l.must(err)
 	}
 	l.expect("the other session", l.query(other, "SELECT 1"), "1")
+}
+
+func TestDryRunIsNotStalledByLocksOrSilentClients(t *testing.T) {
+	l := startMoveLab(t, "CREATE VIEW v AS SELECT current_setting('a.b')")
+	conn := l.connect("")
+	l.query(l.server.Session("postgres").PgConn(), "BEGIN; DROP VIEW v")
+	_, err := io.WriteString(l.connect("").Conn(), "d\x00\x00\x10\x00")
+	l.must(err)
+	l.server.Eventually("half a message counts as busy", func(context.Context) bool {
+		return l.hold(CountBusy).Busy == 1
+	})
+	if result := l.hold(Inspect); result.Busy != 1 || !strings.Contains(fmt.Sprint(result), "SQLSTATE 55P03") {
+		t.Errorf("got %+v", result)
+	}
+	l.expect("the session", l.query(conn, "SELECT 1"), "1")
 }

@@ -90,7 +90,7 @@ func parseStartup(raw []byte) (p startupParameters, _ error) {
 		case "database":
 			p.database = value
 		case "replication":
-			p.isReplication = true
+			p.isReplication = !slices.Contains([]string{"false", "off", "no", "0"}, value)
 		}
 	}
 	p.database = cmp.Or(p.database, p.user)

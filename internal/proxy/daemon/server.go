@@ -69,7 +69,9 @@ func Serve(ctx context.Context, stdin io.Reader, newLogger func(Config) (*slog.L
 	if err != nil || as.UID == 0 {
 		as = account.Nobody()
 	}
-	if err := as.Become(); err != nil {
+	if err := as.DropPrivileges(); errors.Is(err, account.ErrNotConfined) {
+		log.Warn("the proxy process has the rights of the agent's account", "reason", err)
+	} else if err != nil {
 		return err
 	}
 	for i := range s.config.Listeners {

@@ -28,7 +28,7 @@ const maxMessageSize = 16 << 10
 
 // ErrOtherMethod means that the server wants neither SCRAM nor trust. The client has received that request, and the
 // caller must relay the rest of the session.
-var ErrOtherMethod = errors.New("its login method is not SCRAM")
+var ErrOtherMethod = errors.New("the authentication method is neither SCRAM nor trust")
 
 // Refusal is an ErrorResponse of the server.
 type Refusal struct{ wire.Message }
@@ -123,7 +123,7 @@ func (s *Server) beginSCRAM() (exchange, error) {
 // finishSCRAM proves the ClientKey, and checks the server's signature.
 func (s *Server) finishSCRAM(e exchange, c *Credential) error {
 	t := e.buildTranscript()
-	proof := t.mask(c.clientKey, sha256.Sum256(c.clientKey[:]))
+	proof := t.xorWithSignature(c.clientKey, sha256.Sum256(c.clientKey[:]))
 	signature, err := s.respond(&pgproto3.SASLResponse{Data: []byte(e.buildFinalWithoutProof() + ",p=" +
 		encode(proof[:]))},
 		pgproto3.AuthTypeSASLFinal)
@@ -235,14 +235,14 @@ func (c Client) runSCRAM(s *Server, credential *Credential) error {
 	}
 	t := withClient.buildTranscript()
 	verifier, err := c.FindVerifier(withServer.salt, func(v Verifier) bool {
-		clientKey := t.mask(proof, v.StoredKey)
+		clientKey := t.xorWithSignature(proof, v.StoredKey)
 		storedKey := sha256.Sum256(clientKey[:])
 		return hmac.Equal(storedKey[:], v.StoredKey[:])
 	})
 	if err != nil {
 		return fmt.Errorf("could not read the role's SCRAM verifier: %w", err)
 	}
-	credential.clientKey, credential.serverKey = t.mask(proof, verifier.StoredKey), verifier.ServerKey
+	credential.clientKey, credential.serverKey = t.xorWithSignature(proof, verifier.StoredKey), verifier.ServerKey
 	if err := s.finishSCRAM(withServer, credential); err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func TestClientKeyIsRecoveredFromRFCExample(t *testing.T) {
 	salted, _ := pbkdf2.Key(sha256.New, "pencil", salt, 4096, sha256.Size)
 	clientKey, serverKey := transcript("Client Key").sign(Key(salted)), transcript("Server Key").sign(Key(salted))
 	proof, err := example.acceptClientFinal("c=biws,r=" + example.nonce + exampleProof)
-	if err != nil || example.buildTranscript().mask(proof, sha256.Sum256(clientKey)) != Key(clientKey) {
+	if err != nil || example.buildTranscript().xorWithSignature(proof, sha256.Sum256(clientKey)) != Key(clientKey) {
 		t.Errorf("the ClientKey is wrong: %v", err)
 	}
 	final := string(example.buildTranscript().buildServerFinal(Key(serverKey)))

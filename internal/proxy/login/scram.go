@@ -62,8 +62,8 @@ func (t transcript) sign(key Key) []byte {
 	return mac.Sum(nil)
 }
 
-// mask turns a ClientKey into a ClientProof, or a ClientProof into a ClientKey.
-func (t transcript) mask(key, storedKey Key) Key {
+// xorWithSignature turns a ClientKey into a ClientProof, or a ClientProof into a ClientKey.
+func (t transcript) xorWithSignature(key, storedKey Key) Key {
 	subtle.XORBytes(key[:], key[:], t.sign(storedKey))
 	return key
 }
@@ -78,7 +78,7 @@ type exchange struct {
 	binding []byte // nil unless the header asks for channel binding
 	first   string // the client's first message without the header
 	nonce   string // the client's part, and later the whole nonce
-	salt    string
+	salt    string // "s=SALT,i=ITERATIONS"
 }
 
 // acceptClientFirst begins the exchange with a client. The binding is nil if the client was not offered one.

@@ -1,7 +1,9 @@
 package session
 
 import (
+	"bufio"
 	"cmp"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -26,7 +28,7 @@ func (o obstacle) Error() string { return string(o) }
 
 // backend sends the proxy's own requests to an idle backend.
 type backend struct {
-	in  io.Reader
+	in  *bufio.Reader
 	out io.Writer
 	// onAsync receives the ParameterStatus, BackendKeyData and NotificationResponse messages.
 	onAsync func(wire.Message) error
@@ -51,6 +53,13 @@ func newQuery(sql string, args ...string) request {
 	return request{closeOwnStatement, &pgproto3.Parse{Name: ownStatement, Query: sql}, bind, &pgproto3.Execute{}}
 }
 
+// limitTimeSQL returns no row. Its values last until the next Sync.
+var limitTimeSQL = qualify(`SELECT WHERE @concat(@set_config('lock_timeout', '200ms', true),
+	@set_config('statement_timeout', '5s', true)) IS NULL`)
+
+// limitTime returns a request that cannot wait long for another session's lock.
+func limitTime(r request) request { return append(newQuery(limitTimeSQL), r...) }
+
 var closeOwnStatement = &pgproto3.Close{ObjectType: 'S', Name: ownStatement}
 
 // run sends the requests as a pipeline, and returns their responses.
@@ -58,15 +67,12 @@ func (b backend) run(requests ...request) ([]response, error) {
 	if len(requests) == 0 {
 		return nil, nil
 	}
-	messages := []pgproto3.Message{closeOwnStatement}
+	var messages []pgproto3.Message
 	for _, r := range requests {
 		messages = append(append(messages, r...), &pgproto3.Sync{})
 	}
 	written := make(chan error, 1)
 	go func() { written <- wire.Write(b.out, append(messages, closeOwnStatement, &pgproto3.Sync{})...) }()
-	if err := b.awaitCloseComplete(); err != nil {
-		return nil, err
-	}
 	responses, budget := make([]response, len(requests)+1), maxStateSize
 	for i := range responses {
 		if err := b.readResponse(&responses[i], &budget); err != nil {
@@ -79,18 +85,32 @@ func (b backend) run(requests ...request) ([]response, error) {
 	return responses[:len(requests)], nil
 }
 
-// awaitCloseComplete verifies that the backend was idle: its next answer must be to the proxy's first message.
-func (b backend) awaitCloseComplete() error {
-	m, err := b.readAnswer()
-	if err == nil && m.Type() != '3' {
+// verifyIdle returns an error unless the backend's next answer is to the proxy, and not to the client.
+func (b backend) verifyIdle() error {
+	nonce := rand.Text()
+	responses, err := b.run(newQuery("SELECT $1", nonce))
+	if err == nil && (len(responses[0].rows) != 1 || responses[0].rows[0][0] != nonce) {
 		return errors.New("the server was still answering the client")
 	}
 	return err
 }
 
-// readAnswer returns the next message that is not asynchronous. A fatal ErrorResponse becomes an error.
-func (b backend) readAnswer() (wire.Message, error) {
+// readAnswer returns the next message that is not asynchronous. A fatal ErrorResponse becomes an error. Each message is
+// deducted from the budget, in bytes, and rows beyond the budget are discarded.
+func (b backend) readAnswer(budget *int) (wire.Message, error) {
 	for {
+		header, err := b.in.Peek(wire.HeaderSize)
+		if err != nil {
+			return nil, err
+		}
+		size, err := wire.ParseSize(header)
+		*budget -= size
+		if err == nil && *budget < 0 && header[0] == 'D' {
+			if _, err := b.in.Discard(size); err != nil {
+				return nil, err
+			}
+			continue
+		}
 		m, err := wire.Read(b.in, maxStateSize)
 		if err != nil {
 			return nil, err
@@ -113,11 +133,11 @@ func (b backend) readAnswer() (wire.Message, error) {
 // readResponse reads up to a ReadyForQuery. It discards the messages once the budget, in bytes, is negative.
 func (b backend) readResponse(r *response, budget *int) error {
 	for {
-		m, err := b.readAnswer()
+		m, err := b.readAnswer(budget)
 		if err != nil || m.Type() == 'Z' {
 			return err
 		}
-		if *budget -= len(m); *budget < 0 {
+		if *budget < 0 {
 			continue
 		}
 		switch m.Type() {
@@ -147,10 +167,10 @@ func (b backend) readResponse(r *response, budget *int) error {
 // rowWidth is the highest number of columns in the proxy's queries.
 const rowWidth = 3
 
-// query runs one statement. If the statement fails, the error is an obstacle that names only the SQLSTATE, because
+// query runs one request. If the request fails, the error is an obstacle that names only the SQLSTATE, because
 // operators see it and the message may contain data.
-func (b backend) query(sql string, args ...string) ([][]string, error) {
-	responses, err := b.run(newQuery(sql, args...))
+func (b backend) query(r request) ([][]string, error) {
+	responses, err := b.run(r)
 	if err != nil {
 		return nil, err
 	}

@@ -33,7 +33,7 @@ func (s *Session) forwardRequests() error {
 		if err == nil {
 			err = s.admit(header[0])
 		}
-		if err == nil && s.requests.needsBody(header[0]) {
+		if err == nil && s.observed.needsBody(header[0]) {
 			err = s.examineAndForward(fromClient, size)
 		} else if err == nil {
 			err = copyBytes(s.toServer, fromClient, size)
@@ -54,7 +54,8 @@ func (s *Session) finishSending() error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.isSending = false; s.hold != nil || s.hasDelayedMessage {
+	s.isSending = false
+	if s.hold != nil || s.hasDelayedMessage {
 		s.hasDelayedMessage = false
 		s.wake()
 	}
@@ -65,11 +66,15 @@ func (s *Session) finishSending() error {
 func (s *Session) admit(messageType byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if messageType == 'X' && s.phase != Running { // Terminate needs no move.
+		return io.EOF
+	}
 	for !s.hasEnded && (s.phase != Running || s.hold != nil && s.progress.mayDelay(messageType)) {
 		if s.isSending {
 			s.mu.Unlock()
 			err := s.finishSending()
-			if s.mu.Lock(); err != nil {
+			s.mu.Lock()
+			if err != nil {
 				return err
 			}
 			continue
@@ -81,7 +86,8 @@ func (s *Session) admit(messageType byte) error {
 	if s.hasEnded {
 		return net.ErrClosed
 	}
-	if s.isSending = true; s.progress.isIdle() {
+	s.isSending = true
+	if s.progress.isIdle() {
 		s.busySince = time.Now()
 	}
 	s.progress.onClientMessage(messageType)
@@ -115,13 +121,13 @@ func (s *Session) examineAndForward(from *bufio.Reader, size int) error {
 			return err
 		}
 		if isSQL {
-			s.requests.names.scanUnbound(window)
+			s.observed.names.scanUnbound(window)
 		}
 	}
 }
 
 func (s *Session) recordRequest(m wire.Message, isWhole bool) {
-	if s.requests.record(m, isWhole) {
+	if s.observed.record(m, isWhole) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.progress.isUnnamedNew = true

@@ -14,14 +14,19 @@ import (
 )
 
 const (
-	// These many sessions move at a time. Sessions whose clients are waiting have additional slots.
+	// These constants limit the concurrent moves of idle sessions, and of sessions with a waiting query.
 	idleSlots, waitingSlots = 2, 8
+	// probeSlots limits the concurrent probes. Hundreds of running backends would starve the primary's agent.
+	probeSlots = 16
 	// moveTimeout limits the login and the restore of one session.
 	moveTimeout = 20 * time.Second
 )
 
-// BusyObstacle is the obstacle of a session that has not become idle.
-const BusyObstacle = "it is in a transaction or a query"
+// These obstacles apply to a session that a hold has not parked.
+const (
+	BusyObstacle      = "it is in a transaction or a query"
+	SlowProbeObstacle = "its state could not be read in time"
+)
 
 // Phase says what a hold is doing with a session.
 type Phase int
@@ -41,14 +46,14 @@ type Hold struct {
 	// Context ends when the sessions are released.
 	Context context.Context
 
-	databaseNames           sync.Map // maps a user and a database to their *sharedNames
-	idleSlots, waitingSlots chan struct{}
+	databaseNames                       sync.Map // maps a user and a database to their *sharedNames
+	probeSlots, idleSlots, waitingSlots chan struct{}
 }
 
 // NewHold returns a hold that lasts until ctx ends.
 func NewHold(ctx context.Context, operation string) *Hold {
 	return &Hold{
-		Operation: operation, Context: ctx,
+		Operation: operation, Context: ctx, probeSlots: make(chan struct{}, probeSlots),
 		idleSlots: make(chan struct{}, idleSlots), waitingSlots: make(chan struct{}, waitingSlots),
 	}
 }
@@ -57,15 +62,17 @@ func NewHold(ctx context.Context, operation string) *Hold {
 type sharedNames struct {
 	sync.Mutex
 	names  []string
+	err    error
 	isRead bool
 }
 
 // Status is a snapshot of a session during a hold.
 type Status struct {
 	Phase           Phase
-	IsHeld          bool          // The hold has not let the session go.
+	IsHeld          bool          // A hold applies, and has found no obstacle.
 	BusyFor         time.Duration // 0 if the session is idle
 	Obstacle        string
+	IsLoggingIn     bool
 	IsClientWaiting bool   // The hold delays a message of the client.
 	PID             uint32 // of the current backend
 }
@@ -78,11 +85,12 @@ func (s *Session) Status() Status {
 	if s.phase == Parked && s.parkedBy != s.hold { // The session is about to leave an earlier hold.
 		status.Phase = Probing
 	}
-	if !s.progress.isIdle() {
+	status.IsLoggingIn = s.server.Conn == nil
+	if !s.progress.isIdle() || s.isSending || s.hold != nil && s.isWritingToClient.Load() {
 		status.BusyFor = time.Since(s.busySince)
 	}
-	if len(s.serverKey) >= 4 {
-		status.PID = binary.BigEndian.Uint32(s.serverKey)
+	if len(s.backendCancelKey) >= 4 {
+		status.PID = binary.BigEndian.Uint32(s.backendCancelKey)
 	}
 	return status
 }
@@ -90,13 +98,15 @@ func (s *Session) Status() Status {
 // SetHold parks the session as soon as it is idle. A nil hold releases it.
 func (s *Session) SetHold(h *Hold) {
 	s.update(func() {
-		s.hold, s.lastHold, s.obstacle = h, h, ""
+		s.hold, s.assignedHold, s.obstacle = h, h, ""
 		s.isHeld.Store(h != nil)
 	})
 }
 
 // isInSwitchover reports whether the session is held, or was let go because of an obstacle. The caller holds s.mu.
-func (s *Session) isInSwitchover() bool { return s.lastHold != nil && s.lastHold.Operation != "" }
+func (s *Session) isInSwitchover() bool {
+	return s.assignedHold != nil && s.assignedHold.Operation != ""
+}
 
 // tryPark returns the hold that has just parked the session, or nil.
 func (s *Session) tryPark() *Hold {
@@ -112,13 +122,13 @@ func (s *Session) tryPark() *Hold {
 	return s.hold
 }
 
-// waitOutHold returns when the session can continue, with the same server or with the next one.
-func (s *Session) waitOutHold(ctx context.Context, h *Hold, route Route) error {
+// parkUntilReleasedOrMoved returns when the session can continue, with the same server or with the next one.
+func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route Route) error {
 	saved, err := s.probe(h)
 	reason, hasObstacle := errors.AsType[obstacle](err)
 	if err == nil && h.Operation != "" {
 		s.update(func() { s.phase = Parked })
-		if err = s.awaitRelease(h); err != nil && isShutdown(err) && route.IsStopping(ctx) {
+		if err = s.awaitRelease(h); err != nil && mayBeShutdown(err) && route.IsStopping(ctx) {
 			err = s.move(ctx, h, saved, route)
 		}
 	}
@@ -126,7 +136,8 @@ func (s *Session) waitOutHold(ctx context.Context, h *Hold, route Route) error {
 		return err
 	}
 	s.update(func() {
-		if s.phase = Running; s.hold == h {
+		s.phase = Running
+		if s.hold == h {
 			s.hold, s.obstacle = nil, string(reason)
 			s.isHeld.Store(false)
 		}
@@ -134,29 +145,51 @@ func (s *Session) waitOutHold(ctx context.Context, h *Hold, route Route) error {
 	return nil
 }
 
-// isShutdown reports whether the error of a server's connection may result from the server's shutdown.
-func isShutdown(err error) bool {
+// mayBeShutdown reports whether the error of a server's connection may result from the server's shutdown.
+func mayBeShutdown(err error) bool {
 	failure, isFromServer := errors.AsType[*pgconn.PgError](err)
 	return !isFromServer || failure.Code == stateAdminShutdown
 }
 
 func (s *Session) probe(h *Hold) (saved state, err error) {
 	b := backend{s.fromServer, s.server, func(m wire.Message) error { _, err := s.toClient.Write(m); return err }}
+	if err := s.toClient.Flush(); err != nil { // A client that does not read must not keep a slot.
+		return saved, err
+	}
+	select {
+	case h.probeSlots <- struct{}{}:
+		defer freeSlotLater(h.probeSlots)()
+	case <-h.Context.Done():
+		return saved, obstacle(SlowProbeObstacle)
+	}
+	if err := b.verifyIdle(); err != nil {
+		return saved, err
+	}
 	entry, _ := h.databaseNames.LoadOrStore([2]string{s.user, s.database}, &sharedNames{})
-	shared := entry.(*sharedNames)
-	if err := s.toClient.Flush(); err != nil { // A client that does not read must not block the others.
+	names, err := entry.(*sharedNames).read(b)
+	if err != nil {
 		return saved, err
 	}
-	shared.Lock()
-	if !shared.isRead {
-		shared.names, err = readDatabaseNames(b)
-		shared.isRead = err == nil
+	return readState(b, &s.observed, names, s.progress.mayHaveSkippedParse)
+}
+
+func (n *sharedNames) read(b backend) ([]string, error) {
+	n.Lock()
+	defer n.Unlock()
+	if !n.isRead {
+		n.names, n.err = readDatabaseNames(b)
+		_, isObstacle := errors.AsType[obstacle](n.err)
+		n.isRead = n.err == nil || isObstacle
 	}
-	names := shared.names
-	if shared.Unlock(); err != nil {
-		return saved, err
-	}
-	return readState(b, &s.requests, names, s.progress.isUnnamedInDoubt)
+	return n.names, n.err
+}
+
+// freeSlotLater returns the function that frees a slot. After a second the slot is freed anyway, so that a slow session
+// cannot keep the others waiting.
+func freeSlotLater(slots chan struct{}) (free func()) {
+	free = sync.OnceFunc(func() { <-slots })
+	time.AfterFunc(time.Second, free)
+	return free
 }
 
 // awaitRelease returns nil when the hold ends, and an error if the backend ends first.
@@ -197,10 +230,7 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) e
 		slots = h.waitingSlots
 		slots <- struct{}{}
 	}
-	// A slow session gives up its slot early, so that it cannot keep the others waiting.
-	freeSlot := sync.OnceFunc(func() { <-slots })
-	defer freeSlot()
-	defer time.AfterFunc(time.Second, freeSlot).Stop()
+	defer freeSlotLater(slots)()
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 	next, err := route.LogIn(ctx)
@@ -219,7 +249,7 @@ func (s *Session) restore(saved state) error {
 		if name, _ := cutString(m.Body()); m.Type() == 'S' {
 			reported[string(name)] = m
 		} else if m.Type() == 'K' {
-			s.update(func() { s.serverKey = m.Body() })
+			s.update(func() { s.backendCancelKey = m.Body() })
 		}
 		return nil
 	}}
@@ -241,19 +271,24 @@ func (s *Session) restore(saved state) error {
 func (s *Session) HasCancelKey(key []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(key) > 0 && subtle.ConstantTimeCompare(key, s.clientKey) == 1
+	return len(key) > 0 && subtle.ConstantTimeCompare(key, s.originalCancelKey) == 1
 }
 
 // Cancel calls send with the address and the key of the current backend, unless the session is idle. If the client's
 // query is being held, Cancel first waits until that query has been sent. It never cancels the proxy's own queries.
 func (s *Session) Cancel(send func(address string, key []byte)) {
 	s.mu.Lock()
-	wasDelayed := false
+	if s.hasWaitingCancel { // Further requests would only tie up the callers.
+		s.mu.Unlock()
+		return
+	}
 	for !s.hasEnded && s.hasDelayedMessage && s.progress.isIdle() {
-		wasDelayed = true
+		s.hasWaitingCancel = true
 		s.changed.Wait()
 	}
-	address, key, isBusy := s.server.Address, s.serverKey, !s.hasEnded && !s.progress.isIdle()
+	wasDelayed := s.hasWaitingCancel
+	s.hasWaitingCancel = false
+	address, key, isBusy := s.server.Address, s.backendCancelKey, !s.hasEnded && !s.progress.isIdle()
 	began := s.busySince
 	s.cancels++
 	s.mu.Unlock()

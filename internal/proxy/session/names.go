@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 // These limits bound the memory and the time that a session's SQL can cost.
@@ -12,42 +14,56 @@ const (
 	maxNames      = 1000
 	maxNameLength = 200
 	maxCallLength = 2 << 10 // of the text after SET or set_config that is examined
+	maxMatches    = 200     // examined places in one text, plus one for each maxCallLength bytes
 )
 
 // parameterNames collects the names of the parameters that pg_settings does not list, such as app.tenant. It finds them
-// in SQL without parsing it, also within strings and comments. A name too many is harmless.
+// in SQL without parsing it, also within strings and comments. A name that was never set has no effect on a move.
 type parameterNames struct {
-	known        map[string]bool
-	isIncomplete bool // Some SQL may have set a parameter whose name is unknown.
+	known          map[string]bool
+	isIncomplete   bool // Some SQL may have set a parameter whose name is unknown.
+	setsSearchPath bool // Some SQL may have changed which objects a name refers to.
 }
 
 const (
 	blank      = `(?:\s|\\[nrt]|--[^\n]*\n|/\*.*?\*/)`
 	identifier = `(?:"[^"]+"|[\w[:^ascii:]][\w$[:^ascii:]]*)`
 	cast       = `(?:::\w+)?` + blank + `*`
-	setKeyword = `(?is)^set` + blank + `*(?:(?:session|local)` + blank + `+)?`
 	// argument matches an expression with up to one level of parentheses.
 	argument = `(?:'[^']*'|\((?:'[^']*'|[^'()])*\)|[^'(),])*`
 )
 
 var (
-	setStatement = regexp.MustCompile(setKeyword + `(` + identifier + `(?:` + blank + `*\.` + blank + `*` + identifier +
-		`)*)`)
+	setStatement = regexp.MustCompile(`(?is)^set` + blank + `*(?:(?:session|local)` + blank + `+)?(` + identifier +
+		`(?:` + blank + `*\.` + blank + `*` + identifier + `)*)`)
 	// computedSet matches a SET whose name is cut off by the end of a string, or contains a placeholder of format.
-	computedSet  = regexp.MustCompile(setKeyword + `[\w."]*['%$]`)
-	functionCall = regexp.MustCompile(`(?is)^set(_config|ting)"?` + blank + `*\(` + blank + `*` +
-		`(?:(?:e?'+([^'\\|%]+)'+|\$(\d+))` + cast + `[,)]|(` + argument + `,` + argument + `,\s*true\s*\)))?`)
+	computedSet = regexp.MustCompile(`(?is)^set` + blank + `+(?:session` + blank + `+)?[\w."]*['%$]`)
+	// clauseStart matches the text before the SET clause of a dynamic UPDATE or ALTER.
+	clauseStart  = regexp.MustCompile(`(?i)\b(update|alter)\b[^;]*$`)
+	dynamicSQL   = regexp.MustCompile(`(?i)\bexecute\b`)
+	functionCall = regexp.MustCompile(`(?is)^set(_config|ting)"?` + blank + `*\(` + blank + `*(?:` +
+		`e?'+([^'\\|%]+)'+` + cast + `[,)]|` + // a constant name
+		`%L,[^']*',\s*'([\w.]+)',|` + // a constant that is the first argument of format
+		`(` + argument + `,` + argument + `,\s*true\s*\))|` + // any name, but only for the transaction
+		`\$(\d+)` + cast + `,)?`) // a bind parameter
 	notInName = regexp.MustCompile(`(?s)"|` + blank)
-	validName = regexp.MustCompile(`^[\w$.]+$`)
+	validName = regexp.MustCompile(`^[a-z_[:^ascii:]][\w$.[:^ascii:]]*$`)
 )
 
-// superuserOnlyNames lists the built-in parameters that a session can have, but that pg_settings hides from most roles.
-var superuserOnlyNames = map[string]bool{"dynamic_library_path": true, "extension_control_path": true}
+var (
+	// superuserOnlyNames lists the built-in parameters that pg_settings hides from most roles.
+	superuserOnlyNames = map[string]bool{"dynamic_library_path": true, "extension_control_path": true}
+	// searchPathNames lists the words after SET that change the search path. The path can depend on the role.
+	searchPathNames = map[string]bool{"search_path": true, "schema": true, "role": true, "authorization": true}
+)
 
+// add records a name. A name beyond ASCII counts as unknown, because the client's encoding may change.
 func (n *parameterNames) add(name string) {
 	switch name = strings.ToLower(name); {
-	case n.known[name] || !strings.Contains(name, ".") && !superuserOnlyNames[name]:
-	case len(n.known) >= maxNames || len(name) > maxNameLength || !validName.MatchString(name):
+	case searchPathNames[name]:
+		n.setsSearchPath = true
+	case n.known[name] || !strings.Contains(name, ".") && !superuserOnlyNames[name] || !validName.MatchString(name):
+	case len(n.known) >= maxNames || len(name) > maxNameLength || utf8.RuneCountInString(name) != len(name):
 		n.isIncomplete = true
 	case n.known == nil:
 		n.known = map[string]bool{name: true}
@@ -56,61 +72,87 @@ func (n *parameterNames) add(name string) {
 	}
 }
 
+const lowerCaseBit = 0x20
+
 // scan adds the names in sql. It returns the numbers of the bind parameters that set_config uses as names.
-func (n *parameterNames) scan(sql []byte) (boundNames []int) {
-	hasComputedSet := false
-	for i := 0; i+3 < len(sql) && !n.isIncomplete; i++ {
-		const lowerCase = 0x20
-		if sql[i]|lowerCase != 's' || sql[i+1]|lowerCase != 'e' || sql[i+2]|lowerCase != 't' {
+func (n *parameterNames) scan(sql []byte) (positions []int) {
+	hasComputedSet, budget := false, maxMatches+len(sql)/maxCallLength
+	for i := 0; i+3 < len(sql) && !n.isIncomplete && budget >= 0; i++ {
+		if sql[i]|lowerCaseBit != 's' || sql[i+1]|lowerCaseBit != 'e' || sql[i+2]|lowerCaseBit != 't' {
 			continue
 		}
-		switch text, next := sql[i:min(i+maxCallLength, len(sql))], sql[i+3]; {
-		case next == '_' || next|lowerCase == 't':
-			if number := n.scanCall(text); number > 0 {
-				boundNames = append(boundNames, number)
+		before, text := sql[max(0, i-maxNameLength):i], sql[i:min(i+maxCallLength, len(sql))]
+		switch {
+		case hasSuffixFold(text[:min(len(text), len("set_config"))], "set_config") || hasSuffixFold(before, "current_"):
+			budget--
+			if position := n.scanCall(before, text); position > 0 {
+				positions = append(positions, position)
 			}
-		case next > ' ' && !strings.ContainsRune(`"-/\'`, rune(next)) || isPlainAssignment(text[3:]):
-		case startsStatement(sql[:i]):
-			hasComputedSet = hasComputedSet || computedSet.Match(text)
+		case isSetKeyword(before, text) && !isPlainAssignment(text):
+			budget--
+			hasComputedSet = hasComputedSet || computedSet.Match(text) && !clauseStart.Match(before)
 			if match := setStatement.FindSubmatch(text); match != nil {
 				n.add(string(notInName.ReplaceAll(match[1], nil)))
 				n.isIncomplete = n.isIncomplete || bytes.HasPrefix(text[len(match[0]):], []byte(`&"`)) // U&"..."
 			}
 		}
 	}
-	if len(boundNames) > maxNames || hasComputedSet && bytes.Contains(bytes.ToLower(sql), []byte("execute")) {
+	if budget < 0 || hasComputedSet && dynamicSQL.Match(sql) {
 		n.isIncomplete = true
 	}
-	return boundNames
+	return positions
 }
 
-// isPlainAssignment recognizes the usual "SET column =" quickly.
+func hasSuffixFold(text []byte, suffix string) bool {
+	return len(text) >= len(suffix) && bytes.EqualFold(text[len(text)-len(suffix):], []byte(suffix))
+}
+
+// isSetKeyword reports whether the letters "set" that begin text are the word SET or the end of RESET.
+func isSetKeyword(before, text []byte) bool {
+	if next := text[3]; next > ' ' && !strings.ContainsRune(`"-/\`, rune(next)) {
+		return false
+	}
+	if hasSuffixFold(before, "re") {
+		before = before[:len(before)-2]
+	}
+	last := len(before) - 1
+	followsEscape := last > 0 && before[last-1] == '\\'
+	return last < 0 || followsEscape || before[last] != '_' && !unicode.IsLetter(rune(before[last]))
+}
+
+// isPlainAssignment recognizes the usual "SET column =" without a regular expression.
 func isPlainAssignment(text []byte) bool {
-	end := bytes.IndexAny(text, `=.'%$&-/"`)
-	return end >= 0 && text[end] == '=' && !superuserOnlyNames[string(bytes.ToLower(bytes.TrimSpace(text[:end])))]
+	text = text[:min(len(text), maxNameLength)]
+	end := bytes.IndexAny(text, `=.'%$&-/;`)
+	if end < 0 || text[end] != '=' {
+		return false
+	}
+	name := bytes.TrimRight(text[:end], " \t\r\n\"")
+	return !hasSuffixFold(name, "_path") && !hasSuffixFold(name, " role")
 }
-
-var updateTarget = regexp.MustCompile(`(?i)(\bupdate +[\w."%]+ +|off)$`)
-
-// startsStatement reports whether a SET after this text may be a statement, and not a part of UPDATE or OFFSET.
-func startsStatement(before []byte) bool { return !updateTarget.Match(before[max(0, len(before)-80):]) }
 
 // scanCall examines a call of set_config or current_setting. It returns the number of the bind parameter that is the
 // name for set_config, or 0.
-func (n *parameterNames) scanCall(text []byte) (number int) {
+func (n *parameterNames) scanCall(before, text []byte) (position int) {
 	match := functionCall.FindSubmatch(text)
 	if match == nil {
 		return 0
 	}
-	switch isSetter, literal, bound, isLocal := match[1][0] == '_', match[2], match[3], match[4] != nil; {
-	case literal != nil:
-		n.add(string(literal))
-	case isSetter && bound != nil:
-		number, _ = strconv.Atoi(string(bound))
-	case isSetter && !isLocal:
+	isSetter, constant, formatted, isLocal, bound := match[1][0] == '_', match[2], match[3], match[4] != nil, match[5]
+	switch {
+	case !isSetter && !bytes.Contains(constant, []byte(".")):
+	case constant != nil:
+		n.add(string(constant))
+	case formatted != nil && hasSuffixFold(before, "format('SELECT "):
+		n.add(string(formatted))
+	case isLocal:
+		n.setsSearchPath = true
+	case bound != nil:
+		position, _ = strconv.Atoi(string(bound))
+	default:
 		n.isIncomplete = true
 	}
-	return number
+	return position
 }
 
 // scanUnbound adds the names in SQL whose parameters the proxy does not see.

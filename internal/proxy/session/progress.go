@@ -16,8 +16,8 @@ type progress struct {
 	unconfirmedParses int
 	// isUnnamedNew means that the unnamed statement was replaced since the server last answered everything.
 	isUnnamedNew bool
-	// isUnnamedInDoubt means that the server may have skipped that Parse after an error.
-	isUnnamedInDoubt bool
+	// mayHaveSkippedParse means that the server may have skipped that Parse after an error.
+	mayHaveSkippedParse bool
 }
 
 func (p *progress) isIdle() bool { return p.unanswered == 0 && !p.isInBatch && !p.isInTransaction }
@@ -57,7 +57,7 @@ func (p *progress) onReadyForQuery(status byte) {
 	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
 	if p.unanswered == 0 && !p.isInBatch {
 		if p.isUnnamedNew {
-			p.isUnnamedInDoubt = p.unconfirmedParses != 0
+			p.mayHaveSkippedParse = p.unconfirmedParses != 0
 		}
 		p.unconfirmedParses, p.isUnnamedNew = 0, false
 	}

@@ -22,8 +22,8 @@ const (
 	bufferSize = 16 << 10
 	// maxExaminedSize is how much of a client's message is in memory at a time.
 	maxExaminedSize = 256 << 10
-	// farewellTimeout is how long a client may take to receive the last messages.
-	farewellTimeout = time.Second
+	// finalWriteTimeout is how long a client may take to receive the last messages.
+	finalWriteTimeout = time.Second
 
 	stateAdminShutdown = "57P01"
 )
@@ -51,34 +51,36 @@ type Route interface {
 type Session struct {
 	client         net.Conn
 	user, database string
-	requests       requests
+	observed       observedState
 	toServer       *bufio.Writer
 	toClient       *bufio.Writer
 	fromServer     *bufio.Reader
 
 	// Only the server's goroutine uses these fields.
-	isAwaitingHeader    bool
-	isFarewellPointless bool // The client has received a fatal error, or half of a message.
-	stopWatching        func() bool
+	isAwaitingHeader   bool
+	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
+	stopWatching       func() bool
 
-	clientIsWaiting poll.Signal
-	isHeld          atomic.Bool // saves the lock while hold is nil
+	clientIsWaiting   poll.Signal
+	isHeld            atomic.Bool // mirrors hold != nil, so that tryPark need not lock for each message
+	isWritingToClient atomic.Bool
 
-	mu                   sync.Mutex
-	changed              *sync.Cond
-	server               Server
-	clientKey, serverKey []byte // the cancel keys of the first and the current backend
-	progress             progress
-	busySince            time.Time
-	isSending            bool  // Part of what the client has sent may not have reached the server.
-	hasDelayedMessage    bool  // A message of the client waits.
-	cancels              int   // cancel requests that are on their way
-	hold                 *Hold // nil once the hold has let the session go
-	lastHold             *Hold // the argument of SetHold
-	parkedBy             *Hold
-	phase                Phase
-	obstacle             string // from the last hold
-	hasEnded             bool
+	mu                                  sync.Mutex
+	changed                             *sync.Cond
+	server                              Server
+	originalCancelKey, backendCancelKey []byte
+	progress                            progress
+	busySince                           time.Time
+	isSending                           bool  // Part of what the client has sent may not have reached the server.
+	hasDelayedMessage                   bool  // A message of the client waits.
+	hasWaitingCancel                    bool  // A cancel request waits until that message is sent.
+	cancels                             int   // cancel requests that are on their way
+	hold                                *Hold // nil after an obstacle or a release
+	assignedHold                        *Hold // the argument of SetHold
+	parkedBy                            *Hold
+	phase                               Phase
+	obstacle                            string // from the last hold
+	hasEnded                            bool
 }
 
 // New returns a session that is busy with its login.
@@ -95,18 +97,28 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
+// clientWriter records when the session waits for its client to read.
+type clientWriter struct{ s *Session }
+
+func (w clientWriter) Write(p []byte) (int, error) {
+	w.s.isWritingToClient.Store(true)
+	defer w.s.isWritingToClient.Store(false)
+	return w.s.client.Write(p)
+}
+
 // Run relays the session until it ends, and closes the server's connection. The caller closes the client's.
 func (s *Session) Run(ctx context.Context, first Server, route Route) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s.toClient, s.toServer = bufio.NewWriterSize(s.client, bufferSize), bufio.NewWriterSize(nil, bufferSize)
+	s.toClient = bufio.NewWriterSize(clientWriter{s}, bufferSize)
+	s.toServer = bufio.NewWriterSize(nil, bufferSize)
 	s.useServer(first)
+	var panicked any
 	var forwarding sync.WaitGroup
 	forwarding.Go(func() {
 		defer func() {
-			// Malformed input ends only this session. After a failed write, the server's last message is still to be
-			// read.
-			if recover() != nil || !s.isSending || s.toServer.Flush() == nil {
+			// If a write to the server has failed, the session continues until the client has the server's error.
+			if panicked = recover(); panicked != nil || !s.isSending || s.toServer.Flush() == nil {
 				cancel()
 				s.update(func() { s.hasEnded = true })
 			}
@@ -118,9 +130,12 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 		s.stopWatching()
 		_, _ = s.server.Close(), s.client.SetReadDeadline(time.Now())
 		forwarding.Wait()
+		if panicked != nil {
+			panic(panicked) // The listener logs this, and ends only this session.
+		}
 	}()
 	err = s.forwardResponses(ctx, route)
-	s.sendFarewell(err)
+	s.sendFinalError(err)
 	return err
 }
 
@@ -136,7 +151,7 @@ func (s *Session) useServer(server Server) {
 	s.stopWatching = context.AfterFunc(server.Lifetime, func() {
 		s.update(func() {
 			if s.phase < Parked && s.server.Conn == server.Conn { // The client may have stopped reading.
-				_ = s.client.SetWriteDeadline(time.Now().Add(farewellTimeout))
+				_ = s.client.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
 			}
 		})
 		_ = server.Close()
@@ -196,7 +211,7 @@ func (s *Session) peekServerHeader() ([]byte, error) {
 func (s *Session) forwardResponses(ctx context.Context, route Route) error {
 	for {
 		if hold := s.tryPark(); hold != nil {
-			if err := s.waitOutHold(ctx, hold, route); err != nil {
+			if err := s.parkUntilReleasedOrMoved(ctx, hold, route); err != nil {
 				return err
 			}
 			continue
@@ -228,19 +243,21 @@ func (s *Session) forwardResponse(header []byte) error {
 		}
 	}
 	if err = copyBytes(s.toClient, s.fromServer, size); err != nil {
-		s.isFarewellPointless = true
+		s.mustOmitFinalError = true
 	}
 	return err
 }
 
-// recordResponse returns an error for a shutdown's message if the client should get the session's obstacle instead.
+// recordResponse updates the protocol's state. In a switchover it returns a 57P01 as an error, so that the proxy can
+// add the reason.
 func (s *Session) recordResponse(m wire.Message) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch m.Type() {
 	case 'Z':
 		s.progress.onReadyForQuery(m[len(m)-1])
-		if s.changed.Broadcast(); !s.progress.isInTransaction && !s.progress.isIdle() { // A pipeline makes progress.
+		s.changed.Broadcast()
+		if !s.progress.isInTransaction && !s.progress.isIdle() { // A pipeline makes progress.
 			s.busySince = time.Now()
 		}
 	case '1':
@@ -248,23 +265,23 @@ func (s *Session) recordResponse(m wire.Message) error {
 	case 'G':
 		s.progress.isCopyingIn = true
 	case 'K':
-		s.clientKey, s.serverKey = slices.Clone(m.Body()), slices.Clone(m.Body())
+		s.originalCancelKey, s.backendCancelKey = slices.Clone(m.Body()), slices.Clone(m.Body())
 	case 'E':
 		failure := m.AsError()
 		if failure.Code == stateAdminShutdown && failure.SeverityUnlocalized == "FATAL" && s.isInSwitchover() {
 			return failure
 		}
-		s.isFarewellPointless = failure.SeverityUnlocalized == "FATAL"
+		s.mustOmitFinalError = failure.SeverityUnlocalized == "FATAL"
 	}
 	return nil
 }
 
-// sendFarewell explains to the client why the proxy ends its session. After a crash of the server it sends nothing.
-func (s *Session) sendFarewell(cause error) {
+// sendFinalError explains to the client why the proxy ends its session. After a crash of the server it sends nothing.
+func (s *Session) sendFinalError(cause error) {
 	s.mu.Lock()
 	var detail string
 	switch {
-	case s.isFarewellPointless:
+	case s.mustOmitFinalError:
 	case s.phase != Running:
 		detail = fmt.Sprintf("The session could not move to the new primary: %v.", cause)
 	case s.isInSwitchover():
@@ -273,7 +290,7 @@ func (s *Session) sendFarewell(cause error) {
 		detail = "The server is no longer the primary, or the proxy is shutting down."
 	}
 	s.mu.Unlock()
-	_ = s.client.SetWriteDeadline(time.Now().Add(farewellTimeout))
+	_ = s.client.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
 	if detail != "" {
 		_ = wire.Write(s.toClient,
 			wire.NewFatal(stateAdminShutdown, "terminating connection due to administrator command", detail))

@@ -16,7 +16,7 @@ import (
 // qualify makes SQL independent of the session's search_path. It expands "@" to the schema pg_catalog, and "[=]" to
 // that schema's operator.
 var qualify = strings.NewReplacer("@", "pg_catalog.", "[=]", "OPERATOR(pg_catalog.=)", "[>]", "OPERATOR(pg_catalog.>)",
-	"[~]", "OPERATOR(pg_catalog.~*)").Replace
+	"[~*]", "OPERATOR(pg_catalog.~*)").Replace
 
 // settingsSQL returns rows of a kind, a name and a value. Its argument lists the names that pg_settings may hide.
 var settingsSQL = qualify(`WITH listed AS (SELECT name, setting, source FROM @pg_settings)
@@ -31,29 +31,43 @@ var stateSQL = settingsSQL + qualify(`
 UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, statement FROM @pg_prepared_statement()
 UNION ALL SELECT 'obstacle', 'it has temporary objects', '' WHERE @pg_my_temp_schema() [>] 0 AND EXISTS (
 	SELECT FROM @pg_depend WHERE refclassid [=] '@pg_namespace'::@regclass AND refobjid [=] @pg_my_temp_schema())
+UNION ALL SELECT 'temporary schema', '', '' WHERE @pg_my_temp_schema() [>] 0
+UNION ALL SELECT 'obstacle', 'the extension set_user may have changed its privileges', ''
+	FROM @pg_extension WHERE extname [=] 'set_user'
 UNION ALL SELECT 'obstacle', 'it holds an advisory lock', ''
 	WHERE EXISTS (SELECT FROM @pg_lock_status() WHERE locktype [=] 'advisory' AND pid [=] @pg_backend_pid())
 UNION ALL SELECT 'obstacle', 'it has a cursor WITH HOLD', '' WHERE EXISTS (SELECT FROM @pg_cursor() WHERE is_holdable)
 UNION ALL SELECT 'obstacle', 'it uses LISTEN', '' WHERE EXISTS (SELECT FROM @pg_listening_channels())`)
 
-// definitionsSQL returns the catalog, the OID and the text of the database's objects that may set a parameter. The
-// numbers are the OIDs of current_setting and set_config, and the last OID that initdb assigns.
-var definitionsSQL = qualify(strings.ReplaceAll(`
-SELECT 'pg_proc', oid, prosrc FROM @pg_proc WHERE oid [>] 16383 AND prosrc [~] 'set(_config|ting|[[:>:]])'
-UNION ALL SELECT 'pg_proc', oid, @pg_get_function_sqlbody(oid) FROM @pg_proc WHERE oid [>] 16383 AND prosqlbody CALLS
+// callsSettingFunction tests a parse tree for the OIDs of current_setting and set_config.
+const callsSettingFunction = `::@text [~*] ':funcid (2077|2078|3294) '`
+
+// definitionsSQL returns the catalog, the OID and the text of the database's objects that may use a parameter. It omits
+// the objects of initdb, whose OIDs end at 16383, and temporary objects, which any role can create.
+var definitionsSQL = qualify(strings.NewReplacer(" CALLS", callsSettingFunction,
+	" IS PERMANENT", " [=] ANY (SELECT oid FROM @pg_class WHERE NOT relpersistence [=] 't')").Replace(`
+SELECT 'pg_proc', oid, coalesce(@pg_get_function_sqlbody(oid), prosrc) FROM @pg_proc WHERE oid [>] 16383
+	AND (prosrc [~*] 'set(_config|ting|[[:>:]])' OR prosqlbody CALLS)
+	AND NOT (@pg_is_other_temp_schema(pronamespace) OR pronamespace [=] @pg_my_temp_schema())
 UNION ALL SELECT 'pg_policy', oid, @concat(@pg_get_expr(polqual, polrelid), @pg_get_expr(polwithcheck, polrelid))
-	FROM @pg_policy WHERE polqual CALLS OR polwithcheck CALLS
-UNION ALL SELECT 'pg_rewrite', oid, @pg_get_ruledef(oid) FROM @pg_rewrite WHERE oid [>] 16383 AND ev_action CALLS
-UNION ALL SELECT 'pg_attrdef', oid, @pg_get_expr(adbin, adrelid) FROM @pg_attrdef WHERE adbin CALLS
-UNION ALL SELECT 'pg_constraint', oid, @pg_get_constraintdef(oid) FROM @pg_constraint WHERE conbin CALLS
-UNION ALL SELECT 'pg_trigger', oid, @pg_get_triggerdef(oid) FROM @pg_trigger WHERE tgqual CALLS`,
-	" CALLS", `::@text [~] ':funcid (2077|2078|3294) '`))
+	FROM @pg_policy WHERE (polqual CALLS OR polwithcheck CALLS) AND polrelid IS PERMANENT
+UNION ALL SELECT 'pg_rewrite', oid, @pg_get_ruledef(oid) FROM @pg_rewrite
+	WHERE oid [>] 16383 AND ev_action CALLS AND ev_class IS PERMANENT
+UNION ALL SELECT 'pg_attrdef', oid, @pg_get_expr(adbin, adrelid) FROM @pg_attrdef
+	WHERE adbin CALLS AND adrelid IS PERMANENT
+UNION ALL SELECT 'pg_constraint', oid, @pg_get_constraintdef(oid) FROM @pg_constraint
+	WHERE conbin CALLS AND NOT @pg_is_other_temp_schema(connamespace)
+UNION ALL SELECT 'pg_trigger', oid, @pg_get_triggerdef(oid) FROM @pg_trigger
+	WHERE tgqual CALLS AND tgrelid IS PERMANENT`))
 
 // state is everything that moves with a session.
 type state struct {
 	hiddenNames string // the argument of settingsSQL
 	settings    []setting
 	statements  []statement
+	// hasVaryingSchema means that a statement which fails now may work in the next transaction, with another search
+	// path or with a new temporary table.
+	hasVaryingSchema bool
 }
 
 type setting struct{ kind, name, value string }
@@ -66,7 +80,7 @@ type statement struct {
 
 // readDatabaseNames returns the names of the parameters that the database's functions and expressions use.
 func readDatabaseNames(b backend) ([]string, error) {
-	rows, err := b.query(definitionsSQL)
+	rows, err := b.query(limitTime(newQuery(definitionsSQL)))
 	var names parameterNames
 	for _, row := range rows {
 		if names.scanUnbound([]byte(row[2])); names.isIncomplete {
@@ -81,7 +95,7 @@ func readDatabaseNames(b backend) ([]string, error) {
 var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
 
 // readState reads the state of an idle session.
-func readState(b backend, r *requests, databaseNames []string, isUnnamedInDoubt bool) (s state, _ error) {
+func readState(b backend, r *observedState, databaseNames []string, mayHaveSkippedParse bool) (s state, _ error) {
 	if r.names.isIncomplete {
 		return s, obstacle("it may have set a parameter with a computed name")
 	}
@@ -89,7 +103,8 @@ func readState(b backend, r *requests, databaseNames []string, isUnnamedInDoubt 
 		maps.Keys(r.names.known))
 	slices.Sort(names)
 	s.hiddenNames = strings.Join(slices.Compact(names), " ")
-	rows, err := b.query(stateSQL, s.hiddenNames)
+	s.hasVaryingSchema = r.names.setsSearchPath
+	rows, err := b.query(newQuery(stateSQL, s.hiddenNames))
 	if err != nil {
 		return s, err
 	}
@@ -97,10 +112,16 @@ func readState(b backend, r *requests, databaseNames []string, isUnnamedInDoubt 
 		switch kind, name, text := row[0], row[1], row[2]; {
 		case kind == "obstacle":
 			return s, obstacle(name)
+		case kind == "temporary schema":
+			s.hasVaryingSchema = true
 		case kind == "prepare" && !singlePrepare.MatchString(text):
 			return s, obstacle("it sent a PREPARE together with other SQL")
 		case kind != "prepare" && kind != "parse":
 			s.settings = append(s.settings, setting{kind, name, text})
+			if kind != "hidden" && strings.Contains(name, ".") { // A new backend may not have loaded the extension.
+				s.hiddenNames += " " + name
+				r.names.add(name) // The next move needs the name too.
+			}
 		case name != ownStatement:
 			s.statements = append(s.statements, statement{name: name, sql: text, isFromSQL: kind == "prepare"})
 		}
@@ -108,7 +129,7 @@ func readState(b backend, r *requests, databaseNames []string, isUnnamedInDoubt 
 	if r.hasUnnamed {
 		s.statements = append(s.statements, statement{sql: string(r.unnamed)})
 	}
-	err = s.describeStatements(b, isUnnamedInDoubt || r.isUnnamedTooLong)
+	err = s.describeStatements(b, mayHaveSkippedParse || r.isUnnamedTooLong)
 	return s, err
 }
 
@@ -116,11 +137,12 @@ func readState(b backend, r *requests, databaseNames []string, isUnnamedInDoubt 
 func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
 	var requests []request
 	for _, st := range s.statements {
-		requests = append(requests, request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}})
+		requests = append(requests, limitTime(request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}}))
 	}
 	responses, err := b.run(requests...)
 	for i, r := range responses {
-		if s.statements[i].described = r; r.err != nil && !isBrokenStatement(r.err) {
+		s.statements[i].described = r
+		if r.err != nil && !s.mayOmit(s.statements[i], r.err) {
 			return obstacle("describing a prepared statement failed with SQLSTATE " + r.err.Code)
 		}
 		if r.err == nil && s.statements[i].name == "" && isUnnamedUnknown {
@@ -131,19 +153,23 @@ func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
 	return err
 }
 
-// isBrokenStatement reports whether an error means that a statement does not exist, or no longer fits the schema. The
-// client gets an error for its next use, with or without a move.
-func isBrokenStatement(err *pgconn.PgError) bool {
-	return slices.Contains([]string{"26000", "0A000", "3F000", "42P01", "42703", "42704", "42804", "42883"}, err.Code)
+// mayOmit reports whether an error means that a statement does not exist, or no longer fits the schema. The client gets
+// an error for its next use, with or without a move.
+func (s state) mayOmit(st statement, err *pgconn.PgError) bool {
+	return (st.name == "" || !s.hasVaryingSchema) &&
+		slices.Contains([]string{"26000", "0A000", "3F000", "42P01", "42703", "42704", "42804", "42883"}, err.Code)
 }
 
 var (
 	setSQL = qualify("SELECT @set_config($1, $2, false)")
 	// setIfDifferentSQL needs no privilege for a value that the session has merely inherited.
 	setIfDifferentSQL = setSQL + qualify(" WHERE (@current_setting($1, true) [=] $2) IS NOT TRUE")
+	// setPlaceholderSQL is for an extension that is not loaded yet, whose inherited value may be spelled differently.
+	setPlaceholderSQL = setIfDifferentSQL + qualify(" AND NOT $1 [=] ANY (SELECT name FROM @pg_settings)")
 )
 
-// restoreOrder puts the encoding of the other values first, and gives up the login role's privileges last.
+// restoreOrder sets client_encoding first, because the other values use it, and the role last, because it may lack
+// privileges.
 var restoreOrder = map[string]int{"client_encoding": -1, "session_authorization": 1, "role": 2}
 
 // restore gives a new backend the state, and verifies the result.
@@ -154,10 +180,14 @@ func (s state) restore(b backend) error {
 	var requests []request
 	wanted := map[string]string{}
 	for _, p := range s.settings {
-		if wanted[p.name] = p.value; p.kind == "set" {
+		wanted[p.name] = p.value
+		switch {
+		case p.kind == "set":
 			requests = append(requests, newQuery(setSQL, p.name, p.value))
-		} else if p.kind == "hidden" {
+		case p.kind == "hidden":
 			requests = append(requests, newQuery(setIfDifferentSQL, p.name, p.value))
+		case strings.Contains(p.name, "."):
+			requests = append(requests, newQuery(setPlaceholderSQL, p.name, p.value))
 		}
 	}
 	responses, err := b.run(append(requests, newQuery(settingsSQL, s.hiddenNames))...)
@@ -191,8 +221,8 @@ func (s state) restoreStatements(b backend) error {
 	responses, err := b.run(requests...)
 	for i, r := range responses {
 		switch before := s.statements[i].described; {
-		// Describe did not reveal on the old server that a statement without a result was broken.
-		case r.err != nil && isBrokenStatement(r.err) && bytes.HasPrefix(before.columns, []byte("n")):
+		// Describe validates only statements that return rows, so this statement may already have been invalid.
+		case r.err != nil && s.mayOmit(s.statements[i], r.err) && bytes.HasPrefix(before.columns, []byte("n")):
 		case r.err != nil:
 			return fmt.Errorf("a prepared statement could not be restored: %w", r.err)
 		case !bytes.Equal(r.columns, before.columns) || !slices.Equal(r.parameterTypes, before.parameterTypes):

@@ -13,18 +13,18 @@ import (
 // setConfigOID identifies set_config in a FunctionCall.
 const setConfigOID = 2078
 
-// requests collects the state of a session that only the client's messages reveal.
-type requests struct {
+// observedState collects the state of a session that only the client's messages reveal.
+type observedState struct {
 	names                        parameterNames
-	boundNames                   map[string][]int // by statement, the bind parameters that are names for set_config
+	namePositions                map[string][]int // by statement, the bind parameters that are names for set_config
 	unnamed                      []byte           // the SQL of the unnamed statement
 	hasUnnamed, isUnnamedTooLong bool
 }
 
 // needsBody reports whether record must see a message of this type.
-func (r *requests) needsBody(messageType byte) bool {
+func (r *observedState) needsBody(messageType byte) bool {
 	return messageType == 'Q' || messageType == 'P' || messageType == 'F' ||
-		len(r.boundNames) > 0 && (messageType == 'B' || messageType == 'C')
+		len(r.namePositions) > 0 && (messageType == 'B' || messageType == 'C')
 }
 
 func cutString(b []byte) (text, rest []byte) {
@@ -33,7 +33,7 @@ func cutString(b []byte) (text, rest []byte) {
 }
 
 // record examines a message, or the beginning of a long one. It reports whether the unnamed statement was replaced.
-func (r *requests) record(m wire.Message, isWhole bool) (replacesUnnamed bool) {
+func (r *observedState) record(m wire.Message, isWhole bool) (replacesUnnamed bool) {
 	switch first, rest := cutString(m.Body()); m.Type() {
 	case 'Q':
 		r.names.scanUnbound(first)
@@ -42,17 +42,17 @@ func (r *requests) record(m wire.Message, isWhole bool) (replacesUnnamed bool) {
 		sql, _ := cutString(rest)
 		if replacesUnnamed = len(first) == 0; replacesUnnamed {
 			r.unnamed, r.hasUnnamed, r.isUnnamedTooLong = append(r.unnamed[:0], sql...), true, !isWhole
-			delete(r.boundNames, "")
+			delete(r.namePositions, "")
 		}
-		r.addBoundNames(first, r.names.scan(sql))
+		r.addNamePositions(first, r.names.scan(sql))
 	case 'B':
 		statement, _ := cutString(rest)
-		if numbers := r.boundNames[string(statement)]; numbers != nil {
+		if numbers := r.namePositions[string(statement)]; numbers != nil {
 			r.recordBind(m, numbers)
 		}
 	case 'C':
 		if name, isStatement := bytes.CutPrefix(first, []byte("S")); isStatement {
-			delete(r.boundNames, string(name))
+			delete(r.namePositions, string(name))
 		}
 	case 'F':
 		if len(m.Body()) >= 4 && binary.BigEndian.Uint32(m.Body()) == setConfigOID {
@@ -62,23 +62,23 @@ func (r *requests) record(m wire.Message, isWhole bool) (replacesUnnamed bool) {
 	return replacesUnnamed
 }
 
-func (r *requests) addBoundNames(statement []byte, numbers []int) {
+func (r *observedState) addNamePositions(statement []byte, numbers []int) {
 	const maxPerStatement = 100
 	if len(numbers) == 0 {
 		return
 	}
-	numbers = slices.Compact(slices.Sorted(slices.Values(append(numbers, r.boundNames[string(statement)]...))))
-	if len(r.boundNames) >= maxNames || len(statement) > maxNameLength || len(numbers) > maxPerStatement {
+	numbers = slices.Compact(slices.Sorted(slices.Values(append(numbers, r.namePositions[string(statement)]...))))
+	if len(r.namePositions) >= maxNames || len(statement) > maxNameLength || len(numbers) > maxPerStatement {
 		r.names.isIncomplete = true
 		return
 	}
-	if r.boundNames == nil {
-		r.boundNames = map[string][]int{}
+	if r.namePositions == nil {
+		r.namePositions = map[string][]int{}
 	}
-	r.boundNames[string(statement)] = slices.Clone(numbers)
+	r.namePositions[string(statement)] = slices.Clone(numbers)
 }
 
-func (r *requests) recordBind(m wire.Message, numbers []int) {
+func (r *observedState) recordBind(m wire.Message, numbers []int) {
 	var bind pgproto3.Bind
 	if bind.Decode(m.Body()) != nil || slices.Max(numbers) > len(bind.Parameters) {
 		r.names.isIncomplete = true
