@@ -48,7 +48,7 @@ TREE      := .cache/trees/bookworm
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-demo: deps-demo build ## start seven nodes on this machine, kill two primaries, and check that no write is lost
+demo: deps-demo build ## start seven nodes on this machine, kill two primaries, switch over, and count the rows
 	@bin/matriarch demo
 
 test: deps $(GOTESTSUM) ## run the tests that every change must pass

@@ -5,8 +5,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math"
+	"net"
 	"net/netip"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -86,6 +90,17 @@ type Proxy struct {
 	RoutesToCoordinator bool     `json:"coordinator,omitempty"` // The proxy routes to servers of group 0.
 	RoutesToWorkers     bool     `json:"workers,omitempty"`     // The proxy routes to servers of the other groups.
 	MovesSessions       bool     `json:"moves_sessions,omitempty"`
+	// Address is the host:port at which clients reach the primary of group 0. It may be empty.
+	Address string `json:"address,omitempty"`
+}
+
+// proxyHostPattern excludes socket directories and lists of hosts, which libpq would accept as a host.
+var proxyHostPattern = regexp.MustCompile(`^[\w.:%-]+$`)
+
+func (p Proxy) hasValidAddress() bool {
+	host, port, _ := net.SplitHostPort(p.Address)
+	number, _ := strconv.Atoi(port)
+	return p.Address == "" || proxyHostPattern.MatchString(host) && number > 0 && number <= math.MaxUint16
 }
 
 // RoutesTo reports whether the proxy routes clients to servers of the given group.
@@ -200,6 +215,9 @@ func putNode(e transition, n Node) Result {
 	}
 	if n.Group < 0 && !n.IsArbiter() {
 		return refuse("invalid group number %d: groups are numbered from 0 (the coordinator)", n.Group)
+	}
+	if !n.Proxy.hasValidAddress() {
+		return refuse("invalid proxy address %q of node %s: use HOST:PORT", n.Proxy.Address, n.Name)
 	}
 	if clashes := e.listClashes(n); len(clashes) > 0 {
 		return refuse("%s", strings.Join(clashes, "; "))

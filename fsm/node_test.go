@@ -116,3 +116,14 @@ func TestRenamedNodeKeepsOriginalName(t *testing.T) {
 		}
 	}
 }
+
+func TestProxyAddressIsValidated(t *testing.T) {
+	for address, want := range map[string]bool{
+		"": true, "db1:6433": true, "[::1]:6433": true,
+		"db1": false, ":6433": false, "a,b:1": false, "/tmp:1": false, "db1:0": false, "db1:65536": false,
+	} {
+		if got := (Proxy{Address: address}).hasValidAddress(); got != want {
+			t.Errorf("%q: got %t", address, got)
+		}
+	}
+}

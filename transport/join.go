@@ -61,6 +61,10 @@ type JoinRequest struct {
 	Point         string          `json:"point,omitempty"`          // the restore point of the host's restored backup
 	From          string          `json:"-"`                        // remote address as the server sees it
 
+	// TakenProxyAddress is the default address of the host's proxy, if it is in use. Only the cluster knows whether
+	// the host needs a proxy.
+	TakenProxyAddress string `json:"taken_proxy_address,omitempty"`
+
 	// These are the PostgreSQL parameters and the pg_hba.conf lines of a worker to adopt.
 	Parameters map[string]string `json:"parameters,omitempty"`
 	HBA        []string          `json:"hba,omitempty"`
@@ -97,6 +101,9 @@ type JoinResponse struct {
 	Rotation    *Rotation         `json:"rotation,omitempty"`  // while the CA is being replaced
 	Warnings    []string          `json:"warnings,omitempty"`  // for the operator who runs the join
 	Libraries   string            `json:"libraries,omitempty"` // the group's shared_preload_libraries
+
+	// MovesSessions says that the cluster has a proxy in the mode move, so that the host gets one by default.
+	MovesSessions bool `json:"moves_sessions,omitempty"`
 
 	// OperatorCertificates names the group's members that present a certificate of the operator.
 	OperatorCertificates []string `json:"operator_certificates,omitempty"`

@@ -58,7 +58,8 @@ var commandRules = []rpc.Rule{
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "update an arbiter's node record (an arbiter: only its own)",
 		func(r rpc.Request, c fsm.NodePut) bool {
 			_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would confuse the name with that ID.
-			return c.Node.ID == r.From && !isNameAnID && c.Node.IsArbiter() && c.Node.Postgres == ""
+			return c.Node.ID == r.From && !isNameAnID && c.Node.IsArbiter() && c.Node.Postgres == "" &&
+				!c.Node.Proxy.RoutesToCoordinator && !c.Node.Proxy.RoutesToWorkers
 		}).AuditedAs(fsm.AuditNodeTags),
 	allow[fsm.NodePut](rpc.AdminLevel, "update any other node record").AuditedAs(fsm.AuditNodeTags),
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "remove a node (an arbiter: only itself)",

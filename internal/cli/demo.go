@@ -25,7 +25,8 @@ func demoCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "demo", Usage: "run a seven-node cluster on this machine, and demonstrate failovers",
 		Description: "Without a subcommand, runs the whole demo: starts a cluster on loopback addresses, writes to " +
 			"it, kills the postmaster of a worker's primary and then a whole coordinator node, counts the rows, " +
-			"and removes the cluster. The exit code is 1 if any acknowledged write is missing.\n" +
+			"switches the coordinator over under a connected client, and removes the cluster. The exit code is 1 " +
+			"if any acknowledged write is missing, or if that client gets an error.\n" +
 			"Example:\n   matriarch demo\n   matriarch demo up && matriarch demo kill work1-1",
 		Flags:  demoFlags(cmdutil.BoolFlag("keep", "leave the nodes running at the end")),
 		Before: cmdutil.RefuseContext,

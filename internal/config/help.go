@@ -112,7 +112,7 @@ var helpTexts = map[string]string{
 	"proxy.standby.max_lag_bytes": "A standby whose replay lag exceeds this number of bytes receives no new " +
 		"connections. 0 means no limit. Standbys report their positions every 5 seconds.",
 	"proxy.mode": "With move, sessions on primaries survive a switchover or restart, but clients cannot log in with " +
-		"certificates. With pass, TLS and logins pass through.",
+		"certificates. With pass, TLS and logins pass through. In a new cluster, bootstrap and join write move.",
 	"proxy.max_connections": "Maximum number of concurrent connections on each proxy port, including those that " +
 		"wait for a server.",
 	"proxy.max_per_client": "Maximum number of concurrent connections from one client address on each proxy port. 0 " +

@@ -23,6 +23,12 @@ func ListenError(err error, key, addr string) error {
 	return err
 }
 
+// NewProxyPortError returns the error of bootstrap and join if the proxy's default address is in use.
+func NewProxyPortError(addr string) error {
+	return fmt.Errorf("the proxy's default address %s is in use: choose another with --proxy-primary HOST:PORT, "+
+		"or use --proxy-primary off", addr)
+}
+
 func isValidPort(port string) bool {
 	n, err := strconv.Atoi(port)
 	return err == nil && n >= 1 && n <= 65535

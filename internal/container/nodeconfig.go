@@ -36,6 +36,7 @@ func buildConfig(e Environment, v Volume) (config.Config, error) {
 	cfg, err := config.Load(v.ConfigFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		cfg, err = config.Default(), nil
+		cfg.Proxy.Mode = "move"
 	}
 	if err != nil {
 		return cfg, err

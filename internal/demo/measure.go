@@ -115,7 +115,7 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 		}
 	}
 	w.Stop()
-	r.Tally, err = d.tallyRows(ctx, w)
+	r.Tally, err = d.tallyRows(ctx, w, "matriarch_demo")
 	return r, err
 }
 

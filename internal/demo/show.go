@@ -21,8 +21,8 @@ const (
 )
 
 // Show runs the whole demonstration. It starts the cluster, causes two outages while a client writes, and checks that
-// no acknowledged row was lost. It then removes the cluster, unless the argument keep is true and the demonstration
-// succeeded.
+// no acknowledged row was lost. A switchover follows. Show then removes the cluster, unless the argument keep is true
+// and the demonstration succeeded.
 func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 	d.printf("Starting seven nodes in %s: a coordinator group of three, and two worker groups of two.", d.cfg.Dir)
 	// Show removes its own cluster even after an interrupt, but never an existing one.
@@ -47,6 +47,9 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 		return err
 	}
 	if err := d.runOutages(ctx); err != nil {
+		return err
+	}
+	if err := d.runSwitchover(ctx); err != nil {
 		return err
 	}
 	if err := d.printCluster(ctx); err != nil {
@@ -91,7 +94,7 @@ func (d *Demo) runOutages(ctx context.Context) error {
 		return err
 	}
 	w.Stop()
-	t, err := d.tallyRows(ctx, w)
+	t, err := d.tallyRows(ctx, w, "matriarch_demo")
 	if err != nil {
 		return err
 	}

@@ -93,8 +93,8 @@ func connect(ctx context.Context, dsn string) (conn *pgx.Conn, err error) {
 	return conn, err
 }
 
-// tallyRows reads all rows through the coordinator, and compares them with the inserts that w has recorded.
-func (d *Demo) tallyRows(ctx context.Context, w *workload.Writer) (workload.Tally, error) {
+// tallyRows reads a table through the coordinator, and compares them with the inserts that w has recorded.
+func (d *Demo) tallyRows(ctx context.Context, w *workload.Writer, table string) (workload.Tally, error) {
 	dsn, err := d.dsn()
 	if err != nil {
 		return workload.Tally{}, err
@@ -104,7 +104,7 @@ func (d *Demo) tallyRows(ctx context.Context, w *workload.Writer) (workload.Tall
 		return workload.Tally{}, fmt.Errorf("could not count the rows: %w", err)
 	}
 	defer pgsql.Close(conn)
-	rows, _ := conn.Query(ctx, "SELECT n FROM matriarch_demo")
+	rows, _ := conn.Query(ctx, "SELECT n FROM "+table)
 	present, err := pgx.CollectRows(rows, pgx.RowTo[int64])
 	if err != nil {
 		return workload.Tally{}, fmt.Errorf("could not count the rows: %w", err)

@@ -32,7 +32,7 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	if !p.RoutesToCoordinator && !p.RoutesToWorkers {
 		return p
 	}
-	p.MovesSessions = cfg.Proxy.MovesSessions()
+	p.MovesSessions, p.Address = cfg.Proxy.MovesSessions(), chooseProxyAddress(cfg)
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	for _, advertised := range []string{cfg.Advertise, cfg.PostgreSQL.Advertise} {
@@ -56,6 +56,23 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	slices.Sort(p.Sources)
 	p.Sources = slices.Compact(p.Sources)
 	return p
+}
+
+// chooseProxyAddress returns the address at which clients reach the proxy's port for the primary. It is empty if the
+// port is closed, or serves only a load balancer or this host.
+func chooseProxyAddress(cfg config.Config) string {
+	host, port, err := net.SplitHostPort(cfg.Proxy.Primary.Listen)
+	serverHost, _, _ := net.SplitHostPort(cfg.PostgreSQL.Listen)
+	advertisedHost, _, _ := net.SplitHostPort(cfg.PostgreSQL.Advertise)
+	switch ip := net.ParseIP(host); {
+	case err != nil || cfg.Proxy.ProxyProtocol:
+		return ""
+	case host == "" || ip.IsUnspecified() || host == serverHost:
+		return net.JoinHostPort(advertisedHost, port)
+	case ip.IsLoopback() || host == "localhost":
+		return ""
+	}
+	return cfg.Proxy.Primary.Listen
 }
 
 // addInterfaceAddresses appends the addresses of this host's network interfaces to the resolved addresses, if the host

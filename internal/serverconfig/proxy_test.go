@@ -59,3 +59,18 @@ func TestAddInterfaceAddresses(t *testing.T) {
 		}
 	}
 }
+
+func TestChooseProxyAddress(t *testing.T) {
+	for listen, want := range map[string]string{
+		"": "", ":1": "db1:1", "[::]:1": "db1:1", "10.0.0.1:1": "db1:1", "10.9.0.1:1": "10.9.0.1:1", "127.0.0.1:1": "",
+	} {
+		cfg := config.Default()
+		cfg.PostgreSQL.Listen, cfg.PostgreSQL.Advertise, cfg.Proxy.Primary.Listen = "10.0.0.1:5432", "db1:5432", listen
+		if got := chooseProxyAddress(cfg); got != want {
+			t.Errorf("%q: got %q, want %q", listen, got, want)
+		}
+		if cfg.Proxy.ProxyProtocol = true; chooseProxyAddress(cfg) != "" {
+			t.Errorf("%q is advertised although it needs a PROXY header", listen)
+		}
+	}
+}

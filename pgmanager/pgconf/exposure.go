@@ -36,6 +36,13 @@ func (r Rule) TrustsAddress() bool {
 	})
 }
 
+// DependsOnAddress reports whether the rule applies to TCP clients at only some addresses.
+func (r Rule) DependsOnAddress() bool {
+	network, isNetwork := ruleNetwork(r.Line)
+	return strings.HasPrefix(r.Line.Word(typeColumn), "host") && r.Line.Word(addressColumn) != "all" &&
+		(!isNetwork || network.Bits() > 0)
+}
+
 // FindExposure looks for a pg_hba.conf rule that would let any client of Matriarch's proxy log in without a password or
 // certificate. PostgreSQL sees the proxy's address instead of the client's, so a rule that trusts the proxy's host
 // trusts all of the proxy's clients. The result is a condition for the first such rule, or the zero Condition.

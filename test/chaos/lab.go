@@ -111,7 +111,7 @@ func (f *lab) flags(n *node) []string {
 	at := func(port int) string { return fmt.Sprintf("%s:%d", ip(n.i), port) }
 	out := []string{
 		"--config", n.config(), "--output", "json", "--name", n.name(), "--group", fmt.Sprint(n.group),
-		"--listen", at(peerPort), "--api", at(apiPort), "--pg-listen", at(pgPort),
+		"--listen", at(peerPort), "--api", at(apiPort), "--pg-listen", at(pgPort), "--proxy-primary", "off",
 		"--state-dir", n.state(), "--data-dir", n.pgdata(),
 	}
 	if !f.citus {

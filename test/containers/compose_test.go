@@ -57,11 +57,13 @@ func TestCompose(t *testing.T) {
 		}
 	})
 
-	failures := c.runStep(t, "switchover of a worker", func(t *testing.T) {
-		c.matriarch(t, "switchover", "--group", "1", "--yes")
-	})
-	if len(failures) > 0 {
-		t.Errorf("the client noticed the switchover: %v", failures)
+	for group, role := range []string{"the coordinator", "a worker"} {
+		failures := c.runStep(t, "switchover of "+role, func(t *testing.T) {
+			c.matriarch(t, "switchover", "--group", fmt.Sprint(group), "--yes")
+		})
+		if len(failures) > 0 {
+			t.Errorf("the client noticed the switchover of %s: %v", role, failures)
+		}
 	}
 
 	c.runStep(t, "crashed agent", func(t *testing.T) {

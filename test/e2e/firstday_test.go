@@ -29,6 +29,7 @@ func TestFirstDay(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := cluster.New(t)
+	c.UsesDefaultProxy = true
 	c.Bootstrap("db1", "--no-citus")
 	c.Join(0, "db2", "db3")
 	c.WaitHealthy()
@@ -94,7 +95,6 @@ func (d *walkthrough) replacements(n *cluster.Node) []string {
 		"/etc/matriarch/matriarch.yml", n.Config(),
 		"/var/lib/matriarch", n.Dir,
 		"/var/tmp/", d.dir + "/",
-		"5432,5432,5432", "6432,6432,6432",
 	}
 	for i, o := range d.c.Nodes {
 		out = append(out, fmt.Sprintf("10.0.0.1%d:5432", i+1), o.PG(), fmt.Sprintf("10.0.0.1%d", i+1), o.IP)

@@ -26,6 +26,7 @@ import (
 	"matriarch/internal/objection"
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/credentials"
+	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
 	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/datadir"
@@ -123,6 +124,9 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 			configFile)
 	}
 	tools, hostErr := checkHost(ctx, opts.cfg, opts.adopt)
+	if opts.proxy.isPortTaken(opts.cfg) {
+		hostErr = objection.Join(hostErr, config.NewProxyPortError(opts.proxy.listen))
+	}
 	pg := opts.cfg.Complete().PostgreSQL
 	return objection.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt),
 		checkInitOptions(ctx, pg, tools, opts.init))
@@ -139,6 +143,7 @@ func checkTTL(ttl time.Duration) error {
 func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) error {
 	cfg, dir := opts.cfg, identity.Dir(opts.cfg.StateDir)
 	cfg.Node.ID = uuid.NewString()
+	opts.proxy.applyTo(&cfg.Proxy)
 	m, err := newFirstNode(f, cfg.Complete(), opts)
 	if err != nil {
 		return err
@@ -153,6 +158,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 		return err
 	}
 	m.command.Settings.Citus, m.id.Fixed = cfg.Citus.Enabled, identity.FixedKeysOf(cfg)
+	m.command.Node.Proxy = serverconfig.DescribeProxy(ctx, cfg) // The defaults of the first join depend on it.
 	data.addToBootstrap(&m.command, opts.hasDatabases)
 	// The first run of the agent could not recover from a refusal of this command.
 	if err := ops.AsError(fsm.NewState().Simulate(f.Now(), m.command)); err != nil {
@@ -174,7 +180,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 		f.Note(fmt.Sprintf("restore worker group %d next: after you start this node, run %s", g,
 			wording.JoinHint(data.origin, g)))
 	}
-	return m.print(f, cfg.Node.Group)
+	return m.print(f, cfg)
 }
 
 // describeBootstrap returns the text of a dry run. It omits the values of parameters, which may contain passwords.
@@ -299,7 +305,7 @@ func (m firstNode) remove(dir identity.Dir) error {
 	)
 }
 
-func (m firstNode) print(f *cmdutil.Factory, group int) error {
+func (m firstNode) print(f *cmdutil.Factory, cfg config.Config) error {
 	result := struct {
 		ClusterID string     `json:"cluster_id"`
 		NodeID    fsm.NodeID `json:"node_id"`
@@ -310,10 +316,11 @@ func (m firstNode) print(f *cmdutil.Factory, group int) error {
 	return f.Print(result, func(w tty.Stream) {
 		node := m.id.Name
 		if m.command.Settings.Citus {
-			node += fmt.Sprintf(", group %d", group)
+			node += fmt.Sprintf(", group %d", cfg.Node.Group)
 		}
 		fmt.Fprintf(w, "cluster %s is ready to run; its first node is %s\n", m.id.ClusterID, node)
-		fmt.Fprintf(w, "configuration  %s\nstart it with  %s\n\n", f.ConfigFile, chooseStartCommand(f.ConfigFile))
+		fmt.Fprintf(w, "configuration  %s\n%sstart it with  %s\n\n", f.ConfigFile, describeProxyPort(cfg.Proxy),
+			chooseStartCommand(f.ConfigFile))
 		fmt.Fprintf(w, "on every other host (%s, until %s; add %s):\n  %s\n",
 			cmdutil.Count(m.token.Record.Uses, "use"), render.Time(m.token.Record.Expires),
 			cmdutil.JoinFlags(m.command.Settings.Citus), result.Join)

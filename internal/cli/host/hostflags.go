@@ -42,14 +42,15 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 		setting(&cfg.API.Listen, "api", "`HOST:PORT` of the REST API", ""),
 		setting(&pg.Listen, "pg-listen", "`HOST:PORT` of PostgreSQL", ""),
 		setting(&proxy.Primary.Listen, "proxy-primary",
-			"`HOST:PORT` through which clients reach the primary (with Citus, the coordinator's)", "off"),
-		setting(&proxy.Primary.Listen, "proxy-coordinator", "with Citus, the same as --proxy-primary `HOST:PORT`",
-			"off"),
+			"`HOST:PORT` through which clients reach the primary (with Citus, the coordinator's), or off",
+			"in a new cluster, port "+defaultProxyPort+" of PostgreSQL's address"),
+		setting(&proxy.Primary.Listen, "proxy-coordinator", "with Citus, the same as --proxy-primary `HOST:PORT`", ""),
 		setting(&proxy.Worker.Listen, "proxy-worker",
 			"with Citus, `HOST:PORT` through which clients reach any worker's primary", "off"),
 		setting(&proxy.Standby.Listen, "proxy-standby",
 			"`HOST:PORT` through which clients reach the standbys (with Citus, the coordinator's)", "off"),
-		setting(&proxy.Mode, "proxy-mode", "`MODE` of the proxy: pass, or move to keep sessions in a switchover", ""),
+		setting(&proxy.Mode, "proxy-mode", "`MODE` of the proxy: pass, or move to keep sessions in a switchover",
+			"in a new cluster, move"),
 		setting(&pg.BinDir, "pg-bin", "`DIR` of PostgreSQL's programs", "the distribution's"),
 		setting(&cfg.StateDir, "state-dir", "`DIR` for Matriarch's state on this host", ""),
 		setting(&pg.DataDir, "data-dir", "PostgreSQL's data `DIR`", "pgdata in the state directory"),
@@ -76,6 +77,7 @@ type hostOptions struct {
 	cfg   config.Config // not validated until it is saved
 	group *fsm.GroupID  // nil unless --group was given
 	adopt bool
+	proxy proxyDefaults // not yet applied to cfg
 }
 
 // readHostFlags parses the flags that the commands bootstrap and join share. The argument cfg already holds the values
@@ -83,7 +85,8 @@ type hostOptions struct {
 // paths absolute.
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
 	err := objection.Join(identity.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
-	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt")}, err
+	proxy := readProxyDefaults(c, &cfg)
+	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt"), proxy}, err
 }
 
 func completeConfig(c *cli.Context, cfg *config.Config) error {

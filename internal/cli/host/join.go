@@ -109,8 +109,11 @@ func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts 
 	}
 	errs = append(errs, err)
 	opts.hostOptions, err = readHostFlags(c, f, cfg)
-	if old, err := f.LoadConfig(); err == nil && !c.IsSet("state-dir") {
-		opts.cfg.StateDir = old.StateDir // A repeated join need not name the directory again.
+	if old, err := f.LoadConfig(); err == nil {
+		opts.proxy = proxyDefaults{} // A repeated join keeps the file's proxy settings.
+		if !c.IsSet("state-dir") {
+			opts.cfg.StateDir = old.StateDir // A repeated join need not name the directory again.
+		}
 	}
 	return opts, objection.Join(append(errs, err)...)
 }
@@ -163,9 +166,9 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	}
 	result := map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": f.ConfigFile}
 	return f.Print(result, func(w tty.Stream) {
-		fmt.Fprintf(w, "%s has joined cluster %s\nconfiguration  %s\nstart it with  %s\n",
+		fmt.Fprintf(w, "%s has joined cluster %s\nconfiguration  %s\n%sstart it with  %s\n",
 			describeNode(cfg.Node, cfg.Citus.Enabled), res.ClusterID, f.ConfigFile,
-			chooseStartCommand(f.ConfigFile))
+			describeProxyPort(cfg.Proxy), chooseStartCommand(f.ConfigFile))
 	})
 }
 
@@ -179,6 +182,9 @@ func fetchClusterObjections(
 		return nil
 	}
 	req, err := newJoinRequest(cfg.Complete(), pending, pgMajor)
+	if opts.proxy.isPortTaken(cfg) {
+		req.TakenProxyAddress = opts.proxy.listen
+	}
 	ctx, cancel := context.WithTimeout(ctx, joinCheckTimeout)
 	defer cancel()
 	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
@@ -196,6 +202,9 @@ func requestMembership(
 		return res, false, err
 	}
 	req, err := newJoinRequest(cfg.Complete(), pending, pgMajor)
+	if opts.proxy.isPortTaken(*cfg) {
+		req.TakenProxyAddress = opts.proxy.listen
+	}
 	req.Parameters, req.HBA, req.Ident = data.parameters.Values, data.parameters.HBA, data.parameters.Ident
 	if from := data.origin.Source; from != nil {
 		req.Point = from.Point
@@ -211,6 +220,9 @@ func requestMembership(
 	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
 	if res, err = transport.Join(joinCtx, network, opts.addr, opts.token, req); err != nil {
 		return res, !transport.ProvesNodeNotAdded(err), err
+	}
+	if res.MovesSessions {
+		opts.proxy.applyTo(&cfg.Proxy)
 	}
 	localParameters, localHBA := maps.Clone(cfg.PostgreSQL.Parameters), cfg.PostgreSQL.HBA
 	if err := applyJoinResponse(identity.Dir(cfg.StateDir), cfg, pending, res); err != nil {

@@ -36,9 +36,11 @@ func dsnCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "dsn", Usage: "print the connection string of the primary", ArgsUsage: "[DATABASE]",
 		Description: "The string lists the primary and its standbys, so it stays valid after a failover. " +
+			"It names their proxies, if they have any. --standby, --node and --direct name PostgreSQL itself. " +
 			"Any program that uses libpq accepts it.\n" +
 			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn app) user=anna\"",
-		Flags:  connectionFlags(),
+		Flags: append(connectionFlags(),
+			cmdutil.BoolFlag("direct", "bypass the proxies, for client certificates or access rules by address")),
 		Action: f.Action(printDSN),
 	}
 }
@@ -58,7 +60,8 @@ func psqlCommand(f *cmdutil.Factory) *cli.Command {
 }
 
 func printDSN(c *cli.Context, f *cmdutil.Factory) error {
-	conninfo, err := buildConninfo(c, f, c.Args().First())
+	usesProxies := !c.Bool("direct") && !c.Bool("standby") && c.String("node") == ""
+	conninfo, err := buildConninfo(c, f, c.Args().First(), usesProxies)
 	if err != nil {
 		return err
 	}
@@ -67,7 +70,7 @@ func printDSN(c *cli.Context, f *cmdutil.Factory) error {
 
 // buildConninfo returns a libpq connection string that lists a group's servers, the primary first. It omits a former
 // primary that is not fenced, because that server may still accept writes.
-func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.Conninfo, error) {
+func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string, usesProxies bool) (pgconf.Conninfo, error) {
 	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return nil, err
@@ -89,8 +92,8 @@ func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.
 		servers = slices.Concat(servers[i:i+1], servers[:i], servers[i+1:])
 	}
 	var hosts, ports []string
-	for _, n := range servers {
-		host, port, err := net.SplitHostPort(n.Postgres)
+	for _, address := range listAddresses(servers, usesProxies && id == 0) {
+		host, port, err := net.SplitHostPort(address)
 		if err == nil {
 			hosts, ports = append(hosts, host), append(ports, port)
 		}
@@ -104,6 +107,20 @@ func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.
 	}
 	conninfo["dbname"] = cmp.Or(database, cmp.Or(st.State.Cluster.Settings.Databases...), "postgres")
 	return conninfo, nil
+}
+
+// listAddresses returns one address for each server, with the proxies first. A server without a proxy stays in the
+// list, because it may be the primary when all nodes with a proxy have failed.
+func listAddresses(servers []fsm.Node, usesProxies bool) []string {
+	var proxies, direct []string
+	for _, n := range servers {
+		if usesProxies && n.Proxy.Address != "" {
+			proxies = append(proxies, n.Proxy.Address)
+		} else {
+			direct = append(direct, n.Postgres)
+		}
+	}
+	return append(proxies, direct...)
 }
 
 // targetSessionAttrs returns the value of libpq's target_session_attrs that the command's flags ask for. For "matriarch
@@ -138,7 +155,7 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 				"name the database before --")
 		}
 	}
-	conninfo, err := buildConninfo(c, f, database)
+	conninfo, err := buildConninfo(c, f, database, false) // The superuser's certificate cannot pass a proxy.
 	if err != nil {
 		return err
 	}

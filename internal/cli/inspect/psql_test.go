@@ -37,6 +37,24 @@ func TestDSN(t *testing.T) {
 	}
 }
 
+func TestDSNNamesProxies(t *testing.T) {
+	f := clitest.NewFake()
+	for id, n := range f.Leader.State.Nodes {
+		if id != viewtest.Coord1 {
+			n.Proxy.Address = n.Name + ":6433"
+			f.Leader.State.Nodes[id] = n
+		}
+	}
+	for args, want := range map[string]string{
+		"dsn": "6433,6433,5432", "dsn --direct": "5432,5432,5432", "dsn --standby": "5432,5432,5432",
+		"dsn --group 1": "5432,5432", "dsn --node work1-1": "5432",
+	} {
+		if got := clitest.Invoke(t, f, "", strings.Fields(args)...); !strings.Contains(got.Out, "port='"+want+"'") {
+			t.Errorf("%s: %+v, want the ports %s", args, got, want)
+		}
+	}
+}
+
 // TestPsqlRefusesDbname checks that -d is refused, because psql would use it instead of the connection string.
 func TestPsqlRefusesDbname(t *testing.T) {
 	t.Setenv("PATH", "") // Otherwise psql could replace the test process.

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"matriarch/citus"
 	"matriarch/consensus"
 	"matriarch/fsm"
+	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/node/credentials"
 	"matriarch/internal/node/env"
@@ -200,7 +202,7 @@ func notLeaderError(s *fsm.State, raft consensus.Status) error {
 	}
 }
 
-// checkHost refuses a host whose clock, Matriarch version or PostgreSQL version does not fit the cluster.
+// checkHost refuses a host whose clock, ports, Matriarch version or PostgreSQL version does not fit the cluster.
 func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	var errs []error
 	skew := now.Sub(r.Now).Abs()
@@ -208,6 +210,9 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 		errs = append(errs, rpc.Refusef("the clock of the new host is off by %s (cluster: %s, new host: %s); "+
 			"at most %s is allowed: correct the clock (chrony, systemd-timesyncd) and join again",
 			skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit))
+	}
+	if r.TakenProxyAddress != "" && hasMovingProxy(s) {
+		errs = append(errs, rpc.Refusef("%v", config.NewProxyPortError(r.TakenProxyAddress)))
 	}
 	local, joining := majorVersion(version.Number), majorVersion(r.Version)
 	if local != joining && local != "" && joining != "" {
@@ -288,6 +293,7 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 		out.Warnings = view.MissingSlotWarnings(s, g)
 	}
 	id := fsm.NodeID(r.NodeID)
+	out.MovesSessions = hasMovingProxy(s)
 	out.OperatorCertificates = view.ListOperatorCertificates(s, g)
 	out.VerifiesCertificates = s.Cluster.Settings.PostgresTLS != fsm.LinksOff
 	out.Libraries = s.ParametersOf(id, s.RevisionOf(id)).Values["shared_preload_libraries"]
@@ -333,4 +339,11 @@ func (adm *Admitter) redirectToLeader(context.Context, transport.JoinRequest) (t
 // already recorded, and the host must keep its node ID for the next attempt.
 func signingError(err error) error {
 	return &transport.Error{Code: transport.CodeBadRequest, Message: err.Error()}
+}
+
+// hasMovingProxy reports whether any node offers clients a proxy to the primary in the mode move.
+func hasMovingProxy(s *fsm.State) bool {
+	return slices.ContainsFunc(s.Servers(), func(n fsm.Node) bool {
+		return n.Proxy.MovesSessions && n.Proxy.Address != ""
+	})
 }

@@ -63,9 +63,10 @@ var sentences = map[plan.FindingCode]string{
 	plan.ForeignClone: foreignRow + "it is a Citus clone; remove it with citus_remove_clone_node('$4', $5)",
 	plan.ForeignPrimary: foreignRow + "move its shards away with citus_drain_node('$4', $5), then remove it with " +
 		"citus_remove_node('$4', $5)",
-	plan.ForeignSecondary:     foreignRow + "remove it with citus_remove_node('$4', $5)",
-	plan.OwnerCannotLogIn:     ownerRefused + "run ALTER ROLE $5 LOGIN on every group",
-	plan.OwnerWithoutLinkRole: ownerRefused + "run GRANT " + pgconf.LinkRole + " TO $5 on that group",
+	plan.ForeignSecondary: foreignRow + "remove it with citus_remove_node('$4', $5)",
+	plan.OwnerCannotLogIn: ownerRefused + "run ALTER ROLE $5 LOGIN on every group",
+	plan.OwnerWithoutLinkRole: ownerRefused + "run GRANT " + pgconf.LinkRole + " TO $5 on that group, or, if the " +
+		"role logs in through the proxy, add its password to pg_dist_authinfo",
 	plan.OwnerWithoutPassword: ownerRefused + "add the role's password to pg_dist_authinfo on every node",
 	plan.PoolsFail:            "Citus cannot connect through the connection pool of $pools",
 	plan.TaskFailed:           "rebalance task $1 failed (retries: $2): $3",

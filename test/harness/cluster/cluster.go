@@ -37,7 +37,9 @@ type Cluster struct {
 	Nodes []*Node // in order of creation, including nodes that have left
 	Token string
 	Flags []string // passed to bootstrap and join, before any extra flags
-	Proxy bool     // whether new nodes run client proxies
+	Proxy bool     // whether new nodes run client proxies, in the mode pass unless a flag says otherwise
+	// UsesDefaultProxy leaves the proxy to the defaults of bootstrap and join. Other clusters save that process.
+	UsesDefaultProxy bool
 	// DataSubdir is the parent of each data directory, relative to the node's directory. It may be empty.
 	DataSubdir string
 	// Hosts are the network namespaces of the nodes, in order of creation. A node without a host runs in the test's
@@ -137,6 +139,9 @@ func (c *Cluster) byID(id fsm.NodeID) *Node {
 // HostFlags returns the flags that describe the node to bootstrap and join.
 func (n *Node) HostFlags() []string {
 	flags := []string{"--config", n.Config(), "--name", n.Name, "--group", fmt.Sprint(n.Group), "--state-dir", n.Dir}
+	if !n.c.UsesDefaultProxy {
+		flags = append(flags, "--proxy-primary", "off", "--proxy-mode", "pass")
+	}
 	if n.host != nil { // As on a real host, all other settings have their defaults.
 		return append(append(flags, "--advertise", n.Peer()), n.c.Flags...)
 	}

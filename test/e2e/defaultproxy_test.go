@@ -1,0 +1,58 @@
+package e2e
+
+import (
+	"net"
+	"os"
+	"strings"
+	"testing"
+
+	"matriarch/internal/config"
+	"matriarch/test/harness/cluster"
+)
+
+// occupyProxyPort returns a new node whose default proxy port is in use.
+func occupyProxyPort(t *testing.T, c *cluster.Cluster, name string) *cluster.Node {
+	n := c.NewNode(name, 0)
+	l, err := net.Listen("tcp", n.ToCoordinator())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = l.Close() })
+	return n
+}
+
+func wantJoinWithoutProxy(t *testing.T, n *cluster.Node, r cluster.Result) {
+	t.Helper()
+	if cfg, err := config.Load(n.Config()); r.Code != 0 || err != nil || len(cfg.Proxy.Listeners()) > 0 {
+		t.Errorf("%+v, %+v, %v", r, cfg.Proxy, err)
+	}
+}
+
+func TestDefaultProxyRefusesTakenPort(t *testing.T) {
+	t.Parallel()
+	c := cluster.New(t)
+	c.UsesDefaultProxy = true
+	first := c.Bootstrap("db1", "--no-citus")
+	c.WaitHealthy()
+	n := occupyProxyPort(t, c, "db2")
+	for _, r := range []cluster.Result{n.BootstrapOnly("--no-citus"), n.JoinOnly(c.Token, first.Peer())} {
+		if r.Code != 1 || !strings.Contains(r.Out+r.Err, "--proxy-primary off") {
+			t.Fatalf("%+v", r)
+		}
+	}
+	if _, err := os.Stat(n.Config()); err == nil || strings.Contains(first.CLI("list").Out, n.Name) {
+		t.Fatal("a refused command has written the file or added the node")
+	}
+	wantJoinWithoutProxy(t, n, n.JoinOnly(c.Token, first.Peer(), "--proxy-primary", "off"))
+	wantJoinWithoutProxy(t, n, n.JoinOnly(c.Token, first.Peer()))
+}
+
+func TestDefaultProxyNeedsClusterWithProxy(t *testing.T) {
+	t.Parallel()
+	c := cluster.New(t)
+	c.UsesDefaultProxy = true
+	first := c.Bootstrap("db1", "--no-citus", "--proxy-primary", "off")
+	c.WaitHealthy()
+	n := occupyProxyPort(t, c, "db2")
+	wantJoinWithoutProxy(t, n, n.JoinOnly(c.Token, first.Peer()))
+}
