@@ -34,6 +34,9 @@ func TestDefaultProxyRefusesTakenPort(t *testing.T) {
 	c.UsesDefaultProxy = true
 	first := c.Bootstrap("db1", "--no-citus")
 	c.WaitHealthy()
+	if r := first.CLI("dsn"); !strings.Contains(r.Out, "port='6433'") {
+		t.Errorf("dsn does not name the proxy: %+v", r)
+	}
 	n := occupyProxyPort(t, c, "db2")
 	for _, r := range []cluster.Result{n.BootstrapOnly("--no-citus"), n.JoinOnly(c.Token, first.Peer())} {
 		if r.Code != 1 || !strings.Contains(r.Out+r.Err, "--proxy-primary off") {

@@ -13,6 +13,9 @@ matriarch_address: >-
 matriarch_peer_port: 7400
 matriarch_api_port: 8008
 matriarch_postgresql_port: 5432
+# The port of a new node's proxy to the primary, or 0 for no proxy. If empty, it is 6433, except that a node that joins
+# a cluster without proxies gets none.
+matriarch_proxy_port: ""
 
 # The binary or the package (.deb or .rpm) to install, as a file on the Ansible control node. The role does not replace
 # an installed version; use upgrade-matriarch.yml for that.

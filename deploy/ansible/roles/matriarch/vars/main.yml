@@ -9,6 +9,8 @@ matriarch_host_flags: "{{ ['--name', inventory_hostname,
 matriarch_server_flags: "{{ ['--group', matriarch_group | string,
   '--pg-listen', '0.0.0.0:%s' % matriarch_postgresql_port,
   '--pg-bin', matriarch_postgresql_bin_dir, '--data-dir', matriarch_data_dir]
+  + ([] if matriarch_proxy_port == '' else
+  ['--proxy-primary', 'off' if matriarch_proxy_port in [0, '0', 'off'] else '0.0.0.0:%s' % matriarch_proxy_port])
   + (['--no-citus'] if matriarch_citus_source == 'none' else []) }}"
 
 # The settings that are merged into the configuration file that bootstrap or join wrote.
