@@ -151,6 +151,9 @@ proxy:
     # A standby whose replay lag exceeds this number of bytes receives no new connections. 0 means no limit.
     # Standbys report their positions every 5 seconds.
     max_lag_bytes: 16777216
+  # With move, sessions on primaries survive a switchover or restart, but clients cannot log in with
+  # certificates. With pass, TLS and logins pass through. In a new cluster, bootstrap and join write move.
+  mode: pass
   # Maximum number of concurrent connections on each proxy port, including those that wait for a server.
   max_connections: 1000
   # Maximum number of concurrent connections from one client address on each proxy port. 0 means no separate
