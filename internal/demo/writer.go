@@ -93,7 +93,7 @@ func connect(ctx context.Context, dsn string) (conn *pgx.Conn, err error) {
 	return conn, err
 }
 
-// tallyRows reads a table through the coordinator, and compares them with the inserts that w has recorded.
+// tallyRows reads a table through the coordinator, and compares its rows with the inserts that w has recorded.
 func (d *Demo) tallyRows(ctx context.Context, w *workload.Writer, table string) (workload.Tally, error) {
 	dsn, err := d.dsn()
 	if err != nil {
