@@ -3,7 +3,7 @@
 #
 #   deps.sh demo    PostgreSQL, and the Citus stand-in unless Citus is installed
 #   deps.sh test    also what `make test` needs (the default)
-#   deps.sh soak    also PgBouncer, for `make soak` and `make field`
+#   deps.sh soak    also PgBouncer, JDBC and psycopg, for `make soak` and `make field`
 #
 # Packages are installed on Debian and Ubuntu, as root or through sudo. On other systems the script lists the missing
 # programs and fails. Set MATRIARCH_PG_BIN to the bin directory of a PostgreSQL installation to use that installation.
@@ -106,6 +106,11 @@ find_missing() {
   has mkfs.ext4 || need "mkfs.ext4, for the fault tests" e2fsprogs
   has unshare && has nsenter || need "unshare and nsenter, for the fault tests" util-linux
   has mount || need "mount, for the fault tests" mount
+  [ "$PURPOSE" = soak ] || return 0
+
+  has javac || need "a JDK, for the driver tests" default-jdk-headless
+  [ -f /usr/share/java/postgresql.jar ] || need "the JDBC driver, for the driver tests" libpostgresql-jdbc-java
+  /usr/bin/python3 -c 'import psycopg' 2>/dev/null || need "psycopg 3, for the driver tests" python3-psycopg
 }
 
 # resolve_postgres_package replaces @postgresql in PACKAGES by the distribution's version. It needs apt's package lists.

@@ -382,3 +382,33 @@ func TestProxyListeners(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
+
+func TestFindOperations(t *testing.T) {
+	before, now := fsm.Epoch{Inc: 1, N: 1}, fsm.Epoch{Inc: 1, N: 2}
+	running := func(phase fsm.OperationPhase) *fsm.Operation {
+		return &fsm.Operation{ID: "running", Kind: fsm.Switchover, Phase: phase, Epoch: now}
+	}
+	succeeded := func(kind fsm.OperationKind, epoch fsm.Epoch) *fsm.Operation {
+		return &fsm.Operation{ID: "last", Kind: kind, Epoch: epoch, Ending: fsm.Ending{Outcome: fsm.Succeeded}}
+	}
+	for name, tc := range map[string]struct {
+		op, last          *fsm.Operation
+		running, resultOf string
+	}{
+		"no operation":                {},
+		"pausing":                     {op: running(fsm.Pause), running: "running"},
+		"demoting":                    {op: running(fsm.Demote), running: "running"},
+		"promoting":                   {op: running(fsm.Promote), running: "running", resultOf: "running"},
+		"resuming":                    {running(fsm.Resume), succeeded(fsm.Restart, before), "running", "running"},
+		"restarted":                   {last: succeeded(fsm.Restart, now), resultOf: "last"},
+		"next switchover":             {running(fsm.Check), succeeded(fsm.Switchover, now), "running", "last"},
+		"failover after a switchover": {last: succeeded(fsm.Switchover, before)},
+		"manual failover":             {last: succeeded(fsm.Failover, now)},
+		"unsuccessful switchover":     {last: &fsm.Operation{ID: "last", Kind: fsm.Switchover, Epoch: now}},
+	} {
+		running, resultOf := findOperations(fsm.Group{Epoch: now, Op: tc.op, LastOp: tc.last})
+		if running != tc.running || resultOf != tc.resultOf {
+			t.Errorf("%s: got %q and %q, want %q and %q", name, running, resultOf, tc.running, tc.resultOf)
+		}
+	}
+}

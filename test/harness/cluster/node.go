@@ -159,6 +159,7 @@ const (
 	Agent      Component = "agent"
 	Sentinel   Component = "sentinel"
 	Postmaster Component = "postmaster"
+	Proxy      Component = "proxy"
 )
 
 // PID returns the process ID of a component, or 0 if the component is not running.
@@ -170,9 +171,9 @@ func (n *Node) PID(p Component) int {
 		}
 	case Postmaster:
 		return harness.Postmaster(n.inDataDir())
-	case Sentinel:
+	case Sentinel, Proxy:
 		for _, x := range n.processes() {
-			if len(x.Args) > 2 && x.Args[1] == "sentinel" {
+			if len(x.Args) > 2 && x.Args[1] == string(p) {
 				return x.PID
 			}
 		}
