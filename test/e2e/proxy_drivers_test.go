@@ -39,6 +39,8 @@ func TestDriversKeepSessionsWithCitus(t *testing.T) {
 	}
 	for _, n := range []*cluster.Node{coordinator, worker} {
 		n.Exec("app", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password="+proxyPassword+"')")
+		// The stand-in does not keep the grants of a table that it distributes.
+		n.Exec("postgres", "GRANT pg_read_all_data, pg_write_all_data TO shop")
 	}
 	coordinator.Exec("app", "SELECT create_distributed_table('writes', 'id', shard_count => 4)")
 	checkCertificateRolesRefused(t, c)

@@ -173,7 +173,8 @@ func checkCertificateRolesRefused(t *testing.T, c *cluster.Cluster) {
 	for _, role := range []string{"postgres", "matriarch_manager", "linked"} {
 		for _, n := range c.Nodes {
 			_, err := pgx.Connect(t.Context(), strings.TrimSuffix(buildProxyURL(n, role), "&channel_binding=require"))
-			if !hasSQLState(err, "28000") && !hasSQLState(err, "28P01") {
+			// Without Citus, a member of matriarch_links is an ordinary role, and fails at the password.
+			if !hasSQLState(err, "28000") && (role != "linked" || !hasSQLState(err, "28P01")) {
 				t.Errorf("PostgreSQL did not refuse %s through %s: %v", role, n.Name, err)
 			}
 		}

@@ -189,7 +189,7 @@ func TestTargetsHaveNodeAndAddress(t *testing.T) {
 	lists, _ := ts.computeTargets(newCitusState(), false, time.Unix(1000, 0))
 	want := map[proxy.Kind][]proxy.Target{
 		proxy.Primary: {{Node: "c1", Name: "c1", Addr: "c1:5432", Epoch: currentEpoch}},
-		proxy.Worker:  {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: currentEpoch}},
+		proxy.Worker:  {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: currentEpoch, Group: 1}},
 		proxy.Standby: {
 			{Node: "c1", Name: "c1", Addr: "c1:5432", Draining: true},
 			{Node: "c2", Name: "c2", Addr: "c2:5432"},
