@@ -222,7 +222,7 @@ func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) erro
 	if err != nil {
 		return errors.New("there was no new primary in time")
 	}
-	if t.ResultOf != operation {
+	if t.PromotedBy != operation {
 		return errors.New("the switchover or restart has turned into a failover")
 	}
 	next, _ := c.l.balancer.assignExcept(c.ctx, func(other Target) bool { return other.key() != t.key() })

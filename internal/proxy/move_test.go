@@ -281,7 +281,7 @@ func TestFailoverEndsHeldSessions(t *testing.T) {
 	l.park()
 	result := l.queryLater(conn, "INSERT INTO numbers VALUES (1)")
 	l.restart(syscall.SIGQUIT)
-	l.target.ResultOf = ""
+	l.target.PromotedBy = ""
 	l.set(Primary, l.target)
 	l.expect("the held query", <-result, notMoved)
 	l.expect("rows", l.runAsSuperuser("SELECT count(*) FROM numbers"), "0")

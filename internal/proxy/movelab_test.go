@@ -188,7 +188,7 @@ func (l *moveLab) restart(signal syscall.Signal) {
 	l.server.Start()
 	l.isStopping.Store(false)
 	l.target.Epoch.N++
-	l.target.ResultOf, l.target.Operation = l.target.Operation, ""
+	l.target.PromotedBy, l.target.Operation = l.target.Operation, ""
 }
 
 // switchOver completes the operation that park has begun.

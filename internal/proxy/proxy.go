@@ -52,10 +52,10 @@ type Target struct {
 	Draining bool
 
 	// The following fields are set only for a primary.
-	Group     fsm.GroupID
-	Operation string // the ID of the group's running switchover or restart
-	ResultOf  string // the ID of the switchover or restart that has promoted the server; empty after a failover
-	IsOpening bool   // The server may still be read-only.
+	Group      fsm.GroupID
+	Operation  string // the ID of the group's running switchover or restart
+	PromotedBy string // the ID of the switchover or restart that has promoted the server; empty after a failover
+	IsOpening  bool   // The server may still be read-only.
 }
 
 // Source supplies the proxy with the PostgreSQL servers that currently have each role.

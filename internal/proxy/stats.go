@@ -32,6 +32,9 @@ type ListenerStats struct {
 	ToServer uint64            `json:"bytes_to_server"`   // bytes relayed to servers, without startup packets
 	ToClient uint64            `json:"bytes_to_client"`   // bytes relayed to clients, without startup responses
 	Servers  []ServerStats     `json:"servers,omitempty"` // the servers that currently have the listener's role
+
+	// PassThroughReason says why a port in mode move passes new sessions through. The agent fills it in.
+	PassThroughReason string `json:"pass_through_reason,omitempty"`
 }
 
 // ServerStats describes one PostgreSQL server to which a listener forwards sessions.

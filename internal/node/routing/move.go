@@ -7,6 +7,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 
@@ -95,7 +96,7 @@ func readVerifier(ctx context.Context, pg *pgmanager.Instance, r proxy.VerifierR
 type certificateReader struct {
 	env        *env.Env
 	pg         *pgmanager.Instance
-	lastReason string
+	lastReason atomic.Value // a string
 }
 
 // read returns no files if sessions must pass through, and logs the reason.
@@ -103,7 +104,7 @@ func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
 	if !r.env.Config.Proxy.MovesSessions() {
 		return files
 	}
-	reason, paths := r.findReasonToPass(s), r.pg.Host.TLSFilePaths()
+	reason, paths := r.findPassThroughReason(s), r.pg.Host.TLSFilePaths()
 	if reason == "" {
 		cert, certErr := r.pg.Host.ReadConfFile(paths.Server.Cert)
 		key, keyErr := r.pg.Host.ReadConfFile(paths.Server.Key)
@@ -113,14 +114,13 @@ func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
 			reason = err.Error()
 		}
 	}
-	if reason != r.lastReason && reason != "" {
+	if r.lastReason.Swap(reason) != reason && reason != "" {
 		r.env.Log.Warn("proxy.mode is move, but new sessions pass through and end at a switchover", "reason", reason)
 	}
-	r.lastReason = reason
 	return files
 }
 
-func (r *certificateReader) findReasonToPass(s *fsm.State) string {
+func (r *certificateReader) findPassThroughReason(s *fsm.State) string {
 	cfg := r.env.Config
 	needsCertificate := slices.ContainsFunc(cfg.PostgreSQL.HBA, requiresClientCertificate)
 	for _, scope := range s.Cluster.Parameters.Scopes {

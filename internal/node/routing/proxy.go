@@ -19,7 +19,8 @@ import (
 // Proxy is a node's TCP proxy for PostgreSQL clients, together with the lists of servers that it routes to.
 type Proxy struct {
 	*daemon.Supervisor
-	targets *targets
+	targets      *targets
+	certificates *certificateReader
 }
 
 // Open takes over or starts the proxy process, which gets its routes after Start. It returns nil if there is no such
@@ -37,7 +38,8 @@ func Open(
 		return f.Active || f.PledgeLeft > 0
 	}
 	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)
-	r.readCertificates = (&certificateReader{env: e, pg: pg}).read
+	certificates := &certificateReader{env: e, pg: pg}
+	r.readCertificates = certificates.read
 	p, err := daemon.Open(ctx, filepath.Join(e.Config.StateDir, "proxy"), daemon.Config{
 		Listeners: proxyListeners(e.Config.Proxy), ClusterID: e.Self.ClusterID,
 		LogLevel: e.Config.Log.Level, LogFormat: e.Config.Log.Format,
@@ -45,13 +47,24 @@ func Open(
 	if err != nil || !p.HasProcesses() {
 		return nil, err
 	}
-	return &Proxy{p, r}, nil
+	return &Proxy{p, r, certificates}, nil
 }
 
 // Start supervises the proxy process in goroutines of g until ctx ends.
 func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return p.targets.run(ctx) })
 	g.Go(func() error { return p.Run(ctx) })
+}
+
+// Stats returns the statistics of each port.
+func (p *Proxy) Stats() []proxy.ListenerStats {
+	all := p.Supervisor.Stats()
+	for i := range all {
+		if all[i].Kind != proxy.Standby {
+			all[i].PassThroughReason, _ = p.certificates.lastReason.Load().(string)
+		}
+	}
+	return all
 }
 
 // OnStateChange makes the proxy recompute the servers that it routes to. It does not block.

@@ -190,10 +190,10 @@ func (ts *targets) computeTargets(
 			if id == 0 {
 				kind = proxy.Primary
 			}
-			running, resultOf := findOperations(g)
+			running, promotedBy := findOperations(g)
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
-				Group: id, Operation: running, ResultOf: resultOf, IsOpening: isOpening,
+				Group: id, Operation: running, PromotedBy: promotedBy, IsOpening: isOpening,
 				Draining: stale && (!ts.isCaughtUp || !ts.isFailsafeActive(id)) || isOpening && wait > 0 ||
 					g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
 			})
@@ -206,18 +206,18 @@ func (ts *targets) computeTargets(
 	return lists, next
 }
 
-// findOperations returns the IDs for Target.Operation and Target.ResultOf. Only its own clean shutdown and promotion
+// findOperations returns the IDs for Target.Operation and Target.PromotedBy. Only its own clean shutdown and promotion
 // carry an operation into the next epoch (decision 22).
-func findOperations(g fsm.Group) (running, resultOf string) {
+func findOperations(g fsm.Group) (running, promotedBy string) {
 	if last := g.LastOp; last.BlocksClients() && last.Succeeded() && last.Epoch == g.Epoch {
-		resultOf = last.ID
+		promotedBy = last.ID
 	}
 	if g.Op.BlocksClients() {
 		if running = g.Op.ID; g.Op.Epoch == g.Epoch && g.Op.IsIrreversible() && g.Op.Phase != fsm.Demote {
-			resultOf = running
+			promotedBy = running
 		}
 	}
-	return running, resultOf
+	return running, promotedBy
 }
 
 // readerTargets lists a group's running servers for the read-only listener. Only standbys that stream and do not lag

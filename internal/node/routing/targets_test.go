@@ -392,23 +392,23 @@ func TestFindOperations(t *testing.T) {
 		return &fsm.Operation{ID: "last", Kind: kind, Epoch: epoch, Ending: fsm.Ending{Outcome: fsm.Succeeded}}
 	}
 	for name, tc := range map[string]struct {
-		op, last          *fsm.Operation
-		running, resultOf string
+		op, last            *fsm.Operation
+		running, promotedBy string
 	}{
 		"no operation":                {},
 		"pausing":                     {op: running(fsm.Pause), running: "running"},
 		"demoting":                    {op: running(fsm.Demote), running: "running"},
-		"promoting":                   {op: running(fsm.Promote), running: "running", resultOf: "running"},
+		"promoting":                   {op: running(fsm.Promote), running: "running", promotedBy: "running"},
 		"resuming":                    {running(fsm.Resume), succeeded(fsm.Restart, before), "running", "running"},
-		"restarted":                   {last: succeeded(fsm.Restart, now), resultOf: "last"},
+		"restarted":                   {last: succeeded(fsm.Restart, now), promotedBy: "last"},
 		"next switchover":             {running(fsm.Check), succeeded(fsm.Switchover, now), "running", "last"},
 		"failover after a switchover": {last: succeeded(fsm.Switchover, before)},
 		"manual failover":             {last: succeeded(fsm.Failover, now)},
 		"unsuccessful switchover":     {last: &fsm.Operation{ID: "last", Kind: fsm.Switchover, Epoch: now}},
 	} {
-		running, resultOf := findOperations(fsm.Group{Epoch: now, Op: tc.op, LastOp: tc.last})
-		if running != tc.running || resultOf != tc.resultOf {
-			t.Errorf("%s: got %q and %q, want %q and %q", name, running, resultOf, tc.running, tc.resultOf)
+		running, promotedBy := findOperations(fsm.Group{Epoch: now, Op: tc.op, LastOp: tc.last})
+		if running != tc.running || promotedBy != tc.promotedBy {
+			t.Errorf("%s: got %q and %q, want %q and %q", name, running, promotedBy, tc.running, tc.promotedBy)
 		}
 	}
 }

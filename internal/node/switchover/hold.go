@@ -29,7 +29,9 @@ func (pl Planner) holdSessions(ctx context.Context, s *fsm.State, g fsm.Group) {
 		isLast := g.Op.Force || g.Op.FromUnhealthy || time.Now().After(deadline)
 		countCtx, cancel := context.WithTimeout(ctx, countTimeout)
 		answered, result := pl.askProxies(countCtx, nodes, g, proxy.CountBusy)
-		if cancel(); result.Busy > 0 && !isLast {
+		cancel()
+		if result.Busy > 0 && !isLast {
+			pl.askProxies(ctx, answered, g, proxy.Release) // A former Raft leader may have parked the sessions.
 			poll.Sleep(ctx, poll.Interval)
 			continue
 		}

@@ -81,7 +81,7 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if err != nil {
 		return nil, err
 	}
-	pl.holdSessions(ctx, s, g) // Their transactions could not end behind the lock.
+	pl.holdSessions(ctx, s, g) // The lock on pg_dist_node would keep open transactions from finishing.
 	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, pause.Options{
 		Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force,
 	})

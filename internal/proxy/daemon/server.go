@@ -117,7 +117,15 @@ func (s *server) buildHandlers(stop func()) handlers {
 	})
 	holdSessions.handle(all, s.proxy.Hold)
 	cancelQuery.handle(all, func(ctx context.Context, key []byte) (bool, error) {
-		return s.proxy.Cancel(ctx, key), nil
+		// The cancel of a held query waits for the end of the hold, and must not occupy a handler for so long.
+		found := make(chan bool, 1)
+		go func() { found <- s.proxy.Cancel(ctx, key) }()
+		select {
+		case isFound := <-found:
+			return isFound, nil
+		case <-time.After(time.Second):
+			return true, nil
+		}
 	})
 	shutDown.handle(all, func(context.Context, none) (none, error) { stop(); return none{}, nil })
 	return all
@@ -206,6 +214,22 @@ func (s *server) Stopping(ctx context.Context, t proxy.Target) bool {
 	if t.Epoch.IsZero() || slices.ContainsFunc(append(s.Targets(proxy.Primary), s.Targets(proxy.Worker)...), isSteady) {
 		return false // Outside a switchover, clients need not wait for an agent that may be frozen.
 	}
+	release, err := s.slots.Acquire(ctx, string(checkStopping), maxClientRequests)
+	if err != nil {
+		return s.isDraining(t)
+	}
+	defer release()
+	if s.isDraining(t) {
+		return true
+	}
 	isStopping, _ := checkStopping.call(ctx, s.agent.Load(), t) // Without an agent, the routes apply.
 	return isStopping
+}
+
+// isDraining reports whether the routes no longer send new sessions to a primary.
+func (s *server) isDraining(t proxy.Target) bool {
+	return !slices.ContainsFunc(append(s.Targets(proxy.Primary), s.Targets(proxy.Worker)...),
+		func(now proxy.Target) bool {
+			return now.Node == t.Node && now.Epoch == t.Epoch && !now.Draining
+		})
 }

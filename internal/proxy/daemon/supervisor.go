@@ -58,6 +58,7 @@ type Supervisor struct {
 // process is the agent's handle of a proxy process.
 type process struct {
 	*link
+	socket string
 	config Config
 	stats  atomic.Pointer[[]proxy.ListenerStats]
 }
@@ -134,7 +135,7 @@ func (s *Supervisor) connect(ctx context.Context, socket string) (p *process, po
 	if ports, err = receivePorts(conn); err != nil {
 		return nil, nil, errors.Join(err, conn.Close())
 	}
-	p = &process{link: newLink(conn)}
+	p = &process{link: newLink(conn), socket: socket}
 	go p.serve(context.WithoutCancel(ctx), s.buildHandlers(p))
 	if p.config, err = describe.call(ctx, p.link, none{}); err != nil {
 		closeFiles(ports)
@@ -248,6 +249,11 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		}
 		if ctx.Err() != nil {
 			break
+		}
+		p, ports, err := s.connect(ctx, s.current.socket) // The process may only have been slow.
+		if closeFiles(ports); err == nil && reflect.DeepEqual(p.config, s.config) {
+			s.current = p
+			continue
 		}
 		s.log.Error("the proxy process has exited, and its sessions have ended: starting a new one")
 		delay = respawnDelay
