@@ -83,7 +83,8 @@ func TestTakeoverRefusals(t *testing.T) {
 		},
 		"second successor": {
 			seq(undoing, TakeoverSuccessorSet{Lost: "a", Successor: "b"}),
-			TakeoverSuccessorSet{Lost: "a", Successor: "a"}, "not the primary",
+			TakeoverSuccessorSet{Lost: "a", Successor: "a"},
+			"not the primary",
 		},
 		"maintenance end requested": {undoing, MaintenanceSet{}, unmanaged},
 		"maintenance end reported":  {undoing, MaintenanceOver{}, unmanaged},

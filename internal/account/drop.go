@@ -62,15 +62,21 @@ func filterSystemCalls() error {
 	)
 	deny := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)}
 	filter := []unix.SockFilter{
-		{Code: load, K: architectureOffset}, {Code: ifEqual, K: architecture, Jt: 1}, deny,
-		{Code: load, K: numberOffset}, {Code: unix.BPF_JMP | unix.BPF_JGE, K: firstX32Call, Jf: 1}, deny,
+		{Code: load, K: architectureOffset},
+		{Code: ifEqual, K: architecture, Jt: 1},
+		deny,
+		{Code: load, K: numberOffset},
+		{Code: unix.BPF_JMP | unix.BPF_JGE, K: firstX32Call, Jf: 1},
+		deny,
 	}
 	for _, number := range deniedCalls {
 		filter = append(filter, unix.SockFilter{Code: ifEqual, K: number, Jf: 1}, deny)
 	}
 	filter = append(filter, []unix.SockFilter{
 		{Code: ifEqual, K: unix.SYS_SOCKET, Jf: 3},
-		{Code: load, K: firstArgumentOffset}, {Code: ifEqual, K: unix.AF_UNIX, Jf: 1}, deny,
+		{Code: load, K: firstArgumentOffset},
+		{Code: ifEqual, K: unix.AF_UNIX, Jf: 1},
+		deny,
 		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW},
 	}...)
 	runtime.LockOSThread() // The thread that installs the filter needs no_new_privs.

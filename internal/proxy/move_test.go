@@ -31,8 +31,10 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"sslnegotiation=direct", "SET ROLE other", "SELECT session_user || current_user", "appother"},
 	{"max_protocol_version=3.2", "SET TIME ZONE 'Asia/Tokyo'", "SHOW timezone", "Asia/Tokyo"},
 	{"user=trusted", "SET default_transaction_read_only = on", "SHOW transaction_read_only", "on"},
-	{"user=postgres", "SET log_statement = ddl | SET SESSION AUTHORIZATION app | SET ROLE other",
-		"SELECT session_user || current_user || current_setting('log_statement')", "appotherddl"},
+	{
+		"user=postgres", "SET log_statement = ddl | SET SESSION AUTHORIZATION app | SET ROLE other",
+		"SELECT session_user || current_user || current_setting('log_statement')", "appotherddl",
+	},
 	{"options=-cwork_mem=5MB", "SET work_mem = '9MB'", "RESET work_mem; SHOW work_mem", "5MB"},
 	{"", "SET client_encoding = latin1 | SET my.name = '\xe4'", "SHOW my.name", "\xe4"},
 	{"", "SET my.empty = ''", "SELECT current_setting('my.empty', true) IS NULL", "f"},
@@ -129,7 +131,9 @@ func TestSessionIsNotParkedMidway(t *testing.T) {
 	extended := messages{&pgproto3.Parse{Query: copyIn}, &pgproto3.Bind{}, &pgproto3.Execute{}, sync}
 	remaining := map[*pgconn.PgConn]messages{}
 	for _, c := range [][2]messages{
-		{simple, {row, done}}, {simple, {row, &pgproto3.CopyFail{}}}, {extended, {row, done, sync}},
+		{simple, {row, done}},
+		{simple, {row, &pgproto3.CopyFail{}}},
+		{extended, {row, done, sync}},
 		{extended, {&pgproto3.CopyData{Data: []byte("x\n")}, done, sync}},
 	} {
 		conn := l.connect("")
