@@ -5,8 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"math"
-	"net"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -94,13 +92,16 @@ type Proxy struct {
 	Address string `json:"address,omitempty"`
 }
 
-// proxyHostPattern excludes socket directories and lists of hosts, which libpq would accept as a host.
-var proxyHostPattern = regexp.MustCompile(`^[\w.:%-]+$`)
+// proxyAddressPattern excludes socket directories and lists of hosts, which libpq would accept as a host.
+var proxyAddressPattern = regexp.MustCompile(`^(?:[\w.-]+|\[[\w.:%-]+\]):([1-9]\d*)$`)
 
 func (p Proxy) hasValidAddress() bool {
-	host, port, _ := net.SplitHostPort(p.Address)
-	number, _ := strconv.Atoi(port)
-	return p.Address == "" || proxyHostPattern.MatchString(host) && number > 0 && number <= math.MaxUint16
+	match := proxyAddressPattern.FindStringSubmatch(p.Address)
+	if match == nil {
+		return p.Address == ""
+	}
+	_, err := strconv.ParseUint(match[1], 10, 16)
+	return err == nil
 }
 
 // RoutesTo reports whether the proxy routes clients to servers of the given group.

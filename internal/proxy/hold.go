@@ -110,13 +110,13 @@ func (all *holds) list(keep func(*movableConn, targetKey) bool) (found []*movabl
 }
 
 // begin holds the sessions of a server, unless a switchover or restart holds them already.
-func (all *holds) begin(key targetKey, operation string, limit time.Duration) {
+func (all *holds) begin(ctx context.Context, key targetKey, operation string, limit time.Duration) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if old := all.active[key]; old.Hold != nil && old.Operation != "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	h := hold{session.NewHold(ctx, operation), cancel}
 	all.replace(key, h)
 	context.AfterFunc(ctx, func() { all.releaseIf(key, func(current hold) bool { return current.Hold == h.Hold }) })
@@ -220,7 +220,7 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		defer l.holds.releaseIf(t.key(), isOwn)
 	case Park:
 	}
-	l.holds.begin(t.key(), r.Operation, r.Limit)
+	l.holds.begin(ctx, t.key(), r.Operation, r.Limit)
 	l.holds.releaseRolledBack(l.balancer.listTargets())
 	for began := time.Now(); ; {
 		sessions := l.holds.listSessions(t.key())

@@ -259,7 +259,7 @@ func (p *Proxy) Cancel(ctx context.Context, key []byte) (isFound bool) {
 func (l *listener) cancelMovable(ctx context.Context, key []byte) (isFound bool) {
 	found := l.holds.list(func(c *movableConn, _ targetKey) bool { return c.session.HasCancelKey(key) })
 	for _, c := range found {
-		c.session.Cancel(func(address string, key []byte) {
+		c.session.Cancel(ctx, func(address string, key []byte) {
 			header := binary.BigEndian.AppendUint32(nil, uint32(packetHeaderLen+len(key)))
 			l.sendCancel(ctx, address, append(binary.BigEndian.AppendUint32(header, codeCancel), key...))
 		})

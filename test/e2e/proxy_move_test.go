@@ -318,7 +318,7 @@ func checkNoKeyIsLogged(t *testing.T, c *cluster.Cluster) {
 	secrets := []string{proxyPassword, "PRIVATE KEY"}
 	for _, key := range [][]byte{clientKey.Sum(nil), decode(fields[3]), decode(fields[4])} {
 		secrets = append(secrets, string(key), hex.EncodeToString(key), base64.StdEncoding.EncodeToString(key),
-			fmt.Sprint(key), strings.ReplaceAll(fmt.Sprint(key), " ", ","))
+			fmt.Sprint(key), strings.ReplaceAll(fmt.Sprint(key), " ", ",")) //nolint:staticcheck // on purpose
 	}
 	archive := filepath.Join(t.TempDir(), "support.tar.gz")
 	mustRun(t, c.Nodes[0], "support-bundle", archive)

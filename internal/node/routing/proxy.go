@@ -53,7 +53,7 @@ func Open(
 // Start supervises the proxy process in goroutines of g until ctx ends.
 func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return p.targets.run(ctx) })
-	g.Go(func() error { return p.Run(ctx) })
+	g.Go(func() error { p.Run(ctx); return nil })
 }
 
 // Stats returns the statistics of each port.

@@ -241,7 +241,7 @@ func (s *Supervisor) createSocket() (path string, socket *os.File, err error) {
 }
 
 // Run replaces the current process whenever it exits, until ctx ends. The processes keep running afterwards.
-func (s *Supervisor) Run(ctx context.Context) error {
+func (s *Supervisor) Run(ctx context.Context) {
 	for delay := respawnDelay; s.current != nil; poll.Sleep(ctx, delay) {
 		select {
 		case <-ctx.Done():
@@ -262,7 +262,6 @@ func (s *Supervisor) Run(ctx context.Context) error {
 			delay = callTimeout
 		}
 	}
-	return nil
 }
 
 func (s *Supervisor) listProcesses() []*process {

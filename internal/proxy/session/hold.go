@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"matriarch/internal/poll"
 	"matriarch/internal/proxy/wire"
 )
 
@@ -276,7 +277,7 @@ func (s *Session) HasCancelKey(key []byte) bool {
 
 // Cancel calls send with the address and the key of the current backend, unless the session is idle. If the client's
 // query is being held, Cancel first waits until that query has been sent. It never cancels the proxy's own queries.
-func (s *Session) Cancel(send func(address string, key []byte)) {
+func (s *Session) Cancel(ctx context.Context, send func(address string, key []byte)) {
 	s.mu.Lock()
 	if s.hasWaitingCancel { // Further requests would only tie up the callers.
 		s.mu.Unlock()
@@ -294,7 +295,7 @@ func (s *Session) Cancel(send func(address string, key []byte)) {
 	s.mu.Unlock()
 	defer s.update(func() { s.cancels-- })
 	if wasDelayed { // A backend ignores a cancel request until it has read the query, and nothing reports that moment.
-		time.Sleep(delayedCancelWait)
+		poll.Sleep(ctx, delayedCancelWait)
 		s.update(func() { isBusy = isBusy && s.busySince.Equal(began) })
 	}
 	if isBusy {
