@@ -32,9 +32,10 @@ var beginSteps = []string{
 }
 
 // interrupt runs a subcommand of takeover, and kills it when it prints the given message.
-func (l *lab) interrupt(command, message string) {
+func (l *lab) interrupt(command, message string, flags ...string) {
 	l.T.Helper()
 	cmd := exec.Command(l.Bin, "--config", l.members[2].Config(), "takeover", command, "--yes")
+	cmd.Args = append(cmd.Args, flags...)
 	stderr, err := cmd.StderrPipe()
 	l.must(cmp.Or(err, cmd.Start()))
 	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
@@ -163,6 +164,22 @@ func TestUndoReplacesLostPrimary(t *testing.T) {
 			l.expectNoLoss()
 		})
 	}
+}
+
+func TestRepeatedUndoComparesTheStandbysAgain(t *testing.T) {
+	soak.Only(t)
+	t.Parallel()
+	l := startLab(t, labOptions{dynamic: synchronous + "synchronous_mode_strict: true"})
+	l.prepare()
+	l.begin()
+	l.interrupt("undo", "started Patroni on db3")
+	l.members[0].PowerOff()
+	l.Leader()
+	l.interrupt("undo", "recorded the successor", "--fenced", "db1")
+	l.members[2].Kill9(cluster.Postmaster) // This standby could have received more WAL in the meantime.
+	l.expectRefusal(l.members[1], "cannot replace the primary db1: db3", "takeover", "undo", "--yes", "--fenced", "db1",
+		"--timeout", "40s")
+	l.awaitValue(l.members[1], "t", "SELECT pg_is_in_recovery()")
 }
 
 func TestUndoReplacesLostCitusPrimary(t *testing.T) {

@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/poll"
 	"matriarch/internal/takeover"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
@@ -84,13 +86,15 @@ func (p *procedure) needsSuccessor(id fsm.GroupID) bool {
 func (p *procedure) chooseSuccessor(ctx context.Context, id fsm.GroupID) (successor takeover.Survey, _ error) {
 	err := p.retry(ctx, func() (err error) {
 		if err = p.refreshSurveys(ctx); err == nil {
-			successor, err = p.hosts.InGroup(id).ChooseSuccessor()
+			successor, err = p.hosts.InGroup(id).Select(func(s takeover.Survey) bool {
+				return s.Node.ID != p.state.Groups[id].LastHolder
+			}).ChooseSuccessor()
 		}
 		return err
 	})
 	if err != nil {
 		return successor, fmt.Errorf("cannot replace the primary %s: %w (see 'matriarch runbook takeover')",
-			p.state.Name(p.state.Groups[id].PrimaryForPatroni()), err)
+			p.state.Name(p.state.Groups[id].LastHolder), err)
 	}
 	return successor, nil
 }
@@ -99,6 +103,9 @@ func (p *procedure) chooseSuccessor(ctx context.Context, id fsm.GroupID) (succes
 // has accepted it.
 func (p *procedure) checkDataLoss(id fsm.GroupID) (mayLoseCommits bool, _ error) {
 	g := p.state.Groups[id]
+	if p.hosts.Find(g.UndoSuccessor).Node.ID != "" { // The recorded successor has not replaced the primary yet.
+		g.UndoSuccessor = ""
+	}
 	if p.hasBegunUndo { // The primary was lost before the maintenance mode of the undo began.
 		g.Maintenance = nil
 	}
@@ -140,27 +147,34 @@ func (p *procedure) checkSuccessors(ctx context.Context) (string, error) {
 // later attempt gives the former primary to Patroni.
 func (p *procedure) replaceLostPrimary(ctx context.Context, id fsm.GroupID) error {
 	if p.needsSuccessor(id) {
-		successor, err := p.chooseSuccessor(ctx, id)
-		if err != nil {
-			return err
-		}
-		c := fsm.TakeoverSuccessorSet{
-			Lost: p.state.Groups[id].PrimaryForPatroni(), Successor: successor.Node.ID, By: p.By,
-		}
-		if c.MayLoseCommits, err = p.checkDataLoss(id); err != nil {
-			return err
-		}
-		if err := p.Submit(ctx, c); err != nil {
-			return err
-		}
-		err = p.awaitState(ctx, func(view.Status) error {
-			return errorUnless(p.state.Groups[id].UndoSuccessor == successor.Node.ID, "the successor was not recorded")
-		})
-		if err != nil {
+		if err := p.recordBestSuccessor(ctx, id); err != nil {
 			return err
 		}
 	}
 	return p.promoteSuccessor(ctx, p.state.Groups[id])
+}
+
+// recordBestSuccessor records the standby that has the most WAL, unless the recorded successor has as much.
+func (p *procedure) recordBestSuccessor(ctx context.Context, id fsm.GroupID) error {
+	best, err := p.chooseSuccessor(ctx, id)
+	if err != nil {
+		return err
+	}
+	c := fsm.TakeoverSuccessorSet{Lost: p.state.Groups[id].PrimaryForPatroni(), Successor: best.Node.ID, By: p.By}
+	if c.MayLoseCommits, err = p.checkDataLoss(id); err != nil {
+		return err
+	}
+	recorded := p.hosts.Find(p.state.Groups[id].UndoSuccessor)
+	if recorded.Node.ID != "" && recorded.Server.LSN == best.Server.LSN {
+		return nil
+	}
+	if err := p.Submit(ctx, c); err != nil {
+		return err
+	}
+	p.Notifyf("recorded the successor %s", best.Node.Name)
+	return p.awaitState(ctx, func(view.Status) error {
+		return errorUnless(p.state.Groups[id].UndoSuccessor == best.Node.ID, "the successor was not recorded")
+	})
 }
 
 // promoteSuccessor promotes the recorded successor, unless Patroni manages it as a primary already.
@@ -170,12 +184,6 @@ func (p *procedure) promoteSuccessor(ctx context.Context, g fsm.Group) error {
 		slices.ContainsFunc(members, runsResumedPatroni) {
 		return nil
 	}
-	for _, s := range members { // The former primary may have run again since an interrupted attempt.
-		if s.Node.ID != g.LastHolder && s.Server.LSN > successor.Server.LSN {
-			return fmt.Errorf("%s now has more WAL than %s: see 'matriarch runbook takeover'", s.Node.Name,
-				successor.Node.Name)
-		}
-	}
 	// The successor's Patroni must be the first to start: see returnGroup.
 	if err := errors.Join(p.runStep(ctx, takeover.StopPatroni, members.Select(runsPatroni)...),
 		p.refreshSurveys(ctx)); err != nil {
@@ -184,11 +192,49 @@ func (p *procedure) promoteSuccessor(ctx context.Context, g fsm.Group) error {
 	if err := p.awaitMemberExpiry(ctx); err != nil {
 		return err
 	}
+	if !successor.Server.IsPrimary { // The former primary may have run again since the successor was chosen.
+		if err := p.recordBestSuccessor(ctx, g.ID); err != nil {
+			return err
+		}
+		successor = p.hosts.Find(p.state.Groups[g.ID].UndoSuccessor)
+	}
 	if err := p.runStep(ctx, takeover.PromoteServer, successor); err != nil {
 		return err
 	}
 	p.Notifyf("promoted %s", successor.Node.Name)
 	return p.refreshSurveys(ctx)
+}
+
+// isDetached reports whether a host that Matriarch has managed is no working member of its group, usually because it
+// was lost and has come back. After the choice of a successor, no standby streams, so only the former primary counts.
+func (p *procedure) isDetached(s takeover.Survey) bool {
+	g := p.state.Groups[s.Node.Group]
+	switch {
+	case !g.HasHadLease():
+		return false
+	case s.IsServerStopped:
+		return true
+	case g.UndoSuccessor != "":
+		return s.Node.ID == g.LastHolder
+	}
+	return s.Phase == takeover.Managed && !s.Node.Report.Open && s.Server.UpstreamHost == ""
+}
+
+// reconnectTimeout is twice PostgreSQL's default wal_retrieve_retry_interval.
+const reconnectTimeout = 10 * time.Second
+
+// awaitReconnectingStandbys gives running standbys time to reconnect, and names those that remain detached.
+func (p *procedure) awaitReconnectingStandbys(ctx context.Context) {
+	isWaiting := func(s takeover.Survey) bool { return p.isDetached(s) && !s.IsServerStopped && !s.Server.IsPrimary }
+	_ = poll.Within(ctx, reconnectTimeout, func(ctx context.Context) (bool, error) {
+		if !slices.ContainsFunc(p.hosts, isWaiting) {
+			return true, nil
+		}
+		return false, p.refreshSurveys(ctx)
+	})
+	for _, s := range p.hosts.Select(isWaiting) {
+		p.Notifyf("%s is not streaming, so Patroni will resume without this standby", s.Node.Name)
+	}
 }
 
 // returnSkippedHosts completes the undo on the hosts that were lost, or whose servers were stopped. Patroni has been
@@ -221,6 +267,11 @@ func isMatriarchSlot(name string) bool { return strings.HasPrefix(name, pgconf.S
 func (p *procedure) awaitLeaders(ctx context.Context) error {
 	isLeader := func(s takeover.Survey) bool {
 		return s.Server.IsPrimary && runsPatroni(s) && s.Patroni.Leader() == s.Member
+	}
+	for _, id := range p.state.GroupIDs() {
+		if len(p.hosts.InGroup(id)) == 0 {
+			p.Notifyf("%s has no primary, because all its hosts are lost", p.state.Label(id).Expand("{group}"))
+		}
 	}
 	return p.retry(ctx, func() error {
 		err := p.refreshSurveys(ctx)

@@ -204,6 +204,7 @@ func (p *procedure) returnServers(ctx context.Context) error {
 			return err
 		}
 	}
+	p.awaitReconnectingStandbys(ctx)
 	workers := p.state.GroupIDs()[1:]
 	for _, groups := range [][]fsm.GroupID{workers, {0}} {
 		if err := callEach(groups, func(_ int, id fsm.GroupID) error { return p.returnGroup(ctx, id) }); err != nil {
@@ -254,14 +255,8 @@ func (p *procedure) unpinSyncAndRemoveAccess(ctx context.Context, hosts takeover
 // and sees no other member, so it replaces the outdated synchronous standbys in the store.
 func (p *procedure) returnGroup(ctx context.Context, id fsm.GroupID) error {
 	g := p.state.Groups[id]
-	// The function returnSkippedHosts handles stopped servers, and hosts that have come back.
-	members := p.hosts.InGroup(id).Select(func(s takeover.Survey) bool {
-		wasLost := s.Node.ID == g.LastHolder
-		if g.UndoSuccessor == "" {
-			wasLost = s.Phase == takeover.Managed && !s.Node.Report.Open && s.Server.UpstreamHost == ""
-		}
-		return !g.HasHadLease() || !s.IsServerStopped && !wasLost
-	})
+	// The function returnSkippedHosts handles the detached hosts.
+	members := p.hosts.InGroup(id).Select(func(s takeover.Survey) bool { return !p.isDetached(s) })
 	primary, isFound := p.findPrimaryToReturn(id)
 	if !isFound { // Patroni's leader and /sync keys are current, so the order of the starts does not matter.
 		return p.runStep(ctx, takeover.StartPatroni, members...)
