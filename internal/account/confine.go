@@ -21,6 +21,8 @@ type AllowedDirs struct {
 	Entries []string // directories in which it may only create, rename and remove entries for PostgreSQL's account
 	Read    []string // directories with configured files, for reading only
 	Create  []string // the exact directories that WithCreateRights may create; they need not exist
+
+	files []string // single files that may be read, until they are replaced
 }
 
 // nobody is the UID and GID of the account that owns no files, and so can read only world-readable files.
@@ -194,7 +196,7 @@ func (p AllowedDirs) createRuleset() (int, error) {
 	for _, group := range []struct {
 		paths  []string
 		access uint64
-	}{{p.Own, all}, {p.Entries, entryAccess}, {p.Read, readAccess}} {
+	}{{p.Own, all}, {p.Entries, entryAccess}, {p.Read, readAccess}, {p.files, unix.LANDLOCK_ACCESS_FS_READ_FILE}} {
 		for _, path := range group.paths {
 			if err := addLandlockRule(int(set), path, group.access); err != nil {
 				_ = unix.Close(int(set))

@@ -12,15 +12,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// resolverDirs lists the directories in which /etc/hosts and /etc/resolv.conf, or the targets of these links, can be.
-var resolverDirs = []string{"/etc", "/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager"}
+// resolverPaths allows name resolution. The rest of /etc may contain the cluster's secrets.
+var resolverPaths = AllowedDirs{
+	Read:  []string{"/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager"},
+	files: []string{"/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf"},
+}
 
 // ErrNotConfined means that a process without root can still use the files or the sockets of its account.
-var ErrNotConfined = errors.New("the process cannot be confined without root, or else Landlock and seccomp")
+var ErrNotConfined = errors.New("confinement requires root, or both Landlock and seccomp")
 
 // DropPrivileges permanently turns a root process into a process of the account, which cannot be traced and dumps no
 // core. A process without root cannot change its account. It instead loses access to Unix sockets, to other processes,
-// and to all files except the resolver's. If only that fails, the error wraps ErrNotConfined.
+// and to all files except the resolver's. If this confinement fails, the error wraps ErrNotConfined.
 func (a Account) DropPrivileges() error {
 	// This fails with cgo, which the released executable does not use.
 	_, _, _ = syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0)
@@ -28,7 +31,7 @@ func (a Account) DropPrivileges() error {
 	if os.Geteuid() == 0 {
 		err = errors.Join(syscall.Setgroups(nil), syscall.Setgid(int(a.GID)), syscall.Setuid(int(a.UID)))
 	} else {
-		confineErr = errors.Join(restrictAllThreads(AllowedDirs{Read: resolverDirs}), filterSystemCalls())
+		confineErr = errors.Join(restrictAllThreads(resolverPaths), filterSystemCalls())
 	}
 	if err := errors.Join(err, unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)); err != nil {
 		return fmt.Errorf("could not drop privileges: %w", err)
@@ -39,14 +42,41 @@ func (a Account) DropPrivileges() error {
 	return nil
 }
 
-// deniedCalls lists the system calls that reach other processes, or that could create a socket unseen.
-var deniedCalls = []uint32{
-	unix.SYS_EXECVE, unix.SYS_EXECVEAT, unix.SYS_IO_URING_SETUP, unix.SYS_KILL, unix.SYS_TKILL, unix.SYS_PTRACE,
-	unix.SYS_PIDFD_OPEN, unix.SYS_PROCESS_VM_READV, unix.SYS_PROCESS_VM_WRITEV, unix.SYS_SHMAT, unix.SYS_SOCKETPAIR,
+// allowedCalls lists the system calls that a network server in Go needs. None of them reaches another process, and
+// Landlock controls which files they open.
+var allowedCalls = []uint32{
+	// Files and polling
+	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PREAD64, unix.SYS_SPLICE, unix.SYS_OPENAT, unix.SYS_CLOSE,
+	unix.SYS_FSTAT, unix.SYS_NEWFSTATAT, unix.SYS_LSEEK, unix.SYS_PIPE2, unix.SYS_EVENTFD2, unix.SYS_PPOLL,
+	unix.SYS_EPOLL_CREATE1, unix.SYS_EPOLL_CTL, unix.SYS_EPOLL_PWAIT, unix.SYS_EPOLL_PWAIT2,
+	// Sockets
+	unix.SYS_ACCEPT4, unix.SYS_BIND, unix.SYS_CONNECT, unix.SYS_SHUTDOWN, unix.SYS_GETSOCKNAME, unix.SYS_GETPEERNAME,
+	unix.SYS_GETSOCKOPT, unix.SYS_SETSOCKOPT, unix.SYS_RECVFROM, unix.SYS_RECVMSG, unix.SYS_SENDTO, unix.SYS_SENDMSG,
+	// Memory, threads and signals
+	unix.SYS_MMAP, unix.SYS_MUNMAP, unix.SYS_MPROTECT, unix.SYS_MADVISE, unix.SYS_BRK, unix.SYS_PRCTL, unix.SYS_FUTEX,
+	unix.SYS_CLONE, unix.SYS_CLONE3, unix.SYS_RSEQ, unix.SYS_SET_ROBUST_LIST, unix.SYS_EXIT, unix.SYS_EXIT_GROUP,
+	unix.SYS_SCHED_YIELD, unix.SYS_SCHED_GETAFFINITY, unix.SYS_GETPID, unix.SYS_GETTID, unix.SYS_RESTART_SYSCALL,
+	unix.SYS_RT_SIGACTION, unix.SYS_RT_SIGPROCMASK, unix.SYS_RT_SIGRETURN, unix.SYS_SIGALTSTACK,
+	// Time, randomness and the host's name
+	unix.SYS_NANOSLEEP, unix.SYS_CLOCK_NANOSLEEP, unix.SYS_CLOCK_GETTIME, unix.SYS_GETRANDOM, unix.SYS_UNAME,
 }
 
-// filterSystemCalls denies deniedCalls and new Unix sockets. Landlock does not cover these sockets, and PostgreSQL
-// admits its OS account there as the superuser.
+// restrictedCall is a system call that is allowed only if one of its arguments has one of the listed values.
+type restrictedCall struct {
+	number, argumentIndex uint32
+	values                []uint32
+}
+
+var restrictedCalls = []restrictedCall{
+	// Landlock does not cover Unix sockets, and PostgreSQL admits its OS account there as the superuser.
+	{unix.SYS_SOCKET, 0, []uint32{unix.AF_INET, unix.AF_INET6, unix.AF_NETLINK}},
+	{unix.SYS_TGKILL, 0, []uint32{uint32(os.Getpid())}},
+	{unix.SYS_IOCTL, 1, []uint32{unix.TIOCINQ}},
+	// F_SETOWN would direct signals to another process.
+	{unix.SYS_FCNTL, 1, []uint32{unix.F_GETFL, unix.F_SETFL, unix.F_SETFD, unix.F_DUPFD_CLOEXEC, unix.F_SETPIPE_SZ}},
+}
+
+// filterSystemCalls makes every system call fail with EPERM, except allowedCalls and restrictedCalls.
 func filterSystemCalls() error {
 	architecture, isKnown := map[string]uint32{
 		"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64,
@@ -56,29 +86,29 @@ func filterSystemCalls() error {
 	}
 	const (
 		numberOffset, architectureOffset, firstArgumentOffset = 0, 4, 16 // in struct seccomp_data
-		firstX32Call                                          = 1 << 30
-		load, ifEqual                                         = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS,
-			unix.BPF_JMP | unix.BPF_JEQ
+		load                                                  = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
+		ifEqual                                               = unix.BPF_JMP | unix.BPF_JEQ
 	)
+	allow := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}
 	deny := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)}
+	allowValues := func(offset uint32, values []uint32) []unix.SockFilter {
+		block := []unix.SockFilter{{Code: load, K: offset}}
+		for _, value := range values {
+			block = append(block, unix.SockFilter{Code: ifEqual, K: value, Jf: 1}, allow)
+		}
+		return append(block, deny)
+	}
 	filter := []unix.SockFilter{
 		{Code: load, K: architectureOffset},
 		{Code: ifEqual, K: architecture, Jt: 1},
 		deny,
 		{Code: load, K: numberOffset},
-		{Code: unix.BPF_JMP | unix.BPF_JGE, K: firstX32Call, Jf: 1},
-		deny,
 	}
-	for _, number := range deniedCalls {
-		filter = append(filter, unix.SockFilter{Code: ifEqual, K: number, Jf: 1}, deny)
+	for _, call := range restrictedCalls {
+		block := allowValues(firstArgumentOffset+8*call.argumentIndex, call.values)
+		filter = append(append(filter, unix.SockFilter{Code: ifEqual, K: call.number, Jf: uint8(len(block))}), block...)
 	}
-	filter = append(filter, []unix.SockFilter{
-		{Code: ifEqual, K: unix.SYS_SOCKET, Jf: 3},
-		{Code: load, K: firstArgumentOffset},
-		{Code: ifEqual, K: unix.AF_UNIX, Jf: 1},
-		deny,
-		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW},
-	}...)
+	filter = append(filter, allowValues(numberOffset, allowedCalls)...)
 	runtime.LockOSThread() // The thread that installs the filter needs no_new_privs.
 	defer runtime.UnlockOSThread()
 	_ = unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)

@@ -4,12 +4,13 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
 )
 
-func TestFilterDeniesUnixSockets(t *testing.T) {
+func TestConfinedProcessReachesOnlyTheNetwork(t *testing.T) {
 	if os.Getenv("MATRIARCH_TEST_FILTER") == "" { // The filter is permanent, so it needs a process of its own.
 		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
 		child.Env = append(os.Environ(), "MATRIARCH_TEST_FILTER=1")
@@ -18,11 +19,30 @@ func TestFilterDeniesUnixSockets(t *testing.T) {
 		}
 		return
 	}
-	filterErr := filterSystemCalls()
-	_, tcpErr := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
-	_, unixErr := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM, 0)
-	killErr := unix.Kill(os.Getppid(), 0)
-	if filterErr != nil || tcpErr != nil || !errors.Is(unixErr, unix.EPERM) || !errors.Is(killErr, unix.EPERM) {
-		t.Errorf("filter: %v, TCP socket: %v, Unix socket: %v, kill: %v", filterErr, tcpErr, unixErr, killErr)
+	parent := os.Getppid()
+	_, _, _ = syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0)
+	hasLandlock := !errors.Is(restrictAllThreads(resolverPaths), errors.ErrUnsupported)
+	if err := filterSystemCalls(); err != nil {
+		t.Fatal(err)
+	}
+	tcp, tcpErr := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
+	_, hostsErr := os.ReadFile("/etc/hosts")
+	if tcpErr != nil || errors.Is(hostsErr, os.ErrPermission) {
+		t.Errorf("TCP socket: %v, /etc/hosts: %v", tcpErr, hostsErr)
+	}
+	denied := map[string]error{
+		"kill": unix.Kill(parent, 0), "tgkill": unix.Tgkill(parent, parent, 0),
+		"prlimit":  unix.Prlimit(parent, unix.RLIMIT_CPU, nil, new(unix.Rlimit)),
+		"truncate": unix.Truncate("/nonexistent", 0), "chmod": unix.Chmod("/nonexistent", 0),
+	}
+	_, denied["Unix socket"] = unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+	_, denied["F_SETOWN"] = unix.FcntlInt(uintptr(tcp), unix.F_SETOWN, parent)
+	if hasLandlock {
+		_, denied["another file in /etc"] = os.ReadFile("/etc/passwd")
+	}
+	for name, err := range denied {
+		if !errors.Is(err, os.ErrPermission) {
+			t.Errorf("%s: got %v, want a permission error", name, err)
+		}
 	}
 }
