@@ -208,21 +208,50 @@ func (c *checker) checkAddresses() {
 		if c.invalid.Concerns(l[0]) {
 			continue
 		}
-		ip, port, _ := net.SplitHostPort(l[1])
-		hasPort := func(old [2]string) bool { _, p, _ := net.SplitHostPort(old[1]); return p == port }
-		if c.o.Running == nil || slices.ContainsFunc(listenAddresses(*c.o.Running), hasPort) {
-			port = "0"
+		for _, address := range c.listTrialAddresses(l[1]) {
+			ln, err := net.Listen("tcp", address) //nolint:noctx // Listening does not block.
+			if err != nil {
+				c.addFatal(config.ListenError(err, l[0], l[1]))
+				break
+			}
+			c.addFatal(ln.Close())
 		}
-		ln, err := net.Listen("tcp", net.JoinHostPort(ip, port)) //nolint:noctx // Listening does not block.
-		if err != nil {
-			c.addFatal(config.ListenError(err, l[0], l[1]))
-			continue
-		}
-		c.addFatal(ln.Close())
 	}
 	if c.o.Running == nil {
 		c.skip("whether the ports are free, because the node itself may be using them")
 	}
+}
+
+// listTrialAddresses returns the addresses that must be free for a listen address to work. They omit what the running
+// node occupies itself. Port 0 checks only that the IP address belongs to this host.
+func (c *checker) listTrialAddresses(address string) []string {
+	ip, port, _ := net.SplitHostPort(address)
+	trials := []string{net.JoinHostPort(ip, "0")}
+	wanted, err := net.ResolveTCPAddr("tcp", address)
+	if c.o.Running == nil || err != nil {
+		return trials
+	}
+	var occupied []net.IP
+	for _, l := range listenAddresses(*c.o.Running) {
+		if old, err := net.ResolveTCPAddr("tcp", l[1]); err == nil && old.Port == wanted.Port {
+			occupied = append(occupied, old.IP)
+		}
+	}
+	isWildcard := func(ip net.IP) bool { return ip == nil || ip.IsUnspecified() }
+	switch {
+	case slices.ContainsFunc(occupied, isWildcard) || slices.ContainsFunc(occupied, wanted.IP.Equal):
+		return trials
+	case len(occupied) == 0 || !isWildcard(wanted.IP):
+		return []string{address}
+	}
+	interfaces, _ := net.InterfaceAddrs() // Without this list, the agent's start reports an occupied port.
+	for _, a := range interfaces {
+		own, isIP := a.(*net.IPNet)
+		if isIP && !own.IP.IsLinkLocalUnicast() && !slices.ContainsFunc(occupied, own.IP.Equal) {
+			trials = append(trials, net.JoinHostPort(own.IP.String(), port))
+		}
+	}
+	return trials
 }
 
 func (c *checker) checkCertificates(address string) {
