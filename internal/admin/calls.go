@@ -80,10 +80,17 @@ var WouldSwitch = rpc.Declare(rpc.Call[SwitchoverCheck, fsm.NodeID]{
 	Name: "would_switch", Purpose: "dry run of a switchover", Allowed: rpc.OperatorLevel,
 })
 
-// ListUnmovable is the RPC that lists the sessions of a node's proxy which a switchover of the group would end.
-var ListUnmovable = rpc.Declare(rpc.Call[fsm.GroupID, proxy.HoldResult]{
+// SessionQuery selects the sessions that a completed switchover or restart has ended. Without an operation's ID, it
+// selects the sessions that a switchover would end now.
+type SessionQuery struct {
+	Group     fsm.GroupID `json:"group"`
+	Operation string      `json:"operation,omitempty"`
+}
+
+// ListUnmovable is the RPC that lists the sessions of a node's proxy which cannot move to the next primary.
+var ListUnmovable = rpc.Declare(rpc.Call[SessionQuery, proxy.HoldResult]{
 	Name: "list_unmovable", Timeout: 7 * time.Second,
-	Purpose: "list the sessions that a switchover would end", Allowed: rpc.OperatorLevel,
+	Purpose: "list the sessions that a switchover ends", Allowed: rpc.OperatorLevel,
 })
 
 // SwitchoverCheck describes the switchover for which a dry run is requested. If To is empty, the Raft leader chooses

@@ -2,11 +2,13 @@ package ops
 
 import (
 	"context"
-	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/proxy"
 )
 
 // SwitchoverOptions describes a switchover.
@@ -62,26 +64,33 @@ func (p *OperationPlan) FetchCandidate(ctx context.Context) (fsm.NodeID, error) 
 	return CallLeader(ctx, p.r.Client, admin.WouldSwitch, question)
 }
 
-// DescribeUnmovableSessions returns a line for each session that the proxies in mode move would end, each after a
-// newline.
-func (p *OperationPlan) DescribeUnmovableSessions(ctx context.Context, s *fsm.State) string {
-	var text []byte
-	for _, n := range s.ProxiesTo(p.Group) {
-		if !n.Proxy.MovesSessions {
+// ProxyReport lists the sessions of one node's proxy that cannot move to the next primary.
+type ProxyReport struct {
+	Node          string `json:"node"`
+	MovesSessions bool   `json:"moves_sessions"`
+	Error         string `json:"error,omitempty"` // why the sessions are unknown
+	proxy.HoldResult
+}
+
+// FetchProxyReports asks all proxies of a group concurrently. It returns nil if none of them is in mode move.
+func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q admin.SessionQuery) []ProxyReport {
+	nodes := s.ProxiesTo(q.Group)
+	if !slices.ContainsFunc(nodes, func(n fsm.Node) bool { return n.Proxy.MovesSessions }) {
+		return nil
+	}
+	reports := make([]ProxyReport, len(nodes))
+	var calls sync.WaitGroup
+	for i, n := range nodes {
+		if reports[i] = (ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions}); !n.Proxy.MovesSessions {
 			continue
 		}
-		result, err := admin.ListUnmovable.Send(ctx, p.r.Client, n, p.Group)
-		if err != nil {
-			text = fmt.Appendf(text, "\nAll sessions through %s may end: %v", n.Name, err)
-		}
-		for _, u := range result.Unmovable {
-			text = fmt.Appendf(text, "\nWould end: process %d (user %q, database %q, from %s through %s): %s", u.PID,
-				u.User, u.Database, u.Client, n.Name, u.Reason)
-		}
-		if result.Unlisted > 0 {
-			text = fmt.Appendf(text, "\nWould end: %d more through %s, such as logins without SCRAM", result.Unlisted,
-				n.Name)
-		}
+		calls.Go(func() {
+			var err error
+			if reports[i].HoldResult, err = admin.ListUnmovable.Send(ctx, r.Client, n, q); err != nil {
+				reports[i].Error = err.Error()
+			}
+		})
 	}
-	return string(text)
+	calls.Wait()
+	return reports
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -36,10 +37,11 @@ type balancer struct {
 type assignment struct {
 	Target
 
-	ctx      context.Context
-	cancel   context.CancelCauseFunc
-	listedAt time.Time
-	balancer *balancer
+	ctx           context.Context
+	cancel        context.CancelCauseFunc
+	listedAt      time.Time
+	balancer      *balancer
+	passesThrough atomic.Bool // The proxy only copies the session's bytes, so the session cannot move.
 }
 
 func newBalancer() *balancer {

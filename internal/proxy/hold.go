@@ -28,10 +28,11 @@ type HoldAction string
 
 // These are the actions.
 const (
-	CountBusy HoldAction = "count_busy" // Count the sessions that have been busy for longer than an attempt would last.
+	CountBusy HoldAction = "count_busy" // Count the sessions that have been busy for longer than transactionWait.
 	Park      HoldAction = "park"       // Park as many sessions as possible, and count the busy ones.
 	Release   HoldAction = "release"
-	Inspect   HoldAction = "inspect" // List the sessions that could not move.
+	Inspect   HoldAction = "inspect"    // List the sessions that could not move.
+	ListEnded HoldAction = "list_ended" // List the sessions that an operation has ended, and count those still moving.
 )
 
 // HoldRequest concerns the sessions of one group's primary. A hold ends by itself when its operation is rolled back.
@@ -56,7 +57,7 @@ func (r *HoldResult) Add(other HoldResult) {
 	r.Unmovable = append(r.Unmovable, other.Unmovable[:listed]...)
 }
 
-// UnmovableSession describes a session that a switchover would end.
+// UnmovableSession describes a session that a switchover would end, or has ended.
 type UnmovableSession struct {
 	Client   string `json:"client"`
 	User     string `json:"user"`
@@ -72,6 +73,14 @@ type holds struct {
 	mu       sync.Mutex
 	sessions map[*movableConn]targetKey
 	active   map[targetKey]hold
+	outcomes map[fsm.GroupID]outcome
+}
+
+// outcome records which sessions the last switchover or restart of a group has ended.
+type outcome struct {
+	operation     string
+	formerPrimary targetKey
+	ended         HoldResult
 }
 
 type hold struct {
@@ -80,7 +89,9 @@ type hold struct {
 }
 
 func newHolds() *holds {
-	return &holds{sessions: map[*movableConn]targetKey{}, active: map[targetKey]hold{}}
+	return &holds{
+		sessions: map[*movableConn]targetKey{}, active: map[targetKey]hold{}, outcomes: map[fsm.GroupID]outcome{},
+	}
 }
 
 // register records a session's server, and returns that server's hold, or nil.
@@ -170,6 +181,8 @@ func listUnparked(sessions []*movableConn) (r HoldResult, isPending bool) {
 	for _, c := range sessions {
 		status := c.session.Status()
 		switch {
+		case status.Obstacle == session.LockObstacle: // The lock may be gone at the next attempt.
+			r.Busy++
 		case !status.IsHeld || status.Phase == session.Parked:
 		case status.IsLoggingIn:
 			isPending = isPending || status.BusyFor < loginWait
@@ -198,6 +211,9 @@ func (p *Proxy) Hold(ctx context.Context, r HoldRequest) (HoldResult, error) {
 func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+	if r.Action == ListEnded {
+		return l.holds.awaitOutcome(ctx, r)
+	}
 	t, err := l.balancer.awaitTarget(ctx, func(t Target) bool {
 		return t.Group == r.Group && t.Operation == r.Operation
 	})
@@ -218,7 +234,8 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		defer l.holds.inspecting.Unlock()
 		r.Limit = 2 * probeTimeout
 		defer l.holds.releaseIf(t.key(), isOwn)
-	case Park:
+	default:
+		l.holds.resetOutcome(t, l.balancer.countPassThroughSessions(t.key()))
 	}
 	l.holds.begin(ctx, t.key(), r.Operation, r.Limit)
 	l.holds.releaseRolledBack(l.balancer.listTargets())
@@ -227,8 +244,43 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		result, isPending := listUnparked(sessions)
 		isDone := !isPending && (result.Busy == 0 || time.Since(began) > transactionWait)
 		if isDone || !poll.Sleep(ctx, holdInterval*time.Duration(1+len(sessions)/20)) {
-			result.Unlisted += max(0, l.balancer.countSessions(t.key())-len(sessions))
+			result.Unlisted += l.balancer.countPassThroughSessions(t.key())
 			return result, nil
+		}
+	}
+}
+
+// resetOutcome begins the record of a primary's operation with the number of sessions that pass through.
+func (all *holds) resetOutcome(t Target, passing int) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.outcomes[t.Group] = outcome{t.Operation, t.key(), HoldResult{Unlisted: passing}}
+}
+
+func (all *holds) recordEnded(group fsm.GroupID, s UnmovableSession) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	o := all.outcomes[group]
+	o.ended.Add(HoldResult{Unmovable: []UnmovableSession{s}})
+	all.outcomes[group] = o
+}
+
+// awaitOutcome waits until every session of a completed operation has moved or ended, or until ctx ends.
+func (all *holds) awaitOutcome(ctx context.Context, r HoldRequest) (HoldResult, error) {
+	for {
+		all.mu.Lock()
+		o := all.outcomes[r.Group]
+		for c, at := range all.sessions {
+			if at == o.formerPrimary || c.session.Status().Phase == session.Moving {
+				o.ended.Busy++
+			}
+		}
+		all.mu.Unlock()
+		if o.operation != r.Operation {
+			return HoldResult{}, errors.New("the proxy has not held its sessions")
+		}
+		if o.ended.Busy == 0 || !poll.Sleep(ctx, poll.Interval) {
+			return o.ended, nil
 		}
 	}
 }
@@ -250,8 +302,13 @@ func (r *balancer) awaitTarget(ctx context.Context, matches func(Target) bool) (
 	}
 }
 
-func (r *balancer) countSessions(key targetKey) int {
+func (r *balancer) countPassThroughSessions(key targetKey) (count int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.assignments[key])
+	for s := range r.assignments[key] {
+		if s.passesThrough.Load() {
+			count++
+		}
+	}
+	return count
 }

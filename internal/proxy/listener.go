@@ -175,11 +175,11 @@ func (v *clientConn) run(overLimit bool) error {
 	serve := v.passThrough
 	if v.l.MovesSessions && v.packet.packetKind != wantCancel && !v.packet.asksForGSS() {
 		if certificates := v.l.moveSource.Certificates(v.ctx); certificates != nil {
-			movable := &movableConn{clientConn: v}
-			if err := movable.acceptTLS(certificates); err != nil {
+			movable := &movableConn{clientConn: v, certificates: certificates}
+			if err := movable.acceptTLS(); err != nil {
 				return v.countStartupFailure(err)
 			}
-			serve = func() error { return movable.run(certificates) }
+			serve = movable.run
 		}
 	}
 	switch {
@@ -219,6 +219,7 @@ func (v *clientConn) passThrough() error {
 		return err
 	}
 	defer s.release()
+	s.passesThrough.Store(true)
 	v.l.count.active.Add(1)
 	defer v.l.count.active.Add(-1)
 	err = relaySession(s.ctx, v.client, server, &v.l.count)

@@ -21,11 +21,12 @@ import (
 // movableConn is a client whose TLS ends at the proxy, so that its session can move. It implements session.Route.
 type movableConn struct {
 	*clientConn
-	usesTLS    bool
-	startup    startupParameters
-	session    *session.Session
-	credential *login.Credential
-	assigned   *assignment
+	certificates *Certificates // as they were when the client connected
+	usesTLS      bool
+	startup      startupParameters
+	session      *session.Session
+	credential   *login.Credential
+	assigned     *assignment
 }
 
 // countingConn counts a client's bytes. It first returns the bytes that were read ahead.
@@ -48,7 +49,7 @@ func (c countingConn) Write(p []byte) (int, error) {
 }
 
 // acceptTLS completes the handshake that the client has asked for, if any, and reads the packet that follows.
-func (c *movableConn) acceptTLS(certificates *Certificates) (err error) {
+func (c *movableConn) acceptTLS() (err error) {
 	raw, isDirect := newRawConn(c.client), c.packet.packetKind == wantTLS
 	counted := countingConn{raw, raw, &c.l.count.toServer, &c.l.count.toClient}
 	if c.stream = counted; c.packet.packetKind == wantSession {
@@ -59,7 +60,7 @@ func (c *movableConn) acceptTLS(certificates *Certificates) (err error) {
 	} else if err := c.sendToClient([]byte{'S'}); err != nil {
 		return err
 	}
-	conn := tls.Server(counted, certificates.buildConfigForClients())
+	conn := tls.Server(counted, c.certificates.buildConfigForClients())
 	c.stream, c.usesTLS = conn, true
 	if c.packet, err = readPacket(conn); err != nil {
 		return err
@@ -72,7 +73,7 @@ func (c *movableConn) acceptTLS(certificates *Certificates) (err error) {
 }
 
 // run logs the client in, and relays its session.
-func (c *movableConn) run(certificates *Certificates) (err error) {
+func (c *movableConn) run() (err error) {
 	if c.startup, err = parseStartup(c.packet.raw); err != nil {
 		return c.countStartupFailure(err)
 	}
@@ -90,7 +91,7 @@ func (c *movableConn) run(certificates *Certificates) (err error) {
 	}
 	defer func() { c.assigned.release() }()
 	defer server.Close()
-	err = c.logIn(server, certificates)
+	err = c.logIn(server)
 	defer c.credential.Clear()
 	if err != nil && !errors.Is(err, login.ErrOtherMethod) {
 		return c.reportLoginFailure(err)
@@ -99,10 +100,17 @@ func (c *movableConn) run(certificates *Certificates) (err error) {
 	defer c.l.count.active.Add(-1)
 	if err != nil || c.startup.isReplication {
 		c.l.holds.unregister(c)
+		c.assigned.passesThrough.Store(true)
 		return relayUnmovable(c.assigned.ctx, c.stream, server)
 	}
 	err = c.session.Run(c.ctx, session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}, c)
-	if errors.Is(context.Cause(c.assigned.ctx), errRoleLost) {
+	status := c.session.Status()
+	if status.HasFailedToMove {
+		c.l.holds.recordEnded(c.assigned.Group, c.describe(status.PID, status.Obstacle))
+		c.l.log.Warn("a session could not move to the new primary", "client", c.clientAddr, "user", c.startup.user,
+			"reason", status.Obstacle)
+	}
+	if status.HasFailedToMove || errors.Is(context.Cause(c.assigned.ctx), errRoleLost) {
 		c.l.count.roleLost.Add(1)
 	}
 	return err
@@ -134,11 +142,8 @@ func (c *movableConn) tryServer(s *assignment, waitDeadline time.Time) (*login.S
 func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Server, error) {
 	var config *tls.Config
 	if c.usesTLS {
-		certificates := c.l.moveSource.Certificates(ctx)
-		if certificates == nil {
-			return nil, errors.New("the proxy no longer moves sessions")
-		}
-		config = certificates.buildConfigForServer(address)
+		// The source has no certificates once new sessions pass through.
+		config = cmp.Or(c.l.moveSource.Certificates(ctx), c.certificates).buildConfigForServer(address)
 	}
 	tcp, err := c.l.connect(ctx, address)
 	if err != nil {
@@ -153,7 +158,7 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 	return server, err
 }
 
-func (c *movableConn) logIn(server *login.Server, certificates *Certificates) (err error) {
+func (c *movableConn) logIn(server *login.Server) (err error) {
 	ctx, cancel := context.WithTimeout(c.assigned.ctx, c.l.StartupTimeout)
 	defer cancel()
 	_ = server.SetDeadline(time.Time{})
@@ -165,7 +170,7 @@ func (c *movableConn) logIn(server *login.Server, certificates *Certificates) (e
 		return c.l.verifiers.find(ctx, c.l.moveSource, request, matchesProof)
 	}
 	if c.usesTLS {
-		client.Certificate = certificates.server.Leaf
+		client.Certificate = c.certificates.server.Leaf
 	}
 	c.credential, err = client.LogIn(server)
 	return err

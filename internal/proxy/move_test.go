@@ -230,6 +230,40 @@ func TestFailedRestoreEndsTheSession(t *testing.T) {
 	for name, conn := range conns {
 		l.expect(name, l.query(conn, "SELECT 1"), notMoved)
 	}
+	ended, err := l.proxy.Hold(t.Context(), HoldRequest{Action: ListEnded, Operation: l.target.PromotedBy})
+	if counted := l.proxy.Stats()[0].RoleLost; err != nil || len(ended.Unmovable) != len(conns) || counted != 4 {
+		t.Errorf("the proxy counts %d sessions, and reports %+v, %v", counted, ended, err)
+	}
+}
+
+func TestStatementThatNeedsAFunctionsSearchPathEndsTheSession(t *testing.T) {
+	l := startMoveLab(t, "CREATE FUNCTION enter(s text) RETURNS text RETURN set_config('search_path', s, true)")
+	conn := l.connect("", "BEGIN", "SELECT enter('information_schema')", "PREPARE p AS TABLE tables", "COMMIT")
+	l.park()
+	l.switchOver()
+	l.expect("the session", l.query(conn, "SELECT 1"), notMoved+"describing a prepared statement failed")
+}
+
+func TestSessionMovesAfterALockIsReleased(t *testing.T) {
+	l := startMoveLab(t, "CREATE TABLE numbers (n int)")
+	conn, direct := l.connect("", "PREPARE p AS SELECT count(*) FROM numbers"), l.server.Session("postgres").PgConn()
+	l.query(direct, "BEGIN; TRUNCATE numbers")
+	l.expect("busy sessions", fmt.Sprint(l.park().Busy), "1")
+	l.hold(Release)
+	l.query(direct, "COMMIT")
+	l.park()
+	l.switchOver()
+	l.expect("the statement", l.query(conn, "EXECUTE p"), "0")
+}
+
+func TestOlderSessionMovesWhileNewSessionsPassThrough(t *testing.T) {
+	l := startMoveLab(t, "")
+	conn := l.connect("")
+	l.certificates.Store(nil)
+	l.connect("")
+	l.expect("sessions that pass through", fmt.Sprint(l.park().Unlisted), "1")
+	l.switchOver()
+	l.expect("the older session", l.query(conn, "SELECT 1"), "1")
 }
 
 // awaitHeldQuery waits until the proxy delays a client's message.
@@ -325,7 +359,7 @@ func TestDryRunIsNotStalledByLocksOrSilentClients(t *testing.T) {
 	l.server.Eventually("half a message counts as busy", func(context.Context) bool {
 		return l.hold(CountBusy).Busy == 1
 	})
-	if result := l.hold(Inspect); result.Busy != 1 || !strings.Contains(fmt.Sprint(result), "SQLSTATE 55P03") {
+	if result := l.hold(Inspect); result.Busy != 2 || !strings.Contains(fmt.Sprint(result), "has locked") {
 		t.Errorf("got %+v", result)
 	}
 	l.expect("the session", l.query(conn, "SELECT 1"), "1")

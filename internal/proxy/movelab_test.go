@@ -31,7 +31,7 @@ type moveLab struct {
 	t            *testing.T
 	server       *pgserver.Server
 	target       Target
-	certificates *Certificates
+	certificates atomic.Pointer[Certificates]
 	isStopping   atomic.Bool
 }
 
@@ -52,8 +52,9 @@ func startMoveLab(t *testing.T, setup string) *moveLab {
 	l.must(err)
 	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "a", Hosts: []string{s.IP}}, time.Now())
 	l.must(err)
-	l.certificates, err = CertificateFiles{string(cert), string(key), string(ca.CertPEM())}.Parse()
+	certificates, err := CertificateFiles{string(cert), string(key), string(ca.CertPEM())}.Parse()
 	l.must(err)
+	l.certificates.Store(certificates)
 	for name, content := range map[string][]byte{
 		"server.crt": cert, "server.key": key, "ca.crt": ca.CertPEM(), "pg_hba.conf": []byte(labAccessRules),
 	} {
@@ -85,7 +86,7 @@ func (l *moveLab) must(err error) {
 	}
 }
 
-func (l *moveLab) Certificates(context.Context) *Certificates   { return l.certificates }
+func (l *moveLab) Certificates(context.Context) *Certificates   { return l.certificates.Load() }
 func (l *moveLab) BroadcastCancel(context.Context, []byte) bool { return false }
 
 func (l *moveLab) Stopping(context.Context, Target) bool { return l.isStopping.Load() }

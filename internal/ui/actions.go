@@ -98,7 +98,7 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 	for _, c := range view.ChangesOf(a.state, a.g.ID) {
 		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
 	}
-	a.addEffect("Writes are interrupted, %s. Sessions on %s are terminated, and their clients must reconnect.",
+	a.addEffect("Writes are interrupted, %s. Sessions on %s are terminated, unless a proxy moves them.",
 		wait, from.Name)
 	if warning := a.runner.UnloggedWarning(ctx, a.st, a.g.ID); warning != "" {
 		a.addEffect("%s", warning)

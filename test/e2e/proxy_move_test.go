@@ -88,7 +88,10 @@ func TestProxyMovesSessions(t *testing.T) {
 		t.Errorf("the dry run does not name the listening session:\n%s", text)
 	}
 	wantSQLState(t, listener, "SELECT 1", "")
-	switchOver(c, entry, "--yes")
+	r = runWithRetry(c, entry, "switchover", "--yes")
+	if strings.Count(r.Out, "Ended: ") != 1 || !strings.Contains(r.Out, "it uses LISTEN") {
+		t.Errorf("the switchover must name exactly the listening session:\n%s", r.Out)
+	}
 	wantSQLState(t, listener, "SELECT 1", "57P01")
 	all.waitWrites(c)
 	entry.Stop()
@@ -113,6 +116,7 @@ func TestProxyMovesSessionsDespiteFaults(t *testing.T) {
 		c.Run(name, func(t *testing.T) { check(t, c); all.waitWrites(c) })
 	}
 	run("agent killed, reloaded and upgraded", replaceAgentOfPrimary)
+	run("proxy frozen", checkFrozenProxyIsReplaced)
 	run("cancel through another proxy", checkCancelThroughOtherProxy)
 	run("transaction past the limit", checkLongTransactionEnds)
 	run("thread with two connections", checkTwoConnectionsMove)
@@ -165,6 +169,16 @@ func replaceAgentOfPrimary(t *testing.T, c *cluster.Cluster) {
 	p.Start()
 	c.Eventually("the upgraded agent starts a second proxy", func() error { return checkProxyCount(p, 2) })
 	openShopSession(t, p, "SELECT 1")
+}
+
+// checkFrozenProxyIsReplaced leaves a standby's sessions in the thawed process, for the later switchovers.
+func checkFrozenProxyIsReplaced(t *testing.T, c *cluster.Cluster) {
+	n := c.Nodes[1]
+	pid := n.PID(cluster.Proxy)
+	n.Signal(cluster.Proxy, syscall.SIGSTOP)
+	defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
+	c.Eventually("the agent starts a second proxy", func() error { return checkProxyCount(n, 2) })
+	openShopSession(t, n, "SELECT 1")
 }
 
 func checkCertificateRolesRefused(t *testing.T, c *cluster.Cluster) {

@@ -15,7 +15,7 @@ import (
 const defaultProxyPort = "6433"
 
 // proxyDefaults holds the proxy settings of a new cluster that no flag has overridden. The zero value changes nothing.
-// Existing data never gets these settings, because a proxy changes which clients its pg_hba.conf admits.
+// An adopted or restored node does not get these settings, because a proxy changes which clients pg_hba.conf admits.
 type proxyDefaults struct {
 	listen        string
 	movesSessions bool

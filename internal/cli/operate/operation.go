@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -50,18 +51,49 @@ func (p operationPrinter) printStep(step fsm.Step) {
 }
 
 // printOperation prints an operation that has ended or is scheduled.
-func (p operationPrinter) printOperation(g fsm.GroupID, op fsm.Operation) {
+func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op fsm.Operation) {
 	if op.Due.IsZero() {
+		proxies := p.f.Ops.FetchProxyReports(ctx, p.state, admin.SessionQuery{Group: g, Operation: op.ID})
 		worded := struct {
 			fsm.Operation
-			Detail string `json:"detail,omitempty"`
-		}{op, wording.Describe(op.Reason)}
-		_ = p.f.Print(worded, func(w tty.Stream) { fmt.Fprintln(w, view.EndingText(op.Ending)) })
+			Detail  string            `json:"detail,omitempty"`
+			Proxies []ops.ProxyReport `json:"proxies,omitempty"`
+		}{op, wording.Describe(op.Reason), proxies}
+		_ = p.f.Print(worded, func(w tty.Stream) {
+			fmt.Fprintln(w, view.EndingText(op.Ending)+describeUnmovableSessions("Ended", proxies))
+			for _, r := range proxies {
+				if r.Busy > 0 {
+					fmt.Fprintf(w, "Still moving: %d through %s\n", r.Busy, r.Node)
+				}
+			}
+		})
 		return
 	}
 	group := p.state.Label(g)
 	_ = p.f.Done("%s%s scheduled for %s; 'matriarch list' shows it, and 'matriarch %[1]s%[4]s --cancel' cancels it",
 		op.Kind, group.Expand("{ of group}"), render.Time(op.Due), group.Expand("{ --group}"))
+}
+
+// describeUnmovableSessions returns a labeled line for each reported session. Every line begins with a newline.
+func describeUnmovableSessions(label string, reports []ops.ProxyReport) string {
+	var text []byte
+	for _, r := range reports {
+		switch {
+		case !r.MovesSessions:
+			text = fmt.Appendf(text, "\n%s: any session through %s, whose proxy is in mode pass", label, r.Node)
+		case r.Error != "":
+			text = fmt.Appendf(text, "\n%s: possibly all sessions through %s: %s", label, r.Node, r.Error)
+		}
+		for _, u := range r.Unmovable {
+			text = fmt.Appendf(text, "\n%s: process %d (user %q, database %q, from %s through %s): %s", label, u.PID,
+				u.User, u.Database, u.Client, r.Node, u.Reason)
+		}
+		if r.Unlisted > 0 {
+			text = fmt.Appendf(text, "\n%s: %d more through %s, such as logins without SCRAM", label, r.Unlisted,
+				r.Node)
+		}
+	}
+	return string(text)
 }
 
 // describePrimaryChange returns a text that names the group's current primary and the standby that will replace it,

@@ -19,7 +19,7 @@ import (
 
 func restartCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "restart", Usage: "restart PostgreSQL, which terminates its sessions",
+		Name: "restart", Usage: "restart PostgreSQL, which terminates direct sessions",
 		Description: "Standbys restart one at a time, each after the previous one is streaming again. Then the " +
 			"primary restarts, and writes pause as in a switchover.\nExample:\n   matriarch restart\n   " +
 			"matriarch restart --node db2\n   matriarch restart --all --pending\n   matriarch restart " +
@@ -104,7 +104,8 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 	o := ops.RestartOptions{
 		Node: n.ID, SkipPrimaries: role == "standby", SkipStandbys: role == "primary",
 		OnlyPending: c.Bool("pending"), Force: c.Bool("force"), Timeout: c.Duration("wait"),
-		OnStep: printer.printStep, OnPrimary: printer.printOperation, OnStandby: f.PrintRestart,
+		OnStep: printer.printStep, OnStandby: f.PrintRestart,
+		OnPrimary: func(g fsm.GroupID, op fsm.Operation) { printer.printOperation(c.Context, g, op) },
 	}
 	errs := []error{err}
 	if role != "" && !o.SkipPrimaries && !o.SkipStandbys {

@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/objection"
@@ -22,7 +23,8 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "switchover", Usage: "shut down the primary cleanly and promote a standby",
 		Description: "Writes pause, usually for less than a second, while the primary shuts down cleanly and a " +
 			"standby is promoted. If the switchover is refused or aborted before the primary stops, nothing " +
-			"changes.\nSessions on the old primary are terminated (SQLSTATE 57P01) and must reconnect. With Citus, " +
+			"changes.\nProxies in mode move keep their sessions where possible. " +
+			"Other sessions on the old primary are terminated (SQLSTATE 57P01) and must reconnect. With Citus, " +
 			"clients of the whole cluster wait; in a worker's switchover, sessions on the coordinator stay " +
 			"connected.\nExample:\n   matriarch switchover\n" +
 			"   matriarch switchover --candidate db2 --at 2026-03-01T03:00:00Z\n   matriarch switchover --cancel\n" +
@@ -88,10 +90,10 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if err != nil {
 			return fmt.Errorf("the switchover would be refused: %w", err)
 		}
+		proxies := f.Ops.FetchProxyReports(c.Context, st.State, admin.SessionQuery{Group: g.ID})
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
 			st.State.Label(g.ID).Expand("{group}"), nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
-			describeClientPause(st.State, g, fsm.Switchover, o.Force)+plan.DescribeUnmovableSessions(c.Context,
-				st.State))
+			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
@@ -99,7 +101,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	plan.OnStep = operationPrinter{f, st.State}.printStep
 	res, err := plan.Run(f.CancelOnInterrupt(c.Context))
 	if err == nil {
-		operationPrinter{f, st.State}.printOperation(g.ID, res.Operation)
+		operationPrinter{f, st.State}.printOperation(c.Context, g.ID, res.Operation)
 	}
 	return err
 }

@@ -211,7 +211,7 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 			"at most %s is allowed: correct the clock (chrony, systemd-timesyncd) and join again",
 			skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit))
 	}
-	if r.TakenProxyAddress != "" && hasMovingProxy(s) {
+	if r.TakenProxyAddress != "" && hasProxyInMoveMode(s) {
 		errs = append(errs, rpc.Refusef("%v", config.NewProxyPortError(r.TakenProxyAddress)))
 	}
 	local, joining := majorVersion(version.Number), majorVersion(r.Version)
@@ -293,7 +293,7 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 		out.Warnings = view.MissingSlotWarnings(s, g)
 	}
 	id := fsm.NodeID(r.NodeID)
-	out.MovesSessions = hasMovingProxy(s)
+	out.MovesSessions = hasProxyInMoveMode(s)
 	out.OperatorCertificates = view.ListOperatorCertificates(s, g)
 	out.VerifiesCertificates = s.Cluster.Settings.PostgresTLS != fsm.LinksOff
 	out.Libraries = s.ParametersOf(id, s.RevisionOf(id)).Values["shared_preload_libraries"]
@@ -341,8 +341,8 @@ func signingError(err error) error {
 	return &transport.Error{Code: transport.CodeBadRequest, Message: err.Error()}
 }
 
-// hasMovingProxy reports whether any node offers clients a proxy to the primary in the mode move.
-func hasMovingProxy(s *fsm.State) bool {
+// hasProxyInMoveMode reports whether any node offers clients a proxy to the primary in the mode move.
+func hasProxyInMoveMode(s *fsm.State) bool {
 	return slices.ContainsFunc(s.Servers(), func(n fsm.Node) bool {
 		return n.Proxy.MovesSessions && n.Proxy.Address != ""
 	})

@@ -71,8 +71,11 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
 	}
 	peer.HoldSessions.Handle(e.Router, p.Hold)
 	peer.CancelQuery.Handle(e.Router, p.Cancel)
-	admin.ListUnmovable.Handle(e.Router, func(ctx context.Context, g fsm.GroupID) (proxy.HoldResult, error) {
-		return p.Hold(ctx, proxy.HoldRequest{Action: proxy.Inspect, Group: g})
+	admin.ListUnmovable.Handle(e.Router, func(ctx context.Context, q admin.SessionQuery) (proxy.HoldResult, error) {
+		if q.Operation != "" {
+			return p.Hold(ctx, proxy.HoldRequest{Action: proxy.ListEnded, Group: q.Group, Operation: q.Operation})
+		}
+		return p.Hold(ctx, proxy.HoldRequest{Action: proxy.Inspect, Group: q.Group})
 	})
 }
 

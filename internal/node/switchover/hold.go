@@ -36,10 +36,6 @@ func (pl Planner) holdSessions(ctx context.Context, s *fsm.State, g fsm.Group) {
 			continue
 		}
 		if _, result = pl.askProxies(ctx, answered, g, proxy.Park); result.Busy == 0 || isLast {
-			for _, u := range result.Unmovable {
-				pl.Env.Log.Warn("a session cannot move to the next primary", "client", u.Client, "user", u.User,
-					"reason", u.Reason)
-			}
 			return
 		}
 		pl.askProxies(ctx, answered, g, proxy.Release)

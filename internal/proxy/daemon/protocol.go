@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -75,9 +74,8 @@ func sendPorts(conn *net.UnixConn, ports []*os.File) error {
 
 func receivePorts(conn *net.UnixConn) (ports []*os.File, err error) {
 	rights := make([]byte, unix.CmsgSpace(4*maxPorts))
-	_ = conn.SetReadDeadline(time.Now().Add(callTimeout))
 	_, size, _, _, err := conn.ReadMsgUnix(make([]byte, 1), rights)
-	if err := errors.Join(err, conn.SetReadDeadline(time.Time{})); err != nil {
+	if err != nil {
 		return nil, fmt.Errorf("the proxy process does not answer: %w", err)
 	}
 	messages, err := unix.ParseSocketControlMessage(rights[:size])

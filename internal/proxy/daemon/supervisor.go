@@ -28,6 +28,7 @@ import (
 
 const (
 	callTimeout  = 10 * time.Second
+	pingInterval = 2 * time.Second
 	respawnDelay = 200 * time.Millisecond
 )
 
@@ -48,8 +49,8 @@ type Supervisor struct {
 	config  Config
 	agent   Agent
 	log     *slog.Logger
-	ports   []*os.File // The ports stay open while a crashed process is replaced.
-	current *process   // nil if no port is configured; only Open and Run use it
+	ports   []*os.File              // The ports stay open while a crashed process is replaced.
+	current atomic.Pointer[process] // nil if no port is configured
 
 	mu        sync.Mutex
 	processes []*process
@@ -87,7 +88,7 @@ func Open(ctx context.Context, dir string, config Config, agent Agent, log *slog
 			log.Warn("could not take over a proxy process", "socket", socket, "error", err)
 		}
 	}
-	if s.current != nil || len(config.Listeners) == 0 {
+	if s.current.Load() != nil || len(config.Listeners) == 0 {
 		return s, nil
 	}
 	return s, s.startProcess(ctx)
@@ -110,8 +111,8 @@ func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
 		}
 	}
 	switch closeFiles(ports); {
-	case s.current == nil && len(s.ports) > 0 && reflect.DeepEqual(p.config, s.config):
-		s.current = p
+	case s.current.Load() == nil && len(s.ports) > 0 && reflect.DeepEqual(p.config, s.config):
+		s.current.Store(p)
 	case p.config.ClusterID != s.config.ClusterID:
 		_, err = shutDown.call(ctx, p.link, none{})
 	default:
@@ -123,15 +124,30 @@ func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
 	return err
 }
 
-// connect opens the link to a process, and begins to send it the routes. The caller closes the ports.
-func (s *Supervisor) connect(ctx context.Context, socket string) (p *process, ports []*os.File, err error) {
-	var conn *net.UnixConn
-	if err := account.WithOwnRights(func() (err error) {
+func dialProcess(socket string) (conn *net.UnixConn, err error) {
+	err = account.WithOwnRights(func() (err error) {
 		conn, err = net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
 		return err
-	}); err != nil {
+	})
+	return conn, err
+}
+
+// connect calls openLink for the process behind a socket, and waits for up to callTimeout.
+func (s *Supervisor) connect(ctx context.Context, socket string) (*process, []*os.File, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	conn, err := dialProcess(socket)
+	if err != nil {
 		return nil, nil, err
 	}
+	return s.openLink(ctx, socket, conn)
+}
+
+// openLink waits until a process answers, and begins to send it the routes. The caller closes the ports.
+func (s *Supervisor) openLink(
+	ctx context.Context, socket string, conn *net.UnixConn,
+) (p *process, ports []*os.File, err error) {
+	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Now()) })()
 	if ports, err = receivePorts(conn); err != nil {
 		return nil, nil, errors.Join(err, conn.Close())
 	}
@@ -214,7 +230,7 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 		_ = cmd.Process.Kill()
 		return err
 	}
-	s.current = p
+	s.current.Store(p)
 	return nil
 }
 
@@ -240,27 +256,50 @@ func (s *Supervisor) createSocket() (path string, socket *os.File, err error) {
 	return path, socket, err
 }
 
-// Run replaces the current process whenever it exits, until ctx ends. The processes keep running afterwards.
+// Run replaces the current process whenever it exits or stops answering, until ctx ends. The processes keep running
+// afterwards.
 func (s *Supervisor) Run(ctx context.Context) {
-	for delay := respawnDelay; s.current != nil; poll.Sleep(ctx, delay) {
+	for p := s.current.Load(); p != nil && poll.Sleep(ctx, respawnDelay); p = s.current.Load() {
+		if p.awaitFailure(ctx); ctx.Err() != nil {
+			return
+		}
+		s.log.Error("the proxy process has exited or does not answer: starting a new one")
+		_ = p.conn.Close()
+		if conn, err := dialProcess(p.socket); err == nil {
+			go s.retireWhenResponsive(ctx, p.socket, conn)
+		}
+		for err := s.startProcess(ctx); err != nil; err = s.startProcess(ctx) {
+			s.log.Error("could not start the proxy process", "error", err)
+			if !poll.Sleep(ctx, callTimeout) {
+				return
+			}
+		}
+	}
+}
+
+// awaitFailure returns when the process has closed its link or has not answered for callTimeout, or when ctx ends.
+func (p *process) awaitFailure(ctx context.Context) {
+	for {
 		select {
 		case <-ctx.Done():
-		case <-s.current.closed:
+			return
+		case <-p.closed:
+			return
+		case <-time.After(pingInterval):
 		}
-		if ctx.Err() != nil {
-			break
+		callCtx, cancel := context.WithTimeout(ctx, callTimeout)
+		_, err := describe.call(callCtx, p.link, none{})
+		if cancel(); err != nil {
+			return
 		}
-		p, ports, err := s.connect(ctx, s.current.socket) // The process may only have been slow.
-		if closeFiles(ports); err == nil && reflect.DeepEqual(p.config, s.config) {
-			s.current = p
-			continue
-		}
-		s.log.Error("the proxy process has exited, and its sessions have ended: starting a new one")
-		delay = respawnDelay
-		if err := s.startProcess(ctx); err != nil {
-			s.log.Error("could not start the proxy process", "error", err)
-			delay = callTimeout
-		}
+	}
+}
+
+// retireWhenResponsive lets a replaced process keep its sessions, if it was only stalled.
+func (s *Supervisor) retireWhenResponsive(ctx context.Context, socket string, conn *net.UnixConn) {
+	if p, ports, err := s.openLink(ctx, socket, conn); err == nil {
+		closeFiles(ports)
+		_, _ = retire.call(ctx, p.link, none{}) // A process without sessions exits before it answers.
 	}
 }
 
@@ -297,7 +336,7 @@ func (s *Supervisor) Stats() (all []proxy.ListenerStats) {
 				if stats.Kind != l.Kind {
 					continue
 				}
-				if active += stats.Active; reflect.DeepEqual(p.config, s.config) {
+				if active += stats.Active; p == s.current.Load() {
 					sum = stats
 				}
 			}

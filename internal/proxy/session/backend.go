@@ -26,6 +26,8 @@ type obstacle string
 
 func (o obstacle) Error() string { return string(o) }
 
+var errStateTooLarge error = obstacle(fmt.Sprintf("its state exceeds %d MB", maxStateSize>>20))
+
 // backend sends the proxy's own requests to an idle backend.
 type backend struct {
 	in  *bufio.Reader
@@ -53,12 +55,12 @@ func newQuery(sql string, args ...string) request {
 	return request{closeOwnStatement, &pgproto3.Parse{Name: ownStatement, Query: sql}, bind, &pgproto3.Execute{}}
 }
 
-// limitTimeSQL returns no row. Its values last until the next Sync.
-var limitTimeSQL = qualify(`SELECT WHERE @concat(@set_config('lock_timeout', '200ms', true),
+// setTimeoutsSQL returns no row. The timeouts apply until the next Sync.
+var setTimeoutsSQL = qualify(`SELECT WHERE @concat(@set_config('lock_timeout', '50ms', true),
 	@set_config('statement_timeout', '5s', true)) IS NULL`)
 
-// limitTime returns a request that cannot wait long for another session's lock.
-func limitTime(r request) request { return append(newQuery(limitTimeSQL), r...) }
+// withTimeouts returns a request that cannot wait long for another session's lock.
+func withTimeouts(r request) request { return append(newQuery(setTimeoutsSQL), r...) }
 
 var closeOwnStatement = &pgproto3.Close{ObjectType: 'S', Name: ownStatement}
 
@@ -80,19 +82,23 @@ func (b backend) run(requests ...request) ([]response, error) {
 		}
 	}
 	if err := <-written; err != nil || budget < 0 {
-		return nil, cmp.Or(err, error(obstacle(fmt.Sprintf("its state exceeds %d MB", maxStateSize>>20))))
+		return nil, cmp.Or(err, errStateTooLarge)
 	}
 	return responses[:len(requests)], nil
 }
 
-// verifyIdle returns an error unless the backend's next answer is to the proxy, and not to the client.
-func (b backend) verifyIdle() error {
-	nonce := rand.Text()
-	responses, err := b.run(newQuery("SELECT $1", nonce))
-	if err == nil && (len(responses[0].rows) != 1 || responses[0].rows[0][0] != nonce) {
-		return errors.New("the server was still answering the client")
+// checkNoPendingResponse returns an error unless the backend's next answer is to the proxy, and not to the client.
+func (b backend) checkNoPendingResponse() error {
+	for attemptsLeft := 2; ; attemptsLeft-- {
+		nonce := rand.Text()
+		responses, err := b.run(newQuery("SELECT $1", nonce))
+		if err != nil || len(responses[0].rows) == 1 && responses[0].rows[0][0] == nonce {
+			return err
+		}
+		if responses[0].err == nil || attemptsLeft == 0 { // An error can result from pg_cancel_backend.
+			return errors.New("the server was still answering the client")
+		}
 	}
-	return err
 }
 
 // readAnswer returns the next message that is not asynchronous. A fatal ErrorResponse becomes an error. Each message is
@@ -167,15 +173,23 @@ func (b backend) readResponse(r *response, budget *int) error {
 // rowWidth is the highest number of columns in the proxy's queries.
 const rowWidth = 3
 
-// query runs one request. If the request fails, the error is an obstacle that names only the SQLSTATE, because
-// operators see it and the message may contain data.
+// newObstacle describes a failed request only by its SQLSTATE, because operators see the obstacle and the server's
+// message may contain data.
+func newObstacle(activity string, failure *pgconn.PgError) obstacle {
+	if failure.Code == stateLockNotAvailable {
+		return LockObstacle
+	}
+	return obstacle(activity + " failed with SQLSTATE " + failure.Code)
+}
+
+// query runs one request. If the server rejects the request, the error is an obstacle.
 func (b backend) query(r request) ([][]string, error) {
 	responses, err := b.run(r)
 	if err != nil {
 		return nil, err
 	}
 	if failure := responses[0].err; failure != nil {
-		return nil, obstacle("reading its state failed with SQLSTATE " + failure.Code)
+		return nil, newObstacle("reading its state", failure)
 	}
 	return responses[0].rows, nil
 }

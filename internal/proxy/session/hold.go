@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"crypto/subtle"
 	"encoding/binary"
@@ -18,7 +19,8 @@ const (
 	// These constants limit the concurrent moves of idle sessions, and of sessions with a waiting query.
 	idleSlots, waitingSlots = 2, 8
 	// probeSlots limits the concurrent probes. Hundreds of running backends would starve the primary's agent.
-	probeSlots = 16
+	probeSlots  = 16
+	maxSlotTime = time.Second
 	// moveTimeout limits the login and the restore of one session.
 	moveTimeout = 20 * time.Second
 )
@@ -26,6 +28,7 @@ const (
 // These obstacles apply to a session that a hold has not parked.
 const (
 	BusyObstacle      = "it is in a transaction or a query"
+	LockObstacle      = "another session has locked an object that it uses"
 	SlowProbeObstacle = "its state could not be read in time"
 )
 
@@ -62,7 +65,7 @@ func NewHold(ctx context.Context, operation string) *Hold {
 // sharedNames is the result of readDatabaseNames, which only the first session has to run.
 type sharedNames struct {
 	sync.Mutex
-	names  []string
+	names  parameterNames
 	err    error
 	isRead bool
 }
@@ -73,6 +76,7 @@ type Status struct {
 	IsHeld          bool          // A hold applies, and has found no obstacle.
 	BusyFor         time.Duration // 0 if the session is idle
 	Obstacle        string
+	HasFailedToMove bool // A switchover or restart has ended the session, because of Obstacle.
 	IsLoggingIn     bool
 	IsClientWaiting bool   // The hold delays a message of the client.
 	PID             uint32 // of the current backend
@@ -82,11 +86,12 @@ type Status struct {
 func (s *Session) Status() Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	status := Status{Phase: s.phase, IsHeld: s.hold != nil, Obstacle: s.obstacle, IsClientWaiting: s.hasDelayedMessage}
+	status := Status{Phase: s.phase, IsHeld: s.hold != nil, IsClientWaiting: s.hasDelayedMessage}
 	if s.phase == Parked && s.parkedBy != s.hold { // The session is about to leave an earlier hold.
 		status.Phase = Probing
 	}
-	status.IsLoggingIn = s.server.Conn == nil
+	status.IsLoggingIn, status.HasFailedToMove = s.server.Conn == nil, s.moveFailure != ""
+	status.Obstacle = cmp.Or(s.moveFailure, s.obstacle)
 	if !s.progress.isIdle() || s.isSending || s.hold != nil && s.isWritingToClient.Load() {
 		status.BusyFor = time.Since(s.busySince)
 	}
@@ -159,11 +164,11 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	}
 	select {
 	case h.probeSlots <- struct{}{}:
-		defer freeSlotLater(h.probeSlots)()
+		defer newSlotReleaser(h.probeSlots)()
 	case <-h.Context.Done():
 		return saved, obstacle(SlowProbeObstacle)
 	}
-	if err := b.verifyIdle(); err != nil {
+	if err := b.checkNoPendingResponse(); err != nil {
 		return saved, err
 	}
 	entry, _ := h.databaseNames.LoadOrStore([2]string{s.user, s.database}, &sharedNames{})
@@ -174,7 +179,7 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	return readState(b, &s.observed, names, s.progress.mayHaveSkippedParse)
 }
 
-func (n *sharedNames) read(b backend) ([]string, error) {
+func (n *sharedNames) read(b backend) (parameterNames, error) {
 	n.Lock()
 	defer n.Unlock()
 	if !n.isRead {
@@ -185,11 +190,11 @@ func (n *sharedNames) read(b backend) ([]string, error) {
 	return n.names, n.err
 }
 
-// freeSlotLater returns the function that frees a slot. After a second the slot is freed anyway, so that a slow session
-// cannot keep the others waiting.
-func freeSlotLater(slots chan struct{}) (free func()) {
+// newSlotReleaser returns the function that frees a slot. After maxSlotTime the slot is freed anyway, so that a slow
+// session cannot keep the others waiting.
+func newSlotReleaser(slots chan struct{}) (free func()) {
 	free = sync.OnceFunc(func() { <-slots })
-	time.AfterFunc(time.Second, free)
+	time.AfterFunc(maxSlotTime, free)
 	return free
 }
 
@@ -231,7 +236,7 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) e
 		slots = h.waitingSlots
 		slots <- struct{}{}
 	}
-	defer freeSlotLater(slots)()
+	defer newSlotReleaser(slots)()
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 	next, err := route.LogIn(ctx)

@@ -14,7 +14,8 @@ const (
 	maxNames      = 1000
 	maxNameLength = 200
 	maxCallLength = 2 << 10 // of the text after SET or set_config that is examined
-	maxMatches    = 200     // examined places in one text, plus one for each maxCallLength bytes
+	// baseScanBudget is how many function calls, and SET keywords before a comment, a short text may have.
+	baseScanBudget = 200
 )
 
 // parameterNames collects the names of the parameters that pg_settings does not list, such as app.tenant. It finds them
@@ -36,11 +37,16 @@ const (
 var (
 	setStatement = regexp.MustCompile(`(?is)^set` + blank + `*(?:(?:session|local)` + blank + `+)?(` + identifier +
 		`(?:` + blank + `*\.` + blank + `*` + identifier + `)*)`)
-	// computedSet matches a SET whose name is cut off by the end of a string, or contains a placeholder of format.
-	computedSet = regexp.MustCompile(`(?is)^set` + blank + `+(?:session` + blank + `+)?[\w."]*['%$]`)
-	// clauseStart matches the text before the SET clause of a dynamic UPDATE or ALTER.
-	clauseStart  = regexp.MustCompile(`(?i)\b(update|alter)\b[^;]*$`)
-	dynamicSQL   = regexp.MustCompile(`(?i)\bexecute\b`)
+	// computedSet matches a SET whose name is cut off by the end of a string, or contains a placeholder.
+	computedSet = regexp.MustCompile(`(?is)^set(?:'+\s*[,|]|` + blank + `+(?:session` + blank +
+		`+)?[\w."]*(?:['%${]|"\s*\+))`)
+	// insideStatement matches the text before a SET that follows a word, or is appended to an UPDATE or ALTER.
+	insideStatement = regexp.MustCompile(`(?is)(?:[\w")]\s+(?:re)?|` +
+		`\b(?:update|alter)\b.*(?:\|\||'\s|,)\s*e?'["']*(?:\s|\\n)*)$`)
+	// beforeStatement matches the exceptions to insideStatement.
+	beforeStatement = regexp.MustCompile(`(?i)(?:--.*\n|\b(?:begin|then|else|loop)\s|;(?:[\s'|]|\\[nrt])*|` +
+		`(?:\(|execute)\s*[ef]?["']+(?:\s|\\[nrt])*)\s*(?:re)?$`)
+	dynamicSQL   = regexp.MustCompile(`(?i)\bexecute\b|\bspi_exec`)
 	functionCall = regexp.MustCompile(`(?is)^set(_config|ting)"?` + blank + `*\(` + blank + `*(?:` +
 		`e?'+([^'\\|%]+)'+` + cast + `[,)]|` + // a constant name
 		`%L,[^']*',\s*'([\w.]+)',|` + // a constant that is the first argument of format
@@ -63,6 +69,7 @@ func (n *parameterNames) add(name string) {
 	case searchPathNames[name]:
 		n.setsSearchPath = true
 	case n.known[name] || !strings.Contains(name, ".") && !superuserOnlyNames[name] || !validName.MatchString(name):
+		// The name is recorded already, is listed in pg_settings, or cannot be a parameter.
 	case len(n.known) >= maxNames || len(name) > maxNameLength || utf8.RuneCountInString(name) != len(name):
 		n.isIncomplete = true
 	case n.known == nil:
@@ -76,7 +83,7 @@ const lowerCaseBit = 0x20
 
 // scan adds the names in sql. It returns the numbers of the bind parameters that set_config uses as names.
 func (n *parameterNames) scan(sql []byte) (positions []int) {
-	hasComputedSet, budget := false, maxMatches+len(sql)/maxCallLength
+	hasComputedSet, budget := false, baseScanBudget+len(sql)/maxCallLength
 	for i := 0; i+3 < len(sql) && !n.isIncomplete && budget >= 0; i++ {
 		if sql[i]|lowerCaseBit != 's' || sql[i+1]|lowerCaseBit != 'e' || sql[i+2]|lowerCaseBit != 't' {
 			continue
@@ -89,8 +96,12 @@ func (n *parameterNames) scan(sql []byte) (positions []int) {
 				positions = append(positions, position)
 			}
 		case isSetKeyword(before, text) && !isPlainAssignment(text):
-			budget--
-			hasComputedSet = hasComputedSet || computedSet.Match(text) && !clauseStart.Match(before)
+			if head, isEnough := cutAfterName(text); isEnough {
+				text = head
+			} else {
+				budget--
+			}
+			hasComputedSet = hasComputedSet || isComputedSet(before, text)
 			if match := setStatement.FindSubmatch(text); match != nil {
 				n.add(string(notInName.ReplaceAll(match[1], nil)))
 				n.isIncomplete = n.isIncomplete || bytes.HasPrefix(text[len(match[0]):], []byte(`&"`)) // U&"..."
@@ -103,13 +114,32 @@ func (n *parameterNames) scan(sql []byte) (positions []int) {
 	return positions
 }
 
+// cutAfterName returns the beginning of a SET statement, if that beginning certainly contains the parameter's name.
+func cutAfterName(text []byte) (head []byte, isEnough bool) {
+	head = text[:min(len(text), maxNameLength)]
+	end := bytes.IndexAny(head, "=;,()")
+	if end >= 0 {
+		head = head[:end+1]
+	}
+	const maxWords = 16 // A name has few parts, even if spaces surround its dots.
+	hasComment := bytes.Contains(head, []byte("/*")) || bytes.Contains(head, []byte("--"))
+	return head, !hasComment && (end >= 0 || len(bytes.Fields(head)) > maxWords)
+}
+
+// isComputedSet reports whether text may begin a SET statement whose name is built at run time.
+func isComputedSet(before, text []byte) bool {
+	match := computedSet.Find(text)
+	return match != nil &&
+		(bytes.Contains(match, []byte(".")) || !insideStatement.Match(before) || beforeStatement.Match(before))
+}
+
 func hasSuffixFold(text []byte, suffix string) bool {
 	return len(text) >= len(suffix) && bytes.EqualFold(text[len(text)-len(suffix):], []byte(suffix))
 }
 
 // isSetKeyword reports whether the letters "set" that begin text are the word SET or the end of RESET.
 func isSetKeyword(before, text []byte) bool {
-	if next := text[3]; next > ' ' && !strings.ContainsRune(`"-/\`, rune(next)) {
+	if next := text[3]; next > ' ' && !strings.ContainsRune(`"'-/\`, rune(next)) {
 		return false
 	}
 	if hasSuffixFold(before, "re") {
@@ -123,7 +153,7 @@ func isSetKeyword(before, text []byte) bool {
 // isPlainAssignment recognizes the usual "SET column =" without a regular expression.
 func isPlainAssignment(text []byte) bool {
 	text = text[:min(len(text), maxNameLength)]
-	end := bytes.IndexAny(text, `=.'%$&-/;`)
+	end := bytes.IndexAny(text, `=.'%${+&-/;`)
 	if end < 0 || text[end] != '=' {
 		return false
 	}
@@ -140,7 +170,9 @@ func (n *parameterNames) scanCall(before, text []byte) (position int) {
 	}
 	isSetter, constant, formatted, isLocal, bound := match[1][0] == '_', match[2], match[3], match[4] != nil, match[5]
 	switch {
-	case !isSetter && !bytes.Contains(constant, []byte(".")):
+	case !isSetter && !bytes.Contains(constant, []byte(".")): // Reading such a name reveals no custom parameter.
+	case isSetter && constant != nil && !isLiteralName(constant):
+		n.isIncomplete = true
 	case constant != nil:
 		n.add(string(constant))
 	case formatted != nil && hasSuffixFold(before, "format('SELECT "):
@@ -153,6 +185,11 @@ func (n *parameterNames) scanCall(before, text []byte) (position int) {
 		n.isIncomplete = true
 	}
 	return position
+}
+
+// isLiteralName reports whether a string constant is a name, and not a template of a procedural language.
+func isLiteralName(constant []byte) bool {
+	return validName.Match(bytes.ToLower(constant)) && !bytes.Contains(constant, []byte("$"))
 }
 
 // scanUnbound adds the names in SQL whose parameters the proxy does not see.

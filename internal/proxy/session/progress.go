@@ -16,7 +16,8 @@ type progress struct {
 	unconfirmedParses int
 	// isUnnamedNew means that the unnamed statement was replaced since the server last answered everything.
 	isUnnamedNew bool
-	// mayHaveSkippedParse means that the server may have skipped that Parse after an error.
+	// mayHaveSkippedParse means that the server may have skipped the last Parse of the unnamed statement after an
+	// error.
 	mayHaveSkippedParse bool
 }
 

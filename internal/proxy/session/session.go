@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"matriarch/internal/poll"
 	"matriarch/internal/proxy/wire"
 )
@@ -25,7 +27,8 @@ const (
 	// finalWriteTimeout is how long a client may take to receive the last messages.
 	finalWriteTimeout = time.Second
 
-	stateAdminShutdown = "57P01"
+	stateAdminShutdown    = "57P01"
+	stateLockNotAvailable = "55P03"
 )
 
 // Server is a connection to PostgreSQL that has just sent AuthenticationOk.
@@ -80,6 +83,8 @@ type Session struct {
 	parkedBy                            *Hold
 	phase                               Phase
 	obstacle                            string // from the last hold
+	moveFailure                         string // why a switchover or restart has ended the session
+	hasSentTerminate                    bool
 	hasEnded                            bool
 }
 
@@ -135,6 +140,7 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 		}
 	}()
 	err = s.forwardResponses(ctx, route)
+	s.recordMoveFailure(err)
 	s.sendFinalError(err)
 	return err
 }
@@ -274,6 +280,22 @@ func (s *Session) recordResponse(m wire.Message) error {
 		s.mustOmitFinalError = failure.SeverityUnlocalized == "FATAL"
 	}
 	return nil
+}
+
+// recordMoveFailure records the reason for operators if a switchover or restart, and not the client, ends the session.
+func (s *Session) recordMoveFailure(cause error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch failure, isFromServer := errors.AsType[*pgconn.PgError](cause); {
+	case s.hasEnded || s.hasSentTerminate || s.phase != Moving && !s.isInSwitchover():
+		return
+	case s.phase == Running:
+		s.moveFailure = cmp.Or(s.obstacle, BusyObstacle)
+	case isFromServer:
+		s.moveFailure = newObstacle("moving it", failure).Error()
+	default:
+		s.moveFailure = cause.Error()
+	}
 }
 
 // sendFinalError explains to the client why the proxy ends its session. After a crash of the server it sends nothing.

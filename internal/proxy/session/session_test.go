@@ -46,6 +46,15 @@ func TestScanFindsParameterNames(t *testing.T) {
 		"SELECT set_config('a.' || x, 'v', false)":                         unknown,
 		"SELECT set_config($1, 'v', false)":                                unknown,
 		"EXECUTE format('SET %I = 1', x)":                                  unknown,
+		"IF op = 'UPDATE' THEN EXECUTE format('SET %I = 1', x)":            unknown,
+		"EXECUTE '-- update it\nSET ' || x":                                unknown,
+		"EXECUTE 'UPDATE t SET n = 1; ' || 'SET ' || x":                    unknown,
+		"EXECUTE concat_ws(' ', 'set', k, 'to', v)":                        unknown,
+		`plpy.execute(f"SELECT set_config('a.{k}', '', false)")`:           unknown,
+		`plpy.execute(f" SET {k} = 1")`:                                    unknown,
+		"q := 'UPDATE ' || t; q := q || ' SET ' || c; EXECUTE q":           "",
+		"EXECUTE q; RAISE 'could not set %, password reset failed'":        "",
+		strings.Repeat("('password reset requested'),", 1000):              "",
 		"EXECUTE 'SET a.' || x":                                            unknown,
 		`SET U&"a\002eb" = 1`:                                              unknown,
 	} {
@@ -56,7 +65,7 @@ func TestScanFindsParameterNames(t *testing.T) {
 			got = unknown
 		}
 		if got != want {
-			t.Errorf("%s: got %q, want %q", sql, got, want)
+			t.Errorf("%.80s: got %q, want %q", sql, got, want)
 		}
 	}
 }

@@ -44,30 +44,31 @@ const callsSettingFunction = `::@text [~*] ':funcid (2077|2078|3294) '`
 
 // definitionsSQL returns the catalog, the OID and the text of the database's objects that may use a parameter. It omits
 // the objects of initdb, whose OIDs end at 16383, and temporary objects, which any role can create.
-var definitionsSQL = qualify(strings.NewReplacer(" CALLS", callsSettingFunction,
-	" IS PERMANENT", " [=] ANY (SELECT oid FROM @pg_class WHERE NOT relpersistence [=] 't')").Replace(`
+var definitionsSQL = qualify(strings.NewReplacer("{callsSettingFunction}", callsSettingFunction,
+	"{isNotTemporary}", "[=] ANY (SELECT oid FROM @pg_class WHERE NOT relpersistence [=] 't')").Replace(`
 SELECT 'pg_proc', oid, coalesce(@pg_get_function_sqlbody(oid), prosrc) FROM @pg_proc WHERE oid [>] 16383
-	AND (prosrc [~*] 'set(_config|ting|[[:>:]])' OR prosqlbody CALLS)
+	AND (prosrc [~*] 'set(_config|ting|[[:>:]])' OR prosqlbody {callsSettingFunction})
 	AND NOT (@pg_is_other_temp_schema(pronamespace) OR pronamespace [=] @pg_my_temp_schema())
 UNION ALL SELECT 'pg_policy', oid, @concat(@pg_get_expr(polqual, polrelid), @pg_get_expr(polwithcheck, polrelid))
-	FROM @pg_policy WHERE (polqual CALLS OR polwithcheck CALLS) AND polrelid IS PERMANENT
+	FROM @pg_policy
+	WHERE (polqual {callsSettingFunction} OR polwithcheck {callsSettingFunction}) AND polrelid {isNotTemporary}
 UNION ALL SELECT 'pg_rewrite', oid, @pg_get_ruledef(oid) FROM @pg_rewrite
-	WHERE oid [>] 16383 AND ev_action CALLS AND ev_class IS PERMANENT
+	WHERE oid [>] 16383 AND ev_action {callsSettingFunction} AND ev_class {isNotTemporary}
 UNION ALL SELECT 'pg_attrdef', oid, @pg_get_expr(adbin, adrelid) FROM @pg_attrdef
-	WHERE adbin CALLS AND adrelid IS PERMANENT
+	WHERE adbin {callsSettingFunction} AND adrelid {isNotTemporary}
 UNION ALL SELECT 'pg_constraint', oid, @pg_get_constraintdef(oid) FROM @pg_constraint
-	WHERE conbin CALLS AND NOT @pg_is_other_temp_schema(connamespace)
+	WHERE conbin {callsSettingFunction} AND NOT @pg_is_other_temp_schema(connamespace)
 UNION ALL SELECT 'pg_trigger', oid, @pg_get_triggerdef(oid) FROM @pg_trigger
-	WHERE tgqual CALLS AND tgrelid IS PERMANENT`))
+	WHERE tgqual {callsSettingFunction} AND tgrelid {isNotTemporary}`))
 
 // state is everything that moves with a session.
 type state struct {
 	hiddenNames string // the argument of settingsSQL
 	settings    []setting
 	statements  []statement
-	// hasVaryingSchema means that a statement which fails now may work in the next transaction, with another search
-	// path or with a new temporary table.
-	hasVaryingSchema bool
+	// mayResolveNamesDifferently means that a statement which fails now may work in the next transaction, with another
+	// search path or with a new temporary table.
+	mayResolveNamesDifferently bool
 }
 
 type setting struct{ kind, name, value string }
@@ -79,31 +80,31 @@ type statement struct {
 }
 
 // readDatabaseNames returns the names of the parameters that the database's functions and expressions use.
-func readDatabaseNames(b backend) ([]string, error) {
-	rows, err := b.query(limitTime(newQuery(definitionsSQL)))
+func readDatabaseNames(b backend) (parameterNames, error) {
+	rows, err := b.query(withTimeouts(newQuery(definitionsSQL)))
 	var names parameterNames
 	for _, row := range rows {
 		if names.scanUnbound([]byte(row[2])); names.isIncomplete {
-			return nil,
+			return names,
 				obstacle(fmt.Sprintf("object %s in %s may set a parameter with a computed name", row[1], row[0]))
 		}
 	}
-	return slices.Collect(maps.Keys(names.known)), err
+	return names, err
 }
 
 // singlePrepare matches a query string that has nothing but one PREPARE. PostgreSQL records the whole string.
 var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
 
 // readState reads the state of an idle session.
-func readState(b backend, r *observedState, databaseNames []string, mayHaveSkippedParse bool) (s state, _ error) {
+func readState(b backend, r *observedState, inDatabase parameterNames, mayHaveSkippedParse bool) (s state, _ error) {
 	if r.names.isIncomplete {
 		return s, obstacle("it may have set a parameter with a computed name")
 	}
-	names := slices.AppendSeq(append([]string{"session_authorization", "role"}, databaseNames...),
-		maps.Keys(r.names.known))
+	names := slices.AppendSeq([]string{"session_authorization", "role"}, maps.Keys(inDatabase.known))
+	names = slices.AppendSeq(names, maps.Keys(r.names.known))
 	slices.Sort(names)
 	s.hiddenNames = strings.Join(slices.Compact(names), " ")
-	s.hasVaryingSchema = r.names.setsSearchPath
+	s.mayResolveNamesDifferently = r.names.setsSearchPath || inDatabase.setsSearchPath
 	rows, err := b.query(newQuery(stateSQL, s.hiddenNames))
 	if err != nil {
 		return s, err
@@ -113,7 +114,7 @@ func readState(b backend, r *observedState, databaseNames []string, mayHaveSkipp
 		case kind == "obstacle":
 			return s, obstacle(name)
 		case kind == "temporary schema":
-			s.hasVaryingSchema = true
+			s.mayResolveNamesDifferently = true
 		case kind == "prepare" && !singlePrepare.MatchString(text):
 			return s, obstacle("it sent a PREPARE together with other SQL")
 		case kind != "prepare" && kind != "parse":
@@ -135,28 +136,39 @@ func readState(b backend, r *observedState, databaseNames []string, mayHaveSkipp
 
 // describeStatements records the types of each statement, and omits the statements that no longer work.
 func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
-	var requests []request
-	for _, st := range s.statements {
-		requests = append(requests, limitTime(request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}}))
-	}
-	responses, err := b.run(requests...)
-	for i, r := range responses {
-		s.statements[i].described = r
-		if r.err != nil && !s.mayOmit(s.statements[i], r.err) {
-			return obstacle("describing a prepared statement failed with SQLSTATE " + r.err.Code)
+	const batchSize = 10 // Each statement of a batch may wait for a lock.
+	size := 0
+	for batch := range slices.Chunk(s.statements, batchSize) {
+		var requests []request
+		for _, st := range batch {
+			requests = append(requests, withTimeouts(request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}}))
 		}
-		if r.err == nil && s.statements[i].name == "" && isUnnamedUnknown {
-			return obstacle("its unnamed statement is too long, or followed an error")
+		responses, err := b.run(requests...)
+		if err != nil {
+			return err
+		}
+		for i, r := range responses {
+			batch[i].described = r
+			switch size += len(r.columns) + 4*len(r.parameterTypes); {
+			case r.err != nil && !s.mayOmit(batch[i], r.err):
+				return newObstacle("describing a prepared statement", r.err)
+			case r.err == nil && batch[i].name == "" && isUnnamedUnknown:
+				return obstacle("its unnamed statement is too long, or followed an error")
+			case size > maxStateSize:
+				return errStateTooLarge
+			case r.err != nil: // The message can be as long as the statement.
+				batch[i].described.err = &pgconn.PgError{Code: r.err.Code}
+			}
 		}
 	}
 	s.statements = slices.DeleteFunc(s.statements, func(st statement) bool { return st.described.err != nil })
-	return err
+	return nil
 }
 
 // mayOmit reports whether an error means that a statement does not exist, or no longer fits the schema. The client gets
 // an error for its next use, with or without a move.
 func (s state) mayOmit(st statement, err *pgconn.PgError) bool {
-	return (st.name == "" || !s.hasVaryingSchema) &&
+	return (st.name == "" || !s.mayResolveNamesDifferently) &&
 		slices.Contains([]string{"26000", "0A000", "3F000", "42P01", "42703", "42704", "42804", "42883"}, err.Code)
 }
 
