@@ -168,14 +168,13 @@ func TestUndoReplacesLostPrimary(t *testing.T) {
 
 func TestRepeatedUndoComparesTheStandbysAgain(t *testing.T) {
 	soak.Only(t)
-	t.Parallel()
 	l := startLab(t, labOptions{dynamic: synchronous + "synchronous_mode_strict: true"})
 	l.prepare()
 	l.begin()
 	l.interrupt("undo", "started Patroni on db3")
 	l.members[0].PowerOff()
 	l.Leader()
-	l.interrupt("undo", "recorded the successor", "--fenced", "db1")
+	l.interrupt("undo", "waiting until the stopped members", "--fenced", "db1")
 	l.members[2].Kill9(cluster.Postmaster) // This standby could have received more WAL in the meantime.
 	l.expectRefusal(l.members[1], "cannot replace the primary db1: db3", "takeover", "undo", "--yes", "--fenced", "db1",
 		"--timeout", "40s")
