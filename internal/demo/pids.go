@@ -60,7 +60,7 @@ func (n Node) filterProcesses(all []process.Process) []process.Process {
 }
 
 func (n Node) isProxy(p process.Process) bool {
-	return len(p.Args) > 3 && p.Args[1] == "proxy" && filepath.Dir(p.Args[3]) == filepath.Join(n.stateDir(), "proxy")
+	return len(p.Args) > 3 && p.Args[1] == "proxy" && p.Args[3] == filepath.Join(n.stateDir(), "proxy")
 }
 
 // killAll kills the node's processes until none is left.

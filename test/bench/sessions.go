@@ -38,7 +38,7 @@ func measurePauses(ctx context.Context, o options, m *matriarch, out io.Writer) 
 			}
 		}
 		var medians, longest []float64
-		for range min(o.runs, 5) {
+		for range o.runs {
 			waits, err := measureWaits(ctx, m, sessions)
 			if err != nil {
 				return fmt.Errorf("%d sessions: %w", count, err)

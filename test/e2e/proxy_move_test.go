@@ -116,13 +116,13 @@ func TestProxyMovesSessionsDespiteFaults(t *testing.T) {
 		c.Run(name, func(t *testing.T) { check(t, c); all.waitWrites(c) })
 	}
 	run("agent killed, reloaded and upgraded", replaceAgentOfPrimary)
-	run("proxy frozen", checkFrozenProxyIsReplaced)
 	run("cancel through another proxy", checkCancelThroughOtherProxy)
 	run("transaction past the limit", checkLongTransactionEnds)
 	run("thread with two connections", checkTwoConnectionsMove)
 	run("leader dies in the hold", checkLeaderDiesInHold)
 	run("no key in logs", checkNoKeyIsLogged)
 	all.stopAndCheck(c)
+	c.Run("proxy frozen", func(t *testing.T) { checkFrozenProxyIsReplaced(t, c) })
 	c.Run("proxy killed", func(t *testing.T) {
 		for _, n := range c.Nodes {
 			c.Eventually("a retired proxy without sessions exits", func() error { return checkProxyCount(n, 1) })
@@ -171,13 +171,16 @@ func replaceAgentOfPrimary(t *testing.T, c *cluster.Cluster) {
 	openShopSession(t, p, "SELECT 1")
 }
 
-// checkFrozenProxyIsReplaced leaves a standby's sessions in the thawed process, for the later switchovers.
 func checkFrozenProxyIsReplaced(t *testing.T, c *cluster.Cluster) {
 	n := c.Nodes[1]
-	pid := n.PID(cluster.Proxy)
-	n.Signal(cluster.Proxy, syscall.SIGSTOP)
-	defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
-	c.Eventually("the agent starts a second proxy", func() error { return checkProxyCount(n, 2) })
+	for _, reloads := range []bool{false, true} {
+		openShopSession(t, n, "SELECT pg_advisory_lock(7)")
+		if n.Signal(cluster.Proxy, syscall.SIGSTOP); reloads {
+			n.Signal(cluster.Agent, syscall.SIGHUP)
+		}
+		waitQueryResult(c, c.WaitPrimary(0), "app", "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'", 0)
+		c.WaitHealthy()
+	}
 	openShopSession(t, n, "SELECT 1")
 }
 

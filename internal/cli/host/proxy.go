@@ -15,9 +15,9 @@ func proxyCommand(f *cmdutil.Factory) *cli.Command {
 		Name:  "proxy",
 		Usage: "serve the proxy's ports (internal: started by 'matriarch run')",
 		Description: "The proxy keeps its sessions while the agent restarts or is upgraded. It inherits its sockets " +
-			"from the agent.\nExample: matriarch proxy --socket /var/lib/matriarch/proxy/1",
+			"from the agent.\nExample: matriarch proxy --socket-dir /var/lib/matriarch/proxy",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "socket", Usage: "inherited `SOCKET`, which names the process", Required: true},
+			&cli.StringFlag{Name: "socket-dir", Usage: "`DIR` of the inherited socket, for ps", Required: true},
 		},
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {

@@ -82,14 +82,16 @@ func describeUnmovableSessions(label string, reports []ops.ProxyReport) string {
 		case !r.MovesSessions:
 			text = fmt.Appendf(text, "\n%s: any session through %s, whose proxy is in mode pass", label, r.Node)
 		case r.Error != "":
-			text = fmt.Appendf(text, "\n%s: possibly all sessions through %s: %s", label, r.Node, r.Error)
+			text = fmt.Appendf(text, "\nNo report from the proxy of %s, so any sessions there may not move: %s", r.Node,
+				r.Error)
 		}
 		for _, u := range r.Unmovable {
 			text = fmt.Appendf(text, "\n%s: process %d (user %q, database %q, from %s through %s): %s", label, u.PID,
 				u.User, u.Database, u.Client, r.Node, u.Reason)
 		}
 		if r.Unlisted > 0 {
-			text = fmt.Appendf(text, "\n%s: %d more through %s, such as logins without SCRAM", label, r.Unlisted,
+			text = fmt.Appendf(text, "\n%s: %d unnamed through %s, such as sessions that pass through", label,
+				r.Unlisted,
 				r.Node)
 		}
 	}

@@ -208,50 +208,45 @@ func (c *checker) checkAddresses() {
 		if c.invalid.Concerns(l[0]) {
 			continue
 		}
-		for _, address := range c.listTrialAddresses(l[1]) {
-			ln, err := net.Listen("tcp", address) //nolint:noctx // Listening does not block.
-			if err != nil {
-				c.addFatal(config.ListenError(err, l[0], l[1]))
-				break
-			}
-			c.addFatal(ln.Close())
+		address, err := c.chooseTrialAddress(l[0], l[1])
+		if err != nil {
+			c.addFatal(err)
+			continue
 		}
+		ln, err := net.Listen("tcp", address) //nolint:noctx // Listening does not block.
+		if err != nil {
+			c.addFatal(config.ListenError(err, l[0], l[1]))
+			continue
+		}
+		c.addFatal(ln.Close())
 	}
 	if c.o.Running == nil {
 		c.skip("whether the ports are free, because the node itself may be using them")
 	}
 }
 
-// listTrialAddresses returns the addresses that must be free for a listen address to work. They omit what the running
-// node occupies itself. Port 0 checks only that the IP address belongs to this host.
-func (c *checker) listTrialAddresses(address string) []string {
-	ip, port, _ := net.SplitHostPort(address)
-	trials := []string{net.JoinHostPort(ip, "0")}
-	wanted, err := net.ResolveTCPAddr("tcp", address)
-	if c.o.Running == nil || err != nil {
-		return trials
-	}
-	var occupied []net.IP
-	for _, l := range listenAddresses(*c.o.Running) {
-		if old, err := net.ResolveTCPAddr("tcp", l[1]); err == nil && old.Port == wanted.Port {
-			occupied = append(occupied, old.IP)
-		}
+// chooseTrialAddress returns the address that must be free for a listen address to work. If the node may occupy the
+// address itself, the result has port 0, which checks only that the IP address belongs to this host.
+func (c *checker) chooseTrialAddress(key, address string) (string, error) {
+	ip, _, _ := net.SplitHostPort(address)
+	wanted, _ := net.ResolveTCPAddr("tcp", address) // Listening reports an unknown host.
+	if c.o.Running == nil || wanted == nil {
+		return net.JoinHostPort(ip, "0"), nil
 	}
 	isWildcard := func(ip net.IP) bool { return ip == nil || ip.IsUnspecified() }
-	switch {
-	case slices.ContainsFunc(occupied, isWildcard) || slices.ContainsFunc(occupied, wanted.IP.Equal):
-		return trials
-	case len(occupied) == 0 || !isWildcard(wanted.IP):
-		return []string{address}
-	}
-	interfaces, _ := net.InterfaceAddrs() // Without this list, the agent's start reports an occupied port.
-	for _, a := range interfaces {
-		own, isIP := a.(*net.IPNet)
-		if isIP && !own.IP.IsLinkLocalUnicast() && !slices.ContainsFunc(occupied, own.IP.Equal) {
-			trials = append(trials, net.JoinHostPort(own.IP.String(), port))
+	for _, l := range listenAddresses(*c.o.Running) {
+		old, err := net.ResolveTCPAddr("tcp", l[1])
+		switch {
+		case err != nil || old.Port != wanted.Port:
+			continue
+		case isWildcard(old.IP) || old.IP.Equal(wanted.IP):
+			return net.JoinHostPort(ip, "0"), nil
+		case isWildcard(wanted.IP):
+			return "", fmt.Errorf("%s: cannot check that %s is free while this node listens on %s: make sure that no "+
+				"other program uses the port, and run 'systemctl restart matriarch'", key, address, l[1])
 		}
 	}
-	return trials
+	return address, nil
 }
 
 func (c *checker) checkCertificates(address string) {

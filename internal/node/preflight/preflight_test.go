@@ -1,21 +1,20 @@
 package preflight
 
 import (
-	"slices"
 	"testing"
 
 	"matriarch/internal/config"
 )
 
 func TestReloadTriesAddressesThatTheNodeDoesNotOccupy(t *testing.T) {
-	const trial = "127.0.0.1:7400"
-	for change, want := range map[[2]string]bool{
-		{trial, trial}: false, {"0.0.0.0:7400", trial}: false, {trial, ":7400"}: false,
-		{"127.0.0.1:7401", trial}: true, {"127.0.0.2:7400", trial}: true, {"127.0.0.2:7400", "0.0.0.0:7400"}: true,
+	const address, anyPort, refused = "127.0.0.1:7400", "127.0.0.1:0", ""
+	for change, want := range map[[2]string]string{
+		{address, address}: anyPort, {"0.0.0.0:7400", address}: anyPort, {address, ":7400"}: refused,
+		{"127.0.0.1:7401", address}: address, {"127.0.0.2:7400", address}: address,
 	} {
 		c := checker{o: Options{Running: &config.Config{Listen: change[0]}}}
-		if trials := c.listTrialAddresses(change[1]); slices.Contains(trials, trial) != want {
-			t.Errorf("a change from %s to %s tries %v", change[0], change[1], trials)
+		if got, err := c.chooseTrialAddress("listen", change[1]); got != want || (err != nil) != (want == refused) {
+			t.Errorf("a change from %s to %s: got %q, %v, want %q", change[0], change[1], got, err, want)
 		}
 	}
 }

@@ -20,6 +20,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"matriarch/internal/account"
 	"matriarch/internal/poll"
 	"matriarch/internal/proxy"
@@ -29,6 +31,7 @@ import (
 const (
 	callTimeout  = 10 * time.Second
 	pingInterval = 2 * time.Second
+	pingTimeout  = 5 * time.Second
 	respawnDelay = 200 * time.Millisecond
 )
 
@@ -98,7 +101,7 @@ func Open(ctx context.Context, dir string, config Config, agent Agent, log *slog
 func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	p, ports, err := s.connect(ctx, socket)
+	p, ports, err := s.connectOrKill(ctx, socket)
 	if errors.Is(err, syscall.ECONNREFUSED) { // The process has exited.
 		return account.WithOwnRights(func() error { return os.Remove(socket) })
 	} else if err != nil {
@@ -124,29 +127,49 @@ func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
 	return err
 }
 
-func dialProcess(socket string) (conn *net.UnixConn, err error) {
-	err = account.WithOwnRights(func() (err error) {
-		conn, err = net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
-		return err
-	})
-	return conn, err
+// connectOrKill kills a process that does not answer within pingTimeout. That process would keep its ports and its
+// sessions' locks, and could resume with outdated routes.
+func (s *Supervisor) connectOrKill(ctx context.Context, socket string) (*process, []*os.File, error) {
+	pingCtx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	pid, _ := strconv.Atoi(filepath.Base(socket))
+	pidfd, killErr := unix.PidfdOpen(pid, 0) // The ID cannot have been reused if the socket then accepts a connection.
+	if killErr == nil {
+		defer unix.Close(pidfd)
+	}
+	p, ports, err := s.connect(pingCtx, socket)
+	if err == nil || pingCtx.Err() == nil || ctx.Err() != nil || errors.Is(err, syscall.ECONNREFUSED) {
+		return p, ports, err
+	}
+	s.log.Error("killing a proxy process that does not answer, which ends its sessions", "pid", pid)
+	if killErr == nil {
+		killErr = killAndWait(ctx, pidfd)
+	}
+	return nil, nil, errors.Join(err, killErr)
 }
 
-// connect calls openLink for the process behind a socket, and waits for up to callTimeout.
-func (s *Supervisor) connect(ctx context.Context, socket string) (*process, []*os.File, error) {
+// killAndWait returns once a process has exited, and has thereby released its ports.
+func killAndWait(ctx context.Context, pidfd int) error {
+	if err := unix.PidfdSendSignal(pidfd, unix.SIGKILL, nil, 0); err != nil {
+		return err
+	}
+	return poll.Within(ctx, pingTimeout, func(context.Context) (bool, error) {
+		exited, _ := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, 0)
+		return exited > 0, nil
+	})
+}
+
+// connect opens the link to a process, and begins to send it the routes. The caller closes the ports.
+func (s *Supervisor) connect(ctx context.Context, socket string) (p *process, ports []*os.File, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	conn, err := dialProcess(socket)
-	if err != nil {
+	var conn *net.UnixConn
+	if err := account.WithOwnRights(func() (err error) {
+		conn, err = net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
+		return err
+	}); err != nil {
 		return nil, nil, err
 	}
-	return s.openLink(ctx, socket, conn)
-}
-
-// openLink waits until a process answers, and begins to send it the routes. The caller closes the ports.
-func (s *Supervisor) openLink(
-	ctx context.Context, socket string, conn *net.UnixConn,
-) (p *process, ports []*os.File, err error) {
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Now()) })()
 	if ports, err = receivePorts(conn); err != nil {
 		return nil, nil, errors.Join(err, conn.Close())
@@ -209,12 +232,12 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 			}
 		}
 	}
-	socket, control, err := s.createSocket()
+	temporary, control, err := s.createSocket()
 	if err != nil {
 		return fmt.Errorf("could not create the socket of the proxy process: %w", err)
 	}
 	config, _ := json.Marshal(s.config)
-	cmd := exec.CommandContext(context.WithoutCancel(ctx), "/proc/self/exe", "proxy", "--socket", socket)
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), "/proc/self/exe", "proxy", "--socket-dir", s.dir)
 	cmd.Args[0], cmd.Dir, cmd.Env = os.Args[0], "/", []string{"GOMAXPROCS=" + os.Getenv("GOMAXPROCS")}
 	cmd.Stdin, cmd.Stderr, cmd.ExtraFiles = bytes.NewReader(config), os.Stderr, append([]*os.File{control}, s.ports...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -224,24 +247,26 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 	if err := errors.Join(cmd.Start(), control.Close()); err != nil {
 		return fmt.Errorf("could not start the proxy process: %w", err)
 	}
+	socket := filepath.Join(s.dir, strconv.Itoa(cmd.Process.Pid)) // The name tells later agents the process ID.
+	renameErr := account.WithOwnRights(func() error { return os.Rename(temporary, socket) })
 	go func() { _ = cmd.Wait(); _ = account.WithOwnRights(func() error { return os.Remove(socket) }) }()
 	p, ports, err := s.connect(ctx, socket)
 	if closeFiles(ports); err != nil {
 		_ = cmd.Process.Kill()
-		return err
+		return cmp.Or(renameErr, err)
 	}
 	s.current.Store(p)
 	return nil
 }
 
-// createSocket creates a listening Unix socket under the first free number.
+// createSocket creates a listening Unix socket under a temporary name.
 func (s *Supervisor) createSocket() (path string, socket *os.File, err error) {
 	err = account.WithOwnRights(func() error {
 		if err := os.MkdirAll(s.dir, 0o700); err != nil {
 			return err
 		}
 		for number := 1; ; number++ {
-			path = filepath.Join(s.dir, strconv.Itoa(number))
+			path = filepath.Join(s.dir, "new"+strconv.Itoa(number))
 			l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
 			if errors.Is(err, syscall.EADDRINUSE) {
 				continue
@@ -263,11 +288,17 @@ func (s *Supervisor) Run(ctx context.Context) {
 		if p.awaitFailure(ctx); ctx.Err() != nil {
 			return
 		}
-		s.log.Error("the proxy process has exited or does not answer: starting a new one")
 		_ = p.conn.Close()
-		if conn, err := dialProcess(p.socket); err == nil {
-			go s.retireWhenResponsive(ctx, p.socket, conn)
+		if again, ports, err := s.connectOrKill(ctx, p.socket); err == nil { // One of the two sides was only slow.
+			if closeFiles(ports); reflect.DeepEqual(again.config, s.config) {
+				s.current.Store(again)
+				continue
+			}
 		}
+		if ctx.Err() != nil {
+			return
+		}
+		s.log.Error("the proxy process no longer accepts clients: starting a new one")
 		for err := s.startProcess(ctx); err != nil; err = s.startProcess(ctx) {
 			s.log.Error("could not start the proxy process", "error", err)
 			if !poll.Sleep(ctx, callTimeout) {
@@ -277,7 +308,7 @@ func (s *Supervisor) Run(ctx context.Context) {
 	}
 }
 
-// awaitFailure returns when the process has closed its link or has not answered for callTimeout, or when ctx ends.
+// awaitFailure returns when the process has closed its link or has not answered for pingTimeout, or when ctx ends.
 func (p *process) awaitFailure(ctx context.Context) {
 	for {
 		select {
@@ -287,19 +318,11 @@ func (p *process) awaitFailure(ctx context.Context) {
 			return
 		case <-time.After(pingInterval):
 		}
-		callCtx, cancel := context.WithTimeout(ctx, callTimeout)
+		callCtx, cancel := context.WithTimeout(ctx, pingTimeout)
 		_, err := describe.call(callCtx, p.link, none{})
 		if cancel(); err != nil {
 			return
 		}
-	}
-}
-
-// retireWhenResponsive lets a replaced process keep its sessions, if it was only stalled.
-func (s *Supervisor) retireWhenResponsive(ctx context.Context, socket string, conn *net.UnixConn) {
-	if p, ports, err := s.openLink(ctx, socket, conn); err == nil {
-		closeFiles(ports)
-		_, _ = retire.call(ctx, p.link, none{}) // A process without sessions exits before it answers.
 	}
 }
 
