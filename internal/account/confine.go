@@ -22,7 +22,7 @@ type AllowedDirs struct {
 	Read    []string // directories with configured files, for reading only
 	Create  []string // the exact directories that WithCreateRights may create; they need not exist
 
-	files []string // single files that may be read, until they are replaced
+	files []string // single readable files; a rule belongs to the inode, so a replaced file is unreadable
 }
 
 // nobody is the UID and GID of the account that owns no files, and so can read only world-readable files.

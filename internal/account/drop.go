@@ -42,11 +42,10 @@ func (a Account) DropPrivileges() error {
 	return nil
 }
 
-// allowedCalls lists the system calls that a network server in Go needs. None of them reaches another process, and
-// Landlock controls which files they open.
+// allowedCalls lists the system calls that a network server in Go needs. None of them reaches another process.
 var allowedCalls = []uint32{
 	// Files and polling
-	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PREAD64, unix.SYS_SPLICE, unix.SYS_OPENAT, unix.SYS_CLOSE,
+	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PREAD64, unix.SYS_SPLICE, unix.SYS_CLOSE,
 	unix.SYS_FSTAT, unix.SYS_NEWFSTATAT, unix.SYS_LSEEK, unix.SYS_PIPE2, unix.SYS_EVENTFD2, unix.SYS_PPOLL,
 	unix.SYS_EPOLL_CREATE1, unix.SYS_EPOLL_CTL, unix.SYS_EPOLL_PWAIT, unix.SYS_EPOLL_PWAIT2,
 	// Sockets
@@ -71,6 +70,7 @@ var restrictedCalls = []restrictedCall{
 	// Landlock does not cover Unix sockets, and PostgreSQL admits its OS account there as the superuser.
 	{unix.SYS_SOCKET, 0, []uint32{unix.AF_INET, unix.AF_INET6, unix.AF_NETLINK}},
 	{unix.SYS_TGKILL, 0, []uint32{uint32(os.Getpid())}},
+	{unix.SYS_OPENAT, 2, []uint32{unix.O_RDONLY | unix.O_CLOEXEC}}, // Landlock ignores O_TRUNC before Linux 6.2.
 	{unix.SYS_IOCTL, 1, []uint32{unix.TIOCINQ}},
 	// F_SETOWN would direct signals to another process.
 	{unix.SYS_FCNTL, 1, []uint32{unix.F_GETFL, unix.F_SETFL, unix.F_SETFD, unix.F_DUPFD_CLOEXEC, unix.F_SETPIPE_SZ}},

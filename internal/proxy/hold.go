@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -45,7 +46,7 @@ type HoldRequest struct {
 
 // HoldResult is the answer to a HoldRequest.
 type HoldResult struct {
-	Busy      int                `json:"busy"`
+	Busy      int                `json:"busy"` // after ListEnded, the sessions that are still moving
 	Unmovable []UnmovableSession `json:"unmovable,omitempty"`
 	Unlisted  int                `json:"unlisted,omitempty"` // further unmovable sessions, also those that pass through
 }
@@ -234,8 +235,10 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		defer l.holds.inspecting.Unlock()
 		r.Limit = 2 * probeTimeout
 		defer l.holds.releaseIf(t.key(), isOwn)
-	default:
+	case Park:
 		l.holds.resetOutcome(t, l.balancer.countPassThroughSessions(t.key()))
+	default:
+		return result, fmt.Errorf("unknown action %q", r.Action)
 	}
 	l.holds.begin(ctx, t.key(), r.Operation, r.Limit)
 	l.holds.releaseRolledBack(l.balancer.listTargets())
@@ -251,10 +254,10 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 }
 
 // resetOutcome begins the record of a primary's operation with the number of sessions that pass through.
-func (all *holds) resetOutcome(t Target, passing int) {
+func (all *holds) resetOutcome(t Target, passThroughCount int) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	all.outcomes[t.Group] = outcome{t.Operation, t.key(), HoldResult{Unlisted: passing}}
+	all.outcomes[t.Group] = outcome{t.Operation, t.key(), HoldResult{Unlisted: passThroughCount}}
 }
 
 func (all *holds) recordEnded(group fsm.GroupID, s UnmovableSession) {
@@ -277,7 +280,7 @@ func (all *holds) awaitOutcome(ctx context.Context, r HoldRequest) (HoldResult, 
 		}
 		all.mu.Unlock()
 		if o.operation != r.Operation {
-			return HoldResult{}, errors.New("the proxy has not held its sessions")
+			return HoldResult{}, errors.New("the proxy has no record of this operation")
 		}
 		if o.ended.Busy == 0 || !poll.Sleep(ctx, poll.Interval) {
 			return o.ended, nil

@@ -139,6 +139,9 @@ func (c *loadedCluster) measure(ctx context.Context, e loadEvent) (gap time.Dura
 	if e.killsHost {
 		poll.Sleep(ctx, failureSpacing-loadWarmUp-time.Since(c.lastKill))
 	}
+	if err := c.checkpoint(ctx); err != nil {
+		return 0, nil, err
+	}
 	victim, err := c.primary(ctx, coordinator)
 	if err != nil {
 		return 0, nil, err
@@ -174,6 +177,19 @@ func (c *loadedCluster) measure(ctx context.Context, e loadEvent) (gap time.Dura
 		err = c.start(ctx, victim)
 	}
 	return gap, result.Steps, err
+}
+
+// checkpoint lets every event begin with clean buffers. It also avoids clones: pg_rewind 15 can fail on a server that
+// was killed before the first checkpoint after its promotion.
+func (c *loadedCluster) checkpoint(ctx context.Context) error {
+	dsn, err := c.clientDSN, error(nil)
+	if _, isMatriarch := c.system.(*matriarch); isMatriarch { // The superuser cannot log in through the proxies.
+		dsn, err = c.dsn(c.hosts(coordinator))
+	}
+	if err == nil {
+		_, err = c.runTool(ctx, "psql", "-c", "CHECKPOINT", dsn)
+	}
+	return err
 }
 
 // startLoad starts pgbench and the competing work, and returns after the warm-up. pgbench exits when its sessions end.

@@ -82,7 +82,8 @@ func describeUnmovableSessions(label string, reports []ops.ProxyReport) string {
 		case !r.MovesSessions:
 			text = fmt.Appendf(text, "\n%s: any session through %s, whose proxy is in mode pass", label, r.Node)
 		case r.Error != "":
-			text = fmt.Appendf(text, "\nNo report from the proxy of %s, so any sessions there may not move: %s", r.Node,
+			text = fmt.Appendf(text, "\nNo report from the proxy of %s, so the outcome for its sessions is unknown: %s",
+				r.Node,
 				r.Error)
 		}
 		for _, u := range r.Unmovable {

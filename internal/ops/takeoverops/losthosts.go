@@ -82,13 +82,17 @@ func (p *procedure) needsSuccessor(id fsm.GroupID) bool {
 		!slices.ContainsFunc(p.hosts.InGroup(id), runsResumedPatroni)
 }
 
+// listCandidates returns the members that answer, except the former primary, whose WAL may have diverged.
+func (p *procedure) listCandidates(id fsm.GroupID) takeover.Surveys {
+	former := p.state.Groups[id].LastHolder
+	return p.hosts.InGroup(id).Select(func(s takeover.Survey) bool { return s.Node.ID != former })
+}
+
 // chooseSuccessor waits until the standbys of a lost primary have replayed their WAL, and returns the best one.
 func (p *procedure) chooseSuccessor(ctx context.Context, id fsm.GroupID) (successor takeover.Survey, _ error) {
 	err := p.retry(ctx, func() (err error) {
 		if err = p.refreshSurveys(ctx); err == nil {
-			successor, err = p.hosts.InGroup(id).Select(func(s takeover.Survey) bool {
-				return s.Node.ID != p.state.Groups[id].LastHolder
-			}).ChooseSuccessor()
+			successor, err = p.listCandidates(id).ChooseSuccessor()
 		}
 		return err
 	})
@@ -109,7 +113,7 @@ func (p *procedure) checkDataLoss(id fsm.GroupID) (mayLoseCommits bool, _ error)
 	if p.hasBegunUndo { // The primary was lost before the maintenance mode of the undo began.
 		g.Maintenance = nil
 	}
-	mayLoseCommits = !p.hosts.InGroup(id).HaveAllCommits(p.state, g)
+	mayLoseCommits = !p.listCandidates(id).HaveAllCommits(p.state, g)
 	return mayLoseCommits, errorUnless(!mayLoseCommits || p.AcceptDataLoss, "%s may have acknowledged commits that no "+
 		"remaining standby has: start the lost hosts, or add --accept-data-loss (see 'matriarch runbook takeover')",
 		p.state.Name(g.PrimaryForPatroni()))
@@ -192,7 +196,8 @@ func (p *procedure) promoteSuccessor(ctx context.Context, g fsm.Group) error {
 	if err := p.awaitMemberExpiry(ctx); err != nil {
 		return err
 	}
-	if !successor.Server.IsPrimary { // The former primary may have run again since the successor was chosen.
+	// The former primary may have run again since the successor was chosen.
+	if !p.hosts.Find(g.UndoSuccessor).Server.IsPrimary {
 		if err := p.recordBestSuccessor(ctx, g.ID); err != nil {
 			return err
 		}
@@ -206,7 +211,8 @@ func (p *procedure) promoteSuccessor(ctx context.Context, g fsm.Group) error {
 }
 
 // isDetached reports whether a host that Matriarch has managed is no working member of its group, usually because it
-// was lost and has come back. After the choice of a successor, no standby streams, so only the former primary counts.
+// was lost and has come back. After the choice of a successor, no standby streams, so only the former primary is
+// treated as detached.
 func (p *procedure) isDetached(s takeover.Survey) bool {
 	g := p.state.Groups[s.Node.Group]
 	switch {
@@ -225,14 +231,16 @@ const reconnectTimeout = 10 * time.Second
 
 // awaitReconnectingStandbys gives running standbys time to reconnect, and names those that remain detached.
 func (p *procedure) awaitReconnectingStandbys(ctx context.Context) {
-	isWaiting := func(s takeover.Survey) bool { return p.isDetached(s) && !s.IsServerStopped && !s.Server.IsPrimary }
+	isDisconnected := func(s takeover.Survey) bool {
+		return p.isDetached(s) && !s.IsServerStopped && !s.Server.IsPrimary
+	}
 	_ = poll.Within(ctx, reconnectTimeout, func(ctx context.Context) (bool, error) {
-		if !slices.ContainsFunc(p.hosts, isWaiting) {
+		if !slices.ContainsFunc(p.hosts, isDisconnected) {
 			return true, nil
 		}
 		return false, p.refreshSurveys(ctx)
 	})
-	for _, s := range p.hosts.Select(isWaiting) {
+	for _, s := range p.hosts.Select(isDisconnected) {
 		p.Notifyf("%s is not streaming, so Patroni will resume without this standby", s.Node.Name)
 	}
 }

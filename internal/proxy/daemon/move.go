@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -66,19 +67,48 @@ func (s *server) BroadcastCancel(ctx context.Context, key []byte) bool {
 func (s *Supervisor) Hold(ctx context.Context, r proxy.HoldRequest) (sum proxy.HoldResult, _ error) {
 	processes := s.listProcesses()
 	results, errs := make([]proxy.HoldResult, len(processes)), make([]error, len(processes))
+	hasAnswered := make([]bool, len(processes))
 	var calls sync.WaitGroup
 	for i, p := range processes {
 		calls.Go(func() {
-			if results[i], errs[i] = holdSessions.call(ctx, p.link, r); errors.Is(errs[i], errLinkClosed) {
+			results[i], errs[i] = holdSessions.call(ctx, p.link, r)
+			if hasAnswered[i] = errs[i] == nil; errors.Is(errs[i], errLinkClosed) {
 				errs[i] = nil // The process has exited.
 			}
 		})
 	}
 	calls.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if r.Action == proxy.Park {
+		s.lastPark = parkRecord{r.Operation, processes, results}
+	}
+	if r.Action == proxy.ListEnded && r.Operation == s.lastPark.operation {
+		results = append(results, s.lastPark.sumUnanswered(processes, hasAnswered))
+	}
 	for _, result := range results {
 		sum.Add(result)
 	}
 	return sum, errors.Join(errs...)
+}
+
+// parkRecord keeps the answers to a Park request, because a retired process exits when its last session ends.
+type parkRecord struct {
+	operation string
+	processes []*process
+	results   []proxy.HoldResult
+}
+
+// sumUnanswered returns the unmovable sessions of the recorded processes that have not answered a later request.
+func (r parkRecord) sumUnanswered(asked []*process, hasAnswered []bool) (sum proxy.HoldResult) {
+	for i, p := range r.processes {
+		at := slices.IndexFunc(asked, func(other *process) bool { return other.socket == p.socket })
+		if at < 0 || !hasAnswered[at] {
+			sum.Add(r.results[i])
+		}
+	}
+	sum.Busy = 0
+	return sum
 }
 
 // Cancel offers a cancel key to all proxy processes of the node, and reports whether one of them has the session.

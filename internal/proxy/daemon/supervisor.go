@@ -57,6 +57,7 @@ type Supervisor struct {
 
 	mu        sync.Mutex
 	processes []*process
+	lastPark  parkRecord
 }
 
 // process is the agent's handle of a proxy process.
@@ -127,13 +128,20 @@ func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
 	return err
 }
 
-// connectOrKill kills a process that does not answer within pingTimeout. That process would keep its ports and its
-// sessions' locks, and could resume with outdated routes.
+// connectOrKill connects to a process, and kills it if it does not answer within pingTimeout. A stalled process would
+// keep its ports and its sessions' locks, and could resume with outdated routes.
 func (s *Supervisor) connectOrKill(ctx context.Context, socket string) (*process, []*os.File, error) {
-	pingCtx, cancel := context.WithTimeout(ctx, pingTimeout)
+	pingCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	go func() { // The timeout passes in steps, so that a stall of the agent or the host counts as only one step.
+		defer cancel()
+		for range pingTimeout / time.Second {
+			poll.Sleep(pingCtx, time.Second)
+		}
+	}()
+	// The pidfd is opened first: if the socket still listens afterwards, the process ID was the proxy's.
 	pid, _ := strconv.Atoi(filepath.Base(socket))
-	pidfd, killErr := unix.PidfdOpen(pid, 0) // The ID cannot have been reused if the socket then accepts a connection.
+	pidfd, killErr := unix.PidfdOpen(pid, 0)
 	if killErr == nil {
 		defer unix.Close(pidfd)
 	}
@@ -161,8 +169,6 @@ func killAndWait(ctx context.Context, pidfd int) error {
 
 // connect opens the link to a process, and begins to send it the routes. The caller closes the ports.
 func (s *Supervisor) connect(ctx context.Context, socket string) (p *process, ports []*os.File, err error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	var conn *net.UnixConn
 	if err := account.WithOwnRights(func() (err error) {
 		conn, err = net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
@@ -250,6 +256,8 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 	socket := filepath.Join(s.dir, strconv.Itoa(cmd.Process.Pid)) // The name tells later agents the process ID.
 	renameErr := account.WithOwnRights(func() error { return os.Rename(temporary, socket) })
 	go func() { _ = cmd.Wait(); _ = account.WithOwnRights(func() error { return os.Remove(socket) }) }()
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
 	p, ports, err := s.connect(ctx, socket)
 	if closeFiles(ports); err != nil {
 		_ = cmd.Process.Kill()
@@ -284,17 +292,17 @@ func (s *Supervisor) createSocket() (path string, socket *os.File, err error) {
 // Run replaces the current process whenever it exits or stops answering, until ctx ends. The processes keep running
 // afterwards.
 func (s *Supervisor) Run(ctx context.Context) {
+	for _, p := range s.listProcesses() {
+		if p != s.current.Load() {
+			go s.watchRetired(ctx, p)
+		}
+	}
 	for p := s.current.Load(); p != nil && poll.Sleep(ctx, respawnDelay); p = s.current.Load() {
-		if p.awaitFailure(ctx); ctx.Err() != nil {
-			return
+		if p = s.reconnectAfterFailure(ctx, p); p != nil && reflect.DeepEqual(p.config, s.config) {
+			s.current.Store(p)
+			continue
 		}
-		_ = p.conn.Close()
-		if again, ports, err := s.connectOrKill(ctx, p.socket); err == nil { // One of the two sides was only slow.
-			if closeFiles(ports); reflect.DeepEqual(again.config, s.config) {
-				s.current.Store(again)
-				continue
-			}
-		}
+		go s.watchRetired(ctx, p) // The process is gone, or has closed its ports after one ttl without an agent.
 		if ctx.Err() != nil {
 			return
 		}
@@ -306,6 +314,25 @@ func (s *Supervisor) Run(ctx context.Context) {
 			}
 		}
 	}
+}
+
+// watchRetired keeps the link to a retired process until that process has exited, or was killed. p may be nil.
+func (s *Supervisor) watchRetired(ctx context.Context, p *process) {
+	for p != nil && poll.Sleep(ctx, respawnDelay) {
+		p = s.reconnectAfterFailure(ctx, p)
+	}
+}
+
+// reconnectAfterFailure waits until the link to a process fails. It returns a new handle if one side was only slow, and
+// nil if the process is gone or ctx has ended.
+func (s *Supervisor) reconnectAfterFailure(ctx context.Context, p *process) *process {
+	if p.awaitFailure(ctx); ctx.Err() != nil {
+		return nil
+	}
+	_ = p.conn.Close()
+	again, ports, _ := s.connectOrKill(ctx, p.socket)
+	closeFiles(ports)
+	return again
 }
 
 // awaitFailure returns when the process has closed its link or has not answered for pingTimeout, or when ctx ends.

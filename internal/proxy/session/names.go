@@ -14,7 +14,7 @@ const (
 	maxNames      = 1000
 	maxNameLength = 200
 	maxCallLength = 2 << 10 // of the text after SET or set_config that is examined
-	// baseScanBudget is how many function calls, and SET keywords before a comment, a short text may have.
+	// baseScanBudget is how many calls, and long or dynamic SET statements, are examined in a short text.
 	baseScanBudget = 200
 )
 
@@ -40,14 +40,17 @@ var (
 	// computedSet matches a SET whose name is cut off by the end of a string, or contains a placeholder.
 	computedSet = regexp.MustCompile(`(?is)^set(?:'+\s*[,|]|` + blank + `+(?:session` + blank +
 		`+)?[\w."]*(?:['%${]|"\s*\+))`)
-	// insideStatement matches the text before a SET that follows a word, or is appended to an UPDATE or ALTER.
-	insideStatement = regexp.MustCompile(`(?is)(?:[\w")]\s+(?:re)?|` +
-		`\b(?:update|alter)\b.*(?:\|\||'\s|,)\s*e?'["']*(?:\s|\\n)*)$`)
-	// beforeStatement matches the exceptions to insideStatement.
-	beforeStatement = regexp.MustCompile(`(?i)(?:--.*\n|\b(?:begin|then|else|loop)\s|;(?:[\s'|]|\\[nrt])*|` +
+	// setClausePrefix matches the text before a SET that follows a word, or is appended to an UPDATE or ALTER.
+	setClausePrefix = regexp.MustCompile(`(?is)(?:[\w")]\s+(?:re)?|` +
+		`\b(?:update|alter)\b.*\|\|\s*e?'+(?:\s|\\n)+|` +
+		`\b(?:update|alter)\b(?:[^;]*(?:\|\||'\s)|(?:[^;()]|\([^()]*\))*,)\s*e?'["']*(?:\s|\\n)*)$`)
+	// statementStartPrefix matches the exceptions to setClausePrefix, such as a comment, THEN or a semicolon.
+	statementStartPrefix = regexp.MustCompile(`(?i)(?:--.*\n|\b(?:begin|then|else|loop)\s|;(?:[\s'|]|\\[nrt])*|` +
 		`(?:\(|execute)\s*[ef]?["']+(?:\s|\\[nrt])*)\s*(?:re)?$`)
-	dynamicSQL   = regexp.MustCompile(`(?i)\bexecute\b|\bspi_exec`)
-	functionCall = regexp.MustCompile(`(?is)^set(_config|ting)"?` + blank + `*\(` + blank + `*(?:` +
+	// concatenationPrefix matches the text before an argument of a call that may build SQL, such as concat_ws.
+	concatenationPrefix = regexp.MustCompile(`(?i)\b(?:concat|concat_ws|format|array)\s*[(\[][^;)\]]*$`)
+	dynamicSQL          = regexp.MustCompile(`(?i)\bexecute\b|\bspi_exec`)
+	functionCall        = regexp.MustCompile(`(?is)^set(_config|ting)"?` + blank + `*\(` + blank + `*(?:` +
 		`e?'+([^'\\|%]+)'+` + cast + `[,)]|` + // a constant name
 		`%L,[^']*',\s*'([\w.]+)',|` + // a constant that is the first argument of format
 		`(` + argument + `,` + argument + `,\s*true\s*\))|` + // any name, but only for the transaction
@@ -83,7 +86,8 @@ const lowerCaseBit = 0x20
 
 // scan adds the names in sql. It returns the numbers of the bind parameters that set_config uses as names.
 func (n *parameterNames) scan(sql []byte) (positions []int) {
-	hasComputedSet, budget := false, baseScanBudget+len(sql)/maxCallLength
+	budget := baseScanBudget + len(sql)/maxCallLength
+	var hasSearched, isDynamic bool // Most texts never need the search for dynamic SQL.
 	for i := 0; i+3 < len(sql) && !n.isIncomplete && budget >= 0; i++ {
 		if sql[i]|lowerCaseBit != 's' || sql[i+1]|lowerCaseBit != 'e' || sql[i+2]|lowerCaseBit != 't' {
 			continue
@@ -96,26 +100,34 @@ func (n *parameterNames) scan(sql []byte) (positions []int) {
 				positions = append(positions, position)
 			}
 		case isSetKeyword(before, text) && !isPlainAssignment(text):
-			if head, isEnough := cutAfterName(text); isEnough {
+			if head, containsWholeName := cutAfterName(text); containsWholeName {
 				text = head
 			} else {
 				budget--
 			}
-			hasComputedSet = hasComputedSet || isComputedSet(before, text)
+			if match := computedSet.Find(text); match != nil {
+				if !hasSearched {
+					hasSearched, isDynamic = true, dynamicSQL.Match(sql)
+				}
+				if isDynamic {
+					budget--
+					n.isIncomplete = mayBeginStatement(before, match)
+				}
+			}
 			if match := setStatement.FindSubmatch(text); match != nil {
 				n.add(string(notInName.ReplaceAll(match[1], nil)))
 				n.isIncomplete = n.isIncomplete || bytes.HasPrefix(text[len(match[0]):], []byte(`&"`)) // U&"..."
 			}
 		}
 	}
-	if budget < 0 || hasComputedSet && dynamicSQL.Match(sql) {
+	if budget < 0 {
 		n.isIncomplete = true
 	}
 	return positions
 }
 
 // cutAfterName returns the beginning of a SET statement, if that beginning certainly contains the parameter's name.
-func cutAfterName(text []byte) (head []byte, isEnough bool) {
+func cutAfterName(text []byte) (head []byte, containsWholeName bool) {
 	head = text[:min(len(text), maxNameLength)]
 	end := bytes.IndexAny(head, "=;,()")
 	if end >= 0 {
@@ -126,11 +138,12 @@ func cutAfterName(text []byte) (head []byte, isEnough bool) {
 	return head, !hasComment && (end >= 0 || len(bytes.Fields(head)) > maxWords)
 }
 
-// isComputedSet reports whether text may begin a SET statement whose name is built at run time.
-func isComputedSet(before, text []byte) bool {
-	match := computedSet.Find(text)
-	return match != nil &&
-		(bytes.Contains(match, []byte(".")) || !insideStatement.Match(before) || beforeStatement.Match(before))
+// mayBeginStatement reports whether a match of computedSet may be a SET statement, rather than a clause or plain data.
+func mayBeginStatement(before, match []byte) bool {
+	if bytes.HasSuffix(match, []byte(",")) && !concatenationPrefix.Match(before) {
+		return false
+	}
+	return bytes.Contains(match, []byte(".")) || !setClausePrefix.Match(before) || statementStartPrefix.Match(before)
 }
 
 func hasSuffixFold(text []byte, suffix string) bool {

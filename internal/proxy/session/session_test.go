@@ -55,6 +55,10 @@ func TestScanFindsParameterNames(t *testing.T) {
 		"q := 'UPDATE ' || t; q := q || ' SET ' || c; EXECUTE q":           "",
 		"EXECUTE q; RAISE 'could not set %, password reset failed'":        "",
 		strings.Repeat("('password reset requested'),", 1000):              "",
+		"UPDATE t SET a=1; EXECUTE concat_ws(' ','set',k)":                 unknown,
+		"EXECUTE concat('UPDATE ', f(t), ' SET ', c)":                      "",
+		"IF op IN ('set', 'add') THEN EXECUTE q":                           "",
+		"EXECUTE 'UPDATE t'; q := q || 'SET ' || k":                        unknown,
 		"EXECUTE 'SET a.' || x":                                            unknown,
 		`SET U&"a\002eb" = 1`:                                              unknown,
 	} {

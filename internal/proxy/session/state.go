@@ -96,15 +96,15 @@ func readDatabaseNames(b backend) (parameterNames, error) {
 var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
 
 // readState reads the state of an idle session.
-func readState(b backend, r *observedState, inDatabase parameterNames, mayHaveSkippedParse bool) (s state, _ error) {
+func readState(b backend, r *observedState, databaseNames parameterNames, mayHaveSkippedParse bool) (s state, _ error) {
 	if r.names.isIncomplete {
 		return s, obstacle("it may have set a parameter with a computed name")
 	}
-	names := slices.AppendSeq([]string{"session_authorization", "role"}, maps.Keys(inDatabase.known))
+	names := slices.AppendSeq([]string{"session_authorization", "role"}, maps.Keys(databaseNames.known))
 	names = slices.AppendSeq(names, maps.Keys(r.names.known))
 	slices.Sort(names)
 	s.hiddenNames = strings.Join(slices.Compact(names), " ")
-	s.mayResolveNamesDifferently = r.names.setsSearchPath || inDatabase.setsSearchPath
+	s.mayResolveNamesDifferently = r.names.setsSearchPath || databaseNames.setsSearchPath
 	rows, err := b.query(newQuery(stateSQL, s.hiddenNames))
 	if err != nil {
 		return s, err
