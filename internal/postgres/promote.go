@@ -22,15 +22,22 @@ type Promoter struct {
 	slots *SlotManager
 }
 
-// walPinDuration covers a usual promotion and the return of the clients.
-const walPinDuration = 3 * time.Second
+const (
+	// walPinDuration covers a usual promotion and the return of the clients.
+	walPinDuration = 3 * time.Second
+	// walPinReserve is the free space, in bytes, for the WAL that is written while pinned segments occupy their blocks.
+	walPinReserve = 2 << 30
+)
 
 // PreparePromotion prepares this standby for its promotion. It drops the logical slots that were not completely
 // synchronized from the primary, because their consumers would miss changes. If this server was itself the primary and
 // was shut down cleanly, PreparePromotion also restores the contents of its unlogged tables, which recovery would
 // reset. It terminates the sessions that read from Citus secondaries, because they could never write.
 func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error {
-	go func() { time.AfterFunc(walPinDuration, p.pg.WAL.PinNewestFiles()) }() // A large pg_wal must not cause a delay.
+	go func() { // Listing a large pg_wal must not delay the promotion.
+		release := p.pg.WAL.PinRecycledSegments(walPinReserve)
+		time.AfterFunc(walPinDuration, release)
+	}()
 	if err := p.slots.dropIncompleteSlotCopies(ctx, t); err != nil {
 		return fmt.Errorf("incomplete copies of logical replication slots were not dropped: %w", err)
 	}

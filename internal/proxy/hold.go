@@ -46,7 +46,7 @@ type HoldRequest struct {
 
 // HoldResult is the answer to a HoldRequest.
 type HoldResult struct {
-	Busy      int                `json:"busy"` // after ListEnded, the sessions that are still moving
+	Busy      int                `json:"busy"` // sessions that cannot be parked yet; for ListEnded, still moving
 	Unmovable []UnmovableSession `json:"unmovable,omitempty"`
 	Unlisted  int                `json:"unlisted,omitempty"` // further unmovable sessions, also those that pass through
 }

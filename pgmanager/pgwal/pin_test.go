@@ -20,7 +20,8 @@ func TestPinnedFileIsFreedOnlyAtItsRelease(t *testing.T) {
 		})
 	}
 	p.Must(os.WriteFile(path, nil, 0o600))
-	release := p.WAL.PinNewestFiles()
+	defer p.WAL.PinRecycledSegments(1 << 62)() // This call must pin nothing, because no disk has so much room.
+	release := p.WAL.PinRecycledSegments(0)
 	if p.Must(os.Remove(path)); !isPinned() {
 		t.Error("the removed file is not open")
 	}

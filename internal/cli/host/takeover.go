@@ -56,7 +56,7 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 						Name: "fenced", Usage: "confirm that the host of the lost `NODE` is powered off",
 					},
 					&cli.BoolFlag{
-						Name: "accept-data-loss", Usage: "replace a lost primary even if its standbys may lack commits",
+						Name: "accept-data-loss", Usage: "replace a lost primary even if its standbys may miss commits",
 					},
 					timeout,
 				},

@@ -103,7 +103,7 @@ func (p *procedure) chooseSuccessor(ctx context.Context, id fsm.GroupID) (succes
 	return successor, nil
 }
 
-// checkDataLoss reports whether the successor of a lost primary may lack commits. That is an error, unless the operator
+// checkDataLoss reports whether the successor of a lost primary may miss commits. That is an error, unless the operator
 // has accepted it.
 func (p *procedure) checkDataLoss(id fsm.GroupID) (mayLoseCommits bool, _ error) {
 	g := p.state.Groups[id]

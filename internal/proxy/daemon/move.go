@@ -72,7 +72,8 @@ func (s *Supervisor) Hold(ctx context.Context, r proxy.HoldRequest) (sum proxy.H
 	for i, p := range processes {
 		calls.Go(func() {
 			results[i], errs[i] = holdSessions.call(ctx, p.link, r)
-			if hasAnswered[i] = errs[i] == nil; errors.Is(errs[i], errLinkClosed) {
+			hasAnswered[i] = errs[i] == nil
+			if errors.Is(errs[i], errLinkClosed) {
 				errs[i] = nil // The process has exited.
 			}
 		})

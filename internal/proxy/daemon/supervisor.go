@@ -253,7 +253,7 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 	if err := errors.Join(cmd.Start(), control.Close()); err != nil {
 		return fmt.Errorf("could not start the proxy process: %w", err)
 	}
-	socket := filepath.Join(s.dir, strconv.Itoa(cmd.Process.Pid)) // The name tells later agents the process ID.
+	socket := filepath.Join(s.dir, strconv.Itoa(cmd.Process.Pid)) // Later agents read the process ID there.
 	renameErr := account.WithOwnRights(func() error { return os.Rename(temporary, socket) })
 	go func() { _ = cmd.Wait(); _ = account.WithOwnRights(func() error { return os.Remove(socket) }) }()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -302,7 +302,9 @@ func (s *Supervisor) Run(ctx context.Context) {
 			s.current.Store(p)
 			continue
 		}
-		go s.watchRetired(ctx, p) // The process is gone, or has closed its ports after one ttl without an agent.
+		if p != nil { // The process has closed its ports after one ttl without an agent.
+			go s.watchRetired(ctx, p)
+		}
 		if ctx.Err() != nil {
 			return
 		}
@@ -316,7 +318,7 @@ func (s *Supervisor) Run(ctx context.Context) {
 	}
 }
 
-// watchRetired keeps the link to a retired process until that process has exited, or was killed. p may be nil.
+// watchRetired keeps the link to a retired process until that process has exited, or was killed.
 func (s *Supervisor) watchRetired(ctx context.Context, p *process) {
 	for p != nil && poll.Sleep(ctx, respawnDelay) {
 		p = s.reconnectAfterFailure(ctx, p)
@@ -330,7 +332,10 @@ func (s *Supervisor) reconnectAfterFailure(ctx context.Context, p *process) *pro
 		return nil
 	}
 	_ = p.conn.Close()
-	again, ports, _ := s.connectOrKill(ctx, p.socket)
+	again, ports, err := s.connectOrKill(ctx, p.socket)
+	if err != nil && !errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, os.ErrNotExist) {
+		s.log.Warn("could not reconnect to a proxy process", "socket", p.socket, "error", err)
+	}
 	closeFiles(ports)
 	return again
 }

@@ -41,14 +41,16 @@ var (
 	computedSet = regexp.MustCompile(`(?is)^set(?:'+\s*[,|]|` + blank + `+(?:session` + blank +
 		`+)?[\w."]*(?:['%${]|"\s*\+))`)
 	// setClausePrefix matches the text before a SET that follows a word, or is appended to an UPDATE or ALTER.
+	// Examples are 'UPDATE t SET, 'UPDATE ' || t || ' SET, and concat('UPDATE ', t, ' SET. In a later statement, only a
+	// leading space marks the SET as a clause.
 	setClausePrefix = regexp.MustCompile(`(?is)(?:[\w")]\s+(?:re)?|` +
 		`\b(?:update|alter)\b.*\|\|\s*e?'+(?:\s|\\n)+|` +
 		`\b(?:update|alter)\b(?:[^;]*(?:\|\||'\s)|(?:[^;()]|\([^()]*\))*,)\s*e?'["']*(?:\s|\\n)*)$`)
 	// statementStartPrefix matches the exceptions to setClausePrefix, such as a comment, THEN or a semicolon.
 	statementStartPrefix = regexp.MustCompile(`(?i)(?:--.*\n|\b(?:begin|then|else|loop)\s|;(?:[\s'|]|\\[nrt])*|` +
 		`(?:\(|execute)\s*[ef]?["']+(?:\s|\\[nrt])*)\s*(?:re)?$`)
-	// concatenationPrefix matches the text before an argument of a call that may build SQL, such as concat_ws.
-	concatenationPrefix = regexp.MustCompile(`(?i)\b(?:concat|concat_ws|format|array)\s*[(\[][^;)\]]*$`)
+	// concatenationPrefix matches the beginning of a call that may build SQL, such as concat_ws.
+	concatenationPrefix = regexp.MustCompile(`(?i)\b(?:concat|concat_ws|format|array)\s*[(\[]`)
 	dynamicSQL          = regexp.MustCompile(`(?i)\bexecute\b|\bspi_exec`)
 	functionCall        = regexp.MustCompile(`(?is)^set(_config|ting)"?` + blank + `*\(` + blank + `*(?:` +
 		`e?'+([^'\\|%]+)'+` + cast + `[,)]|` + // a constant name

@@ -59,6 +59,8 @@ func TestScanFindsParameterNames(t *testing.T) {
 		"EXECUTE concat('UPDATE ', f(t), ' SET ', c)":                      "",
 		"IF op IN ('set', 'add') THEN EXECUTE q":                           "",
 		"EXECUTE 'UPDATE t'; q := q || 'SET ' || k":                        unknown,
+		"EXECUTE format('%s %s = 1;', 'SET', k)":                           unknown,
+		"EXECUTE concat_ws(' ', f(x), 'set', k)":                           unknown,
 		"EXECUTE 'SET a.' || x":                                            unknown,
 		`SET U&"a\002eb" = 1`:                                              unknown,
 	} {

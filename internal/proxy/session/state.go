@@ -180,7 +180,7 @@ var (
 	setPlaceholderSQL = setIfDifferentSQL + qualify(" AND NOT $1 [=] ANY (SELECT name FROM @pg_settings)")
 )
 
-// restoreOrder sets client_encoding first, because the other values use it, and the role last, because it may lack
+// restoreOrder sets client_encoding first, because the other values use it, and the role last, because it may drop
 // privileges.
 var restoreOrder = map[string]int{"client_encoding": -1, "session_authorization": 1, "role": 2}
 
