@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"matriarch/fsm"
 	"matriarch/internal/poll"
 	"matriarch/internal/proxy/session"
@@ -22,6 +24,10 @@ const (
 	probeTimeout = 5 * time.Second
 	holdInterval = time.Millisecond
 	maxListed    = 100
+	// maxSpareLogins limits the concurrent logins to a candidate, which must keep up with the primary meanwhile.
+	maxSpareLogins = 4
+	// maxSpareAge ends the spare backends if the proxy never learns the outcome of their switchover.
+	maxSpareAge = 10 * time.Minute
 )
 
 // HoldAction is what a HoldRequest asks for.
@@ -29,11 +35,12 @@ type HoldAction string
 
 // These are the actions.
 const (
-	CountBusy HoldAction = "count_busy" // Count the sessions that have been busy for longer than transactionWait.
-	Park      HoldAction = "park"       // Park as many sessions as possible, and count the busy ones.
-	Release   HoldAction = "release"
-	Inspect   HoldAction = "inspect"    // List the sessions that could not move.
-	ListEnded HoldAction = "list_ended" // List the sessions that an operation has ended, and count those still moving.
+	OpenSpares HoldAction = "open_spares" // Log the sessions in to the candidate, while they continue.
+	CountBusy  HoldAction = "count_busy"  // Count the sessions that have been busy for longer than transactionWait.
+	Park       HoldAction = "park"        // Park as many sessions as possible, and count the busy ones.
+	Release    HoldAction = "release"
+	Inspect    HoldAction = "inspect"    // List the sessions that could not move.
+	ListEnded  HoldAction = "list_ended" // List the sessions that an operation has ended.
 )
 
 // HoldRequest concerns the sessions of one group's primary. A hold ends by itself when its operation is rolled back.
@@ -42,11 +49,15 @@ type HoldRequest struct {
 	Group     fsm.GroupID   `json:"group"`
 	Operation string        `json:"operation,omitempty"` // the ID of the switchover or restart
 	Limit     time.Duration `json:"limit,omitempty"`     // the longest duration of the hold
+	// Candidate is the node that a switchover will promote. The proxy's own agent looks up CandidateAddr.
+	Candidate     fsm.NodeID `json:"candidate,omitempty"`
+	CandidateAddr string     `json:"candidate_addr,omitempty"`
 }
 
 // HoldResult is the answer to a HoldRequest.
 type HoldResult struct {
-	Busy      int                `json:"busy"` // sessions that cannot be parked yet; for ListEnded, still moving
+	Busy      int                `json:"busy"`             // sessions that cannot be parked yet
+	Moving    int                `json:"moving,omitempty"` // sessions whose outcome ListEnded does not know yet
 	Unmovable []UnmovableSession `json:"unmovable,omitempty"`
 	Unlisted  int                `json:"unlisted,omitempty"` // further unmovable sessions, also those that pass through
 }
@@ -54,7 +65,8 @@ type HoldResult struct {
 // Add merges another result into r.
 func (r *HoldResult) Add(other HoldResult) {
 	listed := min(len(other.Unmovable), maxListed-len(r.Unmovable))
-	r.Busy, r.Unlisted = r.Busy+other.Busy, r.Unlisted+other.Unlisted+len(other.Unmovable)-listed
+	r.Busy, r.Moving = r.Busy+other.Busy, r.Moving+other.Moving
+	r.Unlisted += other.Unlisted + len(other.Unmovable) - listed
 	r.Unmovable = append(r.Unmovable, other.Unmovable[:listed]...)
 }
 
@@ -223,6 +235,9 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	}
 	isOwn := func(h hold) bool { return h.Operation == r.Operation }
 	switch r.Action {
+	case OpenSpares:
+		l.openSpares(ctx, t, r.CandidateAddr)
+		return result, nil
 	case CountBusy:
 		return HoldResult{Busy: l.holds.countLongBusy(t.key())}, nil
 	case Release:
@@ -253,6 +268,28 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	}
 }
 
+// openSpares gives the sessions of a primary a spare backend on the candidate, until ctx ends. The spare backends that
+// are left at the end of the switchover are closed.
+func (l *listener) openSpares(ctx context.Context, primary Target, candidateAddr string) {
+	sessions := l.holds.listSessions(primary.key())
+	var logins errgroup.Group
+	logins.SetLimit(maxSpareLogins)
+	for _, c := range sessions {
+		logins.Go(func() error { c.session.OpenSpare(ctx, c, candidateAddr); return nil })
+	}
+	_ = logins.Wait()
+	go func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxSpareAge)
+		defer cancel()
+		_, _ = l.balancer.awaitTarget(ctx, func(t Target) bool {
+			return t.Group == primary.Group && t.Operation != primary.Operation
+		})
+		for _, c := range sessions {
+			c.session.CloseSpare()
+		}
+	}()
+}
+
 // resetOutcome begins the record of a primary's operation with the number of sessions that pass through.
 func (all *holds) resetOutcome(t Target, passThroughCount int) {
 	all.mu.Lock()
@@ -274,15 +311,15 @@ func (all *holds) awaitOutcome(ctx context.Context, r HoldRequest) (HoldResult, 
 		all.mu.Lock()
 		o := all.outcomes[r.Group]
 		for c, at := range all.sessions {
-			if at == o.formerPrimary || c.session.Status().Phase == session.Moving {
-				o.ended.Busy++
+			if at == o.formerPrimary || c.session.Status().MovingFor == r.Operation {
+				o.ended.Moving++
 			}
 		}
 		all.mu.Unlock()
 		if o.operation != r.Operation {
 			return HoldResult{}, errors.New("the proxy has no record of this operation")
 		}
-		if o.ended.Busy == 0 || !poll.Sleep(ctx, poll.Interval) {
+		if o.ended.Moving == 0 || !poll.Sleep(ctx, poll.Interval) {
 			return o.ended, nil
 		}
 	}

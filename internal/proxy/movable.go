@@ -207,8 +207,8 @@ func relayUnmovable(ctx context.Context, client, server net.Conn) error {
 	return err
 }
 
-func (c *movableConn) describe(pid uint32, reason string) UnmovableSession {
-	return UnmovableSession{c.clientAddr.String(), c.startup.user, c.startup.database, pid, reason}
+func (c *movableConn) describe(pid uint32, reason session.Obstacle) UnmovableSession {
+	return UnmovableSession{c.clientAddr.String(), c.startup.user, c.startup.database, pid, string(reason)}
 }
 
 // IsStopping implements session.Route.
@@ -219,37 +219,37 @@ func (c *movableConn) IsStopping(ctx context.Context) bool {
 }
 
 // AwaitSuccessor implements session.Route.
-func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) error {
+func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) (session.Server, error) {
 	old := c.assigned
 	t, err := c.l.balancer.awaitTarget(ctx, func(t Target) bool {
 		return t.Group == old.Group && old.Epoch.Less(t.Epoch) && !t.Draining && !t.IsOpening
 	})
 	if err != nil {
-		return errors.New("there was no new primary in time")
+		return session.Server{}, errors.New("there was no new primary in time")
 	}
 	if t.PromotedBy != operation {
-		return errors.New("the switchover or restart has turned into a failover")
+		return session.Server{}, errors.New("the switchover or restart has turned into a failover")
 	}
 	next, _ := c.l.balancer.assignExcept(c.ctx, func(other Target) bool { return other.key() != t.key() })
 	if next == nil {
-		return errRoleLost
+		return session.Server{}, errRoleLost
 	}
 	old.release()
 	c.assigned = next
 	c.l.holds.register(c, next.key())
-	return nil
+	return session.Server{Address: next.Addr, Lifetime: next.ctx}, nil
 }
 
 // LogIn implements session.Route.
-func (c *movableConn) LogIn(ctx context.Context) (session.Server, error) {
-	server, err := c.startLogin(ctx, c.assigned.Addr)
+func (c *movableConn) LogIn(ctx context.Context, address string) (net.Conn, error) {
+	server, err := c.startLogin(ctx, address)
 	if err != nil {
-		return session.Server{}, err
+		return nil, err
 	}
 	if err = cmp.Or(c.credential.Repeat(server), server.SetDeadline(time.Time{})); err != nil {
 		_ = server.Close()
 	}
-	return session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}, err
+	return server, err
 }
 
 // Cancel cancels the query of the movable session whose client has this process ID and secret key. It reports whether

@@ -22,7 +22,24 @@ ALTER TABLE documents ENABLE ROW LEVEL SECURITY;
 CREATE POLICY own ON documents USING (tenant = current_setting('app.tenant', true));
 CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql AS $$SELECT set_config('app.tenant', t, false)$$;
 CREATE FUNCTION take_lock() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(7)';
-CREATE TABLE log (id int GENERATED ALWAYS AS IDENTITY, note text); GRANT ALL ON log_id_seq TO app;`
+CREATE TABLE log (id int GENERATED ALWAYS AS IDENTITY, note text); GRANT ALL ON log_id_seq TO app;
+CREATE EXTENSION dblink; CREATE EXTENSION pgcrypto; CREATE EXTENSION moddatetime;
+CREATE FUNCTION run(q text) RETURNS int LANGUAGE plpgsql AS 'BEGIN EXECUTE q; RETURN 1; END -- €';
+CREATE FUNCTION wrapper() RETURNS int LANGUAGE sql AS $$SELECT run('SELECT')$$;
+CREATE FUNCTION with_default(n int = wrapper()) RETURNS int RETURN n;
+CREATE FUNCTION reviewed() RETURNS int RETURN run('SELECT');
+COMMENT ON FUNCTION reviewed IS 'Returns 1. matriarch: no session state';
+CREATE VIEW inner_view AS SELECT wrapper(); CREATE VIEW outer_view AS TABLE inner_view;
+CREATE VIEW seeded AS SELECT setseed(0)::text;
+CREATE DOMAIN checked AS int CHECK (VALUE = wrapper()); CREATE TABLE with_domain (n checked);
+CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EXECUTE TG_ARGV[0]; RETURN NULL; END';
+CREATE TABLE customers (id int PRIMARY KEY, at timestamp); CREATE TABLE products (LIKE customers INCLUDING ALL);
+CREATE TRIGGER t BEFORE UPDATE ON products FOR EACH ROW EXECUTE FUNCTION moddatetime(at);
+CREATE TABLE orders (c int REFERENCES customers ON DELETE CASCADE, p int REFERENCES products) PARTITION BY LIST (c);
+CREATE TABLE other_orders PARTITION OF orders DEFAULT;
+CREATE TRIGGER t AFTER INSERT OR DELETE ON other_orders FOR EACH ROW EXECUTE FUNCTION audit('SELECT');`
+
+const mayHaveUsed = notMoved + "it may have used "
 
 // stateCases has the statements that give a session its state, separated by " | ", and a query for after the move.
 var stateCases = []struct{ options, before, after, want string }{
@@ -42,7 +59,7 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"", "SET app.tenant = b", "SELECT count(*) FROM documents", "2"},
 	{"", "SELECT enter('a')", "SELECT count(*) FROM documents", "1"},
 	{"", "SELECT '" + strings.Repeat("x", 600<<10) + "'; SET my.late = 1", "SHOW my.late", "1"},
-	{"", "SELECT set_config('my.' || 'x', '1', false)", "SHOW my.x", notMoved + "it may have set a parameter"},
+	{"", "SELECT set_config('my.' || 'x', '1', false)", "SHOW my.x", notMoved + "it may set a parameter"},
 	{"", "PREPARE p(int) AS SELECT $1 + 1", "EXECUTE p(1)", "2"},
 	{"", "PREPARE p AS SELECT 1; INSERT INTO log (note) VALUES ('once')", "EXECUTE p", notMoved + "it sent a PREPARE"},
 	{"", "CREATE TEMP TABLE t ()", "TABLE t", notMoved + "it has temporary objects"},
@@ -55,8 +72,28 @@ var stateCases = []struct{ options, before, after, want string }{
 		"UNLISTEN n | DECLARE c CURSOR WITH HOLD FOR SELECT 1 | CLOSE c", "SELECT 1", "1"},
 	{"options=-cplpgsql.print_strict_params=true", "DO 'BEGIN END'", "SHOW plpgsql.print_strict_params", "on"},
 	{"", "SET search_path = information_schema | PREPARE p AS TABLE tables | RESET search_path", "", notMoved},
+	{"", "SELECT setseed(0)", "", notMoved + "it calls setseed"},
+	{"user=postgres", "LOAD 'auto_explain'", "", notMoved + "it uses LOAD"},
+	{
+		"user=postgres", "SELECT pg_create_physical_replication_slot('s', false, true)", "",
+		notMoved + "it has a temporary replication slot",
+	},
+	{"", "SELECT dblink_get_connections()", "", mayHaveUsed + `function "dblink_get_connections"`},
+	{"", "SELECT run('SE' || 'T my.x = 1')", "", mayHaveUsed + `function "run", which runs dynamic SQL`},
+	{"", "SELECT with_default()", "", mayHaveUsed + `function "run"`},
+	{"", "TABLE outer_view", "", mayHaveUsed + `function "run"`},
+	{"", "INSERT INTO with_domain VALUES (1)", "", mayHaveUsed + `function "run"`},
+	{"", "TABLE seeded", "", mayHaveUsed + `relation "seeded", which calls setseed`},
+	{"", "INSERT INTO orders DEFAULT VALUES", "", mayHaveUsed + `function "audit"`},
+	{"", "DELETE FROM customers", "", mayHaveUsed + `function "audit"`},
+	{"", "UPDATE products SET id = 1 | SELECT reviewed(), gen_salt('bf'), 'run(q)'", "SELECT 1", "1"},
+	{"", "DO $$BEGIN EXECUTE format('SET my.x = %L', 1); END$$", "SHOW my.x", "1"},
+	{"", `SET standard_conforming_strings = off | SELECT '\''; SET my.x = '\''`, "", notMoved + "it uses SQL"},
 	// The following sessions must not keep the others from moving.
 	{"", "CREATE FUNCTION pg_temp.f(x text) RETURNS text RETURN set_config(x, x, false)", "", notMoved},
+	{"", "CREATE DOMAIN pg_temp.d text CHECK (set_config(VALUE, '', false) = '')", "", notMoved},
+	{"", "CREATE OPERATOR pg_temp.! (FUNCTION = run, RIGHTARG = text)", "", notMoved},
+	{"", "CREATE TEMP VIEW documents AS SELECT wrapper()", "", notMoved},
 	{"", "CREATE TEMP VIEW v AS SELECT current_setting('a.b') | BEGIN | DROP VIEW v", "", notMoved},
 	{"", "PREPARE p AS SELECT '" + strings.Repeat("x", 9<<20) + "'", "", notMoved + "its state exceeds"},
 	{"", "INSERT INTO log DEFAULT VALUES", "SELECT lastval()", "SQLSTATE 55000"},
@@ -363,4 +400,31 @@ func TestDryRunIsNotStalledByLocksOrSilentClients(t *testing.T) {
 		t.Errorf("got %+v", result)
 	}
 	l.expect("the session", l.query(conn, "SELECT 1"), "1")
+}
+
+func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
+	l := startMoveLab(t, `CREATE FUNCTION on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN SET seed = 0; END';
+		CREATE EVENT TRIGGER t ON ddl_command_end EXECUTE FUNCTION on_ddl(); CREATE EXTENSION dblink`)
+	l.connect("", "SELECT 1")
+	l.connect("", "SELECT 1 AS n INTO numbers")
+	for _, step := range [][2]string{
+		{"SELECT", "1"},
+		{"CREATE OPERATOR ! (FUNCTION = dblink_connect, RIGHTARG = text)", "2"},
+		{"COMMENT ON EXTENSION dblink IS 'matriarch: no session state'", "1"},
+		{"CREATE DOMAIN d text CHECK (set_config(VALUE, '', false) = '')", "2"},
+	} {
+		l.runAsSuperuser(step[0] + "; SELECT 1")
+		l.expect("unmovable sessions after "+step[0], fmt.Sprint(len(l.hold(Inspect).Unmovable)), step[1])
+	}
+}
+
+func TestSkippedCloseHidesNoParameter(t *testing.T) {
+	l := startMoveLab(t, "")
+	conn := l.connect("")
+	exchange[*pgproto3.ReadyForQuery](l, conn, &pgproto3.Parse{Name: "s", Query: "SELECT set_config($1, '1', false)"},
+		&pgproto3.Execute{Portal: "missing"}, &pgproto3.Close{ObjectType: 'S', Name: "s"}, &pgproto3.Sync{})
+	l.must(conn.ExecPrepared(t.Context(), "s", [][]byte{[]byte("my.x")}, nil, nil).Read().Err)
+	l.park()
+	l.switchOver()
+	l.expect("the parameter", l.query(conn, "SHOW my.x"), notMoved+"it may set a parameter")
 }

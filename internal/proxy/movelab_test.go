@@ -40,17 +40,20 @@ hostnossl all encrypted all reject
 host all trusted all trust
 host all legacy all password
 host all all all scram-sha-256
+host replication all all trust
 `
 
+var labLogin = pgserver.Login{User: "postgres", Password: "secret"}
+
 // startMoveLab runs setup as the superuser. Every role has the password "secret".
-func startMoveLab(t *testing.T, setup string) *moveLab {
+func startMoveLab(t *testing.T, setup string, standbyIPs ...string) *moveLab {
 	t.Parallel()
-	s := pgserver.New(t, pgserver.Login{User: "postgres", Password: "secret"})
+	s := pgserver.New(t, labLogin)
 	l := &moveLab{source: newSource(), t: t, server: s}
 	s.Copy(func(*pgserver.Server) {})
 	ca, err := pki.NewCA("test", time.Now())
 	l.must(err)
-	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "a", Hosts: []string{s.IP}}, time.Now())
+	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "a", Hosts: append(standbyIPs, s.IP)}, time.Now())
 	l.must(err)
 	certificates, err := CertificateFiles{string(cert), string(key), string(ca.CertPEM())}.Parse()
 	l.must(err)
@@ -174,19 +177,31 @@ func (l *moveLab) hold(action HoldAction) HoldResult {
 	return result
 }
 
-// park begins an operation, and holds the sessions.
-func (l *moveLab) park() HoldResult {
+func (l *moveLab) beginOperation() {
 	l.target.Operation = "after " + l.target.Epoch.String()
 	l.set(Primary, l.target)
+}
+
+// park begins an operation, and holds the sessions.
+func (l *moveLab) park() HoldResult {
+	l.beginOperation()
 	return l.hold(Park)
 }
 
 // restart restarts the server, and leaves it unlisted.
 func (l *moveLab) restart(signal syscall.Signal) {
+	l.stop(signal)
+	l.server.Start()
+	l.completeOperation()
+}
+
+func (l *moveLab) stop(signal syscall.Signal) {
 	l.isStopping.Store(true)
 	l.server.Stop(signal)
 	l.set(Primary)
-	l.server.Start()
+}
+
+func (l *moveLab) completeOperation() {
 	l.isStopping.Store(false)
 	l.target.Epoch.N++
 	l.target.PromotedBy, l.target.Operation = l.target.Operation, ""

@@ -62,8 +62,8 @@ func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op 
 		_ = p.f.Print(worded, func(w tty.Stream) {
 			fmt.Fprintln(w, view.EndingText(op.Ending)+describeUnmovableSessions("Ended", proxies))
 			for _, r := range proxies {
-				if r.Busy > 0 {
-					fmt.Fprintf(w, "Still moving: %d through %s\n", r.Busy, r.Node)
+				if r.Moving > 0 {
+					fmt.Fprintf(w, "Still moving: %d through %s\n", r.Moving, r.Node)
 				}
 			}
 		})

@@ -69,7 +69,14 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
 	if p == nil {
 		p = &Proxy{Supervisor: &daemon.Supervisor{}}
 	}
-	peer.HoldSessions.Handle(e.Router, p.Hold)
+	peer.HoldSessions.Handle(e.Router, func(ctx context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
+		s := e.State()
+		if r.Action == proxy.OpenSpares && (r.Operation == "" || !s.IsMember(r.Candidate, r.Group)) {
+			return proxy.HoldResult{}, errors.New("the node is not the candidate of a switchover in that group")
+		}
+		r.CandidateAddr = s.Nodes[r.Candidate].Postgres
+		return p.Hold(ctx, r)
+	})
 	peer.CancelQuery.Handle(e.Router, p.Cancel)
 	admin.ListUnmovable.Handle(e.Router, func(ctx context.Context, q admin.SessionQuery) (proxy.HoldResult, error) {
 		if q.Operation != "" {

@@ -108,7 +108,6 @@ func (r parkRecord) sumUnanswered(asked []*process, hasAnswered []bool) (sum pro
 			sum.Add(r.results[i])
 		}
 	}
-	sum.Busy = 0
 	return sum
 }
 

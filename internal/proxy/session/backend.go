@@ -21,12 +21,12 @@ const (
 	ownStatement = "matriarch proxy"
 )
 
-// obstacle is a reason why a session cannot move. After any other error, the session cannot even continue.
-type obstacle string
+// Obstacle is a reason why a session cannot move. After any other error, the session cannot even continue.
+type Obstacle string
 
-func (o obstacle) Error() string { return string(o) }
+func (o Obstacle) Error() string { return string(o) }
 
-var errStateTooLarge error = obstacle(fmt.Sprintf("its state exceeds %d MB", maxStateSize>>20))
+var errStateTooLarge error = Obstacle(fmt.Sprintf("its state exceeds %d MB", maxStateSize>>20))
 
 // backend sends the proxy's own requests to an idle backend.
 type backend struct {
@@ -34,6 +34,8 @@ type backend struct {
 	out io.Writer
 	// onAsync receives the ParameterStatus, BackendKeyData and NotificationResponse messages.
 	onAsync func(wire.Message) error
+	// onRow, if set, receives each row instead of the response. Only one row at a time counts toward maxStateSize.
+	onRow func([]string)
 }
 
 // request is a series of messages that ends with a Sync.
@@ -162,7 +164,12 @@ func (b backend) readResponse(r *response, budget *int) error {
 			for i := range min(rowWidth, len(row.Values)) {
 				values[i] = string(row.Values[i])
 			}
-			r.rows = append(r.rows, values)
+			if b.onRow == nil {
+				r.rows = append(r.rows, values)
+			} else {
+				b.onRow(values)
+				*budget += len(m)
+			}
 		}
 		if err != nil {
 			return err
@@ -175,11 +182,11 @@ const rowWidth = 3
 
 // newObstacle describes a failed request only by its SQLSTATE, because operators see the obstacle and the server's
 // message may contain data.
-func newObstacle(activity string, failure *pgconn.PgError) obstacle {
+func newObstacle(activity string, failure *pgconn.PgError) Obstacle {
 	if failure.Code == stateLockNotAvailable {
 		return LockObstacle
 	}
-	return obstacle(activity + " failed with SQLSTATE " + failure.Code)
+	return Obstacle(activity + " failed with SQLSTATE " + failure.Code)
 }
 
 // query runs one request. If the server rejects the request, the error is an obstacle.

@@ -3,7 +3,8 @@
 //
 // A session is idle when the server has answered every request and no transaction is open. A Hold parks an idle
 // session: the client's next message waits, and the proxy reads the session's state from the backend. If the backend
-// then shuts down, the proxy logs in to the next primary, restores the state, and reads it again to compare.
+// then shuts down, the proxy logs in to the next primary, restores the state, and reads it again to compare. In a
+// switchover, that login usually takes place beforehand: see Session.OpenSpare.
 //
 // Invariants:
 //   - A client's message is sent to at most one server. Only the definitions of prepared statements are repeated.

@@ -101,35 +101,41 @@ func (s *Session) examineAndForward(from *bufio.Reader, size int) error {
 		if err != nil {
 			return err
 		}
-		s.recordRequest(m, true)
+		s.recordRequest(m, nil)
 		return copyBytes(s.toServer, from, size)
 	}
-	window := make(wire.Message, min(size, maxExaminedSize))
-	if _, err := io.ReadFull(from, window); err != nil {
+	head := make(wire.Message, min(size, maxExaminedSize))
+	if _, err := io.ReadFull(from, head); err != nil {
 		return err
 	}
-	s.recordRequest(window, len(window) == size)
-	for part, isSQL := window, window.Type() == 'Q' || window.Type() == 'P'; ; {
-		_, err := s.toServer.Write(part)
-		if size -= len(part); err != nil || size == 0 {
-			return err
-		}
-		copy(window, window[len(window)-maxCallLength:]) // The overlap contains a name that the window has cut.
-		window = window[:min(len(window), maxCallLength+size)]
-		part = window[maxCallLength:]
-		if _, err := io.ReadFull(from, part); err != nil {
-			return err
-		}
-		if isSQL {
-			s.observed.names.scanUnbound(window)
-		}
+	if size -= len(head); size == 0 {
+		s.recordRequest(head, nil)
+		_, err := s.toServer.Write(head)
+		return err
 	}
+	_, err := s.toServer.Write(head)
+	// The last byte is withheld, so that the server cannot answer before the message is recorded.
+	s.recordRequest(head, func() (part []byte) {
+		if err == nil {
+			part, err = from.Peek(min(size-1, max(1, from.Buffered())))
+		}
+		if size -= len(part); err == nil {
+			err = copyBytes(s.toServer, from, len(part))
+		}
+		return part
+	})
+	if err != nil {
+		return err
+	}
+	return copyBytes(s.toServer, from, size)
 }
 
-func (s *Session) recordRequest(m wire.Message, isWhole bool) {
-	if s.observed.record(m, isWhole) {
+func (s *Session) recordRequest(m wire.Message, readMore func() []byte) {
+	if changes := s.observed.record(m, readMore); changes != (statementChanges{}) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.progress.isUnnamedNew = true
+		pending := &s.progress.pending
+		pending.replacesUnnamed = pending.replacesUnnamed || changes.replacesUnnamed
+		pending.dropsNamePositions = pending.dropsNamePositions || changes.dropsNamePositions
 	}
 }

@@ -21,15 +21,13 @@ const (
 	// probeSlots limits the concurrent probes. Hundreds of running backends would starve the primary's agent.
 	probeSlots  = 16
 	maxSlotTime = time.Second
-	// moveTimeout limits the login and the restore of one session.
-	moveTimeout = 20 * time.Second
 )
 
 // These obstacles apply to a session that a hold has not parked.
 const (
-	BusyObstacle      = "it is in a transaction or a query"
-	LockObstacle      = "another session has locked an object that it uses"
-	SlowProbeObstacle = "its state could not be read in time"
+	BusyObstacle      Obstacle = "it is in a transaction or a query"
+	LockObstacle      Obstacle = "another session has locked an object that it uses"
+	SlowProbeObstacle Obstacle = "its state could not be read in time"
 )
 
 // Phase says what a hold is doing with a session.
@@ -50,7 +48,7 @@ type Hold struct {
 	// Context ends when the sessions are released.
 	Context context.Context
 
-	databaseNames                       sync.Map // maps a user and a database to their *sharedNames
+	catalogs                            sync.Map // maps a user and a database to their *sharedCatalog
 	probeSlots, idleSlots, waitingSlots chan struct{}
 }
 
@@ -62,21 +60,14 @@ func NewHold(ctx context.Context, operation string) *Hold {
 	}
 }
 
-// sharedNames is the result of readDatabaseNames, which only the first session has to run.
-type sharedNames struct {
-	sync.Mutex
-	names  parameterNames
-	err    error
-	isRead bool
-}
-
 // Status is a snapshot of a session during a hold.
 type Status struct {
 	Phase           Phase
 	IsHeld          bool          // A hold applies, and has found no obstacle.
 	BusyFor         time.Duration // 0 if the session is idle
-	Obstacle        string
-	HasFailedToMove bool // A switchover or restart has ended the session, because of Obstacle.
+	Obstacle        Obstacle
+	MovingFor       string // in the phase Moving, the ID of the switchover or restart
+	HasFailedToMove bool   // A switchover or restart has ended the session, because of Obstacle.
 	IsLoggingIn     bool
 	IsClientWaiting bool   // The hold delays a message of the client.
 	PID             uint32 // of the current backend
@@ -89,6 +80,9 @@ func (s *Session) Status() Status {
 	status := Status{Phase: s.phase, IsHeld: s.hold != nil, IsClientWaiting: s.hasDelayedMessage}
 	if s.phase == Parked && s.parkedBy != s.hold { // The session is about to leave an earlier hold.
 		status.Phase = Probing
+	}
+	if s.phase == Moving {
+		status.MovingFor = s.parkedBy.Operation
 	}
 	status.IsLoggingIn, status.HasFailedToMove = s.server.Conn == nil, s.moveFailure != ""
 	status.Obstacle = cmp.Or(s.moveFailure, s.obstacle)
@@ -131,7 +125,7 @@ func (s *Session) tryPark() *Hold {
 // parkUntilReleasedOrMoved returns when the session can continue, with the same server or with the next one.
 func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route Route) error {
 	saved, err := s.probe(h)
-	reason, hasObstacle := errors.AsType[obstacle](err)
+	reason, hasObstacle := errors.AsType[Obstacle](err)
 	if err == nil && h.Operation != "" {
 		s.update(func() { s.phase = Parked })
 		if err = s.awaitRelease(h); err != nil && mayBeShutdown(err) && route.IsStopping(ctx) {
@@ -144,7 +138,7 @@ func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route R
 	s.update(func() {
 		s.phase = Running
 		if s.hold == h {
-			s.hold, s.obstacle = nil, string(reason)
+			s.hold, s.obstacle = nil, reason
 			s.isHeld.Store(false)
 		}
 	})
@@ -158,7 +152,7 @@ func mayBeShutdown(err error) bool {
 }
 
 func (s *Session) probe(h *Hold) (saved state, err error) {
-	b := backend{s.fromServer, s.server, func(m wire.Message) error { _, err := s.toClient.Write(m); return err }}
+	b := backend{in: s.fromServer, out: s.server, onAsync: s.forwardAsync}
 	if err := s.toClient.Flush(); err != nil { // A client that does not read must not keep a slot.
 		return saved, err
 	}
@@ -166,28 +160,17 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	case h.probeSlots <- struct{}{}:
 		defer newSlotReleaser(h.probeSlots)()
 	case <-h.Context.Done():
-		return saved, obstacle(SlowProbeObstacle)
+		return saved, SlowProbeObstacle
 	}
 	if err := b.checkNoPendingResponse(); err != nil {
 		return saved, err
 	}
-	entry, _ := h.databaseNames.LoadOrStore([2]string{s.user, s.database}, &sharedNames{})
-	names, err := entry.(*sharedNames).read(b)
+	entry, _ := h.catalogs.LoadOrStore([2]string{s.user, s.database}, &sharedCatalog{})
+	catalog, err := entry.(*sharedCatalog).read(b)
 	if err != nil {
 		return saved, err
 	}
-	return readState(b, &s.observed, names, s.progress.mayHaveSkippedParse)
-}
-
-func (n *sharedNames) read(b backend) (parameterNames, error) {
-	n.Lock()
-	defer n.Unlock()
-	if !n.isRead {
-		n.names, n.err = readDatabaseNames(b)
-		_, isObstacle := errors.AsType[obstacle](n.err)
-		n.isRead = n.err == nil || isObstacle
-	}
-	return n.names, n.err
+	return readState(b, &s.observed, catalog, s.progress.maybeSkipped)
 }
 
 // newSlotReleaser returns the function that frees a slot. After maxSlotTime the slot is freed anyway, so that a slow
@@ -213,64 +196,20 @@ func (s *Session) awaitRelease(h *Hold) error {
 		if m.Type() == 'E' {
 			return m.AsError()
 		}
-		if _, err := s.toClient.Write(m); err != nil {
+		if err := s.forwardAsync(m); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// move continues the session on the primary that results from the hold's operation.
-func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) error {
-	s.update(func() { s.phase = Moving })
-	waitCtx, stopWaiting := context.WithCancel(ctx)
-	defer stopWaiting()
-	defer context.AfterFunc(h.Context, stopWaiting)()
-	if err := route.AwaitSuccessor(waitCtx, h.Operation); err != nil {
-		return err
+// forwardAsync forwards a message that the server sends of its own accord while the session is parked.
+func (s *Session) forwardAsync(m wire.Message) error {
+	err := s.recordResponse(m)
+	if err == nil {
+		_, err = s.toClient.Write(m)
 	}
-	slots := h.idleSlots
-	select {
-	case slots <- struct{}{}:
-	case <-s.clientIsWaiting:
-		slots = h.waitingSlots
-		slots <- struct{}{}
-	}
-	defer newSlotReleaser(slots)()
-	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
-	defer cancel()
-	next, err := route.LogIn(ctx)
-	if err != nil {
-		return err
-	}
-	defer context.AfterFunc(ctx, func() { _ = next.Close() })()
-	s.useServer(next)
-	return s.restore(saved)
-}
-
-// restore completes the login on the new server, restores the state, and sends the client the reported parameters.
-func (s *Session) restore(saved state) error {
-	reported := map[string]wire.Message{}
-	b := backend{s.fromServer, s.server, func(m wire.Message) error {
-		if name, _ := cutString(m.Body()); m.Type() == 'S' {
-			reported[string(name)] = m
-		} else if m.Type() == 'K' {
-			s.update(func() { s.backendCancelKey = m.Body() })
-		}
-		return nil
-	}}
-	if err := b.readResponse(&response{}, new(int)); err != nil {
-		return err
-	}
-	if err := saved.restore(b); err != nil {
-		return err
-	}
-	for _, m := range reported {
-		if _, err := s.toClient.Write(m); err != nil {
-			return err
-		}
-	}
-	return nil
+	return err
 }
 
 // HasCancelKey reports whether the client got this process ID and secret key at its login.

@@ -13,12 +13,11 @@ type progress struct {
 	lastWasExecute    bool
 	syncsAfterExecute int
 
-	unconfirmedParses int
-	// isUnnamedNew means that the unnamed statement was replaced since the server last answered everything.
-	isUnnamedNew bool
-	// mayHaveSkippedParse means that the server may have skipped the last Parse of the unnamed statement after an
-	// error.
-	mayHaveSkippedParse bool
+	unconfirmed int // Parse and Close messages without a ParseComplete or CloseComplete
+	// pending has the changes since the server last answered everything.
+	pending statementChanges
+	// maybeSkipped has the changes that the server may have skipped after an error.
+	maybeSkipped statementChanges
 }
 
 func (p *progress) isIdle() bool { return p.unanswered == 0 && !p.isInBatch && !p.isInTransaction }
@@ -41,8 +40,8 @@ func (p *progress) onClientMessage(messageType byte) {
 		p.unanswered, p.isInBatch, p.syncsAfterExecute = p.unanswered+1, false, p.syncsAfterExecute+1
 	case 'E': // Execute
 		p.isInBatch, p.lastWasExecute, p.syncsAfterExecute = true, true, 0
-	case 'P': // Parse
-		p.isInBatch, p.unconfirmedParses = true, p.unconfirmedParses+1
+	case 'P', 'C': // Parse, Close
+		p.isInBatch, p.unconfirmed = true, p.unconfirmed+1
 	case 'c', 'f': // CopyDone, CopyFail
 		if p.isCopyingIn && p.lastWasExecute {
 			p.unanswered, p.isInBatch = max(0, p.unanswered-p.syncsAfterExecute), true
@@ -57,9 +56,12 @@ func (p *progress) onClientMessage(messageType byte) {
 func (p *progress) onReadyForQuery(status byte) {
 	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
 	if p.unanswered == 0 && !p.isInBatch {
-		if p.isUnnamedNew {
-			p.mayHaveSkippedParse = p.unconfirmedParses != 0
+		if p.pending.replacesUnnamed {
+			p.maybeSkipped.replacesUnnamed = p.unconfirmed != 0
 		}
-		p.unconfirmedParses, p.isUnnamedNew = 0, false
+		if p.pending.dropsNamePositions && p.unconfirmed != 0 {
+			p.maybeSkipped.dropsNamePositions = true
+		}
+		p.unconfirmed, p.pending = 0, statementChanges{}
 	}
 }

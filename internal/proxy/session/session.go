@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
 
 	"matriarch/internal/poll"
 	"matriarch/internal/proxy/wire"
@@ -43,10 +44,11 @@ type Server struct {
 type Route interface {
 	// IsStopping reports whether the current server has been ordered to stop.
 	IsStopping(ctx context.Context) bool
-	// AwaitSuccessor waits for the primary that results from the given switchover or restart.
-	AwaitSuccessor(ctx context.Context, operation string) error
-	// LogIn repeats the client's login on that primary.
-	LogIn(ctx context.Context) (Server, error)
+	// AwaitSuccessor waits for the primary that results from the given switchover or restart. The result has no
+	// connection yet.
+	AwaitSuccessor(ctx context.Context, operation string) (Server, error)
+	// LogIn repeats the client's login on a server, up to AuthenticationOk.
+	LogIn(ctx context.Context, address string) (net.Conn, error)
 }
 
 // Session is a client's session. One goroutine forwards the client's messages. The other forwards the server's, and
@@ -67,10 +69,12 @@ type Session struct {
 	clientIsWaiting   poll.Signal
 	isHeld            atomic.Bool // mirrors hold != nil, so that tryPark need not lock for each message
 	isWritingToClient atomic.Bool
+	spareLogin        sync.Mutex // held during OpenSpare, which uses the credentials of the Route
 
 	mu                                  sync.Mutex
 	changed                             *sync.Cond
 	server                              Server
+	spare                               *nextBackend // see OpenSpare
 	originalCancelKey, backendCancelKey []byte
 	progress                            progress
 	busySince                           time.Time
@@ -82,8 +86,8 @@ type Session struct {
 	assignedHold                        *Hold // the argument of SetHold
 	parkedBy                            *Hold
 	phase                               Phase
-	obstacle                            string // from the last hold
-	moveFailure                         string // why a switchover or restart has ended the session
+	obstacle                            Obstacle // from the last hold
+	moveFailure                         Obstacle // why a switchover or restart has ended the session
 	hasSentTerminate                    bool
 	hasEnded                            bool
 }
@@ -135,6 +139,7 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 		s.stopWatching()
 		_, _ = s.server.Close(), s.client.SetReadDeadline(time.Now())
 		forwarding.Wait()
+		s.CloseSpare()
 		if panicked != nil {
 			panic(panicked) // The listener logs this, and ends only this session.
 		}
@@ -239,7 +244,8 @@ func (s *Session) forwardResponse(header []byte) error {
 	if err != nil {
 		return err
 	}
-	if messageType == 'Z' || messageType == '1' || messageType == 'G' || messageType == 'K' || messageType == 'E' {
+	switch messageType {
+	case 'Z', '1', '3', 'G', 'K', 'S', 'E':
 		m, err := s.fromServer.Peek(min(size, bufferSize))
 		if err == nil {
 			err = s.recordResponse(m)
@@ -266,8 +272,13 @@ func (s *Session) recordResponse(m wire.Message) error {
 		if !s.progress.isInTransaction && !s.progress.isIdle() { // A pipeline makes progress.
 			s.busySince = time.Now()
 		}
-	case '1':
-		s.progress.unconfirmedParses--
+	case '1', '3': // ParseComplete, CloseComplete
+		s.progress.unconfirmed--
+	case 'S':
+		var p pgproto3.ParameterStatus
+		if p.Decode(m.Body()) == nil {
+			s.observed.recordParameterStatus(p)
+		}
 	case 'G':
 		s.progress.isCopyingIn = true
 	case 'K':
@@ -292,9 +303,9 @@ func (s *Session) recordMoveFailure(cause error) {
 	case s.phase == Running:
 		s.moveFailure = cmp.Or(s.obstacle, BusyObstacle)
 	case isFromServer:
-		s.moveFailure = newObstacle("moving it", failure).Error()
+		s.moveFailure = newObstacle("moving it", failure)
 	default:
-		s.moveFailure = cause.Error()
+		s.moveFailure = Obstacle(cause.Error())
 	}
 }
 
@@ -307,7 +318,7 @@ func (s *Session) sendFinalError(cause error) {
 	case s.phase != Running:
 		detail = fmt.Sprintf("The session could not move to the new primary: %v.", cause)
 	case s.isInSwitchover():
-		detail = "The session could not move to the new primary: " + cmp.Or(s.obstacle, BusyObstacle) + "."
+		detail = fmt.Sprintf("The session could not move to the new primary: %v.", cmp.Or(s.obstacle, BusyObstacle))
 	case s.server.Lifetime.Err() != nil && s.progress.unanswered == 0:
 		detail = "The server is no longer the primary, or the proxy is shutting down."
 	}

@@ -11,12 +11,14 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"matriarch/internal/proxy/sqlscan"
 )
 
 // qualify makes SQL independent of the session's search_path. It expands "@" to the schema pg_catalog, and "[=]" to
 // that schema's operator.
-var qualify = strings.NewReplacer("@", "pg_catalog.", "[=]", "OPERATOR(pg_catalog.=)", "[>]", "OPERATOR(pg_catalog.>)",
-	"[~*]", "OPERATOR(pg_catalog.~*)").Replace
+var qualify = strings.NewReplacer("@", "pg_catalog.", "[=]", "OPERATOR(pg_catalog.=)",
+	"[>]", "OPERATOR(pg_catalog.>)").Replace
 
 // settingsSQL returns rows of a kind, a name and a value. Its argument lists the names that pg_settings may hide.
 var settingsSQL = qualify(`WITH listed AS (SELECT name, setting, source FROM @pg_settings)
@@ -32,34 +34,12 @@ UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, state
 UNION ALL SELECT 'obstacle', 'it has temporary objects', '' WHERE @pg_my_temp_schema() [>] 0 AND EXISTS (
 	SELECT FROM @pg_depend WHERE refclassid [=] '@pg_namespace'::@regclass AND refobjid [=] @pg_my_temp_schema())
 UNION ALL SELECT 'temporary schema', '', '' WHERE @pg_my_temp_schema() [>] 0
-UNION ALL SELECT 'obstacle', 'the extension set_user may have changed its privileges', ''
-	FROM @pg_extension WHERE extname [=] 'set_user'
+UNION ALL SELECT 'obstacle', 'it has a temporary replication slot', ''
+	FROM @pg_get_replication_slots() WHERE active_pid [=] @pg_backend_pid()
 UNION ALL SELECT 'obstacle', 'it holds an advisory lock', ''
 	WHERE EXISTS (SELECT FROM @pg_lock_status() WHERE locktype [=] 'advisory' AND pid [=] @pg_backend_pid())
 UNION ALL SELECT 'obstacle', 'it has a cursor WITH HOLD', '' WHERE EXISTS (SELECT FROM @pg_cursor() WHERE is_holdable)
 UNION ALL SELECT 'obstacle', 'it uses LISTEN', '' WHERE EXISTS (SELECT FROM @pg_listening_channels())`)
-
-// callsSettingFunction tests a parse tree for the OIDs of current_setting and set_config.
-const callsSettingFunction = `::@text [~*] ':funcid (2077|2078|3294) '`
-
-// definitionsSQL returns the catalog, the OID and the text of the database's objects that may use a parameter. It omits
-// the objects of initdb, whose OIDs end at 16383, and temporary objects, which any role can create.
-var definitionsSQL = qualify(strings.NewReplacer("{callsSettingFunction}", callsSettingFunction,
-	"{isNotTemporary}", "[=] ANY (SELECT oid FROM @pg_class WHERE NOT relpersistence [=] 't')").Replace(`
-SELECT 'pg_proc', oid, coalesce(@pg_get_function_sqlbody(oid), prosrc) FROM @pg_proc WHERE oid [>] 16383
-	AND (prosrc [~*] 'set(_config|ting|[[:>:]])' OR prosqlbody {callsSettingFunction})
-	AND NOT (@pg_is_other_temp_schema(pronamespace) OR pronamespace [=] @pg_my_temp_schema())
-UNION ALL SELECT 'pg_policy', oid, @concat(@pg_get_expr(polqual, polrelid), @pg_get_expr(polwithcheck, polrelid))
-	FROM @pg_policy
-	WHERE (polqual {callsSettingFunction} OR polwithcheck {callsSettingFunction}) AND polrelid {isNotTemporary}
-UNION ALL SELECT 'pg_rewrite', oid, @pg_get_ruledef(oid) FROM @pg_rewrite
-	WHERE oid [>] 16383 AND ev_action {callsSettingFunction} AND ev_class {isNotTemporary}
-UNION ALL SELECT 'pg_attrdef', oid, @pg_get_expr(adbin, adrelid) FROM @pg_attrdef
-	WHERE adbin {callsSettingFunction} AND adrelid {isNotTemporary}
-UNION ALL SELECT 'pg_constraint', oid, @pg_get_constraintdef(oid) FROM @pg_constraint
-	WHERE conbin {callsSettingFunction} AND NOT @pg_is_other_temp_schema(connamespace)
-UNION ALL SELECT 'pg_trigger', oid, @pg_get_triggerdef(oid) FROM @pg_trigger
-	WHERE tgqual {callsSettingFunction} AND tgrelid {isNotTemporary}`))
 
 // state is everything that moves with a session.
 type state struct {
@@ -79,32 +59,19 @@ type statement struct {
 	described response
 }
 
-// readDatabaseNames returns the names of the parameters that the database's functions and expressions use.
-func readDatabaseNames(b backend) (parameterNames, error) {
-	rows, err := b.query(withTimeouts(newQuery(definitionsSQL)))
-	var names parameterNames
-	for _, row := range rows {
-		if names.scanUnbound([]byte(row[2])); names.isIncomplete {
-			return names,
-				obstacle(fmt.Sprintf("object %s in %s may set a parameter with a computed name", row[1], row[0]))
-		}
-	}
-	return names, err
-}
-
 // singlePrepare matches a query string that has nothing but one PREPARE. PostgreSQL records the whole string.
 var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
 
 // readState reads the state of an idle session.
-func readState(b backend, r *observedState, databaseNames parameterNames, mayHaveSkippedParse bool) (s state, _ error) {
-	if r.names.isIncomplete {
-		return s, obstacle("it may have set a parameter with a computed name")
+func readState(b backend, r *observedState, catalog *sqlscan.Catalog, skipped statementChanges) (s state, _ error) {
+	if risk := r.findRisk(catalog, skipped); risk != "" {
+		return s, Obstacle("it " + risk)
 	}
-	names := slices.AppendSeq([]string{"session_authorization", "role"}, maps.Keys(databaseNames.known))
-	names = slices.AppendSeq(names, maps.Keys(r.names.known))
+	names := slices.AppendSeq([]string{"session_authorization", "role"}, maps.Keys(catalog.Shared.Parameters))
+	names = slices.AppendSeq(names, maps.Keys(r.effects.Parameters))
 	slices.Sort(names)
 	s.hiddenNames = strings.Join(slices.Compact(names), " ")
-	s.mayResolveNamesDifferently = r.names.setsSearchPath || databaseNames.setsSearchPath
+	s.mayResolveNamesDifferently = r.effects.SetsSearchPath || catalog.Shared.SetsSearchPath
 	rows, err := b.query(newQuery(stateSQL, s.hiddenNames))
 	if err != nil {
 		return s, err
@@ -112,16 +79,16 @@ func readState(b backend, r *observedState, databaseNames parameterNames, mayHav
 	for _, row := range rows {
 		switch kind, name, text := row[0], row[1], row[2]; {
 		case kind == "obstacle":
-			return s, obstacle(name)
+			return s, Obstacle(name)
 		case kind == "temporary schema":
 			s.mayResolveNamesDifferently = true
 		case kind == "prepare" && !singlePrepare.MatchString(text):
-			return s, obstacle("it sent a PREPARE together with other SQL")
+			return s, Obstacle("it sent a PREPARE together with other SQL")
 		case kind != "prepare" && kind != "parse":
 			s.settings = append(s.settings, setting{kind, name, text})
 			if kind != "hidden" && strings.Contains(name, ".") { // A new backend may not have loaded the extension.
 				s.hiddenNames += " " + name
-				r.names.add(name) // The next move needs the name too.
+				r.effects.AddParameter(name) // The next move needs the name too.
 			}
 		case name != ownStatement:
 			s.statements = append(s.statements, statement{name: name, sql: text, isFromSQL: kind == "prepare"})
@@ -130,7 +97,7 @@ func readState(b backend, r *observedState, databaseNames parameterNames, mayHav
 	if r.hasUnnamed {
 		s.statements = append(s.statements, statement{sql: string(r.unnamed)})
 	}
-	err = s.describeStatements(b, mayHaveSkippedParse || r.isUnnamedTooLong)
+	err = s.describeStatements(b, skipped.replacesUnnamed || r.isUnnamedTooLong)
 	return s, err
 }
 
@@ -153,7 +120,7 @@ func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
 			case r.err != nil && !s.mayOmit(batch[i], r.err):
 				return newObstacle("describing a prepared statement", r.err)
 			case r.err == nil && batch[i].name == "" && isUnnamedUnknown:
-				return obstacle("its unnamed statement is too long, or followed an error")
+				return Obstacle("its unnamed statement is too long, or followed an error")
 			case size > maxStateSize:
 				return errStateTooLarge
 			case r.err != nil: // The message can be as long as the statement.
@@ -216,7 +183,7 @@ func (s state) restore(b backend) error {
 		restored[row[1]] = row[2]
 	}
 	if !maps.Equal(wanted, restored) {
-		return obstacle("the parameters of its role or database have changed since its login")
+		return Obstacle("the parameters of its role or database have changed since its login")
 	}
 	return s.restoreStatements(b)
 }
@@ -238,7 +205,7 @@ func (s state) restoreStatements(b backend) error {
 		case r.err != nil:
 			return fmt.Errorf("a prepared statement could not be restored: %w", r.err)
 		case !bytes.Equal(r.columns, before.columns) || !slices.Equal(r.parameterTypes, before.parameterTypes):
-			return obstacle("the types of a prepared statement have changed")
+			return Obstacle("the types of a prepared statement have changed")
 		}
 	}
 	return err

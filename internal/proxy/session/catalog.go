@@ -1,0 +1,136 @@
+package session
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+
+	"matriarch/internal/proxy/sqlscan"
+)
+
+// catalogSettingsSQL makes the text of definitions independent of the session, until the next Sync. It returns no row.
+var catalogSettingsSQL = qualify(`SELECT WHERE @concat(@set_config('search_path', 'pg_catalog, pg_temp', true),
+	@set_config('client_encoding', 'SQL_ASCII', true), @set_config('standard_conforming_strings', 'on', true),
+	@set_config('jit', 'off', true)) IS NULL`)
+
+// statelessSQL returns the catalog and the OID of the functions that leave no unreadable state in a session, according
+// to their comment or their extension's. The extensions that it names keep nothing but caches and parameters.
+const statelessSQL = `WITH declared AS (SELECT classoid, objoid FROM pg_description
+		WHERE objoid > 16383 AND strpos(description, 'matriarch: no session state') > 0
+	UNION ALL SELECT tableoid, oid FROM pg_extension
+		WHERE extname = ANY ('{citus,citus_columnar,pg_trgm,moddatetime,autoinc,insert_username,refint,lo,tcn}'))
+SELECT * FROM declared WHERE classoid = 'pg_proc'::regclass UNION ALL SELECT classid, objid FROM pg_depend, declared
+	WHERE refclassid = classoid AND refobjid = objoid AND deptype = 'e' AND classid = 'pg_proc'::regclass`
+
+// definitionsSQL returns the kind, the name and the text of all functions, and of the expressions that call one of the
+// built-in functions in $1. It omits the objects of initdb, whose OIDs end at 16383. It also omits temporary objects,
+// which any role can create.
+//
+// A function in another language has no text, and is omitted if its declaration rules out session state: see "Function
+// Volatility Categories" and "Parallel Safety" in PostgreSQL's manual. An expression has the name of its relation.
+const definitionsSQL = `WITH call AS MATERIALIZED (SELECT ':funcid (' || string_agg(oid::text, '|') || ') '
+	FROM pg_proc WHERE proname = ANY ($1::name[]) AND oid <= 16383),
+stateless AS (` + statelessSQL + `)
+SELECT CASE WHEN (p.tableoid, p.oid) IN (TABLE stateless) THEN 'stateless'
+	WHEN lanname IN ('sql', 'plpgsql') THEN 'function' ELSE 'other language' END, proname,
+	concat(pg_get_expr(proargdefaults, 0), ';',
+		CASE WHEN lanname IN ('sql', 'plpgsql') THEN coalesce(pg_get_function_sqlbody(p.oid), prosrc) END)
+FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+WHERE p.oid > 16383 AND NOT pg_is_other_temp_schema(pronamespace) AND pronamespace <> pg_my_temp_schema()
+	AND (lanname IN ('sql', 'plpgsql') OR provolatile <> 'i' AND (lanispl OR provolatile = 'v' AND proparallel <> 's'))
+UNION ALL SELECT 'expression', (SELECT relname FROM pg_class WHERE oid = relation), CASE catalog
+	WHEN 'pg_rewrite'::regclass THEN pg_get_ruledef(object) WHEN 'pg_trigger'::regclass THEN pg_get_triggerdef(object)
+	ELSE pg_get_expr(tree, relation) END
+FROM (SELECT tableoid, oid, polrelid, polqual FROM pg_policy
+	UNION ALL SELECT tableoid, oid, polrelid, polwithcheck FROM pg_policy
+	UNION ALL SELECT tableoid, oid, ev_class, ev_action FROM pg_rewrite
+	UNION ALL SELECT tableoid, oid, adrelid, adbin FROM pg_attrdef
+	UNION ALL SELECT tableoid, oid, conrelid, conbin FROM pg_constraint
+	UNION ALL SELECT tableoid, oid, tgrelid, tgqual FROM pg_trigger) expression (catalog, object, relation, tree)
+WHERE object > 16383 AND tree::text ~ (TABLE call)
+	AND (SELECT relpersistence = 't' FROM pg_class WHERE oid = relation) IS NOT TRUE
+	AND (relation <> 0 OR (SELECT NOT pg_is_other_temp_schema(connamespace) AND connamespace <> pg_my_temp_schema()
+		FROM pg_constraint WHERE oid = object))`
+
+// dependenciesSQL returns pairs of names: a use of the first may run code of the second. An operator, a cast and a
+// login trigger have no name that SQL would contain, so theirs is sqlscan.EverySession. A write to a table can reach
+// its partitions, and through a cascade the tables that reference it. A keyword stands for the event triggers.
+const dependenciesSQL = `WITH name (catalog, object, name) AS (
+	SELECT catalog, object, name FROM (SELECT tableoid, oid, proname, pronamespace FROM pg_proc
+		UNION ALL SELECT tableoid, oid, relname, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
+		UNION ALL SELECT tableoid, oid, typname, typnamespace FROM pg_type WHERE typtype = 'd'
+	) named (catalog, object, name, namespace)
+	WHERE object > 16383 AND NOT pg_is_other_temp_schema(namespace) AND namespace <> pg_my_temp_schema()),
+part (catalog, object, owner_catalog, owner) AS (
+	SELECT classid, objid, refclassid, refobjid FROM pg_depend WHERE deptype IN ('a', 'i') AND objid > 16383
+		AND classid = ANY ('{pg_trigger,pg_policy,pg_rewrite,pg_attrdef,pg_constraint}'::regclass[])
+	UNION ALL SELECT catalog, object, catalog, object FROM name
+		WHERE (catalog, object) NOT IN (` + statelessSQL + `)),
+pair (dependent_catalog, dependent, catalog, object) AS (
+	SELECT owner_catalog, owner, refclassid, refobjid FROM pg_depend JOIN part ON classid = catalog AND objid = object
+		WHERE deptype = 'n' AND (classid <> 'pg_constraint'::regclass OR refclassid <> 'pg_class'::regclass)
+	UNION ALL SELECT 'pg_class'::regclass, inhparent, 'pg_class'::regclass, inhrelid FROM pg_inherits
+	UNION ALL SELECT 'pg_class'::regclass, confrelid, 'pg_class'::regclass, conrelid FROM pg_constraint
+		WHERE confupdtype IN ('c', 'n', 'd') OR confdeltype IN ('c', 'n', 'd'))
+SELECT d.name, r.name FROM pair JOIN name r USING (catalog, object)
+	JOIN name d ON d.catalog = dependent_catalog AND d.object = dependent
+UNION SELECT keyword, name FROM (
+	SELECT '', oprcode::oid FROM pg_operator
+		WHERE NOT pg_is_other_temp_schema(oprnamespace) AND oprnamespace <> pg_my_temp_schema()
+	UNION ALL SELECT '', castfunc FROM pg_cast
+	UNION ALL SELECT CASE evtevent WHEN 'login' THEN '' ELSE keyword END, evtfoid FROM pg_event_trigger,
+		unnest('{create,alter,drop,comment,grant,revoke,import,refresh,reindex,security}'::text[]) keyword
+) implicit (keyword, object) JOIN name USING (object) WHERE catalog = 'pg_proc'::regclass`
+
+// sharedCatalog is the result of readCatalog, which only the first session of a user and a database has to run.
+type sharedCatalog struct {
+	sync.Mutex
+	catalog *sqlscan.Catalog
+	err     error
+	isRead  bool
+}
+
+func (c *sharedCatalog) read(b backend) (*sqlscan.Catalog, error) {
+	c.Lock()
+	defer c.Unlock()
+	if !c.isRead {
+		c.catalog, c.err = readCatalog(b)
+		_, isObstacle := errors.AsType[Obstacle](c.err)
+		c.isRead = c.err == nil || isObstacle
+	}
+	return c.catalog, c.err
+}
+
+// readCatalog examines the definitions of the backend's database.
+func readCatalog(b backend) (*sqlscan.Catalog, error) {
+	c := new(sqlscan.Catalog)
+	builtins := "{set_config,current_setting," + strings.Join(sqlscan.RiskyBuiltins, ",") + "}"
+	err := queryCatalog(b, newQuery(definitionsSQL, builtins), func(row []string) { c.AddObject(decodeObject(row)) })
+	if err == nil && c.HasRisks() {
+		err = queryCatalog(b, newQuery(dependenciesSQL), func(row []string) { c.AddDependency(row[0], row[1]) })
+	}
+	c.PropagateRisks()
+	return c, err
+}
+
+func queryCatalog(b backend, query request, onRow func([]string)) error {
+	b.onRow = onRow
+	_, err := b.query(withTimeouts(append(newQuery(catalogSettingsSQL), query...)))
+	return err
+}
+
+// decodeObject converts a row of definitionsSQL.
+func decodeObject(row []string) sqlscan.Object {
+	kind, name := row[0], row[1]
+	description := fmt.Sprintf("function %q", name)
+	if name == sqlscan.EverySession {
+		description = "a domain's constraint"
+	} else if kind == "expression" {
+		description = fmt.Sprintf("relation %q", name)
+	}
+	return sqlscan.Object{
+		Name: name, Description: description, Definition: row[2],
+		IsOtherLanguage: kind == "other language", IsStateless: kind == "stateless",
+	}
+}

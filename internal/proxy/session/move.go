@@ -1,0 +1,165 @@
+package session
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"matriarch/internal/proxy/wire"
+)
+
+// moveTimeout limits the login and the restore of one session.
+const moveTimeout = 20 * time.Second
+
+// nextBackend is a backend for a session that has received no message of the client yet.
+type nextBackend struct {
+	backend
+	conn      net.Conn
+	address   string
+	cancelKey []byte
+	reported  map[string]string // the values of the ParameterStatus messages
+}
+
+// openBackend logs in to a server, and waits until the backend is ready for queries.
+func openBackend(ctx context.Context, route Route, address string) (*nextBackend, error) {
+	conn, err := route.LogIn(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	n := &nextBackend{conn: conn, address: address, reported: map[string]string{}}
+	n.backend = backend{in: bufio.NewReader(conn), out: conn, onAsync: n.recordAsync}
+	return n, n.runOrClose(ctx, func(b backend) error { return b.readResponse(&response{}, new(int)) })
+}
+
+func (n *nextBackend) recordAsync(m wire.Message) error {
+	var p pgproto3.ParameterStatus
+	if m.Type() == 'S' && p.Decode(m.Body()) == nil {
+		n.reported[p.Name] = p.Value
+	} else if m.Type() == 'K' {
+		n.cancelKey = m.Body()
+	}
+	return nil
+}
+
+// runOrClose calls work, and closes the connection if work fails or ctx ends first.
+func (n *nextBackend) runOrClose(ctx context.Context, work func(backend) error) error {
+	stop := context.AfterFunc(ctx, n.close)
+	err := work(n.backend)
+	if !stop() {
+		return ctx.Err()
+	}
+	if err != nil {
+		n.close()
+	}
+	return err
+}
+
+// close accepts a nil receiver.
+func (n *nextBackend) close() {
+	if n != nil {
+		_ = n.conn.Close()
+	}
+}
+
+// OpenSpare logs in to a switchover's candidate while the session continues, so that the move needs no login. The
+// spare backend stays idle until the session moves or ends, or until CloseSpare. After a failure, the move logs in.
+func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
+	s.spareLogin.Lock()
+	defer s.spareLogin.Unlock()
+	s.mu.Lock()
+	isNeeded := s.server.Conn != nil && !s.hasEnded && (s.spare == nil || s.spare.address != address)
+	s.mu.Unlock()
+	if !isNeeded {
+		return
+	}
+	spare, err := openBackend(ctx, route, address)
+	if err == nil && spare.runOrClose(ctx, warmCaches) == nil {
+		s.swapSpare(spare).close()
+	}
+}
+
+// warmCaches makes a new backend load the catalog entries that a restore needs.
+func warmCaches(b backend) error {
+	_, err := b.query(newQuery(settingsSQL, "role"))
+	return err
+}
+
+// CloseSpare waits for a running OpenSpare, and closes the spare backend if there is one.
+func (s *Session) CloseSpare() {
+	s.spareLogin.Lock()
+	defer s.spareLogin.Unlock()
+	s.swapSpare(nil).close()
+}
+
+func (s *Session) swapSpare(next *nextBackend) (former *nextBackend) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	former, s.spare = s.spare, next
+	return former
+}
+
+// move continues the session on the primary that results from the hold's operation.
+func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (err error) {
+	next := s.swapSpare(nil)
+	s.update(func() { s.phase = Moving })
+	waitCtx, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+	defer context.AfterFunc(h.Context, stopWaiting)()
+	server, err := route.AwaitSuccessor(waitCtx, h.Operation)
+	if err != nil {
+		next.close()
+		return err
+	}
+	defer s.acquireMoveSlot(h)()
+	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
+	defer cancel()
+	defer context.AfterFunc(server.Lifetime, cancel)()
+	if next == nil || next.address != server.Address || next.runOrClose(ctx, saved.restore) != nil ||
+		!next.isWritable() {
+		next.close()
+		if next, err = openBackend(ctx, route, server.Address); err == nil {
+			err = next.runOrClose(ctx, saved.restore)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	server.Conn = next.conn
+	return s.continueOn(server, next)
+}
+
+// isWritable reports whether a spare backend has noticed the promotion, and has reloaded the configuration since.
+func (n *nextBackend) isWritable() bool {
+	return n.reported["in_hot_standby"] == "off" && n.reported["default_transaction_read_only"] == "off"
+}
+
+// acquireMoveSlot waits for the session's turn to move. Sessions with a waiting client have more slots.
+func (s *Session) acquireMoveSlot(h *Hold) (free func()) {
+	select {
+	case h.idleSlots <- struct{}{}:
+		return newSlotReleaser(h.idleSlots)
+	case <-s.clientIsWaiting:
+		h.waitingSlots <- struct{}{}
+		return newSlotReleaser(h.waitingSlots)
+	}
+}
+
+// continueOn connects the client to a restored backend, and sends the client that backend's reported parameters.
+func (s *Session) continueOn(server Server, next *nextBackend) error {
+	s.useServer(server)
+	s.update(func() { s.backendCancelKey = next.cancelKey })
+	if next.in.Buffered() > 0 { // An idle backend sends a message only when it terminates.
+		return errors.New("the new primary has terminated the session")
+	}
+	var messages []pgproto3.Message
+	for name, value := range next.reported {
+		p := pgproto3.ParameterStatus{Name: name, Value: value}
+		s.observed.recordParameterStatus(p)
+		messages = append(messages, &p)
+	}
+	return wire.Write(s.toClient, messages...)
+}

@@ -1,0 +1,56 @@
+package proxy
+
+import (
+	"context"
+	"net"
+	"strconv"
+	"syscall"
+	"testing"
+
+	"matriarch/test/harness/pgserver"
+)
+
+func TestSessionsLogInToTheCandidateBeforeThePause(t *testing.T) {
+	standby := pgserver.New(t, labLogin)
+	l := startMoveLab(t, "CREATE TABLE numbers (n int)", standby.IP)
+	standby.CloneOf(l.server)
+	address, onStandby := net.JoinHostPort(standby.IP, strconv.Itoa(standby.Port)), standby.Session("postgres").PgConn()
+	openSpares := func() {
+		l.beginOperation()
+		_, err := l.proxy.Hold(t.Context(),
+			HoldRequest{Action: OpenSpares, Operation: l.target.Operation, CandidateAddr: address})
+		l.must(err)
+	}
+	const spares = " FROM pg_stat_activity WHERE usename = 'app'"
+	awaitSpares := func(count string) {
+		standby.Eventually("there are "+count+" spare backends", func(context.Context) bool {
+			return l.query(onStandby, "SELECT count(*)"+spares) == count
+		})
+	}
+	kept, unlucky := l.connect("application_name=kept"), l.connect("application_name=unlucky")
+	leaving := l.connect("")
+	openSpares()
+	awaitSpares("3")
+	l.must(leaving.Close(t.Context()))
+	awaitSpares("2")
+	l.target.Operation = "" // The switchover is rolled back.
+	l.set(Primary, l.target)
+	awaitSpares("0")
+
+	openSpares()
+	pid := l.query(onStandby, "SELECT pid"+spares+" AND application_name = 'kept'")
+	l.query(onStandby, "SELECT pg_terminate_backend(pid)"+spares+" AND application_name = 'unlucky'")
+	awaitSpares("1")
+	l.query(kept, "SET my.late = 1")
+	l.park()
+	l.stop(syscall.SIGINT)
+	l.expect("the promotion", l.query(onStandby, "SELECT pg_promote()"), "t")
+	l.server, l.target.Addr = standby, address
+	l.completeOperation()
+	l.set(Primary, l.target)
+
+	const insert = "INSERT INTO numbers VALUES (1) RETURNING "
+	l.expect("the spare backend", l.query(kept, insert+"pg_backend_pid() || current_setting('my.late')"), pid+"1")
+	l.expect("the reported parameter", kept.ParameterStatus("in_hot_standby"), "off")
+	l.expect("a session that lost its spare backend", l.query(unlucky, insert+"n"), "1")
+}

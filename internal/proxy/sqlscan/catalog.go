@@ -1,0 +1,135 @@
+package sqlscan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+)
+
+// These limits bound the memory of a Catalog.
+const (
+	maxDependencies = 1 << 20
+	maxSources      = 50000
+)
+
+// EverySession is the name of an object that a session can use without naming it, such as a cast or an operator.
+const EverySession = ""
+
+// Object is a function, or a relation with an expression such as a policy or a default.
+type Object struct {
+	Name        string // unqualified
+	Description string // for operators, such as: function "audit"
+	// Definition is code in SQL or PL/pgSQL, unless IsOtherLanguage is set.
+	Definition      string
+	IsOtherLanguage bool
+	// IsStateless means that the object is declared to have no risk. Only its parameters count.
+	IsStateless bool
+}
+
+// Catalog knows which objects of a database are a risk for the sessions that use them. The caller adds all objects and
+// dependencies, and calls PropagateRisks. After that, the catalog is safe for concurrent use.
+type Catalog struct {
+	// Shared has the effects that count for every session, such as the names of all parameters.
+	Shared Effects
+
+	dependencies []dependency
+	sources      []source
+	sourceIndex  map[identifier]int // for each risky name, the position of the cause in sources
+}
+
+// dependency means that a use of one name may run code of another.
+type dependency struct{ dependent, referenced identifier }
+
+// source is an object whose own definition is a risk.
+type source struct {
+	name        identifier
+	description string
+	risk        Risk
+}
+
+// AddObject examines the definition of an object.
+func (c *Catalog) AddObject(o Object) {
+	var e Effects
+	if o.IsOtherLanguage {
+		e.Risk = OtherLanguage
+	}
+	scanBody(&e, []byte(o.Definition), 0)
+	for name := range e.Parameters {
+		c.Shared.AddParameter(name)
+	}
+	c.Shared.SetsSearchPath = c.Shared.SetsSearchPath || e.SetsSearchPath
+	switch name := hashIdentifier([]byte(o.Name)); {
+	case o.IsStateless:
+	case e.Risk == "":
+		for referenced := range e.identifiers {
+			c.appendDependency(dependency{name, referenced})
+		}
+	case len(c.sources) < maxSources:
+		c.sources = append(c.sources, source{name, o.Description, e.Risk})
+	default:
+		c.Shared.AddRisk(UnreadableSQL)
+	}
+}
+
+// HasRisks reports whether any object is a risk. Otherwise, dependencies do not matter.
+func (c *Catalog) HasRisks() bool { return len(c.sources) > 0 }
+
+// AddDependency records that a use of one name may run code of another, as a table runs its trigger's function.
+func (c *Catalog) AddDependency(dependent, referenced string) {
+	c.appendDependency(dependency{hashIdentifier([]byte(dependent)), hashIdentifier([]byte(referenced))})
+}
+
+func (c *Catalog) appendDependency(d dependency) {
+	if len(c.dependencies) < maxDependencies {
+		c.dependencies = append(c.dependencies, d)
+	}
+}
+
+// PropagateRisks passes each risk on to the objects that depend on its source, directly or indirectly.
+func (c *Catalog) PropagateRisks() {
+	dependencies := c.dependencies
+	if c.dependencies = nil; !c.HasRisks() {
+		return
+	}
+	if len(dependencies) == maxDependencies {
+		c.Shared.AddRisk(UnreadableSQL)
+	}
+	compare := func(a, b dependency) int { return cmp.Compare(a.referenced, b.referenced) }
+	slices.SortFunc(dependencies, compare)
+	c.sourceIndex = map[identifier]int{}
+	var queue []identifier
+	markRisky := func(name identifier, index int) {
+		if _, isMarked := c.sourceIndex[name]; !isMarked {
+			c.sourceIndex[name], queue = index, append(queue, name)
+		}
+	}
+	for i, s := range c.sources {
+		markRisky(s.name, i)
+	}
+	for markRisky(anyIdentifier, 0); len(queue) > 0; queue = queue[1:] {
+		i, _ := slices.BinarySearchFunc(dependencies, dependency{referenced: queue[0]}, compare)
+		for ; i < len(dependencies) && dependencies[i].referenced == queue[0]; i++ {
+			markRisky(dependencies[i].dependent, c.sourceIndex[queue[0]])
+		}
+	}
+}
+
+// FindRisk returns a risk of a session's SQL or of the objects that this SQL may use, or "" if there is none.
+func (c *Catalog) FindRisk(session *Effects) Risk {
+	switch {
+	case session.Risk != "":
+		return session.Risk
+	case c.Shared.Risk != "":
+		return "is in a database with too many definitions or custom parameters"
+	}
+	first, isFound := c.sourceIndex[hashIdentifier([]byte(EverySession))]
+	for name := range session.identifiers {
+		if i, isRisky := c.sourceIndex[name]; isRisky && (!isFound || i < first) {
+			first, isFound = i, true
+		}
+	}
+	if !isFound {
+		return ""
+	}
+	return Risk(fmt.Sprintf("may have used %s, which %s", c.sources[first].description, c.sources[first].risk))
+}

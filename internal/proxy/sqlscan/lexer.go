@@ -1,0 +1,244 @@
+package sqlscan
+
+import (
+	"bytes"
+	"strings"
+	"unicode/utf8"
+)
+
+type tokenKind int
+
+const (
+	endOfInput tokenKind = iota
+	word                 // a keyword or an unquoted identifier, in lower case
+	quotedIdentifier
+	stringConstant
+	bindParameter // The text is the number after the dollar sign.
+	symbol        // a run of digits, or any other single character
+)
+
+// lexer splits SQL into tokens, by the rules of "Lexical Structure" in PostgreSQL's manual. It assumes that
+// standard_conforming_strings is on. It keeps only the current token, so the input can have any length.
+type lexer struct {
+	input    []byte
+	readMore func() []byte // returns the next part of the input, or nothing at its end; may be nil
+	maxText  int
+
+	kind tokenKind
+	text []byte // without quotes
+	// isInexact means that the text was cut off at maxText, or has an escape sequence that the lexer does not decode.
+	isInexact      bool
+	isEscapeString bool
+
+	hasBackslashInString bool
+	isUnterminated       bool // The input has ended within quotes.
+}
+
+// peek returns the next byte, or 0 at the end. As in the wire protocol, a zero byte ends the SQL.
+func (l *lexer) peek() byte {
+	if len(l.input) > 0 {
+		return l.input[0]
+	}
+	return l.refill()
+}
+
+func (l *lexer) refill() byte {
+	if l.readMore != nil {
+		if l.input = l.readMore(); len(l.input) > 0 {
+			return l.input[0]
+		}
+	}
+	return 0
+}
+
+func (l *lexer) readByte() byte {
+	c := l.peek()
+	if c != 0 {
+		l.input = l.input[1:]
+	}
+	return c
+}
+
+// skipByte consumes the next byte if it is c.
+func (l *lexer) skipByte(c byte) bool { return l.peek() == c && l.readByte() == c }
+
+func (l *lexer) appendText(text ...byte) {
+	if room := l.maxText - len(l.text); len(text) > room {
+		text, l.isInexact = text[:room], true
+	}
+	l.text = append(l.text, text...)
+}
+
+// appendUntil appends the input before the first of the given bytes to the text. It consumes and returns that byte.
+func (l *lexer) appendUntil(first, second byte) byte {
+	for l.peek() != 0 {
+		for i, c := range l.input {
+			if c == first || c == second || c == 0 {
+				l.appendText(l.input[:i]...)
+				l.input = l.input[i:]
+				return l.readByte()
+			}
+		}
+		l.appendText(l.input...)
+		l.input = nil
+	}
+	return 0
+}
+
+func isDigit(c byte) bool { return '0' <= c && c <= '9' }
+
+func isLetter(c byte) bool {
+	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || c == '_' || c >= utf8.RuneSelf
+}
+
+// readToken replaces the current token by the next one.
+func (l *lexer) readToken() {
+	c, followsEscapeString := l.readAfterSpace(), l.isEscapeString
+	l.kind, l.text, l.isInexact, l.isEscapeString = symbol, l.text[:0], false, false
+	switch {
+	case c == 0:
+		l.kind = endOfInput
+	case (c == 'e' || c == 'E') && l.skipByte('\''), c == '\'' && followsEscapeString:
+		l.isEscapeString = true
+		l.readQuoted('\'')
+	case c == '\'' || c == '"':
+		l.readQuoted(c)
+	case (c == 'u' || c == 'U') && l.skipByte('&'):
+		if l.kind, l.text = word, append(l.text, 'u'); l.peek() == '\'' || l.peek() == '"' {
+			l.readQuoted(l.readByte())
+			l.isInexact = true
+		}
+	case isLetter(c):
+		l.readWord(c)
+	case c == '$' && isDigit(l.peek()):
+		l.kind = bindParameter
+		l.appendDigits()
+	case c == '$':
+		l.readDollarQuoted()
+	default:
+		if l.appendText(c); isDigit(c) {
+			l.appendDigits()
+		}
+	}
+}
+
+// readAfterSpace consumes and returns the next byte that is neither white space nor part of a comment.
+func (l *lexer) readAfterSpace() byte {
+	for {
+		switch c := l.readByte(); {
+		case c == '-' && l.skipByte('-'):
+			for c != 0 && c != '\n' && c != '\r' {
+				c = l.readByte()
+			}
+		case c == '/' && l.skipByte('*'):
+			for depth := 1; depth > 0 && c != 0; {
+				if c = l.readByte(); c == '/' && l.skipByte('*') {
+					depth++
+				} else if c == '*' && l.skipByte('/') {
+					depth--
+				}
+			}
+		case c == 0 || c > ' ':
+			return c
+		}
+	}
+}
+
+func (l *lexer) appendDigits() {
+	for isDigit(l.peek()) {
+		l.appendText(l.readByte())
+	}
+}
+
+func (l *lexer) readWord(c byte) {
+	for l.kind = word; ; l.input = l.input[1:] {
+		if 'A' <= c && c <= 'Z' {
+			c += 'a' - 'A'
+		}
+		if len(l.text) < maxIdentifierLength {
+			l.text = append(l.text, c)
+		}
+		if c = l.peek(); !isLetter(c) && !isDigit(c) && c != '$' {
+			return
+		}
+	}
+}
+
+// readQuoted reads a string constant or an identifier, whose opening quote has been consumed.
+func (l *lexer) readQuoted(quote byte) {
+	if l.kind = stringConstant; quote == '"' {
+		l.kind = quotedIdentifier
+	}
+	for {
+		c := l.appendUntil(quote, '\\')
+		if c == 0 || c == quote && !l.skipByte(quote) {
+			l.isUnterminated = c == 0
+			return
+		}
+		l.hasBackslashInString = l.hasBackslashInString || c == '\\'
+		if c == '\\' && l.isEscapeString {
+			c = l.readByte()
+			l.isInexact = l.isInexact || isDigit(c) || c == 'x' || c == 'u' || c == 'U'
+			if i := strings.IndexByte("bfnrtv", c); i >= 0 {
+				c = "\b\f\n\r\t\v"[i]
+			}
+		}
+		l.appendText(c)
+	}
+}
+
+// readDollarQuoted reads a string such as $tag$text$tag$, whose first byte has been consumed.
+func (l *lexer) readDollarQuoted() {
+	var tag []byte
+	for (isLetter(l.peek()) || isDigit(l.peek())) && len(tag) < maxNameLength {
+		tag = append(tag, l.readByte())
+	}
+	if len(tag) < maxNameLength && !l.skipByte('$') {
+		return // PostgreSQL reports a syntax error.
+	}
+	l.kind = stringConstant
+	for len(tag) < maxNameLength && l.appendUntil('$', '$') != 0 {
+		matched := 0
+		for matched < len(tag) && l.skipByte(tag[matched]) {
+			matched++
+		}
+		if matched == len(tag) && l.skipByte('$') {
+			return
+		}
+		l.appendText('$')
+		l.appendText(tag[:matched]...)
+	}
+	l.isUnterminated, l.input, l.readMore = true, nil, nil
+}
+
+// isAt reports whether the current token is one of the given keywords or symbols.
+func (l *lexer) isAt(texts ...string) bool {
+	if l.kind == word || l.kind == symbol {
+		for _, text := range texts {
+			if string(l.text) == text {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// skipToken consumes the current token if it is one of the given keywords or symbols.
+func (l *lexer) skipToken(texts ...string) bool {
+	isFound := l.isAt(texts...)
+	if isFound {
+		l.readToken()
+	}
+	return isFound
+}
+
+func (l *lexer) isAtIdentifier() bool   { return l.kind == word || l.kind == quotedIdentifier }
+func (l *lexer) isAtStatementEnd() bool { return l.kind == endOfInput || l.isAt(";") }
+
+// unknownText stands for the part of an identifier or a string that dynamic SQL computes. It is invalid in UTF-8.
+const unknownText = "\xff"
+
+// isTextUnknown reports whether PostgreSQL may see another text for the current token.
+func (l *lexer) isTextUnknown() bool {
+	return l.isInexact || bytes.IndexByte(l.text, unknownText[0]) >= 0
+}

@@ -1,0 +1,294 @@
+package sqlscan
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// scanner adds the effects of one text to an Effects. Each scan method consumes the tokens that it examines.
+type scanner struct {
+	lexer
+	effects *Effects
+	// isBody means that the text is the body of a function or DO block. There, EXECUTE runs dynamic SQL, and $1 is no
+	// bind parameter.
+	isBody        bool
+	depth         int
+	namePositions []int
+}
+
+// scanBody adds the effects of code in SQL or PL/pgSQL.
+func scanBody(e *Effects, body []byte, depth int) {
+	if depth > maxDepth {
+		e.AddRisk(UnreadableSQL)
+		return
+	}
+	s := scanner{lexer: lexer{input: body, maxText: maxBodyLength}, effects: e, isBody: true, depth: depth}
+	s.scanAll()
+}
+
+func (s *scanner) scanAll() {
+	s.text = make([]byte, 0, maxIdentifierLength)
+	for s.readToken(); s.kind != endOfInput; s.readToken() {
+		s.scanStatement()
+	}
+	s.effects.HasBackslashInString = s.effects.HasBackslashInString || s.hasBackslashInString
+	if s.isUnterminated {
+		s.effects.AddRisk(UnreadableSQL)
+	}
+}
+
+// scanStatement stops at the next token after which a statement can begin.
+func (s *scanner) scanStatement() {
+	isDDL := s.isAt("create", "alter", "grant", "revoke") // These statements use the keyword EXECUTE differently.
+	switch {
+	case s.kind == word && s.isTextUnknown():
+		s.effects.AddRisk(DynamicSQL)
+	case s.skipToken("set", "reset"):
+		s.scanSet()
+	case s.isAt("load"):
+		if s.scanToken(); s.kind == stringConstant {
+			s.effects.AddRisk(loadsLibrary)
+		}
+	case s.isAt("do"):
+		s.scanRoutine()
+	case s.isAt("create"):
+		for s.isAt("create", "or", "replace") {
+			s.scanToken()
+		}
+		if s.isAt("function", "procedure") { // The session may call the function, and drop it again.
+			s.scanRoutine()
+		}
+	}
+	for !s.isAtStatementEnd() && !(s.isBody && s.isAt("begin", "then", "else", "loop")) {
+		if s.isBody && !isDDL && s.skipToken("execute") {
+			s.scanDynamicSQL()
+		} else {
+			s.scanToken()
+		}
+	}
+}
+
+// scanSet examines the name after SET or RESET.
+func (s *scanner) scanSet() {
+	name, isLocal := s.readParameterName(), false
+	if (name == "session" || name == "local") && s.isAtIdentifier() {
+		name, isLocal = s.readParameterName(), name == "local"
+	}
+	if name == "session" { // The statement is SET LOCAL SESSION AUTHORIZATION.
+		name = s.readParameterName()
+	}
+	if isLocal && !isASCII(name) {
+		s.effects.SetsSearchPath = true
+	} else {
+		s.effects.AddParameter(name)
+	}
+	for s.kind == word && s.isTextUnknown() || s.isAt("=", "to", ",") { // A computed value refers to no function.
+		s.readToken()
+	}
+}
+
+func (s *scanner) readParameterName() (name string) {
+	for s.isAtIdentifier() && len(name) <= maxNameLength {
+		if name += string(s.text[:min(len(s.text), maxIdentifierLength)]); s.isInexact {
+			name += unknownText
+		}
+		if s.readToken(); !s.skipToken(".") {
+			break
+		}
+		name += "."
+	}
+	return name
+}
+
+// scanRoutine examines the language and the body of DO, CREATE FUNCTION or CREATE PROCEDURE.
+func (s *scanner) scanRoutine() {
+	defer func(former int) { s.maxText = former }(s.maxText)
+	s.maxText = maxBodyLength
+	var body []byte
+	isDo, language := s.isAt("do"), "plpgsql"
+	for !s.isAtStatementEnd() {
+		switch {
+		case s.skipToken("language"):
+			language = string(s.text)
+			if !s.isAtStatementEnd() {
+				s.scanToken()
+			}
+		case isDo && s.kind == stringConstant || s.skipToken("as"):
+			body = s.appendStrings(body)
+		default:
+			s.scanToken()
+		}
+	}
+	if len(body) > 0 && language != "plpgsql" && language != "sql" {
+		s.effects.AddRisk(OtherLanguage)
+	}
+	scanBody(s.effects, body, s.depth+1)
+}
+
+// appendStrings consumes adjacent string constants, which SQL joins, and appends them to sql.
+func (s *scanner) appendStrings(sql []byte) []byte {
+	for ; s.kind == stringConstant; s.readToken() {
+		if s.isInexact || len(sql)+len(s.text) > maxBodyLength {
+			s.effects.AddRisk(UnreadableSQL)
+		} else {
+			sql = append(sql, s.text...)
+		}
+	}
+	return sql
+}
+
+// scanToken consumes at least one token. If that token begins a name, scanToken records the name, and examines a call.
+func (s *scanner) scanToken() {
+	switch {
+	case !s.isAtIdentifier():
+		s.readToken()
+	case s.isAt("insert", "merge"):
+		if s.recordIdentifier(); s.skipToken("into") { // A parenthesis after the table's name begins no call.
+			for hasPart := true; hasPart && s.isAtIdentifier(); hasPart = s.skipToken(".") {
+				s.recordIdentifier()
+			}
+		}
+	case s.isAt("into") && !s.isBody: // SELECT INTO fires the event triggers of CREATE.
+		s.effects.addIdentifier(hashIdentifier([]byte("create")))
+		s.readToken()
+	case s.isTextUnknown():
+		if s.recordIdentifier(); s.isAt("(") {
+			s.effects.AddRisk(DynamicSQL)
+		}
+	case string(s.text) == "set_config":
+		if s.recordIdentifier(); s.skipToken("(") {
+			s.scanSetConfig()
+		}
+	case string(s.text) == "current_setting":
+		if s.recordIdentifier(); s.skipToken("(") {
+			if name := s.scanArguments()[0]; name.kind == stringConstant && strings.Contains(name.text, ".") &&
+				isASCII(name.text) {
+				s.effects.AddParameter(name.text)
+			}
+		}
+	default:
+		if slices.ContainsFunc(RiskyBuiltins, func(name string) bool { return name == string(s.text) }) {
+			s.effects.AddRisk(Risk("calls " + string(s.text)))
+		}
+		s.recordIdentifier()
+	}
+}
+
+// recordIdentifier records and consumes the current token.
+func (s *scanner) recordIdentifier() {
+	if s.isTextUnknown() {
+		s.effects.addIdentifier(anyIdentifier)
+	} else {
+		s.effects.addIdentifier(hashIdentifier(s.text))
+	}
+	s.readToken()
+}
+
+func (s *scanner) scanSetConfig() {
+	arguments := s.scanArguments()
+	switch name, isLocal := arguments[0], arguments[2]; {
+	case name.kind == stringConstant:
+		s.effects.AddParameter(name.text)
+	case isLocal == argument{word, "true"} || isLocal == argument{stringConstant, "true"}:
+		s.effects.SetsSearchPath = true
+	case name.kind == bindParameter && !s.isBody && len(s.namePositions) < MaxNamePositions:
+		position, _ := strconv.Atoi(name.text) // PostgreSQL rejects a number that is out of range.
+		s.namePositions = append(s.namePositions, max(1, position))
+	default:
+		s.effects.AddRisk(ComputedName)
+	}
+}
+
+// argument is an argument of a call that is a single token, apart from parentheses and casts that keep its value. Any
+// other expression is the zero value.
+type argument struct {
+	kind tokenKind
+	text string
+}
+
+// scanArguments consumes the rest of a call after its opening parenthesis, and returns the first arguments.
+func (s *scanner) scanArguments() (arguments [3]argument) {
+	s.depth++
+	defer func() { s.depth-- }()
+	if s.depth > maxDepth {
+		s.effects.AddRisk(UnreadableSQL)
+		return arguments
+	}
+	for position, tokens, open := 0, 0, 1; open > 0 && !s.isAtStatementEnd(); {
+		switch {
+		case s.skipToken("(", "["):
+			open++
+		case s.skipToken(")", "]"):
+			open--
+		case open == 1 && s.skipToken(","):
+			position, tokens = position+1, 0
+		case s.skipToken(":"):
+			s.skipToken("text", "varchar", "bool", "boolean")
+		default:
+			var value argument
+			if tokens++; tokens == 1 && !s.isTextUnknown() {
+				value = argument{s.kind, string(s.text)}
+			}
+			if position < len(arguments) {
+				arguments[position] = value
+			}
+			s.scanToken()
+		}
+	}
+	return arguments
+}
+
+// scanDynamicSQL examines the expression after PL/pgSQL's EXECUTE. The expression is a risk unless it computes only
+// quoted identifiers and quoted values, because any other text could be a statement.
+func (s *scanner) scanDynamicSQL() {
+	var sql []byte
+	isKnown := true
+	for hasOperand := true; hasOperand && isKnown; hasOperand = s.skipToken("|") && s.skipToken("|") {
+		if s.kind == stringConstant {
+			sql = s.appendStrings(sql)
+			continue
+		}
+		var text string
+		text, isKnown = s.scanQuotingCall()
+		sql = append(sql, text...)
+	}
+	if !isKnown || !s.isAtStatementEnd() && !s.isAt("into", "using", "loop") {
+		s.effects.AddRisk(DynamicSQL)
+	}
+	scanBody(s.effects, sql, s.depth+1)
+}
+
+const unknownString = "'" + unknownText + "'"
+
+var formatSpecifier = regexp.MustCompile(`(?s)%[-\d$*]*.?`)
+
+// scanQuotingCall returns the result of a call of format, quote_ident, quote_literal or quote_nullable, with
+// unknownText for the quoted parts. The boolean is false for any other expression, and for a format with %s.
+func (s *scanner) scanQuotingCall() (text string, isKnown bool) {
+	_ = s.skipToken("pg_catalog") && s.skipToken(".")
+	function := string(s.text)
+	if !s.skipToken("format", "quote_ident", "quote_literal", "quote_nullable") || !s.skipToken("(") {
+		return "", false
+	}
+	template := s.appendStrings(nil)
+	isKnown = s.isAt(",", ")")
+	switch s.scanArguments(); function {
+	case "quote_ident":
+		return unknownText, true
+	case "quote_literal", "quote_nullable":
+		return unknownString, true
+	}
+	text = formatSpecifier.ReplaceAllStringFunc(string(template), func(specifier string) string {
+		switch specifier[len(specifier)-1] {
+		case '%':
+			return "%"
+		case 'L':
+			return unknownString
+		}
+		isKnown = isKnown && strings.HasSuffix(specifier, "I")
+		return unknownText
+	})
+	return text, isKnown
+}

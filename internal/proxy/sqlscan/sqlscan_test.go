@@ -1,0 +1,131 @@
+package sqlscan
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func inBlock(statement string) string { return "DO $b$BEGIN " + statement + "; END$b$" }
+
+// scanCases maps a risk, or else the names of the parameters, to texts with that result.
+var scanCases = map[Risk][]string{
+	"": {
+		"UPDATE t SET seed = 1.5, a.b = 2 OFFSET 2.0", "SELECT 'SET a.b = 1; LOAD ''x''', $$setseed(1)$$ -- setseed",
+		"SELECT /* /* */ setseed(1) */ load FROM t", "INSERT INTO t VALUES ('x') ON CONFLICT DO UPDATE SET a = ''''",
+		"SELECT set_config(x, f(1, 2), true), set_config(x, '', ('true'::boolean))", "EXECUTE p(1)",
+		"SELECT current_setting('dynamic_library_path'), current_setting('request.x-real-ip'), current_setting(x)",
+		"SELECT 1\x00; LOAD 'x'", "CREATE FUNCTION f(language text) RETURNS int AS 'SELECT 1' LANGUAGE sql",
+		inBlock("EXECUTE format('INSERT INTO %I.%2$I (a) VALUES (%L %% 2)', s, t, v) USING x"),
+		inBlock("EXECUTE 'SET ROLE ' || pg_catalog.quote_ident(r)"), inBlock("EXECUTE format('SET LOCAL %I = 1', x)"),
+		inBlock("CREATE TRIGGER t AFTER INSERT ON t EXECUTE FUNCTION f(); GRANT EXECUTE ON FUNCTION f TO r"),
+	},
+	"a.b": {
+		"SELECT 1; set SESSION A.b TO 2", `SET /* x */ "a" . "b" = 1`, `SET"a.b"=1`, "RESET a.b",
+		`SELECT E'\'', '\', "'", $a$ $$ $a $ab$ $a$, a$$; SET a.b = 1`, "SELECT E''\n'\\''; SET a.b = 1",
+		`SELECT pg_catalog."set_config"(('a.b')::text, x, false)`, "SELECT current_setting($$a.b$$, true)",
+		"SELECT set_config('work_mem', set_config('a.b', '1', false), true)", `DO E'BEGIN\nSET a.b = 1; END'`,
+		"DO LANGUAGE 'plpgsql' 'BEGIN PERFORM set_config(''a.b'', x, false); END'",
+		"CREATE OR REPLACE PROCEDURE pg_temp.p() LANGUAGE sql AS 'SET a.b = 1'",
+		inBlock("IF x THEN SET a.b = 1; END IF"), inBlock("EXECUTE 'SE' || 'T a.b = ' || quote_literal(v)"),
+	},
+	"session.id":           {"SET session.id = 1", "SET SESSION session.id = 1"},
+	"dynamic_library_path": {"SET dynamic_library_path = ''"},
+	ComputedName: {
+		"SELECT set_config(x, 'v', false)", "SELECT set_config('a.' || x, 'v', false)", "SET a.\xe4 = 1",
+		"SELECT set_config(x, 'v', true AND y)", "SELECT set_config('a.bc'::varchar(3), 'v', false)",
+		"SELECT set_config(x, ARRAY[true, true, true]::text, false)", `SET U&"a\002eb" = 1`,
+		`SELECT set_config(E'a\056b', '', false)`, "SELECT set_config('a.b'\n'c', '', false)",
+		inBlock("PERFORM set_config($1, 'v', false)"), inBlock("EXECUTE format('SET a.%I = 1', x)"),
+		inBlock("EXECUTE format('SELECT set_config(%L, %L, false)', x, y)"),
+	},
+	DynamicSQL: {
+		inBlock("EXECUTE q"), inBlock("RETURN QUERY EXECUTE 'SELECT ' || x"), inBlock("EXECUTE format(q, 1)"),
+		inBlock("EXECUTE format('SELECT %s', x)"), inBlock("EXECUTE format('SELECT ' || x)"),
+		inBlock("EXECUTE format('SELECT 1') || x"), inBlock("EXECUTE format('SELECT %I(0)', f)"),
+		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
+	},
+	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
+	UnreadableSQL: {
+		"SELECT 'x", "SELECT $a$x", strings.Repeat("set_config(", 1000), inBlock(strings.Repeat(" ", maxBodyLength)),
+	},
+	loadsLibrary:    {"load 'auto_explain'", inBlock("LOAD $$x$$")},
+	setsSeed:        {"SET seed TO 0", "SELECT set_config('SEED', '0', true)"},
+	"calls setseed": {"SELECT SetSeed(0)", "SELECT (0.5::float8).setseed"},
+}
+
+func TestScanFindsParametersAndRisks(t *testing.T) {
+	for want, texts := range scanCases {
+		for _, sql := range texts {
+			var e Effects
+			e.Scan([]byte(sql), nil)
+			if got := cmp.Or(e.Risk, Risk(strings.Join(slices.Sorted(maps.Keys(e.Parameters)), " "))); got != want {
+				t.Errorf("%.100s: got %q, want %q", sql, got, want)
+			}
+		}
+	}
+}
+
+// FuzzScan checks that the result does not depend on how the input is split.
+func FuzzScan(f *testing.F) {
+	for _, texts := range scanCases {
+		for _, sql := range texts {
+			f.Add([]byte(sql[:min(len(sql), 500)]))
+		}
+	}
+	f.Fuzz(func(t *testing.T, sql []byte) {
+		var whole, split Effects
+		want := whole.Scan(sql, nil)
+		got := split.Scan(nil, func() (part []byte) {
+			part, sql = sql[:min(1, len(sql))], sql[min(1, len(sql)):]
+			return part
+		})
+		if !slices.Equal(got, want) || !reflect.DeepEqual(split, whole) {
+			t.Errorf("got %v and %+v, want %v and %+v", got, split, want, whole)
+		}
+	})
+}
+
+func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
+	var c Catalog
+	for name, body := range map[string]string{
+		"run": "EXECUTE q", "größe": "EXECUTE q", "ping": "SELECT pong()", "pong": "SELECT ping(), run(q)",
+		"harmless": "SELECT 'run'", "any_table": "EXECUTE format('TABLE %I', t)",
+		"enter": "EXECUTE format('SET search_path = %I', s)",
+	} {
+		c.AddObject(Object{Name: name, Definition: body})
+	}
+	c.AddObject(Object{Name: "declared", Definition: "SET a.b = 1; EXECUTE run(q)", IsStateless: true})
+	c.AddDependency("Orders", "ping")
+	c.PropagateRisks()
+	var savepoints, words strings.Builder
+	for i := range 2 * maxIdentifiers {
+		fmt.Fprintf(&savepoints, "SAVEPOINT s%d;", i)
+		words.WriteString(strings.Map(func(digit rune) rune { return digit - '0' + 'a' }, fmt.Sprint(i)) + ",")
+	}
+	for sql, want := range map[string]bool{
+		"SELECT harmless(), declared(), enter('s') FROM orders": false, savepoints.String(): false,
+		"SELECT public.RUN('')": true, `TABLE "Orders"`: true, "SELECT any_table('t')": true,
+		"SELECT gr\xf6\xdfe()": true, words.String(): true, `TABLE U&"\004frders"`: true,
+	} {
+		var e Effects
+		if e.Scan([]byte(sql), nil); (c.FindRisk(&e) != "") != want {
+			t.Errorf("%.100s: got the risk %q", sql, c.FindRisk(&e))
+		}
+	}
+	if !c.Shared.Parameters["a.b"] {
+		t.Error("the parameter of a stateless function is missing")
+	}
+}
+
+func BenchmarkScan(b *testing.B) {
+	sql := []byte("UPDATE pgbench_accounts SET abalance = abalance + -1234 WHERE aid = 567890 AND filler <> 'text';")
+	var e Effects
+	for b.SetBytes(int64(len(sql))); b.Loop(); {
+		e.Scan(sql, nil)
+	}
+}
