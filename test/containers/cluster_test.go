@@ -259,3 +259,14 @@ func (c *cluster) saveLogs() {
 func withPrefix(prefix ...string) func(...string) []string {
 	return func(args ...string) []string { return slices.Concat(prefix, args) }
 }
+
+func (c *cluster) checkSwitchoversKeepSessions(t *testing.T) {
+	for group, role := range []string{"the coordinator", "a worker"} {
+		failures := c.runStep(t, "switchover of "+role, func(t *testing.T) {
+			c.matriarch(t, "switchover", "--group", fmt.Sprint(group), "--yes")
+		})
+		if len(failures) > 0 {
+			t.Errorf("the client noticed the switchover of %s: %v", role, failures)
+		}
+	}
+}

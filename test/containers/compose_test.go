@@ -57,14 +57,7 @@ func TestCompose(t *testing.T) {
 		}
 	})
 
-	for group, role := range []string{"the coordinator", "a worker"} {
-		failures := c.runStep(t, "switchover of "+role, func(t *testing.T) {
-			c.matriarch(t, "switchover", "--group", fmt.Sprint(group), "--yes")
-		})
-		if len(failures) > 0 {
-			t.Errorf("the client noticed the switchover of %s: %v", role, failures)
-		}
-	}
+	c.checkSwitchoversKeepSessions(t)
 
 	c.runStep(t, "crashed agent", func(t *testing.T) {
 		node := c.findPrimary(t, 2)

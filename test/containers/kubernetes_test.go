@@ -86,6 +86,8 @@ func TestKubernetes(t *testing.T) {
 		expectRefusal(t, "No such file", c.command(c.nodes[0], "ls", "/var/run/secrets/kubernetes.io")...)
 	})
 
+	c.checkSwitchoversKeepSessions(t)
+
 	c.runStep(t, "delete the primary's pod", func(t *testing.T) {
 		runCommand(t, kubectl("delete", "pod", c.findPrimary(t, 0))...)
 	})

@@ -102,6 +102,9 @@ func Open(ctx context.Context, dir string, config Config, agent Agent, log *slog
 func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	if pidfd, err := openPidfd(socket); err == nil {
+		go reapProcess(pidfd)
+	}
 	p, ports, err := s.connectOrKill(ctx, socket)
 	if errors.Is(err, syscall.ECONNREFUSED) { // The process has exited.
 		return account.WithOwnRights(func() error { return os.Remove(socket) })
@@ -139,9 +142,7 @@ func (s *Supervisor) connectOrKill(ctx context.Context, socket string) (*process
 			poll.Sleep(pingCtx, time.Second)
 		}
 	}()
-	// The pidfd is opened first: if the socket still listens afterwards, the process ID was the proxy's.
-	pid, _ := strconv.Atoi(filepath.Base(socket))
-	pidfd, killErr := unix.PidfdOpen(pid, 0)
+	pidfd, killErr := openPidfd(socket)
 	if killErr == nil {
 		defer unix.Close(pidfd)
 	}
@@ -149,11 +150,35 @@ func (s *Supervisor) connectOrKill(ctx context.Context, socket string) (*process
 	if err == nil || pingCtx.Err() == nil || ctx.Err() != nil || errors.Is(err, syscall.ECONNREFUSED) {
 		return p, ports, err
 	}
-	s.log.Error("killing a proxy process that does not answer, which ends its sessions", "pid", pid)
+	s.log.Error("killing a proxy process that does not answer, which ends its sessions", "pid", filepath.Base(socket))
 	if killErr == nil {
 		killErr = killAndWait(ctx, pidfd)
 	}
 	return nil, nil, errors.Join(err, killErr)
+}
+
+// openPidfd opens the process whose ID is the name of a socket. It fails if another program has reused that ID.
+func openPidfd(socket string) (int, error) {
+	pid, _ := strconv.Atoi(filepath.Base(socket))
+	pidfd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return 0, err
+	}
+	var commandLine []byte
+	err = account.WithOwnRights(func() (err error) {
+		commandLine, err = os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		return err
+	})
+	if !bytes.HasSuffix(commandLine, []byte("\x00proxy\x00--socket-dir\x00"+filepath.Dir(socket)+"\x00")) {
+		return 0, errors.Join(fmt.Errorf("process %d is not this node's proxy", pid), err, unix.Close(pidfd))
+	}
+	return pidfd, nil
+}
+
+// reapProcess keeps a process from becoming a zombie if the agent has started it before replacing itself with execve.
+func reapProcess(pidfd int) {
+	defer unix.Close(pidfd)
+	_ = unix.Waitid(unix.P_PIDFD, pidfd, nil, unix.WEXITED, nil) // This fails at once for another parent's child.
 }
 
 // killAndWait returns once a process has exited, and has thereby released its ports.

@@ -10,9 +10,10 @@ import (
 )
 
 // catalogSettingsSQL makes the text of definitions independent of the session, until the next Sync. It returns no row.
+// Nested loops would take minutes on a large catalog with outdated statistics.
 var catalogSettingsSQL = qualify(`SELECT WHERE @concat(@set_config('search_path', 'pg_catalog, pg_temp', true),
 	@set_config('client_encoding', 'SQL_ASCII', true), @set_config('standard_conforming_strings', 'on', true),
-	@set_config('jit', 'off', true)) IS NULL`)
+	@set_config('jit', 'off', true), @set_config('enable_nestloop', 'off', true)) IS NULL`)
 
 // statelessSQL returns the catalog and the OID of the functions that leave no unreadable state in a session, according
 // to their comment or their extension's. The extensions that it names keep nothing but caches and parameters.

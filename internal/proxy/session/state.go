@@ -21,7 +21,7 @@ var qualify = strings.NewReplacer("@", "pg_catalog.", "[=]", "OPERATOR(pg_catalo
 	"[>]", "OPERATOR(pg_catalog.>)").Replace
 
 // settingsSQL returns rows of a kind, a name and a value. Its argument lists the names that pg_settings may hide.
-var settingsSQL = qualify(`WITH listed AS (SELECT name, setting, source FROM @pg_settings)
+var settingsSQL = qualify(`WITH listed AS (SELECT name, setting, source FROM @pg_show_all_settings())
 SELECT CASE WHEN source [=] 'session' THEN 'set' ELSE 'inherited' END, name, setting FROM listed
 	WHERE source [=] ANY ('{session,client,user,database,"database user",global}')
 	AND NOT name [=] ANY ('{transaction_isolation,transaction_read_only,transaction_deferrable}')
@@ -31,15 +31,17 @@ UNION ALL SELECT 'hidden', n, @current_setting(n, true) FROM @unnest(@string_to_
 // stateSQL adds the prepared statements and the obstacles.
 var stateSQL = settingsSQL + qualify(`
 UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, statement FROM @pg_prepared_statement()
-UNION ALL SELECT 'obstacle', 'it has temporary objects', '' WHERE @pg_my_temp_schema() [>] 0 AND EXISTS (
-	SELECT FROM @pg_depend WHERE refclassid [=] '@pg_namespace'::@regclass AND refobjid [=] @pg_my_temp_schema())
 UNION ALL SELECT 'temporary schema', '', '' WHERE @pg_my_temp_schema() [>] 0
 UNION ALL SELECT 'obstacle', 'it has a temporary replication slot', ''
 	FROM @pg_get_replication_slots() WHERE active_pid [=] @pg_backend_pid()
 UNION ALL SELECT 'obstacle', 'it holds an advisory lock', ''
-	WHERE EXISTS (SELECT FROM @pg_lock_status() WHERE locktype [=] 'advisory' AND pid [=] @pg_backend_pid())
-UNION ALL SELECT 'obstacle', 'it has a cursor WITH HOLD', '' WHERE EXISTS (SELECT FROM @pg_cursor() WHERE is_holdable)
-UNION ALL SELECT 'obstacle', 'it uses LISTEN', '' WHERE EXISTS (SELECT FROM @pg_listening_channels())`)
+	FROM @pg_lock_status() WHERE locktype [=] 'advisory' AND pid [=] @pg_backend_pid()
+UNION ALL SELECT 'obstacle', 'it has a cursor WITH HOLD', '' FROM @pg_cursor() WHERE is_holdable
+UNION ALL SELECT 'obstacle', 'it uses LISTEN', '' FROM @pg_listening_channels()`)
+
+// temporaryObjectSQL is a query of its own because planning it is slow, and few sessions need it.
+var temporaryObjectSQL = qualify(`SELECT FROM @pg_depend
+	WHERE refclassid [=] '@pg_namespace'::@regclass AND refobjid [=] @pg_my_temp_schema() LIMIT 1`)
 
 // state is everything that moves with a session.
 type state struct {
@@ -81,6 +83,9 @@ func readState(b backend, r *observedState, catalog *sqlscan.Catalog, skipped st
 		case kind == "obstacle":
 			return s, Obstacle(name)
 		case kind == "temporary schema":
+			if objects, err := b.query(newQuery(temporaryObjectSQL)); err != nil || len(objects) > 0 {
+				return s, cmp.Or[error](err, Obstacle("it has temporary objects"))
+			}
 			s.mayResolveNamesDifferently = true
 		case kind == "prepare" && !singlePrepare.MatchString(text):
 			return s, Obstacle("it sent a PREPARE together with other SQL")
