@@ -8,8 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"matriarch/fsm"
 	"matriarch/internal/poll"
 	"matriarch/internal/proxy/session"
@@ -26,6 +24,8 @@ const (
 	maxListed    = 100
 	// maxSpareLogins limits the concurrent logins to a candidate, which must keep up with the primary meanwhile.
 	maxSpareLogins = 4
+	// slowSpareLogin is the time after which a login no longer counts toward that limit. Any role can delay its logins.
+	slowSpareLogin = 250 * time.Millisecond
 	// maxSpareAge ends the spare backends if the proxy never learns the outcome of their switchover.
 	maxSpareAge = 10 * time.Minute
 )
@@ -268,16 +268,23 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	}
 }
 
-// openSpares gives the sessions of a primary a spare backend on the candidate, until ctx ends. The spare backends that
-// are left at the end of the switchover are closed.
+// openSpares gives the sessions of a primary a spare backend on the candidate. ctx limits only the logins. The spare
+// backends that are left at the end of the switchover are closed.
 func (l *listener) openSpares(ctx context.Context, primary Target, candidateAddr string) {
 	sessions := l.holds.listSessions(primary.key())
-	var logins errgroup.Group
-	logins.SetLimit(maxSpareLogins)
+	var logins sync.WaitGroup
+	slots := make(chan struct{}, maxSpareLogins)
 	for _, c := range sessions {
-		logins.Go(func() error { c.session.OpenSpare(ctx, c, candidateAddr); return nil })
+		slots <- struct{}{}
+		freeSlot := sync.OnceFunc(func() { <-slots })
+		time.AfterFunc(slowSpareLogin, freeSlot)
+		logins.Go(func() {
+			defer l.recoverFromPanic()
+			defer freeSlot()
+			c.session.OpenSpare(ctx, c, candidateAddr)
+		})
 	}
-	_ = logins.Wait()
+	logins.Wait()
 	go func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxSpareAge)
 		defer cancel()

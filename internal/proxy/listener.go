@@ -98,11 +98,7 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool)
 		l: l, ctx: ctx, client: conn, stream: conn, clientAddr: conn.RemoteAddr().(*net.TCPAddr).AddrPort(),
 	}
 	defer closeGracefully(conn)
-	defer func() {
-		if cause := recover(); cause != nil { // Malformed input must not end the other sessions.
-			l.log.Error("a proxy connection failed unexpectedly", "cause", cause, "stack", string(debug.Stack()))
-		}
-	}()
+	defer l.recoverFromPanic()
 	err := l.setTCPOptions(conn)
 	if err == nil {
 		stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(expiredDeadline) })
@@ -346,5 +342,12 @@ func (c *clientCounter) remove(a netip.Addr) {
 	defer c.mu.Unlock()
 	if c.n[a]--; c.n[a] == 0 {
 		delete(c.n, a)
+	}
+}
+
+// recoverFromPanic must be deferred. It keeps a connection's malformed input from ending the other sessions.
+func (l *listener) recoverFromPanic() {
+	if cause := recover(); cause != nil {
+		l.log.Error("a proxy connection failed unexpectedly", "cause", cause, "stack", string(debug.Stack()))
 	}
 }

@@ -31,13 +31,17 @@ CREATE FUNCTION reviewed() RETURNS int RETURN run('SELECT');
 COMMENT ON FUNCTION reviewed IS 'Returns 1. matriarch: no session state';
 CREATE VIEW inner_view AS SELECT wrapper(); CREATE VIEW outer_view AS TABLE inner_view;
 CREATE VIEW seeded AS SELECT setseed(0)::text;
-CREATE DOMAIN checked AS int CHECK (VALUE = wrapper()); CREATE TABLE with_domain (n checked);
+CREATE EXTENSION tablefunc; CREATE EXTENSION isn;
+CREATE AGGREGATE set_all(text, bool) (SFUNC = set_config, STYPE = text, INITCOND = 'my.x');
+DO $$BEGIN EXECUTE format('CREATE FUNCTION huge() RETURNS void LANGUAGE sql AS %L', repeat(' ', 9000000)); END$$;
 CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EXECUTE TG_ARGV[0]; RETURN NULL; END';
 CREATE TABLE customers (id int PRIMARY KEY, at timestamp); CREATE TABLE products (LIKE customers INCLUDING ALL);
 CREATE TRIGGER t BEFORE UPDATE ON products FOR EACH ROW EXECUTE FUNCTION moddatetime(at);
 CREATE TABLE orders (c int REFERENCES customers ON DELETE CASCADE, p int REFERENCES products) PARTITION BY LIST (c);
 CREATE TABLE other_orders PARTITION OF orders DEFAULT;
-CREATE TRIGGER t AFTER INSERT OR DELETE ON other_orders FOR EACH ROW EXECUTE FUNCTION audit('SELECT');`
+CREATE TRIGGER t AFTER INSERT OR DELETE ON other_orders FOR EACH ROW EXECUTE FUNCTION audit('SELECT');
+CREATE TABLE kinds (id int PRIMARY KEY); CREATE TABLE things (kind int REFERENCES kinds);
+CREATE TRIGGER t AFTER TRUNCATE ON things EXECUTE FUNCTION audit('SELECT');`
 
 const mayHaveUsed = notMoved + "it may have used "
 
@@ -82,7 +86,13 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"", "SELECT run('SE' || 'T my.x = 1')", "", mayHaveUsed + `function "run", which runs dynamic SQL`},
 	{"", "SELECT with_default()", "", mayHaveUsed + `function "run"`},
 	{"", "TABLE outer_view", "", mayHaveUsed + `function "run"`},
-	{"", "INSERT INTO with_domain VALUES (1)", "", mayHaveUsed + `function "run"`},
+	{"", "SELECT isn_weak(true)", "", mayHaveUsed + `function "isn_weak"`},
+	{"", "SELECT set_all('1', false)", "", mayHaveUsed + `function "set_all"`},
+	{"", "SELECT huge()", "", mayHaveUsed + `function "huge"`},
+	{"", "TRUNCATE kinds CASCADE", "", mayHaveUsed + `function "audit"`},
+	{"", "DO $$BEGIN EXECUTE format('TABLE %I', 'outer_view'); END$$", "", mayHaveUsed},
+	{"", "SELECT crosstab2($$SELECT '', '', set_config('my.x', '1', false)$$)", "", mayHaveUsed},
+	{"client_encoding=SJIS", "SELECT E'\x95\\'; SET my.x = 1 --'", "", notMoved + "it uses SQL"},
 	{"", "TABLE seeded", "", mayHaveUsed + `relation "seeded", which calls setseed`},
 	{"", "INSERT INTO orders DEFAULT VALUES", "", mayHaveUsed + `function "audit"`},
 	{"", "DELETE FROM customers", "", mayHaveUsed + `function "audit"`},
@@ -92,6 +102,7 @@ var stateCases = []struct{ options, before, after, want string }{
 	// The following sessions must not keep the others from moving.
 	{"", "CREATE FUNCTION pg_temp.f(x text) RETURNS text RETURN set_config(x, x, false)", "", notMoved},
 	{"", "CREATE DOMAIN pg_temp.d text CHECK (set_config(VALUE, '', false) = '')", "", notMoved},
+	{"", "CREATE DOMAIN pg_temp.d text | CREATE CAST (pg_temp.d AS int) WITH FUNCTION run", "", notMoved},
 	{"", "CREATE OPERATOR pg_temp.! (FUNCTION = run, RIGHTARG = text)", "", notMoved},
 	{"", "CREATE TEMP VIEW documents AS SELECT wrapper()", "", notMoved},
 	{"", "CREATE TEMP VIEW v AS SELECT current_setting('a.b') | BEGIN | DROP VIEW v", "", notMoved},
@@ -108,6 +119,9 @@ func TestSessionMovesWithItsStateOrEnds(t *testing.T) {
 	bound := l.connect("")
 	l.must(bound.ExecParams(t.Context(), "SELECT set_config($1, $2, false)", [][]byte{[]byte("my.bound"), []byte("x")},
 		nil, nil, nil).Read().Err)
+	l.expect("a failed Parse",
+		describeResult(bound.ExecParams(t.Context(), "TABLE missing", nil, nil, nil, nil).Read()),
+		"SQLSTATE 42P01")
 	predicted := l.hold(Inspect).Unmovable
 	for range 2 {
 		l.park()
@@ -405,10 +419,14 @@ func TestDryRunIsNotStalledByLocksOrSilentClients(t *testing.T) {
 func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 	l := startMoveLab(t, `CREATE FUNCTION on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN SET seed = 0; END';
 		CREATE EVENT TRIGGER t ON ddl_command_end EXECUTE FUNCTION on_ddl(); CREATE EXTENSION dblink`)
-	l.connect("", "SELECT 1")
+	l.connect("", "SELECT 1 AS comment", "DO $$BEGIN EXECUTE format('TABLE %I', 'pg_am'); END$$")
 	l.connect("", "SELECT 1 AS n INTO numbers")
 	for _, step := range [][2]string{
 		{"SELECT", "1"},
+		{"CREATE DOMAIN d text CHECK (dblink_connect(VALUE) = '')", "2"},
+		{"DROP DOMAIN d; CREATE DOMAIN d text DEFAULT setseed(0)::text", "2"},
+		{"DROP DOMAIN d; CREATE CAST (text AS int) WITH FUNCTION dblink_is_busy", "2"},
+		{"DROP CAST (text AS int)", "1"},
 		{"CREATE OPERATOR ! (FUNCTION = dblink_connect, RIGHTARG = text)", "2"},
 		{"COMMENT ON EXTENSION dblink IS 'matriarch: no session state'", "1"},
 		{"CREATE DOMAIN d text CHECK (set_config(VALUE, '', false) = '')", "2"},
@@ -418,13 +436,33 @@ func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 	}
 }
 
-func TestSkippedCloseHidesNoParameter(t *testing.T) {
+func TestProtocolMessagesHideNoParameter(t *testing.T) {
 	l := startMoveLab(t, "")
 	conn := l.connect("")
 	exchange[*pgproto3.ReadyForQuery](l, conn, &pgproto3.Parse{Name: "s", Query: "SELECT set_config($1, '1', false)"},
 		&pgproto3.Execute{Portal: "missing"}, &pgproto3.Close{ObjectType: 'S', Name: "s"}, &pgproto3.Sync{})
 	l.must(conn.ExecPrepared(t.Context(), "s", [][]byte{[]byte("my.x")}, nil, nil).Read().Err)
+	executing, calling := l.connect(""), l.connect("")
+	exchange[*pgproto3.ReadyForQuery](l, executing,
+		&pgproto3.Parse{Name: "s", Query: "SELECT set_config($1, '1', false)"}, &pgproto3.Sync{})
+	l.expect("EXECUTE", l.query(executing, "EXECUTE s('my.x')"), "1")
+	const setConfigOID = 2078
+	exchange[*pgproto3.ReadyForQuery](l, calling,
+		&pgproto3.FunctionCall{Function: setConfigOID, Arguments: [][]byte{[]byte("my.x"), []byte("1"), []byte("f")}})
 	l.park()
 	l.switchOver()
-	l.expect("the parameter", l.query(conn, "SHOW my.x"), notMoved+"it may set a parameter")
+	l.expect("after a skipped Close", l.query(conn, "SHOW my.x"), notMoved+"it may set a parameter")
+	l.expect("after EXECUTE", l.query(executing, "SHOW my.x"), notMoved+"it may set a parameter")
+	l.expect("after a FunctionCall", l.query(calling, "SHOW my.x"), notMoved+"it calls a function")
+}
+
+func TestRoleThatCannotReadTheCatalogEndsOnlyItsOwnSessions(t *testing.T) {
+	l := startMoveLab(t, "REVOKE SELECT ON pg_proc FROM PUBLIC")
+	l.connect("")
+	superuser := l.connect("user=postgres", "BEGIN")
+	l.park() // Only the first session is idle, so it reads the catalog first.
+	l.query(superuser, "COMMIT")
+	l.expect("unmovable sessions", fmt.Sprint(len(l.park().Unmovable)), "1")
+	l.switchOver()
+	l.expect("the superuser's session", l.query(superuser, "SELECT 1"), "1")
 }

@@ -14,13 +14,7 @@ func TestSessionsLogInToTheCandidateBeforeThePause(t *testing.T) {
 	standby := pgserver.New(t, labLogin)
 	l := startMoveLab(t, "CREATE TABLE numbers (n int)", standby.IP)
 	standby.CloneOf(l.server)
-	address, onStandby := net.JoinHostPort(standby.IP, strconv.Itoa(standby.Port)), standby.Session("postgres").PgConn()
-	openSpares := func() {
-		l.beginOperation()
-		_, err := l.proxy.Hold(t.Context(),
-			HoldRequest{Action: OpenSpares, Operation: l.target.Operation, CandidateAddr: address})
-		l.must(err)
-	}
+	onStandby := standby.Session("postgres").PgConn()
 	const spares = " FROM pg_stat_activity WHERE usename = 'app'"
 	awaitSpares := func(count string) {
 		standby.Eventually("there are "+count+" spare backends", func(context.Context) bool {
@@ -29,7 +23,7 @@ func TestSessionsLogInToTheCandidateBeforeThePause(t *testing.T) {
 	}
 	kept, unlucky := l.connect("application_name=kept"), l.connect("application_name=unlucky")
 	leaving := l.connect("")
-	openSpares()
+	l.openSpares(standby)
 	awaitSpares("3")
 	l.must(leaving.Close(t.Context()))
 	awaitSpares("2")
@@ -37,7 +31,7 @@ func TestSessionsLogInToTheCandidateBeforeThePause(t *testing.T) {
 	l.set(Primary, l.target)
 	awaitSpares("0")
 
-	openSpares()
+	l.openSpares(standby)
 	pid := l.query(onStandby, "SELECT pid"+spares+" AND application_name = 'kept'")
 	l.query(onStandby, "SELECT pg_terminate_backend(pid)"+spares+" AND application_name = 'unlucky'")
 	awaitSpares("1")
@@ -45,7 +39,7 @@ func TestSessionsLogInToTheCandidateBeforeThePause(t *testing.T) {
 	l.park()
 	l.stop(syscall.SIGINT)
 	l.expect("the promotion", l.query(onStandby, "SELECT pg_promote()"), "t")
-	l.server, l.target.Addr = standby, address
+	l.server, l.target.Addr = standby, buildAddress(standby)
 	l.completeOperation()
 	l.set(Primary, l.target)
 
@@ -53,4 +47,25 @@ func TestSessionsLogInToTheCandidateBeforeThePause(t *testing.T) {
 	l.expect("the spare backend", l.query(kept, insert+"pg_backend_pid() || current_setting('my.late')"), pid+"1")
 	l.expect("the reported parameter", kept.ParameterStatus("in_hot_standby"), "off")
 	l.expect("a session that lost its spare backend", l.query(unlucky, insert+"n"), "1")
+}
+
+func TestSpareBackendOnAnotherPrimaryIsNotUsed(t *testing.T) {
+	other := pgserver.New(t, labLogin)
+	l := startMoveLab(t, "", other.IP)
+	other.CloneOf(l.server)
+	l.expect("the promotion", l.query(other.Session("postgres").PgConn(), "SELECT pg_promote()"), "t")
+	conn := l.connect("", "CREATE TABLE only_here ()")
+	l.openSpares(other)
+	l.park()
+	l.switchOver()
+	l.expect("the table", l.query(conn, "SELECT count(*) FROM only_here"), "0")
+}
+
+func buildAddress(s *pgserver.Server) string { return net.JoinHostPort(s.IP, strconv.Itoa(s.Port)) }
+
+func (l *moveLab) openSpares(candidate *pgserver.Server) {
+	l.beginOperation()
+	_, err := l.proxy.Hold(l.t.Context(),
+		HoldRequest{Action: OpenSpares, Operation: l.target.Operation, CandidateAddr: buildAddress(candidate)})
+	l.must(err)
 }

@@ -116,6 +116,7 @@ func TestProxyMovesSessionsDespiteFaults(t *testing.T) {
 		c.Run(name, func(t *testing.T) { check(t, c); all.waitWrites(c) })
 	}
 	run("agent killed, reloaded and upgraded", replaceAgentOfPrimary)
+	run("login before the pause", checkLoginPrecedesShutdown)
 	run("cancel through another proxy", checkCancelThroughOtherProxy)
 	run("transaction past the limit", checkLongTransactionEnds)
 	run("thread with two connections", checkTwoConnectionsMove)
@@ -177,6 +178,8 @@ func checkFrozenProxyIsReplaced(t *testing.T, c *cluster.Cluster) {
 		openShopSession(t, n, "SELECT pg_advisory_lock(7)")
 		if n.Signal(cluster.Proxy, syscall.SIGSTOP); reloads {
 			n.Signal(cluster.Agent, syscall.SIGHUP)
+		} else if r := n.CLI("switchover", "--dry-run"); !strings.Contains(r.Out+r.Err, "No report from the proxy") {
+			t.Errorf("the dry run does not mention the frozen proxy: %+v", r)
 		}
 		waitQueryResult(c, c.WaitPrimary(0), "app", "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'", 0)
 		c.WaitHealthy()
@@ -254,6 +257,18 @@ func checkCancelThroughOtherProxy(t *testing.T, c *cluster.Cluster) {
 	}
 	_, _ = other.Read(packet) // The proxy closes the connection when the request is complete.
 	wantSQLState(t, conn, "SELECT 1", "")
+}
+
+func checkLoginPrecedesShutdown(t *testing.T, c *cluster.Cluster) {
+	former, conn := c.WaitPrimary(0), openShopSession(t, c.Nodes[0], "SELECT 1")
+	switchOver(c, c.Nodes[0], "--yes")
+	c.WaitHealthy()
+	var isEarlier bool
+	err := conn.QueryRow(t.Context(), "SELECT backend_start < $1 FROM pg_stat_activity WHERE pid = pg_backend_pid()",
+		query[string](t, former, "SELECT pg_postmaster_start_time()::text")).Scan(&isEarlier)
+	if err != nil || !isEarlier {
+		t.Errorf("the session's backend is younger than the restarted former primary: %v", err)
+	}
 }
 
 func checkLongTransactionEnds(t *testing.T, c *cluster.Cluster) {

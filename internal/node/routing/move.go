@@ -72,7 +72,7 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
 	peer.HoldSessions.Handle(e.Router, func(ctx context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
 		s := e.State()
 		if r.Action == proxy.OpenSpares && (r.Operation == "" || !s.IsMember(r.Candidate, r.Group)) {
-			return proxy.HoldResult{}, errors.New("the node is not the candidate of a switchover in that group")
+			return proxy.HoldResult{}, errors.New("the request must name a switchover and a member of its group")
 		}
 		r.CandidateAddr = s.Nodes[r.Candidate].Postgres
 		return p.Hold(ctx, r)

@@ -87,6 +87,9 @@ func (s *Supervisor) Hold(ctx context.Context, r proxy.HoldRequest) (sum proxy.H
 	if r.Action == proxy.ListEnded && r.Operation == s.lastPark.operation {
 		results = append(results, s.lastPark.sumUnanswered(processes, hasAnswered))
 	}
+	if (r.Action == proxy.Inspect || r.Action == proxy.ListEnded) && s.stalled.Load() > 0 {
+		errs = append(errs, errors.New("a proxy process does not answer"))
+	}
 	for _, result := range results {
 		sum.Add(result)
 	}

@@ -15,11 +15,13 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/account"
@@ -54,6 +56,7 @@ type Supervisor struct {
 	log     *slog.Logger
 	ports   []*os.File              // The ports stay open while a crashed process is replaced.
 	current atomic.Pointer[process] // nil if no port is configured
+	stalled atomic.Int32            // the number of processes that have missed a ping, and have not been killed yet
 
 	mu        sync.Mutex
 	processes []*process
@@ -150,29 +153,32 @@ func (s *Supervisor) connectOrKill(ctx context.Context, socket string) (*process
 	if err == nil || pingCtx.Err() == nil || ctx.Err() != nil || errors.Is(err, syscall.ECONNREFUSED) {
 		return p, ports, err
 	}
-	s.log.Error("killing a proxy process that does not answer, which ends its sessions", "pid", filepath.Base(socket))
+	s.log.Error("killing a proxy process that does not answer, which ends its sessions", "socket", socket)
 	if killErr == nil {
 		killErr = killAndWait(ctx, pidfd)
 	}
 	return nil, nil, errors.Join(err, killErr)
 }
 
-// openPidfd opens the process whose ID is the name of a socket. It fails if another program has reused that ID.
+// buildSocketName returns a process's ID and the low bits of its start time. Later agents find the process by that
+// name.
+func buildSocketName(pid int) string {
+	var stat procfs.ProcStat
+	if p, err := procfs.NewProc(pid); err == nil {
+		stat, _ = p.Stat() // If /proc hides the process, the ID must suffice.
+	}
+	return fmt.Sprintf("%d-%x", pid, uint16(stat.Starttime))
+}
+
+// openPidfd opens the process of a socket. It fails if another process has reused the ID.
 func openPidfd(socket string) (int, error) {
-	pid, _ := strconv.Atoi(filepath.Base(socket))
+	digits, _, _ := strings.Cut(filepath.Base(socket), "-")
+	pid, _ := strconv.Atoi(digits)
 	pidfd, err := unix.PidfdOpen(pid, 0)
-	if err != nil {
-		return 0, err
+	if err == nil && buildSocketName(pid) != filepath.Base(socket) {
+		return 0, errors.Join(fmt.Errorf("process %d is not this node's proxy", pid), unix.Close(pidfd))
 	}
-	var commandLine []byte
-	err = account.WithOwnRights(func() (err error) {
-		commandLine, err = os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		return err
-	})
-	if !bytes.HasSuffix(commandLine, []byte("\x00proxy\x00--socket-dir\x00"+filepath.Dir(socket)+"\x00")) {
-		return 0, errors.Join(fmt.Errorf("process %d is not this node's proxy", pid), err, unix.Close(pidfd))
-	}
-	return pidfd, nil
+	return pidfd, err
 }
 
 // reapProcess keeps a process from becoming a zombie if the agent has started it before replacing itself with execve.
@@ -278,7 +284,7 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 	if err := errors.Join(cmd.Start(), control.Close()); err != nil {
 		return fmt.Errorf("could not start the proxy process: %w", err)
 	}
-	socket := filepath.Join(s.dir, strconv.Itoa(cmd.Process.Pid)) // Later agents read the process ID there.
+	socket := filepath.Join(s.dir, buildSocketName(cmd.Process.Pid))
 	renameErr := account.WithOwnRights(func() error { return os.Rename(temporary, socket) })
 	go func() { _ = cmd.Wait(); _ = account.WithOwnRights(func() error { return os.Remove(socket) }) }()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -353,7 +359,11 @@ func (s *Supervisor) watchRetired(ctx context.Context, p *process) {
 // reconnectAfterFailure waits until the link to a process fails. It returns a new handle if one side was only slow, and
 // nil if the process is gone or ctx has ended.
 func (s *Supervisor) reconnectAfterFailure(ctx context.Context, p *process) *process {
-	if p.awaitFailure(ctx); ctx.Err() != nil {
+	if isStalled := p.awaitFailure(ctx); isStalled {
+		s.stalled.Add(1)
+		defer s.stalled.Add(-1)
+	}
+	if ctx.Err() != nil {
 		return nil
 	}
 	_ = p.conn.Close()
@@ -366,19 +376,19 @@ func (s *Supervisor) reconnectAfterFailure(ctx context.Context, p *process) *pro
 }
 
 // awaitFailure returns when the process has closed its link or has not answered for pingTimeout, or when ctx ends.
-func (p *process) awaitFailure(ctx context.Context) {
+func (p *process) awaitFailure(ctx context.Context) (isStalled bool) {
 	for {
 		select {
 		case <-ctx.Done():
-			return
+			return false
 		case <-p.closed:
-			return
+			return false
 		case <-time.After(pingInterval):
 		}
 		callCtx, cancel := context.WithTimeout(ctx, pingTimeout)
 		_, err := describe.call(callCtx, p.link, none{})
 		if cancel(); err != nil {
-			return
+			return !errors.Is(err, errLinkClosed)
 		}
 	}
 }

@@ -4,11 +4,18 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 )
 
 func TestReusedProcessIDIsNotTakenForAProxy(t *testing.T) {
-	_, err := openPidfd(fmt.Sprint("/run/proxy/", os.Getpid()))
+	socket := "/run/proxy/" + buildSocketName(os.Getpid())
+	pidfd, err := openPidfd(socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Close(pidfd)
+	_, err = openPidfd(socket + "1") // The name has another start time.
 	if !strings.Contains(fmt.Sprint(err), "is not this node's proxy") {
 		t.Errorf("got %v", err)
 	}

@@ -3,8 +3,10 @@ package session
 import (
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"matriarch/internal/proxy/sqlscan"
 )
@@ -13,7 +15,8 @@ import (
 // Nested loops would take minutes on a large catalog with outdated statistics.
 var catalogSettingsSQL = qualify(`SELECT WHERE @concat(@set_config('search_path', 'pg_catalog, pg_temp', true),
 	@set_config('client_encoding', 'SQL_ASCII', true), @set_config('standard_conforming_strings', 'on', true),
-	@set_config('jit', 'off', true), @set_config('enable_nestloop', 'off', true)) IS NULL`)
+	@set_config('jit', 'off', true), @set_config('enable_nestloop', 'off', true),
+	@set_config('enable_hashjoin', 'on', true), @set_config('quote_all_identifiers', 'off', true)) IS NULL`)
 
 // statelessSQL returns the catalog and the OID of the functions that leave no unreadable state in a session, according
 // to their comment or their extension's. The extensions that it names keep nothing but caches and parameters.
@@ -28,41 +31,50 @@ SELECT * FROM declared WHERE classoid = 'pg_proc'::regclass UNION ALL SELECT cla
 // built-in functions in $1. It omits the objects of initdb, whose OIDs end at 16383. It also omits temporary objects,
 // which any role can create.
 //
-// A function in another language has no text, and is omitted if its declaration rules out session state: see "Function
-// Volatility Categories" and "Parallel Safety" in PostgreSQL's manual. An expression has the name of its relation.
-const definitionsSQL = `WITH call AS MATERIALIZED (SELECT ':funcid (' || string_agg(oid::text, '|') || ') '
+// A function in another language has no body, and is omitted if its declaration rules out session state: see "Function
+// Volatility Categories" and "Parallel Safety" in PostgreSQL's manual. The exceptions are tablefunc and xpath_table,
+// which run dynamic SQL, and isn_weak. An aggregate's text calls its functions. An expression has the name of its
+// relation. Each text is cut off after $2 characters.
+var definitionsSQL = `WITH call AS MATERIALIZED (SELECT ':funcid (' || string_agg(oid::text, '|') || ') '
 	FROM pg_proc WHERE proname = ANY ($1::name[]) AND oid <= 16383),
 stateless AS (` + statelessSQL + `)
 SELECT CASE WHEN (p.tableoid, p.oid) IN (TABLE stateless) THEN 'stateless'
 	WHEN lanname IN ('sql', 'plpgsql') THEN 'function' ELSE 'other language' END, proname,
-	concat(pg_get_expr(proargdefaults, 0), ';',
-		CASE WHEN lanname IN ('sql', 'plpgsql') THEN coalesce(pg_get_function_sqlbody(p.oid), prosrc) END)
+	left(concat(pg_get_expr(proargdefaults, 0), ';',
+		CASE WHEN lanname IN ('sql', 'plpgsql') THEN coalesce(pg_get_function_sqlbody(p.oid), prosrc) END), $2)
 FROM pg_proc p JOIN pg_language l ON l.oid = prolang
-WHERE p.oid > 16383 AND NOT pg_is_other_temp_schema(pronamespace) AND pronamespace <> pg_my_temp_schema()
-	AND (lanname IN ('sql', 'plpgsql') OR provolatile <> 'i' AND (lanispl OR provolatile = 'v' AND proparallel <> 's'))
-UNION ALL SELECT 'expression', (SELECT relname FROM pg_class WHERE oid = relation), CASE catalog
+WHERE p.oid > 16383 AND NOT ` + isTemporarySQL("pronamespace") + `
+	AND (lanname IN ('sql', 'plpgsql') OR provolatile <> 'i' AND (lanispl OR provolatile = 'v' AND proparallel <> 's')
+		OR probin = '$libdir/tablefunc' OR prosrc IN ('xpath_table', 'accept_weak_input'))
+UNION ALL SELECT 'function', (SELECT proname FROM pg_proc WHERE oid = aggfnoid),
+	format('%s(x), %s(x)', aggtransfn, aggfinalfn) FROM pg_aggregate WHERE aggfnoid > 16383
+	AND (SELECT NOT ` + isTemporarySQL("pronamespace") + ` FROM pg_proc WHERE oid = aggfnoid)
+UNION ALL SELECT 'expression', (SELECT relname FROM pg_class WHERE oid = relation), left(CASE catalog
 	WHEN 'pg_rewrite'::regclass THEN pg_get_ruledef(object) WHEN 'pg_trigger'::regclass THEN pg_get_triggerdef(object)
-	ELSE pg_get_expr(tree, relation) END
+	ELSE pg_get_expr(tree, relation) END, $2)
 FROM (SELECT tableoid, oid, polrelid, polqual FROM pg_policy
 	UNION ALL SELECT tableoid, oid, polrelid, polwithcheck FROM pg_policy
 	UNION ALL SELECT tableoid, oid, ev_class, ev_action FROM pg_rewrite
 	UNION ALL SELECT tableoid, oid, adrelid, adbin FROM pg_attrdef
-	UNION ALL SELECT tableoid, oid, conrelid, conbin FROM pg_constraint
+	UNION ALL SELECT tableoid, oid, conrelid, conbin FROM pg_constraint WHERE NOT ` + isTemporarySQL("connamespace") + `
+	UNION ALL SELECT tableoid, oid, 0::oid, typdefaultbin FROM pg_type WHERE NOT ` + isTemporarySQL("typnamespace") + `
 	UNION ALL SELECT tableoid, oid, tgrelid, tgqual FROM pg_trigger) expression (catalog, object, relation, tree)
 WHERE object > 16383 AND tree::text ~ (TABLE call)
-	AND (SELECT relpersistence = 't' FROM pg_class WHERE oid = relation) IS NOT TRUE
-	AND (relation <> 0 OR (SELECT NOT pg_is_other_temp_schema(connamespace) AND connamespace <> pg_my_temp_schema()
-		FROM pg_constraint WHERE oid = object))`
+	AND (SELECT relpersistence = 't' FROM pg_class WHERE oid = relation) IS NOT TRUE`
 
-// dependenciesSQL returns pairs of names: a use of the first may run code of the second. An operator, a cast and a
-// login trigger have no name that SQL would contain, so theirs is sqlscan.EverySession. A write to a table can reach
-// its partitions, and through a cascade the tables that reference it. A keyword stands for the event triggers.
-const dependenciesSQL = `WITH name (catalog, object, name) AS (
+func isTemporarySQL(namespace string) string {
+	return fmt.Sprintf("(pg_is_other_temp_schema(%s) OR %[1]s = pg_my_temp_schema())", namespace)
+}
+
+// dependenciesSQL returns two names, and whether the first is a relation's. A use of the first may run code of the
+// second. A write to a table can reach its partitions, and through a cascade the tables that reference it. The keyword
+// CASCADE depends on all TRUNCATE triggers, whose tgtype has the bit 32. The empty name is sqlscan.EverySession.
+var dependenciesSQL = `WITH name (catalog, object, name) AS (
 	SELECT catalog, object, name FROM (SELECT tableoid, oid, proname, pronamespace FROM pg_proc
 		UNION ALL SELECT tableoid, oid, relname, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
-		UNION ALL SELECT tableoid, oid, typname, typnamespace FROM pg_type WHERE typtype = 'd'
+		UNION ALL SELECT tableoid, oid, '', typnamespace FROM pg_type WHERE typtype = 'd'
 	) named (catalog, object, name, namespace)
-	WHERE object > 16383 AND NOT pg_is_other_temp_schema(namespace) AND namespace <> pg_my_temp_schema()),
+	WHERE object > 16383 AND NOT ` + isTemporarySQL("namespace") + `),
 part (catalog, object, owner_catalog, owner) AS (
 	SELECT classid, objid, refclassid, refobjid FROM pg_depend WHERE deptype IN ('a', 'i') AND objid > 16383
 		AND classid = ANY ('{pg_trigger,pg_policy,pg_rewrite,pg_attrdef,pg_constraint}'::regclass[])
@@ -74,42 +86,76 @@ pair (dependent_catalog, dependent, catalog, object) AS (
 	UNION ALL SELECT 'pg_class'::regclass, inhparent, 'pg_class'::regclass, inhrelid FROM pg_inherits
 	UNION ALL SELECT 'pg_class'::regclass, confrelid, 'pg_class'::regclass, conrelid FROM pg_constraint
 		WHERE confupdtype IN ('c', 'n', 'd') OR confdeltype IN ('c', 'n', 'd'))
-SELECT d.name, r.name FROM pair JOIN name r USING (catalog, object)
+SELECT d.name, r.name, d.catalog = 'pg_class'::regclass FROM pair JOIN name r USING (catalog, object)
 	JOIN name d ON d.catalog = dependent_catalog AND d.object = dependent
-UNION SELECT keyword, name FROM (
+UNION SELECT keyword, name, false FROM (
 	SELECT '', oprcode::oid FROM pg_operator
-		WHERE NOT pg_is_other_temp_schema(oprnamespace) AND oprnamespace <> pg_my_temp_schema()
+		WHERE NOT ` + isTemporarySQL("oprnamespace") + `
 	UNION ALL SELECT '', castfunc FROM pg_cast
-	UNION ALL SELECT CASE evtevent WHEN 'login' THEN '' ELSE keyword END, evtfoid FROM pg_event_trigger,
-		unnest('{create,alter,drop,comment,grant,revoke,import,refresh,reindex,security}'::text[]) keyword
+		WHERE NOT ARRAY[castsource, casttarget] && ARRAY(SELECT oid FROM pg_type WHERE ` +
+	isTemporarySQL("typnamespace") + `)
+	UNION ALL SELECT 'cascade', tgfoid FROM pg_trigger WHERE tgtype & 32 <> 0 AND tgrelid IN (SELECT object FROM name)
+	UNION ALL SELECT CASE evtevent WHEN 'login' THEN '' ELSE '` + sqlscan.EveryDDL + `' END, evtfoid
+		FROM pg_event_trigger
 ) implicit (keyword, object) JOIN name USING (object) WHERE catalog = 'pg_proc'::regclass`
 
-// sharedCatalog is the result of readCatalog, which only the first session of a user and a database has to run.
-type sharedCatalog struct {
-	sync.Mutex
-	catalog *sqlscan.Catalog
-	err     error
-	isRead  bool
+// catalogCache lets the sessions of a database share one call of readCatalog.
+type catalogCache struct {
+	reads sync.Map // maps a catalogKey to its *catalogRead
 }
 
-func (c *sharedCatalog) read(b backend) (*sqlscan.Catalog, error) {
-	c.Lock()
-	defer c.Unlock()
-	if !c.isRead {
-		c.catalog, c.err = readCatalog(b)
-		_, isObstacle := errors.AsType[Obstacle](c.err)
-		c.isRead = c.err == nil || isObstacle
+type catalogKey struct{ database, user string }
+
+type catalogRead struct {
+	done    chan struct{}
+	catalog *sqlscan.Catalog
+	err     error
+}
+
+// maxSharedReadWait is how long a session relies on another role's session to read the catalog.
+const maxSharedReadWait = time.Second
+
+// get returns the catalog of a session's database. If the database's first session fails or is slow, each role reads
+// the catalog itself, so that no role can keep another's sessions from moving.
+func (c *catalogCache) get(b backend, database, user string) (*sqlscan.Catalog, error) {
+	read, isOwn := c.readOnce(b, catalogKey{database: database})
+	select {
+	case <-read.done:
+		if isOwn || read.err == nil {
+			return read.catalog, read.err
+		}
+	case <-time.After(maxSharedReadWait):
 	}
-	return c.catalog, c.err
+	read, isOwn = c.readOnce(b, catalogKey{database, user})
+	<-read.done
+	if _, isObstacle := errors.AsType[Obstacle](read.err); isOwn || isObstacle || read.err == nil {
+		return read.catalog, read.err
+	}
+	return readCatalog(b) // The other session has lost its connection.
+}
+
+// readOnce reads the catalog, unless another session has begun to read it for this key.
+func (c *catalogCache) readOnce(b backend, key catalogKey) (read *catalogRead, isOwn bool) {
+	entry, exists := c.reads.LoadOrStore(key, &catalogRead{done: make(chan struct{}), err: SlowProbeObstacle})
+	if read = entry.(*catalogRead); !exists {
+		defer close(read.done)
+		read.catalog, read.err = readCatalog(b)
+	}
+	return read, !exists
 }
 
 // readCatalog examines the definitions of the backend's database.
 func readCatalog(b backend) (*sqlscan.Catalog, error) {
 	c := new(sqlscan.Catalog)
 	builtins := "{set_config,current_setting," + strings.Join(sqlscan.RiskyBuiltins, ",") + "}"
-	err := queryCatalog(b, newQuery(definitionsSQL, builtins), func(row []string) { c.AddObject(decodeObject(row)) })
+	query := newQuery(definitionsSQL, builtins, strconv.Itoa(sqlscan.MaxDefinitionLength))
+	err := queryCatalog(b, query, func(row []string) { c.AddObject(decodeObject(row)) })
 	if err == nil && c.HasRisks() {
-		err = queryCatalog(b, newQuery(dependenciesSQL), func(row []string) { c.AddDependency(row[0], row[1]) })
+		err = queryCatalog(b, newQuery(dependenciesSQL), func(row []string) {
+			if c.AddDependency(row[0], row[1]); row[2] == "t" {
+				c.AddRelation(row[0])
+			}
+		})
 	}
 	c.PropagateRisks()
 	return c, err
@@ -126,12 +172,12 @@ func decodeObject(row []string) sqlscan.Object {
 	kind, name := row[0], row[1]
 	description := fmt.Sprintf("function %q", name)
 	if name == sqlscan.EverySession {
-		description = "a domain's constraint"
+		description = "a domain"
 	} else if kind == "expression" {
 		description = fmt.Sprintf("relation %q", name)
 	}
 	return sqlscan.Object{
-		Name: name, Description: description, Definition: row[2],
+		Name: name, Description: description, Definition: row[2], IsRelation: kind == "expression",
 		IsOtherLanguage: kind == "other language", IsStateless: kind == "stateless",
 	}
 }

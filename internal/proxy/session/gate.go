@@ -134,8 +134,6 @@ func (s *Session) recordRequest(m wire.Message, readMore func() []byte) {
 	if changes := s.observed.record(m, readMore); changes != (statementChanges{}) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		pending := &s.progress.pending
-		pending.replacesUnnamed = pending.replacesUnnamed || changes.replacesUnnamed
-		pending.dropsNamePositions = pending.dropsNamePositions || changes.dropsNamePositions
+		s.progress.onStatementChanges(changes)
 	}
 }

@@ -48,7 +48,7 @@ type Hold struct {
 	// Context ends when the sessions are released.
 	Context context.Context
 
-	catalogs                            sync.Map // maps a user and a database to their *sharedCatalog
+	catalogs                            catalogCache
 	probeSlots, idleSlots, waitingSlots chan struct{}
 }
 
@@ -165,8 +165,7 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if err := b.checkNoPendingResponse(); err != nil {
 		return saved, err
 	}
-	entry, _ := h.catalogs.LoadOrStore([2]string{s.user, s.database}, &sharedCatalog{})
-	catalog, err := entry.(*sharedCatalog).read(b)
+	catalog, err := h.catalogs.get(b, s.database, s.user)
 	if err != nil {
 		return saved, err
 	}

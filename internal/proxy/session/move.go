@@ -2,9 +2,11 @@ package session
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -15,7 +17,7 @@ import (
 // moveTimeout limits the login and the restore of one session.
 const moveTimeout = 20 * time.Second
 
-// nextBackend is a backend for a session that has received no message of the client yet.
+// nextBackend is a logged-in backend that is not yet attached to the client.
 type nextBackend struct {
 	backend
 	conn      net.Conn
@@ -66,7 +68,8 @@ func (n *nextBackend) close() {
 }
 
 // OpenSpare logs in to a switchover's candidate while the session continues, so that the move needs no login. The
-// spare backend stays idle until the session moves or ends, or until CloseSpare. After a failure, the move logs in.
+// spare backend stays idle until the session moves or ends, or until CloseSpare. If this login fails, the move
+// opens a new backend.
 func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
 	s.spareLogin.Lock()
 	defer s.spareLogin.Unlock()
@@ -77,13 +80,19 @@ func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
 		return
 	}
 	spare, err := openBackend(ctx, route, address)
-	if err == nil && spare.runOrClose(ctx, warmCaches) == nil {
+	if err == nil && spare.runOrClose(ctx, prepareSpare) == nil {
 		s.swapSpare(spare).close()
 	}
 }
 
-// warmCaches makes a new backend load the catalog entries that a restore needs.
-func warmCaches(b backend) error {
+var loginTriggerSQL = qualify("SELECT FROM @pg_event_trigger WHERE evtevent [=] 'login'")
+
+// prepareSpare makes a new backend load the catalog entries that a restore needs. It fails if the database has a login
+// trigger, which may act differently on a standby.
+func prepareSpare(b backend) error {
+	if triggers, err := b.query(newQuery(loginTriggerSQL)); err != nil || len(triggers) > 0 {
+		return cmp.Or(err, errors.New("the database has a login trigger"))
+	}
 	_, err := b.query(newQuery(settingsSQL, "role"))
 	return err
 }
@@ -119,7 +128,7 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (
 	defer cancel()
 	defer context.AfterFunc(server.Lifetime, cancel)()
 	if next == nil || next.address != server.Address || next.runOrClose(ctx, saved.restore) != nil ||
-		!next.isWritable() {
+		!next.hasSeenPromotion(saved) {
 		next.close()
 		if next, err = openBackend(ctx, route, server.Address); err == nil {
 			err = next.runOrClose(ctx, saved.restore)
@@ -132,9 +141,12 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (
 	return s.continueOn(server, next)
 }
 
-// isWritable reports whether a spare backend has noticed the promotion, and has reloaded the configuration since.
-func (n *nextBackend) isWritable() bool {
-	return n.reported["in_hot_standby"] == "off" && n.reported["default_transaction_read_only"] == "off"
+// hasSeenPromotion reports whether a spare backend has left hot standby, and is no longer read-only because of the
+// standby's configuration file.
+func (n *nextBackend) hasSeenPromotion(restored state) bool {
+	const name = "default_transaction_read_only"
+	hasOwnValue := slices.ContainsFunc(restored.settings, func(p setting) bool { return p.name == name })
+	return n.reported["in_hot_standby"] == "off" && (hasOwnValue || n.reported[name] == "off")
 }
 
 // acquireMoveSlot waits for the session's turn to move. Sessions with a waiting client have more slots.

@@ -6,6 +6,8 @@ type progress struct {
 	unanswered      int  // requests that will get a ReadyForQuery
 	isInBatch       bool // Messages of the extended protocol have not been followed by a Sync.
 	isInTransaction bool
+	// isSkippable means that the last message was not the first of its batch. After an error, the server skips those.
+	isSkippable bool
 
 	isCopyingIn bool
 	// lastWasExecute and syncsAfterExecute find the Sync that libpq sends before it knows of a COPY. The server ignores
@@ -14,8 +16,8 @@ type progress struct {
 	syncsAfterExecute int
 
 	unconfirmed int // Parse and Close messages without a ParseComplete or CloseComplete
-	// pending has the changes since the server last answered everything.
-	pending statementChanges
+	// unconfirmedChanges has the changes since the server last answered everything.
+	unconfirmedChanges statementChanges
 	// maybeSkipped has the changes that the server may have skipped after an error.
 	maybeSkipped statementChanges
 }
@@ -33,6 +35,7 @@ func (p *progress) mayDelay(messageType byte) bool {
 }
 
 func (p *progress) onClientMessage(messageType byte) {
+	p.isSkippable = p.isInBatch
 	switch messageType {
 	case 'Q', 'F': // Query, FunctionCall
 		p.unanswered, p.isInBatch, p.lastWasExecute = p.unanswered+1, false, false
@@ -56,12 +59,19 @@ func (p *progress) onClientMessage(messageType byte) {
 func (p *progress) onReadyForQuery(status byte) {
 	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
 	if p.unanswered == 0 && !p.isInBatch {
-		if p.pending.replacesUnnamed {
+		if p.unconfirmedChanges.replacesUnnamed {
 			p.maybeSkipped.replacesUnnamed = p.unconfirmed != 0
 		}
-		if p.pending.dropsNamePositions && p.unconfirmed != 0 {
+		if p.unconfirmedChanges.dropsNamePositions && p.unconfirmed != 0 {
 			p.maybeSkipped.dropsNamePositions = true
 		}
-		p.unconfirmed, p.pending = 0, statementChanges{}
+		p.unconfirmed, p.unconfirmedChanges = 0, statementChanges{}
 	}
+}
+
+// onStatementChanges records what the client's last message changes, if the server carries that message out.
+func (p *progress) onStatementChanges(changes statementChanges) {
+	sum := &p.unconfirmedChanges
+	sum.replacesUnnamed = sum.replacesUnnamed || changes.replacesUnnamed
+	sum.dropsNamePositions = sum.dropsNamePositions || changes.dropsNamePositions && p.isSkippable
 }

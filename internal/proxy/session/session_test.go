@@ -76,3 +76,22 @@ func FuzzFraming(f *testing.F) {
 		}
 	})
 }
+
+func TestSpareBackendMustHaveSeenThePromotion(t *testing.T) {
+	const name = "default_transaction_read_only"
+	for _, c := range []struct {
+		inHotStandby, readOnly string
+		settings               []setting
+		want                   bool
+	}{
+		{"off", "off", nil, true},
+		{"on", "off", nil, false},
+		{"off", "on", nil, false},
+		{"off", "on", []setting{{"set", name, "on"}}, true},
+	} {
+		spare := nextBackend{reported: map[string]string{"in_hot_standby": c.inHotStandby, name: c.readOnly}}
+		if spare.hasSeenPromotion(state{settings: c.settings}) != c.want {
+			t.Errorf("wrong result for %+v", c)
+		}
+	}
+}

@@ -9,19 +9,26 @@ import (
 // These limits bound the memory of a Catalog.
 const (
 	maxDependencies = 1 << 20
-	maxSources      = 50000
+	maxCauses       = 50000
 )
 
-// EverySession is the name of an object that a session can use without naming it, such as a cast or an operator.
-const EverySession = ""
+// These names stand for code that runs although no SQL names it.
+const (
+	EverySession = ""      // for operators, casts, domains and login triggers
+	EveryDDL     = "(DDL)" // for the other event triggers
+)
+
+// MaxDefinitionLength is the length in bytes from which a definition is a risk. The caller may omit the rest.
+const MaxDefinitionLength = 1 << 20
 
 // Object is a function, or a relation with an expression such as a policy or a default.
 type Object struct {
 	Name        string // unqualified
-	Description string // for operators, such as: function "audit"
+	Description string // for messages, such as: function "audit"
 	// Definition is code in SQL or PL/pgSQL, unless IsOtherLanguage is set.
 	Definition      string
 	IsOtherLanguage bool
+	IsRelation      bool
 	// IsStateless means that the object is declared to have no risk. Only its parameters count.
 	IsStateless bool
 }
@@ -33,16 +40,16 @@ type Catalog struct {
 	Shared Effects
 
 	dependencies []dependency
-	sources      []source
-	sourceIndex  map[identifier]int // for each risky name, the position of the cause in sources
+	causes       []cause
+	causeIndex   map[nameHash]int // for each risky name, the position of the cause in causes
 }
 
 // dependency means that a use of one name may run code of another.
-type dependency struct{ dependent, referenced identifier }
+type dependency struct{ dependent, referenced nameHash }
 
-// source is an object whose own definition is a risk.
-type source struct {
-	name        identifier
+// cause is an object whose own definition is a risk.
+type cause struct {
+	name        nameHash
 	description string
 	risk        Risk
 }
@@ -52,6 +59,11 @@ func (c *Catalog) AddObject(o Object) {
 	var e Effects
 	if o.IsOtherLanguage {
 		e.Risk = OtherLanguage
+	} else if len(o.Definition) >= MaxDefinitionLength {
+		e.Risk = UnreadableSQL
+	}
+	if o.IsRelation {
+		c.AddRelation(o.Name)
 	}
 	scanBody(&e, []byte(o.Definition), 0)
 	for name := range e.Parameters {
@@ -64,19 +76,24 @@ func (c *Catalog) AddObject(o Object) {
 		for referenced := range e.identifiers {
 			c.appendDependency(dependency{name, referenced})
 		}
-	case len(c.sources) < maxSources:
-		c.sources = append(c.sources, source{name, o.Description, e.Risk})
+	case len(c.causes) < maxCauses:
+		c.causes = append(c.causes, cause{name, o.Description, e.Risk})
 	default:
 		c.Shared.AddRisk(UnreadableSQL)
 	}
 }
 
 // HasRisks reports whether any object is a risk. Otherwise, dependencies do not matter.
-func (c *Catalog) HasRisks() bool { return len(c.sources) > 0 }
+func (c *Catalog) HasRisks() bool { return len(c.causes) > 0 }
 
 // AddDependency records that a use of one name may run code of another, as a table runs its trigger's function.
 func (c *Catalog) AddDependency(dependent, referenced string) {
 	c.appendDependency(dependency{hashIdentifier([]byte(dependent)), hashIdentifier([]byte(referenced))})
+}
+
+// AddRelation records that a name is a relation's, so that a computed identifier may refer to it.
+func (c *Catalog) AddRelation(name string) {
+	c.appendDependency(dependency{anyRelation, hashIdentifier([]byte(name))})
 }
 
 func (c *Catalog) appendDependency(d dependency) {
@@ -85,7 +102,7 @@ func (c *Catalog) appendDependency(d dependency) {
 	}
 }
 
-// PropagateRisks passes each risk on to the objects that depend on its source, directly or indirectly.
+// PropagateRisks passes each risk on to the objects that depend on its cause, directly or indirectly.
 func (c *Catalog) PropagateRisks() {
 	dependencies := c.dependencies
 	if c.dependencies = nil; !c.HasRisks() {
@@ -96,20 +113,20 @@ func (c *Catalog) PropagateRisks() {
 	}
 	compare := func(a, b dependency) int { return cmp.Compare(a.referenced, b.referenced) }
 	slices.SortFunc(dependencies, compare)
-	c.sourceIndex = map[identifier]int{}
-	var queue []identifier
-	markRisky := func(name identifier, index int) {
-		if _, isMarked := c.sourceIndex[name]; !isMarked {
-			c.sourceIndex[name], queue = index, append(queue, name)
+	c.causeIndex = map[nameHash]int{}
+	var queue []nameHash
+	markRisky := func(name nameHash, index int) {
+		if _, isMarked := c.causeIndex[name]; !isMarked {
+			c.causeIndex[name], queue = index, append(queue, name)
 		}
 	}
-	for i, s := range c.sources {
+	for i, s := range c.causes {
 		markRisky(s.name, i)
 	}
 	for markRisky(anyIdentifier, 0); len(queue) > 0; queue = queue[1:] {
 		i, _ := slices.BinarySearchFunc(dependencies, dependency{referenced: queue[0]}, compare)
 		for ; i < len(dependencies) && dependencies[i].referenced == queue[0]; i++ {
-			markRisky(dependencies[i].dependent, c.sourceIndex[queue[0]])
+			markRisky(dependencies[i].dependent, c.causeIndex[queue[0]])
 		}
 	}
 }
@@ -122,14 +139,14 @@ func (c *Catalog) FindRisk(session *Effects) Risk {
 	case c.Shared.Risk != "":
 		return "is in a database with too many definitions or custom parameters"
 	}
-	first, isFound := c.sourceIndex[hashIdentifier([]byte(EverySession))]
+	first, isFound := c.causeIndex[hashIdentifier([]byte(EverySession))]
 	for name := range session.identifiers {
-		if i, isRisky := c.sourceIndex[name]; isRisky && (!isFound || i < first) {
+		if i, isRisky := c.causeIndex[name]; isRisky && (!isFound || i < first) {
 			first, isFound = i, true
 		}
 	}
 	if !isFound {
 		return ""
 	}
-	return Risk(fmt.Sprintf("may have used %s, which %s", c.sources[first].description, c.sources[first].risk))
+	return Risk(fmt.Sprintf("may have used %s, which %s", c.causes[first].description, c.causes[first].risk))
 }

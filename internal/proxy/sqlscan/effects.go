@@ -20,7 +20,7 @@ const (
 	MaxNamePositions = 100
 )
 
-// Risk says why code may leave session state that cannot be read. It is the predicate of a sentence about that code.
+// Risk says why code may leave session state that cannot be read. It is a verb phrase, such as "uses LOAD".
 type Risk string
 
 // These risks have a fixed text.
@@ -33,13 +33,15 @@ const (
 	setsSeed      Risk = "sets the seed of random()"
 )
 
-// RiskyBuiltins lists PostgreSQL's own functions that leave state which cannot be read, or that run a string as SQL.
+// RiskyBuiltins lists PostgreSQL's own functions that leave state which cannot be read, or that run dynamic SQL.
 var RiskyBuiltins = []string{
 	"setseed", "pg_backup_start", "pg_start_backup", "pg_replication_origin_session_setup",
-	"query_to_xml", "query_to_xml_and_xmlschema", "ts_stat", "ts_rewrite",
+	"query_to_xml", "query_to_xml_and_xmlschema", "table_to_xml", "table_to_xml_and_xmlschema",
+	"schema_to_xml", "schema_to_xml_and_xmlschema", "database_to_xml", "database_to_xml_and_xmlschema",
+	"ts_stat", "ts_rewrite",
 }
 
-// Effects is what some SQL may have done to its session. The zero value means nothing.
+// Effects is what some SQL may have done to its session. The zero value has no effects.
 type Effects struct {
 	// Parameters has the names that the SQL sets or reads, and that pg_settings may not list.
 	Parameters map[string]bool
@@ -51,7 +53,7 @@ type Effects struct {
 	// Risk is the first risk in the SQL itself. Catalog.FindRisk finds those of the objects that it uses.
 	Risk Risk
 
-	identifiers map[identifier]bool
+	identifiers map[nameHash]bool
 }
 
 // Scan adds the effects of a client's SQL, which ends at a zero byte or with the input. If readMore is not nil, it
@@ -104,35 +106,37 @@ func (e *Effects) AddParameter(name string) {
 	}
 }
 
-// identifier is the hash of an unqualified name or a keyword.
-type identifier uint64
+// nameHash is the hash of an unqualified name or a keyword.
+type nameHash uint64
 
-// anyIdentifier stands for identifiers that are computed, or were too many to record.
-const anyIdentifier identifier = 0
+const (
+	anyIdentifier nameHash = iota // stands for the identifiers that were too many to record
+	anyRelation                   // stands for a computed identifier, unless that is called as a function
+)
 
 var hashSeed = maphash.MakeSeed()
 
 // hashIdentifier ignores the rest of a name after its third digit, because drivers generate endless names for
 // savepoints and cursors. It also stops at the first byte beyond ASCII, which depends on the encoding.
-func hashIdentifier(name []byte) identifier {
+func hashIdentifier(name []byte) nameHash {
 	name = name[:min(len(name), maxIdentifierLength)]
 	digits := 0
 	for i, c := range name {
 		if c >= utf8.RuneSelf || digits == 3 {
-			return ^identifier(maphash.Bytes(hashSeed, name[:i]))
+			return ^nameHash(maphash.Bytes(hashSeed, name[:i]))
 		}
 		if isDigit(c) {
 			digits++
 		}
 	}
-	return identifier(maphash.Bytes(hashSeed, name))
+	return nameHash(maphash.Bytes(hashSeed, name))
 }
 
-func (e *Effects) addIdentifier(id identifier) {
+func (e *Effects) addIdentifier(id nameHash) {
 	switch {
 	case e.identifiers[id]:
 	case e.identifiers == nil:
-		e.identifiers = map[identifier]bool{id: true}
+		e.identifiers = map[nameHash]bool{id: true}
 	case len(e.identifiers) >= maxIdentifiers:
 		e.identifiers[anyIdentifier] = true
 	default:
@@ -140,7 +144,7 @@ func (e *Effects) addIdentifier(id identifier) {
 	}
 }
 
-// MayContain reports whether the SQL may contain an identifier, or a keyword in lower case.
+// MayContain reports whether the SQL may contain an identifier, or an unreserved keyword in lower case.
 func (e *Effects) MayContain(name string) bool {
 	return e.identifiers[hashIdentifier([]byte(name))] || e.identifiers[anyIdentifier]
 }

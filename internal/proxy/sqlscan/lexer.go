@@ -2,6 +2,7 @@ package sqlscan
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -14,7 +15,7 @@ const (
 	quotedIdentifier
 	stringConstant
 	bindParameter // The text is the number after the dollar sign.
-	symbol        // a run of digits, or any other single character
+	symbol        // a run of digits, the operator ||, or any other single character
 )
 
 // lexer splits SQL into tokens, by the rules of "Lexical Structure" in PostgreSQL's manual. It assumes that
@@ -29,6 +30,7 @@ type lexer struct {
 	// isInexact means that the text was cut off at maxText, or has an escape sequence that the lexer does not decode.
 	isInexact      bool
 	isEscapeString bool
+	followsDot     bool
 
 	hasBackslashInString bool
 	isUnterminated       bool // The input has ended within quotes.
@@ -93,6 +95,7 @@ func isLetter(c byte) bool {
 
 // readToken replaces the current token by the next one.
 func (l *lexer) readToken() {
+	l.followsDot = l.isAt(".")
 	c, followsEscapeString := l.readAfterSpace(), l.isEscapeString
 	l.kind, l.text, l.isInexact, l.isEscapeString = symbol, l.text[:0], false, false
 	switch {
@@ -113,6 +116,8 @@ func (l *lexer) readToken() {
 	case c == '$' && isDigit(l.peek()):
 		l.kind = bindParameter
 		l.appendDigits()
+	case c == '|' && l.skipByte('|'):
+		l.appendText(c, c)
 	case c == '$':
 		l.readDollarQuoted()
 	default:
@@ -213,14 +218,8 @@ func (l *lexer) readDollarQuoted() {
 
 // isAt reports whether the current token is one of the given keywords or symbols.
 func (l *lexer) isAt(texts ...string) bool {
-	if l.kind == word || l.kind == symbol {
-		for _, text := range texts {
-			if string(l.text) == text {
-				return true
-			}
-		}
-	}
-	return false
+	return (l.kind == word || l.kind == symbol) &&
+		slices.ContainsFunc(texts, func(text string) bool { return string(l.text) == text })
 }
 
 // skipToken consumes the current token if it is one of the given keywords or symbols.
@@ -238,7 +237,7 @@ func (l *lexer) isAtStatementEnd() bool { return l.kind == endOfInput || l.isAt(
 // unknownText stands for the part of an identifier or a string that dynamic SQL computes. It is invalid in UTF-8.
 const unknownText = "\xff"
 
-// isTextUnknown reports whether PostgreSQL may see another text for the current token.
+// isTextUnknown reports whether the current token is truncated, not decoded, or computed.
 func (l *lexer) isTextUnknown() bool {
 	return l.isInexact || bytes.IndexByte(l.text, unknownText[0]) >= 0
 }

@@ -15,7 +15,10 @@ type scanner struct {
 	// bind parameter.
 	isBody        bool
 	depth         int
-	namePositions []int
+	namePositions []int // the numbers of the bind parameters that are names for set_config
+	// expectsRelation means that the next name is a relation's, so that a parenthesis after it begins no call.
+	expectsRelation bool
+	isCreateIndex   bool
 }
 
 // scanBody adds the effects of code in SQL or PL/pgSQL.
@@ -41,7 +44,10 @@ func (s *scanner) scanAll() {
 
 // scanStatement stops at the next token after which a statement can begin.
 func (s *scanner) scanStatement() {
-	isDDL := s.isAt("create", "alter", "grant", "revoke") // These statements use the keyword EXECUTE differently.
+	isDDL := s.isAt("create", "alter", "drop", "comment", "grant", "revoke", "import", "refresh", "reindex", "security")
+	if s.expectsRelation, s.isCreateIndex = false, false; isDDL {
+		s.recordDDL()
+	}
 	switch {
 	case s.kind == word && s.isTextUnknown():
 		s.effects.AddRisk(DynamicSQL)
@@ -54,15 +60,16 @@ func (s *scanner) scanStatement() {
 	case s.isAt("do"):
 		s.scanRoutine()
 	case s.isAt("create"):
-		for s.isAt("create", "or", "replace") {
+		for s.isAt("create", "or", "replace", "unique") {
 			s.scanToken()
 		}
+		s.isCreateIndex = s.isAt("index")
 		if s.isAt("function", "procedure") { // The session may call the function, and drop it again.
 			s.scanRoutine()
 		}
 	}
-	for !s.isAtStatementEnd() && !(s.isBody && s.isAt("begin", "then", "else", "loop")) {
-		if s.isBody && !isDDL && s.skipToken("execute") {
+	for !s.isAtStatementEnd() && (!s.isBody || !s.isAt("begin", "then", "else", "loop")) {
+		if s.isBody && !isDDL && s.skipToken("execute") { // In DDL, EXECUTE is a privilege or a trigger's clause.
 			s.scanDynamicSQL()
 		} else {
 			s.scanToken()
@@ -84,7 +91,7 @@ func (s *scanner) scanSet() {
 	} else {
 		s.effects.AddParameter(name)
 	}
-	for s.kind == word && s.isTextUnknown() || s.isAt("=", "to", ",") { // A computed value refers to no function.
+	for s.kind == word && s.isTextUnknown() || s.isAt("=", "to", ",") { // A %I in the value is no relation.
 		s.readToken()
 	}
 }
@@ -141,20 +148,19 @@ func (s *scanner) appendStrings(sql []byte) []byte {
 
 // scanToken consumes at least one token. If that token begins a name, scanToken records the name, and examines a call.
 func (s *scanner) scanToken() {
+	isRelation := s.expectsRelation
+	s.expectsRelation = s.isAt("table", "exists", "view", "references") || s.isCreateIndex && s.isAt("on")
 	switch {
 	case !s.isAtIdentifier():
 		s.readToken()
 	case s.isAt("insert", "merge"):
-		if s.recordIdentifier(); s.skipToken("into") { // A parenthesis after the table's name begins no call.
-			for hasPart := true; hasPart && s.isAtIdentifier(); hasPart = s.skipToken(".") {
-				s.recordIdentifier()
-			}
-		}
-	case s.isAt("into") && !s.isBody: // SELECT INTO fires the event triggers of CREATE.
-		s.effects.addIdentifier(hashIdentifier([]byte("create")))
-		s.readToken()
+		s.recordIdentifier()
+		s.expectsRelation = s.skipToken("into")
+	case s.isAt("create") || s.isAt("into") && !s.isBody: // EXPLAIN ANALYZE CREATE and SELECT INTO are DDL too.
+		s.recordDDL()
+		s.recordIdentifier()
 	case s.isTextUnknown():
-		if s.recordIdentifier(); s.isAt("(") {
+		if s.recordIdentifier(); s.isAt("(") && !isRelation {
 			s.effects.AddRisk(DynamicSQL)
 		}
 	case string(s.text) == "set_config":
@@ -174,13 +180,22 @@ func (s *scanner) scanToken() {
 		}
 		s.recordIdentifier()
 	}
+	if isRelation && s.skipToken(".") {
+		s.expectsRelation = true
+	}
 }
+
+func (s *scanner) recordDDL() { s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL))) }
+
+// reservedWords lists frequent keywords that are a name only within quotes or after a dot.
+var reservedWords = strings.Fields(`select from where and or not as on in order group limit user case end default
+	table to with all null true false`)
 
 // recordIdentifier records and consumes the current token.
 func (s *scanner) recordIdentifier() {
 	if s.isTextUnknown() {
-		s.effects.addIdentifier(anyIdentifier)
-	} else {
+		s.effects.addIdentifier(anyRelation)
+	} else if s.followsDot || !s.isAt(reservedWords...) {
 		s.effects.addIdentifier(hashIdentifier(s.text))
 	}
 	s.readToken()
@@ -224,7 +239,8 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 			open--
 		case open == 1 && s.skipToken(","):
 			position, tokens = position+1, 0
-		case s.skipToken(":"):
+		case s.skipToken("cast"):
+		case s.skipToken(":", "as"):
 			s.skipToken("text", "varchar", "bool", "boolean")
 		default:
 			var value argument
@@ -245,7 +261,7 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 func (s *scanner) scanDynamicSQL() {
 	var sql []byte
 	isKnown := true
-	for hasOperand := true; hasOperand && isKnown; hasOperand = s.skipToken("|") && s.skipToken("|") {
+	for hasOperand := true; hasOperand && isKnown; hasOperand = s.skipToken("||") {
 		if s.kind == stringConstant {
 			sql = s.appendStrings(sql)
 			continue

@@ -22,6 +22,7 @@ var scanCases = map[Risk][]string{
 		"SELECT 1\x00; LOAD 'x'", "CREATE FUNCTION f(language text) RETURNS int AS 'SELECT 1' LANGUAGE sql",
 		inBlock("EXECUTE format('INSERT INTO %I.%2$I (a) VALUES (%L %% 2)', s, t, v) USING x"),
 		inBlock("EXECUTE 'SET ROLE ' || pg_catalog.quote_ident(r)"), inBlock("EXECUTE format('SET LOCAL %I = 1', x)"),
+		inBlock("EXECUTE format('CREATE TABLE s.%I (a int); CREATE UNIQUE INDEX ON %I (a)', t, t)"),
 		inBlock("CREATE TRIGGER t AFTER INSERT ON t EXECUTE FUNCTION f(); GRANT EXECUTE ON FUNCTION f TO r"),
 	},
 	"a.b": {
@@ -31,6 +32,7 @@ var scanCases = map[Risk][]string{
 		"SELECT set_config('work_mem', set_config('a.b', '1', false), true)", `DO E'BEGIN\nSET a.b = 1; END'`,
 		"DO LANGUAGE 'plpgsql' 'BEGIN PERFORM set_config(''a.b'', x, false); END'",
 		"CREATE OR REPLACE PROCEDURE pg_temp.p() LANGUAGE sql AS 'SET a.b = 1'",
+		"SELECT set_config(CAST('a.b' AS text), '', false)",
 		inBlock("IF x THEN SET a.b = 1; END IF"), inBlock("EXECUTE 'SE' || 'T a.b = ' || quote_literal(v)"),
 	},
 	"session.id":           {"SET session.id = 1", "SET SESSION session.id = 1"},
@@ -47,6 +49,7 @@ var scanCases = map[Risk][]string{
 		inBlock("EXECUTE q"), inBlock("RETURN QUERY EXECUTE 'SELECT ' || x"), inBlock("EXECUTE format(q, 1)"),
 		inBlock("EXECUTE format('SELECT %s', x)"), inBlock("EXECUTE format('SELECT ' || x)"),
 		inBlock("EXECUTE format('SELECT 1') || x"), inBlock("EXECUTE format('SELECT %I(0)', f)"),
+		inBlock("EXECUTE format('SELECT FROM a JOIN b ON s.%I(0)', f)"),
 		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
 	},
 	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
@@ -101,6 +104,8 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 	}
 	c.AddObject(Object{Name: "declared", Definition: "SET a.b = 1; EXECUTE run(q)", IsStateless: true})
 	c.AddDependency("Orders", "ping")
+	c.AddDependency("order", "ping")
+	c.AddRelation("order")
 	c.PropagateRisks()
 	var savepoints, words strings.Builder
 	for i := range 2 * maxIdentifiers {
@@ -109,6 +114,7 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 	}
 	for sql, want := range map[string]bool{
 		"SELECT harmless(), declared(), enter('s') FROM orders": false, savepoints.String(): false,
+		"SELECT 1 ORDER BY 1": false, "TABLE public.order": true,
 		"SELECT public.RUN('')": true, `TABLE "Orders"`: true, "SELECT any_table('t')": true,
 		"SELECT gr\xf6\xdfe()": true, words.String(): true, `TABLE U&"\004frders"`: true,
 	} {
