@@ -34,6 +34,7 @@ CREATE VIEW seeded AS SELECT setseed(0)::text;
 CREATE EXTENSION tablefunc; CREATE EXTENSION isn;
 CREATE AGGREGATE set_all(text, bool) (SFUNC = set_config, STYPE = text, INITCOND = 'my.x');
 DO $$BEGIN EXECUTE format('CREATE FUNCTION huge() RETURNS void LANGUAGE sql AS %L', repeat(' ', 9000000)); END$$;
+COMMENT ON FUNCTION huge IS 'matriarch: no session state';
 CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EXECUTE TG_ARGV[0]; RETURN NULL; END';
 CREATE TABLE customers (id int PRIMARY KEY, at timestamp); CREATE TABLE products (LIKE customers INCLUDING ALL);
 CREATE TRIGGER t BEFORE UPDATE ON products FOR EACH ROW EXECUTE FUNCTION moddatetime(at);
@@ -423,6 +424,8 @@ func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 	l.connect("", "SELECT 1 AS n INTO numbers")
 	for _, step := range [][2]string{
 		{"SELECT", "1"},
+		{"CREATE FUNCTION of_row(numbers) RETURNS text RETURN dblink_connect('')", "2"},
+		{"DROP FUNCTION of_row", "1"},
 		{"CREATE DOMAIN d text CHECK (dblink_connect(VALUE) = '')", "2"},
 		{"DROP DOMAIN d; CREATE DOMAIN d text DEFAULT setseed(0)::text", "2"},
 		{"DROP DOMAIN d; CREATE CAST (text AS int) WITH FUNCTION dblink_is_busy", "2"},
@@ -446,12 +449,17 @@ func TestProtocolMessagesHideNoParameter(t *testing.T) {
 	exchange[*pgproto3.ReadyForQuery](l, executing,
 		&pgproto3.Parse{Name: "s", Query: "SELECT set_config($1, '1', false)"}, &pgproto3.Sync{})
 	l.expect("EXECUTE", l.query(executing, "EXECUTE s('my.x')"), "1")
+	rejected := l.connect("")
+	for _, sql := range []string{"SELECT set_config($1, '1', false)", "SELECT '\xff'"} {
+		exchange[*pgproto3.ReadyForQuery](l, rejected, &pgproto3.Parse{Query: sql}, &pgproto3.Sync{})
+	}
 	const setConfigOID = 2078
 	exchange[*pgproto3.ReadyForQuery](l, calling,
 		&pgproto3.FunctionCall{Function: setConfigOID, Arguments: [][]byte{[]byte("my.x"), []byte("1"), []byte("f")}})
 	l.park()
 	l.switchOver()
 	l.expect("after a skipped Close", l.query(conn, "SHOW my.x"), notMoved+"it may set a parameter")
+	l.expect("after a rejected Parse", l.query(rejected, "SELECT 1"), notMoved+"it may set a parameter")
 	l.expect("after EXECUTE", l.query(executing, "SHOW my.x"), notMoved+"it may set a parameter")
 	l.expect("after a FunctionCall", l.query(calling, "SHOW my.x"), notMoved+"it calls a function")
 }

@@ -186,7 +186,13 @@ func newObstacle(activity string, failure *pgconn.PgError) Obstacle {
 	if failure.Code == stateLockNotAvailable {
 		return LockObstacle
 	}
-	return Obstacle(activity + " failed with SQLSTATE " + failure.Code)
+	return Obstacle(activity + " failed with SQLSTATE " + failure.Code + conditionNames[failure.Code])
+}
+
+// conditionNames explains the SQLSTATEs that an operator can act on.
+var conditionNames = map[string]string{
+	"28000": " (login refused)", "28P01": " (invalid password)", "42501": " (insufficient privilege)",
+	"53300": " (too many connections)", "57014": " (query canceled)",
 }
 
 // query runs one request. If the server rejects the request, the error is an obstacle.

@@ -11,17 +11,18 @@ import (
 	"matriarch/internal/proxy/sqlscan"
 )
 
-// catalogSettingsSQL makes the text of definitions independent of the session, until the next Sync. It returns no row.
-// Nested loops would take minutes on a large catalog with outdated statistics.
-var catalogSettingsSQL = qualify(`SELECT WHERE @concat(@set_config('search_path', 'pg_catalog, pg_temp', true),
-	@set_config('client_encoding', 'SQL_ASCII', true), @set_config('standard_conforming_strings', 'on', true),
-	@set_config('jit', 'off', true), @set_config('enable_nestloop', 'off', true),
-	@set_config('enable_hashjoin', 'on', true), @set_config('quote_all_identifiers', 'off', true)) IS NULL`)
+// catalogSettingsSQL makes the results and the plans of the catalog queries independent of the session, until the next
+// Sync. It returns no row. Nested loops would take minutes on a large catalog with outdated statistics.
+var catalogSettingsSQL = qualify(`SELECT FROM @json_each_text('{"search_path": "pg_catalog, pg_temp",
+	"client_encoding": "SQL_ASCII", "standard_conforming_strings": "on", "quote_all_identifiers": "off",
+	"jit": "off", "enable_nestloop": "off", "enable_hashjoin": "on", "work_mem": "16MB",
+	"cpu_tuple_cost": 0.01, "cpu_index_tuple_cost": 0.005, "cpu_operator_cost": 0.0025,
+	"seq_page_cost": 1, "random_page_cost": 4}') WHERE @set_config(key, value, true) IS NULL`)
 
 // statelessSQL returns the catalog and the OID of the functions that leave no unreadable state in a session, according
 // to their comment or their extension's. The extensions that it names keep nothing but caches and parameters.
 const statelessSQL = `WITH declared AS (SELECT classoid, objoid FROM pg_description
-		WHERE objoid > 16383 AND strpos(description, 'matriarch: no session state') > 0
+		WHERE objoid > 16383 AND strpos(substr(description, 1, 1000), 'matriarch: no session state') > 0
 	UNION ALL SELECT tableoid, oid FROM pg_extension
 		WHERE extname = ANY ('{citus,citus_columnar,pg_trgm,moddatetime,autoinc,insert_username,refint,lo,tcn}'))
 SELECT * FROM declared WHERE classoid = 'pg_proc'::regclass UNION ALL SELECT classid, objid FROM pg_depend, declared
@@ -59,8 +60,9 @@ FROM (SELECT tableoid, oid, polrelid, polqual FROM pg_policy
 	UNION ALL SELECT tableoid, oid, conrelid, conbin FROM pg_constraint WHERE NOT ` + isTemporarySQL("connamespace") + `
 	UNION ALL SELECT tableoid, oid, 0::oid, typdefaultbin FROM pg_type WHERE NOT ` + isTemporarySQL("typnamespace") + `
 	UNION ALL SELECT tableoid, oid, tgrelid, tgqual FROM pg_trigger) expression (catalog, object, relation, tree)
-WHERE object > 16383 AND tree::text ~ (TABLE call)
-	AND (SELECT relpersistence = 't' FROM pg_class WHERE oid = relation) IS NOT TRUE`
+WHERE object > 16383
+	AND CASE WHEN relation NOT IN (SELECT oid FROM pg_class WHERE relpersistence = 't')
+		THEN tree::text ~ (TABLE call) END`
 
 func isTemporarySQL(namespace string) string {
 	return fmt.Sprintf("(pg_is_other_temp_schema(%s) OR %[1]s = pg_my_temp_schema())", namespace)
@@ -69,6 +71,7 @@ func isTemporarySQL(namespace string) string {
 // dependenciesSQL returns two names, and whether the first is a relation's. A use of the first may run code of the
 // second. A write to a table can reach its partitions, and through a cascade the tables that reference it. The keyword
 // CASCADE depends on all TRUNCATE triggers, whose tgtype has the bit 32. The empty name is sqlscan.EverySession.
+// A function of one row counts as a relation, because t.f can call it without parentheses.
 var dependenciesSQL = `WITH name (catalog, object, name) AS (
 	SELECT catalog, object, name FROM (SELECT tableoid, oid, proname, pronamespace FROM pg_proc
 		UNION ALL SELECT tableoid, oid, relname, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
@@ -88,6 +91,9 @@ pair (dependent_catalog, dependent, catalog, object) AS (
 		WHERE confupdtype IN ('c', 'n', 'd') OR confdeltype IN ('c', 'n', 'd'))
 SELECT d.name, r.name, d.catalog = 'pg_class'::regclass FROM pair JOIN name r USING (catalog, object)
 	JOIN name d ON d.catalog = dependent_catalog AND d.object = dependent
+UNION SELECT name, name, true FROM name JOIN pg_proc ON (tableoid, oid) = (catalog, object)
+	WHERE pronargs - pronargdefaults <= 1
+		AND proargtypes[0] IN (SELECT oid FROM pg_type WHERE typtype IN ('c', 'p') AND typname <> 'internal')
 UNION SELECT keyword, name, false FROM (
 	SELECT '', oprcode::oid FROM pg_operator
 		WHERE NOT ` + isTemporarySQL("oprnamespace") + `
@@ -104,27 +110,25 @@ type catalogCache struct {
 	reads sync.Map // maps a catalogKey to its *catalogRead
 }
 
+// catalogKey has an empty user for the read that all roles share.
 type catalogKey struct{ database, user string }
 
 type catalogRead struct {
+	began   time.Time
 	done    chan struct{}
 	catalog *sqlscan.Catalog
 	err     error
 }
 
-// maxSharedReadWait is how long a session relies on another role's session to read the catalog.
+// maxSharedReadWait is how long the shared read may take before the other sessions stop waiting for it.
 const maxSharedReadWait = time.Second
 
 // get returns the catalog of a session's database. If the database's first session fails or is slow, each role reads
-// the catalog itself, so that no role can keep another's sessions from moving.
+// the catalog itself.
 func (c *catalogCache) get(b backend, database, user string) (*sqlscan.Catalog, error) {
 	read, isOwn := c.readOnce(b, catalogKey{database: database})
-	select {
-	case <-read.done:
-		if isOwn || read.err == nil {
-			return read.catalog, read.err
-		}
-	case <-time.After(maxSharedReadWait):
+	if isOwn || read.awaitShared() && read.err == nil {
+		return read.catalog, read.err
 	}
 	read, isOwn = c.readOnce(b, catalogKey{database, user})
 	<-read.done
@@ -134,11 +138,26 @@ func (c *catalogCache) get(b backend, database, user string) (*sqlscan.Catalog, 
 	return readCatalog(b) // The other session has lost its connection.
 }
 
+// awaitShared waits for a read until maxSharedReadWait after its beginning, and reports whether the read is done.
+func (r *catalogRead) awaitShared() bool {
+	select {
+	case <-r.done:
+	case <-time.After(maxSharedReadWait - time.Since(r.began)):
+	}
+	select {
+	case <-r.done:
+		return true
+	default:
+		return false
+	}
+}
+
 // readOnce reads the catalog, unless another session has begun to read it for this key.
 func (c *catalogCache) readOnce(b backend, key catalogKey) (read *catalogRead, isOwn bool) {
-	entry, exists := c.reads.LoadOrStore(key, &catalogRead{done: make(chan struct{}), err: SlowProbeObstacle})
+	entry, exists := c.reads.LoadOrStore(key, &catalogRead{began: time.Now(), done: make(chan struct{})})
 	if read = entry.(*catalogRead); !exists {
 		defer close(read.done)
+		read.err = SlowProbeObstacle // The other sessions get this error if readCatalog panics.
 		read.catalog, read.err = readCatalog(b)
 	}
 	return read, !exists
@@ -152,7 +171,8 @@ func readCatalog(b backend) (*sqlscan.Catalog, error) {
 	err := queryCatalog(b, query, func(row []string) { c.AddObject(decodeObject(row)) })
 	if err == nil && c.HasRisks() {
 		err = queryCatalog(b, newQuery(dependenciesSQL), func(row []string) {
-			if c.AddDependency(row[0], row[1]); row[2] == "t" {
+			c.AddDependency(row[0], row[1])
+			if row[2] == "t" {
 				c.AddRelation(row[0])
 			}
 		})

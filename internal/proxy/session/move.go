@@ -80,16 +80,16 @@ func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
 		return
 	}
 	spare, err := openBackend(ctx, route, address)
-	if err == nil && spare.runOrClose(ctx, prepareSpare) == nil {
+	if err == nil && spare.runOrClose(ctx, checkAndWarmSpare) == nil {
 		s.swapSpare(spare).close()
 	}
 }
 
 var loginTriggerSQL = qualify("SELECT FROM @pg_event_trigger WHERE evtevent [=] 'login'")
 
-// prepareSpare makes a new backend load the catalog entries that a restore needs. It fails if the database has a login
-// trigger, which may act differently on a standby.
-func prepareSpare(b backend) error {
+// checkAndWarmSpare makes a new backend load the catalog entries that a restore needs. It fails if the database has a
+// login trigger, which may act differently on a standby.
+func checkAndWarmSpare(b backend) error {
 	if triggers, err := b.query(newQuery(loginTriggerSQL)); err != nil || len(triggers) > 0 {
 		return cmp.Or(err, errors.New("the database has a login trigger"))
 	}

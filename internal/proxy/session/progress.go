@@ -6,7 +6,7 @@ type progress struct {
 	unanswered      int  // requests that will get a ReadyForQuery
 	isInBatch       bool // Messages of the extended protocol have not been followed by a Sync.
 	isInTransaction bool
-	// isSkippable means that the last message was not the first of its batch. After an error, the server skips those.
+	// isSkippable means that the last message was not the first of its batch, so an error can make the server skip it.
 	isSkippable bool
 
 	isCopyingIn bool
@@ -73,5 +73,5 @@ func (p *progress) onReadyForQuery(status byte) {
 func (p *progress) onStatementChanges(changes statementChanges) {
 	sum := &p.unconfirmedChanges
 	sum.replacesUnnamed = sum.replacesUnnamed || changes.replacesUnnamed
-	sum.dropsNamePositions = sum.dropsNamePositions || changes.dropsNamePositions && p.isSkippable
+	sum.dropsNamePositions = sum.dropsNamePositions || changes.dropsNamePositions
 }

@@ -52,6 +52,15 @@ type cause struct {
 	name        nameHash
 	description string
 	risk        Risk
+	path        string // a value of indirectPaths, or empty
+}
+
+// indirectPaths explains how a session reaches an object that has no evident connection with its SQL.
+var indirectPaths = map[nameHash]string{
+	hashIdentifier([]byte(EverySession)): ", through an operator, a cast, a domain or a login trigger",
+	hashIdentifier([]byte(EveryDDL)):     ", through an event trigger",
+	anyRelation:                          ", through an EXECUTE with a computed identifier",
+	anyIdentifier:                        ", because its SQL has had too many names to record",
 }
 
 // AddObject examines the definition of an object.
@@ -60,7 +69,7 @@ func (c *Catalog) AddObject(o Object) {
 	if o.IsOtherLanguage {
 		e.Risk = OtherLanguage
 	} else if len(o.Definition) >= MaxDefinitionLength {
-		e.Risk = UnreadableSQL
+		e.Risk, o.IsStateless = UnreadableSQL, false // The omitted text may name parameters.
 	}
 	if o.IsRelation {
 		c.AddRelation(o.Name)
@@ -77,7 +86,7 @@ func (c *Catalog) AddObject(o Object) {
 			c.appendDependency(dependency{name, referenced})
 		}
 	case len(c.causes) < maxCauses:
-		c.causes = append(c.causes, cause{name, o.Description, e.Risk})
+		c.causes = append(c.causes, cause{name: name, description: o.Description, risk: e.Risk})
 	default:
 		c.Shared.AddRisk(UnreadableSQL)
 	}
@@ -117,6 +126,11 @@ func (c *Catalog) PropagateRisks() {
 	var queue []nameHash
 	markRisky := func(name nameHash, index int) {
 		if _, isMarked := c.causeIndex[name]; !isMarked {
+			if path, isIndirect := indirectPaths[name]; isIndirect {
+				indirect := c.causes[index]
+				indirect.path = path
+				c.causes, index = append(c.causes, indirect), len(c.causes)
+			}
 			c.causeIndex[name], queue = index, append(queue, name)
 		}
 	}
@@ -148,5 +162,6 @@ func (c *Catalog) FindRisk(session *Effects) Risk {
 	if !isFound {
 		return ""
 	}
-	return Risk(fmt.Sprintf("may have used %s, which %s", c.causes[first].description, c.causes[first].risk))
+	found := c.causes[first]
+	return Risk(fmt.Sprintf("may have used %s, which %s%s", found.description, found.risk, found.path))
 }

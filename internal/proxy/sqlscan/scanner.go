@@ -45,7 +45,8 @@ func (s *scanner) scanAll() {
 // scanStatement stops at the next token after which a statement can begin.
 func (s *scanner) scanStatement() {
 	isDDL := s.isAt("create", "alter", "drop", "comment", "grant", "revoke", "import", "refresh", "reindex", "security")
-	if s.expectsRelation, s.isCreateIndex = false, false; isDDL {
+	s.expectsRelation, s.isCreateIndex = false, false
+	if isDDL {
 		s.recordDDL()
 	}
 	switch {

@@ -123,6 +123,11 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 			t.Errorf("%.100s: got the risk %q", sql, c.FindRisk(&e))
 		}
 	}
+	var e Effects
+	e.Scan([]byte("SELECT any_table('t')"), nil)
+	if risk := c.FindRisk(&e); !strings.HasSuffix(string(risk), "through an EXECUTE with a computed identifier") {
+		t.Errorf("the risk %q does not explain the path", risk)
+	}
 	if !c.Shared.Parameters["a.b"] {
 		t.Error("the parameter of a stateless function is missing")
 	}
