@@ -61,6 +61,17 @@ func TestSpareBackendOnAnotherPrimaryIsNotUsed(t *testing.T) {
 	l.expect("the table", l.query(conn, "SELECT count(*) FROM only_here"), "0")
 }
 
+func TestDatabaseWithLoginTriggerKeepsNoSpareBackend(t *testing.T) {
+	// The UPDATE also works before PostgreSQL 17, which introduced login triggers.
+	l := startMoveLab(t, `CREATE FUNCTION f() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
+		CREATE EVENT TRIGGER t ON sql_drop EXECUTE FUNCTION f(); UPDATE pg_event_trigger SET evtevent = 'login'`)
+	l.connect("")
+	l.openSpares(l.server)
+	l.server.Eventually("only the session's own backend is left", func(context.Context) bool {
+		return l.runAsSuperuser("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'") == "1"
+	})
+}
+
 func buildAddress(s *pgserver.Server) string { return net.JoinHostPort(s.IP, strconv.Itoa(s.Port)) }
 
 func (l *moveLab) openSpares(candidate *pgserver.Server) {

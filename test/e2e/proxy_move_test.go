@@ -83,12 +83,14 @@ func TestProxyMovesSessions(t *testing.T) {
 	entry := c.Nodes[0]
 	all := drivers{startPgx(t, entry, "n1"), startPgx(t, c.Nodes[1], "n2")}
 	listener := openShopSession(t, entry, "LISTEN orders")
-	r := runWithRetry(c, entry, "switchover", "--dry-run")
-	if text := r.Out + r.Err; !strings.Contains(text, fmt.Sprintf("Would end: process %d ", listener.PgConn().PID())) {
-		t.Errorf("the dry run does not name the listening session:\n%s", text)
+	for _, command := range []string{"switchover", "restart"} {
+		r := runWithRetry(c, entry, command, "--dry-run")
+		if !strings.Contains(r.Out+r.Err, fmt.Sprintf("Would end: process %d ", listener.PgConn().PID())) {
+			t.Errorf("%s --dry-run does not name the listening session: %+v", command, r)
+		}
 	}
 	wantSQLState(t, listener, "SELECT 1", "")
-	r = runWithRetry(c, entry, "switchover", "--yes")
+	r := runWithRetry(c, entry, "switchover", "--yes")
 	if strings.Count(r.Out, "Ended: ") != 1 || !strings.Contains(r.Out, "it uses LISTEN") {
 		t.Errorf("the switchover must name exactly the listening session:\n%s", r.Out)
 	}

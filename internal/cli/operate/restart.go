@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/objection"
@@ -83,11 +84,17 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if !o.At.IsZero() {
 		when = ", at " + render.Time(o.At)
 	}
+	var unmovable []ops.ProxyReport
 	for _, n := range plan.Servers {
 		if g := st.State.Groups[n.Group]; g.Lease.Holder == n.ID {
 			effect = describeClientPause(st.State, g, fsm.Restart, o.Force)
+			if f.DryRun && o.At.IsZero() {
+				query := admin.SessionQuery{Group: g.ID}
+				unmovable = append(unmovable, f.Ops.FetchProxyReports(c.Context, st.State, query)...)
+			}
 		}
 	}
+	effect += describeUnmovableSessions("Would end", unmovable)
 	order := strings.Join(plan.ServerNames(), ", then ")
 	if err := f.Ops.Confirm(fmt.Sprintf("PostgreSQL will restart on %s%s.\n%s", order, when, effect)); err != nil {
 		return err
