@@ -91,7 +91,7 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"", "SELECT set_all('1', false)", "", mayHaveUsed + `function "set_all"`},
 	{"", "SELECT huge()", "", mayHaveUsed + `function "huge"`},
 	{"", "TRUNCATE kinds CASCADE", "", mayHaveUsed + `function "audit"`},
-	{"", "DO $$BEGIN EXECUTE format('TABLE %I', 'outer_view'); END$$", "", mayHaveUsed},
+	{"", "DO $$BEGIN EXECUTE format('TABLE %I', 'outer_view'); END$$", "", notMoved + "it may have used, through a"},
 	{"", "SELECT crosstab2($$SELECT '', '', set_config('my.x', '1', false)$$)", "", mayHaveUsed},
 	{"client_encoding=SJIS", "SELECT E'\x95\\'; SET my.x = 1 --'", "", notMoved + "it uses SQL"},
 	{"", "TABLE seeded", "", mayHaveUsed + `relation "seeded", which calls setseed`},
@@ -121,7 +121,7 @@ func TestSessionMovesWithItsStateOrEnds(t *testing.T) {
 	l.must(bound.ExecParams(t.Context(), "SELECT set_config($1, $2, false)", [][]byte{[]byte("my.bound"), []byte("x")},
 		nil, nil, nil).Read().Err)
 	l.expect("a failed Parse",
-		describeResult(bound.ExecParams(t.Context(), "TABLE missing", nil, nil, nil, nil).Read()),
+		describeResult(bound.ExecParams(t.Context(), "TABLE é", nil, nil, nil, nil).Read()),
 		"SQLSTATE 42P01")
 	predicted := l.hold(Inspect).Unmovable
 	for range 2 {
@@ -425,6 +425,10 @@ func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 	for _, step := range [][2]string{
 		{"SELECT", "1"},
 		{"CREATE FUNCTION of_row(numbers) RETURNS text RETURN dblink_connect('')", "2"},
+		{
+			"DROP FUNCTION of_row; CREATE FUNCTION of_row(VARIADIC numbers[]) RETURNS text RETURN dblink_connect('')",
+			"2",
+		},
 		{"DROP FUNCTION of_row", "1"},
 		{"CREATE DOMAIN d text CHECK (dblink_connect(VALUE) = '')", "2"},
 		{"DROP DOMAIN d; CREATE DOMAIN d text DEFAULT setseed(0)::text", "2"},

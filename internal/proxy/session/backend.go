@@ -186,11 +186,11 @@ func newObstacle(activity string, failure *pgconn.PgError) Obstacle {
 	if failure.Code == stateLockNotAvailable {
 		return LockObstacle
 	}
-	return Obstacle(activity + " failed with SQLSTATE " + failure.Code + conditionNames[failure.Code])
+	return Obstacle(activity + " failed with SQLSTATE " + failure.Code + sqlStateHints[failure.Code])
 }
 
-// conditionNames explains the SQLSTATEs that an operator can act on.
-var conditionNames = map[string]string{
+// sqlStateHints explains the SQLSTATEs that an operator can act on.
+var sqlStateHints = map[string]string{
 	"28000": " (login refused)", "28P01": " (invalid password)", "42501": " (insufficient privilege)",
 	"53300": " (too many connections)", "57014": " (query canceled)",
 }

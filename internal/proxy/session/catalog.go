@@ -11,11 +11,13 @@ import (
 	"matriarch/internal/proxy/sqlscan"
 )
 
-// catalogSettingsSQL makes the results and the plans of the catalog queries independent of the session, until the next
-// Sync. It returns no row. Nested loops would take minutes on a large catalog with outdated statistics.
+// catalogSettingsSQL overrides the parameters that affect the results of the catalog queries, and the main ones for
+// their plans, until the next Sync. It returns no row.
+// Nested loops would take minutes on a large catalog with outdated statistics.
 var catalogSettingsSQL = qualify(`SELECT FROM @json_each_text('{"search_path": "pg_catalog, pg_temp",
 	"client_encoding": "SQL_ASCII", "standard_conforming_strings": "on", "quote_all_identifiers": "off",
 	"jit": "off", "enable_nestloop": "off", "enable_hashjoin": "on", "work_mem": "16MB",
+	"enable_seqscan": "on", "enable_indexscan": "on", "enable_hashagg": "on", "max_parallel_workers_per_gather": 0,
 	"cpu_tuple_cost": 0.01, "cpu_index_tuple_cost": 0.005, "cpu_operator_cost": 0.0025,
 	"seq_page_cost": 1, "random_page_cost": 4}') WHERE @set_config(key, value, true) IS NULL`)
 
@@ -61,6 +63,7 @@ FROM (SELECT tableoid, oid, polrelid, polqual FROM pg_policy
 	UNION ALL SELECT tableoid, oid, 0::oid, typdefaultbin FROM pg_type WHERE NOT ` + isTemporarySQL("typnamespace") + `
 	UNION ALL SELECT tableoid, oid, tgrelid, tgqual FROM pg_trigger) expression (catalog, object, relation, tree)
 WHERE object > 16383
+	-- CASE keeps PostgreSQL from reading the expressions of temporary tables, which any role can make huge.
 	AND CASE WHEN relation NOT IN (SELECT oid FROM pg_class WHERE relpersistence = 't')
 		THEN tree::text ~ (TABLE call) END`
 
@@ -71,7 +74,7 @@ func isTemporarySQL(namespace string) string {
 // dependenciesSQL returns two names, and whether the first is a relation's. A use of the first may run code of the
 // second. A write to a table can reach its partitions, and through a cascade the tables that reference it. The keyword
 // CASCADE depends on all TRUNCATE triggers, whose tgtype has the bit 32. The empty name is sqlscan.EverySession.
-// A function of one row counts as a relation, because t.f can call it without parentheses.
+// A function whose only argument is a row is paired with itself, in order to mark it like a relation.
 var dependenciesSQL = `WITH name (catalog, object, name) AS (
 	SELECT catalog, object, name FROM (SELECT tableoid, oid, proname, pronamespace FROM pg_proc
 		UNION ALL SELECT tableoid, oid, relname, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
@@ -92,8 +95,11 @@ pair (dependent_catalog, dependent, catalog, object) AS (
 SELECT d.name, r.name, d.catalog = 'pg_class'::regclass FROM pair JOIN name r USING (catalog, object)
 	JOIN name d ON d.catalog = dependent_catalog AND d.object = dependent
 UNION SELECT name, name, true FROM name JOIN pg_proc ON (tableoid, oid) = (catalog, object)
-	WHERE pronargs - pronargdefaults <= 1
-		AND proargtypes[0] IN (SELECT oid FROM pg_type WHERE typtype IN ('c', 'p') AND typname <> 'internal')
+	WHERE pronargs - pronargdefaults <= 1 AND coalesce(nullif(provariadic, 0), proargtypes[0]) IN (
+		SELECT oid FROM pg_type WHERE typcategory = 'C'
+			OR typname IN ('record', 'any', 'anyelement', 'anynonarray', 'anycompatible', 'anycompatiblenonarray')
+		UNION ALL SELECT casttarget FROM pg_cast JOIN pg_type t ON t.oid = castsource
+			WHERE typcategory = 'C' AND NOT ` + isTemporarySQL("typnamespace") + `)
 UNION SELECT keyword, name, false FROM (
 	SELECT '', oprcode::oid FROM pg_operator
 		WHERE NOT ` + isTemporarySQL("oprnamespace") + `

@@ -4,9 +4,7 @@ import (
 	"bufio"
 	"io"
 	"net"
-	"slices"
 	"time"
-	"unicode/utf8"
 
 	"matriarch/internal/proxy/wire"
 )
@@ -136,9 +134,6 @@ func (s *Session) recordRequest(m wire.Message, readMore func() []byte) {
 	if changes := s.observed.record(m, readMore); changes != (statementChanges{}) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		// The first Parse of a batch drops the unnamed statement even if it fails, unless its encoding is invalid.
-		changes.dropsNamePositions = changes.dropsNamePositions && (s.progress.isSkippable ||
-			slices.ContainsFunc(s.observed.unnamed, func(c byte) bool { return c >= utf8.RuneSelf }))
 		s.progress.onStatementChanges(changes)
 	}
 }

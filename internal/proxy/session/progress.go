@@ -18,6 +18,9 @@ type progress struct {
 	unconfirmed int // Parse and Close messages without a ParseComplete or CloseComplete
 	// unconfirmedChanges has the changes since the server last answered everything.
 	unconfirmedChanges statementChanges
+	// mayHaveKeptStatement means that the server may not have reached an unconfirmed message that drops a statement. A
+	// Parse that merely fails drops the unnamed statement anyway.
+	mayHaveKeptStatement bool
 	// maybeSkipped has the changes that the server may have skipped after an error.
 	maybeSkipped statementChanges
 }
@@ -62,10 +65,10 @@ func (p *progress) onReadyForQuery(status byte) {
 		if p.unconfirmedChanges.replacesUnnamed {
 			p.maybeSkipped.replacesUnnamed = p.unconfirmed != 0
 		}
-		if p.unconfirmedChanges.dropsNamePositions && p.unconfirmed != 0 {
+		if p.unconfirmedChanges.dropsNamePositions && p.mayHaveKeptStatement && p.unconfirmed != 0 {
 			p.maybeSkipped.dropsNamePositions = true
 		}
-		p.unconfirmed, p.unconfirmedChanges = 0, statementChanges{}
+		p.unconfirmed, p.unconfirmedChanges, p.mayHaveKeptStatement = 0, statementChanges{}, false
 	}
 }
 
@@ -74,4 +77,12 @@ func (p *progress) onStatementChanges(changes statementChanges) {
 	sum := &p.unconfirmedChanges
 	sum.replacesUnnamed = sum.replacesUnnamed || changes.replacesUnnamed
 	sum.dropsNamePositions = sum.dropsNamePositions || changes.dropsNamePositions
+	p.mayHaveKeptStatement = p.mayHaveKeptStatement || changes.dropsNamePositions && p.isSkippable
+}
+
+func (p *progress) onError(sqlState string) {
+	switch sqlState {
+	case "08P01", "22021", "22P05": // The server could not decode a message, or its text.
+		p.mayHaveKeptStatement = true
+	}
 }

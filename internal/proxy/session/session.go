@@ -285,6 +285,7 @@ func (s *Session) recordResponse(m wire.Message) error {
 		s.originalCancelKey, s.backendCancelKey = slices.Clone(m.Body()), slices.Clone(m.Body())
 	case 'E':
 		failure := m.AsError()
+		s.progress.onError(failure.Code)
 		if failure.Code == stateAdminShutdown && failure.SeverityUnlocalized == "FATAL" && s.isInSwitchover() {
 			return failure
 		}

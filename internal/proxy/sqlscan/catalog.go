@@ -39,9 +39,10 @@ type Catalog struct {
 	// Shared has the effects that count for every session, such as the names of all parameters.
 	Shared Effects
 
-	dependencies []dependency
-	causes       []cause
-	causeIndex   map[nameHash]int // for each risky name, the position of the cause in causes
+	dependencies     []dependency
+	computingObjects []cause // the objects with a computed identifier, which are a risk if any relation is
+	causes           []cause
+	causeIndex       map[nameHash]int // for each risky name, the position of the cause in causes
 }
 
 // dependency means that a use of one name may run code of another.
@@ -57,10 +58,10 @@ type cause struct {
 
 // indirectPaths explains how a session reaches an object that has no evident connection with its SQL.
 var indirectPaths = map[nameHash]string{
-	hashIdentifier([]byte(EverySession)): ", through an operator, a cast, a domain or a login trigger",
-	hashIdentifier([]byte(EveryDDL)):     ", through an event trigger",
-	anyRelation:                          ", through an EXECUTE with a computed identifier",
-	anyIdentifier:                        ", because its SQL has had too many names to record",
+	hashIdentifier([]byte(EverySession)): ", through an operator, a cast, a domain or a login trigger,",
+	hashIdentifier([]byte(EveryDDL)):     ", through an event trigger,",
+	anyRelation:                          ", through a computed identifier,",
+	anyIdentifier:                        ", through one of too many names to record,",
 }
 
 // AddObject examines the definition of an object.
@@ -82,6 +83,9 @@ func (c *Catalog) AddObject(o Object) {
 	switch name := hashIdentifier([]byte(o.Name)); {
 	case o.IsStateless:
 	case e.Risk == "":
+		if e.identifiers[anyRelation] && len(c.computingObjects) < maxCauses {
+			c.computingObjects = append(c.computingObjects, cause{name: name, description: o.Description})
+		}
 		for referenced := range e.identifiers {
 			c.appendDependency(dependency{name, referenced})
 		}
@@ -100,7 +104,8 @@ func (c *Catalog) AddDependency(dependent, referenced string) {
 	c.appendDependency(dependency{hashIdentifier([]byte(dependent)), hashIdentifier([]byte(referenced))})
 }
 
-// AddRelation records that a name is a relation's, so that a computed identifier may refer to it.
+// AddRelation records that a name is a relation's, so that a computed identifier may refer to it. The same goes
+// for a function whose only argument is a row, because t.f means f(t).
 func (c *Catalog) AddRelation(name string) {
 	c.appendDependency(dependency{anyRelation, hashIdentifier([]byte(name))})
 }
@@ -138,6 +143,14 @@ func (c *Catalog) PropagateRisks() {
 		markRisky(s.name, i)
 	}
 	for markRisky(anyIdentifier, 0); len(queue) > 0; queue = queue[1:] {
+		if queue[0] == anyRelation { // The messages name these objects, because a declaration would belong there.
+			risk := Risk("computes an identifier that may lead to " + c.causes[c.causeIndex[anyRelation]].description)
+			for _, object := range c.computingObjects {
+				object.risk = risk
+				c.causes = append(c.causes, object)
+				markRisky(object.name, len(c.causes)-1)
+			}
+		}
 		i, _ := slices.BinarySearchFunc(dependencies, dependency{referenced: queue[0]}, compare)
 		for ; i < len(dependencies) && dependencies[i].referenced == queue[0]; i++ {
 			markRisky(dependencies[i].dependent, c.causeIndex[queue[0]])
@@ -163,5 +176,5 @@ func (c *Catalog) FindRisk(session *Effects) Risk {
 		return ""
 	}
 	found := c.causes[first]
-	return Risk(fmt.Sprintf("may have used %s, which %s%s", found.description, found.risk, found.path))
+	return Risk(fmt.Sprintf("may have used%s %s, which %s", found.path, found.description, found.risk))
 }

@@ -111,7 +111,7 @@ type nameHash uint64
 
 const (
 	anyIdentifier nameHash = iota // stands for the identifiers that were too many to record
-	anyRelation                   // stands for a computed identifier, which may name any relation
+	anyRelation                   // stands for a computed identifier; see Catalog.AddRelation
 )
 
 var hashSeed = maphash.MakeSeed()

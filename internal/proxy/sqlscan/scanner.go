@@ -154,6 +154,7 @@ func (s *scanner) scanToken() {
 	switch {
 	case !s.isAtIdentifier():
 		s.readToken()
+		s.scanFieldSelection()
 	case s.isAt("insert", "merge"):
 		s.recordIdentifier()
 		s.expectsRelation = s.skipToken("into")
@@ -183,6 +184,14 @@ func (s *scanner) scanToken() {
 	}
 	if isRelation && s.skipToken(".") {
 		s.expectsRelation = true
+	}
+}
+
+// scanFieldSelection examines a dot after an expression. There, a computed identifier can call any function, because
+// (x).f means f(x).
+func (s *scanner) scanFieldSelection() {
+	if s.skipToken(".") && s.isTextUnknown() {
+		s.effects.AddRisk(DynamicSQL)
 	}
 }
 
@@ -238,6 +247,7 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 			open++
 		case s.skipToken(")", "]"):
 			open--
+			s.scanFieldSelection()
 		case open == 1 && s.skipToken(","):
 			position, tokens = position+1, 0
 		case s.skipToken("cast"):

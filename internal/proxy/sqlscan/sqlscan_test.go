@@ -50,6 +50,7 @@ var scanCases = map[Risk][]string{
 		inBlock("EXECUTE format('SELECT %s', x)"), inBlock("EXECUTE format('SELECT ' || x)"),
 		inBlock("EXECUTE format('SELECT 1') || x"), inBlock("EXECUTE format('SELECT %I(0)', f)"),
 		inBlock("EXECUTE format('SELECT FROM a JOIN b ON s.%I(0)', f)"),
+		inBlock("EXECUTE format('SELECT (0.5).%I', f)"), inBlock("EXECUTE format('SELECT $1.%I', f) USING x"),
 		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
 	},
 	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
@@ -100,7 +101,7 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 		"harmless": "SELECT 'run'", "any_table": "EXECUTE format('TABLE %I', t)",
 		"enter": "EXECUTE format('SET search_path = %I', s)",
 	} {
-		c.AddObject(Object{Name: name, Definition: body})
+		c.AddObject(Object{Name: name, Description: name, Definition: body})
 	}
 	c.AddObject(Object{Name: "declared", Definition: "SET a.b = 1; EXECUTE run(q)", IsStateless: true})
 	c.AddDependency("Orders", "ping")
@@ -125,7 +126,7 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 	}
 	var e Effects
 	e.Scan([]byte("SELECT any_table('t')"), nil)
-	if risk := c.FindRisk(&e); !strings.HasSuffix(string(risk), "through an EXECUTE with a computed identifier") {
+	if risk := c.FindRisk(&e); risk != "may have used any_table, which computes an identifier that may lead to run" {
 		t.Errorf("the risk %q does not explain the path", risk)
 	}
 	if !c.Shared.Parameters["a.b"] {
