@@ -429,6 +429,8 @@ func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 			"DROP FUNCTION of_row; CREATE FUNCTION of_row(VARIADIC numbers[]) RETURNS text RETURN dblink_connect('')",
 			"2",
 		},
+		{"DROP FUNCTION of_row; CREATE CAST (numbers AS text) WITH INOUT", "1"},
+		{"CREATE FUNCTION of_row(numbers, VARIADIC int[] = '{}') RETURNS text RETURN dblink_connect('')", "2"},
 		{"DROP FUNCTION of_row", "1"},
 		{"CREATE DOMAIN d text CHECK (dblink_connect(VALUE) = '')", "2"},
 		{"DROP DOMAIN d; CREATE DOMAIN d text DEFAULT setseed(0)::text", "2"},

@@ -74,7 +74,7 @@ func isTemporarySQL(namespace string) string {
 // dependenciesSQL returns two names, and whether the first is a relation's. A use of the first may run code of the
 // second. A write to a table can reach its partitions, and through a cascade the tables that reference it. The keyword
 // CASCADE depends on all TRUNCATE triggers, whose tgtype has the bit 32. The empty name is sqlscan.EverySession.
-// A function whose only argument is a row is paired with itself, in order to mark it like a relation.
+// A function that can be called with just a row is paired with itself, in order to mark it like a relation.
 var dependenciesSQL = `WITH name (catalog, object, name) AS (
 	SELECT catalog, object, name FROM (SELECT tableoid, oid, proname, pronamespace FROM pg_proc
 		UNION ALL SELECT tableoid, oid, relname, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
@@ -95,11 +95,12 @@ pair (dependent_catalog, dependent, catalog, object) AS (
 SELECT d.name, r.name, d.catalog = 'pg_class'::regclass FROM pair JOIN name r USING (catalog, object)
 	JOIN name d ON d.catalog = dependent_catalog AND d.object = dependent
 UNION SELECT name, name, true FROM name JOIN pg_proc ON (tableoid, oid) = (catalog, object)
-	WHERE pronargs - pronargdefaults <= 1 AND coalesce(nullif(provariadic, 0), proargtypes[0]) IN (
+	WHERE pronargs - pronargdefaults <= 1
+	AND CASE WHEN pronargs = 1 AND provariadic <> 0 THEN provariadic ELSE proargtypes[0] END IN (
 		SELECT oid FROM pg_type WHERE typcategory = 'C'
 			OR typname IN ('record', 'any', 'anyelement', 'anynonarray', 'anycompatible', 'anycompatiblenonarray')
 		UNION ALL SELECT casttarget FROM pg_cast JOIN pg_type t ON t.oid = castsource
-			WHERE typcategory = 'C' AND NOT ` + isTemporarySQL("typnamespace") + `)
+			WHERE typcategory = 'C' AND castcontext = 'i' AND NOT ` + isTemporarySQL("typnamespace") + `)
 UNION SELECT keyword, name, false FROM (
 	SELECT '', oprcode::oid FROM pg_operator
 		WHERE NOT ` + isTemporarySQL("oprnamespace") + `

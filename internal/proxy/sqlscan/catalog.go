@@ -39,10 +39,10 @@ type Catalog struct {
 	// Shared has the effects that count for every session, such as the names of all parameters.
 	Shared Effects
 
-	dependencies     []dependency
-	computingObjects []cause // the objects with a computed identifier, which are a risk if any relation is
-	causes           []cause
-	causeIndex       map[nameHash]int // for each risky name, the position of the cause in causes
+	dependencies   []dependency
+	dynamicObjects []cause // the objects with a computed identifier, which are a risk if any relation is
+	causes         []cause
+	causeIndex     map[nameHash]int // for each risky name, the position of the cause in causes
 }
 
 // dependency means that a use of one name may run code of another.
@@ -83,8 +83,8 @@ func (c *Catalog) AddObject(o Object) {
 	switch name := hashIdentifier([]byte(o.Name)); {
 	case o.IsStateless:
 	case e.Risk == "":
-		if e.identifiers[anyRelation] && len(c.computingObjects) < maxCauses {
-			c.computingObjects = append(c.computingObjects, cause{name: name, description: o.Description})
+		if e.identifiers[anyRelation] && len(c.dynamicObjects) < maxCauses {
+			c.dynamicObjects = append(c.dynamicObjects, cause{name: name, description: o.Description})
 		}
 		for referenced := range e.identifiers {
 			c.appendDependency(dependency{name, referenced})
@@ -105,7 +105,7 @@ func (c *Catalog) AddDependency(dependent, referenced string) {
 }
 
 // AddRelation records that a name is a relation's, so that a computed identifier may refer to it. The same goes
-// for a function whose only argument is a row, because t.f means f(t).
+// for a function that can be called with just a row, because t.f means f(t).
 func (c *Catalog) AddRelation(name string) {
 	c.appendDependency(dependency{anyRelation, hashIdentifier([]byte(name))})
 }
@@ -143,9 +143,9 @@ func (c *Catalog) PropagateRisks() {
 		markRisky(s.name, i)
 	}
 	for markRisky(anyIdentifier, 0); len(queue) > 0; queue = queue[1:] {
-		if queue[0] == anyRelation { // The messages name these objects, because a declaration would belong there.
+		if queue[0] == anyRelation { // The messages name these objects, which their owner may declare stateless.
 			risk := Risk("computes an identifier that may lead to " + c.causes[c.causeIndex[anyRelation]].description)
-			for _, object := range c.computingObjects {
+			for _, object := range c.dynamicObjects {
 				object.risk = risk
 				c.causes = append(c.causes, object)
 				markRisky(object.name, len(c.causes)-1)

@@ -18,7 +18,10 @@ type scanner struct {
 	namePositions []int // the numbers of the bind parameters that are names for set_config
 	// expectsRelation means that the next name is a relation's, so that a parenthesis after it begins no call.
 	expectsRelation bool
-	isCreateIndex   bool
+	// expectsField means that the next name follows an expression and a dot. It may be a call, because (x).f means
+	// f(x).
+	expectsField  bool
+	isCreateIndex bool
 }
 
 // scanBody adds the effects of code in SQL or PL/pgSQL.
@@ -149,7 +152,8 @@ func (s *scanner) appendStrings(sql []byte) []byte {
 
 // scanToken consumes at least one token. If that token begins a name, scanToken records the name, and examines a call.
 func (s *scanner) scanToken() {
-	isRelation := s.expectsRelation
+	isRelation, isField := s.expectsRelation, s.expectsField && s.followsDot
+	s.expectsField = false
 	s.expectsRelation = s.isAt("table", "exists", "view", "references") || s.isCreateIndex && s.isAt("on")
 	switch {
 	case !s.isAtIdentifier():
@@ -162,7 +166,7 @@ func (s *scanner) scanToken() {
 		s.recordDDL()
 		s.recordIdentifier()
 	case s.isTextUnknown():
-		if s.recordIdentifier(); s.isAt("(") && !isRelation {
+		if s.recordIdentifier(); isField || s.isAt("(") && !isRelation {
 			s.effects.AddRisk(DynamicSQL)
 		}
 	case string(s.text) == "set_config":
@@ -182,18 +186,13 @@ func (s *scanner) scanToken() {
 		}
 		s.recordIdentifier()
 	}
-	if isRelation && s.skipToken(".") {
-		s.expectsRelation = true
+	if (isRelation || isField) && s.skipToken(".") {
+		s.expectsRelation, s.expectsField = isRelation, isField
 	}
 }
 
-// scanFieldSelection examines a dot after an expression. There, a computed identifier can call any function, because
-// (x).f means f(x).
-func (s *scanner) scanFieldSelection() {
-	if s.skipToken(".") && s.isTextUnknown() {
-		s.effects.AddRisk(DynamicSQL)
-	}
-}
+// scanFieldSelection consumes a dot after an expression, if there is one.
+func (s *scanner) scanFieldSelection() { s.expectsField = s.skipToken(".") }
 
 func (s *scanner) recordDDL() { s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL))) }
 

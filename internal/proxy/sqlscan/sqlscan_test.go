@@ -50,7 +50,7 @@ var scanCases = map[Risk][]string{
 		inBlock("EXECUTE format('SELECT %s', x)"), inBlock("EXECUTE format('SELECT ' || x)"),
 		inBlock("EXECUTE format('SELECT 1') || x"), inBlock("EXECUTE format('SELECT %I(0)', f)"),
 		inBlock("EXECUTE format('SELECT FROM a JOIN b ON s.%I(0)', f)"),
-		inBlock("EXECUTE format('SELECT (0.5).%I', f)"), inBlock("EXECUTE format('SELECT $1.%I', f) USING x"),
+		inBlock("EXECUTE format('SELECT (0.5).abs.%I', f)"), inBlock("EXECUTE format('SELECT $1.%I', f) USING x"),
 		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
 	},
 	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
