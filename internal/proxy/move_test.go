@@ -436,6 +436,8 @@ func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 		{"DROP DOMAIN d; CREATE DOMAIN d text DEFAULT setseed(0)::text", "2"},
 		{"DROP DOMAIN d; CREATE CAST (text AS int) WITH FUNCTION dblink_is_busy", "2"},
 		{"DROP CAST (text AS int)", "1"},
+		{"UPDATE pg_extension SET extname = 'set_user' WHERE extname = 'dblink'", "2"},
+		{"UPDATE pg_extension SET extname = 'dblink' WHERE extname = 'set_user'", "1"},
 		{"CREATE OPERATOR ! (FUNCTION = dblink_connect, RIGHTARG = text)", "2"},
 		{"COMMENT ON EXTENSION dblink IS 'matriarch: no session state'", "1"},
 		{"CREATE DOMAIN d text CHECK (set_config(VALUE, '', false) = '')", "2"},

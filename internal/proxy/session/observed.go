@@ -23,7 +23,7 @@ type observedState struct {
 	namePositions                map[string][]int // by statement, the bind parameters that are names for set_config
 	unnamed                      []byte           // the SQL of the unnamed statement
 	hasUnnamed, isUnnamedTooLong bool
-	// mayMisreadBackslash means that the session has had settings under which sqlscan can mistake the end of a string.
+	// mayMisreadBackslash means that the session has had settings under which sqlscan can misread the end of a string.
 	// Only the server's goroutine uses this field.
 	mayMisreadBackslash bool
 }

@@ -28,10 +28,13 @@ SELECT CASE WHEN source [=] 'session' THEN 'set' ELSE 'inherited' END, name, set
 UNION ALL SELECT 'hidden', n, @current_setting(n, true) FROM @unnest(@string_to_array($1, ' ')) n
 	WHERE @current_setting(n, true) IS NOT NULL AND NOT n [=] ANY (SELECT @lower(name) FROM listed)`)
 
-// stateSQL adds the prepared statements and the obstacles.
+// stateSQL adds the prepared statements and the obstacles. The check for set_user does not rely on sqlscan, because a
+// missed call would give a session back the privileges that it has dropped.
 var stateSQL = settingsSQL + qualify(`
 UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, statement FROM @pg_prepared_statement()
 UNION ALL SELECT 'temporary schema', '', '' WHERE @pg_my_temp_schema() [>] 0
+UNION ALL SELECT 'obstacle', 'the extension set_user may have changed its privileges', ''
+	FROM @pg_extension WHERE extname [=] 'set_user'
 UNION ALL SELECT 'obstacle', 'it has a temporary replication slot', ''
 	FROM @pg_get_replication_slots() WHERE active_pid [=] @pg_backend_pid()
 UNION ALL SELECT 'obstacle', 'it holds an advisory lock', ''

@@ -20,7 +20,7 @@ const (
 	MaxNamePositions = 100
 )
 
-// Risk says why code may leave session state that cannot be read. It is a verb phrase, such as "uses LOAD".
+// Risk says why code may leave session state that cannot be read. An example is "uses LOAD".
 type Risk string
 
 // These risks have a fixed text.
