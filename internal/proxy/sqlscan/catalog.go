@@ -39,10 +39,11 @@ type Catalog struct {
 	// Shared has the effects that count for every session, such as the names of all parameters.
 	Shared Effects
 
-	dependencies   []dependency
-	dynamicObjects []cause // the objects with a computed identifier, which are a risk if any relation is
-	causes         []cause
-	causeIndex     map[nameHash]int // for each risky name, the position of the cause in causes
+	dependencies []dependency
+	// usersOfAnyRelation lists the objects with a computed identifier. They are a risk if any relation is.
+	usersOfAnyRelation []cause
+	causes             []cause
+	causeIndex         map[nameHash]int // for each risky name, the position of the cause in causes
 }
 
 // dependency means that a use of one name may run code of another.
@@ -83,8 +84,8 @@ func (c *Catalog) AddObject(o Object) {
 	switch name := hashIdentifier([]byte(o.Name)); {
 	case o.IsStateless:
 	case e.Risk == "":
-		if e.identifiers[anyRelation] && len(c.dynamicObjects) < maxCauses {
-			c.dynamicObjects = append(c.dynamicObjects, cause{name: name, description: o.Description})
+		if e.identifiers[anyRelation] && len(c.usersOfAnyRelation) < maxCauses {
+			c.usersOfAnyRelation = append(c.usersOfAnyRelation, cause{name: name, description: o.Description})
 		}
 		for referenced := range e.identifiers {
 			c.appendDependency(dependency{name, referenced})
@@ -145,7 +146,7 @@ func (c *Catalog) PropagateRisks() {
 	for markRisky(anyIdentifier, 0); len(queue) > 0; queue = queue[1:] {
 		if queue[0] == anyRelation { // The messages name these objects, which their owner may declare stateless.
 			risk := Risk("computes an identifier that may lead to " + c.causes[c.causeIndex[anyRelation]].description)
-			for _, object := range c.dynamicObjects {
+			for _, object := range c.usersOfAnyRelation {
 				object.risk = risk
 				c.causes = append(c.causes, object)
 				markRisky(object.name, len(c.causes)-1)

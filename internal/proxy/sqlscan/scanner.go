@@ -36,7 +36,7 @@ func scanBody(e *Effects, body []byte, depth int) {
 
 func (s *scanner) scanAll() {
 	s.text = make([]byte, 0, maxIdentifierLength)
-	for s.readToken(); s.kind != endOfInput; s.readToken() {
+	for s.readToken(); s.kind != endOfInput; s.skipToken(";") {
 		s.scanStatement()
 	}
 	s.effects.HasBackslashInString = s.effects.HasBackslashInString || s.hasBackslashInString
@@ -45,7 +45,7 @@ func (s *scanner) scanAll() {
 	}
 }
 
-// scanStatement stops at the next token after which a statement can begin.
+// scanStatement stops at a semicolon, or after a PL/pgSQL keyword that a statement can follow.
 func (s *scanner) scanStatement() {
 	isDDL := s.isAt("create", "alter", "drop", "comment", "grant", "revoke", "import", "refresh", "reindex", "security")
 	s.expectsRelation, s.isCreateIndex = false, false
@@ -72,10 +72,15 @@ func (s *scanner) scanStatement() {
 			s.scanRoutine()
 		}
 	}
-	for !s.isAtStatementEnd() && (!s.isBody || !s.isAt("begin", "then", "else", "loop")) {
-		if s.isBody && !isDDL && s.skipToken("execute") { // In DDL, EXECUTE is a privilege or a trigger's clause.
+	for !s.isAtStatementEnd() {
+		switch {
+		case s.isBody && s.isAt("begin", "then", "else", "loop"):
+			if s.scanToken(); !s.followsDot { // The word can also be a name, as in loop(x) or (x).loop.f.
+				return
+			}
+		case s.isBody && !isDDL && s.skipToken("execute"): // In DDL, EXECUTE is a privilege or a trigger's clause.
 			s.scanDynamicSQL()
-		} else {
+		default:
 			s.scanToken()
 		}
 	}
@@ -191,14 +196,14 @@ func (s *scanner) scanToken() {
 	}
 }
 
-// scanFieldSelection consumes a dot after an expression, if there is one.
+// scanFieldSelection consumes a dot after an expression, if there is one, and sets expectsField accordingly.
 func (s *scanner) scanFieldSelection() { s.expectsField = s.skipToken(".") }
 
 func (s *scanner) recordDDL() { s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL))) }
 
 // reservedWords lists frequent keywords that are a name only within quotes or after a dot.
 var reservedWords = strings.Fields(`select from where and or not as on in order group limit user case end default
-	table to with all null true false`)
+	then else table to with all null true false`)
 
 // recordIdentifier records and consumes the current token.
 func (s *scanner) recordIdentifier() {

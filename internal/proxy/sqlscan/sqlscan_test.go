@@ -51,6 +51,8 @@ var scanCases = map[Risk][]string{
 		inBlock("EXECUTE format('SELECT 1') || x"), inBlock("EXECUTE format('SELECT %I(0)', f)"),
 		inBlock("EXECUTE format('SELECT FROM a JOIN b ON s.%I(0)', f)"),
 		inBlock("EXECUTE format('SELECT (0.5).abs.%I', f)"), inBlock("EXECUTE format('SELECT $1.%I', f) USING x"),
+		inBlock("EXECUTE format('SELECT (0.5).%I', f)"), inBlock("EXECUTE format('SELECT (x).begin.set.%I', f)"),
+		inBlock("IF x > 1. THEN EXECUTE format('%I a.b = 1', x); END IF"),
 		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
 	},
 	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
@@ -100,6 +102,7 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 		"run": "EXECUTE q", "größe": "EXECUTE q", "ping": "SELECT pong()", "pong": "SELECT ping(), run(q)",
 		"harmless": "SELECT 'run'", "any_table": "EXECUTE format('TABLE %I', t)",
 		"enter": "EXECUTE format('SET search_path = %I', s)",
+		"loop":  "EXECUTE q", "calls_keyword": "PERFORM loop(q)",
 	} {
 		c.AddObject(Object{Name: name, Description: name, Definition: body})
 	}
@@ -115,7 +118,7 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 	}
 	for sql, want := range map[string]bool{
 		"SELECT harmless(), declared(), enter('s') FROM orders": false, savepoints.String(): false,
-		"SELECT 1 ORDER BY 1": false, "TABLE public.order": true,
+		"SELECT 1 ORDER BY 1": false, "TABLE public.order": true, "SELECT calls_keyword()": true,
 		"SELECT public.RUN('')": true, `TABLE "Orders"`: true, "SELECT any_table('t')": true,
 		"SELECT gr\xf6\xdfe()": true, words.String(): true, `TABLE U&"\004frders"`: true,
 	} {
