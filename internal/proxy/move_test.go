@@ -436,7 +436,7 @@ func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 		{"DROP DOMAIN d; CREATE DOMAIN d text DEFAULT setseed(0)::text", "2"},
 		{"DROP DOMAIN d; CREATE CAST (text AS int) WITH FUNCTION dblink_is_busy", "2"},
 		{"DROP CAST (text AS int)", "1"},
-		// PostgreSQL does not include set_user, so dblink takes its name for one step.
+		// PostgreSQL does not include set_user, so the test renames dblink to set_user.
 		{"UPDATE pg_extension SET extname = 'set_user' WHERE extname = 'dblink'", "2"},
 		{"UPDATE pg_extension SET extname = 'dblink' WHERE extname = 'set_user'", "1"},
 		{"CREATE OPERATOR ! (FUNCTION = dblink_connect, RIGHTARG = text)", "2"},

@@ -40,10 +40,10 @@ type Catalog struct {
 	Shared Effects
 
 	dependencies []dependency
-	// usersOfAnyRelation lists the objects with a computed identifier. They are a risk if any relation is.
-	usersOfAnyRelation []cause
-	causes             []cause
-	causeIndex         map[nameHash]int // for each risky name, the position of the cause in causes
+	// objectsWithComputedIdentifier could use every relation, so one risky relation makes all of them risky.
+	objectsWithComputedIdentifier []cause
+	causes                        []cause
+	causeIndex                    map[nameHash]int // for each risky name, the position of the cause in causes
 }
 
 // dependency means that a use of one name may run code of another.
@@ -84,8 +84,8 @@ func (c *Catalog) AddObject(o Object) {
 	switch name := hashIdentifier([]byte(o.Name)); {
 	case o.IsStateless:
 	case e.Risk == "":
-		if e.identifiers[anyRelation] && len(c.usersOfAnyRelation) < maxCauses {
-			c.usersOfAnyRelation = append(c.usersOfAnyRelation, cause{name: name, description: o.Description})
+		if e.identifiers[anyRelation] && len(c.objectsWithComputedIdentifier) < maxCauses {
+			c.objectsWithComputedIdentifier = append(c.objectsWithComputedIdentifier, cause{name: name, description: o.Description})
 		}
 		for referenced := range e.identifiers {
 			c.appendDependency(dependency{name, referenced})
@@ -146,7 +146,7 @@ func (c *Catalog) PropagateRisks() {
 	for markRisky(anyIdentifier, 0); len(queue) > 0; queue = queue[1:] {
 		if queue[0] == anyRelation { // The messages name these objects, which their owner may declare stateless.
 			risk := Risk("computes an identifier that may lead to " + c.causes[c.causeIndex[anyRelation]].description)
-			for _, object := range c.usersOfAnyRelation {
+			for _, object := range c.objectsWithComputedIdentifier {
 				object.risk = risk
 				c.causes = append(c.causes, object)
 				markRisky(object.name, len(c.causes)-1)

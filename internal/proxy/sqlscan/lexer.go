@@ -222,15 +222,6 @@ func (l *lexer) isAt(texts ...string) bool {
 		slices.ContainsFunc(texts, func(text string) bool { return string(l.text) == text })
 }
 
-// skipToken consumes the current token if it is one of the given keywords or symbols.
-func (l *lexer) skipToken(texts ...string) bool {
-	isFound := l.isAt(texts...)
-	if isFound {
-		l.readToken()
-	}
-	return isFound
-}
-
 func (l *lexer) isAtIdentifier() bool   { return l.kind == word || l.kind == quotedIdentifier }
 func (l *lexer) isAtStatementEnd() bool { return l.kind == endOfInput || l.isAt(";") }
 

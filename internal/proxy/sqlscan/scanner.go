@@ -45,7 +45,12 @@ func (s *scanner) scanAll() {
 	}
 }
 
-// scanStatement stops at a semicolon, or after a PL/pgSQL keyword that a statement can follow.
+// blockKeywords lists the keywords of PL/pgSQL that a statement can follow.
+var blockKeywords = []string{"begin", "then", "else", "loop"}
+
+// scanStatement consumes the tokens before the next semicolon or the end of the input. In a body, it stops earlier,
+// after one of blockKeywords. Those words also occur within expressions, so the first word of a supposed statement may
+// really be a name.
 func (s *scanner) scanStatement() {
 	isDDL := s.isAt("create", "alter", "drop", "comment", "grant", "revoke", "import", "refresh", "reindex", "security")
 	s.expectsRelation, s.isCreateIndex = false, false
@@ -56,7 +61,11 @@ func (s *scanner) scanStatement() {
 	case s.kind == word && s.isTextUnknown():
 		s.effects.AddRisk(DynamicSQL)
 	case s.skipToken("set", "reset"):
-		s.scanSet()
+		name := s.readParameterName()
+		if s.isBody && slices.Contains(blockKeywords, name) {
+			return // The first word was a name, as in "THEN reset ELSE".
+		}
+		s.scanSet(name)
 	case s.isAt("load"):
 		if s.scanToken(); s.kind == stringConstant {
 			s.effects.AddRisk(loadsLibrary)
@@ -74,8 +83,9 @@ func (s *scanner) scanStatement() {
 	}
 	for !s.isAtStatementEnd() {
 		switch {
-		case s.isBody && s.isAt("begin", "then", "else", "loop"):
-			if s.scanToken(); !s.followsDot { // The word can also be a name, as in loop(x) or (x).loop.f.
+		case s.isBody && s.isAt(blockKeywords...):
+			s.scanToken()        // The word may be a function's name, as in loop(x).
+			if !s.expectsField { // No statement begins within (x).loop.f.
 				return
 			}
 		case s.isBody && !isDDL && s.skipToken("execute"): // In DDL, EXECUTE is a privilege or a trigger's clause.
@@ -86,9 +96,9 @@ func (s *scanner) scanStatement() {
 	}
 }
 
-// scanSet examines the name after SET or RESET.
-func (s *scanner) scanSet() {
-	name, isLocal := s.readParameterName(), false
+// scanSet examines a SET or RESET statement. The caller has consumed that keyword, and passes the name that followed.
+func (s *scanner) scanSet(name string) {
+	isLocal := false
 	if (name == "session" || name == "local") && s.isAtIdentifier() {
 		name, isLocal = s.readParameterName(), name == "local"
 	}
@@ -100,8 +110,17 @@ func (s *scanner) scanSet() {
 	} else {
 		s.effects.AddParameter(name)
 	}
-	for s.kind == word && s.isTextUnknown() || s.isAt("=", "to", ",") { // A %I in the value is no relation.
-		s.readToken()
+	if name == "search_path" || name == "role" || name == "authorization" {
+		s.scanSchemasOrRole()
+	}
+}
+
+// scanSchemasOrRole consumes the computed identifiers in the value of a SET, so that they do not count as relations.
+func (s *scanner) scanSchemasOrRole() {
+	for s.skipToken("=", "to"); s.kind == word && s.isTextUnknown(); s.skipToken(",") {
+		if s.readToken(); s.isAt("(") { // The SET belongs to an UPDATE, and the identifier is a function's name.
+			s.effects.AddRisk(DynamicSQL)
+		}
 	}
 }
 
@@ -124,6 +143,9 @@ func (s *scanner) scanRoutine() {
 	s.maxText = maxBodyLength
 	var body []byte
 	isDo, language := s.isAt("do"), "plpgsql"
+	if s.scanToken(); isDo && s.kind != stringConstant && !s.isAt("language") {
+		return // The word was a column's alias, or part of ON CONFLICT DO.
+	}
 	for !s.isAtStatementEnd() {
 		switch {
 		case s.skipToken("language"):
@@ -196,7 +218,21 @@ func (s *scanner) scanToken() {
 	}
 }
 
-// scanFieldSelection consumes a dot after an expression, if there is one, and sets expectsField accordingly.
+// skipToken consumes the current token if it is one of the given keywords or symbols. It records a keyword as an
+// identifier, because a function or a relation can have the same name.
+func (s *scanner) skipToken(texts ...string) bool {
+	if !s.isAt(texts...) {
+		return false
+	}
+	if s.kind == word {
+		s.recordIdentifier()
+	} else {
+		s.readToken()
+	}
+	return true
+}
+
+// scanFieldSelection consumes a dot after an expression, and records in expectsField whether there was one.
 func (s *scanner) scanFieldSelection() { s.expectsField = s.skipToken(".") }
 
 func (s *scanner) recordDDL() { s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL))) }

@@ -32,7 +32,7 @@ var scanCases = map[Risk][]string{
 		"SELECT set_config('work_mem', set_config('a.b', '1', false), true)", `DO E'BEGIN\nSET a.b = 1; END'`,
 		"DO LANGUAGE 'plpgsql' 'BEGIN PERFORM set_config(''a.b'', x, false); END'",
 		"CREATE OR REPLACE PROCEDURE pg_temp.p() LANGUAGE sql AS 'SET a.b = 1'",
-		"SELECT set_config(CAST('a.b' AS text), '', false)",
+		"SELECT set_config(CAST('a.b' AS text), '', false)", inBlock("IF x > 1. THEN SET a.b = 1; END IF"),
 		inBlock("IF x THEN SET a.b = 1; END IF"), inBlock("EXECUTE 'SE' || 'T a.b = ' || quote_literal(v)"),
 	},
 	"session.id":           {"SET session.id = 1", "SET SESSION session.id = 1"},
@@ -52,7 +52,7 @@ var scanCases = map[Risk][]string{
 		inBlock("EXECUTE format('SELECT FROM a JOIN b ON s.%I(0)', f)"),
 		inBlock("EXECUTE format('SELECT (0.5).abs.%I', f)"), inBlock("EXECUTE format('SELECT $1.%I', f) USING x"),
 		inBlock("EXECUTE format('SELECT (0.5).%I', f)"), inBlock("EXECUTE format('SELECT (x).begin.set.%I', f)"),
-		inBlock("IF x > 1. THEN EXECUTE format('%I a.b = 1', x); END IF"),
+		inBlock("EXECUTE format('UPDATE loop SET role = %I(0)', f)"),
 		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
 	},
 	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
@@ -71,6 +71,32 @@ func TestScanFindsParametersAndRisks(t *testing.T) {
 			e.Scan([]byte(sql), nil)
 			if got := cmp.Or(e.Risk, Risk(strings.Join(slices.Sorted(maps.Keys(e.Parameters)), " "))); got != want {
 				t.Errorf("%.100s: got %q, want %q", sql, got, want)
+			}
+		}
+	}
+}
+
+func TestKeywordsUsedAsNamesHideNoRisk(t *testing.T) {
+	const keywords = `begin loop set reset load do session local language function insert execute comment role view
+		index replace text varchar bool boolean cast format`
+	for keyword := range strings.FieldsSeq(keywords) {
+		for _, test := range []struct{ riskyName, statement string }{
+			{keyword, "PERFORM CASE WHEN x THEN KEYWORD(q) END"},
+			{keyword, "PERFORM set_config('a.b', s.KEYWORD(q), false)"},
+			{keyword, "PERFORM set_config('a.b', x[1:KEYWORD(q)], false)"},
+			{keyword, "EXECUTE KEYWORD('SELECT 1')"},
+			{"other", "FOR r IN SELECT t.begin KEYWORD FROM t LOOP EXECUTE q; END LOOP"},
+			{"other", "FOR r IN SELECT t.begin KEYWORD LOOP SET seed = 0; END LOOP"},
+			{"other", "EXECUTE format('SELECT t.begin KEYWORD FROM %I t', x)"},
+			{"other", "EXECUTE format('SELECT CASE WHEN x THEN KEYWORD = %I(0) END', f)"},
+		} {
+			var c Catalog
+			c.AddObject(Object{Name: test.riskyName, Definition: "EXECUTE q", IsRelation: true})
+			c.PropagateRisks()
+			var e Effects
+			sql := inBlock(strings.ReplaceAll(test.statement, "KEYWORD", keyword))
+			if e.Scan([]byte(sql), nil); c.FindRisk(&e) == "" {
+				t.Errorf("%s: found no risk", sql)
 			}
 		}
 	}
@@ -102,7 +128,6 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 		"run": "EXECUTE q", "größe": "EXECUTE q", "ping": "SELECT pong()", "pong": "SELECT ping(), run(q)",
 		"harmless": "SELECT 'run'", "any_table": "EXECUTE format('TABLE %I', t)",
 		"enter": "EXECUTE format('SET search_path = %I', s)",
-		"loop":  "EXECUTE q", "calls_keyword": "PERFORM loop(q)",
 	} {
 		c.AddObject(Object{Name: name, Description: name, Definition: body})
 	}
@@ -118,7 +143,7 @@ func TestRisksReachOnlyTheSessionsThatMayUseThem(t *testing.T) {
 	}
 	for sql, want := range map[string]bool{
 		"SELECT harmless(), declared(), enter('s') FROM orders": false, savepoints.String(): false,
-		"SELECT 1 ORDER BY 1": false, "TABLE public.order": true, "SELECT calls_keyword()": true,
+		"SELECT 1 ORDER BY 1": false, "TABLE public.order": true,
 		"SELECT public.RUN('')": true, `TABLE "Orders"`: true, "SELECT any_table('t')": true,
 		"SELECT gr\xf6\xdfe()": true, words.String(): true, `TABLE U&"\004frders"`: true,
 	} {
