@@ -85,7 +85,8 @@ func (c *Catalog) AddObject(o Object) {
 	case o.IsStateless:
 	case e.Risk == "":
 		if e.identifiers[anyRelation] && len(c.objectsWithComputedIdentifier) < maxCauses {
-			c.objectsWithComputedIdentifier = append(c.objectsWithComputedIdentifier, cause{name: name, description: o.Description})
+			c.objectsWithComputedIdentifier = append(c.objectsWithComputedIdentifier,
+				cause{name: name, description: o.Description})
 		}
 		for referenced := range e.identifiers {
 			c.appendDependency(dependency{name, referenced})

@@ -1,6 +1,7 @@
 package sqlscan
 
 import (
+	"bytes"
 	"regexp"
 	"slices"
 	"strconv"
@@ -36,7 +37,7 @@ func scanBody(e *Effects, body []byte, depth int) {
 
 func (s *scanner) scanAll() {
 	s.text = make([]byte, 0, maxIdentifierLength)
-	for s.readToken(); s.kind != endOfInput; s.skipToken(";") {
+	for s.readToken(); s.kind != endOfInput; s.acceptToken(";") {
 		s.scanStatement()
 	}
 	s.effects.HasBackslashInString = s.effects.HasBackslashInString || s.hasBackslashInString
@@ -45,7 +46,7 @@ func (s *scanner) scanAll() {
 	}
 }
 
-// blockKeywords lists the keywords of PL/pgSQL that a statement can follow.
+// blockKeywords lists the keywords of PL/pgSQL after which a statement can begin.
 var blockKeywords = []string{"begin", "then", "else", "loop"}
 
 // scanStatement consumes the tokens before the next semicolon or the end of the input. In a body, it stops earlier,
@@ -60,10 +61,13 @@ func (s *scanner) scanStatement() {
 	switch {
 	case s.kind == word && s.isTextUnknown():
 		s.effects.AddRisk(DynamicSQL)
-	case s.skipToken("set", "reset"):
+	case !s.isBody && s.isAt("set", "reset"):
+		s.readToken()
+		s.scanSet(s.readParameterName())
+	case s.acceptToken("set", "reset"):
 		name := s.readParameterName()
-		if s.isBody && slices.Contains(blockKeywords, name) {
-			return // The first word was a name, as in "THEN reset ELSE".
+		if slices.Contains(blockKeywords, name) {
+			return // SET or RESET was a column, as in "THEN reset ELSE".
 		}
 		s.scanSet(name)
 	case s.isAt("load"):
@@ -88,7 +92,8 @@ func (s *scanner) scanStatement() {
 			if !s.expectsField { // No statement begins within (x).loop.f.
 				return
 			}
-		case s.isBody && !isDDL && s.skipToken("execute"): // In DDL, EXECUTE is a privilege or a trigger's clause.
+		case s.isBody && !isDDL && s.isAt("execute") && !s.followsDot: // GRANT and CREATE TRIGGER have an EXECUTE too.
+			s.readToken()
 			s.scanDynamicSQL()
 		default:
 			s.scanToken()
@@ -110,15 +115,17 @@ func (s *scanner) scanSet(name string) {
 	} else {
 		s.effects.AddParameter(name)
 	}
-	if name == "search_path" || name == "role" || name == "authorization" {
-		s.scanSchemasOrRole()
+	if name != "" && s.acceptToken("=", "to") || name == "role" || name == "authorization" || name == "constraints" {
+		s.scanSetValue()
 	}
 }
 
-// scanSchemasOrRole consumes the computed identifiers in the value of a SET, so that they do not count as relations.
-func (s *scanner) scanSchemasOrRole() {
-	for s.skipToken("=", "to"); s.kind == word && s.isTextUnknown(); s.skipToken(",") {
-		if s.readToken(); s.isAt("(") { // The SET belongs to an UPDATE, and the identifier is a function's name.
+// scanSetValue consumes a list of words in the value of a SET. A computed one does not count as a relation.
+func (s *scanner) scanSetValue() {
+	for hasItem := true; hasItem && s.isAtIdentifier(); hasItem = s.acceptToken(",") {
+		if !s.isTextUnknown() {
+			s.scanToken()
+		} else if s.readToken(); s.isAt("(") { // It is a call, as in UPDATE loop SET a = %I(0).
 			s.effects.AddRisk(DynamicSQL)
 		}
 	}
@@ -129,7 +136,7 @@ func (s *scanner) readParameterName() (name string) {
 		if name += string(s.text[:min(len(s.text), maxIdentifierLength)]); s.isInexact {
 			name += unknownText
 		}
-		if s.readToken(); !s.skipToken(".") {
+		if s.readToken(); !s.acceptToken(".") {
 			break
 		}
 		name += "."
@@ -143,17 +150,20 @@ func (s *scanner) scanRoutine() {
 	s.maxText = maxBodyLength
 	var body []byte
 	isDo, language := s.isAt("do"), "plpgsql"
-	if s.scanToken(); isDo && s.kind != stringConstant && !s.isAt("language") {
-		return // The word was a column's alias, or part of ON CONFLICT DO.
+	if s.scanToken(); isDo && s.kind != stringConstant && !s.isAt("language") && !s.isTextUnknown() {
+		return // DO was an alias, as in "SELECT t.begin do".
 	}
 	for !s.isAtStatementEnd() {
 		switch {
-		case s.skipToken("language"):
+		case s.acceptToken("language"):
 			language = string(s.text)
 			if !s.isAtStatementEnd() {
 				s.scanToken()
 			}
-		case isDo && s.kind == stringConstant || s.skipToken("as"):
+		case isDo && s.kind == word && s.isTextUnknown(): // The computed word could be LANGUAGE.
+			s.effects.AddRisk(DynamicSQL)
+			return
+		case isDo && s.kind == stringConstant || s.acceptToken("as"):
 			body = s.appendStrings(body)
 		default:
 			s.scanToken()
@@ -188,7 +198,7 @@ func (s *scanner) scanToken() {
 		s.scanFieldSelection()
 	case s.isAt("insert", "merge"):
 		s.recordIdentifier()
-		s.expectsRelation = s.skipToken("into")
+		s.expectsRelation = s.acceptToken("into")
 	case s.isAt("create") || s.isAt("into") && !s.isBody: // EXPLAIN ANALYZE CREATE and SELECT INTO are DDL too.
 		s.recordDDL()
 		s.recordIdentifier()
@@ -197,11 +207,13 @@ func (s *scanner) scanToken() {
 			s.effects.AddRisk(DynamicSQL)
 		}
 	case string(s.text) == "set_config":
-		if s.recordIdentifier(); s.skipToken("(") {
+		if s.recordIdentifier(); s.acceptToken("(") {
 			s.scanSetConfig()
+		} else if s.isAt("into") { // PL/pgSQL allows its INTO clause anywhere, even before the parenthesis.
+			s.effects.AddRisk(ComputedName)
 		}
 	case string(s.text) == "current_setting":
-		if s.recordIdentifier(); s.skipToken("(") {
+		if s.recordIdentifier(); s.acceptToken("(") {
 			if name := s.scanArguments()[0]; name.kind == stringConstant && strings.Contains(name.text, ".") &&
 				isASCII(name.text) {
 				s.effects.AddParameter(name.text)
@@ -213,14 +225,14 @@ func (s *scanner) scanToken() {
 		}
 		s.recordIdentifier()
 	}
-	if (isRelation || isField) && s.skipToken(".") {
+	if (isRelation || isField) && s.acceptToken(".") {
 		s.expectsRelation, s.expectsField = isRelation, isField
 	}
 }
 
-// skipToken consumes the current token if it is one of the given keywords or symbols. It records a keyword as an
-// identifier, because a function or a relation can have the same name.
-func (s *scanner) skipToken(texts ...string) bool {
+// acceptToken consumes the current token if it is one of the given keywords or symbols. It records an unreserved
+// keyword as an identifier, because a function or a relation can have the same name.
+func (s *scanner) acceptToken(texts ...string) bool {
 	if !s.isAt(texts...) {
 		return false
 	}
@@ -233,13 +245,13 @@ func (s *scanner) skipToken(texts ...string) bool {
 }
 
 // scanFieldSelection consumes a dot after an expression, and records in expectsField whether there was one.
-func (s *scanner) scanFieldSelection() { s.expectsField = s.skipToken(".") }
+func (s *scanner) scanFieldSelection() { s.expectsField = s.acceptToken(".") }
 
 func (s *scanner) recordDDL() { s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL))) }
 
 // reservedWords lists frequent keywords that are a name only within quotes or after a dot.
 var reservedWords = strings.Fields(`select from where and or not as on in order group limit user case end default
-	then else table to with all null true false`)
+	then else into table to with all null true false`)
 
 // recordIdentifier records and consumes the current token.
 func (s *scanner) recordIdentifier() {
@@ -283,16 +295,16 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 	}
 	for position, tokens, open := 0, 0, 1; open > 0 && !s.isAtStatementEnd(); {
 		switch {
-		case s.skipToken("(", "["):
+		case s.acceptToken("(", "["):
 			open++
-		case s.skipToken(")", "]"):
+		case s.acceptToken(")", "]"):
 			open--
 			s.scanFieldSelection()
-		case open == 1 && s.skipToken(","):
+		case open == 1 && s.acceptToken(","):
 			position, tokens = position+1, 0
-		case s.skipToken("cast"):
-		case s.skipToken(":", "as"):
-			s.skipToken("text", "varchar", "bool", "boolean")
+		case !s.followsDot && s.acceptToken("cast"):
+		case !s.followsDot && s.acceptToken(":", "as"):
+			s.acceptToken("text", "varchar", "bool", "boolean")
 		default:
 			var value argument
 			if tokens++; tokens == 1 && !s.isTextUnknown() {
@@ -312,7 +324,7 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 func (s *scanner) scanDynamicSQL() {
 	var sql []byte
 	isKnown := true
-	for hasOperand := true; hasOperand && isKnown; hasOperand = s.skipToken("||") {
+	for hasOperand := true; hasOperand && isKnown; hasOperand = s.acceptToken("||") {
 		if s.kind == stringConstant {
 			sql = s.appendStrings(sql)
 			continue
@@ -321,22 +333,36 @@ func (s *scanner) scanDynamicSQL() {
 		text, isKnown = s.scanQuotingCall()
 		sql = append(sql, text...)
 	}
-	if !isKnown || !s.isAtStatementEnd() && !s.isAt("into", "using", "loop") {
+	if !isKnown || hasEnclosedPlaceholder(sql) || !s.isAtStatementEnd() && !s.isAt("into", "using", "loop") {
 		s.effects.AddRisk(DynamicSQL)
 	}
-	scanBody(s.effects, sql, s.depth+1)
+	scanBody(s.effects, bytes.ReplaceAll(sql, []byte(unknownString), []byte("'"+unknownText+"'")), s.depth+1)
 }
 
-const unknownString = "'" + unknownText + "'"
+// unknownString is the placeholder for a computed string constant, including its quotes. The lexer reads it as a word.
+const unknownString = unknownText + "\xfe"
+
+// hasEnclosedPlaceholder reports whether a computed part of sql is within quotes or a comment, as in '%I'. There, a
+// value can end the quotes or the comment, and continue with any statement.
+func hasEnclosedPlaceholder(sql []byte) bool {
+	enclosed := bytes.Count(sql, []byte(unknownText))
+	l := lexer{input: sql, maxText: maxIdentifierLength}
+	for l.readToken(); l.kind != endOfInput; l.readToken() {
+		if l.kind == word {
+			enclosed -= bytes.Count(l.text, []byte(unknownText))
+		}
+	}
+	return enclosed > 0
+}
 
 var formatSpecifier = regexp.MustCompile(`(?s)%[-\d$*]*.?`)
 
 // scanQuotingCall returns the result of a call of format, quote_ident, quote_literal or quote_nullable, with
-// unknownText for the quoted parts. The boolean is false for any other expression, and for a format with %s.
+// placeholders for the quoted parts. The boolean is false for any other expression, and for a format with %s.
 func (s *scanner) scanQuotingCall() (text string, isKnown bool) {
-	_ = s.skipToken("pg_catalog") && s.skipToken(".")
+	_ = s.acceptToken("pg_catalog") && s.acceptToken(".")
 	function := string(s.text)
-	if !s.skipToken("format", "quote_ident", "quote_literal", "quote_nullable") || !s.skipToken("(") {
+	if !s.acceptToken("format", "quote_ident", "quote_literal", "quote_nullable") || !s.acceptToken("(") {
 		return "", false
 	}
 	template := s.appendStrings(nil)

@@ -24,6 +24,7 @@ var scanCases = map[Risk][]string{
 		inBlock("EXECUTE 'SET ROLE ' || pg_catalog.quote_ident(r)"), inBlock("EXECUTE format('SET LOCAL %I = 1', x)"),
 		inBlock("EXECUTE format('CREATE TABLE s.%I (a int); CREATE UNIQUE INDEX ON %I (a)', t, t)"),
 		inBlock("CREATE TRIGGER t AFTER INSERT ON t EXECUTE FUNCTION f(); GRANT EXECUTE ON FUNCTION f TO r"),
+		inBlock("PERFORM t.execute FROM t"),
 	},
 	"a.b": {
 		"SELECT 1; set SESSION A.b TO 2", `SET /* x */ "a" . "b" = 1`, `SET"a.b"=1`, "RESET a.b",
@@ -44,6 +45,7 @@ var scanCases = map[Risk][]string{
 		`SELECT set_config(E'a\056b', '', false)`, "SELECT set_config('a.b'\n'c', '', false)",
 		inBlock("PERFORM set_config($1, 'v', false)"), inBlock("EXECUTE format('SET a.%I = 1', x)"),
 		inBlock("EXECUTE format('SELECT set_config(%L, %L, false)', x, y)"),
+		inBlock("SELECT set_config INTO x ('a.b', '1', false)"),
 	},
 	DynamicSQL: {
 		inBlock("EXECUTE q"), inBlock("RETURN QUERY EXECUTE 'SELECT ' || x"), inBlock("EXECUTE format(q, 1)"),
@@ -53,6 +55,11 @@ var scanCases = map[Risk][]string{
 		inBlock("EXECUTE format('SELECT (0.5).abs.%I', f)"), inBlock("EXECUTE format('SELECT $1.%I', f) USING x"),
 		inBlock("EXECUTE format('SELECT (0.5).%I', f)"), inBlock("EXECUTE format('SELECT (x).begin.set.%I', f)"),
 		inBlock("EXECUTE format('UPDATE loop SET role = %I(0)', f)"),
+		inBlock("EXECUTE format('SELECT ''%L''', x)"), inBlock("EXECUTE format('SELECT ''%I''', x)"),
+		inBlock("EXECUTE format('SELECT 1 -- %L', x)"), inBlock("EXECUTE 'SELECT $$' || quote_literal(x) || '$$'"),
+		inBlock(`EXECUTE format('TABLE "%I"', x)`), inBlock("EXECUTE format('DO %I plperl ''1''', x)"),
+		inBlock("EXECUTE format('SELECT CASE WHEN x THEN reset = %I(0) END', f)"),
+		inBlock("EXECUTE format('SELECT current_setting((x).cast.%I)', f)"),
 		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
 	},
 	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
@@ -85,10 +92,9 @@ func TestKeywordsUsedAsNamesHideNoRisk(t *testing.T) {
 			{keyword, "PERFORM set_config('a.b', s.KEYWORD(q), false)"},
 			{keyword, "PERFORM set_config('a.b', x[1:KEYWORD(q)], false)"},
 			{keyword, "EXECUTE KEYWORD('SELECT 1')"},
-			{"other", "FOR r IN SELECT t.begin KEYWORD FROM t LOOP EXECUTE q; END LOOP"},
-			{"other", "FOR r IN SELECT t.begin KEYWORD LOOP SET seed = 0; END LOOP"},
-			{"other", "EXECUTE format('SELECT t.begin KEYWORD FROM %I t', x)"},
-			{"other", "EXECUTE format('SELECT CASE WHEN x THEN KEYWORD = %I(0) END', f)"},
+			{"some_view", "FOR r IN SELECT t.begin KEYWORD FROM t LOOP EXECUTE q; END LOOP"},
+			{"some_view", "FOR r IN SELECT t.begin KEYWORD LOOP SET seed = 0; END LOOP"},
+			{"some_view", "EXECUTE format('SELECT t.begin KEYWORD FROM %I t', x)"},
 		} {
 			var c Catalog
 			c.AddObject(Object{Name: test.riskyName, Definition: "EXECUTE q", IsRelation: true})
@@ -98,6 +104,24 @@ func TestKeywordsUsedAsNamesHideNoRisk(t *testing.T) {
 			if e.Scan([]byte(sql), nil); c.FindRisk(&e) == "" {
 				t.Errorf("%s: found no risk", sql)
 			}
+		}
+	}
+}
+
+func TestOrdinaryStatementsUseNoRiskyObject(t *testing.T) {
+	var c Catalog
+	for _, name := range []string{"reset", "execute"} {
+		c.AddObject(Object{Name: name, Definition: "EXECUTE q", IsRelation: true})
+	}
+	c.PropagateRisks()
+	for _, sql := range []string{
+		"RESET ALL", inBlock("EXECUTE format('SET LOCAL app.tenant = %I; SET CONSTRAINTS %I DEFERRED', x, y)"),
+		inBlock("EXECUTE format('SET search_path TO public, %I; SET ROLE %I', x, y)"),
+		inBlock("EXECUTE format('SELECT ''a'' || %L -- b', x)"),
+	} {
+		var e Effects
+		if e.Scan([]byte(sql), nil); c.FindRisk(&e) != "" {
+			t.Errorf("%s: got the risk %q", sql, c.FindRisk(&e))
 		}
 	}
 }
